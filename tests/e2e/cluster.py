@@ -62,8 +62,14 @@ class Member(Node):
         return {n.id: names.Name(n.status).removeprefix("NODE_STATUS_") for n in self.topology().nodes}
 
     def tokens(self):
-        with open(os.path.join(self.directory, "coordinator", "ring-tokens")) as f:
-            return json.load(f)["tokens"]
+        """Those in its file, which is written in the background: the node may be ACTIVE before."""
+        def written():
+            try:
+                with open(os.path.join(self.directory, "coordinator", "ring-tokens")) as f:
+                    return json.load(f)
+            except FileNotFoundError:
+                return None
+        return wait_for(written, 60, "the token file")["tokens"]
 
     def readiness(self):
         status, _, body = http_get(self.url("/ready"))

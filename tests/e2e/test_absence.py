@@ -142,7 +142,7 @@ def test_with_drop_a_returned_node_answers_misses_and_never_an_older_value(membe
     # What is hidden is removed from the disk, too.
     hidden = len(mine) - len(late)
     wait_for(lambda: three.metrics()['ocache_cleaner_keys_deleted_total{reason="stale"}'] >= hidden, 60, "the removal")
-    assert three.metrics()["ocache_keys_total"] == len(late)
+    wait_for(lambda: three.metrics()["ocache_keys_total"] == len(late), 60, "the large one too, if it was here")
     assert stale_reads(three) == 0
     # Also after another start, at once.
     three.kill()

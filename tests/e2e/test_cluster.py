@@ -1,7 +1,7 @@
 """Nodes that form a ring: the commands of the guide as they are, states on their way, failures, returns.
 Formation, join, graceful leave, failure, readiness gate, restart with the same id."""
 
-import os
+import pathlib
 import socket
 import subprocess
 import time
@@ -12,6 +12,7 @@ import pytest
 from cluster import Member, all_see, free_ports
 from h2raw import Peer, field, grpc_message, varint
 from harness import binary, error_of, http_get, wait_for
+from test_loading import HeldMember
 
 
 @pytest.fixture
@@ -39,9 +40,10 @@ def test_three_nodes_form_a_ring(members):
     all_see(nodes, active=3)
     wait_for(lambda: len({n.epoch() for n in nodes}) == 1, 30, "one epoch")
     for n in nodes:
+        wait_for(lambda: n.metrics()["ocache_cluster_gossip_members"] == 3, 60, "members, told of apart from the ring")
         m = n.metrics()
         assert m["ocache_cluster_tokens_owned"] == 512 == len(n.tokens())
-        assert m["ocache_cluster_gossip_members"] == 3 and m["ocache_cluster_isolated"] == 0
+        assert m["ocache_cluster_isolated"] == 0
         assert n.readiness() == (200, {"status": "ready"})
     assert len({t for n in nodes for t in n.tokens()}) == 3 * 512
     for n in nodes:
@@ -160,11 +162,12 @@ def test_tokens_stay_after_a_graceful_restart(members):
     assert two.tokens() == before
     # A file that is damaged is reported, and new tokens are made.
     assert two.stop() == 0
-    with open(os.path.join(two.directory, "coordinator", "ring-tokens"), "w") as f:
-        f.write('{"tokens":[1,')
+    file, damaged = pathlib.Path(two.directory, "coordinator", "ring-tokens"), '{"tokens":[1,'
+    file.write_text(damaged)
     two.start()
     all_see([one, two], active=2)
     assert "the token file coordinator/ring-tokens is not one" in two.log()
+    wait_for(lambda: file.read_text() != damaged, 60, "a new file")
     assert len(two.tokens()) == 64 and two.tokens() != before
 
 
@@ -179,44 +182,28 @@ def test_isolation_is_told_and_does_not_make_unready(members):
     assert one.metrics()["ocache_cluster_isolated"] == 0
 
 
-def test_joining_and_not_ready_until_the_store_is_loaded(members):
-    one, two = members(2, "-workers", "1")
-    load = os.path.join(os.path.dirname(binary()), "..", "..", "bench", "load")
-    for n in (one, two):
-        n.stop()
-    # Alone, so that all records lie on it whatever the ring says.
-    alone = two.args
-    two.args = ["-workers", "1"]
-    two.start()
-    subprocess.run([load, f"127.0.0.1:{two.grpc_port}", "preload", "-k", "400000", "-s", "200", "-n", "1",
-                    "-c", "4", "-m", "32"], check=True, timeout=120, capture_output=True)
-    two.kill()  # no checkpoint: the log must be read
-    two.args = alone
-    one.start()
-    two.start(wait_ready=False)
-    joining = unready = 0
-    while True:
-        seen, (status, body) = one.nodes(), two.readiness()
-        if status == 200:
-            break
-        assert (status, body) == (503, {"status": "not_ready", "reason": "coordinator not active"})
+def test_joining_and_not_ready_until_the_store_is_loaded(members, tmp_path):
+    [one] = members(1)
+    two = HeldMember(tmp_path / "n2", "node2", free_ports(1)[0], [one.gossip])
+    try:
+        two.loading()
+        all_see([one, two], active=1, joining=1)  # it is in the ring, and not routed to
+        wait_for(lambda: one.states() == {"node1": "ACTIVE", "node2": "JOINING"}, 60, "the topology")
+        assert two.readiness() == (503, {"status": "not_ready", "reason": "coordinator not active"})
         assert http_get(two.url("/health"))[0] == 200
-        # It is in the ring, and not routed to.
-        assert seen["active"] == 1
-        if seen["joining"] and not joining:
-            assert one.states() in ({"node1": "ACTIVE", "node2": s} for s in ("JOINING", "ACTIVE"))
-        unready += 1
-        joining += seen["joining"]
-    all_see([one, two], active=2)
-    if unready == 0:
-        pytest.skip("this machine loads every record before the first request gets through")
-    assert joining > 0
+        beats = two.metrics()["ocache_cluster_heartbeats_total"]
+        wait_for(lambda: two.metrics()["ocache_cluster_heartbeats_total"] > beats, 60, "a heartbeat")
+        assert one.sees(active=1, joining=1) and two.sees(active=1, joining=1)  # and it stays so
+        two.release()
+        all_see([one, two], active=2)
+    finally:
+        two.close()
 
 
 def test_a_node_without_peers_registers_alone(members):
     [one] = members(1)
     assert one.readiness() == (200, {"status": "ready"})
-    assert one.sees(active=1)
+    all_see([one], active=1)
 
 
 def test_two_processes_with_one_id_are_reported(members, tmp_path):

@@ -157,6 +157,7 @@ def test_a_name_may_be_advertised(tmp_path):
     n = Member(tmp_path / "n", "ocache-0", gossip[0], gossip, told)
     try:
         n.start()
+        all_see([n], active=1)
         assert [m.address for m in n.topology().nodes] == ["ocache-0.ocache-nodes.default.svc:9000"]
     finally:
         n.close()

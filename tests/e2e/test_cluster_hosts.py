@@ -182,6 +182,7 @@ def test_the_first_node_learns_from_the_second_where_it_is_reached(network, gues
     elsewhere(network[1])
     one, two = guests(1, ""), guests(2, f"{NETWORK}1:{GOSSIP}")
     one.start()
+    all_see([one], active=1)
     assert one.told() == {"node1": "10.78.0.1:9000"}
     two.start()
     for n in (one, two):
@@ -196,6 +197,7 @@ def test_seeds_whose_names_come_later_decide(network, guests, tmp_path):
     instead("/etc/hosts", "127.0.0.1 localhost\n", tmp_path)
     elsewhere(network[1])
     one, two = guests(1, f"later:{GOSSIP}").start(), guests(2, "").start()
+    all_see([one], active=1)
     assert one.told() == {"node1": "10.78.0.1:9000"}
     assert one.metrics()['ocache_cluster_seed_lookups_total{result="failed"}'] > 0
     with open("/etc/hosts", "a") as f:
@@ -240,6 +242,7 @@ def test_seeds_behind_srv_records_that_change(network, guests, tmp_path):
     instead("/etc/resolv.conf", f"nameserver {NETWORK}254\nsearch test\noptions timeout:1\n", tmp_path)
     # The first finds but itself, until the second is there.
     one = guests(1, service).start()
+    all_see([one], active=1)
     assert one.metrics()["ocache_cluster_isolated"] == 0
     two = guests(2, "").start()
     records[(service, SRV)].append(("two.test", GOSSIP))

@@ -297,7 +297,11 @@ def test_a_prometheus_that_scrapes_a_node_answers_every_panel_and_the_guide(new_
         silent = {title for title, exprs in expressions().items() if not all([query(plain(e)) for e in exprs])}
         assert silent <= quiet, silent - quiet
         assert [question for question, [e] in guide("metrics").items() if not query(e)] == []
-        rules = json.loads(http_get(api + "rules")[2])["data"]["groups"][0]["rules"]
+
+        def evaluated():
+            found = json.loads(http_get(api + "rules")[2])["data"]["groups"][0]["rules"]
+            return all(r["health"] != "unknown" for r in found) and found
+        rules = wait_for(evaluated, 60, "every rule to be evaluated")
         assert len(rules) > 10 and all(r["health"] == "ok" for r in rules)
         assert [r["name"] for r in rules if r["state"] != "inactive"] == []
     finally:

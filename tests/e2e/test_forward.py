@@ -200,15 +200,16 @@ def test_ttl_through_another_node(ring):
 @pytest.mark.parametrize("size", [10, 700_000])
 def test_json_put_with_its_time_behind_the_value(ring, size):
     value = pattern(size)
-    for i in range(6):
-        key = f"json-{size}-{i}"
-        body = json.dumps({"data": base64.b64encode(value).decode(), "ttlSeconds": 2})
+    keys = [f"json-{size}-{i}" for i in range(6)]
+    for key in keys:
+        body = json.dumps({"data": base64.b64encode(value).decode(), "ttlSeconds": 4})
         for via in ring.nodes:
             out = subprocess.run(["curl", "-sS", "-X", "POST", "--data-binary", "@-", via.url(f"/v1/cache/{key}")],
                                  input=body.encode(), capture_output=True, check=True).stdout
             assert json.loads(out) == {"success": True, "error": ""}
             with ring.owner(key).client() as c:
                 assert c.get(key) == value
+    for key in keys:
         with ring.owner(key).client() as c:
             wait_for(lambda: c.find(key) is None, 60, "its end")
 

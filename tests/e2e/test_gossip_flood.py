@@ -116,8 +116,9 @@ PACKET = b"\x01\x0e127.0.0.1:7000"
 PUSH_PULL = b"\x02\x06\x83" + raw("Join") + b"\xc3" + raw("Nodes") + b"\xce\x00\x00\xff\xff" + raw("UserStateLen") + b"\0"
 
 
-def undisturbed(nodes, seconds, meanwhile=lambda: None):
-    """For longer than the heartbeat timeout every node hears every other, and calls go through."""
+def undisturbed(nodes, seconds, meanwhile=lambda: time.sleep(0.1)):
+    """For longer than the heartbeat timeout every node hears every other, and calls go through. `meanwhile` sets the
+    pace of the looks."""
     end = time.monotonic() + seconds
     with nodes[1].client() as c:
         while time.monotonic() < end:

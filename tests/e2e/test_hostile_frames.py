@@ -293,7 +293,7 @@ def test_messages_that_do_not_parse(peer, path, fields):
 
 def test_overlong_varints_are_numbers(node, peer):
     """Ten bytes are the most; leading zeros within them are allowed."""
-    message = b"\x0a\x83\x80\x80\x80\x00abc" + b"\x10\x81\x80\x80\x80\x80\x80\x80\x80\x80\x00"
+    message = b"\x0a\x83\x80\x80\x80\x00abc" + b"\x10\xff\x80\x80\x80\x80\x80\x80\x80\x80\x00"  # for 127 s
     assert ask(peer, PUT_OBJECT, message + field(3, b"value")).status == OK
     with node.client() as c:
         assert c.get("abc") == b"value"
@@ -379,9 +379,9 @@ def test_edges_of_limits(peer, limit):
     ("", INTERNAL), ("1", INTERNAL), ("S", INTERNAL), ("-1S", INTERNAL), ("+1S", INTERNAL), ("1s", INTERNAL),
     ("1.5S", INTERNAL), ("100000000S", INTERNAL), ("0x1S", INTERNAL), ("1SS", INTERNAL)])
 def test_deadlines(peer, timeout, status):
-    peer.send(frame(HEADERS, END_HEADERS, 1, request(GET, ("grpc-timeout", timeout))))
-    if status != DEADLINE:
-        peer.send(frame(DATA, END_STREAM, 1, GET_MISS))
+    body = b"" if status == DEADLINE else frame(DATA, END_STREAM, 1, GET_MISS)
+    # In one piece: 99999999n are a tenth of a second.
+    peer.send(frame(HEADERS, END_HEADERS, 1, request(GET, ("grpc-timeout", timeout))) + body)
     assert peer.answer(1).status == status
 
 

@@ -376,19 +376,19 @@ def test_deadline_while_the_body_is_awaited(node):
 
 
 def test_calls_are_counted_as_grpc_calls_are(api, name):
-    def calls(method, status):
-        return api.node.metrics()[f'ocache_rpc_requests_total{{method="{method}",status="{status}"}}']
-    before = [calls("PutObject", "success"), calls("Get", "success"), calls("Get", "not_found"), calls("Put", "success"),
-              calls("PutObject", "invalid"), calls("List", "success")]
+    def calls():
+        m = api.node.metrics()
+        return [m[f'ocache_rpc_requests_total{{method="{method}",status="{status}"}}'] for method, status in (
+            ("PutObject", "success"), ("Get", "success"), ("Get", "not_found"), ("Put", "success"),
+            ("PutObject", "invalid"), ("List", "success"))]
+    before = calls()
     assert api.put(name, b"x").status == 200
     assert api("GET", f"/v1/cache/{name}").status == 200
     assert api.get_raw(f"{name}-not").status == 404
     assert api.raw(name, b"x").status == 200
     assert api("POST", f"/v1/cache/{name}", data=b"{").status == 400
     assert api("GET", "/v1/cache?limit=1").status == 200
-    after = [calls("PutObject", "success"), calls("Get", "success"), calls("Get", "not_found"), calls("Put", "success"),
-             calls("PutObject", "invalid"), calls("List", "success")]
-    assert [b - a for a, b in zip(before, after)] == [1] * 6
+    wait_for(lambda: calls() == [n + 1 for n in before], 60, "one more of each")
 
 
 # ---- raw bytes ----
@@ -539,11 +539,13 @@ def test_T1_raw_time_to_live(api, name):
     for i, (path, headers) in enumerate([("?ttl_seconds=2", {}), ("?ttlSeconds=2", {}), ("", {"X-Ttl-Seconds": "2"}),
                                          ("?ttl_seconds=2", {"X-Ttl-Seconds": "99"})]):
         assert api.raw(f"{name}-{i}", b"x", path, **headers).status == 200
+    assert api.get_raw(f"{name}-3").status == 200
     assert api.put(f"{name}-4", b"x", ttlSeconds=2).status == 200
     assert api.put(f"{name}-5", b"x", ttl_seconds="2").status == 200
-    assert api.get_raw(f"{name}-3").status == 200
-    for i in range(6):
-        wait_for(lambda: api.get_raw(f"{name}-{i}").status == 404, 60, "expiry")
+    with api.node.client() as c:
+        for i in range(6):
+            wait_for(lambda: c.find(f"{name}-{i}") is None, 60, "expiry")
+            assert api.get_raw(f"{name}-{i}").status == 404
     for path, headers in (("?ttl_seconds=x", {}), ("?ttl_seconds=1&ttlSeconds=1", {}), ("", {"X-Ttl-Seconds": "soon"})):
         assert unary_error(api.raw(name, b"x", path, **headers), 400, 3)
 

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from harness import pattern, stubs
+from harness import pattern, stubs, wait_for
 
 COUNTS = re.compile(r"requests: (\d+) total, (\d+) started, (\d+) done, (\d+) succeeded, (\d+) failed, (\d+) errored")
 STATUSES = re.compile(r"status codes: (\d+) 2xx, (\d+) 3xx, (\d+) 4xx, (\d+) 5xx")
@@ -32,13 +32,15 @@ def succeeded(node, method):
     return node.metrics()[f'ocache_rpc_requests_total{{method="{method}",status="success"}}']
 
 
-def grpc(node, method, message, requests, clients, streams, tmp_path, service="cache.CacheService"):
+def grpc(node, client, method, message, requests, clients, streams, tmp_path, service="cache.CacheService"):
     body = tmp_path / "body"
     body.write_bytes(b"\x00" + struct.pack(">I", len(message)) + message)
+    # A call is counted when its answer has left: the client's are, once one more on its connection is answered.
+    client.channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=30)
     before = succeeded(node, method)
     h2load(node.grpc_port, f"/{service}/{method}", requests, clients, streams,
            "-H", "content-type: application/grpc", "-H", "te: trailers", body=body)
-    assert succeeded(node, method) == before + requests
+    wait_for(lambda: succeeded(node, method) == before + requests, 60, "each call to be counted")
 
 
 @pytest.mark.parametrize("clients,streams", [(1, 1), (4, 8), (20, 100)])
@@ -49,9 +51,9 @@ def test_put_and_get(node, client, key, tmp_path, clients, streams, size):
     if clients == 1:
         requests //= 10
     pb = client.pb
-    grpc(node, "PutObject", pb.PutRequest(key=key, data=value).SerializeToString(), requests, clients, streams, tmp_path)
+    grpc(node, client, "PutObject", pb.PutRequest(key=key, data=value).SerializeToString(), requests, clients, streams, tmp_path)
     assert client.get(key) == value
-    grpc(node, "Get", pb.GetRequest(key=key).SerializeToString(), requests, clients, streams, tmp_path)
+    grpc(node, client, "Get", pb.GetRequest(key=key).SerializeToString(), requests, clients, streams, tmp_path)
     assert os.path.exists(f"/proc/{node.process.pid}")
 
 
@@ -84,7 +86,7 @@ def test_every_method_is_above():
 def test_method(node, client, key, tmp_path, method):
     client.put(key, b"value")
     pb, service = next((pb, s) for pb, s in services() if method in s.methods_by_name)
-    grpc(node, method, REQUESTS[method](pb, key).SerializeToString(), 2000, 8, 8, tmp_path, service.full_name)
+    grpc(node, client, method, REQUESTS[method](pb, key).SerializeToString(), 2000, 8, 8, tmp_path, service.full_name)
     assert client.find(key) == (None if method.startswith("Delete") else b"value")
 
 

@@ -97,6 +97,9 @@ def test_verbose(tmp_path, verbose):
             with pytest.raises(grpc.RpcError):
                 c.put("", b"")
         wait_for(lambda: nodes[0].metrics()["ocache_reclaimed_segments_total"] > 0, 60, "reclaim")
+        if verbose:
+            for text in ("syncs of the log", "segments removed", "values evicted", "exchanges with members, begun by"):
+                wait_for(lambda: any(text in t for t in notices(nodes[0], "DEBUG")), 60, text)
         for n in nodes:
             assert n.stop() == 0
         log = nodes[0].log()
@@ -109,8 +112,6 @@ def test_verbose(tmp_path, verbose):
         failed = [line for line in debug if line.startswith("DEBUG call failed")]
         assert len(failed) == 1, "a miss is no failure"
         assert re.match(r"DEBUG call failed method=/cache.CacheService/PutObject remote=127.0.0.1:\d+ .*code=INVALID_ARGUMENT", failed[0])
-        for text in ("syncs of the log", "segments removed", "values evicted", "exchanges with members, begun by"):
-            assert any(text in t for t in notices(nodes[0], "DEBUG")), (text, debug)
     finally:
         for n in nodes:
             n.close()

@@ -77,10 +77,14 @@ def test_every_series_moves(cluster):
             except OSError:
                 continue  # it is down
             for series, value in page.items():
-                series = re.sub(r'node_id="[^"]*"', 'node_id="…"', series)
-                if "_bucket{" not in series:
+                if "_bucket{" not in series and series not in moved:
+                    series = re.sub(r'node_id="[^"]*"', 'node_id="…"', series)
                     shown.add(series)
                     moved.update([series] if value else [])
+
+    def still():
+        reasons = [p for patterns in QUIET.values() for p in patterns]
+        return sorted(s for s in shown - moved if not any(re.search(p, s) for p in reasons))
 
     def read_small():
         with nodes[0].client() as c:
@@ -106,9 +110,9 @@ def test_every_series_moves(cluster):
                 c.put(f"durable/{i}", b"v")
         nodes[1].stop()
         wait_for(lambda: nodes[0].sees(active=2), 60, "the second node to leave")
+        wait_for(lambda: not still(), 60, f"the watchers to see {still()} move")
     finally:
         over.set()
         for w in watchers:
             w.join()
-    reasons = [p for patterns in QUIET.values() for p in patterns]
-    assert len(shown) > 200 and sorted(s for s in shown - moved if not any(re.search(p, s) for p in reasons)) == []
+    assert len(shown) > 200 and still() == []

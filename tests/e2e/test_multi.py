@@ -151,7 +151,7 @@ def test_from_the_device(new_node):
         assert got[-1] == (None, 0)
         m = n.metrics()
         assert m["ocache_cache_hits_total"] == len(sizes) and m["ocache_cache_misses_total"] == 1
-        assert m['ocache_rpc_requests_total{method="MultiGet",status="success"}'] == 1
+        wait_for(lambda: n.metrics()['ocache_rpc_requests_total{method="MultiGet",status="success"}'] == 1, what="the count")
 
 
 def test_chunks_of_a_key_are_of_one_version_while_it_is_overwritten(client, objects, key):
@@ -174,7 +174,7 @@ def test_chunks_of_a_key_are_of_one_version_while_it_is_overwritten(client, obje
         for _ in range(60):
             last = 0
             for value, version in objects.multi_get([key] * 5):
-                assert value is not None and len(set(value)) == 1
+                assert value and value == value[:1] * len(value)
                 assert version >= last  # read one after another
                 last = version
                 seen.add(version)
@@ -348,16 +348,19 @@ def test_tenants_are_apart(new_node, sync):
 def test_others_are_served_while_many_keys_go(new_node):
     n = new_node("-workers", "1")
     keys = [f"gone/{i:05d}" for i in range(30000)]
-    load(n, keys)
     with n.client() as c:
         objects = Objects(c)
         c.put("stays", b"here")
-        call = objects.stub.DeletePrefix.future(objects.pb.DeletePrefixRequest(prefix="gone/"), timeout=120)
-        served = 0
-        while not call.done():
-            assert c.get("stays") == b"here"
-            served += 1
-        assert call.result().deleted == len(keys)
+        for _ in range(5):  # another try when it was over before this process had its turn
+            load(n, keys)
+            call = objects.stub.DeletePrefix.future(objects.pb.DeletePrefixRequest(prefix="gone/"), timeout=120)
+            served = 0
+            while not call.done():
+                assert c.get("stays") == b"here"
+                served += 1
+            assert call.result().deleted == len(keys)
+            if served > 3:
+                break
         assert served > 3
         assert c.list_all() == ["stays"]
 
@@ -375,11 +378,12 @@ def test_a_cancelled_deletion_stops_on_the_way(new_node):
             gone, calls = n.metrics().get(deletes, 0), ended()
             call = objects.stub.DeletePrefix.future(objects.pb.DeletePrefixRequest(prefix="gone/"))
             wait_for(lambda: n.metrics().get(deletes, 0) > gone or call.done(), what="the first deletions")
-            if call.cancel():
+            call.cancel()  # that it succeeds here does not say that the node was still at it
+            wait_for(lambda: ended() > calls, what="the end of the call")
+            left = c.list_all("gone/")
+            if left:
                 break
             load(n, [f"gone/{i:05d}" for i in range(40000)])
-        wait_for(lambda: ended() > calls, what="the end of the call")
-        left = c.list_all("gone/")
         assert 0 < len(left) < 40000
         assert left == [f"gone/{i:05d}" for i in range(40000)][-len(left):]  # from the front, in order
         time_to_go_on = n.metrics()[deletes]

@@ -37,15 +37,17 @@ def test_mget_prints_values_and_absences_in_order(cli, client, key):
 def test_mget_of_more_keys_than_one_call_takes(node, cli, key):
     keys = [f"{key}{n:05d}" for n in range(2500)]
     load(node, keys[::3], b"there")
-    before = node.metrics().get('ocache_rpc_requests_total{method="MultiGet",status="success"}', 0)
+
+    def calls():
+        return node.metrics().get('ocache_rpc_requests_total{method="MultiGet",status="success"}', 0)
+    before = calls()
     assert cli.ok("mget", *keys) == shown([(k, b"there" if n % 3 == 0 else None) for n, k in enumerate(keys)])
     # By their number: 1000, 1000, 500.
-    after = node.metrics()['ocache_rpc_requests_total{method="MultiGet",status="success"}']
-    assert after - before == 3
+    wait_for(lambda: calls() == before + 3, what="three calls")
     # By their length: more than 512 KiB of keys.
     keys = [f"{key}{n}" + "x" * 60000 for n in range(20)]
     assert cli.ok("mget", *keys) == shown([(k, None) for k in keys])
-    assert node.metrics()['ocache_rpc_requests_total{method="MultiGet",status="success"}'] - after == 3
+    wait_for(lambda: calls() == before + 6, what="three more")
 
 
 def test_several_nodes_are_all_asked(new_node, tmp_path):

@@ -223,17 +223,15 @@ def test_F16_stop_lets_calls_in_progress_end(new_node):
         c.put("big", value)
         read = c.stub.Get(c.pb.GetRequest(key="big"))
         got = [next(read).data]
-        begun = threading.Event()
         rest = threading.Event()
 
         def messages():
             yield c.pb.PutRequest(key="up", data=value[:MIB])
-            begun.set()
             rest.wait(30)
             for i in range(MIB, len(value), MIB):
                 yield c.pb.PutRequest(data=value[i:i + MIB])
         write = c.stub.Put.future(messages())
-        assert begun.wait(30)
+        wait_for(lambda: len(n.disk_files()[1]) == 2, 60, "the upload's file")
         n.signal()
 
         late = itertools.count()
@@ -278,7 +276,7 @@ def test_F16_stop_is_bounded(new_node):
     n.start()
     with n.client() as c:
         assert c.list_all() == ["k"]
-    assert n.disk_files()[1] == []
+    wait_for(lambda: n.disk_files()[1] == [], 60, "the upload's file to go")
 
 
 def test_F16_second_signal_ends_at_once(new_node):
@@ -353,6 +351,7 @@ def test_metrics_are_well_formed_and_count(new_node):
         c.delete("a")
         c.list_all()
         error_of(lambda: c.put("", b""))
+    wait_for(lambda: n.metrics()['ocache_rpc_duration_ms_count{method="PutObject"}'] >= 3, 60, "the last call to be counted")
     _, headers, body = http_get(n.url("/metrics"))
     assert headers["Content-Type"].startswith("text/plain; version=0.0.4")
     families = {f.name: f for f in text_string_to_metric_families(body.decode())}
@@ -397,7 +396,7 @@ def test_idle_costs_little(new_node):
         time.sleep(seconds)  # what is measured is a stretch of doing nothing
         return n.cpu_seconds() - before
     # The best of three: what a busy machine adds is not ours.
-    assert min(used_in(2) for _ in range(3)) / 2 < 0.003
+    assert any(used_in(2) / 2 < 0.003 for _ in range(3))
 
 
 def test_log_says_what_matters(new_node):

@@ -137,8 +137,9 @@ def test_wrong_authority_name_and_time(new_node, pki):
     # The CLI without TLS, and one that trusts what the system trusts.
     assert "Unavailable" in Cli(f"localhost:{n.grpc_port}").fails("get", "k")
     assert "not accepted" in Cli(f"localhost:{n.grpc_port}").fails("get", "k", "--tls")
+    wait_for(lambda: handshakes(n)["failed"] >= 4, 60, "the node to hear that clients gave up")
     found = handshakes(n)
-    assert found["ok"] >= 2 and found["failed"] >= 4 and found["client_certificate"] == 0
+    assert found["ok"] >= 2 and found["client_certificate"] == 0
     assert n.stop() == 0
 
 
@@ -270,7 +271,7 @@ def test_handshakes_count_as_connections(new_node, pki):
 
 
 def test_reload_under_load(new_node, pki):
-    """Certificates change every tenth of a second under load; no call fails, and no connection is ended."""
+    """Certificates change twenty times under load; no call fails, and no connection is ended."""
     pki.copy("node", "live")
     n = start(new_node, pki, cert="live")
     ends, errors, done, states = threading.Event(), [], [0], []
@@ -308,10 +309,11 @@ def test_reload_under_load(new_node, pki):
     for t in threads:
         t.start()
     try:
+        wait_for(lambda: states.count(grpc.ChannelConnectivity.READY) >= 3 or errors, 60, "the connections")
         for i in range(20):
             pki.copy("second" if i % 2 == 0 else "node", "live")
             assert "reloaded" in reload(n)
-            time.sleep(0.05)
+            wait_for(lambda before=done[0]: done[0] > before or errors, 60, "a call after the reload")
     finally:
         ends.set()
         for t in threads:

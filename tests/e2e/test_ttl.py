@@ -143,7 +143,7 @@ def test_T5_expired_keys_leave_the_index(new_node):
     with n.client() as c:
         c.put("stays", b"v")
         for i in range(50):
-            c.put(f"goes{i}", b"v", ttl=2)
+            c.put(f"goes{i}", b"v", ttl=4)
         assert n.metrics()["ocache_keys_total"] == 51
         wait_for(lambda: n.metrics()["ocache_keys_total"] == 1, 60, "the sweep")
         assert n.metrics()["ocache_bytes_total"] == 1
@@ -153,7 +153,7 @@ def test_T5_expired_value_files_are_removed(new_node):
     n = new_node()
     with n.client() as c:
         for i in range(5):
-            c.put(f"k{i}", pattern(CHUNK + 1, i), ttl=1)
+            c.put(f"k{i}", pattern(CHUNK + 1, i), ttl=4)
         assert len(n.disk_files()[1]) == 5
         wait_for(lambda: len(n.disk_files()[1]) == 0, 60, "the value files to go")
 
@@ -244,12 +244,13 @@ def test_T7_steps_over_hours_and_crashes(new_node, tmp_path):
         with n.client() as c:
             if turn > 0:
                 assert c.find("hot") == pattern(9000, turn - 1), step
+            hot = pattern(9000, turn)
             for part in range(3):  # and it is stepped while the node runs
-                c.put("hot", pattern(9000, turn))
+                c.put("hot", hot)
                 for _ in range(150):
                     c.put(f"cold/{fill}", pattern(30000, fill))
                     fill += 1
-                    assert c.find("hot") == pattern(9000, turn)
+                    assert c.find("hot") == hot
                 clock.step(step + (-1800, 1800, 0)[part])
             values = [c.find(f"cold/{i}") for i in range(fill)]
             assert all(v is None or v == pattern(30000, i) for i, v in enumerate(values))

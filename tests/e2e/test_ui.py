@@ -125,7 +125,7 @@ def test_a_node_that_expects_others_and_sees_none_says_so(tmp_path):
     try:
         n.start()
         wait_for(lambda: data(n)["cluster"]["isolated"], 60, "isolation")
-        assert [m["state"] for m in data(n)["cluster"]["nodes"]] == ["active"]
+        ring_of(n, lambda c: [m["state"] for m in c["nodes"]] == ["active"])
     finally:
         n.close()
 

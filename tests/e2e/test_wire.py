@@ -2,6 +2,7 @@
 of the h2 library as an independent implementation (row F15 of docs/design/acceptance.md)."""
 
 import os
+import select
 import socket
 import struct
 import threading
@@ -294,7 +295,7 @@ def test_F7_half_a_message_then_reset(node, client, key):
 
 def test_F7_half_a_message_then_lost_connection(node, client, key):
     client.put(key, b"old")
-    files = len(node.disk_files()[1])
+    files = set(node.disk_files()[1])  # those of earlier tests may be on their way out
     with H2(node.grpc_port) as c:
         s = c.start("Put")
         c.send(s, put_request(key, pattern(3 * MIB))[:2 * MIB])
@@ -302,7 +303,7 @@ def test_F7_half_a_message_then_lost_connection(node, client, key):
         c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     wait_for(lambda: node.metrics()['ocache_buffer_used_bytes{size="bulk"}'] == 0, 60, "buffers")
     assert client.get(key) == b"old"
-    wait_for(lambda: len(node.disk_files()[1]) == files, 60, "the upload's file to go")
+    wait_for(lambda: set(node.disk_files()[1]) <= files, 60, "the upload's file to go")
 
 
 def test_reader_that_vanishes(node, client, key):
@@ -415,16 +416,10 @@ def test_connections_over_the_limit_are_closed(new_node):
     with n.client() as c:
         c.put("k", b"v")
         others = [raw_connection(n.grpc_port) for _ in range(10)]
-        closed = 0
+        ends = select.poll()
         for s in others:
-            s.settimeout(0.5)
-            try:
-                closed += s.recv(1) == b""
-            except ConnectionResetError:
-                closed += 1
-            except TimeoutError:
-                pass
-        assert closed >= 6
+            ends.register(s, select.POLLRDHUP)
+        wait_for(lambda: len(ends.poll(0)) >= 6, 60, "six to be closed")
         assert c.get("k") == b"v"
         for s in others:
             s.close()
