@@ -79,7 +79,7 @@ static const struct oc_pb_stream_config stream = {.bulk_field = PUT_DATA,
 enum peek { PEEK_MORE, PEEK_KEY, PEEK_ODD, PEEK_LATE };
 
 /* Up to the value's field, or the end of the message. ODD: what a node serves (and refuses) by
- * itself; LATE: the value comes first. */
+ * itself; LATE: the value comes first, or an unknown field that only the full parser gets past. */
 static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key, int64_t *ret_ttl) {
     const uint8_t *p = in.p, *end = in.p + in.len;
     bool key_seen = false;
@@ -107,14 +107,14 @@ static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key, in
                 return key_seen ? PEEK_KEY : PEEK_LATE;
             }
             if (i == 0 && (v[0] & 7) != OC_PB_VARINT && (v[0] & 7) != OC_PB_LEN) {
-                return PEEK_ODD;
+                return PEEK_LATE;
             }
         }
         if (v[0] == (PUT_TTL << 3 | OC_PB_VARINT)) {
             *ret_ttl = (int64_t)v[1];
         } else if ((v[0] & 7) == OC_PB_LEN) {
             if (v[1] > UNDECIDED_MAX) {
-                return PEEK_ODD;
+                return v[0] == (PUT_KEY << 3 | OC_PB_LEN) ? PEEK_ODD : PEEK_LATE;
             }
             if (v[1] > (uint64_t)(end - p)) {
                 return whole ? PEEK_ODD : PEEK_MORE;
@@ -570,7 +570,7 @@ static bool decide(struct oc_call *call, struct put *op, struct oc_span bytes, u
     if (p == PEEK_MORE && bytes.len < UNDECIDED_MAX) {
         return false;
     }
-    if (p == PEEK_LATE) {
+    if (p == PEEK_LATE || p == PEEK_MORE) {
         op = op != NULL ? op : put_new(call);
         if (op != NULL) {
             op->undecided = false;
@@ -615,6 +615,26 @@ static bool decide(struct oc_call *call, struct put *op, struct oc_span bytes, u
     return true;
 }
 
+/* More of a first message whose key was cut. A piece may be of any length: what lies behind the
+ * bytes that decide goes to whoever serves the call then. */
+static void gather(struct put *op, struct oc_span bytes, bool last) {
+    struct oc_call *call = op->call;
+    uint64_t message_len = op->message_len;
+    size_t room = op->head.max_bytes - op->head.len;
+    size_t n = bytes.len < room ? bytes.len : room;
+
+    if (oc_buf_append(&op->head, bytes.p, n) != 0 || !charge(op)) {
+        end(op, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
+        return;
+    }
+    bool decided = decide(call, op, oc_buf_span(&op->head), message_len, last && n == bytes.len);
+    if (n < bytes.len && !oc_call_finished(call)) {
+        OC_CHECK(decided); /* a full head has more than UNDECIDED_MAX */
+        oc_call_method(call)->piece(call, oc_span(bytes.p + n, bytes.len - n), message_len, false,
+                                    last);
+    }
+}
+
 void oc_forward_put_piece(struct oc_call *call, struct oc_span bytes, uint64_t message_len,
                           bool first, bool last) {
     struct put *op = (struct put *)oc_call_user(call);
@@ -647,11 +667,7 @@ void oc_forward_put_piece(struct oc_call *call, struct oc_span bytes, uint64_t m
         op->undecided = true;
         op->message_len = message_len;
     }
-    if (oc_buf_append(&op->head, bytes.p, bytes.len) != 0 || !charge(op)) {
-        end(op, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
-        return;
-    }
-    (void)decide(call, op, oc_buf_span(&op->head), op->message_len, last);
+    gather(op, bytes, last);
 }
 
 void oc_forward_put_half_closed(struct oc_call *call) {

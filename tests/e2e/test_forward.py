@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from cli import PyServer
-from h2raw import Peer, grpc_message
+from h2raw import DATA, END_STREAM, Peer, field, frame, grpc_message
 from harness import error_of, http_get, pattern, raw_connection, stubs, wait_for
 from ring import Ring
 
@@ -184,6 +184,34 @@ def test_a_value_without_a_key_or_too_much_of_it_is_refused(ring):
         m = via.metrics()
         assert 124 << 20 < m["ocache_cluster_forward_used_bytes"] <= 128 << 20 and m["ocache_cluster_forward_denied_total"] > 0
     wait_for(lambda: all(n.metrics().get("ocache_cluster_forward_used_bytes", 0) == 0 for n in ring.nodes), 30, "nothing is held")
+
+
+@pytest.mark.parametrize("own", [False, True])
+def test_a_key_cut_by_the_network_with_a_long_piece_behind_it(ring, own):
+    via, owner = ring.nodes[0], ring.nodes[0 if own else 1]
+    key = ring.key_of(owner, "cut")
+    with Peer(via.grpc_port) as p, owner.client() as c:
+        for i in range(40):  # every cut, and often enough for TCP's window to take the rest at once
+            stream, cut, value = 2 * i + 1, 6 + i % (len(key) + 2), pattern(250_000, i)
+            message = grpc_message(field(1, key.encode()) + field(3, value))
+            p.call(stream, "/cache.CacheService/PutObject", raw=message[:cut], end=False)
+            p.read(lambda: p.window >= len(message), what="window")
+            p.window -= len(message)
+            p.send(frame(DATA, END_STREAM, stream, message[cut:]))
+            assert (p.answer(stream).status, p.answer(stream).message) == (0, "")
+            assert c.get(key) == value
+
+
+@pytest.mark.parametrize("size", [10, 700_000])
+@pytest.mark.parametrize("unknown", [b"\x49" + bytes(8), b"\x4d" + bytes(4), field(9, bytes(100_000)), field(9, bytes(50_000)) * 8],
+                         ids=["fixed64", "fixed32", "long", "many"])
+def test_unknown_fields_do_not_keep_a_put_from_its_owner(ring, key, unknown, size):
+    via, owner = ring.nodes[:2]
+    key, value = ring.key_of(owner, key), pattern(size)
+    with via.client() as c:
+        c.channel.unary_unary("/cache.CacheService/PutObject")(field(1, key.encode()) + unknown + field(3, value), timeout=30)
+        assert c.get(key) == value
+    assert not holds(via, key)
 
 
 def test_ttl_through_another_node(ring):
