@@ -11,7 +11,7 @@ add_project_arguments(cc.get_supported_arguments(
   '-Wshadow', '-Wstrict-prototypes', '-Wmissing-prototypes', '-Wconversion', '-Wcast-qual',
   '-Wformat=2', '-Wvla', '-Wundef', '-Wimplicit-fallthrough',
   '-fno-strict-aliasing', '-fno-omit-frame-pointer', '-fstack-protector-strong',
-  '-fcf-protection'), language: 'c')
+  '-fcf-protection', '-fno-semantic-interposition', '-fno-plt'), language: 'c')
 if host_machine.cpu_family() == 'x86_64'
   add_project_arguments(cc.get_supported_arguments('-march=x86-64-v2'), language: 'c')
 endif

@@ -50,7 +50,7 @@ static void mem_free(void *p, void *user) {
     }
     struct h2_mem_head *h = (struct h2_mem_head *)p - 1;
     size_t c = h->size_class;
-    if (c == H2_MEM_CLASSES || mem->kept[c] >= mem->keep_bytes / ((c + 1) * CLASS_BYTES)) {
+    if (c == H2_MEM_CLASSES || (mem->kept[c] + 1) * (c + 1) * CLASS_BYTES > mem->keep_bytes) {
         free(h);
         return;
     }

@@ -7,6 +7,15 @@
 #include "base/err.h"
 #include "core/index/node.h"
 
+#define LEAF_FIND_BYTES offsetof(struct oc_leaf, heads) /* what oc_leaf_find reads of a leaf */
+
+static void hints_clear(struct oc_index *ix) {
+    ix->hints.leaves_freed = ix->slabs.leaves_freed;
+    for (unsigned i = 0; i < OC_LEAF_HINTS; i++) {
+        ix->hints.leaves[i] = OC_SLAB_NONE;
+    }
+}
+
 struct oc_index *oc_index_new(void) {
     struct oc_index *ix = calloc(1, sizeof *ix);
 
@@ -15,6 +24,7 @@ struct oc_index *oc_index_new(void) {
         ix->root = OC_SLAB_NONE;
         ix->run_leaf = OC_SLAB_NONE;
         oc_slabs_init(&ix->slabs);
+        hints_clear(ix);
     }
     return ix;
 }
@@ -111,53 +121,79 @@ static void leaf_below(const struct oc_index *ix, struct oc_span key, size_t byt
     }
 }
 
-/* The hash is computed while the leaf's lines are on their way. */
-static unsigned leaf_and_slot(const struct oc_index *ix, struct oc_span key, size_t bytes,
-                              struct oc_path *path, uint8_t *print) {
-    leaf_below(ix, key, bytes, path);
-    *print = oc_fingerprint(key);
-    return oc_leaf_find(ix, oc_leaf_at(ix, path->leaf), key, *print);
+/* NULL: none. */
+static const struct oc_leaf *hinted_leaf(const struct oc_index *ix, uint8_t print) {
+    const struct oc_leaf_hints *h = &ix->hints;
+    unsigned at = print % OC_LEAF_HINTS;
+
+    if (h->prints[at] != print || h->leaves[at] == OC_SLAB_NONE ||
+        h->leaves_freed != ix->slabs.leaves_freed) {
+        return NULL;
+    }
+    const struct oc_leaf *l = oc_leaf_at(ix, h->leaves[at]);
+    OC_CHECK(l->kind == OC_NODE_LEAF);
+    return l;
+}
+
+static struct oc_item *item_in(const struct oc_index *ix, const struct oc_leaf *l,
+                               struct oc_span key, uint8_t print) {
+    unsigned slot = l == NULL ? OC_LEAF_SLOTS : oc_leaf_find(ix, l, key, print);
+
+    return slot == OC_LEAF_SLOTS ? NULL : oc_item_at(ix, l->items[slot]);
+}
+
+/* In an index that is not empty. NULL: not there, and `path` leads to the leaf where it would be.
+ */
+static struct oc_item *item_search(const struct oc_index *ix, struct oc_span key, uint8_t print,
+                                   size_t leaf_bytes, struct oc_path *path) {
+    struct oc_item *it = item_in(ix, hinted_leaf(ix, print), key, print);
+
+    if (it != NULL) {
+        return it;
+    }
+    leaf_below(ix, key, leaf_bytes, path);
+    return item_in(ix, oc_leaf_at(ix, path->leaf), key, print);
 }
 
 /* NULL: not there. */
-static struct oc_item *item_find(const struct oc_index *ix, struct oc_span key,
-                                 struct oc_path *path, unsigned *slot) {
-    uint8_t print;
+static struct oc_item *item_find(const struct oc_index *ix, struct oc_span key) {
+    struct oc_path path;
 
     OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
     if (ix->root == OC_SLAB_NONE) {
         return NULL;
     }
-    *slot = leaf_and_slot(ix, key, offsetof(struct oc_leaf, heads), path, &print);
-    if (*slot == OC_LEAF_SLOTS) {
-        return NULL;
-    }
-    return oc_item_at(ix, oc_leaf_at(ix, path->leaf)->items[*slot]);
+    return item_search(ix, key, oc_fingerprint(key), LEAF_FIND_BYTES, &path);
 }
 
-void oc_index_prefetch(const struct oc_index *ix, struct oc_span key) {
+void oc_index_prefetch(struct oc_index *ix, struct oc_span key) {
     struct oc_path path;
 
     OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
-    if (ix->root != OC_SLAB_NONE) {
-        leaf_below(ix, key, offsetof(struct oc_leaf, heads), &path);
+    if (ix->root == OC_SLAB_NONE) {
+        return;
     }
+    leaf_below(ix, key, LEAF_FIND_BYTES, &path);
+    if (ix->hints.leaves_freed != ix->slabs.leaves_freed) {
+        hints_clear(ix);
+    }
+    uint8_t print = oc_fingerprint(key);
+    ix->hints.leaves[print % OC_LEAF_HINTS] = path.leaf;
+    ix->hints.prints[print % OC_LEAF_HINTS] = print;
 }
 
 void oc_index_prefetch_items(const struct oc_index *ix, struct oc_span key) {
-    struct oc_path path;
-
     OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
-    if (ix->root != OC_SLAB_NONE) {
-        oc_descend(ix, key, &path);
-        oc_leaf_prefetch_items(ix, oc_leaf_at(ix, path.leaf), oc_fingerprint(key));
+    uint8_t print = oc_fingerprint(key);
+    const struct oc_leaf *l = hinted_leaf(ix, print);
+
+    if (l != NULL) {
+        oc_leaf_prefetch_items(ix, l, print);
     }
 }
 
 bool oc_index_find(const struct oc_index *ix, struct oc_span key, struct oc_entry *ret) {
-    struct oc_path path;
-    unsigned slot;
-    const struct oc_item *it = item_find(ix, key, &path, &slot);
+    const struct oc_item *it = item_find(ix, key);
 
     if (it != NULL) {
         oc_item_load(it, ret);
@@ -175,9 +211,7 @@ static void count_reads(struct oc_item *it, unsigned reads) {
 }
 
 bool oc_index_find_read(struct oc_index *ix, struct oc_span key, struct oc_entry *ret) {
-    struct oc_path path;
-    unsigned slot;
-    struct oc_item *it = item_find(ix, key, &path, &slot);
+    struct oc_item *it = item_find(ix, key);
 
     if (it == NULL) {
         return false;
@@ -188,9 +222,7 @@ bool oc_index_find_read(struct oc_index *ix, struct oc_span key, struct oc_entry
 }
 
 void oc_index_add_reads(struct oc_index *ix, struct oc_span key, unsigned reads) {
-    struct oc_path path;
-    unsigned slot;
-    struct oc_item *it = reads > 0 ? item_find(ix, key, &path, &slot) : NULL;
+    struct oc_item *it = reads > 0 ? item_find(ix, key) : NULL;
 
     if (it != NULL) {
         count_reads(it, reads);
@@ -301,8 +333,6 @@ int oc_index_apply(struct oc_index *ix, struct oc_span key, const struct oc_entr
                    struct oc_entry *old, bool *old_present) {
     struct oc_path path;
     struct oc_entry was;
-    unsigned slot;
-    uint8_t print;
     int rc;
 
     OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
@@ -312,32 +342,29 @@ int oc_index_apply(struct oc_index *ix, struct oc_span key, const struct oc_entr
     if (ix->root == OC_SLAB_NONE && !root_new(ix)) {
         return OC_E_EXHAUSTED;
     }
-    slot = leaf_and_slot(ix, key, sizeof(struct oc_leaf), &path, &print);
-    if (slot == OC_LEAF_SLOTS) {
+    uint8_t print = oc_fingerprint(key);
+    struct oc_item *it = item_search(ix, key, print, sizeof(struct oc_leaf), &path);
+    if (it == NULL) {
         rc = insert(ix, key, e, &path, print);
         if (rc != 0) {
             root_drop_empty(ix);
             return rc;
         }
     } else {
-        struct oc_item *it = oc_item_at(ix, oc_leaf_at(ix, path.leaf)->items[slot]);
-
         oc_item_load(it, &was);
         rc = meet(ix, it, &was, e);
     }
     if (old != NULL) {
-        *old_present = slot != OC_LEAF_SLOTS;
-        *old = slot != OC_LEAF_SLOTS ? was : *old;
+        *old_present = it != NULL;
+        *old = it != NULL ? was : *old;
     }
-    return slot == OC_LEAF_SLOTS ? 1 : rc;
+    return it == NULL ? 1 : rc;
 }
 
 bool oc_index_update(struct oc_index *ix, struct oc_span key, uint64_t version,
                      const struct oc_entry *e) {
-    struct oc_path path;
     struct oc_entry was;
-    unsigned slot;
-    struct oc_item *it = item_find(ix, key, &path, &slot);
+    struct oc_item *it = item_find(ix, key);
 
     if (it == NULL || it->version != version || e->version != version || !oc_entry_ok(key, e)) {
         return false;
@@ -350,16 +377,19 @@ bool oc_index_update(struct oc_index *ix, struct oc_span key, uint64_t version,
 bool oc_index_remove(struct oc_index *ix, struct oc_span key, uint64_t version) {
     struct oc_path path;
     struct oc_entry was;
-    unsigned slot;
-    const struct oc_item *it = item_find(ix, key, &path, &slot);
-    struct oc_leaf *l;
 
-    if (it == NULL || it->version != version) {
+    OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
+    if (ix->root == OC_SLAB_NONE) {
         return false;
     }
-    oc_item_load(it, &was);
-    stats_drop(&ix->stats, it->key_len, &was);
-    l = oc_leaf_at(ix, path.leaf);
+    leaf_below(ix, key, LEAF_FIND_BYTES, &path);
+    struct oc_leaf *l = oc_leaf_at(ix, path.leaf);
+    unsigned slot = oc_leaf_find(ix, l, key, oc_fingerprint(key));
+    if (slot == OC_LEAF_SLOTS || oc_item_at(ix, l->items[slot])->version != version) {
+        return false;
+    }
+    oc_item_load(oc_item_at(ix, l->items[slot]), &was);
+    stats_drop(&ix->stats, key.len, &was);
     oc_slabs_free(&ix->slabs, l->items[slot]);
     oc_leaf_remove(l, slot);
     oc_tree_shrink(ix, &path);

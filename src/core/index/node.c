@@ -334,11 +334,15 @@ void oc_leaf_remove(struct oc_leaf *l, unsigned slot) {
 
 /* ---- the way down ---- */
 
-/* All lines at once: one wait, where a search that finds its way line by line would wait thrice. */
+/* All lines at once: one wait, where a search that finds its way line by line would wait thrice.
+ * But for the tails, of which child_in_run fetches the few that it needs. */
 static void prefetch_inner(const struct oc_inner *n) {
     const char *p = (const char *)n;
 
-    for (size_t at = 0; at < sizeof *n; at += 64) {
+    for (size_t at = 0; at < offsetof(struct oc_inner, tails); at += 64) {
+        __builtin_prefetch(p + at);
+    }
+    for (size_t at = offsetof(struct oc_inner, skips) / 64 * 64; at < sizeof *n; at += 64) {
         __builtin_prefetch(p + at);
     }
 }

@@ -80,6 +80,16 @@ struct oc_separator {
 
 static_assert(offsetof(struct oc_separator, bytes) == 3, "slab.c marks freed separators at byte 2");
 
+/* The leaves that oc_index_prefetch came down to, by the key's fingerprint, so that the lookup
+ * behind it need not go down again. A guess only: keys move between leaves and share hints, so a
+ * key that is not in its hinted leaf is searched from the root. */
+#define OC_LEAF_HINTS 8u /* a batch of 32 keys has few in one shard */
+struct oc_leaf_hints {
+    uint64_t leaves_freed;          /* of the slabs when these were noted; another: all are void */
+    uint32_t leaves[OC_LEAF_HINTS]; /* OC_SLAB_NONE: none */
+    uint8_t prints[OC_LEAF_HINTS];
+};
+
 struct oc_index {
     uint32_t magic;
     uint32_t root;   /* OC_SLAB_NONE: no keys */
@@ -89,6 +99,7 @@ struct oc_index {
     uint32_t run_leaf;
     uint32_t run_slot;
     uint32_t run_len;
+    struct oc_leaf_hints hints;
     struct oc_slabs slabs;
     struct oc_index_stats stats; /* all but memory_bytes */
 };

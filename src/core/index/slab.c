@@ -539,6 +539,7 @@ void oc_slabs_free(struct oc_slabs *s, uint32_t handle) {
     p[freed_mark_at(class_id)] = OC_SLAB_FREED;
     b->free_head = (uint16_t)slot;
     c->slots_used--;
+    s->leaves_freed += kind_of(class_id) == OC_SLAB_LEAF;
     if (b->used > 1) {
         set_used(s, c, id, b->used - 1u);
     } else {

@@ -92,6 +92,7 @@ struct oc_slabs {
     uint32_t blocks_idle;
     uint32_t trim_next; /* chunk to look at next for idle blocks */
     uint32_t groups_used;
+    uint64_t leaves_freed; /* while it stays the same, a handle of a leaf stays one */
     struct oc_slab_class *groups[OC_SLAB_GROUPS];
     uint32_t sparse[OC_SLAB_KINDS]; /* class that wants compaction; OC_SLAB_NONE: none */
     /* Tests: asked before everything that can fail for want of memory; true makes it fail. */

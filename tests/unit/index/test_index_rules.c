@@ -488,6 +488,45 @@ static void test_reads_are_counted(void **state) {
     oc_index_free(ix);
 }
 
+#define HINTED_KEYS 3000u /* some dozens of leaves */
+
+/* All numbered keys but `spared` are put, or removed. */
+static void change_others(struct oc_index *ix, unsigned spared, bool add) {
+    char key[16];
+
+    for (unsigned i = 0; i < HINTED_KEYS; i++) {
+        (void)snprintf(key, sizeof key, "%05u", i);
+        if (i != spared) {
+            assert_true(add ? put(ix, key, 1) == 1 : oc_index_remove(ix, oc_span_str(key), 1));
+        }
+    }
+}
+
+/* Between a prefetch and its lookup the key's leaf is split, merged away, and freed. */
+static void test_prefetch_survives_changes(void **state) {
+    struct oc_index *ix = oc_index_new();
+    char key[16];
+
+    (void)state;
+    for (unsigned i = 0; i < HINTED_KEYS; i += 333) {
+        (void)snprintf(key, sizeof key, "%05u", i);
+        assert_int_equal(put(ix, key, 1), 1);
+        for (uint64_t version = 1; version <= 2; version++) {
+            oc_index_prefetch(ix, oc_span_str(key));
+            change_others(ix, i, version == 1);
+            oc_index_prefetch_items(ix, oc_span_str(key));
+            assert_int_equal(version_of(ix, key), version);
+            assert_int_equal(put(ix, key, version + 1), 1);
+            oc_index_validate(ix);
+        }
+        oc_index_prefetch(ix, oc_span_str(key));
+        assert_true(oc_index_remove(ix, oc_span_str(key), 3));
+        oc_index_prefetch_items(ix, oc_span_str(key));
+        assert_int_equal(version_of(ix, key), 0);
+    }
+    oc_index_free(ix);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_apply_greater_only),
@@ -496,6 +535,7 @@ int main(void) {
         cmocka_unit_test(test_older_is_marked_in_any_order),
         cmocka_unit_test(test_copies_of_one_record),
         cmocka_unit_test(test_reads_are_counted),
+        cmocka_unit_test(test_prefetch_survives_changes),
         cmocka_unit_test(test_walk_boundaries),
         cmocka_unit_test(test_sweep_while_it_changes),
         cmocka_unit_test(test_sweep_stops),
