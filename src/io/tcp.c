@@ -14,8 +14,9 @@
 #include "base/check.h"
 #include "io/tls_impl.h"
 
-/* Bytes that one connection may read per turn, so that one fast peer does not starve the others. */
-#define READ_TURN_BYTES ((size_t)1024 * 1024)
+/* Bytes that one connection may read per turn, so that one fast peer does not starve the others,
+ * nor a mover wait long for its next job. */
+#define READ_TURN_BYTES ((size_t)256 * 1024)
 /* Unread bytes thrown away at an orderly close: see close_socket. */
 #define CLOSE_DISCARD_ROUNDS 4
 /* How long a closed connection may take for what TLS has encrypted already. */

@@ -25,6 +25,9 @@ static_assert(HOT_AT >= OC_CACHE_GET_RESPONSE_HEAD_MAX &&
  * cache for the send that follows; the bound keeps small requests of the same turn from waiting
  * long. */
 #define INLINE_TURN_BYTES (4 * OC_CHUNK_BYTES)
+/* With more than this to go a get is left to the movers: so much is in no CPU's cache, and is
+ * better read and verified on another CPU while this one sends. */
+#define INLINE_REST_BYTES (16 * OC_CHUNK_BYTES)
 /* Buffers of one large get while there are many: those being read and a send queue full of them. */
 #define BUFFERS_MAX 6u
 
@@ -491,7 +494,7 @@ static void gave_up(struct oc_svc_waiter *waiter) {
 static bool read_inline(struct oc_svc_get *op) {
     struct piece p = {0};
 
-    if (!op->bulk || op->w->inline_left < OC_CHUNK_BYTES) {
+    if (!op->bulk || op->w->inline_left < OC_CHUNK_BYTES || op->end - op->pos > INLINE_REST_BYTES) {
         return false;
     }
     if (op->reader == NULL &&

@@ -191,6 +191,10 @@ bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes);
 /* Full chunks of an upload that wait for a mover. A peer can only send as much as its window
  * allows, so this is more than any upload needs; one that would need more is refused. */
 #define OC_SVC_CHUNKS 64u
+/* With so many of them the peer gets no window back: enough that the mover has work until the next
+ * bytes have come, or, while buffers are scarce, one being written and one behind it. */
+#define OC_SVC_CHUNKS_AHEAD        16u
+#define OC_SVC_CHUNKS_AHEAD_SCARCE 2u
 
 struct oc_svc_write {
     struct oc_list link; /* in the worker's pending list or a commit's */

@@ -139,9 +139,14 @@ void oc_svc_write_fail(struct oc_svc_write *op, int code, const char *text) {
     }
 }
 
+static bool takes_more(const struct oc_svc_write *op) {
+    return op->chunk_count < OC_SVC_CHUNKS_AHEAD_SCARCE ||
+           (op->chunk_count < OC_SVC_CHUNKS_AHEAD && !oc_svc_buffers_scarce(op->w));
+}
+
 void oc_svc_write_credit(struct oc_svc_write *op, size_t bytes) {
     op->unconsumed += bytes;
-    if (op->call != NULL && !op->waiting && op->chunk_count < 2 && op->unconsumed > 0) {
+    if (op->call != NULL && !op->waiting && op->unconsumed > 0 && takes_more(op)) {
         size_t n = op->unconsumed;
 
         op->unconsumed = 0;

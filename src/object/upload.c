@@ -1,10 +1,10 @@
 /* Uploads: values of more than one chunk, written by movers to a value file while they arrive. One
- * task of an upload runs at a time and takes up to two chunks; while it runs the next ones collect.
- * The window is held back while two chunks are on their way (oc_svc_write_credit), so an upload
- * holds three buffers and what the peer's window allowed. */
+ * task of an upload runs at a time and takes the chunks that wait; while it runs the next ones
+ * collect. The window is held back while OC_SVC_CHUNKS_AHEAD are on their way, so an upload holds
+ * so many buffers, the one being filled, and what the peer's window allowed. */
 #include "object/internal.h"
 
-#define CHUNKS_AT_WORK 2u
+#define CHUNKS_AT_WORK (OC_SVC_CHUNKS_AHEAD / 2)
 
 static void start(struct oc_svc_write *op);
 
