@@ -1,7 +1,7 @@
 /* A gRPC load generator on bare nghttp2, independent of our client: one thread, one epoll.
  *
  *   load ADDR:PORT OP -n REQUESTS -c CONNECTIONS -m STREAMS [-k KEYS] [-s VALUE_BYTES] [-r SEED]
- * [-u]
+ *        [-u] [-a USER_AGENT]
  *
  * OP: put      PutObject of VALUE_BYTES (small), key user%016x of a uniform key number
  *     preload  as put, but every key once, in order (REQUESTS is set to KEYS)
@@ -10,7 +10,8 @@
  *     topology GetTopology, an answer of at least VALUE_BYTES
  * Every answer must have grpc-status 0 and, for get and topology, VALUE_BYTES bytes; the value
  * bytes follow from the key number, so for small values each one is compared (not with -u: the echo
- * server's answers are made up). Prints one JSON line. */
+ * server's answers are made up). With -a a small request has the two further header fields that
+ * h2load always sends, user-agent and content-length. Prints one JSON line. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -33,6 +34,7 @@
 #define MESSAGE_MAX 262144u
 #define OUT_BYTES   (1u << 19)
 #define DIRECT_MIN  16384u /* bytes of a frame that are not copied once more */
+#define FRAME_HEAD  9u
 #define PATTERN     65536u
 #define LATENCIES   (1u << 22)
 
@@ -70,6 +72,7 @@ static struct {
     uint64_t keys, value_bytes, rng;
     unsigned connections, streams;
     uint64_t bytes;
+    const char *agent; /* NULL: none */
 } g = {.connections = 8, .streams = 32, .keys = 1000, .value_bytes = 100, .rng = 1};
 
 static struct request *free_requests;
@@ -143,39 +146,45 @@ static void stage_next(struct request *r) {
     r->piece_left = piece;
 }
 
+/* A frame has what is left of one message at most. */
 static ssize_t on_read_body(nghttp2_session *session, int32_t id, uint8_t *buf, size_t length,
                             uint32_t *flags, nghttp2_data_source *source, void *user) {
-    struct request *r = source->ptr;
-    size_t n = 0;
+    const struct request *r = source->ptr;
+    size_t left = r->head_len - r->head_sent + r->piece_left;
 
     (void)session;
     (void)id;
+    (void)buf;
     (void)user;
-    for (;;) {
-        size_t take = r->head_len - r->head_sent;
+    *flags |= NGHTTP2_DATA_FLAG_NO_COPY;
+    if (left <= length && (g.op != OP_STREAM || r->value_at + r->piece_left == g.value_bytes)) {
+        *flags |= NGHTTP2_DATA_FLAG_EOF;
+    }
+    return (ssize_t)(left < length ? left : length);
+}
 
-        if (take > length - n) {
-            take = length - n;
-        }
-        memcpy(buf + n, r->head + r->head_sent, take);
-        r->head_sent += take;
-        n += take;
-        take = r->piece_left < length - n ? r->piece_left : length - n;
-        if (take > 0) {
-            memcpy(buf + n, pattern + (r->key * 7919 + r->value_at) % PATTERN, take);
-            r->value_at += take;
-            r->piece_left -= take;
-            n += take;
-        }
-        if (r->head_sent < r->head_len || r->piece_left > 0) {
-            return (ssize_t)n;
-        }
-        if (g.op != OP_STREAM || r->value_at == g.value_bytes) {
-            *flags |= NGHTTP2_DATA_FLAG_EOF;
-            return (ssize_t)n;
-        }
+/* A stream's value leaves from where it lies, as that of the bare pair does: on two CPUs a copy
+ * made here would be taken from the server's share. */
+static int on_send_data(nghttp2_session *session, nghttp2_frame *frame, const uint8_t *frame_head,
+                        size_t length, nghttp2_data_source *source, void *user) {
+    struct request *r = source->ptr;
+    struct peer *p = user;
+    size_t staged = r->head_len - r->head_sent < length ? r->head_len - r->head_sent : length;
+
+    (void)session;
+    (void)frame;
+    memcpy(p->out + p->out_len, frame_head, FRAME_HEAD);
+    memcpy(p->out + p->out_len + FRAME_HEAD, r->head + r->head_sent, staged);
+    p->out_len += FRAME_HEAD + staged;
+    r->head_sent += staged;
+    p->rest = pattern + (r->key * 7919 + r->value_at) % PATTERN;
+    p->rest_len = length - staged;
+    r->value_at += p->rest_len;
+    r->piece_left -= p->rest_len;
+    if (g.op == OP_STREAM && r->piece_left == 0 && r->value_at < g.value_bytes) {
         stage_next(r);
     }
+    return NGHTTP2_ERR_PAUSE; /* `rest` goes before the next frame */
 }
 
 static ssize_t read_length(nghttp2_session *session, uint8_t type, int32_t id, int32_t session_win,
@@ -189,7 +198,7 @@ static ssize_t read_length(nghttp2_session *session, uint8_t type, int32_t id, i
     if (n > (int32_t)max_frame) {
         n = (int32_t)max_frame;
     }
-    return n > 131072 ? 131072 : n;
+    return n;
 }
 
 #define NV(n, v, len)                                                                              \
@@ -204,12 +213,14 @@ static void start_request(struct peer *p) {
                                         "/cache.CacheService/GetTopology"};
     struct request *r = free_requests;
     const char *path = paths[g.op];
-    nghttp2_nv nva[] = {NV(":method", "POST", 4),
-                        NV(":scheme", "http", 4),
-                        NV(":path", path, strlen(path)),
-                        NV(":authority", authority, strlen(authority)),
-                        NV("content-type", "application/grpc", 16),
-                        NV("te", "trailers", 8)};
+    char length[24];
+    size_t fields = 6;
+    nghttp2_nv nva[8] = {NV(":method", "POST", 4),
+                         NV(":scheme", "http", 4),
+                         NV(":path", path, strlen(path)),
+                         NV(":authority", authority, strlen(authority)),
+                         NV("content-type", "application/grpc", 16),
+                         NV("te", "trailers", 8)};
 
     if (r != NULL) {
         free_requests = r->next_free;
@@ -230,9 +241,14 @@ static void start_request(struct peer *p) {
             r->head_len += g.value_bytes;
         }
     }
+    if (g.agent != NULL && g.op != OP_STREAM) {
+        (void)snprintf(length, sizeof length, "%zu", r->head_len);
+        nva[fields++] = (nghttp2_nv)NV("user-agent", g.agent, strlen(g.agent));
+        nva[fields++] = (nghttp2_nv)NV("content-length", length, strlen(length));
+    }
     r->begin_ns = now_ns();
     nghttp2_data_provider body = {.source.ptr = r, .read_callback = on_read_body};
-    if (nghttp2_submit_request(p->session, NULL, nva, 6, &body, r) < 0) {
+    if (nghttp2_submit_request(p->session, NULL, nva, fields, &body, r) < 0) {
         fprintf(stderr, "cannot submit a request\n");
         exit(1);
     }
@@ -249,6 +265,9 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const
     (void)user;
     if (r != NULL && name_len == 11 && memcmp(name, "grpc-status", 11) == 0) {
         r->status = value_len == 1 ? (uint32_t)(value[0] - '0') : 98;
+    }
+    if (g.failed == 0 && name_len == 12 && memcmp(name, "grpc-message", 12) == 0) {
+        fprintf(stderr, "the server says: %.*s\n", (int)value_len, value);
     }
     return 0;
 }
@@ -280,7 +299,6 @@ static int on_stream_close(nghttp2_session *session, int32_t id, uint32_t code, 
     struct request *r = nghttp2_session_get_stream_user_data(session, id);
     struct peer *p = user;
 
-    (void)code;
     if (r == NULL) {
         return 0;
     }
@@ -288,6 +306,9 @@ static int on_stream_close(nghttp2_session *session, int32_t id, uint32_t code, 
         latencies_us10[g.finished] = (uint32_t)((now_ns() - r->begin_ns) / 100);
     }
     g.finished++;
+    if (g.failed == 0 && code != NGHTTP2_NO_ERROR) {
+        fprintf(stderr, "stream %d was reset: %s\n", id, nghttp2_http2_strerror(code));
+    }
     g.failed += r->status != 0;
     bool answers = g.op == OP_GET || g.op == OP_TOPOLOGY;
     if (r->bad || (answers && r->status == 0 && r->got < g.value_bytes)) {
@@ -324,15 +345,19 @@ static bool peer_gather(struct peer *p) {
             p->out_len += p->rest_len;
             p->rest_len = 0;
         }
-        if (p->out_len + DIRECT_MIN > OUT_BYTES) {
+        if (p->out_len + 2 * DIRECT_MIN > OUT_BYTES) {
             break;
         }
-        ssize_t n = nghttp2_session_mem_send(p->session, &p->rest);
+        const uint8_t *frame;
+        size_t before = p->out_len;
+        ssize_t n = nghttp2_session_mem_send(p->session, &frame);
 
-        if (n <= 0) {
+        if (n > 0) {
+            p->rest = frame;
+            p->rest_len = (size_t)n;
+        } else if (n < 0 || p->out_len == before) { /* else on_send_data has made a frame */
             return n == 0;
         }
-        p->rest_len = (size_t)n;
     }
     return true;
 }
@@ -445,7 +470,7 @@ static void parse(int argc, char **argv, struct sockaddr_in *sa) {
         }
     }
     optind = 3;
-    while (op >= 0 && (c = getopt(argc, argv, "n:c:m:k:s:r:u")) != -1) {
+    while (op >= 0 && (c = getopt(argc, argv, "n:c:m:k:s:r:ua:")) != -1) {
         uint64_t v = optarg == NULL ? 0 : strtoull(optarg, NULL, 10);
 
         switch (c) {
@@ -467,6 +492,9 @@ static void parse(int argc, char **argv, struct sockaddr_in *sa) {
         case 'r':
             g.rng = v;
             break;
+        case 'a':
+            g.agent = optarg;
+            break;
         case 'u':
             g.unchecked = true;
             break;
@@ -486,7 +514,7 @@ static void parse(int argc, char **argv, struct sockaddr_in *sa) {
         fprintf(
             stderr,
             "usage: load IPV4:PORT put|get|stream|topology|preload -n N [-c C] [-m M] [-k KEYS] "
-            "[-s BYTES] [-r SEED] [-u]\n");
+            "[-s BYTES] [-r SEED] [-u] [-a USER_AGENT]\n");
         exit(2);
     }
     (void)snprintf(authority, sizeof authority, "%s:%u", host, port);
@@ -502,6 +530,7 @@ static nghttp2_session_callbacks *callbacks(void) {
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(cb, on_data_chunk);
     nghttp2_session_callbacks_set_on_stream_close_callback(cb, on_stream_close);
     nghttp2_session_callbacks_set_data_source_read_length_callback(cb, read_length);
+    nghttp2_session_callbacks_set_send_data_callback(cb, on_send_data);
     return cb;
 }
 

@@ -57,10 +57,13 @@ static void send_all(uint16_t port, uint64_t total, size_t pool_bytes, int tls, 
     uint8_t *pool =
         mmap(NULL, POOL, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
 
-    if (pool == MAP_FAILED || connect(fd, (struct sockaddr *)&sa, sizeof sa) != 0) {
+    if (pool == MAP_FAILED) {
+        die("mmap");
+    }
+    memset(pool, 'p', POOL); /* before the connection, with which the receiver's clock starts */
+    if (connect(fd, (struct sockaddr *)&sa, sizeof sa) != 0) {
         die("connect");
     }
-    memset(pool, 'p', POOL);
     struct tls_pair *t = tls ? tls_pair_server(fd) : NULL;
     *cpu = cpu_s();
     for (uint64_t sent = 0; sent < total;) {
