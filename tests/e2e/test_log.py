@@ -62,7 +62,9 @@ def test_full_volume(new_node, small_volume):  # noqa: F811
                 with pytest.raises(grpc.RpcError) as e:
                     c.put("k", pattern((1000, MIB)[i % 2]))
                 assert e.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
-    assert n.metrics()["ocache_log_write_failures_total"] > 0
+    # The node learns of it by a write that fails, or before that by its own look at the volume.
+    metrics = n.metrics()
+    assert metrics["ocache_log_write_failures_total"] + metrics["ocache_space_refused_total"] >= 100
     assert n.stop() == 0
     assert told(n, "writes found no space", 100) <= 2
     assert "raise -max-disk-usage" in n.log()

@@ -200,8 +200,10 @@ class SteppedClock:
             pytest.skip("faketime is not installed")
         self.path = str(folder / "step")
         self.step(0)
+        # With its "fix" for the monotonic clock every timed wait returns at once, and an idle node takes a whole CPU.
         self.env = dict(os.environ, LD_PRELOAD=found[0], FAKETIME_TIMESTAMP_FILE=self.path,
-                        FAKETIME_NO_CACHE="1", FAKETIME_DONT_FAKE_MONOTONIC="1", DONT_FAKE_MONOTONIC="1")
+                        FAKETIME_NO_CACHE="1", FAKETIME_DONT_FAKE_MONOTONIC="1", DONT_FAKE_MONOTONIC="1",
+                        FAKETIME_FORCE_MONOTONIC_FIX="0")
 
     def step(self, seconds):
         with open(self.path + ".new", "w", encoding="ascii") as f:
