@@ -5,6 +5,7 @@ import contextlib
 import importlib
 import os
 import pathlib
+import random
 import re
 import shutil
 import signal
@@ -19,7 +20,6 @@ import urllib.request
 
 import grpc
 import pytest
-from grpc_tools import protoc
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 MAX_MESSAGE = 128 << 20
@@ -57,9 +57,9 @@ def _make_stubs():
     out = tempfile.mkdtemp(prefix="oc-stubs-")
     src = os.path.join(ROOT, "src", "proto")
     names = ["cluster.proto", "cache.proto", "health.proto", "ocache.proto", "ocache_cluster.proto"]
-    code = protoc.main(["protoc", f"-I{src}", f"--python_out={out}", f"--grpc_python_out={out}"] + names)
-    if code != 0:
-        raise RuntimeError("protoc failed")
+    # Not in this process: the compiler brings a second copy of the C++ libraries that grpcio is built on.
+    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", f"-I{src}", f"--python_out={out}",
+                    f"--grpc_python_out={out}", *names], check=True, timeout=120)
     sys.path.insert(0, out)
 
     class Namespace:
@@ -70,6 +70,9 @@ def _make_stubs():
                  "ocache_pb2_grpc", "ocache_cluster_pb2", "ocache_cluster_pb2_grpc", "cluster_pb2_grpc"):
         setattr(ns, name, importlib.import_module(name))
     ns.directory = out
+    # gRPC's core ends its threads when the collector frees the last channel, and starts them again for the next: hundreds of
+    # times a run, at any moment. This channel never connects, and keeps the core up.
+    ns.anchor = grpc.insecure_channel("127.0.0.1:1")
     _stubs = ns
     return ns
 
@@ -332,11 +335,7 @@ def run(*args, timeout_s=60.0, env=None):
 def pattern(length, seed=0):
     """`length` bytes that differ at every position and for every seed, quick to make."""
     block = bytearray()
-    x = (seed * 2654435761 + 12345) & 0xFFFFFFFF
-    base = bytearray(4096)
-    for i in range(4096):
-        x = (x * 1103515245 + 12345) & 0x7FFFFFFF
-        base[i] = x >> 16 & 0xFF
+    base = bytearray(random.Random(seed).randbytes(4096))
     count = (length + 4095) // 4096
     for i in range(count):
         base[0:8] = i.to_bytes(8, "little")

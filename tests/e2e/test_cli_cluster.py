@@ -3,7 +3,6 @@
 import base64
 import bisect
 import contextlib
-import ctypes
 import json
 import os
 import random
@@ -12,7 +11,8 @@ import time
 
 import pytest
 
-from cli import Cli, PyServer, tool
+from cli import Cli, PyServer
+from libocache import library
 
 SIMPLE = "Error: cluster commands require cluster mode. Connected in simple mode.\n"
 
@@ -116,66 +116,6 @@ def test_keys_go_to_their_owners():
             assert Cli(s.address).ok("list", "--mode", "simple").decode().splitlines() == mine
             seen += bool(mine)
         assert seen == 3
-
-
-class Config(ctypes.Structure):
-    _fields_ = ([("addrs", ctypes.POINTER(ctypes.c_char_p)), ("addr_count", ctypes.c_size_t),
-                 ("mode", ctypes.c_int), ("connections", ctypes.c_uint)] +
-                [(n, ctypes.c_uint64) for n in ("connect_timeout_ms", "deadline_ms", "stall_ms",
-                                                "keepalive_ms", "keepalive_timeout_ms",
-                                                "max_value_bytes", "detect_ms")] +
-                [("tls", ctypes.c_bool)] +
-                [(n, ctypes.c_char_p) for n in ("tls_ca", "tls_cert", "tls_key", "tls_server_name",
-                                                "token_file")] +
-                [("topology_refresh_ms", ctypes.c_uint64)])
-
-
-class Error(ctypes.Structure):
-    _fields_ = [("code", ctypes.c_int), ("message", ctypes.c_char * 512)]
-
-
-class Library:
-    """A client through libocache's shared object."""
-
-    def __init__(self, address, mode=2):
-        build = os.path.dirname(os.path.dirname(os.path.dirname(tool("ocachecli"))))
-        self.so = ctypes.CDLL(os.path.join(build, "src", "client", "libocache.so"))
-        self.so.ocache_client_addr_for.restype = ctypes.c_char_p
-        self.client = ctypes.c_void_p()
-        cfg, err = Config(), Error()
-        cfg.addrs, cfg.addr_count, cfg.mode = (ctypes.c_char_p * 1)(address.encode()), 1, mode
-        rv = self.so.ocache_client_new(ctypes.byref(cfg), ctypes.byref(self.client), ctypes.byref(err))
-        assert rv == 0, err.message
-
-    def address_for(self, key):
-        k = key.encode()
-        return self.so.ocache_client_addr_for(self.client, k, ctypes.c_size_t(len(k))).decode()
-
-    def get(self, key):
-        """The status code."""
-        k, value, length = key.encode(), ctypes.c_void_p(), ctypes.c_size_t()
-        rv = self.so.ocache_get(self.client, k, ctypes.c_size_t(len(k)), None, ctypes.byref(value),
-                                ctypes.byref(length), None)
-        if rv == 0:
-            self.so.ocache_free(value)
-        return rv
-
-    def put(self, key, value):
-        k = key.encode()
-        return self.so.ocache_put(self.client, k, ctypes.c_size_t(len(k)), value,
-                                  ctypes.c_size_t(len(value)), None, None)
-
-    def close(self):
-        self.so.ocache_client_free(self.client)
-
-
-@contextlib.contextmanager
-def library(address, mode=2):
-    lib = Library(address, mode)
-    try:
-        yield lib
-    finally:
-        lib.close()
 
 
 def test_owners_of_ten_thousand_keys():

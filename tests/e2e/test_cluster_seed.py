@@ -15,7 +15,7 @@ import pytest
 from cli import Cli
 from cluster import Member, all_see, free_ports, stop_all
 from harness import Client, error_of, http_get, run, wait_for
-from test_cli_cluster import library
+from libocache import library
 
 KEYS = [f"key/{i}" for i in range(3000)]
 
@@ -130,7 +130,7 @@ def test_C3_nodes_find_each_other_by_gossip(trio):
     """Node 3 was told of node 2 only, node 2 of node 1 only, node 1 of nobody."""
     for n in trio:
         assert n.states() == {"node1": "ACTIVE", "node2": "ACTIVE", "node3": "ACTIVE"}
-        assert n.metrics()["ocache_cluster_gossip_members"] == 3
+        wait_for(lambda: n.metrics()["ocache_cluster_gossip_members"] == 3, 60, "members, told of apart from the ring")
 
 
 def test_C9_512_tokens_and_replication_factor_1(trio):
@@ -228,15 +228,17 @@ def test_C13_C14_C15_joining_until_it_can_serve(cluster):
                     bodies[path].add(body)
             assert http_get(n.url("/health"))[0] == http_get(n.url("/healthz"))[0] == 200
             assert time.monotonic() < began + 60
+            time.sleep(0.02)  # the pace of the probes
         waiting = b'{"status":"not_ready","reason":"coordinator not active"}'
         if time.monotonic() - began < 6:
             assert all(waiting in b for b in bodies.values()), bodies
         assert all(b <= {waiting} or b"load" in b"".join(b) for b in bodies.values()), bodies
-        assert n.states() == {"a": "ACTIVE"}
+        wait_for(lambda: n.states() == {"a": "ACTIVE"}, 60, "the topology, which follows readiness")
 
 
 def test_C17_a_node_that_cannot_listen_never_becomes_routable(cluster):
     one = cluster.add([])
+    all_see([one], active=1)
     added = one.metrics()["ocache_cluster_nodes_added_total"]
     code, _, text = run("-cluster-enabled", "-node-id", "node2", "-cluster-addr", "127.0.0.1:0", "-seeds",
                         f"127.0.0.1:{one.gossip}", "-listen-addr", f"127.0.0.1:{one.grpc_port}", "-listen-http", "127.0.0.1:0",

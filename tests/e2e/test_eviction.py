@@ -5,8 +5,8 @@ import socket
 import grpc
 import pytest
 
-from harness import CHUNK, error_of, pattern
-from test_cli_cluster import library
+from harness import CHUNK, error_of, pattern, wait_for
+from libocache import SIMPLE, library
 
 Code = grpc.StatusCode
 KIB, MIB = 1 << 10, 1 << 20
@@ -41,12 +41,13 @@ def test_E1_no_put_is_refused_and_the_cap_holds(new_node, policy, size):
     count = 2 * cap // size
     with n.client() as c:
         for i in range(count):
-            c.put_stream(f"e1/{i:07}", [pattern(size, i)[at:at + CHUNK] for at in range(0, size, CHUNK)])
+            value = pattern(size, i)
+            c.put_stream(f"e1/{i:07}", [value[at:at + CHUNK] for at in range(0, size, CHUNK)])
             if i % max(1, count // 40) == 0:
                 used = used_bytes(n)
                 assert used <= cap + MIB  # CLOCK, FORMAT, directories
                 assert used >= 0.7 * cap or i * size < cap  # it evicts no earlier than it must
-                assert c.get(f"e1/{i:07}") == pattern(size, i)
+                assert c.get(f"e1/{i:07}") == value
         kept = c.list_all("e1/")
         assert len(kept) * size >= 0.6 * cap
         assert kept[-1] == f"e1/{count - 1:07}"
@@ -74,9 +75,9 @@ def test_E1_it_evicts_down_to_nine_tenths(new_node, policy):
                 kept = c.list_all()
                 assert sum(sizes[int(key)] for key in kept) >= 0.85 * cap
                 assert kept[-1] == f"{at + 9:03}"
-        metrics = n.metrics()
-        assert metrics["ocache_cleaner_bytes_freed_total"] > 0
-        assert metrics["ocache_checkpoints_total"] > 0  # more than 64 MiB went to the log
+        assert n.metrics()["ocache_cleaner_bytes_freed_total"] > 0
+        # More than 64 MiB went to the log.
+        wait_for(lambda: n.metrics()["ocache_checkpoints_total"] > 0, 60, "a checkpoint")
 
 
 def test_E2_E3_reads_protect_with_lru_also_over_a_restart(new_node):
@@ -152,7 +153,7 @@ def test_E10_a_known_size_is_refused_at_once(new_node):
 
 def test_nothing_is_evicted_for_what_libocache_knows_to_be_too_long(new_node):
     n = new_node("-max-disk-usage", "32MiB", "-memory", "0")
-    with n.client() as c, library(f"127.0.0.1:{n.grpc_port}", mode=1) as lib:
+    with n.client() as c, library(f"127.0.0.1:{n.grpc_port}", mode=SIMPLE) as lib:
         for i in range(12):
             c.put(f"k{i:02}", bytes(MIB))
         assert lib.put("big", bytes(48 * MIB)) == Code.RESOURCE_EXHAUSTED.value[0]
@@ -167,7 +168,8 @@ def test_E9_a_value_just_put_is_there(new_node, policy):
     size = 2 * MIB
     with n.client() as c:
         for i in range(60):
-            c.put_stream(f"e9/{i:03}", [pattern(size, i)[at:at + CHUNK] for at in range(0, size, CHUNK)])
-            assert c.get(f"e9/{i:03}") == pattern(size, i)
+            value = pattern(size, i)
+            c.put_stream(f"e9/{i:03}", [value[at:at + CHUNK] for at in range(0, size, CHUNK)])
+            assert c.get(f"e9/{i:03}") == value
             for k in range(max(0, i - 12), i):
                 c.find(f"e9/{k:03}")

@@ -12,7 +12,7 @@ from cli import Cli
 from cluster import Member, all_see, free_ports
 from gossip_keys import key, write_keys
 from harness import ROOT, binary, wait_for
-from test_cli_cluster import library
+from libocache import library
 from test_go_client import go
 
 SOURCE = os.path.join(ROOT, "tests", "interop", "goring")
@@ -84,7 +84,7 @@ def same_owners(peer, node, directory):
                           capture_output=True, text=True, check=True, timeout=60).stdout.split()
     assert ours == theirs and set(ours) == set(address)
     with library(f"127.0.0.1:{node.grpc_port}") as lib:
-        assert [lib.address_for(f"key-x-{i}") for i in range(KEYS)] == [address[o] for o in ours]
+        assert lib.addresses_for([f"key-x-{i}" for i in range(KEYS)]) == [address[o] for o in ours]
 
 
 def leaves_slowly(node):
