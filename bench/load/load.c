@@ -35,8 +35,9 @@
 #define OUT_BYTES   (1u << 19)
 #define DIRECT_MIN  16384u /* bytes of a frame that are not copied once more */
 #define FRAME_HEAD  9u
-#define PATTERN     65536u
-#define LATENCIES   (1u << 22)
+_Static_assert(FRAME_HEAD + SMALL_MAX + 128 <= DIRECT_MIN, "peer_gather leaves room for so much");
+#define PATTERN   65536u
+#define LATENCIES (1u << 22)
 
 enum op_kind { OP_PUT, OP_GET, OP_STREAM, OP_TOPOLOGY };
 

@@ -4,9 +4,9 @@
  *   pair socket BYTES      the sender writes 256 KiB pieces from memory, the receiver forgets them
  *   pair hot BYTES         the same, always the same piece
  *   pair tls BYTES         the same as hot, encrypted by the one and decrypted by the other
- *   pair file BYTES PATH   the receiver writes them to PATH by pwrite, as the store does
+ *   pair file BYTES PATH   as hot; the receiver writes them to PATH by pwrite, as the store does
  *
- * The memory that is sent is 64 MiB, cycled, so that it is not all in a cache, but for hot and tls.
+ * What `socket` sends is 64 MiB, cycled, so that it is not all in a cache.
  * Prints one JSON line. */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -114,7 +114,7 @@ static size_t receive_piece(int fd, uint8_t *buf) {
 int main(int argc, char **argv) {
     int to_file = argc == 4 && strcmp(argv[1], "file") == 0;
     int tls = argc == 3 && strcmp(argv[1], "tls") == 0;
-    int hot = tls || (argc == 3 && strcmp(argv[1], "hot") == 0);
+    int hot = tls || to_file || (argc == 3 && strcmp(argv[1], "hot") == 0);
     uint64_t total = argc >= 3 ? strtoull(argv[2], NULL, 10) : 0;
     struct sockaddr_in sa = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof sa;
@@ -122,7 +122,7 @@ int main(int argc, char **argv) {
     int out = -1;
     static uint8_t buf[PIECE];
 
-    if (total == 0 || (!to_file && !hot && (argc != 3 || strcmp(argv[1], "socket") != 0))) {
+    if (total == 0 || (!hot && (argc != 3 || strcmp(argv[1], "socket") != 0))) {
         fprintf(stderr, "usage: pair socket|hot|tls BYTES | pair file BYTES PATH\n");
         return 2;
     }

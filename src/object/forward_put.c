@@ -50,7 +50,7 @@ struct put {
     uint8_t *key_bytes;
     struct oc_pb_stream pb;
     struct oc_forward_buffer *fill;
-    bool late;           /* its value came first: kept until the message ends */
+    bool late;           /* its key came not first: kept until the message ends */
     bool to_self;        /* … and it is for this node, which asks itself */
     struct oc_list kept; /* full buffers of it */
     uint64_t kept_bytes;
@@ -82,7 +82,7 @@ enum peek { PEEK_MORE, PEEK_KEY, PEEK_ODD, PEEK_LATE };
  * itself; LATE: the value comes first, or an unknown field that only the full parser gets past. */
 static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key, int64_t *ret_ttl) {
     const uint8_t *p = in.p, *end = in.p + in.len;
-    bool key_seen = false;
+    enum peek so_far = PEEK_LATE;
 
     while (p < end) {
         uint64_t v[2];
@@ -104,29 +104,29 @@ static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key, in
                 }
             }
             if (i == 0 && v[0] == (PUT_DATA << 3 | OC_PB_LEN)) {
-                return key_seen ? PEEK_KEY : PEEK_LATE;
+                return so_far;
             }
             if (i == 0 && (v[0] & 7) != OC_PB_VARINT && (v[0] & 7) != OC_PB_LEN) {
-                return PEEK_LATE;
+                return so_far;
             }
         }
         if (v[0] == (PUT_TTL << 3 | OC_PB_VARINT)) {
             *ret_ttl = (int64_t)v[1];
         } else if ((v[0] & 7) == OC_PB_LEN) {
             if (v[1] > UNDECIDED_MAX) {
-                return v[0] == (PUT_KEY << 3 | OC_PB_LEN) ? PEEK_ODD : PEEK_LATE;
+                return v[0] == (PUT_KEY << 3 | OC_PB_LEN) ? PEEK_ODD : so_far;
             }
             if (v[1] > (uint64_t)(end - p)) {
                 return whole ? PEEK_ODD : PEEK_MORE;
             }
             if (v[0] == (PUT_KEY << 3 | OC_PB_LEN)) {
                 *ret_key = oc_span(p, (size_t)v[1]);
-                key_seen = true;
+                so_far = PEEK_KEY;
             }
             p += v[1];
         }
     }
-    return !whole ? PEEK_MORE : key_seen ? PEEK_KEY : PEEK_ODD;
+    return !whole ? PEEK_MORE : so_far == PEEK_KEY ? PEEK_KEY : PEEK_ODD;
 }
 
 /* ---- life ---- */
@@ -570,7 +570,10 @@ static bool decide(struct oc_call *call, struct put *op, struct oc_span bytes, u
     if (p == PEEK_MORE && bytes.len < UNDECIDED_MAX) {
         return false;
     }
-    if (p == PEEK_LATE || p == PEEK_MORE) {
+    if (p == PEEK_MORE) { /* of unknown fields */
+        p = key.len > 0 ? PEEK_KEY : PEEK_LATE;
+    }
+    if (p == PEEK_LATE) {
         op = op != NULL ? op : put_new(call);
         if (op != NULL) {
             op->undecided = false;

@@ -25,7 +25,7 @@ static_assert(HOT_AT >= OC_CACHE_GET_RESPONSE_HEAD_MAX &&
  * cache for the send that follows; the bound keeps small requests of the same turn from waiting
  * long. */
 #define INLINE_TURN_BYTES (4 * OC_CHUNK_BYTES)
-/* With more than this to go a get is left to the movers: so much is in no CPU's cache, and is
+/* While more than this is to go, movers read: so much is in no CPU's cache, and is
  * better read and verified on another CPU while this one sends. */
 #define INLINE_REST_BYTES (16 * OC_CHUNK_BYTES)
 /* Buffers of one large get while there are many: those being read and a send queue full of them. */

@@ -1,5 +1,5 @@
 /* Uploads: values of more than one chunk, written by movers to a value file while they arrive. One
- * task of an upload runs at a time and takes the chunks that wait; while it runs the next ones
+ * task of an upload runs at a time and takes up to CHUNKS_AT_WORK; while it runs the next ones
  * collect. The window is held back while OC_SVC_CHUNKS_AHEAD are on their way, so an upload holds
  * so many buffers, the one being filled, and what the peer's window allowed. */
 #include "object/internal.h"

@@ -128,9 +128,10 @@ def test_owners_of_ten_thousand_keys():
         with library(servers[0].address) as lib:
             ring = sorted((t, n["address"]) for n in cluster["nodes"][:3] for t in n["tokens"])
             tokens = [t for t, _ in ring]
-            for key in ["exactly"] + [f"key-{i}" for i in range(10000)]:
+            keys = ["exactly"] + [f"key-{i}" for i in range(10000)]
+            for key, address in zip(keys, lib.addresses_for(keys), strict=True):
                 at = bisect.bisect_right(tokens, fnv1a32(key)) % len(ring)
-                assert lib.address_for(key) == ring[at][1], key
+                assert address == ring[at][1], key
 
 
 def wait(condition, seconds=60):

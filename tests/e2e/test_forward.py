@@ -202,14 +202,15 @@ def test_a_key_cut_by_the_network_with_a_long_piece_behind_it(ring, own):
             assert c.get(key) == value
 
 
-@pytest.mark.parametrize("size", [10, 700_000])
+@pytest.mark.parametrize("key_first, size", [(True, 10), (False, 10), (False, 700_000), (True, 33 << 20)])  # 32 MiB may be kept
 @pytest.mark.parametrize("unknown", [b"\x49" + bytes(8), b"\x4d" + bytes(4), field(9, bytes(100_000)), field(9, bytes(50_000)) * 8],
                          ids=["fixed64", "fixed32", "long", "many"])
-def test_unknown_fields_do_not_keep_a_put_from_its_owner(ring, key, unknown, size):
+def test_unknown_fields_do_not_keep_a_put_from_its_owner(ring, key, unknown, key_first, size):
     via, owner = ring.nodes[:2]
     key, value = ring.key_of(owner, key), pattern(size)
     with via.client() as c:
-        c.channel.unary_unary("/cache.CacheService/PutObject")(field(1, key.encode()) + unknown + field(3, value), timeout=30)
+        head = field(1, key.encode()) + unknown if key_first else unknown + field(1, key.encode())
+        c.channel.unary_unary("/cache.CacheService/PutObject")(head + field(3, value), timeout=60)
         assert c.get(key) == value
     assert not holds(via, key)
 

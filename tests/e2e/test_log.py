@@ -2,6 +2,7 @@
 
 import os
 import re
+import resource
 
 import grpc
 import pytest
@@ -68,6 +69,18 @@ def test_full_volume(new_node, small_volume):  # noqa: F811
     assert n.stop() == 0
     assert told(n, "writes found no space", 100) <= 2
     assert "raise -max-disk-usage" in n.log()
+
+
+def test_a_write_that_fails_is_counted(new_node):
+    """A bound on the size of files, which no look at the volume foretells."""
+    n = new_node("-memory", "0")
+    resource.prlimit(n.process.pid, resource.RLIMIT_FSIZE, (MIB, MIB))
+    with n.client() as c:
+        c.put("k", b"before")
+        with pytest.raises(grpc.RpcError):
+            c.put("k", pattern(2 * MIB), timeout=5)
+        assert c.get("k") == b"before"
+    assert n.metrics()["ocache_log_write_failures_total"] > 0
 
 
 def test_too_many_connections(new_node):

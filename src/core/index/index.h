@@ -63,8 +63,9 @@ bool oc_index_find_read(struct oc_index *ix, struct oc_span key, struct oc_entry
 /* Counts reads that something in front of the index has answered, by the same rule. */
 void oc_index_add_reads(struct oc_index *ix, struct oc_span key, unsigned reads);
 /* For several lookups one behind the other: this for each key, then the next for each, then the
- * lookups: the waits for leaves, and then those for items, overlap. The way down is gone once for
- * all three. No entry changes, and anything may happen to the index in between. */
+ * lookups: the waits for leaves, and then those for items, overlap. For a key that is there the way
+ * down is mostly gone once for all three. No entry changes, and anything may happen to the index in
+ * between. */
 void oc_index_prefetch(struct oc_index *ix, struct oc_span key);
 void oc_index_prefetch_items(const struct oc_index *ix, struct oc_span key);
 /* Change the entry in place if its version still equals `version`; false otherwise. The new entry
