@@ -12,6 +12,13 @@
 
 #include "base/err.h"
 
+#if OC_ASAN
+#include <sanitizer/asan_interface.h>
+#else
+#define ASAN_POISON_MEMORY_REGION(p, len)   ((void)0)
+#define ASAN_UNPOISON_MEMORY_REGION(p, len) ((void)0)
+#endif
+
 #define ARENA_BLOCK_BYTES 4096u
 
 void oc_mem_init(void) {
@@ -142,6 +149,7 @@ void *oc_pool_get_raw(struct oc_pool *p) {
     if (object != NULL) {
         p->free_list = *(void **)object;
         p->cached--;
+        ASAN_UNPOISON_MEMORY_REGION(object, p->object_bytes);
     } else {
         object = malloc(p->object_bytes);
         if (object == NULL) {
@@ -171,6 +179,8 @@ void oc_pool_put(struct oc_pool *p, void *object) {
     *(void **)object = p->free_list;
     p->free_list = object;
     p->cached++;
+    /* Behind the link: who uses an object that it gave back is caught. */
+    ASAN_POISON_MEMORY_REGION((void **)object + 1, p->object_bytes - sizeof(void *));
 }
 
 struct oc_blockpool {

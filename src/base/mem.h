@@ -11,6 +11,18 @@
 #include "base/list.h"
 #include "base/span.h"
 
+/* 1 in a build with AddressSanitizer. */
+#if defined(__SANITIZE_ADDRESS__)
+#define OC_ASAN 1
+#elif defined(__has_feature)
+#if __has_feature(address_sanitizer)
+#define OC_ASAN 1
+#endif
+#endif
+#ifndef OC_ASAN
+#define OC_ASAN 0
+#endif
+
 /* Set the allocator up once at process start: mmap threshold 64 MiB and trim threshold 1 GiB. A
  * page fault costs 2 us on virtual machines (docs/design/dependencies.md), so large buffers stay
  * mapped. */

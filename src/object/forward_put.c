@@ -34,12 +34,14 @@ struct put {
     struct oc_call *call;
     unsigned hops;
     struct oc_peer_call *pc;
-    struct oc_buf head; /* undecided: what came; later the first message */
+    struct oc_buf head;   /* undecided: what came; later the first message */
+    size_t head_consumed; /* undecided: so much of it has had its window back */
     uint64_t message_len;
     bool undecided, begun, verbatim, blocked, half_closed;
-    bool later;                  /* not the first message any more */
-    bool ttl_late;               /* the time to live came when the stream had begun */
-    bool data_seen;              /* in the current message */
+    bool later;     /* not the first message any more */
+    bool ttl_late;  /* the time to live came when the stream had begun */
+    bool other_key; /* the last key of the first message is not the one that routed it */
+    bool data_seen; /* in the current message */
     uint64_t flushed_at_message; /* bytes sent when it began */
     uint64_t sent;
     size_t owed;
@@ -76,57 +78,36 @@ static const struct oc_pb_stream_config stream = {.bulk_field = PUT_DATA,
 
 /* ---- the key in front of the value ---- */
 
-enum peek { PEEK_MORE, PEEK_KEY, PEEK_ODD, PEEK_LATE };
+enum peek {
+    PEEK_MORE, /* of the message is needed */
+    PEEK_KEY,
+    PEEK_ODD,  /* a whole message that any node refuses */
+    PEEK_LATE, /* the value comes first, or more of other fields than is gathered */
+};
 
-/* Up to the value's field, or the end of the message. ODD: what a node serves (and refuses) by
- * itself; LATE: the value comes first, or an unknown field that only the full parser gets past. */
-static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key, int64_t *ret_ttl) {
-    const uint8_t *p = in.p, *end = in.p + in.len;
-    enum peek so_far = PEEK_LATE;
+static bool key_routes(struct oc_span key) {
+    return key.len > 0 && key.len <= OC_KEY_MAX && oc_utf8_valid(key);
+}
 
-    while (p < end) {
-        uint64_t v[2];
+/* The last key among the complete fields of a first message, or of its beginning. */
+static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key) {
+    struct oc_pb_reader r = oc_pb_reader(in);
+    struct oc_span key = OC_SPAN_EMPTY;
+    struct oc_pb_field f;
+    uint64_t tag;
 
-        for (int i = 0; i < 2; i++) {
-            unsigned shift = 0;
-
-            v[i] = 0;
-            for (;; shift += 7) {
-                if (p == end) {
-                    return whole ? PEEK_ODD : PEEK_MORE;
-                }
-                if (shift > 63) {
-                    return PEEK_ODD;
-                }
-                v[i] |= (uint64_t)(*p & 0x7f) << shift;
-                if ((*p++ & 0x80) == 0) {
-                    break;
-                }
-            }
-            if (i == 0 && v[0] == (PUT_DATA << 3 | OC_PB_LEN)) {
-                return so_far;
-            }
-            if (i == 0 && (v[0] & 7) != OC_PB_VARINT && (v[0] & 7) != OC_PB_LEN) {
-                return so_far;
-            }
-        }
-        if (v[0] == (PUT_TTL << 3 | OC_PB_VARINT)) {
-            *ret_ttl = (int64_t)v[1];
-        } else if ((v[0] & 7) == OC_PB_LEN) {
-            if (v[1] > UNDECIDED_MAX) {
-                return v[0] == (PUT_KEY << 3 | OC_PB_LEN) ? PEEK_ODD : so_far;
-            }
-            if (v[1] > (uint64_t)(end - p)) {
-                return whole ? PEEK_ODD : PEEK_MORE;
-            }
-            if (v[0] == (PUT_KEY << 3 | OC_PB_LEN)) {
-                *ret_key = oc_span(p, (size_t)v[1]);
-                so_far = PEEK_KEY;
-            }
-            p += v[1];
-        }
+    while (oc_pb_next(&r, &f) == 1) {
+        key = f.number == PUT_KEY && f.wire == OC_PB_LEN ? f.bytes : key;
     }
-    return !whole ? PEEK_MORE : so_far == PEEK_KEY ? PEEK_KEY : PEEK_ODD;
+    if (key_routes(key)) {
+        *ret_key = key;
+        return PEEK_KEY;
+    }
+    if (whole) {
+        return PEEK_ODD;
+    }
+    bool in_value = oc_pb_next_varint(&r, &tag) == 1 && tag == (PUT_DATA << 3 | OC_PB_LEN);
+    return in_value || in.len >= UNDECIDED_MAX ? PEEK_LATE : PEEK_MORE;
 }
 
 /* ---- life ---- */
@@ -202,6 +183,14 @@ static void end(struct put *op, int code, struct oc_span text) {
     oc_call_finish(call, code, text);
 }
 
+/* With op->why, which goes with the put. */
+static void fail(struct put *op, int code) {
+    char why[sizeof op->why];
+
+    memcpy(why, op->why, sizeof why);
+    end(op, code, oc_span_str(why));
+}
+
 static void answer(void *user, struct oc_span message) {
     (void)oc_call_send_copy(((struct put *)user)->call, message); /* the only message */
 }
@@ -252,7 +241,7 @@ static int begin(struct put *op, bool all, uint64_t at_least) {
             op->head.len = oc_cache_put_request_head(op->head.data, n, op->key, op->ttl_seconds, 0);
         }
     }
-    if (oc_call_is_http(op->call)) {
+    if (!op->verbatim) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-ttl-last", OC_SPAN_LIT("1")};
     }
     uint64_t announced = oc_svc_put_announced(op->call);
@@ -335,17 +324,20 @@ static int put_varint(void *user, uint32_t number, uint64_t value) {
     return 0;
 }
 
-/* Otherwise the key is known when the parser begins. */
+/* A key field. Unless the key is late, it was known when the parser began. */
 static int put_bytes(void *user, uint32_t number, struct oc_span bytes, uint64_t total) {
     struct put *op = (struct put *)user;
 
     (void)number; /* the only one that is asked for */
-    if (!op->late) {
+    if (op->later) {
         return 0;
     }
-    if (total > OC_KEY_MAX) {
-        (void)snprintf(op->why, sizeof op->why, "key is longer than %u bytes", OC_KEY_MAX);
+    if (total == bytes.len && !oc_utf8_valid(bytes)) {
         return OC_E_INVALID;
+    }
+    if (!op->late) {
+        op->other_key = !oc_span_equal(bytes, op->key);
+        return 0;
     }
     uint8_t *copy = (uint8_t *)malloc(bytes.len + 1);
     if (copy == NULL) {
@@ -369,12 +361,40 @@ static int put_begin(void *user, uint64_t total) {
     struct put *op = (struct put *)user;
 
     if (op->data_seen && op->sent + unsent(op) > op->flushed_at_message) {
-        /* The field came before in this message and its last occurrence counts; what has left
-         * cannot be taken back. No encoder writes such a message. */
-        return OC_E_INVALID;
+        /* The field came before in this message and its last occurrence counts; what has left the
+         * buffer cannot be taken back. No encoder writes such a message. */
+        if (op->kept_bytes > 0 || op->sent > op->flushed_at_message) {
+            return OC_E_INVALID;
+        }
+        op->fill->len = (size_t)(op->flushed_at_message - op->sent);
     }
     op->data_seen = true;
     op->left = total;
+    return 0;
+}
+
+/* Behind a buffer that is full, or the first. That one grows with the value, so that many small
+ * puts take little. */
+static int make_room(struct put *op) {
+    int r = op->fill != NULL && op->fill->cap == OC_FORWARD_BYTES ? flush(op) : 0;
+
+    if (r != 0) {
+        return r;
+    }
+    size_t len = op->fill == NULL ? 0 : op->fill->len;
+    uint64_t want = op->sent + 2 * len + op->left;
+    struct oc_forward_buffer *b = oc_forward_buffer_new(
+        op->w->svc, want < OC_FORWARD_BYTES ? (size_t)want : OC_FORWARD_BYTES);
+    if (b == NULL) {
+        (void)snprintf(op->why, sizeof op->why, "%s", oc_forward_no_room);
+        return OC_E_EXHAUSTED;
+    }
+    if (op->fill != NULL) {
+        memcpy(oc_forward_bytes(b), oc_forward_bytes(op->fill), len);
+        b->len = len;
+        oc_forward_buffer_put(op->fill);
+    }
+    op->fill = b;
     return 0;
 }
 
@@ -382,23 +402,10 @@ static int put_piece(void *user, struct oc_span piece) {
     struct put *op = (struct put *)user;
 
     while (piece.len > 0) {
-        if (op->fill != NULL && op->fill->len == op->fill->cap) {
-            int r = flush(op);
+        int r = op->fill == NULL || op->fill->len == op->fill->cap ? make_room(op) : 0;
 
-            if (r != 0) {
-                return r;
-            }
-        }
-        if (op->fill == NULL) {
-            /* A stream's messages are joined, an only one has its own size. */
-            bool only = !oc_call_method(op->call)->request_stream && !oc_call_is_http(op->call);
-            size_t cap = only && op->left < OC_FORWARD_BYTES ? (size_t)op->left : OC_FORWARD_BYTES;
-
-            op->fill = oc_forward_buffer_new(op->w->svc, cap);
-            if (op->fill == NULL) {
-                (void)snprintf(op->why, sizeof op->why, "%s", oc_forward_no_room);
-                return OC_E_EXHAUSTED;
-            }
+        if (r != 0) {
+            return r;
         }
         struct oc_forward_buffer *b = op->fill;
         size_t n = piece.len < b->cap - b->len ? piece.len : b->cap - b->len;
@@ -417,10 +424,11 @@ static int late_decide(struct put *op) {
     bool here = false;
 
     op->late = false;
-    if (op->key.len == 0 || !oc_utf8_valid(op->key)) {
-        (void)snprintf(op->why, sizeof op->why,
-                       op->key.len == 0 ? "missing key" : "key is not valid UTF-8");
-        return OC_E_INVALID;
+    const char *text = NULL;
+    int r = oc_svc_check_key(op->key.len, &text);
+    if (r != 0) {
+        (void)snprintf(op->why, sizeof op->why, "%s", text);
+        return r;
     }
     (void)oc_svc_route_key(op->call, op->key, &here, &op->hops);
     if (oc_call_finished(op->call)) {
@@ -428,7 +436,6 @@ static int late_decide(struct put *op) {
     }
     op->to_self = here;
     op->hops = here ? 0 : op->hops;
-    int r = 0;
     struct oc_list *it;
     while (r == 0 && (it = oc_list_pop_front(&op->kept)) != NULL) {
         struct oc_forward_buffer *last = op->fill;
@@ -456,6 +463,10 @@ static void feed(struct put *op, struct oc_span bytes, uint64_t message_len, boo
     r = oc_pb_stream_feed(&op->pb, bytes);
     if (r == 0 && last) {
         r = oc_pb_stream_finish(&op->pb);
+        if (r == 0 && op->other_key) {
+            r = OC_E_INVALID;
+            (void)snprintf(op->why, sizeof op->why, "%s", oc_svc_two_keys);
+        }
         r = r == 0 && op->late ? late_decide(op) : r;
         if (r == 0 && oc_call_finished(op->call)) {
             put_free(op);
@@ -475,7 +486,7 @@ static void feed(struct put *op, struct oc_span bytes, uint64_t message_len, boo
             put_free(op);
             oc_svc_malformed(w, call);
         } else {
-            end(op, r, oc_span_str(op->why));
+            fail(op, r);
         }
         return;
     }
@@ -521,9 +532,8 @@ static void take_verbatim(struct put *op, struct oc_span bytes) {
 }
 
 /* The rest of the message, or all of it, is for another node. */
-static void take(struct put *op, struct oc_span key, int64_t ttl_seconds, struct oc_span bytes,
-                 uint64_t message_len, bool whole) {
-    op->ttl_seconds = ttl_seconds;
+static void take(struct put *op, struct oc_span key, struct oc_span bytes, uint64_t message_len,
+                 bool whole) {
     if (whole && bytes.len > 0 && bytes.len <= VERBATIM_MAX && !oc_call_is_http(op->call)) {
         take_verbatim(op, bytes);
         return;
@@ -556,22 +566,15 @@ static void take_late(struct put *op, struct oc_span bytes, uint64_t message_len
 static bool decide(struct oc_call *call, struct put *op, struct oc_span bytes, uint64_t message_len,
                    bool whole) {
     struct oc_span key = OC_SPAN_EMPTY;
-    int64_t ttl = 0;
     unsigned hops = 0;
     bool here = false;
-    enum peek p = peek(bytes, whole, &key, &ttl);
-    struct oc_cache_put_request all;
+    enum peek p = peek(bytes, whole, &key);
 
-    if (p == PEEK_LATE && whole) { /* the order does not matter when all of it is at hand */
-        p = oc_cache_put_request_decode(bytes, &all) == 0 ? PEEK_KEY : PEEK_ODD;
-        key = p == PEEK_KEY ? all.key : key;
-        ttl = p == PEEK_KEY ? all.ttl_seconds : ttl;
-    }
-    if (p == PEEK_MORE && bytes.len < UNDECIDED_MAX) {
+    if (p == PEEK_MORE) {
         return false;
     }
-    if (p == PEEK_MORE) { /* of unknown fields */
-        p = key.len > 0 ? PEEK_KEY : PEEK_LATE;
+    if (op != NULL) { /* whoever takes the call gives back the window of all of `bytes` */
+        oc_call_unconsume(call, op->head_consumed);
     }
     if (p == PEEK_LATE) {
         op = op != NULL ? op : put_new(call);
@@ -582,7 +585,7 @@ static bool decide(struct oc_call *call, struct put *op, struct oc_span bytes, u
         }
         return true;
     }
-    if (p == PEEK_KEY && key.len > 0 && key.len <= OC_KEY_MAX && oc_utf8_valid(key)) {
+    if (p == PEEK_KEY) {
         (void)oc_svc_route_key(call, key, &here, &hops);
     } else {
         here = true; /* it is refused here */
@@ -598,6 +601,9 @@ static bool decide(struct oc_call *call, struct put *op, struct oc_span bytes, u
         }
         m->start(call, oc_svc_worker_of(call)->svc);
         if (!oc_call_finished(call)) {
+            if (!whole) {
+                oc_svc_put_routed_by(call, key);
+            }
             m->piece(call, bytes, message_len, true, whole);
         }
         oc_buf_done(&kept);
@@ -613,7 +619,7 @@ static bool decide(struct oc_call *call, struct put *op, struct oc_span bytes, u
     if (op != NULL) {
         op->undecided = false;
         op->hops = hops;
-        take(op, key, ttl, bytes, message_len, whole);
+        take(op, key, bytes, message_len, whole);
     }
     return true;
 }
@@ -631,8 +637,11 @@ static void gather(struct put *op, struct oc_span bytes, bool last) {
         return;
     }
     bool decided = decide(call, op, oc_buf_span(&op->head), message_len, last && n == bytes.len);
-    if (n < bytes.len && !oc_call_finished(call)) {
-        OC_CHECK(decided); /* a full head has more than UNDECIDED_MAX */
+    if (!decided) {               /* a key may be longer than the window */
+        OC_CHECK(n == bytes.len); /* a full head has more than UNDECIDED_MAX */
+        op->head_consumed += n;
+        oc_call_consumed(call, n);
+    } else if (n < bytes.len && !oc_call_finished(call)) {
         oc_call_method(call)->piece(call, oc_span(bytes.p + n, bytes.len - n), message_len, false,
                                     last);
     }
@@ -652,7 +661,7 @@ void oc_forward_put_piece(struct oc_call *call, struct oc_span bytes, uint64_t m
 
             if (r != 0) {
                 oc_call_consumed(call, bytes.len);
-                end(op, r, oc_span_str(op->why));
+                fail(op, r);
                 return;
             }
         }
@@ -699,7 +708,7 @@ void oc_forward_put_half_closed(struct oc_call *call) {
         }
     }
     if (r != 0) {
-        end(op, r, oc_span_str(op->why));
+        fail(op, r);
         return;
     }
     if (op->ttl_late) {

@@ -213,6 +213,7 @@ struct oc_svc_write {
     bool no_space;        /* in the worker's list of those that wait for reclaim */
     uint64_t no_space_ns; /* since when the store refused it; 0: it did not */
     bool data_seen;       /* in the current message */
+    uint64_t routed_hash; /* of the key of oc_svc_put_routed_by; 0: none */
     bool never_fits;      /* the store has no room for such a value, whatever is reclaimed */
     struct oc_svc_waiter waiter;
     struct oc_buf spill;
@@ -286,6 +287,10 @@ void oc_svc_writes_done(struct oc_svc_worker *w); /* the kept ones */
 
 /* ---- the handlers of the method table ---- */
 void oc_svc_put_start(struct oc_call *call, void *service);
+/* The put came here for this key, before its first message was complete. Should that end with
+ * another one, it is refused with oc_svc_two_keys: no get would look for it here. */
+void oc_svc_put_routed_by(struct oc_call *call, struct oc_span key);
+extern const char oc_svc_two_keys[];
 void oc_svc_put_piece(struct oc_call *call, struct oc_span bytes, uint64_t message_len, bool begin,
                       bool end);
 void oc_svc_put_half_closed(struct oc_call *call);

@@ -3,6 +3,7 @@
  * Nothing here blocks. */
 #include <stdlib.h>
 
+#include "base/hash.h"
 #include "base/parse.h"
 #include "object/forward.h"
 #include "object/http_api.h"
@@ -10,6 +11,7 @@
 #define WRITES_KEPT 256u
 
 static const char no_memory[] = "too many uploads at once: no buffer is free";
+const char oc_svc_two_keys[] = "the first message has two different keys: send one";
 
 static int data_begin(void *user, uint64_t total);
 static int data_piece(void *user, struct oc_span piece);
@@ -341,8 +343,16 @@ void oc_svc_put_start(struct oc_call *call, void *service) {
     oc_cache_put_stream_init(&op->in, OC_KEY_MAX, &events, op);
 }
 
+void oc_svc_put_routed_by(struct oc_call *call, struct oc_span key) {
+    ((struct oc_svc_write *)oc_call_user(call))->routed_hash = oc_hash_key(key);
+}
+
 /* The first message decides key and ttl, so a bad key is refused before the value is sent. */
 static int check_first(const struct oc_svc_write *op, const char **text) {
+    if (op->routed_hash != 0 && op->routed_hash != oc_hash_key(oc_buf_span(&op->in.key))) {
+        *text = oc_svc_two_keys;
+        return OC_E_INVALID;
+    }
     return oc_svc_check_key(op->in.key_len, text);
 }
 

@@ -48,6 +48,16 @@ static bool was_forwarded(const struct oc_call *call) {
     return oc_call_header(call, "x-forwarded").len > 0;
 }
 
+/* How many nodes the call came through. The first of them minds the client's pace. */
+static unsigned take_hops(struct oc_call *call) {
+    unsigned hops = oc_route_hops(oc_call_header(call, "x-hop"));
+
+    if (hops > 0) {
+        oc_call_set_relayed(call);
+    }
+    return hops;
+}
+
 struct oc_peer *oc_svc_route_key(struct oc_call *call, struct oc_span key, bool *ret_here,
                                  unsigned *ret_hops) {
     struct oc_svc_worker *w = oc_svc_worker_of(call);
@@ -56,7 +66,7 @@ struct oc_peer *oc_svc_route_key(struct oc_call *call, struct oc_span key, bool 
     struct oc_peer *peer = NULL;
 
     *ret_here = false;
-    *ret_hops = oc_route_hops(oc_call_header(call, "x-hop"));
+    *ret_hops = take_hops(call);
     switch (oc_route_decide(p->view, key, *ret_hops, was_forwarded(call), &member)) {
     case OC_ROUTE_HERE:
         oc_svc_count_route(w->svc, OC_SVC_ROUTE_LOCAL);
@@ -109,7 +119,7 @@ bool oc_svc_route_all(struct oc_call *call, unsigned *ret_hops) {
     const struct oc_svc_worker *w = oc_svc_worker_of(call);
     const struct oc_ring_snapshot *view = w->routes->peers.view;
 
-    *ret_hops = oc_route_hops(oc_call_header(call, "x-hop"));
+    *ret_hops = take_hops(call);
     if (*ret_hops > OC_ROUTE_HOPS_MAX) {
         refuse_hops(call, *ret_hops);
         return false;
@@ -226,7 +236,7 @@ static void list_values_message(struct oc_call *call, struct oc_span message) {
 
 /* Served here whatever is asked, but not beyond the bound on hops. */
 static void local_message(struct oc_call *call, struct oc_span message) {
-    unsigned hops = oc_route_hops(oc_call_header(call, "x-hop"));
+    unsigned hops = take_hops(call);
 
     if (hops > OC_ROUTE_HOPS_MAX) {
         refuse_hops(call, hops);

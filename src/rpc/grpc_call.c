@@ -442,3 +442,13 @@ void oc_call_consumed(struct oc_call *call, size_t n) {
         server_window_consumed(call, n);
     }
 }
+
+void oc_call_unconsume(struct oc_call *call, size_t n) {
+    OC_MAGIC_CHECK(call, SERVER_CALL_MAGIC);
+    OC_CHECK(call->http == NULL);
+    call->unconsumed += n;
+}
+
+void oc_call_set_relayed(struct oc_call *call) {
+    call->relayed = true;
+}

@@ -5,17 +5,10 @@
 
 #include <nghttp2/nghttp2.h>
 
+#include "base/mem.h"
+
 /* Sanitizer builds use malloc, which sees more. */
-#if defined(__SANITIZE_ADDRESS__)
-#define H2_MEM_POOLED 0
-#elif defined(__has_feature)
-#if __has_feature(address_sanitizer)
-#define H2_MEM_POOLED 0
-#endif
-#endif
-#ifndef H2_MEM_POOLED
-#define H2_MEM_POOLED 1
-#endif
+#define H2_MEM_POOLED (!OC_ASAN)
 
 #define H2_MEM_CLASSES 16u
 struct h2_mem {

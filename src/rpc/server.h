@@ -87,6 +87,12 @@ void oc_call_finish(struct oc_call *call, int code, struct oc_span message);
 bool oc_call_finished(const struct oc_call *call);
 /* PIECES: give n received bytes' window back. */
 void oc_call_consumed(struct oc_call *call, size_t n);
+/* PIECES, gRPC only: n consumed bytes go to another handler, which will consume them again. */
+void oc_call_unconsume(struct oc_call *call, size_t n);
+/* The peer passes this call on for a client whose pace it watches itself, and moves bytes in larger
+ * steps than that client: it gets 64 stall times (1 MiB for the client's 16 KiB), unless `pressed`.
+ */
+void oc_call_set_relayed(struct oc_call *call);
 
 /* ---- plain HTTP, spoken over HTTP/1.1 or HTTP/2 ---- */
 struct oc_http;

@@ -149,6 +149,7 @@ struct oc_call {
     bool assembling : 1;
     bool answered : 1; /* HTTP: the method said how it ended, or we did */
     bool no_body : 1;  /* HTTP: of the response */
+    bool relayed : 1;  /* oc_call_set_relayed */
     bool lingers : 1;  /* HTTP/2: sent, but the request goes on */
 
     /* the request's head */

@@ -128,11 +128,17 @@ uint64_t server_tick_ms(const struct oc_rpc_config *cfg) {
 }
 
 static bool passed(const struct oc_rpc_worker *w, uint64_t since_ns, uint64_t ms) {
-    return w->now_ns > since_ns && w->now_ns - since_ns > ms * OC_NS_PER_MS;
+    return w->now_ns > since_ns && (w->now_ns - since_ns - 1) / OC_NS_PER_MS >= ms;
 }
 
 static uint64_t stall_ms(const struct oc_rpc_worker *w) {
     return w->pressed ? w->s->cfg.pressed_stall_ms : w->s->cfg.stall_ms;
+}
+
+static uint64_t call_stall_ms(const struct oc_call *call) {
+    const struct oc_rpc_worker *w = call->conn->w;
+
+    return stall_ms(w) * (call->relayed && !w->pressed ? SERVER_SEND_HIGH / SERVER_DRIP_BYTES : 1);
 }
 
 /* A message that has begun grows by SERVER_DRIP_BYTES in every stall time, or it is given up: a
@@ -146,10 +152,10 @@ static bool body_stalled(struct oc_call *call) {
         call->mark_received = call->received;
         return false;
     }
-    if (passed(w, call->received_ns, stall_ms(w))) {
+    if (passed(w, call->received_ns, call_stall_ms(call))) {
         return true;
     }
-    if (passed(w, call->mark_ns, stall_ms(w))) {
+    if (passed(w, call->mark_ns, call_stall_ms(call))) {
         uint64_t got = call->received - call->mark_received;
 
         if ((call->reader.in_message || call->http != NULL || w->pressed) &&
@@ -185,10 +191,10 @@ static bool response_stalled(struct oc_call *call) {
     }
     forgive(w, &call->sent_ns);
     forgive(w, &call->sent_mark_ns);
-    if (passed(w, call->sent_ns, stall_ms(w))) {
+    if (passed(w, call->sent_ns, call_stall_ms(call))) {
         return true;
     }
-    if (passed(w, call->sent_mark_ns, stall_ms(w))) {
+    if (passed(w, call->sent_mark_ns, call_stall_ms(call))) {
         if (call->sent - call->sent_mark < SERVER_DRIP_BYTES) {
             return true;
         }

@@ -157,7 +157,7 @@ def test_a_value_without_a_key_or_too_much_of_it_is_refused(ring):
         for message, why in (
                 (data_first("", big), "missing key"),
                 (b"\x1a" + varint(len(big)) + big, "missing key"),
-                (data_first("k" * 65536, big), "key is longer than 65535 bytes"),
+                (data_first("k" * 65536, big), "key is longer than the limit of 65535 bytes"),
                 (data_first("k", bytes(33 << 20)), "it must come before so much data")):
             code, text = error_of(lambda message=message: unary(message, timeout=60))
             assert code == grpc.StatusCode.INVALID_ARGUMENT and why in text, text
