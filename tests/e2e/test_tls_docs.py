@@ -20,7 +20,7 @@ def test_blocks(new_node, tmp_path):
         for port, really in ((9000, node.grpc_port if node else 0), (9001, node.http_port if node else 0)):
             command = command.replace(f"localhost:{port}", f"localhost:{really}")
         if node is not None:
-            command = command.replace("$(pidof ocache)", str(node.process.pid))
+            command = command.replace("$!", str(node.process.pid))
         return subprocess.run(["bash", "-c", command], cwd=work, env=env, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, timeout=60, stdin=subprocess.DEVNULL).stdout
 
