@@ -90,9 +90,14 @@ class Answer:
 
     def __init__(self):
         self.headers = []
-        self.data = b""
+        self.pieces = []
         self.ended = False
         self.reset = None
+
+    @property
+    def data(self):
+        self.pieces = [b"".join(self.pieces)]
+        return self.pieces[0]
 
     def header(self, name):
         return dict(self.headers).get(name)
@@ -211,7 +216,7 @@ class Peer:
             assert flags & END_HEADERS
             answer.headers += self.decoder.decode(payload)
         elif kind == DATA:
-            answer.data += payload
+            answer.pieces.append(payload)
         elif kind == RST_STREAM:
             answer.reset = struct.unpack(">I", payload)[0]
         elif kind == GOAWAY:

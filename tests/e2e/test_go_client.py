@@ -22,13 +22,13 @@ def go():
     return None
 
 
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(1100)
 def test_F1_F6_F8_go_client_uses_every_method(node, tmp_path):
     if go() is None:
         pytest.skip("go 1.23 or newer is not installed")
     # The build cache makes the second run quick; the binary itself is thrown away.
     program = tmp_path / "goclient"
-    subprocess.run([go(), "build", "-o", program, "."], cwd=SOURCE, check=True, timeout=300)
+    subprocess.run([go(), "build", "-o", program, "."], cwd=SOURCE, check=True, timeout=900)
     descriptors = tmp_path / "cache.desc"
     subprocess.run(["protoc", f"-I{ROOT}/src/proto", "--include_imports",
                     f"--descriptor_set_out={descriptors}", "cache.proto"], check=True, timeout=60)

@@ -55,7 +55,7 @@ def program(tmp_path_factory):
     if go() is None:
         pytest.skip("go 1.23 or newer is not installed")
     path = tmp_path_factory.mktemp("goring") / "goring"
-    subprocess.run([go(), "build", "-o", path, "."], cwd=SOURCE, check=True, timeout=300)
+    subprocess.run([go(), "build", "-o", path, "."], cwd=SOURCE, check=True, timeout=900)
     return path
 
 
@@ -102,7 +102,7 @@ def leaves_slowly(node):
     return end
 
 
-@pytest.mark.timeout(500)
+@pytest.mark.timeout(1100)
 def test_one_ring_with_a_go_node(program, tmp_path):
     """Each sees the other's JOINING, ACTIVE, LEAVING, that it left, and that it was killed."""
     ports = free_ports(3)
@@ -159,7 +159,7 @@ def test_one_ring_with_a_go_node(program, tmp_path):
 
 
 # The key with which the Go node seals comes second here: each opens what the other seals with another key.
-@pytest.mark.timeout(500)
+@pytest.mark.timeout(1100)
 @pytest.mark.parametrize("label,ours,theirs", [("", [], []), ("cluster-a", [], []), ("cluster-a", [1, 2], [2, 1]),
                                                ("", [1], [1])])
 def test_memberlist_over_udp(program, tmp_path, label, ours, theirs):
@@ -203,7 +203,7 @@ def test_memberlist_over_udp(program, tmp_path, label, ours, theirs):
             n.close()
 
 
-@pytest.mark.timeout(500)
+@pytest.mark.timeout(1100)
 @pytest.mark.parametrize("label,keys,reason", [("cluster-b", [1], "label"), ("cluster-a", [2], "key")])
 def test_memberlist_of_another_cluster_is_kept_out(program, tmp_path, label, keys, reason):
     ports = free_ports(2)

@@ -4,6 +4,7 @@ metrics say what happened, and the node stops in order. docs/limits.md lists the
 import random
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
@@ -179,12 +180,13 @@ def test_slow_readers_get_all(new_node):
             for p in (h1, h2):
                 p.buffer += p.socket.recv(20 * KIB)
             time.sleep(0.05)  # the pace of the readers
-        h2.read(lambda: 1 in h2.answers and h2.answers[1].over, 60, "all of it")
-        assert h2.answers[1].status == 0
-        while len(h1.buffer) < 16 * MIB or not h1.buffer.endswith(pattern(16 * MIB, 1)[-KIB:]):
-            got = h1.socket.recv(MIB)
-            assert got
-            h1.buffer += got
+        with ThreadPoolExecutor(1) as beside:  # one that waited for the other's end would be stalled indeed
+            answer = beside.submit(h2.answer, 1, 60)
+            while len(h1.buffer) < h1.buffer.index(b"\r\n\r\n") + 4 + 16 * MIB:
+                got = h1.socket.recv(MIB)
+                assert got
+                h1.buffer += got
+            assert answer.result().status == 0
         assert h1.buffer.endswith(b"\r\n\r\n" + pattern(16 * MIB, 1))
 
 

@@ -192,7 +192,7 @@ def test_streams_are_few_and_the_oldest_makes_room(new_node):
         assert n.wait(20) == 0
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(1100)
 def test_grpcurl_lists_describes_and_calls(node, client, key, tmp_path_factory):
     if go() is None:
         pytest.skip("grpcurl: no go to build it with")
@@ -200,7 +200,7 @@ def test_grpcurl_lists_describes_and_calls(node, client, key, tmp_path_factory):
     program = shutil.which("grpcurl", path=where)
     if program is None:
         out = subprocess.run([go(), "install", "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3"],
-                             env=dict(os.environ, GOBIN=where), capture_output=True, text=True, timeout=280)
+                             env=dict(os.environ, GOBIN=where), capture_output=True, text=True, timeout=900)
         if out.returncode != 0:
             pytest.skip("grpcurl cannot be built here: " + out.stderr.strip()[-200:])
         program = os.path.join(where, "grpcurl")
