@@ -149,6 +149,19 @@ static void give_up(struct oc_fan_leg *leg, int code, const char *text) {
     oc_fan_run(fan);
 }
 
+/* The oldest message has its window back as it comes. Windows are given back in large steps: what
+ * is left of one may be too little for a message that nobody can take before it is whole. */
+static void consume_oldest(struct oc_fan_leg *leg) {
+    const struct oc_forward_buffer *b =
+        oc_list_empty(&leg->got) ? leg->fill
+                                 : OC_CONTAINER(leg->got.next, struct oc_forward_buffer, link);
+
+    if (b != NULL && leg->pc != NULL) {
+        oc_peer_call_consumed(leg->pc, b->len - leg->consumed);
+        leg->consumed = b->len;
+    }
+}
+
 static void leg_piece(void *user, struct oc_span bytes, uint64_t message_len, bool first,
                       bool last) {
     struct oc_fan_leg *leg = (struct oc_fan_leg *)user;
@@ -170,9 +183,7 @@ static void leg_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
         memcpy(oc_forward_bytes(b) + b->len, bytes.p, bytes.len);
         b->len += bytes.len;
     }
-    if (fan->kind->unary) {
-        oc_peer_call_consumed(leg->pc, bytes.len); /* bounded by the message */
-    }
+    consume_oldest(leg);
     if (last) {
         leg->fill = NULL;
         oc_list_push_back(&leg->got, &b->link);
@@ -181,12 +192,10 @@ static void leg_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
 }
 
 void oc_fan_took(struct oc_fan_leg *leg, struct oc_forward_buffer *b) {
-    size_t n = b->len;
-
+    OC_CHECK(leg->got.next == &b->link);
     oc_list_remove(&b->link);
-    if (leg->pc != NULL && !leg->fan->kind->unary) {
-        oc_peer_call_consumed(leg->pc, n);
-    }
+    leg->consumed = 0;
+    consume_oldest(leg);
 }
 
 static const struct oc_peer_events events = {.piece = leg_piece, .closed = leg_closed};

@@ -1,6 +1,6 @@
 /* One call that asks several members: its legs, at most 32 of them at once. What a leg receives is
  * gathered message by message in counted buffers and taken by the call's own handlers; until then
- * the member's window stays shut. */
+ * what comes behind the oldest message keeps the member's window shut. */
 #ifndef OC_OBJECT_FAN_H
 #define OC_OBJECT_FAN_H
 
@@ -17,6 +17,7 @@ struct oc_fan_leg {
     struct oc_buf request; /* its own, or empty: the fan's */
     struct oc_list got;    /* struct oc_forward_buffer.link: whole messages, in order */
     struct oc_forward_buffer *fill;
+    size_t consumed; /* of the oldest message, in `got` or else `fill`: its window went back */
     bool begun, ended;
     int code;
     char *text; /* of a failure */

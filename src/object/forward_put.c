@@ -23,7 +23,8 @@
 /* Up to here a first message is passed on as it came. */
 #define VERBATIM_MAX ((size_t)64 << 10)
 /* Bytes kept while the key is not known: a key of the longest kind and what may surround it. */
-#define UNDECIDED_MAX (OC_KEY_MAX + 1024u)
+#define UNDECIDED_MAX    (OC_KEY_MAX + 1024u)
+#define UNDECIDED_FIELDS 8u /* they are looked at again for every piece that comes */
 /* One put may keep this part of what may be on its way between nodes, while its key is not known.
  */
 #define KEPT_PART   4u
@@ -94,9 +95,10 @@ static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key) {
     struct oc_pb_reader r = oc_pb_reader(in);
     struct oc_span key = OC_SPAN_EMPTY;
     struct oc_pb_field f;
+    unsigned fields = 0;
     uint64_t tag;
 
-    while (oc_pb_next(&r, &f) == 1) {
+    for (; oc_pb_next(&r, &f) == 1; fields++) {
         key = f.number == PUT_KEY && f.wire == OC_PB_LEN ? f.bytes : key;
     }
     if (key_routes(key)) {
@@ -107,7 +109,8 @@ static enum peek peek(struct oc_span in, bool whole, struct oc_span *ret_key) {
         return PEEK_ODD;
     }
     bool in_value = oc_pb_next_varint(&r, &tag) == 1 && tag == (PUT_DATA << 3 | OC_PB_LEN);
-    return in_value || in.len >= UNDECIDED_MAX ? PEEK_LATE : PEEK_MORE;
+    bool too_much = key.len > 0 || fields > UNDECIDED_FIELDS || in.len >= UNDECIDED_MAX;
+    return in_value || too_much ? PEEK_LATE : PEEK_MORE;
 }
 
 /* ---- life ---- */
@@ -713,7 +716,10 @@ void oc_forward_put_half_closed(struct oc_call *call) {
     }
     if (op->ttl_late) {
         uint8_t last[16];
-        size_t n = oc_cache_put_request_head(last, sizeof last, OC_SPAN_EMPTY, op->ttl_seconds, 0);
+        struct oc_pb_writer w = oc_pb_writer(last, sizeof last);
+
+        oc_pb_put_uint64(&w, PUT_TTL, (uint64_t)op->ttl_seconds); /* also when it is 0 */
+        size_t n = (size_t)(w.p - last);
         struct oc_forward_buffer *b = oc_forward_buffer_new(op->w->svc, n);
 
         if (b == NULL) {

@@ -9,6 +9,7 @@ from cluster import seen_by_all
 from h2raw import DATA, END_STREAM, Peer, field, frame, grpc_message, window_update
 from harness import pattern, stubs
 from test_forward import holds
+from test_multi import Objects
 
 PUT = "/cache.CacheService/PutObject"
 STALL_S = 4
@@ -66,12 +67,13 @@ def test_small_streams_take_small_buffers(nodes):
     assert all_at_once(nodes[0], "/cache.CacheService/Put", begin, b"") == {(0, "")}
 
 
-def test_a_time_to_live_behind_a_large_value(nodes, key):
+@pytest.mark.parametrize("ttl", [999, 0])
+def test_a_time_to_live_behind_a_large_value(nodes, key, ttl):
     key = key_of(nodes[1], key)
-    assert put_cut(nodes[0], field(1, key.encode()) + field(3, bytes(300_000)) + field(2, 999), 100).status == 0
+    assert put_cut(nodes[0], field(1, key.encode()) + field(2, 500) + field(3, bytes(300_000)) + field(2, ttl), 100).status == 0
     with nodes[0].client() as c:
         stat = stubs().ocache_pb2_grpc.ObjectsStub(c.channel).Stat(stubs().ocache_pb2.StatRequest(key=key), timeout=30)
-    assert 900 <= stat.expires_at_seconds - time.time() <= 1000
+    assert (900 <= stat.expires_at_seconds - time.time() <= 1000) if ttl else stat.expires_at_seconds == 0
 
 
 @pytest.mark.parametrize("length", [17_000, 65_535])  # the first window has 16 KiB
@@ -108,6 +110,29 @@ def test_every_cut_has_the_answer_of_a_single_node(node, nodes, fields, status):
                 c.delete("odd")
                 assert put_cut(via, message, cut).status == status
                 assert c.find("odd") == (b"value" if status == 0 else None)
+
+
+def test_many_fields_byte_by_byte_cost_in_proportion(nodes):
+    """Looked at again for every byte they would be 64 million fields a put; once, 8,000."""
+    def cpu_s(fields):
+        body = b"".join(frame(DATA, 0, 1, bytes([byte])) for byte in grpc_message(fields))
+        before = nodes[0].cpu_seconds()
+        with Peer(nodes[0].grpc_port) as p:
+            p.call(1, PUT, raw=b"", end=False)
+            p.send(body + frame(DATA, END_STREAM, 1))
+            assert p.answer(1).status == 0
+        return nodes[0].cpu_seconds() - before
+    key, many = field(1, b"many"), field(9, 0) * 8000
+    assert min(cpu_s(many + key) for _ in range(3)) < 20 * cpu_s(key + many)
+
+
+@pytest.mark.parametrize("sizes", [(250_000, 20_000, 300_000), (262_100, 262_144)])
+def test_a_multi_get_whose_message_outgrows_what_is_left_of_the_window(nodes, sizes):
+    values = {key_of(nodes[1], f"window{size}/"): pattern(size, size) for size in sizes}
+    with nodes[0].client() as c:
+        for key, value in values.items():
+            c.put(key, value)
+        assert [value for value, _ in Objects(c).multi_get(list(values))] == list(values.values())
 
 
 def slowly():
