@@ -13,6 +13,7 @@
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <sched.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -48,6 +49,15 @@ static double cpu_s(void) {
 static void die(const char *what) {
     perror(what);
     exit(1);
+}
+
+/* Left to itself the scheduler keeps both sides on one CPU at times, at half the speed. */
+static void pin(unsigned cpu) {
+    cpu_set_t set;
+
+    CPU_ZERO(&set);
+    CPU_SET(cpu, &set);
+    (void)sched_setaffinity(0, sizeof set, &set); /* without that CPU: wherever it may run */
 }
 
 static void send_all(uint16_t port, uint64_t total, size_t pool_bytes, int tls, double *cpu) {
@@ -139,6 +149,7 @@ int main(int argc, char **argv) {
         die("mmap");
     }
     pid_t child = fork();
+    pin(child == 0 ? 1 : 0);
     if (child == 0) {
         send_all(ntohs(sa.sin_port), total, hot ? PIECE : POOL, tls, sender_cpu);
     }
