@@ -294,7 +294,6 @@ static void set_up(struct oc_membership *m) {
     pthread_condattr_destroy(&attr);
     pthread_mutex_init(&m->lock, NULL);
     oc_rng_init(&m->rng, oc_random_seed());
-    oc_buf_init(&m->state, (size_t)24 << 20);
     m->begin.fn = begin;
     m->ready.fn = become_ready;
     m->leave.fn = show_leaving;
@@ -320,7 +319,6 @@ void oc_membership_free(struct oc_membership *m) {
     }
     oc_ring_snapshot_unref(m->snapshot);
     oc_ring_done(&m->ring);
-    oc_buf_done(&m->state);
     pthread_cond_destroy(&m->changed);
     pthread_mutex_destroy(&m->lock);
     free(m->text);

@@ -466,10 +466,16 @@ void oc_membership_on_packet(void *user, struct oc_span from, struct oc_span pay
     oc_membership_settle(m, 0);
 }
 
-/* Our user state as it is now; on failure it is empty, and others miss nothing but news. */
-static struct oc_span user_state(struct oc_membership *m) {
-    m->state.len = 0;
-    return oc_ring_kv_state(&m->ring, &m->state) == 0 ? oc_buf_span(&m->state) : OC_SPAN_EMPTY;
+/* Our user state as it is now; on failure it is empty, and others miss nothing but news. The
+ * caller frees it. */
+static struct oc_buf user_state(struct oc_membership *m) {
+    struct oc_buf state;
+
+    oc_buf_init(&state, m->ring.limits.max_desc_bytes);
+    if (oc_ring_kv_state(&m->ring, &state) != 0) {
+        state.len = 0;
+    }
+    return state;
 }
 
 static uint32_t merge_state(struct oc_membership *m, struct oc_span state) {
@@ -483,15 +489,21 @@ void oc_membership_on_stream(void *user, struct oc_span message, struct oc_buf *
     if (m->swim == NULL) {
         return;
     }
-    (void)oc_swim_stream(m->swim, message, user_state(m), reply, &theirs,
+    struct oc_buf ours = user_state(m);
+
+    (void)oc_swim_stream(m->swim, message, oc_buf_span(&ours), reply, &theirs,
                          oc_loop_now(m->loop)); /* the reply says so, and it was counted */
+    oc_buf_done(&ours);
     oc_membership_settle(m, merge_state(m, theirs));
 }
 
 int oc_membership_say(void *user, const struct oc_gossip_ask *ask, struct oc_buf *out) {
     struct oc_membership *m = (struct oc_membership *)user;
+    struct oc_buf ours = user_state(m);
+    int result = oc_swim_push_pull(m->swim, ask->join, oc_buf_span(&ours), out);
 
-    return oc_swim_push_pull(m->swim, ask->join, user_state(m), out);
+    oc_buf_done(&ours);
+    return result;
 }
 
 void oc_membership_on_answer(void *user, const struct oc_gossip_ask *ask, struct oc_span message) {

@@ -73,7 +73,6 @@ struct oc_membership {
     bool life_made;
     struct oc_rng rng;
     struct oc_ring_snapshot *snapshot;
-    struct oc_buf state;
     struct oc_swim_addr bound; /* where the gossip listens */
     struct oc_swim_addr own;   /* what others are told */
     bool guessed;              /* because nobody is known yet whom it must be reachable for */

@@ -203,11 +203,14 @@ static bool writer_room(struct oc_pb_writer *w, size_t need) {
 }
 
 static void write_varint(struct oc_pb_writer *w, uint64_t v) {
+    uint8_t *p = w->p; /* a byte stored through w->p might be w->p, for all the compiler knows */
+
     while (v >= 0x80) {
-        *w->p++ = (uint8_t)(v | 0x80);
+        *p++ = (uint8_t)(v | 0x80);
         v >>= 7;
     }
-    *w->p++ = (uint8_t)v;
+    *p++ = (uint8_t)v;
+    w->p = p;
 }
 
 void oc_pb_put_varint(struct oc_pb_writer *w, uint64_t v) {

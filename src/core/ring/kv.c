@@ -7,6 +7,15 @@
 #define CODEC OC_SPAN_LIT("ringDesc")
 #define BEAT  OC_SPAN_LIT("ringBeat")
 
+#define PLAIN_KEPT_BYTES (32u << 10) /* one entry of 4096 tokens */
+
+/* Single entries come all the time, a whole ring seldom: its megabytes are not kept. */
+static void trim_plain(struct oc_ring *r) {
+    if (r->plain.cap > PLAIN_KEPT_BYTES) {
+        oc_buf_done(&r->plain);
+    }
+}
+
 /* The pair around what is in r->plain. */
 static int append_pair(struct oc_ring *r, struct oc_buf *out, bool with_length) {
     uint8_t block[OC_SNAPPY_HEAD_MAX];
@@ -45,7 +54,11 @@ int oc_ring_kv_state(struct oc_ring *r, struct oc_buf *out) {
     r->plain.len = 0;
     int result = oc_ring_encode(r, &r->plain);
 
-    return result == OC_OK && r->count > 0 ? append_pair(r, out, true) : result;
+    if (result == OC_OK && r->count > 0) {
+        result = append_pair(r, out, true);
+    }
+    trim_plain(r);
+    return result;
 }
 
 /* 1: id, 2: timestamp, 3: content. */
@@ -113,9 +126,11 @@ int oc_ring_kv_merge(struct oc_ring *r, struct oc_span message, struct oc_now no
     result = oc_snappy_decode(pair.value, &r->plain);
     if (result != OC_OK) {
         r->stats.malformed++;
-        return result;
+    } else {
+        result = oc_ring_merge(r, oc_buf_span(&r->plain), false, now);
     }
-    return oc_ring_merge(r, oc_buf_span(&r->plain), false, now);
+    trim_plain(r);
+    return result;
 }
 
 int oc_ring_kv_merge_state(struct oc_ring *r, struct oc_span state, struct oc_now now) {

@@ -8,6 +8,8 @@
 #include "base/hash.h"
 #include "base/plant.h"
 
+#define BUCKET_FEW 8u /* slots; a bucket has about one unless it was filled on purpose */
+
 enum { STATUS_ACTIVE = 0, STATUS_JOINING = 1, STATUS_LEAVING = 2 };
 
 static void release(struct oc_ref *ref) {
@@ -109,6 +111,22 @@ static int compare_slots(const void *a, const void *b) {
     return (first > second) - (first < second);
 }
 
+static void sort_bucket(struct oc_ring_slot *slots, uint32_t count) {
+    if (count > BUCKET_FEW) {
+        qsort(slots, count, sizeof *slots, compare_slots);
+        return;
+    }
+    for (uint32_t i = 1; i < count; i++) {
+        struct oc_ring_slot slot = slots[i];
+        uint32_t at = i;
+
+        for (; at > 0 && compare_slots(&slots[at - 1], &slot) > 0; at--) {
+            slots[at] = slots[at - 1];
+        }
+        slots[at] = slot;
+    }
+}
+
 /* Counted into their buckets, which are sorted one by one. */
 static void sort_slots(struct oc_ring_snapshot *s, const struct oc_ring *r, uint32_t buckets) {
     for (int place = 0; place < 2; place++) {
@@ -137,11 +155,7 @@ static void sort_slots(struct oc_ring_snapshot *s, const struct oc_ring *r, uint
         }
     }
     for (uint32_t b = 0; b < buckets; b++) {
-        uint32_t count = s->first[b + 1] - s->first[b];
-
-        if (count > 1) {
-            qsort(&s->slots[s->first[b]], count, sizeof *s->slots, compare_slots);
-        }
+        sort_bucket(&s->slots[s->first[b]], s->first[b + 1] - s->first[b]);
     }
 }
 
@@ -359,7 +373,7 @@ uint32_t oc_ring_start(const struct oc_ring_snapshot *s, uint32_t hash) {
     if (s->slot_count == 0) {
         return OC_RING_NOBODY;
     }
-    while (high - low > 8) {
+    while (high - low > BUCKET_FEW) {
         uint32_t mid = low + (high - low) / 2;
 
         if (s->slots[mid].token <= hash) {
