@@ -5,6 +5,7 @@
  * No lock: a counter is touched only for entries that name its segment, and a segment goes only
  * when no entry names it any more. */
 #include <stdlib.h>
+#include <sys/mman.h>
 
 #include "base/check.h"
 #include "store/seglog.h"
@@ -12,7 +13,11 @@
 #define PAGES (UINT64_C(1) << 20) /* of OC_LIVE_PAGE ids: all of 32 bits */
 
 int oc_live_init(struct oc_live *t) {
-    t->pages = calloc(PAGES, sizeof *t->pages); /* untouched, it costs address space only */
+    /* Untouched, it costs address space only. calloc would clear all 8 MiB of a reused block. */
+    void *table = mmap(NULL, PAGES * sizeof *t->pages, PROT_READ | PROT_WRITE,
+                       MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+
+    t->pages = table == MAP_FAILED ? NULL : table;
     return t->pages == NULL ? OC_E_EXHAUSTED : 0;
 }
 
@@ -23,7 +28,7 @@ void oc_live_done(struct oc_live *t) {
     for (uint64_t i = 0; i < atomic_load(&t->page_count); i++) {
         free(atomic_load(&t->pages[i]));
     }
-    free(t->pages);
+    OC_CHECK(munmap(t->pages, PAGES * sizeof *t->pages) == 0);
     t->pages = NULL;
 }
 
