@@ -84,15 +84,17 @@ def drop_stubs():
 
 
 def wait_for(condition, timeout_s=60.0, what="condition"):
-    """Polls until `condition` returns something true, and returns that."""
+    """Polls until `condition` returns something true, and returns that. A look that is dear (a walk of the data directory)
+    is taken less often: waiting takes a tenth of a CPU, or four looks a second."""
     deadline = time.monotonic() + timeout_s
     while True:
+        cpu_s = time.thread_time()
         value = condition()
         if value:
             return value
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out after {timeout_s} s waiting for {what}")
-        time.sleep(0.01)
+        time.sleep(min(max(9 * (time.thread_time() - cpu_s), 0.01), 0.25))
 
 
 def http_get(url, timeout_s=30.0, method="GET"):

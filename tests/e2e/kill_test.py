@@ -344,6 +344,7 @@ def one_round(number, node, model, rng):
     if model.evicts:
         wait_for(lambda: used_bytes(node) <= CAP + CAP_SLACK, 60, "the bytes on the disk to be below the cap")
     with Load(node, model, rng):
+        wait_for(lambda: model.acknowledged > before, 60, "the first acknowledgement")
         # The moment is random: that is the point.
         time.sleep(rng.uniform(0.5, 4) if model.evicts else rng.uniform(0.05, 1.5))
         check_cap(node, model, "under load")

@@ -8,7 +8,6 @@
 
 #include "base/check.h"
 #include "base/clock.h"
-#include "base/rng.h"
 
 void model_fault(struct model *m, const char *fmt, ...) {
     va_list ap;
@@ -78,22 +77,6 @@ void model_done(struct model *m) {
     }
 }
 
-void model_value(uint64_t value, uint8_t *dst, size_t len) {
-    struct oc_rng rng;
-    uint64_t word = 0;
-
-    oc_rng_init(&rng, value);
-    for (size_t i = 0; i < len; i += 8) {
-        /* One random word a kilobyte, mixed with the position: cheap, and every byte depends on the
-         * id. */
-        if (i % 1024 == 0) {
-            word = oc_rng_next(&rng);
-        }
-        uint64_t v = (word ^ i) * 0x9e3779b97f4a7c15ull;
-        memcpy(dst + i, &v, len - i < 8 ? len - i : 8);
-    }
-}
-
 static void ever_add(struct model_key *k, uint64_t value, uint32_t len) {
     if (k->ever_count == k->ever_cap) {
         k->ever_cap = k->ever_cap == 0 ? 16 : k->ever_cap * 2;
@@ -145,7 +128,7 @@ static bool bytes_are(uint64_t value, uint32_t len, struct oc_span bytes) {
     }
     uint8_t *want = malloc(len + 8u);
     OC_CHECK(want != NULL);
-    model_value(value, want, len);
+    value_fill(value, want, len);
     bool same = len == 0 || memcmp(want, bytes.p, len) == 0;
     free(want);
     return same;

@@ -8,6 +8,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "../unit/value.h"
 #include "base/span.h"
 
 #define MODEL_KEYS 48u
@@ -49,9 +50,6 @@ struct model {
 void model_init(struct model *m, uint64_t wall_ns);
 void model_done(struct model *m);
 struct oc_span model_name(const struct model_key *k);
-
-/* Fill len bytes of the value with this id. */
-void model_value(uint64_t value, uint8_t *dst, size_t len);
 
 /* A write was given to the store (its place in the log is now). Returns its index among the key's
  * writes. */

@@ -231,26 +231,30 @@ static int64_t sim_pread(struct oc_file *f, void *dst, size_t len, uint64_t offs
     return (int64_t)n;
 }
 
-static void record_write(struct inode *i, uint64_t offset, const uint8_t *bytes, size_t len) {
+/* The first `len` bytes of `iov`. */
+static void record_write(struct inode *i, uint64_t offset, const struct iovec *iov, size_t len) {
     struct change *c = malloc(sizeof *c + len);
 
     OC_CHECK(c != NULL);
     *c = (struct change){.offset = offset, .len = len};
-    memcpy(c->bytes, bytes, len);
+    for (size_t at = 0; at < len; at += iov->iov_len, iov++) {
+        if (iov->iov_len > 0) {
+            memcpy(c->bytes + at, iov->iov_base, iov->iov_len < len - at ? iov->iov_len : len - at);
+        }
+    }
     if (i->last != NULL) {
         i->last->next = c;
     } else {
         i->first = c;
     }
     i->last = c;
-    put_bytes(&i->now, &i->now_len, &i->now_cap, offset, bytes, len);
+    put_bytes(&i->now, &i->now_len, &i->now_cap, offset, c->bytes, len);
 }
 
 static int sim_pwritev(struct oc_file *f, const struct iovec *iov, int iov_count, uint64_t offset,
                        struct oc_error *err) {
     struct sim_disk *d = f->disk;
-    uint8_t *all;
-    size_t len = 0, at = 0;
+    size_t len = 0;
     int error = 0;
 
     if (d->dead) {
@@ -258,14 +262,6 @@ static int sim_pwritev(struct oc_file *f, const struct iovec *iov, int iov_count
     }
     for (int k = 0; k < iov_count; k++) {
         len += iov[k].iov_len;
-    }
-    all = malloc(len + 1);
-    OC_CHECK(all != NULL);
-    for (int k = 0; k < iov_count; k++) {
-        if (iov[k].iov_len > 0) {
-            memcpy(all + at, iov[k].iov_base, iov[k].iov_len);
-        }
-        at += iov[k].iov_len;
     }
     uint64_t grows = offset + len > f->inode->now_len ? offset + len - f->inode->now_len : 0;
     bool died = dies(d);
@@ -279,9 +275,8 @@ static int sim_pwritev(struct oc_file *f, const struct iovec *iov, int iov_count
         len = (size_t)oc_rng_below(&d->rng, len + 1);
     }
     if (len > 0) {
-        record_write(f->inode, offset, all, len);
+        record_write(f->inode, offset, iov, len);
     }
-    free(all);
     if (died) {
         return gone(err);
     }

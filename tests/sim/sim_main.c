@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "base/mem.h"
 #include "base/plant.h"
 #include "sim_store.h"
 
@@ -30,19 +31,19 @@ static const struct plant {
     {"none", 0},
     {"early acknowledge", 1},
     {"dropped tombstone", 2},
-    {"footer trusted without its check", 26},
+    {"footer trusted without its check", 37},
     {"checkpoint newer than the log", 22},
     {"lost rename", 2},
-    {"unverified read", 6},
-    {"early unlink of a value file", 22},
+    {"unverified read", 2},
+    {"early unlink of a value file", 38},
     {"overwritten value kept in memory", 1},
-    {"went on behind a torn record", 2},
+    {"went on behind a torn record", 42},
     {"source unlinked before its copies were durable", 2},
-    {"tombstone dropped with its segment", 7},
-    {"evicted without a tombstone", 7},
+    {"tombstone dropped with its segment", 8},
+    {"evicted without a tombstone", 8},
     {"moved without asking the index", 2},
     {"segments unlinked without order", 29},
-    {"ids of value files given twice", 30},
+    {"ids of value files given twice", 14},
 };
 
 /* A planted bug may crash the process: each seed runs in a child. */
@@ -98,6 +99,7 @@ int main(int argc, char **argv) {
     bool verbose = false, planted = false;
     int only = 0;
 
+    oc_mem_init();
     for (int i = 1; i < argc; i++) {
         if (strcmp(argv[i], "--seeds") == 0 && i + 1 < argc) {
             count = strtoull(argv[++i], NULL, 10);

@@ -100,7 +100,7 @@ static bool write_build(struct sim *s, struct writer *w, size_t i) {
     uint64_t value = s->model.next_value++;
     w->values[i] = malloc(len + 8u);
     OC_CHECK(w->values[i] != NULL);
-    model_value(value, w->values[i], len);
+    value_fill(value, w->values[i], len);
     if (sim_pick_expiry(s, k)) {
         o->expires_at_s = (uint32_t)(s->model.wall_ns / OC_NS_PER_S + 1 + sim_below(s, 8));
     }

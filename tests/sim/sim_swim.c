@@ -303,7 +303,6 @@ void sim_run_free(struct run *r) {
     free(r->down_at);
     free(r->suspect_ns);
     free(r->wronged_ns);
-    free(r->row);
     free(r->pictures);
     free(r->known);
     free(r->own_s);

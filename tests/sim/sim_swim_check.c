@@ -91,37 +91,42 @@ void sim_on_event(uint32_t i, const struct oc_swim_effect *e) {
 
 /* ---- at each step ---- */
 
-static int compare(const void *a, const void *b) {
-    uint64_t x = oc_load64(a);
-    uint64_t y = oc_load64(b);
+/* Into a table of `room` places with linear probing, where 0 is free. False: it was there. */
+static bool token_add(uint64_t *table, size_t room, uint32_t token) {
+    uint64_t mark = (uint64_t)token + 1;
+    size_t at = (size_t)((uint64_t)token * room >> 32);
 
-    return (x > y) - (x < y);
+    while (table[at] != 0 && table[at] != mark) {
+        at = at + 1 == room ? 0 : at + 1;
+    }
+    bool is_new = table[at] == 0;
+
+    table[at] = mark;
+    return is_new;
 }
 
 static void check_tokens(struct run *r, uint32_t i) {
     const struct oc_ring *ring = &sim_cluster.nodes[i].m->ring;
-    size_t room = (size_t)sim_cluster.count * sim_cluster.tokens;
-    size_t n = 0;
+    size_t room = 1;
 
     if (r->versions[i] == ring->version) {
         return; /* nothing but heartbeats */
     }
     r->versions[i] = ring->version;
-    if (r->row == NULL) {
-        r->row = malloc(room * sizeof *r->row);
-        OC_CHECK(r->row != NULL);
-    }
     for (uint32_t j = 0; j < ring->count; j++) {
-        for (uint32_t k = 0; k < ring->nodes[j]->token_count && n < room; k++) {
-            r->row[n++] = ring->nodes[j]->tokens[k];
+        room += (size_t)2 * ring->nodes[j]->token_count;
+    }
+    uint64_t *table = calloc(room, sizeof *table);
+
+    OC_CHECK(table != NULL);
+    for (uint32_t j = 0; j < ring->count; j++) {
+        for (uint32_t k = 0; k < ring->nodes[j]->token_count; k++) {
+            if (!token_add(table, room, ring->nodes[j]->tokens[k])) {
+                sim_fail(r, "two nodes hold one token", i, i);
+            }
         }
     }
-    qsort(r->row, n, sizeof *r->row, compare);
-    for (size_t j = 1; j < n; j++) {
-        if (r->row[j] == r->row[j - 1]) {
-            sim_fail(r, "two nodes hold one token", i, i);
-        }
-    }
+    free(table);
 }
 
 /* A second that others cannot have taken from i, whose clock was wrong. */

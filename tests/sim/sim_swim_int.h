@@ -53,7 +53,6 @@ struct run {
     struct sim_traffic said; /* until the window began in which traffic is counted, … */
     uint64_t window_ns, looked_ns;
     double node_s;        /* … and how long nodes have run in it, together */
-    uint64_t *row;        /* count of them, for tokens */
     uint32_t token_space; /* tokens are below it, so that they collide; 0: as they come */
     bool *known;          /* it was started before */
     bool cut;

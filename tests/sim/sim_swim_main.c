@@ -24,7 +24,7 @@ static const struct plant {
     uint64_t seed;
 } plants[] = {
     {"accusations stand", 1},
-    {"no second join", 6},
+    {"no second join", 8},
     {"an equally old alive wins", 2},
     {"suspects have no time", 1},
     {"both keep a token", 1},

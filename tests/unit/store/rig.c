@@ -110,18 +110,6 @@ void rig_pass_ms(struct rig *r, uint64_t ms) {
     atomic_fetch_add(&r->mono_ns, ms * OC_NS_PER_MS);
 }
 
-void rig_fill(uint64_t id, void *dst, size_t len) {
-    uint8_t *to = dst;
-    uint64_t x = id * UINT64_C(0x9e3779b97f4a7c15) + 1;
-
-    for (size_t i = 0; i < len; i += 8) {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        memcpy(to + i, &x, len - i < 8 ? len - i : 8);
-    }
-}
-
 static int put_upload(struct rig *r, struct oc_write *w, const uint8_t *bytes, size_t len) {
     struct oc_upload *u = NULL;
     int rc = oc_upload_begin(r->s, &u, NULL);
@@ -157,7 +145,7 @@ int rig_put_ttl(struct rig *r, const char *key, uint64_t id, size_t len, uint32_
     int rc;
 
     assert_non_null(bytes);
-    rig_fill(id, bytes, len);
+    value_fill(id, bytes, len);
     if (len > OC_INLINE_MAX) {
         rc = put_upload(r, &w, bytes, len);
     } else {
@@ -264,7 +252,7 @@ int rig_has(struct rig *r, const char *key, uint64_t id, size_t len) {
 
     assert_non_null(want);
     if (rc == 0) {
-        rig_fill(id, want, len);
+        value_fill(id, want, len);
         same = got_len == len && memcmp(bytes, want, len) == 0;
         free(bytes);
     } else if (rc != OC_E_NOT_FOUND && rc != OC_E_DATA_LOSS) {

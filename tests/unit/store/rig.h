@@ -11,6 +11,7 @@
 
 #include <cmocka.h>
 
+#include "../value.h"
 #include "core/seglog/format.h"
 #include "io/disk.h"
 #include "store/objects.h"
@@ -42,9 +43,6 @@ void rig_reopen(struct rig *r, bool clean);
 struct oc_objects_stats rig_stats(struct rig *r);
 /* Let time pass. */
 void rig_pass_ms(struct rig *r, uint64_t ms);
-
-/* The bytes of value number `id`, of which any part differs from the same part of another. */
-void rig_fill(uint64_t id, void *dst, size_t len);
 
 /* As one batch of one; > OC_INLINE_MAX goes through an upload. Return the result. */
 int rig_put(struct rig *r, const char *key, uint64_t id, size_t len);

@@ -64,7 +64,7 @@ static enum where look(const char *key, uint64_t id, size_t len) {
     assert_int_equal(obj.len, len);
     uint8_t *want = malloc(len + 1);
     assert_non_null(want);
-    rig_fill(id, want, len);
+    value_fill(id, want, len);
     if (hot.body == NULL) {
         assert_int_equal(hot.value.len, len);
         assert_memory_equal(hot.value.p, want, len);

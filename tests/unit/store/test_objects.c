@@ -99,7 +99,7 @@ static void test_large_batch(void **state) {
     for (size_t i = 0; i < MANY; i++) {
         (void)snprintf(keys[i], sizeof keys[i], "batch-%zu", i);
         /* Small values are copied, large ones go out from where they are; all have these bytes. */
-        rig_fill(5, bytes, 8192);
+        value_fill(5, bytes, 8192);
         w[i].key = oc_span_str(keys[i]);
         w[i].value = (struct oc_slice){.p = bytes, .len = i % 3 == 0 ? 8192 : i % 100};
         oc_batch_add(&b, &w[i]);
@@ -324,7 +324,7 @@ static void test_reader_outlives_its_object(void **state) {
 
     (void)state;
     assert_true(want != NULL && chunk != NULL);
-    rig_fill(1, want, len);
+    value_fill(1, want, len);
     rig_init(&r);
     rig_open(&r);
     assert_int_equal(rig_put(&r, "k", 1, len), 0);

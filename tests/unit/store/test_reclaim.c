@@ -400,7 +400,7 @@ static void test_E5_F13_readers_finish(void **state) {
     assert_true(rig_stats(&r).evicted_files > 0);
     for (size_t i = 0; i < READERS; i++) {
         rig_expect_missing(&r, names[i]);
-        rig_fill(i, bytes, LEN);
+        value_fill(i, bytes, LEN);
         for (uint64_t at = 0; at < LEN; at += OC_CHUNK_BYTES) {
             struct oc_span piece;
 

@@ -133,7 +133,7 @@ static void test_value_files_are_used_again(void **state) {
 
     (void)state;
     assert_true(chunk != NULL && want != NULL);
-    rig_fill(500, want, len);
+    value_fill(500, want, len);
     rig_init(&r);
     rig_open(&r);
     assert_int_equal(rig_put(&r, "k", 500, len), 0);
@@ -256,7 +256,7 @@ static void test_a_batch_that_half_fits(void **state) {
     rig_init(&r);
     r.cfg.max_disk_bytes = 3 * MIB / 2;
     rig_open(&r);
-    rig_fill(3, bytes, sizeof bytes);
+    value_fill(3, bytes, sizeof bytes);
     oc_batch_init(&b);
     for (size_t i = 0; i < 12; i++) {
         key_of(i, keys[i]);
