@@ -20,6 +20,11 @@ if get_option('b_sanitize') == 'none' and get_option('optimization') != '0'
 endif
 add_project_link_arguments(cc.get_supported_link_arguments('-Wl,-z,relro,-z,now'), language: 'c')
 
+if get_option('b_sanitize').contains('undefined')
+  # Or a fuzzer prints what it found and goes on. It also compiles in three quarters of the time.
+  add_project_arguments('-fno-sanitize-recover=undefined', language: 'c')
+endif
+
 fuzzing = get_option('fuzz')
 if fuzzing
   # The libraries count their edges too: without that a fuzzer is blind.

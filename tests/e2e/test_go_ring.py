@@ -11,9 +11,9 @@ import pytest
 from cli import Cli
 from cluster import Member, all_see, free_ports
 from gossip_keys import key, write_keys
+from golang import go_install
 from harness import ROOT, binary, wait_for
 from libocache import library
-from test_go_client import go
 
 SOURCE = os.path.join(ROOT, "tests", "interop", "goring")
 KEYS = 100_000
@@ -52,11 +52,9 @@ class GoNode:
 
 @pytest.fixture(scope="module")
 def program(tmp_path_factory):
-    if go() is None:
-        pytest.skip("go 1.23 or newer is not installed")
-    path = tmp_path_factory.mktemp("goring") / "goring"
-    subprocess.run([go(), "build", "-o", path, "."], cwd=SOURCE, check=True, timeout=900)
-    return path
+    folder = tmp_path_factory.mktemp("goring")
+    go_install(".", folder, SOURCE)
+    return folder / "goring"
 
 
 def held(node):

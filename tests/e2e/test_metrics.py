@@ -71,7 +71,7 @@ def test_every_series_moves(cluster):
     moved, shown, over = set(), set(), threading.Event()
 
     def watch(node):
-        while not over.wait(0.02):
+        while not over.wait(0.1):
             try:
                 page = node.metrics()
             except OSError:

@@ -1,8 +1,6 @@
 """gRPC server reflection as tools use it: the client of grpcio-reflection, and grpcurl where it can be had."""
 
 import json
-import os
-import shutil
 import subprocess
 import threading
 
@@ -15,8 +13,8 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 from h2raw import DATA, END_HEADERS, HEADERS, Peer, frame, grpc_message, request
+from golang import go_install
 from harness import error_of, wait_for
-from test_go_client import go
 
 V1 = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 V1ALPHA = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
@@ -193,17 +191,9 @@ def test_streams_are_few_and_the_oldest_makes_room(new_node):
 
 
 @pytest.mark.timeout(1100)
-def test_grpcurl_lists_describes_and_calls(node, client, key, tmp_path_factory):
-    if go() is None:
-        pytest.skip("grpcurl: no go to build it with")
-    where = os.environ.get("GOBIN") or str(tmp_path_factory.getbasetemp().parent / "gobin")
-    program = shutil.which("grpcurl", path=where)
-    if program is None:
-        out = subprocess.run([go(), "install", "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3"],
-                             env=dict(os.environ, GOBIN=where), capture_output=True, text=True, timeout=900)
-        if out.returncode != 0:
-            pytest.skip("grpcurl cannot be built here: " + out.stderr.strip()[-200:])
-        program = os.path.join(where, "grpcurl")
+def test_grpcurl_lists_describes_and_calls(node, client, key, tmp_path):
+    go_install("github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3", tmp_path)
+    program = tmp_path / "grpcurl"
     address = f"127.0.0.1:{node.grpc_port}"
 
     def run(*args):

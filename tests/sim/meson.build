@@ -1,11 +1,13 @@
 # The simulator; see README.md. The first links the objects that ship; the second the same sources built
-# with planted bugs.
+# with planted bugs, which nobody runs under a sanitizer.
+build_planted = get_option('b_sanitize') == 'none'
 if is_variable('store_lib')
 sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_disk.c', 'model.c')
 sim_store = executable('sim_store', sim_sources, include_directories: inc,
   dependencies: [store_dep, index_dep, seglog_dep, base_dep])
 sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc,
-  c_args: ['-DOC_PLANTED_BUGS'], link_with: store_planted_lib, dependencies: [index_dep, base_dep])
+  c_args: ['-DOC_PLANTED_BUGS'], link_with: store_planted_lib, dependencies: [index_dep, base_dep],
+  build_by_default: build_planted)
 test('simulator', sim_store, args: ['--seeds', '20'], suite: 'unit', timeout: 120)
 endif
 
@@ -21,7 +23,7 @@ sim_swim = executable('sim_swim', sim_swim_sources, include_directories: inc, ob
   link_with: [membership_lib, route_choice_lib], dependencies: [swim_dep, ring_dep, base_dep])
 executable('sim_swim_planted', sim_swim_sources, include_directories: inc, objects: sim_objects, link_args: sim_wraps,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [membership_planted_lib, route_choice_planted_lib, swim_planted_lib],
-  dependencies: [codec_dep, m_dep])
+  dependencies: [codec_dep, m_dep], build_by_default: build_planted)
 test('simulator of membership', sim_swim, args: ['--seeds', '4'], suite: 'unit', timeout: 120)
 exe = executable('test_cluster', 'test_cluster.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])

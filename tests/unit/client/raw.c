@@ -2,6 +2,7 @@
 
 #include <arpa/inet.h>
 #include <nghttp2/nghttp2.h>
+#include <netinet/tcp.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -148,6 +149,8 @@ bool raw_accept(struct raw *r) {
     }
     (void)setsockopt(r->fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit);
     (void)setsockopt(r->fd, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
+    /* Or the second of two window updates waits 40 ms for the first one's acknowledgement. */
+    (void)setsockopt(r->fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
     r->all[r->count++] = r->fd;
     inflater_done(r);
     return nghttp2_hd_inflate_new(&r->inflater) == 0;

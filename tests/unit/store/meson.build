@@ -5,5 +5,8 @@ foreach name : ['evict', 'heal', 'hot', 'list', 'objects', 'recovery', 'space', 
   exe = executable('test_store_' + name, files('test_' + name + '.c'),
     link_args: name == 'recovery' ? ['-Wl,--wrap=pthread_create'] : [],
     include_directories: inc, link_with: store_rig, dependencies: [store_dep, cmocka_dep])
-  test('store_' + name, exe, suite: ['unit', 'store'], timeout: 120)
+  # Gigabytes through the store, with no second thread but at a start. They begin first, or they would end alone.
+  heavy = name in ['evict', 'reclaim']
+  test('store_' + name, exe, suite: ['unit', 'store'] + (heavy ? ['one_thread'] : []), priority: heavy ? 1 : 0,
+    timeout: 240)
 endforeach

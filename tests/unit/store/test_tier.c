@@ -12,6 +12,7 @@
 #include <pthread.h>
 
 #include "base/err.h"
+#include "../value.h"
 #include "base/hash.h"
 #include "base/rng.h"
 #include "store/tier.h"
@@ -36,36 +37,40 @@ static struct oc_span span_of(const struct key *k) {
     return oc_span(k->text, k->span.len);
 }
 
-/* The bytes of a version. */
-static void fill(uint64_t version, uint64_t offset, uint8_t *dst, size_t len) {
-    for (size_t i = 0; i < len; i++) {
-        dst[i] = (uint8_t)((version * 31 + offset + i) * 131 >> 3);
-    }
+static uint8_t *value_new(uint64_t version, size_t len) {
+    uint8_t *bytes = malloc(len + 1);
+
+    assert_non_null(bytes);
+    value_fill(version, bytes, len);
+    return bytes;
 }
-static void expect_bytes(uint64_t version, uint64_t offset, struct oc_span s) {
-    for (size_t i = 0; i < s.len; i++) {
-        assert_int_equal(s.p[i], (uint8_t)((version * 31 + offset + i) * 131 >> 3));
-    }
+static void expect_bytes(uint64_t version, struct oc_span s) {
+    uint8_t *want = value_new(version, s.len);
+
+    assert_true(oc_span_equal(s, oc_span(want, s.len)));
+    free(want);
 }
 static void expect_body(uint64_t version, const struct oc_tier_body *b, uint64_t len) {
+    uint8_t *want = value_new(version, len);
     uint64_t at = 0;
 
     assert_int_equal(b->len, len);
     while (at < len) {
         struct oc_span piece = oc_tier_body_piece(b, at);
 
-        assert_true(piece.len > 0);
-        expect_bytes(version, at, piece);
+        assert_in_range(piece.len, 1, len - at);
+        assert_true(oc_span_equal(piece, oc_span(want + at, piece.len)));
         at += piece.len;
     }
     assert_int_equal(oc_tier_body_piece(b, len).len, 0);
+    free(want);
 }
 
 static void put_small(struct oc_tier_part *p, unsigned n, uint64_t version, size_t len) {
     struct key k = key_of(n);
     static uint8_t bytes[OC_TIER_COPY_MAX];
 
-    fill(version, 0, bytes, len);
+    value_fill(version, bytes, len);
     oc_tier_put(p, k.hash, span_of(&k), version, 7, oc_span(bytes, len));
 }
 
@@ -77,7 +82,7 @@ static bool put_large(struct oc_tier_part *p, unsigned n, uint64_t version, size
     assert_non_null(bytes);
     if (b != NULL) {
         /* In pieces that do not agree with the extents. */
-        fill(version, 0, bytes, len);
+        value_fill(version, bytes, len);
         for (size_t at = 0; at < len; at += 5000) {
             oc_tier_body_write(b, at, oc_span(bytes + at, len - at < 5000 ? len - at : 5000));
         }
@@ -143,7 +148,7 @@ static void check_one(struct oc_tier_part *p, const struct model *m, unsigned n,
         expect_body(hit.version, hit.body, hit.len);
     } else {
         assert_int_equal(hit.value.len, hit.len);
-        expect_bytes(hit.version, 0, hit.value);
+        expect_bytes(hit.version, hit.value);
     }
 }
 
@@ -404,7 +409,7 @@ static void *act(void *arg) {
         struct oc_tier_hit hit;
 
         if (held[slot] != NULL) {
-            expect_bytes(versions[slot], 0, oc_tier_body_piece(held[slot], 0));
+            expect_bytes(versions[slot], oc_tier_body_piece(held[slot], 0));
             oc_ref_put(&held[slot]->ref);
             held[slot] = NULL;
         }
