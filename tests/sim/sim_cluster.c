@@ -8,7 +8,8 @@
 #include "core/codec/dskit.h"
 #include "core/ring/kv.h"
 
-#define DISK_BYTES (1u << 20)
+#define DISK_BYTES   (1u << 20)
+#define ROUTER_EVERY 16u
 
 struct sim_cluster sim_cluster;
 
@@ -66,6 +67,27 @@ int __wrap_oc_ring_kv_merge(struct oc_ring *r, struct oc_span message, struct oc
     return __real_oc_ring_kv_merge(r, message, now);
 }
 
+/* The members alone, which is all that the driver acts on. */
+static struct oc_ring_snapshot *without_tokens(const struct oc_ring *r,
+                                               const struct oc_ring_snapshot_config *cfg,
+                                               struct oc_ring_snapshot *prev, struct oc_now now) {
+    struct oc_ring_node *entries = calloc(r->count + 1, sizeof *entries);
+    struct oc_ring bare = *r;
+
+    bare.nodes = calloc(r->count + 1, sizeof *bare.nodes);
+    OC_CHECK(entries != NULL && bare.nodes != NULL);
+    for (uint32_t k = 0; k < r->count; k++) {
+        entries[k] = *r->nodes[k];
+        entries[k].token_count = 0;
+        bare.nodes[k] = &entries[k];
+    }
+    struct oc_ring_snapshot *s = __real_oc_ring_snapshot(&bare, cfg, prev, now);
+
+    free(bare.nodes);
+    free(entries);
+    return s;
+}
+
 struct oc_ring_snapshot *__wrap_oc_ring_snapshot(const struct oc_ring *r,
                                                  const struct oc_ring_snapshot_config *cfg,
                                                  struct oc_ring_snapshot *prev, struct oc_now now) {
@@ -76,7 +98,27 @@ struct oc_ring_snapshot *__wrap_oc_ring_snapshot(const struct oc_ring *r,
         return prev;
     }
     n->picture_ns = sim_world.now_ns + sim_cluster.picture_ms * OC_NS_PER_MS;
-    return __real_oc_ring_snapshot(r, cfg, prev, now);
+    return sim_routes(sim_world.current->index) ? __real_oc_ring_snapshot(r, cfg, prev, now)
+                                                : without_tokens(r, cfg, prev, now);
+}
+
+bool sim_routes(uint32_t i) {
+    return sim_cluster.picture_ms == 0 || i % ROUTER_EVERY == 0;
+}
+
+struct oc_ring_snapshot *sim_whole_picture(uint32_t i) {
+    const struct oc_membership *m = sim_cluster.nodes[i].m;
+    struct oc_ring_snapshot_config cfg = {.self = m->life.cfg.id, .replication = 1};
+
+    if (sim_routes(i)) {
+        oc_ring_snapshot_ref(m->snapshot);
+        return m->snapshot;
+    }
+    struct oc_ring_snapshot *s =
+        __real_oc_ring_snapshot(&m->ring, &cfg, NULL, sim_world_now(&sim_world.hosts[i]));
+
+    OC_CHECK(s != NULL);
+    return s;
 }
 
 /* ---- the process around it ---- */

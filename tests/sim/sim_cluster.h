@@ -66,4 +66,11 @@ static inline bool sim_runs(uint32_t i) {
 }
 struct oc_span sim_name(uint32_t i, char text[16]);
 
+/* Whether the node's pictures have their table of tokens. With picture_ms only each sixteenth's do:
+ * a thousand tables of 512,000 tokens are 9 GB, and most of the time. */
+bool sim_routes(uint32_t i);
+/* The picture of a node that runs, made now if it has no whole one; the caller drops the reference.
+ */
+struct oc_ring_snapshot *sim_whole_picture(uint32_t i);
+
 #endif

@@ -261,7 +261,7 @@ void sim_check_second(struct run *r) {
             check_entries(r, i);
         }
     }
-    if (sim_runs(look) && sim_cluster.nodes[look].m->snapshot != NULL) {
+    if (sim_runs(look) && sim_routes(look) && sim_cluster.nodes[look].m->snapshot != NULL) {
         check_decision(r, look);
     }
 }

@@ -97,7 +97,7 @@ void sim_check_picture(struct run *r, uint32_t i) {
     const struct oc_membership *m = sim_cluster.nodes[i].m;
     struct sim_picture *own = &r->pictures[i];
 
-    if (m->snapshot == NULL || m->ended) {
+    if (m->snapshot == NULL || m->ended || !sim_routes(i)) {
         return;
     }
     if (m->snapshot->version != m->ring.version && sim_cluster.picture_ms == 0) {
@@ -107,7 +107,9 @@ void sim_check_picture(struct run *r, uint32_t i) {
 
     own->version = m->snapshot->version;
     own->now = m->snapshot->epoch;
-    if (!changed || (sim_cluster.count > EVERY_MAX && r->changes++ % SAMPLE != 0)) {
+    bool sampled = sim_cluster.count > EVERY_MAX && sim_cluster.picture_ms == 0;
+
+    if (!changed || (sampled && r->changes++ % SAMPLE != 0)) {
         return;
     }
     own->epoch = m->snapshot->epoch;
@@ -127,78 +129,54 @@ void sim_check_picture(struct run *r, uint32_t i) {
 
 /* ---- after the calm ---- */
 
-struct view {
-    const struct oc_ring_snapshot *s; /* as its workers route by it */
-    uint32_t node;
-};
+/* The key's owner in `first` runs and serves it, and node i, if it is another, sends calls there.
+ */
+static void check_owner(struct run *r, const struct oc_ring_snapshot *first,
+                        const struct oc_ring_snapshot *s, uint32_t i, struct oc_span key) {
+    uint32_t member = oc_ring_owner(first, oc_fnv1a32(key));
 
-static uint32_t take_views(struct view *v) {
-    uint32_t n = 0;
-
-    for (uint32_t i = 0; i < sim_cluster.count; i++) {
-        if (sim_runs(i)) {
-            v[n++] = (struct view){sim_cluster.nodes[i].m->snapshot, i};
-        }
-    }
-    return n;
-}
-
-static void check_views(struct run *r, const struct view *v, uint32_t n) {
-    for (uint32_t i = 0; i < n; i++) {
-        if (v[i].s->epoch != v[0].s->epoch) {
-            sim_fail(r, "rings differ after the calm", v[0].node, v[i].node);
-        }
-        if (v[i].s->routed_count != n) {
-            sim_fail(r, "not exactly those that run are routed to", v[i].node,
-                     v[i].s->routed_count);
-        }
-    }
-}
-
-/* Each key is served by one node, and all others send calls for it there. */
-static void check_owner(struct run *r, const struct view *v, uint32_t n, struct oc_span key) {
-    uint32_t here = UINT32_MAX;
-
-    for (uint32_t i = 0; i < n; i++) {
-        uint32_t member = 0;
-
-        if (oc_route_decide(v[i].s, key, 0, false, &member) == OC_ROUTE_HERE) {
-            if (here != UINT32_MAX) {
-                sim_fail(r, "two nodes serve one key", v[here].node, v[i].node);
-            }
-            here = i;
-        }
-    }
-    if (here == UINT32_MAX) {
-        sim_fail(r, "no node serves a key", 0, 0);
+    if (member == OC_RING_NOBODY || !sim_runs(sim_index(first->members[member].id))) {
+        sim_fail(r, "no node serves a key", i, i);
         return;
     }
-    const struct oc_ring_member *owner = &v[here].s->members[v[here].s->self];
+    const struct oc_ring_member *owner = &first->members[member];
+    uint32_t who = sim_index(owner->id);
 
-    for (uint32_t i = 0; i < n; i++) {
-        uint32_t member = 0;
-
-        if (i != here && (oc_route_decide(v[i].s, key, 0, false, &member) != OC_ROUTE_THERE ||
-                          !oc_span_equal(v[i].s->members[member].id, owner->id) ||
-                          !oc_span_equal(v[i].s->members[member].addr, owner->addr))) {
-            sim_fail(r, "a key's calls go elsewhere than to its owner", v[i].node, v[here].node);
-        }
+    if (oc_route_decide(s, key, 0, false, &member) != (i == who ? OC_ROUTE_HERE : OC_ROUTE_THERE) ||
+        !oc_span_equal(s->members[member].id, owner->id) ||
+        !oc_span_equal(s->members[member].addr, owner->addr)) {
+        sim_fail(r, "a key's calls go elsewhere than to its owner", i, who);
     }
 }
 
-void sim_check_equal(struct run *r) {
-    struct view *v = calloc(sim_cluster.count, sizeof *v);
-    uint32_t n;
+static void check_view(struct run *r, const struct oc_ring_snapshot *first, uint32_t i) {
+    struct oc_ring_snapshot *s = sim_whole_picture(i);
 
-    OC_CHECK(v != NULL);
-    n = take_views(v);
-    check_views(r, v, n);
+    if (s->epoch != first->epoch) {
+        sim_fail(r, "a ring differs from the first node's after the calm", i, i);
+    }
+    if (s->routed_count != sim_running()) {
+        sim_fail(r, "not exactly those that run are routed to", i, s->routed_count);
+    }
     for (uint32_t k = 0; k < KEYS && !r->failed; k++) {
         char text[16];
 
-        check_owner(r, v, n, key_name(k, text));
+        check_owner(r, first, s, i, key_name(k, text));
     }
-    free(v);
+    oc_ring_snapshot_unref(s);
+}
+
+void sim_check_equal(struct run *r) {
+    struct oc_ring_snapshot *first = NULL;
+
+    OC_CHECK(sim_running() > 0);
+    for (uint32_t i = 0; i < sim_cluster.count && !r->failed; i++) {
+        if (sim_runs(i)) {
+            first = first != NULL ? first : sim_whole_picture(i);
+            check_view(r, first, i);
+        }
+    }
+    oc_ring_snapshot_unref(first);
 }
 
 void sim_check_left(struct run *r) {
