@@ -277,7 +277,7 @@ class Load:
         check(self.model, key, value, before, "read under load")
 
 
-def verify(node, model):
+def verify(node, model, last):
     large = 0
     with node.client() as c:
         listed = c.list_all("key/", 77)
@@ -295,10 +295,13 @@ def verify(node, model):
         if not set(present) <= set(listed) or not set(listed) - set(present) <= passing:
             raise Failure(f"listed but unreadable: {sorted(set(listed) - set(present))}, "
                           f"readable but not listed: {sorted(set(present) - set(listed))}")
-    # What nothing names any more goes once its successor is durable, a tick or two after the start.
+    # What nothing names any more is queued, and goes some ten seconds later; only the last round waits for that.
+    def accounted():
+        queued = 0 if last else node.metrics()["ocache_deletion_queue_depth"]
+        files = len(node.disk_files()[1]) - queued
+        return files == large or (passing and files <= large)
     try:
-        wait_for(lambda: len(node.disk_files()[1]) == large or
-                 (passing and len(node.disk_files()[1]) <= large), 60, "value files without an owner to go")
+        wait_for(accounted, 60, "value files without an owner to go")
     except AssertionError as e:
         raise Failure(f"{len(node.disk_files()[1])} value files for {large} large values") from e
     return present
@@ -320,7 +323,7 @@ def check_cap(node, model, where):
         raise Failure(f"{where}: {used_bytes(node)} bytes on the disk with a cap of {CAP}")
 
 
-def one_round(number, node, model, rng):
+def one_round(number, node, model, rng, last):
     mode = rng.choice(["none", "none", "interval", "always"])
     node.args = ["-sync", mode, "-sync-interval", "50ms", "-segment-size", rng.choice(["1MiB", "8MiB", "0"])]
     # What the round before left may be more than the cap; the first start under it makes room.
@@ -358,7 +361,7 @@ def one_round(number, node, model, rng):
     model.restart(model.evicts)
     node.start()
     check_cap(node, model, "after the restart")
-    present = verify(node, model)
+    present = verify(node, model, last)
     corrupt = node.metrics()["ocache_corrupt_records_total"]
     node.kill()
     print(f"round {number}: {mode}, {model.acknowledged - before} acknowledged, {len(present)} keys, "
@@ -389,7 +392,7 @@ def main():
     model = Model()
     try:
         for number in range(args.rounds):
-            one_round(number, node, model, rng)
+            one_round(number, node, model, rng, last=number + 1 == args.rounds)
     except (Failure, AssertionError) as e:
         print(f"FAILED with seed {args.seed}: {e}\nthe data is in {base}, the log in {node.log_path}")
         if node.process is not None:

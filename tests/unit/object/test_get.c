@@ -1,34 +1,15 @@
 /* Gets that need the disk, some of an object that changes while they wait for a mover. */
 #include <pthread.h>
-#include <sched.h>
 #include <semaphore.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
+#include "../wait.h"
 #include "local_node.h"
 #include "object/internal.h"
 #include "object/node.h"
 
-#define DEADLINE_S 60
-#define LARGE      ((size_t)2 << 20)
-
-static time_t now_s(void) {
-    struct timespec t;
-
-    assert_int_equal(clock_gettime(CLOCK_MONOTONIC, &t), 0);
-    return t.tv_sec;
-}
-
-/* Polls what other threads make true. */
-#define wait_for(cond)                                                                             \
-    do {                                                                                           \
-        time_t end_s_ = now_s() + DEADLINE_S;                                                      \
-        while (!(cond)) {                                                                          \
-            assert_true(now_s() < end_s_);                                                         \
-            (void)sched_yield();                                                                   \
-        }                                                                                          \
-    } while (0)
+#define LARGE ((size_t)2 << 20)
 
 /* ---- movers that are busy until they are let go ---- */
 struct blocker {

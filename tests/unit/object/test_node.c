@@ -18,11 +18,10 @@
 
 #include <cmocka.h>
 
+#include "../wait.h"
 #include "local_node.h"
 #include "object/internal.h"
 #include "object/node.h"
-
-#define DEADLINE_S 20
 
 static void put(const struct ocache_local_node *node, const char *key, const char *value) {
     struct ocache_client *c = client_of(node);
@@ -112,16 +111,6 @@ static bool page_has(const struct ocache_local_node *node, const char *path, con
     page[len] = '\0';
     return strstr(page, text) != NULL;
 }
-
-/* Polls what other threads make true. */
-#define wait_for(cond)                                                                             \
-    do {                                                                                           \
-        time_t end_s_ = time(NULL) + DEADLINE_S;                                                   \
-        while (!(cond)) {                                                                          \
-            assert_true(time(NULL) < end_s_);                                                      \
-            (void)usleep(1000);                                                                    \
-        }                                                                                          \
-    } while (0)
 
 struct held {
     struct oc_job job;

@@ -13,6 +13,7 @@
 
 #include <cmocka.h>
 
+#include "../wait.h"
 #include "base/check.h"
 #include "base/mem.h"
 #include "mem_io.h"
@@ -38,16 +39,6 @@ bool rig_drained(struct rig *rig);
 struct oc_rpc_stats rig_stats(struct rig *rig);
 
 uint64_t rig_now_ms(void);
-
-/* Polls a condition that another thread makes true. */
-#define wait_for(cond)                                                                             \
-    do {                                                                                           \
-        uint64_t end_ms_ = rig_now_ms() + RIG_DEADLINE_MS;                                         \
-        while (!(cond)) {                                                                          \
-            assert_true(rig_now_ms() < end_ms_);                                                   \
-            (void)sched_yield();                                                                   \
-        }                                                                                          \
-    } while (0)
 
 /* ---- a plain socket ---- */
 int peer_connect(uint16_t port);
