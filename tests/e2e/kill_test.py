@@ -8,7 +8,7 @@ The model keeps for each key the operations that may be the one in force: an ope
 one that began after its end was acknowledged. Operations without an answer (in flight at the kill, or failed) may
 have happened or not. After a restart each key must hold the result of an operation that is still in,
 whole and unchanged; the list must name exactly the keys that can be read, and exactly the large values must have a
-file. Reads under load are held against the same model.
+file that is not queued for removal. Reads under load are held against the same model.
 
 Every other round has a cap that is too small, one of the policies, compaction and values that expire. Then a value may be
 missing, but for the small ones written last, and the bytes on the disk stay below the cap. One that was missed does not
@@ -18,6 +18,7 @@ value that was there last, never an older one, and not when a later operation wa
 A failure prints the seed and leaves the data directory; an interruption leaves nothing."""
 
 import argparse
+import glob
 import hashlib
 import os
 import random
@@ -277,7 +278,7 @@ class Load:
         check(self.model, key, value, before, "read under load")
 
 
-def verify(node, model, last):
+def verify(node, model, drain):
     large = 0
     with node.client() as c:
         listed = c.list_all("key/", 77)
@@ -295,11 +296,14 @@ def verify(node, model, last):
         if not set(present) <= set(listed) or not set(listed) - set(present) <= passing:
             raise Failure(f"listed but unreadable: {sorted(set(listed) - set(present))}, "
                           f"readable but not listed: {sorted(set(present) - set(listed))}")
-    # What nothing names any more is queued, and goes some ten seconds later; only the last round waits for that.
-    def accounted():
-        queued = 0 if last else node.metrics()["ocache_deletion_queue_depth"]
-        files = len(node.disk_files()[1]) - queued
+
+    def fits(files):
         return files == large or (passing and files <= large)
+
+    # What nothing names any more, empty or not, is queued and goes some ten seconds later. Not every round waits for that.
+    def accounted():
+        files = len(glob.glob("val/*/*.val", root_dir=node.directory))
+        return fits(len(node.disk_files()[1])) or (not drain and fits(files - node.metrics()["ocache_deletion_queue_depth"]))
     try:
         wait_for(accounted, 60, "value files without an owner to go")
     except AssertionError as e:
@@ -361,7 +365,7 @@ def one_round(number, node, model, rng, last):
     model.restart(model.evicts)
     node.start()
     check_cap(node, model, "after the restart")
-    present = verify(node, model, last)
+    present = verify(node, model, drain=last or number % 10 == 9)
     corrupt = node.metrics()["ocache_corrupt_records_total"]
     node.kill()
     print(f"round {number}: {mode}, {model.acknowledged - before} acknowledged, {len(present)} keys, "
