@@ -28,7 +28,7 @@ struct sim_cluster {
     uint64_t heartbeat_ms;
     uint64_t load_ms;    /* a store takes up to so long until it is ready */
     uint64_t drain_ms;   /* LEAVING is shown for so long */
-    uint64_t picture_ms; /* between two pictures of the ring; 0: one after each change, as ships */
+    uint64_t picture_ms; /* between two pictures of the ring (see sim_routes); 0: as ships */
     char seeds[64];
     /* May be NULL. */
     void (*tweak)(struct oc_swim_config *cfg);

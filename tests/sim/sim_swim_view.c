@@ -155,7 +155,7 @@ static void check_view(struct run *r, const struct oc_ring_snapshot *first, uint
     if (s->epoch != first->epoch) {
         sim_fail(r, "a ring differs from the first node's after the calm", i, i);
     }
-    if (s->routed_count != sim_running()) {
+    if (sim_cluster.nodes[i].m->snapshot->routed_count != sim_running()) {
         sim_fail(r, "not exactly those that run are routed to", i, s->routed_count);
     }
     for (uint32_t k = 0; k < KEYS && !r->failed; k++) {
