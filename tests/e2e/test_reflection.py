@@ -1,4 +1,4 @@
-"""gRPC server reflection as tools use it: the client of grpcio-reflection, and grpcurl where it can be had."""
+"""gRPC server reflection as tools use it: the client of grpcio-reflection, and grpcurl."""
 
 import json
 import subprocess
@@ -12,8 +12,8 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from h2raw import DATA, END_HEADERS, HEADERS, Peer, frame, grpc_message, request
 from golang import go_install
+from h2raw import DATA, END_HEADERS, HEADERS, Peer, frame, grpc_message, request
 from harness import error_of, wait_for
 
 V1 = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"

@@ -9,10 +9,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sched.h>
 
 #include <cmocka.h>
 
+#include "../wait.h"
 #include "base/check.h"
 #include "io/loop.h"
 #include "ocache.h"
@@ -511,15 +511,6 @@ static void on_end(void *user, const struct ocache_result *result) {
     atomic_store(&e->code, result->code);
 }
 
-#define WAIT_FOR(cond)                                                                             \
-    do {                                                                                           \
-        uint64_t start_ns_ = oc_clock_now(oc_clock_real()).mono_ns;                                \
-        while (!(cond)) {                                                                          \
-            assert_true(oc_clock_now(oc_clock_real()).mono_ns - start_ns_ < 20 * OC_NS_PER_S);     \
-            (void)sched_yield();                                                                   \
-        }                                                                                          \
-    } while (0)
-
 static void test_cancel_by_number(void **state) {
     struct ending e = {.code = -1};
     struct stage st;
@@ -528,11 +519,11 @@ static void test_cancel_by_number(void **state) {
     stage_open(&st, hold_get, (struct ocache_config){0});
     uint64_t id = ocache_get_async(st.client, "k", 1, NULL, on_end, &e);
     assert_int_not_equal(id, 0);
-    WAIT_FOR(atomic_load(&st.play.holding));
+    wait_for(atomic_load(&st.play.holding));
     assert_int_equal(ocache_cancel(st.client, id + 1000), 0); /* nobody: nothing happens */
     assert_int_equal(atomic_load(&e.code), -1);
     assert_int_equal(ocache_cancel(st.client, id), 0);
-    WAIT_FOR(atomic_load(&e.code) == OCACHE_CANCELLED);
+    wait_for(atomic_load(&e.code) == OCACHE_CANCELLED);
     assert_int_equal(ocache_cancel(st.client, id), 0); /* over: nothing happens */
     stage_close(&st, 1);
     assert_int_equal(atomic_load(&e.times), 1);
@@ -548,7 +539,7 @@ static void test_free_ends_everything(void **state) {
         e[i] = (struct ending){.code = -1};
         assert_int_not_equal(ocache_get_async(st.client, "k", 1, NULL, on_end, &e[i]), 0);
     }
-    WAIT_FOR(atomic_load(&st.play.holding));
+    wait_for(atomic_load(&st.play.holding));
     ocache_client_free(st.client);
     for (unsigned i = 0; i < 4; i++) {
         assert_int_equal(atomic_load(&e[i].code), OCACHE_CANCELLED);
@@ -574,7 +565,7 @@ static void test_waiting_in_a_callback_is_refused(void **state) {
     stage_open(&st, steps, (struct ocache_config){0});
     e.client = st.client;
     assert_int_not_equal(ocache_get_async(st.client, "k", 1, NULL, on_end_and_wait, &e), 0);
-    WAIT_FOR(atomic_load(&e.code) == OCACHE_NOT_FOUND);
+    wait_for(atomic_load(&e.code) == OCACHE_NOT_FOUND);
     assert_int_equal(e.inner, OCACHE_FAILED_PRECONDITION);
     stage_close(&st, 1);
 }
@@ -609,10 +600,10 @@ static void test_reader_with_callbacks(void **state) {
     stage_open(&st, steps, (struct ocache_config){0});
     uint64_t id = ocache_put_stream_async(st.client, "k", 1, read_trickle, NULL, on_end, &t);
     assert_int_not_equal(id, 0);
-    WAIT_FOR(atomic_load(&t.asked) == 1);
+    wait_for(atomic_load(&t.asked) == 1);
     atomic_store(&t.allowed, 1);
     assert_int_equal(ocache_resume(st.client, id), 0);
-    WAIT_FOR(atomic_load(&t.end.code) == 0);
+    wait_for(atomic_load(&t.end.code) == 0);
     assert_memory_equal(st.play.bodies[0], "\0\0\0\0\x09\x0a\x01k\x1a\x04late", 14);
     stage_close(&st, 1);
 }
@@ -675,7 +666,7 @@ static void test_reader_fails_while_sending(void **state) {
     stage_open(&st, steps, (struct ocache_config){0});
     assert_int_not_equal(
         ocache_put_stream_async(st.client, "k", 1, fail_after_megabytes, NULL, on_end, &f), 0);
-    WAIT_FOR(atomic_load(&f.end.code) == OCACHE_CANCELLED);
+    wait_for(atomic_load(&f.end.code) == OCACHE_CANCELLED);
     stage_close(&st, 1);
     assert_int_equal(atomic_load(&f.end.times), 1);
 }

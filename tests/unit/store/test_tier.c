@@ -11,8 +11,8 @@
 #include <cmocka.h>
 #include <pthread.h>
 
-#include "base/err.h"
 #include "../value.h"
+#include "base/err.h"
 #include "base/hash.h"
 #include "base/rng.h"
 #include "store/tier.h"
