@@ -7,13 +7,14 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "../scratch.h"
 #include "base/mem.h"
 #include "echo.h"
 #include "rig.h"
 
 /* ---- certificates ---- */
 
-static char dir[] = "/tmp/oc-tls-XXXXXX";
+static char dir[96];
 
 /* A shell command in the directory; $a and $b in it stand for the two names. */
 static void run(const char *cmd, const char *a, const char *b) {
@@ -42,7 +43,7 @@ static void authority(const char *name) {
 
 static int make_certificates(void **state) {
     (void)state;
-    assert_non_null(mkdtemp(dir));
+    assert_true(scratch_make(dir, sizeof dir, "oc-tls"));
     run("printf 'subjectAltName=DNS:localhost,IP:127.0.0.1' > ext", "", "");
     authority("ca");
     authority("other-ca");
@@ -63,11 +64,8 @@ static int make_certificates(void **state) {
 }
 
 static int remove_certificates(void **state) {
-    char cmd[64];
-
     (void)state;
-    (void)snprintf(cmd, sizeof cmd, "rm -rf %s", dir);
-    return system(cmd);
+    return scratch_remove(dir);
 }
 
 static const char *path(const char *name) {
@@ -146,6 +144,7 @@ struct client {
     size_t want; /* stop after so many bytes */
     int code;    /* of the end; 1: none */
     char why[256];
+    const _Atomic uint64_t *gate; /* if given, the first read lasts while this is 0 */
 };
 
 static void client_write(struct client *c) {
@@ -174,6 +173,7 @@ static void client_write(struct client *c) {
 static void client_read(void *user, struct oc_span bytes) {
     struct client *c = user;
 
+    wait_for(c->gate == NULL || atomic_load(c->gate) != 0);
     assert_int_equal(oc_buf_append(&c->in, bytes.p, bytes.len), 0);
     if (c->in.len >= c->want) {
         oc_tcp_close(c->tcp, false);
@@ -373,8 +373,9 @@ static void no_tls_at_all(void **state) {
     server_stop(&s);
 }
 
-/* The server closes with megabytes on their way: all that was taken arrives, then the end. */
-static uint64_t closed_behind;
+/* The server closes with megabytes on their way: all that was taken arrives, then the end.
+ * The client waits for that: one that keeps up would never let the kernel's buffer fill. */
+static _Atomic uint64_t closed_behind;
 
 static void push_and_close(void *user, struct oc_span bytes) {
     struct oc_tcp *tcp = user;
@@ -384,7 +385,7 @@ static void push_and_close(void *user, struct oc_span bytes) {
     (void)bytes;
     int64_t n = oc_tcp_try_writev(tcp, &iov, 1);
     assert_true(n > 0 && n < 16 << 20); /* the kernel's buffer is full */
-    closed_behind = (uint64_t)n;
+    atomic_store(&closed_behind, (uint64_t)n);
     free(out);
     oc_tcp_close(tcp, false);
 }
@@ -403,14 +404,15 @@ static void pusher_accepted(void *user, struct oc_tcp *tcp) {
 }
 
 static void a_close_takes_nothing_back(void **state) {
-    struct client c = {.out = (const uint8_t *)"x", .out_len = 1, .want = SIZE_MAX};
+    struct client c = {
+        .out = (const uint8_t *)"x", .out_len = 1, .want = SIZE_MAX, .gate = &closed_behind};
     struct server s;
 
     (void)state;
     server_start(&s, tls_of(true, "server.pem", "server.key", NULL), pusher_accepted);
     client_run(&c, &s, tls_of(false, NULL, NULL, "ca.pem"));
     assert_int_equal(c.code, 0);
-    assert_int_equal(c.in.len, closed_behind);
+    assert_int_equal(c.in.len, atomic_load(&closed_behind));
     uint8_t *same = noise(16u << 20);
     assert_memory_equal(c.in.data, same, c.in.len);
     free(same);
