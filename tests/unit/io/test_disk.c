@@ -543,6 +543,30 @@ static void fill_until_it_fails(struct place *p, struct oc_file *f) {
     has_text(&p->err, "No space left on device (free space on the volume");
 }
 
+static bool write_text(const char *path, const char *text) {
+    int fd = open(path, O_WRONLY | O_CLOEXEC);
+
+    if (fd < 0) {
+        return false;
+    }
+    bool written = write(fd, text, strlen(text)) == (ssize_t)strlen(text);
+    return close(fd) == 0 && written;
+}
+
+/* Whoever is not root gets one inside a user namespace. It cannot be left, and its capabilities
+ * override the rights of files: the test that calls this runs last. */
+static bool enter_mount_namespace(void) {
+    char uid_map[32], gid_map[32];
+
+    if (unshare(CLONE_NEWNS) == 0) {
+        return true;
+    }
+    (void)snprintf(uid_map, sizeof uid_map, "0 %u 1", geteuid());
+    (void)snprintf(gid_map, sizeof gid_map, "0 %u 1", getegid());
+    return unshare(CLONE_NEWUSER | CLONE_NEWNS) == 0 && write_text("/proc/self/uid_map", uid_map) &&
+           write_text("/proc/self/setgroups", "deny") && write_text("/proc/self/gid_map", gid_map);
+}
+
 static void test_full_and_read_only_volume(void **state) {
     struct place p;
     struct oc_disk_space space;
@@ -550,7 +574,7 @@ static void test_full_and_read_only_volume(void **state) {
     (void)state;
     place_init(&p);
     /* A mount namespace of our own: nobody else sees the volume, and it goes with this process. */
-    if (unshare(CLONE_NEWNS) != 0 || mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
+    if (!enter_mount_namespace() || mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
         mount("tmpfs", p.dir, "tmpfs", 0, "size=1m") != 0) {
         print_message("skipped, mounting is not permitted: %s\n", strerror(errno));
         place_done(&p);
