@@ -151,12 +151,13 @@ static void check_owner(struct run *r, const struct oc_ring_snapshot *first,
 
 static void check_view(struct run *r, const struct oc_ring_snapshot *first, uint32_t i) {
     struct oc_ring_snapshot *s = sim_whole_picture(i);
+    uint32_t routed = sim_cluster.nodes[i].m->snapshot->routed_count;
 
     if (s->epoch != first->epoch) {
         sim_fail(r, "a ring differs from the first node's after the calm", i, i);
     }
-    if (sim_cluster.nodes[i].m->snapshot->routed_count != sim_running()) {
-        sim_fail(r, "not exactly those that run are routed to", i, s->routed_count);
+    if (routed != sim_running()) {
+        sim_fail(r, "not exactly those that run are routed to", i, routed);
     }
     for (uint32_t k = 0; k < KEYS && !r->failed; k++) {
         char text[16];
