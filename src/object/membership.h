@@ -59,6 +59,7 @@ struct oc_membership_stats {
     uint64_t lookups_ok, lookups_failed;   /* of the seeds */
     uint64_t token_writes, token_failures; /* of the token file */
     uint64_t absences;                     /* in which others owned our ranges */
+    uint64_t states_dropped;               /* push/pulls that went without our ring */
     bool isolated;
 };
 

@@ -474,6 +474,7 @@ static struct oc_buf user_state(struct oc_membership *m) {
     oc_buf_init(&state, m->ring.limits.max_desc_bytes);
     if (oc_ring_kv_state(&m->ring, &state) != 0) {
         state.len = 0;
+        m->stats.states_dropped++;
     }
     return state;
 }

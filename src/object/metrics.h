@@ -194,7 +194,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(COUNTER, gossip_failed, "ocache_cluster_gossip_failed_total",                                \
       "Connections of ours that were not made, or broke.")                                         \
     X(COUNTER, gossip_dropped, "ocache_cluster_gossip_dropped_total",                              \
-      "What was not sent because too much waited.")
+      "What was not sent because too much waited, or there was no room to encode it.")
 
 /* What the store knows; 0 until it has loaded. */
 #define OC_SVC_STORE_METRICS(X)                                                                    \

@@ -47,7 +47,7 @@ static void collect_gossip(struct oc_metrics *m, const struct oc_membership_stat
         set_at(m, OC_SVC_X_gossip_refused, i, g->refused[i]);
     }
     set(m, OC_SVC_X_gossip_failed, g->failed);
-    set(m, OC_SVC_X_gossip_dropped, g->dropped + st->swim.sends_dropped);
+    set(m, OC_SVC_X_gossip_dropped, g->dropped + st->swim.sends_dropped + st->states_dropped);
 }
 
 static void collect_messages(struct oc_metrics *m, const struct oc_membership_stats *st) {
