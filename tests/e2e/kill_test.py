@@ -213,7 +213,7 @@ class Load:
         if any(t.is_alive() for t in self.threads):
             if self.node.process is not None:
                 raise Failure("a client thread did not end")
-            print("a call of grpcio outlived the node and its deadline", flush=True)
+            print("warning: a call of grpcio outlived the node and its deadline", flush=True)
         if self.failure is not None:
             raise self.failure
 
