@@ -1,3 +1,4 @@
+cluster_tests = get_option('cluster_tests')
 subdir('unit')
 subdir('cluster')
 subdir('sim')

@@ -10,11 +10,21 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 from harness import Node, drop_stubs  # noqa: E402
 
+# All tests of the modules whose names begin so have the mark `cluster`.
+CLUSTER_MODULES = ("test_absence", "test_cli_cluster", "test_cli_ring", "test_cluster", "test_forward", "test_go_ring",
+                   "test_gossip", "test_partition")
+
 
 def pytest_configure(config):
+    config.addinivalue_line("markers", "cluster: of gossip, ring or routing; ./check --no-cluster leaves it out")
     config.addinivalue_line("markers", "alone: measures time or memory; no other test runs beside it in ./check")
     config.addinivalue_line("markers", "browser: needs a browser, which only ./check --long installs")
     config.addinivalue_line("markers", "faults: clusters in trouble, for minutes; ./check faults and ./check --long")
+
+
+def pytest_itemcollected(item):
+    if item.path.name.startswith(CLUSTER_MODULES):
+        item.add_marker("cluster")
 
 
 def pytest_sessionfinish(session, exitstatus):

@@ -47,7 +47,7 @@ class HeldMember(Held, Member):
     pass
 
 
-@pytest.fixture(params=["single", "cluster"])
+@pytest.fixture(params=["single", pytest.param("cluster", marks=pytest.mark.cluster)])
 def node(request, tmp_path):
     """It loads a store that has one key. In a cluster another node is ACTIVE."""
     before = Node(tmp_path / "n")

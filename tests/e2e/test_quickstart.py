@@ -43,6 +43,7 @@ def tables(text):
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.cluster
 def test_three_nodes_twice_in_a_row(quickstart):
     seen = []
     for _ in range(2):

@@ -79,6 +79,7 @@ def test_a_single_node_has_no_cluster_and_counts_its_traffic(new_node):
     assert data(n)["node"]["keys"] == 20 and data(n)["node"]["valueBytes"] == 20000
 
 
+@pytest.mark.cluster
 def test_three_nodes_one_of_them_with_markup_for_a_name(tmp_path):
     gossip = free_ports(3)
     ids = ["node1", "node2", HOSTILE]
@@ -119,6 +120,7 @@ def test_three_nodes_one_of_them_with_markup_for_a_name(tmp_path):
             n.close()
 
 
+@pytest.mark.cluster
 def test_a_node_that_expects_others_and_sees_none_says_so(tmp_path):
     gossip = free_ports(2)
     n = Member(tmp_path / "n", "lonely", gossip[0], [gossip[1]])
@@ -147,6 +149,7 @@ def owners(tokens):
     return owned, cells
 
 
+@pytest.mark.cluster
 def test_shares_and_parts_are_those_of_the_tokens(tmp_path):
     ring = Ring(tmp_path, count=2)
     try:
@@ -172,6 +175,7 @@ def test_shares_and_parts_are_those_of_the_tokens(tmp_path):
         ring.close()
 
 
+@pytest.mark.cluster
 def test_a_thousand_members_with_the_longest_names_stay_within_the_bound(tmp_path):
     ring = Ring(tmp_path, count=1)
     try:

@@ -5,7 +5,11 @@ fuzz_targets = []
 foreach m : ['base', 'codec', 'io', 'object', 'ring', 'seglog', 'swim', 'rpc']
   subdir(m)
 endforeach
+cluster_targets = ['codec_dskit', 'codec_memberlist', 'io_srv', 'object_gossip_keys', 'ring_merge', 'swim_input']
 foreach t : fuzz_targets
+  if t[0] in cluster_targets and not cluster_tests
+    continue
+  endif
   if fuzzing
     executable('fuzz_' + t[0], t[1], dependencies: t[2], include_directories: inc,
       c_args: ['-fsanitize=fuzzer'], link_args: ['-fsanitize=fuzzer'])

@@ -11,6 +11,10 @@ sim_store_planted = executable('sim_store_planted', sim_sources, include_directo
 test('simulator', sim_store, args: ['--seeds', '20'], suite: 'unit', timeout: 120)
 endif
 
+if not cluster_tests
+  subdir_done()
+endif
+
 # Membership and ring: what a node runs of them, linked to a world in virtual time. What the driver asks of the machines is
 # looked at on its way.
 sim_cluster_sources = files('sim_cluster.c', 'sim_disk.c', 'sim_wire.c', 'sim_world.c')

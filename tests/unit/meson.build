@@ -3,9 +3,11 @@ subdir('base')
 subdir('codec')
 subdir('evict')
 subdir('index')
-subdir('ring')
 subdir('seglog')
-subdir('swim')
+if cluster_tests
+  subdir('ring')
+  subdir('swim')
+endif
 subdir('io')
 subdir('rpc')
 subdir('store')
