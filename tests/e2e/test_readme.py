@@ -42,7 +42,8 @@ def place(tmp_path):
     return tmp_path
 
 
-def test_commands_of_the_documents(place, new_node):
+@pytest.mark.parametrize("membership", [False, pytest.param(True, marks=pytest.mark.cluster)])
+def test_commands_of_the_documents(place, new_node, membership):
     node = new_node(directory=place / "data")
     env = clean_env(OCACHECLI_ADDR=f"127.0.0.1:{node.grpc_port}")
     stages = " ".join(re.findall(r"^(?:all|only_long)=\((.*)\)$", (place / "check").read_text(), re.M)).split()
@@ -50,6 +51,8 @@ def test_commands_of_the_documents(place, new_node):
     assert {path for path, _ in seen} >= {"README.md", "docs/performance.md", "tests/sim/README.md"}
     for path, command in seen:
         words = command.split()
+        if words[0].startswith("build/tests/sim/sim_swim") != membership:
+            continue
         if words[0] == "curl" or words[0] == "build/src/apps/ocachecli":
             small = re.sub(r"--num-ops \d+", "--num-ops 500", command.replace(":9001", f":{node.http_port}"))
             assert shell(small, place, env), command
@@ -63,7 +66,8 @@ def test_commands_of_the_documents(place, new_node):
             for option in re.findall(r"--[a-z]+", command):
                 assert option in usage, command
         elif words[0] == "./check":
-            assert all(w in stages or w == "--long" for w in words[1:]), command
+            options = re.findall(r"--[a-z-]+", shell("./check --help", place, env))
+            assert all(w in stages + options for w in words[1:]), command
         elif words[0] in ("./quickstart", "tools/deps"):
             assert all(w in ("stop", "--cluster", "build", "test", "browser") for w in words[1:]), command
             shell(f"test -x {words[0]} && bash -n {words[0]}", place, env)
