@@ -10,7 +10,7 @@ import pytest
 from harness import ROOT
 
 # On a new machine the compiler is what these tests cost. Nobody debugs or times the peers.
-FLAGS = ["-gcflags=all=-l -dwarf=false", "-ldflags=-s -w"]
+FLAGS = ["-tags=grpcnotrace", "-gcflags=all=-l -dwarf=false", "-ldflags=-s -w"]
 ENV = {"CGO_ENABLED": "0", "GOGC": "400"}
 
 

@@ -125,6 +125,8 @@ class Client:
             ("grpc.max_send_message_length", -1),
             ("grpc.max_receive_message_length", MAX_MESSAGE),
             ("grpc.use_local_subchannel_pool", 1),
+            # Or grpcio starts a thread for each Get, which triples its cost.
+            ("SingleThreadedUnaryStream", 1),
             # A node that is killed and started again is to be found at once.
             ("grpc.initial_reconnect_backoff_ms", 50),
             ("grpc.min_reconnect_backoff_ms", 3000),  # in fact the time that one attempt may take
@@ -336,14 +338,10 @@ def run(*args, timeout_s=60.0, env=None):
 
 def pattern(length, seed=0):
     """`length` bytes that differ at every position and for every seed, quick to make."""
-    block = bytearray()
-    base = bytearray(random.Random(seed).randbytes(4096))
-    count = (length + 4095) // 4096
-    for i in range(count):
-        base[0:8] = i.to_bytes(8, "little")
-        block += base
-    del block[length:]
-    return bytes(block)
+    rest = random.Random(seed).randbytes(4096)[8:]
+    numbers = [i.to_bytes(8, "little") for i in range(length // 4096 + 1)]
+    numbers[-1] = (numbers[-1] + rest)[:length % 4096]
+    return rest.join(numbers)
 
 
 def raw_connection(port):

@@ -45,7 +45,8 @@ def test_E9_full_volume(new_node, small_volume, cap, policy, sizes):
     def readable():
         """The keys that have their values; the others are misses."""
         found = {key: c.find(key) for key in stored}
-        assert all(value in (None, pattern(sizes[stored[key] % len(sizes)], stored[key])) for key, value in found.items())
+        assert all(value is None or value == pattern(sizes[stored[key] % len(sizes)], stored[key])
+                   for key, value in found.items())
         return {key for key, value in found.items() if value is not None}
 
     with open(ballast, "wb") as f:
