@@ -11,4 +11,5 @@ store_dep = declare_dependency(link_with: store_lib,
 # For the simulator, which defines `enum oc_plant oc_planted` and turns one bug on at a time.
 store_planted_lib = static_library('oc_store_planted', store_sources, seglog_sources,
   include_directories: inc, implicit_include_directories: false, c_args: ['-DOC_PLANTED_BUGS'],
-  dependencies: [base_dep, evict_dep, index_dep, thread_dep], build_by_default: false)
+  dependencies: [base_dep, evict_dep, index_dep, thread_dep], build_by_default: false,
+  override_options: ['optimization=1'])

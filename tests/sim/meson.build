@@ -4,11 +4,11 @@ build_planted = get_option('b_sanitize') == 'none'
 if is_variable('store_lib')
 sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_disk.c', 'model.c')
 sim_store = executable('sim_store', sim_sources, include_directories: inc,
-  dependencies: [store_dep, index_dep, seglog_dep, base_dep])
+  link_with: value_lib, dependencies: [store_dep, index_dep, seglog_dep, base_dep])
 sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc,
-  c_args: ['-DOC_PLANTED_BUGS'], link_with: store_planted_lib, dependencies: [index_dep, base_dep],
+  c_args: ['-DOC_PLANTED_BUGS'], link_with: [store_planted_lib, value_lib], dependencies: [index_dep, base_dep],
   build_by_default: build_planted)
-test('simulator', sim_store, args: ['--seeds', '20'], suite: 'unit', timeout: 120)
+test('simulator', sim_store, args: ['--seeds', '20'], suite: 'unit', priority: 1, timeout: 120)
 endif
 
 if not cluster_tests

@@ -4,6 +4,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <strings.h>
 
 #include <cmocka.h>
 
@@ -34,6 +35,12 @@ size_t model_place(const struct model *m, struct oc_span key, bool *equal) {
         }
     }
     return low;
+}
+
+/* The rows from `from` on. Not by memmove: ASan's own goes byte by byte, half of a test's time. */
+static void move_rows(struct model *m, size_t from, size_t to) {
+    OC_CHECK(from <= m->n && to + (m->n - from) <= m->cap);
+    bcopy(&m->rows[from], &m->rows[to], (m->n - from) * sizeof *m->rows);
 }
 
 int model_apply(struct model *m, struct oc_span key, const struct oc_entry *e) {
@@ -76,7 +83,7 @@ int model_apply(struct model *m, struct oc_span key, const struct oc_entry *e) {
         m->rows = realloc(m->rows, m->cap * sizeof *m->rows);
         assert_non_null(m->rows);
     }
-    memmove(&m->rows[i + 1], &m->rows[i], (m->n - i) * sizeof *m->rows);
+    move_rows(m, i, i + 1);
     m->n++;
     row = &m->rows[i];
     *row = (struct model_row){.key = malloc(key.len + 1), .len = key.len, .e = *e};
@@ -89,7 +96,7 @@ int model_apply(struct model *m, struct oc_span key, const struct oc_entry *e) {
 
 void model_remove_at(struct model *m, size_t i) {
     free(m->rows[i].key);
-    memmove(&m->rows[i], &m->rows[i + 1], (m->n - i - 1) * sizeof *m->rows);
+    move_rows(m, i + 1, i);
     m->n--;
 }
 

@@ -212,6 +212,18 @@ static void chunk_release(struct oc_ref *ref) {
     free(OC_CONTAINER(ref, struct chunk, ref));
 }
 
+/* first, first + 1, … One period by hand, the rest by copies, which a sanitizer takes whole. */
+static void count_up(uint8_t *p, size_t len, uint8_t first) {
+    size_t at = 0;
+
+    for (; at < len && at <= UINT8_MAX; at++) {
+        p[at] = (uint8_t)(first + at);
+    }
+    for (; at < len; at *= 2) {
+        memcpy(p + at, p, len - at < at ? len - at : at);
+    }
+}
+
 static void down_more(struct oc_call *call) {
     struct down *d = oc_call_user(call);
     bool more = true;
@@ -222,11 +234,8 @@ static void down_more(struct oc_call *call) {
 
         OC_CHECK(c != NULL);
         oc_ref_init(&c->ref, chunk_release);
-        uint8_t next = d->next;
-        for (uint32_t i = 0; i < n; i++) {
-            c->bytes[i] = next++;
-        }
-        d->next = next;
+        count_up(c->bytes, n, d->next);
+        d->next = (uint8_t)(d->next + n);
         struct oc_slice slice = {c->bytes, n, &c->ref};
         more = oc_call_send(call, &slice, 1);
         oc_ref_put(&c->ref);

@@ -4,7 +4,7 @@ store_rig = static_library('store_rig', files('rig.c'),
 foreach name : ['evict', 'heal', 'hot', 'list', 'objects', 'recovery', 'space', 'reclaim', 'reclaim_start', 'reclaim_faults', 'reclaim_moves', 'threads', 'tier']
   exe = executable('test_store_' + name, files('test_' + name + '.c'),
     link_args: name == 'recovery' ? ['-Wl,--wrap=pthread_create'] : [],
-    include_directories: inc, link_with: store_rig, dependencies: [store_dep, cmocka_dep])
+    include_directories: inc, link_with: [store_rig, value_lib], dependencies: [store_dep, cmocka_dep])
   # Gigabytes through the store, with no second thread but at a start. They begin first, or they would end alone.
   heavy = name in ['evict', 'reclaim']
   test('store_' + name, exe, suite: ['unit', 'store'] + (heavy ? ['one_thread'] : []), priority: heavy ? 1 : 0,
