@@ -125,13 +125,16 @@ class Client:
             ("grpc.max_send_message_length", -1),
             ("grpc.max_receive_message_length", MAX_MESSAGE),
             ("grpc.use_local_subchannel_pool", 1),
-            # Or grpcio starts a thread for each Get, which triples its cost.
-            ("SingleThreadedUnaryStream", 1),
             # A node that is killed and started again is to be found at once.
             ("grpc.initial_reconnect_backoff_ms", 50),
             ("grpc.min_reconnect_backoff_ms", 3000),  # in fact the time that one attempt may take
             ("grpc.max_reconnect_backoff_ms", 200),
         ] + list(options))
+        # grpcio starts a thread for each Get, which triples its cost. Its option against that holds for a whole channel, but
+        # a stream that is left half read needs the thread to end.
+        self.channel._single_threaded_unary_stream = True
+        self.get_whole = s.cache_pb2_grpc.CacheServiceStub(self.channel).Get
+        self.channel._single_threaded_unary_stream = False
         self.stub = s.cache_pb2_grpc.CacheServiceStub(self.channel)
 
     def close(self):
@@ -157,8 +160,7 @@ class Client:
         assert r.success and r.error == ""
 
     def get_messages(self, key, start=0, end=0, timeout=120):
-        return [m.data for m in self.stub.Get(self.pb.GetRequest(key=key, start=start, end=end),
-                                              timeout=timeout)]
+        return [m.data for m in self.get_whole(self.pb.GetRequest(key=key, start=start, end=end), timeout=timeout)]
 
     def get(self, key, start=0, end=0, timeout=120):
         return b"".join(self.get_messages(key, start, end, timeout))
