@@ -27,6 +27,11 @@ def pytest_itemcollected(item):
         item.add_marker("cluster")
 
 
+def pytest_collection_modifyitems(items):
+    # On a new machine it compiles for a minute; were it the last, the other workers would idle.
+    items.sort(key=lambda item: item.path.name != "test_go_client.py")
+
+
 def pytest_sessionfinish(session, exitstatus):
     drop_stubs()
 

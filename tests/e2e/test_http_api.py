@@ -10,6 +10,7 @@ import socket
 import subprocess
 import time
 import urllib.parse
+import zlib
 
 import grpc
 import pytest
@@ -19,6 +20,8 @@ from harness import CHUNK, http_get, pattern, raw_connection, run, wait_for
 MIB = 1 << 20
 RAW = "application/octet-stream"
 DONE = {"success": True, "error": ""}
+PORTS = ("grpc", "http")
+LONG = os.environ.get("OC_LONG") == "1"
 PROTOCOLS = {"1.1": "--http1.1", "2": "--http2-prior-knowledge"}
 
 
@@ -84,10 +87,13 @@ class Api:
         return self("GET", f"/v1/cache/{key}", headers={"Accept": RAW, **headers})
 
 
-@pytest.fixture(params=[(port, version) for port in ("grpc", "http") for version in PROTOCOLS],
+@pytest.fixture(params=[(port, version) for port in (PORTS if LONG else ["either"]) for version in PROTOCOLS],
                 ids=lambda p: f"{p[0]}-{p[1]}")
 def api(request, node):
+    """Both ports are one server. In the short checks a case has one of them, chosen by its name."""
     port, version = request.param
+    if port == "either":
+        port = PORTS[zlib.crc32(request.node.name.encode()) % 2]
     return Api(node, node.grpc_port if port == "grpc" else node.http_port, version)
 
 

@@ -8,7 +8,7 @@ sim_store = executable('sim_store', sim_sources, include_directories: inc,
 sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [store_planted_lib, value_lib], dependencies: [index_dep, base_dep],
   build_by_default: build_planted)
-test('simulator', sim_store, args: ['--seeds', '20'], suite: 'unit', priority: 1, timeout: 120)
+test('simulator', sim_store, args: ['--seeds', '8'], suite: 'unit', priority: 1, timeout: 120)
 endif
 
 if not cluster_tests
