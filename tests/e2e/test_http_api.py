@@ -90,10 +90,10 @@ class Api:
 @pytest.fixture(params=[(port, version) for port in (PORTS if LONG else ["either"]) for version in PROTOCOLS],
                 ids=lambda p: f"{p[0]}-{p[1]}")
 def api(request, node):
-    """Both ports are one server. In the short checks a case has one of them, chosen by its name."""
+    """Both ports are one server. In the short checks a test has each with one version; its name chooses which."""
     port, version = request.param
     if port == "either":
-        port = PORTS[zlib.crc32(request.node.name.encode()) % 2]
+        port = PORTS[(zlib.crc32(request.node.originalname.encode()) + list(PROTOCOLS).index(version)) % 2]
     return Api(node, node.grpc_port if port == "grpc" else node.http_port, version)
 
 
