@@ -20,7 +20,7 @@ static const struct row {
      "see the kernel's log and the free space; puts fail meanwhile"},
     {STORE(sync_failures), "syncs of the disk failed",
      "the disk fails; what was written last may not outlive a loss of power"},
-    {STORE(corrupt_records), "damaged records were found, and are misses from now on",
+    {STORE(corrupt_records), "damaged records were found, and are not served",
      "the disk or the memory of this machine fails"},
     {STORE(quarantined_segments), "segments of the log were closed for a fault",
      "what can be read of them is served; look at the disk"},
