@@ -6,3 +6,9 @@ subdir('ring')
 subdir('seglog')
 subdir('swim')
 core_dep = declare_dependency(dependencies: [codec_dep, evict_dep, index_dep, ring_dep, seglog_dep, swim_dep])
+
+# The KV cache's parts.
+subdir('block')
+subdir('member')
+subdir('catalog')
+subdir('ticket')

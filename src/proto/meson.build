@@ -35,3 +35,18 @@ descriptor_source = custom_target('descriptors.c',
 descriptor_lib = static_library('oc_descriptors', descriptor_source, c_args: ['-w'],
   implicit_include_directories: false)
 descriptor_dep = declare_dependency(link_with: descriptor_lib)
+
+# The KV cache's messages, a library for each file: kv_proto_deps['name']. Include as "proto/name.pb-c.h".
+kv_proto_deps = {}
+foreach name : ['etcd', 'orbitkv_catalog', 'orbitkv_channel', 'orbitkv_transfer']
+  generated = custom_target(name + '.pb-c',
+    input: name + '.proto',
+    output: ['@BASENAME@.pb-c.c', '@BASENAME@.pb-c.h'],
+    command: [protoc_c, '--proto_path=@CURRENT_SOURCE_DIR@', '--c_out=@OUTDIR@', '@INPUT@'])
+  lib = static_library('oc_proto_' + name, generated,
+    include_directories: include_directories('.'), implicit_include_directories: false,
+    c_args: ['-w'], dependencies: [protobuf_c_dep])
+  kv_proto_deps += {name: declare_dependency(link_with: lib, sources: generated[1],
+    compile_args: ['-Wno-cast-qual'], include_directories: include_directories('.', is_system: true),
+    dependencies: [protobuf_c_dep])}
+endforeach

@@ -1,0 +1,173 @@
+/* liborbitkv: the client that an inference engine uses to save and restore KV blocks through the
+ * orbitkv-cache-manager of its host. Plain C11; C++ can include it.
+ *
+ * A block is named by a namespace and a hash. The hash must be chained: it covers the block's
+ * tokens and all tokens before them. Every result is the length of a prefix of the given hashes.
+ *
+ * A manager that dies or stops responding makes calls fail with ORBITKV_UNAVAILABLE within the
+ * timeout. Treat that as a miss. The client reconnects on a later call; namespaces and memory stay
+ * valid. Once a call or an operation has ended, the manager no longer uses its buffers.
+ *
+ * Threads may share a client and its namespaces. One thread at a time may use an operation. After
+ * fork() the child may use an idle client, and gets a connection of its own. */
+#ifndef ORBITKV_H
+#define ORBITKV_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+#define ORBITKV_DEFAULT_SOCKET "/tmp/orbitkv-50055.sock"
+
+#define ORBITKV_MAX_HASH_BYTES     255
+#define ORBITKV_MAX_IDENTITY_BYTES 16384
+#define ORBITKV_MAX_SLOTS          2048
+#define ORBITKV_MAX_PIECES         2048
+/* Limits of one orbitkv_query_start. Other calls take any number of hashes. */
+#define ORBITKV_MAX_QUERY_BLOCKS     16384
+#define ORBITKV_MAX_QUERY_HASH_BYTES 524288
+
+/* Results. Failures have the number of the gRPC status with the same meaning. */
+enum orbitkv_code {
+    ORBITKV_PENDING = -1, /* orbitkv_op_wait only: the operation has not ended */
+    ORBITKV_OK = 0,
+    ORBITKV_INVALID_ARGUMENT = 3,
+    ORBITKV_PERMISSION_DENIED = 7,
+    ORBITKV_RESOURCE_EXHAUSTED = 8,
+    ORBITKV_FAILED_PRECONDITION = 9,
+    ORBITKV_UNIMPLEMENTED = 12,
+    ORBITKV_INTERNAL = 13,
+    ORBITKV_UNAVAILABLE = 14,
+};
+
+/* Written on failure only. Every `err` argument may be NULL. */
+struct orbitkv_error {
+    int code;
+    char message[384];
+};
+
+struct orbitkv_client;
+struct orbitkv_namespace;
+struct orbitkv_op;
+
+/* ---- connection ---- */
+
+/* Succeed even if no manager is running yet. */
+#define ORBITKV_CONNECT_LAZY 1u
+
+/* Zero it, then set what you need. Strings are copied. */
+struct orbitkv_config {
+    const char *socket_path; /* NULL: ORBITKV_DEFAULT_SOCKET */
+    const char *instance;    /* the name in /instances, at most 128 bytes; NULL: "pid-<pid>" */
+    uint32_t timeout_ms;     /* how long the manager may be silent; 0: 2000 */
+    uint32_t flags;          /* ORBITKV_CONNECT_* */
+    uint64_t reserved[4];    /* must be 0 */
+};
+
+/* `config` may be NULL. */
+int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client **ret,
+                    struct orbitkv_error *err);
+/* Free its operations first. Frees its namespaces and its memory. NULL is allowed. */
+void orbitkv_close(struct orbitkv_client *client);
+
+/* ---- namespaces ---- */
+
+/* `identity` must cover everything that decides a block's bytes besides its tokens: weights, data
+ * type, attention kernel and so on. A block consists of `slot_count` slots of `slot_bytes[i]`
+ * bytes, such as one for each rank, or for each layer of each rank. Slots may be saved separately
+ * and by different processes; a block becomes visible when it has all of them.
+ *
+ * Succeeds while the manager is unavailable. ORBITKV_RESOURCE_EXHAUSTED: one block is larger than
+ * the manager's pool, or there are too many namespaces. */
+int orbitkv_namespace_open(struct orbitkv_client *client, const void *identity,
+                           size_t identity_bytes, const uint64_t *slot_bytes, size_t slot_count,
+                           struct orbitkv_namespace **ret, struct orbitkv_error *err);
+/* Free its operations first. The blocks stay cached. NULL is allowed. */
+void orbitkv_namespace_close(struct orbitkv_namespace *ns);
+
+/* ---- registered memory ---- */
+
+/* Allocates zeroed, page-aligned memory that the manager can map. The manager copies blocks
+ * directly between this memory and its pool. Any other memory works too, at the cost of a second
+ * copy through a staging buffer. Succeeds while the manager is unavailable. */
+int orbitkv_memory_alloc(struct orbitkv_client *client, size_t bytes, void **ret,
+                         struct orbitkv_error *err);
+/* No operation may be using it. NULL is allowed. */
+void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
+
+/* ---- blocking calls on whole blocks ---- */
+
+/* `count` hashes, one after another, each of 1 to ORBITKV_MAX_HASH_BYTES bytes. */
+struct orbitkv_keys {
+    const void *hashes;
+    size_t count;
+    size_t hash_bytes;      /* the length of every hash; ignored if `lengths` is set */
+    const uint8_t *lengths; /* NULL, or the length of each hash */
+};
+
+/* These three always write *ret_blocks, also on failure: the prefix that was completed. */
+
+/* The longest prefix that is cached on this or another manager. It reserves nothing, so a later
+ * restore may find less. */
+int orbitkv_lookup(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                   size_t *ret_blocks, struct orbitkv_error *err);
+/* `data` holds the blocks one after another. A block that is already cached keeps its bytes. The
+ * prefix is short if the pool has no room. */
+int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, const void *data,
+                 size_t *ret_blocks, struct orbitkv_error *err);
+/* Fills the first *ret_blocks blocks of `out`, fetching from other managers as needed. The rest of
+ * `out` is not written, unless a block fails its checksum or the call fails. */
+int orbitkv_restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, void *out,
+                    size_t *ret_blocks, struct orbitkv_error *err);
+
+/* ---- asynchronous operations ----
+ * The start functions copy their arguments and never wait for the manager. They fail only on
+ * invalid arguments or without memory; orbitkv_op_wait reports everything else. */
+
+/* One contiguous part of every block: that of block id `i` is at `base + i * stride`. */
+struct orbitkv_piece {
+    void *base;
+    uint64_t bytes;
+    uint64_t stride;
+};
+
+/* Where the engine keeps the slots from `first_slot` on. The pieces, in order, must fill a whole
+ * number of slots, and no piece may span two slots. */
+struct orbitkv_layout {
+    const struct orbitkv_piece *pieces;
+    size_t piece_count;
+    size_t first_slot;
+};
+
+/* Brings the longest cached prefix into the local pool and leases it: until the operation is freed
+ * (at most 10 minutes), any process on this host can restore those blocks. The manager's query
+ * budget can shorten the prefix. */
+int orbitkv_query_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                        struct orbitkv_op **ret, struct orbitkv_error *err);
+/* `block_ids` has one entry for each hash. Do not change the blocks until the operation ends. */
+int orbitkv_save_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                       const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                       struct orbitkv_op **ret, struct orbitkv_error *err);
+/* Restores from the local pool only; run a query first to fetch from other managers. */
+int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                          const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                          struct orbitkv_op **ret, struct orbitkv_error *err);
+
+/* Advances the operation and waits up to `timeout_ms` for its end: 0 polls, -1 waits until it ends,
+ * which the client's timeout limits. Returns ORBITKV_PENDING or the result, which later calls
+ * repeat. *ret_blocks is the completed prefix once the operation has ended, also on failure. An
+ * operation on unregistered memory moves its data during this call. */
+int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
+                    struct orbitkv_error *err);
+/* Cancels a query and releases its lease without waiting. For a save or restore it first waits for
+ * the copies that have started. NULL is allowed. */
+void orbitkv_op_free(struct orbitkv_op *op);
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif

@@ -1,0 +1,133 @@
+/* The block store: which KV blocks are in the pool, where, and which one is evicted next. It deals
+ * in offsets and never touches payload. One thread owns it.
+ *
+ * A block starts private: allocated, but in no index. Sealing makes it immutable and visible. A
+ * block whose slots arrive separately is partial in between: other writers find it, readers do
+ * not. A block with a reference is never evicted or reused. */
+#ifndef OC_CORE_BLOCK_STORE_H
+#define OC_CORE_BLOCK_STORE_H
+
+#include "base/err.h"
+#include "base/map.h"
+#include "core/block/extent.h"
+#include "core/block/key.h"
+#include "core/evict/cache.h"
+
+#define OC_KV_NAMESPACES_MAX 4096u
+/* The pool holds at most one block for each of so many bytes, which limits the metadata. */
+#define OC_KV_BYTES_PER_BLOCK_MIN 256u
+
+struct oc_kv_namespace {
+    struct oc_kv_digest digest;
+    uint64_t seed; /* for hashing its keys */
+    uint64_t refs; /* users and blocks */
+    uint64_t block_bytes;
+    uint32_t slot_count;
+    uint64_t slot_offsets[]; /* slot_count + 1 */
+};
+
+enum oc_kv_block_state { OC_KV_PRIVATE, OC_KV_PARTIAL, OC_KV_SEALED };
+
+struct oc_kv_block {
+    struct oc_extent extent;
+    struct oc_cache_node node;
+    struct oc_kv_namespace *ns;
+    /* Sealed: the insertion sequence. Partial: when it was created, in monotonic ns. */
+    uint64_t sequence;
+    uint32_t refs;
+    uint32_t leases; /* of the references, those that query leases hold */
+    uint16_t slots_done;
+    uint8_t state; /* enum oc_kv_block_state */
+    uint8_t hash_len;
+    uint32_t crcs[]; /* CRC32C of each slot. The hash and a state byte for each slot follow. */
+};
+
+static inline struct oc_span oc_kv_block_hash(const struct oc_kv_block *b) {
+    return oc_span(b->crcs + b->ns->slot_count, b->hash_len);
+}
+
+struct oc_kv_store_stats {
+    uint64_t blocks, bytes; /* sealed */
+    uint64_t partial_blocks;
+    uint64_t referenced_bytes; /* of blocks that have a reference */
+    uint64_t insertions, evictions, evicted_bytes, skipped_referenced;
+    uint64_t alloc_failures, partial_expired;
+};
+
+struct oc_kv_store {
+    struct oc_extents extents;
+    struct oc_cache order;
+    struct oc_map namespaces;
+    struct oc_kv_block **table; /* open addressing, by node.hash */
+    size_t table_mask, indexed;
+    uint64_t seed;
+    uint64_t sequence; /* of the last record */
+    struct oc_list scans;
+    /* Called for every record, in sequence. It must not call the store. May be NULL. */
+    void (*on_record)(void *arg, const struct oc_kv_record *record);
+    void *on_record_arg;
+    struct oc_kv_store_stats stats;
+};
+
+int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
+/* No block or namespace may have a reference left. Emits no records. */
+void oc_kv_store_done(struct oc_kv_store *s);
+
+/* Finds or creates a namespace and takes a reference. OC_E_INVALID for an empty slot,
+ * OC_E_EXHAUSTED if a block would not fit the pool or there are too many namespaces. */
+int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *digest,
+                        const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
+                        struct oc_error *err);
+void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns);
+struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
+                                             const struct oc_kv_digest *digest);
+
+/* The sealed or partial block, or NULL. */
+struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                     struct oc_span hash);
+/* The length of the prefix of `keys` that is sealed here. If `ret` is not NULL, it receives those
+ * blocks, without references. */
+size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                          struct oc_kv_keys keys, struct oc_kv_block **ret);
+
+/* A private block with one reference, evicting others as needed. NULL if there is no room. */
+struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
+                                    struct oc_span hash);
+void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b);
+/* A private block is freed with its last reference. */
+void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b);
+/* Seals a private block whose bytes and CRCs are complete. Returns the sealed block of that name,
+ * which is an earlier one if there was one, or NULL without memory. The caller's reference moves to
+ * the result. */
+struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b);
+/* Counts a read, for the eviction order. */
+void oc_kv_block_hit(struct oc_kv_store *s, struct oc_kv_block *b);
+/* Moves a block to the newest end of its eviction queue. */
+void oc_kv_block_renew(struct oc_kv_store *s, struct oc_kv_block *b);
+/* Makes a referenced block private, such as one that failed its checksum. */
+void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b);
+
+/* Makes a private block partial. Nothing of that name may be in the index. False without memory. */
+bool oc_kv_block_share(struct oc_kv_store *s, struct oc_kv_block *b, uint64_t now_ns);
+/* Claims slots of a partial block for writing. False if one of them is written or claimed. */
+bool oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t slot_count);
+/* Ends a claim. The block is sealed when its last slot is written. */
+void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t first_slot,
+                        uint32_t slot_count, bool written);
+/* Drops the unreferenced partial blocks that were created before `before_ns`. */
+void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns);
+/* Evicts every block that has no reference. */
+void oc_kv_store_clear(struct oc_kv_store *s);
+
+/* A walk over the sealed blocks, in no useful order, that survives changes to the store. It yields
+ * each block that is sealed from its beginning to its end once, and may or may not yield others. */
+struct oc_kv_scan {
+    struct oc_list link;
+    struct oc_extent *next;
+};
+void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan);
+/* False at the end. The record is valid until the store changes. */
+bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret);
+void oc_kv_scan_end(struct oc_kv_scan *scan);
+
+#endif

@@ -1,0 +1,31 @@
+/* A manager as its registration in etcd describes it. */
+#ifndef OC_CORE_MEMBER_MEMBER_H
+#define OC_CORE_MEMBER_MEMBER_H
+
+#include "core/block/key.h"
+
+#define OC_KV_NODE_ID_MAX  128u
+#define OC_KV_ENDPOINT_MAX 63u
+#define OC_KV_MEMBERS_MAX  4096u
+
+/* The version and the feature bits of the peer protocol, in registrations and in requests. A
+ * manager refuses other versions, and ignores unknown feature bits and unknown fields. */
+#define OC_KV_PEER_VERSION  1u
+#define OC_KV_PEER_FEATURES UINT64_C(0)
+
+struct oc_kv_member {
+    char node_id[OC_KV_NODE_ID_MAX + 1];
+    char endpoint[OC_KV_ENDPOINT_MAX + 1]; /* "ip:port" of its gRPC listener */
+    struct oc_kv_uuid incarnation;         /* new for every registration */
+    uint64_t epoch;                        /* counts the registrations of this node id */
+    uint64_t features;
+};
+
+/* Node ids and cluster names: 1 to 128 letters, digits, '_', '.' and '-'. */
+static inline bool oc_kv_label_valid(const char *text) {
+    size_t len = strspn(text, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_.-");
+
+    return len > 0 && len <= OC_KV_NODE_ID_MAX && text[len] == '\0';
+}
+
+#endif

@@ -1,0 +1,51 @@
+/* Unary gRPC calls between managers, with generated protobuf-c messages, over the shared peer pool:
+ * one cached channel for each member incarnation. Everything runs on one loop. */
+#ifndef OC_KV_CLUSTER_CALLS_H
+#define OC_KV_CLUSTER_CALLS_H
+
+#include <protobuf-c/protobuf-c.h>
+
+#include "kv/cluster/members.h"
+#include "rpc/server.h"
+
+#define OC_KV_RPC_MS 3000u /* the deadline of every call */
+
+struct oc_kv_calls;
+struct oc_kv_call;
+
+/* The user data of the peer server's worker. Method handlers find their state in it. */
+struct oc_kv_services {
+    struct oc_kv_catalog *catalog;
+    struct oc_kv_source *source;
+};
+
+int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct oc_kv_calls **ret);
+/* Closes the channels to incarnations that have left the view, each after its last call. */
+void oc_kv_calls_members_changed(struct oc_kv_calls *c);
+/* Every call must have ended or been dropped. Closes the channels, which takes loop iterations. */
+void oc_kv_calls_close(struct oc_kv_calls *c);
+void oc_kv_calls_free(struct oc_kv_calls *c); /* after the loop has stopped */
+
+/* `reply` is NULL unless `code` is 0, and is freed on return. A reply that cannot be decoded is
+ * OC_E_INTERNAL, no reply in time OC_E_DEADLINE, an unreachable peer OC_E_UNAVAILABLE. */
+typedef void (*oc_kv_reply_fn)(void *arg, int code, const ProtobufCMessage *reply);
+
+/* Starts a call; the request is encoded at once and `path` is a literal. If this returns 0, `fn` is
+ * called once, later, unless the call is dropped first. `ret` may be NULL. */
+int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const char *path,
+                     const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type,
+                     oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret);
+void oc_kv_call_drop(struct oc_kv_call *call);
+
+/* Serves a unary method, from its `message` callback: decodes the request and passes it to
+ * `handle`, which ends the call with oc_kv_reply or oc_kv_refuse. A request that cannot be decoded
+ * gets INVALID_ARGUMENT. Use oc_kv_half_closed as the method's `half_closed`. */
+void oc_kv_serve(struct oc_call *call, struct oc_span message,
+                 const ProtobufCMessageDescriptor *request_type,
+                 void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
+                                const ProtobufCMessage *request));
+void oc_kv_half_closed(struct oc_call *call);
+void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply);
+void oc_kv_refuse(struct oc_call *call, int code, const char *text);
+
+#endif

@@ -1,0 +1,79 @@
+/* The embedded catalog, in all three roles: it publishes this manager's inventory to the catalog
+ * hosts, serves the shards that are placed here, and finds the managers that have a block. Its
+ * answers are hints; the source's authorization is what protects a read. Everything runs on one
+ * loop. No callback runs inside a call of this header. */
+#ifndef OC_KV_CLUSTER_CATALOG_H
+#define OC_KV_CLUSTER_CATALOG_H
+
+#include "core/block/store.h"
+#include "kv/cluster/calls.h"
+
+#define OC_KV_CANDIDATES_MAX 4u
+
+struct oc_kv_catalog;
+struct oc_kv_locate;
+struct oc_kv_sync;
+
+/* What it points to must outlive the catalog. */
+struct oc_kv_catalog_config {
+    struct oc_loop *loop;
+    struct oc_kv_members *members;
+    struct oc_kv_calls *calls;
+    struct oc_kv_store *store; /* the catalog sets its on_record */
+    const char *node_id;
+    const char *const *catalog_nodes; /* 1 to 16; valid, distinct and sorted */
+    size_t catalog_node_count;
+    uint64_t budget_bytes, journal_bytes;
+};
+
+int oc_kv_catalog_new(const struct oc_kv_catalog_config *cfg, struct oc_kv_catalog **ret,
+                      struct oc_error *err);
+void oc_kv_catalog_members_changed(struct oc_kv_catalog *c);
+/* Withdraws our inventory from the hosts (waiting at most 1 s) and drops its calls. Every locate
+ * and sync must have ended or been cancelled. The methods keep answering. */
+void oc_kv_catalog_stop(struct oc_kv_catalog *c, void (*stopped)(void *arg), void *arg);
+void oc_kv_catalog_free(struct oc_kv_catalog *c); /* after `stopped` */
+
+/* For the peer server's method table. */
+extern const struct oc_method oc_kv_catalog_methods[];
+extern const size_t oc_kv_catalog_method_count;
+
+struct oc_kv_candidate {
+    struct oc_kv_uuid owner; /* an incarnation in the current view, never ours */
+    uint64_t sequence;       /* the owner's insertion sequence */
+};
+
+/* Reads the candidate cache. Returns how many candidates it wrote. */
+size_t oc_kv_catalog_candidates(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                                struct oc_span hash,
+                                struct oc_kv_candidate ret[OC_KV_CANDIDATES_MAX]);
+/* Removes exactly this owner and sequence from the candidate cache. */
+void oc_kv_catalog_reject(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                          struct oc_span hash, const struct oc_kv_candidate *candidate);
+
+/* Called when a batch has been answered and others are outstanding (code OC_AGAIN), and once at
+ * the end, after which the handle is invalid: 0 if every host answered, otherwise OC_E_DEADLINE,
+ * OC_E_UNAVAILABLE (a host is absent or failed) or OC_E_EXHAUSTED. It may start or cancel locates.
+ */
+typedef void (*oc_kv_located_fn)(void *arg, int code);
+
+/* Asks the hosts about those of `keys` (copied) that have no cached candidate, and puts the answers
+ * into the candidate cache. Shards that are placed here are read at once, without a call. Returns
+ * OC_AGAIN and a handle if calls are needed; otherwise the final code, and `fn` is not called. */
+int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                         struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
+                         struct oc_kv_locate **ret);
+/* `fn` is not called again. Calls already sent go on, and their answers are still cached. */
+void oc_kv_locate_cancel(struct oc_kv_locate *locate);
+
+/* Waits until the hosts show every change that the store has made so far. `fn` is called once: with
+ * NULL, or with the cause: OC_E_UNAVAILABLE (we are not registered, or a host that we need is
+ * absent) or OC_E_DEADLINE (30 s). OC_E_EXHAUSTED if 64 are waiting. */
+int oc_kv_catalog_sync(struct oc_kv_catalog *c, void (*fn)(void *arg, const struct oc_error *err),
+                       void *arg, struct oc_kv_sync **ret);
+void oc_kv_sync_cancel(struct oc_kv_sync *sync);
+
+/* Appends its metrics in Prometheus text format. */
+int oc_kv_catalog_write_metrics(struct oc_kv_catalog *c, struct oc_buf *out);
+
+#endif

@@ -1,0 +1,57 @@
+/* This manager's registration in etcd, and its cached view of the other members. Everything runs
+ * on one loop. No callback runs inside a call of this header. */
+#ifndef OC_KV_CLUSTER_MEMBERS_H
+#define OC_KV_CLUSTER_MEMBERS_H
+
+#include "base/err.h"
+#include "base/mem.h"
+#include "core/member/member.h"
+#include "io/loop.h"
+
+struct oc_kv_members;
+
+/* The strings and arrays must outlive the object. */
+struct oc_kv_members_config {
+    struct oc_loop *loop;
+    const char *const *etcd_endpoints; /* as the user wrote them */
+    size_t etcd_endpoint_count;
+    const char *cluster_name, *node_id;
+    const char *endpoint;             /* ours: "ip:port" */
+    const char *const *catalog_nodes; /* valid, distinct and sorted */
+    size_t catalog_node_count;
+    unsigned ttl_s;
+    /* The view, our incarnation or the result of oc_kv_members_admits has changed. */
+    void (*changed)(void *arg);
+    /* The first registration is impossible: the node id is in use, or the placement or format
+     * differs. The message names the cause. The process should exit. An etcd that cannot be reached
+     * is logged and retried instead. */
+    void (*failed)(void *arg, const struct oc_error *err);
+    void *arg;
+};
+
+/* Starts registering. OC_E_INVALID names an etcd endpoint that cannot be used. */
+int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_members **ret,
+                      struct oc_error *err);
+/* Stops admitting, revokes the lease (waiting at most 3 s) and closes its connections. */
+void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg);
+void oc_kv_members_free(struct oc_kv_members *m); /* after `stopped` */
+
+/* Whether new remote work is allowed now: we are registered and not fenced, the view is complete,
+ * and less than half of the acknowledged TTL has passed. */
+bool oc_kv_members_admits(const struct oc_kv_members *m);
+/* NULL while we admit; otherwise a short constant text for /ready that says why not. */
+const char *oc_kv_members_problem(const struct oc_kv_members *m);
+
+/* The results of these three are valid until control returns to the loop. */
+/* Our current or last registration. Its incarnation is all zero before the first. */
+const struct oc_kv_member *oc_kv_members_self(const struct oc_kv_members *m);
+/* A member of the last complete view, which includes us, or NULL. Both take constant time. */
+const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
+                                                 const char *node_id);
+const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_members *m,
+                                                        const struct oc_kv_uuid *incarnation);
+
+/* Appends its metrics in Prometheus text format. */
+int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out);
+
+#endif

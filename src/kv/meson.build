@@ -1,0 +1,7 @@
+subdir('channel')
+subdir('client')
+subdir('pool')
+subdir('device')
+subdir('transfer')
+subdir('cluster')
+subdir('manager')
