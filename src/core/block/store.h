@@ -10,12 +10,13 @@
 #include "base/err.h"
 #include "base/map.h"
 #include "core/block/extent.h"
+#include "core/block/index.h"
 #include "core/block/key.h"
 #include "core/evict/cache.h"
 
 #define OC_KV_NAMESPACES_MAX 4096u
-/* The pool holds at most one block for each of so many bytes, which limits the metadata. */
-#define OC_KV_BYTES_PER_BLOCK_MIN 256u
+/* A smaller block takes this much of the pool all the same, which limits the metadata. */
+#define OC_KV_BLOCK_BYTES_MIN 256u
 
 struct oc_kv_namespace {
     struct oc_kv_digest digest;
@@ -39,7 +40,7 @@ struct oc_kv_block {
     uint16_t slots_done;
     uint8_t state; /* enum oc_kv_block_state */
     uint8_t hash_len;
-    uint32_t crcs[]; /* CRC32C of each slot. The hash and a state byte for each slot follow. */
+    uint32_t crcs[]; /* CRC32C of each slot. The hash and the slots' states follow. */
 };
 
 static inline struct oc_span oc_kv_block_hash(const struct oc_kv_block *b) {
@@ -50,16 +51,15 @@ struct oc_kv_store_stats {
     uint64_t blocks, bytes; /* sealed */
     uint64_t partial_blocks;
     uint64_t referenced_bytes; /* of blocks that have a reference */
-    uint64_t insertions, evictions, evicted_bytes, skipped_referenced;
+    uint64_t insertions, evictions, evicted_bytes;
     uint64_t alloc_failures, partial_expired;
 };
 
 struct oc_kv_store {
     struct oc_extents extents;
-    struct oc_cache order;
+    struct oc_cache order; /* the indexed blocks that have no reference */
     struct oc_map namespaces;
-    struct oc_kv_block **table; /* open addressing, by node.hash */
-    size_t table_mask, indexed;
+    struct oc_kv_index index; /* of the sealed and partial blocks */
     uint64_t seed;
     uint64_t sequence; /* of the last record */
     struct oc_list scans;
@@ -94,20 +94,20 @@ size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namesp
 struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                     struct oc_span hash);
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b);
-/* A private block is freed with its last reference. */
+/* With its last reference a private block is freed, and any other joins the newest end of its
+ * eviction queue. Release a chain from its end, so that its beginning is evicted last. */
 void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b);
 /* Seals a private block whose bytes and CRCs are complete. Returns the sealed block of that name,
  * which is an earlier one if there was one, or NULL without memory. The caller's reference moves to
  * the result. */
 struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b);
 /* Counts a read, for the eviction order. */
-void oc_kv_block_hit(struct oc_kv_store *s, struct oc_kv_block *b);
-/* Moves a block to the newest end of its eviction queue. */
-void oc_kv_block_renew(struct oc_kv_store *s, struct oc_kv_block *b);
+void oc_kv_block_hit(struct oc_kv_block *b);
 /* Makes a referenced block private, such as one that failed its checksum. */
 void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b);
 
-/* Makes a private block partial. Nothing of that name may be in the index. False without memory. */
+/* Makes a private block of several slots partial. Nothing of that name may be in the index. False
+ * without memory. */
 bool oc_kv_block_share(struct oc_kv_store *s, struct oc_kv_block *b, uint64_t now_ns);
 /* Claims slots of a partial block for writing. False if one of them is written or claimed. */
 bool oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t slot_count);

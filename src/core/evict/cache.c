@@ -55,6 +55,11 @@ void oc_cache_remove(struct oc_cache *c, struct oc_cache_node *n) {
     c->count--;
 }
 
+void oc_cache_put_back(struct oc_cache *c, struct oc_cache_node *n) {
+    append(c, n, (enum oc_evict_queue)n->queue);
+    c->count++;
+}
+
 /* The verdict on the oldest entry of a queue: evicted and returned, or moved and NULL. */
 static struct oc_cache_node *judge_first(struct oc_cache *c, enum oc_evict_queue queue) {
     struct oc_cache_node *n = OC_CONTAINER(c->queues[queue].next, struct oc_cache_node, link);

@@ -53,5 +53,7 @@ void oc_cache_insert(struct oc_cache *c, struct oc_cache_node *n, uint64_t hash,
 void oc_cache_hit(struct oc_cache *c, struct oc_cache_node *n);
 /* Deleted by the caller; not remembered as evicted. */
 void oc_cache_remove(struct oc_cache *c, struct oc_cache_node *n);
+/* Returns a removed node to the newest end of the queue that it was in, with its reads. */
+void oc_cache_put_back(struct oc_cache *c, struct oc_cache_node *n);
 
 #endif

@@ -1,0 +1,406 @@
+/* A block leaves the eviction queues with its first reference and returns with its last, so
+ * eviction never meets a referenced block and takes constant time however many are pinned. */
+#include "core/block/store.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+enum slot_state { SLOT_EMPTY, SLOT_CLAIMED, SLOT_WRITTEN };
+
+static struct oc_kv_block *block_of(struct oc_extent *e) {
+    return e == NULL ? NULL : OC_CONTAINER(e, struct oc_kv_block, extent);
+}
+
+/* ---- namespaces ---- */
+
+static struct oc_span digest_span(const struct oc_kv_digest *digest) {
+    return oc_span(digest, sizeof *digest);
+}
+
+struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
+                                             const struct oc_kv_digest *digest) {
+    return oc_map_find(&s->namespaces, digest_span(digest));
+}
+
+static int check_geometry(const struct oc_kv_store *s, const uint64_t *slot_bytes,
+                          size_t slot_count, struct oc_error *err) {
+    uint64_t total = 0;
+
+    if (slot_count == 0 || slot_count > UINT16_MAX) {
+        return oc_error_set(err, OC_E_INVALID, "a block cannot have %zu slots", slot_count);
+    }
+    for (size_t i = 0; i < slot_count; i++) {
+        if (slot_bytes[i] == 0 || !oc_add_ok(total, slot_bytes[i], &total)) {
+            return oc_error_set(err, OC_E_INVALID, "slot %zu cannot have %" PRIu64 " bytes", i,
+                                slot_bytes[i]);
+        }
+    }
+    if (total > s->extents.capacity) {
+        return oc_error_set(err, OC_E_EXHAUSTED,
+                            "a block of %" PRIu64
+                            " bytes does not fit the manager's pool of %" PRIu64
+                            " bytes (raise --pool-size)",
+                            total, s->extents.capacity);
+    }
+    return 0;
+}
+
+int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *digest,
+                        const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
+                        struct oc_error *err) {
+    struct oc_kv_namespace *ns = oc_kv_namespace_find(s, digest);
+    int r = check_geometry(s, slot_bytes, slot_count, err);
+
+    if (r != 0) {
+        return r;
+    }
+    if (ns == NULL) {
+        ns = calloc(1, sizeof *ns + (slot_count + 1) * sizeof(uint64_t));
+        if (ns == NULL) {
+            return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a namespace");
+        }
+        ns->digest = *digest;
+        ns->seed = oc_hash_seeded(digest_span(digest), s->seed);
+        ns->slot_count = (uint32_t)slot_count;
+        for (size_t i = 0; i < slot_count; i++) {
+            ns->slot_offsets[i + 1] = ns->slot_offsets[i] + slot_bytes[i];
+        }
+        ns->block_bytes = ns->slot_offsets[slot_count];
+        if (oc_map_put(&s->namespaces, digest_span(&ns->digest), ns, NULL) != 0) {
+            free(ns);
+            return oc_error_set(err, OC_E_EXHAUSTED,
+                                "the manager already has %u namespaces that are open or have "
+                                "blocks (POST /cache/memory/cleanup drops the blocks)",
+                                OC_KV_NAMESPACES_MAX);
+        }
+    }
+    ns->refs++;
+    *ret = ns;
+    return 0;
+}
+
+void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns) {
+    OC_CHECK(ns->refs > 0);
+    if (--ns->refs == 0) {
+        OC_CHECK(oc_map_remove(&s->namespaces, digest_span(&ns->digest)) == ns);
+        free(ns);
+    }
+}
+
+/* ---- the index and its records ---- */
+
+static struct oc_kv_record record_of(const struct oc_kv_block *b) {
+    return (struct oc_kv_record){&b->ns->digest, oc_kv_block_hash(b), b->sequence, true};
+}
+
+static void emit(struct oc_kv_store *s, struct oc_kv_block *b, bool present) {
+    b->sequence = ++s->sequence;
+    if (s->on_record != NULL) {
+        struct oc_kv_record record = record_of(b);
+
+        record.present = present;
+        s->on_record(s->on_record_arg, &record);
+    }
+}
+
+/* Of a referenced block. */
+static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
+    size_t mask = s->index.mask;
+    struct oc_ghost ghost;
+
+    if (!oc_kv_index_add(&s->index, b)) {
+        return false;
+    }
+    /* S3-FIFO should remember about as many evicted blocks as fit, which only the fill shows. */
+    if (s->index.mask != mask && oc_ghost_init(&ghost, 2 * s->index.count) == 0) {
+        oc_ghost_done(&s->order.ghost);
+        s->order.ghost = ghost;
+    }
+    /* This chooses the queue that it will join. */
+    oc_cache_insert(&s->order, &b->node, b->node.hash, b->extent.bytes);
+    oc_cache_remove(&s->order, &b->node);
+    return true;
+}
+
+static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
+    b->state = OC_KV_SEALED;
+    s->stats.blocks++;
+    s->stats.bytes += b->extent.bytes;
+    s->stats.insertions++;
+    emit(s, b, true);
+}
+
+void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
+    enum oc_kv_block_state state = b->state;
+
+    if (state == OC_KV_PRIVATE) {
+        return;
+    }
+    oc_kv_index_remove(&s->index, b);
+    b->state = OC_KV_PRIVATE;
+    if (state == OC_KV_PARTIAL) {
+        s->stats.partial_blocks--;
+        return;
+    }
+    s->stats.blocks--;
+    s->stats.bytes -= b->extent.bytes;
+    emit(s, b, false);
+}
+
+struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                     struct oc_span hash) {
+    return oc_kv_index_find(&s->index, ns, hash);
+}
+
+size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                          struct oc_kv_keys keys, struct oc_kv_block **ret) {
+    return oc_kv_index_prefix(&s->index, ns, keys, ret);
+}
+
+/* ---- allocation and eviction ---- */
+
+/* Returns the extent whose gap has grown. */
+static struct oc_extent *block_free(struct oc_kv_store *s, struct oc_kv_block *b) {
+    OC_CHECK(b->refs == 0 && b->leases == 0 && b->state == OC_KV_PRIVATE);
+    oc_list_each (it, &s->scans) {
+        struct oc_kv_scan *scan = OC_CONTAINER(it, struct oc_kv_scan, link);
+
+        if (scan->next == &b->extent) {
+            scan->next = oc_extents_next(&s->extents, &b->extent);
+        }
+    }
+    struct oc_extent *before = oc_extents_free(&s->extents, &b->extent);
+    oc_kv_namespace_unref(s, b->ns);
+    free(b);
+    return before;
+}
+
+/* Of a block that has left the eviction queues. */
+static struct oc_extent *evict(struct oc_kv_store *s, struct oc_kv_block *b) {
+    s->stats.evictions++;
+    s->stats.evicted_bytes += b->extent.bytes;
+    oc_kv_block_discard(s, b);
+    return block_free(s, b);
+}
+
+static struct oc_kv_block *take_victim(struct oc_kv_store *s) {
+    struct oc_cache_node *node = oc_cache_evict(&s->order, UINT64_MAX);
+
+    return node == NULL ? NULL : OC_CONTAINER(node, struct oc_kv_block, node);
+}
+
+static bool make_room(struct oc_kv_store *s, struct oc_extent *e, uint64_t bytes) {
+    struct oc_extent *last = NULL;
+    uint64_t freed = 0;
+
+    if (bytes > s->extents.capacity - s->stats.referenced_bytes) {
+        return false;
+    }
+    while (!oc_extents_alloc(&s->extents, e, bytes)) {
+        /* Small victims may lie far apart. Once enough bytes are free, widen the last gap instead
+         * of emptying the pool in search of a contiguous range. */
+        struct oc_kv_block *b =
+            freed >= bytes ? block_of(oc_extents_next(&s->extents, last)) : NULL;
+
+        if (b != NULL && b->refs == 0) {
+            oc_cache_remove(&s->order, &b->node);
+        } else if ((b = take_victim(s)) == NULL) {
+            return false;
+        }
+        freed += b->extent.bytes;
+        last = evict(s, b);
+    }
+    return true;
+}
+
+static uint8_t *slot_states(struct oc_kv_block *b) {
+    return (uint8_t *)(b->crcs + b->ns->slot_count) + b->hash_len;
+}
+
+struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
+                                    struct oc_span hash) {
+    OC_CHECK(hash.len > 0 && hash.len <= OC_KV_HASH_MAX);
+    uint64_t bytes = (ns->block_bytes + OC_EXTENT_ALIGN - 1) / OC_EXTENT_ALIGN * OC_EXTENT_ALIGN;
+    size_t states = ns->slot_count > 1 ? ns->slot_count : 0;
+    struct oc_kv_block *b = calloc(1, offsetof(struct oc_kv_block, crcs) +
+                                          ns->slot_count * sizeof(uint32_t) + hash.len + states);
+
+    OC_CHECK(ns->refs > 0);
+    ns->refs++; /* before eviction, which may take its other blocks */
+    if (b == NULL ||
+        !make_room(s, &b->extent, bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes)) {
+        s->stats.alloc_failures++;
+        oc_kv_namespace_unref(s, ns);
+        free(b);
+        return NULL;
+    }
+    b->ns = ns;
+    b->refs = 1;
+    b->hash_len = (uint8_t)hash.len;
+    b->node.hash = oc_hash_seeded(hash, ns->seed);
+    memcpy(b->crcs + ns->slot_count, hash.p, hash.len);
+    s->stats.referenced_bytes += b->extent.bytes;
+    return b;
+}
+
+void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
+    if (b->refs++ == 0) {
+        oc_cache_remove(&s->order, &b->node);
+        s->stats.referenced_bytes += b->extent.bytes;
+    }
+}
+
+void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b) {
+    OC_CHECK(b->refs > 0);
+    if (--b->refs > 0) {
+        return;
+    }
+    s->stats.referenced_bytes -= b->extent.bytes;
+    if (b->state == OC_KV_PARTIAL && b->slots_done == 0) {
+        oc_kv_block_discard(s, b);
+    }
+    if (b->state == OC_KV_PRIVATE) {
+        (void)block_free(s, b); /* no caller needs the gap */
+    } else {
+        oc_cache_put_back(&s->order, &b->node);
+    }
+}
+
+void oc_kv_block_hit(struct oc_kv_block *b) {
+    /* S3-FIFO keeps a young entry after two reads. An engine reads a block only when it has lost
+     * its own copy, so one read is as much evidence. */
+    b->node.recency = oc_evict_hit(b->node.recency);
+    if (b->node.queue == OC_EVICT_YOUNG) {
+        b->node.recency = oc_evict_hit(b->node.recency);
+    }
+}
+
+/* ---- sealing ---- */
+
+struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b) {
+    OC_CHECK(b->state == OC_KV_PRIVATE && b->refs > 0);
+    struct oc_kv_block *other = oc_kv_store_find(s, b->ns, oc_kv_block_hash(b));
+
+    if (other != NULL) {
+        oc_kv_block_ref(s, other);
+        if (other->state == OC_KV_SEALED) {
+            oc_kv_block_unref(s, b);
+            return other;
+        }
+        oc_kv_block_discard(s, other);
+        oc_kv_block_unref(s, other);
+    }
+    if (!add_to_index(s, b)) {
+        oc_kv_block_unref(s, b);
+        return NULL;
+    }
+    mark_sealed(s, b);
+    return b;
+}
+
+bool oc_kv_block_share(struct oc_kv_store *s, struct oc_kv_block *b, uint64_t now_ns) {
+    OC_CHECK(b->state == OC_KV_PRIVATE && b->ns->slot_count > 1);
+    if (!add_to_index(s, b)) {
+        return false;
+    }
+    b->state = OC_KV_PARTIAL;
+    b->sequence = now_ns;
+    s->stats.partial_blocks++;
+    return true;
+}
+
+bool oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t slot_count) {
+    uint8_t *states = slot_states(b) + first_slot;
+
+    OC_CHECK(b->state == OC_KV_PARTIAL && first_slot + slot_count <= b->ns->slot_count);
+    for (uint32_t i = 0; i < slot_count; i++) {
+        if (states[i] != SLOT_EMPTY) {
+            return false;
+        }
+    }
+    memset(states, SLOT_CLAIMED, slot_count);
+    return true;
+}
+
+void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t first_slot,
+                        uint32_t slot_count, bool written) {
+    OC_CHECK(slot_states(b)[first_slot] == SLOT_CLAIMED);
+    memset(slot_states(b) + first_slot, written ? SLOT_WRITTEN : SLOT_EMPTY, slot_count);
+    b->slots_done = (uint16_t)(b->slots_done + (written ? slot_count : 0));
+    if (b->state == OC_KV_PARTIAL && b->slots_done == b->ns->slot_count) {
+        s->stats.partial_blocks--;
+        mark_sealed(s, b);
+    }
+}
+
+void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns) {
+    struct oc_extent *e = &s->extents.start;
+
+    while (s->stats.partial_blocks > 0 && (e = oc_extents_next(&s->extents, e)) != NULL) {
+        struct oc_kv_block *b = block_of(e);
+
+        if (b->state == OC_KV_PARTIAL && b->refs == 0 && b->sequence < before_ns) {
+            s->stats.partial_expired++;
+            oc_cache_remove(&s->order, &b->node);
+            oc_kv_block_discard(s, b);
+            e = block_free(s, b);
+        }
+    }
+}
+
+void oc_kv_store_clear(struct oc_kv_store *s) {
+    struct oc_kv_block *b;
+
+    while ((b = take_victim(s)) != NULL) {
+        (void)evict(s, b); /* no caller needs the gap */
+    }
+    oc_ghost_clear(&s->order.ghost);
+}
+
+/* ---- scans ---- */
+
+void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan) {
+    scan->next = oc_extents_next(&s->extents, &s->extents.start);
+    oc_list_push_back(&s->scans, &scan->link);
+}
+
+bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret) {
+    while (scan->next != NULL) {
+        struct oc_kv_block *b = block_of(scan->next);
+
+        scan->next = oc_extents_next(&s->extents, scan->next);
+        if (b->state == OC_KV_SEALED) {
+            *ret = record_of(b);
+            return true;
+        }
+    }
+    return false;
+}
+
+void oc_kv_scan_end(struct oc_kv_scan *scan) {
+    oc_list_remove(&scan->link);
+}
+
+/* ---- the store ---- */
+
+int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed) {
+    *s = (struct oc_kv_store){.seed = seed};
+    oc_extents_init(&s->extents, capacity_bytes);
+    oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
+    oc_list_init(&s->scans);
+    if (oc_cache_init(&s->order, OC_EVICT_S3FIFO, capacity_bytes, OC_GHOST_WAYS) != 0 ||
+        !oc_kv_index_init(&s->index)) {
+        oc_cache_done(&s->order);
+        return OC_E_EXHAUSTED;
+    }
+    return 0;
+}
+
+void oc_kv_store_done(struct oc_kv_store *s) {
+    s->on_record = NULL;
+    oc_kv_store_clear(s);
+    OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);
+    oc_kv_index_done(&s->index);
+    oc_cache_done(&s->order);
+    oc_map_done(&s->namespaces);
+}
