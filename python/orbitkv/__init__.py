@@ -1,0 +1,25 @@
+"""Save and restore the KV blocks of an inference engine through its host's cache manager.
+
+cache = orbitkv.connect()
+blocks = cache.namespace("my model, float16", block_bytes)
+blocks.save(hashes, data)
+n = blocks.restore(hashes, out)
+"""
+
+from ._client import DEFAULT_SOCKET, Cache, Namespace, Operation, connect
+from ._errors import ClosedError, Error, InvalidArgumentError, UnavailableError
+from ._layout import Layout, Piece
+
+__all__ = [
+    "DEFAULT_SOCKET",
+    "Cache",
+    "ClosedError",
+    "Error",
+    "InvalidArgumentError",
+    "Layout",
+    "Namespace",
+    "Operation",
+    "Piece",
+    "UnavailableError",
+    "connect",
+]

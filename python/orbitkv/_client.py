@@ -1,0 +1,292 @@
+"""Connections, namespaces and asynchronous operations."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import math
+import os
+import threading
+import time
+import weakref
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from . import _native
+from ._buffers import integer, keys_of, region_of
+from ._errors import (
+    OK,
+    PENDING,
+    UNAVAILABLE,
+    ClosedError,
+    InvalidArgumentError,
+    RateLimitedLog,
+    error_for,
+)
+from ._layout import Layout
+from ._native import Failure, Handle, library
+
+DEFAULT_SOCKET = "/tmp/orbitkv-50055.sock"
+
+# A long wait returns to Python this often, so that signals and close() can interrupt it.
+_WAIT_SLICE_S = 0.05
+
+_Self = TypeVar("_Self", bound="_Resource")
+
+
+def _create(function: Callable[..., int], *arguments: object) -> ctypes.c_void_p:
+    pointer, failure = ctypes.c_void_p(), Failure()
+    code = function(*arguments, pointer, failure)
+    if code != OK:
+        raise error_for(code, str(failure))
+    return pointer
+
+
+def _check(code: int, failure: Failure, log: RateLimitedLog) -> None:
+    if code == UNAVAILABLE:
+        log.warn("the cache manager is unavailable; calls miss until it returns: %s", failure)
+    elif code != OK:
+        raise error_for(code, str(failure))
+
+
+def _c_string(value: bytes, name: str) -> bytes:
+    if b"\0" in value:
+        raise InvalidArgumentError(f"{name} contains a null character")
+    return value
+
+
+class _Resource:
+    """Closing a resource closes those that were made from it."""
+
+    def __init__(self, handle: Handle, parent: _Resource | None) -> None:
+        self._handle: Handle | None = handle
+        self._parent = parent
+        self._log: RateLimitedLog = parent._log if parent else RateLimitedLog()
+        self._children: weakref.WeakValueDictionary[int, _Resource] = weakref.WeakValueDictionary()
+        if parent:
+            parent._children[id(self)] = self
+            if parent._handle is None:  # Another thread has closed it in the meantime.
+                self.close()
+
+    def _open_handle(self) -> Handle:
+        handle = self._handle
+        if handle is None:
+            raise ClosedError(f"the {type(self).__name__.lower()} is closed")
+        return handle
+
+    def close(self) -> None:
+        """Makes later calls raise ClosedError. Blocking calls in other threads finish normally."""
+        self._handle = None
+        for reference in self._children.valuerefs():
+            if child := reference():
+                child.close()
+
+    def __enter__(self: _Self) -> _Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def __reduce__(self) -> str:
+        raise TypeError(f"cannot copy or pickle a {type(self).__name__}; connect in each process")
+
+
+class Operation(_Resource):
+    """A query, save or restore in progress. Close it when done: a query holds a lease until then."""
+
+    def __init__(self, handle: Handle, parent: Namespace) -> None:
+        self._lock = threading.Lock()
+        super().__init__(handle, parent)
+
+    def poll(self) -> int | None:
+        """The length of the completed prefix, or None if the operation has not ended."""
+        return self._advance(0)
+
+    def wait(self, timeout: float | None = None) -> int | None:
+        """Like poll(), but waits up to `timeout` seconds, or else until the operation ends."""
+        if timeout is not None and not timeout >= 0:
+            raise InvalidArgumentError(f"timeout must not be negative, but is {timeout}")
+        deadline_s = time.monotonic() + (math.inf if timeout is None else timeout)
+        while True:
+            left_s = max(deadline_s - time.monotonic(), 0)
+            blocks = self._advance(math.ceil(min(left_s, _WAIT_SLICE_S) * 1000))
+            if blocks is not None or left_s <= _WAIT_SLICE_S:
+                return blocks
+
+    def _advance(self, timeout_ms: int) -> int | None:
+        handle = self._open_handle()
+        if handle.pid != os.getpid():
+            raise ClosedError("the operation belongs to the parent process")
+        blocks, failure = ctypes.c_size_t(), Failure()
+        with self._lock:
+            if not handle.free.alive:
+                raise ClosedError("the operation is closed")
+            code = library().orbitkv_op_wait(handle.pointer, timeout_ms, blocks, failure)
+        if code == PENDING:
+            return None
+        _check(code, failure, self._log)
+        return blocks.value
+
+    def close(self) -> None:
+        """Cancels the operation. Afterwards the manager no longer uses its buffers."""
+        handle = self._handle
+        if handle is not None and handle.pid == os.getpid():
+            with self._lock:
+                handle.free()
+        super().close()
+
+
+class Namespace(_Resource):
+    """Blocks of one identity and size.
+
+    A block is named by a chained hash, which covers its tokens and all tokens before them. Every
+    result is the length of a prefix of the hashes. While the manager is unavailable, calls return
+    the prefix that they completed, usually 0. Threads may share a namespace.
+    """
+
+    def __init__(self, handle: Handle, parent: Cache, block_bytes: int) -> None:
+        self._block_bytes = block_bytes
+        super().__init__(handle, parent)
+
+    @property
+    def block_bytes(self) -> int:
+        return self._block_bytes
+
+    def save(self, hashes: Sequence[bytes], data: object) -> int:
+        """Stores the blocks that lie one after another in `data`.
+
+        Returns the number of leading blocks that this manager now has, which is less than
+        len(hashes) if its pool has no room. A block that is already cached keeps its bytes.
+        """
+        return self._copy(library().orbitkv_save, hashes, data, "data")
+
+    def lookup(self, hashes: Sequence[bytes]) -> int:
+        """The length of the longest prefix cached on any manager. A restore may find less."""
+        return self._call(library().orbitkv_lookup, keys_of(hashes))
+
+    def restore(self, hashes: Sequence[bytes], out: object) -> int:
+        """Fills the first n blocks of `out`, fetching from peers as needed, and returns n."""
+        return self._copy(library().orbitkv_restore, hashes, out, "out")
+
+    def start_query(self, hashes: Sequence[bytes]) -> Operation:
+        """Brings the longest cached prefix into the local pool and leases it.
+
+        Until the operation is closed, any process on this host can restore those blocks.
+        """
+        return self._start(library().orbitkv_query_start, None, keys_of(hashes))
+
+    def start_save(
+        self, hashes: Sequence[bytes], layout: Layout, block_ids: Sequence[int]
+    ) -> Operation:
+        """Saves the layout's slots of the given blocks. Do not change them until it ends."""
+        keys = keys_of(hashes)
+        ids = layout._block_ids(block_ids, keys.count)
+        return self._start(library().orbitkv_save_start, layout, keys, layout._native, ids)
+
+    def start_restore(
+        self, hashes: Sequence[bytes], layout: Layout, block_ids: Sequence[int]
+    ) -> Operation:
+        """Restores from the local pool only. Run a query first to fetch from other managers."""
+        if layout.readonly:
+            raise InvalidArgumentError("the layout has a read-only buffer")
+        keys = keys_of(hashes)
+        ids = layout._block_ids(block_ids, keys.count)
+        return self._start(library().orbitkv_restore_start, layout, keys, layout._native, ids)
+
+    def _copy(
+        self, function: Callable[..., int], hashes: Sequence[bytes], buffer: object, name: str
+    ) -> int:
+        keys = keys_of(hashes)
+        region = region_of(buffer, name)
+        if name == "out" and region.readonly:
+            raise InvalidArgumentError("out is read-only (use a bytearray, for example)")
+        needed = keys.count * self._block_bytes
+        if region.nbytes != needed:
+            raise InvalidArgumentError(
+                f"{name} has {region.nbytes} bytes, but {keys.count} blocks of "
+                f"{self._block_bytes} bytes need {needed}"
+            )
+        return self._call(function, keys, region.address)
+
+    def _call(self, function: Callable[..., int], keys: _native.Keys, *arguments: int) -> int:
+        handle = self._open_handle()
+        if keys.count == 0:
+            return 0
+        blocks, failure = ctypes.c_size_t(), Failure()
+        _check(function(handle.pointer, keys, *arguments, blocks, failure), failure, self._log)
+        return blocks.value
+
+    def _start(
+        self, function: Callable[..., int], layout: Layout | None, *arguments: object
+    ) -> Operation:
+        handle = self._open_handle()
+        pointer = _create(function, handle.pointer, *arguments)
+        return Operation(Handle(pointer, library().orbitkv_op_free, handle, layout), self)
+
+
+class Cache(_Resource):
+    """A connection to a manager, made by connect(). It reconnects by itself."""
+
+    def namespace(self, identity: str, block_bytes: int | Sequence[int]) -> Namespace:
+        """Opens the blocks of one model.
+
+        `identity` must cover everything that decides a block's bytes besides its tokens: weights,
+        data type, attention kernel and so on. A list of sizes divides each block into slots, which
+        different processes can save; a block becomes visible when it has all of them.
+        """
+        if not isinstance(identity, str):
+            raise TypeError(f"identity must be a str, not {type(identity).__name__}")
+        sizes = block_bytes if isinstance(block_bytes, (list, tuple)) else [block_bytes]
+        slots = [integer(size, "block_bytes", 1) for size in sizes]
+        name = identity.encode()
+        handle = self._open_handle()
+        pointer = _create(
+            library().orbitkv_namespace_open,
+            handle.pointer,
+            name,
+            len(name),
+            (ctypes.c_uint64 * len(slots))(*slots),
+            len(slots),
+        )
+        owner = Handle(pointer, library().orbitkv_namespace_close, handle)
+        return Namespace(owner, self, sum(slots))
+
+    def allocate(self, nbytes: int) -> memoryview:
+        """Zeroed memory that the manager can map, which saves one copy in each save and restore.
+
+        Wrap it with numpy.frombuffer or torch.frombuffer. The memory, and with it the connection,
+        lasts as long as anything refers to it, even after close().
+        """
+        nbytes = integer(nbytes, "nbytes", 1)
+        handle = self._open_handle()
+        pointer = _create(library().orbitkv_memory_alloc, handle.pointer, nbytes)
+        free = functools.partial(library().orbitkv_memory_free, handle.pointer)
+        array = (ctypes.c_ubyte * nbytes).from_address(pointer.value or 0)
+        vars(array)["owner"] = Handle(pointer, free, handle)
+        return memoryview(array).cast("B")
+
+
+def connect(
+    socket_path: str | os.PathLike[str] | None = None,
+    *,
+    instance: str | None = None,
+    timeout: float = 2.0,
+    lazy: bool = False,
+) -> Cache:
+    """Connects to the manager of this host, by default at /tmp/orbitkv-50055.sock.
+
+    `instance` is the name that the manager shows in /instances. `timeout` is how many seconds the
+    manager may be silent before a call counts as a miss. Raises UnavailableError if no manager is
+    running, unless `lazy` is set.
+    """
+    if not 0 < timeout <= 86400:
+        raise InvalidArgumentError(f"timeout must be above 0 and at most 86400, not {timeout}")
+    path = os.fsencode(DEFAULT_SOCKET if socket_path is None else socket_path)
+    config = _native.Config(
+        _c_string(path, "socket_path"),
+        None if instance is None else _c_string(instance.encode(), "instance"),
+        math.ceil(timeout * 1000),
+        _native.CONNECT_LAZY if lazy else 0,
+    )
+    pointer = _create(library().orbitkv_connect, config)
+    return Cache(Handle(pointer, library().orbitkv_close), None)

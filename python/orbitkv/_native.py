@@ -1,0 +1,133 @@
+"""Finds liborbitkv and declares include/orbitkv.h to ctypes, which releases the GIL in calls."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import os
+import weakref
+from collections.abc import Callable
+from ctypes import c_char_p, c_int, c_size_t, c_uint32, c_uint64, c_void_p
+from pathlib import Path
+
+from ._errors import Error
+
+CONNECT_LAZY = 1
+MAX_HASH_BYTES = 255
+MAX_QUERY_BLOCKS = 16384
+
+_LIBRARY = "liborbitkv.so"
+
+
+class Failure(ctypes.Structure):
+    _fields_ = (("code", c_int), ("message", ctypes.c_char * 384))
+
+    def __str__(self) -> str:
+        return bytes(self.message).decode(errors="replace")
+
+
+class Config(ctypes.Structure):
+    _fields_ = (
+        ("socket_path", c_char_p),
+        ("instance", c_char_p),
+        ("timeout_ms", c_uint32),
+        ("flags", c_uint32),
+        ("reserved", c_uint64 * 4),
+    )
+
+
+class Keys(ctypes.Structure):
+    _fields_ = (
+        ("hashes", c_char_p),
+        ("count", c_size_t),
+        ("hash_bytes", c_size_t),
+        ("lengths", c_char_p),
+    )
+
+
+class Piece(ctypes.Structure):
+    _fields_ = (("base", c_void_p), ("bytes", c_uint64), ("stride", c_uint64))
+
+
+class Layout(ctypes.Structure):
+    _fields_ = (
+        ("pieces", ctypes.POINTER(Piece)),
+        ("piece_count", c_size_t),
+        ("first_slot", c_size_t),
+    )
+
+
+def _library_path() -> Path:
+    package = Path(__file__).resolve().parent
+    if (package / _LIBRARY).exists():
+        return package / _LIBRARY
+    if path := os.environ.get("ORBITKV_LIBRARY"):
+        return Path(path)
+    builds = []
+    if build := os.environ.get("OCACHE_BUILD"):
+        builds.append(Path(build))
+    if manager := os.environ.get("ORBITKV_CACHE_MANAGER_BINARY"):
+        builds.append(Path(manager).resolve().parent.parent.parent)
+    builds.append(package.parent.parent / "build")
+    candidates = [build / "src/kv/client" / _LIBRARY for build in builds]
+    for candidate in candidates:
+        if candidate.exists():
+            return candidate
+    raise Error(
+        f"cannot find {_LIBRARY} at {', '.join(map(str, candidates))} "
+        "(install the package with pip, or set ORBITKV_LIBRARY)"
+    )
+
+
+@functools.cache
+def library() -> ctypes.CDLL:
+    path = _library_path()
+    try:
+        lib = ctypes.CDLL(os.path.abspath(path))
+    except OSError as error:
+        raise Error(f"cannot load {path}: {error}") from None
+    handle = c_void_p
+    ret = ctypes.POINTER(c_void_p)
+    count = ctypes.POINTER(c_size_t)
+    keys = ctypes.POINTER(Keys)
+    layout = ctypes.POINTER(Layout)
+    fallible: dict[str, list[type]] = {
+        "connect": [ctypes.POINTER(Config), ret],
+        "namespace_open": [handle, c_char_p, c_size_t, ctypes.POINTER(c_uint64), c_size_t, ret],
+        "memory_alloc": [handle, c_size_t, ret],
+        "lookup": [handle, keys, count],
+        "save": [handle, keys, c_void_p, count],
+        "restore": [handle, keys, c_void_p, count],
+        "query_start": [handle, keys, ret],
+        "save_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
+        "restore_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
+        "op_wait": [handle, c_int, count],
+    }
+    for name, arguments in fallible.items():
+        getattr(lib, f"orbitkv_{name}").argtypes = [*arguments, ctypes.POINTER(Failure)]
+    for name, handles in {"close": 1, "namespace_close": 1, "memory_free": 2, "op_free": 1}.items():
+        function = getattr(lib, f"orbitkv_{name}")
+        function.argtypes = [handle] * handles
+        function.restype = None
+    return lib
+
+
+class Handle:
+    """Owns a native object and frees it when the last reference to the handle goes.
+
+    A call holds a reference while it runs, so another thread cannot free the object under it.
+    `needs` stays alive until after the free, whatever order the garbage collector picks. Nothing
+    is freed at interpreter exit, when daemon threads may still be in a call, or in a forked child,
+    where the object still belongs to the parent.
+    """
+
+    def __init__(self, pointer: c_void_p, free: Callable[[c_void_p], None], *needs: object) -> None:
+        self.pointer = pointer
+        self.pid = os.getpid()
+        self.free = weakref.finalize(self, _free, self.pid, free, pointer, needs)
+        self.free.atexit = False
+
+
+def _free(pid: int, free: Callable[[c_void_p], None], pointer: c_void_p, _needs: object) -> None:
+    if os.getpid() == pid:
+        free(pointer)

@@ -1,0 +1,34 @@
+"""Fixtures: `kv` starts etcd and managers for one test, and `manager` is a standalone manager."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+TESTS = Path(__file__).resolve().parent
+sys.path[:0] = [str(TESTS), str(TESTS.parent)]
+pytest.register_assert_rewrite("kvharness")
+
+from kvharness import Deployment  # noqa: E402
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "integration: starts managers or etcd")
+    config.addinivalue_line("markers", "alone: measures time or memory; no test runs beside it")
+    config.addinivalue_line("markers", "engine: needs the environment that tools/engines installs")
+
+
+def pytest_itemcollected(item):
+    if TESTS / "integration" in item.path.parents:
+        item.add_marker("integration")
+
+
+@pytest.fixture
+def kv(tmp_path):
+    with Deployment(tmp_path) as deployment:
+        yield deployment
+
+
+@pytest.fixture
+def manager(kv):
+    return kv.manager()

@@ -1,0 +1,340 @@
+"""Real etcd and manager processes for tests, on free ports.
+
+    def test_peer_read(kv):
+        a, b = kv.cluster("a", "b")
+        keys, data = hashes(4), payload(4 * 256)
+        a.connect().namespace("model", 256).save(keys, data)
+        a.sync()
+        assert b.connect().namespace("model", 256).restore(keys, bytearray(len(data))) == 4
+        assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
+
+ETCD_BIN, ORBITKV_CACHE_MANAGER_BINARY and OCACHE_BUILD choose the programs. A missing program is a
+failure. Start processes from the main thread: each is killed when the thread that started it ends.
+"""
+
+import base64
+import contextlib
+import hashlib
+import http.client
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import orbitkv
+
+ROOT = Path(__file__).resolve().parents[2]
+DEADLINE_S = 60
+SANITIZER_REPORT = re.compile(r"(ERROR|WARNING|SUMMARY): \w+Sanitizer|: runtime error: ")
+
+
+def manager_binary():
+    build = Path(os.environ.get("OCACHE_BUILD") or ROOT / "build")
+    path = (
+        os.environ.get("ORBITKV_CACHE_MANAGER_BINARY") or build / "src/apps/orbitkv-cache-manager"
+    )
+    assert os.access(path, os.X_OK), f"{path} is missing: build it or set OCACHE_BUILD"
+    return str(path)
+
+
+def etcd_binary():
+    path = os.environ.get("ETCD_BIN") or ROOT / ".deps/bin/etcd"
+    assert shutil.which(path), f"{path} is missing: run tools/deps etcd or set ETCD_BIN"
+    return str(path)
+
+
+def wait_for(condition, what, timeout_s=DEADLINE_S):
+    """Returns the first true result of condition()."""
+    deadline_s = time.monotonic() + timeout_s
+    while not (result := condition()):
+        assert time.monotonic() < deadline_s, f"waited {timeout_s} s for {what}"
+        time.sleep(0.01)
+    return result
+
+
+def hashes(count, seed=""):
+    """Chained hashes of 32 bytes. The same seed gives the same chain."""
+    chain = [str(seed).encode()]
+    for _ in range(count):
+        chain.append(hashlib.sha256(chain[-1]).digest())
+    return chain[1:]
+
+
+def payload(nbytes, seed=0):
+    return random.Random(seed).randbytes(nbytes)
+
+
+def request(host, port, method, path, body=None):
+    """Returns (status, text)."""
+    with contextlib.closing(http.client.HTTPConnection(host, port, timeout=DEADLINE_S)) as conn:
+        conn.request(method, path, body)
+        response = conn.getresponse()
+        return response.status, response.read().decode()
+
+
+class Process:
+    """A program with a log file. It can be started again after it has ended."""
+
+    def __init__(self, log_path, command, env=None):
+        self.log_path = log_path
+        self.command = [str(word) for word in command]
+        self.env = env or {}
+        self.process = None
+
+    @property
+    def pid(self):
+        return self.process.pid
+
+    def spawn(self, **streams):
+        assert self.process is None, "it is already running"
+        with open(self.log_path, "ab") as log:
+            self.process = subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", *self.command],
+                env={**os.environ, **self.env},
+                **{"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, **streams},
+            )
+
+    def log(self):
+        return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
+
+    def wait_until(self, condition, what, timeout_s=DEADLINE_S):
+        """Like wait_for, but fails at once if the process exits."""
+
+        def check():
+            code = self.process.poll()
+            assert code is None, f"exit status {code} before {what}:\n{self.log()[-4000:]}"
+            with contextlib.suppress(ConnectionError):
+                return condition()
+
+        return wait_for(check, what, timeout_s)
+
+    def pause(self):
+        """Sends SIGSTOP and returns once all threads have stopped."""
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
+    def resume(self):
+        self.process.send_signal(signal.SIGCONT)
+
+    def wait(self, timeout_s=DEADLINE_S):
+        """Waits for an exit that the test expects, and returns the status."""
+        code = self.process.wait(timeout_s)
+        self.process = None
+        return code
+
+    def stop(self):
+        """Sends SIGTERM and returns the exit status."""
+        self.process.terminate()
+        self.resume()
+        return self.wait()
+
+    def kill(self):
+        if self.process is not None:
+            self.process.kill()
+            self.wait()
+
+
+class Etcd(Process):
+    """One etcd member. It keeps its data and its ports over a restart."""
+
+    def __init__(self, directory, name, host, port, peer_urls):
+        self.host, self.port = host, port
+        self.endpoint = f"http://{host}:{port}"
+        options = {
+            "name": name,
+            "data-dir": directory / name,
+            "listen-client-urls": self.endpoint,
+            "advertise-client-urls": self.endpoint,
+            "listen-peer-urls": peer_urls[name],
+            "initial-advertise-peer-urls": peer_urls[name],
+            "initial-cluster": ",".join(f"{member}={url}" for member, url in peer_urls.items()),
+            "heartbeat-interval": 50,
+            "election-timeout": 500,
+        }
+        flags = [f"--{flag}={value}" for flag, value in options.items()]
+        # etcd's HTTP gateway would connect to its own gRPC port through a configured proxy.
+        env = {"NO_PROXY": "*", "no_proxy": "*"}
+        super().__init__(directory / f"{name}.log", [etcd_binary(), *flags], env)
+
+    def start(self):
+        self.spawn()
+        return self.wait_ready()
+
+    def wait_ready(self):
+        self.wait_until(
+            lambda: request(self.host, self.port, "GET", "/health")[0] == 200, "etcd to be healthy"
+        )
+        return self
+
+    def call(self, method, **fields):
+        """Calls the JSON gateway, as in call("lease/revoke", ID=7). Bytes are sent as base64."""
+        body = json.dumps(fields, default=lambda value: base64.b64encode(value).decode())
+        status, text = request(self.host, self.port, "POST", f"/v3/{method}", body)
+        assert status == 200, text
+        return json.loads(text)
+
+    def entries(self, prefix):
+        """Returns {key: entry}. An entry has `value` as bytes, `lease`, `mod_revision` and so on."""
+        reply = self.call("kv/range", key=prefix.encode(), range_end=prefix.encode() + b"\xff")
+        found = {}
+        for entry in reply.get("kvs", []):
+            value = base64.b64decode(entry.get("value", ""))
+            found[base64.b64decode(entry["key"]).decode()] = {**entry, "value": value}
+        return found
+
+
+class Manager(Process):
+    """An orbitkv-cache-manager. A restart keeps `socket` and picks new ports."""
+
+    def __init__(self, directory, name, socket_path, flags, *, host="127.0.0.1", env=None, wrap=()):
+        self.name, self.socket, self.host = name, str(socket_path), host
+        self.ports_file = directory / f"{name}.ports"
+        self.grpc_port = self.http_port = None
+        self.clients = []
+        defaults = {
+            "--addr": f"{host}:0",
+            "--http-addr": f"{host}:0",
+            "--pool-size": "64mb",
+            "--bootstrap-socket": self.socket,
+            "--ports-file": self.ports_file,
+        }
+        given = {str(flag).split("=")[0] for flag in flags}
+        rest = [word for item in defaults.items() if item[0] not in given for word in item]
+        super().__init__(directory / f"{name}.log", [*wrap, manager_binary(), *flags, *rest], env)
+
+    def start(self, ready=True):
+        """Returns once it listens and, unless `ready` is false, /ready answers 200."""
+        self.ports_file.unlink(missing_ok=True)
+        self.spawn()
+        ports = self.wait_until(self._ports, f"manager {self.name} to listen")
+        self.grpc_port, self.http_port = int(ports.get("grpc", 0)), int(ports["http"])
+        if ready:
+            self.wait_until(self.is_ready, f"manager {self.name} to be ready")
+        return self
+
+    def _ports(self):
+        text = self.ports_file.read_text() if self.ports_file.exists() else ""
+        ports = dict(re.findall(r"(\w+)=(\d+)\n", text))
+        return ports if {"http", "pid"} <= ports.keys() else None
+
+    def is_ready(self):
+        return self.get("/ready")[0] == 200
+
+    def get(self, path):
+        return request(self.host, self.http_port, "GET", path)
+
+    def post(self, path):
+        return request(self.host, self.http_port, "POST", path)
+
+    def sync(self):
+        """Returns once peers can find the blocks saved so far."""
+        status, text = self.post("/cache/sync")
+        assert status == 200, text
+
+    def metrics(self):
+        """Returns {series: value}, where a series is a name with its labels as printed."""
+        status, text = self.get("/metrics")
+        assert status == 200, text
+        samples = (line.rsplit(" ", 1) for line in text.splitlines() if line and line[0] != "#")
+        return {series: float(value) for series, value in samples}
+
+    def metric(self, name, **labels):
+        """The sum of the series that have these labels. An unknown name is a failure."""
+        named = {s: value for s, value in self.metrics().items() if s.split("{")[0] == name}
+        assert named, f"manager {self.name} has no metric {name}"
+        wanted = {(label, str(value)) for label, value in labels.items()}
+        return sum(v for s, v in named.items() if wanted <= set(re.findall(r'(\w+)="(.*?)"', s)))
+
+    def wait_metric(self, name, value, **labels):
+        wait_for(lambda: self.metric(name, **labels) == value, f"{name} to be {value}")
+
+    def connect(self, **options):
+        """A client that is closed with the test. The long timeout suits a loaded machine."""
+        self.clients.append(orbitkv.connect(self.socket, **{"timeout": 30, **options}))
+        return self.clients[-1]
+
+    def finish(self):
+        """Stops it. An unexpected exit, a non-zero status or a sanitizer report is a failure."""
+        for client in self.clients:
+            client.close()
+        if self.process is not None:
+            assert self.process.poll() is None, f"manager {self.name} exited by itself"
+            code = self.stop()
+            assert code == 0, f"manager {self.name} exited with status {code}"
+        assert not SANITIZER_REPORT.search(self.log()), f"sanitizer report of manager {self.name}"
+
+
+class Deployment(contextlib.ExitStack):
+    """Starts processes. On exit it ends them in reverse order and prints their logs."""
+
+    def __init__(self, directory):
+        super().__init__()
+        self.directory = Path(directory)
+        # A socket path has at most 107 bytes, which pytest's folders can exceed.
+        self.sockets = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kv")))
+        self._count = 0
+
+    def own(self, process):
+        """Kills the process with the test."""
+        self.callback(lambda: print(f"--- {process.log_path}\n{process.log()[-6000:]}"))
+        self.callback(process.kill)
+        return process
+
+    def _name(self, stem):
+        self._count += 1
+        return f"{stem}-{self._count}"
+
+    def reserve_port(self, host="127.0.0.1"):
+        """A port that stays reserved for this test. A server with SO_REUSEADDR can listen on it."""
+        holder = self.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind((host, 0))
+        return holder.getsockname()[1]
+
+    def etcd_cluster(self, size, host="127.0.0.1"):
+        urls = {self._name("etcd"): f"http://{host}:{self.reserve_port(host)}" for _ in range(size)}
+        members = []
+        for name in urls:
+            # Each member preallocates 128 MB of log files.
+            self.callback(shutil.rmtree, self.directory / name, ignore_errors=True)
+            member = Etcd(self.directory, name, host, self.reserve_port(host), urls)
+            members.append(self.own(member))
+            member.spawn()
+        return [member.wait_ready() for member in members]
+
+    def etcd(self, host="127.0.0.1"):
+        return self.etcd_cluster(1, host)[0]
+
+    def manager(self, *flags, start=True, **options):
+        """A manager with a pool of 64 MiB; `flags` override the defaults.
+
+        Options: `host` to listen on, `env` to add, and `wrap`, a command to run it with.
+        """
+        name = self._name("manager")
+        manager = self.own(Manager(self.directory, name, self.sockets / name, flags, **options))
+        self.callback(manager.finish)
+        return manager.start() if start else manager
+
+    def member(self, etcd, node_id, catalog_nodes, *flags, **options):
+        """A manager with a lease of 12 seconds. `etcd` is one member or a list of them."""
+        members = etcd if isinstance(etcd, list) else [etcd]
+        joining = [
+            f"--etcd-endpoints={','.join(member.endpoint for member in members)}",
+            f"--node-id={node_id}",
+            f"--catalog-nodes={','.join(catalog_nodes)}",
+        ]
+        if not any(str(flag).startswith("--membership-ttl-secs") for flag in flags):
+            joining.append("--membership-ttl-secs=12")
+        return self.manager(*joining, *flags, **options)
+
+    def cluster(self, *node_ids, etcd=None, flags=()):
+        """Managers that are all catalog hosts, with a new etcd unless one is given."""
+        etcd = etcd or self.etcd()
+        return [self.member(etcd, node_id, node_ids, *flags) for node_id in node_ids]
