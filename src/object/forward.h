@@ -4,7 +4,7 @@
 #define OC_OBJECT_FORWARD_H
 
 #include "object/internal.h"
-#include "object/peers.h"
+#include "rpc/peers.h"
 
 /* ---- bytes on their way through: counted in the budget of the service ---- */
 #define OC_FORWARD_ROOM  16u /* in front of the bytes, for a message's head */

@@ -9,7 +9,7 @@
 #include "core/seglog/format.h"
 #include "object/admin.h"
 #include "object/metrics.h"
-#include "object/peers.h"
+#include "object/ring_peers.h"
 #include "object/rules.h"
 #include "object/service.h"
 #include "object/ui.h"

@@ -61,7 +61,7 @@ static unsigned take_hops(struct oc_call *call) {
 struct oc_peer *oc_svc_route_key(struct oc_call *call, struct oc_span key, bool *ret_here,
                                  unsigned *ret_hops) {
     struct oc_svc_worker *w = oc_svc_worker_of(call);
-    struct oc_peers *p = &w->routes->peers;
+    struct oc_ring_peers *p = &w->routes->peers;
     uint32_t member = 0;
     struct oc_peer *peer = NULL;
 
@@ -81,7 +81,7 @@ struct oc_peer *oc_svc_route_key(struct oc_call *call, struct oc_span key, bool 
     case OC_ROUTE_THERE:
         break;
     }
-    peer = oc_peers_at(p, member);
+    peer = oc_ring_peers_at(p, member);
     if (peer == NULL) {
         oc_svc_count_route(w->svc, OC_SVC_ROUTE_FAILED);
         oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT("this node is about to stop"));
@@ -92,24 +92,24 @@ struct oc_peer *oc_svc_route_key(struct oc_call *call, struct oc_span key, bool 
 }
 
 struct oc_peer *oc_svc_route_owner(struct oc_svc_worker *w, struct oc_span key) {
-    struct oc_peers *p = &w->routes->peers;
+    struct oc_ring_peers *p = &w->routes->peers;
 
-    return p->view == NULL ? NULL : oc_peers_at(p, oc_ring_owner(p->view, oc_fnv1a32(key)));
+    return p->view == NULL ? NULL : oc_ring_peers_at(p, oc_ring_owner(p->view, oc_fnv1a32(key)));
 }
 
 struct oc_peer *oc_svc_route_self(struct oc_svc_worker *w) {
-    struct oc_peers *p = &w->routes->peers;
+    struct oc_ring_peers *p = &w->routes->peers;
 
     return p->view == NULL || p->view->self == OC_RING_NOBODY ? NULL
-                                                              : oc_peers_at(p, p->view->self);
+                                                              : oc_ring_peers_at(p, p->view->self);
 }
 
 struct oc_peer *oc_svc_route_member(struct oc_svc_worker *w, struct oc_span id) {
-    struct oc_peers *p = &w->routes->peers;
+    struct oc_ring_peers *p = &w->routes->peers;
 
     for (uint32_t i = 0; p->view != NULL && i < p->view->member_count; i++) {
         if (oc_span_equal(p->view->members[i].id, id)) {
-            return oc_peers_at(p, i);
+            return oc_ring_peers_at(p, i);
         }
     }
     return NULL;
@@ -382,13 +382,13 @@ static void take_news(struct oc_svc_worker *w) {
     memcpy(shown, s->shown, sizeof shown);
     pthread_mutex_unlock(&s->attached);
 
-    if (strcmp(shown, r->peers.authorization) != 0) {
-        oc_peers_set_authorization(&r->peers, shown);
+    if (strcmp(shown, r->peers.pool.authorization) != 0) {
+        oc_peers_set_authorization(&r->peers.pool, shown);
     }
     explicit_bzero(shown, sizeof shown);
     r->behind = false;
     if (view != NULL && view != r->peers.view) {
-        int taken = oc_peers_set_view(&r->peers, view);
+        int taken = oc_ring_peers_set_view(&r->peers, view);
 
         r->behind = taken == OC_E_EXHAUSTED; /* again at the end of the next turn */
         if (taken == 0) {
@@ -441,7 +441,7 @@ int oc_svc_routes_new(struct oc_svc_worker *w) {
     struct oc_svc *s = w->svc;
     struct oc_svc_routes *r = (struct oc_svc_routes *)calloc(1, sizeof *r);
     char shown[OC_PEERS_AUTHORIZATION];
-    struct oc_peers_config cfg = {
+    struct oc_ring_peers_config cfg = {
         .loop = w->loop,
         .board = &w->svc->board,
         .node_id = s->cluster_cfg.node_id,
@@ -458,8 +458,8 @@ int oc_svc_routes_new(struct oc_svc_worker *w) {
     pthread_mutex_lock(&s->attached);
     memcpy(shown, s->shown, sizeof shown);
     pthread_mutex_unlock(&s->attached);
-    if (oc_peers_init(&r->peers, &cfg) != 0) {
-        oc_peers_done(&r->peers);
+    if (oc_ring_peers_init(&r->peers, &cfg) != 0) {
+        oc_ring_peers_done(&r->peers);
         free(r);
         return OC_E_EXHAUSTED;
     }
@@ -475,22 +475,22 @@ void oc_svc_routes_turn(struct oc_svc_worker *w) {
     if (r->behind) {
         take_news(w);
     }
-    if (oc_svc_get_phase(w->svc) == OC_SVC_DRAINING && !r->peers.closed && r->live == 0) {
-        oc_peers_close(&r->peers);
+    if (oc_svc_get_phase(w->svc) == OC_SVC_DRAINING && !r->peers.pool.closed && r->live == 0) {
+        oc_peers_close(&r->peers.pool);
     }
 }
 
 unsigned oc_svc_routes_live(const struct oc_svc_worker *w) {
     const struct oc_svc_routes *r = w->routes;
 
-    return r == NULL ? 0 : r->live + oc_peers_live(&r->peers) + atomic_load(&r->told);
+    return r == NULL ? 0 : r->live + oc_peers_live(&r->peers.pool) + atomic_load(&r->told);
 }
 
 void oc_svc_routes_free(struct oc_svc_worker *w) {
     struct oc_svc_routes *r = w->routes;
 
     if (r != NULL) {
-        oc_peers_done(&r->peers);
+        oc_ring_peers_done(&r->peers);
         oc_pool_done(&w->forwards);
         oc_pool_done(&w->forward_puts);
         free(OC_TAKE(w->routes));

@@ -6,7 +6,7 @@
 #ifndef OC_OBJECT_ROUTE_H
 #define OC_OBJECT_ROUTE_H
 
-#include "object/peers.h"
+#include "object/ring_peers.h"
 #include "object/route_choice.h"
 #include "object/want.h"
 #include "rpc/server.h"
@@ -17,7 +17,7 @@ struct oc_svc_worker;
 
 struct oc_svc_routes {
     struct oc_svc_worker *w;
-    struct oc_peers peers;
+    struct oc_ring_peers peers;
     unsigned live;           /* forwards of forward.h and fans of fan.h */
     struct oc_letter letter; /* there is another picture of the ring, or another token */
     _Atomic bool told;       /* it is on its way */

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "io/loop.h"
-#include "object/peers.h"
+#include "rpc/peers.h"
 
 static bool given(const char *text) {
     return text != NULL && text[0] != '\0';

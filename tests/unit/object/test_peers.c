@@ -7,7 +7,7 @@
 
 #include "core/codec/cache_pb.h"
 #include "local_node.h"
-#include "object/peers.h"
+#include "object/ring_peers.h"
 
 #define AT_S 1000
 
@@ -49,7 +49,7 @@ static struct oc_ring_snapshot *view_of(const char *addr) {
 /* ---- one call, on a loop of its own ---- */
 struct attempt {
     struct oc_loop *loop;
-    struct oc_peers peers;
+    struct oc_ring_peers peers;
     struct oc_peer *peer;
     struct oc_peer_call *pc;
     struct oc_turn_hook hook;
@@ -74,7 +74,7 @@ static void closed(void *user, int code, struct oc_span text) {
     a->code = code;
     a->ended = true;
     a->retries = atomic_load(&a->peer->stats->retries);
-    oc_peers_close(&a->peers);
+    oc_peers_close(&a->peers.pool);
 }
 
 /* The first attempt has failed and the second is due: the rest of the put comes now, and the owner
@@ -100,7 +100,7 @@ static void at_turn(struct oc_turn_hook *hook) {
     if (a->node == NULL && !a->never_there && atomic_load(&a->peer->stats->retries) == 1) {
         between(a);
     }
-    if (a->ended && oc_peers_live(&a->peers) == 0) {
+    if (a->ended && oc_peers_live(&a->peers.pool) == 0) {
         oc_loop_stop(a->loop);
     }
 }
@@ -109,7 +109,7 @@ static void at_turn(struct oc_turn_hook *hook) {
 static int put_later(struct attempt *a) {
     static const struct oc_peer_events events = {.message = message, .closed = closed};
     struct oc_peer_board board;
-    struct oc_peers_config cfg = {.board = &board, .node_id = "us"};
+    struct oc_ring_peers_config cfg = {.board = &board, .node_id = "us"};
     uint8_t first[64];
     char text[256];
     int fd = refuse_at(a->addr);
@@ -120,9 +120,9 @@ static int put_later(struct attempt *a) {
     oc_peer_board_init(&board);
     assert_int_equal(oc_loop_new(&a->loop, NULL), 0);
     cfg.loop = a->loop;
-    assert_int_equal(oc_peers_init(&a->peers, &cfg), 0);
-    assert_int_equal(oc_peers_set_view(&a->peers, view), 0);
-    a->peer = oc_peers_at(&a->peers, 0);
+    assert_int_equal(oc_ring_peers_init(&a->peers, &cfg), 0);
+    assert_int_equal(oc_ring_peers_set_view(&a->peers, view), 0);
+    a->peer = oc_ring_peers_at(&a->peers, 0);
     assert_non_null(a->peer);
     struct oc_peer_request rq = {.path = "/cache.CacheService/Put",
                                  .events = &events,
@@ -134,7 +134,7 @@ static int put_later(struct attempt *a) {
     oc_loop_hook_add(a->loop, &a->hook);
     oc_loop_run(a->loop);
     assert_int_equal(a->node == NULL, a->never_there);
-    oc_peers_done(&a->peers);
+    oc_ring_peers_done(&a->peers);
     oc_loop_free(a->loop);
     oc_peer_board_done(&board);
     oc_ring_snapshot_unref(view);
@@ -190,27 +190,27 @@ static void test_no_attempt_beyond_the_deadline(void **state) {
 /* Two workers that lost the same node at the same moment do not come back to it at one. */
 static void test_attempts_are_spread(void **state) {
     struct oc_peer_board board;
-    struct oc_peers p[2];
+    struct oc_ring_peers p[2];
     unsigned same = 0;
 
     (void)state;
     oc_peer_board_init(&board);
-    struct oc_peers_config cfg = {.board = &board, .node_id = "us"};
+    struct oc_ring_peers_config cfg = {.board = &board, .node_id = "us"};
     assert_int_equal(oc_loop_new(&cfg.loop, NULL), 0);
     for (unsigned i = 0; i < 2; i++) {
-        assert_int_equal(oc_peers_init(&p[i], &cfg), 0);
+        assert_int_equal(oc_ring_peers_init(&p[i], &cfg), 0);
     }
     for (unsigned i = 0; i < 64; i++) {
-        uint64_t a = oc_peer_pause_ms(&p[0].rng, 1), b = oc_peer_pause_ms(&p[1].rng, 1);
+        uint64_t a = oc_peer_pause_ms(&p[0].pool.rng, 1), b = oc_peer_pause_ms(&p[1].pool.rng, 1);
 
         assert_in_range(a, 10, 29);
-        assert_in_range(oc_peer_pause_ms(&p[0].rng, 2), 40, 119);
+        assert_in_range(oc_peer_pause_ms(&p[0].pool.rng, 2), 40, 119);
         same += a == b;
     }
     assert_true(same < 32); /* one in 20 */
     for (unsigned i = 0; i < 2; i++) {
-        oc_peers_close(&p[i]);
-        oc_peers_done(&p[i]);
+        oc_peers_close(&p[i].pool);
+        oc_ring_peers_done(&p[i]);
     }
     oc_loop_free(cfg.loop);
     oc_peer_board_done(&board);

@@ -1,6 +1,6 @@
-/* Peers: which of them exist follows the ring; calls to them, their repeats, and what their ends
+/* Peers: which of them exist is up to the user; calls to them, their repeats, and what their ends
  * mean to the breaker. */
-#include "object/peers.h"
+#include "rpc/peers.h"
 
 #include <inttypes.h>
 #include <pthread.h>
@@ -10,17 +10,13 @@
 
 #include "base/clock.h"
 
-#define ATTEMPTS_MAX   3u
 #define RETRY_FIRST_MS 20u
-#define UNARY_MS       30000u /* of calls whose caller has no deadline */
-#define STALL_NS       (60 * OC_NS_PER_S)
 #define SWEEP_MS       1000u
-/* A member that is stopped, or whose machine is gone, is noticed within twice this. */
-#define KEEPALIVE_MS     5000u
-#define STREAM_WINDOW    (512u << 10)
-#define CONNECT_MS       3000u
-#define QUEUED_CALLS_MAX 16384u
-#define CALLS_KEPT       256u
+#define CALLS_KEPT     256u
+#define PEERS_MAX      65536u
+/* A key: the lengths of id and address, both with a zero byte after them, and the incarnation. */
+#define KEY_HEADER (2 * sizeof(uint16_t))
+#define KEY_MAX    (KEY_HEADER + 2 + OC_PEER_KEY_BYTES)
 
 struct oc_peer_call {
     struct oc_list link;
@@ -42,36 +38,43 @@ static uint64_t now_ns(const struct oc_peers *p) {
 
 /* ---- members ---- */
 
-static struct oc_peer *peer_new(struct oc_peers *p, const struct oc_ring_member *m, bool self) {
-    struct oc_peer *peer = (struct oc_peer *)calloc(1, sizeof *peer);
-    bool own_way = self && p->cfg.self_addr != NULL && p->cfg.self_addr[0] != '\0';
+static size_t key_append(uint8_t *key, size_t at, struct oc_span bytes) {
+    if (bytes.len > 0) {
+        memcpy(key + at, bytes.p, bytes.len);
+    }
+    return at + bytes.len;
+}
+
+static struct oc_span key_write(uint8_t key[KEY_MAX], struct oc_span id, struct oc_span addr,
+                                struct oc_span incarnation) {
+    const uint16_t lengths[] = {(uint16_t)id.len, (uint16_t)addr.len};
+    size_t at = key_append(key, 0, oc_span(lengths, sizeof lengths));
+
+    at = key_append(key, at, id);
+    key[at++] = 0;
+    at = key_append(key, at, addr);
+    key[at++] = 0;
+    return oc_span(key, key_append(key, at, incarnation));
+}
+
+static struct oc_peer *peer_new(struct oc_peers *p, struct oc_span key, size_t id_len,
+                                size_t incarnation_len) {
+    struct oc_peer *peer = (struct oc_peer *)calloc(1, sizeof *peer + key.len);
 
     if (peer == NULL) {
         return NULL;
     }
     peer->peers = p;
-    peer->self = self;
-    peer->id = strdup((const char *)m->id.p);
-    peer->addr = strdup(own_way ? p->cfg.self_addr : (const char *)m->addr.p);
-    if (own_way && p->cfg.tls != NULL) {
-        char host[256];
-        uint16_t port;
-
-        /* Its certificate is for the address that others know. */
-        peer->tls_name = oc_addr_split((const char *)m->addr.p, host, sizeof host, &port, NULL) == 0
-                             ? strdup(host)
-                             : NULL;
-    }
-    peer->stats = peer->id == NULL ? NULL : oc_peer_stats_ref(p->cfg.board, peer->id);
-    if (peer->id == NULL || peer->addr == NULL || peer->stats == NULL) {
+    peer->key = oc_span(memcpy(peer + 1, key.p, key.len), key.len);
+    peer->id = (const char *)peer->key.p + KEY_HEADER;
+    peer->addr = peer->id + id_len + 1;
+    peer->incarnation = oc_span(peer->key.p + key.len - incarnation_len, incarnation_len);
+    peer->stats = oc_peer_stats_ref(p->cfg.board, peer->id);
+    if (peer->stats == NULL || oc_map_put(&p->live, peer->key, peer, NULL) != 0) {
         oc_peer_stats_unref(p->cfg.board, peer->stats);
-        free(peer->id);
-        free(peer->addr);
-        free(peer->tls_name);
         free(peer);
         return NULL;
     }
-    oc_peer_stats_meet(p->cfg.board, peer->stats, m);
     oc_list_push_back(&p->all, &peer->link);
     p->count++;
     return peer;
@@ -83,8 +86,6 @@ static void peer_free(struct oc_peer *peer) {
     oc_list_remove(&peer->link);
     p->count--;
     oc_peer_stats_unref(p->cfg.board, peer->stats);
-    free(peer->id);
-    free(peer->addr);
     free(peer->tls_name);
     free(peer);
 }
@@ -117,47 +118,34 @@ static void peer_check(struct oc_peer *peer) {
     }
 }
 
-struct oc_peer *oc_peers_at(struct oc_peers *p, uint32_t member) {
-    if (p->closed || p->view == NULL || member >= p->view->member_count) {
+struct oc_peer *oc_peers_find(struct oc_peers *p, struct oc_span id, struct oc_span addr,
+                              struct oc_span incarnation) {
+    uint8_t bytes[KEY_MAX];
+
+    if (p->closed || id.len + addr.len + incarnation.len > OC_PEER_KEY_BYTES) {
         return NULL;
     }
-    if (p->by_member[member] == NULL) {
-        p->by_member[member] = peer_new(p, &p->view->members[member], member == p->view->self);
-    }
-    return p->by_member[member];
+    struct oc_span key = key_write(bytes, id, addr, incarnation);
+    struct oc_peer *peer = (struct oc_peer *)oc_map_find(&p->live, key);
+
+    return peer != NULL ? peer : peer_new(p, key, id.len, incarnation.len);
 }
 
-static bool same_member(const struct oc_peer *peer, const struct oc_ring_member *m) {
-    return peer->self || oc_span_equal(oc_span_str(peer->addr), m->addr);
+void oc_peer_retire(struct oc_peer *peer) {
+    OC_CHECK(oc_map_remove(&peer->peers->live, peer->key) == peer);
+    peer->gone = true;
+    peer_check(peer);
 }
 
-int oc_peers_set_view(struct oc_peers *p, struct oc_ring_snapshot *view) {
-    if (p->closed) {
-        return OC_E_UNAVAILABLE;
-    }
-    struct oc_peer **by_member =
-        (struct oc_peer **)calloc(view->member_count + 1, sizeof *by_member);
-    if (by_member == NULL) {
-        return OC_E_EXHAUSTED;
-    }
+void oc_peers_retain(struct oc_peers *p, bool (*keep)(void *arg, const struct oc_peer *peer),
+                     void *arg) {
     oc_list_each_safe (it, tmp, &p->all) {
         struct oc_peer *peer = OC_CONTAINER(it, struct oc_peer, link);
-        uint32_t i = peer->gone ? OC_RING_NOBODY : oc_ring_member_find(view, oc_span_str(peer->id));
 
-        if (i != OC_RING_NOBODY && same_member(peer, &view->members[i])) {
-            by_member[i] = peer;
-            oc_peer_stats_meet(p->cfg.board, peer->stats, &view->members[i]);
-        } else {
-            peer->gone = true;
-            peer_check(peer);
+        if (!peer->gone && !keep(arg, peer)) {
+            oc_peer_retire(peer);
         }
     }
-    free(p->by_member);
-    oc_ring_snapshot_unref(p->view);
-    oc_ring_snapshot_ref(view);
-    p->by_member = by_member;
-    p->view = view;
-    return 0;
 }
 
 /* A pause after failures is over as well when the breaker is as new. */
@@ -183,27 +171,16 @@ static struct oc_channel *channel_of(struct oc_peer *peer) {
     /* Calls of one turn share a connection, and with it a system call each way. */
     peer->next += peer->turn_ns != turn_ns;
     peer->turn_ns = turn_ns;
-    struct oc_channel **slot = &peer->channels[peer->next % OC_PEER_CHANNELS];
+    struct oc_channel **slot = &peer->channels[peer->next % p->cfg.channels];
     if (*slot != NULL) {
         return *slot;
     }
-    struct oc_channel_config cfg = {
-        .addr = peer->addr,
-        .connect_timeout_ms = CONNECT_MS,
-        .keepalive_ms = KEEPALIVE_MS,
-        .keepalive_timeout_ms = KEEPALIVE_MS,
-        .stream_window = STREAM_WINDOW,
-        .stream_flow_only = true,
-        .before_server = true,
-        .max_queued_calls = QUEUED_CALLS_MAX,
-        .tls = p->cfg.tls,
-        .tls_server_name = peer->tls_name,
-        .authorization = p->authorization,
-        .authorization_max = OC_PEERS_AUTHORIZATION - 1,
-        .metadata = {{"x-forwarded", OC_SPAN_LIT("true")},
-                     {"x-origin", oc_span_str(p->cfg.node_id)}},
-    };
+    struct oc_channel_config cfg = p->cfg.channel;
 
+    cfg.addr = peer->addr;
+    cfg.tls_server_name = peer->tls_name;
+    cfg.authorization = p->authorization;
+    cfg.authorization_max = OC_PEERS_AUTHORIZATION - 1;
     if (oc_channel_new(p->cfg.loop, &cfg, slot, NULL) == 0) {
         atomic_fetch_add(&peer->stats->connections, 1);
     }
@@ -300,7 +277,7 @@ static int begin(struct oc_peer_call *pc) {
     struct oc_metadata md[OC_PEER_METADATA + 1];
     char hops[DECIMAL_MAX];
     unsigned n = 0;
-    uint64_t left_ms = pc->rq.unary ? UNARY_MS : 0;
+    uint64_t left_ms = pc->rq.unary ? p->cfg.unary_ms : 0;
 
     if (ch == NULL) {
         return OC_E_EXHAUSTED;
@@ -311,7 +288,9 @@ static int begin(struct oc_peer_call *pc) {
         left_ms = pc->rq.deadline_ns > now ? (pc->rq.deadline_ns - now) / OC_NS_PER_MS : 0;
         left_ms += left_ms == 0;
     }
-    md[n++] = (struct oc_metadata){"x-hop", decimal(hops, pc->rq.hops + 1)};
+    if (p->cfg.hop_header != NULL) {
+        md[n++] = (struct oc_metadata){p->cfg.hop_header, decimal(hops, pc->rq.hops + 1)};
+    }
     for (unsigned i = 0; i < pc->rq.metadata_count; i++) {
         md[n++] = pc->rq.metadata[i];
     }
@@ -357,6 +336,13 @@ static void tell_unreached(struct oc_peer_call *pc, int code, struct oc_span why
     tell(pc, code, oc_span_str(text));
 }
 
+static void tell_waited(struct oc_peer_call *pc, const char *what, uint64_t ms) {
+    char why[64];
+
+    (void)snprintf(why, sizeof why, "%s for %g s", what, (double)ms / 1000);
+    tell_unreached(pc, OC_E_UNAVAILABLE, oc_span_str(why));
+}
+
 static void on_retry(struct oc_timer *timer) {
     struct oc_peer_call *pc = OC_CONTAINER(timer, struct oc_peer_call, retry);
 
@@ -382,7 +368,7 @@ static bool retry_later(struct oc_peer_call *pc) {
     struct oc_peers *p = pc->peer->peers;
     uint64_t ms = oc_peer_pause_ms(&p->rng, pc->attempts);
 
-    if (pc->attempts >= ATTEMPTS_MAX || pc->sent_more || p->closed || pc->peer->gone ||
+    if (pc->attempts > p->cfg.retries || pc->sent_more || p->closed || pc->peer->gone ||
         (pc->rq.deadline_ns != UINT64_MAX && now_ns(p) + ms * OC_NS_PER_MS >= pc->rq.deadline_ns) ||
         oc_timer_start(&pc->retry, ms, 0) != 0) {
         return false;
@@ -396,6 +382,9 @@ static bool tell_breaker(struct oc_peer_call *pc, enum oc_peer_end end) {
     struct oc_peers *p = pc->peer->peers;
     bool probe = pc->probe;
 
+    if (!p->cfg.breaker) {
+        return true;
+    }
     pc->probe = false;
     end = pc->peer->gone ? OC_PEER_UNKNOWN : end; /* it says nothing of who has its id now */
     return oc_peer_stats_ended(p->cfg.board, pc->peer->stats, end, now_ns(p), probe);
@@ -403,6 +392,7 @@ static bool tell_breaker(struct oc_peer_call *pc, enum oc_peer_end end) {
 
 static void on_closed(struct oc_client_call *call, int code, struct oc_span message) {
     struct oc_peer_call *pc = (struct oc_peer_call *)oc_client_call_user(call);
+    const struct oc_peers_config *cfg = &pc->peer->peers->cfg;
     bool answered = oc_client_call_answered(call);
     bool unprocessed = oc_client_call_unprocessed(call);
 
@@ -415,7 +405,7 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         pc->call = NULL;
         return;
     }
-    if (answered && code == OC_E_UNAUTHENTICATED) {
+    if (answered && code == OC_E_UNAUTHENTICATED && cfg->hide_unauthenticated) {
         tell_unreached(pc, OC_E_INTERNAL,
                        OC_SPAN_LIT("it refuses this node's token: give all "
                                    "nodes of the cluster the same"));
@@ -425,9 +415,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         }
         tell(pc, code, message);
     } else if (pc->stalled) {
-        tell_unreached(pc, OC_E_UNAVAILABLE, OC_SPAN_LIT("it has stood still for 60 s"));
+        tell_waited(pc, "it has stood still", cfg->stall_ms);
     } else if (code == OC_E_DEADLINE && pc->rq.deadline_ns == UINT64_MAX) {
-        tell_unreached(pc, OC_E_UNAVAILABLE, OC_SPAN_LIT("no answer for 30 s"));
+        tell_waited(pc, "no answer", cfg->unary_ms);
     } else {
         tell_unreached(
             pc, code == OC_E_CANCELLED || code == OC_E_INTERNAL ? OC_E_UNAVAILABLE : code, message);
@@ -440,7 +430,7 @@ int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
     struct oc_peers *p = peer->peers;
     bool probe = false;
 
-    if (!oc_peer_stats_allows(p->cfg.board, peer->stats, now_ns(p), &probe)) {
+    if (p->cfg.breaker && !oc_peer_stats_allows(p->cfg.board, peer->stats, now_ns(p), &probe)) {
         (void)snprintf(text, 256,
                        "node '%.64s' at %.64s could not be reached %u times in a row and is left "
                        "alone for up to 30 s: see whether it runs",
@@ -523,7 +513,7 @@ static void sweep(struct oc_timer *timer) {
         struct oc_peer_call *pc = OC_CONTAINER(it, struct oc_peer_call, link);
 
         if (pc->call != NULL && !pc->patient && !pc->stalled && !pc->dropped &&
-            now - pc->progress_ns > STALL_NS) {
+            now - pc->progress_ns > p->cfg.stall_ms * OC_NS_PER_MS) {
             pc->stalled = true;
             oc_client_call_cancel(pc->call);
         }
@@ -532,6 +522,11 @@ static void sweep(struct oc_timer *timer) {
 
 int oc_peers_init(struct oc_peers *p, const struct oc_peers_config *cfg) {
     *p = (struct oc_peers){.cfg = *cfg};
+    OC_CHECK(cfg->channels <= OC_PEER_CHANNELS);
+    p->cfg.channels += cfg->channels == 0;
+    oc_peer_board_init(&p->own_board);
+    p->cfg.board = cfg->board != NULL ? cfg->board : &p->own_board;
+    oc_map_init(&p->live, PEERS_MAX, oc_random_seed());
     oc_list_init(&p->all);
     oc_peers_set_authorization(p, cfg->authorization);
     p->cfg.authorization = NULL; /* it is not ours */
@@ -539,17 +534,18 @@ int oc_peers_init(struct oc_peers *p, const struct oc_peers_config *cfg) {
     oc_pool_init(&p->pool, sizeof(struct oc_peer_call), 0, CALLS_KEPT);
     oc_rng_init(&p->rng, oc_random_seed());
     oc_timer_init(&p->sweep, cfg->loop, sweep);
-    return oc_timer_start(&p->sweep, SWEEP_MS, SWEEP_MS);
+    return cfg->stall_ms == 0 ? 0 : oc_timer_start(&p->sweep, SWEEP_MS, SWEEP_MS);
+}
+
+static bool keep_none(void *arg, const struct oc_peer *peer) {
+    (void)arg;
+    (void)peer;
+    return false;
 }
 
 void oc_peers_close(struct oc_peers *p) {
     p->closed = true;
-    oc_list_each_safe (it, tmp, &p->all) {
-        struct oc_peer *peer = OC_CONTAINER(it, struct oc_peer, link);
-
-        peer->gone = true;
-        peer_check(peer);
-    }
+    oc_peers_retain(p, keep_none, NULL);
 }
 
 unsigned oc_peers_live(const struct oc_peers *p) {
@@ -559,6 +555,6 @@ unsigned oc_peers_live(const struct oc_peers *p) {
 void oc_peers_done(struct oc_peers *p) {
     oc_timer_done(&p->sweep);
     oc_pool_done(&p->pool);
-    free(p->by_member);
-    oc_ring_snapshot_unref(p->view);
+    oc_map_done(&p->live);
+    oc_peer_board_done(&p->own_board);
 }

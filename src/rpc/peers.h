@@ -1,44 +1,20 @@
-/* The other nodes as a worker calls them: channels of its own to each member of the ring, made when
- * needed and closed when the member is gone; repeats of what the member certainly has not begun.
- * Everything here belongs to its worker's thread, but for the board, where workers share what they
- * count for a member and its circuit breaker. */
-#ifndef OC_OBJECT_PEERS_H
-#define OC_OBJECT_PEERS_H
+/* The other nodes as a worker calls them: channels of its own to each peer, made when needed and
+ * closed when the user retires the peer; optionally a circuit breaker, and retries of what the peer
+ * certainly has not begun. Everything here belongs to its worker's thread, but for the board, where
+ * workers share what they count for a member and its circuit breaker. */
+#ifndef OC_RPC_PEERS_H
+#define OC_RPC_PEERS_H
 
 #include <pthread.h>
 #include <stdatomic.h>
 
 #include "base/list.h"
+#include "base/map.h"
 #include "base/rng.h"
-#include "core/ring/snapshot.h"
+#include "core/route/breaker.h"
 #include "io/loop.h"
 #include "io/tls.h"
 #include "rpc/client.h"
-
-/* ---- the breaker: pure ---- */
-#define OC_BREAKER_FAILURES 5u
-#define OC_BREAKER_OPEN_NS  (30 * OC_NS_PER_S)
-/* What fails within this time of a failure is part of it: the connections of all workers end when a
- * member does. */
-#define OC_BREAKER_MOMENT_NS (100 * OC_NS_PER_MS)
-
-enum oc_breaker_state { OC_BREAKER_CLOSED, OC_BREAKER_HALF_OPEN, OC_BREAKER_OPEN };
-
-/* Zeroed: closed. */
-struct oc_breaker {
-    unsigned failures; /* in a row */
-    bool open, probing;
-    uint64_t until_ns, counted_ns;
-};
-
-/* May a call go out? After OC_BREAKER_OPEN_NS one may, and *ret_probe says that it is the one whose
- * end must be told by one of the three below. */
-bool oc_breaker_allows(struct oc_breaker *b, uint64_t now_ns, bool *ret_probe);
-/* The connection failed. True: this opened it. */
-bool oc_breaker_failed(struct oc_breaker *b, uint64_t now_ns, bool probe);
-void oc_breaker_worked(struct oc_breaker *b); /* the member answered, whatever it said */
-void oc_breaker_unknown(struct oc_breaker *b, bool probe); /* ended before it could tell */
-enum oc_breaker_state oc_breaker_state(const struct oc_breaker *b, uint64_t now_ns);
 
 /* ---- what all workers share for one member ---- */
 struct oc_peer_stats {
@@ -64,9 +40,8 @@ void oc_peer_board_done(struct oc_peer_board *b);
 /* The counts for this id; NULL: out of memory. Any thread, like the next. */
 struct oc_peer_stats *oc_peer_stats_ref(struct oc_peer_board *b, const char *id);
 void oc_peer_stats_unref(struct oc_peer_board *b, struct oc_peer_stats *s); /* NULL is fine */
-/* The member as a ring has it: one that was started anew, or moved, gets a new breaker. */
-void oc_peer_stats_meet(struct oc_peer_board *b, struct oc_peer_stats *s,
-                        const struct oc_ring_member *m);
+/* `who` stands for the member's start and address: another value gets a new breaker. */
+void oc_peer_stats_meet(struct oc_peer_board *b, struct oc_peer_stats *s, uint64_t who);
 /* The node of this id says that it lives, perhaps after a start that the ring does not show: a new
  * breaker. Any thread. */
 void oc_peer_board_alive(struct oc_peer_board *b, struct oc_span id);
@@ -77,55 +52,60 @@ bool oc_peer_stats_allows(struct oc_peer_board *b, struct oc_peer_stats *s, uint
 /* False: calls to it are stopped. */
 bool oc_peer_stats_ended(struct oc_peer_board *b, struct oc_peer_stats *s, enum oc_peer_end end,
                          uint64_t now_ns, bool probe);
-/* What was counted for each member of the view, by its index there; zero for one that was never
- * called. Any thread. */
-struct oc_peer_count {
-    uint64_t calls;
-    enum oc_breaker_state state;
-};
-void oc_peer_board_read(struct oc_peer_board *b, const struct oc_ring_snapshot *view,
-                        uint64_t now_ns, struct oc_peer_count *ret);
-/* Append the metrics that carry a member's id: bounded by the number of members. */
-int oc_peer_board_write(struct oc_peer_board *b, uint64_t now_ns, struct oc_buf *out);
 
 /* ---- peers ---- */
-#define OC_PEER_CHANNELS 2u
+#define OC_PEER_CHANNELS  2u    /* at most, for one peer */
+#define OC_PEER_KEY_BYTES 2048u /* at most, for id, address and incarnation together */
 
 struct oc_peer {
     struct oc_list link;
     struct oc_peers *peers;
-    char *id, *addr;
-    char *tls_name; /* whose certificate it must show; NULL: addr's host */
-    bool self;
+    const char *id, *addr;
+    struct oc_span incarnation;
+    struct oc_span key; /* in `live`; holds the three above */
+    /* Whose certificate it must show; NULL: addr's host. The user may set it before the first
+     * call, to a string from malloc, which the peer frees. */
+    char *tls_name;
     struct oc_channel *channels[OC_PEER_CHANNELS];
     unsigned next, closing;
     uint64_t turn_ns; /* of the last call: the loop's time */
     unsigned renewed; /* of the breaker, as the channels know it */
     unsigned calls;
-    bool gone; /* no member any more: freed after its last call */
+    bool gone; /* retired: freed after its last call */
     struct oc_peer_stats *stats;
 };
 
 #define OC_PEERS_AUTHORIZATION 544u /* "Bearer ", a token, and its zero byte */
 
+/* Only `loop` is required. With the rest zero a call is sent once, over one channel, with no
+ * metadata but its own, and ends with the peer's own status. Strings must outlive the pool. */
 struct oc_peers_config {
     struct oc_loop *loop;
-    struct oc_peer_board *board;
-    const char *node_id;       /* ours, told as x-origin */
+    struct oc_peer_board *board; /* shared with other workers; NULL: one of its own */
+    bool breaker;
+    unsigned channels; /* for each peer, up to OC_PEER_CHANNELS; 0: 1 */
+    unsigned retries;  /* of a call that the peer certainly has not begun */
+    uint64_t unary_ms; /* the deadline of unary calls that have none; 0: none */
+    uint64_t stall_ms; /* a call without progress for this long fails; 0: never */
+    /* The timeouts, limits, TLS and metadata of every channel. The pool sets `addr`,
+     * `tls_server_name` and the authorization. */
+    struct oc_channel_config channel;
+    const char *hop_header;    /* carries oc_peer_request.hops + 1; NULL: not sent */
     const char *authorization; /* shown with calls, shorter than OC_PEERS_AUTHORIZATION; copied;
                                   NULL or empty: none */
-    struct oc_tls *tls;        /* may be NULL */
-    const char *self_addr;     /* how we reach ourselves; NULL or empty: as others do */
+    /* A peer's UNAUTHENTICATED becomes INTERNAL. For calls made on behalf of a client, who would
+     * otherwise take it for a refusal of its own token. */
+    bool hide_unauthenticated;
 };
 
 struct oc_peers {
     struct oc_peers_config cfg;
     char authorization[OC_PEERS_AUTHORIZATION];
-    struct oc_ring_snapshot *view; /* NULL: none yet; a reference */
-    struct oc_peer **by_member;    /* of view; NULL where none was needed yet */
-    struct oc_list all;            /* the gone ones included */
-    unsigned count;                /* of all */
-    struct oc_list calls;          /* struct oc_peer_call.link */
+    struct oc_peer_board own_board;
+    struct oc_map live;   /* by oc_peer.key: those that are not retired */
+    struct oc_list all;   /* the gone ones included */
+    unsigned count;       /* of all */
+    struct oc_list calls; /* struct oc_peer_call.link */
     unsigned call_count;
     struct oc_pool pool;
     struct oc_timer sweep;
@@ -133,25 +113,33 @@ struct oc_peers {
     bool closed;
 };
 
+/* Call oc_peers_done also if this fails. */
 int oc_peers_init(struct oc_peers *p, const struct oc_peers_config *cfg);
 void oc_peers_done(struct oc_peers *p); /* closed, and everything has ended */
-/* Another picture of the ring; takes a reference of its own. OC_E_EXHAUSTED: the old one serves on,
- * try again; OC_E_UNAVAILABLE: closed. */
-int oc_peers_set_view(struct oc_peers *p, struct oc_ring_snapshot *view);
 /* What calls show from now on, as in the configuration. Cannot fail. */
 void oc_peers_set_authorization(struct oc_peers *p, const char *authorization);
 /* No new calls; channels are closed as soon as theirs have ended. */
 void oc_peers_close(struct oc_peers *p);
 /* Peers and calls that still exist. */
 unsigned oc_peers_live(const struct oc_peers *p);
-/* The peer of a member of the view; NULL: out of memory, or closed. */
-struct oc_peer *oc_peers_at(struct oc_peers *p, uint32_t member);
+/* Finds or creates the peer with this id, address ("host:port") and incarnation (any bytes, or
+ * none); all three are copied. It is valid until it is retired or the pool is closed. NULL: closed,
+ * out of memory, or longer than OC_PEER_KEY_BYTES. */
+struct oc_peer *oc_peers_find(struct oc_peers *p, struct oc_span id, struct oc_span addr,
+                              struct oc_span incarnation);
+/* The peer has left. Calls in progress go on, without retries; its channels close after them. */
+void oc_peer_retire(struct oc_peer *peer);
+/* Retires every peer for which `keep` returns false. */
+void oc_peers_retain(struct oc_peers *p, bool (*keep)(void *arg, const struct oc_peer *peer),
+                     void *arg);
 
 /* ---- calls ---- */
 struct oc_peer_call;
 
 /* As struct oc_client_events; `closed` comes once, unless oc_peer_call_drop was called before, and
- * the call is gone afterwards. Its text names the member where the member did not answer. */
+ * the call is gone afterwards. Its text names the member where the member did not answer; the code
+ * is then OC_E_DEADLINE if the request's own deadline has passed, and OC_E_UNAVAILABLE if the
+ * connection failed. */
 struct oc_peer_events {
     void (*headers)(void *user, struct oc_peer_call *pc); /* also for a status alone, before closed
                                                              with 0; may be NULL */
@@ -167,11 +155,12 @@ struct oc_peer_request {
     const struct oc_peer_events *events;
     void *user;
     uint64_t deadline_ns; /* monotonic; UINT64_MAX: none */
-    bool unary;           /* without a deadline it gets one */
+    bool unary;           /* without a deadline it gets `unary_ms` */
     unsigned hops;        /* of the call that this one is made for */
-    struct oc_span first; /* the first message: must stay until the call has ended */
-    bool whole;           /* … and the only one */
-    /* Besides those that every call between nodes has; values must stay. */
+    struct oc_span
+        first;  /* the first message; with retries it must stay until the call has ended */
+    bool whole; /* … and the only one */
+    /* Besides those of the configuration; values must stay. */
     struct oc_metadata metadata[OC_PEER_METADATA];
     unsigned metadata_count;
 };

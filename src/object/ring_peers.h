@@ -1,0 +1,45 @@
+/* A worker's peer pool as the object cache uses it: one peer for each member of the ring snapshot,
+ * with a circuit breaker, retries and the headers of a forwarded call. */
+#ifndef OC_OBJECT_RING_PEERS_H
+#define OC_OBJECT_RING_PEERS_H
+
+#include "core/ring/snapshot.h"
+#include "rpc/peers.h"
+
+struct oc_ring_peers_config {
+    struct oc_loop *loop;
+    struct oc_peer_board *board;
+    const char *node_id;       /* ours, sent as x-origin */
+    const char *authorization; /* as in struct oc_peers_config */
+    struct oc_tls *tls;        /* may be NULL */
+    const char *self_addr;     /* how we reach ourselves; NULL or empty: as others do */
+};
+
+struct oc_ring_peers {
+    struct oc_peers pool;
+    const char *self_addr;
+    struct oc_ring_snapshot *view; /* NULL: none yet; a reference */
+    struct oc_peer **by_member;    /* of view; NULL where none was needed yet */
+};
+
+/* Call oc_ring_peers_done also if this fails. */
+int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_config *cfg);
+void oc_ring_peers_done(struct oc_ring_peers *p); /* the pool is closed, and everything has ended */
+/* Takes a reference of its own, and retires the members that left or moved. OC_E_EXHAUSTED: the old
+ * snapshot stays in use, try again; OC_E_UNAVAILABLE: closed. */
+int oc_ring_peers_set_view(struct oc_ring_peers *p, struct oc_ring_snapshot *view);
+/* The peer of a member of the view; NULL: out of memory, or closed. */
+struct oc_peer *oc_ring_peers_at(struct oc_ring_peers *p, uint32_t member);
+
+/* What was counted for each member of the view, by its index there; zero for one that was never
+ * called. Any thread. */
+struct oc_peer_count {
+    uint64_t calls;
+    enum oc_breaker_state state;
+};
+void oc_peer_board_read(struct oc_peer_board *b, const struct oc_ring_snapshot *view,
+                        uint64_t now_ns, struct oc_peer_count *ret);
+/* Append the metrics that carry a member's id: bounded by the number of members. */
+int oc_peer_board_write(struct oc_peer_board *b, uint64_t now_ns, struct oc_buf *out);
+
+#endif
