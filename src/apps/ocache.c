@@ -1,20 +1,18 @@
 /* ocache: signals and the log around one node (include/ocache_node.h); the options come from
  * ocache_config.c. The main thread only waits: for the load to end and for signals. */
 #include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/resource.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include "apps/ocache_config.h"
 #include "base/log.h"
 #include "io/loop.h"
 #include "ocache_node.h"
+#include "server/daemon.h"
 
 extern char **environ;
 
@@ -72,39 +70,13 @@ static void on_leave(void *user) {
     (void)kill(getpid(), SIGNAL_LEAVE); /* to ourselves: allowed */
 }
 
-/* Whole or not at all: a reader that finds the file finds everything in it. What is no file, such
- * as /dev/stdout or a named pipe, is written to and never replaced. */
 static int write_ports(const char *path, const struct ocache_local_node *node) {
-    char tmp[4096];
-    struct stat st;
-    bool in_place = lstat(path, &st) == 0 && !S_ISREG(st.st_mode);
-    int n = snprintf(tmp, sizeof tmp, "%s%s", path, in_place ? "" : ".new");
+    const struct oc_port ports[] = {{"grpc", ocache_node_grpc_port(node)},
+                                    {"http", ocache_node_http_port(node)},
+                                    {"pid", (unsigned)getpid()},
+                                    {"gossip", ocache_node_gossip_port(node)}};
 
-    if (n < 0 || (size_t)n >= sizeof tmp) {
-        errno = ENAMETOOLONG;
-        return -1;
-    }
-    /* A pipe that nobody reads is an error, not a reason to wait. */
-    int fd = open(tmp, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NONBLOCK, 0666);
-    FILE *f = fd < 0 ? NULL : fdopen(fd, "w");
-    if (f == NULL) {
-        return -1;
-    }
-    fprintf(f, "grpc=%u\nhttp=%u\npid=%ld\n", ocache_node_grpc_port(node),
-            ocache_node_http_port(node), (long)getpid());
-    if (ocache_node_gossip_port(node) != 0) {
-        fprintf(f, "gossip=%u\n", ocache_node_gossip_port(node));
-    }
-    if (fclose(f) == 0 && (in_place || rename(tmp, path) == 0)) {
-        return 0;
-    }
-    if (!in_place) {
-        int e = errno;
-
-        (void)unlink(tmp); /* the first error is what counts */
-        errno = e;
-    }
-    return -1;
+    return oc_write_ports(path, ports, OC_ARRAY_LEN(ports));
 }
 
 static void warn_ignored(const struct oc_opts *o) {
@@ -230,67 +202,6 @@ static void log_loaded(struct ocache_local_node *node) {
            OC_F_DURATION("load_time", load.duration_ms * OC_NS_PER_MS));
 }
 
-/* The soft limits are for programs that cannot use more: connections and open segments need
- * descriptors, and a segment that cannot grow to its end would stop all writes. */
-static void raise_limits(void) {
-    struct rlimit lim;
-
-    if (getrlimit(RLIMIT_NOFILE, &lim) == 0 && lim.rlim_cur < lim.rlim_max) {
-        lim.rlim_cur = lim.rlim_max;
-        if (setrlimit(RLIMIT_NOFILE, &lim) != 0) {
-            oc_log(OC_LOG_WARN, "cannot raise the limit on open files");
-        }
-    }
-    if (getrlimit(RLIMIT_FSIZE, &lim) == 0 && lim.rlim_cur != RLIM_INFINITY) {
-        lim.rlim_cur = lim.rlim_max;
-        if (setrlimit(RLIMIT_FSIZE, &lim) != 0 || lim.rlim_max != RLIM_INFINITY) {
-            oc_log(OC_LOG_WARN,
-                   "writes fail where a file reaches the limit on its size (ulimit -f)",
-                   OC_F_U64("bytes", lim.rlim_max));
-        }
-    }
-}
-
-/* ---- signals ---- */
-
-/* Taken by waiting for them, so no handler interrupts anything. Blocked before any thread starts.
- */
-static void block_signals(sigset_t *set) {
-    (void)sigemptyset(set); /* these cannot fail with valid arguments */
-    (void)sigaddset(set, SIGTERM);
-    (void)sigaddset(set, SIGINT);
-    (void)sigaddset(set, SIGHUP);
-    (void)sigaddset(set, SIGNAL_LEAVE);
-    (void)pthread_sigmask(SIG_BLOCK, set, NULL);
-    (void)signal(SIGPIPE, SIG_IGN);
-    (void)signal(SIGXFSZ, SIG_IGN); /* a write beyond ulimit -f fails like one on a full volume */
-}
-
-/* The signal, or 0 when none came within the time. */
-static int wait_signal(const sigset_t *set, long timeout_ms) {
-    const struct timespec timeout = {timeout_ms / 1000, timeout_ms % 1000 * 1000000};
-    int s = sigtimedwait(set, NULL, &timeout);
-
-    return s > 0 ? s : 0;
-}
-
-/* The second signal: no more waiting. What was acknowledged is with the operating system. */
-static void leave_at_once(int signum) {
-    (void)signum;
-    _exit(1);
-}
-
-static void accept_second_signal(const sigset_t *set) {
-    struct sigaction act = {.sa_handler = leave_at_once};
-
-    (void)sigaction(SIGTERM, &act, NULL); /* valid arguments */
-    (void)sigaction(SIGINT, &act, NULL);
-    /* A reload that comes too late and a leave that was asked for twice are no reason for that. */
-    (void)signal(SIGHUP, SIG_IGN);
-    (void)signal(SIGNAL_LEAVE, SIG_IGN);
-    (void)pthread_sigmask(SIG_UNBLOCK, set, NULL);
-}
-
 static void reload(struct ocache_local_node *node) {
     struct ocache_error err;
 
@@ -319,9 +230,9 @@ static int serve(struct ocache_local_node *node, const sigset_t *set) {
                 oc_log(OC_LOG_ERROR, "cannot load the data", OC_F_STR("reason", err.message));
                 return 1;
             }
-            signum = wait_signal(set, 0);
+            signum = oc_wait_signal(set, 0);
         } else {
-            signum = wait_signal(set, 60000);
+            signum = oc_wait_signal(set, 60000);
             oc_log_flush_suppressed();
         }
         if (signum == SIGHUP) {
@@ -352,8 +263,8 @@ int main(int argc, char **argv) {
     oc_log_set_clock(oc_clock_real());
     oc_log_set_level(app.verbose ? OC_LOG_DEBUG : OC_LOG_INFO);
     oc_log_set_format(app.log_format == 1 ? OC_LOG_JSON : OC_LOG_TEXT);
-    block_signals(&set);
-    raise_limits();
+    oc_block_signals(&set, SIGNAL_LEAVE);
+    oc_raise_limits();
     warn_ignored(&o);
     note_config(&o, &app);
     log_options(&o);
@@ -371,7 +282,7 @@ int main(int argc, char **argv) {
     } else {
         code = serve(node, &set);
     }
-    accept_second_signal(&set);
+    oc_accept_second_signal(&set);
     if (ocache_node_stop(node, (uint64_t)app.drain_timeout_ns / OC_NS_PER_MS) != 0) {
         oc_log(OC_LOG_WARN, "something would not end in time; leaving without it");
         _exit(code);

@@ -4,8 +4,9 @@
 #include <stdlib.h>
 
 #include "object/http_api.h"
-#include "object/process.h"
+#include "io/host/process.h"
 #include "object/ui.h"
+#include "server/build_info.h"
 
 #define DATA_BYTES ((size_t)512 << 10)
 /* Nodes are listed while there is room for one whose texts are all escapes, and for what follows.

@@ -137,9 +137,7 @@ struct oc_svc_worker {
     struct oc_pool forwards;      /* forward.c */
     struct oc_pool forward_puts;  /* forward_put.c */
     size_t live;                  /* writes, gets, lists, multi-gets, deletions by prefix */
-    struct oc_list reflections;   /* reflection.c */
-    unsigned reflection_count;
-    uint8_t *scratch; /* one record of the inline read path; OC_SVC_SMALL_BLOCK bytes */
+    uint8_t *scratch;             /* one record of the inline read path; OC_SVC_SMALL_BLOCK bytes */
 };
 
 static inline struct oc_svc_worker *oc_svc_worker_of(const struct oc_call *call) {
@@ -341,7 +339,6 @@ void oc_svc_multi_get_closed(struct oc_call *call, int code);
 void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message);
 void oc_svc_delete_prefix_closed(struct oc_call *call, int code);
 void oc_svc_stat_message(struct oc_call *call, struct oc_span message);
-void oc_svc_reflection_turn(struct oc_svc_worker *w);
 
 /* ---- routing (route.h) and forwarding (forward.h) ---- */
 size_t oc_svc_forward_bytes(void);
@@ -354,9 +351,6 @@ struct oc_peer *oc_svc_route_owner(struct oc_svc_worker *w, struct oc_span key);
 struct oc_peer *oc_svc_route_self(struct oc_svc_worker *w);
 /* … of the member with this id; NULL: there is none. */
 struct oc_peer *oc_svc_route_member(struct oc_svc_worker *w, struct oc_span id);
-
-/* ---- build_info.c ---- */
-extern const char oc_build_version[], oc_build_commit[];
 
 /* ---- HTTP (http_api.h) ---- */
 extern const struct oc_http_calls oc_svc_http_calls;

@@ -1,6 +1,3 @@
-build_info_lib = static_library('oc_build_info', files('build_info.c'),
-  include_directories: inc, implicit_include_directories: false,
-  c_args: [conf_args, '-DOC_COMMIT="@0@"'.format(git_commit)], dependencies: [base_dep, core_dep, io_dep, rpc_dep, store_dep])
 # The page at /ui, as C arrays.
 ui_sources = []
 foreach kind : ['html', 'css', 'js']
@@ -25,12 +22,9 @@ membership_planted_lib = static_library('oc_membership_planted', membership_sour
 object_lib = static_library('oc_object',
   files(
     'admin.c',
-    'auth.c',
     'buffers.c',
-    'cgroup.c',
     'cluster.c',
     'commit.c',
-    'cpus.c',
     'fan.c',
     'forward.c',
     'forward_many.c',
@@ -50,7 +44,6 @@ object_lib = static_library('oc_object',
     'list.c',
     'list_cluster.c',
     'list_merge.c',
-    'memory.c',
     'membership_thread.c',
     'metrics.c',
     'metrics_cluster.c',
@@ -61,10 +54,7 @@ object_lib = static_library('oc_object',
     'node_work.c',
     'pages.c',
     'peers_metrics.c',
-    'process.c',
     'put.c',
-    'reflection.c',
-    'reflection_set.c',
     'ring_peers.c',
     'route.c',
     'rules.c',
@@ -75,16 +65,16 @@ object_lib = static_library('oc_object',
     'want.c',
     'watch.c',
   ),
-  link_whole: [build_info_lib, membership_lib, route_choice_lib, ui_lib],
+  link_whole: [membership_lib, route_choice_lib, ui_lib],
   include_directories: inc, implicit_include_directories: false,
-  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, store_dep, descriptor_dep, thread_dep])
+  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, descriptor_dep, thread_dep])
 object_dep = declare_dependency(link_with: object_lib,
-  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, store_dep])
+  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep])
 
 # A node inside another program. Only shared: what it stands on is its own matter.
 libocache_node = shared_library('ocache_node',
   link_whole: object_lib,
-  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, store_dep, thread_dep],
+  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, thread_dep],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libocache_node.map',
   link_depends: files('libocache_node.map'),
   version: meson.project_version(), soversion: '0', install: true)

@@ -1,13 +1,12 @@
-/* Labels, the table itself, and the collector that asks store, server, movers and process when a
+/* Labels, the table itself, and the collector that asks store, server and movers when a
  * page is written. */
 #include <pthread.h>
 #include <string.h>
 
 #include "core/seglog/hlc.h"
-#include "object/auth.h"
+#include "rpc/auth.h"
 #include "object/internal.h"
 #include "object/membership.h"
-#include "object/process.h"
 #include "object/watch.h"
 
 #define LABEL(variable, name_, ...)                                                                \
@@ -244,17 +243,9 @@ static void collect_store(struct oc_metrics *m, struct oc_svc *s) {
     collect_reclaim(m, s, &st);
 }
 
-static void collect_process(struct oc_metrics *m, const struct oc_svc *s) {
-    struct oc_process_stats p;
+static void collect_volume(struct oc_metrics *m, const struct oc_svc *s) {
     struct oc_disk_space space;
 
-    oc_process_stats(&p);
-    set(m, OC_SVC_X_cpu, p.cpu_ns);
-    set(m, OC_SVC_X_rss, p.resident_bytes);
-    set(m, OC_SVC_X_vsz, p.virtual_bytes);
-    set(m, OC_SVC_X_fds, p.open_fds);
-    set(m, OC_SVC_X_max_fds, p.max_fds);
-    set(m, OC_SVC_X_start_time, p.start_time_cs);
     if (s->cfg.disk->space(s->cfg.disk->ctx, &space, NULL) == 0) {
         set(m, OC_SVC_X_fs_free, space.free_bytes);
     }
@@ -275,7 +266,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_svc_collect_cluster(m, s);
     collect_security(m, s);
     collect_bounds(m, s);
-    collect_process(m, s);
+    collect_volume(m, s);
     if (load == OC_SVC_LOADED) {
         collect_store(m, s);
     }

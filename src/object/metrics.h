@@ -128,16 +128,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Buffers of what is on its way between nodes.", .sparse = true)                              \
     X(COUNTER, forward_denied, "ocache_cluster_forward_denied_total",                              \
       "Times that there was no room for such a buffer.", .sparse = true)                           \
-    X(GAUGE, fs_free, "ocache_filesystem_free_bytes",                                              \
-      "Free bytes of the data directory's volume.")                                                \
-    X(COUNTER, cpu, "process_cpu_seconds_total", "User and system CPU time of the process.",       \
-      .decimals = 9)                                                                               \
-    X(GAUGE, rss, "process_resident_memory_bytes", "Resident memory of the process.")              \
-    X(GAUGE, vsz, "process_virtual_memory_bytes", "Virtual memory of the process.")                \
-    X(GAUGE, fds, "process_open_fds", "Open file descriptors.")                                    \
-    X(GAUGE, max_fds, "process_max_fds", "Limit on open file descriptors.")                        \
-    X(GAUGE, start_time, "process_start_time_seconds", "Start of the process, unix time.",         \
-      .decimals = 2)
+    X(GAUGE, fs_free, "ocache_filesystem_free_bytes", "Free bytes of the data directory's volume.")
 
 /* What the membership knows; 0 on a node that stands alone. */
 #define OC_SVC_CLUSTER_METRICS(X)                                                                  \

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "io/disk.h"
-#include "object/memory.h"
 #include "object/node_int.h"
 
 #define READ_MOVERS 4u
@@ -16,16 +15,8 @@
 #define QUIESCE_MS 10000u
 struct worker {
     struct ocache_local_node *node;
-    unsigned index;
-    struct oc_loop *loop;
-    pthread_t thread;
-    bool started;
-    int start_result;
     struct oc_svc_worker *svc;
-    struct oc_rpc_worker *rpc;
-    uint64_t drain_ms;
     struct oc_timer quiesce_timer;
-    struct oc_letter letter;
 };
 
 int oc_node_error(struct ocache_error *ret, const struct oc_error *err, int code) {
@@ -44,55 +35,6 @@ bool oc_node_wait(struct ocache_local_node *n, uint64_t deadline_ns) {
 
     return pthread_cond_timedwait(&n->changed, &n->lock, &at) == 0 ||
            oc_node_now_ns(n) < deadline_ns;
-}
-
-static void bump(struct ocache_local_node *n, unsigned *count) {
-    pthread_mutex_lock(&n->lock);
-    ++*count;
-    pthread_cond_broadcast(&n->changed);
-    pthread_mutex_unlock(&n->lock);
-}
-
-/* True when the count reached `target` in time. */
-static bool wait_count(struct ocache_local_node *n, const unsigned *count, unsigned target,
-                       uint64_t deadline_ns) {
-    bool in_time = true;
-
-    pthread_mutex_lock(&n->lock);
-    while (*count < target && in_time) {
-        in_time = oc_node_wait(n, deadline_ns);
-    }
-    bool reached = *count >= target;
-    pthread_mutex_unlock(&n->lock);
-    return reached;
-}
-
-/* ---- asking a loop to run something, and waiting for it ---- */
-
-struct ask {
-    struct oc_letter letter;
-    struct ocache_local_node *node;
-    int (*fn)(struct ocache_local_node *node, struct oc_error *err);
-    struct oc_error *err;
-    int result;
-    unsigned done;
-};
-
-static void answer_ask(struct oc_letter *letter) {
-    struct ask *a = OC_CONTAINER(letter, struct ask, letter);
-
-    a->result = a->fn(a->node, a->err);
-    bump(a->node, &a->done);
-}
-
-static int ask_worker0(struct ocache_local_node *n,
-                       int (*fn)(struct ocache_local_node *, struct oc_error *),
-                       struct oc_error *err) {
-    struct ask a = {.letter = {.fn = answer_ask}, .node = n, .fn = fn, .err = err};
-
-    oc_loop_post(n->workers[0].loop, &a.letter);
-    OC_CHECK(wait_count(n, &a.done, 1, UINT64_MAX)); /* the loop runs and answers */
-    return a.result;
 }
 
 /* ---- readiness ---- */
@@ -127,78 +69,58 @@ bool ocache_node_is_ready(const struct ocache_local_node *n) {
 /* ---- workers ---- */
 
 static void accepted(void *user, struct oc_tcp *tcp) {
-    oc_rpc_worker_accept(((struct worker *)user)->rpc, tcp);
+    oc_rpc_worker_accept((struct oc_rpc_worker *)user, tcp);
 }
 
-static void *worker_main(void *arg) {
-    struct worker *w = (struct worker *)arg;
-    struct ocache_local_node *n = w->node;
+static int worker_init(void *arg, unsigned index, struct oc_loop *loop, struct oc_error *err) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    struct worker *w = &n->workers[index];
 
+    w->node = n;
     /* The service's hook goes first: what it answers at the end of a turn, the connections' hook
      * sends. */
-    w->start_result = oc_svc_worker_new(n->svc, w->index, w->loop, &w->svc);
-    if (w->start_result == 0) {
-        w->start_result = oc_rpc_worker_new(n->rpc, w->loop, w->svc, &w->rpc);
+    int r = oc_svc_worker_new(n->svc, index, loop, &w->svc);
+    if (r == 0) {
+        r = oc_rpc_worker_new(n->rpc, loop, w->svc, &n->rpc_workers[index]);
     }
-    bool run = w->start_result == 0;
-    bump(n, &n->reported);
-    if (run) {
-        oc_loop_run(w->loop);
+    if (r != 0) {
+        return oc_error_set(err, r, "out of memory for a worker");
     }
-    if (w->rpc != NULL) {
-        oc_rpc_worker_free(w->rpc);
-    }
-    oc_svc_worker_free(w->svc);
-    return NULL;
+    n->slots[index] = (struct oc_worker_slot){loop, accepted, n->rpc_workers[index]};
+    return 0;
+}
+
+static void worker_done(void *arg, unsigned index) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+
+    oc_rpc_worker_free(n->rpc_workers[index]);
+    oc_svc_worker_free(n->workers[index].svc);
 }
 
 static int start_workers(struct ocache_local_node *n, struct oc_error *err) {
-    unsigned started = 0;
-    int r = 0;
+    struct oc_workers_config cfg = {.name = "oc-worker",
+                                    .count = n->worker_count,
+                                    .init = worker_init,
+                                    .done = worker_done,
+                                    .arg = n};
 
-    for (unsigned i = 0; i < n->worker_count && r == 0; i++) {
-        struct worker *w = &n->workers[i];
-
-        w->node = n;
-        w->index = i;
-        r = oc_loop_new(&w->loop, err);
-        if (r != 0) {
-            break;
-        }
-        n->slots[i] = (struct oc_worker_slot){w->loop, accepted, w};
-        int e = pthread_create(&w->thread, NULL, worker_main, w);
-        if (e != 0) {
-            r = oc_error_errno(err, e, "cannot start a worker thread");
-            break;
-        }
-        w->started = true;
-        started++;
-        char name[32];
-        (void)snprintf(name, sizeof name, "oc-worker-%u", i);
-        (void)pthread_setname_np(w->thread, name); /* a name for people */
-    }
-    OC_CHECK(wait_count(n, &n->reported, started, UINT64_MAX));
-    for (unsigned i = 0; i < started && r == 0; i++) {
-        if (n->workers[i].start_result != 0) {
-            r = oc_error_set(err, n->workers[i].start_result, "out of memory for a worker");
-        }
-    }
-    return r;
+    return oc_workers_start(&cfg, &n->threads, err);
 }
 
-static int open_listeners(struct ocache_local_node *n, struct oc_error *err) {
+static int open_listeners(void *arg, struct oc_error *err) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
     struct oc_listener_config cfg = {
         .addr = n->grpc_addr,
         .max_connections = oc_fd_connections(&n->fds, n->cfg.max_connections),
         .workers = n->slots,
         .worker_count = n->worker_count,
     };
-    int r = oc_listener_open(n->workers[0].loop, &cfg, &n->grpc, err);
+    int r = oc_listener_open(oc_workers_loop(n->threads, 0), &cfg, &n->grpc, err);
 
     if (r == 0) {
         cfg.addr = n->http_addr;
         cfg.flag = "-listen-http";
-        r = oc_listener_open(n->workers[0].loop, &cfg, &n->http, err);
+        r = oc_listener_open(oc_workers_loop(n->threads, 0), &cfg, &n->http, err);
     }
     if (r == 0) {
         n->grpc_port = oc_listener_port(n->grpc);
@@ -209,7 +131,9 @@ static int open_listeners(struct ocache_local_node *n, struct oc_error *err) {
     return r;
 }
 
-static int close_listeners(struct ocache_local_node *n, struct oc_error *err) {
+static int close_listeners(void *arg, struct oc_error *err) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+
     (void)err; /* cannot fail */
     oc_svc_attach(n->svc, n->rpc, NULL, NULL);
     if (n->grpc != NULL) {
@@ -304,6 +228,7 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
         .not_found = oc_svc_not_found,
         .service = n->svc,
         .service_names = oc_svc_names(n->svc),
+        .reflection = oc_svc_reflection(n->cluster.node_id != NULL),
         .max_streams_per_connection = n->cfg.max_streams,
         /* Beyond this every stream's queue is short: what peers do not take must not hold all
            buffers. */
@@ -352,9 +277,11 @@ static int node_new(const struct ocache_node_config *cfg, struct ocache_local_no
     n->http_addr = strdup(cfg->listen_http);
     n->workers = (struct worker *)calloc(n->cfg.workers, sizeof *n->workers);
     n->slots = (struct oc_worker_slot *)calloc(n->cfg.workers, sizeof *n->slots);
+    n->rpc_workers = (struct oc_rpc_worker **)calloc(n->cfg.workers, sizeof *n->rpc_workers);
     *ret = n;
     if ((n->node_id == NULL && cfg->node_id != NULL) || n->disk_path == NULL ||
-        n->grpc_addr == NULL || n->http_addr == NULL || n->workers == NULL || n->slots == NULL) {
+        n->grpc_addr == NULL || n->http_addr == NULL || n->workers == NULL || n->slots == NULL ||
+        n->rpc_workers == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node");
     }
     n->worker_count = n->cfg.workers;
@@ -395,7 +322,7 @@ int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_
         r = start_workers(n, &err);
     }
     if (r == 0) {
-        r = ask_worker0(n, open_listeners, &err);
+        r = oc_workers_run(n->threads, 0, open_listeners, n, &err);
     }
     if (r == 0) {
         r = oc_cluster_open(&n->member, &n->cfg, n->svc, &n->security, n->disk, n->grpc_port, &err);
@@ -447,53 +374,35 @@ int ocache_node_reload(struct ocache_local_node *n, struct ocache_error *ret_err
 
 /* ---- stop ---- */
 
-static void drained(void *arg) {
-    struct worker *w = (struct worker *)arg;
-
-    bump(w->node, &w->node->drained);
-}
-
-static void begin_drain(struct oc_letter *letter) {
-    struct worker *w = OC_CONTAINER(letter, struct worker, letter);
-
-    oc_rpc_worker_drain(w->rpc, w->drain_ms, drained, w);
-}
-
 /* What calls left behind: operations whose mover has not come back. */
 static void check_quiet(struct oc_timer *timer) {
     struct worker *w = OC_CONTAINER(timer, struct worker, quiesce_timer);
 
     if (oc_svc_worker_live(w->svc) == 0) {
         oc_timer_done(&w->quiesce_timer);
-        bump(w->node, &w->node->quiet);
+        oc_workers_finished(w->node->threads);
     } else if (!oc_timer_running(&w->quiesce_timer)) {
         (void)oc_timer_start(&w->quiesce_timer, 2,
                              2); /* without it the stop's deadline ends this */
     }
 }
 
-static void begin_quiesce(struct oc_letter *letter) {
-    struct worker *w = OC_CONTAINER(letter, struct worker, letter);
+static void begin_quiesce(void *arg, unsigned index) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    struct worker *w = &n->workers[index];
 
-    oc_timer_init(&w->quiesce_timer, w->loop, check_quiet);
+    oc_timer_init(&w->quiesce_timer, oc_workers_loop(n->threads, index), check_quiet);
     check_quiet(&w->quiesce_timer);
 }
 
-/* Every started worker runs fn; true when `count` has been reached by all of them in time. */
-static bool on_workers(struct ocache_local_node *n, void (*fn)(struct oc_letter *),
-                       const unsigned *count, uint64_t wait_ms) {
-    unsigned posted = 0;
-
-    for (unsigned i = 0; i < n->worker_count; i++) {
-        struct worker *w = &n->workers[i];
-
-        if (w->started && w->start_result == 0) {
-            w->letter.fn = fn;
-            oc_loop_post(w->loop, &w->letter);
-            posted++;
-        }
+static bool end_calls(struct ocache_local_node *n, uint64_t timeout_ms) {
+    if (n->threads == NULL) {
+        return true;
     }
-    return wait_count(n, count, posted, oc_node_now_ns(n) + wait_ms * OC_NS_PER_MS);
+    (void)oc_workers_run(n->threads, 0, close_listeners, n, NULL);
+    /* The drain itself ends at timeout_ms by cutting off what is left. */
+    return oc_workers_drain(n->threads, n->rpc_workers, n->worker_count, timeout_ms) &&
+           oc_workers_await(n->threads, begin_quiesce, n, QUIESCE_MS);
 }
 
 static bool end_background(struct ocache_local_node *n, uint64_t timeout_ms) {
@@ -513,20 +422,9 @@ static bool end_background(struct ocache_local_node *n, uint64_t timeout_ms) {
 }
 
 static void node_free(struct ocache_local_node *n) {
-    for (unsigned i = 0; i < n->worker_count; i++) {
-        struct worker *w = &n->workers[i];
-
-        if (w->started) {
-            oc_loop_stop(w->loop);
-            pthread_join(w->thread, NULL);
-        }
-    }
+    oc_workers_stop(n->threads);
     oc_svc_free(n->svc); /* joins the movers, while the loops still take letters */
-    for (unsigned i = 0; i < n->worker_count; i++) {
-        if (n->workers[i].loop != NULL) {
-            oc_loop_free(n->workers[i].loop);
-        }
-    }
+    oc_workers_free(n->threads);
     if (n->rpc != NULL) {
         oc_rpc_server_free(n->rpc);
     }
@@ -545,13 +443,11 @@ static void node_free(struct ocache_local_node *n) {
     free(n->http_addr);
     free(n->workers);
     free(n->slots);
+    free(n->rpc_workers);
     free(n);
 }
 
 int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
-    bool serving = n->svc != NULL && n->worker_count > 0 && n->workers[0].started &&
-                   n->workers[0].start_result == 0;
-
     timeout_ms = timeout_ms < OC_NODE_WAIT_MAX_MS ? timeout_ms : OC_NODE_WAIT_MAX_MS;
     oc_cluster_leave(&n->member);
     pthread_mutex_lock(&n->lock);
@@ -561,16 +457,7 @@ int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
     }
     pthread_cond_broadcast(&n->changed);
     pthread_mutex_unlock(&n->lock);
-    if (serving) {
-        (void)ask_worker0(n, close_listeners, NULL);
-    }
-    for (unsigned i = 0; i < n->worker_count; i++) {
-        n->workers[i].drain_ms = timeout_ms;
-    }
-    /* The drain itself ends at timeout_ms by cutting off what is left. */
-    bool ended = on_workers(n, begin_drain, &n->drained, timeout_ms + QUIESCE_MS) &&
-                 on_workers(n, begin_quiesce, &n->quiet, QUIESCE_MS) &&
-                 end_background(n, timeout_ms);
+    bool ended = end_calls(n, timeout_ms) && end_background(n, timeout_ms);
     oc_cluster_close(&n->member);
     if (!ended) {
         return OCACHE_DEADLINE_EXCEEDED;

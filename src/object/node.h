@@ -9,6 +9,10 @@
 int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *err);
 void oc_node_config_defaults(struct ocache_node_config *cfg);
 
+/* The bound on values in memory; what "auto" (OCACHE_MEMORY_AUTO) means: a quarter of the usable
+ * memory, none where that would be too little to be of use. */
+uint64_t oc_memory_for_values(uint64_t configured);
+
 /* Lives as long as the node. */
 struct oc_svc *oc_node_service(struct ocache_local_node *node);
 

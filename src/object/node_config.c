@@ -1,6 +1,8 @@
 /* What a node's configuration may say, and what is filled in. */
-#include "object/cpus.h"
+#include "io/host/cpus.h"
+#include "io/host/memory.h"
 #include "object/node.h"
+#include "store/objects.h"
 
 #define WORKERS_MAX     64u
 #define BUFFER_BYTES    ((uint64_t)256 << 20)
@@ -57,4 +59,15 @@ int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *
         r = oc_error_set(err, OC_E_INVALID, "fragmentation_threshold: expected 0 to 1");
     }
     return r;
+}
+
+uint64_t oc_memory_for_values(uint64_t configured) {
+    uint64_t quarter = oc_memory_usable() / 4;
+
+    if (configured != OCACHE_MEMORY_AUTO) {
+        return configured;
+    }
+    return quarter < OC_OBJECTS_MEMORY_MIN   ? 0
+           : quarter < OC_OBJECTS_MEMORY_MAX ? quarter
+                                             : OC_OBJECTS_MEMORY_MAX;
 }

@@ -7,9 +7,10 @@
 
 #include "object/cluster.h"
 #include "object/node.h"
-#include "object/process.h"
+#include "io/host/process.h"
 #include "object/security.h"
 #include "object/watch.h"
+#include "server/workers.h"
 
 /* Longer waits are as good as without end, and must not pass the end of the clock. */
 #define OC_NODE_WAIT_MAX_MS (UINT64_C(1) << 40)
@@ -29,7 +30,9 @@ struct ocache_local_node {
     struct oc_objects *objects;
     struct oc_svc *svc;
     struct oc_rpc_server *rpc;
+    struct oc_workers *threads; /* NULL until all of them have started */
     struct worker *workers;
+    struct oc_rpc_worker **rpc_workers;
     unsigned worker_count;
     struct oc_worker_slot *slots;
     struct oc_listener *grpc, *http;
@@ -42,7 +45,6 @@ struct ocache_local_node {
     bool background_started;
     pthread_mutex_t lock; /* everything below; a leaf */
     pthread_cond_t changed;
-    unsigned reported, drained, quiet; /* workers that have started, drained, come to rest */
     bool loaded, load_failed, background_ended, marked, stopping;
     struct oc_error load_error;
     uint64_t load_ms;

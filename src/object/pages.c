@@ -3,10 +3,9 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "object/auth.h"
+#include "rpc/auth.h"
 #include "object/internal.h"
-
-#define PAGE_BYTES ((size_t)1 << 20) /* the metrics page is some 30 KiB */
+#include "server/metrics.h"
 
 static void reply_json(struct oc_http *req, int status, const char *body) {
     oc_http_reply(req, status, "application/json", oc_span_str(body));
@@ -63,24 +62,16 @@ static void ready(struct oc_http *req, void *service) {
     }
 }
 
-static void metrics(struct oc_http *req, void *service) {
-    const struct oc_metric_text build[] = {{"version", oc_build_version},
-                                           {"commit", oc_build_commit}};
-    struct oc_buf page;
-
-    oc_buf_init(&page, PAGE_BYTES);
+static int write_metrics(void *service, struct oc_buf *page) {
     struct oc_svc *s = (struct oc_svc *)service;
     uint64_t now_ns = oc_clock_now(oc_clock_real()).mono_ns;
-    if (oc_metrics_write(s->metrics, &page) == 0 &&
-        oc_peer_board_write(&s->board, now_ns, &page) == 0 &&
-        oc_metrics_write_info(&page, "ocache_build_info", "What this program was built from.",
-                              build, OC_ARRAY_LEN(build)) == 0 &&
-        oc_metrics_write_count_sites(&page, "ocache_unexpected_total") == 0) {
-        oc_http_reply(req, 200, "text/plain; version=0.0.4; charset=utf-8", oc_buf_span(&page));
-    } else {
-        oc_http_reply(req, 500, "text/plain", OC_SPAN_LIT("out of memory\n"));
-    }
-    oc_buf_done(&page);
+    int r = oc_metrics_write(s->metrics, page);
+
+    return r != 0 ? r : oc_peer_board_write(&s->board, now_ns, page);
+}
+
+static void metrics(struct oc_http *req, void *service) {
+    oc_metrics_reply(req, "ocache", write_metrics, service);
 }
 
 /* The shape that clients of the JSON API know for a path that is not there. */

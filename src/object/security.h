@@ -3,7 +3,7 @@
 #define OC_OBJECT_SECURITY_H
 
 #include "io/tls.h"
-#include "object/auth.h"
+#include "rpc/auth.h"
 #include "object/gossip_keys.h"
 #include "ocache_node.h"
 

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "object/internal.h"
-#include "object/reflection.h"
+#include "rpc/reflection.h"
 #include "object/route.h"
 
 /* Jobs that wait for a mover. An operation has at most one, so this many operations are in progress
@@ -90,6 +90,15 @@ const char *const *oc_svc_names(const struct oc_svc *s) {
                                             "cache.ClusterService", "ocache.v1.Cluster", NULL};
 
     return s->cluster ? clustered : alone;
+}
+
+struct oc_reflection oc_svc_reflection(bool in_cluster) {
+    extern const unsigned char oc_descriptors[];
+    extern const size_t oc_descriptors_bytes;
+    static const char *const cluster_only[] = {"ClusterService", "Cluster", NULL};
+
+    return (struct oc_reflection){oc_span(oc_descriptors, oc_descriptors_bytes),
+                                  in_cluster ? NULL : cluster_only};
 }
 
 int oc_svc_method_index(const struct oc_svc *s, const struct oc_method *method) {
@@ -281,7 +290,6 @@ void oc_svc_loaded(struct oc_svc *s, bool ok, uint64_t load_ms) {
 static void turn(struct oc_turn_hook *hook) {
     struct oc_svc_worker *w = OC_CONTAINER(hook, struct oc_svc_worker, hook);
 
-    oc_svc_reflection_turn(w);
     oc_svc_early_turn(w);
     oc_svc_buffers_turn(w);
     oc_svc_get_turn(w);
@@ -311,7 +319,6 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
     }
     oc_list_init(&w->pending);
     oc_list_init(&w->resume);
-    oc_list_init(&w->reflections);
     oc_svc_buffers_init(w);
     oc_pool_init(&w->gets, oc_svc_get_bytes(), 0, CACHED_OPS);
     oc_pool_init(&w->lists, oc_svc_list_bytes(), 0, 8);
@@ -342,7 +349,7 @@ void oc_svc_worker_free(struct oc_svc_worker *w) {
     if (w == NULL) {
         return;
     }
-    OC_CHECK(w->live == 0 && oc_list_empty(&w->reflections));
+    OC_CHECK(w->live == 0);
     oc_loop_hook_remove(&w->hook);
     if (w->index == 0) {
         oc_ui_stop(&w->svc->ui);

@@ -94,6 +94,8 @@ uint64_t oc_svc_newest_version(struct oc_svc *s);
 const struct oc_method *oc_svc_methods(const struct oc_svc *s, size_t *ret_count);
 /* For the health service: what is served, NULL behind the last. */
 const char *const *oc_svc_names(const struct oc_svc *s);
+/* What only a node of a cluster serves is listed if `in_cluster`, and described always. */
+struct oc_reflection oc_svc_reflection(bool in_cluster);
 const struct oc_http_route *oc_svc_routes(size_t *ret_count);
 void oc_svc_not_found(struct oc_http *req, void *service);
 const char *oc_svc_closed_for_calls(void *service);

@@ -255,6 +255,7 @@ int oc_rpc_worker_new(struct oc_rpc_server *s, struct oc_loop *loop, void *user,
     oc_list_init(&w->dirty);
     oc_list_init(&w->waiting);
     oc_list_init(&w->watches);
+    oc_list_init(&w->reflections);
     oc_pool_init(&w->msgs, sizeof(struct server_msg), 0, MSGS_CACHED);
     h2_mem_init(&w->mem, H2_KEPT_BYTES, &w->h2_mem);
     oc_timer_init(&w->tick, loop, server_tick);
@@ -311,6 +312,7 @@ void oc_rpc_worker_drain(struct oc_rpc_worker *w, uint64_t timeout_ms, void (*do
     (void)oc_timer_start(&w->tick, DRAIN_TICK_MS, DRAIN_TICK_MS); /* fails: as slow as before */
     oc_event(OC_EV_DRAIN, w->conn_count, 0);
     server_health_drain(w);
+    server_reflection_drain(w);
     oc_list_each_safe (link, next, &w->conns) {
         server_conn_drain(OC_CONTAINER(link, struct server_conn, link));
     }

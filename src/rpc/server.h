@@ -167,6 +167,14 @@ void oc_http_call_end(struct oc_call *call);
 void oc_http_call_reset(struct oc_call *call);
 
 /* ---- the server ---- */
+/* What the methods of reflection.h answer from. */
+struct oc_reflection {
+    struct oc_span descriptors; /* an encoded FileDescriptorSet */
+    /* Services, without their package, that are described but not listed. Ends with NULL; may be
+     * NULL. */
+    const char *const *unlisted;
+};
+
 struct oc_rpc_config {
     const struct oc_method *methods;
     size_t method_count;
@@ -177,6 +185,7 @@ struct oc_rpc_config {
     void *service; /* passed to start and handle */
     /* grpc.health.v1 answers for "" and for these; NULL behind the last; may be NULL. */
     const char *const *service_names;
+    struct oc_reflection reflection;
     /* Limits; 0 = the default in brackets. */
     unsigned max_streams_per_connection; /* [1024] */
     uint64_t receive_budget_bytes;       /* [256 MiB] unconsumed request bytes, whole process */

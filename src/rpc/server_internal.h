@@ -264,6 +264,8 @@ struct oc_rpc_worker {
     void *user;
     struct oc_list link; /* server.workers */
     struct oc_list conns, dirty, waiting;
+    struct oc_list reflections; /* reflection.c */
+    unsigned reflection_count;
     bool retrying; /* inside server_window_retry */
     bool pressed;  /* cfg.pressed said so in this tick */
     uint64_t tick_due_ns;
@@ -532,5 +534,6 @@ bool http1_pending(const struct http1 *h1);
 /* ---- health.c ---- */
 void server_health_tick(struct oc_rpc_worker *w);
 void server_health_drain(struct oc_rpc_worker *w);
+void server_reflection_drain(struct oc_rpc_worker *w);
 
 #endif

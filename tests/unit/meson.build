@@ -10,6 +10,7 @@ if cluster_tests
 endif
 subdir('io')
 subdir('rpc')
+subdir('server')
 subdir('store')
 subdir('client')
 subdir('object')

@@ -3,8 +3,9 @@
  * question has the same answer. */
 #include "base/check.h"
 #include "core/codec/pb.h"
-#include "object/reflection.h"
-#include "object/reflection_set.h"
+#include "object/service.h"
+#include "rpc/reflection.h"
+#include "rpc/reflection_set.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -29,6 +30,7 @@ static void check_answer(struct oc_span request, struct oc_span answer) {
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct oc_span request = oc_span(data, size);
+    struct oc_reflection what = oc_svc_reflection(size % 2 == 0);
     struct oc_buf answer, again;
 
     if (size > OC_REFLECTION_REQUEST_MAX) {
@@ -36,9 +38,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     }
     oc_buf_init(&answer, OC_REFLECTION_ANSWER_MAX);
     oc_buf_init(&again, OC_REFLECTION_ANSWER_MAX);
-    int e = oc_reflection_answer(request, size % 2 == 0, &answer);
+    int e = oc_reflection_answer(&what, request, &answer);
     OC_CHECK(e == OC_OK || e == OC_E_INVALID);
-    OC_CHECK(oc_reflection_answer(request, size % 2 == 0, &again) == e);
+    OC_CHECK(oc_reflection_answer(&what, request, &again) == e);
     if (e == OC_OK) {
         OC_CHECK(oc_span_equal(oc_buf_span(&answer), oc_buf_span(&again)));
         check_answer(request, oc_buf_span(&answer));

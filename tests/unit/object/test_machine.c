@@ -12,9 +12,9 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "object/cpus.h"
-#include "object/memory.h"
-#include "object/process.h"
+#include "io/host/cpus.h"
+#include "io/host/memory.h"
+#include "io/host/process.h"
 
 #include "../scratch.h"
 

@@ -11,7 +11,7 @@
 
 #include "base/check.h"
 #include "base/mem.h"
-#include "object/reflection_set.h"
+#include "rpc/reflection_set.h"
 
 enum { FILE_NAME = 1, PACKAGE, DEPENDENCY, MESSAGE, ENUM, SERVICE, EXTENSION };
 

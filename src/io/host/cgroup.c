@@ -1,5 +1,5 @@
 /* Walks through the levels of a control group. */
-#include "object/cgroup.h"
+#include "io/host/cgroup.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -1,17 +1,14 @@
 /* The stream and its answers. A client asks one thing at a time as a rule, but may send ahead: what
  * it has not read is bounded by the call's send queue, and who sends on when that is full is cut
  * off. Streams have no natural end, so they are few, and the oldest makes room for a new one. */
-#include "object/reflection.h"
+#include "rpc/reflection.h"
 
 #include <stdlib.h>
 
-#include "object/internal.h"
-#include "object/reflection_set.h"
+#include "rpc/reflection_set.h"
+#include "rpc/server_internal.h"
 
 #define FILES_MAX 16u
-
-extern const unsigned char oc_descriptors[];
-extern const size_t oc_descriptors_bytes;
 
 /* ServerReflectionRequest */
 enum { HOST = 1, BY_FILENAME = 3, BY_SYMBOL, BY_EXTENSION, EXTENSIONS_OF, LIST_SERVICES };
@@ -82,7 +79,16 @@ static int put_service(struct oc_buf *b, struct oc_span package, struct oc_span 
     return r == 0 ? oc_buf_append(b, name.p, name.len) : r;
 }
 
-static int put_services(struct oc_buf *b, struct oc_span set, bool in_cluster) {
+static bool is_among(struct oc_span name, const char *const *names) {
+    for (; names != NULL && *names != NULL; names++) {
+        if (oc_span_equal(name, oc_span_str(*names))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static int put_services(struct oc_buf *b, struct oc_span set, const char *const *unlisted) {
     struct oc_pb_reader files = oc_pb_reader(set);
     struct oc_span file, service;
     struct oc_buf inner;
@@ -95,8 +101,7 @@ static int put_services(struct oc_buf *b, struct oc_span set, bool in_cluster) {
         while (r == 0 && oc_descriptor_next(&in_file, FILE_SERVICE, &service)) {
             struct oc_span name = oc_descriptor_name(service);
 
-            if (!in_cluster && (oc_span_equal(name, OC_SPAN_LIT("ClusterService")) ||
-                                oc_span_equal(name, OC_SPAN_LIT("Cluster")))) {
+            if (is_among(name, unlisted)) {
                 continue;
             }
             r = put_service(&inner, oc_file_package(file), name);
@@ -142,8 +147,9 @@ static int decode(struct oc_span message, struct request *ret) {
     return e;
 }
 
-int oc_reflection_answer(struct oc_span message, bool in_cluster, struct oc_buf *ret) {
-    struct oc_span set = oc_span(oc_descriptors, oc_descriptors_bytes), file;
+int oc_reflection_answer(const struct oc_reflection *what, struct oc_span message,
+                         struct oc_buf *ret) {
+    struct oc_span set = what->descriptors, file;
     struct request rq;
     int r = decode(message, &rq);
 
@@ -170,7 +176,7 @@ int oc_reflection_answer(struct oc_span message, bool in_cluster, struct oc_buf 
     case EXTENSIONS_OF:
         return put_extension_numbers(ret, set, rq.text);
     case LIST_SERVICES:
-        return put_services(ret, set, in_cluster);
+        return put_services(ret, set, what->unlisted);
     default:
         return put_error(ret, OC_E_INVALID, "the request asks for nothing that is known");
     }
@@ -189,18 +195,18 @@ static void stream_end(struct reflection *op, int code, const char *text) {
     struct oc_call *call = op->call;
 
     oc_list_remove(&op->link);
-    oc_svc_worker_of(call)->reflection_count--;
+    oc_call_worker(call)->reflection_count--;
     oc_call_set_user(call, NULL);
     free(op);
     oc_call_finish(call, code, oc_span_str(text));
 }
 
-static struct reflection *first_stream(struct oc_svc_worker *w) {
+static struct reflection *first_stream(struct oc_rpc_worker *w) {
     return OC_CONTAINER(w->reflections.next, struct reflection, link);
 }
 
 static void stream_start(struct oc_call *call, void *service) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
+    struct oc_rpc_worker *w = oc_call_worker(call);
     struct reflection *op = (struct reflection *)calloc(1, sizeof *op);
 
     (void)service;
@@ -234,7 +240,7 @@ static void stream_message(struct oc_call *call, struct oc_span message) {
         return;
     }
     oc_buf_init(&answer, OC_REFLECTION_ANSWER_MAX);
-    int r = oc_reflection_answer(message, oc_svc_worker_of(call)->svc->cluster, &answer);
+    int r = oc_reflection_answer(&oc_call_worker(call)->s->cfg.reflection, message, &answer);
     if (r == 0) {
         op->full = !oc_call_send_copy(call, oc_buf_span(&answer));
     } else if (r == OC_E_INVALID) {
@@ -267,16 +273,13 @@ static void stream_closed(struct oc_call *call, int code) {
     (void)code; /* whatever ended it */
     if (op != NULL) {
         oc_list_remove(&op->link);
-        oc_svc_worker_of(call)->reflection_count--;
+        oc_call_worker(call)->reflection_count--;
         free(op);
     }
 }
 
 /* A stop waits for calls, and these would not end by themselves. */
-void oc_svc_reflection_turn(struct oc_svc_worker *w) {
-    if (oc_list_empty(&w->reflections) || oc_svc_get_phase(w->svc) != OC_SVC_DRAINING) {
-        return;
-    }
+void server_reflection_drain(struct oc_rpc_worker *w) {
     while (!oc_list_empty(&w->reflections)) {
         stream_end(first_stream(w), OC_E_UNAVAILABLE, "the server is shutting down");
     }

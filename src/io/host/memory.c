@@ -1,12 +1,10 @@
 /* Memory limits of both cgroup versions. */
-#include "object/memory.h"
+#include "io/host/memory.h"
 
 #include <stdio.h>
 #include <unistd.h>
 
-#include "object/cgroup.h"
-#include "ocache_node.h"
-#include "store/objects.h"
+#include "io/host/cgroup.h"
 
 /* Version 1 says "no limit" by a number that no machine has. */
 #define NO_LIMIT (UINT64_C(1) << 60)
@@ -30,15 +28,4 @@ uint64_t oc_memory_usable(void) {
     uint64_t limit = oc_memory_limit(OC_CGROUP_MEMBERSHIP, OC_CGROUP_ROOT);
 
     return limit != 0 && (machine == 0 || limit < machine) ? limit : machine;
-}
-
-uint64_t oc_memory_for_values(uint64_t configured) {
-    uint64_t quarter = oc_memory_usable() / 4;
-
-    if (configured != OCACHE_MEMORY_AUTO) {
-        return configured;
-    }
-    return quarter < OC_OBJECTS_MEMORY_MIN   ? 0
-           : quarter < OC_OBJECTS_MEMORY_MAX ? quarter
-                                             : OC_OBJECTS_MEMORY_MAX;
 }

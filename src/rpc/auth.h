@@ -1,7 +1,7 @@
 /* Bearer tokens: who may use the node. A file holds the valid ones, one a line; it is read at the
  * start and again when asked for. */
-#ifndef OC_OBJECT_AUTH_H
-#define OC_OBJECT_AUTH_H
+#ifndef OC_RPC_AUTH_H
+#define OC_RPC_AUTH_H
 
 #include <stdbool.h>
 #include <stdint.h>

@@ -1,6 +1,6 @@
 /* How many CPUs this process may use: the least of its affinity mask and its cgroup's CPU quota. */
-#ifndef OC_OBJECT_CPUS_H
-#define OC_OBJECT_CPUS_H
+#ifndef OC_IO_HOST_CPUS_H
+#define OC_IO_HOST_CPUS_H
 
 /* At least 1. A quota is rounded up. */
 unsigned oc_cpus_usable(void);

@@ -1,7 +1,7 @@
 /* gRPC server reflection (grpc.reflection.v1 and v1alpha), from the descriptors that the build put
  * into the program. What tools like grpcurl ask before they can call anything by name. */
-#ifndef OC_OBJECT_REFLECTION_H
-#define OC_OBJECT_REFLECTION_H
+#ifndef OC_RPC_REFLECTION_H
+#define OC_RPC_REFLECTION_H
 
 #include "base/mem.h"
 #include "base/span.h"
@@ -12,12 +12,13 @@
 #define OC_REFLECTION_MESSAGES    1000u               /* requests of one stream */
 #define OC_REFLECTION_STREAMS     64u /* of one worker; a further one ends the oldest */
 
+/* Append to the method table, and set oc_rpc_config.reflection. */
 extern const struct oc_method oc_reflection_methods[2];
 
-/* What only a node of a cluster serves is listed if `in_cluster`, and described always.
- * One ServerReflectionRequest, encoded, becomes one ServerReflectionResponse behind what `ret`
+/* One ServerReflectionRequest, encoded, becomes one ServerReflectionResponse behind what `ret`
  * holds. What is not known is an answer too. OC_E_INVALID: malformed; OC_E_EXHAUSTED: no memory or
  * beyond ret's bound. Pure. */
-int oc_reflection_answer(struct oc_span request, bool in_cluster, struct oc_buf *ret);
+int oc_reflection_answer(const struct oc_reflection *what, struct oc_span request,
+                         struct oc_buf *ret);
 
 #endif

@@ -1,8 +1,8 @@
 /* Looking things up in a google.protobuf.FileDescriptorSet as protoc wrote it, in place. The set is
  * our own, so what does not parse is as good as not there. Pure.
  * Field numbers: https://github.com/protocolbuffers/protobuf, descriptor.proto. */
-#ifndef OC_OBJECT_REFLECTION_SET_H
-#define OC_OBJECT_REFLECTION_SET_H
+#ifndef OC_RPC_REFLECTION_SET_H
+#define OC_RPC_REFLECTION_SET_H
 
 #include <stdbool.h>
 

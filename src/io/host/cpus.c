@@ -1,12 +1,12 @@
 /* CPU quotas of both cgroup versions. */
-#include "object/cpus.h"
+#include "io/host/cpus.h"
 
 #include <inttypes.h>
 #include <sched.h>
 #include <stdint.h>
 #include <stdio.h>
 
-#include "object/cgroup.h"
+#include "io/host/cgroup.h"
 
 static unsigned ceil_cpus(uint64_t quota_us, uint64_t period_us) {
     if (period_us == 0 || quota_us == 0) {

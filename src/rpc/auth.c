@@ -1,5 +1,5 @@
 /* The tokens are held as one block; readers share a lock that only a reload takes alone. */
-#include "object/auth.h"
+#include "rpc/auth.h"
 
 #include <errno.h>
 #include <fcntl.h>

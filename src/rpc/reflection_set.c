@@ -1,5 +1,5 @@
 /* Lookups walk the whole set: it has a few kilobytes, and who asks is a person with a tool. */
-#include "object/reflection_set.h"
+#include "rpc/reflection_set.h"
 
 #define NESTING_MAX 8u /* of messages in messages; ours have none */
 

@@ -1,8 +1,8 @@
 /* Limits of the process's control group, of both versions. In a container the own group usually is
  * mounted at the root, outside one it lies at the path that /proc/self/cgroup names; every level
  * from there up may limit. */
-#ifndef OC_OBJECT_CGROUP_H
-#define OC_OBJECT_CGROUP_H
+#ifndef OC_IO_HOST_CGROUP_H
+#define OC_IO_HOST_CGROUP_H
 
 #include <stdbool.h>
 #include <stdint.h>

@@ -1,6 +1,6 @@
 /* What the kernel says about this process. */
-#ifndef OC_OBJECT_PROCESS_H
-#define OC_OBJECT_PROCESS_H
+#ifndef OC_IO_HOST_PROCESS_H
+#define OC_IO_HOST_PROCESS_H
 
 #include <stdint.h>
 

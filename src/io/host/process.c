@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "object/process.h"
+#include "io/host/process.h"
 
 static size_t read_file(const char *path, char *dst, size_t cap) {
     FILE *f = fopen(path, "re");

@@ -1,0 +1,7 @@
+server_lib = static_library('oc_server', files('daemon.c', 'metrics.c', 'workers.c'),
+  link_whole: static_library('oc_build_info', files('build_info.c'),
+    include_directories: inc, implicit_include_directories: false,
+    c_args: [conf_args, '-DOC_COMMIT="@0@"'.format(git_commit)]),
+  include_directories: inc, implicit_include_directories: false,
+  dependencies: [base_dep, io_dep, rpc_dep, thread_dep])
+server_dep = declare_dependency(link_with: server_lib, dependencies: [base_dep, io_dep, rpc_dep, thread_dep])

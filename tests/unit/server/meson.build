@@ -1,0 +1,3 @@
+exe = executable('test_server_workers', files('test_workers.c'), include_directories: inc,
+  implicit_include_directories: false, dependencies: [server_dep, cmocka_dep])
+test('server workers', exe, suite: ['unit', 'server'], timeout: 120)
