@@ -1,0 +1,187 @@
+/* Values are written with printf, which cannot fail: labels and endpoints need no JSON escapes.
+ * They are read with jansson. */
+#include "core/member/record.h"
+
+#include <arpa/inet.h>
+#include <inttypes.h>
+#include <jansson.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "base/check.h"
+#include "base/parse.h"
+
+#define FORMAT_VERSION    1
+#define PLACEMENT_VERSION 1
+
+static const char hex_digits[] = "0123456789abcdef";
+
+__attribute__((format(printf, 2, 3))) static void append(struct oc_kv_value *v, const char *fmt,
+                                                         ...) {
+    size_t room = sizeof v->text - v->len;
+    va_list args;
+
+    va_start(args, fmt);
+    int len = vsnprintf(v->text + v->len, room, fmt, args);
+    va_end(args);
+    OC_CHECK(len >= 0 && (size_t)len < room);
+    v->len += (size_t)len;
+}
+
+static void begin_object(struct oc_kv_value *v, unsigned version, uint64_t features) {
+    v->len = 0;
+    append(v, "{\"version\":%u,\"features\":%" PRId64, version, (int64_t)features);
+}
+
+/* On success, the caller owns *ret. */
+static int load_object(struct oc_span value, json_int_t version, json_t **ret) {
+    if (value.len == 0 || value.len > OC_KV_VALUE_MAX) {
+        return OC_E_INVALID;
+    }
+    json_auto_t *root = json_loadb((const char *)value.p, value.len, JSON_REJECT_DUPLICATES, NULL);
+    const json_t *found = json_object_get(root, "version");
+
+    if (!json_is_integer(found)) {
+        return OC_E_INVALID;
+    }
+    if (json_integer_value(found) != version) {
+        return OC_E_UNIMPLEMENTED;
+    }
+    *ret = OC_TAKE(root);
+    return 0;
+}
+
+bool oc_kv_endpoint_valid(const char *text) {
+    static const uint8_t unspecified[16];
+    const char *colon = strrchr(text, ':');
+    char ip[OC_KV_ENDPOINT_MAX + 1] = "";
+    uint8_t addr[16] = {0};
+    uint64_t port;
+
+    if (colon == NULL || strlen(text) > OC_KV_ENDPOINT_MAX) {
+        return false;
+    }
+    struct oc_span digits = oc_span_str(colon + 1);
+    if (digits.len > 5 || strspn(colon + 1, "0123456789") != digits.len ||
+        oc_parse_uint64(digits, &port) != 0 || port == 0 || port > UINT16_MAX) {
+        return false;
+    }
+    size_t len = (size_t)(colon - text);
+    bool v6 = len > 2 && text[0] == '[' && text[len - 1] == ']';
+
+    memcpy(ip, v6 ? text + 1 : text, v6 ? len - 2 : len);
+    return inet_pton(v6 ? AF_INET6 : AF_INET, ip, addr) == 1 &&
+           memcmp(addr, unspecified, sizeof addr) != 0;
+}
+
+static bool parse_incarnation(const char *text, struct oc_kv_uuid *ret) {
+    uint8_t bytes[sizeof *ret] = {0};
+    size_t len = strlen(text);
+
+    if (len != 2 * sizeof bytes || strspn(text, hex_digits) != len) {
+        return false;
+    }
+    for (size_t i = 0; i < len; i++) {
+        bytes[i / 2] = (uint8_t)(bytes[i / 2] * 16 + (strchr(hex_digits, text[i]) - hex_digits));
+    }
+    return oc_kv_uuid_parse(oc_span(bytes, sizeof bytes), ret);
+}
+
+void oc_kv_member_encode(const struct oc_kv_member *member, struct oc_kv_value *ret) {
+    begin_object(ret, OC_KV_PEER_VERSION, member->features);
+    append(ret, ",\"node_id\":\"%s\",\"epoch\":%" PRIu64, member->node_id, member->epoch);
+    append(ret, ",\"owner\":{\"endpoint\":\"%s\",\"incarnation\":\"", member->endpoint);
+    for (size_t i = 0; i < sizeof member->incarnation.bytes; i++) {
+        append(ret, "%02x", member->incarnation.bytes[i]);
+    }
+    append(ret, "\"}}");
+}
+
+int oc_kv_member_decode(struct oc_span value, struct oc_kv_member *ret) {
+    json_auto_t *root = NULL;
+    struct oc_kv_member member = {0};
+    const char *node_id;
+    const char *endpoint;
+    const char *incarnation;
+    json_int_t epoch;
+    json_int_t features = 0;
+    int rv = load_object(value, OC_KV_PEER_VERSION, &root);
+
+    if (rv != 0) {
+        return rv;
+    }
+    if (json_unpack(root, "{s?I s:s s:I s:{s:s s:s}}", "features", &features, "node_id", &node_id,
+                    "epoch", &epoch, "owner", "endpoint", &endpoint, "incarnation",
+                    &incarnation) != 0 ||
+        epoch < 1 || !oc_kv_label_valid(node_id) || !oc_kv_endpoint_valid(endpoint) ||
+        !parse_incarnation(incarnation, &member.incarnation)) {
+        return OC_E_INVALID;
+    }
+    memcpy(member.node_id, node_id, strlen(node_id) + 1);
+    memcpy(member.endpoint, endpoint, strlen(endpoint) + 1);
+    member.epoch = (uint64_t)epoch;
+    member.features = (uint64_t)features;
+    *ret = member;
+    return 0;
+}
+
+void oc_kv_format_encode(struct oc_kv_value *ret) {
+    begin_object(ret, FORMAT_VERSION, 0);
+    append(ret, "}");
+}
+
+bool oc_kv_format_supported(struct oc_span value) {
+    json_auto_t *root = NULL;
+
+    return load_object(value, FORMAT_VERSION, &root) == 0;
+}
+
+void oc_kv_placement_encode(const char *const *nodes, size_t count, struct oc_kv_value *ret) {
+    begin_object(ret, PLACEMENT_VERSION, 0);
+    append(ret, ",\"nodes\":[");
+    for (size_t i = 0; i < count; i++) {
+        append(ret, "%s\"%s\"", i > 0 ? "," : "", nodes[i]);
+    }
+    append(ret, "]}");
+}
+
+static bool array_has(const json_t *array, const char *text) {
+    for (size_t i = 0; i < json_array_size(array); i++) {
+        const char *item = json_string_value(json_array_get(array, i));
+
+        if (item != NULL && strcmp(item, text) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool oc_kv_placement_matches(struct oc_span value, const char *const *nodes, size_t count) {
+    json_auto_t *root = NULL;
+
+    if (load_object(value, PLACEMENT_VERSION, &root) != 0) {
+        return false;
+    }
+    const json_t *stored = json_object_get(root, "nodes");
+    for (size_t i = 0; i < count; i++) {
+        if (!array_has(stored, nodes[i])) {
+            return false;
+        }
+    }
+    return json_array_size(stored) == count;
+}
+
+void oc_kv_epoch_encode(uint64_t epoch, struct oc_kv_value *ret) {
+    ret->len = 0;
+    append(ret, "%" PRIu64, epoch);
+}
+
+bool oc_kv_epoch_decode(struct oc_span value, uint64_t *ret) {
+    uint64_t epoch;
+
+    if (oc_parse_uint64(value, &epoch) != 0 || epoch >= OC_KV_EPOCH_MAX) {
+        return false;
+    }
+    *ret = epoch;
+    return true;
+}

@@ -1,0 +1,278 @@
+/* Runs the membership machine of core/member against etcd, and logs and exports what it does. */
+#include "kv/cluster/members.h"
+
+#include <stdlib.h>
+
+#include "base/check.h"
+#include "base/log.h"
+#include "base/metrics.h"
+#include "core/member/machine.h"
+#include "etcd/client.h"
+
+#define LOG_REPEAT_NS (30 * OC_NS_PER_S)
+
+static const char *const fence_names[OC_KV_FENCE_COUNT] = {
+    [OC_KV_FENCE_STALLED] = "stalled",
+    [OC_KV_FENCE_LEASE_LOST] = "lease_lost",
+    [OC_KV_FENCE_KEY_CHANGED] = "key_changed",
+    [OC_KV_FENCE_ETCD_REPLACED] = "etcd_replaced",
+    [OC_KV_FENCE_CONFIGURATION] = "configuration",
+};
+static const struct oc_metric_label by_fence = {"reason", fence_names, OC_KV_FENCE_COUNT};
+static const char *const skip_names[] = {"malformed", "unsupported_version"};
+static const struct oc_metric_label by_skip = {"reason", skip_names, OC_ARRAY_LEN(skip_names)};
+
+#define MEMBERS_METRICS(X)                                                                         \
+    X(GAUGE, ADMITTING, "orbitkv_membership_admitting", "1 while new remote work is allowed.")     \
+    X(GAUGE, MEMBERS, "orbitkv_membership_members", "Members in the last complete view.")          \
+    X(GAUGE, EPOCH, "orbitkv_membership_epoch", "Epoch of the current or last registration.")      \
+    X(COUNTER, REGISTRATIONS, "orbitkv_membership_registrations_total", "Registrations in etcd.")  \
+    X(COUNTER, KEEP_ALIVES, "orbitkv_membership_keepalives_total", "Lease renewals.")              \
+    X(COUNTER, FENCES, "orbitkv_membership_fences_total", "Registrations that were lost.",         \
+      .labels = {&by_fence})                                                                       \
+    X(COUNTER, SNAPSHOTS, "orbitkv_membership_snapshots_total", "Complete member snapshots.")      \
+    X(COUNTER, COMPACTIONS, "orbitkv_membership_compactions_total",                                \
+      "Snapshots and Watches that were restarted because their revision was compacted.")           \
+    X(COUNTER, OVERFLOWS, "orbitkv_membership_overflows_total",                                    \
+      "Times that the view exceeded 4096 members.")                                                \
+    X(COUNTER, SKIPPED, "orbitkv_membership_skipped_records_total",                                \
+      "Member records left out of the view, counted each time they are read.",                     \
+      .labels = {&by_skip})                                                                        \
+    X(COUNTER, ETCD_ERRORS, "orbitkv_membership_etcd_errors_total", "Failed etcd calls.")
+
+#define METRIC_ID(kind, id, ...) M_##id,
+enum { MEMBERS_METRICS(METRIC_ID) };
+static const struct oc_metric metric_table[] = {MEMBERS_METRICS(OC_METRIC_ROW)};
+
+struct oc_kv_members {
+    struct oc_kv_members_config cfg;
+    struct oc_kv_membership machine;
+    struct oc_etcd *etcd;
+    struct oc_timer timer;
+    struct oc_metrics *metrics;
+    struct {
+        uint64_t hash, until_ns;
+    } logged[16];
+    size_t logged_next;
+    void (*stopped)(void *arg); /* set by oc_kv_members_stop */
+    void *stopped_arg;
+};
+
+/* Retries repeat the same few messages. Each is logged once in LOG_REPEAT_NS. */
+static bool is_news(struct oc_kv_members *m, const char *subject, struct oc_span text) {
+    uint64_t hash = oc_hash_seeded(text, oc_hash_key(oc_span_str(subject)));
+    uint64_t now_ns = oc_mono_ns();
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(m->logged); i++) {
+        if (m->logged[i].hash == hash && now_ns < m->logged[i].until_ns) {
+            return false;
+        }
+    }
+    size_t slot = m->logged_next++ % OC_ARRAY_LEN(m->logged);
+    m->logged[slot].hash = hash;
+    m->logged[slot].until_ns = now_ns + LOG_REPEAT_NS;
+    return true;
+}
+
+static void log_effects(struct oc_kv_members *m, const struct oc_kv_membership_effects *fx) {
+    const struct oc_kv_member *self = &m->machine.self;
+
+    if (fx->registered) {
+        memset(m->logged, 0, sizeof m->logged);
+        oc_log(OC_LOG_INFO, "registered in etcd", OC_F_STR("cluster", m->cfg.cluster_name),
+               OC_F_STR("node_id", self->node_id), OC_F_U64("epoch", self->epoch));
+    }
+    if (fx->notice.code == 0 || fx->failed) {
+        return; /* the owner reports a failure */
+    }
+    if (m->machine.phase == OC_KV_PHASE_FENCED) {
+        oc_log(OC_LOG_ERROR, "membership fenced permanently; only local caching continues",
+               OC_F_STR("cause", fx->notice.msg));
+    } else if (is_news(m, "", oc_span_str(fx->notice.msg))) {
+        oc_log_limited(OC_LOG_WARN, "membership problem", OC_F_STR("cause", fx->notice.msg));
+    }
+}
+
+static void set_timer(struct oc_kv_members *m, uint64_t wake_ns) {
+    uint64_t now_ns = oc_mono_ns();
+    uint64_t wait_ms = wake_ns > now_ns ? (wake_ns - now_ns) / OC_NS_PER_MS + 1 : 0;
+
+    if (wake_ns == UINT64_MAX) {
+        oc_timer_stop(&m->timer);
+    } else {
+        /* Without memory the timer is lost, but admission still ends on time. */
+        (void)OC_COUNT(oc_timer_start(&m->timer, wait_ms, 0) == 0);
+    }
+}
+
+static enum oc_kv_membership_event event_of(enum oc_etcd_method method) {
+    return method == OC_ETCD_WATCH ? OC_KV_MEMBERSHIP_WATCH : OC_KV_MEMBERSHIP_REPLY;
+}
+
+/* Returns an error if the step's request could not be sent. */
+static int step(struct oc_kv_members *m, enum oc_kv_membership_event event,
+                const struct oc_etcd_reply *reply, struct oc_kv_membership_effects *fx) {
+    oc_kv_membership_step(&m->machine, event, reply, oc_mono_ns(), fx);
+    log_effects(m, fx);
+    set_timer(m, fx->wake_ns);
+    if (fx->cancel_request) {
+        oc_etcd_cancel(m->etcd, OC_ETCD_SLOT_REQUEST);
+    }
+    if (fx->cancel_watch) {
+        oc_etcd_cancel(m->etcd, OC_ETCD_SLOT_WATCH);
+    }
+    if (fx->stopped) {
+        oc_etcd_free(OC_TAKE(m->etcd), m->stopped, m->stopped_arg);
+    }
+    return fx->send ? oc_etcd_send(m->etcd, &fx->request) : 0;
+}
+
+static void run(struct oc_kv_members *m, enum oc_kv_membership_event event,
+                const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership_effects fx;
+    struct oc_etcd_reply unsent = {.code = step(m, event, reply, &fx)};
+    struct oc_error failure = fx.failed ? fx.notice : (struct oc_error){0};
+    bool changed = fx.changed;
+
+    while (unsent.code != 0) { /* ends, because the machine backs off */
+        unsent.code = step(m, event_of(fx.request.method), &unsent, &fx);
+        changed |= fx.changed;
+    }
+    /* The callbacks come last, because they may call oc_kv_members_stop. */
+    if (changed && m->stopped == NULL) {
+        m->cfg.changed(m->cfg.arg);
+    }
+    if (failure.code != 0 && m->stopped == NULL) {
+        m->cfg.failed(m->cfg.arg, &failure);
+    }
+}
+
+static void on_timer(struct oc_timer *timer) {
+    run(OC_CONTAINER(timer, struct oc_kv_members, timer), OC_KV_MEMBERSHIP_TIMER, NULL);
+}
+
+static void on_reply(void *arg, enum oc_etcd_method method, const char *addr,
+                     const struct oc_etcd_reply *reply) {
+    struct oc_kv_members *m = arg;
+    bool already_revoked = method == OC_ETCD_REVOKE && reply->code == OC_E_NOT_FOUND;
+
+    if (reply->code != 0 && !already_revoked) {
+        oc_metrics_inc(m->metrics, M_ETCD_ERRORS, 0);
+        if (is_news(m, addr, reply->cause)) {
+            oc_log_limited(OC_LOG_WARN, "etcd call failed; retrying", OC_F_STR("endpoint", addr),
+                           OC_F_CODE("code", reply->code), OC_F_SPAN("cause", reply->cause));
+        }
+    }
+    run(m, event_of(method), reply);
+}
+
+static void set_metric(struct oc_metrics *metrics, unsigned id, unsigned label, uint64_t value) {
+    oc_metrics_set(metrics, id, oc_metrics_series(metrics, id, label, 0, 0), (int64_t)value);
+}
+
+int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out) {
+    const struct oc_kv_membership_stats *stats = &m->machine.stats;
+
+    set_metric(m->metrics, M_ADMITTING, 0, oc_kv_members_admits(m));
+    set_metric(m->metrics, M_MEMBERS, 0, m->machine.view.by_node.count);
+    set_metric(m->metrics, M_EPOCH, 0, m->machine.self.epoch);
+    set_metric(m->metrics, M_REGISTRATIONS, 0, stats->registrations);
+    set_metric(m->metrics, M_KEEP_ALIVES, 0, stats->keep_alives);
+    set_metric(m->metrics, M_SNAPSHOTS, 0, stats->snapshots);
+    set_metric(m->metrics, M_COMPACTIONS, 0, stats->compactions);
+    set_metric(m->metrics, M_OVERFLOWS, 0, stats->overflows);
+    set_metric(m->metrics, M_SKIPPED, 0, stats->malformed_records);
+    set_metric(m->metrics, M_SKIPPED, 1, stats->unsupported_records);
+    for (unsigned why = 0; why < OC_KV_FENCE_COUNT; why++) {
+        set_metric(m->metrics, M_FENCES, why, stats->fences[why]);
+    }
+    return oc_metrics_write(m->metrics, out);
+}
+
+static int init_machine(struct oc_kv_members *m, struct oc_error *err) {
+    struct oc_kv_membership_config cfg = {.cluster_name = m->cfg.cluster_name,
+                                          .node_id = m->cfg.node_id,
+                                          .endpoint = m->cfg.endpoint,
+                                          .catalog_nodes = m->cfg.catalog_nodes,
+                                          .catalog_node_count = m->cfg.catalog_node_count,
+                                          .ttl_s = m->cfg.ttl_s};
+
+    /* An incarnation has 128 bits, so one 64-bit seed is not enough. */
+    for (size_t i = 0; i < OC_ARRAY_LEN(cfg.rng.s); i++) {
+        cfg.rng.s[i] = oc_random_seed();
+    }
+    return oc_kv_membership_init(&m->machine, &cfg, err);
+}
+
+int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_members **ret,
+                      struct oc_error *err) {
+    struct oc_kv_members *m = calloc(1, sizeof *m);
+
+    if (m == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
+    const struct oc_etcd_config etcd = {.loop = cfg->loop,
+                                        .endpoints = cfg->etcd_endpoints,
+                                        .endpoint_count = cfg->etcd_endpoint_count,
+                                        .reply = on_reply,
+                                        .arg = m};
+    m->cfg = *cfg;
+    oc_timer_init(&m->timer, cfg->loop, on_timer);
+
+    int rv = init_machine(m, err);
+    if (rv == 0 && (oc_metrics_new(metric_table, OC_ARRAY_LEN(metric_table), &m->metrics) != 0 ||
+                    oc_timer_start(&m->timer, 0, 0) != 0)) {
+        rv = oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
+    if (rv == 0) {
+        rv = oc_etcd_new(&etcd, &m->etcd, err);
+    }
+    if (rv != 0) {
+        oc_kv_members_free(m);
+        return rv;
+    }
+    *ret = m;
+    return 0;
+}
+
+void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg) {
+    OC_CHECK(m->stopped == NULL && stopped != NULL);
+    m->stopped = stopped;
+    m->stopped_arg = arg;
+    run(m, OC_KV_MEMBERSHIP_STOP, NULL);
+}
+
+void oc_kv_members_free(struct oc_kv_members *m) {
+    if (m == NULL) {
+        return;
+    }
+    OC_CHECK(m->etcd == NULL);
+    oc_timer_done(&m->timer);
+    if (m->metrics != NULL) {
+        oc_metrics_free(m->metrics);
+    }
+    oc_kv_membership_done(&m->machine);
+    free(m);
+}
+
+bool oc_kv_members_admits(const struct oc_kv_members *m) {
+    return oc_kv_members_problem(m) == NULL;
+}
+
+const char *oc_kv_members_problem(const struct oc_kv_members *m) {
+    return oc_kv_membership_problem(&m->machine, oc_mono_ns());
+}
+
+const struct oc_kv_member *oc_kv_members_self(const struct oc_kv_members *m) {
+    return &m->machine.self;
+}
+
+const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
+                                                 const char *node_id) {
+    return oc_kv_member_view_by_node(&m->machine.view, oc_span_str(node_id));
+}
+
+const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_members *m,
+                                                        const struct oc_kv_uuid *incarnation) {
+    return oc_kv_member_view_by_incarnation(&m->machine.view, incarnation);
+}
