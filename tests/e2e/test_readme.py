@@ -67,9 +67,9 @@ def test_commands_of_the_documents(place, new_node, membership):
                 assert option in usage, command
         elif words[0] == "./check":
             options = re.findall(r"--[a-z-]+", shell("./check --help", place, env))
-            assert all(w in stages + options for w in words[1:]), command
+            assert all(w in stages + options + ["kv", "object"] for w in words[1:]), command
         elif words[0] in ("./quickstart", "tools/deps"):
-            assert all(w in ("stop", "--cluster", "build", "test", "browser") for w in words[1:]), command
+            assert all(w in ("stop", "--cluster", "build", "test", "browser", "etcd", "--llm") for w in words[1:]), command
             shell(f"test -x {words[0]} && bash -n {words[0]}", place, env)
         elif words[0] in ("meson", "ninja"):
             pass  # building and installing: what test_install.py does

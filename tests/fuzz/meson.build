@@ -15,6 +15,7 @@ foreach t : fuzz_targets
       c_args: ['-fsanitize=fuzzer'], link_args: ['-fsanitize=fuzzer'])
   else
     exe = executable('fuzz_' + t[0], [t[1], files('replay.c')], dependencies: t[2], include_directories: inc)
-    test('fuzz corpus ' + t[0], exe, args: [meson.current_source_dir() / 'corpus' / t[0]], suite: 'unit')
+    test('fuzz corpus ' + t[0], exe, args: [meson.current_source_dir() / 'corpus' / t[0]],
+      suite: t[0].startswith('kv_') ? ['unit', 'kv'] : 'unit')
   endif
 endforeach
