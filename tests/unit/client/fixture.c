@@ -91,6 +91,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     c->unprocessed = oc_client_call_unprocessed(call);
     (void)snprintf(c->message, sizeof c->message, "%.*s", (int)message.len,
                    (const char *)message.p);
+    if (c->fx->ch != NULL) {
+        c->channel_state = oc_channel_state(c->fx->ch);
+    }
     c->call = NULL;
     unlock_call(c);
 }
@@ -230,6 +233,8 @@ struct starting {
     bool pieces, end;
     const struct oc_metadata *md;
     size_t md_count;
+    void (*then)(void *arg);
+    void *then_arg;
     int rv;
 };
 
@@ -247,6 +252,9 @@ static void do_start(void *arg) {
     }
     if (s->end) {
         oc_client_call_half_close(s->c->call);
+    }
+    if (s->then != NULL) {
+        s->then(s->then_arg);
     }
 }
 
@@ -276,6 +284,12 @@ int fx_call_open(struct fx *fx, struct fx_call *c, uint64_t deadline_ms,
         .fx = fx, .c = c, .deadline_ms = deadline_ms, .md = md, .md_count = md_count};
 
     return start(&s);
+}
+
+void fx_call_open_and(struct fx *fx, struct fx_call *c, void (*fn)(void *arg), void *arg) {
+    struct starting s = {.fx = fx, .c = c, .then = fn, .then_arg = arg};
+
+    assert_int_equal(start(&s), 0);
 }
 
 static void do_cancel(void *arg) {

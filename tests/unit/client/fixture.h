@@ -35,6 +35,8 @@ struct fx_call {
     int code;
     char message[512];
     bool unprocessed;
+    /* When `closed` came. Ask fx_state only for a state that no timer ends. */
+    enum oc_channel_state channel_state;
     char header[64]; /* the value of x-answer */
     bool consume;    /* pieces: at once */
     void (*on_message)(struct fx_call *c);
@@ -62,9 +64,12 @@ void fx_do(struct fx *fx, void (*fn)(void *arg), void *arg);
 void fx_call_start(struct fx *fx, struct fx_call *c, uint64_t deadline_ms, const char *message);
 /* The same with pieces instead of whole messages. */
 void fx_call_start_pieces(struct fx *fx, struct fx_call *c);
-/* Open, nothing sent; returns oc_client_call_new's code. */
+/* Open, nothing sent; returns oc_client_call_new's code. The server may end the call at any time
+ * afterwards, and c->call is then NULL. */
 int fx_call_open(struct fx *fx, struct fx_call *c, uint64_t deadline_ms,
                  const struct oc_metadata *md, size_t md_count);
+/* Open, and run fn(arg) before the loop goes on: the server cannot end the call in between. */
+void fx_call_open_and(struct fx *fx, struct fx_call *c, void (*fn)(void *arg), void *arg);
 void fx_cancel(struct fx_call *c);
 enum oc_channel_state fx_state(struct fx *fx);
 

@@ -48,7 +48,7 @@ static void *raw_main(void *arg) {
     return NULL;
 }
 
-static int listen_on(uint16_t port, uint16_t *ret) {
+static int bind_to(uint16_t port, uint16_t *ret) {
     struct sockaddr_in sa = {.sin_family = AF_INET, .sin_port = htons(port)};
     socklen_t len = sizeof sa;
     int one = 1;
@@ -56,7 +56,7 @@ static int listen_on(uint16_t port, uint16_t *ret) {
 
     sa.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &one, sizeof one);
-    if (fd < 0 || bind(fd, (struct sockaddr *)&sa, sizeof sa) != 0 || listen(fd, 64) != 0 ||
+    if (fd < 0 || bind(fd, (struct sockaddr *)&sa, sizeof sa) != 0 ||
         getsockname(fd, (struct sockaddr *)&sa, &len) != 0) {
         perror("raw server");
         abort();
@@ -71,7 +71,11 @@ struct raw *raw_start(raw_script script, void *arg, uint16_t port) {
     r->script = script;
     r->arg = arg;
     r->fd = -1;
-    r->listener = listen_on(port, &r->port);
+    r->listener = bind_to(port, &r->port);
+    if (listen(r->listener, 64) != 0) {
+        perror("raw server");
+        abort();
+    }
     (void)snprintf(r->addr, sizeof r->addr, "127.0.0.1:%u", r->port);
     if (pthread_create(&r->thread, NULL, raw_main, r) != 0) {
         abort();
@@ -120,10 +124,18 @@ bool raw_stop(struct raw *r) {
     return ok;
 }
 
+void raw_abandon(struct raw *r) {
+    (void)shutdown(r->listener, SHUT_RDWR); /* ends raw_accept */
+    raw_wait(r);
+    r->finished = true;
+    r->bad_line = 0;
+    (void)raw_stop(r);
+}
+
 uint16_t raw_dead_port(void) {
     uint16_t port;
 
-    close(listen_on(0, &port));
+    (void)bind_to(0, &port); /* stays open until the program ends */
     return port;
 }
 

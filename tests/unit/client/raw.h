@@ -25,8 +25,11 @@ const char *raw_addr(const struct raw *r);
 uint16_t raw_port(const struct raw *r);
 /* Joins and frees. False: the script did not go as planned; says at which line. */
 bool raw_stop(struct raw *r);
+/* raw_stop for a script that a client's time limit may have cut short at any point, even before it
+ * connected. The client must be gone. */
+void raw_abandon(struct raw *r);
 void raw_wait(struct raw *r); /* until the script is over */
-/* A port that nobody listens on (it was bound a moment ago). */
+/* A port that nobody listens on, and that no other program is given. raw_start may use it. */
 uint16_t raw_dead_port(void);
 
 /* ---- for scripts ---- */

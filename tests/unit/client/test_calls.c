@@ -518,13 +518,19 @@ static void test_metadata_is_bounded(void **state) {
 
 /* ---- deadlines and cancelling ---- */
 
+/* `arg`: answer one call first. */
 static bool never_answer(struct raw *r, void *arg) {
     struct raw_in in;
     uint32_t stream;
 
-    (void)arg;
     RAW(raw_accept(r));
     RAW(raw_greet(r, NULL));
+    if (arg != NULL) {
+        RAW(raw_request(r, &stream));
+        RAW(raw_body(r, stream, NULL, 0, &(size_t){0}));
+        RAW(raw_ok_headers(r, stream));
+        RAW(raw_trailers(r, stream, "0", NULL));
+    }
     RAW(raw_request(r, &stream));
     RAW(raw_expect(r, RAW_RST, &in));
     RAW(in.stream == stream && in.payload[3] == 8 /* CANCEL */);
@@ -532,13 +538,16 @@ static bool never_answer(struct raw *r, void *arg) {
 }
 
 static void test_deadline(void **state) {
-    struct raw *r = raw_start(never_answer, NULL, 0);
-    uint64_t before = oc_clock_now(oc_clock_real()).mono_ns;
+    struct raw *r = raw_start(never_answer, &(bool){true}, 0);
     struct fx fx;
     struct fx_call c;
 
     (void)state;
     fx_open(&fx, raw_addr(r), (struct oc_channel_config){0});
+    /* Connect first, or the deadline could pass before the request is sent. */
+    fx_call_start(&fx, &c, 0, "q");
+    fx_expect(&c, 0, "");
+    uint64_t before = oc_clock_now(oc_clock_real()).mono_ns;
     fx_call_start(&fx, &c, 60, "q");
     fx_expect(&c, OC_E_DEADLINE, "deadline exceeded");
     assert_true(oc_clock_now(oc_clock_real()).mono_ns - before >= 60 * OC_NS_PER_MS);

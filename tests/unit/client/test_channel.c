@@ -45,7 +45,7 @@ static void test_refused_then_back(void **state) {
     assert_true(c.unprocessed);
     assert_false(c.started);
     /* While failing, calls end at once and nothing is dialled. */
-    assert_int_equal(fx_state(&fx), OC_CHANNEL_FAILING);
+    assert_int_equal(c.channel_state, OC_CHANNEL_FAILING);
     fx_call_start(&fx, &c, 0, "q");
     fx_expect(&c, OC_E_UNAVAILABLE, "refused");
     assert_true(c.unprocessed);
@@ -126,7 +126,10 @@ static void test_no_greeting(void **state) {
     (void)state;
     fx_open(&fx, raw_addr(r), (struct oc_channel_config){.connect_timeout_ms = 80});
     fx_call_start(&fx, &c, 0, "q");
-    fx_expect(&c, OC_E_UNAVAILABLE, "no HTTP/2 greeting");
+    fx_expect(&c, OC_E_UNAVAILABLE, "");
+    /* One time limit covers the TCP connection and the greeting. */
+    assert_true(strstr(c.message, "no HTTP/2 greeting") != NULL ||
+                strstr(c.message, "Connection timed out") != NULL);
     assert_true(c.unprocessed);
     assert_true(raw_stop(r));
     fx_close(&fx);
@@ -342,7 +345,7 @@ static void test_goaway_storm(void **state) {
         fx_expect(&c[i], OC_E_UNAVAILABLE, "");
         assert_true(c[i].unprocessed);
         /* Once may be a restart; twice in a row without any response is a failure. */
-        assert_int_equal(fx_state(&fx), i == 0 ? OC_CHANNEL_IDLE : OC_CHANNEL_FAILING);
+        assert_int_equal(c[i].channel_state, i == 0 ? OC_CHANNEL_IDLE : OC_CHANNEL_FAILING);
     }
     assert_true(raw_stop(r));
     assert_int_equal(atomic_load(&dialled), 2);

@@ -96,8 +96,7 @@ static void run_big(struct raw_settings settings, size_t largest) {
     rd.want = big_source.bytes;
     r = raw_start(read_big, &rd, 0);
     fx_open(&fx, raw_addr(r), (struct oc_channel_config){0});
-    assert_int_equal(fx_call_open(&fx, &c, 0, NULL, 0), 0);
-    fx_do(&fx, do_send_big, &big_source);
+    fx_call_open_and(&fx, &c, do_send_big, &big_source);
     assert_true(fx_wait_until(&fx, was_writable, &c));
     fx_do(&fx, do_half_close, &c);
     fx_expect(&c, 0, "");
@@ -190,8 +189,7 @@ static void test_early_refusal_releases_the_bytes(void **state) {
     atomic_store(&bytes_are_gone, false);
     big_source = (struct big_source){.bytes = calloc(1, BIG), .c = &c};
     fx_open(&fx, raw_addr(r), (struct oc_channel_config){0});
-    assert_int_equal(fx_call_open(&fx, &c, 0, NULL, 0), 0);
-    fx_do(&fx, do_send_big, &big_source);
+    fx_call_open_and(&fx, &c, do_send_big, &big_source);
     fx_expect(&c, OC_E_EXHAUSTED, "disk full");
     assert_int_equal(atomic_load(&big_source.released), 8);
     memset(big_source.bytes, 0xff, BIG);

@@ -479,6 +479,8 @@ static void test_list_that_goes_nowhere(void **state) {
 static const struct step hold_get[] = {{.act = HOLD, .path = GET}, {.act = END}};
 
 static void test_stall_and_deadline(void **state) {
+    static const struct step miss_then_hold[] = {
+        {.act = STATUS, .path = GET, .status = "5"}, {.act = HOLD, .path = GET}, {.act = END}};
     struct ocache_options opt = {.deadline_ms = 60};
     struct ocache_error err = {0};
     struct stage st;
@@ -489,12 +491,19 @@ static void test_stall_and_deadline(void **state) {
     stage_open(&st, hold_get, (struct ocache_config){.stall_ms = 60});
     assert_int_equal(do_get(&st, &err), OCACHE_DEADLINE_EXCEEDED);
     assert_non_null(strstr(err.message, "no progress"));
-    stage_close(&st, 1);
-    stage_open(&st, hold_get, (struct ocache_config){0});
+    if (atomic_load(&st.play.holding)) {
+        stage_close(&st, 1);
+    } else { /* it was the connection that took so long */
+        ocache_client_free(st.client);
+        raw_abandon(st.raw);
+    }
+    /* Connect first, or the deadline could pass before the request is sent. */
+    stage_open(&st, miss_then_hold, (struct ocache_config){0});
+    assert_int_equal(do_get(&st, &err), OCACHE_NOT_FOUND);
     assert_int_equal(ocache_get(st.client, "k", 1, &opt, &value, &len, &err),
                      OCACHE_DEADLINE_EXCEEDED);
     assert_non_null(strstr(err.message, "deadline"));
-    stage_close(&st, 1);
+    stage_close(&st, 2);
 }
 
 struct ending {
@@ -745,7 +754,7 @@ static void test_detection_is_bounded(void **state) {
     assert_true(took >= 90 * OC_NS_PER_MS && took < 5 * OC_NS_PER_S);
     assert_int_equal(ocache_client_mode(client), OCACHE_MODE_SIMPLE);
     ocache_client_free(client);
-    assert_true(raw_stop(r));
+    raw_abandon(r);
 }
 
 static void test_texts(void **state) {
