@@ -515,13 +515,13 @@ static void test_endpoint_failover(void **state) {
     for (endpoint_count = 0; endpoint_count < 4; endpoint_count++) {
         endpoints[endpoint_count] = servers[endpoint_count].url;
     }
-    join(a, "a", LONG_TTL_S); /* the first endpoint refuses connections */
-
-    /* A stalled member accepts connections and never answers. */
+    /* The first endpoint refuses connections. The second then stalls: the renewal after 4 s times
+     * out after 7 s, which leaves 5 s to renew through the third. */
+    join(a, "a", 24);
     assert_int_equal(kill(servers[1].pid, SIGSTOP), 0);
+
     struct oc_kv_member member = join(b, "b", LONG_TTL_S);
-    server_kill(&servers[1]);
-    wait_for(sees(a, member) && admits(a));
+    wait_for(sees(a, member) && admits(a) && metric(a, "keepalives_total") > 0);
     assert_int_equal(self(a).epoch, 1);
     stop(b);
     wait_for(!sees(a, member));
