@@ -54,6 +54,7 @@ static struct oc_kv_membership_effects fx;
 static uint64_t now_ns;
 static int64_t granted_lease;
 static char claimed[OC_KV_VALUE_MAX];
+static char claimed_copy[OC_KV_VALUE_MAX]; /* the same, for node "0" */
 
 static struct oc_etcd_kv key_for(char letter) {
     const struct {
@@ -80,6 +81,8 @@ static struct oc_etcd_kv key_for(char letter) {
         {'v', PREFIX "members/b", RECORD(2, "b", 1), 98, 12},
         {'w', PREFIX "members/b", RECORD(1, "c", 1), 98, 12}, /* under the wrong key */
         {'c', PREFIX "members/c", RECORD(1, "c", 1), 97, 6},  /* with b's incarnation */
+        {'z', PREFIX "members/b", RECORD(1, "b", 1), 0, 12},
+        {'0', PREFIX "members/0", claimed_copy, 96, 6},
         {'u', PREFIX "other", "", 0, 6},
     };
     size_t i = 0;
@@ -102,6 +105,8 @@ static void record_claim(const struct oc_etcd_request *r) {
             assert_int_equal(r->puts[i].mod_revision, 0);
             (void)snprintf(claimed, sizeof claimed, "%.*s", (int)r->puts[i].value.len,
                            (const char *)r->puts[i].value.p);
+            memcpy(claimed_copy, claimed, sizeof claimed);
+            strstr(claimed_copy, "\"a\"")[1] = '0';
         }
     }
 }
@@ -334,7 +339,11 @@ static struct script scripts[] = {
       ROW(EVENTS, NOTHING, .keys = "bv", .admits = true, .changed = true, .view = "a",
           .notice = "peer version"),
       ROW(EVENTS, NOTHING, .keys = "bw", .admits = true, .changed = true, .view = "a"),
+      ROW(EVENTS, NOTHING, .keys = "bz", .admits = true, .changed = true, .view = "a"),
       ROW(EVENTS, NOTHING, .keys = "byc", .admits = true, .changed = true, .view = "ac")}},
+    {"a copy of our incarnation does not displace us",
+     JOINED,
+     {LOSE_WATCH, ROW(ANSWER, WATCH, .keys = "f0ap", .changed = true, .view = "a")}},
     {"stop without a lease is immediate",
      FRESH,
      {ROW(WAKE, READ), ROW(STOP, NOTHING, .stopped = true)}},
