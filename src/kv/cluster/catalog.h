@@ -6,9 +6,8 @@
 #define OC_KV_CLUSTER_CATALOG_H
 
 #include "core/block/store.h"
+#include "core/catalog/types.h"
 #include "kv/cluster/calls.h"
-
-#define OC_KV_CANDIDATES_MAX 4u
 
 struct oc_kv_catalog;
 struct oc_kv_locate;
@@ -19,7 +18,7 @@ struct oc_kv_catalog_config {
     struct oc_loop *loop;
     struct oc_kv_members *members;
     struct oc_kv_calls *calls;
-    struct oc_kv_store *store; /* the catalog sets its on_record */
+    struct oc_kv_store *store; /* still empty; the catalog sets its on_record */
     const char *node_id;
     const char *const *catalog_nodes; /* 1 to 16; valid, distinct and sorted */
     size_t catalog_node_count;
@@ -38,12 +37,8 @@ void oc_kv_catalog_free(struct oc_kv_catalog *c); /* after `stopped` */
 extern const struct oc_method oc_kv_catalog_methods[];
 extern const size_t oc_kv_catalog_method_count;
 
-struct oc_kv_candidate {
-    struct oc_kv_uuid owner; /* an incarnation in the current view, never ours */
-    uint64_t sequence;       /* the owner's insertion sequence */
-};
-
-/* Reads the candidate cache. Returns how many candidates it wrote. */
+/* Reads the candidate cache. Returns how many candidates it wrote. Their owners are in the current
+ * view, and none is this manager. */
 size_t oc_kv_catalog_candidates(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                                 struct oc_span hash,
                                 struct oc_kv_candidate ret[OC_KV_CANDIDATES_MAX]);
@@ -68,7 +63,8 @@ void oc_kv_locate_cancel(struct oc_kv_locate *locate);
 
 /* Waits until the hosts show every change that the store has made so far. `fn` is called once: with
  * NULL, or with the cause: OC_E_UNAVAILABLE (we are not registered, or a host that we need is
- * absent) or OC_E_DEADLINE (30 s). OC_E_EXHAUSTED if 64 are waiting. */
+ * absent), OC_E_EXHAUSTED (a host's budget is full) or OC_E_DEADLINE (30 s). It returns
+ * OC_E_EXHAUSTED if 64 are waiting. */
 int oc_kv_catalog_sync(struct oc_kv_catalog *c, void (*fn)(void *arg, const struct oc_error *err),
                        void *arg, struct oc_kv_sync **ret);
 void oc_kv_sync_cancel(struct oc_kv_sync *sync);

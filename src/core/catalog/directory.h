@@ -1,0 +1,67 @@
+/* The shards that one catalog host serves: which owners have which block.
+ *
+ * A snapshot is staged out of sight and replaces the owner's inventory when it commits. Replaced
+ * inventories and those of departed owners vanish at once, and oc_kv_directory_reap frees them in
+ * small steps.
+ *
+ * Each shard has an equal part of the budget. In a full shard, a snapshot takes the room of the
+ * inventory that it will replace. Records that still do not fit are left out and counted in the
+ * acknowledgement, so that the stream goes on and later removals make room. */
+#ifndef OC_CORE_CATALOG_DIRECTORY_H
+#define OC_CORE_CATALOG_DIRECTORY_H
+
+#include "base/map.h"
+#include "base/mem.h"
+#include "core/catalog/table.h"
+
+/* What is charged: a replica with the allocator's header and two buckets in each of its tables,
+ * and the table of one owner in one shard. */
+#define OC_KV_REPLICA_BYTES 96u
+#define OC_KV_VIEW_BYTES    512u
+
+struct oc_kv_shard {
+    struct oc_kv_table keys; /* one replica of each id, hidden ones included */
+    struct oc_list garbage;  /* views to be freed */
+    uint64_t bytes;
+    uint64_t replicas; /* visible */
+    uint64_t refused;  /* records that did not fit */
+};
+
+struct oc_kv_directory {
+    unsigned hosted; /* the set of shards */
+    uint64_t shard_budget_bytes;
+    uint64_t seed;
+    struct oc_kv_shard shards[OC_KV_SHARDS];
+    struct oc_map owners_by_incarnation;
+    struct oc_list owners;
+    struct oc_pool replicas;
+    uint64_t departed_owners, reaped_replicas, reaped_keys;
+};
+
+void oc_kv_directory_init(struct oc_kv_directory *d, unsigned hosted, uint64_t budget_bytes,
+                          uint64_t seed);
+void oc_kv_directory_done(struct oc_kv_directory *d);
+
+/* Applies an update from a member. The last update is acknowledged again without effect. A refused
+ * one changes nothing: OC_E_INVALID if it is malformed, OC_E_ABORTED if it is out of order,
+ * OC_E_EXHAUSTED if there is no memory for a new owner. */
+int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *owner,
+                          const struct oc_kv_update *update, struct oc_kv_ack *ret,
+                          struct oc_error *err);
+
+/* Forgets the owners that are no longer members. */
+void oc_kv_directory_retain(struct oc_kv_directory *d,
+                            bool (*is_member)(void *arg, const struct oc_kv_uuid *owner),
+                            void *arg);
+
+/* Frees up to `steps` replicas that are no longer needed. True if some remain. */
+bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps);
+
+/* Up to four owners of a block, other than the requester. Each requester has its own order of
+ * preference, the same for all blocks and on all hosts: requesters spread over the owners, and the
+ * blocks of one prefix come from the same ones. */
+size_t oc_kv_directory_locate(struct oc_kv_directory *d, uint64_t id,
+                              const struct oc_kv_uuid *requester,
+                              struct oc_kv_candidate ret[OC_KV_CANDIDATES_MAX]);
+
+#endif

@@ -1,0 +1,223 @@
+/* An update holds the oldest entries of the journal. Only if that empties the journal, it also
+ * holds blocks from the scan. Every record is therefore newer than those before it, the host
+ * applies them blindly, and a snapshot equals the store at the moment when its scan ends. */
+#include "core/catalog/publisher.h"
+
+#include <stdlib.h>
+
+#define SCAN_STEPS   2048u        /* blocks visited for one update; other hosts' blocks count too */
+#define BATCH_NS     OC_NS_PER_MS /* between deltas that are not full */
+#define RETRY_MIN_NS (10 * OC_NS_PER_MS)
+#define RETRY_MAX_NS OC_NS_PER_S
+/* While blocks are missing, the host is asked this often whether it has room. */
+#define REPAIR_NS OC_NS_PER_S
+/* Snapshots for missing blocks are also at least so many times their duration apart. */
+#define REPAIR_PAUSE_FACTOR 10u
+
+int oc_kv_publisher_init(struct oc_kv_publisher *p, struct oc_kv_store *store, unsigned shards,
+                         uint64_t journal_bytes, uint64_t seed) {
+    size_t capacity = journal_bytes / sizeof *p->journal;
+
+    OC_CHECK(store->stats.blocks == 0);
+    *p = (struct oc_kv_publisher){.store = store, .shards = shards};
+    p->update.ids = p->ids;
+    p->update.sequences = p->sequences;
+    oc_rng_init(&p->rng, seed);
+    p->journal_capacity = capacity > 0 ? capacity : 1;
+    p->journal = malloc(p->journal_capacity * sizeof *p->journal);
+    return p->journal == NULL ? OC_E_EXHAUSTED : OC_OK;
+}
+
+/* Leaves the present generation. */
+static void abandon(struct oc_kv_publisher *p, enum oc_kv_stream_phase phase) {
+    if (p->phase == OC_KV_STREAM_SNAPSHOT) {
+        oc_kv_scan_end(&p->scan);
+    }
+    p->phase = phase;
+    p->journal_count = 0;
+    p->journal_head = 0;
+}
+
+void oc_kv_publisher_done(struct oc_kv_publisher *p) {
+    oc_kv_publisher_close(p);
+    free(OC_TAKE(p->journal));
+}
+
+void oc_kv_publisher_close(struct oc_kv_publisher *p) {
+    abandon(p, OC_KV_STREAM_CLOSED);
+    p->update_state = OC_KV_UPDATE_NONE;
+    p->shown = (struct oc_kv_mark){0};
+}
+
+void oc_kv_publisher_open(struct oc_kv_publisher *p) {
+    oc_kv_publisher_close(p);
+    p->phase = OC_KV_STREAM_RESTART;
+    p->retry_ns = 0;
+    p->failures = 0;
+    p->attempts = 0;
+}
+
+const struct oc_kv_update *oc_kv_publisher_withdraw(struct oc_kv_publisher *p) {
+    oc_kv_publisher_close(p);
+    p->update.generation++;
+    p->update.index = 0;
+    p->update.count = 0;
+    p->update.commit = true;
+    return &p->update;
+}
+
+void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence) {
+    OC_DCHECK((p->shards & oc_kv_shard_bit(id)) != 0 && (sequence != 0 || p->blocks > 0));
+    p->blocks = sequence != 0 ? p->blocks + 1 : p->blocks - 1;
+    p->made.changes++;
+    if (p->phase == OC_KV_STREAM_CLOSED || p->phase == OC_KV_STREAM_RESTART) {
+        return;
+    }
+    if (p->journal_count == p->journal_capacity) {
+        p->stats.history_gaps++;
+        abandon(p, OC_KV_STREAM_RESTART);
+        return;
+    }
+    size_t at = (p->journal_head + p->journal_count++) % p->journal_capacity;
+    p->journal[at] = (struct oc_kv_journal_entry){id, sequence};
+}
+
+/* Doubles with each try from 1 on. Up to a quarter is taken off at random. */
+static uint64_t backoff_ns(struct oc_kv_publisher *p, unsigned tries) {
+    uint64_t ns = RETRY_MIN_NS << (tries < 16 ? tries - 1 : 15);
+
+    ns = ns < RETRY_MAX_NS ? ns : RETRY_MAX_NS;
+    return ns - oc_rng_below(&p->rng, ns / 4);
+}
+
+uint64_t oc_kv_publisher_due_ns(const struct oc_kv_publisher *p) {
+    if (p->phase == OC_KV_STREAM_CLOSED || p->update_state == OC_KV_UPDATE_SENT) {
+        return UINT64_MAX;
+    }
+    if (p->phase == OC_KV_STREAM_RESTART) {
+        return p->retry_ns > p->snapshot_ns || p->attempts == 0 ? p->retry_ns : p->snapshot_ns;
+    }
+    if (p->update_state == OC_KV_UPDATE_FAILED) {
+        return p->retry_ns;
+    }
+    if (p->phase == OC_KV_STREAM_SNAPSHOT || p->made.updates < p->updates_awaited ||
+        p->journal_count >= OC_KV_UPDATE_RECORDS || p->journal_count > p->journal_capacity / 2) {
+        return 0;
+    }
+    if (p->journal_count > 0) {
+        return p->sent_ns + BATCH_NS;
+    }
+    return p->sent_ns + (p->ack.missing > 0 ? REPAIR_NS : OC_KV_HEARTBEAT_NS);
+}
+
+static void append(struct oc_kv_update *u, uint64_t id, uint64_t sequence) {
+    u->ids[u->count] = id;
+    u->sequences[u->count++] = sequence;
+}
+
+static void take_from_journal(struct oc_kv_publisher *p) {
+    while (p->journal_count > 0 && p->update.count < OC_KV_UPDATE_RECORDS) {
+        append(&p->update, p->journal[p->journal_head].id, p->journal[p->journal_head].sequence);
+        p->journal_count--;
+        /* Restarting an empty ring keeps most of its pages untouched. */
+        p->journal_head = p->journal_count == 0 ? 0 : (p->journal_head + 1) % p->journal_capacity;
+    }
+}
+
+static void take_from_scan(struct oc_kv_publisher *p) {
+    struct oc_kv_record record;
+
+    for (unsigned i = 0; i < SCAN_STEPS && p->update.count < OC_KV_UPDATE_RECORDS; i++) {
+        if (!oc_kv_scan_next(p->store, &p->scan, &record)) {
+            oc_kv_scan_end(&p->scan);
+            p->phase = OC_KV_STREAM_LIVE;
+            p->update.commit = true;
+            return;
+        }
+        uint64_t id = oc_kv_id(oc_kv_id_seed(record.ns), record.hash);
+        if ((p->shards & oc_kv_shard_bit(id)) != 0) {
+            append(&p->update, id, record.sequence);
+        }
+    }
+}
+
+static void make_update(struct oc_kv_publisher *p, uint64_t now_ns) {
+    p->update.index++;
+    p->update.count = 0;
+    p->update.commit = false;
+    if (p->phase == OC_KV_STREAM_RESTART) {
+        p->phase = OC_KV_STREAM_SNAPSHOT;
+        p->update.generation++;
+        p->update.index = 0;
+        p->started_ns = now_ns;
+        p->snapshot_ns = now_ns + backoff_ns(p, ++p->attempts);
+        p->stats.snapshots_started++;
+        oc_kv_scan_begin(p->store, &p->scan);
+    }
+    take_from_journal(p);
+    if (p->phase == OC_KV_STREAM_SNAPSHOT) {
+        take_from_scan(p);
+    }
+    p->made.updates++;
+    if (p->phase == OC_KV_STREAM_LIVE) {
+        p->sent = (struct oc_kv_mark){p->made.changes - p->journal_count, p->made.updates};
+    }
+}
+
+const struct oc_kv_update *oc_kv_publisher_next(struct oc_kv_publisher *p, uint64_t now_ns) {
+    OC_CHECK(oc_kv_publisher_due_ns(p) <= now_ns);
+    if (p->update_state == OC_KV_UPDATE_NONE || p->phase == OC_KV_STREAM_RESTART) {
+        make_update(p, now_ns);
+    }
+    p->update_state = OC_KV_UPDATE_SENT;
+    p->sent_ns = now_ns;
+    return &p->update;
+}
+
+void oc_kv_publisher_acked(struct oc_kv_publisher *p, struct oc_kv_ack ack, uint64_t now_ns) {
+    OC_CHECK(p->update_state == OC_KV_UPDATE_SENT);
+    p->update_state = OC_KV_UPDATE_NONE;
+    p->failures = 0;
+    if (p->sent.updates == p->made.updates) { /* not a part of an unfinished snapshot */
+        p->ack = ack;
+        p->shown = p->sent;
+    }
+    p->stats.records_sent += p->update.count;
+    if (p->update.commit) {
+        p->stats.snapshots_completed++;
+        p->attempts = 0;
+        p->repair_ns = now_ns + REPAIR_NS + REPAIR_PAUSE_FACTOR * (now_ns - p->started_ns);
+    }
+    if (p->phase == OC_KV_STREAM_LIVE && ack.has_room && now_ns >= p->repair_ns) {
+        abandon(p, OC_KV_STREAM_RESTART);
+    }
+}
+
+void oc_kv_publisher_failed(struct oc_kv_publisher *p, int code, uint64_t now_ns) {
+    OC_CHECK(p->update_state == OC_KV_UPDATE_SENT);
+    p->update_state = OC_KV_UPDATE_FAILED;
+    p->retry_ns = now_ns + backoff_ns(p, ++p->failures);
+    p->stats.failures++;
+    p->stats.heartbeat_failures +=
+        p->phase == OC_KV_STREAM_LIVE && p->update.count == 0 && !p->update.commit;
+    if (code == OC_E_ABORTED || code == OC_E_INVALID) {
+        abandon(p, OC_KV_STREAM_RESTART);
+        p->shown = (struct oc_kv_mark){0};
+    }
+}
+
+struct oc_kv_mark oc_kv_publisher_mark(struct oc_kv_publisher *p) {
+    p->updates_awaited = p->made.updates + 1;
+    p->retry_ns = 0;
+    return (struct oc_kv_mark){p->made.changes, p->updates_awaited};
+}
+
+int oc_kv_publisher_reached(const struct oc_kv_publisher *p, struct oc_kv_mark mark) {
+    if (p->shown.changes < mark.changes || p->shown.updates < mark.updates) {
+        return OC_AGAIN;
+    }
+    if (p->ack.missing > 0) {
+        return p->ack.has_room ? OC_AGAIN : OC_E_EXHAUSTED;
+    }
+    return OC_OK;
+}

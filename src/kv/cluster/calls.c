@@ -1,0 +1,208 @@
+/* Both ends of a unary call between managers. Callers do their own retries, so the peer pool runs
+ * without retries and without its circuit breaker. */
+#include "kv/cluster/calls.h"
+
+#include <stdlib.h>
+
+#include "rpc/peers.h"
+
+#define MESSAGE_BYTES_MAX (4u << 20)
+/* A connection that stays silent for both is replaced. After a network partition this is quicker
+ * than waiting for TCP's retransmission timer. */
+#define KEEPALIVE_MS         10000u
+#define KEEPALIVE_TIMEOUT_MS 5000u
+
+struct oc_kv_calls {
+    struct oc_kv_members *members;
+    struct oc_peers peers;
+};
+
+struct oc_kv_call {
+    struct oc_peer_call *peer_call;
+    const ProtobufCMessageDescriptor *reply_type;
+    ProtobufCMessage *reply;
+    unsigned messages;
+    oc_kv_reply_fn fn;
+    void *arg;
+};
+
+/* The bytes are from malloc; NULL without memory. */
+static uint8_t *encode(const ProtobufCMessage *message, size_t *ret_len) {
+    uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(message) + 1);
+
+    *ret_len = bytes == NULL ? 0 : protobuf_c_message_pack(message, bytes);
+    return bytes;
+}
+
+static ProtobufCMessage *decode(const ProtobufCMessageDescriptor *type, struct oc_span bytes) {
+    return protobuf_c_message_unpack(type, NULL, bytes.len, bytes.p);
+}
+
+/* ---- the caller ---- */
+
+int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct oc_kv_calls **ret) {
+    const struct oc_peers_config cfg = {
+        .loop = loop,
+        .channel = {.connect_timeout_ms = OC_KV_RPC_MS,
+                    .keepalive_ms = KEEPALIVE_MS,
+                    .keepalive_timeout_ms = KEEPALIVE_TIMEOUT_MS,
+                    .max_message_bytes = MESSAGE_BYTES_MAX},
+    };
+    struct oc_kv_calls *c = malloc(sizeof *c);
+
+    if (c == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    c->members = members;
+    int r = oc_peers_init(&c->peers, &cfg);
+    if (r < 0) {
+        oc_kv_calls_free(c);
+        return r;
+    }
+    *ret = c;
+    return OC_OK;
+}
+
+static bool is_member(void *arg, const struct oc_peer *peer) {
+    struct oc_kv_uuid incarnation;
+
+    return oc_kv_uuid_parse(peer->incarnation, &incarnation) &&
+           oc_kv_members_by_incarnation(arg, &incarnation) != NULL;
+}
+
+void oc_kv_calls_members_changed(struct oc_kv_calls *c) {
+    oc_peers_retain(&c->peers, is_member, c->members);
+}
+
+void oc_kv_calls_close(struct oc_kv_calls *c) {
+    oc_peers_close(&c->peers);
+}
+
+void oc_kv_calls_free(struct oc_kv_calls *c) {
+    if (c != NULL) {
+        oc_peers_done(&c->peers);
+        free(c);
+    }
+}
+
+static void call_free(struct oc_kv_call *call) {
+    if (call->reply != NULL) {
+        protobuf_c_message_free_unpacked(call->reply, NULL);
+    }
+    free(call);
+}
+
+static void on_message(void *user, struct oc_span message) {
+    struct oc_kv_call *call = user;
+
+    if (call->messages++ == 0) {
+        call->reply = decode(call->reply_type, message);
+    }
+}
+
+static void on_closed(void *user, int code, struct oc_span text) {
+    struct oc_kv_call *call = user;
+
+    (void)text;
+    if (code == OC_OK && (call->reply == NULL || call->messages != 1)) {
+        code = OC_E_INTERNAL;
+    }
+    call->fn(call->arg, code, code == OC_OK ? call->reply : NULL);
+    call_free(call);
+}
+
+/* A channel's pause after a failed connection grows with each failure. Forgetting the failures
+ * between the pauses keeps it at its first value, 0.1 s, so a peer that is back is soon in use. */
+static void keep_backoff_short(struct oc_peer *peer) {
+    struct oc_channel *channel = peer->channels[0];
+
+    if (channel != NULL && oc_channel_state(channel) != OC_CHANNEL_FAILING) {
+        oc_channel_retry(channel);
+    }
+}
+
+static int send_request(struct oc_peer *peer, const char *path, const ProtobufCMessage *request,
+                        struct oc_kv_call *call) {
+    static const struct oc_peer_events events = {.message = on_message, .closed = on_closed};
+    size_t len;
+    uint8_t *bytes = encode(request, &len);
+    const struct oc_peer_request rq = {
+        .path = path,
+        .events = &events,
+        .user = call,
+        .deadline_ns = oc_loop_now(peer->peers->cfg.loop).mono_ns + OC_KV_RPC_MS * OC_NS_PER_MS,
+        .first = oc_span(bytes, len),
+        .whole = true,
+    };
+    char text[256];
+
+    keep_backoff_short(peer);
+    int r = bytes == NULL ? OC_E_EXHAUSTED : oc_peer_call_new(peer, &rq, &call->peer_call, text);
+    free(bytes);
+    return r;
+}
+
+int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const char *path,
+                     const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type,
+                     oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret) {
+    struct oc_peer *peer =
+        oc_peers_find(&c->peers, oc_span_str(to->node_id), oc_span_str(to->endpoint),
+                      oc_span(&to->incarnation, sizeof to->incarnation));
+    struct oc_kv_call *call = peer == NULL ? NULL : malloc(sizeof *call);
+
+    if (call == NULL) {
+        return c->peers.closed ? OC_E_UNAVAILABLE : OC_E_EXHAUSTED;
+    }
+    *call = (struct oc_kv_call){.reply_type = reply_type, .fn = fn, .arg = arg};
+    int r = send_request(peer, path, request, call);
+    if (r < 0) {
+        free(call);
+    } else if (ret != NULL) {
+        *ret = call;
+    }
+    return r;
+}
+
+void oc_kv_call_drop(struct oc_kv_call *call) {
+    oc_peer_call_drop(call->peer_call);
+    call_free(call);
+}
+
+/* ---- the server ---- */
+
+void oc_kv_serve(struct oc_call *call, struct oc_span message,
+                 const ProtobufCMessageDescriptor *request_type,
+                 void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
+                                const ProtobufCMessage *request)) {
+    ProtobufCMessage *request = decode(request_type, message);
+
+    if (request == NULL) {
+        struct oc_error err;
+
+        (void)oc_error_set(&err, OC_E_INVALID, "malformed %s", request_type->short_name);
+        oc_kv_refuse(call, err.code, err.msg);
+        return;
+    }
+    handle(call, oc_rpc_worker_user(oc_call_worker(call)), request);
+    protobuf_c_message_free_unpacked(request, NULL);
+}
+
+void oc_kv_half_closed(struct oc_call *call) {
+    (void)call; /* The server itself refuses a call that ends without a message. */
+}
+
+void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
+    size_t len;
+    OC_CLEANUP(oc_free_ptr) uint8_t *bytes = encode(reply, &len);
+
+    if (bytes == NULL) {
+        oc_kv_refuse(call, OC_E_EXHAUSTED, "out of memory");
+        return;
+    }
+    (void)oc_call_send_copy(call, oc_span(bytes, len)); /* nothing more is sent */
+    oc_call_finish(call, OC_OK, OC_SPAN_EMPTY);
+}
+
+void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
+    oc_call_finish(call, code, oc_span_str(text));
+}
