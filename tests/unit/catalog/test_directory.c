@@ -145,17 +145,18 @@ static void test_a_full_shard_leaves_records_out_and_reports_room(void **state) 
     assert_int_equal(dir.shards[0].bytes, SHARD_BYTES);
     assert_int_equal(ack.missing, 0);
 
-    APPLY(2, 1, 0, true, 1, 20, 6);
+    APPLY(2, 1, 0, false, 1, 20, 6);
+    APPLY(2, 1, 1, true, 50, 5, 0); /* blocks that left before the scan reached them */
     assert_true(ack.missing == 20 && !ack.has_room);
-    APPLY(2, 1, 1, false, id_in(1, 1), 20, 7); /* the other shard has its own budget */
+    APPLY(2, 1, 2, false, id_in(1, 1), 20, 7); /* the other shard has its own budget */
     assert_true(ack.missing == 20 && !ack.has_room);
     assert_int_equal(replicas_shown(&dir), 120);
-    APPLY(2, 1, 2, false, 1, 5, 0);
+    APPLY(2, 1, 3, false, 1, 5, 0);
     assert_true(ack.missing == 15 && !ack.has_room);
     assert_int_equal(dir.shards[0].refused, 20);
 
     APPLY(1, 1, 1, false, 1, 30, 0);
-    APPLY(2, 1, 3, false, 0, 0, 0);
+    APPLY(2, 1, 4, false, 0, 0, 0);
     assert_true(ack.missing == 15 && ack.has_room);
     APPLY(2, 2, 0, true, 6, 15, 6);
     assert_true(ack.missing == 0 && !ack.has_room);
