@@ -69,8 +69,10 @@ def node(request, tmp_path):
 
 
 def methods():
-    """Every method there is, from the .proto files."""
+    """Every method of the object cache, from the .proto files."""
     for path in sorted(glob.glob(os.path.join(ROOT, "src", "proto", "*.proto"))):
+        if os.path.basename(path).startswith(("etcd", "orbitkv_")):
+            continue
         with open(path) as f:
             text = f.read()
         [package] = re.findall(r"^package (.+);", text, re.M)
