@@ -8,22 +8,33 @@ import socket
 from harness import Node, http_get, stubs, wait_for
 
 
+_claims = []
+
+
+def release_ports():
+    while _claims:
+        _claims.pop().close()
+
+
 def free_ports(count):
     """Ports that nobody has now, and that no connection is given meanwhile: they lie in front of the range that the kernel
-    takes those from."""
+    takes those from. No other test gets them before release_ports(), not even while their node is down."""
     with open("/proc/sys/net/ipv4/ip_local_port_range") as f:
         first, last = map(int, f.read().split())
     choice = range(10000, first) if first > 12000 else range(last + 1, 65536) if last < 63000 else range(10000, 65536)
     ports = []
     while len(ports) < count:
         port = random.SystemRandom().choice(choice)
+        claim = socket.socket(socket.AF_UNIX)
         with socket.socket() as s:
             try:
+                claim.bind(f"\0ocache-test-port-{port}")
                 s.bind(("127.0.0.1", port))
             except OSError:
+                claim.close()
                 continue
-        if port not in ports:
-            ports.append(port)
+        _claims.append(claim)
+        ports.append(port)
     return ports
 
 

@@ -8,6 +8,7 @@ import pytest
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
+from cluster import release_ports  # noqa: E402
 from harness import Node, drop_stubs  # noqa: E402
 
 # All tests of the modules whose names begin so have the mark `cluster`.
@@ -34,6 +35,12 @@ def pytest_collection_modifyitems(items):
 
 def pytest_sessionfinish(session, exitstatus):
     drop_stubs()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def claimed_ports():
+    yield
+    release_ports()
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,6 @@ import json
 import os
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import urllib.parse
@@ -16,6 +15,7 @@ import yaml
 
 import metrics_doc
 from cli import tool
+from cluster import free_ports
 from harness import ROOT, binary, http_get, wait_for
 from test_multi import Objects
 
@@ -255,9 +255,7 @@ def test_the_dashboard_is_in_order():
 def test_a_prometheus_that_scrapes_a_node_answers_every_panel_and_the_guide(new_node, tmp_path):
     program = need("prometheus")
     n = new_node()
-    with socket.socket() as free:  # Prometheus does not tell which port it took
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    [port] = free_ports(1)  # Prometheus does not tell which port it took
     config = yaml.safe_load(read("deploy", "prometheus", "prometheus.yml"))
     config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
     config["rule_files"] = [RULES]
