@@ -109,6 +109,15 @@ struct oc_movers_stats {
 };
 void oc_movers_stats(struct oc_movers *m, struct oc_movers_stats *ret);
 
+/* ---- other descriptors ---- */
+struct oc_fd_watch;
+/* Calls `fn` when `fd` becomes readable or fails. Edge-triggered: one call for each change. */
+int oc_fd_watch_new(struct oc_loop *loop, int fd, void (*fn)(void *arg), void *arg,
+                    struct oc_fd_watch **ret);
+/* Before the descriptor is closed and before the loop is freed. `fn` is not called again. NULL is
+ * allowed. */
+void oc_fd_watch_free(struct oc_fd_watch *w);
+
 /* ---- signals ---- */
 struct oc_signal;
 int oc_signal_watch(struct oc_loop *loop, int signum, void (*fn)(void *arg, int signum), void *arg,
