@@ -1,0 +1,124 @@
+/* The shared memory between one engine connection and its manager: a ring of requests and a table
+ * of result cells. The engine creates it, so connecting never waits for the manager.
+ *
+ * The manager trusts nothing in it. It keeps its own read position, copies each request out before
+ * it looks at it, and never blocks on anything that the engine controls. */
+#ifndef OC_KV_CHANNEL_CHANNEL_H
+#define OC_KV_CHANNEL_CHANNEL_H
+
+#include <assert.h>
+#include <stdatomic.h>
+
+#include "base/err.h"
+#include "core/block/key.h"
+
+/* The manager refuses other versions. Both ends ignore unknown feature bits, flags and fields. */
+#define OC_KV_CHANNEL_VERSION  1u
+#define OC_KV_CHANNEL_FEATURES UINT64_C(0)
+
+#define OC_KV_CELLS         256u
+#define OC_KV_RING_BYTES    (1u << 20)
+#define OC_KV_REQUEST_MAX   (640u << 10)
+#define OC_KV_REQUEST_ALIGN 64u
+#define OC_KV_INSTANCE_MAX  128u
+/* How long either end polls before it sleeps. */
+#define OC_KV_SPIN_NS 50000u
+
+enum oc_kv_op {
+    OC_KV_OP_LOOKUP = 1,
+    OC_KV_OP_QUERY,
+    OC_KV_OP_SAVE, /* without pieces: only reports and holds the prefix that is already here */
+    OC_KV_OP_RESTORE,
+    /* These use no cell and get no result. */
+    OC_KV_OP_RELEASE,
+    OC_KV_OP_CLOSE_NAMESPACE,
+    OC_KV_OP_UNREGISTER,
+};
+
+/* Request flag: the engine reads the restored bytes at once, so they should stay in the CPU cache.
+ */
+#define OC_KV_STAGED 1u
+/* Result flag: a budget or the pool cut the prefix short. */
+#define OC_KV_LIMITED 1u
+
+/* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
+ * hashes' lengths, and the hashes. Later versions may append to it. */
+struct oc_kv_header {
+    uint32_t bytes; /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
+    uint16_t op, flags;
+    uint32_t cell, tag;
+    uint32_t controls; /* how many control messages were sent before it */
+    uint32_t id;       /* of the namespace; for UNREGISTER, of the memory */
+    uint64_t lease;    /* chosen by the engine; 0: none */
+    uint32_t key_count, hash_bytes;
+    uint32_t piece_count, first_slot;
+    uint8_t reserved[16];
+};
+static_assert(sizeof(struct oc_kv_header) == 64, "wire format");
+
+struct oc_kv_wire_piece {
+    uint32_t memory, reserved;
+    uint64_t offset, bytes, stride;
+};
+static_assert(sizeof(struct oc_kv_wire_piece) == 32, "wire format");
+
+struct oc_kv_cell {
+    _Atomic uint32_t tag;      /* the request's, once the result is complete; a futex */
+    _Atomic uint32_t sleeping; /* the engine waits on the futex */
+    int32_t code;              /* enum oc_err */
+    uint32_t flags;
+    uint64_t blocks;
+    char text[232]; /* if code is not 0 */
+};
+static_assert(sizeof(struct oc_kv_cell) == 256, "wire format");
+
+/* In `writers`: the engine has given up on this channel and may be reusing its buffers. */
+#define OC_KV_REVOKED (1u << 31)
+
+struct oc_kv_channel {
+    _Alignas(128) _Atomic uint64_t head;    /* bytes written by the engine */
+    _Alignas(128) _Atomic uint64_t tail;    /* bytes read by the manager */
+    _Alignas(128) _Atomic uint32_t polled;  /* 0: the manager must be woken by the eventfd */
+    _Alignas(128) _Atomic uint32_t pulse;   /* changes while the manager works on requests */
+    _Alignas(128) _Atomic uint32_t writers; /* threads that are writing to the engine's memory */
+    _Alignas(4096) struct oc_kv_cell cells[OC_KV_CELLS];
+    uint8_t ring[OC_KV_RING_BYTES];
+};
+static_assert(sizeof(struct oc_kv_channel) == 4096 + 65536 + OC_KV_RING_BYTES, "wire format");
+
+struct oc_kv_request {
+    struct oc_kv_header header;
+    const struct oc_kv_wire_piece *pieces;
+    const uint32_t *block_ids;
+    struct oc_kv_keys keys;
+};
+
+/* ---- the engine's end ---- */
+
+/* Sets the header's sizes from `keys` and `header.piece_count`. */
+void oc_kv_request_measure(struct oc_kv_request *rq);
+/* Writes a measured request at `head`, which must have room, and publishes it. Returns whether the
+ * manager has to be woken. */
+bool oc_kv_channel_write(struct oc_kv_channel *ch, uint64_t head, const struct oc_kv_request *rq);
+/* Sleeps until the cell has this tag, for at most `timeout_ns`. It may return early. */
+void oc_kv_cell_sleep(struct oc_kv_cell *cell, uint32_t tag, uint64_t timeout_ns);
+
+/* ---- the manager's end ---- */
+
+/* Takes the request at *tail into `buffer` (OC_KV_REQUEST_MAX bytes, 8-byte aligned) and advances
+ * *tail. OC_AGAIN if there is none. OC_E_INVALID if the ring or the request is malformed. */
+int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer,
+                       struct oc_kv_request *ret);
+/* `text` may be NULL if `code` is 0. */
+void oc_kv_cell_complete(struct oc_kv_cell *cell, uint32_t tag, int code, uint64_t blocks,
+                         uint32_t flags, const char *text);
+
+static inline void oc_kv_cpu_relax(void) {
+#if defined(__x86_64__)
+    __builtin_ia32_pause();
+#elif defined(__aarch64__)
+    __asm__ volatile("yield");
+#endif
+}
+
+#endif

@@ -1,0 +1,266 @@
+/* The public calls on blocks: they check their arguments and run operations. */
+#include <stdlib.h>
+
+#include "io/loop.h"
+#include "kv/client/op.h"
+
+/* The blocking calls handle this many hashes without allocating. */
+#define INLINE_KEYS 1024u
+#define KEYS_MAX    (UINT32_C(1) << 28)
+
+static int no_memory(struct oc_error *err) {
+    return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for an operation");
+}
+
+/* Writes a length for each hash. */
+static int read_keys(const struct orbitkv_keys *in, uint8_t *lengths, struct oc_kv_keys *ret,
+                     struct oc_error *err) {
+    *ret = (struct oc_kv_keys){lengths, in->hashes, in->count};
+    if (in->count == 0) {
+        return 0;
+    }
+    if (in->lengths != NULL) {
+        memcpy(lengths, in->lengths, in->count);
+    } else {
+        memset(lengths, in->hash_bytes <= OC_KV_HASH_MAX ? (int)in->hash_bytes : 0, in->count);
+    }
+    const uint8_t *bad = memchr(lengths, 0, in->count);
+    return bad == NULL ? 0
+                       : oc_error_set(err, OC_E_INVALID, "hash %td must have 1 to %u bytes",
+                                      bad - lengths, OC_KV_HASH_MAX);
+}
+
+static int check_count(const struct orbitkv_keys *keys, struct oc_error *err) {
+    return keys->count <= KEYS_MAX
+               ? 0
+               : oc_error_set(err, OC_E_INVALID, "%zu hashes are too many", keys->count);
+}
+
+/* ---- blocking calls ---- */
+
+/* Saves or restores whole blocks that lie one after another, and adds their number to *blocks. */
+static int copy_contiguous(struct orbitkv_namespace *ns, enum oc_kv_op kind, struct oc_kv_keys keys,
+                           uint8_t *data, size_t *blocks, struct oc_error *err) {
+    OC_CLEANUP(oc_free_ptr)
+    struct orbitkv_piece *pieces =
+        malloc(ns->slot_count * sizeof *pieces + keys.count * sizeof(uint32_t));
+
+    if (pieces == NULL) {
+        return no_memory(err);
+    }
+    uint32_t *ids = (void *)(pieces + ns->slot_count);
+    for (size_t i = 0; i < ns->slot_count; data += ns->slot_bytes[i++]) {
+        pieces[i] = (struct orbitkv_piece){data, ns->slot_bytes[i], ns->block_bytes};
+    }
+    for (uint32_t i = 0; i < keys.count; i++) {
+        ids[i] = i;
+    }
+    struct orbitkv_op op = {.kind = kind,
+                            .ns = ns,
+                            .keys = keys,
+                            .layout = {pieces, ns->slot_count, 0},
+                            .block_ids = ids};
+    int r = oc_kv_op_run(&op, err);
+    *blocks += op.blocks;
+    return r;
+}
+
+/* Alternates between leasing and copying, so that a prefix may exceed the budgets and the pool. */
+static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t *out,
+                   size_t *blocks, struct oc_error *err) {
+    bool more = true;
+    int r = 0;
+
+    while (r == 0 && more && keys.count > 0) {
+        struct oc_kv_keys rest = keys;
+        struct orbitkv_op query = {
+            .kind = OC_KV_OP_QUERY, .ns = ns, .keys = oc_kv_keys_take(&rest, OC_KV_PART_KEYS)};
+        size_t before = *blocks;
+
+        oc_kv_op_begin(&query);
+        (void)oc_kv_op_advance(&query, UINT64_MAX); /* without a time limit it always ends */
+        /* If others hold the whole budget, local blocks can still be restored without a lease. */
+        size_t count = query.blocks == 0 && query.limited ? query.keys.count : query.blocks;
+        if ((r = query.error.code) != 0) {
+            *err = query.error;
+        } else if (count > 0) {
+            rest = keys;
+            r = copy_contiguous(ns, OC_KV_OP_RESTORE, oc_kv_keys_take(&rest, count),
+                                out + before * ns->block_bytes, blocks, err);
+        }
+        oc_kv_op_done(&query);
+        more = *blocks - before == count && (query.limited || count == query.keys.count);
+        keys = rest;
+    }
+    return r;
+}
+
+static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct orbitkv_keys *in,
+               void *data, size_t *ret_blocks, struct orbitkv_error *ret_err) {
+    OC_CLEANUP(oc_free_ptr) uint8_t *allocated = NULL;
+    uint8_t lengths[INLINE_KEYS];
+    struct oc_kv_keys keys;
+    struct oc_error err;
+    int r = check_count(in, &err);
+
+    *ret_blocks = 0;
+    if (r == 0 && in->count > INLINE_KEYS && (allocated = malloc(in->count)) == NULL) {
+        r = no_memory(&err);
+    }
+    if (r != 0 || in->count == 0 ||
+        (r = read_keys(in, allocated != NULL ? allocated : lengths, &keys, &err)) != 0) {
+        return oc_kv_public_error(r, &err, ret_err);
+    }
+    if (kind == OC_KV_OP_LOOKUP) {
+        struct orbitkv_op op = {.kind = kind, .ns = ns, .keys = keys};
+
+        r = oc_kv_op_run(&op, &err);
+        *ret_blocks = op.blocks;
+    } else if (data == NULL) {
+        r = oc_error_set(&err, OC_E_INVALID, "the buffer is NULL");
+    } else if (kind == OC_KV_OP_SAVE) {
+        r = copy_contiguous(ns, kind, keys, data, ret_blocks, &err);
+    } else {
+        r = restore(ns, keys, data, ret_blocks, &err);
+    }
+    return oc_kv_public_error(r, &err, ret_err);
+}
+
+int orbitkv_lookup(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                   size_t *ret_blocks, struct orbitkv_error *err) {
+    return run(ns, OC_KV_OP_LOOKUP, keys, NULL, ret_blocks, err);
+}
+
+int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, const void *data,
+                 size_t *ret_blocks, struct orbitkv_error *err) {
+    return run(ns, OC_KV_OP_SAVE, keys, (void *)data, ret_blocks, err); /* a save only reads it */
+}
+
+int orbitkv_restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, void *out,
+                    size_t *ret_blocks, struct orbitkv_error *err) {
+    return run(ns, OC_KV_OP_RESTORE, keys, out, ret_blocks, err);
+}
+
+/* ---- asynchronous operations ---- */
+
+static int check_layout(const struct orbitkv_namespace *ns, const struct orbitkv_layout *layout,
+                        struct oc_error *err) {
+    size_t slot = layout->first_slot;
+    uint64_t filled = 0;
+
+    if (layout->piece_count == 0 || layout->piece_count > ORBITKV_MAX_PIECES) {
+        return oc_error_set(err, OC_E_INVALID, "the layout has %zu pieces; it must have 1 to %d",
+                            layout->piece_count, ORBITKV_MAX_PIECES);
+    }
+    for (size_t i = 0; i < layout->piece_count; i++) {
+        const struct orbitkv_piece *p = &layout->pieces[i];
+
+        if (p->base == NULL || p->bytes == 0 || slot >= ns->slot_count ||
+            p->bytes > ns->slot_bytes[slot] - filled) {
+            return oc_error_set(err, OC_E_INVALID, "piece %zu is empty or does not fit slot %zu", i,
+                                slot);
+        }
+        filled += p->bytes;
+        if (filled == ns->slot_bytes[slot]) {
+            slot++;
+            filled = 0;
+        }
+    }
+    return filled == 0 ? 0
+                       : oc_error_set(err, OC_E_INVALID, "the pieces do not fill slot %zu", slot);
+}
+
+static void *append(uint8_t **at, const void *data, size_t len) {
+    void *copy = len > 0 ? memcpy(*at, data, len) : *at;
+
+    *at += len;
+    return copy;
+}
+
+/* One allocation holds the operation and copies of its arguments. */
+static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct orbitkv_keys *in,
+                 const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                 struct orbitkv_op **ret, struct oc_error *err) {
+    int r = check_count(in, err);
+
+    if (r != 0 || (layout != NULL && (r = check_layout(ns, layout, err)) != 0)) {
+        return r;
+    }
+    OC_CLEANUP(oc_free_ptr) uint8_t *lengths = malloc(in->count + 1);
+    struct oc_kv_keys keys;
+    if (lengths == NULL || (r = read_keys(in, lengths, &keys, err)) != 0) {
+        return lengths == NULL ? no_memory(err) : r;
+    }
+    size_t hash_bytes = oc_kv_keys_bytes(keys);
+    if (kind == OC_KV_OP_QUERY &&
+        (keys.count > ORBITKV_MAX_QUERY_BLOCKS || hash_bytes > ORBITKV_MAX_QUERY_HASH_BYTES)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "a query takes at most %d hashes and %d bytes of them",
+                            ORBITKV_MAX_QUERY_BLOCKS, ORBITKV_MAX_QUERY_HASH_BYTES);
+    }
+    size_t pieces_bytes = layout != NULL ? layout->piece_count * sizeof *layout->pieces : 0;
+    size_t ids_bytes = layout != NULL ? keys.count * sizeof *block_ids : 0;
+    struct orbitkv_op *op = malloc(sizeof *op + pieces_bytes + ids_bytes + keys.count + hash_bytes);
+    if (op == NULL) {
+        return no_memory(err);
+    }
+    uint8_t *at = (uint8_t *)(op + 1);
+    *op = (struct orbitkv_op){.kind = kind, .ns = ns, .keys = keys};
+    if (layout != NULL) {
+        op->layout = *layout;
+        op->layout.pieces = append(&at, layout->pieces, pieces_bytes);
+        op->block_ids = append(&at, block_ids, ids_bytes);
+    }
+    op->keys.lengths = append(&at, lengths, keys.count);
+    op->keys.hashes = append(&at, keys.hashes, hash_bytes);
+    oc_kv_op_begin(op);
+    *ret = op;
+    return 0;
+}
+
+int orbitkv_query_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                        struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    struct oc_error err;
+
+    return oc_kv_public_error(start(ns, OC_KV_OP_QUERY, keys, NULL, NULL, ret, &err), &err,
+                              ret_err);
+}
+
+int orbitkv_save_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                       const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                       struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    struct oc_error err;
+
+    OC_CHECK(layout != NULL);
+    return oc_kv_public_error(start(ns, OC_KV_OP_SAVE, keys, layout, block_ids, ret, &err), &err,
+                              ret_err);
+}
+
+int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                          const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                          struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    struct oc_error err;
+
+    OC_CHECK(layout != NULL);
+    return oc_kv_public_error(start(ns, OC_KV_OP_RESTORE, keys, layout, block_ids, ret, &err), &err,
+                              ret_err);
+}
+
+int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
+                    struct orbitkv_error *err) {
+    uint64_t until_ns =
+        timeout_ms < 0 ? UINT64_MAX : oc_mono_ns() + (unsigned)timeout_ms * OC_NS_PER_MS;
+
+    if (!oc_kv_op_advance(op, until_ns)) {
+        return ORBITKV_PENDING;
+    }
+    *ret_blocks = op->blocks;
+    return oc_kv_public_error(op->error.code, &op->error, err);
+}
+
+void orbitkv_op_free(struct orbitkv_op *op) {
+    if (op != NULL) {
+        oc_kv_op_done(op);
+        free(op);
+    }
+}

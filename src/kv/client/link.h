@@ -1,0 +1,48 @@
+/* One connection of the client to its manager. A link that fails is never repaired: the client
+ * opens a new one. The client's lock guards everything here unless a function says otherwise. */
+#ifndef OC_KV_CLIENT_LINK_H
+#define OC_KV_CLIENT_LINK_H
+
+#include "io/shm.h"
+#include "kv/channel/channel.h"
+#include "kv/channel/socket.h"
+
+enum oc_kv_cell_use { OC_KV_CELL_FREE, OC_KV_CELL_AWAITED, OC_KV_CELL_ABANDONED };
+
+struct oc_kv_link {
+    unsigned refs;
+    uint64_t serial; /* counts the client's links, from 1 */
+    int socket, doorbell;
+    struct oc_shm memory;
+    struct oc_kv_channel *channel;
+    uint64_t head, tail; /* the tail as it was last read */
+    uint32_t controls;   /* messages sent */
+    uint64_t checked_ns; /* when the manager last showed that it is connected */
+    bool welcomed;
+    bool ended;             /* the manager has closed the socket, so its copies have stopped */
+    bool exposed;           /* it failed while the manager may still write to our memory */
+    struct oc_error failed; /* code 0 while it works */
+    uint8_t use[OC_KV_CELLS];
+    uint32_t tags[OC_KV_CELLS];
+};
+
+/* Connects and sends the greeting, without waiting for the answer. The link has one reference. */
+int oc_kv_link_open(const char *path, const char *instance, struct oc_kv_link **ret,
+                    struct oc_error *err);
+void oc_kv_link_unref(struct oc_kv_link *l);
+static inline void oc_kv_link_unref_ptr(struct oc_kv_link **l) {
+    oc_kv_link_unref(*l);
+}
+/* Reads the socket. Returns 0, or the reason why the link should fail. */
+int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err);
+/* Forbids further copies, waits briefly for running ones, and disconnects. */
+void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why);
+
+/* These return 0, OC_AGAIN if there is no room now, or OC_E_UNAVAILABLE. */
+int oc_kv_link_control(struct oc_kv_link *l, const ProtobufCMessage *message, int fd_or_none);
+/* Takes a cell and writes its number and tag into the header. */
+int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq);
+/* A request that has no result. It may use room that the others leave free. */
+int oc_kv_link_notify(struct oc_kv_link *l, enum oc_kv_op op, uint32_t id, uint64_t lease);
+
+#endif

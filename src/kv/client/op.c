@@ -1,0 +1,441 @@
+/* The state machine of an operation. The client's lock is held only to send a request and to free
+ * its cell; copying and waiting happen outside it. */
+#include "kv/client/op.h"
+
+#include <poll.h>
+#include <stdlib.h>
+
+#include "base/stream_copy.h"
+#include "io/loop.h"
+
+/* A staged part should stay in the CPU cache between the two copies. */
+#define PART_BYTES (UINT64_C(1) << 20)
+/* Below this a save copies without first asking what the manager has. */
+#define PROBE_BYTES (UINT64_C(256) << 10)
+/* Larger restores write the engine's memory past the CPU cache. */
+#define STREAM_BYTES (UINT64_C(4) << 20)
+/* How often a sleeping waiter looks whether the manager has gone. */
+#define CHECK_NS (10 * OC_NS_PER_MS)
+/* How long a call waits for a manager that timed out before and has not answered since. */
+#define SUSPECT_NS (20 * OC_NS_PER_MS)
+#define PAGE_BYTES 4096u
+
+static uint64_t least(uint64_t a, uint64_t b) {
+    return a < b ? a : b;
+}
+
+static bool is_copy(const struct orbitkv_op *op) {
+    return op->kind == OC_KV_OP_SAVE || op->kind == OC_KV_OP_RESTORE;
+}
+
+static bool is_staged(const struct orbitkv_op *op) {
+    return is_copy(op) && op->memories == NULL;
+}
+
+static uint8_t *piece_at(const struct orbitkv_op *op, size_t piece, size_t block) {
+    const struct orbitkv_piece *p = &op->layout.pieces[piece];
+
+    return (uint8_t *)p->base + op->block_ids[block] * p->stride;
+}
+
+/* Keeps the first failure. */
+static void stop(struct orbitkv_op *op, const struct oc_error *why) {
+    if (!op->stopped) {
+        op->error = *why;
+    }
+    op->stopped = true;
+}
+
+/* ---- planning a copy; with the lock ---- */
+
+static bool find_memories(struct orbitkv_op *op) {
+    uint32_t last_id = 0;
+
+    for (size_t i = 0; i < op->keys.count; i++) {
+        last_id = op->block_ids[i] > last_id ? op->block_ids[i] : last_id;
+    }
+    for (size_t i = 0; i < op->layout.piece_count; i++) {
+        const struct orbitkv_piece *p = &op->layout.pieces[i];
+        struct oc_kv_memory *m =
+            oc_kv_memory_find(op->ns->client, p->base, last_id * p->stride + p->bytes);
+
+        if (m == NULL || m->detached) {
+            return false;
+        }
+        op->memories[i] = m;
+        op->wire[i] =
+            (struct oc_kv_wire_piece){.memory = m->id,
+                                      .offset = (uint64_t)((uint8_t *)p->base - m->shm.base),
+                                      .bytes = p->bytes,
+                                      .stride = p->stride};
+    }
+    return true;
+}
+
+static void count_restores(struct orbitkv_op *op, bool add) {
+    if (op->kind == OC_KV_OP_RESTORE && op->memories != NULL) {
+        for (size_t i = 0; i < op->layout.piece_count; i++) {
+            op->memories[i]->restores += add ? 1 : UINT32_MAX;
+        }
+    }
+}
+
+static int plan_copy(struct orbitkv_op *op, struct oc_error *err) {
+    size_t pieces = op->layout.piece_count;
+
+    OC_CHECK(pieces > 0);
+    op->wire = malloc(pieces * (sizeof *op->wire + sizeof(void *)));
+    if (op->wire == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for an operation");
+    }
+    op->memories = (void *)(op->wire + pieces);
+    for (size_t i = 0; i < pieces; i++) {
+        op->span_bytes += op->layout.pieces[i].bytes;
+    }
+    if (find_memories(op)) {
+        count_restores(op, true);
+        return 0;
+    }
+    op->memories = NULL;
+    op->part_blocks = least(OC_KV_PART_KEYS, (PART_BYTES + op->span_bytes - 1) / op->span_bytes);
+    op->depth = op->span_bytes <= 4 * PART_BYTES ? OC_KV_PARTS : 2;
+    op->probing = op->kind == OC_KV_OP_SAVE && op->keys.count * op->span_bytes > PROBE_BYTES;
+    return 0;
+}
+
+/* ---- staging ---- */
+
+static uint64_t staging_offset(const struct orbitkv_op *op, size_t part_number) {
+    return part_number % op->depth * op->part_blocks * op->span_bytes;
+}
+
+/* Copies between the engine's memory and a part's range of the staging buffer. */
+static void stage(const struct orbitkv_op *op, size_t part_number, size_t first, size_t count) {
+    uint8_t *at = op->staging->shm.base + staging_offset(op, part_number);
+    bool large = op->keys.count * op->span_bytes >= STREAM_BYTES;
+
+    for (size_t block = first; block < first + count; block++) {
+        for (size_t i = 0; i < op->layout.piece_count; i++) {
+            uint64_t bytes = op->layout.pieces[i].bytes;
+
+            if (op->kind == OC_KV_OP_SAVE) {
+                memcpy(at, piece_at(op, i, block), bytes);
+            } else if (large && bytes >= PAGE_BYTES) {
+                oc_stream_copy(piece_at(op, i, block), at, bytes);
+            } else {
+                memcpy(piece_at(op, i, block), at, bytes);
+            }
+            at += bytes;
+        }
+    }
+}
+
+/* Points the wire pieces at the next part's range, and fills it for a save. */
+static int prepare_staging(struct orbitkv_op *op, size_t first, size_t count,
+                           struct oc_error *err) {
+    if (op->staging == NULL) {
+        size_t parts = least(op->depth, (op->unsent.count + op->part_blocks - 1) / op->part_blocks);
+
+        op->depth = parts;
+        oc_kv_client_lock(op->ns->client);
+        int r = oc_kv_staging_take(op->ns->client, parts * op->part_blocks * op->span_bytes,
+                                   &op->staging, err);
+        oc_kv_client_unlock(op->ns->client);
+        if (r != 0) {
+            return r;
+        }
+    }
+    uint64_t offset = staging_offset(op, op->sent);
+    for (size_t i = 0; i < op->layout.piece_count; i++) {
+        op->wire[i] = (struct oc_kv_wire_piece){.memory = op->staging->id,
+                                                .offset = offset,
+                                                .bytes = op->layout.pieces[i].bytes,
+                                                .stride = op->span_bytes};
+        offset += op->wire[i].bytes;
+    }
+    if (op->kind == OC_KV_OP_SAVE && !op->gathered) {
+        stage(op, op->sent, first, count);
+        op->gathered = true;
+    }
+    return 0;
+}
+
+/* ---- sending ---- */
+
+static int announce(struct orbitkv_op *op) {
+    int r = oc_kv_namespace_announce(op->ns, op->link);
+
+    if (r == 0 && op->staging != NULL) {
+        r = oc_kv_memory_announce(op->staging, op->link);
+    }
+    for (size_t i = 0; r == 0 && op->memories != NULL && i < op->layout.piece_count; i++) {
+        r = oc_kv_memory_announce(op->memories[i], op->link);
+    }
+    return r;
+}
+
+static int submit(struct orbitkv_op *op, struct oc_kv_request *rq) {
+    struct orbitkv_client *c = op->ns->client;
+    int r = OC_AGAIN;
+
+    oc_kv_client_lock(c);
+    if (op->link == c->link && !c->suspect && (r = announce(op)) == 0) {
+        r = oc_kv_link_request(op->link, rq);
+    }
+    oc_kv_client_unlock(c);
+    return r == 0 ? 0 : OC_AGAIN; /* the wait that follows finds out why */
+}
+
+/* False if it cannot be sent now. */
+static bool send_part(struct orbitkv_op *op) {
+    uint32_t in_order[OC_KV_PART_KEYS];
+    struct oc_kv_keys rest = op->unsent;
+    size_t first = op->keys.count - rest.count;
+    struct oc_kv_request rq = {
+        .header = {.op = (uint16_t)op->kind, .id = op->ns->id, .lease = op->lease},
+        .keys = oc_kv_keys_take(&rest, op->probing ? OC_KV_PART_KEYS : op->part_blocks)};
+
+    if (is_copy(op) && !op->probing) {
+        rq.header.piece_count = (uint32_t)op->layout.piece_count;
+        rq.header.first_slot = (uint32_t)op->layout.first_slot;
+        rq.pieces = op->wire;
+        rq.block_ids = op->block_ids + first;
+    }
+    if (is_staged(op) && !op->probing) {
+        struct oc_error err;
+        int r = prepare_staging(op, first, rq.keys.count, &err);
+
+        if (r != 0) {
+            if (r < 0) {
+                stop(op, &err);
+            }
+            return false;
+        }
+        rq.header.flags = OC_KV_STAGED;
+        rq.block_ids = in_order;
+        for (uint32_t i = 0; i < rq.keys.count; i++) {
+            in_order[i] = i;
+        }
+    }
+    if (submit(op, &rq) != 0) {
+        return false;
+    }
+    op->parts[op->sent++ % OC_KV_PARTS] =
+        (struct oc_kv_part){rq.header.cell, rq.header.tag, first, rq.keys.count};
+    op->unsent = rest;
+    op->gathered = false;
+    return true;
+}
+
+static bool has_unsent(const struct orbitkv_op *op) {
+    return !op->stopped && (op->unsent.count > 0 || (op->sent == 0 && !is_copy(op)));
+}
+
+/* ---- results ---- */
+
+static const struct oc_kv_part *oldest_part(const struct orbitkv_op *op) {
+    return op->finished < op->sent ? &op->parts[op->finished % OC_KV_PARTS] : NULL;
+}
+
+static bool is_complete(const struct orbitkv_op *op, const struct oc_kv_part *part) {
+    return atomic_load_explicit(&op->link->channel->cells[part->cell].tag, memory_order_acquire) ==
+           part->tag;
+}
+
+static void take_result(struct orbitkv_op *op, const struct oc_kv_part *part, uint64_t now_ns) {
+    const struct oc_kv_cell *cell = &op->link->channel->cells[part->cell];
+    size_t blocks = least(cell->blocks, part->count);
+
+    if (!op->stopped) {
+        if (op->kind == OC_KV_OP_RESTORE && is_staged(op)) {
+            stage(op, op->finished, part->first, blocks);
+        }
+        op->blocks += blocks;
+        op->limited = (cell->flags & OC_KV_LIMITED) != 0;
+        if (cell->code != 0) {
+            op->stopped = true;
+            (void)oc_error_set(&op->error, cell->code, "%.231s", cell->text);
+        } else if (blocks < part->count && op->probing) {
+            op->probing = false;
+            op->unsent = op->keys;
+            (void)oc_kv_keys_take(&op->unsent, op->blocks); /* the manager has these */
+        } else if (blocks < part->count) {
+            op->stopped = true;
+        }
+    }
+    oc_kv_client_lock(op->ns->client);
+    op->link->use[part->cell] = OC_KV_CELL_FREE;
+    if (now_ns > op->link->checked_ns) {
+        op->link->checked_ns = now_ns;
+    }
+    oc_kv_client_unlock(op->ns->client);
+    op->finished++;
+    op->heard_ns = 0;
+}
+
+/* See oc_kv_memory_detach. */
+static void protect_destination(const struct orbitkv_op *op, const struct oc_kv_part *part) {
+    for (size_t block = part->first; block < part->first + part->count; block++) {
+        for (size_t i = 0; i < op->layout.piece_count; i++) {
+            volatile uint8_t *piece = piece_at(op, i, block);
+            uint64_t bytes = op->layout.pieces[i].bytes;
+
+            for (uint64_t at = 0; at < bytes; at += PAGE_BYTES) {
+                piece[at] = 0;
+            }
+            piece[bytes - 1] = 0;
+        }
+    }
+}
+
+/* Looks for signs of life. False if the operation has to end without its results. */
+static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
+    struct orbitkv_client *c = op->ns->client;
+    uint32_t pulse = atomic_load(&op->link->channel->pulse);
+    const struct oc_kv_part *part = oldest_part(op);
+    struct oc_error why = {0};
+
+    if (op->heard_ns == 0 || pulse != op->pulse) {
+        op->heard_ns = now_ns;
+        op->pulse = pulse;
+    }
+    oc_kv_client_lock(c);
+    oc_kv_client_check(c, op->link);
+    if (op->link != c->link) {
+        why = op->link->failed;
+        if (why.code == 0) {
+            (void)oc_error_set(&why, OC_E_UNAVAILABLE, "the operation began before a fork");
+        }
+    } else if (now_ns - op->heard_ns > (c->suspect ? SUSPECT_NS : c->timeout_ns)) {
+        bool overloaded =
+            part == NULL && !c->suspect && atomic_load(&op->link->channel->tail) == op->link->head;
+
+        (void)oc_error_set(&why, overloaded ? OC_E_EXHAUSTED : OC_E_UNAVAILABLE,
+                           overloaded ? "too many operations are waiting on the connection to '%s'"
+                                      : "the manager at '%s' does not answer",
+                           c->path);
+        if (!overloaded && !c->suspect) {
+            oc_kv_client_fail(c, op->link, &why);
+            c->suspect = true;
+        }
+    }
+    oc_kv_client_unlock(c);
+    if (why.code == 0) {
+        return true;
+    }
+    stop(op, &why);
+    if (part != NULL && op->link->exposed && op->kind == OC_KV_OP_RESTORE && !is_staged(op)) {
+        protect_destination(op, part);
+    }
+    return false;
+}
+
+/* ---- the operation ---- */
+
+void oc_kv_op_begin(struct orbitkv_op *op) {
+    struct orbitkv_client *c = op->ns->client;
+    uint64_t now_ns = oc_mono_ns();
+
+    op->unsent = op->keys;
+    op->depth = 1;
+    op->part_blocks = op->kind == OC_KV_OP_QUERY ? ORBITKV_MAX_QUERY_BLOCKS : OC_KV_PART_KEYS;
+    oc_kv_client_lock(c);
+    int r = oc_kv_client_link(c, now_ns, &op->link, &op->error);
+    if (r == 0 && is_copy(op)) {
+        r = plan_copy(op, &op->error);
+    }
+    /* A save of several parts holds the earlier ones, so that the later ones cannot evict them. */
+    if (op->kind == OC_KV_OP_QUERY ||
+        (op->kind == OC_KV_OP_SAVE && (op->probing || op->keys.count > op->part_blocks))) {
+        op->lease = ++c->last_lease;
+    }
+    oc_kv_client_unlock(c);
+    if (r != 0) {
+        op->error.code = r;
+        op->stopped = op->ended = true;
+    } else if (!is_staged(op) && has_unsent(op)) {
+        (void)send_part(op); /* otherwise the first wait sends it */
+    }
+}
+
+/* Gives back everything but a query's lease and the link. */
+static void end(struct orbitkv_op *op) {
+    op->ended = true;
+    if (!is_copy(op)) {
+        return;
+    }
+    oc_kv_client_lock(op->ns->client);
+    count_restores(op, false);
+    if (op->staging != NULL) {
+        oc_kv_staging_give(op->ns->client, OC_TAKE(op->staging), op->finished == op->sent);
+    }
+    if (op->lease != 0 && op->sent > 0) {
+        oc_kv_client_notify(op->ns->client, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);
+    }
+    oc_kv_client_unlock(op->ns->client);
+}
+
+static void spin(const struct orbitkv_op *op, const struct oc_kv_part *part, uint64_t until_ns) {
+    for (unsigned i = 1; !is_complete(op, part); i++) {
+        if (i % 32 == 0 && oc_mono_ns() >= until_ns) {
+            return;
+        }
+        oc_kv_cpu_relax();
+    }
+}
+
+bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
+    while (!op->ended) {
+        while (has_unsent(op) && op->sent - op->finished < (op->probing ? 1 : op->depth) &&
+               send_part(op)) {
+        }
+        const struct oc_kv_part *part = oldest_part(op);
+        uint64_t now_ns = oc_mono_ns();
+
+        if (part != NULL && op->heard_ns == 0) {
+            spin(op, part, least(until_ns, now_ns + op->ns->client->spin_ns));
+        }
+        if (part != NULL && is_complete(op, part)) {
+            take_result(op, part, now_ns);
+        } else if ((part == NULL && !has_unsent(op)) || !manager_lives(op, now_ns)) {
+            end(op);
+        } else if (now_ns >= until_ns) {
+            break;
+        } else if (part != NULL) {
+            oc_kv_cell_sleep(&op->link->channel->cells[part->cell], part->tag,
+                             least(until_ns - now_ns, CHECK_NS));
+        } else {
+            (void)poll(NULL, 0, 1); /* there is no room to send; a signal may shorten the pause */
+        }
+    }
+    return op->ended;
+}
+
+void oc_kv_op_done(struct orbitkv_op *op) {
+    struct orbitkv_client *c = op->ns->client;
+
+    op->stopped = true;
+    if (is_copy(op)) {
+        (void)oc_kv_op_advance(op, UINT64_MAX); /* it ends within the client's timeout */
+    }
+    oc_kv_client_lock(c);
+    if (op->finished < op->sent) {
+        op->link->use[oldest_part(op)->cell] = OC_KV_CELL_ABANDONED;
+    }
+    if (op->kind == OC_KV_OP_QUERY && op->sent > 0 && (op->blocks > 0 || !op->ended)) {
+        oc_kv_client_notify(c, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);
+    }
+    oc_kv_link_unref(op->link);
+    oc_kv_client_unlock(c);
+    free(op->wire);
+}
+
+int oc_kv_op_run(struct orbitkv_op *op, struct oc_error *err) {
+    oc_kv_op_begin(op);
+    (void)oc_kv_op_advance(op, UINT64_MAX); /* without a time limit it always ends */
+    oc_kv_op_done(op);
+    if (op->error.code != 0) {
+        *err = op->error;
+    }
+    return op->error.code;
+}

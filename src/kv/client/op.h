@@ -1,0 +1,59 @@
+/* An operation of the client: one request, or for a copy a series of them ("parts"). Memory that
+ * the manager cannot map goes through a staging buffer, several parts at a time, so that our copy
+ * and the manager's overlap. Call these without the client's lock. */
+#ifndef OC_KV_CLIENT_OP_H
+#define OC_KV_CLIENT_OP_H
+
+#include "kv/client/client.h"
+
+#define OC_KV_PARTS 4u
+/* Hashes in one request of a copy or a lookup. */
+#define OC_KV_PART_KEYS 1024u
+
+struct oc_kv_part {
+    uint32_t cell, tag;
+    size_t first, count; /* blocks */
+};
+
+struct orbitkv_op {
+    /* Set by the creator, which zeroes the rest. What they point to must outlive the operation. */
+    enum oc_kv_op kind;
+    struct orbitkv_namespace *ns;
+    struct oc_kv_keys keys;
+    struct orbitkv_layout layout; /* of a save or restore */
+    const uint32_t *block_ids;
+
+    /* The result. */
+    bool ended, limited;
+    size_t blocks;
+    struct oc_error error;
+
+    struct oc_kv_link *link;
+    uint64_t lease;
+    struct oc_kv_keys unsent;
+    bool stopped; /* no more parts will be sent */
+    bool probing; /* a save is asking which blocks the manager already has */
+    struct oc_kv_part parts[OC_KV_PARTS];
+    size_t sent, finished; /* parts */
+    size_t depth, part_blocks;
+
+    struct oc_kv_wire_piece *wire;  /* one for each piece of the layout */
+    struct oc_kv_memory **memories; /* of each piece; NULL if the copy is staged */
+    struct oc_kv_memory *staging;
+    uint64_t span_bytes; /* of all pieces of one block */
+    bool gathered;       /* the next part is in the staging buffer */
+
+    uint64_t heard_ns; /* when the manager last made progress; 0: we have not had to wait yet */
+    uint32_t pulse;
+};
+
+/* Starts it. Failures become its result. */
+void oc_kv_op_begin(struct orbitkv_op *op);
+/* Advances it until it ends or the monotonic clock passes `until_ns`. Returns op->ended. */
+bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns);
+/* Stops it, waits for its copies, and releases its lease. */
+void oc_kv_op_done(struct orbitkv_op *op);
+/* All three. Returns the result's code. */
+int oc_kv_op_run(struct orbitkv_op *op, struct oc_error *err);
+
+#endif
