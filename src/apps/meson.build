@@ -39,3 +39,6 @@ if get_option('b_sanitize') == 'none' and not fuzzing and meson.can_run_host_bin
       command: [ocachecli, 'completion', shell], capture: true, install: true, install_dir: where[1])
   endforeach
 endif
+
+kv_manager_exe = executable('orbitkv-cache-manager', files('orbitkv_config.c', 'orbitkv_manager.c'),
+  include_directories: inc, implicit_include_directories: false, dependencies: [kv_manager_dep], install: true)

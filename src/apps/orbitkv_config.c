@@ -1,0 +1,222 @@
+/* Reads and checks the manager's flags, before anything is allocated or opened. */
+#include "apps/orbitkv_config.h"
+
+#include <arpa/inet.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "server/build_info.h"
+
+#define CATALOG_NODES_MAX 16u
+#define BAD_USAGE         2
+
+/* OrbitKV's flags for features that this manager lacks. Their help text names the feature. */
+#define MISSING(name, feature)                                                                     \
+    ROW(STRING, missing_text, name, "", feature, .hidden = true, .flag_only = true)
+#define ROW(...) OC_OPT_ROW(struct orbitkv_options, __VA_ARGS__)
+
+/* clang-format off */
+static const struct oc_opt opts[] = {
+    ORBITKV_OPTIONS(ROW)
+    MISSING("devices", "GPU memory")
+    MISSING("nics", "RDMA")
+    MISSING("ssd-cache-path", "an SSD tier")
+    MISSING("ssd-cache-capacity", "an SSD tier")
+    MISSING("ssd-cache-shards", "an SSD tier")
+    MISSING("ssd-write-queue-depth", "an SSD tier")
+    MISSING("ssd-write-policy", "an SSD tier")
+    MISSING("ssd-write-inflight", "an SSD tier")
+    MISSING("ssd-backend", "an SSD tier")
+    MISSING("ssd-read-path", "an SSD tier")
+    MISSING("ssd-prefetch-queue-depth", "an SSD tier")
+    MISSING("ssd-prefetch-inflight", "an SSD tier")
+    MISSING("storage-codec", "compression")
+    MISSING("storage-codec-budget", "compression")
+    MISSING("hint-value-size", "allocator tuning")
+    MISSING("pool-shards", "allocator tuning")
+    MISSING("cache-protected-percent", "a choice of eviction policy")
+    ROW(BOOL, missing_flag, "enable-lfu-admission", "false", "a choice of eviction policy",
+        .hidden = true, .flag_only = true)
+    MISSING("query-read-batch", "limits on read batches")
+    MISSING("query-read-timeout-ms", "limits on read batches")
+    MISSING("query-read-max-batches", "limits on read batches")
+    MISSING("metrics-otel-endpoint", "OpenTelemetry export")
+    MISSING("metrics-period-secs", "OpenTelemetry export")
+    MISSING("trace-sample-rate", "tracing")
+    MISSING("metric-hll-windows", "hit rate estimation")
+    MISSING("metric-hll-bucket-bits", "hit rate estimation")
+    MISSING("channel-service", "an iceoryx2 channel")
+    MISSING("channel-session-epoch", "an iceoryx2 channel")
+    MISSING("descriptor-arena-size", "an iceoryx2 channel")
+    MISSING("descriptor-slot-size", "an iceoryx2 channel")
+};
+/* clang-format on */
+
+static const struct oc_opt_table table = {
+    .program = "orbitkv-cache-manager",
+    .usage = "[flags]",
+    .about = "Keeps the KV blocks of this host's inference engines in memory, and shares them with "
+             "other hosts. Standalone: --pool-size 4gb. In a cluster, add --addr IP:PORT "
+             "--etcd-endpoints URL --node-id a --catalog-nodes a,b.",
+    .env_prefix = "ORBITKV_",
+    .opts = opts,
+    .count = OC_ARRAY_LEN(opts),
+    .interspersed = true,
+};
+
+static int refuse_missing(const struct oc_opts *o, struct oc_error *err) {
+    for (size_t i = 0; i < OC_ARRAY_LEN(opts); i++) {
+        if (opts[i].hidden && opts[i].flag_only && oc_opts_is_set(o, opts[i].name)) {
+            return oc_error_set(err, OC_E_UNIMPLEMENTED,
+                                "--%s is not supported: this manager does not have %s",
+                                opts[i].name, opts[i].help);
+        }
+    }
+    return o->arg_count == 0 ? 0
+                             : oc_error_set(err, OC_E_INVALID,
+                                            "unexpected argument '%.100s' (separate the items of a "
+                                            "list with commas)",
+                                            o->args[0]);
+}
+
+static int check_label(const char *flag, const char *text, struct oc_error *err) {
+    return oc_kv_label_valid(text)
+               ? 0
+               : oc_error_set(err, OC_E_INVALID,
+                              "--%s: '%.130s' must be 1 to 128 letters, digits, "
+                              "'_', '.' or '-'",
+                              flag, text);
+}
+
+static int compare_texts(const void *a, const void *b) {
+    return strcmp(*(const char *const *)a, *(const char *const *)b);
+}
+
+static bool is_concrete_ip(const char *host) {
+    struct in6_addr v6;
+    struct in_addr v4;
+
+    return (inet_pton(AF_INET, host, &v4) == 1 && v4.s_addr != INADDR_ANY) ||
+           (inet_pton(AF_INET6, host, &v6) == 1 && !IN6_IS_ADDR_UNSPECIFIED(&v6));
+}
+
+/* Also sorts the catalog nodes. */
+static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t port,
+                         struct oc_error *err) {
+    struct oc_opt_list *nodes = &v->catalog_nodes;
+
+    if (v->etcd_endpoints.count == 0) {
+        return v->node_id[0] == '\0' && nodes->count == 0
+                   ? 0
+                   : oc_error_set(err, OC_E_INVALID,
+                                  "--node-id and --catalog-nodes need --etcd-endpoints");
+    }
+    if (v->node_id[0] == '\0' || nodes->count == 0 || nodes->count > CATALOG_NODES_MAX) {
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "--etcd-endpoints needs --node-id, and --catalog-nodes with 1 to %u ids",
+            CATALOG_NODES_MAX);
+    }
+    if (!is_concrete_ip(host) || (port == 0 && v->ports_file[0] == '\0')) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--addr: '%.100s' must be an IP address and a port that other managers "
+                            "can reach, such as 10.0.0.1:50055",
+                            v->addr);
+    }
+    int r = check_label("node-id", v->node_id, err);
+    r = r != 0 ? r : check_label("cluster-name", v->cluster_name, err);
+    qsort(nodes->items, nodes->count, sizeof *nodes->items, compare_texts);
+    for (size_t i = 0; r == 0 && i < nodes->count; i++) {
+        r = i > 0 && strcmp(nodes->items[i], nodes->items[i - 1]) == 0
+                ? oc_error_set(err, OC_E_INVALID, "--catalog-nodes names '%s' twice",
+                               nodes->items[i])
+                : check_label("catalog-nodes", nodes->items[i], err);
+    }
+    return r;
+}
+
+/* UINT64_MAX stands for "auto". */
+static int check_budget(const char *flag, uint64_t bytes, uint64_t pool, struct oc_error *err) {
+    return bytes == UINT64_MAX || bytes <= pool
+               ? 0
+               : oc_error_set(err, OC_E_INVALID, "--%s is larger than --pool-size", flag);
+}
+
+static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_error *err) {
+    struct oc_error why;
+    char host[256];
+    uint16_t port;
+    int r = refuse_missing(o, err);
+
+    if (r != 0) {
+        return r;
+    }
+    if (oc_addr_split(v->http_addr, host, sizeof host, &port, &why) != 0) {
+        return oc_error_set(err, OC_E_INVALID, "--http-addr: %s", why.msg);
+    }
+    if (oc_addr_split(v->addr, host, sizeof host, &port, &why) != 0) {
+        return oc_error_set(err, OC_E_INVALID, "--addr: %s", why.msg);
+    }
+    (void)snprintf(v->default_socket, sizeof v->default_socket, "/tmp/orbitkv-%u.sock", port);
+    r = check_budget("query-budget", v->query_budget, v->pool_size, err);
+    r = r != 0 ? r : check_budget("transfer-budget", v->transfer_budget, v->pool_size, err);
+    return r != 0 ? r : check_cluster(v, host, port, err);
+}
+
+static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
+    return (struct oc_kv_manager_config){
+        .pool = {v->pool_size, v->use_hugepages, !v->disable_numa},
+        .query_budget_bytes =
+            v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,
+        .instance_budget_bytes = v->instance_budget,
+        .socket_path = v->socket[0] != '\0' ? v->socket : v->default_socket,
+        .http_addr = v->http_addr,
+        .metrics = v->metrics != 0,
+        .remote_admin = v->remote_admin,
+        .members = {.etcd_endpoints = v->etcd_endpoints.items,
+                    .etcd_endpoint_count = v->etcd_endpoints.count,
+                    .cluster_name = v->cluster_name,
+                    .node_id = v->node_id,
+                    .catalog_nodes = v->catalog_nodes.items,
+                    .catalog_node_count = v->catalog_nodes.count,
+                    .ttl_s = (unsigned)v->ttl_s},
+        .addr = v->addr,
+        .transfer_port = (uint16_t)v->transfer_port,
+        .catalog_budget_bytes = v->catalog_budget,
+        .journal_bytes = v->journal_bytes,
+        .transfer_budget_bytes =
+            v->transfer_budget != UINT64_MAX ? v->transfer_budget : v->pool_size / 2,
+        .transfer_timeout_ns = (uint64_t)v->transfer_timeout_s * (uint64_t)OC_NS_PER_S,
+    };
+}
+
+static int print_help(const struct oc_opts *o) {
+    struct oc_buf text;
+
+    oc_buf_init(&text, (size_t)1 << 20);
+    bool ok = oc_opts_help(o, NULL, &text) == 0 &&
+              fwrite(text.data, 1, text.len, stdout) == text.len && fflush(stdout) == 0;
+    oc_buf_done(&text);
+    return ok ? 0 : 1;
+}
+
+int orbitkv_config_load(struct oc_opts *o, struct orbitkv_options *values, int argc, char **argv,
+                        struct oc_kv_manager_config *ret) {
+    struct oc_error err;
+    int r = oc_opts_load(o, &table, values, argc, argv, environ, &err);
+
+    if (r == OC_OPT_HELP) {
+        return print_help(o);
+    }
+    if (r == 0 && values->version) {
+        return printf("%s %s (%s)\n", table.program, oc_build_version, oc_build_commit) < 0;
+    }
+    if (r != 0 || check(o, values, &err) != 0) {
+        (void)fprintf(stderr, "%s: %s\nRun '%s --help' for the flags.\n", table.program, err.msg,
+                      table.program);
+        return BAD_USAGE;
+    }
+    *ret = to_config(values);
+    return -1;
+}

@@ -1,0 +1,81 @@
+/* orbitkv-cache-manager. The main thread starts the manager and waits for signals. */
+#include <errno.h>
+#include <unistd.h>
+
+#include "apps/orbitkv_config.h"
+#include "base/log.h"
+#include "server/build_info.h"
+#include "server/daemon.h"
+
+/* Tells the main thread that the manager cannot join its cluster. */
+#define SIGNAL_FAILED SIGUSR1
+
+static _Atomic bool join_failed;
+
+static void on_failed(const struct oc_error *err) {
+    oc_log(OC_LOG_ERROR, "cannot join the cluster", OC_F_STR("reason", err->msg));
+    atomic_store(&join_failed, true);
+    (void)kill(getpid(), SIGNAL_FAILED); /* a process may always signal itself */
+}
+
+/* Returns the exit code. */
+static int serve(const struct oc_kv_manager *m, const char *ports_file, const sigset_t *signals) {
+    const struct oc_port ports[] = {{"grpc", m->peer.number},
+                                    {"http", m->http.number},
+                                    {"transfer", m->tcp.port},
+                                    {"pid", (unsigned)getpid()}};
+    int signum = 0;
+
+    oc_log(OC_LOG_INFO, "listening", OC_F_STR("version", oc_build_version),
+           OC_F_STR("socket", m->cfg.socket_path), OC_F_U64("pool_bytes", m->pool.bytes),
+           OC_F_U64("http_port", m->http.number),
+           OC_F_STR("addr", m->peer.number != 0 ? m->endpoint : "none (standalone)"),
+           OC_F_U64("transfer_port", m->tcp.port));
+    if (ports_file[0] != '\0' && oc_write_ports(ports_file, ports, OC_ARRAY_LEN(ports)) != 0) {
+        oc_log(OC_LOG_ERROR, "cannot write the ports file", OC_F_STR("path", ports_file),
+               OC_F_STR("reason", strerror(errno)));
+        return 1;
+    }
+    while (signum != SIGTERM && signum != SIGINT && !atomic_load(&join_failed)) {
+        signum = oc_wait_signal(signals, 60000);
+        oc_log_flush_suppressed();
+    }
+    oc_log(OC_LOG_INFO, "stopping");
+    return atomic_load(&join_failed);
+}
+
+int main(int argc, char **argv) {
+    static struct oc_kv_manager manager;
+    struct oc_kv_manager_config cfg;
+    struct orbitkv_options values;
+    struct oc_error err;
+    struct oc_opts o;
+    sigset_t signals;
+
+    oc_log_keep_std();
+    int code = orbitkv_config_load(&o, &values, argc, argv, &cfg);
+    if (code >= 0) {
+        oc_opts_done(&o);
+        return code;
+    }
+    oc_mem_init();
+    oc_log_set_clock(oc_clock_real());
+    oc_log_set_level((enum oc_log_level)values.log_level);
+    oc_log_set_format((enum oc_log_format)values.log_format);
+    oc_block_signals(&signals, SIGNAL_FAILED);
+    oc_raise_limits();
+    cfg.failed = on_failed;
+    if (oc_kv_manager_start(&manager, &cfg, &err) == 0) {
+        code = serve(&manager, values.ports_file, &signals);
+    } else {
+        oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.msg));
+        code = 1;
+    }
+    oc_accept_second_signal(&signals);
+    if (!oc_kv_manager_stop(&manager)) {
+        oc_log(OC_LOG_ERROR, "the shutdown did not finish in time");
+        _exit(1);
+    }
+    oc_opts_done(&o);
+    return code;
+}

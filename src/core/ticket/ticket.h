@@ -1,0 +1,18 @@
+/* A ticket names one transfer before it is requested, so the requester can always close it, even
+ * if the request or its reply is lost. The source issues the window; the requester chooses the slot
+ * and advances that slot's generation for each use. */
+#ifndef OC_CORE_TICKET_TICKET_H
+#define OC_CORE_TICKET_TICKET_H
+
+#include "core/block/key.h"
+
+#define OC_TICKET_SLOTS 64u
+#define OC_TICKET_KEYS  128u /* blocks in one transfer */
+
+struct oc_ticket {
+    struct oc_kv_uuid window;
+    uint32_t slot;
+    uint64_t generation; /* from 1 */
+};
+
+#endif

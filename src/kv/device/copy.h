@@ -1,0 +1,67 @@
+/* Copies blocks between the pool and an engine's host memory. A save computes each slot's CRC32C
+ * on the way, and a restore verifies it. Large copies run on several I/O threads. */
+#ifndef OC_KV_DEVICE_COPY_H
+#define OC_KV_DEVICE_COPY_H
+
+#include <stdatomic.h>
+
+#include "core/block/store.h"
+#include "kv/device/region.h"
+
+#define OC_KV_COPY_THREADS_MAX 8u
+
+struct oc_kv_copier {
+    struct oc_loop *loop;
+    struct oc_movers *threads;
+    unsigned thread_count;
+    uint8_t *pool;
+};
+
+/* The part of block id `i` is at `offset + i * stride` in the region. */
+struct oc_kv_piece {
+    struct oc_kv_region *region;
+    uint64_t offset, bytes, stride;
+};
+
+/* The engine's side of a copy. The pieces fill the slots exactly and lie within their regions. */
+struct oc_kv_target {
+    const struct oc_kv_piece *pieces;
+    size_t piece_count;
+    uint32_t first_slot, slot_count;
+    bool staged;               /* the engine reads or has written the bytes just now */
+    _Atomic uint32_t *writers; /* as in struct oc_kv_channel */
+};
+
+enum oc_kv_item_state { OC_KV_ITEM_DUE, OC_KV_ITEM_SKIP, OC_KV_ITEM_COPIED, OC_KV_ITEM_CORRUPT };
+
+struct oc_kv_item {
+    struct oc_kv_block *block;
+    uint32_t id;
+    enum oc_kv_item_state state;
+};
+
+struct oc_kv_copy_job {
+    struct oc_job job;
+    struct oc_kv_copy *copy;
+};
+
+struct oc_kv_copy {
+    const struct oc_kv_copier *copier;
+    bool save;
+    struct oc_kv_target target;
+    struct oc_kv_item *items;
+    size_t item_count;
+    void (*done)(struct oc_kv_copy *copy); /* on the loop, possibly inside oc_kv_copy_start */
+    /* The engine revoked the channel: nothing that was read from it can be trusted. */
+    bool revoked;
+
+    _Atomic size_t next;
+    bool streaming;
+    unsigned running;
+    struct oc_kv_copy_job jobs[OC_KV_COPY_THREADS_MAX];
+};
+
+/* Copies the items that are due. `bytes` is their total. */
+void oc_kv_copy_start(struct oc_kv_copy *copy, uint64_t bytes);
+
+#endif

@@ -1,0 +1,46 @@
+/* The typed interface between the engine channel and the places that hold blocks: lookup, query,
+ * save and restore. It knows nothing of the channel's format. It belongs to the control loop. */
+#ifndef OC_KV_MANAGER_CACHE_H
+#define OC_KV_MANAGER_CACHE_H
+
+#include "core/block/lease.h"
+#include "kv/device/copy.h"
+#include "kv/manager/metrics.h"
+
+struct oc_kv_cache {
+    struct oc_kv_store store;
+    struct oc_kv_budget query_budget;
+    struct oc_kv_copier copier;
+    struct oc_kv_fetcher *peers; /* NULL: standalone */
+    struct oc_metrics *metrics;
+};
+
+struct oc_kv_result {
+    size_t blocks; /* the completed prefix */
+    bool limited;  /* more exists, but a budget or the pool has no room for it */
+};
+
+/* `done` is called once for each operation, possibly before the function that starts it returns.
+ * The functions copy the keys, ids and target if they need them later. */
+struct oc_kv_waiter {
+    void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
+    struct oc_kv_query *query; /* while a query waits for a peer */
+};
+
+/* With a lease, which must be empty: brings the longest prefix into the pool and adds it to the
+ * lease. Without one: only measures that prefix. */
+void oc_kv_cache_query(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                       struct oc_kv_lease *lease, struct oc_kv_waiter *w);
+/* Ends a waiting query now, with what it has. Does nothing for any other operation. */
+void oc_kv_cache_cancel(struct oc_kv_waiter *w);
+
+/* With a target of no pieces it stores nothing, and reports the prefix that is already sealed. The
+ * blocks are added to `hold`, if that is not NULL, before this returns. */
+void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                      const struct oc_kv_target *from, const uint32_t *ids,
+                      struct oc_kv_lease *hold, struct oc_kv_waiter *w);
+void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                         const struct oc_kv_target *to, const uint32_t *ids,
+                         struct oc_kv_waiter *w);
+
+#endif

@@ -1,0 +1,210 @@
+/* Saves and restores. Each keeps a reference to its blocks and regions until its copy has ended. A
+ * save seals nothing before that, and nothing at all if the engine gave up in the meantime. */
+#include <stdlib.h>
+
+#include "base/log.h"
+#include "kv/manager/cache.h"
+
+/* The most blocks that one save's hold keeps from eviction. */
+#define HOLD_BLOCKS_MAX 16384u
+
+struct operation {
+    struct oc_kv_copy copy;
+    struct oc_kv_cache *cache;
+    struct oc_kv_waiter *waiter;
+    size_t asked;        /* blocks */
+    uint64_t span_bytes; /* of one block's share in this copy */
+    bool whole;          /* it covers every slot */
+    uint64_t start_ns;
+    struct oc_kv_piece pieces[]; /* then the items */
+};
+
+/* Answers the waiter itself if there is no memory. */
+static struct operation *operation_new(struct oc_kv_cache *c, const struct oc_kv_namespace *ns,
+                                       size_t count, const struct oc_kv_target *target,
+                                       struct oc_kv_waiter *w) {
+    struct operation *op = malloc(sizeof *op + target->piece_count * sizeof *op->pieces +
+                                  count * sizeof(struct oc_kv_item));
+
+    if (op == NULL) {
+        w->done(w, (struct oc_kv_result){0});
+        return NULL;
+    }
+    *op =
+        (struct operation){.copy = {.copier = &c->copier, .target = *target},
+                           .cache = c,
+                           .waiter = w,
+                           .asked = count,
+                           .span_bytes = ns->slot_offsets[target->first_slot + target->slot_count] -
+                                         ns->slot_offsets[target->first_slot],
+                           .whole = target->slot_count == ns->slot_count,
+                           .start_ns = oc_mono_ns()};
+    op->copy.target.pieces = op->pieces;
+    op->copy.items = (void *)(op->pieces + target->piece_count);
+    for (size_t i = 0; i < target->piece_count; i++) {
+        op->pieces[i] = target->pieces[i];
+        op->pieces[i].region->refs++;
+    }
+    return op;
+}
+
+static void operation_end(struct operation *op, size_t blocks) {
+    for (size_t i = op->copy.item_count; i-- > 0;) {
+        if (op->copy.items[i].block != NULL) {
+            oc_kv_block_unref(&op->cache->store, op->copy.items[i].block);
+        }
+    }
+    for (size_t i = 0; i < op->copy.target.piece_count; i++) {
+        oc_kv_region_unref(op->pieces[i].region);
+    }
+    oc_kv_observe(op->cache->metrics, op->copy.save ? OC_KV_M_SAVE_TIME : OC_KV_M_LOAD_TIME, 0,
+                  oc_mono_ns() - op->start_ns);
+    op->waiter->done(op->waiter, (struct oc_kv_result){.blocks = blocks});
+    free(op);
+}
+
+/* ---- save ---- */
+
+static void on_saved(struct oc_kv_copy *copy) {
+    struct operation *op = OC_CONTAINER(copy, struct operation, copy);
+    struct oc_kv_store *store = &op->cache->store;
+    int64_t outcomes[] = {0, 0, (int64_t)(op->asked - copy->item_count), 0};
+    size_t prefix = 0;
+
+    for (size_t i = 0; i < copy->item_count; i++) {
+        struct oc_kv_item *item = &copy->items[i];
+        bool skipped = item->state == OC_KV_ITEM_SKIP;
+        bool written = item->state == OC_KV_ITEM_COPIED && !copy->revoked;
+
+        if (!skipped && !op->whole) {
+            oc_kv_block_commit(store, item->block, copy->target.first_slot, copy->target.slot_count,
+                               written);
+        } else if (written) {
+            item->block = oc_kv_block_seal(store, item->block);
+            written = item->block != NULL;
+        }
+        outcomes[skipped ? OC_KV_DUPLICATE : written ? OC_KV_STORED : OC_KV_ABORTED]++;
+        prefix += prefix == i && (skipped || written);
+    }
+    for (unsigned i = 0; i < OC_ARRAY_LEN(outcomes); i++) {
+        oc_kv_count(op->cache->metrics, OC_KV_M_SAVE_BLOCKS, i, outcomes[i]);
+    }
+    oc_kv_count(op->cache->metrics, OC_KV_M_SAVE_BYTES, 0,
+                outcomes[OC_KV_STORED] * (int64_t)op->span_bytes);
+    operation_end(op, prefix);
+}
+
+/* Finds or allocates the block that an item writes to. False if there is no room. */
+static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struct oc_span hash,
+                         struct oc_kv_item *item) {
+    struct oc_kv_store *store = &op->cache->store;
+    const struct oc_kv_target *target = &op->copy.target;
+    struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
+
+    if (b != NULL && (b->state == OC_KV_SEALED || !op->whole)) {
+        oc_kv_block_ref(store, b);
+    } else if ((b = oc_kv_block_new(store, ns, hash)) == NULL) {
+        return false;
+    } else if (!op->whole && !oc_kv_block_share(store, b, op->start_ns)) {
+        oc_kv_block_unref(store, b);
+        return false;
+    }
+    item->block = b;
+    item->state =
+        b->state == OC_KV_PRIVATE || (b->state == OC_KV_PARTIAL &&
+                                      oc_kv_block_claim(b, target->first_slot, target->slot_count))
+            ? OC_KV_ITEM_DUE
+            : OC_KV_ITEM_SKIP;
+    return true;
+}
+
+static void add_hold(struct oc_kv_cache *c, struct oc_kv_lease *hold, struct oc_kv_block *b) {
+    if (hold != NULL && hold->count < HOLD_BLOCKS_MAX) {
+        (void)oc_kv_lease_add(hold, &c->store, b); /* without it the block is only less protected */
+    }
+}
+
+static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                  struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
+    size_t count = oc_kv_store_prefix(&c->store, ns, keys, NULL);
+
+    for (size_t i = 0; i < count; i++) {
+        add_hold(c, hold, oc_kv_store_find(&c->store, ns, oc_kv_keys_next(&keys)));
+    }
+    oc_kv_count(c->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_DUPLICATE, (int64_t)count);
+    w->done(w, (struct oc_kv_result){.blocks = count});
+}
+
+void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                      const struct oc_kv_target *from, const uint32_t *ids,
+                      struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
+    if (from->piece_count == 0) {
+        probe(c, ns, keys, hold, w);
+        return;
+    }
+    struct operation *op = operation_new(c, ns, keys.count, from, w);
+    uint64_t bytes = 0;
+    if (op == NULL) {
+        return;
+    }
+    for (size_t i = 0; keys.count > 0; i++) {
+        struct oc_kv_item *item = &op->copy.items[i];
+
+        if (!prepare_item(op, ns, oc_kv_keys_next(&keys), item)) {
+            break;
+        }
+        item->id = ids[i];
+        op->copy.item_count++;
+        bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;
+        add_hold(c, hold, item->block);
+    }
+    op->copy.save = true;
+    op->copy.done = on_saved;
+    oc_kv_copy_start(&op->copy, bytes);
+}
+
+/* ---- restore ---- */
+
+static void on_restored(struct oc_kv_copy *copy) {
+    struct operation *op = OC_CONTAINER(copy, struct operation, copy);
+    struct oc_metrics *metrics = op->cache->metrics;
+    size_t prefix = 0;
+
+    for (size_t i = 0; i < copy->item_count; i++) {
+        struct oc_kv_item *item = &copy->items[i];
+
+        if (item->state == OC_KV_ITEM_CORRUPT) {
+            oc_log_limited(OC_LOG_ERROR,
+                           "dropped a block with a wrong checksum: the memory is "
+                           "faulty, or an engine changed a block while saving or restoring it");
+            oc_kv_count(metrics, OC_KV_M_CORRUPT, 0, 1);
+            oc_kv_block_discard(&op->cache->store, item->block);
+        }
+        prefix += prefix == i && item->state == OC_KV_ITEM_COPIED && !copy->revoked;
+    }
+    oc_kv_count(metrics, OC_KV_M_LOAD_BYTES, 0, (int64_t)(prefix * op->span_bytes));
+    oc_kv_count(metrics, OC_KV_M_LOAD_FAILURES, 0, prefix < op->asked);
+    operation_end(op, prefix);
+}
+
+void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                         const struct oc_kv_target *to, const uint32_t *ids,
+                         struct oc_kv_waiter *w) {
+    struct operation *op = operation_new(c, ns, keys.count, to, w);
+
+    if (op == NULL) {
+        return;
+    }
+    for (size_t i = 0; keys.count > 0; i++) {
+        struct oc_kv_block *b = oc_kv_store_find(&c->store, ns, oc_kv_keys_next(&keys));
+
+        if (b == NULL || b->state != OC_KV_SEALED) {
+            break;
+        }
+        oc_kv_block_ref(&c->store, b);
+        oc_kv_block_hit(b);
+        op->copy.items[op->copy.item_count++] = (struct oc_kv_item){b, ids[i], OC_KV_ITEM_DUE};
+    }
+    op->copy.done = on_restored;
+    oc_kv_copy_start(&op->copy, op->copy.item_count * op->span_bytes);
+}

@@ -1,0 +1,51 @@
+/* The manager's end of the engine channel: the Unix socket, and a session for each connection.
+ * Everything here belongs to the control loop. */
+#ifndef OC_KV_MANAGER_ENGINES_H
+#define OC_KV_MANAGER_ENGINES_H
+
+#include <sys/stat.h>
+
+#include "kv/channel/channel.h"
+#include "kv/channel/socket.h"
+#include "kv/manager/cache.h"
+
+struct oc_kv_engines {
+    /* Set by the owner. */
+    struct oc_loop *loop;
+    struct oc_kv_cache *cache;
+    struct oc_movers *background;
+    uint64_t instance_budget_bytes;
+    unsigned max_sessions;
+    uint64_t spin_ns;
+
+    struct oc_list sessions;
+    struct oc_list polled; /* sessions that are served at the end of each loop iteration */
+    size_t session_count;
+    size_t pending; /* requests that wait for a copy or a peer */
+    uint64_t poll_until_ns;
+    struct oc_turn_hook hook;
+    struct oc_timer pulse, sweep;
+    unsigned sweeps;
+    void (*stopped)(void *arg);
+    void *stopped_arg;
+
+    int socket;
+    struct oc_fd_watch *watch;
+    struct sockaddr_un address;
+    struct stat file; /* the socket file that we made */
+
+    /* Scratch space for one request. */
+    uint8_t *buffer;
+    struct oc_kv_piece *pieces;
+};
+
+/* oc_kv_engines_stop and oc_kv_engines_done are due even if this fails. */
+int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, struct oc_error *err);
+/* Removes the socket and closes every session. Calls `stopped` when their copies have ended. */
+void oc_kv_engines_stop(struct oc_kv_engines *e, void (*stopped)(void *arg), void *arg);
+void oc_kv_engines_done(struct oc_kv_engines *e);
+
+/* For sessions: serve this one at the end of the loop iteration. */
+void oc_kv_engines_wake(struct oc_kv_engines *e, struct oc_list *polled_link);
+
+#endif

@@ -1,0 +1,242 @@
+/* The HTTP routes. Those that change something take POST, and by default only from this host. */
+#include "kv/manager/http.h"
+
+#include <jansson.h>
+#include <stdlib.h>
+
+#include "core/codec/percent.h"
+#include "kv/manager/session.h"
+#include "server/metrics.h"
+
+static char *encode(json_t *value) {
+    char *text = json_dumps(value, JSON_COMPACT);
+
+    json_decref(value);
+    return text;
+}
+
+/* ---- GET ---- */
+
+static void reply_page(struct oc_http *req, int status, json_t *value) {
+    OC_CLEANUP(oc_free_ptr) char *text = encode(value);
+
+    oc_http_reply(req, text != NULL ? status : 500, "application/json",
+                  text != NULL ? oc_span_str(text) : OC_SPAN_EMPTY);
+}
+
+static void health(struct oc_http *req, void *service) {
+    (void)service; /* answering is the proof */
+    oc_http_reply(req, 200, "text/plain", OC_SPAN_LIT("ok"));
+}
+
+static void ready(struct oc_http *req, void *service) {
+    const struct oc_kv_manager *m = service;
+    const char *problem = m->stopping                   ? "shutting down"
+                          : m->transfer.members != NULL ? oc_kv_members_problem(m->transfer.members)
+                                                        : NULL;
+
+    reply_page(req, problem == NULL ? 200 : 503,
+               json_pack("{s:s,s:s*}", "status", problem == NULL ? "ready" : "not_ready", "reason",
+                         problem));
+}
+
+static int write_metrics(void *arg, struct oc_buf *out) {
+    const struct oc_kv_manager *m = arg;
+    int r = oc_metrics_write(m->cache.metrics, out);
+
+    r = r != 0 ? r : oc_metrics_write(m->transfer.metrics, out);
+    if (r == 0 && m->transfer.catalog != NULL) {
+        r = oc_kv_members_write_metrics(m->transfer.members, out);
+        r = r != 0 ? r : oc_kv_catalog_write_metrics(m->transfer.catalog, out);
+    }
+    return r;
+}
+
+static void metrics(struct oc_http *req, void *service) {
+    if (((const struct oc_kv_manager *)service)->cfg.metrics) {
+        oc_metrics_reply(req, "orbitkv", write_metrics, service);
+    } else {
+        reply_page(req, 404, json_pack("{s:s}", "error", "metrics are off (--enable-prometheus)"));
+    }
+}
+
+static json_t *instance_name(const struct oc_kv_session *s) {
+    json_t *name = json_string(s->instance);
+
+    return name != NULL ? name : json_string("(not UTF-8)");
+}
+
+static bool is_connected(const struct oc_kv_session *s) {
+    return s->channel != NULL && !s->closing;
+}
+
+static void instances(struct oc_http *req, void *service) {
+    const struct oc_kv_manager *m = service;
+    json_t *list = json_array();
+
+    oc_list_each (it, &m->engines.sessions) {
+        const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+
+        if (is_connected(s)) {
+            (void)json_array_append_new(/* fails only without memory */
+                                        list,
+                                        json_pack("{s:o,s:i,s:I,s:I,s:I,s:I}", "id",
+                                                  instance_name(s), "pid", (int)s->pid,
+                                                  "namespaces", (json_int_t)s->namespaces.count,
+                                                  "memory_regions", (json_int_t)s->regions.count,
+                                                  "leases", (json_int_t)s->leases.count,
+                                                  "leased_bytes", (json_int_t)s->budget.used));
+        }
+    }
+    reply_page(req, 200, json_pack("{s:o}", "instances", list));
+}
+
+/* ---- POST ---- */
+
+static void reply(struct oc_call *call, int status, json_t *value) {
+    OC_CLEANUP(oc_free_ptr) char *text = encode(value);
+    struct oc_span body = text != NULL ? oc_span_str(text) : OC_SPAN_EMPTY;
+
+    (void)oc_call_add_header(call, "content-type", OC_SPAN_LIT("application/json")); /* advice */
+    oc_http_call_begin(call, text != NULL ? status : 500, body.len);
+    (void)oc_http_call_write_copy(call, body); /* nothing follows that could wait */
+    oc_http_call_end(call);
+}
+
+static void reply_error(struct oc_call *call, int status, const char *message) {
+    reply(call, status, json_pack("{s:s}", "error", message));
+}
+
+static void on_synced(void *arg, const struct oc_error *err) {
+    oc_call_set_user(arg, NULL);
+    if (err == NULL) {
+        reply(arg, 200, json_pack("{s:s}", "status", "ok"));
+    } else {
+        reply_error(arg, err->code == OC_E_DEADLINE ? 504 : 503, err->msg);
+    }
+}
+
+static void sync_cache(struct oc_call *call, struct oc_kv_manager *m) {
+    struct oc_kv_sync *sync = NULL;
+
+    if (m->transfer.catalog == NULL) {
+        on_synced(call, NULL); /* a save returns only when its blocks are sealed */
+    } else if (oc_kv_catalog_sync(m->transfer.catalog, on_synced, call, &sync) != 0) {
+        reply_error(call, 503, "too many requests are waiting for the catalog");
+    } else {
+        oc_call_set_user(call, sync);
+    }
+}
+
+static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
+    const struct oc_kv_store_stats before = m->cache.store.stats, *after = &m->cache.store.stats;
+
+    oc_kv_store_clear(&m->cache.store);
+    reply(call, 200,
+          json_pack("{s:I,s:I,s:I}", "evicted_blocks",
+                    (json_int_t)(after->evictions - before.evictions), "evicted_bytes",
+                    (json_int_t)(after->evicted_bytes - before.evicted_bytes),
+                    "still_referenced_blocks", (json_int_t)after->blocks));
+}
+
+static void clean_instances(struct oc_call *call, struct oc_kv_manager *m) {
+    struct oc_span query = oc_http_call_query(call);
+    uint8_t id[3 * OC_KV_INSTANCE_MAX];
+    size_t id_len = 0;
+
+    /* A mistyped query must not disconnect every engine. */
+    if (query.len > 0 &&
+        (!oc_span_starts_with(query, OC_SPAN_LIT("id=")) || query.len - 3 > sizeof id ||
+         oc_percent_decode_url(id, oc_span_part(query, 3, query.len - 3), OC_PERCENT_QUERY,
+                               &id_len) != 0)) {
+        reply_error(call, 400, "the only parameter is id=NAME");
+        return;
+    }
+    json_t *removed = json_array();
+    oc_list_each (it, &m->engines.sessions) {
+        struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+
+        if (is_connected(s) &&
+            (query.len == 0 || oc_span_equal(oc_span(id, id_len), oc_span_str(s->instance)))) {
+            (void)json_array_append_new(removed, instance_name(s)); /* fails only without memory */
+            oc_kv_session_close(s, NULL);
+        }
+    }
+    reply(call, query.len > 0 && json_array_size(removed) == 0 ? 404 : 200,
+          json_pack("{s:o}", "removed", removed));
+}
+
+static bool is_loopback(const char *peer) {
+    struct oc_span text = oc_span_str(peer);
+
+    return oc_span_starts_with(text, OC_SPAN_LIT("127.")) ||
+           oc_span_starts_with(text, OC_SPAN_LIT("[::1]")) ||
+           oc_span_starts_with(text, OC_SPAN_LIT("[::ffff:127."));
+}
+
+static void admin_start(struct oc_call *call, void *service) {
+    struct oc_kv_manager *m = service;
+    struct oc_span path = oc_http_call_path(call);
+
+    if (!oc_span_equal(oc_http_call_verb(call), OC_SPAN_LIT("POST"))) {
+        (void)oc_call_add_header(call, "allow", OC_SPAN_LIT("POST")); /* the body says it too */
+        reply_error(call, 405, "use POST");
+    } else if (!m->cfg.remote_admin && !is_loopback(oc_call_peer(call))) {
+        reply_error(call, 403, "POST is accepted from loopback only (--http-remote-admin)");
+    } else if (oc_call_header(call, "origin").len > 0) {
+        reply_error(call, 403, "POST is not accepted from web pages");
+    } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/sync"))) {
+        sync_cache(call, m);
+    } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/memory/cleanup"))) {
+        clean_memory(call, m);
+    } else {
+        clean_instances(call, m);
+    }
+}
+
+static void admin_piece(struct oc_call *call, struct oc_span bytes) {
+    oc_http_call_consumed(call, bytes.len);
+}
+
+static void admin_ignore(struct oc_call *call) {
+    (void)call; /* no route reads a body or sends a long one */
+}
+
+static void admin_closed(struct oc_call *call, int code) {
+    (void)code; /* nobody is left to tell */
+    if (oc_call_user(call) != NULL) {
+        oc_kv_sync_cancel(oc_call_user(call));
+        oc_call_set_user(call, NULL);
+    }
+}
+
+static void admin_finish(struct oc_call *call, int code, struct oc_span text) {
+    (void)text; /* the status is enough */
+    admin_closed(call, code);
+    if (oc_http_call_begun(call)) {
+        oc_http_call_reset(call);
+    } else {
+        reply_error(call, code == OC_E_DEADLINE ? 504 : 503, oc_err_name(code));
+    }
+}
+
+struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
+    static const struct oc_http_calls admin = {.start = admin_start,
+                                               .piece = admin_piece,
+                                               .half_closed = admin_ignore,
+                                               .finish = admin_finish,
+                                               .writable = admin_ignore,
+                                               .closed = admin_closed};
+    static const struct oc_http_route routes[] = {
+        {.path = "/health", .handle = health},
+        {.path = "/ready", .handle = ready},
+        {.path = "/metrics", .handle = metrics},
+        {.path = "/instances", .handle = instances},
+        {.path = "/instances/cleanup", .calls = &admin},
+        {.path = "/cache/sync", .calls = &admin},
+        {.path = "/cache/memory/cleanup", .calls = &admin},
+    };
+
+    return (struct oc_rpc_config){
+        .routes = routes, .route_count = OC_ARRAY_LEN(routes), .service = m};
+}

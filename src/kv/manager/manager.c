@@ -1,0 +1,320 @@
+/* The order in which the manager's parts start and stop. It listens before it registers, and
+ * withdraws its inventory before it stops listening, so peers never meet a member without a port.
+ */
+#include "kv/manager/manager.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "io/host/cpus.h"
+#include "io/host/process.h"
+#include "kv/manager/http.h"
+
+#define SESSIONS_MAX    1024u
+#define CONNECTIONS_MAX 8192u
+#define COPY_JOBS_MAX   65536u
+#define MAP_JOBS_MAX    4096u
+#define STOP_MS         10000u
+#define DRAIN_MS        200u
+
+static int no_memory(struct oc_error *err) {
+    return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+}
+
+/* ---- ports ---- */
+
+static void on_accepted(void *user, struct oc_tcp *tcp) {
+    oc_rpc_worker_accept(user, tcp);
+}
+
+static int port_open(struct oc_kv_manager *m, struct oc_kv_port *port,
+                     const struct oc_rpc_config *rpc, const char *addr, const char *flag,
+                     struct oc_error *err) {
+    int r = oc_rpc_server_new(rpc, &port->server, err);
+
+    if (r != 0) {
+        return r;
+    }
+    if (oc_rpc_worker_new(port->server, m->loop, &m->services, &port->worker) != 0) {
+        return no_memory(err);
+    }
+    struct oc_worker_slot slot = {m->loop, on_accepted, port->worker};
+    const struct oc_listener_config listener = {addr, flag, m->max_connections, &slot, 1};
+    r = oc_listener_open(m->loop, &listener, &port->listener, err);
+    port->number = r == 0 ? oc_listener_port(port->listener) : 0;
+    return r;
+}
+
+static void port_close(struct oc_kv_port *port) {
+    if (port->listener != NULL) {
+        oc_listener_close(OC_TAKE(port->listener));
+    }
+}
+
+static void port_done(struct oc_kv_port *port) {
+    if (port->worker != NULL) {
+        oc_rpc_worker_free(port->worker);
+    }
+    if (port->server != NULL) {
+        oc_rpc_server_free(port->server);
+    }
+}
+
+/* ---- start, on the control thread ---- */
+
+static void on_members_changed(void *arg) {
+    struct oc_kv_manager *m = arg;
+
+    if (m->transfer.catalog != NULL) {
+        oc_kv_calls_members_changed(m->transfer.calls);
+        oc_kv_catalog_members_changed(m->transfer.catalog);
+    }
+}
+
+static void on_join_failed(void *arg, const struct oc_error *err) {
+    ((struct oc_kv_manager *)arg)->cfg.failed(err);
+}
+
+static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
+    size_t count = oc_kv_catalog_method_count;
+    int host_len = (int)(strrchr(m->cfg.addr, ':') - m->cfg.addr);
+    char addr[sizeof m->endpoint];
+
+    m->tcp.control = m->loop;
+    m->tcp.pool = &m->pool;
+    m->tcp.metrics = m->transfer.metrics;
+    for (unsigned i = 0; i < m->tcp.thread_count; i++) {
+        m->tcp.threads[i].loop = oc_workers_loop(m->lanes, i);
+    }
+    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS, sizeof *m->methods)) == NULL) {
+        return no_memory(err);
+    }
+    memcpy(m->methods, oc_kv_catalog_methods, count * sizeof *m->methods);
+    memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
+    const struct oc_rpc_config rpc = {.methods = m->methods,
+                                      .method_count = count + OC_KV_SOURCE_METHODS};
+    int r = port_open(m, &m->peer, &rpc, m->cfg.addr, "--addr", err);
+    if (r != 0) {
+        return r;
+    }
+    (void)snprintf(m->endpoint, sizeof m->endpoint, "%.*s:%u", host_len, m->cfg.addr,
+                   m->peer.number);
+    (void)snprintf(addr, sizeof addr, "%.*s:%u", host_len, m->cfg.addr, m->cfg.transfer_port);
+    m->transfer.tcp = &m->tcp;
+    return oc_kv_tcp_open(&m->tcp, addr, m->max_connections, err);
+}
+
+static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
+    struct oc_kv_members_config *members = &m->cfg.members;
+    struct oc_kv_transfer *t = &m->transfer;
+
+    t->loop = members->loop = m->loop;
+    t->store = &m->cache.store;
+    members->endpoint = m->endpoint;
+    members->changed = on_members_changed;
+    members->failed = on_join_failed;
+    members->arg = m;
+    int r = open_peer_ports(m, err);
+    if (r != 0 || (r = oc_kv_members_new(members, &t->members, err)) != 0) {
+        return r;
+    }
+    if (oc_kv_calls_new(m->loop, t->members, &t->calls) != 0) {
+        return no_memory(err);
+    }
+    const struct oc_kv_catalog_config catalog = {.loop = m->loop,
+                                                 .members = t->members,
+                                                 .calls = t->calls,
+                                                 .store = t->store,
+                                                 .node_id = members->node_id,
+                                                 .catalog_nodes = members->catalog_nodes,
+                                                 .catalog_node_count = members->catalog_node_count,
+                                                 .budget_bytes = m->cfg.catalog_budget_bytes,
+                                                 .journal_bytes = m->cfg.journal_bytes};
+    if ((r = oc_kv_catalog_new(&catalog, &t->catalog, err)) != 0) {
+        return r;
+    }
+    oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes, m->cfg.transfer_timeout_ns);
+    oc_kv_fetcher_init(&m->fetcher, t);
+    m->services = (struct oc_kv_services){t->catalog, &m->source};
+    m->cache.peers = &m->fetcher;
+    return 0;
+}
+
+static int start_serving(void *arg, struct oc_error *err) {
+    struct oc_kv_manager *m = arg;
+    const struct oc_rpc_config http = oc_kv_http_config(m);
+
+    m->engines.loop = m->cache.copier.loop = m->loop;
+    int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, err);
+    if (r == 0) {
+        r = port_open(m, &m->http, &http, m->cfg.http_addr, "--http-addr", err);
+    }
+    if (r == 0 && m->lanes != NULL) {
+        r = join_cluster(m, err);
+    }
+    if (r != 0) {
+        port_close(&m->peer); /* no call may reach the parts that are missing */
+    }
+    return r;
+}
+
+static void control_done(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    oc_kv_engines_done(&m->engines);
+    port_done(&m->http);
+    port_done(&m->peer);
+    if (m->transfer.catalog != NULL) {
+        oc_kv_fetcher_done(&m->fetcher);
+        oc_kv_catalog_free(m->transfer.catalog);
+    }
+    if (m->transfer.calls != NULL) {
+        oc_kv_calls_free(m->transfer.calls);
+    }
+    if (m->transfer.members != NULL) {
+        oc_kv_members_free(m->transfer.members);
+    }
+}
+
+/* ---- start, on the caller's thread ---- */
+
+static unsigned clamp(unsigned value, unsigned least, unsigned most) {
+    return value < least ? least : value > most ? most : value;
+}
+
+static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *err) {
+    struct oc_kv_cache *c = &m->cache;
+    int r = oc_kv_pool_open(&m->cfg.pool, &m->pool, err);
+
+    if (r != 0) {
+        return r;
+    }
+    if (oc_kv_store_init(&c->store, m->pool.bytes, oc_random_seed()) != 0) {
+        return no_memory(err);
+    }
+    c->copier.pool = m->pool.base;
+    c->copier.thread_count = clamp(cpus, 1, OC_KV_COPY_THREADS_MAX);
+    c->query_budget.limit = m->cfg.query_budget_bytes;
+    if (oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
+        oc_kv_transfer_metrics_new(&m->transfer.metrics) != 0) {
+        return no_memory(err);
+    }
+    return oc_movers_new(&c->copier.threads, c->copier.thread_count, COPY_JOBS_MAX, err);
+}
+
+int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
+                        struct oc_error *err) {
+    unsigned cpus = oc_cpus_usable();
+    struct oc_fd_shares fds;
+    int r = oc_process_fd_shares(&fds, err);
+
+    m->cfg = *cfg;
+    if (r != 0 || (r = open_cache(m, cpus, err)) != 0 ||
+        (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
+        return r;
+    }
+    /* Three ports and the sessions, at three descriptors each, divide the share of two ports. */
+    m->max_connections =
+        clamp(oc_fd_connections(&fds, 3 * CONNECTIONS_MAX) / 3, 1, CONNECTIONS_MAX);
+    m->engines.max_sessions = clamp(m->max_connections, 1, SESSIONS_MAX);
+    m->engines.cache = &m->cache;
+    m->engines.instance_budget_bytes = cfg->instance_budget_bytes;
+    m->engines.spin_ns = cpus > 1 ? OC_KV_SPIN_NS : 0;
+    if (cfg->members.etcd_endpoint_count > 0) {
+        m->tcp.thread_count = clamp(cpus, 2, OC_KV_LANES_MAX);
+        const struct oc_workers_config lanes = {.name = "kv-transfer",
+                                                .count = m->tcp.thread_count};
+
+        if ((r = oc_workers_start(&lanes, &m->lanes, err)) != 0) {
+            return r;
+        }
+    }
+    const struct oc_workers_config control = {
+        .name = "kv-control", .count = 1, .done = control_done, .arg = m};
+    if ((r = oc_workers_start(&control, &m->control, err)) != 0) {
+        return r;
+    }
+    m->loop = oc_workers_loop(m->control, 0);
+    return oc_workers_run(m->control, 0, start_serving, m, err);
+}
+
+/* ---- stop ---- */
+
+static void stop_engines(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    m->stopping = true;
+    port_close(&m->http);
+    oc_kv_engines_stop(&m->engines, oc_workers_finished, m->control);
+}
+
+static void revoke_registration(void *arg) {
+    struct oc_kv_manager *m = arg;
+
+    port_close(&m->peer);
+    oc_kv_tcp_close(&m->tcp);
+    if (m->transfer.members != NULL) {
+        oc_kv_members_stop(m->transfer.members, oc_workers_finished, m->control);
+    } else {
+        oc_workers_finished(m->control);
+    }
+}
+
+static void leave_cluster(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    if (m->transfer.catalog != NULL) {
+        oc_kv_fetcher_stop(&m->fetcher);
+        oc_kv_catalog_stop(m->transfer.catalog, revoke_registration, m);
+    } else {
+        revoke_registration(m);
+    }
+}
+
+/* The lanes have stopped, and their last messages were delivered before this one. */
+static int end_transfers(void *arg, struct oc_error *err) {
+    struct oc_kv_manager *m = arg;
+
+    (void)err; /* cannot fail */
+    if (m->transfer.catalog != NULL) {
+        oc_kv_source_done(&m->source);
+    }
+    if (m->transfer.calls != NULL) {
+        oc_kv_calls_close(m->transfer.calls);
+    }
+    return 0;
+}
+
+static bool drain(struct oc_kv_manager *m, const struct oc_kv_port *port) {
+    return port->worker == NULL || oc_workers_drain(m->control, &port->worker, 1, DRAIN_MS);
+}
+
+bool oc_kv_manager_stop(struct oc_kv_manager *m) {
+    if (m->control != NULL) {
+        if (!oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
+            !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer)) {
+            return false;
+        }
+        oc_workers_stop(m->lanes);
+        (void)oc_workers_run(m->control, 0, end_transfers, m, NULL); /* cannot fail */
+        oc_workers_stop(m->control);
+    }
+    oc_movers_free(m->cache.copier.threads);
+    oc_movers_free(m->engines.background);
+    oc_workers_free(m->lanes);
+    oc_workers_free(m->control);
+    if (m->transfer.tcp != NULL) {
+        oc_kv_tcp_done(&m->tcp);
+    }
+    if (m->cache.copier.pool != NULL) {
+        oc_kv_store_done(&m->cache.store);
+    }
+    oc_metrics_free(m->transfer.metrics);
+    oc_metrics_free(m->cache.metrics);
+    oc_shm_done(&m->pool);
+    free(m->methods);
+    return true;
+}

@@ -1,0 +1,66 @@
+/* The cache manager as a whole. One control thread owns the block store, the engine sessions, the
+ * catalog and every RPC, so none of them needs a lock. Copies and transfers have their own threads.
+ */
+#ifndef OC_KV_MANAGER_MANAGER_H
+#define OC_KV_MANAGER_MANAGER_H
+
+#include "kv/manager/engines.h"
+#include "kv/pool/pool.h"
+#include "kv/transfer/fetch.h"
+#include "kv/transfer/source.h"
+#include "server/workers.h"
+
+/* What it points to must outlive the manager. */
+struct oc_kv_manager_config {
+    struct oc_kv_pool_config pool;
+    uint64_t query_budget_bytes, instance_budget_bytes;
+    const char *socket_path, *http_addr;
+    bool metrics, remote_admin;
+
+    /* The rest applies if there are etcd endpoints. The manager fills in loop, endpoint and the
+     * callbacks. */
+    struct oc_kv_members_config members;
+    const char *addr; /* a concrete "ip:port" */
+    uint16_t transfer_port;
+    uint64_t catalog_budget_bytes, journal_bytes, transfer_budget_bytes, transfer_timeout_ns;
+    /* On the control thread: it cannot join the cluster, and should be stopped. */
+    void (*failed)(const struct oc_error *err);
+};
+
+/* One port with its own methods and routes. */
+struct oc_kv_port {
+    struct oc_rpc_server *server;
+    struct oc_rpc_worker *worker;
+    struct oc_listener *listener;
+    uint16_t number;
+};
+
+struct oc_kv_manager {
+    struct oc_kv_manager_config cfg;
+    unsigned max_connections; /* of each port */
+    struct oc_shm pool;
+    struct oc_workers *control, *lanes;
+    struct oc_loop *loop; /* the control thread's */
+    struct oc_kv_cache cache;
+    struct oc_kv_engines engines;
+    struct oc_kv_port http, peer;
+    bool stopping;
+
+    /* Distributed mode. */
+    char endpoint[OC_KV_ENDPOINT_MAX + 1];
+    struct oc_method *methods;
+    struct oc_kv_services services;
+    struct oc_kv_transfer transfer;
+    struct oc_kv_tcp tcp;
+    struct oc_kv_source source;
+    struct oc_kv_fetcher fetcher;
+};
+
+/* Allocates the pool and starts serving; it joins the cluster in the background. Stop it afterwards
+ * even if this fails. `m` must be zeroed. */
+int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
+                        struct oc_error *err);
+/* Leaves the cluster and frees everything. False if something did not end in time: then exit. */
+bool oc_kv_manager_stop(struct oc_kv_manager *m);
+
+#endif

@@ -1,0 +1,39 @@
+/* The table of the manager's metrics, and the values that are read from the store. */
+#include "kv/manager/metrics.h"
+
+#include "kv/manager/cache.h"
+
+static const char *const tiers[] = {"ram", "remote", "miss"};
+static const char *const outcomes[] = {"stored", "duplicate", "no_room", "aborted"};
+static const struct oc_metric_label by_tier = {"tier", tiers, OC_ARRAY_LEN(tiers)};
+static const struct oc_metric_label by_outcome = {"outcome", outcomes, OC_ARRAY_LEN(outcomes)};
+
+static const struct oc_metric table[] = {OC_KV_MANAGER_METRICS(OC_METRIC_ROW)};
+
+static void collect(struct oc_metrics *m, void *arg) {
+    const struct oc_kv_cache *c = arg;
+    const struct oc_kv_store *s = &c->store;
+
+    oc_kv_gauge(m, OC_KV_M_POOL_CAPACITY, s->extents.capacity);
+    oc_kv_gauge(m, OC_KV_M_POOL_USED, s->extents.used);
+    oc_kv_gauge(m, OC_KV_M_POOL_LARGEST, oc_extents_largest(&s->extents));
+    oc_kv_gauge(m, OC_KV_M_POOL_PINNED, s->stats.referenced_bytes);
+    oc_kv_gauge(m, OC_KV_M_ALLOC_FAILURES, s->stats.alloc_failures);
+    oc_kv_gauge(m, OC_KV_M_BLOCKS, s->stats.blocks);
+    oc_kv_gauge(m, OC_KV_M_BYTES, s->stats.bytes);
+    oc_kv_gauge(m, OC_KV_M_INSERTIONS, s->stats.insertions);
+    oc_kv_gauge(m, OC_KV_M_EVICTIONS, s->stats.evictions);
+    oc_kv_gauge(m, OC_KV_M_EVICTED_BYTES, s->stats.evicted_bytes);
+    oc_kv_gauge(m, OC_KV_M_INFLIGHT_BYTES, s->extents.used - s->stats.bytes);
+    oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, s->stats.partial_expired);
+    oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
+}
+
+int oc_kv_manager_metrics_new(struct oc_kv_cache *cache, struct oc_metrics **ret) {
+    int r = oc_metrics_new(table, OC_ARRAY_LEN(table), ret);
+
+    if (r == 0) {
+        oc_metrics_on_collect(*ret, collect, cache);
+    }
+    return r;
+}

@@ -1,0 +1,65 @@
+/* The manager's metrics of its pool, its cache and its engines. */
+#ifndef OC_KV_MANAGER_METRICS_H
+#define OC_KV_MANAGER_METRICS_H
+
+#include "kv/transfer/metrics.h"
+
+enum oc_kv_tier { OC_KV_TIER_RAM, OC_KV_TIER_REMOTE, OC_KV_TIER_MISS };
+enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_ABORTED };
+
+#define OC_KV_MANAGER_METRICS(X)                                                                   \
+    X(GAUGE, POOL_CAPACITY, "orbitkv_pool_capacity_bytes", "Size of the pool.")                    \
+    X(GAUGE, POOL_USED, "orbitkv_pool_used_bytes", "Allocated bytes of the pool.")                 \
+    X(GAUGE, POOL_LARGEST, "orbitkv_pool_largest_free_bytes", "Largest free range of the pool.")   \
+    X(GAUGE, POOL_PINNED, "orbitkv_pool_pinned_bytes",                                             \
+      "Bytes that leases, copies and transfers keep from eviction.")                               \
+    X(COUNTER, ALLOC_FAILURES, "orbitkv_pool_alloc_failures_total",                                \
+      "Blocks that found no room after eviction.")                                                 \
+    X(GAUGE, BLOCKS, "orbitkv_cache_resident_blocks", "Sealed blocks in the pool.")                \
+    X(GAUGE, BYTES, "orbitkv_cache_resident_bytes", "Bytes of the sealed blocks.")                 \
+    X(COUNTER, HITS, "orbitkv_cache_block_hits_total", "Blocks that queries found.")               \
+    X(COUNTER, MISSES, "orbitkv_cache_block_misses_total", "Blocks that queries did not find.")    \
+    X(COUNTER, TIER_REQUESTS, "orbitkv_cache_tier_block_requests_total",                           \
+      "Queried blocks, by where they came from.", .labels = {&by_tier})                            \
+    X(COUNTER, LOOKUP_HITS, "orbitkv_cache_candidate_hits_total",                                  \
+      "Blocks that lookups found here or at a peer.")                                              \
+    X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
+      "Blocks that lookups did not find.")                                                         \
+    X(COUNTER, INSERTIONS, "orbitkv_cache_block_insertions_total", "Blocks sealed.")               \
+    X(COUNTER, EVICTIONS, "orbitkv_cache_block_evictions_total", "Blocks evicted.")                \
+    X(COUNTER, EVICTED_BYTES, "orbitkv_cache_eviction_reclaimed_bytes_total",                      \
+      "Bytes freed by eviction.")                                                                  \
+    X(COUNTER, CORRUPT, "orbitkv_cache_block_corruptions_total",                                   \
+      "Blocks dropped because a restore found a wrong checksum.")                                  \
+    X(GAUGE, INFLIGHT_BYTES, "orbitkv_inflight_bytes",                                             \
+      "Allocated bytes that belong to no sealed block.")                                           \
+    X(COUNTER, INFLIGHT_EXPIRED, "orbitkv_inflight_gc_cleaned_total",                              \
+      "Blocks dropped because some of their slots never arrived.")                                 \
+    X(GAUGE, QUERY_BYTES, "orbitkv_query_reserved_bytes", "Bytes that query leases hold.")         \
+    X(COUNTER, QUERY_LIMITED, "orbitkv_query_budget_bypasses_total",                               \
+      "Queries that a budget or a full pool cut short.")                                           \
+    X(COUNTER, LEASES_EXPIRED, "orbitkv_query_leases_expired_total",                               \
+      "Leases that an engine did not release in time.")                                            \
+    X(COUNTER, SAVE_BLOCKS, "orbitkv_save_blocks_total",                                           \
+      "Blocks that engines offered, by outcome.", .labels = {&by_outcome})                         \
+    X(COUNTER, SAVE_BYTES, "orbitkv_save_bytes_total", "Bytes copied from engines into the pool.") \
+    X(HISTOGRAM, SAVE_TIME, "orbitkv_save_duration_seconds", "Time of a save request.",            \
+      OC_KV_TIMED)                                                                                 \
+    X(COUNTER, LOAD_BYTES, "orbitkv_load_bytes_total",                                             \
+      "Verified bytes copied from the pool to engines.")                                           \
+    X(HISTOGRAM, LOAD_TIME, "orbitkv_load_duration_seconds", "Time of a restore request.",         \
+      OC_KV_TIMED)                                                                                 \
+    X(COUNTER, LOAD_FAILURES, "orbitkv_load_failures_total",                                       \
+      "Restore requests that ended before their last block.")                                      \
+    X(GAUGE, SESSIONS, "orbitkv_engine_connections", "Connected engine processes.")                \
+    X(COUNTER, BAD_SESSIONS, "orbitkv_engine_connections_refused_total",                           \
+      "Engine connections refused or closed for an error.")
+
+#define OC_KV_MANAGER_ID(kind, id, ...) OC_KV_M_##id,
+enum oc_kv_manager_metric { OC_KV_MANAGER_METRICS(OC_KV_MANAGER_ID) };
+
+struct oc_kv_cache;
+/* Writing the table reads the cache, so do that on the control loop. */
+int oc_kv_manager_metrics_new(struct oc_kv_cache *cache, struct oc_metrics **ret);
+
+#endif

@@ -1,0 +1,219 @@
+/* Turns a session's requests into operations of the cache, after checking every id and range. */
+#include <stdlib.h>
+
+#include "kv/manager/session.h"
+
+#define QUERY_LEASE_NS (600 * OC_NS_PER_S)
+/* A save's hold is charged to no budget, so it lasts only while the save goes on. */
+#define SAVE_LEASE_NS (10 * OC_NS_PER_S)
+
+/* ---- leases ---- */
+
+static void release(struct oc_kv_session *s, uint64_t id) {
+    struct oc_kv_session_lease *l = oc_map_remove(&s->leases, oc_span(&id, sizeof id));
+
+    if (l == NULL) {
+        return;
+    }
+    if (l->filling != NULL) {
+        oc_kv_cache_cancel(&l->filling->waiter);
+    }
+    oc_kv_lease_release(&l->lease, &s->engines->cache->store);
+    free(l);
+}
+
+size_t oc_kv_session_expire(struct oc_kv_session *s, uint64_t now_ns) {
+    size_t before = s->leases.count, at = 0;
+    struct oc_span key;
+    void *value;
+
+    while (oc_map_next(&s->leases, &at, &key, &value)) {
+        const struct oc_kv_session_lease *l = value;
+
+        if (l->expires_ns < now_ns) {
+            release(s, l->id);
+            at = 0; /* the map has changed */
+        }
+    }
+    return before - s->leases.count;
+}
+
+/* A query needs a new lease. A save may add to the lease of an earlier save. */
+static int find_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
+                      struct oc_kv_session_lease **ret, struct oc_error *err) {
+    struct oc_kv_session_lease *l = oc_map_find(&s->leases, oc_span(&h->lease, sizeof h->lease));
+    bool query = h->op == OC_KV_OP_QUERY;
+
+    if (h->lease == 0 || (l != NULL && (query || l->lease.manager != NULL))) {
+        return oc_error_set(err, OC_E_INVALID, "the lease id is zero or in use");
+    }
+    if (l == NULL) {
+        if ((l = calloc(1, sizeof *l)) != NULL) {
+            l->id = h->lease;
+        }
+        if (l == NULL || oc_map_put(&s->leases, oc_span(&l->id, sizeof l->id), l, NULL) != 0) {
+            free(l);
+            return oc_error_set(err, OC_E_EXHAUSTED,
+                                "a connection can hold at most %zu leases; free finished queries",
+                                s->leases.max_count);
+        }
+    }
+    if (query) {
+        l->lease.manager = &s->engines->cache->query_budget;
+        l->lease.instance = &s->budget;
+    }
+    l->expires_ns =
+        oc_loop_now(s->engines->loop).mono_ns + (query ? QUERY_LEASE_NS : SAVE_LEASE_NS);
+    *ret = l;
+    return 0;
+}
+
+/* ---- checking ---- */
+
+static const struct oc_kv_handle *find_handle(const struct oc_map *handles, uint32_t id,
+                                              struct oc_error *err) {
+    const struct oc_kv_handle *h = oc_map_find(handles, oc_span(&id, sizeof id));
+
+    if (h == NULL) {
+        (void)oc_error_set(err, OC_E_INVALID, "no namespace or memory has the id %u", id);
+    } else if (h->error != NULL) {
+        *err = *h->error;
+    }
+    return h != NULL && h->error == NULL ? h : NULL;
+}
+
+static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                       const struct oc_kv_namespace *ns, struct oc_kv_target *ret,
+                       struct oc_error *err) {
+    const struct oc_kv_header *h = &rq->header;
+    uint32_t slot = h->first_slot, last_id = 0;
+    uint64_t filled = 0, end;
+
+    for (size_t i = 0; h->piece_count > 0 && i < rq->keys.count; i++) {
+        last_id = rq->block_ids[i] > last_id ? rq->block_ids[i] : last_id;
+    }
+    for (uint32_t i = 0; i < h->piece_count; i++) {
+        const struct oc_kv_wire_piece *p = &rq->pieces[i];
+        const struct oc_kv_handle *memory = find_handle(&s->regions, p->memory, err);
+        uint64_t slot_bytes =
+            slot < ns->slot_count ? ns->slot_offsets[slot + 1] - ns->slot_offsets[slot] : 0;
+
+        if (memory == NULL) {
+            return err->code;
+        }
+        if (p->bytes == 0 || p->bytes > slot_bytes - filled ||
+            !oc_mul_ok(p->stride, last_id, &end) || !oc_add_ok(end, p->offset, &end) ||
+            !oc_add_ok(end, p->bytes, &end) || end > memory->region->shm.bytes) {
+            return oc_error_set(err, OC_E_INVALID, "piece %u does not fit its slot or its memory",
+                                i);
+        }
+        s->engines->pieces[i] =
+            (struct oc_kv_piece){memory->region, p->offset, p->bytes, p->stride};
+        filled += p->bytes;
+        if (filled == slot_bytes) {
+            slot++;
+            filled = 0;
+        }
+    }
+    if (filled != 0 || (h->piece_count == 0 && h->op == OC_KV_OP_RESTORE)) {
+        return oc_error_set(err, OC_E_INVALID, "the pieces do not fill their last slot");
+    }
+    *ret = (struct oc_kv_target){.pieces = s->engines->pieces,
+                                 .piece_count = h->piece_count,
+                                 .first_slot = h->first_slot,
+                                 .slot_count = slot - h->first_slot,
+                                 .staged = (h->flags & OC_KV_STAGED) != 0,
+                                 .writers = &s->channel->writers};
+    return 0;
+}
+
+/* ---- running ---- */
+
+static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
+    struct oc_kv_slot *slot = OC_CONTAINER(w, struct oc_kv_slot, waiter);
+    struct oc_kv_session *s = OC_TAKE(slot->session);
+    struct oc_kv_session_lease *lease = OC_TAKE(slot->lease);
+
+    oc_kv_cell_complete(&s->channel->cells[slot - s->slots], slot->tag,
+                        s->closing ? OC_E_UNAVAILABLE : 0, result.blocks,
+                        result.limited ? OC_KV_LIMITED : 0, "the manager closed the connection");
+    s->pending--;
+    s->engines->pending--;
+    if (lease != NULL) {
+        lease->filling = NULL;
+        if (result.blocks == 0) {
+            release(s, lease->id); /* the engine sends no release for an empty lease */
+        }
+    }
+    /* The engine's next request is likely to follow at once. */
+    oc_kv_engines_wake(s->engines, &s->polled_link);
+}
+
+static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct oc_error *err) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_slot *slot = &s->slots[h->cell];
+    struct oc_kv_cache *cache = s->engines->cache;
+    struct oc_kv_session_lease *lease = NULL;
+    struct oc_kv_target target;
+    bool copies = h->op == OC_KV_OP_SAVE || h->op == OC_KV_OP_RESTORE;
+    int r = 0;
+
+    if (!copies && h->op != OC_KV_OP_LOOKUP && h->op != OC_KV_OP_QUERY) {
+        return oc_error_set(err, OC_E_UNIMPLEMENTED, "the manager has no operation %u", h->op);
+    }
+    const struct oc_kv_handle *handle = find_handle(&s->namespaces, h->id, err);
+    if (handle == NULL) {
+        return err->code;
+    }
+    if (copies) {
+        r = read_target(s, rq, handle->ns, &target, err);
+    }
+    if (r == 0 && (h->op == OC_KV_OP_QUERY || (h->op == OC_KV_OP_SAVE && h->lease != 0))) {
+        r = find_lease(s, h, &lease, err);
+    }
+    if (r != 0) {
+        return r;
+    }
+    struct oc_kv_lease *held = lease != NULL ? &lease->lease : NULL;
+    *slot = (struct oc_kv_slot){.waiter = {.done = on_done}, .session = s, .tag = h->tag};
+    s->pending++;
+    s->engines->pending++;
+    if (h->op == OC_KV_OP_SAVE) {
+        oc_kv_cache_save(cache, handle->ns, rq->keys, &target, rq->block_ids, held, &slot->waiter);
+    } else if (h->op == OC_KV_OP_RESTORE) {
+        oc_kv_cache_restore(cache, handle->ns, rq->keys, &target, rq->block_ids, &slot->waiter);
+    } else {
+        if (lease != NULL) {
+            lease->filling = slot;
+            slot->lease = lease;
+        }
+        oc_kv_cache_query(cache, handle->ns, rq->keys, held, &slot->waiter);
+    }
+    return 0;
+}
+
+int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                          struct oc_error *err) {
+    const struct oc_kv_header *h = &rq->header;
+
+    switch (h->op) {
+    case OC_KV_OP_RELEASE:
+        release(s, h->lease);
+        return 0;
+    case OC_KV_OP_CLOSE_NAMESPACE:
+        oc_kv_session_drop(s, &s->namespaces, h->id);
+        return 0;
+    case OC_KV_OP_UNREGISTER:
+        oc_kv_session_drop(s, &s->regions, h->id);
+        return 0;
+    default:
+        break;
+    }
+    if (s->slots[h->cell].session != NULL) {
+        return oc_error_set(err, OC_E_INVALID, "a request uses a result cell that is still in use");
+    }
+    if (start(s, rq, err) != 0) {
+        oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, err->code, 0, 0, err->msg);
+    }
+    return 0;
+}

@@ -1,0 +1,364 @@
+/* A session's life and its control messages. */
+#include "kv/manager/session.h"
+
+#include <openssl/evp.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "orbitkv.h"
+#include "proto/orbitkv_channel.pb-c.h"
+
+#define NAMESPACES_MAX 1024u
+#define REGIONS_MAX    512u
+#define LEASES_MAX     1024u
+#define TURN_MESSAGES  16u
+/* More control messages than the socket can hold. */
+#define CONTROLS_AHEAD_MAX 4096u
+
+/* Engines of the manager's own user form one tenant. Its name is part of every namespace, and does
+ * not depend on the uid, which may differ between hosts. */
+#define TENANT "default"
+
+static void close_fd(int *fd) {
+    if (*fd >= 0) {
+        (void)close(*fd); /* none of them holds data */
+    }
+    *fd = -1;
+}
+
+static void send_welcome(int socket, const struct oc_error *refusal) {
+    Orbitkv__V1__Welcome welcome = ORBITKV__V1__WELCOME__INIT;
+
+    welcome.version = OC_KV_CHANNEL_VERSION;
+    welcome.features = OC_KV_CHANNEL_FEATURES;
+    if (refusal != NULL) {
+        welcome.code = (uint32_t)-refusal->code;
+        welcome.message = (char *)refusal->msg;
+    }
+    (void)oc_kv_socket_send(socket, &welcome.base, NULL, 0); /* fails if the engine has gone */
+}
+
+static void refuse(struct oc_kv_engines *e, int socket, pid_t pid, const struct oc_error *why) {
+    send_welcome(socket, why);
+    oc_kv_count(e->cache->metrics, OC_KV_M_BAD_SESSIONS, 0, 1);
+    oc_log_limited(OC_LOG_WARN, "closing an engine connection", OC_F_I64("pid", pid),
+                   OC_F_STR("reason", why->msg));
+}
+
+/* ---- namespaces and memory ---- */
+
+void oc_kv_session_drop(struct oc_kv_session *s, struct oc_map *handles, uint32_t id) {
+    struct oc_kv_handle *h = oc_map_remove(handles, oc_span(&id, sizeof id));
+
+    if (h == NULL) {
+        return;
+    }
+    if (h->ns != NULL) {
+        oc_kv_namespace_unref(&s->engines->cache->store, h->ns);
+    }
+    if (h->region != NULL) {
+        oc_kv_region_unref(h->region);
+    }
+    free(h->error);
+    free(h);
+}
+
+static void drop_all(struct oc_kv_session *s, struct oc_map *handles) {
+    struct oc_span key;
+    void *handle;
+
+    /* A removal can move the next entry into the same place. */
+    for (size_t at = 0; handles->count > 0; at = at > 0 ? at - 1 : 0) {
+        if (oc_map_next(handles, &at, &key, &handle)) {
+            oc_kv_session_drop(s, handles, ((struct oc_kv_handle *)handle)->id);
+        } else {
+            at = 0;
+        }
+    }
+    oc_map_done(handles);
+}
+
+static struct oc_kv_handle *handle_new(struct oc_map *handles, uint32_t id, const char *what,
+                                       struct oc_error *err) {
+    struct oc_kv_handle *h = NULL;
+
+    if (oc_map_find(handles, oc_span(&id, sizeof id)) != NULL) {
+        (void)oc_error_set(err, OC_E_INVALID, "an id is used for two %s", what);
+        return NULL;
+    }
+    if ((h = calloc(1, sizeof *h)) != NULL) {
+        h->id = id;
+    }
+    if (h == NULL || oc_map_put(handles, oc_span(&h->id, sizeof id), h, NULL) != 0) {
+        free(h);
+        (void)oc_error_set(err, OC_E_EXHAUSTED, "a connection can have at most %zu %s",
+                           handles->max_count, what);
+        return NULL;
+    }
+    return h;
+}
+
+/* Keeps the failure for the requests that use the handle. */
+static int remember(struct oc_kv_handle *h, int code, struct oc_error *err) {
+    if (code == 0) {
+        return 0;
+    }
+    if ((h->error = malloc(sizeof *err)) == NULL) {
+        return err->code = code;
+    }
+    *h->error = *err;
+    h->error->code = code;
+    return 0;
+}
+
+static int digest_namespace(const Orbitkv__V1__OpenNamespace *open, struct oc_kv_digest *ret,
+                            struct oc_error *err) {
+    static const char domain[] = "orbitkv namespace 1\0" TENANT;
+    const uint64_t identity_len = open->identity.len;
+
+    if (identity_len == 0 || identity_len > ORBITKV_MAX_IDENTITY_BYTES ||
+        open->n_slot_bytes > ORBITKV_MAX_SLOTS) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "the identity is empty or too long, or there are "
+                            "too many slots");
+    }
+    EVP_MD_CTX *sha = EVP_MD_CTX_new();
+    bool ok = sha != NULL && EVP_DigestInit_ex(sha, EVP_sha256(), NULL) == 1 &&
+              EVP_DigestUpdate(sha, domain, sizeof domain) == 1 &&
+              EVP_DigestUpdate(sha, &identity_len, sizeof identity_len) == 1 &&
+              EVP_DigestUpdate(sha, open->identity.data, identity_len) == 1 &&
+              EVP_DigestUpdate(sha, open->slot_bytes, open->n_slot_bytes * sizeof(uint64_t)) == 1 &&
+              EVP_DigestFinal_ex(sha, ret->bytes, NULL) == 1;
+    EVP_MD_CTX_free(sha);
+    return ok ? 0 : oc_error_set(err, OC_E_INTERNAL, "OpenSSL cannot compute SHA-256");
+}
+
+static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamespace *open,
+                          struct oc_error *err) {
+    struct oc_kv_handle *h = handle_new(&s->namespaces, open->id, "namespaces", err);
+    struct oc_kv_digest digest;
+
+    if (h == NULL) {
+        return err->code;
+    }
+    int r = digest_namespace(open, &digest, err);
+    if (r == 0) {
+        r = oc_kv_namespace_ref(&s->engines->cache->store, &digest, open->slot_bytes,
+                                open->n_slot_bytes, &h->ns, err);
+    }
+    return remember(h, r, err);
+}
+
+static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterMemory *memory,
+                           int fd, struct oc_error *err) {
+    struct oc_kv_handle *h = handle_new(&s->regions, memory->id, "memory regions", err);
+
+    if (h == NULL) {
+        return err->code;
+    }
+    return remember(h,
+                    oc_kv_region_open(s->engines->loop, s->engines->background, fd, memory->bytes,
+                                      &h->region, err),
+                    err);
+}
+
+/* ---- the socket ---- */
+
+static void on_doorbell(void *arg) {
+    struct oc_kv_session *s = arg;
+
+    oc_kv_engines_wake(s->engines, &s->polled_link);
+}
+
+static void on_readable(void *arg) {
+    ((struct oc_kv_session *)arg)->readable = true;
+    on_doorbell(arg);
+}
+
+static void on_exit_of_engine(void *arg) {
+    oc_kv_session_close(arg, NULL);
+}
+
+static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int fds[2],
+                 struct oc_error *err) {
+    if (hello == NULL) {
+        return oc_error_set(err, OC_E_INVALID, "the first message is not a greeting");
+    }
+    if (hello->version != OC_KV_CHANNEL_VERSION) {
+        return oc_error_set(err, OC_E_UNIMPLEMENTED,
+                            "the engine speaks channel version %u and the manager version %u; "
+                            "install matching releases",
+                            hello->version, OC_KV_CHANNEL_VERSION);
+    }
+    if (hello->instance.len == 0 || hello->instance.len > OC_KV_INSTANCE_MAX || fds[1] < 0) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "the greeting needs an instance name and two descriptors, or the "
+                            "manager has reached its limit on open files");
+    }
+    int r = oc_shm_import(&s->memory, fds[0], sizeof *s->channel, err);
+    if (r != 0) {
+        return err->code = r;
+    }
+    if (oc_fd_watch_new(s->engines->loop, fds[1], on_doorbell, s, &s->doorbell_watch) != 0) {
+        return oc_error_set(err, OC_E_INVALID, "the second descriptor is not an eventfd");
+    }
+    s->doorbell = fds[1];
+    fds[1] = -1;
+    s->channel = (void *)s->memory.base;
+    memcpy(s->instance, hello->instance.data, hello->instance.len);
+    send_welcome(s->socket, NULL);
+    oc_log(OC_LOG_DEBUG, "engine connected", OC_F_STR("instance", s->instance),
+           OC_F_I64("pid", s->pid));
+    return 0;
+}
+
+/* False if there was no message, or the session has closed. */
+static bool read_control(struct oc_kv_session *s) {
+    struct oc_error err = {OC_E_INVALID, "a control message cannot be decoded"};
+    struct oc_kv_packet packet;
+    int r = oc_kv_socket_receive(s->socket, &orbitkv__v1__control__descriptor, &packet);
+
+    if (r == 0) {
+        const Orbitkv__V1__Control *control = (const void *)packet.message;
+
+        s->controls++;
+        if (s->channel == NULL) {
+            r = greet(s, control->hello, packet.fds, &err);
+        } else if (control->open_namespace != NULL) {
+            r = open_namespace(s, control->open_namespace, &err);
+        } else if (control->register_memory != NULL) {
+            r = register_memory(s, control->register_memory, packet.fds[0], &err);
+        }
+        oc_kv_packet_done(&packet);
+    } else if (r == OC_E_UNAVAILABLE) {
+        oc_kv_session_close(s, NULL);
+    }
+    if (r < 0) {
+        oc_kv_session_close(s, &err);
+    }
+    s->readable = r == 0;
+    return r == 0;
+}
+
+/* False if there was no request, or the session has closed. */
+static bool read_request(struct oc_kv_session *s) {
+    static const struct oc_error malformed = {OC_E_INVALID, "a request is malformed"};
+    struct oc_kv_request rq;
+    struct oc_error err;
+    int r = oc_kv_channel_read(s->channel, &s->tail, s->engines->buffer, &rq);
+
+    if (r == OC_AGAIN) {
+        return false;
+    }
+    /* The messages that were sent before it are in the socket by now. */
+    while (r == 0 && rq.header.controls - s->controls - 1 < CONTROLS_AHEAD_MAX) {
+        r = read_control(s) ? 0 : OC_E_INVALID;
+    }
+    if (r != 0) {
+        oc_kv_session_close(s, &malformed);
+    } else if (oc_kv_session_execute(s, &rq, &err) != 0) {
+        oc_kv_session_close(s, &err);
+    }
+    return !s->closing;
+}
+
+bool oc_kv_session_serve(struct oc_kv_session *s) {
+    unsigned served = 0;
+
+    while (!s->closing && served < TURN_MESSAGES &&
+           ((s->readable && read_control(s)) ||
+            (!s->closing && s->channel != NULL && read_request(s)))) {
+        served++;
+    }
+    return served > 0;
+}
+
+/* ---- life ---- */
+
+static int admit(const struct oc_kv_engines *e, uid_t uid, struct oc_error *err) {
+    if (uid != geteuid()) {
+        return oc_error_set(err, OC_E_PERMISSION,
+                            "the engine runs as uid %u and the manager as uid %u; they must run as "
+                            "the same user",
+                            uid, geteuid());
+    }
+    if (e->session_count >= e->max_sessions) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "the manager already has %u engine connections",
+                            e->max_sessions);
+    }
+    return 0;
+}
+
+void oc_kv_session_open(struct oc_kv_engines *e, int socket) {
+    struct oc_error err = {OC_E_EXHAUSTED, "the manager is out of memory"};
+    struct ucred peer = oc_kv_socket_peer(socket);
+    struct oc_kv_session *s = admit(e, peer.uid, &err) == 0 ? calloc(1, sizeof *s) : NULL;
+
+    if (s == NULL || oc_fd_watch_new(e->loop, socket, on_readable, s, &s->socket_watch) != 0) {
+        refuse(e, socket, peer.pid, &err);
+        close_fd(&socket);
+        free(s);
+        return;
+    }
+    s->engines = e;
+    s->pid = peer.pid;
+    s->opened_ns = oc_loop_now(e->loop).mono_ns;
+    s->socket = socket;
+    s->doorbell = -1;
+    s->budget.limit = e->instance_budget_bytes;
+    oc_map_init(&s->namespaces, NAMESPACES_MAX, e->cache->store.seed);
+    oc_map_init(&s->regions, REGIONS_MAX, e->cache->store.seed);
+    oc_map_init(&s->leases, LEASES_MAX, e->cache->store.seed);
+    /* A child that the engine forked keeps the socket open after the engine has died. Without a
+     * pidfd (an old kernel, another pid namespace) the socket alone has to tell. */
+    s->process = (int)syscall(SYS_pidfd_open, peer.pid, 0);
+    if (s->process >= 0 &&
+        oc_fd_watch_new(e->loop, s->process, on_exit_of_engine, s, &s->process_watch) != 0) {
+        close_fd(&s->process);
+    }
+    oc_list_init(&s->polled_link);
+    oc_list_push_back(&e->sessions, &s->link);
+    oc_kv_gauge(e->cache->metrics, OC_KV_M_SESSIONS, ++e->session_count);
+    on_readable(s);
+}
+
+void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why) {
+    if (s->closing) {
+        return;
+    }
+    s->closing = true;
+    if (why != NULL) {
+        refuse(s->engines, s->socket, s->pid, why);
+    }
+    if (s->channel != NULL) {
+        atomic_fetch_or(&s->channel->writers, OC_KV_REVOKED); /* ends its copies early */
+    }
+    for (size_t i = 0; i < OC_KV_CELLS; i++) {
+        oc_kv_cache_cancel(&s->slots[i].waiter);
+    }
+    (void)oc_kv_session_expire(s, UINT64_MAX); /* these are not counted as expired */
+    oc_map_done(&s->leases);
+    drop_all(s, &s->namespaces);
+    drop_all(s, &s->regions);
+    oc_fd_watch_free(OC_TAKE(s->socket_watch));
+    oc_fd_watch_free(OC_TAKE(s->doorbell_watch));
+    oc_fd_watch_free(OC_TAKE(s->process_watch));
+    oc_kv_engines_wake(s->engines, &s->polled_link); /* which frees it in due course */
+}
+
+void oc_kv_session_free(struct oc_kv_session *s) {
+    OC_CHECK(s->closing && s->pending == 0);
+    oc_log(OC_LOG_DEBUG, "engine disconnected", OC_F_STR("instance", s->instance));
+    /* Only now: the engine takes the end of the socket as proof that no copy is running. */
+    close_fd(&s->socket);
+    close_fd(&s->doorbell);
+    close_fd(&s->process);
+    oc_shm_done(&s->memory);
+    oc_list_remove(&s->link);
+    oc_list_remove(&s->polled_link);
+    oc_kv_gauge(s->engines->cache->metrics, OC_KV_M_SESSIONS, --s->engines->session_count);
+    free(s);
+}

@@ -1,0 +1,72 @@
+/* One engine connection: its channel, namespaces, registered memory and leases. Closing it, for
+ * whatever reason, releases all of them. */
+#ifndef OC_KV_MANAGER_SESSION_H
+#define OC_KV_MANAGER_SESSION_H
+
+#include "kv/manager/engines.h"
+
+/* A namespace or a region under the id that the engine gave it, or why it could not be opened. */
+struct oc_kv_handle {
+    uint32_t id;
+    struct oc_kv_namespace *ns;
+    struct oc_kv_region *region;
+    struct oc_error *error;
+};
+
+struct oc_kv_session_lease {
+    uint64_t id, expires_ns;
+    struct oc_kv_lease lease;
+    struct oc_kv_slot *filling; /* the query that is still adding to it, or NULL */
+};
+
+/* The request that a result cell is waiting for. */
+struct oc_kv_slot {
+    struct oc_kv_waiter waiter;
+    struct oc_kv_session *session; /* NULL: the cell is free */
+    struct oc_kv_session_lease *lease;
+    uint32_t tag;
+};
+
+struct oc_kv_session {
+    struct oc_list link, polled_link;
+    struct oc_kv_engines *engines;
+    char instance[OC_KV_INSTANCE_MAX + 1];
+    pid_t pid;
+    uint64_t opened_ns;
+    int socket, doorbell, process;
+    struct oc_fd_watch *socket_watch, *doorbell_watch, *process_watch;
+    bool readable; /* the socket may have messages */
+    bool closing;
+    uint32_t controls; /* messages read */
+    struct oc_shm memory;
+    struct oc_kv_channel *channel; /* NULL before the greeting */
+    uint64_t tail;
+    struct oc_map namespaces, regions, leases;
+    struct oc_kv_budget budget;
+    size_t pending;
+    struct oc_kv_slot slots[OC_KV_CELLS];
+};
+
+/* ---- session.c ---- */
+
+/* Takes the descriptor. It refuses, with a reason, a peer of another user or one too many. */
+void oc_kv_session_open(struct oc_kv_engines *e, int socket);
+/* Reads a limited number of messages and requests. Returns whether there were any. It may close the
+ * session, but does not free it. */
+bool oc_kv_session_serve(struct oc_kv_session *s);
+/* Releases what it holds. `why` is NULL, or the error to send and log. */
+void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why);
+/* When it is closing and has no pending request. */
+void oc_kv_session_free(struct oc_kv_session *s);
+/* Removes a namespace or a region, if it exists. */
+void oc_kv_session_drop(struct oc_kv_session *s, struct oc_map *handles, uint32_t id);
+
+/* ---- requests.c ---- */
+
+/* A failure is a breach of the protocol, which must close the session. */
+int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                          struct oc_error *err);
+/* Releases the leases that expire before this time. Returns their number. */
+size_t oc_kv_session_expire(struct oc_kv_session *s, uint64_t now_ns);
+
+#endif

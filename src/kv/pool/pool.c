@@ -1,0 +1,99 @@
+/* Checks, places and populates the pool. A pool that does not fit must fail here: later, the kernel
+ * would kill this process or an engine. */
+#include "kv/pool/pool.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <linux/mempolicy.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "io/host/memory.h"
+
+#define NODES_MAX 1024u
+
+/* A number of /proc/meminfo, in the unit that it is given in; 0 if it is missing. */
+static uint64_t meminfo(const char *key) {
+    FILE *f = fopen("/proc/meminfo", "re");
+    uint64_t value = 0;
+    char line[128];
+
+    if (f == NULL) {
+        return 0;
+    }
+    while (fgets(line, sizeof line, f) != NULL) {
+        if (strncmp(line, key, strlen(key)) == 0) {
+            value = strtoull(line + strlen(key), NULL, 10);
+        }
+    }
+    (void)fclose(f); /* only read */
+    return value;
+}
+
+static int too_large(uint64_t bytes, uint64_t limit, const char *what, const char *advice,
+                     struct oc_error *err) {
+    const double gib = 1 << 30;
+
+    return oc_error_set(err, OC_E_EXHAUSTED,
+                        "the pool needs %.2f GiB (%" PRIu64 " bytes), but %s %.2f GiB (%" PRIu64
+                        " bytes); pass a smaller --pool-size%s",
+                        (double)bytes / gib, bytes, what, (double)limit / gib, limit, advice);
+}
+
+/* Rounds *bytes up to whole pages where it has to. */
+static int check_size(const struct oc_kv_pool_config *cfg, uint64_t *bytes, struct oc_error *err) {
+    if (cfg->huge_pages) {
+        uint64_t page = meminfo("Hugepagesize:") << 10;
+        uint64_t spare = (meminfo("HugePages_Free:") - meminfo("HugePages_Rsvd:")) * page;
+
+        if (page == 0 || *bytes > spare) {
+            return too_large(*bytes, spare, "the free huge pages hold",
+                             ", raise vm.nr_hugepages or drop --use-hugepages", err);
+        }
+        *bytes = (*bytes + page - 1) / page * page;
+        return 0;
+    }
+    uint64_t usable = oc_memory_usable(), available = meminfo("MemAvailable:") << 10;
+    if (usable != 0 && *bytes >= usable) {
+        return too_large(*bytes, usable, "this machine or cgroup allows", "", err);
+    }
+    if (available != 0 && *bytes > available) {
+        return too_large(*bytes, available, "the memory available now is", "", err);
+    }
+    return 0;
+}
+
+/* Engines on every node use the pool. Interleaving gives them equal bandwidth and keeps the pool
+ * from filling the node that the manager happens to start on. */
+static void interleave(const struct oc_shm *pool) {
+    unsigned long nodes[NODES_MAX / (8 * sizeof(unsigned long))] = {0};
+
+    /* Both fail without NUMA support or permission, and the default policy then applies. */
+    if (syscall(SYS_get_mempolicy, NULL, nodes, NODES_MAX + 1, NULL, MPOL_F_MEMS_ALLOWED) == 0) {
+        (void)syscall(SYS_mbind, pool->base, pool->bytes, MPOL_INTERLEAVE, nodes, NODES_MAX + 1, 0);
+    }
+}
+
+int oc_kv_pool_open(const struct oc_kv_pool_config *cfg, struct oc_shm *ret, struct oc_error *err) {
+    uint64_t bytes = cfg->bytes;
+    int r = check_size(cfg, &bytes, err);
+
+    if (r != 0 || (r = oc_shm_create(ret, "orbitkv-pool", bytes, cfg->huge_pages ? MFD_HUGETLB : 0,
+                                     err)) != 0) {
+        return r;
+    }
+    if (cfg->interleave) {
+        interleave(ret);
+    }
+    if ((r = oc_shm_populate(ret, err)) != 0) {
+        oc_shm_done(ret);
+        return r;
+    }
+    /* Ours stays the only writable mapping. Kernels before 5.1 do not know this seal. */
+    (void)fcntl(ret->fd, F_ADD_SEALS, F_SEAL_FUTURE_WRITE | F_SEAL_SEAL);
+    return 0;
+}

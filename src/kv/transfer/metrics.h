@@ -1,0 +1,82 @@
+/* The metrics of reading from peers and of serving them. */
+#ifndef OC_KV_TRANSFER_METRICS_H
+#define OC_KV_TRANSFER_METRICS_H
+
+#include "base/metrics.h"
+
+/* Why a block was not fetched from a peer. */
+#define OC_KV_MISSES(X)                                                                            \
+    X(NOT_FOUND, "not_found")                                                                      \
+    X(NOT_REGISTERED, "not_registered")                                                            \
+    X(DISCOVERY_TIMEOUT, "discovery_timeout")                                                      \
+    X(DISCOVERY_FAILED, "discovery_failed")                                                        \
+    X(WINDOW_TIMEOUT, "window_timeout")                                                            \
+    X(AUTHORIZATION_TIMEOUT, "authorization_timeout")                                              \
+    X(TRANSFER_TIMEOUT, "transfer_timeout")                                                        \
+    X(UNREACHABLE, "unreachable")                                                                  \
+    X(STALE, "stale")                                                                              \
+    X(SOURCE_BUDGET, "source_budget")                                                              \
+    X(TICKET_BUDGET, "ticket_budget")                                                              \
+    X(POOL_FULL, "pool_full")                                                                      \
+    X(TRANSFER_FAILED, "transfer_failed")                                                          \
+    X(CHECKSUM, "checksum")                                                                        \
+    X(BAD_REPLY, "bad_reply")
+
+#define OC_KV_MISS_ID(id, name) OC_KV_MISS_##id,
+enum oc_kv_miss { OC_KV_MISSES(OC_KV_MISS_ID) OC_KV_NO_MISS };
+
+enum oc_kv_stage { OC_KV_DISCOVERY, OC_KV_WINDOW, OC_KV_AUTHORIZATION, OC_KV_READ, OC_KV_RELEASE };
+enum oc_kv_fetch_status { OC_KV_FETCH_OK, OC_KV_FETCH_REJECTED, OC_KV_FETCH_ERROR };
+enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
+
+#define OC_KV_TIMED .buckets = &oc_buckets_latency, .decimals = 9
+#define OC_KV_TRANSFER_METRICS(X)                                                                  \
+    X(COUNTER, FETCHES, "orbitkv_remote_fetch_total", "Fetches from peers, by result.",            \
+      .labels = {&by_status})                                                                      \
+    X(COUNTER, FETCH_BYTES, "orbitkv_remote_fetch_bytes_total",                                    \
+      "Verified bytes fetched from peers.")                                                        \
+    X(HISTOGRAM, FETCH_TIME, "orbitkv_remote_fetch_duration_seconds", "Time of a fetch.",          \
+      OC_KV_TIMED)                                                                                 \
+    X(HISTOGRAM, STAGE_TIME, "orbitkv_remote_stage_duration_seconds", "Time of a fetch's stages.", \
+      .labels = {&by_stage}, OC_KV_TIMED)                                                          \
+    X(COUNTER, MISSES, "orbitkv_remote_misses_total",                                              \
+      "Queries and lookups that peers could not complete.", .labels = {&by_miss})                  \
+    X(COUNTER, COALESCED, "orbitkv_query_coalesced_reads_total",                                   \
+      "Queries that joined a running fetch.")                                                      \
+    X(GAUGE, RECORDS, "orbitkv_transfer_completion_outstanding",                                   \
+      "Tickets in use or not yet acknowledged as closed.")                                         \
+    X(COUNTER, CLOSE_RETRIES, "orbitkv_transfer_completion_retries_total",                         \
+      "Repeated attempts to close a ticket.")                                                      \
+    X(COUNTER, NO_RECORD, "orbitkv_transfer_completion_rejections_total",                          \
+      "Fetches skipped because no ticket was free.")                                               \
+    X(COUNTER, RECEIVED_BYTES, "orbitkv_transfer_received_bytes_total",                            \
+      "Payload bytes received, before verification.")                                              \
+    X(COUNTER, SENT_BYTES, "orbitkv_transfer_sent_bytes_total", "Payload bytes sent to peers.")    \
+    X(COUNTER, WINDOWS, "orbitkv_transfer_windows_opened_total", "Windows issued to peers.")       \
+    X(GAUGE, HELD_BYTES, "orbitkv_transfer_reserved_bytes", "Bytes pinned for peers.")             \
+    X(GAUGE, HOLDS, "orbitkv_transfer_lock_active", "Transfers that peers have been granted.")     \
+    X(COUNTER, EXPIRED, "orbitkv_transfer_lock_timeouts_total",                                    \
+      "Grants revoked because the peer went silent or took too long.")                             \
+    X(COUNTER, REJECTIONS, "orbitkv_transfer_lock_rejections_total",                               \
+      "Authorizations refused by a budget.", .labels = {&by_rejection})                            \
+    X(COUNTER, BAD_READS, "orbitkv_transfer_reads_refused_total",                                  \
+      "Read requests that were malformed or had no valid token.")
+
+#define OC_KV_TRANSFER_ID(kind, id, ...) OC_KV_T_##id,
+enum oc_kv_transfer_metric { OC_KV_TRANSFER_METRICS(OC_KV_TRANSFER_ID) };
+
+int oc_kv_transfer_metrics_new(struct oc_metrics **ret);
+const char *oc_kv_miss_name(enum oc_kv_miss miss);
+
+/* For metrics with at most one label. */
+static inline void oc_kv_count(struct oc_metrics *m, unsigned id, unsigned label, int64_t n) {
+    oc_metrics_add(m, id, oc_metrics_series(m, id, label, 0, 0), n);
+}
+static inline void oc_kv_observe(struct oc_metrics *m, unsigned id, unsigned label, uint64_t ns) {
+    oc_metrics_observe(m, id, oc_metrics_series(m, id, label, 0, 0), ns);
+}
+static inline void oc_kv_gauge(struct oc_metrics *m, unsigned id, uint64_t value) {
+    oc_metrics_set(m, id, oc_metrics_series(m, id, 0, 0, 0), (int64_t)value);
+}
+
+#endif

@@ -1,0 +1,260 @@
+/* Discovery and planning for one query. */
+#include "kv/transfer/remote.h"
+
+/* The caller's wait ends after 200 ms without progress. Counting ticks, not time, keeps a pause of
+ * this process from being blamed on the peer. */
+#define TICK_MS      25u
+#define TICKS_MAX    8u
+#define FAILURES_MAX 3u
+#define LOCATE_KEYS  1024u
+/* Answers older than this may have left the candidate cache. */
+#define LOCATED_NS (4 * OC_NS_PER_S)
+
+static const struct oc_kv_transfer *transfer_of(const struct oc_kv_remote *r) {
+    return r->fetcher->transfer;
+}
+
+static uint64_t now_ns(const struct oc_kv_remote *r) {
+    return oc_loop_now(transfer_of(r)->loop).mono_ns;
+}
+
+static bool count_miss(struct oc_kv_remote *r) {
+    r->miss = r->miss == OC_KV_NO_MISS ? OC_KV_MISS_NOT_FOUND : r->miss;
+    oc_kv_count(transfer_of(r)->metrics, OC_KV_T_MISSES, r->miss, 1);
+    return false;
+}
+
+static bool is_admitted(struct oc_kv_remote *r) {
+    if (oc_kv_members_admits(transfer_of(r)->members)) {
+        return true;
+    }
+    r->miss = OC_KV_MISS_NOT_REGISTERED;
+    return false;
+}
+
+/* ---- waiting ---- */
+
+void oc_kv_remote_done(struct oc_kv_remote *r) {
+    oc_timer_stop(&r->watchdog);
+    if (r->locate != NULL) {
+        oc_kv_locate_cancel(OC_TAKE(r->locate));
+    }
+    r->fetch = NULL;
+    oc_list_remove(&r->waiter.link);
+}
+
+/* False if it cannot wait. */
+static bool begin_wait(struct oc_kv_remote *r) {
+    r->idle_ticks = 0;
+    r->progress = r->fetch != NULL ? oc_kv_fetch_progress(r->fetch) : 0;
+    if (oc_timer_start(&r->watchdog, TICK_MS, TICK_MS) != 0) {
+        oc_kv_remote_done(r);
+        return false;
+    }
+    return true;
+}
+
+static void on_tick(struct oc_timer *timer) {
+    struct oc_kv_remote *r = OC_CONTAINER(timer, struct oc_kv_remote, watchdog);
+
+    if (r->fetch != NULL && oc_kv_fetch_progress(r->fetch) != r->progress) {
+        r->progress = oc_kv_fetch_progress(r->fetch);
+        r->idle_ticks = 0;
+    } else if (++r->idle_ticks == TICKS_MAX) {
+        /* After a stalled discovery, what the other hosts have answered can still be fetched. */
+        r->miss = r->fetch != NULL ? oc_kv_fetch_stalled(r->fetch) : OC_KV_MISS_DISCOVERY_TIMEOUT;
+        r->failures = r->fetch != NULL ? FAILURES_MAX : r->failures;
+        oc_kv_remote_done(r);
+        r->wake(r);
+    }
+}
+
+static void on_fetched(struct oc_kv_fetch_waiter *w, enum oc_kv_miss miss) {
+    struct oc_kv_remote *r = OC_CONTAINER(w, struct oc_kv_remote, waiter);
+
+    if (miss != OC_KV_NO_MISS) {
+        r->miss = miss;
+        r->failures = miss == OC_KV_MISS_POOL_FULL ? FAILURES_MAX : r->failures + 1;
+    }
+    if (miss == OC_KV_MISS_STALE) {
+        r->unlocated = SIZE_MAX; /* the catalog may know newer copies */
+    }
+    oc_kv_remote_done(r);
+    r->wake(r);
+}
+
+/* ---- discovery ---- */
+
+static void note_discovery(struct oc_kv_remote *r, int code) {
+    if (code != 0) {
+        r->miss =
+            code == OC_E_DEADLINE ? OC_KV_MISS_DISCOVERY_TIMEOUT : OC_KV_MISS_DISCOVERY_FAILED;
+    }
+}
+
+static void on_located(void *arg, int code) {
+    struct oc_kv_remote *r = arg;
+
+    r->idle_ticks = 0;
+    if (code == OC_AGAIN) {
+        return;
+    }
+    r->locate = NULL;
+    note_discovery(r, code);
+    oc_kv_observe(transfer_of(r)->metrics, OC_KV_T_STAGE_TIME, OC_KV_DISCOVERY,
+                  now_ns(r) - r->located_ns);
+    oc_kv_remote_done(r);
+    r->wake(r);
+}
+
+static bool is_located(const struct oc_kv_remote *r, struct oc_kv_keys keys) {
+    return keys.count > r->unlocated && now_ns(r) - r->located_ns < LOCATED_NS;
+}
+
+/* True if it waits. */
+static bool locate(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
+                   struct oc_kv_keys keys) {
+    struct oc_kv_keys batch = oc_kv_keys_take(&keys, LOCATE_KEYS);
+    int code = oc_kv_catalog_locate(transfer_of(r)->catalog, &ns->digest, batch, on_located, r,
+                                    &r->locate);
+
+    r->unlocated = keys.count;
+    r->located_ns = now_ns(r);
+    if (code == OC_AGAIN) {
+        return begin_wait(r);
+    }
+    note_discovery(r, code);
+    return false;
+}
+
+/* The cached candidates at peers that can be used now. */
+static size_t candidates(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
+                         struct oc_span hash, struct oc_kv_candidate *ret) {
+    size_t count = oc_kv_catalog_candidates(transfer_of(r)->catalog, &ns->digest, hash, ret);
+    size_t kept = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        if (oc_kv_fetcher_trusts(r->fetcher, &ret[i].owner)) {
+            ret[kept++] = ret[i];
+        }
+    }
+    if (count > 0 && kept == 0 && r->miss == OC_KV_NO_MISS) {
+        r->miss = OC_KV_MISS_UNREACHABLE;
+    }
+    return kept;
+}
+
+static bool is_local(const struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
+                     struct oc_span hash) {
+    const struct oc_kv_block *b = oc_kv_store_find(transfer_of(r)->store, ns, hash);
+
+    return b != NULL && b->state == OC_KV_SEALED;
+}
+
+bool oc_kv_remote_lookup(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
+                         struct oc_kv_keys keys, size_t *ret_count) {
+    struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+
+    *ret_count = 0;
+    if (!is_admitted(r)) {
+        return count_miss(r);
+    }
+    while (keys.count > 0) {
+        struct oc_kv_keys rest = keys;
+        struct oc_span hash = oc_kv_keys_next(&rest);
+
+        if (is_local(r, ns, hash) || candidates(r, ns, hash, found) > 0) {
+            keys = rest;
+            ++*ret_count;
+        } else if (is_located(r, keys)) {
+            return count_miss(r);
+        } else if (locate(r, ns, keys)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* ---- planning ---- */
+
+/* The run of leading keys that one owner has and we lack. */
+static void plan_owner(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
+                       struct oc_kv_keys keys, struct oc_kv_plan *plan) {
+    plan->keys = keys;
+    for (plan->keys.count = 0; keys.count > 0; plan->keys.count++) {
+        struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+        struct oc_span hash = oc_kv_keys_next(&keys);
+        size_t n = is_local(r, ns, hash) ? 0
+                                         : oc_kv_catalog_candidates(transfer_of(r)->catalog,
+                                                                    &ns->digest, hash, found);
+
+        while (n > 0 && !oc_kv_uuid_equal(&found[n - 1].owner, &plan->owner)) {
+            n--;
+        }
+        if (n == 0) {
+            return;
+        }
+        plan->sequences[plan->keys.count] = found[n - 1].sequence;
+    }
+}
+
+/* Chooses the owner with the longest run. False if the first key has none. */
+static bool make_plan(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
+                      struct oc_kv_keys keys, struct oc_kv_plan *best) {
+    struct oc_kv_candidate owners[OC_KV_CANDIDATES_MAX];
+    size_t count = candidates(r, ns, oc_span(keys.hashes, keys.lengths[0]), owners);
+
+    best->keys.count = 0;
+    for (size_t i = 0; i < count && best->keys.count < keys.count; i++) {
+        struct oc_kv_plan plan = {.owner = owners[i].owner};
+
+        plan_owner(r, ns, keys, &plan);
+        if (plan.keys.count > best->keys.count) {
+            *best = plan;
+        }
+    }
+    return best->keys.count > 0;
+}
+
+bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                        uint64_t max_blocks) {
+    struct oc_kv_keys rest = keys;
+    struct oc_kv_keys run =
+        oc_kv_keys_take(&rest, max_blocks < OC_TICKET_KEYS ? max_blocks : OC_TICKET_KEYS);
+    struct oc_kv_plan plan;
+
+    if (r->failures >= FAILURES_MAX || !is_admitted(r)) {
+        return count_miss(r);
+    }
+    r->fetch = oc_kv_fetch_find(r->fetcher, ns, oc_span(keys.hashes, keys.lengths[0]));
+    if (r->fetch != NULL) {
+        oc_kv_count(transfer_of(r)->metrics, OC_KV_T_COALESCED, 0, 1);
+    } else {
+        while (!make_plan(r, ns, run, &plan)) {
+            if (is_located(r, keys)) {
+                return count_miss(r);
+            }
+            if (locate(r, ns, keys)) {
+                return true;
+            }
+        }
+        enum oc_kv_miss miss = oc_kv_fetch_start(r->fetcher, ns, &plan, &r->fetch);
+        if (miss != OC_KV_NO_MISS) {
+            r->miss = miss;
+            return count_miss(r);
+        }
+    }
+    oc_kv_fetch_join(r->fetch, &r->waiter);
+    return begin_wait(r) || count_miss(r);
+}
+
+void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,
+                       void (*wake)(struct oc_kv_remote *r)) {
+    *r = (struct oc_kv_remote){.fetcher = fetcher,
+                               .wake = wake,
+                               .miss = OC_KV_NO_MISS,
+                               .unlocated = SIZE_MAX,
+                               .waiter = {.ended = on_fetched}};
+    oc_list_init(&r->waiter.link);
+    oc_timer_init(&r->watchdog, fetcher->transfer->loop, on_tick);
+}

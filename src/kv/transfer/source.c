@@ -1,0 +1,283 @@
+/* Authorization, not the catalog, protects a read: it checks namespace, hash and insertion sequence
+ * of each copy and pins it in the same step. */
+#include "kv/transfer/source.h"
+
+#include <stdlib.h>
+
+#include "base/log.h"
+#include "proto/orbitkv_transfer.pb-c.h"
+
+#define SWEEP_MS 500u
+/* A grant that nobody has read for this long is an orphan: its requester's deadlines have passed.
+ */
+#define ORPHAN_NS     ((OC_KV_LANE_STALL_MS + 1000) * OC_NS_PER_MS)
+#define REQUEST_BYTES (128u << 10)
+
+struct grant {
+    struct oc_hold hold;
+    struct oc_kv_export export;
+    struct oc_kv_store *store;
+    uint64_t created_ns;
+};
+
+static struct oc_kv_uuid random_uuid(void) {
+    struct oc_kv_uuid id;
+
+    oc_store64(id.bytes, oc_random_seed() | 1);
+    oc_store64(id.bytes + 8, oc_random_seed());
+    return id;
+}
+
+/* ---- grants ---- */
+
+static void update_gauges(const struct oc_kv_source *s) {
+    oc_kv_gauge(s->transfer->metrics, OC_KV_T_HOLDS, s->windows.hold_count);
+    oc_kv_gauge(s->transfer->metrics, OC_KV_T_HELD_BYTES, s->windows.held_bytes);
+}
+
+static void grant_free(struct oc_kv_export *e) {
+    struct grant *g = OC_CONTAINER(e, struct grant, export);
+
+    while (e->count > 0) {
+        oc_kv_block_unref(g->store, e->blocks[--e->count]);
+    }
+    free(g);
+}
+
+/* The budget is free at once. The blocks stay pinned until the last lane has let go of them. */
+static void end_grant(struct oc_kv_source *s, struct oc_hold *hold) {
+    oc_windows_release(&s->windows, hold);
+    oc_kv_tcp_revoke(s->transfer->tcp, &OC_CONTAINER(hold, struct grant, hold)->export);
+    update_gauges(s);
+}
+
+static void sweep(struct oc_timer *timer) {
+    struct oc_kv_source *s = OC_CONTAINER(timer, struct oc_kv_source, sweep);
+    uint64_t now_ns = oc_loop_now(timer->loop).mono_ns;
+
+    oc_list_each_safe (it, tmp, &s->windows.holds) {
+        struct grant *g = OC_CONTAINER(it, struct grant, hold.link);
+
+        if (now_ns > atomic_load(&g->export.active_ns) + ORPHAN_NS ||
+            now_ns > g->created_ns + s->hold_ns) {
+            oc_log_limited(OC_LOG_WARN, "revoked a transfer that its requester did not finish",
+                           OC_F_U64("bytes", g->hold.bytes));
+            oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, 1);
+            end_grant(s, &g->hold);
+        }
+    }
+    if (s->windows.hold_count == 0) {
+        oc_timer_stop(timer);
+    }
+}
+
+/* ---- the methods ---- */
+
+/* Refuses the call and returns false unless both managers may start remote work with each other. */
+static bool admit(struct oc_call *call, const struct oc_kv_source *s, uint32_t version,
+                  ProtobufCBinaryData source_field, ProtobufCBinaryData requester_field,
+                  struct oc_kv_uuid *ret_requester) {
+    const struct oc_kv_members *members = s->transfer->members;
+    struct oc_kv_uuid source;
+
+    if (version != OC_KV_PEER_VERSION) {
+        oc_kv_refuse(call, OC_E_UNIMPLEMENTED, "unsupported peer protocol version");
+    } else if (!oc_kv_uuid_parse(oc_kv_field_span(source_field), &source) ||
+               !oc_kv_uuid_parse(oc_kv_field_span(requester_field), ret_requester)) {
+        oc_kv_refuse(call, OC_E_INVALID, "an incarnation must be 16 bytes and not zero");
+    } else if (!oc_kv_members_admits(members) ||
+               !oc_kv_uuid_equal(&source, &oc_kv_members_self(members)->incarnation)) {
+        oc_kv_refuse(call, OC_E_PRECONDITION, "this manager is not registered as that incarnation");
+    } else if (oc_kv_members_by_incarnation(members, ret_requester) == NULL) {
+        oc_kv_refuse(call, OC_E_PRECONDITION, "the requester is not a member");
+    } else {
+        return true;
+    }
+    return false;
+}
+
+static void open_window(struct oc_call *call, const struct oc_kv_services *services,
+                        const ProtobufCMessage *message) {
+    const Orbitkv__V1__OpenTransferWindowRequest *rq = (const void *)message;
+    struct oc_kv_source *s = services->source;
+    struct oc_kv_uuid requester, window = random_uuid();
+
+    if (!admit(call, s, rq->version, rq->source, rq->requester, &requester)) {
+        return;
+    }
+    if (oc_windows_open(&s->windows, &window, &requester) != 0) {
+        oc_kv_refuse(call, OC_E_EXHAUSTED, "every transfer window is in use");
+        return;
+    }
+    Orbitkv__V1__OpenTransferWindowReply reply = ORBITKV__V1__OPEN_TRANSFER_WINDOW_REPLY__INIT;
+    reply.window = oc_kv_field(&window, sizeof window);
+    reply.tcp_port = s->transfer->tcp->port;
+    oc_kv_count(s->transfer->metrics, OC_KV_T_WINDOWS, 0, 1);
+    oc_kv_reply(call, &reply.base);
+}
+
+static bool read_ticket(const Orbitkv__V1__Ticket *t, struct oc_ticket *ret) {
+    if (t == NULL) {
+        return false;
+    }
+    ret->slot = t->slot;
+    ret->generation = t->generation;
+    return oc_kv_uuid_parse(oc_kv_field_span(t->window), &ret->window);
+}
+
+/* Puts the leading copies that still exist into `blocks`. */
+static size_t find_copies(const struct oc_kv_store *store,
+                          const Orbitkv__V1__AuthorizeTransferRequest *rq, struct oc_kv_keys keys,
+                          struct oc_kv_block **blocks) {
+    const struct oc_kv_namespace *ns =
+        oc_kv_namespace_find(store, (const void *)rq->namespace_digest.data);
+    size_t sealed = ns == NULL ? 0 : oc_kv_store_prefix(store, ns, keys, blocks), count = 0;
+
+    while (count < sealed && blocks[count]->sequence == rq->sequences[count]) {
+        count++;
+    }
+    return count;
+}
+
+static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_ticket *ticket,
+                  struct oc_kv_block **blocks, size_t count) {
+    const struct oc_kv_namespace *ns = blocks[0]->ns;
+    OC_CLEANUP(oc_free_ptr) uint32_t *crcs = calloc(count * ns->slot_count, sizeof *crcs);
+    struct grant *g = calloc(1, sizeof *g);
+
+    if (g != NULL) {
+        g->store = s->transfer->store;
+        g->created_ns = oc_loop_now(s->transfer->loop).mono_ns;
+        g->export.token = random_uuid();
+        g->export.released = grant_free;
+        g->export.count = count;
+        memcpy(g->export.blocks, blocks, count * sizeof(void *));
+    }
+    if (g == NULL || crcs == NULL ||
+        (!oc_timer_running(&s->sweep) && oc_timer_start(&s->sweep, SWEEP_MS, SWEEP_MS) != 0) ||
+        oc_kv_tcp_export(s->transfer->tcp, &g->export) != 0) {
+        free(g);
+        oc_kv_refuse(call, OC_E_EXHAUSTED, "out of memory");
+        return;
+    }
+    for (size_t i = 0; i < count; i++) {
+        oc_kv_block_ref(g->store, blocks[i]);
+        oc_kv_block_hit(blocks[i]);
+        memcpy(crcs + i * ns->slot_count, blocks[i]->crcs, ns->slot_count * sizeof *crcs);
+    }
+    oc_windows_hold(&s->windows, ticket, &g->hold, count * blocks[0]->extent.bytes);
+    update_gauges(s);
+
+    Orbitkv__V1__AuthorizeTransferReply reply = ORBITKV__V1__AUTHORIZE_TRANSFER_REPLY__INIT;
+    reply.token = oc_kv_field(&g->export.token, sizeof g->export.token);
+    reply.blocks = (uint32_t)count;
+    reply.block_bytes = ns->block_bytes;
+    reply.n_checksums = count * ns->slot_count;
+    reply.checksums = crcs;
+    oc_kv_reply(call, &reply.base);
+}
+
+static void authorize(struct oc_call *call, const struct oc_kv_services *services,
+                      const ProtobufCMessage *message) {
+    const Orbitkv__V1__AuthorizeTransferRequest *rq = (const void *)message;
+    struct oc_kv_source *s = services->source;
+    struct oc_kv_block *blocks[OC_TICKET_KEYS];
+    struct oc_kv_uuid requester;
+    struct oc_ticket ticket;
+    struct oc_kv_keys keys;
+
+    if (!admit(call, s, rq->version, rq->source, rq->requester, &requester)) {
+        return;
+    }
+    if (!read_ticket(rq->ticket, &ticket) ||
+        rq->namespace_digest.len != sizeof(struct oc_kv_digest) ||
+        !oc_kv_keys_parse(oc_kv_field_span(rq->hash_lengths), oc_kv_field_span(rq->hashes),
+                          &keys) ||
+        keys.count == 0 || keys.count > OC_TICKET_KEYS || keys.count != rq->n_sequences) {
+        oc_kv_refuse(call, OC_E_INVALID,
+                     "a request needs a ticket, a namespace and 1 to 128 hashes with sequences");
+        return;
+    }
+    int r = oc_windows_spend(&s->windows, &ticket, &requester);
+    if (r != 0) {
+        oc_kv_refuse(call, r,
+                     r == OC_E_NOT_FOUND ? "unknown window" : "the ticket is malformed or spent");
+        return;
+    }
+    size_t count = find_copies(s->transfer->store, rq, keys, blocks);
+    if (count == 0) {
+        oc_kv_refuse(call, OC_E_PRECONDITION, "that copy of the block no longer exists");
+        return;
+    }
+    uint64_t room = oc_windows_room(&s->windows) / blocks[0]->extent.bytes;
+    if (room == 0) {
+        oc_kv_count(s->transfer->metrics, OC_KV_T_REJECTIONS,
+                    s->windows.hold_count == OC_HOLDS_MAX ? OC_KV_REJECTED_SESSIONS
+                                                          : OC_KV_REJECTED_BYTES,
+                    1);
+        oc_kv_refuse(call, OC_E_EXHAUSTED, "the transfer budget is full");
+        return;
+    }
+    grant(call, s, &ticket, blocks, count < room ? count : room);
+}
+
+static void close_ticket(struct oc_call *call, const struct oc_kv_services *services,
+                         const ProtobufCMessage *message) {
+    const Orbitkv__V1__CloseTransferRequest *rq = (const void *)message;
+    Orbitkv__V1__CloseTransferReply reply = ORBITKV__V1__CLOSE_TRANSFER_REPLY__INIT;
+    struct oc_hold *hold = NULL;
+    struct oc_ticket ticket;
+    int r = rq->version != OC_KV_PEER_VERSION ? OC_E_UNIMPLEMENTED
+            : !read_ticket(rq->ticket, &ticket)
+                ? OC_E_INVALID
+                : oc_windows_close(&services->source->windows, &ticket, &hold);
+
+    if (r != 0) {
+        oc_kv_refuse(call, r, "unsupported version, or a malformed or premature ticket");
+        return;
+    }
+    if (hold != NULL) {
+        reply.released_blocks = (uint32_t)OC_CONTAINER(hold, struct grant, hold)->export.count;
+        end_grant(services->source, hold);
+    }
+    oc_kv_reply(call, &reply.base);
+}
+
+static void on_open_window(struct oc_call *call, struct oc_span message) {
+    oc_kv_serve(call, message, &orbitkv__v1__open_transfer_window_request__descriptor, open_window);
+}
+
+static void on_authorize(struct oc_call *call, struct oc_span message) {
+    oc_kv_serve(call, message, &orbitkv__v1__authorize_transfer_request__descriptor, authorize);
+}
+
+static void on_close(struct oc_call *call, struct oc_span message) {
+    oc_kv_serve(call, message, &orbitkv__v1__close_transfer_request__descriptor, close_ticket);
+}
+
+#define METHOD(path_, fn)                                                                          \
+    {                                                                                              \
+        .path = (path_), .max_message_bytes = REQUEST_BYTES, .message = (fn),                      \
+        .half_closed = oc_kv_half_closed                                                           \
+    }
+
+const struct oc_method oc_kv_source_methods[OC_KV_SOURCE_METHODS] = {
+    METHOD(OC_KV_OPEN_WINDOW_PATH, on_open_window),
+    METHOD(OC_KV_AUTHORIZE_PATH, on_authorize),
+    METHOD(OC_KV_CLOSE_PATH, on_close),
+};
+
+void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *transfer,
+                       uint64_t budget_bytes, uint64_t hold_ns) {
+    *s = (struct oc_kv_source){.transfer = transfer, .hold_ns = hold_ns};
+    oc_windows_init(&s->windows, budget_bytes, oc_random_seed());
+    oc_timer_init(&s->sweep, transfer->loop, sweep);
+}
+
+void oc_kv_source_done(struct oc_kv_source *s) {
+    oc_list_each_safe (it, tmp, &s->windows.holds) {
+        end_grant(s, OC_CONTAINER(it, struct oc_hold, link));
+    }
+    oc_timer_done(&s->sweep);
+    oc_windows_done(&s->windows);
+}

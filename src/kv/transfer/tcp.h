@@ -1,0 +1,111 @@
+/* The TCP transport. A requester sends a 64-byte read request with a token from a grant, and the
+ * source answers with the raw bytes of those blocks, or resets the connection. Connections
+ * ("lanes") are reused and run on transfer threads. Call these functions on the control loop. */
+#ifndef OC_KV_TRANSFER_TCP_H
+#define OC_KV_TRANSFER_TCP_H
+
+#include <assert.h>
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "core/block/store.h"
+#include "core/ticket/ticket.h"
+#include "io/shm.h"
+#include "io/tcp.h"
+#include "kv/transfer/metrics.h"
+
+#define OC_KV_LANES_MAX 8u
+/* A lane fails after this long without progress. */
+#define OC_KV_LANE_STALL_MS 3000u
+/* A requester closes an idle lane after this long, and a source after twice as long. */
+#define OC_KV_LANE_IDLE_MS 30000u
+
+#define OC_KV_READ_MAGIC 0x52564b4fu /* "OKVR" */
+struct oc_kv_read_request {
+    uint32_t magic, version;
+    uint64_t features;
+    struct oc_kv_uuid token;
+    uint32_t first, count; /* blocks of the grant */
+    uint8_t reserved[24];
+};
+static_assert(sizeof(struct oc_kv_read_request) == 64, "wire format");
+
+struct oc_kv_tcp_thread {
+    struct oc_kv_tcp *tcp;
+    struct oc_loop *loop;
+    struct oc_list idle; /* the requester's lanes, least recently used first */
+    size_t idle_count;
+};
+
+struct oc_kv_tcp {
+    struct oc_loop *control;
+    const struct oc_shm *pool;
+    struct oc_metrics *metrics;
+    struct oc_kv_tcp_thread threads[OC_KV_LANES_MAX];
+    unsigned thread_count, next_thread;
+    struct oc_listener *listener;
+    uint16_t port;
+    pthread_mutex_t lock; /* guards `exports`; no other lock is taken under it */
+    struct oc_map exports;
+};
+
+/* Listens at `addr`. The caller has set control, pool, metrics, thread_count and each thread's
+ * loop. oc_kv_tcp_done is due in any case. */
+int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connections,
+                   struct oc_error *err);
+/* Stops accepting. Stopping the threads' loops then ends all lanes and reads. */
+void oc_kv_tcp_close(struct oc_kv_tcp *tcp);
+void oc_kv_tcp_done(struct oc_kv_tcp *tcp);
+
+/* ---- the source ---- */
+
+/* Blocks that whoever shows the token may read. */
+struct oc_kv_export {
+    struct oc_kv_uuid token;
+    struct oc_kv_block *blocks[OC_TICKET_KEYS];
+    size_t count;
+    /* After oc_kv_tcp_revoke, possibly inside it: no thread is sending the blocks any more. */
+    void (*released)(struct oc_kv_export *e);
+
+    _Atomic uint64_t active_ns; /* when it was created or last sent from */
+    _Atomic unsigned refs;
+    _Atomic bool revoked;
+    struct oc_letter letter;
+};
+
+int oc_kv_tcp_export(struct oc_kv_tcp *tcp, struct oc_kv_export *e);
+void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e);
+
+/* ---- the requester ---- */
+
+struct oc_kv_read_part {
+    struct oc_letter letter;
+    struct oc_kv_read *read;
+    struct oc_kv_tcp_thread *thread;
+    uint32_t first, count;
+    uint32_t verified; /* leading blocks */
+    int code;
+};
+
+struct oc_kv_read {
+    char addr[80];
+    struct oc_kv_uuid token;
+    /* Private blocks of one namespace. Their `crcs` hold what the grant announced. */
+    struct oc_kv_block *blocks[OC_TICKET_KEYS];
+    size_t count;
+    /* Called later, when no thread uses the blocks any more. The first `verified` are complete. If
+     * that is not all, `code` is OC_E_DATA_LOSS (checksum), OC_E_DEADLINE or OC_E_UNAVAILABLE. */
+    void (*done)(struct oc_kv_read *read, size_t verified, int code);
+
+    _Atomic uint64_t received_bytes;
+    _Atomic unsigned running;
+    struct oc_letter letter;
+    struct oc_kv_read_part parts[OC_KV_LANES_MAX];
+    unsigned part_count;
+};
+
+/* Opens lanes to `addr` ahead of a read, so that connecting overlaps with the authorization. */
+void oc_kv_tcp_prepare(struct oc_kv_tcp *tcp, const char *addr);
+void oc_kv_tcp_read(struct oc_kv_tcp *tcp, struct oc_kv_read *read);
+
+#endif

@@ -1,0 +1,308 @@
+/* The requester's lanes. A read is cut into parts, one for each lane. Bytes are received into the
+ * blocks where they will stay, and checksummed while they are still in the CPU cache. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "core/member/member.h"
+#include "kv/transfer/tcp.h"
+
+#define PART_BYTES_MIN (UINT64_C(512) << 10)
+/* Smaller blocks come through the loop's buffer, many with one system call. */
+#define DIRECT_BYTES   (UINT64_C(16) << 10)
+#define IDLE_LANES_MAX 64u /* of one thread */
+
+struct lane {
+    struct oc_list link; /* in the thread's `idle` while it has no part */
+    struct oc_kv_tcp_thread *thread;
+    char addr[sizeof((struct oc_kv_read *)NULL)->addr];
+    struct oc_connect *connect;
+    struct oc_tcp *tcp;
+    struct oc_timer timer;
+    struct oc_kv_read_part *part;
+    uint64_t at; /* in the current block */
+    uint32_t slot, crc;
+    uint64_t read_ns; /* of the last progress */
+};
+
+/* ---- parts ---- */
+
+static void read_done(struct oc_letter *letter) {
+    struct oc_kv_read *read = OC_CONTAINER(letter, struct oc_kv_read, letter);
+    size_t verified = 0;
+    int code = 0;
+
+    for (unsigned i = 0; i < read->part_count && code == 0; i++) {
+        verified += read->parts[i].verified;
+        code = read->parts[i].code;
+    }
+    read->done(read, verified, code);
+}
+
+static void part_end(struct oc_kv_read_part *part, int code) {
+    struct oc_kv_read *read = part->read;
+    struct oc_loop *control = part->thread->tcp->control;
+
+    part->code = code;
+    if (atomic_fetch_sub(&read->running, 1) == 1) {
+        read->letter.fn = read_done;
+        oc_loop_post(control, &read->letter);
+    }
+}
+
+/* ---- lanes ---- */
+
+static void leave_idle(struct lane *l) {
+    if (!oc_list_empty(&l->link)) {
+        oc_list_remove(&l->link);
+        l->thread->idle_count--;
+    }
+}
+
+static void detach(struct lane *l, int code) {
+    leave_idle(l);
+    oc_timer_done(&l->timer);
+    if (l->part != NULL) {
+        part_end(OC_TAKE(l->part), code);
+    }
+}
+
+static void fail(struct lane *l, int code) {
+    if (l->tcp != NULL) {
+        oc_tcp_close(l->tcp, true); /* no byte is read after this */
+        detach(l, code);
+        return;
+    }
+    if (l->connect != NULL) {
+        oc_tcp_connect_cancel(l->connect);
+    }
+    detach(l, code);
+    free(l);
+}
+
+static void on_timer(struct oc_timer *timer) {
+    struct lane *l = OC_CONTAINER(timer, struct lane, timer);
+    uint64_t silent_ms = (oc_loop_now(timer->loop).mono_ns - l->read_ns) / OC_NS_PER_MS;
+
+    if (l->part == NULL || silent_ms >= OC_KV_LANE_STALL_MS ||
+        oc_timer_start(timer, OC_KV_LANE_STALL_MS - silent_ms, 0) != 0) {
+        fail(l, OC_E_DEADLINE);
+    }
+}
+
+static void become_idle(struct lane *l) {
+    struct oc_kv_tcp_thread *thread = l->thread;
+
+    if (thread->idle_count == IDLE_LANES_MAX) {
+        fail(OC_CONTAINER(thread->idle.next, struct lane, link), 0);
+    }
+    oc_list_push_back(&thread->idle, &l->link);
+    thread->idle_count++;
+    if (oc_timer_start(&l->timer, OC_KV_LANE_IDLE_MS, 0) != 0) {
+        fail(l, 0);
+    }
+}
+
+static struct oc_kv_block *current_block(const struct lane *l) {
+    return l->part->read->blocks[l->part->first + l->part->verified];
+}
+
+static uint8_t *destination(const struct lane *l) {
+    return l->thread->tcp->pool->base + current_block(l)->extent.offset + l->at;
+}
+
+static void aim(struct lane *l) {
+    uint64_t block_bytes = current_block(l)->ns->block_bytes;
+
+    if (block_bytes >= DIRECT_BYTES) {
+        oc_tcp_read_into(l->tcp, destination(l), block_bytes - l->at);
+    }
+}
+
+static void send_request(struct lane *l) {
+    struct oc_kv_read_request request = {.magic = OC_KV_READ_MAGIC,
+                                         .version = OC_KV_PEER_VERSION,
+                                         .features = OC_KV_PEER_FEATURES,
+                                         .token = l->part->read->token,
+                                         .first = l->part->first,
+                                         .count = l->part->count};
+    const struct iovec iov = {&request, sizeof request};
+
+    /* The socket's send buffer is empty, so it takes all or has failed. */
+    if (oc_tcp_try_writev(l->tcp, &iov, 1) != (int64_t)sizeof request) {
+        fail(l, OC_E_UNAVAILABLE);
+        return;
+    }
+    aim(l);
+}
+
+/* Takes bytes up to the end of the current slot. False if that slot's checksum is wrong. */
+static bool consume(struct lane *l, struct oc_span *bytes) {
+    const struct oc_kv_block *b = current_block(l);
+    uint64_t left = b->ns->slot_offsets[l->slot + 1] - l->at;
+    size_t n = bytes->len < left ? bytes->len : left;
+
+    if (bytes->p != destination(l)) {
+        memcpy(destination(l), bytes->p, n);
+    }
+    l->crc = oc_crc32c(l->crc, bytes->p, n);
+    l->at += n;
+    *bytes = oc_span(bytes->p + n, bytes->len - n);
+    if (n < left) {
+        return true;
+    }
+    if (l->crc != b->crcs[l->slot]) {
+        return false;
+    }
+    l->crc = 0;
+    if (++l->slot == b->ns->slot_count) {
+        l->at = l->slot = 0;
+        l->part->verified++;
+    }
+    return true;
+}
+
+static void on_read(void *user, struct oc_span bytes) {
+    struct lane *l = user;
+
+    if (l->part == NULL) {
+        fail(l, 0);
+        return;
+    }
+    l->read_ns = oc_loop_now(l->thread->loop).mono_ns;
+    atomic_fetch_add_explicit(&l->part->read->received_bytes, bytes.len, memory_order_relaxed);
+    oc_kv_count(l->thread->tcp->metrics, OC_KV_T_RECEIVED_BYTES, 0, (int64_t)bytes.len);
+    while (bytes.len > 0 && l->part->verified < l->part->count) {
+        if (!consume(l, &bytes)) {
+            fail(l, OC_E_DATA_LOSS);
+            return;
+        }
+    }
+    if (l->part->verified < l->part->count) {
+        aim(l);
+    } else if (bytes.len > 0) {
+        fail(l, 0); /* the blocks are good, but the source is out of step */
+    } else {
+        part_end(OC_TAKE(l->part), 0);
+        become_idle(l);
+    }
+}
+
+static void on_ended(void *user, int code) {
+    (void)code; /* an orderly end in the middle of a read is a failure too */
+    fail(user, OC_E_UNAVAILABLE);
+}
+
+static void on_closed(void *user) {
+    detach(user, OC_E_UNAVAILABLE);
+    free(user);
+}
+
+static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *err) {
+    static const struct oc_tcp_events events = {
+        .read = on_read, .ended = on_ended, .closed = on_closed};
+    struct lane *l = arg;
+
+    l->connect = NULL;
+    if (tcp == NULL) {
+        fail(l, err->code == OC_E_DEADLINE ? OC_E_DEADLINE : OC_E_UNAVAILABLE);
+        return;
+    }
+    l->tcp = tcp;
+    oc_tcp_set_user(tcp, &events, l);
+    oc_tcp_read_start(tcp);
+    if (l->part != NULL) {
+        send_request(l);
+    }
+}
+
+/* An idle lane to `addr`, or a new one that is connecting. NULL on failure. */
+static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr) {
+    for (struct oc_list *it = thread->idle.prev; it != &thread->idle; it = it->prev) {
+        struct lane *idle = OC_CONTAINER(it, struct lane, link);
+
+        if (strcmp(idle->addr, addr) == 0) {
+            leave_idle(idle);
+            return idle;
+        }
+    }
+    struct lane *l = calloc(1, sizeof *l);
+    if (l == NULL || oc_tcp_connect(thread->loop, addr, OC_KV_LANE_STALL_MS, on_connected, l,
+                                    &l->connect) != 0) {
+        free(l);
+        return NULL;
+    }
+    l->thread = thread;
+    (void)snprintf(l->addr, sizeof l->addr, "%s", addr);
+    oc_list_init(&l->link);
+    oc_timer_init(&l->timer, thread->loop, on_timer);
+    return l;
+}
+
+static void start_part(struct oc_letter *letter) {
+    struct oc_kv_read_part *part = OC_CONTAINER(letter, struct oc_kv_read_part, letter);
+    struct lane *l = take_lane(part->thread, part->read->addr);
+
+    if (l == NULL) {
+        part_end(part, OC_E_UNAVAILABLE);
+        return;
+    }
+    l->part = part;
+    l->read_ns = oc_loop_now(part->thread->loop).mono_ns;
+    if (oc_timer_start(&l->timer, OC_KV_LANE_STALL_MS, 0) != 0) {
+        fail(l, OC_E_UNAVAILABLE);
+    } else if (l->tcp != NULL) {
+        send_request(l);
+    }
+}
+
+/* ---- from the control loop ---- */
+
+void oc_kv_tcp_read(struct oc_kv_tcp *tcp, struct oc_kv_read *read) {
+    uint64_t worth = read->count * read->blocks[0]->ns->block_bytes / PART_BYTES_MIN;
+    unsigned parts = tcp->thread_count < read->count ? tcp->thread_count : (unsigned)read->count;
+
+    parts = worth >= parts ? parts : worth > 0 ? (unsigned)worth : 1;
+    read->part_count = parts;
+    atomic_init(&read->running, parts);
+    for (unsigned i = 0; i < parts; i++) {
+        uint32_t first = (uint32_t)(read->count * i / parts);
+
+        read->parts[i] = (struct oc_kv_read_part){
+            .letter = {.fn = start_part},
+            .read = read,
+            .thread = &tcp->threads[(tcp->next_thread + i) % tcp->thread_count],
+            .first = first,
+            .count = (uint32_t)(read->count * (i + 1) / parts) - first};
+        oc_loop_post(read->parts[i].thread->loop, &read->parts[i].letter);
+    }
+    /* Small reads stay on one thread, whose lane is open. Large ones take turns. */
+    tcp->next_thread += worth > 0 ? parts : 0;
+}
+
+struct preparation {
+    struct oc_letter letter;
+    struct oc_kv_tcp_thread *thread;
+    char addr[];
+};
+
+static void prepare(struct oc_letter *letter) {
+    struct preparation *p = OC_CONTAINER(letter, struct preparation, letter);
+    struct lane *l = take_lane(p->thread, p->addr);
+
+    if (l != NULL) {
+        become_idle(l);
+    }
+    free(p);
+}
+
+void oc_kv_tcp_prepare(struct oc_kv_tcp *tcp, const char *addr) {
+    for (unsigned i = 0; i < tcp->thread_count; i++) {
+        struct preparation *p = malloc(sizeof *p + strlen(addr) + 1);
+
+        if (p != NULL) {
+            *p = (struct preparation){{.fn = prepare}, &tcp->threads[i]};
+            memcpy(p->addr, addr, strlen(addr) + 1);
+            oc_loop_post(p->thread->loop, &p->letter);
+        }
+    }
+}

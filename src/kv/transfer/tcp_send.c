@@ -1,0 +1,234 @@
+/* The source's lanes. The source does the sending, so it knows when it has stopped reading the
+ * pool: revoking an export is safe whatever became of the requester. */
+#include <stdlib.h>
+
+#include "core/member/member.h"
+#include "core/ticket/windows.h"
+#include "kv/transfer/tcp.h"
+
+/* Blocks of this size and more are sent by reference to the pool's pages. The socket may still
+ * refer to them after an export is revoked; the requester's checksum then rejects the block. */
+#define SENDFILE_BYTES (UINT64_C(64) << 10)
+#define TURN_BYTES     (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
+
+struct lane {
+    struct oc_kv_tcp *owner;
+    struct oc_tcp *tcp;
+    struct oc_timer timer;
+    struct oc_kv_read_request request;
+    size_t request_bytes;        /* received so far */
+    struct oc_kv_export *export; /* NULL between reads */
+    uint64_t at, end;            /* positions in the export's blocks, laid end to end */
+    bool copies;                 /* the pool does not support sendfile */
+};
+
+static struct oc_span token_span(const struct oc_kv_uuid *token) {
+    return oc_span(token, sizeof *token);
+}
+
+/* ---- exports ---- */
+
+int oc_kv_tcp_export(struct oc_kv_tcp *tcp, struct oc_kv_export *e) {
+    atomic_init(&e->refs, 1);
+    atomic_init(&e->active_ns, oc_loop_now(tcp->control).mono_ns);
+    OC_CHECK(pthread_mutex_lock(&tcp->lock) == 0);
+    int r = oc_map_put(&tcp->exports, token_span(&e->token), e, NULL);
+    OC_CHECK(pthread_mutex_unlock(&tcp->lock) == 0);
+    return r;
+}
+
+void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e) {
+    OC_CHECK(pthread_mutex_lock(&tcp->lock) == 0);
+    OC_CHECK(oc_map_remove(&tcp->exports, token_span(&e->token)) == e);
+    OC_CHECK(pthread_mutex_unlock(&tcp->lock) == 0);
+    atomic_store(&e->revoked, true);
+    if (atomic_fetch_sub(&e->refs, 1) == 1) {
+        e->released(e);
+    }
+}
+
+static struct oc_kv_export *export_ref(struct oc_kv_tcp *tcp, const struct oc_kv_uuid *token) {
+    OC_CHECK(pthread_mutex_lock(&tcp->lock) == 0);
+    struct oc_kv_export *e = oc_map_find(&tcp->exports, token_span(token));
+    if (e != NULL) {
+        atomic_fetch_add(&e->refs, 1);
+    }
+    OC_CHECK(pthread_mutex_unlock(&tcp->lock) == 0);
+    return e;
+}
+
+static void report_released(struct oc_letter *letter) {
+    struct oc_kv_export *e = OC_CONTAINER(letter, struct oc_kv_export, letter);
+
+    e->released(e);
+}
+
+static void export_unref(struct lane *l) {
+    struct oc_kv_export *e = OC_TAKE(l->export);
+
+    if (e != NULL && atomic_fetch_sub(&e->refs, 1) == 1) {
+        e->letter.fn = report_released;
+        oc_loop_post(l->owner->control, &e->letter);
+    }
+}
+
+/* ---- lanes ---- */
+
+static void abort_lane(struct lane *l) {
+    export_unref(l);
+    oc_tcp_close(l->tcp, true);
+}
+
+static void allow_ms(struct lane *l, uint64_t ms) {
+    if (oc_timer_start(&l->timer, ms, 0) != 0) {
+        abort_lane(l);
+    }
+}
+
+/* Returns the bytes that the socket took, or a failure. */
+static int64_t send_some(struct lane *l) {
+    const struct oc_shm *pool = l->owner->pool;
+    uint64_t block_bytes = l->export->blocks[0]->ns->block_bytes;
+    struct iovec iov[OC_TICKET_KEYS];
+    int count = 0;
+
+    for (uint64_t at = l->at; at < l->end; at += iov[count++].iov_len) {
+        uint64_t offset = l->export->blocks[at / block_bytes]->extent.offset + at % block_bytes;
+
+        iov[count] = (struct iovec){pool->base + offset, block_bytes - at % block_bytes};
+        if (block_bytes >= SENDFILE_BYTES && !l->copies) {
+            int64_t n = oc_tcp_try_sendfile(l->tcp, pool->fd, offset, iov[0].iov_len);
+
+            if (n != OC_E_UNIMPLEMENTED) {
+                return n;
+            }
+            l->copies = true;
+        }
+    }
+    return oc_tcp_try_writev(l->tcp, iov, count);
+}
+
+static void pump(void *user) {
+    struct lane *l = user;
+    uint64_t start = l->at;
+    int64_t n = 1;
+
+    while (n > 0 && l->at < l->end && l->at - start < TURN_BYTES) {
+        n = atomic_load(&l->export->revoked) ? OC_E_CANCELLED : send_some(l);
+        if (n > 0) {
+            l->at += (uint64_t)n;
+            oc_kv_count(l->owner->metrics, OC_KV_T_SENT_BYTES, 0, n);
+        }
+    }
+    if (n < 0) {
+        abort_lane(l);
+        return;
+    }
+    atomic_store(&l->export->active_ns, oc_loop_now(l->timer.loop).mono_ns);
+    if (l->at == l->end) {
+        export_unref(l);
+        allow_ms(l, 2 * (uint64_t)OC_KV_LANE_IDLE_MS);
+    } else {
+        oc_tcp_want_write(l->tcp);
+        allow_ms(l, OC_KV_LANE_STALL_MS);
+    }
+}
+
+static bool accept_request(struct lane *l) {
+    const struct oc_kv_read_request *rq = &l->request;
+
+    if (rq->magic != OC_KV_READ_MAGIC || rq->version != OC_KV_PEER_VERSION ||
+        (l->export = export_ref(l->owner, &rq->token)) == NULL || rq->count == 0 ||
+        (uint64_t)rq->first + rq->count > l->export->count) {
+        return false;
+    }
+    uint64_t block_bytes = l->export->blocks[0]->ns->block_bytes;
+    l->at = rq->first * block_bytes;
+    l->end = l->at + rq->count * block_bytes;
+    l->request_bytes = 0;
+    return true;
+}
+
+static void on_read(void *user, struct oc_span bytes) {
+    struct lane *l = user;
+
+    /* A requester sends its next request only after the last byte of the previous answer. */
+    if (l->export == NULL && bytes.len <= sizeof l->request - l->request_bytes) {
+        memcpy((uint8_t *)&l->request + l->request_bytes, bytes.p, bytes.len);
+        l->request_bytes += bytes.len;
+        if (l->request_bytes < sizeof l->request) {
+            return;
+        }
+        if (accept_request(l)) {
+            pump(l);
+            return;
+        }
+    }
+    oc_kv_count(l->owner->metrics, OC_KV_T_BAD_READS, 0, 1);
+    abort_lane(l);
+}
+
+static void on_ended(void *user, int code) {
+    (void)code; /* the requester reports failures */
+    abort_lane(user);
+}
+
+static void on_closed(void *user) {
+    struct lane *l = user;
+
+    export_unref(l);
+    oc_timer_done(&l->timer);
+    free(l);
+}
+
+static void on_timeout(struct oc_timer *timer) {
+    abort_lane(OC_CONTAINER(timer, struct lane, timer));
+}
+
+static void on_accepted(void *user, struct oc_tcp *tcp) {
+    static const struct oc_tcp_events events = {on_read, pump, on_ended, on_closed};
+    struct oc_kv_tcp_thread *thread = user;
+    struct lane *l = calloc(1, sizeof *l);
+
+    if (l == NULL) {
+        oc_tcp_close(tcp, true);
+        return;
+    }
+    l->owner = thread->tcp;
+    l->tcp = tcp;
+    oc_timer_init(&l->timer, thread->loop, on_timeout);
+    oc_tcp_set_user(tcp, &events, l);
+    oc_tcp_read_start(tcp);
+    allow_ms(l, 2 * (uint64_t)OC_KV_LANE_IDLE_MS);
+}
+
+/* ---- the transport ---- */
+
+int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connections,
+                   struct oc_error *err) {
+    struct oc_worker_slot slots[OC_KV_LANES_MAX];
+    const struct oc_listener_config cfg = {addr, "--transfer-port", max_connections, slots,
+                                           tcp->thread_count};
+
+    OC_CHECK(pthread_mutex_init(&tcp->lock, NULL) == 0);
+    oc_map_init(&tcp->exports, OC_HOLDS_MAX, oc_random_seed());
+    for (unsigned i = 0; i < tcp->thread_count; i++) {
+        tcp->threads[i].tcp = tcp;
+        oc_list_init(&tcp->threads[i].idle);
+        slots[i] = (struct oc_worker_slot){tcp->threads[i].loop, on_accepted, &tcp->threads[i]};
+    }
+    int r = oc_listener_open(tcp->control, &cfg, &tcp->listener, err);
+    tcp->port = r == 0 ? oc_listener_port(tcp->listener) : 0;
+    return r;
+}
+
+void oc_kv_tcp_close(struct oc_kv_tcp *tcp) {
+    if (tcp->listener != NULL) {
+        oc_listener_close(OC_TAKE(tcp->listener));
+    }
+}
+
+void oc_kv_tcp_done(struct oc_kv_tcp *tcp) {
+    oc_map_done(&tcp->exports);
+    OC_CHECK(pthread_mutex_destroy(&tcp->lock) == 0);
+}

@@ -1,0 +1,32 @@
+/* What both sides of a transfer between managers work with. All of it belongs to the control loop.
+ */
+#ifndef OC_KV_TRANSFER_TRANSFER_H
+#define OC_KV_TRANSFER_TRANSFER_H
+
+#include "kv/cluster/catalog.h"
+#include "kv/transfer/tcp.h"
+
+#define OC_KV_OPEN_WINDOW_PATH "/orbitkv.v1.Transfer/OpenTransferWindow"
+#define OC_KV_AUTHORIZE_PATH   "/orbitkv.v1.Transfer/AuthorizeTransfer"
+#define OC_KV_CLOSE_PATH       "/orbitkv.v1.Transfer/CloseTransfer"
+
+struct oc_kv_transfer {
+    struct oc_loop *loop;
+    struct oc_kv_store *store;
+    struct oc_kv_members *members;
+    struct oc_kv_calls *calls;
+    struct oc_kv_catalog *catalog;
+    struct oc_kv_tcp *tcp;
+    struct oc_metrics *metrics;
+};
+
+static inline struct oc_span oc_kv_field_span(ProtobufCBinaryData field) {
+    return oc_span(field.data, field.len);
+}
+
+/* protobuf-c only reads the bytes of a message that it encodes. */
+static inline ProtobufCBinaryData oc_kv_field(const void *data, size_t len) {
+    return (ProtobufCBinaryData){len, (uint8_t *)data};
+}
+
+#endif
