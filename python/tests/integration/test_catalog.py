@@ -1,0 +1,333 @@
+"""The embedded catalog, with real managers and a real etcd."""
+
+import json
+import re
+import struct
+
+import grpc
+import pytest
+from kvharness import DEADLINE_S, hashes, wait_for
+
+BLOCK_BYTES = 256
+HOSTS = ("a", "b")
+MEMBERS = "/orbitkv/v1/orbitkv/members/"
+LONG_LEASE = "--membership-ttl-secs=600"
+REPLICAS = "orbitkv_catalog_block_owners"
+SNAPSHOTS = "orbitkv_inventory_snapshots_started_total"
+LOOKUP_RPCS = "orbitkv_candidate_lookup_rpcs_total"
+
+
+def blocks_of(manager):
+    return manager.connect().namespace("catalog", BLOCK_BYTES)
+
+
+def save(manager, keys):
+    blocks_of(manager).save(keys, bytes(len(keys) * BLOCK_BYTES))
+
+
+def wait_found(manager, keys):
+    """A lookup may give up on a slow host, so it is repeated."""
+    blocks = blocks_of(manager)
+    wait_for(lambda: blocks.lookup(keys) == len(keys), f"{len(keys)} blocks to be found")
+
+
+def wait_replicas(hosts, count):
+    wait_for(lambda: sum(host.metric(REPLICAS) for host in hosts) == count, f"{count} replicas")
+
+
+def revoke(etcd, node_id):
+    etcd.call("lease/revoke", ID=etcd.entries(MEMBERS)[MEMBERS + node_id]["lease"])
+
+
+class Cluster:
+    """Catalog hosts a and b, and two managers that only store blocks."""
+
+    def __init__(self, kv, *owner_flags):
+        self.etcd = kv.etcd()
+        self.hosts = self.a, self.b = kv.cluster(*HOSTS, etcd=self.etcd, flags=[LONG_LEASE])
+        self.owner = kv.member(self.etcd, "owner", HOSTS, LONG_LEASE, *owner_flags)
+        self.reader = kv.member(self.etcd, "reader", HOSTS, LONG_LEASE)
+
+    def publish(self, keys):
+        """Saves the keys one by one. Returns those that a and those that b has listed."""
+        on_a, on_b = [], []
+        blocks = blocks_of(self.owner)
+        for key in keys:
+            before = self.a.metric(REPLICAS)
+            blocks.save([key], bytes(BLOCK_BYTES))
+            self.owner.sync()
+            (on_a if self.a.metric(REPLICAS) > before else on_b).append(key)
+        assert on_a and on_b
+        return on_a, on_b
+
+
+def test_hosts_divide_the_shards_and_follow_an_owner(kv):
+    c = Cluster(kv)
+    keys = hashes(500)
+    save(c.owner, keys)
+    wait_replicas(c.hosts, 500)  # without a sync
+
+    for shard in range(16):
+        listed = [m.metric(REPLICAS, shard=shard) > 0 for m in (c.a, c.b, c.owner)]
+        assert listed in ([True, False, False], [False, True, False])
+    assert c.owner.metric("orbitkv_inventory_records_sent_total") <= 500
+    wait_found(c.reader, keys)
+    wait_found(c.a, keys)
+
+    assert c.owner.post("/cache/memory/cleanup")[0] == 200
+    c.owner.sync()
+    assert c.a.metric(REPLICAS) == c.b.metric(REPLICAS) == 0
+
+
+def test_a_host_feeds_and_reads_its_own_shards_without_grpc(kv):
+    etcd = kv.etcd()
+    host, owner = (kv.member(etcd, node_id, ["a"], LONG_LEASE) for node_id in ("a", "owner"))
+    save(host, hashes(20, "own"))
+    save(owner, hashes(30))
+    host.sync()
+    owner.sync()
+    assert host.metric(REPLICAS) == 50
+    assert blocks_of(host).lookup(hashes(30)) == 30
+    assert host.metric(LOOKUP_RPCS) == 0
+    wait_found(owner, hashes(20, "own"))
+
+
+@pytest.mark.parametrize("end", ["stop", "kill", "lease"])
+def test_an_idle_owner_repairs_a_host_that_comes_back(kv, end):
+    c = Cluster(kv)
+    keys = hashes(3000)
+    save(c.owner, keys)
+    c.owner.sync()
+    listed = c.b.metric(REPLICAS)
+    completed = c.owner.metric("orbitkv_inventory_snapshots_completed_total")
+
+    if end == "stop":
+        assert c.b.stop() == 0
+    else:
+        if end == "kill":
+            c.b.kill()
+        revoke(c.etcd, "b")
+    if end != "lease":
+        c.b.start()
+    c.owner.wait_metric("orbitkv_inventory_snapshots_completed_total", completed + 1)
+    assert c.b.metric(REPLICAS) == listed > 0
+    wait_found(c.reader, keys)
+
+
+def test_an_owner_that_registers_again_keeps_its_blocks_findable(kv):
+    c = Cluster(kv)
+    keys = hashes(100)
+    save(c.owner, keys)
+    c.owner.sync()
+    wait_found(c.reader, keys)
+
+    revoke(c.etcd, "owner")
+    for host in c.hosts:
+        host.wait_metric("orbitkv_catalog_sweep_removed_nodes_total", 1)
+    wait_replicas(c.hosts, 100)
+    blocks, out = blocks_of(c.reader), bytearray(100 * BLOCK_BYTES)
+    wait_for(lambda: blocks.restore(keys, out) == 100, "a restore from the new incarnation")
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_an_owner_that_leaves_is_forgotten(kv, end):
+    c = Cluster(kv)
+    keys = hashes(100)
+    save(c.owner, keys)
+    c.owner.sync()
+    wait_found(c.reader, keys)
+
+    if end == "stop":
+        assert c.owner.stop() == 0
+    else:
+        c.owner.kill()
+        revoke(c.etcd, "owner")
+    for host in c.hosts:
+        host.wait_metric("orbitkv_catalog_metadata_bytes", 0)
+    blocks = blocks_of(c.reader)
+    wait_for(lambda: blocks.lookup(keys) == 0, "the cached candidates to be ignored")
+
+
+def test_a_snapshot_repairs_a_journal_overflow(kv):
+    c = Cluster(kv, "--inventory-journal-bytes=16384", "--pool-size=2mb")
+    save(c.owner, hashes(100, "old"))
+    c.owner.sync()
+
+    for host in c.hosts:
+        host.pause()
+    blocks = blocks_of(c.owner)
+    for batch in range(20):  # more than the pool holds, so that blocks also leave
+        blocks.save(hashes(1000, batch), bytes(1000 * BLOCK_BYTES))
+    assert c.owner.metric("orbitkv_inventory_history_gaps_total") >= 2
+    for host in c.hosts:
+        host.resume()
+
+    c.owner.sync()
+    resident = c.owner.metric("orbitkv_cache_resident_blocks")
+    assert c.a.metric(REPLICAS) + c.b.metric(REPLICAS) == resident < 20000
+    wait_found(c.reader, [key for key in hashes(1000, 19) if blocks.lookup([key])])
+
+
+def test_an_absent_host_loses_only_its_shards_until_it_returns(kv):
+    c = Cluster(kv)
+    on_a, on_b = c.publish(hashes(16))
+    assert c.b.stop() == 0
+
+    wait_found(c.reader, on_a)
+    assert blocks_of(c.reader).lookup(on_b) == 0
+    status, text = c.owner.post("/cache/sync")
+    assert (status, "'b' is absent" in text) == (503, True)
+    assert c.a.metric(REPLICAS) == len(on_a)  # nothing was reassigned
+    c.reader.sync()  # it has nothing that b would list
+
+    c.b.start()
+    wait_found(c.reader, on_b)
+
+
+def test_a_stopped_host_holds_up_only_its_own_lookups(kv):
+    c = Cluster(kv)
+    on_a, on_b = c.publish(hashes(16))
+    blocks = blocks_of(c.reader)
+    c.b.pause()
+
+    with blocks.start_query(on_b) as first, blocks.start_query(on_b) as second:
+        wait_found(c.reader, on_a)
+        assert (first.wait(), second.wait()) == (0, 0)
+    assert c.reader.metric("orbitkv_candidate_lookup_coalesced_total") >= 1
+    wait_for(lambda: c.reader.metric(LOOKUP_RPCS, result="timeout") > 0, "the call's deadline")
+
+    more = hashes(50, "meanwhile")
+    snapshots = c.owner.metric(SNAPSHOTS)
+    failures = c.owner.metric("orbitkv_inventory_sync_failures_total")
+    save(c.owner, more)
+    wait_for(
+        lambda: c.owner.metric("orbitkv_inventory_sync_failures_total") > failures,
+        "an update to get no reply",
+    )
+    c.b.resume()
+    wait_found(c.reader, on_b + more)
+    assert c.owner.metric(SNAPSHOTS) == snapshots
+
+
+def test_cold_lookups_are_batched_and_warm_ones_need_no_call(kv):
+    etcd = kv.etcd()
+    host, owner, reader = (kv.member(etcd, n, ["a"], LONG_LEASE) for n in ("a", "owner", "reader"))
+    keys = [key.ljust(255, b"x") for key in hashes(257)]  # the longest hashes
+    save(owner, keys)
+    owner.sync()
+    save(reader, hashes(1, "reader"))
+    reader.sync()  # it now knows the host, and so the owner, which registered before itself
+
+    blocks = blocks_of(reader)
+    blocks.lookup(keys)
+    reader.wait_metric(LOOKUP_RPCS, 3, result="ok")
+    assert reader.metric("orbitkv_candidate_lookup_keys_total") == 257
+    assert host.metric("orbitkv_catalog_rpc_requests_total", method="LocateBlocks") == 3
+
+    def warm():
+        calls = reader.metric(LOOKUP_RPCS)
+        return blocks.lookup(keys) == 257 and reader.metric(LOOKUP_RPCS) == calls
+
+    wait_for(warm, "a lookup from the candidate cache")
+
+
+def test_a_full_host_keeps_its_budget_and_is_repaired_when_it_has_room(kv):
+    etcd = kv.etcd()
+    budget = 16 << 20  # the smallest allowed, for about 175,000 replicas
+    host = kv.member(etcd, "a", ["a"], LONG_LEASE, f"--catalog-budget={budget}")
+    large, small = (kv.member(etcd, n, ["a"], LONG_LEASE) for n in ("large", "small"))
+    blocks = blocks_of(large)
+    for batch in range(200):
+        blocks.save(hashes(1000, batch), bytes(1000 * BLOCK_BYTES))
+    status, text = large.post("/cache/sync")
+    assert (status, "--catalog-budget" in text) == (503, True)
+    assert 0.99 * budget < host.metric("orbitkv_catalog_metadata_bytes") <= budget
+    missing = large.metric("orbitkv_inventory_missing_blocks")
+    assert host.metric(REPLICAS) + missing >= 200_000 > host.metric(REPLICAS)
+
+    keys = hashes(200)
+    save(small, keys)
+    assert small.post("/cache/sync")[0] == 503
+    assert large.metric(SNAPSHOTS) == small.metric(SNAPSHOTS) == 1
+
+    assert large.stop() == 0
+    host.wait_metric(REPLICAS, 200)
+    small.sync()
+    assert blocks_of(host).lookup(keys) == 200
+
+
+def varint(n):
+    return bytes([n]) if n < 128 else bytes([n & 127 | 128]) + varint(n >> 7)
+
+
+def encode(fields):
+    """A protobuf message from {number: int, bytes, or a list of them}."""
+    out = b""
+    for number, values in fields.items():
+        for value in values if isinstance(values, list) else [values]:
+            if isinstance(value, int):
+                out += varint(number << 3) + varint(value)
+            else:
+                out += varint(number << 3 | 2) + varint(len(value)) + value
+    return out
+
+
+def route(shard, placement, incarnation):
+    return encode({1: shard, 3: incarnation}) + struct.pack("<BQ", 2 << 3 | 1, placement)
+
+
+def test_malformed_requests_get_errors_and_do_no_harm(kv):
+    etcd = kv.etcd()
+    host, owner = (kv.member(etcd, node_id, ["a"], LONG_LEASE) for node_id in ("a", "owner"))
+    keys = hashes(10)
+    save(owner, keys)
+    owner.sync()
+    host_id, owner_id = (
+        bytes.fromhex(json.loads(entry["value"])["owner"]["incarnation"])
+        for _, entry in sorted(etcd.entries(MEMBERS).items())
+    )
+    channel = kv.enter_context(
+        grpc.insecure_channel(f"{host.host}:{host.grpc_port}", [("grpc.enable_http_proxy", 0)])
+    )
+
+    def call(method, request):
+        message = request if isinstance(request, bytes) else encode(request)
+        try:
+            channel.unary_unary(f"/orbitkv.v1.Catalog/{method}")(message, timeout=DEADLINE_S)
+        except grpc.RpcError as error:
+            return f"{error.code().name}: {error.details()}"
+        return "OK"
+
+    refusal = call("LocateBlocks", {1: 1, 3: route(0, 1, host_id)})
+    placement = int(re.match(r"FAILED_PRECONDITION: .*placement is (\w+);", refusal)[1], 16)
+    routes = [route(shard, placement, host_id) for shard in range(16)]
+    locate = {1: 1, 3: routes, 4: b"r" * 16, 5: bytes(32), 6: b"\1", 7: b"k"}
+    update = {1: 1, 3: routes, 4: owner_id, 5: 99, 7: 1}  # would withdraw the inventory
+    assert call("LocateBlocks", {**locate, 2: 1 << 63, 99: b"unknown field"}) == "OK"
+
+    for method, valid in (("LocateBlocks", locate), ("SyncInventory", update)):
+        for request, status in [
+            (b"\xff\xff\xff", "INVALID_ARGUMENT"),
+            (encode(valid)[:-1], "INVALID_ARGUMENT"),
+            (b"", "FAILED_PRECONDITION"),
+            ({**valid, 1: 2}, "FAILED_PRECONDITION"),
+            ({**valid, 3: []}, "INVALID_ARGUMENT"),
+            ({**valid, 3: route(16, placement, host_id)}, "INVALID_ARGUMENT"),
+            ({**valid, 3: [*routes[1:], route(0, placement, owner_id)]}, "FAILED_PRECONDITION"),
+            ({**valid, 4: b"short"}, "INVALID_ARGUMENT"),
+            ({**valid, 99: bytes(100_000)}, "RESOURCE_EXHAUSTED"),
+        ]:
+            assert call(method, request).startswith(status), (method, request)
+    for method, request, status in [
+        ("LocateBlocks", {**locate, 6: b"\1" * 129, 7: b"k" * 129}, "INVALID_ARGUMENT"),
+        ("LocateBlocks", {**locate, 6: b"\2"}, "INVALID_ARGUMENT"),
+        ("SyncInventory", {**update, 4: b"s" * 16}, "FAILED_PRECONDITION"),
+        ("SyncInventory", {**update, 6: 5}, "ABORTED"),
+        ("SyncInventory", {**update, 8: bytes(8)}, "INVALID_ARGUMENT"),
+        ("SyncInventory", {**update, 8: bytes(8 * 1025), 9: b"\1" * 1025}, "INVALID_ARGUMENT"),
+    ]:
+        assert call(method, request).startswith(status), (method, request)
+
+    owner.sync()
+    assert owner.metric(SNAPSHOTS) == 1
+    assert blocks_of(host).lookup(keys) == 10
