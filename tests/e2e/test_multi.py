@@ -367,29 +367,27 @@ def test_others_are_served_while_many_keys_go(new_node):
 
 def test_a_cancelled_deletion_stops_on_the_way(new_node):
     n = new_node("-workers", "1")
-    load(n, [f"gone/{i:05d}" for i in range(40000)])
-    with n.client() as c:
-        objects = Objects(c)
-        deletes = 'ocache_storage_operations_total{operation="delete",storage_type="segment",status="success"}'
+    keys = [f"gone/{i:05d}" for i in range(40000)]
+    deletes = 'ocache_storage_operations_total{operation="delete",storage_type="segment",status="success"}'
 
-        def ended():
-            return sum(v for k, v in n.metrics().items() if k.startswith('ocache_rpc_requests_total{method="DeletePrefix"'))
-        for _ in range(20):  # cancelled before it has ended; a second try when it was too quick
-            gone, calls = n.metrics().get(deletes, 0), ended()
+    def ended():
+        return sum(v for k, v in n.metrics().items() if k.startswith('ocache_rpc_requests_total{method="DeletePrefix"'))
+    for _ in range(20):  # cancelled before it has ended; a second try when it was too quick
+        load(n, keys)
+        with n.client() as c:
+            objects = Objects(c)
             call = objects.stub.DeletePrefix.future(objects.pb.DeletePrefixRequest(prefix="gone/"))
-            wait_for(lambda: n.metrics().get(deletes, 0) > gone or call.done(), what="the first deletions")
+            wait_for(lambda: n.metrics().get(deletes, 0) > 0 or call.done(), what="the first deletions")
             call.cancel()  # that it succeeds here does not say that the node was still at it
-            wait_for(lambda: ended() > calls, what="the end of the call")
+            wait_for(ended, what="the end of the call")
+        # One batch may outlive the call. A stop waits for it, and would wait for a deletion that went on.
+        assert n.stop() == 0
+        with n.start().client() as c:
             left = c.list_all("gone/")
-            if left:
-                break
-            load(n, [f"gone/{i:05d}" for i in range(40000)])
-        assert 0 < len(left) < 40000
-        assert left == [f"gone/{i:05d}" for i in range(40000)][-len(left):]  # from the front, in order
-        time_to_go_on = n.metrics()[deletes]
-        for _ in range(20):
-            c.get_messages(left[0])
-        assert n.metrics()[deletes] == time_to_go_on
+        if left:
+            break
+    assert 0 < len(left) < len(keys)
+    assert left == keys[-len(left):]  # from the front, in order
     assert n.stop() == 0
 
 

@@ -111,6 +111,7 @@ static void test_bad_addresses_are_refused(void **state) {
     fx_close(&fx);
 }
 
+/* A client that gives up early may not even have connected: its tests end with raw_abandon. */
 static bool silent(struct raw *r, void *arg) {
     (void)arg;
     RAW(raw_accept(r));
@@ -127,12 +128,15 @@ static void test_no_greeting(void **state) {
     fx_open(&fx, raw_addr(r), (struct oc_channel_config){.connect_timeout_ms = 80});
     fx_call_start(&fx, &c, 0, "q");
     fx_expect(&c, OC_E_UNAVAILABLE, "");
-    /* One time limit covers the TCP connection and the greeting. */
-    assert_true(strstr(c.message, "no HTTP/2 greeting") != NULL ||
-                strstr(c.message, "Connection timed out") != NULL);
     assert_true(c.unprocessed);
-    assert_true(raw_stop(r));
-    fx_close(&fx);
+    if (strstr(c.message, "no HTTP/2 greeting") != NULL) {
+        assert_true(raw_stop(r));
+        fx_close(&fx);
+    } else { /* the same time limit covers the TCP connection */
+        assert_non_null(strstr(c.message, "Connection timed out"));
+        fx_close(&fx);
+        raw_abandon(r);
+    }
 }
 
 static void test_deadline_while_connecting(void **state) {
@@ -146,7 +150,7 @@ static void test_deadline_while_connecting(void **state) {
     fx_expect(&c, OC_E_DEADLINE, "deadline exceeded");
     assert_true(c.unprocessed);
     fx_close(&fx); /* hangs up */
-    assert_true(raw_stop(r));
+    raw_abandon(r);
 }
 
 /* ---- garbage ---- */
@@ -487,7 +491,7 @@ static void test_queue_is_bounded(void **state) {
     fx_wait_closed(&c[0]);
     assert_int_equal(fx_call_open(&fx, &c[3], 0, NULL, 0), 0);
     fx_close(&fx);
-    assert_true(raw_stop(r));
+    raw_abandon(r);
     for (unsigned i = 0; i < 4; i++) {
         assert_int_equal(c[i].code, OC_E_CANCELLED);
         assert_int_equal(c[i].closed, 1);
@@ -548,15 +552,7 @@ static void test_free_while_connecting(void **state) {
     assert_int_equal(c.code, OC_E_CANCELLED);
     assert_int_equal(c.closed, 1);
     fx_close(&fx);
-    /* The connection may have been given up before it was made: then there was nothing to accept.
-     */
-    struct fx second;
-    struct fx_call other;
-    fx_open(&second, raw_addr(r), (struct oc_channel_config){.connect_timeout_ms = 50});
-    fx_call_start(&second, &other, 0, "q");
-    fx_wait_closed(&other);
-    fx_close(&second);
-    assert_true(raw_stop(r));
+    raw_abandon(r);
 }
 
 int main(void) {
