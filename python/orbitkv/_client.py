@@ -92,10 +92,11 @@ class _Resource:
 
 
 class Operation(_Resource):
-    """A query, save or restore in progress. Close it when done: a query holds a lease until then."""
+    """A query, save or restore in progress. A query holds its lease until it is closed."""
 
     def __init__(self, handle: Handle, parent: Namespace) -> None:
         self._lock = threading.Lock()
+        self._owner = handle
         super().__init__(handle, parent)
 
     def poll(self) -> int | None:
@@ -129,11 +130,10 @@ class Operation(_Resource):
 
     def close(self) -> None:
         """Cancels the operation. Afterwards the manager no longer uses its buffers."""
-        handle = self._handle
-        if handle is not None and handle.pid == os.getpid():
-            with self._lock:
-                handle.free()
         super().close()
+        if self._owner.pid == os.getpid():
+            with self._lock:
+                self._owner.free()
 
 
 class Namespace(_Resource):

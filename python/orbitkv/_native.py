@@ -14,7 +14,6 @@ from ._errors import Error
 
 CONNECT_LAZY = 1
 MAX_HASH_BYTES = 255
-MAX_QUERY_BLOCKS = 16384
 
 _LIBRARY = "liborbitkv.so"
 

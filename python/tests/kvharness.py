@@ -181,7 +181,7 @@ class Etcd(Process):
         return json.loads(text)
 
     def entries(self, prefix):
-        """Returns {key: entry}. An entry has `value` as bytes, `lease`, `mod_revision` and so on."""
+        """Returns {key: entry}. An entry has `value` as bytes, `lease` and so on."""
         reply = self.call("kv/range", key=prefix.encode(), range_end=prefix.encode() + b"\xff")
         found = {}
         for entry in reply.get("kvs", []):
