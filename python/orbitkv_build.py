@@ -1,0 +1,107 @@
+"""The build backend (PEP 517): builds liborbitkv and the manager with meson and packs a wheel.
+
+It uses only the standard library, so an installation downloads nothing.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import io
+import os
+import re
+import shutil
+import subprocess
+import sysconfig
+import tarfile
+import tempfile
+import zipfile
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+VERSION = re.findall(r"^  version: '(.+)'", (ROOT / "meson.build").read_text(), re.MULTILINE)[0]
+NAME = f"orbitkv-{VERSION}"
+METADATA = f"""\
+Metadata-Version: 2.1
+Name: orbitkv
+Version: {VERSION}
+Summary: Distributed KV cache for LLM inference: client, vLLM connector and cache manager
+License: Apache-2.0
+Requires-Python: >=3.9
+Classifier: Operating System :: POSIX :: Linux
+Classifier: Typing :: Typed
+"""
+SOURCE_FOLDERS = ("bench", "deploy", "examples", "include", "python", "src", "tools")
+SOURCE_FILES = ("LICENSE", "README.md", "meson.build", "meson_options.txt", "pyproject.toml")
+
+
+def _compile(build: Path) -> tuple[bytes, bytes]:
+    """Returns the library and the manager."""
+    # pip isolates a build through PYTHONPATH, which would hide meson's own modules from it.
+    env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    targets = ["orbitkv:shared_library", "orbitkv-cache-manager:executable"]
+    jobs = str(len(os.sched_getaffinity(0)))
+    commands = (
+        ["meson", "setup", "-Dtests=disabled", str(build), str(ROOT)],
+        ["meson", "compile", "-C", str(build), "-j", jobs, *targets],
+    )
+    for command in commands:
+        if not shutil.which("meson") or subprocess.run(command, env=env, check=False).returncode:
+            raise SystemExit(
+                f"`meson {command[1]}` failed. `tools/deps build` installs what the build needs."
+            )
+    return (
+        (build / "src/kv/client/liborbitkv.so").read_bytes(),
+        (build / "src/apps/orbitkv-cache-manager").read_bytes(),
+    )
+
+
+def _record(files: dict[str, bytes]) -> bytes:
+    lines = [f"{NAME}.dist-info/RECORD,,\n"]
+    for name, data in files.items():
+        sha256 = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
+        lines.append(f"{name},sha256={sha256},{len(data)}\n")
+    return "".join(lines).encode()
+
+
+def build_wheel(
+    wheel_directory: str, config_settings: object = None, metadata_directory: object = None
+) -> str:
+    with tempfile.TemporaryDirectory(prefix="orbitkv-build-") as build:
+        library, manager = _compile(Path(build))
+    package = ROOT / "python/orbitkv"
+    sources = [*sorted(package.rglob("*.py")), package / "py.typed"]
+    tag = "py3-none-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
+    wheel_info = f"Wheel-Version: 1.0\nGenerator: orbitkv\nRoot-Is-Purelib: false\nTag: {tag}\n"
+    programs = {
+        "orbitkv/liborbitkv.so": library,
+        f"{NAME}.data/scripts/orbitkv-cache-manager": manager,
+    }
+    files = {
+        **{str(path.relative_to(package.parent)): path.read_bytes() for path in sources},
+        **programs,
+        f"{NAME}.dist-info/LICENSE": (ROOT / "LICENSE").read_bytes(),
+        f"{NAME}.dist-info/METADATA": METADATA.encode(),
+        f"{NAME}.dist-info/WHEEL": wheel_info.encode(),
+    }
+    files[f"{NAME}.dist-info/RECORD"] = _record(files)
+    wheel_name = f"{NAME}-{tag}.whl"
+    with zipfile.ZipFile(Path(wheel_directory) / wheel_name, "w") as wheel:
+        for name, data in files.items():
+            entry = zipfile.ZipInfo(name)
+            entry.external_attr = (0o100755 if name in programs else 0o100644) << 16
+            wheel.writestr(entry, data, zipfile.ZIP_DEFLATED)
+    return wheel_name
+
+
+def build_sdist(sdist_directory: str, config_settings: object = None) -> str:
+    def without_caches(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        return None if entry.name.endswith("__pycache__") else entry
+
+    with tarfile.open(Path(sdist_directory) / f"{NAME}.tar.gz", "w:gz") as sdist:
+        for name in SOURCE_FOLDERS + SOURCE_FILES:
+            sdist.add(ROOT / name, f"{NAME}/{name}", filter=without_caches)
+        info = tarfile.TarInfo(f"{NAME}/PKG-INFO")
+        info.size = len(METADATA)
+        sdist.addfile(info, io.BytesIO(METADATA.encode()))
+    return f"{NAME}.tar.gz"

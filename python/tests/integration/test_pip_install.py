@@ -1,0 +1,57 @@
+"""pip installs the package, the library and the manager into a plain environment."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from kvharness import ROOT
+
+USE = """
+import importlib.resources, orbitkv, sys
+assert orbitkv.__file__.startswith(sys.prefix)
+for name in ("py.typed", "vllm/__init__.py"):
+    assert (importlib.resources.files(orbitkv) / name).is_file()
+blocks, out = orbitkv.connect(sys.argv[1], timeout=30).namespace("model", 4), bytearray(4)
+assert blocks.save([b"key"], b"data") == blocks.restore([b"key"], out) == 1 and out == b"data"
+"""
+
+
+def run(*command, cwd):
+    hidden = ("PYTHONPATH", "OCACHE_", "ORBITKV_", "GIT_")
+    env = {name: value for name, value in os.environ.items() if not name.startswith(hidden)}
+    done = subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, timeout=900)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def copy_checkout(target):
+    """A new repository with the working tree's files, committed or not."""
+    names = run("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", cwd=ROOT)
+    for name in names.split("\0"):
+        if (ROOT / name).is_file():
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, target / name)
+    run("git", "init", cwd=target)
+    run("git", "add", ".", cwd=target)
+    author = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
+    run("git", *author, "commit", "--no-gpg-sign", "--message=Copy", cwd=target)
+
+
+@pytest.mark.parametrize("source", [".", "git+file://{}"], ids=["folder", "git"])
+def test_pip_install(kv, tmp_path, monkeypatch, source):
+    checkout, programs = tmp_path / "checkout", tmp_path / "venv/bin"
+    copy_checkout(checkout)
+    run(sys.executable, "-m", "venv", programs.parent, cwd=tmp_path)
+    log = run(
+        programs / "pip", "install", "-v", "--no-index", source.format(checkout), cwd=checkout
+    )
+    compiled = [line for line in log.splitlines() if "Compiling C object" in line]
+    assert compiled
+    assert not [c for c in compiled if any(x in c for x in (" tests/", " bench/", " src/object/"))]
+    assert run("git", "status", "--porcelain", cwd=checkout) == ""
+    shutil.rmtree(checkout)
+
+    monkeypatch.setenv("ORBITKV_CACHE_MANAGER_BINARY", str(programs / "orbitkv-cache-manager"))
+    run(programs / "python", "-c", USE, kv.manager().socket, cwd=tmp_path)
