@@ -1,0 +1,121 @@
+"""Shares the prefixes of a Hugging Face transformers model.
+
+prefixes = PrefixCache(orbitkv.connect(), model)
+past = prefixes.restore(input_ids)
+output = model.generate(input_ids, past_key_values=past)
+prefixes.save(input_ids, past)
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import struct
+from typing import Any
+
+import torch
+import transformers
+from transformers.cache_utils import DynamicCache, DynamicLayer
+
+from ._buffers import integer
+from ._client import Cache
+from ._errors import Error, InvalidArgumentError
+from ._identity import digest, portable_config, rope_depends_on_length
+
+
+class PrefixCache:
+    """Saves and restores the DynamicCache of one unpadded text sequence, in whole blocks.
+
+    The identity covers the model's weights as they are now, which takes one pass over them. Make a
+    new PrefixCache after changing them. `salt` separates users of the same model, and must name
+    anything else that changes its output, such as the active adapter.
+    """
+
+    def __init__(self, cache: Cache, model: Any, block_tokens: int = 128, salt: str = "") -> None:
+        self._model = model
+        self._block_tokens = integer(block_tokens, "block_tokens", 1)
+        config = portable_config(model.config.to_dict())
+        if rope_depends_on_length(config):
+            raise Error("models whose rotary embedding depends on the length are not supported")
+        probe = self._probe()
+        heads, _, head_size = probe.shape[1:]
+        self._dtype = probe.dtype
+        self._shape = (len(self._new_past().layers), 2, heads, self._block_tokens, head_size)
+        identity = {
+            "engine": f"transformers {transformers.__version__}",
+            "weights": _state_digest(model),
+            "config": digest(config),
+            "attention": model.config._attn_implementation,
+            "device": model.device.type,
+            "dtype": str(self._dtype),
+            "shape": self._shape,
+            "salt": digest(salt),
+        }
+        block_bytes = torch.Size(self._shape).numel() * probe.element_size()
+        self._blocks = cache.namespace(json.dumps(identity), block_bytes)
+
+    def restore(self, input_ids: Any) -> Any:
+        """A DynamicCache with the longest cached prefix. It leaves one token or more to compute."""
+        hashes = self._hashes(_tokens(input_ids)[:-1])
+        blocks = torch.empty((len(hashes), *self._shape), dtype=self._dtype)
+        count = self._blocks.restore(hashes, blocks)
+        past = self._new_past()
+        for layer in range(self._shape[0] if count else 0):
+            # From (block, K or V, head, token, size) to (K or V, head, all tokens, size).
+            both = blocks[:count, layer].permute(1, 2, 0, 3, 4).flatten(2, 3)
+            keys, values = both.to(self._model.device).unsqueeze(1)
+            past.update(keys, values, layer)
+        return past
+
+    def save(self, input_ids: Any, past: Any) -> int:
+        """Saves the whole blocks of `past`, computed from `input_ids`. Returns the tokens saved."""
+        hashes = self._hashes(_tokens(input_ids)[: past.get_seq_length()])
+        if not hashes:
+            return 0
+        if len(past.layers) != self._shape[0] or past.layers[0].keys.shape[0] != 1:
+            raise InvalidArgumentError("past must hold one sequence of this model")
+        blocks = torch.empty((len(hashes), *self._shape), dtype=self._dtype)
+        for index, layer in enumerate(past.layers):
+            for half, states in enumerate((layer.keys, layer.values)):
+                whole = states.detach()[0, :, : len(hashes) * self._block_tokens]
+                blocks[:, index, half] = whole.unflatten(1, (len(hashes), -1)).transpose(0, 1)
+        return self._blocks.save(hashes, blocks) * self._block_tokens
+
+    def _new_past(self) -> Any:
+        return DynamicCache(config=self._model.config)
+
+    def _probe(self) -> Any:
+        """The keys of one token in one layer, which show the shape and type of all."""
+        past = self._new_past()
+        kinds = {type(layer).__name__ for layer in past.layers if type(layer) is not DynamicLayer}
+        if kinds:
+            raise Error(f"only full attention is supported; this model has {', '.join(kinds)}")
+        token = torch.zeros((1, 1), dtype=torch.long, device=self._model.device)
+        with torch.no_grad():
+            self._model(token, past_key_values=past, use_cache=True)
+        states = [state for layer in past.layers for state in (layer.keys, layer.values)]
+        if len({(state.shape, state.dtype, state.device) for state in states}) != 1:
+            raise Error("models whose layers differ in shape, type or device are not supported")
+        return states[0]
+
+    def _hashes(self, tokens: list[int]) -> list[bytes]:
+        chain, size = [b""], self._block_tokens
+        for end in range(size, len(tokens) + 1, size):
+            block = struct.pack(f"<{size}q", *tokens[end - size : end])
+            chain.append(hashlib.sha256(chain[-1] + block).digest())
+        return chain[1:]
+
+
+def _tokens(input_ids: Any) -> list[int]:
+    ids = torch.as_tensor(input_ids)
+    if ids.dim() == 0 or ids.numel() != ids.shape[-1]:
+        raise InvalidArgumentError(f"input_ids must be one sequence, not {tuple(ids.shape)}")
+    return list(ids.flatten().tolist())
+
+
+def _state_digest(model: Any) -> str:
+    sha256 = hashlib.sha256()
+    for name, tensor in model.state_dict().items():
+        sha256.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
+        sha256.update(tensor.cpu().contiguous().flatten().view(torch.uint8).numpy())
+    return sha256.hexdigest()
