@@ -21,6 +21,8 @@ def pytest_configure(config):
 def pytest_itemcollected(item):
     if TESTS / "integration" in item.path.parents:
         item.add_marker("integration")
+    if TESTS / "engine" in item.path.parents:
+        item.add_marker("engine")
 
 
 @pytest.fixture

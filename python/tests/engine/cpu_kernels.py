@@ -1,0 +1,126 @@
+"""A vLLM plug-in that lets the published CUDA wheel run on a CPU, for tests and the demo.
+
+That wheel has vLLM's Python code for the CPU but not its kernels. These plain torch versions cover
+a dense model with full attention and greedy decoding. The scheduler, the block manager and the
+model remain vLLM's own. `tools/engines run` loads the plug-in into every process of an engine.
+"""
+
+import torch
+
+KERNELS = []
+
+
+def kernel(function):
+    KERNELS.append(function)
+    return function
+
+
+def install():
+    from vllm.platforms import CpuArchEnum
+    from vllm.platforms.cpu import CpuPlatform
+
+    # On x86 vLLM requires triton-cpu. Other CPUs get a model runner without Triton.
+    CpuPlatform.get_cpu_architecture = classmethod(lambda cls: CpuArchEnum.OTHER)
+    CpuPlatform.import_kernels = classmethod(lambda cls: None)
+    torch.ops._C.init_cpu_memory_env = lambda nodes: None
+
+    from vllm import _cpu_ops
+    from vllm.model_executor.custom_op import CustomOp
+
+    CustomOp.dispatch_forward = lambda self, *args, **kwargs: self.forward_native
+    for function in KERNELS:
+        assert hasattr(_cpu_ops, function.__name__), f"vLLM has no kernel {function.__name__}"
+        setattr(_cpu_ops, function.__name__, function)
+
+
+def batch(values, starts):
+    """Yields (row, the row's value, first token, end token) for each request of the step."""
+    bounds = starts.tolist()
+    for row, value in enumerate(values.tolist()):
+        yield row, value, bounds[row], bounds[row + 1]
+
+
+@kernel
+def cpu_attn_get_scheduler_metadata(*args, **kwargs):
+    return torch.empty(0)
+
+
+@kernel
+def cpu_attn_reshape_and_cache(key, value, key_cache, value_cache, slots, *args, **kwargs):
+    live = (slots[: len(key)] >= 0).nonzero()[:, 0]
+    block, position = slots[live] // key_cache.shape[2], slots[live] % key_cache.shape[2]
+    key_cache[block, :, position] = key[live]
+    value_cache[block, :, position] = value[live]
+
+
+@kernel
+def cpu_attention_with_kv_cache(
+    query, key_cache, value_cache, output, query_start_loc, seq_lens, scale, block_table, **kwargs
+):
+    for row, length, first, end in batch(seq_lens, query_start_loc):
+        blocks = block_table[row, : -(-length // key_cache.shape[2])].long()
+        keys, values = (
+            cache[blocks].transpose(0, 1).flatten(1, 2)[None, :, :length]
+            for cache in (key_cache, value_cache)
+        )
+        past = length - (end - first)
+        mask = torch.ones(end - first, length, dtype=torch.bool).tril(past) if past else None
+        queries = query[first:end].transpose(0, 1)[None]
+        output[first:end] = torch.nn.functional.scaled_dot_product_attention(
+            queries, keys, values, mask, is_causal=not past, scale=scale, enable_gqa=True
+        )[0].transpose(0, 1)
+
+
+@kernel
+def gather_block_table_cpu(tables, out, requests, counts, row_count):
+    for row, request in enumerate(requests.tolist()):
+        count = int(counts[request])
+        out[row, :count] = tables[request, :count]
+
+
+@kernel
+def compute_slot_mapping_cpu(tables, out, requests, starts, positions, block_size, enabled, pad):
+    out.fill_(pad)
+    for _, request, first, end in batch(requests, starts) if enabled else ():
+        tokens = positions[first:end]
+        out[first:end] = tables[request][tokens // block_size] * block_size + tokens % block_size
+
+
+@kernel
+def prepare_prefill_inputs_cpu(input_ids, lookahead, requests, starts, tokens, prefill, computed):
+    for _, request, first, end in batch(requests, starts):
+        if computed[request] < prefill[request]:
+            input_ids[first:end] = tokens[request, int(computed[request]) :][: end - first]
+
+
+@kernel
+def prepare_pos_seq_lens_cpu(requests, starts, computed, positions, seq_lens):
+    seq_lens.zero_()
+    for row, request, first, end in batch(requests, starts):
+        positions[first:end] = computed[request] + torch.arange(end - first)
+        seq_lens[row] = computed[request] + end - first
+
+
+@kernel
+def combine_sampled_and_draft_tokens_cpu(input_ids, requests, last, starts, lengths, prefill, *_):
+    for row, request, _first, end in batch(requests, starts):
+        if lengths[row] > prefill[request]:
+            input_ids[end - 1] = int(last[request])
+    return starts[1 : len(requests) + 1].long() - 1
+
+
+@kernel
+def gumbel_sample_cpu(logits, *args):
+    return logits.argmax(-1)
+
+
+@kernel
+def post_update_cpu(
+    requests, computed, last, bins, sampled, sampled_counts, rejected, starts, tokens, total
+):
+    for row, request, first, end in batch(requests, starts):
+        if request >= 0:
+            computed[request] += end - first - rejected[row]
+            if sampled_counts[row]:
+                last[request] = tokens[request, int(total[request])] = int(sampled[row, 0])
+                total[request] += 1

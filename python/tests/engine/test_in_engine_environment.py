@@ -1,0 +1,36 @@
+"""Runs the checks that need torch or transformers, which only the engines' environment has."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from engines import DEADLINE_S, TOOL, model, private_network
+from kvharness import ROOT, Deployment
+
+
+@pytest.fixture
+def kv(tmp_path):
+    with private_network(), Deployment(tmp_path) as deployment:
+        yield deployment
+
+
+def run(*args):
+    done = subprocess.run([TOOL, "run", *args], capture_output=True, text=True, timeout=DEADLINE_S)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout.splitlines()
+
+
+def test_tensors_arrays_and_the_transformers_helper(manager):
+    assert run(Path(__file__).with_name("torch_checks.py"), manager.socket)[-1] == "passed"
+
+
+def test_the_transformers_example_restores_from_a_peer(kv):
+    a, b = kv.cluster("a", "b")
+    example = [ROOT / "examples/orbitkv_transformers.py", "--model", model(), "--socket"]
+    cold = run(*example, a.socket)
+    a.sync()
+    restored = run(*example, b.socket)
+    assert cold[0].startswith("0 of ")
+    assert restored[0].startswith("512 of ")
+    assert restored[-1] == cold[-1]
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == a.metric("orbitkv_save_bytes_total")

@@ -1,0 +1,85 @@
+"""Checks of numpy arrays, torch tensors and the transformers helper. The argument is a socket."""
+
+import sys
+from unittest import TestCase
+
+import numpy
+import torch
+from transformers import AutoModelForCausalLM, LlamaConfig, MistralConfig
+
+import orbitkv
+from orbitkv.transformers import PrefixCache
+
+raises = TestCase().assertRaisesRegex
+
+
+def check_buffers(cache):
+    blocks, keys = cache.namespace("buffers", 64), [b"first", b"second"]
+    data = torch.randn(3, 32).to(torch.bfloat16)[1:]
+    assert blocks.save(keys, data) == 2
+    registered = torch.frombuffer(cache.allocate(128), dtype=torch.bfloat16).view(2, 32)
+    for out in (torch.zeros_like(data), registered):
+        assert blocks.restore(keys, out) == 2
+        assert torch.equal(out, data)
+    array = numpy.zeros((2, 32), numpy.int16)
+    assert blocks.restore(keys, array) == 2
+    assert numpy.array_equal(array, data.view(torch.int16).numpy())
+
+    array.flags.writeable = False
+    assert blocks.save([b"third", b"fourth"], array) == 2
+    bad = [
+        (array, "read-only"),
+        (numpy.zeros((2, 32), numpy.int16).T, "not contiguous"),
+        (numpy.empty(16, object), "Python objects"),
+        (torch.zeros(64)[::2], "not contiguous"),
+        (torch.zeros(32).to_sparse(), "not contiguous"),
+        (torch.zeros(32, device="meta"), "device 'meta'"),
+        (torch.zeros(128), "has 512 bytes"),
+    ]
+    for out, message in bad:
+        with raises(orbitkv.InvalidArgumentError, message):
+            blocks.restore(keys, out)
+
+
+def tiny_model(seed, config=LlamaConfig, **options):
+    torch.manual_seed(seed)
+    sizes = {"vocab_size": 99, "hidden_size": 32, "intermediate_size": 32, "num_hidden_layers": 2}
+    heads = {"num_attention_heads": 4, "num_key_value_heads": 2}
+    return AutoModelForCausalLM.from_config(config(**sizes, **heads, **options)).eval()
+
+
+def check_transformers(cache):
+    model, ids = tiny_model(1), torch.arange(24)[None]
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+    past = prefixes.restore(ids)
+    assert past.get_seq_length() == 0
+    model(ids, past_key_values=past)
+    assert prefixes.save(ids, past) == 24
+
+    restored = PrefixCache(cache, tiny_model(1), block_tokens=8).restore(ids)
+    assert restored.get_seq_length() == 16
+    for old, new in zip(past.layers, restored.layers, strict=True):
+        assert torch.equal(new.keys, old.keys[:, :, :16])
+        assert torch.equal(new.values, old.values[:, :, :16])
+
+    assert prefixes.restore([98, *range(1, 24)]).get_seq_length() == 0
+    others = [
+        PrefixCache(cache, tiny_model(2), block_tokens=8),
+        PrefixCache(cache, tiny_model(1, rms_norm_eps=0.1), block_tokens=8),
+        PrefixCache(cache, model, block_tokens=8, salt="tenant"),
+    ]
+    assert [other.restore(ids).get_seq_length() for other in others] == [0, 0, 0]
+
+    with raises(orbitkv.InvalidArgumentError, "one sequence"):
+        prefixes.restore(ids.view(2, 12))
+    with raises(orbitkv.Error, "SlidingWindow"):
+        PrefixCache(cache, tiny_model(1, MistralConfig, sliding_window=4))
+    with raises(orbitkv.Error, "rotary"):
+        PrefixCache(cache, tiny_model(1, rope_parameters={"rope_type": "dynamic", "factor": 2.0}))
+
+
+if __name__ == "__main__":
+    with orbitkv.connect(sys.argv[1], timeout=30) as connection:
+        check_buffers(connection)
+        check_transformers(connection)
+    print("passed")

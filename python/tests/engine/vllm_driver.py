@@ -1,0 +1,126 @@
+"""A vLLM engine that a test controls: one JSON call per line on standard input, one reply each."""
+
+import hashlib
+import json
+import os
+import random
+import sys
+import time
+
+
+class Driver:
+    def __init__(self, options):
+        from vllm import LLM
+        from vllm.config import KVTransferConfig
+
+        options["kv_transfer_config"] = KVTransferConfig(**options["kv_transfer_config"])
+        self.llm = LLM(**options)
+        self.engine = self.llm.llm_engine
+        self.results = {}
+        self.count = 0
+
+    def prompt(self, seed, length):
+        """`length` tokens of facts, then a question whose answer depends on the first block."""
+        rng, tokenizer = random.Random(seed), self.llm.get_tokenizer()
+        kinds = ["amber", "birch", "cedar", "flint", "ivory", "jade", "kelp", "lotus"]
+        facts = " ".join(
+            f"Box {i} holds {rng.randrange(10, 99)} {rng.choice(kinds)} beads."
+            for i in range(length // 6)
+        )
+        code = str(rng.randrange(10**11, 10**12))
+        prefix = tokenizer.encode(f"The secret code is {code}. {facts}")[:length]
+        return prefix + tokenizer.encode(f". The secret code is {code[:2]}")
+
+    def add(self, prompt, max_tokens=12, salt=None, lora=None):
+        from vllm import SamplingParams
+        from vllm.lora.request import LoRARequest
+
+        self.count += 1
+        name = str(self.count)
+        self.results[name] = {"start_s": time.perf_counter()}
+        self.engine.add_request(
+            name,
+            {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})},
+            SamplingParams(temperature=0, max_tokens=max_tokens, ignore_eos=True),
+            lora_request=lora and LoRARequest(*lora),
+        )
+        return name
+
+    def abort(self, name):
+        self.engine.abort_request([name])
+        del self.results[name]
+
+    def step(self):
+        for output in self.engine.step():
+            result = self.results[output.request_id]
+            result.setdefault("first_token_s", time.perf_counter() - result["start_s"])
+            result.update(tokens=list(output.outputs[0].token_ids), cached=output.num_cached_tokens)
+
+    def finish(self):
+        """Runs all requests to their end and returns their results."""
+        while self.engine.has_unfinished_requests():
+            self.step()
+        results, self.results = list(self.results.values()), {}
+        return results
+
+    def reset(self, connector=False):
+        """Empties vLLM's own prefix cache, which succeeds only if nothing holds a block."""
+        return self.llm.reset_prefix_cache(reset_connector=connector)
+
+    def preemptions(self):
+        metrics = self.llm.get_metrics()
+        return sum(metric.value for metric in metrics if metric.name == "vllm:num_preemptions")
+
+    # The rest needs an engine in one process.
+
+    def drain(self):
+        """Steps until the connector's transfers have ended, as a server's loop does."""
+        while self.engine.engine_core.engine_core.scheduler.has_requests():
+            self.step()
+
+    def zero_kv_cache(self):
+        import torch
+
+        with torch.inference_mode():
+            self.llm.collective_rpc(lambda w: [t.zero_().dim() for t in w.model_runner.kv_caches])
+
+    def block_digests(self):
+        """A digest of each block of the KV cache, over all layers."""
+
+        def digests(worker):
+            blocks = zip(*worker.model_runner.kv_caches, strict=True)
+            contents = (b"".join(part.numpy().tobytes() for part in block) for block in blocks)
+            return [hashlib.sha256(data).hexdigest() for data in contents if data.strip(b"\0")]
+
+        return self.llm.collective_rpc(digests)[0]
+
+    def write_adapter(self, folder, seed):
+        """A LoRA adapter that changes the values of the first layer."""
+        import torch
+        from safetensors.torch import save_file
+
+        config = self.engine.model_config.hf_config
+        torch.manual_seed(seed)
+        name = "base_model.model.model.layers.0.self_attn.v_proj"
+        weights = {
+            f"{name}.lora_A.weight": torch.randn(8, config.hidden_size) / 20,
+            f"{name}.lora_B.weight": torch.randn(config.num_key_value_heads * config.head_dim, 8),
+        }
+        os.makedirs(folder, exist_ok=True)
+        save_file(weights, f"{folder}/adapter_model.safetensors")
+        with open(f"{folder}/adapter_config.json", "w") as file:
+            json.dump({"r": 8, "lora_alpha": 1, "target_modules": ["v_proj"]}, file)
+
+
+def main():
+    # vLLM logs to standard output.
+    with os.fdopen(os.dup(1), "w") as replies:
+        os.dup2(2, 1)
+        driver = Driver(json.loads(sys.argv[1]))
+        for line in sys.stdin:
+            method, args, kwargs = json.loads(line)
+            print(json.dumps(getattr(driver, method)(*args, **kwargs)), file=replies, flush=True)
+
+
+if __name__ == "__main__":
+    main()
