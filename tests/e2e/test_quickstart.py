@@ -1,10 +1,12 @@
-"""./quickstart, with the build under test: one node, then three, each twice in a row; and what it leaves running."""
+"""./quickstart, with the build under test: one node and two managers, then three nodes, each twice in a row; and what it leaves running."""
 
 import json
 import os
 import re
 import shutil
 import subprocess
+import sys
+import textwrap
 
 import pytest
 
@@ -16,9 +18,10 @@ from harness import ROOT, binary, http_get, wait_for
 def quickstart(tmp_path):
     """quickstart(*args) -> what it says; what it started is stopped in any case."""
     shutil.copy(os.path.join(ROOT, "quickstart"), tmp_path)  # it works in the folder that it is in
-    os.symlink(os.path.join(ROOT, "tools"), tmp_path / "tools")
+    for folder in ("tools", "python"):
+        os.symlink(os.path.join(ROOT, folder), tmp_path / folder)
     os.symlink(os.path.dirname(os.path.dirname(os.path.dirname(binary()))), tmp_path / "build")
-    env = clean_env(OCACHE_QUICKSTART_BUILT="1")
+    env = clean_env(OCACHE_QUICKSTART_BUILT="1", ETCD_BIN=os.environ.get("ETCD_BIN", os.path.join(ROOT, ".deps/bin/etcd")))
 
     def run(*args, code=0):
         # Its nodes keep what they were given for their output: a file, so that nobody waits for its end.
@@ -76,6 +79,29 @@ def test_one_node_twice_in_a_row(quickstart):
         assert seen is None or not alive(seen)
         seen = pid
     assert "stopped" in quickstart("stop") and not alive(seen)
+
+
+@pytest.mark.timeout(240)
+def test_two_managers_twice_in_a_row(quickstart, tmp_path):
+    seen = []
+    for _ in range(2):
+        text = quickstart()
+        assert "32 MiB came from manager a" in text and "equal to what was saved" in text
+        ends = text.split("The KV cache is running")[1]
+        pids = [int(p) for p in re.findall(r"process (\d+)", ends)]
+        assert len(pids) == 3 and all(map(alive, pids)) and not any(map(alive, seen))
+        seen = pids
+        metrics_of_b = http_get(re.findall(r"http://127\S+/metrics", ends)[1])[-1]
+        assert re.search(rb"^orbitkv_remote_fetch_bytes_total 33554432$", metrics_of_b, re.M)
+    # The lines that it suggests work.
+    code = textwrap.dedent(re.search(r"^ +import orbitkv\n(?: {4,}.*\n)+", ends, re.M)[0])
+    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=clean_env(PYTHONPATH="python", OCACHE_BUILD="build"),
+                          capture_output=True, text=True, timeout=60)
+    assert done.stdout == "1 bytearray(b'data')\n", done.stderr
+    quickstart("stop")
+    wait_for(lambda: not any(map(alive, seen)), 30, "their end")
+    assert not any(map(os.path.exists, re.findall(r"socket (/\S+\.sock)", ends)))
+    assert "no node" in quickstart("stop")
 
 
 def test_what_it_does_not_know(quickstart):
