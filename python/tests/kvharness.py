@@ -274,8 +274,9 @@ class Manager(Process):
 class Deployment(contextlib.ExitStack):
     """Starts processes. On exit it ends them in reverse order and prints their logs."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, logs=True):
         super().__init__()
+        self.logs = logs
         self.directory = Path(directory)
         # A socket path has at most 107 bytes, which pytest's folders can exceed.
         self.sockets = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kv")))
@@ -283,7 +284,8 @@ class Deployment(contextlib.ExitStack):
 
     def own(self, process):
         """Kills the process with the test."""
-        self.callback(lambda: print(f"--- {process.log_path}\n{process.log()[-6000:]}"))
+        if self.logs:
+            self.callback(lambda: print(f"--- {process.log_path}\n{process.log()[-6000:]}"))
         self.callback(process.kill)
         return process
 

@@ -1,0 +1,243 @@
+/* The ceilings: see bare.h. */
+#include "bare.h"
+
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <pthread.h>
+#include <sched.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+#if defined(__x86_64__)
+#include <immintrin.h>
+#endif
+
+#define THREADS_MAX 16u
+
+void require(bool ok, const char *what) {
+    if (!ok) {
+        (void)fprintf(stderr, "kv_bench: %s failed\n", what);
+        exit(1);
+    }
+}
+
+double now_s(void) {
+    struct timespec t;
+
+    require(clock_gettime(CLOCK_MONOTONIC, &t) == 0, "clock_gettime");
+    return (double)t.tv_sec + (double)t.tv_nsec / 1e9;
+}
+
+static int compare(const void *a, const void *b) {
+    return (*(const double *)a > *(const double *)b) - (*(const double *)a < *(const double *)b);
+}
+
+double median(double *values, size_t count) {
+    qsort(values, count, sizeof *values, compare);
+    return values[count / 2];
+}
+
+uint8_t *bare_alloc(size_t bytes) {
+    uint8_t *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+
+    require(p != MAP_FAILED, "mmap");
+    return memset(p, 0, bytes);
+}
+
+/* ---- threads that start together ---- */
+
+struct task {
+    void (*run)(const struct task *t);
+    uint8_t *to;
+    const uint8_t *from;
+    size_t bytes;
+    int fd;
+    _Atomic unsigned *waiting;
+    double start_s, end_s;
+};
+
+static void *run_task(void *arg) {
+    struct task *t = arg;
+
+    atomic_fetch_sub(t->waiting, 1);
+    while (atomic_load(t->waiting) > 0) {
+        sched_yield();
+    }
+    t->start_s = now_s();
+    t->run(t);
+    t->end_s = now_s();
+    return NULL;
+}
+
+static double run_together(struct task *tasks, unsigned count) {
+    _Atomic unsigned waiting = count;
+    pthread_t threads[THREADS_MAX];
+    double start_s = 1e300, end_s = 0;
+
+    for (unsigned i = 0; i < count; i++) {
+        tasks[i].waiting = &waiting;
+        require(pthread_create(&threads[i], NULL, run_task, &tasks[i]) == 0, "pthread_create");
+    }
+    for (unsigned i = 0; i < count; i++) {
+        require(pthread_join(threads[i], NULL) == 0, "pthread_join");
+        tasks[i].waiting = NULL;
+        start_s = tasks[i].start_s < start_s ? tasks[i].start_s : start_s;
+        end_s = tasks[i].end_s > end_s ? tasks[i].end_s : end_s;
+    }
+    return end_s - start_s;
+}
+
+/* ---- memory ---- */
+
+#if defined(__x86_64__)
+__attribute__((target("avx2"))) static void copy_avx2(uint8_t *to, const uint8_t *from, size_t n) {
+    for (size_t i = 0; i < n; i += 32) {
+        _mm256_stream_si256((void *)(to + i), _mm256_load_si256((const void *)(from + i)));
+    }
+    _mm_sfence();
+}
+#endif
+
+static void copy_task(const struct task *t) {
+#if defined(__x86_64__)
+    if (__builtin_cpu_supports("avx2")) {
+        copy_avx2(t->to, t->from, t->bytes);
+        return;
+    }
+#endif
+    memcpy(t->to, t->from, t->bytes);
+}
+
+double bare_copy(uint8_t *to, const uint8_t *from, size_t bytes, unsigned threads) {
+    struct task tasks[THREADS_MAX];
+    size_t pages = bytes / 4096;
+
+    for (unsigned i = 0; i < threads; i++) {
+        size_t at = pages * i / threads * 4096, end = pages * (i + 1) / threads * 4096;
+
+        tasks[i] =
+            (struct task){.run = copy_task, .to = to + at, .from = from + at, .bytes = end - at};
+    }
+    return run_together(tasks, threads);
+}
+
+double bare_ring(size_t rounds) {
+    struct line {
+        _Alignas(128) _Atomic uint64_t number;
+        uint8_t payload[56];
+    } *lines = (void *)bare_alloc(4096);
+    double *times = (void *)bare_alloc(rounds * sizeof *times);
+    pid_t child = fork();
+
+    require(child >= 0, "fork");
+    for (uint64_t i = 1; i <= rounds; i++) {
+        double start_s = child != 0 ? now_s() : 0;
+
+        if (child != 0) {
+            memset(lines[0].payload, (int)(i & 0xff), sizeof lines[0].payload);
+            atomic_store(&lines[0].number, i);
+        }
+        for (unsigned spins = 1; atomic_load(&lines[child != 0].number) != i; spins++) {
+            if (spins % 100000 == 0) {
+                sched_yield(); /* the other side is not running */
+            }
+        }
+        if (child == 0) {
+            memcpy(lines[1].payload, lines[0].payload, sizeof lines[1].payload);
+            atomic_store(&lines[1].number, i);
+        } else {
+            times[i - 1] = now_s() - start_s;
+        }
+    }
+    if (child == 0) {
+        _exit(0);
+    }
+    require(waitpid(child, NULL, 0) == child, "waitpid");
+    return median(times, rounds);
+}
+
+/* ---- TCP ---- */
+
+static void tcp_pair(int ret[2]) {
+    struct sockaddr_in addr = {.sin_family = AF_INET, .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    socklen_t len = sizeof addr;
+    int listener = socket(AF_INET, SOCK_STREAM, 0), on = 1;
+
+    ret[0] = socket(AF_INET, SOCK_STREAM, 0);
+    require(bind(listener, (void *)&addr, len) == 0 && listen(listener, 1) == 0 &&
+                getsockname(listener, (void *)&addr, &len) == 0 &&
+                connect(ret[0], (void *)&addr, len) == 0,
+            "connecting over loopback");
+    ret[1] = accept(listener, NULL, NULL);
+    for (int i = 0; i < 2; i++) {
+        require(setsockopt(ret[i], IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) == 0, "setsockopt");
+    }
+    close(listener);
+}
+
+static void send_task(const struct task *t) {
+    require(send(t->fd, t->from, t->bytes, 0) == (ssize_t)t->bytes, "send");
+}
+
+static void receive_task(const struct task *t) {
+    require(recv(t->fd, t->to, t->bytes, MSG_WAITALL) == (ssize_t)t->bytes, "recv");
+}
+
+double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connections) {
+    struct task tasks[THREADS_MAX];
+    size_t share = bytes / connections;
+    double seconds = 0;
+
+    for (size_t i = 0; i < connections; i++) {
+        int fds[2];
+
+        tcp_pair(fds);
+        tasks[2 * i] = (struct task){send_task, NULL, from + i * share, share, fds[0], NULL, 0, 0};
+        tasks[2 * i + 1] = (struct task){receive_task, NULL, NULL, share, fds[1], NULL, 0, 0};
+    }
+    for (size_t pass = 0; pass < 3; pass++) {
+        for (size_t i = 0; i < connections; i++) {
+            tasks[2 * i].from = from + pass * bytes + i * share;
+            tasks[2 * i + 1].to = to + pass * bytes + i * share;
+        }
+        seconds = run_together(tasks, 2 * connections);
+    }
+    for (unsigned i = 0; i < 2 * connections; i++) {
+        close(tasks[i].fd);
+    }
+    return seconds;
+}
+
+double bare_tcp_round_trip(size_t rounds) {
+    double *times = (void *)bare_alloc(rounds * sizeof *times);
+    uint8_t message[64] = {0};
+    struct task t = {.to = message, .from = message, .bytes = sizeof message};
+    int fds[2];
+
+    tcp_pair(fds);
+    pid_t child = fork();
+    require(child >= 0, "fork");
+    t.fd = fds[child == 0];
+    for (size_t i = 0; i < rounds; i++) {
+        double start_s = now_s();
+
+        (child != 0 ? send_task : receive_task)(&t);
+        (child != 0 ? receive_task : send_task)(&t);
+        if (child != 0) {
+            times[i] = now_s() - start_s;
+        }
+    }
+    if (child == 0) {
+        _exit(0);
+    }
+    require(waitpid(child, NULL, 0) == child, "waitpid");
+    close(fds[0]);
+    close(fds[1]);
+    return median(times, rounds);
+}

@@ -1,0 +1,238 @@
+/* Measures running managers through liborbitkv, in turns with the bare ceilings. It prints one
+ * "name value" line for each median, in seconds. `run` starts the managers and shows the ratios.
+ *
+ *     kv_bench copy|lookup ROUNDS THREADS SOCKET
+ *     kv_bench peer|first-byte ROUNDS THREADS SOCKET SOCKET */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "bare.h"
+#include "orbitkv.h"
+
+#define MIB        ((size_t)1 << 20)
+#define HASH_BYTES ((size_t)32)
+#define ROUNDS_MAX 101u
+
+struct bench {
+    struct orbitkv_client *clients[2];
+    size_t rounds;
+    unsigned threads;
+};
+
+static struct orbitkv_error error;
+
+static void check(int code) {
+    require(code == 0, error.message);
+}
+
+static struct orbitkv_namespace *open_namespace(struct orbitkv_client *c, uint64_t block_bytes) {
+    struct orbitkv_namespace *ns = NULL;
+
+    check(orbitkv_namespace_open(c, "bench", 5, &block_bytes, 1, &ns, &error));
+    return ns;
+}
+
+static void fill_random(uint8_t *p, size_t bytes) {
+    static uint64_t state;
+
+    state = state != 0 ? state : (uint64_t)(now_s() * 1e9);
+    for (size_t i = 0; i < bytes; i += sizeof state) {
+        state = state * 6364136223846793005u + 1442695040888963407u;
+        memcpy(p + i, &state, sizeof state);
+    }
+}
+
+/* New hashes, which last as long as the process. */
+static struct orbitkv_keys new_keys(size_t count) {
+    uint8_t *hashes = bare_alloc(count * HASH_BYTES);
+
+    fill_random(hashes, count * HASH_BYTES);
+    return (struct orbitkv_keys){hashes, count, HASH_BYTES, NULL};
+}
+
+static double save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                   const void *data) {
+    double start_s = now_s();
+    size_t n = 0;
+
+    check(orbitkv_save(ns, keys, data, &n, &error));
+    require(n == keys->count, "saving every block");
+    return now_s() - start_s;
+}
+
+static double restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, void *out) {
+    double start_s = now_s();
+    size_t n = 0;
+
+    check(orbitkv_restore(ns, keys, out, &n, &error));
+    require(n == keys->count, "restoring every block");
+    return now_s() - start_s;
+}
+
+static void report(const char *name, double *times, size_t count) {
+    printf("%s %.9f\n", name, median(times, count));
+}
+
+/* The bare copies rotate through as much memory as the pool does, so both meet the same caches. */
+static void bench_copy(const struct bench *b) {
+    static const char *const names[] = {"bare_save",          "bare_restore", "save_registered",
+                                        "restore_registered", "save_staged",  "restore_staged"};
+    const size_t bytes = 16 * MIB, turns = 8;
+    struct orbitkv_namespace *ns = open_namespace(b->clients[0], MIB);
+    uint8_t *pool = bare_alloc(turns * bytes), *data = bare_alloc(bytes);
+    void *buffers[2] = {NULL, bare_alloc(bytes)};
+    double times[6][ROUNDS_MAX];
+
+    check(orbitkv_memory_alloc(b->clients[0], bytes, &buffers[0], &error));
+    fill_random(data, bytes);
+    for (size_t round = 0; round < b->rounds; round++) {
+        memcpy(buffers[1], data, bytes);
+        times[0][round] = bare_copy(pool + round % turns * bytes, buffers[1], bytes, b->threads);
+        memset(buffers[1], 0, bytes);
+        times[1][round] = bare_copy(buffers[1], pool + round % turns * bytes, bytes, b->threads);
+        for (size_t i = 0; i < 2; i++) {
+            struct orbitkv_keys keys = new_keys(16);
+
+            memcpy(buffers[i], data, bytes);
+            times[2 + 2 * i][round] = save(ns, &keys, buffers[i]);
+            memset(buffers[i], 0, bytes);
+            times[3 + 2 * i][round] = restore(ns, &keys, buffers[i]);
+            require(memcmp(buffers[i], data, bytes) == 0, "comparing the restored bytes");
+        }
+    }
+    for (size_t i = 0; i < 6; i++) {
+        report(names[i], times[i], b->rounds);
+    }
+}
+
+static void bench_lookup(const struct bench *b) {
+    const size_t blocks = 100000, rounds = b->rounds * 500;
+    struct orbitkv_namespace *ns = open_namespace(b->clients[0], 256);
+    const struct orbitkv_keys all = new_keys(blocks);
+    double *times = (void *)bare_alloc(rounds * sizeof *times);
+
+    (void)save(ns, &all, bare_alloc(blocks * 256));
+    for (size_t count = 1; count <= 512; count *= 512) {
+        for (size_t i = 0; i < rounds; i++) {
+            size_t first = i * 7919 % (blocks - count), n = 0;
+            struct orbitkv_keys keys = {(const uint8_t *)all.hashes + first * HASH_BYTES, count,
+                                        HASH_BYTES, NULL};
+            double start_s = now_s();
+
+            check(orbitkv_lookup(ns, &keys, &n, &error));
+            times[i] = now_s() - start_s;
+            require(n == count, "finding every block");
+        }
+        report(count == 1 ? "lookup_1" : "lookup_512", times, rounds);
+    }
+    printf("bare_ring %.9f\n", bare_ring(rounds));
+}
+
+static void await_peer(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys) {
+    size_t n = 0;
+
+    for (int tries = 0; n < keys->count; tries++) {
+        require(tries < 10000 && usleep(1000) == 0, "waiting for the catalog");
+        check(orbitkv_lookup(ns, keys, &n, &error));
+    }
+}
+
+/* The time until every block is verified and in the local pool. A stall of 200 ms on a busy machine
+ * ends a query early; the time then includes the next one. */
+static double fetch(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys) {
+    double start_s = now_s(), seconds = 0;
+
+    for (size_t n = 0; n < keys->count;) {
+        struct orbitkv_op *op = NULL;
+
+        check(orbitkv_query_start(ns, keys, &op, &error));
+        check(orbitkv_op_wait(op, -1, &n, &error));
+        seconds = now_s() - start_s;
+        orbitkv_op_free(op);
+        require(seconds < 30, "fetching every block");
+    }
+    return seconds;
+}
+
+static void bench_peer(const struct bench *b) {
+    static const char *const names[] = {"bare_tcp_1", "bare_tcp_2", "bare_tcp_4", "peer_read"};
+    const size_t bytes = 64 * MIB;
+    struct orbitkv_namespace *there = open_namespace(b->clients[0], MIB);
+    struct orbitkv_namespace *here = open_namespace(b->clients[1], MIB);
+    uint8_t *data = bare_alloc(3 * bytes), *out = bare_alloc(3 * bytes);
+    double times[4][ROUNDS_MAX];
+
+    fill_random(data, 3 * bytes);
+    for (size_t round = 0; round < b->rounds; round++) {
+        struct orbitkv_keys keys = new_keys(64);
+
+        for (unsigned i = 0; i < 3; i++) {
+            times[i][round] = bare_tcp(out, data, bytes, 1u << i);
+        }
+        (void)save(there, &keys, data);
+        await_peer(here, &keys);
+        times[3][round] = fetch(here, &keys);
+        memset(out, 0, bytes);
+        (void)restore(here, &keys, out);
+        require(memcmp(out, data, bytes) == 0, "comparing the fetched bytes");
+    }
+    for (size_t i = 0; i < 4; i++) {
+        report(names[i], times[i], b->rounds);
+    }
+}
+
+/* Blocks of 64 bytes make the last byte of 128 blocks an upper limit for the first. */
+static void bench_first_byte(const struct bench *b) {
+    struct orbitkv_namespace *there = open_namespace(b->clients[0], 64);
+    struct orbitkv_namespace *here = open_namespace(b->clients[1], 64);
+    const uint8_t *data = bare_alloc((size_t)128 * 64);
+    double cold[ROUNDS_MAX], warm[ROUNDS_MAX];
+
+    for (size_t round = 0; round < b->rounds; round++) {
+        struct orbitkv_keys unknown = new_keys(128), known = new_keys(128);
+
+        (void)save(there, &unknown, data);
+        (void)save(there, &known, data);
+        await_peer(here, &known); /* the catalog learns of blocks in order */
+        cold[round] = fetch(here, &unknown);
+        require(usleep(20000) == 0, "usleep"); /* lets the ticket's close and the inventory pass */
+        warm[round] = fetch(here, &known);
+    }
+    printf("first_contact %.9f\n", cold[0]);
+    report("cold", cold, b->rounds);
+    report("warm", warm, b->rounds);
+    printf("bare_round_trip %.9f\n", bare_tcp_round_trip(b->rounds * 10));
+}
+
+int main(int argc, char **argv) {
+    static const struct {
+        const char *name;
+        void (*run)(const struct bench *b);
+        int managers;
+    } modes[] = {{"copy", bench_copy, 1},
+                 {"lookup", bench_lookup, 1},
+                 {"peer", bench_peer, 2},
+                 {"first-byte", bench_first_byte, 2}};
+
+    for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
+        if (argc != 4 + modes[i].managers || strcmp(argv[1], modes[i].name) != 0) {
+            continue;
+        }
+        struct bench b = {.rounds = strtoul(argv[2], NULL, 10),
+                          .threads = (unsigned)strtoul(argv[3], NULL, 10)};
+        require(b.rounds - 1 < ROUNDS_MAX && b.threads - 1 < 8, "reading ROUNDS and THREADS");
+        for (int m = 0; m < modes[i].managers; m++) {
+            const struct orbitkv_config config = {.socket_path = argv[4 + m], .timeout_ms = 30000};
+
+            check(orbitkv_connect(&config, &b.clients[m], &error));
+        }
+        modes[i].run(&b);
+        orbitkv_close(b.clients[0]);
+        orbitkv_close(b.clients[1]);
+        return 0;
+    }
+    (void)fprintf(stderr, "usage: see the top of kv_bench.c, or use bench/kv/run\n");
+    return 2;
+}

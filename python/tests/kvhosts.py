@@ -1,0 +1,93 @@
+"""Two hosts on one machine: network namespaces that are connected to each other only. Needs root."""
+
+import contextlib
+import ctypes
+import fcntl
+import os
+import queue
+import select
+import struct
+import subprocess
+import threading
+import time
+
+CLONE_NEWNET = 0x40000000
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
+
+
+def _checked(result):
+    if result != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+class Host(contextlib.ExitStack):
+    """A network namespace, which ends when this is closed and its processes have ended."""
+
+    def __init__(self):
+        super().__init__()
+        self._libc = ctypes.CDLL(None, use_errno=True)
+        with self._returning():
+            _checked(self._libc.unshare(CLONE_NEWNET))
+            self.fd = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+        self.callback(os.close, self.fd)
+        self.run("ip link set lo up")
+
+    @contextlib.contextmanager
+    def _returning(self):
+        with open("/proc/thread-self/ns/net") as home:
+            try:
+                yield
+            finally:
+                _checked(self._libc.setns(home.fileno(), CLONE_NEWNET))
+
+    @contextlib.contextmanager
+    def entered(self):
+        """Sockets and processes that this thread creates meanwhile belong to the host."""
+        with self._returning():
+            _checked(self._libc.setns(self.fd, CLONE_NEWNET))
+            yield
+
+    def run(self, command):
+        with self.entered():
+            subprocess.run(command.split(), check=True, timeout=60)
+
+
+def _delay_packets(stack, a, b, delay_s):
+    ends = []
+    for host in (a, b):
+        with host.entered():
+            ends.append(os.open("/dev/net/tun", os.O_RDWR))
+            stack.callback(os.close, ends[-1])
+            fcntl.ioctl(ends[-1], TUNSETIFF, struct.pack("16sH22x", b"wire", IFF_TUN | IFF_NO_PI))
+        host.run("ip link set wire mtu 9000")
+    packets, stop = queue.Queue(100_000), threading.Event()
+
+    def receive():
+        while not stop.is_set():
+            for fd in select.select(ends, [], [], 0.1)[0]:
+                packets.put((time.monotonic() + delay_s, ends[fd == ends[0]], os.read(fd, 65536)))
+        packets.put(None)
+
+    def deliver():
+        for due_s, fd, packet in iter(packets.get, None):
+            time.sleep(max(due_s - time.monotonic(), 0))
+            with contextlib.suppress(OSError):  # The other end is not up yet.
+                os.write(fd, packet)
+
+    for thread in (threading.Thread(target=receive), threading.Thread(target=deliver)):
+        thread.start()
+        stack.callback(thread.join)
+    stack.callback(stop.set)
+
+
+def two_hosts(stack, delay_s=0):
+    """Hosts 10.0.0.1 and 10.0.0.2, whose interface `wire` has this one-way delay."""
+    a, b = stack.enter_context(Host()), stack.enter_context(Host())
+    if delay_s:
+        _delay_packets(stack, a, b, delay_s)
+    else:
+        a.run(f"ip link add wire type veth peer name wire netns /proc/{os.getpid()}/fd/{b.fd}")
+    for number, host in enumerate((a, b), 1):
+        host.run(f"ip addr add 10.0.0.{number}/24 dev wire")
+        host.run("ip link set wire up")
+    return a, b
