@@ -159,6 +159,8 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
         return oc_error_set(err, OC_E_INVALID, "--addr: %s", why.msg);
     }
     (void)snprintf(v->default_socket, sizeof v->default_socket, "/tmp/orbitkv-%u.sock", port);
+    (void)snprintf(v->node_socket, sizeof v->node_socket, "/tmp/orbitkv-%u-%.128s.sock", port,
+                   v->node_id);
     r = check_budget("query-budget", v->query_budget, v->pool_size, err);
     r = r != 0 ? r : check_budget("transfer-budget", v->transfer_budget, v->pool_size, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
@@ -171,6 +173,8 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
             v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,
         .instance_budget_bytes = v->instance_budget,
         .socket_path = v->socket[0] != '\0' ? v->socket : v->default_socket,
+        /* Managers in different network namespaces can have the same port and the same /tmp. */
+        .other_socket_path = v->socket[0] == '\0' && v->node_id[0] != '\0' ? v->node_socket : NULL,
         .http_addr = v->http_addr,
         .metrics = v->metrics != 0,
         .remote_admin = v->remote_admin,

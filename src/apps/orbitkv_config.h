@@ -68,7 +68,7 @@ struct orbitkv_options {
     ORBITKV_OPTIONS(OC_OPT_FIELD)
     const char *missing_text; /* where the flags of missing features are parsed to */
     bool missing_flag;
-    char default_socket[32];
+    char default_socket[32], node_socket[32 + OC_KV_NODE_ID_MAX];
 };
 
 /* Returns -1 if the manager should run with *ret, which borrows from `o` and `values`. Otherwise it

@@ -27,7 +27,7 @@ static int serve(const struct oc_kv_manager *m, const char *ports_file, const si
     int signum = 0;
 
     oc_log(OC_LOG_INFO, "listening", OC_F_STR("version", oc_build_version),
-           OC_F_STR("socket", m->cfg.socket_path), OC_F_U64("pool_bytes", m->pool.bytes),
+           OC_F_STR("socket", m->engines.address.sun_path), OC_F_U64("pool_bytes", m->pool.bytes),
            OC_F_U64("http_port", m->http.number),
            OC_F_STR("addr", m->peer.number != 0 ? m->endpoint : "none (standalone)"),
            OC_F_U64("transfer_port", m->tcp.port));

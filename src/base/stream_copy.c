@@ -1,4 +1,6 @@
-/* Non-temporal copies. */
+/* Non-temporal copies. With VPCLMULQDQ the checksum is folded from the registers that carry the
+ * copy, so it hides behind the wait for memory. Otherwise it follows in steps that fit the
+ * first-level cache. */
 #include "base/stream_copy.h"
 
 #include "base/hash.h"
@@ -6,8 +8,10 @@
 #if defined(__x86_64__)
 #include <immintrin.h>
 
-#define LINE 64u
-#define STEP 8192u
+#define LINE     ((size_t)64)
+#define FOLD     ((size_t)128)
+#define STEP     ((size_t)8192)
+#define PREFETCH ((size_t)2048)
 
 static size_t to_line(const void *dst, size_t len) {
     size_t n = -(uintptr_t)dst % LINE;
@@ -15,10 +19,44 @@ static size_t to_line(const void *dst, size_t len) {
     return n < len ? n : len;
 }
 
+/* `to` is aligned to a line, and `len` is a multiple of one. */
 static void stream(uint8_t *to, const uint8_t *from, size_t len) {
-    for (size_t i = 0; i < len; i += sizeof(__m128i)) {
-        _mm_stream_si128((void *)(to + i), _mm_loadu_si128((const void *)(from + i)));
+    for (size_t i = 0; i < len; i += LINE) {
+        __builtin_prefetch(from + i + (len - i > PREFETCH ? PREFETCH : 0));
+        for (size_t j = i; j < i + LINE; j += sizeof(__m128i)) {
+            _mm_stream_si128((void *)(to + j), _mm_loadu_si128((const void *)(from + j)));
+        }
     }
+}
+
+/* Folds the data into FOLD bytes that have the same CRC (Gopal et al., "Fast CRC Computation for
+ * Generic Polynomials Using PCLMULQDQ Instruction"). `len` is a positive multiple of FOLD. */
+__attribute__((target("avx2,vpclmulqdq"))) static uint32_t
+stream_and_fold(uint32_t crc, uint8_t *to, const uint8_t *from, size_t len) {
+    /* x^(1024 + 31) and x^(1024 - 33) modulo the CRC32C polynomial, bit-reflected. */
+    const __m256i k = _mm256_setr_epi64x(0x6992cea2, 0x0d3b6092, 0x6992cea2, 0x0d3b6092);
+    __m256i sums[FOLD / sizeof(__m256i)];
+
+    for (size_t j = 0; j < FOLD / sizeof(__m256i); j++) {
+        sums[j] = _mm256_loadu_si256((const void *)(from + j * sizeof(__m256i)));
+        _mm256_stream_si256((__m256i *)(void *)to + j, sums[j]);
+    }
+    sums[0] ^= _mm256_setr_epi64x(~crc, 0, 0, 0);
+    for (size_t i = FOLD; i < len; i += FOLD) {
+        const uint8_t *ahead = from + i + (len - i > PREFETCH ? PREFETCH : 0);
+
+        __builtin_prefetch(ahead);
+        __builtin_prefetch(ahead + LINE);
+        for (size_t j = 0; j < FOLD / sizeof(__m256i); j++) {
+            __m256i data = _mm256_loadu_si256((const void *)(from + i + j * sizeof(__m256i)));
+
+            _mm256_stream_si256((__m256i *)(void *)(to + i) + j, data);
+            sums[j] = _mm256_clmulepi64_epi128(sums[j], k, 0x00) ^
+                      _mm256_clmulepi64_epi128(sums[j], k, 0x11) ^ data;
+        }
+    }
+    const __m256i folded[] = {sums[0], sums[1], sums[2], sums[3]}; /* keeps `sums` in registers */
+    return oc_crc32c(UINT32_MAX, folded, sizeof folded);
 }
 
 void oc_stream_copy(void *dst, const void *src, size_t len) {
@@ -33,9 +71,16 @@ void oc_stream_copy(void *dst, const void *src, size_t len) {
 uint32_t oc_stream_copy_crc32c(uint32_t crc, void *dst, const void *src, size_t len) {
     uint8_t *to = dst;
     const uint8_t *from = src;
-    size_t at = to_line(dst, len);
+    size_t at = to_line(dst, len), folded = (len - at) / FOLD * FOLD;
 
+    if (len < PREFETCH) {
+        return oc_crc32c_copy(crc, dst, src, len); /* the fence would cost more than it saves */
+    }
     crc = oc_crc32c_copy(crc, to, from, at);
+    if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("vpclmulqdq")) {
+        crc = stream_and_fold(crc, to + at, from + at, folded);
+        at += folded;
+    }
     for (; len - at >= STEP; at += STEP) {
         stream(to + at, from + at, STEP);
         crc = oc_crc32c(crc, from + at, STEP);

@@ -9,7 +9,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
-#include <sys/sendfile.h>
 #include <unistd.h>
 
 #include "base/check.h"
@@ -103,22 +102,16 @@ static bool deliver(struct oc_tcp *t, struct oc_span bytes) {
 }
 
 static void read_some(struct oc_tcp *t) {
+    uint8_t *buffer = t->loop->read_buffer;
     size_t budget = READ_TURN_BYTES;
 
     while (t->reading && t->readable && !t->closing && budget > 0) {
         size_t most = t->tls == NULL ? OC_LOOP_READ_BYTES : OC_TLS_READ_BYTES;
-        uint8_t *buffer = t->loop->read_buffer;
-
-        if (t->target.iov_len > 0) {
-            buffer = t->target.iov_base;
-            most = t->target.iov_len;
-        }
         size_t ask = budget < most ? budget : most;
         ssize_t n = recv(t->fd, buffer, ask, 0);
 
         if (n > 0) {
             budget -= (size_t)n;
-            t->target.iov_len = 0;
             /* Less than asked for: the socket is empty, and what comes next raises a new event.
              * Behind a hangup there is no new event, so read on to the end. */
             if ((size_t)n < ask && !t->hangup) {
@@ -352,12 +345,6 @@ void oc_tcp_read_stop(struct oc_tcp *t) {
     t->reading = false;
 }
 
-void oc_tcp_read_into(struct oc_tcp *t, void *dst, size_t len) {
-    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
-    OC_CHECK(t->tls == NULL);
-    t->target = (struct iovec){dst, len};
-}
-
 static size_t iov_bytes(const struct iovec *iov, int count) {
     size_t total = 0;
 
@@ -400,26 +387,6 @@ int64_t oc_tcp_raw_writev(struct oc_tcp *t, const struct iovec *iov, int iov_cou
         return 0;
     }
     return read_errno(errno);
-}
-
-int64_t oc_tcp_try_sendfile(struct oc_tcp *t, int fd, uint64_t offset, size_t len) {
-    off_t at = (off_t)offset;
-    ssize_t n;
-
-    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
-    OC_CHECK(t->tls == NULL);
-    if (t->closing || !t->writable) {
-        return t->closing ? OC_E_CANCELLED : 0;
-    }
-    do {
-        n = sendfile(t->fd, fd, &at, len);
-    } while (n < 0 && errno == EINTR);
-    /* Only EAGAIN proves that the socket is full: a signal can also shorten the count. */
-    if (n < 0 && errno == EAGAIN) {
-        t->writable = false;
-        return 0;
-    }
-    return n > 0 ? n : n == 0 || errno == EINVAL ? OC_E_UNIMPLEMENTED : read_errno(errno);
 }
 
 void oc_tcp_want_write(struct oc_tcp *t) {

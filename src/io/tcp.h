@@ -31,17 +31,9 @@ void oc_tcp_set_user(struct oc_tcp *tcp, const struct oc_tcp_events *events, voi
 void oc_tcp_read_start(struct oc_tcp *tcp);
 void oc_tcp_read_stop(struct oc_tcp *tcp);
 
-/* The next read goes to `dst` instead of the loop's buffer, and takes at most `len` bytes. It holds
- * for one `read` callback. Not with TLS. */
-void oc_tcp_read_into(struct oc_tcp *tcp, void *dst, size_t len);
-
 /* Send as much as the kernel takes at once. Returns bytes taken (0 when the socket is full or
  * earlier bytes are still queued) or a negative OC_E_…; nothing is kept. */
 int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_count);
-/* As oc_tcp_try_writev, from a file and without a copy: the peer gets what the file holds when the
- * kernel transmits it. OC_E_UNIMPLEMENTED if the file does not support that. Not with TLS. The
- * process must ignore SIGPIPE. */
-int64_t oc_tcp_try_sendfile(struct oc_tcp *tcp, int fd, uint64_t offset, size_t len);
 /* Call `drained` once when the socket accepts bytes again. */
 void oc_tcp_want_write(struct oc_tcp *tcp);
 /* Nothing more will be sent: the peer sees the end behind what was taken so far. Reading goes on,

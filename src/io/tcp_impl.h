@@ -47,7 +47,6 @@ struct oc_tcp {
     bool flushing;             /* closing, but encrypted bytes are still on their way out */
     struct oc_timer give_up;   /* for how long */
     struct oc_tls_conn *tls;   /* NULL: plain */
-    struct iovec target;       /* of the next read; length 0: the loop's buffer */
     struct oc_list link;       /* in loop->tcps */
     struct oc_list ready_link; /* in loop->ready, or alone */
     struct oc_deferred closed;

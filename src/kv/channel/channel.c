@@ -3,6 +3,7 @@
 #include "kv/channel/channel.h"
 
 #include <linux/futex.h>
+#include <sched.h>
 #include <stdio.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -86,6 +87,15 @@ int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer
                             oc_span(lengths + h->key_count, h->hash_bytes), &ret->keys)
                ? 0
                : OC_E_INVALID;
+}
+
+bool oc_kv_shares_cpu(_Atomic uint32_t *mine, const _Atomic uint32_t *theirs) {
+    uint32_t cpu = (uint32_t)(sched_getcpu() + 1); /* 0: unknown */
+
+    if (atomic_load_explicit(mine, memory_order_relaxed) != cpu) {
+        atomic_store_explicit(mine, cpu, memory_order_relaxed);
+    }
+    return cpu != 0 && atomic_load_explicit(theirs, memory_order_relaxed) == cpu;
 }
 
 void oc_kv_cell_sleep(struct oc_kv_cell *cell, uint32_t tag, uint64_t timeout_ns) {

@@ -35,17 +35,14 @@ enum oc_kv_op {
     OC_KV_OP_UNREGISTER,
 };
 
-/* Request flag: the engine reads the restored bytes at once, so they should stay in the CPU cache.
- */
-#define OC_KV_STAGED 1u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 
 /* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
  * hashes' lengths, and the hashes. Later versions may append to it. */
 struct oc_kv_header {
-    uint32_t bytes; /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
-    uint16_t op, flags;
+    uint32_t bytes;     /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
+    uint16_t op, flags; /* no request flag is defined */
     uint32_t cell, tag;
     uint32_t controls; /* how many control messages were sent before it */
     uint32_t id;       /* of the namespace; for UNREGISTER, of the memory */
@@ -76,9 +73,11 @@ static_assert(sizeof(struct oc_kv_cell) == 256, "wire format");
 #define OC_KV_REVOKED (1u << 31)
 
 struct oc_kv_channel {
-    _Alignas(128) _Atomic uint64_t head;    /* bytes written by the engine */
-    _Alignas(128) _Atomic uint64_t tail;    /* bytes read by the manager */
-    _Alignas(128) _Atomic uint32_t polled;  /* 0: the manager must be woken by the eventfd */
+    _Alignas(128) _Atomic uint64_t head;   /* bytes written by the engine */
+    _Atomic uint32_t engine_cpu;           /* see oc_kv_shares_cpu */
+    _Alignas(128) _Atomic uint64_t tail;   /* bytes read by the manager */
+    _Alignas(128) _Atomic uint32_t polled; /* 0: the manager must be woken by the eventfd */
+    _Atomic uint32_t manager_cpu;
     _Alignas(128) _Atomic uint32_t pulse;   /* changes while the manager works on requests */
     _Alignas(128) _Atomic uint32_t writers; /* threads that are writing to the engine's memory */
     _Alignas(4096) struct oc_kv_cell cells[OC_KV_CELLS];
@@ -112,6 +111,10 @@ int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer
 /* `text` may be NULL if `code` is 0. */
 void oc_kv_cell_complete(struct oc_kv_cell *cell, uint32_t tag, int code, uint64_t blocks,
                          uint32_t flags, const char *text);
+
+/* Records the caller's CPU in `mine`, and returns whether the other end last ran on the same one.
+ * Spinning would then only keep the other end from running. */
+bool oc_kv_shares_cpu(_Atomic uint32_t *mine, const _Atomic uint32_t *theirs);
 
 static inline void oc_kv_cpu_relax(void) {
 #if defined(__x86_64__)

@@ -138,8 +138,6 @@ static int configure(struct orbitkv_client *c, const struct orbitkv_config *cfg,
     (void)snprintf(c->instance, sizeof c->instance, "%s",
                    cfg->instance != NULL ? cfg->instance : "");
     c->timeout_ns = (cfg->timeout_ms != 0 ? cfg->timeout_ms : DEFAULT_TIMEOUT_MS) * OC_NS_PER_MS;
-    /* On a machine with one CPU, spinning only keeps the manager from running. */
-    c->spin_ns = sysconf(_SC_NPROCESSORS_ONLN) > 1 ? OC_KV_SPIN_NS : 0;
     c->path = strdup(cfg->socket_path != NULL ? cfg->socket_path : ORBITKV_DEFAULT_SOCKET);
     return c->path == NULL ? oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a client")
                            : oc_kv_socket_address(c->path, &address, err);

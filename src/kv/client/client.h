@@ -37,7 +37,7 @@ struct orbitkv_client {
     pthread_mutex_t lock;
     char *path;
     char instance[OC_KV_INSTANCE_MAX + 1]; /* empty: named after the process */
-    uint64_t timeout_ns, spin_ns;
+    uint64_t timeout_ns;
     unsigned forks;          /* the fork count of the process that owns `link` */
     struct oc_kv_link *link; /* NULL: not connected */
     bool suspect;            /* the last link timed out, and no manager has answered since */

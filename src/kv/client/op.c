@@ -8,12 +8,13 @@
 #include "base/stream_copy.h"
 #include "io/loop.h"
 
-/* A staged part should stay in the CPU cache between the two copies. */
-#define PART_BYTES (UINT64_C(1) << 20)
+/* The size of a staged part, unless one block is larger. The manager copies so much without waking
+ * a thread. */
+#define PART_BYTES (UINT64_C(256) << 10)
 /* Below this a save copies without first asking what the manager has. */
 #define PROBE_BYTES (UINT64_C(256) << 10)
-/* Larger restores write the engine's memory past the CPU cache. */
-#define STREAM_BYTES (UINT64_C(4) << 20)
+/* Larger copies bypass the CPU cache: memory is faster than taking lines from another core. */
+#define STREAM_BYTES (UINT64_C(256) << 10)
 /* How often a sleeping waiter looks whether the manager has gone. */
 #define CHECK_NS (10 * OC_NS_PER_MS)
 /* How long a call waits for a manager that timed out before and has not answered since. */
@@ -97,8 +98,9 @@ static int plan_copy(struct orbitkv_op *op, struct oc_error *err) {
         return 0;
     }
     op->memories = NULL;
-    op->part_blocks = least(OC_KV_PART_KEYS, (PART_BYTES + op->span_bytes - 1) / op->span_bytes);
-    op->depth = op->span_bytes <= 4 * PART_BYTES ? OC_KV_PARTS : 2;
+    op->part_blocks =
+        least(OC_KV_PART_KEYS, op->span_bytes < PART_BYTES ? PART_BYTES / op->span_bytes : 1);
+    op->depth = op->span_bytes <= 16 * PART_BYTES ? OC_KV_PARTS : 2;
     op->probing = op->kind == OC_KV_OP_SAVE && op->keys.count * op->span_bytes > PROBE_BYTES;
     return 0;
 }
@@ -117,13 +119,13 @@ static void stage(const struct orbitkv_op *op, size_t part_number, size_t first,
     for (size_t block = first; block < first + count; block++) {
         for (size_t i = 0; i < op->layout.piece_count; i++) {
             uint64_t bytes = op->layout.pieces[i].bytes;
+            uint8_t *to = op->kind == OC_KV_OP_SAVE ? at : piece_at(op, i, block);
+            const uint8_t *from = op->kind == OC_KV_OP_SAVE ? piece_at(op, i, block) : at;
 
-            if (op->kind == OC_KV_OP_SAVE) {
-                memcpy(at, piece_at(op, i, block), bytes);
-            } else if (large && bytes >= PAGE_BYTES) {
-                oc_stream_copy(piece_at(op, i, block), at, bytes);
+            if (large && bytes >= PAGE_BYTES) {
+                oc_stream_copy(to, from, bytes);
             } else {
-                memcpy(piece_at(op, i, block), at, bytes);
+                memcpy(to, from, bytes);
             }
             at += bytes;
         }
@@ -211,7 +213,6 @@ static bool send_part(struct orbitkv_op *op) {
             }
             return false;
         }
-        rq.header.flags = OC_KV_STAGED;
         rq.block_ids = in_order;
         for (uint32_t i = 0; i < rq.keys.count; i++) {
             in_order[i] = i;
@@ -392,8 +393,10 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
         const struct oc_kv_part *part = oldest_part(op);
         uint64_t now_ns = oc_mono_ns();
 
-        if (part != NULL && op->heard_ns == 0) {
-            spin(op, part, least(until_ns, now_ns + op->ns->client->spin_ns));
+        struct oc_kv_channel *ch = op->link->channel;
+        if (part != NULL && op->heard_ns == 0 &&
+            !oc_kv_shares_cpu(&ch->engine_cpu, &ch->manager_cpu)) {
+            spin(op, part, least(until_ns, now_ns + OC_KV_SPIN_NS));
         }
         if (part != NULL && is_complete(op, part)) {
             take_result(op, part, now_ns);

@@ -187,10 +187,6 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
     protobuf_c_message_free_unpacked(request, NULL);
 }
 
-void oc_kv_half_closed(struct oc_call *call) {
-    (void)call; /* The server itself refuses a call that ends without a message. */
-}
-
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
     size_t len;
     OC_CLEANUP(oc_free_ptr) uint8_t *bytes = encode(reply, &len);

@@ -39,12 +39,11 @@ void oc_kv_call_drop(struct oc_kv_call *call);
 
 /* Serves a unary method, from its `message` callback: decodes the request and passes it to
  * `handle`, which ends the call with oc_kv_reply or oc_kv_refuse. A request that cannot be decoded
- * gets INVALID_ARGUMENT. Use oc_kv_half_closed as the method's `half_closed`. */
+ * gets INVALID_ARGUMENT. */
 void oc_kv_serve(struct oc_call *call, struct oc_span message,
                  const ProtobufCMessageDescriptor *request_type,
                  void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
                                 const ProtobufCMessage *request));
-void oc_kv_half_closed(struct oc_call *call);
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply);
 void oc_kv_refuse(struct oc_call *call, int code, const char *text);
 

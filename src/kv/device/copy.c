@@ -7,6 +7,7 @@
 
 /* Up to this size, copying on the loop is faster than waking a thread. */
 #define INLINE_BYTES  (UINT64_C(256) << 10)
+#define STREAM_BYTES  (UINT64_C(64) << 10)
 #define JOB_BYTES_MIN (UINT64_C(1) << 20)
 #define QUANTUM_BYTES (UINT64_C(32) << 20)
 /* The most that is written to an engine's memory between two looks at the revocation flag. */
@@ -107,7 +108,7 @@ static void job_done(struct oc_job *job) {
 }
 
 void oc_kv_copy_start(struct oc_kv_copy *c, uint64_t bytes) {
-    c->streaming = bytes > INLINE_BYTES && (c->save || !c->target.staged);
+    c->streaming = bytes >= STREAM_BYTES;
     if (bytes <= INLINE_BYTES) {
         copy_items(c, UINT64_MAX);
         finish(c);

@@ -28,7 +28,6 @@ struct oc_kv_target {
     const struct oc_kv_piece *pieces;
     size_t piece_count;
     uint32_t first_slot, slot_count;
-    bool staged;               /* the engine reads or has written the bytes just now */
     _Atomic uint32_t *writers; /* as in struct oc_kv_channel */
 };
 

@@ -12,7 +12,7 @@ struct oc_kv_region {
     struct oc_job job;
 };
 
-/* Does not keep the descriptor. The region has one reference. */
+/* Does not keep the descriptor. The region has one reference. `background` may be NULL. */
 int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd, uint64_t bytes,
                       struct oc_kv_region **ret, struct oc_error *err);
 void oc_kv_region_unref(struct oc_kv_region *r);

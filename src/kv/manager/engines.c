@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/log.h"
 #include "kv/manager/session.h"
 #include "orbitkv.h"
 
@@ -27,18 +28,21 @@ void oc_kv_engines_wake(struct oc_kv_engines *e, struct oc_list *polled_link) {
     oc_loop_again(e->loop);
 }
 
+/* Returns whether an engine on another CPU has just been answered. */
 static bool serve_polled(struct oc_kv_engines *e) {
-    bool served = false;
+    bool expect_more = false;
 
     oc_list_each_safe (it, tmp, &e->polled) {
         struct oc_kv_session *s = polled_session(it);
+        struct oc_kv_channel *ch = s->channel;
+        bool woken = ch != NULL && atomic_load_explicit(&ch->polled, memory_order_relaxed) == 0;
 
-        if (s->channel != NULL &&
-            atomic_load_explicit(&s->channel->polled, memory_order_relaxed) == 0) {
-            atomic_store(&s->channel->polled, 1);
-            served = true; /* it has just been woken or answered */
+        if (woken) {
+            atomic_store(&ch->polled, 1);
         }
-        served |= oc_kv_session_serve(s);
+        if ((oc_kv_session_serve(s) || woken) && ch != NULL) {
+            expect_more |= !oc_kv_shares_cpu(&ch->manager_cpu, &ch->engine_cpu);
+        }
         if (s->closing) {
             oc_list_remove(it);
         }
@@ -46,7 +50,7 @@ static bool serve_polled(struct oc_kv_engines *e) {
             oc_kv_session_free(s);
         }
     }
-    return served;
+    return expect_more;
 }
 
 /* Hands the idle sessions back to their doorbells. */
@@ -69,11 +73,11 @@ static void end_of_iteration(struct oc_turn_hook *hook) {
     uint64_t now_ns = oc_loop_now(e->loop).mono_ns, slice_end_ns = now_ns + SLICE_NS;
 
     while (!oc_list_empty(&e->polled)) {
-        bool served = serve_polled(e);
+        bool expect_more = serve_polled(e);
 
         now_ns = oc_mono_ns();
-        if (served) {
-            e->poll_until_ns = now_ns + e->spin_ns;
+        if (expect_more) {
+            e->poll_until_ns = now_ns + OC_KV_SPIN_NS;
         }
         /* While copies or transfers run, they need the CPU more. */
         if (e->pending > 0 || now_ns >= e->poll_until_ns) {
@@ -191,7 +195,8 @@ static int listen_at(struct oc_kv_engines *e, const char *path, struct oc_error 
     return 0;
 }
 
-int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, struct oc_error *err) {
+int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, const char *other_path,
+                       struct oc_error *err) {
     e->socket = -1;
     oc_list_init(&e->sessions);
     oc_list_init(&e->polled);
@@ -202,6 +207,11 @@ int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, struct oc_erro
     e->buffer = malloc(OC_KV_REQUEST_MAX);
     e->pieces = calloc(ORBITKV_MAX_PIECES, sizeof *e->pieces);
     int r = listen_at(e, path, err);
+    if (r == OC_E_EXISTS && other_path != NULL) {
+        oc_log(OC_LOG_WARN, "the default socket is taken; engines must be given the other path",
+               OC_F_STR("default", path), OC_F_STR("socket", other_path));
+        r = listen_at(e, other_path, err);
+    }
     if (r == 0 && (e->buffer == NULL || e->pieces == NULL ||
                    oc_timer_start(&e->sweep, SWEEP_MS, SWEEP_MS) != 0 ||
                    oc_fd_watch_new(e->loop, e->socket, on_connection, e, &e->watch) != 0)) {

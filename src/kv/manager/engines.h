@@ -16,7 +16,6 @@ struct oc_kv_engines {
     struct oc_movers *background;
     uint64_t instance_budget_bytes;
     unsigned max_sessions;
-    uint64_t spin_ns;
 
     struct oc_list sessions;
     struct oc_list polled; /* sessions that are served at the end of each loop iteration */
@@ -39,8 +38,10 @@ struct oc_kv_engines {
     struct oc_kv_piece *pieces;
 };
 
-/* oc_kv_engines_stop and oc_kv_engines_done are due even if this fails. */
-int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, struct oc_error *err);
+/* Listens at `path`, or if that is taken at `other_path`, which may be NULL. oc_kv_engines_stop and
+ * oc_kv_engines_done are due even if this fails. */
+int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, const char *other_path,
+                       struct oc_error *err);
 /* Removes the socket and closes every session. Calls `stopped` when their copies have ended. */
 void oc_kv_engines_stop(struct oc_kv_engines *e, void (*stopped)(void *arg), void *arg);
 void oc_kv_engines_done(struct oc_kv_engines *e);

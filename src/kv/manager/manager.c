@@ -145,7 +145,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     const struct oc_rpc_config http = oc_kv_http_config(m);
 
     m->engines.loop = m->cache.copier.loop = m->loop;
-    int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, err);
+    int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
     if (r == 0) {
         r = port_open(m, &m->http, &http, m->cfg.http_addr, "--http-addr", err);
     }
@@ -220,7 +220,6 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     m->engines.max_sessions = clamp(m->max_connections, 1, SESSIONS_MAX);
     m->engines.cache = &m->cache;
     m->engines.instance_budget_bytes = cfg->instance_budget_bytes;
-    m->engines.spin_ns = cpus > 1 ? OC_KV_SPIN_NS : 0;
     if (cfg->members.etcd_endpoint_count > 0) {
         m->tcp.thread_count = clamp(cpus, 2, OC_KV_LANES_MAX);
         const struct oc_workers_config lanes = {.name = "kv-transfer",

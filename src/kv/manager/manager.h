@@ -15,6 +15,7 @@ struct oc_kv_manager_config {
     struct oc_kv_pool_config pool;
     uint64_t query_budget_bytes, instance_budget_bytes;
     const char *socket_path, *http_addr;
+    const char *other_socket_path; /* used if socket_path is taken; may be NULL */
     bool metrics, remote_admin;
 
     /* The rest applies if there are etcd endpoints. The manager fills in loop, endpoint and the

@@ -122,7 +122,6 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
                                  .piece_count = h->piece_count,
                                  .first_slot = h->first_slot,
                                  .slot_count = slot - h->first_slot,
-                                 .staged = (h->flags & OC_KV_STAGED) != 0,
                                  .writers = &s->channel->writers};
     return 0;
 }

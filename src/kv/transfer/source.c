@@ -256,10 +256,7 @@ static void on_close(struct oc_call *call, struct oc_span message) {
 }
 
 #define METHOD(path_, fn)                                                                          \
-    {                                                                                              \
-        .path = (path_), .max_message_bytes = REQUEST_BYTES, .message = (fn),                      \
-        .half_closed = oc_kv_half_closed                                                           \
-    }
+    { .path = (path_), .max_message_bytes = REQUEST_BYTES, .message = (fn) }
 
 const struct oc_method oc_kv_source_methods[OC_KV_SOURCE_METHODS] = {
     METHOD(OC_KV_OPEN_WINDOW_PATH, on_open_window),

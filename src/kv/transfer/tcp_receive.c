@@ -1,14 +1,14 @@
 /* The requester's lanes. A read is cut into parts, one for each lane. Bytes are received into the
- * blocks where they will stay, and checksummed while they are still in the CPU cache. */
+ * loop's buffer, which stays in the CPU cache, and checksummed on their way from there to the pool.
+ * That is faster than letting the kernel write to the cold pool and reading it again. */
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/stream_copy.h"
 #include "core/member/member.h"
 #include "kv/transfer/tcp.h"
 
 #define PART_BYTES_MIN (UINT64_C(512) << 10)
-/* Smaller blocks come through the loop's buffer, many with one system call. */
-#define DIRECT_BYTES   (UINT64_C(16) << 10)
 #define IDLE_LANES_MAX 64u /* of one thread */
 
 struct lane {
@@ -102,22 +102,6 @@ static void become_idle(struct lane *l) {
     }
 }
 
-static struct oc_kv_block *current_block(const struct lane *l) {
-    return l->part->read->blocks[l->part->first + l->part->verified];
-}
-
-static uint8_t *destination(const struct lane *l) {
-    return l->thread->tcp->pool->base + current_block(l)->extent.offset + l->at;
-}
-
-static void aim(struct lane *l) {
-    uint64_t block_bytes = current_block(l)->ns->block_bytes;
-
-    if (block_bytes >= DIRECT_BYTES) {
-        oc_tcp_read_into(l->tcp, destination(l), block_bytes - l->at);
-    }
-}
-
 static void send_request(struct lane *l) {
     struct oc_kv_read_request request = {.magic = OC_KV_READ_MAGIC,
                                          .version = OC_KV_PEER_VERSION,
@@ -130,21 +114,17 @@ static void send_request(struct lane *l) {
     /* The socket's send buffer is empty, so it takes all or has failed. */
     if (oc_tcp_try_writev(l->tcp, &iov, 1) != (int64_t)sizeof request) {
         fail(l, OC_E_UNAVAILABLE);
-        return;
     }
-    aim(l);
 }
 
 /* Takes bytes up to the end of the current slot. False if that slot's checksum is wrong. */
 static bool consume(struct lane *l, struct oc_span *bytes) {
-    const struct oc_kv_block *b = current_block(l);
+    const struct oc_kv_block *b = l->part->read->blocks[l->part->first + l->part->verified];
+    uint8_t *to = l->thread->tcp->pool->base + b->extent.offset + l->at;
     uint64_t left = b->ns->slot_offsets[l->slot + 1] - l->at;
     size_t n = bytes->len < left ? bytes->len : left;
 
-    if (bytes->p != destination(l)) {
-        memcpy(destination(l), bytes->p, n);
-    }
-    l->crc = oc_crc32c(l->crc, bytes->p, n);
+    l->crc = oc_stream_copy_crc32c(l->crc, to, bytes->p, n);
     l->at += n;
     *bytes = oc_span(bytes->p + n, bytes->len - n);
     if (n < left) {
@@ -178,8 +158,9 @@ static void on_read(void *user, struct oc_span bytes) {
         }
     }
     if (l->part->verified < l->part->count) {
-        aim(l);
-    } else if (bytes.len > 0) {
+        return;
+    }
+    if (bytes.len > 0) {
         fail(l, 0); /* the blocks are good, but the source is out of step */
     } else {
         part_end(OC_TAKE(l->part), 0);

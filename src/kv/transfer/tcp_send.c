@@ -6,10 +6,7 @@
 #include "core/ticket/windows.h"
 #include "kv/transfer/tcp.h"
 
-/* Blocks of this size and more are sent by reference to the pool's pages. The socket may still
- * refer to them after an export is revoked; the requester's checksum then rejects the block. */
-#define SENDFILE_BYTES (UINT64_C(64) << 10)
-#define TURN_BYTES     (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
+#define TURN_BYTES (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
 
 struct lane {
     struct oc_kv_tcp *owner;
@@ -19,7 +16,6 @@ struct lane {
     size_t request_bytes;        /* received so far */
     struct oc_kv_export *export; /* NULL between reads */
     uint64_t at, end;            /* positions in the export's blocks, laid end to end */
-    bool copies;                 /* the pool does not support sendfile */
 };
 
 static struct oc_span token_span(const struct oc_kv_uuid *token) {
@@ -85,7 +81,8 @@ static void allow_ms(struct lane *l, uint64_t ms) {
     }
 }
 
-/* Returns the bytes that the socket took, or a failure. */
+/* Returns the bytes that the socket took, or a failure. The kernel copies them: sendfile would keep
+ * referring to pages after the export is revoked, and is slower with 4 KiB pages. */
 static int64_t send_some(struct lane *l) {
     const struct oc_shm *pool = l->owner->pool;
     uint64_t block_bytes = l->export->blocks[0]->ns->block_bytes;
@@ -96,14 +93,6 @@ static int64_t send_some(struct lane *l) {
         uint64_t offset = l->export->blocks[at / block_bytes]->extent.offset + at % block_bytes;
 
         iov[count] = (struct iovec){pool->base + offset, block_bytes - at % block_bytes};
-        if (block_bytes >= SENDFILE_BYTES && !l->copies) {
-            int64_t n = oc_tcp_try_sendfile(l->tcp, pool->fd, offset, iov[0].iov_len);
-
-            if (n != OC_E_UNIMPLEMENTED) {
-                return n;
-            }
-            l->copies = true;
-        }
     }
     return oc_tcp_try_writev(l->tcp, iov, count);
 }
