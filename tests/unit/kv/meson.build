@@ -1,0 +1,3 @@
+exe = executable('test_kv_stream_copy', 'test_stream_copy.c', include_directories: inc,
+  implicit_include_directories: false, dependencies: [base_dep, cmocka_dep])
+test('kv stream copy', exe, suite: ['unit', 'kv'])

@@ -1,0 +1,347 @@
+"""Reading blocks from another manager. The first test is the peer gate; it speaks the protocol."""
+
+import hashlib
+import importlib.util
+import json
+import socket
+import struct
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+from grpc_tools import protoc
+from kvharness import ROOT, hashes, payload, wait_for
+
+KIB, MIB = 1 << 10, 1 << 20
+Code = grpc.StatusCode
+
+
+@pytest.fixture(scope="module")
+def pb(tmp_path_factory):
+    out = tmp_path_factory.mktemp("proto")
+    arguments = ["protoc", f"-I{ROOT}/src/proto", f"--python_out={out}", "orbitkv_transfer.proto"]
+    assert protoc.main(arguments) == 0
+    spec = importlib.util.spec_from_file_location("transfer", out / "orbitkv_transfer_pb2.py")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def registration(etcd, node):
+    key = f"/orbitkv/v1/orbitkv/members/{node}"
+    return etcd.entries(key)[key]
+
+
+def incarnation(etcd, node):
+    return uuid.UUID(json.loads(registration(etcd, node)["value"])["owner"]["incarnation"]).bytes
+
+
+def digest(identity, block_bytes):
+    sizes = struct.pack("<Q", len(identity)), struct.pack("<Q", block_bytes)
+    return hashlib.sha256(b"orbitkv namespace 1\0default\0" + identity.join(sizes)).digest()
+
+
+class Requester:
+    """Talks to `source` in the name of the member "b"."""
+
+    def __init__(self, kv, pb, etcd, source):
+        self.pb, self.source = pb, source
+        address, options = f"127.0.0.1:{source.grpc_port}", [("grpc.enable_http_proxy", 0)]
+        self.channel = kv.enter_context(grpc.insecure_channel(address, options))
+        self.names = {"source": incarnation(etcd, "a"), "requester": incarnation(etcd, "b")}
+        self.window = wait_for(self.try_open, "the source to see the requester")
+
+    def call(self, method, **fields):
+        request = getattr(self.pb, f"{method}Request")(**{"version": 1, **fields})
+        reply = self.raw(method, request.SerializeToString() + b"\xf8\x7f\x01")  # An unknown field.
+        return (
+            reply
+            if isinstance(reply, Code)
+            else getattr(self.pb, f"{method}Reply").FromString(reply)
+        )
+
+    def raw(self, method, data):
+        try:
+            return self.channel.unary_unary(f"/orbitkv.v1.Transfer/{method}")(data, timeout=60)
+        except grpc.RpcError as error:
+            return error.code()
+
+    def try_open(self):
+        reply = self.call("OpenTransferWindow", **self.names)
+        return None if isinstance(reply, Code) else reply
+
+    def ticket(self, slot, generation):
+        return self.pb.Ticket(window=self.window.window, slot=slot, generation=generation)
+
+    def authorize(self, ticket, keys, block_bytes, first_sequence=1, **changes):
+        fields = {
+            "ticket": ticket,
+            "namespace_digest": digest(b"model", block_bytes),
+            "hash_lengths": bytes(map(len, keys)),
+            "hashes": b"".join(keys),
+            "sequences": range(first_sequence, first_sequence + len(keys)),
+        }
+        return self.call("AuthorizeTransfer", **{**self.names, **fields, **changes})
+
+    def close(self, ticket):
+        reply = self.call("CloseTransfer", ticket=ticket)
+        return reply if isinstance(reply, Code) else reply.released_blocks
+
+    def lane(self, token, first, count, version=1):
+        lane = socket.create_connection(("127.0.0.1", self.window.tcp_port), 60)
+        lane.sendall(struct.pack("<4sIQ16sII24x", b"OKVR", version, 1 << 63, token, first, count))
+        return lane
+
+    def read(self, token, first, count, nbytes, version=1):
+        """Up to `nbytes`; less if the source resets the connection."""
+        data = bytearray()
+        with self.lane(token, first, count, version) as lane:
+            try:
+                while len(data) < nbytes and (more := lane.recv(MIB)):
+                    data += more
+            except ConnectionResetError:
+                pass
+        return bytes(data)
+
+
+def restored(blocks, keys):
+    out = bytearray(len(keys) * blocks.block_bytes)
+    return bytes(out[: blocks.restore(keys, out) * blocks.block_bytes])
+
+
+def eventually_restored(blocks, keys, data):
+    """A loaded machine can stall a peer for 200 ms, which is a miss. Wrong bytes fail at once."""
+
+    def complete():
+        got = restored(blocks, keys)
+        assert got == data[: len(got)]
+        return len(got) == len(data)
+
+    wait_for(complete, "the whole prefix")
+
+
+def wait_idle(*managers):
+    gauges = ("pool_pinned_bytes", "inflight_bytes", "transfer_reserved_bytes")
+    for manager in managers:
+        for gauge in (*gauges, "transfer_lock_active", "transfer_completion_outstanding"):
+            manager.wait_metric(f"orbitkv_{gauge}", 0)
+
+
+def test_peer_gate(kv, pb):
+    """Catalog and source control on one endpoint, real bytes, and local loads after fencing."""
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", ["a"], "--transfer-budget=4kb")
+    b = kv.member(etcd, "b", ["a"])
+    here, there = (m.connect().namespace("model", KIB) for m in (a, b))
+    keys, data = hashes(4), payload(4 * KIB)
+    peer = Requester(kv, pb, etcd, a)
+    here.save(keys, data)
+    a.sync()
+    wait_for(lambda: there.lookup(keys) == 4, "the catalog to list the blocks")
+
+    refused = Code.FAILED_PRECONDITION
+    assert peer.authorize(peer.ticket(0, 1), keys, KIB, source=bytes(range(16))) == refused
+    assert peer.authorize(peer.ticket(0, 1), keys, KIB, requester=bytes(range(16))) == refused
+    assert peer.authorize(peer.ticket(0, 1), keys, KIB, version=2) == Code.UNIMPLEMENTED
+    assert peer.authorize(peer.ticket(0, 1), keys, KIB, first_sequence=2) == refused
+    assert peer.authorize(peer.ticket(0, 1), keys, KIB) == refused, "the failure spent the ticket"
+    grant = peer.authorize(peer.ticket(0, 2), keys, KIB)
+    assert (grant.blocks, len(grant.checksums)) == (4, 4)
+    assert peer.authorize(peer.ticket(0, 2), keys, KIB) == refused
+    assert peer.authorize(peer.ticket(1, 1), keys, KIB) == Code.RESOURCE_EXHAUSTED
+    assert peer.read(grant.token, 1, 3, 3 * KIB) == data[KIB:]
+    assert peer.close(peer.ticket(0, 1)) == 0, "an old close leaves the newer hold"
+    assert peer.close(peer.ticket(0, 3)) == refused
+    assert peer.close(peer.ticket(0, 2)) == 4
+    assert peer.close(peer.ticket(0, 2)) == 0
+    assert peer.read(grant.token, 0, 4, 4 * KIB) == b""
+    assert peer.authorize(peer.ticket(1, 1), keys, KIB) == refused, "a full budget spent it too"
+    assert peer.close(peer.ticket(2, 2)) == 0
+    assert peer.authorize(peer.ticket(2, 2), keys, KIB) == refused, "the close came first"
+    for ticket in (
+        None,
+        peer.ticket(64, 1),
+        peer.ticket(3, 0),
+        pb.Ticket(window=b"x", generation=1),
+    ):
+        assert peer.authorize(ticket, keys, KIB) == Code.INVALID_ARGUMENT
+        assert peer.close(ticket) == Code.INVALID_ARGUMENT
+    unknown = pb.Ticket(window=bytes(range(16)), generation=1)
+    assert (peer.authorize(unknown, keys, KIB), peer.close(unknown)) == (Code.NOT_FOUND, 0)
+
+    eventually_restored(there, keys, data)
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
+    wait_idle(a, b)
+    a.post("/cache/memory/cleanup")
+    b.sync()
+    eventually_restored(here, keys, data)  # B has advertised what it fetched.
+    assert a.metric("orbitkv_remote_fetch_bytes_total") == len(data)
+    assert peer.authorize(peer.ticket(4, 1), keys, KIB) == refused, "equal bytes, but a new copy"
+    assert peer.authorize(peer.ticket(4, 2), keys, KIB, first_sequence=9).blocks == 4
+
+    here.save(hashes(1, "only at a"), data[:KIB])
+    a.sync()
+    etcd.call("kv/deleterange", key=b"/orbitkv/v1/orbitkv/placement")
+    wait_for(lambda: not a.is_ready() and not b.is_ready(), "both managers to be fenced")
+    assert peer.authorize(peer.ticket(5, 1), keys, KIB, first_sequence=9) == refused
+    assert peer.close(peer.ticket(4, 2)) in (4, 0), "a fenced manager still accepts closes"
+    assert restored(there, keys) == data
+    assert restored(there, hashes(1, "only at a")) == b""
+    assert b.metric("orbitkv_remote_misses_total", reason="not_registered") == 1
+    wait_idle(a, b)
+
+
+def test_garbage_and_silent_requesters_disturb_nobody(kv, pb):
+    etcd = kv.etcd()
+    a, b = kv.cluster("a", "b", etcd=etcd)
+    keys, data = hashes(24), payload(24 * MIB)
+    blocks = a.connect().namespace("model", MIB)
+    for i, key in enumerate(keys):  # One at a time, so that their sequences are in order.
+        blocks.save([key], data[i * MIB : (i + 1) * MIB])
+    a.sync()
+    peer = Requester(kv, pb, etcd, a)
+    for method in ("OpenTransferWindow", "AuthorizeTransfer", "CloseTransfer"):
+        assert peer.raw(method, b"\xff" * 99) == Code.INVALID_ARGUMENT
+        assert isinstance(peer.raw(method, b""), Code)
+    for changes in ({"sequences": [1]}, {"hashes": b"x"}, {"namespace_digest": b"x"}):
+        assert peer.authorize(peer.ticket(0, 1), keys, MIB, **changes) == Code.INVALID_ARGUMENT
+    assert peer.authorize(peer.ticket(0, 1), hashes(129), MIB) == Code.INVALID_ARGUMENT
+
+    token = peer.authorize(peer.ticket(0, 1), keys, MIB).token
+    with peer.lane(token, 0, 24) as stalled:  # It asks for everything and reads one byte.
+        assert stalled.recv(1) == data[:1]
+        for request in ((bytes(16), 0, 1), (token, 24, 1), (token, 0, 0), (token, 2**32 - 1, 2)):
+            assert peer.read(*request, 1) == b""
+        assert peer.read(token, 0, 1, 1, version=2) == b""
+        assert a.metric("orbitkv_transfer_reads_refused_total") == 5
+        peer.authorize(peer.ticket(1, 1), keys[:1], MIB)  # This one is never read.
+        eventually_restored(b.connect().namespace("model", MIB), keys, data)
+        wait_idle(a, b)
+    assert a.metric("orbitkv_transfer_lock_timeouts_total") >= 2
+
+
+@pytest.mark.parametrize(
+    ("slots", "count"),
+    [([3], 2500), ([20_001], 300), ([MIB], 40), ([192 * KIB + 1, 5, 70_000], 20)],
+)
+def test_a_prefix_comes_from_the_peer_once(kv, slots, count):
+    a, b = kv.cluster("a", "b")
+    keys, data = hashes(count), payload(count * sum(slots))
+    assert a.connect().namespace("model", slots).save(keys, data) == count
+    a.sync()
+    blocks = b.connect().namespace("model", slots)
+    wait_for(lambda: blocks.lookup([*keys, b"absent"]) == count, "the lookup")
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == 0
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(lambda _: eventually_restored(blocks, keys, data), range(4)))
+    wait_idle(a, b)
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
+    assert a.metric("orbitkv_transfer_sent_bytes_total") == len(data)
+    assert a.metric("orbitkv_transfer_windows_opened_total") == 1
+    a.kill()
+    assert restored(blocks, keys) == data
+
+
+def test_a_prefix_may_span_peers_and_exceed_the_local_pool(kv):
+    etcd = kv.etcd()
+    a, c = (kv.member(etcd, node, ["a", "c"]) for node in "ac")
+    b = kv.member(etcd, "b", ["a", "c"], "--pool-size=4mb")
+    keys, data = hashes(24), payload(24 * MIB)
+    for manager, first, last in ((a, 0, 10), (b, 10, 11), (c, 8, 24)):
+        blocks = manager.connect().namespace("model", MIB)
+        blocks.save(keys[first:last], data[first * MIB : last * MIB])
+        manager.sync()
+    eventually_restored(b.connect().namespace("model", MIB), keys, data)
+    assert a.metric("orbitkv_transfer_sent_bytes_total") >= 8 * MIB
+    assert c.metric("orbitkv_transfer_sent_bytes_total") >= 13 * MIB
+    wait_idle(a, b, c)
+
+
+def test_a_stale_candidate_is_replaced_within_the_query(kv):
+    etcd = kv.etcd()
+    a, b = (kv.member(etcd, node, ["b"]) for node in "ab")
+    here, there = (m.connect().namespace("model", KIB) for m in (a, b))
+    keys, data = hashes(4), payload(4 * KIB)
+    here.save(keys, data)
+    a.sync()
+    assert there.lookup(keys) == 4
+    a.post("/cache/memory/cleanup")
+    here.save(keys, data)
+    a.sync()
+    eventually_restored(there, keys, data)
+    assert b.metric("orbitkv_remote_misses_total", reason="stale") == 0
+
+
+@pytest.mark.parametrize("reason", ["window_timeout", "authorization_timeout", "discovery_timeout"])
+def test_a_stopped_peer_is_a_prompt_miss_and_comes_back(kv, reason):
+    etcd, host = kv.etcd(), "a" if reason == "discovery_timeout" else "b"
+    a, b = (kv.member(etcd, node, [host], "--membership-ttl-secs=120") for node in "ab")
+    here, there = (m.connect().namespace("model", KIB) for m in (a, b))
+    keys, other, data = hashes(4), hashes(4, "other"), payload(4 * KIB)
+    here.save(keys, data)
+    here.save(other, data)
+    a.sync()
+    if reason == "authorization_timeout":
+        eventually_restored(there, other, data)
+    before = b.metric("orbitkv_remote_misses_total", reason=reason)
+    a.pause()
+    started = time.monotonic()
+    assert restored(there, keys) == b""
+    assert 0.19 < time.monotonic() - started < 2.9, "the wait ends before the 3 s deadline"
+    assert b.metric("orbitkv_remote_misses_total", reason=reason) == before + 1
+    if reason == "authorization_timeout":
+        wait_for(lambda: b.metric("orbitkv_transfer_completion_retries_total"), "a repeated close")
+    a.resume()
+    eventually_restored(there, keys, data)
+    wait_idle(a, b)
+
+
+@pytest.mark.alone
+def test_a_dead_peer_is_replaced_by_another_copy(kv):
+    etcd = kv.etcd()
+    a, b, c = (kv.member(etcd, node, ["b"]) for node in "abc")
+    chains, data = [hashes(2, seed) for seed in range(8)], payload(2 * KIB)
+    for manager in (a, c):
+        for keys in chains:
+            manager.connect().namespace("model", KIB).save(keys, data)
+        manager.sync()
+    a.kill()
+    blocks = b.connect().namespace("model", KIB)
+    for keys in chains:
+        eventually_restored(blocks, keys, data)
+    assert b.metric("orbitkv_remote_misses_total", reason="unreachable") == 0
+    assert c.metric("orbitkv_transfer_sent_bytes_total") == 8 * len(data)
+    etcd.call("lease/revoke", ID=registration(etcd, "a")["lease"])
+    wait_idle(b)  # Its tickets for the dead peer go when that leaves the cluster.
+
+
+def test_a_manager_that_lost_its_lease_returns_with_its_pool(kv):
+    etcd = kv.etcd()
+    a, b = kv.cluster("a", "b", etcd=etcd)
+    here, there = (m.connect().namespace("model", KIB) for m in (a, b))
+    data = payload(16 * KIB)
+    for seed in range(3):
+        here.save(hashes(16, seed), data)
+    eventually_restored(there, hashes(16, 0), data)
+    for seed, node in enumerate("ab", 1):
+        old = registration(etcd, node)
+        etcd.call("lease/revoke", ID=old["lease"])
+        epoch = f"/orbitkv/v1/orbitkv/epochs/{node}"
+        wait_for(lambda key=epoch: etcd.entries(key)[key]["value"] == b"2", "a new registration")
+        eventually_restored(there, hashes(16, seed), data)
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == 3 * len(data)
+    wait_idle(a, b)
+
+
+def test_a_duplicate_node_id_exits_and_a_graceful_stop_frees_it(kv):
+    etcd = kv.etcd()
+    first = kv.member(etcd, "cache-a", ["cache-a", "absent"])
+    second = kv.member(etcd, "cache-a", ["cache-a", "absent"], start=False)
+    second.spawn()
+    assert second.wait() == 1
+    assert "cache-a" in second.log()
+    assert first.is_ready()
+    assert first.stop() == 0
+    second.start()

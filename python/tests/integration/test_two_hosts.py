@@ -1,0 +1,105 @@
+"""The two-host commands of docs/kv-cache.md, run as printed in two network namespaces."""
+
+import os
+import re
+import shlex
+import threading
+import time
+
+import pytest
+from kvharness import ROOT, Etcd, Manager, hashes, manager_binary, payload, request, wait_for
+from kvhosts import two_hosts
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+MIB = 1 << 20
+
+
+def printed_commands():
+    text = (ROOT / "docs/kv-cache.md").read_text().replace("\\\n", " ")
+    lines = re.findall(r"^ *orbitkv-cache-manager +(--addr 10\.0\.0\.[12]:.*)$", text, re.MULTILINE)
+    assert len(lines) == 2
+    return [shlex.split(re.sub(r"--pool-size \S+", "--pool-size 64mb", line)) for line in lines]
+
+
+@pytest.fixture
+def hosts(kv):
+    """Both managers. They share a /tmp of their own, so their default sockets collide."""
+    hosts = two_hosts(kv)
+    hosts[0].run("ip addr add 10.0.0.101/24 dev wire")
+    with hosts[0].entered():
+        urls = {"etcd": "http://127.0.0.1:2380"}
+        kv.own(Etcd(kv.directory, "etcd", "10.0.0.101", 2379, urls)).start()
+    # The program is opened first, in case it lies below /tmp.
+    script = 'exec 3<"$1" && mount --bind "$0" /tmp && shift && exec /proc/self/fd/3 "$@"'
+    wrap = ["unshare", "--mount", "sh", "-c", script, str(kv.sockets), manager_binary()]
+    names = ("orbitkv-50055.sock", "orbitkv-50055-cache-b.sock")
+    managers = []
+    for host, flags, name in zip(hosts, printed_commands(), names):
+        manager = kv.own(Manager(kv.directory, name, kv.sockets / name, []))
+        kv.callback(manager.finish)
+        manager.command, manager.http_port, manager.place = [*wrap, *flags], 9091, host
+        with host.entered():
+            manager.spawn()
+            manager.wait_until(manager.is_ready, "the manager to be ready")
+        managers.append(manager)
+    return managers
+
+
+def metric(manager, name, **labels):
+    with manager.place.entered():
+        return manager.metric(name, **labels)
+
+
+def save_at(manager, keys, data):
+    assert manager.connect().namespace("model", MIB).save(keys, data) == len(keys)
+    with manager.place.entered():
+        manager.sync()
+
+
+def test_a_prefix_crosses_the_network(hosts):
+    a, b = hosts
+    keys, data, out = hashes(16), payload(16 * MIB), bytearray(16 * MIB)
+    save_at(a, keys, data)
+    blocks = b.connect().namespace("model", MIB)
+    wait_for(lambda: blocks.restore(keys, out) == 16, "the restore")
+    assert out == data
+    assert metric(b, "orbitkv_remote_fetch_bytes_total") == len(data)
+    assert metric(a, "orbitkv_transfer_sent_bytes_total") == len(data)
+    with b.place.entered():
+        assert request("10.0.0.1", 9091, "GET", "/health")[0] == 200
+        assert request("10.0.0.1", 9091, "POST", "/cache/memory/cleanup")[0] == 403
+    assert metric(a, "orbitkv_cache_resident_blocks") == 16
+    # Peer control and block data listen on the configured address only.
+    with open(f"/proc/{b.pid}/net/tcp") as table:
+        listeners = [row.split()[1] for row in table if row.split()[3] == "0A"]
+    assert sorted(address[:8] for address in listeners) == ["00000000", "0200000A", "0200000A"]
+
+
+@pytest.mark.parametrize("fault", ["source killed", "requester killed", "link down"])
+def test_a_fault_in_mid_transfer_is_a_miss_and_leaves_nothing_pinned(hosts, fault):
+    a, b = hosts
+    keys, data, out = hashes(24), payload(24 * MIB), bytearray(24 * MIB)
+    save_at(a, keys, data)
+    a.place.run("tc qdisc add dev wire root tbf rate 16mbit burst 64kb latency 20ms")
+    blocks, found = b.connect().namespace("model", MIB), []
+    reader = threading.Thread(target=lambda: found.append(blocks.restore(keys, out)))
+    reader.start()
+    try:
+        wait_for(lambda: metric(b, "orbitkv_transfer_received_bytes_total") > 0, "the transfer")
+        if fault == "link down":
+            a.place.run("ip link set wire down")
+        else:
+            (a if fault == "source killed" else b).kill()
+        started = time.monotonic()
+    finally:
+        reader.join()
+    assert fault != "link down" or time.monotonic() - started < 2.9
+    assert found[0] < 24
+    assert out == data[: found[0] * MIB].ljust(len(out), b"\0")
+    for manager in (m for m in hosts if m.process is not None):
+        wait_for(lambda m=manager: metric(m, "orbitkv_pool_pinned_bytes") == 0, "the pins to go")
+    if fault == "link down":
+        a.place.run("tc qdisc del dev wire root")
+        a.place.run("ip link set wire up")
+        wait_for(lambda: blocks.restore(keys, out) == 24, "the blocks to come back")
+        assert out == data

@@ -1,0 +1,137 @@
+/* An engine that sends damaged control messages and requests to a real session. Nothing may crash,
+ * and when the session has closed, nothing may be left pinned or charged. */
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "input.h"
+#include "kv/manager/session.h"
+#include "orbitkv.h"
+#include "proto/orbitkv_channel.pb-c.h"
+
+#define POOL_BYTES 4096u
+
+struct engine {
+    int socket, doorbell;
+    struct oc_shm channel, memory;
+    uint64_t head;
+    uint32_t controls;
+};
+
+static void send_control(struct engine *e, struct oc_span *in, const Orbitkv__V1__Control *control,
+                         const int *fds, size_t fd_count) {
+    union {
+        struct cmsghdr header;
+        char bytes[CMSG_SPACE(2 * sizeof(int))];
+    } rights = {{CMSG_LEN(fd_count * sizeof(int)), SOL_SOCKET, SCM_RIGHTS}};
+    uint8_t bytes[64];
+    struct iovec iov = {bytes, orbitkv__v1__control__pack(control, bytes)};
+    struct msghdr msg = {.msg_iov = &iov, .msg_iovlen = 1, .msg_control = &rights};
+
+    msg.msg_controllen = CMSG_SPACE(fd_count * sizeof(int));
+    memcpy(rights.bytes + CMSG_LEN(0), fds, fd_count * sizeof(int));
+    (void)patch(in, bytes, iov.iov_len); /* either is a valid test */
+    e->controls += sendmsg(e->socket, &msg, MSG_NOSIGNAL | MSG_DONTWAIT) > 0;
+}
+
+static void send_opening(struct engine *e, struct oc_span *in, uint32_t id) {
+    uint64_t slots[] = {100, 200};
+    Orbitkv__V1__OpenNamespace open = ORBITKV__V1__OPEN_NAMESPACE__INIT;
+    Orbitkv__V1__RegisterMemory memory = ORBITKV__V1__REGISTER_MEMORY__INIT;
+    Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
+
+    open.id = memory.id = id;
+    open.identity = (ProtobufCBinaryData){1, (uint8_t *)"m"};
+    open.n_slot_bytes = 2;
+    open.slot_bytes = slots;
+    memory.bytes = e->memory.bytes;
+    control.open_namespace = &open;
+    send_control(e, in, &control, &e->memory.fd, 0);
+    control.open_namespace = NULL;
+    control.register_memory = &memory;
+    send_control(e, in, &control, &e->memory.fd, 1);
+}
+
+static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
+    static const uint8_t lengths[] = {1, 1, 1, 1, 1, 1, 1, 1};
+    static const uint32_t ids[] = {0, 1, 2, 3, 4, 5, 6, 7};
+    static const struct oc_kv_wire_piece pieces[] = {
+        {0, 0, 0, 100, 512}, {0, 0, 100, 50, 512}, {0, 0, 150, 150, 512}};
+    struct oc_kv_channel *ch = (void *)e->channel.base;
+    struct oc_span hashes = take_bytes(in, take_byte(in) % 9);
+    uint8_t shape = take_byte(in), slot = shape & 1;
+    struct oc_kv_request rq = {.header = {.op = op,
+                                          .controls = e->controls,
+                                          .lease = shape >> 6,
+                                          .first_slot = slot,
+                                          .piece_count = (shape >> 1 & 3u) % (4u - slot)},
+                               .pieces = pieces + slot,
+                               .block_ids = ids,
+                               .keys = {lengths, hashes.p, hashes.len}};
+
+    oc_kv_request_measure(&rq);
+    (void)oc_kv_channel_write(ch, e->head, &rq); /* the session is served without its doorbell */
+    (void)patch(in, ch->ring + e->head, rq.header.bytes);
+    (void)patch(in, e->channel.base, sizeof ch->head);
+    e->head += rq.header.bytes;
+}
+
+static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span in) {
+    Orbitkv__V1__Hello hello = ORBITKV__V1__HELLO__INIT;
+    Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
+
+    hello.version = OC_KV_CHANNEL_VERSION;
+    hello.instance = (ProtobufCBinaryData){1, (uint8_t *)"e"};
+    control.hello = &hello;
+    send_control(e, &in, &control, (int[]){e->channel.fd, e->doorbell}, 2);
+    send_opening(e, &in, 0);
+    for (int steps = 0; in.len > 0 && !s->closing && steps < 100; steps++) {
+        uint8_t op = take_byte(&in) % 10;
+
+        if (op == 0) {
+            send_opening(e, &in, take_byte(&in));
+        } else {
+            send_request(e, &in, op);
+        }
+        s->readable = true;
+        (void)oc_kv_session_serve(s); /* its effects are checked at the end */
+    }
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
+    static _Alignas(8) uint8_t buffer[OC_KV_REQUEST_MAX], pool[POOL_BYTES];
+    static struct oc_kv_piece pieces[ORBITKV_MAX_PIECES];
+    static struct oc_kv_cache cache = {.query_budget = {0, 2000}, .copier = {.pool = pool}};
+    static struct oc_kv_engines engines = {.cache = &cache,
+                                           .instance_budget_bytes = 2500,
+                                           .max_sessions = 1,
+                                           .buffer = buffer,
+                                           .pieces = pieces};
+    struct engine e = {.doorbell = eventfd(0, 0)};
+    int sockets[2];
+
+    if (engines.loop == NULL) {
+        oc_log_set_fd(-1);
+        OC_CHECK(oc_loop_new(&engines.loop, NULL) == 0);
+        OC_CHECK(oc_kv_manager_metrics_new(&cache, &cache.metrics) == 0);
+        oc_list_init(&engines.sessions);
+        oc_list_init(&engines.polled);
+    }
+    OC_CHECK(oc_kv_store_init(&cache.store, POOL_BYTES, 1) == 0);
+    OC_CHECK(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, sockets) == 0);
+    OC_CHECK(oc_shm_create(&e.channel, "channel", sizeof(struct oc_kv_channel), 0, NULL) == 0);
+    OC_CHECK(oc_shm_create(&e.memory, "memory", 4096, 0, NULL) == 0);
+    e.socket = sockets[0];
+    oc_kv_session_open(&engines, sockets[1]);
+    struct oc_kv_session *s = OC_CONTAINER(engines.sessions.next, struct oc_kv_session, link);
+    run_engine(s, &e, oc_span(data, size));
+    oc_kv_session_close(s, NULL);
+    OC_CHECK(s->budget.used == 0);
+    oc_kv_session_free(s);
+    OC_CHECK(cache.query_budget.used == 0 && cache.store.stats.referenced_bytes == 0);
+    oc_kv_store_done(&cache.store);
+    oc_shm_done(&e.channel);
+    oc_shm_done(&e.memory);
+    OC_CHECK(close(e.socket) == 0 && close(e.doorbell) == 0);
+    return 0;
+}

@@ -1,0 +1,224 @@
+/* The block store and its allocator, against a model that is built from the store's records. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/rng.h"
+#include "core/block/lease.h"
+
+#define KIB  UINT64_C(1024)
+#define KEYS 600u
+
+static struct oc_kv_namespace *open_namespace(struct oc_kv_store *s, uint8_t name, uint64_t bytes,
+                                              size_t slots) {
+    struct oc_kv_namespace *ns = NULL;
+
+    assert_int_equal(oc_kv_namespace_ref(s, &(struct oc_kv_digest){{name}},
+                                         (uint64_t[]){bytes, bytes}, slots, &ns, NULL),
+                     0);
+    return ns;
+}
+
+static struct oc_kv_block *find(struct oc_kv_store *s, struct oc_kv_namespace *ns, uint32_t key) {
+    return oc_kv_store_find(s, ns, oc_span(&key, sizeof key));
+}
+
+/* The sealed block without a reference, or NULL. */
+static struct oc_kv_block *put(struct oc_kv_store *s, struct oc_kv_namespace *ns, uint32_t key) {
+    struct oc_kv_block *b = oc_kv_block_new(s, ns, oc_span(&key, sizeof key));
+
+    if (b != NULL) {
+        b = oc_kv_block_seal(s, b);
+        oc_kv_block_unref(s, b);
+    }
+    return b;
+}
+
+struct model {
+    uint64_t last, sequences[KEYS]; /* 0: absent */
+};
+
+static void on_record(void *arg, const struct oc_kv_record *record) {
+    struct model *m = arg;
+    uint64_t *sequence = &m->sequences[oc_load32(record->hash.p)];
+
+    assert_int_equal(record->sequence, ++m->last);
+    assert_int_equal(*sequence == 0, record->present);
+    *sequence = record->present ? record->sequence : 0;
+}
+
+static void check_extents(const struct oc_kv_store *s) {
+    uint64_t end = 0, used = 0;
+
+    for (const struct oc_extent *e = &s->extents.start; e != NULL;
+         e = oc_extents_next(&s->extents, e)) {
+        assert_true(e->offset >= end);
+        end = e->offset + e->bytes;
+        used += e->bytes;
+    }
+    assert_true(end <= s->extents.capacity);
+    assert_int_equal(used, s->extents.used);
+}
+
+static void test_random_operations_match_the_records(void **state) {
+    struct oc_kv_block *pinned[8] = {0};
+    uint64_t pinned_sequences[8] = {0};
+    struct oc_kv_namespace *spaces[3];
+    struct model model = {0};
+    struct oc_kv_store s;
+    struct oc_rng rng;
+
+    (void)state;
+    oc_rng_init(&rng, 1);
+    assert_int_equal(oc_kv_store_init(&s, 512 * KIB, 1), 0);
+    s.on_record = on_record;
+    s.on_record_arg = &model;
+    for (uint8_t i = 0; i < 3; i++) {
+        spaces[i] = open_namespace(&s, i, (uint64_t[]){1, 1000, 9000}[i], 1);
+    }
+    for (int step = 0; step < 30000; step++) {
+        uint32_t key = (uint32_t)oc_rng_below(&rng, KEYS);
+        struct oc_kv_block *b = find(&s, spaces[key % 3], key);
+        uint64_t pin = oc_rng_below(&rng, 64);
+
+        assert_int_equal(b != NULL ? b->sequence : 0, model.sequences[key]);
+        if (b == NULL || pin == 63) {
+            assert_non_null(put(&s, spaces[key % 3], key));
+        } else if (pin < 8) {
+            oc_kv_block_ref(&s, b);
+            if (pinned[pin] != NULL) {
+                assert_int_equal(pinned[pin]->sequence, pinned_sequences[pin]); /* never evicted */
+                oc_kv_block_unref(&s, pinned[pin]);
+            }
+            pinned[pin] = b;
+            pinned_sequences[pin] = b->sequence;
+        } else {
+            oc_kv_block_hit(b);
+        }
+        check_extents(&s);
+    }
+    assert_true(s.stats.evictions > 1000);
+    for (size_t i = 0; i < 8; i++) {
+        oc_kv_block_unref(&s, pinned[i]);
+    }
+    oc_kv_store_clear(&s);
+    assert_int_equal(oc_extents_largest(&s.extents), 512 * KIB);
+    for (size_t i = 0; i < 3; i++) {
+        oc_kv_namespace_unref(&s, spaces[i]);
+    }
+    oc_kv_store_done(&s);
+}
+
+static void test_a_large_block_does_not_empty_a_fragmented_pool(void **state) {
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 1024 * KIB, 1), 0);
+    struct oc_kv_namespace *small = open_namespace(&s, 1, KIB, 1);
+    struct oc_kv_namespace *large = open_namespace(&s, 2, 16 * KIB, 1);
+    for (uint32_t key = 0; key < 1024; key++) {
+        struct oc_kv_block *b = put(&s, small, key);
+
+        if (key % 2 == 0) {
+            oc_kv_block_hit(b);
+        }
+    }
+    assert_non_null(put(&s, large, 0));
+    assert_in_range(s.stats.evictions, 16, 32); /* at most twice its size */
+    oc_kv_namespace_unref(&s, small);
+    oc_kv_namespace_unref(&s, large);
+    oc_kv_store_done(&s);
+}
+
+static void test_a_scan_survives_the_eviction_of_its_next_block(void **state) {
+    struct oc_kv_record record;
+    struct oc_kv_store s;
+    struct oc_kv_scan scan;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 4 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    for (uint32_t key = 0; key < 4; key++) {
+        put(&s, ns, key);
+    }
+    struct oc_kv_block *third = find(&s, ns, 2);
+    oc_kv_scan_begin(&s, &scan);
+    oc_kv_block_ref(&s, third);
+    oc_kv_store_clear(&s);
+    assert_true(oc_kv_scan_next(&s, &scan, &record));
+    assert_int_equal(oc_load32(record.hash.p), 2);
+    assert_false(oc_kv_scan_next(&s, &scan, &record));
+    oc_kv_scan_end(&scan);
+    oc_kv_block_unref(&s, third);
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
+static void test_partial_blocks_seal_or_expire(void **state) {
+    const struct oc_kv_keys keys = {(uint8_t[]){4}, (uint8_t[]){0, 0, 0, 0}, 1};
+    struct oc_kv_block *blocks[2];
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 8 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 2);
+    for (uint32_t key = 0; key < 2; key++) {
+        blocks[key] = oc_kv_block_new(&s, ns, oc_span(&key, sizeof key));
+        assert_true(oc_kv_block_share(&s, blocks[key], 100));
+        assert_true(oc_kv_block_claim(blocks[key], 1, 1));
+        assert_false(oc_kv_block_claim(blocks[key], 0, 2));
+        oc_kv_block_commit(&s, blocks[key], 1, 1, true);
+    }
+    assert_true(oc_kv_block_claim(blocks[0], 0, 1));
+    oc_kv_block_commit(&s, blocks[0], 0, 1, false);
+    assert_int_equal(oc_kv_store_prefix(&s, ns, keys, NULL), 0);
+    assert_true(oc_kv_block_claim(blocks[0], 0, 1));
+    oc_kv_block_commit(&s, blocks[0], 0, 1, true);
+    assert_int_equal(oc_kv_store_prefix(&s, ns, keys, NULL), 1);
+    oc_kv_block_unref(&s, blocks[0]);
+    oc_kv_block_unref(&s, blocks[1]);
+    oc_kv_store_expire(&s, 100);
+    assert_non_null(find(&s, ns, 1));
+    oc_kv_store_expire(&s, 101);
+    assert_null(find(&s, ns, 1));
+    assert_int_equal(s.extents.used, 2 * KIB);
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
+static void test_the_manager_budget_counts_a_shared_block_once(void **state) {
+    struct oc_kv_budget manager = {0, 2 * KIB}, instance = {0, 3 * KIB};
+    struct oc_kv_lease first = {.manager = &manager, .instance = &instance}, second = first;
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 8 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    assert_true(oc_kv_lease_add(&first, &s, put(&s, ns, 0)));
+    assert_true(oc_kv_lease_add(&first, &s, put(&s, ns, 1)));
+    assert_false(oc_kv_lease_add(&first, &s, put(&s, ns, 2)));
+    assert_true(oc_kv_lease_add(&second, &s, find(&s, ns, 0)));
+    assert_false(oc_kv_lease_add(&second, &s, find(&s, ns, 1)));
+    oc_kv_lease_release(&first, &s);
+    assert_int_equal(manager.used, KIB);
+    assert_int_equal(oc_kv_lease_room(&second, KIB), 1);
+    oc_kv_lease_release(&second, &s);
+    assert_int_equal(manager.used + instance.used, 0);
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_random_operations_match_the_records),
+        cmocka_unit_test(test_a_large_block_does_not_empty_a_fragmented_pool),
+        cmocka_unit_test(test_a_scan_survives_the_eviction_of_its_next_block),
+        cmocka_unit_test(test_partial_blocks_seal_or_expire),
+        cmocka_unit_test(test_the_manager_budget_counts_a_shared_block_once),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
