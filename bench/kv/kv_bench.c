@@ -188,7 +188,7 @@ static void bench_first_byte(const struct bench *b) {
     struct orbitkv_namespace *there = open_namespace(b->clients[0], 64);
     struct orbitkv_namespace *here = open_namespace(b->clients[1], 64);
     const uint8_t *data = bare_alloc((size_t)128 * 64);
-    double cold[ROUNDS_MAX], warm[ROUNDS_MAX];
+    double cold[ROUNDS_MAX] = {0}, warm[ROUNDS_MAX];
 
     for (size_t round = 0; round < b->rounds; round++) {
         struct orbitkv_keys unknown = new_keys(128), known = new_keys(128);

@@ -89,7 +89,8 @@ int oc_kv_client_link(struct orbitkv_client *c, uint64_t now_ns, struct oc_kv_li
 
         (void)snprintf(name, sizeof name, "pid-%ld", (long)getpid());
         int r = oc_kv_link_open(c->path, c->instance[0] != 0 ? c->instance : name, &c->link, err);
-        if (r != 0) {
+        if (c->link == NULL) {
+            OC_CHECK(r != 0);
             return r;
         }
         c->link->serial = ++c->last_serial;
