@@ -167,23 +167,52 @@ static int write_request(struct oc_kv_link *l, struct oc_kv_request *rq, uint32_
     return 0;
 }
 
-int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq) {
-    for (uint32_t i = 0; i < OC_KV_CELLS; i++) {
-        if (l->use[i] == OC_KV_CELL_AWAITED ||
-            (l->use[i] == OC_KV_CELL_ABANDONED &&
-             atomic_load(&l->channel->cells[i].tag) != l->tags[i])) {
-            continue;
-        }
-        rq->header.cell = i;
-        rq->header.tag = l->tags[i] + 1;
-        int r = write_request(l, rq, RESERVE_BYTES);
-        if (r == 0) {
-            l->use[i] = OC_KV_CELL_AWAITED;
-            l->tags[i]++;
-        }
-        return r;
+void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_answer *answer) {
+    const struct oc_kv_cell *cell = &l->channel->cells[answer->cell];
+
+    if (l->awaited[answer->cell] != answer) {
+        return;
     }
-    return OC_AGAIN;
+    l->awaited[answer->cell] = NULL;
+    if (oc_kv_link_answered(l, answer)) {
+        answer->code = cell->code;
+        answer->flags = cell->flags;
+        answer->blocks = cell->blocks;
+        memcpy(answer->text, cell->text, answer->code != 0 ? sizeof answer->text : 0);
+    }
+}
+
+/* If every cell is taken, it collects a result for its operation, which may not be polled soon. */
+static uint32_t free_cell(struct oc_kv_link *l) {
+    for (uint32_t n = 0; n < 2 * OC_KV_CELLS; n++) {
+        uint32_t i = n % OC_KV_CELLS;
+
+        if ((l->awaited[i] == NULL || n >= OC_KV_CELLS) &&
+            atomic_load(&l->channel->cells[i].tag) == l->tags[i]) {
+            if (l->awaited[i] != NULL) {
+                oc_kv_link_collect(l, l->awaited[i]);
+            }
+            return i;
+        }
+    }
+    return OC_KV_CELLS;
+}
+
+int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq,
+                       struct oc_kv_answer *answer) {
+    uint32_t cell = free_cell(l);
+
+    if (cell == OC_KV_CELLS) {
+        return OC_AGAIN;
+    }
+    answer->cell = rq->header.cell = cell;
+    answer->tag = rq->header.tag = l->tags[cell] + 1;
+    int r = write_request(l, rq, RESERVE_BYTES);
+    if (r == 0) {
+        l->awaited[cell] = answer;
+        l->tags[cell]++;
+    }
+    return r;
 }
 
 int oc_kv_link_notify(struct oc_kv_link *l, enum oc_kv_op op, uint32_t id, uint64_t lease) {

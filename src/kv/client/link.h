@@ -7,7 +7,14 @@
 #include "kv/channel/channel.h"
 #include "kv/channel/socket.h"
 
-enum oc_kv_cell_use { OC_KV_CELL_FREE, OC_KV_CELL_AWAITED, OC_KV_CELL_ABANDONED };
+/* A request that was sent. Its result is in its cell until it is collected. */
+struct oc_kv_answer {
+    uint32_t cell, tag;
+    int code;
+    uint32_t flags;
+    uint64_t blocks;
+    char text[sizeof((struct oc_kv_cell *)NULL)->text];
+};
 
 struct oc_kv_link {
     unsigned refs;
@@ -19,11 +26,11 @@ struct oc_kv_link {
     uint32_t controls;   /* messages sent */
     uint64_t checked_ns; /* when the manager last showed that it is connected */
     bool welcomed;
-    bool ended;             /* the manager has closed the socket, so its copies have stopped */
-    bool exposed;           /* it failed while the manager may still write to our memory */
-    struct oc_error failed; /* code 0 while it works */
-    uint8_t use[OC_KV_CELLS];
-    uint32_t tags[OC_KV_CELLS];
+    bool ended;                 /* the manager has closed the socket, so its copies have stopped */
+    bool exposed;               /* it failed while the manager may still write to our memory */
+    struct oc_error failed;     /* code 0 while it works */
+    uint32_t tags[OC_KV_CELLS]; /* of each cell's last request */
+    struct oc_kv_answer *awaited[OC_KV_CELLS]; /* NULL: collected or abandoned */
 };
 
 /* Connects and sends the greeting, without waiting for the answer. The link has one reference. */
@@ -40,9 +47,18 @@ void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why);
 
 /* These return 0, OC_AGAIN if there is no room now, or OC_E_UNAVAILABLE. */
 int oc_kv_link_control(struct oc_kv_link *l, const ProtobufCMessage *message, int fd_or_none);
-/* Takes a cell and writes its number and tag into the header. */
-int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq);
+/* `answer` must stay where it is until it has been collected or the link has failed. */
+int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq, struct oc_kv_answer *answer);
 /* A request that has no result. It may use room that the others leave free. */
 int oc_kv_link_notify(struct oc_kv_link *l, enum oc_kv_op op, uint32_t id, uint64_t lease);
+
+/* Needs no lock. */
+static inline bool oc_kv_link_answered(const struct oc_kv_link *l, const struct oc_kv_answer *a) {
+    uint32_t tag = atomic_load_explicit(&l->channel->cells[a->cell].tag, memory_order_acquire);
+
+    return tag - a->tag < INT32_MAX; /* a later request may have the cell by now */
+}
+/* Completes `answer` if it has been answered, and otherwise abandons it. */
+void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_answer *answer);
 
 #endif

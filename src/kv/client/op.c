@@ -182,7 +182,7 @@ static int submit(struct orbitkv_op *op, struct oc_kv_request *rq) {
 
     oc_kv_client_lock(c);
     if (op->link == c->link && !c->suspect && (r = announce(op)) == 0) {
-        r = oc_kv_link_request(op->link, rq);
+        r = oc_kv_link_request(op->link, rq, &op->parts[op->sent % OC_KV_PARTS].answer);
     }
     oc_kv_client_unlock(c);
     return r == 0 ? 0 : OC_AGAIN; /* the wait that follows finds out why */
@@ -221,8 +221,9 @@ static bool send_part(struct orbitkv_op *op) {
     if (submit(op, &rq) != 0) {
         return false;
     }
-    op->parts[op->sent++ % OC_KV_PARTS] =
-        (struct oc_kv_part){rq.header.cell, rq.header.tag, first, rq.keys.count};
+    struct oc_kv_part *part = &op->parts[op->sent++ % OC_KV_PARTS];
+    part->first = first;
+    part->count = rq.keys.count;
     op->unsent = rest;
     op->gathered = false;
     return true;
@@ -234,28 +235,30 @@ static bool has_unsent(const struct orbitkv_op *op) {
 
 /* ---- results ---- */
 
-static const struct oc_kv_part *oldest_part(const struct orbitkv_op *op) {
+static struct oc_kv_part *oldest_part(struct orbitkv_op *op) {
     return op->finished < op->sent ? &op->parts[op->finished % OC_KV_PARTS] : NULL;
 }
 
-static bool is_complete(const struct orbitkv_op *op, const struct oc_kv_part *part) {
-    return atomic_load_explicit(&op->link->channel->cells[part->cell].tag, memory_order_acquire) ==
-           part->tag;
-}
+static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t now_ns) {
+    const struct oc_kv_answer *answer = &part->answer;
 
-static void take_result(struct orbitkv_op *op, const struct oc_kv_part *part, uint64_t now_ns) {
-    const struct oc_kv_cell *cell = &op->link->channel->cells[part->cell];
-    size_t blocks = least(cell->blocks, part->count);
+    oc_kv_client_lock(op->ns->client);
+    oc_kv_link_collect(op->link, &part->answer);
+    if (now_ns > op->link->checked_ns) {
+        op->link->checked_ns = now_ns;
+    }
+    oc_kv_client_unlock(op->ns->client);
+    size_t blocks = least(answer->blocks, part->count);
 
     if (!op->stopped) {
         if (op->kind == OC_KV_OP_RESTORE && is_staged(op)) {
             stage(op, op->finished, part->first, blocks);
         }
         op->blocks += blocks;
-        op->limited = (cell->flags & OC_KV_LIMITED) != 0;
-        if (cell->code != 0) {
+        op->limited = (answer->flags & OC_KV_LIMITED) != 0;
+        if (answer->code != 0) {
             op->stopped = true;
-            (void)oc_error_set(&op->error, cell->code, "%.231s", cell->text);
+            (void)oc_error_set(&op->error, answer->code, "%.231s", answer->text);
         } else if (blocks < part->count && op->probing) {
             op->probing = false;
             op->unsent = op->keys;
@@ -264,12 +267,6 @@ static void take_result(struct orbitkv_op *op, const struct oc_kv_part *part, ui
             op->stopped = true;
         }
     }
-    oc_kv_client_lock(op->ns->client);
-    op->link->use[part->cell] = OC_KV_CELL_FREE;
-    if (now_ns > op->link->checked_ns) {
-        op->link->checked_ns = now_ns;
-    }
-    oc_kv_client_unlock(op->ns->client);
     op->finished++;
     op->heard_ns = 0;
 }
@@ -377,7 +374,7 @@ static void end(struct orbitkv_op *op) {
 }
 
 static void spin(const struct orbitkv_op *op, const struct oc_kv_part *part, uint64_t until_ns) {
-    for (unsigned i = 1; !is_complete(op, part); i++) {
+    for (unsigned i = 1; !oc_kv_link_answered(op->link, &part->answer); i++) {
         if (i % 32 == 0 && oc_mono_ns() >= until_ns) {
             return;
         }
@@ -390,7 +387,7 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
         while (has_unsent(op) && op->sent - op->finished < (op->probing ? 1 : op->depth) &&
                send_part(op)) {
         }
-        const struct oc_kv_part *part = oldest_part(op);
+        struct oc_kv_part *part = oldest_part(op);
         uint64_t now_ns = oc_mono_ns();
 
         struct oc_kv_channel *ch = op->link->channel;
@@ -398,14 +395,14 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
             !oc_kv_shares_cpu(&ch->engine_cpu, &ch->manager_cpu)) {
             spin(op, part, least(until_ns, now_ns + OC_KV_SPIN_NS));
         }
-        if (part != NULL && is_complete(op, part)) {
+        if (part != NULL && oc_kv_link_answered(op->link, &part->answer)) {
             take_result(op, part, now_ns);
         } else if ((part == NULL && !has_unsent(op)) || !manager_lives(op, now_ns)) {
             end(op);
         } else if (now_ns >= until_ns) {
             break;
         } else if (part != NULL) {
-            oc_kv_cell_sleep(&op->link->channel->cells[part->cell], part->tag,
+            oc_kv_cell_sleep(&op->link->channel->cells[part->answer.cell], part->answer.tag,
                              least(until_ns - now_ns, CHECK_NS));
         } else {
             (void)poll(NULL, 0, 1); /* there is no room to send; a signal may shorten the pause */
@@ -423,7 +420,7 @@ void oc_kv_op_done(struct orbitkv_op *op) {
     }
     oc_kv_client_lock(c);
     if (op->finished < op->sent) {
-        op->link->use[oldest_part(op)->cell] = OC_KV_CELL_ABANDONED;
+        oc_kv_link_collect(op->link, &oldest_part(op)->answer);
     }
     if (op->kind == OC_KV_OP_QUERY && op->sent > 0 && (op->blocks > 0 || !op->ended)) {
         oc_kv_client_notify(c, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);

@@ -11,7 +11,7 @@
 #define OC_KV_PART_KEYS 1024u
 
 struct oc_kv_part {
-    uint32_t cell, tag;
+    struct oc_kv_answer answer;
     size_t first, count; /* blocks */
 };
 

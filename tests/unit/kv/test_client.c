@@ -1,0 +1,176 @@
+/* liborbitkv against a manager in this process, so that the sanitizers see both ends. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "kv/manager/manager.h"
+#include "orbitkv.h"
+
+#define BLOCK_BYTES ((size_t)100000)
+#define BLOCKS      ((size_t)8)
+#define THREADS     4u
+
+static struct oc_kv_manager manager;
+static struct orbitkv_client *client;
+static struct orbitkv_namespace *ns;
+static char path[100];
+
+static void start_manager(void) {
+    const struct oc_kv_manager_config cfg = {.pool = {.bytes = 6 << 20},
+                                             .query_budget_bytes = 2 << 20,
+                                             .instance_budget_bytes = UINT64_MAX,
+                                             .socket_path = path,
+                                             .http_addr = "127.0.0.1:0"};
+    struct oc_error err;
+
+    manager = (struct oc_kv_manager){0};
+    assert_int_equal(oc_kv_manager_start(&manager, &cfg, &err), 0);
+}
+
+static int set_up(void **state) {
+    const struct orbitkv_config config = {.socket_path = path, .timeout_ms = 60000};
+    const char *folder = getenv("TMPDIR");
+
+    (void)state;
+    (void)snprintf(path, sizeof path, "%s/kv-%d.sock", folder != NULL ? folder : "/tmp", getpid());
+    start_manager();
+    assert_int_equal(orbitkv_connect(&config, &client, NULL), 0);
+    return orbitkv_namespace_open(client, "m", 1, (uint64_t[]){BLOCK_BYTES}, 1, &ns, NULL);
+}
+
+/* Stopping checks that no block is still referenced. */
+static int tear_down(void **state) {
+    (void)state;
+    orbitkv_close(client);
+    return oc_kv_manager_stop(&manager) ? 0 : -1;
+}
+
+struct worker {
+    pthread_t thread;
+    uint8_t *buffer;
+    unsigned number;
+    size_t restored, wrong;
+};
+
+static _Atomic bool stopping;
+static _Atomic size_t rounds;
+
+/* Each block is filled with its one-byte hash. Failed calls are misses. */
+static void *work(void *arg) {
+    struct worker *w = arg;
+    uint8_t hashes[BLOCKS], expected[BLOCK_BYTES];
+    const struct orbitkv_keys keys = {hashes, BLOCKS, 1, NULL};
+
+    for (unsigned round = w->number; !atomic_load(&stopping); round++) {
+        size_t n = 0;
+
+        for (size_t i = 0; i < BLOCKS; i++) {
+            hashes[i] = (uint8_t)(round * 5 % 9 * BLOCKS + i);
+        }
+        (void)orbitkv_restore(ns, &keys, w->buffer, &n, NULL);
+        for (size_t i = 0; i < BLOCKS; i++) {
+            memset(expected, hashes[i], BLOCK_BYTES);
+            w->wrong += i < n && memcmp(w->buffer + i * BLOCK_BYTES, expected, BLOCK_BYTES) != 0;
+            memset(w->buffer + i * BLOCK_BYTES, hashes[i], BLOCK_BYTES);
+        }
+        w->restored += n;
+        (void)orbitkv_save(ns, &keys, w->buffer, &n, NULL);
+        atomic_fetch_add(&rounds, n > 0);
+    }
+    return NULL;
+}
+
+static void test_threads_share_a_client_while_the_manager_restarts(void **state) {
+    struct worker workers[THREADS] = {0};
+    size_t restored = 0;
+
+    (void)state;
+    for (unsigned i = 0; i < THREADS; i++) {
+        void *buffer = i % 2 == 0 ? malloc(BLOCKS * BLOCK_BYTES) : NULL;
+
+        assert_true(buffer != NULL ||
+                    orbitkv_memory_alloc(client, BLOCKS * BLOCK_BYTES, &buffer, NULL) == 0);
+        workers[i] = (struct worker){.buffer = buffer, .number = i};
+        assert_int_equal(pthread_create(&workers[i].thread, NULL, work, &workers[i]), 0);
+    }
+    for (int life = 0; life < 4; life++) {
+        uint64_t deadline_ns = oc_mono_ns() + 120 * OC_NS_PER_S;
+
+        for (atomic_store(&rounds, 0); atomic_load(&rounds) < 40; usleep(1000)) {
+            assert_true(oc_mono_ns() < deadline_ns);
+        }
+        assert_true(oc_kv_manager_stop(&manager));
+        start_manager();
+    }
+    atomic_store(&stopping, true);
+    for (unsigned i = 0; i < THREADS; i++) {
+        assert_int_equal(pthread_join(workers[i].thread, NULL), 0);
+        assert_int_equal(workers[i].wrong, 0);
+        restored += workers[i].restored;
+        free(i % 2 == 0 ? workers[i].buffer : NULL);
+    }
+    assert_true(restored > 0);
+}
+
+static void test_more_operations_than_result_cells(void **state) {
+    static struct orbitkv_op *ops[3 * OC_KV_CELLS];
+    static uint8_t data[BLOCK_BYTES];
+    const struct orbitkv_keys keys = {"h", 1, 1, NULL};
+    size_t n = 0;
+
+    (void)state;
+    assert_int_equal(orbitkv_save(ns, &keys, data, &n, NULL), 0);
+    for (size_t i = 0; i < OC_ARRAY_LEN(ops); i++) {
+        assert_int_equal(orbitkv_query_start(ns, &keys, &ops[i], NULL), 0);
+    }
+    /* Nobody has collected the earlier results, and the later operations must not wait for that. */
+    assert_int_equal(orbitkv_lookup(ns, &keys, &n, NULL), 0);
+    for (size_t i = OC_ARRAY_LEN(ops); i-- > 0;) {
+        n = 1;
+        if (i % 3 != 0) {
+            assert_int_equal(orbitkv_op_wait(ops[i], -1, &n, NULL), 0);
+        }
+        assert_int_equal(n, 1);
+        orbitkv_op_free(ops[i]);
+    }
+}
+
+static void test_bad_arguments_name_their_cause(void **state) {
+    static uint8_t data[BLOCK_BYTES];
+    const struct orbitkv_piece piece = {data, BLOCK_BYTES - 1, BLOCK_BYTES};
+    struct orbitkv_error err;
+    struct orbitkv_op *op;
+    size_t n = 1;
+
+    (void)state;
+    assert_int_equal(orbitkv_lookup(ns, &(struct orbitkv_keys){data, 1, 256, NULL}, &n, &err),
+                     ORBITKV_INVALID_ARGUMENT);
+    assert_string_equal(err.message, "hash 0 must have 1 to 255 bytes");
+    assert_int_equal(n, 0);
+    assert_int_equal(orbitkv_save_start(ns, &(struct orbitkv_keys){data, 1, 1, NULL},
+                                        &(struct orbitkv_layout){&piece, 1, 0}, (uint32_t[]){0},
+                                        &op, &err),
+                     ORBITKV_INVALID_ARGUMENT);
+    assert_string_equal(err.message, "the pieces do not fill slot 0");
+    assert_int_equal(
+        orbitkv_query_start(ns, &(struct orbitkv_keys){data, 16385, 1, NULL}, &op, &err),
+        ORBITKV_INVALID_ARGUMENT);
+}
+
+#define TEST(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        TEST(test_threads_share_a_client_while_the_manager_restarts),
+        TEST(test_more_operations_than_result_cells),
+        TEST(test_bad_arguments_name_their_cause),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
