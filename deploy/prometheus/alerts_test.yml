@@ -15,8 +15,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: ocache, instance: a}
             exp_annotations:
-              summary: "a does not answer"
-              description: "No metrics for two minutes. The process is gone, or its HTTP port cannot be reached."
+              summary: "a is down"
+              description: "No metrics for two minutes. The process has exited, or its HTTP port is unreachable."
 
   - name: loading that does not end, and one that does
     interval: 1m

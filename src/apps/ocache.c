@@ -66,7 +66,7 @@ static void log_cluster(void *user, const struct ocache_cluster_event *e) {
 
 static void on_leave(void *user) {
     (void)user;
-    oc_log(OC_LOG_INFO, "asked to leave the cluster");
+    oc_log(OC_LOG_INFO, "received a request to leave the cluster");
     (void)kill(getpid(), SIGNAL_LEAVE); /* to ourselves: allowed */
 }
 
@@ -85,10 +85,11 @@ static void warn_ignored(const struct oc_opts *o) {
     size_t at = 0;
 
     for (size_t i = 0; oc_opts_next_stray(o, environ, &i, &stray);) {
-        oc_log(OC_LOG_WARN, "a variable is no option", OC_F_STR("reason", stray.msg));
+        oc_log(OC_LOG_WARN, "unknown environment variable", OC_F_STR("reason", stray.msg));
     }
     while ((opt = oc_opts_next_ignored(o, &at)) != NULL) {
-        oc_log(OC_LOG_WARN, "flag has no effect here", OC_F_STR("flag", opt->name));
+        oc_log(OC_LOG_WARN, "flag is accepted for compatibility and has no effect",
+               OC_F_STR("flag", opt->name));
     }
 }
 
@@ -98,11 +99,11 @@ static void warn_ignored(const struct oc_opts *o) {
 /* What a person who looks for the data, or for why an option has its value, has to know. */
 static void note_config(const struct oc_opts *o, const struct ocache_app_options *app) {
     if (!oc_opts_is_set(o, "disk") && strcmp(app->disk, OCACHE_DISK_DEFAULT) != 0) {
-        oc_log(OC_LOG_INFO, "other programs use the default data directory, so a directory in it",
+        oc_log(OC_LOG_INFO, "other programs use the default data directory; using a subdirectory",
                OC_F_STR("disk", app->disk));
     }
     if (app->config[0] != 0) {
-        oc_log(OC_LOG_INFO, "options come from a file", OC_F_STR("config", app->config));
+        oc_log(OC_LOG_INFO, "loaded the configuration file", OC_F_STR("config", app->config));
     }
     if (app->max_disk_usage > 0 && app->max_disk_usage < CAP_MIN_BYTES) {
         oc_log(OC_LOG_WARN, "-max-disk-usage is less than 8MiB: most writes will be refused",
@@ -208,7 +209,7 @@ static void reload(struct ocache_local_node *node) {
     if (ocache_node_reload(node, &err) == 0) {
         oc_log(OC_LOG_INFO, "reloaded certificates and tokens");
     } else {
-        oc_log(OC_LOG_ERROR, "cannot reload; what was read before stays in force",
+        oc_log(OC_LOG_ERROR, "cannot reload; keeping the previous certificates and tokens",
                OC_F_STR("reason", err.message));
     }
 }
@@ -284,7 +285,7 @@ int main(int argc, char **argv) {
     }
     oc_accept_second_signal(&set);
     if (ocache_node_stop(node, (uint64_t)app.drain_timeout_ns / OC_NS_PER_MS) != 0) {
-        oc_log(OC_LOG_WARN, "something would not end in time; leaving without it");
+        oc_log(OC_LOG_WARN, "shutdown timed out; exiting anyway");
         _exit(code);
     }
     oc_log(OC_LOG_INFO, "stopped");

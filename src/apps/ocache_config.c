@@ -28,10 +28,13 @@ static const struct oc_opt opts[] = {OCACHE_OPTIONS(ROW)};
 static const struct oc_opt_table table = {
     .program = "ocache",
     .usage = "[flags]",
-    .about =
-        "A node of an object cache: values of any size under string keys, kept on disk, served "
-        "over gRPC and HTTP. Options come from flags, from the environment, from the file that "
-        "-config names, in this order, else they have their defaults.",
+    .about = "Run a node of the OCache object cache. It stores values of any size under string "
+             "keys, on disk and in memory, and serves them over gRPC and HTTP. Flags override "
+             "environment variables, which override the -config file. A SIZE is written as 4096, "
+             "64MiB or 30gb (powers of 1024), a DURATION as 500ms, 10s or 1h30m.",
+    .examples = "ocache -disk /srv/cache -max-disk-usage 200GiB -memory 8GiB\n"
+                "ocache -tls-cert node.pem -tls-key node.key -auth-token-file tokens\n"
+                "ocache -cluster-enabled -node-id node1 -seeds node2:7000,node3:7000\n",
     .env_prefix = "OCACHE_",
     .opts = opts,
     .count = OC_ARRAY_LEN(opts),
@@ -86,7 +89,7 @@ static int bad_usage(const struct oc_opts *o, const char *message) {
     fprintf(stderr, "ocache: %s\n", message);
     oc_buf_init(&text, TEXT_BYTES);
     (void)print(stderr, oc_opts_usage(o, &text), &text); /* the message is what counts */
-    fprintf(stderr, "'ocache -h' explains them.\n");
+    fprintf(stderr, "Run 'ocache -h' for details.\n");
     return BAD_USAGE;
 }
 
@@ -268,7 +271,7 @@ int ocache_config_load(struct oc_opts *o, struct ocache_app_options *app, int ar
         for (size_t at = 0; oc_opts_next_stray(o, envp, &at, &err);) {
             fprintf(stderr, "ocache: %s\n", err.msg);
         }
-        printf("ocache: the configuration can be read\n");
+        printf("ocache: the configuration is valid\n");
         return fflush(stdout) == 0 ? 0 : 1;
     }
     return -1;

@@ -1,6 +1,6 @@
 /* The options of `ocache`: one table gives the struct, the parser, the help, the environment
- * variables (OCACHE_ and the name in capitals) and the dump. docs/configuration.md explains them at
- * length. */
+ * variables (OCACHE_ and the name in capitals) and the dump. docs/object/options.md explains them
+ * at length. */
 #ifndef OC_APPS_OCACHE_OPTIONS_H
 #define OC_APPS_OCACHE_OPTIONS_H
 
@@ -10,135 +10,170 @@
 
 #define OCACHE_OPTIONS(X)                                                                          \
     X(STRING, disk, "disk", OCACHE_DISK_DEFAULT,                                                   \
-      "data directory; made if it is missing; the default becomes /var/cache/ocache where other "  \
-      "programs use /var/cache",                                                                   \
-      .hint = OC_OPT_HINT_DIR)                                                                     \
-    X(STRING, listen_addr, "listen-addr", ":9000", "host:port for gRPC; port 0 takes a free one")  \
-    X(STRING, listen_http, "listen-http", ":9001",                                                 \
-      "host:port for HTTP: values, health, metrics, the page /ui")                                 \
-    X(INT64, ttl_s, "ttl", "0", "default time to live in seconds; 0: values never expire",         \
-      .min = 0, .max = INT32_MAX)                                                                  \
-    X(ENUM, sync, "sync", "none",                                                                  \
-      "when writes are made durable: none (by the kernel, in its own time), interval, or always "  \
-      "(before they are acknowledged); a killed process loses nothing in any mode",                \
-      .words = "none|interval|always")                                                             \
-    X(DURATION, sync_interval_ns, "sync-interval", "1s", "how often -sync interval syncs",         \
-      .min = 1000000, .max = 3600000000000)                                                        \
+      "Data directory, created if missing. If other programs use /var/cache, the default is "      \
+      "/var/cache/ocache.",                                                                        \
+      .hint = OC_OPT_HINT_DIR, .group = "Storage")                                                 \
     X(SIZE, max_disk_usage, "max-disk-usage", "0",                                                 \
-      "bound on the bytes on disk, garbage included; 0: the volume's free space less a reserve")   \
-    X(SIZE, segment_size, "segment-size", "0",                                                     \
-      "bytes of a log segment; 0: chosen by -max-disk-usage")                                      \
+      "Disk space limit, including garbage. Values are evicted to stay below it. 0 means the "     \
+      "volume's free space minus a reserve.")                                                      \
     X(ENUM, eviction_policy, "eviction-policy", "lru",                                             \
-      "which values go when the bound on disk is reached: lru (least recently used), fifo "        \
-      "(oldest "                                                                                   \
-      "written) or s3fifo",                                                                        \
+      "Which values to evict when the disk limit is reached: lru (least recently used), fifo "     \
+      "(oldest write) or s3fifo (scan-resistant).",                                                \
       .words = "lru|fifo|s3fifo")                                                                  \
+    X(INT64, ttl_s, "ttl", "0",                                                                    \
+      "Time to live for puts that do not set one. 0 means that they never expire.", .min = 0,      \
+      .max = INT32_MAX, .arg = "SECONDS")                                                          \
+    X(ENUM, sync, "sync", "none",                                                                  \
+      "When to fsync writes: none (left to the kernel), interval, or always (before the "          \
+      "acknowledgement). This matters for power loss only; a process crash loses nothing in any "  \
+      "mode.",                                                                                     \
+      .words = "none|interval|always")                                                             \
+    X(DURATION, sync_interval_ns, "sync-interval", "1s",                                           \
+      "Time between fsyncs with -sync interval.", .min = 1000000, .max = 3600000000000)            \
+    X(SIZE, segment_size, "segment-size", "0",                                                     \
+      "Size of a log segment. 0 means 1/256 of -max-disk-usage, between 1MiB and 64MiB.")          \
     X(SIZE, compaction_bytes_per_second, "compaction-bytes-per-second", "16777216",                \
-      "bytes that compaction reads in the background; 0: no limit")                                \
+      "Read rate limit for background compaction. 0 means no limit. The limit does not apply "     \
+      "when space is low.")                                                                        \
     X(DOUBLE, fragmentation_threshold, "fragmentation-threshold", "0.5",                           \
-      "garbage of a segment, as a part of 1, at which it is compacted in the background",          \
-      .dmin = 0.05, .dmax = 1)                                                                     \
+      "Fraction of garbage (0.05 to 1) at which a segment is compacted in the background.",        \
+      .dmin = 0.05, .dmax = 1, .arg = "FRACTION")                                                  \
     X(BOOL, disable_recompaction, "disable-recompaction", "false",                                 \
-      "compact only when space is short")                                                          \
+      "Disable background compaction; compact only when space is low.")                            \
     X(SIZE, memory, "memory", "auto",                                                              \
-      "bound on values held in memory; 0: none are, auto: a quarter of what the cgroup or the "    \
-      "machine has",                                                                               \
-      .words = "auto")                                                                             \
+      "Memory for caching values of up to 1MiB: 0 (disabled), at least 32MiB, or auto (a quarter " \
+      "of the cgroup's or machine's memory).",                                                     \
+      .words = "auto", .group = "Memory and threads")                                              \
     X(SIZE, buffer_memory, "buffer-memory", "256MiB",                                              \
-      "bound on buffers for values on their way in and out")                                       \
-    X(UINT64, workers, "workers", "0",                                                             \
-      "event loops; 0: as many as CPUs may be used (cgroup quota, affinity)", .max = 64)           \
-    X(UINT64, max_connections, "max-connections", "16384",                                         \
-      "open connections per port; more are closed at once", .min = 1, .max = 1000000)              \
-    X(UINT64, max_streams, "max-streams", "1024", "concurrent calls per connection", .min = 1,     \
-      .max = 1000000)                                                                              \
+      "Memory limit for the buffers of uploads and downloads in progress.")                        \
     X(SIZE, receive_memory, "receive-memory", "256MiB",                                            \
-      "bound on request bytes that are not processed yet, of all connections", .min = 1048576)     \
-    X(SIZE, max_header_bytes, "max-header-bytes", "32KiB", "header fields of one request",         \
-      .min = 1024, .max = 1048576)                                                                 \
+      "Memory limit for received but unprocessed request bytes, over all connections.",            \
+      .min = 1048576)                                                                              \
+    X(UINT64, workers, "workers", "0",                                                             \
+      "Number of event loop threads. 0 means one per available CPU, by affinity and cgroup "       \
+      "quota.",                                                                                    \
+      .max = 64)                                                                                   \
+    X(STRING, listen_addr, "listen-addr", ":9000",                                                 \
+      "Address for gRPC. An empty host means all addresses; port 0 picks a free port.",            \
+      .arg = "HOST:PORT", .group = "Network")                                                      \
+    X(STRING, listen_http, "listen-http", ":9001",                                                 \
+      "Address for the HTTP API, health checks, metrics and /ui.", .arg = "HOST:PORT")             \
+    X(UINT64, max_connections, "max-connections", "16384",                                         \
+      "Maximum open connections per port. Further connections are closed.", .min = 1,              \
+      .max = 1000000)                                                                              \
+    X(UINT64, max_streams, "max-streams", "1024", "Maximum concurrent requests per connection.",   \
+      .min = 1, .max = 1000000)                                                                    \
+    X(SIZE, max_header_bytes, "max-header-bytes", "32KiB",                                         \
+      "Maximum size of the headers of one request.", .min = 1024, .max = 1048576)                  \
+    X(UINT64, reset_burst, "reset-burst", "1000",                                                  \
+      "Number of HTTP/2 streams that a client may reset in a burst before its connection is "      \
+      "closed.",                                                                                   \
+      .min = 1, .max = 1000000)                                                                    \
+    X(UINT64, reset_rate, "reset-rate", "33",                                                      \
+      "Sustained HTTP/2 stream resets per second allowed on one connection.", .min = 1,            \
+      .max = 1000000)                                                                              \
     X(DURATION, handshake_timeout_ns, "handshake-timeout", "10s",                                  \
-      "how long a peer may take over the first bytes, and over the head of any request",           \
-      .min = 1000000, .max = 3600000000000)                                                        \
+      "Time allowed for the TLS or HTTP/2 handshake, and for the headers of each request.",        \
+      .min = 1000000, .max = 3600000000000, .group = "Timeouts")                                   \
     X(DURATION, stall_timeout_ns, "stall-timeout", "1m",                                           \
-      "how long a request, or the reading of a response, may make no progress", .min = 1000000,    \
+      "Abort a request or response that transfers less than 16KiB in this time.", .min = 1000000,  \
       .max = 3600000000000)                                                                        \
     X(DURATION, keepalive_interval_ns, "keepalive-interval", "1m",                                 \
-      "a peer that has been silent for so long is pinged", .min = 1000000, .max = 3600000000000)   \
+      "Send an HTTP/2 ping on a connection that has been silent for this long.", .min = 1000000,   \
+      .max = 3600000000000)                                                                        \
     X(DURATION, keepalive_timeout_ns, "keepalive-timeout", "20s",                                  \
-      "how long it may take to answer", .min = 1000000, .max = 3600000000000)                      \
+      "Close a connection that does not answer a keepalive ping in this time.", .min = 1000000,    \
+      .max = 3600000000000)                                                                        \
     X(DURATION, idle_timeout_ns, "idle-timeout", "0s",                                             \
-      "close connections that have had no call for so long; 0: never", .max = 86400000000000)      \
-    X(UINT64, reset_burst, "reset-burst", "1000",                                                  \
-      "streams that a connection may reset at once before it is closed", .min = 1, .max = 1000000) \
-    X(UINT64, reset_rate, "reset-rate", "33", "and streams per second that it may reset for good", \
-      .min = 1, .max = 1000000)                                                                    \
+      "Close a connection that has had no request for this long. 0 means never for HTTP/2, and "   \
+      "-stall-timeout for HTTP/1.1.",                                                              \
+      .max = 86400000000000)                                                                       \
     X(DURATION, drain_timeout_ns, "drain-timeout", "10s",                                          \
-      "how long calls in progress may take to end at shutdown", .max = 3600000000000)              \
-    X(STRING, tls_cert, "tls-cert", "", "PEM certificate with its chain: TLS 1.3 on both ports",   \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, tls_key, "tls-key", "", "PEM key of -tls-cert", .hint = OC_OPT_HINT_FILE)            \
+      "Time that requests in progress get to finish at shutdown.", .max = 3600000000000)           \
+    X(STRING, tls_cert, "tls-cert", "",                                                            \
+      "PEM certificate chain. Enables TLS 1.3 on the gRPC and HTTP ports.",                        \
+      .hint = OC_OPT_HINT_FILE, .group = "TLS and authentication")                                 \
+    X(STRING, tls_key, "tls-key", "", "PEM private key for -tls-cert.", .hint = OC_OPT_HINT_FILE)  \
     X(STRING, tls_client_ca, "tls-client-ca", "",                                                  \
-      "PEM authorities: clients need a certificate signed by one of them",                         \
+      "PEM CA certificates. Requires clients to present a certificate signed by one of them "      \
+      "(mutual TLS).",                                                                             \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, auth_token_file, "auth-token-file", "",                                              \
-      "file of bearer tokens, one a line: requests need one of them", .hint = OC_OPT_HINT_FILE)    \
+      "File of bearer tokens, one per line. Requires a token on all requests except health "       \
+      "checks.",                                                                                   \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
     X(BOOL, cluster_enabled, "cluster-enabled", "false",                                           \
-      "take part in a cluster: nodes find each other and share the keys")                          \
+      "Join a cluster. The other cluster and gossip flags need this one.", .group = "Cluster")     \
     X(STRING, node_id, "node-id", "",                                                              \
-      "name of this node in the cluster, unique, the same after every restart")                    \
-    X(STRING, cluster_addr, "cluster-addr", ":7000",                                               \
-      "host:port for the gossip between nodes (TCP)")                                              \
+      "Name of this node, required in a cluster. It must be unique and stay the same across "      \
+      "restarts.",                                                                                 \
+      .arg = "NAME")                                                                               \
     X(STRING, seeds, "seeds", "",                                                                  \
-      "gossip addresses of other nodes, host:port with commas between; names may mean many, and "  \
-      "_service._tcp.name is looked up for SRV records")                                           \
+      "Gossip addresses of other nodes. A name may resolve to several addresses; "                 \
+      "_service._tcp.name is looked up as SRV records.",                                           \
+      .arg = "HOST:PORT,...")                                                                      \
+    X(STRING, cluster_addr, "cluster-addr", ":7000", "Address for gossip between nodes.",          \
+      .arg = "HOST:PORT")                                                                          \
     X(STRING, advertise_addr, "advertise-addr", "",                                                \
-      "host:port at which nodes and clients reach -listen-addr; empty: found out")                 \
+      "Address at which other nodes and clients reach the gRPC port. Detected if empty.",          \
+      .arg = "HOST:PORT")                                                                          \
     X(DURATION, heartbeat_interval_ns, "heartbeat-interval", "1s",                                 \
-      "how often a node says that it lives; less than 1s is 1s", .min = 1000000,                   \
+      "Time between heartbeats. Values below 1s count as 1s.", .min = 1000000,                     \
       .max = 3600000000000)                                                                        \
     X(DURATION, heartbeat_timeout_ns, "heartbeat-timeout", "1m",                                   \
-      "nodes silent for longer get no requests", .min = 1000000000, .max = 86400000000000)         \
-    X(UINT64, tokens, "tokens", "512", "places of this node in the ring", .min = 1, .max = 4096)   \
+      "Reassign a node's keys after this long without a heartbeat. At least twice "                \
+      "-heartbeat-interval.",                                                                      \
+      .min = 1000000000, .max = 86400000000000)                                                    \
+    X(UINT64, tokens, "tokens", "512",                                                             \
+      "Number of virtual nodes (ring tokens). More spread the keys more evenly.", .min = 1,        \
+      .max = 4096)                                                                                 \
     X(UINT64, replication_factor, "replication-factor", "1",                                       \
-      "nodes that keep a value; there is no replication, so only 1 is taken", .min = 1, .max = 8)  \
-    X(BOOL, epoch_compat, "epoch-compat", "false",                                                 \
-      "compute the ring's epoch as other implementations do, for clusters with nodes of both")     \
+      "Number of copies of each value. Only 1 is supported.", .min = 1, .max = 8)                  \
     X(ENUM, rejoin, "rejoin", "keep",                                                              \
-      "what a node does with values from before an absence in which others owned its ranges: "     \
-      "keep (serve and count them) or drop (answer them as misses)",                               \
+      "What to do with old values when this node rejoins after others served its keys: keep "      \
+      "(serve them, though they may be stale) or drop (treat them as misses).",                    \
       .words = "keep|drop")                                                                        \
+    X(BOOL, epoch_compat, "epoch-compat", "false",                                                 \
+      "Compute the ring epoch as OCache in Go does. Use it while the cluster has Go nodes.")       \
     X(ENUM, gossip_transport, "gossip-transport", "tcp",                                           \
-      "how gossip travels: tcp (as dskit has it) or udp (datagrams and TCP, as memberlist has "    \
-      "it); "                                                                                      \
-      "the same on all nodes",                                                                     \
-      .words = "tcp|udp")                                                                          \
+      "Gossip over tcp (compatible with OCache in Go) or over udp and TCP (as plain memberlist). " \
+      "Must be the same on all nodes.",                                                            \
+      .words = "tcp|udp", .group = "Gossip")                                                       \
     X(STRING, gossip_label, "gossip-label", "",                                                    \
-      "name of the cluster in its gossip: what has another name, or none, is dropped")             \
+      "Cluster name. Gossip with a different label, or none, is dropped.", .arg = "NAME")          \
     X(STRING, gossip_keys, "gossip-keys", "",                                                      \
-      "file of base64 keys, one a line, that only its owner can read: gossip is sealed with the "  \
-      "first and opened with any",                                                                 \
+      "File of base64 AES keys, one per line, mode 0600. The first key encrypts gossip; any of "   \
+      "them decrypts.",                                                                            \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(BOOL, gossip_tls, "gossip-tls", "false",                                                     \
-      "gossip over TCP in mutual TLS, with -tls-cert, -tls-key and -tls-client-ca")                \
+      "Use mutual TLS for gossip, with -tls-cert, -tls-key and -tls-client-ca. Needs the tcp "     \
+      "transport.")                                                                                \
     X(STRING, gossip_tls_server_name, "gossip-tls-server-name", "",                                \
-      "name that the certificates of other nodes are for; empty: their gossip addresses")          \
-    X(ENUM, log_format, "log-format", "text", "how log lines are written, on stderr",              \
-      .words = "text|json")                                                                        \
-    X(BOOL, verbose, "v", "false", "log at debug level")                                           \
-    X(BOOL, request_logging, "request-logging", "false", "log every call")                         \
-    X(STRING, ports_file, "ports-file", "",                                                        \
-      "write the ports and the process id to this file once they are bound",                       \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, config, "config", "", "YAML file of options; flags and the environment win over it", \
-      .hint = OC_OPT_HINT_FILE, .not_in_file = true)                                               \
+      "Name to verify in other nodes' certificates with -gossip-tls. If empty, their gossip "      \
+      "address.",                                                                                  \
+      .arg = "NAME")                                                                               \
+    X(ENUM, log_format, "log-format", "text", "Format of the log on standard error.",              \
+      .words = "text|json", .group = "Logging")                                                    \
+    X(BOOL, verbose, "v", "false",                                                                 \
+      "Log at debug level, including failed requests and background work.")                        \
+    X(BOOL, request_logging, "request-logging", "false",                                           \
+      "Log every request with its method, client address, duration and status.")                   \
+    X(STRING, config, "config", "",                                                                \
+      "YAML file of options. Flags and environment variables override it.",                        \
+      .hint = OC_OPT_HINT_FILE, .not_in_file = true, .group = "Configuration and tools")           \
     X(BOOL, print_config, "print-config", "false",                                                 \
-      "print all options, where each comes from, as a file for -config, and exit",                 \
-      .flag_only = true)                                                                           \
+      "Print every option and its source in the format of -config, then exit.", .flag_only = true) \
     X(BOOL, check_config, "check-config", "false",                                                 \
-      "read all options and exit: 0, or 2 if one is wrong", .flag_only = true)                     \
-    X(ENUM, completion, "completion", "none", "print the completion for a shell and exit",         \
-      .words = "none|bash|zsh|fish", .flag_only = true)                                            \
-    X(BOOL, version, "version", "false", "print the version and exit", .flag_only = true)          \
+      "Parse the options and exit with 0 if they are valid, otherwise 2. Ports, directories and "  \
+      "key files are not checked.",                                                                \
+      .flag_only = true)                                                                           \
+    X(STRING, ports_file, "ports-file", "",                                                        \
+      "Write the bound ports and the process id to this file, as lines such as grpc=9000.",        \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(ENUM, completion, "completion", "none",                                                      \
+      "Print the completion script for bash, zsh or fish, then exit.",                             \
+      .words = "none|bash|zsh|fish", .flag_only = true, .arg = "SHELL")                            \
+    X(BOOL, version, "version", "false", "Print the version and exit.", .flag_only = true)         \
     OCACHE_IGNORED(X, SIZE, threshold, "threshold", "65536")                                       \
     OCACHE_IGNORED(X, SIZE, compact_threshold, "compact-threshold", "67108864")                    \
     OCACHE_IGNORED(X, INT64, compaction_threads, "compaction-threads", "1")                        \

@@ -36,84 +36,103 @@ struct command {
     const char *usage; /* behind "ocachecli " */
     size_t min_args, max_args;
     int (*run)(struct cli *cli);
+    const char *examples;
 };
 
 static int print_completion(struct cli *cli);
 
 static const struct command commands[] = {
     {{"put", NULL,
-      "Store a value. Without one it is read from standard input and streamed; nothing there means "
-      "an empty value. Prints OK.",
+      "Store a value. Without a value argument it is streamed from standard input; empty input "
+      "stores an empty value. Prints OK.",
       NULL},
      "put <key> [value] [flags]",
      1,
      2,
-     cli_put},
-    {{"get", NULL, "Write the value's bytes to standard output, no newline added.", NULL},
+     cli_put,
+     "ocachecli put greeting 'hello, world'\n"
+     "ocachecli put backup --ttl 86400 <backup.tar\n"},
+    {{"get", NULL, "Read a value. Writes it to standard output without adding a newline.", NULL},
      "get <key> [flags]",
      1,
      1,
-     cli_get},
+     cli_get,
+     "ocachecli get backup --output backup.tar\n"
+     "ocachecli get greeting --start 7 --end 11\n"},
     {{"mget", NULL,
-      "Get several keys in one call. Prints for each a line with the key and the value's length, "
-      "then the value and a newline; a key that is not there has '-' for a length.",
+      "Read several values in one request. For each key, prints a line with the key and the "
+      "length, then the value and a newline. A missing key has the length '-'.",
       NULL},
      "mget <key>... [flags]",
      1,
      MGET_KEYS,
-     cli_mget},
-    {{"stat", NULL, "Print a value's size, version and time of expiry. Does not read it.", NULL},
+     cli_mget,
+     "ocachecli mget greeting backup\n"},
+    {{"stat", NULL, "Print a value's size, version and expiry time.", NULL},
      "stat <key> [flags]",
      1,
      1,
-     cli_stat},
+     cli_stat,
+     "ocachecli stat greeting --json\n"},
     {{"del", "delete",
-      "Delete a key, or every key with a prefix. Prints OK, also when there was none, or with a "
-      "prefix how many there were.",
+      "Delete a key, or every key with a prefix. Prints OK even if the key did not exist. With "
+      "--prefix, prints the number of keys.",
       NULL},
      "del <key> | --prefix <text> [flags]",
      0,
      1,
-     cli_delete},
-    {{"list", NULL, "Print every key, one per line, in bytewise order.", NULL},
+     cli_delete,
+     "ocachecli del greeting\n"
+     "ocachecli del --prefix tenant-1/ --dry-run\n"},
+    {{"list", NULL, "List keys in byte order, one per line.", NULL},
      "list [flags]",
      0,
      0,
-     cli_list},
+     cli_list,
+     "ocachecli list --prefix tenant-1/ --limit 100\n"},
     {{"cluster", NULL,
-      "Inspect the cluster: its topology, one node or a key's owner, the epoch; or watch it and "
-      "print what changes. Or take a dead node out of it, or let the node at --addr leave.",
+      "Inspect a cluster or remove a node. 'topology' lists the nodes, 'node' shows one node or a "
+      "key's owner, 'owner' shows a key's owner, 'epoch' prints the ring epoch, and 'watch' prints "
+      "changes. 'forget' removes a dead node from the ring. 'leave' stops the node at --addr "
+      "gracefully.",
       "topology|node|epoch|owner|watch|forget|leave"},
      "cluster topology|node <id or key>|epoch|owner <key>|watch|forget <id>|leave [flags]",
      1,
      2,
-     cli_cluster},
+     cli_cluster,
+     "ocachecli cluster topology --addr node1:9000\n"
+     "ocachecli cluster forget node3\n"},
     {{"bench", NULL,
-      "Measure throughput and latencies: preload keys, run a mix of reads and updates, and verify "
-      "every value read.",
+      "Measure throughput and latency. Stores the keys, runs a mix of reads and updates, and "
+      "verifies every value read.",
       NULL},
      "bench [flags]",
      0,
      0,
-     cli_bench},
-    {{"completion", NULL, "Print the completion script of a shell.", "bash|zsh|fish"},
+     cli_bench,
+     "ocachecli bench --workload B --num-ops 100000 --value-size 1KiB\n"},
+    {{"completion", NULL, "Print a shell completion script.", "bash|zsh|fish"},
      "completion bash|zsh|fish",
      1,
      1,
-     print_completion},
-    {{"version", NULL, "Print version, commit and build date.", NULL},
+     print_completion,
+     "ocachecli completion bash >ocachecli.bash\n"},
+    {{"version", NULL, "Print the version, the commit and its date.", NULL},
      "version",
      0,
      0,
-     cli_version},
+     cli_version,
+     NULL},
 };
 
-static const char about[] = "'ocachecli <command> --help' tells more about one.";
+static const char about[] = "Run 'ocachecli <command> --help' for the flags of a command.";
 
 static const struct oc_opt_table table = {
     .program = "ocachecli",
     .usage = "<command> [flags]",
     .about = about,
+    .examples = "ocachecli put greeting 'hello, world'\n"
+                "ocachecli get greeting --addr cache.example:9000\n",
     .env_prefix = "OCACHECLI_",
     .opts = options,
     .count = OC_ARRAY_LEN(options),
@@ -307,6 +326,7 @@ static void print_help(struct oc_opts *opts, const struct command *command, FILE
     if (command != NULL) {
         mine.usage = command->usage;
         mine.about = command->is.about;
+        mine.examples = command->examples;
     } else if (all_commands(&usage) == 0) {
         mine.usage = (const char *)usage.data;
     }
@@ -376,12 +396,12 @@ static int check_delete(struct oc_opts *opts, const struct command *command,
     bool prefix = values->prefix[0] != 0 || values->all;
 
     if (opts->arg_count > 1 && (prefix || values->dry_run)) {
-        return usage_error(opts, command, "--prefix, --all and --dry-run do not go with a key");
+        return usage_error(opts, command,
+                           "--prefix, --all and --dry-run cannot be combined with a key");
     }
     if (opts->arg_count == 1 && !prefix) {
         return usage_error(opts, command,
-                           "accepts 1 arg(s), received 0: name a key, or --prefix, or --all for "
-                           "every key there is");
+                           "accepts 1 arg(s), received 0: give a key, --prefix or --all");
     }
     return 0;
 }
@@ -404,7 +424,7 @@ static int run(struct oc_opts *opts, struct cli_options *values) {
         return rv;
     }
     if (values->addr.count == 0) {
-        return usage_error(opts, command, "--addr names no address");
+        return usage_error(opts, command, "--addr is empty");
     }
     struct cli cli = {.opt = values, .args = opts->args + 1, .arg_count = opts->arg_count - 1};
     rv = catch_signals();

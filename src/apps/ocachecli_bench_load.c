@@ -34,8 +34,7 @@ static int mix_part(struct oc_span part, struct bench_mix *mix, struct oc_error 
         return 0;
     }
     return oc_error_set(err, OC_E_INVALID,
-                        "workload '%.*s' is none of A, B, C and not weights as in "
-                        "read=70,update=30",
+                        "workload '%.*s' must be A, B, C or weights such as read=70,update=30",
                         (int)part.len, (const char *)part.p);
 }
 

@@ -398,7 +398,7 @@ static int leave(struct cli *cli) {
     struct ocache_error err = {0};
 
     if (cli->opt->addr.count != 1) {
-        fprintf(stderr, "Error: which node leaves? Give its --addr alone.\n");
+        fprintf(stderr, "Error: 'cluster leave' needs exactly one address in --addr.\n");
         return CLI_FAILED;
     }
     if (ocache_cluster_leave(cli->client, &opt, &err) != 0) {

@@ -313,7 +313,7 @@ int cli_list(struct cli *cli) {
         return cli_failed("List", &err);
     }
     if (l.missing[0] != 0) {
-        fprintf(stderr, "The list is incomplete, as nodes did not answer: %.*s\n",
+        fprintf(stderr, "The list is incomplete; these nodes did not answer: %.*s\n",
                 (int)strlen(l.missing) - 2, l.missing + 1);
     }
     if (l.json) {

@@ -6,66 +6,87 @@
 
 #define CLI_OPTIONS(X)                                                                             \
     X(LIST, addr, "addr", "localhost:9000",                                                        \
-      "addresses of the nodes, comma separated; in simple mode a key belongs to one of them by "   \
-      "its hash, so give them in the same order always")                                           \
-    X(ENUM, mode, "mode", "auto", "how keys are routed", .words = "auto|simple|cluster")           \
+      "Addresses of the nodes. In simple mode keys are hashed over this list, so keep its order "  \
+      "the same.",                                                                                 \
+      .arg = "HOST:PORT,...", .group = "Connection flags")                                         \
+    X(ENUM, mode, "mode", "auto",                                                                  \
+      "Key routing: cluster (to the owner in the ring), simple (by hash over --addr), or auto "    \
+      "(cluster if a node reports one).",                                                          \
+      .words = "auto|simple|cluster")                                                              \
     X(DURATION, topology_refresh_ns, "topology-refresh", "30s",                                    \
-      "how often cluster mode asks for the topology")                                              \
-    X(DURATION, timeout_ns, "timeout", "0", "deadline of each operation; 0: the library's bounds") \
-    X(BOOL, tls, "tls", "false", "speak TLS; the files below turn it on as well")                  \
-    X(STRING, tls_ca, "tls-ca", "", "PEM authorities that sign the nodes; empty: the system's",    \
+      "Time between topology refreshes in cluster mode.")                                          \
+    X(DURATION, timeout_ns, "timeout", "0",                                                        \
+      "Deadline for each operation. 0 means 30s for short operations and 30s without progress "    \
+      "for streams.")                                                                              \
+    X(BOOL, tls, "tls", "false", "Use TLS. Implied by --tls-ca, --tls-cert and --tls-key.",        \
+      .group = "TLS and authentication flags")                                                     \
+    X(STRING, tls_ca, "tls-ca", "",                                                                \
+      "PEM CA certificates for verifying nodes. If empty, the system's CAs.",                      \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, tls_cert, "tls-cert", "", "PEM certificate for nodes that ask for one",              \
+    X(STRING, tls_cert, "tls-cert", "", "PEM client certificate for mutual TLS.",                  \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, tls_key, "tls-key", "", "PEM key of --tls-cert", .hint = OC_OPT_HINT_FILE)           \
+    X(STRING, tls_key, "tls-key", "", "PEM private key for --tls-cert.", .hint = OC_OPT_HINT_FILE) \
     X(STRING, tls_server_name, "tls-server-name", "",                                              \
-      "name that the nodes' certificates must be for; empty: the address' host")                   \
-    X(STRING, token_file, "token-file", "", "file with the bearer token to show",                  \
+      "Name to verify in the nodes' certificates. If empty, the host in the address.",             \
+      .arg = "NAME")                                                                               \
+    X(STRING, token_file, "token-file", "",                                                        \
+      "File with a bearer token. The first line that is not blank or a comment is used.",          \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(INT64, ttl_s, "ttl", "0", "seconds to live; 0: the server's default", .commands = "put")     \
-    X(INT64, start, "start", "0", "first byte wanted, counted from 0", .commands = "get",          \
-      .max = INT64_MAX)                                                                            \
-    X(INT64, end, "end", "0", "last byte wanted; 0: to the end of the value", .commands = "get",   \
-      .max = INT64_MAX)                                                                            \
+    X(INT64, ttl_s, "ttl", "0", "Time to live. 0 means the server's default.", .commands = "put",  \
+      .arg = "SECONDS")                                                                            \
+    X(INT64, start, "start", "0", "First byte to read, counted from 0.", .commands = "get",        \
+      .max = INT64_MAX, .arg = "OFFSET")                                                           \
+    X(INT64, end, "end", "0", "Last byte to read, inclusive. 0 means the end of the value.",       \
+      .commands = "get", .max = INT64_MAX, .arg = "OFFSET")                                        \
     X(STRING, output, "output", "",                                                                \
-      "write to this file instead of standard output; a failed get "                               \
-      "leaves it as it was",                                                                       \
+      "Write to this file instead of standard output. A failed get leaves the file unchanged.",    \
       .commands = "get", .letter = 'o', .hint = OC_OPT_HINT_FILE)                                  \
-    X(STRING, prefix, "prefix", "", "only keys that begin with this", .commands = "list del")      \
-    X(BOOL, all, "all", "false", "with --prefix '': delete every key there is", .commands = "del") \
-    X(BOOL, dry_run, "dry-run", "false", "with --prefix: only say how many there are",             \
+    X(STRING, prefix, "prefix", "", "Select the keys that start with this prefix.",                \
+      .commands = "list del", .arg = "PREFIX")                                                     \
+    X(BOOL, all, "all", "false", "Allow an empty prefix, which deletes every key.",                \
       .commands = "del")                                                                           \
-    X(UINT64, limit, "limit", "0", "stop after so many keys; 0: all", .commands = "list")          \
-    X(BOOL, allow_partial, "allow-partial", "false",                                               \
-      "when nodes of a cluster cannot answer, list the others' keys and say who is missing",       \
+    X(BOOL, dry_run, "dry-run", "false",                                                           \
+      "Count the keys that --prefix or --all would delete, and delete nothing.",                   \
+      .commands = "del")                                                                           \
+    X(UINT64, limit, "limit", "0", "Stop after this many keys. 0 means no limit.",                 \
       .commands = "list")                                                                          \
-    X(UINT64, count, "count", "0", "watch: stop after so many changes; 0: at Ctrl-C",              \
+    X(BOOL, allow_partial, "allow-partial", "false",                                               \
+      "If some cluster nodes do not answer, list the keys of the others and name the missing "     \
+      "nodes on standard error.",                                                                  \
+      .commands = "list")                                                                          \
+    X(UINT64, count, "count", "0",                                                                 \
+      "Stop 'cluster watch' after this many changes. 0 means at Ctrl-C.", .commands = "cluster")   \
+    X(DURATION, interval_ns, "interval", "1s", "Polling interval of 'cluster watch'.",             \
       .commands = "cluster")                                                                       \
-    X(DURATION, interval_ns, "interval", "1s", "watch: how often to ask", .commands = "cluster")   \
-    X(BOOL, json, "json", "false", "print JSON", .commands = "list stat cluster bench")            \
-    X(INT64, connection_pool_size, "connection-pool-size", "4", "connections per address",         \
-      .commands = "bench", .min = 1, .max = 64)                                                    \
-    X(INT64, num_keys, "num-keys", "1000", "keys to preload and to choose from",                   \
-      .commands = "bench", .min = 1, .max = 100000000)                                             \
-    X(SIZE, value_size, "value-size", "100", "bytes per value", .commands = "bench",               \
+    X(BOOL, json, "json", "false", "Print JSON.", .commands = "list stat cluster bench")           \
+    X(INT64, connection_pool_size, "connection-pool-size", "4",                                    \
+      "Number of connections per address.", .commands = "bench", .min = 1, .max = 64)              \
+    X(INT64, num_keys, "num-keys", "1000",                                                         \
+      "Number of keys, all stored before the measurement starts.", .commands = "bench", .min = 1,  \
+      .max = 100000000)                                                                            \
+    X(SIZE, value_size, "value-size", "100", "Size of each value.", .commands = "bench",           \
       .max = 1 << 30)                                                                              \
-    X(INT64, num_ops, "num-ops", "10000", "operations to run", .commands = "bench", .min = 1,      \
-      .max = INT64_MAX)                                                                            \
-    X(DURATION, duration_ns, "duration", "0", "run so long instead of a number of operations",     \
-      .commands = "bench")                                                                         \
-    X(INT64, concurrency, "concurrency", "8", "operations in flight", .commands = "bench",         \
-      .min = 1, .max = 65536)                                                                      \
+    X(INT64, num_ops, "num-ops", "10000", "Number of operations to run.", .commands = "bench",     \
+      .min = 1, .max = INT64_MAX)                                                                  \
+    X(DURATION, duration_ns, "duration", "0",                                                      \
+      "Run for this long instead of --num-ops operations.", .commands = "bench")                   \
+    X(INT64, concurrency, "concurrency", "8", "Number of operations in flight.",                   \
+      .commands = "bench", .min = 1, .max = 65536)                                                 \
     X(STRING, workload, "workload", "A",                                                           \
-      "mix of operations: A (50 % read, 50 % update), B (95/5), C (reads only) or weights as in "  \
-      "read=70,update=30",                                                                         \
+      "Operation mix: A (50% reads, 50% updates), B (95% reads), C (reads only), or weights such " \
+      "as read=70,update=30.",                                                                     \
+      .commands = "bench", .arg = "MIX")                                                           \
+    X(ENUM, distribution, "distribution", "uniform",                                               \
+      "Key distribution. The zipfian exponent is 0.99.", .words = "uniform|zipfian",               \
       .commands = "bench")                                                                         \
-    X(ENUM, distribution, "distribution", "uniform", "how keys are chosen",                        \
-      .words = "uniform|zipfian", .commands = "bench")                                             \
-    X(UINT64, seed, "seed", "0", "of the choice of keys and operations; 0: a random one",          \
+    X(UINT64, seed, "seed", "0",                                                                   \
+      "Random seed for keys and operations; runs repeat exactly at --concurrency 1. 0 picks a "    \
+      "seed.",                                                                                     \
       .commands = "bench")                                                                         \
-    X(BOOL, no_progress, "no-progress", "false", "do not show progress", .commands = "bench")      \
-    X(BOOL, force_streaming, "force-streaming", "false", "stream every value, also short ones",    \
-      .commands = "bench")
+    X(BOOL, no_progress, "no-progress", "false", "Do not show the progress line.",                 \
+      .commands = "bench")                                                                         \
+    X(BOOL, force_streaming, "force-streaming", "false",                                           \
+      "Use streaming puts for all values, not only those above 4MiB.", .commands = "bench")
 
 struct cli_options {
     CLI_OPTIONS(OC_OPT_FIELD)

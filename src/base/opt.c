@@ -351,7 +351,7 @@ bool oc_opts_next_stray(const struct oc_opts *o, char *const *envp, size_t *at,
             continue; /* OCACHE_VERSION: set for others to read */
         }
         (void)oc_error_set(
-            ret, OC_E_INVALID, "environment %.*s is no option and has no effect%s%s%s",
+            ret, OC_E_INVALID, "environment %.*s is not an option and has no effect%s%s%s",
             (int)(name.len < 100 ? name.len : 100), var, near == NULL ? "" : "; did you mean ",
             near == NULL ? "" : oc_opt_env_name(o, near, env), near == NULL ? "" : "?");
         return true;

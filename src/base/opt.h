@@ -92,6 +92,8 @@ struct oc_opt {
     const char *name;    /* lower case, words joined by - */
     const char *initial; /* the default as text; must parse */
     const char *help;
+    const char *arg;      /* name of the value in the help, such as "HOST:PORT"; NULL: by kind */
+    const char *group;    /* starts a section of the help with this title; NULL: same section */
     const char *words;    /* ENUM: "none|interval|always"; SIZE: a word for UINT64_MAX, or NULL */
     const char *commands; /* CLI: the commands it belongs to, separated by blanks; NULL: all */
     size_t offset;
@@ -108,9 +110,11 @@ struct oc_opt {
 };
 
 struct oc_opt_table {
-    const char *program;    /* "ocache" */
-    const char *usage;      /* "[flags]" or "<command> [flags]" */
-    const char *about;      /* one paragraph for the top of the help; may be NULL */
+    const char *program; /* "ocache" */
+    const char *usage;   /* "[flags]" or "<command> [flags]" */
+    const char *about;   /* one paragraph for the top of the help; may be NULL */
+    const char
+        *examples; /* command lines for the end of the help, each ending in \n; may be NULL */
     const char *env_prefix; /* "OCACHE_"; NULL: no environment */
     const struct oc_opt *opts;
     size_t count;

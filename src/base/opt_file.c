@@ -198,13 +198,12 @@ static int take_key(struct reader *r, const struct oc_opt **ret) {
     }
     if (opt->flag_only || opt->not_in_file) {
         return fail_at(r, r->event.start_mark,
-                       "key '%s' cannot stand in a file, only on the "
-                       "command line%s",
-                       opt->name, opt->flag_only ? "" : " or in the environment");
+                       "key '%s' is not allowed in a file, only on the command line%s", opt->name,
+                       opt->flag_only ? "" : " or in the environment");
     }
     uint32_t *line = &o->lines[oc_opt_index(o, opt)];
     if (*line != 0) {
-        return fail_at(r, r->event.start_mark, "key '%s' is there already, in line %u", opt->name,
+        return fail_at(r, r->event.start_mark, "key '%s' is already set in line %u", opt->name,
                        *line);
     }
     *line = (uint32_t)r->event.start_mark.line + 1; /* the file is short */
@@ -303,7 +302,8 @@ static int take_items(struct reader *r, const struct oc_opt *opt, struct oc_buf 
             return rc;
         }
         if (r->event.type != YAML_SCALAR_EVENT) {
-            return fail_at(r, r->event.start_mark, "key '%s': an item must be a text", opt->name);
+            return fail_at(r, r->event.start_mark, "key '%s': list items must be strings",
+                           opt->name);
         }
         rc = check_scalar(r, opt);
         if (rc != OC_OK) {
@@ -380,7 +380,7 @@ static int take_document(struct reader *r) {
     rc = rc == OC_OK ? next(r) : rc; /* the document's end, or libyaml would not have gone on */
     rc = rc == OC_OK ? next(r) : rc;
     if (rc == OC_OK && e->type != YAML_STREAM_END_EVENT) {
-        return fail_at(r, e->start_mark, "a second document: the file must be one");
+        return fail_at(r, e->start_mark, "a second document: the file must contain only one");
     }
     return rc;
 }

@@ -32,20 +32,26 @@ static int wrap(struct oc_buf *out, const char *text, unsigned indent) {
     return r == OC_OK ? oc_buf_printf(out, "\n") : r;
 }
 
+/* The name of the flag's value; empty for a BOOL. */
 static const char *placeholder(const struct oc_opt *opt) {
     static const char *const names[] = {
-        [OC_OPT_BOOL] = "",          [OC_OPT_INT64] = " number",      [OC_OPT_UINT64] = " number",
-        [OC_OPT_DOUBLE] = " number", [OC_OPT_DURATION] = " duration", [OC_OPT_SIZE] = " size",
-        [OC_OPT_ENUM] = " word",     [OC_OPT_STRING] = " text",       [OC_OPT_LIST] = " list",
+        [OC_OPT_BOOL] = "",       [OC_OPT_INT64] = "N",           [OC_OPT_UINT64] = "N",
+        [OC_OPT_DOUBLE] = "X",    [OC_OPT_DURATION] = "DURATION", [OC_OPT_SIZE] = "SIZE",
+        [OC_OPT_STRING] = "TEXT", [OC_OPT_LIST] = "LIST",
     };
 
-    return names[opt->kind];
+    if (opt->arg != NULL) {
+        return opt->arg;
+    }
+    if (opt->hint != OC_OPT_HINT_NONE) {
+        return opt->hint == OC_OPT_HINT_DIR ? "DIR" : "FILE";
+    }
+    return opt->kind == OC_OPT_ENUM ? opt->words : names[opt->kind];
 }
 
 static int help_option(const struct oc_opts *o, const struct oc_opt *opt, struct oc_buf *out) {
     char flag[OC_OPT_FLAG_MAX];
     char env[OC_OPT_ENV_MAX];
-    char expected[OC_OPT_EXPECT_MAX];
     char text[1536];
     char letter[8] = "";
     bool quote = opt->kind == OC_OPT_STRING || opt->kind == OC_OPT_LIST;
@@ -54,11 +60,10 @@ static int help_option(const struct oc_opts *o, const struct oc_opt *opt, struct
     if (opt->letter != 0) {
         (void)snprintf(letter, sizeof letter, "-%c, ", opt->letter);
     }
-    r = oc_buf_printf(out, "  %s%s%s\n", letter, oc_opt_flag_text(o, opt, flag), placeholder(opt));
-    oc_opt_expected(opt, expected);
+    r = oc_buf_printf(out, "  %s%s%s%s\n", letter, oc_opt_flag_text(o, opt, flag),
+                      opt->kind == OC_OPT_BOOL ? "" : " ", placeholder(opt));
     (void)oc_opt_env_name(o, opt, env);
-    (void)snprintf(text, sizeof text, "%s%s%s%s (default %s%s%s%s%s)", opt->help,
-                   opt->kind == OC_OPT_ENUM ? "; " : "", opt->kind == OC_OPT_ENUM ? expected : "",
+    (void)snprintf(text, sizeof text, "%s%s (default %s%s%s%s%s)", opt->help,
                    opt->ignored ? "; accepted and ignored" : "", quote ? "\"" : "", opt->initial,
                    quote ? "\"" : "", env[0] != 0 ? "; " : "", env);
     return r == OC_OK ? wrap(out, text, HELP_INDENT) : r;
@@ -67,7 +72,7 @@ static int help_option(const struct oc_opts *o, const struct oc_opt *opt, struct
 /* A command's own flags, or those of every command; without a command all are its own. */
 static int help_flags(const struct oc_opts *o, const char *command, bool shared,
                       struct oc_buf *out) {
-    const char *title = shared ? "\nFlags of every command:\n" : "\nFlags:\n";
+    const char *title = shared ? "Flags of every command" : "Flags";
     int r = OC_OK;
 
     for (size_t i = 0; i < o->table->count && r == OC_OK; i++) {
@@ -75,10 +80,23 @@ static int help_flags(const struct oc_opts *o, const char *command, bool shared,
 
         if (!opt->hidden && oc_opt_belongs(opt, command) &&
             shared == (command != NULL && opt->commands == NULL)) {
-            r = oc_buf_printf(out, "%s", title);
+            title = opt->group != NULL ? opt->group : title;
+            r = title != NULL ? oc_buf_printf(out, "\n%s:\n", title) : r;
             r = r == OC_OK ? help_option(o, opt, out) : r;
-            title = "";
+            title = NULL;
         }
+    }
+    return r;
+}
+
+static int help_examples(const char *lines, struct oc_buf *out) {
+    int r = oc_buf_printf(out, "\nExamples:\n");
+
+    while (*lines != 0 && r == OC_OK) {
+        size_t n = strcspn(lines, "\n");
+
+        r = oc_buf_printf(out, "  $ %.*s\n", (int)n, lines);
+        lines += n + strspn(lines + n, "\n");
     }
     return r;
 }
@@ -92,7 +110,8 @@ int oc_opts_help(const struct oc_opts *o, const char *command, struct oc_buf *ou
         r = r == OC_OK ? wrap(out, t->about, 0) : r;
     }
     r = r == OC_OK ? help_flags(o, command, false, out) : r;
-    return r == OC_OK ? help_flags(o, command, true, out) : r;
+    r = r == OC_OK ? help_flags(o, command, true, out) : r;
+    return r == OC_OK && t->examples != NULL ? help_examples(t->examples, out) : r;
 }
 
 int oc_opts_usage(const struct oc_opts *o, struct oc_buf *out) {

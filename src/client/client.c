@@ -228,13 +228,12 @@ static int check_config(const struct ocache_config *cfg, struct ocache_error *er
         return cl_error_set(err, OCACHE_INVALID_ARGUMENT, "unknown mode %d", (int)cfg->mode);
     }
     if (cfg->addr_count == 0 || cfg->addr_count > MAX_ADDRS) {
-        return cl_error_set(err, OCACHE_INVALID_ARGUMENT,
-                            "%zu addresses given: 1 to %u are possible", cfg->addr_count,
-                            MAX_ADDRS);
+        return cl_error_set(err, OCACHE_INVALID_ARGUMENT, "%zu addresses given: expected 1 to %u",
+                            cfg->addr_count, MAX_ADDRS);
     }
     if (cfg->connections > MAX_CONNECTIONS) {
         return cl_error_set(err, OCACHE_INVALID_ARGUMENT,
-                            "%u connections per address: at most %u are possible", cfg->connections,
+                            "%u connections per address: expected at most %u", cfg->connections,
                             MAX_CONNECTIONS);
     }
     return 0;
@@ -336,7 +335,7 @@ static int detect(struct ocache_client *client, struct ocache_error *err) {
     }
     if (client->cfg.mode == OCACHE_MODE_CLUSTER) {
         return cl_error_set(err, d.error.code == 0 ? OCACHE_RESOURCE_EXHAUSTED : d.error.code,
-                            "no node told of a cluster: %s",
+                            "no node reported a cluster: %s",
                             d.error.code == 0 ? "out of memory" : d.error.message);
     }
     return 0;

@@ -105,7 +105,7 @@ static int deliver(struct multi *m, struct oc_span message) {
         return 1;
     }
     if (!in_order(m, &p)) {
-        m->fault = "the server's answer does not fit the keys asked for";
+        m->fault = "the server's response does not match the requested keys";
         return 1;
     }
     p.index = m->order[m->next];
@@ -387,7 +387,7 @@ int ocache_cluster_leave(struct ocache_client *client, const struct ocache_optio
 
     if (rv == 0 && client->pool_count != 1) {
         rv = cl_error_set(err, OCACHE_FAILED_PRECONDITION,
-                          "which node leaves? the client needs exactly one address");
+                          "to leave the cluster, the client must have exactly one address");
     }
     return rv != 0 ? rv : tell(client, CL_LEAVE, OC_SPAN_EMPTY, 0, opt, err);
 }

@@ -184,7 +184,7 @@ void cl_block_send(struct cl_op *op, struct cl_block *block) {
     }
     op->fed = true;
     if (block->kind == CL_BLOCK_FAILED) {
-        cl_op_abort(op, OCACHE_CANCELLED, "the reader gave up");
+        cl_op_abort(op, OCACHE_CANCELLED, "cancelled by the read callback");
     } else {
         if (block->len > 0 || !op->first_sent) {
             block->op = op;

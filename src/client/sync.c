@@ -37,7 +37,7 @@ int cl_refuse_on_loop(struct ocache_client *client, struct ocache_error *err) {
     OC_MAGIC_CHECK(client, CL_CLIENT_MAGIC);
     if (oc_loop_current() == client->loop) {
         return cl_error_set(err, OCACHE_FAILED_PRECONDITION,
-                            "a waiting function was called from a callback: use the _async form");
+                            "a blocking function was called from a callback: use the _async form");
     }
     return 0;
 }

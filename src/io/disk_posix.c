@@ -115,7 +115,7 @@ static int check_path(const char *path, bool empty_is_root, struct oc_error *err
 static int check_range(const struct oc_file *f, uint64_t offset, uint64_t len,
                        struct oc_error *err) {
     if (offset > INT64_MAX || len > INT64_MAX - offset) {
-        return file_fail(f, err, EFBIG, "cannot reach so far into");
+        return file_fail(f, err, EFBIG, "offset out of range in");
     }
     return 0;
 }
@@ -292,7 +292,7 @@ static int posix_pwritev(struct oc_file *f, const struct iovec *iov, int iov_cou
     OC_MAGIC_CHECK(f, OC_POSIX_FILE_MAGIC);
     for (int i = 0; i < iov_count; i++) {
         if (__builtin_add_overflow(total, iov[i].iov_len, &total)) {
-            return file_fail(f, err, EFBIG, "cannot write so much to");
+            return file_fail(f, err, EFBIG, "write too large for");
         }
     }
     int rc = check_range(f, offset, total, err);
@@ -322,7 +322,7 @@ static int posix_sync(struct oc_file *f, struct oc_error *err) {
     /* Never tried again, not even after EINTR: the kernel reports a write-back error once, and a
      * second call could claim that all is well. */
     if (fdatasync(f->fd) != 0) {
-        return file_fail(f, err, errno, "cannot make durable");
+        return file_fail(f, err, errno, "cannot fsync");
     }
     return 0;
 }
@@ -468,7 +468,7 @@ static int posix_sync_dir(void *ctx, const char *path, struct oc_error *err) {
     int errnum = fsync(fd) == 0 ? 0 : errno;
     (void)close(fd); /* a directory: nothing is lost with it */
     if (errnum != 0) {
-        return oc_disk_posix_fail(err, errnum, "cannot make durable directory", disk->dir, path);
+        return oc_disk_posix_fail(err, errnum, "cannot fsync directory", disk->dir, path);
     }
     return 0;
 }

@@ -67,7 +67,7 @@ static int listen_fail(struct oc_error *err, const struct oc_listener_config *cf
         advice = "ports below 1024 need privileges; pass a higher one with ";
         break;
     case EAFNOSUPPORT:
-        advice = "this machine does not speak that kind of address; pass ";
+        advice = "this machine does not support that address family; pass ";
         break;
     case EMFILE:
     case ENFILE:

@@ -33,7 +33,7 @@ static int open_descriptors(struct oc_loop *loop, struct oc_error *err) {
     loop->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     loop->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (loop->epoll_fd < 0 || loop->wake_fd < 0) {
-        return oc_error_errno(err, errno, "cannot create an event loop (ulimit -n is its limit)");
+        return oc_error_errno(err, errno, "cannot create an event loop (check ulimit -n)");
     }
     loop->wake_poll.ready = wake_ready;
     loop->uv_poll.ready = uv_ready;
@@ -71,7 +71,7 @@ int oc_loop_new(struct oc_loop **ret, struct oc_error *err) {
     int uv_rc = uv_loop_init(&loop->uv);
     if (uv_rc != 0) {
         free(loop);
-        return oc_error_errno(err, -uv_rc, "cannot create an event loop (ulimit -n is its limit)");
+        return oc_error_errno(err, -uv_rc, "cannot create an event loop (check ulimit -n)");
     }
     loop->magic = OC_LOOP_MAGIC;
     loop->epoll_fd = -1;

@@ -98,13 +98,12 @@ int oc_movers_new(struct oc_movers **ret, unsigned threads, size_t max_queued,
     if (threads == 0 || threads > MOVERS_THREADS || max_queued == 0) {
         return oc_error_set(
             err, OC_E_INVALID,
-            "cannot start %u mover threads with %zu jobs queued (1 to %d threads, at "
-            "least one job)",
+            "cannot start %u I/O threads with %zu jobs queued (1 to %d threads, at least one job)",
             threads, max_queued, MOVERS_THREADS);
     }
     struct oc_movers *m = calloc(1, sizeof *m + threads * sizeof m->threads[0]);
     if (m == NULL) {
-        return oc_error_set(err, OC_E_EXHAUSTED, "cannot start mover threads: out of memory");
+        return oc_error_set(err, OC_E_EXHAUSTED, "cannot start I/O threads: out of memory");
     }
     m->magic = MOVERS_MAGIC;
     m->max_queued = max_queued;
@@ -113,7 +112,7 @@ int oc_movers_new(struct oc_movers **ret, unsigned threads, size_t max_queued,
     int errnum = start_threads(m, threads);
     if (errnum != 0) {
         oc_movers_free(m);
-        return oc_error_errno(err, errnum, "cannot start %u mover threads (ulimit -u)", threads);
+        return oc_error_errno(err, errnum, "cannot start %u I/O threads (ulimit -u)", threads);
     }
     *ret = m;
     return 0;

@@ -49,7 +49,7 @@ static int check_readable(const char *what, const char *path, bool *ret_open,
     (void)close(fd);
     if (n != 1) {
         return oc_error_set(err, OC_E_INVALID, "the TLS %s '%s' is %s", what, path,
-                            n == 0 ? "empty" : "no readable file");
+                            n == 0 ? "empty" : "not a readable file");
     }
     return 0;
 }
@@ -117,7 +117,7 @@ static int load_own(const struct oc_tls *tls, struct loaded *l, struct oc_error 
 static int load_authorities(const struct oc_tls *tls, struct loaded *l, struct oc_error *err) {
     if (tls->ca_file == NULL) {
         if (!tls->server && SSL_CTX_set_default_verify_paths(l->ctx) != 1) {
-            return oc_error_set(err, OC_E_INTERNAL, "cannot find the system's TLS authorities: %s",
+            return oc_error_set(err, OC_E_INTERNAL, "cannot find the system's CA certificates: %s",
                                 oc_tls_reason());
         }
         return 0;
@@ -237,12 +237,12 @@ static bool given(const char *name) {
 static int check(const struct oc_tls_config *cfg, struct oc_error *err) {
     if (given(cfg->cert_file) != given(cfg->key_file)) {
         return oc_error_set(err, OC_E_INVALID,
-                            "TLS wants a certificate and its key: only the %s is given",
+                            "TLS needs a certificate and its key: only the %s is given",
                             given(cfg->cert_file) ? "certificate" : "key");
     }
     if (cfg->server && !given(cfg->cert_file)) {
         return oc_error_set(err, OC_E_INVALID,
-                            "TLS client authorities are given, but no certificate for the server");
+                            "a TLS client CA is given, but no server certificate");
     }
     return 0;
 }
@@ -348,8 +348,8 @@ bool oc_tls_warning(struct oc_tls *tls, unsigned n, uint64_t unix_s, struct oc_e
         return true;
     }
     if (key_is_open && n-- == 0) {
-        (void)oc_error_set(ret, OC_E_INVALID,
-                           "the TLS key '%s' can be read by everybody (chmod o-r)", tls->key_file);
+        (void)oc_error_set(ret, OC_E_INVALID, "the TLS key '%s' is world-readable (chmod o-r)",
+                           tls->key_file);
         return true;
     }
     return false;

@@ -153,7 +153,7 @@ static int keep(struct oc_tls_conn *c, const uint8_t *p, size_t len) {
     size_t left = c->pending_len - c->pending_at;
 
     if (len > PENDING_BYTES - left) {
-        (void)snprintf(c->why, sizeof c->why, "the peer does not read what TLS must answer");
+        (void)snprintf(c->why, sizeof c->why, "the peer is not reading TLS responses");
         return OC_E_EXHAUSTED;
     }
     uint8_t *bytes = malloc(left + len);

@@ -34,8 +34,8 @@ static bool may(struct oc_call *call) {
         return true;
     }
     oc_call_finish(call, OC_E_PERMISSION,
-                   OC_SPAN_LIT("without -auth-token-file or -tls-client-ca this is taken from the "
-                               "node's own machine only"));
+                   OC_SPAN_LIT("without -auth-token-file or -tls-client-ca, this request is "
+                               "accepted from loopback only"));
     return false;
 }
 
@@ -95,12 +95,12 @@ static void forget_message(struct oc_call *call, struct oc_span message) {
         return;
     }
     if (!oc_ring_id_ok(id)) {
-        oc_call_finish(call, OC_E_INVALID, OC_SPAN_LIT("which node? node_id is empty, or no id"));
+        oc_call_finish(call, OC_E_INVALID, OC_SPAN_LIT("node_id is empty or invalid"));
         return;
     }
     struct forget *f = (struct forget *)calloc(1, sizeof *f);
     if (f == NULL) {
-        oc_call_finish(call, OC_E_EXHAUSTED, OC_SPAN_LIT("no memory is free"));
+        oc_call_finish(call, OC_E_EXHAUSTED, OC_SPAN_LIT("out of memory"));
         return;
     }
     *f = (struct forget){.ask.done = forgotten, .back.fn = forget_back, .w = w, .call = call};
@@ -112,7 +112,7 @@ static void forget_message(struct oc_call *call, struct oc_span message) {
         w->live--;
         oc_call_set_user(call, NULL);
         free(f);
-        oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT("this node is about to stop"));
+        oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT("this node is shutting down"));
     }
 }
 
@@ -136,7 +136,7 @@ static void leave_message(struct oc_call *call, struct oc_span message) {
     }
     if (s->cfg.leave == NULL) {
         oc_call_finish(call, OC_E_UNIMPLEMENTED,
-                       OC_SPAN_LIT("the program that runs this node does not stop on demand"));
+                       OC_SPAN_LIT("the program that embeds this node does not support Leave"));
         return;
     }
     answer(call, 0, OC_SPAN_EMPTY);

@@ -169,7 +169,7 @@ static void leg_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
 
     if (first) {
         if (message_len > fan->kind->max_message_bytes) {
-            give_up(leg, OC_E_EXHAUSTED, "its answer is larger than a node's");
+            give_up(leg, OC_E_EXHAUSTED, "its response is too large");
             return;
         }
         leg->fill = oc_forward_buffer_new(fan->w->svc, (size_t)message_len);
@@ -214,7 +214,7 @@ static void begin_leg(struct oc_fan_leg *leg) {
         .first = oc_buf_span(leg->request.len > 0 ? &leg->request : &fan->request),
         .whole = true,
     };
-    char text[256] = "it is no member any more";
+    char text[256] = "it is no longer in the cluster";
     int r = OC_E_UNAVAILABLE;
 
     if (fan->metadata.name != NULL) {

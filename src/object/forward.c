@@ -14,7 +14,7 @@
 #define COPY_MAX    4096u
 #define LOCAL_BYTES 256u
 
-const char oc_forward_no_room[] = "too many bytes are on their way between nodes: try again later";
+const char oc_forward_no_room[] = "forwarding buffers are full: try again later";
 
 /* ---- buffers ---- */
 
@@ -267,7 +267,7 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
         oc_svc_count_routing_error(op->w->svc, r);
         end(op, r == OC_E_INVALID ? OC_E_INTERNAL : r,
             oc_span_str(r == OC_E_EXHAUSTED ? oc_forward_no_room
-                                            : "the owner's answer is malformed"));
+                                            : "malformed response from the key's owner"));
         return;
     }
     op->owed += bytes.len;

@@ -73,7 +73,7 @@ static bool multi_step(struct oc_fan *fan) {
         struct oc_forward_buffer *b = OC_CONTAINER(leg->got.next, struct oc_forward_buffer, link);
 
         if (!split_index(b, &index, &rest) || index >= leg->count || leg->indices[index] < m->due) {
-            oc_fan_end(fan, OC_E_INTERNAL, OC_SPAN_LIT("a member's answer is malformed"));
+            oc_fan_end(fan, OC_E_INTERNAL, OC_SPAN_LIT("malformed response from another node"));
             return false;
         }
         if (leg->indices[index] == m->due) {
@@ -88,7 +88,7 @@ static bool multi_step(struct oc_fan *fan) {
         return false;
     }
     if (!m->due_got) {
-        oc_fan_end(fan, OC_E_INTERNAL, OC_SPAN_LIT("a member did not answer for all keys"));
+        oc_fan_end(fan, OC_E_INTERNAL, OC_SPAN_LIT("another node did not answer for all keys"));
         return false;
     }
     m->due++;

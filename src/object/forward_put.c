@@ -261,7 +261,7 @@ static int begin(struct put *op, bool all, uint64_t at_least) {
     } else {
         (void)snprintf(op->why, sizeof op->why, "%s",
                        r != 0 ? oc_forward_no_room
-                              : "no node of the cluster is ACTIVE: put it again when one is");
+                              : "no node of the cluster is ACTIVE: retry the put later");
         r = r != 0 ? r : OC_E_UNAVAILABLE;
     }
     if (r != 0) {
@@ -281,9 +281,10 @@ static int keep(struct put *op) {
     op->kept_bytes += b->charged;
     oc_list_push_back(&op->kept, &b->link);
     if (op->kept_bytes > bound) {
-        (void)snprintf(op->why, sizeof op->why,
-                       "missing key: it must come before so much data (%llu bytes may be kept)",
-                       (unsigned long long)bound);
+        (void)snprintf(
+            op->why, sizeof op->why,
+            "missing key: it must come before the data (at most %llu bytes are buffered)",
+            (unsigned long long)bound);
         return OC_E_INVALID;
     }
     return 0;

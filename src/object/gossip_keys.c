@@ -77,8 +77,7 @@ int oc_gossip_ring_parse(struct oc_span text, struct oc_gossip_ring *ret, unsign
 }
 
 static int refuse(struct oc_error *err, const char *path, const char *why) {
-    return oc_error_set(err, OC_E_INVALID, "cannot use the gossip's keys in '%.200s': %s", path,
-                        why);
+    return oc_error_set(err, OC_E_INVALID, "cannot use the gossip keys in '%.200s': %s", path, why);
 }
 
 static int64_t read_open_file(int fd, const char *path, uint8_t *dst, struct oc_error *err) {
@@ -86,10 +85,10 @@ static int64_t read_open_file(int fd, const char *path, uint8_t *dst, struct oc_
     size_t len = 0;
 
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
-        return refuse(err, path, "it is no file");
+        return refuse(err, path, "not a regular file");
     }
     if ((st.st_mode & (S_IRWXG | S_IRWXO)) != 0) {
-        return refuse(err, path, "others than its owner have rights on it (chmod 600)");
+        return refuse(err, path, "it is accessible to group or others (chmod 600)");
     }
     while (len <= OC_GOSSIP_KEYS_FILE_MAX) {
         ssize_t n = read(fd, dst + len, OC_GOSSIP_KEYS_FILE_MAX + 1 - len);
@@ -102,7 +101,7 @@ static int64_t read_open_file(int fd, const char *path, uint8_t *dst, struct oc_
         }
         len += n > 0 ? (size_t)n : 0;
     }
-    return refuse(err, path, "it is too long");
+    return refuse(err, path, "the file is too large");
 }
 
 static int load(const char *path, struct oc_gossip_ring *ret, struct oc_error *err) {
@@ -111,7 +110,7 @@ static int load(const char *path, struct oc_gossip_ring *ret, struct oc_error *e
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
 
     if (fd < 0) {
-        return oc_error_errno(err, errno, "cannot read the gossip's keys in '%.200s'", path);
+        return oc_error_errno(err, errno, "cannot read the gossip keys in '%.200s'", path);
     }
     int64_t len = read_open_file(fd, path, text, err);
 
@@ -122,11 +121,12 @@ static int load(const char *path, struct oc_gossip_ring *ret, struct oc_error *e
     if (len < 0 || r == 0) {
         return r;
     }
-    return line == 0 ? refuse(err, path, "there is no key in it")
-                     : oc_error_set(err, OC_E_INVALID,
-                                    "cannot use the gossip's keys in '%.200s': line %u is no "
-                                    "base64 of 16, 24 or 32 bytes, or there are more than %u keys",
-                                    path, line, OC_GOSSIP_KEYS_MAX);
+    return line == 0
+               ? refuse(err, path, "the file contains no key")
+               : oc_error_set(err, OC_E_INVALID,
+                              "cannot use the gossip keys in '%.200s': line %u is not a base64 key "
+                              "of 16, 24 or 32 bytes, or there are more than %u keys",
+                              path, line, OC_GOSSIP_KEYS_MAX);
 }
 
 /* ---- seals ---- */
@@ -185,7 +185,7 @@ int oc_gossip_keys_new(const char *path, struct oc_gossip_keys **ret, struct oc_
 
     if (k == NULL || (k->path = strdup(path)) == NULL) {
         free(k);
-        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the gossip's keys");
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the gossip keys");
     }
     int r = load(path, &k->ring, err);
 

@@ -54,7 +54,7 @@ int oc_tokens_load(struct oc_disk *disk, uint32_t *dst, uint32_t *ret_count, str
                                        ret_count);
         if (r != 0) {
             *ret_count = 0;
-            r = oc_error_set(err, OC_E_INVALID, "the token file %s is not one", PATH);
+            r = oc_error_set(err, OC_E_INVALID, "cannot parse the token file %s", PATH);
         }
     }
     oc_buf_done(&text);
@@ -135,7 +135,7 @@ int oc_presence_load(struct oc_disk *disk, struct oc_presence *ret, bool *ret_th
             read_line(&rest, "stale_before", &stale_before) != 0 ||
             read_line(&rest, "others", &others) != 0 || rest.len != 0 ||
             last_active_s > INT64_MAX || others > 1) {
-            r = oc_error_set(err, OC_E_INVALID, "the file %s is not one of ours", PRESENCE);
+            r = oc_error_set(err, OC_E_INVALID, "cannot parse %s", PRESENCE);
         } else {
             *ret = (struct oc_presence){(int64_t)last_active_s, stale_before, others == 1};
         }

@@ -104,7 +104,7 @@ static void put_key(struct oc_svc_http *h) {
         return;
     }
     if (!ttl.set && field.len > 0 && oc_parse_int64(field, &ttl.number) != 0) {
-        refuse(h, OC_E_INVALID, "X-Ttl-Seconds is no number of seconds");
+        refuse(h, OC_E_INVALID, "X-Ttl-Seconds must be a number of seconds");
         return;
     }
     oc_svc_http_put(h, ttl.number);
@@ -122,7 +122,7 @@ static bool may_write(struct oc_svc_http *h) {
         }
     }
     if (oc_call_header(h->call, "content-range").len > 0) {
-        refuse(h, OC_E_INVALID, "a part of a value cannot be written");
+        refuse(h, OC_E_INVALID, "partial writes (Content-Range) are not supported");
         return false;
     }
     return true;
@@ -212,7 +212,7 @@ static bool may_begin(struct oc_svc_http *h) {
     char text[64];
 
     if (has_twice(h, &twice)) {
-        (void)snprintf(text, sizeof text, "more than one field %s", twice);
+        (void)snprintf(text, sizeof text, "duplicate header %s", twice);
         refuse(h, OC_E_INVALID, text);
         return false;
     }

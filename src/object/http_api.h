@@ -1,5 +1,5 @@
 /* The HTTP front end of the service: what its files share. A request becomes a call of one of the
- * service's methods, and what the method says becomes JSON or raw bytes; see docs/http.md.
+ * service's methods, and what the method says becomes JSON or raw bytes; see docs/object/http.md.
  *
  *   http_api.c     routes; which method a request means
  *   http_put.c     bodies on their way to the put

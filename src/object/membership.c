@@ -27,8 +27,8 @@ static int check_seed(const char *text, size_t len, struct oc_error *err) {
     return len < sizeof one && oc_lookup_text_ok(one)
                ? 0
                : bad(err, "-seeds", one,
-                     "expected HOST:PORT of other nodes, or _SERVICE._tcp.NAME with SRV records, "
-                     "with commas between");
+                     "expected a comma-separated list of HOST:PORT or _SERVICE._tcp.NAME (SRV "
+                     "records)");
 }
 
 /* The next entry of a list with commas, without the blanks around it; false at the end. */
@@ -55,7 +55,7 @@ static int check_seeds(const char *list, struct oc_error *err) {
     while (r == 0 && next_seed(&at, &one, &len)) {
         r = check_seed(one, len, err);
         if (r == 0 && ++count > OC_MEMBERSHIP_SEEDS_MAX) {
-            r = bad(err, "-seeds", list, "expected at most 64 of them");
+            r = bad(err, "-seeds", list, "expected at most 64 seeds");
         }
     }
     return r;
@@ -73,10 +73,10 @@ static int check_numbers(const struct oc_membership_options *o, struct oc_error 
                             OC_MEMBERSHIP_TOKENS_MAX);
     }
     if (o->replication_factor != 1) {
-        return oc_error_set(err, OC_E_INVALID,
-                            "-replication-factor %llu: values are not replicated, so only 1 can be "
-                            "promised",
-                            (unsigned long long)o->replication_factor);
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "-replication-factor %llu: values are not replicated, so only 1 is supported",
+            (unsigned long long)o->replication_factor);
     }
     return 0;
 }
@@ -86,14 +86,14 @@ static int check_gossip(const struct oc_membership_options *o, struct oc_error *
         return bad(err, "-gossip-label", o->gossip_label, "expected at most 255 bytes");
     }
     if (o->gossip_tls && o->gossip_udp) {
-        return oc_error_set(err, OC_E_INVALID,
-                            "-gossip-tls needs -gossip-transport tcp: datagrams are sealed with "
-                            "-gossip-keys");
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "-gossip-tls needs -gossip-transport tcp; use -gossip-keys to encrypt UDP gossip");
     }
     if (o->gossip_tls && !o->tls_mutual) {
         return oc_error_set(err, OC_E_INVALID,
-                            "-gossip-tls needs -tls-cert, -tls-key and -tls-client-ca: nodes show "
-                            "each other their certificates");
+                            "-gossip-tls needs -tls-cert, -tls-key and -tls-client-ca for mutual "
+                            "TLS between nodes");
     }
     if (o->gossip_tls_name[0] != '\0' && !o->gossip_tls) {
         return oc_error_set(err, OC_E_INVALID, "-gossip-tls-server-name needs -gossip-tls");
@@ -108,8 +108,8 @@ int oc_membership_check(const struct oc_membership_options *o, struct oc_error *
 
     if (o->node_id[0] == '\0') {
         return oc_error_set(err, OC_E_INVALID,
-                            "flag -node-id is required with -cluster-enabled: a name that no other "
-                            "node has and that stays over restarts");
+                            "flag -node-id is required with -cluster-enabled: a unique name that "
+                            "stays the same across restarts");
     }
     if (!oc_ring_id_ok(oc_span_str(o->node_id))) {
         return bad(err, "-node-id", o->node_id,
@@ -153,8 +153,7 @@ static void begin(struct oc_letter *letter) {
         return;
     }
     if (oc_membership_come_up(m) != 0) {
-        oc_membership_event(m, true, "cannot take part in the cluster: out of memory",
-                            OC_SPAN_EMPTY, "");
+        oc_membership_event(m, true, "cannot join the cluster: out of memory", OC_SPAN_EMPTY, "");
         return; /* stays not ready */
     }
     (void)oc_timer_start(&m->hurry, LOOK_AGAIN_MS, 0); /* without it names may take longer */

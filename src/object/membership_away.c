@@ -68,13 +68,12 @@ static void cut(struct oc_membership *m) {
     }
     a->counted_ns = now_ns;
     m->stats.absences++;
-    oc_membership_event(m, false, "back: what is stored from before may be out of date",
+    oc_membership_event(m, false, "rejoined: values stored before the downtime may be stale",
                         OC_SPAN_EMPTY, "");
 }
 
-static const char held_text[] =
-    "not ACTIVE before coordinator/presence can be written or removed: until then a crash could "
-    "bring back values that others have overwritten";
+static const char held_text[] = "cannot write or remove coordinator/presence; staying JOINING, "
+                                "because a crash could bring back stale values";
 
 static void file_done(struct oc_job *job) {
     struct oc_away_job *j = OC_CONTAINER(job, struct oc_away_job, job);

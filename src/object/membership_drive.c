@@ -279,7 +279,7 @@ static void count_changes(struct oc_membership *m, const struct oc_ring_snapshot
         m->stats.removed += c < 0;
         if (c == 0 && before->members[i].fresh && !after->members[j].fresh) {
             m->stats.marked_down++;
-            oc_membership_event(m, true, "no heartbeat: not routed to any more",
+            oc_membership_event(m, true, "heartbeat timed out: node removed from routing",
                                 after->members[j].id, (const char *)after->members[j].addr.p);
         }
         i += c <= 0;
@@ -333,12 +333,13 @@ static void warn(struct oc_membership *m) {
     }
     m->last_conflict_ns = now.mono_ns;
     if (conflicts != m->conflicts_seen) {
-        oc_membership_event(m, true,
-                            "another process has this -node-id, or nodes remember an earlier life "
-                            "of this one",
-                            oc_span_str(m->cfg.options.node_id), "");
+        oc_membership_event(
+            m, true,
+            "another process has this -node-id, or peers remember an earlier run of this node",
+            oc_span_str(m->cfg.options.node_id), "");
     } else {
-        oc_membership_event(m, true, "a heartbeat from the future: a clock is wrong, perhaps ours",
+        oc_membership_event(m, true,
+                            "rejected a heartbeat from the future: check the clocks of both nodes",
                             OC_SPAN_EMPTY, "");
     }
     m->conflicts_seen = conflicts;
@@ -530,18 +531,18 @@ static const char *keeps(const struct oc_membership *m, const struct oc_ring_nod
 
     *ret = OC_E_NOT_FOUND;
     if (n == NULL || n->state == OC_RING_LEFT) {
-        return "no node of this id is in the ring";
+        return "no node with this id is in the ring";
     }
     *ret = OC_E_PRECONDITION;
     if (oc_span_equal(n->id, m->life.cfg.id)) {
-        return "this is the node that was asked: to stop it, let it leave";
+        return "a node cannot forget itself: use 'cluster leave' to stop it";
     }
     const struct oc_swim_member *member = oc_swim_find(m->swim, n->id);
     bool dead = member != NULL && (member->state == OC_ML_S_DEAD || member->state == OC_ML_S_LEFT);
     if (oc_ring_fresh(&m->ring, n, now_s) && !dead) {
         (void)snprintf(text, 512,
-                       "node '%.*s' is alive: its last heartbeat is %lld s old, and it answers or "
-                       "may still answer. Let it leave, or stop it and try again",
+                       "node '%.*s' is alive: its last heartbeat is %lld s old. Use 'cluster "
+                       "leave', or stop it and try again",
                        (int)n->id.len, (const char *)n->id.p,
                        (long long)(now_s > n->timestamp_s ? now_s - n->timestamp_s : 0));
         return text;
@@ -556,14 +557,14 @@ static void forget(struct oc_letter *letter) {
 
     if (m->swim == NULL || m->ended) {
         ask->result = OC_E_UNAVAILABLE;
-        (void)snprintf(ask->text, sizeof ask->text, "this node has no part in the cluster now");
+        (void)snprintf(ask->text, sizeof ask->text, "this node is not currently a cluster member");
     } else {
         char text[512];
         const char *why = keeps(m, oc_ring_find(&m->ring, id), &ask->result, text);
 
         if (why == NULL) {
             ask->result = oc_ring_forget(&m->ring, id, oc_loop_now(m->loop));
-            oc_membership_event(m, false, "forgotten: it is said not to come back", id, "");
+            oc_membership_event(m, false, "forgotten at an operator's request", id, "");
             oc_membership_settle(m, 0);
         } else {
             (void)snprintf(ask->text, sizeof ask->text, "%s", why);

@@ -42,26 +42,24 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(COUNTER, rpc_requests, "ocache_rpc_requests_total", "Finished calls.",                       \
       .labels = {&oc_svc_by_method, &oc_svc_by_status})                                            \
     X(HISTOGRAM, rpc_duration, "ocache_rpc_duration_ms",                                           \
-      "Milliseconds from a call's start to its end.", .labels = {&oc_svc_by_method},               \
+      "Request latency in milliseconds, including the transfer.", .labels = {&oc_svc_by_method},   \
       .buckets = &oc_svc_duration_buckets, .decimals = 6)                                          \
-    X(COUNTER, errors, "ocache_errors_total", "Calls that failed in the storage.",                 \
+    X(COUNTER, errors, "ocache_errors_total", "Requests that failed with a storage error.",        \
       .labels = {&oc_svc_by_error, &oc_svc_by_failed})                                             \
-    X(COUNTER, storage_operations, "ocache_storage_operations_total",                              \
-      "Operations on the storage.",                                                                \
+    X(COUNTER, storage_operations, "ocache_storage_operations_total", "Storage operations.",       \
       .labels = {&oc_svc_by_op, &oc_svc_by_place, &oc_svc_by_status}, .sparse = true)              \
     X(COUNTER, storage_bytes, "ocache_storage_bytes_total", "Bytes of the values put and read.",   \
       .labels = {&oc_svc_by_value_op, &oc_svc_by_place})                                           \
     X(HISTOGRAM, object_size, "ocache_object_size_bytes", "Sizes of the objects put and read.",    \
       .labels = {&oc_svc_by_value_op}, .buckets = &oc_svc_size_buckets)                            \
-    X(COUNTER, stream_bytes, "ocache_stream_bytes_transferred_total", "Value bytes moved.",        \
-      .labels = {&oc_svc_by_direction})                                                            \
+    X(COUNTER, stream_bytes, "ocache_stream_bytes_transferred_total",                              \
+      "Value bytes uploaded and downloaded.", .labels = {&oc_svc_by_direction})                    \
     X(COUNTER, hits, "ocache_cache_hits_total", "Gets that found their key.")                      \
-    X(COUNTER, misses, "ocache_cache_misses_total", "Gets that did not.")                          \
+    X(COUNTER, misses, "ocache_cache_misses_total", "Gets that did not find their key.")           \
     X(COUNTER, stale_reads, "ocache_stale_reads_total",                                            \
-      "Values served that are from before an absence of this node (-rejoin keep).",                \
-      .sparse = true)                                                                              \
+      "Values served that predate a rejoin and may be stale (-rejoin keep).", .sparse = true)      \
     X(COUNTER, values_omitted, "ocache_list_values_omitted_total",                                 \
-      "Values left out of list pages for their size.")                                             \
+      "Values omitted from list pages because they are too large.")                                \
     X(COUNTER, route_requests, "ocache_cluster_route_requests_total",                              \
       "Calls by where they were served.", .labels = {&oc_svc_by_route}, .sparse = true)            \
     X(COUNTER, key_lookups, "ocache_cluster_key_lookups_total", "Keys whose owner was looked up.", \
@@ -72,31 +70,32 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Calls to other nodes that could not be made.", .labels = {&oc_svc_by_routing_error},        \
       .sparse = true)                                                                              \
     X(COUNTER, forwarded_bytes, "ocache_cluster_forwarded_bytes_total",                            \
-      "Value bytes carried between clients and other nodes.", .labels = {&oc_svc_by_direction},    \
+      "Value bytes forwarded between clients and other nodes.", .labels = {&oc_svc_by_direction},  \
       .sparse = true)                                                                              \
     X(GAUGE, buffer_waiting, "ocache_buffer_waiting", "Operations waiting for a buffer.")          \
     X(COUNTER, buffer_waits, "ocache_buffer_waits_total",                                          \
       "Operations that had to wait for a buffer.")                                                 \
     X(COUNTER, buffer_refused, "ocache_buffer_waits_refused_total",                                \
-      "Operations refused for want of a buffer.")
+      "Operations refused because no buffer was free.")
 
 /* Asked for when the page is written. */
 #define OC_SVC_NODE_METRICS(X)                                                                     \
-    X(GAUGE, ready, "ocache_ready", "1 while this node serves.")                                   \
+    X(GAUGE, ready, "ocache_ready", "1 while this node is ready.")                                 \
     X(GAUGE, streams_active, "ocache_streams_active", "Calls in progress.")                        \
     X(GAUGE, connections_active, "ocache_connections_active", "Open connections.",                 \
       .labels = {&oc_svc_by_client})                                                               \
-    X(COUNTER, connections_accepted, "ocache_connections_accepted_total", "Connections taken.")    \
+    X(COUNTER, connections_accepted, "ocache_connections_accepted_total", "Connections accepted.") \
     X(COUNTER, connections_refused, "ocache_connections_refused_total",                            \
-      "Connections closed at once: too many are open.")                                            \
-    X(COUNTER, handshakes, "ocache_tls_handshakes_total", "TLS handshakes by their end.",          \
+      "Connections refused because too many are open.")                                            \
+    X(COUNTER, handshakes, "ocache_tls_handshakes_total", "TLS handshakes by result.",             \
       .labels = {&oc_svc_by_handshake})                                                            \
     X(GAUGE, tls_expiry, "ocache_tls_certificate_expiry_seconds",                                  \
       "Unix time at which the node's certificate expires.")                                        \
     X(COUNTER, auth_refused, "ocache_auth_refused_total", "Requests without a valid token.")       \
-    X(COUNTER, network_bytes, "ocache_network_bytes_total", "Bytes on the sockets.",               \
+    X(COUNTER, network_bytes, "ocache_network_bytes_total", "Bytes sent and received.",            \
       .labels = {&oc_svc_by_network})                                                              \
-    X(COUNTER, calls_started, "ocache_rpc_calls_started_total", "Calls begun, of every service.")  \
+    X(COUNTER, calls_started, "ocache_rpc_calls_started_total",                                    \
+      "Calls started, over all services.")                                                         \
     X(COUNTER, streams_refused, "ocache_rpc_streams_refused_total", "Streams refused by a limit.") \
     X(COUNTER, resets, "ocache_rpc_resets_received_total", "Streams that peers reset.")            \
     X(COUNTER, rapid_resets, "ocache_rpc_rapid_reset_closed_total",                                \
@@ -109,25 +108,25 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Connections closed for not answering pings.")                                               \
     X(GAUGE, receive_used, "ocache_rpc_receive_used_bytes", "Request bytes not consumed yet.")     \
     X(COUNTER, receive_denied, "ocache_rpc_receive_denied_total",                                  \
-      "Times that the receive budget held bytes back.")                                            \
+      "Times that -receive-memory delayed a sender.")                                              \
     X(GAUGE, send_used, "ocache_rpc_send_used_bytes", "Response bytes queued.")                    \
     X(COUNTER, http1_requests, "ocache_http1_requests_total", "Requests over HTTP/1.1.")           \
-    X(GAUGE, mover_queue, "ocache_mover_queue", "Jobs waiting for a thread.",                      \
+    X(GAUGE, mover_queue, "ocache_mover_queue", "Jobs waiting for an I/O thread.",                 \
       .labels = {&oc_svc_by_movers})                                                               \
-    X(COUNTER, mover_jobs, "ocache_mover_jobs_total", "Jobs given to threads.",                    \
+    X(COUNTER, mover_jobs, "ocache_mover_jobs_total", "Jobs submitted to I/O threads.",            \
       .labels = {&oc_svc_by_movers})                                                               \
-    X(COUNTER, mover_refused, "ocache_mover_refused_total", "Jobs that found the queue full.",     \
-      .labels = {&oc_svc_by_movers})                                                               \
+    X(COUNTER, mover_refused, "ocache_mover_refused_total",                                        \
+      "I/O jobs deferred because the queue was full.", .labels = {&oc_svc_by_movers})              \
     X(GAUGE, buffer_used, "ocache_buffer_used_bytes", "Value buffers in use.",                     \
       .labels = {&oc_svc_by_size})                                                                 \
-    X(GAUGE, buffer_mapped, "ocache_buffer_mapped_bytes", "Value buffers made.",                   \
+    X(GAUGE, buffer_mapped, "ocache_buffer_mapped_bytes", "Value buffers allocated.",              \
       .labels = {&oc_svc_by_size})                                                                 \
-    X(GAUGE, buffer_limit, "ocache_buffer_limit_bytes", "Bound on value buffers.",                 \
+    X(GAUGE, buffer_limit, "ocache_buffer_limit_bytes", "Limit on value buffers.",                 \
       .labels = {&oc_svc_by_size})                                                                 \
-    X(GAUGE, forward_used, "ocache_cluster_forward_used_bytes",                                    \
-      "Buffers of what is on its way between nodes.", .sparse = true)                              \
+    X(GAUGE, forward_used, "ocache_cluster_forward_used_bytes", "Buffers in use for forwarding.",  \
+      .sparse = true)                                                                              \
     X(COUNTER, forward_denied, "ocache_cluster_forward_denied_total",                              \
-      "Times that there was no room for such a buffer.", .sparse = true)                           \
+      "Times that no forwarding buffer was free.", .sparse = true)                                 \
     X(GAUGE, fs_free, "ocache_filesystem_free_bytes", "Free bytes of the data directory's volume.")
 
 /* What the membership knows; 0 on a node that stands alone. */
@@ -137,96 +136,96 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(GAUGE, cluster_members, "ocache_cluster_gossip_members",                                     \
       "Nodes that take part in the gossip, this one included.")                                    \
     X(GAUGE, cluster_isolated, "ocache_cluster_isolated",                                          \
-      "1 while others are expected and none is there.")                                            \
-    X(GAUGE, cluster_tokens, "ocache_cluster_tokens_owned", "Tokens of this node.")                \
+      "1 while this node expects peers and sees none.")                                            \
+    X(GAUGE, cluster_tokens, "ocache_cluster_tokens_owned",                                        \
+      "Ring tokens (virtual nodes) of this node.")                                                 \
     X(GAUGE, cluster_epoch, "ocache_cluster_epoch",                                                \
       "The last 53 bits of the ring's epoch: equal on nodes that see the same ring.")              \
-    X(COUNTER, cluster_added, "ocache_cluster_nodes_added_total",                                  \
-      "Nodes that came into the ring.")                                                            \
+    X(COUNTER, cluster_added, "ocache_cluster_nodes_added_total", "Nodes added to the ring.")      \
     X(COUNTER, cluster_removed, "ocache_cluster_nodes_removed_total",                              \
-      "Nodes that went out of it.")                                                                \
+      "Nodes removed from the ring.")                                                              \
     X(COUNTER, cluster_down, "ocache_cluster_nodes_marked_down_total",                             \
-      "Nodes that fell silent for the heartbeat timeout.")                                         \
+      "Nodes whose heartbeat timed out.")                                                          \
     X(COUNTER, cluster_heartbeats, "ocache_cluster_heartbeats_total", "Heartbeats of this node.")  \
     X(COUNTER, cluster_updates, "ocache_cluster_ring_updates_total",                               \
-      "News about entries of the ring, heartbeats included.")                                      \
-    X(COUNTER, cluster_refused, "ocache_cluster_ring_refused_total",                               \
-      "Entries that were not taken into the ring.", .labels = {&oc_svc_by_entry})                  \
+      "Ring updates received, including heartbeats.")                                              \
+    X(COUNTER, cluster_refused, "ocache_cluster_ring_refused_total", "Ring entries rejected.",     \
+      .labels = {&oc_svc_by_entry})                                                                \
     X(COUNTER, cluster_absences, "ocache_cluster_absences_total",                                  \
-      "Times that this node came back after others had owned its ranges.")                         \
+      "Times that this node rejoined after others had served its keys.")                           \
     X(COUNTER, cluster_conflicts, "ocache_cluster_token_conflicts_total",                          \
       "Tokens that two nodes claimed.")                                                            \
     X(COUNTER, cluster_id_conflicts, "ocache_cluster_id_conflicts_total",                          \
-      "Times that another process, or an earlier life, spoke under this node's id.")               \
+      "Times that another process, or an earlier run, used this node's id.")                       \
     X(COUNTER, cluster_token_file, "ocache_cluster_token_file_writes_total",                       \
       "Writes of the token file.", .labels = {&oc_svc_by_outcome})                                 \
-    X(COUNTER, cluster_probes, "ocache_cluster_probes_total", "Nodes asked whether they live.")    \
+    X(COUNTER, cluster_probes, "ocache_cluster_probes_total", "Liveness probes sent.")             \
     X(COUNTER, cluster_probes_failed, "ocache_cluster_probes_failed_total",                        \
-      "Those that did not answer.")                                                                \
+      "Liveness probes that got no answer.")                                                       \
     X(COUNTER, cluster_suspicions, "ocache_cluster_suspicions_total",                              \
       "Nodes that were suspected.")                                                                \
     X(COUNTER, cluster_deaths, "ocache_cluster_deaths_total", "Nodes that were declared dead.")    \
     X(COUNTER, cluster_refutations, "ocache_cluster_refutations_total",                            \
-      "Times that this node had to say that it lives.")                                            \
-    X(COUNTER, cluster_lookups, "ocache_cluster_seed_lookups_total", "Lookups of the seeds.",      \
+      "Times that this node refuted a suspicion.")                                                 \
+    X(COUNTER, cluster_lookups, "ocache_cluster_seed_lookups_total", "DNS lookups of the seeds.",  \
       .labels = {&oc_svc_by_outcome})                                                              \
-    X(COUNTER, gossip_packets, "ocache_cluster_gossip_packets_total", "Packets of the gossip.",    \
+    X(COUNTER, gossip_packets, "ocache_cluster_gossip_packets_total", "Gossip packets.",           \
       .labels = {&oc_svc_by_network})                                                              \
     X(COUNTER, gossip_streams, "ocache_cluster_gossip_exchanges_total",                            \
-      "Conversations of the gossip, by who began.", .labels = {&oc_svc_by_network})                \
-    X(COUNTER, gossip_bytes, "ocache_cluster_gossip_bytes_total", "Bytes of the gossip.",          \
+      "Gossip streams, by the side that opened them.", .labels = {&oc_svc_by_network})             \
+    X(COUNTER, gossip_bytes, "ocache_cluster_gossip_bytes_total", "Gossip bytes.",                 \
       .labels = {&oc_svc_by_network})                                                              \
-    X(GAUGE, gossip_connections, "ocache_cluster_gossip_connections",                              \
-      "Open connections of the gossip.", .labels = {&oc_svc_by_network})                           \
+    X(GAUGE, gossip_connections, "ocache_cluster_gossip_connections", "Open gossip connections.",  \
+      .labels = {&oc_svc_by_network})                                                              \
     X(COUNTER, gossip_refused, "ocache_cluster_gossip_refused_total",                              \
-      "What came in and was not taken.", .labels = {&oc_svc_by_gossip})                            \
+      "Incoming gossip packets and connections rejected.", .labels = {&oc_svc_by_gossip})          \
     X(COUNTER, gossip_messages_refused, "ocache_cluster_gossip_messages_refused_total",            \
-      "Messages of the gossip that were read and not believed.", .labels = {&oc_svc_by_message})   \
+      "Gossip messages rejected.", .labels = {&oc_svc_by_message})                                 \
     X(COUNTER, gossip_failed, "ocache_cluster_gossip_failed_total",                                \
-      "Connections of ours that were not made, or broke.")                                         \
+      "Outgoing gossip connections that failed.")                                                  \
     X(COUNTER, gossip_dropped, "ocache_cluster_gossip_dropped_total",                              \
-      "What was not sent because too much waited, or there was no room to encode it.")
+      "Outgoing gossip dropped because a queue or buffer was full.")
 
 /* What the store knows; 0 until it has loaded. */
 #define OC_SVC_STORE_METRICS(X)                                                                    \
     X(GAUGE, keys, "ocache_keys_total", "Keys; expired ones count until they are swept.")          \
-    X(GAUGE, bytes, "ocache_bytes_total", "Bytes of their values.")                                \
+    X(GAUGE, bytes, "ocache_bytes_total", "Bytes of the stored values.")                           \
     X(GAUGE, key_bytes, "ocache_key_bytes", "Bytes of the keys.")                                  \
     X(GAUGE, index_bytes, "ocache_index_bytes", "Memory of the index.")                            \
-    X(GAUGE, tombstones, "ocache_tombstones", "Deletions that are still remembered.")              \
+    X(GAUGE, tombstones, "ocache_tombstones", "Tombstones in the index.")                          \
     X(GAUGE, segments, "ocache_segments_total", "Segments of the log.")                            \
-    X(GAUGE, value_files, "ocache_value_files", "Values in files of their own.")                   \
+    X(GAUGE, value_files, "ocache_value_files", "Values stored in separate files.")                \
     X(GAUGE, disk_usage, "ocache_disk_usage_bytes", "Bytes on disk, garbage included.",            \
       .labels = {&oc_svc_by_usage})                                                                \
-    X(GAUGE, disk_cap, "ocache_disk_cap_bytes", "Bytes on disk that are allowed.")                 \
-    X(GAUGE, disk_ratio, "ocache_disk_usage_ratio", "Bytes on disk as a part of those allowed.",   \
+    X(GAUGE, disk_cap, "ocache_disk_cap_bytes", "Disk limit.")                                     \
+    X(GAUGE, disk_ratio, "ocache_disk_usage_ratio", "Disk usage as a fraction of the limit.",      \
       .decimals = 6)                                                                               \
     X(GAUGE, open_files, "ocache_fd_cache_size", "Segments and value files held open.")            \
     X(COUNTER, appended_bytes, "ocache_log_appended_bytes_total", "Bytes appended to the log.")    \
     X(COUNTER, appended_records, "ocache_log_appended_records_total",                              \
       "Records appended to the log.")                                                              \
     X(COUNTER, synced_bytes, "ocache_log_synced_bytes_total", "Bytes made durable.")               \
-    X(COUNTER, syncs, "ocache_log_syncs_total", "Syncs of the log.")                               \
-    X(COUNTER, sync_failures, "ocache_log_sync_failures_total", "Syncs that failed.")              \
-    X(COUNTER, write_failures, "ocache_log_write_failures_total", "Appends that failed.")          \
+    X(COUNTER, syncs, "ocache_log_syncs_total", "Log fsyncs.")                                     \
+    X(COUNTER, sync_failures, "ocache_log_sync_failures_total", "Log fsyncs that failed.")         \
+    X(COUNTER, write_failures, "ocache_log_write_failures_total", "Log appends that failed.")      \
     X(COUNTER, corrupt, "ocache_corrupt_records_total", "Records that failed their checksum.")     \
     X(GAUGE, lost, "ocache_lost_entries", "Keys whose record proved unreadable.")                  \
     X(GAUGE, quarantined, "ocache_quarantined_segments", "Segments with unreadable parts.")        \
     X(COUNTER, checkpoints, "ocache_checkpoints_total", "Checkpoints written.")                    \
     X(GAUGE, checkpoint_bytes, "ocache_checkpoint_bytes", "Size of the last checkpoint.")          \
-    X(GAUGE, live_bytes, "ocache_live_bytes", "Bytes on disk of what gets can find.")              \
+    X(GAUGE, live_bytes, "ocache_live_bytes", "Disk space used by live values.")                   \
     X(GAUGE, garbage_bytes, "ocache_garbage_bytes",                                                \
-      "Bytes on disk that are not live: reclaimable, reserved, or the store's own.")               \
-    X(GAUGE, moved_segments, "ocache_moved_segments", "Segments of moved records.")                \
+      "Disk space that is not live: garbage, reserved space and metadata.")                        \
+    X(GAUGE, moved_segments, "ocache_moved_segments",                                              \
+      "Segments that hold records copied by compaction or eviction.")                              \
     X(GAUGE, oldest_age, "ocache_oldest_age_seconds", "Age of the oldest segment of the log.")     \
     X(COUNTER, cleaned, "ocache_cleaner_keys_deleted_total",                                       \
-      "Keys removed: their time was over, space was needed, the disk did not give them back, or "  \
-      "they were from before an absence (-rejoin drop).",                                          \
+      "Keys removed because they expired, were evicted, were unreadable or were stale (-rejoin "   \
+      "drop).",                                                                                    \
       .labels = {&oc_svc_by_reason})                                                               \
-    X(COUNTER, evicted_bytes, "ocache_cleaner_bytes_freed_total",                                  \
-      "Bytes of the values that were removed because space was needed.")                           \
+    X(COUNTER, evicted_bytes, "ocache_cleaner_bytes_freed_total", "Bytes of evicted values.")      \
     X(COUNTER, evicted_files, "ocache_evicted_files_total",                                        \
-      "Values in files of their own among them.")                                                  \
+      "Evicted values that were stored in separate files.")                                        \
     X(COUNTER, compactions, "ocache_recompaction_segments_total", "Segments compacted.")           \
     X(COUNTER, copied_records, "ocache_recompaction_entries_copied_total",                         \
       "Records copied by compaction.")                                                             \
@@ -234,34 +233,37 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Bytes copied by compaction.")                                                               \
     X(COUNTER, kept_records, "ocache_eviction_entries_kept_total",                                 \
       "Records copied because the eviction policy keeps them.")                                    \
-    X(COUNTER, kept_bytes, "ocache_eviction_bytes_kept_total", "Bytes of them.")                   \
+    X(COUNTER, kept_bytes, "ocache_eviction_bytes_kept_total",                                     \
+      "Bytes copied because the eviction policy keeps them.")                                      \
     X(COUNTER, reclaimed_segments, "ocache_reclaimed_segments_total", "Segments removed.")         \
     X(COUNTER, reclaimed_bytes, "ocache_recompaction_bytes_freed_total",                           \
       "Bytes of the segments that were removed.")                                                  \
     X(COUNTER, reclaim_read, "ocache_reclaim_read_bytes_total", "Bytes read to reclaim space.")    \
     X(COUNTER, carried, "ocache_carried_tombstones_total",                                         \
-      "Deletions that were copied because they may still hide something.")                         \
+      "Tombstones copied because an older record may still be on disk.")                           \
     X(COUNTER, space_refused, "ocache_space_refused_total",                                        \
       "Times that a write found no space and nothing to reclaim.")                                 \
     X(GAUGE, unlink_queue, "ocache_deletion_queue_depth", "Value files that wait to be removed.")  \
     X(COUNTER, memory_hits, "ocache_memory_hits_total", "Lookups that found the value in memory.") \
     X(COUNTER, memory_misses, "ocache_memory_misses_total",                                        \
-      "Lookups that did not: the key is on disk or nowhere.")                                      \
-    X(COUNTER, memory_inserted, "ocache_memory_inserted_total", "Values that entered memory.")     \
-    X(COUNTER, memory_evicted, "ocache_memory_evicted_total", "Values that made room for others.") \
-    X(COUNTER, memory_refused, "ocache_memory_refused_total", "Values that found no room.")        \
+      "Lookups that did not find the value in memory.")                                            \
+    X(COUNTER, memory_inserted, "ocache_memory_inserted_total",                                    \
+      "Values added to the memory tier.")                                                          \
+    X(COUNTER, memory_evicted, "ocache_memory_evicted_total",                                      \
+      "Values evicted from the memory tier.")                                                      \
+    X(COUNTER, memory_refused, "ocache_memory_refused_total",                                      \
+      "Values that did not fit in the memory tier.")                                               \
     X(GAUGE, memory_values, "ocache_memory_values", "Values in memory.")                           \
-    X(GAUGE, memory_used, "ocache_memory_used_bytes", "Memory that they and their table take.")    \
+    X(GAUGE, memory_used, "ocache_memory_used_bytes", "Memory used by the memory tier.")           \
     X(GAUGE, memory_mapped, "ocache_memory_mapped_bytes",                                          \
-      "Memory taken from the system for them; kept for reuse.")                                    \
-    X(GAUGE, memory_limit, "ocache_memory_limit_bytes", "Bound on it (-memory).")                  \
-    X(COUNTER, recovery_runs, "ocache_recovery_runs_total", "Loads of the store that ended.")      \
-    X(COUNTER, recovered, "ocache_recovery_keys_recovered_total",                                  \
-      "Keys that were there after the start.")                                                     \
+      "Memory mapped by the memory tier, including free pages.")                                   \
+    X(GAUGE, memory_limit, "ocache_memory_limit_bytes", "Limit of the memory tier (-memory).")     \
+    X(COUNTER, recovery_runs, "ocache_recovery_runs_total", "Completed recoveries at startup.")    \
+    X(COUNTER, recovered, "ocache_recovery_keys_recovered_total", "Keys recovered at startup.")    \
     X(GAUGE, recovery_bytes, "ocache_recovery_bytes", "Bytes read at start.")                      \
     X(GAUGE, recovery_cut, "ocache_recovery_cut_bytes",                                            \
       "Bytes dropped at start after a power loss.")                                                \
-    X(GAUGE, recovery_ms, "ocache_recovery_duration_ms", "Milliseconds that the load took.")
+    X(GAUGE, recovery_ms, "ocache_recovery_duration_ms", "Duration of the recovery at startup.")
 
 #define OC_SVC_METRIC_ID(kind, id, ...) OC_SVC_X_##id,
 enum oc_svc_metric {

@@ -286,7 +286,7 @@ void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message) 
     }
     if (prefix.len == 0 && !all) {
         oc_svc_refuse(w, call, OC_E_INVALID,
-                      "an empty prefix is every key: set `all` to delete them all");
+                      "an empty prefix matches every key: set `all` to delete them all");
         return;
     }
     if (prefix.len > OC_KEY_MAX) { /* no key begins with it */

@@ -39,15 +39,17 @@ static int64_t value_of(const struct oc_peer_stats *s, enum field f, uint64_t no
 static const struct {
     const char *name, *type, *help;
 } fields[FIELDS] = {
-    [CONNECTIONS] = {"ocache_cluster_connections_active", "gauge", "Channels to a member."},
+    [CONNECTIONS] = {"ocache_cluster_connections_active", "gauge",
+                     "Open connections to another node."},
     [STATE] = {"ocache_cluster_circuit_breaker_state", "gauge",
-               "Calls to a member: 0 go out, 1 one tries, 2 none do."},
+               "Circuit breaker for another node: 0 closed, 1 half open, 2 open."},
     [OPENED] = {"ocache_cluster_circuit_breaker_opened_total", "counter",
-                "Times that calls to a member were stopped."},
+                "Times that the circuit breaker for another node opened."},
     [FAILURES] = {"ocache_cluster_connection_failures_total", "counter",
-                  "Calls that a member's connection failed."},
-    [RETRIES] = {"ocache_cluster_retry_attempts_total", "counter", "Calls to a member repeated."},
-    [CALLS] = {"ocache_cluster_calls_total", "counter", "Calls made to a member."},
+                  "Calls to another node that failed on the connection."},
+    [RETRIES] = {"ocache_cluster_retry_attempts_total", "counter",
+                 "Retries of calls to another node."},
+    [CALLS] = {"ocache_cluster_calls_total", "counter", "Calls made to another node."},
 };
 
 void oc_peer_board_read(struct oc_peer_board *b, const struct oc_ring_snapshot *view,

@@ -417,7 +417,8 @@ void oc_svc_put_half_closed(struct oc_call *call) {
         return;
     }
     if (op->in.messages == 0) {
-        oc_svc_write_fail(op, OC_E_INVALID, "no message: a put needs at least one, with the key");
+        oc_svc_write_fail(op, OC_E_INVALID,
+                          "no message: a put needs at least one message with the key");
         return;
     }
     op->half_closed = true;

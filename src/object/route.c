@@ -41,7 +41,7 @@ static void refuse_hops(struct oc_call *call, unsigned hops) {
 static void refuse_nobody(struct oc_call *call) {
     oc_svc_count_route(oc_svc_worker_of(call)->svc, OC_SVC_ROUTE_NOBODY);
     oc_call_finish(call, OC_E_UNAVAILABLE,
-                   OC_SPAN_LIT("no node of the cluster is ACTIVE: try again when one is"));
+                   OC_SPAN_LIT("no node of the cluster is ACTIVE: try again later"));
 }
 
 static bool was_forwarded(const struct oc_call *call) {
@@ -84,7 +84,7 @@ struct oc_peer *oc_svc_route_key(struct oc_call *call, struct oc_span key, bool 
     peer = oc_ring_peers_at(p, member);
     if (peer == NULL) {
         oc_svc_count_route(w->svc, OC_SVC_ROUTE_FAILED);
-        oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT("this node is about to stop"));
+        oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT("this node is shutting down"));
         return NULL;
     }
     oc_svc_count_route(w->svc, OC_SVC_ROUTE_FORWARDED);
@@ -263,7 +263,7 @@ static struct oc_ring_snapshot *view_of(struct oc_call *call) {
 
     if (view == NULL) {
         oc_call_finish(call, OC_E_UNAVAILABLE,
-                       OC_SPAN_LIT("this node knows nothing of the cluster yet: try again"));
+                       OC_SPAN_LIT("this node has not received the ring yet: try again"));
     }
     return view;
 }

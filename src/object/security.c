@@ -27,7 +27,7 @@ static void warn(struct oc_security *s) {
         notice(s, err.msg);
     }
     if (s->auth != NULL && oc_auth_file_is_open(s->auth)) {
-        notice(s, "the token file can be read by everybody (chmod o-r)");
+        notice(s, "the token file is world-readable (chmod o-r)");
     }
 }
 
@@ -49,8 +49,8 @@ static void warn_plain(const struct oc_security *s, const struct ocache_node_con
             char text[320];
 
             (void)snprintf(text, sizeof text,
-                           "no TLS on '%.100s': whoever reaches it can read and change what is "
-                           "sent%s (docs/tls.md)",
+                           "no TLS on '%.100s': anyone on the network can read and change the "
+                           "traffic%s (docs/operations/security.md)",
                            addrs[i], s->auth == NULL ? ", and use the cache" : ", tokens included");
             notice(s, text);
             return;
@@ -63,11 +63,10 @@ static void warn_gossip(const struct oc_security *s, const struct ocache_node_co
     char text[320];
 
     if (cfg->cluster_enabled && s->gossip_keys == NULL && !cfg->gossip_tls && !is_loopback(addr)) {
-        (void)snprintf(
-            text, sizeof text,
-            "the gossip on '%.100s' is neither sealed nor authenticated: whoever reaches "
-            "it can change the ring (-gossip-keys or -gossip-tls, docs/tls.md)",
-            addr);
+        (void)snprintf(text, sizeof text,
+                       "gossip on '%.100s' is not encrypted or authenticated: anyone who reaches "
+                       "it can change the ring (use -gossip-keys or -gossip-tls)",
+                       addr);
         notice(s, text);
     }
 }

@@ -250,7 +250,7 @@ const char *oc_svc_closed_for_calls(void *service) {
     case OC_SVC_READY:
         return NULL;
     case OC_SVC_DRAINING:
-        return "this node is about to stop";
+        return "this node is shutting down";
     default:
         return atomic_load(&s->load) == OC_SVC_LOAD_RUNS
                    ? "this node is still loading its data: try again later"

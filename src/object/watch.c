@@ -16,32 +16,32 @@ static const struct row {
     const char *text;
     const char *advice; /* NULL: no fault */
 } rows[] = {
-    {STORE(write_failures), "writes to the disk failed",
-     "see the kernel's log and the free space; puts fail meanwhile"},
-    {STORE(sync_failures), "syncs of the disk failed",
-     "the disk fails; what was written last may not outlive a loss of power"},
-    {STORE(corrupt_records), "damaged records were found, and are not served",
-     "the disk or the memory of this machine fails"},
-    {STORE(quarantined_segments), "segments of the log were closed for a fault",
-     "what can be read of them is served; look at the disk"},
-    {STORE(refused), "writes found no space, and nothing that could be evicted for them",
-     "make room on the volume, or raise -max-disk-usage"},
-    {STORE(cut_bytes), "bytes at the end of the log did not outlive a loss of power",
-     "-sync says how much that may be"},
+    {STORE(write_failures), "disk writes failed",
+     "puts are failing; check the kernel log and the free space"},
+    {STORE(sync_failures), "fsync failed",
+     "check the disk; recent writes may not survive a power loss"},
+    {STORE(corrupt_records), "corrupt records were found and treated as misses",
+     "check this machine's disk and memory"},
+    {STORE(quarantined_segments), "log segments were quarantined after an error",
+     "their readable records are still served; check the disk"},
+    {STORE(refused), "writes found no space and nothing to evict",
+     "free space on the volume, or raise -max-disk-usage"},
+    {STORE(cut_bytes), "bytes at the end of the log were lost in a power failure",
+     "-sync controls how much can be lost"},
     {offsetof(struct oc_watch_figures, connections_refused),
-     "connections were closed at once: too many are open",
+     "connections were refused: too many are open",
      "raise -max-connections, or the limit on open files"},
     {STORE(checkpoints), "checkpoints written", NULL},
-    {STORE(syncs), "syncs of the log", NULL},
+    {STORE(syncs), "log fsyncs", NULL},
     {STORE(compactions), "segments compacted", NULL},
     {STORE(reclaimed_segments), "segments removed", NULL},
     {STORE(evicted), "values evicted", NULL},
     {STORE(expired), "values expired", NULL},
     {SWIM(probes_failed), "members did not answer a probe", NULL},
     {SWIM(suspicions), "members were suspected", NULL},
-    {SWIM(refutations), "this node had to say that it lives", NULL},
-    {SWIM(push_pulls_in), "exchanges with members, begun by them", NULL},
-    {SWIM(push_pulls_out), "exchanges with members, begun by this node", NULL},
+    {SWIM(refutations), "suspicions of this node refuted", NULL},
+    {SWIM(push_pulls_in), "incoming gossip state exchanges", NULL},
+    {SWIM(push_pulls_out), "outgoing gossip state exchanges", NULL},
 };
 static_assert(OC_ARRAY_LEN(rows) == OC_WATCH_ROWS, "one state per row");
 
@@ -54,13 +54,13 @@ static void tell_site(void *arg, const struct oc_count_site *site, uint64_t hits
     const struct teller *t = arg;
     char text[384];
 
-    (void)snprintf(text, sizeof text, "an unexpected state did no harm: not (%.200s) at %.80s:%d",
+    (void)snprintf(text, sizeof text, "non-fatal internal check failed: (%.200s) at %.80s:%d",
                    site->expr, site->file, site->line);
     t->tell(t->user, &(struct ocache_notice){
                          .level = OCACHE_NOTICE_WARNING,
                          .text = text,
                          .count = hits,
-                         .advice = "it is a fault of this program: please report it",
+                         .advice = "this is a bug: please report it",
                      });
 }
 

@@ -446,8 +446,8 @@ static void on_tcp_ended(void *user, int code) {
         return;
     }
     if (code == 0 && !conn->ready && conn->ch->cfg.tls == NULL) {
-        client_conn_kill(conn, "connection closed by the server at once: it wants TLS, or has too "
-                               "many connections");
+        client_conn_kill(conn, "connection closed by the server immediately: it requires TLS or "
+                               "has too many connections");
         return;
     }
     client_conn_kill(conn, code == 0 ? "connection closed by the server" : "connection lost");

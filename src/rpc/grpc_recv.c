@@ -280,7 +280,8 @@ static void begin_grpc(struct oc_call *call) {
         return;
     }
     if (server_send_refuses(call->conn)) {
-        server_call_finish_str(call, OC_E_EXHAUSTED, "too many response bytes wait to be read");
+        server_call_finish_str(call, OC_E_EXHAUSTED,
+                               "too many unread response bytes on this connection");
         return;
     }
     const char *closed = method->always || w->s->cfg.closed_for_calls == NULL
@@ -417,7 +418,7 @@ static bool body_begins(struct oc_call *call, uint64_t len) {
     int r = server_window_reserve(call, len);
 
     if (r < 0) {
-        too_large(call, len, "what the server may receive", s->reserve.limit);
+        too_large(call, len, "the server's receive memory", s->reserve.limit);
         return false;
     }
     /* While it waits no more than the first window can come. */

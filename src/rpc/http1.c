@@ -183,7 +183,7 @@ static int on_value(llhttp_t *parser, const char *at, size_t len) {
     if (len > 0) {
         see_gap(h1, at);
         if (h1->line_ended || (h1->value_len > 0 && !goes_on)) {
-            return fail(h1, 400, "a header field goes on in the next line");
+            return fail(h1, 400, "folded header lines are not supported");
         }
         see_part(h1, at, len);
     }
@@ -239,16 +239,16 @@ static int check_head(struct http1 *h1) {
         return fail(h1, 505, "this server speaks HTTP/1.1, HTTP/1.0 and HTTP/2");
     }
     if (minor_1 ? h1->hosts != 1 : h1->hosts > 1) {
-        return fail(h1, 400, "a request has one Host field");
+        return fail(h1, 400, "exactly one Host header is required");
     }
     if (!minor_1 && (p->flags & F_TRANSFER_ENCODING) != 0) {
-        return fail(h1, 400, "HTTP/1.0 has no Transfer-Encoding");
+        return fail(h1, 400, "Transfer-Encoding is not allowed in HTTP/1.0");
     }
     if (p->method == HTTP_CONNECT) {
-        return fail(h1, 405, "this server is no proxy");
+        return fail(h1, 405, "CONNECT is not supported");
     }
     if (h1->expect_unknown) {
-        return fail(h1, 417, "the only expectation understood is 100-continue");
+        return fail(h1, 417, "only Expect: 100-continue is supported");
     }
     return 0;
 }

@@ -109,7 +109,8 @@ void server_http_call_start(struct oc_call *call, const struct oc_http_calls *ca
     }
     calls->start(call, w->s->cfg.service);
     if (!call->finished && server_send_refuses(call->conn)) {
-        server_call_abort(call, OC_E_EXHAUSTED, "too many response bytes wait to be read");
+        server_call_abort(call, OC_E_EXHAUSTED,
+                          "too many unread response bytes on this connection");
     }
     wants_body(call);
 }

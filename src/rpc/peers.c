@@ -347,7 +347,7 @@ static void on_retry(struct oc_timer *timer) {
     struct oc_peer_call *pc = OC_CONTAINER(timer, struct oc_peer_call, retry);
 
     if (pc->sent_more) { /* meanwhile: what was sent is not kept */
-        tell_unreached(pc, OC_E_UNAVAILABLE, OC_SPAN_LIT("it could not be reached at once"));
+        tell_unreached(pc, OC_E_UNAVAILABLE, OC_SPAN_LIT("connection failed"));
         call_free(pc);
         return;
     }
@@ -406,16 +406,16 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         return;
     }
     if (answered && code == OC_E_UNAUTHENTICATED && cfg->hide_unauthenticated) {
-        tell_unreached(pc, OC_E_INTERNAL,
-                       OC_SPAN_LIT("it refuses this node's token: give all "
-                                   "nodes of the cluster the same"));
+        tell_unreached(
+            pc, OC_E_INTERNAL,
+            OC_SPAN_LIT("it rejects this node's token: use the same token file on all nodes"));
     } else if (answered) {
         if (code == 0 && !pc->dropped && pc->rq.events->headers != NULL) {
             pc->rq.events->headers(pc->rq.user, pc);
         }
         tell(pc, code, message);
     } else if (pc->stalled) {
-        tell_waited(pc, "it has stood still", cfg->stall_ms);
+        tell_waited(pc, "it made no progress", cfg->stall_ms);
     } else if (code == OC_E_DEADLINE && pc->rq.deadline_ns == UINT64_MAX) {
         tell_waited(pc, "no answer", cfg->unary_ms);
     } else {
@@ -432,8 +432,8 @@ int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
 
     if (p->cfg.breaker && !oc_peer_stats_allows(p->cfg.board, peer->stats, now_ns(p), &probe)) {
         (void)snprintf(text, 256,
-                       "node '%.64s' at %.64s could not be reached %u times in a row and is left "
-                       "alone for up to 30 s: see whether it runs",
+                       "node '%.64s' at %.64s could not be reached %u times in a row; circuit open "
+                       "for up to 30 s: check that it is running",
                        peer->id, peer->addr, OC_BREAKER_FAILURES);
         return OC_E_UNAVAILABLE;
     }
@@ -452,7 +452,8 @@ int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
     peer->calls++;
     int r = begin(pc);
     if (r != 0) {
-        (void)snprintf(text, 256, "too many calls to node '%.64s' wait: try again later", peer->id);
+        (void)snprintf(text, 256, "too many calls are queued for node '%.64s': try again later",
+                       peer->id);
         (void)tell_breaker(pc, OC_PEER_UNKNOWN);
         call_free(pc);
         return r;

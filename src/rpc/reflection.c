@@ -178,7 +178,7 @@ int oc_reflection_answer(const struct oc_reflection *what, struct oc_span messag
     case LIST_SERVICES:
         return put_services(ret, set, what->unlisted);
     default:
-        return put_error(ret, OC_E_INVALID, "the request asks for nothing that is known");
+        return put_error(ret, OC_E_INVALID, "unknown reflection request");
     }
 }
 
@@ -216,7 +216,7 @@ static void stream_start(struct oc_call *call, void *service) {
     }
     if (w->reflection_count >= OC_REFLECTION_STREAMS) {
         stream_end(first_stream(w), OC_E_EXHAUSTED,
-                   "too many reflection streams: a newer one came");
+                   "too many reflection streams: closing the oldest");
     }
     op->call = call;
     oc_list_push_back(&w->reflections, &op->link);
@@ -232,7 +232,7 @@ static void stream_message(struct oc_call *call, struct oc_span message) {
         return; /* over */
     }
     if (op->full) {
-        stream_end(op, OC_E_EXHAUSTED, "too many requests ahead of their answers");
+        stream_end(op, OC_E_EXHAUSTED, "too many unanswered requests");
         return;
     }
     if (++op->messages > OC_REFLECTION_MESSAGES) {

@@ -483,7 +483,7 @@ struct oc_http {
     bool too_large; /* its body, which is not read to the end */
 };
 #define SERVER_NO_TOKEN   "a valid bearer token is needed"
-#define SERVER_TWO_TOKENS "more than one field authorization"
+#define SERVER_TWO_TOKENS "duplicate header authorization"
 bool server_two_tokens(const struct oc_call *call); /* it is asked before what it means */
 const char *server_http_reason(int status);
 struct oc_span server_http_target(struct oc_span url); /* without scheme and host */

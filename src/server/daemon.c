@@ -59,8 +59,7 @@ void oc_raise_limits(void) {
     if (getrlimit(RLIMIT_FSIZE, &lim) == 0 && lim.rlim_cur != RLIM_INFINITY) {
         lim.rlim_cur = lim.rlim_max;
         if (setrlimit(RLIMIT_FSIZE, &lim) != 0 || lim.rlim_max != RLIM_INFINITY) {
-            oc_log(OC_LOG_WARN,
-                   "writes fail where a file reaches the limit on its size (ulimit -f)",
+            oc_log(OC_LOG_WARN, "a file size limit is set (ulimit -f): writes beyond it will fail",
                    OC_F_U64("bytes", lim.rlim_max));
         }
     }

@@ -300,7 +300,7 @@ static int join_rounds(struct oc_seglog *log, const struct need *need, struct oc
         } else if (!wait_a_step(log, deadline_ns)) {
             /* Nobody knows what becomes of those records. */
             atomic_store(&log->suspect, true);
-            rc = oc_error_set(err, OC_E_UNAVAILABLE, "the device does not finish a sync");
+            rc = oc_error_set(err, OC_E_UNAVAILABLE, "fsync timed out");
         }
     }
     pthread_mutex_unlock(&log->sync_mu);

@@ -70,7 +70,7 @@ def test_what_a_returned_node_serves_from_before_is_counted(members):
     kill_and_overwrite(one, three, changed)
     comes_back(three, one, two)
     assert three.metrics()["ocache_cluster_absences_total"] == 1
-    assert "what is stored from before may be out of date" in three.log()
+    assert "values stored before the downtime may be stale" in three.log()
 
     old = 0  # what the model says that was served from before the absence
 
@@ -228,7 +228,7 @@ def test_a_presence_file_that_is_no_good_means_an_absence(members):
     with open(os.path.join(two.directory, "coordinator", "presence"), "w") as f:
         f.write("last_active_s yesterday\n")
     comes_back(two, one)
-    assert "the file coordinator/presence is not one of ours" in two.log()
+    assert "cannot parse coordinator/presence" in two.log()
     assert two.metrics()["ocache_cluster_absences_total"] == 1
     # That the only other node was away does not mean that this one was.
     all_see([one, two], active=2)
@@ -255,7 +255,7 @@ def test_a_return_that_cannot_be_written_down_is_not_forgotten_by_a_crash(tmp_pa
             os.mkdir(presence)
         two.start(wait_ready=removable)
         if not removable:
-            wait_for(lambda: "not ACTIVE before coordinator/presence can be written" in two.log(), 60, "it is held up")
+            wait_for(lambda: "cannot write or remove coordinator/presence" in two.log(), 60, "it is held up")
             for n in (one, two):
                 wait_for(lambda n=n: n.states().get("node2") == "JOINING", 60, "JOINING")
             assert two.readiness()[0] == 503

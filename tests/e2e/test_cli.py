@@ -175,7 +175,7 @@ def test_cluster_commands_where_nobody_answers(cli):
     (["get", "a", "--ttl", "5"], "--ttl does not belong to 'get'"),
     (["put", "a", "b", "--ttl", "soon"], "soon"),
     (["get", "a", "--mode", "quantum"], "quantum"),
-    (["get", "a", "--addr", ""], "--addr names no address"),
+    (["get", "a", "--addr", ""], "--addr is empty"),
 ])
 def test_usage_errors(cli, args, text):
     error = cli.fails(*args)
@@ -197,7 +197,7 @@ def test_help(cli):
     assert "--num-ops" in cli.ok("bench", "--help").decode()
     one = cli.ok("get", "--help").decode()
     assert "--num-ops" not in one
-    assert one.index("--start") < one.index("Flags of every command:") < one.index("--addr")
+    assert one.index("--start") < one.index("Connection flags:") < one.index("--addr")
 
 
 def test_environment(cli, key):
@@ -230,7 +230,7 @@ def test_client_that_cannot_be_made():
     error = Cli("127.0.0.1").fails("get", "k")
     assert error.startswith("Failed to create client: ") and "127.0.0.1" in error
     error = Cli("127.0.0.1:1").fails("get", "k", "--mode", "cluster")
-    assert error.startswith("Failed to create client: no node told of a cluster: ")
+    assert error.startswith("Failed to create client: no node reported a cluster: ")
 
 
 def test_put_is_cancelled(cli, client, key):

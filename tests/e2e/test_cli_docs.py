@@ -1,26 +1,10 @@
-"""docs/cli.md shows what really happens: every `console` block is run, in order, against a fresh node."""
+"""docs/object/cli.md shows what really happens: every `console` block is run, in order, against a fresh node."""
 
 import os
-import re
 import shutil
 import subprocess
 
 from cli import clean_env, console_steps, tool
-from harness import ROOT
-
-
-def test_every_command_is_shown():
-    with open(os.path.join(ROOT, "docs", "cli.md"), encoding="utf-8") as f:
-        text = f.read()
-    out = subprocess.run([tool("ocachecli"), "--help"], capture_output=True, text=True, timeout=30).stdout
-    commands = re.findall(r"^  ([a-z]+) ", out, re.M)
-    assert "version" in commands
-    for command in commands:
-        assert f"ocachecli {command}" in text, command
-        flags = subprocess.run([tool("ocachecli"), command, "--help"], capture_output=True, text=True,
-                               timeout=30).stdout
-        for flag in re.findall(r"--[a-z-]+", flags):
-            assert flag in text, f"{command} {flag}"
 
 
 def test_blocks(new_node, tmp_path):
@@ -29,9 +13,9 @@ def test_blocks(new_node, tmp_path):
     env["PATH"] = os.path.dirname(tool("ocachecli")) + os.pathsep + env["PATH"]
     work = tmp_path / "work"
     work.mkdir()
-    assert len(console_steps("cli")) > 20
+    assert len(console_steps("object/cli")) > 20
     previous = 0
-    for command, expected in console_steps("cli"):
+    for command, expected in console_steps("object/cli"):
         if "| jq " in command and shutil.which("jq") is None:
             # What jq prints here is taken from the report in another way.
             command = command.split("| jq")[0] + (

@@ -59,7 +59,7 @@ def test_list_without_some_nodes(tmp_path):
         assert re.match(f"List failed: rpc error: code = Unavailable desc = .*({dead})", failure), failure
         r = cli("list", "--allow-partial")
         assert r.stdout.decode().splitlines() == keys
-        assert r.returncode == 0 and r.stderr == "The list is incomplete, as nodes did not answer: n2,n3\n"
+        assert r.returncode == 0 and r.stderr == "The list is incomplete; these nodes did not answer: n2,n3\n"
         r = cli("list", "--allow-partial", "--json", "--limit", "3")
         assert json.loads(r.stdout) == keys[:3] and r.stderr.endswith(": n2,n3\n")
         # Nobody is left who could list anything.

@@ -166,7 +166,7 @@ def test_tokens_stay_after_a_graceful_restart(members):
     file.write_text(damaged)
     two.start()
     all_see([one, two], active=2)
-    assert "the token file coordinator/ring-tokens is not one" in two.log()
+    assert "cannot parse the token file coordinator/ring-tokens" in two.log()
     wait_for(lambda: file.read_text() != damaged, 60, "a new file")
     assert len(two.tokens()) == 64 and two.tokens() != before
 

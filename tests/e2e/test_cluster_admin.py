@@ -31,14 +31,14 @@ def test_a_dead_node_is_forgotten_by_all(members):
     text = cli.fails("cluster", "forget", "node3")
     assert "code = FailedPrecondition" in text and "node 'node3' is alive" in text and text.startswith("Forget failed: ")
     assert one.sees(active=3)
-    assert "to stop it, let it leave" in cli.fails("cluster", "forget", "node1")
-    assert "no node of this id is in the ring" in cli.fails("cluster", "forget", "node9")
+    assert "cannot forget itself" in cli.fails("cluster", "forget", "node1")
+    assert "no node with this id is in the ring" in cli.fails("cluster", "forget", "node9")
     three.kill()
     all_see([one, two], active=2, down=1)
     # Any node takes it; here the client knows both.
     assert cli_of(one, two).ok("cluster", "forget", "node3") == b"OK\n"
     all_see([one, two], active=2)
-    assert "forgotten: it is said not to come back" in one.log() + two.log()
+    assert "forgotten at an operator's request" in one.log() + two.log()
     assert set(one.states()) == {"node1", "node2"}
     assert "code = NotFound" in cli.fails("cluster", "forget", "node3")
     # It was wrong: the node comes back as if nothing had been.
@@ -68,7 +68,7 @@ def test_a_node_that_still_runs_is_taken_in_again(members):
 
 def test_leave_is_as_good_as_sigterm(members):
     one, two, three = members(3)
-    assert "Give its --addr alone" in cli_of(one, two).fails("cluster", "leave")
+    assert "exactly one address" in cli_of(one, two).fails("cluster", "leave")
     # A call in progress holds LEAVING up, so that it can be seen.
     hold = socket.create_connection(("127.0.0.1", three.http_port), timeout=30)
     hold.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: x\r\nContent-Type: application/octet-stream\r\n"
@@ -84,7 +84,7 @@ def test_leave_is_as_good_as_sigterm(members):
     hold.sendall(b"67890")
     assert three.wait() == 0, three.log()
     hold.close()
-    assert "asked to leave the cluster" in three.log() and "stopped" in three.log()
+    assert "request to leave the cluster" in three.log() and "stopped" in three.log()
     all_see([one, two], active=2)
     assert one.metrics()["ocache_cluster_nodes_marked_down_total"] == 0
     left = json.loads(cli_of(two).ok("cluster", "leave", "--json"))
@@ -128,7 +128,7 @@ def test_without_tokens_only_this_machine_is_listened_to(tmp_path):
             for call in (lambda: admin.Leave(pb.LeaveRequest(), timeout=30),
                          lambda: admin.Forget(pb.ForgetRequest(node_id="x"), timeout=30)):
                 code, text = error_of(call)
-                assert code == grpc.StatusCode.PERMISSION_DENIED and "own machine only" in text
+                assert code == grpc.StatusCode.PERMISSION_DENIED and "loopback only" in text
         with n.client() as c:
             admin = stubs().ocache_cluster_pb2_grpc.ClusterStub(c.channel)
             for bad in ("", "a\nb", "x" * 257):

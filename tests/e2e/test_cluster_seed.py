@@ -1,4 +1,4 @@
-"""The guide to cluster mode, sentence by sentence, on real nodes; docs/design/acceptance.md has the rows (C1 …). Each test's name
+"""The guide to cluster mode, sentence by sentence, on real nodes; see docs/design/acceptance.md. Each test's name
 carries its row."""
 
 import contextlib
@@ -138,7 +138,7 @@ def test_C9_512_tokens_and_replication_factor_1(trio):
     assert [len(n.tokens) for n in t.ring_config.node_tokens] == [512] * 3
     assert t.ring_config.replication_factor == 1
     code, _, text = run("-cluster-enabled", "-node-id", "a", "-replication-factor", "2")
-    assert code == 2 and "only 1 can be promised" in text
+    assert code == 2 and "only 1 is supported" in text
 
 
 def test_C6_few_connections_for_many_requests(trio):
@@ -165,7 +165,7 @@ def test_C10_the_commands_of_the_guide_are_taken_as_they_are():
                              "-listen-addr", ":9000", "-listen-http", ":9001", "-disk", f"/var/cache/ocache/node{i}",
                              "-check-config")
         assert (code, err) == (0, ""), err
-        assert "can be read" in out
+        assert "is valid" in out
 
 
 def test_C11_C19_defaults_and_what_is_required():

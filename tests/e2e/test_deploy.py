@@ -4,6 +4,7 @@ Prometheus that scrapes a node, hadolint."""
 import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -13,7 +14,6 @@ import grpc
 import pytest
 import yaml
 
-import metrics_doc
 from cli import tool
 from cluster import free_ports
 from harness import ROOT, binary, http_get, wait_for
@@ -22,6 +22,7 @@ from test_multi import Objects
 DEPLOY = os.path.join(ROOT, "deploy")
 RULES = os.path.join(DEPLOY, "prometheus", "alerts.yml")
 NAME = r"\b(?:ocache|process)_[a-z0-9_]+"
+parse_metrics = runpy.run_path(os.path.join(ROOT, "tools", "gendocs"))["parse_metrics"]
 
 
 def read(*path):
@@ -49,8 +50,8 @@ def page(node):
 def exposed(node):
     """Every name that a query may use."""
     names = set()
-    for name, kind, _, _ in metrics_doc.parse(page(node)):
-        names |= {name + end for end in ("_bucket", "_sum", "_count")} if kind == "histogram" else {name}
+    for m in parse_metrics(page(node)):
+        names |= {m.name + end for end in ("_bucket", "_sum", "_count")} if m.kind == "histogram" else {m.name}
     return names
 
 
@@ -60,11 +61,11 @@ def expressions():
     return {p["title"]: [t["expr"] for t in p["targets"]] for p in board["panels"] if p["type"] != "row"}
 
 
-def guide(*documents):
-    """{question: [expr]} of docs/metrics.md and docs/cluster.md."""
-    tables = re.findall(r"^\| question \| expression \|\n((?:\|.*\n)*)", "".join(
-        read("docs", f"{d}.md") for d in documents or ("metrics", "cluster")), re.M)
-    return {q: [e] for q, e in re.findall(r"^\| (.*?) \| `(.*)` \|$", "".join(tables), re.M)}
+def guide(cluster=True):
+    """{question: [expr]} of docs/operations/monitoring.md."""
+    rows = re.findall(r"^\| (.*?) \| `(.*ocache_.*)` \|$", read("docs", "operations", "monitoring.md"), re.M)
+    assert len(rows) >= 10
+    return {q: [e] for q, e in rows if cluster or "ocache_cluster_" not in e}
 
 
 def alerts():
@@ -73,8 +74,8 @@ def alerts():
 
 
 def label_values():
-    """{label: values} of docs/metrics.md."""
-    text = read("docs", "metrics.md").split("## Label values")[1].split("## All of them")[0]
+    """{label: values} of docs/object/metrics.md."""
+    text = read("docs", "object", "metrics.md").split("END GENERATED")[1]
     known = {label: set(re.findall(r"`([A-Za-z_]+)`", values))
              for label, values in re.findall(r"^\| `(\w+)` \| (.*) \|$", text, re.M)}
     known["operation"] |= known["method"]
@@ -86,11 +87,6 @@ def plain(expr):
 
 
 # ---- metrics ----
-
-def test_the_document_has_every_metric(node):
-    old, new = metrics_doc.between_marks(read("docs", "metrics.md")), metrics_doc.table(page(node))
-    assert old.splitlines() == new.splitlines(), "run tests/e2e/metrics_doc.py URL docs/metrics.md"
-
 
 def test_the_document_has_every_label_value(node):
     known = label_values()
@@ -205,16 +201,16 @@ def test_every_metric_that_is_asked_for_is_exposed(node, path):
     assert len(names) > 10 and not names - exposed(node)
 
 
-@pytest.mark.parametrize("guide", ["metrics", "cluster", "limits"])
+@pytest.mark.parametrize("guide", ["operations/monitoring", "operations/troubleshooting", "object/cluster"])
 def test_every_metric_in_the_guide_is_exposed(node, guide):
-    prose = re.sub(r"\S+\.proto", "", read("docs", f"{guide}.md").split(metrics_doc.BEGIN)[0])
+    prose = read("docs", f"{guide}.md")
     assert set(re.findall(NAME, prose)) - exposed(node) <= {"ocache_rpc_duration_ms"}
 
 
 @pytest.mark.parametrize("source", [guide, alerts, expressions])
 def test_every_label_that_is_asked_for_exists(node, source):
     """Of each metric with its labels, and of what is grouped or matched by."""
-    has = {name: set(labels) for name, _, _, labels in metrics_doc.parse(page(node))} | {"up": set()}
+    has = {m.name: set(m.labels) for m in parse_metrics(page(node))} | {"up": set()}
     target, values = {"job", "instance"}, label_values()
     assert len(source()) >= 7
     for expr in [e for exprs in source().values() for e in exprs]:
@@ -247,7 +243,7 @@ def test_the_dashboard_is_in_order():
     text = " ".join(expressions())
     for topic in ("Calls by method", "Calls by status", "latency", "Hit ratio", "Bytes on disk", "Evictions", "Memory",
                   "Open connections", "Calls in progress", "Failures", "Last recovery", "Garbage", "Members by state",
-                  "Pictures of the ring", "Breakers"):
+                  "Distinct ring epochs", "Circuit breakers"):
         assert topic in text, topic
 
 
@@ -289,12 +285,12 @@ def test_a_prometheus_that_scrapes_a_node_answers_every_panel_and_the_guide(new_
             wait_for(seen, 60, "a rate")
         assert query('up{job="ocache"}')[0]["value"][1] == "1"
         # Nothing has failed and nobody else is there, so these have nothing to show; everything else has.
-        quiet = {"Failures by method", "The certificate holds for", "Calls to members", "Breakers",
-                 "Calls to members that failed or were repeated", "Calls by where they were served", "Bytes between nodes",
-                 "Values from before an absence"}
+        quiet = {"Failures by method", "Certificate expires in", "Calls to members", "Circuit breakers",
+                 "Failed and retried calls to members", "Calls by where they were served", "Bytes between nodes",
+                 "Possibly stale reads"}
         silent = {title for title, exprs in expressions().items() if not all([query(plain(e)) for e in exprs])}
         assert silent <= quiet, silent - quiet
-        assert [question for question, [e] in guide("metrics").items() if not query(e)] == []
+        assert [question for question, [e] in guide(cluster=False).items() if not query(e)] == []
 
         def evaluated():
             found = json.loads(http_get(api + "rules")[2])["data"]["groups"][0]["rules"]

@@ -1,4 +1,4 @@
-"""Eviction and the physical cap with real processes. Rows E1, E2, E3 and E10 of docs/design/acceptance.md."""
+"""Eviction and the physical cap with real processes: tests E1, E2, E3 and E10; see docs/design/acceptance.md."""
 import os
 import socket
 

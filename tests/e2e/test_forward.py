@@ -158,7 +158,7 @@ def test_a_value_without_a_key_or_too_much_of_it_is_refused(ring):
                 (data_first("", big), "missing key"),
                 (b"\x1a" + varint(len(big)) + big, "missing key"),
                 (data_first("k" * 65536, big), "key is longer than the limit of 65535 bytes"),
-                (data_first("k", bytes(33 << 20)), "it must come before so much data")):
+                (data_first("k", bytes(33 << 20)), "it must come before the data")):
             code, text = error_of(lambda message=message: unary(message, timeout=60))
             assert code == grpc.StatusCode.INVALID_ARGUMENT and why in text, text
         twice = data_first("k", bytes(300000))[:-3] + data_first("k", bytes(300000))
@@ -180,7 +180,7 @@ def test_a_value_without_a_key_or_too_much_of_it_is_refused(ring):
             p.call(stream, "/cache.CacheService/PutObject", raw=b"", end=False)
             p.upload(stream, grpc_message(b"\x1a" + varint(31 << 20) + bytes(31 << 20), length=32 << 20))
         assert p.answer(9).status == grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]
-        assert "too many bytes are on their way" in p.answers[9].message
+        assert "forwarding buffers are full" in p.answers[9].message
         m = via.metrics()
         assert 124 << 20 < m["ocache_cluster_forward_used_bytes"] <= 128 << 20 and m["ocache_cluster_forward_denied_total"] > 0
     wait_for(lambda: all(n.metrics().get("ocache_cluster_forward_used_bytes", 0) == 0 for n in ring.nodes), 30, "nothing is held")
@@ -525,7 +525,7 @@ def test_a_program_that_does_not_stop_on_demand_says_so(ring):
         admin = stubs().ocache_cluster_pb2_grpc.ClusterStub(c.channel)
         pb = stubs().ocache_cluster_pb2
         code, text = error_of(lambda: admin.Leave(pb.LeaveRequest(), timeout=30))
-        assert code == grpc.StatusCode.UNIMPLEMENTED and "does not stop on demand" in text
+        assert code == grpc.StatusCode.UNIMPLEMENTED and "does not support Leave" in text
         assert error_of(lambda: admin.Forget(pb.ForgetRequest(node_id="n1"), timeout=30))[0] == grpc.StatusCode.UNAVAILABLE
 
 
@@ -565,10 +565,10 @@ def test_killed_node_fails_only_its_keys(new_ring):
         # The breaker opens, and a ring without the node moves its keys on.
         wait_for(lambda: error_of(lambda: c.get(keys["n2"])) and
                  ring.nodes[0].metrics()['ocache_cluster_circuit_breaker_state{node_id="n2"}'] == 2, 30, "the breaker")
-        assert "left alone" in error_of(lambda: c.get(keys["n2"]))[1]
+        assert "circuit open" in error_of(lambda: c.get(keys["n2"]))[1]
         for _ in range(6):  # by every worker: each has connections of its own
             with ring.nodes[0].client() as other:
-                assert "left alone" in error_of(lambda: other.get(keys["n2"]))[1]
+                assert "circuit open" in error_of(lambda: other.get(keys["n2"]))[1]
     ring.states["n2"] = "LEAVING"
     ring.publish(ring.nodes[:2])
     with ring.nodes[0].client() as c:

@@ -105,7 +105,7 @@ def messages_refused(node, reason):
 def undisturbed(nodes):
     for n in nodes:
         assert n.sees(active=2), n.nodes()
-        lost = [line for line in n.log().splitlines() if "does not answer" in line or "no heartbeat" in line]
+        lost = [line for line in n.log().splitlines() if "does not answer" in line or "heartbeat timed out" in line]
         assert not any(node.node_id in line for line in lost for node in nodes), lost
     with nodes[0].client() as a, nodes[1].client() as b:
         for i in range(10):

@@ -56,7 +56,7 @@ def test_a_clock_ahead_is_reported(members):
     try:
         peer.packet(entry("ghost", now() + 100, tokens=range(100)))
         wait_for(lambda: refused(one, "future") == 1, 30, "the counter")
-        wait_for(lambda: "a clock is wrong, perhaps ours" in one.log(), 30, "the warning")
+        wait_for(lambda: "a heartbeat from the future" in one.log(), 30, "the warning")
         assert one.sees(active=1)
     finally:
         peer.close()

@@ -151,5 +151,5 @@ def test_what_does_not_go_together_is_an_error(tmp_path):
 
 def test_open_gossip_is_a_notice(members):
     [one] = members(1)
-    assert "neither sealed" not in one.log()  # on loopback
+    assert "not encrypted" not in one.log()  # on loopback
     assert http_get(one.url("/health"))[0] == 200

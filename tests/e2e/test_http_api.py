@@ -508,7 +508,7 @@ def test_fields_that_must_not_come_twice(api, name, field, values):
     for method in ("GET", "PUT"):
         got = api(method, f"/v1/cache/{name}", *lines("Accept", RAW), *lines(field, *values),
                   data=b"world" if method == "PUT" else None, headers={"Content-Type": RAW} if method == "PUT" else {})
-        assert got.status == 400 and f"more than one field {field.lower()}".encode() in got.body, (method, got.body)
+        assert got.status == 400 and f"duplicate header {field.lower()}".encode() in got.body, (method, got.body)
     assert api("GET", "/health", *lines("Authorization", "Bearer a", "Bearer b")).status == 400
     assert api.get_raw(name).body == b"hello"
 
@@ -531,7 +531,7 @@ def test_part_of_a_value_is_not_taken_for_the_whole(api, name):
     for method, type_of in (("PUT", RAW), ("PUT", "application/json"), ("POST", RAW)):
         got = api(method, f"/v1/cache/{name}", data=b"{}",
                   headers={"Content-Range": "bytes 5-6/11", "Content-Type": type_of})
-        assert unary_error(got, 400, 3) == "a part of a value cannot be written"
+        assert unary_error(got, 400, 3) == "partial writes (Content-Range) are not supported"
     assert api.get_raw(name).body == b"whole value"
 
 

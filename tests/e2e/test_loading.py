@@ -110,7 +110,7 @@ def test_every_method(node, port):
         if method.startswith(IN_CLUSTER) and not node.other:
             assert said[0] == grpc.StatusCode.UNIMPLEMENTED, method
         elif method.endswith("/Forget"):
-            assert said == (grpc.StatusCode.INVALID_ARGUMENT, "which node? node_id is empty, or no id")
+            assert said == (grpc.StatusCode.INVALID_ARGUMENT, "node_id is empty or invalid")
         elif method.startswith("/grpc.health.v1."):
             assert said == NOT_SERVING, method
         elif "Topology" in method or "ClusterState" in method:

@@ -45,11 +45,11 @@ def test_damaged_records(new_node):
             damage(segment, data.index(value(i)) + 500)
         for i in range(300):
             assert c.find(f"k{i}") is None
-    wait_for(lambda: "damaged records were found" in n.log(), 60, "a line at once")
+    wait_for(lambda: "corrupt records were found" in n.log(), 60, "a line at once")
     assert n.stop() == 0
     # One line at once, and one at the end for those that came behind it.
-    assert told(n, "damaged records", 300) <= 2
-    assert 'advice="the disk or the memory of this machine fails"' in n.log()
+    assert told(n, "corrupt records", 300) <= 2
+    assert 'advice="check this machine\'s disk and memory"' in n.log()
 
 
 def test_full_volume(new_node, small_volume):  # noqa: F811
@@ -88,7 +88,7 @@ def test_too_many_connections(new_node):
     open_ones = []
     for _ in range(100):
         open_ones.append(raw_connection(n.grpc_port))
-    assert told(n, "connections were closed at once", 1) == 1
+    assert told(n, "connections were refused", 1) == 1
     for s in open_ones:
         s.close()
     assert n.stop() == 0
@@ -113,7 +113,7 @@ def test_verbose(tmp_path, verbose):
                 c.put("", b"")
         wait_for(lambda: nodes[0].metrics()["ocache_reclaimed_segments_total"] > 0, 60, "reclaim")
         if verbose:
-            for text in ("syncs of the log", "segments removed", "values evicted", "exchanges with members, begun by"):
+            for text in ("log fsyncs", "segments removed", "values evicted", "gossip state exchanges"):
                 wait_for(lambda: any(text in t for t in notices(nodes[0], "DEBUG")), 60, text)
         for n in nodes:
             assert n.stop() == 0

@@ -72,10 +72,10 @@ def test_several_nodes_are_all_asked(new_node, tmp_path):
 
 def test_del_wants_to_know_what(cli, client, key):
     client.put(key, b"v")
-    assert "name a key, or --prefix" in cli.fails("del")
-    assert "name a key, or --prefix" in cli.fails("del", "--prefix", "")
-    assert "do not go with a key" in cli.fails("del", key, "--prefix", key)
-    assert "do not go with a key" in cli.fails("del", key, "--dry-run")
+    assert "give a key, --prefix" in cli.fails("del")
+    assert "give a key, --prefix" in cli.fails("del", "--prefix", "")
+    assert "cannot be combined with a key" in cli.fails("del", key, "--prefix", key)
+    assert "cannot be combined with a key" in cli.fails("del", key, "--dry-run")
     assert client.get(key) == b"v"
     assert "received 2" in cli.fails("del", key, key)
     assert client.get(key) == b"v"
@@ -145,16 +145,16 @@ GOOD = dict(index=0, found=True, version=7, value_length=4, chunk=b"abcd")
 
 @pytest.mark.parametrize("answers, text", [
     ([message(**GOOD)], "left keys unanswered"),
-    ([message(**dict(GOOD, index=1)), message(**GOOD)], "does not fit"),
-    ([message(**GOOD), message(**GOOD)], "does not fit"),
-    ([message(**GOOD), message(index=1), message(index=2)], "does not fit"),
-    ([message(**dict(GOOD, chunk=b"abcde"))], "does not fit"),
-    ([message(**dict(GOOD, chunk=b"ab")), message(index=1)], "does not fit"),
-    ([message(**dict(GOOD, chunk=b"ab")), message(**dict(GOOD, chunk=b"abc"))], "does not fit"),
-    ([message(**dict(GOOD, chunk=b"ab")), message(**dict(GOOD, chunk=b"cd", version=8))], "does not fit"),
-    ([message(**dict(GOOD, chunk=b""))], "does not fit"),
-    ([message(index=0, found=False, chunk=b"x")], "does not fit"),
-    ([message(**dict(GOOD, index=4294967295))], "does not fit"),
+    ([message(**dict(GOOD, index=1)), message(**GOOD)], "does not match"),
+    ([message(**GOOD), message(**GOOD)], "does not match"),
+    ([message(**GOOD), message(index=1), message(index=2)], "does not match"),
+    ([message(**dict(GOOD, chunk=b"abcde"))], "does not match"),
+    ([message(**dict(GOOD, chunk=b"ab")), message(index=1)], "does not match"),
+    ([message(**dict(GOOD, chunk=b"ab")), message(**dict(GOOD, chunk=b"abc"))], "does not match"),
+    ([message(**dict(GOOD, chunk=b"ab")), message(**dict(GOOD, chunk=b"cd", version=8))], "does not match"),
+    ([message(**dict(GOOD, chunk=b""))], "does not match"),
+    ([message(index=0, found=False, chunk=b"x")], "does not match"),
+    ([message(**dict(GOOD, index=4294967295))], "does not match"),
     ([b"\xff"], "malformed"),
     ([b"\x0a\x01a"], "malformed"),
     ([message(**dict(GOOD, value_length=5 << 20, chunk=b"x" * (5 << 20)))], "too long"),

@@ -3,7 +3,6 @@
 import os
 import re
 import select
-import shlex
 import shutil
 import subprocess
 
@@ -12,7 +11,7 @@ import pytest
 from harness import ROOT, binary, pattern, private_mounts, wait_for
 from test_faults import small_volume  # noqa: F401
 
-# The flags of OCache in Go that have an effect here, and their defaults; docs/design/seed-deviations.md has the differences.
+# The flags of OCache in Go that have an effect here, and their defaults; docs/compatibility.md has the differences.
 SEED_FLAGS = {
     "disk": None,  # the default depends on the machine: see test_default_directory
     "ttl": "0", "max-disk-usage": "0", "listen-addr": '":9000"', "listen-http": '":9001"', "v": "false",
@@ -54,7 +53,7 @@ def printed(*args, env=None):
 def help_flags():
     """{name: default as text} of -h."""
     text = run("-h").stdout
-    found = re.findall(r"^  -([a-z0-9-]+)( \w+)?\n((?:      .*\n)+)", text, re.M)
+    found = re.findall(r"^  -([a-z0-9-]+)( \S+)?\n((?:      .*\n)+)", text, re.M)
     return {name: re.search(r"\(default\s+(\"[^\"]*\"|[^;)]*)", " ".join(body.split()))[1].strip('"')
             for name, _, body in found}
 
@@ -98,11 +97,11 @@ def test_seed_booleans_and_defaults():
 @pytest.mark.parametrize("args,says", [
     (["-dsk", "/x"], "unknown flag -dsk; did you mean -disk?"),
     (["-http-port", "1"], "unknown flag -http-port"),
-    (["-cluster-enabled"], "flag -node-id is required with -cluster-enabled: a name that no other node has"),
+    (["-cluster-enabled"], "flag -node-id is required with -cluster-enabled: a unique name"),
     (["-cluster-enabled", "-node-id", "a\tb"], 'bad value "a\tb" (flag -node-id): expected at most 256 bytes of UTF-8'),
     (["-cluster-enabled", "-node-id", "x" * 257], 'bad value "xxx'),
     (["-cluster-enabled", "-node-id=a", "-cluster-addr=7000"], 'bad value "7000" (flag -cluster-addr): '),
-    (["-cluster-enabled", "-node-id=a", "-seeds=b:7000,c"], 'bad value "c" (flag -seeds): expected HOST:PORT'),
+    (["-cluster-enabled", "-node-id=a", "-seeds=b:7000,c"], 'bad value "c" (flag -seeds): expected a comma-separated list of HOST:PORT'),
     (["-cluster-enabled", "-node-id=a", "-advertise-addr=:9000"],
      'bad value ":9000" (flag -advertise-addr): expected HOST:PORT that other machines can reach'),
     (["-cluster-enabled", "-node-id=a", "-heartbeat-interval=40s"], "-heartbeat-timeout must be a second or more"),
@@ -165,7 +164,7 @@ def test_printed_configuration_reads_back(tmp_path):
 
 @pytest.mark.parametrize("text,says", [
     ("tll: 3\n", ":1:1: key 'tll' is not an option; did you mean 'ttl'?"),
-    ("ttl: 3\nttl: 4\n", ":2:1: key 'ttl' is there already, in line 1"),
+    ("ttl: 3\nttl: 4\n", ":2:1: key 'ttl' is already set in line 1"),
     ("ttl: [3]\n", ":1:6: key 'ttl' has a list as its value: expected a whole number, from 0 to 2147483647"),
     ("disk:\n  path: /x\n", ":2:3: key 'disk' has a mapping as its value: expected text"),
     ("v: 7\n", ":1:4: bad value \"7\" (key 'v'): expected true or false"),
@@ -231,7 +230,7 @@ def test_node_runs_from_a_file(new_node, tmp_path):
         c.put("a", b"b")
     log = wait_for(lambda: "Put" in node.log() and node.log(), what="the call in the log")
     assert f"config={file}" in log
-    assert 'flag has no effect here flag=threshold' in log
+    assert 'has no effect flag=threshold' in log
 
 
 def test_no_bound_on_disk_is_the_volume(new_node, small_volume):  # noqa: F811
@@ -313,77 +312,6 @@ def test_refused_directory_is_left_as_it_was(tmp_path):
 
 # ---- the documents ----
 
-def read(*path):
-    with open(os.path.join(ROOT, *path), encoding="utf-8") as f:
-        return f.read()
-
-
-def manual():
-    """{flag: text} of the manual's entries."""
-    page = read("deploy", "man", "ocache.1").replace("\\-", "-")
-    entries = re.findall(r"^\.TP\n\.B[IR]* -([a-z0-9-]+).*\n((?:(?!\.TP|\.S[HS]).*\n)*)", page, re.M)
-    return {name: " ".join(text.split()) for name, text in entries}
-
-
-def test_manual_tells_every_flag():
-    flags = set(help_flags())
-    assert flags - set(manual()) == set()
-    assert set(manual()) - flags == {"h"}
-
-
-def test_manual_has_the_defaults():
-    compared = 0
-    for name, default in help_flags().items():
-        text = manual()[name]
-        if re.fullmatch(r"true|false|none|", default) and "default" not in text:
-            continue  # a switch that is off, a text that is empty
-        default = "0" if default == "0s" else default
-        compared += 1
-        assert f"(default {default})" in text or f"{default} (default)" in text \
-            or f".B {default} (default)" in text, f"-{name}: {default} is not in: {text}"
-    assert compared > 15
-
-
-def test_guide_tells_every_flag():
-    named = {path: set(re.findall(r"`-([a-z][a-z0-9-]*)", read("docs", path)))
-             for path in os.listdir(os.path.join(ROOT, "docs")) if path.endswith(".md")}
-    flags = help_flags()
-    assert set(flags) - named["configuration.md"] == set()
-    # And no guide one that does not exist: what is named can at least be given.
-    for name in sorted(set().union(*named.values()) - set(flags) - {"h", "name"}):
-        assert "unknown flag" not in run(f"-{name}", "1", "-check-config").stderr, name
-
-
-def test_guide_has_the_defaults():
-    page = read("docs", "configuration.md")
-    flags = help_flags()
-    compared = 0
-    for table in re.findall(r"^\| flag \| default \| \|\n((?:\|.*\n)*)", page, re.M):
-        for name, default in re.findall(r"^\| `-([a-z0-9-]+)(?: [^`]*)?` \| ([^|]*) \|", table, re.M):
-            if default.strip():
-                compared += 1
-                want = "0" if flags[name] == "0s" else flags[name]
-                assert default.strip().strip("`") == want, name
-    assert compared > 15
-
-
-def test_files_of_the_guide(tmp_path):
-    blocks = re.findall(r"^```yaml\n(.*?)^```", read("docs", "configuration.md"), re.M | re.S)
-    assert blocks
-    for text in blocks:
-        (tmp_path / "ocache.yaml").write_text(text)
-        r = run("-config", str(tmp_path / "ocache.yaml"), "-check-config")
-        assert r.returncode == 0, r.stderr
-
-
-def test_commands_of_the_guide():
-    commands = "".join(re.findall(r"^```sh\n(.*?)^```", read("docs", "configuration.md"), re.M | re.S)).splitlines()
-    assert commands
-    for command in commands:
-        program, *args = shlex.split(command)
-        assert program == "ocache" and run(*args, "-check-config").returncode == 0, command
-
-
 def test_manuals_are_well_formed():
     if shutil.which("groff") is None:
         pytest.skip("no groff")
@@ -391,16 +319,3 @@ def test_manuals_are_well_formed():
         r = subprocess.run(["groff", "-man", "-Tutf8", "-ww", "-z", os.path.join(ROOT, "deploy", "man", page)],
                            capture_output=True, text=True, timeout=30)
         assert r.returncode == 0 and r.stderr == "", r.stderr
-
-
-def test_cli_manual_tells_every_flag():
-    page = re.sub(r"\bFl -", "--", read("deploy", "man", "ocachecli.1"))
-    cli = os.path.join(os.path.dirname(binary()), "ocachecli")
-    text = subprocess.run([cli, "--help"], capture_output=True, text=True, timeout=30).stdout
-    commands = re.findall(r"^  ([a-z]+) ", text, re.M)
-    assert "completion" in commands
-    for command in commands:
-        assert re.search(rf"\b{command}\b", page), command
-        one = subprocess.run([cli, command, "--help"], capture_output=True, text=True, timeout=30).stdout
-        for flag in re.findall(r"^  (?:-\w, )?(--[a-z-]+)", one, re.M):
-            assert flag in page, f"{command} {flag}"

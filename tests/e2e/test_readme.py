@@ -10,7 +10,7 @@ import pytest
 from cli import clean_env
 from harness import ROOT, binary
 
-FILES = ("README.md", "docs/performance.md", "tests/sim/README.md", "bench/README.md")
+FILES = ("README.md", "CONTRIBUTING.md", "docs/operations/install.md", "docs/performance.md", "tests/sim/README.md", "bench/README.md")
 
 
 def commands():
@@ -71,6 +71,8 @@ def test_commands_of_the_documents(place, new_node, membership):
         elif words[0] in ("./quickstart", "tools/deps"):
             assert all(w in ("stop", "--cluster", "build", "test", "browser", "etcd", "--llm") for w in words[1:]), command
             shell(f"test -x {words[0]} && bash -n {words[0]}", place, env)
+        elif words[0] == "tools/gendocs":
+            shell(f"{command} --help", place, env)  # test_docs.py runs it
         elif words[0] in ("meson", "ninja"):
             pass  # building and installing: what test_install.py does
         else:

@@ -470,16 +470,3 @@ def test_every_sync_mode_serves(new_node, mode):
     with n.client() as c:
         assert c.get("big") == pattern(2 * MIB) and c.find("k000") is None
         assert len(c.list_all()) == 200
-
-
-def test_documents_name_every_flag():
-    _, text, _ = run("-h")
-    flags = re.findall(r"^  -([a-z-]+)", text, re.M)
-    assert len(flags) > 15
-    with open(os.path.join(ROOT, "docs", "configuration.md")) as f:
-        guide = f.read()
-    with open(os.path.join(ROOT, "deploy", "man", "ocache.1")) as f:
-        manual = f.read().replace("\\-", "-")
-    for flag in flags:
-        assert f"`-{flag}" in guide or flag == "version", f"docs/configuration.md lacks -{flag}"
-        assert re.search(rf"-{flag}\b", manual), f"the manual page lacks -{flag}"

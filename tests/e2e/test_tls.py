@@ -222,7 +222,7 @@ def test_plain_and_garbage_have_a_clear_end(new_node, pki):
     # A client that speaks no TLS is told so by the gRPC library.
     with grpc.insecure_channel(f"localhost:{n.grpc_port}") as ch:
         refused(ch)
-    assert "it wants TLS" in Cli(f"localhost:{n.grpc_port}").fails("get", "k")
+    assert "it requires TLS" in Cli(f"localhost:{n.grpc_port}").fails("get", "k")
     assert handshakes(n)["failed"] >= 4
     assert n.stop() == 0
 
@@ -354,7 +354,7 @@ def test_reload_of_bad_files_keeps_the_old(new_node, pki):
     pki.copy("app", "live")
     os.chmod(pki.path("live.key"), 0o644)
     assert "reloaded" in reload(n)
-    assert "live.key' can be read by everybody" in n.log()
+    assert "live.key' is world-readable" in n.log()
     os.chmod(pki.path("live.key"), 0o600)
     assert n.stop() == 0
 
@@ -362,7 +362,7 @@ def test_reload_of_bad_files_keeps_the_old(new_node, pki):
 @pytest.mark.parametrize("args,says", [
     (("-tls-cert", "node.pem"), "only the certificate is given"),
     (("-tls-key", "node.key"), "only the key is given"),
-    (("-tls-client-ca", "ca.pem"), "no certificate for the server"),
+    (("-tls-client-ca", "ca.pem"), "no server certificate"),
     (("-tls-cert", "node.pem", "-tls-key", "app.key"), "app.key' does not match the certificate"),
     (("-tls-cert", "absent.pem", "-tls-key", "app.key"), "absent.pem': No such file"),
     (("-auth-token-file", "absent"), "absent': No such file"),
@@ -493,7 +493,7 @@ def test_tokens_are_reloaded(new_node, tokens):
             assert code(ch, "third-token") == grpc.StatusCode.OK
         tokens.write_text("third-token\n")
         tokens.chmod(0o644)
-        assert "reloaded" in reload(n) and "token file can be read by everybody" in n.log()
+        assert "reloaded" in reload(n) and "token file is world-readable" in n.log()
     assert n.stop() == 0
 
 

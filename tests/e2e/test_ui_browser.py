@@ -96,7 +96,7 @@ def test_the_document_names_every_node_as_text(ring):
 def test_a_single_node_has_a_page(new_node):
     n = new_node()
     dom = browser.text_of(n.url("/ui"))
-    assert "single node" in dom and "Keys here" in dom
+    assert "single node" in dom and "Keys on this node" in dom
     assert re.search(r'<section id="cluster"[^>]*hidden', dom)
 
 

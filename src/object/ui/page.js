@@ -75,12 +75,12 @@
     if (from === 0) parts.push(shape("path", { d: band(0, 1, 92, 156), class: "empty" }));
     const routed = nodes.filter((n) => n.routed).length;
     labels.push(shape("text", { x: 160, y: 150, class: "middle" }, chosen >= 0 ? percent(nodes[chosen].owned / 4294967296) : String(routed)));
-    labels.push(shape("text", { x: 160, y: 178, class: "middle-small" }, chosen >= 0 ? "of the keys: no. " + (chosen + 1) : routed === 1 ? "node serves" : "nodes serve"));
+    labels.push(shape("text", { x: 160, y: 178, class: "middle-small" }, chosen >= 0 ? "of the keys: no. " + (chosen + 1) : routed === 1 ? "active node" : "active nodes"));
     svg.replaceChildren(...parts, ...labels);
-    svg.setAttribute("aria-label", "Ring: " + (nodes.filter((n) => n.owned > 0).map((n) => `${n.id} ${percent(n.owned / 4294967296)}`).join(", ") || "nobody owns anything"));
+    svg.setAttribute("aria-label", "Ring: " + (nodes.filter((n) => n.owned > 0).map((n) => `${n.id} ${percent(n.owned / 4294967296)}`).join(", ") || "no active node"));
   }
   const STATES = { active: "● active", joining: "◐ joining", leaving: "◑ leaving", down: "✕ down", left: "○ left" };
-  const BREAKERS = ["", "half open: one call tries", "open: no calls go out"];
+  const BREAKERS = ["", "circuit half open", "circuit open"];
   function linkTo(n) { // the page of another node, when its address is one that a browser can ask
     if (n.self || !/^[A-Za-z0-9.\-]+:[0-9]+$|^\[[0-9a-fA-F:.]+\]:[0-9]+$/.test(n.address)) return null;
     return node("a", { href: location.protocol + "//" + n.address + "/ui", rel: "noreferrer" }, n.address);
@@ -106,7 +106,7 @@
     if (focus !== undefined) for (const b of $("nodes").querySelectorAll("button")) if (b.dataset.node === focus) b.focus();
     const more = cluster.members - cluster.nodes.length;
     $("nodes-more").hidden = !(more > 0);
-    $("nodes-more").textContent = `… and ${more} more, for which there is no room here.`;
+    $("nodes-more").textContent = `… and ${more} more, not shown.`;
   }
 
   // ---- traffic ----
@@ -149,11 +149,11 @@
       $("chart-" + name).setAttribute("aria-label", text[name]);
     }
     const minutes = span > 0 ? ago(Math.round(span / 1000)) : "";
-    const n = data.node, pairs = [["Keys here", count(n.keys)], ["Hit ratio" + (minutes && ", " + minutes), ratio], ["Calls a second", count(perSecond(h.calls))], ["Failed calls" + (minutes && ", " + minutes), count(recent(h.errors))]];
-    if (data.cluster) pairs.unshift(["Nodes that serve", `${data.cluster.nodes.filter((m) => m.routed).length} of ${data.cluster.members}`]);
+    const n = data.node, pairs = [["Keys on this node", count(n.keys)], ["Hit ratio" + (minutes && ", " + minutes), ratio], ["Calls per second", count(perSecond(h.calls))], ["Failed calls" + (minutes && ", " + minutes), count(recent(h.errors))]];
+    if (data.cluster) pairs.unshift(["Active nodes", `${data.cluster.nodes.filter((m) => m.routed).length} of ${data.cluster.members}`]);
     facts($("figures"), pairs);
-    facts($("store"), [["Values", bytes(n.valueBytes)], ["On disk", n.diskCapBytes > 0 ? `${bytes(n.diskBytes)} of ${bytes(n.diskCapBytes)}` : bytes(n.diskBytes) + ", no cap"], ["Not live: garbage, heads, room ahead", bytes(n.garbageBytes)],
-      ["Values in memory", `${bytes(n.memoryBytes)} of ${bytes(n.memoryLimitBytes)}`], ["Memory of the process", bytes(n.residentBytes)], ["Evicted since start", count(n.evicted)]]);
+    facts($("store"), [["Values", bytes(n.valueBytes)], ["On disk", n.diskCapBytes > 0 ? `${bytes(n.diskBytes)} of ${bytes(n.diskCapBytes)}` : bytes(n.diskBytes) + ", no limit"], ["Garbage and overhead", bytes(n.garbageBytes)],
+      ["Values in memory", `${bytes(n.memoryBytes)} of ${bytes(n.memoryLimitBytes)}`], ["Process memory", bytes(n.residentBytes)], ["Evicted since start", count(n.evicted)]]);
   }
 
   // ---- what changed ----
@@ -173,16 +173,16 @@
       old.delete(n.id);
     }
     if (data.cluster.nodes.length === data.cluster.members) for (const id of old.keys()) say(data.node.time, `${id} left the ring`);
-    if (before.cluster.isolated !== data.cluster.isolated) say(data.node.time, data.cluster.isolated ? "this node is isolated" : "this node is not isolated any more");
+    if (before.cluster.isolated !== data.cluster.isolated) say(data.node.time, data.cluster.isolated ? "this node is isolated" : "this node is no longer isolated");
   }
 
   // ---- all of it ----
   function notices(data) {
     const list = [], c = data.cluster;
     if (data.node.phase !== "ready") list.push(`This node is not ready: ${data.node.phase}.`);
-    if (c && c.isolated) list.push("Isolated: this node expects others and sees none. It serves alone; what others hold is out of its reach.");
+    if (c && c.isolated) list.push("Isolated: this node expects peers and sees none. It serves every key alone and cannot read their values.");
     const down = c ? c.nodes.filter((n) => n.state === "down") : [];
-    if (down.length) list.push(`Not heard of: ${down.map((n) => n.id).join(", ")}. Others serve their part of the ring.`);
+    if (down.length) list.push(`No heartbeat from: ${down.map((n) => n.id).join(", ")}. Other nodes serve their keys.`);
     return list.join(" ");
   }
   function draw() {
@@ -199,13 +199,13 @@
     if (c) {
       drawRing(c);
       drawNodes(c);
-      $("ring-facts").textContent = c.epoch ? `Epoch ${c.epoch}, the same on every node that sees the same ring. Replication factor ${c.replication}. Isolated: ${c.isolated ? "yes" : "no"}.` : "This node knows nothing of the ring yet.";
+      $("ring-facts").textContent = c.epoch ? `Epoch ${c.epoch}, the same on every node that sees the same ring. Replication factor ${c.replication}. Isolated: ${c.isolated ? "yes" : "no"}.` : "This node has not received the ring yet.";
     }
     drawTraffic(data);
   }
   function failed(text) {
     $("notice").hidden = false;
-    $("notice").textContent = answeredAt ? `${text} What is shown is from ${new Date(answeredAt).toLocaleTimeString()}.` : text;
+    $("notice").textContent = answeredAt ? `${text} Showing data from ${new Date(answeredAt).toLocaleTimeString()}.` : text;
     if (!answeredAt) $("summary").textContent = "no answer";
   }
   async function ask() {
@@ -219,7 +219,7 @@
         $("login").hidden = false;
         $("main").hidden = true;
         $("notice").hidden = !token;
-        $("notice").textContent = "The node did not take this token.";
+        $("notice").textContent = "The node rejected this token.";
         $("summary").textContent = "a token is needed";
         return; // asks again when there is one
       }

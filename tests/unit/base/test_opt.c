@@ -174,11 +174,12 @@ static void test_stray_variables(void **state) {
     assert_true(oc_opts_next_stray(&opts, envp, &at, &error));
     assert_string_equal(
         error.msg,
-        "environment OCACHE_TLL is no option and has no effect; did you mean OCACHE_TTL?");
+        "environment OCACHE_TLL is not an option and has no effect; did you mean OCACHE_TTL?");
     assert_true(oc_opts_next_stray(&opts, envp, &at, &error));
-    assert_says("OCACHE_node_id is no option and has no effect; did you mean OCACHE_NODE_ID?");
+    assert_says("OCACHE_node_id is not an option and has no effect; did you mean OCACHE_NODE_ID?");
     assert_true(oc_opts_next_stray(&opts, envp, &at, &error));
-    assert_string_equal(error.msg, "environment OCACHE_HOMEPAGE is no option and has no effect");
+    assert_string_equal(error.msg,
+                        "environment OCACHE_HOMEPAGE is not an option and has no effect");
     assert_false(oc_opts_next_stray(&opts, envp, &at, &error));
     assert_false(oc_opts_next_stray(&opts, NULL, &at, &error));
 }
@@ -269,9 +270,9 @@ static void test_help(void **state) {
     assert_int_equal(oc_buf_append(&out, "", 1), 0);
     text = (const char *)out.data;
     assert_non_null(strstr(text, "Usage: tester [flags]\n"));
-    assert_non_null(strstr(text, "  -d, -disk text\n      data directory (default \"/var/cache\"; "
+    assert_non_null(strstr(text, "  -d, -disk TEXT\n      data directory (default \"/var/cache\"; "
                                  "OCACHE_DISK)\n"));
-    assert_non_null(strstr(text, "one of none interval always (default none; OCACHE_SYNC)"));
+    assert_non_null(strstr(text, "  -sync none|interval|always\n"));
     assert_non_null(strstr(text, "accepted and ignored"));
     for (size_t i = 0; text[i] != 0; i++) {
         column = text[i] == '\n' ? 0 : column + 1;
@@ -283,6 +284,29 @@ static void test_help(void **state) {
     text = (const char *)out.data;
     assert_non_null(strstr(text, "-drain-timeout"));
     assert_null(strstr(text, "-node-id"));
+    oc_buf_done(&out);
+}
+
+static void test_help_with_groups(void **state) {
+    static const struct oc_opt grouped[] = {
+        {.name = "a", .initial = "", .help = "A.", .kind = OC_OPT_STRING, .arg = "HOST:PORT"},
+        {.name = "b", .initial = "1", .help = "B.", .kind = OC_OPT_SIZE, .group = "Storage"},
+        {.name = "c", .initial = "", .help = "C.", .kind = OC_OPT_STRING, .hint = OC_OPT_HINT_DIR},
+    };
+    static const struct oc_opt_table table = {
+        .program = "p", .usage = "[flags]", .examples = "p -b 2\np\n", .opts = grouped, .count = 3};
+    struct oc_buf out;
+
+    (void)state;
+    oc_buf_init(&out, 1 << 16);
+    assert_int_equal(oc_opts_help(&(struct oc_opts){.table = &table}, NULL, &out), 0);
+    assert_int_equal(oc_buf_append(&out, "", 1), 0);
+    assert_string_equal((const char *)out.data,
+                        "Usage: p [flags]\n"
+                        "\nFlags:\n  -a HOST:PORT\n      A. (default \"\")\n"
+                        "\nStorage:\n  -b SIZE\n      B. (default 1)\n"
+                        "  -c DIR\n      C. (default \"\")\n"
+                        "\nExamples:\n  $ p -b 2\n  $ p\n");
     oc_buf_done(&out);
 }
 
@@ -458,6 +482,7 @@ int main(void) {
         cmocka_unit_test_teardown(test_interspersed, teardown),
         cmocka_unit_test_teardown(test_commands, teardown),
         cmocka_unit_test_teardown(test_help, teardown),
+        cmocka_unit_test_teardown(test_help_with_groups, teardown),
         cmocka_unit_test_teardown(test_usage, teardown),
         cmocka_unit_test_teardown(test_flag_only, teardown),
         cmocka_unit_test_teardown(test_dump, teardown),

@@ -646,7 +646,7 @@ static void test_reader_ends(void **state) {
     assert_memory_equal(st.play.bodies[0], "\0\0\0\0\x03\x0a\x01k", 8);
     assert_int_equal(ocache_put_stream(st.client, "k", 1, give_up, NULL, NULL, &err),
                      OCACHE_CANCELLED);
-    assert_non_null(strstr(err.message, "reader"));
+    assert_non_null(strstr(err.message, "read callback"));
     stage_close(&st, 2);
 }
 
@@ -717,7 +717,7 @@ static void test_configuration(void **state) {
     cfg.addr_count = 1;
     cfg.mode = OCACHE_MODE_CLUSTER;
     assert_int_equal(ocache_client_new(&cfg, &client, &err), OCACHE_UNAVAILABLE);
-    assert_non_null(strstr(err.message, "no node told of a cluster: "));
+    assert_non_null(strstr(err.message, "no node reported a cluster: "));
     cfg.mode = (enum ocache_mode)7;
     assert_int_equal(ocache_client_new(&cfg, &client, &err), OCACHE_INVALID_ARGUMENT);
     cfg.mode = OCACHE_MODE_SIMPLE;

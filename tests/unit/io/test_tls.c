@@ -443,7 +443,7 @@ static void files_are_named_with_the_reason(void **state) {
     assert_not_loaded(true, "server.pem", "absent.key", NULL,
                       "/absent.key': No such file or directory");
     assert_not_loaded(true, "empty.pem", "server.key", NULL, "/empty.pem' is empty");
-    assert_not_loaded(true, ".", "server.key", NULL, "/.' is no readable file");
+    assert_not_loaded(true, ".", "server.key", NULL, "/.' is not a readable file");
     assert_not_loaded(true, "nonsense.pem", "server.key", NULL,
                       "/nonsense.pem' is not usable PEM: no start line");
     assert_not_loaded(true, "server.pem", "nonsense.pem", NULL, "/nonsense.pem' is not usable");
@@ -453,7 +453,7 @@ static void files_are_named_with_the_reason(void **state) {
                       "/nonsense.pem' holds no usable PEM");
     assert_not_loaded(true, "server.pem", NULL, NULL, "only the certificate is given");
     assert_not_loaded(false, NULL, "client.key", NULL, "only the key is given");
-    assert_not_loaded(true, NULL, NULL, "ca.pem", "no certificate for the server");
+    assert_not_loaded(true, NULL, NULL, "ca.pem", "no server certificate");
 }
 
 static void warnings(void **state) {
@@ -471,7 +471,7 @@ static void warnings(void **state) {
     assert_int_equal(chmod(path("server.key"), 0644), 0);
     assert_int_equal(oc_tls_reload(tls, &err), 0);
     assert_true(oc_tls_warning(tls, 0, st.expiry_s - 5, &err));
-    assert_non_null(strstr(err.msg, "can be read by everybody"));
+    assert_non_null(strstr(err.msg, "is world-readable"));
     assert_true(oc_tls_warning(tls, 1, st.expiry_s + 5, &err));
     assert_false(oc_tls_warning(tls, 2, st.expiry_s + 5, &err));
     assert_int_equal(chmod(path("server.key"), 0600), 0);

@@ -46,7 +46,7 @@ static void test_faults_at_once_and_then_each_minute(void **state) {
     f.store.sync_failures = 1;
     assert_int_equal(look(&w, &f, 11 * S, false), 1);
     assert_int_equal(told[0].level, OCACHE_NOTICE_WARNING);
-    assert_string_equal(told[0].text, "syncs of the disk failed");
+    assert_string_equal(told[0].text, "fsync failed");
     assert_int_equal(told[0].count, 1);
     for (uint64_t s = 12; s < 71; s++) {
         f.store.sync_failures += 10;
@@ -100,7 +100,7 @@ static void test_unexpected_states(void **state) {
         assert_false(positive(0));
     }
     assert_int_equal(look(&w, &f, 2 * S, false), 1);
-    assert_non_null(strstr(told[0].text, "not (n > 0) at"));
+    assert_non_null(strstr(told[0].text, "failed: (n > 0) at"));
     assert_non_null(strstr(told[0].text, "test_watch.c:"));
     assert_int_equal(told[0].count, 1000);
     assert_false(positive(0));

@@ -208,7 +208,7 @@ static void leaving_the_line(void **state) {
     struct h2c_stream *never = upload(&h, "/t.Test/Unary", 3200000);
     h2c_wait(&h, never->closed);
     assert_status(never, 8,
-                  "received message larger than what the server may receive (3200000 vs. 3145728)");
+                  "received message larger than the server's receive memory (3200000 vs. 3145728)");
     /* The first takes all there is and stops in the middle. */
     uint8_t *half = calloc(1, 1500005);
     half[1] = 0;
@@ -320,7 +320,7 @@ static void unread_answers_are_bounded(void **state) {
         }
         answered++;
     }
-    assert_status(last, 8, "too many response bytes wait to be read");
+    assert_status(last, 8, "too many unread response bytes on this connection");
     /* The budget, the one that went beyond it, and what had not been counted yet. */
     assert_in_range(answered, 8, 10);
     h2c_open(&other, rig->port, NULL);

@@ -1,0 +1,120 @@
+"""The docs agree with the programs: generated pages, links, flags, messages and examples."""
+
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+from harness import ROOT, binary, program_env
+
+TOP = Path(ROOT)
+PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", *sorted((TOP / "docs").rglob("*.md"))]
+OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "operations")]
+
+
+def build():
+    return Path(binary()).parents[2]
+
+
+def run(*command, **kwargs):
+    return subprocess.run(
+        command, capture_output=True, text=True, timeout=120, env=program_env(), **kwargs
+    )
+
+
+def blocks(page, language):
+    return re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.M | re.S)
+
+
+def prose(page):
+    return re.sub(r"^```.*?^```", "", page.read_text(), flags=re.M | re.S)
+
+
+def anchors(page):
+    titles = re.findall(r"^#+ (.*)", prose(page), re.M)
+    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
+
+
+def links(page):
+    """(file, anchor) of every relative link."""
+    for target in re.findall(r"\]\((?!https?:)([^)]+)\)", prose(page)):
+        path, _, anchor = target.partition("#")
+        yield (page.parent / path).resolve() if path else page, anchor
+
+
+@pytest.mark.parametrize("plane", ["object", "kv"])
+def test_generated_pages_are_current(plane):
+    done = run(
+        sys.executable, TOP / "tools/gendocs", "--check", "--build", build(), "--plane", plane
+    )
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_stale_page_is_reported_and_repaired(tmp_path):
+    for folder in ("docs/object", "deploy/man"):
+        shutil.copytree(TOP / folder, tmp_path / folder)
+    (tmp_path / "tools").mkdir()
+    tool = shutil.copy(TOP / "tools/gendocs", tmp_path / "tools")
+    command = [sys.executable, tool, "--build", build(), "--plane", "object"]
+    page = tmp_path / "docs/object/options.md"
+    current = page.read_text()
+    page.write_text(current.replace("`:9000`", "`:9999`"))
+    done = run(*command, "--check")
+    assert done.returncode == 1 and "docs/object/options.md" in done.stderr
+    assert run(*command).returncode == 0 and page.read_text() == current
+
+
+def test_the_readme_links_to_every_page():
+    assert set(PAGES[1:]) - {file for file, _ in links(PAGES[0])} == set()
+
+
+def test_named_flags_and_files_exist():
+    text = "".join(prose(page) for page in [*OBJECT_PAGES, TOP / "docs/compatibility.md"])
+    flags = set(re.findall(r"`-([a-z][a-z0-9-]*)", text)) - {"name", "o"}
+    assert len(flags) > 50
+    for flag in flags:
+        assert "unknown flag" not in run(binary(), "-check-config", f"-{flag}=1").stderr, flag
+    for page in PAGES:
+        for path in re.findall(r"\b(?:deploy|src|tools|include)/[\w./-]+\w", page.read_text()):
+            assert (TOP / path).exists() or path.startswith("src/apps/"), (page, path)
+
+
+def test_example_command_lines_are_valid(tmp_path):
+    config = tmp_path / "ocache.yaml"
+    config.write_text(blocks(TOP / "docs/object/configuration.md", "yaml")[0])
+    text = "".join(block for page in OBJECT_PAGES for block in blocks(page, "sh"))
+    text += run(binary(), "-h").stdout.replace("  $ ", "")
+    commands = re.findall(r"^ocache (.*)", text.replace("/etc/ocache.yaml", str(config)), re.M)
+    assert len(commands) >= 7
+    for command in commands:
+        done = run(binary(), *shlex.split(command), "-check-config")
+        assert done.returncode == 0, (command, done.stderr)
+
+
+def test_troubleshooting_has_every_alert_and_only_real_messages():
+    page = (TOP / "docs/operations/troubleshooting.md").read_text()
+    rules = yaml.safe_load((TOP / "deploy/prometheus/alerts.yml").read_text())["groups"]
+    alerts = {rule["alert"] for group in rules for rule in group["rules"]}
+    assert set(re.findall(r"^\| `(Ocache\w+)`", page, re.M)) == {a for a in alerts if "Ocache" in a}
+    programs = Path(binary()).read_bytes() + (build() / "src/apps/ocachecli").read_bytes()
+    cells = re.findall(r"^\|(?: `Ocache\w+` \|)?([^|]*)\|", page, re.M)
+    messages = re.findall(r"`([^`]+)`", "".join(cells))
+    assert len(messages) > 30
+    assert [m for m in messages if m.encode() not in programs] == []
+
+
+def test_the_c_example_runs(node, tmp_path):
+    if b"__asan_init" in Path(binary()).read_bytes():
+        flags = ["-fsanitize=address,undefined"]
+    else:
+        flags = []
+    (tmp_path / "hello.c").write_text(blocks(TOP / "docs/object/c-client.md", "c")[0])
+    library = build() / "src/client"
+    link = [f"-L{library}", f"-Wl,-rpath,{library}", "-locache"]
+    done = run("cc", "-Wall", "-Werror", *flags, f"-I{TOP}/include", "hello.c", *link, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert run(tmp_path / "a.out", f"127.0.0.1:{node.grpc_port}").stdout == "hello\n"
