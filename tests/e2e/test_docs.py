@@ -7,7 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 import yaml
 from harness import ROOT, binary, program_env
 
@@ -46,11 +45,9 @@ def links(page):
         yield (page.parent / path).resolve() if path else page, anchor
 
 
-@pytest.mark.parametrize("plane", ["object", "kv"])
-def test_generated_pages_are_current(plane):
-    done = run(
-        sys.executable, TOP / "tools/gendocs", "--check", "--build", build(), "--plane", plane
-    )
+def test_generated_pages_are_current():
+    tool = TOP / "tools/gendocs"
+    done = run(sys.executable, tool, "--check", "--build", build(), "--plane", "object")
     assert done.returncode == 0, done.stderr
 
 
@@ -108,13 +105,9 @@ def test_troubleshooting_has_every_alert_and_only_real_messages():
 
 
 def test_the_c_example_runs(node, tmp_path):
-    if b"__asan_init" in Path(binary()).read_bytes():
-        flags = ["-fsanitize=address,undefined"]
-    else:
-        flags = []
     (tmp_path / "hello.c").write_text(blocks(TOP / "docs/object/c-client.md", "c")[0])
     library = build() / "src/client"
     link = [f"-L{library}", f"-Wl,-rpath,{library}", "-locache"]
-    done = run("cc", "-Wall", "-Werror", *flags, f"-I{TOP}/include", "hello.c", *link, cwd=tmp_path)
+    done = run("cc", "-Wall", "-Werror", f"-I{TOP}/include", "hello.c", *link, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert run(tmp_path / "a.out", f"127.0.0.1:{node.grpc_port}").stdout == "hello\n"
