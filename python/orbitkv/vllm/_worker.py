@@ -8,7 +8,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import torch
-from vllm import _cpu_ops
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
 
 from .._client import Namespace, Operation
@@ -58,13 +57,14 @@ class Worker:
                 refuse("KV caches that are not one allocation")
         if any(len(tensor) != block_count or not tensor[0].is_contiguous() for tensor in tensors):
             refuse("KV cache layouts in which a layer's block is not contiguous")
-        memory = self._cache.allocate(old.nbytes())
+        # Free the old memory first: there may be no room for both.
+        nbytes = old.nbytes()
+        old.resize_(0)
+        memory = self._cache.allocate(nbytes)
         new = torch.frombuffer(memory, dtype=torch.uint8).untyped_storage()
         with torch.inference_mode():
             for tensor in tensors + views:
                 tensor.set_(new, tensor.storage_offset(), tensor.shape, tensor.stride())
-        # The views' base tensor would keep the old memory allocated.
-        old.resize_(0)
         return [
             Piece(
                 memory,
@@ -137,6 +137,8 @@ class Worker:
 
 
 def _describe(vllm_config: Any, tensors: dict[str, Any], layers: dict[str, Any]) -> dict[str, Any]:
+    from vllm import _cpu_ops  # Only now is the device known to be a CPU.
+
     return {
         # Loading the model changes this, which the scheduler sees only if it shares the process.
         "config": digest(portable_config(vllm_config.model_config.hf_config.to_dict())),

@@ -118,6 +118,8 @@ def gumbel_sample_cpu(logits, *args):
 def post_update_cpu(
     requests, computed, last, bins, sampled, sampled_counts, rejected, starts, tokens, total
 ):
+    if starts is None:  # An earlier pipeline stage has already counted the step's tokens.
+        starts = torch.zeros(len(requests) + 1, dtype=torch.long)
     for row, request, first, end in batch(requests, starts):
         if request >= 0:
             computed[request] += end - first - rejected[row]

@@ -8,6 +8,7 @@ import os
 import select
 import signal
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -69,7 +70,10 @@ class Engine(Process):
         }
         driver = Path(__file__).with_name("vllm_driver.py")
         command = [TOOL, "run", driver, json.dumps({**defaults, **options})]
-        super().__init__(log_path, command, {"VLLM_ENABLE_V1_MULTIPROCESSING": str(int(processes))})
+        # vLLM leaves temporary files behind. Its sockets need a short path.
+        self.scratch = tempfile.TemporaryDirectory(prefix="vllm")
+        env = {"VLLM_ENABLE_V1_MULTIPROCESSING": str(int(processes)), "TMPDIR": self.scratch.name}
+        super().__init__(log_path, command, env)
         self.spawn(stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
 
     def send(self, method, *args, **kwargs):
@@ -96,10 +100,10 @@ class Engine(Process):
 
     def kill(self):
         """Lets vLLM remove its shared memory and sockets, then kills what is left of its group."""
-        if self.process is None:
-            return
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            self.process.communicate(timeout=60)
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(self.pid, signal.SIGKILL)
-        self.wait()
+        if self.process is not None:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.process.communicate(timeout=60)
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
+            self.wait()
+        self.scratch.cleanup()

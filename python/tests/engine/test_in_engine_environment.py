@@ -9,8 +9,9 @@ from kvharness import ROOT, Deployment
 
 
 @pytest.fixture
-def kv(tmp_path):
+def kv(tmp_path, monkeypatch):
     with private_network(), Deployment(tmp_path) as deployment:
+        monkeypatch.setenv("TMPDIR", str(tmp_path))  # torch leaves a folder behind
         yield deployment
 
 

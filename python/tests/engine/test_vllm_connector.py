@@ -10,10 +10,16 @@ RESERVED = "orbitkv_query_reserved_bytes"
 LOADED = "orbitkv_load_bytes_total"
 
 
+@pytest.fixture(scope="module", autouse=True)
+def network():
+    with private_network():
+        yield
+
+
 @pytest.fixture(scope="module")
-def site(tmp_path_factory):
+def site(network, tmp_path_factory):
     """The engine starts before its manager. It has room for 16 blocks and prefills in chunks."""
-    with private_network(), Deployment(tmp_path_factory.mktemp("one")) as kv:
+    with Deployment(tmp_path_factory.mktemp("one")) as kv:
         manager = kv.manager("--pool-size=256mb", start=False)
         engine = Engine(
             kv.directory / "engine.log",
@@ -192,8 +198,24 @@ def test_another_data_type_of_the_same_width_misses(site, kv):
     assert cached == [0, BLOCK, 0, BLOCK]
 
 
-def test_sliding_window_attention_is_refused_by_name(site, kv):
+def test_two_ranks_save_and_load_their_own_layers(kv):
+    manager = kv.manager()
+    options = {"processes": True, "pipeline_parallel_size": 2, "block_size": BLOCK}
+    engine = kv.own(Engine(kv.directory / "engine.log", manager.socket, **options))
+    prompt = engine.call("prompt", 13, 2 * BLOCK)
+    (cold,) = engine.generate(prompt)
+    wait_for(lambda: engine.call("reset"), "the saves to end")
+    loaded = manager.metric(LOADED)
+    (restored,) = engine.generate(prompt)
+    assert (cold["cached"], restored["cached"]) == (0, 2 * BLOCK)
+    assert manager.metric(LOADED) - loaded == 2 * BLOCK_BYTES
+    assert restored["tokens"] == cold["tokens"]
+
+
+def test_sliding_window_attention_is_refused_by_name(kv):
     overrides = {"architectures": ["MistralForCausalLM"], "sliding_window": 256}
-    engine = kv.own(Engine(kv.directory / "engine.log", site[0].socket, hf_overrides=overrides))
+    engine = kv.own(
+        Engine(kv.directory / "engine.log", str(kv.sockets / "none"), hf_overrides=overrides)
+    )
     assert engine.process.wait(600) != 0
     assert "not support layers other than full attention (SlidingWindowManager)" in engine.log()
