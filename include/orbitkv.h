@@ -26,6 +26,9 @@ extern "C" {
 #define ORBITKV_MAX_IDENTITY_BYTES 16384
 #define ORBITKV_MAX_SLOTS          2048
 #define ORBITKV_MAX_PIECES         2048
+/* Limits of one client. */
+#define ORBITKV_MAX_NAMESPACES 1024
+#define ORBITKV_MAX_MEMORIES   256
 /* Limits of one orbitkv_query_start. Other calls take any number of hashes. */
 #define ORBITKV_MAX_QUERY_BLOCKS     16384
 #define ORBITKV_MAX_QUERY_HASH_BYTES 524288
@@ -92,7 +95,8 @@ void orbitkv_namespace_close(struct orbitkv_namespace *ns);
 
 /* Allocates zeroed, page-aligned memory that the manager can map. The manager copies blocks
  * directly between this memory and its pool. Any other memory works too, at the cost of a second
- * copy through a staging buffer. Succeeds while the manager is unavailable. */
+ * copy through a staging buffer. Succeeds while the manager is unavailable. A forked child shares
+ * it with its parent. */
 int orbitkv_memory_alloc(struct orbitkv_client *client, size_t bytes, void **ret,
                          struct orbitkv_error *err);
 /* No operation may be using it. NULL is allowed. */
@@ -156,10 +160,10 @@ int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_key
                           const struct orbitkv_layout *layout, const uint32_t *block_ids,
                           struct orbitkv_op **ret, struct orbitkv_error *err);
 
-/* Advances the operation and waits up to `timeout_ms` for its end: 0 polls, -1 waits until it ends,
- * which the client's timeout limits. Returns ORBITKV_PENDING or the result, which later calls
- * repeat. *ret_blocks is the completed prefix once the operation has ended, also on failure. An
- * operation on unregistered memory moves its data during this call. */
+/* Advances the operation and waits up to `timeout_ms` for its end: 0 polls, -1 waits until it ends
+ * or the manager has been silent for the client's timeout. Returns ORBITKV_PENDING or the result,
+ * which later calls repeat. *ret_blocks is the completed prefix once the operation has ended, also
+ * on failure. An operation on unregistered memory moves its data during this call. */
 int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
                     struct orbitkv_error *err);
 /* Cancels a query and releases its lease without waiting. For a save or restore it first waits for

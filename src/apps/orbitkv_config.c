@@ -8,8 +8,7 @@
 
 #include "server/build_info.h"
 
-#define CATALOG_NODES_MAX 16u
-#define BAD_USAGE         2
+#define BAD_USAGE 2
 
 /* OrbitKV's flags for features that this manager lacks. Their help text names the feature. */
 #define MISSING(name, feature)                                                                     \
@@ -112,11 +111,11 @@ static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t p
                    : oc_error_set(err, OC_E_INVALID,
                                   "--node-id and --catalog-nodes need --etcd-endpoints");
     }
-    if (v->node_id[0] == '\0' || nodes->count == 0 || nodes->count > CATALOG_NODES_MAX) {
+    if (v->node_id[0] == '\0' || nodes->count == 0 || nodes->count > OC_KV_HOSTS_MAX) {
         return oc_error_set(
             err, OC_E_INVALID,
             "--etcd-endpoints needs --node-id, and --catalog-nodes with 1 to %u ids",
-            CATALOG_NODES_MAX);
+            OC_KV_HOSTS_MAX);
     }
     if (!is_concrete_ip(host) || (port == 0 && v->ports_file[0] == '\0')) {
         return oc_error_set(err, OC_E_INVALID,

@@ -10,6 +10,7 @@ from kvharness import ROOT
 def test_example(manager, page, capsys, monkeypatch):
     examples = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     (example,) = (text for text in examples if "print(" in text)
-    monkeypatch.setattr("orbitkv.connect", lambda connect=manager.connect(): connect)
+    cache = manager.connect()
+    monkeypatch.setattr("orbitkv.connect", lambda: cache)
     exec(example, {})
     assert capsys.readouterr().out == re.search(r"print\(.*# (.*\n)", example)[1]

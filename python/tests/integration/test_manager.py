@@ -461,3 +461,36 @@ def test_a_broken_engine_gets_an_error_and_disturbs_nobody(manager, message, cha
     assert manager.metric("orbitkv_engine_connections_refused_total") == 1
     assert manager.metric("orbitkv_query_reserved_bytes") == KIB
     assert restored(blocks, hashes(1)) == payload(KIB)
+
+
+def test_an_operation_that_had_to_wait_for_room_gets_a_fresh_timeout(manager):
+    blocks = manager.connect(timeout=3).namespace("model", KIB)
+    layout = Layout([Piece(bytearray(KIB), KIB)])
+    manager.pause()
+    saves = [blocks.start_save(hashes(1, i), layout, [0]) for i in range(33)]
+    assert [save.poll() for save in saves] == [None] * 33  # The last finds no staging buffer.
+    manager.resume()
+    assert [save.wait() for save in saves[:32]] == [1] * 32
+    time.sleep(3.1)  # The engine is busy for longer than the timeout.
+    assert saves[32].wait() == 1
+
+
+def test_a_save_of_partly_written_slots_is_not_reported_as_stored(manager):
+    blocks = manager.connect().namespace("model", [64] * 3)
+    pieces = [Piece(bytes(64), 64)] * 2
+    results = [blocks.start_save([b"h"], Layout(pieces, first), [0]).wait() for first in (0, 0, 1)]
+    assert results == [1, 1, 0]
+
+
+def test_the_limits_of_a_client_do_not_cost_it_the_connection(manager):
+    cache = manager.connect()
+    spaces = [cache.namespace(f"model {i}", 1) for i in range(1024)]
+    memories = [cache.allocate(1) for _ in range(256)]
+    spaces[0].save([b"h"], memories[-1])
+    lease = spaces[0].start_query([b"h"])
+    assert lease.wait() == 1
+    with pytest.raises(orbitkv.Error, match="1024 open namespaces"):
+        cache.namespace("one more", 1)
+    with pytest.raises(orbitkv.Error, match="256 allocations"):
+        cache.allocate(1)
+    assert manager.metric("orbitkv_query_reserved_bytes") == 1

@@ -345,3 +345,40 @@ def test_a_duplicate_node_id_exits_and_a_graceful_stop_frees_it(kv):
     assert first.is_ready()
     assert first.stop() == 0
     second.start()
+
+
+def queries_at_once(manager, blocks, chains):
+    """Starts the queries while the manager is stopped, so that all their fetches overlap."""
+    for keys in chains:
+        wait_for(lambda k=keys: blocks.lookup(k) == len(k), "the catalog to list the blocks")
+    manager.pause()
+    queries = [blocks.start_query(keys) for keys in chains]
+    manager.resume()
+    return [query.wait() for query in queries]
+
+
+@pytest.mark.alone
+@pytest.mark.parametrize(
+    ("block_bytes", "length", "count"), [(MIB, 11, 4), (256, 4, 200)], ids=["bytes", "tickets"]
+)
+def test_queries_wait_for_budgets_that_our_own_fetches_hold(kv, block_bytes, length, count):
+    a, b = kv.cluster("a", "b")
+    here, there = (m.connect().namespace("model", block_bytes) for m in (a, b))
+    chains = [hashes(length, seed) for seed in range(count)]
+    for keys in chains:
+        here.save(keys, bytes(length * block_bytes))
+    assert queries_at_once(b, there, chains) == [length] * count
+    assert a.metric("orbitkv_transfer_sent_bytes_total") == count * length * block_bytes
+
+
+def test_concurrent_fetches_stay_within_the_query_budget(kv):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", ["a"])
+    b = kv.member(etcd, "b", ["a"], "--pool-size=16mb", "--query-budget=4mb")
+    here, there = (m.connect().namespace("model", MIB) for m in (a, b))
+    chains = [hashes(4, seed) for seed in range(6)]
+    for keys in chains:
+        here.save(keys, bytes(4 * MIB))
+    there.save(hashes(8, "local"), bytes(8 * MIB))
+    assert sum(queries_at_once(b, there, chains)) <= 4
+    assert b.metric("orbitkv_cache_block_evictions_total") == 0

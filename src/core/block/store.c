@@ -5,6 +5,10 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+/* Pinned blocks can keep every gap too small. An allocation gives up when it has evicted this many
+ * times its size. */
+#define EVICTION_FACTOR 4u
+
 enum slot_state { SLOT_EMPTY, SLOT_CLAIMED, SLOT_WRITTEN };
 
 static struct oc_kv_block *block_of(struct oc_extent *e) {
@@ -204,7 +208,7 @@ static bool make_room(struct oc_kv_store *s, struct oc_extent *e, uint64_t bytes
 
         if (b != NULL && b->refs == 0) {
             oc_cache_remove(&s->order, &b->node);
-        } else if ((b = take_victim(s)) == NULL) {
+        } else if (freed / EVICTION_FACTOR >= bytes || (b = take_victim(s)) == NULL) {
             return false;
         }
         freed += b->extent.bytes;
@@ -309,17 +313,18 @@ bool oc_kv_block_share(struct oc_kv_store *s, struct oc_kv_block *b, uint64_t no
     return true;
 }
 
-bool oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t slot_count) {
+uint32_t oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t slot_count) {
     uint8_t *states = slot_states(b) + first_slot;
+    uint32_t taken = 0;
 
     OC_CHECK(b->state == OC_KV_PARTIAL && first_slot + slot_count <= b->ns->slot_count);
     for (uint32_t i = 0; i < slot_count; i++) {
-        if (states[i] != SLOT_EMPTY) {
-            return false;
-        }
+        taken += states[i] != SLOT_EMPTY;
     }
-    memset(states, SLOT_CLAIMED, slot_count);
-    return true;
+    if (taken == 0) {
+        memset(states, SLOT_CLAIMED, slot_count);
+    }
+    return taken;
 }
 
 void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t first_slot,

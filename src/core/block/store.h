@@ -109,8 +109,9 @@ void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b);
 /* Makes a private block of several slots partial. Nothing of that name may be in the index. False
  * without memory. */
 bool oc_kv_block_share(struct oc_kv_store *s, struct oc_kv_block *b, uint64_t now_ns);
-/* Claims slots of a partial block for writing. False if one of them is written or claimed. */
-bool oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t slot_count);
+/* Claims slots of a partial block for writing. Returns how many of them were already written or
+ * claimed; unless that is 0, it claims none. */
+uint32_t oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t slot_count);
 /* Ends a claim. The block is sealed when its last slot is written. */
 void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t first_slot,
                         uint32_t slot_count, bool written);

@@ -2,10 +2,9 @@
 #ifndef OC_CORE_CATALOG_TYPES_H
 #define OC_CORE_CATALOG_TYPES_H
 
-#include "core/block/key.h"
+#include "core/member/member.h"
 
 #define OC_KV_SHARDS         16u
-#define OC_KV_HOSTS_MAX      16u
 #define OC_KV_CANDIDATES_MAX 4u
 #define OC_KV_UPDATE_RECORDS 1024u
 #define OC_KV_BATCH_KEYS     128u

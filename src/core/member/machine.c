@@ -631,9 +631,9 @@ static int check_config(const struct oc_kv_membership_config *cfg, struct oc_err
         check_label("node id", cfg->node_id, err) != 0) {
         return OC_E_INVALID;
     }
-    if (cfg->catalog_node_count == 0 || cfg->catalog_node_count > OC_KV_PLACEMENT_NODES_MAX) {
+    if (cfg->catalog_node_count == 0 || cfg->catalog_node_count > OC_KV_HOSTS_MAX) {
         return oc_error_set(err, OC_E_INVALID, "a cluster needs 1 to %u catalog nodes, not %zu",
-                            OC_KV_PLACEMENT_NODES_MAX, cfg->catalog_node_count);
+                            OC_KV_HOSTS_MAX, cfg->catalog_node_count);
     }
     for (size_t i = 0; i < cfg->catalog_node_count; i++) {
         if (check_label("catalog node", cfg->catalog_nodes[i], err) != 0) {

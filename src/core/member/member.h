@@ -6,6 +6,7 @@
 
 #define OC_KV_NODE_ID_MAX  128u
 #define OC_KV_ENDPOINT_MAX 63u
+#define OC_KV_HOSTS_MAX    16u /* catalog nodes */
 #define OC_KV_MEMBERS_MAX  4096u
 
 /* The version and the feature bits of the peer protocol, in registrations and in requests. A

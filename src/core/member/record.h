@@ -6,9 +6,8 @@
 #include "base/err.h"
 #include "core/member/member.h"
 
-#define OC_KV_VALUE_MAX           4096u /* bytes; a longer value is malformed */
-#define OC_KV_PLACEMENT_NODES_MAX 16u
-#define OC_KV_EPOCH_MAX           ((uint64_t)INT64_MAX) /* the largest JSON integer of jansson */
+#define OC_KV_VALUE_MAX 4096u                 /* bytes; a longer value is malformed */
+#define OC_KV_EPOCH_MAX ((uint64_t)INT64_MAX) /* the largest JSON integer of jansson */
 
 struct oc_kv_value {
     size_t len;

@@ -1,4 +1,5 @@
 /* The public calls on blocks: they check their arguments and run operations. */
+#include <poll.h>
 #include <stdlib.h>
 
 #include "io/loop.h"
@@ -6,7 +7,9 @@
 
 /* The blocking calls handle this many hashes without allocating. */
 #define INLINE_KEYS 1024u
-#define KEYS_MAX    (UINT32_C(1) << 28)
+/* How long a restore waits for other queries to free the budget that a fetch needs. */
+#define BUDGET_WAIT_NS (200 * OC_NS_PER_MS)
+#define KEYS_MAX       (UINT32_C(1) << 28)
 
 static int no_memory(struct oc_error *err) {
     return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for an operation");
@@ -68,6 +71,7 @@ static int copy_contiguous(struct orbitkv_namespace *ns, enum oc_kv_op kind, str
 /* Alternates between leasing and copying, so that a prefix may exceed the budgets and the pool. */
 static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t *out,
                    size_t *blocks, struct oc_error *err) {
+    uint64_t give_up_ns = 0;
     bool more = true;
     int r = 0;
 
@@ -90,7 +94,13 @@ static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t
         }
         oc_kv_op_done(&query);
         more = *blocks - before == count && (query.limited || count == query.keys.count);
-        keys = rest;
+        (void)oc_kv_keys_take(&keys, *blocks - before); /* these are done */
+        give_up_ns = *blocks > before ? 0 : give_up_ns;
+        if (!more && query.limited && query.blocks == 0) {
+            give_up_ns = give_up_ns != 0 ? give_up_ns : oc_mono_ns() + BUDGET_WAIT_NS;
+            more = oc_mono_ns() < give_up_ns;
+            (void)poll(NULL, 0, 2); /* a pause; its length is not important */
+        }
     }
     return r;
 }

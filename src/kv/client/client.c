@@ -62,6 +62,10 @@ void oc_kv_client_fail(struct orbitkv_client *c, struct oc_kv_link *l, const str
     oc_kv_link_fail(l, why);
     if (l->exposed) {
         oc_kv_memory_detach(c);
+        (void)oc_error_set(&l->failed, why->code,
+                           "%.200s; it stopped during a restore, so that registered memory is now "
+                           "private, and copies to it are slower",
+                           why->msg);
     }
     oc_kv_link_unref(OC_TAKE(c->link));
 }
@@ -175,6 +179,7 @@ int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client *
 static void namespace_free(struct orbitkv_namespace *ns) {
     oc_kv_client_notify(ns->client, ns->announced, OC_KV_OP_CLOSE_NAMESPACE, ns->id, 0);
     oc_list_remove(&ns->link);
+    ns->client->namespace_count--;
     free(ns);
 }
 
@@ -252,9 +257,13 @@ static int namespace_new(struct orbitkv_client *c, struct oc_span identity,
     oc_kv_client_lock(c);
     ns->id = ++c->last_id;
     oc_list_push_back(&c->namespaces, &ns->link);
+    bool too_many = ++c->namespace_count > ORBITKV_MAX_NAMESPACES;
     oc_kv_client_unlock(c);
     *ret = ns;
-    return 0;
+    return too_many
+               ? oc_error_set(err, OC_E_EXHAUSTED, "a client can have at most %d open namespaces",
+                              ORBITKV_MAX_NAMESPACES)
+               : 0;
 }
 
 int orbitkv_namespace_open(struct orbitkv_client *c, const void *identity, size_t identity_bytes,

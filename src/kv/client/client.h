@@ -44,6 +44,7 @@ struct orbitkv_client {
     uint64_t last_serial, last_lease;
     uint32_t last_id;
     struct oc_list namespaces, memories;
+    size_t namespace_count, memory_count; /* without staging buffers */
 };
 
 void oc_kv_client_lock(struct orbitkv_client *c);

@@ -167,7 +167,7 @@ static int write_request(struct oc_kv_link *l, struct oc_kv_request *rq, uint32_
     return 0;
 }
 
-void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_answer *answer) {
+void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_receipt *answer) {
     const struct oc_kv_cell *cell = &l->channel->cells[answer->cell];
 
     if (l->awaited[answer->cell] != answer) {
@@ -199,7 +199,7 @@ static uint32_t free_cell(struct oc_kv_link *l) {
 }
 
 int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq,
-                       struct oc_kv_answer *answer) {
+                       struct oc_kv_receipt *answer) {
     uint32_t cell = free_cell(l);
 
     if (cell == OC_KV_CELLS) {

@@ -8,7 +8,7 @@
 #include "kv/channel/socket.h"
 
 /* A request that was sent. Its result is in its cell until it is collected. */
-struct oc_kv_answer {
+struct oc_kv_receipt {
     uint32_t cell, tag;
     int code;
     uint32_t flags;
@@ -30,7 +30,7 @@ struct oc_kv_link {
     bool exposed;               /* it failed while the manager may still write to our memory */
     struct oc_error failed;     /* code 0 while it works */
     uint32_t tags[OC_KV_CELLS]; /* of each cell's last request */
-    struct oc_kv_answer *awaited[OC_KV_CELLS]; /* NULL: collected or abandoned */
+    struct oc_kv_receipt *awaited[OC_KV_CELLS]; /* NULL: collected or abandoned */
 };
 
 /* Connects and sends the greeting, without waiting for the answer. The link has one reference. */
@@ -48,17 +48,18 @@ void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why);
 /* These return 0, OC_AGAIN if there is no room now, or OC_E_UNAVAILABLE. */
 int oc_kv_link_control(struct oc_kv_link *l, const ProtobufCMessage *message, int fd_or_none);
 /* `answer` must stay where it is until it has been collected or the link has failed. */
-int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq, struct oc_kv_answer *answer);
+int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq,
+                       struct oc_kv_receipt *answer);
 /* A request that has no result. It may use room that the others leave free. */
 int oc_kv_link_notify(struct oc_kv_link *l, enum oc_kv_op op, uint32_t id, uint64_t lease);
 
 /* Needs no lock. */
-static inline bool oc_kv_link_answered(const struct oc_kv_link *l, const struct oc_kv_answer *a) {
+static inline bool oc_kv_link_answered(const struct oc_kv_link *l, const struct oc_kv_receipt *a) {
     uint32_t tag = atomic_load_explicit(&l->channel->cells[a->cell].tag, memory_order_acquire);
 
     return tag - a->tag < INT32_MAX; /* a later request may have the cell by now */
 }
 /* Completes `answer` if it has been answered, and otherwise abandons it. */
-void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_answer *answer);
+void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_receipt *answer);
 
 #endif

@@ -35,11 +35,13 @@ static int memory_new(size_t bytes, struct oc_kv_memory **ret, struct oc_error *
 
 static void memory_add(struct orbitkv_client *c, struct oc_kv_memory *m) {
     m->id = ++c->last_id;
+    c->memory_count += !m->staging;
     oc_list_push_back(&c->memories, &m->link);
 }
 
 void oc_kv_memory_free(struct orbitkv_client *c, struct oc_kv_memory *m) {
     oc_list_remove(&m->link);
+    c->memory_count -= !m->staging;
     oc_kv_client_notify(c, m->announced, OC_KV_OP_UNREGISTER, m->id, 0);
     oc_shm_done(&m->shm);
     free(m);
@@ -96,15 +98,19 @@ int orbitkv_memory_alloc(struct orbitkv_client *c, size_t bytes, void **ret,
     if (m == NULL) {
         return oc_kv_public_error(r, &err, ret_err);
     }
-    *ret = m->shm.base;
     oc_kv_client_lock(c);
     memory_add(c, m);
-    if (c->link != NULL) {
+    if (c->memory_count > ORBITKV_MAX_MEMORIES) {
+        oc_kv_memory_free(c, m);
+        r = oc_error_set(&err, OC_E_EXHAUSTED, "a client can have at most %d allocations",
+                         ORBITKV_MAX_MEMORIES);
+    } else {
+        *ret = m->shm.base;
         /* Lets the manager map it ahead of time. The first request repeats this if it fails. */
-        (void)oc_kv_memory_announce(m, c->link);
+        (void)(c->link != NULL && oc_kv_memory_announce(m, c->link) == 0);
     }
     oc_kv_client_unlock(c);
-    return 0;
+    return oc_kv_public_error(r, &err, ret_err);
 }
 
 void orbitkv_memory_free(struct orbitkv_client *c, void *memory) {

@@ -221,6 +221,7 @@ static bool send_part(struct orbitkv_op *op) {
     if (submit(op, &rq) != 0) {
         return false;
     }
+    op->heard_ns = op->finished == op->sent ? 0 : op->heard_ns;
     struct oc_kv_part *part = &op->parts[op->sent++ % OC_KV_PARTS];
     part->first = first;
     part->count = rq.keys.count;
@@ -240,7 +241,7 @@ static struct oc_kv_part *oldest_part(struct orbitkv_op *op) {
 }
 
 static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t now_ns) {
-    const struct oc_kv_answer *answer = &part->answer;
+    const struct oc_kv_receipt *answer = &part->answer;
 
     oc_kv_client_lock(op->ns->client);
     oc_kv_link_collect(op->link, &part->answer);
@@ -289,7 +290,8 @@ static void protect_destination(const struct orbitkv_op *op, const struct oc_kv_
 /* Looks for signs of life. False if the operation has to end without its results. */
 static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
     struct orbitkv_client *c = op->ns->client;
-    uint32_t pulse = atomic_load(&op->link->channel->pulse);
+    uint64_t tail = atomic_load(&op->link->channel->tail);
+    uint64_t pulse = tail + atomic_load(&op->link->channel->pulse);
     const struct oc_kv_part *part = oldest_part(op);
     struct oc_error why = {0};
 
@@ -298,15 +300,18 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
         op->pulse = pulse;
     }
     oc_kv_client_lock(c);
+    bool was_suspect = c->suspect;
     oc_kv_client_check(c, op->link);
+    if (was_suspect && !c->suspect) {
+        op->heard_ns = now_ns;
+    }
     if (op->link != c->link) {
         why = op->link->failed;
         if (why.code == 0) {
             (void)oc_error_set(&why, OC_E_UNAVAILABLE, "the operation began before a fork");
         }
     } else if (now_ns - op->heard_ns > (c->suspect ? SUSPECT_NS : c->timeout_ns)) {
-        bool overloaded =
-            part == NULL && !c->suspect && atomic_load(&op->link->channel->tail) == op->link->head;
+        bool overloaded = part == NULL && !c->suspect && tail == op->link->head;
 
         (void)oc_error_set(&why, overloaded ? OC_E_EXHAUSTED : OC_E_UNAVAILABLE,
                            overloaded ? "too many operations are waiting on the connection to '%s'"
@@ -315,6 +320,7 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
         if (!overloaded && !c->suspect) {
             oc_kv_client_fail(c, op->link, &why);
             c->suspect = true;
+            why = op->link->failed;
         }
     }
     oc_kv_client_unlock(c);

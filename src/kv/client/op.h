@@ -11,7 +11,7 @@
 #define OC_KV_PART_KEYS 1024u
 
 struct oc_kv_part {
-    struct oc_kv_answer answer;
+    struct oc_kv_receipt answer;
     size_t first, count; /* blocks */
 };
 
@@ -44,7 +44,7 @@ struct orbitkv_op {
     bool gathered;       /* the next part is in the staging buffer */
 
     uint64_t heard_ns; /* when the manager last made progress; 0: we have not had to wait yet */
-    uint32_t pulse;
+    uint64_t pulse;
 };
 
 /* Starts it. Failures become its result. */

@@ -9,6 +9,9 @@
 #include "core/catalog/types.h"
 #include "kv/cluster/calls.h"
 
+/* The candidates that a locate finds or skips stay cached for this long after it began. */
+#define OC_KV_LOCATED_NS OC_NS_PER_S
+
 struct oc_kv_catalog;
 struct oc_kv_locate;
 struct oc_kv_sync;

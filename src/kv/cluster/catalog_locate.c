@@ -137,8 +137,10 @@ static int triage(void *arg, uint64_t id) {
     struct oc_kv_catalog *c = t->catalog;
     unsigned host = oc_kv_placement_host(&c->placement, id);
     struct oc_kv_candidate row[OC_KV_CANDIDATES_MAX];
+    uint64_t later_ns = oc_kv_catalog_now(c) + OC_KV_LOCATED_NS;
 
-    if (live_candidates(c, id, row) > 0) {
+    if (oc_kv_candidates_find(&c->candidates, id, later_ns) != NULL &&
+        live_candidates(c, id, row) > 0) {
         c->cache_hits++;
         return OC_OK;
     }

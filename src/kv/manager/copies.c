@@ -94,7 +94,8 @@ static void on_saved(struct oc_kv_copy *copy) {
     operation_end(op, prefix);
 }
 
-/* Finds or allocates the block that an item writes to. False if there is no room. */
+/* Finds or allocates the block that an item writes to. False if there is no room, or if only some
+ * of its slots are free. */
 static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struct oc_span hash,
                          struct oc_kv_item *item) {
     struct oc_kv_store *store = &op->cache->store;
@@ -109,12 +110,16 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
         oc_kv_block_unref(store, b);
         return false;
     }
+    uint32_t taken = b->state == OC_KV_SEALED ? target->slot_count
+                     : b->state == OC_KV_PARTIAL
+                         ? oc_kv_block_claim(b, target->first_slot, target->slot_count)
+                         : 0;
+    if (taken != 0 && taken != target->slot_count) {
+        oc_kv_block_unref(store, b);
+        return false;
+    }
     item->block = b;
-    item->state =
-        b->state == OC_KV_PRIVATE || (b->state == OC_KV_PARTIAL &&
-                                      oc_kv_block_claim(b, target->first_slot, target->slot_count))
-            ? OC_KV_ITEM_DUE
-            : OC_KV_ITEM_SKIP;
+    item->state = taken == 0 ? OC_KV_ITEM_DUE : OC_KV_ITEM_SKIP;
     return true;
 }
 

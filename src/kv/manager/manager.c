@@ -110,6 +110,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
 
     t->loop = members->loop = m->loop;
     t->store = &m->cache.store;
+    t->timeout_ns = m->cfg.transfer_timeout_ns;
     members->endpoint = m->endpoint;
     members->changed = on_members_changed;
     members->failed = on_join_failed;
@@ -133,7 +134,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     if ((r = oc_kv_catalog_new(&catalog, &t->catalog, err)) != 0) {
         return r;
     }
-    oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes, m->cfg.transfer_timeout_ns);
+    oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes);
     oc_kv_fetcher_init(&m->fetcher, t);
     m->services = (struct oc_kv_services){t->catalog, &m->source};
     m->cache.peers = &m->fetcher;

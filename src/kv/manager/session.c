@@ -11,8 +11,10 @@
 #include "orbitkv.h"
 #include "proto/orbitkv_channel.pb-c.h"
 
-#define NAMESPACES_MAX 1024u
-#define REGIONS_MAX    512u
+/* More than a client allows itself: an opening can overtake a closing, and staging buffers count.
+ */
+#define NAMESPACES_MAX (2 * (size_t)ORBITKV_MAX_NAMESPACES)
+#define REGIONS_MAX    (3 * (size_t)ORBITKV_MAX_MEMORIES)
 #define LEASES_MAX     1024u
 #define TURN_MESSAGES  16u
 /* More control messages than the socket can hold. */

@@ -21,6 +21,7 @@ struct oc_kv_fetch {
     struct oc_kv_plan plan;
     enum oc_kv_stage stage;
     bool stalled;
+    uint64_t stalled_at; /* its progress then */
     uint64_t start_ns, stage_ns;
     struct oc_kv_call *call;
     struct oc_timer retry;
@@ -40,6 +41,26 @@ static uint64_t now_ns(const struct oc_kv_fetcher *fetcher) {
 static void set_stalled(struct oc_kv_fetch *f, bool stalled) {
     f->source->stalled = f->source->stalled - f->stalled + stalled;
     f->stalled = stalled;
+}
+
+static bool is_stalled(const struct oc_kv_fetch *f) {
+    return f->stalled && f->stalled_at == oc_kv_fetch_progress(f);
+}
+
+/* Takes the waiters, so that they can be woken when the fetch is gone. */
+static void take_waiters(struct oc_kv_fetch *f, struct oc_list *ret) {
+    oc_list_insert_before(&f->waiters, ret);
+    oc_list_remove(&f->waiters);
+}
+
+static void wake(struct oc_list *waiters, enum oc_kv_miss miss) {
+    struct oc_list *link;
+
+    while ((link = oc_list_pop_front(waiters)) != NULL) {
+        struct oc_kv_fetch_waiter *w = OC_CONTAINER(link, struct oc_kv_fetch_waiter, link);
+
+        w->ended(w, miss);
+    }
 }
 
 static void enter(struct oc_kv_fetch *f, enum oc_kv_stage stage) {
@@ -88,15 +109,19 @@ static void fetch_free(struct oc_kv_fetch *f) {
 
 static void on_closed(void *arg, int code, const ProtobufCMessage *reply) {
     struct oc_kv_fetch *f = arg;
+    struct oc_list waiters;
 
     (void)reply; /* the acknowledgement is all that matters */
     f->call = NULL;
+    set_stalled(f, false);
+    take_waiters(f, &waiters);
     if (code == 0) {
         enter(f, OC_KV_RELEASE); /* records the stage's time */
         fetch_free(f);
     } else if (oc_timer_start(&f->retry, oc_book_backoff_ms(f->close_failures++), 0) != 0) {
         fetch_free(f);
     }
+    wake(&waiters, OC_KV_NO_MISS);
 }
 
 /* A source that has left the cluster needs no close: it revokes idle grants by itself. */
@@ -145,8 +170,8 @@ static void report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
                        OC_F_STR("node", f->owner.node_id), OC_F_STR("addr", f->owner.endpoint),
                        OC_F_STR("reason", oc_kv_miss_name(miss)));
     }
-    if (status == OC_KV_FETCH_ERROR || miss == OC_KV_MISS_SOURCE_BUDGET) {
-        f->source->avoid_ns = now_ns(f->fetcher) + (rejected ? 1 : AVOID_NS);
+    if (status == OC_KV_FETCH_ERROR && miss != OC_KV_MISS_CHECKSUM) {
+        f->source->avoid_ns = now_ns(f->fetcher) + AVOID_NS;
     }
 }
 
@@ -155,12 +180,11 @@ static void finish(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     struct oc_kv_block *blocks[OC_TICKET_KEYS];
     size_t count = f->read.count;
     bool authorized = f->stage >= OC_KV_AUTHORIZATION;
-    struct oc_list waiters, *link;
+    struct oc_list waiters;
 
     report(f, miss);
     memcpy(blocks, f->read.blocks, count * sizeof(void *));
-    oc_list_insert_before(&f->waiters, &waiters);
-    oc_list_remove(&f->waiters);
+    take_waiters(f, &waiters);
     oc_kv_namespace_unref(store, OC_TAKE(f->ns));
     oc_list_remove(&f->link);
     oc_list_push_back(&f->fetcher->closing, &f->link);
@@ -171,11 +195,7 @@ static void finish(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     } else {
         fetch_free(f);
     }
-    while ((link = oc_list_pop_front(&waiters)) != NULL) {
-        struct oc_kv_fetch_waiter *w = OC_CONTAINER(link, struct oc_kv_fetch_waiter, link);
-
-        w->ended(w, miss);
-    }
+    wake(&waiters, miss);
     while (count-- > 0) {
         if (blocks[count] != NULL) {
             oc_kv_block_unref(store, blocks[count]);
@@ -189,10 +209,21 @@ static enum oc_kv_miss timeout_of(enum oc_kv_stage stage) {
                                           : OC_KV_MISS_TRANSFER_TIMEOUT;
 }
 
-/* Handles a failed call. Candidates that the source has rejected are forgotten. */
-static enum oc_kv_miss call_failed(struct oc_kv_fetch *f, int code) {
+/* Forgets the candidates from `first` up to `end`. */
+static void reject(const struct oc_kv_fetch *f, size_t first, size_t end) {
     struct oc_kv_keys keys = f->plan.keys;
 
+    for (size_t i = 0; i < end; i++) {
+        const struct oc_kv_candidate candidate = {f->owner.incarnation, f->plan.sequences[i]};
+        struct oc_span hash = oc_kv_keys_next(&keys);
+
+        if (i >= first) {
+            oc_kv_catalog_reject(transfer_of(f)->catalog, &f->ns->digest, hash, &candidate);
+        }
+    }
+}
+
+static enum oc_kv_miss call_failed(struct oc_kv_fetch *f, int code) {
     switch (code) {
     case OC_E_NOT_FOUND:
         if (oc_kv_uuid_equal(&f->source->window, &f->ticket.window)) {
@@ -200,12 +231,7 @@ static enum oc_kv_miss call_failed(struct oc_kv_fetch *f, int code) {
         }
         return OC_KV_MISS_STALE;
     case OC_E_PRECONDITION:
-        for (size_t i = 0; keys.count > 0; i++) {
-            const struct oc_kv_candidate stale = {f->owner.incarnation, f->plan.sequences[i]};
-
-            oc_kv_catalog_reject(transfer_of(f)->catalog, &f->ns->digest, oc_kv_keys_next(&keys),
-                                 &stale);
-        }
+        reject(f, 0, f->plan.keys.count);
         return OC_KV_MISS_STALE;
     case OC_E_EXHAUSTED:
         return OC_KV_MISS_SOURCE_BUDGET;
@@ -227,6 +253,9 @@ static void on_read(struct oc_kv_read *read, size_t verified, int code) {
                            : code == OC_E_DEADLINE  ? OC_KV_MISS_TRANSFER_TIMEOUT
                                                     : OC_KV_MISS_TRANSFER_FAILED;
 
+    if (miss == OC_KV_MISS_CHECKSUM) {
+        reject(f, verified, verified + 1);
+    }
     for (size_t i = 0; i < verified; i++) {
         read->blocks[i] = oc_kv_block_seal(transfer_of(f)->store, read->blocks[i]);
         miss = read->blocks[i] == NULL ? OC_KV_MISS_POOL_FULL : miss;
@@ -269,6 +298,7 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
     }
     enter(f, OC_KV_READ);
     f->read.done = on_read;
+    f->read.deadline_ns = f->start_ns + transfer_of(f)->timeout_ns;
     oc_kv_tcp_read(transfer_of(f)->tcp, &f->read);
 }
 
@@ -405,7 +435,40 @@ enum oc_kv_miss oc_kv_fetch_start(struct oc_kv_fetcher *fetcher, struct oc_kv_na
 bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {
     const struct oc_book_source *source = oc_book_find(&fetcher->book, owner);
 
-    return source == NULL || (source->stalled == 0 && now_ns(fetcher) >= source->avoid_ns);
+    if (source != NULL && source->stalled > 0) {
+        oc_list_each (it, &fetcher->fetches) {
+            const struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, link);
+
+            if (f->source == source && is_stalled(f)) {
+                return false;
+            }
+        }
+    }
+    return source == NULL || now_ns(fetcher) >= source->avoid_ns;
+}
+
+struct oc_kv_fetch *oc_kv_fetch_oldest(const struct oc_kv_fetcher *fetcher,
+                                       const struct oc_kv_uuid *owner, uint64_t *ret_bytes) {
+    struct oc_kv_fetch *oldest = NULL;
+
+    *ret_bytes = 0;
+    oc_list_each (it, &fetcher->fetches) {
+        struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, link);
+
+        if (!is_stalled(f) && (owner == NULL || oc_kv_uuid_equal(owner, &f->owner.incarnation))) {
+            oldest = oldest != NULL ? oldest : f;
+            *ret_bytes += f->plan.keys.count * f->ns->block_bytes;
+        }
+    }
+    for (struct oc_list *it = fetcher->closing.next;
+         owner != NULL && oldest == NULL && it != &fetcher->closing; it = it->next) {
+        struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, link);
+
+        if (f->call != NULL && !f->stalled && oc_kv_uuid_equal(owner, &f->owner.incarnation)) {
+            oldest = f;
+        }
+    }
+    return oldest;
 }
 
 struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *fetcher,
@@ -413,7 +476,8 @@ struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *fetcher,
     oc_list_each (it, &fetcher->fetches) {
         struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, link);
 
-        for (struct oc_kv_keys keys = f->plan.keys; f->ns == ns && !f->stalled && keys.count > 0;) {
+        for (struct oc_kv_keys keys = f->plan.keys;
+             f->ns == ns && !is_stalled(f) && keys.count > 0;) {
             if (oc_span_equal(oc_kv_keys_next(&keys), hash)) {
                 return f;
             }
@@ -432,6 +496,7 @@ uint64_t oc_kv_fetch_progress(const struct oc_kv_fetch *f) {
 
 enum oc_kv_miss oc_kv_fetch_stalled(struct oc_kv_fetch *f) {
     set_stalled(f, true);
+    f->stalled_at = oc_kv_fetch_progress(f);
     return timeout_of(f->stage);
 }
 

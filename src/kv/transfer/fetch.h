@@ -39,6 +39,11 @@ bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *f, const struct oc_kv_uuid
 /* A running fetch that includes this block and is not stalled, or NULL. */
 struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *f,
                                      const struct oc_kv_namespace *ns, struct oc_span hash);
+/* The fetch to wait for when our own fetches have used up a budget: the oldest that is running and
+ * not stalled, or NULL. *ret_bytes is what all of those will bring. With an `owner` it considers
+ * that peer only, and falls back to a fetch whose close is under way. */
+struct oc_kv_fetch *oc_kv_fetch_oldest(const struct oc_kv_fetcher *f,
+                                       const struct oc_kv_uuid *owner, uint64_t *ret_bytes);
 /* Copies the plan. Returns OC_KV_NO_MISS and the fetch, or why it could not start. */
 enum oc_kv_miss oc_kv_fetch_start(struct oc_kv_fetcher *f, struct oc_kv_namespace *ns,
                                   const struct oc_kv_plan *plan, struct oc_kv_fetch **ret);

@@ -7,8 +7,6 @@
 #define TICKS_MAX    8u
 #define FAILURES_MAX 3u
 #define LOCATE_KEYS  1024u
-/* Answers older than this may have left the candidate cache. */
-#define LOCATED_NS (4 * OC_NS_PER_S)
 
 static const struct oc_kv_transfer *transfer_of(const struct oc_kv_remote *r) {
     return r->fetcher->transfer;
@@ -37,6 +35,7 @@ static bool is_admitted(struct oc_kv_remote *r) {
 void oc_kv_remote_done(struct oc_kv_remote *r) {
     oc_timer_stop(&r->watchdog);
     if (r->locate != NULL) {
+        r->located_ns = now_ns(r);
         oc_kv_locate_cancel(OC_TAKE(r->locate));
     }
     r->fetch = NULL;
@@ -52,6 +51,13 @@ static bool begin_wait(struct oc_kv_remote *r) {
         return false;
     }
     return true;
+}
+
+/* Waits for r->fetch. False if it cannot. */
+static bool await_fetch(struct oc_kv_remote *r, bool own) {
+    r->own = own;
+    oc_kv_fetch_join(r->fetch, &r->waiter);
+    return begin_wait(r);
 }
 
 static void on_tick(struct oc_timer *timer) {
@@ -71,16 +77,31 @@ static void on_tick(struct oc_timer *timer) {
 
 static void on_fetched(struct oc_kv_fetch_waiter *w, enum oc_kv_miss miss) {
     struct oc_kv_remote *r = OC_CONTAINER(w, struct oc_kv_remote, waiter);
+    uint64_t running_bytes = 0;
 
-    if (miss != OC_KV_NO_MISS) {
-        r->miss = miss;
-        r->failures = miss == OC_KV_MISS_POOL_FULL ? FAILURES_MAX : r->failures + 1;
+    oc_kv_remote_done(r);
+    if (r->own) {
+        /* A success makes up for earlier fetches, but not for a catalog host that did not answer.
+         */
+        bool undiscovered =
+            r->miss == OC_KV_MISS_DISCOVERY_TIMEOUT || r->miss == OC_KV_MISS_DISCOVERY_FAILED;
+
+        r->miss = miss == OC_KV_NO_MISS && undiscovered ? r->miss : miss;
+        r->failures = miss == OC_KV_NO_MISS          ? 0
+                      : miss == OC_KV_MISS_POOL_FULL ? FAILURES_MAX
+                                                     : r->failures + 1;
     }
     if (miss == OC_KV_MISS_STALE) {
         r->unlocated = SIZE_MAX; /* the catalog may know newer copies */
     }
-    oc_kv_remote_done(r);
-    r->wake(r);
+    /* If our other fetches hold the source's budget, this is no failure: wait for one of them. */
+    if (r->own && miss == OC_KV_MISS_SOURCE_BUDGET) {
+        r->fetch = oc_kv_fetch_oldest(r->fetcher, &r->owner, &running_bytes);
+        r->failures -= running_bytes > 0;
+    }
+    if (r->fetch == NULL || !await_fetch(r, false)) {
+        r->wake(r);
+    }
 }
 
 /* ---- discovery ---- */
@@ -103,12 +124,13 @@ static void on_located(void *arg, int code) {
     note_discovery(r, code);
     oc_kv_observe(transfer_of(r)->metrics, OC_KV_T_STAGE_TIME, OC_KV_DISCOVERY,
                   now_ns(r) - r->located_ns);
+    r->located_ns = now_ns(r); /* or a slow discovery would be repeated without end */
     oc_kv_remote_done(r);
     r->wake(r);
 }
 
 static bool is_located(const struct oc_kv_remote *r, struct oc_kv_keys keys) {
-    return keys.count > r->unlocated && now_ns(r) - r->located_ns < LOCATED_NS;
+    return keys.count > r->unlocated && now_ns(r) - r->located_ns < OC_KV_LOCATED_NS;
 }
 
 /* True if it waits. */
@@ -198,7 +220,8 @@ static void plan_owner(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
     }
 }
 
-/* Chooses the owner with the longest run. False if the first key has none. */
+/* Chooses the owner with the longest run; among equals, another one after each failure. False if
+ * the first key has none. */
 static bool make_plan(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
                       struct oc_kv_keys keys, struct oc_kv_plan *best) {
     struct oc_kv_candidate owners[OC_KV_CANDIDATES_MAX];
@@ -206,7 +229,7 @@ static bool make_plan(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
 
     best->keys.count = 0;
     for (size_t i = 0; i < count && best->keys.count < keys.count; i++) {
-        struct oc_kv_plan plan = {.owner = owners[i].owner};
+        struct oc_kv_plan plan = {.owner = owners[(i + r->failures) % count].owner};
 
         plan_owner(r, ns, keys, &plan);
         if (plan.keys.count > best->keys.count) {
@@ -216,36 +239,57 @@ static bool make_plan(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
     return best->keys.count > 0;
 }
 
+/* Starts the plan, or waits for a ticket if our other fetches have them all. */
+static bool start(struct oc_kv_remote *r, struct oc_kv_namespace *ns,
+                  const struct oc_kv_plan *plan) {
+    enum oc_kv_miss miss = oc_kv_fetch_start(r->fetcher, ns, plan, &r->fetch);
+    uint64_t running_bytes;
+
+    r->owner = plan->owner;
+    if (miss == OC_KV_NO_MISS) {
+        return await_fetch(r, true);
+    }
+    r->miss = miss;
+    if (miss == OC_KV_MISS_TICKET_BUDGET) {
+        r->fetch = oc_kv_fetch_oldest(r->fetcher, &plan->owner, &running_bytes);
+    }
+    return r->fetch != NULL && await_fetch(r, false);
+}
+
 bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                         uint64_t max_blocks) {
-    struct oc_kv_keys rest = keys;
-    struct oc_kv_keys run =
-        oc_kv_keys_take(&rest, max_blocks < OC_TICKET_KEYS ? max_blocks : OC_TICKET_KEYS);
+    struct oc_kv_keys rest = keys, run = oc_kv_keys_take(&rest, OC_TICKET_KEYS);
     struct oc_kv_plan plan;
+    uint64_t running_bytes;
 
+    if (now_ns(r) > r->deadline_ns) {
+        r->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
+        return count_miss(r);
+    }
     if (r->failures >= FAILURES_MAX || !is_admitted(r)) {
         return count_miss(r);
     }
     r->fetch = oc_kv_fetch_find(r->fetcher, ns, oc_span(keys.hashes, keys.lengths[0]));
     if (r->fetch != NULL) {
         oc_kv_count(transfer_of(r)->metrics, OC_KV_T_COALESCED, 0, 1);
-    } else {
-        while (!make_plan(r, ns, run, &plan)) {
-            if (is_located(r, keys)) {
-                return count_miss(r);
-            }
-            if (locate(r, ns, keys)) {
-                return true;
-            }
-        }
-        enum oc_kv_miss miss = oc_kv_fetch_start(r->fetcher, ns, &plan, &r->fetch);
-        if (miss != OC_KV_NO_MISS) {
-            r->miss = miss;
+        return await_fetch(r, false) || count_miss(r);
+    }
+    while (!make_plan(r, ns, run, &plan)) {
+        if (is_located(r, keys)) {
             return count_miss(r);
         }
+        if (locate(r, ns, keys)) {
+            return true;
+        }
     }
-    oc_kv_fetch_join(r->fetch, &r->waiter);
-    return begin_wait(r) || count_miss(r);
+    struct oc_kv_fetch *oldest = oc_kv_fetch_oldest(r->fetcher, NULL, &running_bytes);
+    uint64_t promised = (running_bytes + ns->block_bytes - 1) / ns->block_bytes;
+    if (promised >= max_blocks) {
+        r->fetch = oldest;
+        return await_fetch(r, false) || count_miss(r);
+    }
+    plan.keys = oc_kv_keys_take(&plan.keys, max_blocks - promised);
+    return start(r, ns, &plan) || count_miss(r);
 }
 
 void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,
@@ -254,6 +298,8 @@ void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,
                                .wake = wake,
                                .miss = OC_KV_NO_MISS,
                                .unlocated = SIZE_MAX,
+                               .deadline_ns = oc_loop_now(fetcher->transfer->loop).mono_ns +
+                                              fetcher->transfer->timeout_ns,
                                .waiter = {.ended = on_fetched}};
     oc_list_init(&r->waiter.link);
     oc_timer_init(&r->watchdog, fetcher->transfer->loop, on_tick);

@@ -19,7 +19,10 @@ struct oc_kv_remote {
     size_t unlocated; /* how many hashes at the end of the query have not been looked up */
     struct oc_kv_fetch *fetch;
     struct oc_kv_fetch_waiter waiter;
-    unsigned failures;
+    bool own;                /* this query started the fetch that it waits for */
+    struct oc_kv_uuid owner; /* of its last plan */
+    unsigned failures;       /* in a row */
+    uint64_t deadline_ns;
 };
 
 void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,
@@ -33,7 +36,8 @@ void oc_kv_remote_done(struct oc_kv_remote *r);
 /* Writes how many of the leading keys are here or at a peer. */
 bool oc_kv_remote_lookup(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
                          struct oc_kv_keys keys, size_t *ret_count);
-/* Brings up to `max_blocks` of the leading keys into the pool. False: the first one is a miss. */
+/* Brings leading keys into the pool. Together with the other running fetches it takes at most
+ * `max_blocks`. False: the first key is a miss. */
 bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                         uint64_t max_blocks);
 

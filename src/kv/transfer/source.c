@@ -59,7 +59,7 @@ static void sweep(struct oc_timer *timer) {
         struct grant *g = OC_CONTAINER(it, struct grant, hold.link);
 
         if (now_ns > atomic_load(&g->export.active_ns) + ORPHAN_NS ||
-            now_ns > g->created_ns + s->hold_ns) {
+            now_ns > g->created_ns + s->transfer->timeout_ns) {
             oc_log_limited(OC_LOG_WARN, "revoked a transfer that its requester did not finish",
                            OC_F_U64("bytes", g->hold.bytes));
             oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, 1);
@@ -265,8 +265,8 @@ const struct oc_method oc_kv_source_methods[OC_KV_SOURCE_METHODS] = {
 };
 
 void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *transfer,
-                       uint64_t budget_bytes, uint64_t hold_ns) {
-    *s = (struct oc_kv_source){.transfer = transfer, .hold_ns = hold_ns};
+                       uint64_t budget_bytes) {
+    *s = (struct oc_kv_source){.transfer = transfer};
     oc_windows_init(&s->windows, budget_bytes, oc_random_seed());
     oc_timer_init(&s->sweep, transfer->loop, sweep);
 }

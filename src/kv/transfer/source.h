@@ -8,12 +8,11 @@
 struct oc_kv_source {
     const struct oc_kv_transfer *transfer;
     struct oc_windows windows;
-    uint64_t hold_ns; /* the longest that a grant may last */
     struct oc_timer sweep;
 };
 
 void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *transfer,
-                       uint64_t budget_bytes, uint64_t hold_ns);
+                       uint64_t budget_bytes);
 /* Revokes every grant. No call may arrive any more. */
 void oc_kv_source_done(struct oc_kv_source *s);
 

@@ -89,6 +89,7 @@ struct oc_kv_read_part {
 
 struct oc_kv_read {
     char addr[80];
+    uint64_t deadline_ns; /* monotonic */
     struct oc_kv_uuid token;
     /* Private blocks of one namespace. Their `crcs` hold what the grant announced. */
     struct oc_kv_block *blocks[OC_TICKET_KEYS];

@@ -84,6 +84,7 @@ static void on_timer(struct oc_timer *timer) {
     uint64_t silent_ms = (oc_loop_now(timer->loop).mono_ns - l->read_ns) / OC_NS_PER_MS;
 
     if (l->part == NULL || silent_ms >= OC_KV_LANE_STALL_MS ||
+        l->read_ns > l->part->read->deadline_ns ||
         oc_timer_start(timer, OC_KV_LANE_STALL_MS - silent_ms, 0) != 0) {
         fail(l, OC_E_DEADLINE);
     }

@@ -18,6 +18,7 @@ struct oc_kv_transfer {
     struct oc_kv_catalog *catalog;
     struct oc_kv_tcp *tcp;
     struct oc_metrics *metrics;
+    uint64_t timeout_ns; /* the longest that a grant, a read or a query may last */
 };
 
 static inline struct oc_span oc_kv_field_span(ProtobufCBinaryData field) {

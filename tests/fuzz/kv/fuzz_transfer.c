@@ -281,7 +281,10 @@ static void side_open(struct side *s) {
     OC_CHECK(metrics != NULL || oc_kv_transfer_metrics_new(&metrics) == 0);
     *s = (struct side){.pool = {s->memory, POOL_BYTES, -1},
                        .tcp = {.pool = &s->pool, .metrics = metrics, .thread_count = 1},
-                       .transfer = {.store = &s->store, .tcp = &s->tcp, .metrics = metrics}};
+                       .transfer = {.store = &s->store,
+                                    .tcp = &s->tcp,
+                                    .metrics = metrics,
+                                    .timeout_ns = 20 * OC_NS_PER_S}};
     OC_CHECK(oc_kv_store_init(&s->store, POOL_BYTES, 1) == 0 &&
              oc_kv_tcp_open(&s->tcp, "", 0, NULL) == 0);
     OC_CHECK(oc_kv_namespace_ref(&s->store, &(struct oc_kv_digest){{7}}, (uint64_t[]){100, 200}, 2,
@@ -333,7 +336,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     side_open(&requester);
     side_open(&owner); /* last, so that it accepts the connections */
     save_blocks(&owner);
-    oc_kv_source_init(&source, &owner.transfer, POOL_BYTES - 512, 20 * OC_NS_PER_S);
+    oc_kv_source_init(&source, &owner.transfer, POOL_BYTES - 512);
     oc_kv_fetcher_init(&fetcher, &requester.transfer);
     while (in.len > 0) {
         uint8_t op = take_byte(&in) % 8, arg = take_byte(&in);

@@ -133,6 +133,27 @@ static void test_a_large_block_does_not_empty_a_fragmented_pool(void **state) {
     oc_kv_store_done(&s);
 }
 
+static void test_an_allocation_that_pins_prevent_evicts_little(void **state) {
+    struct oc_kv_lease pins = {0};
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 1024 * KIB, 1), 0);
+    struct oc_kv_namespace *small = open_namespace(&s, 1, KIB, 1);
+    struct oc_kv_namespace *large = open_namespace(&s, 2, 16 * KIB, 1);
+    for (uint32_t key = 0; key < 1024; key++) {
+        struct oc_kv_block *b = put(&s, small, key);
+
+        assert_true(key % 16 != 0 || oc_kv_lease_add(&pins, &s, b));
+    }
+    assert_null(put(&s, large, 0));
+    assert_in_range(s.stats.evictions, 0, 5 * 16);
+    oc_kv_lease_release(&pins, &s);
+    oc_kv_namespace_unref(&s, small);
+    oc_kv_namespace_unref(&s, large);
+    oc_kv_store_done(&s);
+}
+
 static void test_a_scan_survives_the_eviction_of_its_next_block(void **state) {
     struct oc_kv_record record;
     struct oc_kv_store s;
@@ -168,14 +189,14 @@ static void test_partial_blocks_seal_or_expire(void **state) {
     for (uint32_t key = 0; key < 2; key++) {
         blocks[key] = oc_kv_block_new(&s, ns, oc_span(&key, sizeof key));
         assert_true(oc_kv_block_share(&s, blocks[key], 100));
-        assert_true(oc_kv_block_claim(blocks[key], 1, 1));
-        assert_false(oc_kv_block_claim(blocks[key], 0, 2));
+        assert_int_equal(oc_kv_block_claim(blocks[key], 1, 1), 0);
+        assert_int_equal(oc_kv_block_claim(blocks[key], 0, 2), 1);
         oc_kv_block_commit(&s, blocks[key], 1, 1, true);
     }
-    assert_true(oc_kv_block_claim(blocks[0], 0, 1));
+    assert_int_equal(oc_kv_block_claim(blocks[0], 0, 1), 0);
     oc_kv_block_commit(&s, blocks[0], 0, 1, false);
     assert_int_equal(oc_kv_store_prefix(&s, ns, keys, NULL), 0);
-    assert_true(oc_kv_block_claim(blocks[0], 0, 1));
+    assert_int_equal(oc_kv_block_claim(blocks[0], 0, 1), 0);
     oc_kv_block_commit(&s, blocks[0], 0, 1, true);
     assert_int_equal(oc_kv_store_prefix(&s, ns, keys, NULL), 1);
     oc_kv_block_unref(&s, blocks[0]);
@@ -215,6 +236,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_random_operations_match_the_records),
         cmocka_unit_test(test_a_large_block_does_not_empty_a_fragmented_pool),
+        cmocka_unit_test(test_an_allocation_that_pins_prevent_evicts_little),
         cmocka_unit_test(test_a_scan_survives_the_eviction_of_its_next_block),
         cmocka_unit_test(test_partial_blocks_seal_or_expire),
         cmocka_unit_test(test_the_manager_budget_counts_a_shared_block_once),

@@ -102,8 +102,8 @@ static void test_placement(void **state) {
 }
 
 static void test_largest_placement(void **state) {
-    char names[OC_KV_PLACEMENT_NODES_MAX][OC_KV_NODE_ID_MAX + 1] = {""};
-    const char *nodes[OC_KV_PLACEMENT_NODES_MAX];
+    char names[OC_KV_HOSTS_MAX][OC_KV_NODE_ID_MAX + 1] = {""};
+    const char *nodes[OC_KV_HOSTS_MAX];
     struct oc_kv_value value;
 
     (void)state;
