@@ -75,14 +75,35 @@ static void *run_task(void *arg) {
     return NULL;
 }
 
-static double run_together(struct task *tasks, unsigned count) {
+/* Puts each thread on a CPU of its own. The scheduler takes longer to do so than a copy lasts. */
+static void pin(pthread_attr_t *attr, unsigned index) {
+    cpu_set_t allowed, one;
+
+    require(sched_getaffinity(0, sizeof allowed, &allowed) == 0, "sched_getaffinity");
+    CPU_ZERO(&one);
+    for (size_t cpu = 0; cpu < CPU_SETSIZE; cpu++) {
+        if (CPU_ISSET(cpu, &allowed) && index-- == 0) {
+            CPU_SET(cpu, &one);
+        }
+    }
+    require(pthread_attr_setaffinity_np(attr, sizeof one, &one) == 0, "pinning a thread");
+}
+
+static double run_together(struct task *tasks, unsigned count, bool pinned) {
     _Atomic unsigned waiting = count;
     pthread_t threads[THREADS_MAX];
     double start_s = 1e300, end_s = 0;
 
     for (unsigned i = 0; i < count; i++) {
+        pthread_attr_t attr;
+
+        require(pthread_attr_init(&attr) == 0, "pthread_attr_init");
+        if (pinned) {
+            pin(&attr, i);
+        }
         tasks[i].waiting = &waiting;
-        require(pthread_create(&threads[i], NULL, run_task, &tasks[i]) == 0, "pthread_create");
+        require(pthread_create(&threads[i], &attr, run_task, &tasks[i]) == 0, "pthread_create");
+        pthread_attr_destroy(&attr);
     }
     for (unsigned i = 0; i < count; i++) {
         require(pthread_join(threads[i], NULL) == 0, "pthread_join");
@@ -124,7 +145,7 @@ double bare_copy(uint8_t *to, const uint8_t *from, size_t bytes, unsigned thread
         tasks[i] =
             (struct task){.run = copy_task, .to = to + at, .from = from + at, .bytes = end - at};
     }
-    return run_together(tasks, threads);
+    return run_together(tasks, threads, true);
 }
 
 double bare_ring(size_t rounds) {
@@ -206,7 +227,7 @@ double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connect
             tasks[2 * i].from = from + pass * bytes + i * share;
             tasks[2 * i + 1].to = to + pass * bytes + i * share;
         }
-        seconds = run_together(tasks, 2 * connections);
+        seconds = run_together(tasks, 2 * connections, false);
     }
     for (unsigned i = 0; i < 2 * connections; i++) {
         close(tasks[i].fd);

@@ -1,4 +1,4 @@
-"""Two hosts on one machine: network namespaces that are connected to each other only. Needs root."""
+"""Two hosts on one machine: network namespaces connected only to each other. Needs root."""
 
 import contextlib
 import ctypes

@@ -34,7 +34,7 @@ def hosts(kv):
     wrap = ["unshare", "--mount", "sh", "-c", script, str(kv.sockets), manager_binary()]
     names = ("orbitkv-50055.sock", "orbitkv-50055-cache-b.sock")
     managers = []
-    for host, flags, name in zip(hosts, printed_commands(), names):
+    for host, flags, name in zip(hosts, printed_commands(), names, strict=True):
         manager = kv.own(Manager(kv.directory, name, kv.sockets / name, []))
         kv.callback(manager.finish)
         manager.command, manager.http_port, manager.place = [*wrap, *flags], 9091, host

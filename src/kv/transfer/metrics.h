@@ -31,7 +31,7 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
 
 #define OC_KV_TIMED .buckets = &oc_buckets_latency, .decimals = 9
 #define OC_KV_TRANSFER_METRICS(X)                                                                  \
-    X(COUNTER, FETCHES, "orbitkv_remote_fetch_total", "Fetches from peers, by result.",            \
+    X(COUNTER, FETCHES, "orbitkv_remote_fetch_total", "Fetches from peers, by status.",            \
       .labels = {&by_status})                                                                      \
     X(COUNTER, FETCH_BYTES, "orbitkv_remote_fetch_bytes_total",                                    \
       "Verified bytes fetched from peers.")                                                        \
