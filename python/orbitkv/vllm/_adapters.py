@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -20,13 +21,14 @@ class Adapters:
         self._thread = ThreadPoolExecutor(1, "orbitkv-adapters")
         self._known: dict[int, tuple[object, bytes | None]] = {}
         self._log = RateLimitedLog()
+        self._started_ns = time.time_ns()
 
     def identify(self, lora: Any) -> Future[bytes | None]:
         """The adapter's digest, or None if its requests must bypass the cache."""
         return self._thread.submit(self._identify, lora)
 
     def close(self) -> None:
-        self._thread.shutdown(cancel_futures=True)
+        self._thread.shutdown(wait=False, cancel_futures=True)
 
     def _identify(self, lora: Any) -> bytes | None:
         try:
@@ -43,7 +45,10 @@ class Adapters:
         if adapter_id not in self._known:
             if len(self._known) >= _MAX_ADAPTERS:
                 raise Error(f"more than {_MAX_ADAPTERS} adapters have been used")
-            self._known[adapter_id] = (version, bytes.fromhex(weights_digest(folder)))
+            # A worker may have loaded the files before they changed, so such blocks are private.
+            changed = any(stat.st_ctime_ns >= self._started_ns for stat in stats)
+            identity = os.urandom(32) if changed else bytes.fromhex(weights_digest(folder))
+            self._known[adapter_id] = (version, identity)
         first_version, contents = self._known[adapter_id]
         # Workers keep an adapter by its id, so they may now hold either version.
         if version != first_version:

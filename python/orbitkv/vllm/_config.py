@@ -114,7 +114,7 @@ def geometry(vllm_config: Any, options: Options, ranks: dict[tuple[int, int], Ra
         refuse("running beside another connector that has a handshake")
     if len({rank.host for rank in ranks.values()}) > 1:
         refuse("an engine whose ranks are on several hosts")
-    model, cache = vllm_config.model_config, vllm_config.cache_config
+    model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
     config = model.hf_config.to_dict()
     slots = sorted(ranks)
     identity = {
@@ -128,7 +128,12 @@ def geometry(vllm_config: Any, options: Options, ranks: dict[tuple[int, int], Ra
         "cache_dtype": cache.cache_dtype,
         "block_tokens": cache.block_size,
         "hash": cache.prefix_caching_hash_algo,
-        "lora_dtype": vllm_config.lora_config and str(vllm_config.lora_config.lora_dtype),
+        "lora": lora
+        and [
+            str(lora.lora_dtype),
+            sorted(lora.target_modules or ()),
+            lora.enable_embedding_modules,
+        ],
         "ranks": digest([[slot, ranks[slot].description] for slot in slots]),
         "scope": options.cache_scope,
     }

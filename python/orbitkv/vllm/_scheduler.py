@@ -69,7 +69,8 @@ class Scheduler:
         # The hash of an image may be a name chosen by the client, which other engines cannot trust.
         if not request.mm_features:
             adapter = request.lora_request and self._adapters.identify(request.lora_request)
-            self._requests[request.request_id] = _Request(request, adapter)
+            deadline_s = time.monotonic() + self._query_timeout_s
+            self._requests[request.request_id] = _Request(request, adapter, deadline_s=deadline_s)
 
     def remove(self, request_id: str) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
@@ -82,7 +83,11 @@ class Scheduler:
         if state is None:
             return 0
         if state.adapter and not state.adapter.done():
-            return None
+            if time.monotonic() < state.deadline_s:
+                return None
+            self._log.warn("a request bypasses the cache: %s", "its adapter is still being read")
+            self.remove(request.request_id)
+            return 0
         if not self._reads or state.loaded or request.skip_reading_external_kv:
             return 0
         try:
@@ -182,7 +187,8 @@ class Scheduler:
 
     def _keys(self, state: _Request, first: int, end: int) -> list[bytes]:
         adapter = state.adapter.result() if state.adapter else b""
-        if adapter is None:
+        # A streaming request can gain an image after it has arrived.
+        if adapter is None or state.request.mm_features:
             return []
         suffix = adapter + self._generation
         return [block_hash + suffix for block_hash in state.request.block_hashes[first:end]]

@@ -166,7 +166,7 @@ def test_the_cache_salt_separates_blocks(engine):
     assert cached == [0, 0, 0, BLOCK]
 
 
-def test_an_adapter_is_identified_by_its_contents(engine, tmp_path):
+def test_an_adapter_written_after_the_start_is_private_to_its_id(engine, tmp_path):
     prompt, folder = engine.call("prompt", 10, BLOCK), str(tmp_path)
 
     def cached(adapter_id):
@@ -174,7 +174,7 @@ def test_an_adapter_is_identified_by_its_contents(engine, tmp_path):
 
     run(engine, prompt)
     engine.call("write_adapter", folder, 1)
-    assert [cached(1), cached(1), cached(2)] == [0, BLOCK, BLOCK]
+    assert [cached(1), cached(1), cached(2)] == [0, BLOCK, 0]
     engine.call("write_adapter", folder, 2)
     assert [cached(1), cached(1)] == [0, 0], "the worker may hold either version"
     assert [cached(3), cached(3)] == [0, BLOCK]

@@ -1,6 +1,9 @@
 """Checks of numpy arrays, torch tensors and the transformers helper. The argument is a socket."""
 
 import sys
+import tempfile
+from pathlib import Path
+from types import SimpleNamespace
 from unittest import TestCase
 
 import numpy
@@ -9,6 +12,7 @@ from transformers import AutoModelForCausalLM, LlamaConfig, MistralConfig
 
 import orbitkv
 from orbitkv.transformers import PrefixCache
+from orbitkv.vllm._adapters import Adapters
 
 raises = TestCase().assertRaisesRegex
 
@@ -78,8 +82,20 @@ def check_transformers(cache):
         PrefixCache(cache, tiny_model(1, rope_parameters={"rope_type": "dynamic", "factor": 2.0}))
 
 
+def check_adapters(folder):
+    """Engines that start after an adapter was written identify it by its contents."""
+    lora = SimpleNamespace(lora_int_id=1, lora_name="name", lora_path=folder)
+    identities = []
+    for contents in (b"first", b"second", b"first"):
+        Path(folder, "adapter_model.safetensors").write_bytes(contents)
+        identities.append(Adapters().identify(lora).result())
+    assert identities[0] == identities[2] != identities[1]
+
+
 if __name__ == "__main__":
     with orbitkv.connect(sys.argv[1], timeout=30) as connection:
         check_buffers(connection)
         check_transformers(connection)
+    with tempfile.TemporaryDirectory() as adapter:
+        check_adapters(adapter)
     print("passed")
