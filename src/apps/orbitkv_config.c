@@ -56,8 +56,10 @@ static const struct oc_opt_table table = {
     .program = "orbitkv-cache-manager",
     .usage = "[flags]",
     .about = "Keeps the KV blocks of this host's inference engines in memory, and shares them with "
-             "other hosts. Standalone: --pool-size 4gb. In a cluster, add --addr IP:PORT "
-             "--etcd-endpoints URL --node-id a --catalog-nodes a,b.",
+             "other hosts.",
+    .examples = "orbitkv-cache-manager --pool-size 4gb\n"
+                "orbitkv-cache-manager --addr 10.0.0.1:50055 --etcd-endpoints "
+                "http://10.0.0.101:2379 --node-id a --catalog-nodes a,b\n",
     .env_prefix = "ORBITKV_",
     .opts = opts,
     .count = OC_ARRAY_LEN(opts),

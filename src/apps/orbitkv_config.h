@@ -6,63 +6,68 @@
 #include "kv/manager/manager.h"
 
 #define ORBITKV_OPTIONS(X)                                                                         \
-    X(SIZE, pool_size, "pool-size", "30gb", "memory for KV blocks, allocated at start",            \
-      .min = 1 << 20)                                                                              \
+    X(SIZE, pool_size, "pool-size", "30gb", "Memory for KV blocks, allocated at start.",           \
+      .min = 1 << 20, .group = "Memory")                                                           \
     X(BOOL, use_hugepages, "use-hugepages", "false",                                               \
-      "take the pool from the reserved huge pages (vm.nr_hugepages)")                              \
+      "Take the pool from the reserved huge pages (vm.nr_hugepages).")                             \
     X(BOOL, disable_numa, "disable-numa-affinity", "false",                                        \
-      "do not interleave the pool across NUMA nodes")                                              \
-    X(SIZE, query_budget, "query-budget", "auto",                                                  \
-      "bytes that all query leases may pin; auto is 75 % of the pool", .words = "auto", .min = 1)  \
-    X(SIZE, instance_budget, "query-instance-budget", "auto",                                      \
-      "bytes that the query leases of one engine connection may pin; auto applies --query-budget " \
-      "only",                                                                                      \
-      .words = "auto", .min = 1)                                                                   \
+      "Do not interleave the pool across NUMA nodes.")                                             \
+    X(BOOL, blockwise, "blockwise-alloc", "true", "Blocks are always allocated one by one.",       \
+      .hidden = true)                                                                              \
     X(STRING, socket, "bootstrap-socket", "",                                                      \
-      "Unix socket for engines; by default /tmp/orbitkv-PORT.sock with the port of --addr",        \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, addr, "addr", "127.0.0.1:50055",                                                     \
-      "IP address and port at which other managers reach this one; not opened without "            \
-      "--etcd-endpoints")                                                                          \
+      "Unix socket for engines. The default is /tmp/orbitkv-PORT.sock, with the port of --addr.",  \
+      .hint = OC_OPT_HINT_FILE, .group = "Engines")                                                \
+    X(SIZE, query_budget, "query-budget", "auto",                                                  \
+      "Bytes that all query leases may pin. auto is 75 % of the pool.", .words = "auto", .min = 1) \
+    X(SIZE, instance_budget, "query-instance-budget", "auto",                                      \
+      "Bytes that the query leases of one engine connection may pin. With auto, only "             \
+      "--query-budget applies.",                                                                   \
+      .words = "auto", .min = 1)                                                                   \
     X(LIST, etcd_endpoints, "etcd-endpoints", "",                                                  \
-      "etcd members, such as http://10.0.0.101:2379; without them the manager runs standalone")    \
+      "etcd members, such as http://10.0.0.101:2379. Without them the manager runs standalone.",   \
+      .arg = "URL,...", .group = "Cluster")                                                        \
+    X(STRING, addr, "addr", "127.0.0.1:50055",                                                     \
+      "Address at which other managers reach this one. A standalone manager does not open it.",    \
+      .arg = "IP:PORT")                                                                            \
     X(STRING, cluster_name, "cluster-name", "orbitkv",                                             \
-      "name of the cluster in etcd; the same on every manager")                                    \
-    X(STRING, node_id, "node-id", "", "stable name of this manager, distinct in the cluster")      \
+      "Name of the cluster in etcd, the same on every manager.", .arg = "NAME")                    \
+    X(STRING, node_id, "node-id", "", "Stable name of this manager, distinct in the cluster.",     \
+      .arg = "ID")                                                                                 \
     X(LIST, catalog_nodes, "catalog-nodes", "",                                                    \
-      "node ids of the 1 to 16 managers that host the catalog; the same on every manager")         \
+      "Node ids of the 1 to 16 managers that host the catalog, the same on every manager.",        \
+      .arg = "ID,...")                                                                             \
     X(INT64, ttl_s, "membership-ttl-secs", "30",                                                   \
-      "lifetime of the etcd lease; remote work stops after half of it without a renewal",          \
+      "Lifetime of the etcd lease. Remote work stops after half of it without a renewal.",         \
       .min = 12, .max = 3600)                                                                      \
     X(SIZE, catalog_budget, "catalog-budget", "256mb",                                             \
-      "memory for the catalog shards that this manager hosts", .min = 16 << 20)                    \
+      "Memory for the catalog shards that this manager hosts.", .min = 16 << 20)                   \
     X(SIZE, journal_bytes, "inventory-journal-bytes", "16mb",                                      \
-      "memory for inventory changes that catalog hosts have not acknowledged; an overflow causes " \
-      "a snapshot",                                                                                \
+      "Memory for inventory changes that catalog nodes have not acknowledged. An overflow causes " \
+      "a snapshot.",                                                                               \
       .min = 1)                                                                                    \
     X(SIZE, transfer_budget, "transfer-budget", "auto",                                            \
-      "bytes that may be pinned for other managers; auto is half of the pool", .words = "auto",    \
+      "Bytes that may be pinned for other managers. auto is half of the pool.", .words = "auto",   \
       .min = 1)                                                                                    \
     X(INT64, transfer_timeout_s, "transfer-lock-timeout-secs", "120",                              \
-      "longest time that one transfer may pin blocks", .min = 1, .max = 86400)                     \
+      "Longest time that one transfer between managers may take.", .min = 1, .max = 86400)         \
     X(INT64, transfer_port, "transfer-port", "0",                                                  \
-      "TCP port for block data, at the IP address of --addr; 0 picks a free one", .max = 65535)    \
+      "TCP port for block data, at the IP address of --addr. 0 picks a free one.", .max = 65535,   \
+      .arg = "PORT")                                                                               \
     X(STRING, http_addr, "http-addr", "0.0.0.0:9091",                                              \
-      "address for health checks, metrics and administration")                                     \
+      "Address for health checks, metrics and administration.", .arg = "HOST:PORT",                \
+      .group = "Administration")                                                                   \
     X(BOOL, remote_admin, "http-remote-admin", "false",                                            \
-      "accept POST requests from other hosts; there is no authentication")                         \
-    X(ENUM, metrics, "enable-prometheus", "true", "serve /metrics", .words = "false|true")         \
-    X(ENUM, log_level, "log-level", "info", "least severe level to log",                           \
+      "Accept POST requests from other hosts, without authentication.")                            \
+    X(ENUM, metrics, "enable-prometheus", "true", "Serve /metrics.", .words = "false|true")        \
+    X(ENUM, log_level, "log-level", "info", "Least severe level to log.",                          \
       .words = "debug|info|warn|error")                                                            \
-    X(ENUM, log_format, "log-format", "text", "format of the log on standard error",               \
+    X(ENUM, log_format, "log-format", "text", "Format of the log on standard error.",              \
       .words = "text|json")                                                                        \
     X(STRING, ports_file, "ports-file", "",                                                        \
-      "write the ports and the process id to this file once they are open; allows port 0 in "      \
-      "--addr",                                                                                    \
+      "Write the ports and the process id to this file once they are open. It allows port 0 in "   \
+      "--addr.",                                                                                   \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(BOOL, blockwise, "blockwise-alloc", "true", "blocks are always allocated one by one",        \
-      .hidden = true)                                                                              \
-    X(BOOL, version, "version", "false", "print the version and exit", .flag_only = true)
+    X(BOOL, version, "version", "false", "Print the version and exit.", .flag_only = true)
 
 struct orbitkv_options {
     ORBITKV_OPTIONS(OC_OPT_FIELD)

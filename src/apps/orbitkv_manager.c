@@ -18,6 +18,24 @@ static void on_failed(const struct oc_error *err) {
     (void)kill(getpid(), SIGNAL_FAILED); /* a process may always signal itself */
 }
 
+/* The client's variables have the same prefix as ours. */
+static void warn_of_unknown_variables(const struct oc_opts *o) {
+    static const char *const of_clients[] = {"ORBITKV_LIBRARY", "ORBITKV_CACHE_MANAGER_BINARY",
+                                             "ORBITKV_CACHE_SCOPE", "ORBITKV_MODEL_FINGERPRINT"};
+    struct oc_error stray;
+
+    for (size_t at = 0; oc_opts_next_stray(o, environ, &at, &stray);) {
+        bool known = false;
+
+        for (size_t i = 0; i < OC_ARRAY_LEN(of_clients); i++) {
+            known |= strstr(stray.msg, of_clients[i]) != NULL;
+        }
+        if (!known) {
+            oc_log(OC_LOG_WARN, "unknown environment variable", OC_F_STR("reason", stray.msg));
+        }
+    }
+}
+
 /* Returns the exit code. */
 static int serve(const struct oc_kv_manager *m, const char *ports_file, const sigset_t *signals) {
     const struct oc_port ports[] = {{"grpc", m->peer.number},
@@ -64,6 +82,7 @@ int main(int argc, char **argv) {
     oc_log_set_format((enum oc_log_format)values.log_format);
     oc_block_signals(&signals, SIGNAL_FAILED);
     oc_raise_limits();
+    warn_of_unknown_variables(&o);
     cfg.failed = on_failed;
     if (oc_kv_manager_start(&manager, &cfg, &err) == 0) {
         code = serve(&manager, values.ports_file, &signals);

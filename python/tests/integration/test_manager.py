@@ -371,6 +371,12 @@ def test_bad_flags_are_refused_by_name(flags, cause):
     assert cause in message
 
 
+def test_a_mistyped_variable_is_reported(kv):
+    log = kv.manager(env={"ORBITKV_POOLSIZE": "1gb", "ORBITKV_CACHE_SCOPE": "x"}).log()
+    assert "ORBITKV_POOLSIZE" in log
+    assert "ORBITKV_CACHE_SCOPE" not in log
+
+
 def test_a_failed_start_leaves_nothing_behind(kv, manager):
     path = kv.sockets / "second"
     for flags in (

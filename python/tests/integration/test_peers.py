@@ -343,6 +343,7 @@ def test_a_duplicate_node_id_exits_and_a_graceful_stop_frees_it(kv):
     assert second.wait() == 1
     assert "cache-a" in second.log()
     assert first.is_ready()
+    wait_for(lambda: "node_id=absent" in first.log(), "a warning about the absent catalog node")
     assert first.stop() == 0
     second.start()
 

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/log.h"
 #include "io/host/cpus.h"
 #include "io/host/process.h"
 #include "kv/manager/http.h"
@@ -16,6 +17,8 @@
 #define MAP_JOBS_MAX    4096u
 #define STOP_MS         10000u
 #define DRAIN_MS        200u
+/* Managers that start together get this long before one is reported as absent. */
+#define ABSENT_MS 5000u
 
 static int no_memory(struct oc_error *err) {
     return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
@@ -62,12 +65,27 @@ static void port_done(struct oc_kv_port *port) {
 
 /* ---- start, on the control thread ---- */
 
+static void report_absent_hosts(struct oc_timer *timer) {
+    const struct oc_kv_manager *m = OC_CONTAINER(timer, struct oc_kv_manager, absent_timer);
+
+    for (size_t i = 0; i < m->cfg.members.catalog_node_count; i++) {
+        const char *node = m->cfg.members.catalog_nodes[i];
+
+        if (oc_kv_members_admits(m->transfer.members) &&
+            oc_kv_members_by_node(m->transfer.members, node) == NULL) {
+            oc_log(OC_LOG_WARN, "a catalog node is absent, so most remote lookups miss",
+                   OC_F_STR("node_id", node));
+        }
+    }
+}
+
 static void on_members_changed(void *arg) {
     struct oc_kv_manager *m = arg;
 
     if (m->transfer.catalog != NULL) {
         oc_kv_calls_members_changed(m->transfer.calls);
         oc_kv_catalog_members_changed(m->transfer.catalog);
+        (void)oc_timer_start(&m->absent_timer, ABSENT_MS, 0); /* it only logs */
     }
 }
 
@@ -111,6 +129,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     t->loop = members->loop = m->loop;
     t->store = &m->cache.store;
     t->timeout_ns = m->cfg.transfer_timeout_ns;
+    oc_timer_init(&m->absent_timer, m->loop, report_absent_hosts);
     members->endpoint = m->endpoint;
     members->changed = on_members_changed;
     members->failed = on_join_failed;

@@ -49,6 +49,7 @@ struct oc_kv_manager {
 
     /* Distributed mode. */
     char endpoint[OC_KV_ENDPOINT_MAX + 1];
+    struct oc_timer absent_timer;
     struct oc_method *methods;
     struct oc_kv_services services;
     struct oc_kv_transfer transfer;

@@ -54,7 +54,7 @@ static int find_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
         if (l == NULL || oc_map_put(&s->leases, oc_span(&l->id, sizeof l->id), l, NULL) != 0) {
             free(l);
             return oc_error_set(err, OC_E_EXHAUSTED,
-                                "a connection can hold at most %zu leases; free finished queries",
+                                "a connection can hold at most %zu leases; end some queries first",
                                 s->leases.max_count);
         }
     }
