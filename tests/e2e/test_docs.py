@@ -1,5 +1,6 @@
 """The docs agree with the programs: generated pages, links, flags, messages and examples."""
 
+import os
 import re
 import shlex
 import shutil
@@ -63,6 +64,16 @@ def test_a_stale_page_is_reported_and_repaired(tmp_path):
     done = run(*command, "--check")
     assert done.returncode == 1 and "docs/object/options.md" in done.stderr
     assert run(*command).returncode == 0 and page.read_text() == current
+
+
+def test_links_lead_somewhere():
+    broken = [
+        f"{page.relative_to(TOP)}: {os.path.relpath(file, TOP)}#{anchor}"
+        for page in PAGES
+        for file, anchor in links(page)
+        if not file.exists() or (anchor and anchor not in anchors(file))
+    ]
+    assert broken == []
 
 
 def test_the_readme_links_to_every_page():
