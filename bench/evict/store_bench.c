@@ -10,7 +10,7 @@
 #include "core/seglog/format.h"
 #include "io/loop.h"
 #include "io/disk.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 #include "trace.h"
 
 #define TICK_EVERY 64u /* requests */

@@ -11,7 +11,7 @@
 #include "core/seglog/format.h"
 #include "io/disk.h"
 #include "io/loop.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 #define FILES_MAX 65536u
 

@@ -16,7 +16,7 @@
 #include "io/tcp.h"
 #include "object/membership.h"
 #include "ocache_node.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 #define TEXT_BYTES (4u << 20) /* bound on what is printed */
 #define BAD_USAGE  2

@@ -2,7 +2,7 @@
 #include "io/host/cpus.h"
 #include "io/host/memory.h"
 #include "object/node.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 #define WORKERS_MAX     64u
 #define BUFFER_BYTES    ((uint64_t)256 << 20)

@@ -17,7 +17,7 @@
 #include "io/loop.h"
 #include "io/tcp.h"
 #include "rpc/server.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 struct oc_auth;
 struct oc_membership;

@@ -7,7 +7,7 @@
 
 #include "core/swim/swim.h"
 #include "ocache_node.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 struct oc_svc;
 

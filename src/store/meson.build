@@ -1,7 +1,13 @@
-store_sources = files('checkpoint.c', 'files.c', 'format.c', 'live.c', 'moved.c', 'objects.c', 'objects_hot.c', 'objects_list.c', 'objects_load.c',
-  'objects_read.c', 'objects_upload.c', 'objects_write.c', 'recover.c', 'reclaim.c', 'reclaim_drop.c',
-  'reclaim_files.c', 'reclaim_walk.c', 'recover_tail.c', 'salvage.c', 'seglog_append.c',
-  'seglog_sync.c', 'segments.c', 'segscan.c', 'space.c', 'tick.c', 'tier.c', 'tier_mem.c', 'tier_table.c', 'valfile.c', 'vclock.c')
+store_sources = files(
+  'log/files.c', 'log/live.c', 'log/moved.c', 'log/recover.c', 'log/recover_tail.c',
+  'log/salvage.c', 'log/seglog_append.c', 'log/seglog_sync.c', 'log/segments.c', 'log/segscan.c',
+  'log/space.c', 'log/valfile.c', 'log/vclock.c',
+  'tier/tier.c', 'tier/tier_mem.c', 'tier/tier_table.c',
+  'objects/checkpoint.c', 'objects/format.c', 'objects/objects.c', 'objects/objects_hot.c',
+  'objects/objects_list.c', 'objects/objects_load.c', 'objects/objects_read.c',
+  'objects/objects_upload.c', 'objects/objects_write.c', 'objects/reclaim.c',
+  'objects/reclaim_drop.c', 'objects/reclaim_files.c', 'objects/reclaim_walk.c', 'objects/tick.c',
+)
 store_lib = static_library('oc_store', store_sources,
   include_directories: inc, implicit_include_directories: false,
   dependencies: [base_dep, evict_dep, index_dep, seglog_dep, thread_dep])

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "store/seglog.h"
+#include "store/log/seglog.h"
 
 int __real_oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err);
 int __wrap_oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err);

@@ -11,7 +11,7 @@
 #include "core/seglog/format.h"
 #include "model.h"
 #include "sim_disk.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 #define WRITERS      3u
 #define BATCH_WRITES 6u

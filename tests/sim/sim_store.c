@@ -17,7 +17,7 @@
 #include "sim_disk.h"
 #include "sim_state.h"
 #include "sim_store.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 void sim_tell(const struct sim *s, const char *fmt, ...) {
     va_list ap;

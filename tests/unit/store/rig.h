@@ -14,7 +14,7 @@
 #include "../value.h"
 #include "core/seglog/format.h"
 #include "io/disk.h"
-#include "store/objects.h"
+#include "store/objects/objects.h"
 
 struct rig {
     char dir[256];

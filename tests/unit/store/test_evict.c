@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "rig.h"
-#include "store/store.h"
+#include "store/objects/store.h"
 
 #define MIB       (UINT64_C(1) << 20)
 #define CAP       (20 * MIB)

@@ -15,7 +15,7 @@
 #include "base/err.h"
 #include "base/rng.h"
 #include "rig.h"
-#include "store/store.h"
+#include "store/objects/store.h"
 
 #define SMALL 100u
 #define LARGE (600u << 10) /* a value file of three chunks */

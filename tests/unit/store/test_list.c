@@ -5,7 +5,7 @@
 
 #include "base/rng.h"
 #include "rig.h"
-#include "store/store.h" /* for what is between two steps of the sweep */
+#include "store/objects/store.h" /* for what is between two steps of the sweep */
 
 /* ---- listing ---- */
 

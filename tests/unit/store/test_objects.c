@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "rig.h"
-#include "store/store.h" /* only for the inside of an upload */
+#include "store/objects/store.h" /* only for the inside of an upload */
 
 static const size_t sizes[] = {0, 1, 100, 4095, 4096, 262144, 262145, 1 << 20, 10 << 20};
 #define SIZES (sizeof sizes / sizeof sizes[0])

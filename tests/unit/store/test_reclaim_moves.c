@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "rig.h"
-#include "store/store.h" /* where a record is, and counters to be made wrong */
+#include "store/objects/store.h" /* where a record is, and counters to be made wrong */
 
 #define MIB       (UINT64_C(1) << 20)
 #define LEN       20000u

@@ -15,7 +15,7 @@
 #include "base/err.h"
 #include "base/hash.h"
 #include "base/rng.h"
-#include "store/tier.h"
+#include "store/tier/tier.h"
 
 #define MIB ((uint64_t)1 << 20)
 

@@ -1,0 +1,119 @@
+/* Physical bytes. Segments count with what is reserved for them, value files with whole blocks.
+ *
+ * The cap is what was configured, or all of the volume; in both cases less when others leave so
+ * little of the volume that its reserve is touched.
+ *
+ * So more may be used than the cap allows: after a start with a smaller one, or when others come.
+ * Getting below it again takes tombstones and moved records, and these a segment to be in. What
+ * they may take then is measured from the least that was used since, so it cannot creep up. */
+#include "store/log/seglog.h"
+
+#define RESERVE_MAX (UINT64_C(2) << 30)
+/* Of what is kept back for moving, that may be above the cap: the open segment of the log, one to
+ * be next, and two that are moved into. */
+#define OVER_MOVES 2u
+
+void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes) {
+    s->disk = disk;
+    s->configured = max_disk_bytes;
+    s->moves = 0;
+    atomic_init(&s->used, 0);
+    atomic_init(&s->cap, max_disk_bytes);
+    atomic_init(&s->volume_free, 0);
+    atomic_init(&s->over, UINT64_MAX);
+    oc_space_refresh(s);
+}
+
+/* The least that was used since it is more than the cap; UINT64_MAX while it is not. */
+static void note_over(struct oc_space *s, uint64_t cap) {
+    uint64_t used = atomic_load(&s->used), over = atomic_load(&s->over);
+
+    if (used <= cap) {
+        atomic_store(&s->over, UINT64_MAX);
+    } else {
+        while (used < over && !atomic_compare_exchange_weak(&s->over, &over, used)) {
+        }
+    }
+}
+
+void oc_space_refresh(struct oc_space *s) {
+    struct oc_disk_space v;
+
+    /* A volume that cannot be asked keeps the cap it had; a full one still says so at each write.
+     */
+    if (s->disk->space(s->disk->ctx, &v, NULL) != 0) {
+        return;
+    }
+    uint64_t reserve = v.total_bytes / 10 < RESERVE_MAX ? v.total_bytes / 10 : RESERVE_MAX;
+    uint64_t have = atomic_load(&s->used) + v.free_bytes;
+    uint64_t cap = have > reserve ? have - reserve : 0;
+
+    atomic_store(&s->volume_free, v.free_bytes);
+    cap = s->configured != 0 && s->configured < cap ? s->configured : cap;
+    atomic_store(&s->cap, cap);
+    note_over(s, cap);
+}
+
+/* Bytes at the end of `room` that it may not take. */
+static uint64_t kept_back(uint64_t room, enum oc_space_for what) {
+    switch (what) {
+    case OC_SPACE_WRITES:
+        return room;
+    case OC_SPACE_DELETIONS:
+        return room / 2;
+    case OC_SPACE_MOVES:
+        return room / 8;
+    case OC_SPACE_LAST:
+        break;
+    }
+    return 0;
+}
+
+static bool fits(struct oc_space *s, uint64_t used, uint64_t bytes, enum oc_space_for what) {
+    uint64_t cap = atomic_load_explicit(&s->cap, memory_order_relaxed);
+    uint64_t limit = cap - kept_back(s->moves < cap / 4 ? s->moves : cap / 4, what);
+    uint64_t over = atomic_load_explicit(&s->over, memory_order_relaxed);
+
+    if (over != UINT64_MAX && what != OC_SPACE_WRITES) {
+        over += OVER_MOVES * s->moves - kept_back(OVER_MOVES * s->moves, what);
+        limit = over > limit ? over : limit;
+    }
+    return used <= limit && bytes <= limit - used;
+}
+
+bool oc_space_has(struct oc_space *s, uint64_t bytes, enum oc_space_for what) {
+    return fits(s, atomic_load_explicit(&s->used, memory_order_relaxed), bytes, what);
+}
+
+bool oc_space_take(struct oc_space *s, uint64_t bytes, enum oc_space_for what) {
+    uint64_t used = atomic_load_explicit(&s->used, memory_order_relaxed);
+
+    do {
+        if (!fits(s, used, bytes, what)) {
+            return false;
+        }
+    } while (!atomic_compare_exchange_weak_explicit(&s->used, &used, used + bytes,
+                                                    memory_order_relaxed, memory_order_relaxed));
+    return true;
+}
+
+uint64_t oc_space_take_some(struct oc_space *s, uint64_t want, uint64_t least,
+                            enum oc_space_for what) {
+    for (; want > least; want = oc_space_round(want / 2)) {
+        if (oc_space_take(s, want, what)) {
+            return want;
+        }
+    }
+    return oc_space_take(s, least, what) ? least : 0;
+}
+
+void oc_space_force(struct oc_space *s, uint64_t bytes) {
+    atomic_fetch_add_explicit(&s->used, bytes, memory_order_relaxed);
+}
+
+void oc_space_give(struct oc_space *s, uint64_t bytes) {
+    atomic_fetch_sub_explicit(&s->used, bytes, memory_order_relaxed);
+    if (atomic_load_explicit(&s->over, memory_order_relaxed) != UINT64_MAX) {
+        note_over(s, atomic_load(&s->cap));
+    }
+}

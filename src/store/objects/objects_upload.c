@@ -1,0 +1,92 @@
+/* Large writes: a value file that grows chunk by chunk and belongs to nobody until a record commits
+ * it. */
+#include <stdlib.h>
+
+#include "base/check.h"
+#include "base/event.h"
+#include "store/objects/store.h"
+
+int oc_upload_begin(struct oc_objects *s, struct oc_upload **ret, struct oc_error *err) {
+    struct oc_upload *u = calloc(1, sizeof *u);
+
+    OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
+    if (u == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for an upload");
+    }
+    int rc = oc_valfile_create(&s->log, &u->file, err);
+    if (rc != 0) {
+        free(u);
+        return rc == OC_E_EXHAUSTED ? oc_reclaim_refused(s) : rc;
+    }
+    u->magic = OC_UPLOAD_MAGIC;
+    u->store = s;
+    oc_event(OC_EV_UPLOAD, u->file.id, 0);
+    *ret = u;
+    return 0;
+}
+
+int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct oc_error *err) {
+    OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
+    OC_CHECK(!u->finished);
+    struct oc_objects *s = u->store;
+    int rc = oc_valfile_append(&u->file, bytes, len, err);
+
+    if (rc == OC_E_EXHAUSTED && oc_objects_fits(s, u->file.len + len)) {
+        return oc_reclaim_refused(s);
+    }
+    return rc;
+}
+
+bool oc_objects_fits(struct oc_objects *s, uint64_t value_len) {
+    uint64_t cap = oc_n_get(&s->log.space.cap);
+
+    OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
+    if (!s->cfg.reclaim) {
+        return true; /* it is told by the write that does not fit */
+    }
+    /* The log needs a segment too, and some space is kept back. */
+    bool fits = value_len <= OC_FILE_LEN_MAX &&
+                oc_valfile_bytes(value_len) + s->log.space.moves + s->log.segment_bytes <= cap;
+
+    oc_n_add(&s->reclaim.refused, !fits);
+    return fits;
+}
+
+int oc_upload_finish(struct oc_upload *u, struct oc_error *err) {
+    OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
+    if (u->file.failed || u->file.refused) {
+        return oc_error_set(err, OC_E_PRECONDITION, "a chunk of the upload was not written");
+    }
+    int rc = oc_valfile_finish(&u->file, u->store->cfg.sync == OC_SYNC_ALWAYS, err);
+    if (rc == 0) {
+        oc_valfile_ref(&u->file, &u->ref);
+        u->finished = true;
+    }
+    return rc;
+}
+
+uint64_t oc_upload_len(const struct oc_upload *u) {
+    OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
+    return u->file.len;
+}
+
+bool oc_upload_try_free(struct oc_upload *u) {
+    OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
+    if (!(u->committed || u->in_doubt) || !oc_handle_put_unless_last(u->file.handle)) {
+        return false;
+    }
+    u->magic = 0;
+    free(u);
+    return true;
+}
+
+void oc_upload_free(struct oc_upload *u) {
+    OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
+    if (u->committed || u->in_doubt) {
+        oc_valfile_release(&u->file); /* in doubt: the next load knows whether anything names it */
+    } else {
+        oc_valfile_discard(&u->file);
+    }
+    u->magic = 0;
+    free(u);
+}

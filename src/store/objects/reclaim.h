@@ -1,0 +1,161 @@
+/* Reclaiming space: what the steps of oc_objects_reclaim share. See docs/design/reclaim.md.
+ *
+ * Lock: reclaim.mu comes before all others and is held across I/O, by the steps and by the start
+ * and the naming of a checkpoint; nothing that answers a client waits for it. */
+#ifndef OC_STORE_RECLAIM_H
+#define OC_STORE_RECLAIM_H
+
+#include "core/evict/ghost.h"
+#include "core/evict/policy.h"
+#include "store/log/seglog.h"
+
+#define OC_RECLAIM_SLICE_BYTES (2u << 20) /* walked by one step */
+#define OC_RECLAIM_MOVES_MAX   16384u     /* copies that wait for the sync of their segment, … */
+#define OC_RECLAIM_KEYS_BYTES  (1u << 20) /* … and the bytes of their keys */
+#define OC_RECLAIM_DROPS_MAX   256u       /* evictions that go out in one batch of tombstones */
+#define OC_WALK_STOP           2          /* what a callback of a walk returns to end it */
+#define OC_GHOST_ENTRIES       (1u << 20)
+
+struct oc_entry;
+struct oc_objects;
+
+/* A copy that the index does not name yet. */
+struct oc_move {
+    uint64_t version;
+    uint32_t from_segment, from_offset, to_segment, to_offset;
+    size_t key_at;
+    uint32_t key_len;
+    bool judged;
+    uint8_t recency; /* when it was judged */
+};
+
+enum oc_drop_reason {
+    OC_DROP_EVICTED,
+    OC_DROP_EXPIRED,
+    OC_DROP_FLOORED, /* below the floor (oc_objects_set_floor) */
+    OC_DROP_UNREADABLE,
+    OC_DROP_REASONS
+};
+
+/* It goes over the commit records of value files, in order of age, lap after lap. */
+struct oc_hand {
+    bool in_order; /* it never comes back to a file; else it may keep files in their place */
+    uint64_t age;
+    uint32_t segment;
+    uint64_t at;
+    uint64_t kept;      /* bytes of files passed over since one was evicted */
+    unsigned idle_laps; /* since one was evicted */
+    /* When this lap began: the newest version, and the next segment. */
+    uint64_t lap_version;
+    uint32_t lap_segment;
+};
+
+struct oc_drops; /* evictions that need a tombstone (reclaim_drop.c) */
+
+struct oc_reclaim {
+    pthread_mutex_t mu;
+    /* -- under mu -- */
+    struct oc_segment *victim; /* NULL: none */
+    bool evicting;             /* by policy; else all that lives is kept */
+    bool background;           /* within the budget */
+    bool begun, walked,
+        going; /* stages: its end is known, all records seen, given up for unlinking */
+    bool dead; /* something in it was superseded, or a tombstone was dropped */
+    unsigned walks;
+    uint64_t at, end;     /* bytes of the victim */
+    uint64_t keep_bytes;  /* that evictions may still keep, of this victim and the next ones */
+    uint64_t other_base;  /* no other segment has a lower base */
+    uint64_t twin_base;   /* of its entries above it another record may be on disk */
+    uint64_t slice_bytes; /* walked in this step */
+    bool lost;            /* copies of the victim were given up: it must not go */
+    uint8_t *buffer;      /* for walks */
+    struct oc_move *moves;
+    size_t move_count;
+    uint8_t *keys; /* of the moves */
+    size_t keys_len;
+    struct oc_drops *drops;
+    bool raced; /* in this step something could not go only because of a write under way */
+    uint32_t last_gone;
+    uint64_t epoch; /* counts segments that went: see oc_segment.uncompactable */
+    /* Checkpoints name value files, whose entries outlive the segments with their commit records:
+     * like a segment, one has a base. The lower one of the last and of the one being written. */
+    uint64_t checkpoint_base, next_checkpoint_base;
+    bool unsettled;          /* moved segments of earlier processes may not be durable */
+    uint64_t settle_at_ns;   /* when that is tried again */
+    struct oc_hand hands[2]; /* by enum oc_evict_queue; only S3-FIFO has a kept one */
+    double ahead; /* laps that value files were judged more than segments: by LRU and the kept hand
+                   */
+    /* LRU: a write counts as a read while about a segment's worth is appended behind it; else, with
+     * a log of a few segments, it would be gone before its first read. Versions, and the appended
+     * bytes when the second was taken. */
+    uint64_t recent_from[2], recent_at;
+    /* the budget of the background */
+    uint64_t budget_ns;
+    int64_t budget_bytes;
+    pthread_mutex_t ghost_mu; /* a leaf */
+    struct oc_ghost ghost;    /* under it */
+
+    _Atomic bool wanted; /* a write was refused */
+    /* Space is short and nothing could be done about it when so many bytes had been appended;
+     * UINT64_MAX: something could. */
+    _Atomic uint64_t stuck_at;
+    _Atomic uint64_t evicted, evicted_bytes, evicted_files, expired, segments, bytes;
+    _Atomic uint64_t compactions, moved_records, moved_bytes, walked_bytes, carried, refused;
+    _Atomic uint64_t kept_records, kept_bytes, unreadable, floored;
+};
+
+int oc_reclaim_init(struct oc_objects *s);
+void oc_reclaim_done(struct oc_objects *s);
+/* Let everything moved so far be in closed, durable segments that the index names, and note where a
+ * replay must start (from, moved_from); a checkpoint begins with it. BLOCKS. */
+int oc_reclaim_checkpoint(struct oc_objects *s, struct oc_ckpt_header *ret, struct oc_error *err);
+/* What was evicted without a trace is gone from the index and still on the disk, until the victim
+ * is unlinked: bring that about. False: it does not come about, or the log is suspect; a checkpoint
+ * must say so. With reclaim.mu. BLOCKS. */
+bool oc_reclaim_end_eviction(struct oc_objects *s);
+/* It was published, or was not. */
+void oc_reclaim_checkpoint_done(struct oc_objects *s, bool published);
+/* What a write is answered that found no space: OC_AGAIN or OC_E_EXHAUSTED. */
+int oc_reclaim_refused(struct oc_objects *s);
+
+/* -- with reclaim.mu -- */
+bool oc_reclaim_short(struct oc_objects *s);
+/* Sync what was moved and let the index name it. OC_E_ABORTED: that cannot be, and the copies were
+ * given up. */
+int oc_reclaim_settle(struct oc_objects *s);
+/* Settle, and close the segments that copies go to: what was reserved and not used comes back, and
+ * they can be reclaimed. False: none was open, or it failed. BLOCKS. */
+bool oc_reclaim_close_streams(struct oc_objects *s);
+/* The lowest base of all segments but that one, and of the checkpoint. */
+uint64_t oc_reclaim_other_base(struct oc_objects *s, const struct oc_segment *but);
+/* Walk a slice of the victim (reclaim_walk.c). 0, or what failed. */
+int oc_reclaim_walk(struct oc_objects *s);
+/* Entries that still name the victim and whose records could not be read (reclaim_walk.c). */
+int oc_reclaim_sweep(struct oc_objects *s);
+/* Is the entry's version one that no write under way can be older than? */
+bool oc_reclaim_may_drop(struct oc_objects *s, const struct oc_entry *e);
+/* Evict value files from the hand of this queue on (reclaim_files.c), of which no more than `most`
+ * bytes are judged. True when it made progress. */
+bool oc_reclaim_files(struct oc_objects *s, enum oc_evict_queue queue, uint64_t most);
+/* The age that the hand is at; UINT64_MAX: at the end of the log. */
+uint64_t oc_reclaim_hand_age(struct oc_objects *s, enum oc_evict_queue queue);
+
+/* ---- evictions with a tombstone (reclaim_drop.c) ---- */
+/* They need it when an older record may be on disk. OC_AGAIN: there are as many as go in one batch;
+ * OC_E_EXHAUSTED. */
+int oc_drops_add(struct oc_objects *s, struct oc_drops **drops, struct oc_span key,
+                 const struct oc_entry *e, enum oc_drop_reason reason);
+size_t oc_drops_count(const struct oc_drops *d);
+/* Write them, those whose entries are still the same, and forget the list. How many were written;
+ * the others are as they were. *ret_raced (or NULL) becomes true when one stays for a write of its
+ * key, or of one that looks like it, which is under way or was just published. BLOCKS under -sync
+ * always. */
+size_t oc_drops_run(struct oc_objects *s, struct oc_drops **drops, bool *ret_raced);
+void oc_drops_free(struct oc_drops *d);
+/* An entry of the index went that way. */
+void oc_reclaim_count(struct oc_objects *s, enum oc_drop_reason reason, struct oc_span key,
+                      const struct oc_entry *e);
+/* The shard's mutex held: may the entry go without a tombstone, as far as `other_base` tells? */
+bool oc_reclaim_hides(struct oc_objects *s, const struct oc_entry *e, uint64_t other_base);
+
+#endif

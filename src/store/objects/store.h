@@ -1,0 +1,178 @@
+/* The object store's insides: the segment log (seglog.h) and an ordered index in shards.
+ *
+ * Locks: reclaim.mu comes first of all (reclaim.h). A shard's mutex comes behind the log's
+ * append_mu and before the leaves; it is held for memory work only, and no two shards are locked at
+ * once. */
+#ifndef OC_STORE_STORE_H
+#define OC_STORE_STORE_H
+
+#include "base/hash.h"
+#include "core/index/index.h"
+#include "store/objects/objects.h"
+#include "store/objects/reclaim.h"
+#include "store/log/seglog.h"
+#include "store/tier/tier.h"
+
+#define OC_OBJECTS_MAGIC     UINT32_C(0x4f424a53)
+#define OC_UPLOAD_MAGIC      UINT32_C(0x55504c44)
+#define OC_READER_MAGIC      UINT32_C(0x52454144)
+#define OC_SHARDS_MAX        4096u
+#define OC_TOMBSTONES_MAX    256u /* remembered by a shard; more are found by a sweep */
+#define OC_CHECKPOINT_FACTOR 16u
+
+/* A deletion whose tombstone waits in the index until no older write can arrive. */
+struct oc_tombstone {
+    struct oc_list link;
+    uint64_t version;
+    uint32_t key_len;
+    uint8_t key[];
+};
+
+struct oc_shard {
+    _Alignas(64) pthread_mutex_t mu;
+    struct oc_index *index;
+    struct oc_list tombstones; /* oldest first */
+    unsigned tombstone_count;
+    bool tombstones_lost;     /* some are in the index only */
+    struct oc_tier_part *hot; /* values in memory; NULL: there is no tier */
+};
+
+struct oc_objects {
+    uint32_t magic;
+    bool loaded;
+    struct oc_objects_config cfg;
+    struct oc_seglog log;
+    struct oc_shard *shards;
+    unsigned shard_count;
+    struct oc_tier *tier; /* NULL: none */
+    struct oc_reclaim reclaim;
+    _Atomic bool evicting; /* entries are gone from the index whose records are still on the disk */
+    _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
+    _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
+    _Atomic uint64_t floor, floor_for_good; /* oc_objects_set_floor */
+    /* the tick's own */
+    uint64_t last_sync_ns, last_space_ns;
+    uint64_t checkpoint_at_bytes; /* appended_bytes when the last one began */
+    uint64_t checkpoint_retry_ns;
+    uint64_t checkpoint_charged; /* bytes accounted for the file */
+    unsigned sweep_shard;
+    uint64_t floor_swept; /* the floor that the sweep goes by */
+    unsigned floor_left;  /* shards that may still have entries below it */
+    bool expiry_waits;    /* for a later time in CLOCK */
+    uint64_t persist_time_ns;
+    struct oc_index_cursor *sweep;
+    struct oc_index_cursor *dump;
+};
+
+static inline struct oc_shard *oc_shard_at(struct oc_objects *s, uint64_t hash) {
+    return &s->shards[hash >> 32 & (s->shard_count - 1)];
+}
+/* Reads that the tier answered count as much as those of the disk. */
+static inline void oc_entry_add_reads(struct oc_entry *e, unsigned reads) {
+    unsigned have = (e->flags & OC_ENTRY_READS) / OC_ENTRY_READ;
+    unsigned all = have + reads < OC_ENTRY_READS / OC_ENTRY_READ ? have + reads
+                                                                 : OC_ENTRY_READS / OC_ENTRY_READ;
+
+    e->flags = (uint8_t)((e->flags & ~(unsigned)OC_ENTRY_READS) | all * OC_ENTRY_READ);
+}
+
+/* A record's bytes in its segment as long as the entry names it. A lost one counts a little, so
+ * that its segment is not taken for empty. */
+static inline uint64_t oc_entry_record_bytes(size_t key_len, const struct oc_entry *e) {
+    if ((e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_FILE)) != 0) {
+        return 0;
+    }
+    return (e->flags & OC_ENTRY_LOST) != 0 ? 8 : oc_rec_total(key_len, e->value_len);
+}
+/* The shard's mutex held: an entry of the index came (was NULL), changed, or went (now NULL). */
+void oc_objects_account(struct oc_objects *s, size_t key_len, const struct oc_entry *was,
+                        const struct oc_entry *now);
+/* The same for an entry that oc_index_apply made of `e`: an overwrite leaves the recency. */
+static inline void oc_objects_applied(struct oc_objects *s, size_t key_len,
+                                      const struct oc_entry *was, const struct oc_entry *e) {
+    struct oc_entry now = *e;
+
+    if (was != NULL && ((was->flags | e->flags) & OC_ENTRY_TOMBSTONE) == 0 &&
+        (was->version == e->version || (e->flags & OC_ENTRY_RECENCY) == 0)) {
+        now.flags |= was->flags & OC_ENTRY_RECENCY;
+    }
+    oc_objects_account(s, key_len, was, &now);
+}
+
+/* Hidden by oc_objects_set_floor. */
+static inline bool oc_objects_below_floor(struct oc_objects *s, uint64_t version) {
+    return version <= atomic_load_explicit(&s->floor, memory_order_relaxed);
+}
+
+static inline struct oc_shard *oc_shard_of(struct oc_objects *s, struct oc_span key) {
+    return oc_shard_at(s, oc_hash_key(key));
+}
+
+static inline uint64_t oc_entry_file(const struct oc_entry *e) {
+    return (uint64_t)e->segment << 32 | e->offset;
+}
+/* Where a record is, or with OC_ENTRY_FILE the id of the value file in the same two fields. */
+static inline void oc_entry_set_file(struct oc_entry *e, uint64_t file) {
+    e->segment = (uint32_t)(file >> 32);
+    e->offset = (uint32_t)file;
+}
+
+struct oc_upload {
+    uint32_t magic;
+    bool finished;
+    bool committed; /* the file belongs to the index */
+    bool in_doubt;  /* the commit failed, and its record may be in the log all the same */
+    struct oc_objects *store;
+    struct oc_valfile file;
+    struct oc_file_ref ref;
+};
+
+/* The key's entry is unreadable if it still is this very record: mark it so that reads miss. True
+ * when the record moved instead and *obj is where it is now. */
+bool oc_objects_unreadable(struct oc_objects *s, struct oc_span key, struct oc_object *obj);
+/* Take tombstones that nothing waits for any more out of the index. */
+void oc_objects_prune(struct oc_objects *s);
+
+/* What a lookup in the index makes of an entry: 0 and *ret, or OC_E_NOT_FOUND. */
+int oc_objects_found(struct oc_objects *s, bool there, const struct oc_entry *e,
+                     struct oc_object *ret);
+
+/* objects_hot.c: the values in memory. All up to oc_hot_take_reads with the shard's mutex held, in
+ * the critical section that changes the index. */
+/* The write has just become its key's entry. */
+void oc_hot_publish(struct oc_shard *shard, const struct oc_write *w);
+/* The key's entry was removed, or its record proved unreadable. */
+void oc_hot_forget(struct oc_shard *shard, struct oc_span key);
+/* For struct oc_tier_part.untold, with the shard: reads that memory served count in the index once
+ * memory has no place for them. */
+void oc_hot_untold(void *arg, struct oc_span key, unsigned reads);
+/* Reads of the key that the index did not see, as memory served them; up to 3. The second takes
+ * them, so that each counts for one verdict on the entry only: otherwise what was read three times
+ * once would never leave the disk while memory has room for it. */
+unsigned oc_hot_reads(struct oc_shard *shard, struct oc_span key);
+unsigned oc_hot_take_reads(struct oc_shard *shard, struct oc_span key);
+/* A whole value of `obj`, read from disk and verified: for memory, if it is wanted there. */
+void oc_hot_admit(struct oc_objects *s, struct oc_span key, const struct oc_object *obj,
+                  struct oc_span value);
+/* The same for a value that is read in chunks, from its first to its last. */
+struct oc_hot_reader {
+    struct oc_tier_body *body;
+    uint64_t filled;
+    bool asked;
+};
+void oc_hot_reader_chunk(struct oc_objects *s, struct oc_hot_reader *h, struct oc_span key,
+                         const struct oc_object *obj, uint64_t offset, struct oc_span value);
+void oc_hot_reader_done(struct oc_hot_reader *h);
+
+/* checkpoint.c */
+/* BLOCKS, long. `between` is called now and then while it runs, and may be NULL. */
+int oc_checkpoint_write(struct oc_objects *s, void (*between)(struct oc_objects *s),
+                        struct oc_error *err);
+/* Load the last checkpoint into the (empty) shards. 0 with rec->from at 0:0 when there is none or
+ * it is no good; only a failing device or a newer format is an error. */
+int oc_checkpoint_load(struct oc_objects *s, struct oc_recovery *rec, struct oc_error *err);
+
+/* format.c: the directory itself */
+int oc_store_format_open(const struct oc_disk *disk, struct oc_error *err);
+
+#endif
