@@ -60,6 +60,9 @@ struct orbitkv_op;
 
 /* Succeed even if no manager is running yet. */
 #define ORBITKV_CONNECT_LAZY 1u
+/* Never remap memory from orbitkv_memory_alloc, because a device has pinned it. If the manager is
+ * stopped while it writes to a buffer, all calls of this client wait until it resumes or dies. */
+#define ORBITKV_CONNECT_PINNED 2u
 
 /* Zero it, then set what you need. Strings are copied. */
 struct orbitkv_config {

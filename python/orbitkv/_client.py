@@ -272,12 +272,14 @@ def connect(
     instance: str | None = None,
     timeout: float = 2.0,
     lazy: bool = False,
+    pinned: bool = False,
 ) -> Cache:
     """Connects to the manager of this host, by default at /tmp/orbitkv-50055.sock.
 
     `instance` is the name that the manager shows in /instances. `timeout` is how many seconds the
     manager may be silent before a call counts as a miss. Raises UnavailableError if no manager is
-    running, unless `lazy` is set.
+    running, unless `lazy` is set. Set `pinned` if a GPU will pin memory from allocate(); see
+    ORBITKV_CONNECT_PINNED in orbitkv.h.
     """
     if not 0 < timeout <= 86400:
         raise InvalidArgumentError(f"timeout must be above 0 and at most 86400, not {timeout}")
@@ -286,7 +288,7 @@ def connect(
         _c_string(path, "socket_path"),
         None if instance is None else _c_string(instance.encode(), "instance"),
         math.ceil(timeout * 1000),
-        _native.CONNECT_LAZY if lazy else 0,
+        (_native.CONNECT_LAZY if lazy else 0) | (_native.CONNECT_PINNED if pinned else 0),
     )
     pointer = _create(library().orbitkv_connect, config)
     return Cache(Handle(pointer, library().orbitkv_close), None)

@@ -13,6 +13,7 @@ from pathlib import Path
 from ._errors import Error
 
 CONNECT_LAZY = 1
+CONNECT_PINNED = 2
 MAX_HASH_BYTES = 255
 
 _LIBRARY = "liborbitkv.so"

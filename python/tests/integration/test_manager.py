@@ -1,5 +1,6 @@
 """One manager and its engines: blocks, eviction, leases, and what happens when either side dies."""
 
+import ctypes
 import fcntl
 import json
 import os
@@ -8,6 +9,7 @@ import socket
 import stat
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -277,6 +279,35 @@ def test_a_manager_stopped_in_mid_copy_cannot_overwrite_reused_memory(kv):
     wait_for(interrupt_a_copy, "a stop that hits a running copy")
     assert blocks.start_restore(hashes(1), layout, [1]).wait() == 1
     assert memory[8 * MIB :] == data
+
+
+def test_a_restore_to_pinned_memory_waits_for_a_manager_stopped_in_mid_copy(manager):
+    cache = manager.connect(timeout=0.2, pinned=True)
+    blocks, memory = cache.namespace("model", 8 * MIB), cache.allocate(8 * MIB)
+    data, layout = payload(8 * MIB), Layout([Piece(memory, 8 * MIB)])
+
+    def interrupt_a_copy():
+        wait_for(lambda: blocks.save(hashes(1), data) == 1, "a connection")
+        memory[:64] = bytes(64)
+        restore = blocks.start_restore(hashes(1) * 1000, layout, [0] * 1000)
+        while memory[:64] != data[:64] and restore.poll() is None:
+            pass
+        manager.pause()
+        waiter = threading.Thread(target=restore.wait)
+        waiter.start()
+        waiter.join(1)
+        waited = waiter.is_alive()
+        manager.resume()
+        waiter.join()
+        memory[:] = bytes(8 * MIB)
+        wait_idle(manager)
+        assert memory == bytes(8 * MIB)
+        return waited
+
+    wait_for(interrupt_a_copy, "a stop that hits a running copy")
+    start = f"{ctypes.addressof(ctypes.c_char.from_buffer(memory)):x}-"
+    with open("/proc/self/maps") as maps:
+        assert [line.split()[1] for line in maps if line.startswith(start)] == ["rw-s"]
 
 
 def flip_a_pool_byte(manager, pattern):

@@ -59,7 +59,7 @@ void oc_kv_client_fail(struct orbitkv_client *c, struct oc_kv_link *l, const str
     if (l != c->link) {
         return;
     }
-    oc_kv_link_fail(l, why);
+    oc_kv_link_fail(l, why, c->pinned);
     if (l->exposed) {
         oc_kv_memory_detach(c);
         (void)oc_error_set(&l->failed, why->code,
@@ -160,6 +160,7 @@ int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client *
     }
     OC_CHECK(pthread_once(&once, watch_forks) == 0 && pthread_mutex_init(&c->lock, NULL) == 0);
     c->forks = process_forks;
+    c->pinned = (cfg.flags & ORBITKV_CONNECT_PINNED) != 0;
     oc_list_init(&c->namespaces);
     oc_list_init(&c->memories);
     int r = configure(c, &cfg, &err);

@@ -41,6 +41,7 @@ struct orbitkv_client {
     unsigned forks;          /* the fork count of the process that owns `link` */
     struct oc_kv_link *link; /* NULL: not connected */
     bool suspect;            /* the last link timed out, and no manager has answered since */
+    bool pinned;             /* ORBITKV_CONNECT_PINNED */
     uint64_t last_serial, last_lease;
     uint32_t last_id;
     struct oc_list namespaces, memories;
