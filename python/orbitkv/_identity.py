@@ -54,6 +54,35 @@ def weights_digest(folder: Path) -> str:
     return digest([[str(path.relative_to(folder)) for path in files], contents])
 
 
+def model_digest(
+    model: str, revision: str | None, download_dir: str | None, other_format: str | None
+) -> str:
+    """The digest of a folder or of a downloaded Hugging Face model.
+
+    `other_format` names the engine's load format if that does not read the model's weight files.
+    """
+    try:
+        if other_format:
+            raise Error(f"they are loaded from elsewhere (load format '{other_format}')")
+        if os.path.isdir(model):
+            return weights_digest(Path(model))
+        from huggingface_hub import snapshot_download
+
+        folder = snapshot_download(
+            model,
+            revision=revision,
+            cache_dir=download_dir,
+            local_files_only=True,
+            ignore_patterns="*",
+        )
+        return weights_digest(Path(folder))
+    except (Error, OSError, ValueError) as error:
+        raise Error(
+            f"cannot identify the weights of {model}: {error} "
+            "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
+        ) from None
+
+
 def _file_digest(path: Path) -> str:
     # The Hugging Face cache names each large file after its SHA-256.
     target = path.resolve()

@@ -4,52 +4,24 @@ from __future__ import annotations
 
 import importlib.metadata
 import json
-import os
-from pathlib import Path
 from typing import Any, NoReturn
 
-from huggingface_hub import snapshot_download
-
-from .._buffers import integer
-from .._client import Cache, connect
-from .._errors import Error, InvalidArgumentError
-from .._identity import digest, rope_depends_on_length, weights_digest
+from .. import _options
+from .._errors import Error
+from .._identity import digest, model_digest, rope_depends_on_length
 from ._messages import Geometry, Rank
 
 # Formats that read nothing but the weight files of the model's folder.
 _FILE_FORMATS = ("auto", "hf", "safetensors", "mistral", "pt")
 
 
-class Options:
+class Options(_options.Options):
     """The entries of kv_connector_extra_config."""
 
     def __init__(self, vllm_config: Any) -> None:
-        self._engine_id = vllm_config.kv_transfer_config.engine_id
-        given = vllm_config.kv_transfer_config.kv_connector_extra_config
-        values: dict[str, Any] = {
-            "orbitkv.bootstrap_socket": None,
-            "orbitkv.timeout_ms": 2000,
-            "orbitkv.query_timeout_ms": 10000,
-            "orbitkv.model_fingerprint": os.environ.get("ORBITKV_MODEL_FINGERPRINT"),
-            "orbitkv.cache_scope": os.environ.get("ORBITKV_CACHE_SCOPE", ""),
-        }
-        if unknown := sorted(given.keys() - values.keys()):
-            raise InvalidArgumentError(
-                f"unknown option {unknown[0]!r} in kv_connector_extra_config; "
-                f"the options are {', '.join(values)}"
-            )
-        values.update(given)
-        self._socket = values["orbitkv.bootstrap_socket"]
-        self._timeout_s, self.query_timeout_s = (
-            integer(values[name], name, 1, 86_400_000) / 1000
-            for name in ("orbitkv.timeout_ms", "orbitkv.query_timeout_ms")
-        )
-        self.model_fingerprint = values["orbitkv.model_fingerprint"]
-        self.cache_scope = values["orbitkv.cache_scope"]
-
-    def connect(self, role: str) -> Cache:
-        instance = f"vllm-{self._engine_id:.64}-{role}"
-        return connect(self._socket, instance=instance, timeout=self._timeout_s, lazy=True)
+        config = vllm_config.kv_transfer_config
+        engine = f"vllm-{config.engine_id:.64}"
+        super().__init__(engine, config.kv_connector_extra_config, "kv_connector_extra_config")
 
 
 def refuse(feature: str) -> NoReturn:
@@ -86,40 +58,18 @@ def check_supported(vllm_config: Any, kv_cache_config: Any) -> None:
         refuse("a prefix_match_unit that differs from the block size")
 
 
-def _weights(vllm_config: Any) -> str:
-    model, load = vllm_config.model_config, vllm_config.load_config
-    try:
-        if load.load_format not in _FILE_FORMATS or model.model_weights:
-            raise Error(f"they are loaded from elsewhere (load format '{load.load_format}')")
-        folder = model.model
-        if not os.path.isdir(folder):
-            folder = snapshot_download(
-                folder,
-                revision=model.revision,
-                cache_dir=load.download_dir,
-                local_files_only=True,
-                ignore_patterns="*",
-            )
-        return weights_digest(Path(folder))
-    except (Error, OSError, ValueError) as error:
-        raise Error(
-            f"cannot identify the weights of {model.model}: {error} "
-            "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
-        ) from None
-
-
-def geometry(vllm_config: Any, options: Options, ranks: dict[tuple[int, int], Rank]) -> Geometry:
-    """vLLM's block hashes add the tokens, the cache salt and the name of the LoRA adapter."""
-    if not all(isinstance(rank, Rank) for rank in ranks.values()):
-        refuse("running beside another connector that has a handshake")
-    if len({rank.host for rank in ranks.values()}) > 1:
-        refuse("an engine whose ranks are on several hosts")
+def model_identity(vllm_config: Any, options: _options.Options) -> dict[str, Any]:
+    """What the scheduler's process knows about the contents of a block."""
     model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
+    load = vllm_config.load_config
     config = model.hf_config.to_dict()
-    slots = sorted(ranks)
-    identity = {
+    other_format = load.load_format not in _FILE_FORMATS or model.model_weights
+    weights = options.model_fingerprint or model_digest(
+        model.model, model.revision, load.download_dir, load.load_format if other_format else None
+    )
+    return {
         "engine": f"vllm {importlib.metadata.version('vllm')}",
-        "weights": options.model_fingerprint or _weights(vllm_config),
+        "weights": weights,
         "implementation": [model.architecture, model.model_impl, model.model_class_overrides],
         "max_tokens": model.max_model_len if rope_depends_on_length(config) else None,
         "sliding_window": model.get_sliding_window(),
@@ -134,6 +84,18 @@ def geometry(vllm_config: Any, options: Options, ranks: dict[tuple[int, int], Ra
             sorted(lora.target_modules or ()),
             lora.enable_embedding_modules,
         ],
+    }
+
+
+def geometry(vllm_config: Any, options: Options, ranks: dict[tuple[int, int], Rank]) -> Geometry:
+    """vLLM's block hashes add the tokens, the cache salt and the name of the LoRA adapter."""
+    if not all(isinstance(rank, Rank) for rank in ranks.values()):
+        refuse("running beside another connector that has a handshake")
+    if len({rank.host for rank in ranks.values()}) > 1:
+        refuse("an engine whose ranks are on several hosts")
+    slots = sorted(ranks)
+    identity = {
+        **model_identity(vllm_config, options),
         "ranks": digest([[slot, ranks[slot].description] for slot in slots]),
         "scope": options.cache_scope,
     }

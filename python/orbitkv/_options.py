@@ -1,0 +1,43 @@
+"""The options that every engine adapter takes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from ._buffers import integer
+from ._client import Cache, connect
+from ._errors import InvalidArgumentError
+
+
+class Options:
+    """`engine` begins the names in /instances. `where` names the place of `given` in errors."""
+
+    def __init__(self, engine: str, given: Mapping[str, Any], where: str) -> None:
+        self._engine = engine
+        values: dict[str, Any] = {
+            "orbitkv.bootstrap_socket": None,
+            "orbitkv.timeout_ms": 2000,
+            "orbitkv.query_timeout_ms": 10000,
+            "orbitkv.model_fingerprint": os.environ.get("ORBITKV_MODEL_FINGERPRINT"),
+            "orbitkv.cache_scope": os.environ.get("ORBITKV_CACHE_SCOPE", ""),
+        }
+        if unknown := sorted(given.keys() - values.keys()):
+            raise InvalidArgumentError(
+                f"unknown option {unknown[0]!r} in {where}; the options are {', '.join(values)}"
+            )
+        values.update(given)
+        self._socket = values["orbitkv.bootstrap_socket"]
+        self._timeout_s, self.query_timeout_s = (
+            integer(values[name], name, 1, 86_400_000) / 1000
+            for name in ("orbitkv.timeout_ms", "orbitkv.query_timeout_ms")
+        )
+        self.model_fingerprint = values["orbitkv.model_fingerprint"]
+        self.cache_scope = values["orbitkv.cache_scope"]
+
+    def connect(self, role: str, pinned: bool = False) -> Cache:
+        instance = f"{self._engine}-{role}"
+        return connect(
+            self._socket, instance=instance, timeout=self._timeout_s, lazy=True, pinned=pinned
+        )
