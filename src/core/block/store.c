@@ -109,20 +109,10 @@ static void emit(struct oc_kv_store *s, struct oc_kv_block *b, bool present) {
 
 /* Of a referenced block. */
 static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
-    size_t mask = s->index.mask;
-    struct oc_ghost ghost;
-
     if (!oc_kv_index_add(&s->index, b)) {
         return false;
     }
-    /* S3-FIFO should remember about as many evicted blocks as fit, which only the fill shows. */
-    if (s->index.mask != mask && oc_ghost_init(&ghost, 2 * s->index.count) == 0) {
-        oc_ghost_done(&s->order.ghost);
-        s->order.ghost = ghost;
-    }
-    /* This chooses the queue that it will join. */
-    oc_cache_insert(&s->order, &b->node, b->node.hash, b->extent.bytes);
-    oc_cache_remove(&s->order, &b->node);
+    oc_kv_order_admit(&s->order, &b->node);
     return true;
 }
 
@@ -188,7 +178,7 @@ static struct oc_extent *evict(struct oc_kv_store *s, struct oc_kv_block *b) {
 }
 
 static struct oc_kv_block *take_victim(struct oc_kv_store *s) {
-    struct oc_cache_node *node = oc_cache_evict(&s->order, UINT64_MAX);
+    struct oc_kv_order_node *node = oc_kv_order_evict(&s->order, s->index.count);
 
     return node == NULL ? NULL : OC_CONTAINER(node, struct oc_kv_block, node);
 }
@@ -207,7 +197,7 @@ static bool make_room(struct oc_kv_store *s, struct oc_extent *e, uint64_t bytes
             freed >= bytes ? block_of(oc_extents_next(&s->extents, last)) : NULL;
 
         if (b != NULL && b->refs == 0) {
-            oc_cache_remove(&s->order, &b->node);
+            oc_list_remove(&b->node.link);
         } else if (freed / EVICTION_FACTOR >= bytes || (b = take_victim(s)) == NULL) {
             return false;
         }
@@ -249,7 +239,7 @@ struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespac
 
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->refs++ == 0) {
-        oc_cache_remove(&s->order, &b->node);
+        oc_list_remove(&b->node.link);
         s->stats.referenced_bytes += b->extent.bytes;
     }
 }
@@ -266,17 +256,19 @@ void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->state == OC_KV_PRIVATE) {
         (void)block_free(s, b); /* no caller needs the gap */
     } else {
-        oc_cache_put_back(&s->order, &b->node);
+        oc_kv_order_release(&s->order, &b->node);
     }
 }
 
+bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_reused) {
+    bool reused = b->node.reused |= later_reused;
+
+    oc_kv_block_unref(s, b);
+    return reused;
+}
+
 void oc_kv_block_hit(struct oc_kv_block *b) {
-    /* S3-FIFO keeps a young entry after two reads. An engine reads a block only when it has lost
-     * its own copy, so one read is as much evidence. */
-    b->node.recency = oc_evict_hit(b->node.recency);
-    if (b->node.queue == OC_EVICT_YOUNG) {
-        b->node.recency = oc_evict_hit(b->node.recency);
-    }
+    b->node.reused = true;
 }
 
 /* ---- sealing ---- */
@@ -346,7 +338,7 @@ void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns) {
 
         if (b->state == OC_KV_PARTIAL && b->refs == 0 && b->sequence < before_ns) {
             s->stats.partial_expired++;
-            oc_cache_remove(&s->order, &b->node);
+            oc_list_remove(&b->node.link);
             oc_kv_block_discard(s, b);
             e = block_free(s, b);
         }
@@ -359,7 +351,7 @@ void oc_kv_store_clear(struct oc_kv_store *s) {
     while ((b = take_victim(s)) != NULL) {
         (void)evict(s, b); /* no caller needs the gap */
     }
-    oc_ghost_clear(&s->order.ghost);
+    oc_kv_order_reset(&s->order);
 }
 
 /* ---- scans ---- */
@@ -393,12 +385,8 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     oc_extents_init(&s->extents, capacity_bytes);
     oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
     oc_list_init(&s->scans);
-    if (oc_cache_init(&s->order, OC_EVICT_S3FIFO, capacity_bytes, OC_GHOST_WAYS) != 0 ||
-        !oc_kv_index_init(&s->index)) {
-        oc_cache_done(&s->order);
-        return OC_E_EXHAUSTED;
-    }
-    return 0;
+    oc_kv_order_init(&s->order);
+    return oc_kv_index_init(&s->index) ? 0 : OC_E_EXHAUSTED;
 }
 
 void oc_kv_store_done(struct oc_kv_store *s) {
@@ -406,6 +394,5 @@ void oc_kv_store_done(struct oc_kv_store *s) {
     oc_kv_store_clear(s);
     OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);
     oc_kv_index_done(&s->index);
-    oc_cache_done(&s->order);
     oc_map_done(&s->namespaces);
 }

@@ -12,7 +12,7 @@
 #include "core/block/extent.h"
 #include "core/block/index.h"
 #include "core/block/key.h"
-#include "core/evict/cache.h"
+#include "core/block/order.h"
 
 #define OC_KV_NAMESPACES_MAX 4096u
 /* A smaller block takes this much of the pool all the same, which limits the metadata. */
@@ -31,7 +31,7 @@ enum oc_kv_block_state { OC_KV_PRIVATE, OC_KV_PARTIAL, OC_KV_SEALED };
 
 struct oc_kv_block {
     struct oc_extent extent;
-    struct oc_cache_node node;
+    struct oc_kv_order_node node;
     struct oc_kv_namespace *ns;
     /* Sealed: the insertion sequence. Partial: when it was created, in monotonic ns. */
     uint64_t sequence;
@@ -57,7 +57,7 @@ struct oc_kv_store_stats {
 
 struct oc_kv_store {
     struct oc_extents extents;
-    struct oc_cache order; /* the indexed blocks that have no reference */
+    struct oc_kv_order order; /* the indexed blocks that have no reference */
     struct oc_map namespaces;
     struct oc_kv_index index; /* of the sealed and partial blocks */
     uint64_t seed;
@@ -97,11 +97,14 @@ void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b);
 /* With its last reference a private block is freed, and any other joins the newest end of its
  * eviction queue. Release a chain from its end, so that its beginning is evicted last. */
 void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b);
+/* The same for a chain, from its end. A block counts as reused if a later one does, since that one
+ * is useless without it. Pass false for the last block, and then the previous result. */
+bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_reused);
 /* Seals a private block whose bytes and CRCs are complete. Returns the sealed block of that name,
  * which is an earlier one if there was one, or NULL without memory. The caller's reference moves to
  * the result. */
 struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b);
-/* Counts a read, for the eviction order. */
+/* Counts a read of a referenced block, for the eviction order. */
 void oc_kv_block_hit(struct oc_kv_block *b);
 /* Makes a referenced block private, such as one that failed its checksum. */
 void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b);

@@ -49,9 +49,11 @@ static struct operation *operation_new(struct oc_kv_cache *c, const struct oc_kv
 }
 
 static void operation_end(struct operation *op, size_t blocks) {
+    bool reused = false;
+
     for (size_t i = op->copy.item_count; i-- > 0;) {
         if (op->copy.items[i].block != NULL) {
-            oc_kv_block_unref(&op->cache->store, op->copy.items[i].block);
+            reused = oc_kv_chain_unref(&op->cache->store, op->copy.items[i].block, reused);
         }
     }
     for (size_t i = 0; i < op->copy.target.piece_count; i++) {

@@ -232,11 +232,79 @@ static void test_the_manager_budget_counts_a_shared_block_once(void **state) {
     oc_kv_store_done(&s);
 }
 
+/* A request for the chain first..first+length-1: reads what is there and saves the rest. */
+static unsigned request(struct oc_kv_store *s, struct oc_kv_namespace *ns, uint32_t first,
+                        uint32_t length) {
+    struct oc_kv_block *blocks[16];
+    unsigned hits = 0;
+
+    for (uint32_t i = 0; i < length; i++) {
+        blocks[i] = find(s, ns, first + i);
+        hits += hits == i && blocks[i] != NULL;
+        blocks[i] = blocks[i] != NULL ? blocks[i] : put(s, ns, first + i);
+        oc_kv_block_ref(s, blocks[i]);
+        if (i < hits) {
+            oc_kv_block_hit(blocks[i]);
+        }
+    }
+    for (bool reused = false; length-- > 0;) {
+        reused = oc_kv_chain_unref(s, blocks[length], reused);
+    }
+    return hits;
+}
+
+static void test_eviction_follows_the_workload(void **state) {
+    struct oc_kv_store s;
+    uint32_t fresh = 1000;
+    unsigned hits = 0;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 400 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    /* 30 documents in turn, between one-time prompts: 900 blocks a round, so LRU never hits. */
+    for (uint32_t i = 0; i < 1200; i++, fresh += 20) {
+        unsigned found = request(&s, ns, i % 30 * 10, 10);
+
+        hits += i >= 900 ? found : 0;
+        assert_int_equal(request(&s, ns, fresh, 10) + request(&s, ns, fresh + 10, 10), 0);
+    }
+    assert_int_equal(hits, 3000);
+    /* Each prompt is used once more, 15 prompts later, and never again: LRU always hits. */
+    hits = 0;
+    for (uint32_t i = 0; i < 3000; i++, fresh += 10) {
+        assert_int_equal(request(&s, ns, fresh, 10), 0);
+        hits = (i < 2700 ? 0 : hits) + request(&s, ns, fresh - 150, 10);
+    }
+    assert_in_range(hits, 2700, 3010);
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
+static void test_a_chain_is_evicted_from_its_end(void **state) {
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 20 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    assert_int_equal(request(&s, ns, 5, 1) + request(&s, ns, 5, 1), 1); /* only 5 is reused */
+    assert_int_equal(request(&s, ns, 0, 8), 0);
+    for (uint32_t key = 100; find(&s, ns, 0) != NULL; key++) {
+        put(&s, ns, key);
+        for (uint32_t i = 1; i < 8; i++) {
+            assert_true(find(&s, ns, i) == NULL || find(&s, ns, i - 1) != NULL);
+        }
+    }
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_random_operations_match_the_records),
         cmocka_unit_test(test_a_large_block_does_not_empty_a_fragmented_pool),
         cmocka_unit_test(test_an_allocation_that_pins_prevent_evicts_little),
+        cmocka_unit_test(test_eviction_follows_the_workload),
+        cmocka_unit_test(test_a_chain_is_evicted_from_its_end),
         cmocka_unit_test(test_a_scan_survives_the_eviction_of_its_next_block),
         cmocka_unit_test(test_partial_blocks_seal_or_expire),
         cmocka_unit_test(test_the_manager_budget_counts_a_shared_block_once),
