@@ -10,6 +10,7 @@
 #include "base/list.h"
 #include "base/mem.h"
 #include "core/codec/cache_pb.h"
+#include "core/route/target.h"
 #include "io/loop.h"
 #include "ocache.h"
 #include "rpc/client.h"
@@ -144,8 +145,9 @@ struct cl_pool {
     unsigned count, next;
     /* Of a node in cluster mode. */
     struct oc_list link;
-    uint32_t hash;       /* of addr */
-    uint64_t generation; /* of the newest topology that has it */
+    uint32_t hash;                     /* of addr */
+    uint64_t generation;               /* of the newest topology that has it */
+    char target[OC_TARGET_TEXT_BYTES]; /* the node that calls name; empty: none */
 };
 
 /* A token and who owns what lies before it. */

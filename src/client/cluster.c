@@ -211,6 +211,15 @@ static struct cl_pool *pool_get(struct ocache_client *client, const char *addr) 
     return pool;
 }
 
+static void name_target(struct cl_pool *pool, const struct ocache_node *node) {
+    struct oc_target target = {.id = oc_target_hash(oc_span_str(node->id))};
+
+    for (size_t i = 0; i < node->token_count; i++) {
+        target.token = i == 0 || node->tokens[i] < target.token ? node->tokens[i] : target.token;
+    }
+    (void)oc_target_format(&target, pool->target); /* read as a string */
+}
+
 static int by_token(const void *a, const void *b) {
     const struct cl_slot *x = a, *y = b;
 
@@ -241,6 +250,7 @@ int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology 
             slots[n++] = (struct cl_slot){node->tokens[k], pool};
         }
         if (pool != NULL) {
+            name_target(pool, node);
             pools[nodes++] = pool;
         }
     }

@@ -2,19 +2,19 @@ client_lib = static_library('oc_client',
   files('async.c', 'client.c', 'cluster.c', 'error.c', 'objects.c', 'op.c', 'request.c', 'response.c', 'secure.c',
     'sync.c'),
   include_directories: inc, c_args: conf_args, implicit_include_directories: false,
-  dependencies: [base_dep, codec_dep, io_dep, rpc_client_dep, proto_dep])
+  dependencies: [base_dep, codec_dep, io_dep, route_dep, rpc_client_dep, proto_dep])
 client_dep = declare_dependency(link_with: client_lib,
-  dependencies: [rpc_client_dep, codec_dep, io_dep, base_dep, proto_dep])
+  dependencies: [rpc_client_dep, codec_dep, route_dep, io_dep, base_dep, proto_dep])
 
 # What others link: the same objects, shared with only the public names visible, and static in one archive.
 libocache_shared = shared_library('ocache',
   link_whole: client_lib,
-  dependencies: [rpc_client_dep, codec_dep, io_dep, base_dep, proto_dep],
+  dependencies: [rpc_client_dep, codec_dep, route_dep, io_dep, base_dep, proto_dep],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libocache.map',
   link_depends: files('libocache.map'),
   version: meson.project_version(), soversion: '0', install: true)
 libocache_static = static_library('ocache',
-  link_whole: [client_lib, rpc_client_lib, rpc_mem_lib, io_lib, codec_lib, proto_lib, base_lib],
+  link_whole: [client_lib, rpc_client_lib, rpc_mem_lib, io_lib, codec_lib, route_lib, proto_lib, base_lib],
   install: true)
 libocache_dep = declare_dependency(link_with: libocache_shared,
   include_directories: include_directories('../../include'))

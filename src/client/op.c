@@ -259,9 +259,12 @@ static const struct oc_client_events *events_of(const struct cl_op *op) {
 
 /* A stream does not tell how long it will be, and the node may have no room for so much. Returns
  * how many there are; the text of the length goes to `digits`. */
-static size_t metadata_of(const struct cl_op *op, struct oc_metadata md[2], char digits[24]) {
+static size_t metadata_of(const struct cl_op *op, struct oc_metadata md[3], char digits[24]) {
     size_t n = 0;
 
+    if (op->pool->target[0] != 0) {
+        md[n++] = (struct oc_metadata){OC_TARGET_HEADER, oc_span_str(op->pool->target)};
+    }
     if (op->allow_partial) {
         md[n++] = (struct oc_metadata){"x-allow-partial", OC_SPAN_LIT("true")};
     }
@@ -274,7 +277,7 @@ static size_t metadata_of(const struct cl_op *op, struct oc_metadata md[2], char
 }
 
 static void op_try(struct cl_op *op) {
-    struct oc_metadata md[2];
+    struct oc_metadata md[3];
     char digits[24];
     uint64_t deadline_ms = op->opt.deadline_ms == OCACHE_NO_DEADLINE ? 0 : op->opt.deadline_ms;
 

@@ -8,7 +8,7 @@ endforeach
 ui_lib = static_library('oc_ui', ui_sources, c_args: ['-w'], implicit_include_directories: false)
 # The decision alone, for the simulator: it needs nothing but the ring.
 route_choice_lib = static_library('oc_route_choice', 'route_choice.c',
-  include_directories: inc, implicit_include_directories: false, dependencies: [base_dep, ring_dep])
+  include_directories: inc, implicit_include_directories: false, dependencies: [base_dep, ring_dep, route_dep])
 route_choice_planted_lib = static_library('oc_route_choice_planted', 'route_choice.c',
   include_directories: inc, implicit_include_directories: false, c_args: ['-DOC_PLANTED_BUGS'],
   dependencies: base_dep, build_by_default: false)

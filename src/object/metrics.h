@@ -137,6 +137,8 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Nodes that take part in the gossip, this one included.")                                    \
     X(GAUGE, cluster_isolated, "ocache_cluster_isolated",                                          \
       "1 while this node expects peers and sees none.")                                            \
+    X(COUNTER, misdirected, "ocache_cluster_misdirected_calls_total",                              \
+      "Calls refused because they were meant for another node or cluster.")                        \
     X(GAUGE, cluster_tokens, "ocache_cluster_tokens_owned",                                        \
       "Ring tokens (virtual nodes) of this node.")                                                 \
     X(GAUGE, cluster_epoch, "ocache_cluster_epoch",                                                \

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "core/route/target.h"
 #include "io/disk.h"
 #include "object/node_int.h"
 
@@ -192,6 +193,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
 
 static int open_service(struct ocache_local_node *n, struct oc_error *err) {
     n->cluster.node_id = n->node_id;
+    n->cluster.label = oc_target_hash(oc_span_str(oc_cluster_options(&n->cfg).gossip_label));
     n->cluster.tls = n->security.peer_tls;
     if (oc_security_authorization(&n->security, n->authorization)) {
         n->cluster.authorization = n->authorization;
@@ -248,6 +250,7 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
         .observe = oc_svc_observe,
         .tls = n->security.tls,
         .authorized = n->security.auth == NULL ? NULL : oc_svc_authorized,
+        .misdirected = oc_svc_route_misdirected,
         .begun = n->cluster.node_id == NULL ? NULL : oc_svc_route_begun,
     };
     rpc.methods = oc_svc_methods(n->svc, &rpc.method_count);

@@ -1,5 +1,5 @@
-/* Keeps a worker's peers in step with the ring. A member that restarts at the same address keeps
- * its peer, so the pool's incarnation is unused; it only gets a new breaker. */
+/* Keeps a worker's peers in step with the ring. A peer's incarnation is the target that its calls
+ * name. A member that restarts with the same address and tokens only gets a new breaker. */
 #include "object/ring_peers.h"
 
 #include <assert.h>
@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/hash.h"
+#include "core/route/target.h"
 
 #define RETRIES  2u
 #define UNARY_MS 30000u /* of calls whose caller has no deadline */
@@ -17,7 +18,8 @@
 #define CONNECT_MS       3000u
 #define QUEUED_CALLS_MAX 16384u
 
-static_assert(2 * OC_RING_TEXT_MAX <= OC_PEER_KEY_BYTES, "every member can be a peer");
+static_assert(2 * OC_RING_TEXT_MAX + OC_TARGET_TEXT_BYTES <= OC_PEER_KEY_BYTES,
+              "every member can be a peer");
 
 int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_config *cfg) {
     struct oc_peers_config pool = {
@@ -38,12 +40,13 @@ int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_confi
                     .tls = cfg->tls,
                     .metadata = {{"x-forwarded", OC_SPAN_LIT("true")},
                                  {"x-origin", oc_span_str(cfg->node_id)}}},
+        .incarnation_header = OC_TARGET_HEADER,
         .hop_header = "x-hop",
         .authorization = cfg->authorization,
         .hide_unauthenticated = true,
     };
 
-    *p = (struct oc_ring_peers){.self_addr = cfg->self_addr};
+    *p = (struct oc_ring_peers){.self_addr = cfg->self_addr, .label = cfg->label};
     return oc_peers_init(&p->pool, &pool);
 }
 
@@ -61,8 +64,11 @@ static void meet(struct oc_ring_peers *p, struct oc_peer *peer, const struct oc_
 static struct oc_peer *peer_new(struct oc_ring_peers *p, uint32_t member) {
     const struct oc_ring_member *m = &p->view->members[member];
     bool own_way = member == p->view->self && p->self_addr != NULL && p->self_addr[0] != '\0';
-    struct oc_peer *peer = oc_peers_find(
-        &p->pool, m->id, own_way ? oc_span_str(p->self_addr) : m->addr, OC_SPAN_EMPTY);
+    const struct oc_target target = {oc_target_hash(m->id), m->first_token, p->label};
+    char text[OC_TARGET_TEXT_BYTES];
+    struct oc_peer *peer =
+        oc_peers_find(&p->pool, m->id, own_way ? oc_span_str(p->self_addr) : m->addr,
+                      oc_target_format(&target, text));
     char host[256];
     uint16_t port;
 
@@ -106,7 +112,7 @@ int oc_ring_peers_set_view(struct oc_ring_peers *p, struct oc_ring_snapshot *vie
         const struct oc_ring_member *was = &p->view->members[old];
         uint32_t i = oc_ring_member_find(view, was->id);
 
-        if (i != OC_RING_NOBODY &&
+        if (i != OC_RING_NOBODY && was->first_token == view->members[i].first_token &&
             (old == p->view->self || oc_span_equal(was->addr, view->members[i].addr))) {
             by_member[i] = peer;
             meet(p, peer, &view->members[i]);

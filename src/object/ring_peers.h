@@ -10,6 +10,7 @@ struct oc_ring_peers_config {
     struct oc_loop *loop;
     struct oc_peer_board *board;
     const char *node_id;       /* ours, sent as x-origin */
+    uint32_t label;            /* as in struct oc_target */
     const char *authorization; /* as in struct oc_peers_config */
     struct oc_tls *tls;        /* may be NULL */
     const char *self_addr;     /* how we reach ourselves; NULL or empty: as others do */
@@ -18,6 +19,7 @@ struct oc_ring_peers_config {
 struct oc_ring_peers {
     struct oc_peers pool;
     const char *self_addr;
+    uint32_t label;
     struct oc_ring_snapshot *view; /* NULL: none yet; a reference */
     struct oc_peer **by_member;    /* of view; NULL where none was needed yet */
 };

@@ -353,6 +353,20 @@ void oc_svc_route_methods(struct oc_svc *s) {
     routed(s, OC_SVC_M_TOPOLOGY, topology_message, NULL, nothing_closed);
 }
 
+bool oc_svc_route_misdirected(void *service, const struct oc_call *call) {
+    struct oc_svc *s = (struct oc_svc *)service;
+    const struct oc_svc_routes *routes = oc_svc_worker_of(call)->routes;
+    struct oc_target target;
+
+    if (!oc_target_parse(oc_call_header(call, OC_TARGET_HEADER), &target) ||
+        (routes != NULL &&
+         oc_route_admits(routes->peers.view, s->cluster_cfg.label, &target, was_forwarded(call)))) {
+        return false;
+    }
+    oc_svc_count(s, OC_SVC_X_misdirected, 1);
+    return true;
+}
+
 void oc_svc_route_begun(void *service, struct oc_call *call) {
     const struct oc_svc_worker *w = oc_svc_worker_of(call);
 
@@ -445,6 +459,7 @@ int oc_svc_routes_new(struct oc_svc_worker *w) {
         .loop = w->loop,
         .board = &w->svc->board,
         .node_id = s->cluster_cfg.node_id,
+        .label = s->cluster_cfg.label,
         .authorization = shown,
         .tls = s->cluster_cfg.tls,
         .self_addr = s->self_addr,

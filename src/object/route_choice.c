@@ -21,6 +21,26 @@ enum oc_route oc_route_decide(const struct oc_ring_snapshot *view, struct oc_spa
     return owner == view->self ? OC_ROUTE_HERE : OC_ROUTE_THERE;
 }
 
+static bool names(const struct oc_target *target, const struct oc_ring_member *m) {
+    return target->token == m->first_token && target->id == oc_target_hash(m->id);
+}
+
+bool oc_route_admits(const struct oc_ring_snapshot *view, uint32_t label,
+                     const struct oc_target *target, bool forwarded) {
+    if (view == NULL || (label != 0 && target->label != 0 && label != target->label)) {
+        return false;
+    }
+    if (view->self != OC_RING_NOBODY && names(target, &view->members[view->self])) {
+        return true;
+    }
+    for (uint32_t i = 0; !forwarded && i < view->member_count; i++) {
+        if (names(target, &view->members[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
 unsigned oc_route_hops(struct oc_span header) {
     uint64_t v;
 

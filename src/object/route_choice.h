@@ -4,6 +4,7 @@
 #define OC_OBJECT_ROUTE_CHOICE_H
 
 #include "core/ring/snapshot.h"
+#include "core/route/target.h"
 
 #define OC_ROUTE_HOPS_MAX 3u
 
@@ -18,6 +19,10 @@ enum oc_route {
  * arrives, so that two pictures of the ring never send it round and round. */
 enum oc_route oc_route_decide(const struct oc_ring_snapshot *view, struct oc_span key,
                               unsigned hops, bool forwarded, uint32_t *ret_member);
+/* Whether this node may take a call meant for `target`. A forwarded call is served where it
+ * arrives, so it must name this node. A client's call is routed, so any member will do. */
+bool oc_route_admits(const struct oc_ring_snapshot *view, uint32_t label,
+                     const struct oc_target *target, bool forwarded);
 /* The value of x-hop; absent or unreadable is 0. */
 unsigned oc_route_hops(struct oc_span header);
 

@@ -35,6 +35,7 @@ enum oc_svc_phase {
 /* A node of a cluster. */
 struct oc_svc_cluster {
     const char *node_id;
+    uint32_t label;            /* as in struct oc_target */
     const char *authorization; /* shown to other nodes, "Bearer …", shorter than
                                   OC_PEERS_AUTHORIZATION (peers.h); NULL: none */
     struct oc_tls *tls; /* of a client, to call other nodes; NULL: plain. Outlives the service */
@@ -103,6 +104,7 @@ const char *oc_svc_closed_for_calls(void *service);
 bool oc_svc_authorized(void *service, struct oc_span path, struct oc_span authorization);
 bool oc_svc_pressed(void *service); /* somebody waits for a buffer */
 /* Only with cfg.cluster: every reply says under which ring it was made. */
+bool oc_svc_route_misdirected(void *service, const struct oc_call *call);
 void oc_svc_route_begun(void *service, struct oc_call *call);
 void oc_svc_observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
                     const char *peer);

@@ -11,6 +11,8 @@
 
 #define BACKOFF_FIRST_MS 100.0
 #define BACKOFF_MAX_MS   10000.0
+#define BACKOFF_NAMED_MS 1000.0 /* DNS may give a working address at any moment */
+#define RECONNECT_NS     (250 * OC_NS_PER_MS)
 #define BACKOFF_FACTOR   1.6
 #define BACKOFF_JITTER   0.2
 
@@ -61,11 +63,12 @@ static void on_backoff(struct oc_timer *timer) {
 
 static void channel_fail(struct oc_channel *ch, const char *why) {
     double ms = BACKOFF_FIRST_MS;
+    double max_ms = ch->named ? BACKOFF_NAMED_MS : BACKOFF_MAX_MS;
 
-    for (unsigned i = 0; i < ch->failures && ms < BACKOFF_MAX_MS; i++) {
+    for (unsigned i = 0; i < ch->failures && ms < max_ms; i++) {
         ms *= BACKOFF_FACTOR;
     }
-    ms = ms < BACKOFF_MAX_MS ? ms : BACKOFF_MAX_MS;
+    ms = ms < max_ms ? ms : max_ms;
     ms *= 1.0 + BACKOFF_JITTER * (2.0 * oc_rng_unit(&ch->rng) - 1.0);
     ch->failures++;
     (void)snprintf(ch->why, sizeof ch->why, "connection error: %.150s", why);
@@ -379,6 +382,7 @@ int oc_channel_new(struct oc_loop *loop, const struct oc_channel_config *cfg,
     }
     ch->magic = CLIENT_CHANNEL_MAGIC;
     ch->loop = loop;
+    ch->named = strchr(host, ':') == NULL && host[strspn(host, "0123456789.")] != '\0';
     ch->cfg = *cfg;
     ch->cfg.addr = ch->addr;
     if (cfg->tls != NULL) {
@@ -439,6 +443,22 @@ void oc_channel_retry(struct oc_channel *ch) {
         oc_timer_stop(&ch->backoff);
         ch->state = OC_CHANNEL_IDLE;
     }
+}
+
+bool oc_channel_named(const struct oc_channel *ch) {
+    return ch->named;
+}
+
+void oc_channel_reconnect(struct oc_channel *ch) {
+    struct client_conn *conn = ch->current;
+
+    if (conn == NULL || !conn->proved || client_now_ns(ch) < ch->reconnect_ns) {
+        return;
+    }
+    ch->reconnect_ns = client_now_ns(ch) + RECONNECT_NS;
+    conn->going_away = true;
+    client_channel_conn_ended(ch, conn);
+    client_conn_dirty(conn);
 }
 
 unsigned oc_channel_calls(const struct oc_channel *ch) {

@@ -3,9 +3,9 @@
  *
  * Life of a channel: IDLE until the first call; CONNECTING while calls queue (bounded); READY;
  * after a connection that never worked FAILING for the backoff time (0.1 s growing by 1.6 to 10 s,
- * jittered), during which calls fail at once with UNAVAILABLE. A GOAWAY or a lost connection that
- * had worked leads back to IDLE: the next call connects anew while calls below the GOAWAY's last
- * stream id finish.
+ * or to 1 s for a host name; jittered), during which calls fail at once with UNAVAILABLE. A GOAWAY
+ * or a lost connection that had worked leads back to IDLE: the next call connects anew while calls
+ * below the GOAWAY's last stream id finish.
  *
  * Life of a call: no callback ever runs inside oc_client_call_new, _send, _half_close, _cancel or
  * oc_channel_free. `closed` comes from the loop, exactly once, and always after every other
@@ -31,7 +31,7 @@ struct oc_metadata {
     struct oc_span value;
 };
 
-#define OC_CHANNEL_METADATA 2u
+#define OC_CHANNEL_METADATA 3u
 struct oc_channel_config {
     const char *addr;            /* "host:port"; copied */
     uint64_t connect_timeout_ms; /* TCP and the server's SETTINGS. 0: 5000 */
@@ -93,6 +93,11 @@ enum oc_channel_state {
 enum oc_channel_state oc_channel_state(const struct oc_channel *ch);
 /* The server is known to be back: the next call connects at once, whatever failed before. */
 void oc_channel_retry(struct oc_channel *ch);
+/* Whether its address has a host name, which is looked up for every connection. */
+bool oc_channel_named(const struct oc_channel *ch);
+/* The connection may lead to the wrong server: its calls finish, and later ones get a new one.
+ * Ignored within 250 ms of the last time. */
+void oc_channel_reconnect(struct oc_channel *ch);
 /* Calls that have begun and not ended, queued ones included. */
 unsigned oc_channel_calls(const struct oc_channel *ch);
 
@@ -124,6 +129,9 @@ bool oc_client_call_ended(const struct oc_client_call *call);
 /* For `closed`: the server has certainly not begun to process this call (never sent, refused, above
  * a GOAWAY's last stream id), so that any call may be repeated. */
 bool oc_client_call_unprocessed(const struct oc_client_call *call);
+/* For `closed`: a server refused the call as meant for another. It counts as unprocessed and not as
+ * answered, and the channel reconnects. */
+bool oc_client_call_misdirected(const struct oc_client_call *call);
 /* For `closed`: the status is what the server said, not what became of the transport. */
 bool oc_client_call_answered(const struct oc_client_call *call);
 

@@ -437,6 +437,10 @@ struct oc_span oc_client_call_header(const struct oc_client_call *call, const ch
     return OC_SPAN_EMPTY;
 }
 
+bool oc_client_call_misdirected(const struct oc_client_call *call) {
+    return oc_client_call_header(call, "x-misdirected").len > 0;
+}
+
 bool oc_client_call_ended(const struct oc_client_call *call) {
     OC_MAGIC_CHECK(call, CLIENT_CALL_MAGIC);
     return call->state == CLIENT_CALL_ENDING;
@@ -584,7 +588,11 @@ void client_call_on_end_stream(struct oc_client_call *call) {
             call->end_message = oc_span(text, oc_percent_decode_grpc(text, call->grpc_message));
         }
     }
-    call->answered = true;
+    call->unprocessed = call->grpc_status != 0 && oc_client_call_misdirected(call);
+    call->answered = !call->unprocessed;
+    if (call->unprocessed) {
+        oc_channel_reconnect(call->ch);
+    }
     client_call_end(call, -call->grpc_status, NGHTTP2_NO_ERROR, NULL);
 }
 

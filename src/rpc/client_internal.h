@@ -163,8 +163,10 @@ struct oc_channel {
         *current; /* where new calls go; NULL unless CONNECTING (SETTINGS due) or READY */
     unsigned conn_count;
     struct oc_connect *connect;
-    unsigned failures; /* in a row */
-    char why[192];     /* the last failure, for calls refused while FAILING */
+    bool named;
+    uint64_t reconnect_ns; /* oc_channel_reconnect does nothing before */
+    unsigned failures;     /* in a row */
+    char why[192];         /* the last failure, for calls refused while FAILING */
     struct oc_timer backoff;
     struct oc_turn_hook hook;
     struct oc_letter wake;

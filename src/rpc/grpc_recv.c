@@ -263,6 +263,12 @@ static void begin_grpc(struct oc_call *call) {
     struct oc_rpc_worker *w = call->conn->w;
     const struct oc_method *method = server_method_find(w->s, rcbuf_span(call->path));
 
+    if (w->s->cfg.misdirected != NULL && w->s->cfg.misdirected(w->s->cfg.service, call)) {
+        (void)OC_COUNT(oc_call_add_header(call, "x-misdirected", OC_SPAN_LIT("true")) == 0);
+        server_call_finish_str(call, OC_E_UNAVAILABLE,
+                               "the address leads to another node: check DNS and -advertise-addr");
+        return;
+    }
     if (w->s->cfg.begun != NULL) {
         w->s->cfg.begun(w->s->cfg.service, call);
     }

@@ -181,7 +181,16 @@ static struct oc_channel *channel_of(struct oc_peer *peer) {
     cfg.tls_server_name = peer->tls_name;
     cfg.authorization = p->authorization;
     cfg.authorization_max = OC_PEERS_AUTHORIZATION - 1;
+    if (p->cfg.incarnation_header != NULL) {
+        unsigned at = 0;
+
+        while (at + 1 < OC_CHANNEL_METADATA && cfg.metadata[at].name != NULL) {
+            at++;
+        }
+        cfg.metadata[at] = (struct oc_metadata){p->cfg.incarnation_header, peer->incarnation};
+    }
     if (oc_channel_new(p->cfg.loop, &cfg, slot, NULL) == 0) {
+        atomic_store(&peer->stats->named, oc_channel_named(*slot));
         atomic_fetch_add(&peer->stats->connections, 1);
     }
     return *slot;
@@ -390,13 +399,23 @@ static bool tell_breaker(struct oc_peer_call *pc, enum oc_peer_end end) {
     return oc_peer_stats_ended(p->cfg.board, pc->peer->stats, end, now_ns(p), probe);
 }
 
+static void resolve_again(const struct oc_peer *peer) {
+    for (unsigned i = 0; i < OC_PEER_CHANNELS; i++) {
+        if (peer->channels[i] != NULL && oc_channel_named(peer->channels[i])) {
+            oc_channel_reconnect(peer->channels[i]);
+        }
+    }
+}
+
 static void on_closed(struct oc_client_call *call, int code, struct oc_span message) {
     struct oc_peer_call *pc = (struct oc_peer_call *)oc_client_call_user(call);
     const struct oc_peers_config *cfg = &pc->peer->peers->cfg;
     bool answered = oc_client_call_answered(call);
     bool unprocessed = oc_client_call_unprocessed(call);
 
-    bool failed = code == OC_E_UNAVAILABLE && (pc->fresh_channel || !unprocessed);
+    /* A refusal by another node is immediate, so the breaker would save no time. */
+    bool failed = code == OC_E_UNAVAILABLE && (pc->fresh_channel || !unprocessed) &&
+                  !oc_client_call_misdirected(call);
     bool goes_on = tell_breaker(pc, answered ? OC_PEER_WORKED
                                     : failed ? OC_PEER_FAILED
                                              : OC_PEER_UNKNOWN);
@@ -404,6 +423,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         retry_later(pc)) {
         pc->call = NULL;
         return;
+    }
+    if (cfg->resolve_on_refusal && (code == OC_E_PRECONDITION || code == OC_E_UNIMPLEMENTED)) {
+        resolve_again(pc->peer);
     }
     if (answered && code == OC_E_UNAUTHENTICATED && cfg->hide_unauthenticated) {
         tell_unreached(

@@ -26,6 +26,7 @@ struct oc_peer_stats {
     uint64_t who; /* the start of the member that the breaker is about */
     /* Read without it: */
     _Atomic bool doubted;     /* the breaker is not as new */
+    _Atomic bool named;       /* its address has a host name */
     _Atomic unsigned renewed; /* how often it was made so: the member is back */
     _Atomic int64_t connections;
     _Atomic uint64_t calls, failures, opened, retries;
@@ -90,12 +91,18 @@ struct oc_peers_config {
     /* The timeouts, limits, TLS and metadata of every channel. The pool sets `addr`,
      * `tls_server_name` and the authorization. */
     struct oc_channel_config channel;
+    /* Carries the peer's incarnation, which must then be printable text; NULL: not sent. Needs a
+     * free place in channel.metadata. */
+    const char *incarnation_header;
     const char *hop_header;    /* carries oc_peer_request.hops + 1; NULL: not sent */
     const char *authorization; /* shown with calls, shorter than OC_PEERS_AUTHORIZATION; copied;
                                   NULL or empty: none */
     /* A peer's UNAUTHENTICATED becomes INTERNAL. For calls made on behalf of a client, who would
      * otherwise take it for a refusal of its own token. */
     bool hide_unauthenticated;
+    /* For protocols that name the peer in their messages: after FAILED_PRECONDITION or
+     * UNIMPLEMENTED, look its host name up again, because another process may have answered. */
+    bool resolve_on_refusal;
 };
 
 struct oc_peers {

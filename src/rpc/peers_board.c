@@ -108,6 +108,9 @@ bool oc_peer_stats_ended(struct oc_peer_board *b, struct oc_peer_stats *s, enum 
     } else {
         atomic_fetch_add(&s->failures, 1);
         atomic_fetch_add(&s->opened, oc_breaker_failed(&s->breaker, now_ns, probe));
+        if (atomic_load(&s->named)) {
+            oc_breaker_probe_by(&s->breaker, now_ns + OC_BREAKER_NAMED_OPEN_NS);
+        }
     }
     bool open = s->breaker.open;
     atomic_store(&s->doubted, open || s->breaker.failures > 0);

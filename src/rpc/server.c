@@ -194,7 +194,7 @@ bool server_authorized(const struct oc_rpc_server *s, struct oc_span path,
 bool server_serving(const struct oc_rpc_worker *w) {
     const struct oc_rpc_config *cfg = &w->s->cfg;
 
-    return !w->draining &&
+    return !w->draining && (cfg->ready == NULL || cfg->ready(cfg->service)) &&
            (cfg->closed_for_calls == NULL || cfg->closed_for_calls(cfg->service) == NULL);
 }
 

@@ -209,6 +209,8 @@ struct oc_rpc_config {
     /* NULL: open. Otherwise every method that is not `always` answers UNAVAILABLE with this text;
      * routes decide for themselves. May be NULL. */
     const char *(*closed_for_calls)(void *service);
+    /* False: grpc.health.v1 answers NOT_SERVING, though calls are taken. May be NULL. */
+    bool (*ready)(void *service);
     /* Asked once for every request, when its head is complete: may it go on? `path` is without the
      * query; authorization is that header, empty when there is none. Who may not gets
      * UNAUTHENTICATED or 401. NULL: everybody may. */
@@ -216,6 +218,9 @@ struct oc_rpc_config {
     /* Called for every request that is a call, before anything is said: it may add headers. May be
      * NULL. */
     void (*begun)(void *service, struct oc_call *call);
+    /* Asked first for every gRPC call: is it meant for another server? It then gets UNAVAILABLE
+     * with the header x-misdirected, on which our client reconnects. May be NULL. */
+    bool (*misdirected)(void *service, const struct oc_call *call);
     /* Speak TLS on every connection. NULL: none. Must outlive the server. */
     struct oc_tls *tls;
     /* Called for every finished call, for metrics and request logs. May be NULL. */

@@ -27,7 +27,7 @@ sim_swim = executable('sim_swim', sim_swim_sources, include_directories: inc, ob
   link_with: [membership_lib, route_choice_lib], dependencies: [swim_dep, ring_dep, base_dep])
 executable('sim_swim_planted', sim_swim_sources, include_directories: inc, objects: sim_objects, link_args: sim_wraps,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [membership_planted_lib, route_choice_planted_lib, swim_planted_lib],
-  dependencies: [codec_dep, m_dep], build_by_default: build_planted)
+  dependencies: [codec_dep, route_dep, m_dep], build_by_default: build_planted)
 test('simulator of membership', sim_swim, args: ['--seeds', '4'], suite: 'unit', timeout: 120)
 exe = executable('test_cluster', 'test_cluster.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])

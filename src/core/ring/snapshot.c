@@ -91,6 +91,7 @@ static bool add_members(struct oc_ring_snapshot *s, const struct oc_ring *r,
             .state = n->state,
             .fresh = is_fresh(r, n, cfg->self, now),
             .token_count = n->token_count,
+            .first_token = n->token_count > 0 ? n->tokens[0] : 0,
         };
         m->routed = m->state == OC_RING_ACTIVE && m->fresh && m->addr.len > 0;
         s->routed_count += m->routed ? 1 : 0;

@@ -20,6 +20,7 @@ struct oc_ring_member {
     bool fresh;  /* heard of within the heartbeat timeout, or ourselves */
     bool routed; /* ACTIVE, fresh and with an address: it owns its tokens' ranges */
     uint32_t token_count;
+    uint32_t first_token; /* its lowest; 0 if it has none */
 };
 
 struct oc_ring_slot {

@@ -33,6 +33,10 @@ bool oc_breaker_failed(struct oc_breaker *b, uint64_t now_ns, bool probe) {
     return true;
 }
 
+void oc_breaker_probe_by(struct oc_breaker *b, uint64_t at_ns) {
+    b->until_ns = at_ns < b->until_ns ? at_ns : b->until_ns;
+}
+
 void oc_breaker_worked(struct oc_breaker *b) {
     *b = (struct oc_breaker){0};
 }

@@ -43,6 +43,7 @@ static ProtobufCMessage *decode(const ProtobufCMessageDescriptor *type, struct o
 int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct oc_kv_calls **ret) {
     const struct oc_peers_config cfg = {
         .loop = loop,
+        .resolve_on_refusal = true,
         .channel = {.connect_timeout_ms = OC_KV_RPC_MS,
                     .keepalive_ms = KEEPALIVE_MS,
                     .keepalive_timeout_ms = KEEPALIVE_TIMEOUT_MS,

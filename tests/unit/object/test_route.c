@@ -44,6 +44,37 @@ static struct oc_ring_snapshot *view_of(const char *self, const enum oc_ring_sta
     return view;
 }
 
+static void test_target(void **state) {
+    static const enum oc_ring_state all[] = {OC_RING_ACTIVE, OC_RING_LEAVING, OC_RING_ACTIVE};
+    static const struct {
+        const char *id;
+        uint32_t token, label;
+        bool forwarded, admitted;
+    } cases[] = {
+        {"b", 2u << 30, 7, true, true},   {"b", 2u << 30, 0, true, true},
+        {"b", 2u << 30, 9, true, false},  {"b", 5, 7, true, false},
+        {"a", 1u << 30, 7, true, false},  {"a", 1u << 30, 0, false, true},
+        {"x", 2u << 30, 0, false, false}, {"a", 5, 0, false, false},
+    };
+    struct oc_ring_snapshot *view = view_of("b", all);
+    char text[OC_TARGET_TEXT_BYTES];
+    struct oc_target read;
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_target sent = {oc_target_hash(oc_span_str(cases[i].id)), cases[i].token,
+                                 cases[i].label};
+
+        assert_true(oc_target_parse(oc_target_format(&sent, text), &read));
+        assert_int_equal(oc_route_admits(view, 7, &read, cases[i].forwarded), cases[i].admitted);
+        assert_false(oc_route_admits(NULL, 7, &read, cases[i].forwarded));
+    }
+    assert_false(oc_target_parse(oc_span(text, OC_TARGET_TEXT_BYTES - 2), &read));
+    text[23] = 'g';
+    assert_false(oc_target_parse(oc_span_str(text), &read));
+    oc_ring_snapshot_unref(view);
+}
+
 static void test_decision(void **state) {
     static const enum oc_ring_state all[] = {OC_RING_ACTIVE, OC_RING_ACTIVE, OC_RING_ACTIVE};
     static const enum oc_ring_state none[] = {OC_RING_JOINING, OC_RING_LEAVING, OC_RING_JOINING};
@@ -323,6 +354,7 @@ int main(void) {
         cmocka_unit_test(test_decision),  cmocka_unit_test(test_counts_by_member),
         cmocka_unit_test(test_breaker),   cmocka_unit_test(test_merge_against_a_model),
         cmocka_unit_test(test_bad_pages), cmocka_unit_test(test_tokens),
+        cmocka_unit_test(test_target),
     };
 
     return cmocka_run_group_tests_name("route", tests, NULL, NULL);

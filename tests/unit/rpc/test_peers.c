@@ -24,7 +24,9 @@ struct fixture {
 struct result {
     struct fixture *f;
     int code;
-    char echo[16]; /* the reply's x-echo header */
+    const struct oc_peer *peer;    /* may be NULL */
+    enum oc_channel_state channel; /* of the peer, when the call ended */
+    char echo[16];                 /* the reply's x-echo header */
 };
 
 static void on_headers(void *user, struct oc_peer_call *pc) {
@@ -46,6 +48,9 @@ static void on_closed(void *user, int code, struct oc_span text) {
 
     (void)text;
     r->code = code;
+    if (r->peer != NULL) {
+        r->channel = oc_channel_state(r->peer->channels[0]);
+    }
     r->f->open_calls--;
     oc_loop_again(r->f->loop);
     r->f->connections = atomic_load(&r->f->stats->connections);
@@ -229,6 +234,27 @@ static void test_hop_header_is_configuration(void **state) {
     assert_string_equal(r.echo, "1");
 }
 
+static void test_refusal_makes_a_name_resolve_again(void **state) {
+    struct fixture *f = *state;
+    const uint8_t statuses[] = {-OC_E_PRECONDITION, -OC_E_NOT_FOUND, -OC_E_PRECONDITION};
+    char name[32];
+    struct result r[3];
+
+    f->peers.cfg.resolve_on_refusal = true;
+    (void)snprintf(name, sizeof name, "localhost:%u", f->rig.port);
+    struct oc_peer *peers[] = {find(f, "a", name, "1"), find(f, "a", name, "2"),
+                               find(f, "a", f->addr, "3")};
+    for (size_t i = 0; i < 3; i++) {
+        start(f, peers[i], "/t.Test/Fail", oc_span(&statuses[i], 1), NO_HURRY_MS, &r[i]);
+        r[i].peer = peers[i];
+    }
+    run(f);
+    assert_int_equal(r[0].code, OC_E_PRECONDITION);
+    assert_int_equal(r[0].channel, OC_CHANNEL_IDLE);
+    assert_int_equal(r[1].channel, OC_CHANNEL_READY); /* an ordinary error */
+    assert_int_equal(r[2].channel, OC_CHANNEL_READY); /* no name */
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_peer_is_named_by_id_address_and_incarnation, setup,
@@ -237,6 +263,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_status_of_the_peer_is_unchanged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_no_retry_and_no_breaker, setup, teardown),
         cmocka_unit_test_setup_teardown(test_hop_header_is_configuration, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_refusal_makes_a_name_resolve_again, setup, teardown),
     };
     return cmocka_run_group_tests_name("rpc peers", tests, NULL, NULL);
 }
