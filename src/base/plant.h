@@ -39,6 +39,14 @@ enum oc_plant {
     OC_PLANT_AWAY_HASTY,           /* be ACTIVE before the store is loaded */
     OC_PLANT_AWAY_UNCOUNTED,       /* trust what was stored before an absence */
     OC_PLANT_SWIM_END,
+    /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
+    OC_PLANT_KV_UNPINNED = 200,
+    OC_PLANT_KV_NO_VERIFY,
+    OC_PLANT_KV_FENCED_GRANT,
+    OC_PLANT_KV_WHOLE_TTL,
+    OC_PLANT_KV_CHARGED_TWICE,
+    OC_PLANT_KV_ORPHANS_STAY,
+    OC_PLANT_KV_JOURNAL_GAP,
 };
 
 #ifdef OC_PLANTED_BUGS

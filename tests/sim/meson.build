@@ -11,6 +11,8 @@ sim_store_planted = executable('sim_store_planted', sim_sources, include_directo
 test('simulator', sim_store, args: ['--seeds', '8'], suite: 'unit', priority: 1, timeout: 120)
 endif
 
+subdir('kv')
+
 if not cluster_tests
   subdir_done()
 endif

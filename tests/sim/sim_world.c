@@ -83,8 +83,32 @@ static struct sim_event pop(void) {
 
 /* ---- timers ---- */
 
+static uint64_t to_host_ns(const struct sim_host *h, uint64_t ns) {
+    return h->drift_percent == 0 ? ns : ns * (uint64_t)(100 + h->drift_percent) / 100;
+}
+
+/* Rounds up, so that no timer fires early. */
+static uint64_t to_world_ns(const struct sim_host *h, uint64_t ns) {
+    uint64_t rate = (uint64_t)(100 + h->drift_percent);
+
+    return rate == 100 ? ns : (ns * 100 + rate - 1) / rate;
+}
+
+uint64_t sim_host_wait_ns(const struct sim_host *h, uint64_t ms) {
+    return to_world_ns(h, ms * OC_NS_PER_MS);
+}
+
+/* A timer's due_ns is on its host's clock, as the code under test expects. */
+static uint64_t world_due_ns(const struct oc_timer *t) {
+    const struct sim_host *h = t->loop->host;
+
+    return to_world_ns(h, t->due_ns - h->ahead_ns);
+}
+
 static bool sooner(const struct oc_timer *a, const struct oc_timer *b) {
-    return a->due_ns != b->due_ns ? a->due_ns < b->due_ns : a->seq < b->seq;
+    uint64_t a_ns = world_due_ns(a), b_ns = world_due_ns(b);
+
+    return a_ns != b_ns ? a_ns < b_ns : a->seq < b->seq;
 }
 
 static void place(size_t i, struct oc_timer *t) {
@@ -133,7 +157,7 @@ void oc_timer_init(struct oc_timer *t, struct oc_loop *loop, void (*fn)(struct o
 int oc_timer_start(struct oc_timer *t, uint64_t timeout_ms, uint64_t repeat_ms) {
     oc_timer_stop(t);
     t->repeat_ms = repeat_ms;
-    start_at(t, sim_world.now_ns + timeout_ms * OC_NS_PER_MS);
+    start_at(t, oc_loop_now(t->loop).mono_ns + timeout_ms * OC_NS_PER_MS);
     return 0;
 }
 
@@ -155,17 +179,28 @@ void oc_timer_done(struct oc_timer *t) {
     oc_timer_stop(t);
 }
 
+void sim_host_drop_timers(const struct sim_host *h) {
+    for (size_t i = 0; i < sim_world.timer_count;) {
+        if (sim_world.timers[i]->loop->host == h) {
+            oc_timer_stop(sim_world.timers[i]);
+            i = 0; /* the heap has changed */
+        } else {
+            i++;
+        }
+    }
+}
+
 static void fire(struct oc_timer *t) {
     struct sim_host *h = t->loop->host;
 
     if (h->paused_until_ns > sim_world.now_ns) {
         oc_timer_stop(t);
-        start_at(t, h->paused_until_ns);
+        start_at(t, h->ahead_ns + to_host_ns(h, h->paused_until_ns) + (h->drift_percent != 0));
         return;
     }
     oc_timer_stop(t);
     if (t->repeat_ms > 0) {
-        start_at(t, sim_world.now_ns + t->repeat_ms * OC_NS_PER_MS);
+        start_at(t, oc_loop_now(t->loop).mono_ns + t->repeat_ms * OC_NS_PER_MS);
     }
     sim_host_enter(h);
     t->fn(t); /* may free it */
@@ -178,7 +213,7 @@ static void fire(struct oc_timer *t) {
 /* ---- loops and letters ---- */
 
 struct oc_now sim_world_now(const struct sim_host *h) {
-    return (struct oc_now){.mono_ns = sim_world.now_ns + h->ahead_ns,
+    return (struct oc_now){.mono_ns = to_host_ns(h, sim_world.now_ns) + h->ahead_ns,
                            .wall_ns =
                                START_S * OC_NS_PER_S + sim_world.now_ns + (uint64_t)h->skew_ns};
 }
@@ -478,9 +513,10 @@ void sim_world_run(uint64_t ms) {
     for (;;) {
         struct oc_timer *t = w->timer_count > 0 ? w->timers[0] : NULL;
         const struct sim_event *e = w->event_count > 0 ? &w->events[0] : NULL;
-        bool timer = t != NULL && (e == NULL || t->due_ns < e->at_ns ||
-                                   (t->due_ns == e->at_ns && t->seq < e->order));
-        uint64_t at_ns = timer ? t->due_ns : e != NULL ? e->at_ns : UINT64_MAX;
+        uint64_t due_ns = t != NULL ? world_due_ns(t) : 0;
+        bool timer = t != NULL &&
+                     (e == NULL || due_ns < e->at_ns || (due_ns == e->at_ns && t->seq < e->order));
+        uint64_t at_ns = timer ? due_ns : e != NULL ? e->at_ns : UINT64_MAX;
 
         if (at_ns > end) {
             break;

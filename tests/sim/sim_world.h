@@ -28,6 +28,7 @@ struct sim_host {
     uint64_t paused_until_ns; /* its process is stopped: what comes meanwhile waits */
     int64_t skew_ns;          /* of its wall clock */
     uint64_t ahead_ns;        /* of its steady clock */
+    int drift_percent;        /* how much faster that clock runs; set before any timer */
     bool killed;              /* its process ends without a word */
     bool stopped;             /* a loop of it was told to stop */
     struct oc_gossip *gossip; /* that listens, or NULL */
@@ -93,6 +94,10 @@ void sim_host_enter(struct sim_host *h);
 void sim_host_leave(void);
 /* What was meant for this process is void from now on. */
 void sim_host_end(struct sim_host *h);
+/* For a process that ends without stopping its timers. */
+void sim_host_drop_timers(const struct sim_host *h);
+/* How long so many milliseconds of its clock take. */
+uint64_t sim_host_wait_ns(const struct sim_host *h, uint64_t ms);
 
 /* sim_wire.c: does what `a` sends arrive at `b` now? */
 bool sim_wire_passes(const struct sim_host *a, const struct sim_host *b);

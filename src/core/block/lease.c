@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "base/plant.h"
+
 static uint64_t left(const struct oc_kv_budget *b) {
     return b->limit - b->used;
 }
@@ -29,7 +31,7 @@ bool oc_kv_lease_add(struct oc_kv_lease *l, struct oc_kv_store *s, struct oc_kv_
         l->capacity = capacity;
     }
     if (l->manager != NULL) {
-        uint64_t first_bytes = b->leases == 0 ? bytes : 0;
+        uint64_t first_bytes = b->leases == 0 || OC_PLANT(KV_CHARGED_TWICE) ? bytes : 0;
 
         if (first_bytes > left(l->manager) || bytes > left(l->instance)) {
             return false;

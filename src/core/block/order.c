@@ -3,7 +3,8 @@
 #include "core/block/order.h"
 
 #define GHOSTS_PER_BLOCK 4u
-#define ADJUSTMENTS      8u /* while the cache is replaced once */
+#define ADJUSTMENTS      8u  /* while the cache is replaced once */
+#define GRACE            16u /* a new block stays until this part of the cache has been replaced */
 #define DECAY            0.97
 #define STEP             1.04
 #define WEIGHT_START     4.0
@@ -80,11 +81,17 @@ static struct oc_kv_order_node *oldest(struct oc_kv_order *o, bool reused) {
     return oc_list_empty(queue) ? NULL : OC_CONTAINER(queue->next, struct oc_kv_order_node, link);
 }
 
+static bool outlives(const struct oc_kv_order *o, const struct oc_kv_order_node *fresh,
+                     const struct oc_kv_order_node *reused, size_t blocks) {
+    uint64_t fresh_age = o->clock - fresh->idle_since, reused_age = o->clock - reused->idle_since;
+
+    return (double)reused_age > (double)fresh_age * (fresh_age < blocks / GRACE ? 1 : o->weight);
+}
+
 struct oc_kv_order_node *oc_kv_order_evict(struct oc_kv_order *o, size_t blocks) {
     struct oc_kv_order_node *n = oldest(o, false), *reused = oldest(o, true);
 
-    if (n == NULL || (reused != NULL && (double)(o->clock - reused->idle_since) >
-                                            o->weight * (double)(o->clock - n->idle_since))) {
+    if (n == NULL || (reused != NULL && outlives(o, n, reused, blocks))) {
         n = reused;
     }
     if (n != NULL) {

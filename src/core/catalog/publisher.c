@@ -5,6 +5,8 @@
 
 #include <stdlib.h>
 
+#include "base/plant.h"
+
 #define SCAN_STEPS   2048u        /* blocks visited for one update; other hosts' blocks count too */
 #define BATCH_NS     OC_NS_PER_MS /* between deltas that are not full */
 #define RETRY_MIN_NS (10 * OC_NS_PER_MS)
@@ -75,7 +77,9 @@ void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t seq
     }
     if (p->journal_count == p->journal_capacity) {
         p->stats.history_gaps++;
-        abandon(p, OC_KV_STREAM_RESTART);
+        if (!OC_PLANT(KV_JOURNAL_GAP)) {
+            abandon(p, OC_KV_STREAM_RESTART);
+        }
         return;
     }
     size_t at = (p->journal_head + p->journal_count++) % p->journal_capacity;

@@ -6,6 +6,7 @@
 
 #include "base/check.h"
 #include "base/clock.h"
+#include "base/plant.h"
 
 #define PAGE_KEYS      128
 #define KEY_MAX_BYTES  (16u << 20) /* above any key that etcd accepts */
@@ -257,7 +258,7 @@ static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
 static void lease_acknowledged(struct oc_kv_membership *m, int64_t ttl_s) {
     uint64_t ttl_ns = min_u64((uint64_t)ttl_s, OC_KV_TTL_MAX_S) * OC_NS_PER_S;
 
-    m->valid_until_ns = m->request.sent_ns + ttl_ns / 2;
+    m->valid_until_ns = m->request.sent_ns + (OC_PLANT(KV_WHOLE_TTL) ? ttl_ns : ttl_ns / 2);
     m->keep_alive = (struct oc_kv_retry){.due_ns = m->request.sent_ns + ttl_ns / 6};
 }
 

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/plant.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
 #define SWEEP_MS 500u
@@ -55,6 +56,9 @@ static void sweep(struct oc_timer *timer) {
     struct oc_kv_source *s = OC_CONTAINER(timer, struct oc_kv_source, sweep);
     uint64_t now_ns = oc_loop_now(timer->loop).mono_ns;
 
+    if (OC_PLANT(KV_ORPHANS_STAY)) {
+        return;
+    }
     oc_list_each_safe (it, tmp, &s->windows.holds) {
         struct grant *g = OC_CONTAINER(it, struct grant, hold.link);
 
@@ -85,7 +89,7 @@ static bool admit(struct oc_call *call, const struct oc_kv_source *s, uint32_t v
     } else if (!oc_kv_uuid_parse(oc_kv_field_span(source_field), &source) ||
                !oc_kv_uuid_parse(oc_kv_field_span(requester_field), ret_requester)) {
         oc_kv_refuse(call, OC_E_INVALID, "an incarnation must be 16 bytes and not zero");
-    } else if (!oc_kv_members_admits(members) ||
+    } else if ((!oc_kv_members_admits(members) && !OC_PLANT(KV_FENCED_GRANT)) ||
                !oc_kv_uuid_equal(&source, &oc_kv_members_self(members)->incarnation)) {
         oc_kv_refuse(call, OC_E_PRECONDITION, "this manager is not registered as that incarnation");
     } else if (oc_kv_members_by_incarnation(members, ret_requester) == NULL) {
@@ -163,6 +167,9 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     for (size_t i = 0; i < count; i++) {
         oc_kv_block_ref(g->store, blocks[i]);
         oc_kv_block_hit(blocks[i]);
+        if (OC_PLANT(KV_UNPINNED)) {
+            oc_kv_block_unref(g->store, blocks[i]);
+        }
         memcpy(crcs + i * ns->slot_count, blocks[i]->crcs, ns->slot_count * sizeof *crcs);
     }
     oc_windows_hold(&s->windows, ticket, &g->hold, count * blocks[0]->extent.bytes);

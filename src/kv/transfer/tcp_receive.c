@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/plant.h"
 #include "base/stream_copy.h"
 #include "core/member/member.h"
 #include "kv/transfer/tcp.h"
@@ -131,7 +132,7 @@ static bool consume(struct lane *l, struct oc_span *bytes) {
     if (n < left) {
         return true;
     }
-    if (l->crc != b->crcs[l->slot]) {
+    if (l->crc != b->crcs[l->slot] && !OC_PLANT(KV_NO_VERIFY)) {
         return false;
     }
     l->crc = 0;

@@ -1,0 +1,230 @@
+/* The scenario of one seed, and the search for planted bugs. See ../README.md. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "base/plant.h"
+#include "sim.h"
+
+#define FAULTS_MS   40000u
+#define CALM_MS     40000u
+#define PLANT_SEEDS 40u
+
+struct sim sim;
+enum oc_plant oc_planted;
+
+static void set_up(uint64_t seed) {
+    static char names[SIM_MANAGERS_MAX][4];
+
+    sim.count = (uint32_t)(seed % 16 == 0 ? 64 : seed % 4 == 0 ? 7 + seed % 23 : 2 + seed % 5);
+    sim_world_init(sim.count + 1, seed);
+    sim_world.step = sim_check_step;
+    sim_world.max_delay_ns = (1 + sim_below(15)) * OC_NS_PER_MS;
+    sim.catalog_nodes = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
+    sim.ttl_s = 2 + (unsigned)sim_below(9);
+    sim.pool_bytes = (16 + sim_below(48)) << 10;
+    sim.transfer_budget_bytes = sim.pool_bytes >> sim_below(4);
+    sim.journal_bytes = UINT64_C(256) << sim_below(8);
+    for (uint32_t i = 0; i <= sim.count; i++) {
+        sim_world.hosts[i].drift_percent = (int)sim_below(3) * 5 - 5; /* up to 10 % apart */
+    }
+    for (uint32_t i = 0; i < sim.count; i++) {
+        (void)snprintf(names[i], sizeof names[i], "n%02u", i % SIM_MANAGERS_MAX);
+        sim.node_ids[i] = names[i];
+    }
+    for (uint32_t i = 0; i < sim.count; i++) {
+        sim_host_enter(&sim_world.hosts[i]);
+        sim_manager_start(&sim_world.hosts[i]);
+        sim_host_leave();
+    }
+}
+
+static void heal(void) {
+    sim_world.loss = sim_world.dup = sim.late = sim.corrupt = 0;
+    for (uint32_t i = 0; i < sim.count; i++) {
+        sim_world.hosts[i].group = 0;
+        sim.cut_from_etcd[i] = false;
+    }
+}
+
+static const char *network_fault(void) {
+    switch (sim_below(6)) {
+    case 0:
+        sim_world.one_way = sim_chance(0.3);
+        for (uint32_t i = 0; i < sim.count; i++) {
+            sim_world.hosts[i].group = (uint32_t)sim_below(2);
+        }
+        return "partition";
+    case 1:
+        for (uint32_t i = 0; i < sim.count; i++) {
+            sim.cut_from_etcd[i] = sim_chance(0.4);
+        }
+        return "partition from etcd";
+    case 2:
+        sim_world.loss = 0.01 * (double)sim_below(15);
+        sim_world.dup = 0.02 * (double)sim_below(15);
+        sim.late = 0.01 * (double)sim_below(10);
+        sim.corrupt = 0.002 * (double)sim_below(10);
+        return "lost, duplicated, late and damaged messages";
+    default:
+        heal();
+        return "heal";
+    }
+}
+
+static const char *process_fault(struct sim_manager *m) {
+    uint64_t ms = sim_below(UINT64_C(1500) * sim.ttl_s);
+    struct sim_host *etcd = &sim_world.hosts[sim.count];
+
+    sim_world.current = m->host;
+    switch (sim_below(7)) {
+    case 0:
+        sim_manager_exit(m, ms);
+        return "crash";
+    case 1:
+        sim_manager_stop(m);
+        return "stop";
+    case 2:
+    case 3:
+        m->host->paused_until_ns = sim_world.now_ns + ms * OC_NS_PER_MS;
+        return "pause";
+    case 4:
+        etcd->paused_until_ns = sim_world.now_ns + ms * OC_NS_PER_MS / 2;
+        return "pause of etcd";
+    case 5:
+        m->revoked = oc_kv_members_self(m->transfer.members)->incarnation;
+        sim_world.current = etcd;
+        if (sim_etcd_has(m, &m->revoked)) {
+            sim_etcd_revoke(m);
+        }
+        return "lease revoked";
+    default:
+        sim_etcd_compact();
+        return "compaction";
+    }
+}
+
+/* One manager saves a new chain, and another must get all of it from there. */
+static void check_sharing(void) {
+    struct sim_manager *pair[] = {sim.managers[0], sim.managers[sim.count - 1]};
+
+    for (size_t i = 0; i < 2; i++) {
+        sim.leased_blocks = 0;
+        sim_host_enter(pair[i]->host);
+        sim_manager_request(pair[i], 500, 6);
+        sim_host_leave();
+        sim_world_run(4000);
+    }
+    if (sim.leased_blocks != 6) {
+        sim_host_enter(pair[1]->host);
+        sim_fail(SIM_RECOVERS, "it got %" PRIu64 " of 6 blocks from a peer", sim.leased_blocks);
+    }
+}
+
+static void run(uint64_t seed) {
+    oc_log_set_level(sim.verbose ? OC_LOG_INFO : OC_LOG_ERROR);
+    set_up(seed);
+    while (sim_world.now_ns < FAULTS_MS * OC_NS_PER_MS) {
+        sim_world_run(sim_below(2000));
+        uint64_t victim = sim_below(sim.count);
+        struct sim_manager *m = sim.managers[victim];
+        bool runs = m != NULL && m->host->paused_until_ns <= sim_world.now_ns;
+        const char *fault = runs && sim_chance(0.5) ? process_fault(m) : network_fault();
+
+        sim_host_leave();
+        if (sim.verbose) {
+            printf("%.3f s, %s: %s; %" PRIu64 " grants\n", (double)sim_world.now_ns / 1e9,
+                   sim.node_ids[victim], fault, sim.grants);
+        }
+    }
+    heal();
+    sim.idle = true;
+    sim_world_run(CALM_MS);
+    sim_check_at_rest();
+    check_sharing();
+}
+
+/* 0, the promise that was broken, or -1 for a crash. */
+static int run_apart(uint64_t seed) {
+    int status;
+
+    (void)fflush(stdout);
+    pid_t child = fork();
+    OC_CHECK(child >= 0);
+    if (child == 0) {
+        run(seed);
+        (void)fflush(stdout);
+        _exit(0);
+    }
+    OC_CHECK(waitpid(child, &status, 0) == child);
+    return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+}
+
+/* A bug counts as found only if it breaks its own promise, in a seed that passes without it. */
+static bool find_planted(void) {
+    static const struct {
+        const char *name;
+        enum oc_plant plant;
+        enum sim_promise promise;
+    } plants[] = {
+        {"a grant drops its pins", OC_PLANT_KV_UNPINNED, SIM_PINNED},
+        {"checksums are not verified", OC_PLANT_KV_NO_VERIFY, SIM_BYTES},
+        {"a fenced manager grants", OC_PLANT_KV_FENCED_GRANT, SIM_FENCED},
+        {"the whole TTL is trusted", OC_PLANT_KV_WHOLE_TTL, SIM_FENCED},
+        {"a shared block is charged twice", OC_PLANT_KV_CHARGED_TWICE, SIM_BUDGETS},
+        {"orphaned holds stay", OC_PLANT_KV_ORPHANS_STAY, SIM_HOLDS_END},
+        {"a journal overflow is ignored", OC_PLANT_KV_JOURNAL_GAP, SIM_CATALOG},
+    };
+    bool all = true;
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(plants); i++) {
+        uint64_t seed = 1;
+
+        oc_planted = plants[i].plant;
+        while (seed <= PLANT_SEEDS && run_apart(seed) != (int)plants[i].promise) {
+            seed++;
+        }
+        oc_planted = OC_PLANT_NONE;
+        if (seed <= PLANT_SEEDS && run_apart(seed) == 0) {
+            printf("planted: %s: found by seed %" PRIu64 "\n", plants[i].name, seed);
+        } else {
+            printf("planted: %s: NOT FOUND within %u seeds\n", plants[i].name, PLANT_SEEDS);
+            all = false;
+        }
+    }
+    return all;
+}
+
+int main(int argc, char **argv) {
+    uint64_t first = 1, count = 20;
+
+    for (int i = 1; i < argc; i++) {
+        uint64_t value = i + 1 < argc ? strtoull(argv[i + 1], NULL, 10) : 0;
+
+        if (strcmp(argv[i], "--planted") == 0) {
+            return find_planted() ? 0 : 1;
+        }
+        if (strcmp(argv[i], "--verbose") == 0) {
+            sim.verbose = true;
+        } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
+            count = value, i++;
+        } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
+            first = value, i++;
+        } else {
+            (void)fprintf(stderr, "usage: %s [--first S] [--seeds N] [--verbose] | --planted\n",
+                          argv[0]);
+            return 2;
+        }
+    }
+    for (uint64_t seed = first; seed < first + count; seed++) {
+        if (run_apart(seed) != 0) {
+            printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
+            return 1;
+        }
+    }
+    printf("simulator: %" PRIu64 " seeds from %" PRIu64 ", no violation\n", count, first);
+    return 0;
+}

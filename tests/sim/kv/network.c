@@ -1,0 +1,165 @@
+/* The network, and unary calls between managers over it. A request may be lost, arrive after its
+ * deadline, or arrive twice. */
+#include <stdlib.h>
+
+#include "sim.h"
+
+struct oc_kv_call {
+    const char *path;
+    const ProtobufCMessageDescriptor *reply_type;
+    oc_kv_reply_fn fn; /* NULL once it has ended */
+    void *arg;
+    uint32_t host, life;
+};
+
+struct oc_call {
+    struct oc_kv_call *caller;
+};
+
+void *sim_alloc(size_t bytes) {
+    void *p = calloc(1, bytes + 1);
+
+    OC_CHECK(p != NULL);
+    return p;
+}
+
+bool sim_connected(const struct sim_host *a, const struct sim_host *b) {
+    if (a->index == sim.count || b->index == sim.count) {
+        return !sim.cut_from_etcd[a->index < b->index ? a->index : b->index];
+    }
+    return a->group == b->group || (sim_world.one_way && a->group > b->group);
+}
+
+uint64_t sim_delay_ns(void) {
+    return 1 + sim_below(sim_chance(sim.late) ? 6 * OC_NS_PER_S : sim_world.max_delay_ns);
+}
+
+void sim_send(struct sim_event e) {
+    if (!sim_connected(sim_world.current, &sim_world.hosts[e.host]) || sim_chance(sim_world.loss)) {
+        free(e.bytes);
+        return;
+    }
+    e.at_ns = sim_world.now_ns + sim_delay_ns();
+    sim_world_push(e);
+}
+
+void sim_after(uint64_t ms, void (*fn)(struct sim_host *at, const struct sim_event *e), void *arg,
+               uint64_t number) {
+    const struct sim_host *h = sim_world.current;
+
+    sim_world_push((struct sim_event){.at_ns = sim_world.now_ns + sim_host_wait_ns(h, ms),
+                                      .fn = fn,
+                                      .host = h->index,
+                                      .life = h->life,
+                                      .number = number,
+                                      .arg = arg});
+}
+
+/* Addresses are "10.0.0.N:port". */
+struct sim_host *sim_host_of(const char *addr) {
+    return &sim_world.hosts[strtoul(strrchr(addr, '.') + 1, NULL, 10) - 1];
+}
+
+static struct sim_event carry(const ProtobufCMessage *message, struct sim_event e) {
+    if (message != NULL) {
+        e.bytes = sim_alloc(protobuf_c_message_get_packed_size(message));
+        e.len = protobuf_c_message_pack(message, e.bytes);
+    }
+    return e;
+}
+
+/* The event's number is the negated status. */
+static void on_result(struct sim_host *at, const struct sim_event *e) {
+    struct oc_kv_call *call = e->arg;
+
+    (void)at;
+    if (call->fn != NULL) {
+        ProtobufCMessage *reply =
+            e->number == 0 ? protobuf_c_message_unpack(call->reply_type, NULL, e->len, e->bytes)
+                           : NULL;
+
+        OC_TAKE(call->fn)(call->arg, -(int)e->number, reply);
+        protobuf_c_message_free_unpacked(reply, NULL);
+    }
+}
+
+static void answer(struct oc_call *call, int code, const ProtobufCMessage *reply) {
+    sim_send(carry(reply, (struct sim_event){.fn = on_result,
+                                             .host = call->caller->host,
+                                             .life = call->caller->life,
+                                             .number = (uint64_t)-code,
+                                             .arg = call->caller}));
+}
+
+void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
+    OC_CHECK(code < 0 && text != NULL);
+    answer(call, code, NULL);
+}
+
+void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
+    if (strcmp(call->caller->path, OC_KV_AUTHORIZE_PATH) == 0) {
+        sim_check_registered(sim.managers[sim_world.current->index], "granted a read");
+        sim.grants++;
+    }
+    answer(call, 0, reply);
+}
+
+void oc_kv_serve(struct oc_call *call, struct oc_span message,
+                 const ProtobufCMessageDescriptor *request_type,
+                 void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
+                                const ProtobufCMessage *request)) {
+    ProtobufCMessage *request =
+        protobuf_c_message_unpack(request_type, NULL, message.len, message.p);
+
+    OC_CHECK(request != NULL);
+    handle(call, &sim.managers[sim_world.current->index]->services, request);
+    protobuf_c_message_free_unpacked(request, NULL);
+}
+
+static const struct oc_method *find_method(const char *path) {
+    for (size_t i = 0; i < oc_kv_catalog_method_count; i++) {
+        if (strcmp(oc_kv_catalog_methods[i].path, path) == 0) {
+            return &oc_kv_catalog_methods[i];
+        }
+    }
+    const struct oc_method *method = oc_kv_source_methods;
+    while (strcmp(method->path, path) != 0) {
+        method++;
+    }
+    return method;
+}
+
+/* It reaches whichever process has the address by now. */
+static void on_request(struct sim_host *at, const struct sim_event *e) {
+    struct oc_call call = {e->arg};
+
+    if (sim.managers[at->index] == NULL) {
+        answer(&call, OC_E_UNAVAILABLE, NULL);
+    } else {
+        find_method(call.caller->path)->message(&call, oc_span(e->bytes, e->len));
+    }
+}
+
+int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const char *path,
+                     const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type,
+                     oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret) {
+    const struct sim_host *self = sim_world.current;
+    struct oc_kv_call *call = sim_alloc(sizeof *call);
+
+    (void)c;
+    *call = (struct oc_kv_call){path, reply_type, fn, arg, self->index, self->life};
+    for (int copies = sim_chance(sim_world.dup) ? 2 : 1; copies > 0; copies--) {
+        sim_send(carry(request, (struct sim_event){.fn = on_request,
+                                                   .host = sim_host_of(to->endpoint)->index,
+                                                   .arg = call}));
+    }
+    sim_after(OC_KV_RPC_MS, on_result, call, (uint64_t)-OC_E_DEADLINE);
+    if (ret != NULL) {
+        *ret = call;
+    }
+    return 0;
+}
+
+void oc_kv_call_drop(struct oc_kv_call *call) {
+    call->fn = NULL;
+}
