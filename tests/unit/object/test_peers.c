@@ -121,6 +121,7 @@ static int put_later(struct attempt *a) {
     assert_int_equal(oc_loop_new(&a->loop, NULL), 0);
     cfg.loop = a->loop;
     assert_int_equal(oc_ring_peers_init(&a->peers, &cfg), 0);
+    a->peers.pool.cfg.incarnation_header = NULL; /* the owner is a standalone node */
     assert_int_equal(oc_ring_peers_set_view(&a->peers, view), 0);
     a->peer = oc_ring_peers_at(&a->peers, 0);
     assert_non_null(a->peer);
