@@ -30,6 +30,8 @@ License: Apache-2.0
 Requires-Python: >=3.9
 Classifier: Operating System :: POSIX :: Linux
 Classifier: Typing :: Typed
+Provides-Extra: mooncake
+Requires-Dist: mooncake-transfer-engine-non-cuda==0.3.13.post1; extra == "mooncake"
 """
 SOURCE_FOLDERS = ("bench", "deploy", "examples", "include", "python", "src", "tools")
 SOURCE_FILES = ("LICENSE", "README.md", "meson.build", "meson_options.txt", "pyproject.toml")
@@ -73,9 +75,12 @@ def build_wheel(
     sources = [*sorted(package.rglob("*.py")), package / "py.typed"]
     tag = "py3-none-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
     wheel_info = f"Wheel-Version: 1.0\nGenerator: orbitkv\nRoot-Is-Purelib: false\nTag: {tag}\n"
+    adapter = (ROOT / "python/orbitkv_mooncake.py").read_bytes().partition(b"\n")[2]
     programs = {
         "orbitkv/liborbitkv.so": library,
         f"{NAME}.data/scripts/orbitkv-cache-manager": manager,
+        # pip replaces this first line with the path of the Python that it installs for.
+        f"{NAME}.data/scripts/orbitkv-mooncake-adapter": b"#!python\n" + adapter,
     }
     files = {
         **{str(path.relative_to(package.parent)): path.read_bytes() for path in sources},

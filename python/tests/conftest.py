@@ -1,5 +1,6 @@
 """Fixtures: `kv` starts etcd and managers for one test, and `manager` is a standalone manager."""
 
+import os
 import sys
 from pathlib import Path
 
@@ -29,6 +30,15 @@ def pytest_itemcollected(item):
 def kv(tmp_path):
     with Deployment(tmp_path) as deployment:
         yield deployment
+
+
+@pytest.fixture(params=["tcp", "shm", "mooncake"])
+def transport(request, kv):
+    """Runs a test once with each transport between the members."""
+    if request.param == "mooncake" and os.geteuid() != 0:
+        pytest.skip("Mooncake runs in a network namespace, which needs root")
+    kv.use(request.param)
+    return request.param
 
 
 @pytest.fixture

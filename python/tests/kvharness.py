@@ -24,9 +24,12 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
+
+from kvhosts import Host
 
 import orbitkv
 
@@ -48,6 +51,16 @@ def etcd_binary():
     path = os.environ.get("ETCD_BIN") or ROOT / ".deps/bin/etcd"
     assert shutil.which(path), f"{path} is missing: run tools/deps etcd or set ETCD_BIN"
     return str(path)
+
+
+def mooncake_env():
+    """The adapter of a build runs the first python3 on PATH, which must have Mooncake's wheel."""
+    return {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "MC_FORCE_TCP": "1",
+        # AddressSanitizer handles C++ exceptions only if their library is there at the start.
+        "LD_PRELOAD": "libstdc++.so.6",
+    }
 
 
 def wait_for(condition, what, timeout_s=DEADLINE_S):
@@ -281,6 +294,19 @@ class Deployment(contextlib.ExitStack):
         # A socket path has at most 107 bytes, which pytest's folders can exceed.
         self.sockets = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kv")))
         self._count = 0
+        self.transport, self.transport_env = None, {}
+
+    def use(self, transport, isolate=True):
+        """Later members run with this --transport, unless their flags name one.
+
+        Mooncake uses its TCP. It opens ports on all addresses, so this thread moves into a new
+        network namespace, which needs root. Pass isolate=False if you make your own.
+        """
+        self.transport = transport
+        if transport == "mooncake":
+            self.transport_env = mooncake_env()
+            if isolate:
+                self.enter_context(self.enter_context(Host()).entered())
 
     def own(self, process):
         """Kills the process with the test."""
@@ -334,6 +360,9 @@ class Deployment(contextlib.ExitStack):
         ]
         if not any(str(flag).startswith("--membership-ttl-secs") for flag in flags):
             joining.append("--membership-ttl-secs=12")
+        if self.transport and not any(str(flag).startswith("--transport") for flag in flags):
+            joining.append(f"--transport={self.transport}")
+        options["env"] = {**self.transport_env, **options.get("env", {})}
         return self.manager(*joining, *flags, **options)
 
     def cluster(self, *node_ids, etcd=None, flags=()):

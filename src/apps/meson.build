@@ -42,3 +42,6 @@ endif
 
 kv_manager_exe = executable('orbitkv-cache-manager', files('orbitkv_config.c', 'orbitkv_manager.c'),
   include_directories: inc, implicit_include_directories: false, dependencies: [kv_manager_dep], install: true)
+# The manager looks for it in its own folder.
+configure_file(input: '../../python/orbitkv_mooncake.py', output: 'orbitkv-mooncake-adapter', copy: true,
+  install: true, install_dir: get_option('bindir'))

@@ -19,7 +19,6 @@
 static const struct oc_opt opts[] = {
     ORBITKV_OPTIONS(ROW)
     MISSING("devices", "GPU memory")
-    MISSING("nics", "RDMA")
     MISSING("ssd-cache-path", "an SSD tier")
     MISSING("ssd-cache-capacity", "an SSD tier")
     MISSING("ssd-cache-shards", "an SSD tier")
@@ -144,6 +143,23 @@ static int check_budget(const char *flag, uint64_t bytes, uint64_t pool, struct 
                : oc_error_set(err, OC_E_INVALID, "--%s is larger than --pool-size", flag);
 }
 
+static int check_transport(struct orbitkv_options *v, struct oc_error *err) {
+    struct oc_kv_transports_config *t = &v->transports;
+    const char *force_tcp = getenv("MC_FORCE_TCP");
+
+    t->choice = (enum oc_kv_transport_choice)v->transport;
+    t->force_tcp = force_tcp != NULL && force_tcp[0] != '\0' && strcmp(force_tcp, "0") != 0;
+    oc_kv_nics_find(&t->nics);
+    if (v->nics.count == 0) {
+        return 0;
+    }
+    if (t->choice == OC_KV_CHOOSE_TCP || t->choice == OC_KV_CHOOSE_SHM) {
+        return oc_error_set(err, OC_E_INVALID, "--nics needs --transport mooncake or auto");
+    }
+    t->choice = OC_KV_CHOOSE_MOONCAKE;
+    return oc_kv_nics_select(&t->nics, v->nics.items, v->nics.count, err);
+}
+
 static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_error *err) {
     struct oc_error why;
     char host[256];
@@ -164,6 +180,7 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
                    v->node_id);
     r = check_budget("query-budget", v->query_budget, v->pool_size, err);
     r = r != 0 ? r : check_budget("transfer-budget", v->transfer_budget, v->pool_size, err);
+    r = r != 0 ? r : check_transport(v, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
 
@@ -188,6 +205,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                     .ttl_s = (unsigned)v->ttl_s},
         .addr = v->addr,
         .transfer_port = (uint16_t)v->transfer_port,
+        .transports = v->transports,
         .catalog_budget_bytes = v->catalog_budget,
         .journal_bytes = v->journal_bytes,
         .transfer_budget_bytes =

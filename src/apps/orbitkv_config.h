@@ -53,6 +53,14 @@
     X(INT64, transfer_port, "transfer-port", "0",                                                  \
       "TCP port for block data, at the IP address of --addr. 0 picks a free one.", .max = 65535,   \
       .arg = "PORT")                                                                               \
+    X(ENUM, transport, "transport", "auto",                                                        \
+      "How blocks move between managers. auto is Mooncake if it is installed and the host has an " \
+      "RDMA device, else shared memory on one host, else TCP; with MC_FORCE_TCP=1 it is TCP.",     \
+      .words = "auto|tcp|shm|mooncake")                                                            \
+    X(LIST, nics, "nics", "",                                                                      \
+      "RDMA devices, such as mlx5_0,mlx5_1. It selects Mooncake, which otherwise uses all active " \
+      "ones.",                                                                                     \
+      .arg = "NAME,...")                                                                           \
     X(STRING, http_addr, "http-addr", "0.0.0.0:9091",                                              \
       "Address for health checks, metrics and administration.", .arg = "HOST:PORT",                \
       .group = "Administration")                                                                   \
@@ -73,6 +81,7 @@ struct orbitkv_options {
     ORBITKV_OPTIONS(OC_OPT_FIELD)
     const char *missing_text; /* where the flags of missing features are parsed to */
     bool missing_flag;
+    struct oc_kv_transports_config transports;
     char default_socket[32], node_socket[32 + OC_KV_NODE_ID_MAX];
 };
 

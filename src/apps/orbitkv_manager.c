@@ -95,6 +95,9 @@ int main(int argc, char **argv) {
         oc_log(OC_LOG_ERROR, "the shutdown did not finish in time");
         _exit(1);
     }
+    if (manager.transports.te_loaded) {
+        _exit(code); /* exit() would run Mooncake's destructors under its running threads */
+    }
     oc_opts_done(&o);
     return code;
 }

@@ -13,8 +13,8 @@
 /* Populating holds the process's mmap lock; other threads get it between two steps. */
 #define POPULATE_STEP_BYTES ((size_t)8 << 20)
 
-static int map(struct oc_shm *m, int fd, size_t bytes, struct oc_error *err) {
-    void *base = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+static int map(struct oc_shm *m, int fd, size_t bytes, int protection, struct oc_error *err) {
+    void *base = mmap(NULL, bytes, protection, MAP_SHARED, fd, 0);
 
     if (base == MAP_FAILED) {
         (void)oc_error_errno(err, errno, "cannot map %zu bytes of shared memory", bytes);
@@ -34,7 +34,7 @@ int oc_shm_create(struct oc_shm *m, const char *name, size_t bytes, unsigned mem
     if (fd < 0 || ftruncate(fd, (off_t)bytes) != 0 ||
         fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW) != 0) {
         (void)oc_error_errno(err, errno, "cannot create %zu bytes of shared memory", bytes);
-    } else if ((r = map(m, fd, bytes, err)) == 0) {
+    } else if ((r = map(m, fd, bytes, PROT_READ | PROT_WRITE, err)) == 0) {
         m->fd = fd;
         return 0;
     }
@@ -44,13 +44,14 @@ int oc_shm_create(struct oc_shm *m, const char *name, size_t bytes, unsigned mem
     return r;
 }
 
-int oc_shm_import(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err) {
+static int import(struct oc_shm *m, int fd, uint64_t bytes, int protection, struct oc_error *err) {
     int seals = fcntl(fd, F_GET_SEALS);
     struct statfs fs;
     struct stat st;
 
     if (seals < 0 || (seals & F_SEAL_SHRINK) == 0 || fstatfs(fd, &fs) != 0 ||
-        fs.f_type != TMPFS_MAGIC || fstat(fd, &st) != 0) {
+        (fs.f_type != TMPFS_MAGIC && (fs.f_type != HUGETLBFS_MAGIC || protection != PROT_READ)) ||
+        fstat(fd, &st) != 0) {
         return oc_error_set(err, OC_E_INVALID,
                             "shared memory must be a memfd that is sealed against shrinking");
     }
@@ -58,7 +59,15 @@ int oc_shm_import(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err
         return oc_error_set(err, OC_E_INVALID, "cannot map %" PRIu64 " bytes of a memfd of %jd",
                             bytes, (intmax_t)st.st_size);
     }
-    return map(m, fd, bytes, err);
+    return map(m, fd, bytes, protection, err);
+}
+
+int oc_shm_import(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err) {
+    return import(m, fd, bytes, PROT_READ | PROT_WRITE, err);
+}
+
+int oc_shm_import_read_only(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err) {
+    return import(m, fd, bytes, PROT_READ, err);
 }
 
 int oc_shm_populate(const struct oc_shm *m, struct oc_error *err) {

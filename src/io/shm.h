@@ -22,6 +22,8 @@ int oc_shm_create(struct oc_shm *m, const char *name, size_t bytes, unsigned mem
  * any file whose owner could make an access fault or block: only a memfd of normal pages that is
  * sealed against shrinking will do. */
 int oc_shm_import(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err);
+/* Maps another manager's pool for reading. It has allocated all pages, so they may be huge. */
+int oc_shm_import_read_only(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err);
 /* Allocates and maps every page now. The contents do not change. */
 int oc_shm_populate(const struct oc_shm *m, struct oc_error *err);
 void oc_shm_done(struct oc_shm *m);

@@ -3,6 +3,7 @@
 import time
 
 from kvharness import hashes, payload, wait_for
+from kvpeers import assert_moved
 
 import orbitkv
 
@@ -33,7 +34,7 @@ class Engine:
                 return restore.wait()
 
 
-def test_remote_restore_then_local_restore_without_etcd(kv):
+def test_remote_restore_then_local_restore_without_etcd(kv, transport):
     etcd = kv.etcd()
     a, b = kv.cluster("cache-a", "cache-b", etcd=etcd)
     source, consumer = Engine(a), Engine(b)
@@ -45,6 +46,7 @@ def test_remote_restore_then_local_restore_without_etcd(kv):
     assert consumer.pages == data
     fetched = b.metric("orbitkv_remote_fetch_bytes_total")
     assert fetched >= TOTAL_BYTES
+    assert_moved(b, transport, fetched)
     assert a.metric("orbitkv_transfer_sent_bytes_total") >= TOTAL_BYTES
 
     # Local restores work throughout the outage, also after remote admission has ended.

@@ -64,6 +64,7 @@ def test_a_prefix_crosses_the_network(hosts):
     wait_for(lambda: blocks.restore(keys, out) == 16, "the restore")
     assert out == data
     assert metric(b, "orbitkv_remote_fetch_bytes_total") == len(data)
+    assert metric(b, "orbitkv_transport_read_bytes_total", transport="tcp") == len(data)
     assert metric(a, "orbitkv_transfer_sent_bytes_total") == len(data)
     with b.place.entered():
         assert request("10.0.0.1", 9091, "GET", "/health")[0] == 200

@@ -71,6 +71,10 @@ void oc_book_release(struct oc_book *b, struct oc_book_source *s, uint32_t slot)
     }
 }
 
+enum oc_transport oc_book_transport(const struct oc_book_source *s, uint64_t now_ns) {
+    return s->overdue > 0 || now_ns < s->tcp_until_ns ? OC_TRANSPORT_TCP : s->transport;
+}
+
 uint64_t oc_book_backoff_ms(unsigned failures) {
     return failures < 6 ? UINT64_C(100) << failures : 5000;
 }

@@ -17,10 +17,14 @@ struct oc_book_source {
     uint64_t generations[OC_TICKET_SLOTS];
     /* The rest belongs to the driver, and starts as zero. */
     struct oc_kv_uuid window, requester;
-    uint16_t port;     /* of its transport; 0: there is no window */
-    bool opening;      /* a call is opening one */
-    unsigned stalled;  /* transfers that have stopped making progress */
-    uint64_t avoid_ns; /* do not use it before this time */
+    uint16_t port;               /* for TCP; 0: there is no window */
+    enum oc_transport transport; /* the best one that the window has */
+    uint16_t transport_port;
+    unsigned overdue;      /* reads that we have given up, but that may still be running */
+    uint64_t tcp_until_ns; /* the transport has failed: use TCP until then */
+    bool opening;          /* a call is opening one */
+    unsigned stalled;      /* transfers that have stopped making progress */
+    uint64_t avoid_ns;     /* do not use it before this time */
 };
 
 struct oc_book {
@@ -38,6 +42,10 @@ struct oc_book_source *oc_book_find(const struct oc_book *b, const struct oc_kv_
 struct oc_book_source *oc_book_reserve(struct oc_book *b, const struct oc_kv_uuid *incarnation,
                                        struct oc_ticket *ticket);
 void oc_book_release(struct oc_book *b, struct oc_book_source *source, uint32_t slot);
+
+/* The transport for the next read. While Mooncake has an overdue read from a source, further ones
+ * would only tie up more buffers, so they use TCP. */
+enum oc_transport oc_book_transport(const struct oc_book_source *source, uint64_t now_ns);
 
 /* The pause before the next attempt to close a ticket: 100 ms, doubling up to 5 s. */
 uint64_t oc_book_backoff_ms(unsigned failures);

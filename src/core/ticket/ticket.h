@@ -9,6 +9,14 @@
 #define OC_TICKET_SLOTS 64u
 #define OC_TICKET_KEYS  128u /* blocks in one transfer */
 
+/* Who moves a transfer's bytes. The numbers are on the wire, and a higher one is preferred. */
+enum oc_transport {
+    OC_TRANSPORT_TCP,      /* the source sends */
+    OC_TRANSPORT_SHM,      /* the requester copies from the source's pool, which it has mapped */
+    OC_TRANSPORT_MOONCAKE, /* the requester's network card or library reads the source's pool */
+    OC_TRANSPORT_COUNT
+};
+
 struct oc_ticket {
     struct oc_kv_uuid window;
     uint32_t slot;

@@ -134,5 +134,34 @@ void oc_windows_release(struct oc_windows *w, struct oc_hold *hold) {
     }
     oc_list_remove(&hold->link);
     w->hold_count--;
+    w->overdue_count -= hold->overdue;
     w->held_bytes -= hold->bytes;
+}
+
+enum oc_hold_verdict oc_windows_judge(struct oc_windows *w, struct oc_hold *hold, uint64_t now_ns,
+                                      uint64_t active_ns, uint64_t timeout_ns) {
+    bool late = now_ns > hold->created_ns + timeout_ns;
+
+    if (hold->transport == OC_TRANSPORT_TCP) {
+        return late || now_ns > active_ns + OC_HOLD_ORPHAN_NS ? OC_HOLD_REVOKE : OC_HOLD_KEEP;
+    }
+    if (!late || hold->overdue) {
+        return OC_HOLD_KEEP;
+    }
+    hold->overdue = true;
+    w->overdue_count++;
+    return OC_HOLD_OVERDUE;
+}
+
+struct oc_hold *oc_windows_unlinked(const struct oc_windows *w, const struct oc_kv_uuid *id) {
+    const struct oc_window *window = oc_map_find(&w->by_id, key_of(id));
+
+    for (size_t i = 0; window != NULL && i < OC_TICKET_SLOTS; i++) {
+        struct oc_hold *hold = window->slots[i].hold;
+
+        if (hold != NULL && hold->transport == OC_TRANSPORT_SHM) {
+            return hold;
+        }
+    }
+    return NULL;
 }

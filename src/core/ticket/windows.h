@@ -18,13 +18,27 @@ struct oc_hold {
     struct oc_window *window;
     uint32_t slot;
     uint64_t bytes;
+    /* oc_windows_hold zeroes the rest. The driver sets the first two. */
+    enum oc_transport transport;
+    uint64_t created_ns;
+    bool overdue;
+};
+
+/* A TCP hold that nobody has read for this long is an orphan: its requester's deadlines have
+ * passed. */
+#define OC_HOLD_ORPHAN_NS UINT64_C(4000000000)
+
+enum oc_hold_verdict {
+    OC_HOLD_KEEP,
+    OC_HOLD_REVOKE, /* release it, and stop sending before the blocks are unpinned */
+    OC_HOLD_OVERDUE /* report it and keep it; said once for a hold */
 };
 
 struct oc_windows {
     struct oc_map by_id;
     struct oc_list idle;  /* windows without a hold, least recently used first */
     struct oc_list holds; /* oldest first */
-    size_t hold_count;
+    size_t hold_count, overdue_count;
     uint64_t held_bytes, budget_bytes;
 };
 
@@ -47,5 +61,15 @@ void oc_windows_hold(struct oc_windows *w, const struct oc_ticket *t, struct oc_
  * closes succeed. OC_E_INVALID as above. OC_E_PRECONDITION: an older generation is still held. */
 int oc_windows_close(struct oc_windows *w, const struct oc_ticket *t, struct oc_hold **ret);
 void oc_windows_release(struct oc_windows *w, struct oc_hold *hold);
+
+/* What time does to a hold. Only a TCP hold is ever revoked: with the other transports the source
+ * cannot stop a read, and no timeout proves that it has stopped. `active_ns` is when a TCP hold was
+ * created or last sent from. */
+enum oc_hold_verdict oc_windows_judge(struct oc_windows *w, struct oc_hold *hold, uint64_t now_ns,
+                                      uint64_t active_ns, uint64_t timeout_ns);
+/* The requester has provably stopped reading this window through shared memory: its process or its
+ * link has ended. Returns a hold that the caller must therefore release, or NULL if none is left.
+ */
+struct oc_hold *oc_windows_unlinked(const struct oc_windows *w, const struct oc_kv_uuid *id);
 
 #endif

@@ -119,7 +119,8 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
                    m->peer.number);
     (void)snprintf(addr, sizeof addr, "%.*s:%u", host_len, m->cfg.addr, m->cfg.transfer_port);
     m->transfer.tcp = &m->tcp;
-    return oc_kv_tcp_open(&m->tcp, addr, m->max_connections, err);
+    r = oc_kv_tcp_open(&m->tcp, addr, m->max_connections, err);
+    return r != 0 ? r : oc_kv_transports_open(&m->transports, &m->transfer, &m->source, err);
 }
 
 static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
@@ -186,7 +187,6 @@ static void control_done(void *arg, unsigned index) {
     port_done(&m->http);
     port_done(&m->peer);
     if (m->transfer.catalog != NULL) {
-        oc_kv_fetcher_done(&m->fetcher);
         oc_kv_catalog_free(m->transfer.catalog);
     }
     if (m->transfer.calls != NULL) {
@@ -207,6 +207,9 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     struct oc_kv_cache *c = &m->cache;
     int r = oc_kv_pool_open(&m->cfg.pool, &m->pool, err);
 
+    if (r == 0 && m->cfg.members.etcd_endpoint_count > 0) {
+        r = oc_kv_transports_start(&m->transports, &m->cfg.transports, m->cfg.addr, &m->pool, err);
+    }
     if (r != 0) {
         return r;
     }
@@ -281,16 +284,30 @@ static void revoke_registration(void *arg) {
     }
 }
 
+static void withdraw_inventory(struct oc_kv_fetcher *fetcher) {
+    struct oc_kv_manager *m = OC_CONTAINER(fetcher, struct oc_kv_manager, fetcher);
+
+    oc_kv_fetcher_stop(fetcher);
+    oc_kv_catalog_stop(m->transfer.catalog, revoke_registration, m);
+}
+
 static void leave_cluster(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
     if (m->transfer.catalog != NULL) {
-        oc_kv_fetcher_stop(&m->fetcher);
-        oc_kv_catalog_stop(m->transfer.catalog, revoke_registration, m);
+        oc_kv_fetcher_drain(&m->fetcher, withdraw_inventory);
     } else {
         revoke_registration(m);
     }
+}
+
+static int close_transports(void *arg, struct oc_error *err) {
+    struct oc_kv_manager *m = arg;
+
+    (void)err; /* cannot fail */
+    oc_kv_transports_close(&m->transports, &m->transfer);
+    return 0;
 }
 
 /* The lanes have stopped, and their last messages were delivered before this one. */
@@ -317,9 +334,16 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
             !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer)) {
             return false;
         }
+        (void)oc_workers_run(m->control, 0, close_transports, m, NULL); /* cannot fail */
         oc_workers_stop(m->lanes);
         (void)oc_workers_run(m->control, 0, end_transfers, m, NULL); /* cannot fail */
         oc_workers_stop(m->control);
+    }
+    if (m->transports.te.engine != NULL) {
+        return true; /* a READ may still be running, from the pool or into it */
+    }
+    if (m->transfer.catalog != NULL) {
+        oc_kv_fetcher_done(&m->fetcher);
     }
     oc_movers_free(m->cache.copier.threads);
     oc_movers_free(m->engines.background);

@@ -7,7 +7,7 @@
 #include "kv/manager/engines.h"
 #include "kv/pool/pool.h"
 #include "kv/transfer/fetch.h"
-#include "kv/transfer/source.h"
+#include "kv/transfer/transports.h"
 #include "server/workers.h"
 
 /* What it points to must outlive the manager. */
@@ -23,6 +23,7 @@ struct oc_kv_manager_config {
     struct oc_kv_members_config members;
     const char *addr; /* a concrete "ip:port" */
     uint16_t transfer_port;
+    struct oc_kv_transports_config transports;
     uint64_t catalog_budget_bytes, journal_bytes, transfer_budget_bytes, transfer_timeout_ns;
     /* On the control thread: it cannot join the cluster, and should be stopped. */
     void (*failed)(const struct oc_error *err);
@@ -54,6 +55,7 @@ struct oc_kv_manager {
     struct oc_kv_services services;
     struct oc_kv_transfer transfer;
     struct oc_kv_tcp tcp;
+    struct oc_kv_transports transports;
     struct oc_kv_source source;
     struct oc_kv_fetcher fetcher;
 };
@@ -62,7 +64,9 @@ struct oc_kv_manager {
  * even if this fails. `m` must be zeroed. */
 int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
                         struct oc_error *err);
-/* Leaves the cluster and frees everything. False if something did not end in time: then exit. */
+/* Leaves the cluster and frees everything. False if something did not end in time: then exit. If
+ * `transports.te_loaded`, Mooncake's threads and the memory that they use remain: leave by _exit.
+ */
 bool oc_kv_manager_stop(struct oc_kv_manager *m);
 
 #endif

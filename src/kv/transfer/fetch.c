@@ -2,7 +2,6 @@
  * stalled fetch never keeps an engine from saving the same blocks. */
 #include "kv/transfer/fetch.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -10,6 +9,9 @@
 
 /* After a failure, queries try other peers first for this long. */
 #define AVOID_NS (250 * OC_NS_PER_MS)
+/* After a Mooncake read has failed, reads from that peer use TCP for this long. */
+#define FALLBACK_NS   (5 * OC_NS_PER_S)
+#define DRAIN_POLL_MS 5u
 
 struct oc_kv_fetch {
     struct oc_list link, waiters;
@@ -20,11 +22,15 @@ struct oc_kv_fetch {
     struct oc_kv_namespace *ns; /* NULL once it has ended */
     struct oc_kv_plan plan;
     enum oc_kv_stage stage;
+    enum oc_transport transport; /* from the authorization on */
+    bool overdue;                /* reported as a miss while its read may still be running */
     bool stalled;
     uint64_t stalled_at; /* its progress then */
     uint64_t start_ns, stage_ns;
     struct oc_kv_call *call;
-    struct oc_timer retry;
+    struct oc_timer retry, watchdog;
+    uint64_t watched_bytes; /* received when the watchdog last looked */
+    uint64_t absent_ns;     /* when a close first found the source gone from the cluster */
     unsigned close_failures;
     struct oc_kv_read read;
     uint8_t key_bytes[];
@@ -80,14 +86,6 @@ static void fill_ticket(const struct oc_kv_fetch *f, Orbitkv__V1__Ticket *ret) {
     ret->generation = f->ticket.generation;
 }
 
-static void format_addr(const struct oc_kv_fetch *f, char *dst, size_t len) {
-    const char *port = strrchr(f->owner.endpoint, ':');
-
-    OC_CHECK(port != NULL);
-    (void)snprintf(dst, len, "%.*s:%u", (int)(port - f->owner.endpoint), f->owner.endpoint,
-                   f->source->port);
-}
-
 /* ---- closing the ticket ---- */
 
 static void fetch_free(struct oc_kv_fetch *f) {
@@ -101,6 +99,7 @@ static void fetch_free(struct oc_kv_fetch *f) {
     }
     set_stalled(f, false);
     oc_timer_done(&f->retry);
+    oc_timer_done(&f->watchdog);
     oc_list_remove(&f->link);
     oc_book_release(&fetcher->book, f->source, f->ticket.slot);
     oc_kv_gauge(fetcher->transfer->metrics, OC_KV_T_RECORDS, fetcher->book.records);
@@ -124,13 +123,27 @@ static void on_closed(void *arg, int code, const ProtobufCMessage *reply) {
     wake(&waiters, OC_KV_NO_MISS);
 }
 
-/* A source that has left the cluster needs no close: it revokes idle grants by itself. */
+/* Who gets the close, or NULL if nobody needs it. A source that has left the cluster ends TCP and
+ * shared-memory holds by itself. Only a close ends a Mooncake hold, and the source may just have
+ * lost its lease, so it gets as long as a transfer may take to come back. */
+static const struct oc_kv_member *close_target(struct oc_kv_fetch *f) {
+    const struct oc_kv_transfer *t = transfer_of(f);
+    const struct oc_kv_member *to = oc_kv_members_by_incarnation(t->members, &f->owner.incarnation);
+
+    if (to != NULL || f->transport != OC_TRANSPORT_MOONCAKE) {
+        return to;
+    }
+    f->absent_ns = f->absent_ns != 0 ? f->absent_ns : now_ns(f->fetcher);
+    to = oc_kv_members_by_node(t->members, f->owner.node_id);
+    return to != NULL ? to : now_ns(f->fetcher) - f->absent_ns < t->timeout_ns ? &f->owner : NULL;
+}
+
 static void send_close(struct oc_kv_fetch *f) {
     Orbitkv__V1__CloseTransferRequest rq = ORBITKV__V1__CLOSE_TRANSFER_REQUEST__INIT;
+    const struct oc_kv_member *to = f->fetcher->stopped ? NULL : close_target(f);
     Orbitkv__V1__Ticket ticket;
 
-    if (f->fetcher->stopped ||
-        oc_kv_members_by_incarnation(transfer_of(f)->members, &f->owner.incarnation) == NULL) {
+    if (to == NULL) {
         fetch_free(f);
         return;
     }
@@ -139,7 +152,7 @@ static void send_close(struct oc_kv_fetch *f) {
     rq.features = OC_KV_PEER_FEATURES;
     rq.ticket = &ticket;
     int r =
-        oc_kv_call_start(transfer_of(f)->calls, &f->owner, OC_KV_CLOSE_PATH, &rq.base,
+        oc_kv_call_start(transfer_of(f)->calls, to, OC_KV_CLOSE_PATH, &rq.base,
                          &orbitkv__v1__close_transfer_reply__descriptor, on_closed, f, &f->call);
     if (r != 0) {
         on_closed(f, r, NULL);
@@ -168,11 +181,23 @@ static void report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     if (status == OC_KV_FETCH_ERROR && !f->fetcher->stopped) {
         oc_log_limited(OC_LOG_WARN, "cannot fetch blocks from a peer",
                        OC_F_STR("node", f->owner.node_id), OC_F_STR("addr", f->owner.endpoint),
+                       OC_F_STR("transport", oc_kv_transport_name(f->transport)),
                        OC_F_STR("reason", oc_kv_miss_name(miss)));
     }
     if (status == OC_KV_FETCH_ERROR && miss != OC_KV_MISS_CHECKSUM) {
         f->source->avoid_ns = now_ns(f->fetcher) + AVOID_NS;
     }
+    if (status == OC_KV_FETCH_ERROR && f->stage == OC_KV_READ &&
+        f->transport == OC_TRANSPORT_MOONCAKE) {
+        f->source->tcp_until_ns = now_ns(f->fetcher) + FALLBACK_NS;
+    }
+}
+
+static void set_overdue(struct oc_kv_fetch *f, bool overdue) {
+    f->source->overdue = f->source->overdue - f->overdue + overdue;
+    f->fetcher->overdue = f->fetcher->overdue - f->overdue + overdue;
+    f->overdue = overdue;
+    oc_kv_gauge(transfer_of(f)->metrics, OC_KV_T_OVERDUE_READS, f->fetcher->overdue);
 }
 
 static void finish(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
@@ -182,7 +207,12 @@ static void finish(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     bool authorized = f->stage >= OC_KV_AUTHORIZATION;
     struct oc_list waiters;
 
-    report(f, miss);
+    if (f->overdue) {
+        set_overdue(f, false);
+    } else {
+        report(f, miss);
+    }
+    oc_timer_stop(&f->watchdog);
     memcpy(blocks, f->read.blocks, count * sizeof(void *));
     take_waiters(f, &waiters);
     oc_kv_namespace_unref(store, OC_TAKE(f->ns));
@@ -252,6 +282,7 @@ static void on_read(struct oc_kv_read *read, size_t verified, int code) {
                            : code == OC_E_DATA_LOSS ? OC_KV_MISS_CHECKSUM
                            : code == OC_E_DEADLINE  ? OC_KV_MISS_TRANSFER_TIMEOUT
                                                     : OC_KV_MISS_TRANSFER_FAILED;
+    int64_t bytes = (int64_t)(verified * f->ns->block_bytes);
 
     if (miss == OC_KV_MISS_CHECKSUM) {
         reject(f, verified, verified + 1);
@@ -260,14 +291,53 @@ static void on_read(struct oc_kv_read *read, size_t verified, int code) {
         read->blocks[i] = oc_kv_block_seal(transfer_of(f)->store, read->blocks[i]);
         miss = read->blocks[i] == NULL ? OC_KV_MISS_POOL_FULL : miss;
     }
-    oc_kv_count(transfer_of(f)->metrics, OC_KV_T_FETCH_BYTES, 0,
-                (int64_t)(verified * f->ns->block_bytes));
+    oc_kv_count(transfer_of(f)->metrics, OC_KV_T_FETCH_BYTES, 0, bytes);
+    oc_kv_count(transfer_of(f)->metrics, OC_KV_T_READ_BY, f->transport, bytes);
     finish(f, miss);
+}
+
+/* A Mooncake read cannot be stopped. When it is late the fetch becomes a miss, but keeps its blocks
+ * and its ticket until the transport reports the end. */
+static void on_watchdog(struct oc_timer *timer) {
+    struct oc_kv_fetch *f = OC_CONTAINER(timer, struct oc_kv_fetch, watchdog);
+    uint64_t received = atomic_load(&f->read.received_bytes);
+    struct oc_list waiters;
+
+    if (received != f->watched_bytes && now_ns(f->fetcher) <= f->read.deadline_ns) {
+        f->watched_bytes = received;
+        return;
+    }
+    oc_timer_stop(timer);
+    atomic_store(&f->read.cancelled, true);
+    report(f, OC_KV_MISS_TRANSFER_TIMEOUT);
+    set_overdue(f, true);
+    set_stalled(f, false);
+    take_waiters(f, &waiters);
+    oc_list_remove(&f->link);
+    oc_list_push_back(&f->fetcher->closing, &f->link);
+    wake(&waiters, OC_KV_MISS_TRANSFER_TIMEOUT);
+}
+
+static bool read_grant(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransferReply *reply) {
+    if (reply->blocks == 0 || reply->blocks > f->plan.keys.count ||
+        reply->block_bytes != f->ns->block_bytes ||
+        reply->n_checksums != (size_t)reply->blocks * f->ns->slot_count) {
+        return false;
+    }
+    if (f->transport == OC_TRANSPORT_TCP) {
+        return oc_kv_uuid_parse(oc_kv_field_span(reply->token), &f->read.token);
+    }
+    if (reply->n_addresses != reply->blocks) {
+        return false;
+    }
+    memcpy(f->read.addresses, reply->addresses, reply->blocks * sizeof *reply->addresses);
+    return true;
 }
 
 static void on_authorized(void *arg, int code, const ProtobufCMessage *message) {
     const Orbitkv__V1__AuthorizeTransferReply *reply = (const void *)message;
     struct oc_kv_fetch *f = arg;
+    struct oc_kv_transport *transport = transfer_of(f)->transports[f->transport];
     struct oc_kv_keys keys = f->plan.keys;
     size_t slots = f->ns->slot_count;
 
@@ -276,9 +346,7 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
         finish(f, call_failed(f, code));
         return;
     }
-    if (!oc_kv_uuid_parse(oc_kv_field_span(reply->token), &f->read.token) || reply->blocks == 0 ||
-        reply->blocks > keys.count || reply->block_bytes != f->ns->block_bytes ||
-        reply->n_checksums != reply->blocks * slots) {
+    if (!read_grant(f, reply)) {
         finish(f, OC_KV_MISS_BAD_REPLY);
         return;
     }
@@ -292,14 +360,16 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
         memcpy(b->crcs, reply->checksums + f->read.count * slots, slots * sizeof *b->crcs);
         f->read.blocks[f->read.count++] = b;
     }
-    if (f->read.count == 0) {
+    if (f->read.count == 0 ||
+        (f->transport == OC_TRANSPORT_MOONCAKE &&
+         oc_timer_start(&f->watchdog, OC_KV_LANE_STALL_MS, OC_KV_LANE_STALL_MS) != 0)) {
         finish(f, OC_KV_MISS_POOL_FULL);
         return;
     }
     enter(f, OC_KV_READ);
     f->read.done = on_read;
     f->read.deadline_ns = f->start_ns + transfer_of(f)->timeout_ns;
-    oc_kv_tcp_read(transfer_of(f)->tcp, &f->read);
+    transport->read(transport, &f->read);
 }
 
 /* ---- window and authorization ---- */
@@ -312,8 +382,13 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     if (!oc_kv_members_admits(t->members)) {
         return OC_KV_MISS_NOT_REGISTERED;
     }
-    f->ticket.window = f->source->window;
-    format_addr(f, f->read.addr, sizeof f->read.addr);
+    f->ticket.window = f->read.window = f->source->window;
+    f->read.source = f->owner.incarnation;
+    f->transport = oc_book_transport(f->source, now_ns(f->fetcher));
+    oc_kv_addr_at_port(f->owner.endpoint,
+                       f->transport == OC_TRANSPORT_TCP ? f->source->port
+                                                        : f->source->transport_port,
+                       f->read.addr);
     fill_ticket(f, &ticket);
     rq.version = OC_KV_PEER_VERSION;
     rq.features = OC_KV_PEER_FEATURES;
@@ -326,6 +401,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     rq.hashes = oc_kv_field(f->plan.keys.hashes, oc_kv_keys_bytes(f->plan.keys));
     rq.n_sequences = f->plan.keys.count;
     rq.sequences = f->plan.sequences;
+    rq.transport = (Orbitkv__V1__Transport)f->transport;
     if (oc_kv_call_start(t->calls, &f->owner, OC_KV_AUTHORIZE_PATH, &rq.base,
                          &orbitkv__v1__authorize_transfer_reply__descriptor, on_authorized, f,
                          &f->call) != 0) {
@@ -333,6 +409,22 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     }
     enter(f, OC_KV_AUTHORIZATION);
     return OC_KV_NO_MISS;
+}
+
+static void choose_transport(const struct oc_kv_fetch *f,
+                             const Orbitkv__V1__OpenTransferWindowReply *reply) {
+    struct oc_book_source *source = f->source;
+
+    source->port = (uint16_t)reply->tcp_port;
+    source->transport_port = 0;
+    for (unsigned i = OC_TRANSPORT_COUNT; source->transport_port == 0 && i-- > 0;) {
+        struct oc_kv_transport *t = transfer_of(f)->transports[i];
+
+        source->transport = (enum oc_transport)i;
+        source->transport_port = t != NULL ? t->attach(t, f->owner.endpoint, reply) : 0;
+    }
+    oc_log_limited(OC_LOG_INFO, "reading from a peer", OC_F_STR("node", f->owner.node_id),
+                   OC_F_STR("transport", oc_kv_transport_name(source->transport)));
 }
 
 static void on_window(void *arg, int code, const ProtobufCMessage *message) {
@@ -349,9 +441,7 @@ static void on_window(void *arg, int code, const ProtobufCMessage *message) {
         code = OC_E_INTERNAL;
     }
     if (code == 0) {
-        source->port = (uint16_t)reply->tcp_port;
-        format_addr(opener, opener->read.addr, sizeof opener->read.addr);
-        oc_kv_tcp_prepare(transfer_of(opener)->tcp, opener->read.addr);
+        choose_transport(opener, reply);
     }
     /* Ending one fetch can start others, so list them first. */
     oc_list_each (it, &opener->fetcher->fetches) {
@@ -379,6 +469,11 @@ static enum oc_kv_miss open_window(struct oc_kv_fetch *f) {
     rq.source = oc_kv_field(&f->owner.incarnation, sizeof(struct oc_kv_uuid));
     rq.requester =
         oc_kv_field(&oc_kv_members_self(t->members)->incarnation, sizeof(struct oc_kv_uuid));
+    for (size_t i = 0; i < OC_TRANSPORT_COUNT; i++) {
+        if (t->transports[i] != NULL && t->transports[i]->propose != NULL) {
+            t->transports[i]->propose(t->transports[i], &rq);
+        }
+    }
     if (!f->source->opening &&
         oc_kv_call_start(t->calls, &f->owner, OC_KV_OPEN_WINDOW_PATH, &rq.base,
                          &orbitkv__v1__open_transfer_window_reply__descriptor, on_window, f,
@@ -417,6 +512,7 @@ enum oc_kv_miss oc_kv_fetch_start(struct oc_kv_fetcher *fetcher, struct oc_kv_na
     oc_list_init(&f->waiters);
     oc_list_push_back(&fetcher->fetches, &f->link);
     oc_timer_init(&f->retry, t->loop, on_retry);
+    oc_timer_init(&f->watchdog, t->loop, on_watchdog);
     if (!oc_kv_uuid_equal(&f->source->requester, self)) {
         f->source->requester = *self;
         f->source->port = 0; /* a window belongs to the incarnation that opened it */
@@ -509,19 +605,48 @@ void oc_kv_fetcher_init(struct oc_kv_fetcher *fetcher, const struct oc_kv_transf
     oc_list_init(&fetcher->closing);
 }
 
-void oc_kv_fetcher_stop(struct oc_kv_fetcher *fetcher) {
-    fetcher->stopped = true;
-    oc_list_each_safe (it, tmp, &fetcher->closing) {
-        fetch_free(OC_CONTAINER(it, struct oc_kv_fetch, link));
+static bool any_uses_mooncake(const struct oc_list *fetches) {
+    oc_list_each (it, fetches) {
+        if (OC_CONTAINER(it, struct oc_kv_fetch, link)->transport == OC_TRANSPORT_MOONCAKE) {
+            return true;
+        }
     }
-    oc_list_each_safe (it, tmp, &fetcher->fetches) {
+    return false;
+}
+
+static void on_drain(struct oc_timer *timer) {
+    struct oc_kv_fetcher *fetcher = OC_CONTAINER(timer, struct oc_kv_fetcher, drain);
+
+    if (!(any_uses_mooncake(&fetcher->fetches) || any_uses_mooncake(&fetcher->closing)) ||
+        now_ns(fetcher) > fetcher->drain_until_ns || oc_timer_start(timer, DRAIN_POLL_MS, 0) != 0) {
+        fetcher->drained(fetcher);
+    }
+}
+
+void oc_kv_fetcher_drain(struct oc_kv_fetcher *fetcher, void (*drained)(struct oc_kv_fetcher *f)) {
+    fetcher->drained = drained;
+    fetcher->drain_until_ns = now_ns(fetcher) + OC_KV_RPC_MS * OC_NS_PER_MS;
+    oc_timer_init(&fetcher->drain, fetcher->transfer->loop, on_drain);
+    on_drain(&fetcher->drain);
+}
+
+static void drop_all(struct oc_list *fetches) {
+    oc_list_each_safe (it, tmp, fetches) {
         struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, link);
 
         OC_CHECK(oc_list_empty(&f->waiters));
-        if (f->stage != OC_KV_READ) {
+        if (f->stage == OC_KV_READ) {
+            atomic_store(&f->read.cancelled, true);
+        } else {
             fetch_free(f);
         }
     }
+}
+
+void oc_kv_fetcher_stop(struct oc_kv_fetcher *fetcher) {
+    fetcher->stopped = true;
+    drop_all(&fetcher->closing);
+    drop_all(&fetcher->fetches);
 }
 
 void oc_kv_fetcher_done(struct oc_kv_fetcher *fetcher) {

@@ -13,8 +13,12 @@ struct oc_kv_fetcher {
     const struct oc_kv_transfer *transfer;
     struct oc_book book;
     struct oc_list fetches; /* running */
-    struct oc_list closing; /* ended, but the source has not acknowledged the close */
+    struct oc_list closing; /* overdue, or ended and not yet acknowledged as closed */
+    unsigned overdue;
     bool stopped;
+    struct oc_timer drain;
+    uint64_t drain_until_ns;
+    void (*drained)(struct oc_kv_fetcher *f);
 };
 
 struct oc_kv_plan {
@@ -30,6 +34,9 @@ struct oc_kv_fetch_waiter {
 };
 
 void oc_kv_fetcher_init(struct oc_kv_fetcher *f, const struct oc_kv_transfer *transfer);
+/* Before a stop: gives Mooncake fetches up to 3 s to end and close their tickets, because nothing
+ * else releases their holds. `drained` may be called inside this. */
+void oc_kv_fetcher_drain(struct oc_kv_fetcher *f, void (*drained)(struct oc_kv_fetcher *f));
 /* Drops everything but the running reads, which end with the transport. Nobody may be waiting. */
 void oc_kv_fetcher_stop(struct oc_kv_fetcher *f);
 void oc_kv_fetcher_done(struct oc_kv_fetcher *f); /* after the reads have ended */

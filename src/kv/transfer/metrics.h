@@ -3,6 +3,7 @@
 #define OC_KV_TRANSFER_METRICS_H
 
 #include "base/metrics.h"
+#include "core/ticket/ticket.h"
 
 /* Why a block was not fetched from a peer. */
 #define OC_KV_MISSES(X)                                                                            \
@@ -51,12 +52,23 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
       "Fetches skipped because no ticket was free.")                                               \
     X(COUNTER, RECEIVED_BYTES, "orbitkv_transfer_received_bytes_total",                            \
       "Payload bytes received, before verification.")                                              \
-    X(COUNTER, SENT_BYTES, "orbitkv_transfer_sent_bytes_total", "Payload bytes sent to peers.")    \
+    X(COUNTER, SENT_BYTES, "orbitkv_transfer_sent_bytes_total",                                    \
+      "Payload bytes sent to peers over TCP, or granted for another transport.")                   \
+    X(COUNTER, READ_BY, "orbitkv_transport_read_bytes_total",                                      \
+      "Verified bytes fetched from peers, by transport.", .labels = {&by_transport})               \
+    X(COUNTER, GRANTED_BY, "orbitkv_transport_granted_bytes_total",                                \
+      "Bytes that peers were allowed to read, by transport.", .labels = {&by_transport})           \
+    X(GAUGE, OVERDUE_READS, "orbitkv_transport_reads_overdue",                                     \
+      "Mooncake reads that were given up and still own their buffers.")                            \
+    X(COUNTER, GRANTS, "orbitkv_transfer_grants_total", "Transfers granted to peers.")             \
+    X(COUNTER, RELEASES, "orbitkv_transfer_releases_total", "Granted transfers that have ended.")  \
+    X(GAUGE, OVERDUE_HOLDS, "orbitkv_transfer_lock_overdue",                                       \
+      "Mooncake and shared-memory grants that are past their time and stay pinned.")               \
     X(COUNTER, WINDOWS, "orbitkv_transfer_windows_opened_total", "Windows issued to peers.")       \
     X(GAUGE, HELD_BYTES, "orbitkv_transfer_reserved_bytes", "Bytes pinned for peers.")             \
     X(GAUGE, HOLDS, "orbitkv_transfer_lock_active", "Transfers that peers have been granted.")     \
     X(COUNTER, EXPIRED, "orbitkv_transfer_lock_timeouts_total",                                    \
-      "Grants revoked because the peer went silent or took too long.")                             \
+      "Grants that were revoked or became overdue.")                                               \
     X(COUNTER, REJECTIONS, "orbitkv_transfer_lock_rejections_total",                               \
       "Authorizations refused by a budget.", .labels = {&by_rejection})                            \
     X(COUNTER, BAD_READS, "orbitkv_transfer_reads_refused_total",                                  \
@@ -67,6 +79,7 @@ enum oc_kv_transfer_metric { OC_KV_TRANSFER_METRICS(OC_KV_TRANSFER_ID) };
 
 int oc_kv_transfer_metrics_new(struct oc_metrics **ret);
 const char *oc_kv_miss_name(enum oc_kv_miss miss);
+const char *oc_kv_transport_name(enum oc_transport transport);
 
 /* For metrics with at most one label. */
 static inline void oc_kv_count(struct oc_metrics *m, unsigned id, unsigned label, int64_t n) {

@@ -8,32 +8,21 @@
 #include "base/plant.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
-#define SWEEP_MS 500u
-/* A grant that nobody has read for this long is an orphan: its requester's deadlines have passed.
- */
-#define ORPHAN_NS     ((OC_KV_LANE_STALL_MS + 1000) * OC_NS_PER_MS)
+#define SWEEP_MS      500u
 #define REQUEST_BYTES (128u << 10)
 
 struct grant {
     struct oc_hold hold;
     struct oc_kv_export export;
     struct oc_kv_store *store;
-    uint64_t created_ns;
 };
-
-static struct oc_kv_uuid random_uuid(void) {
-    struct oc_kv_uuid id;
-
-    oc_store64(id.bytes, oc_random_seed() | 1);
-    oc_store64(id.bytes + 8, oc_random_seed());
-    return id;
-}
 
 /* ---- grants ---- */
 
 static void update_gauges(const struct oc_kv_source *s) {
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_HOLDS, s->windows.hold_count);
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_HELD_BYTES, s->windows.held_bytes);
+    oc_kv_gauge(s->transfer->metrics, OC_KV_T_OVERDUE_HOLDS, s->windows.overdue_count);
 }
 
 static void grant_free(struct oc_kv_export *e) {
@@ -47,9 +36,24 @@ static void grant_free(struct oc_kv_export *e) {
 
 /* The budget is free at once. The blocks stay pinned until the last lane has let go of them. */
 static void end_grant(struct oc_kv_source *s, struct oc_hold *hold) {
+    struct grant *g = OC_CONTAINER(hold, struct grant, hold);
+
     oc_windows_release(&s->windows, hold);
-    oc_kv_tcp_revoke(s->transfer->tcp, &OC_CONTAINER(hold, struct grant, hold)->export);
+    if (hold->transport == OC_TRANSPORT_TCP) {
+        oc_kv_tcp_revoke(s->transfer->tcp, &g->export);
+    } else {
+        grant_free(&g->export);
+    }
+    oc_kv_count(s->transfer->metrics, OC_KV_T_RELEASES, 0, 1);
     update_gauges(s);
+}
+
+void oc_kv_source_unlinked(struct oc_kv_source *s, const struct oc_kv_uuid *window) {
+    struct oc_hold *hold;
+
+    while ((hold = oc_windows_unlinked(&s->windows, window)) != NULL) {
+        end_grant(s, hold);
+    }
 }
 
 static void sweep(struct oc_timer *timer) {
@@ -61,13 +65,20 @@ static void sweep(struct oc_timer *timer) {
     }
     oc_list_each_safe (it, tmp, &s->windows.holds) {
         struct grant *g = OC_CONTAINER(it, struct grant, hold.link);
+        enum oc_hold_verdict verdict =
+            oc_windows_judge(&s->windows, &g->hold, now_ns, atomic_load(&g->export.active_ns),
+                             s->transfer->timeout_ns);
 
-        if (now_ns > atomic_load(&g->export.active_ns) + ORPHAN_NS ||
-            now_ns > g->created_ns + s->transfer->timeout_ns) {
+        oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, verdict != OC_HOLD_KEEP);
+        if (verdict == OC_HOLD_REVOKE) {
             oc_log_limited(OC_LOG_WARN, "revoked a transfer that its requester did not finish",
                            OC_F_U64("bytes", g->hold.bytes));
-            oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, 1);
             end_grant(s, &g->hold);
+        } else if (verdict == OC_HOLD_OVERDUE) {
+            oc_log_limited(OC_LOG_WARN, "a transfer is overdue; its blocks stay pinned",
+                           OC_F_STR("transport", oc_kv_transport_name(g->hold.transport)),
+                           OC_F_U64("bytes", g->hold.bytes));
+            update_gauges(s);
         }
     }
     if (s->windows.hold_count == 0) {
@@ -104,7 +115,7 @@ static void open_window(struct oc_call *call, const struct oc_kv_services *servi
                         const ProtobufCMessage *message) {
     const Orbitkv__V1__OpenTransferWindowRequest *rq = (const void *)message;
     struct oc_kv_source *s = services->source;
-    struct oc_kv_uuid requester, window = random_uuid();
+    struct oc_kv_uuid requester, window = oc_kv_random_uuid();
 
     if (!admit(call, s, rq->version, rq->source, rq->requester, &requester)) {
         return;
@@ -115,7 +126,15 @@ static void open_window(struct oc_call *call, const struct oc_kv_services *servi
     }
     Orbitkv__V1__OpenTransferWindowReply reply = ORBITKV__V1__OPEN_TRANSFER_WINDOW_REPLY__INIT;
     reply.window = oc_kv_field(&window, sizeof window);
-    reply.tcp_port = s->transfer->tcp->port;
+    /* TCP is always offered, and the others until one matches. */
+    bool matched = false;
+    for (unsigned i = OC_TRANSPORT_COUNT; i-- > 0;) {
+        struct oc_kv_transport *t = s->transfer->transports[i];
+
+        if (t != NULL && (!matched || i == OC_TRANSPORT_TCP)) {
+            matched = t->accept(t, rq, &window, &reply);
+        }
+    }
     oc_kv_count(s->transfer->metrics, OC_KV_T_WINDOWS, 0, 1);
     oc_kv_reply(call, &reply.base);
 }
@@ -143,23 +162,32 @@ static size_t find_copies(const struct oc_kv_store *store,
     return count;
 }
 
+static bool has_transport(const struct oc_kv_source *s, const struct oc_ticket *ticket,
+                          uint32_t transport) {
+    struct oc_kv_transport *t =
+        transport < OC_TRANSPORT_COUNT ? s->transfer->transports[transport] : NULL;
+
+    return t != NULL && (t->serves == NULL || t->serves(t, &ticket->window));
+}
+
 static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_ticket *ticket,
-                  struct oc_kv_block **blocks, size_t count) {
+                  enum oc_transport transport, struct oc_kv_block **blocks, size_t count) {
     const struct oc_kv_namespace *ns = blocks[0]->ns;
+    int64_t bytes = (int64_t)(count * ns->block_bytes);
+    uint64_t addresses[OC_TICKET_KEYS];
     OC_CLEANUP(oc_free_ptr) uint32_t *crcs = calloc(count * ns->slot_count, sizeof *crcs);
     struct grant *g = calloc(1, sizeof *g);
 
     if (g != NULL) {
         g->store = s->transfer->store;
-        g->created_ns = oc_loop_now(s->transfer->loop).mono_ns;
-        g->export.token = random_uuid();
+        g->export.token = oc_kv_random_uuid();
         g->export.released = grant_free;
         g->export.count = count;
         memcpy(g->export.blocks, blocks, count * sizeof(void *));
     }
     if (g == NULL || crcs == NULL ||
         (!oc_timer_running(&s->sweep) && oc_timer_start(&s->sweep, SWEEP_MS, SWEEP_MS) != 0) ||
-        oc_kv_tcp_export(s->transfer->tcp, &g->export) != 0) {
+        (transport == OC_TRANSPORT_TCP && oc_kv_tcp_export(s->transfer->tcp, &g->export) != 0)) {
         free(g);
         oc_kv_refuse(call, OC_E_EXHAUSTED, "out of memory");
         return;
@@ -171,12 +199,23 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
             oc_kv_block_unref(g->store, blocks[i]);
         }
         memcpy(crcs + i * ns->slot_count, blocks[i]->crcs, ns->slot_count * sizeof *crcs);
+        addresses[i] = s->transfer->transports[transport]->base + blocks[i]->extent.offset;
     }
     oc_windows_hold(&s->windows, ticket, &g->hold, count * blocks[0]->extent.bytes);
+    g->hold.transport = transport;
+    g->hold.created_ns = oc_loop_now(s->transfer->loop).mono_ns;
+    oc_kv_count(s->transfer->metrics, OC_KV_T_GRANTS, 0, 1);
+    oc_kv_count(s->transfer->metrics, OC_KV_T_GRANTED_BY, transport, bytes);
     update_gauges(s);
 
     Orbitkv__V1__AuthorizeTransferReply reply = ORBITKV__V1__AUTHORIZE_TRANSFER_REPLY__INIT;
-    reply.token = oc_kv_field(&g->export.token, sizeof g->export.token);
+    if (transport == OC_TRANSPORT_TCP) {
+        reply.token = oc_kv_field(&g->export.token, sizeof g->export.token);
+    } else {
+        reply.n_addresses = count;
+        reply.addresses = addresses;
+        oc_kv_count(s->transfer->metrics, OC_KV_T_SENT_BYTES, 0, bytes);
+    }
     reply.blocks = (uint32_t)count;
     reply.block_bytes = ns->block_bytes;
     reply.n_checksums = count * ns->slot_count;
@@ -211,6 +250,10 @@ static void authorize(struct oc_call *call, const struct oc_kv_services *service
                      r == OC_E_NOT_FOUND ? "unknown window" : "the ticket is malformed or spent");
         return;
     }
+    if (!has_transport(s, &ticket, (uint32_t)rq->transport)) {
+        oc_kv_refuse(call, OC_E_NOT_FOUND, "the window does not have that transport");
+        return;
+    }
     size_t count = find_copies(s->transfer->store, rq, keys, blocks);
     if (count == 0) {
         oc_kv_refuse(call, OC_E_PRECONDITION, "that copy of the block no longer exists");
@@ -225,7 +268,7 @@ static void authorize(struct oc_call *call, const struct oc_kv_services *service
         oc_kv_refuse(call, OC_E_EXHAUSTED, "the transfer budget is full");
         return;
     }
-    grant(call, s, &ticket, blocks, count < room ? count : room);
+    grant(call, s, &ticket, (enum oc_transport)rq->transport, blocks, count < room ? count : room);
 }
 
 static void close_ticket(struct oc_call *call, const struct oc_kv_services *services,

@@ -15,6 +15,8 @@ void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *tran
                        uint64_t budget_bytes);
 /* Revokes every grant. No call may arrive any more. */
 void oc_kv_source_done(struct oc_kv_source *s);
+/* Releases the window's shared-memory holds: its link has ended. */
+void oc_kv_source_unlinked(struct oc_kv_source *s, const struct oc_kv_uuid *window);
 
 #define OC_KV_SOURCE_METHODS 3u
 extern const struct oc_method oc_kv_source_methods[OC_KV_SOURCE_METHODS];

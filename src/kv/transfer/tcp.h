@@ -6,17 +6,11 @@
 
 #include <assert.h>
 #include <pthread.h>
-#include <stdatomic.h>
 
-#include "core/block/store.h"
-#include "core/ticket/ticket.h"
 #include "io/shm.h"
 #include "io/tcp.h"
-#include "kv/transfer/metrics.h"
+#include "kv/transfer/transport.h"
 
-#define OC_KV_LANES_MAX 8u
-/* A lane fails after this long without progress. */
-#define OC_KV_LANE_STALL_MS 3000u
 /* A requester closes an idle lane after this long, and a source after twice as long. */
 #define OC_KV_LANE_IDLE_MS 30000u
 
@@ -38,6 +32,7 @@ struct oc_kv_tcp_thread {
 };
 
 struct oc_kv_tcp {
+    struct oc_kv_transport transport;
     struct oc_loop *control;
     const struct oc_shm *pool;
     struct oc_metrics *metrics;
@@ -78,35 +73,10 @@ void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e);
 
 /* ---- the requester ---- */
 
-struct oc_kv_read_part {
-    struct oc_letter letter;
-    struct oc_kv_read *read;
-    struct oc_kv_tcp_thread *thread;
-    uint32_t first, count;
-    uint32_t verified; /* leading blocks */
-    int code;
-};
-
-struct oc_kv_read {
-    char addr[80];
-    uint64_t deadline_ns; /* monotonic */
-    struct oc_kv_uuid token;
-    /* Private blocks of one namespace. Their `crcs` hold what the grant announced. */
-    struct oc_kv_block *blocks[OC_TICKET_KEYS];
-    size_t count;
-    /* Called later, when no thread uses the blocks any more. The first `verified` are complete. If
-     * that is not all, `code` is OC_E_DATA_LOSS (checksum), OC_E_DEADLINE or OC_E_UNAVAILABLE. */
-    void (*done)(struct oc_kv_read *read, size_t verified, int code);
-
-    _Atomic uint64_t received_bytes;
-    _Atomic unsigned running;
-    struct oc_letter letter;
-    struct oc_kv_read_part parts[OC_KV_LANES_MAX];
-    unsigned part_count;
-};
-
-/* Opens lanes to `addr` ahead of a read, so that connecting overlaps with the authorization. */
-void oc_kv_tcp_prepare(struct oc_kv_tcp *tcp, const char *addr);
-void oc_kv_tcp_read(struct oc_kv_tcp *tcp, struct oc_kv_read *read);
+/* The functions of `transport` for this side. Attaching opens lanes, so that connecting overlaps
+ * with the authorization. */
+uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const char *endpoint,
+                          const Orbitkv__V1__OpenTransferWindowReply *reply);
+void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read);
 
 #endif

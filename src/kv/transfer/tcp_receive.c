@@ -15,7 +15,7 @@
 struct lane {
     struct oc_list link; /* in the thread's `idle` while it has no part */
     struct oc_kv_tcp_thread *thread;
-    char addr[sizeof((struct oc_kv_read *)NULL)->addr];
+    char addr[OC_KV_ADDR_BYTES];
     struct oc_connect *connect;
     struct oc_tcp *tcp;
     struct oc_timer timer;
@@ -240,7 +240,8 @@ static void start_part(struct oc_letter *letter) {
 
 /* ---- from the control loop ---- */
 
-void oc_kv_tcp_read(struct oc_kv_tcp *tcp, struct oc_kv_read *read) {
+void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
+    struct oc_kv_tcp *tcp = OC_CONTAINER(t, struct oc_kv_tcp, transport);
     uint64_t worth = read->count * read->blocks[0]->ns->block_bytes / PART_BYTES_MIN;
     unsigned parts = tcp->thread_count < read->count ? tcp->thread_count : (unsigned)read->count;
 
@@ -265,7 +266,7 @@ void oc_kv_tcp_read(struct oc_kv_tcp *tcp, struct oc_kv_read *read) {
 struct preparation {
     struct oc_letter letter;
     struct oc_kv_tcp_thread *thread;
-    char addr[];
+    char addr[OC_KV_ADDR_BYTES];
 };
 
 static void prepare(struct oc_letter *letter) {
@@ -278,14 +279,18 @@ static void prepare(struct oc_letter *letter) {
     free(p);
 }
 
-void oc_kv_tcp_prepare(struct oc_kv_tcp *tcp, const char *addr) {
+uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const char *endpoint,
+                          const Orbitkv__V1__OpenTransferWindowReply *reply) {
+    struct oc_kv_tcp *tcp = OC_CONTAINER(t, struct oc_kv_tcp, transport);
+
     for (unsigned i = 0; i < tcp->thread_count; i++) {
-        struct preparation *p = malloc(sizeof *p + strlen(addr) + 1);
+        struct preparation *p = malloc(sizeof *p);
 
         if (p != NULL) {
-            *p = (struct preparation){{.fn = prepare}, &tcp->threads[i]};
-            memcpy(p->addr, addr, strlen(addr) + 1);
+            *p = (struct preparation){.letter = {.fn = prepare}, .thread = &tcp->threads[i]};
+            oc_kv_addr_at_port(endpoint, (uint16_t)reply->tcp_port, p->addr);
             oc_loop_post(p->thread->loop, &p->letter);
         }
     }
+    return (uint16_t)reply->tcp_port;
 }

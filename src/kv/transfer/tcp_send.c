@@ -193,12 +193,23 @@ static void on_accepted(void *user, struct oc_tcp *tcp) {
 
 /* ---- the transport ---- */
 
+static bool accept_window(struct oc_kv_transport *t,
+                          const Orbitkv__V1__OpenTransferWindowRequest *rq,
+                          const struct oc_kv_uuid *window,
+                          Orbitkv__V1__OpenTransferWindowReply *reply) {
+    (void)rq, (void)window; /* every requester has TCP */
+    reply->tcp_port = OC_CONTAINER(t, struct oc_kv_tcp, transport)->port;
+    return true;
+}
+
 int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connections,
                    struct oc_error *err) {
     struct oc_worker_slot slots[OC_KV_LANES_MAX];
     const struct oc_listener_config cfg = {addr, "--transfer-port", max_connections, slots,
                                            tcp->thread_count};
 
+    tcp->transport = (struct oc_kv_transport){
+        .accept = accept_window, .attach = oc_kv_tcp_attach, .read = oc_kv_tcp_read};
     OC_CHECK(pthread_mutex_init(&tcp->lock, NULL) == 0);
     oc_map_init(&tcp->exports, OC_HOLDS_MAX, oc_random_seed());
     for (unsigned i = 0; i < tcp->thread_count; i++) {

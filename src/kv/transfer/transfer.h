@@ -17,17 +17,9 @@ struct oc_kv_transfer {
     struct oc_kv_calls *calls;
     struct oc_kv_catalog *catalog;
     struct oc_kv_tcp *tcp;
+    struct oc_kv_transport *transports[OC_TRANSPORT_COUNT]; /* NULL: not in use; never for TCP */
     struct oc_metrics *metrics;
     uint64_t timeout_ns; /* the longest that a grant, a read or a query may last */
 };
-
-static inline struct oc_span oc_kv_field_span(ProtobufCBinaryData field) {
-    return oc_span(field.data, field.len);
-}
-
-/* protobuf-c only reads the bytes of a message that it encodes. */
-static inline ProtobufCBinaryData oc_kv_field(const void *data, size_t len) {
-    return (ProtobufCBinaryData){len, (uint8_t *)data};
-}
 
 #endif

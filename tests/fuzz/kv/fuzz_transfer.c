@@ -111,6 +111,11 @@ const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_membe
     (void)m;
     return oc_kv_uuid_equal(incarnation, &member.incarnation) ? &member : NULL;
 }
+const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
+                                                 const char *node_id) {
+    (void)m, (void)node_id;
+    return &member;
+}
 void oc_kv_catalog_reject(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                           struct oc_span hash, const struct oc_kv_candidate *candidate) {
     OC_CHECK(c == NULL && ns != NULL && hash.len == 1 && candidate->sequence == hash.p[0] + 1u);
@@ -283,6 +288,7 @@ static void side_open(struct side *s) {
                        .tcp = {.pool = &s->pool, .metrics = metrics, .thread_count = 1},
                        .transfer = {.store = &s->store,
                                     .tcp = &s->tcp,
+                                    .transports = {&s->tcp.transport},
                                     .metrics = metrics,
                                     .timeout_ns = 20 * OC_NS_PER_S}};
     OC_CHECK(oc_kv_store_init(&s->store, POOL_BYTES, 1) == 0 &&

@@ -117,11 +117,44 @@ static void test_close_retries_back_off_to_five_seconds(void **state) {
     assert_int_equal(oc_book_backoff_ms(1000), 5000);
 }
 
+static void test_time_revokes_only_tcp_holds(void **state) {
+    const uint64_t second = 1000000000, timeout = 120 * second;
+    struct oc_hold holds[OC_TRANSPORT_COUNT];
+    struct oc_windows w;
+
+    (void)state;
+    oc_windows_init(&w, 100, 1);
+    for (unsigned i = 0; i < OC_TRANSPORT_COUNT; i++) {
+        const struct oc_kv_uuid window = id(i + 1);
+        bool tcp = i == OC_TRANSPORT_TCP;
+        struct oc_hold *h = &holds[i];
+
+        assert_int_equal(open_window(&w, i + 1), 0);
+        assert_int_equal(spend(&w, i + 1, 1, h), 0);
+        h->transport = (enum oc_transport)i;
+        assert_int_equal(oc_windows_judge(&w, h, 4 * second, 0, timeout), OC_HOLD_KEEP);
+        assert_int_equal(oc_windows_judge(&w, h, 5 * second, 0, timeout),
+                         tcp ? OC_HOLD_REVOKE : OC_HOLD_KEEP);
+        assert_int_equal(oc_windows_judge(&w, h, timeout + 1, timeout, timeout),
+                         tcp ? OC_HOLD_REVOKE : OC_HOLD_OVERDUE);
+        assert_int_equal(oc_windows_judge(&w, h, UINT64_MAX, 0, timeout),
+                         tcp ? OC_HOLD_REVOKE : OC_HOLD_KEEP);
+        assert_ptr_equal(oc_windows_unlinked(&w, &window), i == OC_TRANSPORT_SHM ? h : NULL);
+    }
+    assert_int_equal(w.overdue_count, 2);
+    for (unsigned i = 0; i < OC_TRANSPORT_COUNT; i++) {
+        oc_windows_release(&w, &holds[i]);
+    }
+    assert_int_equal(w.overdue_count, 0);
+    oc_windows_done(&w);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_only_idle_windows_are_evicted),
         cmocka_unit_test(test_a_window_belongs_to_its_requester),
         cmocka_unit_test(test_records_are_limited_for_each_source_and_in_all),
+        cmocka_unit_test(test_time_revokes_only_tcp_holds),
         cmocka_unit_test(test_close_retries_back_off_to_five_seconds),
     };
 

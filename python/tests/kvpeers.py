@@ -1,0 +1,198 @@
+"""For tests of peers: a requester that speaks the protocol itself, and waits that they share."""
+
+import functools
+import hashlib
+import importlib.util
+import json
+import os
+import socket
+import struct
+import tempfile
+import uuid
+from pathlib import Path
+
+import grpc
+import h2.connection
+import h2.events
+from grpc_tools import protoc
+from kvharness import ROOT, hashes, payload, wait_for
+
+KIB, MIB = 1 << 10, 1 << 20
+Code = grpc.StatusCode
+TRANSPORTS = ("tcp", "shm", "mooncake")
+
+
+@functools.cache
+def messages():
+    with tempfile.TemporaryDirectory() as out:
+        flags = [f"-I{ROOT}/src/proto", f"--python_out={out}"]
+        assert protoc.main(["protoc", *flags, "orbitkv_transfer.proto"]) == 0
+        path = Path(out, "orbitkv_transfer_pb2.py")
+        spec = importlib.util.spec_from_file_location("transfer", path)
+        module = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(module)
+    return module
+
+
+def unary_call(port, path, data):
+    """The reply or a status code. grpcio would connect from a thread outside our namespace."""
+    connection, body = h2.connection.H2Connection(), b""
+    target = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", "peer")]
+    connection.initiate_connection()
+    connection.send_headers(1, [*target, ("content-type", "application/grpc"), ("te", "trailers")])
+    connection.send_data(1, struct.pack(">BI", 0, len(data)) + data, end_stream=True)
+    with socket.create_connection(("127.0.0.1", port), 60) as stream:
+        while True:
+            stream.sendall(connection.data_to_send())
+            received = stream.recv(MIB)
+            assert received, "the source closed the connection"
+            for event in connection.receive_data(received):
+                if isinstance(event, h2.events.DataReceived):
+                    body += event.data
+                elif status := dict(getattr(event, "headers", ())).get(b"grpc-status"):
+                    code = next(code for code in Code if code.value[0] == int(status))
+                    return body[5:] if code == Code.OK else code
+
+
+def registration(etcd, node):
+    key = f"/orbitkv/v1/orbitkv/members/{node}"
+    return etcd.entries(key)[key]
+
+
+def incarnation(etcd, node):
+    return uuid.UUID(json.loads(registration(etcd, node)["value"])["owner"]["incarnation"]).bytes
+
+
+def digest(identity, block_bytes):
+    sizes = struct.pack("<Q", len(identity)), struct.pack("<Q", block_bytes)
+    return hashlib.sha256(b"orbitkv namespace 1\0default\0" + identity.join(sizes)).digest()
+
+
+class Requester:
+    """Talks to `source` in the name of the member "b"."""
+
+    def __init__(self, kv, etcd, source):
+        self.pb, self.source = messages(), source
+        self.transport = TRANSPORTS.index(kv.transport or "tcp")
+        self.proposal = {"mooncake": self.pb.MOONCAKE_TCP}
+        if kv.transport == "shm":
+            self.proposal["shm_socket"] = uuid.uuid4().bytes
+            listener = kv.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+            listener.settimeout(60)
+            listener.bind(f"\0orbitkv-{self.proposal['shm_socket'].hex()}")
+            listener.listen()
+        self.names = {"source": incarnation(etcd, "a"), "requester": incarnation(etcd, "b")}
+        self.window = wait_for(self.try_open, "the source to see the requester")
+        if kv.transport == "shm":
+            self.link = kv.enter_context(listener.accept()[0])
+            _, (self.pool_fd,), *_ = socket.recv_fds(self.link, KIB, 1)
+            kv.callback(os.close, self.pool_fd)
+
+    def call(self, method, **fields):
+        request = getattr(self.pb, f"{method}Request")(**{"version": 1, **fields})
+        reply = self.raw(method, request.SerializeToString() + b"\xf8\x7f\x01")  # An unknown field.
+        return (
+            reply
+            if isinstance(reply, Code)
+            else getattr(self.pb, f"{method}Reply").FromString(reply)
+        )
+
+    def raw(self, method, data):
+        return unary_call(self.source.grpc_port, f"/orbitkv.v1.Transfer/{method}", data)
+
+    def try_open(self):
+        reply = self.call("OpenTransferWindow", **self.names, **self.proposal)
+        return None if isinstance(reply, Code) else reply
+
+    def ticket(self, slot, generation):
+        return self.pb.Ticket(window=self.window.window, slot=slot, generation=generation)
+
+    def authorize(self, ticket, keys, block_bytes, first_sequence=1, **changes):
+        fields = {
+            "ticket": ticket,
+            "transport": self.transport,
+            "namespace_digest": digest(b"model", block_bytes),
+            "hash_lengths": bytes(map(len, keys)),
+            "hashes": b"".join(keys),
+            "sequences": range(first_sequence, first_sequence + len(keys)),
+        }
+        return self.call("AuthorizeTransfer", **{**self.names, **fields, **changes})
+
+    def close(self, ticket):
+        reply = self.call("CloseTransfer", ticket=ticket)
+        return reply if isinstance(reply, Code) else reply.released_blocks
+
+    def lane(self, token, first, count, version=1):
+        lane = socket.create_connection(("127.0.0.1", self.window.tcp_port), 60)
+        lane.sendall(struct.pack("<4sIQ16sII24x", b"OKVR", version, 1 << 63, token, first, count))
+        return lane
+
+    def read(self, token, first, count, nbytes, version=1):
+        """Up to `nbytes`; less if the source resets the connection."""
+        data = bytearray()
+        with self.lane(token, first, count, version) as lane:
+            try:
+                while len(data) < nbytes and (more := lane.recv(MIB)):
+                    data += more
+            except ConnectionResetError:
+                pass
+        return bytes(data)
+
+
+def restored(blocks, keys):
+    out = bytearray(len(keys) * blocks.block_bytes)
+    return bytes(out[: blocks.restore(keys, out) * blocks.block_bytes])
+
+
+def eventually_restored(blocks, keys, data):
+    """A loaded machine can stall a peer for 200 ms, which is a miss. Wrong bytes fail at once."""
+
+    def complete():
+        got = restored(blocks, keys)
+        assert got == data[: len(got)]
+        return len(got) == len(data)
+
+    wait_for(complete, "the whole prefix")
+
+
+def wait_idle(*managers):
+    gauges = ("pool_pinned_bytes", "inflight_bytes", "transfer_reserved_bytes")
+    for manager in managers:
+        for gauge in (*gauges, "transfer_lock_active", "transfer_completion_outstanding"):
+            manager.wait_metric(f"orbitkv_{gauge}", 0)
+
+
+def moved(manager, transport):
+    return manager.metric("orbitkv_transport_read_bytes_total", transport=transport)
+
+
+def assert_moved(manager, transport, nbytes):
+    """A stall of seconds fails a Mooncake read, and TCP then brings the blocks."""
+    assert sum(moved(manager, any_one) for any_one in TRANSPORTS) == nbytes
+    failed = transport == "mooncake" and manager.metric(
+        "orbitkv_remote_fetch_total", status="error"
+    )
+    assert moved(manager, transport) == nbytes or failed
+
+
+def new_chain(source, count=4, block_bytes=KIB):
+    """Saves blocks that no manager has yet. Returns their keys and their data."""
+    seed = uuid.uuid4().int
+    keys, data = hashes(count, seed), payload(count * block_bytes, seed)
+    with source.connect() as client:
+        assert client.namespace("model", block_bytes).save(keys, data) == count
+    source.sync()
+    return keys, data
+
+
+def read_through(transport, source, requester, count=4, block_bytes=KIB):
+    """Returns once this transport has brought a whole new chain."""
+    blocks = requester.connect().namespace("model", block_bytes)
+
+    def brings_all():
+        before = moved(requester, transport)
+        keys, data = new_chain(source, count, block_bytes)
+        eventually_restored(blocks, keys, data)
+        return moved(requester, transport) - before >= len(data)
+
+    wait_for(brings_all, f"a read through {transport}")

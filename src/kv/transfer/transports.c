@@ -1,0 +1,74 @@
+/* What --transport, --nics and MC_FORCE_TCP mean. */
+#include "kv/transfer/transports.h"
+
+#include "base/log.h"
+#include "core/ticket/book.h"
+
+#define VERIFY_JOBS_MAX ((size_t)OC_BOOK_RECORDS_MAX * OC_KV_LANES_MAX)
+
+int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transports_config *cfg,
+                           const char *addr, const struct oc_shm *pool, struct oc_error *err) {
+    bool required = cfg->choice == OC_KV_CHOOSE_MOONCAKE;
+    struct oc_error why;
+
+    t->cfg = *cfg;
+    t->cfg.nics.count = cfg->force_tcp ? 0 : cfg->nics.count;
+    if (!required && (cfg->choice != OC_KV_CHOOSE_AUTO || t->cfg.nics.count == 0)) {
+        return 0;
+    }
+    int r = oc_te_start(&t->te, addr, &t->cfg.nics, pool, &why);
+    t->te_loaded = t->te.api.createTransferEngine != NULL;
+    if (r == 0) {
+        oc_log(OC_LOG_INFO, "started Mooncake", OC_F_STR("protocol", t->te.rdma ? "rdma" : "tcp"),
+               OC_F_U64("devices", t->cfg.nics.count), OC_F_U64("port", t->te.port));
+    } else if (required) {
+        return oc_error_set(err, r, "cannot use Mooncake: %s", why.msg);
+    } else {
+        oc_log(OC_LOG_WARN, "this host has RDMA, but Mooncake cannot be used",
+               OC_F_STR("reason", why.msg));
+    }
+    return 0;
+}
+
+static void on_unlinked(void *source, const struct oc_kv_uuid *window) {
+    oc_kv_source_unlinked(source, window);
+}
+
+int oc_kv_transports_open(struct oc_kv_transports *t, struct oc_kv_transfer *transfer,
+                          struct oc_kv_source *source, struct oc_error *err) {
+    const struct oc_kv_tcp *tcp = transfer->tcp;
+    bool asked = t->cfg.choice == OC_KV_CHOOSE_SHM;
+    bool shm = asked || (t->cfg.choice == OC_KV_CHOOSE_AUTO && !t->cfg.force_tcp);
+    int r = 0;
+
+    transfer->transports[OC_TRANSPORT_TCP] = &transfer->tcp->transport;
+    t->verifier = (struct oc_kv_verifier){transfer->loop, NULL, tcp->thread_count, tcp->pool->base,
+                                          transfer->metrics};
+    if (shm || t->te.engine != NULL) {
+        r = oc_movers_new(&t->verifier.threads, tcp->thread_count, VERIFY_JOBS_MAX, err);
+    }
+    if (r == 0 && t->te.engine != NULL) {
+        r = oc_kv_mooncake_new(&t->te, &t->verifier, &transfer->transports[OC_TRANSPORT_MOONCAKE],
+                               err);
+    }
+    if (r != 0 || !shm) {
+        return r;
+    }
+    t->shm = (struct oc_kv_shm){
+        .verifier = &t->verifier, .pool = tcp->pool, .unlinked = on_unlinked, .arg = source};
+    r = oc_kv_shm_open(&t->shm, err);
+    if (r == 0) {
+        t->shm.transport.asked = asked;
+        transfer->transports[OC_TRANSPORT_SHM] = &t->shm.transport;
+    } else if (!asked) {
+        oc_log(OC_LOG_WARN, "peers on this host will use TCP", OC_F_STR("reason", err->msg));
+    }
+    return asked ? r : 0;
+}
+
+void oc_kv_transports_close(struct oc_kv_transports *t, struct oc_kv_transfer *transfer) {
+    if (OC_TAKE(transfer->transports[OC_TRANSPORT_SHM]) != NULL) {
+        oc_kv_shm_close(&t->shm);
+    }
+    oc_movers_free(OC_TAKE(t->verifier.threads));
+}
