@@ -121,6 +121,7 @@ static int open_channel(struct oc_etcd *e) {
                                           .connect_timeout_ms = OC_ETCD_TIMEOUT_MS,
                                           .keepalive_ms = PING_INTERVAL_MS,
                                           .keepalive_timeout_ms = OC_ETCD_TIMEOUT_MS,
+                                          .ping_sparingly = true,
                                           .max_message_bytes = MESSAGE_MAX_BYTES,
                                           .metadata = {{"hasleader", OC_SPAN_LIT("true")}}};
     int rv = oc_channel_new(e->cfg.loop, &cfg, &e->channel, NULL);

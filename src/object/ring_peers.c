@@ -33,6 +33,7 @@ int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_confi
         .channel = {.connect_timeout_ms = CONNECT_MS,
                     .keepalive_ms = KEEPALIVE_MS,
                     .keepalive_timeout_ms = KEEPALIVE_MS,
+                    .ping_sparingly = true,
                     .stream_window = STREAM_WINDOW,
                     .stream_flow_only = true,
                     .before_server = true,

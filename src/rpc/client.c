@@ -294,6 +294,7 @@ static void on_hook(struct oc_turn_hook *hook) {
 
 static void defaults(struct oc_channel_config *cfg) {
     cfg->connect_timeout_ms = cfg->connect_timeout_ms == 0 ? 5000 : cfg->connect_timeout_ms;
+    cfg->ping_sparingly = cfg->ping_sparingly || cfg->keepalive_ms == 0;
     cfg->keepalive_ms = cfg->keepalive_ms == 0 ? 30000 : cfg->keepalive_ms;
     cfg->keepalive_timeout_ms = cfg->keepalive_timeout_ms == 0 ? 10000 : cfg->keepalive_timeout_ms;
     cfg->max_message_bytes = cfg->max_message_bytes == 0 ? 128u << 20 : cfg->max_message_bytes;

@@ -36,8 +36,13 @@ struct oc_channel_config {
     const char *addr;            /* "host:port"; copied */
     uint64_t connect_timeout_ms; /* TCP and the server's SETTINGS. 0: 5000 */
     uint64_t keepalive_ms,
-        keepalive_timeout_ms;   /* PING after silence, also without calls. 0: 30000, 10000 */
-    uint64_t max_message_bytes; /* of a response. 0: 128 MiB */
+        keepalive_timeout_ms; /* PING after silence, also without calls. 0: 30000, 10000 */
+    /* The server may enforce gRPC's default ping policy (gRFC A8). Unless it is one of ours, it
+     * gets no ping without calls, and one in five minutes after two without a response frame.
+     * Implied by keepalive_ms 0, and by a GOAWAY with "too_many_pings", which also doubles
+     * keepalive_ms. */
+    bool ping_sparingly;
+    uint64_t max_message_bytes;                /* of a response. 0: 128 MiB */
     uint32_t stream_window, connection_window; /* bytes we let the server send. 0: 4 MiB, 16 MiB */
     /* What `piece` hands out goes back into the connection's window at once, and only the stream's
      * waits for oc_client_call_consumed: a call that is not read holds no other one up. */

@@ -10,10 +10,17 @@
 #include <string.h>
 
 #include "rpc/client_internal.h"
+#include "rpc/h2_shared.h"
 
 #define WRITE_ROUNDS                                                                               \
     64u /* of filling and writing the chain before other connections get their turn */
 #define CREDIT_PART 8u /* of a window is given back at once */
+
+/* By default a gRPC server permits a ping every five minutes while there are calls, and closes the
+ * connection at the third that comes earlier. Its HEADERS and DATA reset that count (gRFC A8). */
+#define EARLY_PINGS      2u
+#define PERMITTED_MS     305000u
+#define KEEPALIVE_MAX_MS 7500000u /* over the two hours that it permits without calls */
 
 void client_conn_dirty(struct client_conn *conn) {
     conn->dirty = true;
@@ -298,9 +305,27 @@ static void on_goaway(struct client_conn *conn, const nghttp2_goaway *goaway) {
     if (goaway->error_code != NGHTTP2_NO_ERROR) {
         conn->goaway_why = nghttp2_http2_strerror(goaway->error_code);
     }
+    if (goaway->error_code == NGHTTP2_ENHANCE_YOUR_CALM &&
+        oc_span_equal(oc_span(goaway->opaque_data, goaway->opaque_data_len),
+                      OC_SPAN_LIT("too_many_pings"))) {
+        struct oc_channel_config *cfg = &conn->ch->cfg;
+
+        conn->goaway_why = "too_many_pings";
+        cfg->ping_sparingly = true;
+        cfg->keepalive_ms *= cfg->keepalive_ms < KEEPALIVE_MAX_MS ? 2 : 1;
+    }
     conn->going_away = true;
     client_channel_conn_ended(conn->ch, conn);
     client_conn_dirty(conn);
+}
+
+static void on_settings(struct client_conn *conn, const nghttp2_settings *settings) {
+    for (size_t i = 0; i < settings->niv; i++) {
+        if (settings->iv[i].settings_id == H2_SETTINGS_PINGS_WELCOME) {
+            conn->pings_welcome = settings->iv[i].value == 1;
+        }
+    }
+    client_channel_ready(conn->ch, conn);
 }
 
 static int on_frame_received(nghttp2_session *session, const nghttp2_frame *frame,
@@ -312,7 +337,7 @@ static int on_frame_received(nghttp2_session *session, const nghttp2_frame *fram
     switch (frame->hd.type) {
     case NGHTTP2_SETTINGS:
         if ((frame->hd.flags & NGHTTP2_FLAG_ACK) == 0) {
-            client_channel_ready(conn->ch, conn);
+            on_settings(conn, &frame->settings);
         }
         break;
     case NGHTTP2_GOAWAY:
@@ -320,12 +345,14 @@ static int on_frame_received(nghttp2_session *session, const nghttp2_frame *fram
         break;
     case NGHTTP2_HEADERS:
         conn->proved = true;
+        conn->pings = 0;
         call = nghttp2_session_get_stream_user_data(session, frame->hd.stream_id);
         if (call != NULL) {
             client_call_on_headers_end(call, end);
         }
         break;
     case NGHTTP2_DATA:
+        conn->pings = 0;
         call = nghttp2_session_get_stream_user_data(session, frame->hd.stream_id);
         if (call != NULL && end) {
             client_call_on_end_stream(call);
@@ -385,6 +412,7 @@ static int session_new(struct client_conn *conn) {
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(cbs, on_data);
     nghttp2_session_callbacks_set_on_stream_close_callback(cbs, on_stream_closed);
     nghttp2_option_set_no_auto_window_update(opt, 1);
+    h2_disable_rate_limits(opt);
     int rv = nghttp2_session_client_new3(&conn->session, cbs, conn, opt,
                                          H2_MEM_POOLED ? &conn->ch->h2_mem : NULL);
     nghttp2_option_del(opt);
@@ -470,6 +498,13 @@ static const struct oc_tcp_events tcp_events = {
     .closed = on_tcp_closed,
 };
 
+static bool may_ping(const struct client_conn *conn, uint64_t silent_ms) {
+    if (!conn->ch->cfg.ping_sparingly || conn->pings_welcome) {
+        return true;
+    }
+    return conn->call_count > 0 && (conn->pings < EARLY_PINGS || silent_ms >= PERMITTED_MS);
+}
+
 static void on_timer(struct oc_timer *timer) {
     struct client_conn *conn = OC_CONTAINER(timer, struct client_conn, timer);
     const struct oc_channel_config *cfg = &conn->ch->cfg;
@@ -481,7 +516,10 @@ static void on_timer(struct oc_timer *timer) {
     } else if (conn->ping_out) {
         client_conn_kill(conn, "keepalive: no answer to a PING within %llu ms",
                          (unsigned long long)cfg->keepalive_timeout_ms);
+    } else if (silent_ms >= cfg->keepalive_ms && !may_ping(conn, silent_ms)) {
+        (void)oc_timer_start(&conn->timer, cfg->keepalive_ms, 0); /* it ran: has room */
     } else if (silent_ms >= cfg->keepalive_ms) {
+        conn->pings++;
         conn->ping_out = nghttp2_submit_ping(conn->session, NGHTTP2_FLAG_NONE, NULL) == 0;
         (void)oc_timer_start(&conn->timer, cfg->keepalive_timeout_ms, 0); /* it ran: has room */
         client_conn_dirty(conn);

@@ -137,6 +137,8 @@ struct client_conn {
     struct oc_timer timer;  /* first the SETTINGS timeout, then keepalive */
     uint64_t last_read_ns;
     bool ping_out;
+    bool pings_welcome; /* H2_SETTINGS_PINGS_WELCOME */
+    unsigned pings;     /* sent since the server's last HEADERS or DATA */
 
     struct client_segment segments[CLIENT_OUT_SEGMENTS]; /* a ring */
     size_t seg_head, seg_count;

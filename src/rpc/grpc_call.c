@@ -451,4 +451,5 @@ void oc_call_unconsume(struct oc_call *call, size_t n) {
 
 void oc_call_set_relayed(struct oc_call *call) {
     call->relayed = true;
+    call->conn->relays = true;
 }

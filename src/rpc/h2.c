@@ -5,10 +5,13 @@
  * where they lie in the read buffer, sent bytes are gathered into the worker's batch (h2_send.c).
  */
 #include "base/event.h"
+#include "rpc/h2_shared.h"
 #include "rpc/server_internal.h"
 
 #define H2_JUNK_BURST 10000u /* empty DATA frames, SETTINGS; nghttp2 bounds or ignores the rest */
 #define H2_JUNK_PER_S 1000u
+/* A connection that relays calls carries the cancellations of many clients. */
+#define H2_RELAY_RESETS 64u
 
 static const char ping_alive[8] = "oc-alive";
 static const char ping_drain[8] = "oc-drain";
@@ -56,15 +59,37 @@ void server_h2_terminate(struct server_conn *conn, uint32_t code) {
     server_conn_dirty(conn);
 }
 
-/* Streams that the peer opens only to have them reset, whichever way, cost us work for nothing. */
-static void count_reset(struct server_conn *conn) {
+static bool reset_allowed(struct server_conn *conn) {
     const struct oc_rpc_config *cfg = &conn->w->s->cfg;
 
-    if (!conn->ending && !bucket_take(&conn->reset_tokens_ns, &conn->reset_at_ns, conn->w->now_ns,
-                                      cfg->reset_burst, cfg->reset_per_s)) {
-        server_count(&conn->w->counts.rapid_reset_closed, 1);
-        server_h2_terminate(conn, NGHTTP2_ENHANCE_YOUR_CALM);
+    return bucket_take(&conn->reset_tokens_ns, &conn->reset_at_ns, conn->w->now_ns,
+                       cfg->reset_burst, cfg->reset_per_s);
+}
+
+/* Streams that the peer opens only to have them reset, whichever way, cost us work for nothing, so
+ * a connection with too many ends. A proxy or another node shares its connection among clients: if
+ * there are `bystanders`, the connection drains, and their calls finish while the peer reconnects.
+ * It is cut off only if the resets go on after that. */
+static void count_reset(struct server_conn *conn, bool bystanders) {
+    const struct oc_rpc_config *cfg = &conn->w->s->cfg;
+
+    if (conn->ending || (conn->relays && ++conn->relayed_resets % H2_RELAY_RESETS != 0)) {
+        return;
     }
+    if (conn->reset_grace == 0) {
+        if (reset_allowed(conn)) {
+            return;
+        }
+        server_count(&conn->w->counts.rapid_reset_closed, 1);
+        if (bystanders || conn->relays) {
+            conn->reset_grace = (uint64_t)cfg->reset_burst + cfg->max_streams_per_connection;
+            server_h2_drain(conn);
+            return;
+        }
+    } else if (--conn->reset_grace > 0) {
+        return;
+    }
+    server_h2_terminate(conn, NGHTTP2_ENHANCE_YOUR_CALM);
 }
 
 static void count_junk(struct server_conn *conn) {
@@ -192,7 +217,7 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         break;
     case NGHTTP2_RST_STREAM:
         server_count(&conn->w->counts.resets_received, 1);
-        count_reset(conn);
+        count_reset(conn, conn->call_count > (find_call(conn, frame->hd.stream_id) != NULL));
         break;
     case NGHTTP2_SETTINGS:
         conn->settings_seen = true;
@@ -262,10 +287,10 @@ static int on_send_data(nghttp2_session *session, nghttp2_frame *frame, const ui
 static void reset_sent(struct server_conn *conn, uint32_t code) {
     if (code == NGHTTP2_REFUSED_STREAM) {
         server_count(&conn->w->counts.refused_streams, 1);
-        count_reset(conn);
+        count_reset(conn, false);
     } else if (code != NGHTTP2_NO_ERROR && code != NGHTTP2_CANCEL) {
         server_count(&conn->w->counts.protocol_errors, 1);
-        count_reset(conn);
+        count_reset(conn, false);
     }
 }
 
@@ -350,9 +375,7 @@ int server_h2_library(struct oc_rpc_server *s) {
     }
     nghttp2_option_set_no_auto_window_update(s->h2_options, 1);
     nghttp2_option_set_no_closed_streams(s->h2_options, 1);
-    /* Behind our own count (count_reset), which answers with a better code. */
-    nghttp2_option_set_stream_reset_rate_limit(s->h2_options, (uint64_t)s->cfg.reset_burst * 2 + 16,
-                                               (uint64_t)s->cfg.reset_per_s * 2);
+    h2_disable_rate_limits(s->h2_options);
     return OC_OK;
 }
 
@@ -365,6 +388,7 @@ int server_h2_start(struct server_conn *conn) {
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE,
          s->cfg.max_header_bytes < UINT32_MAX ? (uint32_t)s->cfg.max_header_bytes : UINT32_MAX},
         {NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1},
+        {H2_SETTINGS_PINGS_WELCOME, 1},
     };
 
     if (nghttp2_session_server_new3(&conn->h2, s->h2_callbacks, conn, s->h2_options,

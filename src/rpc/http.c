@@ -1,6 +1,7 @@
 /* Plain HTTP over either protocol: pages that are answered at once. Requests that are calls are in
  * http_call.c. */
 #include <stdio.h>
+#include <strings.h>
 
 #include "rpc/server_internal.h"
 
@@ -48,6 +49,15 @@ const char *server_http_reason(int status) {
 
 bool server_http_no_body(int status) {
     return status == 204 || status == 304;
+}
+
+bool server_http_has_cache_control(const struct oc_http_field *fields, size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        if (strcasecmp(fields[i].name, "cache-control") == 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* "http://host/path" (RFC 9112, 3.2.2) is the path; the host makes no difference here. */
@@ -118,7 +128,7 @@ static nghttp2_nv nv_str(const char *name, struct oc_span value) {
 static void h2_reply(struct oc_call *call, int status, const char *content_type,
                      const struct oc_http_field *fields, size_t field_count, struct oc_span body) {
     char status_text[4], length_text[24];
-    nghttp2_nv nv[5 + OC_HTTP_FIELDS];
+    nghttp2_nv nv[6 + OC_HTTP_FIELDS];
     bool head = call->verb != NULL && nghttp2_rcbuf_get_buf(call->verb).len == 4 &&
                 memcmp(nghttp2_rcbuf_get_buf(call->verb).base, "HEAD", 4) == 0;
     bool data = body.len > 0 && !head && !server_http_no_body(status);
@@ -138,6 +148,9 @@ static void h2_reply(struct oc_call *call, int status, const char *content_type,
     }
     if (status == 401) {
         nv[count++] = nv_str("www-authenticate", OC_SPAN_LIT("Bearer"));
+    }
+    if (!server_http_has_cache_control(fields, field_count)) {
+        nv[count++] = nv_str("cache-control", OC_SPAN_LIT("no-store"));
     }
     for (size_t i = 0; i < field_count; i++) {
         nv[count++] = nv_str(fields[i].name, oc_span_str(fields[i].value));

@@ -28,6 +28,9 @@ static bool append_reply(struct http1 *h1, int status, const char *content_type,
                           server_http_reason(status), server_date(h1->conn->w), connection,
                           status == 401 ? "WWW-Authenticate: Bearer\r\n" : "");
 
+    if (r == OC_OK && !server_http_has_cache_control(fields, count)) {
+        r = oc_buf_printf(&h1->out, "Cache-Control: no-store\r\n");
+    }
     for (size_t i = 0; i < count && r == OC_OK; i++) {
         r = oc_buf_printf(&h1->out, "%s: %s\r\n", fields[i].name, fields[i].value);
     }
@@ -231,6 +234,34 @@ static int on_value_complete(llhttp_t *parser) {
     return count_head(h1, 4); /* colon, blank, end of line */
 }
 
+/* The parser removes the chunked framing and passes any other coding on as if it were the content
+ * (RFC 9112, 6.1 and 6.3). */
+static int check_codings(struct http1 *h1) {
+    struct oc_span lines[4];
+    unsigned count = http1_header_lines(h1, "transfer-encoding", lines, OC_ARRAY_LEN(lines));
+    unsigned chunked = 0;
+    bool other = count > OC_ARRAY_LEN(lines);
+
+    for (unsigned i = 0; i < count && i < OC_ARRAY_LEN(lines); i++) {
+        for (size_t at = 0; at < lines[i].len;) {
+            const uint8_t *p = lines[i].p + at, *comma = memchr(p, ',', lines[i].len - at);
+            size_t n = comma != NULL ? (size_t)(comma - p) : lines[i].len - at;
+            struct oc_span coding = oc_span_trim(oc_span(p, n));
+
+            if (same_nocase((const char *)coding.p, coding.len, "chunked")) {
+                chunked++;
+            } else if (coding.len > 0) {
+                other = other || !same_nocase((const char *)coding.p, coding.len, "identity");
+            }
+            at += n + 1;
+        }
+    }
+    if (chunked != 1 || (h1->parser.flags & F_CHUNKED) == 0) {
+        return fail(h1, 400, "Transfer-Encoding must end with chunked, and name it once");
+    }
+    return other ? fail(h1, 501, "only Transfer-Encoding: chunked is supported") : 0;
+}
+
 static int check_head(struct http1 *h1) {
     const llhttp_t *p = &h1->parser;
     bool minor_1 = p->http_minor == 1;
@@ -250,7 +281,7 @@ static int check_head(struct http1 *h1) {
     if (h1->expect_unknown) {
         return fail(h1, 417, "only Expect: 100-continue is supported");
     }
-    return 0;
+    return (p->flags & F_TRANSFER_ENCODING) != 0 ? check_codings(h1) : 0;
 }
 
 static struct oc_span path_of(struct oc_span target) {

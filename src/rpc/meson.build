@@ -1,5 +1,5 @@
 # Used by both sides.
-rpc_mem_lib = static_library('oc_rpc_mem', files('h2_mem.c'),
+rpc_mem_lib = static_library('oc_rpc_mem', files('h2_mem.c', 'h2_shared.c'),
   include_directories: inc, c_args: conf_args, implicit_include_directories: false,
   dependencies: [base_dep, nghttp2_dep])
 

@@ -91,7 +91,7 @@ void oc_call_consumed(struct oc_call *call, size_t n);
 void oc_call_unconsume(struct oc_call *call, size_t n);
 /* The peer passes this call on for a client whose pace it watches itself, and moves bytes in larger
  * steps than that client: it gets 64 stall times (1 MiB for the client's 16 KiB), unless `pressed`.
- */
+ * Its connection may reset 64 times as many streams. */
 void oc_call_set_relayed(struct oc_call *call);
 
 /* ---- plain HTTP, spoken over HTTP/1.1 or HTTP/2 ---- */

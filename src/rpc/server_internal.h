@@ -217,6 +217,7 @@ struct server_conn {
     bool goaway_final : 1;
     bool in_recv : 1; /* inside nghttp2 or llhttp: nothing may be freed */
     bool in_send : 1;
+    bool relays : 1; /* it has carried a call with oc_call_set_relayed */
 
     uint32_t service_number; /* oc_call_connection_number */
     int32_t head_stream;     /* whose head head_ns is about */
@@ -246,6 +247,8 @@ struct server_conn {
     uint64_t out_total, out_done;
     struct server_tail *tail;
     uint64_t reset_tokens_ns, reset_at_ns; /* token bucket, in nanoseconds of its rate */
+    uint64_t relayed_resets;               /* since `relays` was set */
+    uint64_t reset_grace; /* it drains because of its resets: how many more it may send */
     uint64_t junk_tokens_ns, junk_at_ns;
 
     struct http1 *h1;
@@ -488,6 +491,8 @@ bool server_two_tokens(const struct oc_call *call); /* it is asked before what i
 const char *server_http_reason(int status);
 struct oc_span server_http_target(struct oc_span url); /* without scheme and host */
 bool server_http_no_body(int status);
+/* False if the page sets no Cache-Control of its own; then it is sent with "no-store". */
+bool server_http_has_cache_control(const struct oc_http_field *fields, size_t count);
 void server_http_dispatch(struct oc_http *req);
 /* A complete request over HTTP/2; it waits while too much of the replies before it is queued. */
 void server_http_h2(struct oc_call *call);

@@ -440,6 +440,115 @@ static void test_keepalive_without_calls(void **state) {
     assert_true(raw_stop(r));
 }
 
+/* Answers pings for a quarter of a second, or until there are `most`. */
+static bool count_pings(struct raw *r, unsigned most, unsigned *ret) {
+    const struct timespec pause = {.tv_nsec = 5000000};
+    struct raw_in in;
+
+    *ret = 0;
+    for (unsigned i = 0; i < 50 && *ret < most; i++) {
+        (void)nanosleep(&pause, NULL); /* too short a pause can only hide a ping */
+        RAW(raw_frame(r, RAW_PING, 0, 0, "roundtrp", 8));
+        do {
+            RAW(raw_next(r, &in));
+            if (in.type == RAW_PING && (in.flags & RAW_ACK) == 0) {
+                ++*ret;
+                RAW(raw_frame(r, RAW_PING, RAW_ACK, 0, in.payload, 8));
+            }
+        } while (in.type != RAW_PING || (in.flags & RAW_ACK) == 0);
+    }
+    return true;
+}
+
+static bool answer_ping(struct raw *r) {
+    struct raw_in in;
+
+    do {
+        RAW(raw_next(r, &in));
+    } while (in.type != RAW_PING || (in.flags & RAW_ACK) != 0);
+    return raw_frame(r, RAW_PING, RAW_ACK, 0, in.payload, 8);
+}
+
+/* What gRFC A8 tolerates: two pings after each response frame, and none without calls. */
+static bool expect_sparing_pings(struct raw *r) {
+    uint32_t stream;
+    unsigned pings;
+
+    RAW(raw_accept(r));
+    RAW(raw_greet(r, NULL));
+    RAW(raw_request(r, &stream));
+    for (unsigned round = 0; round < 2; round++) {
+        RAW(answer_ping(r) && answer_ping(r));
+        RAW(count_pings(r, 1, &pings) && pings == 0);
+        RAW(round == 0 ? raw_ok_headers(r, stream) : raw_trailers(r, stream, "0", NULL));
+    }
+    RAW(count_pings(r, 1, &pings) && pings == 0);
+    return true;
+}
+
+static bool complain_of_pings(struct raw *r, void *arg) {
+    static const char goaway[] = "\0\0\0\0\0\0\0\x0btoo_many_pings";
+    uint32_t stream;
+
+    (void)arg;
+    RAW(raw_accept(r));
+    RAW(raw_greet(r, NULL));
+    RAW(raw_request(r, &stream));
+    RAW(raw_frame(r, RAW_GOAWAY, 0, 0, goaway, sizeof goaway - 1));
+    (void)raw_eof(r); /* the client may close or reset */
+    return expect_sparing_pings(r);
+}
+
+static void test_keepalive_backs_off(void **state) {
+    struct raw *r = raw_start(complain_of_pings, NULL, 0);
+    struct fx fx;
+    struct fx_call c;
+
+    (void)state;
+    fx_open(&fx, raw_addr(r),
+            (struct oc_channel_config){.keepalive_ms = 1, .keepalive_timeout_ms = 60000});
+    fx_call_start(&fx, &c, 0, "q");
+    fx_expect(&c, OC_E_UNAVAILABLE, "REFUSED_STREAM");
+    fx_call_start(&fx, &c, 0, "q");
+    fx_expect(&c, 0, "");
+    raw_wait(r);
+    fx_close(&fx);
+    assert_true(raw_stop(r));
+}
+
+/* A server that says so is pinged at the configured interval, also without calls. */
+static bool welcome_pings(struct raw *r, void *arg) {
+    uint32_t stream;
+
+    (void)arg;
+    RAW(raw_accept(r));
+    RAW(raw_greet(r, NULL));
+    RAW(raw_frame(r, RAW_SETTINGS, 0, 0, "\xf0\xca\0\0\0\1", 6));
+    RAW(raw_request(r, &stream));
+    RAW(raw_ok_headers(r, stream));
+    RAW(raw_trailers(r, stream, "0", NULL));
+    for (unsigned i = 0; i < 5; i++) {
+        RAW(answer_ping(r));
+    }
+    return true;
+}
+
+static void test_keepalive_where_pings_are_welcome(void **state) {
+    struct raw *r = raw_start(welcome_pings, NULL, 0);
+    struct fx fx;
+    struct fx_call c;
+
+    (void)state;
+    fx_open(&fx, raw_addr(r),
+            (struct oc_channel_config){
+                .keepalive_ms = 20, .keepalive_timeout_ms = 60000, .ping_sparingly = true});
+    fx_call_start(&fx, &c, 0, "q");
+    fx_expect(&c, 0, "");
+    raw_wait(r);
+    fx_close(&fx);
+    assert_true(raw_stop(r));
+}
+
 /* ---- limits ---- */
 
 static bool one_at_a_time(struct raw *r, void *arg) {
@@ -569,6 +678,8 @@ int main(void) {
         cmocka_unit_test(test_goaway_storm),
         cmocka_unit_test(test_keepalive_ends_a_dead_connection),
         cmocka_unit_test(test_keepalive_without_calls),
+        cmocka_unit_test(test_keepalive_backs_off),
+        cmocka_unit_test(test_keepalive_where_pings_are_welcome),
         cmocka_unit_test(test_stream_limit_queues),
         cmocka_unit_test(test_queue_is_bounded),
         cmocka_unit_test(test_free_cancels_everything),
