@@ -24,6 +24,7 @@ USER 1000
 # gRPC; HTTP; gossip between the nodes of a cluster
 EXPOSE 9000 9001 7000
 VOLUME /data
+ENV OCACHE_MAX_VALUE_SIZE=1GiB
 # Alive, not ready: a node that loads much data is not to be restarted for it. With TLS, give a check of your own.
 HEALTHCHECK --interval=30s --timeout=5s --start-period=10s \
     CMD ["wget", "-q", "--spider", "http://localhost:9001/health"]

@@ -10,6 +10,7 @@ services:
     environment:
       OCACHE_TTL: ${OCACHE_TTL:-0}
       OCACHE_MAX_DISK_USAGE: ${OCACHE_MAX_DISK_USAGE:-0}
+      OCACHE_MAX_VALUE_SIZE: ${OCACHE_MAX_VALUE_SIZE:-1GiB}
       OCACHE_REQUEST_LOGGING: ${OCACHE_REQUEST_LOGGING:-false}
     ports:
       - "9000:9000"

@@ -88,11 +88,13 @@ struct ocache_config {
     const char *const *addrs;
     size_t addr_count;
     enum ocache_mode mode;
-    unsigned connections;          /* per address; 0: 4; at most 64 */
-    uint64_t connect_timeout_ms;   /* 0: 5000 */
-    uint64_t deadline_ms;          /* of deletes, lists, topology, puts up to 4 MiB; 0: 30000 */
-    uint64_t stall_ms;             /* gets and longer puts: longest wait for progress; 0: 30000 */
-    uint64_t keepalive_ms;         /* PING after silence, also when idle; 0: 30000 */
+    unsigned connections;        /* per address; 0: 4; at most 64 */
+    uint64_t connect_timeout_ms; /* 0: 5000 */
+    uint64_t deadline_ms;        /* of deletes, lists, topology, puts up to 4 MiB; 0: 30000 */
+    uint64_t stall_ms;           /* gets and longer puts: longest wait for progress; 0: 30000 */
+    /* PING after silence, also when idle. 0: 30000, and less often where gRPC's default policy
+     * requires it. Doubled whenever a server complains of too many pings. */
+    uint64_t keepalive_ms;
     uint64_t keepalive_timeout_ms; /* an unanswered PING ends the connection; 0: 10000 */
     uint64_t max_value_bytes; /* the largest value that ocache_get gathers in memory; 0: 1 GiB */
     uint64_t detect_ms;       /* unless simple: the longest that ocache_client_new takes; 0: 2000 */
@@ -158,6 +160,11 @@ typedef ptrdiff_t (*ocache_read_fn)(void *user, void *buf, size_t cap);
 int ocache_put_stream(struct ocache_client *client, const void *key, size_t key_len,
                       ocache_read_fn read, void *user, const struct ocache_options *opt,
                       struct ocache_error *err);
+/* The same, with the length that the caller expects (0: unknown). A node refuses a value that is
+ * too large before it evicts anything for it. What is stored is still what `read` gives. */
+int ocache_put_stream_sized(struct ocache_client *client, const void *key, size_t key_len,
+                            uint64_t expected_bytes, ocache_read_fn read, void *user,
+                            const struct ocache_options *opt, struct ocache_error *err);
 
 /* The value or a range of it, in memory that the caller frees with ocache_free; never NULL on
  * success, with one zero byte behind the value. OCACHE_NOT_FOUND when there is none. */
@@ -246,7 +253,9 @@ int ocache_list_values_all(struct ocache_client *client, const struct ocache_lis
                            struct ocache_error *err);
 
 /* ---- many keys at once, prefixes, and objects without their bytes ----
- * The service ocache.v1.Objects; a node without it answers OCACHE_UNIMPLEMENTED. All of these wait.
+ * The service ocache.v1.Objects; a Go node answers OCACHE_UNIMPLEMENTED, and in cluster mode the
+ * other nodes are then tried. Version 0 means that a Go node owns the key: its version and expiry
+ * are unknown. All of these wait.
  */
 
 struct ocache_key {
@@ -394,6 +403,11 @@ uint64_t ocache_get_stream_async(struct ocache_client *client, const void *key, 
 uint64_t ocache_put_stream_async(struct ocache_client *client, const void *key, size_t key_len,
                                  ocache_read_fn read, const struct ocache_options *opt,
                                  ocache_done_fn done, void *user);
+/* With the expected length, as ocache_put_stream_sized. */
+uint64_t ocache_put_stream_sized_async(struct ocache_client *client, const void *key,
+                                       size_t key_len, uint64_t expected_bytes, ocache_read_fn read,
+                                       const struct ocache_options *opt, ocache_done_fn done,
+                                       void *user);
 /* Call `read` again. OCACHE_RESOURCE_EXHAUSTED without memory, else 0, also for a number that is
  * over. */
 int ocache_resume(struct ocache_client *client, uint64_t op);

@@ -138,6 +138,7 @@ struct ocache_node_config {
      * node does in the background: at level DEBUG, a few times a second at most. May be NULL. */
     void (*on_notice)(void *user, const struct ocache_notice *notice);
     void *user;
+    uint64_t max_value_bytes; /* larger puts are refused; 0: what fits on the disk */
 };
 
 /* Everything zero but the addresses (:9000, :9001) and memory_bytes (OCACHE_MEMORY_AUTO). The

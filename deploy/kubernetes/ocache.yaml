@@ -104,6 +104,7 @@ spec:
             - -disk=/data
             # Below the volume's size: the file system wants some of it.
             - -max-disk-usage=18GiB
+            - -max-value-size=1GiB
             - -listen-addr=:9000
             - -listen-http=:9001
             - -cluster-enabled

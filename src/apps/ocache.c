@@ -143,6 +143,7 @@ static struct ocache_node_config node_config(const struct ocache_app_options *ap
     cfg.fragmentation_threshold = app->fragmentation_threshold;
     cfg.disable_compaction = app->disable_recompaction;
     cfg.memory_bytes = app->memory;
+    cfg.max_value_bytes = app->max_value_size;
     cfg.buffer_bytes = app->buffer_memory;
     cfg.workers = (unsigned)app->workers;
     cfg.max_connections = (unsigned)app->max_connections;

@@ -20,6 +20,9 @@
       "Which values to evict when the disk limit is reached: lru (least recently used), fifo "     \
       "(oldest write) or s3fifo (scan-resistant).",                                                \
       .words = "lru|fifo|s3fifo")                                                                  \
+    X(SIZE, max_value_size, "max-value-size", "0",                                                 \
+      "Largest value that a put may store. An upload of unknown length evicts other values until " \
+      "it reaches this size. 0 means what fits on the disk.")                                      \
     X(INT64, ttl_s, "ttl", "0",                                                                    \
       "Time to live for puts that do not set one. 0 means that they never expire.", .min = 0,      \
       .max = INT32_MAX, .arg = "SECONDS")                                                          \

@@ -50,6 +50,14 @@ static ptrdiff_t read_input(void *user, void *buf, size_t cap) {
     }
 }
 
+/* What is left to read of a file; 0 for a pipe or a terminal. */
+static uint64_t input_bytes(int fd) {
+    struct stat st;
+    off_t at = fstat(fd, &st) == 0 && S_ISREG(st.st_mode) ? lseek(fd, 0, SEEK_CUR) : -1;
+
+    return at >= 0 && at < st.st_size ? (uint64_t)(st.st_size - at) : 0;
+}
+
 int cli_put(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
     struct input in = {.fd = STDIN_FILENO};
@@ -61,11 +69,16 @@ int cli_put(struct cli *cli) {
         return CLI_FAILED;
     }
     opt.ttl_s = cli->opt->ttl_s;
+    if (opt.ttl_s < 0) {
+        fprintf(stderr, "Warning: a negative --ttl is the same as 0: the value gets the server's "
+                        "default TTL\n");
+    }
     if (cli->arg_count == 2) {
         rv = ocache_put(cli->client, key, strlen(key), cli->args[1], strlen(cli->args[1]), &opt,
                         &err);
     } else {
-        rv = ocache_put_stream(cli->client, key, strlen(key), read_input, &in, &opt, &err);
+        rv = ocache_put_stream_sized(cli->client, key, strlen(key), input_bytes(in.fd), read_input,
+                                     &in, &opt, &err);
     }
     cli_disconnect(cli);
     if (rv != 0 && in.errnum != 0) {

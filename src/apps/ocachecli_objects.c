@@ -112,7 +112,11 @@ int cli_stat(struct cli *cli) {
     printf(json ? "{\"size\": %" PRIu64 ", \"version\": %" PRIu64 ", \"expires\": "
                 : "size     %" PRIu64 "\nversion  %" PRIu64 "\nexpires  ",
            st.value_length, st.version);
-    print_expiry(st.expires_at_s, json);
+    if (st.version == 0 && !json) { /* a key of a Go node */
+        (void)fputs("unknown", stdout);
+    } else {
+        print_expiry(st.expires_at_s, json);
+    }
     (void)fputs(json ? "}\n" : "\n", stdout);
     return cli_flush();
 }

@@ -86,9 +86,17 @@ uint64_t ocache_get_stream_async(struct ocache_client *client, const void *key, 
 uint64_t ocache_put_stream_async(struct ocache_client *client, const void *key, size_t key_len,
                                  ocache_read_fn read, const struct ocache_options *opt,
                                  ocache_done_fn done, void *user) {
+    return ocache_put_stream_sized_async(client, key, key_len, 0, read, opt, done, user);
+}
+
+uint64_t ocache_put_stream_sized_async(struct ocache_client *client, const void *key,
+                                       size_t key_len, uint64_t expected_bytes, ocache_read_fn read,
+                                       const struct ocache_options *opt, ocache_done_fn done,
+                                       void *user) {
     struct cl_op *op = keyed(client, CL_PUT_STREAM, key, key_len, opt);
 
     if (op != NULL) {
+        op->expected_bytes = expected_bytes;
         op->begin_feed = cl_read_more;
         op->read = read;
     }

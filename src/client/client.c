@@ -25,6 +25,9 @@ static struct cl_pool *pick_pool(struct ocache_client *client, const struct cl_o
     if (op->addr != SIZE_MAX) {
         return &client->pools[op->addr];
     }
+    if (client->cluster.node_count > 0 && op->passed_over > 0) { /* each node in turn */
+        return client->cluster.nodes[(op->id + op->passed_over) % client->cluster.node_count];
+    }
     if (client->cluster.node_count > 0) {
         return cl_cluster_pick(client, op);
     }

@@ -100,6 +100,7 @@ struct cl_op {
 
     /* CL_PUT_STREAM */
     ocache_read_fn read;
+    uint64_t expected_bytes;              /* 0: unknown */
     void (*begin_feed)(struct cl_op *op); /* the call is on a connection: start reading */
     struct cl_feed feed;
     struct cl_block *held; /* came while there was no call to send them on */
@@ -117,9 +118,10 @@ struct cl_op {
     struct oc_client_call *call;
     struct oc_channel *channel; /* of the last try */
     unsigned tries;
-    bool delivered;  /* a byte of the result went out */
-    bool answered;   /* unary: the response message came */
-    int forced_code; /* how to end whatever the call says; 0: as the call says */
+    size_t passed_over; /* nodes of a cluster that do not have the method */
+    bool delivered;     /* a byte of the result went out */
+    bool answered;      /* unary: the response message came */
+    int forced_code;    /* how to end whatever the call says; 0: as the call says */
     const char *forced_text;
     uint64_t begun_ns, progress_ns;
     uint64_t put_offset; /* CL_PUT as a stream */

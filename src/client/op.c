@@ -180,6 +180,13 @@ static bool should_repeat(const struct cl_op *op, const struct oc_client_call *c
     }
 }
 
+/* A Go node does not have ocache.v1.Objects, but any of our nodes serves it for the whole ring. */
+static bool should_pass_over(const struct cl_op *op, int code) {
+    return code == OC_E_UNIMPLEMENTED && !op->delivered && !op->client->freeing &&
+           op->passed_over < op->client->cluster.node_count &&
+           (op->kind == CL_MULTI_GET || op->kind == CL_DELETE_PREFIX || op->kind == CL_STAT);
+}
+
 /* Nothing of the first call's answer may show in the second's. */
 static void forget_answer(struct cl_op *op) {
     op->gathered_len = 0;
@@ -218,6 +225,10 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     }
     if (op->forced_code != 0) {
         cl_op_set_end(op, op->forced_code, oc_span_str(op->forced_text));
+    } else if (should_pass_over(op, code)) {
+        op->passed_over++;
+        op_try(op);
+        return;
     } else if (should_repeat(op, call, code)) {
         forget_answer(op);
         if (!cl_cluster_park(op)) {
@@ -268,8 +279,10 @@ static size_t metadata_of(const struct cl_op *op, struct oc_metadata md[3], char
     if (op->allow_partial) {
         md[n++] = (struct oc_metadata){"x-allow-partial", OC_SPAN_LIT("true")};
     }
-    if (op->kind == CL_PUT && op->value.len > CL_UNARY_MAX) {
-        int len = snprintf(digits, 24, "%zu", op->value.len);
+    bool streamed = op->kind == CL_PUT && (op->opt.force_stream || op->value.len > CL_UNARY_MAX);
+    unsigned long long bytes = streamed ? op->value.len : op->expected_bytes;
+    if (bytes > 0) {
+        int len = snprintf(digits, 24, "%llu", bytes);
 
         md[n++] = (struct oc_metadata){"x-value-bytes", oc_span(digits, (size_t)len)};
     }

@@ -328,6 +328,12 @@ static void upload_run(struct upload *u, ocache_read_fn read, void *user) {
 int ocache_put_stream(struct ocache_client *client, const void *key, size_t key_len,
                       ocache_read_fn read, void *user, const struct ocache_options *opt,
                       struct ocache_error *err) {
+    return ocache_put_stream_sized(client, key, key_len, 0, read, user, opt, err);
+}
+
+int ocache_put_stream_sized(struct ocache_client *client, const void *key, size_t key_len,
+                            uint64_t expected_bytes, ocache_read_fn read, void *user,
+                            const struct ocache_options *opt, struct ocache_error *err) {
     struct upload u = {.w = CL_WAITER_INIT, .client = client, .feed.returned = upload_returned};
     int rv = cl_refuse_on_loop(client, err);
     struct cl_op *op = NULL;
@@ -338,6 +344,7 @@ int ocache_put_stream(struct ocache_client *client, const void *key, size_t key_
         rv = op == NULL ? cl_no_memory(err) : 0;
     }
     if (op != NULL) {
+        op->expected_bytes = expected_bytes;
         op->begin_feed = upload_begin;
         op->done = cl_on_done;
         op->user = &u;

@@ -85,11 +85,30 @@ static void join(struct oc_svc_worker *w, enum oc_svc_block size) {
 
 /* ---- buffers ---- */
 
+static bool others_wait(const struct oc_svc_worker *w, enum oc_svc_block size) {
+    return !oc_list_empty(&w->waiting[size]) || least_of_others(w, size) != UINT64_MAX;
+}
+
 struct oc_block *oc_svc_block_get(struct oc_svc_worker *w, enum oc_svc_block size) {
-    if (!oc_list_empty(&w->waiting[size]) || least_of_others(w, size) != UINT64_MAX) {
-        return NULL;
+    return others_wait(w, size) ? NULL : oc_block_get(w->svc->pools[size]);
+}
+
+static struct oc_block *take_all(struct oc_blockpool *pool, struct oc_svc_waiter *waiter) {
+    unsigned n = 0;
+
+    while (n < waiter->extra_count && (waiter->extras[n] = oc_block_get(pool)) != NULL) {
+        n++;
     }
-    return oc_block_get(w->svc->pools[size]);
+    struct oc_block *first = n == waiter->extra_count ? oc_block_get(pool) : NULL;
+    while (first == NULL && n > 0) {
+        oc_block_put(waiter->extras[--n]);
+    }
+    return first;
+}
+
+struct oc_block *oc_svc_blocks_get(struct oc_svc_worker *w, struct oc_svc_waiter *waiter,
+                                   enum oc_svc_block size) {
+    return others_wait(w, size) ? NULL : take_all(w->svc->pools[size], waiter);
 }
 
 bool oc_svc_buffers_scarce(struct oc_svc_worker *w) {
@@ -213,7 +232,7 @@ static void serve(struct oc_svc_worker *w, enum oc_svc_block size, uint64_t now_
 
     for (size_t n = w->waiting_count; n > 0 && !oc_list_empty(list) && my_turn(w, size); n--) {
         struct oc_svc_waiter *waiter = waiter_of(list->next);
-        struct oc_block *block = oc_block_get(w->svc->pools[size]);
+        struct oc_block *block = take_all(w->svc->pools[size], waiter);
 
         if (block == NULL) {
             break;

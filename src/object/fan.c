@@ -6,6 +6,8 @@
 
 #include "object/route.h"
 
+const char oc_fan_malformed[] = "malformed response from another node";
+
 struct oc_fan *oc_fan_new(struct oc_call *call, const struct oc_fan_kind *kind, unsigned hops,
                           struct oc_span message) {
     struct oc_svc_worker *w = oc_svc_worker_of(call);
@@ -39,12 +41,14 @@ struct oc_fan_leg *oc_fan_add(struct oc_fan *fan, uint32_t member) {
 
     leg->fan = fan;
     leg->member = member;
+    leg->kind = fan->kind;
     oc_list_init(&leg->got);
     oc_buf_init(&leg->request, (size_t)OC_SVC_REQUEST_MAX * 2);
     return leg;
 }
 
-static void leg_done(struct oc_fan_leg *leg) {
+/* Drops its call and what it received. */
+static void leg_clear(struct oc_fan_leg *leg) {
     struct oc_list *first;
 
     if (leg->pc != NULL) {
@@ -54,8 +58,15 @@ static void leg_done(struct oc_fan_leg *leg) {
         oc_forward_buffer_put(OC_CONTAINER(first, struct oc_forward_buffer, link));
     }
     oc_forward_buffer_put(OC_TAKE(leg->fill));
+    free(OC_TAKE(leg->text));
+    leg->consumed = 0;
+    leg->code = 0;
+    leg->ended = leg->no_room = false;
+}
+
+static void leg_done(struct oc_fan_leg *leg) {
+    leg_clear(leg);
     oc_buf_done(&leg->request);
-    free(leg->text);
     free(leg->indices);
 }
 
@@ -96,6 +107,36 @@ void oc_fan_end(struct oc_fan *fan, int code, struct oc_span text) {
     fan_free(fan);
 }
 
+void oc_fan_fail(struct oc_fan_leg *leg) {
+    oc_fan_end(leg->fan, leg->code, leg->text == NULL ? OC_SPAN_EMPTY : oc_span_str(leg->text));
+}
+
+struct oc_span oc_fan_message(const struct oc_fan_leg *leg) {
+    if (oc_list_empty(&leg->got)) {
+        return OC_SPAN_EMPTY;
+    }
+    struct oc_forward_buffer *b = OC_CONTAINER(leg->got.next, struct oc_forward_buffer, link);
+    return oc_span(oc_forward_bytes(b), b->len);
+}
+
+int oc_fan_list_request(struct oc_buf *request, const struct oc_cache_list_request *m) {
+    size_t n = oc_cache_list_request_encode(NULL, 0, m);
+
+    request->len = 0;
+    int r = oc_buf_reserve(request, n);
+    request->len = r == 0 ? oc_cache_list_request_encode(request->data, n, m) : 0;
+    return r;
+}
+
+int oc_fan_key_request(struct oc_buf *request, struct oc_span key) {
+    size_t n = oc_cache_delete_request_encode(NULL, 0, key);
+
+    request->len = 0;
+    int r = oc_buf_reserve(request, n);
+    request->len = r == 0 ? oc_cache_delete_request_encode(request->data, n, key) : 0;
+    return r;
+}
+
 const char *oc_fan_id(const struct oc_fan_leg *leg) {
     return (const char *)leg->fan->view->members[leg->member].id.p;
 }
@@ -106,7 +147,10 @@ static void progress(struct oc_fan *fan) {
         return;
     }
     fan->busy = true;
-    fan->kind->progress(fan);
+    do { /* a leg that was begun again may have failed at once */
+        fan->again = false;
+        fan->kind->progress(fan);
+    } while (fan->again && !fan->over);
     fan->busy = false;
     if (fan->over) {
         fan_free(fan);
@@ -168,12 +212,13 @@ static void leg_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
     struct oc_fan *fan = leg->fan;
 
     if (first) {
-        if (message_len > fan->kind->max_message_bytes) {
+        if (message_len > leg->kind->max_message_bytes) {
             give_up(leg, OC_E_EXHAUSTED, "its response is too large");
             return;
         }
         leg->fill = oc_forward_buffer_new(fan->w->svc, (size_t)message_len);
         if (leg->fill == NULL) {
+            leg->no_room = true;
             give_up(leg, OC_E_EXHAUSTED, oc_forward_no_room);
             return;
         }
@@ -202,23 +247,24 @@ static const struct oc_peer_events events = {.piece = leg_piece, .closed = leg_c
 
 static void begin_leg(struct oc_fan_leg *leg) {
     struct oc_fan *fan = leg->fan;
+    bool own_request = leg->request.len > 0 || leg->kind != fan->kind;
     /* By its id: the worker's picture may be another one by now. */
     struct oc_peer *peer = oc_svc_route_member(fan->w, fan->view->members[leg->member].id);
     struct oc_peer_request rq = {
-        .path = fan->kind->path,
+        .path = leg->kind->path,
         .events = &events,
         .user = leg,
         .deadline_ns = oc_call_deadline_ns(fan->call),
-        .unary = fan->kind->unary && !fan->kind->patient,
+        .unary = leg->kind->unary && !leg->kind->patient,
         .hops = fan->hops,
-        .first = oc_buf_span(leg->request.len > 0 ? &leg->request : &fan->request),
+        .first = oc_buf_span(own_request ? &leg->request : &fan->request),
         .whole = true,
     };
     char text[256] = "it is no longer in the cluster";
     int r = OC_E_UNAVAILABLE;
 
-    if (fan->metadata.name != NULL) {
-        rq.metadata[rq.metadata_count++] = fan->metadata;
+    for (size_t i = 0; i < OC_ARRAY_LEN(fan->metadata) && fan->metadata[i].name != NULL; i++) {
+        rq.metadata[rq.metadata_count++] = fan->metadata[i];
     }
     leg->begun = true;
     if (peer != NULL) {
@@ -231,19 +277,45 @@ static void begin_leg(struct oc_fan_leg *leg) {
         return;
     }
     fan->running++;
-    if (fan->kind->patient || !fan->kind->unary) {
+    if (leg->kind->patient) {
         oc_peer_call_patient(leg->pc, true);
     }
 }
 
-void oc_fan_run(struct oc_fan *fan) {
-    if (fan->over) {
-        return;
-    }
+static void begin_legs(struct oc_fan *fan) {
     while (fan->running < fan->kind->at_once && fan->next < fan->leg_count) {
         begin_leg(&fan->legs[fan->next++]);
     }
-    progress(fan);
+}
+
+void oc_fan_run(struct oc_fan *fan) {
+    if (!fan->over) {
+        begin_legs(fan);
+        progress(fan);
+    }
+}
+
+void oc_fan_again(struct oc_fan_leg *leg, const struct oc_fan_kind *kind) {
+    OC_CHECK(leg->ended && leg->fan->busy);
+    leg_clear(leg);
+    leg->kind = kind;
+    leg->fan->ended--;
+    leg->fan->again = true;
+    begin_leg(leg);
+}
+
+void oc_fan_stop(struct oc_fan *fan) {
+    for (uint32_t i = 0; i < fan->leg_count; i++) {
+        leg_clear(&fan->legs[i]);
+    }
+    fan->ended = fan->running = 0;
+    fan->next = fan->leg_count;
+}
+
+void oc_fan_restart(struct oc_fan *fan) {
+    fan->next = 0;
+    fan->again = true;
+    oc_fan_run(fan);
 }
 
 void oc_forward_fan_closed(struct oc_call *call, int code) {

@@ -1,4 +1,4 @@
-/* Get, Delete and Stat for other nodes. A response message that came in one small piece is passed
+/* Get and Delete for other nodes. A response message that came in one small piece is passed
  * on as it is; a larger one is taken apart and its bytes leave in messages of our own, each made of
  * one counted buffer. What the client does not take keeps the peer's window shut. */
 #include "object/forward.h"
@@ -60,7 +60,7 @@ struct forward {
     struct oc_call *call;
     struct oc_peer_call *pc;
     enum oc_svc_method method;
-    bool raw, head, told; /* an HTTP request for raw bytes; whose object is known */
+    bool raw, head, told; /* an HTTP request that needs its object; whose object is known */
     bool blocked;
     struct oc_svc_want want;
     size_t owed; /* received, window held back */
@@ -256,7 +256,7 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
     if (op->raw && !op->told) { /* another kind of node, which does not tell */
         op->told = true;
         oc_svc_http_found_unsized(op->call);
-        if (op->head) {
+        if (op->head || oc_svc_http_precondition_failed(op->call)) {
             end(op, 0, OC_SPAN_EMPTY);
             return;
         }
@@ -300,6 +300,9 @@ static void get_headers(void *user, struct oc_peer_call *pc) {
     if (version && length) {
         op->told = true;
         oc_svc_http_found(op->call, &obj);
+        if (oc_svc_http_precondition_failed(op->call)) {
+            end(op, 0, OC_SPAN_EMPTY);
+        }
     }
 }
 
@@ -340,7 +343,10 @@ void oc_forward_get(struct oc_call *call, struct oc_peer *peer, unsigned hops,
         return;
     }
     rq.path = op->w->svc->local[OC_SVC_M_GET].path;
-    if (want != NULL) {
+    if (want != NULL && want->kind == OC_SVC_WANT_CALL) {
+        op->raw = true;
+        rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-want-version", OC_SPAN_LIT("1")};
+    } else if (want != NULL) {
         op->raw = true;
         op->head = want->head;
         add_wants(&rq, call, want->head);
@@ -364,7 +370,8 @@ bool oc_forward_want(const struct oc_call *call, struct oc_svc_want *ret) {
 void oc_forward_tell_object(struct oc_call *call, const struct oc_object *obj) {
     char text[24];
 
-    if (oc_call_header(call, "x-want").len == 0) {
+    if (oc_call_header(call, "x-want").len == 0 &&
+        oc_call_header(call, "x-want-version").len == 0) {
         return;
     }
     /* Said once: later messages find the head sent. */

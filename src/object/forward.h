@@ -27,10 +27,10 @@ void oc_forward_buffer_put(struct oc_forward_buffer *b); /* NULL is fine */
 extern const char oc_forward_no_room[];
 
 /* ---- forward.c ---- */
-/* Delete and Stat: one message each way. */
+/* Delete: one message each way. */
 void oc_forward_unary(struct oc_call *call, enum oc_svc_method method, struct oc_peer *peer,
                       unsigned hops, struct oc_span message);
-/* want NULL: the message says it all; else it is an HTTP request for raw bytes. */
+/* want NULL: the message says it all; else an HTTP request for raw bytes, or with conditions. */
 void oc_forward_get(struct oc_call *call, struct oc_peer *peer, unsigned hops,
                     struct oc_span message, const struct oc_svc_want *want);
 void oc_forward_writable(struct oc_call *call);
@@ -49,7 +49,9 @@ void oc_forward_put_closed(struct oc_call *call, int code);
 bool oc_forward_put_set_ttl(struct oc_call *call, int64_t ttl_seconds);
 bool oc_forward_put_fail(struct oc_call *call, int code, const char *text);
 
-/* ---- forward_many.c, list_cluster.c ---- */
+/* ---- forward_many.c, forward_prefix.c, forward_stat.c, list_cluster.c ---- */
+void oc_forward_stat(struct oc_call *call, struct oc_span key, unsigned hops,
+                     struct oc_span message);
 void oc_forward_multi_get(struct oc_call *call, struct oc_span message);
 void oc_forward_multi_writable(struct oc_call *call);
 void oc_forward_delete_prefix(struct oc_call *call, struct oc_span message);

@@ -1,7 +1,10 @@
-/* MultiGet, split by the keys' owners, and DeletePrefix, which asks all members.
+/* MultiGet, split by the keys' owners.
  *
  * A MultiGet's messages leave in the order of the request's keys: what a member sends ahead of its
- * turn waits, bounded by its stream's window. */
+ * turn waits, bounded by its stream's window.
+ *
+ * A Go node has no MultiGet, so it gets a Get for each key when that is due. Its answer does not
+ * tell the value's length, which our first message must: the value is gathered. */
 #include <stdlib.h>
 
 #include "base/hash.h"
@@ -12,16 +15,23 @@
 /* A chunk and what is around it. */
 #define MESSAGE_MAX ((uint64_t)384 << 10)
 
+/* A Go node sends chunks of 1 MiB. */
+#define GET_MESSAGE_MAX ((uint64_t)4 << 20)
+#define HEAD_MAX        32u /* index, found, value_length and the chunk's length */
+
 enum { KEYS = 1 };
-enum { INDEX = 1 };
+enum { INDEX = 1, FOUND, VERSION, VALUE_LENGTH, CHUNK };
 
 struct many {
     uint32_t count, due;
     bool due_got; /* a message of it was passed on */
     struct oc_fan_leg *of[KEYS_MAX];
+    struct oc_span keys[KEYS_MAX]; /* in the fan's request */
+    /* The Get for the key that is due: */
+    bool asked;
+    struct oc_list chunks; /* struct oc_forward_buffer.link: of its value, not sent yet */
+    uint64_t value_len;
 };
-
-/* ---- MultiGet ---- */
 
 /* The message's index, and the bytes behind it. */
 static bool split_index(const struct oc_forward_buffer *b, uint64_t *ret_index,
@@ -62,6 +72,118 @@ static void send_indexed(struct oc_fan *fan, struct oc_fan_leg *leg, struct oc_f
     oc_forward_buffer_put(b);
 }
 
+/* False: that was the last key, and the fan has ended. */
+static bool next_key(struct oc_fan *fan) {
+    struct many *m = (struct many *)fan->more;
+
+    m->due_got = m->asked = false;
+    m->value_len = 0;
+    if (++m->due == m->count) {
+        oc_fan_end(fan, 0, OC_SPAN_EMPTY);
+    }
+    return !fan->over;
+}
+
+/* ---- a key of a Go node ---- */
+
+static const struct oc_fan_kind get_kind = {.path = "/cache.CacheService/Get",
+                                            .max_message_bytes = GET_MESSAGE_MAX};
+
+/* Copies the data of a GetResponse into chunks, each with room for its message's head. */
+static int gather(struct oc_fan *fan, struct oc_span message) {
+    struct many *m = (struct many *)fan->more;
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_span data = OC_SPAN_EMPTY;
+    struct oc_pb_field f;
+    int more;
+
+    while ((more = oc_pb_next(&r, &f)) == 1) {
+        data = f.number == OC_CACHE_GET_RESPONSE_DATA && f.wire == OC_PB_LEN ? f.bytes : data;
+    }
+    if (more != 0) {
+        return OC_E_INTERNAL;
+    }
+    m->value_len += data.len;
+    if (m->value_len > fan->w->svc->cfg.buffer_bytes / 4) { /* half of the forwarding buffers */
+        return OC_E_EXHAUSTED;
+    }
+    while (data.len > 0) {
+        size_t n = data.len < OC_FORWARD_BYTES ? data.len : OC_FORWARD_BYTES;
+        struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, HEAD_MAX + n);
+
+        if (b == NULL) {
+            return OC_E_EXHAUSTED;
+        }
+        memcpy(oc_forward_bytes(b) + HEAD_MAX, data.p, n);
+        b->len = n;
+        oc_list_push_back(&m->chunks, &b->link);
+        data = oc_span(data.p + n, data.len - n);
+    }
+    return 0;
+}
+
+/* The next chunk, or the one message of an empty or absent value. The version is unknown. */
+static void send_gathered(struct oc_fan *fan, bool found) {
+    struct many *m = (struct many *)fan->more;
+    struct oc_list *first = oc_list_pop_front(&m->chunks);
+    uint8_t head[HEAD_MAX];
+    struct oc_pb_writer w = oc_pb_writer(head, sizeof head);
+
+    oc_pb_put_int64_opt(&w, INDEX, m->due);
+    oc_pb_put_int64_opt(&w, FOUND, found);
+    oc_pb_put_int64_opt(&w, VALUE_LENGTH, (int64_t)m->value_len);
+    if (first == NULL) {
+        fan->blocked = !oc_call_send_copy(fan->call, oc_span(head, (size_t)(w.p - head)));
+        return;
+    }
+    struct oc_forward_buffer *b = OC_CONTAINER(first, struct oc_forward_buffer, link);
+    oc_pb_put_len(&w, CHUNK, b->len);
+    size_t n = (size_t)(w.p - head);
+    struct oc_slice slice = {memcpy(oc_forward_bytes(b) + HEAD_MAX - n, head, n), n + b->len,
+                             &b->ref};
+    oc_svc_count_forwarded(fan->w->svc, false, b->len);
+    fan->blocked = !oc_call_send(fan->call, &slice, 1);
+    oc_forward_buffer_put(b);
+}
+
+/* As multi_step. */
+static bool get_step(struct oc_fan *fan, struct oc_fan_leg *leg) {
+    static const char no_room[] =
+        "a value of a Go node does not fit in the forwarding buffers: read it with Get";
+    struct many *m = (struct many *)fan->more;
+    int r = 0;
+
+    if (!m->asked) {
+        m->asked = true;
+        r = oc_fan_key_request(&leg->request, m->keys[m->due]);
+        if (r == 0) {
+            oc_fan_again(leg, &get_kind);
+        }
+    }
+    while (r == 0 && !oc_list_empty(&leg->got)) {
+        struct oc_forward_buffer *b = OC_CONTAINER(leg->got.next, struct oc_forward_buffer, link);
+
+        r = gather(fan, oc_fan_message(leg));
+        oc_fan_took(leg, b);
+        oc_forward_buffer_put(b);
+    }
+    if (r != 0) {
+        oc_fan_end(fan, r, oc_span_str(r == OC_E_EXHAUSTED ? no_room : oc_fan_malformed));
+        return false;
+    }
+    if (!leg->ended) {
+        return false;
+    }
+    if (leg->code != 0 && (leg->code != OC_E_NOT_FOUND || m->value_len > 0)) {
+        oc_fan_fail(leg);
+        return false;
+    }
+    send_gathered(fan, leg->code == 0);
+    return !oc_list_empty(&m->chunks) || next_key(fan);
+}
+
+/* ---- the call ---- */
+
 /* The next step for the key that is due. False: nothing can be done now, or the fan has ended. */
 static bool multi_step(struct oc_fan *fan) {
     struct many *m = (struct many *)fan->more;
@@ -69,11 +191,14 @@ static bool multi_step(struct oc_fan *fan) {
     uint64_t index;
     struct oc_span rest;
 
+    if (leg->kind == &get_kind || (leg->code == OC_E_UNIMPLEMENTED && !m->due_got)) {
+        return get_step(fan, leg);
+    }
     if (!oc_list_empty(&leg->got)) {
         struct oc_forward_buffer *b = OC_CONTAINER(leg->got.next, struct oc_forward_buffer, link);
 
         if (!split_index(b, &index, &rest) || index >= leg->count || leg->indices[index] < m->due) {
-            oc_fan_end(fan, OC_E_INTERNAL, OC_SPAN_LIT("malformed response from another node"));
+            oc_fan_end(fan, OC_E_INTERNAL, oc_span_str(oc_fan_malformed));
             return false;
         }
         if (leg->indices[index] == m->due) {
@@ -84,20 +209,14 @@ static bool multi_step(struct oc_fan *fan) {
     } else if (!leg->ended) {
         return false;
     } else if (leg->code != 0) {
-        oc_fan_end(fan, leg->code, leg->text == NULL ? OC_SPAN_EMPTY : oc_span_str(leg->text));
+        oc_fan_fail(leg);
         return false;
     }
     if (!m->due_got) {
         oc_fan_end(fan, OC_E_INTERNAL, OC_SPAN_LIT("another node did not answer for all keys"));
         return false;
     }
-    m->due++;
-    m->due_got = false;
-    if (m->due == m->count) {
-        oc_fan_end(fan, 0, OC_SPAN_EMPTY);
-        return false;
-    }
-    return true;
+    return next_key(fan);
 }
 
 static void multi_progress(struct oc_fan *fan) {
@@ -106,7 +225,13 @@ static void multi_progress(struct oc_fan *fan) {
 }
 
 static void many_done(struct oc_fan *fan) {
-    free(fan->more);
+    struct many *m = (struct many *)fan->more;
+    struct oc_list *first;
+
+    while (m != NULL && (first = oc_list_pop_front(&m->chunks)) != NULL) {
+        oc_forward_buffer_put(OC_CONTAINER(first, struct oc_forward_buffer, link));
+    }
+    free(m);
 }
 
 static const struct oc_fan_kind multi_kind = {.path = "/ocache.v1.Objects/MultiGet",
@@ -114,6 +239,7 @@ static const struct oc_fan_kind multi_kind = {.path = "/ocache.v1.Objects/MultiG
                                               /* All: who waits for its turn must not keep the one
                                                * whose turn it is from being asked. */
                                               .at_once = UINT32_MAX,
+                                              .patient = true,
                                               .progress = multi_progress,
                                               .done = many_done};
 
@@ -136,6 +262,7 @@ static int add_key(struct oc_fan *fan, struct oc_fan_leg **by_member, struct oc_
         leg->cap = cap;
     }
     leg->indices[leg->count++] = m->count;
+    m->keys[m->count] = key;
     m->of[m->count++] = leg;
     size_t n = oc_pb_len_size(KEYS, key.len) + key.len;
     if (oc_buf_reserve(&leg->request, n) != 0) {
@@ -164,7 +291,6 @@ static bool well_formed(struct oc_span message) {
 }
 
 void oc_forward_multi_get(struct oc_call *call, struct oc_span message) {
-    struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field f;
     unsigned hops;
 
@@ -180,11 +306,14 @@ void oc_forward_multi_get(struct oc_call *call, struct oc_span message) {
     }
     struct oc_fan_leg **by_member =
         (struct oc_fan_leg **)calloc(fan->view->member_count, sizeof *by_member);
-    int e = 0;
-    fan->more = calloc(1, sizeof(struct many));
-    if (by_member == NULL || fan->more == NULL) {
-        e = OC_E_EXHAUSTED;
+    struct many *m = (struct many *)calloc(1, sizeof *m);
+    int e = OC_E_EXHAUSTED;
+    fan->more = m;
+    if (m != NULL) {
+        oc_list_init(&m->chunks);
+        e = by_member == NULL ? e : oc_buf_append(&fan->request, message.p, message.len);
     }
+    struct oc_pb_reader r = oc_pb_reader(oc_buf_span(&fan->request));
     while (e == 0 && oc_pb_next(&r, &f) == 1) {
         e = f.number == KEYS ? add_key(fan, by_member, f.bytes) : 0;
     }
@@ -203,82 +332,4 @@ void oc_forward_multi_writable(struct oc_call *call) {
         fan->blocked = false;
         oc_fan_run(fan);
     }
-}
-
-/* ---- DeletePrefix ---- */
-
-static void delete_progress(struct oc_fan *fan) {
-    uint8_t reply[OC_PB_VARINT_MAX + 1];
-    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
-    uint64_t deleted = 0;
-
-    if (fan->ended < fan->leg_count) {
-        return; /* also when one has failed: the others' deletions are to be complete */
-    }
-    for (uint32_t i = 0; i < fan->leg_count; i++) {
-        struct oc_fan_leg *leg = &fan->legs[i];
-        struct oc_pb_field f;
-
-        if (leg->code != 0) {
-            oc_fan_end(fan, leg->code, leg->text == NULL ? OC_SPAN_EMPTY : oc_span_str(leg->text));
-            return;
-        }
-        if (!oc_list_empty(&leg->got)) {
-            struct oc_forward_buffer *b =
-                OC_CONTAINER(leg->got.next, struct oc_forward_buffer, link);
-            struct oc_pb_reader r = oc_pb_reader(oc_span(oc_forward_bytes(b), b->len));
-
-            while (oc_pb_next(&r, &f) == 1) {
-                deleted += f.number == 1 ? f.value : 0;
-            }
-        }
-    }
-    oc_pb_put_int64_opt(&w, 1, (int64_t)deleted);
-    (void)oc_call_send_copy(fan->call, oc_span(reply, (size_t)(w.p - reply))); /* the only one */
-    oc_fan_end(fan, 0, OC_SPAN_EMPTY);
-}
-
-static const struct oc_fan_kind delete_kind = {.path = "/ocache.v1.Objects/DeletePrefix",
-                                               .max_message_bytes = 4096,
-                                               .at_once = OC_FAN_AT_ONCE,
-                                               .unary = true,
-                                               .patient = true,
-                                               .progress = delete_progress};
-
-static bool names_nothing(struct oc_span message) {
-    struct oc_pb_reader r = oc_pb_reader(message);
-    struct oc_pb_field f;
-    bool something = false;
-    int more;
-
-    while ((more = oc_pb_next(&r, &f)) == 1) {
-        something =
-            something || (f.number == 1 && f.bytes.len > 0) || (f.number == 2 && f.value != 0);
-    }
-    return more < 0 || !something;
-}
-
-void oc_forward_delete_prefix(struct oc_call *call, struct oc_span message) {
-    unsigned hops;
-
-    if (names_nothing(message) || !oc_svc_route_all(call, &hops)) {
-        if (!oc_call_finished(call)) {
-            oc_svc_route_here(call)->message(call, message); /* one node's, or refused */
-        }
-        return;
-    }
-    struct oc_fan *fan = oc_fan_new(call, &delete_kind, hops, message);
-    if (fan == NULL) {
-        return;
-    }
-    if (oc_buf_append(&fan->request, message.p, message.len) != 0) {
-        oc_fan_end(fan, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
-        return;
-    }
-    for (uint32_t i = 0; i < fan->view->member_count; i++) {
-        if (fan->view->members[i].routed) {
-            (void)oc_fan_add(fan, i);
-        }
-    }
-    oc_fan_run(fan);
 }

@@ -88,10 +88,9 @@ static void http_date(char dst[40], uint64_t unix_s) {
                    tm.tm_hour % 100, tm.tm_min % 100, tm.tm_sec % 100);
 }
 
-/* The value as it comes: no length, tag, date or ranges. Range and conditions of the request are as
- * if they were not there, which RFC 9110 allows. `whole`: nothing will come, it is empty. */
+/* The value as it comes: no length, tag, date or ranges. The request's Range is as if it were not
+ * there, which RFC 9110 allows. `whole`: nothing will come, it is empty. */
 static void begin_unsized(struct oc_svc_http *h, bool whole) {
-    header(h->call, "vary", "accept");
     header(h->call, "content-type", "application/octet-stream");
     oc_http_call_begin(h->call, 200, whole && !h->want.head ? 0 : OC_HTTP_STREAMED);
 }
@@ -106,8 +105,9 @@ static void begin_raw(struct oc_svc_http *h) {
     oc_svc_tag_write(tag, obj->version);
     header(call, "etag", tag);
     header(call, "accept-ranges", "bytes");
-    header(call, "vary", "accept");
-    http_date(text, oc_hlc_wall_s(obj->version));
+    /* A version may be ahead of the clock that Date comes from (RFC 9110, 8.8.2.1). */
+    uint64_t put_s = oc_hlc_wall_s(obj->version), now_s = oc_svc_http_now_s(h);
+    http_date(text, put_s < now_s ? put_s : now_s);
     if (text[0] != '\0') {
         header(call, "last-modified", text);
     }
@@ -141,6 +141,12 @@ void oc_svc_http_found_unsized(struct oc_call *call) {
     if (h != NULL && !h->found) {
         h->found = h->unsized = true;
     }
+}
+
+bool oc_svc_http_precondition_failed(const struct oc_call *call) {
+    const struct oc_svc_http *h = oc_svc_http_of(call);
+
+    return h != NULL && h->found && !oc_svc_want_holds(&h->want, h->obj.version);
 }
 
 /* ---- the messages ---- */
@@ -351,7 +357,7 @@ bool oc_svc_http_send(struct oc_call *call, const struct oc_slice *slices, size_
 }
 
 /* As the gateway maps codes. */
-static int http_status(int code) {
+static int http_status(int code, struct oc_span text) {
     switch (code) {
     case OC_OK:
         return 200;
@@ -373,7 +379,8 @@ static int http_status(int code) {
     case OC_E_UNAUTHENTICATED:
         return 401;
     case OC_E_EXHAUSTED:
-        return 429;
+        /* The text may come from the key's owner. A retry of this one cannot succeed. */
+        return oc_span_starts_with(text, OC_SPAN_LIT(OC_SVC_TOO_LARGE)) ? 413 : 429;
     case OC_E_UNIMPLEMENTED:
         return 501;
     case OC_E_UNAVAILABLE:
@@ -435,6 +442,12 @@ void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text) {
         oc_http_call_end(call);
         return;
     }
+    if (code == OC_OK && oc_svc_http_precondition_failed(call)) {
+        text = OC_SPAN_LIT("the value does not match If-Match or If-Unmodified-Since");
+        write_line(call, 412, error_line(OC_E_PRECONDITION, text, h->streamed_errors));
+        oc_http_call_end(call);
+        return;
+    }
     if (code == OC_OK) {
         finish_well(h);
         return;
@@ -443,7 +456,7 @@ void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text) {
         oc_http_call_reset(call); /* its length was promised, or its end not reached */
         return;
     }
-    write_line(call, http_status(code), error_line(code, text, h->streamed_errors));
+    write_line(call, http_status(code, text), error_line(code, text, h->streamed_errors));
     oc_http_call_end(call);
 }
 

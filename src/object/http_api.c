@@ -24,6 +24,39 @@ static bool is_verb(const struct oc_svc_http *h, const char *verb) {
     return oc_span_equal(oc_http_call_verb(h->call), oc_span_str(verb));
 }
 
+static void add_header(struct oc_svc_http *h, const char *name, const char *value) {
+    (void)oc_call_add_header(h->call, name, oc_span_str(value)); /* fails if it was answered */
+}
+
+void oc_svc_http_warn(struct oc_svc_http *h, const char *text) {
+    char value[160];
+
+    if (!h->warned) {
+        h->warned = true;
+        (void)snprintf(value, sizeof value, "299 - \"%s\"", text);
+        add_header(h, "warning", value);
+    }
+}
+
+static void warn_of_unknown(struct oc_svc_http *h, const struct oc_http_param *params,
+                            unsigned count) {
+    struct oc_span query = oc_http_call_query(h->call), name;
+    char shown[41], text[96];
+    size_t n = 0;
+
+    if (!oc_http_query_unknown(&query, params, count, &name)) {
+        return;
+    }
+    for (; n < name.len && n < sizeof shown - 1; n++) {
+        uint8_t c = name.p[n];
+
+        shown[n] = c > '"' && c < 0x7f && c != '\\' ? (char)c : '?';
+    }
+    shown[n] = '\0';
+    (void)snprintf(text, sizeof text, "query parameter %s is ignored", shown);
+    oc_svc_http_warn(h, text);
+}
+
 /* False: refused. Texts lie in the call's arena. */
 static bool read_query(struct oc_svc_http *h, struct oc_http_param *params, unsigned count) {
     struct oc_span query = oc_http_call_query(h->call);
@@ -38,6 +71,7 @@ static bool read_query(struct oc_svc_http *h, struct oc_http_param *params, unsi
         refuse(h, OC_E_INVALID, err.msg);
         return false;
     }
+    warn_of_unknown(h, params, count);
     return true;
 }
 
@@ -50,13 +84,21 @@ static bool wants_raw(const struct oc_svc_http *h) {
            (oc_http_accepts(accept, raw_type) && !oc_http_accepts(accept, json_type));
 }
 
+static void get(struct oc_svc_http *h) {
+    oc_svc_want_preconditions(&h->want, oc_call_header_list(h->call, "if-match"),
+                              oc_call_header_list(h->call, "if-unmodified-since"),
+                              oc_svc_http_now_s(h));
+    oc_svc_route_get(h->call, h->key, &h->want);
+}
+
 static void get_raw(struct oc_svc_http *h) {
     set_method(h, OC_SVC_M_GET, OC_SVC_HTTP_GET_RAW);
     h->want = (struct oc_svc_want){.kind = OC_SVC_WANT_WHOLE, .head = is_verb(h, "HEAD")};
     oc_svc_want_fields(&h->want, oc_call_header(h->call, "range"),
                        oc_call_header(h->call, "if-range"),
                        oc_call_header_list(h->call, "if-none-match"));
-    oc_svc_route_get(h->call, h->key, &h->want);
+    warn_of_unknown(h, NULL, 0);
+    get(h);
 }
 
 static void get_json(struct oc_svc_http *h) {
@@ -71,7 +113,7 @@ static void get_json(struct oc_svc_http *h) {
     h->streamed_errors = true;
     h->want = (struct oc_svc_want){
         .kind = OC_SVC_WANT_CALL, .start = params[0].number, .end = params[1].number};
-    oc_svc_route_get(h->call, h->key, &h->want);
+    get(h);
 }
 
 static void delete_key(struct oc_svc_http *h) {
@@ -86,28 +128,65 @@ static void delete_key(struct oc_svc_http *h) {
     oc_call_method(h->call)->message(h->call, oc_span(w->scratch, n));
 }
 
+void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds) {
+    if (ttl_seconds < 0) {
+        oc_svc_http_warn(h, "a negative TTL means the server's default");
+    } else if (h->ttl_seconds != 0 && h->ttl_seconds != ttl_seconds) {
+        oc_svc_http_warn(h, "several TTLs: the body overrides the query, and that the header");
+    }
+    h->ttl_seconds = ttl_seconds;
+}
+
+/* False: refused. A TTL that is not understood must not leave a value that never expires. */
+static bool read_ttl(struct oc_svc_http *h) {
+    static const char *const headers[] = {"x-ttl", "x-ttl-seconds"};
+    struct oc_http_param p[] = {
+        {"ttl", "ttl", OC_HTTP_INT64, false, 0, OC_SPAN_EMPTY},
+        {"ttl_seconds", "ttlSeconds", OC_HTTP_INT64, false, 0, OC_SPAN_EMPTY}};
+    struct oc_span query = oc_http_call_query(h->call), name;
+
+    while (oc_http_query_unknown(&query, p, OC_ARRAY_LEN(p), &name)) {
+        if (oc_http_names_expiry(name)) {
+            refuse(h, OC_E_INVALID, "unknown query parameter: set the TTL with ttl_seconds");
+            return false;
+        }
+    }
+    if (!read_query(h, p, OC_ARRAY_LEN(p))) {
+        return false;
+    }
+    for (size_t i = 0; i < OC_ARRAY_LEN(headers); i++) {
+        struct oc_span field = oc_call_header(h->call, headers[i]);
+        int64_t seconds;
+
+        if (field.len > 0 && oc_parse_int64(field, &seconds) == 0) {
+            oc_svc_http_take_ttl(h, seconds);
+        } else if (field.len > 0 && !p[1].set) {
+            refuse(h, OC_E_INVALID, "X-Ttl-Seconds must be a number of seconds");
+            return false;
+        }
+    }
+    for (size_t i = 0; i < OC_ARRAY_LEN(p); i++) {
+        if (p[i].set) {
+            oc_svc_http_take_ttl(h, p[i].number);
+        }
+    }
+    return true;
+}
+
 static void put_key(struct oc_svc_http *h) {
-    struct oc_http_param ttl = {"ttl_seconds", "ttlSeconds", OC_HTTP_INT64, false, 0,
-                                OC_SPAN_EMPTY};
     struct oc_span type = oc_call_header(h->call, "content-type");
-    struct oc_span field = oc_call_header(h->call, "x-ttl-seconds");
+    struct oc_span coding = oc_call_header(h->call, "content-encoding");
     bool raw =
         is_verb(h, "PUT") ? !oc_http_is_type(type, json_type) : oc_http_is_type(type, raw_type);
 
-    if (!raw) {
-        set_method(h, OC_SVC_M_PUT_OBJECT, OC_SVC_HTTP_PUT_JSON);
-        oc_svc_http_put(h, 0);
-        return;
+    set_method(h, raw ? OC_SVC_M_PUT : OC_SVC_M_PUT_OBJECT,
+               raw ? OC_SVC_HTTP_PUT_RAW : OC_SVC_HTTP_PUT_JSON);
+    if (coding.len > 0 && !oc_http_is_type(coding, "identity")) {
+        oc_svc_http_warn(h, "Content-Encoding is not decoded or stored");
     }
-    set_method(h, OC_SVC_M_PUT, OC_SVC_HTTP_PUT_RAW);
-    if (!read_query(h, &ttl, 1)) {
-        return;
+    if (read_ttl(h)) {
+        oc_svc_http_put(h);
     }
-    if (!ttl.set && field.len > 0 && oc_parse_int64(field, &ttl.number) != 0) {
-        refuse(h, OC_E_INVALID, "X-Ttl-Seconds must be a number of seconds");
-        return;
-    }
-    oc_svc_http_put(h, ttl.number);
 }
 
 /* Refuses writes with conditions, or of a part of a value. Without them they would mean something
@@ -140,6 +219,7 @@ static void key_route(struct oc_svc_http *h, struct oc_span segment) {
         refuse(h, OC_E_INVALID, err.msg);
     } else if (is_verb(h, "GET") || is_verb(h, "HEAD")) {
         h->streamed_errors = true;
+        add_header(h, "vary", "accept");
         if (wants_raw(h)) {
             get_raw(h);
         } else {
@@ -240,6 +320,8 @@ static void start(struct oc_call *call, void *service) {
     }
     *h = (struct oc_svc_http){.svc = (struct oc_svc *)service, .call = call};
     oc_http_call_set_front(call, h);
+    /* Any value, miss or list may change at once: caches must ask again (RFC 9111, 5.2.2.4). */
+    add_header(h, "cache-control", "no-cache");
     if (!may_begin(h)) {
         return;
     }

@@ -34,6 +34,8 @@ struct oc_svc_http {
     enum oc_svc_http_kind kind;
     bool streamed_errors; /* {"error": …}, as streams have it */
     bool found;
+    bool warned;
+    int64_t ttl_seconds; /* of a put, from its query or header */
     struct oc_span key;
     uint64_t body, body_out; /* bytes received; of them, not given back */
     uint64_t fed_out;        /* bytes given to the put that it has not consumed */
@@ -49,8 +51,20 @@ static inline struct oc_svc_http *oc_svc_http_of(const struct oc_call *call) {
     return (struct oc_svc_http *)oc_http_call_front(call);
 }
 
+/* The unix time that the response's Date has, if it begins in this loop iteration. */
+static inline uint64_t oc_svc_http_now_s(const struct oc_svc_http *h) {
+    return oc_loop_now(oc_svc_worker_of(h->call)->loop).wall_ns / OC_NS_PER_S;
+}
+
+/* http_api.c */
+/* Tells the client in a Warning header that a part of its request has no effect. Only the first is
+ * sent. `text` has no quotes or control characters. */
+void oc_svc_http_warn(struct oc_svc_http *h, const char *text);
+/* A put gives a TTL, in a place that overrides the places before it. */
+void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds);
+
 /* http_put.c */
-void oc_svc_http_put(struct oc_svc_http *h, int64_t ttl_seconds);
+void oc_svc_http_put(struct oc_svc_http *h);
 void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes);
 void oc_svc_http_put_end(struct oc_svc_http *h);
 void oc_svc_http_consumed(struct oc_call *call, size_t n);

@@ -23,10 +23,7 @@ static const struct {
     const char *name;
     enum role role;
 } fields[] = {
-    {"data", R_DATA},
-    {"ttlSeconds", R_TTL},
-    {"key", R_KEY},
-    {"ttl_seconds", R_TTL},
+    {"data", R_DATA}, {"ttlSeconds", R_TTL}, {"key", R_KEY}, {"ttl_seconds", R_TTL}, {"ttl", R_TTL},
 };
 
 static int bad(struct oc_http_json *j, const char *text) {
@@ -340,6 +337,9 @@ static int name_ends(struct oc_http_json *j) {
             j->role = (uint8_t)fields[i].role;
         }
     }
+    /* The short name is not in the message, so it does not make the object an envelope. */
+    j->has_unknown =
+        j->has_unknown || j->role == R_SKIP || (j->role == R_TTL && j->text_len == strlen("ttl"));
     if ((j->seen & j->role) != 0) {
         return oc_error_set(&j->err, OC_E_INVALID, "duplicate field \"%.*s\"", (int)j->text_len,
                             j->text);
@@ -360,6 +360,7 @@ static int string_ends(struct oc_http_json *j) {
         return name_ends(j);
     }
     j->state = S_BEHIND;
+    j->has_data = j->has_data || role == R_DATA;
     return role == R_DATA ? base64_end(j) : role == R_TTL ? take_ttl_text(j) : OC_OK;
 }
 
@@ -556,5 +557,10 @@ int oc_http_json_feed(struct oc_http_json *j, struct oc_span bytes) {
 int oc_http_json_end(struct oc_http_json *j) {
     bool nothing = j->depth == 0 && j->state == S_VALUE;
 
+    if (j->done && j->has_unknown && !j->has_data) {
+        return bad(j,
+                   "the JSON has unknown fields and no \"data\": send {\"data\":\"<base64>\"}, or "
+                   "store the document itself with Content-Type: application/octet-stream");
+    }
     return j->done || nothing ? OC_OK : bad(j, "unexpected end of JSON input");
 }

@@ -3,7 +3,9 @@
  * mapping of Protocol Buffers accepts: both spellings of names, numbers also as text, either
  * alphabet of base64 with or without padding, null for "not set", unknown names skipped whatever is
  * in them; refused are a known name that comes twice, text that is not UTF-8 and nesting deeper
- * than OC_HTTP_JSON_DEPTH. Only the first value of the input counts. Pure. */
+ * than OC_HTTP_JSON_DEPTH. "ttl" is a third name of ttlSeconds. An object with unknown names and no
+ * data is refused: it is a document that was meant as the value. Only the first value of the input
+ * counts. Pure. */
 #ifndef OC_OBJECT_HTTP_JSON_H
 #define OC_OBJECT_HTTP_JSON_H
 
@@ -28,6 +30,7 @@ struct oc_http_json {
     /* internal */
     uint8_t state, role, number, escape, utf8_left, utf8_low, utf8_high;
     uint8_t seen, fields;
+    bool has_data, has_unknown;
     bool high_pending; /* a high surrogate waits for its low one */
     bool done;
     uint32_t code, high;

@@ -51,7 +51,7 @@ static void json_failed(struct oc_svc_http *h) {
     }
 }
 
-void oc_svc_http_put(struct oc_svc_http *h, int64_t ttl_seconds) {
+void oc_svc_http_put(struct oc_svc_http *h) {
     struct oc_svc_worker *w = oc_svc_worker_of(h->call);
     const struct oc_method *m = oc_call_method(h->call);
 
@@ -70,7 +70,7 @@ void oc_svc_http_put(struct oc_svc_http *h, int64_t ttl_seconds) {
         return;
     }
     /* Keys that HTTP can carry are shorter than its bound on a request's head, 32 KiB. */
-    size_t n = oc_cache_put_request_head(w->scratch, OC_SVC_SMALL_BLOCK, h->key, ttl_seconds, 0);
+    size_t n = oc_cache_put_request_head(w->scratch, OC_SVC_SMALL_BLOCK, h->key, h->ttl_seconds, 0);
     if (n > OC_SVC_SMALL_BLOCK) {
         oc_svc_put_fail(h->call, OC_E_INVALID, "key is longer than the limit of 65535 bytes");
         return;
@@ -105,7 +105,13 @@ void oc_svc_http_put_end(struct oc_svc_http *h) {
             json_failed(h);
             return;
         }
-        oc_svc_put_set_ttl(h->call, h->json->ttl_seconds);
+        if (h->json->ttl_seconds != 0) {
+            oc_svc_http_take_ttl(h, h->json->ttl_seconds);
+            oc_svc_put_set_ttl(h->call, h->ttl_seconds);
+        }
+        if (h->json->has_unknown && h->json->ttl_seconds == 0) {
+            oc_svc_http_warn(h, "JSON fields other than data and ttlSeconds are ignored");
+        }
     }
     h->kind = OC_SVC_HTTP_RESULT;
     oc_call_method(h->call)->half_closed(h->call);

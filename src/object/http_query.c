@@ -71,6 +71,29 @@ int oc_http_query_read(struct oc_span query, struct oc_http_param *params, unsig
     return OC_OK;
 }
 
+bool oc_http_query_unknown(struct oc_span *query, const struct oc_http_param *params,
+                           unsigned count, struct oc_span *ret_name) {
+    struct oc_span name, value;
+
+    while (oc_query_next(query, &name, &value)) {
+        uint8_t room[SHOWN];
+        size_t len = 0;
+        bool known = name.len == 0;
+
+        if (name.len <= sizeof room &&
+            oc_percent_decode_url(room, name, OC_PERCENT_QUERY, &len) >= 0) {
+            for (unsigned i = 0; i < count; i++) {
+                known = known || named(&params[i], oc_span(room, len));
+            }
+        }
+        if (!known) {
+            *ret_name = name;
+            return true;
+        }
+    }
+    return false;
+}
+
 int oc_http_key(struct oc_span segment, uint8_t *room, struct oc_span *ret, struct oc_error *err) {
     size_t len;
 
@@ -108,6 +131,22 @@ static bool same_nocase(struct oc_span s, const char *lower) {
         }
     }
     return true;
+}
+
+static bool has_word(struct oc_span s, size_t at, const char *lower) {
+    return s.len - at >= strlen(lower) && same_nocase(oc_span(s.p + at, strlen(lower)), lower);
+}
+
+bool oc_http_names_expiry(struct oc_span name) {
+    for (size_t at = 0; at < name.len; at++) {
+        bool word_begins =
+            at == 0 || name.p[at] <= 'Z' || name.p[at - 1] < 'a'; /* not "throttle" */
+
+        if (word_begins && (has_word(name, at, "ttl") || has_word(name, at, "expir"))) {
+            return true;
+        }
+    }
+    return false;
 }
 
 bool oc_http_is_type(struct oc_span field, const char *type) {

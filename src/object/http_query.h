@@ -25,6 +25,13 @@ struct oc_http_param {
 int oc_http_query_read(struct oc_span query, struct oc_http_param *params, unsigned count,
                        uint8_t *room, struct oc_error *err);
 
+/* Takes parameters off the front of *query up to the first that the table does not name. False:
+ * there is none. *ret_name is as it was sent, and may have any bytes. */
+bool oc_http_query_unknown(struct oc_span *query, const struct oc_http_param *params,
+                           unsigned count, struct oc_span *ret_name);
+/* Does a word of the name begin with "ttl" or "expir", in any case? */
+bool oc_http_names_expiry(struct oc_span name);
+
 /* The key that a path segment names. OC_E_INVALID for a bad escape or what is not UTF-8. `room` has
  * segment.len bytes. */
 int oc_http_key(struct oc_span segment, uint8_t *room, struct oc_span *ret, struct oc_error *err);

@@ -93,6 +93,10 @@ struct oc_svc_waiter {
     uint64_t round;   /* served in the order of these */
     bool dropped;     /* it lost its place; gave_up is due */
     uint64_t deadline_ns;
+    /* It needs so many buffers besides the first, and finds them in `extras`. All come at once, so
+     * that no waiter holds some while it waits for others. */
+    unsigned extra_count;
+    struct oc_block **extras;
     void (*got)(struct oc_svc_waiter *waiter, struct oc_block *block); /* owns the block */
     void (*gave_up)(struct oc_svc_waiter *waiter);
 };
@@ -148,6 +152,9 @@ void oc_svc_buffers_init(struct oc_svc_worker *w);
 void oc_svc_buffers_done(struct oc_svc_worker *w);
 /* A buffer now, or NULL: none is free or others wait for one already. */
 struct oc_block *oc_svc_block_get(struct oc_svc_worker *w, enum oc_svc_block size);
+/* The same, with the waiter's extras: all of them or none. */
+struct oc_block *oc_svc_blocks_get(struct oc_svc_worker *w, struct oc_svc_waiter *waiter,
+                                   enum oc_svc_block size);
 /* More than half of the bulk buffers are in use: read ahead less. */
 bool oc_svc_buffers_scarce(struct oc_svc_worker *w);
 /* Wait for one on behalf of `call`. OC_E_EXHAUSTED when too many wait already; then nothing will be
@@ -186,6 +193,9 @@ bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes);
  * as unconsumed in the rpc server's receive budget. */
 #define OC_SVC_SPILL_MAX ((size_t)16 << 20)
 
+/* How the refusal of a value over max_value_bytes begins. */
+#define OC_SVC_TOO_LARGE "the value is larger than -max-value-size"
+
 /* Full chunks of an upload that wait for a mover. A peer can only send as much as its window
  * allows, so this is more than any upload needs; one that would need more is refused. */
 #define OC_SVC_CHUNKS 64u
@@ -212,6 +222,7 @@ struct oc_svc_write {
     uint64_t no_space_ns; /* since when the store refused it; 0: it did not */
     bool data_seen;       /* in the current message */
     uint64_t routed_hash; /* of the key of oc_svc_put_routed_by; 0: none */
+    bool too_large;       /* the value is over max_value_bytes */
     bool never_fits;      /* the store has no room for such a value, whatever is reclaimed */
     struct oc_svc_waiter waiter;
     struct oc_buf spill;
@@ -336,6 +347,9 @@ size_t oc_svc_list_bytes(void);
 void oc_svc_multi_get_message(struct oc_call *call, struct oc_span message);
 void oc_svc_multi_get_writable(struct oc_call *call);
 void oc_svc_multi_get_closed(struct oc_call *call, int code);
+/* A DeletePrefixRequest; fields that it does not have are left as they are. */
+int oc_svc_delete_prefix_decode(struct oc_span message, struct oc_span *prefix, bool *all,
+                                bool *dry_run);
 void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message);
 void oc_svc_delete_prefix_closed(struct oc_call *call, int code);
 void oc_svc_stat_message(struct oc_call *call, struct oc_span message);
@@ -358,6 +372,8 @@ extern const struct oc_http_calls oc_svc_http_calls;
 void oc_svc_http_found(struct oc_call *call, const struct oc_object *obj);
 /* The same, when all that is known is that there is one. */
 void oc_svc_http_found_unsized(struct oc_call *call);
+/* After one of the two: the response is 412, so the get must end with 0 and without a message. */
+bool oc_svc_http_precondition_failed(const struct oc_call *call);
 
 /* ---- pages (pages.c) ---- */
 extern const struct oc_http_route oc_svc_route_table[];

@@ -2,16 +2,25 @@
  * from the device. A page is collected key batch by key batch (nothing but copying happens under
  * the store's locks) and encoded into pooled buffers that are sent as they are. It ends at the
  * limit asked for, or early at a number of bytes; then has_more and the token say where it goes on.
- */
+ *
+ * A list starts with all the buffers that its first entry needs. If it finds no more, the page ends
+ * early. */
 #include <stdlib.h>
 
 #include "base/parse.h"
 #include "object/internal.h"
+#include "object/route.h"
 
 #define LIMIT_MAX       1000u
 #define PAGE_BYTES      ((uint64_t)8 << 20)
 #define VALUE_BYTES_MAX ((uint64_t)1 << 20) /* larger ones are left out of a page */
 #define SLICES          192u
+#define LOOK_AHEAD      64u /* keys beyond the limit in one walk, where some may be left out */
+
+/* Buffers for the first entry besides the batch: the message, and the value or its chunks. */
+#define SPARES_KEYS   1u
+#define SPARES_VALUES 2u
+#define SPARES_CHUNKS (1u + (unsigned)(VALUE_BYTES_MAX / OC_CHUNK_BYTES))
 
 struct oc_svc_list {
     struct oc_svc_worker *w;
@@ -25,6 +34,9 @@ struct oc_svc_list {
     uint8_t *names; /* the prefix, then OC_KEY_MAX bytes for `after` */
     uint64_t names_held;
     struct oc_span prefix, after;
+    struct oc_ring_snapshot *view; /* only keys that we own in it are listed; NULL: all */
+    struct oc_block *spares[SPARES_CHUNKS];
+    unsigned spare_count;
     struct oc_block *batch;         /* keys of one walk of the store */
     struct oc_block *scratch;       /* one value */
     struct oc_block *out;           /* where the message grows */
@@ -44,7 +56,17 @@ size_t oc_svc_list_bytes(void) {
 /* ---- the message under construction ---- */
 
 static struct oc_block *new_block(struct oc_svc_list *op) {
-    return oc_block_get(op->w->svc->pools[OC_SVC_LARGE]);
+    return op->spare_count > 0 ? op->spares[--op->spare_count]
+                               : oc_block_get(op->w->svc->pools[OC_SVC_LARGE]);
+}
+
+/* A block that is no longer needed is kept for the next use. */
+static void spare_block(struct oc_svc_list *op, struct oc_block **b) {
+    if (*b != NULL && op->spare_count < SPARES_CHUNKS) {
+        op->spares[op->spare_count++] = OC_TAKE(*b);
+    } else if (*b != NULL) {
+        oc_block_put(OC_TAKE(*b));
+    }
 }
 
 /* Close the slice that grows at the end of `out`; there is always room for it (see room_for). */
@@ -111,6 +133,10 @@ static int append_entry(struct oc_svc_list *op, const struct oc_cache_key_value 
 
 static int append_small(struct oc_svc_list *op, struct oc_span key, const struct oc_object *obj) {
     struct oc_cache_key_value kv = {.key = key, .value_length = (int64_t)obj->len};
+
+    if (op->scratch == NULL && (op->scratch = new_block(op)) == NULL) {
+        return OC_E_EXHAUSTED;
+    }
     int r = oc_objects_read(op->w->svc->cfg.objects, key, obj, op->scratch->data, false, &kv.value);
 
     return r == 0 ? append_entry(op, &kv) : r;
@@ -182,6 +208,7 @@ static int append_value(struct oc_svc_list *op, struct oc_span key, const struct
     if (obj->len == 0 || oc_object_is_small(obj)) {
         return append_small(op, key, obj);
     }
+    spare_block(op, &op->scratch);
     int r = oc_reader_open(op->w->svc->cfg.objects, key, obj, &reader, NULL);
     if (r == 0) {
         r = append_chunks(op, reader, key, obj);
@@ -247,6 +274,11 @@ static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
     return 0;
 }
 
+static void move_past(struct oc_svc_list *op, struct oc_span key) {
+    memcpy(op->names + op->prefix.len, key.p, key.len);
+    op->after = oc_span(op->names + op->prefix.len, key.len);
+}
+
 /* Encode what was collected. *more: the page is full and entries are left. */
 static int emit_batch(struct oc_svc_list *op, bool *more) {
     for (size_t at = 0; at < op->batch->len;) {
@@ -254,7 +286,12 @@ static int emit_batch(struct oc_svc_list *op, bool *more) {
 
         memcpy(&head, op->batch->data + at, sizeof head);
         struct oc_span key = oc_span(op->batch->data + at + sizeof head, head.key_len);
-        if (!room_for(op, &head.obj, key.len)) {
+        at += sizeof head + key.len;
+        if (op->view != NULL && !oc_svc_owns(op->view, op->view->self, key)) {
+            move_past(op, key);
+            continue;
+        }
+        if (op->emitted == op->limit || !room_for(op, &head.obj, key.len)) {
             *more = true;
             return 0;
         }
@@ -267,37 +304,32 @@ static int emit_batch(struct oc_svc_list *op, bool *more) {
             return r;
         }
         op->emitted += r == 0;
-        memcpy(op->names + op->prefix.len, key.p, key.len);
-        op->after = oc_span(op->names + op->prefix.len, key.len);
-        at += sizeof head + key.len;
+        move_past(op, key);
     }
     return 0;
 }
 
 static int build_page(struct oc_svc_list *op) {
     struct oc_objects *objects = op->w->svc->cfg.objects;
-    bool more = false, full = false;
+    bool more = op->prefix.len <= OC_KEY_MAX; /* no key has a prefix that is too long */
+    bool full = false;
+    size_t ahead = op->view != NULL ? LOOK_AHEAD : 0;
 
-    op->scratch = new_block(op);
-    if (op->scratch == NULL) {
-        return OC_E_EXHAUSTED;
-    }
-    /* Another round only when the block was full before the limit; no key has a prefix that is too
-     * long. */
-    op->batch_full = op->prefix.len <= OC_KEY_MAX;
-    while (op->batch_full && !full && op->emitted < op->limit) {
+    /* With a filter, only a further key of ours shows that the list goes on. */
+    while (more && !full && op->emitted < op->limit + ahead) {
         op->batch_full = false;
         op->batch->len = 0;
-        int r = oc_objects_list(objects, op->prefix, op->after, op->limit - op->emitted, collect,
-                                op, &more);
+        int r = oc_objects_list(objects, op->prefix, op->after, op->limit - op->emitted + ahead,
+                                collect, op, &more);
         if (r >= 0) {
             r = emit_batch(op, &full);
         }
         if (r < 0) {
             return r;
         }
+        more = more || full || op->batch_full;
     }
-    more = more || full || op->batch_full;
+    spare_block(op, &op->batch); /* so that the tail finds room */
     size_t len = oc_cache_list_tail_encode(NULL, 0, more ? op->after : OC_SPAN_EMPTY, more);
     uint8_t *p = reserve(op, len);
     if (p == NULL) {
@@ -317,6 +349,15 @@ static void drop_block(struct oc_block **b) {
     }
 }
 
+static void drop_blocks(struct oc_svc_list *op) {
+    drop_block(&op->batch);
+    drop_block(&op->scratch);
+    drop_block(&op->out);
+    while (op->spare_count > 0) {
+        drop_block(&op->spares[--op->spare_count]);
+    }
+}
+
 static void list_release(struct oc_svc_list *op) {
     struct oc_svc_worker *w = op->w;
 
@@ -331,9 +372,8 @@ static void list_release(struct oc_svc_list *op) {
     while (op->slice_count > 0) {
         oc_ref_put(op->slices[--op->slice_count].owner);
     }
-    drop_block(&op->batch);
-    drop_block(&op->scratch);
-    drop_block(&op->out);
+    drop_blocks(op);
+    oc_ring_snapshot_unref(op->view);
     free(op->names);
     (void)oc_svc_hold_key(w->svc, &op->names_held, 0); /* gives back only */
     oc_pool_put(&w->lists, op);
@@ -357,7 +397,10 @@ static void run_list(struct oc_job *job) {
     struct oc_svc_list *op = OC_CONTAINER(task, struct oc_svc_list, task);
 
     op->result = build_page(op);
+    drop_blocks(op); /* the slices keep what is sent */
 }
+
+static void acquire(struct oc_svc_list *op, unsigned spares);
 
 static void list_done(struct oc_job *job) {
     struct oc_svc_task *task = OC_CONTAINER(job, struct oc_svc_task, job);
@@ -368,6 +411,11 @@ static void list_done(struct oc_job *job) {
     op->task_runs = false;
     if (call == NULL) {
         list_release(op);
+        return;
+    }
+    if (op->result == OC_E_EXHAUSTED && op->emitted == 0 &&
+        op->waiter.extra_count < SPARES_CHUNKS) {
+        acquire(op, SPARES_CHUNKS); /* the first value has several chunks */
         return;
     }
     if (op->result != 0) {
@@ -390,6 +438,7 @@ static void start_list(struct oc_svc_list *op, struct oc_block *batch) {
     struct oc_svc *s = op->w->svc;
 
     op->batch = batch;
+    op->spare_count = op->waiter.extra_count;
     op->task_runs = true;
     op->task.job.run = run_list;
     op->task.job.done = list_done;
@@ -402,6 +451,19 @@ static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
 
 static void gave_up(struct oc_svc_waiter *waiter) {
     list_fail(OC_CONTAINER(waiter, struct oc_svc_list, waiter), OC_E_EXHAUSTED);
+}
+
+static void acquire(struct oc_svc_list *op, unsigned spares) {
+    op->waiter.got = got_block;
+    op->waiter.gave_up = gave_up;
+    op->waiter.extras = op->spares;
+    op->waiter.extra_count = spares;
+    struct oc_block *batch = oc_svc_blocks_get(op->w, &op->waiter, OC_SVC_LARGE);
+    if (batch != NULL) {
+        start_list(op, batch);
+    } else if (oc_svc_wait(op->w, &op->waiter, op->call, OC_SVC_LARGE) != 0) {
+        list_fail(op, OC_E_EXHAUSTED);
+    }
 }
 
 static struct oc_svc_list *list_new(struct oc_svc_worker *w,
@@ -449,6 +511,20 @@ static uint64_t page_bytes(const struct oc_svc_worker *w, const struct oc_call *
     return v < PAGE_BYTES ? v : PAGE_BYTES;
 }
 
+/* A node keeps the values of keys that have moved to another owner. They are left out when a node
+ * asks for a list of the cluster, unless it has another ring: then it picks by its own. */
+static struct oc_ring_snapshot *owner_filter(const struct oc_svc_worker *w,
+                                             const struct oc_call *call) {
+    struct oc_ring_snapshot *view = oc_svc_route_share(call);
+    struct oc_span epoch = oc_call_header(call, "x-list-epoch");
+
+    if (view == NULL || (epoch.len > 0 && !oc_span_equal(epoch, oc_span_str(w->routes->epoch)))) {
+        return NULL;
+    }
+    oc_ring_snapshot_ref(view);
+    return view;
+}
+
 static void list(struct oc_call *call, struct oc_span message, bool values) {
     struct oc_svc_worker *w = oc_svc_worker_of(call);
     struct oc_cache_list_request m;
@@ -466,18 +542,8 @@ static void list(struct oc_call *call, struct oc_span message, bool values) {
     op->call = call;
     op->page_bytes = page_bytes(w, call);
     oc_call_set_user(call, op);
-    struct oc_block *batch = oc_svc_block_get(w, OC_SVC_LARGE);
-    if (batch != NULL) {
-        batch->len = 0;
-        start_list(op, batch);
-        return;
-    }
-    op->waiter.got = got_block;
-    op->waiter.gave_up = gave_up;
-    int r = oc_svc_wait(w, &op->waiter, call, OC_SVC_LARGE);
-    if (r != 0) {
-        list_fail(op, r);
-    }
+    op->view = owner_filter(w, call);
+    acquire(op, values ? SPARES_VALUES : SPARES_KEYS);
 }
 
 void oc_svc_list_message(struct oc_call *call, struct oc_span message) {

@@ -1,6 +1,9 @@
 /* List and ListWithValues of all members: each is asked for what follows one cursor, the last key
  * returned, and the pages are merged. A member that cannot answer fails the page, as an incomplete
- * list that says that it is complete is a lie; who wants what there is says x-allow-partial. */
+ * list that says that it is complete is a lie; who wants what there is says x-allow-partial.
+ *
+ * Only the entry of a key's owner counts: other nodes may still have an older value. Our nodes
+ * leave such entries out themselves; those of Go nodes are dropped here. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,34 +16,98 @@
 #define PAGE_BYTES    ((uint64_t)8 << 20)
 #define LEG_BYTES_MIN ((uint64_t)256 << 10)
 #define MESSAGE_MAX   ((uint64_t)12 << 20)
+#define ROUNDS_MAX    64u   /* of asking again because no entry of a page counted */
 #define PARTIAL_MAX   1024u /* bytes of the header that names who is missing */
 
+/* A list that finds the forwarding buffers full gives back what it has and starts again later. */
+#define RETRY_MS     10u
+#define RETRYING_MAX 2u /* of a worker's at once, so that they do not fill them again */
+
 struct listing {
+    struct oc_fan *fan;
+    struct oc_timer retry;
+    uint64_t give_up_ns;
+    bool retrying; /* counted in the worker's lists_retrying */
     bool entries;
     size_t limit;
-    char bytes[24];
-    struct oc_span items[LIMIT_MAX];
+    char bytes[24], epoch[24];
+    unsigned rounds;
+    struct oc_span items[LIMIT_MAX]; /* last: not zeroed */
 };
 
 static void refuse(struct oc_fan *fan, int code, const char *text) {
     oc_fan_end(fan, code, oc_span_str(text));
 }
 
-/* Who could not answer, for the header; false: the page fails, and has been answered. */
+static void set_retrying(struct listing *l, bool retrying) {
+    l->fan->w->routes->lists_retrying += (unsigned)retrying - (unsigned)l->retrying;
+    l->retrying = retrying;
+}
+
+/* Ends the fan if it has waited long enough. */
+static void retry_later(struct listing *l) {
+    struct oc_svc_worker *w = l->fan->w;
+
+    if (oc_loop_now(w->loop).mono_ns >= l->give_up_ns ||
+        oc_timer_start(&l->retry, RETRY_MS, 0) != 0) {
+        oc_svc_count(w->svc, OC_SVC_X_buffer_refused, 1);
+        refuse(l->fan, OC_E_EXHAUSTED, oc_forward_no_room);
+    }
+}
+
+static void on_retry(struct oc_timer *timer) {
+    struct listing *l = OC_CONTAINER(timer, struct listing, retry);
+    struct oc_svc *s = l->fan->w->svc;
+
+    if (l->fan->w->routes->lists_retrying >= RETRYING_MAX ||
+        atomic_load(&s->forward.used) > s->forward.limit / 2) {
+        retry_later(l);
+        return;
+    }
+    set_retrying(l, true);
+    oc_fan_restart(l->fan);
+}
+
+static void wait_for_room(struct oc_fan *fan) {
+    struct listing *l = (struct listing *)fan->more;
+
+    oc_svc_count(fan->w->svc, OC_SVC_X_buffer_waits, 1);
+    oc_fan_stop(fan);
+    set_retrying(l, false);
+    retry_later(l);
+}
+
+static bool lacks_room(const struct oc_fan *fan) {
+    for (uint32_t i = 0; i < fan->leg_count; i++) {
+        if (fan->legs[i].no_room) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* False: too many could not answer; the page fails, and has been answered. */
 static bool tolerate(struct oc_fan *fan) {
+    uint32_t bad = 0;
+
+    for (uint32_t i = 0; i < fan->leg_count; i++) {
+        if (fan->legs[i].code != 0 && (!fan->partial || ++bad == fan->leg_count)) {
+            oc_fan_fail(&fan->legs[i]);
+            return false;
+        }
+    }
+    return true;
+}
+
+static void name_missing(struct oc_fan *fan) {
     char missing[PARTIAL_MAX];
     size_t at = 0;
-    uint32_t bad = 0;
 
     for (uint32_t i = 0; i < fan->leg_count; i++) {
         struct oc_fan_leg *leg = &fan->legs[i];
 
         if (leg->code == 0) {
             continue;
-        }
-        if (!fan->partial || ++bad == fan->leg_count) {
-            oc_fan_end(fan, leg->code, leg->text == NULL ? OC_SPAN_EMPTY : oc_span_str(leg->text));
-            return false;
         }
         int n =
             snprintf(missing + at, sizeof missing - at, "%s%s", at > 0 ? "," : "", oc_fan_id(leg));
@@ -54,7 +121,6 @@ static bool tolerate(struct oc_fan *fan) {
         (void)OC_COUNT(oc_call_add_header(fan->call, name, oc_span(missing, at)) !=
                        OC_E_PRECONDITION);
     }
-    return true;
 }
 
 /* The chosen entries and the tail as one message. */
@@ -65,9 +131,10 @@ static void send_page(struct oc_fan *fan, const struct oc_merge *m) {
     struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, len);
 
     if (b == NULL) {
-        refuse(fan, OC_E_EXHAUSTED, oc_forward_no_room);
+        wait_for_room(fan);
         return;
     }
+    name_missing(fan);
     uint8_t *at = oc_forward_bytes(b);
     for (size_t i = 0; i < m->count; i++) {
         memcpy(at, m->items[i].p, m->items[i].len);
@@ -84,56 +151,81 @@ static void send_page(struct oc_fan *fan, const struct oc_merge *m) {
     oc_fan_end(fan, 0, OC_SPAN_EMPTY);
 }
 
+static bool owns(void *user, size_t page, struct oc_span key) {
+    const struct oc_fan *fan = (const struct oc_fan *)user;
+
+    return oc_svc_owns(fan->view, fan->legs[page].member, key);
+}
+
+/* No entry counted and more follow. Clients that continue from a page's last key could not go on
+ * from an empty one, so the members are asked for what follows `after`. */
+static void ask_again(struct oc_fan *fan, struct oc_span after) {
+    struct oc_cache_list_request m;
+    struct oc_buf request;
+
+    OC_CHECK(oc_cache_list_request_decode(oc_buf_span(&fan->request), &m) == 0);
+    m.start_key = after;
+    m.limit = LIMIT_MAX;
+    oc_buf_init(&request, (size_t)OC_SVC_REQUEST_MAX * 2);
+    if (oc_fan_list_request(&request, &m) != 0) {
+        oc_buf_done(&request);
+        refuse(fan, OC_E_EXHAUSTED, oc_forward_no_room);
+        return;
+    }
+    oc_buf_done(&fan->request);
+    fan->request = request;
+    oc_fan_stop(fan);
+    oc_fan_restart(fan);
+}
+
 static void progress(struct oc_fan *fan) {
     struct listing *l = (struct listing *)fan->more;
-    size_t count = 0, bad = 0;
+    size_t bad = 0;
 
-    if (!fan->partial) {
-        for (uint32_t i = 0; i < fan->leg_count; i++) { /* nothing can come of it any more */
-            if (fan->legs[i].code != 0) {
-                (void)tolerate(fan);
-                return;
-            }
-        }
+    if (lacks_room(fan)) {
+        wait_for_room(fan);
+        return;
     }
-    if (fan->ended < fan->leg_count || !tolerate(fan)) {
+    if (!tolerate(fan) || fan->ended < fan->leg_count) {
         return;
     }
     struct oc_merge_page *pages = (struct oc_merge_page *)calloc(fan->leg_count, sizeof *pages);
-    uint32_t *of = (uint32_t *)calloc(fan->leg_count, sizeof *of);
-    struct oc_merge m = {
-        .entries = l->entries, .limit = l->limit, .max_bytes = PAGE_BYTES, .items = l->items};
-    if (pages == NULL || of == NULL) {
-        free(pages);
-        free(of);
+    struct oc_merge m = {.entries = l->entries,
+                         .limit = l->limit,
+                         .max_bytes = PAGE_BYTES,
+                         .owns = owns,
+                         .user = fan,
+                         .items = l->items};
+    if (pages == NULL) {
         refuse(fan, OC_E_EXHAUSTED, oc_forward_no_room);
         return;
     }
     for (uint32_t i = 0; i < fan->leg_count; i++) {
-        if (!oc_list_empty(&fan->legs[i].got)) {
-            struct oc_forward_buffer *b =
-                OC_CONTAINER(fan->legs[i].got.next, struct oc_forward_buffer, link);
-
-            of[count] = i;
-            pages[count++].rest = oc_span(oc_forward_bytes(b), b->len);
-        }
+        pages[i].rest = oc_fan_message(&fan->legs[i]);
     }
-    int r = oc_list_merge(&m, pages, count, &bad);
-    if (r != 0 || (m.more && m.count == 0)) {
+    int r = oc_list_merge(&m, pages, fan->leg_count, &bad);
+    free(pages);
+    if (r != 0 || (m.more && m.last.len == 0)) {
         char text[400];
 
         (void)snprintf(text, sizeof text, "the list of node '%s' is malformed or out of order",
-                       count == 0 ? "" : oc_fan_id(&fan->legs[of[bad]]));
+                       oc_fan_id(&fan->legs[bad]));
         refuse(fan, OC_E_INTERNAL, text);
+    } else if (m.more && m.count == 0 && ++l->rounds < ROUNDS_MAX) {
+        ask_again(fan, m.last);
     } else {
         send_page(fan, &m);
     }
-    free(pages);
-    free(of);
 }
 
 static void done(struct oc_fan *fan) {
-    free(fan->more);
+    struct listing *l = (struct listing *)fan->more;
+
+    if (l != NULL) {
+        set_retrying(l, false);
+        oc_timer_done(&l->retry);
+        free(l);
+    }
 }
 
 static const struct oc_fan_kind keys_kind = {.path = "/cache.CacheService/ListLocal",
@@ -166,11 +258,8 @@ static int make_request(struct oc_fan *fan, const struct oc_cache_list_request *
         }
         ask.continuation_token = OC_SPAN_EMPTY;
     }
-    size_t n = oc_cache_list_request_encode(NULL, 0, &ask);
-    int r = oc_buf_reserve(&fan->request, n);
-    if (r == 0) {
-        fan->request.len = oc_cache_list_request_encode(fan->request.data, n, &ask);
-    } else {
+    int r = oc_fan_list_request(&fan->request, &ask);
+    if (r != 0) {
         refuse(fan, r, oc_forward_no_room);
     }
     free(room);
@@ -201,12 +290,18 @@ void oc_list_cluster(struct oc_call *call, struct oc_span message, bool values) 
         refuse(fan, OC_E_EXHAUSTED, oc_forward_no_room);
         return;
     }
+    memset(l, 0, offsetof(struct listing, items));
+    l->fan = fan;
+    oc_timer_init(&l->retry, fan->w->loop, on_retry);
+    l->give_up_ns = oc_loop_now(fan->w->loop).mono_ns + fan->w->svc->cfg.wait_ms * OC_NS_PER_MS;
     l->entries = values;
     l->limit = m.limit <= 0 || (uint32_t)m.limit > LIMIT_MAX ? LIMIT_MAX : (size_t)m.limit;
     uint64_t share = PAGE_BYTES / fan->view->routed_count;
     (void)snprintf(l->bytes, sizeof l->bytes, "%" PRIu64,
                    share > LEG_BYTES_MIN ? share : LEG_BYTES_MIN);
-    fan->metadata = (struct oc_metadata){"x-page-bytes", oc_span_str(l->bytes)};
+    (void)snprintf(l->epoch, sizeof l->epoch, "%" PRIu64, fan->view->epoch);
+    fan->metadata[0] = (struct oc_metadata){"x-page-bytes", oc_span_str(l->bytes)};
+    fan->metadata[1] = (struct oc_metadata){"x-list-epoch", oc_span_str(l->epoch)};
     fan->partial = oc_span_equal(oc_call_header(call, "x-allow-partial"), OC_SPAN_LIT("true"));
     if (make_request(fan, &m) != 0) {
         return;

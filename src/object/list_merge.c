@@ -81,6 +81,19 @@ static bool ran_out(const struct oc_merge_page *pages, size_t n) {
     return false;
 }
 
+/* The page whose entry for this key counts; NULL: none does. */
+static const struct oc_merge_page *owner_of(const struct oc_merge *m,
+                                            const struct oc_merge_page *pages, size_t n,
+                                            struct oc_span key) {
+    for (size_t i = 0; i < n; i++) {
+        if (pages[i].key.p != NULL && oc_span_equal(pages[i].key, key) &&
+            (m->owns == NULL || m->owns(m->user, i, key))) {
+            return &pages[i];
+        }
+    }
+    return NULL;
+}
+
 int oc_list_merge(struct oc_merge *m, struct oc_merge_page *pages, size_t page_count,
                   size_t *ret_bad) {
     m->count = 0;
@@ -96,12 +109,18 @@ int oc_list_merge(struct oc_merge *m, struct oc_merge_page *pages, size_t page_c
     for (;;) {
         struct oc_merge_page *p = ran_out(pages, page_count) ? NULL : least(pages, page_count);
 
-        if (p == NULL || m->count == m->limit ||
-            (m->count > 0 && m->bytes + p->item.len > m->max_bytes)) {
+        if (p == NULL) {
             break;
         }
-        m->items[m->count++] = p->item;
-        m->bytes += p->item.len;
+        const struct oc_merge_page *owner = owner_of(m, pages, page_count, p->key);
+        if (owner != NULL) {
+            if (m->count == m->limit ||
+                (m->count > 0 && m->bytes + owner->item.len > m->max_bytes)) {
+                break;
+            }
+            m->items[m->count++] = owner->item;
+            m->bytes += owner->item.len;
+        }
         m->last = p->key;
         for (size_t i = 0; i < page_count; i++) { /* all that have this key: it is listed once */
             *ret_bad = i;

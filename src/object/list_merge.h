@@ -20,15 +20,18 @@ struct oc_merge {
     bool entries; /* ListWithValuesResponse */
     size_t limit;
     uint64_t max_bytes; /* of all items; the first one is taken whatever its size */
+    /* Whether the node of this page owns the key; other entries are left out. NULL: all count. */
+    bool (*owns)(void *user, size_t page, struct oc_span key);
+    void *user;
     /* results */
     struct oc_span *items; /* room for `limit` */
     size_t count;
     uint64_t bytes;
-    struct oc_span last; /* the last key taken */
+    struct oc_span last; /* the last key taken or left out */
     bool more;           /* keys follow */
 };
 
-/* Merge: ascending, each key once (of equal ones that of the first page that has it). Stops at the
+/* Merge: ascending, each key once (the entry of its owner). Stops at the
  * limit, at max_bytes, and where a node's page ends though keys follow on that node. 0, or
  * OC_E_INVALID: a page is malformed or out of order, and *ret_bad says which. */
 int oc_list_merge(struct oc_merge *m, struct oc_merge_page *pages, size_t page_count,

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "object/internal.h"
+#include "object/route.h"
 
 #define BATCH_KEYS 128u
 /* A store without space for the deletions' records may be making some. */
@@ -26,7 +27,8 @@ struct oc_svc_sweep {
     bool more;     /* keys follow the last batch */
     uint64_t held; /* oc_svc_hold_key */
     struct oc_span prefix, after;
-    struct oc_block *block; /* the keys of a batch */
+    struct oc_ring_snapshot *view; /* only keys that we own in it are counted; NULL: all */
+    struct oc_block *block;        /* the keys of a batch */
     struct oc_write writes[BATCH_KEYS];
     unsigned count;
     uint64_t deleted;
@@ -53,6 +55,12 @@ static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
     return 0;
 }
 
+/* What is left here of a key that has moved to another owner is deleted too, but it is no key of
+ * the cluster. */
+static bool counts(const struct oc_svc_sweep *op, unsigned i) {
+    return op->view == NULL || oc_svc_owns(op->view, op->view->self, op->writes[i].key);
+}
+
 /* Counts every key whose deletion was acknowledged. 0, OC_AGAIN when some found no space that may
  * come, else the first failure, which ends the call. */
 static int delete_batch(struct oc_svc_sweep *op) {
@@ -74,7 +82,7 @@ static int delete_batch(struct oc_svc_sweep *op) {
         if (one != OC_AGAIN) {
             oc_svc_count_write(s, true, false, one, 0);
         }
-        op->deleted += one == 0;
+        op->deleted += one == 0 && counts(op, i);
         if (one < 0 || r == 0) {
             r = r < 0 ? r : one;
         }
@@ -95,7 +103,9 @@ static int sweep(struct oc_svc_sweep *op) {
     }
     op->more = op->more || follows;
     if (op->dry_run) {
-        op->deleted += op->count;
+        for (unsigned i = 0; i < op->count; i++) {
+            op->deleted += counts(op, i);
+        }
     } else {
         r = delete_batch(op);
     }
@@ -129,6 +139,7 @@ static void release(struct oc_svc_sweep *op) {
         return; /* freed when it comes back */
     }
     oc_timer_done(&op->again);
+    oc_ring_snapshot_unref(op->view);
     if (op->block != NULL) {
         oc_block_put(OC_TAKE(op->block));
     }
@@ -249,7 +260,8 @@ static struct oc_svc_sweep *sweep_new(struct oc_svc_worker *w, struct oc_span pr
     return op;
 }
 
-static int decode(struct oc_span message, struct oc_span *prefix, bool *all, bool *dry_run) {
+int oc_svc_delete_prefix_decode(struct oc_span message, struct oc_span *prefix, bool *all,
+                                bool *dry_run) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field f;
     int more, e = 0;
@@ -280,7 +292,7 @@ void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message) 
     struct oc_span prefix = OC_SPAN_EMPTY;
     bool all = false, dry_run = false;
 
-    if (decode(message, &prefix, &all, &dry_run) != 0) {
+    if (oc_svc_delete_prefix_decode(message, &prefix, &all, &dry_run) != 0) {
         oc_svc_malformed(w, call);
         return;
     }
@@ -300,6 +312,10 @@ void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message) 
         return;
     }
     op->dry_run = dry_run;
+    op->view = oc_svc_route_share(call);
+    if (op->view != NULL) {
+        oc_ring_snapshot_ref(op->view);
+    }
     op->call = call;
     oc_call_set_user(call, op);
     op->block = oc_svc_block_get(w, OC_SVC_LARGE);

@@ -203,6 +203,7 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
         .objects = n->objects,
         .sync = (enum oc_sync_mode)n->cfg.sync,
         .default_ttl_s = n->cfg.ttl_s,
+        .max_value_bytes = n->cfg.max_value_bytes,
         .buffer_bytes = n->cfg.buffer_bytes,
         .workers = n->worker_count,
         .read_movers = READ_MOVERS,

@@ -1,6 +1,8 @@
 /* PutObject, Put and Delete up to the commit: the request is parsed as it arrives and the value
  * copied once, into the call's own memory, a small buffer, or chunk after chunk of a large one.
  * Nothing here blocks. */
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/hash.h"
@@ -9,6 +11,8 @@
 #include "object/http_api.h"
 
 #define WRITES_KEPT 256u
+/* What a JSON put may have besides the base64 of its value, before its length counts against it. */
+#define JSON_SLACK_BYTES ((uint64_t)64 << 10)
 
 static const char no_memory[] = "too many uploads at once: no buffer is free";
 const char oc_svc_two_keys[] = "the first message has two different keys: send one";
@@ -222,11 +226,27 @@ static int store(struct oc_svc_write *op, struct oc_span piece) {
     return 0;
 }
 
+static bool over_limit(const struct oc_svc_worker *w, uint64_t len) {
+    return w->svc->cfg.max_value_bytes != 0 && len > w->svc->cfg.max_value_bytes;
+}
+
+static void refuse_too_large(struct oc_svc_worker *w, struct oc_call *call) {
+    char text[96];
+
+    (void)snprintf(text, sizeof text, OC_SVC_TOO_LARGE " (%" PRIu64 " bytes)",
+                   w->svc->cfg.max_value_bytes);
+    oc_svc_refuse(w, call, OC_E_EXHAUSTED, text);
+}
+
 static int data_begin(void *user, uint64_t total) {
     struct oc_svc_write *op = (struct oc_svc_write *)user;
     uint64_t len = oc_svc_write_len(op);
 
     /* What can never be stored is not received either. */
+    if (over_limit(op->w, op->message_start + total)) {
+        op->too_large = true;
+        return OC_E_EXHAUSTED;
+    }
     if (total > OC_CHUNK_BYTES && !oc_objects_fits(op->w->svc->cfg.objects, len + total)) {
         op->never_fits = true;
         return OC_E_EXHAUSTED;
@@ -320,10 +340,16 @@ uint64_t oc_svc_put_announced(const struct oc_call *call) {
         if (oc_call_method(call)->request_stream) { /* else its only message says it */
             said = oc_call_header(call, "x-value-bytes");
         }
-    } else if (oc_svc_http_of(call)->kind == OC_SVC_HTTP_PUT_RAW) {
+    } else {
         said = oc_call_header(call, "content-length");
     }
-    return said.len > 0 && oc_parse_uint64(said, &len) == 0 ? len : 0;
+    if (said.len == 0 || oc_parse_uint64(said, &len) != 0) {
+        return 0;
+    }
+    if (oc_call_is_http(call) && oc_svc_http_of(call)->json != NULL) {
+        return len > JSON_SLACK_BYTES ? (len - JSON_SLACK_BYTES) / 4 * 3 : 0;
+    }
+    return len;
 }
 
 void oc_svc_put_start(struct oc_call *call, void *service) {
@@ -331,6 +357,10 @@ void oc_svc_put_start(struct oc_call *call, void *service) {
     uint64_t announced = oc_svc_put_announced(call);
 
     (void)service; /* reached through the worker */
+    if (over_limit(w, announced)) {
+        refuse_too_large(w, call);
+        return;
+    }
     if (announced > OC_CHUNK_BYTES && !oc_objects_fits(w->svc->cfg.objects, announced)) {
         oc_svc_fail(w, call, OC_E_EXHAUSTED);
         return;
@@ -400,9 +430,13 @@ void oc_svc_put_piece(struct oc_call *call, struct oc_span bytes, uint64_t messa
         return;
     }
     oc_call_consumed(call, bytes.len);
+    struct oc_svc_worker *w = op->w;
+    if (op->too_large) {
+        oc_svc_write_release(op);
+        refuse_too_large(w, call);
+        return;
+    }
     if (r == OC_E_INVALID && text == NULL) {
-        struct oc_svc_worker *w = op->w;
-
         oc_svc_write_release(op);
         oc_svc_malformed(w, call);
         return;

@@ -141,6 +141,13 @@ bool oc_svc_route_all(struct oc_call *call, unsigned *ret_hops) {
     return true;
 }
 
+struct oc_ring_snapshot *oc_svc_route_share(const struct oc_call *call) {
+    const struct oc_svc_routes *routes = oc_svc_worker_of(call)->routes;
+    struct oc_ring_snapshot *view = routes != NULL ? routes->peers.view : NULL;
+
+    return view != NULL && view->slot_count > 0 && was_forwarded(call) ? view : NULL;
+}
+
 /* ---- the handlers ---- */
 
 static void here_message(struct oc_call *call, struct oc_span message) {
@@ -196,7 +203,8 @@ void oc_svc_route_get(struct oc_call *call, struct oc_span key, const struct oc_
         oc_svc_refuse(w, call, OC_E_NOT_FOUND, "key not found"); /* cannot have been put */
         return;
     }
-    oc_forward_get(call, peer, hops, oc_span(w->scratch, n), plain ? NULL : want);
+    bool conditional = want->if_match || want->if_unmodified;
+    oc_forward_get(call, peer, hops, oc_span(w->scratch, n), plain && !conditional ? NULL : want);
 }
 
 /* Delete and Stat: the key is field 1 of both. */
@@ -222,7 +230,11 @@ static void key_message(struct oc_call *call, struct oc_span message) {
         struct oc_svc *s = oc_svc_worker_of(call)->svc;
         int at = oc_svc_method_index(s, oc_call_method(call));
 
-        oc_forward_unary(call, (enum oc_svc_method)at, peer, hops, message);
+        if (at == OC_SVC_M_STAT) {
+            oc_forward_stat(call, key, hops, message);
+        } else {
+            oc_forward_unary(call, (enum oc_svc_method)at, peer, hops, message);
+        }
     }
 }
 
@@ -342,7 +354,7 @@ void oc_svc_route_methods(struct oc_svc *s) {
     }
     routed(s, OC_SVC_M_GET, get_message, oc_forward_writable, oc_forward_closed);
     routed(s, OC_SVC_M_DELETE, key_message, NULL, oc_forward_closed);
-    routed(s, OC_SVC_M_STAT, key_message, NULL, oc_forward_closed);
+    routed(s, OC_SVC_M_STAT, key_message, NULL, oc_forward_fan_closed);
     routed(s, OC_SVC_M_LIST, list_message, NULL, oc_forward_fan_closed);
     routed(s, OC_SVC_M_LIST_VALUES, list_values_message, NULL, oc_forward_fan_closed);
     routed(s, OC_SVC_M_LIST_LOCAL, local_message, NULL, nothing_closed);

@@ -6,6 +6,7 @@
 #ifndef OC_OBJECT_ROUTE_H
 #define OC_OBJECT_ROUTE_H
 
+#include "base/hash.h"
 #include "object/ring_peers.h"
 #include "object/route_choice.h"
 #include "object/want.h"
@@ -19,6 +20,7 @@ struct oc_svc_routes {
     struct oc_svc_worker *w;
     struct oc_ring_peers peers;
     unsigned live;           /* forwards of forward.h and fans of fan.h */
+    unsigned lists_retrying; /* list_cluster.c */
     struct oc_letter letter; /* there is another picture of the ring, or another token */
     _Atomic bool told;       /* it is on its way */
     bool behind;             /* the last picture could not be taken for want of memory */
@@ -45,5 +47,13 @@ struct oc_peer *oc_svc_route_key(struct oc_call *call, struct oc_span key, bool 
 /* A call that asks several members: false when it is to be served here, or was refused
  * (oc_call_finished). */
 bool oc_svc_route_all(struct oc_call *call, unsigned *ret_hops);
+/* The ring snapshot, if another node sent this call to collect our share of the cluster's keys;
+ * else NULL. Not referenced. */
+struct oc_ring_snapshot *oc_svc_route_share(const struct oc_call *call);
+
+static inline bool oc_svc_owns(const struct oc_ring_snapshot *view, uint32_t member,
+                               struct oc_span key) {
+    return oc_ring_owner(view, oc_fnv1a32(key)) == member;
+}
 
 #endif

@@ -45,8 +45,9 @@ struct oc_svc_config {
     const struct oc_disk *disk; /* for the free space on the metrics page */
     struct oc_objects *objects; /* opened; loaded before the phase becomes READY */
     enum oc_sync_mode sync;
-    uint64_t default_ttl_s; /* for puts without one; 0 = never expires */
-    uint64_t buffer_bytes;  /* bound on value buffers, whole process; at least 8 MiB */
+    uint64_t default_ttl_s;   /* for puts without one; 0 = never expires */
+    uint64_t max_value_bytes; /* 0: what fits on the disk */
+    uint64_t buffer_bytes;    /* bound on value buffers, whole process; at least 8 MiB */
     unsigned workers;
     unsigned read_movers;     /* threads for cold small reads and key listings */
     unsigned bulk_movers;     /* threads for reading large values */

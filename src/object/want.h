@@ -27,10 +27,15 @@ struct oc_svc_want {
     unsigned nones; /* If-None-Match: versions that the client has */
     uint64_t none[OC_SVC_WANT_TAGS];
     uint64_t if_range_version;
+    bool if_match; /* the version must be one of `match` */
+    unsigned matches;
+    uint64_t match[OC_SVC_WANT_TAGS];
+    bool if_unmodified; /* it must not have been put after this unix time */
+    int64_t unmodified_since_s;
 };
 
-/* What is due for an object: 200, 206, 304 or 416, and the bytes [*ret_begin, *ret_end) of it; none
- * with 304 and 416. CALL is always 200. */
+/* What is due for an object: 200, 206, 304, 412 or 416, and the bytes [*ret_begin, *ret_end) of it;
+ * none with the last three. CALL is 200 or 412. */
 int oc_svc_want_plan(const struct oc_svc_want *want, uint64_t version, uint64_t len,
                      uint64_t *ret_begin, uint64_t *ret_end);
 /* The bytes to read: those of the plan, and none for `head`. */
@@ -45,5 +50,10 @@ void oc_svc_tag_write(char dst[OC_SVC_TAG_BYTES + 1], uint64_t version);
  * as if it were not there, which RFC 9110 allows and clients must expect. */
 void oc_svc_want_fields(struct oc_svc_want *want, struct oc_span range, struct oc_span if_range,
                         struct oc_span if_none_match);
+/* If-Match and If-Unmodified-Since; each may be empty. `now_s` is the unix time. */
+void oc_svc_want_preconditions(struct oc_svc_want *want, struct oc_span if_match,
+                               struct oc_span if_unmodified_since, uint64_t now_s);
+/* False: 412. Version 0 stands for an object without a tag or a date. */
+bool oc_svc_want_holds(const struct oc_svc_want *want, uint64_t version);
 
 #endif

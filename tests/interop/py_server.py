@@ -139,6 +139,8 @@ def make_service(pb, pb_grpc, cluster, args):
             return pb.ListWithValuesResponse(entries=entries, continuation_token=token,
                                              has_more=more)
 
+        ListLocal, ListLocalWithValues = List, ListWithValues
+
         def GetTopology(self, request, context):
             self.check(context)
             self.topology_calls += 1

@@ -26,6 +26,9 @@ static void check_query(struct oc_span query) {
         OC_CHECK(p[1].number >= INT32_MIN && p[1].number <= INT32_MAX);
     }
     free(room);
+    for (struct oc_span name; oc_http_query_unknown(&query, p, OC_ARRAY_LEN(p), &name);) {
+        OC_CHECK(name.len >= (oc_http_names_expiry(name) ? 3u : 1u));
+    }
 }
 
 static void check_key(struct oc_span segment) {
@@ -43,6 +46,9 @@ static void check_want(struct oc_span range, struct oc_span if_range, struct oc_
     static const uint64_t lengths[] = {0, 1, 2, 1000, UINT64_C(1) << 40, UINT64_MAX};
     struct oc_svc_want want = {.kind = OC_SVC_WANT_WHOLE};
 
+    struct oc_svc_want conditional = want;
+    oc_svc_want_preconditions(&conditional, none, range, 1800000000);
+    OC_CHECK(oc_svc_want_holds(&conditional, 7) || none.len > 0 || conditional.if_unmodified);
     oc_svc_want_fields(&want, range, if_range, none);
     for (size_t i = 0; i < OC_ARRAY_LEN(lengths); i++) {
         uint64_t begin, end, len = lengths[i];

@@ -109,6 +109,35 @@ static void test_more_tags_than_are_kept(void **state) {
     assert_int_equal(oc_svc_want_plan(&want, 8, 10, &begin, &end), 304);
 }
 
+static int plan_since(const char *date, uint64_t put_s, uint64_t now_s) {
+    struct oc_svc_want want = {.kind = OC_SVC_WANT_WHOLE};
+    uint64_t begin, end;
+
+    oc_svc_want_preconditions(&want, OC_SPAN_EMPTY, oc_span_str(date), now_s);
+    return oc_svc_want_plan(&want, (put_s * 1000000 + 999999) << 8, 10, &begin, &end);
+}
+
+static void test_if_unmodified_since(void **state) {
+    /* The examples of RFC 9110, 5.6.7, which are unix time 784111777. */
+    static const char *const dates[] = {"Sun, 06 Nov 1994 08:49:37 GMT",
+                                        "Sunday, 06-Nov-94 08:49:37 GMT",
+                                        "Sun Nov  6 08:49:37 1994"};
+    static const char *const invalid[] = {
+        "yesterday", "Sun, 06 Nox 1994 08:49:37 GMT", "Sun, 06 Nov 1994 28:49:37 GMT",
+        "Sun, 06 Nov 1994 08:49:37 GMT, Sun, 06 Nov 1994 08:49:37 GMT"};
+    const uint64_t at_s = 784111777, now_s = 1800000000;
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(dates); i++) {
+        assert_int_equal(plan_since(dates[i], at_s, now_s), 200);
+        assert_int_equal(plan_since(dates[i], at_s + 1, now_s), 412);
+        assert_int_equal(plan_since(dates[i], at_s + 60, at_s), 200); /* ahead of the clock */
+    }
+    for (size_t i = 0; i < OC_ARRAY_LEN(invalid); i++) {
+        assert_int_equal(plan_since(invalid[i], at_s + 1, now_s), 200);
+    }
+}
+
 static void test_head_reads_nothing(void **state) {
     struct oc_svc_want want = {.kind = OC_SVC_WANT_WHOLE, .head = true};
     uint64_t begin, end;
@@ -135,6 +164,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_plan_F8),
         cmocka_unit_test(test_more_tags_than_are_kept),
+        cmocka_unit_test(test_if_unmodified_since),
         cmocka_unit_test(test_head_reads_nothing),
         cmocka_unit_test(test_tag),
     };
