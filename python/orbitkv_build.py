@@ -33,6 +33,7 @@ Classifier: Typing :: Typed
 Provides-Extra: mooncake
 Requires-Dist: mooncake-transfer-engine-non-cuda==0.3.13.post1; extra == "mooncake"
 """
+ENTRY_POINTS = "[sglang.srt.plugins]\norbitkv = orbitkv.sglang:install\n"
 SOURCE_FOLDERS = ("bench", "deploy", "examples", "include", "python", "src", "tools")
 SOURCE_FILES = ("LICENSE", "README.md", "meson.build", "meson_options.txt", "pyproject.toml")
 
@@ -87,6 +88,7 @@ def build_wheel(
         **programs,
         f"{NAME}.dist-info/LICENSE": (ROOT / "LICENSE").read_bytes(),
         f"{NAME}.dist-info/METADATA": METADATA.encode(),
+        f"{NAME}.dist-info/entry_points.txt": ENTRY_POINTS.encode(),
         f"{NAME}.dist-info/WHEEL": wheel_info.encode(),
     }
     files[f"{NAME}.dist-info/RECORD"] = _record(files)

@@ -1,0 +1,185 @@
+"""What the storage adapters share: blocking calls on a namespace, and threads that run them."""
+
+from __future__ import annotations
+
+import collections
+import ctypes
+import json
+import os
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Generic, Literal, TypeVar
+
+from ._client import Cache
+from ._errors import Error, RateLimitedLog
+from ._layout import Layout
+from ._options import Options
+
+_QUERY_BLOCKS = 1024
+_MAX_WAITING_JOBS = 4096
+_PYBUF_WRITE = 0x200
+
+_T = TypeVar("_T")
+Lane = Literal["lookup", "load", "store"]
+
+_log = RateLimitedLog()
+_view_of_memory = ctypes.PYFUNCTYPE(
+    ctypes.py_object, ctypes.c_void_p, ctypes.c_ssize_t, ctypes.c_int
+)(("PyMemoryView_FromMemory", ctypes.pythonapi))
+
+
+def view_at(address: int, nbytes: int) -> object:
+    """A buffer over memory that the caller keeps alive."""
+    return _view_of_memory(address, nbytes, _PYBUF_WRITE)
+
+
+def or_else(call: Callable[[], _T], failed: _T) -> _T:
+    """An exception would end the engine's thread or leave a request waiting, so it is a miss."""
+    try:
+        return call()
+    except Exception as error:
+        _log.warn("a cache operation failed and counts as a miss: %r", error)
+        return failed
+
+
+def _each(count: int, prefix: Callable[[int, int], int], max_gap: int) -> list[bool]:
+    """Gets a result for each of `count` keys from a call that stops at the first miss.
+
+    `prefix(first, end)` returns the number of leading hits in that range. A miss can cost a round
+    trip to the catalog, so all keys after `max_gap` misses in a row count as misses.
+    """
+    found: list[bool] = []
+    gap = 0
+    while len(found) < count and gap < max_gap:
+        first = len(found)
+        end = first + 1 if gap else count
+        hits = prefix(first, end)
+        found += [True] * hits
+        gap = 0 if hits else gap
+        if first + hits < end:
+            found.append(False)
+            gap += 1
+    return found + [False] * (count - len(found))
+
+
+class Store:
+    """Blocks of one identity and size. A number as a result is the length of a prefix.
+
+    `copier` is the connection that owns the engine's registered memory, if that is not `cache`.
+    """
+
+    def __init__(
+        self,
+        cache: Cache,
+        options: Options,
+        identity: Mapping[str, object],
+        block_bytes: int,
+        copier: Cache | None = None,
+    ) -> None:
+        self.identity = json.dumps({**identity, "scope": options.cache_scope}, default=str)
+        self._query_timeout_s = options.query_timeout_s
+        self._queries = cache.namespace(self.identity, block_bytes)
+        self._copies = copier.namespace(self.identity, block_bytes) if copier else self._queries
+        self._generation = b""
+
+    def forget(self) -> None:
+        """Makes all later keys private to this object, so that no earlier block is found."""
+        self._generation = os.urandom(16)
+
+    def lookup(self, keys: Sequence[bytes]) -> int:
+        return self._queries.lookup(self._named(keys))
+
+    def save(self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int]) -> int:
+        with self._copies.start_save(self._named(keys), layout, block_ids) as save:
+            return save.wait() or 0
+
+    def restore(self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int]) -> int:
+        """Alternates between leasing and copying, so the keys may exceed the query budget."""
+        keys, done = self._named(keys), 0
+        while done < len(keys):
+            asked = keys[done : done + _QUERY_BLOCKS]
+            with self._queries.start_query(asked) as lease:
+                leased = lease.wait(self._query_timeout_s)
+                if leased is None:
+                    raise Error("no result within orbitkv.query_timeout_ms")
+                # If others hold the whole budget, local blocks can still be copied without a lease.
+                count = leased or self._queries.lookup(asked)
+                if count == 0:
+                    break
+                ids = block_ids[done : done + count]
+                with self._copies.start_restore(asked[:count], layout, ids) as restore:
+                    copied = restore.wait() or 0
+            done += copied
+            if copied < count:
+                break
+        return done
+
+    def find(self, keys: Sequence[bytes], max_gap: int) -> list[bool]:
+        """Whether each key is cached."""
+        return _each(len(keys), lambda first, end: self.lookup(keys[first:end]), max_gap)
+
+    def restore_each(self, keys: Sequence[bytes], layout: Layout, max_gap: int) -> list[bool]:
+        """Restores key `i` to block id `i`, and goes on after a miss."""
+
+        def restore(first: int, end: int) -> int:
+            return self.restore(keys[first:end], layout, range(first, end))
+
+        return _each(len(keys), restore, max_gap)
+
+    def close(self) -> None:
+        self._queries.close()
+        self._copies.close()
+
+    def _named(self, keys: Sequence[bytes]) -> Sequence[bytes]:
+        return [key + self._generation for key in keys] if self._generation else keys
+
+
+class Jobs(Generic[_T]):
+    """Runs calls in the background. Lookups, loads and stores do not wait for each other.
+
+    Every job gives exactly one result, after which `notify` is called.
+    """
+
+    def __init__(self, notify: Callable[[], None] = lambda: None) -> None:
+        self._notify = notify
+        self._lanes = {
+            lane: ThreadPoolExecutor(threads, f"orbitkv-{lane}")
+            for lane, threads in (("lookup", 2), ("load", 4), ("store", 2))
+        }
+        self._results: collections.deque[_T] = collections.deque()
+        self._changed = threading.Condition()
+        self._unfinished = 0
+
+    def submit(self, lane: Lane, call: Callable[[], _T], failed: _T) -> None:
+        """The result is `failed` if the call raises, or if too many jobs are waiting."""
+        with self._changed:
+            self._unfinished += 1
+
+        def start() -> bool:
+            if self._unfinished > _MAX_WAITING_JOBS:
+                raise Error(f"more than {_MAX_WAITING_JOBS} jobs are waiting")
+            self._lanes[lane].submit(lambda: self._finish(or_else(call, failed)))
+            return True
+
+        if not or_else(start, False):
+            self._finish(failed)
+
+    def take_results(self) -> list[_T]:
+        return [self._results.popleft() for _ in range(len(self._results))]
+
+    def drain(self) -> None:
+        """Returns when every job has its result. The client's timeouts limit each job."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._unfinished == 0)
+
+    def close(self) -> None:
+        for lane in self._lanes.values():
+            lane.shutdown()
+
+    def _finish(self, result: _T) -> None:
+        with self._changed:
+            self._results.append(result)
+            self._unfinished -= 1
+            self._changed.notify_all()
+        self._notify()

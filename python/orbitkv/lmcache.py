@@ -1,0 +1,188 @@
+"""The second-level store for LMCache's server. Pass this to --l2-adapter:
+
+{"type": "native_plugin", "module_path": "orbitkv.lmcache", "class_name": "OrbitKVPlugin",
+ "adapter_params": {"orbitkv.model_fingerprint": "weights, data type and engine"}}
+
+A namespace has one block size, but LMCache asks whether a chunk exists without giving its size.
+So the size of each family of chunks (model, rank and layer group) is cached as a block too.
+"""
+
+from __future__ import annotations
+
+import collections
+import functools
+import hashlib
+import importlib.metadata
+import itertools
+import os
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from ._buffers import region_of
+from ._errors import InvalidArgumentError
+from ._layout import Layout, Piece
+from ._options import Options
+from ._store import Jobs, Lane, Store, view_at
+
+__all__ = ["OrbitKVPlugin"]
+
+_MAX_GAP = 4
+_MAX_FAMILIES = 65536
+_MAX_OPEN_SIZES = 64
+
+# The job's id, whether it succeeded, an error text, and a result for each key.
+_Completion = tuple[int, bool, str, list[bool]]
+
+
+def _digest(text: str) -> bytes:
+    return hashlib.sha256(text.encode()).digest()
+
+
+def _family(key: str) -> tuple[str, ...]:
+    """A key is model@rank@group@hash, and perhaps @salt."""
+    return tuple(key.split("@", 3)[:3])
+
+
+def _runs(views: Sequence[memoryview]) -> Iterator[tuple[int, int, int, Layout]]:
+    """Yields (first, count, size, layout) for buffers of one size that lie one after another."""
+    regions = [region_of(view, "a chunk") for view in views]
+    first = 0
+    while first < len(regions):
+        address, size, count = regions[first].address, regions[first].nbytes, 1
+        while first + count < len(regions):
+            following = regions[first + count]
+            if (following.address, following.nbytes) != (address + count * size, size):
+                break
+            count += 1
+        yield first, count, size, Layout([Piece(view_at(address, count * size), size)])
+        first += count
+
+
+def _version() -> str:
+    return next((found.version for found in importlib.metadata.distributions(name="lmcache")), "")
+
+
+class OrbitKVPlugin:
+    """No submit method waits for the manager or raises."""
+
+    def __init__(self, **params: Any) -> None:
+        options = Options(f"lmcache-{os.getpid()}", params, "adapter_params")
+        if not options.model_fingerprint:
+            raise InvalidArgumentError(
+                "LMCache's keys name only the model: set orbitkv.model_fingerprint to a name that "
+                "changes with the weights, the KV data type, and the engine's version and kernels"
+            )
+        identity = {"engine": f"lmcache {_version()}", "weights": options.model_fingerprint}
+        self._cache = options.connect("server")
+        self._chunks = functools.lru_cache(_MAX_OPEN_SIZES)(
+            functools.partial(Store, self._cache, options, identity)
+        )
+        self._size_blocks = Store(self._cache, options, {**identity, "holds": "sizes"}, 8)
+        self._sizes: dict[tuple[str, ...], int] = {}
+        self._ids = itertools.count(1)
+        self._ready, self._signal = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._lock = threading.Lock()
+        self._signalled = self._closed = False
+        self._jobs: Jobs[_Completion] = Jobs(self._notify)
+
+    def event_fd(self) -> int:
+        """Readable while there are completions. LMCache only polls it."""
+        return self._ready
+
+    def submit_batch_exists(self, keys: Sequence[str]) -> int:
+        return self._submit("lookup", keys, lambda: self._exists(keys))
+
+    def submit_batch_get(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
+        return self._submit("load", keys, lambda: self._get(keys, views))
+
+    def submit_batch_set(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
+        return self._submit("store", keys, lambda: self._set(keys, views))
+
+    def drain_completions(self) -> list[_Completion]:
+        with self._lock:
+            if self._signalled and not self._closed:
+                os.read(self._ready, 1)
+                self._signalled = False
+            return self._jobs.take_results()
+
+    def close(self) -> None:
+        self._jobs.close()
+        self._cache.close()
+        with self._lock:
+            if not self._closed:
+                self._closed = True
+                os.close(self._ready)
+                os.close(self._signal)
+
+    def _notify(self) -> None:
+        with self._lock:
+            if not self._signalled and not self._closed:
+                os.write(self._signal, b"x")
+                self._signalled = True
+
+    def _submit(self, lane: Lane, keys: Sequence[str], call: Callable[[], list[bool]]) -> int:
+        job = next(self._ids)
+
+        def run() -> _Completion:
+            results = call()
+            ok = lane != "store" or all(results)
+            return job, ok, "" if ok else "the manager is unavailable or has no room", results
+
+        self._jobs.submit(lane, run, (job, False, "see the log", [False] * len(keys)))
+        return job
+
+    def _exists(self, keys: Sequence[str]) -> list[bool]:
+        families = [_family(key) for key in keys]
+        self._restore_sizes([one for one in dict.fromkeys(families) if one not in self._sizes])
+        chains = collections.defaultdict(list)
+        for index, family in enumerate(families):
+            if size := self._sizes.get(family):
+                chains[size, family[2:]].append(index)
+        found = [False] * len(keys)
+        for (size, _group), indices in chains.items():
+            hits = self._chunks(size).find([_digest(keys[index]) for index in indices], _MAX_GAP)
+            for index in itertools.compress(indices, hits):
+                found[index] = True
+        return found
+
+    def _get(self, keys: Sequence[str], views: Sequence[memoryview]) -> list[bool]:
+        names, found = [_digest(key) for key in keys], []
+        if any(view.readonly for view in views):
+            raise InvalidArgumentError("a chunk's buffer is read-only")
+        for first, count, size, layout in _runs(views):
+            found += self._chunks(size).restore_each(names[first : first + count], layout, _MAX_GAP)
+        return found
+
+    def _set(self, keys: Sequence[str], views: Sequence[memoryview]) -> list[bool]:
+        names, stored = [_digest(key) for key in keys], []
+        for first, count, size, layout in _runs(views):
+            saved = self._chunks(size).save(names[first : first + count], layout, range(count))
+            stored += [index < saved for index in range(count)]
+        self._save_sizes({_family(keys[i]): view.nbytes for i, view in enumerate(views)})
+        return stored
+
+    def _save_sizes(self, sizes: dict[tuple[str, ...], int]) -> None:
+        """Every store repeats this, because the manager may have evicted or lost them."""
+        if sizes:
+            self._remember(sizes)
+            data = b"".join(size.to_bytes(8, "little") for size in sizes.values())
+            names = [_digest("@".join(family)) for family in sizes]
+            self._size_blocks.save(names, Layout([Piece(data, 8)]), range(len(names)))
+
+    def _restore_sizes(self, families: list[tuple[str, ...]]) -> None:
+        if families:
+            data = bytearray(8 * len(families))
+            names = [_digest("@".join(family)) for family in families]
+            found = self._size_blocks.restore_each(names, Layout([Piece(data, 8)]), _MAX_GAP)
+            self._remember(
+                {
+                    families[i]: int.from_bytes(data[8 * i : 8 * i + 8], "little")
+                    for i in itertools.compress(range(len(families)), found)
+                }
+            )
+
+    def _remember(self, sizes: dict[tuple[str, ...], int]) -> None:
+        if len(self._sizes) >= _MAX_FAMILIES:
+            self._sizes = {}
+        self._sizes.update(sizes)

@@ -1,0 +1,180 @@
+"""A secondary tier for vLLM's OffloadingConnector. Put this in its `secondary_tiers`:
+
+{"type": "OrbitKVTier", "module_path": "orbitkv.vllm.tier"}
+
+vLLM calls it from the scheduler, so every call to the manager runs on another thread. vLLM asks
+about one key at a time; the tier collects the keys of a step and answers them in a later one.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import inspect
+import time
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from vllm.logger import init_logger
+from vllm.platforms import current_platform
+from vllm.v1.kv_offload.base import LookupResult, Medium, get_offload_group_idx
+from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
+
+from .._errors import Error
+from .._identity import digest, portable_config
+from .._layout import Layout, Piece
+from .._options import Options
+from .._store import Jobs, Lane, Store
+from ._config import model_identity
+
+__all__ = ["OrbitKVTier"]
+
+_logger = init_logger("vllm.orbitkv")
+
+# The keywords that belong to vLLM's base class.
+_BASE_OPTIONS = ("backpressure_detector", "access_mode")
+
+
+class _Answers(dict[bytes, Any]):
+    """What one request has been told about each key. vLLM keeps it in the request's context."""
+
+
+def _vllm_config() -> Any:
+    """A tier is given no more than the model's name, so this looks at who is constructing it."""
+    frame = inspect.currentframe()
+    while frame := frame and frame.f_back:
+        if "vllm_config" in frame.f_locals:
+            return frame.f_locals["vllm_config"]
+    raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
+
+
+def _device() -> object:
+    if not current_platform.is_cpu():
+        return current_platform.get_device_name()
+    from vllm import _cpu_ops
+
+    return [
+        _cpu_ops.cpu_attn_reshape_and_cache.__module__,
+        torch.backends.cpu.get_cpu_capability(),
+        torch.cpu._is_amx_tile_supported(),
+    ]
+
+
+def _identity(vllm_config: Any, config: Any, options: Options) -> dict[str, object]:
+    if vllm_config.lora_config and not options.model_fingerprint:
+        raise Error(
+            "OrbitKVTier does not support LoRA unless orbitkv.model_fingerprint names the weights "
+            "and all adapters"
+        )
+    parallel, draft = config.parallel, vllm_config.speculative_config
+    return {
+        **model_identity(vllm_config, options),
+        "interface": "secondary tier",
+        "config": digest(portable_config(vllm_config.model_config.hf_config.to_dict())),
+        "draft": draft and [draft.method, draft.model],
+        # These decide which attention kernel the workers choose, and it orders a block's bytes.
+        "attention": digest(dataclasses.asdict(vllm_config.attention_config)),
+        "device": _device(),
+        "layout": [config.kv_cache_layout, config.canonical_layout, config.replicated_layout],
+        "groups": digest([dataclasses.astuple(group) for group in config.groups]),
+        "chunk": dataclasses.astuple(config.cache),
+        "ranks": [parallel.tp_size, parallel.pp_size, parallel.pcp_size, parallel.dcp_size],
+    }
+
+
+class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
+    medium = Medium.STORAGE
+
+    def __init__(
+        self, offloading_spec: Any, primary_kv_view: memoryview, tier_type: str, **given: Any
+    ) -> None:
+        base = {name: given.pop(name) for name in _BASE_OPTIONS if name in given}
+        super().__init__(offloading_spec, primary_kv_view, tier_type, **base)
+        config = offloading_spec.config
+        options = Options(f"vllm-{config.engine_id:.64}", given, "secondary_tiers")
+        identity = _identity(_vllm_config(), config, options)
+        self._cache = options.connect("tier")
+        self._store = Store(self._cache, options, identity, self.block_size_bytes)
+        self._layout = Layout([Piece(primary_kv_view, self.block_size_bytes)])
+        # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
+        self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
+        self._asked: dict[tuple[str, int], tuple[_Answers, list[bytes]]] = {}
+        self._lookups: Jobs[tuple[_Answers, list[bytes], list[bool]]] = Jobs()
+        self._transfers: Jobs[tuple[Any, int, float]] = Jobs()
+        _logger.info("OrbitKV chunks have the identity %s", self._store.identity)
+
+    def lookup(self, key: bytes, req_context: Any) -> Any:
+        answers = self._answers(req_context)
+        if answers.get(key) is LookupResult.RETRY:
+            self._take_answers()
+        elif key not in answers:
+            answers[key] = LookupResult.RETRY
+            batch = req_context.req_id, get_offload_group_idx(key)
+            self._asked.setdefault(batch, (answers, []))[1].append(key)
+        return answers[key]
+
+    def on_schedule_end(self, context: object) -> None:
+        self._take_answers()
+        asked, self._asked = self._asked, {}
+        for (_request, group), (answers, keys) in asked.items():
+            max_gap = len(keys) if group in self._windowed else 1
+            find = functools.partial(self._find, answers, keys, max_gap)
+            self._lookups.submit("lookup", find, (answers, keys, [False] * len(keys)))
+
+    def submit_store(self, job: Any) -> None:
+        self._submit("store", self._store.save, job)
+
+    def submit_load(self, job: Any) -> None:
+        self._submit("load", self._store.restore, job)
+
+    def get_finished_jobs(self) -> list[Any]:
+        results = []
+        for job, done, seconds in self._transfers.take_results():
+            keys = list(job.keys)
+            result = JobResult(job.job_id, done == len(keys))
+            result.transfer_time, result.transfer_bytes = seconds, done * self.block_size_bytes
+            if job.is_promotion and not result.success:
+                result.successful_keys = keys[:done]
+                # Otherwise the request would be told of a hit again, and would never be computed.
+                self._answers(job.req_context).update(dict.fromkeys(keys[done:], LookupResult.MISS))
+            results.append(result)
+        return results
+
+    def drain_jobs(self) -> None:
+        """Only a reset of vLLM's cache calls this. The weights may have changed."""
+        self._transfers.drain()
+        self._store.forget()
+
+    def shutdown(self) -> None:
+        self._lookups.close()
+        self._transfers.close()
+        self._cache.close()
+        # vLLM cannot unmap its primary tier while a view of it exists.
+        self.__dict__.pop("_layout", None)
+
+    def _answers(self, req_context: Any) -> _Answers:
+        answers: _Answers | None = req_context.get_state(_Answers)
+        if answers is None:
+            req_context.set_state(answers := _Answers())
+        return answers
+
+    def _take_answers(self) -> None:
+        for answers, keys, found in self._lookups.take_results():
+            for key, hit in zip(keys, found, strict=True):
+                answers[key] = LookupResult.HIT if hit else LookupResult.MISS
+
+    def _find(
+        self, answers: _Answers, keys: list[bytes], max_gap: int
+    ) -> tuple[_Answers, list[bytes], list[bool]]:
+        return answers, keys, self._store.find(keys, max_gap)
+
+    def _submit(
+        self, lane: Lane, copy: Callable[[list[bytes], Layout, list[int]], int], job: Any
+    ) -> None:
+        def run() -> tuple[Any, int, float]:
+            start_s = time.monotonic()
+            done = copy(list(job.keys), self._layout, job.chunk_ids.tolist())
+            return job, done, time.monotonic() - start_s
+
+        self._transfers.submit(lane, run, (job, 0, 0.0))
