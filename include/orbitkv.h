@@ -53,6 +53,7 @@ struct orbitkv_error {
 };
 
 struct orbitkv_client;
+struct orbitkv_device_memory;
 struct orbitkv_namespace;
 struct orbitkv_op;
 
@@ -104,6 +105,38 @@ int orbitkv_memory_alloc(struct orbitkv_client *client, size_t bytes, void **ret
                          struct orbitkv_error *err);
 /* No operation may be using it. NULL is allowed. */
 void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
+
+/* ---- GPU memory ----
+ * Once a range is registered, its addresses may be used wherever a buffer is expected. The pieces
+ * of a layout must be all in host memory or all on one GPU. libcuda.so.1 is loaded on first use,
+ * and the GPU's primary context is used, as by the CUDA runtime. A forked child cannot use it.
+ *
+ * A copy begins when the work that was queued on the caller's stream before the call has ended. An
+ * asynchronous one needs orbitkv_op_wait to begin. After its end, any stream may use the blocks.
+ *
+ * One wait has no time limit. If the manager is stopped in the middle of a write to GPU memory, the
+ * restore stays pending until the manager resumes or dies, because that write cannot be undone. */
+
+/* Do not export the memory. This suits a buffer that is used once. */
+#define ORBITKV_DEVICE_STAGED 1u
+
+/* Exports the allocation that holds the range by CUDA IPC, so that the manager copies directly
+ * between it and the pool. If it cannot be exported, or the manager cannot open it, this process
+ * copies through a staging buffer instead. Ranges may overlap. Succeeds while the manager is
+ * unavailable. ORBITKV_FAILED_PRECONDITION: there is no working driver. */
+int orbitkv_device_register(struct orbitkv_client *client, const void *base, size_t bytes,
+                            uint32_t flags, struct orbitkv_device_memory **ret,
+                            struct orbitkv_error *err);
+/* ORBITKV_FAILED_PRECONDITION, with the cause, if copies are staged. A refusal by the manager is
+ * known after the first copy. */
+int orbitkv_device_status(struct orbitkv_device_memory *memory, struct orbitkv_error *err);
+/* Call it once for each registration, before freeing or remapping the memory. The last one of an
+ * allocation waits, at most for the client's timeout, until the manager has closed its handle. No
+ * operation may be using it. NULL is allowed. */
+void orbitkv_device_unregister(struct orbitkv_device_memory *memory);
+/* Sets the CUstream or cudaStream_t for the calling thread's later calls. NULL, the initial value,
+ * is the legacy default stream. */
+void orbitkv_set_stream(void *stream);
 
 /* ---- blocking calls on whole blocks ---- */
 

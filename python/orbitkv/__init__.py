@@ -6,7 +6,7 @@ blocks.save(hashes, data)
 n = blocks.restore(hashes, out)
 """
 
-from ._client import DEFAULT_SOCKET, Cache, Namespace, Operation, connect
+from ._client import DEFAULT_SOCKET, Cache, Namespace, Operation, Registration, connect
 from ._errors import ClosedError, Error, InvalidArgumentError, UnavailableError
 from ._layout import Layout, Piece
 
@@ -20,6 +20,7 @@ __all__ = [
     "Namespace",
     "Operation",
     "Piece",
+    "Registration",
     "UnavailableError",
     "connect",
 ]

@@ -6,9 +6,10 @@ Payloads are never copied. numpy and torch are used only if the caller has impor
 from __future__ import annotations
 
 import ctypes
+import math
 import operator
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from . import _native
@@ -16,12 +17,13 @@ from ._errors import InvalidArgumentError
 
 
 class Region(NamedTuple):
-    """Contiguous host memory, valid while `owner` lives."""
+    """Contiguous memory, valid while `owner` lives. Only GPU memory has a current `stream`."""
 
     address: int
     nbytes: int
     readonly: bool
     owner: object
+    stream: Callable[[], int] | None = None
 
 
 class _PyBuffer(ctypes.Structure):
@@ -40,14 +42,32 @@ _release_buffer = ctypes.PYFUNCTYPE(None, ctypes.POINTER(_PyBuffer))(
 
 
 def _tensor_region(tensor: Any, name: str) -> Region:
-    if tensor.device.type != "cpu":
+    torch, device = sys.modules["torch"], tensor.device
+    # PyTorch calls AMD's GPUs "cuda" too.
+    if device.type != "cpu" and (device.type != "cuda" or torch.version.hip):
         raise InvalidArgumentError(
-            f"{name} is on the device '{tensor.device}'; only host memory is supported"
+            f"{name} is on the device '{device}'; only host memory and NVIDIA GPUs are supported"
         )
-    if tensor.layout != sys.modules["torch"].strided or not tensor.is_contiguous():
+    if tensor.layout != torch.strided or not tensor.is_contiguous():
         raise InvalidArgumentError(f"{name} is not contiguous")
     nbytes = tensor.numel() * tensor.element_size()
-    return Region(tensor.data_ptr(), nbytes, False, tensor.untyped_storage())
+    stream = None if device.type == "cpu" else lambda: torch.cuda.current_stream(device).cuda_stream
+    return Region(tensor.data_ptr(), nbytes, False, tensor.untyped_storage(), stream)
+
+
+def _cuda_array_region(array: Any, name: str) -> Region:
+    """The CUDA array interface of CuPy, Numba and others."""
+    interface = array.__cuda_array_interface__
+    shape, width = interface["shape"], int(interface["typestr"][2:])
+    for axis, stride in enumerate(interface.get("strides") or ()):
+        if shape[axis] > 1 and stride != math.prod(shape[axis + 1 :]) * width:
+            raise InvalidArgumentError(f"{name} is not contiguous")
+    address, readonly = interface["data"]
+
+    def stream() -> int:
+        return array.__cuda_array_interface__.get("stream") or 0
+
+    return Region(address, math.prod(shape) * width, readonly, array, stream)
 
 
 def _array_region(array: Any, name: str) -> Region:
@@ -64,6 +84,8 @@ def region_of(buffer: Any, name: str) -> Region:
         return _tensor_region(buffer, name)
     if isinstance(buffer, getattr(sys.modules.get("numpy"), "ndarray", ())):
         return _array_region(buffer, name)
+    if hasattr(buffer, "__cuda_array_interface__"):
+        return _cuda_array_region(buffer, name)
     try:
         # The view also prevents a resize of the buffer.
         view = memoryview(buffer)

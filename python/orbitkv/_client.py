@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from . import _native
-from ._buffers import integer, keys_of, region_of
+from ._buffers import Region, integer, keys_of, region_of
 from ._errors import (
     OK,
     PENDING,
@@ -136,6 +136,24 @@ class Operation(_Resource):
                 self._owner.free()
 
 
+class Registration(_Resource):
+    """GPU memory that the manager may open. Close it before the memory is freed or remapped."""
+
+    def __init__(self, handle: Handle, parent: Cache, region: Region) -> None:
+        self._addresses = range(region.address, region.address + region.nbytes + 1)
+        super().__init__(handle, parent)
+
+    @property
+    def staging_reason(self) -> str | None:
+        """Why copies go through a staging buffer, or None if the manager makes them directly.
+
+        A refusal by the manager is known after the first copy.
+        """
+        handle, failure = self._open_handle(), Failure()
+        code = library().orbitkv_device_status(handle.pointer, failure)
+        return None if code == OK else str(failure)
+
+
 class Namespace(_Resource):
     """Blocks of one identity and size.
 
@@ -146,6 +164,7 @@ class Namespace(_Resource):
 
     def __init__(self, handle: Handle, parent: Cache, block_bytes: int) -> None:
         self._block_bytes = block_bytes
+        self._cache = parent
         super().__init__(handle, parent)
 
     @property
@@ -206,6 +225,8 @@ class Namespace(_Resource):
                 f"{name} has {region.nbytes} bytes, but {keys.count} blocks of "
                 f"{self._block_bytes} bytes need {needed}"
             )
+        on_gpu = [region] if region.stream and region.nbytes else []
+        _registrations = self._cache._prepare_gpu(on_gpu)  # They must outlive the call.
         return self._call(function, keys, region.address)
 
     def _call(self, function: Callable[..., int], keys: _native.Keys, *arguments: int) -> int:
@@ -220,12 +241,20 @@ class Namespace(_Resource):
         self, function: Callable[..., int], layout: Layout | None, *arguments: object
     ) -> Operation:
         handle = self._open_handle()
+        registrations = self._cache._prepare_gpu(layout._gpu_regions if layout else ())
         pointer = _create(function, handle.pointer, *arguments)
-        return Operation(Handle(pointer, library().orbitkv_op_free, handle, layout), self)
+        owner = Handle(pointer, library().orbitkv_op_free, handle, layout, registrations)
+        return Operation(owner, self)
 
 
 class Cache(_Resource):
     """A connection to a manager, made by connect(). It reconnects by itself."""
+
+    def __init__(self, handle: Handle, parent: None) -> None:
+        self._registrations: weakref.WeakValueDictionary[int, Registration] = (
+            weakref.WeakValueDictionary()
+        )
+        super().__init__(handle, parent)
 
     def namespace(self, identity: str, block_bytes: int | Sequence[int]) -> Namespace:
         """Opens the blocks of one model.
@@ -264,6 +293,40 @@ class Cache(_Resource):
         array = (ctypes.c_ubyte * nbytes).from_address(pointer.value or 0)
         vars(array)["owner"] = Handle(pointer, free, handle)
         return memoryview(array).cast("B")
+
+    def register(self, buffer: object) -> Registration:
+        """Exports a GPU tensor by CUDA IPC, so that the manager copies to and from it directly.
+
+        This lasts until the result is closed or collected. Any other GPU tensor, and one that
+        cannot be exported, works too: this process copies it through a staging buffer.
+        """
+        region = region_of(buffer, "buffer")
+        if region.stream is None:
+            raise InvalidArgumentError("buffer is not on a GPU (use allocate() for host memory)")
+        registration = Registration(self._register(region, 0), self, region)
+        self._registrations[id(registration)] = registration
+        return registration
+
+    def _register(self, region: Region, flags: int) -> Handle:
+        handle = self._open_handle()
+        arguments = (handle.pointer, region.address, region.nbytes, flags)
+        pointer = _create(library().orbitkv_device_register, *arguments)
+        return Handle(pointer, library().orbitkv_device_unregister, handle, region)
+
+    def _prepare_gpu(self, regions: Sequence[Region]) -> list[Handle]:
+        """Sets this thread's stream, and returns a registration for each of these GPU regions."""
+        if not regions or regions[0].stream is None:
+            return []
+        library().orbitkv_set_stream(regions[0].stream())
+        return [self._covering(r) or self._register(r, _native.DEVICE_STAGED) for r in regions]
+
+    def _covering(self, region: Region) -> Handle | None:
+        for reference in self._registrations.valuerefs():
+            if (known := reference()) and (handle := known._handle):
+                ends = (region.address, region.address + region.nbytes)
+                if all(end in known._addresses for end in ends):
+                    return handle
+        return None
 
 
 def connect(

@@ -50,6 +50,7 @@ class Layout:
             counts.append((region.nbytes - offset - nbytes) // stride + 1)
         self.block_count = min(*counts, 1 << 32)
         self.readonly = any(region.readonly for region in self._regions)
+        self._gpu_regions = list({r[:2]: r for r in self._regions if r.stream}.values())
         self._native = _native.Layout(array, len(pieces), integer(first_slot, "first_slot", 0))
 
     def _block_ids(self, block_ids: Sequence[int], count: int) -> ctypes.Array[ctypes.c_uint32]:

@@ -14,6 +14,7 @@ from ._errors import Error
 
 CONNECT_LAZY = 1
 CONNECT_PINNED = 2
+DEVICE_STAGED = 1
 MAX_HASH_BYTES = 255
 
 _LIBRARY = "liborbitkv.so"
@@ -95,6 +96,8 @@ def library() -> ctypes.CDLL:
         "connect": [ctypes.POINTER(Config), ret],
         "namespace_open": [handle, c_char_p, c_size_t, ctypes.POINTER(c_uint64), c_size_t, ret],
         "memory_alloc": [handle, c_size_t, ret],
+        "device_register": [handle, c_void_p, c_size_t, c_uint32, ret],
+        "device_status": [handle],
         "lookup": [handle, keys, count],
         "save": [handle, keys, c_void_p, count],
         "restore": [handle, keys, c_void_p, count],
@@ -105,9 +108,16 @@ def library() -> ctypes.CDLL:
     }
     for name, arguments in fallible.items():
         getattr(lib, f"orbitkv_{name}").argtypes = [*arguments, ctypes.POINTER(Failure)]
-    for name, handles in {"close": 1, "namespace_close": 1, "memory_free": 2, "op_free": 1}.items():
+    for name in (
+        "close",
+        "namespace_close",
+        "memory_free",
+        "op_free",
+        "device_unregister",
+        "set_stream",
+    ):
         function = getattr(lib, f"orbitkv_{name}")
-        function.argtypes = [handle] * handles
+        function.argtypes = [handle] * (2 if name == "memory_free" else 1)
         function.restype = None
     return lib
 

@@ -18,7 +18,6 @@
 /* clang-format off */
 static const struct oc_opt opts[] = {
     ORBITKV_OPTIONS(ROW)
-    MISSING("devices", "GPU memory")
     MISSING("ssd-cache-path", "an SSD tier")
     MISSING("ssd-cache-capacity", "an SSD tier")
     MISSING("ssd-cache-shards", "an SSD tier")
@@ -166,7 +165,8 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     uint16_t port;
     int r = refuse_missing(o, err);
 
-    if (r != 0) {
+    if (r != 0 || (r = oc_kv_gpu_names_check(
+                       (struct oc_kv_gpu_names){v->devices.items, v->devices.count}, err)) != 0) {
         return r;
     }
     if (oc_addr_split(v->http_addr, host, sizeof host, &port, &why) != 0) {
@@ -187,6 +187,7 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
 static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
     return (struct oc_kv_manager_config){
         .pool = {v->pool_size, v->use_hugepages, !v->disable_numa},
+        .devices = {v->devices.items, v->devices.count},
         .query_budget_bytes =
             v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,
         .instance_budget_bytes = v->instance_budget,

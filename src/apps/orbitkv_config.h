@@ -17,6 +17,10 @@
     X(STRING, socket, "bootstrap-socket", "",                                                      \
       "Unix socket for engines. The default is /tmp/orbitkv-PORT.sock, with the port of --addr.",  \
       .hint = OC_OPT_HINT_FILE, .group = "Engines")                                                \
+    X(LIST, devices, "devices", "auto",                                                            \
+      "GPUs whose memory the manager copies directly, by CUDA number or UUID. auto is every "      \
+      "visible GPU, and none is no GPU.",                                                          \
+      .arg = "GPU,...")                                                                            \
     X(SIZE, query_budget, "query-budget", "auto",                                                  \
       "Bytes that all query leases may pin. auto is 75 % of the pool.", .words = "auto", .min = 1) \
     X(SIZE, instance_budget, "query-instance-budget", "auto",                                      \

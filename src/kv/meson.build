@@ -1,4 +1,5 @@
 subdir('channel')
+subdir('cuda')
 subdir('client')
 subdir('pool')
 subdir('device')

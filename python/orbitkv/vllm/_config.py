@@ -29,13 +29,13 @@ def refuse(feature: str) -> NoReturn:
 
 
 def check_supported(vllm_config: Any, kv_cache_config: Any) -> None:
-    """Refuses engines whose state is not whole blocks of causal attention in host memory."""
+    """Refuses engines whose state is not whole blocks of causal attention."""
     model, parallel = vllm_config.model_config, vllm_config.parallel_config
     device = vllm_config.device_config.device_type
     groups = kv_cache_config.kv_cache_groups
     context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
     unsupported = {
-        f"KV caches on the device '{device}', only in host memory": device != "cpu",
+        f"KV caches on the device '{device}'": device not in ("cpu", "cuda"),
         "hybrid or attention-free models": len(groups) != 1,
         "pooling models": model.runner_type != "generate",
         "diffusion models": vllm_config.diffusion_config is not None,
@@ -43,7 +43,7 @@ def check_supported(vllm_config: Any, kv_cache_config: Any) -> None:
         "speculative decoding": vllm_config.speculative_config is not None,
         "context parallelism": context_ranks > 1,
         "weight transfer": vllm_config.weight_transfer_config is not None,
-        "sleep mode": model.enable_sleep_mode,
+        "sleep mode on a CPU": model.enable_sleep_mode and device == "cpu",
         "kv_sharing_fast_prefill": vllm_config.cache_config.kv_sharing_fast_prefill,
     }
     for feature, present in unsupported.items():
@@ -93,10 +93,14 @@ def geometry(vllm_config: Any, options: Options, ranks: dict[tuple[int, int], Ra
         refuse("running beside another connector that has a handshake")
     if len({rank.host for rank in ranks.values()}) > 1:
         refuse("an engine whose ranks are on several hosts")
-    slots = sorted(ranks)
+    order = sorted(ranks)
     identity = {
         **model_identity(vllm_config, options),
-        "ranks": digest([[slot, ranks[slot].description] for slot in slots]),
+        "ranks": digest([[rank, ranks[rank].description] for rank in order]),
         "scope": options.cache_scope,
     }
-    return Geometry(json.dumps(identity), slots, [ranks[slot].slot_bytes for slot in slots])
+    shared = Geometry(json.dumps(identity), {}, [])
+    for rank in order:
+        shared.first_slots[rank] = len(shared.slot_bytes)
+        shared.slot_bytes += ranks[rank].slot_bytes
+    return shared

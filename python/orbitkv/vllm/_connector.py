@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from vllm.config.kv_transfer import KVCacheAccess
 from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1, SupportsHMA
 from vllm.logger import init_logger
 
@@ -33,6 +34,11 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     @property
     def requires_kv_delivery(self) -> bool:
         return False
+
+    @classmethod
+    def kv_cache_access(cls, kv_transfer_config: Any) -> Any:
+        """Makes vLLM allocate GPU memory that CUDA IPC can export."""
+        return KVCacheAccess.LEGACY_IPC
 
     def shutdown(self) -> None:
         if self._side:
@@ -91,6 +97,14 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         block_count = self._kv_cache_config.num_blocks
         self._side = self._worker = Worker(self._vllm_config, self._options, kv_caches, block_count)
 
+    def unregister_kv_caches(self) -> None:
+        if isinstance(self._side, Worker):
+            self._side.unregister()
+
+    def restore_kv_caches(self) -> None:
+        if isinstance(self._side, Worker):
+            self._side.reregister()
+
     def get_handshake_metadata(self) -> Rank:
         return self._worker.description
 
@@ -101,7 +115,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         """A request runs only after its whole load has ended."""
 
     def save_kv_layer(self, layer_name: str, kv_layer: Any, attn_metadata: Any, **kw: Any) -> None:
-        """All layers are saved together after the forward pass."""
+        self._worker.save_layer(self._get_connector_metadata(), layer_name)
 
     def wait_for_save(self) -> None:
         self._worker.start_saves(self._get_connector_metadata())

@@ -17,16 +17,16 @@ class Rank(KVConnectorHandshakeMetadata):  # type: ignore[misc]
     """A worker describes its part of each block, once at start."""
 
     host: str
-    slot_bytes: int
+    slot_bytes: list[int]
     description: dict[str, Any]
 
 
 @dataclass
 class Geometry:
-    """The namespace that all ranks share. `slots` has a (pipeline, tensor) rank for each slot."""
+    """The namespace that all ranks share. Each (pipeline, tensor) rank has consecutive slots."""
 
     identity: str
-    slots: list[tuple[int, int]]
+    first_slots: dict[tuple[int, int], int]
     slot_bytes: list[int]
 
 

@@ -157,7 +157,7 @@ class Scheduler:
         state.saved += len(keys)
         self._block_manager.block_pool.touch(blocks)
         self._save_count += 1
-        self._saves[self._save_count] = _Save(blocks, len(self._geometry.slots))
+        self._saves[self._save_count] = _Save(blocks, len(self._geometry.first_slots))
         plan.saves[self._save_count] = Transfer(keys, [block.block_id for block in blocks])
 
     def update(self, output: Any) -> None:

@@ -1,21 +1,31 @@
-"""A worker's side: the manager copies this rank's slot directly to and from the live KV tensors."""
+"""A worker's side: the manager copies this rank's slots directly to and from the live KV tensors.
+
+Every transfer starts on the model's thread, so on a GPU it follows the work that is already queued
+on the model's stream: the kernels that fill a saved block, or that still use a block to be loaded.
+"""
 
 from __future__ import annotations
 
-import platform
 import socket
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any
 
-import torch
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
+from vllm.logger import init_logger
 
 from .._client import Namespace, Operation
 from .._errors import Error, RateLimitedLog
 from .._identity import digest, portable_config
-from .._layout import Layout, Piece
+from .._layout import Layout
 from ._config import Options, refuse
+from ._memory import GpuMemory, HostMemory
 from ._messages import EndedSaves, Geometry, Plan, Rank, Transfer
+
+# On a GPU each layer is a slot, which is saved while the later layers are computed. Each save
+# costs the model's thread some time, so in a deeper model neighbouring layers share a slot.
+_MAX_GPU_SLOTS = 32
+
+_logger = init_logger("vllm.orbitkv")
 
 
 class Worker:
@@ -26,71 +36,108 @@ class Worker:
     ) -> None:
         self._rank = (get_pp_group().rank_in_group, get_tp_group().rank_in_group)
         self._cache = options.connect(f"worker-{self._rank[0]}-{self._rank[1]}")
-        self._opened: tuple[Namespace, Layout] | None = None
+        self._namespace: Namespace | None = None
+        self._layouts: dict[range, Layout] = {}
         self._load_thread = ThreadPoolExecutor(1, "orbitkv-load")
         self._save_thread = ThreadPoolExecutor(1, "orbitkv-save")
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}
         self._failed_block_ids: set[int] = set()
         self._log = RateLimitedLog()
+        self._staging_reason: str | None = None
 
         # Layers that share a cache have the same tensor.
         tensors = {tensor.data_ptr(): (name, tensor) for name, tensor in kv_caches.items()}
         owners = dict(tensors.values())
         layers = vllm_config.compilation_config.static_forward_context
-        self._pieces = self._register(
-            list(owners.values()), [layers[name].kv_cache for name in kv_caches], block_count
-        )
+        self._tensors, self._block_count = list(owners.values()), block_count
+        memory = self._register([layers[name].kv_cache for name in kv_caches])
+        self._memory: HostMemory | GpuMemory | None = memory
+
+        count = min(len(owners), _MAX_GPU_SLOTS if isinstance(memory, GpuMemory) else 1)
+        self._bounds = [slot * len(owners) // count for slot in range(count + 1)]
+        self._slot_layers = [set(list(owners)[self._span(range(i, i + 1))]) for i in range(count)]
+        # With micro-batches, a layer's hook runs before all of the step's tokens are written.
+        self._layerwise = count > 1 and not vllm_config.parallel_config.use_ubatching
+        self._step: _StepSaves | None = None
+        sizes = [piece.nbytes for piece in memory.pieces]
         self.description = Rank(
             socket.gethostname(),
-            sum(piece.nbytes for piece in self._pieces),
-            _describe(vllm_config, owners, layers),
+            [sum(sizes[self._span(range(i, i + 1))]) for i in range(count)],
+            {**_describe(vllm_config, owners, layers), "device": memory.describe()},
         )
 
-    def _register(self, tensors: list[Any], views: list[Any], block_count: int) -> list[Piece]:
-        """Moves the still empty tensors, and the layers' views of them, to registered memory."""
-        old = tensors[0].untyped_storage()
-        for tensor in tensors + views:
-            if tensor.device.type != "cpu":
-                refuse(f"KV caches on the device '{tensor.device}', only in host memory")
-            if tensor.untyped_storage().data_ptr() != old.data_ptr():
-                refuse("KV caches that are not one allocation")
-        if any(len(tensor) != block_count or not tensor[0].is_contiguous() for tensor in tensors):
-            refuse("KV cache layouts in which a layer's block is not contiguous")
-        # Free the old memory first: there may be no room for both.
-        nbytes = old.nbytes()
-        old.resize_(0)
-        memory = self._cache.allocate(nbytes)
-        new = torch.frombuffer(memory, dtype=torch.uint8).untyped_storage()
-        with torch.inference_mode():
-            for tensor in tensors + views:
-                tensor.set_(new, tensor.storage_offset(), tensor.shape, tensor.stride())
-        return [
-            Piece(
-                memory,
-                tensor[0].nbytes,
-                tensor.stride(0) * tensor.element_size(),
-                tensor.storage_offset() * tensor.element_size(),
-            )
-            for tensor in tensors
-        ]
+    def _register(self, views: list[Any]) -> HostMemory | GpuMemory:
+        devices = sorted({tensor.device.type for tensor in self._tensors})
+        if devices == ["cuda"]:
+            return GpuMemory(self._cache, self._tensors, self._block_count)
+        if devices != ["cpu"]:
+            refuse(f"KV caches on the device '{', '.join(devices)}'")
+        return HostMemory(self._cache, self._tensors, views, self._block_count)
+
+    def _span(self, slots: range) -> slice:
+        """The layers of these slots."""
+        return slice(self._bounds[slots.start], self._bounds[slots.stop])
+
+    def unregister(self) -> None:
+        """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
+        if isinstance(self._memory, GpuMemory):
+            wait([*self._saves.values(), *(done for done, _ in self._loads.values())])
+            self._memory.close()
+            self._memory = None
+            self._layouts.clear()
+
+    def reregister(self) -> None:
+        if self._memory is None:
+            self._memory = self._register([])
 
     def start_loads(self, plan: Plan) -> None:
+        every_slot = range(len(self._slot_layers))
         for request_id, transfer in plan.loads.items():
-            operation = self._start(plan.geometry, transfer, load=True)
+            operation = self._start(plan.geometry, transfer, every_slot, load=True)
             done = self._load_thread.submit(self._wait, operation)
             self._loads[request_id] = (done, transfer.block_ids)
 
+    def save_layer(self, plan: Plan, name: str) -> None:
+        """The kernels that write this layer have been queued."""
+        if not plan.saves or not self._layerwise:
+            return
+        step = self._saves_of(plan)
+        step.written.add(name)
+        while step.next_slot < len(self._slot_layers) and (
+            self._slot_layers[step.next_slot] <= step.written
+        ):
+            self._save_next_slot(step)
+
     def start_saves(self, plan: Plan) -> None:
-        for number, transfer in plan.saves.items():
-            operation = self._start(plan.geometry, transfer, load=False)
-            self._saves[number] = self._save_thread.submit(self._wait, operation)
+        """Saves the remaining layers. That is all of them if a CUDA graph skipped their hooks."""
+        if not plan.saves:
+            return
+        step = self._saves_of(plan)
+        while step.next_slot < len(self._slot_layers):
+            self._save_next_slot(step)
+        # The thread works in order, so the last slot ends last.
+        self._saves.update(dict.fromkeys(plan.saves, step.last))
+        self._step = None
+
+    def _saves_of(self, plan: Plan) -> _StepSaves:
+        if self._step is None or self._step.plan is not plan:
+            self._step = _StepSaves(plan)
+        return self._step
+
+    def _save_next_slot(self, step: _StepSaves) -> None:
+        slots = range(step.next_slot, step.next_slot + 1)
+        operation = self._start(step.plan.geometry, step.transfer, slots, load=False)
+        step.last = self._save_thread.submit(self._wait, operation)
+        step.next_slot += 1
 
     def take_ended_loads(self) -> set[str]:
         ended = {request_id for request_id, (done, _) in self._loads.items() if done.done()}
         for request_id in ended:
             done, block_ids = self._loads.pop(request_id)
             self._failed_block_ids.update(block_ids[done.result() :])
+        if ended:
+            self._report_staging()
         return ended
 
     def take_failed_block_ids(self) -> set[int]:
@@ -101,25 +148,37 @@ class Worker:
         ended = [number for number, done in self._saves.items() if done.done()]
         for number in ended:
             del self._saves[number]
+        if ended:
+            self._report_staging()
         return EndedSaves(ended) if ended else None
 
     def close(self) -> None:
         """Finishes the transfers that have started."""
         self._load_thread.shutdown()
         self._save_thread.shutdown()
+        self.unregister()
         self._cache.close()
 
-    def _start(self, geometry: Geometry | None, transfer: Transfer, load: bool) -> Operation | None:
+    def _report_staging(self) -> None:
+        reason = self._memory.staging_reason() if isinstance(self._memory, GpuMemory) else None
+        if reason and reason != self._staging_reason:
+            self._staging_reason = reason
+            _logger.warning("OrbitKV copies through host memory, which is slower: %s", reason)
+
+    def _start(
+        self, geometry: Geometry | None, transfer: Transfer, slots: range, load: bool
+    ) -> Operation | None:
         assert geometry is not None
+        if self._memory is None:
+            return None
         try:
-            if self._opened is None:
-                self._opened = (
-                    self._cache.namespace(geometry.identity, geometry.slot_bytes),
-                    Layout(self._pieces, geometry.slots.index(self._rank)),
-                )
-            namespace, layout = self._opened
-            start = namespace.start_restore if load else namespace.start_save
-            return start(transfer.hashes, layout, transfer.block_ids)
+            if self._namespace is None:
+                self._namespace = self._cache.namespace(geometry.identity, geometry.slot_bytes)
+            if slots not in self._layouts:
+                first_slot = geometry.first_slots[self._rank] + slots.start
+                self._layouts[slots] = Layout(self._memory.pieces[self._span(slots)], first_slot)
+            start = self._namespace.start_restore if load else self._namespace.start_save
+            return start(transfer.hashes, self._layouts[slots], transfer.block_ids)
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)
             return None
@@ -136,21 +195,28 @@ class Worker:
             return 0
 
 
+class _StepSaves:
+    """The saves of one step, as one transfer for each slot."""
+
+    last: Future[int]
+
+    def __init__(self, plan: Plan) -> None:
+        self.plan = plan
+        self.transfer = Transfer(
+            [key for save in plan.saves.values() for key in save.hashes],
+            [block_id for save in plan.saves.values() for block_id in save.block_ids],
+        )
+        self.written: set[str] = set()
+        self.next_slot = 0
+
+
 def _describe(vllm_config: Any, tensors: dict[str, Any], layers: dict[str, Any]) -> dict[str, Any]:
-    from vllm import _cpu_ops  # Only now is the device known to be a CPU.
+    def describe(name: str, tensor: Any) -> list[object]:
+        kernel = type(layers[name].impl).__qualname__
+        return [name, tensor.shape[1:], tensor.stride()[1:], str(tensor.dtype), kernel]
 
     return {
         # Loading the model changes this, which the scheduler sees only if it shares the process.
         "config": digest(portable_config(vllm_config.model_config.hf_config.to_dict())),
-        "layers": [
-            [name, tensor.shape[1:], str(tensor.dtype), type(layers[name].impl).__qualname__]
-            for name, tensor in tensors.items()
-        ],
-        # Kernels order the bytes within a block differently, although the shape is the same.
-        "kernel": _cpu_ops.cpu_attn_reshape_and_cache.__module__,
-        "device": [
-            platform.machine(),
-            torch.backends.cpu.get_cpu_capability(),
-            torch.cpu._is_amx_tile_supported(),
-        ],
+        "layers": [describe(name, tensor) for name, tensor in tensors.items()],
     }

@@ -33,6 +33,8 @@ enum oc_kv_op {
     OC_KV_OP_RELEASE,
     OC_KV_OP_CLOSE_NAMESPACE,
     OC_KV_OP_UNREGISTER,
+    /* As UNREGISTER, with a result once the manager has closed the memory. */
+    OC_KV_OP_CLOSE_MEMORY = 16,
 };
 
 /* Result flag: a budget or the pool cut the prefix short. */

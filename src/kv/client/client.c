@@ -60,8 +60,7 @@ void oc_kv_client_fail(struct orbitkv_client *c, struct oc_kv_link *l, const str
         return;
     }
     oc_kv_link_fail(l, why, c->pinned);
-    if (l->exposed) {
-        oc_kv_memory_detach(c);
+    if (l->exposed && oc_kv_memory_detach(c)) {
         (void)oc_error_set(&l->failed, why->code,
                            "%.200s; it stopped during a restore, so that registered memory is now "
                            "private, and copies to it are slower",
@@ -163,6 +162,7 @@ int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client *
     c->pinned = (cfg.flags & ORBITKV_CONNECT_PINNED) != 0;
     oc_list_init(&c->namespaces);
     oc_list_init(&c->memories);
+    oc_list_init(&c->devices);
     int r = configure(c, &cfg, &err);
     if (r == 0) {
         r = await_welcome(c, &err);
@@ -190,6 +190,7 @@ void orbitkv_close(struct orbitkv_client *c) {
     if (c == NULL) {
         return;
     }
+    oc_kv_devices_close(c);
     oc_kv_client_lock(c);
     if (c->link != NULL) {
         oc_kv_client_fail(c, c->link, &closed);

@@ -8,6 +8,7 @@
 
 #include "base/list.h"
 #include "kv/client/link.h"
+#include "kv/cuda/driver.h"
 #include "orbitkv.h"
 
 /* Shared memory: the engine's own, or a staging buffer. */
@@ -18,7 +19,8 @@ struct oc_kv_memory {
     uint64_t announced; /* the serial of the link that knows it */
     unsigned restores;  /* pieces of operations that let the manager write to it */
     bool staging, busy;
-    bool detached; /* no longer shared with any manager; see oc_kv_client_fail */
+    bool detached;             /* no longer shared with any manager; see oc_kv_client_fail */
+    struct oc_cuda_gpu pinner; /* open if this staging buffer is pinned */
 };
 
 struct orbitkv_namespace {
@@ -44,7 +46,8 @@ struct orbitkv_client {
     bool pinned;             /* ORBITKV_CONNECT_PINNED */
     uint64_t last_serial, last_lease;
     uint32_t last_id;
-    struct oc_list namespaces, memories;
+    struct oc_list namespaces, memories, devices;
+    pid_t device_pid;                     /* the process that registered GPU memory, or 0 */
     size_t namespace_count, memory_count; /* without staging buffers */
 };
 
@@ -74,8 +77,8 @@ int oc_kv_staging_take(struct orbitkv_client *c, size_t bytes, struct oc_kv_memo
 /* Not `reusable` if a manager may still use it. */
 void oc_kv_staging_give(struct orbitkv_client *c, struct oc_kv_memory *m, bool reusable);
 void oc_kv_memory_free(struct orbitkv_client *c, struct oc_kv_memory *m);
-/* Makes every memory that a restore is writing private to this process. */
-void oc_kv_memory_detach(struct orbitkv_client *c);
+/* Makes every memory that a restore is writing private to this process. False if none is. */
+bool oc_kv_memory_detach(struct orbitkv_client *c);
 
 /* Converts a result for the public interface. Needs no lock. */
 int oc_kv_public_error(int code, const struct oc_error *from, struct orbitkv_error *to);

@@ -123,7 +123,10 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
         l->checked_ns = oc_mono_ns();
         return 0;
     }
-    l->ended = r == OC_E_UNAVAILABLE;
+    if (r == OC_E_UNAVAILABLE && !l->ended) {
+        l->ended = true;
+        l->ended_ns = oc_mono_ns();
+    }
     return oc_error_set(err, OC_E_UNAVAILABLE, "lost the connection to the manager");
 }
 
@@ -138,7 +141,17 @@ void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why, bool pinn
         (void)poll(NULL, 0, 1);          /* a pause; its length is not important */
         (void)oc_kv_link_check(l, NULL); /* only `ended` matters now */
     }
-    (void)shutdown(l->socket, SHUT_RDWR); /* also ends the copies that child processes hold */
+    /* This also ends the copies that child processes hold, and we still see the manager close. */
+    (void)shutdown(l->socket, SHUT_WR);
+}
+
+bool oc_kv_link_may_write(struct oc_kv_link *l) {
+    if (l->failed.code == 0 || atomic_load(&l->channel->writers) == OC_KV_REVOKED) {
+        return false;
+    }
+    (void)oc_kv_link_check(l, NULL); /* only `ended` matters now */
+    /* The socket of a killed manager can close before the GPU has finished its last batches. */
+    return !l->ended || oc_mono_ns() - l->ended_ns < DRAIN_MS * OC_NS_PER_MS;
 }
 
 int oc_kv_link_control(struct oc_kv_link *l, const ProtobufCMessage *message, int fd_or_none) {

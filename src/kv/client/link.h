@@ -27,6 +27,7 @@ struct oc_kv_link {
     uint64_t checked_ns; /* when the manager last showed that it is connected */
     bool welcomed;
     bool ended;                 /* the manager has closed the socket, so its copies have stopped */
+    uint64_t ended_ns;          /* when we saw that */
     bool exposed;               /* it failed while the manager may still write to our memory */
     struct oc_error failed;     /* code 0 while it works */
     uint32_t tags[OC_KV_CELLS]; /* of each cell's last request */
@@ -44,6 +45,8 @@ static inline void oc_kv_link_unref_ptr(struct oc_kv_link **l) {
 int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err);
 /* Forbids further copies, waits for running ones (briefly, unless `pinned`), and disconnects. */
 void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why, bool pinned);
+/* Whether the manager of a failed link may still write to our GPU memory. */
+bool oc_kv_link_may_write(struct oc_kv_link *l);
 
 /* These return 0, OC_AGAIN if there is no room now, or OC_E_UNAVAILABLE. */
 int oc_kv_link_control(struct oc_kv_link *l, const ProtobufCMessage *message, int fd_or_none);

@@ -3,7 +3,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "kv/client/client.h"
+#include "kv/client/device.h"
 #include "proto/orbitkv_channel.pb-c.h"
 
 #define STAGING_MAX      32u
@@ -43,6 +43,7 @@ void oc_kv_memory_free(struct orbitkv_client *c, struct oc_kv_memory *m) {
     oc_list_remove(&m->link);
     c->memory_count -= !m->staging;
     oc_kv_client_notify(c, m->announced, OC_KV_OP_UNREGISTER, m->id, 0);
+    oc_kv_staging_unpin(c, m);
     oc_shm_done(&m->shm);
     free(m);
 }
@@ -77,16 +78,19 @@ struct oc_kv_memory *oc_kv_memory_find(struct orbitkv_client *c, const void *bas
  * engine has reused the blocks. Replacing the mapping with a private one is atomic for the engine's
  * other threads and keeps the contents. A page is safe from the manager once we have written to it,
  * which each interrupted restore does to its destination before it ends. */
-void oc_kv_memory_detach(struct orbitkv_client *c) {
+bool oc_kv_memory_detach(struct orbitkv_client *c) {
+    bool any = false;
+
     oc_list_each (it, &c->memories) {
         struct oc_kv_memory *m = OC_CONTAINER(it, struct oc_kv_memory, link);
 
         if (m->restores > 0 && !m->detached) {
             OC_CHECK(mmap(m->shm.base, m->shm.bytes, PROT_READ | PROT_WRITE,
                           MAP_PRIVATE | MAP_FIXED | MAP_NORESERVE, m->shm.fd, 0) == m->shm.base);
-            m->detached = true;
+            m->detached = any = true;
         }
     }
+    return any;
 }
 
 int orbitkv_memory_alloc(struct orbitkv_client *c, size_t bytes, void **ret,

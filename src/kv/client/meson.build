@@ -1,10 +1,10 @@
-kv_client_lib = static_library('oc_kv_client', files('calls.c', 'client.c', 'link.c', 'memory.c', 'op.c'),
-  include_directories: inc, implicit_include_directories: false, dependencies: [kv_channel_dep, io_dep])
-kv_client_dep = declare_dependency(link_with: kv_client_lib, dependencies: [kv_channel_dep, io_dep])
+kv_client_lib = static_library('oc_kv_client', files('calls.c', 'client.c', 'device.c', 'link.c', 'memory.c', 'op.c'),
+  include_directories: inc, implicit_include_directories: false, dependencies: [kv_channel_dep, kv_cuda_dep, io_dep])
+kv_client_dep = declare_dependency(link_with: kv_client_lib, dependencies: [kv_channel_dep, kv_cuda_dep, io_dep])
 
 # It takes only the clock and shared memory from io, so an engine loads neither OpenSSL nor nghttp2.
 liborbitkv = shared_library('orbitkv',
-  link_whole: kv_client_lib, dependencies: [kv_channel_dep, io_dep],
+  link_whole: kv_client_lib, dependencies: [kv_channel_dep, kv_cuda_dep, io_dep],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'liborbitkv.map',
   link_depends: files('liborbitkv.map'),
   version: meson.project_version(), soversion: '0', install: true)

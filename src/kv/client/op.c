@@ -11,6 +11,8 @@
 /* The size of a staged part, unless one block is larger. The manager copies so much without waking
  * a thread. */
 #define PART_BYTES (UINT64_C(256) << 10)
+/* The same for GPU memory, where each part costs a wait for the driver. */
+#define DEVICE_PART_BYTES (UINT64_C(4) << 20)
 /* Below this a save copies without first asking what the manager has. */
 #define PROBE_BYTES (UINT64_C(256) << 10)
 /* Larger copies bypass the CPU cache: memory is faster than taking lines from another core. */
@@ -29,10 +31,6 @@ static bool is_copy(const struct orbitkv_op *op) {
     return op->kind == OC_KV_OP_SAVE || op->kind == OC_KV_OP_RESTORE;
 }
 
-static bool is_staged(const struct orbitkv_op *op) {
-    return is_copy(op) && op->memories == NULL;
-}
-
 static uint8_t *piece_at(const struct orbitkv_op *op, size_t piece, size_t block) {
     const struct orbitkv_piece *p = &op->layout.pieces[piece];
 
@@ -49,12 +47,7 @@ static void stop(struct orbitkv_op *op, const struct oc_error *why) {
 
 /* ---- planning a copy; with the lock ---- */
 
-static bool find_memories(struct orbitkv_op *op) {
-    uint32_t last_id = 0;
-
-    for (size_t i = 0; i < op->keys.count; i++) {
-        last_id = op->block_ids[i] > last_id ? op->block_ids[i] : last_id;
-    }
+static bool find_memories(struct orbitkv_op *op, uint32_t last_id) {
     for (size_t i = 0; i < op->layout.piece_count; i++) {
         const struct orbitkv_piece *p = &op->layout.pieces[i];
         struct oc_kv_memory *m =
@@ -81,27 +74,52 @@ static void count_restores(struct orbitkv_op *op, bool add) {
     }
 }
 
+static void plan_staging(struct orbitkv_op *op) {
+    uint64_t part_bytes = op->device != NULL ? DEVICE_PART_BYTES : PART_BYTES;
+
+    op->staged = true;
+    op->part_blocks =
+        least(OC_KV_PART_KEYS, op->span_bytes < part_bytes ? part_bytes / op->span_bytes : 1);
+    op->depth = op->span_bytes <= 16 * PART_BYTES ? OC_KV_PARTS : 2;
+    op->probing = op->kind == OC_KV_OP_SAVE && op->keys.count * op->span_bytes > PROBE_BYTES;
+}
+
+/* A save of several parts holds the earlier ones, so that the later ones cannot evict them. */
+static void plan_lease(struct orbitkv_op *op) {
+    if (op->lease == 0 &&
+        (op->kind == OC_KV_OP_QUERY ||
+         (op->kind == OC_KV_OP_SAVE && (op->probing || op->keys.count > op->part_blocks)))) {
+        op->lease = ++op->ns->client->last_lease;
+    }
+}
+
 static int plan_copy(struct orbitkv_op *op, struct oc_error *err) {
     size_t pieces = op->layout.piece_count;
+    uint32_t last_id = 0;
 
     OC_CHECK(pieces > 0);
     op->wire = malloc(pieces * (sizeof *op->wire + sizeof(void *)));
     if (op->wire == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for an operation");
     }
-    op->memories = (void *)(op->wire + pieces);
     for (size_t i = 0; i < pieces; i++) {
         op->span_bytes += op->layout.pieces[i].bytes;
     }
-    if (find_memories(op)) {
+    for (size_t i = 0; i < op->keys.count; i++) {
+        last_id = op->block_ids[i] > last_id ? op->block_ids[i] : last_id;
+    }
+    int r = oc_kv_device_op_new(op->ns->client, &op->layout, last_id, &op->device, err);
+    if (r != 0 || (op->device != NULL &&
+                   oc_kv_device_op_direct(op->device, &op->layout, op->link, op->wire))) {
+        return r;
+    }
+    op->memories = (void *)(op->wire + pieces);
+    if (op->device == NULL && find_memories(op, last_id)) {
         count_restores(op, true);
         return 0;
     }
     op->memories = NULL;
-    op->part_blocks =
-        least(OC_KV_PART_KEYS, op->span_bytes < PART_BYTES ? PART_BYTES / op->span_bytes : 1);
-    op->depth = op->span_bytes <= 16 * PART_BYTES ? OC_KV_PARTS : 2;
-    op->probing = op->kind == OC_KV_OP_SAVE && op->keys.count * op->span_bytes > PROBE_BYTES;
+    plan_staging(op);
     return 0;
 }
 
@@ -111,11 +129,33 @@ static uint64_t staging_offset(const struct orbitkv_op *op, size_t part_number) 
     return part_number % op->depth * op->part_blocks * op->span_bytes;
 }
 
+static int stage_device(const struct orbitkv_op *op, uint8_t *at, size_t first, size_t count,
+                        struct oc_error *err) {
+    struct oc_cuda_queue *q = op->device->queue;
+
+    oc_cuda_queue_begin(q, op->kind == OC_KV_OP_RESTORE);
+    for (size_t block = first; block < first + count; block++) {
+        for (size_t i = 0; i < op->layout.piece_count; i++) {
+            uint64_t bytes = op->layout.pieces[i].bytes;
+
+            oc_cuda_queue_add(q, (struct oc_cuda_range){(uintptr_t)piece_at(op, i, block), at,
+                                                        bytes, op->device->memories[i]});
+            at += bytes;
+        }
+    }
+    oc_cuda_queue_submit(q);
+    return oc_cuda_queue_wait(q, err);
+}
+
 /* Copies between the engine's memory and a part's range of the staging buffer. */
-static void stage(const struct orbitkv_op *op, size_t part_number, size_t first, size_t count) {
+static int stage(const struct orbitkv_op *op, size_t part_number, size_t first, size_t count,
+                 struct oc_error *err) {
     uint8_t *at = op->staging->shm.base + staging_offset(op, part_number);
     bool large = op->keys.count * op->span_bytes >= STREAM_BYTES;
 
+    if (op->device != NULL) {
+        return stage_device(op, at, first, count, err);
+    }
     for (size_t block = first; block < first + count; block++) {
         for (size_t i = 0; i < op->layout.piece_count; i++) {
             uint64_t bytes = op->layout.pieces[i].bytes;
@@ -130,6 +170,7 @@ static void stage(const struct orbitkv_op *op, size_t part_number, size_t first,
             at += bytes;
         }
     }
+    return 0;
 }
 
 /* Points the wire pieces at the next part's range, and fills it for a save. */
@@ -143,7 +184,8 @@ static int prepare_staging(struct orbitkv_op *op, size_t first, size_t count,
         int r = oc_kv_staging_take(op->ns->client, parts * op->part_blocks * op->span_bytes,
                                    &op->staging, err);
         oc_kv_client_unlock(op->ns->client);
-        if (r != 0) {
+        if (r != 0 || (op->device != NULL &&
+                       (r = oc_kv_device_op_stage(op->device, op->staging, err)) != 0)) {
             return r;
         }
     }
@@ -156,8 +198,8 @@ static int prepare_staging(struct orbitkv_op *op, size_t first, size_t count,
         offset += op->wire[i].bytes;
     }
     if (op->kind == OC_KV_OP_SAVE && !op->gathered) {
-        stage(op, op->sent, first, count);
         op->gathered = true;
+        return stage(op, op->sent, first, count, err);
     }
     return 0;
 }
@@ -172,6 +214,9 @@ static int announce(struct orbitkv_op *op) {
     }
     for (size_t i = 0; r == 0 && op->memories != NULL && i < op->layout.piece_count; i++) {
         r = oc_kv_memory_announce(op->memories[i], op->link);
+    }
+    for (size_t i = 0; r == 0 && op->device != NULL && !op->staged && i < op->device->count; i++) {
+        r = oc_kv_device_announce(op->device->memories[i], op->link);
     }
     return r;
 }
@@ -203,7 +248,7 @@ static bool send_part(struct orbitkv_op *op) {
         rq.pieces = op->wire;
         rq.block_ids = op->block_ids + first;
     }
-    if (is_staged(op) && !op->probing) {
+    if (op->staged && !op->probing) {
         struct oc_error err;
         int r = prepare_staging(op, first, rq.keys.count, &err);
 
@@ -240,6 +285,17 @@ static struct oc_kv_part *oldest_part(struct orbitkv_op *op) {
     return op->finished < op->sent ? &op->parts[op->finished % OC_KV_PARTS] : NULL;
 }
 
+/* The manager cannot copy to or from this GPU memory: repeats the rest through a staging buffer. */
+static void fall_back(struct orbitkv_op *op, const char *why) {
+    oc_kv_client_lock(op->ns->client);
+    oc_kv_device_op_refuse(op->device, op->link, why);
+    plan_staging(op);
+    plan_lease(op);
+    oc_kv_client_unlock(op->ns->client);
+    op->unsent = op->keys;
+    (void)oc_kv_keys_take(&op->unsent, op->blocks); /* these are done */
+}
+
 static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t now_ns) {
     const struct oc_kv_receipt *answer = &part->answer;
 
@@ -251,10 +307,13 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t
     oc_kv_client_unlock(op->ns->client);
     size_t blocks = least(answer->blocks, part->count);
 
-    if (!op->stopped) {
-        if (op->kind == OC_KV_OP_RESTORE && is_staged(op)) {
-            stage(op, op->finished, part->first, blocks);
-        }
+    if (!op->stopped && op->kind == OC_KV_OP_RESTORE && op->staged &&
+        stage(op, op->finished, part->first, blocks, &op->error) != 0) {
+        op->stopped = true;
+    }
+    if (!op->stopped && op->device != NULL && !op->staged && answer->code == OC_E_PRECONDITION) {
+        fall_back(op, answer->text);
+    } else if (!op->stopped) {
         op->blocks += blocks;
         op->limited = (answer->flags & OC_KV_LIMITED) != 0;
         if (answer->code != 0) {
@@ -328,7 +387,7 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
         return true;
     }
     stop(op, &why);
-    if (part != NULL && op->link->exposed && op->kind == OC_KV_OP_RESTORE && !is_staged(op)) {
+    if (part != NULL && op->link->exposed && op->kind == OC_KV_OP_RESTORE && op->memories != NULL) {
         protect_destination(op, part);
     }
     return false;
@@ -348,16 +407,15 @@ void oc_kv_op_begin(struct orbitkv_op *op) {
     if (r == 0 && is_copy(op)) {
         r = plan_copy(op, &op->error);
     }
-    /* A save of several parts holds the earlier ones, so that the later ones cannot evict them. */
-    if (op->kind == OC_KV_OP_QUERY ||
-        (op->kind == OC_KV_OP_SAVE && (op->probing || op->keys.count > op->part_blocks))) {
-        op->lease = ++c->last_lease;
-    }
+    plan_lease(op);
     oc_kv_client_unlock(c);
+    if (r == 0 && op->device != NULL) {
+        r = oc_kv_device_op_order(op->device, now_ns, &op->error);
+    }
     if (r != 0) {
         op->error.code = r;
         op->stopped = op->ended = true;
-    } else if (!is_staged(op) && has_unsent(op)) {
+    } else if (!op->staged && op->device == NULL && has_unsent(op)) {
         (void)send_part(op); /* otherwise the first wait sends it */
     }
 }
@@ -388,7 +446,32 @@ static void spin(const struct orbitkv_op *op, const struct oc_kv_part *part, uin
     }
 }
 
+/* False while the engine's stream is still busy with earlier work. */
+static bool await_stream(struct orbitkv_op *op, uint64_t until_ns) {
+    if (op->stopped || op->device == NULL || op->device->ready == NULL) {
+        return true;
+    }
+    int r = oc_kv_device_op_await(op->device, until_ns, &op->error);
+    op->stopped = r < 0;
+    return r != OC_AGAIN;
+}
+
+/* Unlike host memory, GPU memory cannot be taken out of the manager's reach. */
+static bool is_exposed(struct orbitkv_op *op) {
+    if (op->kind != OC_KV_OP_RESTORE || op->device == NULL || op->staged ||
+        op->finished == op->sent) {
+        return false;
+    }
+    oc_kv_client_lock(op->ns->client);
+    bool exposed = oc_kv_link_may_write(op->link);
+    oc_kv_client_unlock(op->ns->client);
+    return exposed;
+}
+
 bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
+    if (!await_stream(op, until_ns)) {
+        return false;
+    }
     while (!op->ended) {
         while (has_unsent(op) && op->sent - op->finished < (op->probing ? 1 : op->depth) &&
                send_part(op)) {
@@ -403,7 +486,8 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
         }
         if (part != NULL && oc_kv_link_answered(op->link, &part->answer)) {
             take_result(op, part, now_ns);
-        } else if ((part == NULL && !has_unsent(op)) || !manager_lives(op, now_ns)) {
+        } else if ((part == NULL && !has_unsent(op)) ||
+                   (!manager_lives(op, now_ns) && !is_exposed(op))) {
             end(op);
         } else if (now_ns >= until_ns) {
             break;
@@ -422,7 +506,7 @@ void oc_kv_op_done(struct orbitkv_op *op) {
 
     op->stopped = true;
     if (is_copy(op)) {
-        (void)oc_kv_op_advance(op, UINT64_MAX); /* it ends within the client's timeout */
+        (void)oc_kv_op_advance(op, UINT64_MAX); /* without a time limit it always ends */
     }
     oc_kv_client_lock(c);
     if (op->finished < op->sent) {
@@ -430,6 +514,9 @@ void oc_kv_op_done(struct orbitkv_op *op) {
     }
     if (op->kind == OC_KV_OP_QUERY && op->sent > 0 && (op->blocks > 0 || !op->ended)) {
         oc_kv_client_notify(c, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);
+    }
+    if (op->device != NULL) {
+        oc_kv_device_op_free(op->device);
     }
     oc_kv_link_unref(op->link);
     oc_kv_client_unlock(c);

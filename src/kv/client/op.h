@@ -4,7 +4,7 @@
 #ifndef OC_KV_CLIENT_OP_H
 #define OC_KV_CLIENT_OP_H
 
-#include "kv/client/client.h"
+#include "kv/client/device.h"
 
 #define OC_KV_PARTS 4u
 /* Hashes in one request of a copy or a lookup. */
@@ -38,7 +38,9 @@ struct orbitkv_op {
     size_t depth, part_blocks;
 
     struct oc_kv_wire_piece *wire;  /* one for each piece of the layout */
-    struct oc_kv_memory **memories; /* of each piece; NULL if the copy is staged */
+    struct oc_kv_memory **memories; /* of each piece; NULL if the copy is staged or on a GPU */
+    struct oc_kv_device_op *device; /* NULL: host memory */
+    bool staged;
     struct oc_kv_memory *staging;
     uint64_t span_bytes; /* of all pieces of one block */
     bool gathered;       /* the next part is in the staging buffer */

@@ -4,6 +4,7 @@
 
 #include "base/stream_copy.h"
 #include "kv/channel/channel.h"
+#include "kv/device/gpu_copy.h"
 
 /* Up to this size, copying on the loop is faster than waking a thread. */
 #define INLINE_BYTES  (UINT64_C(256) << 10)
@@ -92,14 +93,25 @@ static void finish(struct oc_kv_copy *c) {
 }
 
 static void run_job(struct oc_job *job) {
-    copy_items(OC_CONTAINER(job, struct oc_kv_copy_job, job)->copy, QUANTUM_BYTES);
+    struct oc_kv_copy *c = OC_CONTAINER(job, struct oc_kv_copy_job, job)->copy;
+
+    if (c->target.gpu != NULL) {
+        oc_kv_gpu_copy_batch(c);
+    } else {
+        copy_items(c, QUANTUM_BYTES);
+    }
+}
+
+static bool submit(const struct oc_kv_copy *c, struct oc_job *job) {
+    struct oc_movers *threads = c->target.gpu != NULL ? c->target.gpu->threads : c->copier->threads;
+
+    return oc_movers_submit(threads, c->copier->loop, job) == 0;
 }
 
 static void job_done(struct oc_job *job) {
     struct oc_kv_copy *c = OC_CONTAINER(job, struct oc_kv_copy_job, job)->copy;
 
-    if (atomic_load(&c->next) < c->item_count &&
-        oc_movers_submit(c->copier->threads, c->copier->loop, job) == 0) {
+    if (atomic_load(&c->next) < c->item_count && submit(c, job)) {
         return;
     }
     if (--c->running == 0) {
@@ -108,17 +120,20 @@ static void job_done(struct oc_job *job) {
 }
 
 void oc_kv_copy_start(struct oc_kv_copy *c, uint64_t bytes) {
+    bool gpu = c->target.gpu != NULL;
+    unsigned threads = gpu ? OC_KV_GPU_THREADS : c->copier->thread_count;
+    uint64_t job_bytes = gpu ? OC_KV_GPU_BATCH_BYTES : JOB_BYTES_MIN;
+
     c->streaming = bytes >= STREAM_BYTES;
-    if (bytes <= INLINE_BYTES) {
+    if (bytes <= (gpu ? 0 : INLINE_BYTES)) {
         copy_items(c, UINT64_MAX);
         finish(c);
         return;
     }
-    for (size_t i = 0; i < c->copier->thread_count && i < c->item_count &&
-                       (i == 0 || (i + 1) * JOB_BYTES_MIN <= bytes);
+    for (size_t i = 0; i < threads && i < c->item_count && (i == 0 || (i + 1) * job_bytes <= bytes);
          i++) {
         c->jobs[i] = (struct oc_kv_copy_job){{.run = run_job, .done = job_done}, c};
-        c->running += oc_movers_submit(c->copier->threads, c->copier->loop, &c->jobs[i].job) == 0;
+        c->running += submit(c, &c->jobs[i].job);
     }
     if (c->running == 0) {
         finish(c); /* the queue is full: every item is still due */

@@ -1,4 +1,4 @@
-/* Copies blocks between the pool and an engine's host memory. A save computes each slot's CRC32C
+/* Copies blocks between the pool and an engine's memory. A save computes each slot's CRC32C
  * on the way, and a restore verifies it. Large copies run on several I/O threads. */
 #ifndef OC_KV_DEVICE_COPY_H
 #define OC_KV_DEVICE_COPY_H
@@ -28,6 +28,7 @@ struct oc_kv_target {
     const struct oc_kv_piece *pieces;
     size_t piece_count;
     uint32_t first_slot, slot_count;
+    struct oc_kv_gpu *gpu;     /* of every piece; NULL: host memory */
     _Atomic uint32_t *writers; /* as in struct oc_kv_channel */
 };
 
@@ -53,6 +54,8 @@ struct oc_kv_copy {
     void (*done)(struct oc_kv_copy *copy); /* on the loop, possibly inside oc_kv_copy_start */
     /* The engine revoked the channel: nothing that was read from it can be trusted. */
     bool revoked;
+    _Atomic bool failed; /* the GPU's driver failed, as `error` says */
+    struct oc_error error;
 
     _Atomic size_t next;
     bool streaming;

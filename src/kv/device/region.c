@@ -4,12 +4,26 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 
+#include "base/check.h"
+
 static void unmap(struct oc_job *job) {
-    oc_shm_done(&OC_CONTAINER(job, struct oc_kv_region, job)->shm);
+    struct oc_kv_region *r = OC_CONTAINER(job, struct oc_kv_region, job);
+
+    oc_shm_done(&r->shm);
+    if (r->import == OC_KV_IMPORT_OPEN) {
+        oc_cuda_import_close(&r->gpu->cuda, &r->allocation);
+        r->gpu->handles--;
+    }
 }
 
 static void unmapped(struct oc_job *job) {
-    free(OC_CONTAINER(job, struct oc_kv_region, job));
+    struct oc_kv_region *r = OC_CONTAINER(job, struct oc_kv_region, job);
+
+    if (r->closed != NULL) {
+        r->closed(r->closed_arg);
+    }
+    OC_CHECK(r->gpu == NULL || pthread_mutex_destroy(&r->lock) == 0);
+    free(r);
 }
 
 void oc_kv_region_unref(struct oc_kv_region *r) {
@@ -17,7 +31,8 @@ void oc_kv_region_unref(struct oc_kv_region *r) {
         return;
     }
     r->job = (struct oc_job){.run = unmap, .done = unmapped};
-    if (r->background == NULL || oc_movers_submit(r->background, NULL, &r->job) != 0) {
+    struct oc_loop *home = r->closed != NULL ? oc_loop_current() : NULL;
+    if (r->background == NULL || oc_movers_submit(r->background, home, &r->job) != 0) {
         unmap(&r->job);
         unmapped(&r->job);
     }
@@ -51,6 +66,7 @@ int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd
         return code;
     }
     r->refs = 1;
+    r->bytes = r->shm.bytes;
     r->background = background;
     r->job = (struct oc_job){.run = populate, .done = populated};
     /* Only pages that the engine has allocated: a sparse file must not cost us its size. */
@@ -58,6 +74,43 @@ int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd
         oc_movers_submit(background, loop, &r->job) == 0) {
         r->refs++;
     }
+    *ret = r;
+    return 0;
+}
+
+int oc_kv_region_import(struct oc_kv_region *r, struct oc_error *err) {
+    OC_CHECK(pthread_mutex_lock(&r->lock) == 0);
+    if (r->import == OC_KV_IMPORT_DUE) {
+        bool open = oc_cuda_import(&r->gpu->cuda, &r->allocation, &r->error) == 0;
+
+        r->import = open ? OC_KV_IMPORT_OPEN : OC_KV_IMPORT_FAILED;
+        r->gpu->handles += open;
+    }
+    bool failed = r->import == OC_KV_IMPORT_FAILED;
+    OC_CHECK(pthread_mutex_unlock(&r->lock) == 0);
+    return failed ? oc_error_set(err, OC_E_PRECONDITION, "%s", r->error.msg) : 0;
+}
+
+static void import(struct oc_job *job) {
+    /* The first copy reports a failure. */
+    (void)oc_kv_region_import(OC_CONTAINER(job, struct oc_kv_region, job), NULL);
+}
+
+int oc_kv_region_open_gpu(struct oc_loop *loop, struct oc_kv_gpu *gpu, const CUipcMemHandle *handle,
+                          uint64_t bytes, struct oc_kv_region **ret, struct oc_error *err) {
+    struct oc_kv_region *r = malloc(sizeof *r);
+
+    if (r == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "the manager is out of memory");
+    }
+    *r = (struct oc_kv_region){.bytes = bytes,
+                               .refs = 1,
+                               .background = gpu->threads,
+                               .job = {.run = import, .done = populated},
+                               .gpu = gpu,
+                               .allocation = {.bytes = bytes, .handle = *handle}};
+    OC_CHECK(pthread_mutex_init(&r->lock, NULL) == 0);
+    r->refs += oc_movers_submit(gpu->threads, loop, &r->job) == 0;
     *ret = r;
     return 0;
 }

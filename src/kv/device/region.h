@@ -1,20 +1,36 @@
-/* An engine's host memory, mapped into the manager. Use it on the control loop only. */
+/* An engine's host or GPU memory, mapped into the manager. Use it on the control loop only. */
 #ifndef OC_KV_DEVICE_REGION_H
 #define OC_KV_DEVICE_REGION_H
 
-#include "io/loop.h"
-#include "io/shm.h"
+#include <pthread.h>
+
+#include "kv/device/gpu.h"
 
 struct oc_kv_region {
+    uint64_t bytes;
     struct oc_shm shm;
     unsigned refs;
     struct oc_movers *background; /* maps and unmaps the pages, which can take seconds */
     struct oc_job job;
+    /* If set, it is called on the loop once the memory is unmapped. */
+    void (*closed)(void *arg);
+    void *closed_arg;
+
+    struct oc_kv_gpu *gpu; /* NULL: host memory */
+    pthread_mutex_t lock;  /* of the rest */
+    enum { OC_KV_IMPORT_DUE, OC_KV_IMPORT_OPEN, OC_KV_IMPORT_FAILED } import;
+    struct oc_cuda_allocation allocation;
+    struct oc_error error;
 };
 
 /* Does not keep the descriptor. The region has one reference. `background` may be NULL. */
 int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd, uint64_t bytes,
                       struct oc_kv_region **ret, struct oc_error *err);
+/* The same for GPU memory. The handle is opened in the background. */
+int oc_kv_region_open_gpu(struct oc_loop *loop, struct oc_kv_gpu *gpu, const CUipcMemHandle *handle,
+                          uint64_t bytes, struct oc_kv_region **ret, struct oc_error *err);
+/* On a thread of the GPU: opens the handle, or repeats the result of that. */
+int oc_kv_region_import(struct oc_kv_region *r, struct oc_error *err);
 void oc_kv_region_unref(struct oc_kv_region *r);
 
 #endif

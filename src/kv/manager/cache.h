@@ -11,13 +11,15 @@ struct oc_kv_cache {
     struct oc_kv_store store;
     struct oc_kv_budget query_budget;
     struct oc_kv_copier copier;
+    struct oc_kv_gpus gpus;
     struct oc_kv_fetcher *peers; /* NULL: standalone */
     struct oc_metrics *metrics;
 };
 
 struct oc_kv_result {
-    size_t blocks; /* the completed prefix */
-    bool limited;  /* more exists, but a budget or the pool has no room for it */
+    size_t blocks;                /* the completed prefix */
+    bool limited;                 /* more exists, but a budget or the pool has no room for it */
+    const struct oc_error *error; /* NULL, or why a GPU copy failed */
 };
 
 /* `done` is called once for each operation, possibly before the function that starts it returns.

@@ -52,6 +52,9 @@ static void operation_end(struct operation *op, size_t blocks) {
     bool reused = false;
 
     for (size_t i = op->copy.item_count; i-- > 0;) {
+        if (op->copy.target.gpu != NULL && op->copy.items[i].state == OC_KV_ITEM_COPIED) {
+            oc_kv_count(op->cache->metrics, OC_KV_M_GPU_BYTES, 0, (int64_t)op->span_bytes);
+        }
         if (op->copy.items[i].block != NULL) {
             reused = oc_kv_chain_unref(&op->cache->store, op->copy.items[i].block, reused);
         }
@@ -61,7 +64,13 @@ static void operation_end(struct operation *op, size_t blocks) {
     }
     oc_kv_observe(op->cache->metrics, op->copy.save ? OC_KV_M_SAVE_TIME : OC_KV_M_LOAD_TIME, 0,
                   oc_mono_ns() - op->start_ns);
-    op->waiter->done(op->waiter, (struct oc_kv_result){.blocks = blocks});
+    const struct oc_error *error = op->copy.failed ? &op->copy.error : NULL;
+    if (error != NULL) {
+        oc_kv_count(op->cache->metrics, OC_KV_M_GPU_FAILURES, 0, 1);
+        oc_log_limited(OC_LOG_WARN, "a GPU copy failed, so the engine copies through host memory",
+                       OC_F_STR("reason", error->msg));
+    }
+    op->waiter->done(op->waiter, (struct oc_kv_result){.blocks = blocks, .error = error});
     free(op);
 }
 

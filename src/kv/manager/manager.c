@@ -234,6 +234,7 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
 
     m->cfg = *cfg;
     if (r != 0 || (r = open_cache(m, cpus, err)) != 0 ||
+        (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, &m->pool, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
     }
@@ -347,6 +348,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     }
     oc_movers_free(m->cache.copier.threads);
     oc_movers_free(m->engines.background);
+    oc_kv_gpus_stop(&m->cache.gpus);
     oc_workers_free(m->lanes);
     oc_workers_free(m->control);
     if (m->transfer.tcp != NULL) {
@@ -357,6 +359,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     }
     oc_metrics_free(m->transfer.metrics);
     oc_metrics_free(m->cache.metrics);
+    oc_kv_gpus_done(&m->cache.gpus);
     oc_shm_done(&m->pool);
     free(m->methods);
     return true;

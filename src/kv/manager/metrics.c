@@ -27,6 +27,13 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_BYTES, s->extents.used - s->stats.bytes);
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, s->stats.partial_expired);
     oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
+    size_t handles = 0;
+    for (size_t i = 0; i < c->gpus.count; i++) {
+        handles += c->gpus.items[i].handles;
+    }
+    oc_kv_gauge(m, OC_KV_M_GPUS, c->gpus.count);
+    oc_kv_gauge(m, OC_KV_M_GPU_PINNED, c->gpus.pinned != NULL ? c->gpus.pinned->bytes : 0);
+    oc_kv_gauge(m, OC_KV_M_GPU_HANDLES, handles);
 }
 
 int oc_kv_manager_metrics_new(struct oc_kv_cache *cache, struct oc_metrics **ret) {

@@ -51,6 +51,14 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, LOAD_FAILURES, "orbitkv_load_failures_total",                                       \
       "Restore requests that ended before their last block.")                                      \
+    X(GAUGE, GPUS, "orbitkv_gpus", "GPUs whose memory the manager can open.")                      \
+    X(GAUGE, GPU_PINNED, "orbitkv_gpu_host_registered_bytes",                                      \
+      "Bytes of the pool that are page-locked for GPU copies.")                                    \
+    X(GAUGE, GPU_HANDLES, "orbitkv_gpu_open_handles", "GPU allocations of engines that are open.") \
+    X(COUNTER, GPU_BYTES, "orbitkv_gpu_copy_bytes_total",                                          \
+      "Bytes copied directly between the pool and GPU memory.")                                    \
+    X(COUNTER, GPU_FAILURES, "orbitkv_gpu_copy_failures_total",                                    \
+      "Requests for which the driver could not open or copy GPU memory.")                          \
     X(GAUGE, SESSIONS, "orbitkv_engine_connections", "Connected engine processes.")                \
     X(COUNTER, BAD_SESSIONS, "orbitkv_engine_connections_refused_total",                           \
       "Engine connections refused or closed for an error.")

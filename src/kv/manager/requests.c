@@ -88,6 +88,7 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
     const struct oc_kv_header *h = &rq->header;
     uint32_t slot = h->first_slot, last_id = 0;
     uint64_t filled = 0, end;
+    struct oc_kv_gpu *gpu = NULL;
 
     for (size_t i = 0; h->piece_count > 0 && i < rq->keys.count; i++) {
         last_id = rq->block_ids[i] > last_id ? rq->block_ids[i] : last_id;
@@ -103,10 +104,14 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
         }
         if (p->bytes == 0 || p->bytes > slot_bytes - filled ||
             !oc_mul_ok(p->stride, last_id, &end) || !oc_add_ok(end, p->offset, &end) ||
-            !oc_add_ok(end, p->bytes, &end) || end > memory->region->shm.bytes) {
+            !oc_add_ok(end, p->bytes, &end) || end > memory->region->bytes) {
             return oc_error_set(err, OC_E_INVALID, "piece %u does not fit its slot or its memory",
                                 i);
         }
+        if (i > 0 && memory->region->gpu != gpu) {
+            return oc_error_set(err, OC_E_INVALID, "piece %u is on another device", i);
+        }
+        gpu = memory->region->gpu;
         s->engines->pieces[i] =
             (struct oc_kv_piece){memory->region, p->offset, p->bytes, p->stride};
         filled += p->bytes;
@@ -122,6 +127,7 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
                                  .piece_count = h->piece_count,
                                  .first_slot = h->first_slot,
                                  .slot_count = slot - h->first_slot,
+                                 .gpu = gpu,
                                  .writers = &s->channel->writers};
     return 0;
 }
@@ -129,13 +135,15 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
 /* ---- running ---- */
 
 static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
+    static const struct oc_error closed = {OC_E_UNAVAILABLE, "the manager closed the connection"};
     struct oc_kv_slot *slot = OC_CONTAINER(w, struct oc_kv_slot, waiter);
     struct oc_kv_session *s = OC_TAKE(slot->session);
     struct oc_kv_session_lease *lease = OC_TAKE(slot->lease);
+    const struct oc_error *error = s->closing ? &closed : result.error;
 
     oc_kv_cell_complete(&s->channel->cells[slot - s->slots], slot->tag,
-                        s->closing ? OC_E_UNAVAILABLE : 0, result.blocks,
-                        result.limited ? OC_KV_LIMITED : 0, "the manager closed the connection");
+                        error != NULL ? error->code : 0, result.blocks,
+                        result.limited ? OC_KV_LIMITED : 0, error != NULL ? error->msg : NULL);
     s->pending--;
     s->engines->pending--;
     if (lease != NULL) {
@@ -148,9 +156,33 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     oc_kv_engines_wake(s->engines, &s->polled_link);
 }
 
+static struct oc_kv_slot *occupy(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    s->slots[h->cell] =
+        (struct oc_kv_slot){.waiter = {.done = on_done}, .session = s, .tag = h->tag};
+    s->pending++;
+    s->engines->pending++;
+    return &s->slots[h->cell];
+}
+
+static void on_closed(void *waiter) {
+    on_done(waiter, (struct oc_kv_result){0});
+}
+
+static void close_memory(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    const struct oc_kv_handle *memory = oc_map_find(&s->regions, oc_span(&h->id, sizeof h->id));
+    struct oc_kv_waiter *w = &occupy(s, h)->waiter;
+
+    if (memory != NULL && memory->region != NULL) {
+        memory->region->closed = on_closed;
+        memory->region->closed_arg = w;
+    } else {
+        on_closed(w);
+    }
+    oc_kv_session_drop(s, &s->regions, h->id);
+}
+
 static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
-    struct oc_kv_slot *slot = &s->slots[h->cell];
     struct oc_kv_cache *cache = s->engines->cache;
     struct oc_kv_session_lease *lease = NULL;
     struct oc_kv_target target;
@@ -174,9 +206,7 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
         return r;
     }
     struct oc_kv_lease *held = lease != NULL ? &lease->lease : NULL;
-    *slot = (struct oc_kv_slot){.waiter = {.done = on_done}, .session = s, .tag = h->tag};
-    s->pending++;
-    s->engines->pending++;
+    struct oc_kv_slot *slot = occupy(s, h);
     if (h->op == OC_KV_OP_SAVE) {
         oc_kv_cache_save(cache, handle->ns, rq->keys, &target, rq->block_ids, held, &slot->waiter);
     } else if (h->op == OC_KV_OP_RESTORE) {
@@ -211,7 +241,9 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
     if (s->slots[h->cell].session != NULL) {
         return oc_error_set(err, OC_E_INVALID, "a request uses a result cell that is still in use");
     }
-    if (start(s, rq, err) != 0) {
+    if (h->op == OC_KV_OP_CLOSE_MEMORY) {
+        close_memory(s, h);
+    } else if (start(s, rq, err) != 0) {
         oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, err->code, 0, 0, err->msg);
     }
     return 0;

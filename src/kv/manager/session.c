@@ -154,12 +154,33 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
     return remember(h, r, err);
 }
 
+static int open_gpu_memory(struct oc_kv_engines *e, const Orbitkv__V1__RegisterMemory *memory,
+                           struct oc_kv_region **ret, struct oc_error *err) {
+    CUipcMemHandle handle;
+    CUuuid uuid;
+
+    if (memory->gpu_uuid.len != sizeof uuid || memory->ipc_handle.len != sizeof handle) {
+        return oc_error_set(err, OC_E_INVALID, "a GPU's UUID or an IPC handle has a wrong length");
+    }
+    memcpy(&uuid, memory->gpu_uuid.data, sizeof uuid);
+    memcpy(&handle, memory->ipc_handle.data, sizeof handle);
+    struct oc_kv_gpu *gpu = oc_kv_gpus_find(&e->cache->gpus, &uuid);
+    if (gpu == NULL) {
+        return oc_error_set(err, OC_E_PRECONDITION, "%s is not among the manager's --devices",
+                            oc_cuda_name_of(&uuid).text);
+    }
+    return oc_kv_region_open_gpu(e->loop, gpu, &handle, memory->bytes, ret, err);
+}
+
 static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterMemory *memory,
                            int fd, struct oc_error *err) {
     struct oc_kv_handle *h = handle_new(&s->regions, memory->id, "memory regions", err);
 
     if (h == NULL) {
         return err->code;
+    }
+    if (memory->ipc_handle.len > 0) {
+        return remember(h, open_gpu_memory(s->engines, memory, &h->region, err), err);
     }
     return remember(h,
                     oc_kv_region_open(s->engines->loop, s->engines->background, fd, memory->bytes,

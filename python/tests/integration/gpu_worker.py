@@ -1,0 +1,169 @@
+"""One rank of the vLLM connector's worker, with its KV cache in the fake driver's memory.
+
+The few names that the worker takes from torch and vLLM are replaced here, so that this runs without
+them. Each line of the input calls a method of Rank. Arguments: socket, rank, number of layers.
+"""
+
+import json
+import logging
+import sys
+import types
+from types import SimpleNamespace
+
+from kvharness import ROOT, payload, wait_for
+
+from orbitkv._cuda import Gpu, GpuBuffer
+
+BLOCKS, PAGE = 64, 512
+SOCKET, RANK, LAYERS = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+GPU = Gpu(RANK)
+
+
+class Tensor:
+    """A view of a GpuBuffer with elements of two bytes."""
+
+    device, layout, dtype = SimpleNamespace(type="cuda"), "strided", "float16"
+
+    def __init__(self, memory, shape, strides, offset):
+        self.memory, self.shape, self.strides, self.offset = memory, shape, strides, offset
+
+    def __len__(self):
+        return self.shape[0]
+
+    def stride(self, axis=None):
+        return self.strides if axis is None else self.strides[axis]
+
+    def as_strided(self, shape, strides, offset):
+        return Tensor(self.memory, shape, strides, offset)
+
+    def is_contiguous(self):
+        return self.strides == (1,)
+
+    def numel(self):
+        return self.shape[0]
+
+    def element_size(self):
+        return 2
+
+    def storage_offset(self):
+        return self.offset
+
+    def data_ptr(self):
+        return self.memory.address + 2 * self.offset
+
+    def untyped_storage(self):
+        memory = self.memory
+        return SimpleNamespace(data_ptr=lambda: memory.address, nbytes=lambda: memory.nbytes)
+
+
+def module(name, **members):
+    sys.modules[name] = types.ModuleType(name)
+    vars(sys.modules[name]).update(members)
+
+
+cuda = SimpleNamespace(
+    current_stream=lambda device: SimpleNamespace(cuda_stream=GPU.stream.value),
+    get_device_capability=lambda device: (9, 0),
+)
+module("torch", Tensor=Tensor, strided="strided", cuda=cuda, version=SimpleNamespace(hip=None))
+module("vllm.logger", init_logger=logging.getLogger)
+module(
+    "vllm.distributed.parallel_state",
+    get_pp_group=lambda: SimpleNamespace(rank_in_group=0),
+    get_tp_group=lambda: SimpleNamespace(rank_in_group=RANK),
+)
+bases = (f"KVConnector{kind}Metadata" for kind in ("", "Handshake", "Worker"))
+module("vllm.distributed.kv_transfer.kv_connector.v1.base", **dict.fromkeys(bases, object))
+module("orbitkv.vllm", __path__=[str(ROOT / "python/orbitkv/vllm")])
+
+from orbitkv.vllm._config import Options  # noqa: E402
+from orbitkv.vllm._messages import Geometry, Plan, Transfer  # noqa: E402
+from orbitkv.vllm._worker import Worker  # noqa: E402
+
+
+def page(key, layer):
+    return payload(PAGE, f"{key} {layer} {RANK}")
+
+
+class Rank:
+    def __init__(self):
+        self.memory = GpuBuffer(GPU, LAYERS * BLOCKS * PAGE)
+        # Two kernel blocks for each block, with the axes of heads and tokens exchanged.
+        self.tensors = {
+            f"layer{i}": Tensor(self.memory, (2 * BLOCKS, 2, 8, 8), (128, 8, 16, 1), offset)
+            for i, offset in enumerate(range(0, self.memory.nbytes // 2, BLOCKS * PAGE // 2))
+        }
+        layers = {name: SimpleNamespace(kv_cache=t, impl=self) for name, t in self.tensors.items()}
+        extra = {"orbitkv.bootstrap_socket": SOCKET, "orbitkv.timeout_ms": 60000}
+        config = SimpleNamespace(
+            kv_transfer_config=SimpleNamespace(engine_id="e", kv_connector_extra_config=extra),
+            compilation_config=SimpleNamespace(static_forward_context=layers),
+            parallel_config=SimpleNamespace(use_ubatching=False),
+            model_config=SimpleNamespace(hf_config=SimpleNamespace(to_dict=dict)),
+        )
+        self.worker = Worker(config, Options(config), self.tensors, BLOCKS)
+        self.plan = self.geometry = None
+
+    def join(self, ranks):
+        slots = self.worker.description.slot_bytes
+        firsts = {(0, rank): rank * len(slots) for rank in range(ranks)}
+        self.geometry = Geometry("model", firsts, slots * ranks)
+        return self.geometry.slot_bytes
+
+    def begin(self, *saves):
+        """Each save is a list of keys and a list of block ids."""
+        transfers = [Transfer([key.encode() for key in keys], ids) for keys, ids in saves]
+        self.plan = Plan(self.geometry, saves=dict(enumerate(transfers)))
+
+    def compute(self, first, end, hooks=True):
+        """Queues these layers' kernels, and does not wait for them."""
+        for layer in range(first, end):
+            for save in self.plan.saves.values():
+                for key, block in zip(save.hashes, save.block_ids, strict=True):
+                    self.memory.start_write(page(key, layer), (layer * BLOCKS + block) * PAGE)
+            if hooks:
+                self.worker.save_layer(self.plan, f"layer{layer}")
+
+    def finish(self):
+        self.worker.start_saves(self.plan)
+        ended = []
+
+        def all_ended():
+            ended.extend(getattr(self.worker.take_ended_saves(), "numbers", ()))
+            return sorted(ended) == list(self.plan.saves)
+
+        wait_for(all_ended, "the saves to end")
+
+    def load(self, keys, ids):
+        """Returns the ids that were reported as failed, and those that hold the right bytes."""
+        hashes = [key.encode() for key in keys]
+        self.memory.start_write(bytes(self.memory.nbytes))  # An earlier step is still running.
+        self.worker.start_loads(Plan(self.geometry, loads={"r": Transfer(hashes, ids)}))
+        assert wait_for(self.worker.take_ended_loads, "the load to end") == {"r"}
+        data = self.memory.read()
+        right = [
+            block
+            for key, block in zip(hashes, ids, strict=True)
+            if all(
+                data.startswith(page(key, i), (i * BLOCKS + block) * PAGE) for i in range(LAYERS)
+            )
+        ]
+        return sorted(self.worker.take_failed_block_ids()), right
+
+    def sleep(self):
+        self.worker.unregister()
+        self.memory.close()
+
+    def wake(self):
+        old, self.memory = self.memory, GpuBuffer(GPU, self.memory.nbytes)
+        assert old.address != self.memory.address
+        for tensor in self.tensors.values():
+            tensor.memory = self.memory
+        self.worker.reregister()
+
+
+if __name__ == "__main__":
+    rank = Rank()
+    for line in sys.stdin:
+        method, *arguments = json.loads(line)
+        print(json.dumps(getattr(rank, method)(*arguments)), flush=True)

@@ -1,0 +1,59 @@
+/* The engine's GPU memory, and what an operation on it needs. */
+#ifndef OC_KV_CLIENT_DEVICE_H
+#define OC_KV_CLIENT_DEVICE_H
+
+#include "kv/client/client.h"
+#include "kv/cuda/queue.h"
+
+struct orbitkv_device_memory {
+    struct oc_list link; /* in the client's `devices` */
+    struct orbitkv_client *client;
+    unsigned refs; /* registrations, and pieces of operations */
+    struct oc_cuda_gpu gpu;
+    struct oc_cuda_allocation range; /* the whole allocation if it is exported */
+    bool exported;
+    uint32_t id;
+    uint64_t announced; /* the serial of the link that knows it */
+    uint64_t refused;   /* the serial of the link whose manager cannot copy to it */
+    struct oc_error why_staged;
+};
+
+/* The GPU side of a save or restore. */
+struct oc_kv_device_op {
+    CUevent ready; /* follows the engine's earlier work; NULL once that has ended */
+    uint64_t deadline_ns;
+    struct oc_cuda_queue *queue; /* for staged copies */
+    size_t count;
+    struct orbitkv_device_memory *memories[]; /* of each piece */
+};
+
+/* ---- with the client's lock ---- */
+
+/* Sets *ret unless the layout is in host memory. `last_id` is the highest block id. */
+int oc_kv_device_op_new(struct orbitkv_client *c, const struct orbitkv_layout *layout,
+                        uint32_t last_id, struct oc_kv_device_op **ret, struct oc_error *err);
+void oc_kv_device_op_free(struct oc_kv_device_op *d);
+/* Whether the link's manager can copy every piece by itself. If so, it fills `wire`. */
+bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitkv_layout *layout,
+                            const struct oc_kv_link *l, struct oc_kv_wire_piece *wire);
+/* Stages later copies of these memories, as long as this link lasts. */
+void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, const struct oc_kv_link *l,
+                            const char *why);
+/* As oc_kv_memory_announce. */
+int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l);
+/* Unpins a staging buffer, if it is pinned. */
+void oc_kv_staging_unpin(const struct orbitkv_client *c, struct oc_kv_memory *staging);
+
+/* ---- without it ---- */
+
+/* Notes the work that is queued on the calling thread's stream. */
+int oc_kv_device_op_order(struct oc_kv_device_op *d, uint64_t now_ns, struct oc_error *err);
+/* Waits for that work until the monotonic clock passes `until_ns`. OC_AGAIN if it has not ended. */
+int oc_kv_device_op_await(struct oc_kv_device_op *d, uint64_t until_ns, struct oc_error *err);
+/* Prepares `queue`, and pins the buffer. */
+int oc_kv_device_op_stage(struct oc_kv_device_op *d, struct oc_kv_memory *staging,
+                          struct oc_error *err);
+/* Ends every registration. No other thread may be using the client. */
+void oc_kv_devices_close(struct orbitkv_client *c);
+
+#endif

@@ -1,0 +1,68 @@
+/* The CUDA driver, loaded at run time, and its GPUs. Any thread may call these. They use a GPU's
+ * primary context, as the CUDA runtime does, and leave the thread's current context unchanged.
+ * Every failure of the driver is OC_E_PRECONDITION. */
+#ifndef OC_KV_CUDA_DRIVER_H
+#define OC_KV_CUDA_DRIVER_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/err.h"
+#include "kv/cuda/api.h"
+
+#define OC_CUDA_MEMBER(name, ...) CUresult (*(name))(__VA_ARGS__);
+struct oc_cuda_driver {
+    OC_CUDA_CALLS(OC_CUDA_MEMBER)
+    oc_cuda_batch_12_fn *batch_12; /* either may be NULL */
+    oc_cuda_batch_13_fn *batch_13;
+};
+/* Valid once oc_cuda_load has succeeded. */
+extern struct oc_cuda_driver oc_cuda;
+
+/* Loads and initializes libcuda.so.1, which then stays loaded. OC_E_NOT_FOUND if there is none. */
+int oc_cuda_load(struct oc_error *err);
+/* 0 for CUDA_SUCCESS. `what` completes "cannot ...". */
+int oc_cuda_check(CUresult result, const char *what, struct oc_error *err);
+
+/* "GPU-" and the UUID, as nvidia-smi prints it. */
+struct oc_cuda_name {
+    char text[41];
+};
+struct oc_cuda_name oc_cuda_name_of(const CUuuid *uuid);
+
+struct oc_cuda_gpu {
+    CUdevice device;
+    CUuuid uuid;       /* the same in every process, unlike the ordinal */
+    CUcontext context; /* NULL: not open */
+};
+
+int oc_cuda_gpu_find(int ordinal, struct oc_cuda_gpu *ret, struct oc_error *err);
+int oc_cuda_gpu_open(struct oc_cuda_gpu *gpu, struct oc_error *err);
+void oc_cuda_gpu_close(struct oc_cuda_gpu *gpu);
+
+/* Makes the GPU's context current until the end of the scope. If that fails, so do the calls that
+ * need it. */
+#define OC_CUDA_ENTER(gpu)                                                                         \
+    __attribute__((cleanup(oc_cuda_leave), unused)) const bool oc_cuda_entered =                   \
+        oc_cuda.cuCtxPushCurrent_v2((gpu)->context) == CUDA_SUCCESS
+void oc_cuda_leave(const bool *entered);
+
+/* Page-locks host memory for all GPUs, so that they copy to and from it directly. */
+int oc_cuda_pin(const struct oc_cuda_gpu *gpu, void *base, size_t bytes, struct oc_error *err);
+void oc_cuda_unpin(const struct oc_cuda_gpu *gpu, void *base);
+
+/* A whole allocation, which is what an IPC handle names. */
+struct oc_cuda_allocation {
+    CUdeviceptr base;
+    size_t bytes;
+    CUipcMemHandle handle;
+};
+/* Exports the allocation that holds this range. OC_E_RANGE if the range goes past its end. */
+int oc_cuda_export(const struct oc_cuda_gpu *gpu, CUdeviceptr base, size_t bytes,
+                   struct oc_cuda_allocation *ret, struct oc_error *err);
+/* Opens another process's handle and sets `base`. It fails unless the allocation has `bytes`. */
+int oc_cuda_import(const struct oc_cuda_gpu *gpu, struct oc_cuda_allocation *a,
+                   struct oc_error *err);
+void oc_cuda_import_close(const struct oc_cuda_gpu *gpu, const struct oc_cuda_allocation *a);
+
+#endif

@@ -1,0 +1,148 @@
+/* A batch goes to the driver in one call where the driver has one. An event after it proves that
+ * the copies have ended. */
+#include "kv/cuda/queue.h"
+
+#include <stdlib.h>
+
+#define RANGES_MAX 2048u
+
+struct oc_cuda_queue {
+    const struct oc_cuda_gpu *gpu;
+    CUstream stream;
+    CUevent event;
+    bool to_device;
+    bool single;      /* the driver has no batch call */
+    CUresult failure; /* the batch's first */
+    size_t count;
+    struct oc_cuda_range ranges[RANGES_MAX];
+    CUdeviceptr to[RANGES_MAX], from[RANGES_MAX];
+    size_t bytes[RANGES_MAX];
+};
+
+int oc_cuda_queue_new(const struct oc_cuda_gpu *gpu, struct oc_cuda_queue **ret,
+                      struct oc_error *err) {
+    OC_CUDA_ENTER(gpu);
+    struct oc_cuda_queue *q = malloc(sizeof *q);
+
+    if (q == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for GPU copies");
+    }
+    q->gpu = gpu;
+    q->stream = NULL;
+    q->event = NULL;
+    q->single = oc_cuda.batch_12 == NULL && oc_cuda.batch_13 == NULL;
+    CUresult result = oc_cuda.cuStreamCreate(&q->stream, CU_STREAM_NON_BLOCKING);
+    if (result == CUDA_SUCCESS) {
+        result = oc_cuda.cuEventCreate(&q->event, CU_EVENT_BLOCKING_SYNC | CU_EVENT_DISABLE_TIMING);
+    }
+    if (result != CUDA_SUCCESS) {
+        oc_cuda_queue_free(q);
+        return oc_cuda_check(result, "create a CUDA stream", err);
+    }
+    *ret = q;
+    return 0;
+}
+
+void oc_cuda_queue_free(struct oc_cuda_queue *q) {
+    if (q == NULL) {
+        return;
+    }
+    OC_CUDA_ENTER(q->gpu);
+    /* These fail only if the context is lost. */
+    if (q->event != NULL) {
+        (void)oc_cuda.cuEventDestroy_v2(q->event);
+    }
+    if (q->stream != NULL) {
+        (void)oc_cuda.cuStreamDestroy_v2(q->stream);
+    }
+    free(q);
+}
+
+void oc_cuda_queue_begin(struct oc_cuda_queue *q, bool to_device) {
+    q->to_device = to_device;
+    q->failure = CUDA_SUCCESS;
+    q->count = 0;
+}
+
+static int compare_ranges(const void *a, const void *b) {
+    const struct oc_cuda_range *x = a, *y = b;
+
+    return (x->device > y->device) - (x->device < y->device);
+}
+
+static bool continues(const struct oc_cuda_range *first, const struct oc_cuda_range *next) {
+    return first->allocation == next->allocation && first->device + first->bytes == next->device &&
+           first->host + first->bytes == next->host;
+}
+
+/* Fills the driver's arrays and returns their length. */
+static size_t coalesce(struct oc_cuda_queue *q) {
+    size_t count = 0;
+
+    qsort(q->ranges, q->count, sizeof *q->ranges, compare_ranges);
+    for (size_t i = 0; i < q->count; i++) {
+        const struct oc_cuda_range *r = &q->ranges[i];
+
+        if (i > 0 && continues(r - 1, r)) {
+            q->bytes[count - 1] += r->bytes;
+            continue;
+        }
+        q->to[count] = q->to_device ? r->device : (uintptr_t)r->host;
+        q->from[count] = q->to_device ? (uintptr_t)r->host : r->device;
+        q->bytes[count++] = r->bytes;
+    }
+    return count;
+}
+
+static CUresult start_copies(struct oc_cuda_queue *q, size_t count) {
+    CUmemcpyAttributes how = {.srcAccessOrder = CU_MEMCPY_SRC_ACCESS_ORDER_STREAM};
+    CUresult result = CUDA_SUCCESS;
+    size_t first = 0, failed;
+
+    if (!q->single) {
+        result = oc_cuda.batch_13 != NULL
+                     ? oc_cuda.batch_13(q->to, q->from, q->bytes, count, &how, &first, 1, q->stream)
+                     : oc_cuda.batch_12(q->to, q->from, q->bytes, count, &how, &first, 1, &failed,
+                                        q->stream);
+        if (result != CUDA_ERROR_NOT_SUPPORTED) {
+            return result;
+        }
+        q->single = true;
+        result = CUDA_SUCCESS;
+    }
+    for (size_t i = 0; i < count && result == CUDA_SUCCESS; i++) {
+        result = oc_cuda.cuMemcpyAsync(q->to[i], q->from[i], q->bytes[i], q->stream);
+    }
+    return result;
+}
+
+void oc_cuda_queue_submit(struct oc_cuda_queue *q) {
+    OC_CUDA_ENTER(q->gpu);
+
+    if (q->count > 0 && q->failure == CUDA_SUCCESS) {
+        q->failure = start_copies(q, coalesce(q));
+    }
+    q->count = 0;
+}
+
+void oc_cuda_queue_add(struct oc_cuda_queue *q, struct oc_cuda_range range) {
+    if (q->count == RANGES_MAX) {
+        oc_cuda_queue_submit(q);
+    }
+    q->ranges[q->count++] = range;
+}
+
+int oc_cuda_queue_wait(struct oc_cuda_queue *q, struct oc_error *err) {
+    OC_CUDA_ENTER(q->gpu);
+    CUresult result = q->failure;
+
+    if (result == CUDA_SUCCESS &&
+        (result = oc_cuda.cuEventRecord(q->event, q->stream)) == CUDA_SUCCESS) {
+        result = oc_cuda.cuEventSynchronize(q->event);
+    }
+    if (result != CUDA_SUCCESS) {
+        /* Some copies may have started. If this fails too, the context is lost and runs nothing. */
+        (void)oc_cuda.cuStreamSynchronize(q->stream);
+    }
+    return oc_cuda_check(result, q->to_device ? "copy to the GPU" : "copy from the GPU", err);
+}

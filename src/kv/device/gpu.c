@@ -1,0 +1,180 @@
+/* Choosing and opening GPUs. Contexts are created at start, before an engine has taken the GPU's
+ * memory for itself. */
+#include "kv/device/gpu.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <strings.h>
+
+#include "base/check.h"
+#include "base/log.h"
+
+#define JOBS_MAX 65536u
+
+static bool is_only(struct oc_kv_gpu_names names, const char *word) {
+    return names.count == 1 && strcmp(names.items[0], word) == 0;
+}
+
+int oc_kv_gpu_names_check(struct oc_kv_gpu_names names, struct oc_error *err) {
+    if (is_only(names, "auto") || is_only(names, "none")) {
+        return 0;
+    }
+    for (size_t i = 0; i < names.count; i++) {
+        const char *name = names.items[i];
+        bool ordinal = name[0] != '\0' && name[strspn(name, "0123456789")] == '\0';
+
+        if (!ordinal && strncmp(name, "GPU-", 4) != 0 && strncmp(name, "MIG-", 4) != 0) {
+            return oc_error_set(err, OC_E_INVALID,
+                                "--devices: '%.100s' is not a GPU's number or UUID (see nvidia-smi "
+                                "-L); auto and none must stand alone",
+                                name);
+        }
+    }
+    return 0;
+}
+
+struct oc_kv_gpu *oc_kv_gpus_find(struct oc_kv_gpus *gpus, const CUuuid *uuid) {
+    for (size_t i = 0; i < gpus->count; i++) {
+        if (memcmp(&gpus->items[i].cuda.uuid, uuid, sizeof *uuid) == 0) {
+            return &gpus->items[i];
+        }
+    }
+    return NULL;
+}
+
+struct oc_cuda_queue *oc_kv_gpu_queue(struct oc_kv_gpu *gpu) {
+    static _Thread_local struct oc_cuda_queue *mine;
+
+    if (mine == NULL) {
+        unsigned index = atomic_fetch_add(&gpu->queues_taken, 1);
+
+        OC_CHECK(index < OC_KV_GPU_THREADS);
+        mine = gpu->queues[index];
+    }
+    return mine;
+}
+
+static void close_gpu(struct oc_kv_gpu *gpu) {
+    for (size_t i = 0; i < OC_KV_GPU_THREADS; i++) {
+        oc_cuda_queue_free(OC_TAKE(gpu->queues[i]));
+    }
+    oc_cuda_gpu_close(&gpu->cuda);
+}
+
+static int add_gpu(struct oc_kv_gpus *gpus, const struct oc_cuda_gpu *found, struct oc_error *err) {
+    int mode = CU_COMPUTEMODE_DEFAULT;
+
+    if (oc_kv_gpus_find(gpus, &found->uuid) != NULL) {
+        return 0;
+    }
+    if (gpus->count == OC_KV_GPUS_MAX) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "a manager uses at most %u GPUs", OC_KV_GPUS_MAX);
+    }
+    /* If this fails, so does the opening. */
+    (void)oc_cuda.cuDeviceGetAttribute(&mode, CU_DEVICE_ATTRIBUTE_COMPUTE_MODE, found->device);
+    if (mode != CU_COMPUTEMODE_DEFAULT) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "the GPU's compute mode does not let an engine use it beside the "
+                            "manager (run nvidia-smi -c DEFAULT)");
+    }
+    struct oc_kv_gpu *gpu = &gpus->items[gpus->count];
+    gpu->cuda = *found;
+    int r = oc_cuda_gpu_open(&gpu->cuda, err);
+    for (size_t i = 0; r == 0 && i < OC_KV_GPU_THREADS; i++) {
+        r = oc_cuda_queue_new(&gpu->cuda, &gpu->queues[i], err);
+    }
+    if (r != 0 || (r = oc_movers_new(&gpu->threads, OC_KV_GPU_THREADS, JOBS_MAX, err)) != 0) {
+        close_gpu(gpu);
+        return r;
+    }
+    gpus->count++;
+    oc_log(OC_LOG_INFO, "using a GPU", OC_F_STR("uuid", oc_cuda_name_of(&found->uuid).text));
+    return 0;
+}
+
+static int add_named(struct oc_kv_gpus *gpus, const char *name, int visible, struct oc_error *err) {
+    for (int i = 0; i < visible; i++) {
+        struct oc_cuda_gpu found;
+        char ordinal[16];
+        int r = oc_cuda_gpu_find(i, &found, err);
+
+        if (r != 0) {
+            return r;
+        }
+        (void)snprintf(ordinal, sizeof ordinal, "%d", i);
+        /* The UUID of a MIG instance has another prefix. */
+        if (strcmp(name, ordinal) == 0 ||
+            (strlen(name) > 3 &&
+             strcasecmp(name + 3, oc_cuda_name_of(&found.uuid).text + 3) == 0)) {
+            return add_gpu(gpus, &found, err);
+        }
+    }
+    return oc_error_set(err, OC_E_NOT_FOUND, "'%.100s' is not among the %d visible GPUs", name,
+                        visible);
+}
+
+static void warn_unusable(const struct oc_error *why) {
+    oc_log(OC_LOG_WARN, "cannot use a GPU, so its engines copy through host memory",
+           OC_F_STR("reason", why->msg));
+}
+
+static int add_gpus(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names, struct oc_error *err) {
+    int visible = 0, r = oc_cuda_load(err);
+
+    if (r != 0 ||
+        (r = oc_cuda_check(oc_cuda.cuDeviceGetCount(&visible), "count the GPUs", err)) != 0) {
+        return r;
+    }
+    if (!is_only(names, "auto")) {
+        for (size_t i = 0; r == 0 && i < names.count; i++) {
+            r = add_named(gpus, names.items[i], visible, err);
+        }
+        return r;
+    }
+    for (int i = 0; i < visible; i++) {
+        struct oc_cuda_gpu found;
+
+        if (oc_cuda_gpu_find(i, &found, err) != 0 || add_gpu(gpus, &found, err) != 0) {
+            warn_unusable(err);
+        }
+    }
+    return 0;
+}
+
+int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
+                    const struct oc_shm *pool, struct oc_error *err) {
+    struct oc_error why;
+    int r = names.count == 0 || is_only(names, "none") ? 0 : add_gpus(gpus, names, &why);
+
+    if (r != 0 && !is_only(names, "auto")) {
+        return oc_error_set(err, r, "--devices: %.350s", why.msg);
+    }
+    if (r != 0 && r != OC_E_NOT_FOUND) {
+        warn_unusable(&why);
+    }
+    if (gpus->count == 0) {
+        return 0;
+    }
+    if (oc_cuda_pin(&gpus->items[0].cuda, pool->base, pool->bytes, &why) == 0) {
+        gpus->pinned = pool;
+    } else {
+        oc_log(OC_LOG_WARN, "the pool is not pinned, so GPU copies are slower",
+               OC_F_STR("reason", why.msg));
+    }
+    return 0;
+}
+
+void oc_kv_gpus_stop(struct oc_kv_gpus *gpus) {
+    for (size_t i = 0; i < gpus->count; i++) {
+        oc_movers_free(OC_TAKE(gpus->items[i].threads));
+    }
+}
+
+void oc_kv_gpus_done(struct oc_kv_gpus *gpus) {
+    if (gpus->pinned != NULL) {
+        oc_cuda_unpin(&gpus->items[0].cuda, gpus->pinned->base);
+    }
+    for (size_t i = 0; i < gpus->count; i++) {
+        close_gpu(&gpus->items[i]);
+    }
+}

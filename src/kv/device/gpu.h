@@ -1,0 +1,52 @@
+/* The GPUs whose memory the manager can open. Each has threads of its own, which make every call
+ * to the driver, so a slow GPU holds up neither the control loop nor another GPU. */
+#ifndef OC_KV_DEVICE_GPU_H
+#define OC_KV_DEVICE_GPU_H
+
+#include <stdatomic.h>
+
+#include "io/loop.h"
+#include "io/shm.h"
+#include "kv/cuda/queue.h"
+
+#define OC_KV_GPUS_MAX 64u
+/* While one thread computes checksums, the others keep the bus busy. */
+#define OC_KV_GPU_THREADS 4u
+
+struct oc_kv_gpu {
+    struct oc_cuda_gpu cuda;
+    struct oc_movers *threads;
+    struct oc_cuda_queue *queues[OC_KV_GPU_THREADS];
+    _Atomic unsigned queues_taken;
+    _Atomic size_t handles; /* open IPC handles */
+};
+
+/* Zeroed, it has no GPU. */
+struct oc_kv_gpus {
+    struct oc_kv_gpu items[OC_KV_GPUS_MAX];
+    size_t count;
+    const struct oc_shm *pinned; /* the pool, or NULL */
+};
+
+/* Ordinals or UUIDs; or "auto" or "none" alone. An empty list means none. */
+struct oc_kv_gpu_names {
+    const char *const *items;
+    size_t count;
+};
+
+/* Checks only the syntax. */
+int oc_kv_gpu_names_check(struct oc_kv_gpu_names names, struct oc_error *err);
+/* Opens the GPUs and pins the pool. With "auto", a GPU that cannot be used is logged and left out.
+ * oc_kv_gpus_stop and oc_kv_gpus_done are due even if this fails. */
+int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
+                    const struct oc_shm *pool, struct oc_error *err);
+/* Finishes the threads' jobs, as oc_movers_free. */
+void oc_kv_gpus_stop(struct oc_kv_gpus *gpus);
+/* When no region is left. */
+void oc_kv_gpus_done(struct oc_kv_gpus *gpus);
+
+struct oc_kv_gpu *oc_kv_gpus_find(struct oc_kv_gpus *gpus, const CUuuid *uuid);
+/* The queue of the calling thread, which must be one of this GPU's. */
+struct oc_cuda_queue *oc_kv_gpu_queue(struct oc_kv_gpu *gpu);
+
+#endif

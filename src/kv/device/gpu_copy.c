@@ -1,0 +1,108 @@
+/* The GPU moves the bytes, and the CPU computes the checksums over the pool: after the copy for a
+ * save, and during it for a restore. An item counts as copied only after the batch's event. */
+#include "kv/device/gpu_copy.h"
+
+#include "base/hash.h"
+#include "kv/channel/channel.h"
+
+static uint8_t *slot_at(const struct oc_kv_copy *c, const struct oc_kv_block *b, uint32_t slot) {
+    return c->copier->pool + b->extent.offset + b->ns->slot_offsets[slot];
+}
+
+static void add_item(const struct oc_kv_copy *c, struct oc_cuda_queue *q,
+                     const struct oc_kv_item *item) {
+    uint8_t *at = slot_at(c, item->block, c->target.first_slot);
+
+    for (size_t i = 0; i < c->target.piece_count; i++) {
+        const struct oc_kv_piece *p = &c->target.pieces[i];
+        CUdeviceptr device = p->region->allocation.base + p->offset + item->id * p->stride;
+
+        oc_cuda_queue_add(q, (struct oc_cuda_range){device, at, p->bytes, p->region});
+        at += p->bytes;
+    }
+}
+
+static void checksum_items(const struct oc_kv_copy *c, struct oc_kv_item *items, size_t count) {
+    for (struct oc_kv_item *item = items; item < items + count; item++) {
+        struct oc_kv_block *b = item->block;
+
+        for (uint32_t n = 0; n < c->target.slot_count && item->state == OC_KV_ITEM_DUE; n++) {
+            uint32_t slot = c->target.first_slot + n;
+            uint32_t crc = oc_crc32c(0, slot_at(c, b, slot),
+                                     b->ns->slot_offsets[slot + 1] - b->ns->slot_offsets[slot]);
+
+            if (c->save) {
+                b->crcs[slot] = crc;
+            } else if (b->crcs[slot] != crc) {
+                item->state = OC_KV_ITEM_CORRUPT;
+            }
+        }
+    }
+}
+
+static int transfer(const struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
+                    struct oc_error *err) {
+    struct oc_cuda_queue *q = oc_kv_gpu_queue(c->target.gpu);
+
+    oc_cuda_queue_begin(q, !c->save);
+    for (size_t i = 0; i < count; i++) {
+        if (items[i].state == OC_KV_ITEM_DUE) {
+            add_item(c, q, &items[i]);
+        }
+    }
+    oc_cuda_queue_submit(q);
+    if (!c->save) {
+        checksum_items(c, items, count);
+    }
+    return oc_cuda_queue_wait(q, err);
+}
+
+/* OC_AGAIN if the channel is revoked. */
+static int copy_items(const struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
+                      struct oc_error *err) {
+    uint32_t writer = !c->save;
+    int r = 0;
+
+    for (size_t i = 0; r == 0 && i < c->target.piece_count; i++) {
+        r = oc_kv_region_import(c->target.pieces[i].region, err);
+    }
+    if (r != 0) {
+        return r;
+    }
+    bool revoked = (atomic_fetch_add(c->target.writers, writer) & OC_KV_REVOKED) != 0;
+    r = revoked ? OC_AGAIN : transfer(c, items, count, err);
+    atomic_fetch_sub(c->target.writers, writer);
+    if (r != 0) {
+        return r;
+    }
+    if (c->save) {
+        checksum_items(c, items, count);
+    }
+    for (size_t i = 0; i < count; i++) {
+        items[i].state = items[i].state == OC_KV_ITEM_DUE ? OC_KV_ITEM_COPIED : items[i].state;
+    }
+    return 0;
+}
+
+void oc_kv_gpu_copy_batch(struct oc_kv_copy *c) {
+    uint64_t item_bytes = 0;
+    struct oc_error err;
+
+    for (size_t i = 0; i < c->target.piece_count; i++) {
+        item_bytes += c->target.pieces[i].bytes;
+    }
+    OC_CHECK(item_bytes > 0);
+    size_t count = item_bytes < OC_KV_GPU_BATCH_BYTES ? OC_KV_GPU_BATCH_BYTES / item_bytes : 1;
+    size_t first = atomic_fetch_add(&c->next, count);
+    if (first >= c->item_count) {
+        return;
+    }
+    count = count < c->item_count - first ? count : c->item_count - first;
+    int r = copy_items(c, c->items + first, count, &err);
+    if (r != 0) {
+        atomic_store(&c->next, c->item_count);
+    }
+    if (r < 0 && !atomic_exchange(&c->failed, true)) {
+        c->error = err;
+    }
+}

@@ -1,0 +1,13 @@
+/* The part of a copy that runs on a GPU's threads. */
+#ifndef OC_KV_DEVICE_GPU_COPY_H
+#define OC_KV_DEVICE_GPU_COPY_H
+
+#include "kv/device/copy.h"
+
+/* A thread hands the driver this much at a time, or one block if that is larger. */
+#define OC_KV_GPU_BATCH_BYTES (UINT64_C(8) << 20)
+
+/* Copies the next batch of items. After a failure or a revocation no item is left to take. */
+void oc_kv_gpu_copy_batch(struct oc_kv_copy *c);
+
+#endif

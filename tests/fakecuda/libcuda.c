@@ -1,0 +1,535 @@
+/* A stand-in for libcuda.so.1, compiled against NVIDIA's cuda.h. README.md lists what it imitates
+ * and how a test controls it. One lock guards everything. */
+#include <cuda.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <pthread.h>
+#include <stdarg.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define GPUS_MAX     8
+#define MAPPINGS_MAX 1024
+#define DEPTH_MAX    16
+
+struct handle {
+    pid_t pid;
+    int fd, gpu;
+    ino_t inode;
+};
+
+/* An allocation, an opened handle or pinned host memory. */
+struct mapping {
+    enum { UNUSED, ALLOCATED, IMPORTED, PINNED } kind;
+    char *address, *data; /* of GPU memory, only `data` is accessible */
+    size_t bytes;
+    struct handle handle;
+    unsigned opens, copies;
+};
+
+struct copy {
+    struct copy *next;
+    struct mapping *device, *pinned;
+    char *to, *from;
+    size_t bytes;
+};
+
+struct CUstream_st {
+    struct copy *first, *last;
+    unsigned long queued, done;
+    CUcontext context;
+};
+
+struct CUctx_st {
+    int gpu, refs;
+    bool lost;
+    struct CUstream_st legacy;
+};
+
+struct CUevent_st {
+    CUcontext context;
+    CUstream stream;
+    unsigned long position;
+    bool queried;
+};
+
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static struct CUctx_st contexts[GPUS_MAX];
+static int gpu_count;
+static struct mapping mappings[MAPPINGS_MAX];
+static _Thread_local CUcontext stack[DEPTH_MAX];
+static _Thread_local int depth;
+
+/* ---- control and reports ---- */
+
+static void require(bool condition, const char *rule) {
+    if (!condition) {
+        (void)fprintf(stderr, "fake CUDA: broken rule: %s\n", rule);
+        abort();
+    }
+}
+
+static int open_control(const char *name, int flags) {
+    const char *folder = getenv("FAKE_CUDA_DIR");
+    char path[4096];
+
+    (void)snprintf(path, sizeof path, "%s/%s", folder != NULL ? folder : "", name);
+    return folder != NULL ? open(path, flags | O_CLOEXEC, 0600) : -1;
+}
+
+static bool is_set(const char *name) {
+    int fd = open_control(name, O_RDONLY);
+
+    return fd >= 0 && close(fd) == 0;
+}
+
+__attribute__((format(printf, 1, 2))) static void report(const char *format, ...) {
+    int fd = open_control("log", O_WRONLY | O_APPEND | O_CREAT);
+    va_list args;
+
+    if (fd >= 0) {
+        va_start(args, format);
+        (void)vdprintf(fd, format, args);
+        va_end(args);
+        (void)close(fd);
+    }
+}
+
+static void unlock(const int *unused) {
+    (void)unused;
+    require(pthread_mutex_unlock(&lock) == 0, "the lock is held");
+}
+
+#define LOCK() __attribute__((cleanup(unlock), unused)) const int locked = pthread_mutex_lock(&lock)
+
+static CUcontext current(void) {
+    return depth > 0 ? stack[depth - 1] : NULL;
+}
+
+/* Begins a call that needs a working context. */
+#define ENTER()                                                                                    \
+    LOCK();                                                                                        \
+    if (current() == NULL || current()->refs == 0) {                                               \
+        return CUDA_ERROR_INVALID_CONTEXT;                                                         \
+    }                                                                                              \
+    if (current()->lost) {                                                                         \
+        return CUDA_ERROR_ILLEGAL_ADDRESS;                                                         \
+    }
+
+/* ---- devices and contexts ---- */
+
+CUresult cuGetErrorName(CUresult error, const char **pStr) {
+    *pStr = error == CUDA_ERROR_ILLEGAL_ADDRESS ? "CUDA_ERROR_ILLEGAL_ADDRESS"
+            : error == CUDA_ERROR_INVALID_VALUE ? "CUDA_ERROR_INVALID_VALUE"
+            : error == CUDA_ERROR_NO_DEVICE     ? "CUDA_ERROR_NO_DEVICE"
+                                                : NULL;
+    return *pStr != NULL ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
+}
+
+CUresult cuInit(unsigned int Flags) {
+    LOCK();
+    const char *visible = getenv("CUDA_VISIBLE_DEVICES");
+
+    gpu_count = 0;
+    for (const char *at = visible != NULL ? visible : "0,1"; *at != '\0'; at++) {
+        if (*at >= '0' && *at <= '9' && gpu_count < GPUS_MAX) {
+            contexts[gpu_count].legacy.context = &contexts[gpu_count];
+            contexts[gpu_count++].gpu = *at - '0';
+        }
+    }
+    return Flags != 0      ? CUDA_ERROR_INVALID_VALUE
+           : gpu_count > 0 ? CUDA_SUCCESS
+                           : CUDA_ERROR_NO_DEVICE;
+}
+
+CUresult cuDeviceGetCount(int *count) {
+    *count = gpu_count;
+    return CUDA_SUCCESS;
+}
+
+CUresult cuDeviceGet(CUdevice *device, int ordinal) {
+    *device = ordinal;
+    return ordinal >= 0 && ordinal < gpu_count ? CUDA_SUCCESS : CUDA_ERROR_INVALID_DEVICE;
+}
+
+CUresult cuDeviceGetName(char *name, int len, CUdevice dev) {
+    (void)snprintf(name, (size_t)len, "Fake GPU %d", contexts[dev].gpu);
+    return CUDA_SUCCESS;
+}
+
+CUresult cuDeviceGetUuid_v2(CUuuid *uuid, CUdevice dev) {
+    memset(uuid, 0xa0 + contexts[dev].gpu, sizeof *uuid);
+    return CUDA_SUCCESS;
+}
+
+CUresult cuDeviceGetAttribute(int *pi, CUdevice_attribute attrib, CUdevice dev) {
+    require(attrib == CU_DEVICE_ATTRIBUTE_COMPUTE_MODE && dev < gpu_count, "a known attribute");
+    *pi = is_set("exclusive") ? CU_COMPUTEMODE_EXCLUSIVE_PROCESS : CU_COMPUTEMODE_DEFAULT;
+    return CUDA_SUCCESS;
+}
+
+CUresult cuDevicePrimaryCtxRetain(CUcontext *pctx, CUdevice dev) {
+    LOCK();
+
+    *pctx = &contexts[dev];
+    contexts[dev].refs++;
+    return CUDA_SUCCESS;
+}
+
+CUresult cuDevicePrimaryCtxRelease(CUdevice dev) {
+    LOCK();
+
+    require(contexts[dev].refs-- > 0, "release only what was retained");
+    return CUDA_SUCCESS;
+}
+
+CUresult cuCtxPushCurrent(CUcontext ctx) {
+    require(ctx != NULL && depth < DEPTH_MAX, "pop what was pushed");
+    stack[depth++] = ctx;
+    return CUDA_SUCCESS;
+}
+
+CUresult cuCtxPopCurrent(CUcontext *pctx) {
+    require(depth > 0, "pop only what was pushed");
+    *pctx = stack[--depth];
+    return CUDA_SUCCESS;
+}
+
+/* ---- memory ---- */
+
+static struct mapping *find(CUdeviceptr address, size_t bytes, bool pinned) {
+    for (struct mapping *m = mappings; m < mappings + MAPPINGS_MAX; m++) {
+        size_t offset = address - (CUdeviceptr)m->address;
+
+        if (m->kind != UNUSED && (m->kind == PINNED) == pinned && offset < m->bytes &&
+            bytes <= m->bytes - offset) {
+            return m;
+        }
+    }
+    return NULL;
+}
+
+static struct mapping *add(struct mapping value) {
+    struct mapping *m = mappings;
+
+    while (m->kind != UNUSED) {
+        require(++m < mappings + MAPPINGS_MAX, "free what is not needed");
+    }
+    *m = value;
+    return m;
+}
+
+static CUdeviceptr map(struct mapping value, int fd) {
+    value.address = is_set("host-access")
+                        ? mmap(NULL, value.bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0)
+                        : mmap(NULL, value.bytes, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    value.data = mmap(NULL, value.bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    require(value.address != MAP_FAILED && value.data != MAP_FAILED, "enough memory");
+    return (CUdeviceptr)add(value)->address;
+}
+
+/* The address stays reserved, so it still faults and the next allocation gets another. */
+static void unmap(struct mapping *m) {
+    require(m->copies == 0, "no copy may be queued on memory that is released");
+    require(m->kind == PINNED || munmap(m->data, m->bytes) == 0, "a valid mapping");
+    m->kind = UNUSED;
+}
+
+CUresult cuMemAlloc(CUdeviceptr *dptr, size_t bytesize) {
+    ENTER();
+    int fd = memfd_create("fake-gpu", MFD_CLOEXEC);
+    struct stat st;
+
+    require(fd >= 0 && ftruncate(fd, (off_t)bytesize) == 0 && fstat(fd, &st) == 0, "a memfd");
+    *dptr = map((struct mapping){.kind = ALLOCATED,
+                                 .bytes = bytesize,
+                                 .handle = {getpid(), fd, current()->gpu, st.st_ino}},
+                fd);
+    return CUDA_SUCCESS;
+}
+
+CUresult cuMemFree(CUdeviceptr dptr) {
+    ENTER();
+    struct mapping *m = find(dptr, 0, false);
+
+    require(m != NULL && m->kind == ALLOCATED, "free only an allocation");
+    (void)close(m->handle.fd);
+    unmap(m);
+    return CUDA_SUCCESS;
+}
+
+CUresult cuMemGetAddressRange(CUdeviceptr *pbase, size_t *psize, CUdeviceptr dptr) {
+    ENTER();
+    const struct mapping *m = find(dptr, 0, false);
+
+    if (m == NULL) {
+        return CUDA_ERROR_NOT_FOUND;
+    }
+    *pbase = (CUdeviceptr)m->address;
+    *psize = m->bytes;
+    return CUDA_SUCCESS;
+}
+
+CUresult cuPointerGetAttribute(void *data, CUpointer_attribute attribute, CUdeviceptr ptr) {
+    LOCK();
+    const struct mapping *m = find(ptr, 0, false);
+
+    require(attribute == CU_POINTER_ATTRIBUTE_DEVICE_ORDINAL, "a known attribute");
+    for (int i = 0; m != NULL && i < gpu_count; i++) {
+        if (contexts[i].gpu == m->handle.gpu) {
+            *(int *)data = i;
+            return CUDA_SUCCESS;
+        }
+    }
+    return CUDA_ERROR_INVALID_VALUE;
+}
+
+CUresult cuMemHostRegister(void *p, size_t bytesize, unsigned int Flags) {
+    ENTER();
+
+    if (is_set("no-pin") || Flags != CU_MEMHOSTREGISTER_PORTABLE) {
+        return CUDA_ERROR_INVALID_VALUE;
+    }
+    require(find((CUdeviceptr)p, 0, true) == NULL, "unpin memory before its address is reused");
+    (void)add((struct mapping){.kind = PINNED, .address = p, .bytes = bytesize});
+    return CUDA_SUCCESS;
+}
+
+CUresult cuMemHostUnregister(void *p) {
+    LOCK();
+    struct mapping *m = find((CUdeviceptr)p, 0, true);
+
+    require(m != NULL, "unpin only pinned memory");
+    unmap(m);
+    return CUDA_SUCCESS;
+}
+
+/* ---- IPC ---- */
+
+CUresult cuIpcGetMemHandle(CUipcMemHandle *pHandle, CUdeviceptr dptr) {
+    ENTER();
+    const struct mapping *m = find(dptr, 0, false);
+
+    if (m == NULL || m->kind != ALLOCATED || is_set("no-export")) {
+        return CUDA_ERROR_INVALID_VALUE;
+    }
+    *pHandle = (CUipcMemHandle){0};
+    memcpy(pHandle, &m->handle, sizeof m->handle);
+    return CUDA_SUCCESS;
+}
+
+CUresult cuIpcOpenMemHandle(CUdeviceptr *pdptr, CUipcMemHandle handle, unsigned int Flags) {
+    ENTER();
+    struct mapping value = {.kind = IMPORTED, .opens = 1};
+    char path[64];
+    struct stat st;
+
+    memcpy(&value.handle, &handle, sizeof value.handle);
+    if (value.handle.pid == getpid() || value.handle.gpu != current()->gpu ||
+        Flags != CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS || is_set("no-import")) {
+        return CUDA_ERROR_INVALID_VALUE;
+    }
+    for (struct mapping *m = mappings; m < mappings + MAPPINGS_MAX; m++) {
+        if (m->kind == IMPORTED && m->handle.inode == value.handle.inode) {
+            m->opens++;
+            *pdptr = (CUdeviceptr)m->address;
+            report("open\n");
+            return CUDA_SUCCESS;
+        }
+    }
+    (void)snprintf(path, sizeof path, "/proc/%d/fd/%d", value.handle.pid, value.handle.fd);
+    int fd = open(path, O_RDWR | O_CLOEXEC);
+    bool valid = fd >= 0 && fstat(fd, &st) == 0 && st.st_ino == value.handle.inode;
+    if (valid) {
+        value.bytes = (size_t)st.st_size - is_set("short-import");
+        *pdptr = map(value, fd);
+        report("open\n");
+    }
+    (void)close(fd);
+    return valid ? CUDA_SUCCESS : CUDA_ERROR_INVALID_HANDLE;
+}
+
+CUresult cuIpcCloseMemHandle(CUdeviceptr dptr) {
+    LOCK();
+    struct mapping *m = find(dptr, 0, false);
+
+    require(m != NULL && m->kind == IMPORTED && current() != NULL, "close only an open handle");
+    if (--m->opens == 0) {
+        unmap(m);
+    }
+    report("close\n");
+    return CUDA_SUCCESS;
+}
+
+/* ---- streams and events ---- */
+
+static CUstream resolve(CUstream stream) {
+    CUstream s = stream == NULL || stream == CU_STREAM_LEGACY ? &current()->legacy : stream;
+
+    require(s->context == current(), "a stream belongs to one context");
+    return s;
+}
+
+/* Runs the stream's copies up to `position`. Unless it may `wait`, a held GPU is not ready. */
+static CUresult run(CUstream s, unsigned long position, bool wait) {
+    for (bool reported = false; s->done < position && is_set("hold"); reported = true) {
+        if (!wait) {
+            return CUDA_ERROR_NOT_READY;
+        }
+        report("%s", reported ? "" : "held\n");
+        unlock(NULL);
+        (void)poll(NULL, 0, 2);
+        require(pthread_mutex_lock(&lock) == 0, "a valid lock");
+    }
+    s->context->lost |= s->done < position && is_set("fail");
+    for (bool garble = is_set("garble"); s->done < position; s->done++) {
+        struct copy *c = s->first;
+
+        if (!s->context->lost) {
+            memcpy(c->to, c->from, c->bytes);
+            *(unsigned char *)c->to += garble;
+        }
+        c->device->copies--;
+        if (c->pinned != NULL) {
+            c->pinned->copies--;
+        }
+        s->first = c->next;
+        free(c);
+    }
+    return s->context->lost ? CUDA_ERROR_ILLEGAL_ADDRESS : CUDA_SUCCESS;
+}
+
+CUresult cuStreamCreate(CUstream *phStream, unsigned int Flags) {
+    ENTER();
+
+    require(Flags == CU_STREAM_NON_BLOCKING, "a stream must not wait for the default stream");
+    require((*phStream = calloc(1, sizeof **phStream)) != NULL, "enough memory");
+    (*phStream)->context = current();
+    return CUDA_SUCCESS;
+}
+
+CUresult cuStreamSynchronize(CUstream hStream) {
+    ENTER();
+
+    return run(resolve(hStream), resolve(hStream)->queued, true);
+}
+
+CUresult cuStreamDestroy(CUstream hStream) {
+    require(hStream->first == NULL, "wait for a stream's copies before destroying it");
+    free(hStream);
+    return CUDA_SUCCESS;
+}
+
+CUresult cuEventCreate(CUevent *phEvent, unsigned int Flags) {
+    ENTER();
+
+    require((Flags & CU_EVENT_DISABLE_TIMING) != 0, "timing is not imitated");
+    require((*phEvent = calloc(1, sizeof **phEvent)) != NULL, "enough memory");
+    (*phEvent)->context = current();
+    return CUDA_SUCCESS;
+}
+
+CUresult cuEventRecord(CUevent hEvent, CUstream hStream) {
+    ENTER();
+    CUstream s = resolve(hStream);
+
+    require(hEvent->context == s->context, "an event and its stream have one context");
+    *hEvent = (struct CUevent_st){s->context, s, s->queued, false};
+    return CUDA_SUCCESS;
+}
+
+/* The first query of unfinished work always says so. */
+CUresult cuEventQuery(CUevent hEvent) {
+    ENTER();
+
+    if (hEvent->stream->done < hEvent->position && !hEvent->queried) {
+        hEvent->queried = true;
+        return CUDA_ERROR_NOT_READY;
+    }
+    return run(hEvent->stream, hEvent->position, false);
+}
+
+CUresult cuEventSynchronize(CUevent hEvent) {
+    ENTER();
+
+    return run(hEvent->stream, hEvent->position, true);
+}
+
+CUresult cuEventDestroy(CUevent hEvent) {
+    free(hEvent);
+    return CUDA_SUCCESS;
+}
+
+/* ---- copies ---- */
+
+/* One side must lie within one allocation of the current GPU. */
+static CUresult enqueue(CUdeviceptr to, CUdeviceptr from, size_t bytes, CUstream s) {
+    struct mapping *target = find(to, bytes, false);
+    struct mapping *device = target != NULL ? target : find(from, bytes, false);
+
+    if (device == NULL || device->handle.gpu != current()->gpu) {
+        return CUDA_ERROR_INVALID_VALUE;
+    }
+    CUdeviceptr host_address = target != NULL ? from : to;
+    char *data = device->data + ((target != NULL ? to : from) - (CUdeviceptr)device->address);
+    struct copy *c = malloc(sizeof *c);
+    char *host;
+
+    require(c != NULL, "enough memory");
+    memcpy(&host, &host_address, sizeof host);
+    *c = (struct copy){NULL,
+                       device,
+                       find(host_address, bytes, true),
+                       target != NULL ? data : host,
+                       target != NULL ? host : data,
+                       bytes};
+    device->copies++;
+    if (c->pinned != NULL) {
+        c->pinned->copies++;
+    }
+    *(s->first != NULL ? &s->last->next : &s->first) = c;
+    s->last = c;
+    s->queued++;
+    report(c->pinned != NULL ? "copy\n" : "pageable-copy\n");
+    return CUDA_SUCCESS;
+}
+
+CUresult cuMemcpyAsync(CUdeviceptr dst, CUdeviceptr src, size_t ByteCount, CUstream hStream) {
+    ENTER();
+
+    return enqueue(dst, src, ByteCount, resolve(hStream));
+}
+
+#ifndef FAKE_CUDA_NO_BATCH
+/* NOLINTBEGIN(readability-non-const-parameter): the header decides. */
+CUresult cuMemcpyBatchAsync(CUdeviceptr *dsts, CUdeviceptr *srcs, size_t *sizes, size_t count,
+                            CUmemcpyAttributes *attrs, size_t *attrsIdxs, size_t numAttrs,
+#if CUDA_VERSION < 13000
+                            size_t *failIdx,
+#endif
+                            CUstream hStream) {
+    /* NOLINTEND(readability-non-const-parameter) */
+    ENTER();
+    CUresult result = CUDA_SUCCESS;
+
+    if (is_set("no-batch")) {
+        return CUDA_ERROR_NOT_SUPPORTED;
+    }
+    require(hStream != NULL && count > 0 && numAttrs == 1 && attrsIdxs[0] == 0 &&
+                attrs->srcAccessOrder == CU_MEMCPY_SRC_ACCESS_ORDER_STREAM,
+            "the arguments of a batch");
+#if CUDA_VERSION < 13000
+    *failIdx = SIZE_MAX;
+#endif
+    report("batch\n");
+    while (count-- > 0 && result == CUDA_SUCCESS) { /* a batch has no order */
+        result = enqueue(dsts[count], srcs[count], sizes[count], resolve(hStream));
+    }
+    return result;
+}
+#endif
