@@ -46,10 +46,19 @@ def private_network():
 class Engine(Process):
     """call() runs a method of vllm_driver.Driver. The engine starts in the background."""
 
-    def __init__(self, log_path, socket, processes=False, extra=None, **options):
-        connector = {
-            "kv_connector": "OrbitKVConnector",
-            "kv_connector_module_path": "orbitkv.vllm",
+    def __init__(
+        self,
+        log_path,
+        socket,
+        processes=False,
+        extra=None,
+        connector=("orbitkv.vllm", "OrbitKVConnector"),
+        env=None,
+        **options,
+    ):
+        transfer = {
+            "kv_connector": connector[1],
+            "kv_connector_module_path": connector[0],
             "kv_role": "kv_both",
             "kv_connector_extra_config": {
                 "orbitkv.bootstrap_socket": socket,
@@ -66,13 +75,17 @@ class Engine(Process):
             "kv_cache_memory_bytes": 256 << 20,
             "enforce_eager": True,
             "disable_log_stats": False,
-            "kv_transfer_config": connector,
+            "kv_transfer_config": transfer,
         }
         driver = Path(__file__).with_name("vllm_driver.py")
         command = [TOOL, "run", driver, json.dumps({**defaults, **options})]
         # vLLM leaves temporary files behind. Its sockets need a short path.
         self.scratch = tempfile.TemporaryDirectory(prefix="vllm")
-        env = {"VLLM_ENABLE_V1_MULTIPROCESSING": str(int(processes)), "TMPDIR": self.scratch.name}
+        env = {
+            **(env or {}),
+            "VLLM_ENABLE_V1_MULTIPROCESSING": str(int(processes)),
+            "TMPDIR": self.scratch.name,
+        }
         super().__init__(log_path, command, env)
         self.spawn(stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
 

@@ -1,0 +1,41 @@
+"""The connector, with vLLM's KV cache moved into the memory of the fake NVIDIA driver.
+
+vLLM's CPU kernels work on that memory, so the driver must allow host access. To the connector it
+looks like CUDA tensors.
+"""
+
+import ctypes
+from types import SimpleNamespace
+
+import torch
+from vllm.distributed.parallel_state import get_tp_group
+
+from orbitkv._cuda import Gpu, GpuBuffer
+from orbitkv.vllm import OrbitKVConnector
+
+
+class CudaTensor(torch.Tensor):
+    @property
+    def device(self):
+        return torch.device("cuda", 0)
+
+
+class FakeGpuConnector(OrbitKVConnector):
+    def register_kv_caches(self, kv_caches):
+        gpu = Gpu(get_tp_group().rank_in_group)
+        torch.cuda.current_stream = lambda device: SimpleNamespace(cuda_stream=gpu.stream.value)
+        torch.cuda.get_device_capability = lambda device: (9, 0)
+        layers = self._vllm_config.compilation_config.static_forward_context
+        tensors = [*kv_caches.values(), *(layers[name].kv_cache for name in kv_caches)]
+        memory = GpuBuffer(gpu, tensors[0].untyped_storage().nbytes())
+        array = (ctypes.c_ubyte * memory.nbytes).from_address(memory.address)
+        storage = torch.frombuffer(array, dtype=torch.uint8).untyped_storage()
+        with torch.inference_mode():
+            for tensor in tensors:
+                tensor.set_(storage, tensor.storage_offset(), tensor.shape, tensor.stride())
+        super().register_kv_caches({n: t.as_subclass(CudaTensor) for n, t in kv_caches.items()})
+
+    def wait_for_save(self):
+        step = self._worker._step
+        assert not self._get_connector_metadata().saves or step.next_slot == len(step.written) > 1
+        super().wait_for_save()

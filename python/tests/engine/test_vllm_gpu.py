@@ -1,0 +1,67 @@
+"""Real vLLM ranks whose KV cache is in the fake driver's memory: see fake_gpu_connector.py."""
+
+import json
+import shutil
+import subprocess
+
+from engines import DEADLINE_S, TOOL, Engine, model, private_network
+from fakegpu import Driver, build_driver
+from kvharness import Deployment, wait_for
+
+BLOCK, LAYERS, HEADS, HEAD_SIZE = 32, 4, 2, 64
+BLOCK_BYTES = BLOCK * LAYERS * 2 * HEADS * HEAD_SIZE * 4
+
+
+def small_model(folder):
+    """Random weights: the heads of the real model cannot be divided between two ranks."""
+    shutil.copytree(model(), folder, ignore=shutil.ignore_patterns("*.safetensors"))
+    config = json.loads((folder / "config.json").read_text())
+    config.update(
+        num_hidden_layers=LAYERS,
+        num_attention_heads=HEADS,
+        num_key_value_heads=HEADS,
+        hidden_size=HEADS * HEAD_SIZE,
+        intermediate_size=256,
+        initializer_range=0.2,
+    )
+    (folder / "config.json").write_text(json.dumps(config))
+    make = "import sys, torch, transformers as t; torch.manual_seed(0); p = sys.argv[1]; " + (
+        "t.AutoModelForCausalLM.from_config(t.AutoConfig.from_pretrained(p)).save_pretrained(p)"
+    )
+    subprocess.run([TOOL, "run", "-c", make, folder], check=True, timeout=DEADLINE_S)
+    return str(folder)
+
+
+def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))  # torch leaves a folder behind
+    library = build_driver(tmp_path)
+    with private_network(), Deployment(tmp_path) as kv:
+        driver = Driver(library, tmp_path / "manager-gpu")
+        manager = kv.manager(env=driver.env)
+        engine = Engine(
+            tmp_path / "engine.log",
+            manager.socket,
+            processes=True,
+            connector=("fake_gpu_connector", "FakeGpuConnector"),
+            env=Driver(library, tmp_path / "engine-gpu", "host-access").env,
+            model=small_model(tmp_path / "model"),
+            tensor_parallel_size=2,
+            block_size=BLOCK,
+            max_model_len=16 * BLOCK,
+            max_num_batched_tokens=50,
+            kv_cache_memory_bytes=32 * BLOCK_BYTES,
+        )
+        kv.own(engine)
+        prompts = [engine.call("prompt", seed, 4 * BLOCK) for seed in (1, 2)]
+        cold = engine.generate(*prompts)
+        wait_for(lambda: engine.call("reset"), "the saves to end")
+        assert manager.metric("orbitkv_gpu_copy_bytes_total") == 8 * BLOCK_BYTES
+        # In the other order, so that each prompt gets blocks that held something else.
+        restored = engine.generate(*prompts[::-1])[::-1]
+        assert [result["cached"] for result in cold + restored] == [0, 0, 4 * BLOCK, 4 * BLOCK]
+        assert manager.metric("orbitkv_gpu_copy_bytes_total") == 16 * BLOCK_BYTES
+        assert [result["tokens"] for result in restored] == [result["tokens"] for result in cold]
+        assert cold[0]["tokens"] != cold[1]["tokens"], "the tokens must depend on the prefix"
+        assert driver.open_handles() == 2
+        engine.kill()
+        wait_for(lambda: driver.open_handles() == 0, "the handles to be closed")
