@@ -8,9 +8,10 @@ import pytest
 
 TESTS = Path(__file__).resolve().parent
 sys.path[:0] = [str(TESTS), str(TESTS.parent)]
-pytest.register_assert_rewrite("kvharness")
+pytest.register_assert_rewrite("kvharness", "kvssd")
 
 from kvharness import Deployment  # noqa: E402
+from kvssd import Faults, build_fault_library  # noqa: E402
 
 
 def pytest_configure(config):
@@ -44,3 +45,22 @@ def transport(request, kv):
 @pytest.fixture
 def manager(kv):
     return kv.manager()
+
+
+@pytest.fixture(scope="session")
+def fault_library(tmp_path_factory):
+    return build_fault_library(tmp_path_factory.mktemp("faults"))
+
+
+@pytest.fixture
+def faults(kv, fault_library):
+    """Ends the faults before `kv` stops the managers."""
+    switches = Faults(fault_library, kv.directory / "faults")
+    yield switches
+    switches.off()
+
+
+@pytest.fixture
+def disk(tmp_path):
+    """A directory for an SSD tier."""
+    return tmp_path / "ssd"

@@ -18,16 +18,6 @@
 /* clang-format off */
 static const struct oc_opt opts[] = {
     ORBITKV_OPTIONS(ROW)
-    MISSING("ssd-cache-path", "an SSD tier")
-    MISSING("ssd-cache-capacity", "an SSD tier")
-    MISSING("ssd-cache-shards", "an SSD tier")
-    MISSING("ssd-write-queue-depth", "an SSD tier")
-    MISSING("ssd-write-policy", "an SSD tier")
-    MISSING("ssd-write-inflight", "an SSD tier")
-    MISSING("ssd-backend", "an SSD tier")
-    MISSING("ssd-read-path", "an SSD tier")
-    MISSING("ssd-prefetch-queue-depth", "an SSD tier")
-    MISSING("ssd-prefetch-inflight", "an SSD tier")
     MISSING("storage-codec", "compression")
     MISSING("storage-codec-budget", "compression")
     MISSING("hint-value-size", "allocator tuning")
@@ -159,6 +149,24 @@ static int check_transport(struct orbitkv_options *v, struct oc_error *err) {
     return oc_kv_nics_select(&t->nics, v->nics.items, v->nics.count, err);
 }
 
+static int check_ssd(const struct oc_opts *o, const struct orbitkv_options *v,
+                     struct oc_error *err) {
+    size_t paths = v->ssd_paths.count;
+
+    for (size_t i = 0; paths == 0 && i < OC_ARRAY_LEN(opts); i++) {
+        if (strncmp(opts[i].name, "ssd-", 4) == 0 && opts[i].kind != OC_OPT_LIST &&
+            oc_opts_is_set(o, opts[i].name)) {
+            return oc_error_set(err, OC_E_INVALID, "--%s needs --ssd-cache-path", opts[i].name);
+        }
+    }
+    return paths <= OC_KV_SSD_PATHS_MAX && v->ssd_capacity >> 20 >= paths
+               ? 0
+               : oc_error_set(err, OC_E_INVALID,
+                              "--ssd-cache-path takes at most %u directories, and each needs 1mb "
+                              "of --ssd-cache-capacity",
+                              OC_KV_SSD_PATHS_MAX);
+}
+
 static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_error *err) {
     struct oc_error why;
     char host[256];
@@ -181,6 +189,7 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = check_budget("query-budget", v->query_budget, v->pool_size, err);
     r = r != 0 ? r : check_budget("transfer-budget", v->transfer_budget, v->pool_size, err);
     r = r != 0 ? r : check_transport(v, err);
+    r = r != 0 ? r : check_ssd(o, v, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
 
@@ -188,6 +197,16 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
     return (struct oc_kv_manager_config){
         .pool = {v->pool_size, v->use_hugepages, !v->disable_numa},
         .devices = {v->devices.items, v->devices.count},
+        .ssd = {.paths = v->ssd_paths.items,
+                .path_count = v->ssd_paths.count,
+                .capacity_bytes = v->ssd_capacity,
+                .policy = (enum oc_kv_write_policy)v->ssd_policy,
+                .backend = (enum oc_kv_ssd_backend)v->ssd_backend,
+                .write_batch_bytes = (uint64_t)v->ssd_write_queue << 20,
+                .write_depth = (unsigned)v->ssd_writes,
+                .read_depth = (unsigned)v->ssd_reads,
+                .read_batches = (unsigned)v->ssd_read_batches,
+                .read_timeout_ms = (uint64_t)v->ssd_read_timeout_ms},
         .query_budget_bytes =
             v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,
         .instance_budget_bytes = v->instance_budget,

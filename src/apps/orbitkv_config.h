@@ -14,6 +14,36 @@
       "Do not interleave the pool across NUMA nodes.")                                             \
     X(BOOL, blockwise, "blockwise-alloc", "true", "Blocks are always allocated one by one.",       \
       .hidden = true)                                                                              \
+    X(LIST, ssd_paths, "ssd-cache-path", "",                                                       \
+      "Directory for copies of the blocks, which survive a restart. Repeat it for each SSD.",      \
+      .arg = "DIR", .hint = OC_OPT_HINT_FILE, .repeats = true, .group = "SSD")                     \
+    X(SIZE, ssd_capacity, "ssd-cache-capacity", "512gb",                                           \
+      "Space for all directories, divided equally. Each uses less if its disk has less.",          \
+      .min = 1 << 20)                                                                              \
+    X(ENUM, ssd_policy, "ssd-write-policy", "all",                                                 \
+      "Write every block when it is sealed, or only when it is first reused.",                     \
+      .words = "all|reuse")                                                                        \
+    X(ENUM, ssd_backend, "ssd-backend", "auto",                                                    \
+      "How requests reach the kernel. auto is io_uring where it is allowed, else threads.",        \
+      .words = "auto|uring|threads")                                                               \
+    X(INT64, ssd_write_queue, "ssd-write-queue-depth", "8",                                        \
+      "MiB in one batch of writes. Each directory has one batch at a time and pins its blocks.",   \
+      .min = 1, .max = 256)                                                                        \
+    X(INT64, ssd_writes, "ssd-write-inflight", "2",                                                \
+      "Requests of a batch of writes that are under way at once. A request has up to 1 MiB, or "   \
+      "one block.",                                                                                \
+      .min = 1, .max = 256)                                                                        \
+    X(INT64, ssd_read_batches, "ssd-prefetch-queue-depth", "2",                                    \
+      "Batches of reads that each directory runs at once, each on its own thread.", .min = 1,      \
+      .max = 64)                                                                                   \
+    X(INT64, ssd_reads, "ssd-prefetch-inflight", "16",                                             \
+      "Requests of a batch of reads that are under way at once.", .min = 1, .max = 256)            \
+    X(INT64, ssd_read_timeout_ms, "ssd-read-timeout-ms", "1000",                                   \
+      "Time after which queries stop waiting for a batch of reads.", .min = 8, .max = 600000)      \
+    X(INT64, ssd_shards, "ssd-cache-shards", "1", "A directory always has many files.", .min = 1,  \
+      .hidden = true)                                                                              \
+    X(ENUM, ssd_read_path, "ssd-read-path", "uring", "Reads always go through the pool.",          \
+      .words = "uring", .hidden = true)                                                            \
     X(STRING, socket, "bootstrap-socket", "",                                                      \
       "Unix socket for engines. The default is /tmp/orbitkv-PORT.sock, with the port of --addr.",  \
       .hint = OC_OPT_HINT_FILE, .group = "Engines")                                                \

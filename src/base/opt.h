@@ -103,6 +103,7 @@ struct oc_opt {
     enum oc_opt_kind kind;
     enum oc_opt_hint hint; /* what shells complete a STRING or LIST with */
     char letter;           /* one-letter alias, 0: none */
+    bool repeats;          /* LIST: a repeated flag adds its items instead of replacing them */
     bool ignored;          /* accepted for compatibility, has no effect; see oc_opts_next_ignored */
     bool hidden;           /* not in the help */
     bool not_in_file;      /* how the file is found, for one */

@@ -161,9 +161,10 @@ static int set_string(struct oc_opts *o, struct oc_span text, void *field) {
     return OC_OK;
 }
 
-static int set_list(struct oc_opts *o, struct oc_span text, void *field) {
-    struct oc_opt_list list = {NULL, 0};
-    size_t max = 1;
+static int set_list(struct oc_opts *o, struct oc_span text, void *field, bool append) {
+    const struct oc_opt_list *old = field;
+    struct oc_opt_list list = {NULL, append ? old->count : 0};
+    size_t max = list.count + 1;
     size_t begin = 0;
 
     for (size_t i = 0; i < text.len; i++) {
@@ -172,6 +173,9 @@ static int set_list(struct oc_opts *o, struct oc_span text, void *field) {
     list.items = oc_arena_alloc(&o->arena, (max + 1) * sizeof *list.items);
     if (list.items == NULL) {
         return OC_E_EXHAUSTED;
+    }
+    for (size_t i = 0; i < list.count; i++) {
+        list.items[i] = old->items[i];
     }
     for (size_t i = 0; i <= text.len; i++) {
         if (i < text.len && text.p[i] != ',') {
@@ -208,7 +212,8 @@ static int set_value(struct oc_opts *o, const struct oc_opt *opt, struct oc_span
     case OC_OPT_STRING:
         return set_string(o, text, field);
     case OC_OPT_LIST:
-        return set_list(o, text, field);
+        return set_list(o, text, field,
+                        opt->repeats && o->sources[oc_opt_index(o, opt)] == OC_OPT_FROM_FLAG);
     }
     return OC_E_INTERNAL;
 }

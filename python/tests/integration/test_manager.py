@@ -378,7 +378,8 @@ JOIN = ("--etcd-endpoints=http://127.0.0.1:1", "--node-id=a", "--catalog-nodes=a
 @pytest.mark.parametrize(
     ("flags", "cause"),
     [
-        (["--ssd-cache-path", "/mnt"], "--ssd-cache-path"),
+        (["--ssd-cache-capacity", "1gb"], "needs --ssd-cache-path"),
+        (["--ssd-cache-path=/mnt", "--ssd-backend=cufile"], "--ssd-backend"),
         (["--nics", "mlx5_0"], "--nics"),
         (["--enable-lfu-admission"], "--enable-lfu-admission"),
         (["--metaserver-addr", "x"], "metaserver-addr"),

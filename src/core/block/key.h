@@ -85,8 +85,9 @@ static inline struct oc_kv_keys oc_kv_keys_take(struct oc_kv_keys *keys, size_t 
     return head;
 }
 
-/* A sealed block entered or left a manager's pool. Each such event takes the next number of one
- * sequence, which starts at 1. A block's insertion sequence identifies that copy of it. */
+/* A sealed block entered or left a manager (its pool and SSD together). Each such event takes the
+ * next number of one sequence, which starts at 1. A block's insertion sequence identifies that copy
+ * of it. */
 struct oc_kv_record {
     const struct oc_kv_digest *ns;
     struct oc_span hash;

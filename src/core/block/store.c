@@ -5,6 +5,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "core/block/ssd_format.h"
+
 /* Pinned blocks can keep every gap too small. An allocation gives up when it has evicted this many
  * times its size. */
 #define EVICTION_FACTOR 4u
@@ -49,10 +51,12 @@ static int check_geometry(const struct oc_kv_store *s, const uint64_t *slot_byte
     return 0;
 }
 
-int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *digest,
+int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
                         const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
                         struct oc_error *err) {
-    struct oc_kv_namespace *ns = oc_kv_namespace_find(s, digest);
+    uint64_t epoch = oc_kv_epochs_get(&s->epochs, name);
+    const struct oc_kv_digest digest = oc_kv_epoch_digest(name, epoch);
+    struct oc_kv_namespace *ns = oc_kv_namespace_find(s, &digest);
     int r = check_geometry(s, slot_bytes, slot_count, err);
 
     if (r != 0) {
@@ -63,8 +67,11 @@ int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *digest
         if (ns == NULL) {
             return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a namespace");
         }
-        ns->digest = *digest;
-        ns->seed = oc_hash_seeded(digest_span(digest), s->seed);
+        ns->digest = digest;
+        ns->name = *name;
+        ns->store = s;
+        ns->epoch = epoch;
+        ns->seed = oc_hash_seeded(digest_span(&digest), s->seed);
         ns->slot_count = (uint32_t)slot_count;
         for (size_t i = 0; i < slot_count; i++) {
             ns->slot_offsets[i + 1] = ns->slot_offsets[i] + slot_bytes[i];
@@ -86,9 +93,30 @@ int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *digest
 void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns) {
     OC_CHECK(ns->refs > 0);
     if (--ns->refs == 0) {
-        OC_CHECK(oc_map_remove(&s->namespaces, digest_span(&ns->digest)) == ns);
+        OC_CHECK(ns->dropped || oc_map_remove(&s->namespaces, digest_span(&ns->digest)) == ns);
         free(ns);
     }
+}
+
+int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
+    struct oc_kv_namespace *old = *ns;
+
+    if (!old->dropped) {
+        return 0;
+    }
+    uint64_t *slot_bytes = calloc(old->slot_count, sizeof *slot_bytes);
+    if (slot_bytes == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a namespace");
+    }
+    for (size_t i = 0; i < old->slot_count; i++) {
+        slot_bytes[i] = old->slot_offsets[i + 1] - old->slot_offsets[i];
+    }
+    int r = oc_kv_namespace_ref(old->store, &old->name, slot_bytes, old->slot_count, ns, err);
+    free(slot_bytes);
+    if (r == 0) {
+        oc_kv_namespace_unref(old->store, old);
+    }
+    return r;
 }
 
 /* ---- the index and its records ---- */
@@ -117,11 +145,26 @@ static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
 }
 
 static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
+    struct oc_kv_entry *e = oc_kv_entry_find(s, b->ns, oc_kv_block_hash(b));
+
+    /* An engine may compute other bytes for the same tokens. A sequence names only one content. */
+    if (e != NULL && e->checksum != oc_kv_block_checksum(b)) {
+        oc_kv_entry_remove(s, OC_TAKE(e));
+    }
     b->state = OC_KV_SEALED;
+    b->entry = e;
+    b->ns->blocks++;
     s->stats.blocks++;
     s->stats.bytes += b->extent.bytes;
     s->stats.insertions++;
-    emit(s, b, true);
+    if (e != NULL) {
+        b->sequence = e->sequence;
+    } else {
+        emit(s, b, true);
+    }
+    if (s->ssd.policy == OC_KV_WRITE_ALL) {
+        oc_kv_write_offer(s, b);
+    }
 }
 
 void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
@@ -138,7 +181,24 @@ void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
     }
     s->stats.blocks--;
     s->stats.bytes -= b->extent.bytes;
-    emit(s, b, false);
+    b->ns->blocks--;
+    if (oc_kv_write_withdraw(s, b) && !b->ns->dropped) {
+        s->ssd.skips[OC_KV_SKIP_EVICTED]++;
+    }
+    if (OC_TAKE(b->entry) == NULL) {
+        emit(s, b, false);
+    }
+}
+
+bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                     struct oc_span hash) {
+    const struct oc_kv_block *b = oc_kv_store_find(s, ns, hash);
+
+    if (b != NULL && b->state == OC_KV_SEALED) {
+        return true;
+    }
+    const struct oc_kv_entry *e = oc_kv_entry_find(s, ns, hash);
+    return e != NULL && !e->segment->volume->stalled;
 }
 
 struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
@@ -214,7 +274,7 @@ static uint8_t *slot_states(struct oc_kv_block *b) {
 struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                     struct oc_span hash) {
     OC_CHECK(hash.len > 0 && hash.len <= OC_KV_HASH_MAX);
-    uint64_t bytes = (ns->block_bytes + OC_EXTENT_ALIGN - 1) / OC_EXTENT_ALIGN * OC_EXTENT_ALIGN;
+    uint64_t bytes = (ns->block_bytes + s->align_bytes - 1) / s->align_bytes * s->align_bytes;
     size_t states = ns->slot_count > 1 ? ns->slot_count : 0;
     struct oc_kv_block *b = calloc(1, offsetof(struct oc_kv_block, crcs) +
                                           ns->slot_count * sizeof(uint32_t) + hash.len + states);
@@ -268,6 +328,8 @@ bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_
 }
 
 void oc_kv_block_hit(struct oc_kv_block *b) {
+    b->from_ssd = false;
+    oc_kv_write_offer(b->ns->store, b);
     b->node.reused = true;
 }
 
@@ -286,7 +348,7 @@ struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *
         oc_kv_block_discard(s, other);
         oc_kv_block_unref(s, other);
     }
-    if (!add_to_index(s, b)) {
+    if (b->ns->dropped || !add_to_index(s, b)) {
         oc_kv_block_unref(s, b);
         return NULL;
     }
@@ -354,10 +416,59 @@ void oc_kv_store_clear(struct oc_kv_store *s) {
     oc_kv_order_reset(&s->order);
 }
 
+/* ---- drops ---- */
+
+static void discard_dropped(struct oc_kv_store *s) {
+    for (struct oc_extent *e = &s->extents.start; (e = oc_extents_next(&s->extents, e)) != NULL;) {
+        struct oc_kv_block *b = block_of(e);
+
+        if (b->ns->dropped && b->refs == 0) {
+            oc_list_remove(&b->node.link);
+            oc_kv_block_discard(s, b);
+            e = block_free(s, b);
+        } else if (b->ns->dropped) {
+            oc_kv_block_discard(s, b);
+        }
+    }
+    for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(s, e)) != NULL;) {
+        if (e->ns != NULL && e->ns->dropped) {
+            oc_kv_entry_remove(s, e);
+        }
+    }
+}
+
+void oc_kv_store_apply_epochs(struct oc_kv_store *s) {
+    struct oc_kv_namespace *dropped[OC_KV_NAMESPACES_MAX];
+    size_t count = 0;
+    struct oc_span key;
+    void *value;
+
+    s->epochs_version++;
+    for (size_t at = 0; oc_map_next(&s->namespaces, &at, &key, &value);) {
+        struct oc_kv_namespace *ns = value;
+
+        if (ns->epoch != oc_kv_epochs_get(&s->epochs, &ns->name)) {
+            dropped[count++] = ns;
+        }
+    }
+    for (size_t i = 0; i < count; i++) {
+        OC_CHECK(oc_map_remove(&s->namespaces, digest_span(&dropped[i]->digest)) == dropped[i]);
+        dropped[i]->dropped = true;
+    }
+    if (count > 0) {
+        discard_dropped(s);
+    }
+    if (s->ssd.on_work != NULL) {
+        s->ssd.on_work(s->ssd.on_work_arg);
+    }
+}
+
 /* ---- scans ---- */
 
 void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan) {
     scan->next = oc_extents_next(&s->extents, &s->extents.start);
+    scan->entry = NULL;
+    scan->in_pool = true;
     oc_list_push_back(&s->scans, &scan->link);
 }
 
@@ -366,8 +477,22 @@ bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_k
         struct oc_kv_block *b = block_of(scan->next);
 
         scan->next = oc_extents_next(&s->extents, scan->next);
-        if (b->state == OC_KV_SEALED) {
+        if (b->state == OC_KV_SEALED && b->entry == NULL) {
             *ret = record_of(b);
+            return true;
+        }
+    }
+    if (scan->in_pool) {
+        scan->in_pool = false;
+        scan->entry = oc_kv_entry_after(s, NULL);
+    }
+    while (scan->entry != NULL) {
+        const struct oc_kv_entry *e = scan->entry;
+
+        scan->entry = oc_kv_entry_after(s, e);
+        if (e->ns != NULL) {
+            *ret = (struct oc_kv_record){&e->ns->digest, oc_span(e->hash, e->hash_len), e->sequence,
+                                         true};
             return true;
         }
     }
@@ -381,7 +506,10 @@ void oc_kv_scan_end(struct oc_kv_scan *scan) {
 /* ---- the store ---- */
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed) {
-    *s = (struct oc_kv_store){.seed = seed};
+    *s = (struct oc_kv_store){
+        .align_bytes = OC_EXTENT_ALIGN, .seed = seed, .ssd = {.policy = OC_KV_WRITE_NONE}};
+    oc_list_init(&s->ssd.segments);
+    oc_list_init(&s->ssd.queue);
     oc_extents_init(&s->extents, capacity_bytes);
     oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
     oc_list_init(&s->scans);
@@ -394,5 +522,6 @@ void oc_kv_store_done(struct oc_kv_store *s) {
     oc_kv_store_clear(s);
     OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);
     oc_kv_index_done(&s->index);
+    free(s->ssd.buckets);
     oc_map_done(&s->namespaces);
 }

@@ -9,19 +9,26 @@
 
 #include "base/err.h"
 #include "base/map.h"
+#include "core/block/epochs.h"
 #include "core/block/extent.h"
 #include "core/block/index.h"
 #include "core/block/key.h"
 #include "core/block/order.h"
+#include "core/block/ssd.h"
 
 #define OC_KV_NAMESPACES_MAX 4096u
 /* A smaller block takes this much of the pool all the same, which limits the metadata. */
 #define OC_KV_BLOCK_BYTES_MIN 256u
 
 struct oc_kv_namespace {
-    struct oc_kv_digest digest;
-    uint64_t seed; /* for hashing its keys */
-    uint64_t refs; /* users and blocks */
+    struct oc_kv_digest digest; /* of its name and epoch */
+    struct oc_kv_digest name;
+    struct oc_kv_store *store;
+    uint64_t epoch;
+    bool dropped;                /* it has no blocks and takes none; see oc_kv_namespace_renew */
+    uint64_t seed;               /* for hashing its keys */
+    uint64_t refs;               /* users, blocks and entries */
+    uint64_t blocks, ssd_blocks; /* sealed in the pool; entries */
     uint64_t block_bytes;
     uint32_t slot_count;
     uint64_t slot_offsets[]; /* slot_count + 1 */
@@ -35,11 +42,15 @@ struct oc_kv_block {
     struct oc_kv_namespace *ns;
     /* Sealed: the insertion sequence. Partial: when it was created, in monotonic ns. */
     uint64_t sequence;
+    struct oc_kv_entry *entry; /* of a sealed block that is on SSD too */
+    struct oc_list write_link;
     uint32_t refs;
     uint32_t leases; /* of the references, those that query leases hold */
     uint16_t slots_done;
     uint8_t state; /* enum oc_kv_block_state */
     uint8_t hash_len;
+    bool write_due;  /* it waits to be written, or is being written */
+    bool from_ssd;   /* it was read from there, and has not been used since */
     uint32_t crcs[]; /* CRC32C of each slot. The hash and the slots' states follow. */
 };
 
@@ -60,6 +71,7 @@ struct oc_kv_store {
     struct oc_kv_order order; /* the indexed blocks that have no reference */
     struct oc_map namespaces;
     struct oc_kv_index index; /* of the sealed and partial blocks */
+    uint64_t align_bytes;     /* of every block's range */
     uint64_t seed;
     uint64_t sequence; /* of the last record */
     struct oc_list scans;
@@ -67,21 +79,32 @@ struct oc_kv_store {
     void (*on_record)(void *arg, const struct oc_kv_record *record);
     void *on_record_arg;
     struct oc_kv_store_stats stats;
+    struct oc_kv_ssd_index ssd;
+    uint64_t epochs_version; /* counts the changes of `epochs` */
+    struct oc_kv_epochs epochs;
 };
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
 /* No block or namespace may have a reference left. Emits no records. */
 void oc_kv_store_done(struct oc_kv_store *s);
 
-/* Finds or creates a namespace and takes a reference. OC_E_INVALID for an empty slot,
- * OC_E_EXHAUSTED if a block would not fit the pool or there are too many namespaces. */
-int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *digest,
+/* Finds or creates a name's current namespace and takes a reference. OC_E_INVALID for an empty
+ * slot, OC_E_EXHAUSTED if a block would not fit the pool or there are too many namespaces. */
+int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
                         const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
                         struct oc_error *err);
 void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns);
 struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
                                              const struct oc_kv_digest *digest);
+/* If *ns has been dropped, moves the caller's reference to the current namespace of its name. */
+int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err);
+/* Call it after changing s->epochs. Drops each namespace whose epoch has risen, with its blocks
+ * and entries. Referenced blocks become private. */
+void oc_kv_store_apply_epochs(struct oc_kv_store *s);
 
+/* Whether the block is sealed in the pool or can be read from SSD. */
+bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                     struct oc_span hash);
 /* The sealed or partial block, or NULL. */
 struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                      struct oc_span hash);
@@ -101,10 +124,10 @@ void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b);
  * is useless without it. Pass false for the last block, and then the previous result. */
 bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_reused);
 /* Seals a private block whose bytes and CRCs are complete. Returns the sealed block of that name,
- * which is an earlier one if there was one, or NULL without memory. The caller's reference moves to
- * the result. */
+ * which is an earlier one if there was one, or NULL without memory or in a dropped namespace. The
+ * caller's reference moves to the result. */
 struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b);
-/* Counts a read of a referenced block, for the eviction order. */
+/* Counts a read of a referenced block, for the eviction order and the SSD's write policy. */
 void oc_kv_block_hit(struct oc_kv_block *b);
 /* Makes a referenced block private, such as one that failed its checksum. */
 void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b);
@@ -123,11 +146,14 @@ void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns);
 /* Evicts every block that has no reference. */
 void oc_kv_store_clear(struct oc_kv_store *s);
 
-/* A walk over the sealed blocks, in no useful order, that survives changes to the store. It yields
- * each block that is sealed from its beginning to its end once, and may or may not yield others. */
+/* A walk over the blocks in the pool and on SSD, in no useful order, that survives changes to the
+ * store. It yields each block for which no record is emitted meanwhile, and may yield others. A
+ * block that is written to SSD meanwhile may come twice. */
 struct oc_kv_scan {
     struct oc_list link;
     struct oc_extent *next;
+    struct oc_kv_entry *entry; /* next, once the pool is done */
+    bool in_pool;
 };
 void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan);
 /* False at the end. The record is valid until the store changes. */

@@ -6,12 +6,14 @@
 #include "core/block/lease.h"
 #include "kv/device/copy.h"
 #include "kv/manager/metrics.h"
+#include "kv/ssd/ssd.h"
 
 struct oc_kv_cache {
     struct oc_kv_store store;
     struct oc_kv_budget query_budget;
     struct oc_kv_copier copier;
     struct oc_kv_gpus gpus;
+    struct oc_kv_ssd ssd;
     struct oc_kv_fetcher *peers; /* NULL: standalone */
     struct oc_metrics *metrics;
 };
@@ -26,7 +28,7 @@ struct oc_kv_result {
  * The functions copy the keys, ids and target if they need them later. */
 struct oc_kv_waiter {
     void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
-    struct oc_kv_query *query; /* while a query waits for a peer */
+    struct oc_kv_query *query; /* while a query waits for the SSD or a peer */
 };
 
 /* With a lease, which must be empty: brings the longest prefix into the pool and adds it to the

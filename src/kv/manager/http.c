@@ -44,6 +44,7 @@ static int write_metrics(void *arg, struct oc_buf *out) {
     const struct oc_kv_manager *m = arg;
     int r = oc_metrics_write(m->cache.metrics, out);
 
+    r = r != 0 ? r : oc_metrics_write(m->cache.ssd.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->transfer.metrics, out);
     if (r == 0 && m->transfer.catalog != NULL) {
         r = oc_kv_members_write_metrics(m->transfer.members, out);

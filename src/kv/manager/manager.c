@@ -10,6 +10,7 @@
 #include "io/host/cpus.h"
 #include "io/host/process.h"
 #include "kv/manager/http.h"
+#include "kv/manager/stage.h"
 
 #define SESSIONS_MAX    1024u
 #define CONNECTIONS_MAX 8192u
@@ -109,6 +110,7 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     }
     memcpy(m->methods, oc_kv_catalog_methods, count * sizeof *m->methods);
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
+    oc_kv_stage_install(m->methods + count, OC_KV_SOURCE_METHODS);
     const struct oc_rpc_config rpc = {.methods = m->methods,
                                       .method_count = count + OC_KV_SOURCE_METHODS};
     int r = port_open(m, &m->peer, &rpc, m->cfg.addr, "--addr", err);
@@ -176,6 +178,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     if (r != 0) {
         port_close(&m->peer); /* no call may reach the parts that are missing */
     }
+    oc_kv_ssd_start(&m->cache.ssd, m->loop);
     return r;
 }
 
@@ -222,6 +225,9 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
         oc_kv_transfer_metrics_new(&m->transfer.metrics) != 0) {
         return no_memory(err);
+    }
+    if ((r = oc_kv_ssd_open(&c->ssd, &m->cfg.ssd, &c->store, m->pool.base, err)) != 0) {
+        return r;
     }
     return oc_movers_new(&c->copier.threads, c->copier.thread_count, COPY_JOBS_MAX, err);
 }
@@ -311,6 +317,13 @@ static int close_transports(void *arg, struct oc_error *err) {
     return 0;
 }
 
+static void stop_ssd(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    oc_kv_ssd_stop(&m->cache.ssd, oc_workers_finished, m->control);
+}
+
 /* The lanes have stopped, and their last messages were delivered before this one. */
 static int end_transfers(void *arg, struct oc_error *err) {
     struct oc_kv_manager *m = arg;
@@ -332,7 +345,8 @@ static bool drain(struct oc_kv_manager *m, const struct oc_kv_port *port) {
 bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     if (m->control != NULL) {
         if (!oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
-            !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer)) {
+            !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer) ||
+            !oc_workers_await(m->control, stop_ssd, m, STOP_MS)) {
             return false;
         }
         (void)oc_workers_run(m->control, 0, close_transports, m, NULL); /* cannot fail */
@@ -355,6 +369,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
         oc_kv_tcp_done(&m->tcp);
     }
     if (m->cache.copier.pool != NULL) {
+        oc_kv_ssd_close(&m->cache.ssd);
         oc_kv_store_done(&m->cache.store);
     }
     oc_metrics_free(m->transfer.metrics);

@@ -3,7 +3,7 @@
 
 #include "kv/manager/cache.h"
 
-static const char *const tiers[] = {"ram", "remote", "miss"};
+static const char *const tiers[] = {"ram", "ssd", "remote", "miss"};
 static const char *const outcomes[] = {"stored", "duplicate", "no_room", "aborted"};
 static const struct oc_metric_label by_tier = {"tier", tiers, OC_ARRAY_LEN(tiers)};
 static const struct oc_metric_label by_outcome = {"outcome", outcomes, OC_ARRAY_LEN(outcomes)};

@@ -4,7 +4,7 @@
 
 #include "kv/transfer/metrics.h"
 
-enum oc_kv_tier { OC_KV_TIER_RAM, OC_KV_TIER_REMOTE, OC_KV_TIER_MISS };
+enum oc_kv_tier { OC_KV_TIER_RAM, OC_KV_TIER_SSD, OC_KV_TIER_REMOTE, OC_KV_TIER_MISS };
 enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_ABORTED };
 
 #define OC_KV_MANAGER_METRICS(X)                                                                   \

@@ -168,9 +168,7 @@ static size_t candidates(struct oc_kv_remote *r, const struct oc_kv_namespace *n
 
 static bool is_local(const struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
                      struct oc_span hash) {
-    const struct oc_kv_block *b = oc_kv_store_find(transfer_of(r)->store, ns, hash);
-
-    return b != NULL && b->state == OC_KV_SEALED;
+    return oc_kv_store_has(transfer_of(r)->store, ns, hash);
 }
 
 bool oc_kv_remote_lookup(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,

@@ -1,0 +1,91 @@
+/* Preloaded into a manager, this makes its disk misbehave. A fault lasts while a file of its name
+ * exists in the directory $SSD_FAULTS. It applies to the segments' data files. */
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <poll.h>
+#include <stdarg.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#define REAL(name) (__extension__(__typeof__(&(name))) dlsym(RTLD_NEXT, #name))
+
+int io_uring_queue_init(unsigned entries, void *ring, unsigned flags);
+int io_uring_submit_and_wait(void *ring, unsigned count);
+
+/* What this thread does with the data file that it opened last. */
+static _Thread_local bool writing;
+
+static const char *path_of(const char *name) {
+    static _Thread_local char path[PATH_MAX];
+
+    (void)snprintf(path, sizeof path, "%s/%s", getenv("SSD_FAULTS"), name); /* fits */
+    return path;
+}
+
+static bool is_on(const char *fault) {
+    return access(path_of(fault), F_OK) == 0;
+}
+
+/* Creates the file "stalled" to show that a request has got here. */
+static void delay(void) {
+    if (is_on("slow")) {
+        (void)poll(NULL, 0, 5); /* a pause */
+    }
+    for (bool first = true; is_on(writing ? "stall_write" : "stall_read"); first = false) {
+        if (first) {
+            (void)close(creat(path_of("stalled"), 0600)); /* the test notices a failure */
+        }
+        (void)poll(NULL, 0, 2); /* a pause */
+    }
+}
+
+/* NOLINTBEGIN(readability-inconsistent-declaration-parameter-name): glibc's are reserved. */
+int openat64(int dir, const char *name, int flags, ...) {
+    va_list args;
+
+    va_start(args, flags);
+    unsigned mode = (flags & O_CREAT) != 0 ? va_arg(args, unsigned) : 0;
+    va_end(args);
+    if (strstr(name, ".blocks") != NULL) {
+        writing = (flags & O_ACCMODE) != O_RDONLY;
+        if ((flags & O_DIRECT) != 0 && is_on("no_direct_io")) {
+            errno = EINVAL;
+            return -1;
+        }
+        /* The kernel then fails each request, also in a ring. */
+        flags = is_on("io_error") ? (flags & ~O_ACCMODE) | (writing ? O_RDONLY : O_WRONLY) : flags;
+    }
+    return REAL(openat64)(dir, name, flags, mode);
+}
+
+/* A stalled read has filled the first half of its first block. */
+ssize_t preadv64(int fd, const struct iovec *memory, int count, off64_t offset) {
+    if (is_on("stall_read")) {
+        const struct iovec half = {memory->iov_base, memory->iov_len / 2};
+
+        (void)REAL(preadv64)(fd, &half, 1, offset); /* the whole is read below */
+    }
+    delay();
+    return REAL(preadv64)(fd, memory, count, offset);
+}
+
+ssize_t pwritev64(int fd, const struct iovec *memory, int count, off64_t offset) {
+    delay();
+    return REAL(pwritev64)(fd, memory, count, offset);
+}
+/* NOLINTEND(readability-inconsistent-declaration-parameter-name) */
+
+int io_uring_queue_init(unsigned entries, void *ring, unsigned flags) {
+    return is_on("no_io_uring") ? -EPERM : REAL(io_uring_queue_init)(entries, ring, flags);
+}
+
+int io_uring_submit_and_wait(void *ring, unsigned count) {
+    delay();
+    return is_on("no_io_uring") ? -EPERM : REAL(io_uring_submit_and_wait)(ring, count);
+}

@@ -1,0 +1,89 @@
+/* The table of epochs: a sorted array, since it changes rarely. */
+#include "core/block/epochs.h"
+
+/* The first item that is not before `name`. */
+static size_t position(const struct oc_kv_epochs *t, const struct oc_kv_digest *name) {
+    size_t low = 0, high = t->count;
+
+    while (low < high) {
+        size_t middle = (low + high) / 2;
+
+        if (memcmp(&t->items[middle].name, name, sizeof *name) < 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    return low;
+}
+
+static bool is_at(const struct oc_kv_epochs *t, size_t at, const struct oc_kv_digest *name) {
+    return at < t->count && memcmp(&t->items[at].name, name, sizeof *name) == 0;
+}
+
+uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_digest *name) {
+    uint64_t highest = t->floor;
+
+    if (name != NULL) {
+        size_t at = position(t, name);
+
+        return is_at(t, at, name) ? t->items[at].epoch : t->floor;
+    }
+    for (size_t i = 0; i < t->count; i++) {
+        highest = t->items[i].epoch > highest ? t->items[i].epoch : highest;
+    }
+    return highest;
+}
+
+static bool raise_floor(struct oc_kv_epochs *t, uint64_t epoch) {
+    size_t kept = 0;
+
+    if (epoch <= t->floor) {
+        return false;
+    }
+    for (size_t i = 0; i < t->count; i++) {
+        if (t->items[i].epoch > epoch) {
+            t->items[kept++] = t->items[i];
+        }
+    }
+    t->count = kept;
+    t->floor = epoch;
+    return true;
+}
+
+bool oc_kv_epochs_raise(struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint64_t epoch) {
+    if (name == NULL) {
+        return raise_floor(t, epoch);
+    }
+    if (epoch <= oc_kv_epochs_get(t, name)) {
+        return false;
+    }
+    size_t at = position(t, name);
+    if (!is_at(t, at, name)) {
+        if (t->count == OC_KV_EPOCHS_MAX) {
+            uint64_t highest = oc_kv_epochs_get(t, NULL);
+
+            return raise_floor(t, epoch > highest ? epoch : highest);
+        }
+        memmove(&t->items[at + 1], &t->items[at], (t->count++ - at) * sizeof *t->items);
+    }
+    t->items[at] = (struct oc_kv_epoch){*name, epoch};
+    return true;
+}
+
+bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other) {
+    bool changed = raise_floor(t, other->floor);
+
+    for (size_t i = 0; i < other->count; i++) {
+        changed |= oc_kv_epochs_raise(t, &other->items[i].name, other->items[i].epoch);
+    }
+    return changed;
+}
+
+struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch) {
+    struct oc_kv_digest digest = *name;
+
+    /* Names are SHA-256 digests: the other 24 bytes keep them apart. */
+    oc_store64(digest.bytes, oc_load64(digest.bytes) ^ epoch);
+    return digest;
+}

@@ -1,0 +1,33 @@
+/* The record of dropped namespaces. Dropping one raises its epoch, and the epoch is part of the
+ * digest that names its blocks, so managers exchange blocks only within one epoch. Epochs never
+ * fall, and two tables merge to the higher epoch of each name. */
+#ifndef OC_CORE_BLOCK_EPOCHS_H
+#define OC_CORE_BLOCK_EPOCHS_H
+
+#include "core/block/key.h"
+
+#define OC_KV_EPOCHS_MAX 1024u
+
+struct oc_kv_epoch {
+    struct oc_kv_digest name;
+    uint64_t epoch;
+};
+
+/* Zeroed, nothing has been dropped. */
+struct oc_kv_epochs {
+    uint64_t floor; /* the epoch of every name that is not listed */
+    size_t count;
+    struct oc_kv_epoch items[OC_KV_EPOCHS_MAX]; /* sorted by name; each is above the floor */
+};
+
+/* Of one name, or with NULL the highest of all. */
+uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_digest *name);
+/* Raises one name, or with NULL all of them, to at least `epoch`. A name that does not fit the
+ * table raises all. Returns whether anything changed. */
+bool oc_kv_epochs_raise(struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint64_t epoch);
+bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other);
+
+/* The digest of a name's blocks. In epoch 0 it is the name itself. */
+struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch);
+
+#endif

@@ -1,0 +1,310 @@
+/* Each batch opens its files anew. That costs microseconds, needs no descriptor for an idle
+ * segment, and lets a segment be deleted while it is being read. Segments are never synced: after a
+ * power loss the checksums reject what did not reach the disk. */
+#include "kv/ssd/files.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include "core/block/ssd_format.h"
+
+#define STATE     "orbitkv.state"
+#define NEW_STATE "orbitkv.state.new"
+#define PREFIX    "orbitkv-"
+#define BLOCKS    ".blocks"
+#define INDEX     ".index"
+/* More than the index of the largest segment, and than the state of any version. */
+#define FILE_BYTES_MAX (UINT64_C(64) << 20)
+/* Of the file system, this part stays free, up to the limit. */
+#define RESERVE_PART      32u
+#define RESERVE_BYTES_MAX (UINT64_C(1) << 30)
+
+struct name {
+    char text[32];
+};
+
+static struct name name_of(uint64_t id, const char *suffix) {
+    struct name name;
+
+    (void)snprintf(name.text, sizeof name.text, PREFIX "%016" PRIx64 "%s", id, suffix); /* fits */
+    return name;
+}
+
+static void close_file(const int *fd) {
+    if (*fd >= 0) {
+        (void)close(*fd); /* a write that was lost is found by its checksum */
+    }
+}
+
+static int open_file(const struct oc_kv_files *f, const char *name, int flags) {
+    return openat(f->fd, name, flags | O_CLOEXEC | O_NOFOLLOW, 0600);
+}
+
+static int open_blocks(struct oc_kv_files *f, uint64_t id, int flags) {
+    const struct name name = name_of(id, BLOCKS);
+
+    if (!atomic_load(&f->buffered)) {
+        int fd = open_file(f, name.text, flags | O_DIRECT);
+
+        if (fd >= 0 || errno != EINVAL) {
+            return fd;
+        }
+        atomic_store(&f->buffered, true);
+    }
+    return open_file(f, name.text, flags);
+}
+
+static int write_all(int fd, struct oc_span bytes, uint64_t offset) {
+    for (size_t at = 0; at < bytes.len;) {
+        ssize_t n = pwrite(fd, bytes.p + at, bytes.len - at, (off_t)(offset + at));
+
+        if (n <= 0) {
+            return n < 0 ? errno : EIO;
+        }
+        at += (size_t)n;
+    }
+    return 0;
+}
+
+/* Reads as much of a regular file as it can. *ret is to be freed. */
+static int read_file(const struct oc_kv_files *f, const char *name, uint8_t **ret,
+                     size_t *ret_len) {
+    OC_CLEANUP(close_file) int fd = open_file(f, name, O_RDONLY | O_NONBLOCK);
+    struct stat st;
+    ssize_t n = 1;
+
+    *ret_len = 0;
+    if (fd < 0 || fstat(fd, &st) != 0) {
+        return errno;
+    }
+    if (!S_ISREG(st.st_mode)) {
+        return EINVAL;
+    }
+    size_t len = (uint64_t)st.st_size < FILE_BYTES_MAX ? (size_t)st.st_size : FILE_BYTES_MAX;
+    if ((*ret = malloc(len + 1)) == NULL) {
+        return ENOMEM;
+    }
+    while (*ret_len < len && (n = read(fd, *ret + *ret_len, len - *ret_len)) > 0) {
+        *ret_len += (size_t)n;
+    }
+    return 0;
+}
+
+/* ---- start ---- */
+
+static int load_state(struct oc_kv_files *f, struct oc_kv_epochs *epochs, struct oc_error *err) {
+    OC_CLEANUP(oc_free_ptr) uint8_t *bytes = NULL;
+    struct oc_kv_epochs found;
+    size_t len;
+    int errnum = read_file(f, STATE, &bytes, &len);
+
+    if (errnum != 0 && errnum != ENOENT) {
+        return oc_error_errno(err, errnum, "cannot read '%.200s/" STATE "'", f->path);
+    }
+    int r = oc_kv_state_parse(oc_span(bytes, len), &found);
+    if (r == OC_E_UNIMPLEMENTED) {
+        return oc_error_set(err, r,
+                            "the SSD cache in '%.200s' has another format than version %u; run the "
+                            "release that wrote it, or delete its orbitkv* files",
+                            f->path, OC_KV_SSD_VERSION);
+    }
+    if ((f->has_state = r == 0)) {
+        (void)oc_kv_epochs_merge(epochs, &found); /* no namespace is open yet */
+    }
+    return 0;
+}
+
+int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epochs *epochs,
+                     struct oc_error *err) {
+    f->path = path;
+    f->fd = -1;
+    if ((mkdir(path, 0700) != 0 && errno != EEXIST) ||
+        (f->fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0 ||
+        faccessat(f->fd, ".", W_OK | X_OK, AT_EACCESS) != 0) {
+        return oc_error_errno(err, errno, "--ssd-cache-path: cannot use the directory '%.200s'",
+                              path);
+    }
+    if (flock(f->fd, LOCK_EX | LOCK_NB) == 0) {
+        return load_state(f, epochs, err);
+    }
+    return errno == EWOULDBLOCK
+               ? oc_error_set(err, OC_E_EXISTS,
+                              "--ssd-cache-path: '%.200s' is in use by another manager, or is "
+                              "given twice",
+                              path)
+               : oc_error_errno(err, errno, "--ssd-cache-path: cannot lock '%.200s'", path);
+}
+
+void oc_kv_files_close(struct oc_kv_files *f) {
+    close_file(&f->fd);
+}
+
+static bool parse_name(const char *text, const char *suffix, uint64_t *ret_id) {
+    if (strncmp(text, PREFIX, strlen(PREFIX)) != 0) {
+        return false;
+    }
+    *ret_id = strtoull(text + strlen(PREFIX), NULL, 16);
+    return *ret_id <= INT64_MAX && strcmp(text, name_of(*ret_id, suffix).text) == 0;
+}
+
+static int is_ours(const struct dirent *entry) {
+    uint64_t id;
+
+    return parse_name(entry->d_name, BLOCKS, &id) || parse_name(entry->d_name, INDEX, &id);
+}
+
+/* Anything but a regular file counts as missing. */
+static bool file_size(const struct oc_kv_files *f, uint64_t id, const char *suffix,
+                      uint64_t *ret_bytes) {
+    struct stat st;
+    bool regular = fstatat(f->fd, name_of(id, suffix).text, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
+                   S_ISREG(st.st_mode);
+
+    *ret_bytes = regular ? (uint64_t)st.st_size : 0;
+    return regular;
+}
+
+/* False if it is damaged. */
+static bool recover_segment(struct oc_kv_files *f, struct oc_kv_store *s, struct oc_kv_volume *v,
+                            uint64_t id) {
+    OC_CLEANUP(oc_free_ptr) uint8_t *index = NULL;
+    uint64_t data_bytes, index_bytes;
+    size_t len;
+
+    v->next_id = id + 1;
+    if (!f->has_state || !file_size(f, id, BLOCKS, &data_bytes) ||
+        !file_size(f, id, INDEX, &index_bytes)) {
+        oc_kv_files_delete(f, id);
+        return f->has_state; /* a crash can leave one file without the other */
+    }
+    int errnum = read_file(f, name_of(id, INDEX).text, &index, &len);
+    return oc_kv_volume_recover(s, v, id, data_bytes, index_bytes, oc_span(index, len)) == 0 &&
+           errnum == 0;
+}
+
+int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_store *s, struct oc_kv_volume *v,
+                        uint64_t *damaged, struct oc_error *err) {
+    struct dirent **entries;
+    int count = scandirat(f->fd, ".", &entries, is_ours, alphasort);
+
+    if (count < 0) {
+        return oc_error_errno(err, errno, "--ssd-cache-path: cannot list '%.200s'", f->path);
+    }
+    for (int i = 0; i < count; i++) {
+        uint64_t id = strtoull(entries[i]->d_name + strlen(PREFIX), NULL, 16);
+
+        if (id >= v->next_id) {
+            *damaged += !recover_segment(f, s, v, id);
+        }
+        free(entries[i]);
+    }
+    free(entries);
+    return 0;
+}
+
+/* ---- on I/O threads ---- */
+
+uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
+    struct statvfs fs;
+
+    if (fstatvfs(f->fd, &fs) != 0 || fs.f_blocks == 0) {
+        return INT64_MAX; /* a write will tell */
+    }
+    uint64_t available = fs.f_bavail * fs.f_frsize;
+    uint64_t reserve = fs.f_blocks * fs.f_frsize / RESERVE_PART;
+    reserve = reserve < RESERVE_BYTES_MAX ? reserve : RESERVE_BYTES_MAX;
+    return available > reserve ? available - reserve : 0;
+}
+
+int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
+    OC_CLEANUP(close_file) int fd = open_file(f, NEW_STATE, O_WRONLY | O_CREAT | O_TRUNC);
+    int errnum = fd < 0 ? errno : write_all(fd, state, 0);
+
+    if (errnum == 0 &&
+        (fsync(fd) != 0 || renameat(f->fd, NEW_STATE, f->fd, STATE) != 0 || fsync(f->fd) != 0)) {
+        errnum = errno;
+    }
+    return errnum;
+}
+
+int oc_kv_files_delete_state(const struct oc_kv_files *f) {
+    return (unlinkat(f->fd, STATE, 0) != 0 && errno != ENOENT) || fsync(f->fd) != 0 ? errno : 0;
+}
+
+void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id) {
+    static const char *const suffixes[] = {INDEX, BLOCKS};
+    uint64_t bytes;
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(suffixes); i++) {
+        if (file_size(f, segment_id, suffixes[i], &bytes)) {
+            /* What is left over is found at the next start. */
+            (void)unlinkat(f->fd, name_of(segment_id, suffixes[i]).text, 0);
+        }
+    }
+}
+
+static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
+                         int flags, struct oc_kv_ring **ring) {
+    OC_CLEANUP(close_file) int fd = open_blocks(f, w->segment_id, flags);
+    struct oc_kv_io io = {.fd = fd, .write = true, .count = w->count};
+
+    /* Direct writes that extend a file would run one at a time. */
+    if (fd < 0 || (fallocate(fd, 0, (off_t)w->data_offset, (off_t)w->data_bytes) != 0 &&
+                   errno != EOPNOTSUPP)) {
+        return errno;
+    }
+    for (size_t i = 0; i < w->count; i++) {
+        const struct oc_extent *range = &w->blocks[i]->extent;
+
+        io.memory[i].iov_base = pool + range->offset;
+        io.memory[i].iov_len = range->bytes;
+        io.offsets[i] = w->data_offset + i * range->bytes;
+    }
+    oc_kv_io_run(&io, ring);
+    for (size_t i = 0; i < w->count; i++) {
+        if (io.errors[i] != 0) {
+            return io.errors[i];
+        }
+    }
+    return 0;
+}
+
+int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
+                       struct oc_kv_ring **ring) {
+    OC_CLEANUP(oc_free_ptr) uint8_t *frame = malloc(w->index_bytes);
+    int flags = O_WRONLY | (w->data_offset == 0 ? O_CREAT : 0);
+    int errnum = frame == NULL                                          ? ENOMEM
+                 : oc_kv_files_room(f) < w->data_bytes + w->index_bytes ? ENOSPC
+                                                                        : 0;
+
+    if (errnum != 0 || (errnum = append_blocks(f, w, pool, flags, ring)) != 0) {
+        return errnum;
+    }
+    OC_CLEANUP(close_file) int fd = open_file(f, name_of(w->segment_id, INDEX).text, flags);
+    if (fd < 0) {
+        return errno;
+    }
+    oc_kv_frame_encode(w, frame);
+    return write_all(fd, oc_span(frame, w->index_bytes), w->index_offset);
+}
+
+void oc_kv_files_read(struct oc_kv_files *f, uint64_t segment_id, struct oc_kv_io *io,
+                      struct oc_kv_ring **ring) {
+    OC_CLEANUP(close_file) int fd = open_blocks(f, segment_id, O_RDONLY);
+
+    io->fd = fd;
+    for (size_t i = 0; fd < 0 && i < io->count; i++) {
+        io->errors[i] = errno;
+    }
+    if (fd >= 0) {
+        oc_kv_io_run(io, ring);
+    }
+}

@@ -1,0 +1,42 @@
+/* The files of one SSD directory: orbitkv.state, and orbitkv-ID.blocks and orbitkv-ID.index for
+ * each segment. No other name is opened or deleted. Every call blocks. Those that return an int
+ * without an oc_error return 0 or an errno. */
+#ifndef OC_KV_SSD_FILES_H
+#define OC_KV_SSD_FILES_H
+
+#include <stdatomic.h>
+
+#include "core/block/store.h"
+#include "kv/ssd/io.h"
+
+struct oc_kv_files {
+    const char *path;
+    int fd;                /* of the directory; it carries the lock */
+    _Atomic bool buffered; /* the file system has refused O_DIRECT */
+    bool has_state;        /* at start */
+};
+
+/* Creates the directory if only its last part is missing, locks it, and merges its state into
+ * `epochs`. It changes nothing in a directory that it refuses. Close it even after a failure. */
+int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epochs *epochs,
+                     struct oc_error *err);
+void oc_kv_files_close(struct oc_kv_files *f);
+/* Adds its segments to the volume. Without a state it deletes them, since they may have been
+ * dropped. Adds the number of damaged files to *damaged. */
+int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_store *s, struct oc_kv_volume *v,
+                        uint64_t *damaged, struct oc_error *err);
+
+/* The free space of the file system, less a reserve for others. */
+uint64_t oc_kv_files_room(const struct oc_kv_files *f);
+/* Both are durable when they return 0. */
+int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
+int oc_kv_files_delete_state(const struct oc_kv_files *f);
+void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id);
+/* Writes the blocks, and then their frame. */
+int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
+                       struct oc_kv_ring **ring);
+/* Sets io->fd and runs `io`. */
+void oc_kv_files_read(struct oc_kv_files *f, uint64_t segment_id, struct oc_kv_io *io,
+                      struct oc_kv_ring **ring);
+
+#endif

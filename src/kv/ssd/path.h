@@ -1,0 +1,55 @@
+/* One directory of the SSD tier. Private to kv/ssd. */
+#ifndef OC_KV_SSD_PATH_H
+#define OC_KV_SSD_PATH_H
+
+#include "core/block/ssd_format.h"
+#include "kv/ssd/files.h"
+#include "kv/ssd/ssd.h"
+
+/* It reads one batch at a time. While it has one, an I/O thread owns the ring and the batch. */
+struct oc_kv_reader {
+    struct oc_job job;
+    struct oc_kv_path *path;
+    struct oc_kv_ring *ring;
+    struct oc_kv_batch *batch;
+    uint64_t start_ns;
+    unsigned ticks; /* of the watchdog, since the batch began */
+};
+
+struct oc_kv_path {
+    struct oc_kv_ssd *ssd;
+    struct oc_kv_volume volume;
+    struct oc_kv_files files;
+    struct oc_movers *threads; /* one for each reader, and one for the writes */
+
+    struct oc_kv_reader *readers;
+    unsigned reader_count;
+    struct oc_list batches; /* that wait for a reader */
+
+    bool writing, failing, shrink;
+    uint64_t resume_ns; /* after a failure */
+    /* Versions of the store's epochs: that the state file has, and that no restart can undo. */
+    uint64_t saved_version, durable_version;
+
+    /* While `writing`, an I/O thread reads these and sets the results. */
+    struct oc_job job;
+    struct oc_kv_ring *ring;
+    struct oc_kv_write write;
+    uint64_t start_ns, state_version;
+    size_t state_bytes; /* 0: the state file is current */
+    uint8_t state[OC_KV_STATE_BYTES_MAX];
+    int error;
+    bool state_saved, state_deleted;
+};
+
+/* ---- ssd.c ---- */
+/* Looks for something to write, or for the end of a stop, in a moment. */
+void oc_kv_ssd_wake(void *ssd);
+void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_ring *ring);
+
+/* ---- read.c ---- */
+void oc_kv_ssd_on_watchdog(struct oc_timer *timer);
+/* Ends the loads that need this directory, and drops the batches that no reader has. */
+void oc_kv_path_give_up(struct oc_kv_path *p);
+
+#endif

@@ -1,0 +1,259 @@
+/* Start, stop and writes. Each directory makes one write at a time, and whichever is free takes the
+ * next blocks, so a slow directory gets fewer and a failing one none. */
+#include <errno.h>
+#include <stdlib.h>
+
+#include "base/log.h"
+#include "kv/ssd/path.h"
+
+#define PAUSE_MS           1000u /* after a failed write */
+#define STOP_FLUSH_NS      (5 * OC_NS_PER_S)
+#define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
+/* Writes pin at most this part of the pool, so a stalled disk cannot stop the saves. */
+#define POOL_PART 8u
+
+static uint64_t least(uint64_t a, uint64_t b) {
+    return a < b ? a : b;
+}
+
+static void wake_in(struct oc_kv_ssd *ssd, uint64_t timeout_ms) {
+    (void)OC_COUNT(oc_timer_start(&ssd->work, timeout_ms, 0) == 0);
+}
+
+void oc_kv_ssd_wake(void *ssd) {
+    wake_in(ssd, 0);
+}
+
+void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_ring *ring) {
+    oc_kv_count(p->ssd->metrics, OC_KV_S_FALLBACKS, OC_KV_NO_URING, ring == NULL);
+    oc_kv_count(p->ssd->metrics, OC_KV_S_FALLBACKS, OC_KV_NO_DIRECT_IO,
+                atomic_load(&p->files.buffered));
+}
+
+/* ---- writes ---- */
+
+/* On an I/O thread. */
+static void run_write(struct oc_job *job) {
+    struct oc_kv_path *p = OC_CONTAINER(job, struct oc_kv_path, job);
+
+    for (size_t i = 0; i < p->write.retired_count; i++) {
+        oc_kv_files_delete(&p->files, p->write.retired[i]);
+    }
+    if (p->state_bytes > 0) {
+        p->error = oc_kv_files_save_state(&p->files, oc_span(p->state, p->state_bytes));
+        p->state_saved = p->error == 0;
+        /* Without a state the next start keeps no block, so that also makes a drop last. */
+        p->state_deleted = p->error != 0 && oc_kv_files_delete_state(&p->files) == 0;
+    }
+    if (p->error == 0 && p->write.count > 0) {
+        p->error = oc_kv_files_append(&p->files, &p->write, p->ssd->pool, &p->ring);
+    }
+}
+
+static void write_failed(struct oc_kv_path *p, uint64_t now_ns) {
+    const struct oc_list *segments = &p->volume.segments;
+    bool full = p->error == ENOSPC || p->error == EDQUOT;
+
+    oc_kv_count(p->ssd->metrics, OC_KV_S_WRITE_FAILURES, full ? OC_KV_DISK_FULL : OC_KV_WRITE_ERROR,
+                1);
+    p->shrink = full && !oc_list_empty(segments) &&
+                OC_CONTAINER(segments->prev, struct oc_kv_segment, volume_link)->live > 0;
+    if (!p->shrink) {
+        p->failing = true;
+        p->resume_ns = now_ns + PAUSE_MS * OC_NS_PER_MS;
+        oc_log_limited(OC_LOG_WARN, "cannot write to the SSD cache",
+                       OC_F_STR("path", p->files.path), OC_F_STR("reason", strerror(p->error)));
+    }
+}
+
+static void on_written(struct oc_job *job) {
+    struct oc_kv_path *p = OC_CONTAINER(job, struct oc_kv_path, job);
+    struct oc_kv_ssd *ssd = p->ssd;
+    uint64_t now_ns = oc_mono_ns();
+
+    p->writing = false;
+    p->saved_version = p->state_saved ? p->state_version : p->saved_version;
+    p->durable_version = p->state_saved || p->state_deleted ? p->state_version : p->durable_version;
+    if (p->write.count > 0 && p->error == 0) {
+        p->failing = false;
+        oc_kv_path_count_fallbacks(p, p->ring);
+        oc_kv_count(ssd->metrics, OC_KV_S_WRITE_BYTES, 0,
+                    (int64_t)(p->write.count * p->write.blocks[0]->ns->block_bytes));
+        oc_kv_observe(ssd->metrics, OC_KV_S_WRITE_TIME, 0, now_ns - p->start_ns);
+    }
+    oc_kv_write_commit(ssd->store, &p->write, p->error == 0);
+    if (p->error != 0) {
+        write_failed(p, now_ns);
+    }
+    oc_kv_ssd_wake(ssd);
+}
+
+static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
+    struct oc_kv_store *store = p->ssd->store;
+    bool planned =
+        oc_kv_write_plan(store, &p->volume, p->ssd->cfg.write_batch_bytes, p->shrink, &p->write);
+
+    p->shrink = false;
+    p->state_version = store->epochs_version;
+    p->state_bytes =
+        p->saved_version != p->state_version ? oc_kv_state_encode(&store->epochs, p->state) : 0;
+    if (planned || p->state_bytes > 0) {
+        p->writing = true;
+        p->start_ns = now_ns;
+        p->error = 0;
+        p->state_saved = p->state_deleted = false;
+        p->job = (struct oc_job){.run = run_write, .done = on_written};
+        OC_CHECK(oc_movers_submit(p->threads, p->ssd->loop, &p->job) == 0);
+    }
+}
+
+static void on_work(struct oc_timer *timer) {
+    struct oc_kv_ssd *ssd = OC_CONTAINER(timer, struct oc_kv_ssd, work);
+    uint64_t now_ns = oc_mono_ns();
+    size_t paused = 0, writing = 0, first = ssd->next_path;
+
+    for (size_t i = 0; i < ssd->path_count; i++) {
+        struct oc_kv_path *p = &ssd->paths[(first + i) % ssd->path_count];
+
+        if (now_ns < p->resume_ns || (ssd->stop_ns != 0 && now_ns > ssd->stop_ns)) {
+            paused++;
+        } else if (!p->writing) {
+            start_write(p, now_ns);
+            ssd->next_path = p->write.count > 0 ? (size_t)(p - ssd->paths) + 1 : ssd->next_path;
+        }
+        writing += p->writing;
+    }
+    if (paused == ssd->path_count) {
+        oc_kv_write_skip_all(ssd->store);
+    }
+    if (ssd->stopped != NULL && writing == 0 && ssd->reading_blocks == 0) {
+        ssd->store->ssd.on_work = NULL;
+        oc_timer_stop(&ssd->work);
+        oc_timer_stop(&ssd->watchdog);
+        OC_TAKE(ssd->stopped)(ssd->stopped_arg);
+    } else if (paused > 0) {
+        wake_in(ssd, PAUSE_MS);
+    }
+}
+
+bool oc_kv_ssd_durable(const struct oc_kv_ssd *ssd, uint64_t epochs_version) {
+    for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
+        if (p->durable_version < epochs_version) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* ---- start and stop ---- */
+
+static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
+    const struct oc_kv_ssd_config *cfg = &p->ssd->cfg;
+
+    if (cfg->backend != OC_KV_SSD_THREADS && (p->ring = oc_kv_ring_new(cfg->write_depth)) == NULL) {
+        if (cfg->backend == OC_KV_SSD_URING) {
+            return oc_error_errno(err, errno, "--ssd-backend uring: cannot use io_uring");
+        }
+        oc_log(OC_LOG_WARN, "cannot use io_uring; the SSD cache uses more threads instead",
+               OC_F_STR("path", p->files.path), OC_F_STR("reason", strerror(errno)));
+    }
+    /* Without a ring, each reader has one request under way. */
+    unsigned count = p->ring != NULL || cfg->read_depth < cfg->read_batches ? cfg->read_batches
+                                                                            : cfg->read_depth;
+    if ((p->readers = calloc(count, sizeof *p->readers)) == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
+    for (; p->reader_count < count; p->reader_count++) {
+        p->readers[p->reader_count].path = p;
+        p->readers[p->reader_count].ring = p->ring != NULL ? oc_kv_ring_new(cfg->read_depth) : NULL;
+    }
+    return oc_movers_new(&p->threads, count + 1, count + 1, err);
+}
+
+static int recover_path(struct oc_kv_path *p, struct oc_error *err) {
+    struct oc_kv_ssd *ssd = p->ssd;
+    struct oc_kv_volume *v = &p->volume;
+    uint64_t damaged = 0;
+    int r = oc_kv_files_recover(&p->files, ssd->store, v, &damaged, err);
+
+    if (r != 0) {
+        return r;
+    }
+    v->capacity = least(v->capacity, v->used + oc_kv_files_room(&p->files));
+    v->capacity = v->capacity > CAPACITY_BYTES_MIN ? v->capacity : CAPACITY_BYTES_MIN;
+    oc_kv_count(ssd->metrics, OC_KV_S_DAMAGED, 0, (int64_t)damaged);
+    oc_log(damaged > 0 ? OC_LOG_WARN : OC_LOG_INFO, "opened an SSD cache",
+           OC_F_STR("path", p->files.path), OC_F_U64("capacity_bytes", v->capacity),
+           OC_F_U64("used_bytes", v->used), OC_F_U64("damaged_segments", damaged));
+    return 0;
+}
+
+int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
+                   struct oc_kv_store *store, uint8_t *pool, struct oc_error *err) {
+    size_t count = cfg->path_count;
+    int r = 0;
+
+    ssd->cfg = *cfg;
+    ssd->store = store;
+    ssd->pool = pool;
+    oc_list_init(&ssd->loads);
+    if (oc_kv_ssd_metrics_new(ssd, &ssd->metrics) != 0 ||
+        (ssd->paths = calloc(count + 1, sizeof *ssd->paths)) == NULL ||
+        (count > 0 && oc_kv_ssd_index_enable(store, cfg->policy) != 0)) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
+    /* All states come first: one directory may know of a drop that another has missed. */
+    for (size_t i = 0; r == 0 && i < count; i++) {
+        struct oc_kv_path *p = &ssd->paths[ssd->path_count++];
+
+        p->ssd = ssd;
+        oc_list_init(&p->batches);
+        oc_kv_volume_init(&p->volume, cfg->capacity_bytes / count);
+        r = oc_kv_files_open(&p->files, cfg->paths[i], &store->epochs, err);
+        r = r != 0 ? r : open_readers(p, err);
+        ssd->cfg.write_batch_bytes =
+            least(cfg->write_batch_bytes, store->extents.capacity / POOL_PART / count);
+    }
+    oc_kv_store_apply_epochs(store); /* which has each directory save the merged state */
+    for (size_t i = 0; r == 0 && i < count; i++) {
+        r = recover_path(&ssd->paths[i], err);
+    }
+    return r;
+}
+
+void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
+    ssd->loop = loop;
+    oc_timer_init(&ssd->work, loop, on_work);
+    oc_timer_init(&ssd->watchdog, loop, oc_kv_ssd_on_watchdog);
+    ssd->store->ssd.on_work = oc_kv_ssd_wake;
+    ssd->store->ssd.on_work_arg = ssd;
+    oc_kv_ssd_announce(ssd->store);
+    oc_kv_ssd_wake(ssd);
+}
+
+void oc_kv_ssd_stop(struct oc_kv_ssd *ssd, void (*stopped)(void *arg), void *arg) {
+    ssd->stop_ns = oc_mono_ns() + STOP_FLUSH_NS;
+    ssd->stopped = stopped;
+    ssd->stopped_arg = arg;
+    for (size_t i = 0; i < ssd->path_count; i++) {
+        oc_kv_path_give_up(&ssd->paths[i]);
+    }
+    oc_kv_ssd_wake(ssd);
+}
+
+void oc_kv_ssd_close(struct oc_kv_ssd *ssd) {
+    for (size_t i = 0; i < ssd->path_count; i++) {
+        struct oc_kv_path *p = &ssd->paths[i];
+
+        oc_movers_free(p->threads);
+        for (unsigned j = 0; j < p->reader_count; j++) {
+            oc_kv_ring_free(p->readers[j].ring);
+        }
+        free(p->readers);
+        oc_kv_ring_free(p->ring);
+        oc_kv_volume_done(ssd->store, &p->volume);
+        oc_kv_files_close(&p->files);
+    }
+    free(ssd->paths);
+    oc_metrics_free(ssd->metrics);
+}

@@ -1,0 +1,71 @@
+/* The SSD tier. It belongs to the control loop, which never waits for a disk: each directory has
+ * its own I/O threads. Without directories it is off, and every read is a miss. */
+#ifndef OC_KV_SSD_SSD_H
+#define OC_KV_SSD_SSD_H
+
+#include "core/block/store.h"
+#include "io/loop.h"
+#include "kv/ssd/metrics.h"
+
+#define OC_KV_SSD_PATHS_MAX 64u
+
+enum oc_kv_ssd_backend { OC_KV_SSD_AUTO, OC_KV_SSD_URING, OC_KV_SSD_THREADS };
+
+/* The paths must outlive the tier. The limits apply to each directory. */
+struct oc_kv_ssd_config {
+    const char *const *paths;
+    size_t path_count;
+    uint64_t capacity_bytes; /* of all directories together */
+    enum oc_kv_write_policy policy;
+    enum oc_kv_ssd_backend backend;
+    uint64_t write_batch_bytes;
+    unsigned write_depth, read_depth; /* requests of one batch that are under way */
+    unsigned read_batches;            /* that are under way */
+    uint64_t read_timeout_ms;
+};
+
+struct oc_kv_ssd {
+    struct oc_kv_ssd_config cfg;
+    struct oc_kv_store *store;
+    uint8_t *pool;
+    struct oc_loop *loop;
+    struct oc_metrics *metrics;
+    struct oc_kv_path *paths;
+    size_t path_count, next_path;
+    struct oc_timer work, watchdog;
+    struct oc_list loads; /* oldest first */
+    uint64_t load_bytes, reading_blocks;
+    uint64_t stop_ns; /* 0, or when writing ends */
+    void (*stopped)(void *arg);
+    void *stopped_arg;
+};
+
+/* Locks the directories and recovers their blocks into the empty store. It blocks, so call it
+ * before the loop runs. `ssd` must be zeroed. Close it even after a failure. */
+int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
+                   struct oc_kv_store *store, uint8_t *pool, struct oc_error *err);
+/* On the loop, once the store has its `on_record`. */
+void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop);
+/* Writes what is queued for up to 5 s, and calls `stopped` when no I/O is under way. With a stalled
+ * disk that never happens. Nobody may be waiting for a read. */
+void oc_kv_ssd_stop(struct oc_kv_ssd *ssd, void (*stopped)(void *arg), void *arg);
+void oc_kv_ssd_close(struct oc_kv_ssd *ssd); /* after the loop has stopped */
+
+/* Whether no restart can bring back what was dropped up to this version of the store's epochs. */
+bool oc_kv_ssd_durable(const struct oc_kv_ssd *ssd, uint64_t epochs_version);
+
+struct oc_kv_ssd_waiter {
+    struct oc_list link; /* remove it to stop waiting */
+    /* The blocks that were read cannot be evicted before this returns. */
+    void (*wake)(struct oc_kv_ssd_waiter *w);
+    enum oc_kv_ssd_miss miss; /* the last failure */
+};
+
+void oc_kv_ssd_waiter_init(struct oc_kv_ssd_waiter *w, void (*wake)(struct oc_kv_ssd_waiter *w));
+/* Brings leading keys into the pool. Together with the other reads it takes at most `max_blocks`.
+ * True: `wake` is called later, and the caller looks into the pool and may ask again. False: it can
+ * add nothing to the prefix that is in the pool, for the reason in w->miss. */
+bool oc_kv_ssd_read(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                    uint64_t max_blocks, struct oc_kv_ssd_waiter *w);
+
+#endif
