@@ -33,7 +33,12 @@ Classifier: Typing :: Typed
 Provides-Extra: mooncake
 Requires-Dist: mooncake-transfer-engine-non-cuda==0.3.13.post1; extra == "mooncake"
 """
-ENTRY_POINTS = "[sglang.srt.plugins]\norbitkv = orbitkv.sglang:install\n"
+ENTRY_POINTS = """\
+[console_scripts]
+orbitkv = orbitkv.cli:main
+[sglang.srt.plugins]
+orbitkv = orbitkv.sglang:install
+"""
 SOURCE_FOLDERS = ("bench", "deploy", "examples", "include", "python", "src", "tools")
 SOURCE_FILES = ("LICENSE", "README.md", "meson.build", "meson_options.txt", "pyproject.toml")
 

@@ -142,7 +142,3 @@ def main(argv: Sequence[str] | None = None) -> int:
                 print(f"orbitkv gpu-check: GPU {ordinal}: {error}", file=sys.stderr)
                 failed = True
     return int(failed)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

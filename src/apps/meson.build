@@ -45,3 +45,7 @@ kv_manager_exe = executable('orbitkv-cache-manager', files('orbitkv_config.c', '
 # The manager looks for it in its own folder.
 configure_file(input: '../../python/orbitkv_mooncake.py', output: 'orbitkv-mooncake-adapter', copy: true,
   install: true, install_dir: get_option('bindir'))
+install_man('../../deploy/man/orbitkv-cache-manager.1')
+configure_file(input: '../../deploy/kv/orbitkv-cache-manager@.service.in', output: 'orbitkv-cache-manager@.service',
+  configuration: {'bindir': get_option('prefix') / get_option('bindir')},
+  install: true, install_dir: get_option('prefix') / 'lib' / 'systemd' / 'system')

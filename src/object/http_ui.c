@@ -15,38 +15,17 @@
 #define TAIL_BYTES ((size_t)32 << 10)
 
 /* The build makes these from ui/. */
-extern const unsigned char oc_ui_html[], oc_ui_css[], oc_ui_js[];
-extern const size_t oc_ui_html_bytes, oc_ui_css_bytes, oc_ui_js_bytes;
-
-/* Nothing but the page's own files: what a member calls itself can do no harm even if it got into
- * the page as more than text. */
-static const struct oc_http_field fields[] = {
-    {"content-security-policy",
-     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
-     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"},
-    {"x-content-type-options", "nosniff"},
-    {"referrer-policy", "no-referrer"},
-    {"cache-control", "no-store"},
-};
-static_assert(OC_ARRAY_LEN(fields) <= OC_HTTP_FIELDS, "they go into a reply");
-
-static void reply(struct oc_http *req, const char *type, struct oc_span body) {
-    oc_http_reply_with(req, 200, type, fields, OC_ARRAY_LEN(fields), body);
-}
+extern const unsigned char oc_ui_html[], oc_ui_js[];
+extern const size_t oc_ui_html_bytes, oc_ui_js_bytes;
 
 void oc_ui_page(struct oc_http *req, void *service) {
     (void)service;
-    reply(req, "text/html; charset=utf-8", oc_span(oc_ui_html, oc_ui_html_bytes));
-}
-
-void oc_ui_style(struct oc_http *req, void *service) {
-    (void)service;
-    reply(req, "text/css; charset=utf-8", oc_span(oc_ui_css, oc_ui_css_bytes));
+    oc_ui_reply(req, "text/html; charset=utf-8", oc_span(oc_ui_html, oc_ui_html_bytes));
 }
 
 void oc_ui_script(struct oc_http *req, void *service) {
     (void)service;
-    reply(req, "text/javascript; charset=utf-8", oc_span(oc_ui_js, oc_ui_js_bytes));
+    oc_ui_reply(req, "text/javascript; charset=utf-8", oc_span(oc_ui_js, oc_ui_js_bytes));
 }
 
 /* ---- the data ---- */
@@ -289,7 +268,7 @@ void oc_ui_data(struct oc_http *req, void *service) {
     put_cluster(&j, s, isolated);
     put_history(&j, &s->ui);
     if (j.r == 0) {
-        reply(req, "application/json", oc_buf_span(&j.buf));
+        oc_ui_reply(req, "application/json", oc_buf_span(&j.buf));
     } else {
         oc_http_reply(req, 500, "text/plain; charset=utf-8", OC_SPAN_LIT("out of memory\n"));
     }

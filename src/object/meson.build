@@ -1,9 +1,8 @@
 # The page at /ui, as C arrays.
 ui_sources = []
-foreach kind : ['html', 'css', 'js']
-  ui_sources += custom_target('ui_' + kind + '.c',
-    input: files('ui/page.' + kind), output: 'ui_' + kind + '.c',
-    command: [find_program('python3'), files('../proto/embed.py'), '@INPUT@', '@OUTPUT@', 'oc_ui_' + kind])
+foreach kind, input : {'html': files('ui/page.html'), 'js': ui_common_js + files('ui/page.js')}
+  ui_sources += custom_target('ui_' + kind + '.c', input: input, output: 'ui_' + kind + '.c',
+    command: embed + ['oc_ui_' + kind])
 endforeach
 ui_lib = static_library('oc_ui', ui_sources, c_args: ['-w'], implicit_include_directories: false)
 # The decision alone, for the simulator: it needs nothing but the ring.

@@ -9,6 +9,7 @@
 
 #include "core/ring/snapshot.h"
 #include "io/loop.h"
+#include "server/ui.h"
 
 #define OC_UI_SAMPLES   120u
 #define OC_UI_SAMPLE_MS 5000u
@@ -77,7 +78,6 @@ bool oc_ui_sums_of(struct oc_ui *ui, struct oc_ring_snapshot *view, uint64_t now
 /* The routes (http_ui.c). */
 struct oc_http;
 void oc_ui_page(struct oc_http *req, void *service);
-void oc_ui_style(struct oc_http *req, void *service);
 void oc_ui_script(struct oc_http *req, void *service);
 void oc_ui_data(struct oc_http *req, void *service);
 

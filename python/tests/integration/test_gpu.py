@@ -18,7 +18,7 @@ from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
 from test_manager import flip_a_pool_byte
 
 import orbitkv
-from orbitkv import _gpu_check, _native
+from orbitkv import _native, cli
 from orbitkv._cuda import Gpu, GpuBuffer
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -588,7 +588,7 @@ def test_the_worker_hits_after_sleep_and_wake_at_new_addresses(site, exportable)
 
 
 def gpu_check(manager, *flags):
-    return _gpu_check.main(["--socket", manager.socket, "--mib=2", "--rounds=1", *flags])
+    return cli.main(["gpu-check", "--socket", manager.socket, "--mib=2", "--rounds=1", *flags])
 
 
 def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):

@@ -407,6 +407,21 @@ void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns) {
     }
 }
 
+void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
+    struct oc_span digest;
+    void *ns;
+
+    for (size_t at = 0; oc_map_next(&s->namespaces, &at, &digest, &ns);) {
+        struct oc_kv_block *b = oc_kv_store_find(s, ns, hash);
+
+        if (b != NULL && b->refs == 0 && !b->write_due) {
+            oc_list_remove(&b->node.link);
+            (void)evict(s, b); /* no caller needs the gap */
+            return;
+        }
+    }
+}
+
 void oc_kv_store_clear(struct oc_kv_store *s) {
     struct oc_kv_block *b;
 

@@ -143,6 +143,8 @@ void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t f
                         uint32_t slot_count, bool written);
 /* Drops the unreferenced partial blocks that were created before `before_ns`. */
 void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns);
+/* Evicts one block with this hash, of any namespace, unless it is referenced or due for SSD. */
+void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash);
 /* Evicts every block that has no reference. */
 void oc_kv_store_clear(struct oc_kv_store *s);
 

@@ -666,6 +666,7 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
     memcpy(m->self.node_id, cfg->node_id, strlen(cfg->node_id) + 1);
     memcpy(m->self.endpoint, cfg->endpoint, strlen(cfg->endpoint) + 1);
     m->self.features = OC_KV_PEER_FEATURES;
+    m->self.http_port = cfg->http_port;
     for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
         bool per_node = key == OC_KV_KEY_EPOCH || key == OC_KV_KEY_MEMBER;
         int len = snprintf(m->keys[key], sizeof m->keys[key], "/orbitkv/v1/%s/%s%s",

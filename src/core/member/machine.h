@@ -17,6 +17,7 @@ struct oc_kv_membership_config {
     const char *const *catalog_nodes; /* distinct; must outlive the machine */
     size_t catalog_node_count;
     unsigned ttl_s;
+    uint16_t http_port;
     struct oc_rng rng; /* for incarnations, lease ids and jitter */
 };
 

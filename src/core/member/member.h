@@ -20,6 +20,7 @@ struct oc_kv_member {
     struct oc_kv_uuid incarnation;         /* new for every registration */
     uint64_t epoch;                        /* counts the registrations of this node id */
     uint64_t features;
+    uint16_t http_port; /* at the same IP address, for operators; 0: unknown */
 };
 
 /* Node ids and cluster names: 1 to 128 letters, digits, '_', '.' and '-'. */

@@ -90,6 +90,9 @@ static bool parse_incarnation(const char *text, struct oc_kv_uuid *ret) {
 void oc_kv_member_encode(const struct oc_kv_member *member, struct oc_kv_value *ret) {
     begin_object(ret, OC_KV_PEER_VERSION, member->features);
     append(ret, ",\"node_id\":\"%s\",\"epoch\":%" PRIu64, member->node_id, member->epoch);
+    if (member->http_port != 0) {
+        append(ret, ",\"http_port\":%u", member->http_port);
+    }
     append(ret, ",\"owner\":{\"endpoint\":\"%s\",\"incarnation\":\"", member->endpoint);
     for (size_t i = 0; i < sizeof member->incarnation.bytes; i++) {
         append(ret, "%02x", member->incarnation.bytes[i]);
@@ -121,6 +124,7 @@ int oc_kv_member_decode(struct oc_span value, struct oc_kv_member *ret) {
     memcpy(member.endpoint, endpoint, strlen(endpoint) + 1);
     member.epoch = (uint64_t)epoch;
     member.features = (uint64_t)features;
+    member.http_port = (uint16_t)json_integer_value(json_object_get(root, "http_port"));
     *ret = member;
     return 0;
 }

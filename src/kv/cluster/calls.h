@@ -17,6 +17,7 @@ struct oc_kv_call;
 struct oc_kv_services {
     struct oc_kv_catalog *catalog;
     struct oc_kv_source *source;
+    struct oc_kv_manager *manager;
 };
 
 int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct oc_kv_calls **ret);

@@ -195,7 +195,8 @@ static int init_machine(struct oc_kv_members *m, struct oc_error *err) {
                                           .endpoint = m->cfg.endpoint,
                                           .catalog_nodes = m->cfg.catalog_nodes,
                                           .catalog_node_count = m->cfg.catalog_node_count,
-                                          .ttl_s = m->cfg.ttl_s};
+                                          .ttl_s = m->cfg.ttl_s,
+                                          .http_port = m->cfg.http_port};
 
     /* An incarnation has 128 bits, so one 64-bit seed is not enough. */
     for (size_t i = 0; i < OC_ARRAY_LEN(cfg.rng.s); i++) {
@@ -275,4 +276,11 @@ const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
 const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_members *m,
                                                         const struct oc_kv_uuid *incarnation) {
     return oc_kv_member_view_by_incarnation(&m->machine.view, incarnation);
+}
+
+const struct oc_kv_member *oc_kv_members_next(const struct oc_kv_members *m, size_t *at) {
+    struct oc_span node_id;
+    void *member;
+
+    return oc_map_next(&m->machine.view.by_node, at, &node_id, &member) ? member : NULL;
 }

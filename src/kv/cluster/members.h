@@ -20,6 +20,7 @@ struct oc_kv_members_config {
     const char *const *catalog_nodes; /* valid, distinct and sorted */
     size_t catalog_node_count;
     unsigned ttl_s;
+    uint16_t http_port;
     /* The view, our incarnation or the result of oc_kv_members_admits has changed. */
     void (*changed)(void *arg);
     /* The first registration is impossible: the node id is in use, or the placement or format
@@ -50,6 +51,9 @@ const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
                                                  const char *node_id);
 const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_members *m,
                                                         const struct oc_kv_uuid *incarnation);
+
+/* Walks the view in no order. Start with *at = 0. NULL at the end. */
+const struct oc_kv_member *oc_kv_members_next(const struct oc_kv_members *m, size_t *at);
 
 /* Appends its metrics in Prometheus text format. */
 int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out);

@@ -5,8 +5,13 @@
 #include <stdlib.h>
 
 #include "core/codec/percent.h"
+#include "kv/manager/probe.h"
 #include "kv/manager/session.h"
+#include "kv/manager/status.h"
 #include "server/metrics.h"
+#include "server/ui.h"
+
+#define VALUE_MAX (3 * OC_KV_HASH_MAX + 1) /* of a query parameter, while it is encoded */
 
 static char *encode(json_t *value) {
     char *text = json_dumps(value, JSON_COMPACT);
@@ -30,14 +35,15 @@ static void health(struct oc_http *req, void *service) {
 }
 
 static void ready(struct oc_http *req, void *service) {
-    const struct oc_kv_manager *m = service;
-    const char *problem = m->stopping                   ? "shutting down"
-                          : m->transfer.members != NULL ? oc_kv_members_problem(m->transfer.members)
-                                                        : NULL;
+    const char *problem = oc_kv_manager_problem(service);
 
     reply_page(req, problem == NULL ? 200 : 503,
                json_pack("{s:s,s:s*}", "status", problem == NULL ? "ready" : "not_ready", "reason",
                          problem));
+}
+
+static void status(struct oc_http *req, void *service) {
+    reply_page(req, 200, oc_kv_manager_status(service));
 }
 
 static int write_metrics(void *arg, struct oc_buf *out) {
@@ -129,10 +135,65 @@ static void sync_cache(struct oc_call *call, struct oc_kv_manager *m) {
     }
 }
 
+/* The value of a query that has one parameter, whose name `prefix` gives with its "=". Refuses the
+ * call and returns false for any other query but none: a typing error must not widen a request. */
+static bool read_parameter(struct oc_call *call, const char *prefix, uint8_t value[VALUE_MAX],
+                           size_t *ret_len) {
+    struct oc_span query = oc_http_call_query(call);
+    size_t skip = strlen(prefix);
+
+    *ret_len = 0;
+    if (query.len > 0 && (!oc_span_starts_with(query, oc_span_str(prefix)) || query.len == skip ||
+                          query.len - skip >= VALUE_MAX ||
+                          oc_percent_decode_url(value, oc_span_part(query, skip, query.len - skip),
+                                                OC_PERCENT_QUERY, ret_len) != 0)) {
+        reply(call, 400, json_pack("{s:s++}", "error", "the only parameter is ", prefix, "NAME"));
+        return false;
+    }
+    value[*ret_len] = 0;
+    return true;
+}
+
+static void on_probed(void *arg, const char *failure, const char *cause) {
+    oc_call_set_user(arg, NULL);
+    reply(arg, failure == NULL ? 200 : 502,
+          failure == NULL ? json_pack("{s:s}", "status", "ok")
+                          : json_pack("{s:s,s:s}", "step", failure, "error", cause));
+}
+
+static void probe_peer(struct oc_call *call, struct oc_kv_manager *m) {
+    uint8_t node[VALUE_MAX];
+    struct oc_kv_probe *probe;
+    size_t len;
+
+    if (!read_parameter(call, "node=", node, &len)) {
+        return;
+    }
+    const struct oc_kv_members *members = m->transfer.members;
+    const struct oc_kv_member *peer =
+        members != NULL ? oc_kv_members_by_node(members, (const char *)node) : NULL;
+    if (peer == NULL || strcmp(peer->node_id, m->cfg.members.node_id) == 0) {
+        reply_error(call, 404, "no other member has this node id");
+    } else if (oc_kv_probe_start(m, peer, on_probed, call, &probe) != 0) {
+        reply_error(call, 503, "cannot start the probe");
+    } else {
+        oc_call_set_user(call, probe);
+    }
+}
+
 static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
     const struct oc_kv_store_stats before = m->cache.store.stats, *after = &m->cache.store.stats;
+    uint8_t hash[VALUE_MAX];
+    size_t len;
 
-    oc_kv_store_clear(&m->cache.store);
+    if (!read_parameter(call, "hash=", hash, &len)) {
+        return;
+    }
+    if (len > 0) {
+        oc_kv_store_evict(&m->cache.store, oc_span(hash, len));
+    } else {
+        oc_kv_store_clear(&m->cache.store);
+    }
     reply(call, 200,
           json_pack("{s:I,s:I,s:I}", "evicted_blocks",
                     (json_int_t)(after->evictions - before.evictions), "evicted_bytes",
@@ -142,15 +203,10 @@ static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
 
 static void clean_instances(struct oc_call *call, struct oc_kv_manager *m) {
     struct oc_span query = oc_http_call_query(call);
-    uint8_t id[3 * OC_KV_INSTANCE_MAX];
-    size_t id_len = 0;
+    uint8_t id[VALUE_MAX];
+    size_t id_len;
 
-    /* A mistyped query must not disconnect every engine. */
-    if (query.len > 0 &&
-        (!oc_span_starts_with(query, OC_SPAN_LIT("id=")) || query.len - 3 > sizeof id ||
-         oc_percent_decode_url(id, oc_span_part(query, 3, query.len - 3), OC_PERCENT_QUERY,
-                               &id_len) != 0)) {
-        reply_error(call, 400, "the only parameter is id=NAME");
+    if (!read_parameter(call, "id=", id, &id_len)) {
         return;
     }
     json_t *removed = json_array();
@@ -175,6 +231,10 @@ static bool is_loopback(const char *peer) {
            oc_span_starts_with(text, OC_SPAN_LIT("[::ffff:127."));
 }
 
+static bool is_probe(struct oc_call *call) {
+    return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/probe"));
+}
+
 static void admin_start(struct oc_call *call, void *service) {
     struct oc_kv_manager *m = service;
     struct oc_span path = oc_http_call_path(call);
@@ -190,6 +250,8 @@ static void admin_start(struct oc_call *call, void *service) {
         sync_cache(call, m);
     } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/memory/cleanup"))) {
         clean_memory(call, m);
+    } else if (is_probe(call)) {
+        probe_peer(call, m);
     } else {
         clean_instances(call, m);
     }
@@ -205,10 +267,12 @@ static void admin_ignore(struct oc_call *call) {
 
 static void admin_closed(struct oc_call *call, int code) {
     (void)code; /* nobody is left to tell */
-    if (oc_call_user(call) != NULL) {
+    if (oc_call_user(call) != NULL && is_probe(call)) {
+        oc_kv_probe_cancel(oc_call_user(call));
+    } else if (oc_call_user(call) != NULL) {
         oc_kv_sync_cancel(oc_call_user(call));
-        oc_call_set_user(call, NULL);
     }
+    oc_call_set_user(call, NULL);
 }
 
 static void admin_finish(struct oc_call *call, int code, struct oc_span text) {
@@ -232,6 +296,11 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/health", .handle = health},
         {.path = "/ready", .handle = ready},
         {.path = "/metrics", .handle = metrics},
+        {.path = "/status", .handle = status},
+        {.path = "/ui", .handle = oc_kv_ui_page},
+        {.path = "/ui/page.js", .handle = oc_kv_ui_script},
+        {.path = "/ui/page.css", .handle = oc_ui_style},
+        {.path = "/cache/probe", .calls = &admin},
         {.path = "/instances", .handle = instances},
         {.path = "/instances/cleanup", .calls = &admin},
         {.path = "/cache/sync", .calls = &admin},

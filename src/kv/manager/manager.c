@@ -10,6 +10,7 @@
 #include "io/host/cpus.h"
 #include "io/host/process.h"
 #include "kv/manager/http.h"
+#include "kv/manager/probe.h"
 #include "kv/manager/stage.h"
 
 #define SESSIONS_MAX    1024u
@@ -105,10 +106,11 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     for (unsigned i = 0; i < m->tcp.thread_count; i++) {
         m->tcp.threads[i].loop = oc_workers_loop(m->lanes, i);
     }
-    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS, sizeof *m->methods)) == NULL) {
+    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 1, sizeof *m->methods)) == NULL) {
         return no_memory(err);
     }
     memcpy(m->methods, oc_kv_catalog_methods, count * sizeof *m->methods);
+    m->methods[count++] = oc_kv_probe_method;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
     oc_kv_stage_install(m->methods + count, OC_KV_SOURCE_METHODS);
     const struct oc_rpc_config rpc = {.methods = m->methods,
@@ -134,6 +136,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     t->timeout_ns = m->cfg.transfer_timeout_ns;
     oc_timer_init(&m->absent_timer, m->loop, report_absent_hosts);
     members->endpoint = m->endpoint;
+    members->http_port = m->http.number;
     members->changed = on_members_changed;
     members->failed = on_join_failed;
     members->arg = m;
@@ -158,7 +161,8 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     }
     oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes);
     oc_kv_fetcher_init(&m->fetcher, t);
-    m->services = (struct oc_kv_services){t->catalog, &m->source};
+    m->services =
+        (struct oc_kv_services){.catalog = t->catalog, .source = &m->source, .manager = m};
     m->cache.peers = &m->fetcher;
     return 0;
 }

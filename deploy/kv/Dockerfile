@@ -1,0 +1,27 @@
+# The KV cache manager, the orbitkv command and Mooncake. From the top of the tree:
+#   docker build -f deploy/kv/Dockerfile -t orbitkv .
+#   docker run --network host --ipc host -v /run/orbitkv:/run/orbitkv orbitkv --pool-size 8gb
+FROM debian:12-slim AS build
+WORKDIR /src
+COPY tools/deps tools/deps
+# hadolint ignore=DL3008,DL3009
+RUN tools/deps build && apt-get install -y --no-install-recommends python3-venv
+COPY . .
+RUN python3 -m venv /opt/orbitkv && /opt/orbitkv/bin/pip install --no-cache-dir ".[mooncake]"
+
+FROM debian:12-slim
+# Unpinned, so that a rebuild gets the distribution's security fixes.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ibverbs-providers libcurl4 libisal2 libjansson4 \
+       libnghttp2-14 libnuma1 libprotobuf-c1 libpython3.11 libsnappy1v5 libssl3 liburing2 libuv1 \
+       libxxhash0 python3 \
+    && rm -rf /var/lib/apt/lists/* \
+    && mkdir -p /run/orbitkv
+COPY --from=build /opt/orbitkv /opt/orbitkv
+ENV PATH=/opt/orbitkv/bin:$PATH ORBITKV_BOOTSTRAP_SOCKET=/run/orbitkv/manager.sock
+# There is no USER: the manager must have the engines' uid, which is 0 in their usual images.
+EXPOSE 9091 50055
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["orbitkv", "status", "--local"]
+STOPSIGNAL SIGTERM
+ENTRYPOINT ["orbitkv-cache-manager"]

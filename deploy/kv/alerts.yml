@@ -1,0 +1,72 @@
+# Alerts for KV cache managers, which the job `orbitkv` scrapes. alerts_test.yml tests each of them.
+groups:
+  - name: orbitkv
+    rules:
+      - alert: OrbitkvDown
+        expr: up{job="orbitkv"} == 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is down"
+          description: "Its engines compute every prefix. Check the process and its log."
+      - alert: OrbitkvNotRegistered
+        expr: orbitkv_membership_admitting == 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is not registered in etcd"
+          description: "It caches locally only. `orbitkv doctor` gives the reason."
+      - alert: OrbitkvCatalogUnreachable
+        expr: sum by (instance) (rate(orbitkv_remote_misses_total{reason=~"discovery_.*"}[5m])) > 0.1
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a catalog node"
+          description: "Most remote lookups miss. `orbitkv status` shows which node is absent."
+      - alert: OrbitkvCatalogFull
+        expr: orbitkv_inventory_missing_blocks > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has blocks that do not fit the catalog"
+          description: "Peers cannot find them. Raise --catalog-budget on the catalog nodes."
+      - alert: OrbitkvSnapshotsRepeat
+        expr: increase(orbitkv_inventory_snapshots_started_total[10m]) > 5 and increase(orbitkv_inventory_snapshots_completed_total[10m]) == 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} starts inventory snapshots and completes none"
+          description: "Check the connection to the catalog nodes, or raise --inventory-journal-bytes."
+      - alert: OrbitkvPeerReadsFail
+        expr: sum by (instance) (rate(orbitkv_remote_fetch_total{status="error"}[5m])) / sum by (instance) (rate(orbitkv_remote_fetch_total[5m])) > 0.1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} fails more than a tenth of its reads from peers"
+          description: "`orbitkv doctor` names the peer and the step."
+      - alert: OrbitkvPoolPinned
+        expr: orbitkv_pool_pinned_bytes / orbitkv_pool_capacity_bytes > 0.7
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has most of its pool pinned"
+          description: "Saves may be dropped. GET /instances shows the engines that hold leases."
+      - alert: OrbitkvHoldsOverdue
+        expr: orbitkv_transfer_lock_overdue > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} keeps blocks pinned for a silent peer"
+          description: "A Mooncake or shared-memory read cannot be proven to have stopped. Restart the manager if this grows."
+      - alert: OrbitkvCorruption
+        expr: increase(orbitkv_cache_block_corruptions_total[1h]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} dropped a block with a wrong checksum"
+          description: "No wrong byte was served. Test the host's memory."
+      - alert: OrbitkvSsdFailing
+        expr: orbitkv_ssd_failing_paths > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to an SSD"
+          description: "Its log names the directory and the error."

@@ -1,0 +1,92 @@
+# promtool test rules alerts_test.yml. Each alert must fire for the instance `bad` and not for `good`.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="orbitkv", instance="bad"}', values: 0x40}
+      - {series: 'up{job="orbitkv", instance="good"}', values: 1x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvDown", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_membership_admitting{instance="bad"}', values: 0x40}
+      - {series: 'orbitkv_membership_admitting{instance="good"}', values: 0x2 1x38}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvNotRegistered", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_remote_misses_total{reason="discovery_failed", instance="bad"}', values: 0+60x40}
+      - {series: 'orbitkv_remote_misses_total{reason="discovery_failed", instance="good"}', values: 0x40}
+      - {series: 'orbitkv_remote_misses_total{reason="not_found", instance="bad"}', values: 0x40}
+      - {series: 'orbitkv_remote_misses_total{reason="not_found", instance="good"}', values: 0+600x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvCatalogUnreachable", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_inventory_missing_blocks{instance="bad"}', values: 5x40}
+      - {series: 'orbitkv_inventory_missing_blocks{instance="good"}', values: 5x5 0x35}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvCatalogFull", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_inventory_snapshots_started_total{instance="bad"}', values: 0+9x40}
+      - {series: 'orbitkv_inventory_snapshots_started_total{instance="good"}', values: 0+9x40}
+      - {series: 'orbitkv_inventory_snapshots_completed_total{instance="bad"}', values: 0x40}
+      - {series: 'orbitkv_inventory_snapshots_completed_total{instance="good"}', values: 0+9x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvSnapshotsRepeat", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_remote_fetch_total{status="error", instance="bad"}', values: 0+20x40}
+      - {series: 'orbitkv_remote_fetch_total{status="error", instance="good"}', values: 0+1x40}
+      - {series: 'orbitkv_remote_fetch_total{status="ok", instance="bad"}', values: 0+60x40}
+      - {series: 'orbitkv_remote_fetch_total{status="ok", instance="good"}', values: 0+60x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvPeerReadsFail", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_pool_pinned_bytes{instance="bad"}', values: 75x40}
+      - {series: 'orbitkv_pool_pinned_bytes{instance="good"}', values: 10x40}
+      - {series: 'orbitkv_pool_capacity_bytes{instance="bad"}', values: 100x40}
+      - {series: 'orbitkv_pool_capacity_bytes{instance="good"}', values: 100x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvPoolPinned", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_transfer_lock_overdue{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_transfer_lock_overdue{instance="good"}', values: 1x3 0x37}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvHoldsOverdue", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_cache_block_corruptions_total{instance="bad"}', values: 0x10 1x30}
+      - {series: 'orbitkv_cache_block_corruptions_total{instance="good"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvCorruption", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_ssd_failing_paths{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_ssd_failing_paths{instance="good"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvSsdFailing", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]

@@ -1,0 +1,85 @@
+# One manager on every node labelled orbitkv=true. Set the image and the ConfigMap, then
+#   kubectl apply -f deploy/kv/daemonset.yaml
+# Engine pods mount the host's /run/orbitkv, run with the same uid, and for GPUs set hostIPC.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: orbitkv
+data:
+  ORBITKV_ETCD_ENDPOINTS: http://etcd:2379
+  ORBITKV_CLUSTER_NAME: inference
+  # Names of one or two labelled nodes.
+  ORBITKV_CATALOG_NODES: node-a
+  ORBITKV_POOL_SIZE: 30gb
+  ORBITKV_SSD_CACHE_PATH: /var/cache/orbitkv
+  ORBITKV_SSD_CACHE_CAPACITY: 100gb
+  ORBITKV_TRANSFER_PORT: "50056"
+  ORBITKV_LOG_FORMAT: json
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: orbitkv
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: orbitkv}
+  updateStrategy:
+    rollingUpdate: {maxUnavailable: 1}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: orbitkv}
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9091"}
+    spec:
+      nodeSelector: {orbitkv: "true"}
+      tolerations:
+        - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
+      hostNetwork: true
+      hostIPC: true
+      dnsPolicy: ClusterFirstWithHostNet
+      automountServiceAccountToken: false
+      # A Service named orbitkv would otherwise add variables with the manager's prefix.
+      enableServiceLinks: false
+      containers:
+        - name: manager
+          image: orbitkv:latest
+          imagePullPolicy: IfNotPresent
+          envFrom:
+            - configMapRef: {name: orbitkv}
+          env:
+            - name: ORBITKV_NODE_ID
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: HOST_IP
+              valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+            # With IPv6, write "[$(HOST_IP)]:50055".
+            - {name: ORBITKV_ADDR, value: "$(HOST_IP):50055"}
+            # Shows the GPUs without taking one from the engines.
+            - {name: NVIDIA_VISIBLE_DEVICES, value: all}
+          ports:
+            - {name: http, containerPort: 9091}
+            - {name: peers, containerPort: 50055}
+            - {name: blocks, containerPort: 50056}
+          resources:
+            requests: {cpu: "2", memory: 32Gi}
+            limits: {memory: 32Gi}
+          securityContext:
+            runAsUser: 0
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL], add: [IPC_LOCK]}
+          startupProbe:
+            httpGet: {path: /health, port: http}
+            periodSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {path: /health, port: http}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /ready, port: http}
+          volumeMounts:
+            - {name: socket, mountPath: /run/orbitkv}
+            - {name: ssd, mountPath: /var/cache/orbitkv}
+      volumes:
+        - name: socket
+          hostPath: {path: /run/orbitkv, type: DirectoryOrCreate}
+        - name: ssd
+          hostPath: {path: /var/cache/orbitkv, type: DirectoryOrCreate}

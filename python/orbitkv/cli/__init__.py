@@ -1,0 +1,53 @@
+"""The `orbitkv` command."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Sequence
+
+from .. import _gpu_check
+from .._errors import Error
+from . import _bench, _doctor, _status
+from ._manager import DEFAULT_ADDRESS, Failure, printable
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="orbitkv",
+        description="Inspect, test and measure a KV cache.",
+        epilog="Exit status: 0 if all is well, 1 for a problem, 2 for a usage error.",
+    )
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    for name, module in {"status": _status, "doctor": _doctor, "bench": _bench}.items():
+        about = (module.__doc__ or "").splitlines()[0]
+        command = commands.add_parser(name, help=about, description=module.__doc__)
+        command.add_argument(
+            "--manager",
+            metavar="HOST:PORT",
+            default=os.environ.get("ORBITKV_HTTP_ADDR") or DEFAULT_ADDRESS,
+            help="the manager's --http-addr (default: $ORBITKV_HTTP_ADDR, or %(default)s)",
+        )
+        command.add_argument("--json", action="store_true", help="print the result as JSON")
+        module.add_arguments(command)
+        command.set_defaults(run=module.run)
+    commands.add_parser("gpu-check", help=_gpu_check.__doc__)
+    return parser
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    words = sys.argv[1:] if argv is None else list(argv)
+    if words[:1] == ["gpu-check"]:
+        return _gpu_check.main(words[1:])
+    args = _parser().parse_args(words)
+    try:
+        return int(args.run(args))
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return 1
+    except (Failure, Error) as error:
+        print(f"orbitkv: {printable(error)}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130

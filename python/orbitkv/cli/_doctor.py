@@ -1,0 +1,123 @@
+"""Make a round trip on each tier and to each peer, and name what is wrong.
+
+Run it on the manager's host, as the manager's user. It stores a few test blocks of 64 KiB and is
+safe under load.
+"""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import json
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from .._client import Namespace
+from .._errors import Error
+from ._manager import Failure, Manager, add_socket_argument, printable
+
+_BLOCK_BYTES = 64 << 10
+_SSD_WAIT_S = 10
+_ADVICE = {
+    "control": "its --addr does not answer; check that it runs and that firewalls allow the port",
+    "catalog": "its block did not appear in the catalog; check the catalog nodes and its log",
+    "transfer": "its block could not be read; check its log, the budgets, and that firewalls allow "
+    "--transfer-port and Mooncake's ports",
+}
+
+Check = Callable[[], None]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add_socket_argument(parser)
+
+
+def _save(blocks: Namespace) -> tuple[bytes, bytes]:
+    key, data = os.urandom(16).hex().encode(), os.urandom(_BLOCK_BYTES)
+    if blocks.save([key], data) != 1:
+        raise Failure("a block was not stored: the pool is fully pinned, or the manager is stalled")
+    return key, data
+
+
+def _restore(blocks: Namespace, key: bytes, data: bytes, missing: str) -> None:
+    out = bytearray(len(data))
+    if blocks.restore([key], out) != 1:
+        raise Failure(missing)
+    if out != data:
+        raise Failure("a block came back with other bytes")
+
+
+def _check_dram(blocks: Namespace) -> None:
+    _restore(blocks, *_save(blocks), "a block that was just saved is gone; is the pool too small?")
+
+
+def _check_ssd(manager: Manager, blocks: Namespace) -> None:
+    key, data = _save(blocks)
+    blocks.restore([key], bytearray(len(data)))  # --ssd-write-policy=reuse waits for this
+    deadline_s = time.monotonic() + _SSD_WAIT_S
+    # The manager does not evict it before it has been written.
+    while not manager.call("POST", f"/cache/memory/cleanup?hash={key.decode()}")["evicted_blocks"]:
+        if time.monotonic() > deadline_s:
+            raise Failure(
+                f"a block was not written within {_SSD_WAIT_S} s; the SSD is slow or full"
+            )
+        time.sleep(0.005)
+    _restore(blocks, key, data, "a block was not written or not read back; see the manager's log")
+
+
+def _check_ready(status: dict[str, Any]) -> None:
+    if status["problem"]:
+        raise Failure(status["problem"])
+
+
+def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
+    absent = set(cluster["shards"]) - {member["node_id"] for member in cluster["members"]}
+    if absent:
+        raise Failure(
+            f"absent catalog nodes: {', '.join(sorted(absent))}; most remote lookups miss"
+        )
+    Manager(manager.address, timeout_s=40).call("POST", "/cache/sync")
+
+
+def _check_peer(manager: Manager, node_id: str) -> None:
+    reply = manager.call("POST", f"/cache/probe?node={node_id}", accept=(200, 502))
+    if "step" in reply:
+        raise Failure(f"{_ADVICE[reply['step']]} ({reply['error']})")
+
+
+def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Check]]:
+    status = manager.status()
+
+    @functools.cache
+    def blocks() -> Namespace:
+        cache = manager.connect(socket_path, "orbitkv doctor")
+        return cache.namespace("orbitkv doctor", _BLOCK_BYTES)
+
+    yield "ready", lambda: _check_ready(status)
+    yield "DRAM", lambda: _check_dram(blocks())
+    if status["ssd"]:
+        yield "SSD", lambda: _check_ssd(manager, blocks())
+    if (cluster := status["cluster"]) and not status["problem"]:
+        yield "catalog", lambda: _check_catalog(manager, cluster)
+        for node_id in sorted({m["node_id"] for m in cluster["members"]} - {cluster["node_id"]}):
+            yield f"peer {node_id}", functools.partial(_check_peer, manager, node_id)
+
+
+def run(args: argparse.Namespace) -> int:
+    results = []
+    for name, check in _checks(Manager(args.manager), args.socket):
+        start_s, problem = time.perf_counter(), None
+        try:
+            check()
+        except (Failure, Error) as error:
+            problem = str(error)
+        ms = round(1000 * (time.perf_counter() - start_s), 1)
+        results.append({"check": name, "problem": problem, "milliseconds": ms})
+        if not args.json:
+            line = f"FAILED  {name}: {problem}" if problem else f"ok      {name} ({ms} ms)"
+            print(printable(line), flush=True)
+    if args.json:
+        print(json.dumps(results, indent=2))
+    return any(result["problem"] for result in results)

@@ -1,0 +1,122 @@
+"""Show members, catalog shards, pools, hit ratios by tier and misses by reason.
+
+Counts are totals since each manager started. Every member's HTTP port is asked.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from ._manager import Failure, Manager, percent, print_table, printable, size
+
+_GAUGES = {
+    "pool_used_bytes": "pool_used_bytes",
+    "pool_capacity_bytes": "pool_capacity_bytes",
+    "ssd_used_bytes": "ssd_used_bytes",
+    "ssd_capacity_bytes": "ssd_capacity_bytes",
+    "blocks": "cache_resident_blocks",
+    "engines": "engine_connections",
+}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--local", action="store_true", help="do not ask the other members")
+
+
+def _figures(manager: Manager) -> dict[str, Any]:
+    metrics = manager.metrics()
+    misses = metrics.by_label("remote_misses_total")
+    misses |= {f"ssd_{reason}": n for reason, n in metrics.by_label("ssd_misses_total").items()}
+    return {
+        "problem": manager.status()["problem"],
+        **{key: metrics.total(name) for key, name in _GAUGES.items()},
+        "blocks_by_tier": metrics.by_label("cache_tier_block_requests_total"),
+        "misses_by_reason": {reason: count for reason, count in misses.items() if count},
+        "catalog_copies": metrics.total("catalog_block_owners"),
+    }
+
+
+def _peer_figures(member: dict[str, Any]) -> dict[str, Any]:
+    host = member["endpoint"].rpartition(":")[0]
+    try:
+        return _figures(Manager(f"{host}:{member['http_port']}", timeout_s=3))
+    except Failure as failure:
+        return {"error": str(failure)}
+
+
+def _collect(manager: Manager, local: bool) -> dict[str, Any]:
+    status = manager.status()
+    cluster = status["cluster"] or {"name": None, "node_id": "local", "members": [], "shards": []}
+    members = {member["node_id"]: member for member in cluster["members"]}
+    peers = [] if local else [m for name, m in members.items() if name != cluster["node_id"]]
+    with ThreadPoolExecutor(32) as pool:
+        for member, figures in zip(peers, pool.map(_peer_figures, peers)):
+            member.update(figures)
+    absent = sorted(set(cluster["shards"]) - members.keys())
+    own = members.setdefault(cluster["node_id"], {"node_id": cluster["node_id"]})
+    own.update(_figures(manager))
+    return {
+        "version": status["version"],
+        "cluster": cluster["name"],
+        "members": [members[name] for name in sorted(members)],
+        "shards": cluster["shards"],
+        "absent_catalog_nodes": absent,
+    }
+
+
+def _member_row(member: dict[str, Any]) -> list[object]:
+    row = [member["node_id"], member.get("endpoint", "-")]
+    if "blocks" not in member:
+        return [*row, member.get("error", "not asked")]
+    tiers = member["blocks_by_tier"]
+    asked = sum(tiers.values())
+    return [
+        *row,
+        "not ready" if member["problem"] else "ready",
+        member["engines"],
+        *(
+            f"{size(member[f'{tier}_used_bytes'])} / {size(capacity)}" if capacity else "-"
+            for tier in ("pool", "ssd")
+            for capacity in [member[f"{tier}_capacity_bytes"]]
+        ),
+        asked,
+        *(percent(tiers.get(tier, 0), asked) for tier in ("ram", "ssd", "remote", "miss")),
+    ]
+
+
+def _print(result: dict[str, Any]) -> None:
+    members, absent = result["members"], result["absent_catalog_nodes"]
+    title = f"cluster {result['cluster']}" if result["cluster"] else "standalone manager"
+    print(printable(f"{title}, version {result['version']}"), end="\n\n")
+    titles = (
+        "NODE|ADDRESS|STATE|ENGINES|POOL|SSD|QUERIED BLOCKS|DRAM HITS|SSD HITS|PEER HITS|MISSES"
+    )
+    print_table([titles.split("|"), *map(_member_row, members)])
+    if result["shards"]:
+        copies = {m["node_id"]: m.get("catalog_copies", "-") for m in members}
+        rows = [["CATALOG NODE", "COPIES", "SHARDS"]]
+        for host in sorted(set(result["shards"])):
+            shards = " ".join(str(i) for i, each in enumerate(result["shards"]) if each == host)
+            rows.append([host, "absent" if host in absent else copies[host], shards])
+        print()
+        print_table(rows)
+    misses = sum((Counter(m.get("misses_by_reason", {})) for m in members), Counter[str]())
+    if misses:
+        print()
+        print_table([("MISS REASON", "QUERIES"), *misses.most_common()])
+    for member in members:
+        if member.get("problem"):
+            print("\n" + printable(f"{member['node_id']} is not ready: {member['problem']}"))
+
+
+def run(args: argparse.Namespace) -> int:
+    result = _collect(Manager(args.manager), args.local)
+    if args.json:
+        print(json.dumps(result, indent=2))
+    else:
+        _print(result)
+    return bool(result["absent_catalog_nodes"] or any(m.get("problem") for m in result["members"]))

@@ -1,0 +1,178 @@
+"""The `orbitkv` command against real managers."""
+
+import gzip
+import http.server
+import json
+import os
+import pty
+import socket
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from kvharness import DEADLINE_S, ROOT, hashes, payload, wait_for
+
+TRACE = [[1, 2, 3], [1, 2, 4, 5], [], [9, 2], [1, 2, 4]]  # 12 blocks, of which 2 + 3 hit
+LINES = [json.dumps({"timestamp": 0, "hash_ids": ids}) for ids in TRACE]
+
+
+def run(manager, *words, **options):
+    address = manager if isinstance(manager, str) else f"{manager.host}:{manager.http_port}"
+    done = subprocess.run(
+        [sys.executable, "-m", "orbitkv", *map(str, words), "--manager", address],
+        env={**os.environ, "PYTHONPATH": str(ROOT / "python")},
+        **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options},
+        text=True,
+        timeout=2 * DEADLINE_S,
+    )
+    assert "Traceback" not in (done.stderr or ""), done.stderr
+    return done
+
+
+def problems(manager):
+    done = run(manager, "doctor", "--json")
+    found = {each["check"]: each["problem"] for each in json.loads(done.stdout)}
+    assert done.returncode == any(found.values())
+    return found
+
+
+def joined(kv, *node_ids, catalog_nodes):
+    etcd = kv.etcd()
+    ttl = "--membership-ttl-secs=120"
+    managers = [kv.member(etcd, node_id, catalog_nodes, ttl) for node_id in node_ids]
+    for manager in managers:
+        manager.wait_metric("orbitkv_membership_members", len(node_ids))
+    return etcd, managers
+
+
+def test_status_shows_every_member_and_where_hits_came_from(kv):
+    _, (a, b) = joined(kv, "a", "b", catalog_nodes=["a"])
+    keys, data = hashes(4), payload(4 * 256)
+    a.connect().namespace("model", 256).save(keys[:3], data[:768])
+    a.sync()
+    blocks = b.connect().namespace("model", 256)
+    wait_for(lambda: blocks.restore(keys, bytearray(len(data))) == 3, "a remote restore")
+
+    result = json.loads(run(a, "status", "--json").stdout)
+    first, second = result["members"]
+    assert result["shards"] == ["a"] * 16 and result["absent_catalog_nodes"] == []
+    assert (first["node_id"], first["blocks"], first["pool_used_bytes"]) == ("a", 3, 768)
+    assert second["blocks_by_tier"]["remote"] == 3 and second["misses_by_reason"]["not_found"] >= 1
+    done = run(b, "status")
+    assert done.returncode == 0
+    for text in (f"127.0.0.1:{a.grpc_port}", "768 B / 64.0 MiB", "0 1 2 3", "not_found"):
+        assert text in done.stdout
+    assert "not asked" in run(b, "status", "--local").stdout
+
+    b.kill()
+    assert "cannot reach" in json.loads(run(a, "status", "--json").stdout)["members"][1]["error"]
+
+
+def test_a_standalone_manager(manager):
+    assert "standalone manager" in run(manager, "status").stdout
+    assert problems(manager) == {"ready": None, "DRAM": None}
+    assert manager.metric("orbitkv_load_bytes_total") == 64 << 10
+    done = run(manager, "doctor", "--socket", "/nowhere/\x1b[2J")
+    assert done.returncode == 1 and "FAILED  DRAM: cannot reach" in done.stdout
+    assert "\x1b" not in done.stdout
+
+
+@pytest.mark.parametrize("policy", ["all", "reuse"])
+def test_doctor_reads_from_the_ssd(kv, tmp_path, policy):
+    flags = ["--ssd-cache-capacity=64mb", "--ssd-read-timeout-ms=60000"]
+    manager = kv.manager(f"--ssd-cache-path={tmp_path}/ssd", f"--ssd-write-policy={policy}", *flags)
+    assert problems(manager) == {"ready": None, "DRAM": None, "SSD": None}
+    assert manager.metric("orbitkv_ssd_prefetch_bytes_total") == 64 << 10
+
+
+def test_doctor_reads_from_each_peer_and_names_what_is_wrong(kv):
+    etcd, (a, b, c) = joined(kv, "a", "b", "c", catalog_nodes=["b"])
+    assert problems(a) == dict.fromkeys(["ready", "DRAM", "catalog", "peer b", "peer c"])
+    assert a.metric("orbitkv_remote_fetch_bytes_total") == 2 * (64 << 10)
+
+    c.kill()
+    found = problems(a)
+    assert found["peer b"] is None and "--addr does not answer" in found["peer c"]
+
+    assert b.stop() == 0
+    a.wait_metric("orbitkv_membership_members", 2)
+    assert "absent catalog nodes: b" in problems(a)["catalog"]
+    done = run(a, "status", "--local")
+    assert done.returncode == 1 and "absent" in done.stdout
+
+    etcd.kill()
+    wait_for(lambda: not a.is_ready(), "the manager to miss etcd")
+    found = problems(a)
+    assert "etcd" in found["ready"] and found["DRAM"] is None
+
+
+def test_a_probe_names_the_step_that_failed_and_can_be_abandoned(kv):
+    etcd, (a,) = joined(kv, "a", catalog_nodes=["a"])
+    b = kv.member(etcd, "b", ["a"], "--transfer-budget=1kb", "--membership-ttl-secs=120")
+    a.wait_metric("orbitkv_membership_members", 2)
+    b.sync()
+    status, text = a.post("/cache/probe?node=b")
+    assert (status, json.loads(text)) == (502, {"step": "transfer", "error": "source_budget"})
+    for query, expected in {"": 404, "?node=a": 404, "?node=x": 404, "?peer=b": 400}.items():
+        assert a.post(f"/cache/probe{query}")[0] == expected
+    with socket.create_connection((a.host, a.http_port)) as caller:
+        caller.sendall(b"POST /cache/probe?node=b HTTP/1.1\r\nHost: x\r\n\r\n")
+        b.wait_metric("orbitkv_cache_resident_blocks", 2)
+    a.wait_metric("orbitkv_transfer_completion_outstanding", 0)
+
+
+def test_one_block_can_be_evicted(manager):
+    blocks = manager.connect().namespace("model", 256)
+    blocks.save([b"a/1", b"b"], bytes(512))
+    for query in ("hash=", "key=b"):
+        assert manager.post(f"/cache/memory/cleanup?{query}")[0] == 400
+    assert json.loads(manager.post("/cache/memory/cleanup?hash=a%2F1")[1])["evicted_blocks"] == 1
+    assert (blocks.lookup([b"a/1"]), blocks.lookup([b"b"])) == (0, 1)
+
+
+def test_bench_moves_what_it_reports_and_shows_progress(manager):
+    reader, terminal = pty.openpty()
+    with open(reader, "rb", buffering=0) as screen, open(terminal, "wb") as stderr:
+        words = ["bench", "--prompts=5", "--blocks=8", "--block-size=4 KiB", "--json"]
+        result = json.loads(run(manager, *words, stderr=stderr).stdout)
+        assert b"] " in screen.read(4096)
+    assert (result["blocks"], result["restored_blocks"]) == (40, 40)
+    assert manager.metric("orbitkv_load_bytes_total") == 40 * 4096
+    assert all(call["median_us"] > 0 for call in result["calls"].values())
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        "\n".join(LINES).encode(),
+        (" \r\n".join(LINES) + "\r\n\r\n").encode("utf-8-sig"),
+        "\r\n".join(LINES).encode("utf-16"),
+        gzip.compress("\n".join(LINES).encode(), mtime=0),
+    ],
+    ids=["plain", "BOM and CRLF", "UTF-16", "gzip"],
+)
+def test_a_trace_counts_prefix_hits(manager, tmp_path, data):
+    (tmp_path / "trace").write_bytes(data)
+    done = run(manager, "bench", "--trace", tmp_path / "trace")
+    assert "12 blocks of 64.0 KiB, 5 restored" in done.stdout and "41.7 %" in done.stdout
+    assert manager.metric("orbitkv_cache_tier_block_requests_total", tier="ram") == 5
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [("", "no request"), (LINES[0] + "\n{", "line 2: not JSON"), ('{"hash_ids": 3}', "line 1")],
+)
+def test_a_bad_trace_is_refused(manager, text, message):
+    done = run(manager, "bench", "--trace", "-", input=text)
+    assert done.returncode == 1 and message in done.stderr
+
+
+def test_a_wrong_address_is_named(kv):
+    with http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as other:
+        threading.Thread(target=other.handle_request, daemon=True).start()
+        assert "not the HTTP port" in run(f"127.0.0.1:{other.server_port}", "status").stderr
+    for address in (f"127.0.0.1:{kv.reserve_port()}", "127.0.0.1:x", "https://127.0.0.1"):
+        done = run(address, "doctor")
+        assert done.returncode == 1 and f"HTTP port at {address}" in done.stderr

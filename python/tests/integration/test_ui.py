@@ -1,0 +1,53 @@
+"""The manager's page at /ui."""
+
+import html
+import os
+import re
+import runpy
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from kvharness import ROOT, hashes, wait_for
+
+HOSTILE = '<img src=x onerror="document.title=1">'
+
+
+@pytest.mark.parametrize("path", ["/ui", "/ui/page.js", "/ui/page.css"])
+def test_the_page_is_confined_to_its_own_files(manager, path):
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://{manager.host}:{manager.http_port}{path}") as reply:
+        assert "default-src 'none'; script-src 'self'" in reply.headers["content-security-policy"]
+        assert not re.search(r"innerHTML|insertAdjacentHTML|\beval\b", reply.read().decode())
+
+
+@pytest.mark.browser
+def test_a_browser_shows_members_hits_and_names_as_text(kv):
+    browser = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))
+    assert browser["program"](), "no browser is installed: tools/deps browser"
+    etcd = kv.etcd()
+    a, b = (kv.member(etcd, name, ["a", "b"], "--membership-ttl-secs=120") for name in "ab")
+    keys = hashes(4)
+    a.connect().namespace("model", 1024).save(keys[:3], bytes(3072))
+    a.sync()
+    blocks = b.connect(instance=HOSTILE).namespace("model", 1024)
+    wait_for(lambda: blocks.lookup(keys) == 3, "the blocks to be found")
+    assert blocks.restore(keys, bytearray(4096)) == 3
+    url = f"http://{b.host}:{b.http_port}/ui"
+
+    def shown():
+        page = browser["text_of"](url)
+        assert "<img" not in page
+        return " ".join(html.unescape(re.sub("<[^>]*>", " ", page)).split())
+
+    text = shown()
+    for part in ("From peers 75.0 %", "3.00 KiB of 64.0 MiB", "b (this manager)", HOSTILE):
+        assert part in text
+    if pictures := os.environ.get("OC_PICTURES"):
+        Path(pictures).mkdir(parents=True, exist_ok=True)
+        browser["picture"](url, f"{pictures}/kv-desk.png", (1280, 1000), virtual_ms=9000)
+        browser["picture"](url, f"{pictures}/kv-phone.png", (500, 1700), dark=True)
+    assert a.stop() == 0
+    b.wait_metric("orbitkv_membership_members", 1)
+    assert "Absent catalog nodes: a." in shown()

@@ -1,0 +1,65 @@
+/* json_pack and json_array_append_new fail only without memory, and then free their arguments. */
+#include "kv/manager/status.h"
+
+#include "core/catalog/placement.h"
+#include "server/build_info.h"
+#include "server/ui.h"
+
+/* The build makes these from ui/. */
+extern const unsigned char oc_kv_ui_html[], oc_kv_ui_js[];
+extern const size_t oc_kv_ui_html_bytes, oc_kv_ui_js_bytes;
+
+void oc_kv_ui_page(struct oc_http *req, void *service) {
+    (void)service; /* the page is the same for everybody */
+    oc_ui_reply(req, "text/html; charset=utf-8", oc_span(oc_kv_ui_html, oc_kv_ui_html_bytes));
+}
+
+void oc_kv_ui_script(struct oc_http *req, void *service) {
+    (void)service; /* so is the script */
+    oc_ui_reply(req, "text/javascript; charset=utf-8", oc_span(oc_kv_ui_js, oc_kv_ui_js_bytes));
+}
+
+const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
+    return m->stopping                   ? "shutting down"
+           : m->transfer.members != NULL ? oc_kv_members_problem(m->transfer.members)
+                                         : NULL;
+}
+
+static json_t *member_list(const struct oc_kv_members *members) {
+    json_t *list = json_array();
+    const struct oc_kv_member *member;
+
+    for (size_t at = 0; (member = oc_kv_members_next(members, &at)) != NULL;) {
+        (void)json_array_append_new(list, json_pack("{s:s,s:s,s:I,s:i}", "node_id", member->node_id,
+                                                    "endpoint", member->endpoint, "epoch",
+                                                    (json_int_t)member->epoch, "http_port",
+                                                    (int)member->http_port));
+    }
+    return list;
+}
+
+/* The node id of each shard's host. */
+static json_t *shard_list(const struct oc_kv_members_config *cfg) {
+    json_t *list = json_array();
+    struct oc_kv_placement placement;
+
+    oc_kv_placement_init(&placement, cfg->catalog_nodes, cfg->catalog_node_count);
+    for (size_t i = 0; i < OC_KV_SHARDS; i++) {
+        (void)json_array_append_new(list, json_string(cfg->catalog_nodes[placement.host_of[i]]));
+    }
+    return list;
+}
+
+json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
+    const struct oc_kv_members_config *cfg = &m->cfg.members;
+    json_t *cluster =
+        m->transfer.members == NULL
+            ? NULL
+            : json_pack("{s:s,s:s,s:o,s:o}", "name", cfg->cluster_name, "node_id", cfg->node_id,
+                        "members", member_list(m->transfer.members), "shards", shard_list(cfg));
+
+    /* A socket path that is not UTF-8 becomes null. */
+    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?}", "version", oc_build_version, "problem",
+                     oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path),
+                     "ssd", m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster);
+}

@@ -1,0 +1,100 @@
+// Polls status, instances and metrics. Whatever comes from the manager is set as text, never as markup.
+(() => {
+  const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300;
+  const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers" };
+  let samples = [];
+
+  async function get(path) {
+    const reply = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (!reply.ok) throw new Error(`/${path}: status ${reply.status}`);
+    return reply.text();
+  }
+  // Returns a function from a metric's name to its [first label value, number] pairs.
+  function parseMetrics(text) {
+    const series = new Map();
+    for (const [, name, label, value] of text.matchAll(/^(\w+)(?:\{\w+="([^"]*)".*\})? (\S+)$/gm)) {
+      series.set(name, [...(series.get(name) || []), [label, Number(value)]]);
+    }
+    return (name) => series.get(name) || [];
+  }
+  const total = (metrics, name) => sum(metrics(name).map(([, value]) => value));
+  function fill(id, rows) {
+    $(id).tBodies[0].replaceChildren(...rows.map((cells) => {
+      const row = node("tr");
+      row.append(...cells);
+      return row;
+    }));
+  }
+
+  function drawFigures(metrics) {
+    const value = (name) => total(metrics, "orbitkv_" + name), asked = total(metrics, TIERS);
+    const share = (blocks) => (asked > 0 ? percent(blocks / asked) : "–");
+    const hits = metrics(TIERS).filter(([tier]) => tier !== "miss");
+    facts($("figures"), [["Blocks queried", count(asked)], ["Hit ratio", share(sum(hits.map(([, blocks]) => blocks)))],
+      ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
+    const ssdBytes = value("ssd_capacity_bytes");
+    facts($("store"), [["Pool", `${bytes(value("pool_used_bytes"))} of ${bytes(value("pool_capacity_bytes"))}`],
+      ["Blocks in the pool", count(value("cache_resident_blocks"))], ["Pinned", bytes(value("pool_pinned_bytes"))],
+      ["Blocks evicted", count(value("cache_block_evictions_total"))],
+      ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"]]);
+    const misses = [...metrics("orbitkv_remote_misses_total"), ...metrics("orbitkv_ssd_misses_total").map(([reason, n]) => ["ssd_" + reason, n])]
+      .filter(([, queries]) => queries > 0);
+    $("misses-box").hidden = misses.length === 0;
+    facts($("misses"), misses.map(([reason, queries]) => [reason, count(queries)]));
+  }
+
+  function drawTraffic(metrics) {
+    const names = [TIERS, "orbitkv_cache_block_hits_total", "orbitkv_load_bytes_total", "orbitkv_save_bytes_total", "orbitkv_remote_fetch_bytes_total"];
+    const sample = [performance.now(), ...names.map((name) => total(metrics, name))];
+    const restarted = samples.length > 0 && samples.at(-1).some((value, i) => value > sample[i]);
+    samples = restarted ? [sample] : [...samples.slice(-SAMPLES), sample];
+    const growth = (i) => samples.slice(1).map((s, k) => s[i] - samples[k][i]), ms = growth(0), asked = growth(1);
+    const rate = (i) => growth(i).map((value, k) => (1000 * value) / Math.max(ms[k], 1)), speed = (v) => bytes(v) + "/s";
+    drawChart("hits", [growth(2).map((hits, k) => (asked[k] > 0 ? hits / asked[k] : null))], ms, percent, 1);
+    drawChart("engines", [rate(3), rate(4)], ms, speed);
+    drawChart("peers", [rate(5)], ms, speed);
+  }
+
+  // Returns the catalog nodes that are absent.
+  function drawMembers(cluster) {
+    const members = new Map(cluster.members.map((m) => [m.node_id, m]));
+    const ids = [...new Set([...members.keys(), ...cluster.shards])].sort();
+    fill("members", ids.map((id) => {
+      const member = members.get(id), name = node("td", { class: "name" }, id), addr = node("span", { class: "addr" });
+      if (id === cluster.node_id) name.append(node("span", { class: "faint" }, " (this manager)"));
+      if (member) { // the manager has checked that an endpoint is an IP address and a port
+        const href = `//${member.endpoint.replace(/\d+$/, member.http_port)}/ui`;
+        addr.append(member.http_port && id !== cluster.node_id ? node("a", { href, rel: "noreferrer" }, member.endpoint) : member.endpoint);
+      }
+      name.append(addr);
+      return [name, node("td", { class: member ? "state" : "state bad" }, member ? "● member" : "✕ absent"),
+        node("td", { class: "num" }, String(cluster.shards.filter((host) => host === id).length))];
+    }));
+    return ids.filter((id) => !members.has(id));
+  }
+
+  function notify(text) {
+    $("notice").hidden = !text;
+    $("notice").textContent = text;
+  }
+  async function refresh() {
+    try {
+      const [statusText, instances, metricsText] = await Promise.all(["status", "instances", "metrics"].map(get));
+      const status = JSON.parse(statusText), cluster = status.cluster, metrics = parseMetrics(metricsText);
+      const absent = cluster ? drawMembers(cluster) : [];
+      $("main").hidden = false;
+      $("members-box").hidden = !cluster;
+      $("node-id").textContent = cluster ? cluster.node_id : "standalone";
+      $("summary").textContent = `${status.problem ? "not ready" : "ready"}, ${cluster ? `cluster ${cluster.name}, ` : ""}version ${status.version}`;
+      notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. Most remote lookups miss.` : "");
+      drawFigures(metrics);
+      drawTraffic(metrics);
+      fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id),
+        node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
+    } catch (e) {
+      notify(`Cannot read from the manager (${e.message}).`);
+    }
+    setTimeout(refresh, PERIOD_MS);
+  }
+  refresh();
+})();
