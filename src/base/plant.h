@@ -41,6 +41,7 @@ enum oc_plant {
     OC_PLANT_SWIM_END,
     /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
     OC_PLANT_KV_UNPINNED = 200,
+    OC_PLANT_KV_TIMEOUT_FREES,
     OC_PLANT_KV_NO_VERIFY,
     OC_PLANT_KV_FENCED_GRANT,
     OC_PLANT_KV_WHOLE_TTL,

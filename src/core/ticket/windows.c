@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "base/plant.h"
+
 struct oc_window {
     struct oc_list link; /* in `idle` while it has no hold */
     struct oc_kv_uuid id, requester;
@@ -142,7 +144,7 @@ enum oc_hold_verdict oc_windows_judge(struct oc_windows *w, struct oc_hold *hold
                                       uint64_t active_ns, uint64_t timeout_ns) {
     bool late = now_ns > hold->created_ns + timeout_ns;
 
-    if (hold->transport == OC_TRANSPORT_TCP) {
+    if (hold->transport == OC_TRANSPORT_TCP || OC_PLANT(KV_TIMEOUT_FREES)) {
         return late || now_ns > active_ns + OC_HOLD_ORPHAN_NS ? OC_HOLD_REVOKE : OC_HOLD_KEEP;
     }
     if (!late || hold->overdue) {

@@ -52,12 +52,31 @@ void sim_check_bytes(const struct sim_manager *m, const struct oc_kv_block *b) {
     }
 }
 
-void sim_check_registered(const struct sim_manager *m, const char *action) {
+static void check_registered(const struct sim_manager *m, const char *action) {
     const struct oc_kv_uuid *self = &oc_kv_members_self(m->transfer.members)->incarnation;
 
     if (!sim_etcd_has(m, self) && !oc_kv_uuid_equal(self, &m->revoked)) {
         sim_fail(SIM_FENCED, "it %s after its lease had ended", action);
     }
+}
+
+/* Who took each hold, newest first. */
+static struct grant {
+    struct grant *next;
+    const struct oc_hold *hold;
+    struct oc_kv_uuid source;
+    uint32_t host, life;
+} * grants;
+
+void sim_check_grant(uint32_t host, uint32_t life) {
+    const struct sim_manager *m = sim.managers[sim_world.current->index];
+    struct grant *g = sim_alloc(sizeof *g);
+
+    check_registered(m, "granted a read");
+    *g = (struct grant){grants, OC_CONTAINER(m->source.windows.holds.prev, struct oc_hold, link),
+                        oc_kv_members_self(m->transfer.members)->incarnation, host, life};
+    grants = g;
+    sim.grants++;
 }
 
 static void check_budget(const char *name, uint64_t counted, uint64_t real, uint64_t limit) {
@@ -109,7 +128,7 @@ void sim_check_step(struct sim_host *host) {
         sim_host_enter(host);
         check_budgets(m);
         if (oc_kv_members_admits(m->transfer.members)) {
-            sim_check_registered(m, "admitted remote work");
+            check_registered(m, "admitted remote work");
         }
         sim_host_leave();
     }
@@ -156,12 +175,30 @@ static void check_member(const struct sim_manager *m) {
             sim_fail(SIM_RECOVERS, "its view of %s is wrong", sim.node_ids[i]);
         }
     }
-    if (m->source.windows.hold_count + m->fetcher.book.records +
-            m->cache.store.stats.referenced_bytes >
-        0) {
-        sim_fail(SIM_HOLDS_END, "%zu holds, %zu tickets and %" PRIu64 " pinned bytes are left",
-                 m->source.windows.hold_count, m->fetcher.book.records,
-                 m->cache.store.stats.referenced_bytes);
+}
+
+/* Nothing proves the end of a one-sided read whose requester has died, or has given up on a source
+ * that left the cluster. Such a hold must stay, and be reported as overdue. */
+static bool must_stay(const struct sim_manager *m, const struct oc_hold *hold) {
+    const struct grant *g = grants;
+
+    while (g->hold != hold) {
+        g = g->next;
+    }
+    return hold->transport == OC_TRANSPORT_MOONCAKE && hold->overdue &&
+           (sim_world.hosts[g->host].life != g->life || !sim_etcd_has(m, &g->source));
+}
+
+static void check_holds(const struct sim_manager *m) {
+    oc_list_each (it, &m->source.windows.holds) {
+        if (!must_stay(m, OC_CONTAINER(it, struct oc_hold, link))) {
+            sim_fail(SIM_HOLDS_END, "a hold is left");
+        }
+    }
+    if (m->fetcher.book.records > 0 ||
+        m->cache.store.stats.referenced_bytes > m->source.windows.held_bytes) {
+        sim_fail(SIM_HOLDS_END, "%zu tickets and %" PRIu64 " pinned bytes are left",
+                 m->fetcher.book.records, m->cache.store.stats.referenced_bytes);
     }
 }
 
@@ -174,6 +211,7 @@ void sim_check_at_rest(void) {
             sim_fail(SIM_RECOVERS, "it is still down");
         }
         check_member(sim.managers[i]);
+        check_holds(sim.managers[i]);
     }
     for (size_t i = 0; i < sim.count; i++) {
         const struct sim_manager *m = sim.managers[i];

@@ -24,6 +24,7 @@ static void set_up(uint64_t seed) {
     sim_world.step = sim_check_step;
     sim_world.max_delay_ns = (1 + sim_below(15)) * OC_NS_PER_MS;
     sim.catalog_nodes = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
+    sim.one_sided = seed % 3 == 0;
     sim.ttl_s = 2 + (unsigned)sim_below(9);
     sim.pool_bytes = (16 + sim_below(48)) << 10;
     sim.transfer_budget_bytes = sim.pool_bytes >> sim_below(4);
@@ -111,6 +112,9 @@ static const char *process_fault(struct sim_manager *m) {
 static void check_sharing(void) {
     struct sim_manager *pair[] = {sim.managers[0], sim.managers[sim.count - 1]};
 
+    if (pair[0]->source.windows.hold_count + pair[1]->source.windows.hold_count > 0) {
+        return; /* holds that must stay may fill a budget */
+    }
     for (size_t i = 0; i < 2; i++) {
         sim.leased_blocks = 0;
         sim_host_enter(pair[i]->host);
@@ -171,6 +175,7 @@ static bool find_planted(void) {
         enum sim_promise promise;
     } plants[] = {
         {"a grant drops its pins", OC_PLANT_KV_UNPINNED, SIM_PINNED},
+        {"a timeout frees a one-sided hold", OC_PLANT_KV_TIMEOUT_FREES, SIM_PINNED},
         {"checksums are not verified", OC_PLANT_KV_NO_VERIFY, SIM_BYTES},
         {"a fenced manager grants", OC_PLANT_KV_FENCED_GRANT, SIM_FENCED},
         {"the whole TTL is trusted", OC_PLANT_KV_WHOLE_TTL, SIM_FENCED},

@@ -248,6 +248,8 @@ void sim_manager_start(struct sim_host *host) {
                                 .threads = {{.loop = t->loop}, {.loop = t->loop}},
                                 .thread_count = 2};
     OC_CHECK(oc_kv_tcp_open(&m->tcp, m->endpoint, 0, NULL) == 0);
+    t->transports[OC_TRANSPORT_TCP] = &m->tcp.transport;
+    t->transports[OC_TRANSPORT_MOONCAKE] = sim.one_sided ? sim_one_sided_new() : NULL;
     join_cluster(m);
     oc_list_init(&m->requests);
     oc_timer_init(&m->work, t->loop, work);

@@ -98,8 +98,7 @@ void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
 
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
     if (strcmp(call->caller->path, OC_KV_AUTHORIZE_PATH) == 0) {
-        sim_check_registered(sim.managers[sim_world.current->index], "granted a read");
-        sim.grants++;
+        sim_check_grant(call->caller->host, call->caller->life);
     }
     answer(call, 0, reply);
 }

@@ -63,7 +63,7 @@ struct sim {
     size_t catalog_nodes;                           /* the first so many */
     unsigned ttl_s;
     uint64_t pool_bytes, transfer_budget_bytes, journal_bytes;
-    bool verbose;
+    bool one_sided, verbose;
 
     /* Faults; the others are in sim_world. */
     double late, corrupt;
@@ -92,6 +92,9 @@ void sim_after(uint64_t ms, void (*fn)(struct sim_host *at, const struct sim_eve
 void *sim_alloc(size_t bytes);
 struct sim_host *sim_host_of(const char *addr);
 
+/* one_sided.c */
+struct oc_kv_transport *sim_one_sided_new(void);
+
 /* etcd.c. These run on etcd's host. */
 bool sim_etcd_has(const struct sim_manager *m, const struct oc_kv_uuid *incarnation);
 void sim_etcd_compact(void);
@@ -112,7 +115,8 @@ __attribute__((noreturn, format(printf, 2, 3))) void sim_fail(enum sim_promise p
                                                               const char *format, ...);
 void sim_check_pinned(const struct sim_manager *m, const void *at, size_t bytes);
 void sim_check_bytes(const struct sim_manager *m, const struct oc_kv_block *b);
-void sim_check_registered(const struct sim_manager *m, const char *action);
+/* The current manager has just granted a read to this life of a host. */
+void sim_check_grant(uint32_t host, uint32_t life);
 void sim_check_step(struct sim_host *host);
 void sim_check_at_rest(void);
 
