@@ -182,7 +182,7 @@ struct oc_span oc_call_header_list(struct oc_call *call, const char *name) {
         return lines[0];
     }
     for (unsigned i = 0; i < count; i++) {
-        if (i > 0) {
+        if (at > 0 && lines[i].len > 0) { /* HTTP/2 allows no blank at the end of a value */
             joined[at++] = ',';
             joined[at++] = ' ';
         }

@@ -54,7 +54,11 @@ def objects(client):
 
 
 def delete_prefix(client, **fields):
-    return objects(client).DeletePrefix(stubs().ocache_pb2.DeletePrefixRequest(**fields), timeout=120).deleted
+    return (
+        objects(client)
+        .DeletePrefix(stubs().ocache_pb2.DeletePrefixRequest(**fields), timeout=120)
+        .deleted
+    )
 
 
 def multi_get(client, keys):
@@ -70,7 +74,10 @@ def pages(client, limit):
     """Of a list with values that goes on from each page's last key."""
     found, more = [], True
     while more:
-        page = client.stub.ListWithValues(client.pb.ListRequest(limit=limit, start_key=found[-1][-1][0] if found else ""), timeout=60)
+        page = client.stub.ListWithValues(
+            client.pb.ListRequest(limit=limit, start_key=found[-1][-1][0] if found else ""),
+            timeout=60,
+        )
         found.append([(e.key, e.value) for e in page.entries])
         more = page.has_more
     return found
@@ -96,7 +103,9 @@ def test_values_that_a_join_left_behind_are_not_listed(ring):
     for n in ring.nodes:
         with n.client() as c:
             for limit in (1, 7, 1000):  # full pages, and no empty one at the end
-                assert pages(c, limit) == [truth[i:i + limit] for i in range(0, len(truth), limit)]
+                assert pages(c, limit) == [
+                    truth[i : i + limit] for i in range(0, len(truth), limit)
+                ]
             assert c.list_all(limit=7) == [k for k, _ in truth]
             assert [(k, v) for k, v in zip(keys, multi_get(c, keys), strict=True) if v] == truth
             assert delete_prefix(c, prefix="k", dry_run=True) == len(truth)
@@ -104,7 +113,9 @@ def test_values_that_a_join_left_behind_are_not_listed(ring):
         assert [(e["key"], base64.b64decode(e["value"])) for e in entries] == truth
     with ring.nodes[0].client() as c:
         assert delete_prefix(c, prefix="k") == len(truth)
-        assert not c.stub.ListLocal(c.pb.ListRequest(), timeout=30).keys  # what was left behind is gone too
+        assert not c.stub.ListLocal(
+            c.pb.ListRequest(), timeout=30
+        ).keys  # what was left behind is gone too
 
 
 def test_values_left_on_a_go_node_are_not_listed(ring, go):
@@ -121,8 +132,14 @@ def test_values_left_on_a_go_node_are_not_listed(ring, go):
 
 
 def test_calls_that_a_go_node_does_not_have(ring, go):
-    values = {ring.key_of(n, f"p/{size}"): pattern(size) for n in ring.nodes for size in (0, 10, 300_000, 3 * MIB)}
-    values |= {f"p/{random.Random(i).random()}": b"v" for i in range(600)}  # several pages of the Go node's
+    values = {
+        ring.key_of(n, f"p/{size}"): pattern(size)
+        for n in ring.nodes
+        for size in (0, 10, 300_000, 3 * MIB)
+    }
+    values |= {
+        f"p/{random.Random(i).random()}": b"v" for i in range(600)
+    }  # several pages of the Go node's
     kept, absent = ring.key_of(go, "q"), ring.key_of(go, "p/1")[:-1]
     with ring.ours[0].client() as c:
         for k, v in {**values, kept: b"kept"}.items():
@@ -130,10 +147,17 @@ def test_calls_that_a_go_node_does_not_have(ring, go):
         keys = [ring.key_of(go, "absent"), *values, absent]
         assert multi_get(c, keys) == [values.get(k) for k in keys]
         for k in keys[1:13]:
-            assert objects(c).Stat(stubs().ocache_pb2.StatRequest(key=k), timeout=30).value_length == len(values[k])
-        assert error_of(lambda: objects(c).Stat(stubs().ocache_pb2.StatRequest(key=keys[0]), timeout=30)) == \
-            (grpc.StatusCode.NOT_FOUND, "key not found")
-        assert delete_prefix(c, prefix="p/", dry_run=True) == delete_prefix(c, prefix="p/") == len(values)
+            assert objects(c).Stat(
+                stubs().ocache_pb2.StatRequest(key=k), timeout=30
+            ).value_length == len(values[k])
+        assert error_of(
+            lambda: objects(c).Stat(stubs().ocache_pb2.StatRequest(key=keys[0]), timeout=30)
+        ) == (grpc.StatusCode.NOT_FOUND, "key not found")
+        assert (
+            delete_prefix(c, prefix="p/", dry_run=True)
+            == delete_prefix(c, prefix="p/")
+            == len(values)
+        )
         assert c.list_all() == [kept]
     assert http_get(ring.ours[0].url("/v1/cache/" + kept.replace("/", "%2F")))[0] == 200
     # A cluster client sends these to the key's owner, or to any node.
@@ -144,7 +168,10 @@ def test_calls_that_a_go_node_does_not_have(ring, go):
 
 
 def at_once(client, count, method, **fields):
-    calls = [getattr(client.stub, method).future(client.pb.ListRequest(**fields), timeout=120) for _ in range(count)]
+    calls = [
+        getattr(client.stub, method).future(client.pb.ListRequest(**fields), timeout=120)
+        for _ in range(count)
+    ]
     return [call.result() for call in calls]
 
 
@@ -157,7 +184,9 @@ def test_lists_wait_for_buffers(new_node):
         c.put("large", pattern(MIB))
         assert {len(page.keys) for page in at_once(c, 100, "List")} == {21}
         assert {len(page.entries) for page in at_once(c, 100, "ListWithValues", prefix="k")} == {20}
-        assert {page.entries[0].value for page in at_once(c, 3, "ListWithValues", prefix="large")} == {pattern(MIB)}
+        assert {
+            page.entries[0].value for page in at_once(c, 3, "ListWithValues", prefix="large")
+        } == {pattern(MIB)}
     assert n.stop() == 0
 
 

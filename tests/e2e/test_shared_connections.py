@@ -3,7 +3,18 @@
 import subprocess
 
 from cli import tool
-from h2raw import DATA, END_HEADERS, END_STREAM, HEADERS, Peer, field, frame, grpc_message, request, rst
+from h2raw import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    Peer,
+    field,
+    frame,
+    grpc_message,
+    request,
+    rst,
+)
 from harness import binary
 from ring import Ring
 
@@ -13,8 +24,12 @@ RELAYED = (("x-hop", "1"), ("x-forwarded", "true"))
 
 
 def cancelled(first, count, *headers):
-    return b"".join(frame(HEADERS, END_HEADERS, s, request(GET, *headers)) + frame(DATA, END_STREAM, s, grpc_message(field(1, b"k")))
-                    + rst(s) for s in range(first, first + 2 * count, 2))
+    return b"".join(
+        frame(HEADERS, END_HEADERS, s, request(GET, *headers))
+        + frame(DATA, END_STREAM, s, grpc_message(field(1, b"k")))
+        + rst(s)
+        for s in range(first, first + 2 * count, 2)
+    )
 
 
 def test_a_member_may_pass_on_the_cancellations_of_many_clients(tmp_path):
@@ -31,8 +46,19 @@ def test_a_member_may_pass_on_the_cancellations_of_many_clients(tmp_path):
 
 
 def test_claiming_to_be_a_member_does_not_lift_the_limit(new_node):
-    n = new_node("-cluster-enabled", "-node-id", "a", "-cluster-addr", "127.0.0.1:0", "-reset-burst", "2", "-reset-rate", "1",
-                 "-max-streams", "8")
+    n = new_node(
+        "-cluster-enabled",
+        "-node-id",
+        "a",
+        "-cluster-addr",
+        "127.0.0.1:0",
+        "-reset-burst",
+        "2",
+        "-reset-rate",
+        "1",
+        "-max-streams",
+        "8",
+    )
     with Peer(n.grpc_port) as p:
         p.call(1, PUT, field(1, b"held"), extra=RELAYED, end=False)
         p.send(cancelled(3, 5000, *RELAYED))
@@ -67,6 +93,12 @@ def test_data_of_refused_uploads_does_not_end_the_connection(node):
 
 def test_functions_of_newer_nghttp2_versions_are_used_but_not_required():
     for program in (binary(), tool("ocachecli")):
-        listing = subprocess.run(["nm", "-D", program], capture_output=True, text=True, check=True).stdout
+        listing = subprocess.run(
+            ["nm", "-D", program], capture_output=True, text=True, check=True
+        ).stdout
         kinds = {line.split()[-1]: line.split()[-2] for line in listing.splitlines()}
-        assert kinds["nghttp2_option_set_stream_reset_rate_limit"] == kinds["nghttp2_option_set_glitch_rate_limit"] == "w"
+        assert (
+            kinds["nghttp2_option_set_stream_reset_rate_limit"]
+            == kinds["nghttp2_option_set_glitch_rate_limit"]
+            == "w"
+        )
