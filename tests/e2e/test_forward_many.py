@@ -1,5 +1,5 @@
-"""Lists and calls on many keys in a ring: after keys have moved, with a node that has only the calls of a Go node, and many at
-once."""
+"""Lists and calls on many keys in a ring: after keys have moved, with a node that has only the
+calls of a Go node, and many at once."""
 
 import base64
 import json
@@ -7,7 +7,6 @@ import random
 
 import grpc
 import pytest
-
 from cli import Cli, PyServer
 from cluster import seen_by_all
 from harness import Client, error_of, http_get, pattern, stubs

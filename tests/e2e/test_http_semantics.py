@@ -1,5 +1,6 @@
-"""What HTTP clients and caches rely on: preconditions, cache headers, codings, TTLs, and puts that must not do damage.
-Each test runs on a single node and through a node that forwards, over HTTP/1.1 and HTTP/2."""
+"""What HTTP clients and caches rely on: preconditions, cache headers, codings, TTLs, and puts that
+must not do damage. Most tests run on a single node and through a node that forwards, over
+HTTP/1.1 and HTTP/2."""
 
 import base64
 import email.utils
@@ -10,7 +11,6 @@ import time
 
 import grpc
 import pytest
-
 from cli import Cli
 from harness import error_of, http_get, pattern, raw_connection, stubs
 from ring import Ring
@@ -163,7 +163,7 @@ def test_preconditions(api, size):
 
 
 def test_an_empty_line_of_a_list_header_is_skipped(api):
-    """Passed on with a blank at its end, it would be a protocol error on the connection to the owner."""
+    """Passed on with a blank at its end, it would be a protocol error at the owner."""
     api.raw(api.key, b"hello")
     tag = api.get_raw(api.key).headers["etag"]
     assert (
@@ -217,7 +217,8 @@ def test_transfer_codings(node, client, verb, coding, status):
     body = gzip.compress(b"hello")
     with raw_connection(node.http_port) as s:
         s.sendall(
-            f"{verb} /v1/cache/coded HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: {coding}\r\n\r\n{len(body):x}\r\n".encode()
+            f"{verb} /v1/cache/coded HTTP/1.1\r\nHost: x\r\n".encode()
+            + f"Transfer-Encoding: {coding}\r\n\r\n{len(body):x}\r\n".encode()
             + body
             + b"\r\n0\r\n\r\n"
         )

@@ -82,7 +82,7 @@ def test_other_calls_finish_on_a_connection_with_too_many_resets(new_node):
 
 
 def test_data_of_refused_uploads_does_not_end_the_connection(node):
-    """nghttp2 1.67 to 1.68.1 by default ends a connection after 1,000 DATA frames for closed streams."""
+    """nghttp2 1.67 to 1.68.1 ends a connection after 1,000 DATA frames for closed streams."""
     with Peer(node.grpc_port) as p:
         p.call(1, PUT, field(3, b"no key"), end=False)
         p.read(lambda: 1 in p.answers and p.answers[1].reset is not None)
