@@ -54,8 +54,8 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     members = {member["node_id"]: member for member in cluster["members"]}
     peers = [] if local else [m for name, m in members.items() if name != cluster["node_id"]]
     with ThreadPoolExecutor(32) as pool:
-        for member, figures in zip(peers, pool.map(_peer_figures, peers)):
-            member.update(figures)
+        for i, figures in enumerate(pool.map(_peer_figures, peers)):
+            peers[i].update(figures)
     absent = sorted(set(cluster["shards"]) - members.keys())
     own = members.setdefault(cluster["node_id"], {"node_id": cluster["node_id"]})
     own.update(_figures(manager))

@@ -11,7 +11,6 @@ import sys
 import threading
 
 import pytest
-
 from kvharness import DEADLINE_S, ROOT, hashes, payload, wait_for
 
 TRACE = [[1, 2, 3], [1, 2, 4, 5], [], [9, 2], [1, 2, 4]]  # 12 blocks, of which 2 + 3 hit

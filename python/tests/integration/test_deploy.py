@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import yaml
-
 from kvharness import DEADLINE_S, ROOT, Process, manager_binary, request
 
 DEPLOY = ROOT / "deploy/kv"
@@ -66,7 +65,7 @@ def test_a_manager_starts_with_the_environment_of_the_daemon_set(kv, tmp_path):
     port = kv.reserve_port()
     local = {
         "ORBITKV_ETCD_ENDPOINTS": kv.etcd().endpoint,
-        "ORBITKV_ADDR": "127.0.0.1:0",
+        "ORBITKV_ADDR": f"127.0.0.1:{kv.reserve_port()}",
         "ORBITKV_TRANSFER_PORT": "0",
         "ORBITKV_POOL_SIZE": "16mb",
         "ORBITKV_SSD_CACHE_PATH": str(tmp_path / "ssd"),

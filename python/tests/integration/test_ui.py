@@ -8,7 +8,6 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-
 from kvharness import ROOT, hashes, wait_for
 
 HOSTILE = '<img src=x onerror="document.title=1">'
