@@ -119,11 +119,13 @@ class Store:
         """Whether each key is cached."""
         return _each(len(keys), lambda first, end: self.lookup(keys[first:end]), max_gap)
 
-    def restore_each(self, keys: Sequence[bytes], layout: Layout, max_gap: int) -> list[bool]:
-        """Restores key `i` to block id `i`, and goes on after a miss."""
+    def restore_each(
+        self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int], max_gap: int
+    ) -> list[bool]:
+        """Whether each key was restored."""
 
         def restore(first: int, end: int) -> int:
-            return self.restore(keys[first:end], layout, range(first, end))
+            return self.restore(keys[first:end], layout, block_ids[first:end])
 
         return _each(len(keys), restore, max_gap)
 

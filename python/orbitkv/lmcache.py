@@ -14,6 +14,7 @@ import functools
 import hashlib
 import importlib.metadata
 import itertools
+import math
 import os
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -44,19 +45,34 @@ def _family(key: str) -> tuple[str, ...]:
     return tuple(key.split("@", 3)[:3])
 
 
-def _runs(views: Sequence[memoryview]) -> Iterator[tuple[int, int, int, Layout]]:
-    """Yields (first, count, size, layout) for buffers of one size that lie one after another."""
-    regions = [region_of(view, "a chunk") for view in views]
-    first = 0
-    while first < len(regions):
-        address, size, count = regions[first].address, regions[first].nbytes, 1
-        while first + count < len(regions):
-            following = regions[first + count]
-            if (following.address, following.nbytes) != (address + count * size, size):
-                break
-            count += 1
-        yield first, count, size, Layout([Piece(view_at(address, count * size), size)])
-        first += count
+class _Scattered(Layout):
+    """Buffers of one size anywhere in memory, so that one operation can copy them all.
+
+    The stride is the largest that reaches each of them. Only the blocks in `ids` may be used.
+    """
+
+    def __init__(self, addresses: list[int], size: int) -> None:
+        base = min(addresses)
+        super().__init__([Piece(view_at(base, size), size)])
+        stride = math.gcd(*(address - base for address in addresses)) or size
+        self._native.pieces[0].stride = stride
+        self.ids = [(address - base) // stride for address in addresses]
+        self.block_count = max(self.ids) + 1
+
+
+def _batches(
+    keys: Sequence[str], views: Sequence[memoryview]
+) -> Iterator[tuple[int, list[bytes], _Scattered]]:
+    """Yields (size, names, layout) for each run of chunks that have one size."""
+    chunks = zip(map(_digest, keys), (region_of(view, "a chunk") for view in views), strict=True)
+    for size, run in itertools.groupby(chunks, lambda chunk: chunk[1].nbytes):
+        names, regions = zip(*run, strict=True)
+        layout = _Scattered([region.address for region in regions], size)
+        if layout.block_count <= 1 << 32:
+            yield size, list(names), layout
+        else:
+            for name, region in zip(names, regions, strict=True):
+                yield size, [name], _Scattered([region.address], size)
 
 
 def _version() -> str:
@@ -147,18 +163,18 @@ class OrbitKVPlugin:
         return found
 
     def _get(self, keys: Sequence[str], views: Sequence[memoryview]) -> list[bool]:
-        names, found = [_digest(key) for key in keys], []
         if any(view.readonly for view in views):
             raise InvalidArgumentError("a chunk's buffer is read-only")
-        for first, count, size, layout in _runs(views):
-            found += self._chunks(size).restore_each(names[first : first + count], layout, _MAX_GAP)
+        found = []
+        for size, names, layout in _batches(keys, views):
+            found += self._chunks(size).restore_each(names, layout, layout.ids, _MAX_GAP)
         return found
 
     def _set(self, keys: Sequence[str], views: Sequence[memoryview]) -> list[bool]:
-        names, stored = [_digest(key) for key in keys], []
-        for first, count, size, layout in _runs(views):
-            saved = self._chunks(size).save(names[first : first + count], layout, range(count))
-            stored += [index < saved for index in range(count)]
+        stored = []
+        for size, names, layout in _batches(keys, views):
+            saved = self._chunks(size).save(names, layout, layout.ids)
+            stored += [index < saved for index in range(len(names))]
         self._save_sizes({_family(keys[i]): view.nbytes for i, view in enumerate(views)})
         return stored
 
@@ -174,7 +190,8 @@ class OrbitKVPlugin:
         if families:
             data = bytearray(8 * len(families))
             names = [_digest("@".join(family)) for family in families]
-            found = self._size_blocks.restore_each(names, Layout([Piece(data, 8)]), _MAX_GAP)
+            layout = Layout([Piece(data, 8)])
+            found = self._size_blocks.restore_each(names, layout, range(len(names)), _MAX_GAP)
             self._remember(
                 {
                     families[i]: int.from_bytes(data[8 * i : 8 * i + 8], "little")

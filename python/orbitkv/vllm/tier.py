@@ -18,6 +18,7 @@ from typing import Any
 import torch
 from vllm.logger import init_logger
 from vllm.platforms import current_platform
+from vllm.transformers_utils.config import get_config
 from vllm.v1.kv_offload.base import LookupResult, Medium, get_offload_group_idx
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
@@ -49,6 +50,19 @@ def _vllm_config() -> Any:
     raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
 
 
+def _config_digest(model: Any) -> str:
+    """Reads it again: loading the model changes vLLM's copy if the engine has only one process."""
+    config = get_config(
+        model.hf_config_path or model.model,
+        model.trust_remote_code,
+        model.revision,
+        model.code_revision,
+        model.config_format,
+        token=model.hf_token,
+    )
+    return digest([portable_config(config.to_dict()), model.hf_overrides])
+
+
 def _device() -> object:
     if not current_platform.is_cpu():
         return current_platform.get_device_name()
@@ -71,7 +85,7 @@ def _identity(vllm_config: Any, config: Any, options: Options) -> dict[str, obje
     return {
         **model_identity(vllm_config, options),
         "interface": "secondary tier",
-        "config": digest(portable_config(vllm_config.model_config.hf_config.to_dict())),
+        "config": _config_digest(vllm_config.model_config),
         "draft": draft and [draft.method, draft.model],
         # These decide which attention kernel the workers choose, and it orders a block's bytes.
         "attention": digest(dataclasses.asdict(vllm_config.attention_config)),

@@ -65,6 +65,18 @@ def test_a_new_server_finds_chunks_of_several_sizes(kv, manager):
     assert reader.get(second, 4) == reader.get(second, 6) == [None, None]
 
 
+def test_scattered_buffers_are_copied_in_one_request(kv, manager):
+    plugin, memory = Plugin(kv, manager), memoryview(bytearray(1000))
+    assert plugin.set(names(3), chunks(3, 100))
+    assert plugin.exists(names(3)) == [True] * 3
+    before = manager.metric("orbitkv_load_duration_seconds_count")
+    views = [memory[at : at + 100] for at in (801, 7, 350)]
+    assert plugin.finish(plugin.plugin.submit_batch_get(names(3), views)) == (True, [True] * 3)
+    last, first, second = chunks(3, 100)
+    assert memory == bytes(7) + first + bytes(243) + second + bytes(351) + last + bytes(99)
+    assert manager.metric("orbitkv_load_duration_seconds_count") == before + 1
+
+
 def test_hits_after_a_miss_are_found_up_to_a_gap_of_three(kv, manager):
     plugin, keys, data = Plugin(kv, manager), names(13), chunks(13, KIB)
     stored = [1, 2, 6, 7, 12]

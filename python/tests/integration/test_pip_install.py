@@ -9,10 +9,12 @@ import pytest
 from kvharness import ROOT
 
 USE = """
-import importlib.resources, orbitkv, sys
+import importlib.metadata, importlib.resources, orbitkv, sys
 assert orbitkv.__file__.startswith(sys.prefix)
 for name in ("py.typed", "vllm/__init__.py"):
     assert (importlib.resources.files(orbitkv) / name).is_file()
+points = importlib.metadata.distribution("orbitkv").entry_points
+assert "orbitkv.sglang:install" in [p.value for p in points if p.group == "sglang.srt.plugins"]
 blocks, out = orbitkv.connect(sys.argv[1], timeout=30).namespace("model", 4), bytearray(4)
 assert blocks.save([b"key"], b"data") == blocks.restore([b"key"], out) == 1 and out == b"data"
 """
