@@ -8,7 +8,7 @@ import pytest
 
 TESTS = Path(__file__).resolve().parent
 sys.path[:0] = [str(TESTS), str(TESTS.parent)]
-pytest.register_assert_rewrite("kvharness", "kvssd")
+pytest.register_assert_rewrite("kvharness", "kvssd", "sharing")
 
 from kvharness import Deployment  # noqa: E402
 from kvssd import Faults, build_fault_library  # noqa: E402

@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from kvharness import ROOT, Process
+from kvharness import ROOT, Process, request
 
 TOOL = ROOT / "tools/engines"
 CLONE_NEWNET = 0x40000000
@@ -43,50 +43,15 @@ def private_network():
             assert libc.setns(outer.fileno(), CLONE_NEWNET) == 0
 
 
-class Engine(Process):
-    """call() runs a method of vllm_driver.Driver. The engine starts in the background."""
+class Driven(Process):
+    """call() runs a method of the script's Driver. The engine starts in the background."""
 
-    def __init__(
-        self,
-        log_path,
-        socket,
-        processes=False,
-        extra=None,
-        connector=("orbitkv.vllm", "OrbitKVConnector"),
-        env=None,
-        **options,
-    ):
-        transfer = {
-            "kv_connector": connector[1],
-            "kv_connector_module_path": connector[0],
-            "kv_role": "kv_both",
-            "kv_connector_extra_config": {
-                "orbitkv.bootstrap_socket": socket,
-                "orbitkv.timeout_ms": 5000,
-                "orbitkv.query_timeout_ms": 60000,
-                **(extra or {}),
-            },
-        }
-        defaults = {
-            "model": model(),
-            "dtype": "float32",
-            "max_model_len": 2304,
-            "max_num_seqs": 4,
-            "kv_cache_memory_bytes": 256 << 20,
-            "enforce_eager": True,
-            "disable_log_stats": False,
-            "kv_transfer_config": transfer,
-        }
-        driver = Path(__file__).with_name("vllm_driver.py")
-        command = [TOOL, "run", driver, json.dumps({**defaults, **options})]
-        # vLLM leaves temporary files behind. Its sockets need a short path.
-        self.scratch = tempfile.TemporaryDirectory(prefix="vllm")
-        env = {
-            **(env or {}),
-            "VLLM_ENABLE_V1_MULTIPROCESSING": str(int(processes)),
-            "TMPDIR": self.scratch.name,
-        }
-        super().__init__(log_path, command, env)
+    def __init__(self, log_path, environment, script, options, env=None):
+        driver = Path(__file__).with_name(script)
+        command = [TOOL, "in", environment, "python", driver, json.dumps(options)]
+        # Engines leave temporary files behind. Their sockets need a short path.
+        self.scratch = tempfile.TemporaryDirectory(prefix="engine")
+        super().__init__(log_path, command, {"TMPDIR": self.scratch.name, **(env or {})})
         self.spawn(stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
 
     def send(self, method, *args, **kwargs):
@@ -112,7 +77,7 @@ class Engine(Process):
         return self.call("finish")
 
     def kill(self):
-        """Lets vLLM remove its shared memory and sockets, then kills what is left of its group."""
+        """Lets it remove its shared memory and sockets, then kills what is left of its group."""
         if self.process is not None:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self.process.communicate(timeout=60)
@@ -120,3 +85,102 @@ class Engine(Process):
                 os.killpg(self.pid, signal.SIGKILL)
             self.wait()
         self.scratch.cleanup()
+
+
+def adapter_options(socket):
+    """The long timeouts suit a loaded machine."""
+    return {
+        "orbitkv.bootstrap_socket": socket,
+        "orbitkv.timeout_ms": 5000,
+        "orbitkv.query_timeout_ms": 60000,
+    }
+
+
+class Vllm(Driven):
+    def __init__(
+        self, log_path, connector, processes=False, environment="vllm", env=None, **options
+    ):
+        defaults = {
+            "model": model(),
+            "dtype": "float32",
+            "max_model_len": 2304,
+            "max_num_seqs": 4,
+            "kv_cache_memory_bytes": 256 << 20,
+            "enforce_eager": True,
+            "disable_log_stats": False,
+            "kv_transfer_config": {"kv_role": "kv_both", **connector},
+        }
+        env = {
+            **(env or {}),
+            "VLLM_ENABLE_V1_MULTIPROCESSING": str(int(processes)),
+            "LMCACHE_MP_TRANSFER_MODE": "lmcache_driven",
+        }
+        super().__init__(log_path, environment, "vllm_driver.py", {**defaults, **options}, env)
+
+
+class Engine(Vllm):
+    """vLLM with OrbitKVConnector."""
+
+    def __init__(
+        self,
+        log_path,
+        socket,
+        processes=False,
+        extra=None,
+        connector=("orbitkv.vllm", "OrbitKVConnector"),
+        **options,
+    ):
+        transfer = {
+            "kv_connector": connector[1],
+            "kv_connector_module_path": connector[0],
+            "kv_connector_extra_config": {**adapter_options(socket), **(extra or {})},
+        }
+        super().__init__(log_path, transfer, processes, **options)
+
+
+def lmcache_plugin(socket):
+    """The value of --l2-adapter."""
+    return {
+        "type": "native_plugin",
+        "module_path": "orbitkv.lmcache",
+        "class_name": "OrbitKVPlugin",
+        "adapter_params": {**adapter_options(socket), "orbitkv.model_fingerprint": "smol-float32"},
+    }
+
+
+class LmcacheServer(Process):
+    def __init__(self, kv, name, adapter):
+        self.port, self.http_port = kv.reserve_port(), kv.reserve_port()
+        flags = {
+            "host": "127.0.0.1",
+            "port": self.port,
+            "http-host": "127.0.0.1",
+            "http-port": self.http_port,
+            "l1-size-gb": 0.25,
+            "shm-name": "",
+            "eviction-policy": "LRU",
+            "l2-adapter": json.dumps(adapter),
+        }
+        command = [TOOL, "in", "lmcache", "lmcache", "server", "--no-l1-use-lazy"]
+        command += ["--disable-observability", *(f"--{k}={v}" for k, v in flags.items())]
+        self.directory, self.name = kv.directory, name
+        super().__init__(kv.directory / f"{name}.log", command, {"TMPDIR": str(kv.sockets)})
+        kv.own(self).spawn()
+
+    def start_vllm(self, kv):
+        """It must run as several processes: in one, LMCache's connector fails at start."""
+        self.wait_until(
+            lambda: self.request("GET", "/healthcheck")[0] == 200, "LMCache", DEADLINE_S
+        )
+        connector = {
+            "kv_connector": "LMCacheMPConnector",
+            "kv_connector_module_path": "lmcache.integration.vllm.lmcache_mp_connector",
+            "kv_connector_extra_config": {
+                "lmcache.mp.host": "tcp://127.0.0.1",
+                "lmcache.mp.port": self.port,
+            },
+        }
+        return kv.own(Vllm(self.directory / f"{self.name}-vllm.log", connector, True, "lmcache"))
+
+    def request(self, method, path):
+        return request("127.0.0.1", self.http_port, method, path)

@@ -1,4 +1,4 @@
-"""Runs the checks that need torch or transformers, which only the engines' environment has."""
+"""Runs the checks that need torch or an engine, which only the engines' environments have."""
 
 import subprocess
 from pathlib import Path
@@ -15,8 +15,9 @@ def kv(tmp_path, monkeypatch):
         yield deployment
 
 
-def run(*args):
-    done = subprocess.run([TOOL, "run", *args], capture_output=True, text=True, timeout=DEADLINE_S)
+def run(*args, engine="vllm"):
+    command = [TOOL, "in", engine, "python", *args]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.splitlines()
 
@@ -35,3 +36,9 @@ def test_the_transformers_example_restores_from_a_peer(kv):
     assert restored[0].startswith("512 of ")
     assert restored[-1] == cold[-1]
     assert b.metric("orbitkv_remote_fetch_bytes_total") == a.metric("orbitkv_save_bytes_total")
+
+
+@pytest.mark.parametrize(("engine", "script"), [("sglang", "sglang"), ("vllm", "tier")])
+def test_an_adapter_without_a_model(manager, engine, script):
+    path = Path(__file__).with_name(f"{script}_checks.py")
+    assert run(path, model(), manager.socket, engine=engine)[-1] == "passed"

@@ -1,11 +1,11 @@
-"""A vLLM engine that a test controls: one JSON call per line on standard input, one reply each."""
+"""A vLLM engine that a test controls."""
 
 import hashlib
 import json
 import os
-import random
-import sys
 import time
+
+from driver import prompt, serve
 
 
 class Driver:
@@ -20,16 +20,7 @@ class Driver:
         self.count = 0
 
     def prompt(self, seed, length):
-        """`length` tokens of facts, then a question whose answer depends on the first block."""
-        rng, tokenizer = random.Random(seed), self.llm.get_tokenizer()
-        kinds = ["amber", "birch", "cedar", "flint", "ivory", "jade", "kelp", "lotus"]
-        facts = " ".join(
-            f"Box {i} holds {rng.randrange(10, 99)} {rng.choice(kinds)} beads."
-            for i in range(length // 6)
-        )
-        code = str(rng.randrange(10**11, 10**12))
-        prefix = tokenizer.encode(f"The secret code is {code}. {facts}")[:length]
-        return prefix + tokenizer.encode(f". The secret code is {code[:2]}")
+        return prompt(self.llm.get_tokenizer(), seed, length)
 
     def add(self, prompt, max_tokens=12, salt=None, lora=None):
         from vllm import SamplingParams
@@ -112,15 +103,5 @@ class Driver:
             json.dump({"r": 8, "lora_alpha": 1, "target_modules": ["v_proj"]}, file)
 
 
-def main():
-    # vLLM logs to standard output.
-    with os.fdopen(os.dup(1), "w") as replies:
-        os.dup2(2, 1)
-        driver = Driver(json.loads(sys.argv[1]))
-        for line in sys.stdin:
-            method, args, kwargs = json.loads(line)
-            print(json.dumps(getattr(driver, method)(*args, **kwargs)), file=replies, flush=True)
-
-
 if __name__ == "__main__":
-    main()
+    serve(Driver)

@@ -1,0 +1,56 @@
+"""Lets vLLM's OffloadingConnector run on a CPU, for tests and the demo.
+
+Only the copy between device and host is replaced. It takes one KV group and one block per chunk.
+"""
+
+import ctypes
+
+from vllm.v1.kv_offload.base import OffloadingWorker, TransferResult
+from vllm.v1.kv_offload.cpu.shared_offload_region import REGION_SEGMENTS, SharedOffloadRegion
+from vllm.v1.kv_offload.tiering.spec import TieringOffloadingSpec
+
+
+class CopyWorker(OffloadingWorker):
+    def __init__(self, kv_caches, region):
+        self.region, self.results = region, []
+        self.layers = [region.create_next_worker_view(t.page_size_bytes) for t in kv_caches.tensors]
+
+    def copy(self, job_id, device, host, load):
+        pieces = [layer[chunk].data_ptr() for layer in self.layers for chunk in host.block_ids]
+        for block, size, piece in zip(
+            device.ptrs.tolist(), device.sizes.tolist(), pieces, strict=True
+        ):
+            ctypes.memmove(*((block, piece) if load else (piece, block)), size)
+        self.results.append(TransferResult(job_id, True))
+        return True
+
+    def submit_store(self, job_id, src, dst):
+        return self.copy(job_id, src, dst, load=False)
+
+    def submit_load(self, job_id, src, dst, expedited=False):
+        return self.copy(job_id, dst, src, load=True)
+
+    def get_finished(self):
+        results, self.results = self.results, []
+        return results
+
+    def wait(self, job_ids):
+        """Every copy has ended when it is submitted."""
+
+    def shutdown(self):
+        self.layers.clear()
+        self.region.cleanup()
+
+
+class CpuTieringSpec(TieringOffloadingSpec):
+    def get_worker(self, kv_caches):
+        assert self.blocks_per_chunk == 1
+        region = SharedOffloadRegion(
+            engine_id=self._engine_id,
+            num_chunks=self.num_chunks,
+            rank=0,
+            kv_bytes_per_chunk=self.kv_bytes_per_chunk,
+            cpu_page_size=self.cpu_page_size_per_worker,
+            num_segments=REGION_SEGMENTS,
+        )
+        return CopyWorker(kv_caches, region)

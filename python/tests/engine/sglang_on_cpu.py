@@ -1,0 +1,67 @@
+"""Lets the published SGLang wheel run a dense model with HiCache on a CPU, for tests and the demo.
+
+It replaces the absent sgl_kernel package, CUDA's page pinning and the two copies between device and
+host. The scheduler, the radix tree, the host pool and the storage threads remain SGLang's own.
+`python -m sglang_on_cpu ARGS...` is `python -m sglang.launch_server ARGS...`.
+"""
+
+import importlib.machinery
+import os
+import sys
+import types
+
+import torch
+
+
+class Absent(types.ModuleType):
+    """Any name can be imported from it, and fails when it is called."""
+
+    def __getattr__(self, name):
+        if name.startswith("__"):
+            raise AttributeError(name)
+
+        def fail(*args, **kwargs):
+            raise NotImplementedError(f"{self.__name__}.{name} has no CPU version")
+
+        return fail
+
+
+def to_host(src_ptrs, dst_ptrs, src_indices, dst_indices, page_size):
+    layers = len(src_ptrs) // 2  # all K layers, then all V layers
+    pages, tokens = dst_indices // page_size, dst_indices % page_size
+    for index, source in enumerate(src_ptrs):
+        dst_ptrs[index // layers][pages, index % layers, tokens] = source[src_indices]
+
+
+def to_device(src_ptrs, dst_ptrs, src_indices, dst_indices, layer_id, page_size):
+    for source, destination in zip(src_ptrs, dst_ptrs, strict=True):
+        destination[dst_indices] = source[
+            src_indices // page_size, layer_id, src_indices % page_size
+        ]
+
+
+def install():
+    os.environ["SGLANG_USE_CPU_ENGINE"] = "1"
+    for name in ("sgl_kernel", "sgl_kernel.kvcacheio"):
+        module = sys.modules[name] = Absent(name)
+        module.__path__, module.__spec__ = [], importlib.machinery.ModuleSpec(name, None)
+    torch.cpu.Stream.synchronize = lambda self: None
+
+    from sglang.srt.mem_cache.pool_host import common, mha
+
+    common._cuda_host_register = common._cuda_host_unregister = lambda *args, **kwargs: None
+    mha._cuda_host_unregister = common._cuda_host_unregister
+    mha.transfer_kv_all_layer_direct_lf_pf = to_host
+    mha.transfer_kv_per_layer_direct_pf_lf = to_device
+
+
+# SGLang's child processes import the main module again, and so run this too.
+install()
+
+if __name__ == "__main__":
+    from sglang.launch_server import run_server
+    from sglang.srt.plugins import load_plugins
+    from sglang.srt.server_args import prepare_server_args
+
+    load_plugins()
+    run_server(prepare_server_args(sys.argv[1:]))

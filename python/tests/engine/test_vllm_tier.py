@@ -1,0 +1,90 @@
+"""Two real vLLM engines share prefixes through the secondary tier. The tests run in order."""
+
+from types import SimpleNamespace
+
+import pytest
+from engines import Vllm, adapter_options
+from kvharness import wait_for
+from sharing import (
+    LOADED,
+    PREFIX_TOKENS,
+    saving,
+    share_through_a_peer,
+    standalone_in_place_of,
+    two_managers,
+)
+
+
+def start_vllm(kv, manager, processes):
+    tier = {"type": "OrbitKVTier", "module_path": "orbitkv.vllm.tier"}
+    connector = {
+        "kv_connector": "OffloadingConnector",
+        "kv_connector_extra_config": {
+            "spec_name": "CpuTieringSpec",
+            "spec_module_path": "cpu_tiering",
+            "cpu_bytes_to_use": 64 << 20,
+            "secondary_tiers": [{**tier, **adapter_options(manager.socket)}],
+        },
+    }
+    return kv.own(Vllm(kv.directory / f"vllm-{manager.name}.log", connector, processes))
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with two_managers(tmp_path_factory.mktemp("tier")) as (kv, a, b):
+        engine_a, engine_b = start_vllm(kv, a, False), start_vllm(kv, b, True)
+        yield SimpleNamespace(kv=kv, a=a, b=b, engine_a=engine_a, engine_b=engine_b)
+
+
+def compute_on_a(site, seed):
+    prompt = site.engine_a.call("prompt", seed, PREFIX_TOKENS)
+    with saving(site.a):
+        (cold,) = site.engine_a.generate(prompt)
+        site.engine_a.call("drain")
+    assert cold["cached"] == 0
+    return prompt, cold["tokens"]
+
+
+def generate_on_b(site, prompt):
+    (result,) = site.engine_b.generate(prompt)
+    return result["cached"], result["tokens"]
+
+
+def test_a_second_engine_restores_through_a_peer(site):
+    share_through_a_peer(
+        site.b,
+        lambda seed: compute_on_a(site, seed),
+        lambda prompt: site.engine_b.generate(prompt)[0],
+    )
+
+
+def test_a_hit_that_cannot_be_loaded_is_computed(site):
+    """The catalog lists the blocks of a stopped peer until its lease ends."""
+    prompt, tokens = compute_on_a(site, 2)
+    hits = site.b.metric("orbitkv_cache_candidate_hits_total")
+    site.a.pause()
+    try:
+        assert generate_on_b(site, prompt) == (0, tokens)
+    finally:
+        site.a.resume()
+    assert site.b.metric("orbitkv_cache_candidate_hits_total") > hits
+
+
+def test_a_reset_hides_the_old_blocks(site):
+    prompt, tokens = compute_on_a(site, 3)
+    loaded = site.a.metric(LOADED)
+    wait_for(lambda: site.engine_a.call("reset", True), "vLLM to be idle")
+    with saving(site.a):
+        (again,) = site.engine_a.generate(prompt)
+        site.engine_a.call("drain")
+    assert (again["cached"], again["tokens"], site.a.metric(LOADED)) == (0, tokens, loaded)
+
+
+def test_a_dead_manager_is_a_miss_and_a_new_one_is_used(site):
+    site.a.kill()
+    prompt = site.engine_a.call("prompt", 4, PREFIX_TOKENS)
+    (result,) = site.engine_a.generate(prompt)
+    site.engine_a.call("drain")
+    assert (result["cached"], result["tokens"]) == generate_on_b(site, prompt)
+    site.a = standalone_in_place_of(site.kv, site.a)
+    compute_on_a(site, 5)

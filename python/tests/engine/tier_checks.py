@@ -1,0 +1,92 @@
+"""Checks the secondary tier with vLLM's real configuration, without a model. usage: MODEL SOCKET"""
+
+import dataclasses
+import sys
+import time
+
+import numpy
+from vllm import EngineArgs
+from vllm.v1.kv_offload import config as offloading
+from vllm.v1.kv_offload.base import LookupResult, ReqContext, make_offload_key
+from vllm.v1.kv_offload.tiering.base import TransferJob
+from vllm.v1.kv_offload.tiering.factory import SecondaryTierFactory
+from vllm.v1.kv_offload.tiering.spec import TieringOffloadingSpec
+
+HIT, MISS = LookupResult.HIT, LookupResult.MISS
+TIER = {
+    "type": "OrbitKVTier",
+    "module_path": "orbitkv.vllm.tier",
+    "orbitkv.bootstrap_socket": sys.argv[2],
+    "orbitkv.timeout_ms": 30000,
+}
+CONFIG = offloading.OffloadingConfig(
+    groups=(
+        offloading.OffloadingGroupConfig(128, ("full",), 0),
+        offloading.OffloadingGroupConfig(128, ("windowed",), 1, 2),
+    ),
+    worker_kv_bytes_per_block=4096,
+    enable_kv_cache_events=False,
+    extra_config={"cpu_bytes_to_use": 8 * 4096},
+    engine_id="test",
+    model=offloading.OffloadingModelConfig("model", "float16"),
+    cache=offloading.OffloadingCacheConfig(128, 1),
+    parallel=offloading.OffloadingParallelConfig(0, 1, 1, 1, 1, 1, 1, 0, 1, None, False),
+)
+
+
+def attach(options=None, changes=None, **engine):
+    """Returns a tier and its primary tier of random bytes."""
+    arguments = {"model": sys.argv[1], "dtype": "float16", "enforce_eager": True, **engine}
+    vllm_config = EngineArgs(**arguments).create_engine_config()  # noqa: F841 (the tier finds it)
+    chunks = numpy.random.default_rng().integers(0, 255, (8, 4096), numpy.uint8)
+    spec = TieringOffloadingSpec(dataclasses.replace(CONFIG, **(changes or {})))
+    tier = TIER | (options or {})
+    return SecondaryTierFactory.create_secondary_tier(tier, memoryview(chunks), spec), chunks
+
+
+def step_until(tier, condition):
+    deadline_s = time.monotonic() + 60
+    while not (result := condition()):
+        assert time.monotonic() < deadline_s
+        tier.on_schedule_end(None)
+        time.sleep(0.001)
+    return result
+
+
+def lookup(tier, keys, request=None):
+    request = request or ReqContext("request")
+    step_until(tier, lambda: LookupResult.RETRY not in [tier.lookup(k, request) for k in keys])
+    return [tier.lookup(key, request) for key in keys]
+
+
+def transfer(tier, keys, chunk_ids, load=False, request=None):
+    job = TransferJob(1, keys, numpy.array(chunk_ids), load, request or ReqContext("request"))
+    (tier.submit_load if load else tier.submit_store)(job)
+    (result,) = step_until(tier, tier.get_finished_jobs)
+    return result
+
+
+full, windowed = ([make_offload_key(bytes([i]), group) for i in range(8)] for group in (0, 1))
+(writer, written), (reader, read) = attach(), attach()
+assert transfer(writer, [full[0], full[1], windowed[6]], [7, 1, 2]).success
+assert lookup(reader, full[:3] + windowed) == [HIT, HIT, MISS, *[MISS] * 6, HIT, MISS]
+
+partial = transfer(reader, full[:3], [3, 0, 5], load=True)
+assert (partial.success, partial.successful_keys) == (False, full[:2])
+assert (read[[3, 0]] == written[[7, 1]]).all()
+
+request = ReqContext("a load that fails")
+assert lookup(reader, full[:1], request) == [HIT]
+assert not transfer(reader, full[:1], [99], load=True, request=request).success
+assert lookup(reader, full[:1], request) == [MISS]
+
+for difference in (
+    {"dtype": "bfloat16"},
+    {"hf_overrides": {"rms_norm_eps": 1e-3}},
+    {"options": {"orbitkv.model_fingerprint": "other"}},
+    {"options": {"orbitkv.cache_scope": "other"}},
+    {"changes": {"kv_cache_layout": "other"}},
+    {"changes": {"parallel": dataclasses.replace(CONFIG.parallel, tp_size=2)}},
+):
+    assert lookup(attach(**difference)[0], full[:1]) == [MISS], difference
+print("passed")
