@@ -6,9 +6,9 @@ import collections
 import ctypes
 import json
 import os
+import queue
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Generic, Literal, TypeVar
 
 from ._client import Cache
@@ -18,6 +18,7 @@ from ._options import Options
 
 _QUERY_BLOCKS = 1024
 _MAX_WAITING_JOBS = 4096
+_THREADS = {"lookup": 2, "load": 4, "store": 2}
 _PYBUF_WRITE = 0x200
 
 _T = TypeVar("_T")
@@ -138,34 +139,37 @@ class Store:
 
 
 class Jobs(Generic[_T]):
-    """Runs calls in the background. Lookups, loads and stores do not wait for each other.
+    """Runs calls in the background. Each lane has its own threads and waits for no other.
 
     Every job gives exactly one result, after which `notify` is called.
     """
 
-    def __init__(self, notify: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, *lanes: Lane, notify: Callable[[], None] = lambda: None) -> None:
         self._notify = notify
-        self._lanes = {
-            lane: ThreadPoolExecutor(threads, f"orbitkv-{lane}")
-            for lane, threads in (("lookup", 2), ("load", 4), ("store", 2))
-        }
         self._results: collections.deque[_T] = collections.deque()
         self._changed = threading.Condition()
         self._unfinished = 0
+        self._queues: dict[Lane, queue.SimpleQueue[tuple[Callable[[], _T], _T] | None]] = {
+            lane: queue.SimpleQueue() for lane in lanes
+        }
+        # All start now, so that submit() cannot fail for want of a thread.
+        self._threads = [
+            threading.Thread(None, self._work, f"orbitkv-{lane}", [jobs], daemon=True)
+            for lane, jobs in self._queues.items()
+            for _ in range(_THREADS[lane])
+        ]
+        for thread in self._threads:
+            thread.start()
 
     def submit(self, lane: Lane, call: Callable[[], _T], failed: _T) -> None:
         """The result is `failed` if the call raises, or if too many jobs are waiting."""
         with self._changed:
             self._unfinished += 1
-
-        def start() -> bool:
-            if self._unfinished > _MAX_WAITING_JOBS:
-                raise Error(f"more than {_MAX_WAITING_JOBS} jobs are waiting")
-            self._lanes[lane].submit(lambda: self._finish(or_else(call, failed)))
-            return True
-
-        if not or_else(start, False):
-            self._finish(failed)
+            if self._unfinished <= _MAX_WAITING_JOBS and lane in self._queues:
+                self._queues[lane].put((call, failed))
+                return
+        _log.warn("a cache operation was dropped: too many are waiting, or the adapter is closed")
+        self._finish(failed)
 
     def take_results(self) -> list[_T]:
         return [self._results.popleft() for _ in range(len(self._results))]
@@ -176,8 +180,19 @@ class Jobs(Generic[_T]):
             self._changed.wait_for(lambda: self._unfinished == 0)
 
     def close(self) -> None:
-        for lane in self._lanes.values():
-            lane.shutdown()
+        """Waits for the jobs that have been submitted."""
+        with self._changed:
+            queues, self._queues = self._queues, {}
+        for lane, jobs in queues.items():
+            for _ in range(_THREADS[lane]):
+                jobs.put(None)
+        for thread in self._threads:
+            thread.join()
+
+    def _work(self, jobs: queue.SimpleQueue[tuple[Callable[[], _T], _T] | None]) -> None:
+        while job := jobs.get():
+            self._finish(or_else(*job))
+            del job  # It refers to the engine's buffers.
 
     def _finish(self, result: _T) -> None:
         with self._changed:

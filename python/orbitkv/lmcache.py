@@ -100,7 +100,7 @@ class OrbitKVPlugin:
         self._ready, self._signal = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._lock = threading.Lock()
         self._signalled = self._closed = False
-        self._jobs: Jobs[_Completion] = Jobs(self._notify)
+        self._jobs: Jobs[_Completion] = Jobs("lookup", "load", "store", notify=self._notify)
 
     def event_fd(self) -> int:
         """Readable while there are completions. LMCache only polls it."""

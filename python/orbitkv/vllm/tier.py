@@ -114,8 +114,8 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
         self._asked: dict[tuple[str, int], tuple[_Answers, list[bytes]]] = {}
-        self._lookups: Jobs[tuple[_Answers, list[bytes], list[bool]]] = Jobs()
-        self._transfers: Jobs[tuple[Any, int, float]] = Jobs()
+        self._lookups: Jobs[tuple[_Answers, list[bytes], list[bool]]] = Jobs("lookup")
+        self._transfers: Jobs[tuple[Any, int, float]] = Jobs("load", "store")
         _logger.info("OrbitKV chunks have the identity %s", self._store.identity)
 
     def lookup(self, key: bytes, req_context: Any) -> Any:
@@ -148,10 +148,14 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             keys = list(job.keys)
             result = JobResult(job.job_id, done == len(keys))
             result.transfer_time, result.transfer_bytes = seconds, done * self.block_size_bytes
-            if job.is_promotion and not result.success:
+            answers = self._answers(job.req_context)
+            if not job.is_promotion:
+                # A preempted request asks again for chunks that were missing when it arrived.
+                answers.update(dict.fromkeys(keys[:done], LookupResult.HIT))
+            elif not result.success:
                 result.successful_keys = keys[:done]
                 # Otherwise the request would be told of a hit again, and would never be computed.
-                self._answers(job.req_context).update(dict.fromkeys(keys[done:], LookupResult.MISS))
+                answers.update(dict.fromkeys(keys[done:], LookupResult.MISS))
             results.append(result)
         return results
 

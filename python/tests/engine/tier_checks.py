@@ -80,6 +80,11 @@ assert lookup(reader, full[:1], request) == [HIT]
 assert not transfer(reader, full[:1], [99], load=True, request=request).success
 assert lookup(reader, full[:1], request) == [MISS]
 
+request = ReqContext("a request that is preempted")
+assert lookup(writer, full[4:5], request) == [MISS]
+assert transfer(writer, full[4:5], [0], request=request).success
+assert lookup(writer, full[4:5], request) == [HIT]
+
 for difference in (
     {"dtype": "bfloat16"},
     {"hf_overrides": {"rms_norm_eps": 1e-3}},

@@ -171,7 +171,7 @@ def test_forgetting_hides_blocks_from_one_engine_only(manager):
 
 def test_waiting_jobs_are_limited_and_hold_up_no_lookup(monkeypatch):
     monkeypatch.setattr(_store, "_MAX_WAITING_JOBS", 10)
-    jobs, go = _store.Jobs(), threading.Event()
+    jobs, go = _store.Jobs("lookup", "store"), threading.Event()
     try:
         for _ in range(9):
             jobs.submit("store", go.wait, "failed")
