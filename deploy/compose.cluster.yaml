@@ -13,6 +13,9 @@ x-node: &node
 x-environment: &environment
   OCACHE_CLUSTER_ENABLED: "true"
   OCACHE_SEEDS: node1:7000,node2:7000,node3:7000
+  # Give each cluster its own label. With "accept", nodes without a label can be upgraded one by one.
+  OCACHE_GOSSIP_LABEL: ${OCACHE_GOSSIP_LABEL:-ocache}
+  OCACHE_GOSSIP_LABEL_MODE: ${OCACHE_GOSSIP_LABEL_MODE:-accept}
   OCACHE_TTL: ${OCACHE_TTL:-0}
   OCACHE_MAX_DISK_USAGE: ${OCACHE_MAX_DISK_USAGE:-0}
   OCACHE_MAX_VALUE_SIZE: ${OCACHE_MAX_VALUE_SIZE:-1GiB}

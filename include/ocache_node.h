@@ -68,6 +68,13 @@ enum ocache_gossip_transport {
     OCACHE_GOSSIP_UDP = 1  /* datagrams, and TCP for conversations, as memberlist has it */
 };
 
+/* To label a running cluster, restart its nodes with ACCEPT, then SEND, then STRICT. */
+enum ocache_gossip_label_mode {
+    OCACHE_LABEL_STRICT = 0, /* gossip without the label is dropped */
+    OCACHE_LABEL_SEND = 1,   /* gossip without a label is accepted too */
+    OCACHE_LABEL_ACCEPT = 2  /* likewise, and nodes without a label understand ours */
+};
+
 /* What becomes of values that a node stored before others owned its ranges while it was away. */
 enum ocache_rejoin {
     OCACHE_REJOIN_KEEP = 0, /* served, and counted: others may have overwritten them meanwhile */
@@ -139,6 +146,10 @@ struct ocache_node_config {
     void (*on_notice)(void *user, const struct ocache_notice *notice);
     void *user;
     uint64_t max_value_bytes; /* larger puts are refused; 0: what fits on the disk */
+    /* How long a starting node stays JOINING while it cannot find its cluster. 0: 30 s, or 10 s
+     * with a new data directory. */
+    uint64_t join_timeout_ms;
+    enum ocache_gossip_label_mode gossip_label_mode;
 };
 
 /* Everything zero but the addresses (:9000, :9001) and memory_bytes (OCACHE_MEMORY_AUTO). The

@@ -111,6 +111,9 @@ spec:
             - -node-id=$(POD_NAME)
             - -cluster-addr=:7000
             - -seeds=ocache-nodes:7000
+            # Keeps clusters apart. With "accept", nodes without a label can be upgraded one by one.
+            - -gossip-label=ocache.$(POD_NAMESPACE)
+            - -gossip-label-mode=accept
             # A name that stays when the pod comes back with another address.
             - -advertise-addr=$(POD_NAME).ocache-nodes.$(POD_NAMESPACE).svc:9000
           env:

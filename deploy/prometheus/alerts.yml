@@ -178,11 +178,11 @@ groups:
           summary: "{{ $labels.instance }} cannot route {{ $value | humanizePercentage }} of its calls"
           description: "No node is ACTIVE, or nodes disagree about the ring."
       - alert: OcacheClockAhead
-        expr: increase(ocache_cluster_ring_refused_total{reason="future"}[15m]) > 3
+        expr: increase(ocache_cluster_ring_refused_total{reason="future"}[15m]) > 3 or abs(ocache_cluster_clock_offset_seconds) >= 10
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} receives heartbeats from the future"
-          description: "Another node's clock is more than a minute ahead, or this one's is behind. A node whose heartbeats are rejected drops out of routing."
+          summary: "{{ $labels.instance }} disagrees with its peers about the time"
+          description: "This node's clock is far from the cluster's time, or it rejects another node's heartbeats as more than a minute ahead."
       - alert: OcacheTwoNodesWithOneId
         expr: increase(ocache_cluster_id_conflicts_total[15m]) > 3
         labels: {severity: page}

@@ -126,7 +126,8 @@ static void log_options(struct oc_opts *o) {
     }
 }
 
-static struct ocache_node_config node_config(const struct ocache_app_options *app) {
+static struct ocache_node_config node_config(const struct oc_opts *o,
+                                             const struct ocache_app_options *app) {
     struct ocache_node_config cfg;
 
     ocache_node_config_init(&cfg);
@@ -168,12 +169,16 @@ static struct ocache_node_config node_config(const struct ocache_app_options *ap
     cfg.advertise_addr = app->advertise_addr;
     cfg.heartbeat_interval_ms = (uint64_t)app->heartbeat_interval_ns / OC_NS_PER_MS;
     cfg.heartbeat_timeout_ms = (uint64_t)app->heartbeat_timeout_ns / OC_NS_PER_MS;
+    if (oc_opts_is_set(o, "join-timeout")) { /* 0 would mean the default */
+        cfg.join_timeout_ms = (uint64_t)app->join_timeout_ns / OC_NS_PER_MS + 1;
+    }
     cfg.tokens = (unsigned)app->tokens;
     cfg.replication_factor = (unsigned)app->replication_factor;
     cfg.epoch_compat = app->epoch_compat;
     cfg.rejoin = (enum ocache_rejoin)app->rejoin;
     cfg.gossip_transport = (enum ocache_gossip_transport)app->gossip_transport;
     cfg.gossip_label = app->gossip_label;
+    cfg.gossip_label_mode = (enum ocache_gossip_label_mode)app->gossip_label_mode;
     cfg.gossip_keys = app->gossip_keys;
     cfg.gossip_tls = app->gossip_tls;
     cfg.gossip_tls_server_name = app->gossip_tls_server_name;
@@ -270,7 +275,7 @@ int main(int argc, char **argv) {
     warn_ignored(&o);
     note_config(&o, &app);
     log_options(&o);
-    struct ocache_node_config cfg = node_config(&app);
+    struct ocache_node_config cfg = node_config(&o, &app);
     if (ocache_node_start(&cfg, &node, &err) != 0) {
         oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.message));
         oc_opts_done(&o);

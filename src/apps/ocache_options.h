@@ -127,6 +127,10 @@
       "Reassign a node's keys after this long without a heartbeat. At least twice "                \
       "-heartbeat-interval.",                                                                      \
       .min = 1000000000, .max = 86400000000000)                                                    \
+    X(DURATION, join_timeout_ns, "join-timeout", "30s",                                            \
+      "How long a starting node stays JOINING while it cannot reach its seeds or the members it "  \
+      "remembers. If this is not set, a node with a new data directory waits 10s.",                \
+      .max = 86400000000000)                                                                       \
     X(UINT64, tokens, "tokens", "512",                                                             \
       "Number of virtual nodes (ring tokens). More spread the keys more evenly.", .min = 1,        \
       .max = 4096)                                                                                 \
@@ -144,6 +148,10 @@
       .words = "tcp|udp", .group = "Gossip")                                                       \
     X(STRING, gossip_label, "gossip-label", "",                                                    \
       "Cluster name. Gossip with a different label, or none, is dropped.", .arg = "NAME")          \
+    X(ENUM, gossip_label_mode, "gossip-label-mode", "strict",                                      \
+      "To label a running cluster, restart its nodes with accept, then send, then strict. The "    \
+      "first two also accept gossip without a label.",                                             \
+      .words = "strict|send|accept")                                                               \
     X(STRING, gossip_keys, "gossip-keys", "",                                                      \
       "File of base64 AES keys, one per line, mode 0600. The first key encrypts gossip; any of "   \
       "them decrypts.",                                                                            \

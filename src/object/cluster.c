@@ -4,7 +4,8 @@
 #include "object/internal.h"
 
 /* So long LEAVING may get around before calls are cut off: two rounds of gossip and a bit. */
-#define LEAVING_MS 500u
+#define LEAVING_MS          500u
+#define JOIN_TIMEOUT_MAX_MS (UINT64_C(1) << 40) /* fits the clock in nanoseconds */
 
 static const char *text(const char *s, const char *otherwise) {
     return s != NULL && s[0] != '\0' ? s : otherwise;
@@ -19,10 +20,13 @@ struct oc_membership_options oc_cluster_options(const struct ocache_node_config 
         .heartbeat_interval_ms =
             cfg->heartbeat_interval_ms == 0 ? 1000 : cfg->heartbeat_interval_ms,
         .heartbeat_timeout_ms = cfg->heartbeat_timeout_ms == 0 ? 60000 : cfg->heartbeat_timeout_ms,
+        .join_timeout_ms =
+            cfg->join_timeout_ms < JOIN_TIMEOUT_MAX_MS ? cfg->join_timeout_ms : JOIN_TIMEOUT_MAX_MS,
         .tokens = cfg->tokens == 0 ? 512 : cfg->tokens,
         .replication_factor = cfg->replication_factor == 0 ? 1 : cfg->replication_factor,
         .epoch_compat = cfg->epoch_compat,
         .gossip_label = text(cfg->gossip_label, ""),
+        .gossip_label_mode = (enum oc_gossip_label_mode)cfg->gossip_label_mode,
         .gossip_udp = cfg->gossip_transport == OCACHE_GOSSIP_UDP,
         .gossip_tls = cfg->gossip_tls,
         .tls_mutual = text(cfg->tls_cert, NULL) != NULL && text(cfg->tls_key, NULL) != NULL &&
@@ -56,8 +60,22 @@ static void alive(void *arg, struct oc_span id) {
     oc_peer_board_alive(&((const struct oc_cluster *)arg)->svc->board, id);
 }
 
+static void set_stale(struct oc_cluster *c, uint64_t version, bool certain) {
+    uint64_t floor = atomic_load(&c->discard);
+
+    if (floor > 0 && !c->svc->cfg.drop_stale) {
+        oc_objects_set_floor(c->svc->cfg.objects, floor, true);
+    }
+    oc_svc_set_stale(c->svc, version > floor ? version : floor, certain);
+}
+
 static void stale(void *arg, uint64_t version) {
-    oc_svc_set_stale(((const struct oc_cluster *)arg)->svc, version, true);
+    set_stale((struct oc_cluster *)arg, version, true);
+}
+
+/* It takes effect with the next set_stale, which comes before the node is ACTIVE. */
+static void discard(void *arg, uint64_t version) {
+    atomic_store(&((struct oc_cluster *)arg)->discard, version);
 }
 
 static uint64_t newest(void *arg) {
@@ -85,6 +103,7 @@ int oc_cluster_open(struct oc_cluster *c, const struct ocache_node_config *cfg, 
         .event = on_event,
         .alive = alive,
         .stale = stale,
+        .discard = discard,
         .newest = newest,
         .arg = c,
     };
@@ -98,7 +117,7 @@ int oc_cluster_open(struct oc_cluster *c, const struct ocache_node_config *cfg, 
 
 void oc_cluster_loaded(struct oc_cluster *c) {
     if (c->membership != NULL) {
-        oc_svc_set_stale(c->svc, oc_svc_newest_version(c->svc), false);
+        set_stale(c, oc_svc_newest_version(c->svc), false);
     }
 }
 
@@ -141,6 +160,34 @@ void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m) {
     s->clustered = s->clustered || m != NULL;
     s->membership = m;
     pthread_mutex_unlock(&s->attached);
+}
+
+uint64_t oc_svc_cluster_write_failures(struct oc_svc *s) {
+    struct oc_membership_stats stats = {0};
+
+    pthread_mutex_lock(&s->attached);
+    if (s->membership != NULL) {
+        oc_membership_stats(s->membership, &stats);
+    }
+    pthread_mutex_unlock(&s->attached);
+    return stats.file_failures;
+}
+
+void oc_svc_set_writable(struct oc_svc *s, bool writable) {
+    atomic_store(&s->unwritable, !writable);
+    pthread_mutex_lock(&s->attached);
+    if (s->membership != NULL) {
+        oc_membership_set_writable(s->membership, writable);
+    }
+    pthread_mutex_unlock(&s->attached);
+}
+
+bool oc_svc_ready(void *service) {
+    struct oc_svc *s = (struct oc_svc *)service;
+    bool isolated;
+
+    return oc_svc_get_phase(s) == OC_SVC_READY && !atomic_load(&s->unwritable) &&
+           oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER;
 }
 
 enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {

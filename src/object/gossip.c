@@ -31,10 +31,11 @@ struct conn {
     struct oc_buf out;
     size_t sent;
     struct oc_ml_scan scan;
-    uint8_t kind;             /* the first byte that came */
-    bool answered;            /* the message was handed over: what comes now is not read */
-    bool over;                /* only `closed` is still to come */
-    struct oc_gossip_ask ask; /* of PACKET only `to` */
+    struct oc_envelope *envelope; /* of a stream, in both directions */
+    uint8_t kind;                 /* the first byte that came */
+    bool answered;                /* the message was handed over: what comes now is not read */
+    bool over;                    /* only `closed` is still to come */
+    struct oc_gossip_ask ask;     /* of PACKET only `to` */
 };
 
 struct oc_gossip {
@@ -42,7 +43,7 @@ struct oc_gossip {
     struct oc_listener *listener;
     struct oc_udp *udp; /* NULL: packets are connections */
     struct oc_worker_slot slot;
-    struct oc_envelope envelope;
+    struct oc_envelope envelope, unlabelled;
     struct oc_buf plain;                       /* what came in, opened */
     struct oc_buf sealed;                      /* what goes out */
     struct oc_list in, packets, asks, waiting; /* struct conn.link */
@@ -211,20 +212,31 @@ static void shrink(struct oc_buf *b) {
     }
 }
 
+static struct oc_envelope *envelope_out(struct oc_gossip *g) {
+    return g->cfg.label_mode == OC_GOSSIP_LABEL_ACCEPT ? &g->unlabelled : &g->envelope;
+}
+
+static struct oc_envelope *envelope_in(struct oc_gossip *g, struct oc_span bytes) {
+    bool labelled = bytes.len > 0 && bytes.p[0] == OC_ML_LABEL;
+
+    return labelled || g->cfg.label_mode == OC_GOSSIP_LABEL_STRICT ? &g->envelope : &g->unlabelled;
+}
+
 /* Why the envelope could not be opened. */
-static enum oc_gossip_refusal why_closed(const struct oc_gossip *g, uint64_t labels_before) {
-    return g->envelope.wrong_label != labels_before ? OC_GOSSIP_R_LABEL : OC_GOSSIP_R_KEY;
+static enum oc_gossip_refusal why_closed(const struct oc_envelope *e, uint64_t labels_before) {
+    return e->wrong_label != labels_before ? OC_GOSSIP_R_LABEL : OC_GOSSIP_R_KEY;
 }
 
 /* 0, or -1 and why not. */
 static int open_packet(struct oc_gossip *g, struct oc_span packet, struct oc_span *ret,
                        enum oc_gossip_refusal *ret_why) {
-    uint64_t labels = g->envelope.wrong_label;
+    struct oc_envelope *e = envelope_in(g, packet);
+    uint64_t labels = e->wrong_label;
 
-    if (oc_envelope_packet_open(&g->envelope, packet, &g->plain, ret) == 0) {
+    if (oc_envelope_packet_open(e, packet, &g->plain, ret) == 0) {
         return 0;
     }
-    *ret_why = why_closed(g, labels);
+    *ret_why = why_closed(e, labels);
     return -1;
 }
 
@@ -286,7 +298,7 @@ static void take_message(struct conn *c, struct oc_span message) {
     g->cfg.stream(g->cfg.user, message, &reply);
     int r = c->over || reply.len == 0
                 ? 0
-                : oc_envelope_stream_put(&g->envelope, oc_buf_span(&reply), false, &c->out);
+                : oc_envelope_stream_put(c->envelope, oc_buf_span(&reply), false, &c->out);
 
     oc_buf_done(&reply);
     if (c->over) {
@@ -301,15 +313,17 @@ static void take_message(struct conn *c, struct oc_span message) {
 
 static void scan_stream(struct conn *c, size_t head) {
     struct oc_gossip *g = c->g;
-    struct oc_span message = OC_SPAN_EMPTY;
-    uint64_t labels = g->envelope.wrong_label, len = 0;
+    struct oc_span message = OC_SPAN_EMPTY, so_far = oc_span(c->in.data + head, c->in.len - head);
+
+    c->envelope = c->role == IN ? envelope_in(g, so_far) : envelope_out(g);
+    uint64_t labels = c->envelope->wrong_label, len = 0;
     bool sealed = g->envelope.cipher != NULL;
-    int r = oc_envelope_stream_open(
-        &g->envelope, oc_span(c->in.data + head, c->in.len - head), c->role == IN,
-        sealed ? g->cfg.sealed_max_bytes : c->in.max_bytes, &g->plain, &message);
+    int r = oc_envelope_stream_open(c->envelope, so_far, c->role == IN,
+                                    sealed ? g->cfg.sealed_max_bytes : c->in.max_bytes, &g->plain,
+                                    &message);
 
     if (r == OC_E_UNAUTHENTICATED) {
-        refuse(c, why_closed(g, labels));
+        refuse(c, why_closed(c->envelope, labels));
         return;
     }
     if (r == 0) {
@@ -486,7 +500,7 @@ static int open_talk(struct conn *c) {
 
     oc_buf_init(&message, c->out.max_bytes);
     r = r == 0 ? g->cfg.say(g->cfg.user, &c->ask, &message) : r;
-    r = r == 0 ? oc_envelope_stream_put(&g->envelope, oc_buf_span(&message), true, &c->out) : r;
+    r = r == 0 ? oc_envelope_stream_put(envelope_out(g), oc_buf_span(&message), true, &c->out) : r;
     oc_buf_done(&message);
     return r;
 }
@@ -602,7 +616,7 @@ static void send_packet(struct oc_gossip *g, const struct oc_swim_addr *to, stru
 void oc_gossip_send(struct oc_gossip *g, const struct oc_swim_addr *to, struct oc_span payload) {
     g->sealed.len = 0;
     if (g->closing || (to->len != 4 && to->len != OC_ML_ADDR_BYTES) ||
-        oc_envelope_packet_put(&g->envelope, payload, &g->sealed) != 0) {
+        oc_envelope_packet_put(envelope_out(g), payload, &g->sealed) != 0) {
         g->stats.dropped++;
     } else if (g->udp != NULL) {
         send_datagram(g, to, oc_buf_span(&g->sealed));
@@ -687,6 +701,7 @@ int oc_gossip_open(const struct oc_gossip_config *cfg, struct oc_gossip **ret,
     }
     g->cfg = *cfg;
     g->envelope = (struct oc_envelope){.label = cfg->label, .cipher = cfg->cipher};
+    g->unlabelled = (struct oc_envelope){.cipher = cfg->cipher};
     oc_buf_init(&g->plain, cfg->sealed_max_bytes + cfg->packet_max_bytes);
     oc_buf_init(&g->sealed, cfg->max_waiting_bytes);
     oc_list_init(&g->in);

@@ -40,6 +40,13 @@ struct oc_gossip_stats {
     uint64_t dropped; /* packets and conversations beyond our bounds */
 };
 
+/* The steps by which a running cluster gets a label, last to first. */
+enum oc_gossip_label_mode {
+    OC_GOSSIP_LABEL_STRICT, /* send it, and require it */
+    OC_GOSSIP_LABEL_SEND,   /* send it, but accept gossip without one */
+    OC_GOSSIP_LABEL_ACCEPT, /* send none; accept gossip with it or without one */
+};
+
 /* A conversation that we begin. */
 struct oc_gossip_ask {
     struct oc_swim_addr to;
@@ -60,6 +67,7 @@ struct oc_gossip_config {
     uint64_t connect_ms, packet_ms, stream_ms; /* each in all, however many bytes trickle */
     bool udp;             /* packets are datagrams, streams have no kind in front; no TLS then */
     struct oc_span label; /* empty: none; outlives the gossip */
+    enum oc_gossip_label_mode label_mode;
     const struct oc_envelope_cipher *cipher; /* NULL: in the clear */
     /* Both or none, with an authority that both sides need a certificate of. */
     struct oc_tls *tls_server, *tls_client;

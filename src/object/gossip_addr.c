@@ -126,7 +126,7 @@ uint32_t oc_membership_locate(struct oc_membership *m, const struct oc_host_addr
     oc_gossip_set_own(m->gossip, &own);
     oc_swim_move(m->swim, &own);
     grpc_addr(m, grpc);
-    uint32_t fx = oc_lifecycle_move(&m->life, &m->ring, oc_span_str(grpc), oc_loop_now(m->loop));
+    uint32_t fx = oc_lifecycle_move(&m->life, &m->ring, oc_span_str(grpc), oc_membership_now(m));
 
     if (m->life.phase != OC_LIFE_IDLE) {
         oc_membership_tell_addr(m);

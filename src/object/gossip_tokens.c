@@ -1,7 +1,7 @@
 /* The files in the directory coordinator of the data directory. ring-tokens: what a node owns stays
- * its own over restarts. presence: when it was last ACTIVE, and which of its values are from before
- * an absence. A new one is written beside the old one and renamed, so that it is never half a
- * file. */
+ * its own over restarts. identity: its id and its cluster. presence: when it was last ACTIVE, and
+ * which of its values are from before an absence. A new one is written beside the old one and
+ * renamed, so that it is never half a file. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,6 +12,8 @@
 #define DIR          "coordinator"
 #define PATH         DIR "/ring-tokens"
 #define PATH_NEW     DIR "/ring-tokens.new"
+#define IDENTITY     DIR "/identity"
+#define IDENTITY_NEW DIR "/identity.new"
 #define PRESENCE     DIR "/presence"
 #define PRESENCE_NEW DIR "/presence.new"
 /* Eleven characters a token, and what is around them; white space may have come in by hand. */
@@ -98,6 +100,32 @@ int oc_tokens_save(struct oc_disk *disk, const uint32_t *tokens, uint32_t count,
         oc_error_set(err, r, "out of memory for the token file");
     }
     r = r == 0 ? write_file(disk, PATH, PATH_NEW, oc_buf_span(&text), err) : r;
+    oc_buf_done(&text);
+    return r;
+}
+
+int oc_identity_load(struct oc_disk *disk, struct oc_buf *text, struct oc_identity *ret,
+                     struct oc_error *err) {
+    bool there = false;
+
+    *ret = (struct oc_identity){0};
+    oc_buf_init(text, FILE_MAX);
+    int r = read_file(disk, IDENTITY, text, &there, err);
+
+    if (r == 0 && there && oc_identity_decode(oc_buf_span(text), ret) != 0) {
+        r = oc_error_set(err, OC_E_INVALID, "cannot parse %s; writing a new one", IDENTITY);
+    }
+    return r;
+}
+
+int oc_identity_save(struct oc_disk *disk, const struct oc_identity *id, struct oc_error *err) {
+    struct oc_buf text;
+
+    oc_buf_init(&text, FILE_MAX);
+    int r = oc_identity_encode(id, &text);
+
+    r = r == 0 ? write_file(disk, IDENTITY, IDENTITY_NEW, oc_buf_span(&text), err)
+               : oc_error_set(err, r, "out of memory for %s", IDENTITY);
     oc_buf_done(&text);
     return r;
 }

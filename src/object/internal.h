@@ -69,6 +69,7 @@ struct oc_svc {
     _Atomic uint64_t load_keys;    /* that it found */
     _Atomic int load;              /* enum oc_svc_load */
     _Atomic uint64_t stale_before; /* values up to this version may be out of date: counted */
+    _Atomic bool unwritable;       /* the data directory */
     /* Ours, then those of the health service and of reflection, then those of the cluster. */
     struct oc_method methods[OC_SVC_METHODS + 2 + 2 + OC_SVC_CLUSTER_METHODS];
     size_t method_count;

@@ -175,7 +175,7 @@ static void show_leaving(struct oc_letter *letter) {
 
     m->leaving = true;
     if (shown) {
-        oc_membership_settle(m, oc_lifecycle_leave(&m->life, &m->ring, oc_loop_now(m->loop)));
+        oc_membership_settle(m, oc_lifecycle_leave(&m->life, &m->ring, oc_membership_now(m)));
     }
     pthread_mutex_lock(&m->lock);
     m->leave_told = true;
@@ -195,7 +195,7 @@ static void begin_end(struct oc_letter *letter) {
         oc_membership_end(m);
         return;
     }
-    oc_membership_settle(m, oc_lifecycle_end(&m->life, &m->ring, oc_loop_now(m->loop)));
+    oc_membership_settle(m, oc_lifecycle_end(&m->life, &m->ring, oc_membership_now(m)));
 }
 
 /* ---- start and end ---- */
@@ -251,6 +251,8 @@ static int open_parts(struct oc_membership *m, struct oc_error *err) {
     if (r != 0) {
         return oc_error_set(err, r, "out of memory for the ring");
     }
+    m->forget_s = limits.forget_s;
+    oc_ring_clock_start(&m->ring, oc_loop_now(m->loop));
     oc_gossip_config_default(&gossip);
     gossip.loop = m->loop;
     gossip.addr = m->cfg.options.cluster_addr;
@@ -261,6 +263,7 @@ static int open_parts(struct oc_membership *m, struct oc_error *err) {
     gossip.user = m;
     gossip.udp = m->cfg.options.gossip_udp;
     gossip.label = oc_span_str(m->cfg.options.gossip_label);
+    gossip.label_mode = m->cfg.options.gossip_label_mode;
     gossip.cipher = m->cfg.cipher;
     if (m->cfg.options.gossip_tls) {
         gossip.tls_server = m->cfg.tls_server;
@@ -282,6 +285,7 @@ static void load_files(struct oc_membership *m) {
         oc_membership_event(m, true, why.msg, OC_SPAN_EMPTY, ""); /* new ones are made */
     }
     oc_away_begin(m);
+    oc_join_load(m);
 }
 
 static void set_up(struct oc_membership *m) {
@@ -318,6 +322,7 @@ void oc_membership_free(struct oc_membership *m) {
     }
     oc_ring_snapshot_unref(m->snapshot);
     oc_ring_done(&m->ring);
+    oc_buf_done(&m->join.text);
     pthread_cond_destroy(&m->changed);
     pthread_mutex_destroy(&m->lock);
     free(m->text);

@@ -7,6 +7,7 @@
 #ifndef OC_OBJECT_MEMBERSHIP_H
 #define OC_OBJECT_MEMBERSHIP_H
 
+#include "core/ring/identity.h"
 #include "core/ring/lifecycle.h"
 #include "core/ring/snapshot.h"
 #include "core/swim/swim.h"
@@ -24,10 +25,12 @@ struct oc_membership_options {
     const char *advertise_addr; /* where others reach our gRPC port; empty: found out */
     uint64_t heartbeat_interval_ms;
     uint64_t heartbeat_timeout_ms; /* silent for longer: not routed to */
+    uint64_t join_timeout_ms;      /* 0: the default */
     uint64_t tokens;
     uint64_t replication_factor;
     bool epoch_compat;
-    const char *gossip_label;    /* empty: none */
+    const char *gossip_label; /* empty: none */
+    enum oc_gossip_label_mode gossip_label_mode;
     bool gossip_udp;             /* memberlist's own transport instead of dskit's */
     bool gossip_tls;             /* mutual TLS under the gossip ... */
     bool tls_mutual;             /* ... which needs a certificate, a key and an authority */
@@ -60,6 +63,8 @@ struct oc_membership_stats {
     uint64_t token_writes, token_failures; /* of the token file */
     uint64_t absences;                     /* in which others owned our ranges */
     uint64_t states_dropped;               /* push/pulls that went without our ring */
+    uint64_t file_failures;                /* of the presence file */
+    int64_t clock_offset_s;                /* of the system clock from the ring's */
     bool isolated;
 };
 
@@ -88,6 +93,9 @@ struct oc_membership_config {
     /* Values up to this version may be out of date: they are from before an absence of this node in
      * which others owned its ranges. */
     void (*stale)(void *arg, uint64_t version);
+    /* Values up to this version must never be served: they are from another node's directory.
+     * Also called during oc_membership_start. */
+    void (*discard)(void *arg, uint64_t version);
     /* On a thread of its own: the newest version that the store has given. Only once ready. */
     uint64_t (*newest)(void *arg);
     void *arg;
@@ -103,6 +111,9 @@ uint16_t oc_membership_port(const struct oc_membership *m);
 
 /* The store is loaded and the listener bound: become ACTIVE. */
 void oc_membership_ready(struct oc_membership *m);
+
+/* While the store cannot write, the node gives up its keys if another node can take them. */
+void oc_membership_set_writable(struct oc_membership *m, bool writable);
 
 /* Show LEAVING, and give that `wait_ms` to get around; less when there is nobody to tell. */
 void oc_membership_leave(struct oc_membership *m, uint64_t wait_ms);
@@ -136,6 +147,11 @@ int oc_tokens_load(struct oc_disk *disk, uint32_t *dst, uint32_t *ret_count, str
 /* Whole and durable, or as it was before. */
 int oc_tokens_save(struct oc_disk *disk, const uint32_t *tokens, uint32_t count,
                    struct oc_error *err);
+
+/* The file "identity". *ret points into *text, which the caller frees; all 0 when there is none. */
+int oc_identity_load(struct oc_disk *disk, struct oc_buf *text, struct oc_identity *ret,
+                     struct oc_error *err);
+int oc_identity_save(struct oc_disk *disk, const struct oc_identity *id, struct oc_error *err);
 
 /* What a node remembers of itself, in the file "presence" beside the tokens. */
 struct oc_presence {

@@ -62,7 +62,7 @@ static void cut(struct oc_membership *m) {
         return; /* nothing was ever stored here */
     }
     /* A node that stood still notices twice: it was silent, and then so was everybody else. */
-    uint64_t now_ns = oc_loop_now(m->loop).mono_ns;
+    uint64_t now_ns = oc_membership_now(m).mono_ns;
     if (m->stats.absences > 0 && now_ns < a->counted_ns + (uint64_t)timeout_s(m) * OC_NS_PER_S) {
         return;
     }
@@ -79,10 +79,11 @@ static void file_done(struct oc_job *job) {
     struct oc_away_job *j = OC_CONTAINER(job, struct oc_away_job, job);
     struct oc_membership *m = j->m;
     struct oc_away *a = &m->away;
-    struct oc_now now = oc_loop_now(m->loop);
+    struct oc_now now = oc_membership_now(m);
 
     a->job_runs = false;
     if (j->result != 0) {
+        m->stats.file_failures++;
         a->due_ns = now.mono_ns + RETRY_NS;
         if (!a->failed) {
             oc_membership_event(m, true, j->err.msg, OC_SPAN_EMPTY, "");
@@ -143,7 +144,7 @@ static void submit(struct oc_membership *m, uint64_t now_ns) {
 
     a->file.others = a->file.others || m->others_expected || others_by(m, INT64_MAX); /* stays so */
     if (m->life.phase == OC_LIFE_ACTIVE) {
-        a->file.last_active_s = oc_now_s(oc_loop_now(m->loop));
+        a->file.last_active_s = oc_now_s(oc_membership_now(m));
     }
     *j = (struct oc_away_job){.job = {.run = file_run, .done = file_done},
                               .m = m,
@@ -171,11 +172,13 @@ void oc_away_begin(struct oc_membership *m) {
 bool oc_away_start(struct oc_membership *m) {
     const struct oc_ring_node *n = oc_ring_find(&m->ring, m->life.cfg.id);
     struct oc_away *a = &m->away;
-    int64_t now_s = oc_now_s(oc_loop_now(m->loop));
+    int64_t now_s = oc_now_s(oc_membership_now(m));
     int64_t ago_s = now_s - a->file.last_active_s;
 
-    a->returning = !m->marked_ready || !a->file_there || n == NULL || n->state != OC_RING_ACTIVE ||
-                   !oc_ring_fresh(&m->ring, n, now_s) || ago_s < 0 || ago_s > timeout_s(m);
+    a->returning = !m->marked_ready || !oc_join_admitted(m) || !a->file_there || n == NULL ||
+                   n->state != OC_RING_ACTIVE ||
+                   !oc_ring_fresh(&m->ring, n, oc_membership_now(m)) || ago_s < 0 ||
+                   ago_s > timeout_s(m);
     if (!a->returning) {
         tell(m, a->file.stale_before);
     }
@@ -183,15 +186,28 @@ bool oc_away_start(struct oc_membership *m) {
 }
 
 /* ACTIVE for ourselves: others owned our ranges all the same. */
-static void was_away(struct oc_membership *m) {
+void oc_away_happened(struct oc_membership *m) {
     if (m->life.phase == OC_LIFE_ACTIVE) {
         m->away.returning = true;
     }
 }
 
+uint32_t oc_away_check_disk(struct oc_membership *m) {
+    struct oc_now now = oc_membership_now(m);
+
+    if (m->life.phase != OC_LIFE_ACTIVE || !atomic_load(&m->unwritable) ||
+        !oc_ring_other_active(&m->ring, m->life.cfg.id, now)) {
+        return 0;
+    }
+    oc_away_happened(m);
+    oc_membership_event(m, true, "leaving the ring until the disk is writable again", OC_SPAN_EMPTY,
+                        "");
+    return oc_lifecycle_withdraw(&m->life, &m->ring, now);
+}
+
 void oc_away_silent(struct oc_membership *m) {
-    if (oc_now_s(oc_loop_now(m->loop)) - m->life.told_s > timeout_s(m)) {
-        was_away(m);
+    if (oc_now_s(oc_membership_now(m)) - m->life.told_s > timeout_s(m)) {
+        oc_away_happened(m);
     }
 }
 
@@ -199,7 +215,7 @@ void oc_away_merged(struct oc_membership *m) {
     const struct oc_ring_node *n = oc_ring_find(&m->ring, m->life.cfg.id);
 
     if (n != NULL && n->state == OC_RING_LEFT) {
-        was_away(m);
+        oc_away_happened(m);
     }
 }
 
@@ -216,7 +232,7 @@ static bool lived_on(const struct oc_membership *m, const struct oc_ring_node *n
 void oc_away_meet(struct oc_membership *m) {
     const struct oc_ring_node *own = oc_ring_find(&m->ring, m->life.cfg.id);
     struct oc_away *a = &m->away;
-    int64_t now_s = oc_now_s(oc_loop_now(m->loop));
+    int64_t now_s = oc_now_s(oc_membership_now(m));
     uint32_t fresh = 0, back = 0;
     bool was_alone = false;
 
@@ -227,7 +243,8 @@ void oc_away_meet(struct oc_membership *m) {
     for (uint32_t i = 0; i < m->ring.count; i++) {
         const struct oc_ring_node *n = m->ring.nodes[i];
 
-        if (n == own || n->state == OC_RING_LEFT || !oc_ring_fresh(&m->ring, n, now_s)) {
+        if (n == own || n->state == OC_RING_LEFT ||
+            !oc_ring_fresh(&m->ring, n, oc_membership_now(m))) {
             continue;
         }
         fresh++;
@@ -239,15 +256,16 @@ void oc_away_meet(struct oc_membership *m) {
     a->alone_s = fresh == 0 ? now_s : a->alone_s;
     if (back > 1 || was_alone) {
         a->met_s = now_s + TOGETHER_S; /* the others of them */
-        was_away(m);
+        oc_away_happened(m);
     }
 }
 
 void oc_away_step(struct oc_membership *m) {
     struct oc_away *a = &m->away;
-    uint64_t now_ns = oc_loop_now(m->loop).mono_ns;
+    uint64_t now_ns = oc_membership_now(m).mono_ns;
 
-    if (m->life.phase == OC_LIFE_IDLE || !m->marked_ready || m->leaving) {
+    if (m->life.phase == OC_LIFE_IDLE || !m->marked_ready || m->leaving || !oc_join_admitted(m) ||
+        (m->life.phase != OC_LIFE_ACTIVE && atomic_load(&m->unwritable))) {
         return;
     }
     if (a->pending && (m->others_expected || others_by(m, a->returned_s))) {

@@ -9,7 +9,7 @@
 #include "io/udp.h"
 #include "object/membership_int.h"
 
-/* When no seed answers for so long after it was looked up, the node registers alone. */
+/* When no seed answers for so long after it was looked up, the node registers as JOINING. */
 #define JOIN_WAIT_NS (3 * OC_NS_PER_S)
 /* LEAVING lasts until the node says that it ends. */
 #define LEAVING_NS   (UINT64_C(1000) * 3600 * OC_NS_PER_S)
@@ -17,13 +17,14 @@
 /* Several messages go into one datagram up to this: it passes networks in one piece. */
 #define UDP_FILL_BYTES 1400u
 /* Between two tries to write the token file, and between two warnings of one kind. */
-#define PAUSE_NS (10 * OC_NS_PER_S)
+#define PAUSE_NS         (10 * OC_NS_PER_S)
+#define CLOCK_WARNING_NS (600 * OC_NS_PER_S)
 
 /* What others send must not fill a log. */
 void oc_membership_event(struct oc_membership *m, bool warning, const char *what,
                          struct oc_span node, const char *addr) {
     struct oc_membership_event e = {warning, what, node, addr};
-    uint64_t second = oc_loop_now(m->loop).mono_ns / OC_NS_PER_S;
+    uint64_t second = oc_membership_now(m).mono_ns / OC_NS_PER_S;
 
     if (second != m->events_second) {
         m->events_second = second;
@@ -35,7 +36,7 @@ void oc_membership_event(struct oc_membership *m, bool warning, const char *what
 }
 
 int oc_membership_come_up(struct oc_membership *m) {
-    struct oc_now now = oc_loop_now(m->loop);
+    struct oc_now now = oc_membership_now(m);
     char grpc_addr[OC_HOST_TEXT_MAX];
     struct oc_swim_config swim;
     struct oc_lifecycle_config life = {
@@ -54,6 +55,7 @@ int oc_membership_come_up(struct oc_membership *m) {
     swim.incarnation = (uint32_t)(now.wall_ns / OC_NS_PER_S);
     swim.seed = oc_rng_next(&m->rng);
     swim.packet_overhead_bytes = (uint32_t)oc_gossip_overhead(m->gossip);
+    oc_join_configure(m, &swim);
     if (m->cfg.options.gossip_udp) {
         swim.packet_max_bytes = OC_UDP_DATAGRAM_MAX;
         swim.packet_fill_bytes = UDP_FILL_BYTES;
@@ -69,8 +71,10 @@ int oc_membership_come_up(struct oc_membership *m) {
         return OC_E_EXHAUSTED;
     }
     m->others_expected = m->seed_count > 0;
-    m->start_life_ns = now.mono_ns + 2 * JOIN_WAIT_NS; /* the first to look them up */
+    /* Seeds need time to be looked up first. */
+    m->start_life_ns = now.mono_ns + (m->seed_count > 0 ? 2 : 1) * JOIN_WAIT_NS;
     m->next_second_ns = now.mono_ns;
+    oc_join_recall(m);
     return 0;
 }
 
@@ -79,7 +83,7 @@ int oc_membership_come_up(struct oc_membership *m) {
 static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t count, size_t failed) {
     struct oc_membership *m = (struct oc_membership *)arg;
     struct oc_swim_addr list[OC_LOOKUP_ADDRS_MAX];
-    struct oc_now now = oc_loop_now(m->loop);
+    struct oc_now now = oc_membership_now(m);
     bool others = failed > 0;
     uint32_t fx = 0;
 
@@ -126,7 +130,7 @@ static uint32_t merged(struct oc_membership *m, int taken) {
         return 0;
     }
     oc_away_merged(m);
-    return oc_lifecycle_merged(&m->life, &m->ring, &m->rng, oc_loop_now(m->loop));
+    return oc_lifecycle_merged(&m->life, &m->ring, &m->rng, oc_membership_now(m));
 }
 
 static uint32_t take_effect(struct oc_membership *m, const struct oc_swim_effect *e) {
@@ -147,7 +151,7 @@ static uint32_t take_effect(struct oc_membership *m, const struct oc_swim_effect
         oc_membership_look(m);
         return 0;
     case OC_SWIM_USER:
-        return merged(m, oc_ring_kv_merge(&m->ring, e->bytes, oc_loop_now(m->loop)));
+        return merged(m, oc_ring_kv_merge(&m->ring, e->bytes, oc_membership_now(m)));
     case OC_SWIM_LEFT:
         m->left = true;
         return 0;
@@ -160,6 +164,7 @@ static uint32_t take_effect(struct oc_membership *m, const struct oc_swim_effect
     case OC_SWIM_GONE:
         break;
     }
+    m->join.changed = true;
     (void)oc_swim_addr_format(addr, &e->addr);
     oc_membership_event(m, e->kind == OC_SWIM_DOWN,
                         e->kind == OC_SWIM_UP     ? "node found"
@@ -191,12 +196,12 @@ static void save_done(struct oc_job *job) {
     }
     m->stats.token_failures++;
     m->save_due = true;
-    m->save_after_ns = oc_loop_now(m->loop).mono_ns + PAUSE_NS;
+    m->save_after_ns = oc_membership_now(m).mono_ns + PAUSE_NS;
     oc_membership_event(m, true, m->save.err.msg, OC_SPAN_EMPTY, "");
 }
 
 static void save_tokens(struct oc_membership *m) {
-    if (!m->save_due || m->save_runs || oc_loop_now(m->loop).mono_ns < m->save_after_ns) {
+    if (!m->save_due || m->save_runs || oc_membership_now(m).mono_ns < m->save_after_ns) {
         return;
     }
     m->save.job = (struct oc_job){.run = save_run, .done = save_done};
@@ -210,13 +215,15 @@ static void save_tokens(struct oc_membership *m) {
 /* ---- our own entry ---- */
 
 static uint32_t start_life(struct oc_membership *m) {
-    struct oc_now now = oc_loop_now(m->loop);
+    struct oc_now now = oc_membership_now(m);
     uint32_t fx = 0;
+    bool waited = oc_join_step(m);
 
     if (m->life.phase != OC_LIFE_IDLE || m->leaving ||
-        (!oc_swim_joined(m->swim) && m->others_expected && now.mono_ns < m->start_life_ns)) {
+        (!waited && (now.mono_ns < m->start_life_ns || !oc_join_owns_directory(m)))) {
         return 0;
     }
+    oc_join_check_origin(m);
     if (oc_away_start(m)) {
         (void)oc_lifecycle_ready(&m->life, &m->ring, now); /* kept until the entry is registered */
     }
@@ -252,7 +259,7 @@ static void take_life(struct oc_membership *m, uint32_t fx) {
 }
 
 static void announce(struct oc_membership *m) {
-    oc_ring_announce(&m->ring, m->swim, m->life.cfg.id, &m->rng, oc_loop_now(m->loop));
+    oc_ring_announce(&m->ring, m->swim, m->life.cfg.id, &m->rng, oc_membership_now(m));
 }
 
 /* ---- the picture ---- */
@@ -294,7 +301,7 @@ static void picture(struct oc_membership *m) {
         .epoch_compat = m->cfg.options.epoch_compat,
     };
     struct oc_ring_snapshot *next =
-        oc_ring_snapshot(&m->ring, &cfg, m->snapshot, oc_loop_now(m->loop));
+        oc_ring_snapshot(&m->ring, &cfg, m->snapshot, oc_membership_now(m));
 
     if (next == NULL) {
         return; /* out of memory: the next turn tries again */
@@ -323,11 +330,13 @@ static void picture(struct oc_membership *m) {
 /* ---- what others may read ---- */
 
 static void warn(struct oc_membership *m) {
-    struct oc_now now = oc_loop_now(m->loop);
+    struct oc_now now = oc_membership_now(m);
     uint64_t conflicts = oc_swim_stats(m->swim)->name_conflicts + m->life.stats.overwritten;
     uint64_t future = m->ring.stats.refused_future;
+    uint64_t foreign = oc_swim_stats(m->swim)->foreign;
 
-    if ((conflicts == m->conflicts_seen && future == m->future_seen) ||
+    if ((conflicts == m->conflicts_seen && future == m->future_seen &&
+         foreign == m->foreign_seen) ||
         now.mono_ns < m->last_conflict_ns + PAUSE_NS) {
         return;
     }
@@ -337,6 +346,11 @@ static void warn(struct oc_membership *m) {
             m, true,
             "another process has this -node-id, or peers remember an earlier run of this node",
             oc_span_str(m->cfg.options.node_id), "");
+    } else if (future == m->future_seen) {
+        oc_membership_event(
+            m, true,
+            "refused gossip from another cluster, which may have had a node at this address",
+            OC_SPAN_EMPTY, "");
     } else {
         oc_membership_event(m, true,
                             "rejected a heartbeat from the future: check the clocks of both nodes",
@@ -344,6 +358,7 @@ static void warn(struct oc_membership *m) {
     }
     m->conflicts_seen = conflicts;
     m->future_seen = future;
+    m->foreign_seen = foreign;
 }
 
 /* Somebody else is in the ring, by its entries. */
@@ -358,8 +373,8 @@ static void show(struct oc_membership *m) {
     m->stats.ring = m->ring.stats;
     m->stats.life = m->life.stats;
     m->stats.live = oc_swim_live(m->swim);
-    m->stats.isolated = oc_swim_unheard(m->swim, oc_loop_now(m->loop)) ||
-                        (m->stats.live <= 1 && (m->others_expected || ring_has_others(m)));
+    m->stats.isolated = oc_swim_unheard(m->swim, oc_membership_now(m)) ||
+                        (m->stats.live <= 1 && (oc_join_expects_peers(m) || ring_has_others(m)));
     atomic_store(&m->isolated, m->stats.isolated);
     oc_gossip_stats(m->gossip, &m->stats.gossip);
     pthread_mutex_lock(&m->lock);
@@ -368,7 +383,7 @@ static void show(struct oc_membership *m) {
 }
 
 static void arm(struct oc_membership *m) {
-    uint64_t now = oc_loop_now(m->loop).mono_ns;
+    uint64_t now = oc_membership_now(m).mono_ns;
     uint64_t at = oc_swim_deadline(m->swim), life = oc_lifecycle_next(&m->life);
 
     at = m->next_second_ns < at ? m->next_second_ns : at;
@@ -414,9 +429,10 @@ void oc_membership_settle(struct oc_membership *m, uint32_t fx) {
             break;
         }
         fx = 0; /* once in a life */
-        oc_swim_leave(m->swim, oc_loop_now(m->loop));
+        oc_swim_leave(m->swim, oc_membership_now(m));
     }
     picture(m);
+    oc_join_save(m); /* before the tokens, which may be all that shows a copied directory */
     save_tokens(m);
     oc_away_step(m);
     warn(m);
@@ -438,15 +454,61 @@ static uint32_t look_around(struct oc_membership *m) {
     return fx;
 }
 
+static void warn_of_clock(struct oc_membership *m) {
+    struct oc_now system = oc_loop_now(m->loop);
+    int64_t offset_s = oc_ring_clock_offset_s(&m->ring, system);
+    char text[128];
+
+    m->stats.clock_offset_s = offset_s;
+    if (llabs(offset_s) >= OC_RING_CLOCK_TOLERANCE_S && system.mono_ns >= m->clock_warning_ns) {
+        m->clock_warning_ns = system.mono_ns + CLOCK_WARNING_NS;
+        (void)snprintf(
+            text, sizeof text,
+            "the system clock is %lld s %s the cluster's time: check time synchronization",
+            llabs(offset_s), offset_s > 0 ? "ahead of" : "behind");
+        oc_membership_event(m, true, text, OC_SPAN_EMPTY, "");
+    }
+}
+
+static uint32_t keep_time(struct oc_membership *m) {
+    bool alone = oc_swim_live(m->swim) <= 1;
+    int64_t jump_s = oc_ring_clock_tick(&m->ring, m->life.cfg.id, alone, oc_loop_now(m->loop));
+
+    warn_of_clock(m);
+    if (jump_s == 0) {
+        return 0;
+    }
+    /* With the old time, we and our peers may have refused or timed out each other's entries. */
+    if (!alone &&
+        (jump_s > m->ring.limits.heartbeat_timeout_s || -jump_s > m->ring.limits.max_ahead_s)) {
+        oc_away_happened(m);
+    }
+    m->join.ring_outdated = !alone;
+    m->away.met_s = oc_now_s(oc_membership_now(m));
+    oc_swim_sync_soon(m->swim);
+    return oc_lifecycle_clock_jumped(&m->life, &m->ring, jump_s, oc_membership_now(m));
+}
+
+/* Go nodes, and clients that go by Go's epoch, avoid a silent node only once it is LEFT. */
+static void age_ring(struct oc_membership *m) {
+    bool mixed = m->cfg.options.epoch_compat || !oc_swim_uniform(m->swim);
+
+    m->ring.limits.forget_s = mixed ? m->ring.limits.heartbeat_timeout_s + 1 : m->forget_s;
+    oc_ring_tick(&m->ring, m->life.cfg.id, oc_membership_now(m));
+}
+
 void oc_membership_tick(struct oc_membership *m) {
-    struct oc_now now = oc_loop_now(m->loop);
+    struct oc_now now = oc_membership_now(m);
     uint32_t fx = 0;
 
     oc_swim_tick(m->swim, now);
     if (now.mono_ns >= m->next_second_ns) {
         m->next_second_ns = now.mono_ns + OC_NS_PER_S;
-        oc_ring_tick(&m->ring, m->life.cfg.id, now);
-        fx = look_around(m);
+        fx = keep_time(m);
+        now = oc_membership_now(m);
+        age_ring(m);
+        fx |= look_around(m);
+        fx |= oc_away_check_disk(m);
         oc_away_meet(m);
     }
     oc_away_silent(m);
@@ -463,7 +525,7 @@ void oc_membership_on_packet(void *user, struct oc_span from, struct oc_span pay
     }
     bool known = oc_swim_addr_parse(from, &addr) == 0;
 
-    oc_swim_packet(m->swim, known ? &addr : NULL, payload, oc_loop_now(m->loop));
+    oc_swim_packet(m->swim, known ? &addr : NULL, payload, oc_membership_now(m));
     oc_membership_settle(m, 0);
 }
 
@@ -481,7 +543,8 @@ static struct oc_buf user_state(struct oc_membership *m) {
 }
 
 static uint32_t merge_state(struct oc_membership *m, struct oc_span state) {
-    return merged(m, oc_ring_kv_merge_state(&m->ring, state, oc_loop_now(m->loop)));
+    m->join.ring_outdated = m->join.ring_outdated && state.len == 0;
+    return merged(m, oc_ring_kv_merge_state(&m->ring, state, oc_membership_now(m)));
 }
 
 void oc_membership_on_stream(void *user, struct oc_span message, struct oc_buf *reply) {
@@ -494,7 +557,7 @@ void oc_membership_on_stream(void *user, struct oc_span message, struct oc_buf *
     struct oc_buf ours = user_state(m);
 
     (void)oc_swim_stream(m->swim, message, oc_buf_span(&ours), reply, &theirs,
-                         oc_loop_now(m->loop)); /* the reply says so, and it was counted */
+                         oc_membership_now(m)); /* the reply says so, and it was counted */
     oc_buf_done(&ours);
     oc_membership_settle(m, merge_state(m, theirs));
 }
@@ -502,7 +565,7 @@ void oc_membership_on_stream(void *user, struct oc_span message, struct oc_buf *
 int oc_membership_say(void *user, const struct oc_gossip_ask *ask, struct oc_buf *out) {
     struct oc_membership *m = (struct oc_membership *)user;
     struct oc_buf ours = user_state(m);
-    int result = oc_swim_push_pull(m->swim, ask->join, oc_buf_span(&ours), out);
+    int result = oc_swim_push_pull(m->swim, &ask->to, ask->join, oc_buf_span(&ours), out);
 
     oc_buf_done(&ours);
     return result;
@@ -517,7 +580,7 @@ void oc_membership_on_answer(void *user, const struct oc_gossip_ask *ask, struct
         if (OC_PLANT(DRIVE_AGAIN)) {
             oc_gossip_ask(m->gossip, ask);
         }
-    } else if (oc_swim_push_pull_reply(m->swim, message, &theirs, oc_loop_now(m->loop)) == 0) {
+    } else if (oc_swim_push_pull_reply(m->swim, message, &theirs, oc_membership_now(m)) == 0) {
         oc_membership_settle(m, merge_state(m, theirs));
     }
 }
@@ -527,7 +590,7 @@ void oc_membership_on_answer(void *user, const struct oc_gossip_ask *ask, struct
 /* Why not; NULL: it may be forgotten. */
 static const char *keeps(const struct oc_membership *m, const struct oc_ring_node *n, int *ret,
                          char text[512]) {
-    int64_t now_s = oc_now_s(oc_loop_now(m->loop));
+    int64_t now_s = oc_now_s(oc_membership_now(m));
 
     *ret = OC_E_NOT_FOUND;
     if (n == NULL || n->state == OC_RING_LEFT) {
@@ -539,7 +602,7 @@ static const char *keeps(const struct oc_membership *m, const struct oc_ring_nod
     }
     const struct oc_swim_member *member = oc_swim_find(m->swim, n->id);
     bool dead = member != NULL && (member->state == OC_ML_S_DEAD || member->state == OC_ML_S_LEFT);
-    if (oc_ring_fresh(&m->ring, n, now_s) && !dead) {
+    if (oc_ring_fresh(&m->ring, n, oc_membership_now(m)) && !dead) {
         (void)snprintf(text, 512,
                        "node '%.*s' is alive: its last heartbeat is %lld s old. Use 'cluster "
                        "leave', or stop it and try again",
@@ -563,7 +626,7 @@ static void forget(struct oc_letter *letter) {
         const char *why = keeps(m, oc_ring_find(&m->ring, id), &ask->result, text);
 
         if (why == NULL) {
-            ask->result = oc_ring_forget(&m->ring, id, oc_loop_now(m->loop));
+            ask->result = oc_ring_forget(&m->ring, id, oc_membership_now(m));
             oc_membership_event(m, false, "forgotten at an operator's request", id, "");
             oc_membership_settle(m, 0);
         } else {

@@ -54,6 +54,29 @@ struct oc_away {
     struct oc_away_job job;
 };
 
+struct oc_identity_job {
+    struct oc_job job;
+    struct oc_membership *m;
+    struct oc_identity file;
+    uint8_t names[OC_SWIM_PEERS_MAX][OC_SWIM_NAME_MAX]; /* of file.peers */
+    bool loaded;                                        /* the store */
+    struct oc_error err;
+    int result;
+};
+
+/* membership_join.c */
+struct oc_join {
+    enum { OC_JOIN_WAITING, OC_JOIN_DONE, OC_JOIN_TIMED_OUT } state;
+    uint64_t deadline_ns;
+    struct oc_buf text;      /* the identity file as it was read */
+    struct oc_identity file; /* its peers stay those of the start */
+    bool upgraded;           /* an earlier release had peers, and did not record them */
+    bool ring_outdated;      /* the clock jumped, and no peer's state has come since */
+    bool changed, failed, job_runs;
+    uint64_t due_ns; /* when the file is written even without a change */
+    struct oc_identity_job job;
+};
+
 struct oc_membership {
     struct oc_membership_config cfg;
     char *text; /* copies of the options, behind which the seeds lie one by one */
@@ -84,7 +107,7 @@ struct oc_membership {
     uint64_t start_life_ns; /* register by then even if nobody answers */
     uint64_t next_second_ns;
     uint64_t last_conflict_ns;
-    uint64_t conflicts_seen, future_seen;
+    uint64_t conflicts_seen, future_seen, foreign_seen;
     uint64_t events_second; /* how many were told in which second */
     uint32_t events;
 
@@ -94,6 +117,9 @@ struct oc_membership {
     bool save_due, save_runs;
     uint64_t save_after_ns;
     struct oc_away away;
+    struct oc_join join;
+    int64_t forget_s;          /* of the ring's limits, where all nodes are ours */
+    uint64_t clock_warning_ns; /* when the next may be given */
 
     struct oc_membership_stats stats;
     pthread_mutex_t lock; /* the next four; a leaf */
@@ -103,7 +129,13 @@ struct oc_membership {
     _Atomic bool ready_told;
     _Atomic int phase;
     _Atomic bool isolated;
+    _Atomic bool unwritable;
 };
+
+/* With the ring's time in place of the system clock's. */
+static inline struct oc_now oc_membership_now(const struct oc_membership *m) {
+    return oc_ring_now(&m->ring, oc_loop_now(m->loop));
+}
 
 /* ---- membership.c ---- */
 /* Everything but the thread: whoever runs the loop posts `begin` to it, then `ready`, `leave` and
@@ -131,12 +163,35 @@ void oc_membership_on_stream(void *user, struct oc_span message, struct oc_buf *
 int oc_membership_say(void *user, const struct oc_gossip_ask *ask, struct oc_buf *out);
 void oc_membership_on_answer(void *user, const struct oc_gossip_ask *ask, struct oc_span message);
 
+/* ---- membership_join.c ---- */
+/* Before the thread starts, after oc_away_begin: read the identity file. */
+void oc_join_load(struct oc_membership *m);
+/* Before and after swim is made. */
+void oc_join_configure(struct oc_membership *m, struct oc_swim_config *swim);
+void oc_join_recall(struct oc_membership *m);
+/* By the seeds, or by the members of the last run. */
+bool oc_join_expects_peers(const struct oc_membership *m);
+/* True once the wait for the cluster is over. */
+bool oc_join_step(struct oc_membership *m);
+/* True if the directory is certainly ours. Otherwise only the ring can tell. */
+bool oc_join_owns_directory(const struct oc_membership *m);
+/* Our entry is about to be registered: drop what is another node's. */
+void oc_join_check_origin(struct oc_membership *m);
+/* Whether the node may become ACTIVE. */
+bool oc_join_admitted(const struct oc_membership *m);
+/* Write the identity file if it is due. */
+void oc_join_save(struct oc_membership *m);
+
 /* ---- membership_away.c ---- */
 /* Before the thread starts: read the file. */
 void oc_away_begin(struct oc_membership *m);
 /* Our entry is about to be registered: true when this start is no absence, and it may be ACTIVE at
  * once. Otherwise the end of the absence makes it so. */
 bool oc_away_start(struct oc_membership *m);
+/* Others have owned our ranges, though we were ACTIVE. */
+void oc_away_happened(struct oc_membership *m);
+/* Give up our ranges if the store cannot write. Gives effects of the lifecycle. */
+uint32_t oc_away_check_disk(struct oc_membership *m);
 /* Before a heartbeat; after a merge. */
 void oc_away_silent(struct oc_membership *m);
 void oc_away_merged(struct oc_membership *m);

@@ -12,7 +12,8 @@ route_choice_planted_lib = static_library('oc_route_choice_planted', 'route_choi
   include_directories: inc, implicit_include_directories: false, c_args: ['-DOC_PLANTED_BUGS'],
   dependencies: base_dep, build_by_default: false)
 # The membership without its thread: the simulator links it to a clock, timers, names, movers and a network of its own.
-membership_sources = files('gossip_addr.c', 'gossip_tokens.c', 'membership.c', 'membership_away.c', 'membership_drive.c')
+membership_sources = files('gossip_addr.c', 'gossip_tokens.c', 'membership.c', 'membership_away.c', 'membership_drive.c',
+  'membership_join.c')
 membership_lib = static_library('oc_membership', membership_sources,
   include_directories: inc, implicit_include_directories: false, dependencies: [base_dep, core_dep, io_dep, thread_dep])
 membership_planted_lib = static_library('oc_membership_planted', membership_sources,
@@ -24,6 +25,7 @@ object_lib = static_library('oc_object',
     'buffers.c',
     'cluster.c',
     'commit.c',
+    'disk_watch.c',
     'fan.c',
     'forward.c',
     'forward_many.c', 'forward_prefix.c', 'forward_stat.c',

@@ -255,10 +255,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     struct oc_svc *s = (struct oc_svc *)arg;
     int load = atomic_load(&s->load);
 
-    bool isolated;
-
-    set(m, OC_SVC_X_ready,
-        oc_svc_get_phase(s) == OC_SVC_READY && oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER);
+    set(m, OC_SVC_X_ready, oc_svc_ready(s));
     set(m, OC_SVC_X_recovery_runs, load != OC_SVC_LOAD_RUNS);
     set(m, OC_SVC_X_recovery_ms, atomic_load(&s->load_ms));
     set(m, OC_SVC_X_recovered, atomic_load(&s->load_keys));

@@ -139,6 +139,10 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "1 while this node expects peers and sees none.")                                            \
     X(COUNTER, misdirected, "ocache_cluster_misdirected_calls_total",                              \
       "Calls refused because they were meant for another node or cluster.")                        \
+    X(GAUGE, cluster_clock_offset, "ocache_cluster_clock_offset_seconds",                          \
+      "How far the system clock is ahead of the cluster's time; negative if it is behind.")        \
+    X(COUNTER, gossip_foreign, "ocache_cluster_gossip_foreign_total",                              \
+      "Gossip refused because it came from another cluster.")                                      \
     X(GAUGE, cluster_tokens, "ocache_cluster_tokens_owned",                                        \
       "Ring tokens (virtual nodes) of this node.")                                                 \
     X(GAUGE, cluster_epoch, "ocache_cluster_epoch",                                                \

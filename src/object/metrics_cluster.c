@@ -78,6 +78,8 @@ void oc_svc_collect_cluster(struct oc_metrics *m, struct oc_svc *s) {
     collect_messages(m, &st);
     set(m, OC_SVC_X_cluster_members, st.live);
     set(m, OC_SVC_X_cluster_isolated, st.isolated);
+    oc_metrics_set(m, OC_SVC_X_cluster_clock_offset, 0, st.clock_offset_s);
+    set(m, OC_SVC_X_gossip_foreign, st.swim.foreign);
     set(m, OC_SVC_X_cluster_probes, st.swim.probes);
     set(m, OC_SVC_X_cluster_probes_failed, st.swim.probes_failed);
     set(m, OC_SVC_X_cluster_suspicions, st.swim.suspicions);

@@ -61,10 +61,7 @@ void ocache_node_mark_ready(struct ocache_local_node *n) {
 }
 
 bool ocache_node_is_ready(const struct ocache_local_node *n) {
-    bool isolated;
-
-    return oc_svc_get_phase(n->svc) == OC_SVC_READY &&
-           oc_svc_part(n->svc, &isolated) != OC_SVC_NO_MEMBER;
+    return oc_svc_ready(n->svc);
 }
 
 /* ---- workers ---- */
@@ -246,6 +243,7 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
         .handshake_ms = n->cfg.handshake_timeout_ms,
         .stall_ms = n->cfg.stall_timeout_ms,
         .closed_for_calls = oc_svc_closed_for_calls,
+        .ready = oc_svc_ready,
         .pressed = oc_svc_pressed,
         .pressed_stall_ms = WAIT_MS / 2, /* so that who waits is still there */
         .observe = oc_svc_observe,

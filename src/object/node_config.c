@@ -54,6 +54,9 @@ int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *
     if (r == 0) {
         r = check_enum("gossip_transport", (int)cfg->gossip_transport, OCACHE_GOSSIP_UDP, err);
     }
+    if (r == 0) {
+        r = check_enum("gossip_label_mode", (int)cfg->gossip_label_mode, OCACHE_LABEL_ACCEPT, err);
+    }
     /* Also what is no number. */
     if (r == 0 && !(cfg->fragmentation_threshold >= 0 && cfg->fragmentation_threshold <= 1)) {
         r = oc_error_set(err, OC_E_INVALID, "fragmentation_threshold: expected 0 to 1");

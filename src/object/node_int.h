@@ -6,6 +6,7 @@
 #include <pthread.h>
 
 #include "object/cluster.h"
+#include "object/disk_watch.h"
 #include "object/node.h"
 #include "io/host/process.h"
 #include "object/security.h"
@@ -38,8 +39,9 @@ struct ocache_local_node {
     struct oc_listener *grpc, *http;
     uint16_t grpc_port, http_port;
     struct oc_cluster member;
-    struct oc_watch watch; /* the background thread's */
-    uint64_t watch_ns;     /* when to look again */
+    struct oc_watch watch;           /* the background thread's */
+    struct oc_disk_watch disk_watch; /* likewise */
+    uint64_t watch_ns;               /* when to look again */
 
     pthread_t background;
     bool background_started;

@@ -35,15 +35,42 @@ static uint64_t idle_ms(const struct ocache_local_node *n) {
                : TICK_IDLE_MS;
 }
 
+static void watch_disk(struct ocache_local_node *n, const struct oc_objects_stats *store,
+                       uint64_t now_ns) {
+    struct oc_disk_watch *w = &n->disk_watch;
+    uint64_t failures =
+        store->write_failures + store->sync_failures + oc_svc_cluster_write_failures(n->svc);
+
+    if (!oc_disk_watch_look(w, n->disk, failures, now_ns)) {
+        return;
+    }
+    oc_svc_set_writable(n->svc, !w->unwritable);
+    if (n->cfg.on_notice != NULL) {
+        const struct ocache_notice notice = {
+            .level = OCACHE_NOTICE_WARNING,
+            .text = w->unwritable ? "the disk is not writable, so this node is not ready"
+                                  : "the disk is writable again",
+            .advice = w->unwritable ? w->why.msg : NULL};
+
+        n->cfg.on_notice(n->cfg.user, &notice);
+    }
+}
+
 /* Counters that rose are told to the user. */
 static void watch(struct ocache_local_node *n, bool last) {
     uint64_t now_ns = oc_node_now_ns(n);
     struct oc_watch_figures figures;
 
-    if (n->cfg.on_notice != NULL && (now_ns >= n->watch_ns || last)) {
-        oc_svc_figures(n->svc, &figures);
+    if (now_ns < n->watch_ns && !last) {
+        return;
+    }
+    n->watch_ns = now_ns + WATCH_NS;
+    oc_svc_figures(n->svc, &figures);
+    if (n->cfg.on_notice != NULL) {
         oc_watch_look(&n->watch, &figures, now_ns, last, n->cfg.on_notice, n->cfg.user);
-        n->watch_ns = now_ns + WATCH_NS;
+    }
+    if (!last) {
+        watch_disk(n, &figures.store, now_ns);
     }
 }
 

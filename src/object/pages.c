@@ -22,6 +22,10 @@ static void ready(struct oc_http *req, void *service) {
     char body[256];
     bool isolated;
 
+    if (atomic_load(&s->unwritable)) {
+        reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"disk not writable\"}");
+        return;
+    }
     switch (oc_svc_part(s, &isolated)) {
     case OC_SVC_NO_MEMBER:
         reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"coordinator not active\"}");

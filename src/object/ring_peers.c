@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/hash.h"
-#include "core/route/target.h"
+#include "object/route_choice.h"
 
 #define RETRIES  2u
 #define UNARY_MS 30000u /* of calls whose caller has no deadline */
@@ -95,6 +95,17 @@ struct oc_peer *oc_ring_peers_at(struct oc_ring_peers *p, uint32_t member) {
     return p->by_member[member];
 }
 
+static uint32_t own_token(const struct oc_ring_snapshot *view) {
+    return view == NULL || view->self == OC_RING_NOBODY ? 0 : view->members[view->self].first_token;
+}
+
+bool oc_ring_peers_admit(const struct oc_ring_peers *p, struct oc_target target, bool forwarded) {
+    if (target.token == p->former_token && target.token != 0) {
+        target.token = own_token(p->view);
+    }
+    return oc_route_admits(p->view, p->label, &target, forwarded);
+}
+
 int oc_ring_peers_set_view(struct oc_ring_peers *p, struct oc_ring_snapshot *view) {
     if (p->pool.closed) {
         return OC_E_UNAVAILABLE;
@@ -120,6 +131,9 @@ int oc_ring_peers_set_view(struct oc_ring_peers *p, struct oc_ring_snapshot *vie
         } else {
             oc_peer_retire(peer);
         }
+    }
+    if (own_token(p->view) != own_token(view)) {
+        p->former_token = own_token(p->view);
     }
     free(p->by_member);
     oc_ring_snapshot_unref(p->view);

@@ -4,6 +4,7 @@
 #define OC_OBJECT_RING_PEERS_H
 
 #include "core/ring/snapshot.h"
+#include "core/route/target.h"
 #include "rpc/peers.h"
 
 struct oc_ring_peers_config {
@@ -20,6 +21,7 @@ struct oc_ring_peers {
     struct oc_peers pool;
     const char *self_addr;
     uint32_t label;
+    uint32_t former_token; /* our lowest before it last changed, which callers may still name */
     struct oc_ring_snapshot *view; /* NULL: none yet; a reference */
     struct oc_peer **by_member;    /* of view; NULL where none was needed yet */
 };
@@ -30,6 +32,8 @@ void oc_ring_peers_done(struct oc_ring_peers *p); /* the pool is closed, and eve
 /* Takes a reference of its own, and retires the members that left or moved. OC_E_EXHAUSTED: the old
  * snapshot stays in use, try again; OC_E_UNAVAILABLE: closed. */
 int oc_ring_peers_set_view(struct oc_ring_peers *p, struct oc_ring_snapshot *view);
+/* As oc_route_admits. */
+bool oc_ring_peers_admit(const struct oc_ring_peers *p, struct oc_target target, bool forwarded);
 /* The peer of a member of the view; NULL: out of memory, or closed. */
 struct oc_peer *oc_ring_peers_at(struct oc_ring_peers *p, uint32_t member);
 

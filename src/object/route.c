@@ -371,8 +371,7 @@ bool oc_svc_route_misdirected(void *service, const struct oc_call *call) {
     struct oc_target target;
 
     if (!oc_target_parse(oc_call_header(call, OC_TARGET_HEADER), &target) ||
-        (routes != NULL &&
-         oc_route_admits(routes->peers.view, s->cluster_cfg.label, &target, was_forwarded(call)))) {
+        (routes != NULL && oc_ring_peers_admit(&routes->peers, target, was_forwarded(call)))) {
         return false;
     }
     oc_svc_count(s, OC_SVC_X_misdirected, 1);

@@ -43,7 +43,7 @@ class Member(Node):
 
     def __init__(self, directory, node_id, gossip, seeds, *args):
         super().__init__(directory, "-cluster-enabled", "-node-id", node_id, "-cluster-addr", f"127.0.0.1:{gossip}",
-                         "-seeds", ",".join(f"127.0.0.1:{p}" for p in seeds), *args)
+                         "-seeds", ",".join(f"127.0.0.1:{p}" for p in seeds), "-join-timeout", "3s", *args)
         self.node_id, self.gossip = node_id, gossip
 
     def nodes(self):

@@ -161,7 +161,8 @@ class Inhabitant(Member):
         """To another host, from the next start on."""
         self.place, self.host, self.inside = place, place.address, place.inside
         self.args = ["-cluster-enabled", "-node-id", self.node_id, "-cluster-addr", f"{self.host}:{GOSSIP}", "-seeds",
-                     ",".join(f"{NETWORK}{n}:{GOSSIP}" for n in self.seeds if n != place.number), *self.own_args]
+                     ",".join(f"{NETWORK}{n}:{GOSSIP}" for n in self.seeds if n != place.number), "-join-timeout", "3s",
+                     *self.own_args]
 
     def is_known_to(self, other):
         """`other` routes to where this node listens now."""

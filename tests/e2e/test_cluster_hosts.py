@@ -73,7 +73,7 @@ class Guest(Member):
 
     def __init__(self, directory, place, seeds, *args):
         Node.__init__(self, directory / f"node{place.number}", "-cluster-enabled", "-node-id", f"node{place.number}",
-                      "-seeds", seeds, "-workers", "1", *args)
+                      "-seeds", seeds, "-workers", "1", "-join-timeout", "3s", *args)
         self.node_id, self.host, self.inside = f"node{place.number}", place.address, place.inside
 
     def command(self):

@@ -8,7 +8,6 @@ import subprocess
 
 import pytest
 
-from cli import Cli
 from cluster import Member, all_see, free_ports
 from gossip_keys import key, write_keys
 from golang import go_install
@@ -133,11 +132,11 @@ def test_one_ring_with_a_go_node(program, tmp_path):
         seen_there(node0="ACTIVE")
         nodes[1].start()
         seen_there(node0="ACTIVE", node1="ACTIVE")
+        epoch = peer.ask("state")["epoch"]
         nodes[1].kill()
-        seen_there(node0="ACTIVE", node1="DOWN")
-        all_see(nodes[:1], active=2, down=1)
-        assert Cli(f"127.0.0.1:{nodes[0].grpc_port}").ok("cluster", "forget", "node1") == b"OK\n"
-        seen_there(node0="ACTIVE")
+        seen_there(node0="ACTIVE")  # without an operator
+        all_see(nodes[:1], active=2)
+        wait_for(lambda: str(nodes[0].topology().epoch) == peer.ask("state")["epoch"] != epoch, 60, "one new epoch")
 
         peer.ask("leaving")
         all_see(nodes[:1], active=1, leaving=1)
@@ -148,7 +147,7 @@ def test_one_ring_with_a_go_node(program, tmp_path):
         peer.ask("ready")
         all_see(nodes[:1], active=2)
         peer.close()  # by SIGKILL
-        all_see(nodes[:1], active=1, down=1)
+        all_see(nodes[:1], active=1)
     finally:
         if peer is not None:
             peer.close()

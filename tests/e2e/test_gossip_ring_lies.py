@@ -101,11 +101,11 @@ def test_claimed_tokens_are_back_when_the_claimant_is_forgotten(members):
                 c.put(f"k{i}", b"v")
             assert 0 < victim.metrics()["ocache_keys_total"] < 50
             peer.packet(entry("!", now(), tokens=tokens))
-            wait_for(lambda: victim.metrics()["ocache_cluster_tokens_owned"] == 0, 30, "the loss")
+            wait_for(lambda: not set(victim.tokens()) & set(tokens), 30, "the loss")
+            assert len(victim.tokens()) == 512
             assert nodes[0].metrics()["ocache_cluster_token_conflicts_total"] == 512
             all_see(nodes, active=2, down=1)  # it was never there, and gives no heartbeat
             assert Cli(f"127.0.0.1:{nodes[0].grpc_port}").ok("cluster", "forget", "!") == b"OK\n"
-            wait_for(lambda: victim.metrics()["ocache_cluster_tokens_owned"] == 512, 30, "the tokens")
             wait_for(lambda: victim.tokens() == tokens, 30, "the file")
             wait_for(lambda: all(c.find(f"k{i}") == b"v" for i in range(50)), 30, "the values")
     finally:

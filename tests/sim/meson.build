@@ -34,3 +34,6 @@ test('simulator of membership', sim_swim, args: ['--seeds', '4'], suite: 'unit',
 exe = executable('test_cluster', 'test_cluster.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
 test('membership of clusters', exe, suite: 'unit', timeout: 240)
+exe = executable('test_identity', 'test_identity.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
+  link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
+test('identity of nodes and clusters', exe, suite: 'unit', timeout: 240)

@@ -41,6 +41,7 @@ struct oc_swim *__wrap_oc_swim_new(const struct oc_swim_config *cfg, struct oc_n
 
     if (current()->plain) {
         c.meta = OC_SPAN_EMPTY;
+        c.cluster = 0;
     }
     if (sim_cluster.tweak != NULL) {
         sim_cluster.tweak(&c);
@@ -132,6 +133,10 @@ static void stale(void *arg, uint64_t version) {
     ((struct sim_node *)arg)->stale_to = version;
 }
 
+static void discard(void *arg, uint64_t version) {
+    ((struct sim_node *)arg)->discard_to = version;
+}
+
 static void ready(struct sim_host *at, const struct sim_event *e) {
     struct oc_membership *m = (struct oc_membership *)e->arg;
 
@@ -167,7 +172,7 @@ void sim_node_start(uint32_t i) {
     struct sim_node *n = &sim_cluster.nodes[i];
     char name[16];
     struct oc_membership_config cfg = {
-        .options = {.node_id = (const char *)sim_name(i, name).p,
+        .options = {.node_id = n->name != NULL ? n->name : (const char *)sim_name(i, name).p,
                     .cluster_addr = ":7000",
                     .seeds = sim_cluster.seeds,
                     .advertise_addr = "",
@@ -183,6 +188,7 @@ void sim_node_start(uint32_t i) {
         .disk = (struct oc_disk *)(uintptr_t)sim_disk_table(n->disk), /* only read */
         .newest = newest,
         .stale = stale,
+        .discard = discard,
         .arg = n,
     };
 

@@ -12,6 +12,8 @@ struct sim_node {
     struct sim_host *host;
     struct oc_membership *m; /* NULL: no process */
     struct sim_disk *disk;
+    const char *name;    /* NULL: as sim_name */
+    uint64_t discard_to; /* versions that it never serves */
     bool leaving;
     bool loaded;         /* its store */
     bool plain;          /* understands no heartbeats alone, as a node of another kind */

@@ -131,7 +131,7 @@ static void step_clock(struct run *r, uint32_t i) {
 
 void sim_leave(struct run *r, uint32_t i) {
     r->told_left[i] = true;
-    r->left_s[i] = oc_now_s(sim_world_now(&sim_world.hosts[i]));
+    r->left_s[i] = oc_now_s(oc_membership_now(sim_cluster.nodes[i].m));
     sim_node_leave(i);
 }
 

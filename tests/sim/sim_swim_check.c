@@ -131,7 +131,7 @@ static void check_tokens(struct run *r, uint32_t i) {
 
 /* A second that others cannot have taken from i, whose clock was wrong. */
 static bool refused(uint32_t i, int64_t timestamp_s) {
-    return timestamp_s > oc_now_s(sim_world_now(&sim_world.hosts[i])) +
+    return timestamp_s > oc_now_s(oc_membership_now(sim_cluster.nodes[i].m)) +
                              sim_cluster.nodes[i].m->ring.limits.max_ahead_s;
 }
 

@@ -24,9 +24,8 @@ static bool is_self(uint32_t i, const struct oc_ring_node *n) {
 
 static bool fresh(uint32_t i, const struct oc_ring_node *n) {
     const struct oc_membership *m = sim_cluster.nodes[i].m;
-    int64_t now_s = oc_now_s(sim_world_now(&sim_world.hosts[i]));
 
-    return is_self(i, n) || now_s - n->timestamp_s <= m->ring.limits.heartbeat_timeout_s;
+    return is_self(i, n) || oc_ring_fresh(&m->ring, n, oc_membership_now(m));
 }
 
 static bool owns(uint32_t i, const struct oc_ring_node *n) {

@@ -37,6 +37,7 @@ static const struct field alive_fields[] = {
     F("Meta", BYTES, meta), F("Node", STR, node),
     F("Port", U16, port),   F("Vsn", BYTES, vsn)};
 static const struct field push_pull_fields[] = {F("Join", BOOL, join), F("Nodes", U64, nodes),
+                                                F("Tag", BYTES_OPT, payload),
                                                 F("UserStateLen", U64, user_state_len)};
 static const struct field user_fields[] = {F("UserMsgLen", U64, user_msg_len)};
 static const struct field compress_fields[] = {F("Algo", U8, algo), F("Buf", BYTES, buf)};

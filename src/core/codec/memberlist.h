@@ -51,7 +51,7 @@ struct oc_ml_msg {
     struct oc_span target;      /* indirect ping: address */
     struct oc_span source_addr; /* ping, indirect ping */
     struct oc_span source_node; /* ping, indirect ping */
-    struct oc_span payload;     /* ack */
+    struct oc_span payload;     /* ack; push/pull: a field of ours, which memberlist ignores */
     struct oc_span error;       /* err */
     struct oc_span buf;         /* compress */
     uint64_t nodes;             /* push/pull */

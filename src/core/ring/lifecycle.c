@@ -54,7 +54,7 @@ int oc_lifecycle_init(struct oc_lifecycle *l, const struct oc_lifecycle_config *
     if (l->text == NULL || l->tokens == NULL) {
         return OC_E_EXHAUSTED;
     }
-    l->lost = l->tokens + cfg->tokens;
+    l->home = l->tokens + cfg->tokens;
     uint8_t *p = l->text;
 
     l->cfg.id = copy(&p, cfg->id);
@@ -138,6 +138,28 @@ static void adopt(struct oc_lifecycle *l, const uint32_t *tokens, uint32_t count
     l->token_count = oc_ring_tokens_normalise(l->tokens, l->token_count);
 }
 
+/* Before our entry is put: other implementations would give a contested token to the smaller id. */
+static void drop_contested(struct oc_lifecycle *l, const struct oc_ring *r) {
+    for (uint32_t i = 0; i < r->count; i++) {
+        const struct oc_ring_node *n = r->nodes[i];
+        uint32_t kept = 0, at = 0;
+
+        if (n->state != OC_RING_ACTIVE || oc_span_equal(n->id, l->cfg.id)) {
+            continue;
+        }
+        for (uint32_t k = 0; k < l->token_count; k++) {
+            while (at < n->token_count && n->tokens[at] < l->tokens[k]) {
+                at++;
+            }
+            if (at == n->token_count || n->tokens[at] != l->tokens[k]) {
+                l->tokens[kept++] = l->tokens[k];
+            }
+        }
+        l->stats.tokens_lost += l->token_count - kept;
+        l->token_count = kept;
+    }
+}
+
 int oc_lifecycle_start(struct oc_lifecycle *l, struct oc_ring *r, struct oc_rng *rng,
                        const uint32_t *file_tokens, uint32_t file_count, struct oc_now now,
                        uint32_t *ret_effects) {
@@ -153,6 +175,7 @@ int oc_lifecycle_start(struct oc_lifecycle *l, struct oc_ring *r, struct oc_rng 
     } else if (was_there && n->token_count > 0) {
         adopt(l, n->tokens, n->token_count);
     }
+    drop_contested(l, r);
     if (l->token_count < l->cfg.tokens) {
         result = oc_ring_tokens_generate(r, rng, l->tokens, l->token_count,
                                          l->cfg.tokens - l->token_count);
@@ -179,6 +202,24 @@ uint32_t oc_lifecycle_ready(struct oc_lifecycle *l, struct oc_ring *r, struct oc
     }
     l->phase = OC_LIFE_ACTIVE;
     return put_or_retry(l, r, now);
+}
+
+uint32_t oc_lifecycle_withdraw(struct oc_lifecycle *l, struct oc_ring *r, struct oc_now now) {
+    l->ready = false;
+    if (l->phase != OC_LIFE_ACTIVE) {
+        return 0;
+    }
+    l->phase = OC_LIFE_JOINING;
+    return put_or_retry(l, r, now);
+}
+
+uint32_t oc_lifecycle_clock_jumped(struct oc_lifecycle *l, struct oc_ring *r, int64_t jump_s,
+                                   struct oc_now now) {
+    if (l->told_s > oc_now_s(now) + r->limits.max_ahead_s) {
+        l->told_s += jump_s; /* peers with the new time refused it */
+    }
+    oc_ring_repeat(r, l->cfg.id);
+    return registered(l) ? put_or_retry(l, r, now) : 0;
 }
 
 uint32_t oc_lifecycle_move(struct oc_lifecycle *l, struct oc_ring *r, struct oc_span addr,
@@ -216,22 +257,45 @@ uint32_t oc_lifecycle_end(struct oc_lifecycle *l, struct oc_ring *r, struct oc_n
     return (told ? put_or_retry(l, r, now) : 0) | OC_LIFE_DONE;
 }
 
-/* Those that nobody claims any more: whoever did so is gone, or never was there. */
-static bool take_back(struct oc_lifecycle *l, const struct oc_ring *r) {
-    uint32_t left = 0, before = l->lost_count;
+static bool contains(const uint32_t *tokens, uint32_t count, uint32_t token) {
+    uint32_t low = 0, high = count;
 
-    for (uint32_t i = 0; i < before; i++) {
-        if (oc_ring_claimed(r, l->lost[i])) {
-            l->lost[left++] = l->lost[i];
-        } else {
-            l->tokens[l->token_count++] = l->lost[i];
+    while (low < high) {
+        uint32_t mid = low + (high - low) / 2;
+
+        low = tokens[mid] < token ? mid + 1 : low;
+        high = tokens[mid] < token ? high : mid;
+    }
+    return low < count && tokens[low] == token;
+}
+
+/* Lost tokens that nobody claims any more take the places of their replacements. */
+static bool take_back(struct oc_lifecycle *l, const struct oc_ring *r) {
+    const struct oc_ring_node *own = oc_ring_find(r, l->cfg.id);
+    uint32_t back = 0, claimed = 0, at = 0;
+
+    for (uint32_t i = 0; i < l->home_count; i++) {
+        if (contains(own->tokens, own->token_count, l->home[i])) {
+            continue;
+        }
+        if (oc_ring_claimed(r, l->home[i])) {
+            claimed++;
+            continue;
+        }
+        while (at < l->token_count && contains(l->home, l->home_count, l->tokens[at])) {
+            at++;
+        }
+        if (at < l->cfg.tokens) {
+            l->token_count += at == l->token_count; /* it was not replaced */
+            l->tokens[at++] = l->home[i];
+            back++;
         }
     }
     l->token_count = oc_ring_tokens_normalise(l->tokens, l->token_count);
-    l->lost_count = left;
+    l->home_count = claimed > 0 ? l->home_count : 0;
     l->lost_at = r->version;
-    l->stats.tokens_back += before - left;
-    return left < before;
+    l->stats.tokens_back += back;
+    return back > 0;
 }
 
 uint32_t oc_lifecycle_tick(struct oc_lifecycle *l, struct oc_ring *r, struct oc_now now) {
@@ -252,7 +316,7 @@ uint32_t oc_lifecycle_tick(struct oc_lifecycle *l, struct oc_ring *r, struct oc_
     if (n->timestamp_s != l->told_s) { /* others put it there, and may be right about nothing */
         return put_or_retry(l, r, now);
     }
-    if (l->lost_count > 0 && l->lost_at != r->version && take_back(l, r)) {
+    if (l->home_count > 0 && l->lost_at != r->version && take_back(l, r)) {
         return put_or_retry(l, r, now) | OC_LIFE_SAVE_TOKENS;
     }
     int64_t known = known_s(l, r, now);
@@ -271,23 +335,19 @@ uint32_t oc_lifecycle_tick(struct oc_lifecycle *l, struct oc_ring *r, struct oc_
     return put_or_retry(l, r, now);
 }
 
-/* Others hold tokens of ours now. While JOINING nobody relies on them: take new ones. Later we wait
- * until they are free again, as our values lie there. */
+/* Others hold tokens of ours now, so we draw new ones. After JOINING our values lie at the old
+ * ones, and we take those back when they are free. */
 static uint32_t lost_tokens(struct oc_lifecycle *l, struct oc_ring *r, const struct oc_ring_node *n,
                             struct oc_rng *rng, struct oc_now now) {
     uint32_t lost = l->token_count - n->token_count;
 
     l->stats.tokens_lost += lost;
-    for (uint32_t i = 0, kept = 0; i < l->token_count && l->phase != OC_LIFE_JOINING; i++) {
-        if (kept < n->token_count && n->tokens[kept] == l->tokens[i]) {
-            kept++;
-        } else {
-            l->lost[l->lost_count++] = l->tokens[i];
-        }
+    if (l->phase != OC_LIFE_JOINING && l->home_count == 0) {
+        memcpy(l->home, l->tokens, l->token_count * sizeof *l->home);
+        l->home_count = l->token_count;
     }
     adopt(l, n->tokens, n->token_count);
-    if (l->phase == OC_LIFE_JOINING &&
-        oc_ring_tokens_generate(r, rng, l->tokens, l->token_count, lost) == OC_OK) {
+    if (oc_ring_tokens_generate(r, rng, l->tokens, l->token_count, lost) == OC_OK) {
         l->token_count += lost;
     }
     return put_or_retry(l, r, now) | OC_LIFE_SAVE_TOKENS;

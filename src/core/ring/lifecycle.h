@@ -48,9 +48,10 @@ struct oc_lifecycle {
     bool ready;       /* told before the entry was registered */
     uint32_t *tokens; /* ours, ascending */
     uint32_t token_count;
-    uint32_t *lost; /* tokens that others claim; ours again when nobody does */
-    uint32_t lost_count;
-    uint64_t lost_at; /* the ring's version when we last looked */
+    /* Our tokens before the first conflict; each is ours again when nobody else claims it. */
+    uint32_t *home;
+    uint32_t home_count; /* 0: none is lost */
+    uint64_t lost_at;    /* the ring's version when we last looked */
     int64_t registered_s;
     int64_t told_s;     /* timestamp of the last entry we put */
     int64_t repaired_s; /* wall second in which an overwritten entry was last put again */
@@ -69,13 +70,21 @@ void oc_lifecycle_done(struct oc_lifecycle *l);
 
 /* Register as JOINING. Call once the ring of others is known (after the first join, or when it is
  * clear that there is nobody). Tokens: the file's (may be none); else those of our entry as others
- * still know it; else new ones that nobody has. 0 and *ret_effects, or OC_E_EXHAUSTED. */
+ * still know it; else new ones that nobody has. Tokens of an ACTIVE node are replaced. 0 and
+ * *ret_effects, or OC_E_EXHAUSTED. */
 int oc_lifecycle_start(struct oc_lifecycle *l, struct oc_ring *r, struct oc_rng *rng,
                        const uint32_t *file_tokens, uint32_t file_count, struct oc_now now,
                        uint32_t *ret_effects);
 
 /* The store is open and the listener is bound: ACTIVE. May come before start. */
 uint32_t oc_lifecycle_ready(struct oc_lifecycle *l, struct oc_ring *r, struct oc_now now);
+
+/* We cannot store values for now: JOINING again, until the next oc_lifecycle_ready. */
+uint32_t oc_lifecycle_withdraw(struct oc_lifecycle *l, struct oc_ring *r, struct oc_now now);
+
+/* The ring's clock jumped (clock.h): send a heartbeat with the new time. */
+uint32_t oc_lifecycle_clock_jumped(struct oc_lifecycle *l, struct oc_ring *r, int64_t jump_s,
+                                   struct oc_now now);
 
 /* Others reach us at another address from now on. One that will not do changes nothing. */
 uint32_t oc_lifecycle_move(struct oc_lifecycle *l, struct oc_ring *r, struct oc_span addr,
@@ -91,8 +100,7 @@ uint32_t oc_lifecycle_end(struct oc_lifecycle *l, struct oc_ring *r, struct oc_n
 uint32_t oc_lifecycle_tick(struct oc_lifecycle *l, struct oc_ring *r, struct oc_now now);
 
 /* The ring was merged: put our entry again when others changed it (a tombstone after we were
- * silent, an echo of an earlier life), tell when tokens were lost to a conflict; while JOINING they
- * are replaced. */
+ * silent, an echo of an earlier life), and replace tokens that were lost to a conflict. */
 uint32_t oc_lifecycle_merged(struct oc_lifecycle *l, struct oc_ring *r, struct oc_rng *rng,
                              struct oc_now now);
 

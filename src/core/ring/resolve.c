@@ -1,5 +1,5 @@
-/* Who keeps a token that two nodes claim. Every node decides alike from what it knows: one that is
- * LEAVING yields to one that is not, then the bytewise smaller id keeps it. Nodes are held in the
+/* Who keeps a token that two nodes claim. Every node decides alike from what it knows: LEAVING
+ * yields to JOINING, that to ACTIVE, then the bytewise smaller id keeps it. Nodes are held in the
  * order of their ids, so that the smaller index is the smaller id. */
 #include "core/ring/ring_int.h"
 
@@ -9,10 +9,12 @@
 
 struct claim {
     uint32_t token;
-    uint32_t node; /* the index, above all others when LEAVING: the smaller wins */
+    uint32_t node; /* the index, and above it the state: the smaller wins */
 };
 
 #define LEAVING_BIT 0x80000000u
+#define JOINING_BIT 0x40000000u
+#define INDEX_MASK  (JOINING_BIT - 1)
 #define PLACE_BITS  16 /* 8 KiB */
 #define FEW         8u
 
@@ -49,7 +51,9 @@ static size_t collect(const struct oc_ring *r, struct claim *ret) {
 
     for (uint32_t i = 0; i < r->count; i++) {
         const struct oc_ring_node *node = r->nodes[i];
-        uint32_t rank = i | (node->state == OC_RING_LEAVING ? LEAVING_BIT : 0);
+        uint32_t rank = i | (node->state == OC_RING_LEAVING  ? LEAVING_BIT
+                             : node->state == OC_RING_ACTIVE ? 0
+                                                             : JOINING_BIT);
 
         for (uint32_t j = 0; j < node->token_count; j++) {
             ret[n++] = (struct claim){node->tokens[j], rank};
@@ -90,7 +94,7 @@ static void settle(struct oc_ring *r, const struct claim *claims, size_t from, s
     }
     for (size_t i = from; i < to; i++) {
         if (i != best) {
-            drop_token(r, r->nodes[claims[i].node & ~LEAVING_BIT], claims[i].token);
+            drop_token(r, r->nodes[claims[i].node & INDEX_MASK], claims[i].token);
             r->stats.conflicts++;
             r->version++;
         }

@@ -265,12 +265,33 @@ static uint64_t content_of(const struct oc_dskit_instance *in, struct oc_span un
     return h + (h == 0 ? 1 : 0);
 }
 
+/* When a heartbeat was sent, by our monotonic clock. Its age dates it, since gossip may deliver it
+ * late. The age is too high if the sender's clock is behind, so the previous heartbeat dates it
+ * too, and one that follows the previous one in step with our clock is current. */
+static int64_t sent_ns(const struct oc_ring_node *n, int64_t timestamp_s, struct oc_now now) {
+    const int64_t second = (int64_t)OC_NS_PER_S;
+    int64_t mono = (int64_t)now.mono_ns;
+    int64_t by_age = mono - ((int64_t)now.wall_ns - timestamp_s * second);
+    int64_t moved = (timestamp_s - n->timestamp_s) * second;
+    int64_t passed = mono - (int64_t)n->heard_mono_ns;
+
+    if (n->timestamp_s == 0 || n->state == OC_RING_LEFT || by_age > mono - second) {
+        return by_age;
+    }
+    if (moved > mono - second - n->alive_ns ||
+        (passed >= second / 2 && llabs(moved - passed) <= second)) {
+        return mono - second;
+    }
+    return n->alive_ns + moved > by_age ? n->alive_ns + moved : by_age;
+}
+
 /* Before its state changes. */
 static void heard(const struct oc_ring *r, struct oc_ring_node *n, int64_t timestamp_s,
                   struct oc_now now) {
-    if (n->state == OC_RING_LEFT || !oc_ring_fresh(r, n, oc_now_s(now))) {
+    if (n->state == OC_RING_LEFT || n->timestamp_s == 0 || !oc_ring_fresh(r, n, now)) {
         n->back_s = oc_now_s(now);
     }
+    n->alive_ns = sent_ns(n, timestamp_s, now);
     n->timestamp_s = timestamp_s;
     n->heard_mono_ns = now.mono_ns;
 }
@@ -317,14 +338,17 @@ static bool take(struct oc_ring *r, struct oc_ring_node *n, const struct oc_dski
     return true;
 }
 
-static bool acceptable(struct oc_ring *r, const struct oc_dskit_instance *in, int64_t now_s) {
+static bool acceptable(struct oc_ring *r, const struct oc_dskit_instance *in, struct oc_now now) {
     if (!oc_ring_id_ok(in->id) || in->addr.len > OC_RING_TEXT_MAX ||
         in->zone.len > OC_RING_TEXT_MAX || in->token_count > r->limits.max_tokens ||
         in->timestamp_s < 0) {
         r->stats.refused_form++;
         return false;
     }
-    if (in->timestamp_s > now_s + r->limits.max_ahead_s) {
+    if (in->state != OC_RING_LEFT) {
+        ring_clock_heard(r, in->id, in->timestamp_s, in->state == OC_RING_ACTIVE, now);
+    }
+    if (in->timestamp_s > oc_now_s(now) + r->limits.max_ahead_s) {
         r->stats.refused_future++;
         return false;
     }
@@ -352,7 +376,7 @@ static bool offer(struct oc_ring *r, const struct oc_dskit_instance *in, struct 
     struct oc_ring_node *ours;
     uint32_t count = 0;
 
-    if (!acceptable(r, in, oc_now_s(now))) {
+    if (!acceptable(r, in, now)) {
         return false;
     }
     ours = find(r, in->id);
@@ -455,11 +479,12 @@ bool oc_ring_beat(struct oc_ring *r, struct oc_span id, int64_t timestamp_s, uin
         r->stats.refused_form++;
         return false;
     }
+    n = find(r, id);
+    ring_clock_heard(r, id, timestamp_s, n != NULL && n->state == OC_RING_ACTIVE, now);
     if (timestamp_s > now_s + r->limits.max_ahead_s) {
         r->stats.refused_future++;
         return false;
     }
-    n = find(r, id);
     if (n != NULL && timestamp_s <= n->timestamp_s) {
         if (OC_PLANT(RING_ECHO)) {
             mark_changed(r, n);
@@ -550,6 +575,17 @@ void oc_ring_repeat(struct oc_ring *r, struct oc_span id) {
         n->told = false; /* whole: others may hold something else */
         mark_changed(r, n);
     }
+}
+
+bool oc_ring_other_active(const struct oc_ring *r, struct oc_span self, struct oc_now now) {
+    for (uint32_t i = 0; i < r->count; i++) {
+        const struct oc_ring_node *n = r->nodes[i];
+
+        if (n->state == OC_RING_ACTIVE && oc_ring_fresh(r, n, now) && !oc_span_equal(n->id, self)) {
+            return true;
+        }
+    }
+    return false;
 }
 
 bool oc_ring_claimed(const struct oc_ring *r, uint32_t token) {

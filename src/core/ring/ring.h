@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/list.h"
 #include "core/codec/dskit.h"
+#include "core/ring/clock.h"
 #include "core/ring/pool.h"
 
 #define OC_RING_TEXT_MAX    256 /* bytes of an id, an address, a zone */
@@ -47,6 +48,7 @@ struct oc_ring_node {
     bool told;       /* announced whole since the content changed */
     bool unresolved; /* its tokens were not yet compared with those of others */
     uint64_t heard_mono_ns; /* when its timestamp last moved, here */
+    int64_t alive_ns;       /* when it sent that heartbeat, by our monotonic clock */
     int64_t back_s;         /* wall second since which it was never silent or gone, here */
     struct oc_list changed; /* in the ring's list of changes, or alone */
 };
@@ -83,6 +85,7 @@ struct oc_ring {
         uint64_t content;
         uint64_t ask_at_ns; /* 0: not yet decided */
     } want;
+    struct oc_ring_clock clock;
     struct oc_ring_stats stats;
 };
 
@@ -93,11 +96,15 @@ void oc_ring_done(struct oc_ring *r);
 /* NULL: not there. LEFT entries are found as well. */
 const struct oc_ring_node *oc_ring_find(const struct oc_ring *r, struct oc_span id);
 
-/* Heard of within the timeout. A timestamp in the future is fresh. */
+/* Heard of within the timeout, by the monotonic clock. A timestamp in the future is fresh. */
 static inline bool oc_ring_fresh(const struct oc_ring *r, const struct oc_ring_node *n,
-                                 int64_t now_s) {
-    return now_s - n->timestamp_s <= r->limits.heartbeat_timeout_s;
+                                 struct oc_now now) {
+    return ((int64_t)now.mono_ns - n->alive_ns) / (int64_t)OC_NS_PER_S <=
+           r->limits.heartbeat_timeout_s;
 }
+
+/* Whether any node but `self` is ACTIVE and fresh. */
+bool oc_ring_other_active(const struct oc_ring *r, struct oc_span self, struct oc_now now);
 
 static inline int64_t oc_now_s(struct oc_now now) {
     return (int64_t)(now.wall_ns / OC_NS_PER_S);
@@ -106,7 +113,7 @@ static inline int64_t oc_now_s(struct oc_now now) {
 /* Merge a descriptor (protobuf, not compressed). An entry wins with a newer timestamp, or as LEFT
  * with an equal one; everything else about it is ignored. `local_cas`: the descriptor is the whole
  * ring as an editor of ours left it, so what is missing in it becomes LEFT now. Tokens that two
- * nodes then claim go to one of them: a node that is not LEAVING before one that is, then the
+ * nodes then claim go to one of them: ACTIVE before JOINING before LEAVING, then the
  * smaller id; losers keep their timestamps and are not announced.
  * The number of entries taken, or OC_E_INVALID when the bytes are malformed (nothing taken). */
 int oc_ring_merge(struct oc_ring *r, struct oc_span desc, bool local_cas, struct oc_now now);

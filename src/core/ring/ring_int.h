@@ -10,6 +10,9 @@ bool oc_ring_resolve(struct oc_ring *r);
 /* Take the token at this index from the node; r->scratch is used. False without memory, which only
  * a pool may need. */
 bool ring_drop_token(struct oc_ring *r, struct oc_ring_node *n, uint32_t without);
+/* A heartbeat arrived, whether or not it is taken. `active`: the node is known to be ACTIVE. */
+void ring_clock_heard(struct oc_ring *r, struct oc_span id, int64_t timestamp_s, bool active,
+                      struct oc_now now);
 /* As oc_ring_next_change, for who notes that it was told. */
 struct oc_ring_node *ring_next_change(struct oc_ring *r);
 

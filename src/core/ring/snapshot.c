@@ -25,8 +25,7 @@ static void release(struct oc_ref *ref) {
 
 static bool is_fresh(const struct oc_ring *r, const struct oc_ring_node *n, struct oc_span self,
                      struct oc_now now) {
-    return OC_PLANT(RING_STALE_ROUTED) || oc_ring_fresh(r, n, oc_now_s(now)) ||
-           oc_span_equal(n->id, self);
+    return OC_PLANT(RING_STALE_ROUTED) || oc_ring_fresh(r, n, now) || oc_span_equal(n->id, self);
 }
 
 /* Equal version means equal nodes: only who is fresh may differ. */

@@ -40,6 +40,7 @@ struct input {
     struct oc_now now;
     unsigned messages;
     bool unpacked; /* s->plain is in use */
+    bool foreign;  /* its tag was refused */
     bool read;     /* something in it could be */
 };
 
@@ -54,7 +55,7 @@ static void handle_compound(struct oc_swim *s, struct oc_span body, struct input
         s->stats.malformed++;
         return;
     }
-    while (oc_ml_compound_next(&c, &part) == 1) {
+    while (!in->foreign && oc_ml_compound_next(&c, &part) == 1) {
         handle(s, part, in, depth + 1);
     }
     s->stats.compound_cut += c.dropped;
@@ -131,6 +132,10 @@ static void handle(struct oc_swim *s, struct oc_span message, struct input *in, 
     case OC_ML_COMPRESS:
         if (oc_ml_decode((enum oc_ml_type)type, body, &m, NULL, NULL) != OC_OK) {
             s->stats.malformed++;
+            return;
+        }
+        if (type == OC_ML_ACK && m.seq_no == 0 && swim_is_tag(m.payload)) {
+            in->foreign = !swim_tag_admits(s, m.payload, false);
             return;
         }
         in->read = true;

@@ -2,7 +2,7 @@
  * ask it; when that does not help either, it is suspected. */
 #include "core/swim/swim_int.h"
 
-static struct oc_ml_msg ping_msg(const struct oc_swim *s, uint32_t seq_no, struct oc_span node) {
+struct oc_ml_msg swim_ping_msg(const struct oc_swim *s, uint32_t seq_no, struct oc_span node) {
     return (struct oc_ml_msg){
         .seq_no = seq_no,
         .node = node,
@@ -21,7 +21,7 @@ static void start_probe(struct oc_swim *s, struct oc_swim_member *m, struct oc_n
         .deadline_ns = now.mono_ns + s->cfg.probe_interval_ns * (s->awareness + 1),
     };
     s->stats.probes++;
-    struct oc_ml_msg ping = ping_msg(s, s->probe.seq_no, m->name);
+    struct oc_ml_msg ping = swim_ping_msg(s, s->probe.seq_no, m->name);
 
     if (m->state == OC_ML_S_ALIVE) {
         swim_send(s, &m->addr, m, OC_ML_PING, &ping, true);
@@ -50,7 +50,7 @@ static void ask_others(struct oc_swim *s) {
         return;
     }
     n = swim_choose(s, s->cfg.indirect_checks, can_relay, NULL, peers);
-    struct oc_ml_msg ask = ping_msg(s, s->probe.seq_no, m->name);
+    struct oc_ml_msg ask = swim_ping_msg(s, s->probe.seq_no, m->name);
 
     ask.target = swim_addr_bytes(&m->addr);
     ask.port = m->addr.port;
@@ -60,7 +60,7 @@ static void ask_others(struct oc_swim *s) {
         swim_send(s, &peers[i]->addr, peers[i], OC_ML_INDIRECT_PING, &ask, true);
     }
     if (s->cfg.tcp_ping && m->vsn[1] >= 3) {
-        struct oc_ml_msg ping = ping_msg(s, s->probe.seq_no, m->name);
+        struct oc_ml_msg ping = swim_ping_msg(s, s->probe.seq_no, m->name);
         uint8_t b[2 * OC_SWIM_NAME_MAX + 128];
         struct fx *f = swim_effect(s, OC_SWIM_STREAM_PING,
                                    oc_span(b, oc_ml_encode(OC_ML_PING, &ping, b, sizeof b)));
@@ -169,6 +169,7 @@ void swim_on_ack(struct oc_swim *s, const struct oc_ml_msg *m) {
             return;
         }
     }
+    swim_contact_acked(s, m->seq_no);
 }
 
 void swim_on_nack(struct oc_swim *s, const struct oc_ml_msg *m) {
@@ -242,7 +243,7 @@ void swim_on_indirect(struct oc_swim *s, const struct oc_swim_addr *from, const 
         .nack = m->nack,
     };
     s->stats.relays++;
-    struct oc_ml_msg ping = ping_msg(s, s->seq_no, m->node);
+    struct oc_ml_msg ping = swim_ping_msg(s, s->seq_no, m->node);
 
     swim_send(s, &target, NULL, OC_ML_PING, &ping, false); /* who knows who is there */
 }

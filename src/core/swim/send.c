@@ -8,9 +8,12 @@
 /* Packets of one message that a peer gets in one round, where packets are small: news of the ring
  * come once a second from each node. */
 #define ALONE_MAX 16
+/* A packet's tag is its first message: an ack for no ping. */
+#define TAG_MESSAGE_MAX (SWIM_TAG_BYTES + 20)
 
 static size_t room_of(const struct oc_swim *s, uint32_t packet_bytes) {
-    return packet_bytes - s->cfg.packet_overhead_bytes - OC_ML_CRC_HEAD - OC_ML_COMPOUND_HEAD;
+    return packet_bytes - s->cfg.packet_overhead_bytes - OC_ML_CRC_HEAD - OC_ML_COMPOUND_HEAD -
+           (s->cfg.cluster != 0 ? TAG_MESSAGE_MAX + PART_COST : 0);
 }
 
 /* Of a packet of several messages. */
@@ -37,7 +40,7 @@ size_t swim_largest_message(const struct oc_swim *s) {
 static void batch_reset(struct oc_swim *s) {
     s->batch.bytes.len = 0;
     s->batch.count = 0;
-    s->batch.max_count = OC_ML_COMPOUND_MAX;
+    s->batch.max_count = OC_ML_COMPOUND_MAX - (s->cfg.cluster != 0 ? 1 : 0);
 }
 
 /* Encode one message into the batch. */
@@ -65,23 +68,40 @@ static void batch_fill(struct oc_swim *s, size_t budget, size_t min_len, size_t 
     }
 }
 
+/* What goes before the batch's bytes: the header of a compound, and the tag. Returns its length. */
+static size_t put_compound(const struct oc_swim *s, struct oc_span to, uint8_t *dst) {
+    uint8_t bytes[SWIM_TAG_BYTES];
+    struct oc_ml_msg tag = {.payload = swim_tag(s, to, false, bytes)};
+    bool tagged = tag.payload.len > 0 && s->batch.lens[0] <= OC_ML_COMPOUND_PART_MAX;
+    size_t tag_len = tagged ? oc_ml_encode(OC_ML_ACK, &tag, NULL, 0) : 0;
+    uint32_t count = s->batch.count + tagged;
+    size_t n = 0;
+
+    OC_CHECK(tag_len <= TAG_MESSAGE_MAX);
+    if (count == 1) {
+        return 0;
+    }
+    dst[n++] = OC_ML_COMPOUND;
+    dst[n++] = (uint8_t)count;
+    for (uint32_t i = 0; i < count; i++) {
+        size_t len = tagged && i == 0 ? tag_len : s->batch.lens[i - tagged];
+
+        dst[n++] = (uint8_t)(len >> 8);
+        dst[n++] = (uint8_t)len;
+    }
+    return n + (tagged ? oc_ml_encode(OC_ML_ACK, &tag, dst + n, tag_len) : 0);
+}
+
 /* The batch as one packet. The sum only where the peer is known to understand it. */
 static void batch_send(struct oc_swim *s, const struct oc_swim_addr *to,
                        const struct oc_swim_member *to_member) {
     struct oc_span body = oc_buf_span(&s->batch.bytes);
-    uint8_t head[OC_ML_CRC_HEAD + OC_ML_COMPOUND_HEAD + 2 * OC_ML_COMPOUND_MAX];
+    uint8_t head[OC_ML_CRC_HEAD + OC_ML_COMPOUND_HEAD + 2 * OC_ML_COMPOUND_MAX + TAG_MESSAGE_MAX];
     bool crc = to_member != NULL && to_member->vsn[1] >= 5;
     size_t n = crc ? OC_ML_CRC_HEAD : 0;
     size_t start = n;
 
-    if (s->batch.count > 1) {
-        head[n++] = OC_ML_COMPOUND;
-        head[n++] = (uint8_t)s->batch.count;
-        for (uint32_t i = 0; i < s->batch.count; i++) {
-            head[n++] = (uint8_t)(s->batch.lens[i] >> 8);
-            head[n++] = (uint8_t)s->batch.lens[i];
-        }
-    }
+    n += put_compound(s, to_member != NULL ? to_member->name : OC_SPAN_EMPTY, head + n);
     struct fx *f = swim_effect(s, OC_SWIM_SEND, oc_span(head, n));
 
     if (f == NULL) {

@@ -12,8 +12,15 @@ static int put(struct oc_buf *out, enum oc_ml_type type, const struct oc_ml_msg 
     return r;
 }
 
-int oc_swim_push_pull(struct oc_swim *s, bool join, struct oc_span user_state, struct oc_buf *out) {
-    struct oc_ml_msg head = {.nodes = s->count, .user_state_len = user_state.len, .join = join};
+/* `to` is NULL for a reply. */
+int oc_swim_push_pull(struct oc_swim *s, const struct oc_swim_addr *to, bool join,
+                      struct oc_span user_state, struct oc_buf *out) {
+    uint8_t tag[SWIM_TAG_BYTES];
+    struct oc_ml_msg head = {
+        .nodes = s->count,
+        .user_state_len = user_state.len,
+        .join = join,
+        .payload = swim_tag(s, to == NULL ? OC_SPAN_EMPTY : swim_name_at(s, to), join, tag)};
     int r = put(out, OC_ML_PUSH_PULL, &head);
 
     for (uint32_t i = 0; i < s->count && r == OC_OK; i++) {
@@ -131,7 +138,10 @@ static int stream_push_pull(struct oc_swim *s, struct oc_span body, struct oc_sp
     struct parts p;
     int r = split(s, body, &p);
 
-    r = r == OC_OK ? oc_swim_push_pull(s, p.head.join, user_state, reply) : r;
+    if (r == OC_OK && !swim_tag_admits(s, p.head.payload, false)) {
+        return OC_E_PERMISSION;
+    }
+    r = r == OC_OK ? oc_swim_push_pull(s, NULL, p.head.join, user_state, reply) : r;
     if (r == OC_OK) {
         s->stats.push_pulls_in++;
         merge(s, &p, now);
@@ -165,6 +175,11 @@ int oc_swim_stream(struct oc_swim *s, struct oc_span message, struct oc_span use
             return OC_E_INVALID; /* closed without a word, as peers do */
         }
     }
+    if (r == OC_E_PERMISSION) {
+        err.error = OC_SPAN_LIT("this node belongs to another cluster");
+        (void)put(reply, OC_ML_ERR, &err);
+        return OC_E_INVALID;
+    }
     if (r != OC_OK) {
         s->stats.malformed++;
         reply->len = 0;
@@ -182,7 +197,8 @@ int oc_swim_push_pull_reply(struct oc_swim *s, struct oc_span message,
     swim_begin(s);
     *ret_user_state = OC_SPAN_EMPTY;
     if (unwrap(s, &message) != OC_OK || message.p[0] != OC_ML_PUSH_PULL ||
-        split(s, oc_span(message.p + 1, message.len - 1), &p) != OC_OK) {
+        split(s, oc_span(message.p + 1, message.len - 1), &p) != OC_OK ||
+        !swim_tag_admits(s, p.head.payload, true)) {
         s->stats.push_pulls_failed++;
         return OC_E_INVALID;
     }

@@ -227,6 +227,9 @@ static bool set_up(struct oc_swim *s, struct oc_now now) {
     }
     s->cfg.meta = s->self->meta;
     s->cfg.name = s->self->name;
+    s->label = swim_tag_hash(c->label);
+    s->cfg.label = OC_SPAN_EMPTY; /* it is the caller's */
+    s->started_ns = now.mono_ns;
     s->self->addr = c->addr;
     s->self->incarnation = c->incarnation;
     memcpy(s->self->vsn, OC_ML_VSN_OURS, OC_ML_VSN_BYTES);
@@ -409,6 +412,10 @@ void oc_swim_ask(struct oc_swim *s, struct oc_span name) {
     if (m != NULL && m != s->self && m->state == OC_ML_S_ALIVE && !s->leaving) {
         swim_request_push_pull(s, &m->addr, false);
     }
+}
+
+void oc_swim_sync_soon(struct oc_swim *s) {
+    s->next_push_pull_ns = 0;
 }
 
 uint64_t oc_swim_deadline(const struct oc_swim *s) {

@@ -51,6 +51,10 @@ struct oc_swim_config {
     uint32_t incarnation;     /* at least 1; the Unix second of the start outranks earlier lives */
     struct oc_span meta;      /* told to others with our address; see oc_swim_uniform */
     uint64_t seed;
+    /* Tells our cluster's gossip from that of others (tag.c): the value of the last run, or a
+     * random one. 0: gossip is neither tagged nor checked. */
+    uint64_t cluster;
+    struct oc_span label; /* tagged gossip with another label is refused; may be empty */
 
     uint64_t probe_interval_ns;
     uint64_t probe_timeout_ns;
@@ -68,6 +72,7 @@ struct oc_swim_config {
     uint64_t dead_retain_ns;     /* the dead are remembered, and asked now and then, for so long;
                                     those who left too, or old news would raise them */
     uint64_t join_backoff_ns;    /* first pause between attempts to join; doubles up to rejoin */
+    uint64_t join_timeout_ns;    /* for so long after the start, that pause stays short */
     uint64_t rejoin_interval_ns; /* joined: ask seeds or the dead again after 1 to 2 times this */
     uint64_t leave_timeout_ns;
 
@@ -106,11 +111,19 @@ struct oc_swim_member {
     uint64_t nudged_ns; /* when we last told it what we hold against it */
 };
 
+/* A member as it is remembered from one run to the next. */
+struct oc_swim_peer {
+    struct oc_span name;
+    struct oc_swim_addr addr;
+    bool left; /* it may be back, but is not expected */
+};
+
 struct oc_swim_stats {
     uint64_t packets_in, packets_out;
     uint64_t malformed; /* messages that could not be read */
     uint64_t crc_errors;
     uint64_t misdirected; /* pings for another name */
+    uint64_t foreign;     /* packets and streams of another cluster */
     uint64_t unknown_type;
     uint64_t compound_cut;      /* messages lost in compounds that were cut short */
     uint64_t refused_form;      /* facts with a bad name, address, version or incarnation */
@@ -174,7 +187,8 @@ int oc_swim_stream(struct oc_swim *s, struct oc_span message, struct oc_span use
                    struct oc_buf *reply, struct oc_span *ret_user_state, struct oc_now now);
 
 /* For the effect PUSH_PULL: append what to write on the connection. */
-int oc_swim_push_pull(struct oc_swim *s, bool join, struct oc_span user_state, struct oc_buf *out);
+int oc_swim_push_pull(struct oc_swim *s, const struct oc_swim_addr *to, bool join,
+                      struct oc_span user_state, struct oc_buf *out);
 /* The peer's whole answer. 0 and its user state, or OC_E_INVALID, nothing merged then. */
 int oc_swim_push_pull_reply(struct oc_swim *s, struct oc_span message,
                             struct oc_span *ret_user_state, struct oc_now now);
@@ -188,6 +202,13 @@ void oc_swim_stream_ack(struct oc_swim *s, struct oc_span message, struct oc_now
 void oc_swim_seeds(struct oc_swim *s, const struct oc_swim_addr *addrs, size_t count,
                    struct oc_now now);
 
+/* Members of an earlier run, at most OC_SWIM_PEERS_MAX. They are asked like the seeds, until they
+ * are found or dead_retain_ns has passed. Call before the first tick. */
+void oc_swim_recall(struct oc_swim *s, const struct oc_swim_peer *peers, uint32_t count);
+
+/* This node has no way to find a cluster, so one that calls it by name may claim it. */
+void oc_swim_set_unattached(struct oc_swim *s, bool unattached);
+
 /* Send a user message to everybody. A queued message with the same key is replaced. `own`: before
  * those that are only passed on. OC_E_RANGE: larger than user_max_bytes or than a packet;
  * OC_E_EXHAUSTED. */
@@ -196,6 +217,9 @@ int oc_swim_broadcast(struct oc_swim *s, struct oc_span key, struct oc_span payl
 /* Talk to this member over a stream soon: something of it is missing here. Nothing happens when it
  * is not alive. */
 void oc_swim_ask(struct oc_swim *s, struct oc_span name);
+
+/* Exchange state with some member at the next tick. */
+void oc_swim_sync_soon(struct oc_swim *s);
 
 /* We are reached at another address from now on. */
 void oc_swim_move(struct oc_swim *s, const struct oc_swim_addr *addr);
@@ -215,7 +239,12 @@ uint32_t oc_swim_count(const struct oc_swim *s); /* members known, ourselves and
 uint32_t oc_swim_live(const struct oc_swim *s);  /* alive or suspect, ourselves included */
 const struct oc_swim_member *oc_swim_at(const struct oc_swim *s, uint32_t i);
 const struct oc_swim_member *oc_swim_find(const struct oc_swim *s, struct oc_span name);
-bool oc_swim_joined(const struct oc_swim *s);     /* a push/pull with somebody else succeeded */
+bool oc_swim_joined(const struct oc_swim *s); /* a push/pull with somebody else succeeded */
+/* We and the recalled members that we have found are more than half of those expected. */
+bool oc_swim_found_most(const struct oc_swim *s);
+/* What to remember for the next run. The names are valid until the next event. */
+uint32_t oc_swim_peers(const struct oc_swim *s, struct oc_swim_peer ret[OC_SWIM_PEERS_MAX]);
+uint64_t oc_swim_cluster(const struct oc_swim *s);
 uint32_t oc_swim_health(const struct oc_swim *s); /* 0: well; up to awareness_max - 1 */
 const struct oc_swim_stats *oc_swim_stats(const struct oc_swim *s);
 /* We hold others for alive, but for two probe intervals nobody was heard, and a probe of ours got

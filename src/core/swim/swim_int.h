@@ -33,6 +33,18 @@ struct relay {
     bool nack;
 };
 
+#define SWIM_CONTACTS  64u
+#define SWIM_TAG_BYTES 22u
+
+struct contact {
+    struct oc_swim_addr addr; /* len 0: a free place */
+    uint8_t name[OC_SWIM_NAME_MAX];
+    size_t name_len;
+    uint32_t seq_no; /* of an unanswered ping; 0: none */
+    bool missing;    /* recalled, and not found yet */
+    bool expected;   /* recalled, and it had not left */
+};
+
 struct oc_swim {
     struct oc_swim_config cfg;
     struct oc_rng rng;
@@ -57,6 +69,11 @@ struct oc_swim {
     uint64_t next_join_ns;
     uint64_t join_pause_ns;
     bool joined;
+    bool unattached;
+    uint32_t label; /* its hash */
+    uint64_t started_ns;
+    struct contact contacts[SWIM_CONTACTS];
+    uint32_t next_contact;
     uint64_t heard_ns;   /* when somebody last said something that could be read */
     uint32_t unanswered; /* probes since then that got no answer in time */
     bool uniform;        /* all that live tell our meta */
@@ -123,6 +140,7 @@ void swim_nudge(struct oc_swim *s, struct oc_swim_member *m, const struct oc_swi
                 struct oc_now now);
 
 /* probe.c */
+struct oc_ml_msg swim_ping_msg(const struct oc_swim *s, uint32_t seq_no, struct oc_span node);
 void swim_probe_tick(struct oc_swim *s, struct oc_now now);
 void swim_on_ping(struct oc_swim *s, const struct oc_swim_addr *from, const struct oc_ml_msg *m,
                   struct oc_now now);
@@ -138,6 +156,28 @@ static inline struct oc_span swim_addr_bytes(const struct oc_swim_addr *a) {
 /* join.c */
 void swim_join_tick(struct oc_swim *s, struct oc_now now);
 void swim_joined(struct oc_swim *s, struct oc_now now);
+
+/* contacts.c */
+/* The live member at this address, else the one that was there last, else NULL. */
+const struct oc_swim_member *swim_member_at(const struct oc_swim *s,
+                                            const struct oc_swim_addr *addr);
+/* Who we last knew at this address; empty: nobody. */
+struct oc_span swim_name_at(const struct oc_swim *s, const struct oc_swim_addr *addr);
+/* Notes the member's name and address, which then outlast its record. */
+struct contact *swim_contact(struct oc_swim *s, const struct oc_swim_member *m);
+/* A push/pull follows if it answers to its name. */
+void swim_contact_ping(struct oc_swim *s, struct contact *c);
+void swim_contact_acked(struct oc_swim *s, uint32_t seq_no);
+void swim_ask_recalled(struct oc_swim *s, struct oc_now now);
+
+/* tag.c */
+uint32_t swim_tag_hash(struct oc_span text);
+/* Our tag for the node named `to`, which may be empty. Empty if we use no tags. */
+struct oc_span swim_tag(const struct oc_swim *s, struct oc_span to, bool seed,
+                        uint8_t dst[SWIM_TAG_BYTES]);
+bool swim_is_tag(struct oc_span bytes);
+/* Whether to accept what came with this tag, or with none. `reply`: to a push/pull of ours. */
+bool swim_tag_admits(struct oc_swim *s, struct oc_span tag, bool reply);
 
 /* packet.c */
 /* The content of a compress message, in s->plain. */

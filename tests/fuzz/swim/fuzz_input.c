@@ -39,6 +39,7 @@ static struct oc_swim *machine(const char *name, uint8_t host) {
     c.addr = (struct oc_swim_addr){.ip = {10, 0, 0, host}, .len = 4, .port = 7000};
     c.incarnation = 10;
     c.seed = host;
+    c.cluster = 1;
     c.max_members = 8;
     c.packet_max_bytes = PACKET_MAX;
     c.unpack_max_bytes = 1 << 16;
@@ -88,7 +89,7 @@ static void check(struct oc_swim *s, struct oc_now now) {
     OC_CHECK(live == oc_swim_live(s));
     OC_CHECK(oc_swim_find(s, OC_SPAN_LIT("me"))->state == OC_ML_S_ALIVE);
     oc_buf_init(&b, 1 << 20);
-    OC_CHECK(oc_swim_push_pull(s, true, OC_SPAN_LIT("state"), &b) == OC_OK);
+    OC_CHECK(oc_swim_push_pull(s, NULL, true, OC_SPAN_LIT("state"), &b) == OC_OK);
     OC_CHECK(oc_swim_push_pull_reply(other, oc_buf_span(&b), &user, now) == OC_OK);
     OC_CHECK(oc_span_equal(user, OC_SPAN_LIT("state")));
     OC_CHECK(oc_swim_stats(other)->refused_form == 0);

@@ -263,13 +263,13 @@ static void test_lost_tokens(void **state) {
     assert_int_equal(me(&n)->token_count, 3);
     assert_int_equal(n.life.token_count, 3);
     assert_int_equal(me(&n)->timestamp_s, 101);
-    /* ACTIVE: told, not replaced. */
+    /* ACTIVE: replaced too. */
     (void)oc_lifecycle_ready(&n.life, &n.ring, at(110));
     assert_int_equal(merge1(&n.ring, (struct entry){"b", 0, 110, {10}, 1, NULL}, 110), 1);
     drain(&n.ring);
     assert_int_equal(oc_lifecycle_merged(&n.life, &n.ring, &n.rng, at(110)),
                      OC_LIFE_CHANGED | OC_LIFE_SAVE_TOKENS);
-    assert_int_equal(me(&n)->token_count, 2);
+    assert_int_equal(me(&n)->token_count, 3);
     assert_int_equal(me(&n)->timestamp_s, 111);
     assert_change(&n.ring, "me");
     assert_int_equal(oc_lifecycle_merged(&n.life, &n.ring, &n.rng, at(110)), 0);
@@ -418,14 +418,13 @@ static void test_claimed_tokens_come_back(void **state) {
     assert_int_equal(merge1(&n.ring, (struct entry){"!", 0, 100, {10, 30, 40}, 3, NULL}, 100), 1);
     assert_int_equal(merge1(&n.ring, (struct entry){"a", 0, 100, {20}, 1, NULL}, 100), 1);
     (void)oc_lifecycle_merged(&n.life, &n.ring, &n.rng, at(100));
-    assert_int_equal(me(&n)->token_count, 0);
     (void)oc_lifecycle_tick(&n.life, &n.ring, at(102));
-    assert_int_equal(me(&n)->token_count, 0);
+    assert_true(me(&n)->token_count == 4 && me(&n)->tokens[0] > 40); /* replacements */
     /* One is forgotten by an operator; the other falls silent, and is forgotten in the end. */
     assert_int_equal(oc_ring_forget(&n.ring, S("!"), at(103)), OC_OK);
     assert_int_equal(oc_lifecycle_tick(&n.life, &n.ring, at(104)),
                      OC_LIFE_CHANGED | OC_LIFE_SAVE_TOKENS);
-    assert_node(&n.ring, "me", OC_RING_ACTIVE, 104, TOKENS(10, 30, 40));
+    assert_node(&n.ring, "me", OC_RING_ACTIVE, 104, TOKENS(10, 30, 40, me(&n)->tokens[3]));
     for (uint64_t s = 105; s < 710; s++) {
         oc_ring_tick(&n.ring, S("me"), at(s));
         (void)oc_lifecycle_tick(&n.life, &n.ring, at(s));

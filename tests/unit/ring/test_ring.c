@@ -33,12 +33,42 @@ static void test_smaller_id_takes_conflicting_tokens(void **state) {
     assert_int_equal(merge1(&r, x_active, 100), 1);
     drain(&r);
     assert_int_equal(
-        merge1(&r, (struct entry){"a", OC_RING_JOINING, 50, {9, 5, 5, 7}, 4, NULL}, 100), 1);
-    assert_node(&r, "a", OC_RING_JOINING, 50, TOKENS(5, 7, 9));
+        merge1(&r, (struct entry){"a", OC_RING_ACTIVE, 50, {9, 5, 5, 7}, 4, NULL}, 100), 1);
+    assert_node(&r, "a", OC_RING_ACTIVE, 50, TOKENS(5, 7, 9));
     assert_node(&r, "x", OC_RING_ACTIVE, 100, TOKENS(1));
     assert_change(&r, "a"); /* the loser is not announced */
     assert_change(&r, NULL);
     assert_int_equal(r.stats.conflicts, 2);
+    oc_ring_done(&r);
+}
+
+static void test_joiner_takes_no_tokens_from_an_active_node(void **state) {
+    struct oc_ring r;
+
+    (void)state;
+    ring_new(&r);
+    assert_int_equal(merge1(&r, x_active, 100), 1);
+    assert_int_equal(merge1(&r, (struct entry){"a", OC_RING_JOINING, 50, {9, 5, 7}, 3, NULL}, 100),
+                     1);
+    assert_node(&r, "a", OC_RING_JOINING, 50, TOKENS(7));
+    assert_node(&r, "x", OC_RING_ACTIVE, 100, TOKENS(1, 5, 9));
+    oc_ring_done(&r);
+}
+
+/* Its clock is 50 s behind, and ours steps: neither shortens the timeout of 60 s. */
+static void test_freshness_is_by_the_monotonic_clock(void **state) {
+    struct oc_now stepped = {.mono_ns = 1060 * OC_NS_PER_S, .wall_ns = 5000 * OC_NS_PER_S};
+    struct oc_ring r;
+
+    (void)state;
+    ring_new(&r);
+    assert_int_equal(merge1(&r, (struct entry){"a", OC_RING_ACTIVE, 950, {1}, 1, NULL}, 1000), 1);
+    assert_int_equal(merge1(&r, (struct entry){"a", OC_RING_ACTIVE, 951, {1}, 1, NULL}, 1001), 1);
+    assert_true(oc_ring_fresh(&r, oc_ring_find(&r, S("a")), stepped));
+    assert_false(oc_ring_fresh(&r, oc_ring_find(&r, S("a")), at(1062)));
+    /* A heartbeat that arrives late is as old as it is. */
+    assert_int_equal(merge1(&r, (struct entry){"a", OC_RING_ACTIVE, 952, {1}, 1, NULL}, 1100), 1);
+    assert_false(oc_ring_fresh(&r, oc_ring_find(&r, S("a")), at(1100)));
     oc_ring_done(&r);
 }
 
@@ -497,6 +527,8 @@ int main(void) {
         cmocka_unit_test(test_heartbeat_after_a_conflict),
         cmocka_unit_test(test_rings_share_token_lists),
         cmocka_unit_test(test_smaller_id_takes_conflicting_tokens),
+        cmocka_unit_test(test_joiner_takes_no_tokens_from_an_active_node),
+        cmocka_unit_test(test_freshness_is_by_the_monotonic_clock),
         cmocka_unit_test(test_leaving_holder_yields),
         cmocka_unit_test(test_local_cas_leaves_what_is_missing),
         cmocka_unit_test(test_equal_second_changes_nothing),

@@ -92,7 +92,7 @@ static void test_address_form_is_kept(void **state) {
     assert_non_null(sent(OC_ML_ALIVE, &relayed));
     assert_true(oc_span_equal(relayed.addr, S("\0\0\0\0\0\0\0\0\0\0\xff\xff\x7f\0\0\x01")));
     oc_buf_init(&out, 1 << 16);
-    assert_int_equal(oc_swim_push_pull(s, false, OC_SPAN_EMPTY, &out), OC_OK);
+    assert_int_equal(oc_swim_push_pull(s, NULL, false, OC_SPAN_EMPTY, &out), OC_OK);
     assert_non_null(memmem(out.data, out.len,
                            "\xa4"
                            "Addr\xb0\0\0\0\0\0\0\0\0\0\0\xff\xff\x7f\0\0\x01",

@@ -695,7 +695,8 @@ static void test_the_dead_are_asked(void **state) {
     HEX(push_pull, V_PUSH_PULL);
     struct oc_span user;
     const struct oc_swim_effect *e;
-    bool asked = false;
+    struct oc_ml_msg ping;
+    uint32_t seq_no = 0;
 
     (void)state;
     assert_int_equal(oc_swim_push_pull_reply(s, push_pull, &user, now), OC_OK);
@@ -703,11 +704,17 @@ static void test_the_dead_are_asked(void **state) {
     for (double t = 0; t < 70; t += 0.1) {
         at_s(t);
         oc_swim_tick(s, now);
-        while ((e = next_of(OC_SWIM_PUSH_PULL)) != NULL) {
-            asked = asked || (e->join && e->addr.port == 7000 && e->addr.ip[0] == 127);
+        while ((e = oc_swim_next(s)) != NULL) {
+            assert_int_not_equal(e->kind, OC_SWIM_PUSH_PULL); /* a stranger may be there */
+            if (e->kind == OC_SWIM_SEND && has_type(e->bytes, OC_ML_PING, &ping)) {
+                assert_true(oc_span_equal(ping.node, S("node1")));
+                seq_no = ping.seq_no;
+            }
         }
     }
-    assert_true(asked);
+    tell(OC_ML_ACK, (struct oc_ml_msg){.seq_no = seq_no});
+    e = next_of(OC_SWIM_PUSH_PULL);
+    assert_true(e != NULL && e->addr.port == 7000 && e->addr.ip[0] == 127);
 }
 
 int main(void) {
