@@ -94,6 +94,12 @@ int orbitkv_namespace_open(struct orbitkv_client *client, const void *identity,
                            struct orbitkv_namespace **ret, struct orbitkv_error *err);
 /* Free its operations first. The blocks stay cached. NULL is allowed. */
 void orbitkv_namespace_close(struct orbitkv_namespace *ns);
+/* Drops its blocks from every tier of every manager, for use after the weights have changed. Saves
+ * that began earlier store nothing more. The namespace stays open. It waits up to 10 seconds.
+ *
+ * ORBITKV_FAILED_PRECONDITION: this host's manager has dropped them, but another manager or a disk
+ * has not confirmed yet. After any other failure they may still be cached. */
+int orbitkv_namespace_drop(struct orbitkv_namespace *ns, struct orbitkv_error *err);
 
 /* ---- registered memory ---- */
 

@@ -187,6 +187,17 @@ class Namespace(_Resource):
         """Fills the first n blocks of `out`, fetching from peers as needed, and returns n."""
         return self._copy(library().orbitkv_restore, hashes, out, "out")
 
+    def drop(self) -> None:
+        """Drops the blocks from every tier of every manager, after the weights have changed.
+
+        Saves that began earlier store nothing more. Unlike other calls, it raises UnavailableError
+        if the manager does not answer, and Error if another manager or a disk does not confirm.
+        """
+        handle, failure = self._open_handle(), Failure()
+        code = library().orbitkv_namespace_drop(handle.pointer, failure)
+        if code != OK:
+            raise error_for(code, str(failure))
+
     def start_query(self, hashes: Sequence[bytes]) -> Operation:
         """Brings the longest cached prefix into the local pool and leases it.
 

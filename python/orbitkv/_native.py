@@ -95,6 +95,7 @@ def library() -> ctypes.CDLL:
     fallible: dict[str, list[type]] = {
         "connect": [ctypes.POINTER(Config), ret],
         "namespace_open": [handle, c_char_p, c_size_t, ctypes.POINTER(c_uint64), c_size_t, ret],
+        "namespace_drop": [handle],
         "memory_alloc": [handle, c_size_t, ret],
         "device_register": [handle, c_void_p, c_size_t, c_uint32, ret],
         "device_status": [handle],

@@ -1,6 +1,7 @@
 """Managers with an SSD tier, and disks that misbehave."""
 
 import os
+import struct
 import subprocess
 from pathlib import Path
 
@@ -60,6 +61,16 @@ def empty_pool(manager):
 def tiers(manager):
     name = "orbitkv_cache_tier_block_requests_total"
     return {tier: manager.metric(name, tier=tier) for tier in ("ram", "ssd", "remote", "miss")}
+
+
+def record(magic, version, body):
+    """A record of the SSD format, with its CRC32C."""
+    rest, crc = struct.pack("<II", 16 + len(body), version) + body, 0xFFFFFFFF
+    for byte in rest:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    return magic + struct.pack("<I", crc ^ 0xFFFFFFFF) + rest
 
 
 def build_fault_library(directory):

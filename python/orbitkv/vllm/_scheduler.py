@@ -172,7 +172,10 @@ class Scheduler:
                 self._block_manager.block_pool.free_blocks(reversed(save.blocks))
 
     def reset(self) -> None:
-        """The weights may have changed in an unknown way, so all later keys are private."""
+        """Drops the old blocks everywhere, and makes all later keys private.
+
+        Another engine of the same identity may still have the old weights, or get different ones.
+        """
         for request_id, state in list(self._requests.items()):
             state.first = None
             self._release(request_id)
@@ -180,6 +183,10 @@ class Scheduler:
             if state.request.num_computed_tokens > 0:
                 del self._requests[request_id]
         self._generation = os.urandom(16)
+        try:
+            self._namespace.drop()
+        except Error as error:
+            self._log.warn("other engines may still get blocks from before the reset: %s", error)
 
     def close(self) -> None:
         self._cache.close()

@@ -180,10 +180,12 @@ def test_an_adapter_written_after_the_start_is_private_to_its_id(engine, tmp_pat
     assert [cached(3), cached(3)] == [0, BLOCK]
 
 
-def test_a_reset_hides_earlier_blocks(engine):
+def test_a_reset_drops_earlier_blocks(engine, manager):
     prompt = engine.call("prompt", 11, BLOCK)
     run(engine, prompt)
+    assert manager.metric("orbitkv_cache_resident_blocks") > 0
     assert engine.call("reset", connector=True)
+    assert manager.metric("orbitkv_cache_resident_blocks") == 0
     assert [run(engine, prompt)["cached"] for _ in range(2)] == [0, BLOCK]
 
 

@@ -2,14 +2,13 @@
 
 import os
 import shutil
-import struct
 import subprocess
 import time
 from pathlib import Path
 
 import pytest
 from kvharness import SANITIZER_REPORT, hashes, payload, wait_for
-from kvssd import empty_pool, eventually_restored, restored, ssd, tiers, wait_idle
+from kvssd import empty_pool, eventually_restored, record, restored, ssd, tiers, wait_idle
 
 KIB, MIB = 1 << 10, 1 << 20
 BLOCK = 64 * KIB
@@ -158,22 +157,18 @@ def test_a_stop_writes_the_queue(kv, disk, faults):
 
 
 def test_kill_9_in_mid_write_loses_only_unwritten_blocks(kv, disk):
-    manager, written, others = kv.manager(*ssd(disk)), [], []
+    manager, written = kv.manager(*ssd(disk)), []
     for turn in range(6):
         blocks = model(manager)
         written.append(saved(blocks, 8, turn))
         wait_idle(manager)
-        others.append(saved(blocks, 128, f"cut {turn}"))
+        cut_keys, cut_data = saved(blocks, 128, f"cut {turn}")
         manager.kill()
         blocks = model(manager.start())
         assert all(restored(blocks, keys) == data for keys, data in written)
-        assert data_is_prefix(blocks, *others[-1])
+        assert cut_data.startswith(restored(blocks, cut_keys))
         assert manager.metric("orbitkv_ssd_prefetch_failures_total") == 0
         assert tiers(manager)["ssd"] >= 8 * len(written)
-
-
-def data_is_prefix(blocks, keys, data):
-    return data.startswith(restored(blocks, keys))
 
 
 @pytest.mark.alone
@@ -225,21 +220,11 @@ def test_other_files_are_left_alone(kv, disk, tmp_path):
     assert (disk / "orbitkv-0000000000000002.index").is_dir()
 
 
-def crc32c(data):
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
-    return crc ^ 0xFFFFFFFF
-
-
 def test_a_newer_format_is_refused_and_kept(kv, disk):
     manager = kv.manager(*ssd(disk))
     on_ssd_only(manager, 4)
     assert manager.stop() == 0
-    rest = struct.pack("<II", 16, 2)
-    (disk / "orbitkv.state").write_bytes(b"OKVS" + struct.pack("<I", crc32c(rest)) + rest)
+    (disk / "orbitkv.state").write_bytes(record(b"OKVS", 2, b""))
     before = {path: path.read_bytes() for path in disk.iterdir()}
     assert "another format than version 1" in refusal(kv, *ssd(disk))
     assert {path: path.read_bytes() for path in disk.iterdir()} == before

@@ -87,3 +87,28 @@ struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t
     oc_store64(digest.bytes, oc_load64(digest.bytes) ^ epoch);
     return digest;
 }
+
+static const char digits[16] = "0123456789abcdef";
+
+struct oc_kv_digest_text oc_kv_digest_format(const struct oc_kv_digest *digest) {
+    struct oc_kv_digest_text name = {{0}};
+
+    for (size_t i = 0; i < sizeof *digest; i++) {
+        name.text[2 * i] = digits[digest->bytes[i] >> 4];
+        name.text[2 * i + 1] = digits[digest->bytes[i] & 15];
+    }
+    return name;
+}
+
+bool oc_kv_digest_parse(struct oc_span text, struct oc_kv_digest *ret) {
+    for (size_t i = 0; text.len == 2 * sizeof *ret && i < sizeof *ret; i++) {
+        const char *high = memchr(digits, text.p[2 * i], sizeof digits);
+        const char *low = memchr(digits, text.p[2 * i + 1], sizeof digits);
+
+        if (high == NULL || low == NULL) {
+            return false;
+        }
+        ret->bytes[i] = (uint8_t)((high - digits) << 4 | (low - digits));
+    }
+    return text.len == 2 * sizeof *ret;
+}

@@ -30,4 +30,11 @@ bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other
 /* The digest of a name's blocks. In epoch 0 it is the name itself. */
 struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch);
 
+/* A name as operators see it: 64 hexadecimal digits. */
+struct oc_kv_digest_text {
+    char text[2 * sizeof(struct oc_kv_digest) + 1];
+};
+struct oc_kv_digest_text oc_kv_digest_format(const struct oc_kv_digest *digest);
+bool oc_kv_digest_parse(struct oc_span text, struct oc_kv_digest *ret);
+
 #endif

@@ -58,6 +58,7 @@ struct oc_kv_ssd_index {
     enum oc_kv_write_policy policy;
     struct oc_kv_entry **buckets;
     size_t bucket_count, count;
+    bool withheld;     /* set by the driver: no entry may be read yet */
     size_t namespaces; /* that have an entry */
     struct oc_list segments;
     /* Sealed blocks that wait to be written, oldest first. They can be evicted meanwhile. */

@@ -198,7 +198,7 @@ bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *
         return true;
     }
     const struct oc_kv_entry *e = oc_kv_entry_find(s, ns, hash);
-    return e != NULL && !e->segment->volume->stalled;
+    return e != NULL && !e->segment->volume->stalled && !s->ssd.withheld;
 }
 
 struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,

@@ -35,23 +35,27 @@ enum oc_kv_op {
     OC_KV_OP_UNREGISTER,
     /* As UNREGISTER, with a result once the manager has closed the memory. */
     OC_KV_OP_CLOSE_MEMORY = 16,
+    OC_KV_OP_DROP, /* of a namespace, on every manager */
 };
 
+/* Request flag: the header has `drops`. */
+#define OC_KV_HAS_DROPS 1u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 
 /* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
  * hashes' lengths, and the hashes. Later versions may append to it. */
 struct oc_kv_header {
-    uint32_t bytes;     /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
-    uint16_t op, flags; /* no request flag is defined */
+    uint32_t bytes; /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
+    uint16_t op, flags;
     uint32_t cell, tag;
     uint32_t controls; /* how many control messages were sent before it */
     uint32_t id;       /* of the namespace; for UNREGISTER, of the memory */
     uint64_t lease;    /* chosen by the engine; 0: none */
     uint32_t key_count, hash_bytes;
     uint32_t piece_count, first_slot;
-    uint8_t reserved[16];
+    uint32_t drops; /* the channel's, when the operation began */
+    uint8_t reserved[12];
 };
 static_assert(sizeof(struct oc_kv_header) == 64, "wire format");
 
@@ -82,6 +86,7 @@ struct oc_kv_channel {
     _Atomic uint32_t manager_cpu;
     _Alignas(128) _Atomic uint32_t pulse;   /* changes while the manager works on requests */
     _Alignas(128) _Atomic uint32_t writers; /* threads that are writing to the engine's memory */
+    _Alignas(128) _Atomic uint32_t drops;   /* how often the manager has dropped namespaces */
     _Alignas(4096) struct oc_kv_cell cells[OC_KV_CELLS];
     uint8_t ring[OC_KV_RING_BYTES];
 };

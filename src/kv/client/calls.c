@@ -151,6 +151,13 @@ int orbitkv_restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *key
     return run(ns, OC_KV_OP_RESTORE, keys, out, ret_blocks, err);
 }
 
+int orbitkv_namespace_drop(struct orbitkv_namespace *ns, struct orbitkv_error *ret_err) {
+    struct orbitkv_op op = {.kind = OC_KV_OP_DROP, .ns = ns};
+    struct oc_error err;
+
+    return oc_kv_public_error(oc_kv_op_run(&op, &err), &err, ret_err);
+}
+
 /* ---- asynchronous operations ---- */
 
 static int check_layout(const struct orbitkv_namespace *ns, const struct orbitkv_layout *layout,

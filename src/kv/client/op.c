@@ -239,7 +239,11 @@ static bool send_part(struct orbitkv_op *op) {
     struct oc_kv_keys rest = op->unsent;
     size_t first = op->keys.count - rest.count;
     struct oc_kv_request rq = {
-        .header = {.op = (uint16_t)op->kind, .id = op->ns->id, .lease = op->lease},
+        .header = {.op = (uint16_t)op->kind,
+                   .flags = OC_KV_HAS_DROPS,
+                   .id = op->ns->id,
+                   .lease = op->lease,
+                   .drops = op->drops},
         .keys = oc_kv_keys_take(&rest, op->probing ? OC_KV_PART_KEYS : op->part_blocks)};
 
     if (is_copy(op) && !op->probing) {
@@ -405,6 +409,7 @@ void oc_kv_op_begin(struct orbitkv_op *op) {
     oc_kv_client_lock(c);
     int r = oc_kv_client_link(c, now_ns, &op->link, &op->error);
     if (r == 0 && is_copy(op)) {
+        op->drops = atomic_load(&op->link->channel->drops);
         r = plan_copy(op, &op->error);
     }
     plan_lease(op);

@@ -30,6 +30,7 @@ struct orbitkv_op {
 
     struct oc_kv_link *link;
     uint64_t lease;
+    uint32_t drops; /* the channel's, at the beginning */
     struct oc_kv_keys unsent;
     bool stopped; /* no more parts will be sent */
     bool probing; /* a save is asking which blocks the manager already has */

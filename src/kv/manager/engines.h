@@ -13,6 +13,7 @@ struct oc_kv_engines {
     /* Set by the owner. */
     struct oc_loop *loop;
     struct oc_kv_cache *cache;
+    struct oc_kv_dropper *dropper; /* may be NULL */
     struct oc_movers *background;
     uint64_t instance_budget_bytes;
     unsigned max_sessions;

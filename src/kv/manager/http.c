@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "core/codec/percent.h"
+#include "kv/manager/namespaces.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/session.h"
 #include "kv/manager/status.h"
@@ -98,6 +99,10 @@ static void instances(struct oc_http *req, void *service) {
     reply_page(req, 200, json_pack("{s:o}", "instances", list));
 }
 
+static void namespaces(struct oc_http *req, void *service) {
+    reply_page(req, 200, oc_kv_namespaces_page(&((const struct oc_kv_manager *)service)->engines));
+}
+
 /* ---- POST ---- */
 
 static void reply(struct oc_call *call, int status, json_t *value) {
@@ -181,6 +186,27 @@ static void probe_peer(struct oc_call *call, struct oc_kv_manager *m) {
     }
 }
 
+static void drop_namespace(struct oc_call *call, struct oc_kv_manager *m) {
+    uint8_t text[VALUE_MAX];
+    struct oc_kv_digest name;
+    struct oc_kv_drop *drop;
+    struct oc_error err;
+    size_t len;
+
+    if (!read_parameter(call, "namespace=", text, &len)) {
+        return;
+    }
+    bool all = oc_span_equal(oc_span(text, len), OC_SPAN_LIT("all"));
+    if (!all && !oc_kv_digest_parse(oc_span(text, len), &name)) {
+        reply_error(call, 400, "pass namespace=all, or a name from /namespaces (64 hex digits)");
+    } else if (oc_kv_drop_start(&m->dropper, all ? NULL : &name, on_synced, call, &drop, &err) !=
+               0) {
+        reply_error(call, 429, err.msg);
+    } else {
+        oc_call_set_user(call, drop);
+    }
+}
+
 static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
     const struct oc_kv_store_stats before = m->cache.store.stats, *after = &m->cache.store.stats;
     uint8_t hash[VALUE_MAX];
@@ -235,6 +261,10 @@ static bool is_probe(struct oc_call *call) {
     return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/probe"));
 }
 
+static bool is_drop(struct oc_call *call) {
+    return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/drop"));
+}
+
 static void admin_start(struct oc_call *call, void *service) {
     struct oc_kv_manager *m = service;
     struct oc_span path = oc_http_call_path(call);
@@ -250,6 +280,8 @@ static void admin_start(struct oc_call *call, void *service) {
         sync_cache(call, m);
     } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/memory/cleanup"))) {
         clean_memory(call, m);
+    } else if (is_drop(call)) {
+        drop_namespace(call, m);
     } else if (is_probe(call)) {
         probe_peer(call, m);
     } else {
@@ -269,6 +301,8 @@ static void admin_closed(struct oc_call *call, int code) {
     (void)code; /* nobody is left to tell */
     if (oc_call_user(call) != NULL && is_probe(call)) {
         oc_kv_probe_cancel(oc_call_user(call));
+    } else if (oc_call_user(call) != NULL && is_drop(call)) {
+        oc_kv_drop_cancel(oc_call_user(call));
     } else if (oc_call_user(call) != NULL) {
         oc_kv_sync_cancel(oc_call_user(call));
     }
@@ -303,6 +337,8 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/cache/probe", .calls = &admin},
         {.path = "/instances", .handle = instances},
         {.path = "/instances/cleanup", .calls = &admin},
+        {.path = "/namespaces", .handle = namespaces},
+        {.path = "/cache/drop", .calls = &admin},
         {.path = "/cache/sync", .calls = &admin},
         {.path = "/cache/memory/cleanup", .calls = &admin},
     };

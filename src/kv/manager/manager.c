@@ -87,6 +87,7 @@ static void on_members_changed(void *arg) {
     if (m->transfer.catalog != NULL) {
         oc_kv_calls_members_changed(m->transfer.calls);
         oc_kv_catalog_members_changed(m->transfer.catalog);
+        oc_kv_dropper_members_changed(&m->dropper);
         (void)oc_timer_start(&m->absent_timer, ABSENT_MS, 0); /* it only logs */
     }
 }
@@ -106,11 +107,12 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     for (unsigned i = 0; i < m->tcp.thread_count; i++) {
         m->tcp.threads[i].loop = oc_workers_loop(m->lanes, i);
     }
-    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 1, sizeof *m->methods)) == NULL) {
+    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 2, sizeof *m->methods)) == NULL) {
         return no_memory(err);
     }
     memcpy(m->methods, oc_kv_catalog_methods, count * sizeof *m->methods);
     m->methods[count++] = oc_kv_probe_method;
+    m->methods[count++] = oc_kv_drop_method;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
     oc_kv_stage_install(m->methods + count, OC_KV_SOURCE_METHODS);
     const struct oc_rpc_config rpc = {.methods = m->methods,
@@ -183,6 +185,8 @@ static int start_serving(void *arg, struct oc_error *err) {
         port_close(&m->peer); /* no call may reach the parts that are missing */
     }
     oc_kv_ssd_start(&m->cache.ssd, m->loop);
+    oc_kv_dropper_init(&m->dropper, &m->engines, r == 0 ? m->transfer.members : NULL,
+                       m->transfer.calls);
     return r;
 }
 
@@ -253,6 +257,7 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
         clamp(oc_fd_connections(&fds, 3 * CONNECTIONS_MAX) / 3, 1, CONNECTIONS_MAX);
     m->engines.max_sessions = clamp(m->max_connections, 1, SESSIONS_MAX);
     m->engines.cache = &m->cache;
+    m->engines.dropper = &m->dropper;
     m->engines.instance_budget_bytes = cfg->instance_budget_bytes;
     if (cfg->members.etcd_endpoint_count > 0) {
         m->tcp.thread_count = clamp(cpus, 2, OC_KV_LANES_MAX);
@@ -280,6 +285,7 @@ static void stop_engines(void *arg, unsigned index) {
     (void)index; /* there is one */
     m->stopping = true;
     port_close(&m->http);
+    oc_kv_dropper_stop(&m->dropper);
     oc_kv_engines_stop(&m->engines, oc_workers_finished, m->control);
 }
 

@@ -4,7 +4,7 @@
 #ifndef OC_KV_MANAGER_MANAGER_H
 #define OC_KV_MANAGER_MANAGER_H
 
-#include "kv/manager/engines.h"
+#include "kv/manager/drop.h"
 #include "kv/pool/pool.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/transports.h"
@@ -47,6 +47,7 @@ struct oc_kv_manager {
     struct oc_loop *loop; /* the control thread's */
     struct oc_kv_cache cache;
     struct oc_kv_engines engines;
+    struct oc_kv_dropper dropper;
     struct oc_kv_port http, peer;
     bool stopping;
 

@@ -1,6 +1,7 @@
 /* Turns a session's requests into operations of the cache, after checking every id and range. */
 #include <stdlib.h>
 
+#include "kv/manager/drop.h"
 #include "kv/manager/session.h"
 
 #define QUERY_LEASE_NS (600 * OC_NS_PER_S)
@@ -70,9 +71,9 @@ static int find_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
 
 /* ---- checking ---- */
 
-static const struct oc_kv_handle *find_handle(const struct oc_map *handles, uint32_t id,
-                                              struct oc_error *err) {
-    const struct oc_kv_handle *h = oc_map_find(handles, oc_span(&id, sizeof id));
+static struct oc_kv_handle *find_handle(const struct oc_map *handles, uint32_t id,
+                                        struct oc_error *err) {
+    struct oc_kv_handle *h = oc_map_find(handles, oc_span(&id, sizeof id));
 
     if (h == NULL) {
         (void)oc_error_set(err, OC_E_INVALID, "no namespace or memory has the id %u", id);
@@ -80,6 +81,18 @@ static const struct oc_kv_handle *find_handle(const struct oc_map *handles, uint
         *err = *h->error;
     }
     return h != NULL && h->error == NULL ? h : NULL;
+}
+
+/* After a drop, it moves the handle to the new namespace of that name. */
+static const struct oc_kv_handle *find_namespace(struct oc_kv_session *s, uint32_t id,
+                                                 struct oc_error *err) {
+    struct oc_kv_handle *h = find_handle(&s->namespaces, id, err);
+
+    if (h != NULL && h->ns->dropped) {
+        h->drops = s->drops;
+        return oc_kv_namespace_renew(&h->ns, err) == 0 ? h : NULL;
+    }
+    return h;
 }
 
 static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
@@ -181,6 +194,19 @@ static void close_memory(struct oc_kv_session *s, const struct oc_kv_header *h) 
     oc_kv_session_drop(s, &s->regions, h->id);
 }
 
+static void on_dropped(void *waiter, const struct oc_error *err) {
+    on_done(waiter, (struct oc_kv_result){.error = err});
+}
+
+static void drop(struct oc_kv_dropper *dropper, const struct oc_kv_namespace *ns,
+                 struct oc_kv_waiter *w) {
+    struct oc_error err;
+
+    if (oc_kv_drop_start(dropper, &ns->name, on_dropped, w, NULL, &err) != 0) {
+        on_dropped(w, &err);
+    }
+}
+
 static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
     struct oc_kv_cache *cache = s->engines->cache;
@@ -189,10 +215,11 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     bool copies = h->op == OC_KV_OP_SAVE || h->op == OC_KV_OP_RESTORE;
     int r = 0;
 
-    if (!copies && h->op != OC_KV_OP_LOOKUP && h->op != OC_KV_OP_QUERY) {
+    if (!copies && h->op != OC_KV_OP_LOOKUP && h->op != OC_KV_OP_QUERY &&
+        (h->op != OC_KV_OP_DROP || s->engines->dropper == NULL)) {
         return oc_error_set(err, OC_E_UNIMPLEMENTED, "the manager has no operation %u", h->op);
     }
-    const struct oc_kv_handle *handle = find_handle(&s->namespaces, h->id, err);
+    const struct oc_kv_handle *handle = find_namespace(s, h->id, err);
     if (handle == NULL) {
         return err->code;
     }
@@ -207,7 +234,13 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     }
     struct oc_kv_lease *held = lease != NULL ? &lease->lease : NULL;
     struct oc_kv_slot *slot = occupy(s, h);
-    if (h->op == OC_KV_OP_SAVE) {
+    if (h->op == OC_KV_OP_DROP) {
+        drop(s->engines->dropper, handle->ns, &slot->waiter);
+    } else if (h->op == OC_KV_OP_SAVE && (h->flags & OC_KV_HAS_DROPS) != 0 &&
+               h->drops < handle->drops) {
+        oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
+        on_done(&slot->waiter, (struct oc_kv_result){0});
+    } else if (h->op == OC_KV_OP_SAVE) {
         oc_kv_cache_save(cache, handle->ns, rq->keys, &target, rq->block_ids, held, &slot->waiter);
     } else if (h->op == OC_KV_OP_RESTORE) {
         oc_kv_cache_restore(cache, handle->ns, rq->keys, &target, rq->block_ids, &slot->waiter);

@@ -151,6 +151,7 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
         r = oc_kv_namespace_ref(&s->engines->cache->store, &digest, open->slot_bytes,
                                 open->n_slot_bytes, &h->ns, err);
     }
+    h->drops = r == 0 && h->ns->epoch != 0 ? s->drops : 0;
     return remember(h, r, err);
 }
 
@@ -231,6 +232,7 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     s->doorbell = fds[1];
     fds[1] = -1;
     s->channel = (void *)s->memory.base;
+    atomic_store(&s->channel->drops, s->drops);
     memcpy(s->instance, hello->instance.data, hello->instance.len);
     send_welcome(s->socket, NULL);
     oc_log(OC_LOG_DEBUG, "engine connected", OC_F_STR("instance", s->instance),

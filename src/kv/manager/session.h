@@ -9,6 +9,7 @@
 struct oc_kv_handle {
     uint32_t id;
     struct oc_kv_namespace *ns;
+    uint32_t drops; /* a save that began before the session's count reached this is too old */
     struct oc_kv_region *region;
     struct oc_error *error;
 };
@@ -38,6 +39,7 @@ struct oc_kv_session {
     bool readable; /* the socket may have messages */
     bool closing;
     uint32_t controls; /* messages read */
+    uint32_t drops;    /* of any namespace, since it connected */
     struct oc_shm memory;
     struct oc_kv_channel *channel; /* NULL before the greeting */
     uint64_t tail;

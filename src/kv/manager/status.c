@@ -20,9 +20,13 @@ void oc_kv_ui_script(struct oc_http *req, void *service) {
 }
 
 const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
-    return m->stopping                   ? "shutting down"
-           : m->transfer.members != NULL ? oc_kv_members_problem(m->transfer.members)
-                                         : NULL;
+    const char *problem =
+        m->transfer.members != NULL ? oc_kv_members_problem(m->transfer.members) : NULL;
+
+    if (problem == NULL && m->cache.store.ssd.withheld) {
+        problem = "asking the other members for dropped namespaces";
+    }
+    return m->stopping ? "shutting down" : problem;
 }
 
 static json_t *member_list(const struct oc_kv_members *members) {

@@ -266,7 +266,8 @@ static struct run measure(const struct oc_kv_namespace *ns, struct oc_kv_keys ke
         struct oc_span hash = oc_kv_keys_next(&keys);
 
         if (find_sealed(ns, hash) == NULL) {
-            const struct oc_kv_entry *e = oc_kv_entry_find(ns->store, ns, hash);
+            const struct oc_kv_entry *e =
+                ns->store->ssd.withheld ? NULL : oc_kv_entry_find(ns->store, ns, hash);
 
             if (e == NULL || e->reading || e->segment->volume->stalled) {
                 run.obstacle = e;

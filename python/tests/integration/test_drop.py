@@ -1,0 +1,231 @@
+"""Dropping a namespace on every manager."""
+
+import json
+import shutil
+import struct
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import orbitkv
+import pytest
+from kvharness import hashes, payload, wait_for
+from kvssd import empty_pool, eventually_restored, record, restored, ssd, wait_idle
+
+BLOCK = 64 << 10
+KEYS, OLD, NEW = hashes(8), payload(8 * BLOCK, "old"), payload(8 * BLOCK, "new")
+ON_SSD = "orbitkv_ssd_resident_blocks"
+
+
+def model(manager, identity="model"):
+    return manager.connect(instance=identity).namespace(identity, BLOCK)
+
+
+def namespaces(manager):
+    return json.loads(manager.get("/namespaces")[1])["namespaces"]
+
+
+def is_absent(blocks, keys=KEYS):
+    return all(blocks.lookup([key]) == 0 and restored(blocks, [key]) == b"" for key in keys)
+
+
+def drop_confirmed(blocks):
+    """On a loaded machine, a member can miss the deadline of a call."""
+
+    def confirmed():
+        try:
+            blocks.drop()
+        except orbitkv.Error as error:
+            print(error)
+            return False
+        return True
+
+    wait_for(confirmed, "every member to confirm")
+
+
+def test_the_endpoint_drops_one_namespace_or_all(kv, disk):
+    manager = kv.manager(*ssd(disk))
+    blocks, other = model(manager), model(manager, "other")
+    assert blocks.save(KEYS, OLD) == other.save(KEYS, OLD) == 8
+    wait_idle(manager)
+    (row,) = [row for row in namespaces(manager) if row["instances"] == ["model"]]
+    name = row.pop("name")
+    assert row == {"block_bytes": BLOCK, "blocks": 8, "ssd_blocks": 8, "instances": ["model"]}
+    for query in ("", "?namespace=", f"?namespace={name[1:]}", f"?namespace={name[1:]}g", "?all"):
+        assert manager.post(f"/cache/drop{query}")[0] == 400
+    assert manager.get("/cache/drop?namespace=all")[0] == 405
+
+    with blocks.start_query(KEYS) as lease:
+        assert lease.wait() == 8
+        assert manager.post(f"/cache/drop?namespace={name}") == (200, '{"status":"ok"}')
+        assert {**row, "name": name, "blocks": 0, "ssd_blocks": 0} in namespaces(manager)
+        layout = orbitkv.Layout([orbitkv.Piece(bytearray(len(OLD)), BLOCK)])
+        assert blocks.start_restore(KEYS, layout, range(8)).wait() == 0
+    assert is_absent(blocks)
+    assert blocks.save(KEYS[:4], NEW[: 4 * BLOCK]) == 4
+    wait_idle(manager)
+    manager.kill()
+    manager.start()
+    assert restored(model(manager), KEYS) == NEW[: 4 * BLOCK]
+    assert restored(model(manager, "other"), KEYS) == OLD
+
+    assert manager.post("/cache/drop?namespace=all")[0] == 200
+    for gauge in ("ssd_used_bytes", "ssd_resident_bytes", "pool_used_bytes"):
+        manager.wait_metric(f"orbitkv_{gauge}", 0)
+
+
+def test_a_drop_without_a_manager_is_an_error(manager):
+    blocks = model(manager)
+    blocks.drop()
+    manager.kill()
+    with pytest.raises(orbitkv.UnavailableError):
+        blocks.drop()
+
+
+def test_a_drop_overtakes_saves_fetches_reads_and_writes(kv, tmp_path, faults):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", ["b"], *ssd(tmp_path / "a"), env=faults.env, start=False)
+    b = kv.member(etcd, "b", ["b"], *ssd(tmp_path / "b"))
+    assert model(a.start()).save(KEYS, OLD) == 8
+    empty_pool(a)
+    a.sync()
+    # A fetch at b waits for a read at a. So does a query at a.
+    faults.on("stall_read")
+    at_a, at_b, queries = model(a), model(b), []
+
+    def fetching():
+        queries[:] = [at_b.start_query(KEYS)]
+        queries[0].wait(0.1)
+        return a.metric("orbitkv_ssd_prefetch_inflight") > 0
+
+    wait_for(fetching, "the fetch to reach the disk")
+    queries.append(at_a.start_query(KEYS))
+    # A save of unregistered memory moves its data in wait(), and another has only its first slot.
+    late_keys, split_keys = hashes(8, "late"), hashes(1, "split")
+    late = model(b).start_save(late_keys, orbitkv.Layout([orbitkv.Piece(OLD, BLOCK)]), range(8))
+    split = b.connect().namespace("split", [1, 1])
+    assert split.start_save(split_keys, orbitkv.Layout([orbitkv.Piece(b"o", 1)]), [0]).wait() == 1
+
+    drop_confirmed(model(b))
+    drop_confirmed(split)
+    faults.off()
+    assert [query.wait() for query in queries] == [0, 0]
+    assert late.wait() == 0
+    assert split.start_save(split_keys, orbitkv.Layout([orbitkv.Piece(b"n", 1)], 1), [0]).wait()
+    assert split.lookup(split_keys) == 0
+    wait_idle_except_partial(a, b)
+    for restart in (False, True):
+        for manager in (a, b):
+            if restart:
+                assert manager.stop() == 0
+                manager.start()
+            assert is_absent(model(manager), KEYS + late_keys)
+            assert manager.metric(ON_SSD) == manager.metric("orbitkv_cache_resident_blocks") == 0
+
+    assert model(a).save(KEYS, NEW) == 8
+    empty_pool(a)
+    a.sync()
+    eventually_restored(model(b), KEYS, NEW)
+
+
+def wait_idle_except_partial(a, b):
+    b.wait_metric("orbitkv_pool_pinned_bytes", 0)
+    assert b.post("/cache/memory/cleanup")[0] == 200
+    wait_idle(a, b)
+
+
+def test_a_drop_waits_for_a_write_that_it_overtook(kv, disk, faults):
+    manager = kv.manager(*ssd(disk), env=faults.env)
+    blocks = model(manager)
+    faults.on("stall_write")
+    assert blocks.save(KEYS, OLD) == 8
+    faults.wait_stalled()
+    with ThreadPoolExecutor() as pool:
+        reply = pool.submit(manager.post, "/cache/drop?namespace=all")
+        wait_for(lambda: blocks.lookup(KEYS) == 0, "the drop to begin")
+        faults.off()
+        assert reply.result()[0] == 200
+    manager.kill()
+    assert is_absent(model(manager.start()))
+
+
+def test_a_directory_that_missed_a_drop_learns_it_from_another(kv, tmp_path):
+    first, second = tmp_path / "first", tmp_path / "second"
+    manager = kv.manager(*ssd(first))
+    assert model(manager).save(KEYS, OLD) == 8
+    assert manager.stop() == 0
+    manager = kv.manager(*ssd(second))
+    model(manager).drop()
+    manager.kill()
+    assert is_absent(model(kv.manager(*ssd(first, second))))
+
+
+def test_a_directory_that_cannot_record_a_drop_loses_its_blocks(kv, disk):
+    manager = kv.manager(*ssd(disk))
+    assert model(manager).save(KEYS, OLD) == model(manager, "other").save(KEYS, OLD) == 8
+    wait_idle(manager)
+    shutil.copytree(disk, disk.with_name("copy"))
+    (disk / "orbitkv.state.new").mkdir()
+    model(manager).drop()
+    manager.kill()
+    for segment in disk.with_name("copy").glob("orbitkv-*"):
+        shutil.copy(segment, disk)
+    assert is_absent(model(manager.start()))
+
+
+def test_a_manager_that_was_down_drops_before_it_serves(kv, disk):
+    etcd = kv.etcd()
+    a, b = kv.member(etcd, "a", ["a"]), kv.member(etcd, "b", ["a"], *ssd(disk))
+    assert model(b).save(KEYS, OLD) == model(b, "other").save(KEYS, OLD) == 8
+    assert b.stop() == 0
+    drop_confirmed(model(a))
+    assert is_absent(model(b.start(ready=False)))
+    b.wait_until(b.is_ready, "b to be ready")
+    assert is_absent(model(b))
+    assert restored(model(b, "other"), KEYS) == OLD
+
+    # A manager without an SSD forgets the drop, and learns it again.
+    assert a.stop() == 0
+    assert model(b).save(KEYS, NEW) == 8
+    eventually_restored(model(a.start()), KEYS, NEW)
+
+
+def test_a_manager_that_does_not_answer_is_named_and_drops_later(kv):
+    a, b = kv.cluster("a", "b", flags=["--membership-ttl-secs=120"])
+    assert model(b).save(KEYS, OLD) == 8
+    b.sync()
+    eventually_restored(model(a), KEYS, OLD)
+    b.pause()
+    with pytest.raises(orbitkv.Error, match=r"not yet confirmed by: b$"):
+        model(a).drop()
+    b.resume()
+    assert is_absent(model(a))
+    b.wait_metric("orbitkv_cache_resident_blocks", 0)
+
+
+def test_a_drop_without_etcd_is_local_until_etcd_returns(kv):
+    etcd = kv.etcd()
+    a, b = kv.cluster("a", "b", etcd=etcd)
+    assert model(a).save(KEYS, OLD) == model(b).save(KEYS, OLD) == 8
+    etcd.kill()
+    wait_for(lambda: not a.is_ready(), "a to notice")
+    status, text = a.post("/cache/drop?namespace=all")
+    assert (status, "not registered" in text) == (503, True)
+    assert is_absent(model(a))
+    etcd.start()
+    b.wait_metric("orbitkv_cache_resident_blocks", 0)
+
+
+def test_a_drop_beats_an_earlier_one_from_a_clock_that_is_ahead(kv, disk):
+    disk.mkdir()
+    tomorrow_ns = time.time_ns() + 86400 * 10**9
+    (disk / "orbitkv.state").write_bytes(record(b"OKVS", 1, struct.pack("<Q", tomorrow_ns)))
+    etcd, ttl = kv.etcd(), "--membership-ttl-secs=120"
+    b = kv.member(etcd, "b", ["b"], *ssd(disk), ttl)
+    assert model(b).save(KEYS, OLD) == 8
+    b.pause()  # So a does not know b's epoch when it chooses its own.
+    a = kv.member(etcd, "a", ["b"], ttl)
+    with ThreadPoolExecutor() as pool:
+        reply = pool.submit(a.post, "/cache/drop?namespace=all")
+        wait_for(lambda: "dropping blocks" in a.log(), "the drop to begin")
+        b.resume()
+    assert reply.result()[0] == 503 or is_absent(model(b))  # 503: b was paused for too long.

@@ -1,0 +1,60 @@
+/* The SSD tier's files: the input is read as a state and as a segment's index. If its length is
+ * odd, the CRCs of its records are repaired first, so that the fuzzer gets past them. */
+#include <stdlib.h>
+
+#include "core/block/ssd_format.h"
+
+#define DATA_BYTES (UINT64_C(1) << 20)
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+static void repair(uint8_t *at, size_t left) {
+    for (size_t len; left >= 16 && (len = oc_load32(at + 8)) >= 16 && len <= left; left -= len) {
+        oc_store32(at + 4, oc_crc32c(0, at + 8, len - 8));
+        at += len;
+    }
+}
+
+static void parse_state(struct oc_span bytes) {
+    static struct oc_kv_epochs first, second;
+    static uint8_t encoded[OC_KV_STATE_BYTES_MAX];
+
+    if (oc_kv_state_parse(bytes, &first) == 0) {
+        OC_CHECK(
+            oc_kv_state_parse(oc_span(encoded, oc_kv_state_encode(&first, encoded)), &second) == 0);
+        OC_CHECK(!oc_kv_epochs_merge(&first, &second) && !oc_kv_epochs_merge(&second, &first));
+    }
+}
+
+static void recover(struct oc_span index) {
+    static struct oc_kv_store store;
+    struct oc_kv_volume volume;
+
+    OC_CHECK(oc_kv_store_init(&store, DATA_BYTES, 1) == 0);
+    OC_CHECK(oc_kv_ssd_index_enable(&store, OC_KV_WRITE_ALL) == 0);
+    oc_kv_volume_init(&volume, DATA_BYTES);
+    (void)oc_kv_volume_recover(&store, &volume, 0, DATA_BYTES, index.len, index); /* may fail */
+    for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(&store, e)) != NULL;) {
+        OC_CHECK(e->ns == NULL ||
+                 ((uint64_t)e->page * OC_KV_PAGE_BYTES + e->ns->block_bytes <= DATA_BYTES &&
+                  oc_kv_entry_find(&store, e->ns, oc_span(e->hash, e->hash_len)) == e));
+    }
+    oc_kv_volume_done(&store, &volume);
+    oc_kv_store_done(&store);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
+    size_t len = size & ~(size_t)1;
+    uint8_t *bytes = len > 0 ? malloc(len) : NULL;
+
+    if (bytes != NULL) {
+        memcpy(bytes, data, len);
+        if (len < size) {
+            repair(bytes, len);
+        }
+        parse_state(oc_span(bytes, len));
+        recover(oc_span(bytes, len));
+        free(bytes);
+    }
+    return 0;
+}

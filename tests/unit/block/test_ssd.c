@@ -1,0 +1,333 @@
+/* The SSD half of the block store and its format, against a model that is built from the store's
+ * records and a disk in memory. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/rng.h"
+#include "core/block/ssd_format.h"
+
+#define PAGE     ((uint64_t)OC_KV_PAGE_BYTES)
+#define CAPACITY (512 * PAGE)
+#define KEYS     900u
+#define VOLUMES  2u
+#define FILES    512u /* segments that can exist at once in a volume */
+
+struct file {
+    bool exists;
+    uint64_t id, data_bytes;
+    size_t index_bytes;
+    uint8_t index[2048];
+};
+
+struct world {
+    struct oc_kv_store store;
+    struct oc_kv_namespace *ns;
+    struct oc_kv_volume volumes[VOLUMES];
+    struct oc_kv_write writes[VOLUMES];
+    struct file files[VOLUMES][FILES];
+    struct oc_kv_scan scan;
+    uint64_t sequences[KEYS]; /* by the records; 0: absent */
+    uint64_t snapshot[KEYS];  /* by the running scan, and the records since it began */
+};
+
+static struct world world;
+static const struct oc_kv_digest name = {{1}};
+
+static void on_record(void *arg, const struct oc_kv_record *record) {
+    uint32_t key = oc_load32(record->hash.p);
+
+    (void)arg;
+    assert_int_equal(world.sequences[key] == 0, record->present);
+    world.snapshot[key] = world.sequences[key] = record->present ? record->sequence : 0;
+}
+
+static struct file *file_of(size_t volume, uint64_t id) {
+    struct file *unused = NULL;
+
+    for (struct file *f = world.files[volume]; f < world.files[volume] + FILES; f++) {
+        if (f->exists && f->id == id) {
+            return f;
+        }
+        unused = f->exists ? unused : f;
+    }
+    assert_non_null(unused);
+    *unused = (struct file){.exists = true, .id = id};
+    return unused;
+}
+
+/* Starts from the files, in the order of their ids. */
+static void start(const struct oc_kv_epochs *epochs) {
+    struct oc_kv_store *s = &world.store;
+
+    assert_int_equal(oc_kv_store_init(s, 64 * PAGE, 7), 0);
+    assert_int_equal(oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL), 0);
+    s->epochs = *epochs;
+    for (size_t v = 0; v < VOLUMES; v++) {
+        oc_kv_volume_init(&world.volumes[v], CAPACITY);
+        for (const struct file *next = world.files[v]; next != NULL;) {
+            next = NULL;
+            for (const struct file *f = world.files[v]; f < world.files[v] + FILES; f++) {
+                bool due = f->exists && f->id >= world.volumes[v].next_id;
+
+                next = due && (next == NULL || f->id < next->id) ? f : next;
+            }
+            assert_true(next == NULL ||
+                        oc_kv_volume_recover(s, &world.volumes[v], next->id, next->data_bytes,
+                                             next->index_bytes,
+                                             oc_span(next->index, next->index_bytes)) == 0);
+        }
+    }
+    memset(world.sequences, 0, sizeof world.sequences);
+    s->on_record = on_record;
+    oc_kv_ssd_announce(s);
+    assert_int_equal(oc_kv_namespace_ref(s, &name, (uint64_t[]){5000}, 1, &world.ns, NULL), 0);
+    memset(world.snapshot, 0, sizeof world.snapshot);
+    oc_kv_scan_begin(s, &world.scan);
+}
+
+static void stop(void) {
+    oc_kv_scan_end(&world.scan);
+    for (size_t v = 0; v < VOLUMES; v++) {
+        oc_kv_write_commit(&world.store, &world.writes[v], false);
+        oc_kv_volume_done(&world.store, &world.volumes[v]);
+    }
+    oc_kv_namespace_unref(&world.store, world.ns);
+    oc_kv_store_done(&world.store);
+    assert_int_equal(world.store.ssd.count + world.store.ssd.bytes + world.store.ssd.queued +
+                         world.store.ssd.namespaces,
+                     0);
+}
+
+static int set_up(void **state) {
+    (void)state;
+    memset(&world, 0, sizeof world);
+    start(&(struct oc_kv_epochs){0});
+    return 0;
+}
+
+static int tear_down(void **state) {
+    (void)state;
+    stop();
+    return 0;
+}
+
+static void put(struct oc_kv_namespace *ns, uint32_t key, uint32_t crc, bool hit) {
+    struct oc_kv_block *b = oc_kv_block_new(&world.store, ns, oc_span(&key, sizeof key));
+
+    assert_non_null(b);
+    assert_int_equal(b->extent.offset % PAGE, 0);
+    b->crcs[0] = crc;
+    b = oc_kv_block_seal(&world.store, b);
+    if (hit) {
+        oc_kv_block_hit(b);
+    }
+    oc_kv_block_unref(&world.store, b);
+}
+
+static struct oc_kv_entry *entry(uint32_t key) {
+    return oc_kv_entry_find(&world.store, world.ns, oc_span(&key, sizeof key));
+}
+
+/* Ends the volume's write, if it has one, and otherwise plans one. */
+static void step_volume(size_t v, bool written) {
+    struct oc_kv_write *w = &world.writes[v];
+
+    if (w->count == 0) {
+        (void)oc_kv_write_plan(&world.store, &world.volumes[v], 8 * PAGE, false, w);
+        for (size_t i = 0; i < w->retired_count; i++) {
+            file_of(v, w->retired[i])->exists = false;
+        }
+        assert_true(world.volumes[v].used <= CAPACITY);
+        return;
+    }
+    if (written) {
+        struct file *f = file_of(v, w->segment_id);
+
+        assert_int_equal(w->data_offset, f->data_bytes);
+        assert_int_equal(w->index_offset, f->index_bytes);
+        oc_kv_frame_encode(w, f->index + f->index_bytes);
+        f->data_bytes += w->data_bytes;
+        f->index_bytes += w->index_bytes;
+    }
+    oc_kv_write_commit(&world.store, w, written);
+}
+
+static void step_scan(void) {
+    struct oc_kv_record record;
+
+    if (oc_kv_scan_next(&world.store, &world.scan, &record)) {
+        world.snapshot[oc_load32(record.hash.p)] = record.sequence;
+        return;
+    }
+    assert_memory_equal(world.snapshot, world.sequences, sizeof world.snapshot);
+    oc_kv_scan_end(&world.scan);
+    memset(world.snapshot, 0, sizeof world.snapshot);
+    oc_kv_scan_begin(&world.store, &world.scan);
+}
+
+static void check_key(uint32_t key) {
+    const struct oc_kv_block *b =
+        oc_kv_store_find(&world.store, world.ns, oc_span(&key, sizeof key));
+    const struct oc_kv_entry *e = entry(key);
+
+    assert_int_equal(world.sequences[key], b != NULL ? b->sequence : e != NULL ? e->sequence : 0);
+    assert_true(b == NULL || b->entry == e);
+    assert_true(b == NULL || e == NULL ||
+                (e->sequence == b->sequence && e->checksum == oc_kv_block_checksum(b)));
+}
+
+static void drop(void) {
+    struct oc_kv_store *s = &world.store;
+
+    assert_true(oc_kv_epochs_raise(&s->epochs, &name, world.ns->epoch + 1));
+    oc_kv_store_apply_epochs(s);
+    assert_int_equal(oc_kv_namespace_renew(&world.ns, NULL), 0);
+    assert_int_equal(s->ssd.count + s->stats.blocks, 0);
+}
+
+static void restart(bool dropped) {
+    struct oc_kv_epochs epochs = world.store.epochs;
+    bool had[KEYS];
+
+    for (uint32_t key = 0; key < KEYS; key++) {
+        had[key] = entry(key) != NULL;
+    }
+    stop();
+    start(&epochs);
+    for (uint32_t key = 0; key < KEYS; key++) {
+        assert_true(dropped ? entry(key) == NULL : !had[key] || entry(key) != NULL);
+    }
+}
+
+static void test_random_operations_match_the_records(void **state) {
+    struct oc_rng rng;
+
+    (void)state;
+    oc_rng_init(&rng, 1);
+    for (unsigned i = 1; i <= 200000; i++) {
+        uint32_t key = (uint32_t)oc_rng_below(&rng, KEYS);
+        uint64_t choice = oc_rng_below(&rng, 100);
+
+        if (choice < 30) {
+            put(world.ns, key, choice == 0, choice < 15);
+        } else if (choice < 70) {
+            step_volume(choice % VOLUMES, choice > 31);
+        } else if (choice == 70 && entry(key) != NULL) {
+            oc_kv_entry_remove(&world.store, entry(key));
+        } else {
+            step_scan();
+        }
+        check_key(key);
+        if (i % 30000 == 0) {
+            assert_true(world.store.ssd.evictions > 0);
+            drop();
+        }
+        if (i % 20000 == 0) {
+            restart(i % 30000 == 0);
+        }
+    }
+}
+
+static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
+    struct oc_kv_volume *v = &world.volumes[0];
+    struct oc_kv_write w;
+
+    (void)state;
+    world.store.on_record = NULL;
+    v->capacity = 4 * PAGE * OC_KV_NAMESPACES_MAX;
+    for (uint32_t i = 0; i < 2 * OC_KV_NAMESPACES_MAX; i++) {
+        struct oc_kv_digest other = {{2}};
+        struct oc_kv_namespace *ns;
+
+        oc_store32(other.bytes + 8, i);
+        assert_int_equal(oc_kv_namespace_ref(&world.store, &other, &(uint64_t){1}, 1, &ns, NULL),
+                         0);
+        put(ns, 0, 0, false);
+        oc_kv_namespace_unref(&world.store, ns);
+        assert_true(oc_kv_write_plan(&world.store, v, PAGE, false, &w));
+        oc_kv_write_commit(&world.store, &w, true);
+    }
+    assert_in_range(world.store.ssd.namespaces, 1024, OC_KV_NAMESPACES_MAX / 2 + 1);
+}
+
+static void test_a_block_that_began_before_a_drop_is_not_sealed(void **state) {
+    struct oc_kv_block *b = oc_kv_block_new(&world.store, world.ns, oc_span(&(uint32_t){0}, 4));
+
+    (void)state;
+    drop();
+    assert_null(oc_kv_block_seal(&world.store, b));
+    assert_int_equal(world.store.extents.used, 0);
+}
+
+static void test_any_damage_to_a_frame_is_found(void **state) {
+    struct oc_kv_frame frame;
+
+    (void)state;
+    put(world.ns, 3, 0, false);
+    step_volume(0, true);
+    step_volume(0, true);
+    struct file *f = file_of(0, 0);
+    const struct oc_span whole = oc_span(f->index, f->index_bytes);
+    struct oc_span bytes = whole;
+    /* Version 1 as ssd_format.h describes it: the header, 64 bytes, one slot and one block. */
+    assert_int_equal(whole.len, 16 + 64 + 8 + 8 + 1 + 4);
+    assert_memory_equal(whole.p, "OKVI", 4);
+    assert_int_equal(oc_kv_frame_parse(&bytes, 0, &frame), 0);
+    assert_true(frame.slot_bytes[0] == 5000 && oc_load32(frame.keys.hashes) == 3);
+    bytes = whole;
+    assert_int_equal(oc_kv_frame_parse(&bytes, 1, &frame), OC_E_DATA_LOSS);
+    for (size_t i = 0; i < whole.len; i++) {
+        bytes = oc_span_part(whole, 0, i);
+        assert_int_equal(oc_kv_frame_parse(&bytes, 0, &frame), OC_E_DATA_LOSS);
+        f->index[i] ^= 1;
+        bytes = whole;
+        assert_int_equal(oc_kv_frame_parse(&bytes, 0, &frame), OC_E_DATA_LOSS);
+        f->index[i] ^= 1;
+    }
+}
+
+static void test_epochs_never_fall_and_tables_converge(void **state) {
+    static struct oc_kv_epochs tables[2], parsed;
+    static uint8_t bytes[OC_KV_STATE_BYTES_MAX];
+    uint64_t least[3 * OC_KV_EPOCHS_MAX] = {0};
+    struct oc_kv_digest other = {{0}};
+    struct oc_rng rng;
+
+    (void)state;
+    oc_rng_init(&rng, 2);
+    for (uint64_t epoch = 1; epoch < 5000; epoch++) {
+        uint32_t i = (uint32_t)oc_rng_below(&rng, OC_ARRAY_LEN(least));
+
+        oc_store32(other.bytes, i);
+        assert_true(oc_kv_epochs_raise(&tables[epoch % 2], &other, least[i] = epoch));
+        assert_false(oc_kv_epochs_raise(&tables[epoch % 2], &other, epoch - 1));
+    }
+    while (oc_kv_epochs_merge(&tables[0], &tables[1]) ||
+           oc_kv_epochs_merge(&tables[1], &tables[0])) {
+    }
+    assert_int_equal(
+        oc_kv_state_parse(oc_span(bytes, oc_kv_state_encode(&tables[1], bytes)), &parsed), 0);
+    for (uint32_t i = 0; i < OC_ARRAY_LEN(least); i++) {
+        oc_store32(other.bytes, i);
+        assert_true(oc_kv_epochs_get(&tables[0], &other) >= least[i]);
+        assert_int_equal(oc_kv_epochs_get(&tables[0], &other), oc_kv_epochs_get(&parsed, &other));
+    }
+}
+
+#define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        TEST(test_random_operations_match_the_records),
+        TEST(test_namespaces_on_ssd_leave_room_for_new_ones),
+        TEST(test_a_block_that_began_before_a_drop_is_not_sealed),
+        TEST(test_any_damage_to_a_frame_is_found),
+        cmocka_unit_test(test_epochs_never_fall_and_tables_converge),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
