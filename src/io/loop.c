@@ -297,8 +297,7 @@ static void turn(struct oc_loop *loop) {
 static bool anything_left(struct oc_loop *loop) {
     return !oc_list_empty(&loop->tcps) || !oc_list_empty(&loop->listeners) ||
            !oc_list_empty(&loop->connects) || !oc_list_empty(&loop->signals) ||
-           !oc_list_empty(&loop->deferred) || loop->reads > 0 || uv_loop_alive(&loop->uv) != 0 ||
-           has_mail(loop);
+           !oc_list_empty(&loop->deferred) || uv_loop_alive(&loop->uv) != 0 || has_mail(loop);
 }
 
 void oc_loop_run(struct oc_loop *loop) {

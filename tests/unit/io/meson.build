@@ -1,7 +1,7 @@
 # Tests of io. The rig bounds every loop's life; the peers are plain sockets.
 io_rig = static_library('io_rig', files('echo.c', 'rig.c'),
   include_directories: inc, implicit_include_directories: false, dependencies: [io_dep, cmocka_dep])
-foreach name : ['aread', 'disk', 'loop', 'movers', 'net', 'tcp', 'tls']
+foreach name : ['disk', 'loop', 'movers', 'net', 'tcp', 'tls']
   exe = executable('test_io_' + name, files('test_' + name + '.c'),
     include_directories: inc, c_args: conf_args, link_with: io_rig,
     dependencies: [io_dep, cmocka_dep])
