@@ -68,7 +68,8 @@ def _round(cache: Cache, buffer: GpuBuffer) -> tuple[float, float]:
         buffer.start_write(bytes(buffer.nbytes))
         _finish(blocks.start_restore(keys, layout, targets), count, "restored")
         restored = buffer.read()
-        for source, target in zip(sources, targets, strict=True):
+        for index, target in enumerate(targets):
+            source = sources[index]
             for layer in range(_LAYERS):
                 was, now = (layer * layer_bytes + i * _PIECE_BYTES for i in (source, target))
                 if restored[now : now + _PIECE_BYTES] != data[was : was + _PIECE_BYTES]:
@@ -89,14 +90,13 @@ def _check_gpu(cache: Cache, ordinal: int, nbytes: int, rounds: int) -> None:
 
     def show(path: str, times: Sequence[float], note: str = "") -> None:
         save, restore = (
-            f"{nbytes / seconds / 1e9:6.2f} GB/s ({plain / seconds:.2f})"
-            for seconds, plain in zip(times, bus, strict=True)
+            f"{nbytes / times[i] / 1e9:6.2f} GB/s ({bus[i] / times[i]:.2f})" for i in (0, 1)
         )
         print(f"  {path:<10}  save {save}  restore {restore}{note}", flush=True)
 
     def measure() -> list[float]:
         results = [_round(cache, buffer) for _ in range(rounds)]
-        return [statistics.median(times) for times in zip(*results, strict=True)]
+        return [statistics.median(times[i] for times in results) for i in (0, 1)]
 
     with contextlib.closing(GpuBuffer(gpu, nbytes)) as buffer:
         bus = _bus_seconds(buffer, rounds)

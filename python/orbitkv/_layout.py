@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import array
+import contextlib
 import ctypes
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -34,7 +36,7 @@ class Layout:
     def __init__(self, pieces: Sequence[Piece], first_slot: int = 0) -> None:
         if not pieces:
             raise InvalidArgumentError("a layout needs at least one piece")
-        array = (_native.Piece * len(pieces))()
+        native = (_native.Piece * len(pieces))()
         self._regions = []
         counts = []
         for index, piece in enumerate(pieces):
@@ -45,15 +47,21 @@ class Layout:
             stride = nbytes
             if piece.stride is not None:
                 stride = integer(piece.stride, f"{name}.stride", nbytes)
-            array[index] = _native.Piece(region.address + offset, nbytes, stride)
+            native[index] = _native.Piece(region.address + offset, nbytes, stride)
             self._regions.append(region)
             counts.append((region.nbytes - offset - nbytes) // stride + 1)
         self.block_count = min(*counts, 1 << 32)
         self.readonly = any(region.readonly for region in self._regions)
         self._gpu_regions = list({r[:2]: r for r in self._regions if r.stream}.values())
-        self._native = _native.Layout(array, len(pieces), integer(first_slot, "first_slot", 0))
+        self._native = _native.Layout(native, len(pieces), integer(first_slot, "first_slot", 0))
 
     def _block_ids(self, block_ids: Sequence[int], count: int) -> ctypes.Array[ctypes.c_uint32]:
+        # An engine pays for this once for each layer. The slow way below names what is wrong.
+        if isinstance(block_ids, (list, range)):
+            with contextlib.suppress(TypeError, OverflowError):
+                packed = array.array("I", block_ids)
+                if len(packed) == count and max(packed, default=0) < self.block_count:
+                    return (ctypes.c_uint32 * count).from_buffer(packed)
         ids = [integer(block_id, "a block id", 0, self.block_count - 1) for block_id in block_ids]
         if len(ids) != count:
             raise InvalidArgumentError(f"there are {len(ids)} block ids for {count} hashes")

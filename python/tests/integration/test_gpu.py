@@ -570,6 +570,16 @@ def test_every_block_of_a_chunked_prompt_is_saved_with_and_without_layer_hooks(s
     wait_idle(manager)
 
 
+def test_layerwise_saves_complete_in_a_full_pool(site):
+    manager = site.manager("--pool-size=1mb")
+    engine = Ranks(site, manager)
+    old, data = hashes(256, "old"), bytearray(MIB)
+    assert engine.blocks.save(old, data) == engine.blocks.restore(old, data) == 256
+    keys, ids = [f"k{i}" for i in range(64)], list(range(64))
+    engine.step(4, [keys, ids])
+    assert engine.call("load", keys, ids) == [[], ids]
+
+
 @pytest.mark.parametrize("exportable", [True, False])
 def test_the_worker_hits_after_sleep_and_wake_at_new_addresses(site, exportable):
     manager = site.manager()

@@ -24,7 +24,7 @@ static void send_control(struct engine *e, struct oc_span *in, const Orbitkv__V1
         struct cmsghdr header;
         char bytes[CMSG_SPACE(2 * sizeof(int))];
     } rights = {{CMSG_LEN(fd_count * sizeof(int)), SOL_SOCKET, SCM_RIGHTS}};
-    uint8_t bytes[64];
+    uint8_t bytes[192];
     struct iovec iov = {bytes, orbitkv__v1__control__pack(control, bytes)};
     struct msghdr msg = {.msg_iov = &iov, .msg_iovlen = 1, .msg_control = &rights};
 
@@ -45,6 +45,10 @@ static void send_opening(struct engine *e, struct oc_span *in, uint32_t id) {
     open.n_slot_bytes = 2;
     open.slot_bytes = slots;
     memory.bytes = e->memory.bytes;
+    if (id >= 128) {
+        memory.gpu_uuid = (ProtobufCBinaryData){16, e->memory.base};
+        memory.ipc_handle = (ProtobufCBinaryData){64, e->memory.base};
+    }
     control.open_namespace = &open;
     send_control(e, in, &control, &e->memory.fd, 0);
     control.open_namespace = NULL;
@@ -91,7 +95,7 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
         if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {
-            send_request(e, &in, op);
+            send_request(e, &in, op == 9 ? OC_KV_OP_CLOSE_MEMORY : op);
         }
         s->readable = true;
         (void)oc_kv_session_serve(s); /* its effects are checked at the end */
