@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
 #include "base/check.h"
 #include "base/span.h"
@@ -384,16 +385,34 @@ static uint32_t run_take(struct oc_slabs *s, unsigned run) {
     return i * OC_SLAB_CHUNK_BLOCKS + at;
 }
 
+/* The idle blocks of a chunk that can be given back. Where a page holds several blocks, these are
+ * all blocks of the pages that have an idle one and none in use. */
+static uint64_t droppable(const struct oc_slabs *s, uint32_t i) {
+    unsigned per_page = (unsigned)(sysconf(_SC_PAGESIZE) / OC_SLAB_BLOCK_BYTES);
+    uint64_t blocks = 0;
+
+    if (per_page <= 1) {
+        return s->chunks[i]->idle;
+    }
+    for (unsigned at = 0; at + per_page <= OC_SLAB_CHUNK_BLOCKS; at += per_page) {
+        uint64_t page = run_mask(per_page, at);
+
+        blocks |= (s->free[i] & page) == page && (s->chunks[i]->idle & page) != 0 ? page : 0;
+    }
+    return blocks;
+}
+
 /* Gives idle blocks back to the system: those of the next chunk that has some. */
 static void idle_trim(struct oc_slabs *s) {
     for (uint32_t tried = 0; tried < TRIM_CHUNKS; tried++) {
         uint32_t i = s->trim_next < s->chunks_len ? s->trim_next : 0;
 
         s->trim_next = i + 1;
-        if (s->bases[i] == NULL || s->chunks[i]->idle == 0) {
+        uint64_t blocks = s->bases[i] == NULL ? 0 : droppable(s, i);
+        if (blocks == 0) {
             continue;
         }
-        for (uint64_t idle = s->chunks[i]->idle; idle != 0;) {
+        for (uint64_t idle = blocks; idle != 0;) {
             unsigned at = (unsigned)__builtin_ctzll(idle);
             uint64_t above = ~(idle >> at);
             unsigned run = above == 0 ? OC_SLAB_CHUNK_BLOCKS : (unsigned)__builtin_ctzll(above);
@@ -402,8 +421,8 @@ static void idle_trim(struct oc_slabs *s) {
                        (size_t)run * OC_SLAB_BLOCK_BYTES);
             idle &= ~run_mask(run, at);
         }
-        s->blocks_idle -= (uint32_t)__builtin_popcountll(s->chunks[i]->idle);
-        s->chunks[i]->idle = 0;
+        s->blocks_idle -= (uint32_t)__builtin_popcountll(s->chunks[i]->idle & blocks);
+        s->chunks[i]->idle &= ~blocks;
         return;
     }
 }
