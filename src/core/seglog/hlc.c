@@ -43,20 +43,21 @@ int oc_hlc_next(struct oc_hlc *h, uint64_t wall_ns, uint64_t *ret) {
     return OC_OK;
 }
 
-bool oc_hlc_wants_ceiling(const struct oc_hlc *h, uint64_t wall_ns) {
-    uint64_t at = greater(h->last, oc_hlc_at(wall_ns));
+static uint64_t add_saturating(uint64_t a, uint64_t b) {
+    uint64_t sum;
 
-    return h->ceiling < at || h->ceiling - at < OC_HLC_RENEW_S * VERSIONS_PER_S;
+    return oc_add_ok(a, b, &sum) ? sum : UINT64_MAX;
+}
+
+bool oc_hlc_wants_ceiling(const struct oc_hlc *h, uint64_t wall_ns) {
+    return h->ceiling < add_saturating(oc_hlc_at(wall_ns), OC_HLC_RENEW_S * VERSIONS_PER_S) ||
+           h->ceiling < add_saturating(h->last, OC_HLC_AHEAD_COUNT / 2);
 }
 
 uint64_t oc_hlc_new_ceiling(const struct oc_hlc *h, uint64_t wall_ns) {
-    uint64_t at = greater(h->last, oc_hlc_at(wall_ns));
-    uint64_t ahead;
+    uint64_t by_time = add_saturating(oc_hlc_at(wall_ns), OC_HLC_AHEAD_S * VERSIONS_PER_S);
 
-    if (!oc_add_ok(at, OC_HLC_AHEAD_S * VERSIONS_PER_S, &ahead)) {
-        ahead = UINT64_MAX;
-    }
-    return greater(h->ceiling, ahead);
+    return greater(h->ceiling, greater(by_time, add_saturating(h->last, OC_HLC_AHEAD_COUNT)));
 }
 
 void oc_hlc_raise(struct oc_hlc *h, uint64_t ceiling) {

@@ -17,8 +17,11 @@
 #include "base/err.h"
 #include "base/span.h"
 
-#define OC_HLC_AHEAD_S 60u /* how far a new ceiling is ahead */
+#define OC_HLC_AHEAD_S 60u /* how far a new ceiling is ahead of the wall clock */
 #define OC_HLC_RENEW_S 30u /* a ceiling nearer than this wants renewal */
+/* A new ceiling also leaves room for this many versions, which equal 4 ms. A start resumes at the
+ * ceiling, so a larger margin would accumulate with each crash. */
+#define OC_HLC_AHEAD_COUNT (UINT64_C(1) << 20)
 
 /* Not thread-safe: the append mutex protects it. Zero is a clock that has given nothing. */
 struct oc_hlc {
