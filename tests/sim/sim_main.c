@@ -3,8 +3,9 @@
  *   sim_store --seeds N [--first S]    N runs; stops at the first violation and prints its seed
  *   sim_store --seed S --verbose       one run, told step by step
  *   sim_store_planted --planted        for each planted bug: how many seeds until it was found
- *   sim_store_planted --plant P        for that one of base/plant.h
+ *   sim_store_planted --plant P        for that one of base/plant.h; 0 plants none, and must fail
  */
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -28,10 +29,10 @@ static const struct plant {
     const char *name;
     uint64_t seed;
 } plants[] = {
-    {"none", 0},
+    {"none", 1},
     {"early acknowledge", 1},
     {"dropped tombstone", 2},
-    {"footer trusted without its check", 37},
+    {"footer trusted without its check", 52},
     {"checkpoint newer than the log", 22},
     {"lost rename", 2},
     {"unverified read", 2},
@@ -46,8 +47,12 @@ static const struct plant {
     {"ids of value files given twice", 14},
 };
 
-/* A planted bug may crash the process: each seed runs in a child. */
-static bool found_by(uint64_t seed) {
+enum outcome { PASSED, VIOLATED, BROKEN };
+#define EXIT_VIOLATED 3
+
+/* A planted bug may fail an OC_CHECK, which aborts, so each run has its own process. Any other end,
+ * such as a timeout or a kill, says nothing about the simulator's checks. */
+static enum outcome run_child(int plant, uint64_t seed) {
     pid_t child = fork();
     int status = 0;
 
@@ -57,47 +62,61 @@ static bool found_by(uint64_t seed) {
         if (freopen("/dev/null", "w", stderr) == NULL) {
             _exit(2);
         }
-        (void)alarm(60);
-        _exit(sim_run_seed(seed, false, why, sizeof why) ? 0 : 1);
+        oc_planted = (enum oc_plant)plant;
+        (void)alarm(300);
+        _exit(sim_run_seed(seed, false, why, sizeof why) ? 0 : EXIT_VIOLATED);
     }
     OC_CHECK(child > 0 && waitpid(child, &status, 0) == child);
-    return status != 0;
+    if (status == 0) {
+        return PASSED;
+    }
+    bool violated =
+        WIFEXITED(status) ? WEXITSTATUS(status) == EXIT_VIOLATED : WTERMSIG(status) == SIGABRT;
+    return violated ? VIOLATED : BROKEN;
 }
 
-static int find_planted(int only) {
-    int missed = 0;
+/* A bug is found if a seed fails with it and passes without it. */
+static bool find_one(int p, uint64_t seeds) {
+    uint64_t seed = plants[p].seed;
+    enum outcome outcome = run_child(p, seed);
 
-    for (int p = 1; p < OC_PLANT_COUNT; p++) {
-        uint64_t seed;
-
-        if (only != 0 && p != only) {
-            continue;
-        }
-
-        oc_planted = (enum oc_plant)p;
-        seed = plants[p].seed;
-        if (!found_by(seed)) {
-            for (seed = 1; seed <= PLANT_SEEDS && !found_by(seed); seed++) {
-            }
-        }
-        if (seed > PLANT_SEEDS) {
-            printf("planted: %s: NOT FOUND within %u seeds\n", plants[p].name, PLANT_SEEDS);
-            missed++;
-        } else {
-            printf("planted: %s: found by seed %llu (bound: %u)\n", plants[p].name,
-                   (unsigned long long)seed, PLANT_SEEDS);
-        }
-        (void)fflush(stdout);
+    for (uint64_t next = 1; outcome == PASSED && next <= seeds; next++) {
+        seed = next;
+        outcome = run_child(p, seed);
     }
-    oc_planted = OC_PLANT_NONE;
-    return missed;
+    bool found = outcome == VIOLATED && run_child(OC_PLANT_NONE, seed) == PASSED;
+
+    printf("planted: %s: %s %llu\n", plants[p].name,
+           found               ? "found by seed"
+           : outcome == PASSED ? "NOT FOUND up to seed"
+           : outcome == BROKEN ? "NO VERDICT: the run was killed or crashed, seed"
+                               : "NO VERDICT: it also fails without the bug, seed",
+           (unsigned long long)seed);
+    (void)fflush(stdout);
+    return found;
+}
+
+/* `only` is one plant, or negative for all. Returns the exit code. */
+static int find_planted(int only, uint64_t seeds) {
+    bool all_found = true;
+
+    if (only >= OC_PLANT_COUNT) {
+        fprintf(stderr, "--plant takes 0 to %d\n", OC_PLANT_COUNT - 1);
+        return 2;
+    }
+    for (int p = 0; p < OC_PLANT_COUNT; p++) {
+        if (only < 0 ? p != OC_PLANT_NONE : p == only) {
+            all_found = find_one(p, seeds) && all_found;
+        }
+    }
+    return all_found ? 0 : 1;
 }
 #endif
 
 int main(int argc, char **argv) {
-    uint64_t first = 1, count = 200;
+    uint64_t first = 1, count = 0;
     bool verbose = false, planted = false;
-    int only = 0;
+    int only = -1;
 
     oc_mem_init();
     for (int i = 1; i < argc; i++) {
@@ -125,13 +144,14 @@ int main(int argc, char **argv) {
     }
     if (planted) {
 #ifdef OC_PLANTED_BUGS
-        return find_planted(only) == 0 ? 0 : 1;
+        return find_planted(only, count != 0 ? count : PLANT_SEEDS);
 #else
         (void)only;
         fprintf(stderr, "%s was built without planted bugs\n", argv[0]);
         return 2;
 #endif
     }
+    count = count != 0 ? count : 200;
     for (uint64_t seed = first; seed < first + count; seed++) {
         char why[512];
 

@@ -41,6 +41,19 @@ static const struct plant {
     {"no absence counts", 2},
 };
 
+static bool fails_without_plant(uint64_t seed) {
+    static uint64_t passed; /* a bit for each of the first seeds, which find most bugs */
+    uint64_t bit = seed < 64 ? UINT64_C(1) << seed : 0;
+    char why[512];
+
+    oc_planted = OC_PLANT_NONE;
+    if ((passed & bit) == 0 && !sim_swim_run_seed(seed, false, why, sizeof why)) {
+        return true;
+    }
+    passed |= bit;
+    return false;
+}
+
 static int find_planted(void) {
     int missed = 0;
 
@@ -58,6 +71,10 @@ static int find_planted(void) {
         }
         if (seed > PLANT_SEEDS) {
             printf("planted: %s: NOT FOUND within %u seeds\n", plant->name, PLANT_SEEDS);
+            missed++;
+        } else if (fails_without_plant(seed)) {
+            printf("planted: %s: NO VERDICT: seed %llu also fails without the bug\n", plant->name,
+                   (unsigned long long)seed);
             missed++;
         } else {
             printf("planted: %s: found by seed %llu: %s\n", plant->name, (unsigned long long)seed,
