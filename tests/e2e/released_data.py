@@ -1,0 +1,82 @@
+"""The writes behind the directories in released/. Run it to make them with $OCACHE_BIN."""
+
+import pathlib
+import tarfile
+import tempfile
+
+from harness import Node, drop_stubs, wait_for
+
+FOLDER = pathlib.Path(__file__).parent / "released"
+ARGS = ("-segment-size", "1MiB", "-max-disk-usage", "256MiB", "-sync", "always")
+LONG_TTL_S = 2_000_000_000
+SIZES = (0, 1, 100, 5000, 60_000, 262_144, 262_145, 700_000)
+
+
+def value(key, life, size):
+    """Compresses well, but differs for every key and life, and in every 4 KiB."""
+    lines = (f"{key} {life} {at}".encode().ljust(4096, b".") for at in range(size // 4096 + 1))
+    return b"".join(lines)[:size]
+
+
+def writes(life):
+    """Yields (key, value or None to delete, TTL) for one of the two runs of the node."""
+    for i, size in enumerate(SIZES):
+        for kind, ttl in (("plain", 0), ("ttl", LONG_TTL_S), ("expired", 1), ("deleted", 0)):
+            key = f"{kind}/{life}/{i}"
+            yield key, value(key, life, size), ttl
+        yield f"deleted/{life}/{i}", None, 0
+        # Small values replace large ones, and the reverse.
+        yield (
+            f"overwritten/{i}",
+            value(f"overwritten/{i}", life, SIZES[-1 - i] if life else size),
+            0,
+        )
+        yield f"deleted-later/{i}", None if life else value("deleted-later", life, size), 0
+        yield f"put-again/{i}", value(f"put-again/{i}", life, size), 0
+        if life == 0:
+            yield f"put-again/{i}", None, 0
+    for i in range(150):  # mostly garbage, so that compaction moves the rest
+        key = f"sparse/{life}/{i}"
+        yield key, value(key, life, 20_000), 0
+        if i % 10:
+            yield key, None, 0
+
+
+def expected():
+    """Returns {key: value, or None if it must be missing}."""
+    return {key: None if ttl == 1 else data for life in (0, 1) for key, data, ttl in writes(life)}
+
+
+def make(ending):
+    with tempfile.TemporaryDirectory() as directory:
+        node = Node(directory, *ARGS)
+        try:
+            for life in (0, 1):
+                with node.start().client() as c:
+                    for key, data, ttl in writes(life):
+                        if data is None:
+                            c.delete(key)
+                        else:
+                            c.put(key, data, ttl)
+                wait_for(lambda: settled(node), 120, "expiry and a compaction")
+                if life == 1 and ending == "killed":
+                    node.kill()
+                else:
+                    assert node.stop() == 0
+        finally:
+            node.close()
+        with tarfile.open(FOLDER / f"{ending}.tar.xz", "w:xz") as archive:
+            archive.add(directory, "data")
+
+
+def settled(node):
+    """Once expired keys are removed, they stay expired even where the clock is earlier."""
+    m = node.metrics()
+    expired = m['ocache_cleaner_keys_deleted_total{reason="expired"}']
+    return expired >= len(SIZES) and m["ocache_moved_segments"] > 0
+
+
+if __name__ == "__main__":
+    make("clean")
+    make("killed")
+    drop_stubs()
