@@ -93,9 +93,6 @@ static void warn_ignored(const struct oc_opts *o) {
     }
 }
 
-/* Eight segments of the least size: reclaim needs four. */
-#define CAP_MIN_BYTES (UINT64_C(8) << 20)
-
 /* What a person who looks for the data, or for why an option has its value, has to know. */
 static void note_config(const struct oc_opts *o, const struct ocache_app_options *app) {
     if (!oc_opts_is_set(o, "disk") && strcmp(app->disk, OCACHE_DISK_DEFAULT) != 0) {
@@ -104,10 +101,6 @@ static void note_config(const struct oc_opts *o, const struct ocache_app_options
     }
     if (app->config[0] != 0) {
         oc_log(OC_LOG_INFO, "loaded the configuration file", OC_F_STR("config", app->config));
-    }
-    if (app->max_disk_usage > 0 && app->max_disk_usage < CAP_MIN_BYTES) {
-        oc_log(OC_LOG_WARN, "-max-disk-usage is less than 8MiB: most writes will be refused",
-               OC_F_U64("max_disk_usage", app->max_disk_usage));
     }
 }
 

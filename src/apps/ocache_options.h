@@ -15,7 +15,7 @@
       .hint = OC_OPT_HINT_DIR, .group = "Storage")                                                 \
     X(SIZE, max_disk_usage, "max-disk-usage", "0",                                                 \
       "Disk space limit, including garbage. Values are evicted to stay below it. 0 means the "     \
-      "volume's free space minus a reserve.")                                                      \
+      "volume's free space minus a reserve; otherwise at least 1MiB.")                             \
     X(ENUM, eviction_policy, "eviction-policy", "lru",                                             \
       "Which values to evict when the disk limit is reached: lru (least recently used), fifo "     \
       "(oldest write) or s3fifo (scan-resistant).",                                                \
@@ -34,7 +34,8 @@
     X(DURATION, sync_interval_ns, "sync-interval", "1s",                                           \
       "Time between fsyncs with -sync interval.", .min = 1000000, .max = 3600000000000)            \
     X(SIZE, segment_size, "segment-size", "0",                                                     \
-      "Size of a log segment. 0 means 1/256 of -max-disk-usage, between 1MiB and 64MiB.")          \
+      "Size of a log segment. 0 means 1/256 of -max-disk-usage, between 1MiB and 64MiB. "          \
+      "Under a small disk limit, segments are smaller.")                                           \
     X(SIZE, compaction_bytes_per_second, "compaction-bytes-per-second", "16777216",                \
       "Read rate limit for background compaction. 0 means no limit. The limit does not apply "     \
       "when space is low.")                                                                        \

@@ -44,7 +44,8 @@ struct oc_disk {
     void (*close)(struct oc_file *f);
 
     /* Bytes read (short only at the end of the file) or negative. With `nowait` the call returns
-     * OC_DISK_WOULD_WAIT instead of waiting for a device (data not in the page cache). */
+     * OC_DISK_WOULD_WAIT instead of waiting for a device (data not in the page cache), and
+     * always if the file system cannot tell. */
     int64_t (*pread)(struct oc_file *f, void *dst, size_t len, uint64_t offset, bool nowait,
                      struct oc_error *err);
     /* Each as pread with `nowait`, in as few system calls as there is a way. NULL: not here. */
@@ -76,6 +77,7 @@ struct oc_disk {
     int (*list_dir)(void *ctx, const char *path,
                     int (*each)(void *arg, const char *name, uint64_t size_bytes), void *arg,
                     struct oc_error *err);
+    /* OC_E_UNIMPLEMENTED if the file system reports no size. */
     int (*space)(void *ctx, struct oc_disk_space *ret, struct oc_error *err);
     /* Identity of the running kernel: equal ids mean that no power was lost in between, so what was
      * written to the page cache then is still what a read returns now. 16 bytes. */

@@ -150,7 +150,7 @@ void oc_disk_posix_pread_many(void *ctx, struct oc_disk_read *reads, unsigned co
         for (unsigned i = at; i < at + n; i++) {
             reads[i].result = OC_DISK_WOULD_WAIT;
         }
-        if (n >= WORTHWHILE &&
+        if (n >= WORTHWHILE && !disk->in_memory &&
             !atomic_load_explicit(&disk->nowait_unsupported, memory_order_relaxed)) {
             read_by_ring(disk, reads + at, n);
         }

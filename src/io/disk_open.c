@@ -5,12 +5,14 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/magic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
 #include <sys/random.h>
 #include <sys/stat.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include "base/check.h"
@@ -237,6 +239,12 @@ static void read_boot_id(uint8_t ret[16]) {
     }
 }
 
+static bool is_in_memory(int fd) {
+    struct statfs fs;
+
+    return fstatfs(fd, &fs) == 0 && (fs.f_type == TMPFS_MAGIC || fs.f_type == RAMFS_MAGIC);
+}
+
 int oc_disk_posix_open(const char *dir, struct oc_disk **ret, struct oc_error *err) {
     struct oc_posix_disk *disk = calloc(1, sizeof *disk);
     char *dir_copy = strdup(dir);
@@ -256,6 +264,7 @@ int oc_disk_posix_open(const char *dir, struct oc_disk **ret, struct oc_error *e
     read_boot_id(disk->boot_id);
     int rc = open_root(dir, &disk->root_fd, err);
     if (rc == 0) {
+        disk->in_memory = is_in_memory(disk->root_fd);
         rc = take_lock(disk, err);
     }
     if (rc != 0) {

@@ -27,6 +27,11 @@ static void count(_Atomic uint64_t *counter, uint64_t n) {
     atomic_fetch_add_explicit(counter, n, memory_order_relaxed);
 }
 
+/* The ways in which file systems refuse an optional operation. */
+static bool is_unsupported(int errnum) {
+    return errnum == EOPNOTSUPP || errnum == ENOSYS || errnum == EINVAL;
+}
+
 static int code_of(int errnum) {
     switch (errnum) {
     case ENOTDIR:
@@ -213,22 +218,25 @@ int oc_disk_posix_fd(const struct oc_file *f) {
 
 /* ---- read and write ---- */
 
-/* One read call. With *nowait it may say EAGAIN; where the file system does not know how, *nowait
- * is cleared for good and the read is an ordinary one (such file systems live in memory). */
-static ssize_t read_once(struct oc_file *f, void *dst, size_t len, uint64_t offset, bool *nowait) {
-    if (*nowait) {
-        struct iovec iov = {dst, len};
+/* One read call. With `nowait` it may fail with EAGAIN. It always does on a file system that cannot
+ * tell whether a read would wait, such as overlayfs, FUSE or NFS. */
+static ssize_t read_once(struct oc_file *f, void *dst, size_t len, uint64_t offset, bool nowait) {
+    struct iovec iov = {dst, len};
 
+    if (!nowait) {
+        count(&f->disk->preads, 1);
+        return pread(f->fd, dst, len, (off_t)offset);
+    }
+    if (!atomic_load_explicit(&f->disk->nowait_unsupported, memory_order_relaxed)) {
         count(&f->disk->preads, 1);
         ssize_t n = preadv2(f->fd, &iov, 1, (off_t)offset, RWF_NOWAIT);
-        if (n >= 0 || (errno != EOPNOTSUPP && errno != ENOSYS)) {
+        if (n >= 0 || !(is_unsupported(errno) || errno == EPERM)) { /* EPERM: a seccomp filter */
             return n;
         }
         atomic_store_explicit(&f->disk->nowait_unsupported, true, memory_order_relaxed);
-        *nowait = false;
     }
-    count(&f->disk->preads, 1);
-    return pread(f->fd, dst, len, (off_t)offset);
+    errno = EAGAIN;
+    return -1;
 }
 
 /* Linux 5.9 and 5.10 let a non-waiting read end at a page that is not cached, as if the file ended
@@ -249,11 +257,9 @@ static int64_t posix_pread(struct oc_file *f, void *dst, size_t len, uint64_t of
     if (rc != 0) {
         return rc;
     }
-    if (nowait && atomic_load_explicit(&f->disk->nowait_unsupported, memory_order_relaxed)) {
-        nowait = false;
-    }
+    nowait = nowait && !f->disk->in_memory;
     while (got < len) {
-        ssize_t n = read_once(f, (uint8_t *)dst + got, len - got, offset + got, &nowait);
+        ssize_t n = read_once(f, (uint8_t *)dst + got, len - got, offset + got, nowait);
 
         if (n > 0) {
             got += (size_t)n;
@@ -359,7 +365,7 @@ static int posix_reserve(struct oc_file *f, uint64_t len_bytes, struct oc_error 
         return rc;
     }
     while (fallocate(f->fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)len_bytes) != 0) {
-        if (errno == EOPNOTSUPP || errno == ENOSYS) {
+        if (is_unsupported(errno)) {
             return 0; /* a full disk is then noticed by the write */
         }
         if (errno != EINTR || ++interrupts > EINTR_MAX) {
@@ -465,7 +471,8 @@ static int posix_sync_dir(void *ctx, const char *path, struct oc_error *err) {
         return oc_disk_posix_fail(err, -fd, "cannot open directory", disk->dir, path);
     }
     count(&disk->syncs, 1);
-    int errnum = fsync(fd) == 0 ? 0 : errno;
+    /* A file system that cannot sync directories, such as CIFS, offers nothing in its place. */
+    int errnum = fsync(fd) == 0 || is_unsupported(errno) ? 0 : errno;
     (void)close(fd); /* a directory: nothing is lost with it */
     if (errnum != 0) {
         return oc_disk_posix_fail(err, errnum, "cannot fsync directory", disk->dir, path);
@@ -537,8 +544,15 @@ static int posix_space(void *ctx, struct oc_disk_space *ret, struct oc_error *er
     if (fstatvfs(disk->root_fd, &vfs) != 0) {
         return oc_disk_posix_fail(err, errno, "cannot read the free space of", disk->dir, "");
     }
-    ret->total_bytes = (uint64_t)vfs.f_blocks * vfs.f_frsize;
-    ret->free_bytes = (uint64_t)vfs.f_bavail * vfs.f_frsize;
+    uint64_t unit = vfs.f_frsize != 0 ? vfs.f_frsize : vfs.f_bsize;
+    /* Some file systems report zeros, or all ones, for "unknown". */
+    if (vfs.f_blocks == 0 || unit == 0 || vfs.f_blocks > INT64_MAX / unit ||
+        vfs.f_bavail > INT64_MAX / unit) {
+        return oc_error_set(err, OC_E_UNIMPLEMENTED, "the file system of '%.200s' reports no size",
+                            disk->dir);
+    }
+    ret->total_bytes = vfs.f_blocks * unit;
+    ret->free_bytes = vfs.f_bavail * unit;
     return 0;
 }
 

@@ -22,6 +22,7 @@ struct oc_posix_disk {
     bool lock_made;      /* by this opening */
     char *dir;           /* as it was given, for messages */
     uint8_t boot_id[16]; /* read once: it cannot change under a running process */
+    bool in_memory;      /* tmpfs or ramfs: no read waits for a device */
     _Atomic bool nowait_unsupported;
     struct oc_disk_rings *rings; /* NULL: no memory, or built without */
     _Atomic uint64_t open_files;

@@ -207,6 +207,7 @@ static void collect_store(struct oc_metrics *m, struct oc_svc *s) {
     set(m, OC_SVC_X_bytes, st.value_bytes);
     set(m, OC_SVC_X_key_bytes, st.key_bytes);
     set(m, OC_SVC_X_index_bytes, st.index_bytes);
+    set(m, OC_SVC_X_index_limit_bytes, st.index_limit_bytes);
     set(m, OC_SVC_X_tombstones, st.tombstones);
     set(m, OC_SVC_X_segments, st.segments);
     set(m, OC_SVC_X_value_files, st.value_files);

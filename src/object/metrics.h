@@ -198,6 +198,8 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(GAUGE, bytes, "ocache_bytes_total", "Bytes of the stored values.")                           \
     X(GAUGE, key_bytes, "ocache_key_bytes", "Bytes of the keys.")                                  \
     X(GAUGE, index_bytes, "ocache_index_bytes", "Memory of the index.")                            \
+    X(GAUGE, index_limit_bytes, "ocache_index_limit_bytes",                                        \
+      "Memory that the index may use before values are evicted.")                                  \
     X(GAUGE, tombstones, "ocache_tombstones", "Tombstones in the index.")                          \
     X(GAUGE, segments, "ocache_segments_total", "Segments of the log.")                            \
     X(GAUGE, value_files, "ocache_value_files", "Values stored in separate files.")                \

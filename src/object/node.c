@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "core/route/target.h"
+#include "io/host/memory.h"
 #include "io/disk.h"
 #include "object/node_int.h"
 
@@ -181,6 +182,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
         .compaction_bytes_per_second = n->cfg.compaction_bytes_per_second,
         .fragmentation_threshold = n->cfg.fragmentation_threshold,
     };
+    cfg.index_bytes = oc_memory_for_index(oc_memory_usable(), cfg.memory_bytes);
     r = oc_objects_open(&cfg, &n->objects, err);
     if (r == OC_E_PRECONDITION || r == OC_E_UNIMPLEMENTED) { /* not ours: leave it as it was */
         oc_disk_posix_discard(OC_TAKE(n->disk));

@@ -12,6 +12,8 @@ void oc_node_config_defaults(struct ocache_node_config *cfg);
 /* The bound on values in memory; what "auto" (OCACHE_MEMORY_AUTO) means: a quarter of the usable
  * memory, none where that would be too little to be of use. */
 uint64_t oc_memory_for_values(uint64_t configured);
+/* The index's share of `usable` bytes of memory; 0, for no limit, if these are unknown. */
+uint64_t oc_memory_for_index(uint64_t usable, uint64_t for_values);
 
 /* Lives as long as the node. */
 struct oc_svc *oc_node_service(struct ocache_local_node *node);

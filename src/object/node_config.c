@@ -1,12 +1,16 @@
 /* What a node's configuration may say, and what is filled in. */
+#include <inttypes.h>
+
 #include "io/host/cpus.h"
 #include "io/host/memory.h"
 #include "object/node.h"
 #include "store/objects/objects.h"
 
-#define WORKERS_MAX     64u
-#define BUFFER_BYTES    ((uint64_t)256 << 20)
-#define MAX_CONNECTIONS 16384u
+#define WORKERS_MAX       64u
+#define BUFFER_BYTES      ((uint64_t)256 << 20)
+#define PROCESS_BYTES_MIN ((uint64_t)32 << 20)
+#define PROCESS_BYTES_MAX ((uint64_t)576 << 20)
+#define MAX_CONNECTIONS   16384u
 
 void ocache_node_config_init(struct ocache_node_config *cfg) {
     *cfg = (struct ocache_node_config){
@@ -57,6 +61,12 @@ int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *
     if (r == 0) {
         r = check_enum("gossip_label_mode", (int)cfg->gossip_label_mode, OCACHE_LABEL_ACCEPT, err);
     }
+    if (r == 0 && cfg->max_disk_bytes != 0 && cfg->max_disk_bytes < OC_OBJECTS_DISK_MIN) {
+        r = oc_error_set(err, OC_E_INVALID,
+                         "-max-disk-usage is %" PRIu64 " bytes: the minimum is 1MiB (0 uses the "
+                         "volume's free space)",
+                         cfg->max_disk_bytes);
+    }
     /* Also what is no number. */
     if (r == 0 && !(cfg->fragmentation_threshold >= 0 && cfg->fragmentation_threshold <= 1)) {
         r = oc_error_set(err, OC_E_INVALID, "fragmentation_threshold: expected 0 to 1");
@@ -73,4 +83,16 @@ uint64_t oc_memory_for_values(uint64_t configured) {
     return quarter < OC_OBJECTS_MEMORY_MIN   ? 0
            : quarter < OC_OBJECTS_MEMORY_MAX ? quarter
                                              : OC_OBJECTS_MEMORY_MAX;
+}
+
+uint64_t oc_memory_for_index(uint64_t usable, uint64_t for_values) {
+    /* The process itself and its buffers; and an eighth for the kernel's pages and sockets. */
+    uint64_t process = usable / 4 < PROCESS_BYTES_MIN   ? PROCESS_BYTES_MIN
+                       : usable / 4 < PROCESS_BYTES_MAX ? usable / 4
+                                                        : PROCESS_BYTES_MAX;
+    uint64_t others = for_values + process + usable / 8;
+    uint64_t rest = usable > others ? usable - others : 0;
+
+    /* At most half, because a load may take half as much again. */
+    return rest < usable / 8 ? usable / 8 : rest < usable / 2 ? rest : usable / 2;
 }

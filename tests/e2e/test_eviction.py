@@ -5,7 +5,7 @@ import socket
 import grpc
 import pytest
 
-from harness import CHUNK, error_of, pattern, wait_for
+from harness import CHUNK, error_of, pattern, run, wait_for
 from libocache import SIMPLE, library
 
 Code = grpc.StatusCode
@@ -127,14 +127,13 @@ def test_E10_a_value_greater_than_the_cap(new_node):
         assert c.get("small") == b"x" * 1000
 
 
-@pytest.mark.parametrize("cap, warned", [("1", True), ("8388607", True), ("8MiB", False)])
-def test_a_cap_that_holds_next_to_nothing_is_warned_of(new_node, cap, warned):
-    n = new_node("-max-disk-usage", cap)
-    assert ("-max-disk-usage is less than 8MiB" in n.log()) == warned
-    with n.client() as c:
-        code, _ = error_of(lambda: c.put("small", b"x")) if cap == "1" else (None, None)
-        assert code in (None, Code.RESOURCE_EXHAUSTED)
-        assert c.find("missing") is None
+def test_the_start_names_the_minimum_cap(new_node, tmp_path):
+    code, _, text = run("-disk", str(tmp_path / "refused"), "-max-disk-usage", "50KiB", "-listen-addr", "127.0.0.1:0",
+                        "-listen-http", "127.0.0.1:0")
+    assert code != 0 and "the minimum is 1MiB" in text
+    with new_node("-max-disk-usage", "1MiB").client() as c:
+        put_many(c, "k", 300, 10_000)
+        assert len(c.list_all()) >= 10
 
 
 def test_E10_a_known_size_is_refused_at_once(new_node):

@@ -36,6 +36,18 @@ def cluster(tmp_path):
                            "-fragmentation-threshold", "0.1", "-heartbeat-timeout", "4s")
 
 
+def large_value_is_served(c, objects):
+    """A miss is right if a node stalls for the heartbeat timeout: the key then has another owner."""
+    c.put("large/last", pattern(5 * MIB))
+    listed = c.stub.ListWithValues(c.pb.ListRequest(prefix="large/last"))
+    try:
+        objects.stat("large/last")
+    except grpc.RpcError as e:
+        assert e.code() == grpc.StatusCode.NOT_FOUND
+        return False
+    return listed.ByteSize() > 5 * MIB
+
+
 def everything(node):
     """Each call of the service, with small and large values, hits and misses, right and wrong arguments."""
     record, large = pattern(200 * KIB), pattern(400 * KIB)
@@ -52,13 +64,11 @@ def everything(node):
                 c.find(f"none/{i}")
                 c.delete(f"small/{i}")
         c.put_stream("small/streamed", [b"v"])
-        c.put("large/last", pattern(5 * MIB))
         for call in (c.stub.List, c.stub.ListLocal, c.stub.ListWithValues, c.stub.ListLocalWithValues):
             call(c.pb.ListRequest())
         c.stub.GetTopology(c.pb.GetTopologyRequest())
         objects.multi_get([f"record/{i}" for i in range(400)])
-        c.stub.ListWithValues(c.pb.ListRequest(prefix="large/last"))
-        objects.stat("large/last")
+        wait_for(lambda: large_value_is_served(c, objects), 120, "a large value to be listed and found")
         objects.delete_prefix("record/1")
         for wrong in (lambda: c.put("", b""), lambda: objects.delete_prefix(""), lambda: objects.stat("none")):
             with pytest.raises(grpc.RpcError):

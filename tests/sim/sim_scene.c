@@ -47,6 +47,13 @@ void sim_scene_config(struct sim *s) {
     }
 }
 
+/* In some runs the index has room for about 16 keys in every second life. */
+void sim_scene_start(struct sim *s) {
+    if (s->seed % 16 == 15) {
+        s->cfg.index_bytes = s->life % 2 == 0 ? 1200 : 0;
+    }
+}
+
 static bool is_kept(const struct sim *s, const struct model_key *k) {
     return (size_t)(k - s->model.keys) < KEPT_KEYS;
 }

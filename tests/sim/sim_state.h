@@ -78,6 +78,7 @@ bool sim_failed(const struct sim *s); /* the model has found a fault */
 enum sim_scene sim_scene_of(uint64_t seed);
 bool sim_is_short(const struct sim *s); /* of space, far too much */
 void sim_scene_config(struct sim *s);
+void sim_scene_start(struct sim *s); /* before each start */
 struct model_key *sim_pick_key(struct sim *s, bool to_read);
 uint32_t sim_pick_len(struct sim *s, const struct model_key *k);
 /* The length of a value with a file of its own; 0: it is to be a record. */

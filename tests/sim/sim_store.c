@@ -393,6 +393,8 @@ static void faults(struct sim *s, bool on) {
 /* False when the store could not be opened (recorded as a violation). */
 static bool start(struct sim *s) {
     struct oc_error err = {0};
+
+    sim_scene_start(s);
     int r = oc_objects_open(&s->cfg, &s->store, &err);
 
     if (r == 0) {

@@ -9,13 +9,21 @@
 /* Version 1 says "no limit" by a number that no machine has. */
 #define NO_LIMIT (UINT64_C(1) << 60)
 
-/* One directory. Version 2: "max" or bytes; version 1: bytes. */
-static uint64_t limit_at(const char *dir, bool v2) {
+/* Version 2: "max" or bytes; version 1: bytes. */
+static uint64_t limit_in(const char *dir, const char *name) {
     char path[OC_CGROUP_PATH + 32];
     uint64_t limit = 0;
 
-    (void)snprintf(path, sizeof path, "%s/%s", dir, v2 ? "memory.max" : "memory.limit_in_bytes");
+    (void)snprintf(path, sizeof path, "%s/%s", dir, name);
     return oc_cgroup_scan(path, &limit, NULL) == 1 && limit < NO_LIMIT ? limit : 0;
+}
+
+/* Above memory.high the kernel throttles the process, so that is a limit too. */
+static uint64_t limit_at(const char *dir, bool v2) {
+    uint64_t max = limit_in(dir, v2 ? "memory.max" : "memory.limit_in_bytes");
+    uint64_t high = v2 ? limit_in(dir, "memory.high") : 0;
+
+    return high != 0 && (max == 0 || high < max) ? high : max;
 }
 
 uint64_t oc_memory_limit(const char *membership, const char *root) {

@@ -19,6 +19,7 @@
 #define TEMP_NAME    "seg/moved.new"
 
 void oc_segment_note(struct oc_segment *seg, const struct oc_record *r) {
+    oc_segment_raise(seg, r->version);
     if (r->kind == OC_REC_TOMBSTONE) {
         uint64_t newest = atomic_load_explicit(&seg->newest_tombstone, memory_order_relaxed);
 
@@ -36,7 +37,8 @@ bool oc_moved_room(const struct oc_seglog *log, enum oc_stream stream, uint32_t 
     const struct oc_moving *m = &log->moving[stream];
 
     /* Always to a younger segment: of two copies, the one in the greater id is the later one. */
-    return m->seg != NULL && m->seg->id > source && m->seg->end + bytes <= m->capacity;
+    return m->seg != NULL && m->seg->id > source && m->seg->end + bytes <= m->capacity &&
+           !oc_segment_has_many_keys(log, m->seg);
 }
 
 /* A name that cannot be removed goes with the next attempt, or the next start; but no blocks that
@@ -213,6 +215,7 @@ int oc_moved_put(struct oc_seglog *log, enum oc_stream stream, const struct oc_r
         oc_footer_free(OC_TAKE(seg->footer));
     }
     oc_segment_note(seg, r);
+    seg->key_cost += oc_key_cost(r->key.len);
     *ret_segment = seg->id;
     *ret_offset = seg->end;
     m->len += (size_t)r->total_len;

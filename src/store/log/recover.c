@@ -476,6 +476,42 @@ static int make_table(struct replay *p) {
     return 0;
 }
 
+/* Segments that were not replayed need a place in the eviction order too. A log segment ends where
+ * the next one begins. Kept records were copied at about their segment's base. Compacted ones are
+ * as old as their first source. */
+static void estimate_newest(struct oc_segments *t, uint64_t newest) {
+    uint64_t next_base = newest;
+
+    for (size_t i = t->count; i-- > 0;) {
+        struct oc_segment *seg = t->v[i];
+
+        if (!seg->moved && !atomic_load(&seg->seen)) {
+            oc_segment_raise(seg, next_base);
+        } else if (seg->moved && oc_n_get(&seg->age) == seg->id) {
+            oc_segment_raise(seg, seg->base != 0 ? seg->base : next_base);
+        }
+        next_base = !seg->moved && seg->readable ? seg->base : next_base;
+    }
+    for (size_t i = 0; i < t->count; i++) {
+        uint64_t age = oc_n_get(&t->v[i]->age);
+        size_t lo = 0, hi = i;
+
+        while (lo < hi) { /* the oldest segment that is not older than the source */
+            size_t mid = lo + (hi - lo) / 2;
+
+            if (t->v[mid]->id < age) {
+                lo = mid + 1;
+            } else {
+                hi = mid;
+            }
+        }
+        oc_segment_raise(t->v[i], oc_n_get(&t->v[lo]->newest));
+        if (oc_n_get(&t->v[i]->newest) == 0) {
+            oc_segment_raise(t->v[i], t->v[i]->base);
+        }
+    }
+}
+
 /* A process before this one saw a sync fail, or was killed in one: then only writing again makes
  * durable. */
 static void doubt_unsynced(struct oc_seglog *log, bool same_boot) {
@@ -575,6 +611,7 @@ int oc_seglog_recover(struct oc_seglog *log, struct oc_recovery *rec,
         }
         if (rc == 0) {
             rc = set_end(p, rec);
+            estimate_newest(&log->segs, rec->newest_version);
         }
         if (rc != 0) {
             (void)oc_error_set(err, rc, "cannot read the segments back: %s", oc_err_name(rc));

@@ -28,6 +28,7 @@
 
 #define OC_SEGMENT_BYTES_MAX   (UINT64_C(64) << 20)
 #define OC_SEGMENT_BYTES_MIN   (UINT64_C(1) << 20)
+#define OC_SEGMENT_BYTES_TINY  (UINT64_C(32) << 10) /* the minimum where space is scarce */
 #define OC_PATH_BYTES          64u
 #define OC_UNSYNCED_VALUES_MAX 4096u  /* value files whose sync is left to the next log sync */
 #define OC_UNLINK_QUEUE_MAX    65536u /* value files waiting for their unlinking */
@@ -36,6 +37,11 @@
 #define OC_PENDING_MAX         2048u  /* records per write */
 #define OC_IOV_MAX             1024u
 #define OC_SEGMENT_RETRY_NS    (100 * OC_NS_PER_MS)
+
+/* The memory that a key takes in an index, with room for rounding and half-empty nodes. */
+static inline uint64_t oc_key_cost(size_t key_len) {
+    return key_len + key_len / 4 + 64;
+}
 
 /* ---- open files: a bounded, counted cache (files.c) ---- */
 enum oc_file_kind { OC_KIND_SEGMENT, OC_KIND_VALUE };
@@ -92,6 +98,7 @@ void oc_file_path(char ret[OC_PATH_BYTES], enum oc_file_kind kind, uint64_t id);
 struct oc_space {
     const struct oc_disk *disk;
     uint64_t configured; /* 0: follow the free space */
+    uint64_t size;       /* the lesser of that and the volume, at the start */
     uint64_t moves;      /* bytes below the cap that only moves take; deletions half of them */
     _Atomic uint64_t used;
     _Atomic uint64_t cap;
@@ -151,9 +158,14 @@ struct oc_segment {
     _Atomic uint64_t carried;          /* bytes of tombstones, as far as known */
     _Atomic uint64_t commits;          /* bytes of commit records of value files, as far as known */
     _Atomic uint64_t newest_tombstone; /* version, as far as known */
-    _Atomic bool seen;                 /* carried and commits are known */
-    bool copied;     /* copies of its records may be in younger moved segments; reclaim's */
-    uint64_t synced; /* of a moved one: durable up to here; the mover's */
+    uint64_t key_cost;       /* of the records that this process wrote to it; the writer's */
+    _Atomic uint64_t newest; /* version of its newest record, or of when that was last kept */
+    /* The reclaimer's: commit records before this offset were judged, and the version of the next
+     * one if known. */
+    uint64_t cursor, cursor_version;
+    _Atomic bool seen; /* carried and commits are known */
+    bool copied;       /* copies of its records may be in younger moved segments; reclaim's */
+    uint64_t synced;   /* of a moved one: durable up to here; the mover's */
     /* The reclaimer's: when its epoch is still this one, moving all that lives in it found no space
      * for the copies, and neither did moving what must not be dropped. */
     uint64_t uncompactable, unevictable;
@@ -168,6 +180,7 @@ struct oc_live {
     _Atomic(_Atomic uint64_t *) *pages;
     _Atomic uint64_t page_count; /* none is behind */
     _Atomic uint64_t total;      /* bytes of records */
+    _Atomic uint64_t key_cost;   /* of the keys that have a value */
     _Atomic uint64_t commits;    /* bytes of commit records */
     _Atomic uint64_t files;      /* physical bytes of value files that are named */
     _Atomic uint64_t files_kept; /* of those that the eviction policy kept */
@@ -235,13 +248,15 @@ struct oc_seglog_config {
     uint64_t seed;
     bool ack_after_sync; /* what is not yet durable was not acknowledged either (-sync always) */
     uint64_t segment_bytes;
+    uint64_t segment_key_cost; /* a segment is also full at this sum of oc_key_cost; 0: never */
     uint64_t max_disk_bytes;
     unsigned max_open_files;
     bool reclaim; /* space is kept back for moving */
 };
 
 struct oc_seglog_counters {
-    _Atomic uint64_t appended_bytes, appended_records, syncs, synced_bytes, sync_failures;
+    _Atomic uint64_t appended_bytes, appended_records, appended_key_cost;
+    _Atomic uint64_t syncs, synced_bytes, sync_failures;
     _Atomic uint64_t write_failures, corrupt_records, quarantined_segments, leaked_files;
     _Atomic uint64_t value_files, recovered_records, recovered_bytes, cut_bytes;
     _Atomic uint64_t bytes_done, bytes_total; /* of the recovery */
@@ -263,6 +278,7 @@ struct oc_seglog {
     /* As suspect, from an earlier process, as long as one of the segments up to this one is there;
      * 0: no. */
     _Atomic uint32_t doubt;
+    _Atomic uint64_t cut_off; /* no start loads records up to this version; kept in CLOCK */
 
     pthread_mutex_t append_mu;
     /* -- under append_mu -- */
@@ -491,6 +507,8 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
 uint32_t oc_vclock_format(const struct oc_disk *disk);
 /* How far the log is durable, as CLOCK knows it; zero when it does not. */
 struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk);
+/* The log's cut_off as CLOCK has it; 0 if there is none. */
+uint64_t oc_vclock_cut_off(const struct oc_disk *disk);
 /* `clean`: let the next start go on without a gap. BLOCKS. */
 void oc_vclock_close(struct oc_seglog *log, bool clean);
 /* append_mu held. OC_E_UNAVAILABLE: the ceiling cannot be raised. */
@@ -570,6 +588,16 @@ int oc_segment_footer(struct oc_seglog *log, struct oc_handle *h, uint64_t file_
 
 /* What a record in the segment means to reclaim. */
 void oc_segment_note(struct oc_segment *seg, const struct oc_record *r);
+static inline bool oc_segment_has_many_keys(const struct oc_seglog *log,
+                                            const struct oc_segment *seg) {
+    return log->cfg.segment_key_cost != 0 && seg->key_cost >= log->cfg.segment_key_cost;
+}
+/* Raises seg->newest. One thread at a time for each segment. */
+static inline void oc_segment_raise(struct oc_segment *seg, uint64_t version) {
+    if (version > atomic_load_explicit(&seg->newest, memory_order_relaxed)) {
+        atomic_store_explicit(&seg->newest, version, memory_order_relaxed);
+    }
+}
 
 /* ---- recovery (recover.c, recover_tail.c) ---- */
 struct oc_replay {

@@ -56,6 +56,11 @@ static uint64_t choose_segment_bytes(const struct oc_seglog *log) {
     if (bytes < OC_SEGMENT_BYTES_MIN) {
         bytes = OC_SEGMENT_BYTES_MIN;
     }
+    /* Reclaim keeps about six segments free or open, which must not take most of a small cache. */
+    uint64_t most = log->space.size / (log->cfg.segment_bytes == 0 ? 32 : 8);
+    if (log->cfg.reclaim && bytes > most) {
+        bytes = most > OC_SEGMENT_BYTES_TINY ? most : OC_SEGMENT_BYTES_TINY;
+    }
     /* Record offsets are kept in 32 bits of 8 bytes. */
     if (bytes > UINT64_C(1) << 32) {
         bytes = UINT64_C(1) << 32;
@@ -219,6 +224,7 @@ static bool roll_back(struct oc_seglog *log) {
 
 static void written(struct oc_seglog *log) {
     struct oc_segment *seg = log->open;
+    uint64_t key_cost = 0;
 
     log->header_due = false;
     seg->end += log->staged_bytes;
@@ -233,11 +239,14 @@ static void written(struct oc_seglog *log) {
         const struct oc_pending *p = &log->pending[i];
 
         log->last_written = p->record.version;
+        key_cost += oc_key_cost(p->record.key.len);
         oc_segment_note(seg, &p->record);
         if (seg->footer != NULL && oc_footer_add(seg->footer, p->offset, &p->record) != 0) {
             oc_footer_free(OC_TAKE(seg->footer));
         }
     }
+    seg->key_cost += key_cost;
+    oc_n_add(&log->n.appended_key_cost, key_cost);
 }
 
 #ifdef OC_PLANTED_BUGS
@@ -327,16 +336,20 @@ static int make_room(struct oc_seglog *log, uint64_t bytes, enum oc_rec_kind kin
                      enum oc_space_for what) {
     const struct oc_segment *open = log->open;
 
-    if (open != NULL &&
+    if (open != NULL && (kind == OC_REC_MARK || !oc_segment_has_many_keys(log, open)) &&
         open->end + log->staged_bytes + bytes + kept_back(open->charged, kind) <= open->charged) {
         return 0;
     }
     /* A failure is answered to the records it concerns; this one has another chance. */
     (void)oc_seglog_flush(log);
     /* Where there is no space for a whole segment, what frees some must not fail for want of it. */
-    uint64_t least = what == OC_SPACE_WRITES
-                         ? log->segment_bytes
-                         : oc_space_round(OC_SEG_HEADER_BYTES + bytes + MARK_BYTES);
+    uint64_t least = oc_space_round(OC_SEG_HEADER_BYTES + bytes + MARK_BYTES);
+
+    if (what == OC_SPACE_WRITES) {
+        /* A record may be larger than a segment of a small cache. */
+        least = oc_space_round(least + least / DELETE_SHARE);
+        least = least > log->segment_bytes ? least : log->segment_bytes;
+    }
     return oc_segments_roll(log, least, what);
 }
 

@@ -9,16 +9,22 @@
 #include "store/log/seglog.h"
 
 #define RESERVE_MAX (UINT64_C(2) << 30)
+#define NO_CAP      (UINT64_C(1) << 50) /* until the volume reports its size */
 /* Of what is kept back for moving, that may be above the cap: the open segment of the log, one to
  * be next, and two that are moved into. */
 #define OVER_MOVES 2u
 
 void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes) {
+    uint64_t cap = max_disk_bytes != 0 ? max_disk_bytes : NO_CAP;
+    struct oc_disk_space v;
+    bool known = disk->space(disk->ctx, &v, NULL) == 0;
+
+    s->size = known && v.total_bytes < cap ? v.total_bytes : cap;
     s->disk = disk;
     s->configured = max_disk_bytes;
     s->moves = 0;
     atomic_init(&s->used, 0);
-    atomic_init(&s->cap, max_disk_bytes);
+    atomic_init(&s->cap, cap);
     atomic_init(&s->volume_free, 0);
     atomic_init(&s->over, UINT64_MAX);
     oc_space_refresh(s);
@@ -42,6 +48,7 @@ void oc_space_refresh(struct oc_space *s) {
     /* A volume that cannot be asked keeps the cap it had; a full one still says so at each write.
      */
     if (s->disk->space(s->disk->ctx, &v, NULL) != 0) {
+        note_over(s, atomic_load(&s->cap));
         return;
     }
     uint64_t reserve = v.total_bytes / 10 < RESERVE_MAX ? v.total_bytes / 10 : RESERVE_MAX;

@@ -22,6 +22,8 @@
 #define TIME_AT    64u                        /* behind the start of a slot */
 #define MARK_MAGIC UINT64_C(0x314b52414d434f) /* "OCMARK1" */
 #define MARK_AT    96u
+#define CUT_MAGIC  UINT64_C(0x31545543434f) /* "OCCUT1" */
+#define CUT_AT     128u
 #define MARK_EVERY (5 * OC_NS_PER_S)
 
 struct time_slot {
@@ -42,7 +44,15 @@ struct mark_slot { /* missing where an older release wrote the slot */
 };
 static_assert(sizeof(struct mark_slot) == 32, "disk layout");
 
-#define SLOT_BYTES (MARK_AT + sizeof(struct mark_slot))
+struct cut_slot { /* written only once there is a cut-off */
+    uint64_t magic;
+    uint64_t version;
+    uint32_t zero;
+    uint32_t crc;
+};
+static_assert(sizeof(struct cut_slot) == 24, "disk layout");
+
+#define SLOT_BYTES (CUT_AT + sizeof(struct cut_slot))
 #define FILE_BYTES (OC_CLOCK_STRIDE + SLOT_BYTES)
 
 static void time_seen(struct oc_seglog *log, const struct oc_now *now, uint64_t wall_us) {
@@ -88,13 +98,16 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
                           .sequence = slot.sequence,
                           .offset = mark.offset,
                           .segment = mark.segment};
-    struct iovec iov = {bytes, sizeof bytes};
+    struct cut_slot c = {.magic = CUT_MAGIC, .version = oc_n_get(&log->cut_off)};
+    struct iovec iov = {bytes, c.version != 0 ? SLOT_BYTES : CUT_AT};
 
     oc_clock_slot_encode(bytes, &slot);
     t.crc = oc_crc32c(0, &t, offsetof(struct time_slot, crc));
     memcpy(bytes + TIME_AT, &t, sizeof t);
     m.crc = oc_crc32c(0, &m, offsetof(struct mark_slot, crc));
     memcpy(bytes + MARK_AT, &m, sizeof m);
+    c.crc = oc_crc32c(0, &c, offsetof(struct cut_slot, crc));
+    memcpy(bytes + CUT_AT, &c, sizeof c);
     log->clock_at_ns = now.mono_ns;
     int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
     if (rc == 0) {
@@ -177,7 +190,7 @@ struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk) {
         struct time_slot t;
         struct mark_slot m;
 
-        if (file.len < at + SLOT_BYTES) {
+        if (file.len < at + MARK_AT + sizeof m) {
             continue;
         }
         memcpy(&t, file.p + at + TIME_AT, sizeof t);
@@ -190,6 +203,31 @@ struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk) {
     return best;
 }
 
+static uint64_t read_cut_off(struct oc_span file) {
+    uint64_t best = 0;
+
+    for (uint64_t i = 0; i < 2; i++) {
+        uint64_t at = oc_clock_slot_offset(i) + CUT_AT;
+        struct cut_slot c;
+
+        if (file.len < at + sizeof c) {
+            continue;
+        }
+        memcpy(&c, file.p + at, sizeof c);
+        if (c.magic == CUT_MAGIC && c.crc == oc_crc32c(0, &c, offsetof(struct cut_slot, crc)) &&
+            c.version > best) {
+            best = c.version;
+        }
+    }
+    return best;
+}
+
+uint64_t oc_vclock_cut_off(const struct oc_disk *disk) {
+    uint8_t bytes[FILE_BYTES];
+
+    return read_cut_off(read_file(disk, bytes));
+}
+
 static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct time_slot *t,
                       struct oc_error *err) {
     uint8_t bytes[FILE_BYTES];
@@ -197,6 +235,9 @@ static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct 
 
     if (n < 0) {
         return (int)n;
+    }
+    if (read_cut_off(oc_span(bytes, (size_t)n)) > oc_n_get(&log->cut_off)) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "a read of CLOCK failed (see the kernel log)");
     }
     *slot = (struct oc_clock_slot){0};
     if (n > 0 && oc_clock_decode(oc_span(bytes, (size_t)n), slot) != 0) {
@@ -227,6 +268,7 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
         log->clock_sequence = slot.sequence > t.sequence ? slot.sequence : t.sequence;
         oc_hlc_resume(&log->hlc, slot.ceiling);
         oc_hlc_see(&log->hlc, newest_version);
+        oc_hlc_see(&log->hlc, oc_n_get(&log->cut_off));
         log->last_written = newest_version;
         (void)oc_vclock_time_s(log, &now);
         /* Distinct for every start, whatever the seed: salts and file ids are never repeated. */
@@ -237,6 +279,9 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
         log->found_files = atomic_load(&log->next_file);
         uint64_t ceiling = oc_hlc_new_ceiling(&log->hlc, now.wall_ns);
         rc = write_clock(log, ceiling, log->durable, err);
+        if (rc == 0 && oc_n_get(&log->cut_off) != 0) {
+            rc = write_clock(log, ceiling, log->durable, err); /* into both slots */
+        }
         if (rc == 0) {
             oc_hlc_raise(&log->hlc, ceiling);
         }
@@ -308,6 +353,10 @@ void oc_vclock_tick(struct oc_seglog *log) {
 
     (void)oc_vclock_time_s(log, &now);
     pthread_mutex_lock(&log->append_mu);
+    /* The next start takes file ids from the ceiling on, so it must stay above these too. */
+    if (!OC_PLANT(FILE_ID_AGAIN)) {
+        oc_hlc_see(&log->hlc, atomic_load(&log->next_file));
+    }
     bool wanted = oc_hlc_wants_ceiling(&log->hlc, now.wall_ns);
     uint64_t ceiling = wanted ? oc_hlc_new_ceiling(&log->hlc, now.wall_ns) : 0;
     struct oc_log_pos durable = log->durable;

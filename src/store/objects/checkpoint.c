@@ -169,6 +169,7 @@ int oc_checkpoint_write(struct oc_objects *s, void (*between)(struct oc_objects 
     struct output out = {.space = &s->log.space, .disk = s->log.disk, .err = err};
     struct oc_ckpt_header h = {.shards = s->shard_count};
     uint64_t appended = oc_n_get(&s->log.n.appended_bytes);
+    uint64_t key_cost = oc_n_get(&s->log.n.appended_key_cost);
     int rc = oc_reclaim_checkpoint(s, &h, err);
 
     if (rc != 0) {
@@ -205,6 +206,7 @@ int oc_checkpoint_write(struct oc_objects *s, void (*between)(struct oc_objects 
     oc_space_give(&s->log.space, s->checkpoint_charged);
     s->checkpoint_charged = out.charged;
     s->checkpoint_at_bytes = appended;
+    s->checkpoint_at_key_cost = key_cost;
     oc_n_add(&s->checkpoints, 1);
     atomic_store(&s->checkpoint_bytes, out.offset);
     oc_event(OC_EV_CHECKPOINT, h.from.segment, h.from.offset);
@@ -230,6 +232,7 @@ struct lane {
     struct oc_index_loader *loader; /* of `shard`, when the shards are the same as ours */
     struct oc_shard *shard;
     uint64_t entries, newest;
+    uint64_t added; /* index bytes of the current block */
 };
 
 static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
@@ -240,7 +243,7 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
                              .segment = e->segment,
                              .offset = e->offset,
                              .expires_at_s = e->expires_at_s,
-                             .flags = e->flags};
+                             .flags = oc_reclaim_unqueued(s, e->flags)};
     struct oc_entry old;
     bool present = false;
 
@@ -249,6 +252,9 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
     }
     lane->entries++;
     lane->newest = e->version > lane->newest ? e->version : lane->newest;
+    if (lane->loader != NULL && oc_load_skips(s, &entry)) {
+        return 0;
+    }
     if (lane->loader != NULL) {
         int added = oc_shard_of(s, e->key) == &s->shards[shard]
                         ? oc_index_loader_add(lane->loader, e->key, &entry)
@@ -256,14 +262,17 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
 
         if (added == 0) { /* keys ascend, so each is new */
             oc_objects_account(s, e->key.len, NULL, &entry);
+            lane->added += oc_key_cost(e->key.len);
         }
         return added;
     }
     struct oc_shard *to = oc_shard_of(s, e->key);
     pthread_mutex_lock(&to->mu);
-    int rc = oc_index_apply(to->index, e->key, &entry, &old, &present);
+    int rc =
+        oc_load_skips(s, &entry) ? 0 : oc_index_apply(to->index, e->key, &entry, &old, &present);
     if (rc == 1) {
         oc_objects_applied(s, e->key.len, present ? &old : NULL, &entry);
+        oc_n_add(&s->load.index_bytes, present ? 0 : oc_key_cost(e->key.len));
     }
     pthread_mutex_unlock(&to->mu);
     return rc < 0 ? rc : 0;
@@ -321,6 +330,12 @@ static int load_block(struct load *l, struct lane *lane, uint8_t *block, size_t 
                                   put_entry, lane);
     }
     oc_n_add(&l->s->log.n.bytes_done, len);
+    oc_n_add(&l->s->load.index_bytes, lane->added);
+    lane->added = 0;
+    if (rc == 0 && oc_load_is_full(l->s)) {
+        rc = end_shard(lane); /* the rest of this shard is applied key by key */
+        rc = rc != 0 ? rc : oc_load_make_room(l->s);
+    }
     return rc == OC_AGAIN || (rc == 0 && used != len) ? OC_E_DATA_LOSS : rc;
 }
 
@@ -379,6 +394,7 @@ static int load_thread(void *arg, unsigned thread) {
 
 static int forget_all(struct oc_objects *s) {
     oc_live_clear(&s->log.live);
+    atomic_store(&s->load.index_bytes, 0);
     for (unsigned i = 0; i < s->shard_count; i++) {
         oc_index_free(s->shards[i].index);
         s->shards[i].index = oc_index_new();

@@ -11,6 +11,8 @@
 static_assert(OC_OBJECTS_MEMORY_MIN == (uint64_t)DEFAULT_SHARDS * OC_TIER_SHARE_MIN &&
                   OC_OBJECTS_MEMORY_MAX == OC_TIER_MEMORY_MAX,
               "objects.h says the bounds of the tier");
+/* Eviction takes whole segments, so none may hold a large part of the keys. */
+#define INDEX_SEGMENTS           32u
 #define DEFAULT_SYNC_INTERVAL_MS 1000u
 #define DEFAULT_CHECKPOINT_BYTES (UINT64_C(64) << 20)
 
@@ -128,6 +130,7 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
                                        .seed = cfg->seed,
                                        .ack_after_sync = cfg->sync == OC_SYNC_ALWAYS,
                                        .segment_bytes = cfg->segment_bytes,
+                                       .segment_key_cost = cfg->index_bytes / INDEX_SEGMENTS,
                                        .max_disk_bytes = cfg->max_disk_bytes,
                                        .max_open_files = s->cfg.max_open_files,
                                        .reclaim = cfg->reclaim};
@@ -150,7 +153,7 @@ void oc_objects_close(struct oc_objects *s, bool clean) {
         bool changed = oc_n_get(&s->log.n.appended_bytes) != s->checkpoint_at_bytes;
 
         /* What fails here costs the next start a longer replay, or was promised to no one. */
-        if (changed || oc_n_get(&s->log.n.recovered_records) > 0) {
+        if (changed || oc_n_get(&s->log.n.recovered_records) > 0 || atomic_load(&s->load.trimmed)) {
             if (oc_checkpoint_write(s, NULL, NULL) == OC_AGAIN) {
                 (void)oc_checkpoint_write(s, NULL, NULL); /* its header says what is in doubt */
             }
@@ -187,7 +190,12 @@ static void account_file(struct oc_live *live, size_t key_len, const struct oc_e
 void oc_objects_account(struct oc_objects *s, size_t key_len, const struct oc_entry *was,
                         const struct oc_entry *now) {
     struct oc_live *live = &s->log.live;
+    bool had_value = was != NULL && (was->flags & OC_ENTRY_TOMBSTONE) == 0;
+    bool has_value = now != NULL && (now->flags & OC_ENTRY_TOMBSTONE) == 0;
 
+    if (had_value != has_value) {
+        oc_n_add(&live->key_cost, has_value ? oc_key_cost(key_len) : 0 - oc_key_cost(key_len));
+    }
     /* What comes first: a segment's count never falls to zero while it is moved within it. */
     if (now != NULL && oc_entry_record_bytes(key_len, now) != 0) {
         oc_live_add(live, now->segment, oc_entry_record_bytes(key_len, now));
@@ -283,6 +291,7 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     *ret = (struct oc_objects_stats){
         .physical_bytes = oc_n_get(&log->space.used),
+        .index_limit_bytes = s->cfg.index_bytes,
         .cap_bytes = oc_n_get(&log->space.cap),
         .value_files = oc_n_get(&log->n.value_files),
         .appended_bytes = oc_n_get(&log->n.appended_bytes),
@@ -326,6 +335,7 @@ static int verify_entry(void *arg, struct oc_span key, const struct oc_entry *e)
     struct verify *v = arg;
     uint64_t bytes = oc_entry_record_bytes(key.len, e);
 
+    oc_n_add(&v->walked.key_cost, (e->flags & OC_ENTRY_TOMBSTONE) == 0 ? oc_key_cost(key.len) : 0);
     if ((e->flags & OC_ENTRY_FILE) != 0) {
         oc_n_add(&v->walked.commits, commit_bytes(key.len));
         oc_n_add(&v->walked.files, oc_space_round(oc_valfile_bytes(e->value_len)));
@@ -357,6 +367,7 @@ bool oc_objects_verify(struct oc_objects *s) {
     }
     oc_live_each(live, verify_segment, &v);
     v.faults += oc_n_get(&v.walked.total) != oc_n_get(&live->total);
+    v.faults += oc_n_get(&v.walked.key_cost) != oc_n_get(&live->key_cost);
     v.faults += oc_n_get(&v.walked.commits) != oc_n_get(&live->commits);
     v.faults += oc_n_get(&v.walked.files_kept) != oc_n_get(&live->files_kept);
     v.faults += oc_n_get(&v.walked.files) != oc_n_get(&live->files);

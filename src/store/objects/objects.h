@@ -36,16 +36,20 @@ enum oc_sync_mode {
 #define OC_OBJECTS_MEMORY_MIN ((uint64_t)32 << 20)
 #define OC_OBJECTS_MEMORY_MAX ((uint64_t)1 << 40)
 
+/* The least max_disk_bytes, other than 0, with which values of every kind can be stored. */
+#define OC_OBJECTS_DISK_MIN ((uint64_t)1 << 20)
+
 struct oc_objects_config {
     const struct oc_disk *disk;
     const struct oc_clock *clock;
     uint64_t seed; /* for salts and ids */
     enum oc_sync_mode sync;
     uint64_t sync_interval_ms; /* default 1000 */
-    uint64_t segment_bytes;    /* 0: the smaller of 64 MiB and a 256th of the cap, at least 1 MiB */
-    uint64_t max_disk_bytes;   /* cap on physical bytes; 0: free space less a reserve */
-    uint64_t memory_bytes;     /* of values held in DRAM, tables included; 0: none are */
-    unsigned shards;           /* power of two; 0: 64 */
+    uint64_t segment_bytes;  /* 0: chosen by the cap; less is used if the cap is too small for it */
+    uint64_t max_disk_bytes; /* cap on physical bytes; 0: free space less a reserve */
+    uint64_t memory_bytes;   /* of values held in DRAM, tables included; 0: none are */
+    uint64_t index_bytes;    /* memory of the index, kept by evicting; 0: no limit */
+    unsigned shards;         /* power of two; 0: 64 */
     unsigned recovery_threads; /* 0: as many as CPUs; 1 in the simulator: no threads are started */
     unsigned max_open_files;   /* value files and segments kept open; 0: 4096 */
     uint64_t checkpoint_bytes; /* write a checkpoint after so much log at the least; 0: 64 MiB */
@@ -250,7 +254,7 @@ int oc_objects_list(struct oc_objects *s, struct oc_span prefix, struct oc_span 
 
 /* ---- figures ---- */
 struct oc_objects_stats {
-    uint64_t keys, tombstones, value_bytes, key_bytes, index_bytes;
+    uint64_t keys, tombstones, value_bytes, key_bytes, index_bytes, index_limit_bytes;
     uint64_t physical_bytes, cap_bytes, segments, value_files;
     uint64_t appended_bytes, appended_records, synced_bytes, syncs, sync_failures, write_failures;
     uint64_t corrupt_records, lost_entries, quarantined_segments;

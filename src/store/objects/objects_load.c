@@ -12,7 +12,9 @@
 
 #define BUCKET_BYTES (48u << 10)
 #define SWEEP_SLICE  4096u
-#define VAL_DIRS     256u
+/* A thread takes up to 8 MiB of buffers, so there are few where memory is scarce. */
+#define INDEX_BYTES_PER_THREAD (UINT64_C(64) << 20)
+#define VAL_DIRS               256u
 
 struct item { /* at 8 bytes; the key follows */
     struct oc_entry entry;
@@ -46,23 +48,31 @@ struct loader {
 
 static int apply_bucket(struct loader *l, unsigned shard_index, struct bucket *b) {
     struct oc_shard *shard = &l->s->shards[shard_index];
+    uint64_t added = 0;
     int rc = 0;
 
     pthread_mutex_lock(&shard->mu);
     for (size_t at = 0; rc >= 0 && at < b->len;) {
         const struct item *i = (const struct item *)(const void *)(b->bytes + at);
-        struct oc_entry old;
+        struct oc_span key = oc_span(i + 1, i->key_len);
+        struct oc_entry e = i->entry, old;
         bool present = false;
 
-        rc = oc_index_apply(shard->index, oc_span(i + 1, i->key_len), &i->entry, &old, &present);
-        if (rc == 1) {
-            oc_objects_applied(l->s, i->key_len, present ? &old : NULL, &i->entry);
-        }
         at += i->total;
+        if (oc_load_skips(l->s, &e)) {
+            continue;
+        }
+        oc_reclaim_inherit(l->s, shard, key, &e);
+        rc = oc_index_apply(shard->index, key, &e, &old, &present);
+        if (rc == 1) {
+            oc_objects_applied(l->s, key.len, present ? &old : NULL, &e);
+            added += present ? 0 : oc_key_cost(key.len);
+        }
     }
+    oc_n_add(&l->s->load.index_bytes, added);
     pthread_mutex_unlock(&shard->mu);
     b->len = 0;
-    return rc < 0 ? rc : 0;
+    return rc < 0 ? rc : oc_load_make_room(l->s);
 }
 
 static int add_record(void *arg, unsigned thread, uint32_t segment, uint64_t offset,
@@ -338,8 +348,9 @@ static void base_checkpoint(struct oc_objects *s, const struct oc_recovery *rec)
 static int load(struct loader *l, struct oc_error *err) {
     struct oc_objects *s = l->s;
     struct oc_recovery rec = {.threads = l->threads};
-    int rc = oc_checkpoint_load(s, &rec, err);
 
+    atomic_store(&s->log.cut_off, oc_vclock_cut_off(s->log.disk));
+    int rc = oc_checkpoint_load(s, &rec, err);
     if (rc == 0) {
         rc = replay_log(l, &rec, err);
     }
@@ -383,6 +394,9 @@ int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
 
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     OC_CHECK(!s->loaded);
+    if (s->cfg.index_bytes != 0 && l.threads > s->cfg.index_bytes / INDEX_BYTES_PER_THREAD + 1) {
+        l.threads = (unsigned)(s->cfg.index_bytes / INDEX_BYTES_PER_THREAD + 1);
+    }
     int rc = load(&l, err);
     free(l.files);
     free(l.gone.v);
@@ -390,6 +404,8 @@ int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     uint64_t end_ns = oc_clock_now(s->cfg.clock).mono_ns;
     atomic_store(&s->recovery_ms, (end_ns - start_ns) / OC_NS_PER_MS);
     s->last_sync_ns = end_ns;
+    /* What was replayed counts towards the next checkpoint. */
+    oc_n_add(&s->log.n.appended_key_cost, oc_n_get(&s->log.n.recovered_records) * oc_key_cost(0));
     s->last_space_ns = end_ns;
     s->loaded = rc == 0;
     return rc;

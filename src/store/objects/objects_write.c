@@ -93,6 +93,8 @@ static int check_write(const struct oc_write *w) {
 
 /* What can be done before the stream is taken. Returns how many writes go to the log. */
 static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
+    bool index_full =
+        s->cfg.index_bytes != 0 && oc_n_get(&s->log.live.key_cost) >= s->cfg.index_bytes;
     size_t count = 0;
 
     memset(b->flight.filter, 0, sizeof b->flight.filter);
@@ -102,6 +104,9 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
         w->version = 0;
         w->segment = 0;
         w->result = check_write(w);
+        if (w->result == 0 && !w->is_delete && index_full) {
+            w->result = oc_reclaim_refused(s);
+        }
         if (w->result != 0) {
             continue;
         }
@@ -119,7 +124,7 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
     return count;
 }
 
-static void append_one(struct oc_objects *s, struct oc_write *w) {
+static void append_one(struct oc_objects *s, struct oc_write *w, uint64_t *bytes) {
     struct oc_append_record r = {.key = w->key, .expires_at_s = w->expires_at_s};
 
     if (w->is_delete) {
@@ -147,6 +152,7 @@ static void append_one(struct oc_objects *s, struct oc_write *w) {
     }
     w->result = oc_seglog_add(&s->log, &r, w);
     if (w->result == 0) {
+        *bytes += w->is_delete ? 0 : oc_rec_total(w->key.len, 0) + r.object_len;
         w->version = r.version;
         w->segment = r.segment;
         w->offset = r.offset;
@@ -155,7 +161,7 @@ static void append_one(struct oc_objects *s, struct oc_write *w) {
 
 void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
     struct oc_log_pos end;
-    uint64_t epoch;
+    uint64_t epoch, bytes = 0;
 
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     OC_CHECK(s->loaded);
@@ -171,9 +177,10 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
         struct oc_write *w = write_of(l);
 
         if (w->result == 0 && w->segment == 1) {
-            append_one(s, w);
+            append_one(s, w, &bytes);
         }
     }
+    oc_reclaim_note_write(s, b->flight.first_version - 1, bytes);
     oc_seglog_end(&s->log, &end, &epoch);
     oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);
@@ -195,7 +202,7 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
 
 /* ---- publish ---- */
 
-static struct oc_entry entry_of(const struct oc_objects *s, const struct oc_write *w) {
+static struct oc_entry entry_of(const struct oc_write *w) {
     struct oc_entry e = {
         .version = w->version, .segment = w->segment, .offset = (uint32_t)(w->offset / 8)};
 
@@ -206,10 +213,7 @@ static struct oc_entry entry_of(const struct oc_objects *s, const struct oc_writ
     e.expires_at_s = w->expires_at_s;
     e.value_len = w->value.len;
     if (w->upload != NULL) {
-        /* With LRU a write counts as a read. The hand over value files may come round right after
-         * it, and this would be the one that nobody has read yet. */
-        e.flags = s->cfg.policy == OC_EVICT_LRU ? OC_ENTRY_FILE | 1u << OC_ENTRY_RECENCY_SHIFT
-                                                : OC_ENTRY_FILE;
+        e.flags = OC_ENTRY_FILE;
         e.value_len = w->upload->ref.len;
         oc_entry_set_file(&e, w->upload->ref.file);
     }
@@ -231,11 +235,12 @@ static uint8_t recency_of_new(struct oc_objects *s, struct oc_span key) {
 
 static void publish_one(struct oc_objects *s, struct oc_write *w) {
     struct oc_shard *shard = oc_shard_of(s, w->key);
-    struct oc_entry e = entry_of(s, w), old;
+    struct oc_entry e = entry_of(w), old;
     bool present = false;
 
     e.flags |= w->is_delete ? 0 : recency_of_new(s, w->key);
     pthread_mutex_lock(&shard->mu);
+    oc_reclaim_inherit(s, shard, w->key, &e);
     int rc = oc_index_apply(shard->index, w->key, &e, &old, &present);
     if (rc == 1) {
         oc_hot_publish(shard, w);

@@ -12,28 +12,23 @@
 /* With less garbage than this share of a segment, moving the rest costs more than it frees. */
 #define GARBAGE_MIN_SHARE   0.15
 #define FRAGMENTATION_SHARE 0.5
-/* Of what lives in the segments that are reclaimed, so much may be kept. What one does not need is
- * for the next ones, as what is hot lies together; but no more than so many segments' worth, so
- * that there is room again after 16 of them at the latest. */
-#define KEEP_NUM       3u
-#define KEEP_DEN       4u
-#define KEEP_SEGMENTS  4u
-#define WALKS_MAX      3u
-#define BUDGET_NS      OC_NS_PER_S /* how much of it can be saved up */
-#define RETRY_NS       OC_NS_PER_S
-#define BARRIERS_MAX   256u /* footers that one step reads */
-#define TOMBSTONE_PART 10u  /* of the disk in tombstones: then the oldest segment is due */
+#define INDEX_HEADROOM_PART 16u /* of the index's limit is kept free */
+#define WALKS_MAX           3u
+#define BUDGET_NS           OC_NS_PER_S /* how much of it can be saved up */
+#define RETRY_NS            OC_NS_PER_S
+#define BARRIERS_MAX        256u /* footers that one step reads */
+#define TOMBSTONE_PART      10u  /* of the disk in tombstones: then the oldest segment is due */
 
 int oc_reclaim_init(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
 
     pthread_mutex_init(&r->mu, NULL);
     pthread_mutex_init(&r->ghost_mu, NULL);
+    oc_list_init(&r->kept_files);
     r->checkpoint_base = r->next_checkpoint_base = UINT64_MAX;
     if (!s->cfg.reclaim) {
         return 0;
     }
-    r->hands[OC_EVICT_YOUNG].in_order = s->cfg.policy != OC_EVICT_LRU;
     r->unsettled = true;
     atomic_store(&r->stuck_at, UINT64_MAX);
     r->epoch = 1;
@@ -55,6 +50,7 @@ void oc_reclaim_done(struct oc_objects *s) {
     free(r->moves);
     free(r->keys);
     oc_drops_free(r->drops);
+    oc_reclaim_files_done(s);
     oc_ghost_done(&r->ghost);
     pthread_mutex_destroy(&r->mu);
     pthread_mutex_destroy(&r->ghost_mu);
@@ -71,10 +67,26 @@ static uint64_t headroom(struct oc_objects *s, uint64_t cap) {
     return room < cap / 2 ? room : cap / 2;
 }
 
-bool oc_reclaim_short(struct oc_objects *s) {
+static bool disk_short(struct oc_objects *s) {
     uint64_t cap = oc_n_get(&s->log.space.cap), used = oc_n_get(&s->log.space.used);
 
     return used + headroom(s, cap) > cap;
+}
+
+static bool index_short(struct oc_objects *s) {
+    uint64_t limit = s->cfg.index_bytes;
+
+    return limit != 0 && oc_n_get(&s->log.live.key_cost) > limit - limit / INDEX_HEADROOM_PART;
+}
+
+bool oc_reclaim_short(struct oc_objects *s) {
+    return disk_short(s) || index_short(s);
+}
+
+bool oc_reclaim_index_has_room(struct oc_objects *s) {
+    uint64_t limit = s->cfg.index_bytes;
+
+    return oc_n_get(&s->log.live.key_cost) < limit - 2 * (limit / INDEX_HEADROOM_PART);
 }
 
 bool oc_objects_reclaim_wanted(struct oc_objects *s) {
@@ -151,17 +163,23 @@ struct choice {
     struct oc_segment *empty, *sparse, *oldest[2], *oldest_any;
     double sparse_share;
     uint64_t sparse_bytes; /* that would have to be moved */
-    uint64_t class_bytes[2], live_bytes[2], tombstones;
+    uint64_t live_bytes[2], tombstones;
     /* Where the last segment ends that could be taken after a sync, if any. */
     struct oc_log_pos unmarked;
-    bool later; /* one was passed over for what somebody else is about to end */
+    uint64_t unmarked_place; /* the earliest of these in the eviction order */
+    bool later;              /* one was passed over for what somebody else is about to end */
     /* The first of which a part may be void, and whether it may go and others wait for that. */
     struct oc_segment *barrier;
     bool barrier_may_go, barred;
 };
 
+/* The segment's place in the eviction order is that of its newest record. */
+static uint64_t place_of(struct oc_segment *seg) {
+    return seg == NULL ? UINT64_MAX : oc_n_get(&seg->newest);
+}
+
 /* segs.mu and append_mu held. */
-static bool may_go(struct choice *c, const struct oc_segment *seg) {
+static bool may_go(struct choice *c, struct oc_segment *seg) {
     struct oc_log_pos end = {seg->id, seg->end};
 
     if (seg->state == OC_SEGMENT_OPEN || seg->sync_failed) {
@@ -180,6 +198,7 @@ static bool may_go(struct choice *c, const struct oc_segment *seg) {
     }
     if (!seg->is_void && oc_log_pos_compare(end, c->s->log.marked) > 0) {
         c->unmarked = oc_log_pos_max(c->unmarked, end);
+        c->unmarked_place = place_of(seg) < c->unmarked_place ? place_of(seg) : c->unmarked_place;
         return false;
     }
     if (seg->id >= c->flights_from) {
@@ -237,8 +256,7 @@ static void consider(struct choice *c, struct oc_segment *seg) {
         c->oldest_any = seg;
     }
     /* Dropping what lives must free something. */
-    if (evicts && extra * 8 <= records * 7 &&
-        (c->oldest[seg->kept] == NULL || older(seg, c->oldest[seg->kept]))) {
+    if (evicts && extra * 8 <= records * 7 && place_of(seg) < place_of(c->oldest[seg->kept])) {
         c->oldest[seg->kept] = seg;
     }
 }
@@ -247,7 +265,7 @@ static void survey(struct choice *c) {
     struct oc_seglog *log = &c->s->log;
 
     c->flights_from = oc_seglog_replay_from(log).segment;
-    c->lowest_base = c->next_base = UINT64_MAX;
+    c->lowest_base = c->next_base = c->unmarked_place = UINT64_MAX;
     pthread_mutex_lock(&log->append_mu);
     pthread_mutex_lock(&log->segs.mu);
     uint64_t commits = 0;
@@ -259,7 +277,6 @@ static void survey(struct choice *c) {
         }
         commits += oc_n_get(&seg->commits);
         c->tombstones += oc_n_get(&seg->carried);
-        c->class_bytes[seg->kept] += seg->charged;
         c->live_bytes[seg->kept] += oc_live_bytes(&log->live, seg->id);
         if (seg->base < c->lowest_base) {
             c->next_base = c->lowest_base;
@@ -296,60 +313,34 @@ static void begin(struct oc_objects *s, struct oc_segment *seg, bool evicting, b
 
     r->victim = seg;
     r->evicting = evicting;
+    r->for_index = evicting && index_short(s) && !disk_short(s);
     r->background = background;
     r->begun = r->walked = r->going = r->dead = r->lost = false;
     r->twin_base = twin_base(s, seg);
     r->walks = 1;
     r->at = OC_SEG_HEADER_BYTES;
-    if (evicting) {
-        uint64_t most = KEEP_SEGMENTS * s->log.segment_bytes;
-
-        r->keep_bytes += oc_live_bytes(&s->log.live, seg->id) / KEEP_DEN * KEEP_NUM;
-        r->keep_bytes = r->keep_bytes < most ? r->keep_bytes : most;
-    }
     if (!atomic_load(&seg->seen)) {
         atomic_store(&seg->carried, 0);
         atomic_store(&seg->commits, 0);
     }
 }
 
-/* Are value files next, rather than the segment, which is the oldest there is? */
-static bool files_first(struct oc_objects *s, enum oc_evict_queue queue, struct oc_segment *seg) {
-    const struct oc_hand *hand = &s->reclaim.hands[queue];
-
-    if (oc_n_get(&s->log.live.files) == 0) {
-        return false;
-    }
-    if (seg == NULL) {
+/* Evicts the value files of these queues that come before `seg`, up to `most` bytes, or else begins
+ * the segment. Returns true if that made progress. */
+static bool evict_from(struct oc_objects *s, const struct choice *c, unsigned queues,
+                       struct oc_segment *seg, uint64_t most) {
+    /* Nothing may go before older segments that only wait for a sync. */
+    if ((queues & OC_FILES_YOUNG) != 0 && c->unmarked_place < place_of(seg) &&
+        oc_seglog_mark_up_to(&s->log, c->unmarked, true)) {
         return true;
     }
-    /* Those that are older than the segment, and those in it, go before it. Where files are kept
-     * in their place, these are judged as often as what is in segments, and nothing is judged in
-     * the lap in which it was written: nobody had the time to read it. */
-    return hand->in_order ? oc_reclaim_hand_age(s, queue) <= oc_n_get(&seg->age)
-                          : s->reclaim.ahead <= 0 || seg->id >= hand->lap_segment;
-}
+    enum oc_files_result files = oc_reclaim_files(s, queues, place_of(seg), most);
 
-/* From one queue, of value files no more than `most` bytes. True: some went, or the segment was
- * begun. */
-static bool evict_from(struct oc_objects *s, const struct choice *c, enum oc_evict_queue queue,
-                       struct oc_segment *seg, uint64_t class_bytes, uint64_t most) {
-    struct oc_reclaim *r = &s->reclaim;
-
-    if (files_first(s, queue, seg)) {
-        if (oc_reclaim_files(s, queue, most)) {
-            return true;
-        }
-        if (most < UINT64_MAX) {
-            return false; /* what comes behind the oldest files has to stay, too */
-        }
+    if (files != OC_FILES_NONE) {
+        return files == OC_FILES_PROGRESS;
     }
     if (seg == NULL || (oc_live_bytes(&s->log.live, seg->id) == 0 && c->sparse_share > 0.99)) {
         return false;
-    }
-    if (class_bytes > 0) {
-        r->ahead -= (double)seg->charged / (double)class_bytes;
-        r->ahead = r->ahead > -1 ? r->ahead : -1;
     }
     begin(s, seg, true, false);
     return true;
@@ -357,28 +348,23 @@ static bool evict_from(struct oc_objects *s, const struct choice *c, enum oc_evi
 
 /* By policy. */
 static bool evict(struct oc_objects *s, const struct choice *c) {
-    struct oc_segment *young = c->oldest[0], *kept = c->oldest[1], *seg;
-    uint64_t young_bytes = c->class_bytes[0], kept_bytes = c->class_bytes[1];
+    struct oc_segment *young = c->oldest[0], *kept = c->oldest[1];
 
+    oc_reclaim_look_at_writes(s);
     if (s->cfg.policy != OC_EVICT_S3FIFO) {
-        seg = young == NULL || (kept != NULL && older(kept, young)) ? kept : young;
-        /* What was read and kept is not to go before older segments that only wait for a sync. */
-        if (seg != NULL && seg == kept && c->unmarked.segment != 0 &&
-            oc_seglog_mark_up_to(&s->log, c->unmarked, true)) {
-            return true;
-        }
-        return evict_from(s, c, OC_EVICT_YOUNG, seg, young_bytes + kept_bytes, UINT64_MAX);
+        return evict_from(s, c, OC_FILES_YOUNG | OC_FILES_KEPT,
+                          place_of(kept) < place_of(young) ? kept : young, UINT64_MAX);
     }
     uint64_t files_kept = oc_n_get(&s->log.live.files_kept), files = oc_n_get(&s->log.live.files);
-    uint64_t cap = oc_n_get(&s->log.space.cap);
+    uint64_t cap = oc_reclaim_capacity(s);
     uint64_t in_young = c->live_bytes[0] + (files > files_kept ? files - files_kept : 0);
 
     if (oc_evict_s3fifo_queue(in_young, c->live_bytes[1] + files_kept, cap) == OC_EVICT_YOUNG &&
-        evict_from(s, c, OC_EVICT_YOUNG, young, 0, oc_evict_s3fifo_excess(in_young, cap))) {
+        evict_from(s, c, OC_FILES_YOUNG, young, oc_evict_s3fifo_excess(in_young, cap))) {
         return true;
     }
-    return evict_from(s, c, OC_EVICT_KEPT, kept, kept_bytes, UINT64_MAX) ||
-           evict_from(s, c, OC_EVICT_YOUNG, young, 0, UINT64_MAX);
+    return !s->reclaim.raced && (evict_from(s, c, OC_FILES_KEPT, kept, UINT64_MAX) ||
+                                 evict_from(s, c, OC_FILES_YOUNG, young, UINT64_MAX));
 }
 
 static bool in_budget(struct oc_objects *s) {
@@ -443,10 +429,12 @@ static bool wait_for_files(struct oc_objects *s, struct choice *c, bool *ret_pro
 static bool choose_when_short(struct oc_objects *s, struct choice *c) {
     bool progress = false;
 
-    if (wait_for_files(s, c, &progress)) {
+    if (!index_short(s) && wait_for_files(s, c, &progress)) {
         return progress;
     }
-    bool worth_it = c->sparse != NULL && 1 - c->sparse_share >= GARBAGE_MIN_SHARE;
+    /* Compaction frees no memory. */
+    bool helps = disk_short(s) || !index_short(s);
+    bool worth_it = helps && c->sparse != NULL && 1 - c->sparse_share >= GARBAGE_MIN_SHARE;
     bool fits = worth_it && oc_space_has(&s->log.space, c->sparse_bytes, OC_SPACE_MOVES);
 
     /* What cannot be moved whole would only use up the space that an eviction needs. */
@@ -457,25 +445,7 @@ static bool choose_when_short(struct oc_objects *s, struct choice *c) {
         begin(s, c->sparse, false, false);
         return true;
     }
-    return evict(s, c) || make_ready(s, c);
-}
-
-static void note_recent(struct oc_objects *s, uint64_t appended) {
-    struct oc_reclaim *r = &s->reclaim;
-    uint64_t since = appended - r->recent_at, segment = s->log.segment_bytes;
-
-    if (s->cfg.policy != OC_EVICT_LRU) {
-        r->recent_from[0] = UINT64_MAX;
-    } else if (r->recent_from[1] == 0 || since >= segment / 2) {
-        pthread_mutex_lock(&s->log.append_mu);
-        uint64_t newest = s->log.hlc.last;
-        pthread_mutex_unlock(&s->log.append_mu);
-        /* After a long silence the last one is too old to tell. */
-        r->recent_from[0] =
-            r->recent_from[1] == 0 || since > 2 * segment ? newest : r->recent_from[1];
-        r->recent_from[1] = newest;
-        r->recent_at = appended;
-    }
+    return evict(s, c) || (!s->reclaim.raced && make_ready(s, c));
 }
 
 /* Where the records end that the footer lists; 0: there is none. */
@@ -543,8 +513,12 @@ static bool choose(struct oc_objects *s) {
     bool wanted = atomic_exchange(&r->wanted, false);
     uint64_t appended = oc_n_get(&s->log.n.appended_bytes);
 
-    note_recent(s, appended);
+    r->write_waits = wanted || (r->write_waits && oc_reclaim_short(s));
     if (wanted || oc_reclaim_short(s)) {
+        if (appended == 0) {
+            /* The last segment of the previous process can go only once the log has left it. */
+            (void)oc_seglog_mark(&s->log); /* a failure is tried again by the next step */
+        }
         oc_segments_seal(&s->log); /* not only at the next tick: it gives space back, too */
     }
     survey(&c);

@@ -7,6 +7,7 @@
 
 #include "core/evict/ghost.h"
 #include "core/evict/policy.h"
+#include "core/evict/recent.h"
 #include "store/log/seglog.h"
 
 #define OC_RECLAIM_SLICE_BYTES (2u << 20) /* walked by one step */
@@ -18,6 +19,7 @@
 
 struct oc_entry;
 struct oc_objects;
+struct oc_shard;
 
 /* A copy that the index does not name yet. */
 struct oc_move {
@@ -37,19 +39,6 @@ enum oc_drop_reason {
     OC_DROP_REASONS
 };
 
-/* It goes over the commit records of value files, in order of age, lap after lap. */
-struct oc_hand {
-    bool in_order; /* it never comes back to a file; else it may keep files in their place */
-    uint64_t age;
-    uint32_t segment;
-    uint64_t at;
-    uint64_t kept;      /* bytes of files passed over since one was evicted */
-    unsigned idle_laps; /* since one was evicted */
-    /* When this lap began: the newest version, and the next segment. */
-    uint64_t lap_version;
-    uint32_t lap_segment;
-};
-
 struct oc_drops; /* evictions that need a tombstone (reclaim_drop.c) */
 
 struct oc_reclaim {
@@ -57,13 +46,13 @@ struct oc_reclaim {
     /* -- under mu -- */
     struct oc_segment *victim; /* NULL: none */
     bool evicting;             /* by policy; else all that lives is kept */
+    bool for_index;            /* it evicts only because the index is short of memory */
     bool background;           /* within the budget */
     bool begun, walked,
         going; /* stages: its end is known, all records seen, given up for unlinking */
     bool dead; /* something in it was superseded, or a tombstone was dropped */
     unsigned walks;
     uint64_t at, end;     /* bytes of the victim */
-    uint64_t keep_bytes;  /* that evictions may still keep, of this victim and the next ones */
     uint64_t other_base;  /* no other segment has a lower base */
     uint64_t twin_base;   /* of its entries above it another record may be on disk */
     uint64_t slice_bytes; /* walked in this step */
@@ -80,15 +69,15 @@ struct oc_reclaim {
     /* Checkpoints name value files, whose entries outlive the segments with their commit records:
      * like a segment, one has a base. The lower one of the last and of the one being written. */
     uint64_t checkpoint_base, next_checkpoint_base;
-    bool unsettled;          /* moved segments of earlier processes may not be durable */
-    uint64_t settle_at_ns;   /* when that is tried again */
-    struct oc_hand hands[2]; /* by enum oc_evict_queue; only S3-FIFO has a kept one */
-    double ahead; /* laps that value files were judged more than segments: by LRU and the kept hand
-                   */
-    /* LRU: a write counts as a read while about a segment's worth is appended behind it; else, with
-     * a log of a few segments, it would be gone before its first read. Versions, and the appended
-     * bytes when the second was taken. */
-    uint64_t recent_from[2], recent_at;
+    bool unsettled;        /* moved segments of earlier processes may not be durable */
+    uint64_t settle_at_ns; /* when that is tried again */
+    /* Small and large values share one eviction order. A place in it is a version. */
+    uint64_t queue_end;            /* the place of values that are kept now */
+    struct oc_list kept_files;     /* reclaim_files.c */
+    uint64_t keep_debt, copy_debt; /* reclaim_policy.c */
+    bool write_waits;
+    uint64_t recent_from;    /* with LRU, greater versions count as read */
+    struct oc_recent recent; /* under the log's append_mu */
     /* the budget of the background */
     uint64_t budget_ns;
     int64_t budget_bytes;
@@ -120,6 +109,8 @@ int oc_reclaim_refused(struct oc_objects *s);
 
 /* -- with reclaim.mu -- */
 bool oc_reclaim_short(struct oc_objects *s);
+/* The index has twice its headroom. */
+bool oc_reclaim_index_has_room(struct oc_objects *s);
 /* Sync what was moved and let the index name it. OC_E_ABORTED: that cannot be, and the copies were
  * given up. */
 int oc_reclaim_settle(struct oc_objects *s);
@@ -134,11 +125,36 @@ int oc_reclaim_walk(struct oc_objects *s);
 int oc_reclaim_sweep(struct oc_objects *s);
 /* Is the entry's version one that no write under way can be older than? */
 bool oc_reclaim_may_drop(struct oc_objects *s, const struct oc_entry *e);
-/* Evict value files from the hand of this queue on (reclaim_files.c), of which no more than `most`
- * bytes are judged. True when it made progress. */
-bool oc_reclaim_files(struct oc_objects *s, enum oc_evict_queue queue, uint64_t most);
-/* The age that the hand is at; UINT64_MAX: at the end of the log. */
-uint64_t oc_reclaim_hand_age(struct oc_objects *s, enum oc_evict_queue queue);
+
+/* ---- value files (reclaim_files.c); with reclaim.mu ---- */
+enum { OC_FILES_YOUNG = 1, OC_FILES_KEPT = 2 };
+enum oc_files_result {
+    OC_FILES_PROGRESS,
+    OC_FILES_NONE,    /* no file is due, or none can go */
+    OC_FILES_BLOCKED, /* the next one must stay for now, and so must everything after it */
+};
+/* Judges some files of these queues whose place is at most `until`, up to `most_bytes`. */
+enum oc_files_result oc_reclaim_files(struct oc_objects *s, unsigned queues, uint64_t until,
+                                      uint64_t most_bytes);
+void oc_reclaim_files_done(struct oc_objects *s);
+
+/* ---- verdicts (reclaim_policy.c); with reclaim.mu unless stated ---- */
+/* Decides whether a value of `bytes` on disk is kept, and counts that against the limits. */
+struct oc_evict_verdict oc_reclaim_judge(struct oc_objects *s, enum oc_evict_queue queue,
+                                         const struct oc_entry *e, uint64_t bytes);
+/* Updates queue_end and recent_from. */
+void oc_reclaim_look_at_writes(struct oc_objects *s);
+/* The disk limit, or the live bytes if something else, such as memory, allows much less. */
+uint64_t oc_reclaim_capacity(struct oc_objects *s);
+/* With append_mu, for values of `bytes` with versions above `version`. */
+void oc_reclaim_note_write(struct oc_objects *s, uint64_t version, uint64_t bytes);
+/* The flags for an entry that is not in the queue of kept files, because it was just written or
+ * loaded. For a file, reads replace OC_RECENCY_KEPT so that it is kept again. Needs no lock. */
+uint8_t oc_reclaim_unqueued(const struct oc_objects *s, uint8_t flags);
+/* With the shard's mutex, before `e` is applied: the same for what it inherits from the old entry.
+ */
+void oc_reclaim_inherit(const struct oc_objects *s, const struct oc_shard *shard,
+                        struct oc_span key, struct oc_entry *e);
 
 /* ---- evictions with a tombstone (reclaim_drop.c) ---- */
 /* They need it when an older record may be on disk. OC_AGAIN: there are as many as go in one batch;

@@ -1,274 +1,307 @@
-/* Evicting value files: a hand goes over their commit records in the order of age, as a clock. A
- * file that the policy keeps stays where it is and loses a read; one that it drops gets a
- * tombstone and joins the unlink queue.
+/* Evicts value files in the same order as the records of segments, without copying them.
  *
- * FIFO and S3-FIFO's young hand meet each file once, the oldest first. A hand that keeps some
- * comes round again. LRU's would then come upon a file just written behind older ones that it has
- * just kept: so a file is let be in the lap in which it was written. */
+ * A file that was never judged is found through its commit record, and its place in the order is
+ * its version. Each segment has a cursor for this. A file that the policy keeps joins the kept
+ * queue in memory, with the current version as its place. OC_RECENCY_KEPT on a file's entry means
+ * exactly that it is in this queue. A file that the policy drops gets a tombstone. */
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/check.h"
 #include "store/objects/store.h"
 
-#define SEGMENTS_PER_STEP 64u
-/* Passed over without an eviction: more than so much of all files means that every one is read all
- * the time, and then the next one goes whatever was read of it. */
-#define KEPT_NUM      3u
-#define KEPT_DEN      4u
-#define LAPS_PER_STEP 3u
-#define IDLE_LAPS_MAX 6u /* without an eviction: there is nothing to evict */
+#define KEPT_PER_STEP  4096u
+#define WANT_BYTES_MAX (UINT64_C(256) << 20)
+
+struct kept_file {
+    struct oc_list link;
+    uint64_t version, queued_at;
+    uint32_t key_len;
+    uint8_t key[];
+};
 
 struct pass {
     struct oc_objects *s;
-    struct oc_hand *hand;
-    enum oc_evict_queue queue;
-    uint64_t judged; /* bytes of files, … */
-    uint64_t most;   /* … and how many may be */
-    uint64_t seen;   /* bytes of records */
-    uint64_t freed;  /* bytes of files */
-    uint64_t want;
-    uint64_t at;
-    bool full;
+    unsigned queues;
+    uint64_t until;      /* files with a later place stay */
+    uint64_t most_bytes; /* that may still be judged */
+    uint64_t want_bytes, freed_bytes, seen_bytes;
+    unsigned kept_left;
+    struct oc_list dropped; /* kept files whose tombstones are not written yet */
+    struct oc_segment *seg;
+    bool advanced, done;
 };
 
-static bool set_recency(struct oc_objects *s, struct oc_span key, const struct oc_entry *e,
+static uint8_t recency_of(const struct oc_entry *e) {
+    return (uint8_t)((e->flags & OC_ENTRY_RECENCY) >> OC_ENTRY_RECENCY_SHIFT);
+}
+
+static void set_recency(struct oc_objects *s, struct oc_span key, uint64_t version,
                         uint8_t recency) {
     struct oc_shard *shard = oc_shard_of(s, key);
-    struct oc_entry now;
-    bool done = false;
+    struct oc_entry was;
 
     pthread_mutex_lock(&shard->mu);
-    if (oc_index_find(shard->index, key, &now) && now.version == e->version) {
-        struct oc_entry was = now;
+    if (oc_index_find(shard->index, key, &was) && was.version == version) {
+        struct oc_entry now = was;
 
-        now.flags = (uint8_t)((now.flags & ~(unsigned)OC_ENTRY_RECENCY) |
+        now.flags = (uint8_t)((was.flags & ~(unsigned)OC_ENTRY_RECENCY) |
                               (unsigned)recency << OC_ENTRY_RECENCY_SHIFT);
-        done = oc_index_update(shard->index, key, now.version, &now);
-        if (done) {
+        if (oc_index_update(shard->index, key, version, &now)) {
             oc_objects_account(s, key.len, &was, &now);
         }
     }
     pthread_mutex_unlock(&shard->mu);
-    return done;
 }
 
-static bool is_live_file(struct oc_objects *s, const struct oc_record *rec, struct oc_entry *ret) {
-    struct oc_shard *shard = oc_shard_of(s, rec->key);
+/* Also moves the reads that the memory tier served into the index. */
+static bool find_file(struct oc_objects *s, struct oc_span key, uint64_t version,
+                      struct oc_entry *ret) {
+    struct oc_shard *shard = oc_shard_of(s, key);
 
     pthread_mutex_lock(&shard->mu);
-    bool live = oc_index_find(shard->index, rec->key, ret) && ret->version == rec->version &&
+    oc_index_add_reads(shard->index, key, oc_hot_take_reads(shard, key));
+    bool live = oc_index_find(shard->index, key, ret) && ret->version == version &&
                 (ret->flags & OC_ENTRY_FILE) != 0;
-    if (live) {
-        oc_entry_add_reads(ret, oc_hot_take_reads(shard, rec->key));
-    }
     pthread_mutex_unlock(&shard->mu);
     return live;
 }
 
-/* What the hand of `queue` goes over. */
-static uint64_t files_bytes(struct oc_objects *s, enum oc_evict_queue queue) {
-    uint64_t all = oc_n_get(&s->log.live.files), kept = oc_n_get(&s->log.live.files_kept);
+static bool enqueue(struct oc_objects *s, struct oc_span key, uint64_t version, uint8_t recency) {
+    struct kept_file *f = malloc(sizeof *f + key.len);
 
-    if (s->cfg.policy != OC_EVICT_S3FIFO) {
-        return all;
+    if (f == NULL) {
+        return false;
     }
-    return queue == OC_EVICT_KEPT ? kept : all > kept ? all - kept : 0;
+    *f = (struct kept_file){
+        .version = version, .queued_at = s->reclaim.queue_end, .key_len = (uint32_t)key.len};
+    memcpy(f->key, key.p, key.len);
+    oc_list_push_back(&s->reclaim.kept_files, &f->link);
+    set_recency(s, key, version, recency);
+    return true;
 }
 
-static bool keeps(struct pass *p, const struct oc_entry *e, struct oc_evict_verdict *v) {
-    struct oc_objects *s = p->s;
+enum verdict { UNJUDGED, KEPT, DROPPED };
 
-    *v = oc_evict_judge(s->cfg.policy, p->queue, e->flags >> OC_ENTRY_RECENCY_SHIFT);
-    bool all_read = p->hand->kept > files_bytes(s, p->queue) / KEPT_DEN * KEPT_NUM;
-    return v->keep && !all_read && (e->flags & OC_ENTRY_LOST) == 0;
-}
-
-static int judge_file(struct pass *p, const struct oc_record *rec) {
+static enum verdict judge(struct pass *p, enum oc_evict_queue queue, struct oc_span key,
+                          const struct oc_entry *e) {
     struct oc_objects *s = p->s;
-    enum oc_evict_policy policy = s->cfg.policy;
+    uint64_t bytes = oc_space_round(oc_valfile_bytes(e->value_len));
     struct oc_evict_verdict v;
+
+    if (p->done || bytes > p->most_bytes) {
+        p->done = true;
+        return UNJUDGED;
+    }
+    p->most_bytes -= bytes;
+    v = oc_reclaim_judge(s, queue, e, bytes);
+    if (v.keep && enqueue(s, key, e->version, v.recency)) {
+        return KEPT;
+    }
+    if (oc_drops_add(s, &s->reclaim.drops, key, e, OC_DROP_EVICTED) != 0) {
+        p->done = true;
+        return UNJUDGED;
+    }
+    p->freed_bytes += bytes;
+    p->done =
+        p->freed_bytes >= p->want_bytes || oc_drops_count(s->reclaim.drops) == OC_RECLAIM_DROPS_MAX;
+    return DROPPED;
+}
+
+/* Judges the kept files whose place is at most `until`. */
+static void judge_kept(struct pass *p, uint64_t until) {
+    struct oc_list *queue = &p->s->reclaim.kept_files;
+
+    while ((p->queues & OC_FILES_KEPT) != 0 && !p->done && !oc_list_empty(queue)) {
+        struct kept_file *f = OC_CONTAINER(queue->next, struct kept_file, link);
+        struct oc_span key = oc_span(f->key, f->key_len);
+        enum verdict verdict = KEPT;
+        struct oc_entry e;
+
+        if (f->queued_at > until || f->queued_at > p->until) {
+            return;
+        }
+        if (find_file(p->s, key, f->version, &e)) {
+            verdict = judge(p, OC_EVICT_KEPT, key, &e);
+        }
+        if (verdict == UNJUDGED) {
+            return;
+        }
+        p->advanced = true;
+        p->done = p->done || --p->kept_left == 0;
+        (void)oc_list_pop_front(queue); /* it is `f` */
+        if (verdict == DROPPED) {
+            oc_list_push_front(&p->dropped, &f->link);
+        } else {
+            free(f);
+        }
+    }
+}
+
+/* Returns false if the cursor must stay in front of this commit record. */
+static bool judge_young(struct pass *p, const struct oc_record *rec) {
     struct oc_entry e;
 
-    if (!is_live_file(s, rec, &e)) {
-        return 0;
+    if (rec->version >= oc_seglog_horizon(&p->s->log)) {
+        /* It may not be in the index yet. */
+        p->s->reclaim.raced = p->s->reclaim.raced || rec->version <= p->until;
+        return false;
     }
-    bool kept = (e.flags >> OC_ENTRY_RECENCY_SHIFT & OC_RECENCY_KEPT) != 0;
-    if (policy == OC_EVICT_S3FIFO && kept != (p->queue == OC_EVICT_KEPT)) {
-        return 0; /* the other hand's */
+    if (!find_file(p->s, rec->key, rec->version, &e) || (recency_of(&e) & OC_RECENCY_KEPT) != 0) {
+        return true;
     }
-    uint64_t bytes = oc_space_round(oc_valfile_bytes(e.value_len));
-    if (policy == OC_EVICT_LRU && e.version > p->hand->lap_version) {
-        return 0; /* its write counts as a read */
+    judge_kept(p, rec->version - 1);
+    if (rec->version <= p->until && judge(p, OC_EVICT_YOUNG, rec->key, &e) != UNJUDGED) {
+        return true;
     }
-    if (bytes > p->most - p->judged) {
-        return OC_AGAIN; /* it stays, and so does the hand */
-    }
-    p->judged += bytes;
-    if (keeps(p, &e, &v)) {
-        p->hand->kept += bytes;
-        (void)set_recency(s, rec->key, &e, v.recency); /* false: overwritten since */
-        return 0;
-    }
-    int rc = oc_drops_add(s, &s->reclaim.drops, rec->key, &e, OC_DROP_EVICTED);
-    if (rc != 0) {
-        return rc; /* as many as go in one batch */
-    }
-    p->freed += bytes;
-    p->hand->kept = 0;
-    return 0;
+    p->advanced = p->advanced || p->seg->cursor_version != rec->version;
+    p->seg->cursor_version = rec->version;
+    return false;
 }
 
 static int each_record(void *arg, uint64_t offset, const struct oc_record *rec) {
     struct pass *p = arg;
-    int rc = rec->kind == OC_REC_FILE ? judge_file(p, rec) : 0;
 
-    if (rc != 0) {
-        p->full = true;
+    if (rec->kind == OC_REC_FILE && !judge_young(p, rec)) {
         return OC_WALK_STOP;
     }
-    p->at = offset + rec->total_len;
-    p->seen += rec->total_len;
-    return p->freed >= p->want || p->seen >= OC_RECLAIM_SLICE_BYTES ? OC_WALK_STOP : 0;
+    p->advanced = true;
+    p->seg->cursor = offset + rec->total_len;
+    p->seen_bytes += rec->total_len;
+    return p->seen_bytes >= OC_RECLAIM_SLICE_BYTES ? OC_WALK_STOP : 0;
 }
 
-/* The first segment at or behind the hand that may hold commit records. False: the hand is at the
- * end. */
-static bool next_segment(struct oc_objects *s, struct oc_hand *hand, uint32_t *ret_id,
-                         uint64_t *ret_end) {
+/* Estimates the version of the segment's next commit record. A moved segment from an earlier
+ * process is read only when its turn comes, or the first eviction would read all of them. */
+static uint64_t next_version(struct oc_segment *seg) {
+    uint64_t first = !seg->moved ? seg->base : atomic_load(&seg->seen) ? 0 : oc_n_get(&seg->newest);
+
+    return seg->cursor_version != 0 ? seg->cursor_version : first;
+}
+
+/* The segment with the oldest commit record that was not judged, or NULL. */
+static struct oc_segment *next_segment(struct oc_objects *s, uint64_t *ret_version,
+                                       uint64_t *ret_end) {
     struct oc_seglog *log = &s->log;
     struct oc_segment *best = NULL;
-    uint64_t best_age = UINT64_MAX;
 
     pthread_mutex_lock(&log->append_mu);
     pthread_mutex_lock(&log->segs.mu);
     for (size_t i = 0; i < log->segs.count; i++) {
         struct oc_segment *seg = log->segs.v[i];
-        uint64_t age = oc_n_get(&seg->age);
-        bool behind = age > hand->age || (age == hand->age && seg->id >= hand->segment);
-        bool later = !hand->in_order && seg->id >= hand->lap_segment;
+        uint64_t end = seg->moved && seg->state == OC_SEGMENT_OPEN ? seg->synced : seg->end;
 
-        if (!behind || later || seg->is_void || !seg->readable ||
-            (atomic_load(&seg->seen) && oc_n_get(&seg->commits) == 0) ||
-            (age == best_age && best != NULL && seg->id > best->id) || age > best_age) {
+        if (seg->is_void || !seg->readable || seg->cursor >= end ||
+            (atomic_load(&seg->seen) && oc_n_get(&seg->commits) == 0)) {
             continue;
         }
-        best = seg;
-        best_age = age;
-    }
-    if (best != NULL) {
-        bool fresh = best->id != hand->segment;
-
-        hand->age = best_age;
-        hand->segment = best->id;
-        hand->at = fresh ? OC_SEG_HEADER_BYTES : hand->at;
-        *ret_id = best->id;
-        *ret_end = best->moved && best->state == OC_SEGMENT_OPEN ? best->synced : best->end;
+        if (best == NULL || next_version(seg) < *ret_version) {
+            best = seg;
+            *ret_version = next_version(seg);
+            *ret_end = end;
+        }
     }
     pthread_mutex_unlock(&log->segs.mu);
     pthread_mutex_unlock(&log->append_mu);
-    return best != NULL;
+    return best;
 }
 
-uint64_t oc_reclaim_hand_age(struct oc_objects *s, enum oc_evict_queue queue) {
-    struct oc_hand *hand = &s->reclaim.hands[queue];
-    uint32_t id;
-    uint64_t end;
-
-    if (!next_segment(s, hand, &id, &end)) {
-        return UINT64_MAX;
-    }
-    return hand->age;
-}
-
-/* Walk some of one segment. */
-static int walk(struct pass *p, uint32_t id, uint64_t end) {
-    struct oc_objects *s = p->s;
-    struct oc_hand *hand = p->hand;
+static void walk(struct pass *p, uint64_t end) {
+    struct oc_seglog *log = &p->s->log;
     struct oc_walk w = {.arg = p, .record = each_record};
     struct oc_handle *h = NULL;
-    int rc = oc_seglog_segment(&s->log, id, false, &h, NULL);
+    uint64_t from = p->seg->cursor > OC_SEG_HEADER_BYTES ? p->seg->cursor : OC_SEG_HEADER_BYTES;
+    int rc = oc_seglog_segment(log, p->seg->id, false, &h, NULL);
 
-    if (rc == 0 && hand->at < end) {
-        p->at = hand->at;
-        rc = oc_segment_walk(&s->log, h, hand->at, end, false, s->reclaim.buffer, &w);
-        hand->at = rc == OC_WALK_STOP ? p->at : end;
+    if (rc == 0 && from < end) {
+        rc = oc_segment_walk(log, h, from, end, false, p->s->reclaim.buffer, &w);
     }
     oc_handle_put(h);
     if (rc != OC_WALK_STOP) {
-        hand->segment = id + 1; /* the next of the same age, or the next age */
-        hand->at = OC_SEG_HEADER_BYTES;
+        p->seg->cursor = end; /* also past what cannot be read */
+        p->advanced = true;
     }
-    return rc;
 }
 
-/* To the oldest again. A commit record that is moved from now on goes to a later segment, so that
- * the lap does not meet the file twice. */
-static void next_lap(struct oc_objects *s, struct oc_hand *hand) {
-    if (!hand->in_order) {
-        (void)oc_reclaim_close_streams(s);
+/* Some files are left although every cursor is at its end, for example after a read error. Lets
+ * the next step look again. */
+static void rewind_cursors(struct oc_objects *s) {
+    struct oc_segments *t = &s->log.segs;
+
+    pthread_mutex_lock(&t->mu);
+    for (size_t i = 0; i < t->count; i++) {
+        t->v[i]->cursor = t->v[i]->cursor_version = 0;
     }
-    pthread_mutex_lock(&s->log.append_mu);
-    hand->lap_version = s->log.hlc.last;
-    hand->lap_segment = s->log.next_segment;
-    pthread_mutex_unlock(&s->log.append_mu);
-    hand->age = hand->at = 0;
-    hand->segment = 0;
-    hand->idle_laps++;
+    pthread_mutex_unlock(&t->mu);
 }
 
-static void turn(struct pass *p) {
-    unsigned laps = 0;
+/* Writes the tombstones. Files that did not get one keep their place. Returns how many went. */
+static size_t drop_files(struct pass *p, uint64_t cursor, uint64_t cursor_version) {
+    struct oc_reclaim *r = &p->s->reclaim;
+    size_t count = oc_drops_count(r->drops);
+    size_t written = oc_drops_run(p->s, &r->drops, &r->raced);
+    struct oc_list *l;
 
-    for (unsigned i = 0; i < SEGMENTS_PER_STEP && p->freed < p->want && !p->full; i++) {
-        uint32_t id;
-        uint64_t end;
-
-        if (next_segment(p->s, p->hand, &id, &end)) {
-            p->seen = 0;
-            (void)walk(p, id, end); /* what cannot be read is passed over */
-        } else if (p->judged == 0 && laps++ < LAPS_PER_STEP) {
-            next_lap(p->s, p->hand);
+    while ((l = oc_list_pop_front(&p->dropped)) != NULL) {
+        if (written < count) {
+            oc_list_push_front(&r->kept_files, l);
         } else {
-            break;
+            free(OC_CONTAINER(l, struct kept_file, link));
         }
     }
+    if (written < count && p->seg != NULL) {
+        p->seg->cursor = cursor;
+        p->seg->cursor_version = cursor_version;
+    }
+    if (written > 0) {
+        /* The superseded files go once the tombstones are known to last. */
+        oc_valfile_reap(&p->s->log, true);
+        oc_valfile_reap(&p->s->log, true); /* what joined while an earlier batch was armed */
+    }
+    return written;
 }
 
-bool oc_reclaim_files(struct oc_objects *s, enum oc_evict_queue queue, uint64_t most) {
-    struct oc_reclaim *r = &s->reclaim;
-    struct pass p = {.s = s, .hand = &r->hands[queue], .queue = queue, .most = most};
-    uint64_t cap = oc_n_get(&s->log.space.cap), files = oc_n_get(&s->log.live.files);
-    uint64_t there = files_bytes(s, queue);
+enum oc_files_result oc_reclaim_files(struct oc_objects *s, unsigned queues, uint64_t until,
+                                      uint64_t most_bytes) {
+    struct oc_live *live = &s->log.live;
+    struct pass p = {.s = s,
+                     .queues = queues,
+                     .until = until,
+                     .most_bytes = most_bytes,
+                     .kept_left = KEPT_PER_STEP};
+    uint64_t version = UINT64_MAX, end = 0, cursor = 0, cursor_version = 0;
 
-    if (there == 0) {
-        return false;
-    }
+    oc_list_init(&p.dropped);
     /* So much at a time that the syncs which unlinking needs do not count. */
-    p.want = cap / 64 > OC_RECLAIM_SLICE_BYTES ? cap / 64 : OC_RECLAIM_SLICE_BYTES;
-    p.want = p.want < UINT64_C(256) << 20 ? p.want : UINT64_C(256) << 20;
-    turn(&p);
-    r->ahead += (double)p.judged / (double)there;
-    bool unwritten = oc_drops_count(r->drops) > 0, raced = false;
-    size_t written = oc_drops_run(s, &r->drops, &raced);
-    r->raced = r->raced || raced;
-    if (written > 0) {
-        p.hand->idle_laps = 0;
-        /* The superseded files go once the tombstones are known to last. */
-        oc_valfile_reap(&s->log, true);
-        oc_valfile_reap(&s->log, true); /* what joined while an earlier batch was armed */
+    p.want_bytes = oc_reclaim_capacity(s) / 64;
+    p.want_bytes = p.want_bytes > s->log.segment_bytes ? p.want_bytes : s->log.segment_bytes;
+    p.want_bytes = p.want_bytes < WANT_BYTES_MAX ? p.want_bytes : WANT_BYTES_MAX;
+    if ((queues & OC_FILES_YOUNG) != 0 && oc_n_get(&live->files) > oc_n_get(&live->files_kept)) {
+        p.seg = next_segment(s, &version, &end);
+        if (p.seg == NULL) {
+            rewind_cursors(s);
+        }
     }
-    if (written > 0 || oc_n_get(&s->log.live.files) < files) {
-        return true;
+    judge_kept(&p, version);
+    if (p.seg != NULL) {
+        cursor = p.seg->cursor;
+        cursor_version = p.seg->cursor_version;
+        if (!p.done && version <= until) {
+            walk(&p, end);
+        }
     }
-    if (unwritten && !raced) {
-        return false; /* there is no room for the tombstones: a segment must go first */
+    bool dropping = oc_drops_count(s->reclaim.drops) > 0;
+    if (drop_files(&p, cursor, cursor_version) > 0 || (!dropping && p.advanced)) {
+        return OC_FILES_PROGRESS;
     }
-    if (p.full && p.judged == 0) {
-        return false; /* the next one has to stay */
+    /* Without room for the tombstones, a segment must go first. */
+    return s->reclaim.raced || (p.done && !dropping) ? OC_FILES_BLOCKED : OC_FILES_NONE;
+}
+
+void oc_reclaim_files_done(struct oc_objects *s) {
+    struct oc_list *l;
+
+    while ((l = oc_list_pop_front(&s->reclaim.kept_files)) != NULL) {
+        free(OC_CONTAINER(l, struct kept_file, link));
     }
-    if (p.hand->idle_laps <= IDLE_LAPS_MAX) {
-        return true; /* it came closer to what can go */
-    }
-    p.hand->idle_laps = 0; /* the next time it is worth a try again */
-    return false;
 }

@@ -148,6 +148,9 @@ static int move(struct oc_objects *s, enum oc_stream stream, const struct oc_rec
         note_move(s, rec, offset, segment, at, v);
     }
     if (rc == 0) {
+        /* What the policy kept goes to the end of the order; what is compacted keeps its place. */
+        oc_segment_raise(s->log.moving[stream].seg,
+                         r->evicting ? r->queue_end : oc_n_get(&r->victim->newest));
         oc_n_add(&r->moved_records, 1);
         oc_n_add(&r->moved_bytes, rec->total_len);
         oc_n_add(&r->kept_records, r->evicting);
@@ -245,13 +248,9 @@ static bool judge(struct oc_objects *s, const struct oc_record *rec, const struc
     }
     if (r->evicting) {
         *reason = OC_DROP_EVICTED;
-        *v = oc_evict_judge(s->cfg.policy, r->victim->kept ? OC_EVICT_KEPT : OC_EVICT_YOUNG,
-                            e->flags >> OC_ENTRY_RECENCY_SHIFT);
-        v->keep = v->keep || e->version > r->recent_from[0];
-        if (!v->keep || rec->total_len > r->keep_bytes) {
-            return false;
-        }
-        r->keep_bytes -= rec->total_len;
+        *v = oc_reclaim_judge(s, r->victim->kept ? OC_EVICT_KEPT : OC_EVICT_YOUNG, e,
+                              rec->total_len);
+        return v->keep;
     }
     return true;
 }
@@ -311,6 +310,10 @@ static int each_record(void *arg, uint64_t offset, const struct oc_record *rec) 
     struct oc_reclaim *r = &s->reclaim;
     int rc = 0;
 
+    if (r->for_index && oc_reclaim_index_has_room(s)) {
+        /* A segment that was written under a higher limit may hold most keys. Compact the rest. */
+        r->evicting = r->for_index = false;
+    }
     if (r->walks == 1 && !atomic_load(&r->victim->seen)) {
         oc_segment_note(r->victim, rec);
     }

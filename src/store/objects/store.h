@@ -50,7 +50,12 @@ struct oc_objects {
     _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
     _Atomic uint64_t floor, floor_for_good; /* oc_objects_set_floor */
+    struct {
+        _Atomic uint64_t index_bytes; /* by oc_key_cost, tombstones included */
+        _Atomic bool trimmed;         /* this load raised the cut-off */
+    } load;
     /* the tick's own */
+    uint64_t checkpoint_at_key_cost; /* appended_key_cost when the last one began */
     uint64_t last_sync_ns, last_space_ns;
     uint64_t checkpoint_at_bytes; /* appended_bytes when the last one began */
     uint64_t checkpoint_retry_ns;
@@ -163,6 +168,13 @@ struct oc_hot_reader {
 void oc_hot_reader_chunk(struct oc_objects *s, struct oc_hot_reader *h, struct oc_span key,
                          const struct oc_object *obj, uint64_t offset, struct oc_span value);
 void oc_hot_reader_done(struct oc_hot_reader *h);
+
+/* load_limit.c: for the threads that load the index */
+/* Is the entry below the cut-off? Call it with the mutex of the entry's shard. */
+bool oc_load_skips(struct oc_objects *s, const struct oc_entry *e);
+bool oc_load_is_full(struct oc_objects *s);
+/* Drops the oldest entries if the index is full. No shard's mutex may be held. */
+int oc_load_make_room(struct oc_objects *s);
 
 /* checkpoint.c */
 /* BLOCKS, long. `between` is called now and then while it runs, and may be NULL. */

@@ -166,7 +166,9 @@ static bool checkpoint_due(struct oc_objects *s, const struct oc_now *now) {
         return false;
     }
     limit = limit < s->cfg.checkpoint_bytes ? s->cfg.checkpoint_bytes : limit;
-    return grown >= limit;
+    /* A start holds the keys of the checkpoint and of the log after it together (load_limit.c). */
+    uint64_t keys = oc_n_get(&s->log.n.appended_key_cost) - s->checkpoint_at_key_cost;
+    return grown >= limit || (s->cfg.index_bytes != 0 && keys >= s->cfg.index_bytes / 3);
 }
 
 void oc_objects_tick(struct oc_objects *s) {

@@ -106,6 +106,10 @@ static void test_memory(void **state) {
     assert_int_equal(oc_memory_limit(membership, root), 1073741824);
     put_file("memory.max", "536870912\n");
     assert_int_equal(oc_memory_limit(membership, root), 536870912);
+    put_file("a/memory.high", "max\n");
+    assert_int_equal(oc_memory_limit(membership, root), 536870912);
+    put_file("a/memory.high", "134217728\n");
+    assert_int_equal(oc_memory_limit(membership, root), 134217728);
     put_file("membership", "5:memory:/pod\n4:cpu,cpuacct:/pod\n");
     put_file("memory/memory.limit_in_bytes", "9223372036854771712\n"); /* "none" */
     assert_int_equal(oc_memory_limit(membership, root), 0);

@@ -1,0 +1,80 @@
+/* Preloaded by test_host.py, to make the C library behave as on another host.
+ *
+ *   PAGE              the page size that sysconf reports and madvise goes by
+ *   NOWAIT_ERROR      what a read with RWF_NOWAIT fails with; large blocking reads are reported
+ *   BARE_FILE_SYSTEM  no size, no fallocate and no fsync of directories
+ *
+ * The headers that declare these functions are left out, because they rename some of them. */
+#include <errno.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <sys/syscall.h>
+
+long syscall(long number, ...);
+
+#ifdef PAGE
+#include <unistd.h>
+
+#define ADVICE_DONTNEED 4
+long __sysconf(int name);
+
+long sysconf(int name) {
+    return name == _SC_PAGESIZE ? PAGE : __sysconf(name);
+}
+
+int madvise(void *p, size_t n, int advice) {
+    if ((uintptr_t)p % PAGE != 0) {
+        errno = EINVAL;
+        return -1;
+    }
+    n = advice == ADVICE_DONTNEED ? (n + PAGE - 1) / PAGE * PAGE : n;
+    return (int)syscall(SYS_madvise, p, n, advice);
+}
+#endif
+
+#ifdef NOWAIT_ERROR
+#include <stdio.h>
+#include <sys/prctl.h>
+
+long preadv64v2(int fd, void *iov, int count, long offset, int flags) {
+    if (flags != 0) {
+        errno = NOWAIT_ERROR;
+        return -1;
+    }
+    return syscall(SYS_preadv, fd, iov, count, offset, 0);
+}
+
+long pread64(int fd, void *p, size_t n, long offset) {
+    char name[16];
+
+    if (n > 20000 && prctl(PR_GET_NAME, name) == 0) {
+        dprintf(2, "blocking read by %s\n", name);
+    }
+    return syscall(SYS_pread64, fd, p, n, offset);
+}
+
+/* The file system of the test must not count as one in memory. */
+int fstatfs64(int fd, void *ret) {
+    errno = ENOSYS;
+    return -1;
+}
+#endif
+
+#ifdef BARE_FILE_SYSTEM
+#include <sys/statvfs.h>
+
+int fstatvfs64(int fd, struct statvfs *ret) {
+    *ret = (struct statvfs){.f_bsize = 512};
+    return 0;
+}
+
+int fallocate64(int fd, int mode, long offset, long len) {
+    errno = EINVAL;
+    return -1;
+}
+
+int fsync(int fd) { /* the node syncs files with fdatasync */
+    errno = EINVAL;
+    return -1;
+}
+#endif
