@@ -50,6 +50,9 @@ cmocka_dep = dependency('cmocka', required: get_option('tests'))
 # llhttp: a distribution's library, else the generated C that Debian's node-llhttp installs.
 llhttp_dep = dependency('libllhttp', required: false)
 if not llhttp_dep.found()
+  if not import('fs').is_file('/usr/share/llhttp/llhttp.c')
+    error('llhttp is missing: install libllhttp-dev (node-llhttp on Debian 12), or run tools/deps build')
+  endif
   llhttp_lib = static_library('llhttp',
     files('/usr/share/llhttp/llhttp.c', '/usr/share/llhttp/api.c', '/usr/share/llhttp/http.c'),
     include_directories: include_directories('/usr/share/include/llhttp', is_system: true),
@@ -73,7 +76,7 @@ if git_commit == ''
 endif
 
 subdir('src')
-if get_option('tests').allowed()
+if cmocka_dep.found()
   subdir('tests')
 endif
 subdir('bench')

@@ -16,7 +16,7 @@ BUILD = os.path.dirname(os.path.dirname(os.path.dirname(binary())))
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Wshadow", "-Werror"]
 COMPILERS = {
     "gcc": ["gcc", "-std=c11"],
-    "clang": ["clang-14", "-std=c11"],
+    "clang": [shutil.which("clang-14") or "clang", "-std=c11"],
     "g++": ["g++", "-std=c++11", "-x", "c++"],
 }
 
