@@ -1,5 +1,6 @@
 # Alerts of an OCache node. `severity: page` wants somebody now, `ticket` somebody tomorrow.
 # Every expression is tested in alerts_test.yml; docs/object/metrics.md says what the metrics mean.
+# increase() does not see the first sample of a series, so alerts on single events also fire for a new series above 0 (`unless … offset`).
 groups:
   - name: ocache
     rules:
@@ -59,7 +60,9 @@ groups:
           description: "The disk limit is too small, values expire too early, or clients read keys that were never written."
 
       - alert: OcacheCorruptRecords
-        expr: increase(ocache_corrupt_records_total[1h]) > 0
+        expr: |
+          increase(ocache_corrupt_records_total[1h]) > 0
+            or (ocache_corrupt_records_total > 0 unless ocache_corrupt_records_total offset 15m)
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} found {{ $value | humanize }} corrupt records"
@@ -72,7 +75,9 @@ groups:
           summary: "{{ $labels.instance }} keeps {{ $value }} segments with unreadable parts"
           description: "Their readable records are still served. Check the disk."
       - alert: OcacheLogFails
-        expr: increase(ocache_log_write_failures_total[10m]) + increase(ocache_log_sync_failures_total[10m]) > 0
+        expr: |
+          increase(ocache_log_write_failures_total[10m]) + increase(ocache_log_sync_failures_total[10m]) > 0
+            or (ocache_log_write_failures_total + ocache_log_sync_failures_total > 0 unless ocache_log_write_failures_total offset 10m)
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot write or fsync its log"
@@ -119,7 +124,10 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
           description: "Raise LimitNOFILE, or lower -max-connections."
       - alert: OcacheUnexpected
-        expr: sum by (instance, site, check) (increase(ocache_unexpected_total[1h])) > 0
+        expr: |
+          sum by (instance, site, check) (
+            increase(ocache_unexpected_total[1h]) > 0 or (ocache_unexpected_total unless ocache_unexpected_total offset 15m)
+          ) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the check {{ $labels.check }} failed at {{ $labels.site }}"

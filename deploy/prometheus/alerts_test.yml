@@ -237,3 +237,33 @@ tests:
       - expr: sum by (instance) (ALERTS{alertname="OcacheTwoNodesWithOneId", alertstate="firing"})
         eval_time: 25m
         exp_samples: [{labels: '{instance="a"}', value: 1}]
+
+  - name: a counter is above 0 in its first sample
+    interval: 1m
+    input_series:
+      - {series: 'ocache_unexpected_total{instance="a", site="get.c:1", check="x"}', values: "_x5 1x30"}
+      - {series: 'ocache_corrupt_records_total{instance="a"}', values: "_x5 3x30"}
+      - {series: 'ocache_corrupt_records_total{instance="b"}', values: "_x5 0x30"}
+      - {series: 'ocache_log_write_failures_total{instance="a"}', values: "_x5 0x30"}
+      - {series: 'ocache_log_sync_failures_total{instance="a"}', values: "_x5 1x30"}
+      - {series: 'ocache_log_write_failures_total{instance="b"}', values: "_x5 0x30"}
+      - {series: 'ocache_log_sync_failures_total{instance="b"}', values: "_x5 0x30"}
+    promql_expr_test:
+      - expr: sum by (instance) (ALERTS{alertname="OcacheUnexpected", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{instance="a"}', value: 1}]
+      - expr: ALERTS{alertname="OcacheUnexpected"}
+        eval_time: 30m
+        exp_samples: []
+      - expr: sum by (instance) (ALERTS{alertname="OcacheCorruptRecords", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{instance="a"}', value: 1}]
+      - expr: ALERTS{alertname="OcacheCorruptRecords"}
+        eval_time: 30m
+        exp_samples: []
+      - expr: sum by (instance) (ALERTS{alertname="OcacheLogFails", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{instance="a"}', value: 1}]
+      - expr: ALERTS{alertname="OcacheLogFails"}
+        eval_time: 30m
+        exp_samples: []
