@@ -30,5 +30,7 @@ HEALTHCHECK --interval=30s --timeout=5s --start-period=10s \
     CMD ["wget", "-q", "--spider", "http://localhost:9001/health"]
 # SIGTERM drains and writes a checkpoint.
 STOPSIGNAL SIGTERM
+# Arguments of `docker run` replace CMD, so the directory is a variable too. A -config file may still name another.
+ENV OCACHE_DISK=/data OCACHE_ENV_DEFAULTS=disk
 ENTRYPOINT ["ocache"]
 CMD ["-disk", "/data"]

@@ -82,6 +82,9 @@ enum ocache_mode {
 
 #define OCACHE_NO_DEADLINE UINT64_MAX
 
+/* The oldest TLS version to accept. 0 means 1.3. */
+enum ocache_tls_version { OCACHE_TLS_1_2 = 0x0303, OCACHE_TLS_1_3 = 0x0304 };
+
 struct ocache_config {
     /* "host:port" each; copied. In simple mode a key belongs to address fnv1a32(key) mod
      * addr_count, so the order matters. At most 1024. */
@@ -98,8 +101,9 @@ struct ocache_config {
     uint64_t keepalive_timeout_ms; /* an unanswered PING ends the connection; 0: 10000 */
     uint64_t max_value_bytes; /* the largest value that ocache_get gathers in memory; 0: 1 GiB */
     uint64_t detect_ms;       /* unless simple: the longest that ocache_client_new takes; 0: 2000 */
-    /* TLS 1.3. Any of the files turns it on as well. PEM; all are read by ocache_client_new. */
+    /* TLS. Any of the files turns it on as well. PEM; all are read by ocache_client_new. */
     bool tls;
+    enum ocache_tls_version tls_min_version;
     const char *tls_ca;             /* who signs servers; NULL: the system's authorities */
     const char *tls_cert, *tls_key; /* ours, for servers that ask; both or neither */
     const char *tls_server_name; /* whose certificate servers must have; NULL: the address' host */

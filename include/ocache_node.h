@@ -112,7 +112,8 @@ struct ocache_node_config {
     unsigned reset_burst;           /* [1000] streams that a connection may reset at once ... */
     unsigned reset_rate;            /* [33] ... and per second for good */
     bool hold_ready;                /* not ready before ocache_node_mark_ready */
-    /* TLS 1.3 on both ports: PEM files, both or neither. With a CA, clients need a certificate that
+    enum ocache_tls_version tls_min_version;
+    /* TLS on both ports: PEM files, both or neither. With a CA, clients need a certificate that
      * it signed. */
     const char *tls_cert, *tls_key, *tls_client_ca;
     const char *auth_token_file; /* bearer tokens, one a line; NULL: no token is needed */

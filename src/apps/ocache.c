@@ -154,11 +154,12 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
     cfg.tls_cert = app->tls_cert;
     cfg.tls_key = app->tls_key;
     cfg.tls_client_ca = app->tls_client_ca;
+    cfg.tls_min_version = app->tls_min_version == 0 ? OCACHE_TLS_1_2 : OCACHE_TLS_1_3;
     cfg.auth_token_file = app->auth_token_file;
     cfg.cluster_enabled = app->cluster_enabled;
     cfg.node_id = app->cluster_enabled ? app->node_id : NULL;
     cfg.cluster_addr = app->cluster_addr;
-    cfg.seeds = app->seeds;
+    cfg.seeds = app->cluster_enabled ? app->seeds : NULL;
     cfg.advertise_addr = app->advertise_addr;
     cfg.heartbeat_interval_ms = (uint64_t)app->heartbeat_interval_ns / OC_NS_PER_MS;
     cfg.heartbeat_timeout_ms = (uint64_t)app->heartbeat_timeout_ns / OC_NS_PER_MS;
@@ -259,16 +260,22 @@ int main(int argc, char **argv) {
         oc_opts_done(&o);
         return code;
     }
+    struct ocache_node_config cfg = node_config(&o, &app);
+    oc_raise_limits();
+    if (app.check_config) {
+        code = ocache_config_check(&o, &app, &cfg, environ);
+        oc_opts_done(&o);
+        return code;
+    }
     oc_mem_init();
     oc_log_set_clock(oc_clock_real());
     oc_log_set_level(app.verbose ? OC_LOG_DEBUG : OC_LOG_INFO);
     oc_log_set_format(app.log_format == 1 ? OC_LOG_JSON : OC_LOG_TEXT);
     oc_block_signals(&set, SIGNAL_LEAVE);
-    oc_raise_limits();
     warn_ignored(&o);
+    ocache_config_warn(&o, &app, log_notice);
     note_config(&o, &app);
     log_options(&o);
-    struct ocache_node_config cfg = node_config(&o, &app);
     if (ocache_node_start(&cfg, &node, &err) != 0) {
         oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.message));
         oc_opts_done(&o);

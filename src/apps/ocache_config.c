@@ -13,8 +13,11 @@
 #include "base/check.h"
 #include "base/opt_complete.h"
 #include "base/opt_file.h"
+#include "base/text.h"
+#include "io/path.h"
 #include "io/tcp.h"
 #include "object/membership.h"
+#include "object/node.h"
 #include "ocache_node.h"
 #include "store/objects/objects.h"
 
@@ -78,7 +81,7 @@ static int print_config(struct oc_opts *o) {
     oc_buf_init(&text, TEXT_BYTES);
     int r = oc_opts_dump(o, &text, &err);
     if (r != 0) {
-        fprintf(stderr, "ocache: %s\n", err.msg);
+        fprintf(stderr, "ocache: %s\n", OC_SHOWN(err.msg));
     }
     return print(stdout, r, &text);
 }
@@ -86,7 +89,7 @@ static int print_config(struct oc_opts *o) {
 static int bad_usage(const struct oc_opts *o, const char *message) {
     struct oc_buf text;
 
-    fprintf(stderr, "ocache: %s\n", message);
+    fprintf(stderr, "ocache: %s\n", OC_SHOWN(message));
     oc_buf_init(&text, TEXT_BYTES);
     (void)print(stderr, oc_opts_usage(o, &text), &text); /* the message is what counts */
     fprintf(stderr, "Run 'ocache -h' for details.\n");
@@ -137,6 +140,30 @@ static int load_file(struct oc_opts *o, const char *path, struct oc_error *err) 
     (void)close(fd); /* was only read */
     r = r == 0 ? oc_opts_load_file(o, path, oc_buf_span(&buf), err) : r;
     oc_buf_done(&buf);
+    return r;
+}
+
+/* With -env-defaults, an image can preset a variable without overriding the user's file. */
+static int load_config(struct oc_opts *o, const struct ocache_app_options *app,
+                       struct oc_error *err) {
+    bool preset[OC_ARRAY_LEN(opts)] = {0};
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(opts); i++) {
+        for (size_t k = 0; k < app->env_defaults.count; k++) {
+            if (o->sources[i] == OC_OPT_FROM_ENV &&
+                strcmp(opts[i].name, app->env_defaults.items[k]) == 0) {
+                preset[i] = true;
+                o->sources[i] = OC_OPT_FROM_DEFAULT;
+            }
+        }
+    }
+    int r = app->config[0] != 0 ? load_file(o, app->config, err) : 0;
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(opts); i++) {
+        if (preset[i] && o->sources[i] == OC_OPT_FROM_DEFAULT) {
+            o->sources[i] = OC_OPT_FROM_ENV;
+        }
+    }
     return r;
 }
 
@@ -227,6 +254,106 @@ static int check_cluster(const struct ocache_app_options *app, struct oc_error *
     return app->cluster_enabled ? oc_membership_check(&o, err) : 0;
 }
 
+/* ---- warnings and -check-config ---- */
+
+/* Why an option that was changed has no effect; NULL: it has one. */
+static const char *without_effect(const struct ocache_app_options *app, const struct oc_opt *opt,
+                                  const char *group) {
+    if (!app->cluster_enabled && (strcmp(group, "Cluster") == 0 || strcmp(group, "Gossip") == 0)) {
+        return "has no effect without -cluster-enabled: this node runs standalone";
+    }
+    if (strcmp(opt->name, "sync-interval") == 0 && app->sync != OCACHE_SYNC_INTERVAL) {
+        return "has no effect without -sync interval";
+    }
+    if (strcmp(opt->name, "tls-min-version") == 0 && app->tls_cert[0] == 0) {
+        return "has no effect without -tls-cert";
+    }
+    return NULL;
+}
+
+/* Text that works, but probably not as it was meant. */
+static const char *taken_literally(const struct ocache_app_options *app, const struct oc_opt *opt) {
+    if (opt->kind != OC_OPT_STRING) {
+        return NULL;
+    }
+    const char *text = *(const char *const *)(const void *)((const char *)app + opt->offset);
+
+    if (oc_text_trim(oc_span_str(text)).len != strlen(text)) {
+        return "starts or ends with a blank, a carriage return or another invisible character, "
+               "which is kept";
+    }
+    if (opt->hint != OC_OPT_HINT_NONE && text[0] == '~') {
+        return "starts with ~, which is kept: the path exists as written, or there is no such home "
+               "directory";
+    }
+    if (opt->hint != OC_OPT_HINT_NONE && strspn(text, "$\"'") > 0) {
+        return "starts with $ or a quote, which is kept as a part of the name";
+    }
+    return NULL;
+}
+
+void ocache_config_warn(struct oc_opts *o, const struct ocache_app_options *app,
+                        void (*warn)(void *user, const struct ocache_notice *notice)) {
+    const char *group = "";
+    char text[512];
+
+    for (const struct oc_opt *opt = opts; opt < opts + OC_ARRAY_LEN(opts); opt++) {
+        group = opt->group != NULL ? opt->group : group;
+        const char *why = without_effect(app, opt, group);
+
+        why = why != NULL ? why : taken_literally(app, opt);
+        if (why != NULL && oc_opts_is_changed(o, opt)) {
+            (void)snprintf(text, sizeof text, "%s (%.200s) %s", opt->name,
+                           oc_opts_origin(o, opt->name), why);
+            warn(NULL, &(struct ocache_notice){.level = OCACHE_NOTICE_WARNING, .text = text});
+        }
+    }
+}
+
+static void print_warning(void *user, const struct ocache_notice *notice) {
+    (void)user;
+    fprintf(stderr, "ocache: warning: %s\n", OC_SHOWN(notice->text));
+}
+
+static int check_paths(const struct oc_opts *o, const struct ocache_app_options *app,
+                       struct oc_error *err) {
+    int r = oc_node_check_disk(app->disk, err);
+
+    /* The unit or image that starts the node often names the directory, and has another user. */
+    if (r == OC_E_PERMISSION && !oc_opts_is_set(o, "disk")) {
+        print_warning(NULL, &(struct ocache_notice){.text = err->msg});
+        r = 0;
+    }
+    /* A start first creates the data directory and those above it. */
+    const char *slash = strrchr(app->ports_file, '/');
+    size_t len = slash == NULL ? 0 : (size_t)(slash - app->ports_file);
+    bool in_disk = strncmp(app->ports_file, app->disk, len) == 0 &&
+                   (app->disk[len] == 0 || app->disk[len] == '/');
+    int errnum = app->ports_file[0] == 0 ? 0 : oc_path_check_writable(app->ports_file, in_disk);
+
+    return r != 0 || errnum == 0
+               ? r
+               : oc_error_errno(err, errnum, "cannot write the ports file '%.200s'",
+                                app->ports_file);
+}
+
+int ocache_config_check(struct oc_opts *o, const struct ocache_app_options *app,
+                        struct ocache_node_config *cfg, char **envp) {
+    struct oc_error err;
+
+    for (size_t at = 0; oc_opts_next_stray(o, envp, &at, &err);) {
+        fprintf(stderr, "ocache: %s\n", OC_SHOWN(err.msg));
+    }
+    ocache_config_warn(o, app, print_warning);
+    cfg->on_notice = print_warning;
+    if (oc_node_check(cfg, &err) != 0 || check_paths(o, app, &err) != 0) {
+        fprintf(stderr, "ocache: %s\n", OC_SHOWN(err.msg));
+        return BAD_USAGE;
+    }
+    printf("ocache: the configuration is valid\n");
+    return fflush(stdout) == 0 ? 0 : 1;
+}
+
 /* ---- everything ---- */
 
 int ocache_config_load(struct oc_opts *o, struct ocache_app_options *app, int argc, char **argv,
@@ -251,8 +378,10 @@ int ocache_config_load(struct oc_opts *o, struct ocache_app_options *app, int ar
         (void)oc_error_set(&err, OC_E_INVALID, "unexpected argument '%.100s'", o->args[0]);
         return bad_usage(o, err.msg);
     }
-    if (app->config[0] != 0 && load_file(o, app->config, &err) != 0) {
-        fprintf(stderr, "ocache: %s\n", err.msg);
+    /* Once for the path of the file, and once for the paths in it. */
+    if (oc_path_resolve_options(o, &err) != 0 || load_config(o, app, &err) != 0 ||
+        oc_path_resolve_options(o, &err) != 0) {
+        fprintf(stderr, "ocache: %s\n", OC_SHOWN(err.msg));
         return BAD_USAGE;
     }
     if (choose_disk(o, app) != 0) {
@@ -266,13 +395,6 @@ int ocache_config_load(struct oc_opts *o, struct ocache_app_options *app, int ar
         check_address(o, "listen-http", app->listen_http, &err) != 0 ||
         check_cluster(app, &err) != 0) {
         return bad_usage(o, err.msg);
-    }
-    if (app->check_config) {
-        for (size_t at = 0; oc_opts_next_stray(o, envp, &at, &err);) {
-            fprintf(stderr, "ocache: %s\n", err.msg);
-        }
-        printf("ocache: the configuration is valid\n");
-        return fflush(stdout) == 0 ? 0 : 1;
     }
     return -1;
 }

@@ -24,8 +24,9 @@
       "Largest value that a put may store. An upload of unknown length evicts other values until " \
       "it reaches this size. 0 means what fits on the disk.")                                      \
     X(INT64, ttl_s, "ttl", "0",                                                                    \
-      "Time to live for puts that do not set one. 0 means that they never expire.", .min = 0,      \
-      .max = INT32_MAX, .arg = "SECONDS")                                                          \
+      "Time to live for puts that do not set one, in seconds or as a duration such as 24h. 0 "     \
+      "means that they never expire.",                                                             \
+      .min = 0, .max = INT32_MAX, .arg = "SECONDS", .seconds = true)                               \
     X(ENUM, sync, "sync", "none",                                                                  \
       "When to fsync writes: none (left to the kernel), interval, or always (before the "          \
       "acknowledgement). This matters for power loss only; a process crash loses nothing in any "  \
@@ -95,13 +96,15 @@
     X(DURATION, drain_timeout_ns, "drain-timeout", "10s",                                          \
       "Time that requests in progress get to finish at shutdown.", .max = 3600000000000)           \
     X(STRING, tls_cert, "tls-cert", "",                                                            \
-      "PEM certificate chain. Enables TLS 1.3 on the gRPC and HTTP ports.",                        \
-      .hint = OC_OPT_HINT_FILE, .group = "TLS and authentication")                                 \
+      "PEM certificate chain. Enables TLS on the gRPC and HTTP ports.", .hint = OC_OPT_HINT_FILE,  \
+      .group = "TLS and authentication")                                                           \
     X(STRING, tls_key, "tls-key", "", "PEM private key for -tls-cert.", .hint = OC_OPT_HINT_FILE)  \
     X(STRING, tls_client_ca, "tls-client-ca", "",                                                  \
       "PEM CA certificates. Requires clients to present a certificate signed by one of them "      \
       "(mutual TLS).",                                                                             \
       .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(ENUM, tls_min_version, "tls-min-version", "1.3", "Oldest TLS version to accept.",            \
+      .words = "1.2|1.3")                                                                          \
     X(STRING, auth_token_file, "auth-token-file", "",                                              \
       "File of bearer tokens, one per line. Requires a token on all requests except health "       \
       "checks.",                                                                                   \
@@ -111,11 +114,11 @@
     X(STRING, node_id, "node-id", "",                                                              \
       "Name of this node, required in a cluster. It must be unique and stay the same across "      \
       "restarts.",                                                                                 \
-      .arg = "NAME")                                                                               \
+      .arg = "NAME", .trim = OC_OPT_TRIM_LINE_END)                                                 \
     X(STRING, seeds, "seeds", "",                                                                  \
       "Gossip addresses of other nodes. A name may resolve to several addresses; "                 \
       "_service._tcp.name is looked up as SRV records.",                                           \
-      .arg = "HOST:PORT,...")                                                                      \
+      .arg = "HOST:PORT,...", .commas = true)                                                      \
     X(STRING, cluster_addr, "cluster-addr", ":7000", "Address for gossip between nodes.",          \
       .arg = "HOST:PORT")                                                                          \
     X(STRING, advertise_addr, "advertise-addr", "",                                                \
@@ -148,14 +151,15 @@
       "Must be the same on all nodes.",                                                            \
       .words = "tcp|udp", .group = "Gossip")                                                       \
     X(STRING, gossip_label, "gossip-label", "",                                                    \
-      "Cluster name. Gossip with a different label, or none, is dropped.", .arg = "NAME")          \
+      "Cluster name. Gossip with a different label, or none, is dropped.", .arg = "NAME",          \
+      .trim = OC_OPT_TRIM_NONE)                                                                    \
     X(ENUM, gossip_label_mode, "gossip-label-mode", "strict",                                      \
       "To label a running cluster, restart its nodes with accept, then send, then strict. The "    \
       "first two also accept gossip without a label.",                                             \
       .words = "strict|send|accept")                                                               \
     X(STRING, gossip_keys, "gossip-keys", "",                                                      \
-      "File of base64 AES keys, one per line, mode 0600. The first key encrypts gossip; any of "   \
-      "them decrypts.",                                                                            \
+      "File of base64 AES keys, one per line, mode 0600 or 0440. The first key encrypts gossip; "  \
+      "any of them decrypts.",                                                                     \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(BOOL, gossip_tls, "gossip-tls", "false",                                                     \
       "Use mutual TLS for gossip, with -tls-cert, -tls-key and -tls-client-ca. Needs the tcp "     \
@@ -173,11 +177,14 @@
     X(STRING, config, "config", "",                                                                \
       "YAML file of options. Flags and environment variables override it.",                        \
       .hint = OC_OPT_HINT_FILE, .not_in_file = true, .group = "Configuration and tools")           \
+    X(LIST, env_defaults, "env-defaults", "",                                                      \
+      "Options whose variables rank below the -config file. For container images.",                \
+      .not_in_file = true, .hidden = true)                                                         \
     X(BOOL, print_config, "print-config", "false",                                                 \
       "Print every option and its source in the format of -config, then exit.", .flag_only = true) \
     X(BOOL, check_config, "check-config", "false",                                                 \
-      "Parse the options and exit with 0 if they are valid, otherwise 2. Ports, directories and "  \
-      "key files are not checked.",                                                                \
+      "Check the options, files, addresses and data directory as a start would, without changing " \
+      "anything. Exit with 0 if they are valid, otherwise 2.",                                     \
       .flag_only = true)                                                                           \
     X(STRING, ports_file, "ports-file", "",                                                        \
       "Write the bound ports and the process id to this file, as lines such as grpc=9000.",        \

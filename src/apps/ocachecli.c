@@ -18,6 +18,7 @@
 #include "base/log.h"
 #include "base/opt_complete.h"
 #include "io/loop.h"
+#include "io/path.h"
 
 #define CANCEL_AGAIN_NS 50000000
 #define HELP_BYTES      65536u
@@ -153,7 +154,7 @@ static int print_completion(struct cli *cli) {
     }
     if (shell == OC_ARRAY_LEN(shells)) {
         fprintf(stderr, "Error: unknown shell \"%.100s\": expected bash, zsh or fish\n",
-                cli->args[0]);
+                OC_SHOWN(cli->args[0]));
         return CLI_FAILED;
     }
     oc_buf_init(&text, HELP_BYTES);
@@ -246,6 +247,7 @@ int cli_connect(struct cli *cli, unsigned connections) {
     cfg.mode = (enum ocache_mode)cli->opt->mode;
     cfg.connections = connections;
     cfg.tls = cli->opt->tls;
+    cfg.tls_min_version = cli->opt->tls_min_version == 0 ? OCACHE_TLS_1_2 : OCACHE_TLS_1_3;
     cfg.tls_ca = cli->opt->tls_ca;
     cfg.tls_cert = cli->opt->tls_cert;
     cfg.tls_key = cli->opt->tls_key;
@@ -253,8 +255,14 @@ int cli_connect(struct cli *cli, unsigned connections) {
     cfg.token_file = cli->opt->token_file;
     cfg.topology_refresh_ms =
         ((uint64_t)cli->opt->topology_refresh_ns + OC_NS_PER_MS - 1) / OC_NS_PER_MS;
+    if (!cfg.tls && cfg.tls_ca[0] == 0 && cfg.tls_cert[0] == 0 && cfg.tls_key[0] == 0 &&
+        (cfg.tls_server_name[0] != 0 || cfg.tls_min_version != OCACHE_TLS_1_3)) {
+        fprintf(
+            stderr,
+            "ocachecli: --tls-server-name and --tls-min-version have no effect without --tls\n");
+    }
     if (ocache_client_new(&cfg, &cli->client, &err) != 0) {
-        fprintf(stderr, "Failed to create client: %s\n", err.message);
+        fprintf(stderr, "Failed to create client: %s\n", OC_SHOWN(err.message));
         return CLI_FAILED;
     }
     pthread_mutex_lock(&interrupt.lock);
@@ -281,7 +289,8 @@ struct ocache_options cli_operation(const struct cli *cli) {
 }
 
 void cli_print_error(FILE *to, const struct ocache_error *err) {
-    fprintf(to, "rpc error: code = %s desc = %s", ocache_code_name(err->code), err->message);
+    fprintf(to, "rpc error: code = %s desc = %s", ocache_code_name(err->code),
+            OC_SHOWN(err->message));
 }
 
 int cli_failed(const char *what, const struct ocache_error *err) {
@@ -342,9 +351,9 @@ static void print_help(struct oc_opts *opts, const struct command *command, FILE
 
 /* As scripts know it: the error, the usage, the error once more. */
 static int usage_error(struct oc_opts *opts, const struct command *command, const char *text) {
-    fprintf(stderr, "Error: %s\n", text);
+    fprintf(stderr, "Error: %s\n", OC_SHOWN(text));
     print_help(opts, command, stderr);
-    fprintf(stderr, "\n%s\n", text);
+    fprintf(stderr, "\n%s\n", OC_SHOWN(text));
     return CLI_FAILED;
 }
 
@@ -440,6 +449,7 @@ int main(int argc, char **argv) {
     oc_log_keep_std();
     oc_mem_init();
     rv = oc_opts_load(&opts, &table, &values, argc, argv, environ, &err);
+    rv = rv == 0 ? oc_path_resolve_options(&opts, &err) : rv;
     if (rv == OC_OPT_HELP || (rv == 0 && opts.arg_count == 0)) {
         print_help(&opts, opts.arg_count > 0 ? find_command(opts.args[0]) : NULL, stdout);
         rv = cli_flush();
@@ -450,7 +460,7 @@ int main(int argc, char **argv) {
         rv = usage_error(&opts, opts.arg_count > 0 ? find_command(opts.args[0]) : NULL, err.msg);
     } else {
         for (size_t at = 0; oc_opts_next_stray(&opts, environ, &at, &err);) {
-            fprintf(stderr, "ocachecli: %s\n", err.msg);
+            fprintf(stderr, "ocachecli: %s\n", OC_SHOWN(err.msg));
         }
         rv = run(&opts, &values);
     }

@@ -6,6 +6,7 @@
 #include <stdio.h>
 
 #include "apps/ocachecli_options.h"
+#include "base/text.h"
 #include "ocache.h"
 
 /* The exit code of every failure; 0 is success. */
@@ -33,6 +34,15 @@ bool cli_interrupted(void);
 int cli_interrupt_fd(void);
 /* Nothing was lost on the way to standard output; else says so and returns CLI_FAILED. */
 int cli_flush(void);
+
+/* ---- ocachecli_text.c: all print to standard output and return 0 or -1 ---- */
+bool cli_to_terminal(void);
+/* Control characters and malformed UTF-8 as \xHH. With `lines`, tabs and line ends stay. */
+int cli_print_escaped(const void *data, size_t len, bool lines);
+/* A key or value: escaped for a terminal, otherwise unchanged. */
+int cli_print_data(const void *data, size_t len, bool lines);
+/* With its quotes. Prints nothing if it is not UTF-8. */
+int cli_print_json_string(const char *s, size_t len);
 
 /* ---- the commands ---- */
 int cli_put(struct cli *cli);

@@ -402,7 +402,7 @@ int cli_bench(struct cli *cli) {
     struct oc_error err = {0};
 
     if (bench_mix_parse(cli->opt->workload, &b.mix, &err) != 0) {
-        fprintf(stderr, "Benchmark failed: %s\n", err.msg);
+        fprintf(stderr, "Benchmark failed: %s\n", OC_SHOWN(err.msg));
         return CLI_FAILED;
     }
     b.result = calloc(1, sizeof *b.result);

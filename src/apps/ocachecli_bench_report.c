@@ -194,7 +194,7 @@ static void print_errors(const struct bench_result *r) {
         const struct bench_error *e = &r->error_kinds[i];
 
         printf("  %-7s %-18s %10" PRIu64 "  %s\n", op_names[e->op], ocache_code_name(e->code),
-               e->count, e->message);
+               e->count, OC_SHOWN(e->message));
     }
 }
 
@@ -278,7 +278,7 @@ int bench_report_json(const struct bench_result *r) {
         json_object_set_new(root, "update", latency_json(r, BENCH_UPDATE)) == 0 &&
         json_object_set_new(root, "error_kinds", errors_json(r)) == 0 &&
         json_object_set_new(root, "per_second", seconds_json(r)) == 0) {
-        text = json_dumps(root, JSON_INDENT(2) | JSON_REAL_PRECISION(9));
+        text = json_dumps(root, JSON_INDENT(2) | JSON_ENSURE_ASCII | JSON_REAL_PRECISION(9));
     }
     json_decref(root);
     if (text == NULL) {

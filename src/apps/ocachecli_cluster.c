@@ -2,7 +2,6 @@
  * JSON are what scripts rely on; the JSON is written here as epochs need all 64 bits. */
 #include <errno.h>
 #include <inttypes.h>
-#include <jansson.h>
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
@@ -46,12 +45,9 @@ static const char *time_text(uint64_t unix_s, char dst[TIME_BYTES]) {
 /* A failure is a lost write, which cli_flush tells, or memory, for which there is no text at all.
  */
 static void print_string(const char *s) {
-    json_t *value = json_string(s);
-    char *text = value == NULL ? NULL : json_dumps(value, JSON_ENCODE_ANY);
-
-    fputs(text == NULL ? "\"\"" : text, stdout);
-    free(text);
-    json_decref(value);
+    if (cli_print_json_string(s, strlen(s)) != 0) {
+        fputs("\"\"", stdout);
+    }
 }
 
 static void json_field(int indent, bool *first, const char *name) {
@@ -153,10 +149,12 @@ static void print_json_topology(const struct ocache_topology *t, size_t tokens) 
 
 /* ---- text ---- */
 
-static int characters(const char *s) {
+/* As it is printed. */
+static int characters(const char *text) {
+    struct oc_shown shown = oc_text_shown(text);
     int n = 0;
 
-    for (; *s != 0; s++) {
+    for (const char *s = shown.text; *s != 0; s++) {
         n += ((unsigned char)*s & 0xc0) != 0x80;
     }
     return n;
@@ -175,7 +173,7 @@ static void print_row(const char *const cells[COLUMNS], const int widths[COLUMNS
     for (size_t i = 0; i < COLUMNS; i++) {
         int pad = i + 1 < COLUMNS ? widths[i] + 2 - characters(cells[i]) : 0;
 
-        printf("%s%*s", cells[i], pad, "");
+        printf("%s%*s", OC_SHOWN(cells[i]), pad, "");
     }
     putchar('\n');
 }
@@ -250,7 +248,9 @@ static int print_owner(const struct cli *cli, const struct ocache_topology *t) {
         print_string(n->id);
         printf("\n}\n");
     } else {
-        printf("Key: %s\nNode: %s\nAddress: %s\n", key, n->id, n->listen_address);
+        printf("Key: ");
+        (void)cli_print_escaped(key, strlen(key), false); /* cli_flush reports a failure */
+        printf("\nNode: %s\nAddress: %s\n", OC_SHOWN(n->id), OC_SHOWN(n->listen_address));
     }
     return cli_flush();
 }
@@ -272,8 +272,8 @@ static int print_node(const struct cli *cli, const struct ocache_topology *t) {
     } else {
         printf("Node: %s\nStatus: %s\nListen Address: %s\nCluster Address: %s\nJoined At: %s\n"
                "Tokens: %zu\n",
-               n->id, status_name(n->status), n->listen_address, n->address,
-               time_text(n->joined_at_s, when), n->token_count);
+               OC_SHOWN(n->id), status_name(n->status), OC_SHOWN(n->listen_address),
+               OC_SHOWN(n->address), time_text(n->joined_at_s, when), n->token_count);
     }
     return cli_flush();
 }
@@ -305,26 +305,30 @@ static uint64_t print_changes(const struct ocache_topology *before,
 
         if (old == NULL) {
             count++;
-            printf("%s appeared: %s at %s\n", n->id, status_name(n->status), n->listen_address);
+            printf("%s appeared: %s at %s\n", OC_SHOWN(n->id), status_name(n->status),
+                   OC_SHOWN(n->listen_address));
             continue;
         }
         if (old->status != n->status) {
             count++;
-            printf("%s: %s -> %s\n", n->id, status_name(old->status), status_name(n->status));
+            printf("%s: %s -> %s\n", OC_SHOWN(n->id), status_name(old->status),
+                   status_name(n->status));
         }
         if (strcmp(old->listen_address, n->listen_address) != 0) {
             count++;
-            printf("%s: address %s -> %s\n", n->id, old->listen_address, n->listen_address);
+            printf("%s: address %s -> %s\n", OC_SHOWN(n->id), OC_SHOWN(old->listen_address),
+                   OC_SHOWN(n->listen_address));
         }
         if (!same_tokens(old, n)) {
             count++;
-            printf("%s: other tokens (%zu -> %zu)\n", n->id, old->token_count, n->token_count);
+            printf("%s: other tokens (%zu -> %zu)\n", OC_SHOWN(n->id), old->token_count,
+                   n->token_count);
         }
     }
     for (size_t i = 0; i < before->node_count; i++) {
         if (find(now, before->nodes[i].id) == NULL) {
             count++;
-            printf("%s is gone\n", before->nodes[i].id);
+            printf("%s is gone\n", OC_SHOWN(before->nodes[i].id));
         }
     }
     if (before->epoch != now->epoch) {
@@ -477,7 +481,7 @@ int cli_cluster(struct cli *cli) {
     }
     if (k == OC_ARRAY_LEN(kinds)) {
         fprintf(stderr, "Error: unknown command \"%.100s\" for \"ocachecli cluster\"\n",
-                cli->args[0]);
+                OC_SHOWN(cli->args[0]));
         return CLI_FAILED;
     }
     if (cli->arg_count != kinds[k].args) {

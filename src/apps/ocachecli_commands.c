@@ -4,7 +4,6 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
-#include <jansson.h>
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
@@ -107,6 +106,13 @@ static int write_output(void *user, const void *data, size_t len) {
     struct output *out = user;
     const char *p = data;
 
+    if (out->path == NULL && cli_to_terminal()) {
+        bool lost =
+            !cli_interrupted() && (cli_print_escaped(data, len, true) != 0 || fflush(stdout) != 0);
+
+        out->errnum = lost ? errno : 0;
+        return lost || cli_interrupted() ? -1 : 0;
+    }
     while (len > 0) {
         ssize_t n = cli_interrupted() ? -1 : write(out->fd, p, len);
 
@@ -147,7 +153,7 @@ static int output_open(struct output *out, const char *path) {
         }
     }
     if (out->fd < 0) {
-        fprintf(stderr, "Get failed: cannot write to '%s': %s\n", path, strerror(errno));
+        fprintf(stderr, "Get failed: cannot write to '%s': %s\n", OC_SHOWN(path), strerror(errno));
         free(out->temporary);
         return CLI_FAILED;
     }
@@ -198,7 +204,7 @@ int cli_get(struct cli *cli) {
     bool lost = output_close(&out, rv == 0) != 0 || out.errnum != 0;
     if (lost && !cli_interrupted()) {
         fprintf(stderr, "Get failed: cannot write to '%s': %s\n",
-                out.path == NULL ? "standard output" : out.path, strerror(out.errnum));
+                OC_SHOWN(out.path == NULL ? "standard output" : out.path), strerror(out.errnum));
         return CLI_FAILED;
     }
     return rv == 0 ? 0 : cli_failed("Get", &err);
@@ -234,7 +240,6 @@ struct listing {
     uint64_t count;
     uint64_t limit; /* 0: none */
     bool json;
-    bool terminal;      /* keys go to one: a control character in a key must not steer it */
     char missing[1024]; /* ids of nodes that did not answer, a comma around each */
 };
 
@@ -255,44 +260,15 @@ static void note_missing(void *user, const char *missing) {
     }
 }
 
-static int print_json_key(const struct ocache_entry *entry, bool first) {
-    json_t *s = json_stringn(entry->key, entry->key_len);
-    char *text = s == NULL ? NULL : json_dumps(s, JSON_ENCODE_ANY);
-    int rv = text == NULL || printf("%s%s", first ? "" : ",\n ", text) < 0;
-
-    free(text);
-    json_decref(s);
-    return rv;
-}
-
-/* Control characters, those of C1 (C2 80 to C2 9F) too, as \xHH. */
-static int print_visible(const char *key, size_t len) {
-    for (size_t i = 0; i < len; i++) {
-        unsigned char c = (unsigned char)key[i];
-        bool c1 = c == 0xc2 && i + 1 < len && (unsigned char)key[i + 1] < 0xa0;
-
-        if (c >= 0x20 && c != 0x7f && !c1) {
-            if (putchar(c) == EOF) {
-                return -1;
-            }
-        } else if (printf("\\x%02x", c) < 0 ||
-                   (c1 && printf("\\x%02x", (unsigned char)key[++i]) < 0)) {
-            return -1;
-        }
-    }
-    return 0;
-}
-
 static int print_key(void *user, const struct ocache_entry *entry) {
     struct listing *l = user;
 
     if (l->json) {
-        if (print_json_key(entry, l->count == 0) != 0) {
+        if (fputs(l->count == 0 ? "" : ",\n ", stdout) == EOF ||
+            cli_print_json_string(entry->key, entry->key_len) != 0) {
             return -1;
         }
-    } else if ((l->terminal ? print_visible(entry->key, entry->key_len) != 0
-                            : fwrite(entry->key, 1, entry->key_len, stdout) != entry->key_len) ||
-               putchar('\n') == EOF) {
+    } else if (cli_print_data(entry->key, entry->key_len, false) != 0 || putchar('\n') == EOF) {
         return -1;
     }
     l->count++;
@@ -301,8 +277,7 @@ static int print_key(void *user, const struct ocache_entry *entry) {
 
 int cli_list(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
-    struct listing l = {
-        .limit = cli->opt->limit, .json = cli->opt->json, .terminal = isatty(STDOUT_FILENO) == 1};
+    struct listing l = {.limit = cli->opt->limit, .json = cli->opt->json};
     struct ocache_list_query query = {.prefix = cli->opt->prefix,
                                       .prefix_len = strlen(cli->opt->prefix),
                                       .allow_partial = cli->opt->allow_partial,
@@ -326,8 +301,9 @@ int cli_list(struct cli *cli) {
         return cli_failed("List", &err);
     }
     if (l.missing[0] != 0) {
-        fprintf(stderr, "The list is incomplete; these nodes did not answer: %.*s\n",
-                (int)strlen(l.missing) - 2, l.missing + 1);
+        l.missing[strlen(l.missing) - 1] = 0;
+        fprintf(stderr, "The list is incomplete; these nodes did not answer: %s\n",
+                OC_SHOWN(l.missing + 1));
     }
     if (l.json) {
         puts("]");

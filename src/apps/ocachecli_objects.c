@@ -17,13 +17,16 @@ static int print_piece(void *user, const struct ocache_multi_piece *p) {
     if (cli_interrupted()) {
         return -1;
     }
-    if (!p->found) {
-        return printf("%s -\n", key) < 0;
-    }
-    if (p->offset == 0 && printf("%s %" PRIu64 "\n", key, p->value_length) < 0) {
+    if ((!p->found || p->offset == 0) && cli_print_data(key, strlen(key), false) != 0) {
         return -1;
     }
-    if (p->len > 0 && fwrite(p->data, 1, p->len, stdout) != p->len) {
+    if (!p->found) {
+        return printf(" -\n") < 0;
+    }
+    if (p->offset == 0 && printf(" %" PRIu64 "\n", p->value_length) < 0) {
+        return -1;
+    }
+    if (cli_print_data(p->data, p->len, true) != 0) {
         return -1;
     }
     return p->offset + p->len == p->value_length && putchar('\n') == EOF;

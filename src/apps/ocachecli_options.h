@@ -29,20 +29,23 @@
     X(STRING, tls_server_name, "tls-server-name", "",                                              \
       "Name to verify in the nodes' certificates. If empty, the host in the address.",             \
       .arg = "NAME")                                                                               \
+    X(ENUM, tls_min_version, "tls-min-version", "1.3", "Oldest TLS version to accept.",            \
+      .words = "1.2|1.3")                                                                          \
     X(STRING, token_file, "token-file", "",                                                        \
       "File with a bearer token. The first line that is not blank or a comment is used.",          \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(INT64, ttl_s, "ttl", "0", "Time to live. 0 means the server's default.", .commands = "put",  \
-      .arg = "SECONDS")                                                                            \
+    X(INT64, ttl_s, "ttl", "0",                                                                    \
+      "Time to live, in seconds or as a duration such as 1h. 0 means the server's default.",       \
+      .commands = "put", .arg = "SECONDS", .seconds = true)                                        \
     X(INT64, start, "start", "0", "First byte to read, counted from 0.", .commands = "get",        \
       .max = INT64_MAX, .arg = "OFFSET")                                                           \
     X(INT64, end, "end", "0", "Last byte to read, inclusive. 0 means the end of the value.",       \
       .commands = "get", .max = INT64_MAX, .arg = "OFFSET")                                        \
     X(STRING, output, "output", "",                                                                \
       "Write to this file instead of standard output. A failed get leaves the file unchanged.",    \
-      .commands = "get", .letter = 'o', .hint = OC_OPT_HINT_FILE)                                  \
+      .commands = "get", .letter = 'o', .hint = OC_OPT_HINT_FILE, .trim = OC_OPT_TRIM_NONE)        \
     X(STRING, prefix, "prefix", "", "Select the keys that start with this prefix.",                \
-      .commands = "list del", .arg = "PREFIX")                                                     \
+      .commands = "list del", .arg = "PREFIX", .trim = OC_OPT_TRIM_NONE)                           \
     X(BOOL, all, "all", "false", "Allow an empty prefix, which deletes every key.",                \
       .commands = "del")                                                                           \
     X(BOOL, dry_run, "dry-run", "false",                                                           \

@@ -6,6 +6,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/text.h"
+#include "io/path.h"
 #include "server/build_info.h"
 
 #define BAD_USAGE 2
@@ -255,9 +257,9 @@ int orbitkv_config_load(struct oc_opts *o, struct orbitkv_options *values, int a
     if (r == 0 && values->version) {
         return printf("%s %s (%s)\n", table.program, oc_build_version, oc_build_commit) < 0;
     }
-    if (r != 0 || check(o, values, &err) != 0) {
-        (void)fprintf(stderr, "%s: %s\nRun '%s --help' for the flags.\n", table.program, err.msg,
-                      table.program);
+    if (r != 0 || oc_path_resolve_options(o, &err) != 0 || check(o, values, &err) != 0) {
+        (void)fprintf(stderr, "%s: %s\nRun '%s --help' for the flags.\n", table.program,
+                      OC_SHOWN(err.msg), table.program);
         return BAD_USAGE;
     }
     *ret = to_config(values);

@@ -72,7 +72,7 @@
       .arg = "ID,...")                                                                             \
     X(INT64, ttl_s, "membership-ttl-secs", "30",                                                   \
       "Lifetime of the etcd lease. Remote work stops after half of it without a renewal.",         \
-      .min = 12, .max = 3600)                                                                      \
+      .min = 12, .max = 3600, .seconds = true)                                                     \
     X(SIZE, catalog_budget, "catalog-budget", "256mb",                                             \
       "Memory for the catalog shards that this manager hosts.", .min = 16 << 20)                   \
     X(SIZE, journal_bytes, "inventory-journal-bytes", "16mb",                                      \
@@ -83,7 +83,8 @@
       "Bytes that may be pinned for other managers. auto is half of the pool.", .words = "auto",   \
       .min = 1)                                                                                    \
     X(INT64, transfer_timeout_s, "transfer-lock-timeout-secs", "120",                              \
-      "Longest time that one transfer between managers may take.", .min = 1, .max = 86400)         \
+      "Longest time that one transfer between managers may take.", .min = 1, .max = 86400,         \
+      .seconds = true)                                                                             \
     X(INT64, transfer_port, "transfer-port", "0",                                                  \
       "TCP port for block data, at the IP address of --addr. 0 picks a free one.", .max = 65535,   \
       .arg = "PORT")                                                                               \

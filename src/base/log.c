@@ -13,6 +13,7 @@
 
 #include "base/check.h"
 #include "base/parse.h"
+#include "base/text.h"
 
 static _Atomic int log_level = OC_LOG_INFO;
 static _Atomic int log_format = OC_LOG_TEXT;
@@ -82,32 +83,6 @@ static void put_str(struct line *l, const char *s) {
     put(l, s, strlen(s));
 }
 
-/* Length of the printable UTF-8 character at p; 0: a control character or no character at all. */
-static size_t printable(const uint8_t *p, size_t left) {
-    size_t n = p[0] < 0x80 ? 1 : p[0] >= 0xf0 ? 4 : p[0] >= 0xe0 ? 3 : 2;
-
-    if (p[0] < 0x20 || p[0] == 0x7f || (p[0] >= 0x80 && p[0] < 0xc2) || p[0] > 0xf4 || n > left) {
-        return 0;
-    }
-    for (size_t i = 1; i < n; i++) {
-        if ((p[i] & 0xc0) != 0x80) {
-            return 0;
-        }
-    }
-    /* Overlong forms, surrogates, what is above U+10FFFF, and the control characters U+0080 to
-     * U+009F. */
-    if ((p[0] == 0xe0 && p[1] < 0xa0) || (p[0] == 0xed && p[1] > 0x9f) ||
-        (p[0] == 0xf0 && p[1] < 0x90) || (p[0] == 0xf4 && p[1] > 0x8f) ||
-        (p[0] == 0xc2 && p[1] < 0xa0)) {
-        return 0;
-    }
-    /* Line and paragraph separator. */
-    if (p[0] == 0xe2 && p[1] == 0x80 && (p[2] == 0xa8 || p[2] == 0xa9)) {
-        return 0;
-    }
-    return n;
-}
-
 static void put_escape(struct line *l, uint8_t c) {
     char text[8];
 
@@ -135,7 +110,7 @@ static void put_escape(struct line *l, uint8_t c) {
 /* As much of the value as fits, escaped. */
 static void put_escaped(struct line *l, struct oc_span s) {
     for (size_t i = 0; i < s.len && !l->full;) {
-        size_t n = printable(s.p + i, s.len - i);
+        size_t n = oc_text_printable(s.p + i, s.len - i);
 
         if (n == 0) {
             put_escape(l, s.p[i]);

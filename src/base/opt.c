@@ -283,7 +283,8 @@ static int load_env(struct oc_opts *o, char *const *envp, struct oc_error *err) 
         const char *value = env_find(envp, oc_opt_env_name(o, opt, name));
         int r;
 
-        if (value == NULL || o->sources[i] == OC_OPT_FROM_FLAG) {
+        if (value == NULL || o->sources[i] == OC_OPT_FROM_FLAG ||
+            oc_opt_is_unset(opt, oc_span_str(value))) {
             continue;
         }
         (void)snprintf(origin, sizeof origin, "environment %s", name);

@@ -14,7 +14,7 @@
  * by name.
  *
  * kind      C type of the field    text
- * BOOL      bool                   -f, -f=false; true false 1 0 t f T F
+ * BOOL      bool                   -f, -f=false; true false yes no on off 1 0
  * INT64     int64_t                decimal or 0x…; .min/.max (both 0: any)
  * UINT64    uint64_t               as above, not negative
  * DOUBLE    double                 .dmin/.dmax (both 0: any)
@@ -24,6 +24,9 @@
  * STRING    const char *           anything; never NULL
  * LIST      struct oc_opt_list     comma separated; blanks around items trimmed, empty items
  * dropped
+ *
+ * Values are trimmed (base/text.h) and words match in any case. Paths are left to io/path.h.
+ * An empty variable or key counts as not set, unless empty is the option's default.
  *
  * Syntax of flags: -n v, -n=v, --n v, --n=v; a BOOL takes a value only behind `=`; `--` ends the
  * flags. In a table with `interspersed` flags may stand among positional arguments, otherwise the
@@ -59,6 +62,13 @@ enum oc_opt_hint {
     OC_OPT_HINT_NONE,
     OC_OPT_HINT_FILE,
     OC_OPT_HINT_DIR,
+};
+
+/* What is removed from the ends of a STRING. */
+enum oc_opt_trim {
+    OC_OPT_TRIM_ALL,
+    OC_OPT_TRIM_LINE_END, /* for names in which blanks count */
+    OC_OPT_TRIM_NONE,
 };
 
 struct oc_opt_list {
@@ -102,12 +112,15 @@ struct oc_opt {
     double dmin, dmax;
     enum oc_opt_kind kind;
     enum oc_opt_hint hint; /* what shells complete a STRING or LIST with */
-    char letter;           /* one-letter alias, 0: none */
-    bool repeats;          /* LIST: a repeated flag adds its items instead of replacing them */
-    bool ignored;          /* accepted for compatibility, has no effect; see oc_opts_next_ignored */
-    bool hidden;           /* not in the help */
-    bool not_in_file;      /* how the file is found, for one */
-    bool flag_only;        /* what to do instead of running: neither a variable nor in the file */
+    enum oc_opt_trim trim;
+    bool seconds;     /* INT64: also takes a duration of whole seconds, such as 24h */
+    bool commas;      /* STRING: items separated by commas, so a file may give a list */
+    char letter;      /* one-letter alias, 0: none */
+    bool repeats;     /* LIST: a repeated flag adds its items instead of replacing them */
+    bool ignored;     /* accepted for compatibility, has no effect; see oc_opts_next_ignored */
+    bool hidden;      /* not in the help */
+    bool not_in_file; /* how the file is found, for one */
+    bool flag_only;   /* what to do instead of running: neither a variable nor in the file */
 };
 
 struct oc_opt_table {
@@ -161,6 +174,9 @@ int oc_opts_check_command(const struct oc_opts *o, const char *command, struct o
  * "default". The name must exist. The text lives until oc_opts_done. */
 const char *oc_opts_origin(struct oc_opts *o, const char *name);
 bool oc_opts_is_set(const struct oc_opts *o, const char *name); /* not by default */
+
+/* Whether the value differs from the default. */
+bool oc_opts_is_changed(const struct oc_opts *o, const struct oc_opt *opt);
 
 /* Walk over the options marked `ignored` that were set, for a warning each: start with *at = 0;
  * NULL at the end. */

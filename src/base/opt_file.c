@@ -10,6 +10,7 @@
 
 #include "base/check.h"
 #include "base/opt_int.h"
+#include "base/text.h"
 
 #define PATH_SHOWN 96  /* of the path, in messages */
 #define KEY_MAX    64  /* longer names are no options */
@@ -152,7 +153,8 @@ static const struct oc_opt *find_key(const struct oc_opts *o, struct oc_span key
             while (k < key.len && is_dash(key.p[k])) {
                 k++;
             }
-            if (*name == 0 || k == key.len || (uint8_t)*name != key.p[k]) {
+            if (*name == 0 || k == key.len ||
+                !oc_text_is(oc_span(name, 1), oc_span(key.p + k, 1))) {
                 break;
             }
         }
@@ -192,7 +194,7 @@ static int take_key(struct reader *r, const struct oc_opt **ret) {
         return fail_at(r, r->event.start_mark, "a key must be the name of an option, such as '%s'",
                        o->table->opts[0].name);
     }
-    const struct oc_opt *opt = find_key(o, scalar_text(r));
+    const struct oc_opt *opt = find_key(o, oc_text_trim(scalar_text(r)));
     if (opt == NULL) {
         return unknown_key(r, scalar_text(r));
     }
@@ -211,34 +213,13 @@ static int take_key(struct reader *r, const struct oc_opt **ret) {
     return OC_OK;
 }
 
-static size_t field_size(const struct oc_opt *opt) {
-    switch (opt->kind) {
-    case OC_OPT_BOOL:
-        return sizeof(OC_OPT_TYPE_BOOL);
-    case OC_OPT_INT64:
-    case OC_OPT_UINT64:
-    case OC_OPT_DURATION:
-    case OC_OPT_SIZE:
-        return sizeof(OC_OPT_TYPE_INT64);
-    case OC_OPT_DOUBLE:
-        return sizeof(OC_OPT_TYPE_DOUBLE);
-    case OC_OPT_ENUM:
-        return sizeof(OC_OPT_TYPE_ENUM);
-    case OC_OPT_STRING:
-        return sizeof(OC_OPT_TYPE_STRING);
-    case OC_OPT_LIST:
-        return sizeof(OC_OPT_TYPE_LIST);
-    }
-    return 0;
-}
-
 /* An overridden value is parsed like any other, then the field gets back what it had. */
 static int apply(struct reader *r, const struct oc_opt *opt, struct oc_span text, yaml_mark_t at) {
     struct oc_opts *o = r->o;
     uint8_t *source = &o->sources[oc_opt_index(o, opt)];
     void *field = oc_opt_field(o, opt);
     uint8_t before[sizeof(struct oc_opt_list)];
-    size_t size = field_size(opt);
+    size_t size = oc_opt_field_size(opt);
     char origin[KEY_MAX + 8];
     struct oc_error err;
 
@@ -269,14 +250,8 @@ static bool is_null(const struct reader *r) {
 }
 
 static int check_scalar(struct reader *r, const struct oc_opt *opt) {
-    char expected[OC_OPT_EXPECT_MAX];
     struct oc_span s = scalar_text(r);
 
-    if (is_null(r)) {
-        oc_opt_expected(opt, expected);
-        return fail_at(r, r->event.start_mark, "key '%s' has no value: expected %s%s", opt->name,
-                       expected, opt->kind == OC_OPT_STRING ? " (\"\" is the empty one)" : "");
-    }
     if (memchr(s.p, 0, s.len) != NULL) {
         return fail_at(r, r->event.start_mark, "key '%s': a zero byte in the value", opt->name);
     }
@@ -295,7 +270,7 @@ static int wrong_type(struct reader *r, const struct oc_opt *opt) {
 
 /* The items, joined as a flag has them. */
 static int take_items(struct reader *r, const struct oc_opt *opt, struct oc_buf *joined) {
-    for (bool first = true;; first = false) {
+    for (;;) {
         int rc = next(r);
 
         if (rc != OC_OK || r->event.type == YAML_SEQUENCE_END_EVENT) {
@@ -305,6 +280,9 @@ static int take_items(struct reader *r, const struct oc_opt *opt, struct oc_buf 
             return fail_at(r, r->event.start_mark, "key '%s': list items must be strings",
                            opt->name);
         }
+        if (is_null(r)) {
+            continue;
+        }
         rc = check_scalar(r, opt);
         if (rc != OC_OK) {
             return rc;
@@ -313,7 +291,7 @@ static int take_items(struct reader *r, const struct oc_opt *opt, struct oc_buf 
         if (memchr(s.p, ',', s.len) != NULL) {
             return fail_at(r, r->event.start_mark, "key '%s': a comma in an item", opt->name);
         }
-        if ((!first && oc_buf_append(joined, ",", 1) != OC_OK) ||
+        if ((joined->len > 0 && oc_buf_append(joined, ",", 1) != OC_OK) ||
             oc_buf_append(joined, s.p, s.len) != OC_OK) {
             return fail_at(r, r->event.start_mark, "key '%s': the list is too long", opt->name);
         }
@@ -327,10 +305,13 @@ static int take_value(struct reader *r, const struct oc_opt *opt) {
     int rc;
 
     if (r->event.type == YAML_SCALAR_EVENT) {
+        if (is_null(r) || oc_opt_is_unset(opt, scalar_text(r))) {
+            return OC_OK;
+        }
         rc = check_scalar(r, opt);
         return rc == OC_OK ? apply(r, opt, scalar_text(r), at) : rc;
     }
-    if (r->event.type != YAML_SEQUENCE_START_EVENT || opt->kind != OC_OPT_LIST) {
+    if (r->event.type != YAML_SEQUENCE_START_EVENT || (opt->kind != OC_OPT_LIST && !opt->commas)) {
         return wrong_type(r, opt);
     }
     oc_buf_init(&joined, OC_OPTS_FILE_MAX);
@@ -396,7 +377,6 @@ int oc_opts_load_file(struct oc_opts *o, const char *path, struct oc_span text,
         return oc_error_set(err, OC_E_INVALID, "out of memory");
     }
     o->file = (const char *)copy.p;
-    yaml_parser_set_encoding(&r.parser, YAML_UTF8_ENCODING);
     yaml_parser_set_input_string(&r.parser, text.p == NULL ? (const uint8_t *)"" : text.p,
                                  text.len);
     if (text.len > OC_OPTS_FILE_MAX) {

@@ -3,12 +3,13 @@
  *     # /etc/ocache.yaml
  *     disk: /srv/cache
  *     max-disk-usage: 200GiB
- *     drain_timeout: 30s        # dashes, underscores or neither: all the same
+ *     drain_timeout: 30s        # dashes, underscores or neither, in any case
  *     seeds: [a:7000, b:7000]   # a LIST option; also as "a:7000,b:7000"
  *
  * Values are read as flags read them, quoted or not. Only this much of YAML is taken: refused are
  * nested mappings, anchors, aliases, tags, a second document, keys that are not options or come
- * twice, keys without a value, zero bytes. An empty file is a file without options.
+ * twice, zero bytes. A key without a value is not set, and an empty file sets nothing. The file is
+ * UTF-8, or UTF-16 with a byte order mark.
  *
  * Opens nothing: the caller reads the file. Needs libyaml, which is why this is a library beside
  * oc_base. */

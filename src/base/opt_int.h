@@ -9,6 +9,9 @@
 int oc_opt_set(struct oc_opts *o, const struct oc_opt *opt, struct oc_span text, const char *origin,
                struct oc_error *err);
 
+/* Whether this value of a variable or a key means that the option is not set. */
+bool oc_opt_is_unset(const struct oc_opt *opt, struct oc_span text);
+
 /* "-disk" or "--disk", as the table's programs write it. Returns dst. */
 #define OC_OPT_FLAG_MAX 80
 char *oc_opt_flag_text(const struct oc_opts *o, const struct oc_opt *opt,
@@ -27,6 +30,8 @@ struct oc_span oc_opt_word(const char *words, int n);
 
 /* Whether the option is one of this command's (NULL: of any). */
 bool oc_opt_belongs(const struct oc_opt *opt, const char *command);
+
+size_t oc_opt_field_size(const struct oc_opt *opt);
 
 static inline size_t oc_opt_index(const struct oc_opts *o, const struct oc_opt *opt) {
     return (size_t)(opt - o->table->opts);

@@ -4,8 +4,10 @@
 #include <string.h>
 
 #include "base/check.h"
+#include "base/clock.h"
 #include "base/opt_int.h"
 #include "base/parse.h"
+#include "base/text.h"
 
 struct oc_span oc_opt_word(const char *words, int n) {
     const char *p = words;
@@ -76,6 +78,12 @@ void oc_opt_expected(const struct oc_opt *opt, char dst[OC_OPT_EXPECT_MAX]) {
     } else {
         (void)snprintf(dst, OC_OPT_EXPECT_MAX, "%s", noun);
     }
+    if (opt->seconds) {
+        size_t n = strlen(dst);
+
+        (void)snprintf(dst + n, OC_OPT_EXPECT_MAX - n,
+                       " (seconds), or a duration such as 90s or 24h");
+    }
 }
 
 static int in_bounds_signed(const struct oc_opt *opt, int64_t v) {
@@ -100,6 +108,11 @@ static int set_signed(const struct oc_opt *opt, struct oc_span text, void *field
     int64_t v = 0;
     int r = opt->kind == OC_OPT_DURATION ? oc_parse_duration(text, &v) : oc_parse_int64(text, &v);
 
+    if (r == OC_E_INVALID && opt->seconds) {
+        r = oc_parse_duration(text, &v);
+        r = r == OC_OK && v % (int64_t)OC_NS_PER_S != 0 ? OC_E_INVALID : r;
+        v /= (int64_t)OC_NS_PER_S;
+    }
     r = r < 0 ? r : in_bounds_signed(opt, v);
     if (r == OC_OK) {
         *(int64_t *)field = v;
@@ -111,7 +124,7 @@ static int set_unsigned(const struct oc_opt *opt, struct oc_span text, void *fie
     uint64_t v = 0;
 
     if (opt->kind == OC_OPT_SIZE && opt->words != NULL &&
-        oc_span_equal(text, oc_span_str(opt->words))) {
+        oc_text_is(text, oc_span_str(opt->words))) {
         *(uint64_t *)field = UINT64_MAX;
         return OC_OK;
     }
@@ -138,13 +151,18 @@ static int set_double(const struct oc_opt *opt, struct oc_span text, void *field
 }
 
 static int set_enum(const struct oc_opt *opt, struct oc_span text, void *field) {
+    bool on;
+
+    if (strcmp(opt->words, "false|true") == 0 && oc_parse_bool(text, &on) == OC_OK) {
+        text = oc_span_str(on ? "true" : "false");
+    }
     for (int i = 0;; i++) {
         struct oc_span word = oc_opt_word(opt->words, i);
 
         if (word.len == 0) {
             return OC_E_INVALID;
         }
-        if (oc_span_equal(word, text)) {
+        if (oc_text_is(text, word)) {
             *(int *)field = i;
             return OC_OK;
         }
@@ -181,7 +199,7 @@ static int set_list(struct oc_opts *o, struct oc_span text, void *field, bool ap
         if (i < text.len && text.p[i] != ',') {
             continue;
         }
-        struct oc_span item = oc_span_trim(oc_span_part(text, begin, i - begin));
+        struct oc_span item = oc_text_trim(oc_span_part(text, begin, i - begin));
 
         begin = i + 1;
         if (item.len > 0 && set_string(o, item, &list.items[list.count++]) < 0) {
@@ -191,6 +209,21 @@ static int set_list(struct oc_opts *o, struct oc_span text, void *field, bool ap
     list.items[list.count] = NULL;
     *(struct oc_opt_list *)field = list;
     return OC_OK;
+}
+
+static struct oc_span trim(const struct oc_opt *opt, struct oc_span text) {
+    if (opt->trim == OC_OPT_TRIM_ALL && opt->hint == OC_OPT_HINT_NONE) {
+        return oc_text_trim(text);
+    }
+    while (opt->trim == OC_OPT_TRIM_LINE_END && text.len > 0 &&
+           (text.p[text.len - 1] == '\r' || text.p[text.len - 1] == '\n')) {
+        text.len--;
+    }
+    return text;
+}
+
+bool oc_opt_is_unset(const struct oc_opt *opt, struct oc_span text) {
+    return opt->initial[0] != 0 && oc_text_trim(text).len == 0;
 }
 
 static int set_value(struct oc_opts *o, const struct oc_opt *opt, struct oc_span text) {
@@ -223,7 +256,7 @@ int oc_opt_set(struct oc_opts *o, const struct oc_opt *opt, struct oc_span text,
     char expected[OC_OPT_EXPECT_MAX];
     char shown[64];
     size_t n = text.len < sizeof shown ? text.len : sizeof shown - 1;
-    int r = set_value(o, opt, text);
+    int r = set_value(o, opt, trim(opt, text));
 
     if (r == OC_OK) {
         return r;
@@ -296,4 +329,42 @@ int oc_opts_format(const struct oc_opts *o, const struct oc_opt *opt, struct oc_
         return format_list(field, out);
     }
     return OC_E_INTERNAL;
+}
+
+size_t oc_opt_field_size(const struct oc_opt *opt) {
+    switch (opt->kind) {
+    case OC_OPT_BOOL:
+        return sizeof(OC_OPT_TYPE_BOOL);
+    case OC_OPT_INT64:
+    case OC_OPT_UINT64:
+    case OC_OPT_DURATION:
+    case OC_OPT_SIZE:
+        return sizeof(OC_OPT_TYPE_INT64);
+    case OC_OPT_DOUBLE:
+        return sizeof(OC_OPT_TYPE_DOUBLE);
+    case OC_OPT_ENUM:
+        return sizeof(OC_OPT_TYPE_ENUM);
+    case OC_OPT_STRING:
+        return sizeof(OC_OPT_TYPE_STRING);
+    case OC_OPT_LIST:
+        return sizeof(OC_OPT_TYPE_LIST);
+    }
+    return 0;
+}
+
+bool oc_opts_is_changed(const struct oc_opts *o, const struct oc_opt *opt) {
+    const void *field = oc_opt_field(o, opt);
+    _Alignas(uint64_t) uint8_t initial[sizeof(struct oc_opt_list)] = {0};
+    struct oc_opt moved = *opt;
+    struct oc_opts scratch = {.table = o->table, .values = initial};
+
+    if (opt->kind == OC_OPT_STRING) {
+        return strcmp(*(const char *const *)field, opt->initial) != 0;
+    }
+    if (opt->kind == OC_OPT_LIST) {
+        return o->sources[oc_opt_index(o, opt)] != OC_OPT_FROM_DEFAULT;
+    }
+    moved.offset = 0;
+    (void)set_value(&scratch, &moved, oc_span_str(opt->initial)); /* it parsed when it was loaded */
+    return memcmp(field, initial, oc_opt_field_size(opt)) != 0;
 }

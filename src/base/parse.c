@@ -8,17 +8,18 @@
 
 #include "base/check.h"
 #include "base/clock.h"
+#include "base/text.h"
 
 int oc_parse_bool(struct oc_span s, bool *ret) {
-    static const char *const yes[] = {"1", "t", "T", "true", "TRUE", "True"};
-    static const char *const no[] = {"0", "f", "F", "false", "FALSE", "False"};
+    static const char *const yes[] = {"1", "t", "true", "y", "yes", "on"};
+    static const char *const no[] = {"0", "f", "false", "n", "no", "off"};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(yes); i++) {
-        if (oc_span_equal(s, oc_span_str(yes[i]))) {
+        if (oc_text_is(s, oc_span_str(yes[i]))) {
             *ret = true;
             return OC_OK;
         }
-        if (oc_span_equal(s, oc_span_str(no[i]))) {
+        if (oc_text_is(s, oc_span_str(no[i]))) {
             *ret = false;
             return OC_OK;
         }
@@ -185,28 +186,37 @@ static bool decimal_times(const struct decimal *d, uint64_t unit, uint64_t *ret)
     return true;
 }
 
-/* The longest unit at the front of *s; 0 when there is none. */
-static uint64_t take_duration_unit(struct oc_span *s) {
+/* The unit at the front of *s, with the blanks around it; 0 when there is none. */
+static uint64_t take_duration_unit(struct oc_span *s, bool first) {
     static const struct {
-        const char *text;
+        const char *names[5];
         uint64_t ns;
     } units[] = {
-        {"ns", 1},
-        {"us", OC_NS_PER_US},
-        {"\xc2\xb5s", OC_NS_PER_US}, /* U+00B5 micro sign */
-        {"\xce\xbcs", OC_NS_PER_US}, /* U+03BC Greek mu */
-        {"ms", OC_NS_PER_MS},
-        {"s", OC_NS_PER_S},
-        {"m", 60 * OC_NS_PER_S},
-        {"h", 3600 * OC_NS_PER_S},
+        {{"ns"}, 1},
+        {{"us", "\xc2\xb5s", "\xce\xbcs"}, OC_NS_PER_US}, /* micro sign, Greek mu */
+        {{"ms"}, OC_NS_PER_MS},
+        {{"s", "sec", "secs", "second", "seconds"}, OC_NS_PER_S},
+        {{"m", "min", "mins", "minute", "minutes"}, 60 * OC_NS_PER_S},
+        {{"h", "hr", "hrs", "hour", "hours"}, 3600 * OC_NS_PER_S},
+        {{"d", "day", "days"}, 86400 * OC_NS_PER_S},
+        {{"w", "week", "weeks"}, 604800 * OC_NS_PER_S},
     };
+    size_t n = 0;
 
+    while (n < s->len && s->p[n] != '.' && (s->p[n] < '0' || s->p[n] > '9')) {
+        n++;
+    }
+    struct oc_span word = oc_text_trim(oc_span(s->p, n));
+
+    *s = oc_span(s->p + n, s->len - n);
+    if (first && oc_span_equal(word, OC_SPAN_LIT("M"))) {
+        return 0; /* may mean months */
+    }
     for (size_t i = 0; i < OC_ARRAY_LEN(units); i++) {
-        struct oc_span unit = oc_span_str(units[i].text);
-
-        if (oc_span_starts_with(*s, unit)) {
-            *s = oc_span(s->p + unit.len, s->len - unit.len);
-            return units[i].ns;
+        for (size_t k = 0; k < OC_ARRAY_LEN(units[i].names) && units[i].names[k] != NULL; k++) {
+            if (oc_text_is(word, oc_span_str(units[i].names[k]))) {
+                return units[i].ns;
+            }
         }
     }
     return 0;
@@ -224,11 +234,11 @@ int oc_parse_duration(struct oc_span s, int64_t *ret_ns) {
     if (s.len == 0) {
         return OC_E_INVALID;
     }
-    while (s.len > 0) {
+    for (bool first = true; s.len > 0; first = false) {
         struct decimal d;
         uint64_t ns = 0;
         int r = take_decimal(&s, &d);
-        uint64_t unit = r == OC_E_INVALID ? 0 : take_duration_unit(&s);
+        uint64_t unit = r == OC_E_INVALID ? 0 : take_duration_unit(&s, first);
 
         if (unit == 0) {
             return OC_E_INVALID;
@@ -257,7 +267,7 @@ static int size_unit(struct oc_span s) {
         return s.len <= 1 ? 0 : -1;
     }
     const char *at = strchr(letters, lower[0]);
-    bool tail_ok = s.len == 1 || (s.len == 2 && lower[1] == 'b') ||
+    bool tail_ok = s.len == 1 || (s.len == 2 && (lower[1] == 'b' || lower[1] == 'i')) ||
                    (s.len == 3 && lower[1] == 'i' && lower[2] == 'b');
     return at == NULL || !tail_ok ? -1 : (int)(at - letters) + 1;
 }
@@ -266,7 +276,7 @@ int oc_parse_size(struct oc_span s, uint64_t *ret_bytes) {
     struct decimal d;
     uint64_t v;
     int r = take_decimal(&s, &d);
-    int unit = r == OC_E_INVALID ? -1 : size_unit(s);
+    int unit = r == OC_E_INVALID ? -1 : size_unit(oc_text_trim(s));
 
     if (unit < 0 || (unit == 0 && d.scale > 1)) {
         return OC_E_INVALID;

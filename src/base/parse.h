@@ -11,7 +11,7 @@
 #include "base/err.h"
 #include "base/span.h"
 
-/* 1 0 t f T F true false TRUE FALSE True False (Go's strconv.ParseBool). */
+/* 1 t true y yes on, 0 f false n no off, in any case. */
 int oc_parse_bool(struct oc_span s, bool *ret);
 
 /* Decimal, or hexadecimal behind 0x; an optional sign for int64. Leading zeros mean nothing. */
@@ -23,11 +23,13 @@ int oc_parse_uint64(struct oc_span s, uint64_t *ret);
 int oc_parse_double(struct oc_span s, double *ret);
 
 /* Go's time.ParseDuration: [sign] (number unit)+ with the units ns us ms s m h, fractions allowed,
- * as in 1h30m, 1.5h, 500ms. A unit is needed except for 0. Nanoseconds. */
+ * as in 1h30m, 1.5h, 500ms. A unit is needed except for 0. Nanoseconds. Also d and w, units as
+ * words, blanks around units, and any case, except that 1M is refused: it may mean a month. */
 int oc_parse_duration(struct oc_span s, int64_t *ret_ns);
 
 /* Bytes: a number, with an optional fraction when a unit follows, and b, k, m, g, t, p with an
- * optional b or ib, in any case. All units are powers of 1024: 30gb = 30g = 30GiB = 30 * 2^30. */
+ * optional b, i or ib, in any case and perhaps after a blank. All units are powers of 1024: 30gb =
+ * 30g = 30GiB = 30 * 2^30. */
 int oc_parse_size(struct oc_span s, uint64_t *ret_bytes);
 
 /* The shortest text that parses back to the same value: "1h30m0s" as Go prints it, "64KiB", "1000".

@@ -4,55 +4,70 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "client/client_internal.h"
+#include "io/path.h"
 
 #define LINE_BYTES 2048
+#define FILE_BYTES ((size_t)256 << 10) /* what a node reads of its token file */
 
 static bool given(const char *text) {
     return text != NULL && text[0] != '\0';
 }
 
-/* The first line that says anything, as "Bearer …" in `ret`. */
-static int read_token(const char *path, char *ret, size_t len, struct oc_error *err) {
-    static const char blanks[] = " \t\r\n";
-    char line[LINE_BYTES];
-    char *at = NULL;
-    FILE *f = fopen(path, "re");
+/* The first word of the first line that is not blank or a comment, as "Bearer …" in `ret`. */
+static int find_token(const char *path, struct oc_span rest, char *ret, size_t len,
+                      struct oc_error *err) {
+    struct oc_span line;
+
+    while (oc_text_next_line(&rest, &line)) {
+        int n = 0;
+
+        if (line.len == 0 || line.p[0] == '#') {
+            continue;
+        }
+        for (; (size_t)n < line.len && line.p[n] != ' ' && line.p[n] != '\t'; n++) {
+            if (line.p[n] < ' ' || line.p[n] == 0xff) {
+                return oc_error_set(err, OC_E_INVALID, "the token in '%s' is not plain text", path);
+            }
+        }
+        return (size_t)snprintf(ret, len, "Bearer %.*s", n, (const char *)line.p) < len
+                   ? 0
+                   : oc_error_set(err, OC_E_INVALID, "the token in '%s' is too long", path);
+    }
+    return oc_error_set(err, OC_E_INVALID, "the token file '%s' holds no token", path);
+}
+
+static int read_token(const char *written, char *ret, size_t len, struct oc_error *err) {
+    char *path = oc_path_dup(written);
+    uint8_t *text = malloc(FILE_BYTES);
+    FILE *f = path != NULL && text != NULL ? fopen(path, "re") : NULL;
+    int r;
 
     if (f == NULL) {
-        return oc_error_errno(err, errno, "cannot read the token file '%s'", path);
-    }
-    for (bool begins = true; at == NULL && fgets(line, sizeof line, f) != NULL;) {
-        size_t from = strspn(line, blanks), n = strcspn(line + from, blanks);
-        bool more = strchr(line, '\n') == NULL;
+        r = oc_error_errno(err, errno, "cannot read the token file '%s'", written);
+    } else {
+        size_t n = fread(text, 1, FILE_BYTES, f);
 
-        /* What is left of a line that was too long is no line: the end of a comment, say. */
-        if (begins && n > 0 && line[from] != '#') {
-            at = line + from;
-            at[n] = '\0';
-        }
-        begins = !more;
+        r = ferror(f) != 0
+                ? oc_error_set(err, OC_E_INVALID, "the token file '%s' cannot be read", path)
+                : find_token(path, oc_text_narrow(text, n), ret, len, err);
+        explicit_bzero(text, n);
+        (void)fclose(f); /* only read */
     }
-    bool failed = ferror(f) != 0;
-    (void)fclose(f); /* only read */
-    if (at == NULL) {
-        return oc_error_set(err, OC_E_INVALID, "the token file '%s' %s", path,
-                            failed ? "cannot be read" : "holds no token");
-    }
-    int n = snprintf(ret, len, "Bearer %s", at);
-    explicit_bzero(line, sizeof line);
-    if (n < 0 || (size_t)n >= len) {
-        return oc_error_set(err, OC_E_INVALID, "the token in '%s' is too long", path);
-    }
-    return 0;
+    free(text);
+    free(path);
+    return r;
 }
 
 int cl_secure_open(const struct ocache_config *cfg, struct cl_secure *ret, struct oc_error *err) {
     int r = 0;
 
     if (cfg->tls || given(cfg->tls_ca) || given(cfg->tls_cert) || given(cfg->tls_key)) {
-        struct oc_tls_config tls = {
-            .cert_file = cfg->tls_cert, .key_file = cfg->tls_key, .ca_file = cfg->tls_ca};
+        struct oc_tls_config tls = {.cert_file = cfg->tls_cert,
+                                    .key_file = cfg->tls_key,
+                                    .ca_file = cfg->tls_ca,
+                                    .allow_tls12 = cfg->tls_min_version == OCACHE_TLS_1_2};
 
         r = oc_tls_new(&tls, &ret->tls, err);
     }

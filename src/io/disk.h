@@ -91,6 +91,8 @@ struct oc_disk {
  * lock on <dir>/LOCK. Errors: the directory cannot be made, is not a directory, is not writable, or
  * is in use by another process (named by its pid where known). */
 int oc_disk_posix_open(const char *dir, struct oc_disk **ret, struct oc_error *err);
+/* For reading only: creates nothing and takes no lock. */
+int oc_disk_posix_inspect(const char *dir, struct oc_disk **ret, struct oc_error *err);
 /* Releases the lock. All files must be closed. */
 void oc_disk_posix_close(struct oc_disk *disk);
 /* The same for a directory that turned out not to be ours: a LOCK that this opening made goes too.

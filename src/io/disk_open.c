@@ -70,7 +70,7 @@ static int make_with_parents(char *path) {
     }
 }
 
-static int open_root(const char *dir, int *ret_fd, struct oc_error *err) {
+static int open_root(const char *dir, bool create, int *ret_fd, struct oc_error *err) {
     char path[PATH_MAX];
     size_t len = strlen(dir);
 
@@ -82,7 +82,7 @@ static int open_root(const char *dir, int *ret_fd, struct oc_error *err) {
     }
     /* A data directory may itself be a symbolic link: where it lies is the operator's choice. */
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0 && errno == ENOENT) {
+    if (fd < 0 && errno == ENOENT && create) {
         memcpy(path, dir, len + 1);
         int errnum = make_with_parents(path);
         if (errnum != 0) {
@@ -245,7 +245,7 @@ static bool is_in_memory(int fd) {
     return fstatfs(fd, &fs) == 0 && (fs.f_type == TMPFS_MAGIC || fs.f_type == RAMFS_MAGIC);
 }
 
-int oc_disk_posix_open(const char *dir, struct oc_disk **ret, struct oc_error *err) {
+static int open_disk(const char *dir, bool own, struct oc_disk **ret, struct oc_error *err) {
     struct oc_posix_disk *disk = calloc(1, sizeof *disk);
     char *dir_copy = strdup(dir);
 
@@ -262,8 +262,8 @@ int oc_disk_posix_open(const char *dir, struct oc_disk **ret, struct oc_error *e
     oc_disk_posix_fill(&disk->ops);
     oc_disk_posix_rings_init(disk);
     read_boot_id(disk->boot_id);
-    int rc = open_root(dir, &disk->root_fd, err);
-    if (rc == 0) {
+    int rc = open_root(dir, own, &disk->root_fd, err);
+    if (rc == 0 && own) {
         disk->in_memory = is_in_memory(disk->root_fd);
         rc = take_lock(disk, err);
     }
@@ -273,6 +273,14 @@ int oc_disk_posix_open(const char *dir, struct oc_disk **ret, struct oc_error *e
     }
     *ret = &disk->ops;
     return 0;
+}
+
+int oc_disk_posix_open(const char *dir, struct oc_disk **ret, struct oc_error *err) {
+    return open_disk(dir, true, ret, err);
+}
+
+int oc_disk_posix_inspect(const char *dir, struct oc_disk **ret, struct oc_error *err) {
+    return open_disk(dir, false, ret, err);
 }
 
 void oc_disk_posix_close(struct oc_disk *ops) {

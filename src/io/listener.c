@@ -145,7 +145,7 @@ static int listen_on_name(const struct oc_listener_config *cfg, const char *host
 }
 
 /* The descriptor, or a negative OC_E_…. */
-static int open_socket(const struct oc_listener_config *cfg, struct oc_error *err) {
+static int open_socket(const struct oc_listener_config *cfg, bool any_port, struct oc_error *err) {
     char host[OC_HOST_BYTES];
     union oc_sockaddr addr;
     uint16_t port;
@@ -154,11 +154,21 @@ static int open_socket(const struct oc_listener_config *cfg, struct oc_error *er
     if (rc != 0) {
         return rc;
     }
+    port = any_port ? 0 : port;
     if (host[0] != '\0' && !oc_sockaddr_parse(host, port, &addr)) {
         return listen_on_name(cfg, host, port, err);
     }
     int fd = host[0] == '\0' ? listen_on_all(port) : listen_on(&addr);
     return fd >= 0 ? fd : listen_fail(err, cfg, -fd);
+}
+
+int oc_listener_check(const char *addr, const char *flag, struct oc_error *err) {
+    int fd = open_socket(&(struct oc_listener_config){.addr = addr, .flag = flag}, true, err);
+
+    if (fd >= 0) {
+        (void)close(fd); /* never used */
+    }
+    return fd < 0 ? fd : 0;
 }
 
 static void bound_addr(int fd, union oc_sockaddr *ret) {
@@ -358,7 +368,7 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
     oc_list_init(&l->freed.link);
     oc_timer_init(&l->pause, loop, resume_accepting);
     l->reserve_fd = -1;
-    l->fd = open_socket(cfg, err);
+    l->fd = open_socket(cfg, false, err);
     if (l->fd < 0) {
         int rc = l->fd;
 

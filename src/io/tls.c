@@ -1,26 +1,25 @@
 /* TLS: certificates, keys, authorities, and their reload. All that can be wrong with a file is said
  * with its name; OpenSSL's own words alone help nobody. */
-#include <errno.h>
-#include <fcntl.h>
 #include <openssl/err.h>
-#include <openssl/x509.h>
+#include <openssl/x509v3.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <time.h>
-#include <unistd.h>
 
 #include "base/check.h"
+#include "io/path.h"
 #include "io/tls_int.h"
 
 /* The fastest first; all three are sound. */
 #define CIPHERS "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
+/* Forward secrecy and AEAD only (RFC 9113, 9.2.2). */
+#define CIPHERS_TLS12 "ECDHE+AESGCM:ECDHE+CHACHA20"
 
 /* What is read from the files. */
 struct loaded {
     SSL_CTX *ctx;
     uint64_t from_s, expiry_s;
-    bool key_is_open;
+    bool key_is_open, no_names;
 };
 
 const char *oc_tls_reason(void) {
@@ -30,29 +29,6 @@ const char *oc_tls_reason(void) {
 }
 
 /* ---- reading files ---- */
-
-/* The operating system's reasons first: they are the frequent ones. */
-static int check_readable(const char *what, const char *path, bool *ret_open,
-                          struct oc_error *err) {
-    struct stat st;
-    char byte;
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
-
-    if (fd < 0) {
-        return oc_error_errno(err, errno, "cannot read the TLS %s '%s'", what, path);
-    }
-    int r = fstat(fd, &st) != 0 || (st.st_mode & S_IFMT) == S_IFDIR ? -1 : 0;
-    if (r == 0 && ret_open != NULL) {
-        *ret_open = (st.st_mode & S_IROTH) != 0;
-    }
-    ssize_t n = r == 0 ? read(fd, &byte, 1) : -1;
-    (void)close(fd);
-    if (n != 1) {
-        return oc_error_set(err, OC_E_INVALID, "the TLS %s '%s' is %s", what, path,
-                            n == 0 ? "empty" : "not a readable file");
-    }
-    return 0;
-}
 
 /* Never ask on a terminal. */
 static int no_password(char *buf, int size, int writing, void *user) {
@@ -73,48 +49,92 @@ static uint64_t unix_of(const ASN1_TIME *t) {
     return s > 0 ? (uint64_t)s : 1; /* 0 means that there is no certificate */
 }
 
-static int load_own(const struct oc_tls *tls, struct loaded *l, struct oc_error *err) {
-    bool encrypted = false;
-    int r = check_readable("certificate", tls->cert_file, NULL, err);
+/* Whether the certificate has a DNS name or an IP address as a subjectAltName. */
+static bool has_alt_names(const X509 *cert) {
+    GENERAL_NAMES *names = X509_get_ext_d2i(cert, NID_subject_alt_name, NULL, NULL);
+    bool found = false;
 
-    if (r == 0) {
-        r = check_readable("key", tls->key_file, &l->key_is_open, err);
+    for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
+        int type = sk_GENERAL_NAME_value(names, i)->type;
+
+        found = found || type == GEN_DNS || type == GEN_IPADD;
     }
+    GENERAL_NAMES_free(names);
+    return found;
+}
+
+static bool use_chain(SSL_CTX *ctx, BIO *pem) {
+    bool encrypted;
+    X509 *cert = PEM_read_bio_X509_AUX(pem, NULL, no_password, &encrypted);
+    bool ok = cert != NULL && SSL_CTX_use_certificate(ctx, cert) == 1;
+
+    X509_free(cert);
+    while (ok && (cert = PEM_read_bio_X509(pem, NULL, no_password, &encrypted)) != NULL) {
+        ok = SSL_CTX_add1_chain_cert(ctx, cert) == 1;
+        X509_free(cert);
+    }
+    ok = ok && ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE; /* the end */
+    if (ok) {
+        ERR_clear_error();
+    }
+    return ok;
+}
+
+static int use_key(const struct oc_tls *tls, SSL_CTX *ctx, BIO *pem, struct oc_error *err) {
+    bool encrypted = false;
+    EVP_PKEY *key = PEM_read_bio_PrivateKey(pem, NULL, no_password, &encrypted);
+
+    if (key == NULL) {
+        return oc_error_set(err, OC_E_INVALID, "the TLS key '%s' is not usable: %s", tls->key_file,
+                            encrypted ? "it is encrypted with a password"
+                                      : "it holds no complete PEM private key");
+    }
+    bool matches = SSL_CTX_use_PrivateKey(ctx, key) == 1 && SSL_CTX_check_private_key(ctx) == 1;
+    EVP_PKEY_free(key);
+    return matches ? 0
+                   : oc_error_set(err, OC_E_INVALID,
+                                  "the TLS key '%s' does not match the certificate '%s'",
+                                  tls->key_file, tls->cert_file);
+}
+
+static int load_own(const struct oc_tls *tls, struct loaded *l, struct oc_error *err) {
+    BIO *chain = NULL, *key = NULL;
+    int r = oc_tls_read_pem("certificate", tls->cert_file, &chain, NULL, err);
+
+    r = r == 0 ? oc_tls_read_pem("key", tls->key_file, &key, &l->key_is_open, err) : r;
+    if (r == 0 && !use_chain(l->ctx, chain)) {
+        r = oc_error_set(err, OC_E_INVALID, "the TLS certificate '%s' is not usable PEM: %s",
+                         tls->cert_file, oc_tls_reason());
+    }
+    r = r == 0 ? use_key(tls, l->ctx, key, err) : r;
+    BIO_free(chain);
+    BIO_free(key);
     if (r != 0) {
         return r;
-    }
-    if (SSL_CTX_use_certificate_chain_file(l->ctx, tls->cert_file) != 1) {
-        return oc_error_set(err, OC_E_INVALID, "the TLS certificate '%s' is not usable PEM: %s",
-                            tls->cert_file, oc_tls_reason());
-    }
-    SSL_CTX_set_default_passwd_cb(l->ctx, no_password);
-    SSL_CTX_set_default_passwd_cb_userdata(l->ctx, &encrypted);
-    int done = SSL_CTX_use_PrivateKey_file(l->ctx, tls->key_file, SSL_FILETYPE_PEM);
-    SSL_CTX_set_default_passwd_cb_userdata(l->ctx, NULL);
-    SSL_CTX_set_default_passwd_cb(l->ctx, NULL);
-    if (done != 1) {
-        int reason = ERR_GET_REASON(ERR_peek_last_error());
-
-        if (reason == X509_R_KEY_VALUES_MISMATCH || reason == X509_R_KEY_TYPE_MISMATCH) {
-            return oc_error_set(err, OC_E_INVALID,
-                                "the TLS key '%s' does not match the certificate '%s'",
-                                tls->key_file, tls->cert_file);
-        }
-        return oc_error_set(err, OC_E_INVALID, "the TLS key '%s' is not usable: %s", tls->key_file,
-                            encrypted ? "it is encrypted with a password" : oc_tls_reason());
-    }
-    if (SSL_CTX_check_private_key(l->ctx) != 1) {
-        return oc_error_set(err, OC_E_INVALID,
-                            "the TLS key '%s' does not match the certificate '%s'", tls->key_file,
-                            tls->cert_file);
     }
     const X509 *own = SSL_CTX_get0_certificate(l->ctx);
     l->from_s = unix_of(X509_get0_notBefore(own));
     l->expiry_s = unix_of(X509_get0_notAfter(own));
+    l->no_names = !has_alt_names(own);
     return 0;
 }
 
+/* A server also tells its clients which CAs it accepts, each name once. */
+static bool trust(const struct oc_tls *tls, SSL_CTX *ctx, X509 *ca) {
+    const STACK_OF(X509_NAME) *names = SSL_CTX_get_client_CA_list(ctx);
+    bool announce = tls->server;
+
+    for (int i = 0; announce && i < sk_X509_NAME_num(names); i++) {
+        announce = X509_NAME_cmp(sk_X509_NAME_value(names, i), X509_get_subject_name(ca)) != 0;
+    }
+    return X509_STORE_add_cert(SSL_CTX_get_cert_store(ctx), ca) == 1 &&
+           (!announce || SSL_CTX_add_client_CA(ctx, ca) == 1);
+}
+
 static int load_authorities(const struct oc_tls *tls, struct loaded *l, struct oc_error *err) {
+    bool encrypted;
+    BIO *pem;
+
     if (tls->ca_file == NULL) {
         if (!tls->server && SSL_CTX_set_default_verify_paths(l->ctx) != 1) {
             return oc_error_set(err, OC_E_INTERNAL, "cannot find the system's CA certificates: %s",
@@ -122,24 +142,25 @@ static int load_authorities(const struct oc_tls *tls, struct loaded *l, struct o
         }
         return 0;
     }
-    int r = check_readable("CA file", tls->ca_file, NULL, err);
+    int r = oc_tls_read_pem("CA file", tls->ca_file, &pem, NULL, err);
     if (r != 0) {
         return r;
     }
-    if (SSL_CTX_load_verify_file(l->ctx, tls->ca_file) != 1) {
-        return oc_error_set(err, OC_E_INVALID, "the TLS CA file '%s' holds no usable PEM: %s",
-                            tls->ca_file, oc_tls_reason());
-    }
-    if (tls->server) {
-        STACK_OF(X509_NAME) *names = SSL_load_client_CA_file(tls->ca_file);
+    STACK_OF(X509_INFO) *all = PEM_X509_INFO_read_bio(pem, NULL, no_password, &encrypted);
+    bool ok = all != NULL, any = false;
 
-        if (names == NULL) {
-            return oc_error_set(err, OC_E_INVALID, "the TLS CA file '%s' is not usable: %s",
-                                tls->ca_file, oc_tls_reason());
-        }
-        SSL_CTX_set_client_CA_list(l->ctx, names); /* takes it over */
+    for (int i = 0; ok && i < sk_X509_INFO_num(all); i++) {
+        X509 *ca = sk_X509_INFO_value(all, i)->x509;
+
+        ok = ca == NULL || trust(tls, l->ctx, ca);
+        any = any || ca != NULL;
     }
-    return 0;
+    sk_X509_INFO_pop_free(all, X509_INFO_free);
+    BIO_free(pem);
+    return ok && any
+               ? 0
+               : oc_error_set(err, OC_E_INVALID, "the TLS CA file '%s' holds no usable PEM: %s",
+                              tls->ca_file, ok ? "no certificate found" : oc_tls_reason());
 }
 
 /* ---- the context ---- */
@@ -161,15 +182,39 @@ static int choose_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_l
     return SSL_TLSEXT_ERR_OK;
 }
 
+/* OpenSSL matches more than RFC 9525 and curl do: the common name when the certificate has IP
+ * addresses as its only alternative names, and every subdomain for a name that starts with a dot.
+ */
+static int verify_server(X509_STORE_CTX *store, void *arg) {
+    X509_VERIFY_PARAM *param = X509_STORE_CTX_get0_param(store);
+    const char *host = X509_VERIFY_PARAM_get0_host(param, 0);
+    unsigned flags = X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS;
+
+    (void)arg;
+    if (host != NULL && host[0] == '.') {
+        X509_STORE_CTX_set_error(store, X509_V_ERR_HOSTNAME_MISMATCH);
+        return 0;
+    }
+    if (has_alt_names(X509_STORE_CTX_get0_cert(store))) {
+        flags |= X509_CHECK_FLAG_NEVER_CHECK_SUBJECT;
+    }
+    X509_VERIFY_PARAM_set_hostflags(param, flags);
+    return X509_verify_cert(store) == 1;
+}
+
 static int set_up(const struct oc_tls *tls, SSL_CTX *ctx) {
     static const unsigned char session[] = "ocache";
     bool mutual = tls->server && tls->ca_file != NULL;
 
     (void)SSL_CTX_set_options(ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_CIPHER_SERVER_PREFERENCE |
-                                       SSL_OP_NO_COMPRESSION);
+                                       SSL_OP_NO_COMPRESSION | (mutual ? SSL_OP_NO_TICKET : 0));
     (void)SSL_CTX_set_mode(ctx, SSL_MODE_RELEASE_BUFFERS | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
     (void)SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
-    if (SSL_CTX_set_min_proto_version(ctx, TLS1_3_VERSION) != 1 ||
+    /* A partial chain: every certificate in the CA file is trusted, root or not. */
+    if (X509_VERIFY_PARAM_set_flags(SSL_CTX_get0_param(ctx), X509_V_FLAG_PARTIAL_CHAIN) != 1 ||
+        SSL_CTX_set_min_proto_version(ctx, tls->allow_tls12 ? TLS1_2_VERSION : TLS1_3_VERSION) !=
+            1 ||
+        SSL_CTX_set_cipher_list(ctx, CIPHERS_TLS12) != 1 ||
         SSL_CTX_set_ciphersuites(ctx, CIPHERS) != 1 || SSL_CTX_set_max_early_data(ctx, 0) != 1 ||
         SSL_CTX_set_num_tickets(ctx, mutual ? 0 : 1) != 1 ||
         SSL_CTX_set_session_id_context(ctx, session, sizeof session - 1) != 1) {
@@ -183,6 +228,7 @@ static int set_up(const struct oc_tls *tls, SSL_CTX *ctx) {
         return 0;
     }
     SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER, NULL);
+    SSL_CTX_set_cert_verify_callback(ctx, verify_server, NULL);
     return SSL_CTX_set_alpn_protos(ctx, (const unsigned char *)"\x02h2", 3);
 }
 
@@ -212,6 +258,7 @@ static void install(struct oc_tls *tls, const struct loaded *l) {
     tls->from_s = l->from_s;
     tls->expiry_s = l->expiry_s;
     tls->key_is_open = l->key_is_open;
+    tls->no_names = l->no_names;
     (void)pthread_mutex_unlock(&tls->lock);
     SSL_CTX_free(old);
 }
@@ -227,7 +274,7 @@ SSL_CTX *oc_tls_context(struct oc_tls *tls) {
 /* ---- life ---- */
 
 static char *copy(const char *name) {
-    return name != NULL && name[0] != '\0' ? strdup(name) : NULL;
+    return name != NULL && name[0] != '\0' ? oc_path_dup(name) : NULL;
 }
 
 static bool given(const char *name) {
@@ -261,6 +308,7 @@ int oc_tls_new(const struct oc_tls_config *cfg, struct oc_tls **ret, struct oc_e
     (void)pthread_mutex_init(&tls->lock, NULL);
     atomic_init(&tls->refs, 1);
     tls->server = cfg->server;
+    tls->allow_tls12 = cfg->allow_tls12;
     tls->cert_file = copy(cfg->cert_file);
     tls->key_file = copy(cfg->key_file);
     tls->ca_file = copy(cfg->ca_file);
@@ -342,7 +390,7 @@ int oc_tls_reload(struct oc_tls *tls, struct oc_error *err) {
 bool oc_tls_warning(struct oc_tls *tls, unsigned n, uint64_t unix_s, struct oc_error *ret) {
     (void)pthread_mutex_lock(&tls->lock);
     uint64_t from_s = tls->from_s, expiry_s = tls->expiry_s;
-    bool key_is_open = tls->key_is_open;
+    bool key_is_open = tls->key_is_open, no_names = tls->no_names;
     (void)pthread_mutex_unlock(&tls->lock);
     if (time_error(tls, from_s, expiry_s, unix_s, ret) != 0 && n-- == 0) {
         return true;
@@ -350,6 +398,13 @@ bool oc_tls_warning(struct oc_tls *tls, unsigned n, uint64_t unix_s, struct oc_e
     if (key_is_open && n-- == 0) {
         (void)oc_error_set(ret, OC_E_INVALID, "the TLS key '%s' is world-readable (chmod o-r)",
                            tls->key_file);
+        return true;
+    }
+    if (no_names && tls->server && n == 0) {
+        (void)oc_error_set(
+            ret, OC_E_INVALID,
+            "the TLS certificate '%s' has no subjectAltName, which many clients require",
+            tls->cert_file);
         return true;
     }
     return false;
@@ -362,5 +417,6 @@ void oc_tls_stats(struct oc_tls *tls, struct oc_tls_stats *ret) {
     ret->ok = atomic_load_explicit(&tls->ok, memory_order_relaxed);
     ret->bad_client = atomic_load_explicit(&tls->bad_client, memory_order_relaxed);
     ret->failed = atomic_load_explicit(&tls->failed, memory_order_relaxed);
+    ret->refusal = atomic_load(&tls->refusal);
     ret->incomplete = atomic_load_explicit(&tls->incomplete, memory_order_relaxed);
 }

@@ -1,4 +1,4 @@
-/* TLS 1.3 under a TCP connection: after oc_tcp_secure everything that tcp.h offers works on plain
+/* TLS under a TCP connection: after oc_tcp_secure everything that tcp.h offers works on plain
  * bytes. With a CA on the server's side it is mutual: a client without a valid certificate is
  * refused in the handshake.
  *
@@ -22,9 +22,10 @@ struct oc_tls_config {
     /* PEM files, copied names. A server needs both; a client has both or neither. The certificate
      * file holds the whole chain, its own first. */
     const char *cert_file, *key_file;
-    /* Who may sign the peer. Server: NULL means that clients need no certificate. Client: NULL
-     * means the system's. */
+    /* Who may sign the peer; need not be a root. Server: NULL means that clients need no
+     * certificate. Client: NULL means the system's. */
     const char *ca_file;
+    bool allow_tls12; /* with the cipher suites that HTTP/2 allows; otherwise only TLS 1.3 */
 };
 
 /* Fails with a text that names the file and the reason. A certificate out of its time is no reason
@@ -41,9 +42,10 @@ bool oc_tls_warning(struct oc_tls *tls, unsigned n, uint64_t unix_s, struct oc_e
 
 struct oc_tls_stats {
     /* Handshakes of servers by their end: done; no valid certificate from the client; anything else
-     * that is no TLS 1.3; given up by the peer or by a timeout. */
+     * that is not TLS of an accepted version; given up by the peer or by a timeout. */
     uint64_t ok, bad_client, failed, incomplete;
-    uint64_t expiry_s; /* of our certificate, unix time; 0: there is none */
+    const char *refusal; /* why the last handshake was refused; static; NULL: none was */
+    uint64_t expiry_s;   /* of our certificate, unix time; 0: there is none */
 };
 void oc_tls_stats(struct oc_tls *tls, struct oc_tls_stats *ret); /* any thread */
 

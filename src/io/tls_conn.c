@@ -132,6 +132,8 @@ static int broke(struct oc_tls_conn *c) {
 
     c->broken = true;
     if (!c->established) {
+        atomic_store(&c->tls->refusal,
+                     verify != X509_V_OK ? X509_verify_cert_error_string(verify) : oc_tls_reason());
         count(c, peer_certificate_failed(c) ? &c->tls->bad_client : &c->tls->failed);
     }
     if (verify != X509_V_OK) {
@@ -410,17 +412,24 @@ void oc_tls_shutdown(struct oc_tcp *t) {
 
 /* ---- birth and death ---- */
 
-static int name_server(SSL *ssl, const char *name) {
-    X509_VERIFY_PARAM *param = SSL_get0_param(ssl);
+/* Certificates and SNI (RFC 6066, 3) have a name without its final dot, and an address without
+ * brackets or zone. */
+static int name_server(SSL *ssl, const char *written) {
+    const char *host = written + (written[0] == '[');
+    size_t len = strcspn(host, strchr(host, ':') != NULL ? "%]" : "");
+    char name[256];
 
-    if (X509_VERIFY_PARAM_set1_ip_asc(param, name) == 1) {
+    len -= len > 1 && host[len - 1] == '.';
+    if (len == 0 || len >= sizeof name) {
+        return -1;
+    }
+    memcpy(name, host, len);
+    name[len] = '\0';
+    if (X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), name) == 1) {
         return 0; /* an address is not sent as a name */
     }
     ERR_clear_error();
-    SSL_set_hostflags(ssl, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
-    /* SSL_set_tlsext_host_name, which casts the const away. */
-    long sent = SSL_ctrl(ssl, SSL_CTRL_SET_TLSEXT_HOSTNAME, TLSEXT_NAMETYPE_host_name,
-                         (void *)(uintptr_t)name);
+    long sent = SSL_set_tlsext_host_name(ssl, name);
     return SSL_set1_host(ssl, name) == 1 && sent == 1 ? 0 : -1;
 }
 

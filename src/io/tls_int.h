@@ -10,17 +10,23 @@
 
 struct oc_tls {
     _Atomic unsigned refs;
-    bool server;
+    bool server, allow_tls12;
     char *cert_file, *key_file, *ca_file;
-    pthread_mutex_t lock; /* the next four; a leaf */
+    pthread_mutex_t lock; /* the next five; a leaf */
     SSL_CTX *ctx;
-    uint64_t from_s, expiry_s; /* of our certificate; 0, 0: there is none */
-    bool key_is_open;          /* everybody can read it */
+    uint64_t from_s, expiry_s;   /* of our certificate; 0, 0: there is none */
+    bool key_is_open;            /* everybody can read it */
+    bool no_names;               /* our certificate has no subjectAltName */
+    const char *_Atomic refusal; /* static */
     _Atomic uint64_t ok, bad_client, failed, incomplete;
 };
 
 /* A reference to what is in use now. */
 SSL_CTX *oc_tls_context(struct oc_tls *tls);
+/* The cleaned text of a PEM file, for BIO_free. `what` names it in errors. *ret_open (may be NULL):
+ * everybody can read the file. */
+int oc_tls_read_pem(const char *what, const char *path, BIO **ret, bool *ret_open,
+                    struct oc_error *err);
 /* What OpenSSL has against it, in words; static. */
 const char *oc_tls_reason(void);
 

@@ -9,7 +9,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "core/codec/base64.h"
+#include "io/path.h"
 
 #define BLOCK_BYTES 16 /* what version 0 pads to */
 
@@ -21,21 +23,6 @@ struct oc_gossip_keys {
 };
 
 /* ---- the file ---- */
-
-static bool is_blank(uint8_t c) {
-    return c == ' ' || c == '\t' || c == '\r';
-}
-
-static struct oc_span trim(struct oc_span s) {
-    while (s.len > 0 && is_blank(s.p[0])) {
-        s.p++;
-        s.len--;
-    }
-    while (s.len > 0 && is_blank(s.p[s.len - 1])) {
-        s.len--;
-    }
-    return s;
-}
 
 static bool parse_key(struct oc_span text, struct oc_aead_key *ret) {
     uint8_t bytes[OC_AEAD_KEY_MAX * 2];
@@ -52,17 +39,10 @@ static bool parse_key(struct oc_span text, struct oc_aead_key *ret) {
 }
 
 int oc_gossip_ring_parse(struct oc_span text, struct oc_gossip_ring *ret, unsigned *ret_line) {
-    unsigned line = 0;
+    struct oc_span s;
 
     *ret = (struct oc_gossip_ring){0};
-    while (text.len > 0) {
-        const uint8_t *end = memchr(text.p, '\n', text.len);
-        size_t len = end != NULL ? (size_t)(end - text.p) : text.len;
-        struct oc_span s = trim(oc_span(text.p, len));
-
-        len += end != NULL;
-        text = oc_span(text.p + len, text.len - len);
-        line++;
+    for (unsigned line = 1; oc_text_next_line(&text, &s); line++) {
         if (s.len == 0 || s.p[0] == '#') {
             continue;
         }
@@ -87,8 +67,11 @@ static int64_t read_open_file(int fd, const char *path, uint8_t *dst, struct oc_
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
         return refuse(err, path, "not a regular file");
     }
-    if ((st.st_mode & (S_IRWXG | S_IRWXO)) != 0) {
-        return refuse(err, path, "it is accessible to group or others (chmod 600)");
+    /* The group may: Kubernetes gives a Secret to root and the pod's fsGroup, with mode 0440. */
+    if ((st.st_mode & S_IRWXO) != 0) {
+        return refuse(
+            err, path,
+            "it is accessible to all users (chmod 600, or defaultMode: 0440 in Kubernetes)");
     }
     while (len <= OC_GOSSIP_KEYS_FILE_MAX) {
         ssize_t n = read(fd, dst + len, OC_GOSSIP_KEYS_FILE_MAX + 1 - len);
@@ -115,7 +98,8 @@ static int load(const char *path, struct oc_gossip_ring *ret, struct oc_error *e
     int64_t len = read_open_file(fd, path, text, err);
 
     (void)close(fd); /* only read */
-    int r = len < 0 ? (int)len : oc_gossip_ring_parse(oc_span(text, (size_t)len), ret, &line);
+    int r =
+        len < 0 ? (int)len : oc_gossip_ring_parse(oc_text_narrow(text, (size_t)len), ret, &line);
 
     explicit_bzero(text, sizeof text);
     if (len < 0 || r == 0) {
@@ -183,11 +167,11 @@ static int open_sealed(void *ctx, struct oc_span aad, struct oc_span sealed, str
 int oc_gossip_keys_new(const char *path, struct oc_gossip_keys **ret, struct oc_error *err) {
     struct oc_gossip_keys *k = (struct oc_gossip_keys *)calloc(1, sizeof *k);
 
-    if (k == NULL || (k->path = strdup(path)) == NULL) {
+    if (k == NULL || (k->path = oc_path_dup(path)) == NULL) {
         free(k);
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the gossip keys");
     }
-    int r = load(path, &k->ring, err);
+    int r = load(k->path, &k->ring, err);
 
     if (r != 0) {
         free(k->path);

@@ -1,7 +1,7 @@
-/* The keys that seal the gossip, from a file that only its owner can read: a base64 key of 16, 24
- * or 32 bytes a line, `#` for comments. The first seals; each opens. To change the key without a
- * pause: add the new one at the end everywhere, move it to the front everywhere, take the old one
- * away, reloading after each step. */
+/* The keys that seal the gossip, from a file that only its owner and group can read: a base64 key
+ * of 16, 24 or 32 bytes a line, `#` for comments. The first seals; each opens. To change the key
+ * without a pause: add the new one at the end everywhere, move it to the front everywhere, take the
+ * old one away, reloading after each step. */
 #ifndef OC_OBJECT_GOSSIP_KEYS_H
 #define OC_OBJECT_GOSSIP_KEYS_H
 

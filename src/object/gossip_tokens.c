@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "base/parse.h"
+#include "base/text.h"
 #include "object/membership.h"
 
 #define DIR          "coordinator"
@@ -17,7 +18,8 @@
 #define PRESENCE     DIR "/presence"
 #define PRESENCE_NEW DIR "/presence.new"
 /* Eleven characters a token, and what is around them; white space may have come in by hand. */
-#define FILE_MAX ((size_t)16 * OC_MEMBERSHIP_TOKENS_MAX + 1024)
+#define FILE_MAX  ((size_t)64 * OC_MEMBERSHIP_TOKENS_MAX + 1024)
+#define ASIDE_MAX 100u
 
 static int read_file(struct oc_disk *disk, const char *path, struct oc_buf *out, bool *ret_there,
                      struct oc_error *err) {
@@ -37,10 +39,33 @@ static int read_file(struct oc_disk *disk, const char *path, struct oc_buf *out,
         int64_t n = disk->pread(f, out->data, (size_t)bytes, 0, false, err);
 
         r = n < 0 ? (int)n : 0;
-        out->len = n < 0 ? 0 : (size_t)n;
+        out->len = n < 0 ? 0 : oc_text_narrow(out->data, (size_t)n).len;
     }
     disk->close(f);
     return r;
+}
+
+/* New tokens will be written in its place, and the operator may want to repair it. */
+static void keep_aside(struct oc_disk *disk, struct oc_error *err) {
+    struct oc_error why = *err;
+    char name[sizeof PATH + 16] = PATH ".bad";
+    struct oc_file *f;
+
+    for (unsigned i = 1; i < ASIDE_MAX; i++) {
+        int r = disk->open(disk->ctx, name, OC_OPEN_READ, &f, NULL);
+
+        if (r == OC_E_NOT_FOUND) {
+            break;
+        }
+        if (r == 0) {
+            disk->close(f);
+        }
+        (void)snprintf(name, sizeof name, PATH ".bad.%u", i);
+    }
+    if (disk->rename(disk->ctx, PATH, name, NULL) == 0) {
+        (void)oc_error_set(err, why.code, "%s; it is kept as %s and new tokens are generated",
+                           why.msg, name);
+    }
 }
 
 int oc_tokens_load(struct oc_disk *disk, uint32_t *dst, uint32_t *ret_count, struct oc_error *err) {
@@ -58,6 +83,9 @@ int oc_tokens_load(struct oc_disk *disk, uint32_t *dst, uint32_t *ret_count, str
             *ret_count = 0;
             r = oc_error_set(err, OC_E_INVALID, "cannot parse the token file %s", PATH);
         }
+    }
+    if (r != 0) {
+        keep_aside(disk, err);
     }
     oc_buf_done(&text);
     return r;
@@ -133,18 +161,16 @@ int oc_identity_save(struct oc_disk *disk, const struct oc_identity *id, struct 
 /* ---- presence: lines of a name and a number ---- */
 
 static int read_line(struct oc_span *rest, const char *name, uint64_t *ret) {
-    size_t len = strlen(name), end = 0;
+    size_t len = strlen(name);
+    struct oc_span line;
 
-    while (end < rest->len && rest->p[end] != '\n') {
-        end++;
-    }
-    if (end == rest->len || end <= len + 1 || memcmp(rest->p, name, len) != 0 ||
-        rest->p[len] != ' ' ||
-        oc_parse_uint64(oc_span(rest->p + len + 1, end - len - 1), ret) != 0) {
+    /* A line without its end may have been cut. */
+    if (rest->len == 0 || memchr(rest->p, '\n', rest->len) == NULL ||
+        !oc_text_next_line(rest, &line) || line.len <= len + 1 || memcmp(line.p, name, len) != 0 ||
+        line.p[len] != ' ') {
         return OC_E_INVALID;
     }
-    *rest = oc_span(rest->p + end + 1, rest->len - end - 1);
-    return 0;
+    return oc_parse_uint64(oc_span(line.p + len + 1, line.len - len - 1), ret);
 }
 
 int oc_presence_load(struct oc_disk *disk, struct oc_presence *ret, bool *ret_there,
@@ -161,7 +187,7 @@ int oc_presence_load(struct oc_disk *disk, struct oc_presence *ret, bool *ret_th
 
         if (read_line(&rest, "last_active_s", &last_active_s) != 0 ||
             read_line(&rest, "stale_before", &stale_before) != 0 ||
-            read_line(&rest, "others", &others) != 0 || rest.len != 0 ||
+            read_line(&rest, "others", &others) != 0 || oc_text_trim(rest).len != 0 ||
             last_active_s > INT64_MAX || others > 1) {
             r = oc_error_set(err, OC_E_INVALID, "cannot parse %s", PRESENCE);
         } else {

@@ -7,6 +7,7 @@
 #include "core/route/target.h"
 #include "io/host/memory.h"
 #include "io/disk.h"
+#include "io/path.h"
 #include "object/node_int.h"
 
 #define READ_MOVERS 4u
@@ -275,7 +276,7 @@ static int node_new(const struct ocache_node_config *cfg, struct ocache_local_no
     n->clock = oc_clock_real();
     n->cfg = *cfg;
     oc_node_config_defaults(&n->cfg);
-    n->disk_path = strdup(cfg->disk);
+    n->disk_path = oc_path_dup(cfg->disk);
     n->node_id = cfg->node_id == NULL ? NULL : strdup(cfg->node_id);
     n->grpc_addr = strdup(cfg->listen_addr);
     n->http_addr = strdup(cfg->listen_http);
@@ -317,6 +318,7 @@ int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_
         r = oc_security_open(cfg, &n->security, &err);
     }
     if (r == 0) {
+        oc_security_warn_exposed(&n->security, cfg);
         r = open_store(n, &err);
     }
     if (r == 0) {

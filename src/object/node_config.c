@@ -67,6 +67,15 @@ int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *
                          "volume's free space)",
                          cfg->max_disk_bytes);
     }
+    uint64_t memory = oc_memory_for_values(cfg->memory_bytes);
+    if (r == 0 && memory != 0 &&
+        (memory < OC_OBJECTS_MEMORY_MIN || memory > OC_OBJECTS_MEMORY_MAX)) {
+        r = oc_error_set(err, OC_E_INVALID,
+                         "%" PRIu64 " bytes of memory for values: must be 0, or from %" PRIu64
+                         " to %" PRIu64 " (give "
+                         "-memory a unit, as in 8GiB)",
+                         memory, OC_OBJECTS_MEMORY_MIN, OC_OBJECTS_MEMORY_MAX);
+    }
     /* Also what is no number. */
     if (r == 0 && !(cfg->fragmentation_threshold >= 0 && cfg->fragmentation_threshold <= 1)) {
         r = oc_error_set(err, OC_E_INVALID, "fragmentation_threshold: expected 0 to 1");

@@ -68,6 +68,7 @@ static void watch(struct ocache_local_node *n, bool last) {
     oc_svc_figures(n->svc, &figures);
     if (n->cfg.on_notice != NULL) {
         oc_watch_look(&n->watch, &figures, now_ns, last, n->cfg.on_notice, n->cfg.user);
+        oc_security_watch(&n->security, now_ns);
     }
     if (!last) {
         watch_disk(n, &figures.store, now_ns);

@@ -62,6 +62,9 @@ static void warn_gossip(const struct oc_security *s, const struct ocache_node_co
     const char *addr = given(cfg->cluster_addr) ? cfg->cluster_addr : ":7000";
     char text[320];
 
+    if (!cfg->cluster_enabled && given(cfg->seeds)) {
+        notice(s, "seeds has no effect without cluster_enabled: this node runs standalone");
+    }
     if (cfg->cluster_enabled && s->gossip_keys == NULL && !cfg->gossip_tls && !is_loopback(addr)) {
         (void)snprintf(text, sizeof text,
                        "gossip on '%.100s' is not encrypted or authenticated: anyone who reaches "
@@ -69,6 +72,11 @@ static void warn_gossip(const struct oc_security *s, const struct ocache_node_co
                        addr);
         notice(s, text);
     }
+}
+
+void oc_security_warn_exposed(const struct oc_security *s, const struct ocache_node_config *cfg) {
+    warn_plain(s, cfg);
+    warn_gossip(s, cfg);
 }
 
 int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *ret,
@@ -79,6 +87,7 @@ int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *r
     if (given(cfg->tls_cert) || given(cfg->tls_key) || given(cfg->tls_client_ca)) {
         struct oc_tls_config tls = {
             .server = true,
+            .allow_tls12 = cfg->tls_min_version == OCACHE_TLS_1_2,
             .cert_file = cfg->tls_cert,
             .key_file = cfg->tls_key,
             .ca_file = cfg->tls_client_ca,
@@ -101,8 +110,6 @@ int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *r
         return r;
     }
     warn(&s);
-    warn_plain(&s, cfg);
-    warn_gossip(&s, cfg);
     *ret = s;
     return 0;
 }
@@ -132,6 +139,32 @@ int oc_security_reload(struct oc_security *s, struct oc_error *err) {
     }
     warn(s);
     return r;
+}
+
+void oc_security_watch(struct oc_security *s, uint64_t now_ns) {
+    struct oc_tls_stats stats;
+    char text[320];
+
+    if (s->tls == NULL || now_ns < s->next_report_ns) {
+        return;
+    }
+    oc_tls_stats(s->tls, &stats);
+    uint64_t count = stats.bad_client + stats.failed - s->reported;
+    if (count == 0 || stats.refusal == NULL) {
+        return;
+    }
+    (void)snprintf(text, sizeof text, "TLS handshakes failed, the last with: %s", stats.refusal);
+    s->on_notice(
+        s->user,
+        &(struct ocache_notice){
+            .level = OCACHE_NOTICE_WARNING,
+            .text = text,
+            .count = count,
+            .advice =
+                "check the clients' certificates and CAs, -tls-client-ca and -tls-min-version",
+        });
+    s->reported += count;
+    s->next_report_ns = now_ns + 60 * OC_NS_PER_S;
 }
 
 static_assert(OC_SECURITY_AUTHORIZATION <= OC_PEERS_AUTHORIZATION, "every token may be shown");

@@ -14,12 +14,17 @@ struct oc_security {
     struct oc_gossip_keys *gossip_keys; /* NULL: the gossip is not sealed */
     void (*on_notice)(void *user, const struct ocache_notice *notice);
     void *user;
+    uint64_t reported, next_report_ns; /* of oc_security_watch */
 };
 
 int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *ret,
                      struct oc_error *err);
+/* Reports the ports that others can reach unprotected, and seeds without a cluster. */
+void oc_security_warn_exposed(const struct oc_security *s, const struct ocache_node_config *cfg);
 /* All that can be read again is; the first failure is returned, others are notices. */
 int oc_security_reload(struct oc_security *s, struct oc_error *err);
+/* Reports failed handshakes to on_notice, which must be set, at most once a minute. One thread. */
+void oc_security_watch(struct oc_security *s, uint64_t now_ns);
 /* What a node shows to others of its cluster; false: nothing. */
 #define OC_SECURITY_AUTHORIZATION (sizeof "Bearer " + OC_AUTH_TOKEN_MAX)
 bool oc_security_authorization(struct oc_security *s, char dst[OC_SECURITY_AUTHORIZATION]);

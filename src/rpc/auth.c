@@ -10,6 +10,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/text.h"
+#include "io/path.h"
+
 #define FILE_BYTES_MAX ((size_t)256 << 10)
 #define TOKENS_MAX     1024u
 #define TOKEN_MAX      OC_AUTH_TOKEN_MAX
@@ -65,10 +68,6 @@ static int64_t read_file(const char *path, struct tokens *t, struct oc_error *er
     return (int64_t)len;
 }
 
-static bool is_blank(uint8_t c) {
-    return c == ' ' || c == '\t' || c == '\r';
-}
-
 /* RFC 6750's b64token and whatever else is visible: spaces and controls end a token in a header. */
 static bool is_token(struct oc_span s) {
     for (size_t i = 0; i < s.len; i++) {
@@ -80,22 +79,10 @@ static bool is_token(struct oc_span s) {
 }
 
 static int parse(const char *path, struct tokens *t, size_t len, struct oc_error *err) {
-    unsigned line = 0;
+    struct oc_span rest = oc_text_narrow(t->text, len);
+    struct oc_span s;
 
-    for (size_t at = 0; at < len;) {
-        const uint8_t *end = memchr(t->text + at, '\n', len - at);
-        size_t stop = end != NULL ? (size_t)(end - t->text) : len;
-        struct oc_span s = oc_span(t->text + at, stop - at);
-
-        line++;
-        at = stop + 1;
-        while (s.len > 0 && is_blank(s.p[0])) {
-            s.p++;
-            s.len--;
-        }
-        while (s.len > 0 && is_blank(s.p[s.len - 1])) {
-            s.len--;
-        }
+    for (unsigned line = 1; oc_text_next_line(&rest, &s); line++) {
         if (s.len == 0 || s.p[0] == '#') {
             continue;
         }
@@ -152,7 +139,7 @@ int oc_auth_new(const char *path, struct oc_auth **ret, struct oc_error *err) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the token file '%s'", path);
     }
     (void)pthread_rwlock_init(&a->lock, NULL);
-    a->path = strdup(path);
+    a->path = oc_path_dup(path);
     int r = a->path != NULL ? oc_auth_reload(a, err)
                             : oc_error_set(err, OC_E_EXHAUSTED, "out of memory for '%s'", path);
     if (r != 0) {

@@ -158,11 +158,11 @@ def test_C6_few_connections_for_many_requests(trio):
 
 # ---- setting up ----
 
-def test_C10_the_commands_of_the_guide_are_taken_as_they_are():
+def test_C10_the_commands_of_the_guide_are_taken_as_they_are(tmp_path):
     for i in (1, 2, 3):
         seeds = ",".join(f"node{k}:7000" for k in (1, 2, 3, 4) if k != i)
         code, out, err = run("-cluster-enabled", "-node-id", f"node{i}", "-cluster-addr", ":7000", "-seeds", seeds,
-                             "-listen-addr", ":9000", "-listen-http", ":9001", "-disk", f"/var/cache/ocache/node{i}",
+                             "-listen-addr", ":9000", "-listen-http", ":9001", "-disk", f"{tmp_path}/node{i}",
                              "-check-config")
         assert (code, err) == (0, ""), err
         assert "is valid" in out

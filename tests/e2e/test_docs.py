@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import yaml
+from certs import Certificates
 from harness import ROOT, binary, program_env
 
 TOP = Path(ROOT)
@@ -98,8 +99,11 @@ def test_example_command_lines_are_valid(tmp_path):
     text += run(binary(), "-h").stdout.replace("  $ ", "")
     commands = re.findall(r"^ocache (.*)", text.replace("/etc/ocache.yaml", str(config)), re.M)
     assert len(commands) >= 7
+    Certificates(tmp_path).issue("node")
+    (tmp_path / "tokens").write_text("secret\n")
     for command in commands:
-        done = run(binary(), *shlex.split(command), "-check-config")
+        args = [*shlex.split(command), "-disk", tmp_path / "data", "-check-config"]
+        done = run(binary(), *args, cwd=tmp_path)
         assert done.returncode == 0, (command, done.stderr)
 
 

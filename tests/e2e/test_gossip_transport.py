@@ -86,7 +86,7 @@ def test_keys_are_changed_without_a_pause(members, tmp_path, transport):
         assert n.metrics()["ocache_cluster_deaths_total"] == 0
 
     # A file that is not usable leaves the keys as they are, and is reported.
-    for bad in (lambda: write_keys(files[0], "x"), lambda: write_keys(files[0], new, mode=0o640)):
+    for bad in (lambda: write_keys(files[0], "x"), lambda: write_keys(files[0], new, mode=0o644)):
         told = nodes[0].log().count("cannot reload")
         bad()
         nodes[0].signal(signal.SIGHUP)

@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "base/text.h"
+
 static int compare(const void *a, const void *b) {
     uint32_t x = oc_load32(a);
     uint32_t y = oc_load32(b);
@@ -61,17 +63,15 @@ int oc_ring_tokens_file_encode(const uint32_t *tokens, uint32_t count, struct oc
 }
 
 static void skip_space(struct oc_span *s) {
-    while (s->len > 0 &&
-           (s->p[0] == ' ' || s->p[0] == '\t' || s->p[0] == '\n' || s->p[0] == '\r')) {
-        *s = oc_span(s->p + 1, s->len - 1);
-    }
+    *s = oc_text_trim(*s);
 }
 
 static bool expect(struct oc_span *s, const char *text) {
     struct oc_span want = oc_span_str(text);
 
     skip_space(s);
-    if (!oc_span_starts_with(*s, want)) {
+    /* Go matches the names of JSON fields in any case. */
+    if (s->len < want.len || !oc_text_is(oc_span(s->p, want.len), want)) {
         return false;
     }
     *s = oc_span(s->p + want.len, s->len - want.len);

@@ -168,20 +168,17 @@ static int write_format(const struct oc_disk *disk, struct oc_error *err) {
     return rc != 0 ? rc : disk->sync_dir(disk->ctx, "", err);
 }
 
-int oc_store_format_open(const struct oc_disk *disk, struct oc_error *err) {
+enum format { FORMAT_GOOD, FORMAT_MISSING, FORMAT_DAMAGED };
+
+/* An enum format, or an error if the directory is not usable. */
+static int read_format(const struct oc_disk *disk, struct oc_error *err) {
     char text[FORMAT_MAX];
     struct oc_file *f = NULL;
     int rc = disk->open(disk->ctx, "FORMAT", OC_OPEN_READ, &f, err);
 
     if (rc == OC_E_NOT_FOUND) {
         rc = check_empty(disk, err);
-        if (rc == 0) {
-            rc = make_dirs(disk, err);
-        }
-        if (rc == 0) {
-            rc = disk->sync_dir(disk->ctx, "val", err);
-        }
-        return rc != 0 ? rc : write_format(disk, err);
+        return rc != 0 ? rc : FORMAT_MISSING;
     }
     if (rc != 0) {
         return rc;
@@ -191,10 +188,27 @@ int oc_store_format_open(const struct oc_disk *disk, struct oc_error *err) {
     if (n < 0) {
         return (int)n;
     }
-    if (is_damaged(disk, text, (size_t)n)) {
+    return is_damaged(disk, text, (size_t)n) ? FORMAT_DAMAGED : check_text(text, (size_t)n, err);
+}
+
+int oc_objects_check_format(const struct oc_disk *disk, struct oc_error *err) {
+    int rc = read_format(disk, err);
+
+    return rc < 0 ? rc : 0;
+}
+
+int oc_store_format_open(const struct oc_disk *disk, struct oc_error *err) {
+    int rc = read_format(disk, err);
+
+    if (rc == FORMAT_MISSING) {
+        rc = make_dirs(disk, err);
+        if (rc == 0) {
+            rc = disk->sync_dir(disk->ctx, "val", err);
+        }
+        return rc != 0 ? rc : write_format(disk, err);
+    }
+    if (rc == FORMAT_DAMAGED) {
         rc = write_format(disk, err);
-    } else {
-        rc = check_text(text, (size_t)n, err);
     }
     /* A creation that was interrupted behind FORMAT is not possible, but directories that somebody
      * removed are made again. */

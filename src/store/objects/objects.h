@@ -68,6 +68,8 @@ struct oc_objects;
  * file, a newer format, a read-only directory, naming it. BLOCKS. */
 int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret,
                     struct oc_error *err);
+/* What oc_objects_open would say of the directory. Writes nothing. */
+int oc_objects_check_format(const struct oc_disk *disk, struct oc_error *err);
 /* Whether a data directory that has no FORMAT yet may hold this entry: another one makes
  * oc_objects_open refuse it. */
 bool oc_objects_is_root_entry(const char *name, bool is_dir);

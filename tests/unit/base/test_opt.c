@@ -200,7 +200,7 @@ static void test_bad_values(void **state) {
         {"-skew=2s", {"\"2s\"", "out of range", "from -1s to 1s"}},
         {"-segment-size=1kb", {"\"1kb\"", "out of range", "at least 1MiB"}},
         {"-segment-size=big", {"\"big\"", "flag -segment-size", "size"}},
-        {"-sync=ALWAYS", {"\"ALWAYS\"", "flag -sync", "none interval always"}},
+        {"-sync=alway", {"\"alway\"", "flag -sync", "none interval always"}},
         {"-sync=none|interval", {"none|interval", "flag -sync", "one of"}},
         {"-v=maybe", {"\"maybe\"", "flag -v", "true or false"}},
         {"-ttl", {"flag -ttl", "needs a value", "a whole number"}},
@@ -447,7 +447,7 @@ static void a_size_may_have_a_word(void **state) {
     } cases[] = {{"auto", UINT64_MAX, 0},
                  {"0", 0, 0},
                  {"1gb", UINT64_C(1) << 30, 0},
-                 {"Auto", 0, OC_E_INVALID},
+                 {"Auto", UINT64_MAX, 0},
                  {"", 0, OC_E_INVALID}};
 
     (void)state;
@@ -463,7 +463,7 @@ static void a_size_may_have_a_word(void **state) {
             assert_int_equal(got.memory, cases[i].value);
             oc_buf_init(&text, 100);
             assert_int_equal(oc_opts_format(&opts, &one_row[0], &text), 0);
-            assert_int_equal(text.data[0], i == 0 ? 'a' : i == 1 ? '0' : '1');
+            assert_int_equal(text.data[0], got.memory == UINT64_MAX ? 'a' : i == 1 ? '0' : '1');
             oc_buf_done(&text);
         } else {
             assert_non_null(strstr(error.msg, "or auto"));

@@ -109,12 +109,20 @@ static void test_every_kind(void **state) {
 
 static void test_forms(void **state) {
     static const char *const none[] = {
-        "",        "\n",   "# nothing\n",  "---\n",
-        "--- ~\n", "{}\n", "\xef\xbb\xbf", "%YAML 1.1\n---\n{}\n...\n"};
-    static const char *const three[] = {
-        "ttl: 3",           "ttl: 3\r\n",    "{ttl: 3}",           "\xef\xbb\xbfttl: 3\n",
-        "\"ttl\": '3'\n",   "? ttl\n: 3\n",  "---\nttl: 3\n...\n", "ttl:\n  3\n",
-        "{\"ttl\": \"3\"}", "# x\n\nttl: 3 "};
+        "ttl:\n", "ttl: null\n", "",     "\n",           "# nothing\n",
+        "---\n",  "--- ~\n",     "{}\n", "\xef\xbb\xbf", "%YAML 1.1\n---\n{}\n...\n"};
+    static const char *const three[] = {"TTL: 3\n",
+                                        "\xef\xbb\xbfseed: 1\nttl: 3\n",
+                                        "ttl: 3",
+                                        "ttl: 3\r\n",
+                                        "{ttl: 3}",
+                                        "\xef\xbb\xbfttl: 3\n",
+                                        "\"ttl\": '3'\n",
+                                        "? ttl\n: 3\n",
+                                        "---\nttl: 3\n...\n",
+                                        "ttl:\n  3\n",
+                                        "{\"ttl\": \"3\"}",
+                                        "# x\n\nttl: 3 "};
     static const char *const caps[] = {"max-disk-usage: 5\n", "max_disk_usage: 5\n",
                                        "maxdiskusage: 5\n", "max_disk-usage: 5\n"};
 
@@ -133,7 +141,7 @@ static void test_forms(void **state) {
     }
     assert_loads("seeds: a, b,c\ndisk: \"\"\n");
     assert_int_equal(values.seeds.count, 3);
-    assert_string_equal(values.disk, "");
+    assert_string_equal(values.disk, "/var/cache");
     assert_loads("seeds: []\ndisk: 'null'\n");
     assert_int_equal(values.seeds.count, 0);
     assert_string_equal(values.disk, "null");
@@ -170,7 +178,6 @@ static void test_refused(void **state) {
         {"tll: 3\n", "t.yaml:1:1: key 'tll' is not an option; did you mean 'ttl'?"},
         {"\n  zzzzzzzzz: 3\n", "t.yaml:2:3: key 'zzzzzzzzz' is not an option ('tester -h'"},
         {"compactio-threads: 3\n", "key 'compactio-threads' is not an option ('tester -h'"},
-        {"TTL: 3\n", "key 'TTL' is not an option"},
         {"-ttl: 3\n", "key '-ttl' is not an option; did you mean 'ttl'?"},
         {"ttl_: 3\n", "key 'ttl_' is not an option"},
         {"tt: 3\n", "did you mean 'ttl'?"},
@@ -188,13 +195,10 @@ static void test_refused(void **state) {
         {"seeds: {a: b}\n", "key 'seeds' has a mapping"},
         {"seeds: [a, [b]]\n", "t.yaml:1:12: key 'seeds': list items must be strings"},
         {"seeds: [a, {b: c}]\n", "t.yaml:1:12: key 'seeds': list items must be strings"},
-        {"seeds: [a, ~]\n", "t.yaml:1:12: key 'seeds' has no value"},
         {"seeds: ['a,b']\n", "t.yaml:1:9: key 'seeds': a comma in an item"},
-        {"ttl:\n", "t.yaml:1:5: key 'ttl' has no value: expected a whole number"},
-        {"disk: null\n", "t.yaml:1:7: key 'disk' has no value: expected text (\"\" is the empty"},
         {"ttl: 1001\n", "t.yaml:1:6: bad value \"1001\" (key 'ttl'): out of range"},
         {"sync: no\n", "t.yaml:1:7: bad value \"no\" (key 'sync'): expected one of none interval"},
-        {"v: yes\n", "expected true or false"},
+        {"v: maybe\n", "expected true or false"},
         {"max-disk-usage: 3 apples\n", "expected a size such as 65536, 64KiB or 30gb"},
         {"drain-timeout: 30\n", "t.yaml:1:16: bad value \"30\" (key 'drain-timeout'): expected a "
                                 "duration such as 500ms, 30s or 1h30m"},
@@ -220,7 +224,7 @@ static void test_refused(void **state) {
         {"ttl: 'a\n", "t.yaml:2:1: found unexpected end of stream"},
         {"ttl: 3\nseed: \xff\n", "t.yaml:2:7: invalid leading UTF-8 octet (the file must be UTF-8"},
         {"ttl: \x01\n", "control characters are not allowed"},
-        {"\xff\xfet\0t\0l\0", "the file must be UTF-8 text"},
+        {"\xff\xfet", "incomplete UTF-16 character"},
         {"%YAML 3.0\n---\nttl: 3\n", "incompatible YAML document"},
     };
 

@@ -20,8 +20,10 @@ static void test_bool(void **state) {
     assert_false(v);
     assert_int_equal(oc_parse_bool(OC_SPAN_LIT("1"), &v), 0);
     assert_true(v);
-    assert_int_equal(oc_parse_bool(OC_SPAN_LIT("yes"), &v), OC_E_INVALID);
-    assert_int_equal(oc_parse_bool(OC_SPAN_LIT("tRUE"), &v), OC_E_INVALID);
+    assert_int_equal(oc_parse_bool(OC_SPAN_LIT("oFF"), &v), 0);
+    assert_false(v);
+    assert_int_equal(oc_parse_bool(OC_SPAN_LIT("yes"), &v), 0);
+    assert_int_equal(oc_parse_bool(OC_SPAN_LIT("yess"), &v), OC_E_INVALID);
     assert_int_equal(oc_parse_bool(OC_SPAN_LIT(""), &v), OC_E_INVALID);
     assert_true(v);
 }
@@ -113,8 +115,11 @@ static void test_duration(void **state) {
         {"", OC_E_INVALID, 0},
         {"s", OC_E_INVALID, 0},
         {".s", OC_E_INVALID, 0},
-        {"1d", OC_E_INVALID, 0},
-        {"1h 30m", OC_E_INVALID, 0},
+        {"1d", 0, 86400000000000},
+        {"2 Minutes", 0, 120000000000},
+        {"1M", OC_E_INVALID, 0},
+        {"1 2s", OC_E_INVALID, 0},
+        {"1h 30M", 0, 5400000000000},
         {"1h-30m", OC_E_INVALID, 0},
         {"-", OC_E_INVALID, 0},
     };
@@ -153,9 +158,11 @@ static void test_size(void **state) {
         {"-1", OC_E_INVALID, 0},
         {"", OC_E_INVALID, 0},
         {"k", OC_E_INVALID, 0},
-        {"1ki", OC_E_INVALID, 0},
+        {"1ki", 0, 1024},
         {"1bb", OC_E_INVALID, 0},
-        {"1 k", OC_E_INVALID, 0},
+        {"1 k", 0, 1024},
+        {"1 000", OC_E_INVALID, 0},
+        {"1,5g", OC_E_INVALID, 0},
         {"1kbb", OC_E_INVALID, 0},
         {"1x", OC_E_INVALID, 0},
     };

@@ -117,7 +117,7 @@ static void test_several_keys(void **state) {
         assert_int_equal(oc_gossip_keys_reload(r.keys, &err), OC_E_INVALID);
         assert_non_null(strstr(err.msg, r.path));
     }
-    write_file(&r, KEY_A, 0640);
+    write_file(&r, KEY_A, 0644);
     assert_int_equal(oc_gossip_keys_reload(r.keys, &err), OC_E_INVALID);
     assert_non_null(strstr(err.msg, "chmod 600"));
     assert_int_equal(open_with(&r, S("aad"), oc_buf_span(&two), &out), 0);
