@@ -112,25 +112,21 @@ def test_a_drop_overtakes_saves_fetches_reads_and_writes(kv, tmp_path, faults):
     assert late.wait() == 0
     assert split.start_save(split_keys, orbitkv.Layout([orbitkv.Piece(b"n", 1)], 1), [0]).wait()
     assert split.lookup(split_keys) == 0
-    wait_idle_except_partial(a, b)
+    assert b.post("/cache/memory/cleanup")[0] == 200  # The incomplete block.
+    wait_idle(a, b)
     for restart in (False, True):
         for manager in (a, b):
             if restart:
                 assert manager.stop() == 0
                 manager.start()
             assert is_absent(model(manager), KEYS + late_keys)
-            assert manager.metric(ON_SSD) == manager.metric("orbitkv_cache_resident_blocks") == 0
+            assert manager.metric("orbitkv_cache_resident_blocks") == 0
+            manager.wait_metric(ON_SSD, 0)
 
     assert model(a).save(KEYS, NEW) == 8
     empty_pool(a)
     a.sync()
     eventually_restored(model(b), KEYS, NEW)
-
-
-def wait_idle_except_partial(a, b):
-    b.wait_metric("orbitkv_pool_pinned_bytes", 0)
-    assert b.post("/cache/memory/cleanup")[0] == 200
-    wait_idle(a, b)
 
 
 def test_a_drop_waits_for_a_write_that_it_overtook(kv, disk, faults):

@@ -254,6 +254,17 @@ def test_a_peer_reads_blocks_that_are_only_on_ssd_also_after_a_restart(kv, disk)
     assert b.metric("orbitkv_remote_fetch_bytes_total") >= 2 * len(data)
 
 
+def test_a_long_request_of_a_peer_is_read_in_parts_and_only_once(kv, disk):
+    etcd, pool = kv.etcd(), "--pool-size=160mb"
+    a, b = kv.member(etcd, "a", ["a"], *ssd(disk), pool), kv.member(etcd, "b", ["a"], pool)
+    keys, data = saved(model(a, MIB), 70)
+    empty_pool(a)
+    a.sync()
+    eventually_restored(model(b, MIB), keys, data)
+    wait_idle(a, b)
+    assert a.metric(READ_BYTES) == len(data)
+
+
 def test_a_prefix_may_span_the_pool_the_ssd_and_a_peer(kv, disk):
     etcd = kv.etcd()
     a, b = kv.member(etcd, "a", ["a"], *ssd(disk)), kv.member(etcd, "b", ["a"])

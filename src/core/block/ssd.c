@@ -52,7 +52,7 @@ static void split_bucket(struct oc_kv_ssd_index *x) {
 
 struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                      struct oc_span hash) {
-    if (ns->ssd_blocks == 0) {
+    if (ns->ssd_blocks == 0 || ns->dropped) {
         return NULL;
     }
     uint32_t code = (uint32_t)oc_hash_seeded(hash, ns->seed);
@@ -134,7 +134,9 @@ struct oc_kv_entry *oc_kv_entry_add(struct oc_kv_store *s, struct oc_kv_segment 
     s->ssd.namespaces += ns->ssd_blocks++ == 0;
     s->ssd.bytes += oc_kv_page_round(ns->block_bytes);
     link_entry(&s->ssd, e);
-    if (++s->ssd.count > s->ssd.bucket_count) {
+    s->ssd.count++;
+    /* Each entry that a lookup passes is a cache miss, so keep the chains short. */
+    for (int i = 0; i < 2 && 2 * s->ssd.count > s->ssd.bucket_count; i++) {
         split_bucket(&s->ssd);
     }
     return e;
@@ -156,6 +158,20 @@ struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct 
         return first_entry_from(s, s->ssd.segments.next);
     }
     return e->next != NULL ? e->next : first_entry_from(s, e->segment->link.next);
+}
+
+bool oc_kv_ssd_sweep(struct oc_kv_store *s) {
+    if (s->ssd.unswept != &s->ssd.segments) {
+        const struct oc_kv_segment *g = OC_CONTAINER(s->ssd.unswept, struct oc_kv_segment, link);
+
+        for (struct oc_kv_entry *e = g->entries; e != NULL; e = e->next) {
+            if (e->ns != NULL && e->ns->dropped) {
+                oc_kv_entry_remove(s, e);
+            }
+        }
+        s->ssd.unswept = g->link.next;
+    }
+    return s->ssd.unswept != &s->ssd.segments;
 }
 
 void oc_kv_ssd_announce(struct oc_kv_store *s) {
@@ -204,6 +220,9 @@ void oc_kv_segment_free(struct oc_kv_store *s, struct oc_kv_segment *g) {
             oc_kv_entry_remove(s, e);
         }
         free(e);
+    }
+    if (s->ssd.unswept == &g->link) {
+        s->ssd.unswept = g->link.next;
     }
     if (g->volume->open == g) {
         g->volume->open = NULL;

@@ -61,6 +61,7 @@ struct oc_kv_ssd_index {
     bool withheld;     /* set by the driver: no entry may be read yet */
     size_t namespaces; /* that have an entry */
     struct oc_list segments;
+    struct oc_list *unswept; /* from this segment on, entries may be of dropped namespaces */
     /* Sealed blocks that wait to be written, oldest first. They can be evicted meanwhile. */
     struct oc_list queue;
     uint64_t queued;
@@ -86,6 +87,8 @@ void oc_kv_ssd_announce(struct oc_kv_store *s);
 struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                      struct oc_span hash);
 void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e);
+/* Removes the entries of dropped namespaces from one segment. Returns whether more are due. */
+bool oc_kv_ssd_sweep(struct oc_kv_store *s);
 
 /* One step of a volume: delete the retired segments, then append the blocks to one segment. */
 struct oc_kv_write {

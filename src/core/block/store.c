@@ -445,11 +445,7 @@ static void discard_dropped(struct oc_kv_store *s) {
             oc_kv_block_discard(s, b);
         }
     }
-    for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(s, e)) != NULL;) {
-        if (e->ns != NULL && e->ns->dropped) {
-            oc_kv_entry_remove(s, e);
-        }
-    }
+    s->ssd.unswept = s->ssd.segments.next;
 }
 
 void oc_kv_store_apply_epochs(struct oc_kv_store *s) {
@@ -525,6 +521,7 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
         .align_bytes = OC_EXTENT_ALIGN, .seed = seed, .ssd = {.policy = OC_KV_WRITE_NONE}};
     oc_list_init(&s->ssd.segments);
     oc_list_init(&s->ssd.queue);
+    s->ssd.unswept = &s->ssd.segments;
     oc_extents_init(&s->extents, capacity_bytes);
     oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
     oc_list_init(&s->scans);

@@ -98,8 +98,8 @@ struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
                                              const struct oc_kv_digest *digest);
 /* If *ns has been dropped, moves the caller's reference to the current namespace of its name. */
 int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err);
-/* Call it after changing s->epochs. Drops each namespace whose epoch has risen, with its blocks
- * and entries. Referenced blocks become private. */
+/* Call it after changing s->epochs. Drops each namespace whose epoch has risen, with its
+ * blocks; referenced ones become private. Its entries are hidden, and left to oc_kv_ssd_sweep. */
 void oc_kv_store_apply_epochs(struct oc_kv_store *s);
 
 /* Whether the block is sealed in the pool or can be read from SSD. */

@@ -8,9 +8,10 @@ static json_t *row_of(json_t *by_name, json_t *rows, const struct oc_kv_namespac
     const struct oc_kv_digest_text name = oc_kv_digest_format(&ns->name);
 
     if (json_object_get(by_name, name.text) == NULL) {
-        json_t *row = json_pack("{s:s,s:I,s:I,s:I,s:[]}", "name", name.text, "block_bytes",
-                                (json_int_t)ns->block_bytes, "blocks", (json_int_t)ns->blocks,
-                                "ssd_blocks", (json_int_t)ns->ssd_blocks, "instances");
+        json_t *row =
+            json_pack("{s:s,s:I,s:I,s:I,s:[]}", "name", name.text, "block_bytes",
+                      (json_int_t)ns->block_bytes, "blocks", (json_int_t)ns->blocks, "ssd_blocks",
+                      (json_int_t)(ns->dropped ? 0 : ns->ssd_blocks), "instances");
 
         (void)json_array_append(rows, row);                 /* see above */
         (void)json_object_set_new(by_name, name.text, row); /* see above */

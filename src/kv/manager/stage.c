@@ -40,7 +40,7 @@ static void on_loaded(struct oc_kv_ssd_waiter *w) {
 
 /* True if it waits. What is wrong with a request is left to the source to report. */
 static bool load(struct oc_kv_manager *m, const Orbitkv__V1__AuthorizeTransferRequest *rq,
-                 struct staged *s) {
+                 bool ahead, struct staged *s) {
     struct oc_kv_namespace *ns =
         rq->namespace_digest.len == sizeof(struct oc_kv_digest)
             ? oc_kv_namespace_find(&m->cache.store, (const void *)rq->namespace_digest.data)
@@ -56,7 +56,8 @@ static bool load(struct oc_kv_manager *m, const Orbitkv__V1__AuthorizeTransferRe
                           &keys)) {
         return false;
     }
-    keys = oc_kv_keys_take(&keys, (STAGE_BYTES + ns->block_bytes - 1) / ns->block_bytes);
+    size_t part = (STAGE_BYTES + ns->block_bytes - 1) / ns->block_bytes;
+    keys = oc_kv_keys_take(&keys, (ahead ? 2 : 1) * part);
     return oc_kv_ssd_read(&m->cache.ssd, ns, keys, room / ns->block_bytes, &s->waiter);
 }
 
@@ -72,14 +73,18 @@ static void on_request(struct oc_call *call, struct oc_span message) {
     if (s != NULL) {
         oc_kv_ssd_waiter_init(&s->waiter, on_loaded);
     }
-    if (s != NULL && load(m, rq, s)) {
+    if (s != NULL && load(m, rq, false, s)) {
         s->call = call;
         s->len = message.len;
         memcpy(s->message, message.p, message.len);
         oc_call_set_user(call, s);
     } else {
-        free(s);
         authorize(call, message);
+        /* Read the next part while this one is sent. */
+        if (s != NULL && load(m, rq, true, s)) {
+            oc_list_remove(&s->waiter.link);
+        }
+        free(s);
     }
     orbitkv__v1__authorize_transfer_request__free_unpacked(rq, NULL);
 }

@@ -24,6 +24,7 @@ struct oc_kv_path {
 
     struct oc_kv_reader *readers;
     unsigned reader_count;
+    uint64_t read_batch_bytes;
     struct oc_list batches; /* that wait for a reader */
 
     bool writing, failing, shrink;

@@ -7,7 +7,6 @@
 #include "kv/ssd/path.h"
 
 #define LOAD_BLOCKS 1024u
-#define BATCH_BYTES (UINT64_C(16) << 20)
 /* Counting ticks, not time, keeps a pause of this process from being blamed on the disk. */
 #define TICKS_MAX 8u
 
@@ -279,11 +278,10 @@ static struct run measure(const struct oc_kv_namespace *ns, struct oc_kv_keys ke
     return run;
 }
 
-static bool batch_takes(const struct oc_kv_batch *batch, const struct oc_kv_entry *e,
-                        uint64_t max_bytes) {
+static bool batch_takes(const struct oc_kv_batch *batch, const struct oc_kv_entry *e) {
     return e->segment->volume == &batch->path->volume && e->segment->id == batch->segment_id &&
            batch->io.count < OC_KV_BATCH_BLOCKS &&
-           (batch->io.count + 1) * batch->io.memory[0].iov_len <= max_bytes;
+           (batch->io.count + 1) * batch->io.memory[0].iov_len <= batch->path->read_batch_bytes;
 }
 
 /* False if there is no room in the pool, or no memory. */
@@ -298,8 +296,10 @@ static bool add_read(struct oc_kv_load *load, size_t place, struct oc_kv_entry *
     if (b == NULL) {
         return false;
     }
-    if (batch == NULL ||
-        !batch_takes(batch, e, p->readers[0].ring != NULL ? BATCH_BYTES : OC_KV_REQUEST_BYTES)) {
+    if (batch == NULL || !batch_takes(batch, e)) {
+        if (batch != NULL) {
+            dispatch(batch->path); /* the disk works while the rest is allocated */
+        }
         if ((batch = malloc(sizeof *batch)) == NULL) {
             oc_kv_block_unref(load->ssd->store, b);
             return false;
@@ -352,9 +352,7 @@ static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_n
         end_load(load);
         return NULL;
     }
-    for (size_t i = 0; i < ssd->path_count; i++) {
-        dispatch(&ssd->paths[i]);
-    }
+    dispatch(OC_CONTAINER(load->batches.prev, struct oc_kv_batch, load_link)->path);
     return load;
 }
 

@@ -8,6 +8,7 @@
 
 #define PAUSE_MS           1000u /* after a failed write */
 #define STOP_FLUSH_NS      (5 * OC_NS_PER_S)
+#define READ_BATCH_BYTES   (UINT64_C(16) << 20)
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
 /* Writes pin at most this part of the pool, so a stalled disk cannot stop the saves. */
 #define POOL_PART 8u
@@ -111,6 +112,7 @@ static void on_work(struct oc_timer *timer) {
     struct oc_kv_ssd *ssd = OC_CONTAINER(timer, struct oc_kv_ssd, work);
     uint64_t now_ns = oc_mono_ns();
     size_t paused = 0, writing = 0, first = ssd->next_path;
+    bool sweeping = oc_kv_ssd_sweep(ssd->store);
 
     for (size_t i = 0; i < ssd->path_count; i++) {
         struct oc_kv_path *p = &ssd->paths[(first + i) % ssd->path_count];
@@ -131,8 +133,8 @@ static void on_work(struct oc_timer *timer) {
         oc_timer_stop(&ssd->work);
         oc_timer_stop(&ssd->watchdog);
         OC_TAKE(ssd->stopped)(ssd->stopped_arg);
-    } else if (paused > 0) {
-        wake_in(ssd, PAUSE_MS);
+    } else if (sweeping || paused > 0) {
+        wake_in(ssd, sweeping ? 0 : PAUSE_MS);
     }
 }
 
@@ -158,6 +160,7 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
                OC_F_STR("path", p->files.path), OC_F_STR("reason", strerror(errno)));
     }
     /* Without a ring, each reader has one request under way. */
+    p->read_batch_bytes = p->ring != NULL ? READ_BATCH_BYTES : OC_KV_REQUEST_BYTES;
     unsigned count = p->ring != NULL || cfg->read_depth < cfg->read_batches ? cfg->read_batches
                                                                             : cfg->read_depth;
     if ((p->readers = calloc(count, sizeof *p->readers)) == NULL) {

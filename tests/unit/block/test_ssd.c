@@ -186,6 +186,11 @@ static void drop(void) {
     assert_true(oc_kv_epochs_raise(&s->epochs, &name, world.ns->epoch + 1));
     oc_kv_store_apply_epochs(s);
     assert_int_equal(oc_kv_namespace_renew(&world.ns, NULL), 0);
+    assert_true(s->ssd.count == 0 || oc_kv_ssd_sweep(s));
+    step_volume(0, true);
+    step_volume(0, true);
+    while (oc_kv_ssd_sweep(s)) {
+    }
     assert_int_equal(s->ssd.count + s->stats.blocks, 0);
 }
 
