@@ -11,7 +11,6 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-import pytest
 from kvharness import ROOT, Process, request
 
 TOOL = ROOT / "tools/engines"
@@ -35,7 +34,7 @@ def private_network():
     with open("/proc/thread-self/ns/net") as outer:
         if libc.unshare(CLONE_NEWNET) != 0:
             why = os.strerror(ctypes.get_errno())
-            pytest.fail(f"cannot make a network namespace: {why} (run as root)")
+            raise RuntimeError(f"cannot make a network namespace: {why} (run as root)")
         try:
             subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
             yield
@@ -63,7 +62,7 @@ class Driven(Process):
         line = ready and self.process.stdout.readline()
         if not line:
             self.kill()
-            pytest.fail(f"the engine did not answer:\n{self.log()[-6000:]}")
+            raise RuntimeError(f"the engine did not answer:\n{self.log()[-6000:]}")
         return json.loads(line)
 
     def call(self, method, *args, **kwargs):
