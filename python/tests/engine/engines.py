@@ -158,6 +158,7 @@ class LmcacheServer(Process):
             "l1-size-gb": 0.25,
             "shm-name": "",
             "eviction-policy": "LRU",
+            "l2-prefetch-policy": "retain",
             "l2-adapter": json.dumps(adapter),
         }
         command = [TOOL, "in", "lmcache", "lmcache", "server", "--no-l1-use-lazy"]
