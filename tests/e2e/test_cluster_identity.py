@@ -1,5 +1,5 @@
-"""Who a node takes itself and its cluster to be: stale names, reused addresses, labels, restarts without seeds, clock steps,
-copied and failing disks. tests/sim/test_identity.c has more cases, in virtual time."""
+"""Stale names, reused addresses, labels, restarts without seeds, clock steps, copied and failing
+disks. tests/sim/test_identity.c has more cases, in virtual time."""
 
 import pathlib
 import resource
@@ -8,9 +8,9 @@ import signal
 
 import grpc
 import pytest
-
 from cluster import Member, all_see, free_ports
-from gossip_keys import key as gossip_key, write_keys
+from gossip_keys import key as gossip_key
+from gossip_keys import write_keys
 from harness import Node, error_of, http_get, private_mounts, stubs, wait_for
 from libocache import library
 from test_ttl import SteppedClock
@@ -57,13 +57,26 @@ def test_a_stale_name_serves_nothing_foreign_and_is_looked_up_again(tmp_path, ke
     hosts.write_text("127.0.0.3 two.test\n")
     one = keep(Member(tmp_path / "one", "one", first, []))
     one.inside = [*unshare, "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts)]
-    two = keep(Member(tmp_path / "two", "two", second, [first], "-listen-addr", f"127.0.0.1:{port}",
-                      "-advertise-addr", f"two.test:{port}"))
+    two = keep(
+        Member(
+            tmp_path / "two",
+            "two",
+            second,
+            [first],
+            "-listen-addr",
+            f"127.0.0.1:{port}",
+            "-advertise-addr",
+            f"two.test:{port}",
+        )
+    )
     stranger = None
     if old_address != "refuses":
         there = ("-listen-addr", f"127.0.0.3:{port}", "-listen-http", "127.0.0.3:0")
-        stranger = keep(Node(tmp_path / "other", *there) if old_address == "standalone" else
-                        Member(tmp_path / "other", "two", third, [], *there))
+        stranger = keep(
+            Node(tmp_path / "other", *there)
+            if old_address == "standalone"
+            else Member(tmp_path / "other", "two", third, [], *there)
+        )
         stranger.host = "127.0.0.3"
         put_all(stranger.start(), b"foreign")
     all_see([one.start(), two.start()], active=2)
@@ -76,19 +89,27 @@ def test_a_stale_name_serves_nothing_foreign_and_is_looked_up_again(tmp_path, ke
     else:
         assert stranger.metrics()[MISDIRECTED] > 0
     hosts.write_text("127.0.0.1 two.test\n")
-    wait_for(lambda: answers(one) == {b"ours"}, 25, "calls to the new address before a circuit's 30 s are over")
+    wait_for(
+        lambda: answers(one) == {b"ours"},
+        25,
+        "calls to the new address before a circuit's 30 s are over",
+    )
 
 
 def test_the_client_library_does_not_read_from_a_stranger_at_a_members_address(tmp_path, keep):
     first, second, third, port = free_ports(4)
     one = keep(Member(tmp_path / "one", "one", first, [])).start()
-    two = keep(Member(tmp_path / "two", "two", second, [first], "-listen-addr", f"127.0.0.1:{port}")).start()
+    two = keep(
+        Member(tmp_path / "two", "two", second, [first], "-listen-addr", f"127.0.0.1:{port}")
+    ).start()
     all_see([one, two], active=2)
     put_all(one, b"ours")
     with library(f"127.0.0.1:{one.grpc_port}") as lib:
         key = next(k for k in KEYS if lib.address_for(k) == f"127.0.0.1:{port}")
         two.kill()
-        stranger = keep(Member(tmp_path / "other", "two", third, [], "-listen-addr", f"127.0.0.1:{port}")).start()
+        stranger = keep(
+            Member(tmp_path / "other", "two", third, [], "-listen-addr", f"127.0.0.1:{port}")
+        ).start()
         put_all(stranger, b"foreign")
         assert lib.get(key) != 0  # the status code
         assert stranger.metrics()[MISDIRECTED] > 0
@@ -97,8 +118,10 @@ def test_the_client_library_does_not_read_from_a_stranger_at_a_members_address(t
 def started(tmp_path, keep, count, *args):
     """A cluster whose first node has no seeds, and is the seed of the others."""
     ports = free_ports(count)
-    nodes = [keep(Member(tmp_path / f"n{i}", f"node{i}", port, ports[:1] if i else [], *args)).start()
-             for i, port in enumerate(ports)]
+    nodes = [
+        keep(Member(tmp_path / f"n{i}", f"node{i}", port, ports[:1] if i else [], *args)).start()
+        for i, port in enumerate(ports)
+    ]
     all_see(nodes, active=count)
     return nodes
 
@@ -109,8 +132,14 @@ def test_a_dead_nodes_address_joins_no_clusters(tmp_path, keep, transport):
     one, two = started(tmp_path / "ours", keep, 2, *args)
     other = keep(Member(tmp_path / "other", "other", free_ports(1)[0], [], *args)).start()
     two.kill()
-    stranger = keep(Member(tmp_path / "stranger", two.node_id, two.gossip, [other.gossip], *args)).start()
-    wait_for(lambda: stranger.metrics()["ocache_cluster_gossip_foreign_total"] > 0, 60, "gossip for the dead node")
+    stranger = keep(
+        Member(tmp_path / "stranger", two.node_id, two.gossip, [other.gossip], *args)
+    ).start()
+    wait_for(
+        lambda: stranger.metrics()["ocache_cluster_gossip_foreign_total"] > 0,
+        60,
+        "gossip for the dead node",
+    )
     all_see([other, stranger], active=2)
     assert set(stranger.states()) == {"other", "node1"} and set(one.states()) == {"node0", "node1"}
 
@@ -120,17 +149,33 @@ def test_neighbouring_label_modes_form_one_cluster(tmp_path, keep, transport, en
     """Each pair is a state of a rolling restart."""
     args = ["-gossip-transport", transport]
     args += ["-gossip-keys", write_keys(tmp_path / "keys", gossip_key(1))] if encrypted else []
-    steps = [[], *(["-gossip-label", "ours", "-gossip-label-mode", mode] for mode in ("accept", "send", "strict"))]
+    steps = [
+        [],
+        *(
+            ["-gossip-label", "ours", "-gossip-label-mode", mode]
+            for mode in ("accept", "send", "strict")
+        ),
+    ]
     pairs = []
     for i in range(3):
         a, b = free_ports(2)
-        pairs.append([keep(Member(tmp_path / f"a{i}", "a", a, [b], *args, *steps[i])).start(wait_ready=False),
-                      keep(Member(tmp_path / f"b{i}", "b", b, [a], *args, *steps[i + 1])).start(wait_ready=False)])
+        pairs.append(
+            [
+                keep(Member(tmp_path / f"a{i}", "a", a, [b], *args, *steps[i])).start(
+                    wait_ready=False
+                ),
+                keep(Member(tmp_path / f"b{i}", "b", b, [a], *args, *steps[i + 1])).start(
+                    wait_ready=False
+                ),
+            ]
+        )
     for pair in pairs:
         all_see(pair, active=2)
         put_all(pair[0], b"ours")
         assert answers(pair[1]) == {b"ours"}
-        assert all(n.metrics()['ocache_cluster_gossip_refused_total{reason="label"}'] == 0 for n in pair)
+        assert all(
+            n.metrics()['ocache_cluster_gossip_refused_total{reason="label"}'] == 0 for n in pair
+        )
 
 
 def test_labels_separate_clusters_in_accept_mode(tmp_path, keep):
@@ -145,7 +190,11 @@ def test_labels_separate_clusters_in_accept_mode(tmp_path, keep):
 def health(node):
     s = stubs()
     with node.client() as c:
-        status = s.health_pb2_grpc.HealthStub(c.channel).Check(s.health_pb2.HealthCheckRequest(), timeout=30).status
+        status = (
+            s.health_pb2_grpc.HealthStub(c.channel)
+            .Check(s.health_pb2.HealthCheckRequest(), timeout=30)
+            .status
+        )
     return s.health_pb2.HealthCheckResponse.ServingStatus.Name(status)
 
 
@@ -160,7 +209,11 @@ def test_the_first_node_waits_for_the_members_it_remembers(tmp_path, keep):
     assert one.stop() == 0
     two.signal(signal.SIGSTOP)
     one.start(wait_ready=False)
-    wait_for(lambda: one.sees(joining=1) and one.metrics()["ocache_recovery_runs_total"] == 1, 60, "JOINING")
+    wait_for(
+        lambda: one.sees(joining=1) and one.metrics()["ocache_recovery_runs_total"] == 1,
+        60,
+        "JOINING",
+    )
     assert one.readiness()[0] == 503 and health(one) == "NOT_SERVING"
     with one.client() as c:
         assert error_of(lambda: c.put("key", b"value"))[0] == grpc.StatusCode.UNAVAILABLE
@@ -183,7 +236,11 @@ def test_a_clock_step_is_reported_and_moves_no_keys(tmp_path, keep):
     all_see([one, two.start()], active=2)
     for step, words in ((900, "ahead of"), (-900, "")):
         clock.step(step)
-        wait_for(lambda: abs(two.metrics()["ocache_cluster_clock_offset_seconds"] - step) < 60, 60, "the gauge")
+        wait_for(
+            lambda step=step: abs(two.metrics()["ocache_cluster_clock_offset_seconds"] - step) < 60,
+            60,
+            "the gauge",
+        )
         assert two.sees(active=2) and f"{words} the cluster's time" in two.log()
         put_all(two, b"%d" % step)
         assert answers(one) == {b"%d" % step}
@@ -199,7 +256,9 @@ def test_a_copied_directory_takes_no_tokens_and_serves_no_old_values(tmp_path, k
     if not recorded:
         (tmp_path / "copy" / "coordinator" / "identity").unlink()
     put_all(one.start(), b"new")
-    copy = keep(Member(tmp_path / "copy", "a-copy", free_ports(1)[0], [one.gossip], "-join-timeout", "1h"))
+    copy = keep(
+        Member(tmp_path / "copy", "a-copy", free_ports(1)[0], [one.gossip], "-join-timeout", "1h")
+    )
     for _ in range(2):
         all_see([copy.start()], active=2)
         with copy.client() as c:
@@ -222,15 +281,20 @@ def test_a_renamed_node_keeps_its_tokens_and_values(tmp_path, keep):
 
 @pytest.mark.parametrize("clustered", [True, False])
 def test_a_node_that_cannot_write_is_not_ready_until_it_can(tmp_path, keep, clustered):
-    """A file size limit makes the store's writes fail. That alone counts as a full disk, so the test write is blocked too."""
-    *others, node = started(tmp_path, keep, 2) if clustered else [keep(Node(tmp_path / "n")).start()]
+    """A file size limit makes the store's writes fail. That alone counts as a full disk, so
+    the test write is blocked too."""
+    *others, node = (
+        started(tmp_path, keep, 2) if clustered else [keep(Node(tmp_path / "n")).start()]
+    )
     blocker = pathlib.Path(node.directory, "write-test")
     blocker.mkdir()
     limits = resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE)
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (0, limits[1]))
     error_of(lambda: put_all(node, b"lost"))
     wait_for(lambda: b"disk not writable" in http_get(node.url("/ready"))[2], 60, "the reason")
-    assert not node.ready() and health(node) == "NOT_SERVING" and node.metrics()["ocache_ready"] == 0
+    assert (
+        not node.ready() and health(node) == "NOT_SERVING" and node.metrics()["ocache_ready"] == 0
+    )
     for other in others:
         all_see([other, node], active=1, joining=1)
         put_all(other, b"new")
