@@ -7,6 +7,10 @@
 #include "kv/transfer/tcp.h"
 
 #define TURN_BYTES (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
+/* On a short path a small send buffer is faster, because its pages stay in the CPU cache. This one
+ * allows 25 GB/s at that round trip. Longer paths keep the kernel's own sizing. */
+#define NEAR_RTT_US       20u
+#define NEAR_BUFFER_BYTES (256 << 10)
 
 struct lane {
     struct oc_kv_tcp *owner;
@@ -16,6 +20,7 @@ struct lane {
     size_t request_bytes;        /* received so far */
     struct oc_kv_export *export; /* NULL between reads */
     uint64_t at, end;            /* positions in the export's blocks, laid end to end */
+    bool near;                   /* its send buffer is limited */
 };
 
 static struct oc_span token_span(const struct oc_kv_uuid *token) {
@@ -149,6 +154,7 @@ static void on_read(void *user, struct oc_span bytes) {
             return;
         }
         if (accept_request(l)) {
+            l->near = l->near || oc_tcp_limit_if_near(l->tcp, NEAR_RTT_US, NEAR_BUFFER_BYTES);
             pump(l);
             return;
         }

@@ -219,6 +219,10 @@ void oc_tcp_set_user(struct oc_tcp *tcp, const struct oc_tcp_events *events, voi
 void oc_tcp_read_start(struct oc_tcp *tcp) {
     (void)tcp;
 }
+bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes) {
+    (void)tcp, (void)rtt_us, (void)bytes;
+    return false;
+}
 void oc_tcp_want_write(struct oc_tcp *tcp) {
     tcp->wants_write = true;
 }
