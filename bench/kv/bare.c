@@ -27,10 +27,20 @@ void require(bool ok, const char *what) {
     }
 }
 
+static double last_cpu_s;
+
 double now_s(void) {
+    return clock_s(CLOCK_MONOTONIC);
+}
+
+double bare_last_cpu_s(void) {
+    return last_cpu_s;
+}
+
+double clock_s(clockid_t clock) {
     struct timespec t;
 
-    require(clock_gettime(CLOCK_MONOTONIC, &t) == 0, "clock_gettime");
+    require(clock_gettime(clock, &t) == 0, "clock_gettime");
     return (double)t.tv_sec + (double)t.tv_nsec / 1e9;
 }
 
@@ -59,7 +69,7 @@ struct task {
     size_t bytes;
     int fd;
     _Atomic unsigned *waiting;
-    double start_s, end_s;
+    double start_s, end_s, cpu_s;
 };
 
 static void *run_task(void *arg) {
@@ -69,9 +79,11 @@ static void *run_task(void *arg) {
     while (atomic_load(t->waiting) > 0) {
         sched_yield();
     }
+    t->cpu_s = -clock_s(CLOCK_THREAD_CPUTIME_ID);
     t->start_s = now_s();
     t->run(t);
     t->end_s = now_s();
+    t->cpu_s += clock_s(CLOCK_THREAD_CPUTIME_ID);
     return NULL;
 }
 
@@ -94,6 +106,7 @@ static double run_together(struct task *tasks, unsigned count, bool pinned) {
     pthread_t threads[THREADS_MAX];
     double start_s = 1e300, end_s = 0;
 
+    last_cpu_s = 0;
     for (unsigned i = 0; i < count; i++) {
         pthread_attr_t attr;
 
@@ -108,6 +121,7 @@ static double run_together(struct task *tasks, unsigned count, bool pinned) {
     for (unsigned i = 0; i < count; i++) {
         require(pthread_join(threads[i], NULL) == 0, "pthread_join");
         tasks[i].waiting = NULL;
+        last_cpu_s += tasks[i].cpu_s;
         start_s = tasks[i].start_s < start_s ? tasks[i].start_s : start_s;
         end_s = tasks[i].end_s > end_s ? tasks[i].end_s : end_s;
     }
@@ -219,8 +233,8 @@ double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connect
         int fds[2];
 
         tcp_pair(fds);
-        tasks[2 * i] = (struct task){send_task, NULL, from + i * share, share, fds[0], NULL, 0, 0};
-        tasks[2 * i + 1] = (struct task){receive_task, NULL, NULL, share, fds[1], NULL, 0, 0};
+        tasks[2 * i] = (struct task){.run = send_task, .bytes = share, .fd = fds[0]};
+        tasks[2 * i + 1] = (struct task){.run = receive_task, .bytes = share, .fd = fds[1]};
     }
     for (size_t pass = 0; pass < 3; pass++) {
         for (size_t i = 0; i < connections; i++) {

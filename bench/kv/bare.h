@@ -5,10 +5,14 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <time.h>
 
 /* Exits with a message unless `ok`. */
 void require(bool ok, const char *what);
 double now_s(void);
+double clock_s(clockid_t clock);
+/* The CPU time of the last bare_copy, or of the last pass of bare_tcp. */
+double bare_last_cpu_s(void);
 double median(double *values, size_t count);
 /* Page-aligned, with every page touched. */
 uint8_t *bare_alloc(size_t bytes);

@@ -1,8 +1,11 @@
 /* Measures running managers through liborbitkv, in turns with the bare ceilings. It prints one
  * "name value" line for each median, in seconds. `run` starts the managers and shows the ratios.
  *
- *     kv_bench copy|lookup ROUNDS THREADS SOCKET
- *     kv_bench peer|first-byte ROUNDS THREADS SOCKET SOCKET */
+ *     kv_bench copy|lookup ROUNDS THREADS MANAGER
+ *     kv_bench first-byte ROUNDS THREADS MANAGER MANAGER
+ *     kv_bench peer|peer-small ROUNDS THREADS MANAGER MANAGER [MANAGER MANAGER]...
+ *
+ * A MANAGER is PID:SOCKET. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,13 +14,15 @@
 #include "bare.h"
 #include "orbitkv.h"
 
-#define MIB        ((size_t)1 << 20)
-#define HASH_BYTES ((size_t)32)
-#define ROUNDS_MAX 101u
+#define MIB         ((size_t)1 << 20)
+#define HASH_BYTES  ((size_t)32)
+#define ROUNDS_MAX  101u
+#define CLIENTS_MAX 6
 
 struct bench {
-    struct orbitkv_client *clients[2];
-    size_t rounds;
+    struct orbitkv_client *clients[CLIENTS_MAX];
+    clockid_t clocks[CLIENTS_MAX]; /* the managers' CPU time */
+    size_t client_count, rounds;
     unsigned threads;
 };
 
@@ -156,31 +161,57 @@ static double fetch(struct orbitkv_namespace *ns, const struct orbitkv_keys *key
     return seconds;
 }
 
-static void bench_peer(const struct bench *b) {
-    static const char *const names[] = {"bare_tcp_1", "bare_tcp_2", "bare_tcp_4", "peer_read"};
-    const size_t bytes = 64 * MIB;
-    struct orbitkv_namespace *there = open_namespace(b->clients[0], MIB);
-    struct orbitkv_namespace *here = open_namespace(b->clients[1], MIB);
-    uint8_t *data = bare_alloc(3 * bytes), *out = bare_alloc(3 * bytes);
-    double times[4][ROUNDS_MAX];
+static double pair_cpu_s(const struct bench *b, size_t pair) {
+    return clock_s(b->clocks[2 * pair]) + clock_s(b->clocks[2 * pair + 1]);
+}
 
+/* Each pair of managers has another transport. All take turns with the ceilings in every round. */
+static void bench_peer_blocks(const struct bench *b, size_t block_bytes, size_t count) {
+    static const char *const names[] = {"bare_tcp_1", "bare_tcp_2", "bare_tcp_4", "bare_copy",
+                                        "pair_0",     "pair_1",     "pair_2"};
+    const size_t bytes = count * block_bytes, pairs = b->client_count / 2;
+    uint8_t *data = bare_alloc(3 * bytes), *out = bare_alloc(3 * bytes);
+    struct orbitkv_namespace *ns[CLIENTS_MAX] = {0};
+    double times[7][ROUNDS_MAX], cpu[7][ROUNDS_MAX];
+
+    for (size_t i = 0; i < 2 * pairs; i++) {
+        ns[i] = open_namespace(b->clients[i], block_bytes);
+    }
     fill_random(data, 3 * bytes);
     for (size_t round = 0; round < b->rounds; round++) {
-        struct orbitkv_keys keys = new_keys(64);
-
         for (unsigned i = 0; i < 3; i++) {
             times[i][round] = bare_tcp(out, data, bytes, 1u << i);
+            cpu[i][round] = bare_last_cpu_s();
         }
-        (void)save(there, &keys, data);
-        await_peer(here, &keys);
-        times[3][round] = fetch(here, &keys);
-        memset(out, 0, bytes);
-        (void)restore(here, &keys, out);
-        require(memcmp(out, data, bytes) == 0, "comparing the fetched bytes");
+        times[3][round] = bare_copy(out, data, bytes, b->threads);
+        cpu[3][round] = bare_last_cpu_s();
+        for (size_t pair = 0; pair < pairs; pair++) {
+            struct orbitkv_namespace *there = ns[2 * pair], *here = ns[2 * pair + 1];
+            struct orbitkv_keys keys = new_keys(count);
+
+            (void)save(there, &keys, data);
+            await_peer(here, &keys);
+            cpu[4 + pair][round] = -pair_cpu_s(b, pair);
+            times[4 + pair][round] = fetch(here, &keys);
+            cpu[4 + pair][round] += pair_cpu_s(b, pair);
+            memset(out, 0, bytes);
+            (void)restore(here, &keys, out);
+            require(memcmp(out, data, bytes) == 0, "comparing the fetched bytes");
+        }
     }
-    for (size_t i = 0; i < 4; i++) {
+    for (size_t i = 0; i < 4 + pairs; i++) {
         report(names[i], times[i], b->rounds);
+        printf("cpu_");
+        report(names[i], cpu[i], b->rounds);
     }
+}
+
+static void bench_peer(const struct bench *b) {
+    bench_peer_blocks(b, MIB, 64);
+}
+
+static void bench_peer_small(const struct bench *b) {
+    bench_peer_blocks(b, (size_t)192 << 10, 336);
 }
 
 /* Blocks of 64 bytes make the last byte of 128 blocks an upper limit for the first. */
@@ -214,23 +245,31 @@ int main(int argc, char **argv) {
     } modes[] = {{"copy", bench_copy, 1},
                  {"lookup", bench_lookup, 1},
                  {"peer", bench_peer, 2},
+                 {"peer-small", bench_peer_small, 2},
                  {"first-byte", bench_first_byte, 2}};
 
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
-        if (argc != 4 + modes[i].managers || strcmp(argv[1], modes[i].name) != 0) {
+        if (argc < 4 + modes[i].managers || argc > 4 + CLIENTS_MAX ||
+            strcmp(argv[1], modes[i].name) != 0) {
             continue;
         }
-        struct bench b = {.rounds = strtoul(argv[2], NULL, 10),
+        struct bench b = {.client_count = (size_t)argc - 4,
+                          .rounds = strtoul(argv[2], NULL, 10),
                           .threads = (unsigned)strtoul(argv[3], NULL, 10)};
         require(b.rounds - 1 < ROUNDS_MAX && b.threads - 1 < 8, "reading ROUNDS and THREADS");
-        for (int m = 0; m < modes[i].managers; m++) {
-            const struct orbitkv_config config = {.socket_path = argv[4 + m], .timeout_ms = 30000};
+        for (size_t m = 0; m < b.client_count; m++) {
+            char *colon;
+            pid_t pid = (pid_t)strtol(argv[4 + m], &colon, 10);
+            const struct orbitkv_config config = {.socket_path = colon + 1, .timeout_ms = 30000};
 
+            require(*colon == ':' && clock_getcpuclockid(pid, &b.clocks[m]) == 0,
+                    "reading MANAGER");
             check(orbitkv_connect(&config, &b.clients[m], &error));
         }
         modes[i].run(&b);
-        orbitkv_close(b.clients[0]);
-        orbitkv_close(b.clients[1]);
+        for (size_t m = 0; m < b.client_count; m++) {
+            orbitkv_close(b.clients[m]);
+        }
         return 0;
     }
     (void)fprintf(stderr, "usage: see the top of kv_bench.c, or use bench/kv/run\n");
