@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import collections
 import ctypes
-import importlib
-import importlib.metadata
+import importlib.machinery
+import importlib.util
 import itertools
 import json
 import os
@@ -46,6 +46,18 @@ class Status(ctypes.Structure):
     _fields_ = (("status", c_int), ("transferred_bytes", c_uint64))
 
 
+def _import_engine() -> Any:
+    """Imports mooncake.engine without its package, which would also load the Mooncake Store."""
+    package = importlib.util.find_spec("mooncake")
+    folders = package.submodule_search_locations if package else None
+    spec = importlib.machinery.PathFinder.find_spec("mooncake.engine", folders or [])
+    if spec is None or spec.loader is None:
+        raise ImportError("there is no module mooncake.engine")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
 @dataclass
 class Task:
     """One READ. It is a batch of its own in the wheel, which reports on a batch's first task only.
@@ -71,7 +83,7 @@ class Adapter:
     ids: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     def create(self, metadata: bytes, name: bytes, *_: object) -> int:
-        self.engine = importlib.import_module("mooncake.engine").TransferEngine()
+        self.engine = _import_engine().TransferEngine()
         self.metadata, self.host = metadata.decode(), name.decode()
         return 1
 
@@ -185,11 +197,12 @@ def export(table: int) -> list[object]:
 
 
 def _check_wheel() -> None:
+    metadata = importlib.import_module("importlib.metadata")  # Slow, and needed only here.
     names = ("", "-non-cuda", "-cuda13")
     found = [
         wheel
         for name in names
-        for wheel in importlib.metadata.distributions(name=f"mooncake-transfer-engine{name}")
+        for wheel in metadata.distributions(name=f"mooncake-transfer-engine{name}")
     ]
     if not found:
         raise LookupError(f"its wheel is not installed for {sys.executable}; run {INSTALL}")
@@ -197,7 +210,7 @@ def _check_wheel() -> None:
         if wheel.version.split(".")[:3] != RELEASE.split("."):
             raise LookupError(f"its wheel has version {wheel.version}; run {INSTALL}")
     try:
-        importlib.import_module("mooncake.engine")
+        _import_engine()
     except ImportError as error:
         raise LookupError(f"{error}; `tools/deps mooncake` installs its libraries") from error
 

@@ -22,7 +22,7 @@
 
 #define LIBRARY      "libtransfer_engine.so"
 #define ADAPTER      "orbitkv-mooncake-adapter"
-#define ADAPTER_MS   60000
+#define ADAPTER_MS   120000
 #define ANSWER_BYTES 16384u
 
 struct symbol {
