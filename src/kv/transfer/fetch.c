@@ -123,14 +123,15 @@ static void on_closed(void *arg, int code, const ProtobufCMessage *reply) {
     wake(&waiters, OC_KV_NO_MISS);
 }
 
-/* Who gets the close, or NULL if nobody needs it. A source that has left the cluster ends TCP and
- * shared-memory holds by itself. Only a close ends a Mooncake hold, and the source may just have
- * lost its lease, so it gets as long as a transfer may take to come back. */
+/* Who gets the close, or NULL if nobody needs it. A source that has left the cluster ends a TCP
+ * hold by itself, and a shared-memory hold with its link. Otherwise only a close does. The source
+ * may just have lost its lease, so it gets as long as a transfer may take to come back. */
 static const struct oc_kv_member *close_target(struct oc_kv_fetch *f) {
     const struct oc_kv_transfer *t = transfer_of(f);
     const struct oc_kv_member *to = oc_kv_members_by_incarnation(t->members, &f->owner.incarnation);
 
-    if (to != NULL || f->transport != OC_TRANSPORT_MOONCAKE) {
+    if (to != NULL || f->transport == OC_TRANSPORT_TCP ||
+        !oc_kv_transport_serves(t->transports[f->transport], &f->ticket.window)) {
         return to;
     }
     f->absent_ns = f->absent_ns != 0 ? f->absent_ns : now_ns(f->fetcher);

@@ -199,7 +199,8 @@ static bool accept_window(struct oc_kv_transport *t,
 }
 
 static bool serves(struct oc_kv_transport *t, const struct oc_kv_uuid *window) {
-    return link_find(&shm_of(t)->served, window) != NULL;
+    return link_find(&shm_of(t)->served, window) != NULL ||
+           link_find(&shm_of(t)->mapped, window) != NULL;
 }
 
 /* ---- the requester ---- */

@@ -164,10 +164,8 @@ static size_t find_copies(const struct oc_kv_store *store,
 
 static bool has_transport(const struct oc_kv_source *s, const struct oc_ticket *ticket,
                           uint32_t transport) {
-    struct oc_kv_transport *t =
-        transport < OC_TRANSPORT_COUNT ? s->transfer->transports[transport] : NULL;
-
-    return t != NULL && (t->serves == NULL || t->serves(t, &ticket->window));
+    return transport < OC_TRANSPORT_COUNT &&
+           oc_kv_transport_serves(s->transfer->transports[transport], &ticket->window);
 }
 
 static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_ticket *ticket,

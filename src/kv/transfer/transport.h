@@ -61,12 +61,18 @@ struct oc_kv_transport {
      * reads' `addr`, or 0 if this transport cannot reach the source. */
     uint16_t (*attach)(struct oc_kv_transport *t, const char *endpoint,
                        const Orbitkv__V1__OpenTransferWindowReply *reply);
-    /* Whether the source can still grant reads in this window. NULL: always. */
+    /* On either side: whether this window can still be read. NULL: always. */
     bool (*serves)(struct oc_kv_transport *t, const struct oc_kv_uuid *window);
     void (*read)(struct oc_kv_transport *t, struct oc_kv_read *read);
     uint64_t base; /* a grant's addresses are this plus the offset in the pool */
     bool asked;    /* the user chose it, so a peer without it is worth a warning */
 };
+
+/* False also if `t` is NULL. */
+static inline bool oc_kv_transport_serves(struct oc_kv_transport *t,
+                                          const struct oc_kv_uuid *window) {
+    return t != NULL && (t->serves == NULL || t->serves(t, window));
+}
 
 /* Ends a read that could not start, with OC_E_UNAVAILABLE. */
 void oc_kv_read_refuse(struct oc_loop *control, struct oc_kv_read *read);
