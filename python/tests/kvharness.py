@@ -34,7 +34,8 @@ from kvhosts import Host
 import orbitkv
 
 ROOT = Path(__file__).resolve().parents[2]
-DEADLINE_S = 60
+DEADLINE_S = int(os.environ.get("KV_TEST_DEADLINE_S", "60"))
+POLL_S = 0.01 if DEADLINE_S <= 60 else 1  # In an emulated machine, polling takes the CPU.
 SANITIZER_REPORT = re.compile(r"(ERROR|WARNING|SUMMARY): \w+Sanitizer|: runtime error: ")
 
 
@@ -68,7 +69,7 @@ def wait_for(condition, what, timeout_s=DEADLINE_S):
     deadline_s = time.monotonic() + timeout_s
     while not (result := condition()):
         assert time.monotonic() < deadline_s, f"waited {timeout_s} s for {what}"
-        time.sleep(0.01)
+        time.sleep(POLL_S)
     return result
 
 

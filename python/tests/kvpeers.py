@@ -14,7 +14,6 @@ from pathlib import Path
 import grpc
 import h2.connection
 import h2.events
-from grpc_tools import protoc
 from kvharness import ROOT, hashes, payload, wait_for
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -24,6 +23,7 @@ TRANSPORTS = ("tcp", "shm", "mooncake")
 
 @functools.cache
 def messages():
+    protoc = importlib.import_module("grpc_tools.protoc")
     with tempfile.TemporaryDirectory() as out:
         flags = [f"-I{ROOT}/src/proto", f"--python_out={out}"]
         assert protoc.main(["protoc", *flags, "orbitkv_transfer.proto"]) == 0
@@ -157,6 +157,7 @@ def eventually_restored(blocks, keys, data):
 
 def wait_idle(*managers):
     gauges = ("pool_pinned_bytes", "inflight_bytes", "transfer_reserved_bytes")
+    gauges += ("transfer_lock_overdue", "transport_reads_overdue")
     for manager in managers:
         for gauge in (*gauges, "transfer_lock_active", "transfer_completion_outstanding"):
             manager.wait_metric(f"orbitkv_{gauge}", 0)
@@ -196,3 +197,29 @@ def read_through(transport, source, requester, count=4, block_bytes=KIB):
         return moved(requester, transport) - before >= len(data)
 
     wait_for(brings_all, f"a read through {transport}")
+
+
+def leave_holding(transport, source, requester):
+    """Stops the requester between a grant and its read. Returns the chain's keys and data."""
+    blocks = requester.connect().namespace("model", KIB)
+
+    def granted():
+        return source.metric("orbitkv_transport_granted_bytes_total", transport=transport)
+
+    def attempt():
+        read_through(transport, source, requester)
+        requester.wait_metric("orbitkv_transfer_completion_outstanding", 0)
+        keys, data = new_chain(source)
+        wait_for(lambda: blocks.lookup(keys) == len(keys), "the catalog to list the blocks")
+        holds, before = source.metric("orbitkv_transfer_lock_active"), granted()
+        source.pause()
+        assert restored(blocks, keys) == b""
+        requester.pause()
+        source.resume()
+        source.get("/health")  # By now it has read the authorization, if that was sent.
+        if granted() > before and source.metric("orbitkv_transfer_lock_active") > holds:
+            return keys, data
+        requester.resume()
+        return None
+
+    return wait_for(attempt, "a grant that the requester has not used")

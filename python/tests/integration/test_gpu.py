@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import pytest
 from fakegpu import Driver, build_driver, compile_c
 from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
+from kvpeers import assert_moved
 from test_manager import flip_a_pool_byte
 
 import orbitkv
@@ -463,14 +464,14 @@ def two_engines(site, catalog, **shape):
     return etcd, a, b, Engine(a, **shape), Engine(b, gpu=1, **shape)
 
 
-def test_peer_gate(site):
+def test_peer_gate(site, transport):
     """The ticket rules of this gate are in test_peers.py. Here its bytes go from GPU to GPU."""
     etcd, a, b, here, there = two_engines(site, ["a"], count=4, layers=1)
     keys, data = hashes(4), payload(4 * KIB)
     assert here.save(keys, data) == 4
     wait_for(lambda: there.load(keys) == 4, "the blocks to be fetched")
     assert there.pages.read() == data
-    assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
+    assert_moved(b, transport, len(data))
 
     a.post("/cache/memory/cleanup")
     wait_for(lambda: here.load(keys) == 4, "the blocks to come back")
@@ -488,7 +489,7 @@ def test_peer_gate(site):
     assert b.metric(DIRECT) - copied == len(data)
 
 
-def test_process_gate(site):
+def test_process_gate(site, transport):
     etcd, _, b, source, consumer = two_engines(site, ["a", "b"], count=32, layers=1, piece=256)
     keys, data = hashes(32), payload(32 * 256)
     assert source.save(keys, data) == 32
@@ -496,6 +497,7 @@ def test_process_gate(site):
     assert consumer.pages.read() == data
     fetched = b.metric("orbitkv_remote_fetch_bytes_total")
     assert fetched >= len(data)
+    assert_moved(b, transport, fetched)
 
     etcd.kill()
     wait_for(lambda: not b.is_ready(), "remote admission to end")

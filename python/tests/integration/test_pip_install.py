@@ -4,9 +4,11 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 
 import pytest
 from kvharness import ROOT
+from kvpeers import read_through
 
 USE = """
 import importlib.metadata, importlib.resources, orbitkv, sys
@@ -41,11 +43,14 @@ def copy_checkout(target):
     run("git", *author, "commit", "--no-gpg-sign", "--message=Copy", cwd=target)
 
 
-@pytest.mark.parametrize("source", [".", "git+file://{}"], ids=["folder", "git"])
+@pytest.mark.parametrize("source", [".[mooncake]", "git+file://{}"], ids=["folder", "git"])
 def test_pip_install(kv, tmp_path, monkeypatch, source):
     checkout, programs = tmp_path / "checkout", tmp_path / "venv/bin"
     copy_checkout(checkout)
     run(sys.executable, "-m", "venv", programs.parent, cwd=tmp_path)
+    if "mooncake" in source:  # pip finds the tests' own copy of that wheel.
+        (packages,) = programs.parent.glob("lib/*/site-packages")
+        (packages / "tests.pth").write_text(sysconfig.get_path("platlib"))
     log = run(
         programs / "pip", "install", "-v", "--no-index", source.format(checkout), cwd=checkout
     )
@@ -57,3 +62,9 @@ def test_pip_install(kv, tmp_path, monkeypatch, source):
 
     monkeypatch.setenv("ORBITKV_CACHE_MANAGER_BINARY", str(programs / "orbitkv-cache-manager"))
     run(programs / "python", "-c", USE, kv.manager().socket, cwd=tmp_path)
+
+    assert ("satisfied: mooncake-transfer-engine" in log) == ("mooncake" in source)
+    if "mooncake" in source and os.geteuid() == 0:
+        kv.use("mooncake")
+        kv.transport_env = {"MC_FORCE_TCP": "1"}  # The installed manager needs no PATH.
+        read_through("mooncake", *kv.cluster("a", "b"))

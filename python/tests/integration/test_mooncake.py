@@ -1,0 +1,241 @@
+"""The Mooncake transport under faults, with the makers' wheel over its TCP."""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from kvharness import ROOT, mooncake_env, wait_for
+from kvhosts import two_hosts
+from kvpeers import (
+    KIB,
+    MIB,
+    eventually_restored,
+    leave_holding,
+    moved,
+    new_chain,
+    read_through,
+    registration,
+    restored,
+    wait_idle,
+)
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+LONG_LEASE = "--membership-ttl-secs=600"
+
+
+def mooncake_port(manager):
+    return int(re.findall(r"started Mooncake.* port=(\d+)", manager.log())[-1])
+
+
+@pytest.mark.parametrize("fault", ["killed", "stopped"])
+def test_a_source_fails_in_mid_read(kv, fault):
+    kv.use("mooncake", isolate=False)
+    here, there = two_hosts(kv)
+    with there.entered():
+        etcd = kv.etcd("10.0.0.2")
+        b = kv.member(etcd, "b", ["b"], LONG_LEASE, host="10.0.0.2")
+    with here.entered():
+        a = kv.member(etcd, "a", ["b"], LONG_LEASE, "--http-remote-admin", host="10.0.0.1")
+    kv.enter_context(there.entered())
+    blocks = b.connect().namespace("model", MIB)
+    read_through("mooncake", a, b)
+    wait_idle(a, b)
+    keys, data = new_chain(a, 16, MIB)
+    here.run("tc qdisc add dev wire root tbf rate 8mbit burst 64kb latency 20ms")
+
+    def is_reading():
+        assert data.startswith(restored(blocks, keys))
+        return b.metric("orbitkv_pool_pinned_bytes") >= len(data)
+
+    wait_for(is_reading, "the read to start")
+    a.kill() if fault == "killed" else a.pause()
+    here.run("tc qdisc del dev wire root")
+    wait_for(lambda: b.metric("orbitkv_remote_fetch_total", status="error"), "the read to fail")
+    assert restored(blocks, keys) != data
+    if fault == "stopped":
+        a.resume()
+        eventually_restored(blocks, keys, data)
+    else:
+        etcd.call("lease/revoke", ID=registration(etcd, "a")["lease"])
+        with here.entered():
+            a.start()
+    wait_idle(a, b)
+    read_through("mooncake", a, b)
+
+
+def test_a_source_that_returns_on_the_same_port_is_opened_anew(kv):
+    kv.use("mooncake")
+    Path("/proc/sys/net/ipv4/tcp_max_tw_buckets").write_text("0")  # Of this namespace.
+    etcd, two_ports = kv.etcd(), {"MC_MIN_RPC_PORT": "18000", "MC_MAX_RPC_PORT": "18001"}
+    a = kv.member(etcd, "a", ["b"], LONG_LEASE, env=two_ports)
+    b = kv.member(etcd, "b", ["b"], LONG_LEASE)
+    ports = []
+    while len(ports) == len(set(ports)):  # The third start at the latest repeats a port.
+        if ports:
+            assert a.stop() == 0
+            a.start()
+        ports.append(mooncake_port(a))
+        read_through("mooncake", a, b)
+    wait_idle(a, b)
+
+
+def test_a_dead_requesters_hold_stays_and_a_stopping_one_closes_its_own(kv):
+    kv.use("mooncake")
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", ["a"], LONG_LEASE, "--transfer-lock-timeout-secs=1")
+    b = kv.member(etcd, "b", ["a"], LONG_LEASE)
+
+    def closes_on_sigterm():
+        """A requester waits only 3 s for its tickets, which a stall can use up."""
+        before = a.metric("orbitkv_transfer_lock_active")
+        leave_holding("mooncake", a, b)
+        assert b.stop() == 0
+        b.start()
+        return a.metric("orbitkv_transfer_lock_active") == before
+
+    wait_for(closes_on_sigterm, "a stop that leaves no hold")
+    leave_holding("mooncake", a, b)
+    holds = a.metric("orbitkv_transfer_lock_active")
+    b.kill()
+    etcd.call("lease/revoke", ID=registration(etcd, "b")["lease"])
+    b.start()
+    a.wait_metric("orbitkv_transfer_lock_overdue", holds)
+    read_through("mooncake", a, b)
+    a.post("/cache/memory/cleanup")
+    a.wait_metric("orbitkv_pool_pinned_bytes", holds * 4 * KIB)
+    assert "a transfer is overdue" in a.log()
+
+
+@pytest.mark.parametrize(("own", "other"), [("127.0.0.1", "127.0.0.2"), ("fd00::1", "::1")])
+def test_its_ports_answer_only_at_the_managers_address(kv, own, other):
+    kv.use("mooncake")
+    subprocess.run(["ip", "addr", "add", "fd00::1/64", "dev", "lo", "nodad"], check=True)
+    etcd, addr = kv.etcd(), f"--addr=[{own}]:0" if ":" in own else f"--addr={own}:0"
+    a, b = (kv.member(etcd, node, ["a"], addr) for node in "ab")
+    read_through("mooncake", a, b)
+    listeners = subprocess.check_output(["ss", "-Hltn"], text=True)
+    ports = re.findall(r" (?:0\.0\.0\.0|\*|\[::\]):(\d+) ", listeners)
+    assert len(ports) == 4
+    for port in ports:
+        socket.create_connection((own, port), 60).close()
+        with pytest.raises(TimeoutError):
+            socket.create_connection((other, port), 0.2)
+
+
+@pytest.mark.parametrize(
+    ("version", "cause"), [(None, "its wheel is not installed"), ("0.3.14", "has version 0.3.14")]
+)
+def test_a_missing_or_unknown_wheel_is_named(kv, tmp_path, version, cause):
+    if version:
+        info = tmp_path / f"mooncake_transfer_engine-{version}.dist-info"
+        info.mkdir()
+        (info / "METADATA").write_text(f"Name: mooncake-transfer-engine\nVersion: {version}\n")
+    (tmp_path / "python3").write_text(f'#!/bin/sh\nexec {sys.executable} -S "$@"\n')
+    (tmp_path / "python3").chmod(0o755)
+    kv.use("mooncake")
+    env = {"PATH": f"{tmp_path}:{mooncake_env()['PATH']}", "PYTHONPATH": str(tmp_path)}
+    manager = kv.member(kv.etcd(), "a", ["a"], env=env, start=False)
+    manager.spawn()
+    assert manager.wait() == 1
+    assert cause in manager.log()
+    assert "pip install" in manager.log()
+
+
+# ---- with a library whose READs do not end ----
+
+
+@pytest.fixture(scope="module")
+def stuck_library(tmp_path_factory):
+    folder, source = tmp_path_factory.mktemp("stuck"), ROOT / "python/tests/stuck_transfer_engine.c"
+    flags = ["-shared", "-fPIC", f"-I{ROOT}/src", "-o", folder / "libtransfer_engine.so"]
+    subprocess.run(["gcc", *flags, source], check=True)
+    return folder
+
+
+def stuck_pair(kv, library, fault):
+    release, etcd = kv.directory / "release", kv.etcd()
+    env = {"LD_LIBRARY_PATH": str(library), "STUCK_FAULT": fault, "STUCK_UNTIL": str(release)}
+    flags = ["--transport=mooncake", "--pool-size=4mb", LONG_LEASE]
+    return *(kv.member(etcd, node, ["a"], *flags, env=env) for node in "ab"), release
+
+
+def is_settled(requester):
+    """Whether every fetch has ended, or is overdue with a READ in flight."""
+    records = requester.metric("orbitkv_transfer_completion_outstanding")
+    overdue = requester.metric("orbitkv_transport_reads_overdue")
+    return records == 0 or (records == overdue and "outstanding=" in requester.log())
+
+
+@pytest.mark.parametrize("fault", ["submit", "status", "timeout"])
+def test_buffers_stay_owned_until_the_batch_is_freed(kv, stuck_library, fault):
+    a, b, release = stuck_pair(kv, stuck_library, fault)
+    blocks = b.connect().namespace("model", 64 * KIB)
+
+    def gets_stuck():
+        """A stall can end a fetch before it has submitted anything."""
+        keys, data = new_chain(a, 8, 64 * KIB)
+        assert data.startswith(restored(blocks, keys))
+        wait_for(lambda: is_settled(b), "the read to be given up")
+        return (keys, data) if "outstanding=" in b.log() else None
+
+    keys, data = wait_for(gets_stuck, "a READ that stays in flight")
+    eventually_restored(blocks, keys, data)
+    assert moved(b, "tcp") >= len(data)
+
+    # Every free byte of both pools is reused before the late bytes arrive.
+    for manager in (a, b):
+        manager.post("/cache/memory/cleanup")
+        manager.wait_metric("orbitkv_pool_pinned_bytes", len(data))
+    keys, data = new_chain(b, 56, 64 * KIB)
+    assert a.metric("orbitkv_transfer_lock_active") == 1
+    release.touch()
+    wait_idle(a, b)
+    assert restored(blocks, keys) == data
+    assert moved(b, "mooncake") == 0
+
+
+def test_completed_reads_with_other_bytes_are_discarded(kv, stuck_library):
+    a, b, release = stuck_pair(kv, stuck_library, "waiting")
+    release.touch()
+    blocks = b.connect().namespace("model", KIB)
+
+    def fails_its_checksum():
+        keys, data = new_chain(a)
+        assert data.startswith(restored(blocks, keys))
+        return "reason=checksum" in b.log()
+
+    wait_for(fails_its_checksum, "a wrong checksum")
+    assert moved(b, "mooncake") == 0
+    wait_idle(a, b)
+
+
+def test_a_call_that_blocks_holds_no_buffer_and_no_shutdown(kv, stuck_library):
+    a, b, _ = stuck_pair(kv, stuck_library, "open")
+    keys, data = new_chain(a)
+    eventually_restored(b.connect().namespace("model", KIB), keys, data)
+    assert moved(b, "tcp") == len(data)
+    wait_idle(a, b)
+    assert b.stop() == 0
+
+
+def test_at_most_1024_requests_are_outstanding_at_a_peer(kv, stuck_library):
+    a, b, release = stuck_pair(kv, stuck_library, "waiting")
+    blocks, chains = (
+        b.connect().namespace("model", 256),
+        [new_chain(a, 128, 256) for _ in range(12)],
+    )
+    for keys, _ in chains:
+        wait_for(lambda k=keys: blocks.lookup(k) == len(k), "the catalog to list the blocks")
+    b.pause()  # So that all fetches overlap.
+    queries = [blocks.start_query(keys) for keys, _ in chains]
+    b.resume()
+    for query in queries:
+        query.wait()
+    wait_for(lambda: is_settled(b), "the reads to be given up")
+    release.touch()
+    wait_idle(a, b)
+    assert max(map(int, re.findall(r"outstanding=(\d+)", b.log()))) <= 1024
