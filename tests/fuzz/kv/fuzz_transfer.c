@@ -44,7 +44,8 @@ static struct world {
     bool lied; /* a message other than payload was damaged */
 } w;
 
-static const struct oc_kv_member member = {"a", "127.0.0.1:1", {{1}}, 1, 0};
+static const struct oc_kv_member member = {
+    .node_id = "a", .endpoint = "127.0.0.1:1", .incarnation = {{1}}, .epoch = 1};
 
 /* ---- the clock and the loop ---- */
 
