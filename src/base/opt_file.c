@@ -32,9 +32,13 @@ static int fail_line(struct reader *r, size_t line, size_t column, const char *t
     const char *path = r->o->file;
     size_t len = strlen(path);
     bool cut = len > PATH_SHOWN;
+    /* Text copied from a web page has them, and to YAML they are letters. */
+    bool nbsp = r->text.len > 0 && memmem(r->text.p, r->text.len, ":\xc2\xa0", 3) != NULL;
 
-    return oc_error_set(r->err, OC_E_INVALID, "%s%s:%zu:%zu: %s", cut ? "..." : "",
-                        cut ? path + len - PATH_SHOWN : path, line, column, text);
+    return oc_error_set(
+        r->err, OC_E_INVALID, "%s%s:%zu:%zu: %s%s", cut ? "..." : "",
+        cut ? path + len - PATH_SHOWN : path, line, column, text,
+        nbsp ? "; the file has a no-break space (U+00A0) after a colon: use a plain space" : "");
 }
 
 static int fail_at(struct reader *r, yaml_mark_t at, const char *fmt, ...)

@@ -288,10 +288,9 @@ def test_cluster_files_as_editors_save_them(new_node, tmp_path, form):
     write(tmp_path / "data/coordinator/ring-tokens", SAVED_AS[form]('{"Tokens":\n[7, 8]}\n'))
     keys = write(tmp_path / "keys", SAVED_AS[form](f"{gossip_key(1)}\n{gossip_key(2)}\n"))
     n = new_node(*CLUSTER, "-tokens", "2", "-gossip-keys", keys)
-    ring = json.loads(Cli(f"127.0.0.1:{n.grpc_port}").ok("cluster", "topology", "--json"))[
-        "ring_config"
-    ]
-    assert ring["node_tokens"] == [{"node_id": "a", "tokens": [7, 8]}]
+    with n.client() as c:
+        ring = c.stub.GetTopology(c.pb.GetTopologyRequest(), timeout=60).topology.ring_config
+    assert [(t.node_id, list(t.tokens)) for t in ring.node_tokens] == [("a", [7, 8])]
 
 
 @pytest.mark.cluster
@@ -308,19 +307,15 @@ def test_unreadable_ring_tokens_are_kept_aside(new_node, tmp_path):
     assert {name: (folder / name).read_text() for name in kept} == kept
 
 
-@pytest.mark.parametrize(("mode", "code"), [(0o400, 0), (0o440, 0), (0o640, 0), (0o644, 2)])
-def test_gossip_keys_as_kubernetes_mounts_them(tmp_path, mode, code):
-    (tmp_path / "keys").symlink_to(write_keys(tmp_path / "..data", gossip_key(1), mode=mode))
-    r = run(
-        *CLUSTER,
-        "-disk",
-        str(tmp_path / "d"),
-        "-gossip-keys",
-        str(tmp_path / "keys"),
-        "-check-config",
-    )
-    assert r.returncode == code
-    assert ("accessible to all users" in r.stderr) == (code != 0)
+@pytest.mark.cluster
+def test_gossip_keys_as_kubernetes_mounts_them(new_node, tmp_path):
+    keys = tmp_path / "keys"
+    keys.symlink_to(write_keys(tmp_path / "..data", gossip_key(1), mode=0o440))
+    assert new_node(*CLUSTER, "-gossip-keys", str(keys)).stop() == 0
+    keys.chmod(0o644)
+    r = run(*CLUSTER, "-disk", str(tmp_path / "data"), "-gossip-keys", str(keys), "-check-config")
+    assert r.returncode == 2
+    assert "accessible to all users" in r.stderr
 
 
 # ---- TLS ----

@@ -217,6 +217,9 @@ static void test_refused(void **state) {
         {"---\n---\n", "t.yaml:2:1: a second document"},
         {"- ttl\n", "t.yaml:1:1: the file must be one mapping of options, in lines such as 'disk: "
                     "/var/cache'"},
+        {"ttl:\xc2\xa0"
+         "3\n",
+         "the file has a no-break space (U+00A0) after a colon"},
         {"ttl\n", "t.yaml:1:1: the file must be one mapping"},
         {"? [a]\n: b\n", "t.yaml:1:3: a key must be the name of an option"},
         {"{[a]: b}\n", "a key must be the name of an option"},

@@ -75,6 +75,31 @@ static void test_life(void **state) {
     }
 }
 
+static void note_seeds(void *user, const struct ocache_notice *notice) {
+    if (strstr(notice->text, "seeds has no effect") != NULL) {
+        *(bool *)user = true;
+    }
+}
+
+static void test_a_program_passes_on_what_people_wrote(void **state) {
+    struct ocache_node_config cfg = config();
+    char written[4096], format[4096];
+    bool warned = false;
+
+    (void)state;
+    (void)snprintf(written, sizeof written, "%s\r", cfg.disk);
+    (void)snprintf(format, sizeof format, "%s/FORMAT", cfg.disk);
+    cfg.disk = written;
+    cfg.seeds = "127.0.0.1:1";
+    cfg.on_notice = note_seeds;
+    cfg.user = &warned;
+    struct ocache_local_node *node = start(&cfg);
+    wait_loaded(node);
+    assert_int_equal(ocache_node_stop(node, 60000), 0);
+    assert_true(warned);
+    assert_int_equal(access(format, F_OK), 0);
+}
+
 static void test_hold_ready(void **state) {
     struct ocache_node_config cfg = config();
 
@@ -330,6 +355,8 @@ static void test_ranges(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_life, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_program_passes_on_what_people_wrote, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_hold_ready, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_full_queue_is_shown, setup, teardown),
         cmocka_unit_test_setup_teardown(test_hold_ready_in_a_cluster, setup, teardown),
