@@ -6,10 +6,11 @@ import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import orbitkv
 import pytest
 from kvharness import hashes, payload, wait_for
 from kvssd import empty_pool, eventually_restored, record, restored, ssd, wait_idle
+
+import orbitkv
 
 BLOCK = 64 << 10
 KEYS, OLD, NEW = hashes(8), payload(8 * BLOCK, "old"), payload(8 * BLOCK, "new")
@@ -148,6 +149,7 @@ def test_a_directory_that_missed_a_drop_learns_it_from_another(kv, tmp_path):
     first, second = tmp_path / "first", tmp_path / "second"
     manager = kv.manager(*ssd(first))
     assert model(manager).save(KEYS, OLD) == 8
+    wait_idle(manager)
     assert manager.stop() == 0
     manager = kv.manager(*ssd(second))
     model(manager).drop()
@@ -172,6 +174,7 @@ def test_a_manager_that_was_down_drops_before_it_serves(kv, disk):
     etcd = kv.etcd()
     a, b = kv.member(etcd, "a", ["a"]), kv.member(etcd, "b", ["a"], *ssd(disk))
     assert model(b).save(KEYS, OLD) == model(b, "other").save(KEYS, OLD) == 8
+    wait_idle(b)
     assert b.stop() == 0
     drop_confirmed(model(a))
     assert is_absent(model(b.start(ready=False)))

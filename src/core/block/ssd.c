@@ -252,8 +252,8 @@ void oc_kv_volume_init(struct oc_kv_volume *v, uint64_t capacity_bytes) {
 }
 
 void oc_kv_volume_done(struct oc_kv_store *s, struct oc_kv_volume *v) {
-    while (!oc_list_empty(&v->segments)) {
-        oc_kv_segment_free(s, OC_CONTAINER(v->segments.next, struct oc_kv_segment, volume_link));
+    oc_list_each_safe (it, tmp, &v->segments) {
+        oc_kv_segment_free(s, OC_CONTAINER(it, struct oc_kv_segment, volume_link));
     }
 }
 

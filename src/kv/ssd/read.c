@@ -203,10 +203,10 @@ static void on_batch_read(struct oc_job *job) {
     }
 }
 
-static void time_out(const struct oc_kv_batch *batch) {
+static void time_out(struct oc_kv_batch *batch) {
     if (batch != NULL && batch->load != NULL) {
         batch->load->miss = OC_KV_SSD_TIMEOUT;
-        end_load(batch->load);
+        end_load(OC_TAKE(batch->load));
     }
 }
 
