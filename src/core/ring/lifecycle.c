@@ -134,7 +134,9 @@ static uint32_t put_or_retry(struct oc_lifecycle *l, struct oc_ring *r, struct o
 
 static void adopt(struct oc_lifecycle *l, const uint32_t *tokens, uint32_t count) {
     l->token_count = count < l->cfg.tokens ? count : l->cfg.tokens;
-    memcpy(l->tokens, tokens, l->token_count * sizeof *tokens);
+    if (count > 0) {
+        memcpy(l->tokens, tokens, l->token_count * sizeof *tokens);
+    }
     l->token_count = oc_ring_tokens_normalise(l->tokens, l->token_count);
 }
 
