@@ -42,9 +42,13 @@ def read_trace(path: str) -> list[list[bytes]]:
         try:
             if line.strip():
                 requests.append(_chain(line.strip()))
+        except json.JSONDecodeError as error:
+            raise Failure(
+                f"{path}, line {number}: not JSON ({error.msg}); a trace has one JSON object on "
+                "each line (jq -c '.[]' converts an array)"
+            ) from None
         except (ValueError, RecursionError) as error:
-            cause = f"not JSON ({error.msg})" if isinstance(error, json.JSONDecodeError) else error
-            raise Failure(f"{path}, line {number}: {cause}") from None
+            raise Failure(f"{path}, line {number}: {error}") from None
     if not any(requests):
         raise Failure(f"{path} has no request with blocks")
     return requests
