@@ -1,6 +1,7 @@
 # One manager on every node labelled orbitkv=true. Set the image and the ConfigMap, then
 #   kubectl apply -f deploy/kv/daemonset.yaml
-# Engine pods mount the host's /run/orbitkv, run with the same uid, and for GPUs set hostIPC.
+# Engine pods mount the host's /run/orbitkv, run with the same uid, and for GPUs set hostIPC
+# and hostPID.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -34,7 +35,9 @@ spec:
       tolerations:
         - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
       hostNetwork: true
+      # For CUDA IPC.
       hostIPC: true
+      hostPID: true
       dnsPolicy: ClusterFirstWithHostNet
       automountServiceAccountToken: false
       # A Service named orbitkv would otherwise add variables with the manager's prefix.
