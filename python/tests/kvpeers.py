@@ -155,6 +155,28 @@ def eventually_restored(blocks, keys, data):
     wait_for(complete, "the whole prefix")
 
 
+def empty_pool(manager):
+    """A block cannot be evicted until the peer that read it has released it."""
+
+    def emptied():
+        manager.post("/cache/memory/cleanup")
+        return manager.metric("orbitkv_cache_resident_blocks") == 0
+
+    wait_for(emptied, "the pool to be empty")
+
+
+def count_remote_hits(manager, blocks, keys, count):
+    """Restores `count` blocks as remote hits. Those that arrive after a stall are local hits."""
+
+    def counted():
+        empty_pool(manager)
+        whole = len(restored(blocks, keys)) == count * blocks.block_bytes
+        hits = manager.metric("orbitkv_cache_tier_block_requests_total", tier="remote")
+        return whole and hits >= count
+
+    wait_for(counted, "remote hits")
+
+
 def wait_idle(*managers):
     gauges = ("pool_pinned_bytes", "inflight_bytes", "transfer_reserved_bytes")
     gauges += ("transfer_lock_overdue", "transport_reads_overdue")

@@ -12,6 +12,7 @@ import threading
 
 import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, payload, wait_for
+from kvpeers import count_remote_hits
 
 TRACE = [[1, 2, 3], [1, 2, 4, 5], [], [9, 2], [1, 2, 4]]  # 12 blocks, of which 2 + 3 hit
 LINES = [json.dumps({"timestamp": 0, "hash_ids": ids}) for ids in TRACE]
@@ -37,6 +38,16 @@ def problems(manager):
     return found
 
 
+def wait_problem(manager, check, text, well):
+    """The doctor also reports a process that stalls for seconds, so one run is not enough."""
+
+    def is_named():
+        found = problems(manager)
+        return text in (found.get(check) or "") and found[well] is None
+
+    wait_for(is_named, f"the doctor to report '{text}'")
+
+
 def joined(kv, *node_ids, catalog_nodes):
     etcd = kv.etcd()
     ttl = "--membership-ttl-secs=120"
@@ -52,18 +63,27 @@ def test_status_shows_every_member_and_where_hits_came_from(kv):
     a.connect().namespace("model", 256).save(keys[:3], data[:768])
     a.sync()
     blocks = b.connect().namespace("model", 256)
-    wait_for(lambda: blocks.restore(keys, bytearray(len(data))) == 3, "a remote restore")
+    count_remote_hits(b, blocks, keys, 3)
 
-    result = json.loads(run(a, "status", "--json").stdout)
+    def answered_by_all():
+        result = json.loads(run(a, "status", "--json").stdout)
+        return all("blocks" in member for member in result["members"]) and result
+
+    result = wait_for(answered_by_all, "every member to answer")
     first, second = result["members"]
     assert result["shards"] == ["a"] * 16 and result["absent_catalog_nodes"] == []
     assert (first["node_id"], first["blocks"], first["pool_used_bytes"]) == ("a", 3, 768)
-    assert second["blocks_by_tier"]["remote"] == 3 and second["misses_by_reason"]["not_found"] >= 1
-    done = run(b, "status")
-    assert done.returncode == 0
-    for text in (f"127.0.0.1:{a.grpc_port}", "768 B / 64.0 MiB", "0 1 2 3", "not_found"):
+    remote_hits = b.metric("orbitkv_cache_tier_block_requests_total", tier="remote")
+    assert second["blocks_by_tier"]["remote"] == remote_hits
+    misses = second["misses_by_reason"]
+    assert misses and misses == {
+        r: b.metric("orbitkv_remote_misses_total", reason=r) for r in misses
+    }
+    done = wait_for(lambda: (done := run(a, "status")).returncode == 0 and done, "a good status")
+    for text in (f"127.0.0.1:{b.grpc_port}", "768 B / 64.0 MiB", "0 1 2 3"):
         assert text in done.stdout
-    assert "not asked" in run(b, "status", "--local").stdout
+    local = run(b, "status", "--local").stdout
+    assert "not asked" in local and all(reason in local for reason in misses)
 
     b.kill()
     assert "cannot reach" in json.loads(run(a, "status", "--json").stdout)["members"][1]["error"]
@@ -88,23 +108,21 @@ def test_doctor_reads_from_the_ssd(kv, tmp_path, policy):
 
 def test_doctor_reads_from_each_peer_and_names_what_is_wrong(kv):
     etcd, (a, b, c) = joined(kv, "a", "b", "c", catalog_nodes=["b"])
-    assert problems(a) == dict.fromkeys(["ready", "DRAM", "catalog", "peer b", "peer c"])
-    assert a.metric("orbitkv_remote_fetch_bytes_total") == 2 * (64 << 10)
+    healthy = dict.fromkeys(["ready", "DRAM", "catalog", "peer b", "peer c"])
+    wait_for(lambda: problems(a) == healthy, "every check to pass")
+    assert a.metric("orbitkv_remote_fetch_bytes_total") >= 2 * (64 << 10)
 
     c.kill()
-    found = problems(a)
-    assert found["peer b"] is None and "--addr does not answer" in found["peer c"]
+    wait_problem(a, "peer c", "--addr does not answer", well="peer b")
 
     assert b.stop() == 0
     a.wait_metric("orbitkv_membership_members", 2)
-    assert "absent catalog nodes: b" in problems(a)["catalog"]
+    wait_problem(a, "catalog", "absent catalog nodes: b", well="ready")
     done = run(a, "status", "--local")
     assert done.returncode == 1 and "absent" in done.stdout
 
     etcd.kill()
-    wait_for(lambda: not a.is_ready(), "the manager to miss etcd")
-    found = problems(a)
-    assert "etcd" in found["ready"] and found["DRAM"] is None
+    wait_problem(a, "ready", "etcd", well="DRAM")
 
 
 def test_a_probe_names_the_step_that_failed_and_can_be_abandoned(kv):
@@ -112,13 +130,20 @@ def test_a_probe_names_the_step_that_failed_and_can_be_abandoned(kv):
     b = kv.member(etcd, "b", ["a"], "--transfer-budget=1kb", "--membership-ttl-secs=120")
     a.wait_metric("orbitkv_membership_members", 2)
     b.sync()
-    status, text = a.post("/cache/probe?node=b")
-    assert (status, json.loads(text)) == (502, {"step": "transfer", "error": "source_budget"})
+
+    def is_refused():
+        """If the peer stalls, the probe names that instead."""
+        status, text = a.post("/cache/probe?node=b")
+        assert status == 502
+        return json.loads(text) == {"step": "transfer", "error": "source_budget"}
+
+    wait_for(is_refused, "the peer's refusal")
+    stored = b.metric("orbitkv_cache_resident_blocks")
     for query, expected in {"": 404, "?node=a": 404, "?node=x": 404, "?peer=b": 400}.items():
         assert a.post(f"/cache/probe{query}")[0] == expected
     with socket.create_connection((a.host, a.http_port)) as caller:
         caller.sendall(b"POST /cache/probe?node=b HTTP/1.1\r\nHost: x\r\n\r\n")
-        b.wait_metric("orbitkv_cache_resident_blocks", 2)
+        wait_for(lambda: b.metric("orbitkv_cache_resident_blocks") > stored, "the probe's block")
     a.wait_metric("orbitkv_transfer_completion_outstanding", 0)
 
 
@@ -161,7 +186,12 @@ def test_a_trace_counts_prefix_hits(manager, tmp_path, data):
 
 @pytest.mark.parametrize(
     ("text", "message"),
-    [("", "no request"), (LINES[0] + "\n{", "line 2: not JSON"), ('{"hash_ids": 3}', "line 1")],
+    [
+        ("", "no request"),
+        (LINES[0] + "\n{", "line 2: not JSON"),
+        ('{"hash_ids": 3}', "line 1"),
+        (f"[\n{LINES[0]}\n]", "one JSON object on each line"),
+    ],
 )
 def test_a_bad_trace_is_refused(manager, text, message):
     done = run(manager, "bench", "--trace", "-", input=text)

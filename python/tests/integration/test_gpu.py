@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 from fakegpu import Driver, build_driver, compile_c
 from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
-from kvpeers import assert_moved
+from kvpeers import assert_moved, empty_pool
 from test_manager import flip_a_pool_byte
 
 import orbitkv
@@ -460,7 +460,8 @@ def test_an_abort_at_any_point_releases_the_lease(site):
 
 def two_engines(site, catalog, **shape):
     etcd = site.kv.etcd()
-    a, b = (site.manager(etcd=etcd, node=(node, catalog)) for node in "ab")
+    ttl = "--membership-ttl-secs=120"
+    a, b = (site.manager(ttl, etcd=etcd, node=(node, catalog)) for node in "ab")
     return etcd, a, b, Engine(a, **shape), Engine(b, gpu=1, **shape)
 
 
@@ -473,7 +474,7 @@ def test_peer_gate(site, transport):
     assert there.pages.read() == data
     assert_moved(b, transport, len(data))
 
-    a.post("/cache/memory/cleanup")
+    empty_pool(a)
     wait_for(lambda: here.load(keys) == 4, "the blocks to come back")
     assert here.pages.read() == data
     assert a.metric("orbitkv_remote_fetch_bytes_total") == len(data)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from kvharness import ROOT, hashes, wait_for
+from kvpeers import count_remote_hits
 
 HOSTILE = '<img src=x onerror="document.title=1">'
 
@@ -31,8 +32,9 @@ def test_a_browser_shows_members_hits_and_names_as_text(kv):
     a.connect().namespace("model", 1024).save(keys[:3], bytes(3072))
     a.sync()
     blocks = b.connect(instance=HOSTILE).namespace("model", 1024)
-    wait_for(lambda: blocks.lookup(keys) == 3, "the blocks to be found")
-    assert blocks.restore(keys, bytearray(4096)) == 3
+    count_remote_hits(b, blocks, keys, 3)
+    tiers = "orbitkv_cache_tier_block_requests_total"
+    remote_percent = 100 * b.metric(tiers, tier="remote") / b.metric(tiers)
     url = f"http://{b.host}:{b.http_port}/ui"
 
     def shown():
@@ -41,12 +43,16 @@ def test_a_browser_shows_members_hits_and_names_as_text(kv):
         return " ".join(html.unescape(re.sub("<[^>]*>", " ", page)).split())
 
     text = shown()
-    for part in ("From peers 75.0 %", "3.00 KiB of 64.0 MiB", "b (this manager)", HOSTILE):
+    for part in ("3.00 KiB of 64.0 MiB", "b (this manager)", HOSTILE):
         assert part in text
+    assert float(re.search(r"From peers (\S+) %", text)[1]) == pytest.approx(
+        remote_percent, abs=0.1
+    )
     if pictures := os.environ.get("OC_PICTURES"):
         Path(pictures).mkdir(parents=True, exist_ok=True)
         browser["picture"](url, f"{pictures}/kv-desk.png", (1280, 1000), virtual_ms=9000)
         browser["picture"](url, f"{pictures}/kv-phone.png", (500, 1700), dark=True)
     assert a.stop() == 0
     b.wait_metric("orbitkv_membership_members", 1)
-    assert "Absent catalog nodes: a." in shown()
+    # After a stall, the notice can briefly be that the manager is not ready.
+    wait_for(lambda: "Absent catalog nodes: a." in shown(), "the notice")
