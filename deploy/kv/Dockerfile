@@ -22,6 +22,7 @@ COPY --from=build /opt/orbitkv /opt/orbitkv
 ENV PATH=/opt/orbitkv/bin:$PATH ORBITKV_BOOTSTRAP_SOCKET=/run/orbitkv/manager.sock
 # There is no USER: the manager must have the engines' uid, which is 0 in their usual images.
 EXPOSE 9091 50055
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["orbitkv", "status", "--local"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s \
+    CMD ["python3", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 9091); c.request('GET', '/health'); assert c.getresponse().status == 200"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["orbitkv-cache-manager"]

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from .. import _gpu_check
 from .._errors import Error
-from . import _bench, _doctor, _status
+from . import _bench, _doctor, _drop, _status
 from ._manager import DEFAULT_ADDRESS, Failure, printable
 
 
@@ -20,7 +20,8 @@ def _parser() -> argparse.ArgumentParser:
         epilog="Exit status: 0 if all is well, 1 for a problem, 2 for a usage error.",
     )
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for name, module in {"status": _status, "doctor": _doctor, "bench": _bench}.items():
+    modules = {"status": _status, "doctor": _doctor, "bench": _bench, "drop": _drop}
+    for name, module in modules.items():
         about = (module.__doc__ or "").splitlines()[0]
         command = commands.add_parser(name, help=about, description=module.__doc__)
         command.add_argument(

@@ -147,6 +147,16 @@ def test_a_probe_names_the_step_that_failed_and_can_be_abandoned(kv):
     a.wait_metric("orbitkv_transfer_completion_outstanding", 0)
 
 
+def test_drop_lists_namespaces_and_drops_one(manager):
+    cache = manager.connect(instance="engine")
+    old, other = cache.namespace("old", 256), cache.namespace("other", 512)
+    assert old.save([b"a"], bytes(256)) + other.save([b"a"], bytes(512)) == 2
+    [row] = [line.split() for line in run(manager, "drop").stdout.splitlines() if "256 B" in line]
+    assert row[1:] == ["256", "B", "1", "0", "engine"]
+    assert [run(manager, "drop", name).returncode for name in ("a b", "abc", row[0])] == [1, 1, 0]
+    assert (old.lookup([b"a"]), other.lookup([b"a"])) == (0, 1)
+
+
 def test_one_block_can_be_evicted(manager):
     blocks = manager.connect().namespace("model", 256)
     blocks.save([b"a/1", b"b"], bytes(512))

@@ -164,7 +164,7 @@ def test_a_stale_candidate_is_replaced_within_the_query(kv):
     keys, data = hashes(4), payload(4 * KIB)
     here.save(keys, data)
     a.sync()
-    assert there.lookup(keys) == 4
+    wait_for(lambda: there.lookup(keys) == 4, "the blocks to be found")
     a.post("/cache/memory/cleanup")
     here.save(keys, data)
     a.sync()

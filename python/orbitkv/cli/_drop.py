@@ -1,0 +1,32 @@
+"""Drop a namespace from every manager after a weight update; without a name, list them."""
+
+from __future__ import annotations
+
+import argparse
+import json
+
+from ._manager import Failure, Manager, print_table, size
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("name", nargs="?", help="as listed, or `all`")
+
+
+def run(args: argparse.Namespace) -> int:
+    manager = Manager(args.manager, timeout_s=30)
+    if args.name is not None:
+        if not (args.name.isascii() and args.name.isalnum()):
+            raise Failure(f"{args.name!r} is not a name that `orbitkv drop` lists")
+        reply = manager.call("POST", f"/cache/drop?namespace={args.name}")
+        print(json.dumps(reply) if args.json else "dropped on every registered manager")
+        return 0
+    namespaces = manager.call("GET", "/namespaces")["namespaces"]
+    if args.json:
+        print(json.dumps(namespaces, indent=2))
+        return 0
+    rows = [
+        [n["name"], size(n["block_bytes"]), n["blocks"], n["ssd_blocks"], " ".join(n["instances"])]
+        for n in namespaces
+    ]
+    print_table([["NAME", "BLOCK SIZE", "IN DRAM", "ON SSD", "ENGINES"], *rows])
+    return 0
