@@ -70,7 +70,7 @@ struct oc_join {
     uint64_t deadline_ns;
     struct oc_buf text;      /* the identity file as it was read */
     struct oc_identity file; /* its peers stay those of the start */
-    bool upgraded;           /* an earlier release had peers, and did not record them */
+    bool upgraded;           /* it had peers that it cannot call: upgraded or renamed */
     bool ring_outdated;      /* the clock jumped, and no peer's state has come since */
     bool changed, failed, job_runs;
     uint64_t due_ns; /* when the file is written even without a change */

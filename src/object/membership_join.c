@@ -38,12 +38,16 @@ void oc_join_load(struct oc_membership *m) {
     if (oc_identity_load(m->cfg.disk, &j->text, &j->file, &why) != 0) {
         oc_membership_event(m, true, why.msg, OC_SPAN_EMPTY, "");
     }
-    /* With another id or other seeds the node may be meant for another cluster. */
+    /* With another id or other seeds the node may be meant for another cluster, so it calls none
+     * of its former peers. A renamed node without seeds keeps its cluster's id, and waits for the
+     * members that have it as their seed. */
+    bool renamed_seed = !is_recorded(m) && m->seed_count == 0 && j->file.peer_count > 0;
+
     if (!is_recorded(m) || (m->seed_count > 0 && j->file.seeds != seeds_hash(m))) {
-        j->file.cluster = 0;
+        j->file.cluster = renamed_seed ? j->file.cluster : 0;
         j->file.peer_count = 0;
     }
-    j->upgraded = j->file.node.len == 0 && m->away.file.others;
+    j->upgraded = renamed_seed || (j->file.node.len == 0 && m->away.file.others);
     tell_discard(m);
 }
 

@@ -134,6 +134,20 @@ static void test_first_node_with_a_new_disk_is_claimed(void **state) {
     sim_cluster_done();
 }
 
+static void test_renamed_first_node_is_claimed(void **state) {
+    (void)state;
+    for (uint64_t seed = 0; seed < 2; seed++) {
+        cluster(3, 3, seed);
+        sim_cluster.step = never_alone;
+        stop(0, true);
+        sim_cluster.nodes[0].name = "renamed";
+        start(0, "");
+        sim_world_run(70000);
+        assert_true(active(0) && routed(0) == 3 && routed(1) == 3);
+        sim_cluster_done();
+    }
+}
+
 /* Two of five are no cluster. They wait for the default -join-timeout of 30 s. */
 static void test_minority_waits_for_the_timeout(void **state) {
     (void)state;
@@ -371,6 +385,7 @@ int main(void) {
         cmocka_unit_test(test_first_node_finds_its_cluster_again),
         cmocka_unit_test(test_node_with_a_dead_seed_finds_the_others),
         cmocka_unit_test(test_first_node_with_a_new_disk_is_claimed),
+        cmocka_unit_test(test_renamed_first_node_is_claimed),
         cmocka_unit_test(test_minority_waits_for_the_timeout),
         cmocka_unit_test(test_clock_steps_change_no_routes),
         cmocka_unit_test(test_cluster_time_follows_a_step_of_all_clocks),

@@ -104,7 +104,8 @@ static void check_jansson(const struct oc_http_json *j, const struct result *r, 
     if (r->code == 0) {
         OC_CHECK(json_is_object(root));
     } else if (json_is_object(root)) {
-        OC_CHECK(says(j, "duplicate field") || says(j, "invalid value for"));
+        OC_CHECK(says(j, "duplicate field") || says(j, "invalid value for") ||
+                 (says(j, "unknown fields") && !json_is_string(json_object_get(root, "data"))));
     }
     if (json_is_object(root) && json_is_string(json_object_get(root, "data")) &&
         (r->code == 0 || (says(j, "bytes field") && names_differ(in)))) {

@@ -101,6 +101,11 @@ void oc_tcp_read_start(struct oc_tcp *tcp) {
     (void)tcp;
 }
 
+bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes) {
+    (void)tcp, (void)rtt_us, (void)bytes;
+    return false;
+}
+
 void oc_tcp_want_write(struct oc_tcp *tcp) {
     tcp->wants_write = true;
 }

@@ -290,7 +290,7 @@ static void test_hist_error(void **state) {
     oc_hist_add(a, b);
     qsort(values, N, sizeof *values, compare_u64);
     for (size_t i = 0; i < OC_ARRAY_LEN(quantiles); i++) {
-        uint64_t exact = values[(size_t)ceil(quantiles[i] * N) - 1];
+        uint64_t exact = values[(size_t)ceil(quantiles[i] * (double)N) - 1];
         uint64_t got = oc_hist_quantile(a, quantiles[i]);
         double error = fabs((double)got - (double)exact);
 

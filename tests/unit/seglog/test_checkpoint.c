@@ -326,7 +326,7 @@ static void test_blocks_are_bounded_and_entries_small(void **state) {
     assert_int_equal(load(oc_buf_span(&f.out), &got), 0);
     assert_int_equal(got.entries, KEYS);
     assert_true(f.out.len / KEYS < 50);
-    print_message("%.1f bytes an entry\n", (double)f.out.len / KEYS);
+    print_message("%.1f bytes an entry\n", (double)f.out.len / (double)KEYS);
     oc_buf_done(&f.out);
 }
 
