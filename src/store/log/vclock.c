@@ -353,8 +353,9 @@ void oc_vclock_tick(struct oc_seglog *log) {
 
     (void)oc_vclock_time_s(log, &now);
     pthread_mutex_lock(&log->append_mu);
-    /* The next start takes file ids from the ceiling on, so it must stay above these too. */
-    if (!OC_PLANT(FILE_ID_AGAIN)) {
+    /* The next start takes file ids from the ceiling on, so it must stay above these too. The
+     * newest version of a store that was never written must stay 0. */
+    if (atomic_load(&log->next_file) > log->found_files && !OC_PLANT(FILE_ID_AGAIN)) {
         oc_hlc_see(&log->hlc, atomic_load(&log->next_file));
     }
     bool wanted = oc_hlc_wants_ceiling(&log->hlc, now.wall_ns);
