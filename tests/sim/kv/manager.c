@@ -103,11 +103,12 @@ void sim_manager_request(struct sim_manager *m, unsigned chain, size_t length) {
     struct sim_request *r = sim_alloc(sizeof *r);
     bool calm = sim.idle;
 
-    *r = (struct sim_request){.manager = m,
-                              .ns = m->namespaces[chain % SIM_NAMESPACES],
-                              .waiter = {.done = on_answer},
-                              .lease = {&m->cache.query_budget, &m->instance_budget},
-                              .count = length};
+    *r = (struct sim_request){
+        .manager = m,
+        .ns = m->namespaces[chain % SIM_NAMESPACES],
+        .waiter = {.done = on_answer},
+        .lease = {.manager = &m->cache.query_budget, .instance = &m->instance_budget},
+        .count = length};
     for (size_t i = 0; i < length; i++) {
         r->lengths[i] = 2;
         r->hashes[i][0] = (uint8_t)(chain / SIM_NAMESPACES);
