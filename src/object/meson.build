@@ -78,7 +78,8 @@ libocache_node = shared_library('ocache_node',
   dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, thread_dep],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libocache_node.map',
   link_depends: files('libocache_node.map'),
-  version: meson.project_version(), soversion: '0', install: true)
+  # Raise it when struct ocache_node_config grows. Older programs then keep their own library.
+  version: '1.0.0', soversion: '1', install: true)
 libocache_node_dep = declare_dependency(link_with: libocache_node,
   include_directories: include_directories('../../include'))
 install_headers('../../include/ocache_node.h')
