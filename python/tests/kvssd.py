@@ -26,22 +26,6 @@ def ssd(*directories, capacity="256mb", timeout_ms=60000):
     return [*paths, f"--ssd-cache-capacity={capacity}", f"--ssd-read-timeout-ms={timeout_ms}"]
 
 
-def restored(blocks, keys):
-    out = bytearray(len(keys) * blocks.block_bytes)
-    return bytes(out[: blocks.restore(keys, out) * blocks.block_bytes])
-
-
-def eventually_restored(blocks, keys, data):
-    """For a restore that may miss at first. Wrong bytes fail at once."""
-
-    def complete():
-        got = restored(blocks, keys)
-        assert got == data[: len(got)]
-        return len(got) == len(data)
-
-    wait_for(complete, "the whole prefix")
-
-
 def wait_idle(*managers):
     """Waits until every block has been written or skipped, and nothing is pinned."""
 

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvharness import hashes, payload, wait_for
-from kvssd import empty_pool, eventually_restored, record, restored, ssd, wait_idle
+from kvpeers import eventually_restored, restored
+from kvssd import empty_pool, record, ssd, wait_idle
 
 import orbitkv
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 from kvharness import SANITIZER_REPORT, hashes, payload, wait_for
-from kvssd import empty_pool, eventually_restored, record, restored, ssd, tiers, wait_idle
+from kvpeers import eventually_restored, restored
+from kvssd import empty_pool, record, ssd, tiers, wait_idle
 
 KIB, MIB = 1 << 10, 1 << 20
 BLOCK = 64 * KIB

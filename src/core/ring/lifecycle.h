@@ -79,7 +79,7 @@ int oc_lifecycle_start(struct oc_lifecycle *l, struct oc_ring *r, struct oc_rng 
 /* The store is open and the listener is bound: ACTIVE. May come before start. */
 uint32_t oc_lifecycle_ready(struct oc_lifecycle *l, struct oc_ring *r, struct oc_now now);
 
-/* We cannot store values for now: JOINING again, until the next oc_lifecycle_ready. */
+/* The node cannot store values. It is JOINING again until the next oc_lifecycle_ready. */
 uint32_t oc_lifecycle_withdraw(struct oc_lifecycle *l, struct oc_ring *r, struct oc_now now);
 
 /* The ring's clock jumped (clock.h): send a heartbeat with the new time. */

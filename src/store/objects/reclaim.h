@@ -131,7 +131,7 @@ enum { OC_FILES_YOUNG = 1, OC_FILES_KEPT = 2 };
 enum oc_files_result {
     OC_FILES_PROGRESS,
     OC_FILES_NONE,    /* no file is due, or none can go */
-    OC_FILES_BLOCKED, /* the next one must stay for now, and so must everything after it */
+    OC_FILES_BLOCKED, /* the next one cannot be evicted yet, nor can any after it */
 };
 /* Judges some files of these queues whose place is at most `until`, up to `most_bytes`. */
 enum oc_files_result oc_reclaim_files(struct oc_objects *s, unsigned queues, uint64_t until,
