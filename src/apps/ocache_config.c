@@ -16,8 +16,8 @@
 #include "base/text.h"
 #include "io/path.h"
 #include "io/tcp.h"
-#include "object/membership.h"
-#include "object/node.h"
+#include "object/membership/membership.h"
+#include "object/node/node.h"
 #include "ocache_node.h"
 #include "store/objects/objects.h"
 

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/mem.h"
-#include "object/node.h"
+#include "object/node/node.h"
 #include "ring_file.h"
 
 static int fail(const char *what) {

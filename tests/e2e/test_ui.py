@@ -20,8 +20,8 @@ HOSTILE = '<img/src=x/onerror=alert(1)><script>"\'&</script>'
 
 
 def source(name):
-    parts = {"page.css": ["server/ui/page.css"], "page.js": ["server/ui/common.js", "object/ui/page.js"]}
-    return b"".join(open(os.path.join(ROOT, "src", part), "rb").read() for part in parts.get(name, [f"object/ui/{name}"]))
+    parts = {"page.css": ["server/ui/page.css"], "page.js": ["server/ui/common.js", "object/admin/ui/page.js"]}
+    return b"".join(open(os.path.join(ROOT, "src", part), "rb").read() for part in parts.get(name, [f"object/admin/ui/{name}"]))
 
 
 def data(node):

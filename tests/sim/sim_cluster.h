@@ -4,7 +4,7 @@
 #ifndef OC_SIM_CLUSTER_H
 #define OC_SIM_CLUSTER_H
 
-#include "object/membership_int.h"
+#include "object/membership/membership_int.h"
 #include "sim_disk.h"
 #include "sim_world.h"
 

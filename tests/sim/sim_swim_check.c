@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "object/route_choice.h"
+#include "core/route/route_choice.h"
 #include "sim_swim_int.h"
 
 void sim_fail(struct run *r, const char *what, uint32_t a, uint32_t b) {

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/hash.h"
-#include "object/route_choice.h"
+#include "core/route/route_choice.h"
 #include "sim_swim_int.h"
 
 #define KEYS      64u /* after the calm */

@@ -1,11 +1,11 @@
-/* The gossip's transport in the simulated world: what object/gossip.h declares, on hosts that
- * delay, lose, repeat and are cut off from each other. Over connections nothing arrives twice, and
- * a lost packet costs time until it costs the connection; it needs both directions. */
+/* The gossip's transport in the simulated world: what object/membership/gossip.h declares, on hosts
+ * that delay, lose, repeat and are cut off from each other. Over connections nothing arrives twice,
+ * and a lost packet costs time until it costs the connection; it needs both directions. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/check.h"
-#include "object/gossip.h"
+#include "object/membership/gossip.h"
 #include "sim_world.h"
 
 #define SYN_NS  OC_NS_PER_S          /* until a connection is asked for again */

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/check.h"
-#include "object/gossip_keys.h"
+#include "object/membership/gossip_keys.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -5,7 +5,7 @@
 
 #include "base/check.h"
 #include "core/codec/base64.h"
-#include "object/http_json.h"
+#include "object/http/http_json.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

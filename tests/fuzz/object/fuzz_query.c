@@ -4,8 +4,8 @@
 
 #include "base/check.h"
 #include "core/codec/pb.h"
-#include "object/http_query.h"
-#include "object/want.h"
+#include "core/codec/http_query.h"
+#include "object/op/want.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -6,8 +6,8 @@
 
 #include "../wait.h"
 #include "local_node.h"
-#include "object/internal.h"
-#include "object/node.h"
+#include "object/op/internal.h"
+#include "object/node/node.h"
 
 #define LARGE ((size_t)2 << 20)
 

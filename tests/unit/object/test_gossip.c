@@ -16,8 +16,8 @@
 
 #include "base/check.h"
 #include "core/codec/dskit.h"
-#include "object/gossip.h"
-#include "object/membership.h"
+#include "object/membership/gossip.h"
+#include "object/membership/membership.h"
 
 #include "../scratch.h"
 

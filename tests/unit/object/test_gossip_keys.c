@@ -11,7 +11,7 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "object/gossip_keys.h"
+#include "object/membership/gossip_keys.h"
 
 #include "../scratch.h"
 

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "object/http_api.h"
+#include "object/http/http_api.h"
 
 /* ---- JSON ---- */
 

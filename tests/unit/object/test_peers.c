@@ -7,7 +7,7 @@
 
 #include "core/codec/cache_pb.h"
 #include "local_node.h"
-#include "object/ring_peers.h"
+#include "object/remote/ring_peers.h"
 
 #define AT_S 1000
 

@@ -14,8 +14,8 @@
 #include "base/rng.h"
 #include "core/codec/base64.h"
 #include "core/codec/cache_pb.h"
-#include "object/list_merge.h"
-#include "object/route.h"
+#include "core/route/list_merge.h"
+#include "object/route/route.h"
 
 #define AT_S 1000
 

@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "object/rules.h"
+#include "object/op/rules.h"
 
 static void test_range(void **state) {
     static const struct {

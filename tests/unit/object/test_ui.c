@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "object/ui.h"
+#include "object/admin/ui.h"
 
 static void add(struct oc_ui_history *h, uint64_t at_ms, uint64_t calls) {
     uint64_t counts[OC_UI_COUNTS] = {[OC_UI_CALLS] = calls};

@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "object/want.h"
+#include "object/op/want.h"
 
 #define TAG7 "\"0000000000000007\""
 #define TAG8 "\"0000000000000008\""

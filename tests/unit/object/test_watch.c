@@ -9,7 +9,7 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "object/watch.h"
+#include "object/admin/watch.h"
 
 #define S OC_NS_PER_S
 

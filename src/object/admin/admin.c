@@ -1,0 +1,162 @@
+/* Forget goes to the membership thread and comes back by the worker's mailbox; Leave asks the
+ * program around the node to stop it. */
+#include "object/admin/admin.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "object/op/internal.h"
+#include "object/membership/membership.h"
+
+#define REQUEST_MAX 1024u
+
+enum { NODE_ID = 1 };
+
+/* A question to the membership; lives until the answer is back, whatever becomes of the call. */
+struct forget {
+    struct oc_membership_ask ask;
+    struct oc_letter back;
+    struct oc_svc_worker *w;
+    struct oc_call *call; /* NULL: it is over */
+};
+
+bool oc_svc_admin_peer_is_local(const char *peer) {
+    return strncmp(peer, "127.", 4) == 0 || strncmp(peer, "[::1]:", 6) == 0 ||
+           strncmp(peer, "[::ffff:127.", 12) == 0;
+}
+
+/* Who may do everything else as well, or sits at the machine. */
+static bool may(struct oc_call *call) {
+    const struct oc_svc *s = oc_svc_worker_of(call)->svc;
+
+    if (s->cfg.auth != NULL || s->cfg.clients_known ||
+        oc_svc_admin_peer_is_local(oc_call_peer(call))) {
+        return true;
+    }
+    oc_call_finish(call, OC_E_PERMISSION,
+                   OC_SPAN_LIT("without -auth-token-file or -tls-client-ca, this request is "
+                               "accepted from loopback only"));
+    return false;
+}
+
+static void answer(struct oc_call *call, int code, struct oc_span text) {
+    if (code == 0) {
+        (void)oc_call_send_copy(call, OC_SPAN_EMPTY); /* the only message: it has no fields */
+    }
+    oc_call_finish(call, code, text);
+}
+
+/* ---- Forget ---- */
+
+static void forget_back(struct oc_letter *letter) {
+    struct forget *f = OC_CONTAINER(letter, struct forget, back);
+
+    f->w->live--;
+    if (f->call != NULL) {
+        oc_call_set_user(f->call, NULL);
+        answer(f->call, f->ask.result, oc_span_str(f->ask.text));
+    }
+    free(f);
+}
+
+/* On the membership thread. */
+static void forgotten(struct oc_membership_ask *ask) {
+    struct forget *f = OC_CONTAINER(ask, struct forget, ask);
+
+    oc_loop_post(f->w->loop, &f->back);
+}
+
+/* False: there is no membership to ask. */
+static bool submit(struct oc_svc *s, struct oc_membership_ask *ask) {
+    pthread_mutex_lock(&s->attached);
+    bool there = s->membership != NULL;
+    if (there) {
+        oc_membership_forget(s->membership, ask);
+    }
+    pthread_mutex_unlock(&s->attached);
+    return there;
+}
+
+static void forget_message(struct oc_call *call, struct oc_span message) {
+    struct oc_svc_worker *w = oc_svc_worker_of(call);
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_span id = OC_SPAN_EMPTY;
+    struct oc_pb_field field;
+    int e = 0, more;
+
+    while (e == 0 && (more = oc_pb_next(&r, &field)) != 0) {
+        e = more < 0 ? more : field.number == NODE_ID ? oc_pb_as_string(&field, &id) : 0;
+    }
+    if (e != 0) {
+        oc_svc_malformed(w, call);
+        return;
+    }
+    if (!may(call)) {
+        return;
+    }
+    if (!oc_ring_id_ok(id)) {
+        oc_call_finish(call, OC_E_INVALID, OC_SPAN_LIT("node_id is empty or invalid"));
+        return;
+    }
+    struct forget *f = (struct forget *)calloc(1, sizeof *f);
+    if (f == NULL) {
+        oc_call_finish(call, OC_E_EXHAUSTED, OC_SPAN_LIT("out of memory"));
+        return;
+    }
+    *f = (struct forget){.ask.done = forgotten, .back.fn = forget_back, .w = w, .call = call};
+    f->ask.node_len = id.len;
+    memcpy(f->ask.node, id.p, id.len);
+    w->live++;
+    oc_call_set_user(call, f);
+    if (!submit(w->svc, &f->ask)) {
+        w->live--;
+        oc_call_set_user(call, NULL);
+        free(f);
+        oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT("this node is shutting down"));
+    }
+}
+
+static void forget_closed(struct oc_call *call, int code) {
+    struct forget *f = (struct forget *)oc_call_user(call);
+
+    (void)code; /* the node is forgotten all the same */
+    if (f != NULL) {
+        f->call = NULL;
+    }
+}
+
+/* ---- Leave ---- */
+
+static void leave_message(struct oc_call *call, struct oc_span message) {
+    const struct oc_svc *s = oc_svc_worker_of(call)->svc;
+
+    (void)message; /* has no fields */
+    if (!may(call)) {
+        return;
+    }
+    if (s->cfg.leave == NULL) {
+        oc_call_finish(call, OC_E_UNIMPLEMENTED,
+                       OC_SPAN_LIT("the program that embeds this node does not support Leave"));
+        return;
+    }
+    answer(call, 0, OC_SPAN_EMPTY);
+    s->cfg.leave(s->cfg.leave_arg);
+}
+
+static void leave_closed(struct oc_call *call, int code) {
+    (void)call; /* no state of our own */
+    (void)code;
+}
+
+const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS] = {
+    {.path = "/ocache.v1.Cluster/Forget",
+     .always = true,
+     .max_message_bytes = REQUEST_MAX,
+     .message = forget_message,
+     .closed = forget_closed},
+    {.path = "/ocache.v1.Cluster/Leave",
+     .always = true,
+     .max_message_bytes = REQUEST_MAX,
+     .message = leave_message,
+     .closed = leave_closed},
+};

@@ -1,0 +1,276 @@
+/* The routes of the page at /ui: its three files, which are the same for everybody, and the data
+ * that it asks for every few seconds (docs/operations/monitoring.md). */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "object/http/http_api.h"
+#include "io/host/process.h"
+#include "object/admin/ui.h"
+#include "server/build_info.h"
+
+#define DATA_BYTES ((size_t)512 << 10)
+/* Nodes are listed while there is room for one whose texts are all escapes, and for what follows.
+ */
+#define NODE_BYTES ((size_t)12 * OC_RING_TEXT_MAX + 512)
+#define TAIL_BYTES ((size_t)32 << 10)
+
+/* The build makes these from ui/. */
+extern const unsigned char oc_ui_html[], oc_ui_js[];
+extern const size_t oc_ui_html_bytes, oc_ui_js_bytes;
+
+void oc_ui_page(struct oc_http *req, void *service) {
+    (void)service;
+    oc_ui_reply(req, "text/html; charset=utf-8", oc_span(oc_ui_html, oc_ui_html_bytes));
+}
+
+void oc_ui_script(struct oc_http *req, void *service) {
+    (void)service;
+    oc_ui_reply(req, "text/javascript; charset=utf-8", oc_span(oc_ui_js, oc_ui_js_bytes));
+}
+
+/* ---- the data ---- */
+
+struct json {
+    struct oc_buf buf;
+    int r; /* of the first write that failed */
+};
+
+static void put(struct json *j, const char *text) {
+    if (j->r == 0) {
+        j->r = oc_buf_append(&j->buf, text, strlen(text));
+    }
+}
+
+static void put_text(struct json *j, const char *name, struct oc_span s) {
+    uint8_t piece[6 * 64];
+
+    put(j, name);
+    put(j, "\"");
+    while (s.len > 0 && j->r == 0) {
+        size_t n = s.len < 64 ? s.len : 64;
+
+        j->r = oc_buf_append(&j->buf, piece, oc_svc_json_text(piece, oc_span(s.p, n)));
+        s = oc_span(s.p + n, s.len - n);
+    }
+    put(j, "\"");
+}
+
+static void put_number(struct json *j, const char *name, uint64_t v) {
+    if (j->r == 0) {
+        j->r = oc_buf_printf(&j->buf, "%s%" PRIu64, name, v);
+    }
+}
+
+static void put_bool(struct json *j, const char *name, bool v) {
+    put(j, name);
+    put(j, v ? "true" : "false");
+}
+
+static const char *phase_of(struct oc_svc *s, enum oc_svc_part part) {
+    switch (oc_svc_get_phase(s)) {
+    case OC_SVC_READY:
+        return part == OC_SVC_NO_MEMBER ? "joining" : "ready";
+    case OC_SVC_DRAINING:
+        return "stopping";
+    default:
+        return atomic_load(&s->load) == OC_SVC_LOAD_FAILED ? "failed" : "loading";
+    }
+}
+
+static void put_node(struct json *j, struct oc_svc *s, enum oc_svc_part part) {
+    const char *id = s->cluster ? s->cluster_cfg.node_id : "";
+    struct oc_objects_stats st = {0};
+    struct oc_process_stats p;
+
+    if (atomic_load(&s->load) == OC_SVC_LOADED) {
+        oc_objects_stats(s->cfg.objects, &st);
+    }
+    oc_process_stats(&p);
+    put_text(j, "{\"node\":{\"id\":", oc_span_str(id));
+    put_text(j, ",\"version\":", oc_span_str(oc_build_version));
+    put_text(j, ",\"phase\":", oc_span_str(phase_of(s, part)));
+    put_number(j, ",\"time\":", oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_S);
+    put_number(j, ",\"started\":", p.start_time_cs / 100);
+    put_number(j, ",\"residentBytes\":", p.resident_bytes);
+    put_number(j, ",\"keys\":", st.keys);
+    put_number(j, ",\"valueBytes\":", st.value_bytes);
+    put_number(j, ",\"diskBytes\":", st.physical_bytes);
+    put_number(j, ",\"diskCapBytes\":", st.cap_bytes);
+    put_number(j, ",\"garbageBytes\":",
+               st.physical_bytes > st.live_bytes ? st.physical_bytes - st.live_bytes : 0);
+    put_number(j, ",\"memoryBytes\":", st.memory_used_bytes);
+    put_number(j, ",\"memoryLimitBytes\":", st.memory_limit_bytes);
+    put_number(j, ",\"evicted\":", st.evicted);
+    put(j, "}");
+}
+
+static void put_member(struct json *j, const struct oc_ring_snapshot *view, uint32_t at,
+                       uint64_t owned, const struct oc_peer_count *count) {
+    static const char *const states[] = {"active", "leaving", "joining", "joining"};
+    const struct oc_ring_member *m = &view->members[at];
+    const char *state = "left";
+
+    if (!m->fresh) {
+        state = "down";
+    } else if ((size_t)m->state < OC_ARRAY_LEN(states)) {
+        state = states[m->state];
+    }
+    put_text(j, "{\"id\":", m->id);
+    put_text(j, ",\"address\":", m->addr);
+    put_text(j, ",\"state\":", oc_span_str(state));
+    put_bool(j, ",\"self\":", at == view->self);
+    put_bool(j, ",\"routed\":", m->routed);
+    put_number(j, ",\"tokens\":", m->token_count);
+    put_number(j, ",\"owned\":", owned);
+    put_number(j, ",\"calls\":", count->calls);
+    put_number(j, ",\"breaker\":", count->state);
+    put(j, "}");
+}
+
+static void put_cells(struct json *j, const uint32_t cells[OC_UI_CELLS]) {
+    put(j, ",\"cells\":[");
+    for (unsigned i = 0; i < OC_UI_CELLS; i++) {
+        put(j, i == 0 ? "" : ",");
+        if (cells[i] == OC_RING_NOBODY) {
+            put(j, "-1");
+        } else {
+            put_number(j, "", cells[i]);
+        }
+    }
+    put(j, "]");
+}
+
+/* A picture of the ring and what belongs to it: copied, so that it is written down without a lock.
+ */
+struct ring_copy {
+    struct oc_ring_snapshot *view; /* a reference; NULL: none yet */
+    uint64_t *owned;
+    struct oc_peer_count *counts;
+    uint32_t cells[OC_UI_CELLS];
+};
+
+static void ring_copy_done(struct ring_copy *c) {
+    oc_ring_snapshot_unref(c->view);
+    free(c->owned);
+    free(c->counts);
+}
+
+/* Each lock in its turn, never two. */
+static int ring_copy_take(struct ring_copy *c, struct oc_svc *s) {
+    struct oc_ui *ui = &s->ui;
+    int r = OC_OK;
+
+    *c = (struct ring_copy){0};
+    pthread_mutex_lock(&s->attached);
+    struct oc_ring_snapshot *last = s->view;
+    if (last != NULL) {
+        oc_ring_snapshot_ref(last);
+    }
+    pthread_mutex_unlock(&s->attached);
+    if (last == NULL) {
+        return OC_OK;
+    }
+    pthread_mutex_lock(&ui->lock);
+    if (oc_ui_sums_of(ui, last, oc_clock_now(oc_clock_real()).mono_ns)) {
+        c->view = ui->view;
+        oc_ring_snapshot_ref(c->view);
+        c->owned = (uint64_t *)malloc((c->view->member_count + 1u) * sizeof *c->owned);
+        memcpy(c->cells, ui->cells, sizeof c->cells);
+    }
+    if (c->owned != NULL) {
+        memcpy(c->owned, ui->owned, c->view->member_count * sizeof *c->owned);
+    } else {
+        r = OC_E_EXHAUSTED;
+    }
+    pthread_mutex_unlock(&ui->lock);
+    oc_ring_snapshot_unref(last);
+    if (r == OC_OK) {
+        c->counts = (struct oc_peer_count *)calloc(c->view->member_count + 1u, sizeof *c->counts);
+        r = c->counts == NULL ? OC_E_EXHAUSTED : OC_OK;
+    }
+    if (r == OC_OK) {
+        oc_peer_board_read(&s->board, c->view, oc_clock_now(oc_clock_real()).mono_ns, c->counts);
+    }
+    return r;
+}
+
+static void put_ring(struct json *j, const struct ring_copy *c, bool isolated) {
+    const struct oc_ring_snapshot *view = c->view;
+
+    put_bool(j, ",\"cluster\":{\"isolated\":", isolated);
+    if (j->r == 0) { /* a text: numbers of 64 bits are none in JavaScript */
+        j->r = oc_buf_printf(&j->buf, ",\"epoch\":\"%016" PRIx64 "\"", view->epoch);
+    }
+    put_number(j, ",\"replication\":", view->replication);
+    put_number(j, ",\"members\":", view->member_count);
+    put(j, ",\"nodes\":[");
+    for (uint32_t i = 0; i < view->member_count && j->r == 0; i++) {
+        if (j->buf.len + NODE_BYTES + TAIL_BYTES > DATA_BYTES) {
+            break; /* `members` says how many there are */
+        }
+        put(j, i == 0 ? "" : ",");
+        put_member(j, view, i, c->owned[i], &c->counts[i]);
+    }
+    put(j, "]");
+    put_cells(j, c->cells);
+    put(j, "}");
+}
+
+static void put_cluster(struct json *j, struct oc_svc *s, bool isolated) {
+    struct ring_copy c;
+
+    if (!s->cluster) {
+        put(j, ",\"cluster\":null");
+        return;
+    }
+    int r = ring_copy_take(&c, s);
+    j->r = j->r == 0 ? r : j->r;
+    if (r == 0 && c.view == NULL) {
+        put(j, ",\"cluster\":{\"nodes\":[],\"cells\":[]}");
+    } else if (r == 0) {
+        put_ring(j, &c, isolated);
+    }
+    ring_copy_done(&c);
+}
+
+static void put_history(struct json *j, struct oc_ui *ui) {
+    static const char *const names[OC_UI_COUNTS] = {
+        [OC_UI_CALLS] = "calls",         [OC_UI_ERRORS] = "errors",
+        [OC_UI_HITS] = "hits",           [OC_UI_MISSES] = "misses",
+        [OC_UI_UPLOADED] = "uploaded",   [OC_UI_DOWNLOADED] = "downloaded",
+        [OC_UI_FORWARDED] = "forwarded",
+    };
+    pthread_mutex_lock(&ui->lock);
+    put(j, ",\"history\":{\"milliseconds\":[");
+    for (unsigned i = 0; i < ui->history.count; i++) {
+        put_number(j, i == 0 ? "" : ",", oc_ui_history_at(&ui->history, i)->ms);
+    }
+    for (unsigned c = 0; c < OC_UI_COUNTS; c++) {
+        put(j, "],\"");
+        put(j, names[c]);
+        put(j, "\":[");
+        for (unsigned i = 0; i < ui->history.count; i++) {
+            put_number(j, i == 0 ? "" : ",", oc_ui_history_at(&ui->history, i)->counts[c]);
+        }
+    }
+    put(j, "]}}");
+    pthread_mutex_unlock(&ui->lock);
+}
+
+void oc_ui_data(struct oc_http *req, void *service) {
+    struct oc_svc *s = (struct oc_svc *)service;
+    struct json j = {0};
+    bool isolated;
+
+    oc_buf_init(&j.buf, DATA_BYTES);
+    enum oc_svc_part part = oc_svc_part(s, &isolated);
+    put_node(&j, s, part);
+    put_cluster(&j, s, isolated);
+    put_history(&j, &s->ui);
+    if (j.r == 0) {
+        oc_ui_reply(req, "application/json", oc_buf_span(&j.buf));
+    } else {
+        oc_http_reply(req, 500, "text/plain; charset=utf-8", OC_SPAN_LIT("out of memory\n"));
+    }
+    oc_buf_done(&j.buf);
+}

@@ -1,0 +1,141 @@
+/* The plain HTTP pages that a load balancer, an orchestrator and Prometheus ask for. Health is that
+ * the process answers at all; ready is that it serves. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "rpc/auth.h"
+#include "object/op/internal.h"
+#include "server/metrics.h"
+
+static void reply_json(struct oc_http *req, int status, const char *body) {
+    oc_http_reply(req, status, "application/json", oc_span_str(body));
+}
+
+static void health(struct oc_http *req, void *service) {
+    (void)service;
+    reply_json(req, 200, "{\"status\":\"ok\"}");
+}
+
+static void ready(struct oc_http *req, void *service) {
+    struct oc_svc *s = (struct oc_svc *)service;
+    struct oc_load_progress p;
+    char body[256];
+    bool isolated;
+
+    if (atomic_load(&s->unwritable)) {
+        reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"disk not writable\"}");
+        return;
+    }
+    switch (oc_svc_part(s, &isolated)) {
+    case OC_SVC_NO_MEMBER:
+        reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"coordinator not active\"}");
+        return;
+    case OC_SVC_MEMBER:
+        if (isolated && oc_svc_get_phase(s) == OC_SVC_READY) {
+            reply_json(req, 200, "{\"status\":\"ready\",\"isolated\":true}");
+            return;
+        }
+        break;
+    case OC_SVC_ALONE:
+        break;
+    }
+    switch (oc_svc_get_phase(s)) {
+    case OC_SVC_READY:
+        reply_json(req, 200, "{\"status\":\"ready\"}");
+        return;
+    case OC_SVC_DRAINING:
+        reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"shutting down\"}");
+        return;
+    case OC_SVC_LOADING:
+        break;
+    }
+    switch (atomic_load(&s->load)) {
+    case OC_SVC_LOADED:
+        reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"not marked ready\"}");
+        return;
+    case OC_SVC_LOAD_FAILED:
+        reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"loading failed\"}");
+        return;
+    default:
+        oc_objects_load_progress(s->cfg.objects, &p);
+        (void)snprintf(body, sizeof body,
+                       "{\"status\":\"not_ready\",\"reason\":\"loading\",\"bytes_done\":%" PRIu64
+                       ",\"bytes_total\":%" PRIu64 ",\"records\":%" PRIu64 "}",
+                       p.bytes_done, p.bytes_total, p.records);
+        reply_json(req, 503, body);
+    }
+}
+
+static int write_metrics(void *service, struct oc_buf *page) {
+    struct oc_svc *s = (struct oc_svc *)service;
+    uint64_t now_ns = oc_clock_now(oc_clock_real()).mono_ns;
+    int r = oc_metrics_write(s->metrics, page);
+
+    return r != 0 ? r : oc_peer_board_write(&s->board, now_ns, page);
+}
+
+static void metrics(struct oc_http *req, void *service) {
+    oc_metrics_reply(req, "ocache", write_metrics, service);
+}
+
+/* The shape that clients of the JSON API know for a path that is not there. */
+void oc_svc_not_found(struct oc_http *req, void *service) {
+    (void)service;
+    reply_json(req, 404, "{\"code\":5,\"message\":\"Not Found\",\"details\":[]}");
+}
+
+static const struct oc_http_route routes[] = {
+    {.path = "/health", .handle = health},
+    {.path = "/healthz", .handle = health},
+    {.path = "/ready", .handle = ready},
+    {.path = "/readyz", .handle = ready},
+    {.path = "/metrics", .handle = metrics},
+    {.path = "/ui", .handle = oc_ui_page},
+    {.path = "/ui/page.css", .handle = oc_ui_style},
+    {.path = "/ui/page.js", .handle = oc_ui_script},
+    {.path = "/ui/data", .handle = oc_ui_data},
+    {.path = "/v1/cache", .calls = &oc_svc_http_calls},
+    {.path = "/v1/cache-entries", .calls = &oc_svc_http_calls},
+    {.path = "/v1/topology", .calls = &oc_svc_http_calls},
+    {.path = "/v1/cache/", .prefix = true, .calls = &oc_svc_http_calls},
+};
+
+/* What balancers and orchestrators ask, and the page without its data: a browser cannot show a
+ * token before it has the page that asks for one. Nothing of it says what is stored. */
+bool oc_svc_authorized(void *service, struct oc_span path, struct oc_span authorization) {
+    static const char *const open_paths[] = {"/health",
+                                             "/healthz",
+                                             "/ready",
+                                             "/readyz",
+                                             "/ui",
+                                             "/ui/page.css",
+                                             "/ui/page.js",
+                                             "/grpc.health.v1.Health/Check",
+                                             "/grpc.health.v1.Health/Watch"};
+    const struct oc_svc *s = (const struct oc_svc *)service;
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(open_paths); i++) {
+        if (oc_span_equal(path, oc_span_str(open_paths[i]))) {
+            return true;
+        }
+    }
+    return oc_auth_allows(s->cfg.auth, authorization);
+}
+
+const struct oc_http_route *oc_svc_routes(size_t *ret_count) {
+    *ret_count = OC_ARRAY_LEN(routes);
+    return routes;
+}
+
+void oc_svc_observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
+                    const char *peer) {
+    struct oc_svc *s = (struct oc_svc *)service;
+    int index = oc_svc_method_index(s, method);
+
+    if (index >= 0) {
+        oc_svc_count_call(s, (enum oc_svc_method)index, code, duration_ns);
+    }
+    if (s->cfg.on_call != NULL) {
+        s->cfg.on_call(s->cfg.on_call_user, method, peer, code, duration_ns);
+    }
+}

@@ -1,0 +1,486 @@
+/* What a method says, as an HTTP response: its messages as JSON in the form that clients of the
+ * gateway know (protojson with every member present), or the value's bytes as they are. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <time.h>
+
+#include "core/codec/base64.h"
+#include "core/seglog/hlc.h"
+#include "object/http/http_api.h"
+
+#define PAGE_PIECE ((size_t)64 << 10)
+#define TEXT_MAX   1024u /* of an error, as it is shown */
+
+/* ---- lines ---- */
+
+static void line_release(struct oc_ref *ref) {
+    free(OC_CONTAINER(ref, struct oc_svc_line, ref));
+}
+
+struct oc_svc_line *oc_svc_line_new(size_t cap) {
+    struct oc_svc_line *line = (struct oc_svc_line *)malloc(sizeof *line + cap);
+
+    if (line != NULL) {
+        oc_ref_init(&line->ref, line_release);
+        line->len = 0;
+    }
+    return line;
+}
+
+bool oc_svc_line_write(struct oc_call *call, struct oc_svc_line *line) {
+    struct oc_slice slice = {line->bytes, line->len, &line->ref};
+    bool more = oc_http_call_write(call, &slice, 1);
+
+    oc_ref_put(&line->ref);
+    return more;
+}
+
+static void add(struct oc_svc_line *line, const char *text) {
+    size_t n = strlen(text);
+
+    memcpy(line->bytes + line->len, text, n);
+    line->len += n;
+}
+
+static void add_text(struct oc_svc_line *line, struct oc_span text) {
+    line->len += oc_svc_json_text(line->bytes + line->len, text);
+}
+
+/* ---- heads ---- */
+
+static void header(struct oc_call *call, const char *name, const char *value) {
+    (void)OC_COUNT(oc_call_add_header(call, name, oc_span_str(value)) == 0);
+}
+
+void oc_svc_http_begin_json(struct oc_call *call, int status, uint64_t length) {
+    header(call, "content-type", "application/json");
+    if (oc_call_method(call) != NULL) { /* a call was made; its metadata is this */
+        header(call, "grpc-metadata-content-type", "application/grpc");
+    }
+    oc_http_call_begin(call, status, length);
+}
+
+static void write_line(struct oc_call *call, int status, struct oc_svc_line *line) {
+    if (line == NULL) {
+        oc_http_call_reset(call);
+        return;
+    }
+    if (!oc_http_call_begun(call)) {
+        oc_svc_http_begin_json(call, status, line->len);
+    }
+    (void)oc_svc_line_write(call, line); /* the last one: nobody waits */
+}
+
+/* "Thu, 01 Jan 1970 00:00:00 GMT"; not strftime, whose names follow the locale. */
+static void http_date(char dst[40], uint64_t unix_s) {
+    static const char days[] = "SunMonTueWedThuFriSat";
+    static const char months[] = "JanFebMarAprMayJunJulAugSepOctNovDec";
+    time_t t = (time_t)unix_s;
+    struct tm tm;
+
+    if (gmtime_r(&t, &tm) == NULL) {
+        dst[0] = '\0';
+        return;
+    }
+    (void)snprintf(dst, 40, "%.3s, %02d %.3s %04d %02d:%02d:%02d GMT", days + 3 * tm.tm_wday,
+                   tm.tm_mday % 100, months + 3 * tm.tm_mon, (tm.tm_year + 1900) % 10000,
+                   tm.tm_hour % 100, tm.tm_min % 100, tm.tm_sec % 100);
+}
+
+/* The value as it comes: no length, tag, date or ranges. The request's Range is as if it were not
+ * there, which RFC 9110 allows. `whole`: nothing will come, it is empty. */
+static void begin_unsized(struct oc_svc_http *h, bool whole) {
+    header(h->call, "content-type", "application/octet-stream");
+    oc_http_call_begin(h->call, 200, whole && !h->want.head ? 0 : OC_HTTP_STREAMED);
+}
+
+static void begin_raw(struct oc_svc_http *h) {
+    struct oc_call *call = h->call;
+    const struct oc_object *obj = &h->obj;
+    char tag[OC_SVC_TAG_BYTES + 1], text[80];
+    uint64_t begin, end;
+    int status = oc_svc_want_plan(&h->want, obj->version, obj->len, &begin, &end);
+
+    oc_svc_tag_write(tag, obj->version);
+    header(call, "etag", tag);
+    header(call, "accept-ranges", "bytes");
+    /* A version may be ahead of the clock that Date comes from (RFC 9110, 8.8.2.1). */
+    uint64_t put_s = oc_hlc_wall_s(obj->version), now_s = oc_svc_http_now_s(h);
+    http_date(text, put_s < now_s ? put_s : now_s);
+    if (text[0] != '\0') {
+        header(call, "last-modified", text);
+    }
+    if (status == 206) {
+        (void)snprintf(text, sizeof text, "bytes %" PRIu64 "-%" PRIu64 "/%" PRIu64, begin, end - 1,
+                       obj->len);
+        header(call, "content-range", text);
+    } else if (status == 416) {
+        (void)snprintf(text, sizeof text, "bytes */%" PRIu64, obj->len);
+        header(call, "content-range", text);
+    }
+    if (status == 200 || status == 206) {
+        header(call, "content-type", "application/octet-stream");
+    }
+    h->raw_left = h->want.head ? 0 : end - begin;
+    oc_http_call_begin(call, status, end - begin);
+}
+
+void oc_svc_http_found(struct oc_call *call, const struct oc_object *obj) {
+    struct oc_svc_http *h = oc_svc_http_of(call);
+
+    if (h != NULL && !h->found) {
+        h->found = true;
+        h->obj = *obj;
+    }
+}
+
+void oc_svc_http_found_unsized(struct oc_call *call) {
+    struct oc_svc_http *h = oc_svc_http_of(call);
+
+    if (h != NULL && !h->found) {
+        h->found = h->unsized = true;
+    }
+}
+
+bool oc_svc_http_precondition_failed(const struct oc_call *call) {
+    const struct oc_svc_http *h = oc_svc_http_of(call);
+
+    return h != NULL && h->found && !oc_svc_want_holds(&h->want, h->obj.version);
+}
+
+/* ---- the messages ---- */
+
+static struct oc_span first_bytes(const struct oc_slice *slices, size_t count, uint8_t *dst,
+                                  size_t max) {
+    size_t n = 0;
+
+    for (size_t i = 0; i < count && n < max; i++) {
+        size_t k = slices[i].len < max - n ? slices[i].len : max - n;
+
+        if (k > 0) {
+            memcpy(dst + n, slices[i].p, k);
+        }
+        n += k;
+    }
+    return oc_span(dst, n);
+}
+
+/* The bytes of a GetResponse's message that are in front of its data. */
+static size_t data_offset(const struct oc_slice *slices, size_t count) {
+    uint8_t room[OC_CACHE_GET_RESPONSE_HEAD_MAX];
+    struct oc_span head = first_bytes(slices, count, room, sizeof room);
+    size_t n = 1;
+
+    while (n < head.len && (head.p[n] & 0x80) != 0) {
+        n++;
+    }
+    return head.len == 0 ? 0 : n + 1;
+}
+
+static size_t total_len(const struct oc_slice *slices, size_t count) {
+    size_t n = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        n += slices[i].len;
+    }
+    return n;
+}
+
+static bool send_raw(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
+    size_t skip = data_offset(slices, count);
+    size_t len = total_len(slices, count) - skip;
+    bool more = true;
+
+    if (!oc_http_call_begun(h->call) && h->unsized) {
+        begin_unsized(h, false);
+    } else if (!oc_http_call_begun(h->call)) {
+        begin_raw(h);
+    }
+    if (!OC_COUNT(h->unsized || len <= h->raw_left)) {
+        oc_http_call_reset(h->call);
+        return true;
+    }
+    h->raw_left -= h->unsized ? 0 : len;
+    for (size_t i = 0; i < count; i++) {
+        size_t cut = slices[i].len < skip ? slices[i].len : skip;
+        struct oc_slice part = {slices[i].p + cut, slices[i].len - cut, slices[i].owner};
+
+        skip -= cut;
+        if (part.len > 0 && part.owner == NULL) {
+            more = oc_http_call_write_copy(h->call, oc_span(part.p, part.len));
+        } else if (part.len > 0) {
+            more = oc_http_call_write(h->call, &part, 1);
+        }
+    }
+    return more;
+}
+
+/* {"result":{"data":"…"}}, one line for each message. */
+static bool send_base64(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
+    size_t skip = data_offset(slices, count);
+    size_t len = total_len(slices, count) - skip;
+    struct oc_svc_line *line = oc_svc_line_new(oc_base64_encoded_size(len) + 64);
+    uint8_t carry[3];
+    unsigned carried = 0;
+
+    if (line == NULL) {
+        oc_http_call_reset(h->call);
+        return true;
+    }
+    add(line, "{\"result\":{\"data\":\"");
+    for (size_t i = 0; i < count; i++) {
+        size_t cut = slices[i].len < skip ? slices[i].len : skip;
+        struct oc_span in = oc_span(slices[i].p + cut, slices[i].len - cut);
+
+        skip -= cut;
+        for (; in.len > 0 && (carried > 0 || in.len < 3); in.p++, in.len--) {
+            carry[carried++] = in.p[0];
+            if (carried == 3) {
+                line->len += oc_base64_encode(line->bytes + line->len, oc_span(carry, 3));
+                carried = 0;
+            }
+        }
+        struct oc_span whole = oc_span(in.p, in.len - in.len % 3);
+        line->len += oc_base64_encode(line->bytes + line->len, whole);
+        for (size_t k = whole.len; k < in.len; k++) {
+            carry[carried++] = in.p[k];
+        }
+    }
+    line->len += oc_base64_encode(line->bytes + line->len, oc_span(carry, carried));
+    add(line, "\"}}\n");
+    if (!oc_http_call_begun(h->call)) {
+        oc_svc_http_begin_json(h->call, 200, OC_HTTP_STREAMED);
+    }
+    return oc_svc_line_write(h->call, line);
+}
+
+static void send_result(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
+    uint8_t room[64];
+    struct oc_cache_result result = {0};
+    struct oc_span message = first_bytes(slices, count, room, sizeof room);
+
+    (void)OC_COUNT(oc_cache_result_decode(message, &result) == 0);
+    struct oc_svc_line *line = oc_svc_line_new(64 + 6 * sizeof room);
+    if (line != NULL) {
+        add(line,
+            result.success ? "{\"success\":true,\"error\":\"" : "{\"success\":false,\"error\":\"");
+        add_text(line, result.error);
+        add(line, "\"}");
+    }
+    write_line(h->call, 200, line);
+}
+
+/* Of a single node there is none, and a reason. */
+static void send_topology(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
+    uint8_t room[128];
+    struct oc_span message = first_bytes(slices, count, room, sizeof room);
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_pb_field f;
+    struct oc_span error = OC_SPAN_EMPTY;
+
+    if (count == 1 && slices[0].len > 0 && slices[0].p[0] == (1 << 3 | OC_PB_LEN)) {
+        r = oc_pb_reader(oc_span(slices[0].p, slices[0].len));
+        if (oc_pb_next(&r, &f) == 1) { /* our own message */
+            write_line(h->call, 200, oc_svc_topology_line(f.bytes));
+        }
+        return;
+    }
+    while (oc_pb_next(&r, &f) == 1) {
+        if (f.number == 2) {
+            (void)oc_pb_as_bytes(&f, &error); /* our own message */
+        }
+    }
+    struct oc_svc_line *line = oc_svc_line_new(64 + 6 * sizeof room);
+    if (line != NULL) {
+        add(line, "{\"topology\":null,\"error\":\"");
+        add_text(line, error);
+        add(line, "\"}");
+    }
+    write_line(h->call, 200, line);
+}
+
+/* ---- list pages ---- */
+
+static void pump_page(struct oc_svc_http *h) {
+    bool more = true;
+
+    while (more && h->page != NULL) {
+        struct oc_svc_line *line = oc_svc_line_new(PAGE_PIECE);
+
+        if (line == NULL) {
+            oc_http_call_reset(h->call);
+            return;
+        }
+        line->len = oc_svc_page_next(h->page, line->bytes, PAGE_PIECE);
+        if (line->len == 0) {
+            oc_ref_put(&line->ref);
+            oc_svc_page_free(OC_TAKE(h->page));
+            oc_http_call_end(h->call);
+            return;
+        }
+        more = oc_svc_line_write(h->call, line);
+    }
+}
+
+static void send_page(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
+    bool entries = h->kind == OC_SVC_HTTP_ENTRIES;
+
+    if (oc_svc_page_new(slices, total_len(slices, count) == 0 ? 0 : count, entries, &h->page) < 0) {
+        oc_http_call_reset(h->call);
+        return;
+    }
+    oc_svc_http_begin_json(h->call, 200, oc_svc_page_len(h->page));
+}
+
+/* ---- the callbacks ---- */
+
+bool oc_svc_http_send(struct oc_call *call, const struct oc_slice *slices, size_t count) {
+    struct oc_svc_http *h = oc_svc_http_of(call);
+
+    switch (h->kind) {
+    case OC_SVC_HTTP_GET_RAW:
+        return send_raw(h, slices, count);
+    case OC_SVC_HTTP_GET_JSON:
+        return send_base64(h, slices, count);
+    case OC_SVC_HTTP_KEYS:
+    case OC_SVC_HTTP_ENTRIES:
+        send_page(h, slices, count);
+        return true;
+    case OC_SVC_HTTP_TOPOLOGY:
+        send_topology(h, slices, count);
+        return true;
+    default:
+        send_result(h, slices, count);
+        return true;
+    }
+}
+
+/* As the gateway maps codes. */
+static int http_status(int code, struct oc_span text) {
+    switch (code) {
+    case OC_OK:
+        return 200;
+    case OC_E_CANCELLED:
+        return 499;
+    case OC_E_INVALID:
+    case OC_E_PRECONDITION:
+    case OC_E_RANGE:
+        return 400;
+    case OC_E_DEADLINE:
+        return 504;
+    case OC_E_NOT_FOUND:
+        return 404;
+    case OC_E_EXISTS:
+    case OC_E_ABORTED:
+        return 409;
+    case OC_E_PERMISSION:
+        return 403;
+    case OC_E_UNAUTHENTICATED:
+        return 401;
+    case OC_E_EXHAUSTED:
+        /* The text may come from the key's owner. A retry of this one cannot succeed. */
+        return oc_span_starts_with(text, OC_SPAN_LIT(OC_SVC_TOO_LARGE)) ? 413 : 429;
+    case OC_E_UNIMPLEMENTED:
+        return 501;
+    case OC_E_UNAVAILABLE:
+        return 503;
+    default:
+        return 500;
+    }
+}
+
+static struct oc_svc_line *error_line(int code, struct oc_span text, bool streamed) {
+    struct oc_svc_line *line = oc_svc_line_new(128 + 6 * TEXT_MAX);
+    char head[64];
+
+    if (line == NULL) {
+        return NULL;
+    }
+    text.len = text.len < TEXT_MAX ? text.len : TEXT_MAX;
+    (void)snprintf(head, sizeof head, "%s{\"code\":%d,\"message\":\"",
+                   streamed ? "{\"error\":" : "", -code);
+    add(line, head);
+    /* A key in it may have been cut in the middle of a character. */
+    while (text.len > 0 && !oc_utf8_valid(text)) {
+        text.len--;
+    }
+    add_text(line, text);
+    add(line, "\",\"details\":[]}");
+    add(line, streamed ? "}\n" : "");
+    return line;
+}
+
+static void finish_well(struct oc_svc_http *h) {
+    struct oc_call *call = h->call;
+
+    if (h->page != NULL) {
+        pump_page(h);
+        return; /* it ends itself */
+    }
+    if (!oc_http_call_begun(call)) {
+        if (h->kind == OC_SVC_HTTP_GET_RAW && h->unsized) {
+            begin_unsized(h, true);
+        } else if (h->kind == OC_SVC_HTTP_GET_RAW) {
+            begin_raw(h);
+        } else {
+            oc_svc_http_begin_json(call, 200, 0); /* an empty value: a stream without messages */
+        }
+    }
+    if (!OC_COUNT(h->kind != OC_SVC_HTTP_GET_RAW || h->raw_left == 0)) {
+        oc_http_call_reset(call);
+        return;
+    }
+    oc_http_call_end(call);
+}
+
+void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text) {
+    struct oc_svc_http *h = oc_svc_http_of(call);
+
+    if (h == NULL) { /* out of memory from the beginning */
+        oc_http_call_begin(call, 503, 0);
+        oc_http_call_end(call);
+        return;
+    }
+    if (code == OC_OK && oc_svc_http_precondition_failed(call)) {
+        text = OC_SPAN_LIT("the value does not match If-Match or If-Unmodified-Since");
+        write_line(call, 412, error_line(OC_E_PRECONDITION, text, h->streamed_errors));
+        oc_http_call_end(call);
+        return;
+    }
+    if (code == OC_OK) {
+        finish_well(h);
+        return;
+    }
+    if (oc_http_call_begun(call) && h->kind != OC_SVC_HTTP_GET_JSON) {
+        oc_http_call_reset(call); /* its length was promised, or its end not reached */
+        return;
+    }
+    write_line(call, http_status(code, text), error_line(code, text, h->streamed_errors));
+    oc_http_call_end(call);
+}
+
+void oc_svc_http_writable(struct oc_call *call) {
+    struct oc_svc_http *h = oc_svc_http_of(call);
+
+    if (h == NULL) {
+        return;
+    }
+    if (h->page != NULL) {
+        pump_page(h);
+    } else if (oc_call_method(call) != NULL && oc_call_method(call)->writable != NULL) {
+        oc_call_method(call)->writable(call);
+    }
+}
+
+void oc_svc_http_closed(struct oc_call *call, int code) {
+    struct oc_svc_http *h = oc_svc_http_of(call);
+    const struct oc_method *m = oc_call_method(call);
+
+    if (h != NULL) {
+        oc_svc_page_free(OC_TAKE(h->page));
+    }
+    if (m != NULL && m->closed != NULL) {
+        m->closed(call, code);
+    }
+}

@@ -1,0 +1,103 @@
+/* The HTTP front end of the service: what its files share. A request becomes a call of one of the
+ * service's methods, and what the method says becomes JSON or raw bytes; see docs/object/http.md.
+ *
+ *   http_api.c     routes; which method a request means
+ *   http_put.c     bodies on their way to the put
+ *   http_answer.c  what a method says, as an HTTP response
+ *   http_page.c    list pages as JSON, in pieces
+ *   http_json.c, http_query.c, want.c  reading; pure */
+#ifndef OC_OBJECT_HTTP_API_H
+#define OC_OBJECT_HTTP_API_H
+
+#include "object/http/http_json.h"
+#include "core/codec/http_query.h"
+#include "object/op/internal.h"
+
+enum oc_svc_http_kind {
+    OC_SVC_HTTP_NONE, /* not known yet, or refused */
+    OC_SVC_HTTP_PUT_JSON,
+    OC_SVC_HTTP_PUT_RAW,
+    OC_SVC_HTTP_RESULT, /* PutResponse or DeleteResponse is what is left to come */
+    OC_SVC_HTTP_GET_JSON,
+    OC_SVC_HTTP_GET_RAW,
+    OC_SVC_HTTP_KEYS,
+    OC_SVC_HTTP_ENTRIES,
+    OC_SVC_HTTP_TOPOLOGY,
+};
+
+struct oc_svc_page;
+
+/* Of one request; in its call's arena. */
+struct oc_svc_http {
+    struct oc_svc *svc;
+    struct oc_call *call;
+    enum oc_svc_http_kind kind;
+    bool streamed_errors; /* {"error": …}, as streams have it */
+    bool found;
+    bool warned;
+    int64_t ttl_seconds; /* of a put, from its query or header */
+    struct oc_span key;
+    uint64_t body, body_out; /* bytes received; of them, not given back */
+    uint64_t fed_out;        /* bytes given to the put that it has not consumed */
+    uint64_t raw_left;       /* of a raw response: promised, not written yet */
+    struct oc_svc_want want;
+    struct oc_object obj; /* the one that is sent, once found */
+    bool unsized;         /* found, but its owner tells neither length nor version */
+    struct oc_svc_page *page;
+    struct oc_http_json *json;
+};
+
+static inline struct oc_svc_http *oc_svc_http_of(const struct oc_call *call) {
+    return (struct oc_svc_http *)oc_http_call_front(call);
+}
+
+/* The unix time that the response's Date has, if it begins in this loop iteration. */
+static inline uint64_t oc_svc_http_now_s(const struct oc_svc_http *h) {
+    return oc_loop_now(oc_svc_worker_of(h->call)->loop).wall_ns / OC_NS_PER_S;
+}
+
+/* http_api.c */
+/* Tells the client in a Warning header that a part of its request has no effect. Only the first is
+ * sent. `text` has no quotes or control characters. */
+void oc_svc_http_warn(struct oc_svc_http *h, const char *text);
+/* A put gives a TTL, in a place that overrides the places before it. */
+void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds);
+
+/* http_put.c */
+void oc_svc_http_put(struct oc_svc_http *h);
+void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes);
+void oc_svc_http_put_end(struct oc_svc_http *h);
+void oc_svc_http_consumed(struct oc_call *call, size_t n);
+
+/* http_answer.c: for struct oc_http_calls. */
+bool oc_svc_http_send(struct oc_call *call, const struct oc_slice *slices, size_t count);
+void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text);
+void oc_svc_http_writable(struct oc_call *call);
+void oc_svc_http_closed(struct oc_call *call, int code);
+/* Begin a JSON response; length as oc_http_call_begin. */
+void oc_svc_http_begin_json(struct oc_call *call, int status, uint64_t length);
+
+/* A counted copy of bytes on their way out. */
+struct oc_svc_line {
+    struct oc_ref ref;
+    size_t len;
+    uint8_t bytes[];
+};
+struct oc_svc_line *oc_svc_line_new(size_t cap); /* NULL: out of memory */
+/* Takes the reference over. */
+bool oc_svc_line_write(struct oc_call *call, struct oc_svc_line *line);
+/* A ClusterTopology as the whole answer; NULL: out of memory. http_topology.c */
+struct oc_svc_line *oc_svc_topology_line(struct oc_span message);
+/* `in` as the inside of a JSON string; dst has room for 6 times its bytes. Returns the length. */
+size_t oc_svc_json_text(uint8_t *dst, struct oc_span in);
+
+/* http_page.c: a ListResponse or ListWithValuesResponse in slices. */
+/* Takes references on the slices. OC_E_EXHAUSTED: out of memory. */
+int oc_svc_page_new(const struct oc_slice *slices, size_t count, bool entries,
+                    struct oc_svc_page **ret);
+void oc_svc_page_free(struct oc_svc_page *page);
+uint64_t oc_svc_page_len(const struct oc_svc_page *page); /* of the whole text */
+/* The next bytes of the text, at most cap (at least 4096); 0 at its end. */
+size_t oc_svc_page_next(struct oc_svc_page *page, uint8_t *dst, size_t cap);
+
+#endif

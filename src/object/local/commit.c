@@ -1,0 +1,209 @@
+/* The worker's batch: writes that became complete during a loop turn go out together at its end, in
+ * one append; their calls are answered after it. When a write is to be durable first (-sync always)
+ * the batch is committed by a mover, one at a time, and the next one collects meanwhile: group
+ * commit. */
+#include <stdlib.h>
+
+#include "object/op/internal.h"
+
+/* What the store had no space for is tried again until reclaim made some, at most so long; the
+ * calls' own deadlines end it sooner. As long as the store says that something can go it waits for
+ * the device, with a sync, and a store that is out of what it could reclaim says so at once. */
+#define SPACE_WAIT_NS  (60 * OC_NS_PER_S)
+#define SPACE_RETRY_MS 5
+
+struct oc_svc_commit {
+    struct oc_svc_worker *w;
+    struct oc_batch batch;
+    struct oc_list writes; /* struct oc_svc_write.link, those of the batch */
+    struct oc_svc_task task;
+};
+
+/* The encoding of PutResponse and of DeleteResponse with success = true. */
+static const uint8_t success[] = {0x08, 0x01};
+
+/* ---- waiting for space ---- */
+
+static void retry_full(struct oc_timer *timer) {
+    struct oc_svc_worker *w = OC_CONTAINER(timer, struct oc_svc_worker, full_timer);
+    struct oc_list now;
+
+    oc_list_init(&now);
+    while (!oc_list_empty(&w->full)) {
+        oc_list_push_back(&now, oc_list_pop_front(&w->full));
+    }
+    oc_timer_stop(timer);
+    while (!oc_list_empty(&now)) {
+        struct oc_svc_write *op = OC_CONTAINER(oc_list_pop_front(&now), struct oc_svc_write, link);
+
+        op->no_space = false;
+        if (op->task_runs) {
+            oc_svc_upload_again(op);
+        } else if (op->call == NULL) {
+            op->committing = false;
+            oc_svc_write_release(op);
+        } else {
+            op->committing = false;
+            oc_svc_commit_add(op);
+        }
+    }
+    oc_svc_commit_turn(w);
+}
+
+bool oc_svc_write_later(struct oc_svc_write *op) {
+    struct oc_svc_worker *w = op->w;
+    uint64_t now_ns = oc_loop_now(w->loop).mono_ns;
+
+    op->no_space_ns = op->no_space_ns == 0 ? now_ns : op->no_space_ns;
+    /* While draining nobody reclaims any more. */
+    if (op->call == NULL || now_ns - op->no_space_ns >= SPACE_WAIT_NS ||
+        oc_svc_get_phase(w->svc) == OC_SVC_DRAINING) {
+        return false;
+    }
+    if (!oc_timer_running(&w->full_timer) &&
+        !OC_COUNT(oc_timer_start(&w->full_timer, SPACE_RETRY_MS, 0) == 0)) {
+        return false;
+    }
+    op->no_space = true; /* whoever ends the call leaves the write to the timer */
+    oc_list_push_back(&w->full, &op->link);
+    return true;
+}
+
+int oc_svc_commit_init(struct oc_svc_worker *w) {
+    w->commit = (struct oc_svc_commit *)calloc(1, sizeof *w->commit);
+    if (w->commit == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    w->commit->w = w;
+    oc_list_init(&w->commit->writes);
+    oc_list_init(&w->commit->task.link);
+    oc_list_init(&w->full);
+    oc_timer_init(&w->full_timer, w->loop, retry_full);
+    return 0;
+}
+
+void oc_svc_commit_done(struct oc_svc_worker *w) {
+    OC_CHECK(!w->commit_runs && oc_list_empty(&w->pending) && oc_list_empty(&w->full));
+    oc_timer_done(&w->full_timer);
+    free(OC_TAKE(w->commit));
+}
+
+static uint64_t write_bytes(const struct oc_svc_write *op) {
+    return oc_rec_total(op->write.key.len, op->write.upload == NULL ? op->write.value.len : 0);
+}
+
+static void take_batch(struct oc_svc_commit *c) {
+    struct oc_svc_worker *w = c->w;
+    uint64_t bytes = 0;
+
+    oc_batch_init(&c->batch);
+    while (bytes < OC_BATCH_BYTES && !oc_list_empty(&w->pending)) {
+        struct oc_svc_write *op =
+            OC_CONTAINER(oc_list_pop_front(&w->pending), struct oc_svc_write, link);
+
+        bytes += write_bytes(op);
+        w->pending_bytes -= write_bytes(op);
+        op->pending = false;
+        op->committing = true;
+        oc_batch_add(&c->batch, &op->write);
+        oc_list_push_back(&c->writes, &op->link);
+    }
+}
+
+static void answer(struct oc_svc_write *op) {
+    struct oc_svc_worker *w = op->w;
+    struct oc_call *call = op->call;
+    uint64_t bytes = op->write.upload == NULL ? op->write.value.len : oc_upload_len(op->upload);
+    bool file = op->write.upload != NULL;
+    int r = op->write.result;
+
+    oc_svc_count_write(w->svc, op->is_delete, file, r, bytes);
+    if (call == NULL || r != 0) {
+        oc_svc_write_fail(op, r, NULL);
+        return;
+    }
+    if (!op->is_delete) {
+        oc_svc_count_upload(w->svc, bytes);
+    }
+    oc_svc_write_release(op);
+    (void)oc_call_send_copy(call, oc_span(success, sizeof success)); /* the only message */
+    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+}
+
+/* Answering a call may end others of the same connection; those in the batch are still marked as
+ * being committed then and are only released here. */
+static void answer_all(struct oc_svc_commit *c) {
+    struct oc_svc *s = c->w->svc;
+    struct oc_list *first;
+
+    if (s->cfg.wrote != NULL) {
+        s->cfg.wrote(s->cfg.wrote_arg);
+    }
+    while ((first = oc_list_pop_front(&c->writes)) != NULL) {
+        struct oc_svc_write *op = OC_CONTAINER(first, struct oc_svc_write, link);
+
+        if (op->write.result == OC_AGAIN) {
+            if (oc_svc_write_later(op)) {
+                continue; /* it counts as being committed meanwhile */
+            }
+            op->write.result = OC_E_EXHAUSTED;
+        }
+        op->committing = false;
+        answer(op);
+    }
+}
+
+static void run_commit(struct oc_job *job) {
+    struct oc_svc_task *task = OC_CONTAINER(job, struct oc_svc_task, job);
+    struct oc_svc_commit *c = OC_CONTAINER(task, struct oc_svc_commit, task);
+
+    (void)oc_objects_commit(c->w->svc->cfg.objects, &c->batch); /* each write has its result */
+}
+
+static void commit_done(struct oc_job *job) {
+    struct oc_svc_task *task = OC_CONTAINER(job, struct oc_svc_task, job);
+    struct oc_svc_commit *c = OC_CONTAINER(task, struct oc_svc_commit, task);
+
+    answer_all(c);
+    c->w->commit_runs = false;
+    oc_svc_commit_turn(c->w);
+}
+
+void oc_svc_commit_turn(struct oc_svc_worker *w) {
+    struct oc_svc_commit *c = w->commit;
+
+    if (w->commit_runs || oc_list_empty(&w->pending)) {
+        return;
+    }
+    w->commit_runs = true;
+    if (w->svc->commit_movers != NULL) {
+        take_batch(c);
+        c->task.job.run = run_commit;
+        c->task.job.done = commit_done;
+        oc_svc_submit(w, w->svc->commit_movers, &c->task);
+        return;
+    }
+    while (!oc_list_empty(&w->pending)) {
+        take_batch(c);
+        (void)oc_objects_commit(w->svc->cfg.objects, &c->batch); /* each write has its result */
+        answer_all(c);
+    }
+    w->commit_runs = false;
+}
+
+void oc_svc_commit_add(struct oc_svc_write *op) {
+    struct oc_svc_worker *w = op->w;
+
+    op->pending = true;
+    oc_list_push_back(&w->pending, &op->link);
+    w->pending_bytes += write_bytes(op);
+    if (w->pending_bytes >= OC_BATCH_BYTES) {
+        oc_svc_commit_turn(w);
+    }
+}
+
+void oc_svc_commit_cancel(struct oc_svc_write *op) {
+    op->pending = false;
+    oc_list_remove(&op->link);
+    op->w->pending_bytes -= write_bytes(op);
+}

@@ -1,0 +1,576 @@
+/* MultiGet and Stat. The keys of a call are taken one after another; what the page cache has of
+ * small objects is read on the worker, some keys at a time, everything else by movers. Messages are
+ * made where the bytes were read, in one pooled buffer after another, and leave in order: a call
+ * holds the buffer being filled and what the send queue takes before it says stop.
+ *
+ * A value of several chunks is never gathered: each chunk is a message. Its reader keeps the object
+ * though it is overwritten meanwhile, so all chunks of a key are of one version. */
+#include <stdlib.h>
+
+#include "object/op/internal.h"
+
+#define KEYS_MAX     1000u
+#define MESSAGES_MAX 64u /* made before they are sent */
+#define INLINE_MAX   16u /* … on the worker's thread */
+/* What one filling on the worker's thread takes of that thread's share of the turn (get.c). */
+#define INLINE_BYTES (OC_CHUNK_BYTES / 2)
+/* Up to here a message is copied into the send queue, so that a few bytes do not keep a buffer. */
+#define COPY_MAX 4096u
+/* Room in front of a value: index, found, version, value_length, and the chunk's length. */
+#define HEAD_MAX 48u
+static_assert(OC_SVC_LARGE_BLOCK >= HEAD_MAX + OC_REC_TOTAL_MAX + 8 &&
+                  OC_SVC_LARGE_BLOCK >= HEAD_MAX + OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES,
+              "an empty buffer has room for any message");
+
+/* MultiGetRequest, MultiGetResponse, StatRequest, StatResponse */
+enum { KEYS = 1 };
+enum { INDEX = 1, FOUND, VERSION, VALUE_LENGTH, CHUNK };
+enum { STAT_KEY = 1 };
+enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES };
+
+/* Who fills, and so what it may do. */
+enum place { ON_WORKER, ON_READ_MOVER, ON_BULK_MOVER };
+/* Why filling stopped, besides errors (negative) and keys to go on with (0). OC_AGAIN: it would
+ * have to wait for the device. */
+enum { FULL = OC_AGAIN + 1, LARGE_AHEAD, ALL_DONE };
+
+struct oc_svc_multi {
+    struct oc_svc_worker *w;
+    struct oc_call *call; /* NULL once the call is over */
+    struct oc_svc_task task;
+    struct oc_svc_waiter waiter;
+    uint64_t held;            /* oc_svc_hold_key */
+    struct oc_pb_reader rest; /* the request behind the current key */
+    struct oc_span key;
+    bool has_key;
+    bool looked_up; /* its object is `obj`, which only waits to be read */
+    uint32_t index;
+    /* A value of several messages is under way: `obj`, from `pos`, from one of these two. */
+    struct oc_reader *reader;
+    struct oc_hot hot;
+    struct oc_object obj;
+    uint64_t pos;
+    struct oc_block *out; /* filled up to out->len */
+    struct oc_span made[MESSAGES_MAX];
+    unsigned made_count;
+    enum place place; /* of the filling in progress */
+    int stopped;      /* why the last filling did */
+    bool task_runs, blocked, pumping;
+    uint8_t request[];
+};
+
+static void pump(struct oc_svc_multi *op);
+
+/* ---- filling: on the worker or on a mover ---- */
+
+/* The message in front of and with `value`, which lies in the out block with HEAD_MAX bytes before
+ * it; an empty one may lie anywhere in it. */
+static void put_message(struct oc_svc_multi *op, bool found, struct oc_span value) {
+    uint8_t head[HEAD_MAX];
+    struct oc_pb_writer w = oc_pb_writer(head, sizeof head);
+    struct oc_block *out = op->out;
+    uint8_t *at = out->data + out->len;
+
+    oc_pb_put_int64_opt(&w, INDEX, op->index);
+    if (found) {
+        oc_pb_put_bool(&w, FOUND, true);
+        oc_pb_put_int64_opt(&w, VERSION, (int64_t)op->obj.version);
+        oc_pb_put_int64_opt(&w, VALUE_LENGTH, (int64_t)op->obj.len);
+    }
+    if (value.len > 0) {
+        oc_pb_put_len(&w, CHUNK, value.len);
+    }
+    size_t n = (size_t)(w.p - head);
+    OC_CHECK(!w.overflow && op->made_count < MESSAGES_MAX);
+    if (value.len > 0) {
+        OC_CHECK((size_t)(value.p - at) >= n);
+        at += (size_t)(value.p - at) - n;
+    }
+    OC_CHECK((size_t)(out->data + out->cap - at) >= n + value.len);
+    memcpy(at, head, n);
+    out->len = (size_t)(at - out->data) + n + value.len;
+    op->made[op->made_count++] = oc_span(at, n + value.len);
+}
+
+static size_t room(const struct oc_svc_multi *op) {
+    return op->out->cap - op->out->len;
+}
+
+static uint8_t *place_for(const struct oc_svc_multi *op) {
+    return op->out->data + op->out->len + HEAD_MAX;
+}
+
+static int put_small(struct oc_svc_multi *op) {
+    struct oc_objects *objects = op->w->svc->cfg.objects;
+    struct oc_span value;
+
+    if (room(op) < HEAD_MAX + oc_objects_read_room(op->key, &op->obj)) {
+        return FULL;
+    }
+    int r =
+        oc_objects_read(objects, op->key, &op->obj, place_for(op), op->place == ON_WORKER, &value);
+    if (r == 0) {
+        put_message(op, true, value);
+    }
+    return r;
+}
+
+/* The next chunk of the value under way. */
+static int put_chunk(struct oc_svc_multi *op) {
+    struct oc_span piece;
+
+    if (room(op) < HEAD_MAX + OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES) {
+        return FULL;
+    }
+    int r = oc_reader_chunk(op->reader, op->pos, place_for(op), false, &piece);
+    if (r == 0 && (piece.len == 0 || piece.len > op->obj.len - op->pos)) {
+        r = OC_E_DATA_LOSS;
+    }
+    if (r == 0) {
+        put_message(op, true, piece);
+        op->pos += piece.len;
+    }
+    if (r < 0 || op->pos == op->obj.len) {
+        oc_reader_close(OC_TAKE(op->reader));
+    }
+    return r;
+}
+
+/* The next piece of a value in memory. Copied: what a slow peer does not take must not keep values
+ * in memory beyond their bound. */
+static int put_hot(struct oc_svc_multi *op) {
+    uint64_t left = op->obj.len - op->pos;
+    size_t len = left < OC_CHUNK_BYTES ? (size_t)left : OC_CHUNK_BYTES;
+    struct oc_slice slices[OC_HOT_SLICES_MAX];
+    uint8_t *to = place_for(op);
+
+    if (room(op) < HEAD_MAX + len) {
+        return FULL;
+    }
+    unsigned n = oc_hot_slices(&op->hot, op->pos, op->pos + len, slices);
+    for (unsigned i = 0; i < n; i++) {
+        memcpy(to, slices[i].p, slices[i].len);
+        to += slices[i].len;
+    }
+    OC_CHECK((size_t)(to - place_for(op)) == len);
+    put_message(op, true, oc_span(place_for(op), len));
+    op->pos += len;
+    if (op->pos == op->obj.len) {
+        oc_hot_done(&op->hot);
+    }
+    return 0;
+}
+
+static int put_found(struct oc_svc_multi *op) {
+    if (op->hot.there && op->hot.body != NULL) {
+        op->pos = 0;
+        return put_hot(op);
+    }
+    if (op->hot.there) {
+        put_message(op, true, op->hot.value);
+        oc_hot_done(&op->hot);
+        return 0;
+    }
+    if (op->obj.len == 0) {
+        put_message(op, true, OC_SPAN_EMPTY);
+        return 0;
+    }
+    if (oc_object_is_small(&op->obj)) {
+        return put_small(op);
+    }
+    if (op->place != ON_BULK_MOVER) {
+        return LARGE_AHEAD;
+    }
+    if (room(op) < HEAD_MAX + OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES) {
+        return FULL;
+    }
+    op->pos = 0;
+    int r = oc_reader_open(op->w->svc->cfg.objects, op->key, &op->obj, &op->reader, NULL);
+    return r == 0 ? put_chunk(op) : r;
+}
+
+/* The current key's object into `obj`, or its value into the out block. */
+static int look_up(struct oc_svc_multi *op) {
+    if (op->key.len > OC_KEY_MAX) {
+        return OC_E_NOT_FOUND;
+    }
+    return oc_objects_find_hot(op->w->svc->cfg.objects, op->key, place_for(op), &op->obj, &op->hot);
+}
+
+/* The current key from its beginning. What was found may be overwritten, or prove unreadable,
+ * before it is read; then what is there now counts. Twice is a miss. */
+static int put_key(struct oc_svc_multi *op) {
+    struct oc_svc *s = op->w->svc;
+    int r = OC_E_NOT_FOUND;
+
+    if (room(op) < HEAD_MAX + OC_HOT_COPY_MAX) {
+        return FULL; /* before anything is looked up */
+    }
+    for (int attempt = 0; attempt < 2 && (r == OC_E_NOT_FOUND || r == OC_E_DATA_LOSS); attempt++) {
+        r = op->looked_up ? 0 : look_up(op);
+        if (r != 0) {
+            break;
+        }
+        r = put_found(op);
+        op->looked_up = r > 0 && op->hot.body == NULL; /* once: it counts as a read */
+    }
+    if (r == OC_E_NOT_FOUND || r == OC_E_DATA_LOSS) {
+        put_message(op, false, OC_SPAN_EMPTY);
+        oc_svc_count_read(s, false, OC_E_NOT_FOUND, 0);
+        return 0;
+    }
+    /* FULL with a body: found, and fill goes on with its pieces without coming back here. */
+    if (r <= 0 || op->hot.body != NULL) {
+        oc_svc_count_read(s, r >= 0 && op->obj.len > OC_INLINE_MAX, r > 0 ? 0 : r, op->obj.len);
+        if (r >= 0) {
+            oc_svc_count_stale(s, &op->obj);
+        }
+    }
+    return r;
+}
+
+static bool next_key(struct oc_svc_multi *op) {
+    struct oc_pb_field f;
+
+    while (oc_pb_next(&op->rest, &f) == 1) { /* it parsed before */
+        if (f.number == KEYS) {
+            op->key = f.bytes;
+            op->has_key = true;
+            return true;
+        }
+    }
+    return false;
+}
+
+static int fill(struct oc_svc_multi *op) {
+    unsigned max = op->place == ON_WORKER ? INLINE_MAX : MESSAGES_MAX;
+    int r = 0;
+
+    while (r == 0 && op->made_count < max) {
+        if (op->reader != NULL) {
+            r = put_chunk(op);
+        } else if (op->hot.body != NULL) {
+            r = put_hot(op);
+        } else if (op->has_key || next_key(op)) {
+            r = put_key(op);
+        } else {
+            return ALL_DONE;
+        }
+        if (r == 0 && op->reader == NULL && op->hot.body == NULL) {
+            op->has_key = false;
+            op->index++;
+        }
+    }
+    return r;
+}
+
+/* ---- the call ---- */
+
+static void multi_free(struct oc_svc_multi *op) {
+    struct oc_svc_worker *w = op->w;
+
+    (void)oc_svc_hold_key(w->svc, &op->held, 0); /* gives back only */
+    free(op);
+    w->live--;
+}
+
+static struct oc_svc_multi *multi_of(struct oc_job *job) {
+    struct oc_svc_task *task = OC_CONTAINER(job, struct oc_svc_task, job);
+
+    return OC_CONTAINER(task, struct oc_svc_multi, task);
+}
+
+static void run_close(struct oc_job *job) {
+    oc_reader_close(OC_TAKE(multi_of(job)->reader));
+}
+
+static void close_done(struct oc_job *job) {
+    multi_free(multi_of(job));
+}
+
+static void drop_out(struct oc_svc_multi *op) {
+    if (op->out != NULL) {
+        oc_block_put(OC_TAKE(op->out));
+    }
+}
+
+static void submit(struct oc_svc_multi *op, enum place place, void (*run)(struct oc_job *),
+                   void (*done)(struct oc_job *)) {
+    struct oc_svc *s = op->w->svc;
+
+    op->task_runs = true;
+    op->place = place;
+    op->task.job.run = run;
+    op->task.job.done = done;
+    oc_svc_submit(op->w, place == ON_BULK_MOVER ? s->bulk_movers : s->read_movers, &op->task);
+}
+
+/* The call is over or about to be answered. */
+static void release(struct oc_svc_multi *op) {
+    if (op->call != NULL) {
+        oc_call_set_user(op->call, NULL);
+        op->call = NULL;
+    }
+    oc_svc_wait_cancel(op->w, &op->waiter);
+    if (op->task_runs || op->pumping) {
+        return; /* they look at `call` when they come back */
+    }
+    drop_out(op);
+    oc_hot_done(&op->hot);
+    if (op->reader != NULL && !oc_reader_try_close(op->reader)) {
+        submit(op, ON_BULK_MOVER, run_close, close_done);
+    } else {
+        multi_free(op);
+    }
+}
+
+static void fail(struct oc_svc_multi *op, int code) {
+    struct oc_svc_worker *w = op->w;
+    struct oc_call *call = op->call;
+
+    release(op);
+    if (code == OC_E_EXHAUSTED) {
+        oc_svc_refuse(w, call, code, "too many requests at once: no buffer is free");
+    } else {
+        /* Half a value was sent and the rest is gone: no message can take it back. */
+        oc_svc_fail(w, call, code == OC_E_NOT_FOUND ? OC_E_DATA_LOSS : code);
+    }
+}
+
+static void run_fill(struct oc_job *job) {
+    struct oc_svc_multi *op = multi_of(job);
+
+    op->stopped = fill(op);
+}
+
+static void fill_done(struct oc_job *job) {
+    struct oc_svc_multi *op = multi_of(job);
+
+    op->task_runs = false;
+    if (op->call == NULL) {
+        release(op);
+    } else {
+        pump(op);
+    }
+}
+
+static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
+    struct oc_svc_multi *op = OC_CONTAINER(waiter, struct oc_svc_multi, waiter);
+
+    block->len = 0;
+    op->out = block;
+    pump(op);
+}
+
+static void gave_up(struct oc_svc_waiter *waiter) {
+    fail(OC_CONTAINER(waiter, struct oc_svc_multi, waiter), OC_E_EXHAUSTED);
+}
+
+static void send_made(struct oc_svc_multi *op) {
+    op->pumping = true;
+    for (unsigned i = 0; i < op->made_count && op->call != NULL; i++) {
+        struct oc_slice slice = {op->made[i].p, op->made[i].len, &op->out->ref};
+
+        op->blocked = slice.len <= COPY_MAX ? !oc_call_send_copy(op->call, op->made[i])
+                                            : !oc_call_send(op->call, &slice, 1);
+        oc_svc_count_download(op->w->svc, slice.len);
+    }
+    op->pumping = false;
+    op->made_count = 0;
+}
+
+/* A buffer to fill: false when one must be waited for, or the call has failed. */
+static bool has_out(struct oc_svc_multi *op) {
+    if (op->stopped == FULL) {
+        drop_out(op);
+    }
+    if (op->out != NULL) {
+        return true;
+    }
+    op->out = oc_svc_block_get(op->w, OC_SVC_LARGE);
+    if (op->out != NULL) {
+        op->out->len = 0;
+        return true;
+    }
+    op->waiter.got = got_block;
+    op->waiter.gave_up = gave_up;
+    op->stopped = 0;
+    int r = oc_svc_wait(op->w, &op->waiter, op->call, OC_SVC_LARGE);
+    if (r != 0) {
+        fail(op, r);
+    }
+    return false;
+}
+
+/* Fill on this thread when that is cheap and the turn has room for it, else hand it to a mover. */
+static bool fill_here(struct oc_svc_multi *op) {
+    int before = op->stopped;
+
+    if (op->reader != NULL || before == LARGE_AHEAD) {
+        submit(op, ON_BULK_MOVER, run_fill, fill_done);
+        return false;
+    }
+    if (before == OC_AGAIN || op->w->inline_left < INLINE_BYTES) {
+        submit(op, ON_READ_MOVER, run_fill, fill_done);
+        return false;
+    }
+    size_t filled = op->out->len;
+    op->place = ON_WORKER;
+    op->stopped = fill(op);
+    filled = op->out->len - filled;
+    filled = filled > INLINE_BYTES ? filled : INLINE_BYTES;
+    op->w->inline_left -= filled < op->w->inline_left ? filled : op->w->inline_left;
+    return true;
+}
+
+static void pump(struct oc_svc_multi *op) {
+    do { /* bounded by the worker's share of the turn */
+        send_made(op);
+        if (op->call == NULL) {
+            release(op);
+            return;
+        }
+        if (op->stopped < 0) {
+            fail(op, op->stopped);
+            return;
+        }
+        if (op->stopped == ALL_DONE) {
+            struct oc_call *call = op->call;
+
+            release(op);
+            oc_call_finish(call, 0, OC_SPAN_EMPTY);
+            return;
+        }
+        if (op->blocked || !has_out(op)) {
+            return;
+        }
+    } while (fill_here(op));
+}
+
+/* Its size in *ret_count; 0, or a status whose text is *ret_text (NULL: malformed). */
+static int check_request(struct oc_span message, size_t *ret_count, const char **ret_text) {
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_pb_field f;
+    struct oc_span key;
+    int more;
+
+    *ret_count = 0;
+    *ret_text = NULL;
+    while ((more = oc_pb_next(&r, &f)) == 1) {
+        if (f.number != KEYS) {
+            continue;
+        }
+        if (oc_pb_as_string(&f, &key) != 0) {
+            return OC_E_INVALID;
+        }
+        if (++*ret_count > KEYS_MAX) {
+            *ret_text = "more than 1000 keys in one call";
+            return OC_E_INVALID;
+        }
+    }
+    return more;
+}
+
+static struct oc_svc_multi *multi_new(struct oc_svc_worker *w, struct oc_span message) {
+    uint64_t held = 0;
+
+    if (!oc_svc_hold_key(w->svc, &held, message.len)) {
+        return NULL;
+    }
+    struct oc_svc_multi *op = (struct oc_svc_multi *)malloc(sizeof *op + message.len);
+    if (op == NULL) {
+        (void)oc_svc_hold_key(w->svc, &held, 0); /* gives back only */
+        return NULL;
+    }
+    *op = (struct oc_svc_multi){.w = w, .held = held};
+    memcpy(op->request, message.p, message.len);
+    op->rest = oc_pb_reader(oc_span(op->request, message.len));
+    oc_list_init(&op->task.link);
+    oc_list_init(&op->waiter.link);
+    w->live++;
+    return op;
+}
+
+void oc_svc_multi_get_message(struct oc_call *call, struct oc_span message) {
+    struct oc_svc_worker *w = oc_svc_worker_of(call);
+    const char *text;
+    size_t count;
+    int r = check_request(message, &count, &text);
+
+    if (r != 0 && text == NULL) {
+        oc_svc_malformed(w, call);
+        return;
+    }
+    if (r != 0) {
+        oc_svc_refuse(w, call, r, text);
+        return;
+    }
+    if (count == 0) {
+        oc_call_finish(call, 0, OC_SPAN_EMPTY);
+        return;
+    }
+    struct oc_svc_multi *op = multi_new(w, message);
+    if (op == NULL) {
+        oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no memory is free");
+        return;
+    }
+    op->call = call;
+    oc_call_set_user(call, op);
+    pump(op);
+}
+
+void oc_svc_multi_get_writable(struct oc_call *call) {
+    struct oc_svc_multi *op = (struct oc_svc_multi *)oc_call_user(call);
+
+    if (op == NULL) {
+        return;
+    }
+    op->blocked = false;
+    if (!op->pumping && !op->task_runs && oc_list_empty(&op->waiter.link)) {
+        pump(op);
+    }
+}
+
+void oc_svc_multi_get_closed(struct oc_call *call, int code) {
+    struct oc_svc_multi *op = (struct oc_svc_multi *)oc_call_user(call);
+
+    (void)code; /* whatever ended it: the reading stops */
+    if (op != NULL) {
+        release(op);
+    }
+}
+
+/* ---- Stat ---- */
+
+void oc_svc_stat_message(struct oc_call *call, struct oc_span message) {
+    struct oc_svc_worker *w = oc_svc_worker_of(call);
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_span key = OC_SPAN_EMPTY;
+    uint8_t reply[3 * (OC_PB_VARINT_MAX + 1)];
+    struct oc_pb_writer out = oc_pb_writer(reply, sizeof reply);
+    struct oc_object obj;
+    struct oc_pb_field f;
+    int e = 0, more;
+
+    while (e == 0 && (more = oc_pb_next(&r, &f)) != 0) {
+        e = more < 0 ? more : f.number == STAT_KEY ? oc_pb_as_string(&f, &key) : 0;
+    }
+    if (e != 0) {
+        oc_svc_malformed(w, call);
+        return;
+    }
+    e = key.len > OC_KEY_MAX ? OC_E_NOT_FOUND : oc_objects_find(w->svc->cfg.objects, key, &obj);
+    if (e == OC_E_NOT_FOUND) {
+        oc_svc_refuse(w, call, e, "key not found");
+        return;
+    }
+    if (e != 0) {
+        oc_svc_fail(w, call, e);
+        return;
+    }
+    oc_pb_put_int64_opt(&out, STAT_VALUE_LENGTH, (int64_t)obj.len);
+    oc_pb_put_int64_opt(&out, STAT_VERSION, (int64_t)obj.version);
+    oc_pb_put_int64_opt(&out, STAT_EXPIRES, obj.expires_at_s);
+    (void)oc_call_send_copy(call, oc_span(reply, (size_t)(out.p - reply))); /* the only message */
+    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+}

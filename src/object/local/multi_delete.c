@@ -1,0 +1,340 @@
+/* DeletePrefix: a walk over the keys, batch by batch, on a mover. A batch is some keys of the
+ * listing, whose deletions go out in one append; between two batches the call comes back to its
+ * worker, where a cancellation is noticed, and others have their turn on the mover. So a deletion
+ * of millions of keys keeps no lock and no thread for longer than one batch takes. */
+#include <stdlib.h>
+
+#include "object/op/internal.h"
+#include "object/route/route.h"
+
+#define BATCH_KEYS 128u
+/* A store without space for the deletions' records may be making some. */
+#define AGAIN_MS 20u
+
+/* DeletePrefixRequest, DeletePrefixResponse */
+enum { PREFIX = 1, ALL, DRY_RUN };
+enum { DELETED = 1 };
+
+struct oc_svc_sweep {
+    struct oc_svc_worker *w;
+    struct oc_call *call; /* NULL once the call is over */
+    struct oc_svc_task task;
+    struct oc_svc_waiter waiter;
+    struct oc_timer again; /* runs while the store makes space */
+    uint64_t give_up_ns;   /* … which it has until then; 0: it need not */
+    bool task_runs;
+    bool dry_run;
+    bool more;     /* keys follow the last batch */
+    uint64_t held; /* oc_svc_hold_key */
+    struct oc_span prefix, after;
+    struct oc_ring_snapshot *view; /* only keys that we own in it are counted; NULL: all */
+    struct oc_block *block;        /* the keys of a batch */
+    struct oc_write writes[BATCH_KEYS];
+    unsigned count;
+    uint64_t deleted;
+    int result;
+    uint8_t names[]; /* the prefix, then OC_KEY_MAX bytes for `after` */
+};
+
+/* ---- on a mover ---- */
+
+/* Under the store's locks. Stops when the block is full. */
+static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
+    struct oc_svc_sweep *op = (struct oc_svc_sweep *)arg;
+    struct oc_block *b = op->block;
+
+    (void)obj;
+    if (b->cap - b->len < key.len) {
+        op->more = true;
+        return 1;
+    }
+    memcpy(b->data + b->len, key.p, key.len);
+    op->writes[op->count++] =
+        (struct oc_write){.is_delete = true, .key = oc_span(b->data + b->len, key.len)};
+    b->len += key.len;
+    return 0;
+}
+
+/* What is left here of a key that has moved to another owner is deleted too, but it is no key of
+ * the cluster. */
+static bool counts(const struct oc_svc_sweep *op, unsigned i) {
+    return op->view == NULL || oc_svc_owns(op->view, op->view->self, op->writes[i].key);
+}
+
+/* Counts every key whose deletion was acknowledged. 0, OC_AGAIN when some found no space that may
+ * come, else the first failure, which ends the call. */
+static int delete_batch(struct oc_svc_sweep *op) {
+    struct oc_svc *s = op->w->svc;
+    struct oc_batch batch;
+    int r = 0;
+
+    oc_batch_init(&batch);
+    for (unsigned i = 0; i < op->count; i++) {
+        oc_batch_add(&batch, &op->writes[i]);
+    }
+    (void)oc_objects_commit(s->cfg.objects, &batch); /* each write has its result */
+    if (s->cfg.wrote != NULL) {
+        s->cfg.wrote(s->cfg.wrote_arg);
+    }
+    for (unsigned i = 0; i < op->count; i++) {
+        int one = op->writes[i].result;
+
+        if (one != OC_AGAIN) {
+            oc_svc_count_write(s, true, false, one, 0);
+        }
+        op->deleted += one == 0 && counts(op, i);
+        if (one < 0 || r == 0) {
+            r = r < 0 ? r : one;
+        }
+    }
+    return r;
+}
+
+static int sweep(struct oc_svc_sweep *op) {
+    bool follows = false;
+
+    op->count = 0;
+    op->more = false;
+    op->block->len = 0;
+    int r = oc_objects_list(op->w->svc->cfg.objects, op->prefix, op->after, BATCH_KEYS, collect, op,
+                            &follows);
+    if (r < 0 || op->count == 0) {
+        return r < 0 ? r : 0;
+    }
+    op->more = op->more || follows;
+    if (op->dry_run) {
+        for (unsigned i = 0; i < op->count; i++) {
+            op->deleted += counts(op, i);
+        }
+    } else {
+        r = delete_batch(op);
+    }
+    if (r == 0) { /* else the same keys once more; those that are gone are not listed again */
+        struct oc_span last = op->writes[op->count - 1].key;
+
+        memcpy(op->names + op->prefix.len, last.p, last.len);
+        op->after = oc_span(op->names + op->prefix.len, last.len);
+    }
+    return r;
+}
+
+/* ---- the call ---- */
+
+static struct oc_svc_sweep *sweep_of(struct oc_job *job) {
+    struct oc_svc_task *task = OC_CONTAINER(job, struct oc_svc_task, job);
+
+    return OC_CONTAINER(task, struct oc_svc_sweep, task);
+}
+
+static void release(struct oc_svc_sweep *op) {
+    struct oc_svc_worker *w = op->w;
+
+    if (op->call != NULL) {
+        oc_call_set_user(op->call, NULL);
+        op->call = NULL;
+    }
+    oc_svc_wait_cancel(w, &op->waiter);
+    oc_timer_stop(&op->again);
+    if (op->task_runs) {
+        return; /* freed when it comes back */
+    }
+    oc_timer_done(&op->again);
+    oc_ring_snapshot_unref(op->view);
+    if (op->block != NULL) {
+        oc_block_put(OC_TAKE(op->block));
+    }
+    (void)oc_svc_hold_key(w->svc, &op->held, 0); /* gives back only */
+    free(op);
+    w->live--;
+}
+
+static void fail(struct oc_svc_sweep *op, int code) {
+    struct oc_svc_worker *w = op->w;
+    struct oc_call *call = op->call;
+
+    release(op);
+    oc_svc_fail(w, call, code);
+}
+
+static void run_sweep(struct oc_job *job) {
+    struct oc_svc_sweep *op = sweep_of(job);
+
+    op->result = sweep(op);
+}
+
+static void sweep_done(struct oc_job *job);
+
+static void submit(struct oc_svc_sweep *op) {
+    op->task_runs = true;
+    op->task.job.run = run_sweep;
+    op->task.job.done = sweep_done;
+    oc_svc_submit(op->w, op->w->svc->bulk_movers, &op->task);
+}
+
+static void on_again(struct oc_timer *timer) {
+    submit(OC_CONTAINER(timer, struct oc_svc_sweep, again));
+}
+
+/* The store had no space for all of the batch. */
+static void try_again(struct oc_svc_sweep *op) {
+    uint64_t now_ns = oc_loop_now(op->w->loop).mono_ns;
+
+    if (op->give_up_ns == 0) {
+        op->give_up_ns = now_ns + op->w->svc->cfg.wait_ms * OC_NS_PER_MS;
+    }
+    if (now_ns >= op->give_up_ns) {
+        fail(op, OC_E_EXHAUSTED);
+    } else if (oc_timer_start(&op->again, AGAIN_MS, 0) != 0) {
+        submit(op); /* no memory to wait: at once */
+    }
+}
+
+static void sweep_done(struct oc_job *job) {
+    struct oc_svc_sweep *op = sweep_of(job);
+    struct oc_call *call = op->call;
+    uint8_t reply[OC_PB_VARINT_MAX + 1];
+    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
+
+    op->task_runs = false;
+    if (call == NULL) {
+        release(op);
+        return;
+    }
+    if (op->result == OC_AGAIN) {
+        try_again(op);
+        return;
+    }
+    if (op->result != 0) {
+        fail(op, op->result);
+        return;
+    }
+    op->give_up_ns = 0;
+    if (op->more) {
+        submit(op);
+        return;
+    }
+    oc_pb_put_int64_opt(&w, DELETED, (int64_t)op->deleted);
+    release(op);
+    (void)oc_call_send_copy(call, oc_span(reply, (size_t)(w.p - reply))); /* the only message */
+    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+}
+
+static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
+    struct oc_svc_sweep *op = OC_CONTAINER(waiter, struct oc_svc_sweep, waiter);
+
+    op->block = block;
+    submit(op);
+}
+
+static void gave_up(struct oc_svc_waiter *waiter) {
+    struct oc_svc_sweep *op = OC_CONTAINER(waiter, struct oc_svc_sweep, waiter);
+    struct oc_svc_worker *w = op->w;
+    struct oc_call *call = op->call;
+
+    release(op);
+    oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no buffer is free");
+}
+
+static struct oc_svc_sweep *sweep_new(struct oc_svc_worker *w, struct oc_span prefix) {
+    uint64_t held = 0;
+
+    if (!oc_svc_hold_key(w->svc, &held, prefix.len + OC_KEY_MAX)) {
+        return NULL;
+    }
+    struct oc_svc_sweep *op =
+        (struct oc_svc_sweep *)calloc(1, sizeof *op + prefix.len + OC_KEY_MAX);
+    if (op == NULL) {
+        (void)oc_svc_hold_key(w->svc, &held, 0); /* gives back only */
+        return NULL;
+    }
+    op->w = w;
+    op->held = held;
+    if (prefix.len > 0) {
+        memcpy(op->names, prefix.p, prefix.len);
+    }
+    op->prefix = oc_span(op->names, prefix.len);
+    oc_list_init(&op->task.link);
+    oc_list_init(&op->waiter.link);
+    oc_timer_init(&op->again, w->loop, on_again);
+    w->live++;
+    return op;
+}
+
+int oc_svc_delete_prefix_decode(struct oc_span message, struct oc_span *prefix, bool *all,
+                                bool *dry_run) {
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_pb_field f;
+    int more, e = 0;
+
+    while (e == 0 && (more = oc_pb_next(&r, &f)) != 0) {
+        if (more < 0) {
+            return more;
+        }
+        switch (f.number) {
+        case PREFIX:
+            e = oc_pb_as_string(&f, prefix);
+            break;
+        case ALL:
+            e = oc_pb_as_bool(&f, all);
+            break;
+        case DRY_RUN:
+            e = oc_pb_as_bool(&f, dry_run);
+            break;
+        default:
+            break;
+        }
+    }
+    return e;
+}
+
+void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message) {
+    struct oc_svc_worker *w = oc_svc_worker_of(call);
+    struct oc_span prefix = OC_SPAN_EMPTY;
+    bool all = false, dry_run = false;
+
+    if (oc_svc_delete_prefix_decode(message, &prefix, &all, &dry_run) != 0) {
+        oc_svc_malformed(w, call);
+        return;
+    }
+    if (prefix.len == 0 && !all) {
+        oc_svc_refuse(w, call, OC_E_INVALID,
+                      "an empty prefix matches every key: set `all` to delete them all");
+        return;
+    }
+    if (prefix.len > OC_KEY_MAX) { /* no key begins with it */
+        (void)oc_call_send_copy(call, OC_SPAN_EMPTY);
+        oc_call_finish(call, 0, OC_SPAN_EMPTY);
+        return;
+    }
+    struct oc_svc_sweep *op = sweep_new(w, prefix);
+    if (op == NULL) {
+        oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no memory is free");
+        return;
+    }
+    op->dry_run = dry_run;
+    op->view = oc_svc_route_share(call);
+    if (op->view != NULL) {
+        oc_ring_snapshot_ref(op->view);
+    }
+    op->call = call;
+    oc_call_set_user(call, op);
+    op->block = oc_svc_block_get(w, OC_SVC_LARGE);
+    if (op->block != NULL) {
+        submit(op);
+        return;
+    }
+    op->waiter.got = got_block;
+    op->waiter.gave_up = gave_up;
+    if (oc_svc_wait(w, &op->waiter, call, OC_SVC_LARGE) != 0) {
+        gave_up(&op->waiter);
+    }
+}
+
+void oc_svc_delete_prefix_closed(struct oc_call *call, int code) {
+    struct oc_svc_sweep *op = (struct oc_svc_sweep *)oc_call_user(call);
+
+    (void)code; /* whatever ended it: no further batch is begun */
+    if (op != NULL) {
+        release(op);
+    }
+}

@@ -1,0 +1,214 @@
+/* A node's way into its cluster: the identity file, the wait for peers, and what becomes of a data
+ * directory that was another node's. The rules are in core/ring/identity.h. */
+#include "base/hash.h"
+#include "object/membership/membership_int.h"
+
+#define JOIN_TIMEOUT_MS 30000u
+#define FIRST_START_MS  10000u
+/* An earlier release recorded no members. Without seeds the node can only wait to be called, and
+ * peers call their seeds every 30 to 60 s. */
+#define UPGRADE_MS 65000u
+#define RETRY_NS   (5 * OC_NS_PER_S)
+/* Members are forgotten without an event, so the file is refreshed now and then. */
+#define REFRESH_NS (600 * OC_NS_PER_S)
+
+static uint64_t seeds_hash(const struct oc_membership *m) {
+    uint64_t sum = 0;
+
+    for (size_t i = 0; i < m->seed_count; i++) {
+        sum += oc_hash_key(oc_span_str(m->seeds[i]));
+    }
+    return sum;
+}
+
+static bool is_recorded(const struct oc_membership *m) {
+    return oc_span_equal(m->join.file.node, oc_span_str(m->cfg.options.node_id));
+}
+
+static void tell_discard(const struct oc_membership *m) {
+    if (m->cfg.discard != NULL && m->join.file.discard_before != OC_DISCARD_PENDING) {
+        m->cfg.discard(m->cfg.arg, m->join.file.discard_before);
+    }
+}
+
+void oc_join_load(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    struct oc_error why = {0};
+
+    if (oc_identity_load(m->cfg.disk, &j->text, &j->file, &why) != 0) {
+        oc_membership_event(m, true, why.msg, OC_SPAN_EMPTY, "");
+    }
+    /* With another id or other seeds the node may be meant for another cluster, so it calls none
+     * of its former peers. A renamed node without seeds keeps its cluster's id, and waits for the
+     * members that have it as their seed. */
+    bool renamed_seed = !is_recorded(m) && m->seed_count == 0 && j->file.peer_count > 0;
+
+    if (!is_recorded(m) || (m->seed_count > 0 && j->file.seeds != seeds_hash(m))) {
+        j->file.cluster = renamed_seed ? j->file.cluster : 0;
+        j->file.peer_count = 0;
+    }
+    j->upgraded = renamed_seed || (j->file.node.len == 0 && m->away.file.others);
+    tell_discard(m);
+}
+
+void oc_join_configure(struct oc_membership *m, struct oc_swim_config *swim) {
+    struct oc_join *j = &m->join;
+    uint64_t ms = m->cfg.options.join_timeout_ms;
+
+    if (ms == 0) {
+        ms = j->upgraded && m->seed_count == 0 ? UPGRADE_MS
+             : m->file_count == 0              ? FIRST_START_MS
+                                               : JOIN_TIMEOUT_MS;
+    }
+    swim->join_timeout_ns = ms * OC_NS_PER_MS;
+    swim->cluster = j->file.cluster != 0 ? j->file.cluster : oc_rng_next(&m->rng) | 1;
+    swim->label = oc_span_str(m->cfg.options.gossip_label);
+    j->deadline_ns = oc_membership_now(m).mono_ns + swim->join_timeout_ns;
+}
+
+void oc_join_recall(struct oc_membership *m) {
+    const struct oc_identity *file = &m->join.file;
+    struct oc_host_addr addrs[OC_SWIM_PEERS_MAX];
+
+    oc_swim_recall(m->swim, file->peers, file->peer_count);
+    for (uint32_t i = 0; i < file->peer_count; i++) {
+        const struct oc_swim_addr *a = &file->peers[i].addr;
+
+        addrs[i] = (struct oc_host_addr){.len = a->len, .port = a->port};
+        memcpy(addrs[i].ip, a->ip, a->len);
+    }
+    if (file->peer_count > 0) {
+        (void)oc_membership_locate(m, addrs, file->peer_count, 0); /* no entry yet: no effects */
+    }
+}
+
+/* ---- the wait ---- */
+
+bool oc_join_expects_peers(const struct oc_membership *m) {
+    return m->others_expected || !oc_swim_found_most(m->swim);
+}
+
+static bool found_cluster(const struct oc_membership *m) {
+    return !m->join.ring_outdated &&
+           oc_identity_found_cluster(&m->ring, m->swim, m->life.cfg.id, oc_membership_now(m));
+}
+
+bool oc_join_step(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    uint64_t now_ns = oc_membership_now(m).mono_ns;
+    bool expects = oc_join_expects_peers(m) || j->upgraded || oc_swim_joined(m->swim);
+
+    oc_swim_set_unattached(m->swim, !oc_join_expects_peers(m));
+    if (j->state != OC_JOIN_WAITING) {
+        return true;
+    }
+    /* Members that had left may be back: they get a moment to answer. */
+    if (expects ? found_cluster(m) : j->file.peer_count == 0 || now_ns >= m->start_life_ns) {
+        j->state = OC_JOIN_DONE;
+    } else if (now_ns >= j->deadline_ns) {
+        j->state = expects ? OC_JOIN_TIMED_OUT : OC_JOIN_DONE;
+    }
+    if (j->state == OC_JOIN_TIMED_OUT) {
+        oc_membership_event(m, true,
+                            "the cluster was not found within -join-timeout: starting without it",
+                            OC_SPAN_EMPTY, "");
+    }
+    return j->state != OC_JOIN_WAITING;
+}
+
+bool oc_join_owns_directory(const struct oc_membership *m) {
+    return is_recorded(m) || (m->join.file.node.len == 0 && m->file_count == 0);
+}
+
+void oc_join_check_origin(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    struct oc_now now = oc_membership_now(m);
+    const struct oc_ring_node *original = NULL;
+    const struct oc_origin_facts facts = {.self = m->life.cfg.id,
+                                          .recorded = j->file.node,
+                                          .tokens = m->file_tokens,
+                                          .token_count = m->file_count,
+                                          .last_active_s = m->away.file.last_active_s,
+                                          .ring_known = j->state == OC_JOIN_DONE};
+    enum oc_origin origin = oc_identity_origin(&m->ring, &facts, now, &original);
+    struct oc_span name = original != NULL ? original->id : facts.recorded;
+
+    if (origin == OC_ORIGIN_COPY) {
+        oc_membership_event(m, true,
+                            "the data directory is a copy of another node's: discarding its tokens "
+                            "and values",
+                            name, "");
+        m->file_count = 0;
+        j->file.discard_before = OC_DISCARD_PENDING;
+    } else if (origin == OC_ORIGIN_RENAMED) {
+        oc_membership_event(m, true,
+                            "the data directory was used with another -node-id: keeping its tokens "
+                            "and values",
+                            name, "");
+        (void)oc_ring_forget(&m->ring, name, now); /* it may have left already */
+    }
+    j->file.node = m->life.cfg.id;
+    j->changed = true;
+}
+
+bool oc_join_admitted(const struct oc_membership *m) {
+    return m->join.state != OC_JOIN_WAITING && m->join.file.discard_before != OC_DISCARD_PENDING;
+}
+
+/* ---- the file ---- */
+
+static void save_run(struct oc_job *job) {
+    struct oc_identity_job *s = OC_CONTAINER(job, struct oc_identity_job, job);
+    const struct oc_membership_config *cfg = &s->m->cfg;
+
+    if (s->loaded && s->file.discard_before == OC_DISCARD_PENDING) {
+        s->file.discard_before = cfg->newest == NULL ? 0 : cfg->newest(cfg->arg);
+    }
+    s->result = oc_identity_save(cfg->disk, &s->file, &s->err);
+}
+
+static void save_done(struct oc_job *job) {
+    struct oc_identity_job *s = OC_CONTAINER(job, struct oc_identity_job, job);
+    struct oc_membership *m = s->m;
+    struct oc_join *j = &m->join;
+
+    j->job_runs = false;
+    if (s->result != 0 && !j->failed) {
+        oc_membership_event(m, true, s->err.msg, OC_SPAN_EMPTY, "");
+    }
+    j->failed = s->result != 0;
+    j->due_ns = oc_membership_now(m).mono_ns + (j->failed ? RETRY_NS : REFRESH_NS);
+    if (!j->failed) {
+        j->file.cluster = s->file.cluster;
+        j->file.discard_before = s->file.discard_before;
+        tell_discard(m);
+    }
+    oc_membership_settle(m, 0);
+}
+
+void oc_join_save(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    struct oc_identity_job *s = &j->job;
+    bool changed = j->changed || j->file.cluster != oc_swim_cluster(m->swim) ||
+                   (m->marked_ready && j->file.discard_before == OC_DISCARD_PENDING);
+
+    if (m->life.phase == OC_LIFE_IDLE || m->leaving || j->job_runs ||
+        ((!changed || j->failed) && oc_membership_now(m).mono_ns < j->due_ns)) {
+        return;
+    }
+    s->job = (struct oc_job){.run = save_run, .done = save_done};
+    s->m = m;
+    s->loaded = m->marked_ready;
+    s->file = (struct oc_identity){.node = m->life.cfg.id,
+                                   .cluster = oc_swim_cluster(m->swim),
+                                   .seeds = seeds_hash(m),
+                                   .discard_before = j->file.discard_before};
+    s->file.peer_count = oc_swim_peers(m->swim, s->file.peers);
+    for (uint32_t i = 0; i < s->file.peer_count; i++) {
+        struct oc_span *name = &s->file.peers[i].name;
+
+        name->p = memcpy(s->names[i], name->p, name->len);
+    }
+    j->job_runs = oc_movers_submit(m->movers, m->loop, &s->job) == 0;
+    j->changed = !j->job_runs;
+}

@@ -1,0 +1,473 @@
+/* The embeddable node: one thread per worker loop, those of node_work.c, and the order in which all
+ * of it starts and ends. Worker 0's loop also accepts. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "core/route/target.h"
+#include "io/host/memory.h"
+#include "io/disk.h"
+#include "io/path.h"
+#include "object/node/node_int.h"
+
+#define READ_MOVERS 4u
+#define BULK_MOVERS 8u
+#define MAX_WAITERS 1024u
+#define WAIT_MS     10000u
+/* After the drain: what movers still do for calls that were cut off. */
+#define QUIESCE_MS 10000u
+struct worker {
+    struct ocache_local_node *node;
+    struct oc_svc_worker *svc;
+    struct oc_timer quiesce_timer;
+};
+
+int oc_node_error(struct ocache_error *ret, const struct oc_error *err, int code) {
+    if (ret != NULL) {
+        ret->code = -code;
+        (void)snprintf(ret->message, sizeof ret->message, "%s", err->msg);
+    }
+    return -code;
+}
+
+/* ---- waiting ---- */
+
+bool oc_node_wait(struct ocache_local_node *n, uint64_t deadline_ns) {
+    struct timespec at = {.tv_sec = (time_t)(deadline_ns / OC_NS_PER_S),
+                          .tv_nsec = (long)(deadline_ns % OC_NS_PER_S)};
+
+    return pthread_cond_timedwait(&n->changed, &n->lock, &at) == 0 ||
+           oc_node_now_ns(n) < deadline_ns;
+}
+
+/* ---- readiness ---- */
+
+void oc_node_update_phase(struct ocache_local_node *n) {
+    bool ready = n->loaded && (!n->cfg.hold_ready || n->marked);
+
+    if (n->stopping) {
+        oc_svc_set_phase(n->svc, OC_SVC_DRAINING);
+    } else if (ready) {
+        oc_svc_set_phase(n->svc, OC_SVC_READY);
+        if (n->member.membership != NULL) {
+            oc_membership_ready(n->member.membership);
+        }
+    }
+}
+
+void ocache_node_mark_ready(struct ocache_local_node *n) {
+    pthread_mutex_lock(&n->lock);
+    n->marked = true;
+    oc_node_update_phase(n);
+    pthread_mutex_unlock(&n->lock);
+}
+
+bool ocache_node_is_ready(const struct ocache_local_node *n) {
+    return oc_svc_ready(n->svc);
+}
+
+/* ---- workers ---- */
+
+static void accepted(void *user, struct oc_tcp *tcp) {
+    oc_rpc_worker_accept((struct oc_rpc_worker *)user, tcp);
+}
+
+static int worker_init(void *arg, unsigned index, struct oc_loop *loop, struct oc_error *err) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    struct worker *w = &n->workers[index];
+
+    w->node = n;
+    /* The service's hook goes first: what it answers at the end of a turn, the connections' hook
+     * sends. */
+    int r = oc_svc_worker_new(n->svc, index, loop, &w->svc);
+    if (r == 0) {
+        r = oc_rpc_worker_new(n->rpc, loop, w->svc, &n->rpc_workers[index]);
+    }
+    if (r != 0) {
+        return oc_error_set(err, r, "out of memory for a worker");
+    }
+    n->slots[index] = (struct oc_worker_slot){loop, accepted, n->rpc_workers[index]};
+    return 0;
+}
+
+static void worker_done(void *arg, unsigned index) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+
+    oc_rpc_worker_free(n->rpc_workers[index]);
+    oc_svc_worker_free(n->workers[index].svc);
+}
+
+static int start_workers(struct ocache_local_node *n, struct oc_error *err) {
+    struct oc_workers_config cfg = {.name = "oc-worker",
+                                    .count = n->worker_count,
+                                    .init = worker_init,
+                                    .done = worker_done,
+                                    .arg = n};
+
+    return oc_workers_start(&cfg, &n->threads, err);
+}
+
+static int open_listeners(void *arg, struct oc_error *err) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    struct oc_listener_config cfg = {
+        .addr = n->grpc_addr,
+        .max_connections = oc_fd_connections(&n->fds, n->cfg.max_connections),
+        .workers = n->slots,
+        .worker_count = n->worker_count,
+    };
+    int r = oc_listener_open(oc_workers_loop(n->threads, 0), &cfg, &n->grpc, err);
+
+    if (r == 0) {
+        cfg.addr = n->http_addr;
+        cfg.flag = "-listen-http";
+        r = oc_listener_open(oc_workers_loop(n->threads, 0), &cfg, &n->http, err);
+    }
+    if (r == 0) {
+        n->grpc_port = oc_listener_port(n->grpc);
+        n->http_port = oc_listener_port(n->http);
+        oc_svc_attach(n->svc, n->rpc, n->grpc, n->http);
+        oc_svc_set_self_addr(n->svc, n->grpc_addr, n->grpc_port);
+    }
+    return r;
+}
+
+static int close_listeners(void *arg, struct oc_error *err) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+
+    (void)err; /* cannot fail */
+    oc_svc_attach(n->svc, n->rpc, NULL, NULL);
+    if (n->grpc != NULL) {
+        oc_listener_close(OC_TAKE(n->grpc));
+    }
+    if (n->http != NULL) {
+        oc_listener_close(OC_TAKE(n->http));
+    }
+    return 0;
+}
+
+/* ---- start ---- */
+
+static void on_call(void *user, const struct oc_method *method, const char *peer, int code,
+                    uint64_t duration_ns) {
+    struct ocache_local_node *n = (struct ocache_local_node *)user;
+    struct ocache_call_record record = {.method = method->path,
+                                        .peer = peer,
+                                        .code = -code,
+                                        .duration_ns = duration_ns,
+                                        .request_stream = method->request_stream,
+                                        .response_stream = method->response_stream};
+
+    n->cfg.on_call(n->cfg.user, &record);
+}
+
+static int open_store(struct ocache_local_node *n, struct oc_error *err) {
+    int r = oc_process_fd_shares(&n->fds, err);
+
+    if (r != 0 || (r = oc_disk_posix_open(n->disk_path, &n->disk, err)) != 0) {
+        return r;
+    }
+    struct oc_objects_config cfg = {
+        .disk = n->disk,
+        .clock = n->clock,
+        .seed = oc_random_seed(),
+        .sync = (enum oc_sync_mode)n->cfg.sync,
+        .sync_interval_ms = n->cfg.sync_interval_ms,
+        .segment_bytes = n->cfg.segment_bytes,
+        .max_disk_bytes = n->cfg.max_disk_bytes,
+        .memory_bytes = oc_memory_for_values(n->cfg.memory_bytes),
+        .recovery_threads = n->worker_count,
+        .max_open_files = n->fds.store,
+        .reclaim = true,
+        .policy = (enum oc_evict_policy)n->cfg.eviction_policy,
+        .no_compaction = n->cfg.disable_compaction,
+        .compaction_bytes_per_second = n->cfg.compaction_bytes_per_second,
+        .fragmentation_threshold = n->cfg.fragmentation_threshold,
+    };
+    cfg.index_bytes = oc_memory_for_index(oc_memory_usable(), cfg.memory_bytes);
+    r = oc_objects_open(&cfg, &n->objects, err);
+    if (r == OC_E_PRECONDITION || r == OC_E_UNIMPLEMENTED) { /* not ours: leave it as it was */
+        oc_disk_posix_discard(OC_TAKE(n->disk));
+    }
+    return r;
+}
+
+static int open_service(struct ocache_local_node *n, struct oc_error *err) {
+    n->cluster.node_id = n->node_id;
+    n->cluster.label = oc_target_hash(oc_span_str(oc_cluster_options(&n->cfg).gossip_label));
+    n->cluster.tls = n->security.peer_tls;
+    if (oc_security_authorization(&n->security, n->authorization)) {
+        n->cluster.authorization = n->authorization;
+    }
+    struct oc_svc_config svc = {
+        .disk = n->disk,
+        .objects = n->objects,
+        .sync = (enum oc_sync_mode)n->cfg.sync,
+        .default_ttl_s = n->cfg.ttl_s,
+        .max_value_bytes = n->cfg.max_value_bytes,
+        .buffer_bytes = n->cfg.buffer_bytes,
+        .workers = n->worker_count,
+        .read_movers = READ_MOVERS,
+        .bulk_movers = BULK_MOVERS,
+        .max_waiters = MAX_WAITERS,
+        .wait_ms = WAIT_MS,
+        .wrote = oc_node_wrote,
+        .wrote_arg = n,
+        .on_call = n->cfg.on_call == NULL ? NULL : on_call,
+        .on_call_user = n,
+        .tls = n->security.tls,
+        .auth = n->security.auth,
+        .cluster = n->cluster.node_id == NULL ? NULL : &n->cluster,
+        .clients_known = n->cfg.tls_client_ca != NULL && n->cfg.tls_client_ca[0] != 0,
+        .leave = n->cfg.on_leave,
+        .leave_arg = n->cfg.user,
+        .drop_stale = n->cfg.rejoin == OCACHE_REJOIN_DROP,
+    };
+    int r = oc_svc_new(&svc, &n->svc, err);
+
+    if (r != 0) {
+        return r;
+    }
+    struct oc_rpc_config rpc = {
+        .not_found = oc_svc_not_found,
+        .service = n->svc,
+        .service_names = oc_svc_names(n->svc),
+        .reflection = oc_svc_reflection(n->cluster.node_id != NULL),
+        .max_streams_per_connection = n->cfg.max_streams,
+        /* Beyond this every stream's queue is short: what peers do not take must not hold all
+           buffers. */
+        .send_budget_bytes = n->cfg.buffer_bytes / 4,
+        .receive_budget_bytes = n->cfg.receive_bytes,
+        .max_header_bytes = n->cfg.max_header_bytes,
+        .reset_burst = n->cfg.reset_burst,
+        .reset_per_s = n->cfg.reset_rate,
+        .keepalive_ms = n->cfg.keepalive_interval_ms,
+        .keepalive_timeout_ms = n->cfg.keepalive_timeout_ms,
+        .idle_ms = n->cfg.idle_timeout_ms,
+        .handshake_ms = n->cfg.handshake_timeout_ms,
+        .stall_ms = n->cfg.stall_timeout_ms,
+        .closed_for_calls = oc_svc_closed_for_calls,
+        .ready = oc_svc_ready,
+        .pressed = oc_svc_pressed,
+        .pressed_stall_ms = WAIT_MS / 2, /* so that who waits is still there */
+        .observe = oc_svc_observe,
+        .tls = n->security.tls,
+        .authorized = n->security.auth == NULL ? NULL : oc_svc_authorized,
+        .misdirected = oc_svc_route_misdirected,
+        .begun = n->cluster.node_id == NULL ? NULL : oc_svc_route_begun,
+    };
+    rpc.methods = oc_svc_methods(n->svc, &rpc.method_count);
+    rpc.routes = oc_svc_routes(&rpc.route_count);
+    return oc_rpc_server_new(&rpc, &n->rpc, err);
+}
+
+static int node_new(const struct ocache_node_config *cfg, struct ocache_local_node **ret,
+                    struct oc_error *err) {
+    struct ocache_local_node *n = (struct ocache_local_node *)calloc(1, sizeof *n);
+
+    if (n == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node");
+    }
+    pthread_condattr_t attr;
+    pthread_condattr_init(&attr);
+    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+    pthread_cond_init(&n->changed, &attr);
+    pthread_condattr_destroy(&attr);
+    pthread_mutex_init(&n->lock, NULL);
+    n->clock = oc_clock_real();
+    n->cfg = *cfg;
+    oc_node_config_defaults(&n->cfg);
+    n->disk_path = oc_path_dup(cfg->disk);
+    n->node_id = cfg->node_id == NULL ? NULL : strdup(cfg->node_id);
+    n->grpc_addr = strdup(cfg->listen_addr);
+    n->http_addr = strdup(cfg->listen_http);
+    n->workers = (struct worker *)calloc(n->cfg.workers, sizeof *n->workers);
+    n->slots = (struct oc_worker_slot *)calloc(n->cfg.workers, sizeof *n->slots);
+    n->rpc_workers = (struct oc_rpc_worker **)calloc(n->cfg.workers, sizeof *n->rpc_workers);
+    *ret = n;
+    if ((n->node_id == NULL && cfg->node_id != NULL) || n->disk_path == NULL ||
+        n->grpc_addr == NULL || n->http_addr == NULL || n->workers == NULL || n->slots == NULL ||
+        n->rpc_workers == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node");
+    }
+    n->worker_count = n->cfg.workers;
+    return 0;
+}
+
+static int start_background(struct ocache_local_node *n, struct oc_error *err) {
+    int e = pthread_create(&n->background, NULL, oc_node_background, n);
+
+    if (e != 0) {
+        return oc_error_errno(err, e, "cannot start the background thread");
+    }
+    n->background_started = true;
+    (void)pthread_setname_np(n->background, "oc-background"); /* a name for people */
+    return 0;
+}
+
+int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_node **ret,
+                      struct ocache_error *ret_err) {
+    struct ocache_local_node *n = NULL;
+    struct oc_error err = {0};
+    int r = oc_node_config_check(cfg, &err);
+
+    if (r != 0) {
+        return oc_node_error(ret_err, &err, r);
+    }
+    r = node_new(cfg, &n, &err);
+    if (r == 0) {
+        r = oc_security_open(cfg, &n->security, &err);
+    }
+    if (r == 0) {
+        oc_security_warn_exposed(&n->security, cfg);
+        r = open_store(n, &err);
+    }
+    if (r == 0) {
+        r = open_service(n, &err);
+    }
+    if (r == 0) {
+        r = start_workers(n, &err);
+    }
+    if (r == 0) {
+        r = oc_workers_run(n->threads, 0, open_listeners, n, &err);
+    }
+    if (r == 0) {
+        r = oc_cluster_open(&n->member, &n->cfg, n->svc, &n->security, n->disk, n->grpc_port, &err);
+    }
+    if (r == 0) {
+        r = start_background(n, &err);
+    }
+    if (r != 0) {
+        if (n != NULL) {
+            (void)ocache_node_stop(n, 0); /* nothing was served yet that could keep it */
+        }
+        return oc_node_error(ret_err, &err, r);
+    }
+    *ret = n;
+    return 0;
+}
+
+struct oc_svc *oc_node_service(struct ocache_local_node *n) {
+    return n->svc;
+}
+
+uint16_t ocache_node_grpc_port(const struct ocache_local_node *n) {
+    return n->grpc_port;
+}
+
+uint16_t ocache_node_http_port(const struct ocache_local_node *n) {
+    return n->http_port;
+}
+
+uint16_t ocache_node_gossip_port(const struct ocache_local_node *n) {
+    return n->member.membership == NULL ? 0 : oc_membership_port(n->member.membership);
+}
+
+unsigned ocache_node_workers(const struct ocache_local_node *n) {
+    return n->worker_count;
+}
+
+int ocache_node_reload(struct ocache_local_node *n, struct ocache_error *ret_err) {
+    struct oc_error err;
+    int r = oc_security_reload(&n->security, &err);
+    char authorization[OC_SECURITY_AUTHORIZATION];
+
+    /* Also after a failure: it may be that of another file. */
+    if (n->cluster.node_id != NULL && oc_security_authorization(&n->security, authorization)) {
+        oc_svc_set_authorization(n->svc, authorization);
+    }
+    return r == 0 ? 0 : oc_node_error(ret_err, &err, r);
+}
+
+/* ---- stop ---- */
+
+/* What calls left behind: operations whose mover has not come back. */
+static void check_quiet(struct oc_timer *timer) {
+    struct worker *w = OC_CONTAINER(timer, struct worker, quiesce_timer);
+
+    if (oc_svc_worker_live(w->svc) == 0) {
+        oc_timer_done(&w->quiesce_timer);
+        oc_workers_finished(w->node->threads);
+    } else if (!oc_timer_running(&w->quiesce_timer)) {
+        (void)oc_timer_start(&w->quiesce_timer, 2,
+                             2); /* without it the stop's deadline ends this */
+    }
+}
+
+static void begin_quiesce(void *arg, unsigned index) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    struct worker *w = &n->workers[index];
+
+    oc_timer_init(&w->quiesce_timer, oc_workers_loop(n->threads, index), check_quiet);
+    check_quiet(&w->quiesce_timer);
+}
+
+static bool end_calls(struct ocache_local_node *n, uint64_t timeout_ms) {
+    if (n->threads == NULL) {
+        return true;
+    }
+    (void)oc_workers_run(n->threads, 0, close_listeners, n, NULL);
+    /* The drain itself ends at timeout_ms by cutting off what is left. */
+    return oc_workers_drain(n->threads, n->rpc_workers, n->worker_count, timeout_ms) &&
+           oc_workers_await(n->threads, begin_quiesce, n, QUIESCE_MS);
+}
+
+static bool end_background(struct ocache_local_node *n, uint64_t timeout_ms) {
+    uint64_t deadline = oc_node_now_ns(n) + timeout_ms * OC_NS_PER_MS;
+    bool in_time = true;
+
+    pthread_mutex_lock(&n->lock);
+    while (n->background_started && !n->background_ended && in_time) {
+        in_time = oc_node_wait(n, deadline);
+    }
+    bool ended = !n->background_started || n->background_ended;
+    pthread_mutex_unlock(&n->lock);
+    if (ended && n->background_started) {
+        pthread_join(n->background, NULL);
+    }
+    return ended;
+}
+
+static void node_free(struct ocache_local_node *n) {
+    oc_workers_stop(n->threads);
+    oc_svc_free(n->svc); /* joins the movers, while the loops still take letters */
+    oc_workers_free(n->threads);
+    if (n->rpc != NULL) {
+        oc_rpc_server_free(n->rpc);
+    }
+    oc_security_close(&n->security);
+    if (n->objects != NULL) {
+        oc_objects_close(n->objects, n->loaded);
+    }
+    if (n->disk != NULL) {
+        oc_disk_posix_close(n->disk);
+    }
+    pthread_cond_destroy(&n->changed);
+    pthread_mutex_destroy(&n->lock);
+    free(n->disk_path);
+    free(n->node_id);
+    free(n->grpc_addr);
+    free(n->http_addr);
+    free(n->workers);
+    free(n->slots);
+    free(n->rpc_workers);
+    free(n);
+}
+
+int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
+    timeout_ms = timeout_ms < OC_NODE_WAIT_MAX_MS ? timeout_ms : OC_NODE_WAIT_MAX_MS;
+    oc_cluster_leave(&n->member);
+    pthread_mutex_lock(&n->lock);
+    n->stopping = true;
+    if (n->svc != NULL) {
+        oc_node_update_phase(n);
+    }
+    pthread_cond_broadcast(&n->changed);
+    pthread_mutex_unlock(&n->lock);
+    bool ended = end_calls(n, timeout_ms) && end_background(n, timeout_ms);
+    oc_cluster_close(&n->member);
+    if (!ended) {
+        return OCACHE_DEADLINE_EXCEEDED;
+    }
+    node_free(n);
+    return 0;
+}

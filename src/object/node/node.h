@@ -1,0 +1,26 @@
+/* What the parts of a node see of it beside include/ocache_node.h. */
+#ifndef OC_OBJECT_NODE_H
+#define OC_OBJECT_NODE_H
+
+#include "object/op/service.h"
+#include "ocache_node.h"
+
+/* node_config.c: OC_E_INVALID and the field that is wrong; what is 0 and means a default. */
+int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *err);
+void oc_node_config_defaults(struct ocache_node_config *cfg);
+
+/* node_check.c: what a start would refuse in the options, files and addresses, and in the data
+ * directory. Both change nothing. Warnings go to on_notice. */
+int oc_node_check(const struct ocache_node_config *cfg, struct oc_error *err);
+int oc_node_check_disk(const char *dir, struct oc_error *err);
+
+/* The bound on values in memory; what "auto" (OCACHE_MEMORY_AUTO) means: a quarter of the usable
+ * memory, none where that would be too little to be of use. */
+uint64_t oc_memory_for_values(uint64_t configured);
+/* The index's share of `usable` bytes of memory; 0, for no limit, if these are unknown. */
+uint64_t oc_memory_for_index(uint64_t usable, uint64_t for_values);
+
+/* Lives as long as the node. */
+struct oc_svc *oc_node_service(struct ocache_local_node *node);
+
+#endif

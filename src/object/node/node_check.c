@@ -1,0 +1,77 @@
+/* What a start would refuse, found without changing anything. The node that this configuration is
+ * for may be running, so a locked directory and a port in use are no errors. */
+#include <string.h>
+
+#include "io/disk.h"
+#include "io/path.h"
+#include "object/node/node_int.h"
+
+struct endpoint {
+    const char *flag, *addr;
+    char host[256];
+    uint16_t port;
+};
+
+static bool is_every_address(const char *host) {
+    return host[0] == '\0' || strcmp(host, "::") == 0;
+}
+
+static bool covers(const char *host, const char *other) {
+    return is_every_address(host) || strcmp(host, other) == 0 ||
+           (strcmp(host, "0.0.0.0") == 0 && strchr(other, ':') == NULL);
+}
+
+static int check_addresses(const struct ocache_node_config *cfg, struct oc_error *err) {
+    struct endpoint all[] = {
+        {.flag = "-listen-addr", .addr = cfg->listen_addr},
+        {.flag = "-listen-http", .addr = cfg->listen_http},
+        {.flag = "-cluster-addr", .addr = oc_cluster_options(cfg).cluster_addr},
+    };
+    size_t count = cfg->cluster_enabled ? 3 : 2;
+    int r = 0;
+
+    for (struct endpoint *e = all; r == 0 && e < all + count; e++) {
+        r = oc_addr_split(e->addr, e->host, sizeof e->host, &e->port, err);
+        r = r == 0 ? oc_listener_check(e->addr, e->flag, err) : r;
+        for (const struct endpoint *o = all; r == 0 && o < e; o++) {
+            if (e->port != 0 && e->port == o->port &&
+                (covers(e->host, o->host) || covers(o->host, e->host))) {
+                r = oc_error_set(err, OC_E_INVALID, "%s and %s both use port %u", o->flag, e->flag,
+                                 e->port);
+            }
+        }
+    }
+    return r;
+}
+
+int oc_node_check(const struct ocache_node_config *cfg, struct oc_error *err) {
+    struct oc_membership_options cluster = oc_cluster_options(cfg);
+    struct oc_security security;
+    struct oc_fd_shares fds;
+    int r = oc_node_config_check(cfg, err);
+
+    r = r == 0 && cfg->cluster_enabled ? oc_membership_check(&cluster, err) : r;
+    r = r == 0 ? oc_process_fd_shares(&fds, err) : r;
+    r = r == 0 ? check_addresses(cfg, err) : r;
+    r = r == 0 ? oc_security_open(cfg, &security, err) : r;
+    if (r == 0) {
+        oc_security_close(&security);
+    }
+    return r;
+}
+
+int oc_node_check_disk(const char *dir, struct oc_error *err) {
+    struct oc_disk *disk;
+    int errnum = oc_path_check_writable(dir, true);
+
+    if (errnum != 0) {
+        return oc_error_errno(err, errnum, "cannot write in the data directory '%.200s'", dir);
+    }
+    int r = oc_disk_posix_inspect(dir, &disk, err);
+    if (r != 0) {
+        return r == OC_E_NOT_FOUND ? 0 : r;
+    }
+    r = oc_objects_check_format(disk, err);
+    oc_disk_posix_close(disk);
+    return r;
+}

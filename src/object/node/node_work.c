@@ -1,0 +1,220 @@
+/* What a node does in the background: it loads the store, then one thread does the periodic work
+ * and another one reclaims space. */
+#include "object/node/node_int.h"
+
+#define TICK_BUSY_MS       100u
+#define TICK_IDLE_MS       1000u
+#define RECLAIM_LOOK_NS    (10 * OC_NS_PER_MS) /* between looks for something to reclaim, … */
+#define RECLAIM_IDLE_NS    (200 * OC_NS_PER_MS)
+#define RECLAIM_LOOK_SHARE 20                   /* … and so many times what a look takes, … */
+#define RECLAIM_WANTED_NS  (100 * OC_NS_PER_MS) /* … but no more than this where space is wanted */
+
+#define WATCH_NS (500 * OC_NS_PER_MS) /* between looks at the counters */
+
+void oc_node_wrote(void *arg) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+
+    if (!atomic_load_explicit(&n->wrote, memory_order_relaxed)) {
+        atomic_store(&n->wrote, true);
+    }
+    /* A sleep that began when nothing was written may be a long one; the periodic work starts now.
+     */
+    if (atomic_load(&n->tick_sleeps)) {
+        pthread_mutex_lock(&n->lock);
+        atomic_store(&n->tick_sleeps, false);
+        pthread_cond_broadcast(&n->changed);
+        pthread_mutex_unlock(&n->lock);
+    }
+}
+
+static uint64_t idle_ms(const struct ocache_local_node *n) {
+    uint64_t interval = n->cfg.sync_interval_ms;
+
+    return n->cfg.sync == OCACHE_SYNC_INTERVAL && interval > 0 && interval < TICK_IDLE_MS
+               ? interval
+               : TICK_IDLE_MS;
+}
+
+static void watch_disk(struct ocache_local_node *n, const struct oc_objects_stats *store,
+                       uint64_t now_ns) {
+    struct oc_disk_watch *w = &n->disk_watch;
+    uint64_t failures =
+        store->write_failures + store->sync_failures + oc_svc_cluster_write_failures(n->svc);
+
+    if (!oc_disk_watch_look(w, n->disk, failures, now_ns)) {
+        return;
+    }
+    oc_svc_set_writable(n->svc, !w->unwritable);
+    if (n->cfg.on_notice != NULL) {
+        const struct ocache_notice notice = {
+            .level = OCACHE_NOTICE_WARNING,
+            .text = w->unwritable ? "the disk is not writable, so this node is not ready"
+                                  : "the disk is writable again",
+            .advice = w->unwritable ? w->why.msg : NULL};
+
+        n->cfg.on_notice(n->cfg.user, &notice);
+    }
+}
+
+/* Counters that rose are told to the user. */
+static void watch(struct ocache_local_node *n, bool last) {
+    uint64_t now_ns = oc_node_now_ns(n);
+    struct oc_watch_figures figures;
+
+    if (now_ns < n->watch_ns && !last) {
+        return;
+    }
+    n->watch_ns = now_ns + WATCH_NS;
+    oc_svc_figures(n->svc, &figures);
+    if (n->cfg.on_notice != NULL) {
+        oc_watch_look(&n->watch, &figures, now_ns, last, n->cfg.on_notice, n->cfg.user);
+        oc_security_watch(&n->security, now_ns);
+    }
+    if (!last) {
+        watch_disk(n, &figures.store, now_ns);
+    }
+}
+
+static void tick_until_stopped(struct ocache_local_node *n) {
+    bool busy = true, stopping = false;
+
+    while (!stopping) {
+        oc_objects_tick(n->objects);
+        watch(n, false);
+        uint64_t until = oc_node_now_ns(n) + (busy ? TICK_BUSY_MS : idle_ms(n)) * OC_NS_PER_MS;
+
+        pthread_mutex_lock(&n->lock);
+        if (!busy) {
+            atomic_store(&n->tick_sleeps, true);
+        }
+        while (!n->stopping && oc_node_wait(n, until)) {
+            if (!busy && !atomic_load(&n->tick_sleeps)) {
+                break;
+            }
+        }
+        atomic_store(&n->tick_sleeps, false);
+        stopping = n->stopping;
+        pthread_mutex_unlock(&n->lock);
+        busy = atomic_exchange(&n->wrote, false);
+    }
+}
+
+/* With the lock held. A long look is to be only a part of the time; but it may have waited for a
+ * lock or the disk, so where space is wanted the next one comes soon, unless the node is idle. */
+static void wait_to_reclaim(struct ocache_local_node *n, uint64_t look_ns) {
+    uint64_t begin = oc_node_now_ns(n), now = begin;
+    uint64_t until = begin + look_ns * RECLAIM_LOOK_SHARE +
+                     (atomic_load(&n->wrote) ? RECLAIM_LOOK_NS : RECLAIM_IDLE_NS);
+
+    while (!n->stopping && now < until &&
+           (now - begin < RECLAIM_WANTED_NS || !oc_objects_reclaim_wanted(n->objects))) {
+        uint64_t step = now + (atomic_load(&n->wrote) ? RECLAIM_LOOK_NS : RECLAIM_IDLE_NS);
+
+        (void)oc_node_wait(n, step < until ? step : until);
+        now = oc_node_now_ns(n);
+    }
+}
+
+/* Space is reclaimed by a thread of its own, so that neither a checkpoint nor a sync delays it. */
+static void *reclaim_main(void *arg) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    bool stopping = false;
+    (void)pthread_setname_np(pthread_self(), "oc-reclaim"); /* a name for people */
+    while (!stopping) {
+        uint64_t begin = oc_node_now_ns(n);
+        bool more = oc_objects_reclaim(n->objects);
+        uint64_t look_ns = oc_node_now_ns(n) - begin;
+
+        pthread_mutex_lock(&n->lock);
+        if (!more) {
+            wait_to_reclaim(n, look_ns);
+        }
+        stopping = n->stopping;
+        pthread_mutex_unlock(&n->lock);
+    }
+    return NULL;
+}
+
+void *oc_node_background(void *arg) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    struct oc_error err = {0};
+    uint64_t began = oc_node_now_ns(n);
+    int r = oc_objects_load(n->objects, &err);
+    pthread_t reclaim;
+    bool reclaims = false;
+
+    if (r == 0) {
+        int e = pthread_create(&reclaim, NULL, reclaim_main, n);
+
+        reclaims = e == 0;
+        r = reclaims ? 0 : oc_error_errno(&err, e, "cannot start the thread that reclaims space");
+    }
+    if (r == 0) {
+        oc_cluster_loaded(&n->member);
+    }
+    pthread_mutex_lock(&n->lock);
+    n->load_ms = (oc_node_now_ns(n) - began) / OC_NS_PER_MS;
+    n->load_failed = r != 0;
+    n->load_error = err;
+    n->load_error.code = r;
+    n->loaded = r == 0;
+    oc_svc_loaded(n->svc, n->loaded, n->load_ms);
+    oc_node_update_phase(n);
+    pthread_cond_broadcast(&n->changed);
+    pthread_mutex_unlock(&n->lock);
+    if (r == 0) {
+        tick_until_stopped(n);
+    }
+    if (reclaims) {
+        pthread_join(reclaim, NULL);
+        watch(n, true);
+    }
+    pthread_mutex_lock(&n->lock);
+    n->background_ended = true;
+    pthread_cond_broadcast(&n->changed);
+    pthread_mutex_unlock(&n->lock);
+    return NULL;
+}
+
+int ocache_node_wait_loaded(struct ocache_local_node *n, uint64_t timeout_ms,
+                            struct ocache_error *err) {
+    uint64_t wait_ms = timeout_ms < OC_NODE_WAIT_MAX_MS ? timeout_ms : OC_NODE_WAIT_MAX_MS;
+    uint64_t deadline = oc_node_now_ns(n) + wait_ms * OC_NS_PER_MS;
+    bool in_time = true;
+    int r = 0;
+
+    pthread_mutex_lock(&n->lock);
+    while (!n->loaded && !n->load_failed && in_time) {
+        in_time = oc_node_wait(n, deadline);
+    }
+    if (n->load_failed) {
+        r = oc_node_error(err, &n->load_error, n->load_error.code);
+    } else if (!n->loaded) {
+        struct oc_error late;
+        r = oc_error_set(&late, OC_E_DEADLINE, "the store is still loading");
+        r = oc_node_error(err, &late, r);
+    }
+    pthread_mutex_unlock(&n->lock);
+    return r;
+}
+
+void ocache_node_load(struct ocache_local_node *n, struct ocache_load *ret) {
+    struct oc_load_progress progress;
+
+    *ret = (struct ocache_load){0};
+    oc_objects_load_progress(n->objects, &progress);
+    ret->bytes_done = progress.bytes_done;
+    ret->bytes_total = progress.bytes_total;
+    ret->records = progress.records;
+    pthread_mutex_lock(&n->lock);
+    bool loaded = n->loaded;
+    ret->duration_ms = n->load_ms;
+    pthread_mutex_unlock(&n->lock);
+    if (loaded) {
+        struct oc_objects_stats stats;
+
+        oc_objects_stats(n->objects, &stats);
+        ret->keys = stats.keys;
+        ret->records = stats.recovered_records;
+    }
+}

@@ -1,0 +1,191 @@
+/* What a person should know about it is said through the configuration's on_notice. */
+#include "object/node/security.h"
+
+#include <assert.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "io/loop.h"
+#include "rpc/peers.h"
+
+static bool given(const char *text) {
+    return text != NULL && text[0] != '\0';
+}
+
+static void notice(const struct oc_security *s, const char *text) {
+    if (s->on_notice != NULL) {
+        s->on_notice(s->user,
+                     &(struct ocache_notice){.level = OCACHE_NOTICE_WARNING, .text = text});
+    }
+}
+
+static void warn(struct oc_security *s) {
+    uint64_t now_s = oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_S;
+    struct oc_error err;
+
+    for (unsigned n = 0; s->tls != NULL && oc_tls_warning(s->tls, n, now_s, &err); n++) {
+        notice(s, err.msg);
+    }
+    if (s->auth != NULL && oc_auth_file_is_open(s->auth)) {
+        notice(s, "the token file is world-readable (chmod o-r)");
+    }
+}
+
+static bool is_loopback(const char *addr) {
+    char host[256];
+    uint16_t port;
+
+    return oc_addr_split(addr, host, sizeof host, &port, NULL) == 0 &&
+           (strcmp(host, "localhost") == 0 || strcmp(host, "::1") == 0 ||
+            strncmp(host, "127.", 4) == 0);
+}
+
+/* Once: for the first of the two that others can reach. */
+static void warn_plain(const struct oc_security *s, const struct ocache_node_config *cfg) {
+    const char *const addrs[] = {cfg->listen_addr, cfg->listen_http};
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(addrs) && s->tls == NULL; i++) {
+        if (!is_loopback(addrs[i])) {
+            char text[320];
+
+            (void)snprintf(text, sizeof text,
+                           "no TLS on '%.100s': anyone on the network can read and change the "
+                           "traffic%s (docs/operations/security.md)",
+                           addrs[i], s->auth == NULL ? ", and use the cache" : ", tokens included");
+            notice(s, text);
+            return;
+        }
+    }
+}
+
+static void warn_gossip(const struct oc_security *s, const struct ocache_node_config *cfg) {
+    const char *addr = given(cfg->cluster_addr) ? cfg->cluster_addr : ":7000";
+    char text[320];
+
+    if (!cfg->cluster_enabled && given(cfg->seeds)) {
+        notice(s, "seeds has no effect without cluster_enabled: this node runs standalone");
+    }
+    if (cfg->cluster_enabled && s->gossip_keys == NULL && !cfg->gossip_tls && !is_loopback(addr)) {
+        (void)snprintf(text, sizeof text,
+                       "gossip on '%.100s' is not encrypted or authenticated: anyone who reaches "
+                       "it can change the ring (use -gossip-keys or -gossip-tls)",
+                       addr);
+        notice(s, text);
+    }
+}
+
+void oc_security_warn_exposed(const struct oc_security *s, const struct ocache_node_config *cfg) {
+    warn_plain(s, cfg);
+    warn_gossip(s, cfg);
+}
+
+int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *ret,
+                     struct oc_error *err) {
+    struct oc_security s = {.on_notice = cfg->on_notice, .user = cfg->user};
+    int r = 0;
+
+    if (given(cfg->tls_cert) || given(cfg->tls_key) || given(cfg->tls_client_ca)) {
+        struct oc_tls_config tls = {
+            .server = true,
+            .allow_tls12 = cfg->tls_min_version == OCACHE_TLS_1_2,
+            .cert_file = cfg->tls_cert,
+            .key_file = cfg->tls_key,
+            .ca_file = cfg->tls_client_ca,
+        };
+
+        r = oc_tls_new(&tls, &s.tls, err);
+        if (r == 0 && given(cfg->node_id)) {
+            tls.server = false; /* nodes show each other the certificate that they serve with */
+            r = oc_tls_new(&tls, &s.peer_tls, err);
+        }
+    }
+    if (r == 0 && given(cfg->auth_token_file)) {
+        r = oc_auth_new(cfg->auth_token_file, &s.auth, err);
+    }
+    if (r == 0 && cfg->cluster_enabled && given(cfg->gossip_keys)) {
+        r = oc_gossip_keys_new(cfg->gossip_keys, &s.gossip_keys, err);
+    }
+    if (r != 0) {
+        oc_security_close(&s);
+        return r;
+    }
+    warn(&s);
+    *ret = s;
+    return 0;
+}
+
+/* The first failure, or the one that is new; this one is told at once when it is not the first. */
+static int first_of(const struct oc_security *s, int before, int now, const struct oc_error *why,
+                    struct oc_error *err) {
+    if (now != 0 && before != 0) {
+        notice(s, why->msg);
+    } else if (now != 0) {
+        *err = *why;
+    }
+    return before != 0 ? before : now;
+}
+
+int oc_security_reload(struct oc_security *s, struct oc_error *err) {
+    struct oc_error why;
+    int r = s->tls != NULL ? oc_tls_reload(s->tls, err) : 0;
+    if (r == 0 && s->peer_tls != NULL) {
+        r = oc_tls_reload(s->peer_tls, err);
+    }
+    if (s->auth != NULL) {
+        r = first_of(s, r, oc_auth_reload(s->auth, &why), &why, err);
+    }
+    if (s->gossip_keys != NULL) {
+        r = first_of(s, r, oc_gossip_keys_reload(s->gossip_keys, &why), &why, err);
+    }
+    warn(s);
+    return r;
+}
+
+void oc_security_watch(struct oc_security *s, uint64_t now_ns) {
+    struct oc_tls_stats stats;
+    char text[320];
+
+    if (s->tls == NULL || now_ns < s->next_report_ns) {
+        return;
+    }
+    oc_tls_stats(s->tls, &stats);
+    uint64_t count = stats.bad_client + stats.failed - s->reported;
+    if (count == 0 || stats.refusal == NULL) {
+        return;
+    }
+    (void)snprintf(text, sizeof text, "TLS handshakes failed, the last with: %s", stats.refusal);
+    s->on_notice(
+        s->user,
+        &(struct ocache_notice){
+            .level = OCACHE_NOTICE_WARNING,
+            .text = text,
+            .count = count,
+            .advice =
+                "check the clients' certificates and CAs, -tls-client-ca and -tls-min-version",
+        });
+    s->reported += count;
+    s->next_report_ns = now_ns + 60 * OC_NS_PER_S;
+}
+
+static_assert(OC_SECURITY_AUTHORIZATION <= OC_PEERS_AUTHORIZATION, "every token may be shown");
+
+bool oc_security_authorization(struct oc_security *s, char dst[OC_SECURITY_AUTHORIZATION]) {
+    char token[OC_AUTH_TOKEN_MAX + 1];
+
+    if (s->auth == NULL) {
+        return false;
+    }
+    oc_auth_own(s->auth, token);
+    (void)snprintf(dst, OC_SECURITY_AUTHORIZATION, "Bearer %s", token); /* it fits */
+    return true;
+}
+
+void oc_security_close(struct oc_security *s) {
+    oc_tls_unref(s->tls);
+    oc_tls_unref(s->peer_tls);
+    oc_auth_free(s->auth);
+    oc_gossip_keys_free(s->gossip_keys);
+    s->tls = s->peer_tls = NULL;
+    s->auth = NULL;
+    s->gossip_keys = NULL;
+}

@@ -1,0 +1,466 @@
+/* The service itself: its tables, phases and workers, and what every operation passes. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "object/op/internal.h"
+#include "rpc/reflection.h"
+#include "object/route/route.h"
+
+/* Jobs that wait for a mover. An operation has at most one, so this many operations are in progress
+ * before one has to try again (oc_svc_submit). */
+#define MOVER_QUEUE 16384u
+/* Objects that a worker keeps for reuse. */
+#define CACHED_OPS  256u
+#define BUFFERS_MIN ((uint64_t)8 << 20)
+
+static void topology_message(struct oc_call *call, struct oc_span message);
+static void nothing_closed(struct oc_call *call, int code);
+
+static const struct oc_method methods[] = {
+    [OC_SVC_M_PUT] = {.path = "/cache.CacheService/Put",
+                      .pieces = true,
+                      .request_stream = true,
+                      .start = oc_svc_put_start,
+                      .piece = oc_svc_put_piece,
+                      .half_closed = oc_svc_put_half_closed,
+                      .closed = oc_svc_write_closed},
+    [OC_SVC_M_PUT_OBJECT] = {.path = "/cache.CacheService/PutObject",
+                             .pieces = true,
+                             .start = oc_svc_put_start,
+                             .piece = oc_svc_put_piece,
+                             .half_closed = oc_svc_put_half_closed,
+                             .closed = oc_svc_write_closed},
+    [OC_SVC_M_GET] = {.path = "/cache.CacheService/Get",
+                      .response_stream = true,
+                      .max_message_bytes = OC_SVC_REQUEST_MAX,
+                      .message = oc_svc_get_message,
+                      .writable = oc_svc_get_writable,
+                      .closed = oc_svc_get_closed},
+    [OC_SVC_M_DELETE] = {.path = "/cache.CacheService/Delete",
+                         .max_message_bytes = OC_SVC_REQUEST_MAX,
+                         .message = oc_svc_delete_message,
+                         .closed = oc_svc_write_closed},
+    [OC_SVC_M_LIST] = {.path = "/cache.CacheService/List",
+                       .max_message_bytes = OC_SVC_REQUEST_MAX,
+                       .message = oc_svc_list_message,
+                       .closed = oc_svc_list_closed},
+    [OC_SVC_M_LIST_LOCAL] = {.path = "/cache.CacheService/ListLocal",
+                             .max_message_bytes = OC_SVC_REQUEST_MAX,
+                             .message = oc_svc_list_message,
+                             .closed = oc_svc_list_closed},
+    [OC_SVC_M_LIST_VALUES] = {.path = "/cache.CacheService/ListWithValues",
+                              .max_message_bytes = OC_SVC_REQUEST_MAX,
+                              .message = oc_svc_list_values_message,
+                              .closed = oc_svc_list_closed},
+    [OC_SVC_M_LIST_LOCAL_VALUES] = {.path = "/cache.CacheService/ListLocalWithValues",
+                                    .max_message_bytes = OC_SVC_REQUEST_MAX,
+                                    .message = oc_svc_list_values_message,
+                                    .closed = oc_svc_list_closed},
+    [OC_SVC_M_TOPOLOGY] = {.path = "/cache.CacheService/GetTopology",
+                           .always = true,
+                           .max_message_bytes = OC_SVC_REQUEST_MAX,
+                           .message = topology_message,
+                           .closed = nothing_closed},
+    [OC_SVC_M_MULTI_GET] = {.path = "/ocache.v1.Objects/MultiGet",
+                            .response_stream = true,
+                            .max_message_bytes = OC_SVC_REQUEST_MAX,
+                            .message = oc_svc_multi_get_message,
+                            .writable = oc_svc_multi_get_writable,
+                            .closed = oc_svc_multi_get_closed},
+    [OC_SVC_M_DELETE_PREFIX] = {.path = "/ocache.v1.Objects/DeletePrefix",
+                                .max_message_bytes = OC_SVC_REQUEST_MAX,
+                                .message = oc_svc_delete_prefix_message,
+                                .closed = oc_svc_delete_prefix_closed},
+    [OC_SVC_M_STAT] = {.path = "/ocache.v1.Objects/Stat",
+                       .max_message_bytes = OC_SVC_REQUEST_MAX,
+                       .message = oc_svc_stat_message,
+                       .closed = nothing_closed},
+};
+static_assert(OC_ARRAY_LEN(methods) == OC_SVC_METHODS, "a row for every method");
+
+const struct oc_method *oc_svc_methods(const struct oc_svc *s, size_t *ret_count) {
+    *ret_count = s->method_count;
+    return s->methods;
+}
+
+const char *const *oc_svc_names(const struct oc_svc *s) {
+    static const char *const alone[] = {"cache.CacheService", "ocache.v1.Objects", NULL};
+    static const char *const clustered[] = {"cache.CacheService", "ocache.v1.Objects",
+                                            "cache.ClusterService", "ocache.v1.Cluster", NULL};
+
+    return s->cluster ? clustered : alone;
+}
+
+struct oc_reflection oc_svc_reflection(bool in_cluster) {
+    extern const unsigned char oc_descriptors[];
+    extern const size_t oc_descriptors_bytes;
+    static const char *const cluster_only[] = {"ClusterService", "Cluster", NULL};
+
+    return (struct oc_reflection){oc_span(oc_descriptors, oc_descriptors_bytes),
+                                  in_cluster ? NULL : cluster_only};
+}
+
+int oc_svc_method_index(const struct oc_svc *s, const struct oc_method *method) {
+    if (method >= s->methods && method < s->methods + OC_SVC_METHODS) {
+        return (int)(method - s->methods);
+    }
+    return method >= s->local && method < s->local + OC_SVC_METHODS ? (int)(method - s->local) : -1;
+}
+
+/* ---- life ---- */
+
+static int start_movers(struct oc_svc *s, struct oc_error *err) {
+    int r = oc_movers_new(&s->read_movers, s->cfg.read_movers, MOVER_QUEUE, err);
+
+    if (r == 0) {
+        r = oc_movers_new(&s->bulk_movers, s->cfg.bulk_movers, MOVER_QUEUE, err);
+    }
+    if (r == 0) {
+        /* Writing to the page cache takes CPU: more threads would only take turns. Syncs take time.
+         */
+        unsigned cpus = s->cfg.workers < 2 ? 2 : s->cfg.workers;
+        unsigned threads = s->cfg.sync == OC_SYNC_ALWAYS ? s->cfg.bulk_movers : cpus;
+
+        r = oc_movers_new(&s->write_movers, threads, MOVER_QUEUE, err);
+    }
+    if (r == 0 && s->cfg.sync == OC_SYNC_ALWAYS) {
+        /* Each worker has one batch in flight; syncs of several join in the store. */
+        r = oc_movers_new(&s->commit_movers, s->cfg.workers, MOVER_QUEUE, err);
+    }
+    return r;
+}
+
+static int join_cluster(struct oc_svc *s, const struct oc_svc_cluster *c, struct oc_error *err) {
+    s->cluster_cfg.tls = c->tls;
+    s->cluster_cfg.node_id = strdup(c->node_id);
+    if (s->cluster_cfg.node_id == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
+    }
+    if (c->authorization != NULL) {
+        oc_svc_set_authorization(s, c->authorization);
+    }
+    s->cluster = true;
+    oc_svc_route_methods(s);
+    return 0;
+}
+
+void oc_svc_set_self_addr(struct oc_svc *s, const char *listen_addr, uint16_t port) {
+    char host[256];
+    uint16_t ignored;
+
+    if (oc_addr_split(listen_addr, host, sizeof host, &ignored, NULL) != 0) {
+        return; /* then it is reached as others reach it */
+    }
+    bool any = host[0] == '\0' || strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0;
+    bool v6 = strchr(host, ':') != NULL && !any;
+    (void)snprintf(s->self_addr, sizeof s->self_addr, "%s%s%s:%u", v6 ? "[" : "",
+                   any ? "127.0.0.1" : host, v6 ? "]" : "", port);
+}
+
+int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_error *err) {
+    struct oc_svc *s = (struct oc_svc *)calloc(1, sizeof *s);
+
+    if (s == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
+    }
+    s->cfg = *cfg;
+    memcpy(s->methods, methods, sizeof methods);
+    memcpy(s->methods + OC_SVC_METHODS, oc_health_methods, sizeof oc_health_methods);
+    memcpy(s->methods + OC_SVC_METHODS + OC_ARRAY_LEN(oc_health_methods), oc_reflection_methods,
+           sizeof oc_reflection_methods);
+    s->method_count =
+        OC_SVC_METHODS + OC_ARRAY_LEN(oc_health_methods) + OC_ARRAY_LEN(oc_reflection_methods);
+    if (s->cfg.buffer_bytes < BUFFERS_MIN) {
+        s->cfg.buffer_bytes = BUFFERS_MIN;
+    }
+    oc_peer_board_init(&s->board);
+    oc_ui_init(&s->ui, s);
+    oc_budget_init(&s->forward, s->cfg.buffer_bytes / 2);
+    atomic_init(&s->phase, OC_SVC_LOADING);
+    s->pools[OC_SVC_SMALL] = oc_blockpool_new(OC_SVC_SMALL_BLOCK, s->cfg.buffer_bytes / 8);
+    s->pools[OC_SVC_LARGE] = oc_blockpool_new(OC_SVC_LARGE_BLOCK, s->cfg.buffer_bytes / 4);
+    s->pools[OC_SVC_BULK] = oc_blockpool_new(OC_SVC_BULK_BLOCK, s->cfg.buffer_bytes / 8 * 5);
+    oc_budget_init(&s->keys, s->cfg.buffer_bytes / 8);
+    s->workers = (struct oc_svc_worker **)calloc(cfg->workers, sizeof *s->workers);
+    s->shares =
+        (struct oc_svc_share *)calloc((size_t)cfg->workers * OC_SVC_BLOCKS, sizeof *s->shares);
+    pthread_mutex_init(&s->attached, NULL);
+    int r = 0;
+    if (s->pools[OC_SVC_SMALL] == NULL || s->pools[OC_SVC_LARGE] == NULL ||
+        s->pools[OC_SVC_BULK] == NULL || s->workers == NULL || s->shares == NULL ||
+        oc_svc_metrics_new(s) != 0) {
+        r = oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
+    }
+    if (r == 0 && cfg->cluster != NULL) {
+        r = join_cluster(s, cfg->cluster, err);
+    }
+    if (r == 0) {
+        r = start_movers(s, err);
+    }
+    if (r != 0) {
+        oc_svc_free(s);
+        return r;
+    }
+    *ret = s;
+    return 0;
+}
+
+void oc_svc_free(struct oc_svc *s) {
+    if (s == NULL) {
+        return;
+    }
+    struct oc_movers *movers[] = {s->read_movers, s->bulk_movers, s->write_movers,
+                                  s->commit_movers};
+    for (size_t i = 0; i < OC_ARRAY_LEN(movers); i++) {
+        if (movers[i] != NULL) {
+            oc_movers_free(movers[i]);
+        }
+    }
+    for (int size = 0; size < OC_SVC_BLOCKS; size++) {
+        if (s->pools[size] != NULL) {
+            oc_blockpool_free(s->pools[size]);
+        }
+    }
+    oc_ui_done(&s->ui);
+    oc_ring_snapshot_unref(s->view);
+    oc_peer_board_done(&s->board);
+    free((char *)(uintptr_t)s->cluster_cfg.node_id);
+    free(s->workers);
+    free(s->shares);
+    if (s->metrics != NULL) {
+        oc_metrics_free(s->metrics);
+    }
+    pthread_mutex_destroy(&s->attached);
+    free(s);
+}
+
+void oc_svc_set_phase(struct oc_svc *s, enum oc_svc_phase phase) {
+    atomic_store(&s->phase, phase);
+}
+
+enum oc_svc_phase oc_svc_get_phase(const struct oc_svc *s) {
+    return (enum oc_svc_phase)atomic_load_explicit(&s->phase, memory_order_acquire);
+}
+
+const char *oc_svc_closed_for_calls(void *service) {
+    const struct oc_svc *s = (const struct oc_svc *)service;
+
+    switch (oc_svc_get_phase(s)) {
+    case OC_SVC_READY:
+        return NULL;
+    case OC_SVC_DRAINING:
+        return "this node is shutting down";
+    default:
+        return atomic_load(&s->load) == OC_SVC_LOAD_RUNS
+                   ? "this node is still loading its data: try again later"
+                   : "this node is not ready for calls";
+    }
+}
+
+bool oc_svc_pressed(void *service) {
+    const struct oc_svc *s = (const struct oc_svc *)service;
+
+    return atomic_load_explicit(&s->waiting, memory_order_relaxed) > 0 ||
+           atomic_load_explicit(&s->forward.used, memory_order_relaxed) > s->forward.limit / 2;
+}
+
+void oc_svc_attach(struct oc_svc *s, struct oc_rpc_server *rpc, const struct oc_listener *grpc,
+                   const struct oc_listener *http) {
+    pthread_mutex_lock(&s->attached);
+    s->listeners[0] = grpc;
+    s->listeners[1] = http;
+    s->rpc = rpc;
+    pthread_mutex_unlock(&s->attached);
+}
+
+void oc_svc_loaded(struct oc_svc *s, bool ok, uint64_t load_ms) {
+    struct oc_objects_stats store = {0};
+
+    if (ok) {
+        oc_objects_stats(s->cfg.objects, &store);
+    }
+    atomic_store(&s->load_ms, load_ms);
+    atomic_store(&s->load_keys, store.keys);
+    atomic_store(&s->load, ok ? OC_SVC_LOADED : OC_SVC_LOAD_FAILED);
+}
+
+/* ---- workers ---- */
+
+static void turn(struct oc_turn_hook *hook) {
+    struct oc_svc_worker *w = OC_CONTAINER(hook, struct oc_svc_worker, hook);
+
+    oc_svc_early_turn(w);
+    oc_svc_buffers_turn(w);
+    oc_svc_get_turn(w);
+    oc_svc_commit_turn(w);
+    if (w->routes != NULL) {
+        oc_svc_routes_turn(w);
+    }
+}
+
+int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
+                      struct oc_svc_worker **ret) {
+    struct oc_svc_worker *w = (struct oc_svc_worker *)calloc(1, sizeof *w);
+
+    OC_CHECK(index < s->cfg.workers && s->workers[index] == NULL);
+    if (w == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    w->svc = s;
+    w->index = index;
+    w->loop = loop;
+    w->scratch = (uint8_t *)malloc(OC_SVC_SMALL_BLOCK);
+    if (w->scratch == NULL || oc_svc_early_init(w) != 0 || oc_svc_commit_init(w) != 0) {
+        oc_svc_early_done(w);
+        free(w->scratch);
+        free(w);
+        return OC_E_EXHAUSTED;
+    }
+    oc_list_init(&w->pending);
+    oc_list_init(&w->resume);
+    oc_svc_buffers_init(w);
+    oc_pool_init(&w->gets, oc_svc_get_bytes(), 0, CACHED_OPS);
+    oc_pool_init(&w->lists, oc_svc_list_bytes(), 0, 8);
+    w->hook.fn = turn;
+    if (s->cluster && oc_svc_routes_new(w) != 0) {
+        oc_svc_commit_done(w);
+        oc_svc_early_done(w);
+        free(w->scratch);
+        free(w);
+        return OC_E_EXHAUSTED;
+    }
+    oc_loop_hook_add(loop, &w->hook);
+    pthread_mutex_lock(&s->attached);
+    s->workers[index] = w;
+    pthread_mutex_unlock(&s->attached);
+    if (index == 0) {
+        oc_ui_start(&s->ui, loop);
+    }
+    *ret = w;
+    return 0;
+}
+
+size_t oc_svc_worker_live(const struct oc_svc_worker *w) {
+    return w->live + w->commit_runs + oc_svc_routes_live(w);
+}
+
+void oc_svc_worker_free(struct oc_svc_worker *w) {
+    if (w == NULL) {
+        return;
+    }
+    OC_CHECK(w->live == 0);
+    oc_loop_hook_remove(&w->hook);
+    if (w->index == 0) {
+        oc_ui_stop(&w->svc->ui);
+    }
+    oc_svc_commit_done(w);
+    oc_svc_buffers_done(w);
+    oc_svc_writes_done(w);
+    oc_pool_done(&w->gets);
+    oc_pool_done(&w->lists);
+    oc_svc_early_done(w);
+    oc_svc_routes_free(w);
+    free(w->scratch);
+    pthread_mutex_lock(&w->svc->attached);
+    w->svc->workers[w->index] = NULL;
+    pthread_mutex_unlock(&w->svc->attached);
+    free(w);
+}
+
+/* ---- every operation ---- */
+
+int oc_svc_check_key(uint64_t key_len, const char **ret_text) {
+    if (key_len == 0) {
+        *ret_text = "missing key";
+        return OC_E_INVALID;
+    }
+    if (key_len > OC_KEY_MAX) {
+        *ret_text = "key is longer than the limit of 65535 bytes";
+        return OC_E_INVALID;
+    }
+    return 0;
+}
+
+/* The texts that clients know for the classes of storage errors. */
+static const char *storage_text(int code) {
+    switch (code) {
+    case OC_E_NOT_FOUND:
+        return "key not found";
+    case OC_E_EXHAUSTED:
+        return "storage capacity exceeded";
+    case OC_E_DATA_LOSS:
+        return "data corruption detected";
+    case OC_E_UNAVAILABLE:
+        return "temporary I/O error";
+    case OC_E_ABORTED:
+        return "resource temporarily locked";
+    case OC_E_DEADLINE:
+        return "operation timed out";
+    case OC_E_INVALID:
+        return "invalid request";
+    case OC_E_PERMISSION:
+    case OC_E_INTERNAL:
+        return "storage I/O error";
+    default:
+        return "internal error";
+    }
+}
+
+void oc_svc_refuse(struct oc_svc_worker *w, struct oc_call *call, int code, const char *text) {
+    (void)w;
+    oc_call_finish(call, code, oc_span_str(text != NULL ? text : storage_text(code)));
+}
+
+void oc_svc_fail(struct oc_svc_worker *w, struct oc_call *call, int code) {
+    oc_svc_count_error(w->svc, oc_svc_method_index(w->svc, oc_call_method(call)));
+    oc_svc_refuse(w, call, code, NULL);
+}
+
+void oc_svc_malformed(struct oc_svc_worker *w, struct oc_call *call) {
+    /* INTERNAL is what the gRPC implementations themselves answer when a message does not parse. */
+    oc_svc_refuse(w, call, OC_E_INTERNAL,
+                  "cannot parse the request: malformed message, or a string that is not UTF-8");
+}
+
+bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes) {
+    uint64_t want = bytes > OC_SVC_KEY_FREE ? bytes : 0;
+
+    if (want > *held) {
+        if (!oc_budget_take(&s->keys, want - *held)) {
+            oc_svc_count(s, OC_SVC_X_buffer_refused, 1);
+            return false;
+        }
+    } else if (want < *held) {
+        oc_budget_give(&s->keys, *held - want);
+    }
+    *held = want;
+    return true;
+}
+
+uint32_t oc_svc_expires_at_s(struct oc_svc_worker *w, int64_t ttl_s) {
+    const struct oc_svc *s = w->svc;
+
+    if (ttl_s <= 0 && s->cfg.default_ttl_s == 0) {
+        return 0;
+    }
+    return oc_svc_expiry_s(oc_objects_time_s(s->cfg.objects), ttl_s, s->cfg.default_ttl_s);
+}
+
+/* ---- GetTopology ---- */
+
+static void topology_message(struct oc_call *call, struct oc_span message) {
+    static const char text[] = "cluster mode not enabled";
+    uint8_t reply[sizeof text + 4];
+    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
+
+    (void)message;                             /* GetTopologyRequest has no fields */
+    oc_pb_put_bytes(&w, 2, OC_SPAN_LIT(text)); /* GetTopologyResponse.error; topology stays unset */
+    (void)oc_call_send_copy(call, oc_span(reply, (size_t)(w.p - reply))); /* the only message */
+    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+}
+
+static void nothing_closed(struct oc_call *call, int code) {
+    (void)call; /* no state of our own */
+    (void)code;
+}

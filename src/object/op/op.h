@@ -1,0 +1,216 @@
+/* The operations of the object cache, between the front ends (gRPC, HTTP) and what serves them.
+ *
+ * Three tables implement them: oc_local_ops (this node's store), oc_remote_ops (other nodes, over
+ * the public protocol) and oc_route_ops, which picks one of the two. Front ends call `svc->ops`.
+ *
+ * The caller owns a struct oc_op, usually as a member of its own state. It calls oc_op_init, may
+ * change the public fields, and passes the operation to one function of a table. Everything happens
+ * on the worker's thread. Arguments are copied: they need only last for the call.
+ *
+ * - Starting cannot fail. Every outcome comes through `end`, once, unless the caller cancels.
+ * - Any callback, `end` included, may run before the function that causes it has returned.
+ * - The struct must not move. It may be freed or used again from `end` on, or after oc_op_cancel.
+ * - A callback may cancel its own operation, but the struct must then stay untouched until that
+ *   callback has returned to the loop or to the function that started the operation.
+ * - Bytes that a callback gets are valid until it returns or starts a get, unless they have an
+ *   owner and it takes a reference. */
+#ifndef OC_OBJECT_OP_H
+#define OC_OBJECT_OP_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/err.h"
+#include "base/mem.h"
+#include "base/span.h"
+#include "io/loop.h"
+#include "object/op/want.h"
+
+struct oc_call;
+struct oc_op;
+struct oc_ring_snapshot;
+struct oc_svc_worker;
+
+/* ---- requests ---- */
+
+struct oc_op_read {
+    struct oc_svc_want want; /* range and conditions; all zero: the whole value */
+    bool stat;               /* only `found`; ignores `want` and counts as neither hit nor miss */
+    bool quiet;              /* local only: not a use of the key, and no hit or miss */
+};
+
+/* Of a put or a delete. It reaches local/commit.c as the caller gave it. */
+struct oc_op_meta {
+    int64_t ttl_s;         /* from the commit on; 0 or less: the default of the node that stores */
+    uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s */
+    uint64_t size_hint;    /* the value has at least so many bytes; only used to refuse early */
+};
+
+#define OC_OP_KEYS_MAX 1000u /* of a multi-get, and of a page */
+
+/* One page of keys in ascending order. */
+struct oc_op_scan {
+    struct oc_span prefix;
+    struct oc_span after; /* exclusive; empty: from the first key */
+    struct oc_span token; /* of the page before; not empty: used instead of `after` */
+    int32_t limit;        /* 0 or less: OC_OP_KEYS_MAX */
+    bool values;
+    bool partial;         /* leave out members that cannot answer */
+    bool local;           /* for routing: only what this node has */
+    uint64_t page_bytes;  /* local only: a smaller page than the default; 0: the default */
+    struct oc_span epoch; /* for routing: the ring by which the calling node merges; may be empty */
+    struct oc_ring_snapshot *owned_in; /* local only: just the keys that we own in it; NULL: all */
+};
+
+struct oc_op_prefix {
+    struct oc_span prefix; /* empty: every key */
+    bool dry_run;
+    struct oc_ring_snapshot *owned_in; /* local only: count just these, delete all; may be NULL */
+};
+
+/* ---- what comes back ---- */
+
+struct oc_op_value {
+    uint64_t version;      /* 0: the peer did not tell */
+    uint64_t len;          /* of the whole value, whatever range is read */
+    uint32_t expires_at_s; /* 0: never. A peer tells it only for a stat */
+    bool unsized;          /* the peer told nothing but that there is a value */
+};
+
+/* The next bytes of a value. Not empty, except in an item. */
+#define OC_OP_SLICES_MAX 40u
+#define OC_OP_ROOM       16u
+#define OC_OP_ITEM_ROOM  48u
+struct oc_op_data {
+    /* An owner of NULL: there is one slice, and who keeps its bytes must copy them. */
+    const struct oc_slice *slices;
+    unsigned count;
+    size_t len;
+    /* The sink may overwrite OC_OP_ROOM bytes in front of the first slice with a header of its own.
+     * False only for slices that have an owner. */
+    bool room;
+};
+
+/* Of a multi-get: one for each key in the order of the request, several for a large value. */
+struct oc_op_item {
+    uint32_t index;
+    bool found;
+    struct oc_op_value value;
+    struct oc_slice chunk; /* unless it is empty, it has an owner and OC_OP_ITEM_ROOM in front */
+};
+
+/* Of a scan: a ListResponse or, with values, a ListWithValuesResponse (core/codec/cache_pb.h).
+ * Without values each slice holds whole fields, so oc_cache_list_next_key can read it. */
+struct oc_op_page {
+    const struct oc_slice *slices; /* each has an owner; none for an empty page */
+    unsigned count;
+    struct oc_span missing; /* with `partial`: ids of members that were left out, with commas */
+};
+
+struct oc_op_result {
+    int code;            /* 0 or OC_E_…; a miss is OC_E_NOT_FOUND */
+    struct oc_span text; /* for the client */
+    bool declined;       /* the failure is a peer's response with success = false */
+    uint64_t version;    /* put, delete: of what was written; 0: nothing was, or it is not known */
+    uint64_t deleted;    /* delete_prefix */
+};
+
+/* An operation calls only `end` and the callbacks that are named for its kind. Those that return
+ * false have taken the bytes all the same, and ask for a pause until oc_op_resume; what was already
+ * read may still follow. */
+struct oc_op_sink {
+    /* get: once, before any data. If a condition of `want` fails, no data follows and the code is
+     * 0: oc_svc_want_plan tells the caller why. */
+    void (*found)(struct oc_op *op, const struct oc_op_value *value);
+    bool (*data)(struct oc_op *op, const struct oc_op_data *data); /* get */
+    bool (*item)(struct oc_op *op, const struct oc_op_item *item); /* multi_get */
+    void (*page)(struct oc_op *op, const struct oc_op_page *page); /* scan: once, before `end` */
+    void (*writable)(struct oc_op *op); /* put: after oc_op_write returned false */
+    void (*end)(struct oc_op *op, const struct oc_op_result *result);
+};
+
+/* ---- the operation ---- */
+
+/* How an implementation is reached once it has state. Only `cancel` is required of all. */
+struct oc_op_driver {
+    void (*cancel)(void *state); /* the operation is gone: do not touch it again */
+    void (*resume)(void *state);
+    bool (*write)(void *state, struct oc_span bytes, uint64_t more);
+    bool (*unwrite)(void *state, uint64_t len); /* may be NULL in a put, too */
+    void (*finish)(void *state, const struct oc_op_meta *meta);
+};
+
+struct oc_op {
+    struct oc_svc_worker *w;
+    const struct oc_op_sink *sink;
+    uint64_t deadline_ns;  /* monotonic; UINT64_MAX: none. Then it ends with OC_E_DEADLINE */
+    bool caller_times_out; /* the caller cancels at the deadline itself, which saves a timer */
+    bool want_version;     /* ask a peer for version and length; this costs two headers */
+    bool forwarded;        /* another node sent it here, so it is not sent on */
+    unsigned hops;         /* how many nodes it came through */
+    int method;            /* enum oc_svc_method, for the counter of storage errors; or -1 */
+    /* Operations that share this counter, 0 at first, take turns with others when buffers are
+     * short: one for each connection. NULL: the worker's own. */
+    uint32_t *waiting;
+    /* Remote only: the id of the member to ask, valid until the end. Empty: the owners. */
+    struct oc_span member;
+
+    /* The implementation's: */
+    const struct oc_op_driver *driver;
+    void *state;
+    bool over; /* ended or cancelled */
+    struct oc_timer timer;
+};
+
+struct oc_ops {
+    void (*get)(struct oc_op *op, struct oc_span key, const struct oc_op_read *read);
+    /* Then oc_op_write any number of times, and oc_op_finish or oc_op_cancel. */
+    void (*put)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
+    void (*del)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
+    void (*scan)(struct oc_op *op, const struct oc_op_scan *scan);
+    /* From 1 to OC_OP_KEYS_MAX keys. */
+    void (*multi_get)(struct oc_op *op, const struct oc_span *keys, size_t count);
+    void (*delete_prefix)(struct oc_op *op, const struct oc_op_prefix *prefix);
+};
+
+/* ---- for callers; all but the first two do nothing once the operation is over ---- */
+
+void oc_op_init(struct oc_op *op, struct oc_svc_worker *w, const struct oc_op_sink *sink);
+/* For a gRPC or HTTP call: with its deadline, connection, method and hops. The caller cancels the
+ * operation when the call closes. */
+void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_sink *sink);
+/* No callback follows. A write that was finished may still be stored. */
+void oc_op_cancel(struct oc_op *op);
+void oc_op_resume(struct oc_op *op);
+/* Copies the next bytes of a put's value; at least `more` will follow, which picks the buffer.
+ * False: they were taken, but wait for `writable`. A caller may go on for one flow-control window;
+ * one that is 16 MiB ahead is refused. */
+bool oc_op_write(struct oc_op *op, struct oc_span bytes, uint64_t more);
+/* Takes back the last `len` bytes. False: they have left the buffer, and nothing was changed. */
+bool oc_op_unwrite(struct oc_op *op, uint64_t len);
+/* The value is complete; no need to wait for `writable`. `meta` replaces the put's; may be NULL. */
+void oc_op_finish(struct oc_op *op, const struct oc_op_meta *meta);
+
+/* ---- for implementations ---- */
+
+/* The operation goes on after the starting function has returned. */
+void oc_op_attach(struct oc_op *op, const struct oc_op_driver *driver, void *state);
+/* The last use of `op`. The driver is not called any more. Nothing happens if it was cancelled. */
+void oc_op_end(struct oc_op *op, const struct oc_op_result *result);
+/* With a status alone; text NULL: the usual one for an error of the store. */
+void oc_op_refuse(struct oc_op *op, int code, const char *text);
+/* With an error of the store, which is counted. */
+void oc_op_fail(struct oc_op *op, int code);
+
+static inline void oc_op_found(struct oc_op *op, const struct oc_op_value *value) {
+    if (!op->over) {
+        op->sink->found(op, value);
+    }
+}
+
+static inline bool oc_op_data(struct oc_op *op, const struct oc_op_data *data) {
+    return op->over || op->sink->data(op, data);
+}
+
+#endif
