@@ -13,7 +13,7 @@
 
 #include "base/check.h"
 #include "base/hash.h"
-#include "core/evict/cache.h"
+#include "cache.h"
 #include "trace.h"
 
 #define NEVER UINT32_MAX

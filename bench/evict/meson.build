@@ -1,3 +1,3 @@
 # Hit ratios of the eviction policies: bare (no disk), and through the store.
-executable('evict_bench', 'evict_bench.c', 'trace.c', dependencies: [evict_dep, m_dep])
+executable('evict_bench', 'evict_bench.c', 'cache.c', 'trace.c', dependencies: [evict_dep, m_dep])
 executable('evict_store_bench', 'store_bench.c', 'trace.c', dependencies: [store_dep, io_dep, evict_dep, m_dep])

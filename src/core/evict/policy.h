@@ -1,7 +1,6 @@
 /* Eviction policies as verdicts: pure functions on one small byte that an entry carries along, for
  * stores that reclaim whole segments. What is evicted, in which units, and how the entries are kept
- * is the caller's; nothing here knows of objects or blocks. Memory caches that evict entry by entry
- * take core/evict/cache.h.
+ * is the caller's; nothing here knows of objects or blocks.
  *
  * Queues: what was written lies in *young* segments; what survived a reclaim is moved to *kept*
  * ones. S3-FIFO (Yang et al., SOSP 2023) calls them small and main. */

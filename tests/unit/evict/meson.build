@@ -1,6 +1,7 @@
-# Tests of eviction: verdicts and the ghost table.
-foreach name : ['cache', 'policy']
-  exe = executable('test_evict_' + name, 'test_evict_' + name + '.c', include_directories: inc,
+# Tests of eviction: verdicts, the ghost table, and the benchmark's reference cache.
+foreach name, extra : {'cache': files('../../../bench/evict/cache.c'), 'policy': []}
+  exe = executable('test_evict_' + name, 'test_evict_' + name + '.c', extra,
+    include_directories: [inc, include_directories('../../../bench/evict')],
     implicit_include_directories: false, dependencies: [evict_dep, cmocka_dep])
   test('evict ' + name, exe, suite: ['unit'], timeout: 60)
 endforeach

@@ -11,7 +11,7 @@
 #include "base/check.h"
 #include "base/hash.h"
 #include "base/rng.h"
-#include "core/evict/cache.h"
+#include "cache.h"
 
 #define IDS    500u
 #define BUDGET 10000u

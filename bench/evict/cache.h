@@ -7,8 +7,8 @@
  *     while ((n = oc_cache_evict(c, bytes)) != NULL) { free what contains n }
  *     oc_cache_insert(c, &e->node, hash, bytes);
  *     … oc_cache_hit(c, &e->node); … oc_cache_remove(c, &e->node); */
-#ifndef OC_CORE_EVICT_CACHE_H
-#define OC_CORE_EVICT_CACHE_H
+#ifndef OC_BENCH_EVICT_CACHE_H
+#define OC_BENCH_EVICT_CACHE_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,5 +1,5 @@
 /* The queues. See cache.h. */
-#include "core/evict/cache.h"
+#include "cache.h"
 
 #include "base/check.h"
 #include "base/err.h"
