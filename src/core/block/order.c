@@ -83,7 +83,7 @@ static struct oc_kv_order_node *oldest(struct oc_kv_order *o, bool reused) {
 
 static bool outlives(const struct oc_kv_order *o, const struct oc_kv_order_node *fresh,
                      const struct oc_kv_order_node *reused, size_t blocks) {
-    uint64_t fresh_age = o->clock - fresh->idle_since, reused_age = o->clock - reused->idle_since;
+    uint32_t fresh_age = o->clock - fresh->idle_since, reused_age = o->clock - reused->idle_since;
 
     return (double)reused_age > (double)fresh_age * (fresh_age < blocks / GRACE ? 1 : o->weight);
 }

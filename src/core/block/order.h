@@ -14,14 +14,14 @@
 struct oc_kv_order_node {
     struct oc_list link; /* in its queue while it can be evicted */
     uint64_t hash;
-    uint64_t idle_since; /* on the order's clock */
+    uint32_t idle_since; /* on the order's clock */
     bool reused;         /* may be set while it is in no queue */
 };
 
 /* The arrays are indexed by `reused`. */
 struct oc_kv_order {
     struct oc_list queues[2]; /* oldest first */
-    uint64_t clock;           /* blocks admitted */
+    uint32_t clock;           /* blocks admitted; it wraps */
     struct oc_ghost ghost;    /* empty until the first eviction */
     size_t ghost_blocks;      /* the cache size that it was made for */
     double weight;

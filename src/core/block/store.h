@@ -7,6 +7,8 @@
 #ifndef OC_CORE_BLOCK_STORE_H
 #define OC_CORE_BLOCK_STORE_H
 
+#include <assert.h>
+
 #include "base/err.h"
 #include "base/map.h"
 #include "core/block/epochs.h"
@@ -47,12 +49,14 @@ struct oc_kv_block {
     uint32_t refs;
     uint32_t leases; /* of the references, those that query leases hold */
     uint16_t slots_done;
-    uint8_t state; /* enum oc_kv_block_state */
     uint8_t hash_len;
-    bool write_due;  /* it waits to be written, or is being written */
-    bool from_ssd;   /* it was read from there, and has not been used since */
-    uint32_t crcs[]; /* CRC32C of each slot. The hash and the slots' states follow. */
+    uint8_t state : 2;  /* enum oc_kv_block_state */
+    bool write_due : 1; /* it waits to be written, or is being written */
+    bool from_ssd : 1;  /* it was read from there, and has not been used since */
+    uint32_t crcs[];    /* CRC32C of each slot. The hash and the slots' states follow. */
 };
+/* With one slot and a hash of 32 bytes, malloc then takes 176 bytes. The index adds up to 24. */
+static_assert(offsetof(struct oc_kv_block, crcs) + 4 + 32 <= 168, "200 bytes for each block");
 
 static inline struct oc_span oc_kv_block_hash(const struct oc_kv_block *b) {
     return oc_span(b->crcs + b->ns->slot_count, b->hash_len);
