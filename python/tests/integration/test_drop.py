@@ -189,6 +189,34 @@ def test_a_manager_that_was_down_drops_before_it_serves(kv, disk):
     eventually_restored(model(a.start()), KEYS, NEW)
 
 
+def test_a_killed_member_serves_its_ssd_while_its_old_lease_lasts(kv, disk):
+    etcd, key = kv.etcd(), "/orbitkv/v1/orbitkv/members/b"
+    flags = [*ssd(disk), f"--addr=127.0.0.1:{kv.reserve_port()}", "--membership-ttl-secs=600"]
+    a, b = kv.member(etcd, "a", ["a"], flags[-1]), kv.member(etcd, "b", ["a"], *flags)
+    for name in ("model", "other", "third"):
+        assert model(b, name).save(KEYS, OLD) == 8
+    wait_idle(b)
+    old = etcd.entries(key)[key]
+    b.kill()
+    with pytest.raises(orbitkv.Error, match=r"not yet confirmed by: b$"):
+        model(a).drop()
+
+    b.start(ready=False)
+    assert model(b, "new").save(KEYS, NEW) == 8
+    assert restored(model(b, "new"), KEYS) == NEW
+    eventually_restored(model(b, "other"), KEYS, OLD)
+    assert is_absent(model(b))
+    drop_confirmed(model(a, "third"))
+    assert is_absent(model(b, "third"))
+    status, text = b.get("/ready")
+    assert status == 503 and "previous process" in text
+    assert etcd.entries(key)[key] == old
+
+    etcd.call("lease/revoke", ID=old["lease"])
+    b.wait_until(b.is_ready, "b to join")
+    eventually_restored(model(a, "other"), KEYS, OLD)
+
+
 def test_a_manager_that_does_not_answer_is_named_and_drops_later(kv):
     a, b = kv.cluster("a", "b", flags=["--membership-ttl-secs=120"])
     assert model(b).save(KEYS, OLD) == 8

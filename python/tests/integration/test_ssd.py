@@ -186,8 +186,16 @@ def test_kill_9_in_mid_write_loses_only_unwritten_blocks(kv, disk):
 
 
 @pytest.mark.alone
-def test_it_is_ready_within_2_s_after_kill_9_with_100000_blocks(kv, disk):
-    manager = kv.manager(*ssd(disk, capacity="1gb"))
+@pytest.mark.parametrize("member", [False, True], ids=["standalone", "member"])
+def test_it_is_ready_within_2_s_after_kill_9_with_100000_blocks(kv, disk, member):
+    """A member serves its own engines by then. It joins when its old lease has expired."""
+    flags = ssd(disk, capacity="1gb")
+    if member:
+        etcd, ttl = kv.etcd(), "--membership-ttl-secs=600"
+        kv.member(etcd, "a", ["a"], ttl)
+        manager = kv.member(etcd, "b", ["a"], ttl, f"--addr=127.0.0.1:{kv.reserve_port()}", *flags)
+    else:
+        manager = kv.manager(*flags)
     kv.callback(shutil.rmtree, disk)
     blocks, keys = model(manager, 8), hashes(100_000)
     data = payload(8 * len(keys))
@@ -198,7 +206,8 @@ def test_it_is_ready_within_2_s_after_kill_9_with_100000_blocks(kv, disk):
     for _ in range(3):
         manager.kill()
         start = time.monotonic()
-        manager.start()
+        manager.start(ready=not member)
+        wait_for(lambda: blocks.lookup(keys[:1]), "the SSD to be served")
         times.append(time.monotonic() - start)
         assert manager.metric(ON_SSD) == len(keys)
     assert min(times) < 2, times

@@ -30,6 +30,9 @@ static const char *const fence_texts[OC_KV_FENCE_COUNT] = {
         "fenced permanently: the placement or format in etcd was changed or deleted",
 };
 
+static const char predecessor_text[] =
+    "waiting for the previous process's etcd lease to expire; only local caching works until then";
+
 static uint64_t min_u64(uint64_t a, uint64_t b) {
     return a < b ? a : b;
 }
@@ -170,6 +173,30 @@ static bool is_our_record(const struct oc_kv_membership *m, const struct oc_etcd
            oc_span_equal(kv->value, oc_kv_value_span(&m->values[OC_KV_KEY_MEMBER]));
 }
 
+/* We listen at the holder's address, so it has died, unless another network has that address too.
+ * Its key is left to expire. False if the holder is elsewhere or has outlived its lease. */
+static bool await_predecessor(const struct step *s, const struct oc_etcd_kv *kv) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_kv_member holder;
+
+    /* With a lease we have seen the key absent, so the holder has registered since. */
+    if (m->self.epoch != 0 || m->lease != 0 || kv->lease == 0 ||
+        oc_kv_member_decode(kv->value, &holder) != 0 ||
+        strcmp(holder.endpoint, m->self.endpoint) != 0) {
+        return false;
+    }
+    if (m->predecessor.until_ns == 0) {
+        /* A new etcd leader starts every lease again. */
+        m->predecessor.until_ns = s->now_ns + 2 * OC_NS_PER_S * m->cfg.ttl_s + TIMEOUT_NS;
+        m->predecessor.view_due = true;
+        oc_error_set(&s->fx->notice, OC_E_EXISTS, "%s", predecessor_text);
+    } else if (m->request.sent_ns > m->predecessor.until_ns) {
+        return false;
+    }
+    abandon(s, OC_KV_PHASE_READ, predecessor_text);
+    return true;
+}
+
 static void refuse_duplicate(const struct step *s, const struct oc_etcd_kv *kv) {
     const struct oc_kv_membership *m = s->m;
     struct oc_kv_member holder;
@@ -241,7 +268,9 @@ static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
     if (is_our_record(m, member)) {
         become_member(s, member->mod_revision);
     } else if (member->mod_revision != 0) {
-        refuse_duplicate(s, member);
+        if (!await_predecessor(s, member)) {
+            refuse_duplicate(s, member);
+        }
     } else if ((counter->mod_revision != 0 && !oc_kv_epoch_decode(counter->value, &epoch)) ||
                m->self.epoch == OC_KV_EPOCH_MAX) {
         oc_error_set(&s->fx->notice, OC_E_DATA_LOSS, "cannot increment the etcd key %s: it is '%s'",
@@ -387,6 +416,15 @@ static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
     return true;
 }
 
+/* This view admits nothing. It tells the manager whom to ask for the drops that it has missed. */
+static void on_early_view(const struct step *s, const struct oc_etcd_reply *reply) {
+    s->m->predecessor.view_due = reply->code != 0;
+    for (size_t i = 0; i < min_u64(reply->kv_count, OC_KV_MEMBERS_MAX); i++) {
+        (void)apply_member(s, &s->m->view, &reply->kvs[i]); /* it fails only without memory */
+    }
+    abandon(s, OC_KV_PHASE_READ, predecessor_text);
+}
+
 static void finish_snapshot(const struct step *s) {
     struct oc_kv_membership *m = s->m;
     struct oc_kv_member_view old = m->view;
@@ -479,7 +517,10 @@ static struct oc_etcd_range view_range(const struct oc_kv_membership *m) {
 
 static void build_phase_request(struct oc_kv_membership *m, struct oc_etcd_request *r) {
     r->method = OC_ETCD_TXN;
-    if (m->phase == OC_KV_PHASE_READ) {
+    if (m->predecessor.view_due) {
+        r->ranges[r->range_count++] = view_range(m);
+        r->ranges[0].limit = OC_KV_MEMBERS_MAX;
+    } else if (m->phase == OC_KV_PHASE_READ) {
         build_read(m, r);
     } else if (m->phase == OC_KV_PHASE_GRANT) {
         /* With a random id, revoking it on a replaced etcd cannot hit another process. */
@@ -552,6 +593,8 @@ static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
         }
     } else if (m->phase == OC_KV_PHASE_SNAPSHOT) {
         on_page(s, reply);
+    } else if (m->predecessor.view_due) {
+        on_early_view(s, reply);
     } else {
         on_registration_reply(s, reply);
     }

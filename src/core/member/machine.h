@@ -95,6 +95,10 @@ struct oc_kv_membership {
     uint64_t cluster_id;
     int64_t claim_revision;
     const char *problem;
+    struct {
+        uint64_t until_ns; /* 0, or when we stop waiting for its lease to expire */
+        bool view_due;     /* READ gets the members instead of our keys */
+    } predecessor;         /* a dead process that had our node id and address */
 
     struct {
         bool open;

@@ -46,7 +46,8 @@ const char *oc_kv_members_problem(const struct oc_kv_members *m);
 /* The results of these three are valid until control returns to the loop. */
 /* Our current or last registration. Its incarnation is all zero before the first. */
 const struct oc_kv_member *oc_kv_members_self(const struct oc_kv_members *m);
-/* A member of the last complete view, which includes us, or NULL. Both take constant time. */
+/* A member of the last complete view, or NULL. The view includes us or, before our first
+ * registration, the dead process whose lease we wait for. Both take constant time. */
 const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
                                                  const char *node_id);
 const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_members *m,

@@ -123,14 +123,25 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     wake_in(d, 0);
 }
 
-static void exchange(struct peer *p, const struct oc_kv_member *member) {
+/* As whom we may call the members, or NULL. After a crash they know this manager by its old
+ * registration until that expires. */
+static const struct oc_kv_member *caller(const struct oc_kv_dropper *d) {
+    const struct oc_kv_member *self = d->members != NULL ? oc_kv_members_self(d->members) : NULL;
+
+    if (self != NULL && self->epoch == 0) {
+        return oc_kv_members_by_node(d->members, self->node_id);
+    }
+    return self != NULL && oc_kv_members_admits(d->members) ? self : NULL;
+}
+
+static void exchange(struct peer *p, const struct oc_kv_member *self,
+                     const struct oc_kv_member *member) {
     struct oc_kv_dropper *d = p->dropper;
     Orbitkv__V1__Epochs request = ORBITKV__V1__EPOCHS__INIT;
     uint8_t state[OC_KV_STATE_BYTES_MAX];
 
     request.state = oc_kv_field(state, oc_kv_state_encode(&store_of(d)->epochs, state));
-    request.requester =
-        oc_kv_field(&oc_kv_members_self(d->members)->incarnation, sizeof(struct oc_kv_uuid));
+    request.requester = oc_kv_field(&self->incarnation, sizeof(struct oc_kv_uuid));
     p->retries = p->sent == store_of(d)->epochs_version ? p->retries : 0;
     p->sent = store_of(d)->epochs_version;
     d->call_count++;
@@ -175,7 +186,7 @@ static const struct oc_kv_member *next_member(const struct oc_kv_dropper *d, siz
     const struct oc_kv_member *member;
 
     while (d->members != NULL && (member = oc_kv_members_next(d->members, at)) != NULL) {
-        if (!oc_kv_uuid_equal(&member->incarnation, &oc_kv_members_self(d->members)->incarnation)) {
+        if (strcmp(member->node_id, oc_kv_members_self(d->members)->node_id) != 0) {
             return member;
         }
     }
@@ -183,13 +194,12 @@ static const struct oc_kv_member *next_member(const struct oc_kv_dropper *d, siz
 }
 
 /* Returns whether a member has yet to confirm. */
-static bool send_epochs(struct oc_kv_dropper *d, uint64_t now_ns) {
+static bool send_epochs(struct oc_kv_dropper *d, const struct oc_kv_member *self, uint64_t now_ns) {
     const struct oc_kv_store *store = store_of(d);
     const struct oc_kv_member *member;
     bool unconfirmed = false;
 
-    if (d->members == NULL || !oc_kv_members_admits(d->members) ||
-        (oc_kv_epochs_get(&store->epochs, NULL) == 0 && !store->ssd.withheld)) {
+    if (self == NULL || (oc_kv_epochs_get(&store->epochs, NULL) == 0 && !store->ssd.withheld)) {
         return false;
     }
     for (size_t at = 0; (member = next_member(d, &at)) != NULL;) {
@@ -198,7 +208,7 @@ static bool send_epochs(struct oc_kv_dropper *d, uint64_t now_ns) {
         if (p != NULL && p->confirmed < store->epochs_version && p->call == NULL &&
             d->call_count < CALLS_MAX &&
             (p->sent < store->epochs_version || now_ns >= p->retry_ns)) {
-            exchange(p, member);
+            exchange(p, self, member);
         }
         unconfirmed |= p == NULL || p->confirmed < store->epochs_version;
     }
@@ -290,9 +300,9 @@ static void on_timer(struct oc_timer *timer) {
             end_drop(d, drop, r != 0 ? &err : NULL);
         }
     }
-    bool unconfirmed = send_epochs(d, now_ns);
-    if (store->ssd.withheld &&
-        (now_ns > d->withhold_until_ns || (oc_kv_members_admits(d->members) && !unconfirmed))) {
+    const struct oc_kv_member *self = caller(d);
+    bool unconfirmed = send_epochs(d, self, now_ns);
+    if (now_ns > d->withhold_until_ns || (self != NULL && !unconfirmed)) {
         store->ssd.withheld = false;
     }
     if (unconfirmed || store->ssd.withheld || d->drop_count > 0) {

@@ -183,7 +183,7 @@ static void on_members_changed(void *arg) {
     oc_kv_catalog_members_changed(((struct sim_manager *)arg)->transfer.catalog);
 }
 
-/* The lease of the crashed predecessor has not expired yet. */
+/* The lease of the crashed predecessor has outlasted the wait for it. */
 static void on_join_failed(void *arg, const struct oc_error *err) {
     OC_CHECK(err->code == OC_E_EXISTS);
     sim_manager_stop(arg);

@@ -11,10 +11,11 @@
 #include "base/clock.h"
 #include "core/member/machine.h"
 
-#define PREFIX "/orbitkv/v1/c/"
-#define RECORD(version, node, id)                                                                  \
+#define PREFIX                    "/orbitkv/v1/c/"
+#define RECORD(version, node, id) RECORD_AT("10.0.0.2:1", version, node, id)
+#define RECORD_AT(endpoint, version, node, id)                                                     \
     "{\"version\":" #version ",\"node_id\":\"" node "\",\"epoch\":1,\"owner\":{\"endpoint\":"      \
-    "\"10.0.0.2:1\",\"incarnation\":\"0000000000000000000000000000000" #id "\"}}"
+    "\"" endpoint "\",\"incarnation\":\"0000000000000000000000000000000" #id "\"}}"
 #define CLAIM_REVISION 10
 
 enum sent { NOTHING, READ, GRANT, CLAIM, PAGE, WATCH, RENEW, REVOKE };
@@ -72,7 +73,8 @@ static struct oc_etcd_kv key_for(char letter) {
         {'a', PREFIX "members/a", claimed, granted_lease, CLAIM_REVISION},
         {'r', PREFIX "members/a", claimed, granted_lease, 12}, /* written again */
         {'l', PREFIX "members/a", claimed, 99, CLAIM_REVISION},
-        {'o', PREFIX "members/a", RECORD(1, "a", 9), 99, 4}, /* another process */
+        {'o', PREFIX "members/a", RECORD(1, "a", 9), 99, 4},                  /* another process */
+        {'d', PREFIX "members/a", RECORD_AT("10.0.0.1:1", 1, "a", 9), 99, 4}, /* at our address */
         {'n', PREFIX "members/a", RECORD(1, "a", 9), 0, 4},
         {'x', PREFIX "members/a", NULL, 0, 12},
         {'b', PREFIX "members/b", RECORD(1, "b", 1), 98, 5},
@@ -220,6 +222,20 @@ static struct script scripts[] = {
      FRESH,
      {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "fop", .failed = true,
                            .notice = "'a' already has a live registration (at 10.0.0.2:1)")}},
+    {"a crashed predecessor is waited for",
+     FRESH,
+     {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "efdp", .notice = "previous process"),
+      ROW(WAKE, PAGE), ROW(ANSWER, NOTHING, .code = OC_E_UNAVAILABLE), ROW(WAKE, PAGE),
+      ROW(ANSWER, NOTHING, .keys = "fdbp", .changed = true, .view = "ab"), ROW(WAKE, READ),
+      ROW(ANSWER, NOTHING, .keys = "efdp", .problem = "previous process"), ROW(WAKE, READ),
+      ROW(ANSWER, GRANT, .keys = "efp"), ROW(ANSWER, CLAIM),
+      ROW(ANSWER, PAGE, .changed = true, .epoch = 8)}},
+    {"a holder at our address that outlives its lease is a duplicate",
+     FRESH,
+     {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "fdp"), ROW(WAKE, PAGE),
+      ROW(ANSWER, NOTHING, .keys = "fdp", .changed = true), ROW(WAKE, READ),
+      ROW(ANSWER, NOTHING, .keys = "fdp", .at_ms = 63100), ROW(WAKE, READ),
+      ROW(ANSWER, NOTHING, .keys = "fdp", .failed = true, .notice = "live registration")}},
     {"a key without a lease is named",
      FRESH,
      {ROW(WAKE, READ),
