@@ -13,6 +13,7 @@
 
 #include "base/mem.h"
 #include "object/node/node.h"
+#include "object/route/route.h"
 #include "ring_file.h"
 
 static int fail(const char *what) {

@@ -116,6 +116,12 @@ void oc_cache_put_stream_done(struct oc_cache_put_stream *s) {
     oc_buf_done(&s->key);
 }
 
+void oc_cache_put_stream_drop_key(struct oc_cache_put_stream *s) {
+    oc_cache_put_stream_done(s);
+    oc_buf_init(&s->key, s->cfg.collect_max);
+    oc_buf_init(&s->pb.collected, s->cfg.collect_max);
+}
+
 void oc_cache_put_stream_begin(struct oc_cache_put_stream *s, uint64_t message_len) {
     s->messages++;
     oc_pb_stream_begin(&s->pb, message_len);

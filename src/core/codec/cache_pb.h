@@ -49,6 +49,8 @@ struct oc_cache_put_stream {
 void oc_cache_put_stream_init(struct oc_cache_put_stream *s, size_t key_max,
                               const struct oc_cache_put_events *events, void *user);
 void oc_cache_put_stream_done(struct oc_cache_put_stream *s);
+/* Frees all that the stream holds; key_len stays, and the stream can go on. Not within a key. */
+void oc_cache_put_stream_drop_key(struct oc_cache_put_stream *s);
 /* One message: begin, feed its pieces, finish. Key and ttl are those of the first message; they are
  * complete when its finish returned 0 (data may come before them). Key and ttl of later messages
  * are ignored, as the service's contract has it. Codes as oc_pb_stream_feed and _finish. */

@@ -21,6 +21,22 @@ enum oc_route oc_route_decide(const struct oc_ring_snapshot *view, struct oc_spa
     return owner == view->self ? OC_ROUTE_HERE : OC_ROUTE_THERE;
 }
 
+enum oc_route oc_route_decide_all(const struct oc_ring_snapshot *view, unsigned hops,
+                                  bool forwarded) {
+    if (hops > OC_ROUTE_HOPS_MAX) {
+        return OC_ROUTE_HOPS;
+    }
+    if (view == NULL || hops > 0 || forwarded) {
+        return OC_ROUTE_HERE;
+    }
+    if (view->slot_count == 0) { /* no member, or none that owns a key */
+        return OC_ROUTE_NOBODY;
+    }
+    bool alone =
+        view->routed_count == 1 && view->self != OC_RING_NOBODY && view->members[view->self].routed;
+    return alone ? OC_ROUTE_HERE : OC_ROUTE_THERE;
+}
+
 static bool names(const struct oc_target *target, const struct oc_ring_member *m) {
     return target->token == m->first_token && target->id == oc_target_hash(m->id);
 }

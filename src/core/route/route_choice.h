@@ -3,6 +3,7 @@
 #ifndef OC_CORE_ROUTE_CHOICE_H
 #define OC_CORE_ROUTE_CHOICE_H
 
+#include "base/hash.h"
 #include "core/ring/snapshot.h"
 #include "core/route/target.h"
 
@@ -19,11 +20,19 @@ enum oc_route {
  * arrives, so that two pictures of the ring never send it round and round. */
 enum oc_route oc_route_decide(const struct oc_ring_snapshot *view, struct oc_span key,
                               unsigned hops, bool forwarded, uint32_t *ret_member);
+/* The same for a call that concerns all members; OC_ROUTE_THERE: they are asked. */
+enum oc_route oc_route_decide_all(const struct oc_ring_snapshot *view, unsigned hops,
+                                  bool forwarded);
 /* Whether this node may take a call meant for `target`. A forwarded call is served where it
  * arrives, so it must name this node. A client's call is routed, so any member will do. */
 bool oc_route_admits(const struct oc_ring_snapshot *view, uint32_t label,
                      const struct oc_target *target, bool forwarded);
 /* The value of x-hop; absent or unreadable is 0. */
 unsigned oc_route_hops(struct oc_span header);
+
+static inline bool oc_svc_owns(const struct oc_ring_snapshot *view, uint32_t member,
+                               struct oc_span key) {
+    return oc_ring_owner(view, oc_fnv1a32(key)) == member;
+}
 
 #endif

@@ -2,11 +2,11 @@
  * program around the node to stop it. */
 #include "object/admin/admin.h"
 
+#include "core/codec/pb.h"
+#include "object/membership/membership.h"
+
 #include <stdio.h>
 #include <stdlib.h>
-
-#include "object/op/internal.h"
-#include "object/membership/membership.h"
 
 #define REQUEST_MAX 1024u
 

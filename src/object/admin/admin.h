@@ -1,13 +1,40 @@
-/* ocache.v1.Cluster: what an operator says to a node of a cluster. */
+/* What operators use: ocache.v1.Cluster, the endpoints besides /v1, readiness and metrics. */
 #ifndef OC_OBJECT_ADMIN_H
 #define OC_OBJECT_ADMIN_H
 
-#include "rpc/server.h"
+#include "object/op/service.h"
 
 #define OC_SVC_ADMIN_METHODS 2u
 extern const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS];
 
 /* May the peer with this "address:port" say it, where nobody has to show who he is? */
 bool oc_svc_admin_peer_is_local(const char *peer);
+
+/* ---- pages.c: for oc_rpc_config ---- */
+const struct oc_http_route *oc_svc_routes(size_t *ret_count);
+void oc_svc_not_found(struct oc_http *req, void *service);
+/* With cfg.auth: a valid token, or health and readiness, which need none. */
+bool oc_svc_authorized(void *service, struct oc_span path, struct oc_span authorization);
+void oc_svc_observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
+                    const char *peer);
+
+/* ---- status.c ---- */
+/* For readiness and the metrics page; NULL before it is freed. A node that once had one is ready
+ * only while it is ACTIVE in the ring. Any thread. */
+void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m);
+/* Which part this node has in a cluster; isolated: no other is there though some are expected. */
+enum oc_svc_part { OC_SVC_ALONE, OC_SVC_MEMBER, OC_SVC_NO_MEMBER };
+enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated);
+/* Loaded, writable and, in a cluster, ACTIVE. Any thread, like the next two. */
+bool oc_svc_ready(void *service);
+void oc_svc_set_writable(struct oc_svc *s, bool writable);
+/* Of the membership's own files. */
+uint64_t oc_svc_cluster_write_failures(struct oc_svc *s);
+
+/* ---- collect.c, metrics_cluster.c ---- */
+/* For oc_metrics_on_collect; `arg` is the service. */
+void oc_svc_collect(struct oc_metrics *m, void *arg);
+/* What the membership says. */
+void oc_svc_collect_cluster(struct oc_metrics *m, struct oc_svc *s);
 
 #endif

@@ -3,9 +3,11 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "object/http/http_api.h"
-#include "io/host/process.h"
+#include "object/admin/admin.h"
 #include "object/admin/ui.h"
+#include "object/http/http_api.h"
+#include "object/remote/ring_peers.h"
+#include "io/host/process.h"
 #include "server/build_info.h"
 
 #define DATA_BYTES ((size_t)512 << 10)
@@ -157,7 +159,7 @@ static void ring_copy_done(struct ring_copy *c) {
 
 /* Each lock in its turn, never two. */
 static int ring_copy_take(struct ring_copy *c, struct oc_svc *s) {
-    struct oc_ui *ui = &s->ui;
+    struct oc_ui *ui = s->ui;
     int r = OC_OK;
 
     *c = (struct ring_copy){0};
@@ -266,7 +268,7 @@ void oc_ui_data(struct oc_http *req, void *service) {
     enum oc_svc_part part = oc_svc_part(s, &isolated);
     put_node(&j, s, part);
     put_cluster(&j, s, isolated);
-    put_history(&j, &s->ui);
+    put_history(&j, s->ui);
     if (j.r == 0) {
         oc_ui_reply(req, "application/json", oc_buf_span(&j.buf));
     } else {

@@ -1,5 +1,5 @@
 /* What the metrics page shows of the membership. */
-#include "object/op/internal.h"
+#include "object/admin/admin.h"
 #include "object/membership/membership.h"
 
 static void set(struct oc_metrics *m, enum oc_svc_metric which, uint64_t value) {

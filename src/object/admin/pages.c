@@ -4,7 +4,10 @@
 #include <stdio.h>
 
 #include "rpc/auth.h"
-#include "object/op/internal.h"
+#include "object/admin/admin.h"
+#include "object/admin/ui.h"
+#include "object/http/http_api.h"
+#include "object/remote/ring_peers.h"
 #include "server/metrics.h"
 
 static void reply_json(struct oc_http *req, int status, const char *body) {

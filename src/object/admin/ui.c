@@ -1,10 +1,9 @@
 /* The page's figures: see ui.h. */
 #include "object/admin/ui.h"
+#include "object/op/service.h"
 
 #include <stdlib.h>
 #include <string.h>
-
-#include "object/op/internal.h"
 
 #define RING_NS (OC_UI_RING_MS * OC_NS_PER_MS)
 

@@ -31,7 +31,7 @@ void oc_watch_look(struct oc_watch *w, const struct oc_watch_figures *now_figure
                    bool last, void (*tell)(void *user, const struct ocache_notice *notice),
                    void *user);
 
-/* The figures of a service whose store has loaded (metrics.c). Any thread. */
+/* The figures of a service whose store has loaded (collect.c). Any thread. */
 void oc_svc_figures(struct oc_svc *s, struct oc_watch_figures *ret);
 
 #endif

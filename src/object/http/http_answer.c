@@ -1,4 +1,4 @@
-/* What a method says, as an HTTP response: its messages as JSON in the form that clients of the
+/* What an operation gives, as an HTTP response: as JSON in the form that clients of the
  * gateway know (protojson with every member present), or the value's bytes as they are. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -8,6 +8,7 @@
 #include "core/codec/base64.h"
 #include "core/seglog/hlc.h"
 #include "object/http/http_api.h"
+#include "object/remote/remote.h"
 
 #define PAGE_PIECE ((size_t)64 << 10)
 #define TEXT_MAX   1024u /* of an error, as it is shown */
@@ -92,15 +93,15 @@ static void http_date(char dst[40], uint64_t unix_s) {
  * there, which RFC 9110 allows. `whole`: nothing will come, it is empty. */
 static void begin_unsized(struct oc_svc_http *h, bool whole) {
     header(h->call, "content-type", "application/octet-stream");
-    oc_http_call_begin(h->call, 200, whole && !h->want.head ? 0 : OC_HTTP_STREAMED);
+    oc_http_call_begin(h->call, 200, whole && !h->read.want.head ? 0 : OC_HTTP_STREAMED);
 }
 
 static void begin_raw(struct oc_svc_http *h) {
     struct oc_call *call = h->call;
-    const struct oc_object *obj = &h->obj;
+    const struct oc_op_value *obj = &h->value;
     char tag[OC_SVC_TAG_BYTES + 1], text[80];
     uint64_t begin, end;
-    int status = oc_svc_want_plan(&h->want, obj->version, obj->len, &begin, &end);
+    int status = oc_svc_want_plan(&h->read.want, obj->version, obj->len, &begin, &end);
 
     oc_svc_tag_write(tag, obj->version);
     header(call, "etag", tag);
@@ -122,105 +123,38 @@ static void begin_raw(struct oc_svc_http *h) {
     if (status == 200 || status == 206) {
         header(call, "content-type", "application/octet-stream");
     }
-    h->raw_left = h->want.head ? 0 : end - begin;
+    h->raw_left = h->read.want.head ? 0 : end - begin;
     oc_http_call_begin(call, status, end - begin);
 }
 
-void oc_svc_http_found(struct oc_call *call, const struct oc_object *obj) {
-    struct oc_svc_http *h = oc_svc_http_of(call);
-
-    if (h != NULL && !h->found) {
-        h->found = true;
-        h->obj = *obj;
-    }
+static bool precondition_failed(const struct oc_svc_http *h) {
+    return h->found && !oc_svc_want_holds(&h->read.want, h->value.version);
 }
 
-void oc_svc_http_found_unsized(struct oc_call *call) {
-    struct oc_svc_http *h = oc_svc_http_of(call);
+/* ---- values and results ---- */
 
-    if (h != NULL && !h->found) {
-        h->found = h->unsized = true;
-    }
-}
+static bool send_raw(struct oc_svc_http *h, const struct oc_op_data *data) {
+    size_t len = data->len;
 
-bool oc_svc_http_precondition_failed(const struct oc_call *call) {
-    const struct oc_svc_http *h = oc_svc_http_of(call);
-
-    return h != NULL && h->found && !oc_svc_want_holds(&h->want, h->obj.version);
-}
-
-/* ---- the messages ---- */
-
-static struct oc_span first_bytes(const struct oc_slice *slices, size_t count, uint8_t *dst,
-                                  size_t max) {
-    size_t n = 0;
-
-    for (size_t i = 0; i < count && n < max; i++) {
-        size_t k = slices[i].len < max - n ? slices[i].len : max - n;
-
-        if (k > 0) {
-            memcpy(dst + n, slices[i].p, k);
-        }
-        n += k;
-    }
-    return oc_span(dst, n);
-}
-
-/* The bytes of a GetResponse's message that are in front of its data. */
-static size_t data_offset(const struct oc_slice *slices, size_t count) {
-    uint8_t room[OC_CACHE_GET_RESPONSE_HEAD_MAX];
-    struct oc_span head = first_bytes(slices, count, room, sizeof room);
-    size_t n = 1;
-
-    while (n < head.len && (head.p[n] & 0x80) != 0) {
-        n++;
-    }
-    return head.len == 0 ? 0 : n + 1;
-}
-
-static size_t total_len(const struct oc_slice *slices, size_t count) {
-    size_t n = 0;
-
-    for (size_t i = 0; i < count; i++) {
-        n += slices[i].len;
-    }
-    return n;
-}
-
-static bool send_raw(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
-    size_t skip = data_offset(slices, count);
-    size_t len = total_len(slices, count) - skip;
-    bool more = true;
-
-    if (!oc_http_call_begun(h->call) && h->unsized) {
+    if (!oc_http_call_begun(h->call) && h->value.unsized) {
         begin_unsized(h, false);
     } else if (!oc_http_call_begun(h->call)) {
         begin_raw(h);
     }
-    if (!OC_COUNT(h->unsized || len <= h->raw_left)) {
+    if (!OC_COUNT(h->value.unsized || len <= h->raw_left)) {
         oc_http_call_reset(h->call);
         return true;
     }
-    h->raw_left -= h->unsized ? 0 : len;
-    for (size_t i = 0; i < count; i++) {
-        size_t cut = slices[i].len < skip ? slices[i].len : skip;
-        struct oc_slice part = {slices[i].p + cut, slices[i].len - cut, slices[i].owner};
-
-        skip -= cut;
-        if (part.len > 0 && part.owner == NULL) {
-            more = oc_http_call_write_copy(h->call, oc_span(part.p, part.len));
-        } else if (part.len > 0) {
-            more = oc_http_call_write(h->call, &part, 1);
-        }
+    h->raw_left -= h->value.unsized ? 0 : len;
+    if (data->slices[0].owner == NULL) {
+        return oc_http_call_write_copy(h->call, oc_span(data->slices[0].p, len));
     }
-    return more;
+    return oc_http_call_write(h->call, data->slices, data->count);
 }
 
 /* {"result":{"data":"…"}}, one line for each message. */
-static bool send_base64(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
-    size_t skip = data_offset(slices, count);
-    size_t len = total_len(slices, count) - skip;
-    struct oc_svc_line *line = oc_svc_line_new(oc_base64_encoded_size(len) + 64);
+static bool send_base64(struct oc_svc_http *h, const struct oc_op_data *data) {
+    struct oc_svc_line *line = oc_svc_line_new(oc_base64_encoded_size(data->len) + 64);
     uint8_t carry[3];
     unsigned carried = 0;
 
@@ -229,11 +163,9 @@ static bool send_base64(struct oc_svc_http *h, const struct oc_slice *slices, si
         return true;
     }
     add(line, "{\"result\":{\"data\":\"");
-    for (size_t i = 0; i < count; i++) {
-        size_t cut = slices[i].len < skip ? slices[i].len : skip;
-        struct oc_span in = oc_span(slices[i].p + cut, slices[i].len - cut);
+    for (size_t i = 0; i < data->count; i++) {
+        struct oc_span in = oc_span(data->slices[i].p, data->slices[i].len);
 
-        skip -= cut;
         for (; in.len > 0 && (carried > 0 || in.len < 3); in.p++, in.len--) {
             carry[carried++] = in.p[0];
             if (carried == 3) {
@@ -255,49 +187,35 @@ static bool send_base64(struct oc_svc_http *h, const struct oc_slice *slices, si
     return oc_svc_line_write(h->call, line);
 }
 
-static void send_result(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
-    uint8_t room[64];
-    struct oc_cache_result result = {0};
-    struct oc_span message = first_bytes(slices, count, room, sizeof room);
+static void send_result(struct oc_svc_http *h, const struct oc_op_result *result) {
+    struct oc_span error = result->declined ? result->text : OC_SPAN_EMPTY;
+    struct oc_svc_line *line = oc_svc_line_new(64 + 6 * error.len);
 
-    (void)OC_COUNT(oc_cache_result_decode(message, &result) == 0);
-    struct oc_svc_line *line = oc_svc_line_new(64 + 6 * sizeof room);
     if (line != NULL) {
-        add(line,
-            result.success ? "{\"success\":true,\"error\":\"" : "{\"success\":false,\"error\":\"");
-        add_text(line, result.error);
+        add(line, result->declined ? "{\"success\":false,\"error\":\""
+                                   : "{\"success\":true,\"error\":\"");
+        add_text(line, error);
         add(line, "\"}");
     }
     write_line(h->call, 200, line);
 }
 
 /* Of a single node there is none, and a reason. */
-static void send_topology(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
-    uint8_t room[128];
-    struct oc_span message = first_bytes(slices, count, room, sizeof room);
-    struct oc_pb_reader r = oc_pb_reader(message);
-    struct oc_pb_field f;
-    struct oc_span error = OC_SPAN_EMPTY;
+void oc_svc_http_topology(struct oc_svc_http *h) {
+    static const char alone[] = "{\"topology\":null,\"error\":\"" OC_SVC_NO_CLUSTER "\"}";
+    const struct oc_ring_snapshot *view = oc_svc_view(h->op.w);
 
-    if (count == 1 && slices[0].len > 0 && slices[0].p[0] == (1 << 3 | OC_PB_LEN)) {
-        r = oc_pb_reader(oc_span(slices[0].p, slices[0].len));
-        if (oc_pb_next(&r, &f) == 1) { /* our own message */
-            write_line(h->call, 200, oc_svc_topology_line(f.bytes));
-        }
+    if (h->svc->cluster && view == NULL) {
+        oc_call_finish(h->call, OC_E_UNAVAILABLE, OC_SPAN_LIT(OC_SVC_NO_RING));
         return;
     }
-    while (oc_pb_next(&r, &f) == 1) {
-        if (f.number == 2) {
-            (void)oc_pb_as_bytes(&f, &error); /* our own message */
-        }
+    if (view != NULL) {
+        write_line(h->call, 200, oc_svc_topology_line(view->topology));
+    } else {
+        oc_svc_http_begin_json(h->call, 200, sizeof alone - 1);
+        (void)oc_http_call_write_copy(h->call, OC_SPAN_LIT(alone)); /* the last bytes */
     }
-    struct oc_svc_line *line = oc_svc_line_new(64 + 6 * sizeof room);
-    if (line != NULL) {
-        add(line, "{\"topology\":null,\"error\":\"");
-        add_text(line, error);
-        add(line, "\"}");
-    }
-    write_line(h->call, 200, line);
+    oc_call_finish(h->call, 0, OC_SPAN_EMPTY);
 }
 
 /* ---- list pages ---- */
@@ -323,38 +241,57 @@ static void pump_page(struct oc_svc_http *h) {
     }
 }
 
-static void send_page(struct oc_svc_http *h, const struct oc_slice *slices, size_t count) {
-    bool entries = h->kind == OC_SVC_HTTP_ENTRIES;
+/* ---- the sink ---- */
 
-    if (oc_svc_page_new(slices, total_len(slices, count) == 0 ? 0 : count, entries, &h->page) < 0) {
+static struct oc_svc_http *http_of(struct oc_op *op) {
+    return OC_CONTAINER(op, struct oc_svc_http, op);
+}
+
+static void on_found(struct oc_op *op, const struct oc_op_value *value) {
+    http_of(op)->found = true;
+    http_of(op)->value = *value;
+}
+
+static bool on_data(struct oc_op *op, const struct oc_op_data *data) {
+    struct oc_svc_http *h = http_of(op);
+
+    if (oc_call_finished(h->call)) { /* reset; `closed` is due */
+        return false;
+    }
+    return h->kind == OC_SVC_HTTP_GET_RAW ? send_raw(h, data) : send_base64(h, data);
+}
+
+static void on_page(struct oc_op *op, const struct oc_op_page *page) {
+    struct oc_svc_http *h = http_of(op);
+
+    if (oc_svc_page_new(page->slices, page->count, h->kind == OC_SVC_HTTP_ENTRIES, &h->page) < 0) {
         oc_http_call_reset(h->call);
         return;
     }
+    oc_svc_tell_missing(h->call, page->missing);
     oc_svc_http_begin_json(h->call, 200, oc_svc_page_len(h->page));
 }
 
-/* ---- the callbacks ---- */
+static void on_end(struct oc_op *op, const struct oc_op_result *result) {
+    struct oc_svc_http *h = http_of(op);
 
-bool oc_svc_http_send(struct oc_call *call, const struct oc_slice *slices, size_t count) {
-    struct oc_svc_http *h = oc_svc_http_of(call);
-
-    switch (h->kind) {
-    case OC_SVC_HTTP_GET_RAW:
-        return send_raw(h, slices, count);
-    case OC_SVC_HTTP_GET_JSON:
-        return send_base64(h, slices, count);
-    case OC_SVC_HTTP_KEYS:
-    case OC_SVC_HTTP_ENTRIES:
-        send_page(h, slices, count);
-        return true;
-    case OC_SVC_HTTP_TOPOLOGY:
-        send_topology(h, slices, count);
-        return true;
-    default:
-        send_result(h, slices, count);
-        return true;
+    if (result->declined || (result->code == 0 && h->kind == OC_SVC_HTTP_RESULT)) {
+        send_result(h, result);
+        oc_call_finish(h->call, 0, OC_SPAN_EMPTY);
+    } else {
+        oc_call_finish(h->call, result->code, result->text);
     }
 }
+
+const struct oc_op_sink oc_svc_http_sink = {
+    .found = on_found,
+    .data = on_data,
+    .page = on_page,
+    .writable = oc_svc_http_put_writable,
+    .end = on_end,
+};
+
+/* ---- the callbacks ---- */
 
 /* As the gateway maps codes. */
 static int http_status(int code, struct oc_span text) {
@@ -419,7 +356,7 @@ static void finish_well(struct oc_svc_http *h) {
         return; /* it ends itself */
     }
     if (!oc_http_call_begun(call)) {
-        if (h->kind == OC_SVC_HTTP_GET_RAW && h->unsized) {
+        if (h->kind == OC_SVC_HTTP_GET_RAW && h->value.unsized) {
             begin_unsized(h, true);
         } else if (h->kind == OC_SVC_HTTP_GET_RAW) {
             begin_raw(h);
@@ -442,7 +379,7 @@ void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text) {
         oc_http_call_end(call);
         return;
     }
-    if (code == OC_OK && oc_svc_http_precondition_failed(call)) {
+    if (code == OC_OK && precondition_failed(h)) {
         text = OC_SPAN_LIT("the value does not match If-Match or If-Unmodified-Since");
         write_line(call, 412, error_line(OC_E_PRECONDITION, text, h->streamed_errors));
         oc_http_call_end(call);
@@ -468,19 +405,17 @@ void oc_svc_http_writable(struct oc_call *call) {
     }
     if (h->page != NULL) {
         pump_page(h);
-    } else if (oc_call_method(call) != NULL && oc_call_method(call)->writable != NULL) {
-        oc_call_method(call)->writable(call);
+    } else {
+        oc_op_resume(&h->op);
     }
 }
 
 void oc_svc_http_closed(struct oc_call *call, int code) {
     struct oc_svc_http *h = oc_svc_http_of(call);
-    const struct oc_method *m = oc_call_method(call);
 
+    (void)code; /* whatever ended it: nobody hears the answer */
     if (h != NULL) {
         oc_svc_page_free(OC_TAKE(h->page));
-    }
-    if (m != NULL && m->closed != NULL) {
-        m->closed(call, code);
+        oc_op_cancel(&h->op);
     }
 }

@@ -3,7 +3,6 @@
 
 #include "base/parse.h"
 #include "object/http/http_api.h"
-#include "object/route/route.h"
 
 #define CACHE_PREFIX  "/v1/cache/"
 #define TOPOLOGY_PATH "/v1/topology"
@@ -17,6 +16,7 @@ static void refuse(struct oc_svc_http *h, int code, const char *text) {
 static void set_method(struct oc_svc_http *h, enum oc_svc_method which,
                        enum oc_svc_http_kind kind) {
     oc_http_call_set_method(h->call, &h->svc->methods[which]);
+    oc_op_init_call(&h->op, h->call, &oc_svc_http_sink);
     h->kind = kind;
 }
 
@@ -85,16 +85,16 @@ static bool wants_raw(const struct oc_svc_http *h) {
 }
 
 static void get(struct oc_svc_http *h) {
-    oc_svc_want_preconditions(&h->want, oc_call_header_list(h->call, "if-match"),
+    oc_svc_want_preconditions(&h->read.want, oc_call_header_list(h->call, "if-match"),
                               oc_call_header_list(h->call, "if-unmodified-since"),
                               oc_svc_http_now_s(h));
-    oc_svc_route_get(h->call, h->key, &h->want);
+    h->svc->ops->get(&h->op, h->key, &h->read);
 }
 
 static void get_raw(struct oc_svc_http *h) {
     set_method(h, OC_SVC_M_GET, OC_SVC_HTTP_GET_RAW);
-    h->want = (struct oc_svc_want){.kind = OC_SVC_WANT_WHOLE, .head = is_verb(h, "HEAD")};
-    oc_svc_want_fields(&h->want, oc_call_header(h->call, "range"),
+    h->read.want = (struct oc_svc_want){.kind = OC_SVC_WANT_WHOLE, .head = is_verb(h, "HEAD")};
+    oc_svc_want_fields(&h->read.want, oc_call_header(h->call, "range"),
                        oc_call_header(h->call, "if-range"),
                        oc_call_header_list(h->call, "if-none-match"));
     warn_of_unknown(h, NULL, 0);
@@ -111,21 +111,14 @@ static void get_json(struct oc_svc_http *h) {
         return;
     }
     h->streamed_errors = true;
-    h->want = (struct oc_svc_want){
+    h->read.want = (struct oc_svc_want){
         .kind = OC_SVC_WANT_CALL, .start = params[0].number, .end = params[1].number};
     get(h);
 }
 
 static void delete_key(struct oc_svc_http *h) {
-    struct oc_svc_worker *w = oc_svc_worker_of(h->call);
-    size_t n = oc_cache_delete_request_encode(w->scratch, OC_SVC_SMALL_BLOCK, h->key);
-
     set_method(h, OC_SVC_M_DELETE, OC_SVC_HTTP_RESULT);
-    if (n > OC_SVC_SMALL_BLOCK) {
-        refuse(h, OC_E_INVALID, "key is longer than the limit of 65535 bytes");
-        return;
-    }
-    oc_call_method(h->call)->message(h->call, oc_span(w->scratch, n));
+    h->svc->ops->del(&h->op, h->key, &(struct oc_op_meta){0});
 }
 
 void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds) {
@@ -241,7 +234,6 @@ static void key_route(struct oc_svc_http *h, struct oc_span segment) {
 /* ---- lists and the topology ---- */
 
 static void list(struct oc_svc_http *h, bool entries) {
-    struct oc_svc_worker *w = oc_svc_worker_of(h->call);
     struct oc_http_param p[] = {
         {"prefix", "prefix", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY},
         {"start_key", "startKey", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY},
@@ -254,21 +246,18 @@ static void list(struct oc_svc_http *h, bool entries) {
     if (!read_query(h, p, OC_ARRAY_LEN(p))) {
         return;
     }
-    struct oc_cache_list_request m = {.prefix = p[0].text,
-                                      .start_key = p[1].text,
-                                      .limit = (int32_t)p[2].number,
-                                      .continuation_token = p[3].text};
-    size_t n = oc_cache_list_request_encode(w->scratch, OC_SVC_SMALL_BLOCK, &m);
-    if (n > OC_SVC_SMALL_BLOCK) {
-        refuse(h, OC_E_INVALID, "the query is too long");
-        return;
-    }
-    oc_call_method(h->call)->message(h->call, oc_span(w->scratch, n));
+    struct oc_op_scan scan = {.prefix = p[0].text,
+                              .after = p[1].text,
+                              .limit = (int32_t)p[2].number,
+                              .token = p[3].text,
+                              .values = entries};
+    oc_svc_scan_headers(h->call, &scan);
+    h->svc->ops->scan(&h->op, &scan);
 }
 
 static void topology(struct oc_svc_http *h) {
     set_method(h, OC_SVC_M_TOPOLOGY, OC_SVC_HTTP_TOPOLOGY);
-    oc_call_method(h->call)->message(h->call, OC_SPAN_EMPTY);
+    oc_svc_http_topology(h);
 }
 
 /* ---- the callbacks ---- */
@@ -363,9 +352,7 @@ static void half_closed(struct oc_call *call) {
 const struct oc_http_calls oc_svc_http_calls = {
     .start = start,
     .piece = piece,
-    .consumed = oc_svc_http_consumed,
     .half_closed = half_closed,
-    .send = oc_svc_http_send,
     .finish = oc_svc_http_finish,
     .writable = oc_svc_http_writable,
     .closed = oc_svc_http_closed,

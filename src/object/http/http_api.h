@@ -1,9 +1,9 @@
-/* The HTTP front end of the service: what its files share. A request becomes a call of one of the
- * service's methods, and what the method says becomes JSON or raw bytes; see docs/object/http.md.
+/* The HTTP front end of the service: what its files share. A request becomes one of the
+ * service's operations, and what that gives becomes JSON or raw bytes; see docs/object/http.md.
  *
- *   http_api.c     routes; which method a request means
+ *   http_api.c     routes; which operation a request means
  *   http_put.c     bodies on their way to the put
- *   http_answer.c  what a method says, as an HTTP response
+ *   http_answer.c  what an operation gives, as an HTTP response
  *   http_page.c    list pages as JSON, in pieces
  *   http_json.c, http_query.c, want.c  reading; pure */
 #ifndef OC_OBJECT_HTTP_API_H
@@ -11,13 +11,13 @@
 
 #include "object/http/http_json.h"
 #include "core/codec/http_query.h"
-#include "object/op/internal.h"
+#include "object/op/service.h"
 
 enum oc_svc_http_kind {
     OC_SVC_HTTP_NONE, /* not known yet, or refused */
     OC_SVC_HTTP_PUT_JSON,
     OC_SVC_HTTP_PUT_RAW,
-    OC_SVC_HTTP_RESULT, /* PutResponse or DeleteResponse is what is left to come */
+    OC_SVC_HTTP_RESULT, /* the result of a put or delete is what is left to come */
     OC_SVC_HTTP_GET_JSON,
     OC_SVC_HTTP_GET_RAW,
     OC_SVC_HTTP_KEYS,
@@ -31,6 +31,7 @@ struct oc_svc_page;
 struct oc_svc_http {
     struct oc_svc *svc;
     struct oc_call *call;
+    struct oc_op op;
     enum oc_svc_http_kind kind;
     bool streamed_errors; /* {"error": …}, as streams have it */
     bool found;
@@ -38,11 +39,10 @@ struct oc_svc_http {
     int64_t ttl_seconds; /* of a put, from its query or header */
     struct oc_span key;
     uint64_t body, body_out; /* bytes received; of them, not given back */
-    uint64_t fed_out;        /* bytes given to the put that it has not consumed */
+    bool blocked;            /* the put asked for a pause */
     uint64_t raw_left;       /* of a raw response: promised, not written yet */
-    struct oc_svc_want want;
-    struct oc_object obj; /* the one that is sent, once found */
-    bool unsized;         /* found, but its owner tells neither length nor version */
+    struct oc_op_read read;
+    struct oc_op_value value; /* the one that is sent, once found */
     struct oc_svc_page *page;
     struct oc_http_json *json;
 };
@@ -57,6 +57,7 @@ static inline uint64_t oc_svc_http_now_s(const struct oc_svc_http *h) {
 }
 
 /* http_api.c */
+extern const struct oc_http_calls oc_svc_http_calls;
 /* Tells the client in a Warning header that a part of its request has no effect. Only the first is
  * sent. `text` has no quotes or control characters. */
 void oc_svc_http_warn(struct oc_svc_http *h, const char *text);
@@ -67,10 +68,13 @@ void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds);
 void oc_svc_http_put(struct oc_svc_http *h);
 void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes);
 void oc_svc_http_put_end(struct oc_svc_http *h);
-void oc_svc_http_consumed(struct oc_call *call, size_t n);
+/* For the sink. */
+void oc_svc_http_put_writable(struct oc_op *op);
 
-/* http_answer.c: for struct oc_http_calls. */
-bool oc_svc_http_send(struct oc_call *call, const struct oc_slice *slices, size_t count);
+/* http_answer.c */
+extern const struct oc_op_sink oc_svc_http_sink;
+void oc_svc_http_topology(struct oc_svc_http *h);
+/* For struct oc_http_calls. */
 void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text);
 void oc_svc_http_writable(struct oc_call *call);
 void oc_svc_http_closed(struct oc_call *call, int code);

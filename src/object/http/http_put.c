@@ -1,6 +1,5 @@
-/* Bodies of puts: raw bytes as they are, or the JSON's value as it is decoded, become the messages
- * of an upload as gRPC sends them: the first has the key, each of the others a piece of the value.
- * So the value takes the same way through buffers and movers, whoever sends it. */
+/* Bodies of puts: raw bytes as they are, or the JSON's value as it is decoded. */
+#include "base/parse.h"
 #include "object/http/http_api.h"
 
 /* What the limit of a message is to gRPC's PutObject. A value that is larger is put raw. */
@@ -8,52 +7,54 @@
 /* Its base64, and room for what is around it. */
 #define JSON_BODY_MAX (JSON_VALUE_MAX / 3 * 4 + ((uint64_t)1 << 20))
 
-#define DATA_HEAD_MAX (1 + OC_PB_VARINT_MAX)
+/* What a JSON put may have besides the base64 of its value, before its length counts against it. */
+#define JSON_SLACK_BYTES ((uint64_t)64 << 10)
 
-static void feed(struct oc_svc_http *h, struct oc_span bytes, uint64_t message_len, bool begin,
-                 bool end) {
-    h->fed_out += bytes.len;
-    oc_call_method(h->call)->piece(h->call, bytes, message_len, begin, end);
-}
-
-/* A message whose only field is the data. */
 static int feed_data(void *user, struct oc_span piece) {
     struct oc_svc_http *h = (struct oc_svc_http *)user;
-    uint8_t head[DATA_HEAD_MAX];
-    size_t n = oc_cache_put_request_head(head, sizeof head, OC_SPAN_EMPTY, 0, piece.len);
 
-    if (piece.len == 0) {
+    h->blocked = !oc_op_write(&h->op, piece, 0);
+    return h->op.over ? OC_E_CANCELLED : 0; /* refused: an answer is on its way */
+}
+
+static void give_back(struct oc_svc_http *h) {
+    uint64_t body = h->body_out;
+
+    h->body_out = 0;
+    oc_http_call_consumed(h->call, (size_t)body);
+}
+
+void oc_svc_http_put_writable(struct oc_op *op) {
+    struct oc_svc_http *h = OC_CONTAINER(op, struct oc_svc_http, op);
+
+    h->blocked = false;
+    give_back(h);
+}
+
+static void fail(struct oc_svc_http *h, int code, const char *text) {
+    oc_op_cancel(&h->op);
+    oc_svc_refuse(h->op.w, h->call, code, text); /* nothing, if it was answered */
+}
+
+/* How many bytes the value has, as its sender says, who may lie; 0: it does not say. */
+static uint64_t announced(const struct oc_svc_http *h) {
+    uint64_t len;
+
+    if (oc_parse_uint64(oc_call_header(h->call, "content-length"), &len) != 0) {
         return 0;
     }
-    feed(h, oc_span(head, n), n + piece.len, true, false);
-    if (!oc_call_finished(h->call)) {
-        feed(h, piece, n + piece.len, false, true);
+    if (h->json != NULL) {
+        return len > JSON_SLACK_BYTES ? (len - JSON_SLACK_BYTES) / 4 * 3 : 0;
     }
-    return oc_call_finished(h->call) ? OC_E_CANCELLED : 0; /* refused: an answer is on its way */
+    return len;
 }
 
-void oc_svc_http_consumed(struct oc_call *call, size_t n) {
-    struct oc_svc_http *h = oc_svc_http_of(call);
-
-    OC_CHECK(n <= h->fed_out);
-    h->fed_out -= n;
-    if (h->fed_out == 0) { /* the put gives back all or nothing */
-        uint64_t body = h->body_out;
-
-        h->body_out = 0;
-        oc_http_call_consumed(call, (size_t)body);
-    }
-}
-
-static void json_failed(struct oc_svc_http *h) {
-    if (!oc_call_finished(h->call)) {
-        oc_svc_put_fail(h->call, OC_E_INVALID, h->json->err.msg);
-    }
+static struct oc_op_meta meta_of(const struct oc_svc_http *h) {
+    return (struct oc_op_meta){.ttl_s = h->ttl_seconds, .size_hint = announced(h)};
 }
 
 void oc_svc_http_put(struct oc_svc_http *h) {
     struct oc_svc_worker *w = oc_svc_worker_of(h->call);
-    const struct oc_method *m = oc_call_method(h->call);
 
     if (h->kind == OC_SVC_HTTP_PUT_JSON) {
         h->json = oc_arena_alloc(oc_call_arena(h->call), sizeof *h->json);
@@ -63,19 +64,8 @@ void oc_svc_http_put(struct oc_svc_http *h) {
         }
         oc_http_json_init(h->json, feed_data, h);
     }
-    if (m->start != NULL) {
-        m->start(h->call, h->svc);
-    }
-    if (oc_call_finished(h->call)) {
-        return;
-    }
-    /* Keys that HTTP can carry are shorter than its bound on a request's head, 32 KiB. */
-    size_t n = oc_cache_put_request_head(w->scratch, OC_SVC_SMALL_BLOCK, h->key, h->ttl_seconds, 0);
-    if (n > OC_SVC_SMALL_BLOCK) {
-        oc_svc_put_fail(h->call, OC_E_INVALID, "key is longer than the limit of 65535 bytes");
-        return;
-    }
-    feed(h, oc_span(w->scratch, n), n, true, true);
+    struct oc_op_meta meta = meta_of(h);
+    h->svc->ops->put(&h->op, h->key, &meta);
 }
 
 void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes) {
@@ -85,34 +75,31 @@ void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes) {
         int r = h->body > JSON_BODY_MAX ? OC_E_EXHAUSTED : oc_http_json_feed(h->json, bytes);
 
         if (r == OC_E_EXHAUSTED || h->json->data_len > JSON_VALUE_MAX) {
-            oc_svc_put_fail(h->call, OC_E_EXHAUSTED,
-                            "received message larger than max (128 MiB); put it as raw bytes");
+            fail(h, OC_E_EXHAUSTED,
+                 "received message larger than max (128 MiB); put it as raw bytes");
         } else if (r == OC_E_INVALID) {
-            json_failed(h);
+            fail(h, OC_E_INVALID, h->json->err.msg);
         }
     }
-    if (!oc_call_finished(h->call) && h->fed_out == 0) {
-        uint64_t body = h->body_out; /* nothing came of it, or all of that is stored already */
-
-        h->body_out = 0;
-        oc_http_call_consumed(h->call, (size_t)body);
+    if (!h->blocked) {
+        give_back(h);
     }
 }
 
 void oc_svc_http_put_end(struct oc_svc_http *h) {
     if (h->kind == OC_SVC_HTTP_PUT_JSON) {
         if (oc_http_json_end(h->json) != 0) {
-            json_failed(h);
+            fail(h, OC_E_INVALID, h->json->err.msg);
             return;
         }
         if (h->json->ttl_seconds != 0) {
             oc_svc_http_take_ttl(h, h->json->ttl_seconds);
-            oc_svc_put_set_ttl(h->call, h->ttl_seconds);
         }
         if (h->json->has_unknown && h->json->ttl_seconds == 0) {
             oc_svc_http_warn(h, "JSON fields other than data and ttlSeconds are ignored");
         }
     }
     h->kind = OC_SVC_HTTP_RESULT;
-    oc_call_method(h->call)->half_closed(h->call);
+    struct oc_op_meta meta = meta_of(h);
+    oc_op_finish(&h->op, &meta);
 }

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "core/codec/pb.h"
 #include "object/http/http_api.h"
 
 /* dst NULL: only measured. */

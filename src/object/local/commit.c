@@ -4,7 +4,8 @@
  * commit. */
 #include <stdlib.h>
 
-#include "object/op/internal.h"
+#include "object/local/write.h"
+#include "object/op/rules.h"
 
 /* What the store had no space for is tried again until reclaim made some, at most so long; the
  * calls' own deadlines end it sooner. As long as the store says that something can go it waits for
@@ -18,9 +19,6 @@ struct oc_svc_commit {
     struct oc_list writes; /* struct oc_svc_write.link, those of the batch */
     struct oc_svc_task task;
 };
-
-/* The encoding of PutResponse and of DeleteResponse with success = true. */
-static const uint8_t success[] = {0x08, 0x01};
 
 /* ---- waiting for space ---- */
 
@@ -39,7 +37,7 @@ static void retry_full(struct oc_timer *timer) {
         op->no_space = false;
         if (op->task_runs) {
             oc_svc_upload_again(op);
-        } else if (op->call == NULL) {
+        } else if (op->caller == NULL) {
             op->committing = false;
             oc_svc_write_release(op);
         } else {
@@ -56,7 +54,7 @@ bool oc_svc_write_later(struct oc_svc_write *op) {
 
     op->no_space_ns = op->no_space_ns == 0 ? now_ns : op->no_space_ns;
     /* While draining nobody reclaims any more. */
-    if (op->call == NULL || now_ns - op->no_space_ns >= SPACE_WAIT_NS ||
+    if (op->caller == NULL || now_ns - op->no_space_ns >= SPACE_WAIT_NS ||
         oc_svc_get_phase(w->svc) == OC_SVC_DRAINING) {
         return false;
     }
@@ -112,13 +110,14 @@ static void take_batch(struct oc_svc_commit *c) {
 
 static void answer(struct oc_svc_write *op) {
     struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
     uint64_t bytes = op->write.upload == NULL ? op->write.value.len : oc_upload_len(op->upload);
     bool file = op->write.upload != NULL;
+    struct oc_op_result result = {.version = op->write.version};
     int r = op->write.result;
 
     oc_svc_count_write(w->svc, op->is_delete, file, r, bytes);
-    if (call == NULL || r != 0) {
+    if (caller == NULL || r != 0) {
         oc_svc_write_fail(op, r, NULL);
         return;
     }
@@ -126,8 +125,7 @@ static void answer(struct oc_svc_write *op) {
         oc_svc_count_upload(w->svc, bytes);
     }
     oc_svc_write_release(op);
-    (void)oc_call_send_copy(call, oc_span(success, sizeof success)); /* the only message */
-    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+    oc_op_end(caller, &result);
 }
 
 /* Answering a call may end others of the same connection; those in the batch are still marked as
@@ -191,9 +189,21 @@ void oc_svc_commit_turn(struct oc_svc_worker *w) {
     w->commit_runs = false;
 }
 
+/* When a value that is stored now expires, by the store's time; 0: never. */
+static uint32_t expiry_of(const struct oc_svc *s, const struct oc_op_meta *meta) {
+    if (meta->expires_at_s != 0 || (meta->ttl_s <= 0 && s->cfg.default_ttl_s == 0)) {
+        return meta->expires_at_s;
+    }
+    return oc_svc_expiry_s(oc_objects_time_s(s->cfg.objects), meta->ttl_s, s->cfg.default_ttl_s);
+}
+
 void oc_svc_commit_add(struct oc_svc_write *op) {
     struct oc_svc_worker *w = op->w;
 
+    if (oc_list_empty(&w->pending)) {
+        oc_svc_hook_due(w);
+    }
+    op->write.expires_at_s = op->is_delete ? 0 : expiry_of(w->svc, &op->meta);
     op->pending = true;
     oc_list_push_back(&w->pending, &op->link);
     w->pending_bytes += write_bytes(op);

@@ -2,20 +2,21 @@
  * any state of its own. Everything else becomes a struct oc_svc_get: movers read ahead of the
  * socket, one task at a time, and stop while the peer takes nothing.
  *
- * A message is built where the bytes were read: the value lies behind a record's or chunk's header
- * in the buffer, and the few bytes of the message's own head are written over that. */
+ * Bytes are handed on where they were read: the value lies behind a record's or chunk's header in
+ * the buffer, and the sink may write its own header over that. */
 #include <stdlib.h>
 
-#include "object/remote/forward.h"
-#include "object/op/internal.h"
+#include "object/local/read.h"
 
 /* Up to here a value is read into the worker's scratch and copied into the send queue. */
 #define COPY_MAX 4096u
 /* Where a value from memory lies in the scratch: behind the bytes in front of its message. */
 #define HOT_AT 64u
-static_assert(HOT_AT >= OC_CACHE_GET_RESPONSE_HEAD_MAX &&
-                  HOT_AT + OC_HOT_COPY_MAX <= OC_SVC_SMALL_BLOCK,
+static_assert(HOT_AT >= OC_OP_ROOM && HOT_AT + OC_HOT_COPY_MAX <= OC_SVC_SMALL_BLOCK,
               "the scratch has room for a value from memory");
+static_assert(OC_REC_HEADER_BYTES >= OC_OP_ROOM && OC_CHUNK_HEADER_BYTES >= OC_OP_ROOM &&
+                  OC_HOT_SLICES_MAX <= OC_OP_SLICES_MAX,
+              "what struct oc_op_data promises");
 /* A value from memory goes out in messages of so many bytes, as one from disk does. */
 #define MESSAGE_MAX ((uint64_t)OC_CHUNK_BYTES)
 /* Chunks that one task reads: read while the ones before them are being sent. */
@@ -50,7 +51,7 @@ struct piece {
 
 struct oc_svc_get {
     struct oc_svc_worker *w;
-    struct oc_call *call; /* NULL once the call is over: then only clean up */
+    struct oc_op *caller; /* NULL once the call is over: then only clean up */
     struct oc_object obj;
     struct oc_span key; /* in `local` or `big_key` */
     uint8_t *big_key;
@@ -71,6 +72,7 @@ struct oc_svc_get {
     bool sent;    /* a message has left: no way back to a miss */
     bool blocked; /* until `writable` */
     bool pumping;
+    bool quiet; /* as in struct oc_op_read */
     int result; /* of the last task; sent when `ready` is empty */
     uint8_t local[256];
 };
@@ -83,105 +85,65 @@ size_t oc_svc_get_bytes(void) {
 
 /* ---- answers ---- */
 
-static void answer_miss(struct oc_svc_worker *w, struct oc_call *call) {
-    oc_svc_count_read(w->svc, false, OC_E_NOT_FOUND, 0);
-    oc_svc_refuse(w, call, OC_E_NOT_FOUND, "key not found");
+static void answer_miss(struct oc_op *caller, bool quiet) {
+    if (!quiet) {
+        oc_svc_count_read(caller->w->svc, false, OC_E_NOT_FOUND, 0);
+    }
+    oc_op_refuse(caller, OC_E_NOT_FOUND, NULL);
 }
 
 /* This is the object; before its first byte, or the end when there is none. */
-static void found(struct oc_call *call, const struct oc_object *obj) {
-    if (oc_call_is_http(call)) {
-        oc_svc_http_found(call, obj);
-    } else if (oc_svc_worker_of(call)->routes != NULL) {
-        oc_forward_tell_object(call, obj);
+static void found(struct oc_op *caller, const struct oc_object *obj) {
+    struct oc_op_value value = oc_local_value(obj);
+
+    oc_op_found(caller, &value);
+}
+
+static void answer_hit(struct oc_op *caller, const struct oc_object *obj, bool quiet) {
+    if (!quiet) {
+        oc_svc_count_read(caller->w->svc, !oc_object_is_small(obj), 0, obj->len);
+        oc_svc_count_stale(caller->w->svc, obj);
     }
+    oc_op_end(caller, &(struct oc_op_result){0});
 }
 
-static void answer_hit(struct oc_svc_worker *w, struct oc_call *call, const struct oc_object *obj) {
-    found(call, obj);
-    oc_svc_count_read(w->svc, !oc_object_is_small(obj), 0, obj->len);
-    oc_svc_count_stale(w->svc, obj);
-    oc_call_finish(call, 0, OC_SPAN_EMPTY);
-}
+/* Bytes with room in front of them. False: the sink wants a pause. */
+static bool send_bytes(struct oc_op *caller, struct oc_span bytes, struct oc_ref *owner) {
+    struct oc_slice slice = {bytes.p, bytes.len, owner};
 
-/* The message's first bytes go in front of the value; returns the whole message. */
-static struct oc_span build_message(const uint8_t *room, struct oc_span bytes) {
-    uint8_t head[OC_CACHE_GET_RESPONSE_HEAD_MAX];
-    size_t n = oc_cache_get_response_head(head, bytes.len);
-
-    OC_CHECK((size_t)(bytes.p - room) >= n);
-    uint8_t *at = (uint8_t *)(uintptr_t)bytes.p - n;
-    memcpy(at, head, n);
-    return oc_span(at, n + bytes.len);
+    oc_svc_count_download(caller->w->svc, bytes.len);
+    return oc_op_data(caller, &(struct oc_op_data){&slice, 1, bytes.len, true});
 }
 
 /* ---- in memory: at once ---- */
 
 /* [begin, end) of a body, by reference: nothing is copied, and nothing waits for room, as what is
- * queued is in memory anyway. The few bytes in front of each message are the call's. */
-static bool send_body(struct oc_call *call, const struct oc_svc_request *rq) {
-    struct oc_slice slices[OC_HOT_SLICES_MAX + 1];
+ * queued is in memory anyway. */
+static void send_body(struct oc_op *caller, const struct oc_svc_request *rq) {
+    struct oc_slice slices[OC_HOT_SLICES_MAX];
 
+    oc_svc_count_download(caller->w->svc, rq->end - rq->begin);
     for (uint64_t at = rq->begin, next; at < rq->end; at = next) {
-        uint8_t *head = oc_arena_alloc(oc_call_arena(call), OC_CACHE_GET_RESPONSE_HEAD_MAX);
-
         next = rq->end - at > MESSAGE_MAX ? at + MESSAGE_MAX : rq->end;
-        if (head == NULL) {
-            return false;
-        }
-        slices[0] =
-            (struct oc_slice){head, oc_cache_get_response_head(head, (size_t)(next - at)), NULL};
-        unsigned n = oc_hot_slices(&rq->hot, at, next, slices + 1);
-        (void)oc_call_send(call, slices, n + 1);
+        unsigned n = oc_hot_slices(&rq->hot, at, next, slices);
+        (void)oc_op_data(caller, &(struct oc_op_data){slices, n, (size_t)(next - at), false});
     }
-    return true;
 }
 
-static void send_hot(struct oc_svc_worker *w, struct oc_call *call, struct oc_svc_request *rq) {
-    size_t len = (size_t)(rq->end - rq->begin);
-    bool sent = true;
+/* ---- small and in memory or in the page cache: at once ---- */
 
-    found(call, &rq->obj);
-    if (rq->hot.body != NULL) {
-        sent = send_body(call, rq);
-    } else {
-        struct oc_span part = oc_span(rq->hot.value.p + rq->begin, len);
-
-        (void)oc_call_send_copy(call, build_message(w->scratch, part));
-    }
-    oc_hot_done(&rq->hot);
-    if (!sent) {
-        oc_svc_count_read(w->svc, true, OC_E_EXHAUSTED, 0);
-        oc_svc_fail(w, call, OC_E_EXHAUSTED);
-        return;
-    }
-    oc_svc_count_download(w->svc, len);
-    answer_hit(w, call, &rq->obj);
-}
-
-/* ---- small and in the page cache: at once ---- */
-
-/* The record is verified and lies in `dst`; `block` is what holds that, or NULL: scratch. */
-static void send_record(struct oc_svc_worker *w, struct oc_call *call,
-                        const struct oc_svc_request *rq, const uint8_t *dst, struct oc_span value,
+/* The value is verified; `block` is what holds it, or NULL: the sink copies it. */
+static void send_record(struct oc_op *caller, const struct oc_svc_request *rq, struct oc_span value,
                         struct oc_block *block) {
     struct oc_span part = oc_span(value.p + rq->begin, (size_t)(rq->end - rq->begin));
-    struct oc_span message = build_message(dst, part);
 
-    found(call, &rq->obj);
-    oc_svc_count_download(w->svc, part.len);
-    if (block == NULL) {
-        (void)oc_call_send_copy(call, message); /* the only message: nothing waits for room */
-    } else {
-        struct oc_slice slice = {message.p, message.len, &block->ref};
-
-        (void)oc_call_send(call, &slice, 1);
-    }
-    answer_hit(w, call, &rq->obj);
+    found(caller, &rq->obj);
+    (void)send_bytes(caller, part, block == NULL ? NULL : &block->ref); /* the only bytes */
+    answer_hit(caller, &rq->obj, rq->quiet);
 }
 
 /* 0: sent. OC_AGAIN: not without waiting. Anything else: as oc_objects_read. */
-static int send_inline(struct oc_svc_worker *w, struct oc_call *call,
+static int send_inline(struct oc_svc_worker *w, struct oc_op *caller,
                        const struct oc_svc_request *rq) {
     struct oc_objects *objects = w->svc->cfg.objects;
     size_t room = oc_objects_read_room(rq->key, &rq->obj);
@@ -198,7 +160,7 @@ static int send_inline(struct oc_svc_worker *w, struct oc_call *call,
     }
     int r = oc_objects_read(objects, rq->key, &rq->obj, dst, true, &value);
     if (r == 0) {
-        send_record(w, call, rq, dst, value, block);
+        send_record(caller, rq, value, block);
     }
     if (block != NULL) {
         oc_block_put(block);
@@ -206,13 +168,50 @@ static int send_inline(struct oc_svc_worker *w, struct oc_call *call,
     return r;
 }
 
-static int find(struct oc_svc_worker *w, struct oc_span key, const struct oc_svc_want *want,
-                struct oc_svc_request *rq) {
-    rq->key = key;
+struct peek {
+    struct oc_span key;
+    struct oc_object *obj;
+    bool there;
+};
+
+static int peeked(void *arg, struct oc_span key, const struct oc_object *obj) {
+    struct peek *p = (struct peek *)arg;
+
+    p->there = oc_span_equal(key, p->key);
+    if (p->there) {
+        *p->obj = *obj;
+    }
+    return 0;
+}
+
+/* In the index alone. A listing counts no read, and a key is the first that has it as a prefix. */
+static int find_object(struct oc_objects *objects, struct oc_span key, bool quiet,
+                       struct oc_object *ret) {
+    struct peek p = {key, ret, false};
+    bool more;
+
     if (key.len > OC_KEY_MAX) {
         return OC_E_NOT_FOUND; /* cannot have been put */
     }
-    int r = oc_objects_find_hot(w->svc->cfg.objects, key, w->scratch + HOT_AT, &rq->obj, &rq->hot);
+    if (!quiet) {
+        return oc_objects_find(objects, key, ret);
+    }
+    int r = oc_objects_list(objects, key, OC_SPAN_EMPTY, 1, peeked, &p, &more);
+    return r < 0 ? r : p.there ? 0 : OC_E_NOT_FOUND;
+}
+
+/* With rq->key and rq->quiet set. */
+static int find(struct oc_svc_worker *w, const struct oc_svc_want *want,
+                struct oc_svc_request *rq) {
+    struct oc_objects *objects = w->svc->cfg.objects;
+    int r;
+
+    if (rq->quiet || rq->key.len > OC_KEY_MAX) {
+        rq->hot = (struct oc_hot){0};
+        r = find_object(objects, rq->key, rq->quiet, &rq->obj);
+    } else {
+        r = oc_objects_find_hot(objects, rq->key, w->scratch + HOT_AT, &rq->obj, &rq->hot);
+    }
     if (r == 0) {
         oc_svc_want_range(want, rq->obj.version, rq->obj.len, &rq->begin, &rq->end);
     }
@@ -331,13 +330,10 @@ static struct oc_block *block_take(struct oc_svc_get *op, bool scarce) {
 
 /* The call is over or about to be answered. */
 static void get_release(struct oc_svc_get *op) {
-    if (op->call != NULL) {
-        oc_call_set_user(op->call, NULL);
-        op->call = NULL;
-    }
+    op->caller = NULL;
     oc_svc_wait_cancel(op->w, &op->waiter);
     if (op->task_runs || op->pumping) {
-        return; /* they look at `call` when they come back */
+        return; /* they look at `caller` when they come back */
     }
     for (; op->ready_count > 0; op->ready_count--) {
         block_drop(op, op->ready[op->ready_first++ % READ_AHEAD].block);
@@ -353,13 +349,13 @@ static void get_release(struct oc_svc_get *op) {
 
 static void get_fail(struct oc_svc_get *op, int code) {
     struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
     bool file = !oc_object_is_small(&op->obj);
-    bool sent = op->sent;
+    bool sent = op->sent, quiet = op->quiet;
 
     get_release(op);
     if (!sent && (code == OC_E_NOT_FOUND || code == OC_E_DATA_LOSS)) {
-        answer_miss(w, call);
+        answer_miss(caller, quiet);
         return;
     }
     if (code == OC_E_NOT_FOUND) {
@@ -367,9 +363,9 @@ static void get_fail(struct oc_svc_get *op, int code) {
     }
     oc_svc_count_read(w->svc, file, code, 0);
     if (code == OC_E_EXHAUSTED) {
-        oc_svc_refuse(w, call, code, "too many requests at once: no buffer is free");
+        oc_op_refuse(caller, code, oc_svc_no_buffer);
     } else {
-        oc_svc_fail(w, call, code);
+        oc_op_fail(caller, code);
     }
 }
 
@@ -379,11 +375,17 @@ static size_t block_room(const struct oc_svc_get *op, const struct oc_block *blo
 }
 
 /* On a mover: the first bytes of what the index names. */
-static int read_first(struct oc_svc_get *op, struct piece *p) {
+static int read_first(void *arg) {
+    struct oc_svc_get *op = (struct oc_svc_get *)arg;
+    struct piece *p = &op->work[0];
     struct oc_objects *objects = op->w->svc->cfg.objects;
     struct oc_span value;
     int r;
 
+    if (op->pos == op->end) { /* nothing is wanted of what the second lookup found */
+        p->bytes = OC_SPAN_EMPTY;
+        return 0;
+    }
     if (oc_object_is_small(&op->obj)) {
         if (oc_objects_read_room(op->key, &op->obj) > block_room(op, p->block)) {
             /* Was large when the buffer was chosen, and has a very long key: let the client ask
@@ -409,19 +411,12 @@ static int read_first(struct oc_svc_get *op, struct piece *p) {
     return r;
 }
 
-/* What was found may be overwritten, or prove unreadable, before it is read; then whatever the
- * index names now counts. Twice is a miss. */
-static int read_begin(struct oc_svc_get *op, struct piece *p) {
-    int r = read_first(op, p);
+static int find_again(void *arg) {
+    struct oc_svc_get *op = (struct oc_svc_get *)arg;
+    int r = find_object(op->w->svc->cfg.objects, op->key, op->quiet, &op->obj);
 
-    if (r == OC_E_NOT_FOUND || r == OC_E_DATA_LOSS) {
-        r = oc_objects_find(op->w->svc->cfg.objects, op->key, &op->obj);
-        if (r != 0) {
-            return r;
-        }
+    if (r == 0) {
         oc_svc_want_range(&op->want, op->obj.version, op->obj.len, &op->pos, &op->end);
-        p->bytes = OC_SPAN_EMPTY;
-        return op->pos == op->end ? 0 : read_first(op, p);
     }
     return r;
 }
@@ -437,7 +432,7 @@ static void run_read(struct oc_job *job) {
         bool opened = op->opened || op->read_count > 0;
 
         op->result = !opened
-                         ? read_begin(op, p)
+                         ? oc_local_read(read_first, find_again, op)
                          : oc_reader_chunk(op->reader, op->pos, p->block->data, false, &p->bytes);
         if (op->result == 0) {
             if (p->bytes.len > op->end - op->pos) {
@@ -456,14 +451,14 @@ static void read_done(struct oc_job *job) {
     op->task_runs = false;
     op->opened = op->opened || op->read_count > 0;
     for (unsigned i = 0; i < op->work_count; i++) {
-        if (op->call != NULL && i < op->read_count && op->work[i].bytes.len > 0) {
+        if (op->caller != NULL && i < op->read_count && op->work[i].bytes.len > 0) {
             op->ready[(op->ready_first + op->ready_count++) % READ_AHEAD] = op->work[i];
         } else {
             block_drop(op, op->work[i].block);
         }
     }
     op->work_count = 0;
-    if (op->call == NULL) {
+    if (op->caller == NULL) {
         get_release(op);
     } else {
         pump(op);
@@ -548,7 +543,7 @@ static void read_next(struct oc_svc_get *op) {
     op->waiter.got = got_block;
     op->waiter.gave_up = gave_up;
     op->waiting = true;
-    int r = oc_svc_wait(op->w, &op->waiter, op->call, op->bulk ? OC_SVC_BULK : OC_SVC_LARGE);
+    int r = oc_svc_wait(op->w, &op->waiter, op->caller, op->bulk ? OC_SVC_BULK : OC_SVC_LARGE);
     if (r != 0) {
         op->waiting = false;
         get_fail(op, r);
@@ -556,26 +551,26 @@ static void read_next(struct oc_svc_get *op) {
 }
 
 static void send_piece(struct oc_svc_get *op, const struct piece *p) {
-    struct oc_span message = build_message(p->block->data, p->bytes);
-    struct oc_slice slice = {message.p, message.len, &p->block->ref};
+    struct oc_ref *owner = &p->block->ref;
 
     if (op->bulk) {
         struct buffer *b = buffer_of(p->block);
 
         oc_ref_init(&b->ref, buffer_released);
         oc_list_push_back(&op->out, &b->link);
-        slice.owner = &b->ref;
+        owner = &b->ref;
     }
-    op->sent = true;
-    oc_svc_count_download(op->w->svc, p->bytes.len);
-    found(op->call, &op->obj);
-    op->blocked = !oc_call_send(op->call, &slice, 1);
-    oc_ref_put(slice.owner);
+    if (!op->sent) {
+        op->sent = true;
+        found(op->caller, &op->obj);
+    }
+    op->blocked = op->caller != NULL && !send_bytes(op->caller, p->bytes, owner);
+    oc_ref_put(owner);
 }
 
 static void send_ready(struct oc_svc_get *op) {
     op->pumping = true;
-    while (op->call != NULL && op->ready_count > 0 && !op->blocked) {
+    while (op->caller != NULL && op->ready_count > 0 && !op->blocked) {
         struct piece p = op->ready[op->ready_first++ % READ_AHEAD];
 
         op->ready_count--;
@@ -585,18 +580,22 @@ static void send_ready(struct oc_svc_get *op) {
 }
 
 static void get_end(struct oc_svc_get *op) {
-    struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
     struct oc_object obj = op->obj;
+    bool sent = op->sent, quiet = op->quiet;
 
+    oc_op_detach(caller);
     get_release(op);
-    answer_hit(w, call, &obj);
+    if (!sent) {
+        found(caller, &obj);
+    }
+    answer_hit(caller, &obj, quiet);
 }
 
 static void pump(struct oc_svc_get *op) {
     do {
         send_ready(op);
-        if (op->call == NULL) {
+        if (op->caller == NULL) {
             get_release(op);
             return;
         }
@@ -628,7 +627,22 @@ void oc_svc_get_turn(struct oc_svc_worker *w) {
     }
 }
 
-static void start_op(struct oc_svc_worker *w, struct oc_call *call, const struct oc_svc_request *rq,
+static void cancel(void *state) {
+    get_release((struct oc_svc_get *)state);
+}
+
+static void resume(void *state) {
+    struct oc_svc_get *op = (struct oc_svc_get *)state;
+
+    op->blocked = false;
+    if (!op->pumping) {
+        pump(op);
+    }
+}
+
+static const struct oc_op_driver driver = {.cancel = cancel, .resume = resume};
+
+static void start_op(struct oc_svc_worker *w, struct oc_op *caller, const struct oc_svc_request *rq,
                      const struct oc_svc_want *want) {
     struct oc_svc_get *op = (struct oc_svc_get *)oc_pool_get(&w->gets);
     uint8_t *copy = NULL;
@@ -646,13 +660,13 @@ static void start_op(struct oc_svc_worker *w, struct oc_call *call, const struct
         }
     }
     if (copy == NULL) {
-        oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no memory is free");
+        oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;
     }
     w->live++;
     memcpy(copy, rq->key.p, rq->key.len);
     op->w = w;
-    op->call = call;
+    op->caller = caller;
     op->key = oc_span(copy, rq->key.len);
     op->obj = rq->obj;
     op->want = *want;
@@ -664,116 +678,119 @@ static void start_op(struct oc_svc_worker *w, struct oc_call *call, const struct
     oc_list_init(&op->idle);
     oc_list_init(&op->out);
     op->bulk = !oc_object_is_small(&op->obj);
-    oc_call_set_user(call, op);
+    op->quiet = rq->quiet;
+    oc_op_attach(caller, &driver, op);
     pump(op);
 }
 
 /* What was found needs no disk: answered. */
-static bool answer_at_once(struct oc_svc_worker *w, struct oc_call *call,
-                           struct oc_svc_request *rq) {
-    if (rq->begin == rq->end) {
+static bool answer_at_once(struct oc_op *caller, struct oc_svc_request *rq) {
+    if (rq->begin == rq->end || (rq->hot.there && rq->hot.body != NULL)) {
+        found(caller, &rq->obj);
+        send_body(caller, rq);
         oc_hot_done(&rq->hot);
-        answer_hit(w, call, &rq->obj); /* empty: a stream without messages */
+        answer_hit(caller, &rq->obj, rq->quiet);
         return true;
     }
     if (rq->hot.there) {
-        send_hot(w, call, rq);
+        send_record(caller, rq, rq->hot.value, NULL);
+        oc_hot_done(&rq->hot);
         return true;
     }
     return false;
 }
 
-/* What was found. It is looked up again only if it was overwritten, or found unreadable, in
- * between: each lookup counts as a read of the key. */
-static void serve(struct oc_svc_worker *w, struct oc_call *call, struct oc_svc_request *rq,
-                  const struct oc_svc_want *want) {
-    for (int attempt = 0; attempt < 2; attempt++) {
-        if (attempt > 0 && find(w, rq->key, want, rq) != 0) {
-            break;
-        }
-        if (answer_at_once(w, call, rq)) {
-            return;
-        }
-        int r = oc_object_is_small(&rq->obj) ? send_inline(w, call, rq) : OC_AGAIN;
-        if (r == 0) {
-            return;
-        }
-        if (r == OC_AGAIN) {
-            start_op(w, call, rq, want);
-            return;
-        }
-        if (r != OC_E_NOT_FOUND) {
-            oc_svc_count_read(w->svc, false, r, 0);
-            oc_svc_fail(w, call, r);
-            return;
-        }
+/* A get on the worker's thread. */
+struct attempt {
+    struct oc_op *caller;
+    struct oc_svc_request *rq;
+    const struct oc_svc_want *want;
+};
+
+static int attempt_read(void *arg) {
+    const struct attempt *a = (const struct attempt *)arg;
+
+    if (answer_at_once(a->caller, a->rq)) {
+        return 0;
     }
-    answer_miss(w, call);
+    return oc_object_is_small(&a->rq->obj) ? send_inline(a->caller->w, a->caller, a->rq) : OC_AGAIN;
 }
 
-/* False: the call was answered. */
-static bool look_up(struct oc_call *call, struct oc_span key, const struct oc_svc_want *want,
-                    struct oc_svc_request *rq) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
+static int attempt_find(void *arg) {
+    const struct attempt *a = (const struct attempt *)arg;
 
-    if (find(w, key, want, rq) != 0) {
-        answer_miss(w, call);
+    return find(a->caller->w, a->want, a->rq);
+}
+
+/* What was found. It is looked up again only if it was overwritten, or found unreadable, in
+ * between: each lookup counts as a read of the key. */
+static void serve(struct oc_op *caller, struct oc_svc_request *rq, const struct oc_svc_want *want) {
+    int r = oc_local_read(attempt_read, attempt_find, &(struct attempt){caller, rq, want});
+
+    if (r == OC_AGAIN) {
+        start_op(caller->w, caller, rq, want);
+    } else if (r == OC_E_NOT_FOUND) {
+        answer_miss(caller, rq->quiet);
+    } else if (r != 0) {
+        oc_svc_count_read(caller->w->svc, false, r, 0);
+        oc_op_fail(caller, r);
+    }
+}
+
+/* False: the caller was answered. */
+static bool look_up(struct oc_op *caller, struct oc_span key, const struct oc_svc_want *want,
+                    bool quiet, struct oc_svc_request *rq) {
+    rq->key = key;
+    rq->quiet = quiet;
+    if (find(caller->w, want, rq) != 0) {
+        answer_miss(caller, quiet);
         return false;
     }
     return true;
 }
 
-void oc_svc_get(struct oc_call *call, struct oc_span key, const struct oc_svc_want *want) {
-    struct oc_svc_request rq;
+static void stat_key(struct oc_op *caller, struct oc_span key, bool quiet) {
+    struct oc_object obj;
+    int r = find_object(caller->w->svc->cfg.objects, key, quiet, &obj);
 
-    if (look_up(call, key, want, &rq)) {
-        serve(oc_svc_worker_of(call), call, &rq, want);
+    if (r == 0) {
+        found(caller, &obj);
+        oc_op_end(caller, &(struct oc_op_result){0});
+    } else if (r == OC_E_NOT_FOUND) {
+        oc_op_refuse(caller, r, NULL);
+    } else {
+        oc_op_fail(caller, r);
     }
 }
 
-bool oc_svc_get_begin(struct oc_call *call, struct oc_span key, const struct oc_svc_want *want,
-                      struct oc_svc_request *rq) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
+void oc_svc_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read) {
+    struct oc_svc_request rq;
 
-    if (!look_up(call, key, want, rq) || answer_at_once(w, call, rq)) {
+    if (read->stat) {
+        stat_key(caller, key, read->quiet);
+    } else if (look_up(caller, key, &read->want, read->quiet, &rq)) {
+        serve(caller, &rq, &read->want);
+    }
+}
+
+bool oc_svc_get_begin(struct oc_op *caller, struct oc_span key, const struct oc_svc_want *want,
+                      struct oc_svc_request *rq) {
+    if (!look_up(caller, key, want, false, rq) || answer_at_once(caller, rq)) {
         return false;
     }
     if (oc_object_is_small(&rq->obj) && oc_objects_read_room(key, &rq->obj) <= OC_SVC_RECORD_MAX) {
         return true;
     }
-    serve(w, call, rq, want);
+    serve(caller, rq, want);
     return false;
 }
 
-void oc_svc_get_end(struct oc_call *call, const struct oc_svc_want *want,
+void oc_svc_get_end(struct oc_op *caller, const struct oc_svc_want *want,
                     const struct oc_svc_request *rq, const struct oc_read *read) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-
     if (read->result == 0) {
-        send_record(w, call, rq, read->dst, read->value, NULL);
+        send_record(caller, rq, read->value, NULL);
     } else {
-        start_op(w, call, rq, want); /* a mover may wait, and finds out whatever else it was */
-    }
-}
-
-void oc_svc_get_writable(struct oc_call *call) {
-    struct oc_svc_get *op = (struct oc_svc_get *)oc_call_user(call);
-
-    if (op != NULL) {
-        op->blocked = false;
-        if (!op->pumping) {
-            pump(op);
-        }
-    }
-}
-
-void oc_svc_get_closed(struct oc_call *call, int code) {
-    struct oc_svc_get *op = (struct oc_svc_get *)oc_call_user(call);
-
-    (void)code; /* whatever ended it: the reading stops */
-    if (op != NULL) {
-        get_release(op);
-    } else {
-        (void)oc_svc_early_cancel(oc_svc_worker_of(call), call);
+        start_op(caller->w, caller, rq,
+                 want); /* a mover may wait, and finds out whatever else it was */
     }
 }

@@ -5,13 +5,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "object/op/internal.h"
+#include "object/local/read.h"
 
 #define TOGETHER OC_READ_MANY_MAX
 #define KEY_MAX  64u
 
 struct oc_svc_early {
-    struct oc_call *call; /* NULL: over, or served */
+    struct oc_op *caller; /* NULL: over, or served */
     int64_t start, end;
     struct oc_svc_request rq;
     uint64_t hash;
@@ -29,15 +29,11 @@ void oc_svc_early_done(struct oc_svc_worker *w) {
     free(w->early);
 }
 
-bool oc_svc_early_cancel(struct oc_svc_worker *w, const struct oc_call *call) {
-    for (unsigned i = 0; i < w->early_count; i++) {
-        if (w->early[i].call == call) {
-            w->early[i].call = NULL;
-            return true;
-        }
-    }
-    return false;
+static void cancel(void *state) {
+    ((struct oc_svc_early *)state)->caller = NULL;
 }
+
+static const struct oc_op_driver driver = {.cancel = cancel};
 
 static struct oc_svc_want want_of(int64_t start, int64_t end) {
     return (struct oc_svc_want){.kind = OC_SVC_WANT_CALL, .start = start, .end = end};
@@ -50,15 +46,15 @@ static unsigned begin_all(struct oc_svc_worker *w, struct oc_read *reads,
 
     for (unsigned i = 0; i < w->early_count; i++) {
         struct oc_svc_early *e = &w->early[i];
-        struct oc_call *call = e->call;
+        struct oc_op *caller = e->caller;
 
-        if (call == NULL) {
+        if (caller == NULL) {
             continue;
         }
         struct oc_svc_want want = want_of(e->start, e->end);
-        e->call = NULL; /* being answered ends it */
-        if (oc_svc_get_begin(call, oc_span(e->key, e->key_len), &want, &e->rq)) {
-            e->call = call;
+        e->caller = NULL; /* being answered ends it */
+        if (oc_svc_get_begin(caller, oc_span(e->key, e->key_len), &want, &e->rq)) {
+            e->caller = caller;
             reads[n] = (struct oc_read){.key = e->rq.key, .obj = &e->rq.obj, .dst = e->record};
             ret[n++] = e;
         }
@@ -67,6 +63,7 @@ static unsigned begin_all(struct oc_svc_worker *w, struct oc_read *reads,
 }
 
 void oc_svc_early_turn(struct oc_svc_worker *w) {
+    w->early_runs = true;
     if (w->early_count > 1) {
         for (unsigned i = 0; i < w->early_count; i++) {
             struct oc_svc_early *e = &w->early[i];
@@ -75,8 +72,8 @@ void oc_svc_early_turn(struct oc_svc_worker *w) {
                                       false);
         }
     }
-    /* Answering one may end others of its connection, so the list stays until all are answered. No
-     * message arrives meanwhile. */
+    /* Answering one may end others of its connection, so the list stays until all are answered. A
+     * get that a sink starts meanwhile does not join it. */
     struct oc_read reads[TOGETHER];
     struct oc_svc_early *waiting[TOGETHER];
     unsigned n = begin_all(w, reads, waiting);
@@ -87,37 +84,42 @@ void oc_svc_early_turn(struct oc_svc_worker *w) {
     for (unsigned i = 0; i < n; i++) {
         struct oc_svc_early *e = waiting[i];
 
-        if (e->call != NULL) {
+        if (e->caller != NULL) {
             struct oc_svc_want want = want_of(e->start, e->end);
 
-            oc_svc_get_end(OC_TAKE(e->call), &want, &e->rq, &reads[i]);
+            oc_svc_get_end(OC_TAKE(e->caller), &want, &e->rq, &reads[i]);
         }
     }
     w->early_count = 0;
+    w->early_runs = false;
 }
 
-void oc_svc_get_message(struct oc_call *call, struct oc_span message) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-    struct oc_cache_get_request m;
+/* An entry has room for a range alone. */
+static bool is_plain(const struct oc_op_read *read) {
+    const struct oc_svc_want *want = &read->want;
 
-    if (oc_cache_get_request_decode(message, &m) != 0) {
-        oc_svc_malformed(w, call);
-        return;
-    }
-    if (m.key.len == 0 || m.key.len > KEY_MAX || w->early_count == TOGETHER) {
-        struct oc_svc_want want = want_of(m.start, m.end);
+    return !read->stat && !read->quiet && want->kind == OC_SVC_WANT_CALL && !want->head &&
+           !want->if_match && !want->if_unmodified;
+}
 
-        oc_svc_get(call, m.key, &want);
+void oc_local_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read) {
+    struct oc_svc_worker *w = caller->w;
+
+    if (key.len == 0 || key.len > KEY_MAX || w->early_runs || !is_plain(read)) {
+        oc_svc_get(caller, key, read);
         return;
     }
     struct oc_svc_early *e = &w->early[w->early_count++];
-    e->call = call;
-    e->start = m.start;
-    e->end = m.end;
-    e->key_len = m.key.len;
-    memcpy(e->key, m.key.p, m.key.len);
-    e->hash = oc_objects_prefetch(w->svc->cfg.objects, m.key, false);
+    e->caller = caller;
+    e->start = read->want.start;
+    e->end = read->want.end;
+    e->key_len = key.len;
+    memcpy(e->key, key.p, key.len);
+    e->hash = oc_objects_prefetch(w->svc->cfg.objects, key, false);
+    oc_op_attach(caller, &driver, e);
     if (w->early_count == TOGETHER) {
         oc_svc_early_turn(w);
+    } else if (w->early_count == 1) {
+        oc_svc_hook_due(w);
     }
 }

@@ -7,11 +7,10 @@
  * early. */
 #include <stdlib.h>
 
-#include "base/parse.h"
-#include "object/op/internal.h"
-#include "object/route/route.h"
+#include "core/codec/cache_pb.h"
+#include "core/route/route_choice.h"
+#include "object/local/read.h"
 
-#define LIMIT_MAX       1000u
 #define PAGE_BYTES      ((uint64_t)8 << 20)
 #define VALUE_BYTES_MAX ((uint64_t)1 << 20) /* larger ones are left out of a page */
 #define SLICES          192u
@@ -24,7 +23,7 @@
 
 struct oc_svc_list {
     struct oc_svc_worker *w;
-    struct oc_call *call; /* NULL once the call is over */
+    struct oc_op *caller; /* NULL once the call is over */
     struct oc_svc_task task;
     struct oc_svc_waiter waiter;
     bool task_runs;
@@ -228,22 +227,30 @@ static bool room_for(const struct oc_svc_list *op, const struct oc_object *obj, 
     return op->emitted == 0 || (op->bytes + len <= op->page_bytes && op->slice_count + 8 <= SLICES);
 }
 
+struct entry {
+    struct oc_svc_list *op;
+    struct oc_span key;
+    struct oc_object *obj;
+};
+
+static int entry_read(void *arg) {
+    const struct entry *e = (const struct entry *)arg;
+
+    return append_value(e->op, e->key, e->obj);
+}
+
+static int entry_find(void *arg) {
+    const struct entry *e = (const struct entry *)arg;
+
+    return oc_objects_find(e->op->w->svc->cfg.objects, e->key, e->obj);
+}
+
 /* One entry. 0, OC_E_NOT_FOUND when its object is gone meanwhile, or what ends the page. */
 static int append(struct oc_svc_list *op, struct oc_span key, struct oc_object *obj) {
     if (!op->values) {
         return append_key(op, key);
     }
-    int r = append_value(op, key, obj);
-    if (r == OC_E_NOT_FOUND || r == OC_E_DATA_LOSS) {
-        /* Overwritten, deleted, or unreadable since the walk: what is there now counts. */
-        r = oc_objects_find(op->w->svc->cfg.objects, key, obj);
-        if (r == 0) {
-            r = append_value(op, key, obj);
-        }
-        if (r == OC_E_DATA_LOSS) {
-            r = OC_E_NOT_FOUND;
-        }
-    }
+    int r = oc_local_read(entry_read, entry_find, &(struct entry){op, key, obj});
     if (r == 0 && obj->len <= VALUE_BYTES_MAX) {
         oc_svc_count_stale(op->w->svc, obj);
     }
@@ -361,10 +368,7 @@ static void drop_blocks(struct oc_svc_list *op) {
 static void list_release(struct oc_svc_list *op) {
     struct oc_svc_worker *w = op->w;
 
-    if (op->call != NULL) {
-        oc_call_set_user(op->call, NULL);
-        op->call = NULL;
-    }
+    op->caller = NULL;
     oc_svc_wait_cancel(w, &op->waiter);
     if (op->task_runs) {
         return; /* freed when it comes back */
@@ -381,14 +385,13 @@ static void list_release(struct oc_svc_list *op) {
 }
 
 static void list_fail(struct oc_svc_list *op, int code) {
-    struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
 
     list_release(op);
     if (code == OC_E_EXHAUSTED) {
-        oc_svc_refuse(w, call, code, "too many requests at once: no buffer is free");
+        oc_op_refuse(caller, code, oc_svc_no_buffer);
     } else {
-        oc_svc_fail(w, call, code);
+        oc_op_fail(caller, code);
     }
 }
 
@@ -406,10 +409,10 @@ static void list_done(struct oc_job *job) {
     struct oc_svc_task *task = OC_CONTAINER(job, struct oc_svc_task, job);
     struct oc_svc_list *op = OC_CONTAINER(task, struct oc_svc_list, task);
     struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
 
     op->task_runs = false;
-    if (call == NULL) {
+    if (caller == NULL) {
         list_release(op);
         return;
     }
@@ -423,15 +426,11 @@ static void list_done(struct oc_job *job) {
         return;
     }
     oc_svc_count(w->svc, OC_SVC_X_values_omitted, (int64_t)op->omitted);
-    oc_call_set_user(call, NULL);
-    op->call = NULL;
-    if (op->slice_count == 0) {
-        (void)oc_call_send_copy(call, OC_SPAN_EMPTY); /* an empty page is an empty message */
-    } else {
-        (void)oc_call_send(call, op->slices, op->slice_count); /* the only message */
-    }
+    oc_op_detach(caller);
+    caller->sink->page(caller,
+                       &(struct oc_op_page){.slices = op->slices, .count = op->slice_count});
     list_release(op);
-    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+    oc_op_end(caller, &(struct oc_op_result){0});
 }
 
 static void start_list(struct oc_svc_list *op, struct oc_block *batch) {
@@ -461,19 +460,18 @@ static void acquire(struct oc_svc_list *op, unsigned spares) {
     struct oc_block *batch = oc_svc_blocks_get(op->w, &op->waiter, OC_SVC_LARGE);
     if (batch != NULL) {
         start_list(op, batch);
-    } else if (oc_svc_wait(op->w, &op->waiter, op->call, OC_SVC_LARGE) != 0) {
+    } else if (oc_svc_wait(op->w, &op->waiter, op->caller, OC_SVC_LARGE) != 0) {
         list_fail(op, OC_E_EXHAUSTED);
     }
 }
 
-static struct oc_svc_list *list_new(struct oc_svc_worker *w,
-                                    const struct oc_cache_list_request *m) {
+static struct oc_svc_list *list_new(struct oc_svc_worker *w, const struct oc_op_scan *m) {
     struct oc_svc_list *op = (struct oc_svc_list *)oc_pool_get(&w->lists);
 
     if (op == NULL) {
         return NULL;
     }
-    struct oc_span after = m->continuation_token.len > 0 ? m->continuation_token : m->start_key;
+    struct oc_span after = m->token.len > 0 ? m->token : m->after;
     if (after.len > OC_KEY_MAX) {
         after.len = OC_KEY_MAX; /* no key lies between it and its first OC_KEY_MAX bytes */
     }
@@ -497,68 +495,33 @@ static struct oc_svc_list *list_new(struct oc_svc_worker *w,
     }
     op->prefix = oc_span(op->names, m->prefix.len);
     op->after = oc_span(op->names + m->prefix.len, after.len);
-    op->limit = m->limit <= 0 || (uint32_t)m->limit > LIMIT_MAX ? LIMIT_MAX : (size_t)m->limit;
+    op->limit =
+        m->limit <= 0 || (uint32_t)m->limit > OC_OP_KEYS_MAX ? OC_OP_KEYS_MAX : (size_t)m->limit;
     return op;
 }
 
-/* A node that merges the pages of many asks for smaller ones. */
-static uint64_t page_bytes(const struct oc_svc_worker *w, const struct oc_call *call) {
-    uint64_t v;
-
-    if (w->routes == NULL || oc_parse_uint64(oc_call_header(call, "x-page-bytes"), &v) != 0) {
-        return PAGE_BYTES;
-    }
-    return v < PAGE_BYTES ? v : PAGE_BYTES;
+static void cancel(void *state) {
+    list_release((struct oc_svc_list *)state);
 }
 
-/* A node keeps the values of keys that have moved to another owner. They are left out when a node
- * asks for a list of the cluster, unless it has another ring: then it picks by its own. */
-static struct oc_ring_snapshot *owner_filter(const struct oc_svc_worker *w,
-                                             const struct oc_call *call) {
-    struct oc_ring_snapshot *view = oc_svc_route_share(call);
-    struct oc_span epoch = oc_call_header(call, "x-list-epoch");
+static const struct oc_op_driver driver = {.cancel = cancel};
 
-    if (view == NULL || (epoch.len > 0 && !oc_span_equal(epoch, oc_span_str(w->routes->epoch)))) {
-        return NULL;
-    }
-    oc_ring_snapshot_ref(view);
-    return view;
-}
+void oc_local_scan(struct oc_op *caller, const struct oc_op_scan *scan) {
+    struct oc_svc_list *op = list_new(caller->w, scan);
 
-static void list(struct oc_call *call, struct oc_span message, bool values) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-    struct oc_cache_list_request m;
-
-    if (oc_cache_list_request_decode(message, &m) != 0) {
-        oc_svc_malformed(w, call);
-        return;
-    }
-    struct oc_svc_list *op = list_new(w, &m);
     if (op == NULL) {
-        oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no memory is free");
+        oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;
     }
-    op->values = values;
-    op->call = call;
-    op->page_bytes = page_bytes(w, call);
-    oc_call_set_user(call, op);
-    op->view = owner_filter(w, call);
-    acquire(op, values ? SPARES_VALUES : SPARES_KEYS);
-}
-
-void oc_svc_list_message(struct oc_call *call, struct oc_span message) {
-    list(call, message, false);
-}
-
-void oc_svc_list_values_message(struct oc_call *call, struct oc_span message) {
-    list(call, message, true);
-}
-
-void oc_svc_list_closed(struct oc_call *call, int code) {
-    struct oc_svc_list *op = (struct oc_svc_list *)oc_call_user(call);
-
-    (void)code; /* whatever ended it */
-    if (op != NULL) {
-        list_release(op);
+    op->values = scan->values;
+    op->caller = caller;
+    /* A node that merges the pages of many asks for smaller ones. */
+    op->page_bytes =
+        scan->page_bytes > 0 && scan->page_bytes < PAGE_BYTES ? scan->page_bytes : PAGE_BYTES;
+    op->view = scan->owned_in;
+    if (op->view != NULL) {
+        oc_ring_snapshot_ref(op->view);
     }
+    oc_op_attach(caller, &driver, op);
+    acquire(op, op->values ? SPARES_VALUES : SPARES_KEYS);
 }

@@ -1,4 +1,4 @@
-/* MultiGet and Stat. The keys of a call are taken one after another; what the page cache has of
+/* MultiGet. The keys of a call are taken one after another; what the page cache has of
  * small objects is read on the worker, some keys at a time, everything else by movers. Messages are
  * made where the bytes were read, in one pooled buffer after another, and leave in order: a call
  * holds the buffer being filled and what the send queue takes before it says stop.
@@ -7,26 +7,16 @@
  * though it is overwritten meanwhile, so all chunks of a key are of one version. */
 #include <stdlib.h>
 
-#include "object/op/internal.h"
+#include "object/local/read.h"
 
-#define KEYS_MAX     1000u
 #define MESSAGES_MAX 64u /* made before they are sent */
 #define INLINE_MAX   16u /* … on the worker's thread */
 /* What one filling on the worker's thread takes of that thread's share of the turn (get.c). */
 #define INLINE_BYTES (OC_CHUNK_BYTES / 2)
-/* Up to here a message is copied into the send queue, so that a few bytes do not keep a buffer. */
-#define COPY_MAX 4096u
-/* Room in front of a value: index, found, version, value_length, and the chunk's length. */
-#define HEAD_MAX 48u
+#define HEAD_MAX     OC_OP_ITEM_ROOM /* in front of a value */
 static_assert(OC_SVC_LARGE_BLOCK >= HEAD_MAX + OC_REC_TOTAL_MAX + 8 &&
                   OC_SVC_LARGE_BLOCK >= HEAD_MAX + OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES,
               "an empty buffer has room for any message");
-
-/* MultiGetRequest, MultiGetResponse, StatRequest, StatResponse */
-enum { KEYS = 1 };
-enum { INDEX = 1, FOUND, VERSION, VALUE_LENGTH, CHUNK };
-enum { STAT_KEY = 1 };
-enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES };
 
 /* Who fills, and so what it may do. */
 enum place { ON_WORKER, ON_READ_MOVER, ON_BULK_MOVER };
@@ -36,60 +26,48 @@ enum { FULL = OC_AGAIN + 1, LARGE_AHEAD, ALL_DONE };
 
 struct oc_svc_multi {
     struct oc_svc_worker *w;
-    struct oc_call *call; /* NULL once the call is over */
+    struct oc_op *caller; /* NULL once the call is over */
     struct oc_svc_task task;
     struct oc_svc_waiter waiter;
-    uint64_t held;            /* oc_svc_hold_key */
-    struct oc_pb_reader rest; /* the request behind the current key */
-    struct oc_span key;
-    bool has_key;
-    bool looked_up; /* its object is `obj`, which only waits to be read */
-    uint32_t index;
+    uint64_t held;      /* oc_svc_hold_key */
+    struct oc_span key; /* keys[index] */
+    bool looked_up;     /* its object is `obj`, which only waits to be read */
+    uint32_t index, count;
     /* A value of several messages is under way: `obj`, from `pos`, from one of these two. */
     struct oc_reader *reader;
     struct oc_hot hot;
     struct oc_object obj;
     uint64_t pos;
     struct oc_block *out; /* filled up to out->len */
-    struct oc_span made[MESSAGES_MAX];
+    struct oc_op_item made[MESSAGES_MAX];
     unsigned made_count;
     enum place place; /* of the filling in progress */
     int stopped;      /* why the last filling did */
     bool task_runs, blocked, pumping;
-    uint8_t request[];
+    struct oc_span keys[]; /* and then their bytes */
 };
 
 static void pump(struct oc_svc_multi *op);
 
 /* ---- filling: on the worker or on a mover ---- */
 
-/* The message in front of and with `value`, which lies in the out block with HEAD_MAX bytes before
- * it; an empty one may lie anywhere in it. */
+/* An item with `value`, which lies in the out block with HEAD_MAX bytes before it; an empty one may
+ * lie anywhere. */
 static void put_message(struct oc_svc_multi *op, bool found, struct oc_span value) {
-    uint8_t head[HEAD_MAX];
-    struct oc_pb_writer w = oc_pb_writer(head, sizeof head);
     struct oc_block *out = op->out;
-    uint8_t *at = out->data + out->len;
 
-    oc_pb_put_int64_opt(&w, INDEX, op->index);
+    OC_CHECK(op->made_count < MESSAGES_MAX);
+    struct oc_op_item *item = &op->made[op->made_count++];
+    *item = (struct oc_op_item){.index = op->index, .found = found};
     if (found) {
-        oc_pb_put_bool(&w, FOUND, true);
-        oc_pb_put_int64_opt(&w, VERSION, (int64_t)op->obj.version);
-        oc_pb_put_int64_opt(&w, VALUE_LENGTH, (int64_t)op->obj.len);
+        item->value = oc_local_value(&op->obj);
     }
     if (value.len > 0) {
-        oc_pb_put_len(&w, CHUNK, value.len);
+        OC_CHECK(value.p >= out->data + out->len + HEAD_MAX &&
+                 value.p + value.len <= out->data + out->cap);
+        item->chunk = (struct oc_slice){value.p, value.len, &out->ref};
+        out->len = (size_t)(value.p - out->data) + value.len;
     }
-    size_t n = (size_t)(w.p - head);
-    OC_CHECK(!w.overflow && op->made_count < MESSAGES_MAX);
-    if (value.len > 0) {
-        OC_CHECK((size_t)(value.p - at) >= n);
-        at += (size_t)(value.p - at) - n;
-    }
-    OC_CHECK((size_t)(out->data + out->cap - at) >= n + value.len);
-    memcpy(at, head, n);
-    out->len = (size_t)(at - out->data) + n + value.len;
-    op->made[op->made_count++] = oc_span(at, n + value.len);
 }
 
 static size_t room(const struct oc_svc_multi *op) {
@@ -161,7 +139,9 @@ static int put_hot(struct oc_svc_multi *op) {
     return 0;
 }
 
-static int put_found(struct oc_svc_multi *op) {
+static int put_found(void *arg) {
+    struct oc_svc_multi *op = (struct oc_svc_multi *)arg;
+
     if (op->hot.there && op->hot.body != NULL) {
         op->pos = 0;
         return put_hot(op);
@@ -190,31 +170,26 @@ static int put_found(struct oc_svc_multi *op) {
 }
 
 /* The current key's object into `obj`, or its value into the out block. */
-static int look_up(struct oc_svc_multi *op) {
+static int look_up(void *arg) {
+    struct oc_svc_multi *op = (struct oc_svc_multi *)arg;
+
     if (op->key.len > OC_KEY_MAX) {
         return OC_E_NOT_FOUND;
     }
     return oc_objects_find_hot(op->w->svc->cfg.objects, op->key, place_for(op), &op->obj, &op->hot);
 }
 
-/* The current key from its beginning. What was found may be overwritten, or prove unreadable,
- * before it is read; then what is there now counts. Twice is a miss. */
+/* The current key from its beginning. */
 static int put_key(struct oc_svc_multi *op) {
     struct oc_svc *s = op->w->svc;
-    int r = OC_E_NOT_FOUND;
 
     if (room(op) < HEAD_MAX + OC_HOT_COPY_MAX) {
         return FULL; /* before anything is looked up */
     }
-    for (int attempt = 0; attempt < 2 && (r == OC_E_NOT_FOUND || r == OC_E_DATA_LOSS); attempt++) {
-        r = op->looked_up ? 0 : look_up(op);
-        if (r != 0) {
-            break;
-        }
-        r = put_found(op);
-        op->looked_up = r > 0 && op->hot.body == NULL; /* once: it counts as a read */
-    }
-    if (r == OC_E_NOT_FOUND || r == OC_E_DATA_LOSS) {
+    int r = op->looked_up ? 0 : look_up(op);
+    r = r == 0 ? oc_local_read(put_found, look_up, op) : r;
+    op->looked_up = r > 0 && op->hot.body == NULL; /* once: it counts as a read */
+    if (r == OC_E_NOT_FOUND) {
         put_message(op, false, OC_SPAN_EMPTY);
         oc_svc_count_read(s, false, OC_E_NOT_FOUND, 0);
         return 0;
@@ -229,19 +204,6 @@ static int put_key(struct oc_svc_multi *op) {
     return r;
 }
 
-static bool next_key(struct oc_svc_multi *op) {
-    struct oc_pb_field f;
-
-    while (oc_pb_next(&op->rest, &f) == 1) { /* it parsed before */
-        if (f.number == KEYS) {
-            op->key = f.bytes;
-            op->has_key = true;
-            return true;
-        }
-    }
-    return false;
-}
-
 static int fill(struct oc_svc_multi *op) {
     unsigned max = op->place == ON_WORKER ? INLINE_MAX : MESSAGES_MAX;
     int r = 0;
@@ -251,13 +213,13 @@ static int fill(struct oc_svc_multi *op) {
             r = put_chunk(op);
         } else if (op->hot.body != NULL) {
             r = put_hot(op);
-        } else if (op->has_key || next_key(op)) {
+        } else if (op->index < op->count) {
+            op->key = op->keys[op->index];
             r = put_key(op);
         } else {
             return ALL_DONE;
         }
         if (r == 0 && op->reader == NULL && op->hot.body == NULL) {
-            op->has_key = false;
             op->index++;
         }
     }
@@ -307,13 +269,10 @@ static void submit(struct oc_svc_multi *op, enum place place, void (*run)(struct
 
 /* The call is over or about to be answered. */
 static void release(struct oc_svc_multi *op) {
-    if (op->call != NULL) {
-        oc_call_set_user(op->call, NULL);
-        op->call = NULL;
-    }
+    op->caller = NULL;
     oc_svc_wait_cancel(op->w, &op->waiter);
     if (op->task_runs || op->pumping) {
-        return; /* they look at `call` when they come back */
+        return; /* they look at `caller` when they come back */
     }
     drop_out(op);
     oc_hot_done(&op->hot);
@@ -325,15 +284,14 @@ static void release(struct oc_svc_multi *op) {
 }
 
 static void fail(struct oc_svc_multi *op, int code) {
-    struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
 
     release(op);
     if (code == OC_E_EXHAUSTED) {
-        oc_svc_refuse(w, call, code, "too many requests at once: no buffer is free");
+        oc_op_refuse(caller, code, oc_svc_no_buffer);
     } else {
         /* Half a value was sent and the rest is gone: no message can take it back. */
-        oc_svc_fail(w, call, code == OC_E_NOT_FOUND ? OC_E_DATA_LOSS : code);
+        oc_op_fail(caller, code == OC_E_NOT_FOUND ? OC_E_DATA_LOSS : code);
     }
 }
 
@@ -347,7 +305,7 @@ static void fill_done(struct oc_job *job) {
     struct oc_svc_multi *op = multi_of(job);
 
     op->task_runs = false;
-    if (op->call == NULL) {
+    if (op->caller == NULL) {
         release(op);
     } else {
         pump(op);
@@ -368,12 +326,9 @@ static void gave_up(struct oc_svc_waiter *waiter) {
 
 static void send_made(struct oc_svc_multi *op) {
     op->pumping = true;
-    for (unsigned i = 0; i < op->made_count && op->call != NULL; i++) {
-        struct oc_slice slice = {op->made[i].p, op->made[i].len, &op->out->ref};
-
-        op->blocked = slice.len <= COPY_MAX ? !oc_call_send_copy(op->call, op->made[i])
-                                            : !oc_call_send(op->call, &slice, 1);
-        oc_svc_count_download(op->w->svc, slice.len);
+    for (unsigned i = 0; i < op->made_count && op->caller != NULL; i++) {
+        oc_svc_count_download(op->w->svc, op->made[i].chunk.len);
+        op->blocked = !op->caller->sink->item(op->caller, &op->made[i]);
     }
     op->pumping = false;
     op->made_count = 0;
@@ -395,7 +350,7 @@ static bool has_out(struct oc_svc_multi *op) {
     op->waiter.got = got_block;
     op->waiter.gave_up = gave_up;
     op->stopped = 0;
-    int r = oc_svc_wait(op->w, &op->waiter, op->call, OC_SVC_LARGE);
+    int r = oc_svc_wait(op->w, &op->waiter, op->caller, OC_SVC_LARGE);
     if (r != 0) {
         fail(op, r);
     }
@@ -426,7 +381,7 @@ static bool fill_here(struct oc_svc_multi *op) {
 static void pump(struct oc_svc_multi *op) {
     do { /* bounded by the worker's share of the turn */
         send_made(op);
-        if (op->call == NULL) {
+        if (op->caller == NULL) {
             release(op);
             return;
         }
@@ -435,10 +390,10 @@ static void pump(struct oc_svc_multi *op) {
             return;
         }
         if (op->stopped == ALL_DONE) {
-            struct oc_call *call = op->call;
+            struct oc_op *caller = op->caller;
 
             release(op);
-            oc_call_finish(call, 0, OC_SPAN_EMPTY);
+            oc_op_end(caller, &(struct oc_op_result){0});
             return;
         }
         if (op->blocked || !has_out(op)) {
@@ -447,130 +402,49 @@ static void pump(struct oc_svc_multi *op) {
     } while (fill_here(op));
 }
 
-/* Its size in *ret_count; 0, or a status whose text is *ret_text (NULL: malformed). */
-static int check_request(struct oc_span message, size_t *ret_count, const char **ret_text) {
-    struct oc_pb_reader r = oc_pb_reader(message);
-    struct oc_pb_field f;
-    struct oc_span key;
-    int more;
-
-    *ret_count = 0;
-    *ret_text = NULL;
-    while ((more = oc_pb_next(&r, &f)) == 1) {
-        if (f.number != KEYS) {
-            continue;
-        }
-        if (oc_pb_as_string(&f, &key) != 0) {
-            return OC_E_INVALID;
-        }
-        if (++*ret_count > KEYS_MAX) {
-            *ret_text = "more than 1000 keys in one call";
-            return OC_E_INVALID;
-        }
-    }
-    return more;
+static void cancel(void *state) {
+    release((struct oc_svc_multi *)state);
 }
 
-static struct oc_svc_multi *multi_new(struct oc_svc_worker *w, struct oc_span message) {
-    uint64_t held = 0;
+static void resume(void *state) {
+    struct oc_svc_multi *op = (struct oc_svc_multi *)state;
 
-    if (!oc_svc_hold_key(w->svc, &held, message.len)) {
-        return NULL;
-    }
-    struct oc_svc_multi *op = (struct oc_svc_multi *)malloc(sizeof *op + message.len);
-    if (op == NULL) {
-        (void)oc_svc_hold_key(w->svc, &held, 0); /* gives back only */
-        return NULL;
-    }
-    *op = (struct oc_svc_multi){.w = w, .held = held};
-    memcpy(op->request, message.p, message.len);
-    op->rest = oc_pb_reader(oc_span(op->request, message.len));
-    oc_list_init(&op->task.link);
-    oc_list_init(&op->waiter.link);
-    w->live++;
-    return op;
-}
-
-void oc_svc_multi_get_message(struct oc_call *call, struct oc_span message) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-    const char *text;
-    size_t count;
-    int r = check_request(message, &count, &text);
-
-    if (r != 0 && text == NULL) {
-        oc_svc_malformed(w, call);
-        return;
-    }
-    if (r != 0) {
-        oc_svc_refuse(w, call, r, text);
-        return;
-    }
-    if (count == 0) {
-        oc_call_finish(call, 0, OC_SPAN_EMPTY);
-        return;
-    }
-    struct oc_svc_multi *op = multi_new(w, message);
-    if (op == NULL) {
-        oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no memory is free");
-        return;
-    }
-    op->call = call;
-    oc_call_set_user(call, op);
-    pump(op);
-}
-
-void oc_svc_multi_get_writable(struct oc_call *call) {
-    struct oc_svc_multi *op = (struct oc_svc_multi *)oc_call_user(call);
-
-    if (op == NULL) {
-        return;
-    }
     op->blocked = false;
     if (!op->pumping && !op->task_runs && oc_list_empty(&op->waiter.link)) {
         pump(op);
     }
 }
 
-void oc_svc_multi_get_closed(struct oc_call *call, int code) {
-    struct oc_svc_multi *op = (struct oc_svc_multi *)oc_call_user(call);
+static const struct oc_op_driver driver = {.cancel = cancel, .resume = resume};
 
-    (void)code; /* whatever ended it: the reading stops */
-    if (op != NULL) {
-        release(op);
+void oc_local_multi_get(struct oc_op *caller, const struct oc_span *keys, size_t count) {
+    struct oc_svc_worker *w = caller->w;
+    struct oc_svc_multi *op = NULL;
+    size_t bytes = count * sizeof *keys;
+    uint64_t held = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        bytes += keys[i].len;
     }
-}
-
-/* ---- Stat ---- */
-
-void oc_svc_stat_message(struct oc_call *call, struct oc_span message) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-    struct oc_pb_reader r = oc_pb_reader(message);
-    struct oc_span key = OC_SPAN_EMPTY;
-    uint8_t reply[3 * (OC_PB_VARINT_MAX + 1)];
-    struct oc_pb_writer out = oc_pb_writer(reply, sizeof reply);
-    struct oc_object obj;
-    struct oc_pb_field f;
-    int e = 0, more;
-
-    while (e == 0 && (more = oc_pb_next(&r, &f)) != 0) {
-        e = more < 0 ? more : f.number == STAT_KEY ? oc_pb_as_string(&f, &key) : 0;
+    if (oc_svc_hold_key(w->svc, &held, bytes - count * sizeof *keys)) {
+        op = (struct oc_svc_multi *)malloc(sizeof *op + bytes);
     }
-    if (e != 0) {
-        oc_svc_malformed(w, call);
+    if (op == NULL) {
+        (void)oc_svc_hold_key(w->svc, &held, 0); /* gives back only */
+        oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;
     }
-    e = key.len > OC_KEY_MAX ? OC_E_NOT_FOUND : oc_objects_find(w->svc->cfg.objects, key, &obj);
-    if (e == OC_E_NOT_FOUND) {
-        oc_svc_refuse(w, call, e, "key not found");
-        return;
+    *op = (struct oc_svc_multi){.w = w, .caller = caller, .held = held, .count = (uint32_t)count};
+    uint8_t *at = (uint8_t *)(op->keys + count);
+    for (size_t i = 0; i < count; at += keys[i++].len) {
+        op->keys[i] = oc_span(at, keys[i].len);
+        if (keys[i].len > 0) {
+            memcpy(at, keys[i].p, keys[i].len);
+        }
     }
-    if (e != 0) {
-        oc_svc_fail(w, call, e);
-        return;
-    }
-    oc_pb_put_int64_opt(&out, STAT_VALUE_LENGTH, (int64_t)obj.len);
-    oc_pb_put_int64_opt(&out, STAT_VERSION, (int64_t)obj.version);
-    oc_pb_put_int64_opt(&out, STAT_EXPIRES, obj.expires_at_s);
-    (void)oc_call_send_copy(call, oc_span(reply, (size_t)(out.p - reply))); /* the only message */
-    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+    oc_list_init(&op->task.link);
+    oc_list_init(&op->waiter.link);
+    w->live++;
+    oc_op_attach(caller, &driver, op);
+    pump(op);
 }

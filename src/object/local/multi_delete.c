@@ -4,20 +4,16 @@
  * of millions of keys keeps no lock and no thread for longer than one batch takes. */
 #include <stdlib.h>
 
-#include "object/op/internal.h"
-#include "object/route/route.h"
+#include "core/route/route_choice.h"
+#include "object/local/local.h"
 
 #define BATCH_KEYS 128u
 /* A store without space for the deletions' records may be making some. */
 #define AGAIN_MS 20u
 
-/* DeletePrefixRequest, DeletePrefixResponse */
-enum { PREFIX = 1, ALL, DRY_RUN };
-enum { DELETED = 1 };
-
 struct oc_svc_sweep {
     struct oc_svc_worker *w;
-    struct oc_call *call; /* NULL once the call is over */
+    struct oc_op *caller; /* NULL once the call is over */
     struct oc_svc_task task;
     struct oc_svc_waiter waiter;
     struct oc_timer again; /* runs while the store makes space */
@@ -129,10 +125,7 @@ static struct oc_svc_sweep *sweep_of(struct oc_job *job) {
 static void release(struct oc_svc_sweep *op) {
     struct oc_svc_worker *w = op->w;
 
-    if (op->call != NULL) {
-        oc_call_set_user(op->call, NULL);
-        op->call = NULL;
-    }
+    op->caller = NULL;
     oc_svc_wait_cancel(w, &op->waiter);
     oc_timer_stop(&op->again);
     if (op->task_runs) {
@@ -149,11 +142,10 @@ static void release(struct oc_svc_sweep *op) {
 }
 
 static void fail(struct oc_svc_sweep *op, int code) {
-    struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
 
     release(op);
-    oc_svc_fail(w, call, code);
+    oc_op_fail(caller, code);
 }
 
 static void run_sweep(struct oc_job *job) {
@@ -191,12 +183,10 @@ static void try_again(struct oc_svc_sweep *op) {
 
 static void sweep_done(struct oc_job *job) {
     struct oc_svc_sweep *op = sweep_of(job);
-    struct oc_call *call = op->call;
-    uint8_t reply[OC_PB_VARINT_MAX + 1];
-    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
+    struct oc_op *caller = op->caller;
 
     op->task_runs = false;
-    if (call == NULL) {
+    if (caller == NULL) {
         release(op);
         return;
     }
@@ -213,10 +203,9 @@ static void sweep_done(struct oc_job *job) {
         submit(op);
         return;
     }
-    oc_pb_put_int64_opt(&w, DELETED, (int64_t)op->deleted);
+    struct oc_op_result result = {.deleted = op->deleted};
     release(op);
-    (void)oc_call_send_copy(call, oc_span(reply, (size_t)(w.p - reply))); /* the only message */
-    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+    oc_op_end(caller, &result);
 }
 
 static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
@@ -228,11 +217,10 @@ static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
 
 static void gave_up(struct oc_svc_waiter *waiter) {
     struct oc_svc_sweep *op = OC_CONTAINER(waiter, struct oc_svc_sweep, waiter);
-    struct oc_svc_worker *w = op->w;
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
 
     release(op);
-    oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no buffer is free");
+    oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_buffer);
 }
 
 static struct oc_svc_sweep *sweep_new(struct oc_svc_worker *w, struct oc_span prefix) {
@@ -260,64 +248,32 @@ static struct oc_svc_sweep *sweep_new(struct oc_svc_worker *w, struct oc_span pr
     return op;
 }
 
-int oc_svc_delete_prefix_decode(struct oc_span message, struct oc_span *prefix, bool *all,
-                                bool *dry_run) {
-    struct oc_pb_reader r = oc_pb_reader(message);
-    struct oc_pb_field f;
-    int more, e = 0;
-
-    while (e == 0 && (more = oc_pb_next(&r, &f)) != 0) {
-        if (more < 0) {
-            return more;
-        }
-        switch (f.number) {
-        case PREFIX:
-            e = oc_pb_as_string(&f, prefix);
-            break;
-        case ALL:
-            e = oc_pb_as_bool(&f, all);
-            break;
-        case DRY_RUN:
-            e = oc_pb_as_bool(&f, dry_run);
-            break;
-        default:
-            break;
-        }
-    }
-    return e;
+static void cancel(void *state) {
+    release((struct oc_svc_sweep *)state); /* no further batch is begun */
 }
 
-void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-    struct oc_span prefix = OC_SPAN_EMPTY;
-    bool all = false, dry_run = false;
+static const struct oc_op_driver driver = {.cancel = cancel};
 
-    if (oc_svc_delete_prefix_decode(message, &prefix, &all, &dry_run) != 0) {
-        oc_svc_malformed(w, call);
-        return;
-    }
-    if (prefix.len == 0 && !all) {
-        oc_svc_refuse(w, call, OC_E_INVALID,
-                      "an empty prefix matches every key: set `all` to delete them all");
-        return;
-    }
+void oc_local_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *what) {
+    struct oc_svc_worker *w = caller->w;
+    struct oc_span prefix = what->prefix;
+
     if (prefix.len > OC_KEY_MAX) { /* no key begins with it */
-        (void)oc_call_send_copy(call, OC_SPAN_EMPTY);
-        oc_call_finish(call, 0, OC_SPAN_EMPTY);
+        oc_op_end(caller, &(struct oc_op_result){0});
         return;
     }
     struct oc_svc_sweep *op = sweep_new(w, prefix);
     if (op == NULL) {
-        oc_svc_refuse(w, call, OC_E_EXHAUSTED, "too many requests at once: no memory is free");
+        oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;
     }
-    op->dry_run = dry_run;
-    op->view = oc_svc_route_share(call);
+    op->dry_run = what->dry_run;
+    op->view = what->owned_in;
     if (op->view != NULL) {
         oc_ring_snapshot_ref(op->view);
     }
-    op->call = call;
-    oc_call_set_user(call, op);
+    op->caller = caller;
+    oc_op_attach(caller, &driver, op);
     op->block = oc_svc_block_get(w, OC_SVC_LARGE);
     if (op->block != NULL) {
         submit(op);
@@ -325,16 +281,7 @@ void oc_svc_delete_prefix_message(struct oc_call *call, struct oc_span message) 
     }
     op->waiter.got = got_block;
     op->waiter.gave_up = gave_up;
-    if (oc_svc_wait(w, &op->waiter, call, OC_SVC_LARGE) != 0) {
+    if (oc_svc_wait(w, &op->waiter, caller, OC_SVC_LARGE) != 0) {
         gave_up(&op->waiter);
-    }
-}
-
-void oc_svc_delete_prefix_closed(struct oc_call *call, int code) {
-    struct oc_svc_sweep *op = (struct oc_svc_sweep *)oc_call_user(call);
-
-    (void)code; /* whatever ended it: no further batch is begun */
-    if (op != NULL) {
-        release(op);
     }
 }

@@ -2,7 +2,7 @@
  * task of an upload runs at a time and takes up to CHUNKS_AT_WORK; while it runs the next ones
  * collect. The window is held back while OC_SVC_CHUNKS_AHEAD are on their way, so an upload holds
  * so many buffers, the one being filled, and what the peer's window allowed. */
-#include "object/op/internal.h"
+#include "object/local/write.h"
 
 #define CHUNKS_AT_WORK (OC_SVC_CHUNKS_AHEAD / 2)
 
@@ -66,7 +66,7 @@ static void chunks_done(struct oc_job *job) {
         }
     }
     op->task_runs = false;
-    if (op->call == NULL) {
+    if (op->caller == NULL) {
         oc_svc_write_release(op);
     } else if (op->task_result != 0) {
         oc_svc_write_fail(op, op->task_result, NULL);
@@ -74,8 +74,8 @@ static void chunks_done(struct oc_job *job) {
         op->write.upload = op->upload;
         oc_svc_commit_add(op);
     } else {
-        oc_svc_write_credit(op, 0);
         start(op);
+        oc_svc_write_credit(op);
     }
 }
 
@@ -92,7 +92,7 @@ static void start(struct oc_svc_write *op) {
 }
 
 void oc_svc_upload_again(struct oc_svc_write *op) {
-    if (op->call == NULL) {
+    if (op->caller == NULL) {
         op->task_result = OC_E_EXHAUSTED; /* of no interest to anyone */
         chunks_done(&op->task.job);
         return;

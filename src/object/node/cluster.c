@@ -1,7 +1,7 @@
 /* Options in, events out; what the service shows of the membership. */
 #include "object/node/cluster.h"
-
-#include "object/op/internal.h"
+#include "object/admin/admin.h"
+#include "object/route/route.h"
 
 /* So long LEAVING may get around before calls are cut off: two rounds of gossip and a bit. */
 #define LEAVING_MS          500u
@@ -135,7 +135,7 @@ void oc_cluster_close(struct oc_cluster *c) {
     }
 }
 
-/* ---- what the service shows and does ---- */
+/* ---- what the service does ---- */
 
 uint64_t oc_svc_newest_version(struct oc_svc *s) {
     return oc_objects_newest_version(s->cfg.objects);
@@ -147,60 +147,4 @@ void oc_svc_set_stale(struct oc_svc *s, uint64_t version, bool certain) {
     } else {
         atomic_store(&s->stale_before, version);
     }
-}
-
-void oc_svc_count_stale(struct oc_svc *s, const struct oc_object *obj) {
-    if (obj->version <= atomic_load_explicit(&s->stale_before, memory_order_relaxed)) {
-        oc_svc_count(s, OC_SVC_X_stale_reads, 1);
-    }
-}
-
-void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m) {
-    pthread_mutex_lock(&s->attached);
-    s->clustered = s->clustered || m != NULL;
-    s->membership = m;
-    pthread_mutex_unlock(&s->attached);
-}
-
-uint64_t oc_svc_cluster_write_failures(struct oc_svc *s) {
-    struct oc_membership_stats stats = {0};
-
-    pthread_mutex_lock(&s->attached);
-    if (s->membership != NULL) {
-        oc_membership_stats(s->membership, &stats);
-    }
-    pthread_mutex_unlock(&s->attached);
-    return stats.file_failures;
-}
-
-void oc_svc_set_writable(struct oc_svc *s, bool writable) {
-    atomic_store(&s->unwritable, !writable);
-    pthread_mutex_lock(&s->attached);
-    if (s->membership != NULL) {
-        oc_membership_set_writable(s->membership, writable);
-    }
-    pthread_mutex_unlock(&s->attached);
-}
-
-bool oc_svc_ready(void *service) {
-    struct oc_svc *s = (struct oc_svc *)service;
-    bool isolated;
-
-    return oc_svc_get_phase(s) == OC_SVC_READY && !atomic_load(&s->unwritable) &&
-           oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER;
-}
-
-enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {
-    enum oc_svc_part part = OC_SVC_ALONE;
-
-    *ret_isolated = false;
-    pthread_mutex_lock(&s->attached);
-    if (s->clustered) {
-        bool active = s->membership != NULL && oc_membership_phase(s->membership) == OC_LIFE_ACTIVE;
-
-        part = active ? OC_SVC_MEMBER : OC_SVC_NO_MEMBER;
-        *ret_isolated = active && oc_membership_isolated(s->membership);
-    }
-    pthread_mutex_unlock(&s->attached);
-    return part;
 }

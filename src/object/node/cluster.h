@@ -5,7 +5,7 @@
 
 #include "object/membership/membership.h"
 #include "object/node/security.h"
-#include "object/op/service.h"
+#include "object/node/service.h"
 #include "ocache_node.h"
 
 struct oc_cluster {

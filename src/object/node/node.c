@@ -8,7 +8,9 @@
 #include "io/host/memory.h"
 #include "io/disk.h"
 #include "io/path.h"
+#include "object/admin/admin.h"
 #include "object/node/node_int.h"
+#include "object/route/route.h"
 
 #define READ_MOVERS 4u
 #define BULK_MOVERS 8u

@@ -2,7 +2,7 @@
 #ifndef OC_OBJECT_NODE_H
 #define OC_OBJECT_NODE_H
 
-#include "object/op/service.h"
+#include "object/node/service.h"
 #include "ocache_node.h"
 
 /* node_config.c: OC_E_INVALID and the field that is wrong; what is 0 and means a default. */

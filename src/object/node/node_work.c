@@ -1,5 +1,6 @@
 /* What a node does in the background: it loads the store, then one thread does the periodic work
  * and another one reclaims space. */
+#include "object/admin/admin.h"
 #include "object/node/node_int.h"
 
 #define TICK_BUSY_MS       100u

@@ -1,11 +1,15 @@
-/* The service itself: its tables, phases and workers, and what every operation passes. */
+/* The service itself: its tables and workers. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "object/op/internal.h"
-#include "rpc/reflection.h"
+#include "object/admin/admin.h"
+#include "object/admin/ui.h"
+#include "object/grpc/grpc.h"
+#include "object/local/local.h"
+#include "object/node/service.h"
 #include "object/route/route.h"
+#include "rpc/reflection.h"
 
 /* Jobs that wait for a mover. An operation has at most one, so this many operations are in progress
  * before one has to try again (oc_svc_submit). */
@@ -13,71 +17,6 @@
 /* Objects that a worker keeps for reuse. */
 #define CACHED_OPS  256u
 #define BUFFERS_MIN ((uint64_t)8 << 20)
-
-static void topology_message(struct oc_call *call, struct oc_span message);
-static void nothing_closed(struct oc_call *call, int code);
-
-static const struct oc_method methods[] = {
-    [OC_SVC_M_PUT] = {.path = "/cache.CacheService/Put",
-                      .pieces = true,
-                      .request_stream = true,
-                      .start = oc_svc_put_start,
-                      .piece = oc_svc_put_piece,
-                      .half_closed = oc_svc_put_half_closed,
-                      .closed = oc_svc_write_closed},
-    [OC_SVC_M_PUT_OBJECT] = {.path = "/cache.CacheService/PutObject",
-                             .pieces = true,
-                             .start = oc_svc_put_start,
-                             .piece = oc_svc_put_piece,
-                             .half_closed = oc_svc_put_half_closed,
-                             .closed = oc_svc_write_closed},
-    [OC_SVC_M_GET] = {.path = "/cache.CacheService/Get",
-                      .response_stream = true,
-                      .max_message_bytes = OC_SVC_REQUEST_MAX,
-                      .message = oc_svc_get_message,
-                      .writable = oc_svc_get_writable,
-                      .closed = oc_svc_get_closed},
-    [OC_SVC_M_DELETE] = {.path = "/cache.CacheService/Delete",
-                         .max_message_bytes = OC_SVC_REQUEST_MAX,
-                         .message = oc_svc_delete_message,
-                         .closed = oc_svc_write_closed},
-    [OC_SVC_M_LIST] = {.path = "/cache.CacheService/List",
-                       .max_message_bytes = OC_SVC_REQUEST_MAX,
-                       .message = oc_svc_list_message,
-                       .closed = oc_svc_list_closed},
-    [OC_SVC_M_LIST_LOCAL] = {.path = "/cache.CacheService/ListLocal",
-                             .max_message_bytes = OC_SVC_REQUEST_MAX,
-                             .message = oc_svc_list_message,
-                             .closed = oc_svc_list_closed},
-    [OC_SVC_M_LIST_VALUES] = {.path = "/cache.CacheService/ListWithValues",
-                              .max_message_bytes = OC_SVC_REQUEST_MAX,
-                              .message = oc_svc_list_values_message,
-                              .closed = oc_svc_list_closed},
-    [OC_SVC_M_LIST_LOCAL_VALUES] = {.path = "/cache.CacheService/ListLocalWithValues",
-                                    .max_message_bytes = OC_SVC_REQUEST_MAX,
-                                    .message = oc_svc_list_values_message,
-                                    .closed = oc_svc_list_closed},
-    [OC_SVC_M_TOPOLOGY] = {.path = "/cache.CacheService/GetTopology",
-                           .always = true,
-                           .max_message_bytes = OC_SVC_REQUEST_MAX,
-                           .message = topology_message,
-                           .closed = nothing_closed},
-    [OC_SVC_M_MULTI_GET] = {.path = "/ocache.v1.Objects/MultiGet",
-                            .response_stream = true,
-                            .max_message_bytes = OC_SVC_REQUEST_MAX,
-                            .message = oc_svc_multi_get_message,
-                            .writable = oc_svc_multi_get_writable,
-                            .closed = oc_svc_multi_get_closed},
-    [OC_SVC_M_DELETE_PREFIX] = {.path = "/ocache.v1.Objects/DeletePrefix",
-                                .max_message_bytes = OC_SVC_REQUEST_MAX,
-                                .message = oc_svc_delete_prefix_message,
-                                .closed = oc_svc_delete_prefix_closed},
-    [OC_SVC_M_STAT] = {.path = "/ocache.v1.Objects/Stat",
-                       .max_message_bytes = OC_SVC_REQUEST_MAX,
-                       .message = oc_svc_stat_message,
-                       .closed = nothing_closed},
-};
-static_assert(OC_ARRAY_LEN(methods) == OC_SVC_METHODS, "a row for every method");
 
 const struct oc_method *oc_svc_methods(const struct oc_svc *s, size_t *ret_count) {
     *ret_count = s->method_count;
@@ -99,13 +38,6 @@ struct oc_reflection oc_svc_reflection(bool in_cluster) {
 
     return (struct oc_reflection){oc_span(oc_descriptors, oc_descriptors_bytes),
                                   in_cluster ? NULL : cluster_only};
-}
-
-int oc_svc_method_index(const struct oc_svc *s, const struct oc_method *method) {
-    if (method >= s->methods && method < s->methods + OC_SVC_METHODS) {
-        return (int)(method - s->methods);
-    }
-    return method >= s->local && method < s->local + OC_SVC_METHODS ? (int)(method - s->local) : -1;
 }
 
 /* ---- life ---- */
@@ -131,6 +63,12 @@ static int start_movers(struct oc_svc *s, struct oc_error *err) {
     return r;
 }
 
+static void add_methods(struct oc_svc *s, const struct oc_method *methods, size_t count) {
+    OC_CHECK(s->method_count + count <= OC_SVC_METHODS_MAX);
+    memcpy(s->methods + s->method_count, methods, count * sizeof *methods);
+    s->method_count += count;
+}
+
 static int join_cluster(struct oc_svc *s, const struct oc_svc_cluster *c, struct oc_error *err) {
     s->cluster_cfg.tls = c->tls;
     s->cluster_cfg.node_id = strdup(c->node_id);
@@ -141,7 +79,9 @@ static int join_cluster(struct oc_svc *s, const struct oc_svc_cluster *c, struct
         oc_svc_set_authorization(s, c->authorization);
     }
     s->cluster = true;
-    oc_svc_route_methods(s);
+    s->ops = &oc_route_ops;
+    add_methods(s, oc_grpc_cluster_methods, OC_ARRAY_LEN(oc_grpc_cluster_methods));
+    add_methods(s, oc_svc_admin_methods, OC_ARRAY_LEN(oc_svc_admin_methods));
     return 0;
 }
 
@@ -165,17 +105,18 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
     }
     s->cfg = *cfg;
-    memcpy(s->methods, methods, sizeof methods);
-    memcpy(s->methods + OC_SVC_METHODS, oc_health_methods, sizeof oc_health_methods);
-    memcpy(s->methods + OC_SVC_METHODS + OC_ARRAY_LEN(oc_health_methods), oc_reflection_methods,
-           sizeof oc_reflection_methods);
-    s->method_count =
-        OC_SVC_METHODS + OC_ARRAY_LEN(oc_health_methods) + OC_ARRAY_LEN(oc_reflection_methods);
+    s->ops = &oc_local_ops;
+    add_methods(s, oc_grpc_methods, OC_ARRAY_LEN(oc_grpc_methods));
+    add_methods(s, oc_health_methods, OC_ARRAY_LEN(oc_health_methods));
+    add_methods(s, oc_reflection_methods, OC_ARRAY_LEN(oc_reflection_methods));
     if (s->cfg.buffer_bytes < BUFFERS_MIN) {
         s->cfg.buffer_bytes = BUFFERS_MIN;
     }
     oc_peer_board_init(&s->board);
-    oc_ui_init(&s->ui, s);
+    s->ui = (struct oc_ui *)malloc(sizeof *s->ui);
+    if (s->ui != NULL) {
+        oc_ui_init(s->ui, s);
+    }
     oc_budget_init(&s->forward, s->cfg.buffer_bytes / 2);
     atomic_init(&s->phase, OC_SVC_LOADING);
     s->pools[OC_SVC_SMALL] = oc_blockpool_new(OC_SVC_SMALL_BLOCK, s->cfg.buffer_bytes / 8);
@@ -188,9 +129,11 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
     pthread_mutex_init(&s->attached, NULL);
     int r = 0;
     if (s->pools[OC_SVC_SMALL] == NULL || s->pools[OC_SVC_LARGE] == NULL ||
-        s->pools[OC_SVC_BULK] == NULL || s->workers == NULL || s->shares == NULL ||
+        s->pools[OC_SVC_BULK] == NULL || s->workers == NULL || s->shares == NULL || s->ui == NULL ||
         oc_svc_metrics_new(s) != 0) {
         r = oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
+    } else {
+        oc_metrics_on_collect(s->metrics, oc_svc_collect, s);
     }
     if (r == 0 && cfg->cluster != NULL) {
         r = join_cluster(s, cfg->cluster, err);
@@ -222,7 +165,10 @@ void oc_svc_free(struct oc_svc *s) {
             oc_blockpool_free(s->pools[size]);
         }
     }
-    oc_ui_done(&s->ui);
+    if (s->ui != NULL) {
+        oc_ui_done(s->ui);
+        free(s->ui);
+    }
     oc_ring_snapshot_unref(s->view);
     oc_peer_board_done(&s->board);
     free((char *)(uintptr_t)s->cluster_cfg.node_id);
@@ -233,29 +179,6 @@ void oc_svc_free(struct oc_svc *s) {
     }
     pthread_mutex_destroy(&s->attached);
     free(s);
-}
-
-void oc_svc_set_phase(struct oc_svc *s, enum oc_svc_phase phase) {
-    atomic_store(&s->phase, phase);
-}
-
-enum oc_svc_phase oc_svc_get_phase(const struct oc_svc *s) {
-    return (enum oc_svc_phase)atomic_load_explicit(&s->phase, memory_order_acquire);
-}
-
-const char *oc_svc_closed_for_calls(void *service) {
-    const struct oc_svc *s = (const struct oc_svc *)service;
-
-    switch (oc_svc_get_phase(s)) {
-    case OC_SVC_READY:
-        return NULL;
-    case OC_SVC_DRAINING:
-        return "this node is shutting down";
-    default:
-        return atomic_load(&s->load) == OC_SVC_LOAD_RUNS
-                   ? "this node is still loading its data: try again later"
-                   : "this node is not ready for calls";
-    }
 }
 
 bool oc_svc_pressed(void *service) {
@@ -290,6 +213,8 @@ void oc_svc_loaded(struct oc_svc *s, bool ok, uint64_t load_ms) {
 static void turn(struct oc_turn_hook *hook) {
     struct oc_svc_worker *w = OC_CONTAINER(hook, struct oc_svc_worker, hook);
 
+    w->hook_ns = oc_loop_now(w->loop).mono_ns;
+    oc_grpc_turn(w);
     oc_svc_early_turn(w);
     oc_svc_buffers_turn(w);
     oc_svc_get_turn(w);
@@ -322,6 +247,7 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
     oc_svc_buffers_init(w);
     oc_pool_init(&w->gets, oc_svc_get_bytes(), 0, CACHED_OPS);
     oc_pool_init(&w->lists, oc_svc_list_bytes(), 0, 8);
+    oc_grpc_init(w);
     w->hook.fn = turn;
     if (s->cluster && oc_svc_routes_new(w) != 0) {
         oc_svc_commit_done(w);
@@ -335,7 +261,7 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
     s->workers[index] = w;
     pthread_mutex_unlock(&s->attached);
     if (index == 0) {
-        oc_ui_start(&s->ui, loop);
+        oc_ui_start(s->ui, loop);
     }
     *ret = w;
     return 0;
@@ -352,13 +278,14 @@ void oc_svc_worker_free(struct oc_svc_worker *w) {
     OC_CHECK(w->live == 0);
     oc_loop_hook_remove(&w->hook);
     if (w->index == 0) {
-        oc_ui_stop(&w->svc->ui);
+        oc_ui_stop(w->svc->ui);
     }
     oc_svc_commit_done(w);
     oc_svc_buffers_done(w);
     oc_svc_writes_done(w);
     oc_pool_done(&w->gets);
     oc_pool_done(&w->lists);
+    oc_grpc_done(w);
     oc_svc_early_done(w);
     oc_svc_routes_free(w);
     free(w->scratch);
@@ -366,101 +293,4 @@ void oc_svc_worker_free(struct oc_svc_worker *w) {
     w->svc->workers[w->index] = NULL;
     pthread_mutex_unlock(&w->svc->attached);
     free(w);
-}
-
-/* ---- every operation ---- */
-
-int oc_svc_check_key(uint64_t key_len, const char **ret_text) {
-    if (key_len == 0) {
-        *ret_text = "missing key";
-        return OC_E_INVALID;
-    }
-    if (key_len > OC_KEY_MAX) {
-        *ret_text = "key is longer than the limit of 65535 bytes";
-        return OC_E_INVALID;
-    }
-    return 0;
-}
-
-/* The texts that clients know for the classes of storage errors. */
-static const char *storage_text(int code) {
-    switch (code) {
-    case OC_E_NOT_FOUND:
-        return "key not found";
-    case OC_E_EXHAUSTED:
-        return "storage capacity exceeded";
-    case OC_E_DATA_LOSS:
-        return "data corruption detected";
-    case OC_E_UNAVAILABLE:
-        return "temporary I/O error";
-    case OC_E_ABORTED:
-        return "resource temporarily locked";
-    case OC_E_DEADLINE:
-        return "operation timed out";
-    case OC_E_INVALID:
-        return "invalid request";
-    case OC_E_PERMISSION:
-    case OC_E_INTERNAL:
-        return "storage I/O error";
-    default:
-        return "internal error";
-    }
-}
-
-void oc_svc_refuse(struct oc_svc_worker *w, struct oc_call *call, int code, const char *text) {
-    (void)w;
-    oc_call_finish(call, code, oc_span_str(text != NULL ? text : storage_text(code)));
-}
-
-void oc_svc_fail(struct oc_svc_worker *w, struct oc_call *call, int code) {
-    oc_svc_count_error(w->svc, oc_svc_method_index(w->svc, oc_call_method(call)));
-    oc_svc_refuse(w, call, code, NULL);
-}
-
-void oc_svc_malformed(struct oc_svc_worker *w, struct oc_call *call) {
-    /* INTERNAL is what the gRPC implementations themselves answer when a message does not parse. */
-    oc_svc_refuse(w, call, OC_E_INTERNAL,
-                  "cannot parse the request: malformed message, or a string that is not UTF-8");
-}
-
-bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes) {
-    uint64_t want = bytes > OC_SVC_KEY_FREE ? bytes : 0;
-
-    if (want > *held) {
-        if (!oc_budget_take(&s->keys, want - *held)) {
-            oc_svc_count(s, OC_SVC_X_buffer_refused, 1);
-            return false;
-        }
-    } else if (want < *held) {
-        oc_budget_give(&s->keys, *held - want);
-    }
-    *held = want;
-    return true;
-}
-
-uint32_t oc_svc_expires_at_s(struct oc_svc_worker *w, int64_t ttl_s) {
-    const struct oc_svc *s = w->svc;
-
-    if (ttl_s <= 0 && s->cfg.default_ttl_s == 0) {
-        return 0;
-    }
-    return oc_svc_expiry_s(oc_objects_time_s(s->cfg.objects), ttl_s, s->cfg.default_ttl_s);
-}
-
-/* ---- GetTopology ---- */
-
-static void topology_message(struct oc_call *call, struct oc_span message) {
-    static const char text[] = "cluster mode not enabled";
-    uint8_t reply[sizeof text + 4];
-    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
-
-    (void)message;                             /* GetTopologyRequest has no fields */
-    oc_pb_put_bytes(&w, 2, OC_SPAN_LIT(text)); /* GetTopologyResponse.error; topology stays unset */
-    (void)oc_call_send_copy(call, oc_span(reply, (size_t)(w.p - reply))); /* the only message */
-    oc_call_finish(call, 0, OC_SPAN_EMPTY);
-}
-
-static void nothing_closed(struct oc_call *call, int code) {
-    (void)call; /* no state of our own */
-    (void)code;
 }

@@ -1,7 +1,7 @@
 /* Buffers and jobs that are not there at once. A bounded list of waiters per worker is served, the
  * connections in turns, at the end of each turn and, as buffers also come back on other threads, by
  * a timer that runs only while somebody waits. */
-#include "object/op/internal.h"
+#include "object/op/service.h"
 
 #define RETRY_MS 5
 
@@ -147,13 +147,13 @@ static bool make_place(struct oc_svc_worker *w, struct oc_list *list, uint64_t r
     return true;
 }
 
-int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const struct oc_call *call,
+int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const struct oc_op *op,
                 enum oc_svc_block size) {
     struct oc_list *list = &w->waiting[size];
     struct oc_list *before;
 
     /* A connection's n-th waiter is served in the n-th round from now. */
-    waiter->others = oc_call_connection_number(call);
+    waiter->others = op->waiting != NULL ? op->waiting : &w->own_waiting;
     waiter->round = *waiter->others + (oc_list_empty(list) ? 0 : waiter_of(list->next)->round);
     if (!make_place(w, list, waiter->round)) {
         oc_svc_count(w->svc, OC_SVC_X_buffer_refused, 1);

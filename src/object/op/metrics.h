@@ -294,8 +294,6 @@ enum oc_svc_routed {
 struct oc_svc;
 
 int oc_svc_metrics_new(struct oc_svc *s);
-/* Of a collector: what the membership says (metrics_cluster.c). */
-void oc_svc_collect_cluster(struct oc_metrics *m, struct oc_svc *s);
 
 /* One without labels. */
 void oc_svc_count(struct oc_svc *s, enum oc_svc_metric which, int64_t n);

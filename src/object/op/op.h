@@ -43,7 +43,8 @@ struct oc_op_read {
 /* Of a put or a delete. It reaches local/commit.c as the caller gave it. */
 struct oc_op_meta {
     int64_t ttl_s;         /* from the commit on; 0 or less: the default of the node that stores */
-    uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s */
+    uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s. A peer gets it as a TTL of at
+                              least 1 s */
     uint64_t size_hint;    /* the value has at least so many bytes; only used to refuse early */
 };
 
@@ -137,7 +138,7 @@ struct oc_op_driver {
     void (*cancel)(void *state); /* the operation is gone: do not touch it again */
     void (*resume)(void *state);
     bool (*write)(void *state, struct oc_span bytes, uint64_t more);
-    bool (*unwrite)(void *state, uint64_t len); /* may be NULL in a put, too */
+    bool (*unwrite)(void *state, uint64_t len); /* a put may lack it, too */
     void (*finish)(void *state, const struct oc_op_meta *meta);
 };
 
@@ -196,6 +197,10 @@ void oc_op_finish(struct oc_op *op, const struct oc_op_meta *meta);
 
 /* The operation goes on after the starting function has returned. */
 void oc_op_attach(struct oc_op *op, const struct oc_op_driver *driver, void *state);
+/* The driver is not called any more, though callbacks may follow. */
+static inline void oc_op_detach(struct oc_op *op) {
+    op->driver = NULL;
+}
 /* The last use of `op`. The driver is not called any more. Nothing happens if it was cancelled. */
 void oc_op_end(struct oc_op *op, const struct oc_op_result *result);
 /* With a status alone; text NULL: the usual one for an error of the store. */

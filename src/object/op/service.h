@@ -1,6 +1,4 @@
-/* The object service: the methods of cache.CacheService and the plain HTTP pages, between the rpc
- * server and the store. The embeddable node (include/ocache_node.h, node.c) puts it on threads and
- * sockets.
+/* The state of the object service and of its workers, and what every operation needs of it.
  *
  * Threading: one oc_svc per process, one oc_svc_worker per loop. A call and everything made for it
  * live on the loop of its connection; what may block runs on movers and comes back by the loop's
@@ -8,6 +6,7 @@
 #ifndef OC_OBJECT_SERVICE_H
 #define OC_OBJECT_SERVICE_H
 
+#include <pthread.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -16,6 +15,10 @@
 #include "base/mem.h"
 #include "io/loop.h"
 #include "io/tcp.h"
+#include "object/op/buffers.h"
+#include "object/op/metrics.h"
+#include "object/op/op.h"
+#include "rpc/peers.h"
 #include "rpc/server.h"
 #include "store/objects/objects.h"
 
@@ -68,71 +71,145 @@ struct oc_svc_config {
     bool drop_stale; /* values from before an absence are misses; else they are counted */
 };
 
-int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_error *err);
-/* Workers are gone. Joins the movers. */
-void oc_svc_free(struct oc_svc *s);
-
 void oc_svc_set_phase(struct oc_svc *s, enum oc_svc_phase phase); /* any thread */
 enum oc_svc_phase oc_svc_get_phase(const struct oc_svc *s);       /* any thread */
 
-/* The ring as clients see it is this one now; each worker gets a reference. Without any, a node
- * serves everything itself. Any thread, between the start of the workers and their end. */
-struct oc_ring_snapshot;
-void oc_svc_set_ring(struct oc_svc *s, struct oc_ring_snapshot *view);
-/* What other nodes are shown from now on (cfg.cluster->authorization). Any thread, as above. Cannot
- * fail. */
-void oc_svc_set_authorization(struct oc_svc *s, const char *authorization);
-/* How this node reaches itself: the address its gRPC port is bound to, or loopback where that is
- * any. Before the first view. */
-void oc_svc_set_self_addr(struct oc_svc *s, const char *listen_addr, uint16_t port);
-
-/* Values up to this version are from before an absence of this node (-rejoin). Not `certain`: this
- * may be taken back, so nothing is removed yet. Any thread, once the store has loaded. */
-void oc_svc_set_stale(struct oc_svc *s, uint64_t version, bool certain);
-uint64_t oc_svc_newest_version(struct oc_svc *s);
-
-/* For oc_rpc_config: the service pointer of all of them is the oc_svc. */
-/* Its own methods and those of the health service. */
-const struct oc_method *oc_svc_methods(const struct oc_svc *s, size_t *ret_count);
-/* For the health service: what is served, NULL behind the last. */
-const char *const *oc_svc_names(const struct oc_svc *s);
-/* What only a node of a cluster serves is listed if `in_cluster`, and described always. */
-struct oc_reflection oc_svc_reflection(bool in_cluster);
-const struct oc_http_route *oc_svc_routes(size_t *ret_count);
-void oc_svc_not_found(struct oc_http *req, void *service);
 const char *oc_svc_closed_for_calls(void *service);
-/* With cfg.auth: a valid token, or health and readiness, which need none. */
-bool oc_svc_authorized(void *service, struct oc_span path, struct oc_span authorization);
-bool oc_svc_pressed(void *service); /* somebody waits for a buffer */
-/* Only with cfg.cluster: every reply says under which ring it was made. */
-bool oc_svc_route_misdirected(void *service, const struct oc_call *call);
-void oc_svc_route_begun(void *service, struct oc_call *call);
-void oc_svc_observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
-                    const char *peer);
+/* Get, Delete and List requests are a key or three and a few numbers. */
+#define OC_SVC_REQUEST_MAX ((uint64_t)1 << 20)
 
-/* Sources of figures that the metrics page shows and that exist later than the service. */
-void oc_svc_attach(struct oc_svc *s, struct oc_rpc_server *rpc, const struct oc_listener *grpc,
-                   const struct oc_listener *http);
-/* For readiness and the metrics page; NULL before it is freed. A node that once had one is ready
- * only while it is ACTIVE in the ring. Any thread. */
-void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m);
-/* Which part this node has in a cluster; isolated: no other is there though some are expected. */
-enum oc_svc_part { OC_SVC_ALONE, OC_SVC_MEMBER, OC_SVC_NO_MEMBER };
-enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated);
-/* Loaded, writable and, in a cluster, ACTIVE. Any thread, like the next two. */
-bool oc_svc_ready(void *service);
-void oc_svc_set_writable(struct oc_svc *s, bool writable);
-/* Of the membership's own files. */
-uint64_t oc_svc_cluster_write_failures(struct oc_svc *s);
-/* The load has ended. */
-void oc_svc_loaded(struct oc_svc *s, bool ok, uint64_t load_ms);
+/* Keys live as long as their call; up to this long they are not worth counting. */
+#define OC_SVC_KEY_FREE 1024u
 
-/* On the loop's thread; index < workers. Becomes the user pointer of the loop's oc_rpc_worker. */
-int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
-                      struct oc_svc_worker **ret);
-/* Operations that still hold memory or run on a mover; 0 once drained. On the loop's thread. */
-size_t oc_svc_worker_live(const struct oc_svc_worker *w);
-/* On the loop's thread; live is 0. */
-void oc_svc_worker_free(struct oc_svc_worker *w);
+/* How the refusal of a value over max_value_bytes begins. */
+#define OC_SVC_TOO_LARGE "the value is larger than -max-value-size"
+
+/* Why there is no topology. */
+#define OC_SVC_NO_CLUSTER "cluster mode not enabled"
+#define OC_SVC_NO_RING    "this node has not received the ring yet: try again"
+
+#define OC_SVC_METHODS_MAX 32u
+
+enum oc_svc_load { OC_SVC_LOAD_RUNS, OC_SVC_LOADED, OC_SVC_LOAD_FAILED };
+
+/* What a worker's waiters for one size of buffer got of the pool that all workers share. */
+struct oc_svc_share {
+    _Atomic unsigned waiting;
+    _Atomic uint64_t served; /* while others wait, who has the least is next */
+};
+
+struct oc_svc {
+    struct oc_svc_config cfg;
+    _Atomic int phase;
+    struct oc_blockpool *pools[OC_SVC_BLOCKS];
+    struct oc_budget keys;       /* long keys of calls in progress */
+    _Atomic unsigned waiting;    /* operations that wait for a buffer, of all workers */
+    struct oc_svc_share *shares; /* cfg.workers times OC_SVC_BLOCKS of them */
+    struct oc_movers *read_movers;
+    struct oc_movers *bulk_movers;
+    struct oc_movers *write_movers;
+    struct oc_movers *commit_movers; /* NULL unless sync is ALWAYS */
+    struct oc_svc_worker **workers;  /* cfg.workers of them; NULL when not (or no longer) there */
+    pthread_mutex_t
+        attached; /* the five below, `view` and `shown`; inside it only the membership's */
+    struct oc_rpc_server *rpc;        /* for the metrics page; NULL until attached */
+    struct oc_membership *membership; /* NULL: none, or no longer */
+    bool clustered;
+    const struct oc_listener *listeners[2];
+    _Atomic uint64_t load_ms;      /* set when the load has ended */
+    _Atomic uint64_t load_keys;    /* that it found */
+    _Atomic int load;              /* enum oc_svc_load */
+    _Atomic uint64_t stale_before; /* values up to this version may be out of date: counted */
+    _Atomic bool unwritable;       /* the data directory */
+    /* Ours, then those of the health service and of reflection, then those of the cluster. */
+    struct oc_method methods[OC_SVC_METHODS_MAX];
+    size_t method_count;
+    const struct oc_ops *ops; /* what front ends call: routing in a cluster, else local */
+    bool cluster;
+    struct oc_svc_cluster cluster_cfg; /* copies */
+    char self_addr[300];               /* how this node reaches itself; set before the first view */
+    struct oc_ring_snapshot *view;     /* the last one; under `attached` */
+    char shown[OC_PEERS_AUTHORIZATION]; /* to other nodes; empty: nothing; under `attached` */
+    struct oc_peer_board board;
+    struct oc_budget forward; /* bytes on their way between clients and other nodes */
+    struct oc_metrics *metrics;
+    struct oc_ui *ui;
+};
+
+struct oc_svc_worker {
+    struct oc_svc *svc;
+    unsigned index;
+    struct oc_loop *loop;
+    struct oc_turn_hook hook;
+    uint64_t hook_ns;      /* the loop's time when the hook last ran */
+    struct oc_timer timer; /* runs while somebody waits or a task was refused */
+
+    struct oc_list waiting[OC_SVC_BLOCKS]; /* struct oc_svc_waiter.link */
+    size_t waiting_count;
+    uint32_t own_waiting;   /* for operations without oc_op.waiting */
+    struct oc_list dropped; /* struct oc_svc_waiter.link */
+    struct oc_list refused; /* struct oc_svc_task.link */
+
+    struct oc_svc_early *early; /* gets.c: gets that wait for others of their turn */
+    unsigned early_count;
+    bool early_runs; /* they are being served */
+
+    struct oc_list resume; /* gets to look at: buffers of theirs came back */
+    size_t inline_left;    /* bytes that large gets may still read on this thread in this turn */
+
+    struct oc_list pending; /* struct oc_svc_write.link: complete, to be committed this turn */
+    uint64_t pending_bytes;
+    struct oc_list full;          /* struct oc_svc_write.link: they wait for reclaim */
+    struct oc_timer full_timer;   /* runs while some do */
+    struct oc_svc_commit *commit; /* the batch on a mover; only under sync ALWAYS */
+    bool commit_runs;
+
+    struct oc_svc_write *free_writes; /* kept for reuse, by next_free */
+    size_t free_write_count;
+    struct oc_pool gets;          /* struct oc_svc_get */
+    struct oc_pool lists;         /* struct oc_svc_list */
+    struct oc_svc_routes *routes; /* remote.h; NULL: no cluster */
+    struct oc_pool forwards;      /* forward.c */
+    struct oc_pool forward_puts;  /* forward_put.c */
+    struct oc_pool calls;         /* grpc/ */
+    struct oc_list closed_calls;  /* of these, to be freed by the hook */
+    size_t live;                  /* writes, gets, lists, multi-gets, deletions by prefix */
+    uint8_t *scratch;             /* one record of the inline read path; OC_SVC_SMALL_BLOCK bytes */
+};
+
+static inline struct oc_svc_worker *oc_svc_worker_of(const struct oc_call *call) {
+    return (struct oc_svc_worker *)oc_rpc_worker_user(oc_call_worker(call));
+}
+
+/* Work was left for the worker's hook, which may have run already in this loop iteration. */
+static inline void oc_svc_hook_due(struct oc_svc_worker *w) {
+    if (w->hook_ns == oc_loop_now(w->loop).mono_ns) {
+        oc_loop_again(w->loop);
+    }
+}
+
+/* ---- every operation ---- */
+/* May a key of this length be written? 0, or a status whose text is *ret_text (static). For reads
+ * it is a miss like any other. */
+int oc_svc_check_key(uint64_t key_len, const char **ret_text);
+/* End a call with a text of our own; NULL: the code's. */
+void oc_svc_refuse(struct oc_svc_worker *w, struct oc_call *call, int code, const char *text);
+/* … because its message could not be parsed. */
+void oc_svc_malformed(struct oc_svc_worker *w, struct oc_call *call);
+/* enum oc_svc_method, or -1 for a method of another service. */
+int oc_svc_method_index(const struct oc_svc *s, const struct oc_method *method);
+/* A value was served: from before an absence? Any thread. */
+void oc_svc_count_stale(struct oc_svc *s, const struct oc_object *obj);
+/* An operation's share in the budget for long keys becomes that of `bytes` of key; 0 gives it back.
+ * False: there is none left, *held is as before, and the call is to be refused. */
+bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes);
+
+extern const char oc_svc_malformed_text[], oc_svc_no_buffer[], oc_svc_no_memory[],
+    oc_svc_no_upload_buffer[];
+
+/* ---- headers that gRPC and HTTP calls have in common ---- */
+void oc_svc_scan_headers(const struct oc_call *call, struct oc_op_scan *scan);
+/* Names the members that a partial page lacks. */
+void oc_svc_tell_missing(struct oc_call *call, struct oc_span missing);
 
 #endif

@@ -4,36 +4,57 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "object/route/route.h"
+#include "base/hash.h"
 
 const char oc_fan_malformed[] = "malformed response from another node";
 
-struct oc_fan *oc_fan_new(struct oc_call *call, const struct oc_fan_kind *kind, unsigned hops,
-                          struct oc_span message) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-    struct oc_ring_snapshot *view = w->routes->peers.view;
-    struct oc_fan *fan = (struct oc_fan *)calloc(1, sizeof *fan);
+static void cancel(void *state);
+static void resume(void *state);
+static const struct oc_op_driver driver = {.cancel = cancel, .resume = resume};
 
+struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, size_t bytes) {
+    struct oc_svc_worker *w = caller->w;
+    struct oc_ring_snapshot *view = oc_svc_view(w);
+    uint32_t only = oc_remote_member(view, caller->member);
+
+    if (caller->member.len > 0 ? only == OC_RING_NOBODY : view == NULL || view->slot_count == 0) {
+        oc_op_refuse(caller, OC_E_UNAVAILABLE,
+                     caller->member.len > 0 ? oc_remote_no_member : oc_remote_nobody);
+        return NULL;
+    }
+    struct oc_fan *fan = (struct oc_fan *)calloc(1, sizeof *fan);
     if (fan != NULL) {
         fan->legs = (struct oc_fan_leg *)calloc(view->member_count, sizeof *fan->legs);
     }
-    if (fan == NULL || fan->legs == NULL || !oc_budget_take(&w->svc->forward, message.len)) {
+    if (fan == NULL || fan->legs == NULL || !oc_budget_take(&w->svc->forward, bytes)) {
         free(fan == NULL ? NULL : fan->legs);
         free(fan);
-        oc_svc_refuse(w, call, OC_E_EXHAUSTED, oc_forward_no_room);
+        oc_op_refuse(caller, OC_E_EXHAUSTED, oc_forward_no_room);
         return NULL;
     }
-    fan->charged = message.len;
+    fan->charged = bytes;
     fan->kind = kind;
     fan->w = w;
-    fan->call = call;
-    fan->hops = hops;
+    fan->caller = caller;
+    fan->only = only;
     fan->view = view;
     oc_ring_snapshot_ref(view);
     oc_buf_init(&fan->request, (size_t)OC_SVC_REQUEST_MAX * 2);
     w->routes->live++;
-    oc_call_set_user(call, fan);
+    oc_op_attach(caller, &driver, fan);
     return fan;
+}
+
+uint32_t oc_fan_owner(const struct oc_fan *fan, struct oc_span key) {
+    return fan->only != OC_RING_NOBODY ? fan->only : oc_ring_owner(fan->view, oc_fnv1a32(key));
+}
+
+void oc_fan_add_all(struct oc_fan *fan) {
+    for (uint32_t i = 0; i < fan->view->member_count; i++) {
+        if (fan->only == OC_RING_NOBODY ? fan->view->members[i].routed : i == fan->only) {
+            (void)oc_fan_add(fan, i);
+        }
+    }
 }
 
 struct oc_fan_leg *oc_fan_add(struct oc_fan *fan, uint32_t member) {
@@ -73,10 +94,7 @@ static void leg_done(struct oc_fan_leg *leg) {
 static void fan_free(struct oc_fan *fan) {
     struct oc_svc_worker *w = fan->w;
 
-    if (fan->call != NULL) {
-        oc_call_set_user(fan->call, NULL);
-        fan->call = NULL;
-    }
+    fan->caller = NULL;
     fan->over = true;
     if (fan->busy) {
         return; /* who is busy with it frees it */
@@ -95,16 +113,15 @@ static void fan_free(struct oc_fan *fan) {
     w->routes->live--;
 }
 
-void oc_fan_end(struct oc_fan *fan, int code, struct oc_span text) {
-    struct oc_call *call = fan->call;
-
-    if (call == NULL) {
-        return;
+void oc_fan_finish(struct oc_fan *fan, const struct oc_op_result *result) {
+    if (fan->caller != NULL) {
+        oc_op_end(OC_TAKE(fan->caller), result); /* the text may be a leg's */
+        fan_free(fan);
     }
-    oc_call_set_user(call, NULL);
-    fan->call = NULL;
-    oc_call_finish(call, code, text); /* the text may be a leg's */
-    fan_free(fan);
+}
+
+void oc_fan_end(struct oc_fan *fan, int code, struct oc_span text) {
+    oc_fan_finish(fan, &(struct oc_op_result){.code = code, .text = text});
 }
 
 void oc_fan_fail(struct oc_fan_leg *leg) {
@@ -254,9 +271,9 @@ static void begin_leg(struct oc_fan_leg *leg) {
         .path = leg->kind->path,
         .events = &events,
         .user = leg,
-        .deadline_ns = oc_call_deadline_ns(fan->call),
+        .deadline_ns = fan->caller->deadline_ns,
         .unary = leg->kind->unary && !leg->kind->patient,
-        .hops = fan->hops,
+        .hops = fan->caller->hops,
         .first = oc_buf_span(own_request ? &leg->request : &fan->request),
         .whole = true,
     };
@@ -318,11 +335,15 @@ void oc_fan_restart(struct oc_fan *fan) {
     oc_fan_run(fan);
 }
 
-void oc_forward_fan_closed(struct oc_call *call, int code) {
-    struct oc_fan *fan = (struct oc_fan *)oc_call_user(call);
+static void cancel(void *state) {
+    fan_free((struct oc_fan *)state); /* the members are told to stop */
+}
 
-    (void)code; /* whatever ended it: the members are told to stop */
-    if (fan != NULL) {
-        fan_free(fan);
+static void resume(void *state) {
+    struct oc_fan *fan = (struct oc_fan *)state;
+
+    if (fan->blocked) {
+        fan->blocked = false;
+        oc_fan_run(fan);
     }
 }

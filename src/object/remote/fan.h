@@ -44,11 +44,11 @@ struct oc_fan_kind {
 struct oc_fan {
     const struct oc_fan_kind *kind;
     struct oc_svc_worker *w;
-    struct oc_call *call;
+    struct oc_op *caller; /* NULL once it is over */
     struct oc_ring_snapshot *view;
-    struct oc_buf request; /* of all legs that have none of their own */
-    uint64_t charged;      /* for it, or what the legs have of it */
-    unsigned hops;
+    uint32_t only;                  /* oc_op.member in the view, or OC_RING_NOBODY */
+    struct oc_buf request;          /* of all legs that have none of their own */
+    uint64_t charged;               /* for it, or what the legs have of it */
     bool partial;                   /* what cannot answer is left out */
     struct oc_metadata metadata[2]; /* those that have a name are sent */
     struct oc_fan_leg *legs;
@@ -60,16 +60,20 @@ struct oc_fan {
 
 extern const char oc_fan_malformed[];
 
-/* For the call's message, which counts among the bytes between nodes until the fan ends. Refuses
- * the call when there is no room for it, and gives NULL. */
-struct oc_fan *oc_fan_new(struct oc_call *call, const struct oc_fan_kind *kind, unsigned hops,
-                          struct oc_span message);
+/* The request's `bytes` count among the bytes between nodes until the fan ends. Refuses the
+ * operation when there is no room for them or nobody to ask, and gives NULL. */
+struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, size_t bytes);
+/* The member to ask for this key. */
+uint32_t oc_fan_owner(const struct oc_fan *fan, struct oc_span key);
+/* A leg to each member that is asked for a prefix. */
+void oc_fan_add_all(struct oc_fan *fan);
 /* A leg to this member of the view: once for each. */
 struct oc_fan_leg *oc_fan_add(struct oc_fan *fan, uint32_t member);
 /* Begin as many legs as may be; may end the fan. */
 void oc_fan_run(struct oc_fan *fan);
 /* A message was taken: the member may send on. */
 void oc_fan_took(struct oc_fan_leg *leg, struct oc_forward_buffer *b);
+void oc_fan_finish(struct oc_fan *fan, const struct oc_op_result *result);
 void oc_fan_end(struct oc_fan *fan, int code, struct oc_span text);
 /* End the fan with the failure of this leg. */
 void oc_fan_fail(struct oc_fan_leg *leg);

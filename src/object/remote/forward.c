@@ -1,74 +1,35 @@
-/* Get and Delete for other nodes. A response message that came in one small piece is passed
- * on as it is; a larger one is taken apart and its bytes leave in messages of our own, each made of
- * one counted buffer. What the client does not take keeps the peer's window shut. */
+/* Gets from other nodes. The bytes of a response that came in one small piece are handed on as they
+ * are; those of a larger one in counted buffers. What the caller does not take keeps the peer's
+ * window shut. */
 #include "object/remote/forward.h"
 
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
-
-#include "base/parse.h"
-#include "object/http/http_api.h"
-#include "object/route/route.h"
 
 #define COPY_MAX    4096u
 #define LOCAL_BYTES 256u
 
-const char oc_forward_no_room[] = "forwarding buffers are full: try again later";
-
-/* ---- buffers ---- */
-
-static void buffer_release(struct oc_ref *ref) {
-    struct oc_forward_buffer *b = OC_CONTAINER(ref, struct oc_forward_buffer, ref);
-
-    oc_list_remove(&b->link);
-    oc_budget_give(&b->svc->forward, b->charged);
-    free(b);
-}
-
-struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, size_t cap) {
-    uint64_t charged = sizeof(struct oc_forward_buffer) + OC_FORWARD_ROOM + cap;
-    struct oc_forward_buffer *b = NULL;
-
-    if (!oc_budget_take(&s->forward, charged)) {
-        return NULL;
-    }
-    b = (struct oc_forward_buffer *)malloc((size_t)charged);
-    if (b == NULL) {
-        oc_budget_give(&s->forward, charged);
-        return NULL;
-    }
-    oc_ref_init(&b->ref, buffer_release);
-    oc_list_init(&b->link);
-    b->svc = s;
-    b->charged = charged;
-    b->cap = cap;
-    b->len = 0;
-    return b;
-}
-
-void oc_forward_buffer_put(struct oc_forward_buffer *b) {
-    if (b != NULL) {
-        oc_ref_put(&b->ref);
-    }
-}
-
-/* ---- the forward ---- */
+/* The values of a request's headers. */
+struct want_text {
+    char range[48], if_range[OC_SVC_TAG_BYTES + 1], none[OC_SVC_WANT_TAGS * (OC_SVC_TAG_BYTES + 1)];
+};
 
 struct forward {
     struct oc_svc_worker *w;
-    struct oc_call *call;
+    struct oc_op *caller; /* NULL: it cancelled while `busy` */
     struct oc_peer_call *pc;
-    enum oc_svc_method method;
-    bool raw, head, told; /* an HTTP request that needs its object; whose object is known */
+    bool asked; /* the peer is to tell version and length */
+    bool told;  /* the caller has had `found` */
     bool blocked;
+    bool busy; /* a callback may be running */
     struct oc_svc_want want;
     size_t owed; /* received, window held back */
     struct oc_pb_stream pb;
     uint64_t left; /* of the value in this message: not in a buffer yet */
     struct oc_forward_buffer *fill;
     struct oc_forward_buffer *big; /* the request, when it does not fit into `local` */
-    uint8_t local[LOCAL_BYTES];    /* last: not zeroed */
+    uint8_t local[LOCAL_BYTES];    /* from here on: not zeroed */
+    struct want_text text;
 };
 
 static int value_begin(void *user, uint64_t total);
@@ -76,45 +37,9 @@ static int value_piece(void *user, struct oc_span piece);
 static const struct oc_pb_stream_config value_stream = {
     .bulk_field = OC_CACHE_GET_RESPONSE_DATA, .bulk_begin = value_begin, .bulk = value_piece};
 
-static struct forward *forward_new(struct oc_call *call, enum oc_svc_method method,
-                                   struct oc_span message, struct oc_span *ret_message) {
-    struct oc_svc_worker *w = oc_svc_worker_of(call);
-    struct forward *op = (struct forward *)oc_pool_get_raw(&w->forwards);
-    uint8_t *copy = op == NULL ? NULL : op->local;
-
-    if (op != NULL) {
-        memset(op, 0, offsetof(struct forward, local));
-    }
-    if (op != NULL && message.len > sizeof op->local) {
-        op->big = oc_forward_buffer_new(w->svc, message.len);
-        copy = op->big == NULL ? NULL : oc_forward_bytes(op->big);
-    }
-    if (copy == NULL) {
-        if (op != NULL) {
-            oc_pool_put(&w->forwards, op);
-        }
-        oc_svc_refuse(w, call, OC_E_EXHAUSTED, oc_forward_no_room);
-        return NULL;
-    }
-    if (message.len > 0) {
-        memcpy(copy, message.p, message.len);
-    }
-    *ret_message = oc_span(copy, message.len);
-    op->w = w;
-    op->call = call;
-    op->method = method;
-    oc_pb_stream_init(&op->pb, &value_stream, op);
-    w->routes->live++;
-    oc_call_set_user(call, op);
-    return op;
-}
-
 static void forward_free(struct forward *op) {
     struct oc_svc_worker *w = op->w;
 
-    if (op->call != NULL) {
-        oc_call_set_user(op->call, NULL);
-    }
     if (op->pc != NULL) {
         oc_peer_call_drop(op->pc);
     }
@@ -125,67 +50,35 @@ static void forward_free(struct forward *op) {
     w->routes->live--;
 }
 
-/* Ends the call and the forward. */
+/* Ends the operation and the forward. */
 static void end(struct forward *op, int code, struct oc_span text) {
-    struct oc_call *call = op->call;
+    struct oc_op *caller = op->caller;
 
     forward_free(op);
-    oc_call_finish(call, code, text);
-}
-
-static void begin(struct forward *op, struct oc_peer *peer, struct oc_peer_request *rq) {
-    char text[256];
-
-    rq->user = op;
-    rq->deadline_ns = oc_call_deadline_ns(op->call);
-    rq->whole = true;
-    int r = oc_peer_call_new(peer, rq, &op->pc, text);
-    if (r != 0) {
-        op->pc = NULL;
-        oc_svc_count_routing_error(op->w->svc, r);
-        end(op, r, oc_span_str(text));
+    if (caller != NULL) {
+        oc_op_end(caller, &(struct oc_op_result){.code = code, .text = text});
     }
 }
 
-/* ---- one message each way ---- */
-
-static void unary_message(void *user, struct oc_span message) {
-    struct forward *op = (struct forward *)user;
-
-    (void)oc_call_send_copy(op->call, message); /* the only message */
+/* False: no bytes are to follow. */
+static bool tell(struct forward *op, const struct oc_op_value *value) {
+    op->told = op->busy = true;
+    oc_op_found(op->caller, value);
+    op->busy = false;
+    return op->caller != NULL && oc_svc_want_holds(&op->want, value->version);
 }
 
-static void any_closed(void *user, int code, struct oc_span text) {
-    struct forward *op = (struct forward *)user;
-
-    op->pc = NULL;
-    end(op, code, text);
-}
-
-static const struct oc_peer_events unary_events = {.message = unary_message, .closed = any_closed};
-
-void oc_forward_unary(struct oc_call *call, enum oc_svc_method method, struct oc_peer *peer,
-                      unsigned hops, struct oc_span message) {
-    struct oc_peer_request rq = {.events = &unary_events, .hops = hops, .unary = true};
-    struct forward *op = forward_new(call, method, message, &rq.first);
-
-    if (op != NULL) {
-        rq.path = op->w->svc->local[method].path;
-        begin(op, peer, &rq);
+static void hand_on(struct forward *op, const struct oc_slice *slice) {
+    oc_svc_count_forwarded(op->w->svc, false, slice->len);
+    if (op->caller != NULL && slice->len > 0) {
+        op->blocked = !oc_op_data(op->caller, &(struct oc_op_data){slice, 1, slice->len, true});
     }
 }
-
-/* ---- Get ---- */
 
 static void flush(struct forward *op) {
     struct oc_forward_buffer *b = OC_TAKE(op->fill);
-    uint8_t head[OC_CACHE_GET_RESPONSE_HEAD_MAX];
-    size_t n = oc_cache_get_response_head(head, b->len);
 
-    memcpy(oc_forward_bytes(b) - n, head, n);
-    struct oc_slice slice = {oc_forward_bytes(b) - n, n + b->len, &b->ref};
-    oc_svc_count_forwarded(op->w->svc, false, b->len);
-    op->blocked = !oc_call_send(op->call, &slice, 1);
+    hand_on(op, &(struct oc_slice){oc_forward_bytes(b), b->len, &b->ref});
     oc_ref_put(&b->ref);
 }
 
@@ -238,9 +131,14 @@ static int take_piece(struct forward *op, struct oc_span bytes, uint64_t message
     int r = 0;
 
     if (first && last && bytes.len <= COPY_MAX) {
-        oc_svc_count_forwarded(op->w->svc, false, bytes.len);
-        op->blocked = !oc_call_send_copy(op->call, bytes);
-        return 0;
+        uint8_t *copy = op->w->scratch + OC_OP_ROOM;
+        struct oc_span data;
+
+        r = oc_cache_get_response_decode(bytes, &data);
+        if (r == 0 && data.len > 0) {
+            hand_on(op, &(struct oc_slice){memcpy(copy, data.p, data.len), data.len, NULL});
+        }
+        return r;
     }
     if (first) {
         oc_pb_stream_begin(&op->pb, message_len);
@@ -253,16 +151,18 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
                       bool last) {
     struct forward *op = (struct forward *)user;
 
-    if (op->raw && !op->told) { /* another kind of node, which does not tell */
-        op->told = true;
-        oc_svc_http_found_unsized(op->call);
-        if (op->head || oc_svc_http_precondition_failed(op->call)) {
-            end(op, 0, OC_SPAN_EMPTY);
-            return;
-        }
+    /* It was not asked, or is another kind of node, which does not tell. */
+    if (!op->told && (!tell(op, &(struct oc_op_value){.unsized = true}) || op->want.head)) {
+        end(op, 0, OC_SPAN_EMPTY);
+        return;
     }
+    op->busy = true;
     int r = take_piece(op, bytes, message_len, first, last);
-
+    op->busy = false;
+    if (op->caller == NULL) {
+        forward_free(op);
+        return;
+    }
     if (r != 0) {
         oc_svc_count_routing_error(op->w->svc, r);
         end(op, r == OC_E_INVALID ? OC_E_INTERNAL : r,
@@ -278,31 +178,13 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
     }
 }
 
-static uint64_t number_of(const struct oc_peer_call *pc, const char *name, bool *ret_there) {
-    struct oc_span text = oc_peer_call_header(pc, name);
-    uint64_t v = 0;
-
-    *ret_there = text.len > 0 && oc_parse_uint64(text, &v) == 0;
-    return v;
-}
-
-/* For raw bytes over HTTP: which object it is. */
 static void get_headers(void *user, struct oc_peer_call *pc) {
     struct forward *op = (struct forward *)user;
-    struct oc_object obj = {0};
-    bool version, length;
+    struct oc_op_value value = {0};
 
-    if (!op->raw || op->told) {
-        return;
-    }
-    obj.version = number_of(pc, "x-object-version", &version);
-    obj.len = number_of(pc, "x-object-length", &length);
-    if (version && length) {
-        op->told = true;
-        oc_svc_http_found(op->call, &obj);
-        if (oc_svc_http_precondition_failed(op->call)) {
-            end(op, 0, OC_SPAN_EMPTY);
-        }
+    if (op->asked && !op->told && oc_forward_number(pc, "x-object-version", &value.version) &&
+        oc_forward_number(pc, "x-object-length", &value.len) && !tell(op, &value)) {
+        end(op, 0, OC_SPAN_EMPTY);
     }
 }
 
@@ -310,8 +192,8 @@ static void get_closed(void *user, int code, struct oc_span text) {
     struct forward *op = (struct forward *)user;
 
     op->pc = NULL;
-    if (code == 0 && op->raw && !op->told) {
-        oc_svc_http_found_unsized(op->call); /* an empty value */
+    if (code == 0 && !op->told) {
+        (void)tell(op, &(struct oc_op_value){.unsized = true}); /* no bytes came */
     }
     end(op, code, text);
 }
@@ -319,87 +201,121 @@ static void get_closed(void *user, int code, struct oc_span text) {
 static const struct oc_peer_events get_events = {
     .headers = get_headers, .piece = get_piece, .closed = get_closed};
 
+/* ---- the request ---- */
+
+static void add_header(struct oc_peer_request *rq, const char *name, const char *value) {
+    rq->metadata[rq->metadata_count++] = (struct oc_metadata){name, oc_span_str(value)};
+}
+
 /* A Get for raw bytes over HTTP: the owner decides on range and conditions. */
-static void add_wants(struct oc_peer_request *rq, struct oc_call *call, bool head) {
-    static const char *const names[] = {"range", "if-range", "if-none-match"};
+static void add_wants(struct oc_peer_request *rq, const struct oc_svc_want *want,
+                      struct want_text *t) {
+    add_header(rq, "x-want", want->head ? "head" : "whole");
+    if (want->kind == OC_SVC_WANT_FROM) {
+        (void)snprintf(t->range, sizeof t->range, "bytes=%" PRIu64 "-%" PRIu64, want->first,
+                       want->last);
+        add_header(rq, "range", t->range);
+    } else if (want->kind == OC_SVC_WANT_SUFFIX) {
+        (void)snprintf(t->range, sizeof t->range, "bytes=-%" PRIu64, want->first);
+        add_header(rq, "range", t->range);
+    }
+    if (want->if_range) {
+        oc_svc_tag_write(t->if_range, want->if_range_version);
+        add_header(rq, "if-range", t->if_range);
+    }
+    for (size_t i = 0; i < want->nones; i++) {
+        char *at = t->none + i * (OC_SVC_TAG_BYTES + 1);
 
-    rq->metadata[rq->metadata_count++] =
-        (struct oc_metadata){"x-want", head ? OC_SPAN_LIT("head") : OC_SPAN_LIT("whole")};
-    for (size_t i = 0; i < OC_ARRAY_LEN(names); i++) {
-        struct oc_span value = oc_call_header_list(call, names[i]);
+        oc_svc_tag_write(at, want->none[i]);
+        at[OC_SVC_TAG_BYTES] = i + 1 < want->nones ? ',' : '\0';
+    }
+    if (want->none_any || want->nones > 0) {
+        add_header(rq, "if-none-match", want->none_any ? "*" : t->none);
+    }
+}
 
-        if (value.len > 0) {
-            rq->metadata[rq->metadata_count++] = (struct oc_metadata){names[i], value};
+/* 0 or OC_E_EXHAUSTED. */
+static int make_request(struct forward *op, struct oc_span key, struct oc_peer_request *rq) {
+    const struct oc_svc_want *want = &op->want;
+    bool plain = want->kind == OC_SVC_WANT_CALL;
+    struct oc_cache_get_request m = {
+        .key = key,
+        .start = plain ? want->start : 0,
+        /* For HEAD a node of another kind, which does not know that, need not send it all. */
+        .end = plain ? want->end : want->head};
+    size_t n = oc_cache_get_request_encode(op->local, sizeof op->local, &m);
+
+    rq->first = oc_span(op->local, n);
+    if (n > sizeof op->local) {
+        op->big = oc_forward_buffer_new(op->w->svc, n);
+        if (op->big == NULL) {
+            return OC_E_EXHAUSTED;
         }
+        rq->first = oc_span(oc_forward_bytes(op->big),
+                            oc_cache_get_request_encode(oc_forward_bytes(op->big), n, &m));
     }
+    op->asked = !plain || want->if_match || want->if_unmodified || op->caller->want_version;
+    if (!plain) {
+        add_wants(rq, want, &op->text);
+    } else if (op->asked) {
+        add_header(rq, "x-want-version", "1");
+    }
+    return 0;
 }
 
-void oc_forward_get(struct oc_call *call, struct oc_peer *peer, unsigned hops,
-                    struct oc_span message, const struct oc_svc_want *want) {
-    struct oc_peer_request rq = {.events = &get_events, .hops = hops};
-    struct forward *op = forward_new(call, OC_SVC_M_GET, message, &rq.first);
+/* ---- the caller's side ---- */
 
-    if (op == NULL) {
-        return;
-    }
-    rq.path = op->w->svc->local[OC_SVC_M_GET].path;
-    if (want != NULL && want->kind == OC_SVC_WANT_CALL) {
-        op->raw = true;
-        rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-want-version", OC_SPAN_LIT("1")};
-    } else if (want != NULL) {
-        op->raw = true;
-        op->head = want->head;
-        add_wants(&rq, call, want->head);
-    }
-    begin(op, peer, &rq);
-}
+static void resume(void *state) {
+    struct forward *op = (struct forward *)state;
 
-bool oc_forward_want(const struct oc_call *call, struct oc_svc_want *ret) {
-    struct oc_span want = oc_call_header(call, "x-want");
-
-    if (want.len == 0) {
-        return false;
-    }
-    *ret = (struct oc_svc_want){.kind = OC_SVC_WANT_WHOLE,
-                                .head = oc_span_equal(want, OC_SPAN_LIT("head"))};
-    oc_svc_want_fields(ret, oc_call_header(call, "range"), oc_call_header(call, "if-range"),
-                       oc_call_header(call, "if-none-match"));
-    return true;
-}
-
-void oc_forward_tell_object(struct oc_call *call, const struct oc_object *obj) {
-    char text[24];
-
-    if (oc_call_header(call, "x-want").len == 0 &&
-        oc_call_header(call, "x-want-version").len == 0) {
-        return;
-    }
-    /* Said once: later messages find the head sent. */
-    int n = snprintf(text, sizeof text, "%" PRIu64, obj->version);
-    if (oc_call_add_header(call, "x-object-version", oc_span(text, (size_t)n)) == 0) {
-        n = snprintf(text, sizeof text, "%" PRIu64, obj->len);
-        (void)OC_COUNT(oc_call_add_header(call, "x-object-length", oc_span(text, (size_t)n)) == 0);
-    }
-}
-
-/* ---- the client's side ---- */
-
-void oc_forward_writable(struct oc_call *call) {
-    struct forward *op = (struct forward *)oc_call_user(call);
-
-    if (op != NULL && op->pc != NULL) {
+    if (op->pc != NULL) {
         op->blocked = false;
         oc_peer_call_patient(op->pc, false);
         give_back(op);
     }
 }
 
-void oc_forward_closed(struct oc_call *call, int code) {
-    struct forward *op = (struct forward *)oc_call_user(call);
+static void cancel(void *state) {
+    struct forward *op = (struct forward *)state;
 
-    (void)code; /* whatever ended it: the peer is told to stop */
-    if (op != NULL) {
-        forward_free(op);
+    op->caller = NULL;
+    if (!op->busy) {
+        forward_free(op); /* the peer is told to stop */
+    }
+}
+
+static const struct oc_op_driver driver = {.cancel = cancel, .resume = resume};
+
+void oc_forward_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read) {
+    struct oc_svc_worker *w = caller->w;
+    char text[256];
+
+    if (read->stat) {
+        oc_forward_stat(caller, key);
+        return;
+    }
+    struct forward *op = (struct forward *)oc_pool_get_raw(&w->forwards);
+    if (op == NULL) {
+        oc_op_refuse(caller, OC_E_EXHAUSTED, oc_forward_no_room);
+        return;
+    }
+    memset(op, 0, offsetof(struct forward, local));
+    op->w = w;
+    op->caller = caller;
+    op->want = read->want;
+    oc_pb_stream_init(&op->pb, &value_stream, op);
+    w->routes->live++;
+    oc_op_attach(caller, &driver, op);
+
+    struct oc_peer_request rq = {
+        .path = "/cache.CacheService/Get", .events = &get_events, .user = op, .whole = true};
+    if (make_request(op, key, &rq) != 0) {
+        end(op, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
+        return;
+    }
+    int r = oc_forward_call(caller, key, &rq, &op->pc, text);
+    if (r != 0) {
+        end(op, r, oc_span_str(text));
     }
 }
 

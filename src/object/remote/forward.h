@@ -3,11 +3,11 @@
 #ifndef OC_OBJECT_FORWARD_H
 #define OC_OBJECT_FORWARD_H
 
-#include "object/op/internal.h"
-#include "rpc/peers.h"
+#include "core/codec/cache_pb.h"
+#include "object/remote/remote.h"
 
 /* ---- bytes on their way through: counted in the budget of the service ---- */
-#define OC_FORWARD_ROOM  16u /* in front of the bytes, for a message's head */
+#define OC_FORWARD_ROOM  OC_OP_ITEM_ROOM /* in front of the bytes, for a message's head */
 #define OC_FORWARD_BYTES ((size_t)OC_CHUNK_BYTES)
 
 struct oc_forward_buffer {
@@ -26,36 +26,24 @@ struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, size_t cap);
 void oc_forward_buffer_put(struct oc_forward_buffer *b); /* NULL is fine */
 extern const char oc_forward_no_room[];
 
-/* ---- forward.c ---- */
-/* Delete: one message each way. */
-void oc_forward_unary(struct oc_call *call, enum oc_svc_method method, struct oc_peer *peer,
-                      unsigned hops, struct oc_span message);
-/* want NULL: the message says it all; else an HTTP request for raw bytes, or with conditions. */
-void oc_forward_get(struct oc_call *call, struct oc_peer *peer, unsigned hops,
-                    struct oc_span message, const struct oc_svc_want *want);
-void oc_forward_writable(struct oc_call *call);
-void oc_forward_closed(struct oc_call *call, int code);
-/* A Get that another node forwards for an HTTP client: what is wanted is in its headers. */
-bool oc_forward_want(const struct oc_call *call, struct oc_svc_want *ret);
-/* … whose object is this one. */
-void oc_forward_tell_object(struct oc_call *call, const struct oc_object *obj);
+/* Calls oc_op.member, or else the key's owner by the ring of this moment. As oc_peer_call_new;
+ * fills in the request's deadline and hops, and counts a failure. */
+int oc_forward_call(const struct oc_op *caller, struct oc_span key, struct oc_peer_request *rq,
+                    struct oc_peer_call **ret, char text[256]);
+/* A response header that is a number. False: there is none. */
+bool oc_forward_number(const struct oc_peer_call *pc, const char *name, uint64_t *ret);
 
-/* ---- forward_put.c ---- */
-void oc_forward_put_piece(struct oc_call *call, struct oc_span bytes, uint64_t message_len,
-                          bool begin, bool end);
-void oc_forward_put_half_closed(struct oc_call *call);
-void oc_forward_put_closed(struct oc_call *call, int code);
-/* As oc_svc_put_set_ttl and oc_svc_put_fail; false: the put is served here. */
-bool oc_forward_put_set_ttl(struct oc_call *call, int64_t ttl_seconds);
-bool oc_forward_put_fail(struct oc_call *call, int code, const char *text);
+/* ---- the operations ---- */
+void oc_forward_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read);
+void oc_forward_stat(struct oc_op *caller, struct oc_span key);
+void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
+void oc_forward_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
+void oc_forward_multi_get(struct oc_op *caller, const struct oc_span *keys, size_t count);
+void oc_forward_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *what);
+void oc_list_cluster(struct oc_op *caller, const struct oc_op_scan *scan);
 
-/* ---- forward_many.c, forward_prefix.c, forward_stat.c, list_cluster.c ---- */
-void oc_forward_stat(struct oc_call *call, struct oc_span key, unsigned hops,
-                     struct oc_span message);
-void oc_forward_multi_get(struct oc_call *call, struct oc_span message);
-void oc_forward_multi_writable(struct oc_call *call);
-void oc_forward_delete_prefix(struct oc_call *call, struct oc_span message);
-void oc_list_cluster(struct oc_call *call, struct oc_span message, bool values);
-void oc_forward_fan_closed(struct oc_call *call, int code);
+/* For the worker's pools. */
+size_t oc_svc_forward_bytes(void);
+size_t oc_svc_forward_put_bytes(void);
 
 #endif

@@ -7,17 +7,13 @@
  * tell the value's length, which our first message must: the value is gathered. */
 #include <stdlib.h>
 
-#include "base/hash.h"
 #include "object/remote/fan.h"
-#include "object/route/route.h"
 
-#define KEYS_MAX 1000u
 /* A chunk and what is around it. */
 #define MESSAGE_MAX ((uint64_t)384 << 10)
 
 /* A Go node sends chunks of 1 MiB. */
 #define GET_MESSAGE_MAX ((uint64_t)4 << 20)
-#define HEAD_MAX        32u /* index, found, value_length and the chunk's length */
 
 enum { KEYS = 1 };
 enum { INDEX = 1, FOUND, VERSION, VALUE_LENGTH, CHUNK };
@@ -25,51 +21,41 @@ enum { INDEX = 1, FOUND, VERSION, VALUE_LENGTH, CHUNK };
 struct many {
     uint32_t count, due;
     bool due_got; /* a message of it was passed on */
-    struct oc_fan_leg *of[KEYS_MAX];
-    struct oc_span keys[KEYS_MAX]; /* in the fan's request */
+    struct oc_fan_leg *of[OC_OP_KEYS_MAX];
+    struct oc_span keys[OC_OP_KEYS_MAX]; /* in the fan's request */
     /* The Get for the key that is due: */
     bool asked;
     struct oc_list chunks; /* struct oc_forward_buffer.link: of its value, not sent yet */
     uint64_t value_len;
 };
 
-/* The message's index, and the bytes behind it. */
-static bool split_index(const struct oc_forward_buffer *b, uint64_t *ret_index,
-                        struct oc_span *ret_rest) {
-    struct oc_span m = oc_span(oc_forward_bytes((struct oc_forward_buffer *)(uintptr_t)b), b->len);
-    struct oc_pb_reader r = oc_pb_reader(m);
+/* A MultiGetResponse, with the index of the member's own request. False: it is malformed. */
+static bool read_item(struct oc_forward_buffer *b, struct oc_op_item *ret) {
+    struct oc_pb_reader r = oc_pb_reader(oc_span(oc_forward_bytes(b), b->len));
+    uint64_t numbers[CHUNK] = {0};
+    struct oc_slice chunk = {0};
     struct oc_pb_field f;
+    int more;
 
-    *ret_index = 0;
-    *ret_rest = m;
-    if (m.len == 0) {
-        return true;
+    while ((more = oc_pb_next(&r, &f)) == 1) {
+        if (f.number < CHUNK && f.wire == OC_PB_VARINT) {
+            numbers[f.number] = f.value;
+        } else if (f.number == CHUNK && f.wire == OC_PB_LEN) {
+            chunk = (struct oc_slice){f.bytes.p, f.bytes.len, &b->ref};
+        }
     }
-    if (oc_pb_next(&r, &f) != 1) {
-        return false;
-    }
-    if (f.number == INDEX && f.wire == OC_PB_VARINT) {
-        *ret_index = f.value;
-        *ret_rest = oc_span(r.p, (size_t)(r.end - r.p));
-    }
-    return true;
+    *ret = (struct oc_op_item){.index = (uint32_t)numbers[INDEX],
+                               .found = numbers[FOUND] != 0,
+                               .value = {.version = numbers[VERSION], .len = numbers[VALUE_LENGTH]},
+                               .chunk = chunk};
+    return more == 0 && numbers[INDEX] < OC_OP_KEYS_MAX;
 }
 
-static void send_indexed(struct oc_fan *fan, struct oc_fan_leg *leg, struct oc_forward_buffer *b,
-                         uint32_t index, struct oc_span rest) {
-    uint8_t head[OC_FORWARD_ROOM];
-    struct oc_pb_writer w = oc_pb_writer(head, sizeof head);
-
-    oc_pb_put_int64_opt(&w, INDEX, index);
-    size_t n = (size_t)(w.p - head);
-    uint8_t *at = (uint8_t *)(uintptr_t)rest.p - n; /* the room is in front of it */
-    memcpy(at, head, n);
-    struct oc_slice slice = {at, n + rest.len, &b->ref};
-    oc_svc_count_forwarded(fan->w->svc, false, rest.len);
-    oc_fan_took(leg, b);
-    fan->blocked = rest.len + n <= 4096 ? !oc_call_send_copy(fan->call, oc_span(at, n + rest.len))
-                                        : !oc_call_send(fan->call, &slice, 1);
-    oc_forward_buffer_put(b);
+/* For the key that is due. */
+static void send_item(struct oc_fan *fan, struct oc_op_item *item) {
+    item->index = ((const struct many *)fan->more)->due;
+    oc_svc_count_forwarded(fan->w->svc, false, item->chunk.len);
+    fan->blocked = !fan->caller->sink->item(fan->caller, item);
 }
 
 /* False: that was the last key, and the fan has ended. */
@@ -89,7 +75,7 @@ static bool next_key(struct oc_fan *fan) {
 static const struct oc_fan_kind get_kind = {.path = "/cache.CacheService/Get",
                                             .max_message_bytes = GET_MESSAGE_MAX};
 
-/* Copies the data of a GetResponse into chunks, each with room for its message's head. */
+/* Copies the data of a GetResponse into chunks. */
 static int gather(struct oc_fan *fan, struct oc_span message) {
     struct many *m = (struct many *)fan->more;
     struct oc_pb_reader r = oc_pb_reader(message);
@@ -109,12 +95,12 @@ static int gather(struct oc_fan *fan, struct oc_span message) {
     }
     while (data.len > 0) {
         size_t n = data.len < OC_FORWARD_BYTES ? data.len : OC_FORWARD_BYTES;
-        struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, HEAD_MAX + n);
+        struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, n);
 
         if (b == NULL) {
             return OC_E_EXHAUSTED;
         }
-        memcpy(oc_forward_bytes(b) + HEAD_MAX, data.p, n);
+        memcpy(oc_forward_bytes(b), data.p, n);
         b->len = n;
         oc_list_push_back(&m->chunks, &b->link);
         data = oc_span(data.p + n, data.len - n);
@@ -126,23 +112,14 @@ static int gather(struct oc_fan *fan, struct oc_span message) {
 static void send_gathered(struct oc_fan *fan, bool found) {
     struct many *m = (struct many *)fan->more;
     struct oc_list *first = oc_list_pop_front(&m->chunks);
-    uint8_t head[HEAD_MAX];
-    struct oc_pb_writer w = oc_pb_writer(head, sizeof head);
+    struct oc_forward_buffer *b =
+        first == NULL ? NULL : OC_CONTAINER(first, struct oc_forward_buffer, link);
+    struct oc_op_item item = {.found = found, .value = {.len = m->value_len}};
 
-    oc_pb_put_int64_opt(&w, INDEX, m->due);
-    oc_pb_put_int64_opt(&w, FOUND, found);
-    oc_pb_put_int64_opt(&w, VALUE_LENGTH, (int64_t)m->value_len);
-    if (first == NULL) {
-        fan->blocked = !oc_call_send_copy(fan->call, oc_span(head, (size_t)(w.p - head)));
-        return;
+    if (b != NULL) {
+        item.chunk = (struct oc_slice){oc_forward_bytes(b), b->len, &b->ref};
     }
-    struct oc_forward_buffer *b = OC_CONTAINER(first, struct oc_forward_buffer, link);
-    oc_pb_put_len(&w, CHUNK, b->len);
-    size_t n = (size_t)(w.p - head);
-    struct oc_slice slice = {memcpy(oc_forward_bytes(b) + HEAD_MAX - n, head, n), n + b->len,
-                             &b->ref};
-    oc_svc_count_forwarded(fan->w->svc, false, b->len);
-    fan->blocked = !oc_call_send(fan->call, &slice, 1);
+    send_item(fan, &item);
     oc_forward_buffer_put(b);
 }
 
@@ -188,8 +165,7 @@ static bool get_step(struct oc_fan *fan, struct oc_fan_leg *leg) {
 static bool multi_step(struct oc_fan *fan) {
     struct many *m = (struct many *)fan->more;
     struct oc_fan_leg *leg = m->of[m->due];
-    uint64_t index;
-    struct oc_span rest;
+    struct oc_op_item item;
 
     if (leg->kind == &get_kind || (leg->code == OC_E_UNIMPLEMENTED && !m->due_got)) {
         return get_step(fan, leg);
@@ -197,13 +173,15 @@ static bool multi_step(struct oc_fan *fan) {
     if (!oc_list_empty(&leg->got)) {
         struct oc_forward_buffer *b = OC_CONTAINER(leg->got.next, struct oc_forward_buffer, link);
 
-        if (!split_index(b, &index, &rest) || index >= leg->count || leg->indices[index] < m->due) {
+        if (!read_item(b, &item) || item.index >= leg->count || leg->indices[item.index] < m->due) {
             oc_fan_end(fan, OC_E_INTERNAL, oc_span_str(oc_fan_malformed));
             return false;
         }
-        if (leg->indices[index] == m->due) {
+        if (leg->indices[item.index] == m->due) {
             m->due_got = true;
-            send_indexed(fan, leg, b, m->due, rest);
+            oc_fan_took(leg, b);
+            send_item(fan, &item);
+            oc_forward_buffer_put(b);
             return true;
         }
     } else if (!leg->ended) {
@@ -245,7 +223,7 @@ static const struct oc_fan_kind multi_kind = {.path = "/ocache.v1.Objects/MultiG
 
 static int add_key(struct oc_fan *fan, struct oc_fan_leg **by_member, struct oc_span key) {
     struct many *m = (struct many *)fan->more;
-    uint32_t owner = oc_ring_owner(fan->view, oc_fnv1a32(key));
+    uint32_t owner = oc_fan_owner(fan, key);
     struct oc_fan_leg *leg = by_member[owner];
 
     if (leg == NULL) {
@@ -274,33 +252,13 @@ static int add_key(struct oc_fan *fan, struct oc_fan_leg **by_member, struct oc_
     return 0;
 }
 
-/* How many keys; beyond KEYS_MAX or malformed: served (and refused) here. */
-static bool well_formed(struct oc_span message) {
-    struct oc_pb_reader r = oc_pb_reader(message);
-    struct oc_pb_field f;
-    struct oc_span key;
-    uint32_t count = 0;
-    int more;
+void oc_forward_multi_get(struct oc_op *caller, const struct oc_span *keys, size_t count) {
+    size_t bytes = 0;
 
-    while ((more = oc_pb_next(&r, &f)) == 1) {
-        if (f.number == KEYS && (oc_pb_as_string(&f, &key) != 0 || ++count > KEYS_MAX)) {
-            return false;
-        }
+    for (size_t i = 0; i < count; i++) {
+        bytes += keys[i].len;
     }
-    return more == 0 && count > 0;
-}
-
-void oc_forward_multi_get(struct oc_call *call, struct oc_span message) {
-    struct oc_pb_field f;
-    unsigned hops;
-
-    if (!well_formed(message) || !oc_svc_route_all(call, &hops)) {
-        if (!oc_call_finished(call)) {
-            oc_svc_route_here(call)->message(call, message);
-        }
-        return;
-    }
-    struct oc_fan *fan = oc_fan_new(call, &multi_kind, hops, message);
+    struct oc_fan *fan = oc_fan_new(caller, &multi_kind, bytes);
     if (fan == NULL) {
         return;
     }
@@ -311,11 +269,13 @@ void oc_forward_multi_get(struct oc_call *call, struct oc_span message) {
     fan->more = m;
     if (m != NULL) {
         oc_list_init(&m->chunks);
-        e = by_member == NULL ? e : oc_buf_append(&fan->request, message.p, message.len);
+        e = by_member == NULL ? e : oc_buf_reserve(&fan->request, bytes + 1);
     }
-    struct oc_pb_reader r = oc_pb_reader(oc_buf_span(&fan->request));
-    while (e == 0 && oc_pb_next(&r, &f) == 1) {
-        e = f.number == KEYS ? add_key(fan, by_member, f.bytes) : 0;
+    for (size_t i = 0; e == 0 && i < count; i++) { /* each leg sends a request of its own */
+        struct oc_span copy = oc_span(fan->request.data + fan->request.len, keys[i].len);
+
+        e = oc_buf_append(&fan->request, keys[i].p, keys[i].len);
+        e = e == 0 ? add_key(fan, by_member, copy) : e;
     }
     free(by_member);
     if (e != 0) {
@@ -323,13 +283,4 @@ void oc_forward_multi_get(struct oc_call *call, struct oc_span message) {
         return;
     }
     oc_fan_run(fan);
-}
-
-void oc_forward_multi_writable(struct oc_call *call) {
-    struct oc_fan *fan = (struct oc_fan *)oc_call_user(call);
-
-    if (fan != NULL) {
-        fan->blocked = false;
-        oc_fan_run(fan);
-    }
 }

@@ -3,13 +3,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "core/route/route_choice.h"
 #include "object/remote/fan.h"
-#include "object/route/route.h"
 
 #define PAGE_KEYS        128
 #define PAGE_MESSAGE_MAX ((uint64_t)12 << 20)
 
-/* DeletePrefixResponse, ListResponse */
+/* DeletePrefixRequest, DeletePrefixResponse, ListResponse */
+enum { PREFIX = 1, ALL, DRY_RUN };
 enum { DELETED = 1 };
 enum { LIST_KEYS = 1, LIST_TOKEN, LIST_MORE };
 
@@ -23,7 +24,7 @@ struct walk {
 
 struct deletion {
     struct oc_span prefix; /* in the fan's request */
-    bool all, dry_run;
+    bool dry_run;
     uint64_t deleted;
     struct member {
         struct walk walk;
@@ -124,8 +125,6 @@ static bool leg_ended(struct deletion *d, struct oc_fan_leg *leg, struct walk *w
 
 static void progress(struct oc_fan *fan) {
     struct deletion *d = (struct deletion *)fan->more;
-    uint8_t reply[OC_PB_VARINT_MAX + 1];
-    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
     bool all_done = true;
 
     for (uint32_t i = 0; i < fan->leg_count; i++) {
@@ -145,9 +144,7 @@ static void progress(struct oc_fan *fan) {
             return;
         }
     }
-    oc_pb_put_int64_opt(&w, DELETED, (int64_t)d->deleted);
-    (void)oc_call_send_copy(fan->call, oc_span(reply, (size_t)(w.p - reply))); /* the only one */
-    oc_fan_end(fan, 0, OC_SPAN_EMPTY);
+    oc_fan_finish(fan, &(struct oc_op_result){.deleted = d->deleted});
 }
 
 static void done(struct oc_fan *fan) {
@@ -167,38 +164,27 @@ static const struct oc_fan_kind prefix_kind = {.path = "/ocache.v1.Objects/Delet
                                                .progress = progress,
                                                .done = done};
 
-/* False: malformed, or it names no keys. */
-static bool decode(struct oc_span message, struct deletion *d) {
-    return oc_svc_delete_prefix_decode(message, &d->prefix, &d->all, &d->dry_run) == 0 &&
-           (d->prefix.len > 0 || d->all);
-}
+void oc_forward_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *what) {
+    size_t key_end = oc_pb_bytes_opt_size(PREFIX, what->prefix), cap = key_end + 4;
+    struct oc_fan *fan = oc_fan_new(caller, &prefix_kind, cap);
 
-void oc_forward_delete_prefix(struct oc_call *call, struct oc_span message) {
-    struct deletion asked = {.all = false};
-    unsigned hops;
-
-    if (!decode(message, &asked) || !oc_svc_route_all(call, &hops)) {
-        if (!oc_call_finished(call)) {
-            oc_svc_route_here(call)->message(call, message); /* one node's, or refused */
-        }
-        return;
-    }
-    struct oc_fan *fan = oc_fan_new(call, &prefix_kind, hops, message);
     if (fan == NULL) {
         return;
     }
     struct deletion *d =
         (struct deletion *)calloc(1, sizeof *d + fan->view->member_count * sizeof d->members[0]);
     fan->more = d;
-    if (d == NULL || oc_buf_append(&fan->request, message.p, message.len) != 0) {
+    if (d == NULL || oc_buf_reserve(&fan->request, cap) != 0) {
         oc_fan_end(fan, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
         return;
     }
-    OC_CHECK(decode(oc_buf_span(&fan->request), d));
-    for (uint32_t i = 0; i < fan->view->member_count; i++) {
-        if (fan->view->members[i].routed) {
-            (void)oc_fan_add(fan, i);
-        }
-    }
+    struct oc_pb_writer w = oc_pb_writer(fan->request.data, cap);
+    oc_pb_put_bytes_opt(&w, PREFIX, what->prefix);
+    oc_pb_put_int64_opt(&w, ALL, what->prefix.len == 0);
+    oc_pb_put_int64_opt(&w, DRY_RUN, what->dry_run);
+    fan->request.len = (size_t)(w.p - fan->request.data);
+    d->prefix = oc_span(fan->request.data + key_end - what->prefix.len, what->prefix.len);
+    d->dry_run = what->dry_run;
+    oc_fan_add_all(fan);
     oc_fan_run(fan);
 }

@@ -1,13 +1,12 @@
 /* Stat of another node's key. A Go node does not have the method, but a list with values tells the
  * length: the key itself is the first one that has it as a prefix. Version and expiry stay 0. */
 #include "object/remote/fan.h"
-#include "object/route/route.h"
 
 /* A key, and a value of up to 1 MiB. */
 #define ENTRY_MESSAGE_MAX ((uint64_t)4 << 20)
 
 /* StatResponse, ListWithValuesResponse, KeyValue */
-enum { STAT_VALUE_LENGTH = 1 };
+enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES };
 enum { ENTRIES = 1 };
 enum { KEY = 1, VALUE, VALUE_LENGTH };
 
@@ -38,9 +37,23 @@ static struct oc_span key_of(const struct oc_fan *fan) {
     return key.bytes;
 }
 
-static void answer(struct oc_fan *fan, struct oc_span message) {
-    (void)oc_call_send_copy(fan->call, message); /* the only message */
+static void answer(struct oc_fan *fan, const struct oc_op_value *value) {
+    oc_op_found(fan->caller, value);
     oc_fan_end(fan, 0, OC_SPAN_EMPTY);
+}
+
+static void answer_from_stat(struct oc_fan *fan, struct oc_span message) {
+    struct oc_pb_field length, version, expires;
+
+    if (find_field(message, STAT_VALUE_LENGTH, OC_PB_VARINT, &length) &&
+        find_field(message, STAT_VERSION, OC_PB_VARINT, &version) &&
+        find_field(message, STAT_EXPIRES, OC_PB_VARINT, &expires)) {
+        answer(fan, &(struct oc_op_value){.version = version.value,
+                                          .len = length.value,
+                                          .expires_at_s = (uint32_t)expires.value});
+    } else {
+        oc_fan_end(fan, OC_E_INTERNAL, oc_span_str(oc_fan_malformed));
+    }
 }
 
 static void not_found(struct oc_fan *fan) {
@@ -48,8 +61,6 @@ static void not_found(struct oc_fan *fan) {
 }
 
 static void answer_from_page(struct oc_fan *fan, struct oc_span page) {
-    uint8_t reply[OC_PB_VARINT_MAX + 1];
-    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
     struct oc_pb_field entry, key, length;
 
     if (!find_field(page, ENTRIES, OC_PB_LEN, &entry) ||
@@ -59,8 +70,7 @@ static void answer_from_page(struct oc_fan *fan, struct oc_span page) {
     } else if (!oc_span_equal(key.bytes, key_of(fan))) {
         not_found(fan);
     } else {
-        oc_pb_put_int64_opt(&w, STAT_VALUE_LENGTH, (int64_t)length.value);
-        answer(fan, oc_span(reply, (size_t)(w.p - reply)));
+        answer(fan, &(struct oc_op_value){.len = length.value});
     }
 }
 
@@ -85,7 +95,7 @@ static void progress(struct oc_fan *fan) {
     } else if (leg->kind == &list_kind) {
         answer_from_page(fan, oc_fan_message(leg));
     } else {
-        answer(fan, oc_fan_message(leg));
+        answer_from_stat(fan, oc_fan_message(leg));
     }
 }
 
@@ -95,17 +105,16 @@ static const struct oc_fan_kind stat_kind = {.path = "/ocache.v1.Objects/Stat",
                                              .unary = true,
                                              .progress = progress};
 
-void oc_forward_stat(struct oc_call *call, struct oc_span key, unsigned hops,
-                     struct oc_span message) {
-    struct oc_fan *fan = oc_fan_new(call, &stat_kind, hops, message);
+void oc_forward_stat(struct oc_op *caller, struct oc_span key) {
+    struct oc_fan *fan = oc_fan_new(caller, &stat_kind, key.len);
 
     if (fan == NULL) {
         return;
     }
-    if (oc_buf_append(&fan->request, message.p, message.len) != 0) {
+    if (oc_fan_key_request(&fan->request, key) != 0) {
         oc_fan_end(fan, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
         return;
     }
-    (void)oc_fan_add(fan, oc_ring_owner(fan->view, oc_fnv1a32(key)));
+    (void)oc_fan_add(fan, oc_fan_owner(fan, key));
     oc_fan_run(fan);
 }

@@ -8,11 +8,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "core/route/route_choice.h"
 #include "object/remote/fan.h"
 #include "core/route/list_merge.h"
-#include "object/route/route.h"
 
-#define LIMIT_MAX     1000u
 #define PAGE_BYTES    ((uint64_t)8 << 20)
 #define LEG_BYTES_MIN ((uint64_t)256 << 10)
 #define MESSAGE_MAX   ((uint64_t)12 << 20)
@@ -32,7 +31,7 @@ struct listing {
     size_t limit;
     char bytes[24], epoch[24];
     unsigned rounds;
-    struct oc_span items[LIMIT_MAX]; /* last: not zeroed */
+    struct oc_span items[OC_OP_KEYS_MAX]; /* last: not zeroed */
 };
 
 static void refuse(struct oc_fan *fan, int code, const char *text) {
@@ -99,8 +98,7 @@ static bool tolerate(struct oc_fan *fan) {
     return true;
 }
 
-static void name_missing(struct oc_fan *fan) {
-    char missing[PARTIAL_MAX];
+static struct oc_span name_missing(const struct oc_fan *fan, char missing[PARTIAL_MAX]) {
     size_t at = 0;
 
     for (uint32_t i = 0; i < fan->leg_count; i++) {
@@ -109,18 +107,12 @@ static void name_missing(struct oc_fan *fan) {
         if (leg->code == 0) {
             continue;
         }
-        int n =
-            snprintf(missing + at, sizeof missing - at, "%s%s", at > 0 ? "," : "", oc_fan_id(leg));
-        if (n > 0 && (size_t)n < sizeof missing - at) {
+        int n = snprintf(missing + at, PARTIAL_MAX - at, "%s%s", at > 0 ? "," : "", oc_fan_id(leg));
+        if (n > 0 && (size_t)n < PARTIAL_MAX - at) {
             at += (size_t)n;
         }
     }
-    if (at > 0) {
-        const char *name = oc_call_is_http(fan->call) ? "grpc-metadata-x-partial" : "x-partial";
-
-        (void)OC_COUNT(oc_call_add_header(fan->call, name, oc_span(missing, at)) !=
-                       OC_E_PRECONDITION);
-    }
+    return oc_span(missing, at);
 }
 
 /* The chosen entries and the tail as one message. */
@@ -134,7 +126,6 @@ static void send_page(struct oc_fan *fan, const struct oc_merge *m) {
         wait_for_room(fan);
         return;
     }
-    name_missing(fan);
     uint8_t *at = oc_forward_bytes(b);
     for (size_t i = 0; i < m->count; i++) {
         memcpy(at, m->items[i].p, m->items[i].len);
@@ -142,11 +133,9 @@ static void send_page(struct oc_fan *fan, const struct oc_merge *m) {
     }
     (void)oc_cache_list_tail_encode(at, tail, token, m->more);
     struct oc_slice slice = {oc_forward_bytes(b), len, &b->ref};
-    if (len == 0) {
-        (void)oc_call_send_copy(fan->call, OC_SPAN_EMPTY); /* an empty page */
-    } else {
-        (void)oc_call_send(fan->call, &slice, 1); /* the only message */
-    }
+    char missing[PARTIAL_MAX];
+    struct oc_op_page page = {&slice, len > 0, name_missing(fan, missing)};
+    fan->caller->sink->page(fan->caller, &page);
     oc_forward_buffer_put(b);
     oc_fan_end(fan, 0, OC_SPAN_EMPTY);
 }
@@ -165,7 +154,7 @@ static void ask_again(struct oc_fan *fan, struct oc_span after) {
 
     OC_CHECK(oc_cache_list_request_decode(oc_buf_span(&fan->request), &m) == 0);
     m.start_key = after;
-    m.limit = LIMIT_MAX;
+    m.limit = OC_OP_KEYS_MAX;
     oc_buf_init(&request, (size_t)OC_SVC_REQUEST_MAX * 2);
     if (oc_fan_list_request(&request, &m) != 0) {
         oc_buf_done(&request);
@@ -242,21 +231,21 @@ static const struct oc_fan_kind entries_kind = {.path = "/cache.CacheService/Lis
                                                 .done = done};
 
 /* What each member is asked. 0, or the fan has ended. */
-static int make_request(struct oc_fan *fan, const struct oc_cache_list_request *m) {
-    struct oc_cache_list_request ask = *m;
-    uint8_t *room = (uint8_t *)malloc(m->continuation_token.len + 4);
+static int make_request(struct oc_fan *fan, const struct oc_op_scan *m) {
+    struct oc_cache_list_request ask = {
+        .prefix = m->prefix, .start_key = m->after, .limit = m->limit};
+    uint8_t *room = (uint8_t *)malloc(m->token.len + 4);
 
     if (room == NULL) {
         refuse(fan, OC_E_EXHAUSTED, oc_forward_no_room);
         return OC_E_EXHAUSTED;
     }
-    if (m->continuation_token.len > 0) {
-        if (oc_list_token(m->continuation_token, m->prefix, room, &ask.start_key) != 0) {
+    if (m->token.len > 0) {
+        if (oc_list_token(m->token, m->prefix, room, &ask.start_key) != 0) {
             free(room);
             refuse(fan, OC_E_INVALID, "invalid continuation token: prefix mismatch");
             return OC_E_INVALID;
         }
-        ask.continuation_token = OC_SPAN_EMPTY;
     }
     int r = oc_fan_list_request(&fan->request, &ask);
     if (r != 0) {
@@ -266,21 +255,10 @@ static int make_request(struct oc_fan *fan, const struct oc_cache_list_request *
     return r;
 }
 
-void oc_list_cluster(struct oc_call *call, struct oc_span message, bool values) {
-    struct oc_cache_list_request m;
-    unsigned hops;
+void oc_list_cluster(struct oc_op *caller, const struct oc_op_scan *scan) {
+    struct oc_fan *fan = oc_fan_new(caller, scan->values ? &entries_kind : &keys_kind,
+                                    scan->prefix.len + scan->after.len + scan->token.len);
 
-    if (oc_cache_list_request_decode(message, &m) != 0) {
-        oc_svc_malformed(oc_svc_worker_of(call), call);
-        return;
-    }
-    if (!oc_svc_route_all(call, &hops)) {
-        if (!oc_call_finished(call)) {
-            oc_svc_route_here(call)->message(call, message);
-        }
-        return;
-    }
-    struct oc_fan *fan = oc_fan_new(call, values ? &entries_kind : &keys_kind, hops, message);
     if (fan == NULL) {
         return;
     }
@@ -294,22 +272,19 @@ void oc_list_cluster(struct oc_call *call, struct oc_span message, bool values) 
     l->fan = fan;
     oc_timer_init(&l->retry, fan->w->loop, on_retry);
     l->give_up_ns = oc_loop_now(fan->w->loop).mono_ns + fan->w->svc->cfg.wait_ms * OC_NS_PER_MS;
-    l->entries = values;
-    l->limit = m.limit <= 0 || (uint32_t)m.limit > LIMIT_MAX ? LIMIT_MAX : (size_t)m.limit;
-    uint64_t share = PAGE_BYTES / fan->view->routed_count;
+    l->entries = scan->values;
+    l->limit = scan->limit <= 0 || (uint32_t)scan->limit > OC_OP_KEYS_MAX ? OC_OP_KEYS_MAX
+                                                                          : (size_t)scan->limit;
+    uint64_t share =
+        fan->only != OC_RING_NOBODY ? PAGE_BYTES : PAGE_BYTES / fan->view->routed_count;
     (void)snprintf(l->bytes, sizeof l->bytes, "%" PRIu64,
                    share > LEG_BYTES_MIN ? share : LEG_BYTES_MIN);
     (void)snprintf(l->epoch, sizeof l->epoch, "%" PRIu64, fan->view->epoch);
     fan->metadata[0] = (struct oc_metadata){"x-page-bytes", oc_span_str(l->bytes)};
     fan->metadata[1] = (struct oc_metadata){"x-list-epoch", oc_span_str(l->epoch)};
-    fan->partial = oc_span_equal(oc_call_header(call, "x-allow-partial"), OC_SPAN_LIT("true"));
-    if (make_request(fan, &m) != 0) {
-        return;
+    fan->partial = scan->partial;
+    if (make_request(fan, scan) == 0) {
+        oc_fan_add_all(fan);
+        oc_fan_run(fan);
     }
-    for (uint32_t i = 0; i < fan->view->member_count; i++) {
-        if (fan->view->members[i].routed) {
-            (void)oc_fan_add(fan, i);
-        }
-    }
-    oc_fan_run(fan);
 }

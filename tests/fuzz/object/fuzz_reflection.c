@@ -3,7 +3,7 @@
  * question has the same answer. */
 #include "base/check.h"
 #include "core/codec/pb.h"
-#include "object/op/service.h"
+#include "object/node/service.h"
 #include "rpc/reflection.h"
 #include "rpc/reflection_set.h"
 

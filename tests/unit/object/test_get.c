@@ -6,7 +6,6 @@
 
 #include "../wait.h"
 #include "local_node.h"
-#include "object/op/internal.h"
 #include "object/node/node.h"
 
 #define LARGE ((size_t)2 << 20)

@@ -9,6 +9,7 @@
 
 #include <cmocka.h>
 
+#include "core/codec/cache_pb.h"
 #include "object/http/http_api.h"
 
 /* ---- JSON ---- */

@@ -19,7 +19,6 @@
 
 #include "../wait.h"
 #include "local_node.h"
-#include "object/op/internal.h"
 #include "object/node/node.h"
 
 static void put(const struct ocache_local_node *node, const char *key, const char *value) {

@@ -15,6 +15,7 @@
 #include "core/codec/base64.h"
 #include "core/codec/cache_pb.h"
 #include "core/route/list_merge.h"
+#include "core/route/route_choice.h"
 #include "object/route/route.h"
 
 #define AT_S 1000

@@ -1,0 +1,74 @@
+/* The life of an operation: its deadline, and the calls between caller and implementation. */
+#include "object/op/op.h"
+
+#include "object/op/service.h"
+
+void oc_op_init(struct oc_op *op, struct oc_svc_worker *w, const struct oc_op_sink *sink) {
+    *op = (struct oc_op){.w = w, .sink = sink, .deadline_ns = UINT64_MAX, .method = -1};
+}
+
+static void mark_over(struct oc_op *op) {
+    op->over = true;
+    op->driver = NULL;
+    if (oc_timer_running(&op->timer)) {
+        oc_timer_done(&op->timer);
+    }
+}
+
+void oc_op_cancel(struct oc_op *op) {
+    const struct oc_op_driver *driver = op->driver;
+
+    mark_over(op);
+    if (driver != NULL) {
+        driver->cancel(op->state);
+    }
+}
+
+void oc_op_end(struct oc_op *op, const struct oc_op_result *result) {
+    if (!op->over) {
+        mark_over(op);
+        op->sink->end(op, result);
+    }
+}
+
+static void time_out(struct oc_timer *timer) {
+    struct oc_op *op = OC_CONTAINER(timer, struct oc_op, timer);
+    struct oc_op_result result = {.code = OC_E_DEADLINE, .text = OC_SPAN_LIT("deadline exceeded")};
+
+    oc_op_cancel(op);
+    op->sink->end(op, &result);
+}
+
+void oc_op_attach(struct oc_op *op, const struct oc_op_driver *driver, void *state) {
+    op->driver = driver;
+    op->state = state;
+    if (op->caller_times_out || op->deadline_ns == UINT64_MAX || oc_timer_running(&op->timer)) {
+        return;
+    }
+    uint64_t now_ns = oc_loop_now(op->w->loop).mono_ns;
+    uint64_t left_ms = op->deadline_ns > now_ns ? (op->deadline_ns - now_ns) / OC_NS_PER_MS + 1 : 0;
+
+    oc_timer_init(&op->timer, op->w->loop, time_out);
+    /* Without memory for the timer, the limits of each wait still end the operation. */
+    (void)OC_COUNT(oc_timer_start(&op->timer, left_ms, 0) == 0);
+}
+
+void oc_op_resume(struct oc_op *op) {
+    if (op->driver != NULL && op->driver->resume != NULL) {
+        op->driver->resume(op->state);
+    }
+}
+
+bool oc_op_write(struct oc_op *op, struct oc_span bytes, uint64_t more) {
+    return op->driver == NULL || op->driver->write(op->state, bytes, more);
+}
+
+bool oc_op_unwrite(struct oc_op *op, uint64_t len) {
+    return op->driver != NULL && op->driver->unwrite != NULL && op->driver->unwrite(op->state, len);
+}
+
+void oc_op_finish(struct oc_op *op, const struct oc_op_meta *meta) {
+    if (op->driver != NULL) {
+        op->driver->finish(op->state, meta);
+    }
+}
