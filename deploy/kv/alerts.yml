@@ -70,3 +70,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write to an SSD"
           description: "Its log names the directory and the error."
+      - alert: OrbitkvCertificateExpires
+        expr: (orbitkv_tls_certificate_expiry_seconds > 0) - time() < 7 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires within a week"
+          description: "Renew it and send SIGHUP."
+      - alert: OrbitkvReloadFailed
+        expr: orbitkv_credential_reload_failed > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} could not reload a certificate, token or password"
+          description: "It uses the old one. Its log names the file and the cause."

@@ -90,3 +90,20 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="OrbitkvSsdFailing", alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_tls_certificate_expiry_seconds{instance="bad"}', values: 86400x40}
+      - {series: 'orbitkv_tls_certificate_expiry_seconds{instance="good"}', values: 8640000x40}
+      - {series: 'orbitkv_tls_certificate_expiry_seconds{instance="plain"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvCertificateExpires", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_credential_reload_failed{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_credential_reload_failed{instance="good"}', values: 1x3 0x37}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvReloadFailed", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]

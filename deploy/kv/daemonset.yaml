@@ -16,6 +16,11 @@ data:
   ORBITKV_SSD_CACHE_CAPACITY: 100gb
   ORBITKV_TRANSFER_PORT: "50056"
   ORBITKV_LOG_FORMAT: json
+  # Each node's certificate must be for the node's name.
+  # ORBITKV_PEER_TLS_CERT: /etc/orbitkv/tls.crt
+  # ORBITKV_PEER_TLS_KEY: /etc/orbitkv/tls.key
+  # ORBITKV_PEER_TLS_CA: /etc/orbitkv/ca.crt
+  # ORBITKV_HTTP_TOKEN_FILE: /etc/orbitkv/tokens
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -81,7 +86,10 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /run/orbitkv}
             - {name: ssd, mountPath: /var/cache/orbitkv}
+            - {name: credentials, mountPath: /etc/orbitkv, readOnly: true}
       volumes:
+        - name: credentials
+          hostPath: {path: /etc/orbitkv, type: DirectoryOrCreate}
         - name: socket
           hostPath: {path: /run/orbitkv, type: DirectoryOrCreate}
         - name: ssd

@@ -14,8 +14,8 @@ failure. Start processes from the main thread: each is killed when the thread th
 
 import base64
 import contextlib
+import functools
 import hashlib
-import http.client
 import json
 import os
 import random
@@ -27,6 +27,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
 from kvhosts import Host
@@ -85,10 +86,11 @@ def payload(nbytes, seed=0):
     return random.Random(seed).randbytes(nbytes)
 
 
-def request(host, port, method, path, body=None):
-    """Returns (status, text)."""
-    with contextlib.closing(http.client.HTTPConnection(host, port, timeout=DEADLINE_S)) as conn:
-        conn.request(method, path, body)
+def request(host, port, method, path, body=None, *, tls=None, token=None):
+    """Returns (status, text). `tls` is an ssl.SSLContext."""
+    kind = functools.partial(HTTPSConnection, context=tls) if tls else HTTPConnection
+    with contextlib.closing(kind(host, port, timeout=DEADLINE_S)) as conn:
+        conn.request(method, path, body, {"Authorization": f"Bearer {token}"} if token else {})
         response = conn.getresponse()
         return response.status, response.read().decode()
 
@@ -212,6 +214,7 @@ class Manager(Process):
         self.ports_file = directory / f"{name}.ports"
         self.grpc_port = self.http_port = None
         self.clients = []
+        self.credentials = {}  # For request().
         defaults = {
             "--addr": f"{host}:0",
             "--http-addr": f"{host}:0",
@@ -242,10 +245,15 @@ class Manager(Process):
         return self.get("/ready")[0] == 200
 
     def get(self, path):
-        return request(self.host, self.http_port, "GET", path)
+        return request(self.host, self.http_port, "GET", path, **self.credentials)
 
-    def post(self, path):
-        return request(self.host, self.http_port, "POST", path)
+    def post(self, path, body=None):
+        return request(self.host, self.http_port, "POST", path, body, **self.credentials)
+
+    def reload(self):
+        before = self.metric("orbitkv_credential_reloads_total")
+        self.process.send_signal(signal.SIGHUP)
+        self.wait_metric("orbitkv_credential_reloads_total", before + 1)
 
     def sync(self):
         """Returns once peers can find the blocks saved so far."""

@@ -34,14 +34,19 @@ def messages():
     return module
 
 
-def unary_call(port, path, data):
+def connect(port, tls=None):
+    stream = socket.create_connection(("127.0.0.1", port), 60)
+    return tls.wrap_socket(stream) if tls else stream
+
+
+def unary_call(port, path, data, tls=None):
     """The reply or a status code. grpcio would connect from a thread outside our namespace."""
     connection, body = h2.connection.H2Connection(), b""
     target = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", "peer")]
     connection.initiate_connection()
     connection.send_headers(1, [*target, ("content-type", "application/grpc"), ("te", "trailers")])
     connection.send_data(1, struct.pack(">BI", 0, len(data)) + data, end_stream=True)
-    with socket.create_connection(("127.0.0.1", port), 60) as stream:
+    with connect(port, tls) as stream:
         while True:
             stream.sendall(connection.data_to_send())
             received = stream.recv(MIB)
@@ -63,16 +68,16 @@ def incarnation(etcd, node):
     return uuid.UUID(json.loads(registration(etcd, node)["value"])["owner"]["incarnation"]).bytes
 
 
-def digest(identity, block_bytes):
+def digest(identity, block_bytes, tenant=b"default"):
     sizes = struct.pack("<Q", len(identity)), struct.pack("<Q", block_bytes)
-    return hashlib.sha256(b"orbitkv namespace 1\0default\0" + identity.join(sizes)).digest()
+    return hashlib.sha256(b"orbitkv namespace 1\0%s\0" % tenant + identity.join(sizes)).digest()
 
 
 class Requester:
     """Talks to `source` in the name of the member "b"."""
 
-    def __init__(self, kv, etcd, source):
-        self.pb, self.source = messages(), source
+    def __init__(self, kv, etcd, source, tls=None):
+        self.pb, self.source, self.tls = messages(), source, tls
         self.transport = TRANSPORTS.index(kv.transport or "tcp")
         self.proposal = {"mooncake": self.pb.MOONCAKE_TCP}
         if kv.transport == "shm":
@@ -98,7 +103,7 @@ class Requester:
         )
 
     def raw(self, method, data):
-        return unary_call(self.source.grpc_port, f"/orbitkv.v1.Transfer/{method}", data)
+        return unary_call(self.source.grpc_port, f"/orbitkv.v1.Transfer/{method}", data, self.tls)
 
     def try_open(self):
         reply = self.call("OpenTransferWindow", **self.names, **self.proposal)
@@ -123,7 +128,7 @@ class Requester:
         return reply if isinstance(reply, Code) else reply.released_blocks
 
     def lane(self, token, first, count, version=1):
-        lane = socket.create_connection(("127.0.0.1", self.window.tcp_port), 60)
+        lane = connect(self.window.tcp_port, self.tls)
         lane.sendall(struct.pack("<4sIQ16sII24x", b"OKVR", version, 1 << 63, token, first, count))
         return lane
 

@@ -169,6 +169,49 @@ static int check_ssd(const struct oc_opts *o, const struct orbitkv_options *v,
                               OC_KV_SSD_PATHS_MAX);
 }
 
+static bool has_etcd_tls(const struct orbitkv_options *v) {
+    bool tls = v->etcd_ca[0] != '\0' || v->etcd_cert[0] != '\0';
+
+    for (size_t i = 0; i < v->etcd_endpoints.count; i++) {
+        tls |= oc_etcd_has_scheme(v->etcd_endpoints.items[i], "https://");
+    }
+    return tls;
+}
+
+static int check_security(struct orbitkv_options *v, struct oc_error *err) {
+    const char *cluster = v->etcd_endpoints.count > 0 ? "given" : "";
+    const struct {
+        const char *flag, *value, *needs, *needed;
+    } rules[] = {
+        {"peer-tls-cert", v->peer_cert, "peer-tls-key", v->peer_key},
+        {"peer-tls-key", v->peer_key, "peer-tls-ca", v->peer_ca},
+        {"peer-tls-ca", v->peer_ca, "peer-tls-cert", v->peer_cert},
+        {"peer-tls-cert", v->peer_cert, "etcd-endpoints", cluster},
+        {"etcd-cert", v->etcd_cert, "etcd-key", v->etcd_key},
+        {"etcd-key", v->etcd_key, "etcd-cert", v->etcd_cert},
+        {"etcd-user", v->etcd_user, "etcd-password-file", v->etcd_password_file},
+        {"etcd-password-file", v->etcd_password_file, "etcd-user", v->etcd_user},
+        {"http-tls-cert", v->http_cert, "http-tls-key", v->http_key},
+        {"http-tls-key", v->http_key, "http-tls-cert", v->http_cert},
+    };
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(rules); i++) {
+        if (rules[i].value[0] != '\0' && rules[i].needed[0] == '\0') {
+            return oc_error_set(err, OC_E_INVALID, "--%s needs --%s", rules[i].flag,
+                                rules[i].needs);
+        }
+    }
+    if (v->tenant_texts.count > 0 && cluster[0] != '\0' && v->peer_cert[0] == '\0') {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--tenant needs --peer-tls-cert in a cluster: without it, a tenant "
+                            "could read the blocks of others through the peer ports");
+    }
+    v->transports.guarded = v->peer_cert[0] != '\0';
+    v->tenants = (struct oc_kv_tenants){0};
+    return oc_kv_tenants_parse(v->tenant_texts.items, v->tenant_texts.count, v->pool_size,
+                               &v->tenants, err);
+}
+
 static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_error *err) {
     struct oc_error why;
     char host[256];
@@ -192,6 +235,7 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = r != 0 ? r : check_budget("transfer-budget", v->transfer_budget, v->pool_size, err);
     r = r != 0 ? r : check_transport(v, err);
     r = r != 0 ? r : check_ssd(o, v, err);
+    r = r != 0 ? r : check_security(v, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
 
@@ -218,6 +262,10 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .http_addr = v->http_addr,
         .metrics = v->metrics != 0,
         .remote_admin = v->remote_admin,
+        .security = {v->peer_cert, v->peer_key, v->peer_ca, v->node_id, v->http_cert, v->http_key,
+                     v->http_token_file, has_etcd_tls(v), v->etcd_cert, v->etcd_key, v->etcd_ca,
+                     v->etcd_user, v->etcd_password_file},
+        .tenants = v->tenants,
         .members = {.etcd_endpoints = v->etcd_endpoints.items,
                     .etcd_endpoint_count = v->etcd_endpoints.count,
                     .cluster_name = v->cluster_name,

@@ -57,6 +57,10 @@
       "Bytes that the query leases of one engine connection may pin. With auto, only "             \
       "--query-budget applies.",                                                                   \
       .words = "auto", .min = 1)                                                                   \
+    X(LIST, tenant_texts, "tenant", "",                                                            \
+      "Admit the engines of another user or of a group, with their own namespaces and a quota in " \
+      "the pool: NAME:user:USER:QUOTA or NAME:group:GROUP:QUOTA. Repeat it for each tenant.",      \
+      .arg = "TENANT", .repeats = true)                                                            \
     X(LIST, etcd_endpoints, "etcd-endpoints", "",                                                  \
       "etcd members, such as http://10.0.0.101:2379. Without them the manager runs standalone.",   \
       .arg = "URL,...", .group = "Cluster")                                                        \
@@ -96,11 +100,34 @@
       "RDMA devices, such as mlx5_0,mlx5_1. It selects Mooncake, which otherwise uses all active " \
       "ones.",                                                                                     \
       .arg = "NAME,...")                                                                           \
+    X(STRING, peer_cert, "peer-tls-cert", "",                                                      \
+      "Certificate for mutual TLS between managers. It must be for --node-id. SIGHUP reloads the " \
+      "files of this group.",                                                                      \
+      .hint = OC_OPT_HINT_FILE, .group = "Security")                                               \
+    X(STRING, peer_key, "peer-tls-key", "", "Its private key.", .hint = OC_OPT_HINT_FILE)          \
+    X(STRING, peer_ca, "peer-tls-ca", "", "CA certificates that sign the managers' certificates.", \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, etcd_ca, "etcd-ca", "",                                                              \
+      "CA certificates for https:// etcd endpoints. The default is the system's.",                 \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, etcd_cert, "etcd-cert", "", "Client certificate for etcd.",                          \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, etcd_key, "etcd-key", "", "Its private key.", .hint = OC_OPT_HINT_FILE)              \
+    X(STRING, etcd_user, "etcd-user", "", "User to log in to etcd as.", .arg = "NAME")             \
+    X(STRING, etcd_password_file, "etcd-password-file", "", "File with that user's password.",     \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, http_cert, "http-tls-cert", "", "Certificate with which --http-addr speaks HTTPS.",  \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, http_key, "http-tls-key", "", "Its private key.", .hint = OC_OPT_HINT_FILE)          \
+    X(STRING, http_token_file, "http-token-file", "",                                              \
+      "File of bearer tokens, one on each line. Every HTTP request except /health and /ready "     \
+      "then needs one.",                                                                           \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, http_addr, "http-addr", "0.0.0.0:9091",                                              \
       "Address for health checks, metrics and administration.", .arg = "HOST:PORT",                \
       .group = "Administration")                                                                   \
     X(BOOL, remote_admin, "http-remote-admin", "false",                                            \
-      "Accept POST requests from other hosts, without authentication.")                            \
+      "Accept POST requests from other hosts. Use it with --http-token-file.")                     \
     X(ENUM, metrics, "enable-prometheus", "true", "Serve /metrics.", .words = "false|true")        \
     X(ENUM, log_level, "log-level", "info", "Least severe level to log.",                          \
       .words = "debug|info|warn|error")                                                            \
@@ -117,6 +144,7 @@ struct orbitkv_options {
     const char *missing_text; /* where the flags of missing features are parsed to */
     bool missing_flag;
     struct oc_kv_transports_config transports;
+    struct oc_kv_tenants tenants;
     char default_socket[32], node_socket[32 + OC_KV_NODE_ID_MAX];
 };
 

@@ -9,6 +9,7 @@
 
 /* Tells the main thread that the manager cannot join its cluster. */
 #define SIGNAL_FAILED SIGUSR1
+#define WATCH_MS      10000
 
 static _Atomic bool join_failed;
 
@@ -20,8 +21,9 @@ static void on_failed(const struct oc_error *err) {
 
 /* The client's variables have the same prefix as ours. */
 static void warn_of_unknown_variables(const struct oc_opts *o) {
-    static const char *const of_clients[] = {"ORBITKV_LIBRARY", "ORBITKV_CACHE_MANAGER_BINARY",
-                                             "ORBITKV_CACHE_SCOPE", "ORBITKV_MODEL_FINGERPRINT"};
+    static const char *const of_clients[] = {"ORBITKV_LIBRARY",     "ORBITKV_CACHE_MANAGER_BINARY",
+                                             "ORBITKV_CACHE_SCOPE", "ORBITKV_MODEL_FINGERPRINT",
+                                             "ORBITKV_MANAGER_UID", "ORBITKV_HTTP_CA"};
     struct oc_error stray;
 
     for (size_t at = 0; oc_opts_next_stray(o, environ, &at, &stray);) {
@@ -37,7 +39,7 @@ static void warn_of_unknown_variables(const struct oc_opts *o) {
 }
 
 /* Returns the exit code. */
-static int serve(const struct oc_kv_manager *m, const char *ports_file, const sigset_t *signals) {
+static int serve(struct oc_kv_manager *m, const char *ports_file, const sigset_t *signals) {
     const struct oc_port ports[] = {{"grpc", m->peer.number},
                                     {"http", m->http.number},
                                     {"transfer", m->tcp.port},
@@ -55,7 +57,11 @@ static int serve(const struct oc_kv_manager *m, const char *ports_file, const si
         return 1;
     }
     while (signum != SIGTERM && signum != SIGINT && !atomic_load(&join_failed)) {
-        signum = oc_wait_signal(signals, 60000);
+        signum = oc_wait_signal(signals, WATCH_MS);
+        if (signum == SIGHUP) {
+            oc_kv_manager_reload(m);
+        }
+        oc_kv_security_watch(&m->security);
         oc_log_flush_suppressed();
     }
     oc_log(OC_LOG_INFO, "stopping");

@@ -1,5 +1,8 @@
 /* Only the current endpoint has a channel. Failing over frees it, which also discards a connection
- * to a stalled server and makes the next attempt resolve the host name again. */
+ * to a stalled server and makes the next attempt resolve the host name again.
+ *
+ * With a user, each channel logs in before its first call. etcd lets tokens expire, so a call that
+ * is refused with an earlier token logs in again and is sent once more. */
 #include "etcd/client.h"
 
 #include <stdlib.h>
@@ -15,7 +18,11 @@
 #define PING_INTERVAL_MS  10000u /* etcd disconnects clients that ping more often than every 5 s */
 
 struct slot {
-    struct oc_client_call *call; /* NULL: free */
+    struct oc_client_call *call; /* NULL: free, or waiting */
+    bool waiting;                /* for the login */
+    bool logged_in;              /* since this call began */
+    struct oc_buf message;
+    uint64_t deadline_ns; /* not of a Watch */
     enum oc_etcd_method method;
     size_t endpoint;
     bool orphaned; /* its channel was freed because the other slot failed */
@@ -25,6 +32,9 @@ struct oc_etcd {
     struct oc_etcd_config cfg;
     struct slot slots[2];
     struct oc_channel *channel; /* to `current`; NULL until a call needs it */
+    struct oc_client_call *login;
+    struct oc_buf token; /* empty if etcd has authentication turned off */
+    bool has_token;      /* for this channel */
     size_t current;
     unsigned refs; /* the owner's, and one for each channel that is not freed yet */
     struct oc_letter release;
@@ -47,6 +57,12 @@ static bool strip_scheme(struct oc_span *text, const char *scheme) {
     return true;
 }
 
+bool oc_etcd_has_scheme(const char *text, const char *scheme) {
+    struct oc_span rest = oc_span_trim(oc_span_str(text));
+
+    return strip_scheme(&rest, scheme);
+}
+
 int oc_etcd_parse_endpoint(const char *text, char ret_addr[OC_ETCD_ADDR_MAX],
                            struct oc_error *err) {
     static const char allowed[] =
@@ -56,10 +72,9 @@ int oc_etcd_parse_endpoint(const char *text, char ret_addr[OC_ETCD_ADDR_MAX],
     char host[256];
     uint16_t port;
 
-    if (strip_scheme(&rest, "https://")) {
-        return bad_endpoint(err, text, "https:// is not supported; use http://HOST:PORT");
+    if (!strip_scheme(&rest, "https://")) {
+        strip_scheme(&rest, "http://");
     }
-    strip_scheme(&rest, "http://");
     while (rest.len > 0 && rest.p[rest.len - 1] == '/') {
         rest.len--;
     }
@@ -82,6 +97,9 @@ static void unref(void *arg) {
         void (*freed)(void *) = e->freed;
         void *freed_arg = e->freed_arg;
 
+        oc_buf_done(&e->slots[OC_ETCD_SLOT_REQUEST].message);
+        oc_buf_done(&e->slots[OC_ETCD_SLOT_WATCH].message);
+        oc_buf_done(&e->token);
         free(e);
         freed(freed_arg);
     }
@@ -92,6 +110,9 @@ static void on_release(struct oc_letter *letter) {
 }
 
 int oc_etcd_new(const struct oc_etcd_config *cfg, struct oc_etcd **ret, struct oc_error *err) {
+    static const struct oc_etcd_access plain;
+    const struct oc_etcd_access *access = cfg->access != NULL ? cfg->access : &plain;
+
     if (cfg->endpoint_count == 0 || cfg->endpoint_count > OC_ETCD_ENDPOINTS_MAX) {
         return oc_error_set(err, OC_E_INVALID, "give 1 to %u etcd endpoints, not %zu",
                             OC_ETCD_ENDPOINTS_MAX, cfg->endpoint_count);
@@ -103,12 +124,20 @@ int oc_etcd_new(const struct oc_etcd_config *cfg, struct oc_etcd **ret, struct o
     for (size_t i = 0; i < cfg->endpoint_count; i++) {
         int rv = oc_etcd_parse_endpoint(cfg->endpoints[i], e->addrs[i], err);
 
+        if (rv == 0 &&
+            oc_etcd_has_scheme(cfg->endpoints[i], access->tls != NULL ? "http://" : "https://")) {
+            rv = bad_endpoint(err, cfg->endpoints[i], "with TLS, every endpoint must be https://");
+        }
         if (rv != 0) {
             free(e);
             return rv;
         }
     }
     e->cfg = *cfg;
+    e->cfg.access = access;
+    oc_buf_init(&e->slots[OC_ETCD_SLOT_REQUEST].message, MESSAGE_MAX_BYTES);
+    oc_buf_init(&e->slots[OC_ETCD_SLOT_WATCH].message, MESSAGE_MAX_BYTES);
+    oc_buf_init(&e->token, MESSAGE_MAX_BYTES);
     e->refs = 1;
     e->release.fn = on_release;
     *ret = e;
@@ -123,6 +152,7 @@ static int open_channel(struct oc_etcd *e) {
                                           .keepalive_timeout_ms = OC_ETCD_TIMEOUT_MS,
                                           .ping_sparingly = true,
                                           .max_message_bytes = MESSAGE_MAX_BYTES,
+                                          .tls = e->cfg.access->tls,
                                           .metadata = {{"hasleader", OC_SPAN_LIT("true")}}};
     int rv = oc_channel_new(e->cfg.loop, &cfg, &e->channel, NULL);
 
@@ -134,11 +164,13 @@ static void close_channel(struct oc_etcd *e) {
     if (e->channel != NULL) {
         e->slots[OC_ETCD_SLOT_REQUEST].orphaned = true;
         e->slots[OC_ETCD_SLOT_WATCH].orphaned = true;
+        e->has_token = false;
         oc_channel_free(OC_TAKE(e->channel), unref, e);
     }
 }
 
 void oc_etcd_cancel(struct oc_etcd *e, enum oc_etcd_slot slot) {
+    e->slots[slot].waiting = false;
     if (e->slots[slot].call != NULL) {
         oc_client_call_cancel(OC_TAKE(e->slots[slot].call));
     }
@@ -194,6 +226,15 @@ static void on_message(struct oc_client_call *call, struct oc_span message) {
     oc_arena_done(&arena);
 }
 
+static int start_call(struct oc_etcd *e, struct slot *slot);
+
+/* etcd answers an expired token with the first, and a token from before a change of its users or
+ * roles with one of the others. */
+static bool login_may_help(const struct oc_etcd *e, const struct slot *slot, int code) {
+    return e->cfg.access->user != NULL && !slot->logged_in && !slot->orphaned &&
+           (code == OC_E_UNAUTHENTICATED || code == OC_E_INVALID || code == OC_E_PERMISSION);
+}
+
 static void on_closed(struct oc_client_call *call, int code, struct oc_span message) {
     struct oc_etcd *e = oc_client_call_user(call);
     struct slot *slot = find_slot(e, call);
@@ -202,6 +243,13 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     if (slot == NULL) {
         return;
     }
+    slot->call = NULL;
+    if (login_may_help(e, slot, code)) {
+        e->has_token = false;
+        if (start_call(e, slot) == 0) {
+            return;
+        }
+    }
     if (code == 0) {
         reply.code = OC_E_UNAVAILABLE;
         reply.cause = OC_SPAN_LIT("the server ended the call without a reply");
@@ -209,41 +257,107 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         reply.code = OC_E_UNAVAILABLE;
         reply.cause = OC_SPAN_LIT("another call on the same connection failed");
     }
-    slot->call = NULL;
     deliver(e, slot, &reply);
 }
 
-static int start_call(struct oc_etcd *e, enum oc_etcd_method method, struct oc_span message) {
+static void on_token(struct oc_client_call *call, struct oc_span message) {
+    struct oc_etcd *e = oc_client_call_user(call);
+    struct oc_arena arena;
+
+    oc_arena_init(&arena, DECODED_MAX_BYTES);
+    e->token.len = 0;
+    struct oc_span token = oc_etcd_decode_token(message, &arena);
+    (void)oc_buf_append(&e->token, token.p, token.len); /* without it, etcd refuses the next call */
+    oc_arena_done(&arena);
+}
+
+static void on_login_closed(struct oc_client_call *call, int code, struct oc_span message) {
+    struct oc_etcd *e = oc_client_call_user(call);
+    bool waited[OC_ARRAY_LEN(e->slots)];
+
+    e->login = NULL;
+    /* FAILED_PRECONDITION: authentication is turned off. */
+    e->has_token = e->channel != NULL && (code == 0 || code == OC_E_PRECONDITION);
+    for (size_t i = 0; i < OC_ARRAY_LEN(e->slots); i++) {
+        waited[i] = e->slots[i].waiting;
+    }
+    for (size_t i = 0; i < OC_ARRAY_LEN(e->slots); i++) {
+        struct slot *slot = &e->slots[i];
+        struct oc_etcd_reply reply = {.code = code, .cause = message};
+
+        if (!waited[i] || !slot->waiting) {
+            continue;
+        }
+        slot->waiting = false;
+        /* After CANCELLED, the call goes to the next endpoint. */
+        if (e->has_token || code == OC_E_CANCELLED) {
+            reply = (struct oc_etcd_reply){.code = start_call(e, slot)};
+        } else if (code == 0 || code == OC_E_NOT_FOUND || code == OC_E_RANGE) {
+            reply.code = OC_E_UNAVAILABLE; /* these mean something else to the caller */
+        }
+        if (reply.code != 0) {
+            deliver(e, slot, &reply);
+        }
+    }
+}
+
+static int start_login(struct oc_etcd *e) {
+    static const struct oc_client_events events = {.message = on_token, .closed = on_login_closed};
+    struct oc_buf message;
+
+    e->token.len = 0;
+    oc_buf_init(&message, MESSAGE_MAX_BYTES);
+    int rv = oc_etcd_encode_login(e->cfg.access->user, e->cfg.access->password, &message);
+    if (rv == 0) {
+        rv = oc_client_call_new(e->channel, OC_ETCD_LOGIN_PATH, &events, e, OC_ETCD_TIMEOUT_MS,
+                                NULL, 0, &e->login);
+    }
+    if (rv == 0) {
+        (void)oc_client_call_send_copy(e->login, oc_buf_span(&message)); /* the only message */
+        oc_client_call_half_close(e->login);
+    }
+    oc_buf_done(&message);
+    return rv;
+}
+
+static int start_call(struct oc_etcd *e, struct slot *slot) {
     static const struct oc_client_events events = {.message = on_message, .closed = on_closed};
-    struct slot *slot = &e->slots[oc_etcd_slot_of(method)];
-    bool watch = method == OC_ETCD_WATCH;
-    struct oc_client_call *call;
+    const struct oc_metadata token = {"token", oc_buf_span(&e->token)};
+    bool watch = slot->method == OC_ETCD_WATCH;
+    uint64_t now_ns = oc_loop_now(e->cfg.loop).mono_ns;
+    uint64_t left_ms =
+        slot->deadline_ns > now_ns + OC_NS_PER_MS ? (slot->deadline_ns - now_ns) / OC_NS_PER_MS : 1;
     int rv = e->channel != NULL ? 0 : open_channel(e);
 
-    OC_CHECK(slot->call == NULL && e->freed == NULL);
+    slot->endpoint = e->current;
+    slot->orphaned = false;
+    if (rv == 0 && e->cfg.access->user != NULL && !e->has_token) {
+        rv = e->login != NULL ? 0 : start_login(e);
+        slot->waiting = slot->logged_in = rv == 0;
+        return rv;
+    }
     if (rv == 0) {
-        rv = oc_client_call_new(e->channel, oc_etcd_path(method), &events, e,
-                                watch ? 0 : OC_ETCD_TIMEOUT_MS, NULL, 0, &call);
+        rv = oc_client_call_new(e->channel, oc_etcd_path(slot->method), &events, e,
+                                watch ? 0 : left_ms, &token, token.value.len > 0, &slot->call);
     }
     if (rv != 0) {
         return rv;
     }
-    *slot = (struct slot){.call = call, .method = method, .endpoint = e->current};
-    (void)oc_client_call_send_copy(call, message); /* the only message: nothing to hold back */
+    (void)oc_client_call_send_copy(slot->call, oc_buf_span(&slot->message)); /* the only message */
     if (!watch) {
-        oc_client_call_half_close(call);
+        oc_client_call_half_close(slot->call);
     }
     return 0;
 }
 
 int oc_etcd_send(struct oc_etcd *e, const struct oc_etcd_request *request) {
-    struct oc_buf message;
+    struct slot *slot = &e->slots[oc_etcd_slot_of(request->method)];
 
-    oc_buf_init(&message, MESSAGE_MAX_BYTES);
-    int rv = oc_etcd_encode(request, &message);
-    if (rv == 0) {
-        rv = start_call(e, request->method, oc_buf_span(&message));
-    }
-    oc_buf_done(&message);
-    return rv;
+    OC_CHECK(slot->call == NULL && !slot->waiting && e->freed == NULL);
+    slot->method = request->method;
+    slot->logged_in = false;
+    slot->deadline_ns = oc_loop_now(e->cfg.loop).mono_ns + OC_ETCD_TIMEOUT_MS * OC_NS_PER_MS;
+    slot->message.len = 0;
+    int rv = oc_etcd_encode(request, &slot->message);
+    return rv != 0 ? rv : start_call(e, slot);
 }

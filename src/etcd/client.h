@@ -12,7 +12,17 @@
 #define OC_ETCD_ENDPOINTS_MAX 32u
 #define OC_ETCD_ADDR_MAX      264u /* a host name, a port and the terminating zero */
 
+#define OC_ETCD_PASSWORD_MAX 512u
+
 struct oc_etcd;
+struct oc_tls;
+
+/* How to get in. Zeroed, it means plain HTTP/2 without a login. */
+struct oc_etcd_access {
+    struct oc_tls *tls;
+    const char *user;
+    char password[OC_ETCD_PASSWORD_MAX + 1]; /* may be changed on the loop */
+};
 
 enum oc_etcd_slot {
     OC_ETCD_SLOT_REQUEST,
@@ -27,6 +37,7 @@ struct oc_etcd_config {
     struct oc_loop *loop;
     const char *const *endpoints; /* see oc_etcd_parse_endpoint */
     size_t endpoint_count;
+    const struct oc_etcd_access *access; /* may be NULL; must outlive the client */
     /* Once for a request. For a Watch, when it is created, for each batch of events, and for the
      * error that ends it. `addr` is where the call went. The reply is valid until this returns. */
     void (*reply)(void *arg, enum oc_etcd_method method, const char *addr,
@@ -34,8 +45,11 @@ struct oc_etcd_config {
     void *arg;
 };
 
-/* Turns "http://host:port" or "host:port" into "host:port". The scheme may have any case, and
- * surrounding spaces and trailing slashes are ignored. OC_E_INVALID names the text and the cause.
+/* Whether an endpoint is written with this scheme, such as "https://". */
+bool oc_etcd_has_scheme(const char *text, const char *scheme);
+/* Turns "http://host:port", "https://host:port" or "host:port" into "host:port". The scheme may
+ * have any case, and surrounding spaces and trailing slashes are ignored. OC_E_INVALID names the
+ * text and the cause.
  */
 int oc_etcd_parse_endpoint(const char *text, char ret_addr[OC_ETCD_ADDR_MAX], struct oc_error *err);
 

@@ -4,6 +4,8 @@
 #include "base/check.h"
 #include "proto/etcd.pb-c.h"
 
+#define TOKEN_BYTES_MAX 8192u /* a JWT has a few hundred */
+
 const char *oc_etcd_path(enum oc_etcd_method method) {
     static const char *const paths[] = {
         [OC_ETCD_TXN] = "/etcdserverpb.KV/Txn",
@@ -227,4 +229,23 @@ struct oc_etcd_reply oc_etcd_decode(enum oc_etcd_method method, struct oc_span m
                                       .cause = OC_SPAN_LIT("the reply is malformed or too large")};
     }
     return reply;
+}
+
+int oc_etcd_encode_login(const char *user, const char *password, struct oc_buf *out) {
+    Etcd__AuthenticateRequest login = ETCD__AUTHENTICATE_REQUEST__INIT;
+
+    login.name = to_bytes(oc_span_str(user));
+    login.password = to_bytes(oc_span_str(password));
+    return pack(&login.base, out);
+}
+
+struct oc_span oc_etcd_decode_token(struct oc_span message, struct oc_arena *arena) {
+    const Etcd__AuthenticateResponse *reply =
+        unpack(&etcd__authenticate_response__descriptor, message, arena);
+    bool ok = reply != NULL && reply->token.len <= TOKEN_BYTES_MAX;
+
+    for (size_t i = 0; ok && i < reply->token.len; i++) {
+        ok = reply->token.data[i] > ' ' && reply->token.data[i] < 0x7f;
+    }
+    return ok ? to_span(reply->token) : OC_SPAN_EMPTY;
 }

@@ -15,4 +15,9 @@ int oc_etcd_encode(const struct oc_etcd_request *request, struct oc_buf *out);
 struct oc_etcd_reply oc_etcd_decode(enum oc_etcd_method method, struct oc_span message,
                                     struct oc_arena *arena);
 
+#define OC_ETCD_LOGIN_PATH "/etcdserverpb.Auth/Authenticate"
+int oc_etcd_encode_login(const char *user, const char *password, struct oc_buf *out);
+/* Accepts any bytes. The token is in `arena`; it is empty unless a header can carry it. */
+struct oc_span oc_etcd_decode_token(struct oc_span message, struct oc_arena *arena);
+
 #endif

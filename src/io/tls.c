@@ -63,6 +63,15 @@ static bool has_alt_names(const X509 *cert) {
     return found;
 }
 
+bool oc_tls_certifies(X509 *cert, const char *name) {
+    unsigned flags = X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS |
+                     (has_alt_names(cert) ? X509_CHECK_FLAG_NEVER_CHECK_SUBJECT : 0);
+    int by_address = X509_check_ip_asc(cert, name, 0); /* -2: the name is no address */
+
+    return by_address == 1 ||
+           (by_address == -2 && name[0] != '.' && X509_check_host(cert, name, 0, flags, NULL) == 1);
+}
+
 static bool use_chain(SSL_CTX *ctx, BIO *pem) {
     bool encrypted;
     X509 *cert = PEM_read_bio_X509_AUX(pem, NULL, no_password, &encrypted);
@@ -112,7 +121,12 @@ static int load_own(const struct oc_tls *tls, struct loaded *l, struct oc_error 
     if (r != 0) {
         return r;
     }
-    const X509 *own = SSL_CTX_get0_certificate(l->ctx);
+    X509 *own = SSL_CTX_get0_certificate(l->ctx);
+    if (tls->own_name != NULL && !oc_tls_certifies(own, tls->own_name)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "the TLS certificate '%s' is not for '%s' (add it as a subjectAltName)",
+                            tls->cert_file, tls->own_name);
+    }
     l->from_s = unix_of(X509_get0_notBefore(own));
     l->expiry_s = unix_of(X509_get0_notAfter(own));
     l->no_names = !has_alt_names(own);
@@ -259,6 +273,7 @@ static void install(struct oc_tls *tls, const struct loaded *l) {
     tls->expiry_s = l->expiry_s;
     tls->key_is_open = l->key_is_open;
     tls->no_names = l->no_names;
+    atomic_fetch_add(&tls->loads, 1);
     (void)pthread_mutex_unlock(&tls->lock);
     SSL_CTX_free(old);
 }
@@ -269,6 +284,29 @@ SSL_CTX *oc_tls_context(struct oc_tls *tls) {
     int r = SSL_CTX_up_ref(ctx);
     (void)pthread_mutex_unlock(&tls->lock);
     return r == 1 ? ctx : NULL;
+}
+
+uint64_t oc_tls_verify_again(struct oc_tls *tls, const SSL *ssl) {
+    SSL_CTX *ctx = oc_tls_context(tls);
+    X509_STORE_CTX *check = X509_STORE_CTX_new();
+    uint64_t until_s = 0;
+
+    if (ctx != NULL && check != NULL &&
+        X509_STORE_CTX_init(check, SSL_CTX_get_cert_store(ctx), SSL_get0_peer_certificate(ssl),
+                            SSL_get_peer_cert_chain(ssl)) == 1) {
+        X509_STORE_CTX_set_flags(check, X509_V_FLAG_PARTIAL_CHAIN);
+        until_s = X509_verify_cert(check) == 1 ? UINT64_MAX : 0;
+    }
+    for (int i = 0; until_s > 0 && i < sk_X509_num(X509_STORE_CTX_get0_chain(check)); i++) {
+        uint64_t expiry_s =
+            unix_of(X509_get0_notAfter(sk_X509_value(X509_STORE_CTX_get0_chain(check), i)));
+
+        until_s = expiry_s < until_s ? expiry_s : until_s;
+    }
+    X509_STORE_CTX_free(check);
+    SSL_CTX_free(ctx);
+    ERR_clear_error();
+    return until_s;
 }
 
 /* ---- life ---- */
@@ -309,6 +347,7 @@ int oc_tls_new(const struct oc_tls_config *cfg, struct oc_tls **ret, struct oc_e
     atomic_init(&tls->refs, 1);
     tls->server = cfg->server;
     tls->allow_tls12 = cfg->allow_tls12;
+    tls->own_name = cfg->own_name;
     tls->cert_file = copy(cfg->cert_file);
     tls->key_file = copy(cfg->key_file);
     tls->ca_file = copy(cfg->ca_file);

@@ -25,6 +25,8 @@ struct oc_tls_config {
     /* Who may sign the peer; need not be a root. Server: NULL means that clients need no
      * certificate. Client: NULL means the system's. */
     const char *ca_file;
+    /* NULL, or a name that our own certificate must be for; must outlive the object. */
+    const char *own_name;
     bool allow_tls12; /* with the cipher suites that HTTP/2 allows; otherwise only TLS 1.3 */
 };
 
@@ -56,5 +58,8 @@ void oc_tls_stats(struct oc_tls *tls, struct oc_tls_stats *ret); /* any thread *
 int oc_tcp_secure(struct oc_tcp *tcp, struct oc_tls *tls, const char *server_name);
 /* For `ended`: what TLS had against the connection; NULL: nothing, or there is no TLS. */
 const char *oc_tcp_tls_error(const struct oc_tcp *tcp);
+/* Whether the peer's certificate is for `name` (NULL: for any), has not expired since the handshake
+ * and is trusted by the CA file as last loaded. False without TLS or before the handshake. */
+bool oc_tcp_peer_is(struct oc_tcp *tcp, const char *name);
 
 #endif

@@ -32,6 +32,11 @@ struct oc_tls_conn {
     size_t pending_len, pending_at;
     bool established, counted, broken, said_end;
     char why[192];
+    /* What oc_tcp_peer_is has found: with which load, until when, and the last name that matched.
+     */
+    unsigned verified_load;
+    uint64_t trusted_until_s;
+    char *peer_name;
 };
 
 /* ---- OpenSSL's side: memory ---- */
@@ -476,6 +481,30 @@ const char *oc_tcp_tls_error(const struct oc_tcp *t) {
     return t->tls != NULL && t->tls->why[0] != '\0' ? t->tls->why : NULL;
 }
 
+bool oc_tcp_peer_is(struct oc_tcp *t, const char *name) {
+    struct oc_tls_conn *c = t->tls;
+    X509 *cert = c != NULL && c->established ? SSL_get0_peer_certificate(c->ssl) : NULL;
+
+    if (cert == NULL) {
+        return false;
+    }
+    unsigned load = atomic_load(&c->tls->loads);
+    if (c->verified_load != load) {
+        c->verified_load = load;
+        c->trusted_until_s = oc_tls_verify_again(c->tls, c->ssl);
+    }
+    if (oc_loop_now(t->loop).wall_ns / OC_NS_PER_S >= c->trusted_until_s) {
+        return false;
+    }
+    if (name == NULL || (c->peer_name != NULL && strcmp(c->peer_name, name) == 0)) {
+        return true;
+    }
+    free(c->peer_name);
+    bool matches = oc_tls_certifies(cert, name);
+    c->peer_name = matches ? strdup(name) : NULL;
+    return matches;
+}
+
 void oc_tls_free(struct oc_tcp *t) {
     struct oc_tls_conn *c = t->tls;
 
@@ -488,5 +517,6 @@ void oc_tls_free(struct oc_tcp *t) {
     ERR_clear_error();
     oc_tls_unref(c->tls);
     free(c->pending);
+    free(c->peer_name);
     free(c);
 }

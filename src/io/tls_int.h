@@ -12,7 +12,9 @@ struct oc_tls {
     _Atomic unsigned refs;
     bool server, allow_tls12;
     char *cert_file, *key_file, *ca_file;
-    pthread_mutex_t lock; /* the next five; a leaf */
+    const char *own_name;
+    _Atomic unsigned loads; /* of the files, so far */
+    pthread_mutex_t lock;   /* the next five; a leaf */
     SSL_CTX *ctx;
     uint64_t from_s, expiry_s;   /* of our certificate; 0, 0: there is none */
     bool key_is_open;            /* everybody can read it */
@@ -27,6 +29,11 @@ SSL_CTX *oc_tls_context(struct oc_tls *tls);
  * everybody can read the file. */
 int oc_tls_read_pem(const char *what, const char *path, BIO **ret, bool *ret_open,
                     struct oc_error *err);
+/* By the rules for a server's name: a DNS name or an IP address. */
+bool oc_tls_certifies(X509 *cert, const char *name);
+/* Verifies the peer's chain against the CAs in use now. Returns the unix time at which its first
+ * certificate expires, or 0 if it is not trusted. */
+uint64_t oc_tls_verify_again(struct oc_tls *tls, const SSL *ssl);
 /* What OpenSSL has against it, in words; static. */
 const char *oc_tls_reason(void);
 

@@ -529,7 +529,13 @@ static const struct server_io tcp_io = {tcp_writev, tcp_untaken,  tcp_want_write
                                         tcp_read,   tcp_shutdown, tcp_close};
 
 static void on_tcp_read(void *user, struct oc_span bytes) {
-    server_conn_input(user, bytes);
+    struct server_conn *conn = user;
+
+    if (conn->w->s->cfg.recheck_clients && !oc_tcp_peer_is(conn->io_ctx, NULL)) {
+        server_conn_kill(conn, true);
+        return;
+    }
+    server_conn_input(conn, bytes);
 }
 static void on_tcp_drained(void *user) {
     server_conn_writable(user);
@@ -546,6 +552,10 @@ static void on_refused_closed(void *user) {
 static const struct oc_tcp_events tcp_events = {on_tcp_read, on_tcp_drained, on_tcp_ended,
                                                 on_tcp_closed};
 static const struct oc_tcp_events refused_events = {NULL, NULL, NULL, on_refused_closed};
+
+bool oc_call_peer_is(const struct oc_call *call, const char *name) {
+    return call->conn->io == &tcp_io && oc_tcp_peer_is(call->conn->io_ctx, name);
+}
 
 void server_conn_accept_tcp(struct oc_rpc_worker *w, struct oc_tcp *tcp) {
     struct server_conn *conn =

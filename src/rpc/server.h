@@ -59,6 +59,7 @@ void oc_call_set_method(struct oc_call *call, const struct oc_method *method);
 struct oc_arena *oc_call_arena(struct oc_call *call); /* freed when the call closes; 64 KiB bound */
 uint64_t oc_call_deadline_ns(const struct oc_call *call); /* monotonic; UINT64_MAX = none */
 const char *oc_call_peer(const struct oc_call *call);
+bool oc_call_peer_is(const struct oc_call *call, const char *name); /* see oc_tcp_peer_is */
 /* A number of the connection's for the service's own use; 0 at first. */
 uint32_t *oc_call_connection_number(const struct oc_call *call);
 /* A request header by lower-case name; len 0 when absent. Valid until closed. Not kept are what the
@@ -223,6 +224,8 @@ struct oc_rpc_config {
     bool (*misdirected)(void *service, const struct oc_call *call);
     /* Speak TLS on every connection. NULL: none. Must outlive the server. */
     struct oc_tls *tls;
+    /* For mutual TLS: close a connection whose certificate has since expired or lost its CA. */
+    bool recheck_clients;
     /* Called for every finished call, for metrics and request logs. May be NULL. */
     void (*observe)(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
                     const char *peer);

@@ -24,13 +24,19 @@ class Certificates:
         r = subprocess.run(["openssl", *args], cwd=self.directory, capture_output=True, text=True, timeout=60)
         assert r.returncode == 0, r.stderr
 
+    def names(self, *names):
+        """Later certificates are for these subjectAltNames."""
+        with open(self.path("names"), "w") as f:
+            f.write(f"subjectAltName = {', '.join(names)}\n")
+        return self
+
     def issue(self, name, ca="ca"):
         self.openssl("req", *KEY, "-keyout", f"{name}.key", "-subj", f"/CN={name}", "-out", f"{name}.csr")
         self.openssl("x509", "-req", "-in", f"{name}.csr", "-CA", f"{ca}.pem", "-CAkey", f"{ca}.key",
                      "-CAcreateserial", "-days", "30", "-extfile", "names", "-out", f"{name}.pem")
         return self
 
-    def issue_expired(self, name, ca="ca"):
+    def issue_expired(self, name, ca="ca", end="20200102000000Z"):
         with open(self.path("ca.cnf"), "w") as f:
             f.write("[ca]\ndefault_ca = d\n[d]\ndatabase = index\nserial = serial\nnew_certs_dir = .\n"
                     "default_md = sha256\npolicy = p\nunique_subject = no\n[p]\ncommonName = supplied\n")
@@ -39,7 +45,7 @@ class Certificates:
                 f.write(text)
         self.openssl("req", *KEY, "-keyout", f"{name}.key", "-subj", f"/CN={name}", "-out", f"{name}.csr")
         self.openssl("ca", "-batch", "-config", "ca.cnf", "-cert", f"{ca}.pem", "-keyfile", f"{ca}.key", "-in",
-                     f"{name}.csr", "-startdate", "20200101000000Z", "-enddate", "20200102000000Z", "-notext",
+                     f"{name}.csr", "-startdate", "20200101000000Z", "-enddate", end, "-notext",
                      "-extfile", "names", "-out", f"{name}.pem")
         return self
 

@@ -30,6 +30,18 @@ def _parser() -> argparse.ArgumentParser:
             default=os.environ.get("ORBITKV_HTTP_ADDR") or DEFAULT_ADDRESS,
             help="the manager's --http-addr (default: $ORBITKV_HTTP_ADDR, or %(default)s)",
         )
+        command.add_argument(
+            "--token-file",
+            metavar="FILE",
+            default=os.environ.get("ORBITKV_HTTP_TOKEN_FILE"),
+            help="send the first token of this file (default: $ORBITKV_HTTP_TOKEN_FILE)",
+        )
+        command.add_argument(
+            "--ca",
+            metavar="FILE",
+            default=os.environ.get("ORBITKV_HTTP_CA"),
+            help="use HTTPS and trust these CA certificates (default: $ORBITKV_HTTP_CA)",
+        )
         command.add_argument("--json", action="store_true", help="print the result as JSON")
         module.add_arguments(command)
         command.set_defaults(run=module.run)

@@ -133,7 +133,7 @@ def run(args: argparse.Namespace) -> int:
         if args.trace
         else _random_chains(args.prompts, args.blocks)
     )
-    with Manager(args.manager).connect(args.socket, "orbitkv bench") as cache:
+    with Manager.of(args).connect(args.socket, "orbitkv bench") as cache:
         blocks = cache.namespace(f"orbitkv bench {os.urandom(16).hex()}", args.block_size)
         engine = _Engine(cache, blocks, max(map(len, requests)))
         for hashes in _with_progress(requests):

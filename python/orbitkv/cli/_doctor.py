@@ -20,8 +20,10 @@ from ._manager import Failure, Manager, add_socket_argument, printable
 
 _BLOCK_BYTES = 64 << 10
 _SSD_WAIT_S = 10
+_SECURITY_FEATURES = ("peer_tls", "http_tls", "http_tokens", "etcd_tls", "etcd_login", "tenants")
 _ADVICE = {
-    "control": "its --addr does not answer; check that it runs and that firewalls allow the port",
+    "control": "its --addr does not answer; check that it runs, that firewalls allow the port, "
+    "and this manager's log for a TLS error",
     "catalog": "its block did not appear in the catalog; check the catalog nodes and its log",
     "transfer": "its block could not be read; check its log, the budgets, and that firewalls allow "
     "--transfer-port and Mooncake's ports",
@@ -69,7 +71,23 @@ def _check_ssd(manager: Manager, blocks: Namespace) -> None:
 
 def _check_ready(status: dict[str, Any]) -> None:
     if status["problem"]:
-        raise Failure(status["problem"])
+        etcd_error = status.get("security", {}).get("etcd_error")
+        raise Failure(status["problem"] + (f" (etcd at {etcd_error})" if etcd_error else ""))
+
+
+def _check_security(status: dict[str, Any]) -> None:
+    security = status["security"]
+    problems = [f"the {use} certificate has expired" for use in security["expired"]]
+    if security["reload_failed"]:
+        problems.append("the last reload could not use a file; see the manager's log")
+    if security["tenants"] and not security["http_tokens"]:
+        problems.append("tenants can use the HTTP port to drop all blocks (--http-token-file)")
+    if security["tenants"] and status["cluster"] and not security["etcd_login"]:
+        problems.append("tenants can change the members in etcd (--etcd-user or --etcd-cert)")
+    if security["tenants"] and security["mooncake"]:
+        problems.append("tenants can read the whole pool through Mooncake's ports")
+    if problems:
+        raise Failure("; ".join(problems))
 
 
 def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
@@ -78,7 +96,7 @@ def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
         raise Failure(
             f"absent catalog nodes: {', '.join(sorted(absent))}; most remote lookups miss"
         )
-    Manager(manager.address, timeout_s=40).call("POST", "/cache/sync")
+    manager.at(manager.address, timeout_s=40).call("POST", "/cache/sync")
 
 
 def _check_peer(manager: Manager, node_id: str) -> None:
@@ -96,6 +114,8 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
         return cache.namespace("orbitkv doctor", _BLOCK_BYTES)
 
     yield "ready", lambda: _check_ready(status)
+    if any(status.get("security", {}).get(feature) for feature in _SECURITY_FEATURES):
+        yield "security", lambda: _check_security(status)
     yield "DRAM", lambda: _check_dram(blocks())
     if status["ssd"]:
         yield "SSD", lambda: _check_ssd(manager, blocks())
@@ -107,7 +127,7 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
 
 def run(args: argparse.Namespace) -> int:
     results = []
-    for name, check in _checks(Manager(args.manager), args.socket):
+    for name, check in _checks(Manager.of(args), args.socket):
         start_s, problem = time.perf_counter(), None
         try:
             check()

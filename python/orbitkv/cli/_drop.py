@@ -13,7 +13,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    manager = Manager(args.manager, timeout_s=30)
+    manager = Manager.of(args, timeout_s=30)
     if args.name is not None:
         if not (args.name.isascii() and args.name.isalnum()):
             raise Failure(f"{args.name!r} is not a name that `orbitkv drop` lists")

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import argparse
+import base64
 import contextlib
 import http.client
 import json
+import os
 import re
+import ssl
 from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -33,28 +37,89 @@ class Metrics:
         return sum(self.by_label(name).values())
 
 
+def _read_text(path: str, what: str) -> str:
+    try:
+        with open(os.path.expanduser(path), "rb") as file:
+            data = file.read(_REPLY_BYTES)
+    except OSError as error:
+        raise Failure(f"cannot read the {what} {path!r}: {error.strerror}") from None
+    wide = data.startswith((b"\xff\xfe", b"\xfe\xff"))
+    text = data.decode("utf-16" if wide else "utf-8", errors="replace")
+    return re.sub("[\ufeff\u200b]", "", text)
+
+
+def _read_token(path: str) -> str:
+    """The first token of a file in the manager's format."""
+    lines = (line.strip() for line in _read_text(path, "token file").splitlines())
+    token = next((line for line in lines if line and line[0] != "#"), "")
+    if not re.fullmatch("[!-~]+", token):
+        raise Failure(f"the token file {path!r} does not start with a valid token")
+    return token
+
+
+def _trust(path: str) -> ssl.SSLContext:
+    text = _read_text(path, "CA file")
+    blocks = re.findall("-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", text, re.S)
+    try:
+        if not blocks:
+            raise ValueError
+        context = ssl.create_default_context(cadata=b"".join(map(base64.b64decode, blocks)))
+    except (ValueError, ssl.SSLError):
+        raise Failure(f"the CA file {path!r} holds no usable PEM certificate") from None
+    # As the manager does: any certificate in the file is trusted, with or without key identifiers.
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+@dataclass(frozen=True)
 class Manager:
-    def __init__(self, address: str, timeout_s: float = 10) -> None:
-        self.address, self._timeout_s = address, timeout_s
+    address: str
+    timeout_s: float = 10
+    token: str | None = field(default=None, repr=False)
+    tls: ssl.SSLContext | None = None
+
+    @classmethod
+    def of(cls, args: argparse.Namespace, timeout_s: float = 10) -> Manager:
+        """The one that the command line names."""
+        tls = _trust(args.ca) if args.ca else None
+        if tls is None and args.manager.lower().startswith("https://"):
+            tls = ssl.create_default_context()
+        token = _read_token(args.token_file) if args.token_file else None
+        return cls(args.manager, timeout_s, token, tls)
+
+    def at(self, address: str, timeout_s: float) -> Manager:
+        """Another one with the same credentials."""
+        return replace(self, address=address, timeout_s=timeout_s)
+
+    def _connection(self) -> http.client.HTTPConnection:
+        scheme = "https" if self.tls else "http"
+        url = urlsplit(self.address if "://" in self.address else f"{scheme}://{self.address}")
+        if url.scheme != scheme:
+            raise ValueError("--ca needs https://" if self.tls else "use http:// or https://")
+        host = "127.0.0.1" if url.hostname in (None, "0.0.0.0") else str(url.hostname)
+        port = url.port or 9091
+        if self.tls:
+            return http.client.HTTPSConnection(host, port, timeout=self.timeout_s, context=self.tls)
+        return http.client.HTTPConnection(host, port, timeout=self.timeout_s)
 
     def request(self, method: str, path: str) -> tuple[int, str]:
+        headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
         try:
-            url = urlsplit(self.address if "://" in self.address else f"http://{self.address}")
-            if url.scheme != "http":
-                raise ValueError("only http:// is supported")
-            host = "127.0.0.1" if url.hostname in (None, "0.0.0.0") else url.hostname
-            connection = http.client.HTTPConnection(
-                str(host), url.port or 9091, timeout=self._timeout_s
-            )
-            with contextlib.closing(connection):
-                connection.request(method, path)
+            with contextlib.closing(self._connection()) as connection:
+                connection.request(method, path, headers=headers)
                 reply = connection.getresponse()
-                return reply.status, reply.read(_REPLY_BYTES).decode(errors="replace")
+                text = reply.read(_REPLY_BYTES).decode(errors="replace")
         except (OSError, ValueError, http.client.HTTPException) as error:
             cause = getattr(error, "strerror", None) or error
             raise Failure(
                 f"cannot reach a manager's HTTP port at {self.address}: {cause}"
             ) from None
+        if reply.status == 401:
+            why = "refused the token" if self.token else "needs a token (--token-file)"
+            raise Failure(f"{self.address} {why}")
+        if reply.status == 400 and "speaks TLS" in text:
+            raise Failure(f"{self.address} speaks TLS: pass --ca, or an https:// address")
+        return reply.status, text
 
     def call(self, method: str, path: str, accept: Sequence[int] = (200,)) -> dict[str, Any]:
         status, text = self.request(method, path)

@@ -40,10 +40,10 @@ def _figures(manager: Manager) -> dict[str, Any]:
     }
 
 
-def _peer_figures(member: dict[str, Any]) -> dict[str, Any]:
+def _peer_figures(manager: Manager, member: dict[str, Any]) -> dict[str, Any]:
     host = member["endpoint"].rpartition(":")[0]
     try:
-        return _figures(Manager(f"{host}:{member['http_port']}", timeout_s=3))
+        return _figures(manager.at(f"{host}:{member['http_port']}", timeout_s=3))
     except Failure as failure:
         return {"error": str(failure)}
 
@@ -54,7 +54,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     members = {member["node_id"]: member for member in cluster["members"]}
     peers = [] if local else [m for name, m in members.items() if name != cluster["node_id"]]
     with ThreadPoolExecutor(32) as pool:
-        for i, figures in enumerate(pool.map(_peer_figures, peers)):
+        for i, figures in enumerate(pool.map(_peer_figures, [manager] * len(peers), peers)):
             peers[i].update(figures)
     absent = sorted(set(cluster["shards"]) - members.keys())
     own = members.setdefault(cluster["node_id"], {"node_id": cluster["node_id"]})
@@ -114,7 +114,7 @@ def _print(result: dict[str, Any]) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    result = _collect(Manager(args.manager), args.local)
+    result = _collect(Manager.of(args), args.local)
     if args.json:
         print(json.dumps(result, indent=2))
     else:

@@ -415,7 +415,7 @@ def test_a_failed_start_leaves_nothing_behind(kv, manager):
         [f"--http-addr=127.0.0.1:{manager.http_port}"],
         [*JOIN, f"--addr=127.0.0.1:{manager.http_port}"],
         [*JOIN, f"--addr=127.0.0.1:{kv.reserve_port()}", f"--transfer-port={manager.http_port}"],
-        [*JOIN, f"--addr=127.0.0.1:{kv.reserve_port()}", "--etcd-endpoints=https://127.0.0.1:1"],
+        [*JOIN, f"--addr=127.0.0.1:{kv.reserve_port()}", "--etcd-endpoints=unix:///etcd.sock"],
     ):
         code, message = run(f"--bootstrap-socket={path}", *flags)
         assert code == 1, message

@@ -56,3 +56,13 @@ def test_a_browser_shows_members_hits_and_names_as_text(kv):
     b.wait_metric("orbitkv_membership_members", 1)
     # After a stall, the notice can briefly be that the manager is not ready.
     wait_for(lambda: "Absent catalog nodes: a." in shown(), "the notice")
+
+
+@pytest.mark.browser
+def test_a_browser_asks_for_a_token(kv):
+    browser = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))
+    (kv.directory / "tokens").write_text("secret\n")
+    manager = kv.manager(f"--http-token-file={kv.directory / 'tokens'}")
+    page = browser["text_of"](f"http://{manager.host}:{manager.http_port}/ui")
+    assert '<form id="login">' in page
+    assert re.search("<main[^>]*hidden", page)

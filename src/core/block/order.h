@@ -16,6 +16,7 @@ struct oc_kv_order_node {
     uint64_t hash;
     uint32_t idle_since; /* on the order's clock */
     bool reused;         /* may be set while it is in no queue */
+    uint8_t share;       /* which of the store's orders it belongs to */
 };
 
 /* The arrays are indexed by `reused`. */
@@ -37,6 +38,9 @@ void oc_kv_order_reset(struct oc_kv_order *o);
 void oc_kv_order_admit(struct oc_kv_order *o, struct oc_kv_order_node *n);
 /* Makes it evictable, as the newest of its queue. To undo this, remove its link. */
 void oc_kv_order_release(struct oc_kv_order *o, struct oc_kv_order_node *n);
+static inline bool oc_kv_order_is_empty(const struct oc_kv_order *o) {
+    return oc_list_empty(&o->queues[0]) && oc_list_empty(&o->queues[1]);
+}
 /* Removes and returns the next victim, or NULL. `blocks` is how many the cache has. */
 struct oc_kv_order_node *oc_kv_order_evict(struct oc_kv_order *o, size_t blocks);
 

@@ -90,10 +90,39 @@ int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
     return 0;
 }
 
+static void move_to_share(struct oc_kv_namespace *ns, uint8_t share) {
+    ns->store->shares[share].namespaces += ns->share != share;
+    ns->share = share;
+}
+
+int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_error *err) {
+    const struct oc_kv_share *to = &ns->store->shares[share];
+
+    if (ns->share == share) {
+        return 0;
+    }
+    OC_CHECK(ns->share == 0 && share < ns->store->share_count);
+    if (ns->block_bytes > to->quota_bytes) {
+        return oc_error_set(err, OC_E_EXHAUSTED,
+                            "a block of %" PRIu64
+                            " bytes does not fit the tenant's quota of %" PRIu64 " bytes",
+                            ns->block_bytes, to->quota_bytes);
+    }
+    if (to->namespaces >= OC_KV_NAMESPACES_MAX / ns->store->share_count) {
+        return oc_error_set(err, OC_E_EXHAUSTED,
+                            "the tenant already has %" PRIu64
+                            " namespaces that are open or have blocks",
+                            to->namespaces);
+    }
+    move_to_share(ns, share);
+    return 0;
+}
+
 void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns) {
     OC_CHECK(ns->refs > 0);
     if (--ns->refs == 0) {
         OC_CHECK(ns->dropped || oc_map_remove(&s->namespaces, digest_span(&ns->digest)) == ns);
+        s->shares[ns->share].namespaces -= ns->share != 0;
         free(ns);
     }
 }
@@ -114,6 +143,9 @@ int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
     int r = oc_kv_namespace_ref(old->store, &old->name, slot_bytes, old->slot_count, ns, err);
     free(slot_bytes);
     if (r == 0) {
+        if (old->share != 0) {
+            move_to_share(*ns, old->share);
+        }
         oc_kv_namespace_unref(old->store, old);
     }
     return r;
@@ -140,7 +172,7 @@ static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (!oc_kv_index_add(&s->index, b)) {
         return false;
     }
-    oc_kv_order_admit(&s->order, &b->node);
+    oc_kv_order_admit(&s->shares[b->node.share].order, &b->node);
     return true;
 }
 
@@ -224,6 +256,8 @@ static struct oc_extent *block_free(struct oc_kv_store *s, struct oc_kv_block *b
         }
     }
     struct oc_extent *before = oc_extents_free(&s->extents, &b->extent);
+    s->shares[b->node.share].used_bytes -= b->extent.bytes;
+    s->shares[b->node.share].blocks--;
     oc_kv_namespace_unref(s, b->ns);
     free(b);
     return before;
@@ -232,15 +266,45 @@ static struct oc_extent *block_free(struct oc_kv_store *s, struct oc_kv_block *b
 /* Of a block that has left the eviction queues. */
 static struct oc_extent *evict(struct oc_kv_store *s, struct oc_kv_block *b) {
     s->stats.evictions++;
+    s->shares[b->node.share].evictions++;
     s->stats.evicted_bytes += b->extent.bytes;
     oc_kv_block_discard(s, b);
     return block_free(s, b);
 }
 
-static struct oc_kv_block *take_victim(struct oc_kv_store *s) {
-    struct oc_kv_order_node *node = oc_kv_order_evict(&s->order, s->index.count);
+static struct oc_kv_block *take_victim_of(struct oc_kv_store *s, struct oc_kv_share *share) {
+    struct oc_kv_order_node *node =
+        oc_kv_order_evict(&share->order, s->share_count > 1 ? share->blocks : s->index.count);
 
     return node == NULL ? NULL : OC_CONTAINER(node, struct oc_kv_block, node);
+}
+
+static struct oc_kv_block *take_victim(struct oc_kv_store *s) {
+    struct oc_kv_share *fullest = s->shares;
+    double most = 0;
+
+    for (size_t i = 0; s->share_count > 1 && i < s->share_count; i++) {
+        struct oc_kv_share *share = &s->shares[i];
+        double fill = (double)share->used_bytes / (double)(share->quota_bytes + 1);
+
+        if (fill > most && !oc_kv_order_is_empty(&share->order)) {
+            most = fill;
+            fullest = share;
+        }
+    }
+    return take_victim_of(s, fullest);
+}
+
+static bool fit_quota(struct oc_kv_store *s, struct oc_kv_share *share, uint64_t bytes) {
+    while (share != s->shares && share->used_bytes + bytes > share->quota_bytes) {
+        struct oc_kv_block *b = take_victim_of(s, share);
+
+        if (b == NULL) {
+            return false;
+        }
+        (void)evict(s, b); /* no caller needs the gap */
+    }
+    return true;
 }
 
 static bool make_room(struct oc_kv_store *s, struct oc_extent *e, uint64_t bytes) {
@@ -281,13 +345,17 @@ struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespac
 
     OC_CHECK(ns->refs > 0);
     ns->refs++; /* before eviction, which may take its other blocks */
-    if (b == NULL ||
-        !make_room(s, &b->extent, bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes)) {
+    bytes = bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes;
+    if (b == NULL || !fit_quota(s, &s->shares[ns->share], bytes) ||
+        !make_room(s, &b->extent, bytes)) {
         s->stats.alloc_failures++;
         oc_kv_namespace_unref(s, ns);
         free(b);
         return NULL;
     }
+    s->shares[ns->share].used_bytes += b->extent.bytes;
+    s->shares[ns->share].blocks++;
+    b->node.share = ns->share;
     b->ns = ns;
     b->refs = 1;
     b->hash_len = (uint8_t)hash.len;
@@ -316,7 +384,7 @@ void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->state == OC_KV_PRIVATE) {
         (void)block_free(s, b); /* no caller needs the gap */
     } else {
-        oc_kv_order_release(&s->order, &b->node);
+        oc_kv_order_release(&s->shares[b->node.share].order, &b->node);
     }
 }
 
@@ -428,7 +496,9 @@ void oc_kv_store_clear(struct oc_kv_store *s) {
     while ((b = take_victim(s)) != NULL) {
         (void)evict(s, b); /* no caller needs the gap */
     }
-    oc_kv_order_reset(&s->order);
+    for (size_t i = 0; i < s->share_count; i++) {
+        oc_kv_order_reset(&s->shares[i].order);
+    }
 }
 
 /* ---- drops ---- */
@@ -525,8 +595,17 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     oc_extents_init(&s->extents, capacity_bytes);
     oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
     oc_list_init(&s->scans);
-    oc_kv_order_init(&s->order);
+    s->share_count = 1;
+    s->shares[0].quota_bytes = capacity_bytes;
+    oc_kv_order_init(&s->shares[0].order);
     return oc_kv_index_init(&s->index) ? 0 : OC_E_EXHAUSTED;
+}
+
+void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes) {
+    OC_CHECK(s->share_count < OC_KV_SHARES_MAX && quota_bytes <= s->shares[0].quota_bytes);
+    s->shares[0].quota_bytes -= quota_bytes;
+    s->shares[s->share_count].quota_bytes = quota_bytes;
+    oc_kv_order_init(&s->shares[s->share_count++].order);
 }
 
 void oc_kv_store_done(struct oc_kv_store *s) {

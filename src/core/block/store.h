@@ -21,6 +21,15 @@
 #define OC_KV_NAMESPACES_MAX 4096u
 /* A smaller block takes this much of the pool all the same, which limits the metadata. */
 #define OC_KV_BLOCK_BYTES_MIN 256u
+#define OC_KV_SHARES_MAX      64u
+
+/* A tenant's part of the pool. At its quota, a share evicts its own blocks. Share 0 has the rest of
+ * the pool as its quota, and may exceed that while the others leave room. A full pool evicts from
+ * the share that uses the largest fraction of its quota. */
+struct oc_kv_share {
+    uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
+    struct oc_kv_order order; /* its indexed blocks that have no reference */
+};
 
 struct oc_kv_namespace {
     struct oc_kv_digest digest; /* of its name and epoch */
@@ -28,6 +37,7 @@ struct oc_kv_namespace {
     struct oc_kv_store *store;
     uint64_t epoch;
     bool dropped;                /* it has no blocks and takes none; see oc_kv_namespace_renew */
+    uint8_t share;               /* that pays for its new blocks */
     uint64_t seed;               /* for hashing its keys */
     uint64_t refs;               /* users, blocks and entries */
     uint64_t blocks, ssd_blocks; /* sealed in the pool; entries */
@@ -72,7 +82,8 @@ struct oc_kv_store_stats {
 
 struct oc_kv_store {
     struct oc_extents extents;
-    struct oc_kv_order order; /* the indexed blocks that have no reference */
+    struct oc_kv_share shares[OC_KV_SHARES_MAX];
+    size_t share_count;
     struct oc_map namespaces;
     struct oc_kv_index index; /* of the sealed and partial blocks */
     uint64_t align_bytes;     /* of every block's range */
@@ -91,12 +102,17 @@ struct oc_kv_store {
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
 /* No block or namespace may have a reference left. Emits no records. */
 void oc_kv_store_done(struct oc_kv_store *s);
+/* Adds the next share. There must be a free one, and share 0 must have that much quota left. */
+void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes);
 
 /* Finds or creates a name's current namespace and takes a reference. OC_E_INVALID for an empty
  * slot, OC_E_EXHAUSTED if a block would not fit the pool or there are too many namespaces. */
 int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
                         const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
                         struct oc_error *err);
+/* Moves a namespace of share 0 to another. OC_E_EXHAUSTED if that has its equal part of all
+ * namespaces already, or a block would not fit its quota. */
+int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_error *err);
 void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns);
 struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
                                              const struct oc_kv_digest *digest);

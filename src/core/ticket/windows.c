@@ -8,6 +8,7 @@
 struct oc_window {
     struct oc_list link; /* in `idle` while it has no hold */
     struct oc_kv_uuid id, requester;
+    char node_id[OC_KV_NODE_ID_MAX + 1];
     unsigned hold_count;
     struct {
         uint64_t generation; /* the newest that was spent */
@@ -59,6 +60,20 @@ int oc_windows_open(struct oc_windows *w, const struct oc_kv_uuid *id,
     }
     oc_list_push_back(&w->idle, &window->link);
     return 0;
+}
+
+void oc_windows_bind(struct oc_windows *w, const struct oc_kv_uuid *id, const char *node_id) {
+    struct oc_window *window = oc_map_find(&w->by_id, key_of(id));
+    size_t len = strlen(node_id);
+
+    OC_CHECK(window != NULL && len < sizeof window->node_id);
+    memcpy(window->node_id, node_id, len + 1);
+}
+
+const char *oc_windows_node(const struct oc_windows *w, const struct oc_kv_uuid *id) {
+    const struct oc_window *window = oc_map_find(&w->by_id, key_of(id));
+
+    return window != NULL ? window->node_id : NULL;
 }
 
 static bool is_valid(const struct oc_ticket *t) {

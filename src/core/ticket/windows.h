@@ -7,6 +7,7 @@
 
 #include "base/list.h"
 #include "base/map.h"
+#include "core/member/member.h"
 #include "core/ticket/ticket.h"
 
 #define OC_WINDOWS_MAX 1024u
@@ -48,6 +49,10 @@ void oc_windows_done(struct oc_windows *w); /* no hold may be left */
 /* `id` is fresh and random. At the limit it evicts an idle window. OC_E_EXHAUSTED if none is. */
 int oc_windows_open(struct oc_windows *w, const struct oc_kv_uuid *id,
                     const struct oc_kv_uuid *requester);
+/* Records the node id of an open window's requester, which outlives its membership. */
+void oc_windows_bind(struct oc_windows *w, const struct oc_kv_uuid *id, const char *node_id);
+/* That node id, or NULL if there is no such window. */
+const char *oc_windows_node(const struct oc_windows *w, const struct oc_kv_uuid *id);
 /* Spends the ticket. OC_E_INVALID: it is malformed. OC_E_NOT_FOUND: this requester has no such
  * window. OC_E_PRECONDITION: it is spent, or its slot has a hold. */
 int oc_windows_spend(struct oc_windows *w, const struct oc_ticket *t,

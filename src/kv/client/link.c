@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "base/parse.h"
 #include "io/loop.h"
 #include "proto/orbitkv_channel.pb-c.h"
 
@@ -15,6 +16,13 @@
 #define RESERVE_BYTES (128u << 10)
 /* How long a failing link waits for the manager's running copies, each of a few milliseconds. */
 #define DRAIN_MS 200
+
+static bool is_named_manager(uid_t uid) {
+    const char *text = secure_getenv("ORBITKV_MANAGER_UID");
+    uint64_t named;
+
+    return text != NULL && oc_parse_uint64(oc_span_str(text), &named) == 0 && named == uid;
+}
 
 static int connect_socket(struct oc_kv_link *l, const char *path, struct oc_error *err) {
     struct sockaddr_un address;
@@ -28,18 +36,20 @@ static int connect_socket(struct oc_kv_link *l, const char *path, struct oc_erro
         bool denied = errno == EACCES || errno == EPERM;
 
         (void)oc_error_errno(err, errno,
-                             denied ? "cannot use the socket '%s' (run as the manager's user)"
+                             denied ? "cannot use the socket '%s' (run as the manager's user, or "
+                                      "give the manager a --tenant)"
                                     : "cannot reach orbitkv-cache-manager at '%s' (is it running?)",
                              path);
         return err->code = denied ? OC_E_PERMISSION : OC_E_UNAVAILABLE;
     }
     /* Whoever listens will map our memory. */
     uid_t uid = oc_kv_socket_peer(l->socket).uid;
-    if (uid != geteuid() && uid != 0) {
-        return oc_error_set(err, OC_E_PERMISSION,
-                            "the manager at '%s' runs as uid %u and this process as uid %u; they "
-                            "must run as the same user",
-                            path, uid, geteuid());
+    if (uid != geteuid() && uid != 0 && !is_named_manager(uid)) {
+        return oc_error_set(
+            err, OC_E_PERMISSION,
+            "the manager at '%s' runs as uid %u and this process as uid %u; they "
+            "must run as the same user, or ORBITKV_MANAGER_UID must name the manager's",
+            path, uid, geteuid());
     }
     return 0;
 }

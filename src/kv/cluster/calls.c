@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/log.h"
 #include "rpc/peers.h"
 
 #define MESSAGE_BYTES_MAX (4u << 20)
@@ -71,6 +72,16 @@ static bool is_member(void *arg, const struct oc_peer *peer) {
            oc_kv_members_by_incarnation(arg, &incarnation) != NULL;
 }
 
+static bool keep_none(void *arg, const struct oc_peer *peer) {
+    (void)arg, (void)peer; /* whichever it is */
+    return false;
+}
+
+void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls) {
+    c->peers.cfg.channel.tls = tls;
+    oc_peers_retain(&c->peers, keep_none, NULL);
+}
+
 void oc_kv_calls_members_changed(struct oc_kv_calls *c) {
     oc_peers_retain(&c->peers, is_member, c->members);
 }
@@ -104,7 +115,9 @@ static void on_message(void *user, struct oc_span message) {
 static void on_closed(void *user, int code, struct oc_span text) {
     struct oc_kv_call *call = user;
 
-    (void)text;
+    if (code == OC_E_PERMISSION || (text.len > 0 && memmem(text.p, text.len, "TLS", 3) != NULL)) {
+        oc_log_limited(OC_LOG_WARN, "cannot authenticate with a peer", OC_F_SPAN("reason", text));
+    }
     if (code == OC_OK && (call->reply == NULL || call->messages != 1)) {
         code = OC_E_INTERNAL;
     }
@@ -149,8 +162,11 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
     struct oc_peer *peer =
         oc_peers_find(&c->peers, oc_span_str(to->node_id), oc_span_str(to->endpoint),
                       oc_span(&to->incarnation, sizeof to->incarnation));
-    struct oc_kv_call *call = peer == NULL ? NULL : malloc(sizeof *call);
 
+    if (peer != NULL && peer->tls_name == NULL && (peer->tls_name = strdup(to->node_id)) == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    struct oc_kv_call *call = peer == NULL ? NULL : malloc(sizeof *call);
     if (call == NULL) {
         return c->peers.closed ? OC_E_UNAVAILABLE : OC_E_EXHAUSTED;
     }
@@ -171,6 +187,40 @@ void oc_kv_call_drop(struct oc_kv_call *call) {
 
 /* ---- the server ---- */
 
+/* Refuses the call unless the sender that its request names, if any, is the caller. */
+static bool is_from_sender(struct oc_call *call, const struct oc_kv_members *members,
+                           const ProtobufCMessage *request) {
+    const ProtobufCFieldDescriptor *field =
+        protobuf_c_message_descriptor_get_field_by_name(request->descriptor, "requester");
+    struct oc_kv_uuid incarnation;
+
+    if (field == NULL) {
+        field = protobuf_c_message_descriptor_get_field_by_name(request->descriptor, "owner");
+    }
+    if (field == NULL) {
+        return true;
+    }
+    OC_CHECK(field->type == PROTOBUF_C_TYPE_BYTES && field->label != PROTOBUF_C_LABEL_REPEATED);
+    const ProtobufCBinaryData *value = (const void *)((const char *)request + field->offset);
+    const struct oc_kv_member *sender =
+        oc_kv_uuid_parse(oc_span(value->data, value->len), &incarnation)
+            ? oc_kv_members_by_incarnation(members, &incarnation)
+            : NULL;
+    if (sender == NULL) {
+        oc_kv_refuse(call, OC_E_PRECONDITION, "the requester is not a member");
+        return false;
+    }
+    if (!oc_call_peer_is(call, sender->node_id)) {
+        oc_log_limited(OC_LOG_WARN,
+                       "refused a call: the certificate is not for the caller's node id",
+                       OC_F_STR("peer", oc_call_peer(call)), OC_F_STR("node_id", sender->node_id));
+        oc_kv_refuse(call, OC_E_PERMISSION,
+                     "your certificate is not for the node id of that incarnation");
+        return false;
+    }
+    return true;
+}
+
 void oc_kv_serve(struct oc_call *call, struct oc_span message,
                  const ProtobufCMessageDescriptor *request_type,
                  void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
@@ -184,7 +234,10 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
         oc_kv_refuse(call, err.code, err.msg);
         return;
     }
-    handle(call, oc_rpc_worker_user(oc_call_worker(call)), request);
+    const struct oc_kv_services *services = oc_rpc_worker_user(oc_call_worker(call));
+    if (services->certified == NULL || is_from_sender(call, services->certified, request)) {
+        handle(call, services, request);
+    }
     protobuf_c_message_free_unpacked(request, NULL);
 }
 

@@ -18,9 +18,13 @@ struct oc_kv_services {
     struct oc_kv_catalog *catalog;
     struct oc_kv_source *source;
     struct oc_kv_manager *manager;
+    const struct oc_kv_members *certified; /* with mutual TLS, else NULL; see oc_kv_serve */
 };
 
 int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct oc_kv_calls **ret);
+/* Later calls go over new connections with this TLS. A peer's certificate must be for its node id.
+ */
+void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls);
 /* Closes the channels to incarnations that have left the view, each after its last call. */
 void oc_kv_calls_members_changed(struct oc_kv_calls *c);
 /* Every call must have ended or been dropped. Closes the channels, which takes loop iterations. */
@@ -40,7 +44,8 @@ void oc_kv_call_drop(struct oc_kv_call *call);
 
 /* Serves a unary method, from its `message` callback: decodes the request and passes it to
  * `handle`, which ends the call with oc_kv_reply or oc_kv_refuse. A request that cannot be decoded
- * gets INVALID_ARGUMENT. */
+ * gets INVALID_ARGUMENT. With mutual TLS, a bytes field named `requester` or `owner` must be the
+ * incarnation of a member that the caller's certificate is for. */
 void oc_kv_serve(struct oc_call *call, struct oc_span message,
                  const ProtobufCMessageDescriptor *request_type,
                  void (*handle)(struct oc_call *call, const struct oc_kv_services *services,

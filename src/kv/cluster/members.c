@@ -54,6 +54,7 @@ struct oc_kv_members {
         uint64_t hash, until_ns;
     } logged[16];
     size_t logged_next;
+    struct oc_error etcd_error;
     void (*stopped)(void *arg); /* set by oc_kv_members_stop */
     void *stopped_arg;
 };
@@ -156,7 +157,10 @@ static void on_reply(void *arg, enum oc_etcd_method method, const char *addr,
     struct oc_kv_members *m = arg;
     bool already_revoked = method == OC_ETCD_REVOKE && reply->code == OC_E_NOT_FOUND;
 
+    m->etcd_error.msg[0] = '\0';
     if (reply->code != 0 && !already_revoked) {
+        (void)oc_error_set(&m->etcd_error, reply->code, "%s: %.*s", addr, (int)reply->cause.len,
+                           reply->cause.len > 0 ? (const char *)reply->cause.p : "");
         oc_metrics_inc(m->metrics, M_ETCD_ERRORS, 0);
         if (is_news(m, addr, reply->cause)) {
             oc_log_limited(OC_LOG_WARN, "etcd call failed; retrying", OC_F_STR("endpoint", addr),
@@ -215,6 +219,7 @@ int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_membe
     const struct oc_etcd_config etcd = {.loop = cfg->loop,
                                         .endpoints = cfg->etcd_endpoints,
                                         .endpoint_count = cfg->etcd_endpoint_count,
+                                        .access = cfg->etcd_access,
                                         .reply = on_reply,
                                         .arg = m};
     m->cfg = *cfg;
@@ -262,6 +267,10 @@ bool oc_kv_members_admits(const struct oc_kv_members *m) {
 
 const char *oc_kv_members_problem(const struct oc_kv_members *m) {
     return oc_kv_membership_problem(&m->machine, oc_mono_ns());
+}
+
+const char *oc_kv_members_etcd_error(const struct oc_kv_members *m) {
+    return m->etcd_error.msg;
 }
 
 const struct oc_kv_member *oc_kv_members_self(const struct oc_kv_members *m) {

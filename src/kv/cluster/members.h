@@ -8,6 +8,7 @@
 #include "core/member/member.h"
 #include "io/loop.h"
 
+struct oc_etcd_access;
 struct oc_kv_members;
 
 /* The strings and arrays must outlive the object. */
@@ -15,6 +16,7 @@ struct oc_kv_members_config {
     struct oc_loop *loop;
     const char *const *etcd_endpoints; /* as the user wrote them */
     size_t etcd_endpoint_count;
+    const struct oc_etcd_access *etcd_access; /* may be NULL */
     const char *cluster_name, *node_id;
     const char *endpoint;             /* ours: "ip:port" */
     const char *const *catalog_nodes; /* valid, distinct and sorted */
@@ -42,6 +44,8 @@ void oc_kv_members_free(struct oc_kv_members *m); /* after `stopped` */
 bool oc_kv_members_admits(const struct oc_kv_members *m);
 /* NULL while we admit; otherwise a short constant text for /ready that says why not. */
 const char *oc_kv_members_problem(const struct oc_kv_members *m);
+/* Why the last etcd call failed; empty if it did not. */
+const char *oc_kv_members_etcd_error(const struct oc_kv_members *m);
 
 /* The results of these three are valid until control returns to the loop. */
 /* Our current or last registration. Its incarnation is all zero before the first. */

@@ -188,7 +188,9 @@ static int listen_at(struct oc_kv_engines *e, const char *path, struct oc_error 
     e->socket = oc_kv_socket_new();
     if (e->socket < 0 || fchmod(e->socket, S_IRUSR | S_IWUSR) != 0 ||
         bind(e->socket, (struct sockaddr *)&e->address, sizeof e->address) != 0 ||
-        lstat(path, &e->file) != 0 || listen(e->socket, BACKLOG) != 0) {
+        lstat(path, &e->file) != 0 || listen(e->socket, BACKLOG) != 0 ||
+        /* With tenants anyone may connect, and the session checks who it is. */
+        (e->tenants.others > 0 && chmod(path, DEFFILEMODE) != 0)) {
         return oc_error_errno(err, errno, "cannot listen on the socket '%s' (--bootstrap-socket)",
                               path);
     }

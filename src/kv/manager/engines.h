@@ -8,6 +8,7 @@
 #include "kv/channel/channel.h"
 #include "kv/channel/socket.h"
 #include "kv/manager/cache.h"
+#include "kv/manager/tenants.h"
 
 struct oc_kv_engines {
     /* Set by the owner. */
@@ -17,10 +18,11 @@ struct oc_kv_engines {
     struct oc_movers *background;
     uint64_t instance_budget_bytes;
     unsigned max_sessions;
+    struct oc_kv_tenants tenants;
 
     struct oc_list sessions;
     struct oc_list polled; /* sessions that are served at the end of each loop iteration */
-    size_t session_count;
+    size_t session_count, tenant_sessions[OC_KV_SHARES_MAX];
     size_t pending; /* requests that wait for a copy or a peer */
     uint64_t poll_until_ns;
     struct oc_turn_hook hook;

@@ -53,6 +53,8 @@ static int write_metrics(void *arg, struct oc_buf *out) {
 
     r = r != 0 ? r : oc_metrics_write(m->cache.ssd.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->transfer.metrics, out);
+    r = r != 0 ? r : oc_metrics_write(m->security.metrics, out);
+    r = r != 0 ? r : oc_kv_tenants_write_metrics(&m->engines.tenants, &m->cache.store, out);
     if (r == 0 && m->transfer.catalog != NULL) {
         r = oc_kv_members_write_metrics(m->transfer.members, out);
         r = r != 0 ? r : oc_kv_catalog_write_metrics(m->transfer.catalog, out);
@@ -88,12 +90,14 @@ static void instances(struct oc_http *req, void *service) {
         if (is_connected(s)) {
             (void)json_array_append_new(/* fails only without memory */
                                         list,
-                                        json_pack("{s:o,s:i,s:I,s:I,s:I,s:I}", "id",
-                                                  instance_name(s), "pid", (int)s->pid,
-                                                  "namespaces", (json_int_t)s->namespaces.count,
-                                                  "memory_regions", (json_int_t)s->regions.count,
-                                                  "leases", (json_int_t)s->leases.count,
-                                                  "leased_bytes", (json_int_t)s->budget.used));
+                                        json_pack("{s:o,s:s,s:i,s:I,s:I,s:I,s:I}", "id",
+                                                  instance_name(s), "tenant",
+                                                  oc_kv_tenant_name(&m->engines.tenants, s->tenant),
+                                                  "pid", (int)s->pid, "namespaces",
+                                                  (json_int_t)s->namespaces.count, "memory_regions",
+                                                  (json_int_t)s->regions.count, "leases",
+                                                  (json_int_t)s->leases.count, "leased_bytes",
+                                                  (json_int_t)s->budget.used));
         }
     }
     reply_page(req, 200, json_pack("{s:o}", "instances", list));
@@ -319,6 +323,19 @@ static void admin_finish(struct oc_call *call, int code, struct oc_span text) {
     }
 }
 
+/* Probes need no token. Nor do the page's files: it must load before it can ask for one. */
+static bool authorized(void *service, struct oc_span path, struct oc_span authorization) {
+    static const char *const open[] = {"/health", "/ready", "/ui", "/ui/page.js", "/ui/page.css"};
+    const struct oc_kv_manager *m = service;
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(open); i++) {
+        if (oc_span_equal(path, oc_span_str(open[i]))) {
+            return true;
+        }
+    }
+    return oc_auth_allows(m->security.tokens, authorization);
+}
+
 struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
     static const struct oc_http_calls admin = {.start = admin_start,
                                                .piece = admin_piece,
@@ -343,6 +360,9 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/cache/memory/cleanup", .calls = &admin},
     };
 
-    return (struct oc_rpc_config){
-        .routes = routes, .route_count = OC_ARRAY_LEN(routes), .service = m};
+    return (struct oc_rpc_config){.routes = routes,
+                                  .route_count = OC_ARRAY_LEN(routes),
+                                  .service = m,
+                                  .tls = m->security.tls[OC_KV_TLS_HTTP],
+                                  .authorized = m->security.tokens != NULL ? authorized : NULL};
 }

@@ -104,6 +104,8 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     m->tcp.control = m->loop;
     m->tcp.pool = &m->pool;
     m->tcp.metrics = m->transfer.metrics;
+    m->tcp.server_tls = m->security.tls[OC_KV_TLS_PEER_SERVER];
+    m->tcp.client_tls = m->security.tls[OC_KV_TLS_PEER_CLIENT];
     for (unsigned i = 0; i < m->tcp.thread_count; i++) {
         m->tcp.threads[i].loop = oc_workers_loop(m->lanes, i);
     }
@@ -115,7 +117,9 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     m->methods[count++] = oc_kv_drop_method;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
     oc_kv_stage_install(m->methods + count, OC_KV_SOURCE_METHODS);
-    const struct oc_rpc_config rpc = {.methods = m->methods,
+    const struct oc_rpc_config rpc = {.tls = m->tcp.server_tls,
+                                      .recheck_clients = m->tcp.server_tls != NULL,
+                                      .methods = m->methods,
                                       .method_count = count + OC_KV_SOURCE_METHODS};
     int r = port_open(m, &m->peer, &rpc, m->cfg.addr, "--addr", err);
     if (r != 0) {
@@ -139,6 +143,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     oc_timer_init(&m->absent_timer, m->loop, report_absent_hosts);
     members->endpoint = m->endpoint;
     members->http_port = m->http.number;
+    members->etcd_access = &m->security.etcd;
     members->changed = on_members_changed;
     members->failed = on_join_failed;
     members->arg = m;
@@ -165,6 +170,8 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     oc_kv_fetcher_init(&m->fetcher, t);
     m->services =
         (struct oc_kv_services){.catalog = t->catalog, .source = &m->source, .manager = m};
+    m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
+    oc_kv_calls_secure(t->calls, m->tcp.client_tls);
     m->cache.peers = &m->fetcher;
     return 0;
 }
@@ -227,6 +234,10 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (oc_kv_store_init(&c->store, m->pool.bytes, oc_random_seed()) != 0) {
         return no_memory(err);
     }
+    m->engines.tenants = m->cfg.tenants;
+    for (size_t i = 1; i <= m->cfg.tenants.others; i++) {
+        oc_kv_store_add_share(&c->store, m->cfg.tenants.items[i].quota_bytes);
+    }
     c->copier.pool = m->pool.base;
     c->copier.thread_count = clamp(cpus, 1, OC_KV_COPY_THREADS_MAX);
     c->query_budget.limit = m->cfg.query_budget_bytes;
@@ -247,7 +258,8 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     int r = oc_process_fd_shares(&fds, err);
 
     m->cfg = *cfg;
-    if (r != 0 || (r = open_cache(m, cpus, err)) != 0 ||
+    if (r != 0 || (r = oc_kv_security_open(&m->security, &cfg->security, err)) != 0 ||
+        (r = open_cache(m, cpus, err)) != 0 ||
         (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, &m->pool, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
@@ -275,6 +287,27 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     }
     m->loop = oc_workers_loop(m->control, 0);
     return oc_workers_run(m->control, 0, start_serving, m, err);
+}
+
+/* ---- reload ---- */
+
+/* New connections show the new certificate before the old one expires. */
+static int use_credentials(void *arg, struct oc_error *err) {
+    struct oc_kv_manager *m = arg;
+
+    (void)err; /* cannot fail */
+    memcpy(m->security.etcd.password, m->security.password, sizeof m->security.password);
+    if (m->tcp.client_tls != NULL) {
+        oc_kv_calls_secure(m->transfer.calls, m->tcp.client_tls);
+        atomic_fetch_add(&m->tcp.reloads, 1);
+    }
+    m->security.reloads++;
+    return 0;
+}
+
+void oc_kv_manager_reload(struct oc_kv_manager *m) {
+    oc_kv_security_reload(&m->security);
+    (void)oc_workers_run(m->control, 0, use_credentials, m, NULL); /* cannot fail */
 }
 
 /* ---- stop ---- */
@@ -386,6 +419,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     oc_metrics_free(m->cache.metrics);
     oc_kv_gpus_done(&m->cache.gpus);
     oc_shm_done(&m->pool);
+    oc_kv_security_close(&m->security);
     free(m->methods);
     return true;
 }

@@ -5,6 +5,7 @@
 #define OC_KV_MANAGER_MANAGER_H
 
 #include "kv/manager/drop.h"
+#include "kv/manager/security.h"
 #include "kv/pool/pool.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/transports.h"
@@ -19,6 +20,8 @@ struct oc_kv_manager_config {
     const char *socket_path, *http_addr;
     const char *other_socket_path; /* used if socket_path is taken; may be NULL */
     bool metrics, remote_admin;
+    struct oc_kv_security_config security;
+    struct oc_kv_tenants tenants;
 
     /* The rest applies if there are etcd endpoints. The manager fills in loop, endpoint and the
      * callbacks. */
@@ -42,6 +45,7 @@ struct oc_kv_port {
 struct oc_kv_manager {
     struct oc_kv_manager_config cfg;
     unsigned max_connections; /* of each port */
+    struct oc_kv_security security;
     struct oc_shm pool;
     struct oc_workers *control, *lanes;
     struct oc_loop *loop; /* the control thread's */
@@ -67,6 +71,8 @@ struct oc_kv_manager {
  * even if this fails. `m` must be zeroed. */
 int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
                         struct oc_error *err);
+/* Reads the certificates, tokens and password again. On the thread that started it. */
+void oc_kv_manager_reload(struct oc_kv_manager *m);
 /* Leaves the cluster and frees everything. False if something did not end in time: then exit. If
  * `transports.te_loaded`, Mooncake's threads and the memory that they use remain: leave by _exit.
  */

@@ -202,7 +202,14 @@ static void drop(struct oc_kv_dropper *dropper, const struct oc_kv_namespace *ns
                  struct oc_kv_waiter *w) {
     struct oc_error err;
 
-    if (oc_kv_drop_start(dropper, &ns->name, on_dropped, w, NULL, &err) != 0) {
+    /* A name that does not fit the table of epochs drops the blocks of every tenant. */
+    if (ns->share != 0 && ns->epoch == ns->store->epochs.floor &&
+        ns->store->epochs.count >= OC_KV_EPOCHS_MAX / 2) {
+        (void)oc_error_set(
+            &err, OC_E_EXHAUSTED,
+            "too many namespaces have been dropped; the operator must run `orbitkv drop all`");
+        on_dropped(w, &err);
+    } else if (oc_kv_drop_start(dropper, &ns->name, on_dropped, w, NULL, &err) != 0) {
         on_dropped(w, &err);
     }
 }

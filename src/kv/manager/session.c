@@ -20,10 +20,6 @@
 /* More control messages than the socket can hold. */
 #define CONTROLS_AHEAD_MAX 4096u
 
-/* Engines of the manager's own user form one tenant. Its name is part of every namespace, and does
- * not depend on the uid, which may differ between hosts. */
-#define TENANT "default"
-
 static void close_fd(int *fd) {
     if (*fd >= 0) {
         (void)close(*fd); /* none of them holds data */
@@ -116,9 +112,10 @@ static int remember(struct oc_kv_handle *h, int code, struct oc_error *err) {
     return 0;
 }
 
-static int digest_namespace(const Orbitkv__V1__OpenNamespace *open, struct oc_kv_digest *ret,
-                            struct oc_error *err) {
-    static const char domain[] = "orbitkv namespace 1\0" TENANT;
+/* It has the tenant's name and not its uid, which may differ between hosts. */
+static int digest_namespace(const char *tenant, const Orbitkv__V1__OpenNamespace *open,
+                            struct oc_kv_digest *ret, struct oc_error *err) {
+    static const char domain[] = "orbitkv namespace 1";
     const uint64_t identity_len = open->identity.len;
 
     if (identity_len == 0 || identity_len > ORBITKV_MAX_IDENTITY_BYTES ||
@@ -130,6 +127,7 @@ static int digest_namespace(const Orbitkv__V1__OpenNamespace *open, struct oc_kv
     EVP_MD_CTX *sha = EVP_MD_CTX_new();
     bool ok = sha != NULL && EVP_DigestInit_ex(sha, EVP_sha256(), NULL) == 1 &&
               EVP_DigestUpdate(sha, domain, sizeof domain) == 1 &&
+              EVP_DigestUpdate(sha, tenant, strlen(tenant) + 1) == 1 &&
               EVP_DigestUpdate(sha, &identity_len, sizeof identity_len) == 1 &&
               EVP_DigestUpdate(sha, open->identity.data, identity_len) == 1 &&
               EVP_DigestUpdate(sha, open->slot_bytes, open->n_slot_bytes * sizeof(uint64_t)) == 1 &&
@@ -146,10 +144,14 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
     if (h == NULL) {
         return err->code;
     }
-    int r = digest_namespace(open, &digest, err);
+    int r =
+        digest_namespace(oc_kv_tenant_name(&s->engines->tenants, s->tenant), open, &digest, err);
     if (r == 0) {
         r = oc_kv_namespace_ref(&s->engines->cache->store, &digest, open->slot_bytes,
                                 open->n_slot_bytes, &h->ns, err);
+    }
+    if (r == 0 && (r = oc_kv_namespace_charge(h->ns, s->tenant, err)) != 0) {
+        oc_kv_namespace_unref(&s->engines->cache->store, OC_TAKE(h->ns));
     }
     h->drops = r == 0 && h->ns->epoch != 0 ? s->drops : 0;
     return remember(h, r, err);
@@ -303,12 +305,17 @@ bool oc_kv_session_serve(struct oc_kv_session *s) {
 
 /* ---- life ---- */
 
-static int admit(const struct oc_kv_engines *e, uid_t uid, struct oc_error *err) {
-    if (uid != geteuid()) {
-        return oc_error_set(err, OC_E_PERMISSION,
-                            "the engine runs as uid %u and the manager as uid %u; they must run as "
-                            "the same user",
-                            uid, geteuid());
+static int admit(const struct oc_kv_engines *e, int socket, uint8_t *ret_tenant,
+                 struct oc_error *err) {
+    int r = oc_kv_tenants_admit(&e->tenants, socket, ret_tenant, err);
+
+    if (r != 0) {
+        return r;
+    }
+    if (*ret_tenant != 0 &&
+        e->tenant_sessions[*ret_tenant] * (e->tenants.others + 1) >= e->max_sessions) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "the tenant already has %zu engine connections",
+                            e->tenant_sessions[*ret_tenant]);
     }
     if (e->session_count >= e->max_sessions) {
         return oc_error_set(err, OC_E_EXHAUSTED, "the manager already has %u engine connections",
@@ -320,7 +327,8 @@ static int admit(const struct oc_kv_engines *e, uid_t uid, struct oc_error *err)
 void oc_kv_session_open(struct oc_kv_engines *e, int socket) {
     struct oc_error err = {OC_E_EXHAUSTED, "the manager is out of memory"};
     struct ucred peer = oc_kv_socket_peer(socket);
-    struct oc_kv_session *s = admit(e, peer.uid, &err) == 0 ? calloc(1, sizeof *s) : NULL;
+    uint8_t tenant;
+    struct oc_kv_session *s = admit(e, socket, &tenant, &err) == 0 ? calloc(1, sizeof *s) : NULL;
 
     if (s == NULL || oc_fd_watch_new(e->loop, socket, on_readable, s, &s->socket_watch) != 0) {
         refuse(e, socket, peer.pid, &err);
@@ -330,6 +338,8 @@ void oc_kv_session_open(struct oc_kv_engines *e, int socket) {
     }
     s->engines = e;
     s->pid = peer.pid;
+    s->tenant = tenant;
+    e->tenant_sessions[tenant]++;
     s->opened_ns = oc_loop_now(e->loop).mono_ns;
     s->socket = socket;
     s->doorbell = -1;
@@ -382,6 +392,7 @@ void oc_kv_session_free(struct oc_kv_session *s) {
     close_fd(&s->doorbell);
     close_fd(&s->process);
     oc_shm_done(&s->memory);
+    s->engines->tenant_sessions[s->tenant]--;
     oc_list_remove(&s->link);
     oc_list_remove(&s->polled_link);
     oc_kv_gauge(s->engines->cache->metrics, OC_KV_M_SESSIONS, --s->engines->session_count);

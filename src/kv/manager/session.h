@@ -33,6 +33,7 @@ struct oc_kv_session {
     struct oc_kv_engines *engines;
     char instance[OC_KV_INSTANCE_MAX + 1];
     pid_t pid;
+    uint8_t tenant;
     uint64_t opened_ns;
     int socket, doorbell, process;
     struct oc_fd_watch *socket_watch, *doorbell_watch, *process_watch;
@@ -51,7 +52,7 @@ struct oc_kv_session {
 
 /* ---- session.c ---- */
 
-/* Takes the descriptor. It refuses, with a reason, a peer of another user or one too many. */
+/* Takes the descriptor. It refuses, with a reason, a peer that is no tenant or one too many. */
 void oc_kv_session_open(struct oc_kv_engines *e, int socket);
 /* Reads a limited number of messages and requests. Returns whether there were any. It may close the
  * session, but does not free it. */

@@ -54,6 +54,28 @@ static json_t *shard_list(const struct oc_kv_members_config *cfg) {
     return list;
 }
 
+/* An error of etcd that is not UTF-8 becomes null. */
+static json_t *security_of(const struct oc_kv_manager *m) {
+    const struct oc_kv_security *s = &m->security;
+    const char *etcd_error =
+        m->transfer.members != NULL ? oc_kv_members_etcd_error(m->transfer.members) : "";
+    json_t *expired = json_array();
+
+    for (enum oc_kv_tls_use use = 0; use < OC_KV_TLS_PEER_CLIENT; use++) {
+        if (oc_kv_security_expired(s, use) != NULL) {
+            (void)json_array_append_new(expired, json_string(oc_kv_security_expired(s, use)));
+        }
+    }
+    return json_pack(
+        "{s:o,s:b,s:b,s:b,s:b,s:b,s:b,s:b,s:I,s:o?}", "expired", expired, "reload_failed",
+        (int)s->reload_failed, "peer_tls", s->tls[OC_KV_TLS_PEER_SERVER] != NULL, "http_tls",
+        s->tls[OC_KV_TLS_HTTP] != NULL, "http_tokens", s->tokens != NULL, "etcd_tls",
+        s->etcd.tls != NULL, "etcd_login",
+        s->etcd.user != NULL || (s->etcd.tls != NULL && s->cfg.etcd_cert[0] != '\0'), "mooncake",
+        m->transports.te.engine != NULL, "tenants", (json_int_t)m->engines.tenants.others,
+        "etcd_error", etcd_error[0] != '\0' ? json_string(etcd_error) : NULL);
+}
+
 json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     const struct oc_kv_members_config *cfg = &m->cfg.members;
     json_t *cluster =
@@ -63,7 +85,8 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "members", member_list(m->transfer.members), "shards", shard_list(cfg));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?}", "version", oc_build_version, "problem",
+    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o}", "version", oc_build_version, "problem",
                      oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path),
-                     "ssd", m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster);
+                     "ssd", m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster,
+                     "security", security_of(m));
 }

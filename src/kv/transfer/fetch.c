@@ -385,6 +385,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     }
     f->ticket.window = f->read.window = f->source->window;
     f->read.source = f->owner.incarnation;
+    f->read.node_id = f->owner.node_id;
     f->transport = oc_book_transport(f->source, now_ns(f->fetcher));
     oc_kv_addr_at_port(f->owner.endpoint,
                        f->transport == OC_TRANSPORT_TCP ? f->source->port
@@ -422,7 +423,7 @@ static void choose_transport(const struct oc_kv_fetch *f,
         struct oc_kv_transport *t = transfer_of(f)->transports[i];
 
         source->transport = (enum oc_transport)i;
-        source->transport_port = t != NULL ? t->attach(t, f->owner.endpoint, reply) : 0;
+        source->transport_port = t != NULL ? t->attach(t, &f->owner, reply) : 0;
     }
     oc_log_limited(OC_LOG_INFO, "reading from a peer", OC_F_STR("node", f->owner.node_id),
                    OC_F_STR("transport", oc_kv_transport_name(source->transport)));

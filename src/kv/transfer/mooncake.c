@@ -273,12 +273,13 @@ static bool accept_window(struct oc_kv_transport *t,
     return rq->mooncake == reply->mooncake;
 }
 
-static uint16_t attach(struct oc_kv_transport *t, const char *endpoint,
+static uint16_t attach(struct oc_kv_transport *t, const struct oc_kv_member *source,
                        const Orbitkv__V1__OpenTransferWindowReply *reply) {
     if (reply->mooncake == protocol_of(t) && reply->mooncake_port <= UINT16_MAX) {
         return (uint16_t)reply->mooncake_port;
     }
-    oc_log_limited(OC_LOG_WARN, "cannot use Mooncake with a peer", OC_F_STR("addr", endpoint),
+    oc_log_limited(OC_LOG_WARN, "cannot use Mooncake with a peer",
+                   OC_F_STR("addr", source->endpoint),
                    OC_F_STR("reason", reply->mooncake_port == 0
                                           ? "it does not run Mooncake"
                                           : "one of us runs it over RDMA, the other over TCP"));

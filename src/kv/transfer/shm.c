@@ -218,7 +218,7 @@ static void propose(struct oc_kv_transport *t, Orbitkv__V1__OpenTransferWindowRe
     rq->shm_socket = oc_kv_field(&shm_of(t)->name, sizeof(struct oc_kv_uuid));
 }
 
-static uint16_t attach(struct oc_kv_transport *t, const char *endpoint,
+static uint16_t attach(struct oc_kv_transport *t, const struct oc_kv_member *source,
                        const Orbitkv__V1__OpenTransferWindowReply *reply) {
     struct oc_kv_shm *shm = shm_of(t);
     struct oc_kv_uuid window;
@@ -233,7 +233,7 @@ static uint16_t attach(struct oc_kv_transport *t, const char *endpoint,
     }
     if (t->asked) {
         oc_log_limited(OC_LOG_WARN, "cannot share memory with a peer; using TCP",
-                       OC_F_STR("addr", endpoint),
+                       OC_F_STR("addr", source->endpoint),
                        OC_F_STR("reason", "it is on another host or in another network namespace, "
                                           "runs as another user, or has another --transport"));
     }

@@ -124,6 +124,8 @@ static void open_window(struct oc_call *call, const struct oc_kv_services *servi
         oc_kv_refuse(call, OC_E_EXHAUSTED, "every transfer window is in use");
         return;
     }
+    oc_windows_bind(&s->windows, &window,
+                    oc_kv_members_by_incarnation(s->transfer->members, &requester)->node_id);
     Orbitkv__V1__OpenTransferWindowReply reply = ORBITKV__V1__OPEN_TRANSFER_WINDOW_REPLY__INIT;
     reply.window = oc_kv_field(&window, sizeof window);
     /* TCP is always offered, and the others until one matches. */
@@ -179,6 +181,8 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     if (g != NULL) {
         g->store = s->transfer->store;
         g->export.token = oc_kv_random_uuid();
+        memcpy(g->export.reader, oc_windows_node(&s->windows, &ticket->window),
+               sizeof g->export.reader);
         g->export.released = grant_free;
         g->export.count = count;
         memcpy(g->export.blocks, blocks, count * sizeof(void *));
@@ -269,19 +273,30 @@ static void authorize(struct oc_call *call, const struct oc_kv_services *service
     grant(call, s, &ticket, (enum oc_transport)rq->transport, blocks, count < room ? count : room);
 }
 
+/* A close names no requester, because it must work after that has left the cluster. */
+static bool may_close(const struct oc_call *call, const struct oc_kv_source *s,
+                      const struct oc_ticket *ticket) {
+    return s->transfer->tcp->server_tls == NULL ||
+           oc_call_peer_is(call, oc_windows_node(&s->windows, &ticket->window));
+}
+
 static void close_ticket(struct oc_call *call, const struct oc_kv_services *services,
                          const ProtobufCMessage *message) {
     const Orbitkv__V1__CloseTransferRequest *rq = (const void *)message;
     Orbitkv__V1__CloseTransferReply reply = ORBITKV__V1__CLOSE_TRANSFER_REPLY__INIT;
     struct oc_hold *hold = NULL;
     struct oc_ticket ticket;
-    int r = rq->version != OC_KV_PEER_VERSION ? OC_E_UNIMPLEMENTED
-            : !read_ticket(rq->ticket, &ticket)
-                ? OC_E_INVALID
+    int r = rq->version != OC_KV_PEER_VERSION   ? OC_E_UNIMPLEMENTED
+            : !read_ticket(rq->ticket, &ticket) ? OC_E_INVALID
+            : !may_close(call, services->source, &ticket)
+                ? OC_E_PERMISSION
                 : oc_windows_close(&services->source->windows, &ticket, &hold);
 
     if (r != 0) {
-        oc_kv_refuse(call, r, "unsupported version, or a malformed or premature ticket");
+        oc_kv_refuse(call, r,
+                     r == OC_E_PERMISSION
+                         ? "the ticket belongs to a manager that your certificate is not for"
+                         : "unsupported version, or a malformed or premature ticket");
         return;
     }
     if (hold != NULL) {

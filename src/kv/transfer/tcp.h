@@ -1,6 +1,7 @@
 /* The TCP transport. A requester sends a 64-byte read request with a token from a grant, and the
  * source answers with the raw bytes of those blocks, or resets the connection. Connections
- * ("lanes") are reused and run on transfer threads. Call these functions on the control loop. */
+ * ("lanes") are reused and run on transfer threads. With TLS, each end's certificate must be for
+ * its node id. Call these functions on the control loop. */
 #ifndef OC_KV_TRANSFER_TCP_H
 #define OC_KV_TRANSFER_TCP_H
 
@@ -8,7 +9,7 @@
 #include <pthread.h>
 
 #include "io/shm.h"
-#include "io/tcp.h"
+#include "io/tls.h"
 #include "kv/transfer/transport.h"
 
 /* A requester closes an idle lane after this long, and a source after twice as long. */
@@ -36,6 +37,8 @@ struct oc_kv_tcp {
     struct oc_loop *control;
     const struct oc_shm *pool;
     struct oc_metrics *metrics;
+    struct oc_tls *server_tls, *client_tls; /* both or neither */
+    _Atomic unsigned reloads; /* of the certificates: the requester reuses no older lane */
     struct oc_kv_tcp_thread threads[OC_KV_LANES_MAX];
     unsigned thread_count, next_thread;
     struct oc_listener *listener;
@@ -44,7 +47,7 @@ struct oc_kv_tcp {
     struct oc_map exports;
 };
 
-/* Listens at `addr`. The caller has set control, pool, metrics, thread_count and each thread's
+/* Listens at `addr`. The caller has set control, pool, metrics, TLS, thread_count and each thread's
  * loop. oc_kv_tcp_done is due in any case. */
 int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connections,
                    struct oc_error *err);
@@ -54,9 +57,10 @@ void oc_kv_tcp_done(struct oc_kv_tcp *tcp);
 
 /* ---- the source ---- */
 
-/* Blocks that whoever shows the token may read. */
+/* Blocks that can be read with the token and, if there is TLS, a certificate for `reader`. */
 struct oc_kv_export {
     struct oc_kv_uuid token;
+    char reader[OC_KV_NODE_ID_MAX + 1];
     struct oc_kv_block *blocks[OC_TICKET_KEYS];
     size_t count;
     /* After oc_kv_tcp_revoke, possibly inside it: no thread is sending the blocks any more. */
@@ -75,7 +79,7 @@ void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e);
 
 /* The functions of `transport` for this side. Attaching opens lanes, so that connecting overlaps
  * with the authorization. */
-uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const char *endpoint,
+uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const struct oc_kv_member *source,
                           const Orbitkv__V1__OpenTransferWindowReply *reply);
 void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read);
 

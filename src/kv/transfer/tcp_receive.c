@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/log.h"
 #include "base/plant.h"
 #include "base/stream_copy.h"
 #include "core/member/member.h"
@@ -15,9 +16,11 @@
 struct lane {
     struct oc_list link; /* in the thread's `idle` while it has no part */
     struct oc_kv_tcp_thread *thread;
-    char addr[OC_KV_ADDR_BYTES];
+    char addr[OC_KV_ADDR_BYTES], node_id[OC_KV_NODE_ID_MAX + 1];
+    unsigned reloads; /* the transport's, when the lane was made */
     struct oc_connect *connect;
     struct oc_tcp *tcp;
+    bool ready; /* connected, and past the TLS handshake */
     struct oc_timer timer;
     struct oc_kv_read_part *part;
     uint64_t at; /* in the current block */
@@ -171,8 +174,24 @@ static void on_read(void *user, struct oc_span bytes) {
 }
 
 static void on_ended(void *user, int code) {
+    struct lane *l = user;
+    const char *why = l->thread->tcp->client_tls != NULL ? oc_tcp_tls_error(l->tcp) : NULL;
+
     (void)code; /* an orderly end in the middle of a read is a failure too */
-    fail(user, OC_E_UNAVAILABLE);
+    if (why != NULL) {
+        oc_log_limited(OC_LOG_WARN, "TLS to a peer's transfer port failed",
+                       OC_F_STR("node_id", l->node_id), OC_F_STR("reason", why));
+    }
+    fail(l, OC_E_UNAVAILABLE);
+}
+
+static void on_ready(void *user) {
+    struct lane *l = user;
+
+    l->ready = true;
+    if (l->part != NULL) {
+        send_request(l);
+    }
 }
 
 static void on_closed(void *user) {
@@ -182,8 +201,9 @@ static void on_closed(void *user) {
 
 static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *err) {
     static const struct oc_tcp_events events = {
-        .read = on_read, .ended = on_ended, .closed = on_closed};
+        .read = on_read, .drained = on_ready, .ended = on_ended, .closed = on_closed};
     struct lane *l = arg;
+    struct oc_tls *tls = l->thread->tcp->client_tls;
 
     l->connect = NULL;
     if (tcp == NULL) {
@@ -191,19 +211,35 @@ static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *e
         return;
     }
     l->tcp = tcp;
+    int r = tls != NULL ? oc_tcp_secure(tcp, tls, l->node_id) : 0;
     oc_tcp_set_user(tcp, &events, l);
     oc_tcp_read_start(tcp);
-    if (l->part != NULL) {
-        send_request(l);
+    if (r != 0) {
+        fail(l, OC_E_UNAVAILABLE);
+    } else if (tls != NULL) {
+        oc_tcp_want_write(tcp);
+    } else {
+        on_ready(l);
     }
 }
 
+/* A lane that may not be used stays idle until its timer closes it. */
+static bool leads_to(struct lane *l, const char *addr, const char *node_id) {
+    const struct oc_kv_tcp *tcp = l->thread->tcp;
+
+    return strcmp(l->addr, addr) == 0 &&
+           (tcp->client_tls == NULL ||
+            (l->reloads == atomic_load(&tcp->reloads) &&
+             (l->ready ? oc_tcp_peer_is(l->tcp, node_id) : strcmp(l->node_id, node_id) == 0)));
+}
+
 /* An idle lane to `addr`, or a new one that is connecting. NULL on failure. */
-static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr) {
+static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr,
+                              const char *node_id) {
     for (struct oc_list *it = thread->idle.prev; it != &thread->idle; it = it->prev) {
         struct lane *idle = OC_CONTAINER(it, struct lane, link);
 
-        if (strcmp(idle->addr, addr) == 0) {
+        if (leads_to(idle, addr, node_id)) {
             leave_idle(idle);
             return idle;
         }
@@ -216,6 +252,8 @@ static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr)
     }
     l->thread = thread;
     (void)snprintf(l->addr, sizeof l->addr, "%s", addr);
+    (void)snprintf(l->node_id, sizeof l->node_id, "%s", node_id);
+    l->reloads = atomic_load(&thread->tcp->reloads);
     oc_list_init(&l->link);
     oc_timer_init(&l->timer, thread->loop, on_timer);
     return l;
@@ -223,7 +261,7 @@ static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr)
 
 static void start_part(struct oc_letter *letter) {
     struct oc_kv_read_part *part = OC_CONTAINER(letter, struct oc_kv_read_part, letter);
-    struct lane *l = take_lane(part->thread, part->read->addr);
+    struct lane *l = take_lane(part->thread, part->read->addr, part->read->node_id);
 
     if (l == NULL) {
         part_end(part, OC_E_UNAVAILABLE);
@@ -233,7 +271,7 @@ static void start_part(struct oc_letter *letter) {
     l->read_ns = oc_loop_now(part->thread->loop).mono_ns;
     if (oc_timer_start(&l->timer, OC_KV_LANE_STALL_MS, 0) != 0) {
         fail(l, OC_E_UNAVAILABLE);
-    } else if (l->tcp != NULL) {
+    } else if (l->ready) {
         send_request(l);
     }
 }
@@ -266,12 +304,12 @@ void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
 struct preparation {
     struct oc_letter letter;
     struct oc_kv_tcp_thread *thread;
-    char addr[OC_KV_ADDR_BYTES];
+    char addr[OC_KV_ADDR_BYTES], node_id[OC_KV_NODE_ID_MAX + 1];
 };
 
 static void prepare(struct oc_letter *letter) {
     struct preparation *p = OC_CONTAINER(letter, struct preparation, letter);
-    struct lane *l = take_lane(p->thread, p->addr);
+    struct lane *l = take_lane(p->thread, p->addr, p->node_id);
 
     if (l != NULL) {
         become_idle(l);
@@ -279,7 +317,7 @@ static void prepare(struct oc_letter *letter) {
     free(p);
 }
 
-uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const char *endpoint,
+uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const struct oc_kv_member *source,
                           const Orbitkv__V1__OpenTransferWindowReply *reply) {
     struct oc_kv_tcp *tcp = OC_CONTAINER(t, struct oc_kv_tcp, transport);
 
@@ -288,7 +326,8 @@ uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const char *endpoint,
 
         if (p != NULL) {
             *p = (struct preparation){.letter = {.fn = prepare}, .thread = &tcp->threads[i]};
-            oc_kv_addr_at_port(endpoint, (uint16_t)reply->tcp_port, p->addr);
+            oc_kv_addr_at_port(source->endpoint, (uint16_t)reply->tcp_port, p->addr);
+            memcpy(p->node_id, source->node_id, sizeof p->node_id);
             oc_loop_post(p->thread->loop, &p->letter);
         }
     }

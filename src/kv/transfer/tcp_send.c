@@ -2,6 +2,7 @@
  * pool: revoking an export is safe whatever became of the requester. */
 #include <stdlib.h>
 
+#include "base/log.h"
 #include "core/member/member.h"
 #include "core/ticket/windows.h"
 #include "kv/transfer/tcp.h"
@@ -136,6 +137,12 @@ static bool accept_request(struct lane *l) {
         (uint64_t)rq->first + rq->count > l->export->count) {
         return false;
     }
+    if (l->owner->server_tls != NULL && !oc_tcp_peer_is(l->tcp, l->export->reader)) {
+        oc_log_limited(
+            OC_LOG_WARN, "refused a read: the certificate is not valid for the ticket's node id",
+            OC_F_STR("peer", oc_tcp_peer(l->tcp)), OC_F_STR("node_id", l->export->reader));
+        return false;
+    }
     uint64_t block_bytes = l->export->blocks[0]->ns->block_bytes;
     l->at = rq->first * block_bytes;
     l->end = l->at + rq->count * block_bytes;
@@ -164,8 +171,12 @@ static void on_read(void *user, struct oc_span bytes) {
 }
 
 static void on_ended(void *user, int code) {
+    struct lane *l = user;
+    bool refused = l->owner->server_tls != NULL && oc_tcp_tls_error(l->tcp) != NULL;
+
     (void)code; /* the requester reports failures */
-    abort_lane(user);
+    export_unref(l);
+    oc_tcp_close(l->tcp, !refused); /* a reset could overtake the alert that says why */
 }
 
 static void on_closed(void *user) {
@@ -185,7 +196,9 @@ static void on_accepted(void *user, struct oc_tcp *tcp) {
     struct oc_kv_tcp_thread *thread = user;
     struct lane *l = calloc(1, sizeof *l);
 
-    if (l == NULL) {
+    if (l == NULL || (thread->tcp->server_tls != NULL &&
+                      oc_tcp_secure(tcp, thread->tcp->server_tls, NULL) != 0)) {
+        free(l);
         oc_tcp_close(tcp, true);
         return;
     }

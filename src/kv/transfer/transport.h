@@ -7,6 +7,7 @@
 #include <stdatomic.h>
 
 #include "core/block/store.h"
+#include "core/member/member.h"
 #include "core/ticket/ticket.h"
 #include "io/loop.h"
 #include "kv/transfer/metrics.h"
@@ -29,6 +30,7 @@ struct oc_kv_read_part {
 
 struct oc_kv_read {
     char addr[OC_KV_ADDR_BYTES]; /* of the source's transport */
+    const char *node_id;         /* the source's */
     struct oc_kv_uuid source, window;
     uint64_t deadline_ns; /* monotonic */
     /* The grant has a token for TCP, and each block's address for the other transports. */
@@ -57,9 +59,9 @@ struct oc_kv_transport {
     /* The source describes its end of the new `window`. True if the two ends match. */
     bool (*accept)(struct oc_kv_transport *t, const Orbitkv__V1__OpenTransferWindowRequest *rq,
                    const struct oc_kv_uuid *window, Orbitkv__V1__OpenTransferWindowReply *reply);
-    /* The requester gets ready to read from the source at `endpoint`. Returns the port for the
+    /* The requester gets ready to read from `source`. Returns the port for the
      * reads' `addr`, or 0 if this transport cannot reach the source. */
-    uint16_t (*attach)(struct oc_kv_transport *t, const char *endpoint,
+    uint16_t (*attach)(struct oc_kv_transport *t, const struct oc_kv_member *source,
                        const Orbitkv__V1__OpenTransferWindowReply *reply);
     /* On either side: whether this window can still be read. NULL: always. */
     bool (*serves)(struct oc_kv_transport *t, const struct oc_kv_uuid *window);

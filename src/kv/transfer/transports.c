@@ -16,6 +16,14 @@ int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transp
     if (!required && (cfg->choice != OC_KV_CHOOSE_AUTO || t->cfg.nics.count == 0)) {
         return 0;
     }
+    if (cfg->guarded) {
+        oc_log(OC_LOG_WARN, required ? "Mooncake's ports expose the whole pool, despite TLS"
+                                     : "not using RDMA, because Mooncake's ports would expose the "
+                                       "whole pool (--transport mooncake accepts that)");
+    }
+    if (cfg->guarded && !required) {
+        return 0;
+    }
     int r = oc_te_start(&t->te, addr, &t->cfg.nics, pool, &why);
     t->te_loaded = t->te.api.createTransferEngine != NULL;
     if (r == 0) {

@@ -18,6 +18,7 @@ enum oc_kv_transport_choice {
 struct oc_kv_transports_config {
     enum oc_kv_transport_choice choice;
     bool force_tcp;         /* MC_FORCE_TCP */
+    bool guarded;           /* there is peer TLS, which Mooncake's ports would bypass */
     struct oc_kv_nics nics; /* the RDMA devices to use */
 };
 

@@ -210,6 +210,26 @@ int oc_tcp_connect(struct oc_loop *loop, const char *addr, uint64_t timeout_ms,
     w.end_count += 2;
     return 0;
 }
+int oc_tcp_secure(struct oc_tcp *tcp, struct oc_tls *tls, const char *server_name) {
+    (void)tcp, (void)tls, (void)server_name;
+    abort(); /* there is no TLS here, nor in the next four */
+}
+const char *oc_tcp_tls_error(const struct oc_tcp *tcp) {
+    (void)tcp;
+    abort();
+}
+const char *oc_tcp_peer(struct oc_tcp *tcp) {
+    (void)tcp;
+    abort();
+}
+bool oc_tcp_peer_is(struct oc_tcp *tcp, const char *name) {
+    (void)tcp, (void)name;
+    abort();
+}
+bool oc_call_peer_is(const struct oc_call *call, const char *name) {
+    (void)call, (void)name;
+    abort();
+}
 void oc_tcp_connect_cancel(struct oc_connect *c) {
     ((struct oc_tcp *)(void *)c)->connected = NULL;
 }

@@ -84,9 +84,9 @@ static bool accept_window(struct oc_kv_transport *t,
     return true;
 }
 
-static uint16_t attach(struct oc_kv_transport *t, const char *endpoint,
+static uint16_t attach(struct oc_kv_transport *t, const struct oc_kv_member *source,
                        const Orbitkv__V1__OpenTransferWindowReply *reply) {
-    (void)t, (void)endpoint, (void)reply;
+    (void)t, (void)source, (void)reply;
     return 1;
 }
 

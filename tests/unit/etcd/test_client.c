@@ -18,6 +18,7 @@ static void test_accepted_endpoints(void **state) {
         {"HTTP://etcd:2379", "etcd:2379"},
         {" http://[::1]:2379 ", "[::1]:2379"},
         {"https:2379", "https:2379"},
+        {"HTTPS://etcd:2379/", "etcd:2379"},
     };
     char addr[OC_ETCD_ADDR_MAX];
 
@@ -30,8 +31,7 @@ static void test_accepted_endpoints(void **state) {
 
 static void test_refused_endpoints(void **state) {
     static const char *const cases[][2] = {
-        {"https://etcd:2379", "https:// is not supported"},
-        {"HTTPS://etcd:2379/", "https:// is not supported"},
+        {"https://http://etcd:2379", "HOST:PORT"},
         {"unix:///run/etcd.sock", "HOST:PORT"},
         {"http://etcd", "HOST:PORT"},
         {"http://etcd:2379/v3", "HOST:PORT"},

@@ -82,7 +82,7 @@ static const char *path(const char *name) {
 
 static int open_tls(bool server, const char *cert, const char *key, const char *ca,
                     struct oc_tls **ret, struct oc_error *err) {
-    struct oc_tls_config cfg = {server, path(cert), path(key), path(ca), false};
+    struct oc_tls_config cfg = {server, path(cert), path(key), path(ca), NULL, false};
 
     return oc_tls_new(&cfg, ret, err);
 }

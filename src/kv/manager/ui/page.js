@@ -2,11 +2,13 @@
 (() => {
   const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300;
   const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers" };
-  let samples = [];
+  let samples = [], token = "";
+  try { token = sessionStorage.getItem("orbitkv-token") || ""; } catch { /* storage is turned off */ }
 
   async function get(path) {
-    const reply = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (!reply.ok) throw new Error(`/${path}: status ${reply.status}`);
+    const headers = token ? { Authorization: "Bearer " + token } : {};
+    const reply = await fetch(path, { headers, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (!reply.ok) throw new Error(`/${path}: status ${reply.status}`, { cause: reply.status });
     return reply.text();
   }
   // Returns a function from a metric's name to its [first label value, number] pairs.
@@ -92,9 +94,23 @@
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id),
         node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
     } catch (e) {
+      if (e.cause === 401) { // polling resumes when the form is sent
+        $("login").hidden = false;
+        $("main").hidden = true;
+        $("summary").textContent = "a token is needed";
+        return notify(token ? "The manager rejected this token." : "");
+      }
       notify(`Cannot read from the manager (${e.message}).`);
     }
     setTimeout(refresh, PERIOD_MS);
   }
+  $("login").addEventListener("submit", (event) => {
+    event.preventDefault();
+    token = $("token").value.trim();
+    $("token").value = "";
+    $("login").hidden = true;
+    try { sessionStorage.setItem("orbitkv-token", token); } catch { /* then a reload asks again */ }
+    refresh();
+  });
   refresh();
 })();

@@ -1,0 +1,141 @@
+"""Engines of other users: admission, separate namespaces and quotas."""
+
+import contextlib
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from kvharness import hashes, manager_binary, payload, wait_for
+from kvpeers import KIB, MIB, eventually_restored, moved, restored
+from kvtls import Pki
+
+import orbitkv
+from orbitkv import cli
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+TENANTS = ["--tenant=search:user:4001:4mb", "--tenant=ads:group:5000:8mb"]
+BLOCK = 256 * KIB
+
+
+@pytest.fixture(autouse=True)
+def _open_socket_directory(kv):
+    kv.sockets.chmod(0o777)
+    with contextlib.suppress(orbitkv.Error):  # Loads the library, which other users cannot reach.
+        orbitkv.connect(str(kv.sockets / "none")).close()
+
+
+@contextlib.contextmanager
+def acting_as(uid, gid=4999, groups=()):
+    """The kernel notes the user and the groups when a socket connects."""
+    before = os.getegid(), os.getgroups()
+    os.setgroups(groups)
+    os.setegid(gid)
+    os.seteuid(uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(before[0])
+        os.setgroups(before[1])
+
+
+def engine(manager, uid, block_bytes=BLOCK, **groups):
+    with acting_as(uid, **groups):
+        return manager.connect().namespace("model", block_bytes)
+
+
+def used(manager, tenant):
+    return manager.metric("orbitkv_tenant_used_bytes", tenant=tenant)
+
+
+def test_only_configured_users_and_groups_are_admitted(kv, capsys):
+    manager = kv.manager(*TENANTS)
+    engine(manager, 4001, gid=5000)
+    engine(manager, 4002, gid=5000)
+    engine(manager, 4003, groups=[7, 5000])
+    with pytest.raises(orbitkv.Error, match=r"uid 4004 .* needs a --tenant"):
+        engine(manager, 4004, gid=4001, groups=[5001])
+    with pytest.raises(orbitkv.Error, match="does not fit the tenant's quota"):
+        engine(manager, 4001, 5 * MIB).lookup(hashes(1))
+    instances = json.loads(manager.get("/instances")[1])["instances"]
+    assert [each["tenant"] for each in instances] == ["search", "ads", "ads", "search"]
+    assert cli.main(["doctor", f"--manager=127.0.0.1:{manager.http_port}"]) == 1
+    assert "tenants can use the HTTP port" in capsys.readouterr().out
+
+
+def test_a_tenant_sees_and_drops_only_its_own_blocks(kv):
+    manager, keys = kv.manager(*TENANTS), hashes(2)
+    engines = [engine(manager, 0), engine(manager, 4001), engine(manager, 4002, gid=5000)]
+    for seed, blocks in enumerate(engines):
+        assert blocks.lookup(keys) == 0
+        assert restored(blocks, keys) == b""
+        assert blocks.save(keys, payload(2 * BLOCK, seed)) == 2
+    assert restored(engine(manager, 4003, gid=5000), keys) == payload(2 * BLOCK, 2)
+    engines[1].drop()
+    assert [restored(blocks, keys) for blocks in engines] == [
+        payload(2 * BLOCK, 0),
+        b"",
+        payload(2 * BLOCK, 2),
+    ]
+    assert engines[1].save(keys, bytes(2 * BLOCK)) == 2
+    assert used(manager, "search") == 2 * BLOCK
+
+    # The manager passes no memory to an engine.
+    assert "orbitkv-pool" in Path(f"/proc/{manager.pid}/maps").read_text()
+    assert "orbitkv-pool" not in Path("/proc/self/maps").read_text()
+    with acting_as(4001), pytest.raises(PermissionError):
+        os.listdir(f"/proc/{manager.pid}/fd")
+
+
+def fill(blocks, seed, count):
+    for i in range(count):
+        assert blocks.save(hashes(1, f"{seed} {i}"), bytes(BLOCK)) == 1
+
+
+def test_a_quota_is_a_limit_and_a_reservation(kv):
+    manager = kv.manager("--pool-size=16mb", *TENANTS)
+    own, search = engine(manager, 0), engine(manager, 4001)
+    fill(own, "own", 70)
+    assert used(manager, "default") == 16 * MIB  # It may use what the others leave free.
+    fill(search, "first", 40)
+    assert (used(manager, "search"), used(manager, "default")) == (4 * MIB, 12 * MIB)
+    assert manager.metric("orbitkv_tenant_evictions_total", tenant="search") == 24
+    fill(own, "more", 100)
+    fill(engine(manager, 4002, gid=5000), "ads", 100)
+    assert [used(manager, t) for t in ("default", "search", "ads")] == [4 * MIB, 4 * MIB, 8 * MIB]
+    assert all(search.lookup(hashes(1, f"first {i}")) for i in range(24, 40))
+
+
+@pytest.mark.parametrize("used_transport", ["tcp", "shm"])
+def test_blocks_from_peers_stay_within_the_tenant_and_its_quota(kv, tmp_path, used_transport):
+    kv.use(used_transport)
+    etcd, pki = kv.etcd(), Pki(tmp_path).node("a").node("b")
+    a = kv.member(etcd, "a", ["a"], *pki.peer_flags("a"), "--tenant=search:user:4001:32mb")
+    b = kv.member(
+        etcd, "b", ["a"], *pki.peer_flags("b"), "--tenant=search:user:4005:4mb", TENANTS[1]
+    )
+    keys, data = hashes(24), payload(24 * BLOCK)
+    assert engine(a, 4001).save(keys, data) == 24
+    a.sync()
+    search = engine(b, 4005)
+    eventually_restored(search, keys[:8], data[: 8 * BLOCK])
+    assert moved(b, used_transport) == used(b, "search") == 8 * BLOCK
+    for other in engine(b, 0), engine(b, 4002, gid=5000):
+        assert other.lookup(keys) == 0
+        assert restored(other, keys) == b""
+    wait_for(lambda: restored(search, keys) == data, "a prefix that is larger than the quota")
+    assert used(b, "search") <= 4 * MIB
+
+
+def test_an_engine_trusts_a_manager_of_another_user_only_if_it_is_named(kv, monkeypatch):
+    manager = kv.manager(*TENANTS, f"--ports-file={kv.sockets / 'ports'}", start=False)
+    manager.ports_file = kv.sockets / "ports"
+    user = ["setpriv", "--reuid=4000", "--regid=4000", "--clear-groups", "--pdeathsig=KILL"]
+    manager.command = [*user, shutil.copy(manager_binary(), kv.sockets), *manager.command[1:]]
+    manager.start()
+    with pytest.raises(orbitkv.Error, match=r"runs as uid 4000 .* ORBITKV_MANAGER_UID"):
+        engine(manager, 4001)
+    monkeypatch.setenv("ORBITKV_MANAGER_UID", "4000")
+    assert engine(manager, 4001).save(hashes(1), bytes(BLOCK)) == 1
