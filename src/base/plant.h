@@ -5,21 +5,22 @@
 
 enum oc_plant {
     OC_PLANT_NONE = 0,
-    OC_PLANT_EARLY_ACK,        /* acknowledge before the record is written */
-    OC_PLANT_DROP_TOMBSTONE,   /* delete from memory only */
-    OC_PLANT_TRUST_FOOTER,     /* use a footer without verifying its checksum */
-    OC_PLANT_CHECKPOINT_AHEAD, /* publish a checkpoint before the log it covers is durable */
-    OC_PLANT_LOST_RENAME,      /* rename without making the directory durable */
-    OC_PLANT_NO_VERIFY,        /* return a value without checking its checksum */
-    OC_PLANT_EARLY_UNLINK,     /* unlink a superseded value file before its successor is durable */
-    OC_PLANT_STALE_TIER,       /* keep a value in memory though its key was overwritten */
-    OC_PLANT_SKIP_HOLE,        /* after a power loss go on behind the first torn record */
-    OC_PLANT_EARLY_SOURCE,     /* unlink a moved segment's source before its copies are durable */
-    OC_PLANT_DROP_CARRIED,     /* drop a tombstone with its segment though it hides something */
-    OC_PLANT_SILENT_EVICT,     /* evict without a tombstone though an older record is there */
-    OC_PLANT_MOVE_UNCHECKED,   /* move records without asking the index for them */
-    OC_PLANT_UNORDERED_UNLINK, /* unlink segments without syncing the directory in between */
-    OC_PLANT_FILE_ID_AGAIN,    /* resume the ids of value files where versions go on */
+    OC_PLANT_EARLY_ACK,         /* acknowledge before the record is written */
+    OC_PLANT_DROP_TOMBSTONE,    /* delete from memory only */
+    OC_PLANT_TRUST_FOOTER,      /* use a footer without verifying its checksum */
+    OC_PLANT_CHECKPOINT_AHEAD,  /* publish a checkpoint before the log it covers is durable */
+    OC_PLANT_LOST_RENAME,       /* rename without making the directory durable */
+    OC_PLANT_NO_VERIFY,         /* return a value without checking its checksum */
+    OC_PLANT_EARLY_UNLINK,      /* unlink a superseded value file before its successor is durable */
+    OC_PLANT_STALE_TIER,        /* keep a value in memory though its key was overwritten */
+    OC_PLANT_SKIP_HOLE,         /* after a power loss go on behind the first torn record */
+    OC_PLANT_EARLY_SOURCE,      /* unlink a moved segment's source before its copies are durable */
+    OC_PLANT_DROP_CARRIED,      /* drop a tombstone with its segment though it hides something */
+    OC_PLANT_SILENT_EVICT,      /* evict without a tombstone though an older record is there */
+    OC_PLANT_MOVE_UNCHECKED,    /* move records without asking the index for them */
+    OC_PLANT_UNORDERED_UNLINK,  /* unlink segments without syncing the directory in between */
+    OC_PLANT_FILE_ID_AGAIN,     /* resume the ids of value files where versions go on */
+    OC_PLANT_ADMIT_PAST_FLIGHT, /* admit a stamp without looking at the writes in flight */
     OC_PLANT_COUNT,
     /* Of membership and ring; tests/sim/sim_swim.c finds these. */
     OC_PLANT_SWIM_NO_REFUTE = 100, /* let accusations against ourselves stand */

@@ -43,4 +43,4 @@ def test_every_value_is_found(new_node, tmp_path, ending, checkpoint):
     n.kill()
     check(n.start(), expected | {"overwritten/0": b"new", "plain/0/7": None})
     assert n.stop() == 0
-    assert (data / "FORMAT").read_text().strip() == "ocache objects 1"
+    assert (data / "FORMAT").read_text().strip() == "ocache objects 2"

@@ -47,6 +47,8 @@ void oc_item_load(const struct oc_item *it, struct oc_entry *ret) {
     ret->offset = it->offset;
     ret->expires_at_s = it->expires_at_s;
     ret->flags = it->flags;
+    ret->marker = it->marker;
+    ret->stamp = it->stamp;
 }
 
 static void item_store(struct oc_item *it, const struct oc_entry *e) {
@@ -57,6 +59,8 @@ static void item_store(struct oc_item *it, const struct oc_entry *e) {
     it->offset = e->offset;
     it->expires_at_s = e->expires_at_s;
     it->flags = e->flags;
+    it->marker = e->marker;
+    it->stamp = e->stamp;
 }
 
 uint32_t oc_item_new(struct oc_index *ix, struct oc_span key, const struct oc_entry *e) {
@@ -86,6 +90,7 @@ void oc_stats_add(struct oc_index_stats *stats, size_t key_len, const struct oc_
     stats->keys++;
     stats->key_bytes += key_len;
     stats->tombstones += tombstone;
+    stats->markers += e->marker != 0;
     stats->with_expiry += e->expires_at_s != 0;
     stats->value_bytes += tombstone ? 0 : e->value_len;
 }
@@ -96,6 +101,7 @@ static void stats_drop(struct oc_index_stats *stats, size_t key_len, const struc
     stats->keys--;
     stats->key_bytes -= key_len;
     stats->tombstones -= tombstone;
+    stats->markers -= e->marker != 0;
     stats->with_expiry -= e->expires_at_s != 0;
     stats->value_bytes -= tombstone ? 0 : e->value_len;
 }
@@ -205,7 +211,7 @@ static void count_reads(struct oc_item *it, unsigned reads) {
     unsigned room = (OC_ENTRY_READS - (it->flags & OC_ENTRY_READS)) / OC_ENTRY_READ;
 
     /* A full count costs no write, so what is read all the time stays clean in every cache. */
-    if ((it->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && room > 0) {
+    if ((it->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && it->marker == 0 && room > 0) {
         it->flags = (uint8_t)(it->flags + (reads < room ? reads : room) * OC_ENTRY_READ);
     }
 }

@@ -3,7 +3,7 @@
  *
  * A B+-tree whose nodes hold the first 8 bytes of each key behind the node's common prefix, so that
  * a search touches a key only to confirm it. Items (header and key) live in slabs addressed by
- * 32-bit handles. Target: at most key length + 56 bytes a key with 64-byte keys, at any insertion
+ * 32-bit handles. Target: at most key length + 64 bytes a key with 64-byte keys, at any insertion
  * order. */
 #ifndef OC_CORE_INDEX_INDEX_H
 #define OC_CORE_INDEX_INDEX_H
@@ -32,12 +32,18 @@ enum oc_entry_flags {
 /* What the index knows of a key. A value type: copied in and out. */
 struct oc_entry {
     uint64_t version;      /* hybrid logical clock, see core/seglog/format.h */
+    uint64_t stamp;        /* 0: the version */
     uint64_t value_len;    /* bytes; < 2^48 */
     uint32_t segment;      /* id of the segment with the record */
     uint32_t offset;       /* of the record, in units of 8 bytes */
     uint32_t expires_at_s; /* unix seconds; 0 = never */
     uint8_t flags;         /* enum oc_entry_flags */
+    uint8_t marker;        /* 0: none; see core/seglog/format.h */
 };
+
+static inline uint64_t oc_entry_stamp(const struct oc_entry *e) {
+    return e->stamp != 0 ? e->stamp : e->version;
+}
 
 struct oc_index;
 
@@ -57,8 +63,8 @@ int oc_index_apply(struct oc_index *ix, struct oc_span key, const struct oc_entr
                    struct oc_entry *old, bool *old_present);
 /* True and *ret when the key is there (tombstones included). */
 bool oc_index_find(const struct oc_index *ix, struct oc_span key, struct oc_entry *ret);
-/* The same, and counts a read in the entry's recency unless it is a tombstone or unreadable; *ret
- * is the entry as it was before. */
+/* The same, and counts a read in the entry's recency unless it is a tombstone, a marker or
+ * unreadable; *ret is the entry as it was before. */
 bool oc_index_find_read(struct oc_index *ix, struct oc_span key, struct oc_entry *ret);
 /* Counts reads that something in front of the index has answered, by the same rule. */
 void oc_index_add_reads(struct oc_index *ix, struct oc_span key, unsigned reads);
@@ -99,6 +105,8 @@ enum oc_sweep_verdict {
 };
 /* Back to before the first key. */
 void oc_index_cursor_reset(struct oc_index_cursor *c);
+/* To before the first key >= `from`, which has at most OC_INDEX_KEY_MAX bytes. */
+void oc_index_cursor_seek(struct oc_index_cursor *c, struct oc_span from);
 /* Returns the number of entries visited, at most `budget`; c->done is set when no key is left.
  * `each` returns enum oc_sweep_verdict and must not change the index itself. */
 size_t oc_index_sweep(struct oc_index *ix, struct oc_index_cursor *c, size_t budget,
@@ -114,8 +122,8 @@ int oc_index_loader_add(struct oc_index_loader *l, struct oc_span key, const str
 int oc_index_loader_done(struct oc_index_loader *l); /* frees the loader */
 
 struct oc_index_stats {
-    uint64_t keys; /* tombstones included */
-    uint64_t tombstones;
+    uint64_t keys; /* tombstones and markers included */
+    uint64_t tombstones, markers;
     uint64_t with_expiry; /* entries with expires_at_s != 0 */
     uint64_t value_bytes; /* sum of value_len of entries that are not tombstones */
     uint64_t key_bytes;

@@ -66,11 +66,13 @@ struct oc_item {
     uint16_t value_len_high;
     uint16_t key_len;
     uint8_t flags; /* enum oc_entry_flags; OC_SLAB_FREED */
+    uint8_t marker;
+    uint64_t stamp;
     uint8_t key[];
 } __attribute__((packed));
 
 static_assert(offsetof(struct oc_item, flags) == 28, "slab.c marks freed items there");
-static_assert(offsetof(struct oc_item, key) == 29, "the bound on bytes a key counts on it");
+static_assert(offsetof(struct oc_item, key) == 38, "the bound on bytes a key counts on it");
 
 struct oc_separator {
     uint16_t len;

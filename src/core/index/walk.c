@@ -100,6 +100,15 @@ void oc_index_cursor_reset(struct oc_index_cursor *c) {
     c->key_len = 0;
 }
 
+void oc_index_cursor_seek(struct oc_index_cursor *c, struct oc_span from) {
+    OC_CHECK(from.len <= OC_INDEX_KEY_MAX);
+    oc_index_cursor_reset(c);
+    c->key_len = (uint16_t)from.len;
+    if (from.len > 0) {
+        memcpy(c->key, from.p, from.len);
+    }
+}
+
 struct sweep {
     int (*each)(void *arg, struct oc_span key, const struct oc_entry *e);
     void *arg;

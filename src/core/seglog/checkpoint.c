@@ -20,12 +20,13 @@
 
 /* The control byte of an entry. */
 #define FLAGS_MASK   15u
+#define HAS_STAMP    16u
 #define HAS_EXPIRY   32u
 #define SAME_SEGMENT 64u
-#define HAS_HIGH     128u /* a byte with the other flags, shifted right by HIGH_SHIFT, follows */
-#define CONTROL_ALL  (FLAGS_MASK | HAS_EXPIRY | SAME_SEGMENT | HAS_HIGH)
+#define HAS_HIGH     128u /* a byte follows with the other flags and the marker */
 #define HIGH_SHIFT   4u
 #define HIGH_MAX     7u
+#define MARKER_SHIFT 3u /* in that byte */
 
 struct block_header {
     uint32_t crc;         /* seeded by the salt; of the rest of the block, zeros included */
@@ -98,14 +99,14 @@ int oc_ckpt_header_decode(struct oc_span bytes, struct oc_ckpt_header *ret, stru
     if (oc_load64(p) != OC_CKPT_MAGIC || oc_load32(p + 68) != oc_crc32c(0, p, 68)) {
         return oc_error_set(err, OC_E_DATA_LOSS, "not a checkpoint header, or a damaged one");
     }
-    if (oc_load32(p + 8) != OC_FORMAT_VERSION) {
+    if (oc_load32(p + 8) < OC_FORMAT_OLDEST || oc_load32(p + 8) > OC_FORMAT_VERSION) {
         return oc_error_set(err, OC_E_UNIMPLEMENTED,
                             "checkpoint has format %u; this program reads format %u (use a newer "
                             "release, or another directory)",
                             oc_load32(p + 8), OC_FORMAT_VERSION);
     }
     *ret = (struct oc_ckpt_header){.magic = OC_CKPT_MAGIC,
-                                   .format = OC_FORMAT_VERSION,
+                                   .format = oc_load32(p + 8),
                                    .shards = oc_load32(p + 12),
                                    .salt = oc_load64(p + 16),
                                    .from = {oc_load32(p + 24), oc_load64(p + 32)},
@@ -200,9 +201,9 @@ static uint8_t *entry_put(struct oc_ckpt_writer *w, uint8_t *to, const struct oc
     uint8_t *control = to++;
 
     *control = e->flags & FLAGS_MASK;
-    if (e->flags > FLAGS_MASK) {
+    if (e->flags > FLAGS_MASK || e->marker != 0) {
         *control |= HAS_HIGH;
-        *to++ = e->flags >> HIGH_SHIFT;
+        *to++ = (uint8_t)(e->flags >> HIGH_SHIFT | e->marker << MARKER_SHIFT);
     }
     to = oc_keydelta_put(&w->key, to, e->key);
     to = oc_varint_put(to, oc_zigzag(w->base.version, e->version));
@@ -218,19 +219,24 @@ static uint8_t *entry_put(struct oc_ckpt_writer *w, uint8_t *to, const struct oc
         to = oc_varint_put(to, oc_zigzag(w->base.expires_at_s, e->expires_at_s));
         w->base.expires_at_s = e->expires_at_s;
     }
+    if (e->stamp != 0) {
+        *control |= HAS_STAMP;
+        to = oc_varint_put(to, oc_zigzag(e->version, e->stamp));
+    }
     w->base.version = e->version;
     w->base.segment = e->segment;
     return to;
 }
 
 int oc_ckpt_writer_add(struct oc_ckpt_writer *w, const struct oc_ckpt_entry *e) {
-    size_t room = 2 + 7 * OC_VARINT_MAX + e->key.len + 7; /* what it may take at most, and zeros */
+    size_t room = 2 + 8 * OC_VARINT_MAX + e->key.len + 7; /* what it may take at most, and zeros */
 
     if (w->failed != 0) {
         return w->failed;
     }
     if (!OC_COUNT(e->key.len >= 1 && e->key.len <= OC_KEY_MAX &&
-                  e->flags >> HIGH_SHIFT <= HIGH_MAX &&
+                  e->flags >> HIGH_SHIFT <= HIGH_MAX && e->marker <= OC_MARKER_MAX &&
+                  (e->stamp == 0 || e->stamp != e->version) &&
                   (!w->key_seen || oc_span_compare(oc_keydelta_span(&w->key), e->key) < 0))) {
         w->failed = OC_E_INVALID;
         return w->failed;
@@ -329,7 +335,7 @@ int oc_ckpt_block_peek(struct oc_span bytes, size_t *block_bytes, uint32_t *shar
 
 static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_base *base,
                        struct oc_ckpt_entry *ret) {
-    uint64_t version, value_len, segment = base->segment, offset, expires = 0;
+    uint64_t version, value_len, segment = base->segment, offset, expires = 0, stamp = 0;
     uint8_t control, high = 0;
 
     if (s->len < 2) {
@@ -343,9 +349,9 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
     }
     s->p++;
     s->len--;
-    if ((control & ~CONTROL_ALL) != 0 || high > HIGH_MAX ||
-        ((control & HAS_HIGH) != 0 && high == 0) || !oc_keydelta_take(key, s, true) ||
-        !oc_varint_take(s, &version) || !oc_varint_take(s, &value_len)) {
+    if (high >> MARKER_SHIFT > OC_MARKER_MAX || ((control & HAS_HIGH) != 0 && high == 0) ||
+        !oc_keydelta_take(key, s, true) || !oc_varint_take(s, &version) ||
+        !oc_varint_take(s, &value_len)) {
         return false;
     }
     if ((control & SAME_SEGMENT) == 0) {
@@ -369,14 +375,19 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
     }
     base->version = oc_unzigzag(base->version, version);
     base->segment = segment;
+    if ((control & HAS_STAMP) != 0 && !oc_stamp_take(s, base->version, &stamp)) {
+        return false;
+    }
     *ret = (struct oc_ckpt_entry){
         .key = oc_keydelta_span(key),
         .version = base->version,
         .value_len = value_len,
+        .stamp = stamp,
+        .marker = high >> MARKER_SHIFT,
         .segment = (uint32_t)segment,
         .offset = (uint32_t)offset,
         .expires_at_s = (uint32_t)expires,
-        .flags = (uint8_t)(((unsigned)control & FLAGS_MASK) | (unsigned)high << HIGH_SHIFT)};
+        .flags = (uint8_t)(((unsigned)control & FLAGS_MASK) | (high & HIGH_MAX) << HIGH_SHIFT)};
     return true;
 }
 

@@ -32,10 +32,11 @@
 #define ENTRIES_MAX   ((size_t)1 << 29)
 
 /* The control byte of an entry. */
-#define KIND_MASK   7u
-#define HAS_GAP     8u /* records do not follow each other directly: a MARK or damage is between */
-#define HAS_EXPIRY  16u
-#define CONTROL_ALL (KIND_MASK | HAS_GAP | HAS_EXPIRY)
+#define KIND_MASK    7u
+#define HAS_GAP      8u /* records do not follow each other directly: a MARK or damage is between */
+#define HAS_EXPIRY   16u
+#define HAS_STAMP    32u
+#define MARKER_SHIFT 6u
 
 struct trailer {
     uint64_t magic;
@@ -97,9 +98,9 @@ static void give_entries_up(struct oc_footer_builder *b) {
 
 static void add_entry(struct oc_footer_builder *b, uint64_t offset, const struct oc_record *r) {
     uint64_t gap = (offset - b->base.end) / 8;
-    unsigned control = r->kind;
+    unsigned control = r->kind | (unsigned)r->marker << MARKER_SHIFT;
 
-    if (oc_buf_reserve(&b->entries, 1 + 6 * OC_VARINT_MAX + r->key.len) < 0) {
+    if (oc_buf_reserve(&b->entries, 1 + 7 * OC_VARINT_MAX + r->key.len) < 0) {
         give_entries_up(b);
         return;
     }
@@ -120,6 +121,10 @@ static void add_entry(struct oc_footer_builder *b, uint64_t offset, const struct
         b->base.expires_at_s = r->expires_at_s;
     }
     to = oc_keydelta_put(&b->key, to, r->key);
+    if (r->stamp != 0) {
+        control |= HAS_STAMP;
+        to = oc_varint_put(to, oc_zigzag(r->version, r->stamp));
+    }
     *start = (uint8_t)control;
     b->entries.len += (size_t)(to - start);
     b->base.version = r->version;
@@ -127,7 +132,8 @@ static void add_entry(struct oc_footer_builder *b, uint64_t offset, const struct
 }
 
 int oc_footer_add(struct oc_footer_builder *b, uint64_t offset, const struct oc_record *r) {
-    uint64_t total = oc_rec_total(r->key.len, oc_rec_value_len(r->kind, r->object_len));
+    uint64_t total = oc_rec_total(r->key.len, oc_rec_value_len(r->kind, r->object_len)) +
+                     oc_rec_stamp_bytes(r->stamp);
 
     OC_CHECK(offset % 8 == 0 && offset >= b->end);
     b->end = offset + total;
@@ -304,7 +310,7 @@ int oc_footer_decode(struct oc_span tail, uint64_t file_bytes, uint64_t salt, ui
 /* Take one entry from the front of `s`; everything it says must be possible in this segment. */
 static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_base *base,
                        uint64_t data_end, uint64_t *offset, struct oc_record *ret) {
-    uint64_t gap = 0, version, object_len = 0, expires = 0;
+    uint64_t gap = 0, version, object_len = 0, expires = 0, stamp = 0;
     uint8_t control;
 
     if (s->len == 0) {
@@ -315,7 +321,7 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
     s->len--;
     unsigned kind = control & KIND_MASK;
 
-    if ((control & ~CONTROL_ALL) != 0 || kind < OC_REC_PUT || kind > OC_REC_TOMBSTONE ||
+    if (kind < OC_REC_PUT || kind > OC_REC_TOMBSTONE ||
         ((control & HAS_GAP) != 0 && (!oc_varint_take(s, &gap) || gap == 0)) ||
         !oc_varint_take(s, &version) ||
         (kind != OC_REC_TOMBSTONE && !oc_varint_take(s, &object_len))) {
@@ -331,28 +337,32 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
             return false;
         }
     }
+    version = oc_unzigzag(base->version, version);
     if (!oc_keydelta_take(key, s, false) ||
+        ((control & HAS_STAMP) != 0 && !oc_stamp_take(s, version, &stamp)) ||
         object_len > (kind == OC_REC_PUT ? OC_INLINE_MAX : OC_FILE_LEN_MAX)) {
         return false;
     }
     uint64_t value_len = oc_rec_value_len((enum oc_rec_kind)kind, object_len);
-    uint64_t total = oc_rec_total(key->len, value_len);
+    uint64_t total = oc_rec_total(key->len, value_len) + oc_rec_stamp_bytes(stamp);
 
     /* base->end <= data_end always holds. */
     if (gap > (data_end - base->end) / 8 || total > data_end - base->end - gap * 8) {
         return false;
     }
     *offset = base->end + gap * 8;
-    base->version = oc_unzigzag(base->version, version);
+    base->version = version;
     base->end = *offset + total;
     *ret = (struct oc_record){.kind = (enum oc_rec_kind)kind,
                               .key = oc_keydelta_span(key),
                               .value_len = value_len,
                               .object_len = object_len,
-                              .version = base->version,
+                              .version = version,
+                              .stamp = stamp,
+                              .marker = control >> MARKER_SHIFT,
                               .expires_at_s = (uint32_t)expires,
                               .total_len = total};
-    return true;
+    return oc_rec_stamp_ok(ret);
 }
 
 int oc_footer_each(const struct oc_footer_info *f,

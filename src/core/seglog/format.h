@@ -4,15 +4,19 @@
  * CRC32C.
  *
  * Version: a hybrid logical clock of 64 bits: microseconds since 1970 << 8, plus a count; the next
- * version is max(last + 1, wall_us << 8). It orders writes on one node and, once values move
- * between nodes, across them.
+ * version is max(last + 1, wall_us << 8). It is the log's sequence number and orders the writes of
+ * one node.
+ *
+ * Stamp: orders the writes of one key across nodes. It is stored only where it differs from the
+ * version, and a `stamp` field of 0 means that it does not. Format 1 is format 2 without stamps and
+ * markers.
  *
  * Segment file "seg/<id as 16 hex digits>.seg":
  *     segment header (64 bytes) | records … | [footer entries | footer trailer] x 2
- * Record: header (32 bytes) | key | value | zero padding to 8.
- * A record's head checksum covers header and key and is seeded with the segment's salt and the
- * record's offset, so stale, moved or forged records (a value that looks like a record) are never
- * taken for one. The padding is written as zero and not looked at: a flipped bit there costs
+ * Record: header (32 bytes) | [stamp (8 bytes)] | key | value | zero padding to 8.
+ * A record's head checksum covers header, stamp and key and is seeded with the segment's salt and
+ * the record's offset, so stale, moved or forged records (a value that looks like a record) are
+ * never taken for one. The padding is written as zero and not looked at: a flipped bit there costs
  * nothing.
  *
  * Value file "val/<2 hex>/<id as 16 hex digits>.val": chunks, each a chunk header (16 bytes) and up
@@ -30,20 +34,23 @@
 #include "base/mem.h"
 #include "base/span.h"
 
-#define OC_FORMAT_VERSION 1u
+#define OC_FORMAT_VERSION 2u                         /* what is written */
+#define OC_FORMAT_OLDEST  1u                         /* the oldest that is read */
 #define OC_SEG_MAGIC      UINT64_C(0x31474553434f)   /* "OCSEG1" */
 #define OC_FOOT_MAGIC     UINT64_C(0x31544f4f46434f) /* "OCFOOT1" */
 #define OC_CKPT_MAGIC     UINT64_C(0x3154504b43434f) /* "OCCKPT1" */
 
 #define OC_SEG_HEADER_BYTES   64u
 #define OC_REC_HEADER_BYTES   32u
+#define OC_REC_STAMP_BYTES    8u
 #define OC_CHUNK_HEADER_BYTES 16u
 #define OC_CHUNK_BYTES        262144u /* value bytes per chunk of a value file */
 #define OC_INLINE_MAX         262144u /* largest value stored as one record */
 #define OC_KEY_MAX            65535u
 #define OC_FILE_LEN_MAX       ((UINT64_C(1) << 48) - 1) /* what an index entry can tell of */
 #define OC_VALUE_CRC_MASK     0x6f637643u /* so that zeros are not the checksum of nothing */
-#define OC_REC_TOTAL_MAX      (OC_REC_HEADER_BYTES + OC_KEY_MAX + OC_INLINE_MAX + 7u)
+#define OC_REC_TOTAL_MAX                                                                           \
+    (OC_REC_HEADER_BYTES + OC_REC_STAMP_BYTES + OC_KEY_MAX + OC_INLINE_MAX + 7u)
 
 enum oc_rec_kind {
     OC_REC_PUT = 1,       /* value bytes follow the key */
@@ -51,6 +58,14 @@ enum oc_rec_kind {
     OC_REC_TOMBSTONE = 3, /* no value */
     OC_REC_MARK = 4,      /* no key; a struct oc_mark follows: what is known to be durable */
 };
+
+/* A marker is an empty PUT with a `marker` of 1 to OC_MARKER_MAX. The store gives it its meaning.
+ */
+#define OC_MARKER_MAX 2u
+/* oc_rec_header.flags: this bit, and the marker shifted left. */
+#define OC_REC_STAMPED      1u
+#define OC_REC_MARKER_SHIFT 1u
+#define OC_REC_FLAGS_MAX    (OC_MARKER_MAX << OC_REC_MARKER_SHIFT | OC_REC_STAMPED)
 
 struct oc_seg_header {
     uint64_t magic;
@@ -83,7 +98,7 @@ enum oc_seg_flags {
 static_assert(sizeof(struct oc_seg_header) == OC_SEG_HEADER_BYTES, "disk layout");
 
 struct oc_rec_header {
-    uint32_t head_crc;  /* of the rest of the header and the key, seeded by salt and offset */
+    uint32_t head_crc;  /* of the rest of the header, stamp and key, seeded by salt and offset */
     uint32_t value_crc; /* of the stored value, xor OC_VALUE_CRC_MASK */
     uint64_t version;
     uint64_t object_len; /* the object's size. Stored behind the key: for PUT just as many bytes,
@@ -91,7 +106,7 @@ struct oc_rec_header {
     uint32_t expires_at_s;
     uint16_t key_len;
     uint8_t kind; /* enum oc_rec_kind */
-    uint8_t zero;
+    uint8_t flags;
 };
 static_assert(sizeof(struct oc_rec_header) == OC_REC_HEADER_BYTES, "disk layout");
 
@@ -135,14 +150,33 @@ struct oc_record {
     uint64_t value_len;   /* bytes stored behind the key; oc_rec_value_len() of the two below */
     uint64_t object_len;
     uint64_t version;
+    uint64_t stamp; /* of PUT and FILE; 0: the version */
+    uint8_t marker;
     uint32_t expires_at_s; /* 0 = never */
     uint32_t value_crc;    /* oc_crc32c(0, value) */
-    uint64_t total_len;    /* header + key + value + padding */
+    uint64_t total_len;    /* header + stamp + key + value + padding */
 };
 
 /* ---- records ---- */
+/* Without a stamp, which adds oc_rec_stamp_bytes(). */
 static inline uint64_t oc_rec_total(size_t key_len, uint64_t value_len) {
     return (OC_REC_HEADER_BYTES + key_len + value_len + 7) & ~UINT64_C(7);
+}
+
+static inline size_t oc_rec_stamp_bytes(uint64_t stamp) {
+    return stamp != 0 ? OC_REC_STAMP_BYTES : 0;
+}
+/* The bytes before the value. */
+static inline size_t oc_rec_head_len(const struct oc_record *r) {
+    return OC_REC_HEADER_BYTES + oc_rec_stamp_bytes(r->stamp) + r->key.len;
+}
+/* Whether a record with these fields may have its stamp and marker. */
+static inline bool oc_rec_stamp_ok(const struct oc_record *r) {
+    bool has_value = r->kind == OC_REC_PUT || r->kind == OC_REC_FILE;
+
+    return (r->stamp == 0 || (has_value && r->stamp != r->version)) &&
+           (r->marker == 0 ||
+            (r->marker <= OC_MARKER_MAX && r->kind == OC_REC_PUT && r->object_len == 0));
 }
 
 /* The bytes stored behind the key, as kind and object_len say. */
@@ -164,11 +198,11 @@ static inline uint64_t oc_rec_value_len(enum oc_rec_kind kind, uint64_t object_l
  * none; object_len is at most OC_INLINE_MAX for PUT, OC_FILE_LEN_MAX for FILE and 0 for TOMBSTONE
  * and MARK, which never expire.
  *
- * Write header and key (not the value) to dst, which has OC_REC_HEADER_BYTES + key.len bytes. Of
- * `r` kind, key, version, object_len and expires_at_s count; value_crc for PUT only: of the other
- * kinds the value must be complete (a struct oc_file_ref, a struct oc_mark, empty) and its checksum
- * is computed here. A record against the rules above is a fault of the caller and stops the
- * process. */
+ * Write all but the value to dst, which has oc_rec_head_len() bytes. Of
+ * `r` kind, key, version, stamp, marker, object_len and expires_at_s count; value_crc for PUT only:
+ * of the other kinds the value must be complete (a struct oc_file_ref, a struct oc_mark, empty) and
+ * its checksum is computed here. A record against the rules above is a fault of the caller and
+ * stops the process. */
 void oc_rec_encode(void *dst, uint64_t salt, uint64_t offset, const struct oc_record *r);
 
 /* Parse and verify the head at `bytes` (the record's first bytes as far as they are at hand).
@@ -261,8 +295,10 @@ struct oc_ckpt_header {
 struct oc_ckpt_entry {
     struct oc_span key;
     uint64_t version, value_len;
+    uint64_t stamp; /* 0: the version */
     uint32_t segment, offset, expires_at_s;
     uint8_t flags; /* at most 127 */
+    uint8_t marker;
 };
 
 /* What the last block says of the file. */

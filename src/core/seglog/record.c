@@ -27,12 +27,11 @@ static bool fields_ok(unsigned kind, uint64_t key_len, uint64_t object_len, uint
 }
 
 /* `head` starts with head_crc, which is left out. */
-static uint32_t head_crc(const uint8_t *head, struct oc_span key, uint64_t salt, uint64_t offset) {
+static uint32_t head_crc(const uint8_t *head, size_t len, uint64_t salt, uint64_t offset) {
     uint64_t place[2] = {salt, offset};
     uint32_t crc = oc_crc32c(0, place, sizeof place);
 
-    crc = oc_crc32c(crc, head + sizeof(uint32_t), OC_REC_HEADER_BYTES - sizeof(uint32_t));
-    return oc_crc32c(crc, key.p, key.len);
+    return oc_crc32c(crc, head + sizeof(uint32_t), len - sizeof(uint32_t));
 }
 
 void oc_rec_encode(void *dst, uint64_t salt, uint64_t offset, const struct oc_record *r) {
@@ -44,9 +43,12 @@ void oc_rec_encode(void *dst, uint64_t salt, uint64_t offset, const struct oc_re
         .expires_at_s = r->expires_at_s,
         .key_len = (uint16_t)r->key.len,
         .kind = (uint8_t)r->kind,
+        .flags = (uint8_t)((unsigned)r->marker << OC_REC_MARKER_SHIFT |
+                           (r->stamp != 0 ? OC_REC_STAMPED : 0)),
     };
+    size_t head_len = oc_rec_head_len(r);
 
-    OC_CHECK(fields_ok(r->kind, r->key.len, r->object_len, r->expires_at_s));
+    OC_CHECK(fields_ok(r->kind, r->key.len, r->object_len, r->expires_at_s) && oc_rec_stamp_ok(r));
     OC_CHECK((offset & 7) == 0);
     if (r->kind != OC_REC_PUT) {
         OC_CHECK(r->value.len == oc_rec_value_len(r->kind, r->object_len));
@@ -54,10 +56,13 @@ void oc_rec_encode(void *dst, uint64_t salt, uint64_t offset, const struct oc_re
     }
     h.value_crc = value_crc ^ OC_VALUE_CRC_MASK;
     memcpy(to, &h, sizeof h);
-    if (r->key.len > 0) {
-        memcpy(to + sizeof h, r->key.p, r->key.len);
+    if (r->stamp != 0) {
+        oc_store64(to + sizeof h, r->stamp);
     }
-    oc_store32(to, head_crc(to, r->key, salt, offset));
+    if (r->key.len > 0) {
+        memcpy(to + head_len - r->key.len, r->key.p, r->key.len);
+    }
+    oc_store32(to, head_crc(to, head_len, salt, offset));
 }
 
 int oc_rec_decode(struct oc_span bytes, uint64_t salt, uint64_t offset, uint64_t segment_bytes,
@@ -73,13 +78,14 @@ int oc_rec_decode(struct oc_span bytes, uint64_t salt, uint64_t offset, uint64_t
         return OC_AGAIN;
     }
     memcpy(&h, bytes.p, sizeof h);
-    if (h.zero != 0 || !fields_ok(h.kind, h.key_len, h.object_len, h.expires_at_s)) {
+    if (h.flags > OC_REC_FLAGS_MAX || !fields_ok(h.kind, h.key_len, h.object_len, h.expires_at_s)) {
         return OC_E_DATA_LOSS;
     }
     enum oc_rec_kind kind = (enum oc_rec_kind)h.kind;
     uint64_t value_len = oc_rec_value_len(kind, h.object_len);
-    uint64_t total_len = oc_rec_total(h.key_len, value_len);
-    size_t head_len = OC_REC_HEADER_BYTES + (size_t)h.key_len;
+    size_t stamp_len = (h.flags & OC_REC_STAMPED) != 0 ? OC_REC_STAMP_BYTES : 0;
+    uint64_t total_len = oc_rec_total(h.key_len, value_len) + stamp_len;
+    size_t head_len = OC_REC_HEADER_BYTES + stamp_len + h.key_len;
 
     if (total_len > segment_bytes - offset) {
         return OC_E_DATA_LOSS;
@@ -88,24 +94,28 @@ int oc_rec_decode(struct oc_span bytes, uint64_t salt, uint64_t offset, uint64_t
         *need = head_len;
         return OC_AGAIN;
     }
-    struct oc_span key = oc_span(bytes.p + OC_REC_HEADER_BYTES, h.key_len);
-
-    if (head_crc(bytes.p, key, salt, offset) != h.head_crc) {
+    if (head_crc(bytes.p, head_len, salt, offset) != h.head_crc) {
         return OC_E_DATA_LOSS;
     }
     size_t at_hand = bytes.len - head_len;
-
-    *ret = (struct oc_record){
+    struct oc_record r = {
         .kind = kind,
-        .key = key,
+        .key = oc_span(bytes.p + head_len - h.key_len, h.key_len),
         .value = oc_span(bytes.p + head_len, at_hand < value_len ? at_hand : (size_t)value_len),
         .value_len = value_len,
         .object_len = h.object_len,
         .version = h.version,
+        .stamp = stamp_len != 0 ? oc_load64(bytes.p + OC_REC_HEADER_BYTES) : 0,
+        .marker = h.flags >> OC_REC_MARKER_SHIFT,
         .expires_at_s = h.expires_at_s,
         .value_crc = h.value_crc ^ OC_VALUE_CRC_MASK,
         .total_len = total_len,
     };
+
+    if (oc_rec_stamp_bytes(r.stamp) != stamp_len || !oc_rec_stamp_ok(&r)) {
+        return OC_E_DATA_LOSS;
+    }
+    *ret = r;
     return OC_OK;
 }
 
@@ -165,7 +175,7 @@ int oc_seg_header_decode(struct oc_span bytes, struct oc_seg_header *ret, struct
         h.crc != oc_crc32c(0, bytes.p, offsetof(struct oc_seg_header, crc))) {
         return oc_error_set(err, OC_E_DATA_LOSS, "not a segment header, or a damaged one");
     }
-    if (h.format != OC_FORMAT_VERSION) {
+    if (h.format < OC_FORMAT_OLDEST || h.format > OC_FORMAT_VERSION) {
         return oc_error_set(err, OC_E_UNIMPLEMENTED,
                             "segment %u has format %u; this program reads format %u (use a newer "
                             "release, or another directory)",

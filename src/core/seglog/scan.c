@@ -1,6 +1,7 @@
 /* The resync scan. A position that decodes is a record, for its checksum is salted; anything else
  * is skipped in steps of 8, first over whole runs of zeros, then by the two bytes that hold kind
- * and zero, so that the checksum is computed at about one in 2^14 positions of random bytes. */
+ * and flags, so that the checksum is computed at less than one in 2^11 positions of random bytes.
+ */
 #include "core/seglog/scan.h"
 
 #include "base/check.h"
@@ -61,9 +62,10 @@ static void skip_hopeless(struct oc_seg_scan *s, struct oc_span left) {
     bool zeros = true;
 
     while (left.len - at >= OC_REC_HEADER_BYTES) {
-        uint16_t kind_zero = oc_load16(left.p + at + offsetof(struct oc_rec_header, kind));
+        uint8_t kind = left.p[at + offsetof(struct oc_rec_header, kind)];
 
-        if (kind_zero >= OC_REC_PUT && kind_zero <= OC_REC_MARK) {
+        if (kind >= OC_REC_PUT && kind <= OC_REC_MARK &&
+            left.p[at + offsetof(struct oc_rec_header, flags)] <= OC_REC_FLAGS_MAX) {
             break;
         }
         zeros = zeros && oc_load64(left.p + at) == 0;
@@ -120,7 +122,7 @@ enum oc_seg_scan_event oc_seg_scan_next(struct oc_seg_scan *s, uint64_t window_o
                 return skipped(s, ret);
             }
             if (s->whole && r.value.len < r.value_len) {
-                return need(s, OC_REC_HEADER_BYTES + r.key.len + (size_t)r.value_len, ret);
+                return need(s, oc_rec_head_len(&r) + (size_t)r.value_len, ret);
             }
             *ret = (struct oc_seg_scan_item){.offset = s->offset, .record = r};
             s->offset += r.total_len;

@@ -57,6 +57,17 @@ static inline uint64_t oc_unzigzag(uint64_t from, uint64_t z) {
     return from + (z >> 1 ^ (uint64_t) - (z & 1));
 }
 
+/* A stamp is written as its difference to the version. False when it is 0 or the version. */
+static inline bool oc_stamp_take(struct oc_span *s, uint64_t version, uint64_t *ret) {
+    uint64_t difference;
+
+    if (!oc_varint_take(s, &difference) || difference == 0) {
+        return false;
+    }
+    *ret = oc_unzigzag(version, difference);
+    return *ret != 0;
+}
+
 /* How many leading bytes two keys share. */
 static inline size_t oc_shared_prefix(struct oc_span a, struct oc_span b) {
     size_t n = a.len < b.len ? a.len : b.len;

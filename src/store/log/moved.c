@@ -205,7 +205,7 @@ int oc_moved_put(struct oc_seglog *log, enum oc_stream stream, const struct oc_r
         }
     }
     to = m->buffer + m->len;
-    size_t head = OC_REC_HEADER_BYTES + r->key.len;
+    size_t head = oc_rec_head_len(r);
     oc_rec_encode(to, seg->salt, seg->end, r);
     if (r->value.len > 0) {
         memcpy(to + head, r->value.p, r->value.len);

@@ -208,7 +208,7 @@ struct file_at {
 
 struct lane { /* what one thread gathers */
     uint8_t *buffer;
-    uint64_t newest;
+    uint64_t newest, newest_stamp;
     struct oc_log_pos mark;
     struct file_at *files; /* value files committed under the running kernel: maybe not synced */
     size_t file_count, file_cap;
@@ -277,6 +277,10 @@ static int replay_record(void *arg, uint64_t offset, const struct oc_record *r) 
         }
         return 0;
     }
+    uint64_t stamp = r->stamp != 0 ? r->stamp : r->version;
+    if (r->kind != OC_REC_TOMBSTONE && stamp > g->lane->newest_stamp) {
+        g->lane->newest_stamp = stamp;
+    }
     if (offset < g->from) {
         return 0;
     }
@@ -318,7 +322,7 @@ static int replay_entry(void *arg, uint64_t offset, const struct oc_record *r) {
 
     if (r->kind == OC_REC_FILE && offset >= g->from) {
         struct oc_record head;
-        size_t need, len = OC_REC_HEADER_BYTES + r->key.len + sizeof bytes;
+        size_t need, len = oc_rec_head_len(r) + sizeof bytes;
         uint8_t *whole = g->lane->buffer;
         int64_t n = g->p->log->disk->pread(g->handle->file, whole, len, offset, false, NULL);
 
@@ -561,6 +565,7 @@ static int set_end(struct replay *p, struct oc_recovery *rec) {
     }
     for (unsigned t = 0; t < rec->threads; t++) {
         mark = oc_log_pos_max(mark, p->lanes[t].mark);
+        oc_n_raise(&log->newest_stamp, p->lanes[t].newest_stamp);
         if (p->lanes[t].newest > rec->newest_version) {
             rec->newest_version = p->lanes[t].newest;
         }
@@ -568,6 +573,7 @@ static int set_end(struct replay *p, struct oc_recovery *rec) {
     /* What another kernel left was read from the device just now. */
     log->durable = same_boot ? oc_log_pos_max(mark, log->clock_marked) : log->end;
     log->marked = mark;
+    log->same_boot = same_boot;
     log->mark_due = log->durable.segment != 0;
     for (size_t i = 0; i < p->found->count; i++) {
         if (same_boot && to_replay(p, i) && !p->found->v[i].moved &&

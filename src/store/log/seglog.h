@@ -278,7 +278,10 @@ struct oc_seglog {
     /* As suspect, from an earlier process, as long as one of the segments up to this one is there;
      * 0: no. */
     _Atomic uint32_t doubt;
-    _Atomic uint64_t cut_off; /* no start loads records up to this version; kept in CLOCK */
+    _Atomic uint64_t cut_off;      /* no start loads records up to this version; kept in CLOCK */
+    _Atomic uint64_t newest_stamp; /* no PUT or FILE has a greater one; raised under append_mu */
+    bool same_boot;   /* the start found the log's end written under the running kernel */
+    bool lost_writes; /* the start found that acknowledged writes may be missing */
 
     pthread_mutex_t append_mu;
     /* -- under append_mu -- */
@@ -327,6 +330,7 @@ struct oc_seglog {
 #endif
 
     pthread_mutex_t flight_mu;
+    pthread_cond_t landed;
     struct oc_list flights;   /* by first_version */
     _Atomic uint64_t horizon; /* no write in flight is older */
 
@@ -347,6 +351,8 @@ struct oc_seglog {
     uint64_t clock_ceiling;         /* the last one written */
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
+    bool clock_safe;                /* a power loss would take no acknowledged write */
+    uint64_t clock_lost_until_ns;   /* CLOCK passes lost_writes on to the next start until then */
 
     struct oc_salvage {
         pthread_mutex_t mu; /* a leaf; held across a small write */
@@ -386,6 +392,10 @@ struct oc_append_record {
     uint32_t expires_at_s;
     uint32_t value_crc; /* of a PUT's value */
     bool frees_space;   /* the tombstone of an eviction */
+    uint8_t marker;
+    /* Of a PUT or FILE. In: 0 lets the log pick one above all others. Out: 0 if it is the version.
+     */
+    uint64_t stamp;
     /* out: */
     uint64_t version;
     uint32_t segment;
@@ -395,12 +405,15 @@ struct oc_append_record {
  * doubt: what was written of them could not be taken back, so a later start may find them. */
 void oc_seglog_begin(struct oc_seglog *log, struct oc_flight *flight,
                      void (*failed)(void *cookie, int code, bool in_doubt));
-/* 0: accepted. OC_E_EXHAUSTED: no space; OC_E_UNAVAILABLE: the device failed. */
+/* 0: accepted. OC_E_EXHAUSTED: no space; OC_E_UNAVAILABLE: the device failed; OC_E_RANGE: no
+ * greater stamp is left to pick. */
 int oc_seglog_add(struct oc_seglog *log, struct oc_append_record *r, void *cookie);
 /* Writes what is left. *ret_end and *ret_epoch are for oc_seglog_wait_durable. */
 void oc_seglog_end(struct oc_seglog *log, struct oc_log_pos *ret_end, uint64_t *ret_epoch);
 /* The flight is over: everything of it is in the index or given up. */
 void oc_seglog_land(struct oc_seglog *log, struct oc_flight *flight);
+/* Until no write up to this version is in flight. The caller must have no flight of its own. */
+void oc_seglog_wait_landed(struct oc_seglog *log, uint64_t version);
 /* May a batch in flight put that key? */
 bool oc_seglog_may_put(struct oc_seglog *log, uint64_t key_hash);
 /* No write in flight is older than this version. */
@@ -503,6 +516,9 @@ int oc_salvage_rewrite(struct oc_seglog *log, struct oc_handle *h, uint64_t from
 /* ---- versions and time (vclock.c) ---- */
 /* Go on behind everything ever given, and make the first ceiling durable. BLOCKS. */
 int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err);
+/* After a start that made the log durable: tell CLOCK if no acknowledged write can be lost from now
+ * on. BLOCKS. */
+void oc_vclock_settled(struct oc_seglog *log);
 /* The format that CLOCK says the directory has; 0 when it cannot tell. */
 uint32_t oc_vclock_format(const struct oc_disk *disk);
 /* How far the log is durable, as CLOCK knows it; zero when it does not. */
@@ -655,6 +671,12 @@ static inline void oc_n_add(_Atomic uint64_t *counter, uint64_t n) {
 }
 static inline uint64_t oc_n_get(_Atomic uint64_t *counter) {
     return atomic_load_explicit(counter, memory_order_relaxed);
+}
+static inline void oc_n_raise(_Atomic uint64_t *counter, uint64_t n) {
+    uint64_t seen = oc_n_get(counter);
+
+    while (seen < n && !atomic_compare_exchange_weak(counter, &seen, n)) {
+    }
 }
 
 #endif

@@ -37,6 +37,7 @@ static void log_mutexes(struct oc_seglog *log) {
 
     pthread_mutex_init(&log->segs.mu, NULL);
     pthread_mutex_init(&log->flight_mu, NULL);
+    pthread_cond_init(&log->landed, NULL);
     pthread_mutex_init(&log->sync_mu, NULL);
     pthread_mutex_init(&log->salvage.mu, NULL);
     pthread_mutex_init(&log->clock_mu, NULL);
@@ -120,6 +121,7 @@ void oc_seglog_done(struct oc_seglog *log) {
     pthread_cond_destroy(&log->sync_cond);
     pthread_mutex_destroy(&log->segs.mu);
     pthread_mutex_destroy(&log->flight_mu);
+    pthread_cond_destroy(&log->landed);
     pthread_mutex_destroy(&log->sync_mu);
     pthread_mutex_destroy(&log->clock_mu);
     pthread_mutex_destroy(&log->val_mu);
@@ -154,6 +156,15 @@ void oc_seglog_land(struct oc_seglog *log, struct oc_flight *flight) {
         horizon = OC_CONTAINER(log->flights.next, struct oc_flight, link)->first_version;
     }
     atomic_store_explicit(&log->horizon, horizon, memory_order_release);
+    pthread_cond_broadcast(&log->landed);
+    pthread_mutex_unlock(&log->flight_mu);
+}
+
+void oc_seglog_wait_landed(struct oc_seglog *log, uint64_t version) {
+    pthread_mutex_lock(&log->flight_mu);
+    while (oc_seglog_horizon(log) <= version) {
+        pthread_cond_wait(&log->landed, &log->flight_mu);
+    }
     pthread_mutex_unlock(&log->flight_mu);
 }
 
@@ -353,8 +364,8 @@ static int make_room(struct oc_seglog *log, uint64_t bytes, enum oc_rec_kind kin
     return oc_segments_roll(log, least, what);
 }
 
-static void stage_value(struct oc_seglog *log, const struct oc_append_record *r, uint64_t total) {
-    size_t pad = (size_t)(total - OC_REC_HEADER_BYTES - r->key.len - r->value.len);
+static void stage_value(struct oc_seglog *log, const struct oc_record *r) {
+    size_t pad = (size_t)r->total_len - oc_rec_head_len(r) - r->value.len;
 
     if (r->value.len >= OC_STAGE_VALUE_MAX) {
         void *bytes;
@@ -384,12 +395,14 @@ static void stage_record(struct oc_seglog *log, struct oc_append_record *r, uint
                                    .value_len = r->value.len,
                                    .object_len = r->object_len,
                                    .version = r->version,
+                                   .stamp = r->stamp,
+                                   .marker = r->marker,
                                    .expires_at_s = r->expires_at_s,
                                    .value_crc = r->value_crc,
                                    .total_len = total};
     oc_rec_encode(log->stage + log->stage_len, log->open->salt, offset, &p->record);
-    log->stage_len += OC_REC_HEADER_BYTES + r->key.len;
-    stage_value(log, r, total);
+    log->stage_len += oc_rec_head_len(&p->record);
+    stage_value(log, &p->record);
     log->staged_bytes += total;
     r->segment = log->open->id;
     r->offset = offset;
@@ -431,8 +444,28 @@ int oc_seglog_mark(struct oc_seglog *log) {
     return rc;
 }
 
+/* The record has its version. */
+static int choose_stamp(struct oc_seglog *log, struct oc_append_record *r) {
+    uint64_t newest = oc_n_get(&log->newest_stamp), stamp = r->stamp;
+
+    if (stamp == 0 && newest == UINT64_MAX) {
+        return OC_E_RANGE;
+    }
+    if (stamp == 0) {
+        stamp = r->version > newest ? r->version : newest + 1;
+    }
+    if (stamp > newest) {
+        atomic_store_explicit(&log->newest_stamp, stamp, memory_order_relaxed);
+    }
+    r->stamp = stamp == r->version ? 0 : stamp;
+    return 0;
+}
+
 int oc_seglog_add(struct oc_seglog *log, struct oc_append_record *r, void *cookie) {
-    uint64_t total = oc_rec_total(r->key.len, r->value.len);
+    bool has_value = r->kind != OC_REC_TOMBSTONE;
+    bool stamped = has_value && (r->stamp != 0 || oc_n_get(&log->newest_stamp) > log->hlc.last);
+    uint64_t plain = oc_rec_total(r->key.len, r->value.len);
+    uint64_t total = plain + (stamped ? OC_REC_STAMP_BYTES : 0); /* at most */
     size_t staged =
         (size_t)total + MARK_TOTAL - (r->value.len >= OC_STAGE_VALUE_MAX ? r->value.len : 0);
 
@@ -450,8 +483,11 @@ int oc_seglog_add(struct oc_seglog *log, struct oc_append_record *r, void *cooki
     if (rc == 0) {
         rc = oc_vclock_next(log, &r->version);
     }
+    if (rc == 0 && has_value) {
+        rc = choose_stamp(log, r);
+    }
     if (rc == 0) {
-        stage_record(log, r, total, cookie);
+        stage_record(log, r, plain + oc_rec_stamp_bytes(r->stamp), cookie);
     }
     return rc;
 }

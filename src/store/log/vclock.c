@@ -10,7 +10,9 @@
  *
  * Behind that stands how far the log is durable. MARKs in the log say the same, but never of the
  * last records, and only where there is space for one more: a clean end writes it here, and so does
- * the tick, a few seconds after the last sync at the latest. */
+ * the tick, a few seconds after the last sync at the latest.
+ *
+ * Last come the newest stamp, and what tells the next start whether writes may have been lost. */
 #include <string.h>
 
 #include "base/check.h"
@@ -24,7 +26,11 @@
 #define MARK_AT    96u
 #define CUT_MAGIC  UINT64_C(0x31545543434f) /* "OCCUT1" */
 #define CUT_AT     128u
+#define RUN_MAGIC  UINT64_C(0x314e5552434f) /* "OCRUN1" */
+#define RUN_AT     160u
 #define MARK_EVERY (5 * OC_NS_PER_S)
+/* A process that dies this soon may not have acted on lost writes: the next one is told too. */
+#define LOST_FOR (10 * OC_NS_PER_S)
 
 struct time_slot {
     uint64_t magic;
@@ -52,7 +58,19 @@ struct cut_slot { /* written only once there is a cut-off */
 };
 static_assert(sizeof(struct cut_slot) == 24, "disk layout");
 
-#define SLOT_BYTES (CUT_AT + sizeof(struct cut_slot))
+struct run_slot { /* since format 2 */
+    uint64_t magic;
+    uint64_t sequence;
+    uint64_t newest_stamp;
+    uint8_t boot_id[16];
+    uint32_t flags;
+    uint32_t crc;
+};
+static_assert(sizeof(struct run_slot) == 48, "disk layout");
+#define RUN_SAFE 1u /* oc_seglog.clock_safe */
+#define RUN_LOST 2u /* oc_seglog.lost_writes */
+
+#define SLOT_BYTES (RUN_AT + sizeof(struct run_slot))
 #define FILE_BYTES (OC_CLOCK_STRIDE + SLOT_BYTES)
 
 static void time_seen(struct oc_seglog *log, const struct oc_now *now, uint64_t wall_us) {
@@ -83,6 +101,18 @@ uint32_t oc_vclock_durable_s(struct oc_seglog *log) {
     return whole_s(atomic_load_explicit(&log->time_durable_us, memory_order_relaxed));
 }
 
+static void encode_run(struct oc_seglog *log, uint64_t sequence, uint64_t now_ns, uint8_t *to) {
+    struct run_slot r = {.magic = RUN_MAGIC,
+                         .sequence = sequence,
+                         .newest_stamp = oc_n_get(&log->newest_stamp),
+                         .flags = (log->clock_safe ? RUN_SAFE : 0) |
+                                  (now_ns < log->clock_lost_until_ns ? RUN_LOST : 0)};
+
+    memcpy(r.boot_id, log->boot_id, sizeof r.boot_id);
+    r.crc = oc_crc32c(0, &r, offsetof(struct run_slot, crc));
+    memcpy(to, &r, sizeof r);
+}
+
 /* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
 static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
                        struct oc_error *err) {
@@ -99,7 +129,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
                           .offset = mark.offset,
                           .segment = mark.segment};
     struct cut_slot c = {.magic = CUT_MAGIC, .version = oc_n_get(&log->cut_off)};
-    struct iovec iov = {bytes, c.version != 0 ? SLOT_BYTES : CUT_AT};
+    struct iovec iov = {bytes, SLOT_BYTES};
 
     oc_clock_slot_encode(bytes, &slot);
     t.crc = oc_crc32c(0, &t, offsetof(struct time_slot, crc));
@@ -107,7 +137,10 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     m.crc = oc_crc32c(0, &m, offsetof(struct mark_slot, crc));
     memcpy(bytes + MARK_AT, &m, sizeof m);
     c.crc = oc_crc32c(0, &c, offsetof(struct cut_slot, crc));
-    memcpy(bytes + CUT_AT, &c, sizeof c);
+    if (c.version != 0) {
+        memcpy(bytes + CUT_AT, &c, sizeof c);
+    }
+    encode_run(log, slot.sequence, now.mono_ns, bytes + RUN_AT);
     log->clock_at_ns = now.mono_ns;
     int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
     if (rc == 0) {
@@ -228,6 +261,48 @@ uint64_t oc_vclock_cut_off(const struct oc_disk *disk) {
     return read_cut_off(read_file(disk, bytes));
 }
 
+/* The newest of the run slots; zero when there is none. */
+static struct run_slot read_run(struct oc_span file) {
+    struct run_slot best = {0};
+    unsigned valid = 0;
+
+    for (uint64_t i = 0; i < 2; i++) {
+        uint64_t at = oc_clock_slot_offset(i) + RUN_AT;
+        struct run_slot r;
+
+        if (file.len < at + sizeof r) {
+            continue;
+        }
+        memcpy(&r, file.p + at, sizeof r);
+        if (r.magic == RUN_MAGIC && r.crc == oc_crc32c(0, &r, offsetof(struct run_slot, crc))) {
+            valid++;
+            best = r.sequence > best.sequence ? r : best;
+        }
+    }
+    if (valid < 2 && best.sequence > 1) {
+        best.flags &= ~RUN_SAFE; /* the damaged one may have been newer */
+    }
+    return best;
+}
+
+/* How did the last process end? */
+static void resume_run(struct oc_seglog *log, struct oc_span file) {
+    struct run_slot r = read_run(file);
+    bool safe = (r.flags & RUN_SAFE) != 0, is_new = file.len == 0 && log->end.segment == 0;
+    bool same_boot =
+        r.sequence != 0 ? memcmp(r.boot_id, log->boot_id, sizeof r.boot_id) == 0 : log->same_boot;
+
+    oc_n_raise(&log->newest_stamp, r.newest_stamp);
+    if ((r.flags & RUN_LOST) != 0 || !(safe || same_boot || is_new)) {
+        log->lost_writes = true;
+    }
+    if (log->lost_writes) {
+        log->clock_lost_until_ns = oc_clock_now(log->cfg.clock).mono_ns + LOST_FOR;
+    }
+    log->clock_safe =
+        log->cfg.ack_after_sync && (safe || oc_log_pos_compare(log->durable, log->end) >= 0);
+}
+
 static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct time_slot *t,
                       struct oc_error *err) {
     uint8_t bytes[FILE_BYTES];
@@ -245,6 +320,7 @@ static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct 
         (void)OC_COUNT(n == 0);
     }
     *t = read_time(oc_span(bytes, (size_t)n));
+    resume_run(log, oc_span(bytes, (size_t)n));
     return 0;
 }
 
@@ -293,6 +369,13 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
     return rc;
 }
 
+void oc_vclock_settled(struct oc_seglog *log) {
+    if (log->cfg.ack_after_sync && !log->clock_safe) {
+        log->clock_safe = true;
+        (void)oc_vclock_persist(log); /* or with the next ceiling */
+    }
+}
+
 void oc_vclock_close(struct oc_seglog *log, bool clean) {
     if (log->clock_file == NULL) {
         return;
@@ -304,6 +387,8 @@ void oc_vclock_close(struct oc_seglog *log, bool clean) {
             oc_hlc_see(&log->hlc, atomic_load(&log->next_file) + 1);
         }
         pthread_mutex_lock(&log->clock_mu);
+        log->clock_safe = log->clock_safe || oc_log_pos_compare(log->durable, log->end) >= 0;
+        log->clock_lost_until_ns = 0;
         /* Failing leaves the higher ceiling: the next start only skips some versions. */
         (void)write_clock(log, log->hlc.last, log->durable, NULL);
         pthread_mutex_unlock(&log->clock_mu);

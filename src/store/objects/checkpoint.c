@@ -80,6 +80,8 @@ static int write_slice(struct oc_ckpt_writer *w, const struct slice *s) {
         const struct slice_item *i = (const struct slice_item *)(const void *)(s->bytes + at);
         struct oc_ckpt_entry e = {.key = oc_span(i + 1, i->key_len),
                                   .version = i->entry.version,
+                                  .stamp = i->entry.stamp,
+                                  .marker = i->entry.marker,
                                   .value_len = i->entry.value_len,
                                   .segment = i->entry.segment,
                                   .offset = i->entry.offset,
@@ -231,7 +233,7 @@ struct lane {
     struct load *l;
     struct oc_index_loader *loader; /* of `shard`, when the shards are the same as ours */
     struct oc_shard *shard;
-    uint64_t entries, newest;
+    uint64_t entries, newest, newest_stamp;
     uint64_t added; /* index bytes of the current block */
 };
 
@@ -239,6 +241,8 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
     struct lane *lane = arg;
     struct oc_objects *s = lane->l->s;
     struct oc_entry entry = {.version = e->version,
+                             .stamp = e->stamp,
+                             .marker = e->marker,
                              .value_len = e->value_len,
                              .segment = e->segment,
                              .offset = e->offset,
@@ -252,6 +256,9 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
     }
     lane->entries++;
     lane->newest = e->version > lane->newest ? e->version : lane->newest;
+    if ((e->flags & OC_ENTRY_TOMBSTONE) == 0 && oc_entry_stamp(&entry) > lane->newest_stamp) {
+        lane->newest_stamp = oc_entry_stamp(&entry);
+    }
     if (lane->loader != NULL && oc_load_skips(s, &entry)) {
         return 0;
     }
@@ -385,10 +392,8 @@ static int load_thread(void *arg, unsigned thread) {
 
     free(block);
     atomic_fetch_add(&l->entries, lane.entries);
-    uint64_t newest = atomic_load(&l->newest);
-    while (lane.newest > newest &&
-           !atomic_compare_exchange_weak(&l->newest, &newest, lane.newest)) {
-    }
+    oc_n_raise(&l->newest, lane.newest);
+    oc_n_raise(&l->s->log.newest_stamp, lane.newest_stamp);
     return rc != 0 ? rc : ended;
 }
 

@@ -6,10 +6,13 @@
 
 #include "store/objects/store.h"
 
-#define FORMAT_TEXT   "ocache objects 1\n"
+#define FORMAT_TEXT   "ocache objects 2\n"
+#define FORMAT_1_TEXT "ocache objects 1\n"
 #define FORMAT_PREFIX "ocache objects "
 #define FORMAT_MAX    256u
 #define VAL_DIRS      256u
+
+static_assert(OC_FORMAT_VERSION == 2 && OC_FORMAT_OLDEST == 1, "the texts above name them");
 
 struct search {
     const char *dir;
@@ -31,8 +34,9 @@ static bool is_value_dir(const char *name) {
 
 bool oc_objects_is_root_entry(const char *name, bool is_dir) {
     static const char *const files[] = {"LOCK", "FORMAT.new", "UNSYNCED"};
-    /* The first two are ours, the others do not disturb: what mkfs makes, what the ring keeps. */
-    static const char *const dirs[] = {"seg", "val", "lost+found", "coordinator"};
+    /* The first two are ours, the others do not disturb: what mkfs makes, what the ring keeps, the
+     * store of replication's hints. */
+    static const char *const dirs[] = {"seg", "val", "lost+found", "coordinator", "hints"};
 
     return is_dir ? one_of(name, dirs, OC_ARRAY_LEN(dirs))
                   : one_of(name, files, OC_ARRAY_LEN(files));
@@ -86,11 +90,15 @@ static int check_empty(const struct oc_disk *disk, struct oc_error *err) {
     return rc;
 }
 
+static bool is_text(const char *text, size_t len, const char *want) {
+    return len == strlen(want) && memcmp(text, want, len) == 0;
+}
+
 static int check_text(const char *text, size_t len, struct oc_error *err) {
     char line[64];
     size_t prefix = sizeof FORMAT_PREFIX - 1;
 
-    if (len == sizeof FORMAT_TEXT - 1 && memcmp(text, FORMAT_TEXT, len) == 0) {
+    if (is_text(text, len, FORMAT_TEXT)) {
         return 0;
     }
     size_t n = 0;
@@ -100,34 +108,40 @@ static int check_text(const char *text, size_t len, struct oc_error *err) {
     }
     line[n] = '\0';
     if (n > prefix && memcmp(line, FORMAT_PREFIX, prefix) == 0) {
-        return oc_error_set(err, OC_E_UNIMPLEMENTED,
-                            "the data directory has format %s; this program reads format 1 (use a "
-                            "newer release or another directory)",
-                            line + prefix);
+        return oc_error_set(
+            err, OC_E_UNIMPLEMENTED,
+            "the data directory has format %s; this program reads formats 1 and 2 (use a "
+            "newer release or another directory)",
+            line + prefix);
     }
     return oc_error_set(err, OC_E_PRECONDITION,
-                        "the data directory's FORMAT says '%s', not 'ocache objects 1': it belongs "
+                        "the data directory's FORMAT says '%s', not 'ocache objects 2': it belongs "
                         "to something else",
                         line);
 }
 
 /* One byte is not what it should be, and CLOCK, which has a checksum, says which format this is.
  * Another digit in the version is a newer format, unless a single bit makes the difference. */
-static bool is_damaged(const struct oc_disk *disk, const char *text, size_t len) {
+static bool is_damaged(const struct oc_disk *disk, const char *text, size_t len, const char *want,
+                       uint32_t format) {
     size_t wrong = 0, at = 0;
 
     if (len != sizeof FORMAT_TEXT - 1) {
         return false;
     }
     for (size_t i = 0; i < len; i++) {
-        if (text[i] != FORMAT_TEXT[i]) {
+        if (text[i] != want[i]) {
             wrong++;
             at = i;
         }
     }
     bool digit = at >= sizeof FORMAT_PREFIX - 1 && text[at] >= '0' && text[at] <= '9';
-    bool one_bit = __builtin_popcount((unsigned char)(text[at] ^ FORMAT_TEXT[at])) == 1;
-    return wrong == 1 && (one_bit || !digit) && oc_vclock_format(disk) == OC_FORMAT_VERSION;
+    bool one_bit = __builtin_popcount((unsigned char)(text[at] ^ want[at])) == 1;
+    if (wrong != 1 || (digit && !one_bit)) {
+        return false;
+    }
+    uint32_t by_clock = oc_vclock_format(disk); /* an upgrade changes FORMAT first */
+    return by_clock >= OC_FORMAT_OLDEST && by_clock <= format;
 }
 
 static int make_dirs(const struct oc_disk *disk, struct oc_error *err) {
@@ -168,7 +182,27 @@ static int write_format(const struct oc_disk *disk, struct oc_error *err) {
     return rc != 0 ? rc : disk->sync_dir(disk->ctx, "", err);
 }
 
-enum format { FORMAT_GOOD, FORMAT_MISSING, FORMAT_DAMAGED };
+/* Everything that format 1 wrote is valid in format 2, so only FORMAT changes. On a full volume it
+ * is overwritten in place, which changes one byte. */
+static int upgrade(const struct oc_disk *disk, struct oc_error *err) {
+    char text[] = FORMAT_TEXT;
+    struct iovec iov = {text, sizeof text - 1};
+    struct oc_file *f = NULL;
+    int rc = write_format(disk, err);
+
+    if (rc != OC_E_EXHAUSTED) {
+        return rc;
+    }
+    rc = disk->open(disk->ctx, "FORMAT", OC_OPEN_WRITE, &f, err);
+    if (rc == 0) {
+        rc = disk->pwritev(f, &iov, 1, 0, err);
+        rc = rc != 0 ? rc : disk->sync(f, err);
+        disk->close(f);
+    }
+    return rc;
+}
+
+enum format { FORMAT_GOOD, FORMAT_MISSING, FORMAT_DAMAGED, FORMAT_OLD };
 
 /* An enum format, or an error if the directory is not usable. */
 static int read_format(const struct oc_disk *disk, struct oc_error *err) {
@@ -188,7 +222,15 @@ static int read_format(const struct oc_disk *disk, struct oc_error *err) {
     if (n < 0) {
         return (int)n;
     }
-    return is_damaged(disk, text, (size_t)n) ? FORMAT_DAMAGED : check_text(text, (size_t)n, err);
+    size_t len = (size_t)n;
+    if (is_text(text, len, FORMAT_1_TEXT)) {
+        return FORMAT_OLD;
+    }
+    if (is_damaged(disk, text, len, FORMAT_TEXT, 2) ||
+        is_damaged(disk, text, len, FORMAT_1_TEXT, 1)) {
+        return FORMAT_DAMAGED;
+    }
+    return check_text(text, len, err);
 }
 
 int oc_objects_check_format(const struct oc_disk *disk, struct oc_error *err) {
@@ -209,6 +251,8 @@ int oc_store_format_open(const struct oc_disk *disk, struct oc_error *err) {
     }
     if (rc == FORMAT_DAMAGED) {
         rc = write_format(disk, err);
+    } else if (rc == FORMAT_OLD) {
+        rc = upgrade(disk, err);
     }
     /* A creation that was interrupted behind FORMAT is not possible, but directories that somebody
      * removed are made again. */

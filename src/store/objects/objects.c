@@ -32,6 +32,7 @@ static void shard_done(struct oc_shard *shard) {
         free(OC_CONTAINER(l, struct oc_tombstone, link));
     }
     oc_index_free(shard->index);
+    oc_guard_free(shard->guard);
     pthread_mutex_destroy(&shard->mu);
 }
 
@@ -69,7 +70,7 @@ static int make_shards(struct oc_objects *s) {
         pthread_mutex_init(&shard->mu, NULL);
         s->shard_count++;
     }
-    return 0;
+    return oc_admit_init(s);
 }
 
 static int make_tier(struct oc_objects *s, struct oc_error *err) {
@@ -169,8 +170,8 @@ void oc_objects_close(struct oc_objects *s, bool clean) {
     store_free(s);
 }
 
-static uint64_t commit_bytes(size_t key_len) {
-    return oc_rec_total(key_len, sizeof(struct oc_file_ref));
+static uint64_t commit_bytes(size_t key_len, const struct oc_entry *e) {
+    return oc_rec_total(key_len, sizeof(struct oc_file_ref)) + oc_rec_stamp_bytes(e->stamp);
 }
 
 static bool is_kept(const struct oc_entry *e) {
@@ -182,7 +183,7 @@ static void account_file(struct oc_live *live, size_t key_len, const struct oc_e
     uint64_t bytes = oc_space_round(oc_valfile_bytes(e->value_len));
     uint64_t one = now ? 1 : UINT64_MAX; /* wraps round */
 
-    atomic_fetch_add(&live->commits, one * commit_bytes(key_len));
+    atomic_fetch_add(&live->commits, one * commit_bytes(key_len, e));
     atomic_fetch_add(&live->files, one * bytes);
     atomic_fetch_add(&live->files_kept, is_kept(e) ? one * bytes : 0);
 }
@@ -219,7 +220,8 @@ static void add_shard(struct oc_shard *shard, struct oc_objects_stats *ret,
         oc_tier_part_stats(shard->hot, hot);
     }
     pthread_mutex_unlock(&shard->mu);
-    ret->keys += st.keys - st.tombstones;
+    ret->keys += st.keys - st.tombstones - st.markers;
+    ret->markers += st.markers;
     ret->tombstones += st.tombstones;
     ret->value_bytes += st.value_bytes;
     ret->key_bytes += st.key_bytes;
@@ -337,7 +339,7 @@ static int verify_entry(void *arg, struct oc_span key, const struct oc_entry *e)
 
     oc_n_add(&v->walked.key_cost, (e->flags & OC_ENTRY_TOMBSTONE) == 0 ? oc_key_cost(key.len) : 0);
     if ((e->flags & OC_ENTRY_FILE) != 0) {
-        oc_n_add(&v->walked.commits, commit_bytes(key.len));
+        oc_n_add(&v->walked.commits, commit_bytes(key.len, e));
         oc_n_add(&v->walked.files, oc_space_round(oc_valfile_bytes(e->value_len)));
         oc_n_add(&v->walked.files_kept,
                  is_kept(e) ? oc_space_round(oc_valfile_bytes(e->value_len)) : 0);

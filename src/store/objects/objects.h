@@ -8,6 +8,10 @@
  * marked BLOCKS do device I/O and belong on a mover or background thread; oc_objects_commit writes
  * to the page cache inline (and blocks only under -sync always, see there).
  *
+ * Every entry has two numbers. Its sequence number (`seq`) is its place in this store's log. Its
+ * stamp
+ * (`version` in the structs below) orders the writes of one key across nodes.
+ *
  * Time is passed in; expiry compares with the greatest wall clock seen (persisted with the version
  * ceiling), so a clock that steps back never revives a key, and versions that run ahead of the
  * clock after a restart never expire one early. */
@@ -60,12 +64,15 @@ struct oc_objects_config {
     bool no_compaction;                   /* in the background; when space is short all the same */
     uint64_t compaction_bytes_per_second; /* read in the background; 0: no limit */
     double fragmentation_threshold;       /* garbage of a segment that is compacted; 0: 0.5 */
+    /* Guard against late copies. When an entry that was written less than 60 s ago is evicted,
+     * expires or is dropped as damaged, its stamp refuses smaller ones for 60 s more. */
+    bool stamped;
 };
 
 struct oc_objects;
 
-/* Opens the directory's format (creating an empty one) but loads nothing: fails fast on a foreign
- * file, a newer format, a read-only directory, naming it. BLOCKS. */
+/* Opens the directory's format (creating an empty one, upgrading an older one) but loads nothing:
+ * fails fast on a foreign file, a newer format, a read-only directory, naming it. BLOCKS. */
 int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret,
                     struct oc_error *err);
 /* What oc_objects_open would say of the directory. Writes nothing. */
@@ -96,37 +103,71 @@ bool oc_objects_reclaim(struct oc_objects *s);
  * lock. */
 bool oc_objects_reclaim_wanted(struct oc_objects *s);
 
-/* No version given so far is greater, and all that follow are. Waits for an append. */
+/* No sequence number given so far is greater, and all that follow are. Waits for an append. */
 uint64_t oc_objects_newest_version(struct oc_objects *s);
-/* From now on values with a version up to this one are answered as if they were not there. Only
- * those below a floor that was set `for_good`, which never sinks, are removed from the disk as well
- * (by the tick, with tombstones); any other floor may be lowered again. 0, the initial one, hides
- * nothing. */
-void oc_objects_set_floor(struct oc_objects *s, uint64_t version, bool for_good);
+/* No stamp in the store is greater, and some write had this one; 0: none had any. No lock. */
+uint64_t oc_objects_newest_stamp(struct oc_objects *s);
+/* After load: acknowledged writes may be missing, because the last process did not stop cleanly
+ * before a reboot and ran without OC_SYNC_ALWAYS, or because the log was cut or is damaged. If this
+ * process dies within ten seconds, the next one gets the same answer. */
+bool oc_objects_lost_writes(struct oc_objects *s);
+/* From now on values with a sequence number up to this one are answered as if they were not there.
+ * Only those below a floor that was set `for_good`, which never sinks, are removed from the disk as
+ * well (by the tick, with tombstones); any other floor may be lowered again. 0, the initial one,
+ * hides nothing. */
+void oc_objects_set_floor(struct oc_objects *s, uint64_t seq, bool for_good);
+
+/* All but VALUE are markers: empty entries that are stored, expired and evicted like values. Only
+ * oc_objects_peek and oc_scan_next show them. */
+enum oc_object_kind {
+    OC_OBJECT_VALUE,
+    OC_OBJECT_DELETED, /* by a client */
+    OC_OBJECT_MISSING, /* the value with this stamp exists on another node */
+};
 
 /* ---- small writes: a batch is the writes of one loop turn; they go out in one pwritev ---- */
 struct oc_write {
-    struct oc_list link; /* internal */
-    bool is_delete;
+    struct oc_list link;      /* internal */
+    bool is_delete;           /* remove the entry and its stamp; `kind` and `stamp` must be 0 */
+    bool quiet;               /* keep the value out of the memory tier */
+    enum oc_object_kind kind; /* a marker has an empty value and no upload */
+    /* 0: the store picks one above all others. Otherwise the write is admitted only if this is
+     * greater than the stamp of the key's entry, also an expired, unreadable or floored one, and of
+     * the key's writes in flight. An equal stamp is admitted over a MISSING marker and over an
+     * unreadable or floored entry, unless the write is a MISSING marker itself. */
+    uint64_t stamp;
+    uint64_t ignore_through;  /* entries up to this sequence number refuse no stamp */
     struct oc_span key;       /* valid until commit returns */
     struct oc_slice value;    /* at most OC_INLINE_MAX bytes; borrowed until commit returns */
     uint32_t expires_at_s;    /* 0 = never */
     struct oc_upload *upload; /* non-NULL: commit this finished upload instead of `value` */
-    /* After commit: 0 or OC_E_…. OC_AGAIN: there is no space now, but reclaim will make some; the
-     * write may be given to the store once more. */
+    /* After commit: 0 or OC_E_…. OC_AGAIN: there is no space now, but reclaim will make some, or
+     * the write that beat this one failed or is gone; the write may be given to the store once
+     * more. */
     int result;
-    uint64_t only_version; /* of a deletion: only if that is still the newest (OC_E_PRECONDITION) */
-    uint64_t version;      /* after commit, when result is 0 and something was written */
-    /* internal, between append and publish: */
+    /* Of a deletion: only if the key's entry has this stamp, or sequence number, and no write of
+     * the key is in flight (else OC_E_PRECONDITION). 0: any. */
+    uint64_t only_version, only_seq;
+    /* After commit: the stamp and the sequence number, or 0 when nothing was written. */
+    uint64_t version, seq;
+    bool superseded; /* after commit: not admitted; result is 0, and what beat it is published */
+    /* internal: */
+    bool evicts; /* a deletion whose entry the guard remembers */
     uint32_t segment, value_crc;
-    uint64_t offset;
+    uint64_t offset, hash;
+    uint64_t beaten_by; /* the sequence number of a write in flight */
+    struct oc_write *next_chained;
 };
 
+#define OC_BATCH_CHAINS 256u
 struct oc_batch {
     struct oc_list writes; /* struct oc_write.link, in order */
     size_t count;
     uint64_t bytes;          /* about what will be appended; flush at OC_BATCH_BYTES */
     struct oc_flight flight; /* internal: between append and publish */
+    /* internal: the puts up to `chained` by hash; NULL: `chains` is not set up */
+    struct oc_list *chained;
+    struct oc_write *chains[OC_BATCH_CHAINS];
 };
 #define OC_BATCH_BYTES (1u << 20)
 
@@ -138,7 +179,9 @@ void oc_batch_add(struct oc_batch *b, struct oc_write *w);
  * a mover there. The batch is empty afterwards; the writes are the caller's. Returns the number
  * that failed. */
 size_t oc_objects_commit(struct oc_objects *s, struct oc_batch *b);
-/* The two halves, so that the simulator can interleave writers between them. */
+/* The two halves, so that the simulator can interleave writers between them. Unlike commit,
+ * publish does not wait for another batch: a write that is beaten by one in flight gets OC_AGAIN.
+ */
 void oc_objects_append(struct oc_objects *s, struct oc_batch *b);
 size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b);
 
@@ -166,9 +209,13 @@ bool oc_upload_try_free(struct oc_upload *u);
 
 /* ---- reads ---- */
 struct oc_object {
-    uint64_t version;
+    uint64_t version; /* the stamp */
+    uint64_t seq;
     uint64_t len; /* value bytes */
     uint32_t expires_at_s;
+    enum oc_object_kind kind;
+    uint8_t reads; /* from peek and scan: recent reads, 0 to 3 */
+    bool quiet;    /* reading it does not fill the memory tier; set by peek and scan */
     /* internal: */
     uint32_t segment, offset;
     uint8_t flags;
@@ -178,6 +225,8 @@ struct oc_object {
 uint32_t oc_objects_time_s(struct oc_objects *s);
 /* Memory only. OC_E_NOT_FOUND when absent, expired or unreadable. */
 int oc_objects_find(struct oc_objects *s, struct oc_span key, struct oc_object *ret);
+/* The same, but it finds markers too and counts no use. */
+int oc_objects_peek(struct oc_objects *s, struct oc_span key, struct oc_object *ret);
 
 /* ---- values in memory ---- */
 #define OC_HOT_COPY_MAX   (12u << 10) /* longer values are not copied but referred to */
@@ -254,9 +303,21 @@ int oc_objects_list(struct oc_objects *s, struct oc_span prefix, struct oc_span 
                     int (*each)(void *arg, struct oc_span key, const struct oc_object *obj),
                     void *arg, bool *more);
 
+/* A scan over all that oc_objects_peek would find under a prefix, in any order. An entry that is
+ * there throughout is visited exactly once. For one thread at a time. */
+struct oc_scan;
+/* Copies the prefix. NULL when out of memory. */
+struct oc_scan *oc_scan_new(struct oc_objects *s, struct oc_span prefix);
+/* Looks at up to `budget` entries, dead ones included, so it may return true without a visit.
+ * False: finished. No lock is held in `each`, which may call the store. */
+bool oc_scan_next(struct oc_scan *scan, size_t budget,
+                  void (*each)(void *arg, struct oc_span key, const struct oc_object *obj),
+                  void *arg);
+void oc_scan_free(struct oc_scan *scan);
+
 /* ---- figures ---- */
 struct oc_objects_stats {
-    uint64_t keys, tombstones, value_bytes, key_bytes, index_bytes, index_limit_bytes;
+    uint64_t keys, markers, tombstones, value_bytes, key_bytes, index_bytes, index_limit_bytes;
     uint64_t physical_bytes, cap_bytes, segments, value_files;
     uint64_t appended_bytes, appended_records, synced_bytes, syncs, sync_failures, write_failures;
     uint64_t corrupt_records, lost_entries, quarantined_segments;

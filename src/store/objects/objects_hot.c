@@ -11,7 +11,7 @@ static_assert(OC_HOT_COPY_MAX == OC_TIER_COPY_MAX && OC_HOT_SLICES_MAX == OC_TIE
               "objects.h says how the tier gives values");
 
 static bool is_live(const struct oc_entry *e) {
-    return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0;
+    return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && e->marker == 0;
 }
 
 /* ---- in the critical sections of others ---- */
@@ -20,12 +20,13 @@ void oc_hot_publish(struct oc_shard *shard, const struct oc_write *w) {
     if (shard->hot == NULL || OC_PLANT(STALE_TIER)) {
         return;
     }
-    uint64_t hash = oc_hash_key(w->key);
-    if (w->is_delete || w->upload != NULL || w->value.len > OC_TIER_COPY_MAX) {
+    uint64_t hash = w->hash;
+    if (w->is_delete || w->quiet || w->kind != OC_OBJECT_VALUE || w->upload != NULL ||
+        w->value.len > OC_TIER_COPY_MAX) {
         oc_index_add_reads(shard->index, w->key, oc_tier_take_reads(shard->hot, hash, w->key));
         oc_tier_remove(shard->hot, hash, w->key);
     } else {
-        oc_tier_put(shard->hot, hash, w->key, w->version, w->expires_at_s,
+        oc_tier_put(shard->hot, hash, w->key, w->seq, w->version, w->expires_at_s,
                     oc_span(w->value.p, w->value.len));
     }
 }
@@ -70,7 +71,8 @@ static int serve(struct oc_objects *s, struct oc_shard *shard, const struct oc_t
         oc_hot_done(hot);
         return OC_E_NOT_FOUND;
     }
-    *ret = (struct oc_object){.version = hit->version,
+    *ret = (struct oc_object){.version = hit->stamp,
+                              .seq = hit->version,
                               .len = hit->len,
                               .expires_at_s = hit->expires_at_s,
                               .flags = hit->len > OC_INLINE_MAX ? OC_ENTRY_FILE : 0};
@@ -188,8 +190,9 @@ static void body_end(struct oc_objects *s, struct oc_span key, const struct oc_o
     struct oc_shard *shard = oc_shard_at(s, hash);
 
     pthread_mutex_lock(&shard->mu);
-    if (still_named(shard, key, obj->version)) {
-        oc_tier_put_body(shard->hot, hash, key, obj->version, obj->expires_at_s, OC_TAKE(body));
+    if (still_named(shard, key, obj->seq)) {
+        oc_tier_put_body(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s,
+                         OC_TAKE(body));
     }
     pthread_mutex_unlock(&shard->mu);
     if (body != NULL) {
@@ -199,7 +202,7 @@ static void body_end(struct oc_objects *s, struct oc_span key, const struct oc_o
 
 void oc_hot_admit(struct oc_objects *s, struct oc_span key, const struct oc_object *obj,
                   struct oc_span value) {
-    if (s->tier == NULL || key.len > OC_TIER_KEY_MAX) {
+    if (s->tier == NULL || obj->quiet || key.len > OC_TIER_KEY_MAX) {
         return;
     }
     if (value.len > OC_TIER_COPY_MAX) {
@@ -215,15 +218,15 @@ void oc_hot_admit(struct oc_objects *s, struct oc_span key, const struct oc_obje
     struct oc_shard *shard = oc_shard_at(s, hash);
 
     pthread_mutex_lock(&shard->mu);
-    if (still_named(shard, key, obj->version)) {
-        oc_tier_put(shard->hot, hash, key, obj->version, obj->expires_at_s, value);
+    if (still_named(shard, key, obj->seq)) {
+        oc_tier_put(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s, value);
     }
     pthread_mutex_unlock(&shard->mu);
 }
 
 void oc_hot_reader_chunk(struct oc_objects *s, struct oc_hot_reader *h, struct oc_span key,
                          const struct oc_object *obj, uint64_t offset, struct oc_span value) {
-    if (s->tier == NULL || obj->len > OC_TIER_VALUE_MAX) {
+    if (s->tier == NULL || obj->quiet || obj->len > OC_TIER_VALUE_MAX) {
         return;
     }
     if (offset == 0 && !h->asked) {

@@ -73,7 +73,7 @@ static int remember(struct cursor *c, struct oc_span key, bool exclusive) {
 }
 
 static bool is_live(const struct listing *l, const struct oc_entry *e) {
-    return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 &&
+    return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && e->marker == 0 &&
            (e->expires_at_s == 0 || l->now_s < e->expires_at_s) && e->version > l->floor;
 }
 
@@ -239,18 +239,14 @@ static int merge(struct listing *l, size_t limit,
 
     while (l->heap_count > 0) {
         struct item *i = head_of(&l->cursors[l->heap[0]]);
-        struct oc_object obj = {.version = i->entry.version,
-                                .len = i->entry.value_len,
-                                .expires_at_s = i->entry.expires_at_s,
-                                .segment = i->entry.segment,
-                                .offset = i->entry.offset,
-                                .flags = i->entry.flags};
+        struct oc_object obj;
 
         if (count >= limit) {
             *more = true;
             return 0;
         }
         count++;
+        oc_object_of(&i->entry, &obj);
         bool stop = each(arg, key_of(i), &obj) != 0;
         int rc = advance(l);
         if (rc != 0 || stop) {

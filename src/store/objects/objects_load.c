@@ -82,6 +82,8 @@ static int add_record(void *arg, unsigned thread, uint32_t segment, uint64_t off
     unsigned index = (unsigned)(shard - l->s->shards);
     struct bucket *b = &l->buckets[thread * l->s->shard_count + index];
     struct item item = {.entry = {.version = r->version,
+                                  .stamp = r->stamp,
+                                  .marker = r->marker,
                                   .value_len = r->object_len,
                                   .segment = segment,
                                   .offset = (uint32_t)(offset / 8),
@@ -345,12 +347,21 @@ static void base_checkpoint(struct oc_objects *s, const struct oc_recovery *rec)
     }
 }
 
+/* Was the log cut or damaged, or does it end before a position that is known to be durable? */
+static bool log_lacks_records(struct oc_seglog *log, const struct oc_recovery *rec,
+                              uint64_t corrupt_before) {
+    return oc_n_get(&log->n.cut_bytes) > 0 || oc_n_get(&log->n.quarantined_segments) > 0 ||
+           oc_n_get(&log->n.corrupt_records) > corrupt_before || atomic_load(&log->suspect) ||
+           oc_log_pos_compare(log->end, oc_log_pos_max(rec->through, log->clock_marked)) < 0;
+}
+
 static int load(struct loader *l, struct oc_error *err) {
     struct oc_objects *s = l->s;
     struct oc_recovery rec = {.threads = l->threads};
 
     atomic_store(&s->log.cut_off, oc_vclock_cut_off(s->log.disk));
     int rc = oc_checkpoint_load(s, &rec, err);
+    uint64_t corrupt = oc_n_get(&s->log.n.corrupt_records); /* a bad checkpoint loses nothing */
     if (rc == 0) {
         rc = replay_log(l, &rec, err);
     }
@@ -370,6 +381,7 @@ static int load(struct loader *l, struct oc_error *err) {
         (void)oc_seglog_doubt(&s->log, false);
     }
     if (rc == 0) {
+        s->log.lost_writes = log_lacks_records(&s->log, &rec, corrupt);
         rc = oc_vclock_open(&s->log, rec.newest_version, err);
     }
     /* What a start has found does not get lost by a later power cut, in any mode; under `always` it
@@ -408,6 +420,10 @@ int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     oc_n_add(&s->log.n.appended_key_cost, oc_n_get(&s->log.n.recovered_records) * oc_key_cost(0));
     s->last_space_ns = end_ns;
     s->loaded = rc == 0;
+    if (s->loaded) {
+        oc_vclock_settled(&s->log);
+        oc_admit_start(s);
+    }
     return rc;
 }
 

@@ -11,8 +11,10 @@
 
 #define MOVED_TRIES 3
 
-static void object_of(const struct oc_entry *e, struct oc_object *ret) {
-    *ret = (struct oc_object){.version = e->version,
+void oc_object_of(const struct oc_entry *e, struct oc_object *ret) {
+    *ret = (struct oc_object){.version = oc_entry_stamp(e),
+                              .seq = e->version,
+                              .kind = (enum oc_object_kind)e->marker,
                               .len = e->value_len,
                               .expires_at_s = e->expires_at_s,
                               .segment = e->segment,
@@ -33,21 +35,47 @@ uint64_t oc_objects_newest_version(struct oc_objects *s) {
     return newest;
 }
 
-void oc_objects_set_floor(struct oc_objects *s, uint64_t version, bool for_good) {
-    atomic_store(&s->floor, version);
-    if (for_good && version > atomic_load(&s->floor_for_good)) {
-        atomic_store(&s->floor_for_good, version);
+uint64_t oc_objects_newest_stamp(struct oc_objects *s) {
+    return oc_n_get(&s->log.newest_stamp);
+}
+
+bool oc_objects_lost_writes(struct oc_objects *s) {
+    return s->log.lost_writes;
+}
+
+void oc_objects_set_floor(struct oc_objects *s, uint64_t seq, bool for_good) {
+    atomic_store(&s->floor, seq);
+    if (for_good && seq > atomic_load(&s->floor_for_good)) {
+        atomic_store(&s->floor_for_good, seq);
     }
+}
+
+static bool is_live(struct oc_objects *s, const struct oc_entry *e) {
+    return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 &&
+           (e->expires_at_s == 0 || oc_objects_time_s(s) < e->expires_at_s) &&
+           !oc_objects_below_floor(s, e->version);
 }
 
 int oc_objects_found(struct oc_objects *s, bool there, const struct oc_entry *e,
                      struct oc_object *ret) {
-    if (!there || (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) != 0 ||
-        (e->expires_at_s != 0 && oc_objects_time_s(s) >= e->expires_at_s) ||
-        oc_objects_below_floor(s, e->version)) {
+    if (!there || e->marker != 0 || !is_live(s, e)) {
         return OC_E_NOT_FOUND;
     }
-    object_of(e, ret);
+    oc_object_of(e, ret);
+    return 0;
+}
+
+int oc_objects_peeked(struct oc_objects *s, struct oc_shard *shard, struct oc_span key,
+                      const struct oc_entry *e, struct oc_object *ret) {
+    struct oc_entry with_reads = *e;
+
+    if (!is_live(s, e)) {
+        return OC_E_NOT_FOUND;
+    }
+    oc_entry_add_reads(&with_reads, oc_hot_reads(shard, key));
+    oc_object_of(e, ret);
+    ret->reads = (uint8_t)((with_reads.flags & OC_ENTRY_READS) / OC_ENTRY_READ);
+    ret->quiet = true;
     return 0;
 }
 
@@ -62,15 +90,29 @@ int oc_objects_find(struct oc_objects *s, struct oc_span key, struct oc_object *
     return oc_objects_found(s, there, &e, ret);
 }
 
+int oc_objects_peek(struct oc_objects *s, struct oc_span key, struct oc_object *ret) {
+    struct oc_shard *shard = oc_shard_of(s, key);
+    struct oc_entry e;
+
+    OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
+    pthread_mutex_lock(&shard->mu);
+    int rc = oc_index_find(shard->index, key, &e) ? oc_objects_peeked(s, shard, key, &e, ret)
+                                                  : OC_E_NOT_FOUND;
+    pthread_mutex_unlock(&shard->mu);
+    return rc;
+}
+
 bool oc_objects_unreadable(struct oc_objects *s, struct oc_span key, struct oc_object *obj) {
     struct oc_shard *shard = oc_shard_of(s, key);
     struct oc_entry e;
     bool moved = false, lost = false;
 
     pthread_mutex_lock(&shard->mu);
-    if (oc_index_find(shard->index, key, &e) && e.version == obj->version) {
+    if (oc_index_find(shard->index, key, &e) && e.version == obj->seq) {
         if (e.segment != obj->segment || e.offset != obj->offset) {
-            object_of(&e, obj);
+            obj->segment = e.segment;
+            obj->offset = e.offset;
+            obj->flags = e.flags;
             moved = true;
         } else if ((e.flags & OC_ENTRY_LOST) == 0) {
             struct oc_entry was = e;
@@ -95,7 +137,8 @@ bool oc_object_is_small(const struct oc_object *obj) {
 }
 
 size_t oc_objects_read_room(struct oc_span key, const struct oc_object *obj) {
-    return OC_REC_HEADER_BYTES + key.len + (size_t)obj->len;
+    return OC_REC_HEADER_BYTES + (obj->version != obj->seq ? OC_REC_STAMP_BYTES : 0) + key.len +
+           (size_t)obj->len;
 }
 
 static uint64_t offset_of(const struct oc_object *obj) {
@@ -121,7 +164,7 @@ static int verify_record(struct oc_span key, const struct oc_object *obj, uint64
     }
     if ((size_t)n < want ||
         oc_rec_decode(oc_span(dst, want), salt, offset, offset + want + 8, &r, &need) != 0 ||
-        r.kind != OC_REC_PUT || r.version != obj->version || !oc_span_equal(r.key, key) ||
+        r.kind != OC_REC_PUT || r.version != obj->seq || !oc_span_equal(r.key, key) ||
         r.value.len != obj->len || !oc_rec_value_ok(&r)) {
         return OC_E_DATA_LOSS;
     }

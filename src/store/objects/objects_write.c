@@ -9,7 +9,10 @@
 #define PREFETCHED 16u /* keys at a time */
 
 void oc_batch_init(struct oc_batch *b) {
-    *b = (struct oc_batch){.count = 0};
+    b->count = 0;
+    b->bytes = 0;
+    b->flight = (struct oc_flight){.active = false};
+    b->chained = NULL;
     oc_list_init(&b->writes);
 }
 
@@ -27,14 +30,13 @@ static struct oc_write *write_of(struct oc_list *l) {
 
 /* Written: it has a place in the log. */
 static bool is_written(const struct oc_write *w) {
-    return w->result == 0 && w->version != 0;
+    return w->result == 0 && w->seq != 0;
 }
 
 static void write_failed(void *cookie, int code, bool in_doubt) {
     struct oc_write *w = cookie;
 
-    w->result = code;
-    w->version = 0;
+    w->result = code; /* other batches may read version and seq until this one has landed */
     if (w->upload != NULL && in_doubt) {
         /* The bytes were handed to the kernel, so a later start may find the record. It must find
          * the file with it: the outcome is the old value or the new one, never a miss. */
@@ -63,18 +65,25 @@ static bool delete_needed(struct oc_objects *s, struct oc_span key, const struct
     return there ? (e.flags & OC_ENTRY_TOMBSTONE) == 0 : atomic_load(&s->evicting);
 }
 
-/* append_mu held: is that version still the newest, and no other write of the key under way? */
-static bool is_newest(struct oc_objects *s, struct oc_span key, uint64_t version) {
-    struct oc_shard *shard = oc_shard_of(s, key);
+static bool is_conditional(const struct oc_write *w) {
+    return w->only_version != 0 || w->only_seq != 0;
+}
+
+/* append_mu held: is the entry that it names still the newest, and no other write of the key under
+ * way? */
+static bool is_newest(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
+    struct oc_shard *shard = oc_shard_at(s, w->hash);
     struct oc_entry e;
 
-    if (oc_seglog_may_put(&s->log, oc_hash_key(key))) {
+    if (oc_admit_in_flight(s, b, w)) {
         return false;
     }
     pthread_mutex_lock(&shard->mu);
-    bool there = oc_index_find(shard->index, key, &e);
+    bool there = oc_index_find(shard->index, w->key, &e);
     pthread_mutex_unlock(&shard->mu);
-    return there && e.version == version;
+    return there && (e.flags & OC_ENTRY_TOMBSTONE) == 0 &&
+           (w->only_seq == 0 || e.version == w->only_seq) &&
+           (w->only_version == 0 || oc_entry_stamp(&e) == w->only_version);
 }
 
 static int check_write(const struct oc_write *w) {
@@ -82,7 +91,12 @@ static int check_write(const struct oc_write *w) {
         return OC_E_INVALID;
     }
     if (w->is_delete) {
-        return 0;
+        return w->kind == OC_OBJECT_VALUE && w->stamp == 0 ? 0 : OC_E_INVALID;
+    }
+    if (w->kind != OC_OBJECT_VALUE) {
+        return w->kind <= OC_OBJECT_MISSING && w->upload == NULL && w->value.len == 0
+                   ? 0
+                   : OC_E_INVALID;
     }
     if (w->upload != NULL) {
         OC_MAGIC_CHECK(w->upload, OC_UPLOAD_MAGIC);
@@ -98,10 +112,12 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
     size_t count = 0;
 
     memset(b->flight.filter, 0, sizeof b->flight.filter);
+    b->chained = NULL;
     oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);
 
-        w->version = 0;
+        w->version = w->seq = w->beaten_by = 0;
+        w->superseded = false;
         w->segment = 0;
         w->result = check_write(w);
         if (w->result == 0 && !w->is_delete && index_full) {
@@ -110,10 +126,11 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
         if (w->result != 0) {
             continue;
         }
+        w->hash = oc_hash_key(w->key);
         if (w->is_delete) {
-            w->segment = w->only_version != 0 || delete_needed(s, w->key, &b->flight) ? 1 : 0;
+            w->segment = is_conditional(w) || delete_needed(s, w->key, &b->flight) ? 1 : 0;
         } else {
-            oc_flight_note(&b->flight, oc_hash_key(w->key));
+            oc_flight_note(&b->flight, w->hash);
             if (w->upload == NULL) {
                 w->value_crc = oc_crc32c(0, w->value.p, w->value.len);
             }
@@ -124,12 +141,16 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
     return count;
 }
 
-static void append_one(struct oc_objects *s, struct oc_write *w, uint64_t *bytes) {
-    struct oc_append_record r = {.key = w->key, .expires_at_s = w->expires_at_s};
+static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write *w,
+                       uint64_t *bytes) {
+    struct oc_append_record r = {.key = w->key,
+                                 .expires_at_s = w->expires_at_s,
+                                 .marker = (uint8_t)w->kind,
+                                 .stamp = w->stamp};
 
     if (w->is_delete) {
         r.kind = OC_REC_TOMBSTONE;
-        r.frees_space = w->only_version != 0;
+        r.frees_space = is_conditional(w);
         r.expires_at_s = 0;
     } else if (w->upload != NULL) {
         r.kind = OC_REC_FILE;
@@ -141,19 +162,25 @@ static void append_one(struct oc_objects *s, struct oc_write *w, uint64_t *bytes
         r.object_len = w->value.len;
         r.value_crc = w->value_crc;
     }
-    if (w->only_version != 0 && !is_newest(s, w->key, w->only_version)) {
+    if (is_conditional(w) && !is_newest(s, b, w)) {
         w->result = OC_E_PRECONDITION;
         return;
     }
-    if (w->is_delete && w->only_version == 0 && OC_PLANT(DROP_TOMBSTONE)) {
+    if (w->stamp != 0 && !oc_admit(s, b, w)) {
+        w->superseded = true; /* until publish confirms it */
+        return;
+    }
+    if (w->is_delete && !is_conditional(w) && OC_PLANT(DROP_TOMBSTONE)) {
         /* Deleted from memory only, by a version that the log never sees. */
-        w->result = oc_vclock_next(&s->log, &w->version);
+        w->result = oc_vclock_next(&s->log, &w->seq);
+        w->version = w->seq;
         return;
     }
     w->result = oc_seglog_add(&s->log, &r, w);
     if (w->result == 0) {
         *bytes += w->is_delete ? 0 : oc_rec_total(w->key.len, 0) + r.object_len;
-        w->version = r.version;
+        w->seq = r.version;
+        w->version = r.stamp != 0 ? r.stamp : r.version;
         w->segment = r.segment;
         w->offset = r.offset;
     }
@@ -177,7 +204,7 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
         struct oc_write *w = write_of(l);
 
         if (w->result == 0 && w->segment == 1) {
-            append_one(s, w, &bytes);
+            append_one(s, b, w, &bytes);
         }
     }
     oc_reclaim_note_write(s, b->flight.first_version - 1, bytes);
@@ -203,8 +230,11 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
 /* ---- publish ---- */
 
 static struct oc_entry entry_of(const struct oc_write *w) {
-    struct oc_entry e = {
-        .version = w->version, .segment = w->segment, .offset = (uint32_t)(w->offset / 8)};
+    struct oc_entry e = {.version = w->seq,
+                         .stamp = w->version != w->seq ? w->version : 0,
+                         .marker = (uint8_t)w->kind,
+                         .segment = w->segment,
+                         .offset = (uint32_t)(w->offset / 8)};
 
     if (w->is_delete) {
         e.flags = OC_ENTRY_TOMBSTONE;
@@ -221,28 +251,31 @@ static struct oc_entry entry_of(const struct oc_write *w) {
 }
 
 /* A key that came back soon after it was evicted is marked for the policy. */
-static uint8_t recency_of_new(struct oc_objects *s, struct oc_span key) {
+static uint8_t recency_of_new(struct oc_objects *s, uint64_t hash) {
     struct oc_reclaim *r = &s->reclaim;
 
     if (!s->cfg.reclaim || s->cfg.policy != OC_EVICT_S3FIFO) {
         return 0;
     }
     pthread_mutex_lock(&r->ghost_mu);
-    uint8_t recency = oc_evict_insert(s->cfg.policy, &r->ghost, oc_hash_key(key));
+    uint8_t recency = oc_evict_insert(s->cfg.policy, &r->ghost, hash);
     pthread_mutex_unlock(&r->ghost_mu);
     return (uint8_t)((unsigned)recency << OC_ENTRY_RECENCY_SHIFT);
 }
 
 static void publish_one(struct oc_objects *s, struct oc_write *w) {
-    struct oc_shard *shard = oc_shard_of(s, w->key);
+    struct oc_shard *shard = oc_shard_at(s, w->hash);
     struct oc_entry e = entry_of(w), old;
     bool present = false;
 
-    e.flags |= w->is_delete ? 0 : recency_of_new(s, w->key);
+    e.flags |= w->is_delete ? 0 : recency_of_new(s, w->hash);
     pthread_mutex_lock(&shard->mu);
     oc_reclaim_inherit(s, shard, w->key, &e);
     int rc = oc_index_apply(shard->index, w->key, &e, &old, &present);
     if (rc == 1) {
+        if (w->evicts && present && old.version == w->only_seq) {
+            oc_admit_remember(s, w->key, &old);
+        }
         oc_hot_publish(shard, w);
         oc_objects_applied(s, w->key.len, present ? &old : NULL, &e);
     }
@@ -279,7 +312,7 @@ static void keep_tombstone(struct oc_objects *s, const struct oc_write *w) {
             atomic_fetch_add(&s->tombstones_waiting, 1);
         }
     } else {
-        t->version = w->version;
+        t->version = w->seq;
         t->key_len = (uint32_t)w->key.len;
         memcpy(t->key, w->key.p, w->key.len);
         oc_list_push_back(&shard->tombstones, &t->link);
@@ -292,12 +325,12 @@ static void keep_tombstone(struct oc_objects *s, const struct oc_write *w) {
 static void settle_tombstone(struct oc_objects *s, const struct oc_write *w) {
     struct oc_shard *shard = oc_shard_of(s, w->key);
 
-    if (w->version >= oc_seglog_horizon(&s->log)) {
+    if (w->seq >= oc_seglog_horizon(&s->log)) {
         keep_tombstone(s, w);
         return;
     }
     pthread_mutex_lock(&shard->mu);
-    (void)oc_index_remove(shard->index, w->key, w->version); /* false: overwritten since */
+    (void)oc_index_remove(shard->index, w->key, w->seq); /* false: overwritten since */
     pthread_mutex_unlock(&shard->mu);
 }
 
@@ -365,7 +398,13 @@ static unsigned prefetch_some(struct oc_objects *s, struct oc_list *first,
     return n;
 }
 
-size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b) {
+/* A write is superseded only if what beat it is published. Otherwise it must be tried again. */
+static void confirm_superseded(struct oc_objects *s, struct oc_write *w) {
+    w->superseded = oc_admit_refused(s, w);
+    w->result = w->superseded ? 0 : OC_AGAIN;
+}
+
+static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
     size_t failed = 0;
     bool deleted = false;
 
@@ -379,8 +418,9 @@ size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b) {
         if (is_written(w)) {
             publish_one(s, w);
             deleted = deleted || w->is_delete;
+        } else if (w->superseded) {
+            confirm_superseded(s, w);
         }
-        failed += w->result != 0;
     }
     if (b->flight.active) {
         b->flight.active = false;
@@ -393,13 +433,25 @@ size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b) {
         if (deleted && w->is_delete && is_written(w)) {
             settle_tombstone(s, w);
         }
+        if (wait && w->beaten_by != 0 && !w->superseded) {
+            oc_seglog_wait_landed(&s->log, w->beaten_by);
+            confirm_superseded(s, w);
+        }
+        if (w->result != 0) {
+            w->version = w->seq = 0;
+            failed++;
+        }
     }
     b->count = 0;
     b->bytes = 0;
     return failed;
 }
 
+size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b) {
+    return publish(s, b, false);
+}
+
 size_t oc_objects_commit(struct oc_objects *s, struct oc_batch *b) {
     oc_objects_append(s, b);
-    return oc_objects_publish(s, b);
+    return publish(s, b, true);
 }

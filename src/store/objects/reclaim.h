@@ -164,7 +164,7 @@ int oc_drops_add(struct oc_objects *s, struct oc_drops **drops, struct oc_span k
 size_t oc_drops_count(const struct oc_drops *d);
 /* Write them, those whose entries are still the same, and forget the list. How many were written;
  * the others are as they were. *ret_raced (or NULL) becomes true when one stays for a write of its
- * key, or of one that looks like it, which is under way or was just published. BLOCKS under -sync
+ * key, which is under way or was just published. BLOCKS under -sync
  * always. */
 size_t oc_drops_run(struct oc_objects *s, struct oc_drops **drops, bool *ret_raced);
 void oc_drops_free(struct oc_drops *d);

@@ -44,8 +44,10 @@ int oc_drops_add(struct oc_objects *s, struct oc_drops **drops, struct oc_span k
     memcpy(one->key, key.p, key.len);
     one->entry = *e;
     one->reason = reason;
-    one->write = (struct oc_write){
-        .is_delete = true, .key = oc_span(one->key, key.len), .only_version = e->version};
+    one->write = (struct oc_write){.is_delete = true,
+                                   .key = oc_span(one->key, key.len),
+                                   .only_seq = e->version,
+                                   .evicts = reason != OC_DROP_FLOORED};
     d->v[d->count++] = one;
     return 0;
 }
@@ -73,7 +75,7 @@ size_t oc_drops_run(struct oc_objects *s, struct oc_drops **drops, bool *ret_rac
     for (size_t i = 0; i < d->count; i++) {
         struct drop *one = d->v[i];
 
-        if (one->write.result == 0 && one->write.version != 0) {
+        if (one->write.result == 0 && one->write.seq != 0) {
             oc_reclaim_count(s, one->reason, one->write.key, &one->entry);
             written++;
         }

@@ -208,6 +208,9 @@ static int drop(struct oc_objects *s, struct oc_span key, const struct oc_entry 
     if (oc_index_find(shard->index, key, &now) && now.version == e->version &&
         now.segment == e->segment && now.offset == e->offset) {
         gone = oc_index_remove(shard->index, key, e->version);
+        if (reason != OC_DROP_FLOORED) {
+            oc_admit_remember(s, key, &now);
+        }
         oc_hot_forget(shard, key);
         oc_objects_account(s, key.len, &now, NULL);
     }
@@ -415,6 +418,7 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
                                                                            : OC_SWEEP_STOP;
     }
     oc_n_add(&r->unreadable, 1);
+    oc_admit_remember(s, key, e);
     oc_hot_forget(oc_shard_of(s, key), key);
     oc_objects_account(s, key.len, e, NULL);
     return OC_SWEEP_REMOVE;

@@ -7,6 +7,7 @@
 #define OC_STORE_STORE_H
 
 #include "base/hash.h"
+#include "core/index/guard.h"
 #include "core/index/index.h"
 #include "store/objects/objects.h"
 #include "store/objects/reclaim.h"
@@ -35,6 +36,17 @@ struct oc_shard {
     unsigned tombstone_count;
     bool tombstones_lost;     /* some are in the index only */
     struct oc_tier_part *hot; /* values in memory; NULL: there is no tier */
+    struct oc_guard *guard;   /* NULL without cfg.stamped */
+};
+
+/* Which sequence numbers were given more than OC_GUARD_S ago, by the monotonic clock. */
+#define OC_AGE_SAMPLES 64u
+struct oc_ages {
+    _Atomic uint64_t old_through;
+    struct {
+        uint64_t at_ns, seq;
+    } samples[OC_AGE_SAMPLES]; /* the tick's: a ring, at least a second apart */
+    uint64_t taken, used;
 };
 
 struct oc_objects {
@@ -46,6 +58,7 @@ struct oc_objects {
     unsigned shard_count;
     struct oc_tier *tier; /* NULL: none */
     struct oc_reclaim reclaim;
+    struct oc_ages ages;
     _Atomic bool evicting; /* entries are gone from the index whose records are still on the disk */
     _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
@@ -87,7 +100,9 @@ static inline uint64_t oc_entry_record_bytes(size_t key_len, const struct oc_ent
     if ((e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_FILE)) != 0) {
         return 0;
     }
-    return (e->flags & OC_ENTRY_LOST) != 0 ? 8 : oc_rec_total(key_len, e->value_len);
+    return (e->flags & OC_ENTRY_LOST) != 0
+               ? 8
+               : oc_rec_total(key_len, e->value_len) + oc_rec_stamp_bytes(e->stamp);
 }
 /* The shard's mutex held: an entry of the index came (was NULL), changed, or went (now NULL). */
 void oc_objects_account(struct oc_objects *s, size_t key_len, const struct oc_entry *was,
@@ -138,6 +153,23 @@ bool oc_objects_unreadable(struct oc_objects *s, struct oc_span key, struct oc_o
 /* Take tombstones that nothing waits for any more out of the index. */
 void oc_objects_prune(struct oc_objects *s);
 
+/* admit.c: which stamped writes are admitted */
+int oc_admit_init(struct oc_objects *s);
+void oc_admit_start(struct oc_objects *s); /* after load */
+void oc_admit_tick(struct oc_objects *s);
+/* With append_mu, for `w` of the batch that is being appended. Sets w->beaten_by. */
+bool oc_admit(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
+/* Likewise: was a put of its key appended and not yet published? */
+bool oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
+/* Whether what is published refuses the write. */
+bool oc_admit_refused(struct oc_objects *s, const struct oc_write *w);
+/* With the shard's mutex: the entry leaves the index by eviction, expiry or damage. */
+void oc_admit_remember(struct oc_objects *s, struct oc_span key, const struct oc_entry *e);
+
+void oc_object_of(const struct oc_entry *e, struct oc_object *ret);
+/* With the shard's mutex: 0 and *ret as oc_objects_peek gives it, or OC_E_NOT_FOUND. */
+int oc_objects_peeked(struct oc_objects *s, struct oc_shard *shard, struct oc_span key,
+                      const struct oc_entry *e, struct oc_object *ret);
 /* What a lookup in the index makes of an entry: 0 and *ret, or OC_E_NOT_FOUND. */
 int oc_objects_found(struct oc_objects *s, bool there, const struct oc_entry *e,
                      struct oc_object *ret);

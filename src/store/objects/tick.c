@@ -26,6 +26,7 @@ static void tick_urgent(struct oc_objects *s) {
     struct oc_now now = oc_clock_now(s->cfg.clock);
 
     oc_vclock_tick(&s->log);
+    oc_admit_tick(s);
     oc_segments_prepare_spare(&s->log);
     if (s->cfg.sync == OC_SYNC_INTERVAL &&
         now.mono_ns - s->last_sync_ns >= s->cfg.sync_interval_ms * OC_NS_PER_MS) {
@@ -89,6 +90,7 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
         w->files.v[w->files.count++] =
             (struct oc_doomed){.file = oc_entry_file(e), .bytes = e->value_len};
     }
+    oc_admit_remember(w->s, key, e);
     oc_hot_forget(w->shard, key);
     oc_objects_account(w->s, key.len, e, NULL);
     w->removed++;

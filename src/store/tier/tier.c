@@ -277,8 +277,8 @@ static void rotate(struct oc_tier_part *p, size_t garbage) {
 /* ---- entries ---- */
 
 static void fill_hit(const struct tier_record *r, struct oc_tier_hit *ret) {
-    *ret =
-        (struct oc_tier_hit){.version = r->version, .len = r->len, .expires_at_s = r->expires_at_s};
+    *ret = (struct oc_tier_hit){
+        .version = r->version, .stamp = r->stamp, .len = r->len, .expires_at_s = r->expires_at_s};
     if ((r->state & TIER_BODY) != 0) {
         ret->body = body_of(r);
     } else {
@@ -374,8 +374,10 @@ static struct tier_record *append_new(struct oc_tier_part *p, size_t bytes, uint
 }
 
 static void record_fill(struct oc_tier_part *p, struct tier_record *r, uint64_t hash,
-                        struct oc_span key, uint64_t version, uint32_t expires_at_s, size_t len) {
+                        struct oc_span key, uint64_t version, uint64_t stamp, uint32_t expires_at_s,
+                        size_t len) {
     r->version = version;
+    r->stamp = stamp;
     r->hash = hash;
     r->expires_at_s = expires_at_s;
     r->len = (uint32_t)len;
@@ -396,13 +398,14 @@ static uint8_t succeed(struct oc_tier_part *p, struct tier_record *old, uint64_t
 }
 
 void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                 uint32_t expires_at_s, struct oc_span value) {
+                 uint64_t stamp, uint32_t expires_at_s, struct oc_span value) {
     struct tier_record *old = tier_table_find(p, hash, key);
     size_t bytes = record_bytes(key.len, value.len);
 
     OC_CHECK(value.len <= OC_TIER_COPY_MAX);
     if (old != NULL && (old->state & TIER_BODY) == 0 && size_of(old) == bytes) {
         old->version = version;
+        old->stamp = stamp;
         old->expires_at_s = expires_at_s;
         old->len = (uint32_t)value.len;
         if (value.len > 0) {
@@ -419,7 +422,7 @@ void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint
     if (value.len > 0) {
         memcpy(r->data + key.len, value.p, value.len);
     }
-    record_fill(p, r, hash, key, version, expires_at_s, value.len);
+    record_fill(p, r, hash, key, version, stamp, expires_at_s, value.len);
 }
 
 bool oc_tier_wants(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t len) {
@@ -451,7 +454,7 @@ struct oc_tier_body *oc_tier_reserve(struct oc_tier_part *p, uint64_t len) {
 }
 
 void oc_tier_put_body(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                      uint32_t expires_at_s, struct oc_tier_body *body) {
+                      uint64_t stamp, uint32_t expires_at_s, struct oc_tier_body *body) {
     struct tier_record *old = tier_table_find(p, hash, key);
     uint8_t recency = succeed(p, old, hash);
     struct tier_record *r = key.len <= OC_TIER_KEY_MAX
@@ -466,7 +469,7 @@ void oc_tier_put_body(struct oc_tier_part *p, uint64_t hash, struct oc_span key,
     }
     r->state |= TIER_BODY;
     memcpy(r->data + key.len, &body, sizeof body);
-    record_fill(p, r, hash, key, version, expires_at_s, body->len);
+    record_fill(p, r, hash, key, version, stamp, expires_at_s, body->len);
 }
 
 /* ---- the whole ---- */

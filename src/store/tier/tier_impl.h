@@ -21,7 +21,7 @@ struct oc_tier_bucket {
 
 /* In a page, at a multiple of 16. */
 struct tier_record {
-    uint64_t version, hash;
+    uint64_t version, stamp, hash;
     uint32_t expires_at_s;
     uint32_t len; /* of the value */
     uint16_t key_len;

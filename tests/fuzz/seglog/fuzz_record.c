@@ -7,11 +7,11 @@
 
 #include "core/seglog/scan.h"
 
-static uint32_t head_crc(const uint8_t *head, size_t key_len, uint64_t offset) {
+static uint32_t head_crc(const uint8_t *head, size_t stamp_and_key_len, uint64_t offset) {
     uint64_t place[2] = {FUZZ_SALT, offset};
     uint32_t crc = oc_crc32c(0, place, sizeof place);
 
-    return oc_crc32c(crc, head + 4, OC_REC_HEADER_BYTES - 4 + key_len);
+    return oc_crc32c(crc, head + 4, OC_REC_HEADER_BYTES - 4 + stamp_and_key_len);
 }
 
 /* Walk the segment, giving every plausible head its checksum. */
@@ -24,10 +24,11 @@ static void sign_heads(uint8_t *segment, size_t len) {
         size_t need = 0;
 
         memcpy(&h, segment + at, sizeof h);
-        if (len - at - OC_REC_HEADER_BYTES >= h.key_len) {
+        size_t rest = oc_rec_stamp_bytes(h.flags & OC_REC_STAMPED) + h.key_len;
+        if (len - at - OC_REC_HEADER_BYTES >= rest) {
             uint32_t before = h.head_crc;
 
-            oc_store32(segment + at, head_crc(segment + at, h.key_len, OC_SEG_HEADER_BYTES + at));
+            oc_store32(segment + at, head_crc(segment + at, rest, OC_SEG_HEADER_BYTES + at));
             if (oc_rec_decode(oc_span(segment + at, len - at), FUZZ_SALT, OC_SEG_HEADER_BYTES + at,
                               OC_SEG_HEADER_BYTES + len, &r, &need) == OC_OK) {
                 at += (size_t)r.total_len;
@@ -42,12 +43,12 @@ static void sign_heads(uint8_t *segment, size_t len) {
 static void check_record(const struct oc_seg_scan_item *item, const uint8_t *segment, size_t len) {
     const struct oc_record *r = &item->record;
     size_t at = (size_t)(item->offset - OC_SEG_HEADER_BYTES);
-    size_t head_len = OC_REC_HEADER_BYTES + r->key.len;
+    size_t head_len = oc_rec_head_len(r);
     struct oc_file_ref ref;
     struct oc_mark mark;
 
     OC_CHECK(r->value_len == oc_rec_value_len(r->kind, r->object_len));
-    OC_CHECK(r->total_len == oc_rec_total(r->key.len, r->value_len));
+    OC_CHECK(r->total_len == oc_rec_total(r->key.len, r->value_len) + oc_rec_stamp_bytes(r->stamp));
     OC_CHECK(r->total_len <= len - at && r->value.len <= r->value_len);
     OC_CHECK(memcmp(r->value.p, segment + at + head_len, r->value.len) == 0);
     if (oc_rec_file_ref(r, &ref)) {
@@ -108,8 +109,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
 
     if (size >= OC_SEG_HEADER_BYTES &&
         oc_seg_header_decode(oc_span(data, size), &h, NULL) == OC_OK) {
+        bool older = h.format < OC_FORMAT_VERSION;
+
         oc_seg_header_encode(&h);
-        OC_CHECK(memcmp(&h, data, sizeof h) == 0);
+        OC_CHECK(older || memcmp(&h, data, sizeof h) == 0);
     }
     if (size < 2) {
         return 0;

@@ -26,13 +26,13 @@ static void put_file(const char *target, const char *name, const uint8_t *modes,
 
 static void append(struct oc_buf *b, const struct oc_record *r) {
     size_t value_len = (size_t)oc_rec_value_len(r->kind, r->object_len);
-    size_t total = (size_t)oc_rec_total(r->key.len, value_len);
+    size_t total = (size_t)oc_rec_total(r->key.len, value_len) + oc_rec_stamp_bytes(r->stamp);
 
     OC_CHECK(oc_buf_reserve(b, total) == OC_OK);
     memset(b->data + b->len, 0, total);
     oc_rec_encode(b->data + b->len, FUZZ_SALT, b->len, r);
     if (value_len > 0) {
-        memcpy(b->data + b->len + OC_REC_HEADER_BYTES + r->key.len, r->value.p, value_len);
+        memcpy(b->data + b->len + oc_rec_head_len(r), r->value.p, value_len);
     }
     b->len += total;
 }
@@ -65,6 +65,13 @@ static void build_segment(struct oc_buf *b) {
     append(b, &file);
     append(b, &marked);
     append(b, &del);
+    put.stamp = 5;
+    file.stamp = UINT64_MAX;
+    append(b, &put);
+    append(b, &file);
+    put.marker = 1;
+    put.object_len = put.value.len = put.value_crc = 0;
+    append(b, &put);
 }
 
 static void make_records(void) {
@@ -111,13 +118,16 @@ static void make_footers(void) {
     b.data[b.len - 1] ^= 1;
     put_file("seglog_footer", "first-copy", &raw, 1, oc_buf_span(&b));
     put_file("seglog_footer", "torn", &raw, 1, oc_span(b.data, b.len - 8));
-    /* A put, one behind a gap that shares its key's start, a tombstone, a file. */
+    /* A put, one behind a gap that shares its key's start, a tombstone, a file, a stamped marker.
+     */
     static const char entries[] = "\x11\x80\x04\x85\x20\xc6\x01\x00\x05"
                                   "a key"
                                   "\x09\x06\x02\x85\x20\x04\x01z"
                                   "\x03\x02\x04\x00"
                                   "\x02\x02\xc0\x84\x3d\x00\x01"
-                                  "b";
+                                  "b"
+                                  "\xa1\x02\x00\x00\x01"
+                                  "c\x09";
     put_file("seglog_footer", "entries", entries_mode, 9,
              oc_span((const uint8_t *)entries, sizeof entries - 1));
     oc_footer_free(f);
@@ -146,6 +156,8 @@ static void make_checkpoints(void) {
                                       .segment = 7 + i / 2,
                                       .offset = 8 * i,
                                       .expires_at_s = i % 2 * 99,
+                                      .stamp = i % 2 * 5000,
+                                      .marker = (uint8_t)(i % 3),
                                       .flags = (uint8_t)i};
 
             OC_CHECK(oc_ckpt_writer_add(w, &e) == OC_OK);

@@ -242,7 +242,7 @@ static void drop64(struct oc_index *ix, bool tenants, uint64_t to, uint64_t keep
     }
 }
 
-/* The bound of the contract is key length + 56 in random order; we hold 48 with a shard's usual
+/* The bound of the contract is key length + 64 in random order; we hold 56 with a shard's usual
  * load. */
 static void test_bytes_a_key(void **state) {
     (void)state;
@@ -250,7 +250,7 @@ static void test_bytes_a_key(void **state) {
         struct oc_index *ix = oc_index_new();
 
         fill64(ix, tenants != 0, 0, 150000);
-        assert_true(memory_of(ix) <= 150000ull * (64 + 48));
+        assert_true(memory_of(ix) <= 150000ull * (64 + 56));
         oc_index_free(ix);
     }
 }

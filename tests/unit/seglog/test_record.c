@@ -13,10 +13,21 @@ static const uint8_t mark_vector[] = {
     0x07, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x10, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00,
 };
 static const uint8_t header_vector[] = {
+    0x4f, 0x43, 0x53, 0x45, 0x47, 0x31, 0x00, 0x00, 0x02, 0x00, 0x00, 0x00, 0x07, 0x00, 0x00, 0x00,
+    0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0x00, 0x01, 0x02, 0x03, 0x04, 0x05, 0x06, 0x07,
+    0x08, 0x09, 0x0a, 0x0b, 0x0c, 0x0d, 0x0e, 0x0f, 0x00, 0x07, 0x06, 0x05, 0x04, 0x03, 0x02, 0x01,
+    0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x0f, 0x57, 0x4d, 0xcb,
+};
+static const uint8_t format_1_header_vector[] = {
     0x4f, 0x43, 0x53, 0x45, 0x47, 0x31, 0x00, 0x00, 0x01, 0x00, 0x00, 0x00, 0x07, 0x00, 0x00, 0x00,
     0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0x00, 0x01, 0x02, 0x03, 0x04, 0x05, 0x06, 0x07,
     0x08, 0x09, 0x0a, 0x0b, 0x0c, 0x0d, 0x0e, 0x0f, 0x00, 0x07, 0x06, 0x05, 0x04, 0x03, 0x02, 0x01,
     0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x3c, 0x12, 0x22,
+};
+static const uint8_t marker_vector[] = {
+    0x92, 0x21, 0xde, 0xf1, 0x43, 0x76, 0x63, 0x6f, 0x08, 0x07, 0x06, 0x05, 0x04, 0x03, 0x02, 0x01,
+    0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x09, 0x00, 0x00, 0x00, 0x03, 0x00, 0x01, 0x05,
+    0x28, 0x27, 0x26, 0x25, 0x24, 0x23, 0x22, 0x21, 0x6b, 0x65, 0x79, 0x00, 0x00, 0x00, 0x00, 0x00,
 };
 static const uint8_t chunk_vector[] = {
     0xae, 0x63, 0x91, 0xd9, 0x05, 0x00, 0x00, 0x00, 0x03, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00,
@@ -122,6 +133,37 @@ static void test_every_flipped_bit_of_a_put(void **state) {
     }
 }
 
+static void test_stamped_marker_and_its_flipped_bits(void **state) {
+    struct oc_record r = put_record(OC_SPAN_LIT("key"), OC_SPAN_EMPTY, 0x0102030405060708);
+    uint8_t bytes[sizeof marker_vector] = {0};
+    size_t need = 0;
+
+    (void)state;
+    r.expires_at_s = 9;
+    r.stamp = 0x2122232425262728;
+    r.marker = 2;
+    oc_rec_encode(bytes, SALT, 64, &r);
+    assert_memory_equal(bytes, marker_vector, sizeof bytes);
+    r = (struct oc_record){0};
+    assert_int_equal(oc_rec_decode(oc_span(bytes, sizeof bytes), SALT, 64, 112, &r, &need), 0);
+    assert_true(r.stamp == 0x2122232425262728 && r.marker == 2 && r.total_len == 48);
+    assert_true(oc_span_equal(r.key, OC_SPAN_LIT("key")));
+    for (unsigned bit = 0; bit < 8 * 43; bit++) {
+        bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
+        assert_int_equal(oc_rec_decode(oc_span(bytes, sizeof bytes), SALT, 64, 112, &r, &need),
+                         OC_E_DATA_LOSS);
+        bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
+    }
+}
+
+static void test_segment_header_of_format_1_is_read(void **state) {
+    struct oc_seg_header h;
+
+    (void)state;
+    assert_int_equal(oc_seg_header_decode(oc_span(format_1_header_vector, 64), &h, NULL), 0);
+    assert_true(h.format == 1 && h.segment == 7 && h.salt == SALT);
+}
+
 static void test_every_flipped_bit_of_a_segment_header(void **state) {
     (void)state;
     for (unsigned bit = 0; bit < 8 * sizeof header_vector; bit++) {
@@ -140,10 +182,10 @@ static void test_segment_header_of_a_newer_format_is_named(void **state) {
 
     (void)state;
     oc_seg_header_encode(&h);
-    h.format = 2;
+    h.format = 3;
     h.crc = oc_crc32c(0, &h, offsetof(struct oc_seg_header, crc));
     assert_int_equal(oc_seg_header_decode(oc_span(&h, sizeof h), &h, &err), OC_E_UNIMPLEMENTED);
-    assert_non_null(strstr(err.msg, "format 2"));
+    assert_non_null(strstr(err.msg, "format 3"));
     for (size_t len = 0; len < sizeof header_vector; len++) {
         uint8_t *p = exact_copy(oc_span(header_vector, len));
 
@@ -223,7 +265,7 @@ static void test_zeros_are_no_record(void **state) {
 }
 
 /* Bytes of a head with valid checksum but any fields: what a fault of ours could have written. */
-static int decode_fields(uint8_t kind, uint8_t zero, uint16_t key_len, uint64_t object_len,
+static int decode_fields(uint8_t kind, uint8_t flags, uint16_t key_len, uint64_t object_len,
                          uint32_t expires_at_s) {
     static uint8_t bytes[OC_REC_HEADER_BYTES + OC_KEY_MAX];
     struct oc_rec_header h = {.version = 1,
@@ -231,21 +273,22 @@ static int decode_fields(uint8_t kind, uint8_t zero, uint16_t key_len, uint64_t 
                               .expires_at_s = expires_at_s,
                               .key_len = key_len,
                               .kind = kind,
-                              .zero = zero};
+                              .flags = flags};
     uint64_t place[2] = {SALT, 64};
     struct oc_record r;
     size_t need = 0;
 
     memcpy(bytes, &h, sizeof h);
     uint32_t crc = oc_crc32c(0, place, sizeof place);
-    crc = oc_crc32c(crc, bytes + 4, OC_REC_HEADER_BYTES - 4 + (size_t)key_len);
+    crc = oc_crc32c(crc, bytes + 4,
+                    OC_REC_HEADER_BYTES - 4 + oc_rec_stamp_bytes(flags & OC_REC_STAMPED) + key_len);
     oc_store32(bytes, crc);
     return oc_rec_decode(oc_span(bytes, sizeof bytes), SALT, 64, 1 << 30, &r, &need);
 }
 
 static void test_field_rules(void **state) {
     static const struct {
-        uint8_t kind, zero;
+        uint8_t kind, flags;
         uint16_t key_len;
         uint64_t object_len;
         uint32_t expires_at_s;
@@ -253,7 +296,14 @@ static void test_field_rules(void **state) {
     } cases[] = {
         {OC_REC_PUT, 0, 1, 0, 0, 0},
         {OC_REC_PUT, 0, OC_KEY_MAX, OC_INLINE_MAX, 9, 0},
-        {OC_REC_PUT, 1, 1, 0, 0, OC_E_DATA_LOSS},
+        {OC_REC_PUT, 1, 1, 0, 0, OC_E_DATA_LOSS}, /* a stamp of 0 */
+        {OC_REC_PUT, 2, 1, 0, 9, 0},              /* markers */
+        {OC_REC_PUT, 4, 1, 0, 9, 0},
+        {OC_REC_PUT, 6, 1, 0, 0, OC_E_DATA_LOSS},
+        {OC_REC_PUT, 8, 1, 0, 0, OC_E_DATA_LOSS},
+        {OC_REC_PUT, 2, 1, 1, 0, OC_E_DATA_LOSS},
+        {OC_REC_FILE, 2, 1, 0, 0, OC_E_DATA_LOSS},
+        {OC_REC_TOMBSTONE, 2, 1, 0, 0, OC_E_DATA_LOSS},
         {OC_REC_PUT, 0, 0, 0, 0, OC_E_DATA_LOSS},
         {OC_REC_PUT, 0, 1, OC_INLINE_MAX + 1, 0, OC_E_DATA_LOSS},
         {OC_REC_PUT, 0, 1, UINT64_MAX, 0, OC_E_DATA_LOSS},
@@ -276,7 +326,7 @@ static void test_field_rules(void **state) {
 
     (void)state;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        int rc = decode_fields(cases[i].kind, cases[i].zero, cases[i].key_len, cases[i].object_len,
+        int rc = decode_fields(cases[i].kind, cases[i].flags, cases[i].key_len, cases[i].object_len,
                                cases[i].expires_at_s);
 
         if (rc != cases[i].want) {
@@ -367,6 +417,8 @@ int main(void) {
         cmocka_unit_test(test_stale_records_are_rejected),
         cmocka_unit_test(test_zeros_are_no_record),
         cmocka_unit_test(test_field_rules),
+        cmocka_unit_test(test_stamped_marker_and_its_flipped_bits),
+        cmocka_unit_test(test_segment_header_of_format_1_is_read),
         cmocka_unit_test(test_file_reference_must_agree_with_its_record),
         cmocka_unit_test(test_round_trip),
     };

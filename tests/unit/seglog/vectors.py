@@ -42,15 +42,16 @@ def signed(data):
     return data + struct.pack("<I", crc32c(0, data))
 
 
-def record(kind, key, value, object_len, version, expires, offset):
+def record(kind, key, value, object_len, version, expires, offset, stamp=0, marker=0):
     body = struct.pack("<IQQIHBB", crc32c(0, value) ^ 0x6F637643, version, object_len, expires,
-                       len(key), kind, 0) + key
+                       len(key), kind, marker << 1 | (stamp != 0))
+    body += (struct.pack("<Q", stamp) if stamp else b"") + key
     head = struct.pack("<I", crc32c(0, struct.pack("<QQ", SALT, offset) + body))
     return pad8(head + body + value)
 
 
 def segment_header():
-    return signed(struct.pack("<QIIQ16sQIII", 0x31474553434F, 1, 7, SALT, BOOT,
+    return signed(struct.pack("<QIIQ16sQIII", 0x31474553434F, 2, 7, SALT, BOOT,
                               0x0102030405060700, 0, 0, 0))
 
 
@@ -83,7 +84,7 @@ def entries_block():
 
 
 def checkpoint_header():
-    return signed(struct.pack("<QIIQIIQQ16sI", 0x3154504B43434F, 1, 4, SALT, 7, 0, 64,
+    return signed(struct.pack("<QIIQIIQQ16sI", 0x3154504B43434F, 2, 4, SALT, 7, 0, 64,
                               0x0102030405060708, BOOT, 0))
 
 
@@ -95,6 +96,7 @@ def show(name, data):
 
 assert crc32c(0, b"123456789") == 0xE3069283
 show("put", record(1, b"key", b"value", 5, 0x0102030405060708, 0x11121314, 64))
+show("stamped marker", record(1, b"key", b"", 0, 0x0102030405060708, 9, 64, 0x2122232425262728, 2))
 show("mark", record(4, b"", struct.pack("<IIQ", 7, 0, 0x1000), 0, 0x0102030405060709, 0, 112))
 show("segment header", segment_header())
 show("chunk header", chunk_header(0x0A0B, 3, b"chunk"))

@@ -138,25 +138,30 @@ static int put_upload(struct rig *r, struct oc_write *w, const uint8_t *bytes, s
     return rc;
 }
 
-int rig_put_ttl(struct rig *r, const char *key, uint64_t id, size_t len, uint32_t expires_at_s) {
+int rig_write(struct rig *r, struct oc_write *w, uint64_t id, size_t len) {
     uint8_t *bytes = malloc(len + 1);
-    struct oc_write w = {.key = oc_span_str(key), .expires_at_s = expires_at_s};
     struct oc_batch b;
     int rc;
 
     assert_non_null(bytes);
     value_fill(id, bytes, len);
     if (len > OC_INLINE_MAX) {
-        rc = put_upload(r, &w, bytes, len);
+        rc = put_upload(r, w, bytes, len);
     } else {
         oc_batch_init(&b);
-        w.value = (struct oc_slice){.p = bytes, .len = len};
-        oc_batch_add(&b, &w);
+        w->value = (struct oc_slice){.p = bytes, .len = len};
+        oc_batch_add(&b, w);
         (void)oc_objects_commit(r->s, &b);
-        rc = w.result;
+        rc = w->result;
     }
     free(bytes);
     return rc;
+}
+
+int rig_put_ttl(struct rig *r, const char *key, uint64_t id, size_t len, uint32_t expires_at_s) {
+    struct oc_write w = {.key = oc_span_str(key), .expires_at_s = expires_at_s};
+
+    return rig_write(r, &w, id, len);
 }
 
 int rig_put(struct rig *r, const char *key, uint64_t id, size_t len) {

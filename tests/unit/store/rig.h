@@ -47,6 +47,8 @@ void rig_pass_ms(struct rig *r, uint64_t ms);
 /* As one batch of one; > OC_INLINE_MAX goes through an upload. Return the result. */
 int rig_put(struct rig *r, const char *key, uint64_t id, size_t len);
 int rig_put_ttl(struct rig *r, const char *key, uint64_t id, size_t len, uint32_t expires_at_s);
+/* Likewise, with the key and all else from `w`. */
+int rig_write(struct rig *r, struct oc_write *w, uint64_t id, size_t len);
 /* As rig_put, and waits for space as the service does, with what the background threads do
  * meanwhile. */
 int rig_put_waiting(struct rig *r, const char *key, uint64_t id, size_t len);

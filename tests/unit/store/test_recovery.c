@@ -612,8 +612,8 @@ static void test_newer_format(void **state) {
     assert_int_equal(rig_put(&r, "k", 1, 10), 0);
     rig_close(&r, true);
     rig_path(&r, "FORMAT", path);
-    rig_write_file(path, "ocache objects 2\n", 17);
-    expect_refused(&r, OC_E_UNIMPLEMENTED, "format 2");
+    rig_write_file(path, "ocache objects 4\n", 17);
+    expect_refused(&r, OC_E_UNIMPLEMENTED, "format 4");
     rig_write_file(path, "ocache objects 17\n", 18);
     expect_refused(&r, OC_E_UNIMPLEMENTED, "format 17");
     assert_int_equal(rig_file_size(path), 18);
@@ -637,7 +637,7 @@ static void test_8_5_flipped_byte_of_the_format(void **state) {
     rig_close(&r, true);
     rig_path(&r, "FORMAT", path);
     for (size_t i = 0; i < 18; i++) {
-        rig_flip(path, i < 17 ? i : 15, i < 17 ? 0xFF : 0x02); /* the last: a 3 for the 1 */
+        rig_flip(path, i < 17 ? i : 15, i < 17 ? 0xFF : 0x01); /* the last: a 3 for the 2 */
         rig_open(&r);
         rig_expect(&r, "k", 1, 10);
         rig_close(&r, i % 2 == 0);
