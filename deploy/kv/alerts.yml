@@ -23,6 +23,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach a catalog node"
           description: "Most remote lookups miss. `orbitkv status` shows which node is absent."
+      - alert: OrbitkvCatalogDegraded
+        expr: 0 < orbitkv_catalog_replicas_available < orbitkv_catalog_replicas
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} reaches fewer catalog replicas than the placement has"
+          description: "Lookups still work. Start the node that `orbitkv placement show` names, or replace it."
+      - alert: OrbitkvPlacementChangeStuck
+        expr: orbitkv_placement_changing == 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} is still filling new catalog nodes"
+          description: "`orbitkv placement show` names them. Check that all members reach them, and their --catalog-budget."
       - alert: OrbitkvCatalogFull
         expr: orbitkv_inventory_missing_blocks > 0
         for: 15m

@@ -30,6 +30,24 @@ tests:
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'orbitkv_catalog_replicas_available{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_catalog_replicas_available{instance="good"}', values: 1x5 2x35}
+      - {series: 'orbitkv_catalog_replicas{instance="bad"}', values: 2x40}
+      - {series: 'orbitkv_catalog_replicas{instance="good"}', values: 2x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvCatalogDegraded", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_placement_changing{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_placement_changing{instance="good"}', values: 1x5 0x35}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvPlacementChangeStuck", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'orbitkv_inventory_missing_blocks{instance="bad"}', values: 5x40}
       - {series: 'orbitkv_inventory_missing_blocks{instance="good"}', values: 5x5 0x35}
     promql_expr_test:

@@ -8,7 +8,7 @@ import pytest
 
 TESTS = Path(__file__).resolve().parent
 sys.path[:0] = [str(TESTS), str(TESTS.parent)]
-pytest.register_assert_rewrite("kvharness", "kvssd", "sharing")
+pytest.register_assert_rewrite("kvharness", "kvplacement", "kvssd", "sharing")
 
 from kvharness import Deployment  # noqa: E402
 from kvssd import Faults, build_fault_library  # noqa: E402
@@ -17,8 +17,15 @@ from kvssd import Faults, build_fault_library  # noqa: E402
 def pytest_configure(config):
     config.addinivalue_line("markers", "integration: starts managers or etcd")
     config.addinivalue_line("markers", "alone: measures time or memory; no test runs beside it")
+    config.addinivalue_line("markers", "long: runs only with OC_LONG=1, as in ./check --long")
     config.addinivalue_line("markers", "browser: needs Chromium")
     config.addinivalue_line("markers", "engine: needs the environment that tools/engines installs")
+
+
+def pytest_collection_modifyitems(config, items):
+    if os.environ.get("OC_LONG") != "1":
+        config.hook.pytest_deselected(items=[i for i in items if i.get_closest_marker("long")])
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
 
 
 def pytest_itemcollected(item):

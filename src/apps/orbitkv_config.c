@@ -109,6 +109,11 @@ static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t p
             "--etcd-endpoints needs --node-id, and --catalog-nodes with 1 to %u ids",
             OC_KV_HOSTS_MAX);
     }
+    if ((size_t)v->catalog_replicas > nodes->count) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--catalog-replicas %u needs at least as many --catalog-nodes",
+                            (unsigned)v->catalog_replicas);
+    }
     if (!is_concrete_ip(host) || (port == 0 && v->ports_file[0] == '\0')) {
         return oc_error_set(err, OC_E_INVALID,
                             "--addr: '%.100s' must be an IP address and a port that other managers "
@@ -272,6 +277,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                     .node_id = v->node_id,
                     .catalog_nodes = v->catalog_nodes.items,
                     .catalog_node_count = v->catalog_nodes.count,
+                    .catalog_replicas = (unsigned)v->catalog_replicas,
                     .ttl_s = (unsigned)v->ttl_s},
         .addr = v->addr,
         .transfer_port = (uint16_t)v->transfer_port,

@@ -74,6 +74,9 @@
     X(LIST, catalog_nodes, "catalog-nodes", "",                                                    \
       "Node ids of the 1 to 16 managers that host the catalog, the same on every manager.",        \
       .arg = "ID,...")                                                                             \
+    X(INT64, catalog_replicas, "catalog-replicas", "1",                                            \
+      "Number of catalog nodes that hold each shard, the same on every manager.", .min = 1,        \
+      .max = OC_KV_HOSTS_MAX)                                                                      \
     X(INT64, ttl_s, "membership-ttl-secs", "30",                                                   \
       "Lifetime of the etcd lease. Remote work stops after half of it without a renewal.",         \
       .min = 12, .max = 3600, .seconds = true)                                                     \

@@ -16,7 +16,7 @@ from typing import Any
 
 from .._client import Namespace
 from .._errors import Error
-from ._manager import Failure, Manager, add_socket_argument, printable
+from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
 
 _BLOCK_BYTES = 64 << 10
 _SSD_WAIT_S = 10
@@ -91,11 +91,12 @@ def _check_security(status: dict[str, Any]) -> None:
 
 
 def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
-    absent = set(cluster["shards"]) - {member["node_id"] for member in cluster["members"]}
+    absent = shards_by_node(cluster).keys() - {member["node_id"] for member in cluster["members"]}
     if absent:
-        raise Failure(
-            f"absent catalog nodes: {', '.join(sorted(absent))}; most remote lookups miss"
-        )
+        served = {s for n, own in shards_by_node(cluster).items() if n not in absent for s in own}
+        covered = len(served) == len(cluster["shards"])
+        effect = "other replicas answer" if covered else "most remote lookups miss"
+        raise Failure(f"absent catalog nodes: {', '.join(sorted(absent))}; {effect}")
     manager.at(manager.address, timeout_s=40).call("POST", "/cache/sync")
 
 

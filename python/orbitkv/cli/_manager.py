@@ -149,6 +149,15 @@ class Manager:
         return connect(socket_path or self.status()["socket"], instance=instance, timeout=10)
 
 
+def shards_by_node(cluster: dict[str, Any]) -> dict[str, list[int]]:
+    """The catalog nodes that have shards. An older manager lists one node for each shard."""
+    if "placement" in cluster:
+        nodes = cluster["placement"]["current"]["nodes"]
+        return {node["node_id"]: node["shards"] for node in nodes if node["shards"]}
+    hosts = cluster["shards"]
+    return {host: [i for i, each in enumerate(hosts) if each == host] for host in sorted(hosts)}
+
+
 def add_socket_argument(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--socket", metavar="PATH", help="the engine socket, if it has another path here"

@@ -11,7 +11,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from ._manager import Failure, Manager, percent, print_table, printable, size
+from ._manager import Failure, Manager, percent, print_table, printable, shards_by_node, size
+from ._placement import print_hosts
 
 _GAUGES = {
     "pool_used_bytes": "pool_used_bytes",
@@ -56,7 +57,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     with ThreadPoolExecutor(32) as pool:
         for i, figures in enumerate(pool.map(_peer_figures, [manager] * len(peers), peers)):
             peers[i].update(figures)
-    absent = sorted(set(cluster["shards"]) - members.keys())
+    absent = sorted(shards_by_node(cluster).keys() - members.keys())
     own = members.setdefault(cluster["node_id"], {"node_id": cluster["node_id"]})
     own.update(_figures(manager))
     return {
@@ -64,6 +65,8 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
         "cluster": cluster["name"],
         "members": [members[name] for name in sorted(members)],
         "shards": cluster["shards"],
+        "catalog_nodes": shards_by_node(cluster),
+        "next_placement": cluster.get("placement", {}).get("next"),
         "absent_catalog_nodes": absent,
     }
 
@@ -99,11 +102,16 @@ def _print(result: dict[str, Any]) -> None:
     if result["shards"]:
         copies = {m["node_id"]: m.get("catalog_copies", "-") for m in members}
         rows = [["CATALOG NODE", "COPIES", "SHARDS"]]
-        for host in sorted(set(result["shards"])):
-            shards = " ".join(str(i) for i, each in enumerate(result["shards"]) if each == host)
+        for host, numbers in result["catalog_nodes"].items():
+            shards = " ".join(map(str, numbers))
             rows.append([host, "absent" if host in absent else copies[host], shards])
         print()
         print_table(rows)
+    if result["next_placement"]:
+        print()
+        print_hosts("NEXT CATALOG NODE", result["next_placement"])
+    if older := [member["node_id"] for member in members if member.get("protocol") == 1]:
+        print("\n" + printable(f"on version 1 of the peer protocol: {' '.join(older)}"))
     misses = sum((Counter(m.get("misses_by_reason", {})) for m in members), Counter[str]())
     if misses:
         print()

@@ -310,7 +310,7 @@ def test_malformed_requests_get_errors_and_do_no_harm(kv):
             (b"\xff\xff\xff", "INVALID_ARGUMENT"),
             (encode(valid)[:-1], "INVALID_ARGUMENT"),
             (b"", "FAILED_PRECONDITION"),
-            ({**valid, 1: 2}, "FAILED_PRECONDITION"),
+            ({**valid, 1: 3}, "FAILED_PRECONDITION"),
             ({**valid, 3: []}, "INVALID_ARGUMENT"),
             ({**valid, 3: route(16, placement, host_id)}, "INVALID_ARGUMENT"),
             ({**valid, 3: [*routes[1:], route(0, placement, owner_id)]}, "FAILED_PRECONDITION"),

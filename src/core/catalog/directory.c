@@ -29,6 +29,7 @@ struct owner {
     struct oc_list link;
     uint64_t generation, next_index;
     bool staging;
+    bool whole;
     struct inventory shown, staged;
 };
 
@@ -209,7 +210,13 @@ static struct owner *owner_new(struct oc_kv_directory *d, const struct oc_kv_uui
     return o;
 }
 
+static void set_whole(struct oc_kv_directory *d, struct owner *o, bool whole) {
+    d->whole_owners = d->whole_owners - o->whole + whole;
+    o->whole = whole;
+}
+
 static void owner_free(struct oc_kv_directory *d, struct owner *o) {
+    set_whole(d, o, false);
     inventory_discard(d, &o->shown);
     inventory_discard(d, &o->staged);
     OC_CHECK(oc_map_remove(&d->owners_by_incarnation, key_of(&o->incarnation)) == o);
@@ -301,6 +308,9 @@ int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *ow
         o->next_index = update->index + 1;
     }
     *ret = ack_for(d, o);
+    set_whole(d, o, !o->staging && ret->missing == 0);
+    d->complete |= d->whole_owners == d->members;
+    ret->complete = d->complete;
     return OC_OK;
 }
 
@@ -314,6 +324,20 @@ void oc_kv_directory_retain(struct oc_kv_directory *d,
             owner_free(d, o);
             d->departed_owners++;
         }
+    }
+}
+
+void oc_kv_directory_doubt(struct oc_kv_directory *d) {
+    oc_list_each (link, &d->owners) {
+        set_whole(d, OC_CONTAINER(link, struct owner, link), false);
+    }
+    d->complete = false;
+}
+
+void oc_kv_directory_retire(struct oc_kv_directory *d) {
+    d->replicas.max_cached = 0;
+    oc_list_each_safe (link, next, &d->owners) {
+        owner_free(d, OC_CONTAINER(link, struct owner, link));
     }
 }
 
@@ -374,9 +398,7 @@ void oc_kv_directory_init(struct oc_kv_directory *d, unsigned hosted, uint64_t b
 }
 
 void oc_kv_directory_done(struct oc_kv_directory *d) {
-    oc_list_each_safe (link, next, &d->owners) {
-        owner_free(d, OC_CONTAINER(link, struct owner, link));
-    }
+    oc_kv_directory_retire(d);
     OC_CHECK(!oc_kv_directory_reap(d, SIZE_MAX));
     oc_map_done(&d->owners_by_incarnation);
     oc_pool_done(&d->replicas);

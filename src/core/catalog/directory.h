@@ -35,6 +35,9 @@ struct oc_kv_directory {
     struct oc_map owners_by_incarnation;
     struct oc_list owners;
     struct oc_pool replicas;
+    size_t members;      /* in the cluster; the caller keeps it up to date */
+    size_t whole_owners; /* that have committed an inventory of which nothing is missing */
+    bool complete;       /* all members have been whole owners at one time */
     uint64_t departed_owners, reaped_replicas, reaped_keys;
 };
 
@@ -53,6 +56,12 @@ int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *ow
 void oc_kv_directory_retain(struct oc_kv_directory *d,
                             bool (*is_member)(void *arg, const struct oc_kv_uuid *owner),
                             void *arg);
+
+/* The host has registered again, so it may have missed updates. It is not complete until every
+ * owner has sent another one. */
+void oc_kv_directory_doubt(struct oc_kv_directory *d);
+/* Forgets every owner. oc_kv_directory_reap then returns the memory to the C library. */
+void oc_kv_directory_retire(struct oc_kv_directory *d);
 
 /* Frees up to `steps` replicas that are no longer needed. True if some remain. */
 bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps);

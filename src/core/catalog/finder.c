@@ -1,10 +1,15 @@
-/* A waiter joins one locate to one batch, and is in a list of each. */
+/* A waiter joins one locate to one batch, and is in a list of each. A failover adds waiters to the
+ * same `part` of the locate. Their batches divide its keys by shard, so a set of shards says
+ * exactly which keys of the part have no answer yet. */
 #include "core/catalog/finder.h"
 
 #include <stdlib.h>
 
+#include "base/plant.h"
+
 struct oc_kv_locate {
     struct oc_list waiters;
+    unsigned parts;
     int code;
     void (*fn)(void *arg, int code);
     void *arg;
@@ -14,6 +19,10 @@ struct waiter {
     struct oc_list in_locate, in_batch;
     struct oc_kv_locate *locate;
     struct oc_kv_batch *batch;
+    unsigned part;
+    unsigned needed; /* the batch's shards that no other host has answered for */
+    unsigned tried;  /* the set of hosts that have been asked for these keys */
+    bool failed_over;
 };
 
 #define WAITER_BYTES (sizeof(struct waiter) + sizeof(struct oc_kv_locate))
@@ -33,13 +42,16 @@ void oc_kv_finder_init(struct oc_kv_finder *f, const struct oc_kv_placement *pla
     for (size_t i = 0; i < OC_KV_HOSTS_MAX; i++) {
         oc_list_init(&f->hosts[i].queued);
         oc_list_init(&f->hosts[i].sent);
+        oc_map_init(&f->hosts[i].batches, SIZE_MAX, seed);
     }
-    oc_map_init(&f->batches, SIZE_MAX, seed);
+    oc_kv_standings_init(&f->standings, placement, seed);
 }
 
 void oc_kv_finder_done(struct oc_kv_finder *f) {
-    OC_CHECK(f->batches.count == 0);
-    oc_map_done(&f->batches);
+    for (size_t i = 0; i < OC_KV_HOSTS_MAX; i++) {
+        OC_CHECK(f->hosts[i].batches.count == 0);
+        oc_map_done(&f->hosts[i].batches);
+    }
 }
 
 /* ---- batches ---- */
@@ -80,7 +92,7 @@ static struct oc_kv_batch *batch_new(struct oc_kv_finder *f, unsigned host,
         memcpy(hash, draft->hashes[i], lengths[i]);
         hash += lengths[i];
     }
-    if (oc_map_put(&f->batches, ids_of(b), b, NULL) < 0) {
+    if (oc_map_put(&h->batches, ids_of(b), b, NULL) < 0) {
         free(b);
         return NULL;
     }
@@ -95,7 +107,7 @@ static struct oc_kv_batch *batch_new(struct oc_kv_finder *f, unsigned host,
 
 /* After this no locate can join it. */
 static void batch_detach(struct oc_kv_batch *b) {
-    OC_CHECK(oc_map_remove(&b->finder->batches, ids_of(b)) == b);
+    OC_CHECK(oc_map_remove(&host_of(b)->batches, ids_of(b)) == b);
     oc_list_remove(&b->link);
     host_of(b)->bytes -= b->bytes;
     b->state = OC_KV_BATCH_ENDING;
@@ -112,47 +124,36 @@ static void note_error(struct oc_kv_locate *locate, int code) {
     locate->code = locate->code != OC_OK ? locate->code : code;
 }
 
-void oc_kv_batch_end(struct oc_kv_batch *b, int code, uint64_t now_ns) {
-    struct oc_kv_finder_host *h = host_of(b);
-    struct oc_list *link;
+/* Also drops its batch, if that is not sent and no other locate needs it. */
+static void waiter_drop(struct waiter *w) {
+    struct oc_kv_batch *b = w->batch;
 
-    OC_CHECK(code <= 0 && b->state != OC_KV_BATCH_ENDING);
-    if (b->state == OC_KV_BATCH_SENT) {
-        h->hung = code == OC_E_DEADLINE;
-        h->heard_ns = h->hung ? h->heard_ns : now_ns;
-        h->turn = ++b->finder->turns;
-        h->calls--;
+    waiter_free(w);
+    if (b->state == OC_KV_BATCH_QUEUED && oc_list_empty(&b->waiters)) {
+        batch_detach(b);
+        free(b);
     }
-    batch_detach(b);
-    while ((link = oc_list_pop_front(&b->waiters)) != NULL) {
-        struct waiter *w = OC_CONTAINER(link, struct waiter, in_batch);
-        struct oc_kv_locate *locate = w->locate;
-
-        waiter_free(w);
-        note_error(locate, code);
-        if (oc_list_empty(&locate->waiters)) {
-            locate->fn(locate->arg, locate->code);
-            free(locate);
-        } else if (code == OC_OK) {
-            locate->fn(locate->arg, OC_AGAIN);
-        }
-    }
-    free(b);
 }
 
 /* ---- locates ---- */
 
-/* Makes the locate wait for a batch with the draft's keys, and empties the draft. */
-static void submit(struct oc_kv_finder *f, struct oc_kv_locate *locate,
-                   const struct oc_kv_digest *ns, struct draft *draft, uint64_t now_ns) {
-    unsigned host = oc_kv_placement_host(f->placement, draft->ids[0]);
+static void draft_add(struct draft *draft, uint64_t id, struct oc_span hash) {
+    draft->ids[draft->count] = id;
+    draft->hashes[draft->count] = hash.p;
+    draft->lengths[draft->count++] = (uint8_t)hash.len;
+}
+
+/* Makes the locate wait for a batch with the draft's keys, and empties the draft. NULL if the
+ * host's memory is used up. */
+static struct waiter *submit(struct oc_kv_finder *f, struct oc_kv_locate *locate, unsigned host,
+                             const struct oc_kv_digest *ns, struct draft *draft, uint64_t now_ns) {
     struct oc_kv_finder_host *h = &f->hosts[host];
     struct waiter *w = h->bytes + WAITER_BYTES <= f->host_limit_bytes ? malloc(sizeof *w) : NULL;
     struct oc_kv_batch *b = NULL;
 
     if (w != NULL) {
         h->bytes += WAITER_BYTES;
-        b = oc_map_find(&f->batches, oc_span(draft->ids, draft->count * sizeof draft->ids[0]));
+        b = oc_map_find(&h->batches, oc_span(draft->ids, draft->count * sizeof draft->ids[0]));
         f->coalesced += b != NULL;
         b = b != NULL ? b : batch_new(f, host, ns, draft, now_ns);
         h->bytes -= b == NULL ? WAITER_BYTES : 0;
@@ -160,17 +161,29 @@ static void submit(struct oc_kv_finder *f, struct oc_kv_locate *locate,
     draft->count = 0;
     if (b == NULL) {
         free(w);
-        note_error(locate, OC_E_EXHAUSTED);
-        return;
+        return NULL;
     }
-    w->locate = locate;
-    w->batch = b;
+    *w = (struct waiter){.locate = locate, .batch = b, .needed = b->shards, .tried = 1u << host};
+    b->hedged = false;
     oc_list_push_back(&locate->waiters, &w->in_locate);
     oc_list_push_back(&b->waiters, &w->in_batch);
+    return w;
+}
+
+static void submit_part(struct oc_kv_finder *f, struct oc_kv_locate *locate, unsigned host,
+                        const struct oc_kv_digest *ns, struct draft *draft, uint64_t now_ns) {
+    struct waiter *w = submit(f, locate, host, ns, draft, now_ns);
+
+    if (w == NULL) {
+        note_error(locate, OC_E_EXHAUSTED);
+    } else {
+        w->part = locate->parts++;
+    }
 }
 
 static void submit_all(struct oc_kv_finder *f, struct oc_kv_locate *locate,
                        const struct oc_kv_lookup *lookup, uint64_t now_ns) {
+    const struct oc_kv_route route = oc_kv_standings_route(&f->standings, 0, now_ns);
     struct draft drafts[OC_KV_HOSTS_MAX];
     uint64_t seed = oc_kv_id_seed(lookup->ns);
 
@@ -180,23 +193,21 @@ static void submit_all(struct oc_kv_finder *f, struct oc_kv_locate *locate,
     for (struct oc_kv_keys keys = lookup->keys; keys.count > 0;) {
         struct oc_span hash = oc_kv_keys_next(&keys);
         uint64_t id = oc_kv_id(seed, hash);
-        struct draft *draft = &drafts[oc_kv_placement_host(f->placement, id)];
+        unsigned host = route.host_of[oc_kv_shard(id)];
         int r = lookup->triage(lookup->triage_arg, id);
 
-        if (r != OC_AGAIN) {
-            note_error(locate, r);
+        if (r != OC_AGAIN || host == OC_KV_NO_HOST) {
+            note_error(locate, r != OC_AGAIN ? r : OC_E_UNAVAILABLE);
             continue;
         }
-        draft->ids[draft->count] = id;
-        draft->hashes[draft->count] = hash.p;
-        draft->lengths[draft->count] = (uint8_t)hash.len;
-        if (++draft->count == OC_KV_BATCH_KEYS) {
-            submit(f, locate, lookup->ns, draft, now_ns);
+        draft_add(&drafts[host], id, hash);
+        if (drafts[host].count == OC_KV_BATCH_KEYS) {
+            submit_part(f, locate, host, lookup->ns, &drafts[host], now_ns);
         }
     }
-    for (size_t i = 0; i < OC_KV_HOSTS_MAX; i++) {
-        if (drafts[i].count > 0) {
-            submit(f, locate, lookup->ns, &drafts[i], now_ns);
+    for (unsigned host = 0; host < OC_KV_HOSTS_MAX; host++) {
+        if (drafts[host].count > 0) {
+            submit_part(f, locate, host, lookup->ns, &drafts[host], now_ns);
         }
     }
 }
@@ -224,16 +235,146 @@ int oc_kv_finder_locate(struct oc_kv_finder *f, const struct oc_kv_lookup *looku
 void oc_kv_finder_cancel(struct oc_kv_locate *locate) {
     OC_CHECK(!oc_list_empty(&locate->waiters));
     oc_list_each_safe (link, next, &locate->waiters) {
-        struct waiter *w = OC_CONTAINER(link, struct waiter, in_locate);
-        struct oc_kv_batch *b = w->batch;
-
-        waiter_free(w);
-        if (b->state == OC_KV_BATCH_QUEUED && oc_list_empty(&b->waiters)) {
-            batch_detach(b);
-            free(b);
-        }
+        waiter_drop(OC_CONTAINER(link, struct waiter, in_locate));
     }
     free(locate);
+}
+
+/* ---- answers and failover ---- */
+
+/* Asks the next best hosts for the keys that the waiter needs, once. */
+static void fail_over(struct waiter *w, uint64_t now_ns) {
+    struct oc_kv_batch *b = w->batch;
+    struct oc_kv_finder *f = b->finder;
+    const struct oc_kv_route route = oc_kv_standings_route(&f->standings, w->tried, now_ns);
+    bool asked = false;
+
+    for (unsigned host = 0; !w->failed_over && host < f->placement->host_count; host++) {
+        struct oc_kv_keys keys = b->keys;
+        struct draft draft;
+
+        draft.count = 0;
+        for (const uint64_t *id = b->ids; keys.count > 0; id++) {
+            struct oc_span hash = oc_kv_keys_next(&keys);
+
+            if (route.host_of[oc_kv_shard(*id)] == host &&
+                (w->needed & oc_kv_shard_bit(*id)) != 0) {
+                draft_add(&draft, *id, hash);
+            }
+        }
+        struct waiter *other =
+            draft.count > 0 ? submit(f, w->locate, host, &b->ns, &draft, now_ns) : NULL;
+        if (other != NULL) {
+            other->part = w->part;
+            other->tried |= w->tried;
+            asked = true;
+        }
+    }
+    w->failed_over = true;
+    f->failovers += asked;
+}
+
+/* Frees the waiter. An answer ends the others' need for its shards. A failure counts only if no
+ * other host may still answer. */
+static void settle(struct waiter *w, int code) {
+    struct oc_kv_locate *locate = w->locate;
+    unsigned shards = w->needed, part = w->part, covered = 0;
+
+    waiter_free(w);
+    oc_list_each_safe (link, next, &locate->waiters) {
+        struct waiter *other = OC_CONTAINER(link, struct waiter, in_locate);
+
+        if (other->part == part) {
+            other->needed &= code == OC_OK ? ~shards : ~0u;
+            covered |= other->needed;
+        }
+        if (other->needed == 0) {
+            waiter_drop(other);
+        }
+    }
+    if ((shards & ~covered) != 0) {
+        note_error(locate, code);
+    }
+}
+
+void oc_kv_batch_end(struct oc_kv_batch *b, int code, uint64_t now_ns) {
+    struct oc_kv_finder_host *h = host_of(b);
+    struct oc_list *link;
+
+    OC_CHECK(code <= 0 && b->state != OC_KV_BATCH_ENDING);
+    if (b->state == OC_KV_BATCH_SENT) {
+        h->hung = code == OC_E_DEADLINE;
+        h->heard_ns = h->hung ? h->heard_ns : now_ns;
+        h->turn = ++b->finder->turns;
+        h->calls--;
+        if (code < 0) {
+            oc_kv_standings_failed(&b->finder->standings, b->host, now_ns);
+        }
+    }
+    batch_detach(b);
+    while ((link = oc_list_pop_front(&b->waiters)) != NULL) {
+        struct waiter *w = OC_CONTAINER(link, struct waiter, in_batch);
+        struct oc_kv_locate *locate = w->locate;
+
+        if (code < 0 && now_ns < b->deadline_ns && !OC_PLANT(KV_NO_FAILOVER)) {
+            fail_over(w, now_ns);
+        }
+        settle(w, code);
+        if (oc_list_empty(&locate->waiters)) {
+            locate->fn(locate->arg, locate->code);
+            free(locate);
+        } else if (code == OC_OK) {
+            locate->fn(locate->arg, OC_AGAIN);
+        }
+    }
+    free(b);
+}
+
+static void hedge_all(struct oc_list *batches, uint64_t now_ns) {
+    oc_list_each (link, batches) {
+        struct oc_kv_batch *b = OC_CONTAINER(link, struct oc_kv_batch, link);
+
+        for (struct oc_list *at = b->waiters.next; !b->hedged && at != &b->waiters; at = at->next) {
+            fail_over(OC_CONTAINER(at, struct waiter, in_batch), now_ns);
+        }
+        b->hedged = true;
+    }
+}
+
+/* When the host counts as slow: its oldest call that is not hedged decides. Batches that queue
+ * behind hedged calls do not wait at all. */
+static uint64_t hedge_due_ns(const struct oc_kv_finder_host *h) {
+    oc_list_each (link, &h->sent) {
+        const struct oc_kv_batch *b = OC_CONTAINER(link, struct oc_kv_batch, link);
+
+        if (!b->hedged) {
+            return b->sent_ns + OC_KV_FINDER_HEDGE_NS;
+        }
+    }
+    return h->calls > 0 && !oc_list_empty(&h->queued) &&
+                   !OC_CONTAINER(h->queued.prev, struct oc_kv_batch, link)->hedged
+               ? 0
+               : UINT64_MAX;
+}
+
+uint64_t oc_kv_finder_hedge(struct oc_kv_finder *f, uint64_t now_ns) {
+    uint64_t next_ns = UINT64_MAX;
+
+    if (!f->standings.replicated || OC_PLANT(KV_NO_HEDGE)) {
+        return next_ns;
+    }
+    for (unsigned host = 0; host < f->placement->host_count; host++) {
+        struct oc_kv_finder_host *h = &f->hosts[host];
+        uint64_t due_ns = hedge_due_ns(h);
+
+        if (due_ns <= now_ns) {
+            oc_kv_standings_failed(&f->standings, host, now_ns);
+            hedge_all(&h->sent, now_ns);
+            hedge_all(&h->queued, now_ns);
+        }
+        next_ns = due_ns < next_ns ? due_ns : next_ns;
+    }
+    return next_ns;
 }
 
 /* ---- scheduling ---- */
@@ -278,6 +419,7 @@ struct oc_kv_batch *oc_kv_finder_next(struct oc_kv_finder *f, uint64_t now_ns) {
     struct oc_kv_batch *b = OC_CONTAINER(oc_list_pop_front(&h->queued), struct oc_kv_batch, link);
     oc_list_push_back(&h->sent, &b->link);
     b->state = OC_KV_BATCH_SENT;
+    b->sent_ns = now_ns;
     if (h->calls++ == 0) {
         h->heard_ns = now_ns;
     }

@@ -3,20 +3,24 @@
  *
  * At most four hosts have calls outstanding. A batch ends three seconds after it was made, sent or
  * not. If all four hosts are silent while one that answered last time waits, one of them is given
- * up early. Each host has its own part of the memory limit, so a hung host fills only its own. */
+ * up early. Each host has its own part of the memory limit, so a hung host fills only its own.
+ *
+ * A key goes to the best host that has its shard; see standing.h. If that call fails or takes 50
+ * ms, the keys also go to the next best, and the first answer counts. */
 #ifndef OC_CORE_CATALOG_FINDER_H
 #define OC_CORE_CATALOG_FINDER_H
 
 #include "base/clock.h"
 #include "base/list.h"
 #include "base/map.h"
-#include "core/catalog/placement.h"
+#include "core/catalog/standing.h"
 
 #define OC_KV_FINDER_BYTES       (16u << 20)
 #define OC_KV_FINDER_HOSTS       4u
 #define OC_KV_FINDER_HOST_CALLS  8u
 #define OC_KV_FINDER_DEADLINE_NS (3 * OC_NS_PER_S)
 #define OC_KV_FINDER_SILENCE_NS  (100 * OC_NS_PER_MS)
+#define OC_KV_FINDER_HEDGE_NS    (50 * OC_NS_PER_MS)
 
 struct oc_kv_locate;
 
@@ -29,7 +33,8 @@ struct oc_kv_batch {
     enum oc_kv_batch_state state;
     unsigned host;
     unsigned shards; /* the set that its keys are in */
-    uint64_t deadline_ns;
+    uint64_t deadline_ns, sent_ns;
+    bool hedged; /* its locates have tried other hosts */
     size_t bytes;
     void *call; /* the driver's */
     struct oc_kv_digest ns;
@@ -39,6 +44,7 @@ struct oc_kv_batch {
 
 struct oc_kv_finder_host {
     struct oc_list queued, sent; /* oldest first */
+    struct oc_map batches;       /* by their ids */
     unsigned calls;
     size_t bytes;
     uint64_t turn;     /* hosts start in the order of this number */
@@ -49,10 +55,11 @@ struct oc_kv_finder_host {
 struct oc_kv_finder {
     const struct oc_kv_placement *placement;
     struct oc_kv_finder_host hosts[OC_KV_HOSTS_MAX];
-    struct oc_map batches; /* by their ids */
+    struct oc_kv_standings standings;
     size_t host_limit_bytes;
     uint64_t turns;
     uint64_t coalesced; /* batches that shared another's call */
+    uint64_t failovers; /* times that the keys of a batch went to other hosts */
 };
 
 void oc_kv_finder_init(struct oc_kv_finder *f, const struct oc_kv_placement *placement,
@@ -83,6 +90,9 @@ struct oc_kv_batch *oc_kv_finder_next(struct oc_kv_finder *f, uint64_t now_ns);
 /* The batch to give up first, and when; NULL if there is none. Ask after sending all that can be
  * sent. */
 struct oc_kv_batch *oc_kv_finder_expiring(struct oc_kv_finder *f, uint64_t *ret_due_ns);
+/* Sends the keys of slow calls to other hosts as well. Returns when to call it again, or
+ * UINT64_MAX. Call it after sending all that can be sent; it may queue more. */
+uint64_t oc_kv_finder_hedge(struct oc_kv_finder *f, uint64_t now_ns);
 /* Some batch of this host, or NULL. */
 struct oc_kv_batch *oc_kv_finder_any(struct oc_kv_finder *f, unsigned host);
 /* Ends a batch, calls back its locates and frees it. */

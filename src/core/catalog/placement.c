@@ -3,32 +3,35 @@
 
 #include "base/check.h"
 
-static size_t highest_score(const char *const *nodes, size_t count, unsigned shard) {
-    size_t best = 0;
+/* Among the hosts that do not have the shard yet. */
+static size_t highest_score(const struct oc_kv_placement *p, const struct oc_kv_hosts *hosts,
+                            unsigned shard) {
+    size_t best = SIZE_MAX;
     uint64_t best_score = 0;
 
-    for (size_t i = 0; i < count; i++) {
-        uint64_t score = oc_hash_seeded(oc_span_str(nodes[i]), oc_kv_mix(shard + 1));
+    for (size_t i = 0; i < hosts->count; i++) {
+        uint64_t score = oc_hash_seeded(oc_span_str(hosts->nodes[i]), oc_kv_mix(shard + 1));
 
-        if (score > best_score) {
+        if ((p->shards_of[i] & 1u << shard) == 0 && (best == SIZE_MAX || score > best_score)) {
             best = i;
             best_score = score;
         }
     }
+    OC_CHECK(best != SIZE_MAX);
     return best;
 }
 
-void oc_kv_placement_init(struct oc_kv_placement *p, const char *const *nodes, size_t count) {
-    OC_CHECK(count >= 1 && count <= OC_KV_HOSTS_MAX);
-    *p = (struct oc_kv_placement){.fingerprint = OC_KV_SHARDS, .host_count = count};
-    for (size_t i = 0; i < count; i++) {
-        OC_CHECK(i == 0 || strcmp(nodes[i - 1], nodes[i]) < 0);
-        p->fingerprint = oc_hash_seeded(oc_span_str(nodes[i]), p->fingerprint);
+void oc_kv_placement_init(struct oc_kv_placement *p, const struct oc_kv_hosts *hosts) {
+    OC_CHECK(hosts->replicas >= 1 && hosts->replicas <= hosts->count);
+    *p = (struct oc_kv_placement){.host_count = hosts->count};
+    p->fingerprint = OC_KV_SHARDS + ((hosts->replicas - 1) << 8) + (hosts->since << 16);
+    for (size_t i = 0; i < hosts->count; i++) {
+        p->fingerprint = oc_hash_seeded(oc_span_str(hosts->nodes[i]), p->fingerprint);
     }
     for (unsigned shard = 0; shard < OC_KV_SHARDS; shard++) {
-        size_t host = highest_score(nodes, count, shard);
-
-        p->host_of[shard] = (uint8_t)host;
-        p->shards_of[host] |= 1u << shard;
+        p->host_of[shard] = (uint8_t)highest_score(p, hosts, shard);
+        for (unsigned i = 0; i < hosts->replicas; i++) {
+            p->shards_of[highest_score(p, hosts, shard)] |= 1u << shard;
+        }
     }
 }

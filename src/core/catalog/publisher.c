@@ -7,10 +7,12 @@
 
 #include "base/plant.h"
 
-#define SCAN_STEPS   2048u        /* blocks visited for one update; other hosts' blocks count too */
-#define BATCH_NS     OC_NS_PER_MS /* between deltas that are not full */
-#define RETRY_MIN_NS (10 * OC_NS_PER_MS)
-#define RETRY_MAX_NS OC_NS_PER_S
+#define SCAN_STEPS 2048u        /* blocks visited for one update; other hosts' blocks count too */
+#define BATCH_NS   OC_NS_PER_MS /* between deltas that are not full */
+/* That time grows by BATCH_NS for so many members, which limits a host's rate of such deltas. */
+#define BATCH_MEMBERS 16u
+#define RETRY_MIN_NS  (10 * OC_NS_PER_MS)
+#define RETRY_MAX_NS  OC_NS_PER_S
 /* While blocks are missing, the host is asked this often whether it has room. */
 #define REPAIR_NS OC_NS_PER_S
 /* Snapshots for missing blocks are also at least so many times their duration apart. */
@@ -20,8 +22,8 @@ int oc_kv_publisher_init(struct oc_kv_publisher *p, struct oc_kv_store *store, u
                          uint64_t journal_bytes, uint64_t seed) {
     size_t capacity = journal_bytes / sizeof *p->journal;
 
-    OC_CHECK(store->stats.blocks == 0);
-    *p = (struct oc_kv_publisher){.store = store, .shards = shards};
+    *p = (struct oc_kv_publisher){
+        .store = store, .shards = shards, .heartbeat_ns = OC_KV_HEARTBEAT_NS};
     p->update.ids = p->ids;
     p->update.sequences = p->sequences;
     oc_rng_init(&p->rng, seed);
@@ -109,9 +111,10 @@ uint64_t oc_kv_publisher_due_ns(const struct oc_kv_publisher *p) {
         return 0;
     }
     if (p->journal_count > 0) {
-        return p->sent_ns + BATCH_NS;
+        return p->sent_ns + BATCH_NS * (1 + p->members / BATCH_MEMBERS);
     }
-    return p->sent_ns + (p->ack.missing > 0 ? REPAIR_NS : OC_KV_HEARTBEAT_NS);
+    return p->sent_ns +
+           (p->ack.missing > 0 && REPAIR_NS < p->heartbeat_ns ? REPAIR_NS : p->heartbeat_ns);
 }
 
 static void append(struct oc_kv_update *u, uint64_t id, uint64_t sequence) {

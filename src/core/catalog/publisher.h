@@ -45,6 +45,10 @@ struct oc_kv_publisher {
     struct oc_kv_scan scan;
     uint64_t blocks; /* that the store has in these shards */
 
+    /* The caller may change these two. */
+    uint64_t heartbeat_ns;
+    size_t members; /* in the cluster: the more there are, the longer deltas are collected */
+
     struct oc_kv_journal_entry *journal; /* a ring of the changes that are in no update yet */
     size_t journal_capacity, journal_head, journal_count;
 
@@ -68,7 +72,7 @@ struct oc_kv_publisher {
     struct oc_kv_publisher_stats stats;
 };
 
-/* It starts closed, and must not move. The store must be empty. */
+/* It starts closed, and must not move. Set `blocks` unless the store is empty. */
 int oc_kv_publisher_init(struct oc_kv_publisher *p, struct oc_kv_store *store, unsigned shards,
                          uint64_t journal_bytes, uint64_t seed);
 void oc_kv_publisher_done(struct oc_kv_publisher *p);

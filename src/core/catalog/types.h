@@ -5,6 +5,7 @@
 #include "core/member/member.h"
 
 #define OC_KV_SHARDS         16u
+#define OC_KV_ALL_SHARDS     ((1u << OC_KV_SHARDS) - 1)
 #define OC_KV_CANDIDATES_MAX 4u
 #define OC_KV_UPDATE_RECORDS 1024u
 #define OC_KV_BATCH_KEYS     128u
@@ -58,6 +59,7 @@ struct oc_kv_update {
 struct oc_kv_ack {
     uint64_t missing;
     bool has_room;
+    bool complete;
 };
 
 #endif

@@ -102,6 +102,7 @@ static void abandon(const struct step *s, enum oc_kv_membership_phase next, cons
         m->lease = 0;
     }
     m->candidate.epoch = 0;
+    m->proposal.len = 0;
     m->phase = next;
     m->problem = problem;
     back_off(s, &m->work);
@@ -113,12 +114,28 @@ static void fence(const struct step *s, enum oc_kv_fence why) {
     abandon(s, OC_KV_PHASE_READ, fence_texts[why]);
 }
 
-/* `kv` is the format or the placement. */
-static bool configuration_matches(const struct oc_kv_membership *m, const struct oc_etcd_kv *kv) {
+static void set_placement(struct oc_kv_membership *m, const struct oc_kv_placement_record *record) {
+    m->placement = *record;
+    oc_kv_placement_encode(record, m->cfg.cluster_name, &m->values[OC_KV_KEY_PLACEMENT]);
+}
+
+/* `kv` is the format or the placement. A placement that follows `known` becomes ours. */
+static bool accept_configuration(const struct step *s, const struct oc_etcd_kv *kv,
+                                 const struct oc_kv_placement_record *known) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_kv_placement_record found;
+
     if (classify(m, kv->key) == OC_KV_KEY_FORMAT) {
         return oc_kv_format_supported(kv->value);
     }
-    return oc_kv_placement_matches(kv->value, m->cfg.catalog_nodes, m->cfg.catalog_node_count);
+    if (!oc_kv_placement_decode(kv->value, m->cfg.cluster_name, &found) ||
+        !oc_kv_placement_follows(known, &found)) {
+        return false;
+    }
+    s->fx->changed |= found.generation != m->placement.generation;
+    m->revisions[OC_KV_KEY_PLACEMENT] = kv->mod_revision;
+    set_placement(m, &found);
+    return true;
 }
 
 /* `found` is empty if the key was deleted. */
@@ -130,8 +147,9 @@ static void fence_permanently(const struct step *s, enum oc_kv_membership_key ke
     m->stats.fences[OC_KV_FENCE_CONFIGURATION] += !s->fx->failed;
     oc_error_set(&s->fx->notice, OC_E_PRECONDITION, "%s (%s): %s is %s, expected %s",
                  key == OC_KV_KEY_FORMAT ? "the cluster's format is not supported"
-                                         : "the cluster's placement differs from --catalog-nodes",
-                 "to replace it, restart all managers with a new --cluster-name", m->keys[key],
+                                         : "the cluster's placement differs from --catalog-nodes "
+                                           "or --catalog-replicas",
+                 "use its values or a new --cluster-name", m->keys[key],
                  found.len > 0 ? excerpt(found).text : "missing", m->values[key].text);
     abandon(s, OC_KV_PHASE_FENCED, fence_texts[OC_KV_FENCE_CONFIGURATION]);
 }
@@ -219,15 +237,18 @@ static void refuse_duplicate(const struct step *s, const struct oc_etcd_kv *kv) 
 }
 
 /* The format and the placement are created together. If both are absent, etcd is empty and we
- * create them again. If a former member finds only one, the other was deleted. */
+ * create them again. If a former member finds only one, the other was deleted. An etcd that has
+ * lost our epoch may have got its placement from the flags of a manager that just started. */
 static bool check_configuration(const struct step *s, const struct oc_etcd_kv *found) {
     static const enum oc_kv_membership_key keys[] = {OC_KV_KEY_FORMAT, OC_KV_KEY_PLACEMENT};
+    const struct oc_kv_placement_record *known =
+        found[OC_KV_KEY_EPOCH].mod_revision != 0 ? &s->m->placement : &s->m->configured;
 
     for (size_t i = 0; i < 2; i++) {
         const struct oc_etcd_kv *kv = &found[keys[i]];
         bool required = s->m->self.epoch != 0 && found[keys[1 - i]].mod_revision != 0;
 
-        if (kv->mod_revision != 0 ? !configuration_matches(s->m, kv) : required) {
+        if (kv->mod_revision != 0 ? !accept_configuration(s, kv, known) : required) {
             fence_permanently(s, keys[i], kv->value);
             return false;
         }
@@ -382,7 +403,7 @@ static bool check_configuration_keys(const struct step *s, const struct oc_etcd_
         enum oc_kv_membership_key key = classify(s->m, kv->key);
 
         if ((key == OC_KV_KEY_FORMAT || key == OC_KV_KEY_PLACEMENT) &&
-            (kv->deleted || !configuration_matches(s->m, kv))) {
+            (kv->deleted || !accept_configuration(s, kv, &s->m->placement))) {
             fence_permanently(s, key, kv->value);
             return false;
         }
@@ -542,6 +563,17 @@ static void build_phase_request(struct oc_kv_membership *m, struct oc_etcd_reque
     }
 }
 
+/* The second guard keeps a manager whose lease has ended from writing. */
+static void build_proposal(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    r->method = OC_ETCD_TXN;
+    r->guards[r->guard_count++] = r->puts[r->put_count++] =
+        (struct oc_etcd_kv){.key = key_of(m, OC_KV_KEY_PLACEMENT),
+                            .value = oc_kv_value_span(&m->proposal),
+                            .mod_revision = m->proposal_revision};
+    r->guards[r->guard_count++] =
+        (struct oc_etcd_kv){.key = key_of(m, OC_KV_KEY_MEMBER), .mod_revision = m->claim_revision};
+}
+
 static uint64_t keep_alive_due_ns(const struct oc_kv_membership *m) {
     return m->lease != 0 && !m->request.open ? m->keep_alive.due_ns : NEVER;
 }
@@ -555,10 +587,14 @@ static uint64_t work_due_ns(const struct oc_kv_membership *m) {
 static void send_next(const struct step *s) {
     struct oc_kv_membership *m = s->m;
     struct oc_etcd_request *r = &s->fx->request;
+    bool proposes = false;
 
     if (keep_alive_due_ns(m) <= s->now_ns) {
         r->method = OC_ETCD_KEEP_ALIVE;
         r->lease = m->lease;
+    } else if (m->proposal.len > 0 && !m->request.open) {
+        build_proposal(m, r);
+        proposes = true;
     } else if (work_due_ns(m) > s->now_ns) {
         return;
     } else if (m->old_lease != 0) {
@@ -573,6 +609,7 @@ static void send_next(const struct step *s) {
         return;
     }
     m->request.open = true;
+    m->request.proposes = proposes;
     m->request.method = r->method;
     m->request.lease = r->lease;
     m->request.sent_ns = s->now_ns;
@@ -583,7 +620,9 @@ static void send_next(const struct step *s) {
 static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_kv_membership *m = s->m;
 
-    if (m->request.method == OC_ETCD_KEEP_ALIVE) {
+    if (m->request.proposes) {
+        m->proposal.len = 0; /* the Watch brings the result */
+    } else if (m->request.method == OC_ETCD_KEEP_ALIVE) {
         on_keep_alive(s, reply);
     } else if (m->request.method == OC_ETCD_REVOKE) {
         if (reply->code == 0 || reply->code == OC_E_NOT_FOUND) {
@@ -652,6 +691,19 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
                                    m->deadline_ns != 0 ? m->deadline_ns : NEVER));
 }
 
+int oc_kv_membership_propose(struct oc_kv_membership *m,
+                             const struct oc_kv_placement_record *record, struct oc_error *err) {
+    if (m->phase != OC_KV_PHASE_WATCH) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "%s", m->problem);
+    }
+    if (m->proposal.len > 0) {
+        return oc_error_set(err, OC_E_ABORTED, "another placement is being written; try again");
+    }
+    oc_kv_placement_encode(record, m->cfg.cluster_name, &m->proposal);
+    m->proposal_revision = m->revisions[OC_KV_KEY_PLACEMENT];
+    return 0;
+}
+
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns) {
     if (m->phase != OC_KV_PHASE_WATCH) {
         return m->problem;
@@ -675,11 +727,8 @@ static int check_config(const struct oc_kv_membership_config *cfg, struct oc_err
         check_label("node id", cfg->node_id, err) != 0) {
         return OC_E_INVALID;
     }
-    if (cfg->catalog_node_count == 0 || cfg->catalog_node_count > OC_KV_HOSTS_MAX) {
-        return oc_error_set(err, OC_E_INVALID, "a cluster needs 1 to %u catalog nodes, not %zu",
-                            OC_KV_HOSTS_MAX, cfg->catalog_node_count);
-    }
-    for (size_t i = 0; i < cfg->catalog_node_count; i++) {
+    for (size_t i = 0; i < cfg->catalog_node_count && cfg->catalog_node_count <= OC_KV_HOSTS_MAX;
+         i++) {
         if (check_label("catalog node", cfg->catalog_nodes[i], err) != 0) {
             return OC_E_INVALID;
         }
@@ -700,15 +749,18 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
                           struct oc_error *err) {
     static const char *const names[OC_KV_KEY_COUNT] = {"epochs/", "format", "members/",
                                                        "placement"};
-    int rv = check_config(cfg, err);
+    struct oc_kv_placement_record configured = {0};
 
-    if (rv != 0) {
-        return rv;
+    if (check_config(cfg, err) != 0 ||
+        oc_kv_hosts_init(&configured.current, cfg->catalog_nodes, cfg->catalog_node_count,
+                         cfg->catalog_replicas != 0 ? cfg->catalog_replicas : 1, err) != 0) {
+        return OC_E_INVALID;
     }
     *m = (struct oc_kv_membership){.cfg = *cfg, .problem = "not registered in etcd yet"};
     memcpy(m->self.node_id, cfg->node_id, strlen(cfg->node_id) + 1);
     memcpy(m->self.endpoint, cfg->endpoint, strlen(cfg->endpoint) + 1);
     m->self.features = OC_KV_PEER_FEATURES;
+    m->self.max_version = OC_KV_PEER_VERSION_MAX;
     m->self.http_port = cfg->http_port;
     for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
         bool per_node = key == OC_KV_KEY_EPOCH || key == OC_KV_KEY_MEMBER;
@@ -718,8 +770,8 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
         OC_CHECK(len > 0 && (size_t)len < sizeof m->keys[key]);
     }
     oc_kv_format_encode(&m->values[OC_KV_KEY_FORMAT]);
-    oc_kv_placement_encode(cfg->catalog_nodes, cfg->catalog_node_count,
-                           &m->values[OC_KV_KEY_PLACEMENT]);
+    m->configured = configured;
+    set_placement(m, &configured);
     oc_kv_member_view_init(&m->view, oc_rng_next(&m->cfg.rng));
     oc_kv_member_view_init(&m->staged, oc_rng_next(&m->cfg.rng));
     oc_buf_init(&m->cursor, KEY_MAX_BYTES);

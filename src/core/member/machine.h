@@ -14,8 +14,9 @@
 
 struct oc_kv_membership_config {
     const char *cluster_name, *node_id, *endpoint;
-    const char *const *catalog_nodes; /* distinct; must outlive the machine */
+    const char *const *catalog_nodes; /* distinct */
     size_t catalog_node_count;
+    unsigned catalog_replicas; /* 0 is 1 */
     unsigned ttl_s;
     uint16_t http_port;
     struct oc_rng rng; /* for incarnations, lease ids and jitter */
@@ -65,7 +66,7 @@ struct oc_kv_membership_effects {
     struct oc_etcd_request request; /* valid until the next step */
     uint64_t wake_ns;               /* when the next TIMER is due; UINT64_MAX: never */
     bool registered;                /* `self` is a new incarnation */
-    bool changed;                   /* the view, `self` or the admission */
+    bool changed;                   /* the view, `self`, the placement or the admission */
     bool failed;                    /* the first registration is impossible; see `notice` */
     bool stopped;
     struct oc_error notice; /* if its code is not 0: something that the operator should know */
@@ -85,9 +86,11 @@ struct oc_kv_membership {
     enum oc_kv_membership_phase phase;
     struct oc_kv_member self;      /* the current or last registration; epoch 0 before the first */
     struct oc_kv_member_view view; /* the last complete one */
+    struct oc_kv_placement_record placement; /* from the flags until etcd has a newer one */
     struct oc_kv_membership_stats stats;
 
     struct oc_kv_membership_config cfg;
+    struct oc_kv_placement_record configured; /* the flags */
     char keys[OC_KV_KEY_COUNT][2 * OC_KV_NODE_ID_MAX + 32];
     struct oc_kv_value values[OC_KV_KEY_COUNT]; /* what CLAIM writes */
     int64_t revisions[OC_KV_KEY_COUNT];         /* what READ found; 0: absent */
@@ -102,6 +105,7 @@ struct oc_kv_membership {
 
     struct {
         bool open;
+        bool proposes;
         enum oc_etcd_method method;
         int64_t lease;
         uint64_t sent_ns;
@@ -111,6 +115,9 @@ struct oc_kv_membership {
         unsigned failures;
     } work, keep_alive;
     uint64_t deadline_ns; /* of OPEN_WATCH once it is sent, and of STOPPING; otherwise 0 */
+
+    struct oc_kv_value proposal; /* a placement to write; empty: none */
+    int64_t proposal_revision;   /* of the placement that it replaces */
 
     int64_t lease;           /* 0: none */
     int64_t old_lease;       /* to revoke before anything else; 0: none */
@@ -131,6 +138,12 @@ void oc_kv_membership_done(struct oc_kv_membership *m);
 void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_event event,
                            const struct oc_etcd_reply *reply, uint64_t now_ns,
                            struct oc_kv_membership_effects *ret);
+
+/* Makes the next step try once to replace `placement`, if that is still what etcd has. Success
+ * shows as a change of `placement`. OC_E_UNAVAILABLE if we do not admit, OC_E_ABORTED if another
+ * proposal is in progress. */
+int oc_kv_membership_propose(struct oc_kv_membership *m,
+                             const struct oc_kv_placement_record *record, struct oc_error *err);
 
 /* NULL if new remote work is allowed, otherwise a constant text. It does not rely on the timer. */
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns);

@@ -12,7 +12,8 @@
 #include "base/err.h"
 #include "core/block/key.h"
 
-/* The manager refuses other versions. Both ends ignore unknown feature bits, flags and fields. */
+/* The engine's greeting names a range of versions, and the manager's answer the newest that both
+ * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
 #define OC_KV_CHANNEL_VERSION  1u
 #define OC_KV_CHANNEL_FEATURES UINT64_C(0)
 

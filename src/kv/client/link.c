@@ -67,7 +67,7 @@ static int greet(struct oc_kv_link *l, const char *instance, struct oc_error *er
     }
     Orbitkv__V1__Hello hello = ORBITKV__V1__HELLO__INIT;
     Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
-    hello.version = OC_KV_CHANNEL_VERSION;
+    hello.version = hello.max_version = OC_KV_CHANNEL_VERSION;
     hello.features = OC_KV_CHANNEL_FEATURES;
     hello.instance = (ProtobufCBinaryData){strlen(instance), (uint8_t *)instance};
     control.hello = &hello;
@@ -122,6 +122,11 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
         if (welcome->code != 0) {
             r = oc_error_set(err, welcome->code <= 16 ? -(int)welcome->code : OC_E_INTERNAL,
                              "the manager refused the connection: %s", welcome->message);
+        } else if (welcome->version != OC_KV_CHANNEL_VERSION) {
+            r = oc_error_set(
+                err, OC_E_UNIMPLEMENTED,
+                "the manager chose channel version %u, which this library did not offer",
+                welcome->version);
         }
         l->welcomed = true;
         oc_kv_packet_done(&packet);

@@ -6,7 +6,7 @@
 #define OC_KV_CLUSTER_CATALOG_H
 
 #include "core/block/store.h"
-#include "core/catalog/types.h"
+#include "core/catalog/standing.h"
 #include "kv/cluster/calls.h"
 
 /* The candidates that a locate finds or skips stay cached for this long after it began. */
@@ -23,9 +23,7 @@ struct oc_kv_catalog_config {
     struct oc_kv_calls *calls;
     struct oc_kv_store *store; /* still empty; the catalog sets its on_record */
     const char *node_id;
-    const char *const *catalog_nodes; /* 1 to 16; valid, distinct and sorted */
-    size_t catalog_node_count;
-    uint64_t budget_bytes, journal_bytes;
+    uint64_t budget_bytes, journal_bytes; /* of each placement that is in use */
 };
 
 int oc_kv_catalog_new(const struct oc_kv_catalog_config *cfg, struct oc_kv_catalog **ret,
@@ -35,6 +33,10 @@ void oc_kv_catalog_members_changed(struct oc_kv_catalog *c);
  * and sync must have ended or been cancelled. The methods keep answering. */
 void oc_kv_catalog_stop(struct oc_kv_catalog *c, void (*stopped)(void *arg), void *arg);
 void oc_kv_catalog_free(struct oc_kv_catalog *c); /* after `stopped` */
+
+/* What we know about one of the current or next hosts; NULL if there was no memory for them. */
+const struct oc_kv_standing *oc_kv_catalog_standing(const struct oc_kv_catalog *c,
+                                                    const struct oc_kv_hosts *hosts, size_t host);
 
 /* For the peer server's method table. */
 extern const struct oc_method oc_kv_catalog_methods[];
@@ -50,7 +52,7 @@ void oc_kv_catalog_reject(struct oc_kv_catalog *c, const struct oc_kv_digest *ns
                           struct oc_span hash, const struct oc_kv_candidate *candidate);
 
 /* Called when a batch has been answered and others are outstanding (code OC_AGAIN), and once at
- * the end, after which the handle is invalid: 0 if every host answered, otherwise OC_E_DEADLINE,
+ * the end, after which the handle is invalid: 0 if every key was answered, otherwise OC_E_DEADLINE,
  * OC_E_UNAVAILABLE (a host is absent or failed) or OC_E_EXHAUSTED. It may start or cancel locates.
  */
 typedef void (*oc_kv_located_fn)(void *arg, int code);
@@ -67,7 +69,8 @@ void oc_kv_locate_cancel(struct oc_kv_locate *locate);
 /* Waits until the hosts show every change that the store has made so far. `fn` is called once: with
  * NULL, or with the cause: OC_E_UNAVAILABLE (we are not registered, or a host that we need is
  * absent), OC_E_EXHAUSTED (a host's budget is full) or OC_E_DEADLINE (30 s). It returns
- * OC_E_EXHAUSTED if 64 are waiting. */
+ * OC_E_EXHAUSTED if 64 are waiting. A host that is absent or unreachable is left out if other
+ * replicas of its shards confirm. */
 int oc_kv_catalog_sync(struct oc_kv_catalog *c, void (*fn)(void *arg, const struct oc_error *err),
                        void *arg, struct oc_kv_sync **ret);
 void oc_kv_sync_cancel(struct oc_kv_sync *sync);

@@ -9,20 +9,46 @@
 #define ITERATION_RECORDS    4096u
 #define SMALL_UPDATE_RECORDS 64u
 
+static bool has_lookups(struct oc_kv_layout *l) {
+    for (unsigned host = 0; host < l->hosts.count; host++) {
+        if (oc_kv_finder_any(&l->finder, host) != NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void oc_kv_catalog_on_reap(struct oc_timer *timer) {
     struct oc_kv_catalog *c = OC_CONTAINER(timer, struct oc_kv_catalog, reap_timer);
 
-    if (oc_kv_directory_reap(&c->directory, REAP_STEPS)) {
-        oc_kv_catalog_wake(timer, 0);
+    oc_list_each_safe (link, next, &c->all_layouts) {
+        struct oc_kv_layout *l = OC_CONTAINER(link, struct oc_kv_layout, link);
+
+        if (oc_kv_directory_reap(&l->directory, REAP_STEPS)) {
+            oc_kv_catalog_wake(timer, 0);
+        } else if (l->role == OC_KV_RETIRED && has_lookups(l)) {
+            oc_kv_catalog_wake(timer, oc_kv_catalog_now(c) + OC_NS_PER_MS);
+        } else if (l->role == OC_KV_RETIRED) {
+            oc_kv_layout_free(l);
+        }
     }
 }
 
-static struct oc_kv_host host_of(struct oc_kv_catalog *c) {
+/* The layout that the first route names. The current one refuses what names none. */
+static struct oc_kv_host host_of(struct oc_kv_catalog *c, Orbitkv__V1__CatalogRoute *const *routes,
+                                 size_t count) {
     const struct oc_kv_members *members = c->cfg.members;
+    struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
 
+    for (size_t role = OC_KV_NEXT; count > 0 && role < OC_ARRAY_LEN(c->layouts); role++) {
+        if (c->layouts[role] != NULL &&
+            c->layouts[role]->placement.fingerprint == routes[0]->placement) {
+            l = c->layouts[role];
+        }
+    }
     return (struct oc_kv_host){
-        .directory = &c->directory,
-        .placement = c->placement.fingerprint,
+        .directory = &l->directory,
+        .placement = l->placement.fingerprint,
         .incarnation =
             oc_kv_members_admits(members) ? &oc_kv_members_self(members)->incarnation : NULL,
         .is_member = oc_kv_catalog_is_member,
@@ -56,7 +82,7 @@ static void handle_sync(struct oc_call *call, const struct oc_kv_services *servi
                         const ProtobufCMessage *message) {
     const Orbitkv__V1__SyncInventoryRequest *request = (const void *)message;
     struct oc_kv_catalog *c = services->catalog;
-    const struct oc_kv_host host = host_of(c);
+    const struct oc_kv_host host = host_of(c, request->routes, request->n_routes);
     uint64_t start_ns = oc_mono_ns();
     Orbitkv__V1__SyncInventoryResponse reply;
     struct oc_error err;
@@ -76,11 +102,12 @@ static void handle_sync(struct oc_call *call, const struct oc_kv_services *servi
 
 static void handle_locate(struct oc_call *call, const struct oc_kv_services *services,
                           const ProtobufCMessage *message) {
-    const struct oc_kv_host host = host_of(services->catalog);
+    const Orbitkv__V1__LocateBlocksRequest *request = (const void *)message;
+    const struct oc_kv_host host = host_of(services->catalog, request->routes, request->n_routes);
     uint64_t start_ns = oc_mono_ns();
     struct oc_kv_locate_reply reply;
     struct oc_error err;
-    int r = oc_kv_host_locate(&host, (const void *)message, &reply, &err);
+    int r = oc_kv_host_locate(&host, request, &reply, &err);
 
     if (r < 0) {
         oc_kv_refuse(call, r, err.msg);

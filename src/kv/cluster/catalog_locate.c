@@ -41,6 +41,9 @@ static void batch_end(struct oc_kv_catalog *c, struct oc_kv_batch *b, int code) 
 
         oc_kv_catalog_count(c, OC_KV_CM_LOOKUP_RPCS, code < 0 ? failure : OC_KV_LOOKUP_OK, 1);
     }
+    if (code < 0) {
+        oc_kv_catalog_wake(&c->publish_timer, 0); /* the stream probes the host */
+    }
     if (b->call != NULL) {
         oc_kv_call_drop(OC_TAKE(b->call));
     }
@@ -48,11 +51,12 @@ static void batch_end(struct oc_kv_catalog *c, struct oc_kv_batch *b, int code) 
                     oc_kv_catalog_now(c));
 }
 
-static void send_batches(struct oc_kv_catalog *c);
+static void send_batches(struct oc_kv_layout *l);
 
 static void on_reply(void *arg, int code, const ProtobufCMessage *reply) {
     struct oc_kv_batch *b = arg;
-    struct oc_kv_catalog *c = OC_CONTAINER(b->finder, struct oc_kv_catalog, finder);
+    struct oc_kv_layout *l = OC_CONTAINER(b->finder, struct oc_kv_layout, finder);
+    struct oc_kv_catalog *c = l->catalog;
 
     b->call = NULL;
     if (code == OC_OK) {
@@ -60,19 +64,24 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *reply) {
                                        oc_kv_catalog_now(c));
     }
     batch_end(c, b, code);
-    send_batches(c);
+    send_batches(l);
 }
 
-static int send_batch(struct oc_kv_catalog *c, struct oc_kv_batch *b) {
-    const struct oc_kv_member *host = oc_kv_link_member(&c->links[b->host]);
+static int send_batch(struct oc_kv_layout *l, struct oc_kv_batch *b) {
+    struct oc_kv_catalog *c = l->catalog;
+    const struct oc_kv_member *host = oc_kv_link_member(&l->links[b->host]);
     struct oc_kv_locate_request request;
     struct oc_kv_call *call;
 
     if (host == NULL) {
         return OC_E_UNAVAILABLE;
     }
-    const struct oc_kv_envelope envelope = {c->placement.fingerprint, &c->incarnation,
-                                            &host->incarnation};
+    if (l->links[b->host].local) {
+        oc_kv_catalog_wake(&c->locate_timer, 0); /* a failover to our own shards */
+        return OC_OK;
+    }
+    const struct oc_kv_envelope envelope = {l->placement.fingerprint, &c->incarnation,
+                                            &host->incarnation, oc_kv_member_version(host)};
     oc_kv_locate_request_init(&request, &envelope, b);
     int r = oc_kv_call_start(c->cfg.calls, host, OC_KV_LOCATE_PATH, &request.message.base,
                              &orbitkv__v1__locate_blocks_response__descriptor, on_reply, b, &call);
@@ -84,58 +93,93 @@ static int send_batch(struct oc_kv_catalog *c, struct oc_kv_batch *b) {
 }
 
 /* It calls nobody back: what fails here is ended by the timer. */
-static void send_batches(struct oc_kv_catalog *c) {
+static void send_batches(struct oc_kv_layout *l) {
+    struct oc_kv_catalog *c = l->catalog;
     struct oc_kv_batch *b;
     uint64_t due_ns;
 
-    while ((b = oc_kv_finder_next(&c->finder, oc_kv_catalog_now(c))) != NULL) {
-        if (send_batch(c, b) < 0) {
-            c->links[b->host].lost = true;
+    while ((b = oc_kv_finder_next(&l->finder, oc_kv_catalog_now(c))) != NULL) {
+        if (send_batch(l, b) < 0) {
+            oc_kv_link_set_lost(&l->links[b->host], true);
             oc_kv_catalog_wake(&c->locate_timer, 0);
         }
     }
-    if (oc_kv_finder_expiring(&c->finder, &due_ns) != NULL) {
+    due_ns = oc_kv_finder_hedge(&l->finder, oc_kv_catalog_now(c));
+    oc_kv_catalog_wake(&c->locate_timer, due_ns);
+    if (due_ns <= oc_kv_catalog_now(c)) {
+        oc_kv_catalog_wake(&c->publish_timer, 0); /* the stream probes the slow host */
+    }
+    if (oc_kv_finder_expiring(&l->finder, &due_ns) != NULL) {
         oc_kv_catalog_wake(&c->locate_timer, due_ns);
     }
 }
 
-void oc_kv_catalog_end_lost(struct oc_kv_catalog *c) {
-    for (unsigned host = 0; host < c->placement.host_count; host++) {
-        struct oc_kv_batch *b;
+static void read_own_shard(struct oc_kv_layout *l, uint64_t id) {
+    struct oc_kv_catalog *c = l->catalog;
+    struct oc_kv_candidate row[OC_KV_CANDIDATES_MAX];
+    size_t count = oc_kv_directory_locate(&l->directory, id, &c->incarnation, row);
 
-        /* Callbacks add no batches for the host meanwhile, because it counts as absent. */
-        while (c->links[host].lost && (b = oc_kv_finder_any(&c->finder, host)) != NULL) {
-            batch_end(c, b, OC_E_UNAVAILABLE);
+    oc_kv_candidates_put(&c->candidates, id, row, count, oc_kv_catalog_now(c));
+}
+
+static void answer_own_batches(struct oc_kv_link *link) {
+    struct oc_kv_layout *l = link->layout;
+    struct oc_kv_batch *b;
+
+    while (link->local && (b = oc_kv_finder_any(&l->finder, link->host)) != NULL) {
+        for (size_t i = 0; i < b->keys.count; i++) {
+            read_own_shard(l, b->ids[i]);
         }
-        c->links[host].lost = false;
+        oc_kv_batch_end(b, OC_OK, oc_kv_catalog_now(l->catalog));
+    }
+}
+
+void oc_kv_catalog_end_lost(struct oc_kv_catalog *c) {
+    oc_kv_each_layout (l, c) {
+        for (unsigned host = 0; host < l->hosts.count; host++) {
+            struct oc_kv_batch *b;
+
+            /* Callbacks add no batches for the host meanwhile, because it counts as absent. */
+            while (l->links[host].lost && (b = oc_kv_finder_any(&l->finder, host)) != NULL) {
+                batch_end(c, b, OC_E_UNAVAILABLE);
+            }
+            if (l->links[host].lost && !c->stopping) {
+                oc_kv_link_set_lost(&l->links[host], false);
+            }
+        }
     }
 }
 
 void oc_kv_catalog_on_locate(struct oc_timer *timer) {
     struct oc_kv_catalog *c = OC_CONTAINER(timer, struct oc_kv_catalog, locate_timer);
-    struct oc_kv_batch *b;
-    uint64_t due_ns;
 
     oc_kv_catalog_end_lost(c);
-    send_batches(c);
-    b = oc_kv_finder_expiring(&c->finder, &due_ns);
-    if (b != NULL && due_ns <= oc_kv_catalog_now(c)) {
-        batch_end(c, b, OC_E_DEADLINE);
-        send_batches(c);
+    oc_kv_each_layout (l, c) {
+        uint64_t due_ns;
+
+        for (size_t i = 0; i < l->hosts.count; i++) {
+            answer_own_batches(&l->links[i]);
+        }
+        send_batches(l);
+        struct oc_kv_batch *b = oc_kv_finder_expiring(&l->finder, &due_ns);
+        if (b != NULL && due_ns <= oc_kv_catalog_now(c)) {
+            batch_end(c, b, OC_E_DEADLINE);
+            send_batches(l);
+        }
     }
 }
 
 /* ---- locates ---- */
 
 struct triage {
-    struct oc_kv_catalog *catalog;
-    bool reachable[OC_KV_HOSTS_MAX];
+    struct oc_kv_layout *layout;
+    struct oc_kv_route route;
 };
 
 static int triage(void *arg, uint64_t id) {
     const struct triage *t = arg;
-    struct oc_kv_catalog *c = t->catalog;
-    unsigned host = oc_kv_placement_host(&c->placement, id);
+    struct oc_kv_catalog *c = t->layout->catalog;
+    unsigned host = t->route.host_of[oc_kv_shard(id)];
     struct oc_kv_candidate row[OC_KV_CANDIDATES_MAX];
     uint64_t later_ns = oc_kv_catalog_now(c) + OC_KV_LOCATED_NS;
 
@@ -145,33 +189,27 @@ static int triage(void *arg, uint64_t id) {
         return OC_OK;
     }
     c->cache_misses++;
-    if (!t->reachable[host]) {
-        return OC_E_UNAVAILABLE;
-    }
-    if (!c->links[host].local) {
+    if (host == OC_KV_NO_HOST || !t->layout->links[host].local) {
         return OC_AGAIN;
     }
-    size_t count = oc_kv_directory_locate(&c->directory, id, &c->incarnation, row);
-    oc_kv_candidates_put(&c->candidates, id, row, count, oc_kv_catalog_now(c));
+    read_own_shard(t->layout, id);
     return OC_OK;
 }
 
 int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                          struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
                          struct oc_kv_locate **ret) {
-    struct triage t = {.catalog = c};
+    struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
+    struct triage t = {l, oc_kv_standings_route(&l->finder.standings, 0, oc_kv_catalog_now(c))};
     const struct oc_kv_lookup lookup = {
         .ns = ns, .keys = keys, .triage = triage, .triage_arg = &t, .fn = fn, .arg = arg};
 
     if (c->stopping || !oc_kv_members_admits(c->cfg.members)) {
         return OC_E_UNAVAILABLE;
     }
-    for (size_t i = 0; i < c->placement.host_count; i++) {
-        t.reachable[i] = !c->links[i].lost && oc_kv_catalog_is_member(c, &c->links[i].incarnation);
-    }
-    int r = oc_kv_finder_locate(&c->finder, &lookup, oc_kv_catalog_now(c), ret);
+    int r = oc_kv_finder_locate(&l->finder, &lookup, oc_kv_catalog_now(c), ret);
     if (r == OC_AGAIN) {
-        send_batches(c);
+        send_batches(l);
     }
     return r;
 }

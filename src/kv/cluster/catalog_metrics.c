@@ -22,48 +22,105 @@ static void set(struct oc_metrics *m, enum oc_kv_catalog_metric id, unsigned lab
     oc_metrics_set(m, id, oc_metrics_series(m, id, label, 0, 0), (int64_t)value);
 }
 
-static void collect_publishers(struct oc_metrics *m, const struct oc_kv_catalog *c) {
-    struct oc_kv_publisher_stats sum = {0};
+void oc_kv_totals_add(struct oc_kv_totals *sum, const struct oc_kv_layout *l) {
+    for (size_t i = 0; i < l->hosts.count; i++) {
+        const struct oc_kv_publisher_stats *stats = &l->links[i].publisher.stats;
+
+        sum->streams.records_sent += stats->records_sent;
+        sum->streams.failures += stats->failures;
+        sum->streams.heartbeat_failures += stats->heartbeat_failures;
+        sum->streams.snapshots_started += stats->snapshots_started;
+        sum->streams.snapshots_completed += stats->snapshots_completed;
+        sum->streams.history_gaps += stats->history_gaps;
+    }
+    for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
+        sum->refused[s] += l->directory.shards[s].refused;
+    }
+    sum->departed_owners += l->directory.departed_owners;
+    sum->reaped_replicas += l->directory.reaped_replicas;
+    sum->reaped_keys += l->directory.reaped_keys;
+    sum->coalesced += l->finder.coalesced;
+    sum->failovers += l->finder.failovers;
+}
+
+static void collect_totals(struct oc_metrics *m, const struct oc_kv_catalog *c) {
+    struct oc_kv_totals sum = c->freed;
+
+    oc_kv_each_layout (l, c) {
+        oc_kv_totals_add(&sum, l);
+    }
+    set(m, OC_KV_CM_RECORDS_SENT, 0, sum.streams.records_sent);
+    set(m, OC_KV_CM_SYNC_FAILURES, 0, sum.streams.failures);
+    set(m, OC_KV_CM_HEARTBEAT_FAILURES, 0, sum.streams.heartbeat_failures);
+    set(m, OC_KV_CM_SNAPSHOTS_STARTED, 0, sum.streams.snapshots_started);
+    set(m, OC_KV_CM_SNAPSHOTS_COMPLETED, 0, sum.streams.snapshots_completed);
+    set(m, OC_KV_CM_HISTORY_GAPS, 0, sum.streams.history_gaps);
+    for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
+        set(m, OC_KV_CM_REFUSED, s, sum.refused[s]);
+    }
+    set(m, OC_KV_CM_SWEPT_NODES, 0, sum.departed_owners);
+    set(m, OC_KV_CM_SWEPT_OWNERS, 0, sum.reaped_replicas);
+    set(m, OC_KV_CM_SWEPT_KEYS, 0, sum.reaped_keys);
+    set(m, OC_KV_CM_LOOKUP_COALESCED, 0, sum.coalesced);
+    set(m, OC_KV_CM_FAILOVERS, 0, sum.failovers);
+}
+
+/* Memory counts in every layout, and what lookups find in the current one. */
+static void collect_shard(struct oc_metrics *m, const struct oc_kv_catalog *c, unsigned s) {
+    uint64_t entries = 0, bytes = 0, budget_bytes = 0;
+
+    oc_kv_each_layout (l, c) {
+        const struct oc_kv_directory *d = &l->directory;
+
+        entries += d->shards[s].keys.count;
+        bytes += d->shards[s].bytes;
+        budget_bytes += (d->hosted & 1u << s) != 0 ? d->shard_budget_bytes : 0;
+    }
+    set(m, OC_KV_CM_ENTRIES, s, entries);
+    set(m, OC_KV_CM_BYTES, s, bytes);
+    set(m, OC_KV_CM_BUDGET, s, budget_bytes);
+    set(m, OC_KV_CM_REPLICAS, s, c->layouts[OC_KV_CURRENT]->directory.shards[s].replicas);
+}
+
+static unsigned available_hosts(const struct oc_kv_layout *l, unsigned s) {
+    unsigned count = 0;
+
+    for (size_t i = 0; i < l->hosts.count; i++) {
+        count += (l->placement.shards_of[i] & 1u << s) != 0 &&
+                 !l->finder.standings.hosts[i].absent && !l->links[i].unreachable;
+    }
+    return count;
+}
+
+/* `l` may be NULL. */
+static uint64_t missing_blocks(const struct oc_kv_layout *l) {
     uint64_t missing = 0;
 
-    for (size_t i = 0; i < c->placement.host_count; i++) {
-        const struct oc_kv_publisher *p = &c->links[i].publisher;
+    for (size_t i = 0; l != NULL && i < l->hosts.count; i++) {
+        const struct oc_kv_publisher *p = &l->links[i].publisher;
 
-        sum.records_sent += p->stats.records_sent;
-        sum.failures += p->stats.failures;
-        sum.heartbeat_failures += p->stats.heartbeat_failures;
-        sum.snapshots_started += p->stats.snapshots_started;
-        sum.snapshots_completed += p->stats.snapshots_completed;
-        sum.history_gaps += p->stats.history_gaps;
         missing += p->ack.missing < p->blocks ? p->ack.missing : p->blocks;
     }
-    set(m, OC_KV_CM_RECORDS_SENT, 0, sum.records_sent);
-    set(m, OC_KV_CM_SYNC_FAILURES, 0, sum.failures);
-    set(m, OC_KV_CM_HEARTBEAT_FAILURES, 0, sum.heartbeat_failures);
-    set(m, OC_KV_CM_SNAPSHOTS_STARTED, 0, sum.snapshots_started);
-    set(m, OC_KV_CM_SNAPSHOTS_COMPLETED, 0, sum.snapshots_completed);
-    set(m, OC_KV_CM_HISTORY_GAPS, 0, sum.history_gaps);
-    set(m, OC_KV_CM_MISSING, 0, missing);
+    return missing;
 }
 
 static void collect(struct oc_metrics *m, void *arg) {
     const struct oc_kv_catalog *c = arg;
-    const struct oc_kv_directory *d = &c->directory;
+    const struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
+    unsigned fewest = l->hosts.replicas;
 
-    collect_publishers(m, c);
+    collect_totals(m, c);
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
-        set(m, OC_KV_CM_ENTRIES, s, d->shards[s].keys.count);
-        set(m, OC_KV_CM_REPLICAS, s, d->shards[s].replicas);
-        set(m, OC_KV_CM_BYTES, s, d->shards[s].bytes);
-        set(m, OC_KV_CM_BUDGET, s, (d->hosted & 1u << s) != 0 ? d->shard_budget_bytes : 0);
-        set(m, OC_KV_CM_REFUSED, s, d->shards[s].refused);
+        unsigned available = available_hosts(l, s);
+
+        collect_shard(m, c, s);
+        fewest = available < fewest ? available : fewest;
     }
-    set(m, OC_KV_CM_SWEPT_NODES, 0, d->departed_owners);
-    set(m, OC_KV_CM_SWEPT_OWNERS, 0, d->reaped_replicas);
-    set(m, OC_KV_CM_SWEPT_KEYS, 0, d->reaped_keys);
+    set(m, OC_KV_CM_REPLICAS_UP, 0, fewest);
+    set(m, OC_KV_CM_REPLICAS_WANTED, 0, l->hosts.replicas);
+    set(m, OC_KV_CM_MISSING, 0, missing_blocks(l) + missing_blocks(c->layouts[OC_KV_NEXT]));
     set(m, OC_KV_CM_CACHE_LOOKUPS, 0, c->cache_hits);
     set(m, OC_KV_CM_CACHE_LOOKUPS, 1, c->cache_misses);
-    set(m, OC_KV_CM_LOOKUP_COALESCED, 0, c->finder.coalesced);
 }
 
 int oc_kv_catalog_metrics_new(struct oc_kv_catalog *c) {

@@ -54,7 +54,13 @@ enum oc_kv_lookup_result { OC_KV_LOOKUP_OK, OC_KV_LOOKUP_ERROR, OC_KV_LOOKUP_TIM
     X(COUNTER, LOOKUP_KEYS, "orbitkv_candidate_lookup_keys_total", \
       "Keys sent in LocateBlocks calls.") \
     X(COUNTER, LOOKUP_COALESCED, "orbitkv_candidate_lookup_coalesced_total", \
-      "Batches that shared the call of an identical batch.")
+      "Batches that shared the call of an identical batch.") \
+    X(COUNTER, FAILOVERS, "orbitkv_catalog_failovers_total", \
+      "Lookups that went to another replica because a catalog host failed or was slow.") \
+    X(GAUGE, REPLICAS_UP, "orbitkv_catalog_replicas_available", \
+      "The fewest hosts that are members and answer, of any shard.") \
+    X(GAUGE, REPLICAS_WANTED, "orbitkv_catalog_replicas", \
+      "The number of hosts that the placement gives each shard.")
 /* clang-format on */
 
 #define OC_KV_CATALOG_METRIC_ID(kind, id, ...) OC_KV_CM_##id,

@@ -38,11 +38,15 @@ static size_t routes_init(struct oc_kv_routes *r, const struct oc_kv_envelope *e
 void oc_kv_sync_request_init(struct oc_kv_sync_request *r, const struct oc_kv_envelope *envelope,
                              unsigned shards, const struct oc_kv_update *update) {
     Orbitkv__V1__SyncInventoryRequest *m = &r->message;
+    unsigned touched = update->count > 0 ? 0 : shards & -shards; /* a request needs a route */
 
+    for (size_t i = 0; i < update->count; i++) {
+        touched |= oc_kv_shard_bit(update->ids[i]);
+    }
     orbitkv__v1__sync_inventory_request__init(m);
-    m->version = OC_KV_PEER_VERSION;
+    m->version = envelope->version;
     m->features = OC_KV_PEER_FEATURES;
-    m->n_routes = routes_init(&r->routes, envelope, shards);
+    m->n_routes = routes_init(&r->routes, envelope, touched);
     m->routes = r->routes.pointers;
     m->owner = bytes_of(envelope->from, sizeof *envelope->from);
     m->generation = update->generation;
@@ -60,7 +64,7 @@ void oc_kv_locate_request_init(struct oc_kv_locate_request *r,
     Orbitkv__V1__LocateBlocksRequest *m = &r->message;
 
     orbitkv__v1__locate_blocks_request__init(m);
-    m->version = OC_KV_PEER_VERSION;
+    m->version = envelope->version;
     m->features = OC_KV_PEER_FEATURES;
     m->n_routes = routes_init(&r->routes, envelope, batch->shards);
     m->routes = r->routes.pointers;
@@ -72,11 +76,12 @@ void oc_kv_locate_request_init(struct oc_kv_locate_request *r,
 
 int oc_kv_sync_reply_read(const Orbitkv__V1__SyncInventoryResponse *reply,
                           const struct oc_kv_update *update, struct oc_kv_ack *ret) {
-    if (reply->version != OC_KV_PEER_VERSION || reply->generation != update->generation ||
+    if (!oc_kv_version_spoken(reply->version) || reply->generation != update->generation ||
         reply->index != update->index || (reply->has_room && reply->missing == 0)) {
         return OC_E_INTERNAL;
     }
-    *ret = (struct oc_kv_ack){.missing = reply->missing, .has_room = reply->has_room};
+    *ret = (struct oc_kv_ack){
+        .missing = reply->missing, .has_room = reply->has_room, .complete = reply->complete};
     return OC_OK;
 }
 
@@ -84,7 +89,7 @@ static bool locate_reply_valid(const Orbitkv__V1__LocateBlocksResponse *reply, s
     size_t owners = reply->owners.len / sizeof(struct oc_kv_uuid);
     size_t replicas = 0;
 
-    if (reply->version != OC_KV_PEER_VERSION || reply->counts.len != count ||
+    if (!oc_kv_version_spoken(reply->version) || reply->counts.len != count ||
         reply->owners.len % sizeof(struct oc_kv_uuid) != 0) {
         return false;
     }
@@ -156,11 +161,11 @@ static int check_routes(const struct oc_kv_host *host, uint32_t version,
                         struct oc_error *err) {
     int shards = 0;
 
-    if (version != OC_KV_PEER_VERSION) {
+    if (!oc_kv_version_spoken(version)) {
         return oc_error_set(err, OC_E_PRECONDITION,
                             "peer protocol version %" PRIu32
-                            " is not supported; this is version %u",
-                            version, OC_KV_PEER_VERSION);
+                            " is not supported; this manager speaks %u to %u",
+                            version, OC_KV_PEER_VERSION, OC_KV_PEER_VERSION_MAX);
     }
     if (count == 0 || count > OC_KV_SHARDS) {
         return oc_error_set(err, OC_E_INVALID, "a request has 1 to %u routes", OC_KV_SHARDS);
@@ -222,20 +227,21 @@ int oc_kv_host_sync(const struct oc_kv_host *host, const Orbitkv__V1__SyncInvent
         return r;
     }
     orbitkv__v1__sync_inventory_response__init(ret);
-    ret->version = OC_KV_PEER_VERSION;
+    ret->version = request->version;
     ret->features = OC_KV_PEER_FEATURES;
     ret->generation = update.generation;
     ret->index = update.index;
     ret->missing = ack.missing;
     ret->has_room = ack.has_room;
+    ret->complete = ack.complete;
     return OC_OK;
 }
 
-static void locate_reply_init(struct oc_kv_locate_reply *reply) {
+static void locate_reply_init(struct oc_kv_locate_reply *reply, uint32_t version) {
     Orbitkv__V1__LocateBlocksResponse *m = &reply->message;
 
     orbitkv__v1__locate_blocks_response__init(m);
-    m->version = OC_KV_PEER_VERSION;
+    m->version = version;
     m->features = OC_KV_PEER_FEATURES;
     m->owners = bytes_of(reply->owners, 0);
     m->counts = bytes_of(reply->counts, 0);
@@ -283,7 +289,7 @@ int oc_kv_host_locate(const struct oc_kv_host *host,
                             OC_KV_BATCH_KEYS);
     }
     memcpy(&ns, request->namespace_digest.data, sizeof ns);
-    locate_reply_init(ret);
+    locate_reply_init(ret, request->version);
     for (uint64_t seed = oc_kv_id_seed(&ns); keys.count > 0;) {
         uint64_t id = oc_kv_id(seed, oc_kv_keys_next(&keys));
         struct oc_kv_candidate row[OC_KV_CANDIDATES_MAX];

@@ -17,6 +17,7 @@
 struct oc_kv_envelope {
     uint64_t placement; /* the fingerprint */
     const struct oc_kv_uuid *from, *to;
+    uint32_t version; /* of the peer protocol */
 };
 
 struct oc_kv_routes {
@@ -34,7 +35,7 @@ struct oc_kv_locate_request {
     struct oc_kv_routes routes;
 };
 
-/* `shards` is the host's set. */
+/* `shards` is the host's set. The request has routes for those that the update touches. */
 void oc_kv_sync_request_init(struct oc_kv_sync_request *r, const struct oc_kv_envelope *envelope,
                              unsigned shards, const struct oc_kv_update *update);
 void oc_kv_locate_request_init(struct oc_kv_locate_request *r,

@@ -26,6 +26,12 @@ static const struct oc_metric_label by_skip = {"reason", skip_names, OC_ARRAY_LE
     X(GAUGE, ADMITTING, "orbitkv_membership_admitting", "1 while new remote work is allowed.")     \
     X(GAUGE, MEMBERS, "orbitkv_membership_members", "Members in the last complete view.")          \
     X(GAUGE, EPOCH, "orbitkv_membership_epoch", "Epoch of the current or last registration.")      \
+    X(GAUGE, OLDER, "orbitkv_membership_older_members",                                            \
+      "Members that speak only older versions of the peer protocol.")                              \
+    X(GAUGE, GENERATION, "orbitkv_placement_generation",                                           \
+      "Online writes of the placement that this manager knows of.")                                \
+    X(GAUGE, CHANGING, "orbitkv_placement_changing",                                               \
+      "1 while new catalog nodes are being filled.")                                               \
     X(COUNTER, REGISTRATIONS, "orbitkv_membership_registrations_total", "Registrations in etcd.")  \
     X(COUNTER, KEEP_ALIVES, "orbitkv_membership_keepalives_total", "Lease renewals.")              \
     X(COUNTER, FENCES, "orbitkv_membership_fences_total", "Registrations that were lost.",         \
@@ -174,12 +180,25 @@ static void set_metric(struct oc_metrics *metrics, unsigned id, unsigned label, 
     oc_metrics_set(metrics, id, oc_metrics_series(metrics, id, label, 0, 0), (int64_t)value);
 }
 
+static size_t older_members(const struct oc_kv_members *m) {
+    const struct oc_kv_member *member;
+    size_t count = 0;
+
+    for (size_t at = 0; (member = oc_kv_members_next(m, &at)) != NULL;) {
+        count += oc_kv_member_version(member) < OC_KV_PEER_VERSION_MAX;
+    }
+    return count;
+}
+
 int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out) {
     const struct oc_kv_membership_stats *stats = &m->machine.stats;
 
     set_metric(m->metrics, M_ADMITTING, 0, oc_kv_members_admits(m));
     set_metric(m->metrics, M_MEMBERS, 0, m->machine.view.by_node.count);
     set_metric(m->metrics, M_EPOCH, 0, m->machine.self.epoch);
+    set_metric(m->metrics, M_OLDER, 0, older_members(m));
+    set_metric(m->metrics, M_GENERATION, 0, m->machine.placement.generation);
+    set_metric(m->metrics, M_CHANGING, 0, m->machine.placement.next.count > 0);
     set_metric(m->metrics, M_REGISTRATIONS, 0, stats->registrations);
     set_metric(m->metrics, M_KEEP_ALIVES, 0, stats->keep_alives);
     set_metric(m->metrics, M_SNAPSHOTS, 0, stats->snapshots);
@@ -199,6 +218,7 @@ static int init_machine(struct oc_kv_members *m, struct oc_error *err) {
                                           .endpoint = m->cfg.endpoint,
                                           .catalog_nodes = m->cfg.catalog_nodes,
                                           .catalog_node_count = m->cfg.catalog_node_count,
+                                          .catalog_replicas = m->cfg.catalog_replicas,
                                           .ttl_s = m->cfg.ttl_s,
                                           .http_port = m->cfg.http_port};
 
@@ -292,4 +312,42 @@ const struct oc_kv_member *oc_kv_members_next(const struct oc_kv_members *m, siz
     void *member;
 
     return oc_map_next(&m->machine.view.by_node, at, &node_id, &member) ? member : NULL;
+}
+
+size_t oc_kv_members_count(const struct oc_kv_members *m) {
+    return m->machine.view.by_node.count;
+}
+
+const struct oc_kv_placement_record *oc_kv_members_placement(const struct oc_kv_members *m) {
+    return &m->machine.placement;
+}
+
+static int propose(struct oc_kv_members *m, const struct oc_kv_placement_record *record,
+                   struct oc_error *err) {
+    int r = oc_kv_membership_propose(&m->machine, record, err);
+
+    if (r == 0) {
+        set_timer(m, 0);
+    }
+    return r;
+}
+
+int oc_kv_members_begin_change(struct oc_kv_members *m, const struct oc_kv_hosts *wanted,
+                               struct oc_error *err) {
+    struct oc_kv_placement_record record;
+
+    if (!oc_kv_members_admits(m)) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "%s", oc_kv_members_problem(m));
+    }
+    int r = oc_kv_placement_begin(&m->machine.placement, wanted, &m->machine.view, &record, err);
+    return r != 0 ? r : propose(m, &record, err);
+}
+
+void oc_kv_members_finish_change(struct oc_kv_members *m, const struct oc_kv_hosts *hosts) {
+    struct oc_kv_placement_record record;
+
+    if (oc_kv_hosts_equal(&m->machine.placement.next, hosts)) {
+        oc_kv_placement_finish(&m->machine.placement, &record);
+        (void)propose(m, &record, NULL); /* the caller repeats it */
+    }
 }

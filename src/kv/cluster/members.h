@@ -5,7 +5,7 @@
 
 #include "base/err.h"
 #include "base/mem.h"
-#include "core/member/member.h"
+#include "core/member/hosts.h"
 #include "io/loop.h"
 
 struct oc_etcd_access;
@@ -21,9 +21,11 @@ struct oc_kv_members_config {
     const char *endpoint;             /* ours: "ip:port" */
     const char *const *catalog_nodes; /* valid, distinct and sorted */
     size_t catalog_node_count;
+    unsigned catalog_replicas; /* 0 is 1 */
     unsigned ttl_s;
     uint16_t http_port;
-    /* The view, our incarnation or the result of oc_kv_members_admits has changed. */
+    /* The view, the placement, our incarnation or the result of oc_kv_members_admits has changed.
+     */
     void (*changed)(void *arg);
     /* The first registration is impossible: the node id is in use, or the placement or format
      * differs. The message names the cause. The process should exit. An etcd that cannot be reached
@@ -57,8 +59,19 @@ const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
 const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_members *m,
                                                         const struct oc_kv_uuid *incarnation);
 
+size_t oc_kv_members_count(const struct oc_kv_members *m);
 /* Walks the view in no order. Start with *at = 0. NULL at the end. */
 const struct oc_kv_member *oc_kv_members_next(const struct oc_kv_members *m, size_t *at);
+
+/* The newest placement that we know. */
+const struct oc_kv_placement_record *oc_kv_members_placement(const struct oc_kv_members *m);
+/* Starts one attempt to write a change of the placement to etcd. If that succeeds, it shows in
+ * oc_kv_members_placement with the next generation. The errors are those of oc_kv_placement_begin
+ * and oc_kv_membership_propose. */
+int oc_kv_members_begin_change(struct oc_kv_members *m, const struct oc_kv_hosts *wanted,
+                               struct oc_error *err);
+/* Likewise for the switch to these hosts, if they are the next ones. Repeat it until it shows. */
+void oc_kv_members_finish_change(struct oc_kv_members *m, const struct oc_kv_hosts *hosts);
 
 /* Appends its metrics in Prometheus text format. */
 int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out);

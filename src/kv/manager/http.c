@@ -6,6 +6,7 @@
 
 #include "core/codec/percent.h"
 #include "kv/manager/namespaces.h"
+#include "kv/manager/placement.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/session.h"
 #include "kv/manager/status.h"
@@ -253,6 +254,17 @@ static void clean_instances(struct oc_call *call, struct oc_kv_manager *m) {
           json_pack("{s:o}", "removed", removed));
 }
 
+static void set_placement(struct oc_call *call, struct oc_kv_manager *m) {
+    struct oc_error err;
+    int r = oc_kv_placement_request(m, oc_http_call_query(call), &err);
+
+    if (r == 0 || r == OC_E_EXISTS) {
+        reply(call, r == 0 ? 202 : 200, oc_kv_placement_page(m));
+    } else {
+        reply_error(call, r == OC_E_INVALID ? 400 : r == OC_E_UNAVAILABLE ? 503 : 409, err.msg);
+    }
+}
+
 static bool is_loopback(const char *peer) {
     struct oc_span text = oc_span_str(peer);
 
@@ -284,6 +296,8 @@ static void admin_start(struct oc_call *call, void *service) {
         sync_cache(call, m);
     } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/memory/cleanup"))) {
         clean_memory(call, m);
+    } else if (oc_span_equal(path, OC_SPAN_LIT("/placement"))) {
+        set_placement(call, m);
     } else if (is_drop(call)) {
         drop_namespace(call, m);
     } else if (is_probe(call)) {
@@ -356,6 +370,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/instances/cleanup", .calls = &admin},
         {.path = "/namespaces", .handle = namespaces},
         {.path = "/cache/drop", .calls = &admin},
+        {.path = "/placement", .calls = &admin},
         {.path = "/cache/sync", .calls = &admin},
         {.path = "/cache/memory/cleanup", .calls = &admin},
     };

@@ -69,13 +69,17 @@ static void port_done(struct oc_kv_port *port) {
 
 static void report_absent_hosts(struct oc_timer *timer) {
     const struct oc_kv_manager *m = OC_CONTAINER(timer, struct oc_kv_manager, absent_timer);
+    const struct oc_kv_hosts *hosts = &oc_kv_members_placement(m->transfer.members)->current;
 
-    for (size_t i = 0; i < m->cfg.members.catalog_node_count; i++) {
-        const char *node = m->cfg.members.catalog_nodes[i];
+    for (size_t i = 0; i < hosts->count; i++) {
+        const char *node = hosts->nodes[i];
 
         if (oc_kv_members_admits(m->transfer.members) &&
             oc_kv_members_by_node(m->transfer.members, node) == NULL) {
-            oc_log(OC_LOG_WARN, "a catalog node is absent, so most remote lookups miss",
+            oc_log(OC_LOG_WARN,
+                   hosts->replicas == 1
+                       ? "a catalog node is absent, so most remote lookups miss"
+                       : "a catalog node is absent, so its shards have fewer replicas",
                    OC_F_STR("node_id", node));
         }
     }
@@ -159,8 +163,6 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
                                                  .calls = t->calls,
                                                  .store = t->store,
                                                  .node_id = members->node_id,
-                                                 .catalog_nodes = members->catalog_nodes,
-                                                 .catalog_node_count = members->catalog_node_count,
                                                  .budget_bytes = m->cfg.catalog_budget_bytes,
                                                  .journal_bytes = m->cfg.journal_bytes};
     if ((r = oc_kv_catalog_new(&catalog, &t->catalog, err)) != 0) {

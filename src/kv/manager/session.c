@@ -213,7 +213,8 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     if (hello == NULL) {
         return oc_error_set(err, OC_E_INVALID, "the first message is not a greeting");
     }
-    if (hello->version != OC_KV_CHANNEL_VERSION) {
+    if (hello->version != OC_KV_CHANNEL_VERSION &&
+        (hello->version > OC_KV_CHANNEL_VERSION || hello->max_version < OC_KV_CHANNEL_VERSION)) {
         return oc_error_set(err, OC_E_UNIMPLEMENTED,
                             "the engine speaks channel version %u and the manager version %u; "
                             "install matching releases",

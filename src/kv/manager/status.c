@@ -1,7 +1,7 @@
 /* json_pack and json_array_append_new fail only without memory, and then free their arguments. */
 #include "kv/manager/status.h"
 
-#include "core/catalog/placement.h"
+#include "kv/manager/placement.h"
 #include "server/build_info.h"
 #include "server/ui.h"
 
@@ -34,22 +34,22 @@ static json_t *member_list(const struct oc_kv_members *members) {
     const struct oc_kv_member *member;
 
     for (size_t at = 0; (member = oc_kv_members_next(members, &at)) != NULL;) {
-        (void)json_array_append_new(list, json_pack("{s:s,s:s,s:I,s:i}", "node_id", member->node_id,
-                                                    "endpoint", member->endpoint, "epoch",
-                                                    (json_int_t)member->epoch, "http_port",
-                                                    (int)member->http_port));
+        (void)json_array_append_new(
+            list, json_pack("{s:s,s:s,s:I,s:i,s:i}", "node_id", member->node_id, "endpoint",
+                            member->endpoint, "epoch", (json_int_t)member->epoch, "http_port",
+                            (int)member->http_port, "protocol", (int)oc_kv_member_version(member)));
     }
     return list;
 }
 
-/* The node id of each shard's host. */
-static json_t *shard_list(const struct oc_kv_members_config *cfg) {
+/* The node id of each shard's first host. */
+static json_t *shard_list(const struct oc_kv_hosts *hosts) {
     json_t *list = json_array();
     struct oc_kv_placement placement;
 
-    oc_kv_placement_init(&placement, cfg->catalog_nodes, cfg->catalog_node_count);
+    oc_kv_placement_init(&placement, hosts);
     for (size_t i = 0; i < OC_KV_SHARDS; i++) {
-        (void)json_array_append_new(list, json_string(cfg->catalog_nodes[placement.host_of[i]]));
+        (void)json_array_append_new(list, json_string(hosts->nodes[placement.host_of[i]]));
     }
     return list;
 }
@@ -81,8 +81,10 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     json_t *cluster =
         m->transfer.members == NULL
             ? NULL
-            : json_pack("{s:s,s:s,s:o,s:o}", "name", cfg->cluster_name, "node_id", cfg->node_id,
-                        "members", member_list(m->transfer.members), "shards", shard_list(cfg));
+            : json_pack("{s:s,s:s,s:o,s:o,s:o}", "name", cfg->cluster_name, "node_id", cfg->node_id,
+                        "members", member_list(m->transfer.members), "shards",
+                        shard_list(&oc_kv_members_placement(m->transfer.members)->current),
+                        "placement", oc_kv_placement_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
     return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o}", "version", oc_build_version, "problem",

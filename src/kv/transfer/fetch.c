@@ -149,7 +149,7 @@ static void send_close(struct oc_kv_fetch *f) {
         return;
     }
     fill_ticket(f, &ticket);
-    rq.version = OC_KV_PEER_VERSION;
+    rq.version = oc_kv_member_version(to);
     rq.features = OC_KV_PEER_FEATURES;
     rq.ticket = &ticket;
     int r =
@@ -392,7 +392,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
                                                         : f->source->transport_port,
                        f->read.addr);
     fill_ticket(f, &ticket);
-    rq.version = OC_KV_PEER_VERSION;
+    rq.version = oc_kv_member_version(&f->owner);
     rq.features = OC_KV_PEER_FEATURES;
     rq.source = oc_kv_field(&f->owner.incarnation, sizeof(struct oc_kv_uuid));
     rq.requester =
@@ -466,7 +466,7 @@ static enum oc_kv_miss open_window(struct oc_kv_fetch *f) {
     const struct oc_kv_transfer *t = transfer_of(f);
     Orbitkv__V1__OpenTransferWindowRequest rq = ORBITKV__V1__OPEN_TRANSFER_WINDOW_REQUEST__INIT;
 
-    rq.version = OC_KV_PEER_VERSION;
+    rq.version = oc_kv_member_version(&f->owner);
     rq.features = OC_KV_PEER_FEATURES;
     rq.source = oc_kv_field(&f->owner.incarnation, sizeof(struct oc_kv_uuid));
     rq.requester =

@@ -95,7 +95,7 @@ static bool admit(struct oc_call *call, const struct oc_kv_source *s, uint32_t v
     const struct oc_kv_members *members = s->transfer->members;
     struct oc_kv_uuid source;
 
-    if (version != OC_KV_PEER_VERSION) {
+    if (!oc_kv_version_spoken(version)) {
         oc_kv_refuse(call, OC_E_UNIMPLEMENTED, "unsupported peer protocol version");
     } else if (!oc_kv_uuid_parse(oc_kv_field_span(source_field), &source) ||
                !oc_kv_uuid_parse(oc_kv_field_span(requester_field), ret_requester)) {
@@ -286,7 +286,7 @@ static void close_ticket(struct oc_call *call, const struct oc_kv_services *serv
     Orbitkv__V1__CloseTransferReply reply = ORBITKV__V1__CLOSE_TRANSFER_REPLY__INIT;
     struct oc_hold *hold = NULL;
     struct oc_ticket ticket;
-    int r = rq->version != OC_KV_PEER_VERSION   ? OC_E_UNIMPLEMENTED
+    int r = !oc_kv_version_spoken(rq->version)  ? OC_E_UNIMPLEMENTED
             : !read_ticket(rq->ticket, &ticket) ? OC_E_INVALID
             : !may_close(call, services->source, &ticket)
                 ? OC_E_PERMISSION

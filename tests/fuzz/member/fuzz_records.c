@@ -1,11 +1,11 @@
-/* Any bytes as each kind of value in etcd. A member that decodes survives a round trip. */
+/* Any bytes as each kind of value in etcd. What decodes survives a round trip. */
 #include "base/check.h"
 #include "core/member/record.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    static const char *const nodes[] = {"a", "b"};
+    struct oc_kv_placement_record placement, again;
     struct oc_span input = oc_span(data, size);
     struct oc_kv_member first;
     struct oc_kv_member second;
@@ -20,8 +20,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         OC_CHECK(oc_kv_uuid_equal(&first.incarnation, &second.incarnation));
         OC_CHECK(first.epoch == second.epoch && first.features == second.features);
     }
-    OC_CHECK(!oc_kv_placement_matches(input, nodes, 1) ||
-             !oc_kv_placement_matches(input, nodes, 2));
+    if (oc_kv_placement_decode(input, "c", &placement)) {
+        oc_kv_placement_encode(&placement, "c", &value);
+        OC_CHECK(oc_kv_placement_decode(oc_kv_value_span(&value), "c", &again));
+        OC_CHECK(again.generation == placement.generation);
+        OC_CHECK(oc_kv_placement_follows(&placement, &again));
+    }
     OC_CHECK(!oc_kv_format_supported(input) || !oc_kv_epoch_decode(input, &epoch));
     return 0;
 }

@@ -141,10 +141,11 @@ static uint64_t id_of(const struct oc_kv_block *b) {
 }
 
 /* A host names at most four owners, and which ones depends on who asks. */
-static bool is_listed(const struct sim_manager *owner, const struct oc_kv_block *b) {
+static bool is_listed(const struct sim_manager *owner, const struct oc_kv_block *b,
+                      const char *node_id) {
     const struct oc_kv_catalog *c = owner->transfer.catalog;
-    struct oc_kv_catalog *host =
-        sim.managers[oc_kv_placement_host(&c->placement, id_of(b))]->transfer.catalog;
+    struct oc_kv_layout *host =
+        sim.managers[sim_index_of(node_id)]->transfer.catalog->layouts[OC_KV_CURRENT];
 
     for (unsigned attempt = 0; attempt < 1000; attempt++) {
         struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
@@ -202,9 +203,19 @@ static void check_holds(const struct sim_manager *m) {
     }
 }
 
-void sim_check_at_rest(void) {
-    uint64_t owned = 0, listed = 0;
+/* The manager's layout, which must be its only one and the same as everyone's. */
+static const struct oc_kv_layout *settled_layout(const struct sim_manager *m) {
+    const struct oc_kv_catalog *c = m->transfer.catalog;
 
+    if (list_length(&c->all_layouts) != 1 ||
+        !oc_kv_hosts_equal(&c->layouts[OC_KV_CURRENT]->hosts,
+                           &oc_kv_members_placement(sim.managers[0]->transfer.members)->current)) {
+        sim_fail(SIM_RECOVERS, "its placement has not settled");
+    }
+    return c->layouts[OC_KV_CURRENT];
+}
+
+void sim_check_at_rest(void) {
     for (size_t i = 0; i < sim.count; i++) {
         sim_world.current = &sim_world.hosts[i];
         if (sim.managers[i] == NULL) {
@@ -213,19 +224,30 @@ void sim_check_at_rest(void) {
         check_member(sim.managers[i]);
         check_holds(sim.managers[i]);
     }
+    sim_check_catalog();
+}
+
+void sim_check_catalog(void) {
+    uint64_t owned = 0, listed = 0;
+
     for (size_t i = 0; i < sim.count; i++) {
         const struct sim_manager *m = sim.managers[i];
 
         sim_world.current = m->host;
+        const struct oc_kv_layout *l = settled_layout(m);
         for (const struct oc_kv_block *b = next_block(m, NULL); b != NULL; b = next_block(m, b)) {
-            owned++;
+            owned += l->hosts.replicas;
             sim_check_bytes(m, b);
-            if (!is_listed(m, b)) {
-                sim_fail(SIM_CATALOG, "the catalog lacks its copy %" PRIu64, b->sequence);
+            for (size_t host = 0; host < l->hosts.count; host++) {
+                if ((l->placement.shards_of[host] & oc_kv_shard_bit(id_of(b))) != 0 &&
+                    !is_listed(m, b, l->hosts.nodes[host])) {
+                    sim_fail(SIM_CATALOG, "%s lacks its copy %" PRIu64, l->hosts.nodes[host],
+                             b->sequence);
+                }
             }
         }
         for (size_t shard = 0; shard < OC_KV_SHARDS; shard++) {
-            listed += m->transfer.catalog->directory.shards[shard].replicas;
+            listed += l->directory.shards[shard].replicas;
         }
     }
     if (owned != listed) {

@@ -171,6 +171,7 @@ static void pump_watch(struct sim_host *at, const struct sim_event *e) {
     }
     struct sim_event reply = reply_event(w, &p);
     reply.at_ns = sim_world.now_ns + sim_delay_ns();
+    reply.at_ns += reply.host == 0 ? sim.slow_watch_ms * OC_NS_PER_MS : 0;
     w->arrival_ns = reply.at_ns = reply.at_ns > w->arrival_ns ? reply.at_ns : w->arrival_ns;
     sim_world_push(reply);
     sim_after(0, pump_watch, w, 0);
@@ -340,6 +341,12 @@ static void on_request(struct sim_host *at, const struct sim_event *e) {
 
 bool sim_etcd_has(const struct sim_manager *m, const struct oc_kv_uuid *incarnation) {
     return oc_kv_uuid_equal(&etcd.registered[m->host->index], incarnation);
+}
+
+void sim_etcd_put(const char *key, struct oc_span value) {
+    keep(&value);
+    etcd.revision++;
+    write_key((struct oc_etcd_kv){.key = oc_span_str(key), .value = value});
 }
 
 void sim_etcd_compact(void) {

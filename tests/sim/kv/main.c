@@ -24,6 +24,7 @@ static void set_up(uint64_t seed) {
     sim_world.step = sim_check_step;
     sim_world.max_delay_ns = (1 + sim_below(15)) * OC_NS_PER_MS;
     sim.catalog_nodes = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
+    sim.catalog_replicas = 1 + (unsigned)sim_below(sim.catalog_nodes < 3 ? sim.catalog_nodes : 3);
     sim.one_sided = seed % 3 == 0;
     sim.ttl_s = 2 + (unsigned)sim_below(9);
     sim.pool_bytes = (16 + sim_below(48)) << 10;
@@ -81,7 +82,7 @@ static const char *process_fault(struct sim_manager *m) {
     struct sim_host *etcd = &sim_world.hosts[sim.count];
 
     sim_world.current = m->host;
-    switch (sim_below(7)) {
+    switch (sim_below(10)) {
     case 0:
         sim_manager_exit(m, ms);
         return "crash";
@@ -102,6 +103,13 @@ static const char *process_fault(struct sim_manager *m) {
             sim_etcd_revoke(m);
         }
         return "lease revoked";
+    case 6:
+    case 7:
+        return sim_change_placement(m) == 0 ? "placement change" : "refused placement change";
+    case 8:
+        m->host->skew_ns = ((int64_t)sim_below(7200) - 3600) * (int64_t)OC_NS_PER_S;
+        etcd->skew_ns = -m->host->skew_ns;
+        return "wall clock step";
     default:
         sim_etcd_compact();
         return "compaction";
@@ -149,6 +157,7 @@ static void run(uint64_t seed) {
     sim_world_run(CALM_MS);
     sim_check_at_rest();
     check_sharing();
+    sim_drills();
 }
 
 /* 0, the promise that was broken, or -1 for a crash. */
@@ -182,6 +191,13 @@ static bool find_planted(void) {
         {"a shared block is charged twice", OC_PLANT_KV_CHARGED_TWICE, SIM_BUDGETS},
         {"orphaned holds stay", OC_PLANT_KV_ORPHANS_STAY, SIM_HOLDS_END},
         {"a journal overflow is ignored", OC_PLANT_KV_JOURNAL_GAP, SIM_CATALOG},
+        {"only the first replica is fed", OC_PLANT_KV_ONE_REPLICA_FED, SIM_CATALOG},
+        {"a failed lookup is not repeated", OC_PLANT_KV_NO_FAILOVER, SIM_FAILOVER},
+        {"a slow lookup is not repeated", OC_PLANT_KV_NO_HEDGE, SIM_FAILOVER},
+        {"an empty host is trusted", OC_PLANT_KV_TRUST_EMPTY_HOST, SIM_FAILOVER},
+        {"the switch comes before the hosts are complete", OC_PLANT_KV_EARLY_SWITCH, SIM_SEAMLESS},
+        {"old hosts retire at once", OC_PLANT_KV_EARLY_RETIREMENT, SIM_SEAMLESS},
+        {"an old placement is accepted", OC_PLANT_KV_OLD_PLACEMENT, SIM_FENCED},
     };
     bool all = true;
 

@@ -213,6 +213,7 @@ static void join_cluster(struct sim_manager *m) {
                                                  .endpoint = m->endpoint,
                                                  .catalog_nodes = sim.node_ids,
                                                  .catalog_node_count = sim.catalog_nodes,
+                                                 .catalog_replicas = sim.catalog_replicas,
                                                  .ttl_s = sim.ttl_s,
                                                  .changed = on_members_changed,
                                                  .failed = on_join_failed,
@@ -223,8 +224,6 @@ static void join_cluster(struct sim_manager *m) {
                                                  .members = t->members,
                                                  .store = t->store,
                                                  .node_id = members.node_id,
-                                                 .catalog_nodes = sim.node_ids,
-                                                 .catalog_node_count = sim.catalog_nodes,
                                                  .budget_bytes = UINT64_C(64) << 20,
                                                  .journal_bytes = sim.journal_bytes};
     OC_CHECK(oc_kv_catalog_new(&catalog, &t->catalog, NULL) == 0);

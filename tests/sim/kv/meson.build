@@ -1,11 +1,13 @@
 # The simulator's definitions of the loop, TCP, peer calls and etcd take the place of those in the libraries.
-kv_sim_sources = files('check.c', 'etcd.c', 'main.c', 'manager.c', 'network.c', 'one_sided.c', 'tcp.c', '../sim_world.c')
+kv_sim_sources = files('check.c', 'drills.c', 'etcd.c', 'main.c', 'manager.c', 'network.c', 'one_sided.c', 'tcp.c', '../sim_world.c')
 kv_sim = {'include_directories': inc, 'dependencies': kv_manager_dep,
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new']}
 test('simulator of the KV cache', executable('sim_kv', kv_sim_sources, kwargs: kv_sim), args: ['--seeds', '4'],
   suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
-foreach name : ['core/block/lease', 'core/catalog/publisher', 'core/member/machine', 'core/ticket/windows',
+foreach name : ['core/block/lease', 'core/catalog/finder', 'core/catalog/publisher', 'core/catalog/standing',
+                'core/member/hosts', 'core/member/machine', 'core/ticket/windows',
+                'kv/cluster/catalog_layout', 'kv/cluster/catalog_publish',
                 'kv/transfer/source', 'kv/transfer/tcp_receive']
   kv_planted_sources += files('../../../src' / name + '.c')
 endforeach

@@ -2,6 +2,7 @@
  * deadline, or arrive twice. */
 #include <stdlib.h>
 
+#include "kv/cluster/catalog_wire.h"
 #include "sim.h"
 
 struct oc_kv_call {
@@ -39,7 +40,7 @@ void sim_send(struct sim_event e) {
         free(e.bytes);
         return;
     }
-    e.at_ns = sim_world.now_ns + sim_delay_ns();
+    e.at_ns += sim_world.now_ns + sim_delay_ns();
     sim_world_push(e);
 }
 
@@ -58,6 +59,10 @@ void sim_after(uint64_t ms, void (*fn)(struct sim_host *at, const struct sim_eve
 /* Addresses are "10.0.0.N:port". */
 struct sim_host *sim_host_of(const char *addr) {
     return &sim_world.hosts[strtoul(strrchr(addr, '.') + 1, NULL, 10) - 1];
+}
+
+size_t sim_index_of(const char *node_id) {
+    return strtoul(node_id + 1, NULL, 10);
 }
 
 static struct sim_event carry(const ProtobufCMessage *message, struct sim_event e) {
@@ -144,13 +149,16 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
                      oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret) {
     const struct sim_host *self = sim_world.current;
     struct oc_kv_call *call = sim_alloc(sizeof *call);
+    bool slow = self->index == sim.count - 1 && strcmp(path, OC_KV_SYNC_PATH) == 0;
 
     (void)c;
     *call = (struct oc_kv_call){path, reply_type, fn, arg, self->index, self->life};
     for (int copies = sim_chance(sim_world.dup) ? 2 : 1; copies > 0; copies--) {
-        sim_send(carry(request, (struct sim_event){.fn = on_request,
-                                                   .host = sim_host_of(to->endpoint)->index,
-                                                   .arg = call}));
+        sim_send(carry(request,
+                       (struct sim_event){.at_ns = slow ? sim.slow_updates_ms * OC_NS_PER_MS : 0,
+                                          .fn = on_request,
+                                          .host = sim_host_of(to->endpoint)->index,
+                                          .arg = call}));
     }
     sim_after(OC_KV_RPC_MS, on_result, call, (uint64_t)-OC_E_DEADLINE);
     if (ret != NULL) {

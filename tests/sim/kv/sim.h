@@ -21,6 +21,8 @@ enum sim_promise {
     SIM_HOLDS_END,
     SIM_CATALOG,
     SIM_RECOVERS,
+    SIM_FAILOVER,
+    SIM_SEAMLESS,
 };
 
 /* An engine's query, and then its lease. */
@@ -61,14 +63,16 @@ struct sim {
     struct sim_manager *managers[SIM_MANAGERS_MAX]; /* NULL while down */
     const char *node_ids[SIM_MANAGERS_MAX];         /* sorted */
     size_t catalog_nodes;                           /* the first so many */
-    unsigned ttl_s;
+    unsigned catalog_replicas, ttl_s;
     uint64_t pool_bytes, transfer_budget_bytes, journal_bytes;
     bool one_sided, verbose;
 
     /* Faults; the others are in sim_world. */
     double late, corrupt;
     bool cut_from_etcd[SIM_MANAGERS_MAX];
-    bool idle; /* engines make no requests */
+    uint64_t slow_updates_ms; /* the last manager's inventory updates take this much longer */
+    uint64_t slow_watch_ms;   /* and the first manager's Watch events */
+    bool idle;                /* engines make no requests */
 
     uint64_t leased_blocks, grants;
 };
@@ -84,13 +88,14 @@ static inline bool sim_chance(double p) {
 /* network.c */
 bool sim_connected(const struct sim_host *a, const struct sim_host *b);
 uint64_t sim_delay_ns(void);
-/* Pushes `e` from the current host, with a delay, unless the network loses it. */
+/* Pushes `e` from the current host, with a delay on top of `at_ns`, unless the network loses it. */
 void sim_send(struct sim_event e);
 /* Runs `fn` on the current process after so long on its clock. */
 void sim_after(uint64_t ms, void (*fn)(struct sim_host *at, const struct sim_event *e), void *arg,
                uint64_t number);
 void *sim_alloc(size_t bytes);
 struct sim_host *sim_host_of(const char *addr);
+size_t sim_index_of(const char *node_id);
 
 /* one_sided.c */
 struct oc_kv_transport *sim_one_sided_new(void);
@@ -98,6 +103,7 @@ struct oc_kv_transport *sim_one_sided_new(void);
 /* etcd.c. These run on etcd's host. */
 bool sim_etcd_has(const struct sim_manager *m, const struct oc_kv_uuid *incarnation);
 void sim_etcd_compact(void);
+void sim_etcd_put(const char *key, struct oc_span value);
 void sim_etcd_revoke(const struct sim_manager *m);
 
 /* manager.c. These run on the manager's host. */
@@ -119,5 +125,11 @@ void sim_check_bytes(const struct sim_manager *m, const struct oc_kv_block *b);
 void sim_check_grant(uint32_t host, uint32_t life);
 void sim_check_step(struct sim_host *host);
 void sim_check_at_rest(void);
+void sim_check_catalog(void);
+
+/* drills.c */
+/* Asks for a random placement, on the manager's host. */
+int sim_change_placement(struct sim_manager *m);
+void sim_drills(void);
 
 #endif

@@ -53,13 +53,21 @@ static void leave(struct oc_kv_uuid owner) {
     oc_kv_directory_retain(&dir, is_not, &owner);
 }
 
+static void place(struct oc_kv_placement *p, const char *const *nodes, size_t count,
+                  unsigned replicas) {
+    struct oc_kv_hosts hosts;
+
+    assert_int_equal(oc_kv_hosts_init(&hosts, nodes, count, replicas, NULL), 0);
+    oc_kv_placement_init(p, &hosts);
+}
+
 /* These values are part of the peer protocol: managers of all builds must agree on them. */
 static void test_placement_and_ids_are_stable(void **state) {
     const struct oc_kv_digest ns = {{0}};
     struct oc_kv_placement p;
 
     (void)state;
-    oc_kv_placement_init(&p, (const char *[]){"cache-a", "cache-b"}, 2);
+    place(&p, (const char *[]){"cache-a", "cache-b"}, 2, 1);
     assert_int_equal(p.fingerprint, 0xafa6ba6d2ffb09bd);
     assert_int_equal(p.shards_of[0], 0x9bdf);
     assert_int_equal(p.shards_of[1], ALL_SHARDS ^ 0x9bdf);
@@ -72,16 +80,54 @@ static void test_another_host_takes_shards_but_moves_no_others(void **state) {
     struct oc_kv_placement four;
 
     (void)state;
-    oc_kv_placement_init(&three, nodes, 3);
-    oc_kv_placement_init(&four, nodes, 4);
+    place(&three, nodes, 3, 1);
+    place(&four, nodes, 4, 1);
     assert_int_not_equal(four.shards_of[3], 0);
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
         assert_true(four.host_of[s] == 3 || four.host_of[s] == three.host_of[s]);
     }
     assert_int_not_equal(three.fingerprint, four.fingerprint);
-    oc_kv_placement_init(&three, (const char *[]){"a", "bc"}, 2);
-    oc_kv_placement_init(&four, (const char *[]){"ab", "c"}, 2);
+    place(&three, (const char *[]){"a", "bc"}, 2, 1);
+    place(&four, (const char *[]){"ab", "c"}, 2, 1);
     assert_int_not_equal(three.fingerprint, four.fingerprint);
+}
+
+static void test_the_second_replica_is_where_the_shard_would_move(void **state) {
+    const char *nodes[] = {"a", "b", "c", "d"};
+    struct oc_kv_placement one, two, without_d;
+
+    (void)state;
+    place(&one, nodes, 4, 1);
+    place(&two, nodes, 4, 2);
+    place(&without_d, nodes, 3, 1);
+    assert_int_not_equal(one.fingerprint, two.fingerprint);
+    for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
+        unsigned hosts = 0;
+
+        for (unsigned i = 0; i < 4; i++) {
+            hosts |= (two.shards_of[i] >> s & 1) << i;
+        }
+        assert_int_equal(__builtin_popcount(hosts), 2);
+        assert_true((hosts & 1u << one.host_of[s]) && (hosts & 1u << without_d.host_of[s]));
+    }
+}
+
+static void test_a_host_is_complete_when_every_member_has_committed(void **state) {
+    (void)state;
+    dir.members = 2;
+    APPLY(1, 1, 0, true, 1, 10, 5);
+    APPLY(2, 1, 0, false, 1, 10, 5);
+    assert_false(dir.complete);
+    APPLY(2, 1, 1, true, 1, 11, 6);
+    assert_true(dir.complete);
+
+    dir.members = 3; /* a newcomer does not undo it */
+    APPLY(2, 1, 2, false, 1, 12, 7);
+    assert_true(dir.complete);
+    dir.members = 2;
+    oc_kv_directory_doubt(&dir);
+    APPLY(2, 2, 0, true, 1, 12, 7);
+    assert_false(dir.complete);
 }
 
 static void test_a_snapshot_replaces_the_inventory_when_it_commits(void **state) {
@@ -255,6 +301,8 @@ int main(void) {
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
     const struct CMUnitTest tests[] = {
         TEST(test_placement_and_ids_are_stable),
+        TEST(test_the_second_replica_is_where_the_shard_would_move),
+        TEST(test_a_host_is_complete_when_every_member_has_committed),
         TEST(test_another_host_takes_shards_but_moves_no_others),
         TEST(test_a_snapshot_replaces_the_inventory_when_it_commits),
         TEST(test_refused_and_repeated_updates_change_nothing),

@@ -91,6 +91,15 @@ static int locate(struct caller *c, unsigned hosts, size_t count, uint32_t salt)
     return r;
 }
 
+static size_t batch_count(void) {
+    size_t count = 0;
+
+    for (unsigned host = 0; host < HOSTS; host++) {
+        count += finder.hosts[host].batches.count;
+    }
+    return count;
+}
+
 static size_t send_all(struct oc_kv_batch **ret) {
     struct oc_kv_batch *b;
     size_t n = 0;
@@ -243,7 +252,7 @@ static void test_cancelling_keeps_only_calls_that_were_sent(void **state) {
     assert_int_equal(locate(&c[0], 0xff, 1, 0), OC_AGAIN);
     assert_int_equal(send_all(sent), 4);
     oc_kv_finder_cancel(c[0].locate);
-    assert_int_equal(finder.batches.count, 4);
+    assert_int_equal(batch_count(), 4);
     end_all(OC_OK);
     assert_int_equal(c[0].partial + c[0].ended, 0);
 
@@ -258,6 +267,85 @@ static void test_cancelling_keeps_only_calls_that_were_sent(void **state) {
     assert_true(c[2].partial == 1 && c[2].ended == 0);
 }
 
+/* Host 0 is local and has every shard. Hosts 1 and 2 have half of them each. */
+static void replicate(void) {
+    placement = (struct oc_kv_placement){.host_count = 3, .shards_of = {0xffff, 0xff, 0xff00}};
+    oc_kv_finder_init(&finder, &placement, 1);
+    finder.standings.hosts[0].local = true;
+    for (unsigned host = 0; host < 3; host++) {
+        oc_kv_standings_heard(&finder.standings, host, true, now_ns);
+    }
+}
+
+/* Returns the call to host 0, and those to the others once that is slow. */
+static void locate_and_hedge(struct caller *c, struct oc_kv_batch *sent[3]) {
+    replicate();
+    assert_int_equal(locate(c, 0x1, 64, 0), OC_AGAIN);
+    assert_int_equal(send_all(sent), 1);
+    assert_int_equal(oc_kv_finder_hedge(&finder, now_ns), OC_KV_FINDER_HEDGE_NS);
+    assert_int_equal(batch_count(), 1);
+    now_ns = OC_KV_FINDER_HEDGE_NS;
+    (void)oc_kv_finder_hedge(&finder, now_ns);
+    assert_int_equal(send_all(sent + 1), 2);
+    assert_int_equal(sent[1]->keys.count + sent[2]->keys.count, 64);
+}
+
+static void test_the_first_answer_for_each_key_counts(void **state) {
+    static const struct {
+        unsigned order[3];
+        int codes[3];
+        unsigned ends_after;
+        int code;
+    } cases[] = {
+        {{1, 2, 0}, {OC_OK, OC_OK, OC_E_DEADLINE}, 2, OC_OK},
+        {{0, 1, 2}, {OC_OK, OC_E_UNAVAILABLE, OC_OK}, 1, OC_OK},
+        {{1, 0, 2}, {OC_E_UNAVAILABLE, OC_OK, OC_OK}, 2, OC_OK},
+        {{0, 1, 2}, {OC_E_DEADLINE, OC_OK, OC_OK}, 3, OC_OK},
+        {{1, 2, 0}, {OC_OK, OC_E_UNAVAILABLE, OC_E_DEADLINE}, 3, OC_E_DEADLINE},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_kv_batch *sent[3];
+        struct caller c = {0};
+
+        now_ns = 0;
+        locate_and_hedge(&c, sent);
+        for (unsigned k = 0; k < 3; k++) {
+            oc_kv_batch_end(sent[cases[i].order[k]], cases[i].codes[k], now_ns);
+            assert_int_equal(c.ended, k + 1 >= cases[i].ends_after);
+        }
+        assert_int_equal(c.code, cases[i].code);
+        oc_kv_finder_done(&finder);
+    }
+}
+
+static unsigned first_choice(void) {
+    return oc_kv_standings_route(&finder.standings, 0, now_ns).host_of[0];
+}
+
+static void test_a_host_that_failed_is_avoided_until_it_has_caught_up(void **state) {
+    struct oc_kv_standings *s = &finder.standings;
+
+    (void)state;
+    replicate();
+    assert_int_equal(first_choice(), 0);
+    oc_kv_standings_failed(s, 0, ++now_ns);
+    now_ns += 60 * OC_NS_PER_S;
+    assert_int_equal(first_choice(), 1);
+    oc_kv_standings_heard(s, 0, true, now_ns);
+    assert_int_equal(first_choice(), 1);
+    now_ns += OC_KV_CATCH_UP_NS;
+    assert_int_equal(first_choice(), 0);
+
+    oc_kv_standings_reset(s, 0);
+    assert_true(first_choice() == 1 && !oc_kv_standings_ready(s));
+    oc_kv_standings_failed(s, 1, now_ns);
+    assert_int_equal(first_choice(), 0);
+    s->hosts[0].absent = s->hosts[1].absent = true;
+    assert_int_equal(first_choice(), OC_KV_NO_HOST);
+}
+
 int main(void) {
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
     const struct CMUnitTest tests[] = {
@@ -268,6 +356,8 @@ int main(void) {
         TEST(test_four_hung_hosts_make_way_for_a_fifth),
         TEST(test_an_absent_host_fails_only_its_keys),
         TEST(test_cancelling_keeps_only_calls_that_were_sent),
+        TEST(test_the_first_answer_for_each_key_counts),
+        TEST(test_a_host_that_failed_is_avoided_until_it_has_caught_up),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

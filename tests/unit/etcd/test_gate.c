@@ -449,7 +449,7 @@ static void test_bad_records_are_skipped(void **state) {
     int64_t lease = server_grant(etcd);
 
     server_put(etcd, PREFIX "members/junk", "{", lease);
-    server_call(etcd, "kv/put", record_request(1, 2, lease));
+    server_call(etcd, "kv/put", record_request(1, OC_KV_PEER_VERSION_MAX + 1, lease));
     join(a, "a", LONG_TTL_S);
     server_call(etcd, "kv/put", record_request(2, 1, 0));
     server_call(etcd, "kv/put", record_request(3, 1, lease));

@@ -80,7 +80,7 @@ static struct oc_etcd_kv key_for(char letter) {
         {'b', PREFIX "members/b", RECORD(1, "b", 1), 98, 5},
         {'y', PREFIX "members/b", NULL, 0, 12},
         {'j', PREFIX "members/b", "junk", 98, 12},
-        {'v', PREFIX "members/b", RECORD(2, "b", 1), 98, 12},
+        {'v', PREFIX "members/b", RECORD(3, "b", 1), 98, 12},
         {'w', PREFIX "members/b", RECORD(1, "c", 1), 98, 12}, /* under the wrong key */
         {'c', PREFIX "members/c", RECORD(1, "c", 1), 97, 6},  /* with b's incarnation */
         {'z', PREFIX "members/b", RECORD(1, "b", 1), 0, 12},

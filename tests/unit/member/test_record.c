@@ -42,7 +42,9 @@ static void test_member_variants(void **state) {
         {"\"epoch\"", "\"zone\":{\"x\":[1.5]},\"epoch\"", 0},
         {"\"endpoint\"", "\"nics\":null,\"endpoint\"", 0},
         {"10.0.0.1", "[fd00::1]", 0},
-        {"\"version\":1", "\"version\":2", OC_E_UNIMPLEMENTED},
+        {"\"version\":1", "\"version\":3", OC_E_UNIMPLEMENTED},
+        {"\"version\":1", "\"version\":2,\"max_version\":1", OC_E_INVALID},
+        {"\"version\":1", "\"version\":1,\"max_version\":\"2\"", OC_E_INVALID},
         {"\"version\":1,", "", OC_E_INVALID},
         {"\"epoch\":3", "\"epoch\":0", OC_E_INVALID},
         {"\"epoch\":3", "\"epoch\":\"3\"", OC_E_INVALID},
@@ -94,9 +96,13 @@ static void test_placement(void **state) {
         {"", false},
     };
 
+    struct oc_kv_placement_record known = {0}, found;
+
     (void)state;
+    assert_int_equal(oc_kv_hosts_init(&known.current, nodes, 2, 1, NULL), 0);
     for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
-        assert_int_equal(oc_kv_placement_matches(oc_span_str(cases[i].text), nodes, 2),
+        assert_int_equal(oc_kv_placement_decode(oc_span_str(cases[i].text), "c", &found) &&
+                             oc_kv_placement_follows(&known, &found),
                          cases[i].matches);
     }
 }
@@ -104,14 +110,90 @@ static void test_placement(void **state) {
 static void test_largest_placement(void **state) {
     char names[OC_KV_HOSTS_MAX][OC_KV_NODE_ID_MAX + 1] = {""};
     const char *nodes[OC_KV_HOSTS_MAX];
+    struct oc_kv_placement_record stored = {.generation = OC_KV_EPOCH_MAX - 1}, found;
     struct oc_kv_value value;
 
     (void)state;
     for (size_t i = 0; i < OC_ARRAY_LEN(nodes); i++) {
         nodes[i] = memset(names[i], 'a' + (int)i, OC_KV_NODE_ID_MAX);
     }
-    oc_kv_placement_encode(nodes, OC_ARRAY_LEN(nodes), &value);
-    assert_true(oc_kv_placement_matches(oc_kv_value_span(&value), nodes, OC_ARRAY_LEN(nodes)));
+    assert_int_equal(oc_kv_hosts_init(&stored.current, nodes, OC_KV_HOSTS_MAX, 16, NULL), 0);
+    stored.next = stored.current;
+    stored.next.since = stored.generation;
+    stored.current.since = stored.generation - 1;
+    oc_kv_placement_encode(&stored, "c", &value);
+    assert_true(oc_kv_placement_decode(oc_kv_value_span(&value), "c", &found));
+    assert_true(found.generation == stored.generation && oc_kv_placement_follows(&stored, &found));
+}
+
+static struct oc_kv_hosts hosts_of(const char *a, const char *b, unsigned replicas) {
+    struct oc_kv_hosts hosts;
+
+    assert_int_equal(oc_kv_hosts_init(&hosts, (const char *[]){a, b}, 2, replicas, NULL), 0);
+    return hosts;
+}
+
+static void test_an_edited_or_copied_placement_is_rejected(void **state) {
+    struct oc_kv_placement_record stored = {2, hosts_of("x", "y", 2), {0}}, found;
+    struct oc_kv_value value;
+
+    (void)state;
+    oc_kv_placement_encode(&stored, "c", &value);
+    assert_true(oc_kv_placement_decode(oc_kv_value_span(&value), "c", &found));
+    assert_false(oc_kv_placement_decode(oc_kv_value_span(&value), "other", &found));
+    *strchr(value.text, 'y') = 'z';
+    assert_false(oc_kv_placement_decode(oc_kv_value_span(&value), "c", &found));
+}
+
+static void add_member(struct oc_kv_member_view *view, char name, uint32_t max_version) {
+    const struct oc_kv_member member = {
+        .node_id = {name}, .incarnation = {{(uint8_t)name}}, .max_version = max_version};
+
+    assert_int_equal(oc_kv_member_view_add(view, &member), 0);
+}
+
+static void test_the_steps_of_a_change(void **state) {
+    const struct oc_kv_hosts ab = hosts_of("a", "b", 1), bc = hosts_of("c", "b", 2);
+    struct oc_kv_placement_record first = {.current = ab}, second, third;
+    struct oc_kv_member_view view;
+
+    (void)state;
+    oc_kv_member_view_init(&view, 1);
+    add_member(&view, 'b', 2);
+    assert_int_equal(oc_kv_placement_begin(&first, &ab, &view, &second, NULL), OC_E_EXISTS);
+    assert_int_equal(oc_kv_placement_begin(&first, &bc, &view, &second, NULL), OC_E_PRECONDITION);
+    add_member(&view, 'c', 9);
+    assert_int_equal(oc_kv_placement_begin(&first, &bc, &view, &second, NULL), 0);
+    assert_true(oc_kv_hosts_equal(&second.current, &ab) && second.next.replicas == 2);
+    assert_int_equal(oc_kv_placement_begin(&second, &bc, &view, &third, NULL), OC_E_EXISTS);
+
+    oc_kv_placement_finish(&second, &third);
+    assert_true(oc_kv_hosts_equal(&third.current, &second.next) && third.next.count == 0);
+    assert_true(oc_kv_placement_follows(&first, &third));
+    assert_false(oc_kv_placement_follows(&third, &second));
+
+    add_member(&view, 'd', 1);
+    assert_int_equal(oc_kv_placement_begin(&first, &bc, &view, &third, NULL), OC_E_PRECONDITION);
+    assert_int_equal(oc_kv_placement_begin(&second, &ab, &view, &third, NULL), 0); /* cancels */
+    assert_true(third.generation == 2 && third.next.count == 0);
+    oc_kv_member_view_clear(&view);
+}
+
+static void test_the_newest_common_version_is_used(void **state) {
+    static const struct {
+        const char *versions;
+        uint32_t common;
+    } cases[] = {{"1", 1}, {"1,\"max_version\":2", 2}, {"2", 2}, {"2,\"max_version\":7", 2}};
+    struct oc_kv_member member;
+    char text[512];
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        (void)snprintf(text, sizeof text, "{\"version\":%s%s", cases[i].versions,
+                       strchr(record, ','));
+        assert_int_equal(oc_kv_member_decode(oc_span_str(text), &member), 0);
+        assert_int_equal(oc_kv_member_version(&member), cases[i].common);
+    }
 }
 
 static void test_epoch(void **state) {
@@ -131,6 +213,9 @@ int main(void) {
         cmocka_unit_test(test_member_variants),
         cmocka_unit_test(test_placement),
         cmocka_unit_test(test_largest_placement),
+        cmocka_unit_test(test_an_edited_or_copied_placement_is_rejected),
+        cmocka_unit_test(test_the_steps_of_a_change),
+        cmocka_unit_test(test_the_newest_common_version_is_used),
         cmocka_unit_test(test_epoch),
     };
 

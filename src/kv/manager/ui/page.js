@@ -60,7 +60,8 @@
   // Returns the catalog nodes that are absent.
   function drawMembers(cluster) {
     const members = new Map(cluster.members.map((m) => [m.node_id, m]));
-    const ids = [...new Set([...members.keys(), ...cluster.shards])].sort();
+    const shards = new Map(cluster.placement.current.nodes.filter((n) => n.shards.length).map((n) => [n.node_id, n.shards.length]));
+    const ids = [...new Set([...members.keys(), ...shards.keys()])].sort();
     fill("members", ids.map((id) => {
       const member = members.get(id), name = node("td", { class: "name" }, id), addr = node("span", { class: "addr" });
       if (id === cluster.node_id) name.append(node("span", { class: "faint" }, " (this manager)"));
@@ -70,7 +71,7 @@
       }
       name.append(addr);
       return [name, node("td", { class: member ? "state" : "state bad" }, member ? "● member" : "✕ absent"),
-        node("td", { class: "num" }, String(cluster.shards.filter((host) => host === id).length))];
+        node("td", { class: "num" }, String(shards.get(id) || 0))];
     }));
     return ids.filter((id) => !members.has(id));
   }
@@ -88,7 +89,7 @@
       $("members-box").hidden = !cluster;
       $("node-id").textContent = cluster ? cluster.node_id : "standalone";
       $("summary").textContent = `${status.problem ? "not ready" : "ready"}, ${cluster ? `cluster ${cluster.name}, ` : ""}version ${status.version}`;
-      notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. Most remote lookups miss.` : "");
+      notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. ${absent.length < cluster.placement.current.replicas ? "Other replicas answer" : "Most remote lookups miss"}.` : "");
       drawFigures(metrics);
       drawTraffic(metrics);
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id),

@@ -1,0 +1,123 @@
+"""Rolling upgrades: this build beside the last one that speaks only peer version 1."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
+from kvpeers import KIB, eventually_restored, new_chain, wait_idle
+from kvplacement import set_placement, wait_settled
+from test_cli import run
+
+LONG_LEASE = "--membership-ttl-secs=600"
+OLDER = "orbitkv_membership_older_members"
+ENGINE = """
+import sys, orbitkv
+with orbitkv.connect(sys.argv[1], timeout=30) as cache:
+    blocks, out = cache.namespace("model", 4), bytearray(4)
+    assert blocks.save([b"old engine"], b"data") == blocks.restore([b"old engine"], out) == 1
+    assert out == b"data" and "previous" in orbitkv.__file__
+"""
+
+
+@pytest.fixture(scope="session")
+def previous():
+    """The source tree of the older release, with its build in `build`."""
+    subprocess.run([ROOT / "tools/build-previous"], check=True, timeout=3600)
+    return ROOT / ".deps/previous"
+
+
+def older_binary(previous):
+    return str(previous / "build/src/apps/orbitkv-cache-manager")
+
+
+def start_as(manager, binary):
+    if manager.process is not None:
+        assert manager.stop() == 0
+    manager.command[0] = binary
+    manager.start()
+
+
+def everyone_reads_everyone(managers):
+    for manager in managers:
+        manager.wait_metric("orbitkv_membership_members", len(managers))
+    for source in managers:
+        keys, data = new_chain(source, 40)
+        for reader in managers:
+            with reader.connect() as client:
+                eventually_restored(client.namespace("model", KIB), keys, data)
+    wait_idle(*managers)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("transport_name", ["tcp", "shm"])
+def test_a_cluster_is_upgraded_and_rolled_back_one_manager_at_a_time(kv, previous, transport_name):
+    kv.use(transport_name)
+    etcd = kv.etcd()
+    managers = [kv.member(etcd, node_id, "ab", LONG_LEASE, start=False) for node_id in "abc"]
+    for manager in managers:
+        start_as(manager, older_binary(previous))
+    for binary in (manager_binary(), older_binary(previous)):
+        for manager in managers:
+            start_as(manager, binary)
+            everyone_reads_everyone(managers)
+            assert run(manager, "status").returncode == 0
+
+
+@pytest.mark.long
+def test_new_features_wait_for_the_last_older_manager(kv, previous):
+    etcd = kv.etcd()
+    new = kv.member(etcd, "a", "a", LONG_LEASE)
+    old = kv.member(etcd, "b", "a", LONG_LEASE, start=False)
+    start_as(old, older_binary(previous))
+    new.wait_metric(OLDER, 1)
+    assert "upgrade it first" in run(new, "placement", "set", "a,b").stderr
+    assert "too old" in run(old, "placement", "show").stderr
+
+    start_as(old, manager_binary())
+    new.wait_metric(OLDER, 0)
+    wait_settled([new, old])
+    set_placement(new, "a,b", replicas=2)
+    everyone_reads_everyone([new, old])
+
+    assert old.stop() == 0
+    command = [older_binary(previous), *old.command[1:]]
+    refused = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+    assert refused.returncode == 1 and "placement differs" in refused.stderr
+
+
+@pytest.mark.long
+def test_engines_and_managers_of_both_releases_work_together(kv, previous, manager):
+    env = {"PYTHONPATH": str(previous / "python"), "OCACHE_BUILD": str(previous / "build")}
+    command = [sys.executable, "-c", ENGINE, manager.socket]
+    subprocess.run(command, env={**os.environ, **env}, cwd=previous, check=True, timeout=DEADLINE_S)
+
+    start_as(manager, older_binary(previous))
+    blocks, keys, data = manager.connect().namespace("model", KIB), hashes(4), payload(4 * KIB)
+    assert blocks.save(keys, data) == 4
+    eventually_restored(blocks, keys, data)
+
+
+def test_the_newest_common_version_is_chosen_for_each_member(kv):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", "a", LONG_LEASE)
+    lease = etcd.call("lease/grant", TTL=600)["ID"]
+    spoken = {
+        "old": {"version": 1},
+        "newer": {"version": 2, "max_version": 5},
+        "far": {"version": 3},
+    }
+    for number, (node_id, versions) in enumerate(spoken.items(), 1):
+        owner = {"endpoint": f"127.0.0.1:{kv.reserve_port()}", "incarnation": f"{number:032x}"}
+        record = json.dumps({**versions, "node_id": node_id, "epoch": 1, "owner": owner})
+        key = f"/orbitkv/v1/orbitkv/members/{node_id}"
+        etcd.call("kv/put", key=key.encode(), value=record.encode(), lease=lease)
+    skipped = "orbitkv_membership_skipped_records_total"
+    wait_for(lambda: a.metric(skipped, reason="unsupported_version"), "the last record")
+
+    members = json.loads(a.get("/status")[1])["cluster"]["members"]
+    assert {m["node_id"]: m["protocol"] for m in members} == {"a": 2, "old": 1, "newer": 2}
+    assert a.metric(OLDER) == 1
+    assert "'old' cannot follow" in run(a, "placement", "set", "newer").stderr

@@ -1,0 +1,168 @@
+/* After the calm: one fault or one change at a time, while cold lookups of a stored chain must go
+ * on finding all of it. Its owner's updates are slow, so that a new host stays empty for a while.
+ */
+#include <stdlib.h>
+
+#include "base/log.h"
+#include "core/member/record.h"
+#include "kv/cluster/catalog_int.h"
+#include "sim.h"
+
+#define CHAIN       502u
+#define LENGTH      12u
+#define PROBE_MS    20u
+#define SLOW_MS     700u
+#define RETIRING_MS 7000u
+
+static struct sim_manager *owner;
+static const struct sim_host *victim;
+static enum sim_promise promise;
+
+struct probe {
+    struct oc_kv_waiter waiter;
+    uint8_t lengths[LENGTH], hashes[LENGTH][2];
+};
+
+static void on_probed(struct oc_kv_waiter *w, struct oc_kv_result result) {
+    if (result.blocks != LENGTH) {
+        sim_fail(promise, "a cold lookup found %zu of %u blocks", (size_t)result.blocks, LENGTH);
+    }
+    free(OC_CONTAINER(w, struct probe, waiter));
+}
+
+static bool has_query_open(const struct sim_manager *m) {
+    oc_kv_each_layout (l, m->transfer.catalog) {
+        for (unsigned host = 0; host < l->hosts.count; host++) {
+            oc_list_each (it, &l->finder.hosts[host].sent) {
+                if (!oc_list_empty(&OC_CONTAINER(it, struct oc_kv_batch, link)->waiters)) {
+                    return true;
+                }
+            }
+        }
+    }
+    return false;
+}
+
+static void probe(struct sim_manager *m) {
+    struct oc_kv_namespace *ns = m->namespaces[CHAIN % SIM_NAMESPACES];
+    struct probe *p = sim_alloc(sizeof *p);
+
+    p->waiter.done = on_probed;
+    sim_host_enter(m->host);
+    for (size_t i = 0; i < LENGTH; i++) {
+        struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+        struct oc_span hash = oc_span(p->hashes[i], 2);
+
+        p->lengths[i] = 2;
+        p->hashes[i][0] = CHAIN / SIM_NAMESPACES;
+        p->hashes[i][1] = (uint8_t)i;
+        if (oc_kv_catalog_candidates(m->transfer.catalog, &ns->digest, hash, found) > 0) {
+            oc_kv_catalog_reject(m->transfer.catalog, &ns->digest, hash, found);
+        }
+    }
+    oc_kv_cache_query(&m->cache, ns, (struct oc_kv_keys){p->lengths, p->hashes[0], LENGTH}, NULL,
+                      &p->waiter);
+    sim_host_leave();
+}
+
+/* The first few managers take turns. */
+static void probe_for(uint64_t ms) {
+    for (uint64_t turn = 0; turn < ms / PROBE_MS; turn++) {
+        struct sim_manager *m = sim.managers[turn % (sim.count < 6 ? sim.count : 6)];
+
+        if (m != NULL && m != owner && m->host != victim && !has_query_open(m)) {
+            probe(m);
+        }
+        sim_world_run(PROBE_MS);
+    }
+    sim_world_run(500); /* for the last answers */
+}
+
+static const struct oc_kv_placement_record *placement(void) {
+    return oc_kv_members_placement(owner->transfer.members);
+}
+
+int sim_change_placement(struct sim_manager *m) {
+    size_t count = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
+    struct oc_kv_hosts wanted;
+
+    OC_CHECK(oc_kv_hosts_init(&wanted, sim.node_ids + sim_below(sim.count - count + 1), count,
+                              1 + sim_below(count < 3 ? count : 3), NULL) == 0);
+    return oc_kv_members_begin_change(m->transfer.members, &wanted, NULL);
+}
+
+static void lose_a_host(bool killed) {
+    const struct oc_kv_hosts *hosts = &placement()->current;
+    struct sim_manager *m = sim.managers[sim_index_of(hosts->nodes[sim_below(hosts->count)])];
+
+    if (hosts->replicas == 1 || m == owner) {
+        return;
+    }
+    promise = SIM_FAILOVER;
+    victim = sim_world.current = m->host;
+    if (killed) {
+        sim_manager_exit(m, UINT64_C(1200) * sim.ttl_s);
+    } else {
+        m->host->paused_until_ns = sim_world.now_ns + sim_below(sim.ttl_s * OC_NS_PER_S * 3 / 2);
+    }
+    sim_host_leave();
+    probe_for(UINT64_C(1500) * sim.ttl_s + 4000);
+    victim = NULL;
+}
+
+/* The first manager learns of each step a second late. */
+static void change_online(void) {
+    uint64_t generation = placement()->generation;
+
+    promise = SIM_SEAMLESS;
+    sim.slow_watch_ms = 1000;
+    sim_host_enter(owner->host);
+    while (sim_change_placement(owner) == OC_E_EXISTS) {
+    }
+    sim_host_leave();
+    probe_for(5000 + RETIRING_MS);
+    sim.slow_watch_ms = 0;
+    if (placement()->generation != generation + 2) {
+        sim_host_enter(owner->host);
+        sim_fail(SIM_RECOVERS, "the change of the placement did not finish");
+    }
+}
+
+static void write_an_old_placement(const struct oc_kv_placement_record *old) {
+    struct oc_kv_value value;
+
+    oc_log_set_level(OC_LOG_ERROR + 1); /* every manager reports the fence */
+    oc_kv_placement_encode(old, "sim", &value);
+    sim_host_enter(&sim_world.hosts[sim.count]);
+    sim_etcd_put("/orbitkv/v1/sim/placement", oc_kv_value_span(&value));
+    sim_host_leave();
+    sim_world_run(2000);
+    for (size_t i = 0; i < sim.count; i++) {
+        sim_host_enter(&sim_world.hosts[i]);
+        if (oc_kv_members_admits(sim.managers[i]->transfer.members)) {
+            sim_fail(SIM_FENCED, "it admits after an old placement was written again");
+        }
+        sim_host_leave();
+    }
+}
+
+void sim_drills(void) {
+    owner = sim.managers[sim.count - 1];
+    if (owner->source.windows.hold_count > 0) {
+        return; /* holds that must stay may fill its pool */
+    }
+    sim_host_enter(owner->host);
+    sim_manager_request(owner, CHAIN, LENGTH);
+    sim_host_leave();
+    sim_world_run(4000);
+
+    const struct oc_kv_placement_record old = *placement();
+    sim.slow_updates_ms = SLOW_MS;
+    lose_a_host(true);
+    change_online();
+    lose_a_host(false);
+    sim.slow_updates_ms = 0;
+    sim_world_run(RETIRING_MS);
+    sim_check_catalog();
+    write_an_old_placement(&old);
+}
