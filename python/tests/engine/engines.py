@@ -14,6 +14,8 @@ from pathlib import Path
 from kvharness import ROOT, Process, request
 
 TOOL = ROOT / "tools/engines"
+# Its own script has the absolute path of Python, and so breaks when the checkout is moved.
+LMCACHE = [str(TOOL), "in", "lmcache", "python", "-m", "lmcache.cli.main"]
 CLONE_NEWNET = 0x40000000
 DEADLINE_S = 600
 # SmolLM2-135M in float32: 30 layers, K and V, 3 heads of 64 numbers.
@@ -161,7 +163,7 @@ class LmcacheServer(Process):
             "l2-prefetch-policy": "retain",
             "l2-adapter": json.dumps(adapter),
         }
-        command = [TOOL, "in", "lmcache", "lmcache", "server", "--no-l1-use-lazy"]
+        command = [*LMCACHE, "server", "--no-l1-use-lazy"]
         command += ["--disable-observability", *(f"--{k}={v}" for k, v in flags.items())]
         self.directory, self.name = kv.directory, name
         super().__init__(kv.directory / f"{name}.log", command, {"TMPDIR": str(kv.sockets)})

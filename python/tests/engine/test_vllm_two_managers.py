@@ -24,7 +24,9 @@ def site(tmp_path_factory):
     with private_network(), Deployment(directory) as kv:
         etcd = kv.etcd()
         # B alone hosts the catalog, so that the loss of A affects only the transfer.
-        b, a = (kv.member(etcd, name, ["b"], "--pool-size=512mb") for name in "ba")
+        # The last test slows the network down, which shared memory would bypass.
+        flags = ["--pool-size=512mb", "--transport=tcp", "--membership-ttl-secs=120"]
+        b, a = (kv.member(etcd, name, ["b"], *flags) for name in "ba")
         # The same weights at another path have the same identity.
         copy = shutil.copytree(model(), directory / "weights")
         kv.callback(shutil.rmtree, copy)
