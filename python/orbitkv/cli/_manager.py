@@ -16,6 +16,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from .._client import Cache, connect
+from .._errors import UnavailableError
 
 DEFAULT_ADDRESS = "127.0.0.1:9091"
 _REPLY_BYTES = 16 << 20
@@ -146,7 +147,17 @@ class Manager:
         return Metrics(text)
 
     def connect(self, socket_path: str | None, instance: str) -> Cache:
-        return connect(socket_path or self.status()["socket"], instance=instance, timeout=10)
+        """Managers on different hosts have equal socket paths, so it checks who has answered."""
+        path, name = socket_path or self.status()["socket"], f"{instance} {os.urandom(8).hex()}"
+        advice = f"run this command on the host of {self.address}, or name its socket with --socket"
+        try:
+            cache = connect(path, instance=name, timeout=10)
+        except UnavailableError as error:
+            raise Failure(f"{error}; {advice}") from None
+        if name not in (each["id"] for each in self.call("GET", "/instances")["instances"]):
+            cache.close()
+            raise Failure(f"the socket {path} belongs to another manager; {advice}")
+        return cache
 
 
 def shards_by_node(cluster: dict[str, Any]) -> dict[str, list[int]]:

@@ -98,6 +98,18 @@ def test_a_standalone_manager(manager):
     assert "\x1b" not in done.stdout
 
 
+def test_a_local_socket_is_not_taken_for_a_remote_managers(kv):
+    """The other host is imitated: here, the path of its socket leads to another manager."""
+    remote, local = kv.manager(), kv.manager()
+    os.unlink(remote.socket)
+    assert "run this command on the host of" in problems(remote)["DRAM"]
+    os.symlink(local.socket, remote.socket)
+    assert "belongs to another manager" in problems(remote)["DRAM"]
+    done = run(remote, "bench")
+    assert done.returncode == 1 and "belongs to another manager" in done.stderr
+    assert local.metric("orbitkv_save_bytes_total") == 0
+
+
 @pytest.mark.parametrize("policy", ["all", "reuse"])
 def test_doctor_reads_from_the_ssd(kv, tmp_path, policy):
     flags = ["--ssd-cache-capacity=64mb", "--ssd-read-timeout-ms=60000"]
