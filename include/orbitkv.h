@@ -62,7 +62,7 @@ struct orbitkv_op;
 /* Succeed even if no manager is running yet. */
 #define ORBITKV_CONNECT_LAZY 1u
 /* Never remap memory from orbitkv_memory_alloc, because a device has pinned it. If the manager is
- * stopped while it writes to a buffer, all calls of this client wait until it resumes or dies. */
+ * stopped while it writes to a buffer, the restores in progress wait until it resumes or dies. */
 #define ORBITKV_CONNECT_PINNED 2u
 
 /* Zero it, then set what you need. Strings are copied. */
@@ -120,8 +120,10 @@ void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
  * A copy begins when the work that was queued on the caller's stream before the call has ended. An
  * asynchronous one needs orbitkv_op_wait to begin. After its end, any stream may use the blocks.
  *
- * One wait has no time limit. If the manager is stopped in the middle of a write to GPU memory, the
- * restore stays pending until the manager resumes or dies, because that write cannot be undone. */
+ * A restore has no time limit while a write to GPU memory is under way, because that write cannot
+ * be cancelled: it stays pending while the manager is stopped in it or the GPU hangs. Any other
+ * copy that the manager has not finished after 10 s and ten timeouts fails with
+ * ORBITKV_UNAVAILABLE, and that memory is staged from then on. */
 
 /* Do not export the memory. This suits a buffer that is used once. */
 #define ORBITKV_DEVICE_STAGED 1u

@@ -293,12 +293,10 @@ def test_a_restore_to_pinned_memory_waits_for_a_manager_stopped_in_mid_copy(mana
         while memory[:64] != data[:64] and restore.poll() is None:
             pass
         manager.pause()
-        waiter = threading.Thread(target=restore.wait)
-        waiter.start()
-        waiter.join(1)
-        waited = waiter.is_alive()
+        waited = restore.wait(1) is None
+        assert blocks.lookup(hashes(1)) == 0, "other calls do not wait with it"
         manager.resume()
-        waiter.join()
+        restore.wait()
         memory[:] = bytes(8 * MIB)
         wait_idle(manager)
         assert memory == bytes(8 * MIB)

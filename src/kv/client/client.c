@@ -59,8 +59,8 @@ void oc_kv_client_fail(struct orbitkv_client *c, struct oc_kv_link *l, const str
     if (l != c->link) {
         return;
     }
-    oc_kv_link_fail(l, why, c->pinned);
-    if (l->exposed && oc_kv_memory_detach(c)) {
+    oc_kv_link_fail(l, why);
+    if (l->exposed && !c->pinned && oc_kv_memory_detach(c)) {
         (void)oc_error_set(&l->failed, why->code,
                            "%.200s; it stopped during a restore, so that registered memory is now "
                            "private, and copies to it are slower",

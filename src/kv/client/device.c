@@ -174,7 +174,8 @@ int orbitkv_device_status(struct orbitkv_device_memory *m, struct orbitkv_error 
     struct orbitkv_client *c = m->client;
 
     oc_kv_client_lock(c);
-    bool staged = !m->exported || (c->link != NULL && m->refused == c->link->serial);
+    bool staged =
+        !m->exported || m->abandoned || (c->link != NULL && m->refused == c->link->serial);
     int r = oc_kv_public_error(staged ? OC_E_PRECONDITION : 0, &m->why_staged, err);
     oc_kv_client_unlock(c);
     return r;
@@ -307,7 +308,7 @@ bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitk
         const struct orbitkv_device_memory *m = d->memories[i];
         const struct orbitkv_piece *p = &layout->pieces[i];
 
-        if (!m->exported || m->refused == l->serial) {
+        if (!m->exported || m->abandoned || m->refused == l->serial) {
             return false;
         }
         wire[i] = (struct oc_kv_wire_piece){.memory = m->id,
@@ -324,6 +325,13 @@ void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, const struct oc_kv_
         d->memories[i]->refused = l->serial;
         (void)oc_error_set(&d->memories[i]->why_staged, OC_E_PRECONDITION,
                            "the manager reports: %.231s", why);
+    }
+}
+
+void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_error *why) {
+    for (size_t i = 0; i < d->count; i++) {
+        d->memories[i]->abandoned = true;
+        d->memories[i]->why_staged = *why;
     }
 }
 

@@ -12,6 +12,7 @@ struct orbitkv_device_memory {
     struct oc_cuda_gpu gpu;
     struct oc_cuda_allocation range; /* the whole allocation if it is exported */
     bool exported;
+    bool abandoned; /* a copy by the manager has hung */
     uint32_t id;
     uint64_t announced; /* the serial of the link that knows it */
     uint64_t refused;   /* the serial of the link whose manager cannot copy to it */
@@ -39,6 +40,8 @@ bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitk
 /* Stages later copies of these memories, as long as this link lasts. */
 void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, const struct oc_kv_link *l,
                             const char *why);
+/* Stages them permanently. Each further copy that hung would pin more of the manager's pool. */
+void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_error *why);
 /* As oc_kv_memory_announce. */
 int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l);
 /* Unpins a staging buffer, if it is pinned. */

@@ -145,11 +145,11 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
     return oc_error_set(err, OC_E_UNAVAILABLE, "lost the connection to the manager");
 }
 
-void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why, bool pinned) {
+void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why) {
     l->failed = *why;
     atomic_fetch_or(&l->channel->writers, OC_KV_REVOKED);
     for (uint64_t ms = 0; !l->ended && atomic_load(&l->channel->writers) != OC_KV_REVOKED; ms++) {
-        if (ms == DRAIN_MS && !pinned) {
+        if (ms == DRAIN_MS) {
             l->exposed = true;
             break;
         }

@@ -43,9 +43,9 @@ static inline void oc_kv_link_unref_ptr(struct oc_kv_link **l) {
 }
 /* Reads the socket. Returns 0, or the reason why the link should fail. */
 int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err);
-/* Forbids further copies, waits for running ones (briefly, unless `pinned`), and disconnects. */
-void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why, bool pinned);
-/* Whether the manager of a failed link may still write to our GPU memory. */
+/* Forbids further copies, waits briefly for running ones, and disconnects. */
+void oc_kv_link_fail(struct oc_kv_link *l, const struct oc_error *why);
+/* Whether the manager of a failed link may still write to our GPU or pinned memory. */
 bool oc_kv_link_may_write(struct oc_kv_link *l);
 
 /* These return 0, OC_AGAIN if there is no room now, or OC_E_UNAVAILABLE. */

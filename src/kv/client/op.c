@@ -22,6 +22,9 @@
 /* How long a call waits for a manager that timed out before and has not answered since. */
 #define SUSPECT_NS (20 * OC_NS_PER_MS)
 #define PAGE_BYTES 4096u
+/* A living manager gets this long, and this many of the client's timeouts, for one GPU copy. */
+#define GPU_NS       (10 * OC_NS_PER_S)
+#define GPU_TIMEOUTS 10u
 
 static uint64_t least(uint64_t a, uint64_t b) {
     return a < b ? a : b;
@@ -272,6 +275,7 @@ static bool send_part(struct orbitkv_op *op) {
     }
     op->heard_ns = op->finished == op->sent ? 0 : op->heard_ns;
     struct oc_kv_part *part = &op->parts[op->sent++ % OC_KV_PARTS];
+    part->sent_ns = op->device != NULL ? oc_mono_ns() : 0;
     part->first = first;
     part->count = rq.keys.count;
     op->unsent = rest;
@@ -350,6 +354,11 @@ static void protect_destination(const struct orbitkv_op *op, const struct oc_kv_
     }
 }
 
+static bool gpu_hangs(const struct orbitkv_op *op, const struct oc_kv_part *part, uint64_t now_ns) {
+    return part != NULL && op->device != NULL && !op->staged &&
+           now_ns > part->sent_ns + GPU_NS + GPU_TIMEOUTS * op->ns->client->timeout_ns;
+}
+
 /* Looks for signs of life. False if the operation has to end without its results. */
 static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
     struct orbitkv_client *c = op->ns->client;
@@ -385,13 +394,19 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
             c->suspect = true;
             why = op->link->failed;
         }
+    } else if (gpu_hangs(op, part, now_ns)) {
+        (void)oc_error_set(&why, OC_E_UNAVAILABLE, "a GPU copy of the manager at '%s' hangs",
+                           c->path);
+        oc_kv_device_op_abandon(op->device, &why);
+        oc_kv_client_fail(c, op->link, &why);
     }
     oc_kv_client_unlock(c);
     if (why.code == 0) {
         return true;
     }
     stop(op, &why);
-    if (part != NULL && op->link->exposed && op->kind == OC_KV_OP_RESTORE && op->memories != NULL) {
+    if (part != NULL && op->link->exposed && op->kind == OC_KV_OP_RESTORE && op->memories != NULL &&
+        !c->pinned) {
         protect_destination(op, part);
     }
     return false;
@@ -461,10 +476,10 @@ static bool await_stream(struct orbitkv_op *op, uint64_t until_ns) {
     return r != OC_AGAIN;
 }
 
-/* Unlike host memory, GPU memory cannot be taken out of the manager's reach. */
+/* Unlike other memory, GPU and pinned memory cannot be taken out of the manager's reach. */
 static bool is_exposed(struct orbitkv_op *op) {
-    if (op->kind != OC_KV_OP_RESTORE || op->device == NULL || op->staged ||
-        op->finished == op->sent) {
+    if (op->kind != OC_KV_OP_RESTORE || (op->device == NULL && !op->ns->client->pinned) ||
+        op->staged || op->finished == op->sent) {
         return false;
     }
     oc_kv_client_lock(op->ns->client);

@@ -13,6 +13,7 @@
 struct oc_kv_part {
     struct oc_kv_receipt answer;
     size_t first, count; /* blocks */
+    uint64_t sent_ns;    /* of a GPU copy */
 };
 
 struct orbitkv_op {
