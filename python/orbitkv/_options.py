@@ -14,7 +14,14 @@ from ._errors import InvalidArgumentError
 class Options:
     """`engine` begins the names in /instances. `where` names the place of `given` in errors."""
 
-    def __init__(self, engine: str, given: Mapping[str, Any], where: str) -> None:
+    def __init__(
+        self,
+        engine: str,
+        given: Mapping[str, Any],
+        where: str,
+        switches: Mapping[str, bool] | None = None,
+    ) -> None:
+        """`switches` are the adapter's own options, with their defaults."""
         self._engine = engine
         values: dict[str, Any] = {
             "orbitkv.bootstrap_socket": None,
@@ -22,6 +29,7 @@ class Options:
             "orbitkv.query_timeout_ms": 10000,
             "orbitkv.model_fingerprint": os.environ.get("ORBITKV_MODEL_FINGERPRINT"),
             "orbitkv.cache_scope": os.environ.get("ORBITKV_CACHE_SCOPE", ""),
+            **(switches or {}),
         }
         if unknown := sorted(given.keys() - values.keys()):
             raise InvalidArgumentError(
@@ -35,6 +43,10 @@ class Options:
         )
         self.model_fingerprint = values["orbitkv.model_fingerprint"]
         self.cache_scope = values["orbitkv.cache_scope"]
+        self._switches = {name: values[name] for name in switches or ()}
+        for name, value in self._switches.items():
+            if not isinstance(value, bool):
+                raise InvalidArgumentError(f"{name} must be true or false, not {value!r}")
 
     def connect(self, role: str, pinned: bool = False) -> Cache:
         instance = f"{self._engine}-{role}"

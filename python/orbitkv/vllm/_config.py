@@ -13,6 +13,8 @@ from ._messages import Geometry, Rank
 
 # Formats that read nothing but the weight files of the model's folder.
 _FILE_FORMATS = ("auto", "hf", "safetensors", "mistral", "pt")
+LAYERWISE_LOADS = "orbitkv.layerwise_loads"
+_DROP_ON_RESET = "orbitkv.drop_on_reset"
 
 
 class Options(_options.Options):
@@ -21,7 +23,19 @@ class Options(_options.Options):
     def __init__(self, vllm_config: Any) -> None:
         config = vllm_config.kv_transfer_config
         engine = f"vllm-{config.engine_id:.64}"
-        super().__init__(engine, config.kv_connector_extra_config, "kv_connector_extra_config")
+        # vLLM's sleep() resets the connector too, and a connector cannot tell the two apart.
+        sleeps = vllm_config.model_config.enable_sleep_mode
+        switches = {LAYERWISE_LOADS: False, _DROP_ON_RESET: not sleeps}
+        given = config.kv_connector_extra_config
+        super().__init__(engine, given, "kv_connector_extra_config", switches)
+        self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
+        self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
+        # The next step would already compute on a failed load, and vLLM would keep its result.
+        if self.layerwise_loads and (
+            vllm_config.scheduler_config.async_scheduling
+            or vllm_config.parallel_config.pipeline_parallel_size > 1
+        ):
+            refuse(f"{LAYERWISE_LOADS} with pipeline parallelism or without --no-async-scheduling")
 
 
 def refuse(feature: str) -> NoReturn:

@@ -8,7 +8,7 @@ from vllm.config.kv_transfer import KVCacheAccess
 from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1, SupportsHMA
 from vllm.logger import init_logger
 
-from ._config import Options, check_supported, geometry
+from ._config import LAYERWISE_LOADS, Options, check_supported, geometry
 from ._messages import EndedSaves, Plan, Rank
 from ._scheduler import Scheduler
 from ._worker import Worker
@@ -40,6 +40,11 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         """Makes vLLM allocate GPU memory that CUDA IPC can export."""
         return KVCacheAccess.LEGACY_IPC
 
+    @classmethod
+    def requires_piecewise_for_cudagraph(cls, extra_config: dict[str, Any]) -> bool:
+        """A full graph skips the hooks of the layers."""
+        return bool(extra_config.get(LAYERWISE_LOADS))
+
     def shutdown(self) -> None:
         if self._side:
             self._side.close()
@@ -57,13 +62,13 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._scheduler.add(request)
 
     def may_load_async(self, request: Any) -> bool:
-        return bool(self._kv_transfer_config.is_kv_consumer)
+        return self._kv_transfer_config.is_kv_consumer and not self._options.layerwise_loads
 
     def get_num_new_matched_tokens(
         self, request: Any, num_computed_tokens: int
     ) -> tuple[int | None, bool]:
         tokens = self._scheduler.match(request, num_computed_tokens)
-        return tokens, bool(tokens)
+        return tokens, bool(tokens) and not self._options.layerwise_loads
 
     def update_state_after_alloc(self, request: Any, blocks: Any, num_external_tokens: int) -> None:
         self._scheduler.allocated(request.request_id, blocks, num_external_tokens)
@@ -112,12 +117,13 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._worker.start_loads(self._get_connector_metadata())
 
     def wait_for_layer_load(self, layer_name: str) -> None:
-        """A request runs only after its whole load has ended."""
+        self._worker.wait_for_layer(layer_name)
 
     def save_kv_layer(self, layer_name: str, kv_layer: Any, attn_metadata: Any, **kw: Any) -> None:
         self._worker.save_layer(self._get_connector_metadata(), layer_name)
 
     def wait_for_save(self) -> None:
+        self._worker.finish_layer_loads()
         self._worker.start_saves(self._get_connector_metadata())
 
     def get_finished(self, finished_req_ids: set[str]) -> tuple[None, set[str]]:

@@ -1,8 +1,11 @@
 """The scheduler's side: decides what to load and save, and never waits for the manager.
 
-A query brings the prefix into the local pool and leases it until the workers have loaded it. Every
-load is asynchronous, so vLLM learns of a failure before it computes anything from those blocks.
+A query brings the prefix into the local pool and leases it until the workers have loaded it. By
+default a load is asynchronous, so vLLM learns of a failure before it computes from those blocks.
 A save holds a reference to its vLLM blocks, so they outlive a finished or preempted request.
+
+A layerwise load runs during its request's first step, and a failure is known only afterwards. Until
+then no other request may use that request's new blocks, and they are not saved.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from __future__ import annotations
 import os
 import time
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from .._client import Operation
@@ -42,12 +45,23 @@ class _Save:
     ranks_left: int
 
 
+@dataclass
+class _Unproven:
+    """A request whose layerwise load is in the current step."""
+
+    first: int
+    first_hash: bytes
+    block_ids: set[int]  # from `first` on
+    saves: dict[int, Transfer] = field(default_factory=dict)
+
+
 class Scheduler:
     def __init__(self, vllm_config: Any, options: Options, geometry: Geometry, blocks: Any) -> None:
         self._reads = vllm_config.kv_transfer_config.is_kv_consumer
         self._writes = vllm_config.kv_transfer_config.is_kv_producer
         self._block_tokens: int = vllm_config.cache_config.block_size
         self._query_timeout_s = options.query_timeout_s
+        self._options = options
         self._geometry = geometry
         self._block_manager = blocks
         self._cache = options.connect("scheduler")
@@ -60,6 +74,9 @@ class Scheduler:
         self._loads: dict[str, Transfer] = {}
         self._saves: dict[int, _Save] = {}
         self._save_count = 0
+        # Steps do not overlap with layerwise loads: these are of the next and of the last plan.
+        self._planned: dict[str, _Unproven] = {}
+        self._unproven: dict[str, _Unproven] = {}
 
     @property
     def is_saving(self) -> bool:
@@ -79,6 +96,12 @@ class Scheduler:
 
     def match(self, request: Any, computed_tokens: int) -> int | None:
         """The tokens that can be loaded after `computed_tokens`, or None if not yet known."""
+        if any(
+            computed_tokens > load.first * self._block_tokens
+            and request.block_hashes[load.first] == load.first_hash
+            for load in self._planned.values()
+        ):
+            return None
         state = self._requests.get(request.request_id)
         if state is None:
             return 0
@@ -129,14 +152,23 @@ class Scheduler:
             self._release(request_id)
             return
         end = first + external_tokens // self._block_tokens
-        block_ids = blocks.get_block_ids()[0][first:end]
-        self._loads[request_id] = Transfer(self._keys(state, first, end), block_ids)
+        block_ids = blocks.get_block_ids()[0]
+        self._loads[request_id] = Transfer(self._keys(state, first, end), block_ids[first:end])
+        if self._options.layerwise_loads:
+            first_hash = state.request.block_hashes[first]
+            self._planned[request_id] = _Unproven(first, first_hash, set(block_ids[first:]))
         # If this load fails, the request is computed. Another try might fail for ever.
         state.loaded = True
 
     def plan(self, step: Any) -> Plan:
         plan = Plan(loads=self._loads)
-        self._loads = {}
+        for request_id, proven in self._unproven.items():
+            plan.saves.update(proven.saves)
+            # By now the id may belong to a new request.
+            state = self._requests.get(request_id)
+            if state and state.loaded and request_id not in self._planned:
+                self._release(request_id)
+        self._loads, self._planned, self._unproven = {}, {}, self._planned
         for request_id in step.preempted_req_ids or ():
             if state := self._requests.get(request_id):
                 state.loaded, state.saved = False, 0
@@ -158,21 +190,37 @@ class Scheduler:
         self._block_manager.block_pool.touch(blocks)
         self._save_count += 1
         self._saves[self._save_count] = _Save(blocks, len(self._geometry.first_slots))
-        plan.saves[self._save_count] = Transfer(keys, [block.block_id for block in blocks])
+        saves = self._unproven.get(state.request.request_id, plan).saves
+        saves[self._save_count] = Transfer(keys, [block.block_id for block in blocks])
 
     def update(self, output: Any) -> None:
         for request_id in output.finished_recving or ():
             self._release(request_id)
+        for request_id, load in list(self._unproven.items()):
+            if not load.block_ids.isdisjoint(output.invalid_block_ids):
+                self._discard(request_id)
         ended = output.kv_connector_worker_meta
         for number in ended.numbers if ended else ():
             save = self._saves[number]
             save.ranks_left -= 1
             if save.ranks_left == 0:
-                del self._saves[number]
-                self._block_manager.block_pool.free_blocks(reversed(save.blocks))
+                self._end_save(number)
+
+    def _end_save(self, number: int) -> None:
+        self._block_manager.block_pool.free_blocks(reversed(self._saves.pop(number).blocks))
+
+    def _discard(self, request_id: str) -> None:
+        """vLLM keeps these blocks in its prefix cache, even if it never computes them again."""
+        load = self._unproven.pop(request_id)
+        self._block_manager.evict_blocks(load.block_ids)
+        for number in load.saves:
+            self._end_save(number)
+        self._release(request_id)
+        if state := self._requests.get(request_id):
+            state.saved = 0
 
     def reset(self) -> None:
-        """Drops the old blocks everywhere, and makes all later keys private.
+        """Makes all later keys private, and perhaps drops the old blocks everywhere.
 
         Another engine of the same identity may still have the old weights, or get different ones.
         """
@@ -184,7 +232,8 @@ class Scheduler:
                 del self._requests[request_id]
         self._generation = os.urandom(16)
         try:
-            self._namespace.drop()
+            if self._options.drop_on_reset:
+                self._namespace.drop()
         except Error as error:
             self._log.warn("other engines may still get blocks from before the reset: %s", error)
 

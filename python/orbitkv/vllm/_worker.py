@@ -42,6 +42,9 @@ class Worker:
         self._save_thread = ThreadPoolExecutor(1, "orbitkv-save")
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}
+        self._loads_layers = options.layerwise_loads
+        # The loads of this step that the model has not waited for, by slot.
+        self._layer_loads: dict[int, list[tuple[Future[int], list[int]]]] = {}
         self._failed_block_ids: set[int] = set()
         self._log = RateLimitedLog()
         self._staging_reason: str | None = None
@@ -57,6 +60,7 @@ class Worker:
         count = min(len(owners), _MAX_GPU_SLOTS if isinstance(memory, GpuMemory) else 1)
         self._bounds = [slot * len(owners) // count for slot in range(count + 1)]
         self._slot_layers = [set(list(owners)[self._span(range(i, i + 1))]) for i in range(count)]
+        self._slot_of = {name: i for i, names in enumerate(self._slot_layers) for name in names}
         # With micro-batches, a layer's hook runs before all of the step's tokens are written.
         self._layerwise = count > 1 and not vllm_config.parallel_config.use_ubatching
         self._step: _StepSaves | None = None
@@ -93,10 +97,36 @@ class Worker:
 
     def start_loads(self, plan: Plan) -> None:
         every_slot = range(len(self._slot_layers))
-        for request_id, transfer in plan.loads.items():
-            operation = self._start(plan.geometry, transfer, every_slot, load=True)
-            done = self._load_thread.submit(self._wait, operation)
-            self._loads[request_id] = (done, transfer.block_ids)
+        if not self._loads_layers:
+            for request_id, transfer in plan.loads.items():
+                self._loads[request_id] = self._load(plan, transfer, every_slot)
+        elif plan.loads:
+            for slot in every_slot:
+                slots = range(slot, slot + 1)
+                self._layer_loads[slot] = [self._load(plan, t, slots) for t in plan.loads.values()]
+            if not self._layerwise:
+                for slot in every_slot:
+                    self._await_slot(slot)
+
+    def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
+        operation = self._start(plan.geometry, transfer, slots, load=True)
+        return self._load_thread.submit(self._wait, operation), transfer.block_ids
+
+    def wait_for_layer(self, name: str) -> None:
+        """The model is about to queue the kernels that read this layer."""
+        if self._layer_loads and name in self._slot_of:
+            self._await_slot(self._slot_of[name])
+
+    def finish_layer_loads(self) -> None:
+        """A layer that ran without its hook may have read its blocks too early."""
+        for slot, loads in list(self._layer_loads.items()):
+            self._log.warn("a load is computed again: %s", "the model skips the hooks of layers")
+            self._failed_block_ids.update(block_id for _, ids in loads for block_id in ids)
+            self._await_slot(slot)
+
+    def _await_slot(self, slot: int) -> None:
+        for done, block_ids in self._layer_loads.pop(slot, ()):
+            self._failed_block_ids.update(block_ids[done.result() :])
 
     def save_layer(self, plan: Plan, name: str) -> None:
         """The kernels that write this layer have been queued."""

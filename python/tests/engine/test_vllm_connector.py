@@ -221,3 +221,56 @@ def test_sliding_window_attention_is_refused_by_name(kv):
     )
     assert engine.process.wait(600) != 0
     assert "not support layers other than full attention (SlidingWindowManager)" in engine.log()
+
+
+@pytest.fixture(scope="module")
+def layerwise(network, tmp_path_factory):
+    """In host memory all layers are one slot, which is enough for the scheduler's side."""
+    with Deployment(tmp_path_factory.mktemp("layerwise")) as kv:
+        manager = kv.manager("--pool-size=256mb")
+        extra = {"orbitkv.layerwise_loads": True, "orbitkv.drop_on_reset": False}
+        options = {"extra": extra, "block_size": BLOCK, "async_scheduling": False}
+        yield manager, kv.own(Engine(kv.directory / "engine.log", manager.socket, **options))
+
+
+def test_blocks_computed_in_the_step_of_a_layerwise_load_are_saved(layerwise):
+    manager, engine = layerwise
+    prompt = engine.call("prompt", 20, 4 * BLOCK)
+    cold = run(engine, prompt, salt="reference")
+    run(engine, prompt[: 2 * BLOCK + 1], max_tokens=1)
+    assert run(engine, prompt, max_tokens=1)["cached"] == 2 * BLOCK
+    warm = run(engine, prompt)
+    assert (warm["cached"], warm["tokens"]) == (4 * BLOCK, cold["tokens"])
+    manager.wait_metric(RESERVED, 0)
+
+
+@pytest.mark.parametrize("abort", [False, True], ids=["recomputed", "aborted"])
+def test_a_failed_layerwise_load_reaches_no_request_and_no_cache(layerwise, abort):
+    manager, engine = layerwise
+    prompt = engine.call("prompt", 21 + abort, 4 * BLOCK)
+    cold = run(engine, prompt, salt="reference")
+    run(engine, prompt[: 2 * BLOCK + 1], max_tokens=1)
+    engine.call("zero_kv_cache")
+    first = hold_lease(engine, manager, prompt)
+    engine.call("add", prompt)
+    assert manager.post("/cache/drop?namespace=all")[0] == 200
+    failures = engine.log().count("Recovered from KV load failure")
+    engine.call("step")
+    assert engine.log().count("Recovered from KV load failure") == failures + 1
+    if abort:
+        engine.call("abort", first)
+    assert [result["tokens"] for result in engine.call("finish")] == [cold["tokens"]] * (2 - abort)
+    forget(engine)
+    warm = run(engine, prompt)
+    assert (warm["cached"], warm["tokens"]) == (4 * BLOCK, cold["tokens"])
+    manager.wait_metric(RESERVED, 0)
+
+
+def test_a_reset_without_a_drop_affects_only_this_engine(layerwise):
+    manager, engine = layerwise
+    prompt = engine.call("prompt", 23, BLOCK)
+    run(engine, prompt)
+    resident = manager.metric("orbitkv_cache_resident_blocks")
+    assert engine.call("reset", connector=True)
+    assert manager.metric("orbitkv_cache_resident_blocks") == resident > 0
+    assert [run(engine, prompt)["cached"] for _ in range(2)] == [0, BLOCK]

@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 
+import pytest
 from engines import DEADLINE_S, TOOL, Engine, model, private_network
 from fakegpu import Driver, build_driver
 from kvharness import Deployment, wait_for
@@ -32,7 +33,8 @@ def small_model(folder):
     return str(folder)
 
 
-def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch):
+@pytest.mark.parametrize("layerwise", [False, True], ids=["whole", "layerwise"])
+def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch, layerwise):
     monkeypatch.setenv("TMPDIR", str(tmp_path))  # torch leaves a folder behind
     library = build_driver(tmp_path)
     with private_network(), Deployment(tmp_path) as kv:
@@ -42,6 +44,8 @@ def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch)
             tmp_path / "engine.log",
             manager.socket,
             processes=True,
+            extra={"orbitkv.layerwise_loads": layerwise},
+            **({"async_scheduling": False} if layerwise else {}),
             connector=("fake_gpu_connector", "FakeGpuConnector"),
             env=Driver(library, tmp_path / "engine-gpu", "host-access").env,
             model=small_model(tmp_path / "model"),
@@ -62,6 +66,7 @@ def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch)
         assert manager.metric("orbitkv_gpu_copy_bytes_total") == 16 * BLOCK_BYTES
         assert [result["tokens"] for result in restored] == [result["tokens"] for result in cold]
         assert cold[0]["tokens"] != cold[1]["tokens"], "the tokens must depend on the prefix"
+        assert "KV load failure" not in engine.log()
         assert driver.open_handles() == 2
         engine.kill()
         wait_for(lambda: driver.open_handles() == 0, "the handles to be closed")

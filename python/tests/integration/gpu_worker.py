@@ -1,12 +1,15 @@
 """One rank of the vLLM connector's worker, with its KV cache in the fake driver's memory.
 
 The few names that the worker takes from torch and vLLM are replaced here, so that this runs without
-them. Each line of the input calls a method of Rank. Arguments: socket, rank, number of layers.
+them. Each line of the input calls a method of Rank. Arguments: socket, rank, number of layers,
+and the connector's options as JSON.
 """
 
+import itertools
 import json
 import logging
 import sys
+import threading
 import types
 from types import SimpleNamespace
 
@@ -16,6 +19,7 @@ from orbitkv._cuda import Gpu, GpuBuffer
 
 BLOCKS, PAGE = 64, 512
 SOCKET, RANK, LAYERS = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+EXTRA = json.loads(sys.argv[4])
 GPU = Gpu(RANK)
 
 
@@ -94,13 +98,17 @@ class Rank:
             for i, offset in enumerate(range(0, self.memory.nbytes // 2, BLOCKS * PAGE // 2))
         }
         layers = {name: SimpleNamespace(kv_cache=t, impl=self) for name, t in self.tensors.items()}
-        extra = {"orbitkv.bootstrap_socket": SOCKET, "orbitkv.timeout_ms": 60000}
+        extra = {"orbitkv.bootstrap_socket": SOCKET, "orbitkv.timeout_ms": 60000, **EXTRA}
         config = SimpleNamespace(
             kv_transfer_config=SimpleNamespace(engine_id="e", kv_connector_extra_config=extra),
             compilation_config=SimpleNamespace(static_forward_context=layers),
-            parallel_config=SimpleNamespace(use_ubatching=False),
-            model_config=SimpleNamespace(hf_config=SimpleNamespace(to_dict=dict)),
+            parallel_config=SimpleNamespace(use_ubatching=False, pipeline_parallel_size=1),
+            scheduler_config=SimpleNamespace(async_scheduling=False),
+            model_config=SimpleNamespace(
+                hf_config=SimpleNamespace(to_dict=dict), enable_sleep_mode=False
+            ),
         )
+        self.config = config
         self.worker = Worker(config, Options(config), self.tensors, BLOCKS)
         self.plan = self.geometry = None
 
@@ -149,6 +157,38 @@ class Rank:
             )
         ]
         return sorted(self.worker.take_failed_block_ids()), right
+
+    def begin_load(self, keys, ids):
+        self.loading = Transfer([key.encode() for key in keys], ids)
+        self.memory.start_write(bytes(self.memory.nbytes))
+        self.worker.start_loads(Plan(self.geometry, loads={"r": self.loading}))
+
+    def attend(self, layer):
+        """The ids that hold the right bytes when this layer runs."""
+        self.worker.wait_for_layer(f"layer{layer}")
+        data = self.memory.read()
+        return [
+            block
+            for key, block in zip(self.loading.hashes, self.loading.block_ids, strict=True)
+            if data.startswith(page(key, layer), (layer * BLOCKS + block) * PAGE)
+        ]
+
+    def end_load(self):
+        self.worker.finish_layer_loads()
+        assert not self.worker.take_ended_loads()
+        return sorted(self.worker.take_failed_block_ids())
+
+    def hold_loads_after(self, count):
+        """Only that many more transfers run, until this is called with None."""
+        if count is None:
+            self.gate.set()
+            return
+        self.gate, wait, calls = threading.Event(), self.worker._wait, itertools.count()
+        self.worker._wait = lambda op: (next(calls) < count or self.gate.wait()) and wait(op)
+
+    def drops_on_reset(self, sleep_mode):
+        self.config.model_config.enable_sleep_mode = sleep_mode
+        return Options(self.config).drop_on_reset
 
     def sleep(self):
         self.worker.unregister()

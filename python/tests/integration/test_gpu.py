@@ -420,6 +420,24 @@ def test_a_restore_does_not_end_while_a_stopped_manager_can_write(site, ending):
     assert engine.registration.staging_reason is None
 
 
+def test_a_save_on_a_hung_gpu_is_a_miss_and_later_copies_are_staged(site):
+    manager = site.manager()
+    engine, keys = Engine(manager, timeout=0.2, lazy=True), hashes(8, "hung")
+
+    def gave_up():
+        """On a loaded machine, the short timeout can end a save first."""
+        assert engine.save(keys, payload(engine.nbytes)) == 0
+        return engine.registration.staging_reason
+
+    with manager.driver.holding():
+        assert "hangs" in wait_for(gave_up, "a save to outlast the deadline")
+        wait_for(lambda: engine.save(hashes(8), payload(engine.nbytes)) == 8, "a staged save")
+    wait_idle(manager)
+    patient = Engine(manager)
+    assert patient.blocks.lookup(keys) == 0
+    assert patient.load(hashes(8)) == 8 and patient.pages.read() == payload(engine.nbytes)
+
+
 def test_a_manager_stops_cleanly_during_a_copy(site):
     manager = site.manager()
     engine = Engine(manager)
@@ -517,9 +535,10 @@ PAGE = 512
 class Ranks:
     """Processes of gpu_worker.py, one on each GPU."""
 
-    def __init__(self, site, manager, count=2, layers=4, switches=()):
+    def __init__(self, site, manager, count=2, layers=4, switches=(), options=None):
+        extra = json.dumps(options or {})
         self.ranks = [
-            site.script("gpu_worker.py", manager.socket, rank, layers, switches=switches)
+            site.script("gpu_worker.py", manager.socket, rank, layers, extra, switches=switches)
             for rank in range(count)
         ]
         self.slots = self.call("join", count)
@@ -560,6 +579,30 @@ def test_two_ranks_save_layer_by_layer_and_load(site):
     assert manager.metric(HANDLES) == 2
 
 
+def test_two_ranks_load_layer_by_layer(site):
+    manager = site.manager()
+    engine = Ranks(site, manager, options={"orbitkv.layerwise_loads": True})
+    engine.step(4, [["a", "b"], [9, 3]])
+    saved = manager.metric(DIRECT)
+
+    engine.call("hold_loads_after", 2)
+    engine.call("begin_load", ["a", "b"], [5, 63])
+    assert [engine.call("attend", layer) for layer in (0, 1)] == [[5, 63]] * 2
+    assert manager.metric(DIRECT) - saved == saved / 2, "the later layers have not been loaded"
+    engine.call("hold_loads_after", None)
+    assert [engine.call("attend", layer) for layer in (2, 3)] == [[5, 63]] * 2
+    assert engine.call("end_load") == []
+
+    engine.call("begin_load", ["a", "missing"], [1, 2])
+    assert [engine.call("attend", layer) for layer in range(4)] == [[1]] * 4
+    assert engine.call("end_load") == [2]
+
+    engine.call("begin_load", ["a", "b"], [7, 8])
+    assert [engine.call("attend", layer) for layer in range(3)] == [[7, 8]] * 3
+    assert engine.call("end_load") == [7, 8], "the last layer did not wait for its blocks"
+    wait_idle(manager)
+
+
 def test_every_block_of_a_chunked_prompt_is_saved_with_and_without_layer_hooks(site):
     manager, layers = site.manager(), 40
     engine = Ranks(site, manager, layers=layers)
@@ -581,6 +624,11 @@ def test_layerwise_saves_complete_in_a_full_pool(site):
     keys, ids = [f"k{i}" for i in range(64)], list(range(64))
     engine.step(4, [keys, ids])
     assert engine.call("load", keys, ids) == [[], ids]
+
+
+def test_by_default_an_engine_that_can_sleep_drops_nothing(site):
+    engine = Ranks(site, site.manager(), count=1)
+    assert [engine.call("drops_on_reset", sleeps) for sleeps in (False, True)] == [True, False]
 
 
 @pytest.mark.parametrize("exportable", [True, False])
