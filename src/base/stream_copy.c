@@ -19,8 +19,22 @@ static size_t to_line(const void *dst, size_t len) {
     return n < len ? n : len;
 }
 
+__attribute__((target("avx2"))) static void stream_wide(uint8_t *to, const uint8_t *from,
+                                                        size_t len) {
+    for (size_t i = 0; i < len; i += LINE) {
+        __builtin_prefetch(from + i + (len - i > PREFETCH ? PREFETCH : 0));
+        for (size_t j = i; j < i + LINE; j += sizeof(__m256i)) {
+            _mm256_stream_si256((void *)(to + j), _mm256_loadu_si256((const void *)(from + j)));
+        }
+    }
+}
+
 /* `to` is aligned to a line, and `len` is a multiple of one. */
 static void stream(uint8_t *to, const uint8_t *from, size_t len) {
+    if (__builtin_cpu_supports("avx2")) {
+        stream_wide(to, from, len);
+        return;
+    }
     for (size_t i = 0; i < len; i += LINE) {
         __builtin_prefetch(from + i + (len - i > PREFETCH ? PREFETCH : 0));
         for (size_t j = i; j < i + LINE; j += sizeof(__m128i)) {
