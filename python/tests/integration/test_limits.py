@@ -204,6 +204,21 @@ def test_a_source_with_64_open_tickets_holds_up_nobody_else(kv):
     assert a.metric("orbitkv_transfer_grants_total") <= granted + 64
 
 
+def test_the_next_fetch_of_a_long_prefix_starts_early(kv):
+    b, a = members(kv, kv.etcd(), "ba", ["b"])
+    blocks = model(b)
+    eventually_restored(blocks, *new_chain(a))
+    wait_idle(a, b)
+    keys, data = new_chain(a, 3 * 128)
+    wait_for(lambda: blocks.lookup(keys) == len(keys), "the catalog to list the blocks")
+    a.pause()
+    assert restored(blocks, keys) == b""
+    assert b.metric(RECORDS) == 2
+    a.resume()
+    eventually_restored(blocks, keys, data)
+    wait_idle(a, b)
+
+
 def test_an_evicted_window_is_refused_and_then_replaced(kv):
     kv.use("tcp")
     etcd = kv.etcd()

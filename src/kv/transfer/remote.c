@@ -7,6 +7,8 @@
 #define TICKS_MAX    8u
 #define FAILURES_MAX 3u
 #define LOCATE_KEYS  1024u
+/* A fetch of up to this size is short enough for the pause after it to matter. */
+#define OVERLAP_BYTES (UINT64_C(32) << 20)
 
 static const struct oc_kv_transfer *transfer_of(const struct oc_kv_remote *r) {
     return r->fetcher->transfer;
@@ -254,6 +256,31 @@ static bool start(struct oc_kv_remote *r, struct oc_kv_namespace *ns,
     return r->fetch != NULL && await_fetch(r, false);
 }
 
+/* If r->fetch is a full one, starts the next early, so that the lanes are not idle while that is
+ * authorized. The query joins it later. */
+static void fetch_ahead(struct oc_kv_remote *r, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                        uint64_t max_blocks) {
+    struct oc_kv_plan plan = {.owner = r->owner};
+    struct oc_kv_fetch *fetch;
+    uint64_t running_bytes;
+
+    if (keys.count <= OC_TICKET_KEYS || ns->block_bytes > OVERLAP_BYTES / OC_TICKET_KEYS) {
+        return;
+    }
+    (void)oc_kv_keys_take(&keys, OC_TICKET_KEYS - 1); /* on to the last key of r->fetch */
+    if (oc_kv_fetch_find(r->fetcher, ns, oc_kv_keys_next(&keys)) != r->fetch ||
+        oc_kv_fetch_find(r->fetcher, ns, oc_span(keys.hashes, keys.lengths[0])) != NULL) {
+        return;
+    }
+    size_t left = keys.count;
+    plan_owner(r, ns, oc_kv_keys_take(&keys, OC_TICKET_KEYS), &plan);
+    (void)oc_kv_fetch_oldest(r->fetcher, NULL, &running_bytes); /* only the bytes matter */
+    if (plan.keys.count > 0 && running_bytes / ns->block_bytes + plan.keys.count < max_blocks &&
+        oc_kv_fetch_start(r->fetcher, ns, &plan, &fetch) == OC_KV_NO_MISS) {
+        r->ahead = left;
+    }
+}
+
 bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                         uint64_t max_blocks) {
     struct oc_kv_keys rest = keys, run = oc_kv_keys_take(&rest, OC_TICKET_KEYS);
@@ -268,6 +295,10 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
         return count_miss(r);
     }
     r->fetch = oc_kv_fetch_find(r->fetcher, ns, oc_span(keys.hashes, keys.lengths[0]));
+    if (r->fetch != NULL && keys.count == r->ahead) {
+        fetch_ahead(r, ns, keys, max_blocks);
+        return await_fetch(r, true) || count_miss(r);
+    }
     if (r->fetch != NULL) {
         oc_kv_count(transfer_of(r)->metrics, OC_KV_T_COALESCED, 0, 1);
         return await_fetch(r, false) || count_miss(r);
@@ -287,7 +318,13 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
         return await_fetch(r, false) || count_miss(r);
     }
     plan.keys = oc_kv_keys_take(&plan.keys, max_blocks - promised);
-    return start(r, ns, &plan) || count_miss(r);
+    if (!start(r, ns, &plan)) {
+        return count_miss(r);
+    }
+    if (r->own) {
+        fetch_ahead(r, ns, keys, max_blocks);
+    }
+    return true;
 }
 
 void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,

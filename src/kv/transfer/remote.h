@@ -21,6 +21,7 @@ struct oc_kv_remote {
     struct oc_kv_fetch_waiter waiter;
     bool own;                /* this query started the fetch that it waits for */
     struct oc_kv_uuid owner; /* of its last plan */
+    size_t ahead;            /* how many hashes are left where its early fetch begins */
     unsigned failures;       /* in a row */
     uint64_t deadline_ns;
 };
