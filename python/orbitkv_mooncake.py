@@ -81,6 +81,7 @@ class Adapter:
     openings: collections.Counter[str] = field(default_factory=collections.Counter)
     batches: dict[int, list[Task]] = field(default_factory=dict)
     ids: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
+    segment_ids: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     def create(self, metadata: bytes, name: bytes, *_: object) -> int:
         self.engine = _import_engine().TransferEngine()
@@ -119,7 +120,7 @@ class Adapter:
         if self.engine.send_probe(address) or not self.engine.get_first_buffer_address(fresh):
             return -1
         self.openings[address] += 1
-        segment = len(self.segments) + 1
+        segment = next(self.segment_ids)  # Several threads open segments.
         self.segments[segment] = fresh
         return segment
 

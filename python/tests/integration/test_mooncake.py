@@ -5,10 +5,14 @@ import re
 import socket
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
+import orbitkv_mooncake
 import pytest
-from kvharness import ROOT, mooncake_env, wait_for
+from kvharness import DEADLINE_S, ROOT, mooncake_env, wait_for
 from kvhosts import two_hosts
 from kvpeers import (
     KIB,
@@ -146,6 +150,21 @@ def test_a_missing_or_unknown_wheel_is_named(kv, tmp_path, version, cause):
 
 
 # ---- with a library whose READs do not end ----
+
+
+def test_segments_that_open_at_once_get_their_own_handles():
+    together = threading.Barrier(2, timeout=DEADLINE_S)
+
+    class Segments(dict):
+        def __setitem__(self, handle, name):
+            together.wait()
+            super().__setitem__(handle, name)
+
+    engine = SimpleNamespace(send_probe=lambda _: 0, get_first_buffer_address=lambda _: 1)
+    adapter = orbitkv_mooncake.Adapter(engine, segments=Segments())
+    with ThreadPoolExecutor(2) as threads:
+        handles = list(threads.map(adapter.open_segment, [b"127.0.0.1:1", b"127.0.0.1:2"]))
+    assert [adapter.segments[handle] for handle in handles] == ["127.0.0.1:1", "127.0.0.1:2"]
 
 
 @pytest.fixture(scope="module")
