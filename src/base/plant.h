@@ -40,6 +40,15 @@ enum oc_plant {
     OC_PLANT_AWAY_HASTY,           /* be ACTIVE before the store is loaded */
     OC_PLANT_AWAY_UNCOUNTED,       /* trust what was stored before an absence */
     OC_PLANT_SWIM_END,
+    /* Of replication. */
+    OC_PLANT_REPLICA_NO_MAJORITY = 150, /* serve and write in a minority */
+    OC_PLANT_REPLICA_NO_LEASE,          /* read without checking the leases */
+    OC_PLANT_REPLICA_NO_LEASE_WAIT,     /* acknowledge while a skipped member has its lease */
+    OC_PLANT_REPLICA_NO_HINT,           /* skip a member without a hint */
+    OC_PLANT_REPLICA_UNCOMMITTED_READ,  /* serve a write before it is committed */
+    OC_PLANT_REPLICA_KEEP_LEFTOVERS,    /* trust old entries when a range comes back */
+    OC_PLANT_REPLICA_OWN_CLOCK,         /* ignore the clocks of other members */
+    OC_PLANT_REPLICA_EARLY_JOIN,        /* become an owner before the copies have arrived */
     /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
     OC_PLANT_KV_UNPINNED = 200,
     OC_PLANT_KV_TIMEOUT_FREES,

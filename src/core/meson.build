@@ -3,10 +3,11 @@ subdir('codec')
 subdir('evict')
 subdir('index')
 subdir('ring')
+subdir('replica')
 subdir('route')
 subdir('seglog')
 subdir('swim')
-core_dep = declare_dependency(dependencies: [codec_dep, evict_dep, index_dep, ring_dep, route_dep, seglog_dep, swim_dep])
+core_dep = declare_dependency(dependencies: [codec_dep, evict_dep, index_dep, replica_dep, ring_dep, route_dep, seglog_dep, swim_dep])
 
 # The KV cache's parts.
 subdir('block')

@@ -1,0 +1,212 @@
+/* The jobs that empty the hints. A member that is up is first told all its hints, so that it stops
+ * trusting older entries and may have its lease. Then it is offered the values. A node that stops
+ * hands the hints of members that are down to others. */
+#include "base/hash.h"
+#include "core/replica/jobs.h"
+
+static struct oc_span hint_key(struct oc_span hint) {
+    return oc_span(hint.p + 1, hint.len - 1);
+}
+
+/* The task's key is the hint without its first byte; the copy keeps that byte in front. */
+static struct oc_task *add_hint(struct oc_job *job, uint32_t member, struct oc_span hint,
+                                struct oc_item item) {
+    item.key = hint;
+    item.from = job->r->key;
+    struct oc_task *t = oc_slice_add(&job->slice, member, &item);
+
+    if (t != NULL) {
+        t->ask.item.key = hint_key(t->ask.item.key);
+    }
+    return t;
+}
+
+static bool sweep(struct oc_job *job,
+                  int (*each)(void *arg, struct oc_span hint, const struct oc_entry *e)) {
+    struct oc_replica *r = job->r;
+
+    oc_replica_lock(r);
+    struct oc_fellow *f = oc_fellow_find(r, job->member);
+    bool more = f != NULL && f->hints != NULL;
+
+    if (more) {
+        (void)oc_index_sweep(f->hints, &r->jobs->cursor, OC_SLICE_ENTRIES, each, job);
+        more = !r->jobs->cursor.done;
+    }
+    oc_replica_unlock(r);
+    return more;
+}
+
+/* Removes the hints of the finished tasks that are marked as `counted`. */
+static void reap(struct oc_job *job) {
+    struct oc_fellow *f = oc_fellow_find(job->r, job->member);
+
+    for (const struct oc_task *t = job->slice.tasks; f != NULL && t != NULL; t = t->next) {
+        const struct oc_item *item = &t->ask.item;
+
+        if (t->state == OC_TASK_DONE && t->counted) {
+            oc_hints_delivered(job->r, f, oc_span(item->key.p - 1, item->key.len + 1), item->stamp);
+        }
+    }
+}
+
+/* ---- to the member itself ---- */
+
+static int tell_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    static const enum oc_item_op ops[] = {OC_ITEM_DIRTY, OC_ITEM_PURGE, OC_ITEM_HINTED};
+    struct oc_job *job = arg;
+    struct oc_item item = {.op = ops[hint.p[0]], .stamp = e->version, .kind = OC_COPY_MISSING};
+    struct oc_task *t = add_hint(job, oc_layout_find(job->slice.layout, job->member), hint, item);
+
+    if (t != NULL) {
+        t->counted = hint.p[0] != OC_HINT_KEY;
+    }
+    return OC_SWEEP_NEXT;
+}
+
+static bool fill_tell(struct oc_job *job) {
+    return sweep(job, tell_hint);
+}
+
+static bool end_tell(struct oc_job *job, bool complete) {
+    struct oc_fellow *f = oc_fellow_find(job->r, job->member);
+
+    if (complete && f != NULL) {
+        f->told_at = job->stamp;
+    }
+    return false;
+}
+
+static bool fill_deliver(struct oc_job *job) {
+    const struct oc_layout *l = job->slice.layout;
+    const struct oc_replica_env *env = &job->r->env;
+    bool more = sweep(job, tell_hint);
+    struct oc_copy copy;
+
+    for (struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
+        struct oc_item *item = &t->ask.item;
+
+        t->counted = true;
+        /* At factor 1 a stand-in may have given the range back already. */
+        if (item->op == OC_ITEM_HINTED && env->peek(env->ctx, item->key, &copy) &&
+            copy.stamp >= item->stamp &&
+            (l->factor == 1 || copy.seq > oc_layout_since(l, oc_fnv1a32(item->key)))) {
+            item->kind = copy.kind;
+            t->len = copy.len;
+        }
+    }
+    return more;
+}
+
+static bool end_deliver(struct oc_job *job, bool complete) {
+    (void)job;
+    (void)complete;
+    return false;
+}
+
+/* ---- to other members, at a stop ---- */
+
+/* The next holder of the key, or any member that is up and stays. */
+static uint32_t choose_heir(const struct oc_layout *l, struct oc_span hint) {
+    struct oc_plan plan;
+
+    oc_layout_plan(l, oc_fnv1a32(hint_key(hint)), &plan);
+    for (uint32_t i = 0; i < plan.count + l->count; i++) {
+        uint32_t member = i < plan.count ? plan.parties[i] : i - plan.count;
+
+        if (member != l->self && l->members[member].up &&
+            l->members[member].presence != OC_PRESENCE_STOPPING) {
+            return member;
+        }
+    }
+    return OC_NO_MEMBER;
+}
+
+static int hand_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    static const enum oc_item_op ops[] = {OC_ITEM_HINT_DIRTY, OC_ITEM_HINT_PURGE, OC_ITEM_HINT};
+    struct oc_job *job = arg;
+    uint32_t heir = choose_heir(job->slice.layout, hint);
+    struct oc_item item = {
+        .op = ops[hint.p[0]],
+        .stamp = e->version,
+        .skipped = oc_span(&job->member, sizeof job->member),
+    };
+
+    if (heir == OC_NO_MEMBER) {
+        job->slice.failed = true;
+        return OC_SWEEP_STOP;
+    }
+    (void)add_hint(job, heir, hint, item); /* the slice knows of a failure */
+    return OC_SWEEP_NEXT;
+}
+
+static bool fill_hand(struct oc_job *job) {
+    return sweep(job, hand_hint);
+}
+
+/* The first member after `after` that has hints and is up or down as asked. */
+static struct oc_fellow *next_owed(struct oc_replica *r, uint64_t after, bool up, bool untold) {
+    oc_fellows_each (f, r) {
+        if (f->seat->key > after && f->hint_count > 0 && oc_is_up(f) == up &&
+            (!untold || !oc_hints_are_told(f))) {
+            return f;
+        }
+    }
+    return NULL;
+}
+
+static bool turn_to(struct oc_job *job, const struct oc_fellow *f) {
+    if (f != NULL) {
+        job->member = f->seat->key;
+        job->stamp = oc_clock_read(job->r);
+        oc_index_cursor_reset(&job->r->jobs->cursor);
+    }
+    return f != NULL;
+}
+
+static bool end_hand(struct oc_job *job, bool complete) {
+    struct oc_replica *r = job->r;
+
+    if (complete && turn_to(job, next_owed(r, job->member, false, false))) {
+        return true;
+    }
+    if (complete || job->slice.layout == r->layout) {
+        r->hand = complete ? OC_HAND_DONE : OC_HAND_FAILED;
+    }
+    return false;
+}
+
+/* Members take turns, so that one that keeps failing does not hold up the others. */
+static bool turn_to_next_up(struct oc_job *job, bool untold) {
+    return turn_to(job, next_owed(job->r, job->member, true, untold)) ||
+           turn_to(job, next_owed(job->r, 0, true, untold));
+}
+
+const struct oc_job_kind *oc_choose_hint_job(struct oc_job *job) {
+    static const struct oc_job_kind tell = {.fill = fill_tell, .reap = reap, .end = end_tell};
+    static const struct oc_job_kind deliver = {
+        .fill = fill_deliver, .reap = reap, .end = end_deliver};
+    static const struct oc_job_kind hand = {.fill = fill_hand, .end = end_hand};
+    struct oc_replica *r = job->r;
+
+    if (turn_to_next_up(job, true)) {
+        job->urgent = true;
+        return &tell;
+    }
+    if (!oc_replica_is_fresh(r)) {
+        return NULL;
+    }
+    if (turn_to_next_up(job, false)) {
+        return &deliver;
+    }
+    if (r->stop_by_ns == 0 || r->hand != OC_HAND_DUE ||
+        r->self->row.presence == OC_PRESENCE_CATCHING_UP) {
+        return NULL;
+    }
+    if (turn_to(job, next_owed(r, 0, false, false))) {
+        return &hand;
+    }
+    r->hand = OC_HAND_DONE;
+    r->env.wake(r->env.ctx);
+    return NULL;
+}

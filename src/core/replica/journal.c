@@ -1,0 +1,240 @@
+/* The journal: what a node must remember across a restart. It is a sequence of records, each a
+ * 32-bit length, a CRC32C and a struct oc_journal_record. Reading stops at the first bad one. */
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "core/replica/state.h"
+
+#define FRAME_BYTES 8u
+#define SLACK_BYTES (1u << 20) /* growth that is always allowed before a rewrite */
+/* A write reaches the store within this time of its stamp, in the unit of stamps. */
+#define SETTLE_MARGIN (UINT64_C(2000000) << 8)
+
+static int put_rows(struct oc_replica *r, struct oc_buf *out) {
+    int rc = 0;
+
+    oc_fellows_each (f, r) {
+        struct oc_row row = f->row;
+
+        row.doubted = f == r->self ? r->incomplete : oc_is_up(f) || f->may_owe || f->doubt_seq != 0;
+        if (rc == 0 && row.birth != 0) {
+            rc = oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row);
+        }
+    }
+    return rc;
+}
+
+static int put_record(struct oc_replica *r, struct oc_buf *out,
+                      const struct oc_journal_record *record) {
+    size_t start = out->len;
+
+    if (oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES) != 0 ||
+        oc_wire_put(out, 0, OC_WIRE_RECORD, record) != 0 ||
+        (record->held.len > 0 && put_rows(r, out) != 0)) {
+        return OC_E_EXHAUSTED;
+    }
+    size_t len = out->len - start - FRAME_BYTES;
+
+    oc_store32(out->data + start, (uint32_t)len);
+    oc_store32(out->data + start + 4, oc_crc32c(1, out->data + start + FRAME_BYTES, len));
+    return 0;
+}
+
+static struct oc_journal_record state_record(const struct oc_replica *r) {
+    return (struct oc_journal_record){
+        .held = oc_span(r->layout->held, r->layout->held_count * sizeof(struct oc_held_range)),
+        .factor = r->factor,
+        .factor_epoch = r->factor_epoch,
+        .settled = r->settled,
+        .self = r->key,
+    };
+}
+
+static int note_result(struct oc_replica *r, int rc) {
+    if (rc != 0 && !r->journal_broken) {
+        r->env.event(r->env.ctx, true, "cannot write the replication journal", OC_SPAN_EMPTY);
+    }
+    r->stats.journal_failures += rc != 0;
+    r->journal_broken = rc != 0;
+    return rc;
+}
+
+int oc_journal_append(struct oc_replica *r, const struct oc_journal_record *record) {
+    struct oc_buf out;
+
+    if (r->journal_broken || r->journal_base == 0) {
+        return OC_E_UNAVAILABLE; /* its end may be torn; it is rewritten first */
+    }
+    oc_buf_init(&out, SIZE_MAX);
+    int rc = put_record(r, &out, record);
+
+    rc = rc != 0 ? rc : r->env.journal(r->env.ctx, oc_buf_span(&out), false);
+    r->journal_bytes += out.len;
+    oc_buf_done(&out);
+    return note_result(r, rc);
+}
+
+struct rewriting {
+    struct oc_replica *r;
+    struct oc_buf out;
+    uint64_t member;
+    int rc;
+};
+
+static int put_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    struct rewriting *w = arg;
+
+    w->rc = put_record(
+        w->r, &w->out,
+        &(struct oc_journal_record){.hint_for = w->member, .hint = hint, .stamp = e->version});
+    return w->rc;
+}
+
+static void rewrite(struct oc_replica *r) {
+    struct oc_journal_record state = state_record(r);
+    struct rewriting w = {.r = r};
+
+    oc_buf_init(&w.out, SIZE_MAX);
+    w.rc = put_record(r, &w.out, &state);
+    oc_fellows_each (f, r) {
+        if (w.rc == 0 && f->hints != NULL) {
+            w.member = f->seat->key;
+            oc_index_walk(f->hints, OC_SPAN_EMPTY, false, put_hint, &w);
+        }
+    }
+    w.rc = w.rc != 0 ? w.rc : r->env.journal(r->env.ctx, oc_buf_span(&w.out), true);
+    if (note_result(r, w.rc) == 0) {
+        r->journal_bytes = r->journal_base = w.out.len;
+    }
+    oc_buf_done(&w.out);
+}
+
+void oc_journal_save_state(struct oc_replica *r) {
+    struct oc_journal_record state = state_record(r);
+
+    if (oc_journal_append(r, &state) != 0) {
+        rewrite(r);
+    }
+}
+
+void oc_journal_tick(struct oc_replica *r, uint64_t now_ns) {
+    if (r->layout == NULL || r->layout_due || now_ns < r->settled_ns + OC_NS_PER_S) {
+        return;
+    }
+    uint64_t seq = r->env.newest_seq(r->env.ctx);
+
+    r->settled_ns = now_ns;
+    if (atomic_load(&r->recover_from) == 0 && (seq != r->settled_seq || r->settled_due > 0)) {
+        /* It goes on for a few seconds after the last write, until the margin has passed. */
+        r->settled_due = seq != r->settled_seq || r->pending.count > 0 ? 3 : r->settled_due - 1;
+        r->settled_seq = seq;
+        r->settled = oc_lesser(oc_clock_peek(r) - SETTLE_MARGIN, oc_pending_oldest_stamp(r));
+        /* A failure is noted, and an earlier value only costs time. */
+        (void)oc_journal_append(r, &(struct oc_journal_record){.settled = r->settled});
+    }
+    uint64_t needed = oc_greater(r->stats.hint_bytes, r->stats.hints > 0 ? r->journal_base : 0) +
+                      (uint64_t)r->layout->tokens->count * 4 +
+                      r->layout->held_count * sizeof(struct oc_held_range);
+
+    if (r->journal_broken || r->journal_bytes > 2 * needed + SLACK_BYTES) {
+        rewrite(r);
+    }
+}
+
+/* ---- loading ---- */
+
+static bool next_record(struct oc_span *rest, struct oc_span *ret_bytes,
+                        struct oc_journal_record *ret) {
+    if (rest->len < FRAME_BYTES || oc_load32(rest->p) > rest->len - FRAME_BYTES) {
+        return false;
+    }
+    struct oc_span bytes = oc_span(rest->p + FRAME_BYTES, oc_load32(rest->p));
+
+    if (oc_crc32c(1, bytes.p, bytes.len) != oc_load32(rest->p + 4) ||
+        oc_wire_get(bytes, OC_WIRE_RECORD, ret) != 0) {
+        return false;
+    }
+    *rest = oc_span(bytes.p + bytes.len, rest->len - FRAME_BYTES - bytes.len);
+    *ret_bytes = bytes;
+    return true;
+}
+
+static bool load_held(struct oc_replica *r, struct oc_span bytes) {
+    struct oc_held_range *held = malloc(bytes.len);
+    size_t count = bytes.len / sizeof *held;
+    bool ok = held != NULL && bytes.len % sizeof *held == 0;
+
+    if (ok) {
+        memcpy(held, bytes.p, bytes.len);
+    }
+    for (size_t i = 0; ok && i < count; i++) {
+        ok = i == 0 ? held[i].first == 0
+                    : held[i].first > held[i - 1].first && held[i].first <= UINT32_MAX;
+    }
+    if (!ok) {
+        free(held);
+        return false;
+    }
+    free(r->loaded_held);
+    r->loaded_held = held;
+    r->loaded_count = (uint32_t)count;
+    return true;
+}
+
+static void load_state(struct oc_replica *r, struct oc_span bytes) {
+    struct oc_journal_record state;
+    struct oc_row row;
+
+    if (oc_wire_get(bytes, OC_WIRE_RECORD, &state) != 0 || state.factor == 0 ||
+        !load_held(r, state.held)) {
+        return;
+    }
+    if (state.self != r->key) {
+        return; /* the node was renamed: it keeps its ranges and joins as a new member */
+    }
+    r->factor = state.factor;
+    r->factor_epoch = state.factor_epoch;
+    while (oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
+        struct oc_fellow *f = oc_fellow_add(r, row.id, row.addr);
+        bool doubted = row.doubted != 0;
+
+        row.doubted = 0;
+        if (f == NULL || oc_fellow_set_row(r, f, &row) != 0) {
+            continue;
+        }
+        f->may_owe = doubted && f != r->self;
+        r->incomplete = f == r->self ? doubted : r->incomplete;
+    }
+}
+
+static void load_hint(struct oc_replica *r, const struct oc_journal_record *record) {
+    struct oc_fellow *f = oc_fellow_find(r, record->hint_for);
+
+    if (f == NULL || f == r->self || !oc_is_member(f)) {
+        return;
+    }
+    if (record->hint.len == 0 || record->hint.p[0] == OC_HINT_DIRTY) {
+        oc_hints_clear(r, f);
+    }
+    if (record->hint.len > 0 && record->hint.p[0] <= OC_HINT_KEY && record->stamp != 0) {
+        f->owed_at = 1;
+        (void)OC_COUNT(oc_hints_add(r, f, record->hint, record->stamp) == 0);
+    }
+}
+
+void oc_journal_load(struct oc_replica *r, struct oc_span bytes) {
+    struct oc_journal_record record;
+    struct oc_span state = OC_SPAN_EMPTY;
+    struct oc_span one;
+
+    for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
+        state = record.held.len > 0 ? one : state;
+        r->settled = record.settled != 0 ? record.settled : r->settled;
+    }
+    if (state.len > 0) {
+        load_state(r, state);
+    }
+    for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
+        load_hint(r, &record);
+    }
+}

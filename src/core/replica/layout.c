@@ -1,0 +1,441 @@
+/* Layouts: their construction, and the choice of a key's parties and primary. */
+#include "core/replica/layout.h"
+
+#include <stdlib.h>
+
+#include "base/err.h"
+#include "base/hash.h"
+#include "base/plant.h"
+
+#define HASH_END (UINT64_C(1) << 32)
+
+/* Seats and token tables begin with their reference count. */
+static void release_plain(struct oc_ref *ref) {
+    free(ref);
+}
+
+uint64_t oc_seat_key(struct oc_span id) {
+    return oc_hash_key(id);
+}
+
+static struct oc_span copy_text(uint8_t **at, struct oc_span text) {
+    struct oc_span copy = oc_span(*at, text.len);
+
+    if (text.len > 0) {
+        memcpy(*at, text.p, text.len);
+    }
+    *at += text.len + 1;
+    return copy;
+}
+
+struct oc_seat *oc_seat_new(struct oc_span id, struct oc_span addr, struct oc_span zone,
+                            struct oc_span tokens) {
+    struct oc_seat *s = calloc(1, sizeof *s + id.len + addr.len + zone.len + tokens.len + 4);
+
+    if (s == NULL) {
+        return NULL;
+    }
+    uint8_t *at = (uint8_t *)(s + 1);
+
+    oc_ref_init(&s->ref, release_plain);
+    s->key = oc_seat_key(id);
+    s->zone_key = zone.len == 0 ? 0 : oc_hash_key(zone);
+    s->id = copy_text(&at, id);
+    s->addr = copy_text(&at, addr);
+    s->zone = copy_text(&at, zone);
+    s->tokens = copy_text(&at, tokens);
+    return s;
+}
+
+static void release_layout(struct oc_ref *ref) {
+    struct oc_layout *l = OC_CONTAINER(ref, struct oc_layout, ref);
+
+    for (uint32_t i = 0; i < l->count; i++) {
+        oc_ref_put(&l->members[i].seat->ref);
+    }
+    if (l->tokens != NULL) {
+        oc_ref_put(&l->tokens->ref);
+    }
+    free(l->held);
+    free(l);
+}
+
+struct oc_layout *oc_layout_new(uint32_t count) {
+    struct oc_layout *l = calloc(1, sizeof *l + count * sizeof l->members[0]);
+
+    if (l != NULL) {
+        oc_ref_init(&l->ref, release_layout);
+        l->self = OC_NO_MEMBER;
+    }
+    return l;
+}
+
+static int compare_slots(const void *a, const void *b) {
+    const struct oc_token_slot *x = a;
+    const struct oc_token_slot *y = b;
+
+    if (x->token != y->token) {
+        return x->token < y->token ? -1 : 1;
+    }
+    return (x->member > y->member) - (x->member < y->member);
+}
+
+static int build_tokens(struct oc_layout *l) {
+    size_t total = 0;
+
+    for (uint32_t i = 0; i < l->count; i++) {
+        total += l->members[i].seat->tokens.len / 4;
+    }
+    struct oc_token_table *t = calloc(1, sizeof *t + total * sizeof t->slots[0]);
+
+    if (t == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    oc_ref_init(&t->ref, release_plain);
+    for (uint32_t i = 0; i < l->count; i++) {
+        struct oc_span tokens = l->members[i].seat->tokens;
+
+        for (size_t at = 0; at + 4 <= tokens.len; at += 4) {
+            t->slots[t->count++] = (struct oc_token_slot){oc_load32(tokens.p + at), i};
+        }
+    }
+    qsort(t->slots, t->count, sizeof t->slots[0], compare_slots);
+    l->tokens = t;
+    return 0;
+}
+
+/* Members without a zone count as one zone. Counts up to OC_FACTOR_MAX. */
+static uint32_t count_zones(const struct oc_layout *l) {
+    uint64_t seen[OC_FACTOR_MAX];
+    uint32_t count = 0;
+
+    for (uint32_t i = 0; i < l->count && count < OC_FACTOR_MAX; i++) {
+        uint32_t at = 0;
+
+        while (at < count && seen[at] != l->members[i].seat->zone_key) {
+            at++;
+        }
+        if (at == count) {
+            seen[count++] = l->members[i].seat->zone_key;
+        }
+    }
+    return count;
+}
+
+int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
+    bool same_seats = before != NULL && before->count == l->count;
+
+    l->steady = l->factor == l->next_factor;
+    l->epoch = l->view;
+    for (uint32_t i = 0; i < l->count; i++) {
+        const struct oc_layout_member *m = &l->members[i];
+
+        l->steady = l->steady && m->up && m->voter && m->role == OC_ROLE_FULL &&
+                    m->presence == OC_PRESENCE_READY;
+        l->epoch += m->up ? m->seat->key : 0;
+        same_seats = same_seats && before->members[i].seat == m->seat;
+    }
+    l->zones = count_zones(l);
+    if (!same_seats) {
+        return build_tokens(l);
+    }
+    l->tokens = before->tokens;
+    oc_ref_get(&l->tokens->ref);
+    return 0;
+}
+
+uint32_t oc_layout_find(const struct oc_layout *l, uint64_t key) {
+    uint32_t low = 0;
+    uint32_t high = l->count;
+
+    while (low < high) {
+        uint32_t mid = low + (high - low) / 2;
+
+        if (l->members[mid].seat->key < key) {
+            low = mid + 1;
+        } else {
+            high = mid;
+        }
+    }
+    return low < l->count && l->members[low].seat->key == key ? low : OC_NO_MEMBER;
+}
+
+/* ---- plans ---- */
+
+/* The first slot with a token above `hash`; t->count if there is none. Without branches, since
+ * hashes are random. */
+static uint32_t slot_after(const struct oc_token_table *t, uint32_t hash) {
+    uint32_t low = 0;
+
+    for (uint32_t left = t->count; left > 1; left -= left / 2) {
+        low += t->slots[low + left / 2 - 1].token <= hash ? left / 2 : 0;
+    }
+    return low + (t->count > 0 && t->slots[low].token <= hash);
+}
+
+/* Visits the distinct members clockwise, at most WALK_MAX of them. */
+#define WALK_MAX 64u
+struct walk {
+    const struct oc_layout *l;
+    uint32_t slot, slots_left, count;
+    uint32_t members[WALK_MAX];
+};
+
+/* The member at this position of the walk, or OC_NO_MEMBER. */
+static uint32_t walk_at(struct walk *w, uint32_t position) {
+    const struct oc_token_table *t = w->l->tokens;
+
+    while (w->count <= position) {
+        if (w->slots_left == 0 || w->count == WALK_MAX || w->count == w->l->count) {
+            return OC_NO_MEMBER;
+        }
+        w->slot = w->slot == t->count ? 0 : w->slot;
+        uint32_t member = t->slots[w->slot++].member;
+        uint32_t at = 0;
+
+        w->slots_left--;
+        while (at < w->count && w->members[at] != member) {
+            at++;
+        }
+        if (at == w->count) {
+            w->members[w->count++] = member;
+        }
+    }
+    return w->members[position];
+}
+
+uint32_t oc_plan_bit(const struct oc_plan *p, uint32_t member) {
+    for (uint32_t i = 0; i < p->count; i++) {
+        if (p->parties[i] == member) {
+            return 1u << i;
+        }
+    }
+    return 0;
+}
+
+/* Returns the member's bit; 0 if the plan is full. */
+static uint32_t add_party(const struct oc_layout *l, struct oc_plan *p, uint32_t member) {
+    uint32_t bit = oc_plan_bit(p, member);
+
+    if (bit == 0 && p->count < OC_PARTIES_MAX) {
+        bit = 1u << p->count;
+        p->parties[p->count++] = member;
+        p->up |= l->members[member].up ? bit : 0;
+    }
+    return bit;
+}
+
+/* Adds the first `want` members that do not have the role `except`. Each round takes at most one
+ * more member of every zone, so removing a member never displaces another one. */
+static uint32_t add_owners(struct walk *w, struct oc_plan *p, uint32_t want, enum oc_role except) {
+    const struct oc_layout *l = w->l;
+    uint64_t zones[OC_FACTOR_MAX];
+    uint32_t bits = 0;
+    uint32_t count = 0;
+
+    for (uint32_t round = 0; count < want && round < want; round++) {
+        uint32_t first = count;
+        uint32_t member;
+
+        for (uint32_t i = 0;
+             count < want && count - first < l->zones && (member = walk_at(w, i)) != OC_NO_MEMBER;
+             i++) {
+            const struct oc_layout_member *m = &l->members[member];
+            bool taken = m->role == except || (oc_plan_bit(p, member) & bits) != 0;
+
+            for (uint32_t z = first; z < count; z++) {
+                taken = taken || zones[z] == m->seat->zone_key;
+            }
+            if (!taken) {
+                zones[count++] = m->seat->zone_key;
+                bits |= add_party(l, p, member);
+            }
+        }
+    }
+    return bits;
+}
+
+#define STATE(name) (1u << OC_PRESENCE_##name)
+#define COMPLETE    (STATE(READY) | STATE(STOPPING))
+#define ANY_STATE   UINT32_MAX
+
+/* The first of these parties that is up and in one of the states. */
+static uint32_t first_of(const struct oc_layout *l, const struct oc_plan *p, uint32_t bits,
+                         uint32_t states) {
+    for (uint32_t i = 0; i < p->count; i++) {
+        if ((bits & p->up & 1u << i) != 0 && (states & 1u << l->members[p->parties[i]].presence)) {
+            return p->parties[i];
+        }
+    }
+    return OC_NO_MEMBER;
+}
+
+/* Adds members clockwise up to the first that is up and in one of the states, and returns it.
+ * Those that it passes would have stood in, so they must learn of the writes too. */
+static uint32_t add_stand_in(struct walk *w, struct oc_plan *p, uint32_t states) {
+    uint32_t member;
+
+    for (uint32_t i = 0; (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
+        if (first_of(w->l, p, add_party(w->l, p, member), states) != OC_NO_MEMBER) {
+            break;
+        }
+    }
+    return member;
+}
+
+static void choose_primary(struct walk *w, struct oc_plan *p) {
+    const struct oc_layout *l = w->l;
+    /* At factor 1 the stand-in has the newer values until the owner has caught up. */
+    uint32_t usable = l->factor > 1 ? ANY_STATE : STATE(FILLING);
+    uint32_t running = STATE(READY) | STATE(FILLING);
+    const uint32_t choices[][2] = {
+        {p->owners, COMPLETE},
+        {p->owners, usable},
+        {p->future, COMPLETE},
+        {p->future, usable},
+    };
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(choices) && p->primary == OC_NO_MEMBER; i++) {
+        p->primary = first_of(l, p, choices[i][0], choices[i][1]);
+    }
+    if (p->primary == OC_NO_MEMBER) {
+        p->primary = add_stand_in(w, p, running | STATE(STOPPING));
+    }
+    if (p->primary == OC_NO_MEMBER) {
+        p->primary = first_of(l, p, UINT32_MAX, ANY_STATE);
+    }
+    if (p->primary != OC_NO_MEMBER && l->members[p->primary].presence == OC_PRESENCE_STOPPING &&
+        first_of(l, p, p->owners | p->future, usable | running) == OC_NO_MEMBER) {
+        (void)add_stand_in(w, p, running); /* the successor is a party now; it needs no name */
+    }
+}
+
+/* A member that is down and has not cleared us may hold hints for this key if it is a party, or if
+ * it would have stood in for the parties. */
+static void add_doubts(struct walk *w, struct oc_plan *p) {
+    const struct oc_layout *l = w->l;
+    uint32_t voters = 0;
+    uint32_t member;
+
+    for (uint32_t i = 0; i < p->count; i++) {
+        const struct oc_layout_member *m = &l->members[p->parties[i]];
+
+        p->write_after_ns =
+            m->lease_ends_ns > p->write_after_ns ? m->lease_ends_ns : p->write_after_ns;
+        p->doubt_seq = m->doubt_seq > p->doubt_seq ? m->doubt_seq : p->doubt_seq;
+        voters += (p->owners & 1u << i) != 0 && m->up;
+    }
+    if (l->factor >= 3 && voters > (uint32_t)__builtin_popcount(p->owners) / 2) {
+        p->doubt_seq = 0; /* the majority has every hint too */
+        return;
+    }
+    for (uint32_t i = 0; voters < 2 && (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
+        const struct oc_layout_member *m = &l->members[member];
+
+        if (m->up && member != l->self) {
+            break;
+        }
+        p->doubt_seq = m->doubt_seq > p->doubt_seq ? m->doubt_seq : p->doubt_seq;
+    }
+}
+
+void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *ret) {
+    struct walk w;
+
+    w.l = l;
+    w.slot = slot_after(l->tokens, hash);
+    w.slots_left = l->tokens->count;
+    w.count = 0;
+    ret->hash = hash;
+    ret->count = ret->up = 0;
+    ret->write_after_ns = ret->doubt_seq = 0;
+    ret->owners = ret->future = add_owners(&w, ret, l->factor, OC_ROLE_JOINING);
+    if (l->steady && ret->count > 0) {
+        ret->primary = ret->parties[0];
+        return;
+    }
+    ret->future = add_owners(&w, ret, l->next_factor, OC_ROLE_DRAINING);
+    ret->owners = ret->owners != 0 ? ret->owners : ret->future; /* a new cluster */
+    ret->primary = OC_NO_MEMBER;
+    choose_primary(&w, ret);
+    add_doubts(&w, ret);
+}
+
+static bool majority_of(const struct oc_layout *l, const struct oc_plan *p, uint32_t set,
+                        uint32_t parties) {
+    uint32_t voters = 0;
+    uint32_t votes = 0;
+
+    for (uint32_t i = 0; i < p->count; i++) {
+        if ((set & 1u << i) != 0 && l->members[p->parties[i]].voter) {
+            voters++;
+            votes += (parties & 1u << i) != 0;
+        }
+    }
+    return voters == 0 || votes > voters / 2;
+}
+
+bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties) {
+    if (parties == 0 || l->too_few) {
+        return false;
+    }
+    if (parties == (1u << p->count) - 1 || OC_PLANT(REPLICA_NO_MAJORITY)) {
+        return true;
+    }
+    return (l->factor < 3 || majority_of(l, p, p->owners, parties)) &&
+           (l->next_factor < 3 || majority_of(l, p, p->future, parties));
+}
+
+bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
+    uint32_t factor = l->factor > l->next_factor ? l->factor : l->next_factor;
+    uint32_t missing = failed;
+
+    for (uint32_t i = 0; i < l->count; i++) {
+        missing += !l->members[i].up && l->members[i].voter;
+    }
+    return !l->too_few && (factor < 3 || missing <= (factor - 1) / 2);
+}
+
+/* ---- held ranges ---- */
+
+uint64_t oc_held_since(const struct oc_held_range *held, uint32_t count, uint32_t hash) {
+    uint32_t low = 0;
+
+    for (uint32_t left = count; left > 1; left -= left / 2) {
+        low += held[low + left / 2].first <= hash ? left / 2 : 0;
+    }
+    return held[low].since;
+}
+
+bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq) {
+    struct oc_plan plan;
+
+    oc_layout_plan(l, oc_fnv1a32(key), &plan);
+    return plan.primary == l->self && seq > plan.doubt_seq && seq > oc_layout_since(l, plan.hash);
+}
+
+int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
+                   size_t before_count,
+                   uint64_t (*since)(void *arg, const struct oc_plan *plan, uint64_t before),
+                   void *arg, struct oc_buf *out) {
+    uint64_t last = 0;
+    size_t old = 0;
+
+    for (uint64_t hash = 0; hash < HASH_END;) {
+        struct oc_plan plan;
+        uint32_t slot = slot_after(l->tokens, (uint32_t)hash);
+
+        oc_layout_plan(l, (uint32_t)hash, &plan);
+        struct oc_held_range range = {hash, since(arg, &plan, before[old].since)};
+
+        if ((hash == 0 || range.since != last) && oc_buf_append(out, &range, sizeof range) != 0) {
+            return OC_E_EXHAUSTED;
+        }
+        last = range.since;
+        hash = slot < l->tokens->count ? l->tokens->slots[slot].token : HASH_END;
+        if (old + 1 < before_count && before[old + 1].first <= hash) {
+            hash = before[++old].first;
+        }
+    }
+    return 0;
+}

@@ -1,0 +1,133 @@
+/* A layout says which members hold a key, and which of them serves it. It is an immutable, counted
+ * snapshot of the member table, of the members' liveness as this node sees it, and of the ranges
+ * that this node holds. Any thread may read it. See docs/design/replication.md. */
+#ifndef OC_CORE_REPLICA_LAYOUT_H
+#define OC_CORE_REPLICA_LAYOUT_H
+
+#include "base/mem.h"
+
+#define OC_FACTOR_MAX  5u
+#define OC_PARTIES_MAX 24u
+#define OC_NO_MEMBER   UINT32_MAX
+#define OC_NOT_HELD    UINT64_MAX
+
+/* Within one `birth` a role only advances. The numbers of both enums are on the wire. */
+enum oc_role {
+    OC_ROLE_JOINING, /* receives writes and copies, owns nothing yet */
+    OC_ROLE_FULL,
+    OC_ROLE_DRAINING, /* still an owner while its successors receive copies */
+    OC_ROLE_REMOVED,
+};
+
+enum oc_presence_state {
+    OC_PRESENCE_READY,
+    OC_PRESENCE_CATCHING_UP, /* waits for hints */
+    OC_PRESENCE_FILLING,     /* waits for hints and for copies of all its ranges */
+    OC_PRESENCE_STOPPING,    /* hands its keys over */
+    OC_PRESENCE_STOPPED,
+};
+
+/* The parts of a member that rarely change. Immutable and counted. */
+struct oc_seat {
+    struct oc_ref ref;
+    uint64_t key;            /* oc_seat_key of the id; identifies the member in messages */
+    uint64_t zone_key;       /* 0: no zone */
+    struct oc_span id, addr; /* each followed by a zero byte */
+    struct oc_span zone;     /* likewise */
+    struct oc_span tokens;   /* 32 bits each */
+};
+
+uint64_t oc_seat_key(struct oc_span id);
+/* Copies everything. NULL when out of memory. */
+struct oc_seat *oc_seat_new(struct oc_span id, struct oc_span addr, struct oc_span zone,
+                            struct oc_span tokens);
+
+struct oc_layout_member {
+    struct oc_seat *seat;
+    enum oc_role role;
+    enum oc_presence_state presence;
+    bool up;          /* it answers us and has not stopped */
+    bool voter;       /* it counts for majorities */
+    uint64_t session; /* changes when it comes up: connect anew */
+    /* Of a member that is down: */
+    uint64_t lease_ends_ns; /* the read lease that we gave it */
+    uint64_t doubt_seq;     /* it may have hints for our entries up to this sequence number */
+};
+
+/* All tokens in order. Layouts share it while no seat changes. */
+struct oc_token_table {
+    struct oc_ref ref;
+    uint32_t count;
+    struct oc_token_slot {
+        uint32_t token, member;
+    } slots[];
+};
+
+/* From `first` to the next range's `first`, entries with a sequence number above `since` are valid.
+ * Older ones date from before this node last began to receive the range's writes. */
+struct oc_held_range {
+    uint64_t first; /* a hash */
+    uint64_t since; /* or OC_NOT_HELD */
+};
+
+struct oc_layout {
+    struct oc_ref ref;
+    uint64_t generation;
+    uint64_t view;  /* hash of the member table; equal on nodes that agree */
+    uint64_t epoch; /* hash of the view and of who is up */
+    uint32_t factor, next_factor;
+    uint32_t self; /* OC_NO_MEMBER once this node is removed */
+    uint32_t count, zones;
+    bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
+    bool fallback; /* a node without replication is in the ring: route by the ring alone */
+    bool too_few;  /* fewer members are up than the configured minimum */
+    struct oc_token_table *tokens;
+    struct oc_held_range *held;
+    uint32_t held_count;
+    struct oc_layout_member members[]; /* not REMOVED, by seat key */
+};
+
+/* Who takes part in the operations on one key. */
+struct oc_plan {
+    uint32_t hash;
+    uint32_t count;
+    /* A write reaches each party or leaves a hint for it. The owners come first. */
+    uint32_t parties[OC_PARTIES_MAX];
+    uint32_t owners, future; /* bits over `parties`: owners now, and after the pending changes */
+    uint32_t up;             /* bits over `parties` */
+    uint32_t primary;        /* the member that serves reads and coordinates, or OC_NO_MEMBER */
+    uint64_t write_after_ns; /* until then a party that is down may still serve reads */
+    uint64_t doubt_seq;      /* our entries up to this sequence number may be stale */
+};
+
+/* Zeroed, with room for `count` members and one reference. NULL when out of memory. */
+struct oc_layout *oc_layout_new(uint32_t count);
+/* Once the members are filled in. `before` may be NULL. OC_E_EXHAUSTED. */
+int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before);
+uint32_t oc_layout_find(const struct oc_layout *l, uint64_t key); /* or OC_NO_MEMBER */
+
+/* `hash` is oc_fnv1a32 of the key. */
+void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *ret);
+/* The bit of `member` in the plan's sets; 0 if it is no party. */
+uint32_t oc_plan_bit(const struct oc_plan *p, uint32_t member);
+/* Whether these parties (bits) may acknowledge a write, or vouch for a read. */
+bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties);
+
+/* Whether every key has its quorum, although `failed` more members do not take part. */
+bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed);
+
+uint64_t oc_held_since(const struct oc_held_range *held, uint32_t count, uint32_t hash);
+static inline uint64_t oc_layout_since(const struct oc_layout *l, uint32_t hash) {
+    return oc_held_since(l->held, l->held_count, hash);
+}
+/* Whether this node is the primary of `key`, and its entry with this sequence number is valid. */
+bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq);
+
+/* Appends new held ranges to the empty `out`. `since` gets each stretch of hashes with one plan in
+ * `l` and one value in `before`, and returns the new value. OC_E_EXHAUSTED. */
+int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
+                   size_t before_count,
+                   uint64_t (*since)(void *arg, const struct oc_plan *plan, uint64_t before),
+                   void *arg, struct oc_buf *out);
+
+#endif

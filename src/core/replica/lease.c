@@ -1,0 +1,334 @@
+/* Hellos: every member greets every other one several times in a lease period. A request carries
+ * changed rows; a response grants a read lease. A member that does not answer is down. */
+#include "core/replica/state.h"
+
+#define SILENT_STEP_NS  (100 * OC_NS_PER_MS) /* a longer wait between two ticks is our own */
+#define RESEND_ROWS_NS  OC_NS_PER_S
+#define DISAGREE_MAX_NS (5 * OC_NS_PER_S)
+#define PROBE_NS        (500 * OC_NS_PER_MS)
+#define RETRY_NS        (10 * OC_NS_PER_MS)
+#define CLOCK_STEP_US   100000u
+#define HELLO_MAX_BYTES (32u << 20)
+
+void oc_lease_greet_all(struct oc_replica *r) {
+    oc_fellows_each (f, r) {
+        if (f->liveness != OC_PEER_DOWN) {
+            f->next_hello_ns = 0;
+        }
+    }
+    r->env.wake(r->env.ctx);
+}
+
+static void set_liveness(struct oc_replica *r, struct oc_fellow *f, enum oc_liveness liveness) {
+    f->recheck = false;
+    if (f->liveness == liveness) {
+        return;
+    }
+    if (oc_is_member(f) && f->row.presence != OC_PRESENCE_STOPPED &&
+        (liveness == OC_PEER_DOWN || f->liveness == OC_PEER_DOWN)) {
+        r->env.event(r->env.ctx, liveness == OC_PEER_DOWN,
+                     liveness == OC_PEER_DOWN ? "replica is down" : "replica is up", f->seat->id);
+    }
+    f->liveness = liveness;
+    f->session += liveness == OC_PEER_UP;
+    f->lease_ends_ns = 0;
+    r->layout_due = true;
+}
+
+/* Our own wall clock counts only once another member has sent it back, so that a step of it cannot
+ * put our stamps ahead of a stand-in's. */
+static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *to) {
+    uint64_t wall = oc_lesser(r->env.wall_ns(r->env.ctx) / OC_NS_PER_US << 8, OC_STAMP_MAX);
+
+    return (struct oc_hello){
+        .from = r->key,
+        .to = to->seat->key,
+        .run = r->run,
+        .clock = oc_greater(oc_clock_read(r), wall),
+        .view = r->view,
+        .factor = r->factor,
+        .factor_epoch = r->factor_epoch,
+        .members = oc_table_members(r),
+        .flags = r->hello_flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+                 (r->self->row.role == OC_ROLE_JOINING ? OC_HELLO_JOINING : 0),
+        .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
+    };
+}
+
+static void send_hello(struct oc_replica_io *io, struct oc_fellow *f, uint64_t now_ns) {
+    struct oc_replica *r = io->replica;
+    struct oc_hello hello = make_hello(r, f);
+    struct oc_buf out;
+
+    oc_buf_init(&out, HELLO_MAX_BYTES);
+    int rc = oc_wire_put(&out, 0, OC_WIRE_HELLO, &hello);
+
+    /* A member that is down gets our own row only, until it answers. */
+    bool all = !f->failed && f->liveness != OC_PEER_DOWN;
+
+    oc_fellows_each (other, r) {
+        if (rc == 0 && other->row.birth != 0 && other->changed > f->acked_changes &&
+            (all || f->disagrees || other == r->self)) {
+            rc = oc_wire_put(&out, OC_ROWS_FIELD, OC_WIRE_ROW, &other->row);
+        }
+    }
+    f->asking =
+        rc == 0 && io->hello(io, f->moved_to != NULL && !oc_is_up(f) ? f->moved_to : f->seat,
+                             oc_buf_span(&out)) == 0;
+    f->asked_ns = now_ns;
+    f->asked_view = r->view;
+    f->asked_changes = all || f->disagrees ? r->changes : f->acked_changes;
+    f->next_hello_ns = now_ns + (f->liveness == OC_PEER_DOWN ? PROBE_NS : oc_lease_ns(r) / 4);
+    r->stats.hellos++;
+    oc_buf_done(&out);
+}
+
+static void watch(struct oc_replica *r, struct oc_fellow *f, uint64_t step_ns) {
+    uint64_t was_disagreeing = f->disagreed_ns;
+
+    f->silent_ns += f->asking || f->failed ? step_ns : 0;
+    f->disagreed_ns = f->disagrees ? f->disagreed_ns + step_ns : 0;
+    if (f->disagreed_ns / RESEND_ROWS_NS != was_disagreeing / RESEND_ROWS_NS) {
+        f->acked_changes = f->asked_changes = 0;
+    }
+    if (f->silent_ns >= oc_lease_ns(r) / 2 || f->disagreed_ns >= DISAGREE_MAX_NS) {
+        set_liveness(r, f, OC_PEER_DOWN);
+    }
+    /* Time in which this node did not run does not count against the member. */
+    f->down_ns = oc_is_up(f) || !oc_is_member(f) ? 0 : f->down_ns + step_ns;
+    if (f->timed_out != (f->down_ns > r->cfg.heartbeat_timeout_ms * OC_NS_PER_MS)) {
+        f->timed_out = !f->timed_out;
+        r->layout_due = true;
+    }
+    if (f->down_ns > r->cfg.remove_after_ms * OC_NS_PER_MS) {
+        r->env.event(r->env.ctx, true, "removing a replica that has not returned", f->seat->id);
+        oc_fellow_set_role(r, f, OC_ROLE_REMOVED);
+    }
+}
+
+void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
+    struct oc_replica *r = io->replica;
+    uint64_t gap_ns = now_ns - r->ticked_ns;
+    bool paused = gap_ns > oc_lease_ns(r) / 4 * 3;
+    bool alone = true;
+
+    r->ticked_ns = now_ns;
+    for (uint32_t i = r->fellow_count; i-- > 0;) {
+        struct oc_fellow *f = r->fellows[i];
+
+        if (f == r->self) {
+            continue;
+        }
+        if (paused && oc_is_member(f)) {
+            f->may_owe = f->may_owe || oc_is_up(f);
+            f->recheck = f->liveness == OC_PEER_DOWN;
+            f->silent_ns = f->next_hello_ns = 0;
+        }
+        watch(r, f, oc_lesser(gap_ns, SILENT_STEP_NS));
+        alone = alone && !oc_is_up(f);
+        if (f->row.birth == 0 && !f->in_ring && !f->asking) {
+            oc_fellow_delete(r, f);
+        }
+    }
+    if (alone) {
+        (void)oc_clock_see(r, r->env.wall_ns(r->env.ctx) / OC_NS_PER_US << 8); /* nobody to tell */
+    }
+    oc_view_settle(r, now_ns);
+    oc_fellows_each (f, r) {
+        if (f != r->self && !f->asking && now_ns >= f->next_hello_ns &&
+            (oc_is_member(f) || f->in_ring)) {
+            send_hello(io, f, now_ns);
+        }
+    }
+}
+
+/* ---- what a hello says ---- */
+
+static void forget_removals(struct oc_replica *r) {
+    oc_fellows_each (f, r) {
+        if (f != r->self && f->row.role == OC_ROLE_REMOVED) {
+            f->row = (struct oc_row){0};
+        }
+    }
+    r->run = oc_clock_read(r); /* everyone sends all rows again */
+}
+
+/* A member that was removed starts over. After a long partition each side has removed the other;
+ * then the smaller side does. What a joining member says of this does not count. */
+static void resolve_removal(struct oc_replica *r, const struct oc_fellow *f,
+                            const struct oc_hello *h) {
+    const struct oc_row *own = &r->self->row;
+    bool we_removed = f->row.birth != 0 && f->row.role == OC_ROLE_REMOVED;
+    uint32_t members = oc_table_members(r);
+
+    if ((h->flags & OC_HELLO_JOINING) != 0 || own->role == OC_ROLE_REMOVED) {
+        return;
+    }
+    bool yields =
+        h->removed_birth >= own->birth &&
+        (!we_removed || members < h->members || (members == h->members && r->key > f->seat->key));
+
+    if (yields && own->role == OC_ROLE_DRAINING) {
+        oc_fellow_set_role(r, r->self, OC_ROLE_REMOVED);
+        return;
+    }
+    if (we_removed && (yields || own->role == OC_ROLE_JOINING)) {
+        forget_removals(r);
+    }
+    if (yields) {
+        r->env.event(r->env.ctx, true, "this node was removed; joining again without its values",
+                     f->seat->id);
+        oc_self_rejoin(r);
+    }
+}
+
+static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h) {
+    if (oc_clock_see(r, h->clock) > CLOCK_STEP_US) {
+        oc_lease_greet_all(r);
+    }
+    if (h->run != f->run) {
+        f->run = h->run;
+        f->acked_changes = f->asked_changes = f->heard_clock = 0;
+    }
+    f->legacy = false;
+    resolve_removal(r, f, h);
+    if (h->clock < f->heard_clock) {
+        return; /* overtaken by a later message */
+    }
+    f->heard_clock = h->clock;
+    f->heard_view = h->view;
+    f->flags = h->flags;
+    if (h->view != f->grant_view) {
+        f->grant_ends_ns = 0; /* it dropped its leases with that view */
+    }
+    if (!oc_is_member(f)) {
+        return;
+    }
+    if (h->factor_epoch > r->factor_epoch ||
+        (h->factor_epoch == r->factor_epoch && h->factor < r->factor)) {
+        r->factor = h->factor;
+        r->factor_epoch = h->factor_epoch;
+        r->layout_due = true;
+    }
+    if ((h->flags & OC_HELLO_OWES) != 0 && f->row.presence != OC_PRESENCE_STOPPED) {
+        oc_self_fall_behind(r, OC_PRESENCE_CATCHING_UP);
+    }
+}
+
+/* Merges the sender's own row, or all the others. */
+static int merge_rows(struct oc_replica *r, struct oc_span rest, uint64_t sender, bool own,
+                      uint64_t now_ns) {
+    struct oc_row row;
+    int rc;
+
+    while ((rc = oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row)) > 0) {
+        if ((oc_seat_key(row.id) == sender) == own) {
+            row.doubted = 0;
+            oc_table_merge(r, &row, now_ns);
+        }
+    }
+    return rc;
+}
+
+static int answer_hello(struct oc_replica *r, const struct oc_hello *h, struct oc_span request,
+                        struct oc_buf *response) {
+    uint64_t now_ns = oc_replica_now_ns(r);
+    int rc = merge_rows(r, request, h->from, true, now_ns);
+    struct oc_fellow *f = oc_fellow_find(r, h->from);
+
+    if (rc != 0 || f == NULL) {
+        return rc != 0 ? rc : OC_E_ABORTED; /* it sends all rows next time */
+    }
+    hear(r, f, h);
+    if (oc_is_member(f)) {
+        (void)merge_rows(r, request, h->from, false, now_ns); /* they were valid above */
+    }
+    oc_view_settle(r, now_ns);
+    struct oc_hello reply = make_hello(r, f);
+
+    if (oc_is_up(f) && h->view == r->view && !r->layout_due && oc_hints_are_told(f)) {
+        /* A quarter more here covers clocks that run 10 % fast and slow. */
+        reply.lease_ms = oc_lease_ns(r) / OC_NS_PER_MS;
+        f->grant_ends_ns = oc_greater(f->grant_ends_ns, now_ns + oc_lease_ns(r) / 4 * 5);
+        f->grant_view = r->view;
+    }
+    if (f->liveness != OC_PEER_UP || f->disagrees) {
+        f->next_hello_ns = oc_lesser(f->next_hello_ns, f->asked_ns + RETRY_NS);
+        r->env.wake(r->env.ctx);
+    }
+    return oc_wire_put(response, 0, OC_WIRE_HELLO, &reply);
+}
+
+int oc_replica_hello(struct oc_replica *r, struct oc_span request, struct oc_buf *response) {
+    struct oc_hello h;
+
+    if (oc_wire_get(request, OC_WIRE_HELLO, &h) != 0) {
+        return OC_E_INVALID;
+    }
+    if (h.to != r->key || h.from == r->key) {
+        return OC_E_PRECONDITION;
+    }
+    oc_replica_lock(r);
+    int rc = r->closed ? OC_E_UNAVAILABLE : answer_hello(r, &h, request, response);
+
+    oc_replica_unlock(r);
+    return rc;
+}
+
+/* Two failures in a row, such as refused connections, make it down without more waiting. */
+static void hello_failed(struct oc_replica *r, struct oc_fellow *f, int code, uint64_t now_ns) {
+    f->legacy = f->legacy || code == OC_E_UNIMPLEMENTED;
+    f->acked_changes = code == OC_E_ABORTED ? 0 : f->acked_changes;
+    f->disagrees = false;
+    if (f->failed || f->legacy || f->liveness == OC_PEER_DOWN) {
+        set_liveness(r, f, OC_PEER_DOWN);
+    } else {
+        f->next_hello_ns = now_ns + RETRY_NS;
+    }
+    f->failed = true;
+}
+
+static void hello_answered(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h,
+                           uint64_t now_ns) {
+    f->failed = false;
+    f->silent_ns = 0;
+    f->acked_changes = f->asked_changes;
+    hear(r, f, h);
+    oc_view_settle(r, now_ns);
+    /* It is up only once we agree, so that we know the state in which it returns. */
+    f->disagrees = h->view != r->view;
+    if (!f->disagrees) {
+        set_liveness(r, f, OC_PEER_UP);
+    }
+    if (!f->disagrees && h->lease_ms != 0 && f->asked_view == r->view) {
+        f->lease_ends_ns = f->asked_ns + h->lease_ms * OC_NS_PER_MS;
+        f->may_owe = f->may_owe && f->lease_ends_ns <= now_ns;
+        f->doubt_seq = f->may_owe ? f->doubt_seq : 0;
+    } else if (oc_is_member(f) && (f->disagrees || (oc_is_up(f) && oc_is_up(r->self)))) {
+        f->may_owe = f->may_owe || (h->flags & OC_HELLO_OWES) != 0;
+        f->next_hello_ns = oc_lesser(f->next_hello_ns, now_ns + RETRY_NS);
+    }
+}
+
+void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct oc_span response) {
+    struct oc_hello h;
+
+    oc_replica_lock(r);
+    uint64_t now_ns = oc_replica_now_ns(r);
+    struct oc_fellow *f = oc_fellow_find(r, key);
+
+    OC_CHECK(f != NULL && f->asking);
+    f->asking = false;
+    if (!r->closed) {
+        if (code == 0 && oc_wire_get(response, OC_WIRE_HELLO, &h) == 0 && h.from == key) {
+            hello_answered(r, f, &h, now_ns);
+        } else {
+            hello_failed(r, f, code, now_ns);
+        }
+        oc_view_settle(r, now_ns);
+        if (f->next_hello_ns <= now_ns) {
+            r->env.wake(r->env.ctx);
+        }
+    }
+    oc_replica_unlock(r);
+}

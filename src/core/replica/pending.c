@@ -1,0 +1,152 @@
+/* Writes that are stored here and not known to be committed. A read must not return one: another
+ * replica could still return the value before it. If the commit does not come, this node completes
+ * the write itself. */
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "base/plant.h"
+#include "core/replica/state.h"
+
+#define PENDING_BYTES_MAX (32u << 20)
+#define OVERDUE_NS        (500 * OC_NS_PER_MS)
+
+struct pending {
+    struct oc_list link;  /* in no list while it has drivers */
+    uint64_t first, last; /* the stamps in question */
+    uint64_t committed;
+    uint64_t due_ns;
+    unsigned drivers;
+    size_t len;
+    uint8_t key[];
+};
+
+static _Atomic uint32_t *bucket(struct oc_replica *r, struct oc_span key) {
+    return &r->pending_in[oc_hash_key(key) % OC_PENDING_BUCKETS];
+}
+
+static void remove_pending(struct oc_replica *r, struct pending *p) {
+    struct oc_span key = oc_span(p->key, p->len);
+
+    oc_list_remove(&p->link);
+    (void)oc_map_remove(&r->pending, key); /* it is p */
+    atomic_fetch_sub(bucket(r, key), 1);
+    r->pending_bytes -= sizeof *p + p->len;
+    free(p);
+}
+
+static void requeue(struct oc_replica *r, struct pending *p) {
+    oc_list_remove(&p->link);
+    if (p->drivers == 0 && p->committed >= p->last) {
+        remove_pending(r, p);
+    } else if (p->drivers == 0) {
+        p->due_ns = r->ticked_ns + OVERDUE_NS;
+        oc_list_push_back(&r->pending_list, &p->link);
+    }
+}
+
+int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool driven) {
+    struct pending *p = oc_map_find(&r->pending, key);
+
+    if (p == NULL) {
+        p = r->pending_bytes < PENDING_BYTES_MAX ? malloc(sizeof *p + key.len) : NULL;
+        if (p == NULL) {
+            return OC_E_EXHAUSTED;
+        }
+        *p = (struct pending){.first = stamp, .len = key.len};
+        memcpy(p->key, key.p, key.len);
+        oc_list_init(&p->link);
+        if (oc_map_put(&r->pending, oc_span(p->key, p->len), p, NULL) != 0) {
+            free(p);
+            return OC_E_EXHAUSTED;
+        }
+        r->pending_bytes += sizeof *p + key.len;
+        atomic_fetch_add(bucket(r, key), 1);
+    }
+    p->first = oc_lesser(p->first, stamp);
+    p->last = oc_greater(p->last, stamp);
+    p->drivers += driven;
+    requeue(r, p);
+    return 0;
+}
+
+void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    struct pending *p = oc_map_find(&r->pending, key);
+
+    if (p != NULL && stamp > p->committed) {
+        p->committed = stamp;
+        requeue(r, p);
+    }
+}
+
+void oc_pending_release(struct oc_replica *r, struct oc_span key) {
+    struct pending *p = oc_map_find(&r->pending, key);
+
+    OC_CHECK(p != NULL && p->drivers > 0);
+    p->drivers--;
+    requeue(r, p);
+}
+
+uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    uint64_t recover_from = atomic_load(&r->recover_from);
+
+    if (OC_PLANT(REPLICA_UNCOMMITTED_READ)) {
+        return 0;
+    }
+    if (recover_from != 0 && (stamp == 0 || (stamp >= recover_from && stamp <= r->started_stamp))) {
+        return stamp != 0 ? stamp : r->started_stamp;
+    }
+    if (atomic_load(bucket(r, key)) == 0) {
+        return 0;
+    }
+    oc_replica_lock(r);
+    const struct pending *p = oc_map_find(&r->pending, key);
+    uint64_t hold = p == NULL ? 0 : stamp != 0 ? stamp : p->last;
+
+    if (p != NULL && (hold < p->first || hold > p->last || hold <= p->committed)) {
+        hold = 0;
+    }
+    oc_replica_unlock(r);
+    return hold;
+}
+
+bool oc_replica_is_committed(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    return oc_pending_hold(r, key, stamp) == 0;
+}
+
+struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp) {
+    if (oc_list_empty(&r->pending_list)) {
+        return OC_SPAN_EMPTY;
+    }
+    struct pending *p = OC_CONTAINER(r->pending_list.next, struct pending, link);
+
+    if (p->due_ns > now_ns) {
+        return OC_SPAN_EMPTY;
+    }
+    p->drivers++;
+    oc_list_remove(&p->link);
+    *ret_stamp = p->last;
+    return oc_span(p->key, p->len);
+}
+
+uint64_t oc_pending_oldest_stamp(const struct oc_replica *r) {
+    uint64_t oldest = UINT64_MAX;
+    struct oc_span key;
+    void *value;
+
+    for (size_t at = 0; r->pending.count > 0 && oc_map_next(&r->pending, &at, &key, &value);) {
+        const struct pending *p = value;
+
+        oldest = oc_lesser(oldest, oc_greater(p->first, p->committed));
+    }
+    return oldest;
+}
+
+void oc_pending_free(struct oc_replica *r) {
+    struct oc_span key;
+    void *value;
+
+    for (size_t at = 0; oc_map_next(&r->pending, &at, &key, &value);) {
+        free(value);
+    }
+    oc_map_done(&r->pending);
+}

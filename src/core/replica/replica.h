@@ -1,0 +1,271 @@
+/* Replication of the object cache: the member table, read leases, hints, the write protocol and the
+ * background copies. docs/design/replication.md explains the protocol.
+ *
+ * The machine has no I/O of its own. It reaches the store and the journal through oc_replica_env,
+ * and other nodes through one oc_replica_io for each thread. One thread, the replica thread, calls
+ * oc_replica_tick; the other functions may be called from any thread, and take the lock themselves.
+ *
+ * Times named *_ns are of a monotonic clock that also runs while the machine is suspended. */
+#ifndef OC_CORE_REPLICA_REPLICA_H
+#define OC_CORE_REPLICA_REPLICA_H
+
+#include "base/clock.h"
+#include "base/err.h"
+#include "core/replica/layout.h"
+#include "core/replica/wire.h"
+
+#define OC_REPLICA_TICK_MS    50u
+#define OC_REPLICA_HELLO_MS   2000u       /* the driver's deadline for a hello */
+#define OC_REPLICA_ASK_MS     1000u       /* ... for a worker's ask */
+#define OC_REPLICA_JOB_ASK_MS 10000u      /* ... for an ask of the replica thread */
+#define OC_REPLICA_INLINE_MAX (64u << 10) /* longer values are pushed from the store */
+#define OC_REPLICA_MARKER_S   900u        /* lifetime of a marker; more than remove_after_ms */
+
+struct oc_replica;
+
+/* An entry of the local store, markers included. */
+struct oc_copy {
+    uint64_t stamp, seq, len;
+    uint32_t expires_at_s;
+    enum oc_copy_kind kind;
+    bool hot; /* it was read lately */
+};
+
+typedef void oc_copy_fn(void *arg, struct oc_span key, const struct oc_copy *copy);
+
+/* Callable from every thread, also under the lock. */
+struct oc_replica_env {
+    void *ctx;
+    uint64_t (*now_ns)(void *ctx);
+    uint64_t (*wall_ns)(void *ctx);
+    void (*lock)(void *ctx);
+    void (*unlock)(void *ctx);
+    void (*wake)(void *ctx); /* call oc_replica_tick soon */
+    /* Something for the log; `member` may be empty. */
+    void (*event)(void *ctx, bool warning, const char *what, struct oc_span member);
+
+    bool (*peek)(void *ctx, struct oc_span key, struct oc_copy *ret);
+    uint64_t (*newest_seq)(void *ctx);
+    uint32_t (*time_s)(void *ctx); /* the time that expiry compares with */
+    bool (*has_evicted)(void *ctx);
+    /* As oc_scan_new, oc_scan_next and oc_scan_free of the store. */
+    void *(*scan_new)(void *ctx, struct oc_span prefix);
+    bool (*scan_next)(void *scan, size_t budget, oc_copy_fn *each, void *arg);
+    void (*scan_free)(void *scan);
+
+    /* Appends to the journal, or replaces it as a whole. The bytes must survive a crash of the
+     * process once this returns 0. */
+    int (*journal)(void *ctx, struct oc_span bytes, bool replace);
+};
+
+/* One item for one member, and its reply. */
+struct oc_ask {
+    struct oc_item item;
+    struct oc_reply reply; /* OC_ANSWER_FAILED also when the member did not answer */
+    void (*done)(struct oc_ask *ask);
+    struct oc_ask *next; /* the driver's */
+
+    /* While oc_replica_serve works on it: */
+    struct oc_replica_io *io;
+    unsigned ticket;
+    /* The request to oc_replica_io.store: */
+    struct oc_local_write {
+        enum oc_copy_kind kind;
+        uint32_t expires_at_s;
+        uint64_t ignore_through; /* as in struct oc_write of the store */
+        uint64_t drop_seq;       /* not 0: remove the entry with this sequence number instead */
+        int code;                /* the result; a superseded write is a success */
+        void (*done)(struct oc_ask *ask);
+    } write;
+};
+
+struct oc_replica_timer {
+    void (*fire)(struct oc_replica_timer *timer);
+};
+
+/* One thread's way to the world. Each callback comes once, on that thread. */
+struct oc_replica_io {
+    struct oc_replica *replica;
+    struct oc_layout *layout; /* see oc_replica_layout */
+    /* Has `to`, which is not this node, run oc_replica_serve. The item's bytes last until
+     * ask->done, which must not run before this returns. */
+    void (*ask)(struct oc_replica_io *io, const struct oc_layout_member *to, struct oc_ask *ask);
+    /* The same without a reply. Copies the item, and may delay it by a few milliseconds. */
+    void (*tell)(struct oc_replica_io *io, const struct oc_layout_member *to,
+                 const struct oc_item *item);
+    /* Sends the local value of ask->item.key, with its own stamp and expiry and with the result of
+     * oc_replica_push_header; `to` stores it between oc_replica_receive and oc_replica_received.
+     * Sets ask->reply: DONE, also when there is no such value; FAILED with the status code.
+     * ask->done may run at once. */
+    void (*push)(struct oc_replica_io *io, const struct oc_layout_member *to, struct oc_ask *ask);
+    /* Writes ask->item's key, value and stamp to the local store as ask->write says. Its `done` may
+     * run at once. */
+    void (*store)(struct oc_replica_io *io, struct oc_ask *ask);
+    /* OC_E_EXHAUSTED: it will not fire. */
+    int (*after)(struct oc_replica_io *io, struct oc_replica_timer *timer, uint64_t ms);
+    /* Replica thread only, under the lock: `to` runs oc_replica_hello, and the outcome goes to
+     * oc_replica_hello_done later. Copies the request. */
+    int (*hello)(struct oc_replica_io *io, const struct oc_seat *to, struct oc_span request);
+};
+
+struct oc_replica_config {
+    struct oc_span id, addr, zone;
+    struct oc_span tokens; /* 32 bits each */
+    uint32_t factor;
+    uint32_t min_members;
+    uint64_t lease_ms;             /* 0: 3 s at factor 1, else 1 s */
+    uint64_t heartbeat_timeout_ms; /* a member that is down for longer does not vote */
+    uint64_t remove_after_ms;      /* ... is removed; 0: ten minutes */
+    uint64_t repair_interval_ms;   /* between comparisons of digests; 0: never */
+    uint64_t bytes_per_second;     /* of background copies; 0: no limit */
+    uint64_t hint_bytes;           /* memory for hints */
+    bool keep_doubted;             /* serve entries that a member that is down may have outdated */
+    /* What the node found at its start: */
+    struct oc_span journal;
+    uint64_t newest_stamp;
+    bool empty;       /* the store has no entries */
+    bool lost_writes; /* the store may have lost acknowledged writes */
+};
+
+/* Copies both. OC_E_EXHAUSTED. */
+int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_env *env,
+                   struct oc_replica **ret);
+/* Starts no more work. Callbacks that are due must still be delivered before oc_replica_free. */
+void oc_replica_close(struct oc_replica *r);
+void oc_replica_free(struct oc_replica *r);
+
+/* ---- the replica thread ---- */
+
+/* Every OC_REPLICA_TICK_MS and after `wake`, always with the same `io`. */
+void oc_replica_tick(struct oc_replica_io *io);
+/* `code` OC_E_UNIMPLEMENTED marks a node without replication. */
+void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct oc_span response);
+
+/* ---- membership and operators ---- */
+
+struct oc_contact {
+    struct oc_span id, addr;
+};
+/* The other ACTIVE nodes of the gossip ring. Call it before the first tick, and on every change. */
+void oc_replica_set_contacts(struct oc_replica *r, const struct oc_contact *contacts, size_t count);
+void oc_replica_move(struct oc_replica *r, struct oc_span addr, struct oc_span tokens);
+/* Removes a member that is down. OC_E_NOT_FOUND; OC_E_PRECONDITION while it is up. */
+int oc_replica_forget(struct oc_replica *r, struct oc_span id);
+/* Moves everything to other members; then the role is REMOVED. OC_E_PRECONDITION without any. */
+int oc_replica_drain(struct oc_replica *r);
+/* Hands keys and hints over for at most `timeout_ms`; then the status says `stopped`. The node
+ * still forwards requests afterwards. */
+void oc_replica_stop(struct oc_replica *r, uint64_t timeout_ms);
+/* While the store cannot write, other members serve this node's keys. */
+void oc_replica_set_writable(struct oc_replica *r, bool writable);
+
+struct oc_replica_status {
+    bool ready;   /* it has the leases and the hints of all members that are up */
+    bool stopped; /* stopped or drained, and all members that are up know it */
+    enum oc_role role;
+    enum oc_presence_state presence;
+    uint64_t hints, hint_bytes, pending_writes;
+    bool copying;
+    uint64_t pass_scanned; /* entries seen by the current pass; it sees each twice */
+    /* Counters: */
+    uint64_t hints_recorded, hints_delivered, hint_overflows, journal_failures;
+    uint64_t keys_offered, values_pushed, bytes_pushed, leftovers_dropped;
+    uint64_t repairs, completed_writes, hellos, view_changes, rejoins;
+};
+void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret);
+/* The number of hints that wait for this member, and whether it has missed a hello. */
+uint64_t oc_replica_member_status(struct oc_replica *r, uint64_t key, bool *ret_suspect);
+/* A reference to the current layout; NULL until every member has answered or is down. */
+struct oc_layout *oc_replica_layout_ref(struct oc_replica *r);
+
+/* ---- requests of other nodes ---- */
+
+/* OC_E_INVALID; OC_E_PRECONDITION when it is meant for another node; OC_E_EXHAUSTED. */
+int oc_replica_hello(struct oc_replica *r, struct oc_span request, struct oc_buf *response);
+/* Sets ask->reply and calls ask->done, perhaps at once. */
+void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask);
+
+struct oc_push_header {
+    uint64_t sent_at; /* the sender's clock */
+    bool pending;     /* the write is not known to be committed */
+};
+struct oc_push_header oc_replica_push_header(struct oc_replica *r, struct oc_span key,
+                                             uint64_t stamp);
+/* Whether a push that arrives now is recent enough. */
+bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header *header);
+/* A pushed value is complete. 0: store it with *ret_ignore_through, then call oc_replica_received
+ * with *ret_ticket. OC_E_EXISTS: discard it and report success. OC_E_UNAVAILABLE: refuse it. */
+int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp, bool pending,
+                       uint64_t *ret_ignore_through, unsigned *ret_ticket);
+void oc_replica_received(struct oc_replica *r, unsigned ticket);
+
+/* ---- requests of clients ---- */
+
+/* The current layout, or NULL. `io` keeps the reference until the next call that gets `io`. */
+struct oc_layout *oc_replica_layout(struct oc_replica_io *io);
+
+enum oc_way {
+    OC_WAY_HERE,
+    OC_WAY_FORWARD,   /* to plan.primary */
+    OC_WAY_WAIT,      /* ask again shortly */
+    OC_WAY_NO_QUORUM, /* the same, but it may last */
+    OC_WAY_FALLBACK,  /* by the gossip ring, without replication */
+};
+
+struct oc_key_route {
+    struct oc_plan plan; /* indexes io->layout */
+    uint64_t generation;
+    uint64_t since; /* HERE: local entries up to this sequence number count as absent */
+};
+enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool write,
+                             struct oc_key_route *ret);
+/* Whether the layout is still this one, and this node has its read leases. */
+bool oc_replica_is_current(struct oc_replica *r, uint64_t generation);
+/* For operations on all keys: HERE, WAIT, NO_QUORUM or FALLBACK. */
+enum oc_way oc_replica_route_all(struct oc_replica_io *io);
+
+enum oc_verdict {
+    OC_READ_SERVE,
+    OC_READ_MISS,
+    OC_READ_RETRY,    /* route it again */
+    OC_READ_ARRIVING, /* the value is on its way here: route it again, or miss */
+};
+/* Call it after the local lookup; `stamp` is 0 if that found nothing. If *ret_hold is not 0, the
+ * answer must wait until oc_replica_is_committed holds for that stamp. */
+enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_key_route *route,
+                                      struct oc_span key, uint64_t stamp, uint64_t seq,
+                                      uint64_t *ret_hold);
+bool oc_replica_is_committed(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+
+/* A write at its primary: route it, oc_replica_begin, store it locally with the stamp and with
+ * `since` as ignore_through, then oc_replica_replicate or, on failure, oc_replica_abandon. */
+struct oc_replica_write {
+    struct oc_item item; /* the caller sets key, kind, expires_at_s and value */
+    bool push;           /* the value is not in `item`: send it from the store */
+    uint64_t timeout_ms; /* 0: the default */
+    void (*done)(struct oc_replica_write *w, int code); /* may run at once */
+    uint64_t deleted;                                   /* by a purge */
+
+    /* The machine's: */
+    struct oc_replica_io *io;
+    struct oc_layout *layout;
+    struct oc_plan plan;
+    struct oc_write_target *targets;
+    uint64_t *skipped;
+    uint64_t generation, deadline_ns, wait_ms;
+    uint32_t count, skipped_count, waiting, rounds;
+    unsigned ticket;
+    bool tracked;
+    struct oc_replica_timer timer;
+};
+
+/* Sets w->item.stamp. OC_E_EXHAUSTED: too many writes are pending. */
+int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
+                     struct oc_replica_write *w);
+/* Ends with 0 once no node can return anything older. */
+void oc_replica_replicate(struct oc_replica_write *w);
+void oc_replica_abandon(struct oc_replica_write *w);
+/* Deletes every key with the prefix w->item.key on all members. */
+void oc_replica_purge(struct oc_replica_io *io, struct oc_replica_write *w);
+
+#endif

@@ -1,0 +1,425 @@
+/* What a member does with the items that others send it. */
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "base/plant.h"
+#include "core/replica/state.h"
+
+#define CLAIM_NS      (2 * OC_NS_PER_S)
+#define PURGES_MAX    1024u
+#define PURGE_KEEP_NS (60 * OC_NS_PER_S)
+
+static void answer(struct oc_ask *ask, enum oc_answer what) {
+    ask->reply.answer = what;
+    ask->done(ask);
+}
+
+static void fail(struct oc_ask *ask, int code) {
+    ask->reply.number = (uint64_t) - (code < 0 ? code : OC_E_EXHAUSTED);
+    answer(ask, OC_ANSWER_FAILED);
+}
+
+void oc_ask_member(struct oc_replica_io *io, const struct oc_layout *l, uint32_t member,
+                   struct oc_ask *ask) {
+    if (member == l->self) {
+        oc_replica_serve(io, ask);
+    } else {
+        io->ask(io, &l->members[member], ask);
+    }
+}
+
+unsigned oc_storing_begin(struct oc_replica *r) {
+    unsigned ticket = atomic_load(&r->phase);
+
+    atomic_fetch_add(&r->storing[ticket], 1);
+    return ticket;
+}
+
+void oc_replica_received(struct oc_replica *r, unsigned ticket) {
+    atomic_fetch_sub(&r->storing[ticket], 1);
+}
+
+/* With the lock: whether a write may be stored, and if `pending`, marks it so. OC_E_EXISTS: a purge
+ * has deleted it already. */
+static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool pending) {
+    if (stamp < r->purged_stamp) {
+        oc_list_each (it, &r->purges) {
+            const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+
+            if (stamp < p->stamp && oc_span_starts_with(key, oc_span(p->prefix, p->len))) {
+                return OC_E_EXISTS;
+            }
+        }
+        if (stamp < r->forgotten_stamp && r->ticked_ns < r->forgotten_until_ns) {
+            return OC_E_UNAVAILABLE;
+        }
+    }
+    return pending && oc_pending_add(r, key, stamp, false) != 0 ? OC_E_UNAVAILABLE : 0;
+}
+
+static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
+                  void (*done)(struct oc_ask *ask)) {
+    const struct oc_replica_env *env = &ask->io->replica->env;
+
+    ask->write = (struct oc_local_write){
+        .kind = kind,
+        .expires_at_s = kind == OC_COPY_VALUE ? (uint32_t)ask->item.expires_at_s
+                                              : env->time_s(env->ctx) + OC_REPLICA_MARKER_S,
+        .ignore_through = since,
+        .done = done,
+    };
+    ask->io->store(ask->io, ask);
+}
+
+/* ---- writes ---- */
+
+/* Records the hints unless an earlier attempt did, and returns for how long a skipped member may
+ * still serve reads without knowing of the write; UINT64_MAX on failure. */
+static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t now_ns) {
+    const struct oc_item *item = &ask->item;
+    enum oc_hint_type type = item->op == OC_ITEM_PURGE ? OC_HINT_PURGE : OC_HINT_KEY;
+    uint64_t until_ns = now_ns;
+
+    oc_replica_lock(r);
+    uint64_t at = item->hinted_at != 0
+                      ? item->hinted_at
+                      : oc_hints_record(r, item->skipped, type, item->key, item->stamp);
+
+    for (size_t i = 0; i < item->skipped.len; i += 8) {
+        const struct oc_fellow *f = oc_fellow_find(r, oc_load64(item->skipped.p + i));
+
+        if (f != NULL && f->hint_count > 0 && f->told_at < at && !OC_PLANT(REPLICA_NO_LEASE_WAIT)) {
+            until_ns = oc_greater(until_ns, f->grant_ends_ns);
+        }
+    }
+    oc_replica_unlock(r);
+    ask->reply.hinted_at = at;
+    return at == 0 ? UINT64_MAX : until_ns - now_ns;
+}
+
+/* The view is checked after the store has the write, so that a copy pass of a later view sees
+ * every write that was acknowledged in this one. */
+static void acknowledge(struct oc_ask *ask) {
+    struct oc_replica *r = ask->io->replica;
+    uint64_t now_ns = oc_replica_now_ns(r);
+    uint64_t wait_ns = ask->item.skipped.len > 0 ? hint_skipped(r, ask, now_ns) : 0;
+
+    if (wait_ns == UINT64_MAX) {
+        fail(ask, OC_E_UNAVAILABLE);
+        return;
+    }
+    bool fresh = !ask->item.primary || oc_replica_is_fresh(r);
+    const struct oc_layout *l = oc_replica_layout(ask->io);
+    bool agreed =
+        ask->item.view == 0 || (l->view == ask->item.view && now_ns >= atomic_load(&r->barrier_ns));
+
+    ask->reply.wait_ms = oc_lesser(wait_ns / OC_NS_PER_MS, 50);
+    answer(ask, fresh && agreed && wait_ns == 0 ? OC_ANSWER_DONE : OC_ANSWER_LATER);
+}
+
+static void write_stored(struct oc_ask *ask) {
+    oc_replica_received(ask->io->replica, ask->ticket);
+    if (ask->write.code != 0) {
+        fail(ask, ask->write.code);
+    } else {
+        acknowledge(ask);
+    }
+}
+
+void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask) {
+    ask->io = io;
+    ask->reply = (struct oc_reply){0};
+    acknowledge(ask);
+}
+
+static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
+    struct oc_replica *r = ask->io->replica;
+    const struct oc_item *item = &ask->item;
+    uint64_t since = oc_layout_since(l, oc_fnv1a32(item->key));
+
+    if (item->view != l->view) {
+        answer(ask, OC_ANSWER_LATER);
+        return;
+    }
+    (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
+    if (oc_clock_peek(r) >> 8 > (item->stamp >> 8) + item->age_us + OC_COPY_AGE_MAX_US) {
+        answer(ask, OC_ANSWER_LATER);
+        return;
+    }
+    ask->ticket = oc_storing_begin(r);
+    oc_replica_lock(r);
+    int rc = since == OC_NOT_HELD ? OC_E_EXISTS : admit(r, item->key, item->stamp, true);
+
+    oc_replica_unlock(r);
+    if (rc == 0) {
+        store(ask, (enum oc_copy_kind)item->kind, since, write_stored);
+        return;
+    }
+    ask->write.code = rc == OC_E_EXISTS ? 0 : rc;
+    write_stored(ask);
+}
+
+/* ---- offers and pushes ---- */
+
+static struct oc_claim *claim_of(struct oc_replica *r, uint64_t hash) {
+    return &r->claims[hash % OC_CLAIMS];
+}
+
+/* Every holder offers a value; only the first is asked to send it. */
+static void want(struct oc_ask *ask) {
+    struct oc_replica *r = ask->io->replica;
+    uint64_t hash = oc_hash_key(ask->item.key);
+    struct oc_claim *claim = claim_of(r, hash);
+
+    oc_replica_lock(r);
+    bool taken =
+        r->ticked_ns < claim->ends_ns && ask->item.from != 0 && claim->from != ask->item.from;
+
+    if (!taken) {
+        *claim = (struct oc_claim){ask->item.from, r->ticked_ns + CLAIM_NS};
+    }
+    oc_replica_unlock(r);
+    answer(ask, taken ? OC_ANSWER_LATER : OC_ANSWER_WANT);
+}
+
+static void marker_stored(struct oc_ask *ask) {
+    if (ask->write.code != 0) {
+        fail(ask, ask->write.code);
+    } else if (ask->item.kind == OC_COPY_VALUE && ask->item.op == OC_ITEM_HINTED) {
+        want(ask);
+    } else {
+        answer(ask, OC_ANSWER_DONE);
+    }
+}
+
+/* With DIRTY, every entry so far is invalid. */
+static void fall_behind(struct oc_replica *r, bool dirty) {
+    oc_replica_lock(r);
+    if (dirty) {
+        r->env.event(r->env.ctx, true, "dropping all values: another node lost its hints for them",
+                     OC_SPAN_EMPTY);
+        r->distrust_seq = r->env.newest_seq(r->env.ctx);
+        r->layout_due = true;
+    }
+    oc_self_fall_behind(r, dirty && r->factor > 1 ? OC_PRESENCE_FILLING : OC_PRESENCE_CATCHING_UP);
+    if (r->layout_due && !r->closed) {
+        oc_view_settle(r, oc_replica_now_ns(r));
+    }
+    oc_replica_unlock(r);
+}
+
+/* After a rejoin, an entry that is no longer valid must first outdate the others' older copies. */
+static bool is_outdating(struct oc_replica *r) {
+    oc_replica_lock(r);
+    bool outdating = r->leftover_op == OC_ITEM_OUTDATE;
+
+    oc_replica_unlock(r);
+    return outdating;
+}
+
+static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
+    struct oc_replica *r = ask->io->replica;
+    const struct oc_item *item = &ask->item;
+    uint64_t since = oc_layout_since(l, oc_fnv1a32(item->key));
+    struct oc_copy own;
+    bool there = r->env.peek(r->env.ctx, item->key, &own);
+    bool have = there && own.seq > since;
+    bool deleted = item->kind == OC_COPY_DELETED;
+
+    (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
+    if (item->op == OC_ITEM_OFFER &&
+        (since == OC_NOT_HELD || (there && !have && own.stamp > item->stamp && is_outdating(r)))) {
+        answer(ask, OC_ANSWER_LATER);
+    } else if (since == OC_NOT_HELD ||
+               (have && (own.stamp > item->stamp ||
+                         (own.stamp == item->stamp && own.kind != OC_COPY_MISSING)))) {
+        answer(ask, OC_ANSWER_DONE);
+    } else if (item->op == OC_ITEM_HINTED || (have && (deleted || item->op == OC_ITEM_OUTDATE))) {
+        if (item->op == OC_ITEM_HINTED) {
+            fall_behind(r, false);
+        }
+        store(ask, deleted ? OC_COPY_DELETED : OC_COPY_MISSING, since, marker_stored);
+    } else if (item->kind == OC_COPY_VALUE && item->op != OC_ITEM_OUTDATE &&
+               (item->op != OC_ITEM_REPAIR || have || !r->env.has_evicted(r->env.ctx))) {
+        want(ask);
+    } else {
+        answer(ask, OC_ANSWER_DONE);
+    }
+}
+
+struct oc_push_header oc_replica_push_header(struct oc_replica *r, struct oc_span key,
+                                             uint64_t stamp) {
+    return (struct oc_push_header){oc_clock_peek(r), oc_pending_hold(r, key, stamp) != 0};
+}
+
+bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header *header) {
+    return oc_clock_peek(r) >> 8 <= (header->sent_at >> 8) + OC_COPY_AGE_MAX_US;
+}
+
+int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp, bool pending,
+                       uint64_t *ret_ignore_through, unsigned *ret_ticket) {
+    struct oc_replica *r = io->replica;
+    const struct oc_layout *l = oc_replica_layout(io);
+
+    if (l == NULL || stamp == 0 || stamp > OC_STAMP_MAX) {
+        return OC_E_UNAVAILABLE;
+    }
+    uint64_t since = oc_layout_since(l, oc_fnv1a32(key));
+    unsigned ticket = oc_storing_begin(r);
+
+    (void)oc_clock_see(r, stamp); /* hellos spread a step of the clock */
+    oc_replica_lock(r);
+    int rc = since == OC_NOT_HELD ? OC_E_EXISTS : admit(r, key, stamp, pending);
+
+    /* The claim outlasts the write to the store. */
+    claim_of(r, oc_hash_key(key))->ends_ns = r->ticked_ns + 1;
+    oc_replica_unlock(r);
+    if (rc != 0) {
+        oc_replica_received(r, ticket);
+        return rc;
+    }
+    *ret_ignore_through = since;
+    *ret_ticket = ticket;
+    return 0;
+}
+
+/* ---- purges ---- */
+
+/* A finished purge stays for a while, to refuse copies that were on their way. */
+static void trim_purges(struct oc_replica *r) {
+    oc_list_each_safe (it, next, &r->purges) {
+        struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+        uint64_t keep_ns = p->done_ns + PURGE_KEEP_NS;
+
+        if (p->done_ns == 0 || (r->ticked_ns < keep_ns && r->purge_count < PURGES_MAX)) {
+            return;
+        }
+        if (r->ticked_ns < keep_ns) {
+            r->forgotten_stamp = oc_greater(r->forgotten_stamp, p->stamp);
+            r->forgotten_until_ns = keep_ns;
+        }
+        oc_list_remove(it);
+        r->purge_count--;
+        free(p);
+    }
+}
+
+static struct oc_purge *find_or_add_purge(struct oc_replica *r, const struct oc_item *item) {
+    oc_list_each (it, &r->purges) {
+        struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+
+        if (p->stamp == item->stamp && oc_span_equal(oc_span(p->prefix, p->len), item->key)) {
+            return p;
+        }
+    }
+    trim_purges(r);
+    struct oc_purge *p = r->purge_count < PURGES_MAX ? calloc(1, sizeof *p + item->key.len) : NULL;
+
+    if (p != NULL) {
+        p->stamp = item->stamp;
+        p->len = item->key.len;
+        if (p->len > 0) {
+            memcpy(p->prefix, item->key.p, p->len);
+        }
+        oc_list_push_back(&r->purges, &p->link);
+        r->purge_count++;
+        r->purged_stamp = oc_greater(r->purged_stamp, p->stamp);
+        r->env.wake(r->env.ctx);
+    }
+    return p;
+}
+
+static void serve_purge(struct oc_ask *ask) {
+    struct oc_replica *r = ask->io->replica;
+
+    (void)oc_clock_see(r, ask->item.stamp); /* hellos spread a step of the clock */
+    oc_replica_lock(r);
+    const struct oc_purge *p = find_or_add_purge(r, &ask->item);
+    bool done = p != NULL && p->done_ns != 0;
+
+    ask->reply.number = done ? p->deleted : 0;
+    oc_replica_unlock(r);
+    if (done) {
+        acknowledge(ask);
+    } else {
+        answer(ask, OC_ANSWER_LATER);
+    }
+}
+
+/* ---- the rest ---- */
+
+static enum oc_answer take_digest(struct oc_replica *r, const struct oc_item *item) {
+    if (item->value.len != OC_DIGEST_BUCKETS * sizeof(uint64_t)) {
+        return OC_ANSWER_FAILED;
+    }
+    if (r->digest.sums != NULL) {
+        return OC_ANSWER_LATER;
+    }
+    r->digest.sums = malloc(item->value.len);
+    if (r->digest.sums == NULL) {
+        return OC_ANSWER_FAILED;
+    }
+    memcpy(r->digest.sums, item->value.p, item->value.len);
+    r->digest.from = item->from;
+    r->digest.cutoff = item->stamp;
+    return OC_ANSWER_DONE;
+}
+
+static enum oc_answer serve_locked(struct oc_replica *r, const struct oc_item *item) {
+    enum oc_hint_type type = item->op == OC_ITEM_HINT         ? OC_HINT_KEY
+                             : item->op == OC_ITEM_HINT_PURGE ? OC_HINT_PURGE
+                                                              : OC_HINT_DIRTY;
+
+    if (item->op == OC_ITEM_COMMIT) {
+        oc_pending_commit(r, item->key, item->stamp);
+        return OC_ANSWER_DONE;
+    }
+    if (item->op == OC_ITEM_DIGEST) {
+        return take_digest(r, item);
+    }
+    /* A member that is handing its own hints over could not pass this one on. */
+    if (r->stop_by_ns != 0 || item->stamp == 0) {
+        return OC_ANSWER_FAILED;
+    }
+    return oc_hints_record(r, item->skipped, type, item->key, item->stamp) != 0 ? OC_ANSWER_DONE
+                                                                                : OC_ANSWER_FAILED;
+}
+
+void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
+    struct oc_replica *r = io->replica;
+    const struct oc_layout *l = oc_replica_layout(io);
+
+    ask->io = io;
+    ask->reply = (struct oc_reply){0};
+    if (l == NULL || r->closed) {
+        answer(ask, l == NULL ? OC_ANSWER_LATER : OC_ANSWER_FAILED);
+        return;
+    }
+    switch (ask->item.op) {
+    case OC_ITEM_WRITE:
+        serve_write(ask, l);
+        break;
+    case OC_ITEM_OFFER:
+    case OC_ITEM_REPAIR:
+    case OC_ITEM_HINTED:
+    case OC_ITEM_OUTDATE:
+        serve_offer(ask, l);
+        break;
+    case OC_ITEM_PURGE:
+        serve_purge(ask);
+        break;
+    case OC_ITEM_DIRTY:
+        fall_behind(r, true);
+        answer(ask, OC_ANSWER_DONE);
+        break;
+    case OC_ITEM_CLOCK:
+        ask->reply.number = oc_clock_peek(r);
+        answer(ask, OC_ANSWER_DONE);
+        break;
+    default:
+        oc_replica_lock(r);
+        ask->reply.answer = serve_locked(r, &ask->item);
+        oc_replica_unlock(r);
+        ask->done(ask);
+    }
+}

@@ -1,0 +1,261 @@
+/* The state that the files of core/replica share. Unless a comment says otherwise, fields are read
+ * and changed, and functions are called, with the lock held. */
+#ifndef OC_CORE_REPLICA_STATE_H
+#define OC_CORE_REPLICA_STATE_H
+
+#include "base/list.h"
+#include "base/map.h"
+#include "core/index/index.h"
+#include "core/replica/replica.h"
+
+#define OC_PEERS_MAX       4096u /* rows, removed members included, and contacts */
+#define OC_PENDING_BUCKETS 16384u
+#define OC_CLAIMS          4096u
+#define OC_DIGEST_BUCKETS  4096u
+/* A copy that took longer is refused: the store's guard against late copies lasts 60 s. */
+#define OC_COPY_AGE_MAX_US UINT64_C(30000000)
+
+enum oc_liveness { OC_PEER_UNKNOWN_YET, OC_PEER_UP, OC_PEER_DOWN };
+
+/* A member, or a node of the gossip ring that has no row yet (row.birth is 0). */
+struct oc_fellow {
+    struct oc_seat *seat;
+    struct oc_row row; /* its spans point into `seat` */
+    uint64_t changed;  /* the value of oc_replica.changes when the row last changed */
+    bool in_ring;
+    struct oc_seat *moved_to; /* where the ring says that it is, until it answers; or NULL */
+    bool legacy;              /* it does not replicate */
+    bool served_alone;        /* it became READY since the held ranges were computed */
+
+    enum oc_liveness liveness;
+    uint64_t session;
+    uint64_t silent_ns, disagreed_ns; /* time that we ran without an answer; without agreement */
+    uint64_t down_ns;                 /* ... and without the member being up */
+    bool disagrees, failed, timed_out;
+    bool recheck; /* it was down before we were paused, and may be up now */
+
+    /* Our hellos: */
+    bool asking;
+    uint64_t asked_ns, asked_view, asked_changes, next_hello_ns;
+    uint64_t acked_changes; /* it has all rows up to here */
+    uint64_t lease_ends_ns; /* the lease that it gave us, in the current view */
+    bool may_owe;           /* since its last lease it may have recorded hints for us */
+    uint64_t doubt_seq;
+
+    /* Its last word: */
+    uint64_t run, heard_clock, heard_view, flags;
+    uint64_t grant_ends_ns, grant_view; /* the lease that we gave it */
+
+    /* Our hints for it: */
+    struct oc_index *hints; /* NULL: none */
+    uint64_t hint_count, hint_bytes;
+    uint64_t owed_at; /* the clock when the last one was recorded */
+    uint64_t told_at; /* it knows of all that were recorded before this */
+};
+
+struct oc_purge {
+    struct oc_list link;
+    uint64_t stamp, deleted;
+    uint64_t done_ns; /* 0: not done */
+    size_t len;
+    uint8_t prefix[];
+};
+
+struct oc_jobs;
+
+struct oc_replica {
+    /* Constant: */
+    struct oc_replica_env env;
+    struct oc_replica_config cfg; /* without its spans */
+    uint64_t key;                 /* of our seat */
+
+    /* Without the lock: */
+    _Atomic uint64_t generation; /* of `layout` */
+    _Atomic uint64_t fresh_ns;   /* until then we hold the leases of all members that are up */
+    _Atomic uint64_t barrier_ns; /* until then a member may serve reads in an older view */
+    _Atomic uint64_t offset_us;  /* of the clock from monotonic time */
+    _Atomic uint64_t last_us;    /* of the last stamp */
+    _Atomic bool closed;
+    _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
+    _Atomic unsigned phase, storing[2]; /* stamped writes on their way to the store */
+    _Atomic uint32_t pending_in[OC_PENDING_BUCKETS];
+
+    struct oc_fellow **fellows; /* by seat key; each lives as long as it has a row or a hello out */
+    uint32_t fellow_count;
+    struct oc_fellow *self;
+    uint64_t factor, factor_epoch, view, changes, run;
+    struct oc_layout *layout;
+    struct oc_held_range *loaded_held; /* until there is a layout */
+    uint32_t loaded_count;
+    uint64_t distrust_seq; /* entries up to here are invalid in the next layout */
+    bool layout_due;       /* liveness or a row changed */
+    bool fold_doubts;      /* a member that we doubt was removed */
+    bool unwritable, fallback;
+    bool incomplete;             /* FILLING is due or under way */
+    bool leftovers;              /* the store may have entries that are not valid */
+    enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
+    uint64_t ticked_ns, stop_by_ns, reasserted_ns;
+    uint64_t copied_generation; /* the layout for which the copy pass is complete */
+    enum { OC_HAND_DUE, OC_HAND_DONE, OC_HAND_FAILED } hand; /* of our hints, at a stop */
+    uint64_t hello_flags; /* COPIED and QUIET, as last announced */
+
+    struct oc_map pending;       /* pending.c */
+    struct oc_list pending_list; /* oldest first */
+    uint64_t pending_bytes;
+    uint64_t started_stamp; /* the store's newest at the start */
+
+    struct oc_list purges;
+    uint32_t purge_count;
+    uint64_t purged_stamp;                        /* the greatest of any purge */
+    uint64_t forgotten_stamp, forgotten_until_ns; /* of purges that left the list early */
+
+    /* Keys that we have just asked one sender for, so that a second one waits. */
+    struct oc_claim {
+        uint64_t from, ends_ns;
+    } claims[OC_CLAIMS];
+
+    struct { /* what a member sent, until the comparison is over */
+        uint64_t *sums;
+        uint64_t from, cutoff;
+    } digest;
+
+    uint64_t journal_bytes, journal_base; /* now, and when it was last replaced */
+    bool journal_broken;
+    uint64_t settled, settled_seq, settled_ns;
+    unsigned settled_due;
+
+    struct oc_replica_status stats;
+    struct oc_jobs *jobs; /* the replica thread's; no lock */
+};
+
+/* ---- without the lock ---- */
+
+static inline void oc_replica_lock(struct oc_replica *r) {
+    r->env.lock(r->env.ctx);
+}
+static inline void oc_replica_unlock(struct oc_replica *r) {
+    r->env.unlock(r->env.ctx);
+}
+static inline uint64_t oc_replica_now_ns(struct oc_replica *r) {
+    return r->env.now_ns(r->env.ctx);
+}
+static inline bool oc_replica_is_fresh(struct oc_replica *r) {
+    return oc_replica_now_ns(r) < atomic_load(&r->fresh_ns);
+}
+static inline uint64_t oc_greater(uint64_t a, uint64_t b) {
+    return a > b ? a : b;
+}
+static inline uint64_t oc_lesser(uint64_t a, uint64_t b) {
+    return a < b ? a : b;
+}
+
+/* clock.c. A reading is a stamp with a low byte of 0, and greater than all before it. */
+uint64_t oc_clock_read(struct oc_replica *r);
+uint64_t oc_clock_peek(struct oc_replica *r); /* may repeat */
+/* Later readings are greater than `stamp`. Returns how far the clock moved, in microseconds. */
+uint64_t oc_clock_see(struct oc_replica *r, uint64_t stamp);
+
+/* serve.c: brackets a stamped write to the store, so that a purge can wait for it. */
+unsigned oc_storing_begin(struct oc_replica *r);
+/* As oc_replica_serve, for a write that the local store has already. */
+void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask);
+/* Asks `member` of `l`, which may be this node. */
+void oc_ask_member(struct oc_replica_io *io, const struct oc_layout *l, uint32_t member,
+                   struct oc_ask *ask);
+
+/* write.c: replicates the local entry of w->item.key, whose coordinator has not committed it. */
+void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w);
+
+/* jobs.c */
+struct oc_jobs *oc_jobs_new(void);
+void oc_jobs_run(struct oc_replica_io *io);
+void oc_jobs_free(struct oc_jobs *jobs);
+
+/* ---- table.c ---- */
+
+static inline bool oc_is_member(const struct oc_fellow *f) {
+    return f->row.birth != 0 && f->row.role != OC_ROLE_REMOVED;
+}
+static inline bool oc_is_up(const struct oc_fellow *f) {
+    return oc_is_member(f) && f->liveness == OC_PEER_UP && f->row.presence != OC_PRESENCE_STOPPED;
+}
+static inline uint64_t oc_lease_ns(const struct oc_replica *r) {
+    uint64_t usual = r->factor > 1 ? 1000 : 3000;
+
+    return (r->cfg.lease_ms != 0 ? r->cfg.lease_ms : usual) * OC_NS_PER_MS;
+}
+#define oc_fellows_each(f, r)                                                                      \
+    for (struct oc_fellow **at_ = (r)->fellows, *f;                                                \
+         at_ != (r)->fellows + (r)->fellow_count && ((f) = *at_, true); at_++)
+
+struct oc_fellow *oc_fellow_find(const struct oc_replica *r, uint64_t key);
+/* Finds or adds it. NULL: no room. */
+struct oc_fellow *oc_fellow_add(struct oc_replica *r, struct oc_span id, struct oc_span addr);
+void oc_fellow_delete(struct oc_replica *r, struct oc_fellow *f);
+/* Replaces the row, copying its spans. */
+int oc_fellow_set_row(struct oc_replica *r, struct oc_fellow *f, const struct oc_row *row);
+void oc_fellow_set_role(struct oc_replica *r, struct oc_fellow *f, enum oc_role role);
+void oc_table_merge(struct oc_replica *r, const struct oc_row *row, uint64_t now_ns);
+/* Call it after changing r->self->row. */
+void oc_self_changed(struct oc_replica *r);
+void oc_self_set_presence(struct oc_replica *r, enum oc_presence_state presence);
+/* This node has missed writes (CATCHING_UP) or lacks entries (FILLING). */
+void oc_self_fall_behind(struct oc_replica *r, enum oc_presence_state presence);
+/* Starts over as a new member that trusts none of its entries. */
+void oc_self_rejoin(struct oc_replica *r);
+uint32_t oc_table_members(const struct oc_replica *r);
+uint32_t oc_table_next_factor(const struct oc_replica *r);
+
+/* ---- view.c ---- */
+
+/* After every event: makes the due transitions, and publishes the layout and the leases. */
+void oc_view_settle(struct oc_replica *r, uint64_t now_ns);
+/* Whether every member that is up has told us that it has our view. */
+bool oc_view_is_known(const struct oc_replica *r);
+
+/* ---- lease.c ---- */
+
+void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns);
+void oc_lease_greet_all(struct oc_replica *r);
+
+/* ---- hints.c ---- */
+
+/* The first byte of a hint, before its key. Hints are delivered in this order. */
+enum oc_hint_type { OC_HINT_DIRTY, OC_HINT_PURGE, OC_HINT_KEY };
+
+/* Records and journals a hint for each member in `members` (seat keys). Returns the clock reading
+ * that `told_at` must reach, or 0 on failure. */
+uint64_t oc_hints_record(struct oc_replica *r, struct oc_span members, enum oc_hint_type type,
+                         struct oc_span key, uint64_t stamp);
+/* Memory only; `hint` starts with its type. */
+int oc_hints_add(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint, uint64_t stamp);
+void oc_hints_delivered(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint,
+                        uint64_t stamp);
+void oc_hints_clear(struct oc_replica *r, struct oc_fellow *f);
+/* Whether it has been told of all our hints for it. */
+static inline bool oc_hints_are_told(const struct oc_fellow *f) {
+    return f->hint_count == 0 || f->told_at >= f->owed_at;
+}
+
+/* ---- journal.c ---- */
+
+void oc_journal_load(struct oc_replica *r, struct oc_span bytes);
+int oc_journal_append(struct oc_replica *r, const struct oc_journal_record *record);
+void oc_journal_save_state(struct oc_replica *r);
+void oc_journal_tick(struct oc_replica *r, uint64_t now_ns);
+
+/* ---- pending.c: writes that are stored here and not known to be committed ---- */
+
+/* `driven`: a write of this node works on it until oc_pending_release. OC_E_EXHAUSTED. */
+int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool driven);
+void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+void oc_pending_release(struct oc_replica *r, struct oc_span key);
+/* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
+ * itself, and only if it has to. */
+uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* The key of one that is overdue, now marked as driven; empty if there is none. */
+struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp);
+uint64_t oc_pending_oldest_stamp(const struct oc_replica *r); /* or UINT64_MAX */
+void oc_pending_free(struct oc_replica *r);
+
+#endif

@@ -1,0 +1,401 @@
+/* What follows from the member table and the leases: this node's own transitions, the layout with
+ * its held ranges, and the times that workers check without the lock. */
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "base/plant.h"
+#include "core/replica/state.h"
+
+static uint64_t hash_view(const struct oc_replica *r) {
+    uint64_t view = r->factor | r->factor_epoch << 8;
+
+    oc_fellows_each (f, r) {
+        uint64_t row[] = {f->seat->key, f->row.birth, f->row.seq, f->row.role, f->row.presence};
+
+        view = oc_is_member(f) ? oc_hash_seeded(oc_span(row, sizeof row), view) : view;
+    }
+    return view | 1;
+}
+
+/* ---- held ranges ---- */
+
+struct holding {
+    struct oc_replica *r;
+    const struct oc_layout *l;
+    uint64_t newest_seq;
+    bool gained; /* a range that it now owns and has not received */
+};
+
+static uint64_t fold_doubt(void *arg, const struct oc_plan *plan, uint64_t before) {
+    (void)arg;
+    return oc_greater(before, plan->doubt_seq);
+}
+
+/* Whether a party that we stand in for has served the range alone since we last looked. */
+static bool was_served_alone(const struct holding *h, const struct oc_plan *plan) {
+    for (uint32_t i = 0; i < plan->count; i++) {
+        const struct oc_layout_member *m = &h->l->members[plan->parties[i]];
+
+        if ((!m->up || (plan->owners & 1u << i) != 0) &&
+            oc_fellow_find(h->r, m->seat->key)->served_alone) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static uint64_t hold_since(void *arg, const struct oc_plan *plan, uint64_t before) {
+    struct holding *h = arg;
+    uint32_t bit = oc_plan_bit(plan, h->l->self);
+
+    if (OC_PLANT(REPLICA_KEEP_LEFTOVERS)) {
+        return 0;
+    }
+    if (bit == 0) {
+        return OC_NOT_HELD;
+    }
+    if (before == OC_NOT_HELD) {
+        h->gained = h->gained || (bit & plan->owners) != 0;
+        return h->newest_seq;
+    }
+    if ((bit & (plan->owners | plan->future)) == 0 && was_served_alone(h, plan)) {
+        return h->newest_seq;
+    }
+    return oc_greater(before, h->r->distrust_seq);
+}
+
+static int compute_held(struct holding *h, struct oc_layout *l) {
+    struct oc_replica *r = h->r;
+    const struct oc_held_range *before = r->layout != NULL ? r->layout->held : r->loaded_held;
+    size_t count = r->layout != NULL ? r->layout->held_count : r->loaded_count;
+    struct oc_buf folded;
+    struct oc_buf held;
+    int rc = 0;
+
+    oc_buf_init(&folded, SIZE_MAX);
+    oc_buf_init(&held, SIZE_MAX);
+    if (r->fold_doubts && r->layout != NULL) {
+        rc = oc_layout_hold(r->layout, before, count, fold_doubt, NULL, &folded);
+        before = (void *)folded.data;
+        count = folded.len / sizeof *before;
+    }
+    rc = rc != 0 ? rc : oc_layout_hold(l, before, count, hold_since, h, &held);
+    oc_buf_done(&folded);
+    l->held = (void *)held.data;
+    l->held_count = (uint32_t)(held.len / sizeof *before);
+    r->leftovers = r->leftovers || r->layout == NULL || r->layout->held_count != l->held_count ||
+                   (rc == 0 && memcmp(r->layout->held, l->held, held.len) != 0);
+    return rc;
+}
+
+/* ---- the layout ---- */
+
+static void describe_member(struct oc_replica *r, struct oc_fellow *f, uint64_t newest_seq,
+                            struct oc_layout_member *m) {
+    bool stopped = f->row.presence == OC_PRESENCE_STOPPED;
+
+    *m = (struct oc_layout_member){
+        .seat = f->seat,
+        .role = (enum oc_role)f->row.role,
+        .presence = (enum oc_presence_state)f->row.presence,
+        .up = oc_is_up(f),
+        .voter = f->row.voter && !f->timed_out,
+        .session = f->session,
+    };
+    oc_ref_get(&f->seat->ref);
+    if (m->up || f == r->self) {
+        return;
+    }
+    f->doubt_seq = f->may_owe ? newest_seq : f->doubt_seq;
+    f->doubt_seq = (stopped && f->row.handed) || r->cfg.keep_doubted ? 0 : f->doubt_seq;
+    f->may_owe = false;
+    f->grant_ends_ns = stopped ? 0 : f->grant_ends_ns;
+    m->doubt_seq = f->doubt_seq;
+    m->lease_ends_ns = f->grant_ends_ns;
+}
+
+static struct oc_layout *build_layout(struct oc_replica *r, bool *ret_gained) {
+    struct oc_layout *l = oc_layout_new(oc_table_members(r));
+    struct holding h = {r, l, r->env.newest_seq(r->env.ctx), false};
+    uint32_t up = 0;
+
+    if (l == NULL) {
+        return NULL;
+    }
+    oc_fellows_each (f, r) {
+        if (oc_is_member(f)) {
+            l->self = f == r->self ? l->count : l->self;
+            up += oc_is_up(f);
+            describe_member(r, f, h.newest_seq, &l->members[l->count++]);
+        }
+    }
+    l->generation = atomic_load(&r->generation) + 1;
+    l->view = r->view;
+    l->factor = (uint32_t)r->factor;
+    l->next_factor = oc_table_next_factor(r);
+    l->fallback = r->fallback;
+    l->too_few = up < r->cfg.min_members;
+    if (oc_layout_finish(l, r->layout) != 0 || compute_held(&h, l) != 0) {
+        oc_ref_put(&l->ref);
+        return NULL;
+    }
+    *ret_gained = h.gained;
+    return l;
+}
+
+static bool has_unknown(const struct oc_replica *r) {
+    oc_fellows_each (f, r) {
+        if (f->liveness == OC_PEER_UNKNOWN_YET &&
+            (f->in_ring || (oc_is_member(f) && f->row.presence != OC_PRESENCE_STOPPED))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void publish_times(struct oc_replica *r, uint64_t now_ns) {
+    /* Members that are down give no lease, so a pause of ours must end the freshness too. */
+    uint64_t fresh = r->layout_due ? 0 : r->ticked_ns + oc_lease_ns(r);
+    uint64_t barrier = 0;
+
+    oc_fellows_each (f, r) {
+        if (f == r->self || !oc_is_member(f)) {
+            continue;
+        }
+        if (oc_is_up(f)) {
+            fresh = oc_lesser(fresh, f->lease_ends_ns);
+        } else if (f->recheck ||
+                   (f->liveness != OC_PEER_DOWN && f->row.presence != OC_PRESENCE_STOPPED)) {
+            fresh = 0;
+        }
+        if (f->grant_view != r->view && f->row.presence != OC_PRESENCE_STOPPED) {
+            barrier = oc_greater(barrier, f->grant_ends_ns);
+        }
+    }
+    atomic_store(&r->barrier_ns, barrier);
+    atomic_store(&r->fresh_ns, fresh > now_ns ? fresh : 0);
+}
+
+static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
+    uint64_t view = hash_view(r);
+    bool gained = false;
+
+    if (view != r->view) {
+        r->view = view;
+        r->stats.view_changes++;
+        oc_fellows_each (f, r) {
+            f->lease_ends_ns = 0;
+        }
+        oc_lease_greet_all(r);
+    }
+    publish_times(r, now_ns); /* before the generation: no worker is fresh meanwhile */
+    struct oc_layout *l = r->layout == NULL && has_unknown(r) ? NULL : build_layout(r, &gained);
+
+    if (l == NULL) {
+        return;
+    }
+    if (r->layout != NULL) {
+        oc_ref_put(&r->layout->ref);
+    }
+    r->layout = l;
+    r->layout_due = r->fold_doubts = false;
+    r->distrust_seq = 0;
+    oc_fellows_each (f, r) {
+        f->served_alone = false;
+    }
+    if (l->steady || r->fallback) {
+        r->copied_generation = l->generation; /* nobody needs a copy */
+    }
+    oc_journal_save_state(r);
+    atomic_store(&r->generation, l->generation);
+    r->env.wake(r->env.ctx);
+    if (gained && r->factor > 1) {
+        oc_self_fall_behind(r, OC_PRESENCE_FILLING);
+    }
+}
+
+/* ---- transitions ---- */
+
+/* What the members that are up say in the current view. */
+struct poll {
+    bool known;                  /* all of them have our view */
+    uint64_t all;                /* flags that all of them set */
+    uint64_t any;                /* flags that one of them sets */
+    uint32_t others;             /* how many they are */
+    uint32_t takers;             /* ... and of them are not stopping */
+    bool complete;               /* every member is up, and none is stopping or catching up */
+    bool accounted;              /* every member is up, stopped or timed out */
+    bool owed;                   /* we have hints for one of them */
+    bool stays;                  /* some member is not draining */
+    bool first, first_returning; /* no member has a smaller key; none that is up and no voter */
+};
+
+static struct poll take_poll(const struct oc_replica *r) {
+    struct poll p = {.known = true, .all = UINT64_MAX, .complete = true, .accounted = true};
+
+    p.first = p.first_returning = true;
+    oc_fellows_each (f, r) {
+        p.stays = p.stays || (oc_is_member(f) && f->row.role != OC_ROLE_DRAINING);
+        if (f == r->self || !oc_is_member(f)) {
+            continue;
+        }
+        p.first = p.first && f->seat->key > r->key;
+        if (!oc_is_up(f)) {
+            p.complete = false;
+            p.accounted = p.accounted && (f->timed_out || f->row.presence == OC_PRESENCE_STOPPED);
+            continue;
+        }
+        p.known = p.known && f->heard_view == r->view;
+        p.all &= f->flags;
+        p.any |= f->flags;
+        p.others++;
+        p.takers += f->row.presence != OC_PRESENCE_STOPPING;
+        p.complete = p.complete && (f->row.presence == OC_PRESENCE_READY ||
+                                    f->row.presence == OC_PRESENCE_FILLING);
+        p.owed = p.owed || f->hint_count > 0;
+        p.first_returning = p.first_returning && (f->row.voter || f->seat->key > r->key);
+    }
+    return p;
+}
+
+bool oc_view_is_known(const struct oc_replica *r) {
+    return take_poll(r).known;
+}
+
+/* Every pending change of ownership takes effect in one step, since the copies were made for the
+ * layout that has them all. It waits for every member: one that is down may hold the only hint for
+ * a copy that is about to count. */
+static void complete_changes(struct oc_replica *r, const struct poll *p) {
+    uint32_t next = oc_table_next_factor(r);
+    uint64_t needed = OC_PLANT(REPLICA_EARLY_JOIN) ? 0 : OC_HELLO_COPIED | OC_HELLO_QUIET;
+    uint64_t role = r->self->row.role;
+    bool ours = role == OC_ROLE_JOINING || role == OC_ROLE_DRAINING ||
+                (role == OC_ROLE_FULL && p->first && next != r->factor);
+
+    if (!ours || !p->complete || !p->stays || has_unknown(r) || (p->all & needed) != needed ||
+        (r->hello_flags & needed) != needed || r->self->row.presence == OC_PRESENCE_STOPPING) {
+        return;
+    }
+    oc_fellows_each (f, r) {
+        if (oc_is_member(f) && f->row.role != OC_ROLE_FULL) {
+            oc_fellow_set_role(r, f, (enum oc_role)(f->row.role + 1));
+        }
+    }
+    if (next != r->factor || r->factor_epoch == 0) {
+        r->factor = next;
+        r->factor_epoch++;
+        r->layout_due = true;
+    }
+}
+
+static void catch_up(struct oc_replica *r, const struct poll *p) {
+    struct oc_row *row = &r->self->row;
+
+    /* Members that return vote again one at a time, so that they never form a majority that the
+     * voters have not heard of. */
+    if (!row->voter &&
+        ((p->accounted && p->first_returning) || r->layout->next_factor + r->factor < 4)) {
+        row->voter = true;
+        oc_self_changed(r);
+    }
+    if ((p->any & OC_HELLO_OWES) != 0 || atomic_load(&r->recover_from) != 0) {
+        return;
+    }
+    if (row->presence == OC_PRESENCE_CATCHING_UP ||
+        (row->presence == OC_PRESENCE_FILLING &&
+         ((p->all & OC_HELLO_COPIED) != 0 || OC_PLANT(REPLICA_EARLY_JOIN)))) {
+        r->incomplete = false;
+        oc_self_set_presence(r, OC_PRESENCE_READY);
+    }
+}
+
+static void stop_or_resume(struct oc_replica *r, const struct poll *p, uint64_t now_ns) {
+    uint64_t presence = r->self->row.presence;
+
+    if (r->stop_by_ns == 0) {
+        if (r->unwritable && p->takers > 0) {
+            oc_self_set_presence(r, OC_PRESENCE_STOPPED);
+        } else if (presence == OC_PRESENCE_STOPPED) {
+            oc_self_set_presence(r, OC_PRESENCE_CATCHING_UP);
+            oc_self_fall_behind(r, OC_PRESENCE_CATCHING_UP);
+        }
+        return;
+    }
+    bool copied = presence == OC_PRESENCE_STOPPING && (r->hello_flags & OC_HELLO_COPIED) != 0;
+    bool done = (copied || presence == OC_PRESENCE_FILLING) && r->hand != OC_HAND_DUE && !p->owed;
+
+    if (presence == OC_PRESENCE_STOPPED) {
+        return;
+    }
+    if (done || now_ns >= r->stop_by_ns || p->others == 0 || r->layout == NULL || r->fallback) {
+        oc_self_set_presence(r, OC_PRESENCE_STOPPED);
+        r->self->row.handed = r->stats.hints == 0 || (done && r->hand == OC_HAND_DONE);
+    } else if (presence == OC_PRESENCE_READY) {
+        oc_self_set_presence(r, OC_PRESENCE_STOPPING);
+    }
+}
+
+/* A node without replication writes to one owner only, so all other copies become stale. */
+static void choose_fallback(struct oc_replica *r) {
+    bool alone = oc_table_members(r) <= 1;
+    bool fallback = false;
+
+    oc_fellows_each (f, r) {
+        /* A ring whose nodes cannot talk to each other must not look like a working cluster. */
+        bool unreachable = alone && f->row.birth == 0 && f->liveness == OC_PEER_DOWN;
+
+        fallback = fallback || (f->in_ring && (f->legacy || unreachable));
+    }
+    if (fallback != r->fallback) {
+        r->fallback = fallback;
+        r->self->row.wanted_factor = fallback ? 1 : r->cfg.factor;
+        oc_self_changed(r);
+        r->env.event(r->env.ctx, fallback,
+                     fallback ? "replication is off: a node of the ring does not replicate"
+                              : "replication is on again",
+                     OC_SPAN_EMPTY);
+    }
+    if (fallback && r->factor > 1) {
+        r->factor = 1;
+        r->factor_epoch += !alone;
+        r->layout_due = true;
+    }
+}
+
+static void update_flags(struct oc_replica *r) {
+    bool copied = r->layout != NULL && r->copied_generation == r->layout->generation;
+    uint64_t flags = (copied && !r->layout_due ? OC_HELLO_COPIED : 0) |
+                     (r->stats.hints == 0 ? OC_HELLO_QUIET : 0);
+
+    if ((flags & ~r->hello_flags) != 0) {
+        oc_lease_greet_all(r);
+    }
+    r->hello_flags = flags;
+}
+
+static void publish(struct oc_replica *r, uint64_t now_ns) {
+    /* A layout that gains ranges changes our row, which needs one more. */
+    for (int i = 0; i < 2 && r->layout_due; i++) {
+        publish_layout(r, now_ns);
+    }
+    publish_times(r, now_ns);
+    update_flags(r);
+}
+
+void oc_view_settle(struct oc_replica *r, uint64_t now_ns) {
+    choose_fallback(r);
+    publish(r, now_ns);
+    struct poll p = take_poll(r);
+
+    if (r->layout != NULL && p.known && now_ns < atomic_load(&r->fresh_ns) &&
+        r->self->row.presence != OC_PRESENCE_STOPPED) {
+        catch_up(r, &p);
+        if (r->self->row.presence == OC_PRESENCE_READY) {
+            complete_changes(r, &p);
+        }
+    }
+    stop_or_resume(r, &p, now_ns);
+    if (r->layout_due) {
+        publish(r, now_ns);
+    }
+}

@@ -1,0 +1,117 @@
+/* The messages of proto/ocache_replica.proto, and the records of the journal. Every field is a
+ * varint or bytes, so one table for each message drives its encoder and decoder. Spans point into
+ * the decoded bytes. */
+#ifndef OC_CORE_REPLICA_WIRE_H
+#define OC_CORE_REPLICA_WIRE_H
+
+#include "base/mem.h"
+
+/* No stamp or clock reading is later: the year 2200. */
+#define OC_STAMP_MAX ((UINT64_C(7258118400) * 1000000) << 8)
+
+enum oc_item_op {
+    OC_ITEM_WRITE = 1, /* store it, and record a hint for each member in `skipped` */
+    OC_ITEM_COMMIT,    /* every party has this write or a hint of it */
+    OC_ITEM_OFFER,     /* do you want this value? */
+    OC_ITEM_REPAIR,    /* the same, but a node that evicts does not want keys that it lacks */
+    OC_ITEM_HINTED,    /* you missed this write: forget what is older, and say if you want it */
+    OC_ITEM_OUTDATE,   /* forget what is older */
+    OC_ITEM_HINT,      /* take over our hint of this key for the members in `skipped` */
+    OC_ITEM_HINT_PURGE,
+    OC_ITEM_HINT_DIRTY,
+    OC_ITEM_PURGE,  /* delete what has this prefix and is older; hints as for WRITE */
+    OC_ITEM_DIRTY,  /* hints for you were dropped: trust nothing that you have */
+    OC_ITEM_CLOCK,  /* only tell your clock */
+    OC_ITEM_DIGEST, /* `value` sums up what we share, before `stamp`: offer what differs */
+    OC_ITEM_LAST = OC_ITEM_DIGEST,
+};
+
+/* As enum oc_object_kind of the store. */
+enum oc_copy_kind { OC_COPY_VALUE, OC_COPY_DELETED, OC_COPY_MISSING };
+
+struct oc_item {
+    uint64_t op; /* enum oc_item_op */
+    struct oc_span key;
+    uint64_t stamp;
+    uint64_t kind; /* enum oc_copy_kind */
+    uint64_t expires_at_s;
+    struct oc_span value;
+    uint64_t view;          /* WRITE, PURGE: the sender's */
+    struct oc_span skipped; /* seat keys, 8 bytes each */
+    uint64_t hinted_at;     /* from an earlier reply to the same item: the hints are recorded */
+    uint64_t primary;       /* WRITE: acknowledge only with all read leases */
+    uint64_t age_us;        /* how far `stamp` was behind the sender's clock when it was current */
+    uint64_t from;          /* OFFER, REPAIR, HINTED, DIGEST: the sender's seat key */
+};
+
+enum oc_answer {
+    OC_ANSWER_DONE,
+    OC_ANSWER_WANT,  /* push the value */
+    OC_ANSWER_LATER, /* ask again */
+    OC_ANSWER_FAILED,
+};
+
+struct oc_reply {
+    uint64_t answer; /* enum oc_answer */
+    uint64_t wait_ms;
+    uint64_t hinted_at;
+    uint64_t number; /* PURGE: keys deleted; CLOCK: the clock; FAILED: the status code */
+};
+
+/* A row of the member table. Only the member changes it, except that anyone may advance `role`. */
+struct oc_row {
+    struct oc_span id, addr, zone, tokens;
+    uint64_t birth; /* clock when it joined; a greater one replaces the whole row */
+    uint64_t seq;   /* counts its own changes */
+    uint64_t role;  /* enum oc_role */
+    uint64_t presence;
+    uint64_t wanted_factor;
+    uint64_t voter;
+    uint64_t served;  /* how often it became READY */
+    uint64_t handed;  /* STOPPED, and all its hints are with other members */
+    uint64_t doubted; /* journal only: it may have recorded hints for us since */
+};
+
+/* Request and response of Hello. Rows follow as field OC_ROWS_FIELD, in requests only. */
+#define OC_ROWS_FIELD 15u
+struct oc_hello {
+    uint64_t from, to; /* seat keys */
+    uint64_t run;      /* changes when the sender may have forgotten rows */
+    uint64_t clock;
+    uint64_t view;
+    uint64_t factor, factor_epoch;
+    uint64_t members;
+    uint64_t flags;         /* enum oc_hello_flags */
+    uint64_t removed_birth; /* not 0: the sender has removed the receiver with this birth */
+    uint64_t lease_ms;      /* response only */
+};
+
+enum oc_hello_flags {
+    OC_HELLO_OWES = 1,    /* has hints for the receiver */
+    OC_HELLO_COPIED = 2,  /* has offered all that others need in this view */
+    OC_HELLO_QUIET = 4,   /* has no hints at all */
+    OC_HELLO_JOINING = 8, /* its role */
+};
+
+/* A journal record holds one of: the state with its rows; `settled`; one hint. */
+struct oc_journal_record {
+    struct oc_span held; /* struct oc_held_range; not empty: this is the state */
+    uint64_t factor, factor_epoch;
+    uint64_t settled; /* every write with a smaller stamp is committed */
+    uint64_t hint_for;
+    struct oc_span hint; /* a type byte and a key; empty with hint_for: all were delivered */
+    uint64_t stamp;
+    uint64_t self; /* state: the seat key of the node that wrote it */
+};
+
+enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };
+
+/* Appends the struct's fields; with `field` not 0, as a nested message. OC_E_EXHAUSTED. */
+int oc_wire_put(struct oc_buf *out, uint32_t field, enum oc_wire_type type, const void *message);
+/* Decodes and validates. OC_E_INVALID. */
+int oc_wire_get(struct oc_span bytes, enum oc_wire_type type, void *ret);
+/* Decodes the next occurrence of a nested message and advances *rest: 1, 0 at the end, or
+ * OC_E_INVALID. */
+int oc_wire_next(struct oc_span *rest, uint32_t field, enum oc_wire_type type, void *ret);
+
+#endif

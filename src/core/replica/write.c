@@ -1,0 +1,348 @@
+/* The coordinator of a write or a purge. It works in rounds: each asks every target that has not
+ * acknowledged. A target that fails is skipped like one that is down, and then all others must
+ * acknowledge again, with a hint for it. A new layout starts over. */
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "core/replica/state.h"
+
+#define TIMEOUT_MS   10000u
+#define PAUSE_MAX_MS 50u
+
+enum target_state { TARGET_TODO, TARGET_ACKED, TARGET_SKIPPED };
+
+struct oc_write_target {
+    struct oc_ask ask;
+    struct oc_replica_write *w;
+    uint32_t member;
+    enum target_state state;
+    bool pushed;
+    bool failed; /* in this round */
+    uint64_t hinted_at;
+};
+
+static void start_round(struct oc_replica_write *w);
+
+static bool is_purge(const struct oc_replica_write *w) {
+    return w->item.op != OC_ITEM_WRITE;
+}
+
+static void free_targets(struct oc_replica_write *w) {
+    free(OC_TAKE(w->targets));
+    if (w->layout != NULL) {
+        oc_ref_put(&OC_TAKE(w->layout)->ref);
+    }
+    w->count = 0;
+}
+
+static void finish(struct oc_replica_write *w, int code) {
+    struct oc_replica *r = w->io->replica;
+    struct oc_item commit = {.op = OC_ITEM_COMMIT, .key = w->item.key, .stamp = w->item.stamp};
+
+    for (uint32_t i = 0; code == 0 && i < w->count; i++) {
+        const struct oc_write_target *t = &w->targets[i];
+
+        if (t->state == TARGET_ACKED && is_purge(w)) {
+            w->deleted += t->ask.reply.number;
+        } else if (t->state == TARGET_ACKED && t->member != w->layout->self) {
+            w->io->tell(w->io, &w->layout->members[t->member], &commit);
+        }
+    }
+    if (!is_purge(w)) {
+        oc_replica_lock(r);
+        if (code == 0) {
+            oc_pending_commit(r, w->item.key, w->item.stamp);
+        }
+        if (w->tracked) {
+            oc_pending_release(r, w->item.key);
+        }
+        oc_replica_unlock(r);
+    }
+    free_targets(w);
+    w->done(w, code);
+}
+
+static void on_timer(struct oc_replica_timer *timer) {
+    start_round(OC_CONTAINER(timer, struct oc_replica_write, timer));
+}
+
+static void pause_round(struct oc_replica_write *w) {
+    uint64_t backoff_ms = oc_lesser(1 + w->rounds * (uint64_t)w->rounds / 4, PAUSE_MAX_MS);
+
+    w->timer.fire = on_timer;
+    if (w->io->after(w->io, &w->timer, oc_greater(w->wait_ms, backoff_ms)) != 0) {
+        finish(w, OC_E_EXHAUSTED);
+    }
+}
+
+/* Every target that is up is to be asked again. */
+static void reset_targets(struct oc_replica_write *w, bool retry_failed) {
+    w->skipped_count = 0;
+    for (uint32_t i = 0; i < w->count; i++) {
+        struct oc_write_target *t = &w->targets[i];
+        const struct oc_layout_member *m = &w->layout->members[t->member];
+        bool skip = !m->up || (!retry_failed && (t->failed || t->state == TARGET_SKIPPED));
+
+        t->state = skip ? TARGET_SKIPPED : TARGET_TODO;
+        t->failed = false;
+        t->hinted_at = 0;
+        if (skip) {
+            w->skipped[w->skipped_count++] = m->seat->key;
+        }
+    }
+}
+
+static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
+    free_targets(w);
+    if (!is_purge(w)) {
+        oc_layout_plan(l, oc_fnv1a32(w->item.key), &w->plan);
+    }
+    uint32_t count = is_purge(w) ? l->count : w->plan.count;
+
+    w->targets = malloc(count * (sizeof *w->targets + sizeof *w->skipped) + 1);
+    if (w->targets == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    w->skipped = (void *)(w->targets + count);
+    w->count = count;
+    w->layout = l;
+    oc_ref_get(&l->ref);
+    for (uint32_t i = 0; i < count; i++) {
+        w->targets[i].w = w;
+        w->targets[i].member = is_purge(w) ? i : w->plan.parties[i];
+        w->targets[i].pushed = w->targets[i].member == l->self;
+    }
+    reset_targets(w, true);
+    return 0;
+}
+
+static bool has_quorum(const struct oc_replica_write *w) {
+    uint32_t bits = 0;
+    uint32_t failed = 0;
+
+    for (uint32_t i = 0; i < w->count; i++) {
+        bool skipped = w->targets[i].state == TARGET_SKIPPED;
+
+        bits |= !skipped && i < OC_PARTIES_MAX ? 1u << i : 0;
+        failed += skipped && w->layout->members[w->targets[i].member].up;
+    }
+    return is_purge(w) ? w->skipped_count < w->count && oc_layout_covers_all(w->layout, failed)
+                       : oc_plan_quorum(w->layout, &w->plan, bits);
+}
+
+static void end_round(struct oc_replica_write *w) {
+    bool failed = false;
+    bool acked = true;
+
+    for (uint32_t i = 0; i < w->count; i++) {
+        const struct oc_write_target *t = &w->targets[i];
+
+        if (t->failed && t->member == w->layout->self) {
+            finish(w, t->ask.reply.number != 0 ? -(int)t->ask.reply.number : OC_E_UNAVAILABLE);
+            return;
+        }
+        failed = failed || t->failed;
+        acked = acked && t->state != TARGET_TODO;
+    }
+    if (failed) {
+        reset_targets(w, false);
+        start_round(w);
+    } else if (!acked) {
+        pause_round(w);
+    } else if (w->item.op == OC_ITEM_CLOCK) {
+        w->item.op = OC_ITEM_PURGE;
+        w->item.stamp = oc_clock_read(w->io->replica);
+        reset_targets(w, false);
+        w->rounds = 0;
+        start_round(w);
+    } else {
+        finish(w, 0);
+    }
+}
+
+static void target_done(struct oc_replica_write *w) {
+    if (--w->waiting == 0) {
+        end_round(w);
+    }
+}
+
+static void on_reply(struct oc_ask *ask) {
+    struct oc_write_target *t = OC_CONTAINER(ask, struct oc_write_target, ask);
+    struct oc_replica_write *w = t->w;
+
+    t->failed = ask->reply.answer == OC_ANSWER_FAILED;
+    t->state = ask->reply.answer == OC_ANSWER_DONE ? TARGET_ACKED : TARGET_TODO;
+    t->hinted_at = oc_greater(t->hinted_at, ask->reply.hinted_at);
+    w->wait_ms = oc_greater(w->wait_ms, ask->reply.wait_ms);
+    if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
+        (void)oc_clock_see(w->io->replica, ask->reply.number); /* the purge spreads a step */
+    }
+    target_done(w);
+}
+
+/* One target must hold its read leases, or a member that stands in for it may be serving. */
+static bool is_primary(const struct oc_replica_write *w, const struct oc_write_target *t) {
+    uint32_t first = OC_NO_MEMBER;
+
+    for (uint32_t i = 0; i < w->count; i++) {
+        if (w->targets[i].state != TARGET_SKIPPED &&
+            (first == OC_NO_MEMBER || w->targets[i].member == w->plan.primary)) {
+            first = w->targets[i].member;
+        }
+    }
+    return t->member == first;
+}
+
+static void send_item(struct oc_write_target *t) {
+    struct oc_replica_write *w = t->w;
+    struct oc_item *item = &t->ask.item;
+
+    *item = w->item;
+    item->kind = w->push ? OC_COPY_MISSING : item->kind; /* the pushed value has that stamp */
+    item->view = w->layout->view;
+    item->skipped = oc_span(w->skipped, w->skipped_count * sizeof *w->skipped);
+    item->hinted_at = t->hinted_at;
+    item->primary = !is_purge(w) && is_primary(w, t);
+    t->ask.done = on_reply;
+    if (t->member == w->layout->self && w->generation == w->layout->generation) {
+        oc_serve_stored_write(w->io, &t->ask);
+    } else {
+        oc_ask_member(w->io, w->layout, t->member, &t->ask);
+    }
+}
+
+static void on_pushed(struct oc_ask *ask) {
+    struct oc_write_target *t = OC_CONTAINER(ask, struct oc_write_target, ask);
+    struct oc_replica_write *w = t->w;
+
+    if (ask->reply.answer == OC_ANSWER_WANT) {
+        w->io->push(w->io, &w->layout->members[t->member], ask);
+    } else if (ask->reply.answer == OC_ANSWER_DONE) {
+        /* A long transfer does not count against the deadline. */
+        w->deadline_ns = oc_greater(w->deadline_ns, oc_replica_now_ns(w->io->replica) +
+                                                        TIMEOUT_MS / 2 * OC_NS_PER_MS);
+        w->item.age_us = (oc_clock_peek(w->io->replica) - w->item.stamp) >> 8;
+        t->pushed = true;
+        send_item(t);
+    } else {
+        on_reply(ask);
+    }
+}
+
+static void send_to(struct oc_write_target *t) {
+    struct oc_replica_write *w = t->w;
+
+    if (!w->push || t->pushed) {
+        send_item(t);
+        return;
+    }
+    /* Without `from` it waits for no other sender of this key. */
+    t->ask.item = (struct oc_item){.op = OC_ITEM_OFFER, .key = w->item.key, .stamp = w->item.stamp};
+    t->ask.done = on_pushed;
+    oc_ask_member(w->io, w->layout, t->member, &t->ask);
+}
+
+static void start_round(struct oc_replica_write *w) {
+    struct oc_replica *r = w->io->replica;
+    struct oc_layout *l = oc_replica_layout(w->io);
+
+    if (r->closed || l->fallback || oc_replica_now_ns(r) >= w->deadline_ns) {
+        finish(w, OC_E_UNAVAILABLE);
+        return;
+    }
+    if (l != w->layout && plan_targets(w, l) != 0) {
+        finish(w, OC_E_EXHAUSTED);
+        return;
+    }
+    w->rounds++;
+    w->wait_ms = 0;
+    if (!has_quorum(w)) {
+        reset_targets(w, true);
+        w->wait_ms = PAUSE_MAX_MS;
+        pause_round(w);
+        return;
+    }
+    w->waiting = 1;
+    for (uint32_t i = 0; i < w->count; i++) {
+        if (w->targets[i].state == TARGET_TODO) {
+            w->waiting++;
+            send_to(&w->targets[i]);
+        }
+    }
+    target_done(w);
+}
+
+static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
+    uint64_t timeout_ms = w->timeout_ms != 0 ? w->timeout_ms : TIMEOUT_MS;
+
+    w->io = io;
+    w->layout = NULL;
+    w->targets = NULL;
+    w->count = w->rounds = 0;
+    w->deleted = 0;
+    w->deadline_ns = oc_replica_now_ns(io->replica) + timeout_ms * OC_NS_PER_MS;
+    start_round(w);
+}
+
+int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
+                     struct oc_replica_write *w) {
+    struct oc_replica *r = io->replica;
+    int rc = 0;
+
+    w->io = io;
+    w->generation = route->generation;
+    w->tracked = route->plan.count > 1;
+    w->ticket = oc_storing_begin(r);
+    w->item.op = OC_ITEM_WRITE;
+    /* The low byte tells apart members that stamp in the same microsecond. */
+    w->item.stamp = oc_clock_read(r) | (route->plan.primary & 0xff);
+    if (w->tracked) {
+        oc_replica_lock(r);
+        rc = oc_pending_add(r, w->item.key, w->item.stamp, true);
+        oc_replica_unlock(r);
+    }
+    if (rc != 0) {
+        oc_replica_received(r, w->ticket);
+    }
+    return rc;
+}
+
+void oc_replica_replicate(struct oc_replica_write *w) {
+    struct oc_replica *r = w->io->replica;
+
+    oc_replica_received(r, w->ticket);
+    if (!w->tracked && oc_replica_is_current(r, w->generation)) {
+        w->done(w, 0);
+        return;
+    }
+    start(w->io, w);
+}
+
+void oc_replica_abandon(struct oc_replica_write *w) {
+    struct oc_replica *r = w->io->replica;
+
+    oc_replica_received(r, w->ticket);
+    if (w->tracked) {
+        oc_replica_lock(r);
+        oc_pending_release(r, w->item.key);
+        oc_replica_unlock(r);
+    }
+}
+
+void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w) {
+    uint64_t now = oc_clock_peek(io->replica);
+
+    w->item.op = OC_ITEM_WRITE;
+    w->item.age_us = now > w->item.stamp ? (now - w->item.stamp) >> 8 : 0;
+    w->generation = io->layout->generation;
+    w->tracked = false;
+    start(io, w);
+}
+
+/* The first round reads every member's clock, so that the purge is later than all their writes. */
+void oc_replica_purge(struct oc_replica_io *io, struct oc_replica_write *w) {
+    w->item = (struct oc_item){.op = OC_ITEM_CLOCK, .key = w->item.key};
+    w->push = w->tracked = false;
+    w->generation = 0;
+    start(io, w);
+}
