@@ -36,7 +36,6 @@ m_dep = cc.find_library('m', required: false)
 resolv_dep = cc.find_library('resolv', required: false) # of the C library, where it is apart
 xxhash_dep = dependency('libxxhash')
 isal_dep = dependency('libisal', required: get_option('isal'))
-uv_dep = dependency('libuv', version: '>=1.44')
 nghttp2_dep = dependency('libnghttp2', version: '>=1.52')
 protobuf_c_dep = dependency('libprotobuf-c')
 # The C interface of libsnappy; Debian ships no pkg-config file for it.

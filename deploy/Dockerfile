@@ -15,7 +15,7 @@ FROM debian:12-slim
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install -y --no-install-recommends libisal2 libjansson4 libnghttp2-14 libprotobuf-c1 \
-       libsnappy1v5 libssl3 liburing2 libuv1 libxxhash0 libyaml-0-2 wget \
+       libsnappy1v5 libssl3 liburing2 libxxhash0 libyaml-0-2 wget \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 1000 --user-group --no-create-home --shell /usr/sbin/nologin ocache \
     && install -d -o ocache -g ocache /data

@@ -14,7 +14,7 @@ FROM debian:12-slim
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ibverbs-providers libcurl4 libisal2 libjansson4 \
-       libnghttp2-14 libnuma1 libprotobuf-c1 libpython3.11 libsnappy1v5 libssl3 liburing2 libuv1 \
+       libnghttp2-14 libnuma1 libprotobuf-c1 libpython3.11 libsnappy1v5 libssl3 liburing2 \
        libxxhash0 python3 \
     && rm -rf /var/lib/apt/lists/* \
     && mkdir -p /run/orbitkv

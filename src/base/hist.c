@@ -9,17 +9,6 @@ void oc_hist_init(struct oc_hist *h) {
     h->min = UINT64_MAX;
 }
 
-void oc_hist_add(struct oc_hist *into, const struct oc_hist *from) {
-    for (unsigned i = 0; i < OC_HIST_BUCKETS; i++) {
-        into->buckets[i] += from->buckets[i];
-    }
-    into->count += from->count;
-    into->sum += from->sum;
-    into->sum_squares += from->sum_squares;
-    into->min = from->min < into->min ? from->min : into->min;
-    into->max = from->max > into->max ? from->max : into->max;
-}
-
 static uint64_t bucket_middle(unsigned bucket) {
     if (bucket < OC_HIST_SUB) {
         return bucket;
@@ -54,11 +43,4 @@ uint64_t oc_hist_quantile(const struct oc_hist *h, double q) {
 
 double oc_hist_mean(const struct oc_hist *h) {
     return h->count == 0 ? 0 : (double)h->sum / (double)h->count;
-}
-
-double oc_hist_stddev(const struct oc_hist *h) {
-    double mean = oc_hist_mean(h);
-    double variance = h->count == 0 ? 0 : h->sum_squares / (double)h->count - mean * mean;
-
-    return variance > 0 ? sqrt(variance) : 0; /* rounding may leave it just below zero */
 }

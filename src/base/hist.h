@@ -15,12 +15,10 @@ struct oc_hist {
     uint64_t sum; /* wraps: 584 years of nanoseconds */
     uint64_t min; /* UINT64_MAX while empty */
     uint64_t max;
-    double sum_squares; /* for the standard deviation */
     uint64_t buckets[OC_HIST_BUCKETS];
 };
 
 void oc_hist_init(struct oc_hist *h);
-void oc_hist_add(struct oc_hist *into, const struct oc_hist *from);
 
 static inline unsigned oc_hist_bucket(uint64_t v) {
     if (v < OC_HIST_SUB) {
@@ -36,7 +34,6 @@ static inline void oc_hist_record(struct oc_hist *h, uint64_t v) {
     h->buckets[oc_hist_bucket(v)]++;
     h->count++;
     h->sum += v;
-    h->sum_squares += (double)v * (double)v;
     h->min = v < h->min ? v : h->min;
     h->max = v > h->max ? v : h->max;
 }
@@ -45,6 +42,5 @@ static inline void oc_hist_record(struct oc_hist *h, uint64_t v) {
  * within [min, max]; q 0 is the minimum and q 1 the maximum, exactly. 0 while empty. */
 uint64_t oc_hist_quantile(const struct oc_hist *h, double q);
 double oc_hist_mean(const struct oc_hist *h);
-double oc_hist_stddev(const struct oc_hist *h);
 
 #endif

@@ -24,4 +24,4 @@ import('pkgconfig').generate(
   description: 'C client of the OCache object cache',
   libraries: ['-L${libdir}', '-locache'],
   libraries_private: ['-lpthread', '-lm', '-lxxhash'] + (isal_dep.found() ? ['-lisal'] : []) + (resolv_dep.found() ? ['-lresolv'] : []),
-  requires_private: ['libnghttp2', 'libuv', 'libprotobuf-c', 'openssl'] + (uring_dep.found() ? ['liburing'] : []))
+  requires_private: ['libnghttp2', 'libprotobuf-c', 'openssl'] + (uring_dep.found() ? ['liburing'] : []))

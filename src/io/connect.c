@@ -6,20 +6,21 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "io/names.h"
 #include "io/tcp_impl.h"
 
 #define CONNECT_MAGIC 0x54434e43u /* "CNCT" */
-#define ADDRS_MAX     16
+#define LOOKUPS_MAX   4u          /* of one loop at once: each takes a thread */
 
 struct oc_connect {
     struct oc_poll poll; /* first */
     uint32_t magic;
     int fd; /* of the attempt under way, or -1 */
     struct oc_loop *loop;
-    struct oc_list link; /* in loop->connects */
-    uv_getaddrinfo_t lookup;
-    bool looking_up;
-    bool over; /* fn was called, or never will be */
+    struct oc_list link;      /* in loop->connects */
+    struct oc_lookup *lookup; /* under way; NULL: none */
+    bool looking_up;          /* or waiting for its turn to */
+    bool over;                /* fn was called, or never will be */
     uint64_t deadline_ns;
     struct oc_timer timer;   /* of the attempt, or of the lookup */
     struct oc_deferred step; /* begin, or be freed */
@@ -28,7 +29,7 @@ struct oc_connect {
     struct oc_error last; /* why the last attempt failed */
     unsigned addr_count;
     unsigned addr_next;
-    union oc_sockaddr addrs[ADDRS_MAX];
+    union oc_sockaddr addrs[OC_CONNECT_ADDRS_MAX];
     uint16_t port;
     char host[OC_HOST_BYTES];
 };
@@ -51,13 +52,9 @@ static void retire(struct oc_connect *c) {
         c->fd = -1;
     }
     oc_list_remove(&c->step.link);
-    if (!c->looking_up) {
+    if (c->lookup == NULL) {
         c->step.fn = free_step;
         oc_loop_defer(c->loop, &c->step);
-    } else {
-        /* Fails when a thread is at it already: then its end is awaited. */
-        (void)uv_cancel((uv_req_t *)&c->lookup);
-        oc_loop_uv_due(c->loop);
     }
 }
 
@@ -158,7 +155,7 @@ static void try_next(struct oc_connect *c) {
         errnum = ENOMEM;
     }
     if (errnum != 0) {
-        attempt_failed(c, errnum); /* comes back here, at most ADDRS_MAX deep */
+        attempt_failed(c, errnum); /* comes back here, at most OC_CONNECT_ADDRS_MAX deep */
     } else if (done) {
         connected(c);
     }
@@ -177,46 +174,63 @@ static void out_of_time(struct oc_timer *timer) {
     finish(c, NULL);
 }
 
-static void looked_up(uv_getaddrinfo_t *req, int status, struct addrinfo *list) {
-    struct oc_connect *c = req->data;
+static void start_lookups(struct oc_loop *loop);
 
-    c->looking_up = false;
-    for (const struct addrinfo *it = list; it != NULL && c->addr_count < ADDRS_MAX;
-         it = it->ai_next) {
-        c->addr_count += oc_sockaddr_take(it->ai_addr, c->port, &c->addrs[c->addr_count]);
-    }
-    uv_freeaddrinfo(list);
-    if (c->over) {
-        retire(c);
-        return;
-    }
-    oc_timer_stop(&c->timer);
+static void lookup_failed(struct oc_connect *c, const char *why) {
     (void)oc_error_set(&c->last, OC_E_UNAVAILABLE,
                        "cannot connect to '%.200s:%u': cannot look up the name: %s", c->host,
-                       c->port, status != 0 ? uv_strerror(status) : "it has no address");
-    try_next(c);
+                       c->port, why); /* kept for fn */
+    finish(c, NULL);
+}
+
+static void looked_up(void *arg, const union oc_sockaddr *addrs, size_t count, const char *why) {
+    struct oc_connect *c = (struct oc_connect *)arg;
+
+    c->lookup = NULL;
+    c->looking_up = false;
+    c->loop->lookups--;
+    if (c->over) {
+        retire(c);
+    } else if (count == 0) {
+        lookup_failed(c, why);
+    } else {
+        memcpy(c->addrs, addrs, count * sizeof *addrs);
+        c->addr_count = (unsigned)count;
+        oc_timer_stop(&c->timer);
+        try_next(c);
+    }
+    start_lookups(c->loop); /* c is freed later */
+}
+
+/* Of those that wait, the oldest first. */
+static void start_lookups(struct oc_loop *loop) {
+    for (struct oc_list *it = loop->connects.next;
+         it != &loop->connects && loop->lookups < LOOKUPS_MAX; it = it->next) {
+        struct oc_connect *c = OC_CONTAINER(it, struct oc_connect, link);
+
+        if (c->over || !c->looking_up || c->lookup != NULL) {
+            continue;
+        }
+        struct oc_lookup_name name = {.port = c->port};
+        memcpy(name.host, c->host, sizeof name.host);
+        if (oc_lookup_host(loop, &name, looked_up, c, &c->lookup) == 0) {
+            loop->lookups++;
+        } else {
+            lookup_failed(c, "cannot start a thread");
+        }
+    }
 }
 
 static void begin(struct oc_deferred *d) {
     struct oc_connect *c = OC_CONTAINER(d, struct oc_connect, step);
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
 
     if (c->addr_count > 0) {
         try_next(c);
-        return;
-    }
-    c->lookup.data = c;
-    int rc = uv_getaddrinfo(oc_loop_thread_handle(c->loop), &c->lookup, looked_up, c->host, NULL,
-                            &hints);
-    if (rc == 0) {
+    } else if (oc_timer_start(&c->timer, ms_left(c), 0) != 0) {
+        lookup_failed(c, "out of memory");
+    } else {
         c->looking_up = true;
-        rc = oc_timer_start(&c->timer, ms_left(c), 0) == 0 ? 0 : UV_ENOMEM;
-    }
-    if (rc != 0) {
-        (void)oc_error_set(&c->last, OC_E_UNAVAILABLE,
-                           "cannot connect to '%.200s:%u': cannot look up the name: %s", c->host,
-                           c->port, uv_strerror(rc)); /* kept for fn */
-        finish(c, NULL);
+        start_lookups(c->loop);
     }
 }
 
@@ -277,6 +291,11 @@ void oc_connect_cancel_all(struct oc_loop *loop) {
                                "cannot connect to '%.200s:%u': shutting down", c->host,
                                c->port); /* kept for fn */
             finish(c, NULL);
+        }
+        if (c->lookup != NULL) { /* its thread is left behind */
+            oc_lookup_cancel(OC_TAKE(c->lookup));
+            loop->lookups--;
+            retire(c);
         }
     }
 }

@@ -24,11 +24,6 @@ static void wake_ready(struct oc_poll *p, uint32_t events) {
     (void)events; /* waking up was all; edge-triggered, so the counter need not be read */
 }
 
-static void uv_ready(struct oc_poll *p, uint32_t events) {
-    (void)events; /* libuv asks its own set what happened */
-    OC_CONTAINER(p, struct oc_loop, uv_poll)->uv_due = true;
-}
-
 static int open_descriptors(struct oc_loop *loop, struct oc_error *err) {
     loop->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     loop->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
@@ -36,11 +31,7 @@ static int open_descriptors(struct oc_loop *loop, struct oc_error *err) {
         return oc_error_errno(err, errno, "cannot create an event loop (check ulimit -n)");
     }
     loop->wake_poll.ready = wake_ready;
-    loop->uv_poll.ready = uv_ready;
     int rc = oc_loop_poll_add(loop, loop->wake_fd, EPOLLIN | EPOLLET, &loop->wake_poll);
-    if (rc == 0) {
-        rc = oc_loop_poll_add(loop, uv_backend_fd(&loop->uv), EPOLLIN, &loop->uv_poll);
-    }
     if (rc != 0) {
         return oc_error_set(err, rc, "cannot create an event loop: epoll refused its descriptors");
     }
@@ -54,7 +45,6 @@ static void close_descriptors(struct oc_loop *loop) {
     if (loop->wake_fd >= 0) {
         (void)close(loop->wake_fd); /* holds no data */
     }
-    OC_CHECK(uv_loop_close(&loop->uv) == 0); /* every handle was closed */
     free(loop->read_buffer);
     free(loop->tls_buffers);
     free(loop->heap);
@@ -68,11 +58,6 @@ int oc_loop_new(struct oc_loop **ret, struct oc_error *err) {
     if (loop == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "cannot create an event loop: out of memory");
     }
-    int uv_rc = uv_loop_init(&loop->uv);
-    if (uv_rc != 0) {
-        free(loop);
-        return oc_error_errno(err, -uv_rc, "cannot create an event loop (check ulimit -n)");
-    }
     loop->magic = OC_LOOP_MAGIC;
     loop->epoll_fd = -1;
     loop->wake_fd = -1;
@@ -82,7 +67,6 @@ int oc_loop_new(struct oc_loop **ret, struct oc_error *err) {
     oc_list_init(&loop->tcps);
     oc_list_init(&loop->listeners);
     oc_list_init(&loop->connects);
-    oc_list_init(&loop->signals);
     loop->now = oc_now_real();
     /* On a page: the kernel copies to unaligned memory at half the speed. */
     loop->read_buffer = aligned_alloc(4096, OC_LOOP_READ_BYTES);
@@ -223,22 +207,12 @@ static void run_deferred(struct oc_loop *loop) {
 
 /* ---- the turn ---- */
 
-/* libuv's share: run it when its descriptor was ready, when a handle was started, or when one of
- * its timers or closings is due. */
-static void run_uv(struct oc_loop *loop) {
-    if (loop->uv_due || (uv_loop_alive(&loop->uv) != 0 && uv_backend_timeout(&loop->uv) == 0)) {
-        loop->uv_due = false;
-        (void)uv_run(&loop->uv, UV_RUN_NOWAIT); /* says only whether handles are left */
-    }
-}
-
 /* How long the loop may sleep, in milliseconds; -1 = until something happens. */
 static int sleep_ms(struct oc_loop *loop) {
     int ms = -1;
 
-    if (loop->again || loop->uv_due || !oc_list_empty(&loop->ready) ||
-        !oc_list_empty(&loop->deferred) || has_mail(loop) ||
-        (!loop->closing && atomic_load(&loop->stop))) {
+    if (loop->again || !oc_list_empty(&loop->ready) || !oc_list_empty(&loop->deferred) ||
+        has_mail(loop) || (!loop->closing && atomic_load(&loop->stop))) {
         return 0;
     }
     if (loop->heap_len > 0) {
@@ -246,13 +220,6 @@ static int sleep_ms(struct oc_loop *loop) {
         uint64_t up = ns / OC_NS_PER_MS + (ns % OC_NS_PER_MS != 0);
 
         ms = up < INT_MAX ? (int)up : INT_MAX;
-    }
-    if (uv_loop_alive(&loop->uv) != 0) {
-        uv_update_time(&loop->uv);
-        int uv_ms = uv_backend_timeout(&loop->uv);
-        if (uv_ms >= 0 && (ms < 0 || uv_ms < ms)) {
-            ms = uv_ms;
-        }
     }
     return ms;
 }
@@ -289,15 +256,13 @@ static void turn(struct oc_loop *loop) {
     oc_tcp_serve_ready(loop);
     deliver_mail(loop);
     oc_timers_run(loop);
-    run_uv(loop);
     run_deferred(loop);
     run_hooks(loop);
 }
 
 static bool anything_left(struct oc_loop *loop) {
     return !oc_list_empty(&loop->tcps) || !oc_list_empty(&loop->listeners) ||
-           !oc_list_empty(&loop->connects) || !oc_list_empty(&loop->signals) ||
-           !oc_list_empty(&loop->deferred) || uv_loop_alive(&loop->uv) != 0 || has_mail(loop);
+           !oc_list_empty(&loop->connects) || !oc_list_empty(&loop->deferred) || has_mail(loop);
 }
 
 void oc_loop_run(struct oc_loop *loop) {
@@ -313,7 +278,6 @@ void oc_loop_run(struct oc_loop *loop) {
     oc_listener_close_all(loop);
     oc_connect_cancel_all(loop);
     oc_tcp_close_all(loop);
-    oc_signal_unwatch_all(loop);
     while (anything_left(loop)) {
         turn(loop);
     }
@@ -352,9 +316,4 @@ struct oc_now oc_loop_now(struct oc_loop *loop) {
 
 struct oc_loop *oc_loop_current(void) {
     return current_loop;
-}
-
-void *oc_loop_thread_handle(struct oc_loop *loop) {
-    loop->uv_due = true;
-    return &loop->uv;
 }

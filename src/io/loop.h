@@ -2,7 +2,7 @@
  * block. A loop and everything on it belongs to the thread that runs it; only oc_loop_post,
  * oc_loop_stop and oc_movers_submit may be called from elsewhere.
  *
- * One turn of the loop: sleep until something happens; sockets; letters; timers; libuv's handles;
+ * One turn of the loop: sleep until something happens; sockets; letters; timers;
  * `closed` callbacks; end-of-turn hooks. Whatever any of these leaves to be done (a letter, a
  * readable socket, a closed connection) keeps the next turn from sleeping, so nothing waits for an
  * unrelated event. */
@@ -36,9 +36,6 @@ const struct oc_clock *oc_clock_real(void);
 uint64_t oc_random_seed(void);
 /* The loop that the calling thread runs, or NULL. */
 struct oc_loop *oc_loop_current(void);
-/* The uv_loop_t, for io/ and rpc/ only. Ask anew before every start of a libuv handle: asking is
- * what makes the loop attend to libuv before it sleeps. */
-void *oc_loop_thread_handle(struct oc_loop *loop);
 
 /* ---- mailbox: run fn(arg) on the loop's thread, in order of posting. The letter belongs to the
  * poster until fn was called. Wakes the loop only if it sleeps. Any thread. ---- */
@@ -117,11 +114,5 @@ int oc_fd_watch_new(struct oc_loop *loop, int fd, void (*fn)(void *arg), void *a
 /* Before the descriptor is closed and before the loop is freed. `fn` is not called again. NULL is
  * allowed. */
 void oc_fd_watch_free(struct oc_fd_watch *w);
-
-/* ---- signals ---- */
-struct oc_signal;
-int oc_signal_watch(struct oc_loop *loop, int signum, void (*fn)(void *arg, int signum), void *arg,
-                    struct oc_signal **ret, struct oc_error *err);
-void oc_signal_unwatch(struct oc_signal *s);
 
 #endif

@@ -1,16 +1,13 @@
 /* The inside of a loop, for the files of io/ only.
  *
  * Sockets live in an epoll set of our own, edge-triggered: a connection is registered once and
- * costs no further epoll_ctl, whatever it stops and starts. libuv (signals, name lookups) is a
- * guest: its own descriptor sits in the same set and uv_run is called only when it has something to
- * do. */
+ * costs no further epoll_ctl, whatever it stops and starts. */
 #ifndef OC_IO_LOOP_IMPL_H
 #define OC_IO_LOOP_IMPL_H
 
 #include <pthread.h>
 #include <stdatomic.h>
 #include <sys/epoll.h>
-#include <uv.h>
 
 #include "base/check.h"
 #include "base/list.h"
@@ -37,10 +34,7 @@ struct oc_loop {
     int epoll_fd;
     int wake_fd; /* eventfd, edge-triggered: never read */
     struct oc_poll wake_poll;
-    struct oc_poll uv_poll;
-    uv_loop_t uv;
-    bool uv_due; /* uv_run before sleeping */
-    bool again;  /* do not sleep */
+    bool again; /* do not sleep */
     bool running;
     bool closing; /* stopped; whatever is left is being closed */
     struct oc_now now;
@@ -55,7 +49,7 @@ struct oc_loop {
     struct oc_list tcps;
     struct oc_list listeners;
     struct oc_list connects;
-    struct oc_list signals;
+    unsigned lookups; /* threads that look up names for `connects` */
 
     struct oc_timer **heap; /* by due_ns, seq */
     size_t heap_len;
@@ -75,9 +69,6 @@ void oc_loop_poll_change(struct oc_loop *loop, int fd, uint32_t events, struct o
 void oc_loop_poll_remove(struct oc_loop *loop, int fd);
 /* The link must be initialised or in no list. */
 void oc_loop_defer(struct oc_loop *loop, struct oc_deferred *d);
-static inline void oc_loop_uv_due(struct oc_loop *loop) {
-    loop->uv_due = true;
-}
 
 /* timers.c */
 void oc_timers_run(struct oc_loop *loop);
@@ -88,11 +79,10 @@ void oc_timers_forget(struct oc_loop *loop);
 /* clock.c */
 struct oc_now oc_now_real(void);
 
-/* tcp.c, listener.c, connect.c, signals.c: used by the loop's turn and its end */
+/* tcp.c, listener.c, connect.c: used by the loop's turn and its end */
 void oc_tcp_serve_ready(struct oc_loop *loop);
 void oc_tcp_close_all(struct oc_loop *loop);
 void oc_listener_close_all(struct oc_loop *loop);
 void oc_connect_cancel_all(struct oc_loop *loop);
-void oc_signal_unwatch_all(struct oc_loop *loop);
 
 #endif

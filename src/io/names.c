@@ -21,7 +21,11 @@ struct oc_lookup {
     bool cancelled;
     struct oc_loop *loop;
     void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count, size_t failed);
+    /* Instead of `fn`. */
+    void (*host_fn)(void *arg, const union oc_sockaddr *addrs, size_t count, const char *why);
     void *arg;
+    int status;                                        /* of the last getaddrinfo */
+    union oc_sockaddr sockaddrs[OC_CONNECT_ADDRS_MAX]; /* the first `addrs`, with their scopes */
     struct oc_host_addr addrs[OC_LOOKUP_ADDRS_MAX];
     size_t addr_count, failed, count;
     struct oc_lookup_name names[];
@@ -47,6 +51,14 @@ static struct oc_host_addr from_sockaddr(const union oc_sockaddr *a) {
     return h;
 }
 
+static void add(struct oc_lookup *l, const union oc_sockaddr *addr, bool named) {
+    if (l->addr_count < OC_CONNECT_ADDRS_MAX) {
+        l->sockaddrs[l->addr_count] = *addr;
+    }
+    l->addrs[l->addr_count] = from_sockaddr(addr);
+    l->addrs[l->addr_count++].named = named;
+}
+
 /* True when it gave an address. */
 static bool look_up_host(struct oc_lookup *l, const char *host, uint16_t port) {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
@@ -56,17 +68,17 @@ static bool look_up_host(struct oc_lookup *l, const char *host, uint16_t port) {
     bool literal = oc_sockaddr_parse(host, port, &addr);
 
     if (literal && l->addr_count < OC_LOOKUP_ADDRS_MAX) {
-        l->addrs[l->addr_count++] = from_sockaddr(&addr);
+        add(l, &addr, false);
         return true;
     }
-    if (literal || getaddrinfo(host, NULL, &hints, &list) != 0) {
+    l->status = literal ? EAI_MEMORY : getaddrinfo(host, NULL, &hints, &list);
+    if (l->status != 0) {
         return false;
     }
     for (const struct addrinfo *it = list; it != NULL && l->addr_count < OC_LOOKUP_ADDRS_MAX;
          it = it->ai_next) {
         if (oc_sockaddr_take(it->ai_addr, port, &addr)) {
-            l->addrs[l->addr_count] = from_sockaddr(&addr);
-            l->addrs[l->addr_count++].named = true;
+            add(l, &addr, true);
         }
     }
     freeaddrinfo(list);
@@ -96,7 +108,11 @@ static void deliver(struct oc_letter *letter) {
     pthread_mutex_lock(&l->lock);
     bool cancelled = l->cancelled;
     pthread_mutex_unlock(&l->lock);
-    if (!cancelled) {
+    if (!cancelled && l->host_fn != NULL) {
+        l->host_fn(l->arg, l->sockaddrs,
+                   l->addr_count < OC_CONNECT_ADDRS_MAX ? l->addr_count : OC_CONNECT_ADDRS_MAX,
+                   l->status != 0 ? gai_strerror(l->status) : "it has no address");
+    } else if (!cancelled) {
         l->fn(l->arg, l->addrs, l->addr_count, l->failed);
     }
     lookup_free(l);
@@ -133,6 +149,38 @@ static int start_thread(struct oc_lookup *l) {
     return e == 0 ? 0 : OC_E_EXHAUSTED;
 }
 
+static struct oc_lookup *lookup_new(struct oc_loop *loop, size_t count, void *arg) {
+    struct oc_lookup *l = (struct oc_lookup *)calloc(1, sizeof *l + count * sizeof l->names[0]);
+
+    if (l != NULL) {
+        pthread_mutex_init(&l->lock, NULL);
+        l->letter.fn = deliver;
+        l->loop = loop;
+        l->arg = arg;
+        l->count = count;
+    }
+    return l;
+}
+
+int oc_lookup_host(struct oc_loop *loop, const struct oc_lookup_name *name,
+                   void (*fn)(void *arg, const union oc_sockaddr *addrs, size_t count,
+                              const char *why),
+                   void *arg, struct oc_lookup **ret) {
+    struct oc_lookup *l = lookup_new(loop, 1, arg);
+
+    if (l == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    l->host_fn = fn;
+    l->names[0] = *name;
+    if (start_thread(l) != 0) {
+        lookup_free(l);
+        return OC_E_EXHAUSTED;
+    }
+    *ret = l;
+    return 0;
+}
+
 int oc_lookup_start(struct oc_loop *loop, const char *const *texts, size_t count,
                     void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count,
                                size_t failed),
@@ -140,17 +188,12 @@ int oc_lookup_start(struct oc_loop *loop, const char *const *texts, size_t count
     if (count > OC_LOOKUP_NAMES_MAX) {
         return OC_E_INVALID;
     }
-    struct oc_lookup *l = (struct oc_lookup *)calloc(1, sizeof *l + count * sizeof l->names[0]);
+    struct oc_lookup *l = lookup_new(loop, count, arg);
 
     if (l == NULL) {
         return OC_E_EXHAUSTED;
     }
-    pthread_mutex_init(&l->lock, NULL);
-    l->letter.fn = deliver;
-    l->loop = loop;
     l->fn = fn;
-    l->arg = arg;
-    l->count = count;
     int r = 0;
 
     for (size_t i = 0; i < count && r == 0; i++) {

@@ -423,20 +423,6 @@ const char *oc_tcp_peer(struct oc_tcp *t) {
     return t->peer;
 }
 
-struct oc_loop *oc_tcp_loop(struct oc_tcp *t) {
-    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
-    return t->loop;
-}
-
-void oc_tcp_low_water(struct oc_tcp *t, size_t bytes) {
-    int value = bytes == 0 ? 1 : bytes < INT_MAX ? (int)bytes : INT_MAX;
-
-    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
-    if (!t->closing && t->tls == NULL) { /* TLS may hold a part of the bytes already */
-        (void)setsockopt(t->fd, SOL_SOCKET, SO_RCVLOWAT, &value, sizeof value); /* advice only */
-    }
-}
-
 bool oc_tcp_limit_if_near(struct oc_tcp *t, unsigned rtt_us, int bytes) {
     struct { /* the kernel's tcp_info, which is longer than the C library's */
         uint8_t earlier_fields[148];

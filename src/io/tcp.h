@@ -45,7 +45,6 @@ void oc_tcp_shutdown(struct oc_tcp *tcp);
 void oc_tcp_close(struct oc_tcp *tcp, bool reset);
 /* "10.0.0.1:4711" or "[::1]:4711"; valid until close. */
 const char *oc_tcp_peer(struct oc_tcp *tcp);
-struct oc_loop *oc_tcp_loop(struct oc_tcp *tcp);
 /* Bytes given to try_writev and taken that the peer has not acknowledged yet; with TLS as they are
  * on the wire. */
 uint64_t oc_tcp_untaken(struct oc_tcp *tcp);
@@ -56,8 +55,6 @@ void oc_tcp_stall_limit(struct oc_tcp *tcp, uint64_t ms);
 /* Limits the send buffer to about twice `bytes` if the shortest round trip so far took at most
  * `rtt_us`, and then returns true. Advice only. */
 bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes);
-/* SO_RCVLOWAT: wake only when so many bytes are there (0 = every byte). Advice only. */
-void oc_tcp_low_water(struct oc_tcp *tcp, size_t bytes);
 
 /* Connect to "host:port" (name, IPv4, [IPv6]); names are resolved off the loop. `fn` is called
  * once. */

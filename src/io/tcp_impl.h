@@ -67,6 +67,14 @@ struct oc_lookup_name {
 };
 bool oc_lookup_name_read(const char *text, struct oc_lookup_name *ret);
 
+/* As oc_lookup_start, for one host to connect to. If `fn` gets no address, `why` says why. */
+#define OC_CONNECT_ADDRS_MAX 16u
+struct oc_lookup;
+int oc_lookup_host(struct oc_loop *loop, const struct oc_lookup_name *name,
+                   void (*fn)(void *arg, const union oc_sockaddr *addrs, size_t count,
+                              const char *why),
+                   void *arg, struct oc_lookup **ret);
+
 /* A connection around a non-blocking descriptor, not yet on a loop. NULL when out of memory. */
 struct oc_tcp *oc_tcp_alloc(int fd, const union oc_sockaddr *addr);
 /* Put it on the loop. On failure nothing was taken over. */

@@ -73,14 +73,14 @@ object_lib = static_library('oc_object',
   ),
   link_whole: [membership_lib, route_choice_lib, list_merge_lib, ui_lib],
   include_directories: inc, implicit_include_directories: false,
-  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, descriptor_dep, thread_dep])
+  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, jansson_dep, descriptor_dep, thread_dep])
 object_dep = declare_dependency(link_with: object_lib,
-  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep])
+  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, jansson_dep])
 
 # A node inside another program. Only shared: what it stands on is its own matter.
 libocache_node = shared_library('ocache_node',
   link_whole: object_lib,
-  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, thread_dep],
+  dependencies: [base_dep, core_dep, io_dep, rpc_dep, rpc_client_dep, server_dep, store_dep, jansson_dep, thread_dep],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'node/libocache_node.map',
   link_depends: files('node/libocache_node.map'),
   # Raise it when struct ocache_node_config grows. Older programs then keep their own library.

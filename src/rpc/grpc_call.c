@@ -347,9 +347,6 @@ struct oc_rpc_worker *oc_call_worker(const struct oc_call *call) {
 const struct oc_method *oc_call_method(const struct oc_call *call) {
     return call->method;
 }
-void oc_call_set_method(struct oc_call *call, const struct oc_method *method) {
-    call->method = method;
-}
 struct oc_arena *oc_call_arena(struct oc_call *call) {
     return &call->arena;
 }
@@ -395,9 +392,7 @@ bool oc_call_send(struct oc_call *call, const struct oc_slice *slices, size_t co
     if (call->finished || call->stream_gone || call->conn->dead) {
         return true;
     }
-    if (call->http != NULL) {
-        return call->http->send(call, slices, count);
-    }
+    OC_CHECK(call->http == NULL);
     bool more = server_send_slices(call, slices, count, true);
     if (!call->responded) {
         respond(call);
@@ -412,11 +407,7 @@ bool oc_call_send_copy(struct oc_call *call, struct oc_span message) {
     if (call->finished || call->stream_gone || call->conn->dead) {
         return true;
     }
-    if (call->http != NULL) {
-        struct oc_slice slice = {message.p, message.len, NULL};
-
-        return call->http->send(call, &slice, 1);
-    }
+    OC_CHECK(call->http == NULL);
     bool more = server_send_copy(call, message, true);
     if (!call->responded) {
         respond(call);
@@ -436,17 +427,7 @@ void oc_call_consumed(struct oc_call *call, size_t n) {
     if (call->finished || call->stream_gone || n == 0) {
         return;
     }
-    if (call->http != NULL) {
-        call->http->consumed(call, n);
-    } else {
-        server_window_consumed(call, n);
-    }
-}
-
-void oc_call_unconsume(struct oc_call *call, size_t n) {
-    OC_MAGIC_CHECK(call, SERVER_CALL_MAGIC);
-    OC_CHECK(call->http == NULL);
-    call->unconsumed += n;
+    server_window_consumed(call, n);
 }
 
 void oc_call_set_relayed(struct oc_call *call) {

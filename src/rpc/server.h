@@ -53,9 +53,6 @@ void oc_call_set_user(struct oc_call *call, void *user);
 void *oc_call_user(const struct oc_call *call);
 struct oc_rpc_worker *oc_call_worker(const struct oc_call *call);
 const struct oc_method *oc_call_method(const struct oc_call *call);
-/* From now on the callbacks are those of this method: another way to serve the same one (path and
- * pieces are equal). `start` is not called. */
-void oc_call_set_method(struct oc_call *call, const struct oc_method *method);
 struct oc_arena *oc_call_arena(struct oc_call *call); /* freed when the call closes; 64 KiB bound */
 uint64_t oc_call_deadline_ns(const struct oc_call *call); /* monotonic; UINT64_MAX = none */
 const char *oc_call_peer(const struct oc_call *call);
@@ -88,8 +85,6 @@ void oc_call_finish(struct oc_call *call, int code, struct oc_span message);
 bool oc_call_finished(const struct oc_call *call);
 /* PIECES: give n received bytes' window back. */
 void oc_call_consumed(struct oc_call *call, size_t n);
-/* PIECES, gRPC only: n consumed bytes go to another handler, which will consume them again. */
-void oc_call_unconsume(struct oc_call *call, size_t n);
 /* The peer passes this call on for a client whose pace it watches itself, and moves bytes in larger
  * steps than that client: it gets 64 stall times (1 MiB for the client's 16 KiB), unless `pressed`.
  * Its connection may reset 64 times as many streams. */
@@ -122,25 +117,20 @@ void oc_http_reply_with(struct oc_http *req, int status, const char *content_typ
 /* ---- HTTP requests that are calls ----
  * A request to a route with `calls` is a struct oc_call from the end of its head on: it has
  * headers, a deadline (Grpc-Timeout), an arena, and budgets and stall limits as gRPC calls have.
- * Once its route has found which method of the table it means, that method's handlers serve it as
- * they serve gRPC; what they say with oc_call_send and oc_call_finish comes to the route, which
- * writes the answer with oc_http_call_*. */
+ * Its
+ * route answers with oc_http_call_*; a status given to oc_call_finish comes to the route first. */
 struct oc_http_calls {
     /* The head is here. */
     void (*start)(struct oc_call *call, void *service);
     /* Bytes of the body: gone on return, and back in the window with oc_http_call_consumed. */
     void (*piece)(struct oc_call *call, struct oc_span bytes);
-    /* oc_call_consumed: of what the route made of the body for its method. */
-    void (*consumed)(struct oc_call *call, size_t n);
     /* The body is complete. */
     void (*half_closed)(struct oc_call *call);
-    /* oc_call_send and oc_call_send_copy; owner may be NULL: copy what you keep. */
-    bool (*send)(struct oc_call *call, const struct oc_slice *slices, size_t count);
     /* oc_call_finish, once; or the layer ends the call: deadline, stall, budget. */
     void (*finish)(struct oc_call *call, int code, struct oc_span text);
     /* The send queue fell under its low-water mark after oc_http_call_write returned false. */
     void (*writable)(struct oc_call *call);
-    /* The last callback, as a method's. It calls the method's `closed`. */
+    /* The last callback, as a method's. */
     void (*closed)(struct oc_call *call, int code);
 };
 bool oc_call_is_http(const struct oc_call *call);

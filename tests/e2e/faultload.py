@@ -29,7 +29,8 @@ def owners(topology, keys):
     """{key: id of its owner} by the guide's rules."""
     active = {n.id for n in topology.nodes if n.status == 0 and n.listen_address}
     slots = sorted((t, n.node_id) for n in topology.ring_config.node_tokens if n.node_id in active for t in n.tokens)
-    return {k: next((i for t, i in slots if t > fnv1a32(k)), slots[0][1]) for k in keys}
+    hashes = {k: fnv1a32(k) for k in keys}
+    return {k: next((i for t, i in slots if t > h), slots[0][1]) for k, h in hashes.items()}
 
 
 def value(key, number):

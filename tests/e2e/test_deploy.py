@@ -350,7 +350,7 @@ def test_the_image_has_the_libraries_that_the_programs_need():
     base = {"libc6", "libgcc-s1", "libstdc++6", "zlib1g"}  # in the image, or come with the others
     installed = set(re.search(r"--no-install-recommends (.*?)&&", dict(instructions())["RUN"])[1].split())
     assert needed - base <= installed
-    assert needed >= {"libuv1", "libnghttp2-14"}
+    assert needed >= {"libjansson4", "libnghttp2-14"}
 
 
 def test_compose_passes_options_that_exist():

@@ -472,18 +472,19 @@ def members(tmp_path):
 
 
 def test_requests_for_a_silent_node_are_counted(members):
-    """Of the bytes between nodes half of -buffer-memory may be kept: 36 MiB of deletions, then 12 MiB of puts that stay open."""
+    """Of the bytes between nodes half of -buffer-memory may be kept: 12 MB of deletions, then 12 MiB of puts that stay open."""
     one, two = members(2)
     key = next(k for k, owner in owners(one.topology(), [f"k{i}" for i in range(100)]).items() if owner == "node2").encode()
-    deletion = stubs().cache_pb2.DeleteRequest.FromString(field(1, key) + field(15, bytes(900 * KIB)))
+    long_keys = owners(one.topology(), [f"{i}-".ljust(60000, "k") for i in range(40)])
+    deletion = stubs().cache_pb2.DeleteRequest(key=next(k for k, owner in long_keys.items() if owner == "node2"))
 
     def used():
         return one.metrics().get("ocache_cluster_forward_used_bytes", 0)
     two.signal(signal.SIGSTOP)
     try:
         with one.client() as c:
-            ends = [c.stub.Delete.future(deletion, timeout=60) for _ in range(40)]
-            wait_for(lambda: sum(e.done() for e in ends) == 40 - 8 * MIB // (900 * KIB), 20, "refusals")
+            ends = [c.stub.Delete.future(deletion, timeout=60) for _ in range(200)]
+            wait_for(lambda: sum(e.done() for e in ends) >= 200 - 8 * MIB // 60000, 20, "refusals")
             assert all(e.code() == grpc.StatusCode.RESOURCE_EXHAUSTED for e in ends if e.done())
             assert 7 * MIB < used() <= 8 * MIB
             for e in ends:

@@ -93,10 +93,6 @@ bool oc_ghost_take(struct oc_ghost *g, uint64_t hash) {
     return true;
 }
 
-void oc_ghost_clear(struct oc_ghost *g) {
-    memset(g->sets, 0, g->set_count * SET_BYTES);
-}
-
 size_t oc_ghost_bytes(const struct oc_ghost *g) {
     return g->set_count * SET_BYTES;
 }

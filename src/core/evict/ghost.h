@@ -33,7 +33,6 @@ void oc_ghost_note(struct oc_ghost *g, uint64_t hash);
 bool oc_ghost_has(const struct oc_ghost *g, uint64_t hash);
 /* As has; and forget it. */
 bool oc_ghost_take(struct oc_ghost *g, uint64_t hash);
-void oc_ghost_clear(struct oc_ghost *g);
 
 size_t oc_ghost_bytes(const struct oc_ghost *g);
 

@@ -1,11 +1,14 @@
 /* Merging pages, and tokens of other kinds of nodes. */
 #include "core/route/list_merge.h"
 
+#include <jansson.h>
 #include <string.h>
 
 #include "base/err.h"
 #include "core/codec/base64.h"
 #include "core/codec/pb.h"
+
+#define CURSORS_MAX 16384u
 
 enum { ITEM = 1, TOKEN, MORE };
 
@@ -136,184 +139,67 @@ int oc_list_merge(struct oc_merge *m, struct oc_merge_page *pages, size_t page_c
 
 /* ---- tokens ---- */
 
-struct text {
-    const uint8_t *p, *end;
-};
-
-static void blanks(struct text *t) {
-    while (t->p < t->end && (*t->p == ' ' || *t->p == '\t' || *t->p == '\n' || *t->p == '\r')) {
-        t->p++;
-    }
-}
-
-static bool eat(struct text *t, char c) {
-    blanks(t);
-    if (t->p < t->end && *t->p == (uint8_t)c) {
-        t->p++;
-        return true;
-    }
-    return false;
-}
-
-static int hex4(const uint8_t *p) {
-    int v = 0;
-
-    for (int i = 0; i < 4; i++) {
-        uint8_t c = p[i];
-        int d = c >= '0' && c <= '9'   ? c - '0'
-                : c >= 'a' && c <= 'f' ? c - 'a' + 10
-                : c >= 'A' && c <= 'F' ? c - 'A' + 10
-                                       : -1;
-
-        if (d < 0) {
-            return -1;
-        }
-        v = v * 16 + d;
-    }
-    return v;
-}
-
-static size_t put_utf8(uint8_t *dst, uint32_t c) {
-    if (c < 0x80) {
-        dst[0] = (uint8_t)c;
-        return 1;
-    }
-    if (c < 0x800) {
-        dst[0] = (uint8_t)(0xc0 | c >> 6);
-        dst[1] = (uint8_t)(0x80 | (c & 63));
-        return 2;
-    }
-    if (c < 0x10000) {
-        dst[0] = (uint8_t)(0xe0 | c >> 12);
-        dst[1] = (uint8_t)(0x80 | (c >> 6 & 63));
-        dst[2] = (uint8_t)(0x80 | (c & 63));
-        return 3;
-    }
-    dst[0] = (uint8_t)(0xf0 | c >> 18);
-    dst[1] = (uint8_t)(0x80 | (c >> 12 & 63));
-    dst[2] = (uint8_t)(0x80 | (c >> 6 & 63));
-    dst[3] = (uint8_t)(0x80 | (c & 63));
-    return 4;
-}
-
-static bool unicode(struct text *t, uint32_t *ret) {
-    int v = t->end - t->p >= 4 ? hex4(t->p) : -1;
-
-    if (v < 0) {
-        return false;
-    }
-    t->p += 4;
-    *ret = (uint32_t)v;
-    if (v >= 0xd800 && v < 0xdc00) {
-        int low = t->end - t->p >= 6 && t->p[0] == '\\' && t->p[1] == 'u' ? hex4(t->p + 2) : -1;
-
-        if (low < 0xdc00 || low > 0xdfff) {
-            return false;
-        }
-        t->p += 6;
-        *ret = 0x10000 + (((uint32_t)v - 0xd800) << 10) + ((uint32_t)low - 0xdc00);
-    }
-    return true;
-}
-
-/* A string, unescaped in place: never longer than it was. */
-static bool string(struct text *t, struct oc_span *ret) {
-    static const char from[] = "\"\\/bfnrt", to[] = "\"\\/\b\f\n\r\t";
-    uint8_t *dst;
-
-    if (!eat(t, '"')) {
-        return false;
-    }
-    dst = (uint8_t *)(uintptr_t)t->p;
-    const uint8_t *start = dst;
-    while (t->p < t->end && *t->p != '"') {
-        uint32_t c = *t->p++;
-        const char *known;
-
-        if (c != '\\') {
-            *dst++ = (uint8_t)c;
-            continue;
-        }
-        if (t->p == t->end) {
-            return false;
-        }
-        c = *t->p++;
-        if (c == 'u') {
-            if (!unicode(t, &c)) {
-                return false;
-            }
-            dst += put_utf8(dst, c);
-        } else if (c != 0 && (known = strchr(from, (int)c)) != NULL) {
-            *dst++ = (uint8_t)to[known - from];
-        } else {
-            return false;
-        }
-    }
-    *ret = oc_span(start, (size_t)(dst - start));
-    return eat(t, '"');
-}
-
-static bool cursors(struct text *t, struct oc_span *greatest) {
-    struct oc_span id, key;
-
-    if (!eat(t, '{')) {
-        return false;
-    }
-    if (eat(t, '}')) {
-        return true;
-    }
-    do {
-        if (!string(t, &id) || !eat(t, ':') || !string(t, &key)) {
-            return false;
-        }
-        if (oc_span_compare(*greatest, key) < 0) {
-            *greatest = key;
-        }
-    } while (eat(t, ','));
-    return eat(t, '}');
+static struct oc_span text_of(const json_t *string) {
+    return oc_span(json_string_value(string), json_string_length(string));
 }
 
 /* {"node_cursors":{"id":"key",…},"prefix":"…"} and nothing else. */
-static bool parse(struct text *t, struct oc_span *greatest, struct oc_span *prefix) {
-    bool seen = false;
-    struct oc_span name;
+static bool parse(json_t *root, struct oc_span *greatest, struct oc_span *prefix) {
+    json_t *cursors = NULL, *made_for = NULL;
 
-    if (!eat(t, '{')) {
+    if (json_unpack(root, "{s:o,s?o!}", "node_cursors", &cursors, "prefix", &made_for) != 0 ||
+        !json_is_object(cursors) || (made_for != NULL && !json_is_string(made_for))) {
         return false;
     }
-    do {
-        if (!string(t, &name) || !eat(t, ':')) {
+    for (void *it = json_object_iter(cursors); it != NULL;
+         it = json_object_iter_next(cursors, it)) {
+        const json_t *key = json_object_iter_value(it);
+
+        if (!json_is_string(key)) {
             return false;
         }
-        if (oc_span_equal(name, OC_SPAN_LIT("node_cursors"))) {
-            seen = true;
-            if (!cursors(t, greatest)) {
-                return false;
-            }
-        } else if (!oc_span_equal(name, OC_SPAN_LIT("prefix")) || !string(t, prefix)) {
-            return false;
+        *greatest = oc_span_compare(*greatest, text_of(key)) < 0 ? text_of(key) : *greatest;
+    }
+    *prefix = text_of(made_for);
+    return true;
+}
+
+/* The parser allocates for each value. A token is flat, and has one string for each node. */
+static bool is_modest(const uint8_t *text, size_t len) {
+    unsigned open = 0, commas = 0;
+    bool in_string = false;
+
+    for (size_t i = 0; i < len; i++) {
+        if (text[i] == '"') {
+            in_string = !in_string;
+        } else if (in_string) {
+            i += text[i] == '\\';
+        } else {
+            open += text[i] == '{' || text[i] == '[';
+            commas += text[i] == ',';
         }
-    } while (eat(t, ','));
-    bool closed = eat(t, '}');
-    blanks(t);
-    return seen && closed && t->p == t->end;
+    }
+    return open == 2 && commas <= CURSORS_MAX;
 }
 
 int oc_list_token(struct oc_span token, struct oc_span prefix, uint8_t *room, struct oc_span *ret) {
     struct oc_span greatest = OC_SPAN_EMPTY, made_for = OC_SPAN_EMPTY;
     size_t n;
+    int r = 0;
 
     *ret = token;
-    if (token.len < 4 || token.len % 4 != 0 || oc_base64_decode(room, token, &n) != 0) {
+    if (token.len < 4 || token.len % 4 != 0 || oc_base64_decode(room, token, &n) != 0 ||
+        !is_modest(room, n)) {
         return 0;
     }
-    struct text t = {room, room + n};
-    if (!parse(&t, &greatest, &made_for)) {
-        return 0;
+    json_t *root = json_loadb((const char *)room, n, JSON_ALLOW_NUL, NULL);
+    if (root != NULL && parse(root, &greatest, &made_for)) {
+        r = oc_span_equal(made_for, prefix) ? 0 : OC_E_INVALID;
+        *ret = oc_span(room, greatest.len); /* never longer than it was with its escapes */
+        if (greatest.len > 0) {
+            memcpy(room, greatest.p, greatest.len);
+        }
     }
-    if (!oc_span_equal(made_for, prefix)) {
-        return OC_E_INVALID;
-    }
-    *ret = greatest;
-    return 0;
+    json_decref(root);
+    return r;
 }

@@ -8,4 +8,4 @@ route_choice_planted_lib = static_library('oc_route_choice_planted', 'route_choi
   include_directories: inc, implicit_include_directories: false, c_args: ['-DOC_PLANTED_BUGS'],
   dependencies: base_dep, build_by_default: false)
 list_merge_lib = static_library('oc_list_merge', 'list_merge.c',
-  include_directories: inc, implicit_include_directories: false, dependencies: [base_dep, codec_dep])
+  include_directories: inc, implicit_include_directories: false, dependencies: [base_dep, codec_dep, jansson_dep])

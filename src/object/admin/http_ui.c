@@ -3,9 +3,9 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "core/codec/json.h"
 #include "object/admin/admin.h"
 #include "object/admin/ui.h"
-#include "object/http/http_api.h"
 #include "object/remote/ring_peers.h"
 #include "io/host/process.h"
 #include "server/build_info.h"
@@ -32,42 +32,6 @@ void oc_ui_script(struct oc_http *req, void *service) {
 
 /* ---- the data ---- */
 
-struct json {
-    struct oc_buf buf;
-    int r; /* of the first write that failed */
-};
-
-static void put(struct json *j, const char *text) {
-    if (j->r == 0) {
-        j->r = oc_buf_append(&j->buf, text, strlen(text));
-    }
-}
-
-static void put_text(struct json *j, const char *name, struct oc_span s) {
-    uint8_t piece[6 * 64];
-
-    put(j, name);
-    put(j, "\"");
-    while (s.len > 0 && j->r == 0) {
-        size_t n = s.len < 64 ? s.len : 64;
-
-        j->r = oc_buf_append(&j->buf, piece, oc_svc_json_text(piece, oc_span(s.p, n)));
-        s = oc_span(s.p + n, s.len - n);
-    }
-    put(j, "\"");
-}
-
-static void put_number(struct json *j, const char *name, uint64_t v) {
-    if (j->r == 0) {
-        j->r = oc_buf_printf(&j->buf, "%s%" PRIu64, name, v);
-    }
-}
-
-static void put_bool(struct json *j, const char *name, bool v) {
-    put(j, name);
-    put(j, v ? "true" : "false");
-}
-
 static const char *phase_of(struct oc_svc *s, enum oc_svc_part part) {
     switch (oc_svc_get_phase(s)) {
     case OC_SVC_READY:
@@ -79,7 +43,7 @@ static const char *phase_of(struct oc_svc *s, enum oc_svc_part part) {
     }
 }
 
-static void put_node(struct json *j, struct oc_svc *s, enum oc_svc_part part) {
+static void put_node(struct oc_json *j, struct oc_svc *s, enum oc_svc_part part) {
     const char *id = s->cluster ? s->cluster_cfg.node_id : "";
     struct oc_objects_stats st = {0};
     struct oc_process_stats p;
@@ -88,25 +52,25 @@ static void put_node(struct json *j, struct oc_svc *s, enum oc_svc_part part) {
         oc_objects_stats(s->cfg.objects, &st);
     }
     oc_process_stats(&p);
-    put_text(j, "{\"node\":{\"id\":", oc_span_str(id));
-    put_text(j, ",\"version\":", oc_span_str(oc_build_version));
-    put_text(j, ",\"phase\":", oc_span_str(phase_of(s, part)));
-    put_number(j, ",\"time\":", oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_S);
-    put_number(j, ",\"started\":", p.start_time_cs / 100);
-    put_number(j, ",\"residentBytes\":", p.resident_bytes);
-    put_number(j, ",\"keys\":", st.keys);
-    put_number(j, ",\"valueBytes\":", st.value_bytes);
-    put_number(j, ",\"diskBytes\":", st.physical_bytes);
-    put_number(j, ",\"diskCapBytes\":", st.cap_bytes);
-    put_number(j, ",\"garbageBytes\":",
-               st.physical_bytes > st.live_bytes ? st.physical_bytes - st.live_bytes : 0);
-    put_number(j, ",\"memoryBytes\":", st.memory_used_bytes);
-    put_number(j, ",\"memoryLimitBytes\":", st.memory_limit_bytes);
-    put_number(j, ",\"evicted\":", st.evicted);
-    put(j, "}");
+    oc_json_string(j, "{\"node\":{\"id\":", oc_span_str(id));
+    oc_json_string(j, ",\"version\":", oc_span_str(oc_build_version));
+    oc_json_string(j, ",\"phase\":", oc_span_str(phase_of(s, part)));
+    oc_json_number(j, ",\"time\":", oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_S);
+    oc_json_number(j, ",\"started\":", p.start_time_cs / 100);
+    oc_json_number(j, ",\"residentBytes\":", p.resident_bytes);
+    oc_json_number(j, ",\"keys\":", st.keys);
+    oc_json_number(j, ",\"valueBytes\":", st.value_bytes);
+    oc_json_number(j, ",\"diskBytes\":", st.physical_bytes);
+    oc_json_number(j, ",\"diskCapBytes\":", st.cap_bytes);
+    oc_json_number(j, ",\"garbageBytes\":",
+                   st.physical_bytes > st.live_bytes ? st.physical_bytes - st.live_bytes : 0);
+    oc_json_number(j, ",\"memoryBytes\":", st.memory_used_bytes);
+    oc_json_number(j, ",\"memoryLimitBytes\":", st.memory_limit_bytes);
+    oc_json_number(j, ",\"evicted\":", st.evicted);
+    oc_json_put(j, "}");
 }
 
-static void put_member(struct json *j, const struct oc_ring_snapshot *view, uint32_t at,
+static void put_member(struct oc_json *j, const struct oc_ring_snapshot *view, uint32_t at,
                        uint64_t owned, const struct oc_peer_count *count) {
     static const char *const states[] = {"active", "leaving", "joining", "joining"};
     const struct oc_ring_member *m = &view->members[at];
@@ -117,29 +81,29 @@ static void put_member(struct json *j, const struct oc_ring_snapshot *view, uint
     } else if ((size_t)m->state < OC_ARRAY_LEN(states)) {
         state = states[m->state];
     }
-    put_text(j, "{\"id\":", m->id);
-    put_text(j, ",\"address\":", m->addr);
-    put_text(j, ",\"state\":", oc_span_str(state));
-    put_bool(j, ",\"self\":", at == view->self);
-    put_bool(j, ",\"routed\":", m->routed);
-    put_number(j, ",\"tokens\":", m->token_count);
-    put_number(j, ",\"owned\":", owned);
-    put_number(j, ",\"calls\":", count->calls);
-    put_number(j, ",\"breaker\":", count->state);
-    put(j, "}");
+    oc_json_string(j, "{\"id\":", m->id);
+    oc_json_string(j, ",\"address\":", m->addr);
+    oc_json_string(j, ",\"state\":", oc_span_str(state));
+    oc_json_bool(j, ",\"self\":", at == view->self);
+    oc_json_bool(j, ",\"routed\":", m->routed);
+    oc_json_number(j, ",\"tokens\":", m->token_count);
+    oc_json_number(j, ",\"owned\":", owned);
+    oc_json_number(j, ",\"calls\":", count->calls);
+    oc_json_number(j, ",\"breaker\":", count->state);
+    oc_json_put(j, "}");
 }
 
-static void put_cells(struct json *j, const uint32_t cells[OC_UI_CELLS]) {
-    put(j, ",\"cells\":[");
+static void put_cells(struct oc_json *j, const uint32_t cells[OC_UI_CELLS]) {
+    oc_json_put(j, ",\"cells\":[");
     for (unsigned i = 0; i < OC_UI_CELLS; i++) {
-        put(j, i == 0 ? "" : ",");
+        oc_json_put(j, i == 0 ? "" : ",");
         if (cells[i] == OC_RING_NOBODY) {
-            put(j, "-1");
+            oc_json_put(j, "-1");
         } else {
-            put_number(j, "", cells[i]);
+            oc_json_number(j, "", cells[i]);
         }
     }
-    put(j, "]");
+    oc_json_put(j, "]");
 }
 
 /* A picture of the ring and what belongs to it: copied, so that it is written down without a lock.
@@ -196,46 +160,46 @@ static int ring_copy_take(struct ring_copy *c, struct oc_svc *s) {
     return r;
 }
 
-static void put_ring(struct json *j, const struct ring_copy *c, bool isolated) {
+static void put_ring(struct oc_json *j, const struct ring_copy *c, bool isolated) {
     const struct oc_ring_snapshot *view = c->view;
 
-    put_bool(j, ",\"cluster\":{\"isolated\":", isolated);
+    oc_json_bool(j, ",\"cluster\":{\"isolated\":", isolated);
     if (j->r == 0) { /* a text: numbers of 64 bits are none in JavaScript */
         j->r = oc_buf_printf(&j->buf, ",\"epoch\":\"%016" PRIx64 "\"", view->epoch);
     }
-    put_number(j, ",\"replication\":", view->replication);
-    put_number(j, ",\"members\":", view->member_count);
-    put(j, ",\"nodes\":[");
+    oc_json_number(j, ",\"replication\":", view->replication);
+    oc_json_number(j, ",\"members\":", view->member_count);
+    oc_json_put(j, ",\"nodes\":[");
     for (uint32_t i = 0; i < view->member_count && j->r == 0; i++) {
         if (j->buf.len + NODE_BYTES + TAIL_BYTES > DATA_BYTES) {
             break; /* `members` says how many there are */
         }
-        put(j, i == 0 ? "" : ",");
+        oc_json_put(j, i == 0 ? "" : ",");
         put_member(j, view, i, c->owned[i], &c->counts[i]);
     }
-    put(j, "]");
+    oc_json_put(j, "]");
     put_cells(j, c->cells);
-    put(j, "}");
+    oc_json_put(j, "}");
 }
 
-static void put_cluster(struct json *j, struct oc_svc *s, bool isolated) {
+static void put_cluster(struct oc_json *j, struct oc_svc *s, bool isolated) {
     struct ring_copy c;
 
     if (!s->cluster) {
-        put(j, ",\"cluster\":null");
+        oc_json_put(j, ",\"cluster\":null");
         return;
     }
     int r = ring_copy_take(&c, s);
     j->r = j->r == 0 ? r : j->r;
     if (r == 0 && c.view == NULL) {
-        put(j, ",\"cluster\":{\"nodes\":[],\"cells\":[]}");
+        oc_json_put(j, ",\"cluster\":{\"nodes\":[],\"cells\":[]}");
     } else if (r == 0) {
         put_ring(j, &c, isolated);
     }
     ring_copy_done(&c);
 }
 
-static void put_history(struct json *j, struct oc_ui *ui) {
+static void put_history(struct oc_json *j, struct oc_ui *ui) {
     static const char *const names[OC_UI_COUNTS] = {
         [OC_UI_CALLS] = "calls",         [OC_UI_ERRORS] = "errors",
         [OC_UI_HITS] = "hits",           [OC_UI_MISSES] = "misses",
@@ -243,25 +207,25 @@ static void put_history(struct json *j, struct oc_ui *ui) {
         [OC_UI_FORWARDED] = "forwarded",
     };
     pthread_mutex_lock(&ui->lock);
-    put(j, ",\"history\":{\"milliseconds\":[");
+    oc_json_put(j, ",\"history\":{\"milliseconds\":[");
     for (unsigned i = 0; i < ui->history.count; i++) {
-        put_number(j, i == 0 ? "" : ",", oc_ui_history_at(&ui->history, i)->ms);
+        oc_json_number(j, i == 0 ? "" : ",", oc_ui_history_at(&ui->history, i)->ms);
     }
     for (unsigned c = 0; c < OC_UI_COUNTS; c++) {
-        put(j, "],\"");
-        put(j, names[c]);
-        put(j, "\":[");
+        oc_json_put(j, "],\"");
+        oc_json_put(j, names[c]);
+        oc_json_put(j, "\":[");
         for (unsigned i = 0; i < ui->history.count; i++) {
-            put_number(j, i == 0 ? "" : ",", oc_ui_history_at(&ui->history, i)->counts[c]);
+            oc_json_number(j, i == 0 ? "" : ",", oc_ui_history_at(&ui->history, i)->counts[c]);
         }
     }
-    put(j, "]}}");
+    oc_json_put(j, "]}}");
     pthread_mutex_unlock(&ui->lock);
 }
 
 void oc_ui_data(struct oc_http *req, void *service) {
     struct oc_svc *s = (struct oc_svc *)service;
-    struct json j = {0};
+    struct oc_json j = {0};
     bool isolated;
 
     oc_buf_init(&j.buf, DATA_BYTES);

@@ -119,7 +119,9 @@ static bool multi_item(struct oc_op *op, const struct oc_op_item *item) {
     struct oc_pb_writer w = oc_pb_writer(head, sizeof head);
 
     oc_pb_put_int64_opt(&w, INDEX, item->index);
-    oc_pb_put_int64_opt(&w, FOUND, item->found);
+    if (item->found) {
+        oc_pb_put_bool(&w, FOUND, true);
+    }
     oc_pb_put_int64_opt(&w, VERSION, (int64_t)item->value.version);
     oc_pb_put_int64_opt(&w, VALUE_LENGTH, (int64_t)item->value.len);
     if (item->chunk.len == 0) {

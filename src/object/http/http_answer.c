@@ -6,6 +6,7 @@
 #include <time.h>
 
 #include "core/codec/base64.h"
+#include "core/codec/json.h"
 #include "core/seglog/hlc.h"
 #include "object/http/http_api.h"
 #include "object/remote/remote.h"
@@ -45,7 +46,7 @@ static void add(struct oc_svc_line *line, const char *text) {
 }
 
 static void add_text(struct oc_svc_line *line, struct oc_span text) {
-    line->len += oc_svc_json_text(line->bytes + line->len, text);
+    line->len += oc_json_escape(line->bytes + line->len, text);
 }
 
 /* ---- heads ---- */

@@ -92,8 +92,6 @@ struct oc_svc_line *oc_svc_line_new(size_t cap); /* NULL: out of memory */
 bool oc_svc_line_write(struct oc_call *call, struct oc_svc_line *line);
 /* A ClusterTopology as the whole answer; NULL: out of memory. http_topology.c */
 struct oc_svc_line *oc_svc_topology_line(struct oc_span message);
-/* `in` as the inside of a JSON string; dst has room for 6 times its bytes. Returns the length. */
-size_t oc_svc_json_text(uint8_t *dst, struct oc_span in);
 
 /* http_page.c: a ListResponse or ListWithValuesResponse in slices. */
 /* Takes references on the slices. OC_E_EXHAUSTED: out of memory. */

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "core/codec/base64.h"
+#include "core/codec/json.h"
 #include "core/codec/pb.h"
 #include "object/http/http_api.h"
 
@@ -149,44 +150,6 @@ static void put_str(struct sink *s, const char *text) {
     put(s, oc_span_str(text));
 }
 
-static size_t escaped_len(struct oc_span in) {
-    size_t n = in.len;
-
-    for (size_t i = 0; i < in.len; i++) {
-        uint8_t c = in.p[i];
-
-        n += c == '"' || c == '\\' || c == '\n' || c == '\r' || c == '\t' ? 1 : c < ' ' ? 5 : 0;
-    }
-    return n;
-}
-
-size_t oc_svc_json_text(uint8_t *dst, struct oc_span in) {
-    static const char digits[] = "0123456789abcdef";
-    uint8_t *at = dst;
-
-    for (size_t i = 0; i < in.len; i++) {
-        uint8_t c = in.p[i];
-
-        if (c >= ' ' && c != '"' && c != '\\') {
-            *at++ = c;
-            continue;
-        }
-        *at++ = '\\';
-        if (c >= ' ') {
-            *at++ = c;
-        } else if (c == '\n' || c == '\r' || c == '\t') {
-            *at++ = c == '\n' ? 'n' : c == '\r' ? 'r' : 't';
-        } else {
-            *at++ = 'u';
-            *at++ = '0';
-            *at++ = '0';
-            *at++ = (uint8_t)digits[c >> 4];
-            *at++ = (uint8_t)digits[c & 15];
-        }
-    }
-    return (size_t)(at - dst);
-}
-
 /* True: all of the field's bytes are written. */
 static bool copy_text(struct oc_svc_page *p, struct sink *s) {
     while (p->c.left > 0) {
@@ -196,7 +159,7 @@ static bool copy_text(struct oc_svc_page *p, struct sink *s) {
         if (in.len == 0) {
             return !OC_COUNT(!at_end(p)); /* no room, or a message that is cut */
         }
-        s->len += s->dst == NULL ? escaped_len(in) : oc_svc_json_text(s->dst + s->len, in);
+        s->len += s->dst == NULL ? oc_json_escaped_len(in) : oc_json_escape(s->dst + s->len, in);
         skip(p, in.len);
         p->c.left -= in.len;
     }

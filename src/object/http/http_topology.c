@@ -1,51 +1,12 @@
-/* The topology as JSON (protojson with every member present), from the bytes that gRPC clients get:
- * first measured, then written. */
-#include <inttypes.h>
-#include <stdio.h>
-
+/* The topology as JSON (protojson with every member present), from the bytes that gRPC clients get.
+ */
+#include "core/codec/json.h"
 #include "core/codec/pb.h"
 #include "object/http/http_api.h"
 
-/* dst NULL: only measured. */
-struct text {
-    uint8_t *dst;
-    size_t len;
-};
+#define TEXT_MAX ((size_t)256 << 20) /* far more than any ring takes */
 
-static void put(struct text *t, const char *s) {
-    size_t n = strlen(s);
-
-    if (t->dst != NULL) {
-        memcpy(t->dst + t->len, s, n);
-    }
-    t->len += n;
-}
-
-static void put_number(struct text *t, uint64_t v) {
-    char digits[24];
-
-    (void)snprintf(digits, sizeof digits, "%" PRIu64, v);
-    put(t, digits);
-}
-
-static void put_string(struct text *t, struct oc_span s) {
-    uint8_t piece[6 * 64];
-
-    put(t, "\"");
-    while (s.len > 0) {
-        size_t n = s.len < 64 ? s.len : 64;
-        size_t k = oc_svc_json_text(piece, oc_span(s.p, n));
-
-        if (t->dst != NULL) {
-            memcpy(t->dst + t->len, piece, k);
-        }
-        t->len += k;
-        s = oc_span(s.p + n, s.len - n);
-    }
-    put(t, "\"");
-}
-
-static void node(struct text *t, struct oc_span message) {
+static void node(struct oc_json *t, struct oc_span message) {
     static const char *const names[] = {"NODE_STATUS_ACTIVE", "NODE_STATUS_JOINING",
                                         "NODE_STATUS_LEAVING", "NODE_STATUS_DOWN"};
     struct oc_pb_reader r = oc_pb_reader(message);
@@ -59,20 +20,16 @@ static void node(struct text *t, struct oc_span message) {
             numbers[f.number] = f.value;
         }
     }
-    put(t, "{\"id\":");
-    put_string(t, texts[1]);
-    put(t, ",\"address\":");
-    put_string(t, texts[2]);
-    put(t, ",\"status\":\"");
-    put(t, names[numbers[3] < OC_ARRAY_LEN(names) ? numbers[3] : 3]);
-    put(t, "\",\"joinedAt\":\"");
-    put_number(t, numbers[4]);
-    put(t, "\",\"weight\":0,\"listenAddress\":");
-    put_string(t, texts[6]);
-    put(t, "}");
+    oc_json_string(t, "{\"id\":", texts[1]);
+    oc_json_string(t, ",\"address\":", texts[2]);
+    oc_json_put(t, ",\"status\":\"");
+    oc_json_put(t, names[numbers[3] < OC_ARRAY_LEN(names) ? numbers[3] : 3]);
+    oc_json_number(t, "\",\"joinedAt\":\"", numbers[4]);
+    oc_json_string(t, "\",\"weight\":0,\"listenAddress\":", texts[6]);
+    oc_json_put(t, "}");
 }
 
-static void tokens(struct text *t, struct oc_span message) {
+static void tokens(struct oc_json *t, struct oc_span message) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_span id = OC_SPAN_EMPTY, packed = OC_SPAN_EMPTY;
     struct oc_pb_field f;
@@ -86,18 +43,16 @@ static void tokens(struct text *t, struct oc_span message) {
             packed = f.bytes;
         }
     }
-    put(t, "{\"nodeId\":");
-    put_string(t, id);
-    put(t, ",\"tokens\":[");
+    oc_json_string(t, "{\"nodeId\":", id);
+    oc_json_put(t, ",\"tokens\":[");
     for (struct oc_pb_reader p = oc_pb_reader(packed); oc_pb_next_varint(&p, &v) == 1;) {
-        put(t, first ? "" : ",");
-        put_number(t, v);
+        oc_json_number(t, first ? "" : ",", v);
         first = false;
     }
-    put(t, "]}");
+    oc_json_put(t, "]}");
 }
 
-static void ring_config(struct text *t, struct oc_span message) {
+static void ring_config(struct oc_json *t, struct oc_span message) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field f;
     uint64_t factor = 0;
@@ -106,21 +61,20 @@ static void ring_config(struct text *t, struct oc_span message) {
     while (oc_pb_next(&r, &f) == 1) {
         factor = f.number == 1 ? f.value : factor;
     }
-    put(t, "{\"replicationFactor\":");
-    put_number(t, factor);
-    put(t, ",\"nodeTokens\":[");
+    oc_json_number(t, "{\"replicationFactor\":", factor);
+    oc_json_put(t, ",\"nodeTokens\":[");
     r = oc_pb_reader(message);
     while (oc_pb_next(&r, &f) == 1) {
         if (f.number == 2) {
-            put(t, first ? "" : ",");
+            oc_json_put(t, first ? "" : ",");
             first = false;
             tokens(t, f.bytes);
         }
     }
-    put(t, "]}");
+    oc_json_put(t, "]}");
 }
 
-static void topology(struct text *t, struct oc_span message) {
+static void topology(struct oc_json *t, struct oc_span message) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_span config = OC_SPAN_EMPTY;
     bool has_config = false, first = true;
@@ -135,35 +89,35 @@ static void topology(struct text *t, struct oc_span message) {
             has_config = true;
         }
     }
-    put(t, "{\"topology\":{\"epoch\":\"");
-    put_number(t, epoch);
-    put(t, "\",\"nodes\":[");
+    oc_json_number(t, "{\"topology\":{\"epoch\":\"", epoch);
+    oc_json_put(t, "\",\"nodes\":[");
     r = oc_pb_reader(message);
     while (oc_pb_next(&r, &f) == 1) {
         if (f.number == 2) {
-            put(t, first ? "" : ",");
+            oc_json_put(t, first ? "" : ",");
             first = false;
             node(t, f.bytes);
         }
     }
-    put(t, "],\"ringConfig\":");
+    oc_json_put(t, "],\"ringConfig\":");
     if (has_config) {
         ring_config(t, config);
     } else {
-        put(t, "null");
+        oc_json_put(t, "null");
     }
-    put(t, "},\"error\":\"\"}");
+    oc_json_put(t, "},\"error\":\"\"}");
 }
 
 struct oc_svc_line *oc_svc_topology_line(struct oc_span message) {
-    struct text t = {0};
+    struct oc_json t = {0};
 
+    oc_buf_init(&t.buf, TEXT_MAX);
     topology(&t, message);
-    struct oc_svc_line *line = oc_svc_line_new(t.len);
+    struct oc_svc_line *line = t.r == 0 ? oc_svc_line_new(t.buf.len) : NULL;
     if (line != NULL) {
-        t = (struct text){.dst = line->bytes};
-        topology(&t, message);
-        line->len = t.len;
+        memcpy(line->bytes, t.buf.data, t.buf.len);
+        line->len = t.buf.len;
     }
+    oc_buf_done(&t.buf);
     return line;
 }

@@ -254,7 +254,6 @@ static void test_hist_exact_and_bounds(void **state) {
     assert_int_equal(oc_hist_quantile(h, 0.99), 99);
     assert_int_equal(oc_hist_quantile(h, 1), 100);
     assert_true(oc_hist_mean(h) == 50.5);
-    assert_true(fabs(oc_hist_stddev(h) - 28.866) < 0.001); /* sqrt((100^2 - 1) / 12) */
     for (unsigned bits = 0; bits < 64; bits++) {
         assert_true(oc_hist_bucket(UINT64_C(1) << bits) < OC_HIST_BUCKETS);
     }
@@ -275,19 +274,16 @@ static void test_hist_error(void **state) {
     enum { N = 20000 };
     uint64_t *values = malloc(N * sizeof *values);
     struct oc_hist *a = malloc(sizeof *a);
-    struct oc_hist *b = malloc(sizeof *b);
     struct oc_rng rng;
 
     (void)state;
-    assert_true(values != NULL && a != NULL && b != NULL);
+    assert_true(values != NULL && a != NULL);
     oc_rng_init(&rng, 5);
     oc_hist_init(a);
-    oc_hist_init(b);
     for (size_t i = 0; i < N; i++) {
         values[i] = oc_rng_next(&rng) >> oc_rng_below(&rng, 64);
-        oc_hist_record(i % 2 == 0 ? a : b, values[i]);
+        oc_hist_record(a, values[i]);
     }
-    oc_hist_add(a, b);
     qsort(values, N, sizeof *values, compare_u64);
     for (size_t i = 0; i < OC_ARRAY_LEN(quantiles); i++) {
         uint64_t exact = values[(size_t)ceil(quantiles[i] * (double)N) - 1];
@@ -300,7 +296,6 @@ static void test_hist_error(void **state) {
     assert_true(a->min == values[0] && a->max == values[N - 1]);
     free(values);
     free(a);
-    free(b);
 }
 
 int main(void) {

@@ -141,8 +141,6 @@ static void one_set_is_first_in_first_out(void **state) {
     for (uint64_t i = 3; i <= OC_GHOST_WAYS; i++) {
         assert_true(oc_ghost_has(&g, i));
     }
-    oc_ghost_clear(&g);
-    assert_false(oc_ghost_has(&g, 1));
     oc_ghost_done(&g);
     oc_ghost_done(&g);
 }

@@ -1,6 +1,5 @@
-/* The loop: letters, hooks, timers, signals, stopping. */
+/* The loop: letters, hooks, timers, stopping. */
 #include <pthread.h>
-#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -235,12 +234,10 @@ static void test_stop_from_another_thread(void **state) {
 
 static void test_a_loop_that_never_ran_is_freed(void **state) {
     struct rig rig;
-    struct oc_signal *s;
 
     (void)state;
     rig_init(&rig);
     assert_int_equal(oc_timer_start(&rig.guard, 1000000, 0), 0);
-    assert_int_equal(oc_signal_watch(rig.loop, SIGUSR2, NULL, NULL, &s, NULL), 0);
     rig_done(&rig);
     assert_false(oc_timer_running(&rig.guard));
 }
@@ -441,7 +438,7 @@ static void test_repeating_timer(void **state) {
     rig_done(&t.rig);
 }
 
-/* ---- time and signals ---- */
+/* ---- time ---- */
 
 struct now_test {
     struct rig rig;
@@ -481,46 +478,6 @@ static void test_time_stands_still_within_a_turn(void **state) {
     rig_done(&t.rig);
 }
 
-struct signal_test {
-    struct rig rig;
-    struct oc_signal *signal;
-    struct oc_timer timer;
-    unsigned came;
-};
-
-static void raise_it(struct oc_timer *timer) {
-    (void)timer;
-    assert_int_equal(kill(getpid(), SIGUSR1), 0);
-}
-
-static void signal_came(void *arg, int signum) {
-    struct signal_test *t = arg;
-
-    assert_int_equal(signum, SIGUSR1);
-    assert_ptr_equal(oc_loop_current(), t->rig.loop);
-    if (++t->came == 3) {
-        oc_signal_unwatch(t->signal);
-        oc_loop_stop(t->rig.loop);
-    }
-}
-
-static void test_signals_arrive_on_the_loop(void **state) {
-    struct signal_test t = {0};
-    struct oc_error err;
-    struct oc_signal *none = NULL;
-
-    (void)state;
-    rig_init(&t.rig);
-    assert_int_equal(oc_signal_watch(t.rig.loop, SIGUSR1, signal_came, &t, &t.signal, &err), 0);
-    assert_int_not_equal(oc_signal_watch(t.rig.loop, SIGKILL, signal_came, &t, &none, &err), 0);
-    assert_non_null(strstr(err.msg, "cannot watch signal 9"));
-    oc_timer_init(&t.timer, t.rig.loop, raise_it);
-    assert_int_equal(oc_timer_start(&t.timer, 1, 1), 0);
-    rig_run(&t.rig);
-    assert_int_equal(t.came, 3);
-    rig_done(&t.rig);
-}
-
 static void test_seeds_differ(void **state) {
     (void)state;
     assert_true(oc_random_seed() != oc_random_seed());
@@ -538,7 +495,6 @@ int main(void) {
         cmocka_unit_test(test_many_timers_fire_in_order_and_never_early),
         cmocka_unit_test(test_repeating_timer),
         cmocka_unit_test(test_time_stands_still_within_a_turn),
-        cmocka_unit_test(test_signals_arrive_on_the_loop),
         cmocka_unit_test(test_seeds_differ),
     };
 

@@ -561,6 +561,38 @@ static void test_connect_to_a_name_that_is_not_there(void **state) {
     assert_int_equal(cancelled.calls, 0);
 }
 
+#define DIALS 20u
+
+static void count_refusal(void *arg, struct oc_tcp *tcp, const struct oc_error *err) {
+    assert_null(tcp);
+    assert_non_null(strstr(err->msg, "Connection refused"));
+    if (++*(unsigned *)arg == DIALS) {
+        oc_loop_stop(oc_loop_current());
+    }
+}
+
+/* More of them than a loop looks up at once. */
+static void test_many_connects_to_a_name(void **state) {
+    struct oc_connect *c;
+    struct rig rig;
+    unsigned ended = 0;
+    char addr[64];
+    int fd;
+
+    (void)state;
+    (void)snprintf(addr, sizeof addr, "127.1:%u",
+                   unused_port(&fd)); /* only the resolver reads it */
+    rig_init(&rig);
+    for (unsigned i = 0; i < DIALS; i++) {
+        assert_int_equal(oc_tcp_connect(rig.loop, addr, RIG_DEADLINE_MS, count_refusal, &ended, &c),
+                         0);
+    }
+    rig_run(&rig);
+    assert_int_equal(ended, DIALS);
+    rig_done(&rig);
+    (void)close(fd);
+}
+
 static void stop_first(struct oc_letter *letter) {
     (void)letter;
     oc_loop_stop(oc_loop_current());
@@ -661,6 +693,7 @@ int main(void) {
         cmocka_unit_test(test_connect_refused),
         cmocka_unit_test(test_connect_timeout_and_cancel),
         cmocka_unit_test(test_connect_to_a_name_that_is_not_there),
+        cmocka_unit_test(test_many_connects_to_a_name),
         cmocka_unit_test(test_stopping_the_loop_ends_a_connect),
         cmocka_unit_test(test_addresses_that_are_none),
         cmocka_unit_test(test_a_thousand_connections_are_spread_evenly),

@@ -339,7 +339,6 @@ static void step_close_reset(struct pair *p) {
     if (p->steps == 1) {
         assert_string_equal(oc_tcp_peer(p->tcp), oc_tcp_peer(p->tcp));
         assert_non_null(strstr(oc_tcp_peer(p->tcp), "127.0.0.1:"));
-        assert_ptr_equal(oc_tcp_loop(p->tcp), p->rig.loop);
         oc_tcp_close(p->tcp, true);
         assert_int_equal(oc_tcp_try_writev(p->tcp, &(struct iovec){(void *)"x", 1}, 1),
                          OC_E_CANCELLED);
@@ -531,37 +530,6 @@ static void test_bytes_that_came_while_stopped_are_read_on_start(void **state) {
     assert_int_equal(p.reads, 1);
 }
 
-/* Loopback delivers inside send(): if the kernel wanted to wake us it has done so when send
- * returns. */
-static void step_low_water(struct pair *p) {
-    static char sent[500];
-
-    if (p->steps == 1) {
-        oc_tcp_low_water(p->tcp, 1000);
-        oc_tcp_read_start(p->tcp);
-        oc_loop_again(p->rig.loop);
-    } else if (p->steps == 3) {
-        peer_send(p->peer, sent, sizeof sent);
-        oc_loop_again(p->rig.loop);
-    } else if (p->steps == 6) {
-        assert_int_equal(p->reads, 0);
-        peer_send(p->peer, sent, sizeof sent);
-    } else if (p->reads > 0) {
-        assert_int_equal(p->reads, 1);
-        assert_int_equal(p->bytes, 1000);
-        oc_tcp_close(p->tcp, false);
-    } else if (p->steps < 6) {
-        oc_loop_again(p->rig.loop);
-    }
-}
-
-static void test_low_water(void **state) {
-    struct pair p = {0};
-
-    (void)state;
-    pair_run(&p, step_low_water);
-}
-
 /* 4 MiB are there at once: the connection has its share of each turn and others theirs. */
 static void step_fair_share(struct pair *p) {
     static char block[1 << 16];
@@ -623,7 +591,6 @@ int main(void) {
         cmocka_unit_test(test_drained_after_the_peer_has_read),
         cmocka_unit_test(test_vector_longer_than_the_kernel_takes),
         cmocka_unit_test(test_bytes_that_came_while_stopped_are_read_on_start),
-        cmocka_unit_test(test_low_water),
         cmocka_unit_test(test_one_turn_reads_no_more_than_its_share),
         cmocka_unit_test(test_stopping_the_loop_closes_what_is_open),
     };

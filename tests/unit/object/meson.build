@@ -1,7 +1,7 @@
 # Tests of object. What it does over the wire is driven by tests/e2e.
 names = ['get', 'machine', 'node', 'reflection', 'rules', 'http', 'ui', 'want', 'watch']
 if cluster_tests
-  names += ['gossip', 'gossip_keys', 'peers', 'route']
+  names += ['gossip', 'gossip_keys', 'op', 'peers', 'route']
 endif
 foreach name : names
   exe = executable('test_object_' + name, 'test_' + name + '.c', include_directories: inc,

@@ -342,7 +342,10 @@ static void test_tokens(void **state) {
     token("{\"prefix\":\"q\"}", "q", 0, NULL);
     token("{\"node_cursors\":{\"n\":\"\\ud83d\"}}", "", 0, NULL);
     token("{\"node_cursors\":{}} x", "", 0, NULL);
+    token("{\"node_cursors\":{\"n\":1}}", "", 0, NULL);
+    token("{\"node_cursors\":{},\"other\":\"\"}", "", 0, NULL);
     token("plain", "", 0, NULL);
+    token("{\"node_cursors\":{\"n\":\"[{\\\"{\"}}", "", 0, "[{\"{");
     for (const char *const *k = (const char *const[]){"key", "abcd", "a/b", "", NULL}; *k != NULL;
          k++) {
         assert_int_equal(oc_list_token(oc_span_str(*k), OC_SPAN_EMPTY, room, &got), 0);

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <pthread.h>
+#include <sys/signalfd.h>
 
 #include "base/check.h"
 #include "base/mem.h"
@@ -48,8 +49,7 @@ static void accepted(void *user, struct oc_tcp *tcp) {
     oc_rpc_worker_accept(user, tcp);
 }
 
-static void on_term(void *arg, int signum) {
-    (void)signum;
+static void on_term(void *arg) {
     oc_loop_stop(arg);
 }
 
@@ -61,10 +61,13 @@ int main(int argc, char **argv) {
     struct oc_error err = {0};
     struct oc_loop *loop;
     struct oc_listener *listener;
-    struct oc_signal *term;
+    struct oc_fd_watch *term;
+    sigset_t signals;
     char addr[64];
 
     oc_mem_init();
+    OC_CHECK(sigemptyset(&signals) == 0 && sigaddset(&signals, SIGTERM) == 0 &&
+             pthread_sigmask(SIG_BLOCK, &signals, NULL) == 0);
     OC_CHECK(workers >= 1 && workers <= WORKERS_MAX);
     service_config(&svc, &cfg);
     OC_CHECK(oc_rpc_server_new(&cfg, &server, &err) == 0);
@@ -87,8 +90,10 @@ int main(int argc, char **argv) {
     }
     printf("port %u\n", oc_listener_port(listener));
     (void)fflush(stdout);
-    OC_CHECK(oc_signal_watch(loop, SIGTERM, on_term, loop, &term, &err) == 0);
+    int term_fd = signalfd(-1, &signals, SFD_CLOEXEC);
+    OC_CHECK(term_fd >= 0 && oc_fd_watch_new(loop, term_fd, on_term, loop, &term) == 0);
     oc_loop_run(loop);
+    oc_fd_watch_free(term);
     for (unsigned i = 0; i < workers; i++) {
         oc_loop_post(threads[i].loop, &threads[i].drain);
         (void)pthread_join(threads[i].id, NULL);

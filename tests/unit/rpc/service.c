@@ -382,18 +382,10 @@ static void http_piece(struct oc_call *call, struct oc_span bytes) {
     }
 }
 
-static void http_consumed(struct oc_call *call, size_t n) {
-    oc_http_call_consumed(call, n);
-}
-
 static void http_half_closed(struct oc_call *call) {
     if (!oc_http_call_begun(call)) {
         http_counted(call, *(uint64_t *)oc_http_call_front(call));
     }
-}
-
-static bool http_send(struct oc_call *call, const struct oc_slice *slices, size_t count) {
-    return oc_http_call_write(call, slices, count);
 }
 
 static void http_finish(struct oc_call *call, int code, struct oc_span text) {
@@ -411,9 +403,8 @@ static void http_writable(struct oc_call *call) {
     http_send_more(call);
 }
 
-static const struct oc_http_calls http_calls = {http_start,       http_piece, http_consumed,
-                                                http_half_closed, http_send,  http_finish,
-                                                http_writable,    on_closed};
+static const struct oc_http_calls http_calls = {http_start,  http_piece,    http_half_closed,
+                                                http_finish, http_writable, on_closed};
 
 /* ---- tables ---- */
 
