@@ -281,6 +281,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                     .ttl_s = (unsigned)v->ttl_s},
         .addr = v->addr,
         .transfer_port = (uint16_t)v->transfer_port,
+        .transfer_fanout = (unsigned)v->transfer_fanout,
         .transports = v->transports,
         .catalog_budget_bytes = v->catalog_budget,
         .journal_bytes = v->journal_bytes,

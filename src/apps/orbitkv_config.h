@@ -89,6 +89,10 @@
     X(SIZE, transfer_budget, "transfer-budget", "auto",                                            \
       "Bytes that may be pinned for other managers. auto is half of the pool.", .words = "auto",   \
       .min = 1)                                                                                    \
+    X(INT64, transfer_fanout, "transfer-fanout", "0",                                              \
+      "Managers to which this one sends a block within 10 s before it refers further requesters "  \
+      "to them. 0: it never does.",                                                                \
+      .min = 0, .max = OC_SPREAD_FANOUT_MAX)                                                       \
     X(INT64, transfer_timeout_s, "transfer-lock-timeout-secs", "120",                              \
       "Longest time that one transfer between managers may take.", .min = 1, .max = 86400,         \
       .seconds = true)                                                                             \

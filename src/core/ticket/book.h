@@ -25,6 +25,7 @@ struct oc_book_source {
     bool opening;          /* a call is opening one */
     unsigned stalled;      /* transfers that have stopped making progress */
     uint64_t avoid_ns;     /* do not use it before this time */
+    uint64_t suspect_ns;   /* its last fetch failed: prefer other owners until then */
 };
 
 struct oc_book {

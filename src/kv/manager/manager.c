@@ -170,12 +170,12 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     }
     oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes);
     oc_kv_fetcher_init(&m->fetcher, t);
-    m->services =
-        (struct oc_kv_services){.catalog = t->catalog, .source = &m->source, .manager = m};
+    m->services = (struct oc_kv_services){
+        .catalog = t->catalog, .source = &m->source, .fetcher = &m->fetcher, .manager = m};
     m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
     oc_kv_calls_secure(t->calls, m->tcp.client_tls);
     m->cache.peers = &m->fetcher;
-    return 0;
+    return oc_spread_init(&m->source.spread, m->cfg.transfer_fanout) != 0 ? no_memory(err) : 0;
 }
 
 static int start_serving(void *arg, struct oc_error *err) {

@@ -28,6 +28,7 @@ struct oc_kv_manager_config {
     struct oc_kv_members_config members;
     const char *addr; /* a concrete "ip:port" */
     uint16_t transfer_port;
+    unsigned transfer_fanout;
     struct oc_kv_transports_config transports;
     uint64_t catalog_budget_bytes, journal_bytes, transfer_budget_bytes, transfer_timeout_ns;
     /* On the control thread: it cannot join the cluster, and should be stopped. */

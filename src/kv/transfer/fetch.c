@@ -9,6 +9,8 @@
 
 /* After a failure, queries try other peers first for this long. */
 #define AVOID_NS (250 * OC_NS_PER_MS)
+/* Then they prefer other copies for this long, which is the default life of a dead peer's lease. */
+#define SUSPECT_NS (30 * OC_NS_PER_S)
 /* After a Mooncake read has failed, reads from that peer use TCP for this long. */
 #define FALLBACK_NS   (5 * OC_NS_PER_S)
 #define DRAIN_POLL_MS 5u
@@ -187,6 +189,9 @@ static void report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     }
     if (status == OC_KV_FETCH_ERROR && miss != OC_KV_MISS_CHECKSUM) {
         f->source->avoid_ns = now_ns(f->fetcher) + AVOID_NS;
+        f->source->suspect_ns = now_ns(f->fetcher) + SUSPECT_NS;
+    } else {
+        f->source->suspect_ns = 0;
     }
     if (status == OC_KV_FETCH_ERROR && f->stage == OC_KV_READ &&
         f->transport == OC_TRANSPORT_MOONCAKE) {
@@ -335,6 +340,16 @@ static bool read_grant(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransf
     return true;
 }
 
+static void take_referral(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransferReply *reply) {
+    struct oc_kv_referral referral = {.progress = reply->progress};
+
+    referral.given = oc_kv_uuid_parse(oc_kv_field_span(reply->referral), &referral.peer);
+    oc_list_each (it, &f->waiters) {
+        OC_CONTAINER(it, struct oc_kv_fetch_waiter, link)->referral = referral;
+    }
+    finish(f, referral.given ? OC_KV_MISS_SOURCE_BUDGET : OC_KV_MISS_BAD_REPLY);
+}
+
 static void on_authorized(void *arg, int code, const ProtobufCMessage *message) {
     const Orbitkv__V1__AuthorizeTransferReply *reply = (const void *)message;
     struct oc_kv_fetch *f = arg;
@@ -345,6 +360,10 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
     f->call = NULL;
     if (code != 0) {
         finish(f, call_failed(f, code));
+        return;
+    }
+    if (reply->referral.len > 0) {
+        take_referral(f, reply);
         return;
     }
     if (!read_grant(f, reply)) {
@@ -403,6 +422,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     rq.hashes = oc_kv_field(f->plan.keys.hashes, oc_kv_keys_bytes(f->plan.keys));
     rq.n_sequences = f->plan.keys.count;
     rq.sequences = f->plan.sequences;
+    rq.accepts_referral = rq.version >= OC_KV_REFERRAL_VERSION && !f->plan.insists;
     rq.transport = (Orbitkv__V1__Transport)f->transport;
     if (oc_kv_call_start(t->calls, &f->owner, OC_KV_AUTHORIZE_PATH, &rq.base,
                          &orbitkv__v1__authorize_transfer_reply__descriptor, on_authorized, f,
@@ -545,6 +565,12 @@ bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *fetcher, const struct oc_k
     return source == NULL || now_ns(fetcher) >= source->avoid_ns;
 }
 
+bool oc_kv_fetcher_suspects(const struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {
+    const struct oc_book_source *source = oc_book_find(&fetcher->book, owner);
+
+    return source != NULL && now_ns(fetcher) < source->suspect_ns;
+}
+
 struct oc_kv_fetch *oc_kv_fetch_oldest(const struct oc_kv_fetcher *fetcher,
                                        const struct oc_kv_uuid *owner, uint64_t *ret_bytes) {
     struct oc_kv_fetch *oldest = NULL;
@@ -585,6 +611,7 @@ struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *fetcher,
 }
 
 void oc_kv_fetch_join(struct oc_kv_fetch *f, struct oc_kv_fetch_waiter *w) {
+    w->referral.given = false;
     oc_list_push_back(&f->waiters, &w->link);
 }
 

@@ -4,6 +4,7 @@
 #ifndef OC_KV_TRANSFER_FETCH_H
 #define OC_KV_TRANSFER_FETCH_H
 
+#include "core/catalog/choice.h"
 #include "core/ticket/book.h"
 #include "kv/transfer/transfer.h"
 
@@ -25,10 +26,12 @@ struct oc_kv_plan {
     struct oc_kv_uuid owner;
     struct oc_kv_keys keys; /* 1 to OC_TICKET_KEYS */
     uint64_t sequences[OC_TICKET_KEYS];
+    bool insists; /* it accepts no referral */
 };
 
 struct oc_kv_fetch_waiter {
     struct oc_list link;
+    struct oc_kv_referral referral; /* set before `ended` if the source gave one */
     /* The fetch has ended. The blocks that it brought cannot be evicted before this returns. */
     void (*ended)(struct oc_kv_fetch_waiter *w, enum oc_kv_miss miss);
 };
@@ -43,6 +46,8 @@ void oc_kv_fetcher_done(struct oc_kv_fetcher *f); /* after the reads have ended 
 
 /* False while a fetch from this peer is stalled, and for a moment after it could not be reached. */
 bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
+/* Whether the last fetch from this peer failed, not long ago. */
+bool oc_kv_fetcher_suspects(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
 /* A running fetch that includes this block and is not stalled, or NULL. */
 struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *f,
                                      const struct oc_kv_namespace *ns, struct oc_span hash);

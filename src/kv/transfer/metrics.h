@@ -61,6 +61,10 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
     X(GAUGE, OVERDUE_READS, "orbitkv_transport_reads_overdue",                                     \
       "Mooncake reads that were given up and still own their buffers.")                            \
     X(COUNTER, GRANTS, "orbitkv_transfer_grants_total", "Transfers granted to peers.")             \
+    X(COUNTER, REFERRALS, "orbitkv_transfer_referrals_total",                                      \
+      "Requesters that were referred to another copy (--transfer-fanout).")                        \
+    X(COUNTER, RETURNS, "orbitkv_transfer_returns_total",                                          \
+      "Grants to requesters that came back because a referral led nowhere.")                       \
     X(COUNTER, RELEASES, "orbitkv_transfer_releases_total", "Granted transfers that have ended.")  \
     X(GAUGE, OVERDUE_HOLDS, "orbitkv_transfer_lock_overdue",                                       \
       "Mooncake and shared-memory grants that are past their time and stay pinned.")               \

@@ -3,10 +3,9 @@
 
 /* The caller's wait ends after 200 ms without progress. Counting ticks, not time, keeps a pause of
  * this process from being blamed on the peer. */
-#define TICK_MS      25u
-#define TICKS_MAX    8u
-#define FAILURES_MAX 3u
-#define LOCATE_KEYS  1024u
+#define TICK_MS     25u
+#define TICKS_MAX   8u
+#define LOCATE_KEYS 1024u
 /* A fetch of up to this size is short enough for the pause after it to matter. */
 #define OVERLAP_BYTES (UINT64_C(32) << 20)
 
@@ -65,13 +64,17 @@ static bool await_fetch(struct oc_kv_remote *r, bool own) {
 static void on_tick(struct oc_timer *timer) {
     struct oc_kv_remote *r = OC_CONTAINER(timer, struct oc_kv_remote, watchdog);
 
-    if (r->fetch != NULL && oc_kv_fetch_progress(r->fetch) != r->progress) {
+    if (r->fetch == NULL && r->locate == NULL) {
+        r->wake(r); /* the pause before a poll has ended */
+    } else if (r->fetch != NULL && oc_kv_fetch_progress(r->fetch) != r->progress) {
         r->progress = oc_kv_fetch_progress(r->fetch);
         r->idle_ticks = 0;
     } else if (++r->idle_ticks == TICKS_MAX) {
         /* After a stalled discovery, what the other hosts have answered can still be fetched. */
         r->miss = r->fetch != NULL ? oc_kv_fetch_stalled(r->fetch) : OC_KV_MISS_DISCOVERY_TIMEOUT;
-        r->failures = r->fetch != NULL ? FAILURES_MAX : r->failures;
+        if (r->fetch != NULL) {
+            oc_kv_choice_ended(&r->choice, OC_KV_ATTEMPT_STALLED);
+        }
         oc_kv_remote_done(r);
         r->wake(r);
     }
@@ -82,16 +85,12 @@ static void on_fetched(struct oc_kv_fetch_waiter *w, enum oc_kv_miss miss) {
     uint64_t running_bytes = 0;
 
     oc_kv_remote_done(r);
-    if (r->own) {
-        /* A success makes up for earlier fetches, but not for a catalog host that did not answer.
-         */
-        bool undiscovered =
-            r->miss == OC_KV_MISS_DISCOVERY_TIMEOUT || r->miss == OC_KV_MISS_DISCOVERY_FAILED;
-
-        r->miss = miss == OC_KV_NO_MISS && undiscovered ? r->miss : miss;
-        r->failures = miss == OC_KV_NO_MISS          ? 0
-                      : miss == OC_KV_MISS_POOL_FULL ? FAILURES_MAX
-                                                     : r->failures + 1;
+    if (r->own && w->referral.given) {
+        if (!oc_kv_choice_referred(&r->choice, &r->owner, &w->referral) ||
+            oc_timer_start(&r->watchdog, OC_KV_CHOICE_POLL_MS, 0) != 0) {
+            r->wake(r);
+        }
+        return;
     }
     if (miss == OC_KV_MISS_STALE) {
         r->unlocated = SIZE_MAX; /* the catalog may know newer copies */
@@ -99,7 +98,19 @@ static void on_fetched(struct oc_kv_fetch_waiter *w, enum oc_kv_miss miss) {
     /* If our other fetches hold the source's budget, this is no failure: wait for one of them. */
     if (r->own && miss == OC_KV_MISS_SOURCE_BUDGET) {
         r->fetch = oc_kv_fetch_oldest(r->fetcher, &r->owner, &running_bytes);
-        r->failures -= running_bytes > 0;
+    }
+    if (r->own) {
+        /* A success makes up for earlier fetches, but not for a catalog host that did not answer.
+         */
+        bool undiscovered =
+            r->miss == OC_KV_MISS_DISCOVERY_TIMEOUT || r->miss == OC_KV_MISS_DISCOVERY_FAILED;
+
+        r->miss = miss == OC_KV_NO_MISS && undiscovered ? r->miss : miss;
+    }
+    if (r->own && running_bytes == 0) {
+        oc_kv_choice_ended(&r->choice, miss == OC_KV_NO_MISS          ? OC_KV_ATTEMPT_OK
+                                       : miss == OC_KV_MISS_POOL_FULL ? OC_KV_ATTEMPT_HOPELESS
+                                                                      : OC_KV_ATTEMPT_FAILED);
     }
     if (r->fetch == NULL || !await_fetch(r, false)) {
         r->wake(r);
@@ -220,16 +231,45 @@ static void plan_owner(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
     }
 }
 
-/* Chooses the owner with the longest run; among equals, another one after each failure. False if
- * the first key has none. */
+/* Asks the peer that we were referred to for any copy of the leading keys that we lack. False if it
+ * cannot be used. */
+static bool plan_referral(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
+                          struct oc_kv_keys keys, struct oc_kv_plan *plan) {
+    const struct oc_kv_uuid *peer = &r->choice.referral.peer;
+    const struct oc_kv_members *members = transfer_of(r)->members;
+
+    *plan = (struct oc_kv_plan){.owner = *peer, .keys = {keys.lengths, keys.hashes, 0}};
+    while (keys.count > 0 && !is_local(r, ns, oc_kv_keys_next(&keys))) {
+        plan->keys.count++;
+    }
+    return plan->keys.count > 0 && oc_kv_members_by_incarnation(members, peer) != NULL &&
+           !oc_kv_uuid_equal(peer, &oc_kv_members_self(members)->incarnation) &&
+           oc_kv_fetcher_trusts(r->fetcher, peer) && !oc_kv_fetcher_suspects(r->fetcher, peer);
+}
+
+/* Follows a referral, or chooses the first owner with the longest run. False if the first key has
+ * none. */
 static bool make_plan(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
                       struct oc_kv_keys keys, struct oc_kv_plan *best) {
-    struct oc_kv_candidate owners[OC_KV_CANDIDATES_MAX];
-    size_t count = candidates(r, ns, oc_span(keys.hashes, keys.lengths[0]), owners);
+    struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+    struct oc_kv_uuid owners[OC_KV_CANDIDATES_MAX];
+    unsigned suspects = 0;
 
+    if (r->choice.mode == OC_KV_CHOICE_REFERRED) {
+        if (plan_referral(r, ns, keys, best)) {
+            return true;
+        }
+        oc_kv_choice_ended(&r->choice, OC_KV_ATTEMPT_FAILED);
+    }
+    size_t count = candidates(r, ns, oc_span(keys.hashes, keys.lengths[0]), found);
+    for (size_t i = 0; i < count; i++) {
+        suspects |= (unsigned)oc_kv_fetcher_suspects(r->fetcher, &found[i].owner) << i;
+    }
+    count = oc_kv_choice_order(&r->choice, found, count, suspects, owners);
     best->keys.count = 0;
     for (size_t i = 0; i < count && best->keys.count < keys.count; i++) {
-        struct oc_kv_plan plan = {.owner = owners[(i + r->failures) % count].owner};
+        struct oc_kv_plan plan = {.owner = owners[i],
+                                  .insists = r->choice.mode == OC_KV_CHOICE_INSISTS};
 
         plan_owner(r, ns, keys, &plan);
         if (plan.keys.count > best->keys.count) {
@@ -264,7 +304,8 @@ static void fetch_ahead(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
     struct oc_kv_fetch *fetch;
     uint64_t running_bytes;
 
-    if (keys.count <= OC_TICKET_KEYS || ns->block_bytes > OVERLAP_BYTES / OC_TICKET_KEYS) {
+    if (r->choice.mode != OC_KV_CHOICE_OWNERS || keys.count <= OC_TICKET_KEYS ||
+        ns->block_bytes > OVERLAP_BYTES / OC_TICKET_KEYS) {
         return;
     }
     (void)oc_kv_keys_take(&keys, OC_TICKET_KEYS - 1); /* on to the last key of r->fetch */
@@ -291,7 +332,7 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
         r->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
         return count_miss(r);
     }
-    if (r->failures >= FAILURES_MAX || !is_admitted(r)) {
+    if (oc_kv_choice_exhausted(&r->choice) || !is_admitted(r)) {
         return count_miss(r);
     }
     r->fetch = oc_kv_fetch_find(r->fetcher, ns, oc_span(keys.hashes, keys.lengths[0]));

@@ -22,7 +22,7 @@ struct oc_kv_remote {
     bool own;                /* this query started the fetch that it waits for */
     struct oc_kv_uuid owner; /* of its last plan */
     size_t ahead;            /* how many hashes are left where its early fetch begins */
-    unsigned failures;       /* in a row */
+    struct oc_kv_choice choice;
     uint64_t deadline_ns;
 };
 

@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/plant.h"
+#include "kv/transfer/fetch.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
 #define SWEEP_MS      500u
@@ -158,7 +159,9 @@ static size_t find_copies(const struct oc_kv_store *store,
         oc_kv_namespace_find(store, (const void *)rq->namespace_digest.data);
     size_t sealed = ns == NULL ? 0 : oc_kv_store_prefix(store, ns, keys, blocks), count = 0;
 
-    while (count < sealed && blocks[count]->sequence == rq->sequences[count]) {
+    while (count < sealed &&
+           (blocks[count]->sequence == rq->sequences[count] ||
+            (rq->sequences[count] == 0 && rq->version >= OC_KV_REFERRAL_VERSION))) {
         count++;
     }
     return count;
@@ -225,6 +228,70 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     oc_kv_reply(call, &reply.base);
 }
 
+static void refer(struct oc_call *call, const struct oc_kv_uuid *peer, uint64_t progress) {
+    Orbitkv__V1__AuthorizeTransferReply reply = ORBITKV__V1__AUTHORIZE_TRANSFER_REPLY__INIT;
+
+    reply.referral = oc_kv_field(peer, sizeof *peer);
+    reply.progress = progress;
+    oc_kv_reply(call, &reply.base);
+}
+
+/* A requester that was referred here may arrive before our own copy does. */
+static void refuse_missing(struct oc_call *call, const struct oc_kv_services *services,
+                           const Orbitkv__V1__AuthorizeTransferRequest *rq,
+                           struct oc_kv_keys keys) {
+    const struct oc_kv_transfer *t = services->source->transfer;
+    const struct oc_kv_namespace *ns =
+        oc_kv_namespace_find(t->store, (const void *)rq->namespace_digest.data);
+    const struct oc_kv_fetch *arriving =
+        ns != NULL && rq->accepts_referral && rq->sequences[0] == 0 && !OC_PLANT(KV_NO_WAITING)
+            ? oc_kv_fetch_find(services->fetcher, ns, oc_kv_keys_next(&keys))
+            : NULL;
+
+    if (arriving != NULL) {
+        refer(call, &oc_kv_members_self(t->members)->incarnation, oc_kv_fetch_progress(arriving));
+    } else {
+        oc_kv_refuse(call, OC_E_PRECONDITION, "that copy of the block no longer exists");
+    }
+}
+
+/* Grants the leading blocks that we have not sent too often and that fit the budget. */
+static void serve(struct oc_call *call, struct oc_kv_source *s,
+                  const Orbitkv__V1__AuthorizeTransferRequest *rq, const struct oc_ticket *ticket,
+                  const struct oc_kv_uuid *requester, struct oc_kv_block **blocks, size_t found) {
+    uint64_t room = oc_windows_room(&s->windows) / blocks[0]->extent.bytes;
+    uint64_t now_ns = oc_loop_now(s->transfer->loop).mono_ns;
+    size_t count = rq->accepts_referral ? 0 : found;
+
+    while (count < found &&
+           oc_spread_allows(&s->spread, blocks[count]->sequence, requester, now_ns)) {
+        count++;
+    }
+    if (count == 0) {
+        const struct oc_kv_uuid peer = oc_spread_refer(&s->spread, blocks[0]->sequence);
+
+        oc_kv_count(s->transfer->metrics, OC_KV_T_REFERRALS, 0, 1);
+        refer(call, &peer, 0);
+        return;
+    }
+    if (room == 0) {
+        oc_kv_count(s->transfer->metrics, OC_KV_T_REJECTIONS,
+                    s->windows.hold_count == OC_HOLDS_MAX ? OC_KV_REJECTED_SESSIONS
+                                                          : OC_KV_REJECTED_BYTES,
+                    1);
+        oc_kv_refuse(call, OC_E_EXHAUSTED, "the transfer budget is full");
+        return;
+    }
+    count = count < room ? count : room;
+    if (rq->version >= OC_KV_REFERRAL_VERSION) { /* an older reader could not serve a referral */
+        oc_kv_count(s->transfer->metrics, OC_KV_T_RETURNS, 0, !rq->accepts_referral);
+        for (size_t i = 0; i < count; i++) {
+            oc_spread_granted(&s->spread, blocks[i]->sequence, requester, now_ns);
+        }
+    }
+    grant(call, s, ticket, (enum oc_transport)rq->transport, blocks, count);
+}
+
 static void authorize(struct oc_call *call, const struct oc_kv_services *services,
                       const ProtobufCMessage *message) {
     const Orbitkv__V1__AuthorizeTransferRequest *rq = (const void *)message;
@@ -258,19 +325,10 @@ static void authorize(struct oc_call *call, const struct oc_kv_services *service
     }
     size_t count = find_copies(s->transfer->store, rq, keys, blocks);
     if (count == 0) {
-        oc_kv_refuse(call, OC_E_PRECONDITION, "that copy of the block no longer exists");
-        return;
+        refuse_missing(call, services, rq, keys);
+    } else {
+        serve(call, s, rq, &ticket, &requester, blocks, count);
     }
-    uint64_t room = oc_windows_room(&s->windows) / blocks[0]->extent.bytes;
-    if (room == 0) {
-        oc_kv_count(s->transfer->metrics, OC_KV_T_REJECTIONS,
-                    s->windows.hold_count == OC_HOLDS_MAX ? OC_KV_REJECTED_SESSIONS
-                                                          : OC_KV_REJECTED_BYTES,
-                    1);
-        oc_kv_refuse(call, OC_E_EXHAUSTED, "the transfer budget is full");
-        return;
-    }
-    grant(call, s, &ticket, (enum oc_transport)rq->transport, blocks, count < room ? count : room);
 }
 
 /* A close names no requester, because it must work after that has left the cluster. */
@@ -340,4 +398,5 @@ void oc_kv_source_done(struct oc_kv_source *s) {
     }
     oc_timer_done(&s->sweep);
     oc_windows_done(&s->windows);
+    oc_spread_done(&s->spread);
 }

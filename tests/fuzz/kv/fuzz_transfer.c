@@ -347,7 +347,8 @@ static void save_blocks(struct side *s) {
 }
 
 static void start_fetch(struct oc_kv_fetcher *fetcher, struct oc_kv_namespace *ns, size_t first) {
-    struct oc_kv_plan plan = {member.incarnation, {lengths, hashes + first, BLOCKS - first}, {0}};
+    struct oc_kv_plan plan = {.owner = member.incarnation,
+                              .keys = {lengths, hashes + first, BLOCKS - first}};
     struct oc_kv_fetch *fetch;
 
     for (size_t i = first; i < BLOCKS; i++) {
@@ -363,7 +364,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct oc_kv_source source;
 
     oc_log_set_level(OC_LOG_ERROR);
-    w = (struct world){.services = {.source = &source}};
+    w = (struct world){.services = {.source = &source, .fetcher = &fetcher}};
     side_open(&requester);
     side_open(&owner); /* last, so that it accepts the connections */
     save_blocks(&owner);

@@ -69,7 +69,7 @@ static struct grant {
 } * grants;
 
 void sim_check_grant(uint32_t host, uint32_t life) {
-    const struct sim_manager *m = sim.managers[sim_world.current->index];
+    struct sim_manager *m = sim.managers[sim_world.current->index];
     struct grant *g = sim_alloc(sizeof *g);
 
     check_registered(m, "granted a read");
@@ -77,6 +77,7 @@ void sim_check_grant(uint32_t host, uint32_t life) {
                         oc_kv_members_self(m->transfer.members)->incarnation, host, life};
     grants = g;
     sim.grants++;
+    m->granted_bytes += g->hold->bytes;
 }
 
 static void check_budget(const char *name, uint64_t counted, uint64_t real, uint64_t limit) {

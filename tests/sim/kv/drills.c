@@ -1,6 +1,7 @@
 /* After the calm: one fault or one change at a time, while cold lookups of a stored chain must go
  * on finding all of it. Its owner's updates are slow, so that a new host stays empty for a while.
  */
+#include <inttypes.h>
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -128,6 +129,48 @@ static void change_online(void) {
     }
 }
 
+/* The managers from `first` up to `end` want a chain at once, and must get all of it. */
+static void want(size_t first, size_t end, unsigned chain) {
+    sim.leased_blocks = 0;
+    for (size_t i = first; i < end; i++) {
+        sim_host_enter(&sim_world.hosts[i]);
+        sim_manager_request(sim.managers[i], chain, LENGTH);
+        sim_host_leave();
+    }
+    sim_world_run(2500);
+    if (sim.managers[first] != owner && sim.leased_blocks != (end - first) * LENGTH) {
+        sim_host_enter(owner->host);
+        sim_fail(SIM_SPREADS, "%zu requesters got %" PRIu64 " blocks", end - first,
+                 sim.leased_blocks);
+    }
+}
+
+static void spread_a_prefix(void) {
+    size_t last = sim.count - 1, readers = last < 16 ? last : 16;
+    uint64_t before = owner->granted_bytes, chain_bytes = LENGTH * UINT64_C(512);
+
+    sim.transfer_budget_bytes = 4 * sim.pool_bytes; /* or it would limit the sends by itself */
+    for (size_t i = 0; i < sim.count; i++) {
+        if (sim.managers[i]->source.windows.hold_count > 0) {
+            return;
+        }
+        sim.managers[i]->source.windows.budget_bytes = sim.transfer_budget_bytes;
+    }
+    want(last, sim.count, CHAIN + 2);
+    want(0, readers, CHAIN + 2);
+    if (owner->granted_bytes - before > sim.fanout * chain_bytes) {
+        sim_host_enter(owner->host);
+        sim_fail(SIM_SPREADS, "it sent a prefix %" PRIu64 " times",
+                 (owner->granted_bytes - before) / chain_bytes);
+    }
+    for (size_t i = 0; i < readers; i++) { /* the referrals now lead nowhere */
+        sim_host_enter(&sim_world.hosts[i]);
+        oc_kv_store_clear(&sim.managers[i]->cache.store);
+        sim_host_leave();
+    }
+    want(readers - 1, readers, CHAIN + 2);
+}
+
 static void write_an_old_placement(const struct oc_kv_placement_record *old) {
     struct oc_kv_value value;
 
@@ -162,6 +205,9 @@ void sim_drills(void) {
     change_online();
     lose_a_host(false);
     sim.slow_updates_ms = 0;
+    if (sim.fanout > 0) {
+        spread_a_prefix();
+    }
     sim_world_run(RETIRING_MS);
     sim_check_catalog();
     write_an_old_placement(&old);

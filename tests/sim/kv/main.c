@@ -25,6 +25,7 @@ static void set_up(uint64_t seed) {
     sim_world.max_delay_ns = (1 + sim_below(15)) * OC_NS_PER_MS;
     sim.catalog_nodes = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
     sim.catalog_replicas = 1 + (unsigned)sim_below(sim.catalog_nodes < 3 ? sim.catalog_nodes : 3);
+    sim.fanout = seed % 5 == 0 ? 0 : 3 - (unsigned)(seed % 7 % 2);
     sim.one_sided = seed % 3 == 0;
     sim.ttl_s = 2 + (unsigned)sim_below(9);
     sim.pool_bytes = (16 + sim_below(48)) << 10;
@@ -198,6 +199,9 @@ static bool find_planted(void) {
         {"the switch comes before the hosts are complete", OC_PLANT_KV_EARLY_SWITCH, SIM_SEAMLESS},
         {"old hosts retire at once", OC_PLANT_KV_EARLY_RETIREMENT, SIM_SEAMLESS},
         {"an old placement is accepted", OC_PLANT_KV_OLD_PLACEMENT, SIM_FENCED},
+        {"a source never refers", OC_PLANT_KV_NO_REFERRAL, SIM_SPREADS},
+        {"a reader refuses while its copy arrives", OC_PLANT_KV_NO_WAITING, SIM_SPREADS},
+        {"a referral that leads nowhere is a miss", OC_PLANT_KV_NO_FALLBACK, SIM_SPREADS},
     };
     bool all = true;
 

@@ -228,8 +228,10 @@ static void join_cluster(struct sim_manager *m) {
                                                  .journal_bytes = sim.journal_bytes};
     OC_CHECK(oc_kv_catalog_new(&catalog, &t->catalog, NULL) == 0);
     oc_kv_source_init(&m->source, t, sim.transfer_budget_bytes);
+    OC_CHECK(oc_spread_init(&m->source.spread, sim.fanout) == 0);
     oc_kv_fetcher_init(&m->fetcher, t);
-    m->services = (struct oc_kv_services){.catalog = t->catalog, .source = &m->source};
+    m->services = (struct oc_kv_services){
+        .catalog = t->catalog, .source = &m->source, .fetcher = &m->fetcher};
 }
 
 void sim_manager_start(struct sim_host *host) {

@@ -5,8 +5,8 @@ kv_sim = {'include_directories': inc, 'dependencies': kv_manager_dep,
 test('simulator of the KV cache', executable('sim_kv', kv_sim_sources, kwargs: kv_sim), args: ['--seeds', '4'],
   suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
-foreach name : ['core/block/lease', 'core/catalog/finder', 'core/catalog/publisher', 'core/catalog/standing',
-                'core/member/hosts', 'core/member/machine', 'core/ticket/windows',
+foreach name : ['core/block/lease', 'core/catalog/choice', 'core/catalog/finder', 'core/catalog/publisher', 'core/catalog/standing',
+                'core/member/hosts', 'core/member/machine', 'core/ticket/spread', 'core/ticket/windows',
                 'kv/cluster/catalog_layout', 'kv/cluster/catalog_publish',
                 'kv/transfer/source', 'kv/transfer/tcp_receive']
   kv_planted_sources += files('../../../src' / name + '.c')

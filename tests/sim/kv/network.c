@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "kv/cluster/catalog_wire.h"
+#include "proto/orbitkv_transfer.pb-c.h"
 #include "sim.h"
 
 struct oc_kv_call {
@@ -102,7 +103,8 @@ void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
 }
 
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
-    if (strcmp(call->caller->path, OC_KV_AUTHORIZE_PATH) == 0) {
+    if (strcmp(call->caller->path, OC_KV_AUTHORIZE_PATH) == 0 &&
+        ((const Orbitkv__V1__AuthorizeTransferReply *)reply)->blocks > 0) {
         sim_check_grant(call->caller->host, call->caller->life);
     }
     answer(call, 0, reply);

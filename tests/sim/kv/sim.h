@@ -23,6 +23,7 @@ enum sim_promise {
     SIM_RECOVERS,
     SIM_FAILOVER,
     SIM_SEAMLESS,
+    SIM_SPREADS,
 };
 
 /* An engine's query, and then its lease. */
@@ -55,6 +56,7 @@ struct sim_manager {
     struct oc_timer work;
     struct oc_worker_slot acceptor;
     struct oc_kv_uuid revoked; /* an incarnation whose lease an operator has taken away */
+    uint64_t granted_bytes;
     bool stopping;
 };
 
@@ -63,7 +65,7 @@ struct sim {
     struct sim_manager *managers[SIM_MANAGERS_MAX]; /* NULL while down */
     const char *node_ids[SIM_MANAGERS_MAX];         /* sorted */
     size_t catalog_nodes;                           /* the first so many */
-    unsigned catalog_replicas, ttl_s;
+    unsigned catalog_replicas, fanout, ttl_s;
     uint64_t pool_bytes, transfer_budget_bytes, journal_bytes;
     bool one_sided, verbose;
 
