@@ -1,4 +1,4 @@
-"""Two hosts on one machine: network namespaces connected only to each other. Needs root."""
+"""Hosts on one machine: network namespaces connected only to each other. Needs root."""
 
 import contextlib
 import ctypes
@@ -91,3 +91,23 @@ def two_hosts(stack, delay_s=0):
         host.run(f"ip addr add 10.0.0.{number}/24 dev wire")
         host.run("ip link set wire up")
     return a, b
+
+
+def bridged_hosts(stack, count):
+    """A hub at 10.0.0.254, and hosts from 10.0.0.1 on. The hub reaches host N through `wireN`."""
+    hub = stack.enter_context(Host())
+    for command in (
+        "link add lan type bridge",
+        "addr add 10.0.0.254/24 dev lan",
+        "link set lan up",
+    ):
+        hub.run(f"ip {command}")
+    hosts = [stack.enter_context(Host()) for _ in range(count)]
+    for number, host in enumerate(hosts, 1):
+        host.address, host.wire = f"10.0.0.{number}", f"wire{number}"
+        namespace = f"/proc/{os.getpid()}/fd/{host.fd}"
+        hub.run(f"ip link add {host.wire} type veth peer name wire netns {namespace}")
+        hub.run(f"ip link set {host.wire} master lan up")
+        host.run(f"ip addr add {host.address}/24 dev wire")
+        host.run("ip link set wire up")
+    return hub, hosts
