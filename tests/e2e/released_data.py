@@ -1,10 +1,11 @@
-"""The writes behind the directories in released/. Run it to make them with $OCACHE_BIN."""
+"""The writes behind the directories in released/. Run it to make what is missing there with $OCACHE_BIN."""
 
+import json
 import pathlib
 import tarfile
 import tempfile
 
-from harness import Node, drop_stubs, wait_for
+from harness import Node, drop_stubs, http_get, wait_for
 
 FOLDER = pathlib.Path(__file__).parent / "released"
 ARGS = ("-segment-size", "1MiB", "-max-disk-usage", "256MiB", "-sync", "always")
@@ -76,7 +77,39 @@ def settled(node):
     return expired >= len(SIZES) and m["ocache_moved_segments"] > 0
 
 
+def unpack(ending, directory):
+    """Returns the data directory."""
+    with tarfile.open(FOLDER / f"{ending}.tar.xz") as tar:
+        for member in tar:
+            path = directory / member.name
+            if member.isdir():
+                path.mkdir()
+            else:
+                path.write_bytes(tar.extractfile(member).read())
+    return directory / "data"
+
+
+def etags(node):
+    with node.client() as c:
+        keys = c.list_all()
+    base = node.url("/v1/cache/")
+    return {key: http_get(base + key, method="HEAD")[1]["etag"] for key in keys}
+
+
+def record_etags(ending):
+    with tempfile.TemporaryDirectory() as directory:
+        node = Node(unpack(ending, pathlib.Path(directory)), *ARGS)
+        try:
+            text = json.dumps(etags(node.start()), indent=0)
+        finally:
+            node.close()
+    (FOLDER / f"{ending}.etags.json").write_text(text + "\n")
+
+
 if __name__ == "__main__":
-    make("clean")
-    make("killed")
+    for name in ("clean", "killed"):
+        if not (FOLDER / f"{name}.tar.xz").exists():
+            make(name)
+        if not (FOLDER / f"{name}.etags.json").exists():
+            record_etags(name)
     drop_stubs()

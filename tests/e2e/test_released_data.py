@@ -1,13 +1,14 @@
-"""Data directories that the first release wrote keep opening with every value."""
+"""Data directories that the first release wrote keep opening with every value and its ETag."""
 
-import tarfile
+import json
 
 import pytest
 import released_data
 from test_multi import Objects
 
 
-def check(node, expected):
+def check(node, expected, etags):
+    assert released_data.etags(node) == etags
     with node.client() as c:
         assert c.list_all() == sorted(key for key, data in expected.items() if data is not None)
         for key, data in expected.items():
@@ -20,27 +21,27 @@ def check(node, expected):
 @pytest.mark.parametrize("checkpoint", [True, False])
 @pytest.mark.parametrize("ending", ["clean", "killed"])
 def test_every_value_is_found(new_node, tmp_path, ending, checkpoint):
-    archive = released_data.FOLDER / f"{ending}.tar.xz"
-    with tarfile.open(archive) as tar:
-        for member in tar:
-            path = tmp_path / member.name
-            if member.isdir():
-                path.mkdir()
-            else:
-                path.write_bytes(tar.extractfile(member).read())
-    data = tmp_path / "data"
+    data = released_data.unpack(ending, tmp_path)
+    etags = json.loads((released_data.FOLDER / f"{ending}.etags.json").read_text())
+    assert (data / "FORMAT").read_text() == "ocache objects 1\n"
     assert (data / "checkpoint").exists()
     assert len(list(data.glob("seg/*.seg"))) > 3
     if not checkpoint:
         (data / "checkpoint").unlink()
     expected = released_data.expected()
     n = new_node(*released_data.ARGS, directory=data)
-    check(n, expected)
+    check(n, expected, etags)
 
     with n.client() as c:
         c.put("overwritten/0", b"new")
         c.delete("plain/0/7")
+    expected |= {"overwritten/0": b"new", "plain/0/7": None}
+    changed = released_data.etags(n)["overwritten/0"]
+    assert changed > etags["overwritten/0"]
+    etags["overwritten/0"] = changed
+    del etags["plain/0/7"]
     n.kill()
-    check(n.start(), expected | {"overwritten/0": b"new", "plain/0/7": None})
-    assert n.stop() == 0
-    assert (data / "FORMAT").read_text().strip() == "ocache objects 2"
+    for _ in ("after a kill", "from a new checkpoint"):
+        check(n.start(), expected, etags)
+        assert n.stop() == 0
+    assert (data / "FORMAT").read_text() == "ocache objects 2\n"

@@ -2,7 +2,8 @@
 # with planted bugs, which nobody runs under a sanitizer.
 build_planted = get_option('b_sanitize') == 'none'
 if is_variable('store_lib')
-sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_disk.c', 'model.c')
+sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_stamps.c', 'sim_upgrade.c',
+  'sim_disk.c', 'model.c')
 sim_store = executable('sim_store', sim_sources, include_directories: inc,
   link_with: value_lib, dependencies: [store_dep, index_dep, seglog_dep, base_dep])
 sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc,

@@ -38,13 +38,14 @@ static const struct plant {
     {"unverified read", 2},
     {"early unlink of a value file", 38},
     {"overwritten value kept in memory", 1},
-    {"went on behind a torn record", 42},
+    {"went on behind a torn record", 27},
     {"source unlinked before its copies were durable", 2},
     {"tombstone dropped with its segment", 8},
     {"evicted without a tombstone", 8},
     {"moved without asking the index", 2},
     {"segments unlinked without order", 29},
     {"ids of value files given twice", 14},
+    {"stamp admitted past a write in flight", 5},
 };
 
 enum outcome { PASSED, VIOLATED, BROKEN };

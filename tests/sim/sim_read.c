@@ -63,6 +63,9 @@ int sim_look(struct sim *s, struct model_key *k, uint8_t *dst, struct model_seen
                     ? oc_objects_find(s->store, key, &obj)
                     : oc_objects_find_hot(s->store, key, dst, &obj, &hot);
 
+        if (e == 0) {
+            sim_stamps_check(s, k, &obj);
+        }
         if (e == 0 && obj.len > VALUE_MAX) {
             model_fault(&s->model, "a value of %llu bytes", (unsigned long long)obj.len);
             return 1;

@@ -39,6 +39,22 @@ struct writer {
     bool may_miss[BATCH_WRITES]; /* nothing to delete would have been a right answer */
     size_t count;
     bool appended;
+    uint64_t appended_ns;
+};
+
+/* What sim_stamps.c knows of a write, and of a key. */
+struct stamp_write {
+    uint64_t seq, stamp; /* a deletion has no stamp */
+    uint64_t at_ns;
+    enum oc_object_kind kind;
+    bool expires;
+};
+struct key_stamps {
+    struct stamp_write *ever; /* all puts that were appended */
+    size_t count;
+    uint64_t greatest;        /* of their stamps */
+    uint64_t last_seq;        /* of any write */
+    struct stamp_write acked; /* the newest since the start */
 };
 
 struct sim {
@@ -48,6 +64,7 @@ struct sim {
     struct oc_objects *store;
     struct model model;
     struct writer writers[WRITERS];
+    struct key_stamps stamps[MODEL_KEYS];
     struct oc_clock clock;
     struct oc_objects_config cfg;
     uint64_t mono_ns;
@@ -88,6 +105,20 @@ bool sim_pick_delete(struct sim *s);
 unsigned sim_reads(const struct sim *s); /* at once */
 bool sim_pick_expiry(struct sim *s, const struct model_key *k);
 enum sim_ending sim_pick_ending(struct sim *s);
+
+/* sim_stamps.c */
+/* Sets the stamp, kind and options of a put. */
+void sim_stamps_pick(struct sim *s, const struct model_key *k, struct oc_write *o);
+void sim_stamps_appended(struct sim *s, struct writer *w);
+void sim_stamps_published(struct sim *s, const struct writer *w, size_t i);
+/* Of an entry that the store has shown. */
+void sim_stamps_check(struct sim *s, const struct model_key *k, const struct oc_object *obj);
+void sim_stamps_restarted(struct sim *s, enum sim_ending end);
+
+/* sim_upgrade.c */
+bool sim_upgrades(const struct sim *s); /* the run's first life stands for format 1 */
+/* After that life: makes the directory one of format 1, and crashes some starts on it. */
+void sim_upgrade(struct sim *s, enum sim_ending end);
 
 /* sim_read.c */
 /* What the store says of one key now; the value goes to dst, which has VALUE_MAX bytes. 1: an error

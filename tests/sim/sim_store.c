@@ -95,9 +95,10 @@ static bool write_build(struct sim *s, struct writer *w, size_t i) {
         o->is_delete = true;
         return true;
     }
+    sim_stamps_pick(s, k, o);
     uint32_t large = sim_pick_upload(s);
-    len = large != 0 ? large : len;
-    uint64_t value = s->model.next_value++;
+    len = o->kind != OC_OBJECT_VALUE ? 0 : large != 0 ? large : len;
+    uint64_t value = o->kind != OC_OBJECT_VALUE ? 0 : s->model.next_value++;
     w->values[i] = malloc(len + 8u);
     OC_CHECK(w->values[i] != NULL);
     value_fill(value, w->values[i], len);
@@ -152,6 +153,7 @@ static void writer_append(struct sim *s, struct writer *w) {
     if (w->count > 0) {
         w->appended = true;
         oc_objects_append(s->store, &w->batch);
+        sim_stamps_appended(s, w);
         sim_tell(s, "append %zu writes up to seq %llu", w->count,
                  (unsigned long long)s->model.next_seq - 1);
     }
@@ -166,9 +168,10 @@ static void writer_publish(struct sim *s, struct writer *w) {
     for (size_t i = 0; i < w->count; i++) {
         struct model_write *mw = &w->keys[i]->writes[w->index[i]];
 
+        sim_stamps_published(s, w, i);
         if (w->writes[i].result == 0 && w->writes[i].is_delete && w->writes[i].version == 0) {
             model_ack_nothing(&s->model, w->keys[i], w->index[i], w->may_miss[i]);
-        } else if (w->writes[i].result == 0) {
+        } else if (w->writes[i].result == 0 && !w->writes[i].superseded) {
             model_ack(w->keys[i], w->index[i]);
             if (mw->seq > s->acked_seq) {
                 s->acked_seq = mw->seq;
@@ -179,7 +182,7 @@ static void writer_publish(struct sim *s, struct writer *w) {
         }
         sim_tell(s, "  key %td seq %llu value %llu: %s", w->keys[i] - s->model.keys,
                  (unsigned long long)mw->seq, (unsigned long long)mw->value,
-                 oc_err_name(w->writes[i].result));
+                 w->writes[i].superseded ? "superseded" : oc_err_name(w->writes[i].result));
     }
     if (bad > w->count) {
         model_fault(&s->model, "publish reports %zu failures of %zu writes", bad, w->count);
@@ -355,6 +358,7 @@ static void config(struct sim *s) {
         .recovery_threads = 1,
         .max_open_files = 8,
         .checkpoint_bytes = 1u << 20,
+        .stamped = sim_upgrades(s) || s->seed % 7 == 6,
     };
     /* A third without reclaim; a third with space enough, where nothing may be evicted; a third
      * with too little. */
@@ -563,6 +567,7 @@ static void sim_free(struct sim *s) {
     free(s->chunk);
     for (size_t i = 0; i < MODEL_KEYS; i++) {
         free(s->seen_bytes[i]);
+        free(s->stamps[i].ever);
     }
     free(s);
 }
@@ -639,8 +644,12 @@ bool sim_run_seed(uint64_t seed, bool verbose, char *why, size_t why_len) {
             end = SIM_DEATH;
         }
         end_life(s, end, &flip);
+        if (n == 0 && sim_upgrades(s)) {
+            sim_upgrade(s, end);
+        }
         up = start(s);
         if (up) {
+            sim_stamps_restarted(s, end);
             check_after(s, end, &flip);
             s->acked_seq = s->floor_seq = s->tick_ns = s->tick_seq = 0;
             s->sync_faults = false;

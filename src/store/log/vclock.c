@@ -29,7 +29,7 @@
 #define RUN_MAGIC  UINT64_C(0x314e5552434f) /* "OCRUN1" */
 #define RUN_AT     160u
 #define MARK_EVERY (5 * OC_NS_PER_S)
-/* A process that dies this soon may not have acted on lost writes: the next one is told too. */
+/* A process that ends this soon may not have acted on lost writes: the next one is told too. */
 #define LOST_FOR (10 * OC_NS_PER_S)
 
 struct time_slot {
@@ -388,7 +388,6 @@ void oc_vclock_close(struct oc_seglog *log, bool clean) {
         }
         pthread_mutex_lock(&log->clock_mu);
         log->clock_safe = log->clock_safe || oc_log_pos_compare(log->durable, log->end) >= 0;
-        log->clock_lost_until_ns = 0;
         /* Failing leaves the higher ceiling: the next start only skips some versions. */
         (void)write_clock(log, log->hlc.last, log->durable, NULL);
         pthread_mutex_unlock(&log->clock_mu);

@@ -467,7 +467,8 @@ static void test_lost_writes(void **state) {
     assert_false(lost_after(false, false));
     assert_false(lost_after(true, true));
     assert_true(lost_after(false, true));
-    assert_true(lost_after(false, false)); /* nobody may have acted on it yet */
+    assert_true(lost_after(false, false)); /* it may not have been acted on yet */
+    assert_true(lost_after(true, false));
     pass_s(40);
     r->cfg.sync = OC_SYNC_ALWAYS;
     assert_false(lost_after(false, false));
