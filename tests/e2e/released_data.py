@@ -1,11 +1,13 @@
-"""The writes behind the directories in released/. Run it to make what is missing there with $OCACHE_BIN."""
+"""The writes behind the directories in released/. Run it to add missing files with $OCACHE_BIN."""
 
 import json
 import pathlib
 import tarfile
 import tempfile
+import urllib.parse
+import urllib.request
 
-from harness import Node, drop_stubs, http_get, wait_for
+from harness import Node, drop_stubs, wait_for
 
 FOLDER = pathlib.Path(__file__).parent / "released"
 ARGS = ("-segment-size", "1MiB", "-max-disk-usage", "256MiB", "-sync", "always")
@@ -89,11 +91,17 @@ def unpack(ending, directory):
     return directory / "data"
 
 
+def etag(node, key):
+    raw = {"Accept": "application/octet-stream"}
+    url = node.url("/v1/cache/" + urllib.parse.quote(key, safe=""))
+    request = urllib.request.Request(url, headers=raw, method="HEAD")
+    with urllib.request.urlopen(request, timeout=30) as response:
+        return response.headers["ETag"].strip('"')
+
+
 def etags(node):
     with node.client() as c:
-        keys = c.list_all()
-    base = node.url("/v1/cache/")
-    return {key: http_get(base + key, method="HEAD")[1]["etag"] for key in keys}
+        return {key: etag(node, key) for key in c.list_all()}
 
 
 def record_etags(ending):

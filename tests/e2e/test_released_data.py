@@ -36,7 +36,7 @@ def test_every_value_is_found(new_node, tmp_path, ending, checkpoint):
         c.put("overwritten/0", b"new")
         c.delete("plain/0/7")
     expected |= {"overwritten/0": b"new", "plain/0/7": None}
-    changed = released_data.etags(n)["overwritten/0"]
+    changed = released_data.etag(n, "overwritten/0")
     assert changed > etags["overwritten/0"]
     etags["overwritten/0"] = changed
     del etags["plain/0/7"]
