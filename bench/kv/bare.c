@@ -3,6 +3,7 @@
 
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <openssl/ssl.h>
 #include <pthread.h>
 #include <sched.h>
 #include <stdatomic.h>
@@ -68,6 +69,7 @@ struct task {
     const uint8_t *from;
     size_t bytes;
     int fd;
+    SSL *ssl;
     _Atomic unsigned *waiting;
     double start_s, end_s, cpu_s;
 };
@@ -224,7 +226,49 @@ static void receive_task(const struct task *t) {
     require(recv(t->fd, t->to, t->bytes, MSG_WAITALL) == (ssize_t)t->bytes, "recv");
 }
 
-double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connections) {
+static void encrypt_task(const struct task *t) {
+    size_t n;
+
+    require(SSL_write_ex(t->ssl, t->from, t->bytes, &n) == 1 && n == t->bytes, "SSL_write");
+}
+
+static void decrypt_task(const struct task *t) {
+    for (size_t at = 0, n; at < t->bytes; at += n) {
+        require(SSL_read_ex(t->ssl, t->to + at, t->bytes - at, &n) == 1, "SSL_read");
+    }
+}
+
+/* The sender is the server, with a self-signed certificate. The receiver reads ahead. */
+static void secure_pair(struct task *sender, struct task *receiver) {
+    SSL_CTX *ctx = SSL_CTX_new(TLS_method());
+    EVP_PKEY *key = EVP_EC_gen("P-256");
+    X509 *cert = X509_new();
+
+    require(ctx != NULL && key != NULL && cert != NULL && X509_set_pubkey(cert, key) == 1 &&
+                X509_gmtime_adj(X509_getm_notBefore(cert), 0) != NULL &&
+                X509_gmtime_adj(X509_getm_notAfter(cert), 3600) != NULL &&
+                X509_sign(cert, key, EVP_sha256()) > 0 &&
+                SSL_CTX_use_cert_and_key(ctx, cert, key, NULL, 1) == 1 &&
+                SSL_CTX_set_ciphersuites(ctx, "TLS_AES_128_GCM_SHA256") == 1,
+            "setting up TLS");
+    SSL_CTX_set_read_ahead(ctx, 1);
+    SSL_CTX_set_default_read_buffer_len(ctx, 256 << 10);
+    sender->ssl = SSL_new(ctx);
+    receiver->ssl = SSL_new(ctx);
+    require(sender->ssl != NULL && receiver->ssl != NULL &&
+                SSL_set_fd(sender->ssl, sender->fd) == 1 &&
+                SSL_set_fd(receiver->ssl, receiver->fd) == 1,
+            "SSL_new");
+    SSL_set_accept_state(sender->ssl);
+    SSL_set_connect_state(receiver->ssl);
+    sender->run = encrypt_task;
+    receiver->run = decrypt_task;
+    X509_free(cert);
+    EVP_PKEY_free(key);
+    SSL_CTX_free(ctx);
+}
+
+double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connections, bool tls) {
     struct task tasks[THREADS_MAX];
     size_t share = bytes / connections;
     double seconds = 0;
@@ -235,6 +279,9 @@ double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connect
         tcp_pair(fds);
         tasks[2 * i] = (struct task){.run = send_task, .bytes = share, .fd = fds[0]};
         tasks[2 * i + 1] = (struct task){.run = receive_task, .bytes = share, .fd = fds[1]};
+        if (tls) {
+            secure_pair(&tasks[2 * i], &tasks[2 * i + 1]);
+        }
     }
     for (size_t pass = 0; pass < 3; pass++) {
         for (size_t i = 0; i < connections; i++) {
@@ -244,6 +291,7 @@ double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connect
         seconds = run_together(tasks, 2 * connections, false);
     }
     for (unsigned i = 0; i < 2 * connections; i++) {
+        SSL_free(tasks[i].ssl);
         close(tasks[i].fd);
     }
     return seconds;

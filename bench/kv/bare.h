@@ -22,8 +22,9 @@ double bare_copy(uint8_t *to, const uint8_t *from, size_t bytes, unsigned thread
 /* The median round trip of 64 bytes between two processes that spin on shared memory. */
 double bare_ring(size_t rounds);
 /* Sends the bytes over loopback, with a sending and a receiving thread for each connection. It
- * returns the last of three passes, so that the TCP windows have grown. Both buffers hold three. */
-double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connections);
+ * returns the last of three passes, so that the TCP windows have grown. Both buffers hold three.
+ * With `tls`, it uses OpenSSL with the managers' cipher; the handshake is in the first pass. */
+double bare_tcp(uint8_t *to, const uint8_t *from, size_t bytes, unsigned connections, bool tls);
 /* The median round trip of 64 bytes over loopback TCP between two processes that block. */
 double bare_tcp_round_trip(size_t rounds);
 

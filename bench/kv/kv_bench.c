@@ -3,7 +3,7 @@
  *
  *     kv_bench copy|lookup ROUNDS THREADS MANAGER
  *     kv_bench first-byte ROUNDS THREADS MANAGER MANAGER
- *     kv_bench peer|peer-small ROUNDS THREADS MANAGER MANAGER [MANAGER MANAGER]...
+ *     kv_bench peer|peer-small|peer-tls ROUNDS THREADS MANAGER MANAGER [MANAGER MANAGER]...
  *
  * A MANAGER is PID:SOCKET. */
 #include <stdio.h>
@@ -166,7 +166,7 @@ static double pair_cpu_s(const struct bench *b, size_t pair) {
 }
 
 /* Each pair of managers has another transport. All take turns with the ceilings in every round. */
-static void bench_peer_blocks(const struct bench *b, size_t block_bytes, size_t count) {
+static void bench_peer_blocks(const struct bench *b, size_t block_bytes, size_t count, bool tls) {
     static const char *const names[] = {"bare_tcp_1", "bare_tcp_2", "bare_tcp_4", "bare_copy",
                                         "pair_0",     "pair_1",     "pair_2"};
     const size_t bytes = count * block_bytes, pairs = b->client_count / 2;
@@ -180,7 +180,7 @@ static void bench_peer_blocks(const struct bench *b, size_t block_bytes, size_t 
     fill_random(data, 3 * bytes);
     for (size_t round = 0; round < b->rounds; round++) {
         for (unsigned i = 0; i < 3; i++) {
-            times[i][round] = bare_tcp(out, data, bytes, 1u << i);
+            times[i][round] = bare_tcp(out, data, bytes, 1u << i, tls);
             cpu[i][round] = bare_last_cpu_s();
         }
         times[3][round] = bare_copy(out, data, bytes, b->threads);
@@ -207,11 +207,15 @@ static void bench_peer_blocks(const struct bench *b, size_t block_bytes, size_t 
 }
 
 static void bench_peer(const struct bench *b) {
-    bench_peer_blocks(b, MIB, 64);
+    bench_peer_blocks(b, MIB, 64, false);
 }
 
 static void bench_peer_small(const struct bench *b) {
-    bench_peer_blocks(b, (size_t)192 << 10, 336);
+    bench_peer_blocks(b, (size_t)192 << 10, 336, false);
+}
+
+static void bench_peer_tls(const struct bench *b) {
+    bench_peer_blocks(b, MIB, 64, true);
 }
 
 /* Blocks of 64 bytes make the last byte of 128 blocks an upper limit for the first. */
@@ -242,11 +246,9 @@ int main(int argc, char **argv) {
         const char *name;
         void (*run)(const struct bench *b);
         int managers;
-    } modes[] = {{"copy", bench_copy, 1},
-                 {"lookup", bench_lookup, 1},
-                 {"peer", bench_peer, 2},
-                 {"peer-small", bench_peer_small, 2},
-                 {"first-byte", bench_first_byte, 2}};
+    } modes[] = {{"copy", bench_copy, 1},         {"lookup", bench_lookup, 1},
+                 {"peer", bench_peer, 2},         {"peer-small", bench_peer_small, 2},
+                 {"peer-tls", bench_peer_tls, 2}, {"first-byte", bench_first_byte, 2}};
 
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
         if (argc < 4 + modes[i].managers || argc > 4 + CLIENTS_MAX ||

@@ -1,2 +1,2 @@
 executable('kv_bench', 'bare.c', 'kv_bench.c', link_with: liborbitkv, include_directories: inc,
-  dependencies: thread_dep)
+  dependencies: [thread_dep, ssl_dep])
