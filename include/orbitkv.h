@@ -214,6 +214,31 @@ int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
  * the copies that have started. NULL is allowed. */
 void orbitkv_op_free(struct orbitkv_op *op);
 
+/* ---- KV events for routers ---- */
+
+#define ORBITKV_MAX_TOPIC_BYTES  255
+#define ORBITKV_MAX_BLOCK_TOKENS 8192
+
+/* Zero it, then set what you need. */
+struct orbitkv_description {
+    /* NULL, or a ZeroMQ topic on which the manager publishes this namespace's events while it is
+     * open. The first topic that a namespace is given stays. */
+    const char *topic;
+    size_t hash_bytes;  /* events name a block by so many leading bytes of its hash; 0: by all */
+    const void *parent; /* the hash of the block before the first; NULL at the start of a prompt */
+    size_t parent_bytes;
+    const uint32_t *tokens; /* `block_tokens` for each hash */
+    size_t block_tokens;
+};
+
+/* Tells the manager the tokens of a chain of blocks, for the events that announce them. Call it
+ * before the blocks are saved or queried; `keys` may be empty. It never waits: *ret_blocks is the
+ * prefix that was sent, which is short while the manager is busy or unavailable. A manager without
+ * events ignores it. */
+int orbitkv_describe(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                     const struct orbitkv_description *description, size_t *ret_blocks,
+                     struct orbitkv_error *err);
+
 #ifdef __cplusplus
 }
 #endif

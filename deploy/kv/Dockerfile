@@ -15,7 +15,7 @@ FROM debian:12-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ibverbs-providers libcurl4 libisal2 libjansson4 \
        libnghttp2-14 libnuma1 libprotobuf-c1 libpython3.11 libsnappy1v5 libssl3 liburing2 \
-       libxxhash0 python3 \
+       libxxhash0 libzmq5 python3 \
     && rm -rf /var/lib/apt/lists/* \
     && mkdir -p /run/orbitkv
 COPY --from=build /opt/orbitkv /opt/orbitkv

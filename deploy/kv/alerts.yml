@@ -97,3 +97,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not reload a certificate, token or password"
           description: "It uses the old one. Its log names the file and the cause."
+      - alert: OrbitkvNoRouter
+        expr: orbitkv_events_topics > 0 and orbitkv_events_subscriptions == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} publishes KV events that nobody reads"
+          description: "Check the router, and --kv-events-connect or --kv-events-addr."

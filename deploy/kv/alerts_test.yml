@@ -125,3 +125,15 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="OrbitkvReloadFailed", alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_events_topics{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_events_subscriptions{instance="bad"}', values: 0x40}
+      - {series: 'orbitkv_events_topics{instance="good"}', values: 1x40}
+      - {series: 'orbitkv_events_subscriptions{instance="good"}', values: 1x40}
+      - {series: 'orbitkv_events_topics{instance="off"}', values: 0x40}
+      - {series: 'orbitkv_events_subscriptions{instance="off"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvNoRouter", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import array
 import ctypes
 import functools
 import math
@@ -197,6 +198,39 @@ class Namespace(_Resource):
         code = library().orbitkv_namespace_drop(handle.pointer, failure)
         if code != OK:
             raise error_for(code, str(failure))
+
+    def describe(
+        self,
+        hashes: Sequence[bytes],
+        tokens: Sequence[int],
+        block_tokens: int,
+        *,
+        parent: bytes = b"",
+        topic: str = "",
+        hash_bytes: int = 0,
+    ) -> int:
+        """Tells the manager the tokens of a chain of blocks, for its KV events.
+
+        Call it before they are saved or queried. `parent` is the hash before the first. The
+        namespace's events are also published on `topic`, where they name a block by the first
+        `hash_bytes` of its hash. It never waits, and returns how many blocks it could send.
+        """
+        handle, keys = self._open_handle(), keys_of(hashes)
+        if len(tokens) != keys.count * block_tokens:
+            raise InvalidArgumentError(
+                f"{keys.count} blocks of {block_tokens} tokens do not have {len(tokens)} tokens"
+            )
+        try:
+            ids = array.array("I", tokens)
+        except OverflowError:
+            raise InvalidArgumentError("a token id must fit 32 bits without a sign") from None
+        description = _native.Description(
+            topic.encode(), hash_bytes, parent, len(parent), ids.buffer_info()[0], block_tokens
+        )
+        blocks, failure = ctypes.c_size_t(), Failure()
+        code = library().orbitkv_describe(handle.pointer, keys, description, blocks, failure)
+        _check(code, failure, self._log)
+        return blocks.value
 
     def start_query(self, hashes: Sequence[bytes]) -> Operation:
         """Brings the longest cached prefix into the local pool and leases it.

@@ -46,6 +46,17 @@ class Keys(ctypes.Structure):
     )
 
 
+class Description(ctypes.Structure):
+    _fields_ = (
+        ("topic", c_char_p),
+        ("hash_bytes", c_size_t),
+        ("parent", c_char_p),
+        ("parent_bytes", c_size_t),
+        ("tokens", c_void_p),
+        ("block_tokens", c_size_t),
+    )
+
+
 class Piece(ctypes.Structure):
     _fields_ = (("base", c_void_p), ("bytes", c_uint64), ("stride", c_uint64))
 
@@ -105,6 +116,7 @@ def library() -> ctypes.CDLL:
         "query_start": [handle, keys, ret],
         "save_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
         "restore_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
+        "describe": [handle, keys, ctypes.POINTER(Description), count],
         "op_wait": [handle, c_int, count],
     }
     for name, arguments in fallible.items():

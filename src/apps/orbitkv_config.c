@@ -217,6 +217,34 @@ static int check_security(struct orbitkv_options *v, struct oc_error *err) {
                                &v->tenants, err);
 }
 
+static bool has_events(const struct orbitkv_options *v) {
+    return v->events_addr[0] != '\0' || v->events_routers.count > 0;
+}
+
+static int check_events(const struct oc_opts *o, const struct orbitkv_options *v,
+                        struct oc_error *err) {
+    bool listens = v->events_addr[0] != '\0' || v->events_replay_addr[0] != '\0';
+
+    for (size_t i = 0; !has_events(v) && i < OC_ARRAY_LEN(opts); i++) {
+        if (strncmp(opts[i].name, "kv-events-", 10) == 0 && oc_opts_is_set(o, opts[i].name) &&
+            opts[i].kind != OC_OPT_LIST && strcmp(opts[i].name, "kv-events-addr") != 0) {
+            return oc_error_set(err, OC_E_INVALID,
+                                "--%s needs --kv-events-addr or --kv-events-connect", opts[i].name);
+        }
+    }
+    if (strlen(v->events_topic) > OC_KV_TOPIC_MAX || strlen(v->events_medium) > OC_KV_MEDIUM_MAX) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--kv-events-topic has at most %u bytes, and --kv-events-medium %u",
+                            OC_KV_TOPIC_MAX, OC_KV_MEDIUM_MAX);
+    }
+    if (listens && v->tenant_texts.count > 0 && v->events_token_file[0] == '\0') {
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "--tenant needs --kv-events-token-file: events hold the prompts of all tenants");
+    }
+    return check_label("kv-events-medium", v->events_medium, err);
+}
+
 static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_error *err) {
     struct oc_error why;
     char host[256];
@@ -241,6 +269,7 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = r != 0 ? r : check_transport(v, err);
     r = r != 0 ? r : check_ssd(o, v, err);
     r = r != 0 ? r : check_security(v, err);
+    r = r != 0 ? r : check_events(o, v, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
 
@@ -269,7 +298,13 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .remote_admin = v->remote_admin,
         .security = {v->peer_cert, v->peer_key, v->peer_ca, v->node_id, v->http_cert, v->http_key,
                      v->http_token_file, has_etcd_tls(v), v->etcd_cert, v->etcd_key, v->etcd_ca,
-                     v->etcd_user, v->etcd_password_file},
+                     v->etcd_user, v->etcd_password_file, v->events_token_file},
+        .events = {has_events(v),
+                   {v->events_addr, v->events_replay_addr, v->events_routers.items,
+                    v->events_routers.count, NULL},
+                   v->events_topic,
+                   v->events_medium,
+                   v->events_format != 0},
         .tenants = v->tenants,
         .members = {.etcd_endpoints = v->etcd_endpoints.items,
                     .etcd_endpoint_count = v->etcd_endpoints.count,

@@ -107,6 +107,26 @@
       "RDMA devices, such as mlx5_0,mlx5_1. It selects Mooncake, which otherwise uses all active " \
       "ones.",                                                                                     \
       .arg = "NAME,...")                                                                           \
+    X(STRING, events_addr, "kv-events-addr", "",                                                   \
+      "Publish KV events to ZeroMQ subscribers that connect to this address. It needs libzmq.",    \
+      .arg = "IP:PORT", .group = "KV events")                                                      \
+    X(LIST, events_routers, "kv-events-connect", "",                                               \
+      "Publish KV events to these listening ZeroMQ subscribers, such as llm-d.",                   \
+      .arg = "HOST:PORT,...")                                                                      \
+    X(STRING, events_replay_addr, "kv-events-replay-addr", "",                                     \
+      "Address at which subscribers can ask for the last 10,000 batches again.", .arg = "IP:PORT") \
+    X(STRING, events_topic, "kv-events-topic", "orbitkv",                                          \
+      "Topic for the events of all namespaces. If it is empty, only engines' topics are "          \
+      "published.",                                                                                \
+      .arg = "TOPIC")                                                                              \
+    X(STRING, events_medium, "kv-events-medium", "CPU", "The medium that events name.",            \
+      .arg = "NAME")                                                                               \
+    X(ENUM, events_format, "kv-events-format", "map",                                              \
+      "Encode each event as a map, as vLLM does, or as an array, as it did before June 2026.",     \
+      .words = "map|array")                                                                        \
+    X(STRING, events_token_file, "kv-events-token-file", "",                                       \
+      "File of tokens. A subscriber must give one as its ZeroMQ PLAIN password.",                  \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, peer_cert, "peer-tls-cert", "",                                                      \
       "Certificate for mutual TLS between managers. It must be for --node-id. SIGHUP reloads the " \
       "files of this group.",                                                                      \

@@ -43,6 +43,8 @@ static int serve(struct oc_kv_manager *m, const char *ports_file, const sigset_t
     const struct oc_port ports[] = {{"grpc", m->peer.number},
                                     {"http", m->http.number},
                                     {"transfer", m->tcp.port},
+                                    {"events", m->events.publisher.ports[OC_KV_SOCKET_LIVE]},
+                                    {"replay", m->events.publisher.ports[OC_KV_SOCKET_REPLAY]},
                                     {"pid", (unsigned)getpid()}};
     int signum = 0;
 

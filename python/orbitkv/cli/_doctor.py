@@ -90,6 +90,11 @@ def _check_security(status: dict[str, Any]) -> None:
         raise Failure("; ".join(problems))
 
 
+def _check_events(status: dict[str, Any]) -> None:
+    if not status["events"]["subscriptions"]:
+        raise Failure("no router has subscribed; check its address, its token and firewalls")
+
+
 def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
     absent = shards_by_node(cluster).keys() - {member["node_id"] for member in cluster["members"]}
     if absent:
@@ -117,6 +122,8 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
     yield "ready", lambda: _check_ready(status)
     if any(status.get("security", {}).get(feature) for feature in _SECURITY_FEATURES):
         yield "security", lambda: _check_security(status)
+    if status.get("events"):
+        yield "events", lambda: _check_events(status)
     yield "DRAM", lambda: _check_dram(blocks())
     if status["ssd"]:
         yield "SSD", lambda: _check_ssd(manager, blocks())

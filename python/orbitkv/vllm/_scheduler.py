@@ -26,6 +26,8 @@ from ._messages import Geometry, Plan, Transfer
 _MAX_LEASES = 64
 # A key has up to 80 bytes, and one query takes ORBITKV_MAX_QUERY_HASH_BYTES.
 _QUERY_BLOCKS = 524288 // 80
+# About as many as the socket takes at once. Later steps send the rest.
+_DESCRIBED_TOKENS = 32768
 
 
 @dataclass
@@ -37,6 +39,7 @@ class _Request:
     deadline_s: float = 0.0
     loaded: bool = False  # a load has been tried since the last preemption
     saved: int = 0  # leading blocks that have been offered to the manager
+    described: int = 0  # leading blocks whose tokens it has been given
 
 
 @dataclass
@@ -77,6 +80,10 @@ class Scheduler:
         # Steps do not overlap with layerwise loads: these are of the next and of the last plan.
         self._planned: dict[str, _Unproven] = {}
         self._unproven: dict[str, _Unproven] = {}
+        events = getattr(vllm_config, "kv_events_config", None)
+        self._topic: str = events.topic if events and events.enable_kv_cache_events else ""
+        if self._topic:
+            self._namespace.describe([], [], self._block_tokens, topic=self._topic)
 
     @property
     def is_saving(self) -> bool:
@@ -136,6 +143,7 @@ class Scheduler:
                 return None
             state.first, state.found = first, None
             state.deadline_s = time.monotonic() + self._query_timeout_s
+            self._describe(state)
             self._leases[request_id] = self._namespace.start_query(keys)
         if state.found is None:
             state.found = self._leases[request_id].poll()
@@ -184,6 +192,7 @@ class Scheduler:
         keys = self._keys(state, state.saved, tokens_after_step // self._block_tokens)
         if not keys:
             return
+        self._describe(state)
         table = self._block_manager.get_blocks(state.request.request_id).blocks[0]
         blocks = list(table[state.saved : state.saved + len(keys)])
         state.saved += len(keys)
@@ -248,6 +257,29 @@ class Scheduler:
             return []
         suffix = adapter + self._generation
         return [block_hash + suffix for block_hash in state.request.block_hashes[first:end]]
+
+    def _describe(self, state: _Request) -> None:
+        """Sends the new tokens, if vLLM publishes events and the hashes cover nothing else."""
+        request, size = state.request, self._block_tokens
+        if not self._topic or state.adapter or request.cache_salt or not request.prompt_token_ids:
+            return
+        first = state.described
+        keys = self._keys(
+            state, first, min(len(request.block_hashes), first + _DESCRIBED_TOKENS // size + 1)
+        )
+        if not keys or request.prompt_embeds is not None:
+            return
+        try:
+            state.described += self._namespace.describe(
+                keys,
+                request.all_token_ids[first * size : (first + len(keys)) * size],
+                size,
+                parent=request.block_hashes[first - 1] if first else b"",
+                topic=self._topic,
+                hash_bytes=len(request.block_hashes[0]),
+            )
+        except Error as error:
+            self._log.warn("KV events lack tokens: %s", error)
 
     def _release(self, request_id: str) -> None:
         if lease := self._leases.pop(request_id, None):

@@ -11,9 +11,11 @@ from driver import prompt, serve
 class Driver:
     def __init__(self, options):
         from vllm import LLM
-        from vllm.config import KVTransferConfig
+        from vllm.config import KVEventsConfig, KVTransferConfig
 
         options["kv_transfer_config"] = KVTransferConfig(**options["kv_transfer_config"])
+        if events := options.get("kv_events_config"):
+            options["kv_events_config"] = KVEventsConfig(**events)
         self.llm = LLM(**options)
         self.engine = self.llm.llm_engine
         self.results = {}
@@ -61,6 +63,15 @@ class Driver:
     def preemptions(self):
         metrics = self.llm.get_metrics()
         return sum(metric.value for metric in metrics if metric.name == "vllm:num_preemptions")
+
+    def decode_events(self, payloads):
+        """Decodes batches, given in hex, as a subscriber that uses vLLM's classes does."""
+        import msgspec
+        from vllm.distributed.kv_events import KVEventBatch
+
+        decoder = msgspec.msgpack.Decoder(type=KVEventBatch)
+        batches = [decoder.decode(bytes.fromhex(payload)) for payload in payloads]
+        return [msgspec.to_builtins(event) for batch in batches for event in batch.events]
 
     # The rest needs an engine in one process.
 

@@ -165,6 +165,9 @@ static void emit(struct oc_kv_store *s, struct oc_kv_block *b, bool present) {
         record.present = present;
         s->on_record(s->on_record_arg, &record);
     }
+    if (s->on_change != NULL) {
+        s->on_change(s->on_change_arg, b->ns, oc_kv_block_hash(b), present);
+    }
 }
 
 /* Of a referenced block. */

@@ -93,6 +93,10 @@ struct oc_kv_store {
     /* Called for every record, in sequence. It must not call the store. May be NULL. */
     void (*on_record)(void *arg, const struct oc_kv_record *record);
     void *on_record_arg;
+    /* The same, for KV events. */
+    void (*on_change)(void *arg, const struct oc_kv_namespace *ns, struct oc_span hash,
+                      bool present);
+    void *on_change_arg;
     struct oc_kv_store_stats stats;
     struct oc_kv_ssd_index ssd;
     uint64_t epochs_version; /* counts the changes of `epochs` */

@@ -7,6 +7,7 @@
 
 #include "kv/channel/channel.h"
 #include "kv/channel/socket.h"
+#include "kv/events/events.h"
 #include "kv/manager/cache.h"
 #include "kv/manager/tenants.h"
 
@@ -15,6 +16,7 @@ struct oc_kv_engines {
     struct oc_loop *loop;
     struct oc_kv_cache *cache;
     struct oc_kv_dropper *dropper; /* may be NULL */
+    struct oc_kv_events *events;
     struct oc_movers *background;
     uint64_t instance_budget_bytes;
     unsigned max_sessions;

@@ -7,6 +7,7 @@
 #include "core/codec/percent.h"
 #include "kv/manager/namespaces.h"
 #include "kv/manager/placement.h"
+#include "kv/manager/prefix.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/session.h"
 #include "kv/manager/status.h"
@@ -55,6 +56,7 @@ static int write_metrics(void *arg, struct oc_buf *out) {
     r = r != 0 ? r : oc_metrics_write(m->cache.ssd.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->transfer.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->security.metrics, out);
+    r = r != 0 ? r : oc_metrics_write(m->events.metrics, out);
     r = r != 0 ? r : oc_kv_tenants_write_metrics(&m->engines.tenants, &m->cache.store, out);
     if (r == 0 && m->transfer.catalog != NULL) {
         r = oc_kv_members_write_metrics(m->transfer.members, out);
@@ -110,7 +112,7 @@ static void namespaces(struct oc_http *req, void *service) {
 
 /* ---- POST ---- */
 
-static void reply(struct oc_call *call, int status, json_t *value) {
+void oc_kv_http_reply(struct oc_call *call, int status, json_t *value) {
     OC_CLEANUP(oc_free_ptr) char *text = encode(value);
     struct oc_span body = text != NULL ? oc_span_str(text) : OC_SPAN_EMPTY;
 
@@ -120,16 +122,16 @@ static void reply(struct oc_call *call, int status, json_t *value) {
     oc_http_call_end(call);
 }
 
-static void reply_error(struct oc_call *call, int status, const char *message) {
-    reply(call, status, json_pack("{s:s}", "error", message));
+void oc_kv_http_error(struct oc_call *call, int status, const char *message) {
+    oc_kv_http_reply(call, status, json_pack("{s:s}", "error", message));
 }
 
 static void on_synced(void *arg, const struct oc_error *err) {
     oc_call_set_user(arg, NULL);
     if (err == NULL) {
-        reply(arg, 200, json_pack("{s:s}", "status", "ok"));
+        oc_kv_http_reply(arg, 200, json_pack("{s:s}", "status", "ok"));
     } else {
-        reply_error(arg, err->code == OC_E_DEADLINE ? 504 : 503, err->msg);
+        oc_kv_http_error(arg, err->code == OC_E_DEADLINE ? 504 : 503, err->msg);
     }
 }
 
@@ -139,7 +141,7 @@ static void sync_cache(struct oc_call *call, struct oc_kv_manager *m) {
     if (m->transfer.catalog == NULL) {
         on_synced(call, NULL); /* a save returns only when its blocks are sealed */
     } else if (oc_kv_catalog_sync(m->transfer.catalog, on_synced, call, &sync) != 0) {
-        reply_error(call, 503, "too many requests are waiting for the catalog");
+        oc_kv_http_error(call, 503, "too many requests are waiting for the catalog");
     } else {
         oc_call_set_user(call, sync);
     }
@@ -157,7 +159,8 @@ static bool read_parameter(struct oc_call *call, const char *prefix, uint8_t val
                           query.len - skip >= VALUE_MAX ||
                           oc_percent_decode_url(value, oc_span_part(query, skip, query.len - skip),
                                                 OC_PERCENT_QUERY, ret_len) != 0)) {
-        reply(call, 400, json_pack("{s:s++}", "error", "the only parameter is ", prefix, "NAME"));
+        oc_kv_http_reply(call, 400,
+                         json_pack("{s:s++}", "error", "the only parameter is ", prefix, "NAME"));
         return false;
     }
     value[*ret_len] = 0;
@@ -166,9 +169,9 @@ static bool read_parameter(struct oc_call *call, const char *prefix, uint8_t val
 
 static void on_probed(void *arg, const char *failure, const char *cause) {
     oc_call_set_user(arg, NULL);
-    reply(arg, failure == NULL ? 200 : 502,
-          failure == NULL ? json_pack("{s:s}", "status", "ok")
-                          : json_pack("{s:s,s:s}", "step", failure, "error", cause));
+    oc_kv_http_reply(arg, failure == NULL ? 200 : 502,
+                     failure == NULL ? json_pack("{s:s}", "status", "ok")
+                                     : json_pack("{s:s,s:s}", "step", failure, "error", cause));
 }
 
 static void probe_peer(struct oc_call *call, struct oc_kv_manager *m) {
@@ -183,9 +186,9 @@ static void probe_peer(struct oc_call *call, struct oc_kv_manager *m) {
     const struct oc_kv_member *peer =
         members != NULL ? oc_kv_members_by_node(members, (const char *)node) : NULL;
     if (peer == NULL || strcmp(peer->node_id, m->cfg.members.node_id) == 0) {
-        reply_error(call, 404, "no other member has this node id");
+        oc_kv_http_error(call, 404, "no other member has this node id");
     } else if (oc_kv_probe_start(m, peer, on_probed, call, &probe) != 0) {
-        reply_error(call, 503, "cannot start the probe");
+        oc_kv_http_error(call, 503, "cannot start the probe");
     } else {
         oc_call_set_user(call, probe);
     }
@@ -203,10 +206,11 @@ static void drop_namespace(struct oc_call *call, struct oc_kv_manager *m) {
     }
     bool all = oc_span_equal(oc_span(text, len), OC_SPAN_LIT("all"));
     if (!all && !oc_kv_digest_parse(oc_span(text, len), &name)) {
-        reply_error(call, 400, "pass namespace=all, or a name from /namespaces (64 hex digits)");
+        oc_kv_http_error(call, 400,
+                         "pass namespace=all, or a name from /namespaces (64 hex digits)");
     } else if (oc_kv_drop_start(&m->dropper, all ? NULL : &name, on_synced, call, &drop, &err) !=
                0) {
-        reply_error(call, 429, err.msg);
+        oc_kv_http_error(call, 429, err.msg);
     } else {
         oc_call_set_user(call, drop);
     }
@@ -225,11 +229,11 @@ static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
     } else {
         oc_kv_store_clear(&m->cache.store);
     }
-    reply(call, 200,
-          json_pack("{s:I,s:I,s:I}", "evicted_blocks",
-                    (json_int_t)(after->evictions - before.evictions), "evicted_bytes",
-                    (json_int_t)(after->evicted_bytes - before.evicted_bytes),
-                    "still_referenced_blocks", (json_int_t)after->blocks));
+    oc_kv_http_reply(call, 200,
+                     json_pack("{s:I,s:I,s:I}", "evicted_blocks",
+                               (json_int_t)(after->evictions - before.evictions), "evicted_bytes",
+                               (json_int_t)(after->evicted_bytes - before.evicted_bytes),
+                               "still_referenced_blocks", (json_int_t)after->blocks));
 }
 
 static void clean_instances(struct oc_call *call, struct oc_kv_manager *m) {
@@ -250,8 +254,8 @@ static void clean_instances(struct oc_call *call, struct oc_kv_manager *m) {
             oc_kv_session_close(s, NULL);
         }
     }
-    reply(call, query.len > 0 && json_array_size(removed) == 0 ? 404 : 200,
-          json_pack("{s:o}", "removed", removed));
+    oc_kv_http_reply(call, query.len > 0 && json_array_size(removed) == 0 ? 404 : 200,
+                     json_pack("{s:o}", "removed", removed));
 }
 
 static void set_placement(struct oc_call *call, struct oc_kv_manager *m) {
@@ -259,9 +263,13 @@ static void set_placement(struct oc_call *call, struct oc_kv_manager *m) {
     int r = oc_kv_placement_request(m, oc_http_call_query(call), &err);
 
     if (r == 0 || r == OC_E_EXISTS) {
-        reply(call, r == 0 ? 202 : 200, oc_kv_placement_page(m));
+        oc_kv_http_reply(call, r == 0 ? 202 : 200, oc_kv_placement_page(m));
     } else {
-        reply_error(call, r == OC_E_INVALID ? 400 : r == OC_E_UNAVAILABLE ? 503 : 409, err.msg);
+        oc_kv_http_error(call,
+                         r == OC_E_INVALID       ? 400
+                         : r == OC_E_UNAVAILABLE ? 503
+                                                 : 409,
+                         err.msg);
     }
 }
 
@@ -287,11 +295,11 @@ static void admin_start(struct oc_call *call, void *service) {
 
     if (!oc_span_equal(oc_http_call_verb(call), OC_SPAN_LIT("POST"))) {
         (void)oc_call_add_header(call, "allow", OC_SPAN_LIT("POST")); /* the body says it too */
-        reply_error(call, 405, "use POST");
+        oc_kv_http_error(call, 405, "use POST");
     } else if (!m->cfg.remote_admin && !is_loopback(oc_call_peer(call))) {
-        reply_error(call, 403, "POST is accepted from loopback only (--http-remote-admin)");
+        oc_kv_http_error(call, 403, "POST is accepted from loopback only (--http-remote-admin)");
     } else if (oc_call_header(call, "origin").len > 0) {
-        reply_error(call, 403, "POST is not accepted from web pages");
+        oc_kv_http_error(call, 403, "POST is not accepted from web pages");
     } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/sync"))) {
         sync_cache(call, m);
     } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/memory/cleanup"))) {
@@ -327,14 +335,18 @@ static void admin_closed(struct oc_call *call, int code) {
     oc_call_set_user(call, NULL);
 }
 
-static void admin_finish(struct oc_call *call, int code, struct oc_span text) {
-    (void)text; /* the status is enough */
-    admin_closed(call, code);
+void oc_kv_http_abort(struct oc_call *call, int code) {
     if (oc_http_call_begun(call)) {
         oc_http_call_reset(call);
     } else {
-        reply_error(call, code == OC_E_DEADLINE ? 504 : 503, oc_err_name(code));
+        oc_kv_http_error(call, code == OC_E_DEADLINE ? 504 : 503, oc_err_name(code));
     }
+}
+
+static void admin_finish(struct oc_call *call, int code, struct oc_span text) {
+    (void)text; /* the status is enough */
+    admin_closed(call, code);
+    oc_kv_http_abort(call, code);
 }
 
 /* Probes need no token. Nor do the page's files: it must load before it can ask for one. */
@@ -371,6 +383,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/namespaces", .handle = namespaces},
         {.path = "/cache/drop", .calls = &admin},
         {.path = "/placement", .calls = &admin},
+        {.path = "/prefix", .calls = &oc_kv_prefix_calls},
         {.path = "/cache/sync", .calls = &admin},
         {.path = "/cache/memory/cleanup", .calls = &admin},
     };

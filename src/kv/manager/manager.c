@@ -183,6 +183,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     const struct oc_rpc_config http = oc_kv_http_config(m);
 
     m->engines.loop = m->cache.copier.loop = m->loop;
+    oc_kv_events_start(&m->events, m->loop, &m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
     if (r == 0) {
         r = port_open(m, &m->http, &http, m->cfg.http_addr, "--http-addr", err);
@@ -204,6 +205,7 @@ static void control_done(void *arg, unsigned index) {
 
     (void)index; /* there is one */
     oc_kv_engines_done(&m->engines);
+    oc_kv_events_stop(&m->events);
     port_done(&m->http);
     port_done(&m->peer);
     if (m->transfer.catalog != NULL) {
@@ -253,6 +255,12 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     return oc_movers_new(&c->copier.threads, c->copier.thread_count, COPY_JOBS_MAX, err);
 }
 
+static int open_events(struct oc_kv_manager *m, struct oc_error *err) {
+    m->engines.events = &m->events;
+    m->cfg.events.publisher.tokens = m->security.event_tokens;
+    return oc_kv_events_open(&m->events, &m->cfg.events, err);
+}
+
 int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
                         struct oc_error *err) {
     unsigned cpus = oc_cpus_usable();
@@ -261,7 +269,7 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
 
     m->cfg = *cfg;
     if (r != 0 || (r = oc_kv_security_open(&m->security, &cfg->security, err)) != 0 ||
-        (r = open_cache(m, cpus, err)) != 0 ||
+        (r = open_events(m, err)) != 0 || (r = open_cache(m, cpus, err)) != 0 ||
         (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, &m->pool, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
@@ -421,6 +429,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     oc_metrics_free(m->cache.metrics);
     oc_kv_gpus_done(&m->cache.gpus);
     oc_shm_done(&m->pool);
+    oc_kv_events_close(&m->events);
     oc_kv_security_close(&m->security);
     free(m->methods);
     return true;

@@ -22,6 +22,7 @@ struct oc_kv_manager_config {
     bool metrics, remote_admin;
     struct oc_kv_security_config security;
     struct oc_kv_tenants tenants;
+    struct oc_kv_events_config events; /* the manager fills in the tokens */
 
     /* The rest applies if there are etcd endpoints. The manager fills in loop, endpoint and the
      * callbacks. */
@@ -53,7 +54,9 @@ struct oc_kv_manager {
     struct oc_kv_cache cache;
     struct oc_kv_engines engines;
     struct oc_kv_dropper dropper;
+    struct oc_kv_events events;
     struct oc_kv_port http, peer;
+    size_t question_bytes; /* held by requests to /prefix */
     bool stopping;
 
     /* Distributed mode. */

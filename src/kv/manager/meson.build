@@ -1,4 +1,4 @@
-kv_manager_deps = [server_dep, kv_channel_dep, kv_device_dep, kv_pool_dep, kv_ssd_dep, kv_transfer_dep,
+kv_manager_deps = [server_dep, kv_channel_dep, kv_device_dep, kv_events_dep, kv_pool_dep, kv_ssd_dep, kv_transfer_dep,
   kv_proto_deps['orbitkv_drop'], jansson_dep, ssl_dep]
 kv_ui_sources = []
 foreach kind, input : {'html': files('ui/page.html'), 'js': ui_common_js + files('ui/page.js')}
@@ -7,6 +7,6 @@ foreach kind, input : {'html': files('ui/page.html'), 'js': ui_common_js + files
 endforeach
 kv_manager_lib = static_library('oc_kv_manager',
   files('copies.c', 'drop.c', 'engines.c', 'http.c', 'manager.c', 'metrics.c', 'namespaces.c', 'query.c', 'requests.c', 'session.c'),
-  files('placement.c', 'probe.c', 'security.c', 'stage.c', 'status.c', 'tenants.c'), kv_ui_sources,
+  files('placement.c', 'prefix.c', 'probe.c', 'security.c', 'stage.c', 'status.c', 'tenants.c'), kv_ui_sources,
   include_directories: inc, implicit_include_directories: false, dependencies: kv_manager_deps)
 kv_manager_dep = declare_dependency(link_with: kv_manager_lib, dependencies: kv_manager_deps)

@@ -19,7 +19,8 @@ static const struct oc_metric_label by_result = {"result", results, OC_ARRAY_LEN
       "TLS handshakes on our ports, by result.", .labels = {&by_port, &by_result})                 \
     X(GAUGE, EXPIRY, "orbitkv_tls_certificate_expiry_seconds",                                     \
       "Unix time at which our certificate expires; 0 if there is none.", .labels = {&by_use})      \
-    X(COUNTER, REFUSED, "orbitkv_auth_refused_total", "HTTP requests without a valid token.")      \
+    X(COUNTER, REFUSED, "orbitkv_auth_refused_total",                                              \
+      "HTTP requests and subscribers to events without a valid token.")                            \
     X(COUNTER, RELOADS, "orbitkv_credential_reloads_total", "Reloads on SIGHUP.")                  \
     X(GAUGE, RELOAD_FAILED, "orbitkv_credential_reload_failed",                                    \
       "1 if the last reload could not use a file.")
@@ -45,6 +46,10 @@ static struct oc_tls_stats stats_of(const struct oc_kv_security *s, unsigned use
     return stats;
 }
 
+static int64_t refusals(const struct oc_auth *tokens) {
+    return tokens != NULL ? (int64_t)oc_auth_refused(tokens) : 0;
+}
+
 static void collect(struct oc_metrics *m, void *arg) {
     const struct oc_kv_security *s = arg;
 
@@ -61,7 +66,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     }
     oc_metrics_set(m, M_RELOADS, 0, (int64_t)s->reloads);
     oc_metrics_set(m, M_RELOAD_FAILED, 0, s->reload_failed);
-    oc_metrics_set(m, M_REFUSED, 0, s->tokens != NULL ? (int64_t)oc_auth_refused(s->tokens) : 0);
+    oc_metrics_set(m, M_REFUSED, 0, refusals(s->tokens) + refusals(s->event_tokens));
 }
 
 /* The password is the file's only line that is not blank. On failure the old one stays. */
@@ -106,8 +111,9 @@ static void warn(const struct oc_kv_security *s) {
             oc_log(OC_LOG_WARN, "check a certificate", OC_F_STR("reason", why.msg));
         }
     }
-    if (s->tokens != NULL && oc_auth_file_is_open(s->tokens)) {
-        oc_log(OC_LOG_WARN, "the token file is world-readable (chmod o-r)");
+    if ((s->tokens != NULL && oc_auth_file_is_open(s->tokens)) ||
+        (s->event_tokens != NULL && oc_auth_file_is_open(s->event_tokens))) {
+        oc_log(OC_LOG_WARN, "a token file is world-readable (chmod o-r)");
     }
 }
 
@@ -131,6 +137,9 @@ int oc_kv_security_open(struct oc_kv_security *s, const struct oc_kv_security_co
     }
     if (r == 0 && given(cfg->http_token_file)) {
         r = oc_auth_new(cfg->http_token_file, &s->tokens, err);
+    }
+    if (r == 0 && given(cfg->events_token_file)) {
+        r = oc_auth_new(cfg->events_token_file, &s->event_tokens, err);
     }
     if (r == 0 && given(cfg->etcd_user)) {
         s->etcd.user = cfg->etcd_user;
@@ -161,6 +170,7 @@ void oc_kv_security_reload(struct oc_kv_security *s) {
     struct oc_error why;
     bool any = s->tokens != NULL && failed(oc_auth_reload(s->tokens, &why), &why);
 
+    any |= s->event_tokens != NULL && failed(oc_auth_reload(s->event_tokens, &why), &why);
     any |= s->etcd.user != NULL && failed(read_password(s, &why), &why);
     for (unsigned use = 0; use < OC_KV_TLS_USES; use++) {
         any |= s->tls[use] != NULL && failed(oc_tls_reload(s->tls[use], &why), &why);
@@ -196,6 +206,7 @@ void oc_kv_security_close(struct oc_kv_security *s) {
         oc_tls_unref(s->tls[use]);
     }
     oc_auth_free(s->tokens);
+    oc_auth_free(s->event_tokens);
     oc_metrics_free(s->metrics);
     explicit_bzero(s, sizeof *s);
 }

@@ -14,6 +14,7 @@ struct oc_kv_security_config {
     const char *http_cert, *http_key, *http_token_file;
     bool etcd_tls;
     const char *etcd_cert, *etcd_key, *etcd_ca, *etcd_user, *etcd_password_file;
+    const char *events_token_file;
 };
 
 /* The servers come first. */
@@ -29,6 +30,7 @@ struct oc_kv_security {
     struct oc_kv_security_config cfg;
     struct oc_tls *tls[OC_KV_TLS_USES]; /* NULL: plain */
     struct oc_auth *tokens;             /* NULL: HTTP needs none */
+    struct oc_auth *event_tokens;       /* NULL: nor do subscribers to events */
     struct oc_etcd_access etcd;
     char
         password[OC_ETCD_PASSWORD_MAX + 1]; /* as last read; the control loop copies it to `etcd` */

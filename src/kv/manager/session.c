@@ -60,6 +60,7 @@ void oc_kv_session_drop(struct oc_kv_session *s, struct oc_map *handles, uint32_
     if (h->region != NULL) {
         oc_kv_region_unref(h->region);
     }
+    oc_kv_topic_release(h->topic);
     free(h->error);
     free(h);
 }
@@ -155,6 +156,16 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
     }
     h->drops = r == 0 && h->ns->epoch != 0 ? s->drops : 0;
     return remember(h, r, err);
+}
+
+static int describe_blocks(struct oc_kv_session *s, const Orbitkv__V1__DescribeBlocks *message,
+                           struct oc_error *err) {
+    struct oc_kv_handle *h = oc_map_find(&s->namespaces, oc_span(&message->id, sizeof message->id));
+
+    /* The namespace may have failed to open, or its closing may have overtaken this message. */
+    return h == NULL || h->ns == NULL
+               ? 0
+               : oc_kv_events_describe(s->engines->events, h->ns, message, &h->topic, err);
 }
 
 static int open_gpu_memory(struct oc_kv_engines *e, const Orbitkv__V1__RegisterMemory *memory,
@@ -259,6 +270,8 @@ static bool read_control(struct oc_kv_session *s) {
             r = open_namespace(s, control->open_namespace, &err);
         } else if (control->register_memory != NULL) {
             r = register_memory(s, control->register_memory, packet.fds[0], &err);
+        } else if (control->describe_blocks != NULL) {
+            r = describe_blocks(s, control->describe_blocks, &err);
         }
         oc_kv_packet_done(&packet);
     } else if (r == OC_E_UNAVAILABLE) {

@@ -10,6 +10,7 @@ struct oc_kv_handle {
     uint32_t id;
     struct oc_kv_namespace *ns;
     uint32_t drops; /* a save that began before the session's count reached this is too old */
+    struct oc_kv_topic *topic;
     struct oc_kv_region *region;
     struct oc_error *error;
 };

@@ -54,6 +54,12 @@ static json_t *shard_list(const struct oc_kv_hosts *hosts) {
     return list;
 }
 
+static json_t *events_of(const struct oc_kv_events *e) {
+    return e->cfg.enabled
+               ? json_pack("{s:I}", "subscriptions", (json_int_t)e->publisher.subscriptions)
+               : NULL;
+}
+
 /* An error of etcd that is not UTF-8 becomes null. */
 static json_t *security_of(const struct oc_kv_manager *m) {
     const struct oc_kv_security *s = &m->security;
@@ -87,8 +93,8 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "placement", oc_kv_placement_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o}", "version", oc_build_version, "problem",
+    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?}", "version", oc_build_version, "problem",
                      oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path),
                      "ssd", m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster,
-                     "security", security_of(m));
+                     "security", security_of(m), "events", events_of(&m->events));
 }

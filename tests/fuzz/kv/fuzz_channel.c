@@ -56,6 +56,24 @@ static void send_opening(struct engine *e, struct oc_span *in, uint32_t id) {
     send_control(e, in, &control, &e->memory.fd, 1);
 }
 
+static void send_description(struct engine *e, struct oc_span *in) {
+    Orbitkv__V1__DescribeBlocks m = ORBITKV__V1__DESCRIBE_BLOCKS__INIT;
+    Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
+    uint8_t lengths[] = {1, 1, 1}, hashes[] = {0, 1, 2};
+    uint32_t tokens[] = {1, 2, 3, 4, 5, 6};
+
+    m.topic = (char *)"t";
+    m.hash_bytes = 1;
+    m.parent = (ProtobufCBinaryData){1, hashes};
+    m.hash_lengths = (ProtobufCBinaryData){3, lengths};
+    m.hashes = (ProtobufCBinaryData){3, hashes};
+    m.block_tokens = 2;
+    m.n_tokens = OC_ARRAY_LEN(tokens);
+    m.tokens = tokens;
+    control.describe_blocks = &m;
+    send_control(e, in, &control, &e->memory.fd, 0);
+}
+
 static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
     static const uint8_t lengths[] = {1, 1, 1, 1, 1, 1, 1, 1};
     static const uint32_t ids[] = {0, 1, 2, 3, 4, 5, 6, 7};
@@ -90,9 +108,11 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
     send_control(e, &in, &control, (int[]){e->channel.fd, e->doorbell}, 2);
     send_opening(e, &in, 0);
     for (int steps = 0; in.len > 0 && !s->closing && steps < 100; steps++) {
-        uint8_t op = take_byte(&in) % 10;
+        uint8_t byte = take_byte(&in), op = byte % 10;
 
-        if (op == 0) {
+        if (byte >= 240) {
+            send_description(e, &in);
+        } else if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {
             send_request(e, &in, op == 9 ? OC_KV_OP_CLOSE_MEMORY : op);
@@ -106,7 +126,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     static _Alignas(8) uint8_t buffer[OC_KV_REQUEST_MAX], pool[POOL_BYTES];
     static struct oc_kv_piece pieces[ORBITKV_MAX_PIECES];
     static struct oc_kv_cache cache = {.query_budget = {0, 2000}, .copier = {.pool = pool}};
+    /* The publisher's queue is full, so batches are encoded and then dropped. */
+    static struct oc_kv_events events = {.publisher = {.posted_bytes = SIZE_MAX}};
     static struct oc_kv_engines engines = {.cache = &cache,
+                                           .events = &events,
                                            .instance_budget_bytes = 2500,
                                            .max_sessions = 1,
                                            .buffer = buffer,
@@ -118,10 +141,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         oc_log_set_fd(-1);
         OC_CHECK(oc_loop_new(&engines.loop, NULL) == 0);
         OC_CHECK(oc_kv_manager_metrics_new(&cache, &cache.metrics) == 0);
+        OC_CHECK(oc_kv_events_open(&events,
+                                   &(struct oc_kv_events_config){.topic = "all", .medium = "CPU"},
+                                   NULL) == 0);
+        events.cfg.enabled = true;
         oc_list_init(&engines.sessions);
         oc_list_init(&engines.polled);
     }
     OC_CHECK(oc_kv_store_init(&cache.store, POOL_BYTES, 1) == 0);
+    oc_kv_events_start(&events, engines.loop, &cache.store);
     OC_CHECK(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, sockets) == 0);
     OC_CHECK(oc_shm_create(&e.channel, "channel", sizeof(struct oc_kv_channel), 0, NULL) == 0);
     OC_CHECK(oc_shm_create(&e.memory, "memory", 4096, 0, NULL) == 0);
@@ -133,6 +161,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     OC_CHECK(s->budget.used == 0);
     oc_kv_session_free(s);
     OC_CHECK(cache.query_budget.used == 0 && cache.store.stats.referenced_bytes == 0);
+    oc_kv_events_stop(&events);
     oc_kv_store_done(&cache.store);
     oc_shm_done(&e.channel);
     oc_shm_done(&e.memory);

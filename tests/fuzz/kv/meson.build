@@ -3,3 +3,4 @@ fuzz_targets += [['kv_channel', files('fuzz_channel.c'), [kv_manager_dep]]]
 fuzz_targets += [['kv_transfer', [files('fuzz_transfer.c'), kv_transfer_sources],
   [block_dep, ticket_dep, kv_proto_deps['orbitkv_transfer']]]]
 fuzz_targets += [['kv_ssd', files('fuzz_ssd.c'), [block_dep]]]
+fuzz_targets += [['kv_prefix', files('fuzz_prefix.c'), [kv_manager_dep]]]

@@ -1,0 +1,342 @@
+/* The sockets are vLLM's, except that XPUB shows whether anyone has subscribed. Until then batches
+ * wait in the replay buffer, so a router that reconnects after a restart sees the reset event.
+ *
+ * A ZeroMQ descriptor signals only changes, so each socket is read until it is empty, and again
+ * after every send. */
+#include "kv/events/publisher.h"
+
+#include <endian.h>
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/log.h"
+#include "io/tcp.h"
+
+#define KEPT_MAX       10000 /* as in vLLM */
+#define KEPT_BYTES_MAX (64u << 20)
+#define FRAMES_MAX     8u   /* a login request has the most */
+#define FRAME_BYTES    256u /* names, passwords and routing ids have at most 255 */
+#define STALL_MS       30000
+#define LINGER_MS      200
+
+struct batch {
+    struct oc_letter letter;
+    struct oc_list link;
+    struct oc_kv_publisher *publisher;
+    _Atomic unsigned refs; /* ours, and one for each message in ZeroMQ's queues */
+    uint64_t sequence;
+    size_t topic_len, len;
+    uint8_t bytes[]; /* the payload, then the topic */
+};
+
+struct message {
+    size_t count; /* of frames; those beyond FRAMES_MAX are dropped */
+    struct oc_span frames[FRAMES_MAX];
+    uint8_t bytes[FRAMES_MAX + 1][FRAME_BYTES];
+};
+
+/* ---- frames ---- */
+
+static bool receive(struct oc_kv_publisher *p, unsigned which, struct message *m) {
+    int more = 1;
+    size_t more_len = sizeof more;
+
+    for (m->count = 0; more; m->count++) {
+        size_t i = m->count < FRAMES_MAX ? m->count : FRAMES_MAX;
+        int n = p->zmq.recv(p->sockets[which], m->bytes[i], FRAME_BYTES, ZMQ_DONTWAIT);
+
+        if (n < 0 || p->zmq.getsockopt(p->sockets[which], ZMQ_RCVMORE, &more, &more_len) != 0) {
+            return false;
+        }
+        if (i < FRAMES_MAX) {
+            m->frames[i] = oc_span(m->bytes[i], (size_t)n < FRAME_BYTES ? (size_t)n : FRAME_BYTES);
+        }
+    }
+    return true;
+}
+
+/* All three kinds of socket drop a message that they cannot queue. */
+static void send_frames(struct oc_kv_publisher *p, unsigned which, const struct oc_span *frames,
+                        size_t count, bool more) {
+    for (size_t i = 0; i < count; i++) {
+        (void)p->zmq.send(p->sockets[which], frames[i].p, frames[i].len,
+                          ZMQ_DONTWAIT | (more || i + 1 < count ? ZMQ_SNDMORE : 0));
+    }
+}
+
+static void batch_unref(void *bytes, void *batch) {
+    (void)bytes; /* they are part of the batch */
+    if (atomic_fetch_sub(&((struct batch *)batch)->refs, 1) == 1) {
+        free(batch);
+    }
+}
+
+static void send_batch(struct oc_kv_publisher *p, unsigned which, struct batch *b) {
+    const uint64_t sequence = htobe64(b->sequence);
+    const struct oc_span head[] = {oc_span(b->bytes + b->len, b->topic_len), oc_span(&sequence, 8)};
+    struct oc_zmq_msg payload;
+
+    send_frames(p, which, head, OC_ARRAY_LEN(head), true);
+    if (p->zmq.msg_init_data(&payload, b->bytes, b->len, batch_unref, b) != 0) {
+        send_frames(p, which, &OC_SPAN_EMPTY, 1, false); /* the message must end */
+        return;
+    }
+    atomic_fetch_add(&b->refs, 1);
+    if (p->zmq.msg_send(&payload, p->sockets[which], ZMQ_DONTWAIT) < 0) {
+        (void)p->zmq.msg_close(&payload); /* fails only for an invalid message */
+    }
+}
+
+/* The first batch with at least this sequence, or the end of the list. */
+static struct oc_list *find_from(struct oc_kv_publisher *p, uint64_t sequence) {
+    struct oc_list *it = &p->kept;
+
+    while (it->prev != &p->kept &&
+           OC_CONTAINER(it->prev, struct batch, link)->sequence >= sequence) {
+        it = it->prev;
+    }
+    return it;
+}
+
+/* ---- the three sockets ---- */
+
+static void read_subscriptions(struct oc_kv_publisher *p) {
+    struct message m;
+
+    while (receive(p, OC_KV_SOCKET_LIVE, &m)) {
+        if (m.frames[0].len > 0 && m.frames[0].p[0] <= 1) {
+            p->subscriptions += m.frames[0].p[0] == 1 ? 1 : -(p->subscriptions > 0);
+        }
+    }
+}
+
+static void serve_live(void *arg) {
+    struct oc_kv_publisher *p = arg;
+
+    read_subscriptions(p);
+    for (struct oc_list *it = p->subscriptions > 0 ? find_from(p, p->unsent) : &p->kept;
+         it != &p->kept; it = it->next) {
+        struct batch *b = OC_CONTAINER(it, struct batch, link);
+
+        send_batch(p, OC_KV_SOCKET_LIVE, b);
+        p->unsent = b->sequence + 1;
+    }
+    read_subscriptions(p);
+}
+
+/* A request is [routing id, empty, first sequence]. The answer ends with the sequence -1. */
+static void serve_replay(void *arg) {
+    static const uint64_t end = UINT64_MAX;
+    const struct oc_span last[] = {OC_SPAN_EMPTY, oc_span(&end, 8), OC_SPAN_EMPTY};
+    struct oc_kv_publisher *p = arg;
+    struct message m;
+    uint64_t first;
+
+    while (receive(p, OC_KV_SOCKET_REPLAY, &m)) {
+        if (m.count != 3 || m.frames[1].len != 0 || m.frames[2].len != sizeof first) {
+            oc_log_limited(OC_LOG_WARN, "ignored a malformed request to replay KV events");
+            continue;
+        }
+        memcpy(&first, m.frames[2].p, sizeof first);
+        for (struct oc_list *it = find_from(p, be64toh(first)); it != &p->kept; it = it->next) {
+            send_frames(p, OC_KV_SOCKET_REPLAY, m.frames, 2, true);
+            send_batch(p, OC_KV_SOCKET_REPLAY, OC_CONTAINER(it, struct batch, link));
+        }
+        send_frames(p, OC_KV_SOCKET_REPLAY, m.frames, 2, true);
+        send_frames(p, OC_KV_SOCKET_REPLAY, last, OC_ARRAY_LEN(last), false);
+    }
+}
+
+/* ZeroMQ asks about each PLAIN login (ZAP, its RFC 27). The password is the eighth frame. */
+static void serve_login(void *arg) {
+    static const char scheme[] = "Bearer ";
+    struct oc_kv_publisher *p = arg;
+    uint8_t header[sizeof scheme + FRAME_BYTES];
+    struct message m;
+
+    while (receive(p, OC_KV_SOCKET_LOGIN, &m)) {
+        struct oc_span password = m.count == FRAMES_MAX ? m.frames[7] : OC_SPAN_LIT("");
+
+        memcpy(header, scheme, sizeof scheme - 1);
+        memcpy(header + sizeof scheme - 1, password.p, password.len);
+        bool ok = oc_auth_allows(p->cfg.tokens, oc_span(header, sizeof scheme - 1 + password.len));
+        const struct oc_span reply[] = {
+            m.frames[0],   m.frames[1],   oc_span_str(ok ? "200" : "400"),
+            OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY};
+        if (!ok) {
+            oc_log_limited(OC_LOG_WARN,
+                           "refused a subscriber to KV events: its password is no valid token",
+                           OC_F_SPAN("peer", m.frames[3]));
+        }
+        send_frames(p, OC_KV_SOCKET_LOGIN, reply, OC_ARRAY_LEN(reply), false);
+    }
+}
+
+/* ---- batches ---- */
+
+static void forget_oldest(struct oc_kv_publisher *p) {
+    struct batch *b = OC_CONTAINER(oc_list_pop_front(&p->kept), struct batch, link);
+
+    p->kept_count--;
+    p->kept_bytes -= b->len;
+    batch_unref(NULL, b);
+}
+
+static void on_batch(struct oc_letter *letter) {
+    struct batch *b = OC_CONTAINER(letter, struct batch, letter);
+    struct oc_kv_publisher *p = b->publisher;
+
+    p->posted_bytes -= b->len;
+    oc_list_push_back(&p->kept, &b->link);
+    p->kept_count++;
+    p->kept_bytes += b->len;
+    if (p->context != NULL) {
+        serve_live(p);
+    }
+    while (p->kept_count > KEPT_MAX || p->kept_bytes > KEPT_BYTES_MAX) {
+        forget_oldest(p);
+    }
+}
+
+bool oc_kv_publisher_send(struct oc_kv_publisher *p, const char *topic, struct oc_span payload) {
+    struct oc_span name = oc_span_str(topic);
+    struct batch *b =
+        p->posted_bytes < KEPT_BYTES_MAX ? malloc(sizeof *b + payload.len + name.len) : NULL;
+
+    p->sequence++;
+    if (b == NULL) {
+        return false;
+    }
+    *b = (struct batch){.letter = {.fn = on_batch},
+                        .publisher = p,
+                        .refs = 1,
+                        .sequence = p->sequence - 1,
+                        .topic_len = name.len,
+                        .len = payload.len};
+    memcpy(b->bytes, payload.p, payload.len);
+    memcpy(b->bytes + payload.len, name.p, name.len);
+    p->posted_bytes += payload.len;
+    oc_loop_post(oc_workers_loop(p->thread, 0), &b->letter);
+    return true;
+}
+
+/* ---- start and stop ---- */
+
+static int open_socket(struct oc_kv_publisher *p, unsigned which, struct oc_loop *loop,
+                       struct oc_error *err) {
+    static const int types[] = {ZMQ_REP, ZMQ_XPUB, ZMQ_ROUTER};
+    static void (*const handlers[])(void *) = {serve_login, serve_live, serve_replay};
+    static const int64_t inbound_bytes = 4096;
+    const int options[][2] = {
+        {ZMQ_LINGER, LINGER_MS},
+        {ZMQ_SNDHWM, KEPT_MAX + 1},
+        {ZMQ_TCP_MAXRT, STALL_MS},
+        {ZMQ_TCP_KEEPALIVE, 1},
+        {ZMQ_PLAIN_SERVER, p->cfg.tokens != NULL},
+    };
+    void *socket = p->sockets[which] = p->zmq.socket(p->context, types[which]);
+    int fd;
+    size_t fd_len = sizeof fd;
+    bool ok = socket != NULL && p->zmq.getsockopt(socket, ZMQ_FD, &fd, &fd_len) == 0 &&
+              p->zmq.setsockopt(socket, ZMQ_MAXMSGSIZE, &inbound_bytes, sizeof inbound_bytes) == 0;
+
+    for (size_t i = 0; ok && i < OC_ARRAY_LEN(options); i++) {
+        ok = p->zmq.setsockopt(socket, options[i][0], &options[i][1], sizeof(int)) == 0;
+    }
+    ok = ok && (which != OC_KV_SOCKET_LOGIN || p->zmq.bind(socket, "inproc://zeromq.zap.01") == 0);
+    if (!ok || oc_fd_watch_new(loop, fd, handlers[which], p, &p->watches[which]) != 0) {
+        return oc_error_set(err, OC_E_INTERNAL, "cannot open a ZeroMQ socket: %s",
+                            p->zmq.strerror(errno));
+    }
+    handlers[which](p);
+    return 0;
+}
+
+static int attach(struct oc_kv_publisher *p, unsigned which, const char *addr, bool listen,
+                  struct oc_error *err) {
+    void *socket = p->sockets[which];
+    char host[256], url[320];
+    size_t url_len = sizeof url;
+    struct oc_error why;
+    uint16_t port;
+
+    addr += strncmp(addr, "tcp://", 6) == 0 ? 6 : 0;
+    if (oc_addr_split(addr, host, sizeof host, &port, &why) != 0) {
+        return oc_error_set(err, OC_E_INVALID, "an address for KV events is wrong: %s", why.msg);
+    }
+    const int v6 = addr[0] == '[';
+    bool local = listen && strcmp(host, "localhost") == 0; /* ZeroMQ binds to no host name */
+    (void)snprintf(url, sizeof url, v6 ? "tcp://[%s]:%u" : "tcp://%s:%u",
+                   local             ? "127.0.0.1"
+                   : host[0] != '\0' ? host
+                                     : "*",
+                   port);
+    if (p->zmq.setsockopt(socket, ZMQ_IPV6, &v6, sizeof v6) != 0 ||
+        (listen ? p->zmq.bind : p->zmq.connect)(socket, url) != 0) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "cannot %s '%.200s' for KV events: %s",
+                            listen ? "listen on" : "connect to", addr, p->zmq.strerror(errno));
+    }
+    if (listen && p->zmq.getsockopt(socket, ZMQ_LAST_ENDPOINT, url, &url_len) == 0) {
+        p->ports[which] = (uint16_t)strtoul(strrchr(url, ':') + 1, NULL, 10);
+    }
+    return 0;
+}
+
+static int open_sockets(void *arg, unsigned index, struct oc_loop *loop, struct oc_error *err) {
+    struct oc_kv_publisher *p = arg;
+    const char *const addrs[] = {NULL, p->cfg.addr, p->cfg.replay_addr};
+    int r = 0;
+
+    (void)index; /* there is one */
+    if ((p->context = p->zmq.ctx_new()) == NULL) {
+        return oc_error_errno(err, errno, "cannot start ZeroMQ");
+    }
+    for (unsigned i = p->cfg.tokens == NULL; r == 0 && i < OC_KV_SOCKETS; i++) {
+        r = open_socket(p, i, loop, err);
+        if (r == 0 && addrs[i] != NULL && addrs[i][0] != '\0') {
+            r = attach(p, i, addrs[i], true, err);
+        }
+    }
+    for (size_t i = 0; r == 0 && i < p->cfg.router_count; i++) {
+        r = attach(p, OC_KV_SOCKET_LIVE, p->cfg.routers[i], false, err);
+    }
+    if (r == 0) {
+        serve_live(p);
+        serve_replay(p);
+    }
+    return r;
+}
+
+static void close_sockets(void *arg, unsigned index) {
+    struct oc_kv_publisher *p = arg;
+
+    (void)index; /* there is one */
+    for (unsigned i = OC_KV_SOCKETS; i-- > 0;) {
+        oc_fd_watch_free(p->watches[i]);
+        if (p->sockets[i] != NULL) {
+            (void)p->zmq.close(p->sockets[i]); /* fails only for an invalid socket */
+        }
+    }
+    if (p->context != NULL) {
+        (void)p->zmq.ctx_term(OC_TAKE(p->context)); /* signals are blocked */
+    }
+}
+
+int oc_kv_publisher_start(struct oc_kv_publisher *p, const struct oc_kv_publisher_config *cfg,
+                          struct oc_error *err) {
+    const struct oc_workers_config thread = {
+        .name = "kv-events", .count = 1, .init = open_sockets, .done = close_sockets, .arg = p};
+    int r = oc_zmq_load(&p->zmq, err);
+
+    p->cfg = *cfg;
+    oc_list_init(&p->kept);
+    return r != 0 ? r : oc_workers_start(&thread, &p->thread, err);
+}
+
+void oc_kv_publisher_stop(struct oc_kv_publisher *p) {
+    oc_workers_free(OC_TAKE(p->thread));
+    while (p->kept_count > 0) {
+        forget_oldest(p);
+    }
+}

@@ -1,0 +1,46 @@
+/* Sends batches of events over ZeroMQ, on a thread of its own, and keeps the latest for replay. */
+#ifndef OC_KV_EVENTS_PUBLISHER_H
+#define OC_KV_EVENTS_PUBLISHER_H
+
+#include <stdatomic.h>
+
+#include "base/list.h"
+#include "kv/events/zmq.h"
+#include "rpc/auth.h"
+#include "server/workers.h"
+
+/* Addresses are "HOST:PORT", with or without "tcp://". NULL or empty: none. */
+struct oc_kv_publisher_config {
+    const char *addr, *replay_addr;
+    const char *const *routers; /* to connect to */
+    size_t router_count;
+    struct oc_auth *tokens; /* NULL: subscribers need no password */
+};
+
+enum { OC_KV_SOCKET_LOGIN, OC_KV_SOCKET_LIVE, OC_KV_SOCKET_REPLAY, OC_KV_SOCKETS };
+
+struct oc_kv_publisher {
+    struct oc_kv_publisher_config cfg;
+    struct oc_workers *thread;
+    uint64_t sequence;           /* of the next batch; the caller's */
+    _Atomic size_t posted_bytes; /* on their way to the thread */
+    _Atomic int64_t subscriptions;
+    uint16_t ports[OC_KV_SOCKETS];
+
+    /* The thread's. */
+    struct oc_zmq zmq;
+    void *context, *sockets[OC_KV_SOCKETS];
+    struct oc_fd_watch *watches[OC_KV_SOCKETS];
+    struct oc_list kept; /* oldest first */
+    size_t kept_count, kept_bytes;
+    uint64_t unsent; /* the first sequence that waits for a subscriber */
+};
+
+/* `p` is zeroed. */
+int oc_kv_publisher_start(struct oc_kv_publisher *p, const struct oc_kv_publisher_config *cfg,
+                          struct oc_error *err);
+/* One thread. Copies both. False if the batch is lost, which leaves a gap in the sequence. */
+bool oc_kv_publisher_send(struct oc_kv_publisher *p, const char *topic, struct oc_span payload);
+void oc_kv_publisher_stop(struct oc_kv_publisher *p);
+
+#endif

@@ -1,0 +1,96 @@
+/* The holders of a prefix, the budget of descriptions, and the size of event batches. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "core/routing/batch.h"
+#include "core/routing/holders.h"
+
+/* Each word lists the owners of one block. */
+static size_t prefix_of(const char *lists, char owner) {
+    struct oc_kv_holders h = {0};
+
+    for (const char *at = lists; *at != '\0'; at += *at == ' ') {
+        struct oc_kv_candidate list[OC_KV_CANDIDATES_MAX] = {0};
+        size_t count = 0;
+
+        while (*at > ' ') {
+            list[count++].owner.bytes[0] = (uint8_t)*at++;
+        }
+        oc_kv_holders_add(&h, list, count);
+    }
+    for (size_t i = 0; i < h.count; i++) {
+        if (h.items[i].owner.bytes[0] == (uint8_t)owner) {
+            return h.items[i].blocks;
+        }
+    }
+    return 0;
+}
+
+static void test_holders(void **state) {
+    (void)state;
+    assert_int_equal(prefix_of("ab ab a", 'a'), 3);
+    assert_int_equal(prefix_of("ab ab a", 'b'), 2);
+    assert_int_equal(prefix_of("ab b ab", 'a'), 1);
+    assert_int_equal(prefix_of("b ab ab", 'a'), 0);
+    /* A full list leaves out owners. */
+    assert_int_equal(prefix_of("abcd abcd e", 'e'), 3);
+    assert_int_equal(prefix_of("ae abcd ae", 'e'), 3);
+    assert_int_equal(prefix_of("ae abcd a", 'e'), 1);
+    assert_int_equal(prefix_of("a abcd b", 'b'), 0);
+}
+
+static void test_the_oldest_descriptions_go_first(void **state) {
+    static const uint32_t tokens[1000] = {7};
+    const struct oc_kv_description what = {true, 9, tokens, 1000};
+    const struct oc_kv_digest name = {{1}}, other = {{2}};
+    struct oc_kv_descriptions d;
+
+    (void)state;
+    oc_kv_descriptions_init(&d, 10000, 1); /* two of 4,000 bytes fit */
+    for (const char *key = "abac"; *key != '\0'; key++) {
+        oc_kv_descriptions_put(&d, &name, oc_span(key, 1), &what);
+    }
+    assert_int_equal(oc_kv_descriptions_find(&d, &name, OC_SPAN_LIT("a"))->tokens[0], 7);
+    assert_int_equal(oc_kv_descriptions_find(&d, &name, OC_SPAN_LIT("c"))->parent, 9);
+    assert_null(oc_kv_descriptions_find(&d, &name, OC_SPAN_LIT("b")));
+    assert_null(oc_kv_descriptions_find(&d, &other, OC_SPAN_LIT("a")));
+    oc_kv_descriptions_done(&d);
+}
+
+static void test_the_largest_events_fit_a_batch(void **state) {
+    static struct oc_kv_event_batch b = {.medium = "0123456789012345678901234567890"};
+    static uint32_t tokens[OC_KV_BLOCK_TOKENS_MAX];
+    uint64_t hash = 0;
+    bool due = false;
+
+    (void)state;
+    memset(tokens, 0xff, sizeof tokens);
+    while (b.len < OC_KV_EVENTS_DUE_BYTES - 300) {
+        assert_false(oc_kv_event_batch_add(&b, OC_KV_EVENT_STORED, 0,
+                                           &(struct oc_kv_description){false, 0, tokens, 1}));
+    }
+    for (; !due; hash++) {
+        const struct oc_kv_description what = {
+            true, hash, tokens, hash < OC_KV_EVENT_BLOCKS ? 32 : OC_KV_BLOCK_TOKENS_MAX};
+
+        due = oc_kv_event_batch_add(&b, OC_KV_EVENT_STORED, hash + 1, &what);
+    }
+    assert_int_equal(hash, OC_KV_EVENT_BLOCKS + 1);
+    struct oc_span payload = oc_kv_event_batch_take(&b, 0);
+    assert_true(payload.len > OC_KV_EVENTS_DUE_BYTES + 2 * 5 * OC_KV_BLOCK_TOKENS_MAX);
+    assert_int_equal(oc_kv_event_batch_take(&b, 0).len, 0);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_holders),
+        cmocka_unit_test(test_the_oldest_descriptions_go_first),
+        cmocka_unit_test(test_the_largest_events_fit_a_batch),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
