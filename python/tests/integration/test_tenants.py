@@ -42,8 +42,15 @@ def acting_as(uid, gid=4999, groups=()):
 
 
 def engine(manager, uid, block_bytes=BLOCK, **groups):
-    with acting_as(uid, **groups):
-        return manager.connect().namespace("model", block_bytes)
+    """The path goes through a descriptor, because TMPDIR may be closed to other users."""
+    folder, name = os.path.split(manager.socket)
+    fd = os.open(folder, os.O_PATH)
+    try:
+        with acting_as(uid, **groups):
+            manager.clients.append(orbitkv.connect(f"/proc/self/fd/{fd}/{name}", timeout=60))
+    finally:
+        os.close(fd)
+    return manager.clients[-1].namespace("model", block_bytes)
 
 
 def used(manager, tenant):
@@ -130,10 +137,11 @@ def test_blocks_from_peers_stay_within_the_tenant_and_its_quota(kv, tmp_path, us
 
 
 def test_an_engine_trusts_a_manager_of_another_user_only_if_it_is_named(kv, monkeypatch):
-    manager = kv.manager(*TENANTS, f"--ports-file={kv.sockets / 'ports'}", start=False)
-    manager.ports_file = kv.sockets / "ports"
+    manager = kv.manager(*TENANTS, "--ports-file=ports", "--bootstrap-socket=m", start=False)
+    manager.ports_file, manager.socket = kv.sockets / "ports", str(kv.sockets / "m")
+    shutil.copy(manager_binary(), kv.sockets / "program")
     user = ["setpriv", "--reuid=4000", "--regid=4000", "--clear-groups", "--pdeathsig=KILL"]
-    manager.command = [*user, shutil.copy(manager_binary(), kv.sockets), *manager.command[1:]]
+    manager.command = ["env", "-C", str(kv.sockets), *user, "./program", *manager.command[1:]]
     manager.start()
     with pytest.raises(orbitkv.Error, match=r"runs as uid 4000 .* ORBITKV_MANAGER_UID"):
         engine(manager, 4001)
