@@ -4,6 +4,7 @@ import zmq
 from engines import Engine, private_network
 from kvevents import ON, Subscriber, chains, open_socket, replay
 from kvharness import Deployment, wait_for
+from kvpeers import empty_pool
 
 TOPIC = "kv@10.0.0.7:8000@model"
 
@@ -25,7 +26,7 @@ def test_the_managers_events_match_the_engines(tmp_path):
         (result,) = engine.generate(prompt)
         engine.generate(prompt[:130], salt="private")
         engine.call("drain")
-        assert manager.post("/cache/memory/cleanup")[0] == 200
+        empty_pool(manager)
         ours.until(lambda: len(ours.blocks(TOPIC, "BlockRemoved")) == 4)
         dealer = open_socket(kv, zmq.DEALER)
         dealer.connect(config["replay_endpoint"])

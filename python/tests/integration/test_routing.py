@@ -11,7 +11,7 @@ import pytest
 import zmq
 from kvevents import ON, Subscriber, chains, open_socket, port_of, replay, short
 from kvharness import hashes, request, wait_for
-from kvpeers import KIB, digest, eventually_restored
+from kvpeers import KIB, digest, empty_pool, eventually_restored
 from zmq.utils.monitor import recv_monitor_message
 
 import orbitkv
@@ -44,7 +44,7 @@ def test_an_engines_topic_has_its_blocks_with_tokens_and_parents(kv, count, size
     assert cache.namespace("other", 256).save([b"\1\2"], bytes(256)) == 1
     for _ in range(2):
         assert blocks.save(keys, bytes(256 * count)) == count
-    manager.post("/cache/memory/cleanup")
+    empty_pool(manager)
     router.until(lambda: len(router.blocks(POD, "BlockRemoved")) == count)
     router.until(lambda: len(router.blocks("orbitkv", "BlockRemoved")) == count + 1)
 

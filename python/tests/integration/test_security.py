@@ -122,8 +122,8 @@ def test_a_requester_refuses_a_source_of_another_ca_until_both_are_reloaded(kv, 
     kv.use("tcp")
     etcd = kv.etcd()
     pki.node("a", ca="other-ca").node("b")
-    a = kv.member(etcd, "a", ["a"], *pki.peer_flags("a"))
-    b = kv.member(etcd, "b", ["a"], *pki.peer_flags("b"))
+    a = kv.member(etcd, "a", ["a"], LONG_LEASE, *pki.peer_flags("a"))
+    b = kv.member(etcd, "b", ["a"], LONG_LEASE, *pki.peer_flags("b"))
     keys, _ = new_chain(a)
     assert restored(b.connect().namespace("model", KIB), keys) == b""
     logged(b, "the certificate is not accepted")
@@ -264,8 +264,9 @@ def test_etcd_with_a_password(kv, pki, capsys):
     password.write_text("second")
     b.reload()
     assert "members/b" in etcd.ctl("get", "--prefix", "--keys-only", "/orbitkv/")
+    start_s = time.monotonic()
     assert b.stop() == 0
-    if "DEADLINE" not in b.log():
+    if time.monotonic() - start_s < 2.5:  # After 3 s, it gives up.
         assert "members/b" not in etcd.ctl("get", "--prefix", "--keys-only", "/orbitkv/")
 
 

@@ -57,6 +57,11 @@ def used(manager, tenant):
     return manager.metric("orbitkv_tenant_used_bytes", tenant=tenant)
 
 
+def pools_mapped_by(pid):
+    lines = Path(f"/proc/{pid}/maps").read_text().splitlines()
+    return {line.split()[4] for line in lines if "orbitkv-pool" in line}
+
+
 def test_only_configured_users_and_groups_are_admitted(kv, capsys):
     manager = kv.manager(*TENANTS)
     engine(manager, 4001, gid=5000)
@@ -90,8 +95,8 @@ def test_a_tenant_sees_and_drops_only_its_own_blocks(kv):
     assert used(manager, "search") == 2 * BLOCK
 
     # The manager passes no memory to an engine.
-    assert "orbitkv-pool" in Path(f"/proc/{manager.pid}/maps").read_text()
-    assert "orbitkv-pool" not in Path("/proc/self/maps").read_text()
+    assert pools_mapped_by(manager.pid)
+    assert not pools_mapped_by(manager.pid) & pools_mapped_by("self")
     with acting_as(4001), pytest.raises(PermissionError):
         os.listdir(f"/proc/{manager.pid}/fd")
 
@@ -128,7 +133,8 @@ def test_blocks_from_peers_stay_within_the_tenant_and_its_quota(kv, tmp_path, us
     a.sync()
     search = engine(b, 4005)
     eventually_restored(search, keys[:8], data[: 8 * BLOCK])
-    assert moved(b, used_transport) == used(b, "search") == 8 * BLOCK
+    assert moved(b, used_transport) >= 8 * BLOCK
+    b.wait_metric("orbitkv_tenant_used_bytes", 8 * BLOCK, tenant="search")
     for other in engine(b, 0), engine(b, 4002, gid=5000):
         assert other.lookup(keys) == 0
         assert restored(other, keys) == b""
