@@ -78,8 +78,12 @@ enum ocache_gossip_label_mode {
 /* What becomes of values that a node stored before others owned its ranges while it was away. */
 enum ocache_rejoin {
     OCACHE_REJOIN_KEEP = 0, /* served, and counted: others may have overwritten them meanwhile */
-    OCACHE_REJOIN_DROP = 1  /* misses, and removed */
+    OCACHE_REJOIN_DROP = 1, /* misses, and removed */
+    OCACHE_REJOIN_SYNC = 2  /* brought up to date; also turns on handover and migration */
 };
+
+/* For a limit or a time whose 0 means the default: no limit, or never. */
+#define OCACHE_NONE UINT64_MAX
 
 struct ocache_node_config {
     const char *disk;        /* data directory; made if missing */
@@ -126,7 +130,7 @@ struct ocache_node_config {
     const char *advertise_addr; /* [found out] where others reach listen_addr */
     uint64_t heartbeat_interval_ms, heartbeat_timeout_ms; /* [1000, 60000] */
     unsigned tokens;                                      /* [512] of this node in the ring */
-    unsigned replication_factor;                          /* [1] the only one there is */
+    unsigned replication_factor;                          /* [1] copies of each value, up to 5 */
     bool epoch_compat; /* the epoch as other implementations compute it */
     enum ocache_rejoin rejoin;
     enum ocache_gossip_transport gossip_transport;
@@ -151,6 +155,15 @@ struct ocache_node_config {
      * with a new data directory. */
     uint64_t join_timeout_ms;
     enum ocache_gossip_label_mode gossip_label_mode;
+
+    /* Replication: with OCACHE_REJOIN_SYNC, or a factor above 1. */
+    const char *zone;            /* [none] copies go to different zones */
+    unsigned min_members;        /* [0] serve only while so many nodes are up */
+    uint64_t lease_ms;           /* [3000 at factor 1, else 1000] of read leases */
+    uint64_t handoff_timeout_ms; /* [20000] for handing keys over at a stop; OCACHE_NONE: 0 */
+    uint64_t migration_bytes_per_second; /* [64 MiB] of background copies; OCACHE_NONE: no limit */
+    uint64_t repair_interval_ms;         /* [60000] between comparisons; OCACHE_NONE: never */
+    uint64_t hint_bytes;                 /* [64 MiB] of memory for hints */
 };
 
 /* Everything zero but the addresses (:9000, :9001) and memory_bytes (OCACHE_MEMORY_AUTO). The
@@ -195,11 +208,11 @@ bool ocache_node_is_ready(const struct ocache_local_node *node);
  * read before in force. */
 int ocache_node_reload(struct ocache_local_node *node, struct ocache_error *err);
 
-/* In a cluster: tell the others first, for half a second. Refuse new connections and calls, give
- * those in progress timeout_ms to end, then cut them off; flush, write a checkpoint, close, free.
- * OCACHE_DEADLINE_EXCEEDED: something (the load, a disk that does not answer) would not end; the
- * node is then not freed, and the process had better exit, which loses nothing acknowledged. Once,
- * and with no other call on the node in progress. */
+/* In a cluster: tell the others first, for half a second, and hand keys over to them. Refuse new
+ * connections and calls, give those in progress timeout_ms to end, then cut them off; flush, write
+ * a checkpoint, close, free. OCACHE_DEADLINE_EXCEEDED: something (the load, a disk that does not
+ * answer) would not end; the node is then not freed, and the process had better exit, which loses
+ * nothing acknowledged. Once, and with no other call on the node in progress. */
 int ocache_node_stop(struct ocache_local_node *node, uint64_t timeout_ms);
 
 #ifdef __cplusplus

@@ -119,6 +119,11 @@ static void log_options(struct oc_opts *o) {
     }
 }
 
+/* A flag says "none" with 0, which in the configuration means the default. */
+static uint64_t or_none(uint64_t value) {
+    return value != 0 ? value : OCACHE_NONE;
+}
+
 static struct ocache_node_config node_config(const struct oc_opts *o,
                                              const struct ocache_app_options *app) {
     struct ocache_node_config cfg;
@@ -170,6 +175,13 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
     cfg.replication_factor = (unsigned)app->replication_factor;
     cfg.epoch_compat = app->epoch_compat;
     cfg.rejoin = (enum ocache_rejoin)app->rejoin;
+    cfg.zone = app->zone;
+    cfg.min_members = (unsigned)app->min_members;
+    cfg.lease_ms = (uint64_t)app->lease_ns / OC_NS_PER_MS;
+    cfg.handoff_timeout_ms = or_none((uint64_t)app->handoff_timeout_ns / OC_NS_PER_MS);
+    cfg.migration_bytes_per_second = or_none(app->migration_bytes_per_second);
+    cfg.repair_interval_ms = or_none((uint64_t)app->repair_interval_ns / OC_NS_PER_MS);
+    cfg.hint_bytes = app->hint_memory;
     cfg.gossip_transport = (enum ocache_gossip_transport)app->gossip_transport;
     cfg.gossip_label = app->gossip_label;
     cfg.gossip_label_mode = (enum ocache_gossip_label_mode)app->gossip_label_mode;

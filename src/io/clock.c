@@ -17,6 +17,10 @@ uint64_t oc_mono_ns(void) {
     return read_ns(CLOCK_MONOTONIC);
 }
 
+uint64_t oc_boot_ns(void) {
+    return read_ns(CLOCK_BOOTTIME);
+}
+
 struct oc_now oc_now_real(void) {
     return (struct oc_now){read_ns(CLOCK_MONOTONIC), read_ns(CLOCK_REALTIME)};
 }

@@ -30,6 +30,7 @@ void oc_loop_stop(struct oc_loop *loop); /* any thread; also before the run */
 /* The time, read once per loop turn. */
 struct oc_now oc_loop_now(struct oc_loop *loop);
 uint64_t oc_mono_ns(void); /* the monotonic clock, read now */
+uint64_t oc_boot_ns(void); /* the same, but it also runs while the machine is suspended */
 /* The real clock, as a table; reads the time at every call. */
 const struct oc_clock *oc_clock_real(void);
 /* 64 bits of randomness from the system, to seed a generator with. */

@@ -377,7 +377,8 @@ static bool retry_later(struct oc_peer_call *pc) {
     struct oc_peers *p = pc->peer->peers;
     uint64_t ms = oc_peer_pause_ms(&p->rng, pc->attempts);
 
-    if (pc->attempts > p->cfg.retries || pc->sent_more || p->closed || pc->peer->gone ||
+    if (pc->attempts > p->cfg.retries || pc->rq.once || pc->sent_more || p->closed ||
+        pc->peer->gone ||
         (pc->rq.deadline_ns != UINT64_MAX && now_ns(p) + ms * OC_NS_PER_MS >= pc->rq.deadline_ns) ||
         oc_timer_start(&pc->retry, ms, 0) != 0) {
         return false;
@@ -391,7 +392,7 @@ static bool tell_breaker(struct oc_peer_call *pc, enum oc_peer_end end) {
     struct oc_peers *p = pc->peer->peers;
     bool probe = pc->probe;
 
-    if (!p->cfg.breaker) {
+    if (!p->cfg.breaker || pc->peer->session != 0) {
         return true;
     }
     pc->probe = false;
@@ -452,7 +453,8 @@ int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
     struct oc_peers *p = peer->peers;
     bool probe = false;
 
-    if (p->cfg.breaker && !oc_peer_stats_allows(p->cfg.board, peer->stats, now_ns(p), &probe)) {
+    if (p->cfg.breaker && peer->session == 0 &&
+        !oc_peer_stats_allows(p->cfg.board, peer->stats, now_ns(p), &probe)) {
         (void)snprintf(text, 256,
                        "node '%.64s' at %.64s could not be reached %u times in a row; circuit open "
                        "for up to 30 s: check that it is running",

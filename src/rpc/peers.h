@@ -67,6 +67,8 @@ struct oc_peer {
     /* Whose certificate it must show; NULL: addr's host. The user may set it before the first
      * call, to a string from malloc, which the peer frees. */
     char *tls_name;
+    /* The user's. Not 0: the user judges itself whether the peer is up, so there is no breaker. */
+    uint64_t session;
     struct oc_channel *channels[OC_PEER_CHANNELS];
     unsigned next, closing;
     uint64_t turn_ns; /* of the last call: the loop's time */
@@ -163,6 +165,7 @@ struct oc_peer_request {
     void *user;
     uint64_t deadline_ns; /* monotonic; UINT64_MAX: none */
     bool unary;           /* without a deadline it gets `unary_ms` */
+    bool once;            /* no retries */
     unsigned hops;        /* of the call that this one is made for */
     struct oc_span
         first;  /* the first message; with retries it must stay until the call has ended */

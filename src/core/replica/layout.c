@@ -361,6 +361,13 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
     add_doubts(&w, ret);
 }
 
+uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key) {
+    struct oc_plan plan;
+
+    oc_layout_plan(l, oc_fnv1a32(key), &plan);
+    return plan.primary;
+}
+
 static bool majority_of(const struct oc_layout *l, const struct oc_plan *p, uint32_t set,
                         uint32_t parties) {
     uint32_t voters = 0;

@@ -108,6 +108,7 @@ uint32_t oc_layout_find(const struct oc_layout *l, uint64_t key); /* or OC_NO_ME
 
 /* `hash` is oc_fnv1a32 of the key. */
 void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *ret);
+uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key); /* or OC_NO_MEMBER */
 /* The bit of `member` in the plan's sets; 0 if it is no party. */
 uint32_t oc_plan_bit(const struct oc_plan *p, uint32_t member);
 /* Whether these parties (bits) may acknowledge a write, or vouch for a read. */

@@ -291,7 +291,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
 
     w->io = io;
     w->generation = route->generation;
-    w->tracked = route->plan.count > 1;
+    w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
     w->ticket = oc_storing_begin(r);
     w->item.op = OC_ITEM_WRITE;
     /* The low byte tells apart members that stamp in the same microsecond. */

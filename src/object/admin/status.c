@@ -1,6 +1,7 @@
 /* Readiness, and what the service shows of its membership. */
 #include "object/admin/admin.h"
 #include "object/membership/membership.h"
+#include "object/replica/replica.h"
 
 void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m) {
     pthread_mutex_lock(&s->attached);
@@ -43,7 +44,9 @@ enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {
     *ret_isolated = false;
     pthread_mutex_lock(&s->attached);
     if (s->clustered) {
-        bool active = s->membership != NULL && oc_membership_phase(s->membership) == OC_LIFE_ACTIVE;
+        bool active = s->membership != NULL &&
+                      oc_membership_phase(s->membership) == OC_LIFE_ACTIVE &&
+                      oc_replication_is_ready(s);
 
         part = active ? OC_SVC_MEMBER : OC_SVC_NO_MEMBER;
         *ret_isolated = active && oc_membership_isolated(s->membership);

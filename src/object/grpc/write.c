@@ -280,6 +280,11 @@ void oc_grpc_put_start(struct oc_call *call, void *service) {
         oc_parse_uint64(oc_call_header(call, "x-value-bytes"), &announced) == 0) {
         c->put.meta.size_hint = announced;
     }
+    if (c->op.forwarded && peer_asks(c, OC_OP_COPY_HEADER) &&
+        (c->op.w->replica == NULL ||
+         !oc_op_copy_parse(oc_call_header(call, OC_OP_COPY_HEADER), &c->put.meta))) {
+        (void)refuse(c, OC_E_INVALID, OC_OP_COPY_HEADER " is malformed, or replication is off");
+    }
 }
 
 void oc_grpc_put_piece(struct oc_call *call, struct oc_span bytes, uint64_t message_len, bool begin,

@@ -116,6 +116,10 @@ static void answer(struct oc_svc_write *op) {
     struct oc_op_result result = {.version = op->write.version};
     int r = op->write.result;
 
+    if (r == OC_E_PRECONDITION) { /* no fault of the store */
+        oc_svc_write_fail(op, r, "the key has changed");
+        return;
+    }
     oc_svc_count_write(w->svc, op->is_delete, file, r, bytes);
     if (caller == NULL || r != 0) {
         oc_svc_write_fail(op, r, NULL);
@@ -191,7 +195,7 @@ void oc_svc_commit_turn(struct oc_svc_worker *w) {
 
 /* When a value that is stored now expires, by the store's time; 0: never. */
 static uint32_t expiry_of(const struct oc_svc *s, const struct oc_op_meta *meta) {
-    if (meta->expires_at_s != 0 || (meta->ttl_s <= 0 && s->cfg.default_ttl_s == 0)) {
+    if (meta->expires_at_s != 0 || meta->copy || (meta->ttl_s <= 0 && s->cfg.default_ttl_s == 0)) {
         return meta->expires_at_s;
     }
     return oc_svc_expiry_s(oc_objects_time_s(s->cfg.objects), meta->ttl_s, s->cfg.default_ttl_s);
@@ -203,7 +207,12 @@ void oc_svc_commit_add(struct oc_svc_write *op) {
     if (oc_list_empty(&w->pending)) {
         oc_svc_hook_due(w);
     }
-    op->write.expires_at_s = op->is_delete ? 0 : expiry_of(w->svc, &op->meta);
+    op->write.expires_at_s = op->write.is_delete ? 0 : expiry_of(w->svc, &op->meta);
+    op->write.stamp = op->meta.stamp;
+    op->write.ignore_through = op->meta.ignore_through;
+    op->write.only_seq = op->meta.only_seq;
+    op->write.kind = op->meta.kind;
+    op->write.quiet = op->meta.copy;
     op->pending = true;
     oc_list_push_back(&w->pending, &op->link);
     w->pending_bytes += write_bytes(op);

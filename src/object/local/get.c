@@ -168,36 +168,15 @@ static int send_inline(struct oc_svc_worker *w, struct oc_op *caller,
     return r;
 }
 
-struct peek {
-    struct oc_span key;
-    struct oc_object *obj;
-    bool there;
-};
-
-static int peeked(void *arg, struct oc_span key, const struct oc_object *obj) {
-    struct peek *p = (struct peek *)arg;
-
-    p->there = oc_span_equal(key, p->key);
-    if (p->there) {
-        *p->obj = *obj;
-    }
-    return 0;
-}
-
-/* In the index alone. A listing counts no read, and a key is the first that has it as a prefix. */
+/* In the index alone. */
 static int find_object(struct oc_objects *objects, struct oc_span key, bool quiet,
                        struct oc_object *ret) {
-    struct peek p = {key, ret, false};
-    bool more;
-
     if (key.len > OC_KEY_MAX) {
         return OC_E_NOT_FOUND; /* cannot have been put */
     }
-    if (!quiet) {
-        return oc_objects_find(objects, key, ret);
-    }
-    int r = oc_objects_list(objects, key, OC_SPAN_EMPTY, 1, peeked, &p, &more);
-    return r < 0 ? r : p.there ? 0 : OC_E_NOT_FOUND;
+    int r = quiet ? oc_objects_peek(objects, key, ret) : oc_objects_find(objects, key, ret);
+
+    return r == 0 && ret->kind != OC_OBJECT_VALUE ? OC_E_NOT_FOUND : r;
 }
 
 /* With rq->key and rq->quiet set. */

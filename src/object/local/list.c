@@ -8,7 +8,6 @@
 #include <stdlib.h>
 
 #include "core/codec/cache_pb.h"
-#include "core/route/route_choice.h"
 #include "object/local/read.h"
 
 #define PAGE_BYTES      ((uint64_t)8 << 20)
@@ -33,7 +32,7 @@ struct oc_svc_list {
     uint8_t *names; /* the prefix, then OC_KEY_MAX bytes for `after` */
     uint64_t names_held;
     struct oc_span prefix, after;
-    struct oc_ring_snapshot *view; /* only keys that we own in it are listed; NULL: all */
+    struct oc_share share;
     struct oc_block *spares[SPARES_CHUNKS];
     unsigned spare_count;
     struct oc_block *batch;         /* keys of one walk of the store */
@@ -294,7 +293,7 @@ static int emit_batch(struct oc_svc_list *op, bool *more) {
         memcpy(&head, op->batch->data + at, sizeof head);
         struct oc_span key = oc_span(op->batch->data + at + sizeof head, head.key_len);
         at += sizeof head + key.len;
-        if (op->view != NULL && !oc_svc_owns(op->view, op->view->self, key)) {
+        if (!oc_share_has(&op->share, key, head.obj.seq)) {
             move_past(op, key);
             continue;
         }
@@ -320,7 +319,7 @@ static int build_page(struct oc_svc_list *op) {
     struct oc_objects *objects = op->w->svc->cfg.objects;
     bool more = op->prefix.len <= OC_KEY_MAX; /* no key has a prefix that is too long */
     bool full = false;
-    size_t ahead = op->view != NULL ? LOOK_AHEAD : 0;
+    size_t ahead = oc_share_ref(&op->share) != NULL ? LOOK_AHEAD : 0;
 
     /* With a filter, only a further key of ours shows that the list goes on. */
     while (more && !full && op->emitted < op->limit + ahead) {
@@ -377,7 +376,7 @@ static void list_release(struct oc_svc_list *op) {
         oc_ref_put(op->slices[--op->slice_count].owner);
     }
     drop_blocks(op);
-    oc_ring_snapshot_unref(op->view);
+    oc_ref_put(oc_share_ref(&op->share));
     free(op->names);
     (void)oc_svc_hold_key(w->svc, &op->names_held, 0); /* gives back only */
     oc_pool_put(&w->lists, op);
@@ -518,10 +517,8 @@ void oc_local_scan(struct oc_op *caller, const struct oc_op_scan *scan) {
     /* A node that merges the pages of many asks for smaller ones. */
     op->page_bytes =
         scan->page_bytes > 0 && scan->page_bytes < PAGE_BYTES ? scan->page_bytes : PAGE_BYTES;
-    op->view = scan->owned_in;
-    if (op->view != NULL) {
-        oc_ring_snapshot_ref(op->view);
-    }
+    op->share = scan->share;
+    oc_ref_get(oc_share_ref(&op->share));
     oc_op_attach(caller, &driver, op);
     acquire(op, op->values ? SPARES_VALUES : SPARES_KEYS);
 }

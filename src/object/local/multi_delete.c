@@ -4,7 +4,6 @@
  * of millions of keys keeps no lock and no thread for longer than one batch takes. */
 #include <stdlib.h>
 
-#include "core/route/route_choice.h"
 #include "object/local/local.h"
 
 #define BATCH_KEYS 128u
@@ -23,9 +22,10 @@ struct oc_svc_sweep {
     bool more;     /* keys follow the last batch */
     uint64_t held; /* oc_svc_hold_key */
     struct oc_span prefix, after;
-    struct oc_ring_snapshot *view; /* only keys that we own in it are counted; NULL: all */
-    struct oc_block *block;        /* the keys of a batch */
+    struct oc_share share;  /* only these keys are counted */
+    struct oc_block *block; /* the keys of a batch */
     struct oc_write writes[BATCH_KEYS];
+    bool counted[BATCH_KEYS];
     unsigned count;
     uint64_t deleted;
     int result;
@@ -39,12 +39,12 @@ static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
     struct oc_svc_sweep *op = (struct oc_svc_sweep *)arg;
     struct oc_block *b = op->block;
 
-    (void)obj;
     if (b->cap - b->len < key.len) {
         op->more = true;
         return 1;
     }
     memcpy(b->data + b->len, key.p, key.len);
+    op->counted[op->count] = oc_share_has(&op->share, key, obj->seq);
     op->writes[op->count++] =
         (struct oc_write){.is_delete = true, .key = oc_span(b->data + b->len, key.len)};
     b->len += key.len;
@@ -54,7 +54,7 @@ static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
 /* What is left here of a key that has moved to another owner is deleted too, but it is no key of
  * the cluster. */
 static bool counts(const struct oc_svc_sweep *op, unsigned i) {
-    return op->view == NULL || oc_svc_owns(op->view, op->view->self, op->writes[i].key);
+    return op->counted[i];
 }
 
 /* Counts every key whose deletion was acknowledged. 0, OC_AGAIN when some found no space that may
@@ -132,7 +132,7 @@ static void release(struct oc_svc_sweep *op) {
         return; /* freed when it comes back */
     }
     oc_timer_done(&op->again);
-    oc_ring_snapshot_unref(op->view);
+    oc_ref_put(oc_share_ref(&op->share));
     if (op->block != NULL) {
         oc_block_put(OC_TAKE(op->block));
     }
@@ -268,10 +268,8 @@ void oc_local_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *wha
         return;
     }
     op->dry_run = what->dry_run;
-    op->view = what->owned_in;
-    if (op->view != NULL) {
-        oc_ring_snapshot_ref(op->view);
-    }
+    op->share = what->share;
+    oc_ref_get(oc_share_ref(&op->share));
     op->caller = caller;
     oc_op_attach(caller, &driver, op);
     op->block = oc_svc_block_get(w, OC_SVC_LARGE);

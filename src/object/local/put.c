@@ -399,7 +399,8 @@ void oc_local_delete(struct oc_op *caller, struct oc_span key, const struct oc_o
     struct oc_svc_write *op = write_new(caller, meta, &delete_driver);
 
     if (op != NULL && set_key(op, key)) {
-        op->is_delete = op->write.is_delete = true;
+        op->is_delete = true;
+        op->write.is_delete = meta->kind == OC_OBJECT_VALUE;
         oc_svc_commit_add(op);
     }
 }

@@ -18,8 +18,10 @@ static inline int oc_local_read(int (*read)(void *arg), int (*find)(void *arg), 
 }
 
 static inline struct oc_op_value oc_local_value(const struct oc_object *obj) {
-    return (struct oc_op_value){
-        .version = obj->version, .len = obj->len, .expires_at_s = obj->expires_at_s};
+    return (struct oc_op_value){.version = obj->version,
+                                .seq = obj->seq,
+                                .len = obj->len,
+                                .expires_at_s = obj->expires_at_s};
 }
 
 /* A get that does not wait for others. */

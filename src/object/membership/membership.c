@@ -1,4 +1,5 @@
 /* The membership's life on its loop: options, the start, what the node tells it, the end. */
+#include "core/replica/layout.h"
 #include "object/membership/membership.h"
 
 #include <stdio.h>
@@ -72,11 +73,9 @@ static int check_numbers(const struct oc_membership_options *o, struct oc_error 
         return oc_error_set(err, OC_E_INVALID, "-tokens must be from 1 to %u",
                             OC_MEMBERSHIP_TOKENS_MAX);
     }
-    if (o->replication_factor != 1) {
-        return oc_error_set(
-            err, OC_E_INVALID,
-            "-replication-factor %llu: values are not replicated, so only 1 is supported",
-            (unsigned long long)o->replication_factor);
+    if (o->replication_factor < 1 || o->replication_factor > OC_FACTOR_MAX) {
+        return oc_error_set(err, OC_E_INVALID, "-replication-factor must be from 1 to %u",
+                            OC_FACTOR_MAX);
     }
     return 0;
 }

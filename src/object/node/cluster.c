@@ -4,8 +4,8 @@
 #include "object/route/route.h"
 
 /* So long LEAVING may get around before calls are cut off: two rounds of gossip and a bit. */
-#define LEAVING_MS          500u
-#define JOIN_TIMEOUT_MAX_MS (UINT64_C(1) << 40) /* fits the clock in nanoseconds */
+#define LEAVING_MS  500u
+#define WAIT_MAX_MS (UINT64_C(1) << 40) /* fits the clock in nanoseconds */
 
 static const char *text(const char *s, const char *otherwise) {
     return s != NULL && s[0] != '\0' ? s : otherwise;
@@ -20,8 +20,7 @@ struct oc_membership_options oc_cluster_options(const struct ocache_node_config 
         .heartbeat_interval_ms =
             cfg->heartbeat_interval_ms == 0 ? 1000 : cfg->heartbeat_interval_ms,
         .heartbeat_timeout_ms = cfg->heartbeat_timeout_ms == 0 ? 60000 : cfg->heartbeat_timeout_ms,
-        .join_timeout_ms =
-            cfg->join_timeout_ms < JOIN_TIMEOUT_MAX_MS ? cfg->join_timeout_ms : JOIN_TIMEOUT_MAX_MS,
+        .join_timeout_ms = cfg->join_timeout_ms < WAIT_MAX_MS ? cfg->join_timeout_ms : WAIT_MAX_MS,
         .tokens = cfg->tokens == 0 ? 512 : cfg->tokens,
         .replication_factor = cfg->replication_factor == 0 ? 1 : cfg->replication_factor,
         .epoch_compat = cfg->epoch_compat,
@@ -50,6 +49,44 @@ static void on_event(void *arg, const struct oc_membership_event *e) {
     struct ocache_cluster_event event = {e->what, node, e->addr, e->warning};
 
     c->cfg->on_cluster(c->cfg->user, &event);
+}
+
+static void on_replica_event(void *arg, bool warning, const char *what, struct oc_span member) {
+    on_event(arg, &(struct oc_membership_event){warning, what, member, ""});
+}
+
+bool oc_cluster_replicates(const struct ocache_node_config *cfg) {
+    return cfg->cluster_enabled &&
+           (cfg->rejoin == OCACHE_REJOIN_SYNC || cfg->replication_factor > 1);
+}
+
+static uint64_t or_default(uint64_t value, uint64_t otherwise) {
+    return value == 0             ? otherwise
+           : value == OCACHE_NONE ? 0
+           : value < WAIT_MAX_MS  ? value
+                                  : WAIT_MAX_MS;
+}
+
+struct oc_replica_options oc_cluster_replica_options(struct oc_cluster *c) {
+    const struct ocache_node_config *cfg = c->cfg;
+    struct oc_membership_options ring = oc_cluster_options(cfg);
+
+    return (struct oc_replica_options){
+        .machine =
+            {
+                .factor = (uint32_t)ring.replication_factor,
+                .min_members = cfg->min_members,
+                .lease_ms = cfg->lease_ms,
+                .heartbeat_timeout_ms = ring.heartbeat_timeout_ms,
+                .repair_interval_ms = or_default(cfg->repair_interval_ms, 60000),
+                .bytes_per_second = or_default(cfg->migration_bytes_per_second, 64u << 20),
+                .hint_bytes = or_default(cfg->hint_bytes, 64u << 20),
+                .keep_doubted = cfg->rejoin == OCACHE_REJOIN_KEEP,
+            },
+        .zone = cfg->zone,
+        .event = on_replica_event,
+        .event_arg = c,
+    };
 }
 
 static void publish(void *arg, struct oc_ring_snapshot *snapshot) {
@@ -124,6 +161,7 @@ void oc_cluster_loaded(struct oc_cluster *c) {
 void oc_cluster_leave(struct oc_cluster *c) {
     if (c->membership != NULL) {
         oc_membership_leave(c->membership, LEAVING_MS);
+        oc_replication_hand_over(c->svc, or_default(c->cfg->handoff_timeout_ms, 20000));
     }
 }
 
@@ -144,7 +182,7 @@ uint64_t oc_svc_newest_version(struct oc_svc *s) {
 void oc_svc_set_stale(struct oc_svc *s, uint64_t version, bool certain) {
     if (s->cfg.drop_stale) {
         oc_objects_set_floor(s->cfg.objects, version, certain);
-    } else {
+    } else if (s->replication == NULL) {
         atomic_store(&s->stale_before, version);
     }
 }

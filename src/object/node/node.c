@@ -82,7 +82,7 @@ static int worker_init(void *arg, unsigned index, struct oc_loop *loop, struct o
     /* The service's hook goes first: what it answers at the end of a turn, the connections' hook
      * sends. */
     int r = oc_svc_worker_new(n->svc, index, loop, &w->svc);
-    if (r == 0) {
+    if (r == 0 && index < n->worker_count) {
         r = oc_rpc_worker_new(n->rpc, loop, w->svc, &n->rpc_workers[index]);
     }
     if (r != 0) {
@@ -101,7 +101,7 @@ static void worker_done(void *arg, unsigned index) {
 
 static int start_workers(struct ocache_local_node *n, struct oc_error *err) {
     struct oc_workers_config cfg = {.name = "oc-worker",
-                                    .count = n->worker_count,
+                                    .count = n->thread_count,
                                     .init = worker_init,
                                     .done = worker_done,
                                     .arg = n};
@@ -180,6 +180,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
         .recovery_threads = n->worker_count,
         .max_open_files = n->fds.store,
         .reclaim = true,
+        .stamped = oc_cluster_replicates(&n->cfg),
         .policy = (enum oc_evict_policy)n->cfg.eviction_policy,
         .no_compaction = n->cfg.disable_compaction,
         .compaction_bytes_per_second = n->cfg.compaction_bytes_per_second,
@@ -190,7 +191,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
     if (r == OC_E_PRECONDITION || r == OC_E_UNIMPLEMENTED) { /* not ours: leave it as it was */
         oc_disk_posix_discard(OC_TAKE(n->disk));
     }
-    return r;
+    return r == 0 && !cfg.stamped ? oc_replication_remove_journal(n->disk, err) : r;
 }
 
 static int open_service(struct ocache_local_node *n, struct oc_error *err) {
@@ -200,6 +201,8 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
     if (oc_security_authorization(&n->security, n->authorization)) {
         n->cluster.authorization = n->authorization;
     }
+    n->member.cfg = &n->cfg;
+    struct oc_replica_options replication = oc_cluster_replica_options(&n->member);
     struct oc_svc_config svc = {
         .disk = n->disk,
         .objects = n->objects,
@@ -207,7 +210,8 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
         .default_ttl_s = n->cfg.ttl_s,
         .max_value_bytes = n->cfg.max_value_bytes,
         .buffer_bytes = n->cfg.buffer_bytes,
-        .workers = n->worker_count,
+        .workers = n->thread_count,
+        .replication = oc_cluster_replicates(&n->cfg) ? &replication : NULL,
         .read_movers = READ_MOVERS,
         .bulk_movers = BULK_MOVERS,
         .max_waiters = MAX_WAITERS,
@@ -282,9 +286,9 @@ static int node_new(const struct ocache_node_config *cfg, struct ocache_local_no
     n->node_id = cfg->node_id == NULL ? NULL : strdup(cfg->node_id);
     n->grpc_addr = strdup(cfg->listen_addr);
     n->http_addr = strdup(cfg->listen_http);
-    n->workers = (struct worker *)calloc(n->cfg.workers, sizeof *n->workers);
-    n->slots = (struct oc_worker_slot *)calloc(n->cfg.workers, sizeof *n->slots);
-    n->rpc_workers = (struct oc_rpc_worker **)calloc(n->cfg.workers, sizeof *n->rpc_workers);
+    n->workers = (struct worker *)calloc(n->cfg.workers + 1, sizeof *n->workers);
+    n->slots = (struct oc_worker_slot *)calloc(n->cfg.workers + 1, sizeof *n->slots);
+    n->rpc_workers = (struct oc_rpc_worker **)calloc(n->cfg.workers + 1, sizeof *n->rpc_workers);
     *ret = n;
     if ((n->node_id == NULL && cfg->node_id != NULL) || n->disk_path == NULL ||
         n->grpc_addr == NULL || n->http_addr == NULL || n->workers == NULL || n->slots == NULL ||
@@ -292,6 +296,7 @@ static int node_new(const struct ocache_node_config *cfg, struct ocache_local_no
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node");
     }
     n->worker_count = n->cfg.workers;
+    n->thread_count = n->worker_count + oc_cluster_replicates(cfg);
     return 0;
 }
 
@@ -409,8 +414,10 @@ static bool end_calls(struct ocache_local_node *n, uint64_t timeout_ms) {
     }
     (void)oc_workers_run(n->threads, 0, close_listeners, n, NULL);
     /* The drain itself ends at timeout_ms by cutting off what is left. */
-    return oc_workers_drain(n->threads, n->rpc_workers, n->worker_count, timeout_ms) &&
-           oc_workers_await(n->threads, begin_quiesce, n, QUIESCE_MS);
+    bool drained = oc_workers_drain(n->threads, n->rpc_workers, n->worker_count, timeout_ms);
+
+    oc_replication_close(n->svc);
+    return drained && oc_workers_await(n->threads, begin_quiesce, n, QUIESCE_MS);
 }
 
 static bool end_background(struct ocache_local_node *n, uint64_t timeout_ms) {

@@ -53,7 +53,16 @@ int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *
         r = check_enum("eviction_policy", (int)cfg->eviction_policy, OCACHE_EVICT_S3FIFO, err);
     }
     if (r == 0) {
-        r = check_enum("rejoin", (int)cfg->rejoin, OCACHE_REJOIN_DROP, err);
+        r = check_enum("rejoin", (int)cfg->rejoin, OCACHE_REJOIN_SYNC, err);
+    }
+    if (r == 0 && cfg->zone != NULL && cfg->zone[0] != 0 &&
+        !oc_ring_id_ok(oc_span_str(cfg->zone))) {
+        r = oc_error_set(err, OC_E_INVALID,
+                         "-zone must be UTF-8 of at most %d bytes, without control characters",
+                         OC_RING_TEXT_MAX);
+    }
+    if (r == 0 && cfg->lease_ms != 0 && (cfg->lease_ms < 400 || cfg->lease_ms > 60000)) {
+        r = oc_error_set(err, OC_E_INVALID, "-lease-duration must be from 400ms to 1m");
     }
     if (r == 0) {
         r = check_enum("gossip_transport", (int)cfg->gossip_transport, OCACHE_GOSSIP_UDP, err);

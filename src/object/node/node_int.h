@@ -34,7 +34,8 @@ struct ocache_local_node {
     struct oc_workers *threads; /* NULL until all of them have started */
     struct worker *workers;
     struct oc_rpc_worker **rpc_workers;
-    unsigned worker_count;
+    unsigned worker_count; /* that take connections */
+    unsigned thread_count; /* those, and the replica thread if there is one */
     struct oc_worker_slot *slots;
     struct oc_listener *grpc, *http;
     uint16_t grpc_port, http_port;

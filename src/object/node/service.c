@@ -8,6 +8,7 @@
 #include "object/grpc/grpc.h"
 #include "object/local/local.h"
 #include "object/node/service.h"
+#include "object/replica/replica.h"
 #include "object/route/route.h"
 #include "rpc/reflection.h"
 
@@ -79,7 +80,14 @@ static int join_cluster(struct oc_svc *s, const struct oc_svc_cluster *c, struct
         oc_svc_set_authorization(s, c->authorization);
     }
     s->cluster = true;
-    s->ops = &oc_route_ops;
+    s->ops = s->ring_ops = &oc_route_ops;
+    if (s->cfg.replication != NULL) {
+        if (oc_replication_new(s, OC_TAKE(s->cfg.replication)) != 0) {
+            return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
+        }
+        s->ops = &oc_replica_ops;
+        add_methods(s, oc_replica_methods, OC_ARRAY_LEN(oc_replica_methods));
+    }
     add_methods(s, oc_grpc_cluster_methods, OC_ARRAY_LEN(oc_grpc_cluster_methods));
     add_methods(s, oc_svc_admin_methods, OC_ARRAY_LEN(oc_svc_admin_methods));
     return 0;
@@ -169,6 +177,7 @@ void oc_svc_free(struct oc_svc *s) {
         oc_ui_done(s->ui);
         free(s->ui);
     }
+    oc_replication_free(s);
     oc_ring_snapshot_unref(s->view);
     oc_peer_board_done(&s->board);
     free((char *)(uintptr_t)s->cluster_cfg.node_id);
@@ -219,6 +228,9 @@ static void turn(struct oc_turn_hook *hook) {
     oc_svc_buffers_turn(w);
     oc_svc_get_turn(w);
     oc_svc_commit_turn(w);
+    if (w->replica != NULL) {
+        oc_replica_worker_turn(w);
+    }
     if (w->routes != NULL) {
         oc_svc_routes_turn(w);
     }
@@ -249,7 +261,9 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
     oc_pool_init(&w->lists, oc_svc_list_bytes(), 0, 8);
     oc_grpc_init(w);
     w->hook.fn = turn;
-    if (s->cluster && oc_svc_routes_new(w) != 0) {
+    if ((s->cluster && oc_svc_routes_new(w) != 0) ||
+        (s->replication != NULL && oc_replica_worker_new(w) != 0)) {
+        oc_svc_routes_free(w);
         oc_svc_commit_done(w);
         oc_svc_early_done(w);
         free(w->scratch);
@@ -268,7 +282,8 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
 }
 
 size_t oc_svc_worker_live(const struct oc_svc_worker *w) {
-    return w->live + w->commit_runs + oc_svc_routes_live(w);
+    return w->live + w->commit_runs + oc_svc_routes_live(w) +
+           (w->replica != NULL ? oc_replica_worker_live(w) : 0);
 }
 
 void oc_svc_worker_free(struct oc_svc_worker *w) {
@@ -287,10 +302,13 @@ void oc_svc_worker_free(struct oc_svc_worker *w) {
     oc_pool_done(&w->lists);
     oc_grpc_done(w);
     oc_svc_early_done(w);
-    oc_svc_routes_free(w);
-    free(w->scratch);
     pthread_mutex_lock(&w->svc->attached);
     w->svc->workers[w->index] = NULL;
     pthread_mutex_unlock(&w->svc->attached);
+    if (w->replica != NULL) {
+        oc_replica_worker_free(w);
+    }
+    oc_svc_routes_free(w);
+    free(w->scratch);
     free(w);
 }

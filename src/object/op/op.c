@@ -1,7 +1,37 @@
 /* The life of an operation: its deadline, and the calls between caller and implementation. */
 #include "object/op/op.h"
 
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "base/parse.h"
 #include "object/op/service.h"
+
+struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]) {
+    int n = snprintf(dst, OC_OP_COPY_BYTES, "%" PRIu64 ",%" PRIu32 ",%" PRIu64 ",%d", meta->stamp,
+                     meta->expires_at_s, meta->pushed_at, meta->pending);
+
+    return oc_span(dst, (size_t)n);
+}
+
+bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta) {
+    uint64_t numbers[4];
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(numbers); i++) {
+        const uint8_t *comma = text.len > 0 ? memchr(text.p, ',', text.len) : NULL;
+        size_t len = comma != NULL ? (size_t)(comma - text.p) : text.len;
+
+        if (len == 0 || oc_parse_uint64(oc_span(text.p, len), &numbers[i]) != 0) {
+            return false;
+        }
+        text = comma != NULL ? oc_span(comma + 1, text.len - len - 1) : OC_SPAN_EMPTY;
+    }
+    meta->stamp = numbers[0];
+    meta->expires_at_s = (uint32_t)numbers[1];
+    meta->pushed_at = numbers[2];
+    meta->pending = numbers[3] != 0;
+    return numbers[0] != 0 && numbers[1] <= UINT32_MAX;
+}
 
 void oc_op_init(struct oc_op *op, struct oc_svc_worker *w, const struct oc_op_sink *sink) {
     *op = (struct oc_op){.w = w, .sink = sink, .deadline_ns = UINT64_MAX, .method = -1};

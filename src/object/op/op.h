@@ -25,11 +25,12 @@
 #include "base/mem.h"
 #include "base/span.h"
 #include "io/loop.h"
+#include "object/op/share.h"
 #include "object/op/want.h"
+#include "store/objects/objects.h"
 
 struct oc_call;
 struct oc_op;
-struct oc_ring_snapshot;
 struct oc_svc_worker;
 
 /* ---- requests ---- */
@@ -46,7 +47,21 @@ struct oc_op_meta {
     uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s. A peer gets it as a TTL of at
                               least 1 s */
     uint64_t size_hint;    /* the value has at least so many bytes; only used to refuse early */
+
+    /* Replication; as in struct oc_write. A delete with a `kind` stores that marker. */
+    uint64_t stamp, ignore_through, only_seq;
+    enum oc_object_kind kind;
+    bool copy; /* of another node's value: no default TTL, and not into the memory tier */
+    /* A put with a stamp that goes to another node, or comes from one (struct oc_push_header): */
+    bool pending;
+    uint64_t pushed_at;
 };
+
+/* The request header of such a put: stamp, expiry, pushed_at and pending, with commas. */
+#define OC_OP_COPY_HEADER "x-replica"
+#define OC_OP_COPY_BYTES  64u
+struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]);
+bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta);
 
 #define OC_OP_KEYS_MAX 1000u /* of a multi-get, and of a page */
 
@@ -61,13 +76,13 @@ struct oc_op_scan {
     bool local;           /* for routing: only what this node has */
     uint64_t page_bytes;  /* local only: a smaller page than the default; 0: the default */
     struct oc_span epoch; /* for routing: the ring by which the calling node merges; may be empty */
-    struct oc_ring_snapshot *owned_in; /* local only: just the keys that we own in it; NULL: all */
+    struct oc_share share; /* local only: list just these keys */
 };
 
 struct oc_op_prefix {
     struct oc_span prefix; /* empty: every key */
     bool dry_run;
-    struct oc_ring_snapshot *owned_in; /* local only: count just these, delete all; may be NULL */
+    struct oc_share share; /* local only: count just these keys, delete all */
 };
 
 /* ---- what comes back ---- */
@@ -76,6 +91,7 @@ struct oc_op_value {
     uint64_t version;      /* 0: the peer did not tell */
     uint64_t len;          /* of the whole value, whatever range is read */
     uint32_t expires_at_s; /* 0: never. A peer tells it only for a stat */
+    uint64_t seq;          /* local only */
     bool unsized;          /* the peer told nothing but that there is a value */
 };
 
@@ -156,6 +172,7 @@ struct oc_op {
     uint32_t *waiting;
     /* Remote only: the id of the member to ask, valid until the end. Empty: the owners. */
     struct oc_span member;
+    bool by_layout; /* remote only: members and owners are those of the replicas' layout */
 
     /* The implementation's: */
     const struct oc_op_driver *driver;

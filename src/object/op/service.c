@@ -103,7 +103,7 @@ bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes) {
 }
 
 void oc_svc_count_stale(struct oc_svc *s, const struct oc_object *obj) {
-    if (obj->version <= atomic_load_explicit(&s->stale_before, memory_order_relaxed)) {
+    if (obj->seq <= atomic_load_explicit(&s->stale_before, memory_order_relaxed)) {
         oc_svc_count(s, OC_SVC_X_stale_reads, 1);
     }
 }

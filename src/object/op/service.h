@@ -51,7 +51,8 @@ struct oc_svc_config {
     uint64_t default_ttl_s;   /* for puts without one; 0 = never expires */
     uint64_t max_value_bytes; /* 0: what fits on the disk */
     uint64_t buffer_bytes;    /* bound on value buffers, whole process; at least 8 MiB */
-    unsigned workers;
+    unsigned workers;         /* with replication, the replica thread included */
+    const struct oc_replica_options *replication; /* copied; NULL: none */
     unsigned read_movers;     /* threads for cold small reads and key listings */
     unsigned bulk_movers;     /* threads for reading large values */
     size_t max_waiters;       /* operations of one worker waiting for a buffer; more are refused */
@@ -124,7 +125,9 @@ struct oc_svc {
     /* Ours, then those of the health service and of reflection, then those of the cluster. */
     struct oc_method methods[OC_SVC_METHODS_MAX];
     size_t method_count;
-    const struct oc_ops *ops; /* what front ends call: routing in a cluster, else local */
+    const struct oc_ops *ops;           /* what front ends call: routing in a cluster, else local */
+    const struct oc_ops *ring_ops;      /* in a cluster: routing by the gossip ring alone */
+    struct oc_replication *replication; /* replica/; NULL: none */
     bool cluster;
     struct oc_svc_cluster cluster_cfg; /* copies */
     char self_addr[300];               /* how this node reaches itself; set before the first view */
@@ -166,15 +169,16 @@ struct oc_svc_worker {
 
     struct oc_svc_write *free_writes; /* kept for reuse, by next_free */
     size_t free_write_count;
-    struct oc_pool gets;          /* struct oc_svc_get */
-    struct oc_pool lists;         /* struct oc_svc_list */
-    struct oc_svc_routes *routes; /* remote.h; NULL: no cluster */
-    struct oc_pool forwards;      /* forward.c */
-    struct oc_pool forward_puts;  /* forward_put.c */
-    struct oc_pool calls;         /* grpc/ */
-    struct oc_list closed_calls;  /* of these, to be freed by the hook */
-    size_t live;                  /* writes, gets, lists, multi-gets, deletions by prefix */
-    uint8_t *scratch;             /* one record of the inline read path; OC_SVC_SMALL_BLOCK bytes */
+    struct oc_pool gets;           /* struct oc_svc_get */
+    struct oc_pool lists;          /* struct oc_svc_list */
+    struct oc_svc_routes *routes;  /* remote.h; NULL: no cluster */
+    struct oc_replica_io *replica; /* replica/; NULL: no replication */
+    struct oc_pool forwards;       /* forward.c */
+    struct oc_pool forward_puts;   /* forward_put.c */
+    struct oc_pool calls;          /* grpc/ */
+    struct oc_list closed_calls;   /* of these, to be freed by the hook */
+    size_t live;                   /* writes, gets, lists, multi-gets, deletions by prefix */
+    uint8_t *scratch; /* one record of the inline read path; OC_SVC_SMALL_BLOCK bytes */
 };
 
 static inline struct oc_svc_worker *oc_svc_worker_of(const struct oc_call *call) {

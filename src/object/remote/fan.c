@@ -12,19 +12,53 @@ static void cancel(void *state);
 static void resume(void *state);
 static const struct oc_op_driver driver = {.cancel = cancel, .resume = resume};
 
+static bool is_routed(const struct oc_fan *fan, uint32_t member) {
+    return fan->layout != NULL ? fan->layout->members[member].up
+                               : fan->view->members[member].routed;
+}
+
+static struct oc_span id_of(const struct oc_fan *fan, uint32_t member) {
+    return fan->layout != NULL ? fan->layout->members[member].seat->id
+                               : fan->view->members[member].id;
+}
+
+/* False: there is nobody to ask. An operation by layout goes by the one that it was routed by. */
+static bool find_members(struct oc_fan *fan, const struct oc_op *caller) {
+    struct oc_ring_snapshot *view = oc_svc_view(caller->w);
+
+    fan->only = OC_RING_NOBODY;
+    if (caller->by_layout) {
+        fan->layout = caller->w->replica->layout;
+        fan->member_count = fan->layout->count;
+        fan->epoch = fan->layout->epoch;
+        for (uint32_t i = 0; i < fan->member_count; i++) {
+            fan->routed_count += is_routed(fan, i);
+        }
+        return fan->routed_count > 0;
+    }
+    if (view == NULL) {
+        return false;
+    }
+    fan->view = view;
+    fan->member_count = view->member_count;
+    fan->routed_count = view->routed_count;
+    fan->epoch = view->epoch;
+    fan->only = oc_remote_member(view, caller->member);
+    return caller->member.len > 0 ? fan->only != OC_RING_NOBODY : view->slot_count > 0;
+}
+
 struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, size_t bytes) {
     struct oc_svc_worker *w = caller->w;
-    struct oc_ring_snapshot *view = oc_svc_view(w);
-    uint32_t only = oc_remote_member(view, caller->member);
+    struct oc_fan *fan = (struct oc_fan *)calloc(1, sizeof *fan);
 
-    if (caller->member.len > 0 ? only == OC_RING_NOBODY : view == NULL || view->slot_count == 0) {
+    if (fan != NULL && !find_members(fan, caller)) {
+        free(fan);
         oc_op_refuse(caller, OC_E_UNAVAILABLE,
                      caller->member.len > 0 ? oc_remote_no_member : oc_remote_nobody);
         return NULL;
     }
-    struct oc_fan *fan = (struct oc_fan *)calloc(1, sizeof *fan);
     if (fan != NULL) {
-        fan->legs = (struct oc_fan_leg *)calloc(view->member_count, sizeof *fan->legs);
+        fan->legs = (struct oc_fan_leg *)calloc(fan->member_count, sizeof *fan->legs);
     }
     if (fan == NULL || fan->legs == NULL || !oc_budget_take(&w->svc->forward, bytes)) {
         free(fan == NULL ? NULL : fan->legs);
@@ -36,9 +70,7 @@ struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, 
     fan->kind = kind;
     fan->w = w;
     fan->caller = caller;
-    fan->only = only;
-    fan->view = view;
-    oc_ring_snapshot_ref(view);
+    oc_ref_get(fan->layout != NULL ? &fan->layout->ref : &fan->view->ref);
     oc_buf_init(&fan->request, (size_t)OC_SVC_REQUEST_MAX * 2);
     w->routes->live++;
     oc_op_attach(caller, &driver, fan);
@@ -46,12 +78,15 @@ struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, 
 }
 
 uint32_t oc_fan_owner(const struct oc_fan *fan, struct oc_span key) {
+    if (fan->layout != NULL) {
+        return oc_layout_primary(fan->layout, key);
+    }
     return fan->only != OC_RING_NOBODY ? fan->only : oc_ring_owner(fan->view, oc_fnv1a32(key));
 }
 
 void oc_fan_add_all(struct oc_fan *fan) {
-    for (uint32_t i = 0; i < fan->view->member_count; i++) {
-        if (fan->only == OC_RING_NOBODY ? fan->view->members[i].routed : i == fan->only) {
+    for (uint32_t i = 0; i < fan->member_count; i++) {
+        if (fan->only == OC_RING_NOBODY ? is_routed(fan, i) : i == fan->only) {
             (void)oc_fan_add(fan, i);
         }
     }
@@ -107,7 +142,7 @@ static void fan_free(struct oc_fan *fan) {
     }
     oc_buf_done(&fan->request);
     oc_budget_give(&w->svc->forward, fan->charged);
-    oc_ring_snapshot_unref(fan->view);
+    oc_ref_put(fan->layout != NULL ? &fan->layout->ref : &fan->view->ref);
     free(fan->legs);
     free(fan);
     w->routes->live--;
@@ -155,7 +190,7 @@ int oc_fan_key_request(struct oc_buf *request, struct oc_span key) {
 }
 
 const char *oc_fan_id(const struct oc_fan_leg *leg) {
-    return (const char *)leg->fan->view->members[leg->member].id.p;
+    return (const char *)id_of(leg->fan, leg->member).p;
 }
 
 /* Everything that may end the fan runs between these two. */
@@ -266,7 +301,7 @@ static void begin_leg(struct oc_fan_leg *leg) {
     struct oc_fan *fan = leg->fan;
     bool own_request = leg->request.len > 0 || leg->kind != fan->kind;
     /* By its id: the worker's picture may be another one by now. */
-    struct oc_peer *peer = oc_svc_route_member(fan->w, fan->view->members[leg->member].id);
+    struct oc_peer *peer = oc_svc_route_member(fan->caller, id_of(fan, leg->member));
     struct oc_peer_request rq = {
         .path = leg->kind->path,
         .events = &events,

@@ -45,7 +45,11 @@ struct oc_fan {
     const struct oc_fan_kind *kind;
     struct oc_svc_worker *w;
     struct oc_op *caller; /* NULL once it is over */
+    /* Members are those of one of these; the other is NULL. */
     struct oc_ring_snapshot *view;
+    struct oc_layout *layout;
+    uint32_t member_count, routed_count;
+    uint64_t epoch;
     uint32_t only;                  /* oc_op.member in the view, or OC_RING_NOBODY */
     struct oc_buf request;          /* of all legs that have none of their own */
     uint64_t charged;               /* for it, or what the legs have of it */

@@ -263,7 +263,7 @@ void oc_forward_multi_get(struct oc_op *caller, const struct oc_span *keys, size
         return;
     }
     struct oc_fan_leg **by_member =
-        (struct oc_fan_leg **)calloc(fan->view->member_count, sizeof *by_member);
+        (struct oc_fan_leg **)calloc(fan->member_count, sizeof *by_member);
     struct many *m = (struct many *)calloc(1, sizeof *m);
     int e = OC_E_EXHAUSTED;
     fan->more = m;

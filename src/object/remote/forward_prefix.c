@@ -77,7 +77,7 @@ static bool walk_on(struct deletion *d, struct oc_fan_leg *leg, struct walk *wal
             return fail(leg, OC_E_INTERNAL, "it listed a key without the prefix");
         }
         walk->key = f.bytes;
-        d->deleted += oc_svc_owns(leg->fan->view, leg->member, walk->key);
+        d->deleted += oc_fan_owner(leg->fan, walk->key) == leg->member;
         if (d->dry_run) {
             continue;
         }
@@ -172,7 +172,7 @@ void oc_forward_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *w
         return;
     }
     struct deletion *d =
-        (struct deletion *)calloc(1, sizeof *d + fan->view->member_count * sizeof d->members[0]);
+        (struct deletion *)calloc(1, sizeof *d + fan->member_count * sizeof d->members[0]);
     fan->more = d;
     if (d == NULL || oc_buf_reserve(&fan->request, cap) != 0) {
         oc_fan_end(fan, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));

@@ -32,7 +32,7 @@ struct put {
     struct oc_forward_buffer *fill; /* the next bytes of the value */
     uint64_t sent;
     /* Not zeroed. */
-    char announced[24];
+    char announced[24], replica[OC_OP_COPY_BYTES];
     uint8_t local[LOCAL_BYTES];
 };
 
@@ -120,7 +120,7 @@ static const struct oc_peer_events events = {
 /* ---- to the owner ---- */
 
 static int64_t ttl_of(const struct put *op) {
-    if (op->meta.expires_at_s == 0) {
+    if (op->meta.expires_at_s == 0 || op->meta.stamp != 0) {
         return op->meta.ttl_s;
     }
     int64_t left_s = (int64_t)op->meta.expires_at_s - oc_objects_time_s(op->w->svc->cfg.objects);
@@ -153,6 +153,10 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
     }
     if (op->caller->want_version) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-want-version", OC_SPAN_LIT("1")};
+    }
+    if (op->meta.stamp != 0) {
+        rq.metadata[rq.metadata_count++] =
+            (struct oc_metadata){OC_OP_COPY_HEADER, oc_op_copy_format(&op->meta, op->replica)};
     }
     if (announced > OC_CHUNK_BYTES) { /* the owner may have no room for it, whatever it evicts */
         int n = snprintf(op->announced, sizeof op->announced, "%" PRIu64, announced);

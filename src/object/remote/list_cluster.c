@@ -143,7 +143,8 @@ static void send_page(struct oc_fan *fan, const struct oc_merge *m) {
 static bool owns(void *user, size_t page, struct oc_span key) {
     const struct oc_fan *fan = (const struct oc_fan *)user;
 
-    return oc_svc_owns(fan->view, fan->legs[page].member, key);
+    return fan->layout != NULL ? oc_fan_owner(fan, key) == fan->legs[page].member
+                               : oc_svc_owns(fan->view, fan->legs[page].member, key);
 }
 
 /* No entry counted and more follow. Clients that continue from a page's last key could not go on
@@ -275,11 +276,10 @@ void oc_list_cluster(struct oc_op *caller, const struct oc_op_scan *scan) {
     l->entries = scan->values;
     l->limit = scan->limit <= 0 || (uint32_t)scan->limit > OC_OP_KEYS_MAX ? OC_OP_KEYS_MAX
                                                                           : (size_t)scan->limit;
-    uint64_t share =
-        fan->only != OC_RING_NOBODY ? PAGE_BYTES : PAGE_BYTES / fan->view->routed_count;
+    uint64_t share = fan->only != OC_RING_NOBODY ? PAGE_BYTES : PAGE_BYTES / fan->routed_count;
     (void)snprintf(l->bytes, sizeof l->bytes, "%" PRIu64,
                    share > LEG_BYTES_MIN ? share : LEG_BYTES_MIN);
-    (void)snprintf(l->epoch, sizeof l->epoch, "%" PRIu64, fan->view->epoch);
+    (void)snprintf(l->epoch, sizeof l->epoch, "%" PRIu64, fan->epoch);
     fan->metadata[0] = (struct oc_metadata){"x-page-bytes", oc_span_str(l->bytes)};
     fan->metadata[1] = (struct oc_metadata){"x-list-epoch", oc_span_str(l->epoch)};
     fan->partial = scan->partial;

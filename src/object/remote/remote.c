@@ -67,7 +67,14 @@ uint32_t oc_remote_member(const struct oc_ring_snapshot *view, struct oc_span id
     return OC_RING_NOBODY;
 }
 
-struct oc_peer *oc_svc_route_member(struct oc_svc_worker *w, struct oc_span id) {
+struct oc_peer *oc_svc_route_member(const struct oc_op *op, struct oc_span id) {
+    struct oc_svc_worker *w = op->w;
+
+    if (op->by_layout) {
+        struct oc_layout *l = oc_replica_layout(w->replica);
+
+        return oc_ring_peers_in(&w->routes->peers, l, oc_layout_find(l, oc_seat_key(id)));
+    }
     return oc_ring_peers_at(&w->routes->peers, oc_remote_member(oc_svc_view(w), id));
 }
 
@@ -78,7 +85,11 @@ int oc_forward_call(const struct oc_op *caller, struct oc_span key, struct oc_pe
     int r = OC_E_UNAVAILABLE;
 
     if (caller->member.len > 0) {
-        peer = oc_svc_route_member(caller->w, caller->member);
+        peer = oc_svc_route_member(caller, caller->member);
+    } else if (caller->by_layout) {
+        struct oc_layout *l = oc_replica_layout(caller->w->replica);
+
+        peer = oc_ring_peers_in(p, l, oc_layout_primary(l, key));
     } else if (p->view != NULL) {
         peer = oc_ring_peers_at(p, oc_ring_owner(p->view, oc_fnv1a32(key)));
     }

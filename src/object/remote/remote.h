@@ -4,6 +4,7 @@
 #ifndef OC_OBJECT_REMOTE_REMOTE_H
 #define OC_OBJECT_REMOTE_REMOTE_H
 
+#include "core/replica/replica.h"
 #include "object/op/service.h"
 #include "object/remote/ring_peers.h"
 
@@ -29,7 +30,7 @@ static inline struct oc_ring_snapshot *oc_svc_view(const struct oc_svc_worker *w
 
 /* The index of the member with this id, or OC_RING_NOBODY; view may be NULL. */
 uint32_t oc_remote_member(const struct oc_ring_snapshot *view, struct oc_span id);
-/* The peer of the member with this id; NULL: there is none. */
-struct oc_peer *oc_svc_route_member(struct oc_svc_worker *w, struct oc_span id);
+/* The peer of the member with this id, for this operation; NULL: there is none. */
+struct oc_peer *oc_svc_route_member(const struct oc_op *op, struct oc_span id);
 
 #endif

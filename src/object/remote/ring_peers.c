@@ -3,11 +3,16 @@
 #include "object/remote/ring_peers.h"
 
 #include <assert.h>
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/hash.h"
 #include "core/route/route_choice.h"
+
+#define SESSION_BYTES 18u
+#define HELLO_SESSION UINT64_MAX
 
 #define RETRIES  2u
 #define UNARY_MS 30000u /* of calls whose caller has no deadline */
@@ -18,7 +23,7 @@
 #define CONNECT_MS       3000u
 #define QUEUED_CALLS_MAX 16384u
 
-static_assert(2 * OC_RING_TEXT_MAX + OC_TARGET_TEXT_BYTES <= OC_PEER_KEY_BYTES,
+static_assert(2 * OC_RING_TEXT_MAX + OC_TARGET_TEXT_BYTES + SESSION_BYTES <= OC_PEER_KEY_BYTES,
               "every member can be a peer");
 
 int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_config *cfg) {
@@ -55,6 +60,8 @@ void oc_ring_peers_done(struct oc_ring_peers *p) {
     oc_peers_done(&p->pool);
     free(p->by_member);
     oc_ring_snapshot_unref(p->view);
+    free((void *)p->by_seat);
+    oc_ref_put(p->layout != NULL ? &p->layout->ref : NULL);
 }
 
 static void meet(struct oc_ring_peers *p, struct oc_peer *peer, const struct oc_ring_member *m) {
@@ -62,26 +69,31 @@ static void meet(struct oc_ring_peers *p, struct oc_peer *peer, const struct oc_
                        oc_hash_key(m->addr) ^ (uint64_t)m->registered_s);
 }
 
-static struct oc_peer *peer_new(struct oc_ring_peers *p, uint32_t member) {
-    const struct oc_ring_member *m = &p->view->members[member];
-    bool own_way = member == p->view->self && p->self_addr != NULL && p->self_addr[0] != '\0';
-    const struct oc_target target = {oc_target_hash(m->id), m->first_token, p->label};
-    char text[OC_TARGET_TEXT_BYTES];
-    struct oc_peer *peer =
-        oc_peers_find(&p->pool, m->id, own_way ? oc_span_str(p->self_addr) : m->addr,
-                      oc_target_format(&target, text));
+/* `session` as in struct oc_peer; it follows the target, so that each has its own connections. */
+static struct oc_peer *peer_new(struct oc_ring_peers *p, struct oc_span id, struct oc_span addr,
+                                uint32_t token, bool self, uint64_t session) {
+    bool own_way = self && p->self_addr != NULL && p->self_addr[0] != '\0';
+    const struct oc_target target = {oc_target_hash(id), token, p->label};
+    char text[OC_TARGET_TEXT_BYTES + SESSION_BYTES];
+    size_t len = oc_target_format(&target, text).len;
     char host[256];
     uint16_t port;
+
+    if (session != 0) {
+        len += (size_t)snprintf(text + len, SESSION_BYTES, "-%" PRIx64, session);
+    }
+    struct oc_peer *peer =
+        oc_peers_find(&p->pool, id, own_way ? oc_span_str(p->self_addr) : addr, oc_span(text, len));
 
     if (peer == NULL) {
         return NULL;
     }
+    peer->session = session;
     /* Our certificate is for the address that others know. */
-    if (own_way && p->pool.cfg.channel.tls != NULL &&
-        oc_addr_split((const char *)m->addr.p, host, sizeof host, &port, NULL) == 0) {
+    if (own_way && p->pool.cfg.channel.tls != NULL && peer->tls_name == NULL &&
+        oc_addr_split((const char *)addr.p, host, sizeof host, &port, NULL) == 0) {
         peer->tls_name = strdup(host);
     }
-    meet(p, peer, m);
     return peer;
 }
 
@@ -90,7 +102,13 @@ struct oc_peer *oc_ring_peers_at(struct oc_ring_peers *p, uint32_t member) {
         return NULL;
     }
     if (p->by_member[member] == NULL) {
-        p->by_member[member] = peer_new(p, member);
+        const struct oc_ring_member *m = &p->view->members[member];
+
+        p->by_member[member] =
+            peer_new(p, m->id, m->addr, m->first_token, member == p->view->self, 0);
+        if (p->by_member[member] != NULL) {
+            meet(p, p->by_member[member], m);
+        }
     }
     return p->by_member[member];
 }
@@ -141,4 +159,65 @@ int oc_ring_peers_set_view(struct oc_ring_peers *p, struct oc_ring_snapshot *vie
     p->by_member = by_member;
     p->view = view;
     return 0;
+}
+
+/* ---- the members of a layout ---- */
+
+static bool is_in_layout(void *arg, const struct oc_peer *peer) {
+    const struct oc_layout *l = arg;
+
+    if (peer->session == 0) {
+        return true;
+    }
+    uint32_t member = oc_layout_find(l, oc_seat_key(oc_span_str(peer->id)));
+
+    return member != OC_NO_MEMBER &&
+           (peer->session == HELLO_SESSION || peer->session == l->members[member].session + 1);
+}
+
+int oc_ring_peers_set_layout(struct oc_ring_peers *p, struct oc_layout *layout) {
+    if (p->pool.closed || layout == p->layout) {
+        return p->pool.closed ? OC_E_UNAVAILABLE : 0;
+    }
+    struct oc_peer **by_seat =
+        (struct oc_peer **)calloc(layout->count + 1, sizeof(struct oc_peer *));
+
+    if (by_seat == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    oc_peers_retain(&p->pool, is_in_layout, layout);
+    free((void *)p->by_seat);
+    oc_ref_put(p->layout != NULL ? &p->layout->ref : NULL);
+    oc_ref_get(&layout->ref);
+    p->by_seat = by_seat;
+    p->layout = layout;
+    return 0;
+}
+
+static uint32_t first_token(const struct oc_seat *seat) {
+    return seat->tokens.len > 0 ? oc_load32(seat->tokens.p) : 0;
+}
+
+struct oc_peer *oc_ring_peers_in(struct oc_ring_peers *p, struct oc_layout *layout,
+                                 uint32_t member) {
+    if (member >= layout->count || oc_ring_peers_set_layout(p, layout) != 0) {
+        return NULL;
+    }
+    if (p->by_seat[member] == NULL) {
+        const struct oc_layout_member *m = &layout->members[member];
+
+        p->by_seat[member] = peer_new(p, m->seat->id, m->seat->addr, first_token(m->seat),
+                                      member == layout->self, m->session + 1);
+    }
+    return p->by_seat[member];
+}
+
+/* The gossip ring knows of a node before the layout does, and of new tokens too. */
+struct oc_peer *oc_ring_peers_for_hello(struct oc_ring_peers *p, const struct oc_seat *seat) {
+    uint32_t member = p->view == NULL ? OC_RING_NOBODY : oc_ring_member_find(p->view, seat->id);
+    bool routed = member != OC_RING_NOBODY && p->view->members[member].routed;
+
+    return peer_new(p, seat->id, seat->addr,
+                    routed ? p->view->members[member].first_token : first_token(seat), false,
+                    HELLO_SESSION);
 }

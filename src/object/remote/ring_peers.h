@@ -3,6 +3,7 @@
 #ifndef OC_OBJECT_RING_PEERS_H
 #define OC_OBJECT_RING_PEERS_H
 
+#include "core/replica/layout.h"
 #include "core/ring/snapshot.h"
 #include "core/route/target.h"
 #include "rpc/peers.h"
@@ -24,6 +25,9 @@ struct oc_ring_peers {
     uint32_t former_token; /* our lowest before it last changed, which callers may still name */
     struct oc_ring_snapshot *view; /* NULL: none yet; a reference */
     struct oc_peer **by_member;    /* of view; NULL where none was needed yet */
+    /* With replication, members are those of the layout, and have peers of their own: */
+    struct oc_layout *layout; /* may be NULL; a reference */
+    struct oc_peer **by_seat;
 };
 
 /* Call oc_ring_peers_done also if this fails. */
@@ -36,6 +40,14 @@ int oc_ring_peers_set_view(struct oc_ring_peers *p, struct oc_ring_snapshot *vie
 bool oc_ring_peers_admit(const struct oc_ring_peers *p, struct oc_target target, bool forwarded);
 /* The peer of a member of the view; NULL: out of memory, or closed. */
 struct oc_peer *oc_ring_peers_at(struct oc_ring_peers *p, uint32_t member);
+/* Takes a reference, and retires the peers of members that left or came up anew. */
+int oc_ring_peers_set_layout(struct oc_ring_peers *p, struct oc_layout *layout);
+/* The peer of a member of this layout, which it sets. NULL: no such member, no memory, or closed.
+ */
+struct oc_peer *oc_ring_peers_in(struct oc_ring_peers *p, struct oc_layout *layout,
+                                 uint32_t member);
+/* A peer with a connection of its own, so that no transfer delays a hello. */
+struct oc_peer *oc_ring_peers_for_hello(struct oc_ring_peers *p, const struct oc_seat *seat);
 
 /* What was counted for each member of the view, by its index there; zero for one that was never
  * called. Any thread. */

@@ -114,7 +114,7 @@ static void route_scan(struct oc_op *op, const struct oc_op_scan *scan) {
     }
     /* A node that merges by another ring gets all keys, and picks by its own. */
     if (scan->epoch.len == 0 || oc_span_equal(scan->epoch, oc_span_str(op->w->routes->epoch))) {
-        ours.owned_in = share_of(op);
+        ours.share.view = share_of(op);
     }
     ops->scan(op, &ours);
 }
@@ -132,7 +132,7 @@ static void route_delete_prefix(struct oc_op *op, const struct oc_op_prefix *pre
     struct oc_op_prefix ours = *prefix;
 
     if (ops != NULL) {
-        ours.owned_in = share_of(op);
+        ours.share.view = share_of(op);
         ops->delete_prefix(op, &ours);
     }
 }

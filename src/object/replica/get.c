@@ -1,0 +1,185 @@
+/* Gets and stats. A local result is passed on only after the leases were checked and its write is
+ * committed. A remote one that fails before its first byte is routed again. */
+#include "object/replica/request.h"
+
+#define FAILOVER_MS 2000u
+#define ARRIVING_MS 1000u
+#define COMMIT_MS   30000u
+
+struct get {
+    struct oc_replica_request rq;
+    struct oc_key_route route;
+    struct oc_op_read read;
+    bool local, told;
+    /* A result that waits for the commit of this stamp; its bytes are in rq.buffer: */
+    uint64_t hold;
+    bool found;
+    struct oc_op_value value;
+};
+static_assert(sizeof(struct get) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
+
+static void route_get(struct oc_replica_request *rq);
+
+static struct get *get_of(struct oc_op *inner) {
+    return OC_CONTAINER(inner, struct get, rq.inner);
+}
+
+static void retry(struct get *g) {
+    oc_op_cancel(&g->rq.inner);
+    g->rq.step = route_get;
+    oc_request_wait_for(&g->rq, OC_WAY_WAIT);
+}
+
+static void release_held(struct oc_replica_request *rq) {
+    struct get *g = (struct get *)rq;
+    struct oc_forward_buffer *b = rq->buffer;
+
+    if (!oc_replica_is_committed(rq->w->replica->replica, rq->key, g->hold)) {
+        rq->step = release_held;
+        if (!oc_request_wait(rq, COMMIT_MS)) {
+            oc_request_refuse(rq, OC_E_UNAVAILABLE, "a write of this key is not committed");
+        }
+        return;
+    }
+    if (!g->found) {
+        oc_request_refuse(rq, OC_E_NOT_FOUND, NULL);
+        return;
+    }
+    oc_op_found(rq->caller, &g->value);
+    if (rq->caller != NULL && b->len > 0) {
+        struct oc_slice slice = {oc_forward_bytes(b), b->len, &b->ref};
+
+        (void)oc_op_data(rq->caller, &(struct oc_op_data){&slice, 1, b->len, true}); /* the last */
+    }
+    oc_request_end(rq, &(struct oc_op_result){0});
+}
+
+/* A small value is kept meanwhile, or a key that is written all the time could not be read. */
+static void hold_value(struct get *g, const struct oc_op_value *value) {
+    uint64_t len = g->read.stat ? 0 : value->len;
+
+    g->found = true;
+    g->value = *value;
+    g->rq.buffer = len <= OC_INLINE_MAX ? oc_forward_buffer_new(g->rq.w->svc, (size_t)len) : NULL;
+    if (g->rq.buffer == NULL) {
+        retry(g);
+    }
+}
+
+static void on_found(struct oc_op *inner, const struct oc_op_value *value) {
+    struct get *g = get_of(inner);
+    enum oc_verdict verdict = !g->local
+                                  ? OC_READ_SERVE
+                                  : oc_replica_check_read(inner->w->replica, &g->route, g->rq.key,
+                                                          value->version, value->seq, &g->hold);
+
+    if (verdict == OC_READ_MISS) {
+        oc_request_refuse(&g->rq, OC_E_NOT_FOUND, NULL);
+    } else if (verdict != OC_READ_SERVE) {
+        retry(g);
+    } else if (g->hold != 0) {
+        hold_value(g, value);
+    } else {
+        g->told = true;
+        oc_list_remove(&g->rq.watched.link);
+        oc_op_found(g->rq.caller, value);
+    }
+}
+
+static bool on_data(struct oc_op *inner, const struct oc_op_data *data) {
+    struct get *g = get_of(inner);
+    struct oc_forward_buffer *b = g->rq.buffer;
+
+    if (g->told) {
+        return oc_op_data(g->rq.caller, data);
+    }
+    OC_CHECK(data->len <= b->cap - b->len);
+    for (unsigned i = 0; i < data->count; i++) {
+        memcpy(oc_forward_bytes(b) + b->len, data->slices[i].p, data->slices[i].len);
+        b->len += data->slices[i].len;
+    }
+    return true;
+}
+
+static void on_local_miss(struct get *g, const struct oc_op_result *result) {
+    struct oc_replica_request *rq = &g->rq;
+    enum oc_verdict verdict =
+        oc_replica_check_read(rq->w->replica, &g->route, rq->key, 0, 0, &g->hold);
+
+    if (verdict == OC_READ_RETRY) {
+        retry(g);
+    } else if (verdict == OC_READ_ARRIVING && oc_request_wait(rq, ARRIVING_MS)) {
+        rq->step = route_get;
+    } else if (g->hold != 0) {
+        g->found = false;
+        release_held(rq);
+    } else {
+        oc_request_end(rq, result);
+    }
+}
+
+static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
+    struct get *g = get_of(inner);
+    struct oc_replica_request *rq = &g->rq;
+
+    if (!g->told && g->local && result->code == OC_E_NOT_FOUND) {
+        oc_forward_buffer_put(OC_TAKE(rq->buffer));
+        on_local_miss(g, result);
+    } else if (!g->told && g->local && result->code == 0) {
+        release_held(rq);
+    } else if (g->told || g->local || result->code != OC_E_UNAVAILABLE || rq->caller->hops > 0 ||
+               !oc_request_wait(rq, FAILOVER_MS)) {
+        oc_request_end(rq, result);
+    }
+}
+
+static void on_down(struct oc_watched *watched) {
+    retry(OC_CONTAINER(watched, struct get, rq.watched));
+}
+
+static void route_get(struct oc_replica_request *rq) {
+    static const struct oc_op_sink sink = {.found = on_found, .data = on_data, .end = on_end};
+    struct get *g = (struct get *)rq;
+    enum oc_way way = oc_request_route(rq->w, rq->key, false, &g->route);
+
+    rq->step = route_get;
+    g->hold = 0;
+    g->told = false;
+    g->local = way == OC_WAY_HERE;
+    if (way == OC_WAY_HERE) {
+        oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_LOCAL);
+        oc_local_get(oc_request_inner(rq, &sink), rq->key, &g->read);
+    } else if (way == OC_WAY_FALLBACK) {
+        struct oc_op *caller = rq->caller;
+
+        oc_request_cancel(rq);
+        rq->w->svc->ring_ops->get(caller, rq->key, &g->read);
+    } else if (way != OC_WAY_FORWARD) {
+        oc_request_wait_for(rq, way);
+    } else if (oc_request_may_forward(rq)) {
+        rq->watched.down = on_down;
+        oc_watch_member(rq->w, &rq->watched,
+                        rq->w->replica->layout->members[g->route.plan.primary].seat->key);
+        oc_forward_get(oc_request_inner(rq, &sink), rq->key, &g->read);
+    }
+}
+
+void oc_replica_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read) {
+    static const struct oc_op_driver driver = {.cancel = oc_request_cancel,
+                                               .resume = oc_request_resume};
+
+    if (key.len == 0 || key.len > OC_KEY_MAX) {
+        oc_local_get(caller, key, read); /* no node has it */
+        return;
+    }
+    if (oc_request_goes_by_ring(caller)) {
+        caller->w->svc->ring_ops->get(caller, key, read);
+        return;
+    }
+    struct get *g = (struct get *)oc_request_new(caller->w, caller, key, &driver);
+
+    if (g != NULL) {
+        g->read = *read;
+        route_get(&g->rq);
+    }
+}

@@ -1,0 +1,366 @@
+/* The replica thread: it starts the machine, feeds it the gossip ring, ticks it and sends its
+ * hellos. */
+#include <stdlib.h>
+
+#include "object/replica/worker.h"
+
+#define JOURNAL_MAX (UINT64_C(1) << 33)
+#define ANNOUNCE_MS 2000u /* after a handover, for the other members to hear of it */
+#define LINGER_MS   200u
+#define STATS_EVERY 20u /* ticks between two looks at the store's counters */
+
+/* ---- the machine's environment ---- */
+
+static uint64_t now_ns(void *ctx) {
+    (void)ctx;
+    return oc_boot_ns();
+}
+
+static uint64_t wall_ns(void *ctx) {
+    (void)ctx;
+    return oc_clock_now(oc_clock_real()).wall_ns;
+}
+
+static void lock(void *ctx) {
+    pthread_mutex_lock(&((struct oc_replication *)ctx)->lock);
+}
+
+static void unlock(void *ctx) {
+    pthread_mutex_unlock(&((struct oc_replication *)ctx)->lock);
+}
+
+static void wake(void *ctx) {
+    struct oc_replication *rep = ctx;
+
+    if (!atomic_load(&rep->closed) && !atomic_exchange(&rep->waking, true)) {
+        oc_loop_post(rep->host->loop, &rep->wake);
+    }
+}
+
+static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
+    const struct oc_replication *rep = ctx;
+
+    rep->options.event(rep->options.event_arg, warning, what, member);
+}
+
+/* ---- hellos ---- */
+
+struct hello {
+    struct oc_svc_worker *w;
+    struct oc_peer *peer;
+    uint64_t key;
+    bool answered;
+    uint8_t request[];
+};
+
+static void hello_answered(void *user, struct oc_span message) {
+    struct hello *h = user;
+
+    if (!h->answered) {
+        h->answered = true;
+        oc_replica_hello_done(h->w->replica->replica, h->key, 0, message);
+    }
+}
+
+/* After a failure the next hello gets a new connection, without the old one's backoff. */
+static void hello_closed(void *user, int code, struct oc_span text) {
+    struct hello *h = user;
+
+    (void)text; /* the machine logs the verdict, not each failure */
+    if (!h->answered) {
+        oc_replica_hello_done(h->w->replica->replica, h->key, code != 0 ? code : OC_E_INTERNAL,
+                              OC_SPAN_EMPTY);
+        if (!h->peer->gone) {
+            oc_peer_retire(h->peer);
+        }
+    }
+    h->w->routes->live--;
+    free(h);
+}
+
+int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
+                          struct oc_span request) {
+    static const struct oc_peer_events events = {.message = hello_answered, .closed = hello_closed};
+    struct oc_svc_worker *w = oc_replica_worker_of(io)->w;
+    struct oc_peer *peer = oc_ring_peers_for_hello(&w->routes->peers, to);
+    struct hello *h = peer == NULL ? NULL : malloc(sizeof *h + request.len);
+    struct oc_peer_call *call;
+    char text[256];
+
+    if (h == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    *h = (struct hello){.w = w, .peer = peer, .key = to->key};
+    struct oc_peer_request rq = {
+        .path = oc_replica_methods[0].path,
+        .events = &events,
+        .user = h,
+        .deadline_ns = oc_mono_ns() + OC_REPLICA_HELLO_MS * OC_NS_PER_MS,
+        .unary = true,
+        .once = true,
+        .first = oc_span(memcpy(h->request, request.p, request.len), request.len),
+        .whole = true,
+    };
+    int rc = oc_peer_call_new(peer, &rq, &call, text);
+
+    if (rc != 0) {
+        free(h);
+        return rc;
+    }
+    w->routes->live++;
+    return 0;
+}
+
+/* ---- the ring ---- */
+
+/* Empty while this node is not ACTIVE, or without memory. */
+static struct oc_span own_tokens(const struct oc_ring_snapshot *view, struct oc_buf *out) {
+    for (uint32_t i = 0; i < view->slot_count; i++) {
+        if (view->slots[i].member == view->self &&
+            oc_buf_append(out, &view->slots[i].token, sizeof(uint32_t)) != 0) {
+            return OC_SPAN_EMPTY;
+        }
+    }
+    return oc_buf_span(out);
+}
+
+static struct oc_replica *start(struct oc_replication *rep, struct oc_span addr,
+                                struct oc_span tokens) {
+    struct oc_svc *s = rep->svc;
+    struct oc_replica_config cfg = rep->options.machine;
+    struct oc_replica_env env = {rep, now_ns, wall_ns, lock, unlock, wake, .event = event};
+    struct oc_objects_stats stats;
+    struct oc_replica *machine = NULL;
+    struct oc_buf journal;
+
+    oc_replica_storage_env(&env);
+    oc_objects_stats(s->cfg.objects, &stats);
+    oc_buf_init(&journal, JOURNAL_MAX);
+    int rc = oc_replica_read_journal(s->cfg.disk, &journal);
+
+    cfg.id = oc_span_str(s->cluster_cfg.node_id);
+    cfg.addr = addr;
+    cfg.zone = oc_span_str(rep->zone);
+    cfg.tokens = tokens;
+    cfg.journal = oc_buf_span(&journal);
+    cfg.newest_stamp = oc_objects_newest_stamp(s->cfg.objects);
+    cfg.empty = stats.keys == 0;
+    cfg.lost_writes = oc_objects_lost_writes(s->cfg.objects);
+    rc = rc != 0 ? rc : oc_replica_new(&cfg, &env, &machine);
+    oc_buf_done(&journal);
+    if (rc != 0 && !rep->start_failed) {
+        event(rep, true, "cannot read coordinator/replica; this node is not ready", OC_SPAN_EMPTY);
+    }
+    rep->start_failed = rc != 0;
+    return machine;
+}
+
+/* False: try again. */
+static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapshot *view) {
+    struct oc_replica *machine = atomic_load(&rep->machine);
+    OC_CLEANUP(oc_free_ptr)
+    struct oc_contact *contacts = calloc(view->member_count + 1, sizeof *contacts);
+    struct oc_buf buf;
+    size_t count = 0;
+
+    if (contacts == NULL) {
+        return false;
+    }
+    oc_buf_init(&buf, SIZE_MAX);
+    struct oc_span tokens = own_tokens(view, &buf);
+
+    if (tokens.len > 0 && machine == NULL) {
+        machine = start(rep, view->members[view->self].addr, tokens);
+    } else if (tokens.len > 0) {
+        oc_replica_move(machine, view->members[view->self].addr, tokens);
+    }
+    oc_buf_done(&buf);
+    if (machine == NULL) {
+        return tokens.len == 0;
+    }
+    for (uint32_t i = 0; i < view->member_count; i++) {
+        if (view->members[i].routed && i != view->self) {
+            contacts[count++] = (struct oc_contact){view->members[i].id, view->members[i].addr};
+        }
+    }
+    oc_replica_set_contacts(machine, contacts, count);
+    atomic_store(&rep->machine, machine);
+    return true;
+}
+
+/* ---- ticks ---- */
+
+static void publish_status(struct oc_replication *rep, struct oc_replica_io *io) {
+    const struct oc_svc_config *cfg = &rep->svc->cfg;
+    const struct oc_layout *l = oc_replica_layout(io);
+    struct oc_replica_status status;
+
+    oc_replica_status(io->replica, &status);
+    if (status.ready) {
+        atomic_store(&rep->ready, true);
+    }
+    if (l != NULL && l->generation != rep->told_generation) {
+        rep->told_generation = l->generation;
+        oc_replica_tell_workers(rep->svc);
+    }
+    if (!status.stopped) {
+        return;
+    }
+    /* Other nodes may have routed requests here just before they heard of it. */
+    rep->stopped_ns = rep->stopped_ns != 0 ? rep->stopped_ns : oc_mono_ns();
+    if (l != NULL && l->count > 1 && oc_mono_ns() < rep->stopped_ns + LINGER_MS * OC_NS_PER_MS) {
+        return;
+    }
+    pthread_mutex_lock(&rep->stop_lock);
+    bool news = !rep->stopped;
+
+    rep->stopped = true;
+    pthread_cond_broadcast(&rep->stop_changed);
+    pthread_mutex_unlock(&rep->stop_lock);
+    if (news && status.role == OC_ROLE_REMOVED && cfg->leave != NULL) {
+        event(rep, false, "drained; stopping", OC_SPAN_EMPTY);
+        cfg->leave(cfg->leave_arg);
+    }
+}
+
+static void tick(struct oc_replication *rep) {
+    struct oc_ring_snapshot *view = oc_svc_view(rep->host);
+
+    if (atomic_load(&rep->closed)) {
+        oc_timer_stop(&rep->tick);
+        return;
+    }
+    if (view != NULL && view != rep->seen && follow_ring(rep, view)) {
+        oc_ring_snapshot_ref(view);
+        oc_ring_snapshot_unref(rep->seen);
+        rep->seen = view;
+    }
+    struct oc_replica_io *io = oc_replica_io_of(rep->host);
+
+    if (io == NULL) {
+        return;
+    }
+    if (rep->unwritable != atomic_load(&rep->svc->unwritable)) {
+        rep->unwritable = !rep->unwritable;
+        oc_replica_set_writable(io->replica, !rep->unwritable);
+    }
+    oc_replica_tick(io);
+    publish_status(rep, io);
+}
+
+static void on_timer(struct oc_timer *timer) {
+    struct oc_replication *rep = OC_CONTAINER(timer, struct oc_replication, tick);
+    struct oc_objects_stats stats;
+
+    if (atomic_load(&rep->machine) != NULL && !atomic_load(&rep->evicted) &&
+        ++rep->ticks % STATS_EVERY == 0) {
+        oc_objects_stats(rep->svc->cfg.objects, &stats);
+        atomic_store(&rep->evicted, stats.evicted > 0);
+    }
+    tick(rep);
+}
+
+static void on_wake(struct oc_letter *letter) {
+    struct oc_replication *rep = OC_CONTAINER(letter, struct oc_replication, wake);
+
+    atomic_store(&rep->waking, false);
+    if (rep->host != NULL) {
+        tick(rep);
+    }
+}
+
+int oc_replica_host_start(struct oc_svc_worker *w) {
+    struct oc_replication *rep = w->svc->replication;
+
+    rep->host = w;
+    rep->wake.fn = on_wake;
+    oc_timer_init(&rep->tick, w->loop, on_timer);
+    return oc_timer_start(&rep->tick, OC_REPLICA_TICK_MS, OC_REPLICA_TICK_MS);
+}
+
+void oc_replica_host_turn(struct oc_replication *rep) {
+    if (oc_svc_view(rep->host) != rep->seen && !rep->start_failed) {
+        wake(rep);
+    }
+}
+
+void oc_replica_host_stop(struct oc_replication *rep) {
+    oc_timer_done(&rep->tick);
+    oc_ring_snapshot_unref(OC_TAKE(rep->seen));
+}
+
+/* ---- life ---- */
+
+int oc_replication_new(struct oc_svc *s, const struct oc_replica_options *options) {
+    struct oc_replication *rep = calloc(1, sizeof *rep);
+    char *zone = strdup(options->zone != NULL ? options->zone : "");
+    pthread_condattr_t attr;
+
+    if (rep == NULL || zone == NULL) {
+        free(rep);
+        free(zone);
+        return OC_E_EXHAUSTED;
+    }
+    rep->svc = s;
+    rep->options = *options;
+    rep->zone = zone;
+    pthread_mutex_init(&rep->lock, NULL);
+    pthread_mutex_init(&rep->stop_lock, NULL);
+    pthread_condattr_init(&attr);
+    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+    pthread_cond_init(&rep->stop_changed, &attr);
+    pthread_condattr_destroy(&attr);
+    s->replication = rep;
+    return 0;
+}
+
+void oc_replication_free(struct oc_svc *s) {
+    struct oc_replication *rep = OC_TAKE(s->replication);
+
+    if (rep == NULL) {
+        return;
+    }
+    oc_replica_free(atomic_load(&rep->machine));
+    if (rep->journal != NULL) {
+        s->cfg.disk->close(rep->journal);
+    }
+    pthread_cond_destroy(&rep->stop_changed);
+    pthread_mutex_destroy(&rep->stop_lock);
+    pthread_mutex_destroy(&rep->lock);
+    free(rep->zone);
+    free(rep);
+}
+
+struct oc_replica *oc_svc_replica(const struct oc_svc *s) {
+    return s->replication == NULL ? NULL : atomic_load(&s->replication->machine);
+}
+
+bool oc_replication_is_ready(const struct oc_svc *s) {
+    return s->replication == NULL || atomic_load(&s->replication->ready);
+}
+
+void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms) {
+    struct oc_replication *rep = s->replication;
+    struct oc_replica *machine = oc_svc_replica(s);
+    uint64_t deadline_ns = oc_mono_ns() + (timeout_ms + ANNOUNCE_MS) * OC_NS_PER_MS;
+    struct timespec at = {.tv_sec = (time_t)(deadline_ns / OC_NS_PER_S),
+                          .tv_nsec = (long)(deadline_ns % OC_NS_PER_S)};
+
+    if (machine == NULL) {
+        return;
+    }
+    oc_replica_stop(machine, timeout_ms);
+    pthread_mutex_lock(&rep->stop_lock);
+    while (!rep->stopped && pthread_cond_timedwait(&rep->stop_changed, &rep->stop_lock, &at) == 0) {
+    }
+    pthread_mutex_unlock(&rep->stop_lock);
+}
+
+void oc_replication_close(struct oc_svc *s) {
+    if (s->replication != NULL) {
+        atomic_store(&s->replication->closed, true);
+    }
+    if (oc_svc_replica(s) != NULL) {
+        oc_replica_close(oc_svc_replica(s));
+    }
+}

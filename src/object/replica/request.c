@@ -1,0 +1,219 @@
+/* The life of a request, its waits, and the table of operations. */
+#include "object/replica/request.h"
+
+#include <stdlib.h>
+
+#include "core/route/route_choice.h"
+
+#define WAIT_MAX_MS   30000u /* for leases; the caller's deadline usually comes first */
+#define QUORUM_MAX_MS 1500u
+#define PAUSE_MAX_MS  20u
+
+const struct oc_ops oc_replica_ops = {
+    .get = oc_replica_get,
+    .put = oc_replica_put,
+    .del = oc_replica_delete,
+    .scan = oc_replica_scan,
+    .multi_get = oc_replica_multi_get,
+    .delete_prefix = oc_replica_delete_prefix,
+};
+
+static void on_timer(struct oc_timer *timer) {
+    struct oc_replica_request *rq = OC_CONTAINER(timer, struct oc_replica_request, timer);
+
+    rq->step(rq);
+}
+
+struct oc_replica_request *oc_request_new(struct oc_svc_worker *w, struct oc_op *caller,
+                                          struct oc_span key, const struct oc_op_driver *driver) {
+    struct oc_replica_request *rq = oc_pool_get_raw(&oc_replica_worker_of(w->replica)->requests);
+
+    if (rq == NULL) {
+        if (caller != NULL) {
+            oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
+        }
+        return NULL;
+    }
+    memset(rq, 0, offsetof(struct oc_replica_request, inner));
+    rq->inner.driver = NULL;
+    rq->inner.over = true;
+    rq->caller = caller;
+    rq->w = w;
+    oc_list_init(&rq->link);
+    oc_list_init(&rq->watched.link);
+    w->routes->live++;
+    uint8_t *copy = rq->short_key;
+
+    if (key.len > sizeof rq->short_key) {
+        copy = rq->owned = oc_svc_hold_key(w->svc, &rq->key_held, key.len) ? malloc(key.len) : NULL;
+    }
+    if (copy == NULL) {
+        oc_request_refuse(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
+        return NULL;
+    }
+    rq->key = oc_span(key.len > 0 ? memcpy(copy, key.p, key.len) : copy, key.len);
+    if (caller != NULL) {
+        oc_op_attach(caller, driver, rq);
+    }
+    return rq;
+}
+
+struct oc_span *oc_request_copy(struct oc_replica_request *rq, const struct oc_span *spans,
+                                size_t count) {
+    size_t bytes = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        bytes += spans[i].len;
+    }
+    struct oc_span *copies = rq->owned = malloc(count * sizeof *copies + bytes + 1);
+
+    if (copies == NULL || !oc_svc_hold_key(rq->w->svc, &rq->key_held, bytes)) {
+        oc_request_refuse(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
+        return NULL;
+    }
+    uint8_t *at = (uint8_t *)(copies + count);
+
+    for (size_t i = 0; i < count; at += spans[i++].len) {
+        copies[i] =
+            oc_span(spans[i].len > 0 ? memcpy(at, spans[i].p, spans[i].len) : at, spans[i].len);
+    }
+    return copies;
+}
+
+struct oc_op *oc_request_inner(struct oc_replica_request *rq, const struct oc_op_sink *sink) {
+    const struct oc_op *caller = rq->caller;
+
+    oc_op_init(&rq->inner, rq->w, sink);
+    rq->inner.by_layout = true;
+    if (caller != NULL) {
+        rq->inner.deadline_ns = caller->deadline_ns;
+        rq->inner.caller_times_out = true;
+        rq->inner.want_version = caller->want_version;
+        rq->inner.forwarded = caller->forwarded;
+        rq->inner.hops = caller->hops;
+        rq->inner.method = caller->method;
+        rq->inner.waiting = caller->waiting;
+    }
+    return &rq->inner;
+}
+
+void oc_request_cancel(void *state) {
+    struct oc_replica_request *rq = state;
+
+    rq->caller = NULL;
+    if (!oc_list_empty(&rq->link)) {
+        return;
+    }
+    oc_list_push_back(&oc_replica_worker_of(rq->w->replica)->retired, &rq->link);
+    oc_list_remove(&rq->watched.link);
+    if (oc_timer_running(&rq->timer)) {
+        oc_timer_done(&rq->timer);
+    }
+    if (!rq->inner.over) {
+        oc_op_cancel(&rq->inner);
+    }
+    rq->w->routes->live--;
+}
+
+void oc_request_resume(void *state) {
+    oc_op_resume(&((struct oc_replica_request *)state)->inner);
+}
+
+void oc_request_end(struct oc_replica_request *rq, const struct oc_op_result *result) {
+    struct oc_op *caller = rq->caller;
+
+    oc_request_cancel(rq);
+    if (caller != NULL) {
+        oc_op_end(caller, result);
+    }
+}
+
+void oc_request_refuse(struct oc_replica_request *rq, int code, const char *text) {
+    struct oc_op *caller = rq->caller;
+
+    oc_request_cancel(rq);
+    if (caller != NULL) {
+        oc_op_refuse(caller, code, text);
+    }
+}
+
+void oc_request_free_retired(struct oc_replica_worker *rw) {
+    for (struct oc_list *it; (it = oc_list_pop_front(&rw->retired)) != NULL;) {
+        struct oc_replica_request *rq = OC_CONTAINER(it, struct oc_replica_request, link);
+
+        if (rq->owned != NULL || rq->key_held != 0) {
+            free(rq->owned);
+            (void)oc_svc_hold_key(rw->w->svc, &rq->key_held, 0); /* gives back only */
+        }
+        oc_forward_buffer_put(rq->buffer);
+        oc_pool_put(&rw->requests, rq);
+    }
+}
+
+bool oc_request_wait(struct oc_replica_request *rq, uint64_t limit_ms) {
+    uint64_t now_ns = oc_loop_now(rq->w->loop).mono_ns;
+    uint64_t pause_ms = 1 + rq->waits / 4;
+
+    rq->waiting_since_ns = rq->waiting_since_ns != 0 ? rq->waiting_since_ns : now_ns;
+    if (now_ns - rq->waiting_since_ns >= limit_ms * OC_NS_PER_MS ||
+        atomic_load(&rq->w->svc->replication->closed)) {
+        return false;
+    }
+    rq->waits++;
+    oc_list_remove(&rq->watched.link);
+    oc_timer_init(&rq->timer, rq->w->loop, on_timer);
+    return oc_timer_start(&rq->timer, pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS, 0) == 0;
+}
+
+void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
+    if (oc_request_wait(rq, way == OC_WAY_NO_QUORUM ? QUORUM_MAX_MS : WAIT_MAX_MS)) {
+        return;
+    }
+    const struct oc_layout *l = rq->w->replica->layout;
+
+    oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_NOBODY);
+    oc_request_refuse(rq, OC_E_UNAVAILABLE,
+                      way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
+                      : l->too_few            ? "fewer nodes are up than -min-members"
+                                              : "no majority of the key's replicas is up");
+}
+
+bool oc_request_may_forward(struct oc_replica_request *rq) {
+    static const uint64_t patience_ms[OC_ROUTE_HOPS_MAX + 1] = {0, 20, 500, 2000};
+    unsigned hops = rq->caller->hops;
+
+    if (hops > 0 && oc_request_wait(rq, patience_ms[hops])) {
+        return false;
+    }
+    if (hops == OC_ROUTE_HOPS_MAX) {
+        oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_HOPS);
+        oc_request_refuse(rq, OC_E_UNAVAILABLE, "the nodes disagree on the key's owner: try again");
+        return false;
+    }
+    oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_FORWARDED);
+    return true;
+}
+
+enum oc_way oc_request_route(struct oc_svc_worker *w, struct oc_span key, bool write,
+                             struct oc_key_route *ret) {
+    struct oc_replica_io *io = oc_replica_io_of(w);
+
+    if (io == NULL) {
+        return OC_WAY_WAIT;
+    }
+    return ret != NULL ? oc_replica_route(io, key, write, ret) : oc_replica_route_all(io);
+}
+
+bool oc_request_goes_by_ring(const struct oc_op *op) {
+    struct oc_replica_io *io = oc_replica_io_of(op->w);
+    const struct oc_layout *l = io == NULL ? NULL : oc_replica_layout(io);
+
+    if (op->hops > OC_ROUTE_HOPS_MAX || l != NULL) {
+        return op->hops > OC_ROUTE_HOPS_MAX || l->fallback;
+    }
+    /* A node that is not ACTIVE yet only forwards. */
+    const struct oc_ring_snapshot *view = oc_svc_view(op->w);
+
+    return view != NULL && !op->forwarded && op->hops == 0 &&
+           (view->self == OC_RING_NOBODY || !view->members[view->self].routed);
+}
