@@ -149,22 +149,27 @@
     X(STRING, zone, "zone", "", "Failure domain of this node. Copies go to different zones.")      \
     X(UINT64, min_members, "min-members", "0",                                                     \
       "Refuse requests while fewer nodes than this are up, so that the small side of a partition " \
-      "stops serving.", .max = 4096)                                                               \
+      "stops serving.",                                                                            \
+      .max = 4096)                                                                                 \
     X(DURATION, lease_ns, "lease-duration", "0s",                                                  \
       "Duration of read leases. A node that is silent for half of it is down. 0 means 3s at "      \
-      "factor 1, and 1s otherwise.", .max = 60000000000)                                           \
+      "factor 1, and 1s otherwise.",                                                               \
+      .max = 60000000000)                                                                          \
     X(DURATION, handoff_timeout_ns, "handoff-timeout", "20s",                                      \
       "How long a stopping node may hand its keys and hints to other nodes.",                      \
       .max = 86400000000000)                                                                       \
     X(SIZE, migration_bytes_per_second, "migration-bytes-per-second", "64MiB",                     \
-      "Limit of the values that this node copies in the background. Each counts as at least 4KiB. "\
+      "Limit of the values that this node copies in the background. Each counts as at least "      \
+      "4KiB. "                                                                                     \
       "0 means no limit.")                                                                         \
     X(DURATION, repair_interval_ns, "repair-interval", "1m",                                       \
       "Time between comparisons of this node's values with those of one other node. 0 turns them " \
-      "off.", .max = 86400000000000)                                                               \
+      "off.",                                                                                      \
+      .max = 86400000000000)                                                                       \
     X(SIZE, hint_memory, "hint-memory", "64MiB",                                                   \
       "Memory for hints of writes that other nodes missed. Beyond it, the node that missed the "   \
-      "most drops its values when it returns.", .min = 1024)                                       \
+      "most drops its values when it returns.",                                                    \
+      .min = 1024)                                                                                 \
     X(BOOL, epoch_compat, "epoch-compat", "false",                                                 \
       "Compute the ring epoch as OCache in Go does. Use it while the cluster has Go nodes.")       \
     X(ENUM, gossip_transport, "gossip-transport", "tcp",                                           \

@@ -98,12 +98,6 @@ void oc_disk_posix_close(struct oc_disk *disk);
 /* The same for a directory that turned out not to be ours: a LOCK that this opening made goes too.
  */
 void oc_disk_posix_discard(struct oc_disk *disk);
-/* The directory `name` in the root of any disk as a disk of its own; it is created if missing. It
- * takes no lock, and `parent` must outlive it. BLOCKS. */
-int oc_disk_sub_open(const struct oc_disk *parent, const char *name, struct oc_disk **ret,
-                     struct oc_error *err);
-/* All files must be closed. */
-void oc_disk_sub_close(struct oc_disk *disk);
 /* The descriptor behind a file of the real disk, for readers inside io/. It stays the file's. */
 int oc_disk_posix_fd(const struct oc_file *f);
 /* For benchmarks: the system calls made so far. */

@@ -228,11 +228,11 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
         .leave_arg = n->cfg.user,
         .drop_stale = n->cfg.rejoin == OCACHE_REJOIN_DROP,
     };
-    int r = oc_svc_new(&svc, &n->svc, err);
 
-    if (r != 0) {
-        return r;
-    }
+    return oc_svc_new(&svc, &n->svc, err);
+}
+
+static int open_server(struct ocache_local_node *n, struct oc_error *err) {
     struct oc_rpc_config rpc = {
         .not_found = oc_svc_not_found,
         .service = n->svc,
@@ -330,6 +330,9 @@ int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_
     }
     if (r == 0) {
         r = open_service(n, &err);
+    }
+    if (r == 0) {
+        r = open_server(n, &err);
     }
     if (r == 0) {
         r = start_workers(n, &err);

@@ -36,7 +36,7 @@ bool oc_objects_is_root_entry(const char *name, bool is_dir) {
     static const char *const files[] = {"LOCK", "FORMAT.new", "UNSYNCED"};
     /* The first two are ours, the others do not disturb: what mkfs makes, what the ring keeps, the
      * store of replication's hints. */
-    static const char *const dirs[] = {"seg", "val", "lost+found", "coordinator", "hints"};
+    static const char *const dirs[] = {"seg", "val", "lost+found", "coordinator"};
 
     return is_dir ? one_of(name, dirs, OC_ARRAY_LEN(dirs))
                   : one_of(name, files, OC_ARRAY_LEN(files));

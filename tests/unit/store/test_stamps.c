@@ -514,30 +514,6 @@ static void test_upgrade_on_a_full_volume(void **state) {
     assert_string_equal(text, "ocache objects 2\n");
 }
 
-/* It is made first, so the main store finds it in a directory without FORMAT. */
-static void test_a_second_store_in_hints(void **state) {
-    struct oc_objects_config cfg = {.clock = &r->clock, .shards = 1};
-    struct oc_disk *root, *sub;
-
-    (void)state;
-    for (int life = 0; life < 2; life++) {
-        assert_int_equal(oc_disk_posix_open(r->dir, &root, NULL), 0);
-        assert_int_equal(oc_disk_sub_open(root, "..", &sub, NULL), OC_E_INVALID);
-        assert_int_equal(oc_disk_sub_open(root, "hints", &sub, NULL), 0);
-        cfg.disk = sub;
-        assert_int_equal(oc_objects_open(&cfg, &r->s, NULL), 0);
-        assert_int_equal(oc_objects_load(r->s, NULL), 0);
-        assert_int_equal(put("k", 10, LARGE), life == 0);
-        rig_expect(r, "k", 10, LARGE);
-        oc_objects_close(OC_TAKE(r->s), true);
-        oc_disk_sub_close(sub);
-        oc_disk_posix_close(root);
-        rig_open(r);
-        rig_expect_missing(r, "k");
-        rig_close(r, true);
-    }
-}
-
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_picked_stamps, setup, teardown),
@@ -556,7 +532,6 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_scan, setup, teardown),
         cmocka_unit_test_setup_teardown(test_lost_writes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_upgrade_on_a_full_volume, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_second_store_in_hints, setup, teardown),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
