@@ -9,10 +9,11 @@
 
 #define SCAN_STEPS 2048u        /* blocks visited for one update; other hosts' blocks count too */
 #define BATCH_NS   OC_NS_PER_MS /* between deltas that are not full */
-/* That time grows by BATCH_NS for so many members, which limits a host's rate of such deltas. */
-#define BATCH_MEMBERS 16u
-#define RETRY_MIN_NS  (10 * OC_NS_PER_MS)
-#define RETRY_MAX_NS  OC_NS_PER_S
+/* In a larger cluster that time is longer, so that a host gets at most 4,000 such deltas a second.
+ */
+#define BATCH_NS_PER_MEMBER (OC_NS_PER_S / 4000)
+#define RETRY_MIN_NS        (10 * OC_NS_PER_MS)
+#define RETRY_MAX_NS        OC_NS_PER_S
 /* While blocks are missing, the host is asked this often whether it has room. */
 #define REPAIR_NS OC_NS_PER_S
 /* Snapshots for missing blocks are also at least so many times their duration apart. */
@@ -111,7 +112,9 @@ uint64_t oc_kv_publisher_due_ns(const struct oc_kv_publisher *p) {
         return 0;
     }
     if (p->journal_count > 0) {
-        return p->sent_ns + BATCH_NS * (1 + p->members / BATCH_MEMBERS);
+        uint64_t pause_ns = p->members * BATCH_NS_PER_MEMBER;
+
+        return p->sent_ns + (pause_ns > BATCH_NS ? pause_ns : BATCH_NS);
     }
     return p->sent_ns +
            (p->ack.missing > 0 && REPAIR_NS < p->heartbeat_ns ? REPAIR_NS : p->heartbeat_ns);

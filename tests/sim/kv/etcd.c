@@ -7,6 +7,7 @@
 #include "sim.h"
 
 #define KEYS_MAX   (2 * SIM_MANAGERS_MAX + 2)
+#define PAGE_MAX   128u
 #define EVENTS_MAX 32768u
 #define LEASES_MAX 16384u
 
@@ -30,7 +31,7 @@ struct call {
 /* A reply as an event carries it. */
 struct packet {
     struct oc_etcd_reply reply;
-    struct oc_etcd_kv kvs[KEYS_MAX];
+    struct oc_etcd_kv kvs[PAGE_MAX];
 };
 
 static struct {
@@ -261,7 +262,8 @@ static struct oc_etcd_kv key_at(struct oc_etcd_kv kv, int64_t revision) {
 
 /* Pages are shorter than their limit, so that small clusters need several too. */
 static void read_range(const struct oc_etcd_range *r, struct packet *p) {
-    size_t limit = r->limit == 0 ? KEYS_MAX : 2 + sim_below(sim.count + 2);
+    size_t limit =
+        r->limit == 0 || sim.count + 3 > PAGE_MAX ? PAGE_MAX : 2 + sim_below(sim.count + 2);
 
     if (r->revision != 0 && r->revision < etcd.compacted) {
         p->reply.code = OC_E_RANGE;

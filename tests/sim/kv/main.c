@@ -17,8 +17,6 @@ struct sim sim;
 enum oc_plant oc_planted;
 
 static void set_up(uint64_t seed) {
-    static char names[SIM_MANAGERS_MAX][4];
-
     sim.count = (uint32_t)(seed % 16 == 0 ? 64 : seed % 4 == 0 ? 7 + seed % 23 : 2 + seed % 5);
     sim_world_init(sim.count + 1, seed);
     sim_world.step = sim_check_step;
@@ -34,15 +32,7 @@ static void set_up(uint64_t seed) {
     for (uint32_t i = 0; i <= sim.count; i++) {
         sim_world.hosts[i].drift_percent = (int)sim_below(3) * 5 - 5; /* up to 10 % apart */
     }
-    for (uint32_t i = 0; i < sim.count; i++) {
-        (void)snprintf(names[i], sizeof names[i], "n%02u", i % SIM_MANAGERS_MAX);
-        sim.node_ids[i] = names[i];
-    }
-    for (uint32_t i = 0; i < sim.count; i++) {
-        sim_host_enter(&sim_world.hosts[i]);
-        sim_manager_start(&sim_world.hosts[i]);
-        sim_host_leave();
-    }
+    sim_start_all();
 }
 
 static void heal(void) {
@@ -223,9 +213,32 @@ static bool find_planted(void) {
     return all;
 }
 
+/* The words are MANAGERS CATALOG_NODES REPLICAS BLOCKS. */
+static int capacity(char **words) {
+    uint64_t count = strtoull(words[0], NULL, 10), nodes = strtoull(words[1], NULL, 10);
+    uint64_t replicas = strtoull(words[2], NULL, 10), blocks = strtoull(words[3], NULL, 10);
+
+    if (count > SIM_MANAGERS_MAX || nodes >= count || nodes > OC_KV_HOSTS_MAX || replicas < 1 ||
+        replicas > nodes || blocks < 1024 || blocks > 1u << 20) {
+        (void)fprintf(stderr, "--capacity needs 1 <= REPLICAS <= NODES <= 16, NODES < MANAGERS <= "
+                              "1000, and 1024 to 1048576 BLOCKS\n");
+        return 2;
+    }
+    sim.count = (uint32_t)count;
+    sim.catalog_nodes = nodes;
+    sim.catalog_replicas = (unsigned)replicas;
+    oc_log_set_level(OC_LOG_ERROR);
+    bool found = sim_capacity(blocks);
+    (void)fflush(stdout);
+    _exit(!found); /* nothing is freed */
+}
+
 int main(int argc, char **argv) {
     uint64_t first = 1, count = 20;
 
+    if (argc == 6 && strcmp(argv[1], "--capacity") == 0) {
+        return capacity(argv + 2);
+    }
     for (int i = 1; i < argc; i++) {
         uint64_t value = i + 1 < argc ? strtoull(argv[i + 1], NULL, 10) : 0;
 
@@ -239,7 +252,9 @@ int main(int argc, char **argv) {
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
             first = value, i++;
         } else {
-            (void)fprintf(stderr, "usage: %s [--first S] [--seeds N] [--verbose] | --planted\n",
+            (void)fprintf(stderr,
+                          "usage: %s [--first S] [--seeds N] [--verbose] | --planted | "
+                          "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
                           argv[0]);
             return 2;
         }

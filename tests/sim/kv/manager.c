@@ -224,7 +224,7 @@ static void join_cluster(struct sim_manager *m) {
                                                  .members = t->members,
                                                  .store = t->store,
                                                  .node_id = members.node_id,
-                                                 .budget_bytes = UINT64_C(64) << 20,
+                                                 .budget_bytes = UINT64_C(256) << 20,
                                                  .journal_bytes = sim.journal_bytes};
     OC_CHECK(oc_kv_catalog_new(&catalog, &t->catalog, NULL) == 0);
     oc_kv_source_init(&m->source, t, sim.transfer_budget_bytes);
@@ -239,7 +239,8 @@ void sim_manager_start(struct sim_host *host) {
     struct oc_kv_transfer *t = &m->transfer;
 
     m->host = host;
-    (void)snprintf(m->endpoint, sizeof m->endpoint, "10.0.0.%u:1", host->index + 1);
+    (void)snprintf(m->endpoint, sizeof m->endpoint, "10.0.%u.%u:1", host->index >> 8 & 255,
+                   host->index & 255);
     open_cache(m);
     *t = (struct oc_kv_transfer){
         .store = &m->cache.store, .tcp = &m->tcp, .timeout_ns = SIM_TIMEOUT_NS};
@@ -256,4 +257,18 @@ void sim_manager_start(struct sim_host *host) {
     oc_list_init(&m->requests);
     oc_timer_init(&m->work, t->loop, work);
     work(&m->work);
+}
+
+void sim_start_all(void) {
+    static char names[SIM_MANAGERS_MAX][5];
+
+    for (uint32_t i = 0; i < sim.count; i++) {
+        (void)snprintf(names[i], sizeof names[i], "n%03u", i % SIM_MANAGERS_MAX);
+        sim.node_ids[i] = names[i];
+    }
+    for (uint32_t i = 0; i < sim.count; i++) {
+        sim_host_enter(&sim_world.hosts[i]);
+        sim_manager_start(&sim_world.hosts[i]);
+        sim_host_leave();
+    }
 }

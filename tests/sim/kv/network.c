@@ -57,9 +57,12 @@ void sim_after(uint64_t ms, void (*fn)(struct sim_host *at, const struct sim_eve
                                       .arg = arg});
 }
 
-/* Addresses are "10.0.0.N:port". */
+/* Addresses are "10.0.H.L:port", with the high and the low byte of the index. */
 struct sim_host *sim_host_of(const char *addr) {
-    return &sim_world.hosts[strtoul(strrchr(addr, '.') + 1, NULL, 10) - 1];
+    char *rest;
+    size_t high = strtoul(addr + strlen("10.0."), &rest, 10);
+
+    return &sim_world.hosts[high << 8 | strtoul(rest + 1, NULL, 10)];
 }
 
 size_t sim_index_of(const char *node_id) {
@@ -90,6 +93,7 @@ static void on_result(struct sim_host *at, const struct sim_event *e) {
 }
 
 static void answer(struct oc_call *call, int code, const ProtobufCMessage *reply) {
+    sim_world.current->out.bytes += reply != NULL ? protobuf_c_message_get_packed_size(reply) : 0;
     sim_send(carry(reply, (struct sim_event){.fn = on_result,
                                              .host = call->caller->host,
                                              .life = call->caller->life,
@@ -139,6 +143,8 @@ static const struct oc_method *find_method(const char *path) {
 static void on_request(struct sim_host *at, const struct sim_event *e) {
     struct oc_call call = {e->arg};
 
+    at->in.packets++;
+    at->in.bytes += e->len;
     if (sim.managers[at->index] == NULL) {
         answer(&call, OC_E_UNAVAILABLE, NULL);
     } else {

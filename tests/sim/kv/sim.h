@@ -8,7 +8,7 @@
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/source.h"
 
-#define SIM_MANAGERS_MAX 64u
+#define SIM_MANAGERS_MAX 1000u
 #define SIM_NAMESPACES   2u
 #define SIM_TIMEOUT_NS   (8 * OC_NS_PER_S) /* of a transfer */
 
@@ -109,6 +109,7 @@ void sim_etcd_put(const char *key, struct oc_span value);
 void sim_etcd_revoke(const struct sim_manager *m);
 
 /* manager.c. These run on the manager's host. */
+void sim_start_all(void); /* on no host */
 void sim_manager_start(struct sim_host *host);
 void sim_manager_stop(struct sim_manager *m);
 /* Ends the process at once; a supervisor starts another after so long. */
@@ -128,6 +129,9 @@ void sim_check_grant(uint32_t host, uint32_t life);
 void sim_check_step(struct sim_host *host);
 void sim_check_at_rest(void);
 void sim_check_catalog(void);
+
+/* capacity.c. `blocks` fit the pool of each manager. False if a lookup missed. */
+bool sim_capacity(uint64_t blocks);
 
 /* drills.c */
 /* Asks for a random placement, on the manager's host. */

@@ -177,6 +177,8 @@ static void test_changes_go_out_at_once_then_batched_and_idle_streams_rest(void 
     assert_int_equal(exchange(o)->count, 1);
     toggle_first(o, 100);
     assert_int_equal(oc_kv_publisher_due_ns(&o->publisher), now_ns + MS);
+    o->publisher.members = 1000;
+    assert_int_equal(oc_kv_publisher_due_ns(&o->publisher), now_ns + 250 * MS);
     assert_int_equal(exchange(o)->count, 100);
     expect_shown(o, UINT64_MAX, false);
 }
