@@ -16,11 +16,17 @@
 #define MESSAGE_MAX_BYTES (32u << 20)
 #define DECODED_MAX_BYTES (64u << 20)
 #define PING_INTERVAL_MS  10000u /* etcd disconnects clients that ping more often than every 5 s */
+/* A member forwards a keep-alive to the leader, and waits for a leader that hangs even after
+ * another has been elected. So this last part of the deadline goes to a second attempt at the same
+ * member. That keeps the Watch open, and spares a move to the next endpoint, which may be the hung
+ * leader. */
+#define SECOND_ATTEMPT_MS 1000u
 
 struct slot {
     struct oc_client_call *call; /* NULL: free, or waiting */
     bool waiting;                /* for the login */
     bool logged_in;              /* since this call began */
+    bool may_repeat;             /* the first attempt of a keep-alive */
     struct oc_buf message;
     uint64_t deadline_ns; /* not of a Watch */
     enum oc_etcd_method method;
@@ -244,6 +250,14 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         return;
     }
     slot->call = NULL;
+    /* etcd answers UNKNOWN if it notices the deadline before we do. */
+    if ((code == OC_E_DEADLINE || code == OC_E_UNKNOWN) && slot->may_repeat && !slot->orphaned) {
+        slot->may_repeat = false;
+        slot->deadline_ns = oc_loop_now(e->cfg.loop).mono_ns + SECOND_ATTEMPT_MS * OC_NS_PER_MS;
+        if (start_call(e, slot) == 0) {
+            return;
+        }
+    }
     if (login_may_help(e, slot, code)) {
         e->has_token = false;
         if (start_call(e, slot) == 0) {
@@ -356,7 +370,10 @@ int oc_etcd_send(struct oc_etcd *e, const struct oc_etcd_request *request) {
     OC_CHECK(slot->call == NULL && !slot->waiting && e->freed == NULL);
     slot->method = request->method;
     slot->logged_in = false;
-    slot->deadline_ns = oc_loop_now(e->cfg.loop).mono_ns + OC_ETCD_TIMEOUT_MS * OC_NS_PER_MS;
+    slot->may_repeat = request->method == OC_ETCD_KEEP_ALIVE;
+    slot->deadline_ns =
+        oc_loop_now(e->cfg.loop).mono_ns +
+        (OC_ETCD_TIMEOUT_MS - (slot->may_repeat ? SECOND_ATTEMPT_MS : 0)) * OC_NS_PER_MS;
     slot->message.len = 0;
     int rv = oc_etcd_encode(request, &slot->message);
     return rv != 0 ? rv : start_call(e, slot);
