@@ -111,6 +111,10 @@ def test_every_method(node, port):
             assert said[0] == grpc.StatusCode.UNIMPLEMENTED, method
         elif method.endswith("/Forget"):
             assert said == (grpc.StatusCode.INVALID_ARGUMENT, "node_id is empty or invalid")
+        elif method.endswith("/Drain"):
+            assert said[0] in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.FAILED_PRECONDITION), said
+        elif method.endswith("/GetReplication"):
+            assert b"loads" in said
         elif method.startswith("/grpc.health.v1."):
             assert said == NOT_SERVING, method
         elif "Topology" in method or "ClusterState" in method:

@@ -27,6 +27,9 @@ QUIET = {
         r'status="(joining|leaving)"|(receive|send|forward)_used_bytes'],
     "more data than here: a full -memory, pages that the kernel has dropped, a log long enough for a checkpoint": [
         r'memory_evicted_total|buffer_mapped_bytes{size="small"}|checkpoint'],
+    "states of replication that pass quickly or need other options: see test_replication_admin.py": [
+        r"replication_(fallback|unavailable|awaited|copy_|pending_writes|hint_overflows|repairs|completed_writes|rejoins)",
+        r'replication_member.*"(suspect|joining|draining|catching_up|filling|stopping)"'],
     "other options: TLS, -rejoin drop": [r"_tls_", r'reason="stale"'],
 }
 

@@ -102,7 +102,7 @@ static void visit_copy(void *arg, struct oc_span key, const struct oc_copy *copy
     struct oc_job *job = arg;
     struct oc_plan plan;
 
-    job->scanned++;
+    job->scanned += (job->phase == 0) == copy->hot;
     if ((job->phase == 0 && !copy->hot) || copy->kind == OC_COPY_MISSING ||
         !plan_entry(job, key, copy, &plan)) {
         return;

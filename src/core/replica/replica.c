@@ -257,6 +257,16 @@ uint64_t oc_replica_member_status(struct oc_replica *r, uint64_t key, bool *ret_
     return hints;
 }
 
+uint64_t oc_replica_member_flags(struct oc_replica *r, uint64_t key) {
+    oc_replica_lock(r);
+    const struct oc_fellow *f = oc_fellow_find(r, key);
+    uint64_t flags = f != NULL && f->heard_view == r->view ? f->flags : 0;
+
+    flags = f == r->self ? r->hello_flags : flags;
+    oc_replica_unlock(r);
+    return flags;
+}
+
 /* ---- routing ---- */
 
 struct oc_layout *oc_replica_layout_ref(struct oc_replica *r) {

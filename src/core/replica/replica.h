@@ -166,7 +166,7 @@ struct oc_replica_status {
     enum oc_presence_state presence;
     uint64_t hints, hint_bytes, pending_writes;
     bool copying;
-    uint64_t pass_scanned; /* entries seen by the current pass; it sees each twice */
+    uint64_t pass_scanned; /* about how many entries the current pass has dealt with */
     /* Counters: */
     uint64_t hints_recorded, hints_delivered, hint_overflows, journal_failures;
     uint64_t keys_offered, values_pushed, bytes_pushed, leftovers_dropped;
@@ -175,6 +175,8 @@ struct oc_replica_status {
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret);
 /* The number of hints that wait for this member, and whether it has missed a hello. */
 uint64_t oc_replica_member_status(struct oc_replica *r, uint64_t key, bool *ret_suspect);
+/* What this member last announced in the current view (enum oc_hello_flags). */
+uint64_t oc_replica_member_flags(struct oc_replica *r, uint64_t key);
 /* A reference to the current layout; NULL until every member has answered or is down. */
 struct oc_layout *oc_replica_layout_ref(struct oc_replica *r);
 

@@ -3,7 +3,9 @@
 #include "object/admin/admin.h"
 
 #include "core/codec/pb.h"
+#include "object/admin/replication.h"
 #include "object/membership/membership.h"
+#include "object/replica/replica.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -48,9 +50,24 @@ static void answer(struct oc_call *call, int code, struct oc_span text) {
 
 /* ---- Forget ---- */
 
+/* A node that stopped gracefully has left the ring, but is still a replica. */
+static void forget_replica(struct oc_replica *replica, struct oc_membership_ask *ask) {
+    if (replica == NULL || (ask->result != 0 && ask->result != OC_E_NOT_FOUND)) {
+        return;
+    }
+    int rc = oc_replica_forget(replica, oc_span(ask->node, ask->node_len));
+
+    if (rc != OC_E_NOT_FOUND) {
+        ask->result = rc;
+        (void)snprintf(ask->text, sizeof ask->text, "%s",
+                       rc == 0 ? "" : "the node is alive as a replica: stop it and try again");
+    }
+}
+
 static void forget_back(struct oc_letter *letter) {
     struct forget *f = OC_CONTAINER(letter, struct forget, back);
 
+    forget_replica(oc_svc_replica(f->w->svc), &f->ask);
     f->w->live--;
     if (f->call != NULL) {
         oc_call_set_user(f->call, NULL);
@@ -148,6 +165,54 @@ static void leave_closed(struct oc_call *call, int code) {
     (void)code;
 }
 
+/* ---- Drain ---- */
+
+static void drain_message(struct oc_call *call, struct oc_span message) {
+    const struct oc_svc *s = oc_svc_worker_of(call)->svc;
+    enum oc_report_mode mode = oc_report_mode(s);
+    int code = OC_E_PRECONDITION;
+    const char *why = "";
+
+    (void)message; /* has no fields */
+    if (!may(call)) {
+        return;
+    }
+    if (s->cfg.leave == NULL) {
+        code = OC_E_UNIMPLEMENTED;
+        why = "the program that embeds this node does not support Drain";
+    } else if (mode == OC_REPORT_STARTING) {
+        code = OC_E_UNAVAILABLE;
+        why = "this node has not joined the cluster yet";
+    } else if (mode != OC_REPORT_ON) {
+        why = "keys move only while every node of the ring runs with -rejoin sync; 'cluster leave' "
+              "stops this node without moving them";
+    } else if (oc_replica_drain(oc_svc_replica(s)) != 0) {
+        why = "no other member is up to take this node's keys";
+    } else {
+        code = 0;
+    }
+    answer(call, code, oc_span_str(why));
+}
+
+/* ---- GetReplication ---- */
+
+static void replication_message(struct oc_call *call, struct oc_span message) {
+    OC_CLEANUP(oc_report_done) struct oc_report report = {0};
+    OC_CLEANUP(oc_free_ptr) void *bytes = NULL;
+    size_t len = 0;
+
+    (void)message; /* has no fields */
+    if (oc_report_take(oc_svc_worker_of(call)->svc, &report) == 0) {
+        bytes = oc_report_encode(&report, &len);
+    }
+    if (bytes == NULL) {
+        oc_call_finish(call, OC_E_EXHAUSTED, OC_SPAN_LIT("out of memory"));
+        return;
+    }
+    (void)oc_call_send_copy(call, oc_span(bytes, len)); /* the only message */
+    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+}
+
 const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS] = {
     {.path = "/ocache.v1.Cluster/Forget",
      .always = true,
@@ -158,5 +223,15 @@ const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS] = {
      .always = true,
      .max_message_bytes = REQUEST_MAX,
      .message = leave_message,
+     .closed = leave_closed},
+    {.path = "/ocache.v1.Cluster/Drain",
+     .always = true,
+     .max_message_bytes = REQUEST_MAX,
+     .message = drain_message,
+     .closed = leave_closed},
+    {.path = "/ocache.v1.Cluster/GetReplication",
+     .always = true,
+     .max_message_bytes = REQUEST_MAX,
+     .message = replication_message,
      .closed = leave_closed},
 };

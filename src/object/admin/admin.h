@@ -4,7 +4,7 @@
 
 #include "object/op/service.h"
 
-#define OC_SVC_ADMIN_METHODS 2u
+#define OC_SVC_ADMIN_METHODS 4u
 extern const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS];
 
 /* May the peer with this "address:port" say it, where nobody has to show who he is? */
@@ -31,10 +31,11 @@ void oc_svc_set_writable(struct oc_svc *s, bool writable);
 /* Of the membership's own files. */
 uint64_t oc_svc_cluster_write_failures(struct oc_svc *s);
 
-/* ---- collect.c, metrics_cluster.c ---- */
+/* ---- collect.c, metrics_cluster.c, metrics_replication.c ---- */
 /* For oc_metrics_on_collect; `arg` is the service. */
 void oc_svc_collect(struct oc_metrics *m, void *arg);
 /* What the membership says. */
 void oc_svc_collect_cluster(struct oc_metrics *m, struct oc_svc *s);
+void oc_svc_collect_replication(struct oc_metrics *m, struct oc_svc *s);
 
 #endif

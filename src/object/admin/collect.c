@@ -150,6 +150,7 @@ static void collect_store(struct oc_metrics *m, struct oc_svc *s) {
     set(m, OC_SVC_X_index_bytes, st.index_bytes);
     set(m, OC_SVC_X_index_limit_bytes, st.index_limit_bytes);
     set(m, OC_SVC_X_tombstones, st.tombstones);
+    set(m, OC_SVC_X_replica_markers, st.markers);
     set(m, OC_SVC_X_segments, st.segments);
     set(m, OC_SVC_X_value_files, st.value_files);
     set(m, OC_SVC_X_disk_usage, st.physical_bytes);
@@ -203,6 +204,7 @@ void oc_svc_collect(struct oc_metrics *m, void *arg) {
     set(m, OC_SVC_X_recovered, atomic_load(&s->load_keys));
     collect_server(m, s);
     oc_svc_collect_cluster(m, s);
+    oc_svc_collect_replication(m, s);
     collect_security(m, s);
     collect_bounds(m, s);
     collect_volume(m, s);

@@ -42,6 +42,11 @@ LABEL(by_gossip, "reason", "kind", "digest", "malformed", "size", "memory", "lat
 LABEL(by_message, "reason", "crc", "malformed", "unknown", "misdirected", "form", "address", "full",
       "user");
 LABEL(by_outcome, "result", "ok", "failed");
+/* Orders of enum oc_health, oc_role, oc_presence_state and oc_wait (without NONE). */
+LABEL(by_health, "health", "up", "suspect", "down");
+LABEL(by_role, "role", "joining", "full", "draining");
+LABEL(by_presence, "presence", "ready", "catching_up", "filling", "stopping", "stopped");
+LABEL(by_wait, "reason", "down", "restart", "copies", "hints");
 
 /* Nanoseconds. From half a millisecond up as dashboards know them; below, what a cache really
  * takes. */
@@ -59,7 +64,8 @@ static const uint64_t size_bounds[] = {
 const struct oc_metric_buckets oc_svc_size_buckets = {size_bounds, OC_ARRAY_LEN(size_bounds)};
 
 static const struct oc_metric table[] = {OC_SVC_COUNTED(OC_METRIC_ROW) OC_SVC_NODE_METRICS(
-    OC_METRIC_ROW) OC_SVC_CLUSTER_METRICS(OC_METRIC_ROW) OC_SVC_STORE_METRICS(OC_METRIC_ROW)};
+    OC_METRIC_ROW) OC_SVC_CLUSTER_METRICS(OC_METRIC_ROW) OC_SVC_REPLICA_METRICS(OC_METRIC_ROW)
+                                             OC_SVC_STORE_METRICS(OC_METRIC_ROW)};
 
 int oc_svc_metrics_new(struct oc_svc *s) {
     return oc_metrics_new(table, OC_ARRAY_LEN(table), &s->metrics);

@@ -34,7 +34,7 @@ extern const struct oc_metric_label oc_svc_by_method, oc_svc_by_status, oc_svc_b
     oc_svc_by_network, oc_svc_by_error, oc_svc_by_client, oc_svc_by_usage, oc_svc_by_failed,
     oc_svc_by_handshake, oc_svc_by_route, oc_svc_by_owner, oc_svc_by_routing_error,
     oc_svc_by_member, oc_svc_by_entry, oc_svc_by_gossip, oc_svc_by_message, oc_svc_by_outcome,
-    oc_svc_by_reason;
+    oc_svc_by_reason, oc_svc_by_health, oc_svc_by_role, oc_svc_by_presence, oc_svc_by_wait;
 extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_buckets;
 
 /* Counted as it happens. */
@@ -273,11 +273,69 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Bytes dropped at start after a power loss.")                                                \
     X(GAUGE, recovery_ms, "ocache_recovery_duration_ms", "Duration of the recovery at startup.")
 
+/* 0 on a node without replication. */
+#define OC_SVC_REPLICA_METRICS(X)                                                                  \
+    X(GAUGE, replica_factor, "ocache_replication_factor",                                          \
+      "Replication factor in effect; 0 on a node without replication.")                            \
+    X(GAUGE, replica_next_factor, "ocache_replication_next_factor",                                \
+      "Replication factor after the pending change, if any.")                                      \
+    X(GAUGE, replica_fallback, "ocache_replication_fallback",                                      \
+      "1 while a node of the ring does not replicate, so that keys have one copy.")                \
+    X(GAUGE, replica_members, "ocache_replication_members",                                        \
+      "Members by health, as this node sees them.", .labels = {&oc_svc_by_health})                 \
+    X(GAUGE, replica_roles, "ocache_replication_member_roles", "Members by role.",                 \
+      .labels = {&oc_svc_by_role})                                                                 \
+    X(GAUGE, replica_presences, "ocache_replication_member_presences", "Members by presence.",     \
+      .labels = {&oc_svc_by_presence})                                                             \
+    X(GAUGE, replica_awaited, "ocache_replication_awaited_members",                                \
+      "Members that a join, a drain or a change of the factor waits for.",                         \
+      .labels = {&oc_svc_by_wait})                                                                 \
+    X(GAUGE, replica_under, "ocache_replication_under_replicated_ratio",                           \
+      "Share of the ring with fewer up-to-date owners up than the factor.", .decimals = 6)         \
+    X(GAUGE, replica_unavailable, "ocache_replication_unavailable_ratio",                          \
+      "Share of the ring that lacks a majority of its owners, or -min-members.", .decimals = 6)    \
+    X(GAUGE, replica_copy_left, "ocache_replication_copy_remaining_entries",                       \
+      "Entries that this node's current copy pass has yet to check.")                              \
+    X(GAUGE, replica_copy_total, "ocache_replication_copy_entries",                                \
+      "All entries of this node's current copy pass; 0 if there is none.")                         \
+    X(GAUGE, replica_hints, "ocache_replication_hints",                                            \
+      "Hints that this node holds for other members.")                                             \
+    X(GAUGE, replica_hint_bytes, "ocache_replication_hint_bytes", "Memory used by hints.")         \
+    X(GAUGE, replica_pending, "ocache_replication_pending_writes",                                 \
+      "Writes stored here and not yet known to be committed.")                                     \
+    X(GAUGE, replica_markers, "ocache_replication_markers",                                        \
+      "Entries that stand for a deleted or outdated value.")                                       \
+    X(COUNTER, replica_hints_recorded, "ocache_replication_hints_recorded_total",                  \
+      "Hints recorded for members that missed a write.")                                           \
+    X(COUNTER, replica_hints_delivered, "ocache_replication_hints_delivered_total",                \
+      "Hints delivered.")                                                                          \
+    X(COUNTER, replica_hint_overflows, "ocache_replication_hint_overflows_total",                  \
+      "Times that -hint-memory ran out, which invalidates a member's entries.")                    \
+    X(COUNTER, replica_journal_failures, "ocache_replication_journal_failures_total",              \
+      "Failed writes to coordinator/replica.")                                                     \
+    X(COUNTER, replica_offered, "ocache_replication_keys_offered_total",                           \
+      "Keys offered to other members by copy passes and repairs.")                                 \
+    X(COUNTER, replica_values_sent, "ocache_replication_values_sent_total",                        \
+      "Values sent to other members in the background.")                                           \
+    X(COUNTER, replica_bytes_sent, "ocache_replication_sent_bytes_total",                          \
+      "Bytes of the values sent in the background.")                                               \
+    X(COUNTER, replica_leftovers, "ocache_replication_leftovers_removed_total",                    \
+      "Entries removed because this node no longer owns them.")                                    \
+    X(COUNTER, replica_repairs, "ocache_replication_repairs_total",                                \
+      "Comparisons with another member's digest.")                                                 \
+    X(COUNTER, replica_completed, "ocache_replication_completed_writes_total",                     \
+      "Writes that this node completed because no commit arrived.")                                \
+    X(COUNTER, replica_hellos, "ocache_replication_hellos_total", "Hellos sent to other members.") \
+    X(COUNTER, replica_views, "ocache_replication_view_changes_total",                             \
+      "Changes of the member table.")                                                              \
+    X(COUNTER, replica_rejoins, "ocache_replication_rejoins_total",                                \
+      "Times that this node was removed and joined again.")
+
 #define OC_SVC_METRIC_ID(kind, id, ...) OC_SVC_X_##id,
 enum oc_svc_metric {
     OC_SVC_COUNTED(OC_SVC_METRIC_ID) OC_SVC_NODE_METRICS(OC_SVC_METRIC_ID)
-        OC_SVC_CLUSTER_METRICS(OC_SVC_METRIC_ID) OC_SVC_STORE_METRICS(OC_SVC_METRIC_ID)
-            OC_SVC_METRIC_COUNT
+        OC_SVC_CLUSTER_METRICS(OC_SVC_METRIC_ID) OC_SVC_REPLICA_METRICS(OC_SVC_METRIC_ID)
+            OC_SVC_STORE_METRICS(OC_SVC_METRIC_ID) OC_SVC_METRIC_COUNT
 };
 #undef OC_SVC_METRIC_ID
 

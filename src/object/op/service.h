@@ -128,6 +128,7 @@ struct oc_svc {
     const struct oc_ops *ops;           /* what front ends call: routing in a cluster, else local */
     const struct oc_ops *ring_ops;      /* in a cluster: routing by the gossip ring alone */
     struct oc_replication *replication; /* replica/; NULL: none */
+    _Atomic uint64_t ring_shares;       /* a cache of admin/replication.c */
     bool cluster;
     struct oc_svc_cluster cluster_cfg; /* copies */
     char self_addr[300];               /* how this node reaches itself; set before the first view */

@@ -1,0 +1,246 @@
+/* Builds the report from the machine's status and its layout, and encodes it. */
+#include "object/admin/replication.h"
+
+#include <stdlib.h>
+
+#include "core/codec/pb.h"
+#include "object/replica/replica.h"
+
+#define RING_SIZE    (UINT64_C(1) << 32)
+#define PPM_BITS     20u
+#define PPM_MASK     ((1u << PPM_BITS) - 1)
+#define NUMBER_BYTES ((size_t)1 + OC_PB_VARINT_MAX) /* a tag, and a number or a length */
+
+static enum oc_report_mode mode_of(const struct oc_svc *s, const struct oc_layout *l) {
+    if (l == NULL) {
+        return s->replication == NULL ? OC_REPORT_OFF : OC_REPORT_STARTING;
+    }
+    return l->fallback ? OC_REPORT_FALLBACK : OC_REPORT_ON;
+}
+
+enum oc_report_mode oc_report_mode(const struct oc_svc *s) {
+    struct oc_replica *replica = oc_svc_replica(s);
+    struct oc_layout *l = replica != NULL ? oc_replica_layout_ref(replica) : NULL;
+    enum oc_report_mode mode = mode_of(s, l);
+
+    oc_ref_put(l != NULL ? &l->ref : NULL);
+    return mode;
+}
+
+/* ---- shares of the ring ---- */
+
+static uint32_t complete_owners(const struct oc_layout *l, const struct oc_plan *plan) {
+    uint32_t count = 0;
+
+    for (uint32_t i = 0; i < plan->count; i++) {
+        enum oc_presence_state presence = l->members[plan->parties[i]].presence;
+
+        count += (plan->owners & plan->up & 1u << i) != 0 &&
+                 (presence == OC_PRESENCE_READY || presence == OC_PRESENCE_STOPPING);
+    }
+    return count;
+}
+
+static uint64_t to_ppm(uint64_t hashes) {
+    return (hashes * 1000000 + RING_SIZE - 1) / RING_SIZE;
+}
+
+/* The under-replicated share, and the unavailable one above it. */
+static uint64_t measure_shares(const struct oc_layout *l) {
+    const struct oc_token_table *t = l->tokens;
+    uint64_t under = 0;
+    uint64_t unavailable = 0;
+
+    for (uint32_t i = 0; i < t->count; i++) {
+        uint32_t first = t->slots[i].token;
+        uint64_t end = i + 1 < t->count ? t->slots[i + 1].token : RING_SIZE + t->slots[0].token;
+        struct oc_plan plan;
+
+        oc_layout_plan(l, first, &plan);
+        under += complete_owners(l, &plan) < l->factor ? end - first : 0;
+        unavailable += oc_plan_quorum(l, &plan, plan.up) ? 0 : end - first;
+    }
+    return to_ppm(under) | to_ppm(unavailable) << PPM_BITS;
+}
+
+/* Measuring plans every token, so the result is kept until the layout changes. */
+static void take_shares(struct oc_svc *s, struct oc_report *report) {
+    uint64_t generation = report->layout->generation << 2 * PPM_BITS;
+    uint64_t shares = atomic_load(&s->ring_shares);
+
+    if ((shares ^ generation) >> 2 * PPM_BITS != 0) {
+        shares = generation | measure_shares(report->layout);
+        atomic_store(&s->ring_shares, shares);
+    }
+    report->under_replicated_ppm = shares & PPM_MASK;
+    report->unavailable_ppm = shares >> PPM_BITS & PPM_MASK;
+}
+
+/* ---- members ---- */
+
+static bool change_is_pending(const struct oc_layout *l) {
+    bool pending = l->factor != l->next_factor;
+
+    for (uint32_t i = 0; i < l->count; i++) {
+        pending = pending || l->members[i].role != OC_ROLE_FULL;
+    }
+    return pending && !l->fallback;
+}
+
+static enum oc_wait wait_of(struct oc_replica *replica, const struct oc_layout_member *m) {
+    if (!m->up) {
+        return OC_WAIT_DOWN;
+    }
+    if (m->presence != OC_PRESENCE_READY && m->presence != OC_PRESENCE_FILLING) {
+        return OC_WAIT_RESTART;
+    }
+    uint64_t flags = oc_replica_member_flags(replica, m->seat->key);
+
+    if ((flags & OC_HELLO_COPIED) == 0) {
+        return OC_WAIT_COPIES;
+    }
+    return (flags & OC_HELLO_QUIET) == 0 ? OC_WAIT_HINTS : OC_WAIT_NONE;
+}
+
+static int compare_ids(const void *a, const void *b) {
+    const struct oc_report_member *x = a;
+    const struct oc_report_member *y = b;
+
+    return strcmp((const char *)x->seat->id.p, (const char *)y->seat->id.p);
+}
+
+static int take_members(struct oc_replica *replica, struct oc_report *report) {
+    const struct oc_layout *l = report->layout;
+    bool pending = change_is_pending(l);
+
+    report->members = calloc(l->count + 1, sizeof *report->members);
+    if (report->members == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    for (uint32_t i = 0; i < l->count; i++) {
+        const struct oc_layout_member *m = &l->members[i];
+        bool suspect = false;
+        uint64_t hints = oc_replica_member_status(replica, m->seat->key, &suspect);
+        enum oc_health health = suspect ? OC_HEALTH_SUSPECT : OC_HEALTH_UP;
+
+        report->members[i] = (struct oc_report_member){
+            .seat = m->seat,
+            .role = m->role,
+            .presence = m->presence,
+            .health = m->up ? health : OC_HEALTH_DOWN,
+            .wait = pending ? wait_of(replica, m) : OC_WAIT_NONE,
+            .hints = hints,
+        };
+    }
+    report->count = l->count;
+    qsort(report->members, report->count, sizeof *report->members, compare_ids);
+    return 0;
+}
+
+/* ---- the report ---- */
+
+static void take_progress(const struct oc_svc *s, struct oc_report *report) {
+    struct oc_objects_stats stats;
+
+    oc_objects_stats(s->cfg.objects, &stats);
+    report->copy_total = stats.keys + stats.markers;
+    report->copy_done = report->status.pass_scanned < report->copy_total
+                            ? report->status.pass_scanned
+                            : report->copy_total;
+}
+
+int oc_report_take(struct oc_svc *s, struct oc_report *ret) {
+    struct oc_replica *replica = oc_svc_replica(s);
+
+    *ret = (struct oc_report){.node_id = oc_span_str(s->cluster ? s->cluster_cfg.node_id : "")};
+    if (replica != NULL) {
+        ret->layout = oc_replica_layout_ref(replica);
+        oc_replica_status(replica, &ret->status);
+    }
+    ret->mode = mode_of(s, ret->layout);
+    if (ret->layout == NULL) {
+        return 0;
+    }
+    ret->factor = ret->layout->factor;
+    ret->next_factor = ret->layout->next_factor;
+    if (ret->mode == OC_REPORT_ON) {
+        take_shares(s, ret);
+    }
+    if (ret->status.copying) {
+        take_progress(s, ret);
+    }
+    return take_members(replica, ret);
+}
+
+void oc_report_done(struct oc_report *report) {
+    free(report->members);
+    oc_ref_put(report->layout != NULL ? &report->layout->ref : NULL);
+}
+
+/* ---- ocache.v1.Replication: both messages have their texts first, then their numbers ---- */
+
+enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 5, REPORT_NUMBERS = 10, MEMBERS_FIELD = 12 };
+
+/* Texts come from other nodes, and a parser refuses a whole message for one that is not UTF-8. */
+static struct oc_span as_string(struct oc_span text) {
+    return oc_utf8_valid(text) ? text : OC_SPAN_LIT("?");
+}
+
+/* Returns the size of the fields. With `w`, also writes them. */
+static size_t put_member(struct oc_pb_writer *w, const struct oc_report_member *m) {
+    const struct oc_span texts[MEMBER_TEXTS] = {as_string(m->seat->id), as_string(m->seat->addr),
+                                                as_string(m->seat->zone)};
+    const uint64_t numbers[MEMBER_NUMBERS] = {m->role, m->presence, m->health, m->wait, m->hints};
+    size_t size = 0;
+
+    for (uint32_t i = 0; i < MEMBER_TEXTS; i++) {
+        size += oc_pb_bytes_opt_size(1 + i, texts[i]);
+        if (w != NULL) {
+            oc_pb_put_bytes_opt(w, 1 + i, texts[i]);
+        }
+    }
+    for (uint32_t i = 0; i < MEMBER_NUMBERS; i++) {
+        size += oc_pb_uint64_size(1 + MEMBER_TEXTS + i, numbers[i]);
+        if (w != NULL) {
+            oc_pb_put_uint64(w, 1 + MEMBER_TEXTS + i, numbers[i]);
+        }
+    }
+    return size;
+}
+
+void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
+    const uint64_t numbers[REPORT_NUMBERS] = {
+        report->mode,
+        report->status.role,
+        report->factor,
+        report->next_factor,
+        report->under_replicated_ppm,
+        report->unavailable_ppm,
+        report->copy_done,
+        report->copy_total,
+        report->status.values_pushed,
+        report->status.bytes_pushed,
+    };
+    size_t size = report->node_id.len + (1 + REPORT_NUMBERS) * NUMBER_BYTES;
+
+    for (uint32_t i = 0; i < report->count; i++) {
+        size += NUMBER_BYTES + put_member(NULL, &report->members[i]);
+    }
+    uint8_t *bytes = malloc(size);
+
+    if (bytes == NULL) {
+        return NULL;
+    }
+    struct oc_pb_writer w = oc_pb_writer(bytes, size);
+
+    oc_pb_put_bytes_opt(&w, 1, report->node_id);
+    for (uint32_t i = 0; i < REPORT_NUMBERS; i++) {
+        oc_pb_put_uint64(&w, 2 + i, numbers[i]);
+    }
+    for (uint32_t i = 0; i < report->count; i++) {
+        oc_pb_put_len(&w, MEMBERS_FIELD, put_member(NULL, &report->members[i]));
+        (void)put_member(&w, &report->members[i]); /* the size is known */
+    }
+    *ret_len = (size_t)(w.p - bytes);
+    return bytes;
+}

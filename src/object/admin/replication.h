@@ -1,0 +1,42 @@
+/* A report on replication as this node sees it. GetReplication, the metrics and /ui all show it.
+ * Any thread may take one. The numbers of the enums are those of ocache_cluster.proto. */
+#ifndef OC_OBJECT_ADMIN_REPLICATION_H
+#define OC_OBJECT_ADMIN_REPLICATION_H
+
+#include "core/replica/replica.h"
+#include "object/op/service.h"
+
+enum oc_report_mode { OC_REPORT_OFF, OC_REPORT_STARTING, OC_REPORT_ON, OC_REPORT_FALLBACK };
+enum oc_health { OC_HEALTH_UP, OC_HEALTH_SUSPECT, OC_HEALTH_DOWN };
+/* Why a join, a drain or a change of the factor waits for a member. */
+enum oc_wait { OC_WAIT_NONE, OC_WAIT_DOWN, OC_WAIT_RESTART, OC_WAIT_COPIES, OC_WAIT_HINTS };
+
+struct oc_report_member {
+    const struct oc_seat *seat;
+    enum oc_role role;
+    enum oc_presence_state presence;
+    enum oc_health health;
+    enum oc_wait wait;
+    uint64_t hints; /* that this node holds for it */
+};
+
+struct oc_report {
+    struct oc_span node_id;
+    enum oc_report_mode mode;
+    struct oc_replica_status status;
+    uint32_t factor, next_factor;
+    uint32_t under_replicated_ppm, unavailable_ppm; /* millionths of the ring, rounded up */
+    uint64_t copy_done, copy_total;                 /* entries; 0 without a copy pass */
+    struct oc_report_member *members;               /* by id */
+    uint32_t count;
+    struct oc_layout *layout; /* keeps the seats */
+};
+
+enum oc_report_mode oc_report_mode(const struct oc_svc *s);
+/* OC_E_EXHAUSTED. Call oc_report_done in either case. */
+int oc_report_take(struct oc_svc *s, struct oc_report *ret);
+void oc_report_done(struct oc_report *report);
+/* As ocache.v1.Replication; the caller frees it. NULL when out of memory. */
+void *oc_report_encode(const struct oc_report *report, size_t *ret_len);
+
+#endif
