@@ -22,6 +22,8 @@ if not cluster_tests
   subdir_done()
 endif
 
+subdir('replica')
+
 # Membership and ring: what a node runs of them, linked to a world in virtual time. What the driver asks of the machines is
 # looked at on its way.
 sim_cluster_sources = files('sim_cluster.c', 'sim_disk.c', 'sim_wire.c', 'sim_world.c')

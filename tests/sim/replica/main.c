@@ -1,0 +1,150 @@
+/* Runs seeds, each in a process of its own, and searches for planted bugs. See ../README.md. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "base/plant.h"
+#include "sim.h"
+
+#define PLANT_SEEDS 200u
+#define SEED_S      300u /* of CPU time, against endless loops */
+
+struct sim sim = {.traced_key = -1};
+enum oc_plant oc_planted;
+
+void *sim_alloc(size_t size) {
+    void *p = malloc(size);
+
+    OC_CHECK(p != NULL);
+    return p;
+}
+
+static void __attribute__((format(printf, 1, 0))) print(const char *format, va_list args) {
+    printf("%9.4f ", (double)sim_world.now_ns / 1e9);
+    vprintf(format, args);
+    printf("\n");
+    (void)fflush(stdout);
+}
+
+void sim_log(const char *format, ...) {
+    va_list args;
+
+    if (sim.verbose) {
+        va_start(args, format);
+        print(format, args);
+        va_end(args);
+    }
+}
+
+void sim_fail(enum sim_promise promise, const char *format, ...) {
+    va_list args;
+
+    if (oc_planted == OC_PLANT_NONE || sim.verbose) {
+        va_start(args, format);
+        print(format, args);
+        va_end(args);
+    }
+    _exit((int)promise);
+}
+
+/* 0, the promise that was broken, or another number for a crash or a leak. */
+static int run_apart(uint64_t seed) {
+    int status;
+
+    (void)fflush(stdout);
+    pid_t child = fork();
+
+    OC_CHECK(child >= 0);
+    if (child == 0) {
+        OC_CHECK(setrlimit(RLIMIT_CPU, &(struct rlimit){SEED_S, SEED_S}) == 0);
+        sim_run(seed);
+        exit(0);
+    }
+    OC_CHECK(waitpid(child, &status, 0) == child);
+    return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+}
+
+/* A bug counts as found only if it breaks its own promise, in a seed that passes without it. */
+static bool find_planted(void) {
+    static const struct {
+        const char *name;
+        enum oc_plant plant;
+        enum sim_promise promise;
+        uint64_t first; /* the seed that found it last */
+    } plants[] = {
+        {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, 1},
+        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 1},
+        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 1},
+        {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 1},
+        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 1},
+        {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 1},
+        {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 1},
+        {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 1},
+    };
+    bool all = true;
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(plants); i++) {
+        uint64_t seed = plants[i].first;
+        uint64_t end = seed + PLANT_SEEDS;
+
+        oc_planted = plants[i].plant;
+        while (seed < end && run_apart(seed) != (int)plants[i].promise) {
+            seed++;
+        }
+        oc_planted = OC_PLANT_NONE;
+        if (seed < end && run_apart(seed) == 0) {
+            printf("planted: %s: found by seed %lu\n", plants[i].name, seed);
+        } else {
+            printf("planted: %s: NOT FOUND within %u seeds\n", plants[i].name, PLANT_SEEDS);
+            all = false;
+        }
+    }
+    return all;
+}
+
+int main(int argc, char **argv) {
+    uint64_t first = 1;
+    uint64_t count = 20;
+    uint64_t step = 1;
+    uint64_t failed = 0;
+
+    oc_log_set_level(OC_LOG_ERROR);
+    for (int i = 1; i < argc; i++) {
+        uint64_t value = i + 1 < argc ? strtoull(argv[i + 1], NULL, 10) : 0;
+
+        if (strcmp(argv[i], "--planted") == 0) {
+            return find_planted() ? 0 : 1;
+        }
+        if (strcmp(argv[i], "--verbose") == 0) {
+            sim.verbose = true;
+        } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
+            count = value, i++;
+        } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
+            first = value, i++;
+        } else if (value > 0 && strcmp(argv[i], "--step") == 0) {
+            step = value, i++;
+        } else if (i + 1 < argc && value < SIM_KEYS_MAX && strcmp(argv[i], "--key") == 0) {
+            sim.traced_key = (int)value, i++;
+        } else {
+            (void)fprintf(stderr,
+                          "usage: %s [--first S] [--seeds N] [--step N] [--verbose [--key K]] | "
+                          "--planted\n",
+                          argv[0]);
+            return 2;
+        }
+    }
+    for (uint64_t seed = first; seed < first + count * step; seed += step) {
+        if (run_apart(seed) != 0) {
+            printf("replay: %s --first %lu --seeds 1 --verbose\n", argv[0], seed);
+            failed++;
+        }
+    }
+    if (failed == 0) {
+        printf("simulator: %lu seeds from %lu, no violation\n", count, first);
+    }
+    return failed > 0;
+}

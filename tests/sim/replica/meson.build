@@ -1,0 +1,8 @@
+# The simulator's definitions of the loop take the place of those in the libraries.
+replica_sim_sources = files('main.c', 'model.c', 'network.c', 'node.c', 'peers.c', 'requests.c', 'scenarios.c',
+  '../sim_disk.c', '../sim_world.c')
+replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_dep], 'link_args': '-Wl,-z,muldefs'}
+test('simulator of replication', executable('sim_replica', replica_sim_sources, kwargs: replica_sim),
+  args: ['--seeds', '5', '--step', '6'], suite: 'unit', timeout: 240)
+executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
+  c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)

@@ -1,0 +1,278 @@
+/* The clients, and the check of their results. Stamps order the writes of a key. The history is
+ * linearizable if no operation ends with a stamp below one that had been acknowledged or read
+ * before it began: the key's `floor`. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "sim.h"
+
+#define IN_FLIGHT_MAX 64u
+#define HOT_KEYS      4u
+
+struct write {
+    uint64_t stamp, id;
+    uint32_t len; /* 0: a delete */
+    uint32_t expires_at_s;
+};
+
+static struct key {
+    char name[12];
+    uint64_t floor;
+    uint64_t lost;   /* writes up to this stamp may be missing */
+    uint64_t stamped; /* the greatest */
+    struct oc_buf writes;
+} keys[SIM_KEYS_MAX];
+
+static int purges_running[SIM_PREFIXES];
+static uint32_t latest_s, in_flight;
+static uint64_t last_id;
+
+struct operation {
+    struct sim_request request;
+    struct sim_node *node;
+    uint64_t started_ns, floor;
+};
+
+#define each_write(w, k)                                                                           \
+    for (const struct write *w = (void *)(k)->writes.data,                                         \
+                            *end_ = (void *)((k)->writes.data + (k)->writes.len);                  \
+         (w) != end_; (w)++)
+
+struct oc_span sim_key(uint32_t key) {
+    return oc_span_str(keys[key].name);
+}
+
+struct oc_span sim_prefix(uint32_t key) {
+    return oc_span(keys[key].name, 2);
+}
+
+static void raise_to(uint64_t *value, uint64_t least) {
+    *value = *value > least ? *value : least;
+}
+
+void sim_value(const struct sim_request *request, struct oc_buf *out) {
+    OC_CHECK(oc_buf_reserve(out, request->len) == 0);
+    memset(out->data, (int)(request->id & 0xff), request->len);
+    oc_store64(out->data, request->id);
+    out->len = request->len;
+}
+
+void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t expires_at_s) {
+    struct write w = {stamp, request->id, request->len, expires_at_s};
+
+    raise_to(&keys[request->key].stamped, stamp);
+    OC_CHECK(oc_buf_append(&keys[request->key].writes, &w, sizeof w) == 0);
+}
+
+void sim_note_loss(uint32_t key, uint64_t stamp) {
+    raise_to(&keys[key].lost, stamp == UINT64_MAX ? keys[key].stamped : stamp);
+}
+
+/* A purge is not atomic: until it has succeeded, a key may miss and then be found again. */
+void sim_note_purge(uint32_t key, uint64_t stamp, int running) {
+    purges_running[key % SIM_PREFIXES] += running;
+    for (uint32_t k = key % SIM_PREFIXES; k < sim.keys; k += SIM_PREFIXES) {
+        sim_note_loss(k, stamp);
+    }
+}
+
+void sim_note_time(uint32_t time_s) {
+    latest_s = time_s > latest_s ? time_s : latest_s;
+}
+
+void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
+    each_write (w, &keys[key]) {
+        if (w->stamp == stamp && w->len == value.len && oc_load64(value.p) == w->id &&
+            value.p[value.len - 1] == (w->id & 0xff)) {
+            return;
+        }
+    }
+    sim_fail(SIM_BYTES, "key %u has a value that was not written with stamp %lx", key, stamp);
+}
+
+/* Whether eviction, expiry or a purge may have removed a write from `floor` on. */
+static bool may_be_gone(uint32_t key, uint64_t floor) {
+    bool gone = floor <= keys[key].lost || purges_running[key % SIM_PREFIXES] > 0;
+
+    sim_nodes_each (n) {
+        sim_note_time(n->store != NULL ? oc_objects_time_s(n->store) : 0);
+    }
+    each_write (w, &keys[key]) {
+        gone = gone || (w->stamp >= floor && w->expires_at_s != 0 && w->expires_at_s <= latest_s);
+    }
+    return gone;
+}
+
+/* The first delete from `floor` on, or UINT64_MAX. */
+static uint64_t next_delete(uint32_t key, uint64_t floor) {
+    uint64_t stamp = UINT64_MAX;
+
+    each_write (w, &keys[key]) {
+        stamp = w->len == 0 && w->stamp >= floor && w->stamp < stamp ? w->stamp : stamp;
+    }
+    return stamp;
+}
+
+static void check_miss(const struct operation *o, struct sim_result result) {
+    uint32_t key = o->request.key;
+
+    if (may_be_gone(key, o->floor)) {
+        return;
+    }
+    uint64_t deleted = next_delete(key, o->floor);
+
+    sim.misses += deleted == UINT64_MAX;
+    if (o->started_ns < sim.misses_until_ns || o->started_ns < sim.stale_until_ns) {
+        return;
+    }
+    if (deleted == UINT64_MAX) {
+        sim_fail(SIM_NO_MISS, "key %u missed on n%u; it has stamp %lx", key, result.node, o->floor);
+    }
+    raise_to(&keys[key].floor, deleted);
+}
+
+static void check_order(const struct operation *o, struct sim_result result) {
+    uint32_t key = o->request.key;
+
+    if (result.stamp < o->floor && o->started_ns >= sim.stale_until_ns) {
+        sim_fail(SIM_NOT_OLDER, "key %u was %s on n%u with stamp %lx, after stamp %lx", key,
+                 o->request.op == SIM_GET ? "read" : "written", result.node, result.stamp,
+                 o->floor);
+    }
+    if (o->request.op != SIM_PURGE) {
+        raise_to(&keys[key].floor, result.stamp);
+        return;
+    }
+    for (uint32_t k = key % SIM_PREFIXES; k < sim.keys; k += SIM_PREFIXES) {
+        raise_to(&keys[k].floor, result.stamp);
+    }
+}
+
+static void on_result(void *arg, struct sim_result result) {
+    static const char *const names[] = {"get", "put", "delete", "purge"};
+    struct operation *o = arg;
+    const struct sim_request *q = &o->request;
+    uint32_t traced = (uint32_t)sim.traced_key;
+
+    if (q->key == traced || (q->op == SIM_PURGE && sim.traced_key >= 0 &&
+                             q->key % SIM_PREFIXES == traced % SIM_PREFIXES)) {
+        sim_log("  %s from %.4f at %s, served by n%u: %s, stamp %lx", names[q->op],
+                (double)o->started_ns / 1e9, o->node->id, result.node, oc_err_name(result.code),
+                result.stamp);
+    }
+    if (result.code == 0) {
+        check_order(o, result);
+        sim.reads += q->op == SIM_GET;
+        sim.writes += q->op != SIM_GET;
+    } else if (result.code == OC_E_NOT_FOUND) {
+        check_miss(o, result);
+    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node)) {
+        sim.errors++;
+    } else {
+        sim_fail(SIM_NO_ERROR, "%s of key %u from %.4f at %s failed on n%u: %s", names[q->op],
+                 q->key, (double)o->started_ns / 1e9, o->node->id, result.node,
+                 oc_err_name(result.code));
+    }
+    in_flight--;
+    free(o);
+}
+
+/* Most keys are written seldom, so that a later write does not hide what went wrong. */
+static struct sim_request choose_request(void) {
+    struct sim_request q = {.id = ++last_id, .key = (uint32_t)sim_below(sim.keys)};
+
+    q.deadline_ns = sim_world.now_ns + SIM_DEADLINE_MS * SIM_MS;
+    q.key = sim_chance(0.4) ? q.key % HOT_KEYS : q.key;
+    if (!sim_chance(keys[q.key].stamped == 0 ? 1 : q.key < HOT_KEYS ? 0.3 : 0.15)) {
+        return q;
+    }
+    q.op = sim.purges && sim_chance(0.01) ? SIM_PURGE : sim_chance(0.15) ? SIM_DELETE : SIM_PUT;
+    if (q.op == SIM_PUT) {
+        q.len = (uint32_t)(sim_chance(0.03) ? OC_REPLICA_INLINE_MAX + 1 : 9 + sim_below(50));
+        q.ttl_s = (uint32_t)(sim.expires && sim_chance(0.2) ? 1 + sim_below(10) : 0);
+    }
+    return q;
+}
+
+static void on_client(struct sim_host *at, const struct sim_event *e) {
+    struct sim_node *n = &sim.nodes[sim_below(SIM_NODES_MAX)];
+
+    for (unsigned i = 0; i < SIM_NODES_MAX && (!n->ready || n->state == SIM_CLOSING); i++) {
+        n = &sim.nodes[(n->index + 1) % SIM_NODES_MAX];
+    }
+    if (n->ready && n->state != SIM_CLOSING && !sim.idle && in_flight < IN_FLIGHT_MAX &&
+        (n->host->paused_until_ns < sim_world.now_ns + 100 * SIM_MS)) {
+        struct operation *o = sim_alloc(sizeof *o);
+
+        *o = (struct operation){choose_request(), n, sim_world.now_ns, 0};
+        o->floor = keys[o->request.key].floor;
+        in_flight++;
+        sim_request(n, &o->request, on_result, o);
+    }
+    uint64_t wait_ns = sim_below(sim_chance(0.5) ? SIM_MS : 16 * SIM_MS);
+
+    sim_world_push(
+        (struct sim_event){.at_ns = sim_world.now_ns + wait_ns, .fn = e->fn, .host = at->index});
+}
+
+void sim_model_init(void) {
+    for (uint32_t k = 0; k < sim.keys; k++) {
+        /* The hash of the ring spreads keys that differ only at the end badly. */
+        (void)snprintf(keys[k].name, sizeof keys[k].name, "%x/%u/key", k % SIM_PREFIXES, k % 1000);
+        oc_buf_init(&keys[k].writes, SIZE_MAX);
+        OC_CHECK(oc_buf_reserve(&keys[k].writes, 1) == 0);
+    }
+    sim_world_push((struct sim_event){.fn = on_client, .host = SIM_NODES_MAX});
+}
+
+void sim_model_done(void) {
+    for (uint32_t k = 0; k < sim.keys; k++) {
+        oc_buf_done(&keys[k].writes);
+    }
+}
+
+/* Returns the stamp of the node's value, or 0. */
+static uint64_t check_replica(struct sim_node *n, uint32_t key, bool *ret_owner) {
+    const struct oc_layout *l = oc_replica_layout(&n->worker);
+    struct oc_plan plan;
+    struct oc_object obj;
+
+    oc_layout_plan(l, oc_fnv1a32(sim_key(key)), &plan);
+    *ret_owner = oc_plan_bit(&plan, l->self) != 0;
+    if (plan.count != (l->count < sim.factor ? l->count : sim.factor)) {
+        sim_fail(SIM_SETTLES, "key %u has %u owners", key, plan.count);
+    }
+    if (oc_objects_peek(n->store, sim_key(key), &obj) != 0) {
+        return 0;
+    }
+    if (!*ret_owner || obj.seq <= oc_layout_since(l, plan.hash)) {
+        sim_fail(SIM_SETTLES, "key %u is left over on %s", key, n->id);
+    }
+    raise_to(&keys[key].floor, obj.version);
+    return obj.kind == OC_OBJECT_VALUE ? obj.version : 0;
+}
+
+void sim_check_replicas(void) {
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        uint64_t stamps[SIM_NODES_MAX] = {0};
+        bool owners[SIM_NODES_MAX] = {false};
+        uint64_t known = keys[key].floor;
+
+        sim_nodes_each (n) {
+            stamps[n->index] = n->state != SIM_OFF ? check_replica(n, key, &owners[n->index]) : 0;
+        }
+        bool gone = may_be_gone(key, known) || next_delete(key, known) != UINT64_MAX;
+
+        for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
+            if (stamps[i] != 0 && stamps[i] < keys[key].floor) {
+                sim_fail(SIM_CONVERGES, "key %u has stamp %lx on n%u instead of %lx", key,
+                         stamps[i], i, keys[key].floor);
+            }
+            if (owners[i] && stamps[i] == 0 && !gone) {
+                sim_fail(SIM_NO_MISS, "key %u with stamp %lx is not on its owner n%u", key,
+                         keys[key].floor, i);
+            }
+        }
+    }
+}

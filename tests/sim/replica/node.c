@@ -1,0 +1,363 @@
+/* One process: its store, its journal, the machine's environment, and a model of gossip. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "sim.h"
+
+#define HANDOFF_MS 20000u
+
+static struct oc_now read_clock(void *ctx) {
+    return sim_world_now(((struct sim_node *)ctx)->host);
+}
+
+static uint64_t now_ns(void *ctx) {
+    return read_clock(ctx).mono_ns;
+}
+
+static uint64_t wall_ns(void *ctx) {
+    return read_clock(ctx).wall_ns;
+}
+
+static const void *locked;
+
+static void lock(void *ctx) {
+    OC_CHECK(locked == NULL);
+    locked = ctx;
+}
+
+static void unlock(void *ctx) {
+    OC_CHECK(locked == ctx);
+    locked = NULL;
+}
+
+static void on_wake(void *arg) {
+    struct sim_node *n = arg;
+
+    n->woken = false;
+    if (!sim_is_dead(n)) {
+        sim.messages++;
+        oc_replica_tick(&n->thread);
+    }
+}
+
+static void wake(void *ctx) {
+    struct sim_node *n = ctx;
+
+    if (!n->woken && !sim_is_dead(n)) {
+        n->woken = true;
+        sim_later(n, 20000 + sim_below(200000), on_wake, n);
+    }
+}
+
+static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
+    (void)warning;
+    sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
+            member.len > 0 ? (const char *)member.p : "");
+}
+
+/* ---- the store ---- */
+
+static struct oc_copy copy_of(const struct oc_object *obj) {
+    return (struct oc_copy){.stamp = obj->version,
+                            .seq = obj->seq,
+                            .len = obj->len,
+                            .expires_at_s = obj->expires_at_s,
+                            .kind = (enum oc_copy_kind)obj->kind,
+                            .hot = obj->reads > 0};
+}
+
+static bool peek(void *ctx, struct oc_span key, struct oc_copy *ret) {
+    struct oc_object obj;
+
+    if (oc_objects_peek(((struct sim_node *)ctx)->store, key, &obj) != 0) {
+        return false;
+    }
+    *ret = copy_of(&obj);
+    return true;
+}
+
+static uint64_t newest_seq(void *ctx) {
+    return oc_objects_newest_version(((struct sim_node *)ctx)->store);
+}
+
+static uint32_t time_s(void *ctx) {
+    return oc_objects_time_s(((struct sim_node *)ctx)->store);
+}
+
+static bool has_evicted(void *ctx) {
+    return ((struct sim_node *)ctx)->evicted;
+}
+
+static void *scan_new(void *ctx, struct oc_span prefix) {
+    return oc_scan_new(((struct sim_node *)ctx)->store, prefix);
+}
+
+struct visitor {
+    oc_copy_fn *each;
+    void *arg;
+};
+
+static void visit(void *arg, struct oc_span key, const struct oc_object *obj) {
+    struct visitor *v = arg;
+    struct oc_copy copy = copy_of(obj);
+
+    v->each(v->arg, key, &copy);
+}
+
+/* Small steps make a pass over few keys take as many slices as a real one. */
+static bool scan_next(void *scan, size_t budget, oc_copy_fn *each, void *arg) {
+    return oc_scan_next(scan, 1 + sim_below(budget / 4), visit, &(struct visitor){each, arg});
+}
+
+static void scan_free(void *scan) {
+    oc_scan_free(scan);
+}
+
+static int journal(void *ctx, struct oc_span bytes, bool replace) {
+    struct sim_node *n = ctx;
+
+    if (sim_is_dead(n)) {
+        return OC_E_UNAVAILABLE;
+    }
+    n->journal.len = replace ? 0 : n->journal.len;
+    return oc_buf_append(&n->journal, bytes.p, bytes.len);
+}
+
+int sim_store_put(struct sim_node *n, struct oc_write w) {
+    struct oc_batch batch;
+
+    if (sim_is_dead(n)) {
+        return OC_E_UNAVAILABLE;
+    }
+    oc_batch_init(&batch);
+    oc_batch_add(&batch, &w);
+    (void)oc_objects_commit(n->store, &batch); /* the write has its result */
+    if (sim.traced_key >= 0 && oc_span_equal(w.key, sim_key((uint32_t)sim.traced_key))) {
+        sim_log("  %s %s kind %d stamp %lx: %d, seq %lx%s", n->id, w.is_delete ? "drops" : "stores",
+                (int)w.kind, w.stamp, w.result, w.seq, w.superseded ? ", superseded" : "");
+    }
+    return w.result == OC_AGAIN ? OC_E_UNAVAILABLE : w.result;
+}
+
+void sim_store_read(struct sim_node *n, struct oc_span key, const struct oc_object *obj,
+                    struct oc_buf *out) {
+    void *room = sim_alloc(oc_objects_read_room(key, obj));
+    struct oc_span value;
+
+    OC_CHECK(oc_objects_read(n->store, key, obj, room, false, &value) == 0);
+    OC_CHECK(oc_buf_append(out, value.p, value.len) == 0);
+    free(room);
+}
+
+/* Removes a random entry in the way that the store's reclaim does. */
+static void evict(struct sim_node *n) {
+    uint32_t key = (uint32_t)sim_below(sim_chance(0.3) ? 4 : sim.keys);
+    struct oc_object obj;
+
+    if (oc_objects_peek(n->store, sim_key(key), &obj) == 0) {
+        n->evicted = true;
+        sim_note_loss(key, obj.version);
+        (void)sim_store_put( /* it fails only if the process dies */
+            n, (struct oc_write){
+                   .is_delete = true, .evicts = true, .key = sim_key(key), .only_seq = obj.seq});
+    }
+}
+
+/* ---- gossip ---- */
+
+static bool reaches(const struct sim_node *a, const struct sim_node *b) {
+    return !sim.cut[a->index][b->index] && !sim.cut[b->index][a->index] && b->state != SIM_OFF &&
+           b->host->paused_until_ns <= sim_world.now_ns;
+}
+
+static void gossip(struct sim_node *n) {
+    struct oc_contact contacts[SIM_NODES_MAX];
+    uint32_t count = 0;
+    uint32_t bits = 0;
+
+    sim_nodes_each (other) {
+        uint64_t *seen_ns = &n->seen_ns[other->index];
+
+        if (other != n && reaches(n, other)) {
+            *seen_ns = other->state == SIM_RUNNING ? sim_world.now_ns : 0;
+        }
+        if (*seen_ns != 0 && sim_world.now_ns < *seen_ns + sim.heartbeat_ms * SIM_MS) {
+            contacts[count++] = (struct oc_contact){oc_span_str(other->id), oc_span_str(other->id)};
+            bits |= 1u << other->index;
+        }
+    }
+    if (bits != n->contacts) {
+        n->contacts = bits;
+        oc_replica_set_contacts(n->replica, contacts, count);
+    }
+}
+
+struct sim_node *sim_node_of(const struct oc_seat *seat) {
+    return &sim.nodes[seat->addr.p[1] - '0'];
+}
+
+/* ---- the process ---- */
+
+static void on_tick(void *arg) {
+    struct sim_node *n = arg;
+    struct oc_replica_status status;
+
+    if (sim_is_dead(n)) {
+        return;
+    }
+    if (n->ticks++ == 0 || sim_chance(0.05)) {
+        gossip(n);
+    }
+    if (n->ticks % 4 == 0) {
+        oc_objects_tick(n->store);
+    }
+    if (sim.evicts && !sim.idle && sim_chance(0.05)) {
+        evict(n);
+    }
+    oc_replica_tick(&n->thread);
+    oc_replica_status(n->replica, &status);
+    if (status.ready && !n->ready) {
+        sim_log("%s is ready", n->id);
+        n->ready = true;
+    }
+    if (status.stopped && n->state == SIM_LEAVING) {
+        n->state = SIM_CLOSING;
+    }
+    sim_later(n, sim_host_wait_ns(n->host, OC_REPLICA_TICK_MS), on_tick, n);
+}
+
+static void open_store(struct sim_node *n) {
+    if (n->disk == NULL) {
+        n->disk = sim_disk_new(oc_rng_next(&sim_world.rng), UINT64_C(1) << 40);
+        oc_buf_init(&n->journal, SIZE_MAX);
+    }
+    n->clock = (struct oc_clock){.now = read_clock, .ctx = n};
+    struct oc_objects_config cfg = {
+        .disk = sim_disk_table(n->disk),
+        .clock = &n->clock,
+        .seed = oc_rng_next(&sim_world.rng),
+        .segment_bytes = 1u << 20,
+        .max_disk_bytes = UINT64_C(1) << 36,
+        .index_bytes = 8u << 20,
+        .shards = 2,
+        .recovery_threads = 1,
+        .stamped = true,
+    };
+
+    OC_CHECK(oc_objects_open(&cfg, &n->store, NULL) == 0 && oc_objects_load(n->store, NULL) == 0);
+}
+
+void sim_node_start(struct sim_node *n) {
+    struct oc_replica_env env = {n,           now_ns,   wall_ns,   lock,       unlock,
+                                 wake,        event,    peek,      newest_seq, time_s,
+                                 has_evicted, scan_new, scan_next, scan_free,  journal};
+    struct oc_objects_stats stats;
+
+    sim_log("%s starts%s at factor %u", n->id, n->disk == NULL ? " empty" : "", n->factor);
+    open_store(n);
+    oc_objects_stats(n->store, &stats);
+    struct oc_replica_config cfg = {
+        .id = oc_span_str(n->id),
+        .addr = oc_span_str(n->id),
+        .zone = oc_span_str(n->zone),
+        .tokens = oc_span(n->tokens, n->token_count * sizeof n->tokens[0]),
+        .factor = n->factor,
+        .heartbeat_timeout_ms = sim.heartbeat_ms,
+        .remove_after_ms = sim.remove_ms,
+        .repair_interval_ms = sim.kind == SIM_CHAOS ? 3000 : 20000,
+        .bytes_per_second = sim.bytes_per_second,
+        .hint_bytes = sim.hint_bytes,
+        .journal = oc_buf_span(&n->journal),
+        .newest_stamp = oc_objects_newest_stamp(n->store),
+        .empty = stats.keys + stats.markers == 0,
+        .lost_writes = oc_objects_lost_writes(n->store),
+    };
+
+    n->state = SIM_RUNNING;
+    n->ready = n->draining = n->woken = n->silent = false;
+    n->ticks = 0;
+    n->contacts = UINT32_MAX;
+    memset(n->seen_ns, 0, sizeof n->seen_ns);
+    OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);
+    sim_io_init(n, &n->thread);
+    sim_io_init(n, &n->worker);
+    sim_later(n, SIM_MS + sim_below(20 * SIM_MS), on_tick, n);
+}
+
+static void end_process(struct sim_node *n, bool clean) {
+    sim_log("%s %s", n->id, clean ? "exits" : "is killed");
+    sim_note_time(time_s(n));
+    n->state = clean ? n->state : SIM_DYING;
+    oc_replica_close(n->replica);
+    n->state = SIM_DYING;
+    sim_end_calls(n);
+    oc_ref_put(n->thread.layout != NULL ? &n->thread.layout->ref : NULL);
+    oc_ref_put(n->worker.layout != NULL ? &n->worker.layout->ref : NULL);
+    oc_replica_free(OC_TAKE(n->replica));
+    oc_objects_close(OC_TAKE(n->store), clean);
+    sim_disk_restart(n->disk);
+    sim_host_end(n->host);
+    n->state = SIM_OFF;
+    n->ready = false;
+}
+
+void sim_node_kill(struct sim_node *n) {
+    if (n->state != SIM_OFF) {
+        end_process(n, false);
+    }
+}
+
+void sim_node_stop(struct sim_node *n) {
+    sim_log("%s stops", n->id);
+    n->state = SIM_LEAVING;
+    oc_replica_stop(n->replica, HANDOFF_MS);
+}
+
+bool sim_node_drain(struct sim_node *n) {
+    n->draining = oc_replica_drain(n->replica) == 0;
+    n->state = n->draining ? SIM_LEAVING : n->state;
+    sim_log("%s %s", n->id, n->draining ? "drains" : "cannot drain");
+    return n->draining;
+}
+
+void sim_node_erase(struct sim_node *n) {
+    if (n->disk != NULL) {
+        sim_disk_free(OC_TAKE(n->disk));
+        oc_buf_done(&n->journal);
+        n->evicted = false;
+    }
+}
+
+static void log_layout(struct sim_node *n) {
+    static const char *const roles[] = {"joining ", "", "draining "};
+    static const char *const presences[] = {"ready", "catching", "filling", "stopping", "stopped"};
+    static uint64_t logged[SIM_NODES_MAX];
+    struct oc_layout *l = oc_replica_layout_ref(n->replica);
+
+    if (l != NULL && logged[n->index] != l->generation + l->view) {
+        logged[n->index] = l->generation + l->view;
+        printf("%9.4f   %s view %04x, factor %u>%u:", (double)sim_world.now_ns / 1e9, n->id,
+               (unsigned)(l->view >> 48), l->factor, l->next_factor);
+        for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
+            printf(" %s(%s%s%s%s%s)", (const char *)m->seat->id.p, roles[m->role],
+                   presences[m->presence], m->up ? "" : " down", m->voter ? "" : " novote",
+                   m->doubt_seq != 0 ? " doubt" : "");
+        }
+        printf("\n");
+    }
+    oc_ref_put(l != NULL ? &l->ref : NULL);
+}
+
+void sim_node_step(struct sim_host *host) {
+    struct sim_node *n = host->index < SIM_NODES_MAX ? &sim.nodes[host->index] : NULL;
+
+    if (n == NULL || n->state == SIM_OFF) {
+        return;
+    }
+    if (sim.verbose) {
+        log_layout(n);
+    }
+    if (sim_disk_dead(n->disk) || (n->state == SIM_CLOSING && n->requests == 0)) {
+        end_process(n, !sim_disk_dead(n->disk));
+    }
+}

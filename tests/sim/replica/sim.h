@@ -1,0 +1,167 @@
+/* The simulator of replication. See ../README.md. */
+#ifndef OC_SIM_REPLICA_H
+#define OC_SIM_REPLICA_H
+
+#include "../sim_disk.h"
+#include "../sim_world.h"
+#include "core/replica/replica.h"
+#include "store/objects/objects.h"
+
+#define SIM_NODES_MAX   8u
+#define SIM_KEYS_MAX    600u
+#define SIM_PREFIXES    16u
+#define SIM_DEADLINE_MS 5000u /* of a client's request */
+#define SIM_MS          OC_NS_PER_MS
+
+/* The exit status of a run that breaks the promise. */
+enum sim_promise {
+    SIM_NOT_OLDER = 10,
+    SIM_NO_MISS,
+    SIM_NO_ERROR,
+    SIM_CONVERGES,
+    SIM_SETTLES,
+    SIM_BYTES,
+    SIM_TRAFFIC,
+};
+
+enum sim_kind { SIM_GRACEFUL, SIM_CRASHES, SIM_MIXED, SIM_PARTITIONS, SIM_CHAOS, SIM_KINDS };
+
+enum sim_state {
+    SIM_OFF,
+    SIM_RUNNING,
+    SIM_LEAVING, /* it stops or drains */
+    SIM_CLOSING, /* it refuses new calls and finishes its requests */
+    SIM_DYING,   /* the machine gets its last callbacks; nothing has an effect */
+};
+
+struct sim_node {
+    uint32_t index;
+    struct sim_host *host;
+    char id[8], zone[8];
+    uint32_t tokens[16], token_count;
+    uint32_t factor;
+    struct sim_disk *disk; /* NULL: it is no member */
+    struct oc_buf journal;
+    bool evicted;
+    bool silent; /* while it is off, calls time out instead of being refused */
+
+    enum sim_state state;
+    bool ready, draining, woken;
+    struct oc_clock clock;
+    struct oc_objects *store;
+    struct oc_replica *replica;
+    struct oc_replica_io thread, worker;
+    uint32_t requests, ticks, contacts;
+    uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */
+};
+
+struct sim {
+    bool verbose;
+    int traced_key;
+    enum sim_kind kind;
+    struct sim_node nodes[SIM_NODES_MAX];
+    uint32_t factor, zones, keys;
+    uint64_t heartbeat_ms, remove_ms, hint_bytes, bytes_per_second;
+    bool evicts, expires, purges;
+
+    /* The network: */
+    bool cut[SIM_NODES_MAX][SIM_NODES_MAX];     /* packets from the first to the second */
+    bool blocked[SIM_NODES_MAX][SIM_NODES_MAX]; /* calls only; the other direction works */
+    double loss, late;
+    uint64_t messages;
+
+    /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
+    uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
+    bool idle; /* clients send nothing */
+    uint64_t reads, writes, misses, errors;
+};
+extern struct sim sim;
+
+#define sim_nodes_each(n)                                                                          \
+    for (struct sim_node *n = sim.nodes; (n) < sim.nodes + SIM_NODES_MAX; (n)++)
+
+static inline uint64_t sim_below(uint64_t limit) {
+    return oc_rng_below(&sim_world.rng, limit);
+}
+static inline bool sim_chance(double p) {
+    return oc_rng_unit(&sim_world.rng) < p;
+}
+static inline bool sim_is_dead(const struct sim_node *n) {
+    return n->state == SIM_OFF || n->state == SIM_DYING || sim_disk_dead(n->disk);
+}
+
+/* main.c */
+void *sim_alloc(size_t size);
+void sim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
+_Noreturn void sim_fail(enum sim_promise promise, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* network.c. Every callback comes once, also when its node dies. */
+#define SIM_REFUSED OC_E_CANCELLED /* the call was not delivered */
+struct sim_caller {
+    uint64_t call; /* 0: it wants no reply */
+    uint32_t node;
+};
+typedef void sim_serve_fn(struct sim_node *n, struct sim_caller caller, struct oc_span request);
+typedef void sim_done_fn(void *arg, int code, struct oc_span response);
+/* `done` may be NULL. */
+void sim_call(struct sim_node *from, struct sim_node *to, sim_serve_fn *serve,
+              struct oc_span request, uint64_t timeout_ms, sim_done_fn *done, void *arg);
+void sim_reply(struct sim_node *n, struct sim_caller caller, int code, struct oc_span response);
+void sim_later(struct sim_node *n, uint64_t ns, void (*fn)(void *arg), void *arg);
+/* At once or a little later, as if other threads ran in between. */
+void sim_soon(struct sim_node *n, void (*fn)(void *arg), void *arg);
+/* Fails the calls of a dying node, and resets the connections to it. */
+void sim_end_calls(struct sim_node *n);
+
+/* node.c */
+void sim_node_start(struct sim_node *n);
+void sim_node_kill(struct sim_node *n);
+void sim_node_stop(struct sim_node *n);
+bool sim_node_drain(struct sim_node *n);
+void sim_node_erase(struct sim_node *n);
+void sim_node_step(struct sim_host *host);
+struct sim_node *sim_node_of(const struct oc_seat *seat);
+int sim_store_put(struct sim_node *n, struct oc_write w);
+/* Appends the value to `out`. */
+void sim_store_read(struct sim_node *n, struct oc_span key, const struct oc_object *obj,
+                    struct oc_buf *out);
+
+/* peers.c */
+void sim_io_init(struct sim_node *n, struct oc_replica_io *io);
+
+/* requests.c */
+enum sim_op { SIM_GET, SIM_PUT, SIM_DELETE, SIM_PURGE };
+struct sim_request {
+    enum sim_op op;
+    uint32_t key; /* its number; a purge takes the key's prefix */
+    uint32_t len, ttl_s, hops;
+    uint64_t id, deadline_ns;
+};
+struct sim_result {
+    int code;       /* OC_E_NOT_FOUND: a miss */
+    uint64_t stamp; /* of the value that was read, or of the write */
+    uint32_t node;  /* that served it */
+};
+typedef void sim_result_fn(void *arg, struct sim_result result);
+void sim_request(struct sim_node *n, const struct sim_request *request, sim_result_fn *done,
+                 void *arg);
+
+/* model.c */
+void sim_model_init(void);
+void sim_model_done(void);
+struct oc_span sim_key(uint32_t key);
+struct oc_span sim_prefix(uint32_t key);
+void sim_value(const struct sim_request *request, struct oc_buf *out);
+void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t expires_at_s);
+void sim_note_purge(uint32_t key, uint64_t stamp, int running);
+void sim_note_time(uint32_t time_s);
+/* Writes of the key up to this stamp may be missing. */
+void sim_note_loss(uint32_t key, uint64_t stamp);
+void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value);
+void sim_check_replicas(void);
+
+/* scenarios.c */
+void sim_run(uint64_t seed);
+
+#endif
