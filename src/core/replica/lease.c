@@ -6,6 +6,7 @@
 #define RESEND_ROWS_NS  OC_NS_PER_S
 #define DISAGREE_MAX_NS (5 * OC_NS_PER_S)
 #define PROBE_NS        (500 * OC_NS_PER_MS)
+#define RECENT_NS       (3 * OC_NS_PER_S) /* more than a hello that times out, and a pause */
 #define RETRY_NS        (10 * OC_NS_PER_MS)
 #define CLOCK_STEP_US   100000u
 #define HELLO_MAX_BYTES (32u << 20)
@@ -135,8 +136,9 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
     }
     oc_view_settle(r, now_ns);
     oc_fellows_each (f, r) {
+        /* A drained node forwards requests until it exits, so it needs the current table. */
         if (f != r->self && !f->asking && now_ns >= f->next_hello_ns &&
-            (oc_is_member(f) || f->in_ring)) {
+            (oc_is_member(f) || f->in_ring || now_ns < f->heard_until_ns)) {
             send_hello(io, f, now_ns);
         }
     }
@@ -182,6 +184,15 @@ static void resolve_removal(struct oc_replica *r, const struct oc_fellow *f,
     }
 }
 
+static void adopt_factor(struct oc_replica *r, const struct oc_hello *h) {
+    if (h->factor_epoch > r->factor_epoch ||
+        (h->factor_epoch == r->factor_epoch && h->factor < r->factor)) {
+        r->factor = h->factor;
+        r->factor_epoch = h->factor_epoch;
+        r->layout_due = true;
+    }
+}
+
 static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h) {
     if (oc_clock_see(r, h->clock) > CLOCK_STEP_US) {
         oc_lease_greet_all(r);
@@ -198,19 +209,14 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
     f->heard_clock = h->clock;
     f->heard_view = h->view;
     f->flags = h->flags;
+    f->heard_until_ns = r->ticked_ns + RECENT_NS;
     if (h->view != f->grant_view) {
         f->grant_ends_ns = 0; /* it dropped its leases with that view */
     }
-    if (!oc_is_member(f)) {
-        return;
+    if (oc_is_member(f)) {
+        adopt_factor(r, h);
     }
-    if (h->factor_epoch > r->factor_epoch ||
-        (h->factor_epoch == r->factor_epoch && h->factor < r->factor)) {
-        r->factor = h->factor;
-        r->factor_epoch = h->factor_epoch;
-        r->layout_due = true;
-    }
-    if ((h->flags & OC_HELLO_OWES) != 0 && f->row.presence != OC_PRESENCE_STOPPED) {
+    if (oc_owes_us(r, f)) {
         oc_self_fall_behind(r, OC_PRESENCE_CATCHING_UP);
     }
 }
@@ -224,7 +230,7 @@ static int merge_rows(struct oc_replica *r, struct oc_span rest, uint64_t sender
     while ((rc = oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row)) > 0) {
         if ((oc_seat_key(row.id) == sender) == own) {
             row.doubted = 0;
-            oc_table_merge(r, &row, now_ns);
+            oc_table_merge(r, &row, own, now_ns);
         }
     }
     return rc;
@@ -233,14 +239,18 @@ static int merge_rows(struct oc_replica *r, struct oc_span rest, uint64_t sender
 static int answer_hello(struct oc_replica *r, const struct oc_hello *h, struct oc_span request,
                         struct oc_buf *response) {
     uint64_t now_ns = oc_replica_now_ns(r);
-    int rc = merge_rows(r, request, h->from, true, now_ns);
     struct oc_fellow *f = oc_fellow_find(r, h->from);
+    bool was_member = f != NULL && oc_is_member(f);
+    int rc = merge_rows(r, request, h->from, true, now_ns);
 
+    f = oc_fellow_find(r, h->from);
     if (rc != 0 || f == NULL) {
         return rc != 0 ? rc : OC_E_ABORTED; /* it sends all rows next time */
     }
     hear(r, f, h);
-    if (oc_is_member(f)) {
+    /* The step that ends its drain also changes other rows, and perhaps the factor. */
+    if (was_member || oc_is_member(f)) {
+        adopt_factor(r, h);
         (void)merge_rows(r, request, h->from, false, now_ns); /* they were valid above */
     }
     oc_view_settle(r, now_ns);

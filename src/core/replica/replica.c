@@ -205,11 +205,7 @@ int oc_replica_drain(struct oc_replica *r) {
     oc_fellows_each (f, r) {
         rc = f != r->self && oc_is_up(f) && f->row.role != OC_ROLE_DRAINING ? 0 : rc;
     }
-    if (rc == 0) {
-        /* A member that is still joining owns nothing. */
-        oc_fellow_set_role(
-            r, r->self, r->self->row.role == OC_ROLE_JOINING ? OC_ROLE_REMOVED : OC_ROLE_DRAINING);
-    }
+    r->drain_due = r->drain_due || rc == 0;
     unlock_and_wake(r);
     return rc;
 }

@@ -17,7 +17,7 @@
 #define OC_REPLICA_TICK_MS    50u
 #define OC_REPLICA_HELLO_MS   2000u       /* the driver's deadline for a hello */
 #define OC_REPLICA_ASK_MS     1000u       /* ... for a worker's ask */
-#define OC_REPLICA_JOB_ASK_MS 10000u      /* ... for an ask of the replica thread */
+#define OC_REPLICA_JOB_ASK_MS 2000u       /* ... for an ask of the replica thread */
 #define OC_REPLICA_INLINE_MAX (64u << 10) /* longer values are pushed from the store */
 #define OC_REPLICA_MARKER_S   900u        /* lifetime of a marker; more than remove_after_ms */
 

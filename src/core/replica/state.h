@@ -44,6 +44,7 @@ struct oc_fellow {
 
     /* Its last word: */
     uint64_t run, heard_clock, heard_view, flags;
+    uint64_t heard_until_ns; /* until then it counts as recent, even if the member is not up */
     uint64_t grant_ends_ns, grant_view; /* the lease that we gave it */
 
     /* Our hints for it: */
@@ -91,6 +92,7 @@ struct oc_replica {
     bool layout_due;       /* liveness or a row changed */
     bool fold_doubts;      /* a member that we doubt was removed */
     bool unwritable, fallback;
+    bool drain_due;              /* it begins once this node has joined */
     bool incomplete;             /* FILLING is due or under way */
     bool leftovers;              /* the store may have entries that are not valid */
     enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
@@ -179,6 +181,12 @@ static inline bool oc_is_member(const struct oc_fellow *f) {
 static inline bool oc_is_up(const struct oc_fellow *f) {
     return oc_is_member(f) && f->liveness == OC_PEER_UP && f->row.presence != OC_PRESENCE_STOPPED;
 }
+/* Whether it has lately said that it has hints for us. It need not be up: it comes up only when we
+ * agree on the view, so our row must not change back and forth meanwhile. */
+static inline bool oc_owes_us(const struct oc_replica *r, const struct oc_fellow *f) {
+    return oc_is_member(f) && (f->flags & OC_HELLO_OWES) != 0 &&
+           f->row.presence != OC_PRESENCE_STOPPED && r->ticked_ns < f->heard_until_ns;
+}
 static inline uint64_t oc_lease_ns(const struct oc_replica *r) {
     uint64_t usual = r->factor > 1 ? 1000 : 3000;
 
@@ -195,7 +203,9 @@ void oc_fellow_delete(struct oc_replica *r, struct oc_fellow *f);
 /* Replaces the row, copying its spans. */
 int oc_fellow_set_row(struct oc_replica *r, struct oc_fellow *f, const struct oc_row *row);
 void oc_fellow_set_role(struct oc_replica *r, struct oc_fellow *f, enum oc_role role);
-void oc_table_merge(struct oc_replica *r, const struct oc_row *row, uint64_t now_ns);
+/* `first_hand`: the row comes from its member. */
+void oc_table_merge(struct oc_replica *r, const struct oc_row *row, bool first_hand,
+                    uint64_t now_ns);
 /* Call it after changing r->self->row. */
 void oc_self_changed(struct oc_replica *r);
 void oc_self_set_presence(struct oc_replica *r, enum oc_presence_state presence);

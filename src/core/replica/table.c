@@ -214,7 +214,8 @@ static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const str
     }
 }
 
-void oc_table_merge(struct oc_replica *r, const struct oc_row *row, uint64_t now_ns) {
+void oc_table_merge(struct oc_replica *r, const struct oc_row *row, bool first_hand,
+                    uint64_t now_ns) {
     struct oc_fellow *f = oc_fellow_add(r, row->id, row->addr);
 
     if (f == NULL) {
@@ -242,7 +243,8 @@ void oc_table_merge(struct oc_replica *r, const struct oc_row *row, uint64_t now
         (void)oc_fellow_set_row(r, f, &merged); /* on failure the row is sent again */
     }
     /* A member that answers us learns of its removal from the node that removed it, and rejoins. */
-    if (row->role != OC_ROLE_REMOVED || !oc_is_up(f) || f->row.role == OC_ROLE_DRAINING) {
+    if (row->role != OC_ROLE_REMOVED || first_hand || !oc_is_up(f) ||
+        f->row.role == OC_ROLE_DRAINING) {
         oc_fellow_set_role(r, f, (enum oc_role)row->role);
     }
 }

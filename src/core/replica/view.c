@@ -220,7 +220,7 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
 struct poll {
     bool known;                  /* all of them have our view */
     uint64_t all;                /* flags that all of them set */
-    uint64_t any;                /* flags that one of them sets */
+    bool behind;                 /* a member has hints for us */
     uint32_t others;             /* how many they are */
     uint32_t takers;             /* ... and of them are not stopping */
     bool complete;               /* every member is up, and none is stopping or catching up */
@@ -240,6 +240,7 @@ static struct poll take_poll(const struct oc_replica *r) {
             continue;
         }
         p.first = p.first && f->seat->key > r->key;
+        p.behind = p.behind || oc_owes_us(r, f);
         if (!oc_is_up(f)) {
             p.complete = false;
             p.accounted = p.accounted && (f->timed_out || f->row.presence == OC_PRESENCE_STOPPED);
@@ -247,7 +248,6 @@ static struct poll take_poll(const struct oc_replica *r) {
         }
         p.known = p.known && f->heard_view == r->view;
         p.all &= f->flags;
-        p.any |= f->flags;
         p.others++;
         p.takers += f->row.presence != OC_PRESENCE_STOPPING;
         p.complete = p.complete && (f->row.presence == OC_PRESENCE_READY ||
@@ -298,7 +298,7 @@ static void catch_up(struct oc_replica *r, const struct poll *p) {
         row->voter = true;
         oc_self_changed(r);
     }
-    if ((p->any & OC_HELLO_OWES) != 0 || atomic_load(&r->recover_from) != 0) {
+    if (p->behind || atomic_load(&r->recover_from) != 0) {
         return;
     }
     if (row->presence == OC_PRESENCE_CATCHING_UP ||
@@ -384,6 +384,10 @@ static void publish(struct oc_replica *r, uint64_t now_ns) {
 
 void oc_view_settle(struct oc_replica *r, uint64_t now_ns) {
     choose_fallback(r);
+    /* Not while it joins: another member may make it an owner at any moment. */
+    if (r->drain_due && r->self->row.role == OC_ROLE_FULL) {
+        oc_fellow_set_role(r, r->self, OC_ROLE_DRAINING);
+    }
     publish(r, now_ns);
     struct poll p = take_poll(r);
 

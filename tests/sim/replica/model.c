@@ -19,7 +19,7 @@ struct write {
 static struct key {
     char name[12];
     uint64_t floor;
-    uint64_t lost;   /* writes up to this stamp may be missing */
+    uint64_t lost;    /* writes up to this stamp may be missing */
     uint64_t stamped; /* the greatest */
     struct oc_buf writes;
 } keys[SIM_KEYS_MAX];
@@ -82,7 +82,7 @@ void sim_note_time(uint32_t time_s) {
 }
 
 void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
-    each_write (w, &keys[key]) {
+    each_write(w, &keys[key]) {
         if (w->stamp == stamp && w->len == value.len && oc_load64(value.p) == w->id &&
             value.p[value.len - 1] == (w->id & 0xff)) {
             return;
@@ -95,10 +95,10 @@ void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
 static bool may_be_gone(uint32_t key, uint64_t floor) {
     bool gone = floor <= keys[key].lost || purges_running[key % SIM_PREFIXES] > 0;
 
-    sim_nodes_each (n) {
+    sim_nodes_each(n) {
         sim_note_time(n->store != NULL ? oc_objects_time_s(n->store) : 0);
     }
-    each_write (w, &keys[key]) {
+    each_write(w, &keys[key]) {
         gone = gone || (w->stamp >= floor && w->expires_at_s != 0 && w->expires_at_s <= latest_s);
     }
     return gone;
@@ -108,7 +108,7 @@ static bool may_be_gone(uint32_t key, uint64_t floor) {
 static uint64_t next_delete(uint32_t key, uint64_t floor) {
     uint64_t stamp = UINT64_MAX;
 
-    each_write (w, &keys[key]) {
+    each_write(w, &keys[key]) {
         stamp = w->len == 0 && w->stamp >= floor && w->stamp < stamp ? w->stamp : stamp;
     }
     return stamp;
@@ -189,7 +189,7 @@ static struct sim_request choose_request(void) {
     }
     q.op = sim.purges && sim_chance(0.01) ? SIM_PURGE : sim_chance(0.15) ? SIM_DELETE : SIM_PUT;
     if (q.op == SIM_PUT) {
-        q.len = (uint32_t)(sim_chance(0.03) ? OC_REPLICA_INLINE_MAX + 1 : 9 + sim_below(50));
+        q.len = (uint32_t)(sim_chance(0.02) ? OC_REPLICA_INLINE_MAX + 1 : 9 + sim_below(50));
         q.ttl_s = (uint32_t)(sim.expires && sim_chance(0.2) ? 1 + sim_below(10) : 0);
     }
     return q;
@@ -210,7 +210,7 @@ static void on_client(struct sim_host *at, const struct sim_event *e) {
         in_flight++;
         sim_request(n, &o->request, on_result, o);
     }
-    uint64_t wait_ns = sim_below(sim_chance(0.5) ? SIM_MS : 16 * SIM_MS);
+    uint64_t wait_ns = sim_below(sim_chance(0.5) ? SIM_MS : 30 * SIM_MS);
 
     sim_world_push(
         (struct sim_event){.at_ns = sim_world.now_ns + wait_ns, .fn = e->fn, .host = at->index});
@@ -259,7 +259,7 @@ void sim_check_replicas(void) {
         bool owners[SIM_NODES_MAX] = {false};
         uint64_t known = keys[key].floor;
 
-        sim_nodes_each (n) {
+        sim_nodes_each(n) {
             stamps[n->index] = n->state != SIM_OFF ? check_replica(n, key, &owners[n->index]) : 0;
         }
         bool gone = may_be_gone(key, known) || next_delete(key, known) != UINT64_MAX;

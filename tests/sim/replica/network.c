@@ -83,13 +83,13 @@ static void send_packet(uint32_t from, uint32_t to, const struct packet *p, stru
     if (body.len > 0) {
         memcpy(bytes + sizeof *p, body.p, body.len);
     }
-    sim_world_push((struct sim_event){.at_ns = sim_world.now_ns + extra_ns + 20000 +
-                                               sim_below(limit_ns),
-                                      .fn = on_packet,
-                                      .host = to,
-                                      .from = from,
-                                      .bytes = bytes,
-                                      .len = sizeof *p + body.len});
+    sim_world_push(
+        (struct sim_event){.at_ns = sim_world.now_ns + extra_ns + 20000 + sim_below(limit_ns),
+                           .fn = on_packet,
+                           .host = to,
+                           .from = from,
+                           .bytes = bytes,
+                           .len = sizeof *p + body.len});
 }
 
 static void send_reply(uint32_t from, struct sim_caller caller, int code, struct oc_span body) {

@@ -51,8 +51,10 @@ static void wake(void *ctx) {
 
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)warning;
-    sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
-            member.len > 0 ? (const char *)member.p : "");
+    if (!sim_is_dead(ctx)) {
+        sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
+                member.len > 0 ? (const char *)member.p : "");
+    }
 }
 
 /* ---- the store ---- */
@@ -157,9 +159,11 @@ static void evict(struct sim_node *n) {
     if (oc_objects_peek(n->store, sim_key(key), &obj) == 0) {
         n->evicted = true;
         sim_note_loss(key, obj.version);
-        (void)sim_store_put( /* it fails only if the process dies */
-            n, (struct oc_write){
-                   .is_delete = true, .evicts = true, .key = sim_key(key), .only_seq = obj.seq});
+        (void)sim_store_put(/* it fails only if the process dies */
+                            n, (struct oc_write){.is_delete = true,
+                                                 .evicts = true,
+                                                 .key = sim_key(key),
+                                                 .only_seq = obj.seq});
     }
 }
 
@@ -175,7 +179,7 @@ static void gossip(struct sim_node *n) {
     uint32_t count = 0;
     uint32_t bits = 0;
 
-    sim_nodes_each (other) {
+    sim_nodes_each(other) {
         uint64_t *seen_ns = &n->seen_ns[other->index];
 
         if (other != n && reaches(n, other)) {
@@ -220,7 +224,8 @@ static void on_tick(void *arg) {
         sim_log("%s is ready", n->id);
         n->ready = true;
     }
-    if (status.stopped && n->state == SIM_LEAVING) {
+    if (status.stopped) { /* also after a restart in the middle of a drain */
+        n->draining = status.role == OC_ROLE_REMOVED;
         n->state = SIM_CLOSING;
     }
     sim_later(n, sim_host_wait_ns(n->host, OC_REPLICA_TICK_MS), on_tick, n);

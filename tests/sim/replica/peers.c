@@ -3,8 +3,6 @@
 
 #include "sim.h"
 
-#define PUSH_MS 10000u
-
 static struct sim_node *node_of(const struct oc_replica_io *io) {
     return &sim.nodes[((const char *)io - (const char *)sim.nodes) / (ptrdiff_t)sizeof *sim.nodes];
 }
@@ -178,7 +176,7 @@ static void push(struct oc_replica_io *io, const struct oc_layout_member *to, st
     OC_CHECK(oc_buf_append(&out, &header, sizeof header) == 0 &&
              oc_wire_put(&out, 0, OC_WIRE_ITEM, &item) == 0);
     sim_call(n, sim_node_of(to->seat), serve_push, oc_buf_span(&out),
-             io == &n->thread ? PUSH_MS : OC_REPLICA_ASK_MS, on_reply, ask);
+             io == &n->thread ? OC_REPLICA_JOB_ASK_MS : OC_REPLICA_ASK_MS, on_reply, ask);
     oc_buf_done(&value);
     oc_buf_done(&out);
 }

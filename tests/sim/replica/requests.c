@@ -102,15 +102,15 @@ static void store_here(void *arg) {
     struct oc_replica_write *w = &t->write;
     uint32_t marker_s = oc_objects_time_s(t->node->store) + OC_REPLICA_MARKER_S;
     int rc = sim_store_put(
-        t->node, (struct oc_write){
-                     .key = w->item.key,
-                     .kind = (enum oc_object_kind)w->item.kind,
-                     .stamp = w->item.stamp,
-                     .ignore_through = t->route.since,
-                     .value = {.p = t->value.data, .len = t->value.len},
-                     .expires_at_s =
-                         t->request.op == SIM_PUT ? (uint32_t)w->item.expires_at_s : marker_s,
-                 });
+        t->node,
+        (struct oc_write){
+            .key = w->item.key,
+            .kind = (enum oc_object_kind)w->item.kind,
+            .stamp = w->item.stamp,
+            .ignore_through = t->route.since,
+            .value = {.p = t->value.data, .len = t->value.len},
+            .expires_at_s = t->request.op == SIM_PUT ? (uint32_t)w->item.expires_at_s : marker_s,
+        });
 
     if (rc == 0) {
         oc_replica_replicate(w);

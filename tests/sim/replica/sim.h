@@ -8,7 +8,7 @@
 #include "store/objects/objects.h"
 
 #define SIM_NODES_MAX   8u
-#define SIM_KEYS_MAX    600u
+#define SIM_KEYS_MAX    300u
 #define SIM_PREFIXES    16u
 #define SIM_DEADLINE_MS 5000u /* of a client's request */
 #define SIM_MS          OC_NS_PER_MS
