@@ -46,17 +46,16 @@ class ColdLookups:
         owner.sync()
         self.namespace = reader.connect().namespace("cold", 1)
 
-    def timeouts(self):
-        return self.reader.metric("orbitkv_remote_misses_total", reason="discovery_timeout")
+    def misses(self, reason):
+        return self.reader.metric("orbitkv_remote_misses_total", reason=reason)
 
     def _hit(self):
-        """Only a timeout excuses a miss: a loaded machine can stall a healthy host."""
-        keys, timeouts = self.chains.pop(0), self.timeouts()
-        self.chains.append(keys)
-        found = self.namespace.lookup(keys)
-        assert found == len(keys) or self.timeouts() > timeouts
-        return found == len(keys)
+        """A loaded machine can stall a healthy host, but no host may answer without the blocks."""
+        self.chains.append(self.chains.pop(0))
+        found = self.namespace.lookup(self.chains[-1])
+        assert self.misses("not_found") == 0
+        return found == self.LENGTH
 
     def expect_hits(self, count):
         for _ in range(count):
-            wait_for(self._hit, "a lookup without a timeout")
+            wait_for(self._hit, "a lookup that a host answers")

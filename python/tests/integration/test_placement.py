@@ -25,14 +25,15 @@ def test_lookups_survive_the_loss_of_the_host_that_they_use(kv, fault):
         kv, kv.etcd(), ["a", "b", "owner", "reader"], "ab", "--catalog-replicas=2"
     )
     lookups = ColdLookups(owner, reader)
-    assert a.metric(COPIES) == b.metric(COPIES) == lookups.blocks
+    for host in (a, b):
+        host.wait_metric(COPIES, lookups.blocks)
     lookups.expect_hits(3)
     victim = max((a, b), key=lambda host: host.metrics().get(ColdLookups.SERVED, 0))
 
     getattr(victim, fault)()
     lookups.expect_hits(10)
     # Without failover, 15 lookups would time out before the first call to a stopped host ends.
-    assert fault == "kill" or lookups.timeouts() < 8
+    assert fault == "kill" or lookups.misses("discovery_timeout") < 8
     reader.wait_metric("orbitkv_catalog_replicas_available", 1)
     ColdLookups(owner, reader).expect_hits(3)  # A sync needs only the remaining replica.
     if fault == "pause":
@@ -67,7 +68,10 @@ def test_a_change_moves_the_catalog_without_a_miss_or_a_new_registration(kv):
 
     assert a.stop() == 0
     a.start()  # Its flags still name the old host.
-    ColdLookups(owner, a).expect_hits(3)
+    again = ColdLookups(owner, a)
+    for host in (b, c):
+        host.wait_metric(COPIES, 2 * again.blocks)
+    again.expect_hits(3)
 
 
 def test_a_lost_host_is_replaced_and_a_change_can_be_cancelled(kv):
@@ -95,7 +99,9 @@ def test_a_host_without_room_does_not_take_over(kv):
     wait_settled([a, small])
     assert run(a, "placement", "set", "small", "--timeout=0").returncode == 0
     wait_for(lambda: a.metric("orbitkv_inventory_missing_blocks") > 0, "the host to be full")
-    assert "small is filling" in run(a, "placement", "set", "small", "--timeout=1").stderr
+    assert (
+        "still in progress (small is" in run(a, "placement", "set", "small", "--timeout=1").stderr
+    )
 
     a.post("/cache/memory/cleanup")
     a.wait_metric("orbitkv_placement_generation", 2)

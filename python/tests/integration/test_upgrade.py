@@ -1,7 +1,9 @@
 """Rolling upgrades: this build beside the last one that speaks only peer version 1."""
 
+import fcntl
 import json
 import os
+import socket
 import subprocess
 import sys
 
@@ -121,3 +123,19 @@ def test_the_newest_common_version_is_chosen_for_each_member(kv):
     assert {m["node_id"]: m["protocol"] for m in members} == {"a": 2, "old": 1, "newer": 2}
     assert a.metric(OLDER) == 1
     assert "'old' cannot follow" in run(a, "placement", "set", "newer").stderr
+
+
+@pytest.mark.parametrize(("oldest", "newest", "accepted"), [(1, 0, 1), (1, 5, 1), (2, 5, 0)])
+def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest, newest, accepted):
+    hello = bytes([1 << 3, oldest, 3 << 3 | 2, 1, ord("e"), 8 << 3, newest])
+    fds = [os.memfd_create("channel", os.MFD_ALLOW_SEALING), os.eventfd(0, os.EFD_NONBLOCK)]
+    for fd in fds:
+        kv.callback(os.close, fd)
+    os.ftruncate(fds[0], 64 << 20)
+    fcntl.fcntl(fds[0], fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as engine:
+        engine.settimeout(DEADLINE_S)
+        engine.connect(manager.socket)
+        socket.send_fds(engine, [bytes([1 << 3 | 2, len(hello)]) + hello], fds)
+        welcome = engine.recv(KIB)
+    assert welcome == b"\x08\x01" if accepted else b"install matching releases" in welcome
