@@ -2,7 +2,7 @@
 # without it each target is built as a replayer that runs the corpus once, so that gcc builds test it too.
 fuzz_targets = []
 # Each module adds its own list in a file of its own, so that they do not collide.
-foreach m : ['base', 'codec', 'io', 'object', 'ring', 'seglog', 'swim', 'rpc', 'member', 'catalog', 'kv']
+foreach m : ['base', 'codec', 'io', 'object', 'ring', 'replica', 'seglog', 'swim', 'rpc', 'member', 'catalog', 'kv']
   subdir(m)
 endforeach
 cluster_targets = ['codec_dskit', 'codec_memberlist', 'io_srv', 'object_gossip_keys', 'ring_merge', 'swim_input']

@@ -5,6 +5,7 @@ subdir('evict')
 subdir('index')
 subdir('seglog')
 if cluster_tests
+  subdir('replica')
   subdir('ring')
   subdir('swim')
 endif

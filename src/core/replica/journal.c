@@ -47,6 +47,7 @@ static struct oc_journal_record state_record(const struct oc_replica *r) {
         .factor_epoch = r->factor_epoch,
         .settled = r->settled,
         .self = r->key,
+        .leftover_op = r->leftover_op,
     };
 }
 
@@ -194,6 +195,9 @@ static void load_state(struct oc_replica *r, struct oc_span bytes) {
     }
     r->factor = state.factor;
     r->factor_epoch = state.factor_epoch;
+    if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
+        r->leftover_op = (enum oc_item_op)state.leftover_op;
+    }
     while (oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
         struct oc_fellow *f = oc_fellow_add(r, row.id, row.addr);
         bool doubted = row.doubted != 0;

@@ -394,13 +394,25 @@ bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t
 }
 
 bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
-    uint32_t factor = l->factor > l->next_factor ? l->factor : l->next_factor;
+    bool majorities = l->factor >= 3 || l->next_factor >= 3;
     uint32_t missing = failed;
+    uint32_t stayers = 0;
+    uint32_t owners = 0;
+    uint32_t abstain = 0;
 
     for (uint32_t i = 0; i < l->count; i++) {
         missing += !l->members[i].up && l->members[i].voter;
+        abstain += !l->members[i].voter;
+        owners += l->members[i].role != OC_ROLE_JOINING;
+        stayers += l->members[i].role != OC_ROLE_DRAINING;
     }
-    return !l->too_few && (factor < 3 || missing <= (factor - 1) / 2);
+    /* The worst key has the fewest owners, and among them all that are missing or do not vote. */
+    uint32_t size = l->factor < 3 ? l->next_factor : l->factor;
+
+    size = l->next_factor >= 3 && l->next_factor < size ? l->next_factor : size;
+    size = owners < size ? owners : size;
+    size = stayers < size ? stayers : size;
+    return !l->too_few && (!majorities || missing == 0 || 2 * missing + abstain < size);
 }
 
 /* ---- held ranges ---- */

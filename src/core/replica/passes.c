@@ -103,8 +103,7 @@ static void visit_copy(void *arg, struct oc_span key, const struct oc_copy *copy
     struct oc_plan plan;
 
     job->scanned += (job->phase == 0) == copy->hot;
-    if ((job->phase == 0 && !copy->hot) || copy->kind == OC_COPY_MISSING ||
-        !plan_entry(job, key, copy, &plan)) {
+    if ((job->phase == 0 && !copy->hot) || !plan_entry(job, key, copy, &plan)) {
         return;
     }
     for (uint32_t i = 0; i < plan.count; i++) {
@@ -147,9 +146,22 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
         return;
     }
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    for (uint32_t i = 0; i < plan.count && copy->kind != OC_COPY_MISSING; i++) {
+    for (uint32_t i = 0; i < plan.count; i++) {
         if (plan.parties[i] != l->self && (plan.up & 1u << i) != 0) {
             offer(job, plan.parties[i], (enum oc_item_op)job->stamp, key, copy);
+        }
+    }
+}
+
+/* The members that we join have missed the purges of our side. */
+static void hint_purges(struct oc_replica *r) {
+    oc_list_each (it, &r->purges) {
+        const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+
+        oc_fellows_each (f, r) {
+            (void)OC_COUNT(oc_hints_record(r, oc_span(&f->seat->key, sizeof f->seat->key),
+                                           OC_HINT_PURGE, oc_span(p->prefix, p->len),
+                                           p->stamp) != 0);
         }
     }
 }
@@ -157,16 +169,21 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
 static bool end_leftovers(struct oc_job *job, bool complete) {
     struct oc_replica *r = job->r;
 
-    r->leftovers = r->leftovers || !complete;
+    if (!complete) {
+        r->leftovers = true;
+    }
     if (complete && job->phase == 0 && job->slice.layout == r->layout) {
         r->leftover_op = 0;
+        hint_purges(r);
+        oc_journal_save_state(r);
     }
     return complete && job->phase == 0;
 }
 
-static bool owes_any_up(const struct oc_replica *r) {
+/* Hints may need their values, and a member that is down would miss the offers. */
+static bool must_keep_leftovers(const struct oc_replica *r) {
     oc_fellows_each (f, r) {
-        if (f->hint_count > 0 && oc_is_up(f)) {
+        if (oc_is_up(f) ? f->hint_count > 0 : oc_is_member(f) && r->leftover_op != 0) {
             return true;
         }
     }
@@ -192,7 +209,7 @@ static void visit_digest(void *arg, struct oc_span key, const struct oc_copy *co
 
     if (sum != NULL && job->phase == 0 && copy->kind == OC_COPY_VALUE) {
         *sum ^= oc_hash_seeded(key, copy->stamp);
-    } else if (sum != NULL && job->phase == 1 && *sum != 0 && copy->kind != OC_COPY_MISSING) {
+    } else if (sum != NULL && job->phase == 1 && *sum != 0) {
         offer(job, job->peer, OC_ITEM_REPAIR, key, copy);
     }
 }
@@ -290,7 +307,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     if (r->stop_by_ns != 0 || l->self == OC_NO_MEMBER) {
         return NULL;
     }
-    if ((r->leftovers || r->leftover_op != 0) && !owes_any_up(r)) {
+    if ((r->leftovers || r->leftover_op != 0) && !must_keep_leftovers(r)) {
         r->leftovers = false;
         job->stamp = r->leftover_op;
         job->phase = r->leftover_op != 0 ? 0 : 1;

@@ -28,15 +28,20 @@ void oc_ask_member(struct oc_replica_io *io, const struct oc_layout *l, uint32_t
     }
 }
 
-unsigned oc_storing_begin(struct oc_replica *r) {
-    unsigned ticket = atomic_load(&r->phase);
+/* A ticket holds the phase in its lowest bit, and the generation above it. */
+unsigned oc_storing_begin(struct oc_replica *r, uint64_t generation) {
+    unsigned phase = atomic_load(&r->phase);
 
-    atomic_fetch_add(&r->storing[ticket], 1);
-    return ticket;
+    atomic_fetch_add(&r->storing[phase], 1);
+    return (unsigned)generation << 1 | phase;
 }
 
 void oc_replica_received(struct oc_replica *r, unsigned ticket) {
-    atomic_fetch_sub(&r->storing[ticket], 1);
+    atomic_fetch_sub(&r->storing[ticket & 1], 1);
+    /* The range may have gone meanwhile, and the pass that removes leftovers may be over. */
+    if ((int)(ticket - ((unsigned)atomic_load(&r->held_generation) << 1)) < 0) {
+        atomic_store(&r->leftovers, true);
+    }
 }
 
 /* With the lock: whether a write may be stored, and if `pending`, marks it so. OC_E_EXISTS: a purge
@@ -146,7 +151,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
         answer(ask, OC_ANSWER_LATER);
         return;
     }
-    ask->ticket = oc_storing_begin(r);
+    ask->ticket = oc_storing_begin(r, l->generation);
     oc_replica_lock(r);
     int rc = since == OC_NOT_HELD ? OC_E_EXISTS : admit(r, item->key, item->stamp, true);
 
@@ -183,6 +188,7 @@ static void want(struct oc_ask *ask) {
 }
 
 static void marker_stored(struct oc_ask *ask) {
+    oc_replica_received(ask->io->replica, ask->ticket);
     if (ask->write.code != 0) {
         fail(ask, ask->write.code);
     } else if (ask->item.kind == OC_COPY_VALUE && ask->item.op == OC_ITEM_HINTED) {
@@ -224,7 +230,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_copy own;
     bool there = r->env.peek(r->env.ctx, item->key, &own);
     bool have = there && own.seq > since;
-    bool deleted = item->kind == OC_COPY_DELETED;
+    bool outdates = item->kind != OC_COPY_VALUE || item->op == OC_ITEM_OUTDATE;
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
     if (item->op == OC_ITEM_OFFER &&
@@ -234,12 +240,14 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
                (have && (own.stamp > item->stamp ||
                          (own.stamp == item->stamp && own.kind != OC_COPY_MISSING)))) {
         answer(ask, OC_ANSWER_DONE);
-    } else if (item->op == OC_ITEM_HINTED || (have && (deleted || item->op == OC_ITEM_OUTDATE))) {
+    } else if (item->op == OC_ITEM_HINTED || (have && outdates)) {
+        ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
             fall_behind(r, false);
         }
-        store(ask, deleted ? OC_COPY_DELETED : OC_COPY_MISSING, since, marker_stored);
-    } else if (item->kind == OC_COPY_VALUE && item->op != OC_ITEM_OUTDATE &&
+        store(ask, item->kind == OC_COPY_DELETED ? OC_COPY_DELETED : OC_COPY_MISSING, since,
+              marker_stored);
+    } else if (!outdates &&
                (item->op != OC_ITEM_REPAIR || have || !r->env.has_evicted(r->env.ctx))) {
         want(ask);
     } else {
@@ -265,7 +273,7 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
         return OC_E_UNAVAILABLE;
     }
     uint64_t since = oc_layout_since(l, oc_fnv1a32(key));
-    unsigned ticket = oc_storing_begin(r);
+    unsigned ticket = oc_storing_begin(r, l->generation);
 
     (void)oc_clock_see(r, stamp); /* hellos spread a step of the clock */
     oc_replica_lock(r);

@@ -71,11 +71,13 @@ struct oc_replica {
     uint64_t key;                 /* of our seat */
 
     /* Without the lock: */
-    _Atomic uint64_t generation; /* of `layout` */
-    _Atomic uint64_t fresh_ns;   /* until then we hold the leases of all members that are up */
-    _Atomic uint64_t barrier_ns; /* until then a member may serve reads in an older view */
-    _Atomic uint64_t offset_us;  /* of the clock from monotonic time */
-    _Atomic uint64_t last_us;    /* of the last stamp */
+    _Atomic uint64_t generation;      /* of `layout` */
+    _Atomic uint64_t fresh_ns;        /* until then we hold the leases of all members that are up */
+    _Atomic uint64_t barrier_ns;      /* until then a member may serve reads in an older view */
+    _Atomic uint64_t offset_us;       /* of the clock from monotonic time */
+    _Atomic uint64_t last_us;         /* of the last stamp */
+    _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
+    _Atomic bool leftovers;           /* the store may have entries that are not valid */
     _Atomic bool closed;
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
     _Atomic unsigned phase, storing[2]; /* stamped writes on their way to the store */
@@ -94,7 +96,6 @@ struct oc_replica {
     bool unwritable, fallback;
     bool drain_due;              /* it begins once this node has joined */
     bool incomplete;             /* FILLING is due or under way */
-    bool leftovers;              /* the store may have entries that are not valid */
     enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
     uint64_t ticked_ns, stop_by_ns, reasserted_ns;
     uint64_t copied_generation; /* the layout for which the copy pass is complete */
@@ -157,8 +158,9 @@ uint64_t oc_clock_peek(struct oc_replica *r); /* may repeat */
 /* Later readings are greater than `stamp`. Returns how far the clock moved, in microseconds. */
 uint64_t oc_clock_see(struct oc_replica *r, uint64_t stamp);
 
-/* serve.c: brackets a stamped write to the store, so that a purge can wait for it. */
-unsigned oc_storing_begin(struct oc_replica *r);
+/* serve.c: brackets a stamped write to the store, so that a purge can wait for it.
+ * `generation` is of the layout that admitted it. */
+unsigned oc_storing_begin(struct oc_replica *r, uint64_t generation);
 /* As oc_replica_serve, for a write that the local store has already. */
 void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask);
 /* Asks `member` of `l`, which may be this node. */

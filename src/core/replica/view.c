@@ -83,8 +83,11 @@ static int compute_held(struct holding *h, struct oc_layout *l) {
     oc_buf_done(&folded);
     l->held = (void *)held.data;
     l->held_count = (uint32_t)(held.len / sizeof *before);
-    r->leftovers = r->leftovers || r->layout == NULL || r->layout->held_count != l->held_count ||
-                   (rc == 0 && memcmp(r->layout->held, l->held, held.len) != 0);
+    if (r->layout == NULL || r->layout->held_count != l->held_count ||
+        (rc == 0 && memcmp(r->layout->held, l->held, held.len) != 0)) {
+        r->held_generation = l->generation;
+        r->leftovers = true;
+    }
     return rc;
 }
 
@@ -322,7 +325,11 @@ static void stop_or_resume(struct oc_replica *r, const struct poll *p, uint64_t 
         return;
     }
     bool copied = presence == OC_PRESENCE_STOPPING && (r->hello_flags & OC_HELLO_COPIED) != 0;
-    bool done = (copied || presence == OC_PRESENCE_FILLING) && r->hand != OC_HAND_DUE && !p->owed;
+    /* At factor 1, a node that is filling may already have the only copy of what it received. */
+    bool spare = presence == OC_PRESENCE_FILLING &&
+                 (r->factor > 1 ||
+                  (r->self->row.role == OC_ROLE_JOINING && (p->all & OC_HELLO_COPIED) == 0));
+    bool done = (copied || spare) && r->hand != OC_HAND_DUE && !p->owed;
 
     if (presence == OC_PRESENCE_STOPPED) {
         return;

@@ -71,6 +71,7 @@ static const struct field record_fields[] = {
     BYTES(oc_journal_record, hint, OC_KEY_MAX),
     NUMBER(oc_journal_record, stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, self, UINT64_MAX),
+    NUMBER(oc_journal_record, leftover_op, OC_ITEM_OUTDATE),
 };
 
 static const struct {

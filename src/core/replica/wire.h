@@ -101,7 +101,8 @@ struct oc_journal_record {
     uint64_t hint_for;
     struct oc_span hint; /* a type byte and a key; empty with hint_for: all were delivered */
     uint64_t stamp;
-    uint64_t self; /* state: the seat key of the node that wrote it */
+    uint64_t self;        /* state: the seat key of the node that wrote it */
+    uint64_t leftover_op; /* state: how leftovers are still to be offered */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

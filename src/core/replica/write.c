@@ -292,7 +292,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     w->io = io;
     w->generation = route->generation;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
-    w->ticket = oc_storing_begin(r);
+    w->ticket = oc_storing_begin(r, route->generation);
     w->item.op = OC_ITEM_WRITE;
     /* The low byte tells apart members that stamp in the same microsecond. */
     w->item.stamp = oc_clock_read(r) | (route->plan.primary & 0xff);

@@ -82,7 +82,7 @@ void sim_note_time(uint32_t time_s) {
 }
 
 void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
-    each_write(w, &keys[key]) {
+    each_write (w, &keys[key]) {
         if (w->stamp == stamp && w->len == value.len && oc_load64(value.p) == w->id &&
             value.p[value.len - 1] == (w->id & 0xff)) {
             return;
@@ -95,10 +95,10 @@ void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
 static bool may_be_gone(uint32_t key, uint64_t floor) {
     bool gone = floor <= keys[key].lost || purges_running[key % SIM_PREFIXES] > 0;
 
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         sim_note_time(n->store != NULL ? oc_objects_time_s(n->store) : 0);
     }
-    each_write(w, &keys[key]) {
+    each_write (w, &keys[key]) {
         gone = gone || (w->stamp >= floor && w->expires_at_s != 0 && w->expires_at_s <= latest_s);
     }
     return gone;
@@ -108,7 +108,7 @@ static bool may_be_gone(uint32_t key, uint64_t floor) {
 static uint64_t next_delete(uint32_t key, uint64_t floor) {
     uint64_t stamp = UINT64_MAX;
 
-    each_write(w, &keys[key]) {
+    each_write (w, &keys[key]) {
         stamp = w->len == 0 && w->stamp >= floor && w->stamp < stamp ? w->stamp : stamp;
     }
     return stamp;
@@ -259,7 +259,9 @@ void sim_check_replicas(void) {
         bool owners[SIM_NODES_MAX] = {false};
         uint64_t known = keys[key].floor;
 
-        sim_nodes_each(n) {
+        /* Members have no hints for one that they have removed. */
+        keys[key].floor = sim.removed && may_be_gone(key, known) ? 0 : known;
+        sim_nodes_each (n) {
             stamps[n->index] = n->state != SIM_OFF ? check_replica(n, key, &owners[n->index]) : 0;
         }
         bool gone = may_be_gone(key, known) || next_delete(key, known) != UINT64_MAX;

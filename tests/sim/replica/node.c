@@ -179,7 +179,7 @@ static void gossip(struct sim_node *n) {
     uint32_t count = 0;
     uint32_t bits = 0;
 
-    sim_nodes_each(other) {
+    sim_nodes_each (other) {
         uint64_t *seen_ns = &n->seen_ns[other->index];
 
         if (other != n && reaches(n, other)) {
@@ -220,6 +220,7 @@ static void on_tick(void *arg) {
     }
     oc_replica_tick(&n->thread);
     oc_replica_status(n->replica, &status);
+    sim.removed = sim.removed || status.rejoins > 0;
     if (status.ready && !n->ready) {
         sim_log("%s is ready", n->id);
         n->ready = true;

@@ -18,7 +18,7 @@ static uint64_t in_ms(uint64_t ms) {
 static uint32_t count_in(enum sim_state state) {
     uint32_t count = 0;
 
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         count += n->state == state && (state != SIM_OFF || n->disk != NULL);
     }
     return count;
@@ -44,7 +44,7 @@ static const char *unrest(void) {
     static char text[96];
     uint64_t view = 0;
 
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         const struct oc_layout *l = n->state != SIM_OFF ? oc_replica_layout(&n->worker) : NULL;
         struct oc_replica_status s;
 
@@ -115,7 +115,7 @@ static void restart(struct sim_node *n) {
 }
 
 static void rolling_restart(void) {
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         if (n->state == SIM_RUNNING) {
             restart(n);
             sim_world_run(sim_chance(0.5) ? 3000 : sim_below(1000));
@@ -132,7 +132,7 @@ static void change_factor(void) {
 
 /* Nodes that were drained lose their disk, or keep it and join again later. */
 static void reuse_drained(void) {
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         if (n->state == SIM_OFF && n->draining && sim_chance(0.5)) {
             sim_node_erase(n);
         }
@@ -146,7 +146,7 @@ static void reuse_drained(void) {
 static uint32_t count_serving(void) {
     uint32_t count = 0;
 
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         count += n->state == SIM_RUNNING && n->ready;
     }
     return count;
@@ -368,7 +368,7 @@ static void set_up(uint64_t seed) {
     sim.evicts = sim_chance(0.3);
     sim.expires = sim_chance(0.5);
     sim.purges = sim_chance(0.5);
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         n->index = (uint32_t)(n - sim.nodes);
         n->host = &sim_world.hosts[n->index];
         n->host->drift_percent = seed % 3 == 0 ? (int)sim_below(3) * 5 - 5 : 0;
@@ -434,7 +434,7 @@ void sim_run(uint64_t seed) {
     check_recovery();
     sim_log("%lu reads, %lu writes, %lu misses, %lu errors, %lu messages", sim.reads, sim.writes,
             sim.misses, sim.errors, sim.messages);
-    sim_nodes_each(n) {
+    sim_nodes_each (n) {
         sim_node_kill(n);
         sim_node_erase(n);
     }

@@ -72,7 +72,8 @@ struct sim {
 
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
-    bool idle; /* clients send nothing */
+    bool removed; /* a node has had to join again */
+    bool idle;    /* clients send nothing */
     uint64_t reads, writes, misses, errors;
 };
 extern struct sim sim;

@@ -1,0 +1,176 @@
+/* Layouts of five members, a to e, with the tokens 100, 200, 300, 400 and 500. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "core/replica/layout.h"
+
+/* `states` has a letter for each member: Ready, Down, Catching up, Filling, Stopping, Joining,
+ * Leaving (draining), or down and no Voter. `zones` has a letter for each, or is empty. */
+static struct oc_layout *make(uint32_t factor, const char *states, const char *zones) {
+    struct oc_layout *l = oc_layout_new(5);
+
+    assert_non_null(l);
+    for (; states[l->count] != '\0'; l->count++) {
+        uint32_t token = 100 * (l->count + 1);
+        char state = states[l->count];
+        struct oc_span id = oc_span(&"abcde"[l->count], 1);
+        struct oc_span zone = zones[0] != '\0' ? oc_span(&zones[l->count], 1) : OC_SPAN_EMPTY;
+
+        l->members[l->count] = (struct oc_layout_member){
+            .seat = oc_seat_new(id, id, zone, oc_span(&token, sizeof token)),
+            .role = state == 'J'   ? OC_ROLE_JOINING
+                    : state == 'L' ? OC_ROLE_DRAINING
+                                   : OC_ROLE_FULL,
+            .presence = state == 'C'                   ? OC_PRESENCE_CATCHING_UP
+                        : state == 'F' || state == 'J' ? OC_PRESENCE_FILLING
+                        : state == 'S'                 ? OC_PRESENCE_STOPPING
+                                                       : OC_PRESENCE_READY,
+            .up = state != 'D' && state != 'V',
+            .voter = state != 'V',
+        };
+    }
+    l->self = 0;
+    l->factor = l->next_factor = factor;
+    assert_int_equal(oc_layout_finish(l, NULL), 0);
+    return l;
+}
+
+static void assert_parties(const struct oc_plan *p, uint32_t bits, const char *expected) {
+    char names[OC_PARTIES_MAX + 1] = {0};
+    size_t len = 0;
+
+    for (uint32_t i = 0; i < p->count; i++) {
+        if ((bits & 1u << i) != 0) {
+            names[len++] = (char)('a' + p->parties[i]);
+        }
+    }
+    assert_string_equal(names, expected);
+}
+
+static void parties_and_primary(void **state) {
+    static const struct {
+        uint32_t factor, hash;
+        const char *states, *zones, *parties, *owners, *future;
+        char primary;
+    } cases[] = {
+        /* The first token above the hash, wrapping. */
+        {1, 99, "RRRRR", "", "a", "a", "a", 'a'},
+        {1, 100, "RRRRR", "", "b", "b", "b", 'b'},
+        {3, 450, "RRRRR", "", "eab", "eab", "eab", 'e'},
+        {2, UINT32_MAX, "RRRRR", "", "ab", "ab", "ab", 'a'},
+        {5, 150, "RRR", "", "bca", "bca", "bca", 'b'},
+        /* One of each zone before a second of any. */
+        {2, 0, "RRRRR", "xxxyy", "ad", "ad", "ad", 'a'},
+        {3, 0, "RRRRR", "xxyyz", "ace", "ace", "ace", 'a'},
+        {3, 0, "RRRRR", "xxxxy", "aeb", "aeb", "aeb", 'a'},
+        {5, 0, "RRRRR", "xxxyy", "adbec", "adbec", "adbec", 'a'},
+        /* Owners that are down or incomplete stay owners. */
+        {3, 0, "DRRRR", "", "abc", "abc", "abc", 'b'},
+        {2, 0, "FRRRR", "", "ab", "ab", "ab", 'b'},
+        {2, 0, "CDRRR", "", "ab", "ab", "ab", 'a'},
+        /* Stand-ins, and the members before them. */
+        {1, 0, "DRRRR", "", "ab", "a", "a", 'b'},
+        {1, 0, "DDCRR", "", "abcd", "a", "a", 'd'},
+        {1, 0, "CRRRR", "", "ab", "a", "a", 'b'},
+        {2, 0, "DDRRR", "", "abc", "ab", "ab", 'c'},
+        {1, 0, "SRRRR", "", "ab", "a", "a", 'a'},
+        {2, 0, "SRRRR", "", "ab", "ab", "ab", 'a'},
+        /* Joins and drains. */
+        {2, 0, "JRRRR", "", "bca", "bc", "ba", 'b'},
+        {2, 0, "LRRRR", "", "abc", "ab", "bc", 'a'},
+        {1, 0, "LJRRR", "", "ab", "a", "b", 'a'},
+        {2, 0, "JJJ", "", "ab", "ab", "ab", 'a'},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_layout *l = make(cases[i].factor, cases[i].states, cases[i].zones);
+        struct oc_plan p;
+
+        oc_layout_plan(l, cases[i].hash, &p);
+        assert_parties(&p, UINT32_MAX, cases[i].parties);
+        assert_parties(&p, p.owners, cases[i].owners);
+        assert_parties(&p, p.future, cases[i].future);
+        assert_int_equal('a' + p.primary, cases[i].primary);
+        oc_ref_put(&l->ref);
+    }
+}
+
+static void majorities(void **state) {
+    static const struct {
+        const char *states;
+        uint32_t factor;
+        bool first_key, all_keys;
+    } cases[] = {
+        {"DRRRR", 2, true, true},   {"DDRRR", 2, true, true},   {"DRRRR", 3, true, true},
+        {"DDRRR", 3, false, false}, {"DRRDR", 3, true, false},  {"DDDRR", 3, false, false},
+        {"VVRRR", 3, true, true},   {"VDRRR", 3, false, false}, {"DDRRR", 5, true, true},
+        {"DDDRR", 5, false, false}, {"RD", 3, false, false},    {"RRDD", 5, false, false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_layout *l = make(cases[i].factor, cases[i].states, "");
+        struct oc_plan p;
+
+        oc_layout_plan(l, 0, &p);
+        assert_int_equal(oc_plan_quorum(l, &p, p.up), cases[i].first_key);
+        assert_int_equal(oc_layout_covers_all(l, 0), cases[i].all_keys);
+        oc_ref_put(&l->ref);
+    }
+}
+
+/* The owners are b, c and d; the future owners are a, b and c. */
+static void a_join_needs_both_majorities(void **state) {
+    struct oc_layout *l = make(3, "JRRRR", "");
+    struct oc_plan p;
+
+    (void)state;
+    oc_layout_plan(l, 0, &p);
+    assert_true(oc_plan_quorum(l, &p, oc_plan_bit(&p, 1) | oc_plan_bit(&p, 2)));
+    assert_false(oc_plan_quorum(l, &p, oc_plan_bit(&p, 2) | oc_plan_bit(&p, 3)));
+    assert_false(oc_plan_quorum(l, &p, oc_plan_bit(&p, 0) | oc_plan_bit(&p, 1)));
+    oc_ref_put(&l->ref);
+}
+
+static uint64_t hold_from_9(void *arg, const struct oc_plan *plan, uint64_t before) {
+    (void)arg;
+    return oc_plan_bit(plan, 0) == 0 ? OC_NOT_HELD : before == OC_NOT_HELD ? 9 : before;
+}
+
+/* At factor 2, a owns the hashes below 100 and those from 400 on. */
+static void held_ranges(void **state) {
+    static const struct oc_held_range before[] = {{0, 3}, {50, 4}, {250, OC_NOT_HELD}, {450, 3}};
+    static const struct oc_held_range after[] = {
+        {0, 3}, {50, 4}, {100, OC_NOT_HELD}, {400, 9}, {450, 3}};
+    struct oc_layout *l = make(2, "RRRRR", "");
+    struct oc_buf out;
+
+    (void)state;
+    oc_buf_init(&out, SIZE_MAX);
+    assert_int_equal(oc_layout_hold(l, before, OC_ARRAY_LEN(before), hold_from_9, NULL, &out), 0);
+    assert_int_equal(out.len, sizeof after);
+    assert_memory_equal(out.data, after, sizeof after);
+    assert_int_equal(oc_held_since(after, 5, 49), 3);
+    assert_int_equal(oc_held_since(after, 5, 50), 4);
+    assert_int_equal(oc_held_since(after, 5, 399), OC_NOT_HELD);
+    assert_int_equal(oc_held_since(after, 5, 400), 9);
+    assert_int_equal(oc_held_since(after, 5, UINT32_MAX), 3);
+    oc_buf_done(&out);
+    oc_ref_put(&l->ref);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(parties_and_primary),
+        cmocka_unit_test(majorities),
+        cmocka_unit_test(a_join_needs_both_majorities),
+        cmocka_unit_test(held_ranges),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
