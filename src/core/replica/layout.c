@@ -271,12 +271,14 @@ static uint32_t first_of(const struct oc_layout *l, const struct oc_plan *p, uin
 }
 
 /* Adds members clockwise up to the first that is up and in one of the states, and returns it.
- * Those that it passes would have stood in, so they must learn of the writes too. */
+ * Those that it passes would have stood in, so they must learn of the writes too. It passes joining
+ * members: a join must not take the keys from the stand-in that has them. */
 static uint32_t add_stand_in(struct walk *w, struct oc_plan *p, uint32_t states) {
     uint32_t member;
 
     for (uint32_t i = 0; (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
-        if (first_of(w->l, p, add_party(w->l, p, member), states) != OC_NO_MEMBER) {
+        if (first_of(w->l, p, add_party(w->l, p, member), states) != OC_NO_MEMBER &&
+            w->l->members[member].role != OC_ROLE_JOINING) {
             break;
         }
     }
@@ -288,11 +290,12 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     /* At factor 1 the stand-in has the newer values until the owner has caught up. */
     uint32_t usable = l->factor > 1 ? ANY_STATE : STATE(FILLING);
     uint32_t running = STATE(READY) | STATE(FILLING);
+    uint32_t future = l->factor > 1 ? p->future : 0;
     const uint32_t choices[][2] = {
         {p->owners, COMPLETE},
         {p->owners, usable},
-        {p->future, COMPLETE},
-        {p->future, usable},
+        {future, COMPLETE},
+        {future, usable},
     };
 
     for (size_t i = 0; i < OC_ARRAY_LEN(choices) && p->primary == OC_NO_MEMBER; i++) {
@@ -305,7 +308,7 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
         p->primary = first_of(l, p, UINT32_MAX, ANY_STATE);
     }
     if (p->primary != OC_NO_MEMBER && l->members[p->primary].presence == OC_PRESENCE_STOPPING &&
-        first_of(l, p, p->owners | p->future, usable | running) == OC_NO_MEMBER) {
+        first_of(l, p, p->owners | future, usable | running) == OC_NO_MEMBER) {
         (void)add_stand_in(w, p, running); /* the successor is a party now; it needs no name */
     }
 }
@@ -332,7 +335,7 @@ static void add_doubts(struct walk *w, struct oc_plan *p) {
     for (uint32_t i = 0; voters < 2 && (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
         const struct oc_layout_member *m = &l->members[member];
 
-        if (m->up && member != l->self) {
+        if (m->up && member != l->self && m->role != OC_ROLE_JOINING) {
             break;
         }
         p->doubt_seq = m->doubt_seq > p->doubt_seq ? m->doubt_seq : p->doubt_seq;

@@ -236,6 +236,11 @@ static int merge_rows(struct oc_replica *r, struct oc_span rest, uint64_t sender
     return rc;
 }
 
+/* One that lasts is not ended by more hellos. */
+static bool is_new_disagreement(const struct oc_fellow *f) {
+    return f->disagreed_ns < 2 * RESEND_ROWS_NS;
+}
+
 static int answer_hello(struct oc_replica *r, const struct oc_hello *h, struct oc_span request,
                         struct oc_buf *response) {
     uint64_t now_ns = oc_replica_now_ns(r);
@@ -262,7 +267,7 @@ static int answer_hello(struct oc_replica *r, const struct oc_hello *h, struct o
         f->grant_ends_ns = oc_greater(f->grant_ends_ns, now_ns + oc_lease_ns(r) / 4 * 5);
         f->grant_view = r->view;
     }
-    if (f->liveness != OC_PEER_UP || f->disagrees) {
+    if (f->disagrees ? is_new_disagreement(f) : f->liveness != OC_PEER_UP) {
         f->next_hello_ns = oc_lesser(f->next_hello_ns, f->asked_ns + RETRY_NS);
         r->env.wake(r->env.ctx);
     }
@@ -316,7 +321,9 @@ static void hello_answered(struct oc_replica *r, struct oc_fellow *f, const stru
         f->doubt_seq = f->may_owe ? f->doubt_seq : 0;
     } else if (oc_is_member(f) && (f->disagrees || (oc_is_up(f) && oc_is_up(r->self)))) {
         f->may_owe = f->may_owe || (h->flags & OC_HELLO_OWES) != 0;
-        f->next_hello_ns = oc_lesser(f->next_hello_ns, now_ns + RETRY_NS);
+        if (!f->disagrees || is_new_disagreement(f)) {
+            f->next_hello_ns = oc_lesser(f->next_hello_ns, now_ns + RETRY_NS);
+        }
     }
 }
 

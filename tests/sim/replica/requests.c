@@ -4,7 +4,7 @@
 #include "sim.h"
 
 #define HOPS_MAX    2u
-#define ARRIVING_NS (2 * OC_NS_PER_S)
+#define ARRIVING_NS OC_NS_PER_S
 #define NOT_HERE    OC_E_ABORTED /* nothing was done; the first node routes it again */
 
 struct task {

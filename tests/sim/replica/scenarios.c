@@ -101,6 +101,7 @@ static void allow_losses(void) {
 
 static void start(struct sim_node *n) {
     if (n != NULL) {
+        sim.removed |= sim.kind == SIM_CHAOS && n->disk == NULL && sim_world.now_ns > 0;
         n->factor = sim.factor;
         sim_node_start(n);
     }
@@ -237,7 +238,10 @@ static void outage_step(void) {
     }
     sim.errors_until_ns = ALWAYS;
     sim.misses_until_ns = copies ? sim.misses_until_ns : ALWAYS;
-    if (sim_chance(0.4)) {
+    if (mixed && sim_chance(0.15)) {
+        sim_log("%s cannot write", n->id);
+        oc_replica_set_writable(n->replica, false);
+    } else if (sim_chance(0.4)) {
         pause_node(n, ms);
     } else {
         crash(n);
@@ -253,9 +257,14 @@ static void outage_step(void) {
     if (n->state == SIM_OFF && mixed && copies && sim_chance(0.3)) {
         forget(n);
         sim_world_run(sim_below(3000));
+        if (sim_chance(0.5)) {
+            sim_node_erase(n); /* it returns with a new disk */
+        }
     }
     if (n->state == SIM_OFF) {
         start(n);
+    } else {
+        oc_replica_set_writable(n->replica, true);
     }
     settle();
     if (!copies && (mixed || overflows)) {
@@ -300,7 +309,7 @@ static void break_network(void) {
 static void partition_step(void) {
     if (sim_chance(0.3)) {
         join_or_drain();
-        sim_world_run(sim_below(300));
+        sim_world_run(25 + sim_below(300)); /* a new node has reached its seeds */
     }
     for (uint64_t i = 1 + sim_below(3); i > 0; i--) {
         struct sim_node *n = pick(SIM_RUNNING, true);
@@ -397,7 +406,7 @@ static void check_recovery(void) {
         sim_world_run(500);
     }
     settle();
-    sim_world_run(sim.kind == SIM_CHAOS ? 30000 : 3000);
+    sim_world_run(sim.kind != SIM_CHAOS ? 3000 : sim.removed ? 60000 : 30000);
     if (sim.misses_until_ns == ALWAYS) {
         allow_losses();
     }
@@ -425,7 +434,8 @@ void sim_run(uint64_t seed) {
     if (sim.kind >= SIM_PARTITIONS) {
         bool holds = sim.kind == SIM_PARTITIONS && sim.factor >= 3;
 
-        sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+        sim.errors_until_ns = ALWAYS;
+        sim.misses_until_ns = holds && sim.hint_bytes >= 1u << 20 ? 0 : ALWAYS;
         sim.stale_until_ns = holds ? 0 : ALWAYS;
     }
     for (uint64_t end_ns = in_ms(FAULTS_MS); sim_world.now_ns < end_ns;) {

@@ -72,7 +72,7 @@ struct sim {
 
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
-    bool removed; /* a node has had to join again */
+    bool removed; /* a node has had to join again, or may have formed a cluster of its own */
     bool idle;    /* clients send nothing */
     uint64_t reads, writes, misses, errors;
 };

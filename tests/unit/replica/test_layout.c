@@ -78,6 +78,8 @@ static void parties_and_primary(void **state) {
         {1, 0, "CRRRR", "", "ab", "a", "a", 'b'},
         {2, 0, "DDRRR", "", "abc", "ab", "ab", 'c'},
         {1, 0, "SRRRR", "", "ab", "a", "a", 'a'},
+        {1, 0, "DJRRR", "", "abc", "a", "a", 'c'},
+        {1, 0, "JDRRR", "", "bac", "b", "a", 'c'},
         {2, 0, "SRRRR", "", "ab", "ab", "ab", 'a'},
         /* Joins and drains. */
         {2, 0, "JRRRR", "", "bca", "bc", "ba", 'b'},
