@@ -73,6 +73,25 @@ static int record(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint
     return rc != 0 ? rc : oc_journal_append(r, &rec);
 }
 
+static int record_key(struct oc_replica *r, struct oc_fellow *f, enum oc_hint_type type,
+                      struct oc_span key, uint64_t stamp, uint64_t now) {
+    /* No room for the type byte: delete by the key's beginning instead. */
+    if (key.len == OC_INDEX_KEY_MAX) {
+        key.len--;
+        type = OC_HINT_PURGE;
+    }
+    OC_CLEANUP(oc_free_ptr) uint8_t *hint = malloc(key.len + 1);
+
+    if (hint == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    hint[0] = (uint8_t)type;
+    if (key.len > 0) {
+        memcpy(hint + 1, key.p, key.len);
+    }
+    return record(r, f, oc_span(hint, key.len + 1), stamp, now);
+}
+
 /* The member with the most hints gets a single one instead, which invalidates all it has. */
 static int overflow(struct oc_replica *r, uint64_t now) {
     static const uint8_t dirty = OC_HINT_DIRTY;
@@ -84,30 +103,29 @@ static int overflow(struct oc_replica *r, uint64_t now) {
     r->stats.hint_overflows++;
     r->env.event(r->env.ctx, true, "too many hints; the replica will drop its values",
                  most->seat->id);
-    return record(r, most, oc_span(&dirty, 1), now, now);
+    int rc = record(r, most, oc_span(&dirty, 1), now, now);
+
+    /* It must still refuse the writes that recent purges have overtaken. */
+    oc_list_each (it, &r->purges) {
+        const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+
+        if (rc == 0 && (p->done_ns == 0 || r->ticked_ns < p->done_ns + OC_PURGE_KEEP_NS)) {
+            rc = record_key(r, most, OC_HINT_PURGE, oc_span(p->prefix, p->len), p->stamp, now);
+        }
+    }
+    return rc;
 }
 
 uint64_t oc_hints_record(struct oc_replica *r, struct oc_span members, enum oc_hint_type type,
                          struct oc_span key, uint64_t stamp) {
     uint64_t now = oc_clock_read(r);
-
-    /* No room for the type byte: delete by the key's beginning instead. */
-    if (key.len == OC_INDEX_KEY_MAX) {
-        key.len--;
-        type = OC_HINT_PURGE;
-    }
-    OC_CLEANUP(oc_free_ptr) uint8_t *hint = malloc(key.len + 1);
-    int rc = hint == NULL ? OC_E_EXHAUSTED : 0;
+    int rc = 0;
 
     for (size_t at = 0; rc == 0 && at < members.len && !OC_PLANT(REPLICA_NO_HINT); at += 8) {
         struct oc_fellow *f = oc_fellow_find(r, oc_load64(members.p + at));
 
-        hint[0] = (uint8_t)type;
-        if (key.len > 0) {
-            memcpy(hint + 1, key.p, key.len);
-        }
         if (f != NULL && f != r->self && oc_is_member(f)) {
-            rc = record(r, f, oc_span(hint, key.len + 1), stamp, now);
+            rc = record_key(r, f, type, key, stamp, now);
         }
     }
     if (rc == 0 && r->stats.hint_bytes > r->cfg.hint_bytes) {

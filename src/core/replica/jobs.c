@@ -149,6 +149,7 @@ static bool complete_one(struct oc_replica_io *io) {
     struct oc_replica *r = io->replica;
     struct completion *c = calloc(1, sizeof *c);
     struct oc_copy copy;
+    uint64_t awaited = 0;
 
     if (c == NULL) {
         return false;
@@ -156,7 +157,7 @@ static bool complete_one(struct oc_replica_io *io) {
     struct oc_replica_write *w = &c->write;
 
     oc_replica_lock(r);
-    w->item.key = oc_pending_take_overdue(r, oc_replica_now_ns(r), &c->stamp);
+    w->item.key = oc_pending_take_overdue(r, oc_replica_now_ns(r), &c->stamp, &awaited);
     oc_replica_unlock(r);
     if (w->item.key.len == 0) {
         free(c);
@@ -167,7 +168,11 @@ static bool complete_one(struct oc_replica_io *io) {
     w->done = on_completed;
     if (!r->env.peek(r->env.ctx, w->item.key, &copy) || copy.kind == OC_COPY_MISSING ||
         copy.seq <= oc_layout_since(oc_replica_layout(io), oc_fnv1a32(w->item.key))) {
-        on_completed(w, 0); /* there is nothing that a read could return */
+        /* A read may still return the value, so older copies must go even without it. */
+        copy = (struct oc_copy){.stamp = awaited, .kind = OC_COPY_MISSING};
+    }
+    if (copy.stamp == 0) {
+        on_completed(w, 0);
         return true;
     }
     w->item.stamp = copy.stamp;
@@ -175,6 +180,14 @@ static bool complete_one(struct oc_replica_io *io) {
     w->push = copy.kind == OC_COPY_VALUE;
     oc_write_complete(io, w);
     return true;
+}
+
+/* A node that has stopped or was drained gets no leases, but reads may still wait there. */
+static bool may_complete(struct oc_replica_io *io) {
+    const struct oc_layout *l = oc_replica_layout(io);
+
+    return l != NULL &&
+           (l->self == OC_NO_MEMBER || !l->members[l->self].up || oc_replica_is_fresh(io->replica));
 }
 
 static void complete_overdue(struct oc_replica_io *io) {
@@ -185,7 +198,7 @@ static void complete_overdue(struct oc_replica_io *io) {
     }
     r->jobs->taking = true;
     for (unsigned i = 0; i < 8 * COMPLETING_MAX && r->jobs->completing < COMPLETING_MAX &&
-                         !r->closed && oc_replica_is_fresh(r) && complete_one(io);
+                         !r->closed && may_complete(io) && complete_one(io);
          i++) {
     }
     r->jobs->taking = false;

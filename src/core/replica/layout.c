@@ -292,9 +292,8 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     uint32_t running = STATE(READY) | STATE(FILLING);
     uint32_t future = l->factor > 1 ? p->future : 0;
     const uint32_t choices[][2] = {
-        {p->owners, COMPLETE},
-        {p->owners, usable},
-        {future, COMPLETE},
+        {p->owners, COMPLETE}, {p->owners, usable & STATE(CATCHING_UP)},
+        {p->owners, usable},   {future, COMPLETE},
         {future, usable},
     };
 

@@ -13,7 +13,7 @@
 struct pending {
     struct oc_list link;  /* in no list while it has drivers */
     uint64_t first, last; /* the stamps in question */
-    uint64_t committed;
+    uint64_t committed, awaited;
     uint64_t due_ns;
     unsigned drivers;
     size_t len;
@@ -109,11 +109,23 @@ uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stam
     return hold;
 }
 
+bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    oc_replica_lock(r);
+    struct pending *p = oc_map_find(&r->pending, key);
+
+    if (p != NULL) {
+        p->awaited = oc_greater(p->awaited, stamp);
+    }
+    oc_replica_unlock(r);
+    return p != NULL;
+}
+
 bool oc_replica_is_committed(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     return oc_pending_hold(r, key, stamp) == 0;
 }
 
-struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp) {
+struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp,
+                                       uint64_t *ret_awaited) {
     if (oc_list_empty(&r->pending_list)) {
         return OC_SPAN_EMPTY;
     }
@@ -125,6 +137,7 @@ struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, ui
     p->drivers++;
     oc_list_remove(&p->link);
     *ret_stamp = p->last;
+    *ret_awaited = p->awaited > p->committed ? p->awaited : 0;
     return oc_span(p->key, p->len);
 }
 

@@ -354,7 +354,7 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
     }
     *ret_hold = oc_pending_hold(r, key, stamp);
     if (stamp != 0) {
-        return OC_READ_SERVE;
+        return *ret_hold == 0 || oc_pending_await(r, key, stamp) ? OC_READ_SERVE : OC_READ_RETRY;
     }
     const struct oc_layout *l = oc_replica_layout(io);
 
@@ -362,5 +362,11 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
         !r->env.peek(r->env.ctx, key, &copy) || copy.seq <= route->since) {
         return OC_READ_MISS;
     }
-    return copy.kind != OC_COPY_DELETED ? OC_READ_ARRIVING : OC_READ_MISS;
+    if (copy.kind == OC_COPY_DELETED) {
+        return OC_READ_MISS;
+    }
+    /* With majorities, a member that is up has the value; a miss would look like a lost write. */
+    return l->factor >= 3 && l->members[l->self].presence == OC_PRESENCE_CATCHING_UP
+               ? OC_READ_RETRY
+               : OC_READ_ARRIVING;
 }

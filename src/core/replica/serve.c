@@ -5,9 +5,8 @@
 #include "base/plant.h"
 #include "core/replica/state.h"
 
-#define CLAIM_NS      (2 * OC_NS_PER_S)
-#define PURGES_MAX    1024u
-#define PURGE_KEEP_NS (60 * OC_NS_PER_S)
+#define CLAIM_NS   (2 * OC_NS_PER_S)
+#define PURGES_MAX 1024u
 
 static void answer(struct oc_ask *ask, enum oc_answer what) {
     ask->reply.answer = what;
@@ -297,7 +296,7 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
 static void trim_purges(struct oc_replica *r) {
     oc_list_each_safe (it, next, &r->purges) {
         struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
-        uint64_t keep_ns = p->done_ns + PURGE_KEEP_NS;
+        uint64_t keep_ns = p->done_ns + OC_PURGE_KEEP_NS;
 
         if (p->done_ns == 0 || (r->ticked_ns < keep_ns && r->purge_count < PURGES_MAX)) {
             return;

@@ -11,6 +11,7 @@
 #define OC_PEERS_MAX       4096u /* rows, removed members included, and contacts */
 #define OC_PENDING_BUCKETS 16384u
 #define OC_CLAIMS          4096u
+#define OC_PURGE_KEEP_NS   (60 * OC_NS_PER_S)
 #define OC_DIGEST_BUCKETS  4096u
 /* A copy that took longer is refused: the store's guard against late copies lasts 60 s. */
 #define OC_COPY_AGE_MAX_US UINT64_C(30000000)
@@ -265,8 +266,13 @@ void oc_pending_release(struct oc_replica *r, struct oc_span key);
 /* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
-/* The key of one that is overdue, now marked as driven; empty if there is none. */
-struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp);
+/* Notes that a read will return this value once it is committed. False: it is not pending, or not
+ * yet known to be. Takes the lock itself. */
+bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* The key of one that is overdue, now marked as driven; empty if there is none. *ret_awaited is the
+ * greatest stamp that a read waits for, or 0. */
+struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp,
+                                       uint64_t *ret_awaited);
 uint64_t oc_pending_oldest_stamp(const struct oc_replica *r); /* or UINT64_MAX */
 void oc_pending_free(struct oc_replica *r);
 

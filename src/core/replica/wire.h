@@ -40,7 +40,7 @@ struct oc_item {
     struct oc_span skipped; /* seat keys, 8 bytes each */
     uint64_t hinted_at;     /* from an earlier reply to the same item: the hints are recorded */
     uint64_t primary;       /* WRITE: acknowledge only with all read leases */
-    uint64_t age_us;        /* how far `stamp` was behind the sender's clock when it was current */
+    uint64_t age_us;        /* how far `stamp` was behind the sender's clock when it was sent */
     uint64_t from;          /* OFFER, REPAIR, HINTED, DIGEST: the sender's seat key */
 };
 

@@ -196,8 +196,11 @@ static bool is_primary(const struct oc_replica_write *w, const struct oc_write_t
 static void send_item(struct oc_write_target *t) {
     struct oc_replica_write *w = t->w;
     struct oc_item *item = &t->ask.item;
+    uint64_t now = oc_clock_peek(w->io->replica);
 
     *item = w->item;
+    /* Taken anew each time, or a step of the clock would make the write look late for good. */
+    item->age_us = now > item->stamp ? (now - item->stamp) >> 8 : 0;
     item->kind = w->push ? OC_COPY_MISSING : item->kind; /* the pushed value has that stamp */
     item->view = w->layout->view;
     item->skipped = oc_span(w->skipped, w->skipped_count * sizeof *w->skipped);
@@ -221,7 +224,6 @@ static void on_pushed(struct oc_ask *ask) {
         /* A long transfer does not count against the deadline. */
         w->deadline_ns = oc_greater(w->deadline_ns, oc_replica_now_ns(w->io->replica) +
                                                         TIMEOUT_MS / 2 * OC_NS_PER_MS);
-        w->item.age_us = (oc_clock_peek(w->io->replica) - w->item.stamp) >> 8;
         t->pushed = true;
         send_item(t);
     } else {
@@ -330,10 +332,7 @@ void oc_replica_abandon(struct oc_replica_write *w) {
 }
 
 void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w) {
-    uint64_t now = oc_clock_peek(io->replica);
-
     w->item.op = OC_ITEM_WRITE;
-    w->item.age_us = now > w->item.stamp ? (now - w->item.stamp) >> 8 : 0;
     w->generation = io->layout->generation;
     w->tracked = false;
     start(io, w);

@@ -71,6 +71,7 @@ static void parties_and_primary(void **state) {
         /* Owners that are down or incomplete stay owners. */
         {3, 0, "DRRRR", "", "abc", "abc", "abc", 'b'},
         {2, 0, "FRRRR", "", "ab", "ab", "ab", 'b'},
+        {2, 0, "FCRRR", "", "ab", "ab", "ab", 'b'},
         {2, 0, "CDRRR", "", "ab", "ab", "ab", 'a'},
         /* Stand-ins, and the members before them. */
         {1, 0, "DRRRR", "", "ab", "a", "a", 'b'},
