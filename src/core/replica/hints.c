@@ -109,7 +109,7 @@ static int overflow(struct oc_replica *r, uint64_t now) {
     oc_list_each (it, &r->purges) {
         const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
 
-        if (rc == 0 && (p->done_ns == 0 || r->ticked_ns < p->done_ns + OC_PURGE_KEEP_NS)) {
+        if (rc == 0 && oc_purge_is_recent(r, p)) {
             rc = record_key(r, most, OC_HINT_PURGE, oc_span(p->prefix, p->len), p->stamp, now);
         }
     }

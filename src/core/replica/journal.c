@@ -75,6 +75,17 @@ int oc_journal_append(struct oc_replica *r, const struct oc_journal_record *reco
     return note_result(r, rc);
 }
 
+static struct oc_journal_record purge_record(const struct oc_replica *r, const struct oc_purge *p) {
+    return (struct oc_journal_record){
+        .hint_for = r->key, .hint = oc_span(p->prefix, p->len), .stamp = p->stamp};
+}
+
+int oc_journal_save_purge(struct oc_replica *r, const struct oc_purge *p) {
+    struct oc_journal_record record = purge_record(r, p);
+
+    return oc_journal_append(r, &record);
+}
+
 struct rewriting {
     struct oc_replica *r;
     struct oc_buf out;
@@ -101,6 +112,14 @@ static void rewrite(struct oc_replica *r) {
         if (w.rc == 0 && f->hints != NULL) {
             w.member = f->seat->key;
             oc_index_walk(f->hints, OC_SPAN_EMPTY, false, put_hint, &w);
+        }
+    }
+    oc_list_each (it, &r->purges) {
+        const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+        struct oc_journal_record record = purge_record(r, p);
+
+        if (w.rc == 0 && p->done_ns != 0 && oc_purge_is_recent(r, p)) {
+            w.rc = put_record(r, &w.out, &record);
         }
     }
     w.rc = w.rc != 0 ? w.rc : r->env.journal(r->env.ctx, oc_buf_span(&w.out), true);
@@ -214,6 +233,9 @@ static void load_state(struct oc_replica *r, struct oc_span bytes) {
 static void load_hint(struct oc_replica *r, const struct oc_journal_record *record) {
     struct oc_fellow *f = oc_fellow_find(r, record->hint_for);
 
+    if (f == r->self && record->stamp + (OC_PURGE_KEEP_NS / OC_NS_PER_US << 8) >= r->settled) {
+        oc_purge_restore(r, record->hint, record->stamp);
+    }
     if (f == NULL || f == r->self || !oc_is_member(f)) {
         return;
     }

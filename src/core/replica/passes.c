@@ -346,6 +346,7 @@ static void reap_purge(struct oc_job *job) {
 static bool end_purge(struct oc_job *job, bool complete) {
     if (complete && job->phase == 2) {
         job->purge->done_ns = oc_replica_now_ns(job->r) + 1;
+        (void)oc_journal_save_purge(job->r, job->purge); /* after a failure it is rewritten */
     }
     return complete && job->phase < 2;
 }

@@ -331,9 +331,16 @@ static struct oc_purge *find_or_add_purge(struct oc_replica *r, const struct oc_
         oc_list_push_back(&r->purges, &p->link);
         r->purge_count++;
         r->purged_stamp = oc_greater(r->purged_stamp, p->stamp);
-        r->env.wake(r->env.ctx);
     }
     return p;
+}
+
+void oc_purge_restore(struct oc_replica *r, struct oc_span prefix, uint64_t stamp) {
+    struct oc_purge *p = find_or_add_purge(r, &(struct oc_item){.key = prefix, .stamp = stamp});
+
+    if (p != NULL) {
+        p->done_ns = r->ticked_ns + 1;
+    }
 }
 
 static void serve_purge(struct oc_ask *ask) {
@@ -344,6 +351,9 @@ static void serve_purge(struct oc_ask *ask) {
     const struct oc_purge *p = find_or_add_purge(r, &ask->item);
     bool done = p != NULL && p->done_ns != 0;
 
+    if (!done) {
+        r->env.wake(r->env.ctx);
+    }
     ask->reply.number = done ? p->deleted : 0;
     oc_replica_unlock(r);
     if (done) {

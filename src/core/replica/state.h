@@ -162,6 +162,8 @@ uint64_t oc_clock_see(struct oc_replica *r, uint64_t stamp);
 /* serve.c: brackets a stamped write to the store, so that a purge can wait for it.
  * `generation` is of the layout that admitted it. */
 unsigned oc_storing_begin(struct oc_replica *r, uint64_t generation);
+/* Remembers a purge that the last run has finished. */
+void oc_purge_restore(struct oc_replica *r, struct oc_span prefix, uint64_t stamp);
 /* As oc_replica_serve, for a write that the local store has already. */
 void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask);
 /* Asks `member` of `l`, which may be this node. */
@@ -189,6 +191,10 @@ static inline bool oc_is_up(const struct oc_fellow *f) {
 static inline bool oc_owes_us(const struct oc_replica *r, const struct oc_fellow *f) {
     return oc_is_member(f) && (f->flags & OC_HELLO_OWES) != 0 &&
            f->row.presence != OC_PRESENCE_STOPPED && r->ticked_ns < f->heard_until_ns;
+}
+/* Whether writes that it has overtaken may still arrive. */
+static inline bool oc_purge_is_recent(const struct oc_replica *r, const struct oc_purge *p) {
+    return p->done_ns == 0 || r->ticked_ns < p->done_ns + OC_PURGE_KEEP_NS;
 }
 static inline uint64_t oc_lease_ns(const struct oc_replica *r) {
     uint64_t usual = r->factor > 1 ? 1000 : 3000;
@@ -254,6 +260,7 @@ static inline bool oc_hints_are_told(const struct oc_fellow *f) {
 
 void oc_journal_load(struct oc_replica *r, struct oc_span bytes);
 int oc_journal_append(struct oc_replica *r, const struct oc_journal_record *record);
+int oc_journal_save_purge(struct oc_replica *r, const struct oc_purge *p);
 void oc_journal_save_state(struct oc_replica *r);
 void oc_journal_tick(struct oc_replica *r, uint64_t now_ns);
 

@@ -93,7 +93,8 @@ enum oc_hello_flags {
     OC_HELLO_JOINING = 8, /* its role */
 };
 
-/* A journal record holds one of: the state with its rows; `settled`; one hint. */
+/* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
+ * as a hint for the node itself with the prefix alone. */
 struct oc_journal_record {
     struct oc_span held; /* struct oc_held_range; not empty: this is the state */
     uint64_t factor, factor_epoch;

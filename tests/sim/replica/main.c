@@ -52,7 +52,7 @@ void sim_fail(enum sim_promise promise, const char *format, ...) {
 }
 
 /* 0, the promise that was broken, or another number for a crash or a leak. */
-static int run_apart(uint64_t seed) {
+static int run_apart(uint64_t seed, uint32_t script) {
     int status;
 
     (void)fflush(stdout);
@@ -61,7 +61,7 @@ static int run_apart(uint64_t seed) {
     OC_CHECK(child >= 0);
     if (child == 0) {
         OC_CHECK(setrlimit(RLIMIT_CPU, &(struct rlimit){SEED_S, SEED_S}) == 0);
-        sim_run(seed);
+        sim_run(seed, script);
         exit(0);
     }
     OC_CHECK(waitpid(child, &status, 0) == child);
@@ -92,11 +92,11 @@ static bool find_planted(void) {
         uint64_t end = seed + PLANT_SEEDS;
 
         oc_planted = plants[i].plant;
-        while (seed < end && run_apart(seed) != (int)plants[i].promise) {
+        while (seed < end && run_apart(seed, 0) != (int)plants[i].promise) {
             seed++;
         }
         oc_planted = OC_PLANT_NONE;
-        if (seed < end && run_apart(seed) == 0) {
+        if (seed < end && run_apart(seed, 0) == 0) {
             printf("planted: %s: found by seed %lu\n", plants[i].name, seed);
         } else {
             printf("planted: %s: NOT FOUND within %u seeds\n", plants[i].name, PLANT_SEEDS);
@@ -111,6 +111,7 @@ int main(int argc, char **argv) {
     uint64_t count = 20;
     uint64_t step = 1;
     uint64_t failed = 0;
+    bool scripted = false;
 
     oc_log_set_level(OC_LOG_ERROR);
     for (int i = 1; i < argc; i++) {
@@ -121,6 +122,8 @@ int main(int argc, char **argv) {
         }
         if (strcmp(argv[i], "--verbose") == 0) {
             sim.verbose = true;
+        } else if (strcmp(argv[i], "--scripts") == 0) {
+            scripted = true;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
@@ -130,17 +133,22 @@ int main(int argc, char **argv) {
         } else if (i + 1 < argc && value < SIM_KEYS_MAX && strcmp(argv[i], "--key") == 0) {
             sim.traced_key = (int)value, i++;
         } else {
-            (void)fprintf(stderr,
-                          "usage: %s [--first S] [--seeds N] [--step N] [--verbose [--key K]] | "
-                          "--planted\n",
-                          argv[0]);
+            (void)fprintf(
+                stderr,
+                "usage: %s [--first S] [--seeds N] [--step N] [--scripts] [--verbose [--key K]] | "
+                "--planted\n",
+                argv[0]);
             return 2;
         }
     }
     for (uint64_t seed = first; seed < first + count * step; seed += step) {
-        if (run_apart(seed) != 0) {
-            printf("replay: %s --first %lu --seeds 1 --verbose\n", argv[0], seed);
-            failed++;
+        for (uint32_t script = scripted; script <= (scripted ? SIM_SCRIPTS : 0); script++) {
+            if (run_apart(seed, script) != 0) {
+                printf("seed %lu, script %u failed\n", seed, script);
+                printf("replay: %s --first %lu --seeds 1 --verbose%s\n", argv[0], seed,
+                       scripted ? " --scripts" : "");
+                failed++;
+            }
         }
     }
     if (failed == 0) {

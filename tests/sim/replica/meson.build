@@ -2,7 +2,8 @@
 replica_sim_sources = files('main.c', 'model.c', 'network.c', 'node.c', 'peers.c', 'requests.c', 'scenarios.c',
   '../sim_disk.c', '../sim_world.c')
 replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_dep], 'link_args': '-Wl,-z,muldefs'}
-test('simulator of replication', executable('sim_replica', replica_sim_sources, kwargs: replica_sim),
-  args: ['--seeds', '5', '--step', '6'], suite: 'unit', timeout: 240)
+sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim)
+test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
+test('replication: situations that went wrong', sim_replica, args: ['--scripts', '--seeds', '2'], suite: 'unit', timeout: 240)
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)

@@ -358,16 +358,92 @@ static void chaos_step(void) {
     sim_world_run(sim_below(sim_chance(0.5) ? 500 : sim_chance(0.9) ? 5000 : 2 * sim.remove_ms));
 }
 
+/* ---- situations that once went wrong; node 0 is new, the others run ---- */
+
+static void drain_while_joining(void) {
+    start(&sim.nodes[0]);
+    await(&sim.nodes[0], true);
+    OC_CHECK(sim_node_drain(&sim.nodes[0]));
+}
+
+static void join_while_draining(void) {
+    start(&sim.nodes[0]);
+    OC_CHECK(sim_node_drain(&sim.nodes[1]));
+    await(&sim.nodes[1], false);
+}
+
+static void join_while_an_owner_is_stopped(void) {
+    sim_node_stop(&sim.nodes[1]);
+    await(&sim.nodes[1], false);
+    start(&sim.nodes[0]);
+    sim_world_run(2000);
+}
+
+static void heal_with_hints(void) {
+    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 4; i++) {
+        sim.blocked[1][2] = true;
+        sim.cut[2][1] = i % 2 == 0;
+        sim_world_run(3000);
+        heal();
+        settle();
+    }
+}
+
+static void step_clocks_forward(void) {
+    for (unsigned i = 0; i < 50; i++) {
+        sim.nodes[1].host->skew_ns += (int64_t)(40 * OC_NS_PER_S);
+        sim_world_run(300);
+    }
+}
+
+static void purge_without_a_majority(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 4; i++) {
+        sim.cut[1][2] = sim.cut[2][1] = true;
+        sim_world_run(4000);
+        heal();
+        settle();
+    }
+}
+
+static void restart_among_late_writes(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 20; i++) {
+        sim.late = 0.1;
+        sim_world_run(700);
+        sim_node_kill(&sim.nodes[1]);
+        start(&sim.nodes[1]);
+        heal();
+        settle();
+    }
+}
+
+static const struct script {
+    void (*run)(void);
+    uint32_t factor, nodes;
+} scripts[SIM_SCRIPTS + 1] = {
+    {NULL, 0, 0},
+    {drain_while_joining, 2, 1},
+    {join_while_draining, 1, 2},
+    {join_while_an_owner_is_stopped, 1, 3},
+    {heal_with_hints, 2, 2},
+    {step_clocks_forward, 3, 3},
+    {purge_without_a_majority, 5, 2},
+    {restart_among_late_writes, 3, 3},
+};
+
 /* ---- one seed ---- */
 
-static void set_up(uint64_t seed) {
+static void set_up(uint64_t seed, const struct script *script) {
     static const uint32_t factors[] = {1, 2, 3, 5};
 
     sim_world_init(SIM_NODES_MAX + 1, seed);
     sim_world.step = sim_node_step;
     sim_world.max_delay_ns = (sim_chance(0.5) ? 1 : 1 + sim_below(10)) * SIM_MS;
-    sim.kind = (enum sim_kind)(seed % SIM_KINDS);
-    sim.factor = factors[seed / SIM_KINDS % OC_ARRAY_LEN(factors)];
+    sim.kind = script->run != NULL ? SIM_GRACEFUL : (enum sim_kind)(seed % SIM_KINDS);
+    sim.factor =
+        script->run != NULL ? script->factor : factors[seed / SIM_KINDS % OC_ARRAY_LEN(factors)];
     sim.zones = sim_chance(0.5) ? 0 : 2 + (uint32_t)sim_below(2);
     sim.keys = (uint32_t)(sim_chance(0.7) ? 20 + sim_below(80) : SIM_KEYS_MAX);
     sim.heartbeat_ms = sim.kind == SIM_PARTITIONS ? 30000 : 10000;
@@ -376,7 +452,7 @@ static void set_up(uint64_t seed) {
     sim.bytes_per_second = sim_chance(0.5) ? 0 : 2u << 20;
     sim.evicts = sim_chance(0.3);
     sim.expires = sim_chance(0.5);
-    sim.purges = sim_chance(0.5);
+    sim.purges = sim_chance(0.5) || script->run != NULL;
     sim_nodes_each (n) {
         n->index = (uint32_t)(n - sim.nodes);
         n->host = &sim_world.hosts[n->index];
@@ -391,6 +467,12 @@ static void set_up(uint64_t seed) {
         }
     }
     sim_model_init();
+    for (uint32_t i = 1; i <= script->nodes; i++) {
+        start(&sim.nodes[i]);
+    }
+    if (script->run != NULL) {
+        return;
+    }
     for (uint64_t i = 1 + sim_below(sim_chance(0.8) ? 5 : SIM_NODES_MAX); i > 0; i--) {
         start(pick(SIM_OFF, false));
     }
@@ -423,11 +505,11 @@ static void check_recovery(void) {
     sim_world_run(2000);
 }
 
-void sim_run(uint64_t seed) {
+void sim_run(uint64_t seed, uint32_t script) {
     static void (*const steps[])(void) = {graceful_step, outage_step, outage_step, partition_step,
                                           chaos_step};
 
-    set_up(seed);
+    set_up(seed, &scripts[script]);
     sim_log("kind %d, %u zones, %u keys", (int)sim.kind, sim.zones, sim.keys);
     settle();
     sim_world_run(2000);
@@ -438,7 +520,10 @@ void sim_run(uint64_t seed) {
         sim.misses_until_ns = holds && sim.hint_bytes >= 1u << 20 ? 0 : ALWAYS;
         sim.stale_until_ns = holds ? 0 : ALWAYS;
     }
-    for (uint64_t end_ns = in_ms(FAULTS_MS); sim_world.now_ns < end_ns;) {
+    if (script != 0) {
+        scripts[script].run();
+    }
+    for (uint64_t end_ns = in_ms(FAULTS_MS); script == 0 && sim_world.now_ns < end_ns;) {
         steps[sim.kind]();
     }
     check_recovery();

@@ -163,6 +163,8 @@ void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value);
 void sim_check_replicas(void);
 
 /* scenarios.c */
-void sim_run(uint64_t seed);
+/* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
+#define SIM_SCRIPTS 7u
+void sim_run(uint64_t seed, uint32_t script);
 
 #endif
