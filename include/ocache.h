@@ -21,7 +21,13 @@
  * same, through another node), within its deadline. So a put or a deletion can happen twice, the
  * second time after what another client wrote to the key meanwhile. Only when the server certainly
  * has not begun are repeated: a put from a reader callback (if nothing of it was sent yet),
- * ocache_delete_prefix unless it only counts, ocache_cluster_forget and ocache_cluster_leave. */
+ * ocache_delete_prefix unless it only counts, ocache_cluster_forget and ocache_cluster_leave.
+ *
+ * Failover. In a cluster, up to four nodes are tried: for a key, those that follow its owner on the
+ * ring. A put or a deletion goes to a third or fourth node, and at a replication factor above 1 to
+ * any further node, only when the last one certainly has not begun it. A node that could not be
+ * reached gets no operations until it answers again. At a factor above 1, connect_timeout_ms and
+ * keepalive_timeout_ms default to 3000, and keepalive_ms to 1000 while operations wait. */
 #ifndef OCACHE_H
 #define OCACHE_H
 
@@ -353,13 +359,83 @@ const struct ocache_node *ocache_topology_owner(const struct ocache_topology *to
                                                 const void *key, size_t key_len);
 
 /* A node that will not come back goes out of the ring, on all nodes. OCACHE_FAILED_PRECONDITION
- * while it is alive, OCACHE_NOT_FOUND when the ring has none of this id. */
+ * while it is alive, OCACHE_NOT_FOUND when no node or replica has this id. */
 int ocache_cluster_forget(struct ocache_client *client, const char *node_id,
                           const struct ocache_options *opt, struct ocache_error *err);
 /* The node at the client's only address leaves the cluster and stops; on return it has begun to.
  * OCACHE_FAILED_PRECONDITION when the client has several addresses. */
 int ocache_cluster_leave(struct ocache_client *client, const struct ocache_options *opt,
                          struct ocache_error *err);
+
+/* As ocache_cluster_leave, but the node first copies its keys to their next owners, and leaves
+ * permanently. ocache_replication_get shows the progress. OCACHE_FAILED_PRECONDITION also when
+ * replication is not on, or no other node can take the keys. */
+int ocache_cluster_drain(struct ocache_client *client, const struct ocache_options *opt,
+                         struct ocache_error *err);
+
+/* ---- replication: fields of type int may hold numbers that this version does not know ---- */
+
+enum ocache_replication_mode {
+    OCACHE_REPLICATION_OFF = 0,      /* the node runs with -rejoin keep or drop at factor 1 */
+    OCACHE_REPLICATION_STARTING = 1, /* it has not heard from the other members yet */
+    OCACHE_REPLICATION_ON = 2,
+    OCACHE_REPLICATION_FALLBACK = 3 /* another node does not replicate, so keys have one copy */
+};
+
+enum ocache_role {
+    OCACHE_ROLE_JOINING = 0,
+    OCACHE_ROLE_FULL = 1,
+    OCACHE_ROLE_DRAINING = 2,
+    OCACHE_ROLE_REMOVED = 3
+};
+
+enum ocache_presence {
+    OCACHE_PRESENCE_READY = 0,
+    OCACHE_PRESENCE_CATCHING_UP = 1, /* waits for hints */
+    OCACHE_PRESENCE_FILLING = 2,     /* waits for copies of its ranges */
+    OCACHE_PRESENCE_STOPPING = 3,
+    OCACHE_PRESENCE_STOPPED = 4
+};
+
+enum ocache_health { OCACHE_HEALTH_UP = 0, OCACHE_HEALTH_SUSPECT = 1, OCACHE_HEALTH_DOWN = 2 };
+
+/* Why a join, a drain or a change of the factor waits for a member. */
+enum ocache_wait {
+    OCACHE_WAIT_NONE = 0,
+    OCACHE_WAIT_DOWN = 1,
+    OCACHE_WAIT_RESTART = 2, /* it is stopping or catching up */
+    OCACHE_WAIT_COPIES = 3,  /* it is sending copies */
+    OCACHE_WAIT_HINTS = 4    /* it has hints to deliver */
+};
+
+struct ocache_member {
+    const char *id, *address, *zone;  /* never NULL */
+    int role, presence, health, wait; /* of the enums above */
+    uint64_t hints;                   /* that the answering node holds for this member */
+};
+
+/* What one node knows. */
+struct ocache_replication {
+    const char *node_id;
+    int mode; /* enum ocache_replication_mode */
+    int role; /* enum ocache_role */
+    uint32_t factor, next_factor;
+    /* Millionths of the ring with fewer up-to-date owners up than the factor, and millionths that
+     * cannot be served. */
+    uint32_t under_replicated_ppm, unavailable_ppm;
+    uint64_t copy_done, copy_total;   /* entries of its current copy pass; 0 without one */
+    uint64_t values_sent, bytes_sent; /* in the background, since it started */
+    const struct ocache_member *members;
+    size_t member_count;
+};
+
+/* Asks the node at `address`, which is one of the client's addresses or of an active node of its
+ * cluster; NULL asks any node. OCACHE_UNIMPLEMENTED from a single node, a Go node or an earlier
+ * release. Free the result with ocache_replication_free. */
+int ocache_replication_get(struct ocache_client *client, const char *address,
+                           const struct ocache_options *opt, struct ocache_replication **ret,
+                           struct ocache_error *err);
+void ocache_replication_free(struct ocache_replication *replication);
 
 /* ---- operations with callbacks ---- */
 

@@ -11,6 +11,10 @@
 #define MAX_CONNECTIONS 64u
 #define STALL_LOOK_MS   500u
 
+#define REPLICA_PING_MS    1000u
+#define REPLICA_SILENCE_MS 3000u
+#define IDLE_PING_MS       30000u
+
 void ocache_config_init(struct ocache_config *cfg) {
     memset(cfg, 0, sizeof *cfg);
 }
@@ -40,6 +44,7 @@ static struct cl_pool *pick_pool(struct ocache_client *client, const struct cl_o
     case CL_LIST_VALUES:
     case CL_TOPOLOGY:
     case CL_FORGET:
+    case CL_REPLICATION:
         client->next_pool = (client->next_pool + 1) % client->pool_count;
         return &client->pools[client->next_pool];
     default:
@@ -53,6 +58,9 @@ struct oc_channel *cl_channel_pick(struct ocache_client *client, struct cl_op *o
     struct cl_pool *pool = pick_pool(client, op);
     unsigned best = 0, best_cost = UINT32_MAX;
 
+    if (pool == NULL) {
+        return NULL;
+    }
     for (unsigned i = 0; i < pool->count; i++) {
         unsigned at = (pool->next + i) % pool->count;
         unsigned calls = oc_channel_calls(pool->channels[at]);
@@ -138,6 +146,17 @@ int cl_pool_add(struct ocache_client *client, struct cl_pool *pool, struct oc_er
         .tls_server_name = client->secure.server_name,
         .authorization = client->secure.authorization,
     };
+    /* Other nodes have the same keys, so a silent one is given up early. */
+    if (client->cluster.replicated && cfg.keepalive_ms == 0) {
+        cfg.keepalive_ms = REPLICA_PING_MS;
+        cfg.idle_keepalive_ms = IDLE_PING_MS;
+        cfg.ping_sparingly = true;
+        cfg.keepalive_timeout_ms =
+            cfg.keepalive_timeout_ms != 0 ? cfg.keepalive_timeout_ms : REPLICA_SILENCE_MS;
+    }
+    if (client->cluster.replicated && cfg.connect_timeout_ms == 0) {
+        cfg.connect_timeout_ms = REPLICA_SILENCE_MS;
+    }
     int rv = oc_channel_new(client->loop, &cfg, &pool->channels[pool->count], err);
 
     if (rv == 0) {
@@ -244,7 +263,6 @@ static int check_config(const struct ocache_config *cfg, struct ocache_error *er
 
 static void defaults(struct ocache_config *cfg) {
     cfg->connections = cfg->connections == 0 ? 4 : cfg->connections;
-    cfg->connect_timeout_ms = cfg->connect_timeout_ms == 0 ? 5000 : cfg->connect_timeout_ms;
     cfg->deadline_ms = cfg->deadline_ms == 0 ? 30000 : cfg->deadline_ms;
     cfg->stall_ms = cfg->stall_ms == 0 ? 30000 : cfg->stall_ms;
     cfg->max_value_bytes = cfg->max_value_bytes == 0 ? 1u << 30 : cfg->max_value_bytes;

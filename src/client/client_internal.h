@@ -30,6 +30,7 @@
 #define CL_TOPOLOGY_NODES  4096u
 #define CL_TOPOLOGY_TOKENS (4096u * 512u)
 #define CL_REFUSED_BYTES   256u
+#define CL_TRIES           4u /* of one operation in a cluster */
 #define CL_NUMBERS         3u /* of an answer that is only numbers */
 
 enum cl_kind {
@@ -40,12 +41,14 @@ enum cl_kind {
     CL_DELETE,
     CL_LIST,
     CL_LIST_VALUES,
-    CL_TOPOLOGY,
+    CL_TOPOLOGY,  /* key: as for CL_REPLICATION */
     CL_MULTI_GET, /* key: nothing; value: the request, encoded */
     CL_DELETE_PREFIX,
     CL_STAT,
     CL_FORGET, /* key: the node's id */
     CL_LEAVE,
+    CL_DRAIN,
+    CL_REPLICATION, /* key: a node's address, or nothing */
 };
 
 enum cl_block_kind {
@@ -88,8 +91,9 @@ struct cl_op {
         internal; /* our own question for the topology: neither repeated nor looked at for epochs */
     struct oc_list parked; /* cluster.parked: waits for a topology before its repetition */
     struct oc_timer park_timer;
-    struct cl_pool *pool; /* of the last try; only to be compared */
-    uint64_t try_ns;      /* when that began */
+    struct cl_pool *pool;                   /* of the last try; only to be compared */
+    const struct cl_pool *failed[CL_TRIES]; /* of the earlier tries; likewise */
+    uint64_t try_ns;                        /* when that began */
 
     struct oc_span key;   /* or a list's prefix; in `strings` */
     struct oc_span value; /* CL_PUT: the caller's */
@@ -129,7 +133,7 @@ struct cl_op {
     size_t piece_bulk; /* value bytes within the piece being parsed */
 
     struct oc_pb_stream pb;
-    uint8_t *gathered; /* CL_GET */
+    uint8_t *gathered; /* CL_GET; the struct of CL_REPLICATION */
     size_t gathered_len, gathered_cap;
     bool value_seen; /* in the current message */
     struct ocache_list *list;
@@ -150,6 +154,8 @@ struct cl_pool {
     uint32_t hash;                     /* of addr */
     uint64_t generation;               /* of the newest topology that has it */
     char target[OC_TARGET_TEXT_BYTES]; /* the node that calls name; empty: none */
+    bool unreachable;                  /* operations go to other nodes until it answers a probe */
+    uint64_t probe_ns;                 /* the next probe is not sent before this */
 };
 
 /* A token and who owns what lies before it. */
@@ -162,6 +168,7 @@ struct cl_slot {
  * owners. */
 struct cl_cluster {
     bool on;
+    bool replicated; /* the factor is above 1 */
     uint64_t epoch, generation;
     struct cl_slot *slots; /* by token */
     size_t slot_count;
@@ -226,7 +233,8 @@ void cl_channel_close(struct ocache_client *client, struct oc_channel *channel);
 void cl_cluster_init(struct ocache_client *client);
 /* Begin to route by this topology: 0, or OC_E_… with the reason in cluster.refused. */
 int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology *t);
-struct cl_pool *cl_cluster_pick(struct ocache_client *client, const struct cl_op *op);
+/* The slot of the key's owner. There must be slots. */
+size_t cl_cluster_slot(const struct cl_cluster *c, struct oc_span key);
 /* A reply carried this x-ring-epoch (may be empty). */
 void cl_cluster_epoch_seen(struct ocache_client *client, const struct cl_op *op,
                            struct oc_span value);
@@ -239,6 +247,16 @@ void cl_cluster_stop(struct ocache_client *client);
 void cl_cluster_done(struct ocache_client *client); /* when the loop runs no more: any thread */
 /* Any thread: the owner's address, NULL when nobody is active. */
 const char *cl_cluster_addr(struct ocache_client *client, struct oc_span key);
+
+/* ---- failover.c: cluster mode with at least one node ---- */
+/* The node for the operation's next try. NULL: it names a node that the ring does not have. */
+struct cl_pool *cl_cluster_pick(struct ocache_client *client, const struct cl_op *op);
+/* The last try ended with UNAVAILABLE; `answered`: the node itself said so. */
+void cl_failover_note(struct cl_op *op, bool answered);
+
+/* ---- replication.c ---- */
+/* NULL: malformed, or out of memory. */
+struct ocache_replication *cl_replication_parse(struct oc_span message);
 
 /* ---- op.c ---- */
 struct cl_op *cl_op_new(struct ocache_client *client, enum cl_kind kind,

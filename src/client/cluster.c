@@ -44,7 +44,7 @@ const struct ocache_node *ocache_topology_owner(const struct ocache_topology *to
     return owner;
 }
 
-static struct cl_pool *owner_of(const struct cl_cluster *c, struct oc_span key) {
+size_t cl_cluster_slot(const struct cl_cluster *c, struct oc_span key) {
     uint32_t hash = oc_fnv1a32(key);
     size_t low = 0, high = c->slot_count;
 
@@ -57,65 +57,15 @@ static struct cl_pool *owner_of(const struct cl_cluster *c, struct oc_span key) 
             low = middle + 1;
         }
     }
-    return c->slot_count == 0 ? NULL : c->slots[low == c->slot_count ? 0 : low].pool;
+    return low == c->slot_count ? 0 : low;
 }
 
 const char *cl_cluster_addr(struct ocache_client *client, struct oc_span key) {
     pthread_mutex_lock(&client->lock);
-    const struct cl_pool *pool = owner_of(&client->cluster, key);
-    const char *addr = pool == NULL ? NULL : pool->addr;
+    const struct cl_cluster *c = &client->cluster;
+    const char *addr = c->slot_count == 0 ? NULL : c->slots[cl_cluster_slot(c, key)].pool->addr;
     pthread_mutex_unlock(&client->lock);
     return addr;
-}
-
-static bool all_failing(const struct cl_pool *pool) {
-    for (unsigned i = 0; i < pool->count; i++) {
-        if (oc_channel_state(pool->channels[i]) != OC_CHANNEL_FAILING) {
-            return false;
-        }
-    }
-    return true;
-}
-
-/* Round-robin, past the one that just failed and past those that are failing, unless all are. */
-static struct cl_pool *any_node(struct cl_cluster *c, const struct cl_pool *failed) {
-    struct cl_pool *second = NULL;
-
-    for (size_t i = 0; i < c->node_count; i++) {
-        struct cl_pool *pool = c->nodes[(c->next_node + i) % c->node_count];
-
-        if (pool != failed && !all_failing(pool)) {
-            c->next_node = (c->next_node + i + 1) % c->node_count;
-            return pool;
-        }
-        second = second == NULL || second == failed ? pool : second;
-    }
-    c->next_node = (c->next_node + 1) % c->node_count;
-    return second;
-}
-
-static bool goes_to_owner(enum cl_kind kind) {
-    switch (kind) {
-    case CL_LIST:
-    case CL_LIST_VALUES:
-    case CL_TOPOLOGY:
-    case CL_MULTI_GET:
-    case CL_DELETE_PREFIX:
-    case CL_FORGET:
-    case CL_LEAVE:
-        return false;
-    default:
-        return true;
-    }
-}
-
-struct cl_pool *cl_cluster_pick(struct ocache_client *client, const struct cl_op *op) {
-    struct cl_cluster *c = &client->cluster;
-    struct cl_pool *owner = goes_to_owner(op->kind) ? owner_of(c, op->key) : NULL;
-    const struct cl_pool *failed = op->tries > 1 ? op->pool : NULL;
-
-    /* Any node passes a key on, and may know more than we do of an owner that cannot be reached. */
-    return owner != NULL && owner != failed ? owner : any_node(c, failed);
 }
 
 /* ---- taking a topology over ---- */
@@ -242,6 +192,7 @@ int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology 
         return refuse(c, "out of memory");
     }
     c->generation++;
+    c->replicated = t->replication_factor > 1;
     for (size_t i = 0; i < t->node_count; i++) {
         const struct ocache_node *node = &t->nodes[i];
         struct cl_pool *pool = routed(node) ? pool_get(client, node->listen_address) : NULL;

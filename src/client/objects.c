@@ -391,3 +391,37 @@ int ocache_cluster_leave(struct ocache_client *client, const struct ocache_optio
     }
     return rv != 0 ? rv : tell(client, CL_LEAVE, OC_SPAN_EMPTY, 0, opt, err);
 }
+
+int ocache_cluster_drain(struct ocache_client *client, const struct ocache_options *opt,
+                         struct ocache_error *err) {
+    int rv = cl_refuse_on_loop(client, err);
+
+    if (rv == 0 && client->pool_count != 1) {
+        rv = cl_error_set(err, OCACHE_FAILED_PRECONDITION,
+                          "to drain a node, the client must have exactly one address");
+    }
+    return rv != 0 ? rv : tell(client, CL_DRAIN, OC_SPAN_EMPTY, 0, opt, err);
+}
+
+int ocache_replication_get(struct ocache_client *client, const char *address,
+                           const struct ocache_options *opt, struct ocache_replication **ret,
+                           struct ocache_error *err) {
+    struct cl_waiter w = CL_WAITER_INIT;
+    int rv = cl_refuse_on_loop(client, err);
+
+    if (rv == 0) {
+        struct cl_op *op =
+            cl_op_new(client, CL_REPLICATION, opt, oc_span_str(address != NULL ? address : ""),
+                      OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY);
+
+        for (size_t i = 0; op != NULL && address != NULL && i < client->pool_count; i++) {
+            op->addr = strcmp(client->pools[i].addr, address) == 0 ? i : op->addr;
+        }
+        rv = ask(op, &w, err);
+    }
+    if (rv == 0) {
+        *ret = (void *)OC_TAKE(w.value);
+    }
+    cl_waiter_done(&w);
+    return rv;
+}

@@ -1,4 +1,4 @@
-/* Operations: from submission to their one end. An operation makes one call, or two when the first
+/* Operations: from submission to their one end. An operation makes another call when the last one
  * could not have had any effect that matters (see should_repeat). */
 #include <stdio.h>
 #include <stdlib.h>
@@ -35,6 +35,10 @@ static const char *path_of(const struct cl_op *op) {
         return "/ocache.v1.Cluster/Forget";
     case CL_LEAVE:
         return "/ocache.v1.Cluster/Leave";
+    case CL_DRAIN:
+        return "/ocache.v1.Cluster/Drain";
+    case CL_REPLICATION:
+        return "/ocache.v1.Cluster/GetReplication";
     default:
         return "/cache.CacheService/GetTopology";
     }
@@ -160,14 +164,28 @@ static void finish_later(struct cl_op *op, int code, const char *text) {
 
 /* ---- calls ---- */
 
+/* Two, or one for each node of a cluster. An operation for one certain node has two. */
+static size_t tries_of(const struct cl_op *op) {
+    size_t nodes = op->client->cluster.node_count;
+    bool pinned = op->addr != SIZE_MAX || (op->kind == CL_REPLICATION && op->key.len > 0);
+
+    return pinned || nodes < 2 ? 2 : nodes < CL_TRIES ? nodes : CL_TRIES;
+}
+
 /* `delivered` covers reads; a put from memory or a deletion leaves the same behind when it is done
  * twice. For the others the second time would answer something else than the first. */
 static bool should_repeat(const struct cl_op *op, const struct oc_client_call *call, int code) {
-    if (code != OC_E_UNAVAILABLE || op->tries != 1 || op->delivered || op->internal ||
+    if (code != OC_E_UNAVAILABLE || op->tries >= tries_of(op) || op->delivered || op->internal ||
         op->client->freeing) {
         return false;
     }
     switch (op->kind) {
+    case CL_PUT:
+    case CL_DELETE:
+        /* With replicas, a write that failed may have been read, and replaced since. */
+        return oc_client_call_unprocessed(call) ||
+               oc_client_call_header(call, "x-not-started").len > 0 ||
+               (op->tries == 1 && !op->client->cluster.replicated);
     case CL_PUT_STREAM:
         return !op->fed && oc_client_call_unprocessed(call);
     case CL_DELETE_PREFIX: /* what is deleted already would not be counted */
@@ -223,6 +241,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     if (!op->internal) {
         cl_cluster_epoch_seen(op->client, op, oc_client_call_header(call, "x-ring-epoch"));
     }
+    if (code == OC_E_UNAVAILABLE) {
+        cl_failover_note(op, oc_client_call_answered(call));
+    }
     if (op->forced_code != 0) {
         cl_op_set_end(op, op->forced_code, oc_span_str(op->forced_text));
     } else if (should_pass_over(op, code)) {
@@ -231,7 +252,7 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         return;
     } else if (should_repeat(op, call, code)) {
         forget_answer(op);
-        if (!cl_cluster_park(op)) {
+        if (op->tries > 1 || !cl_cluster_park(op)) {
             op_try(op);
         }
         return;

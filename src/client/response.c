@@ -167,7 +167,15 @@ void cl_on_message(struct oc_client_call *call, struct oc_span message) {
     case CL_STAT:
     case CL_FORGET:
     case CL_LEAVE:
+    case CL_DRAIN:
         on_numbers(op, message);
+        break;
+    case CL_REPLICATION:
+        free(op->gathered); /* of an earlier try */
+        op->gathered = (uint8_t *)cl_replication_parse(message);
+        if (op->gathered == NULL) {
+            malformed(op);
+        }
         break;
     default:
         on_result(op, message);

@@ -42,7 +42,8 @@ struct oc_channel_config {
      * Implied by keepalive_ms 0, and by a GOAWAY with "too_many_pings", which also doubles
      * keepalive_ms. */
     bool ping_sparingly;
-    uint64_t max_message_bytes;                /* of a response. 0: 128 MiB */
+    uint64_t idle_keepalive_ms; /* without calls, PING only after this much silence */
+    uint64_t max_message_bytes; /* of a response. 0: 128 MiB */
     uint32_t stream_window, connection_window; /* bytes we let the server send. 0: 4 MiB, 16 MiB */
     /* What `piece` hands out goes back into the connection's window at once, and only the stream's
      * waits for oc_client_call_consumed: a call that is not read holds no other one up. */

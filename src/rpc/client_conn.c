@@ -499,6 +499,9 @@ static const struct oc_tcp_events tcp_events = {
 };
 
 static bool may_ping(const struct client_conn *conn, uint64_t silent_ms) {
+    if (conn->call_count == 0 && silent_ms < conn->ch->cfg.idle_keepalive_ms) {
+        return false;
+    }
     if (!conn->ch->cfg.ping_sparingly || conn->pings_welcome) {
         return true;
     }

@@ -294,6 +294,7 @@ static void begin_grpc(struct oc_call *call) {
                              ? NULL
                              : w->s->cfg.closed_for_calls(w->s->cfg.service);
     if (closed != NULL) {
+        (void)OC_COUNT(oc_call_add_header(call, "x-not-started", OC_SPAN_LIT("true")) == 0);
         server_call_finish_str(call, OC_E_UNAVAILABLE, closed);
         return;
     }

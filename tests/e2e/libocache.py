@@ -63,6 +63,17 @@ class Library:
         return self.so.ocache_put(self.client, k, ctypes.c_size_t(len(k)), value,
                                   ctypes.c_size_t(len(value)), None, None)
 
+    def values(self, keys):
+        """The value of each key, or its status code."""
+        found = []
+        for k in map(str.encode, keys):
+            value, length = ctypes.c_void_p(), ctypes.c_size_t()
+            rv = self.so.ocache_get(self.client, k, ctypes.c_size_t(len(k)), None, ctypes.byref(value),
+                                    ctypes.byref(length), None)
+            found.append(rv or ctypes.string_at(value, length.value))
+            self.so.ocache_free(value)
+        return found
+
     def close(self):
         self.so.ocache_client_free(self.client)
 

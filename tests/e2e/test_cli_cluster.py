@@ -190,6 +190,31 @@ def test_node_that_dies_and_one_that_comes():
             assert Cli(late.address).ok("get", theirs, "--mode", "simple") == b"w"
 
 
+def test_failover_follows_the_ring_and_repeats_only_safe_writes():
+    with cluster_of(3, factor=3) as (servers, cluster):
+        for i, node in enumerate(cluster["nodes"]):  # the key's ring: node1, node3, node2
+            node["tokens"] = [fnv1a32("k") + (1, 3, 2)[i]]
+
+        def unavailable(*which, **trailers):
+            for i, s in enumerate(servers):
+                s.tell({**cluster, "unavailable": trailers} if i in which else cluster)
+        unavailable()
+        for i, s in enumerate(servers):
+            s.cli.ok("put", "k", f"at {i}", "--mode", "simple")
+        with library(servers[0].address) as lib:
+            unavailable(0)
+            assert lib.values(["k"]) == [b"at 2"]
+            assert lib.put("k", b"twice") == 14  # it may have begun
+            unavailable(0, 2)
+            assert lib.values(["k"]) == [b"at 1"]
+            unavailable(0, 1, 2)
+            assert lib.values(["k"]) == [14]
+            unavailable(0, 2, **{"x-not-started": "true"})
+            assert lib.put("k", b"once") == 0
+        unavailable()
+        assert [s.cli.ok("get", "k", "--mode", "simple") for s in servers] == [b"at 0", b"once", b"at 2"]
+
+
 def varint(n):
     out = b""
     while n > 127:

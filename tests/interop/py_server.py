@@ -52,10 +52,13 @@ def make_service(pb, pb_grpc, cluster, args):
             self.cluster = None
             self.topology_calls = 0
 
-        def check(self, context):
+        def check(self, context, topology=False):
             if self.cluster:
                 context.set_trailing_metadata((("x-ring-epoch", str(
                     self.cluster.get("header", self.cluster.get("epoch", 0)))),))
+            if self.cluster and "unavailable" in self.cluster and not topology:
+                context.set_trailing_metadata(tuple(self.cluster["unavailable"].items()))
+                context.abort(grpc.StatusCode.UNAVAILABLE, "told to be unavailable")
             if args.fail:
                 context.abort(getattr(grpc.StatusCode, args.fail),
                               "told to fail: 100% wäre zu viel")
@@ -142,7 +145,7 @@ def make_service(pb, pb_grpc, cluster, args):
         ListLocal, ListLocalWithValues = List, ListWithValues
 
         def GetTopology(self, request, context):
-            self.check(context)
+            self.check(context, topology=True)
             self.topology_calls += 1
             if not self.cluster:
                 return pb.GetTopologyResponse(
@@ -158,7 +161,7 @@ def make_service(pb, pb_grpc, cluster, args):
                 tokens.append(cluster.NodeTokens(node_id=n["id"], tokens=n["tokens"]))
             return pb.GetTopologyResponse(topology=cluster.ClusterTopology(
                 epoch=self.cluster["epoch"], nodes=nodes,
-                ring_config=cluster.RingConfig(replication_factor=1, node_tokens=tokens))
+                ring_config=cluster.RingConfig(replication_factor=self.cluster.get("factor", 1), node_tokens=tokens))
             ).SerializeToString()
 
     return Service()

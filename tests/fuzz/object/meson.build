@@ -2,5 +2,6 @@ fuzz_targets += [
   ['object_reflection', files('fuzz_reflection.c'), [object_dep, base_dep]],
 ]
 fuzz_targets += [['object_json', files('fuzz_json.c'), [object_dep, jansson_dep]]]
+fuzz_targets += [['object_replication_report', files('fuzz_replication_report.c'), [client_dep]]]
 fuzz_targets += [['object_query', files('fuzz_query.c'), [object_dep]]]
 fuzz_targets += [['object_gossip_keys', files('fuzz_gossip_keys.c'), [object_dep]]]
