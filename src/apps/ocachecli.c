@@ -92,16 +92,19 @@ static const struct command commands[] = {
      cli_list,
      "ocachecli list --prefix tenant-1/ --limit 100\n"},
     {{"cluster", NULL,
-      "Inspect a cluster or remove a node. 'topology' lists the nodes, 'node' shows one node or a "
+      "Inspect a cluster or remove a node. 'topology' lists the nodes and the state of "
+      "replication, 'node' shows one node or a "
       "key's owner, 'owner' shows a key's owner, 'epoch' prints the ring epoch, and 'watch' prints "
       "changes. 'forget' removes a dead node from the ring. 'leave' stops the node at --addr "
-      "gracefully.",
-      "topology|node|epoch|owner|watch|forget|leave"},
-     "cluster topology|node <id or key>|epoch|owner <key>|watch|forget <id>|leave [flags]",
+      "gracefully; its keys stay assigned to it for ten minutes. 'drain' moves the keys of the "
+      "node at --addr to other nodes, shows the progress, and removes the node permanently.",
+      "topology|node|epoch|owner|watch|forget|leave|drain"},
+     "cluster topology|node <id or key>|epoch|owner <key>|watch|forget <id>|leave|drain [flags]",
      1,
      2,
      cli_cluster,
      "ocachecli cluster topology --addr node1:9000\n"
+     "ocachecli cluster drain --addr localhost:9000\n"
      "ocachecli cluster forget node3\n"},
     {{"bench", NULL,
       "Measure throughput and latency. Stores the keys, runs a mix of reads and updates, and "

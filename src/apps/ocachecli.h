@@ -44,6 +44,12 @@ int cli_print_data(const void *data, size_t len, bool lines);
 /* With its quotes. Prints nothing if it is not UTF-8. */
 int cli_print_json_string(const char *s, size_t len);
 
+/* ---- ocachecli_cluster.c ---- */
+/* The width of a name as it is printed. */
+int cli_characters(const char *text);
+/* Sleeps for --interval, or until Ctrl-C. */
+void cli_wait_interval(const struct cli *cli);
+
 /* ---- the commands ---- */
 int cli_put(struct cli *cli);
 int cli_get(struct cli *cli);
@@ -55,6 +61,7 @@ int cli_stat(struct cli *cli);
 int cli_delete_prefix(struct cli *cli);
 int cli_version(struct cli *cli);
 int cli_cluster(struct cli *cli);
+int cli_drain(struct cli *cli);
 int cli_bench(struct cli *cli);
 
 #endif

@@ -8,6 +8,7 @@
 #include <time.h>
 
 #include "apps/ocachecli.h"
+#include "apps/ocachecli_replication.h"
 #include "base/check.h"
 
 #define TIME_BYTES 48
@@ -83,7 +84,7 @@ static void json_end(int indent, bool empty, char bracket) {
     putchar(bracket);
 }
 
-static void print_json_node(const struct ocache_node *n, int indent) {
+static void print_json_node(const struct ocache_node *n, int indent, const struct cli_survey *s) {
     bool first = true;
 
     putchar('{');
@@ -92,6 +93,10 @@ static void print_json_node(const struct ocache_node *n, int indent) {
     json_signed(indent + 2, &first, "status", n->status);
     json_number(indent + 2, &first, "joined_at", n->joined_at_s);
     json_text(indent + 2, &first, "listen_address", n->listen_address);
+    if (s != NULL && cli_survey_find(s, n->id) != NULL) {
+        json_field(indent + 2, &first, "replica");
+        cli_member_print_json(cli_survey_find(s, n->id));
+    }
     json_end(indent, first, '}');
 }
 
@@ -127,7 +132,8 @@ static void print_json_ring(const struct ocache_topology *t, size_t tokens) {
     json_end(2, first, '}');
 }
 
-static void print_json_topology(const struct ocache_topology *t, size_t tokens) {
+static void print_json_topology(const struct ocache_topology *t, size_t tokens,
+                                const struct cli_survey *s) {
     bool first = true;
 
     putchar('{');
@@ -137,12 +143,16 @@ static void print_json_topology(const struct ocache_topology *t, size_t tokens) 
         putchar('[');
         for (size_t i = 0; i < t->node_count; i++) {
             printf("%s\n    ", i == 0 ? "" : ",");
-            print_json_node(&t->nodes[i], 4);
+            print_json_node(&t->nodes[i], 4, NULL);
         }
         json_end(2, false, ']');
     }
     json_field(2, &first, "ring_config");
     print_json_ring(t, tokens);
+    if (s->report != NULL) {
+        json_field(2, &first, "replication");
+        cli_survey_print_json(s);
+    }
     json_end(0, false, '}');
     putchar('\n');
 }
@@ -150,7 +160,7 @@ static void print_json_topology(const struct ocache_topology *t, size_t tokens) 
 /* ---- text ---- */
 
 /* As it is printed. */
-static int characters(const char *text) {
+int cli_characters(const char *text) {
     struct oc_shown shown = oc_text_shown(text);
     int n = 0;
 
@@ -171,7 +181,7 @@ static void row_of(const struct ocache_node *n, char time_dst[TIME_BYTES],
 
 static void print_row(const char *const cells[COLUMNS], const int widths[COLUMNS]) {
     for (size_t i = 0; i < COLUMNS; i++) {
-        int pad = i + 1 < COLUMNS ? widths[i] + 2 - characters(cells[i]) : 0;
+        int pad = i + 1 < COLUMNS ? widths[i] + 2 - cli_characters(cells[i]) : 0;
 
         printf("%s%*s", OC_SHOWN(cells[i]), pad, "");
     }
@@ -188,12 +198,12 @@ static void print_table(const struct ocache_topology *t) {
     int widths[COLUMNS];
 
     for (size_t k = 0; k < COLUMNS; k++) {
-        widths[k] = characters(head[k]);
+        widths[k] = cli_characters(head[k]);
     }
     for (size_t i = 0; i < t->node_count; i++) {
         row_of(&t->nodes[i], when, cells);
         for (size_t k = 0; k < COLUMNS; k++) {
-            int n = characters(cells[k]);
+            int n = cli_characters(cells[k]);
 
             widths[k] = n > widths[k] ? n : widths[k];
         }
@@ -207,13 +217,14 @@ static void print_table(const struct ocache_topology *t) {
 }
 
 static int print_topology(const struct cli *cli, const struct ocache_topology *t) {
+    OC_CLEANUP(cli_survey_done) struct cli_survey survey = cli_survey_take(cli, t);
     size_t tokens = 0;
 
     for (size_t i = 0; i < t->node_count; i++) {
         tokens += t->nodes[i].token_count;
     }
     if (cli->opt->json) {
-        print_json_topology(t, tokens);
+        print_json_topology(t, tokens, &survey);
         return cli_flush();
     }
     printf("Cluster Topology (Epoch: %" PRIu64 ")\n\nRing Configuration:\n", t->epoch);
@@ -223,6 +234,7 @@ static int print_topology(const struct cli *cli, const struct ocache_topology *t
     }
     printf("\nNodes:\n");
     print_table(t);
+    cli_survey_print(&survey);
     return cli_flush();
 }
 
@@ -257,23 +269,32 @@ static int print_owner(const struct cli *cli, const struct ocache_topology *t) {
 
 /* A node's id shows the node; all else is a key. */
 static int print_node(const struct cli *cli, const struct ocache_topology *t) {
+    OC_CLEANUP(cli_survey_done) struct cli_survey survey = cli_survey_take(cli, t);
+    const struct cli_member *member = cli_survey_find(&survey, cli->args[1]);
     const struct ocache_node *n = NULL;
+    struct ocache_node stopped;
     char when[TIME_BYTES];
 
     for (size_t i = 0; i < t->node_count && n == NULL; i++) {
         n = strcmp(t->nodes[i].id, cli->args[1]) == 0 ? &t->nodes[i] : NULL;
     }
+    if (n == NULL && member != NULL) { /* it has left the ring, and is still a replica */
+        stopped = (struct ocache_node){member->seen->id, member->seen->address,
+                                       member->seen->address, .status = OCACHE_NODE_DOWN};
+        n = &stopped;
+    }
     if (n == NULL) {
         return print_owner(cli, t);
     }
     if (cli->opt->json) {
-        print_json_node(n, 0);
+        print_json_node(n, 0, &survey);
         putchar('\n');
     } else {
         printf("Node: %s\nStatus: %s\nListen Address: %s\nCluster Address: %s\nJoined At: %s\n"
                "Tokens: %zu\n",
                OC_SHOWN(n->id), status_name(n->status), OC_SHOWN(n->listen_address),
                OC_SHOWN(n->address), time_text(n->joined_at_s, when), n->token_count);
+        cli_member_print(member);
     }
     return cli_flush();
 }
@@ -338,7 +359,7 @@ static uint64_t print_changes(const struct ocache_topology *before,
     return count;
 }
 
-static void wait_interval(const struct cli *cli) {
+void cli_wait_interval(const struct cli *cli) {
     struct pollfd fd = {.fd = cli_interrupt_fd(), .events = POLLIN};
     int64_t ms = cli->opt->interval_ns / 1000000;
 
@@ -357,7 +378,7 @@ static int watch(struct cli *cli, struct ocache_topology *before) {
         struct ocache_topology *now = NULL;
         struct ocache_error err = {0};
 
-        wait_interval(cli);
+        cli_wait_interval(cli);
         if (cli_interrupted()) {
             break;
         }
@@ -433,6 +454,7 @@ static const struct {
     {"watch", 1, NULL, NULL},
     {"forget", 2, NULL, forget},
     {"leave", 1, NULL, leave},
+    {"drain", 1, NULL, cli_drain},
 };
 
 static bool unreached(int rv) {

@@ -59,8 +59,8 @@
       .commands = "list")                                                                          \
     X(UINT64, count, "count", "0",                                                                 \
       "Stop 'cluster watch' after this many changes. 0 means at Ctrl-C.", .commands = "cluster")   \
-    X(DURATION, interval_ns, "interval", "1s", "Polling interval of 'cluster watch'.",             \
-      .commands = "cluster")                                                                       \
+    X(DURATION, interval_ns, "interval", "1s",                                                     \
+      "Polling interval of 'cluster watch' and 'cluster drain'.", .commands = "cluster")           \
     X(BOOL, json, "json", "false", "Print JSON.", .commands = "list stat cluster bench")           \
     X(INT64, connection_pool_size, "connection-pool-size", "4",                                    \
       "Number of connections per address.", .commands = "bench", .min = 1, .max = 64)              \

@@ -1,7 +1,19 @@
 """What operators see of replication and do with it: drain, forget, the report and its metrics."""
 
+import contextlib
+import json
+import os
+import pty
+import re
+import shutil
+import signal
+import subprocess
+
 import grpc
+import pytest
+from cli import Cli
 from harness import error_of, stubs, wait_for
+from libocache import library
 from test_replication import replicas  # noqa: F401 (a fixture)
 
 # ruff: noqa: F811
@@ -10,15 +22,41 @@ from test_replication import replicas  # noqa: F401 (a fixture)
 def call(node, method, **fields):
     with node.client() as c:
         request = getattr(stubs().ocache_cluster_pb2, method + "Request")(**fields)
-        return getattr(stubs().ocache_cluster_pb2_grpc.ClusterStub(c.channel), method)(request, timeout=60)
+        return getattr(stubs().ocache_cluster_pb2_grpc.ClusterStub(c.channel), method)(
+            request, timeout=60
+        )
+
+
+def cli_of(node):
+    return Cli(f"127.0.0.1:{node.grpc_port}")
+
+
+@contextlib.contextmanager
+def draining(node, *args, stdout=subprocess.PIPE):
+    with cli_of(node).start(
+        "cluster", "drain", "--interval", "50ms", *args, stdout=stdout
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
 def members(node):
     """{id: "role presence health wait"} as this node reports them."""
     kind = stubs().ocache_cluster_pb2.Replication
-    names = [(kind.Role, "role"), (kind.Presence, "presence"), (kind.Health, "health"), (kind.Wait, "wait")]
-    return {m.id: " ".join(enum.Name(getattr(m, field)).split("_", 1)[1].lower() for enum, field in names)
-            for m in call(node, "GetReplication").members}
+    names = [
+        (kind.Role, "role"),
+        (kind.Presence, "presence"),
+        (kind.Health, "health"),
+        (kind.Wait, "wait"),
+    ]
+    return {
+        m.id: " ".join(
+            enum.Name(getattr(m, field)).split("_", 1)[1].lower() for enum, field in names
+        )
+        for m in call(node, "GetReplication").members
+    }
 
 
 def settled(nodes):
@@ -29,8 +67,14 @@ def settled(nodes):
 
 def shows(node, **want):
     """Waits for one metrics page with these values of ocache_replication_*."""
-    wait_for(lambda: want.items() <= {k.removeprefix("ocache_replication_"): v for k, v in node.metrics().items()}.items(),
-             90, f"{node.node_id} to show {want}")
+    wait_for(
+        lambda: (
+            want.items()
+            <= {k.removeprefix("ocache_replication_"): v for k, v in node.metrics().items()}.items()
+        ),
+        90,
+        f"{node.node_id} to show {want}",
+    )
 
 
 def share_with(node, node_id):
@@ -48,17 +92,55 @@ def test_a_stopped_node_is_reported_and_can_be_forgotten(replicas):
     one, two, three = r.nodes
     settled(r.nodes)
     share = share_with(one, "node2")
-    assert error_of(lambda: call(one, "Forget", node_id="node2"))[0] == grpc.StatusCode.FAILED_PRECONDITION
+    assert (
+        error_of(lambda: call(one, "Forget", node_id="node2"))[0]
+        == grpc.StatusCode.FAILED_PRECONDITION
+    )
     three.stop()
     r.write(one, count=60)
     wait_for(lambda: members(one)["node2"] == "full stopped down none", 60, "the stop")
-    wait_for(lambda: abs(call(one, "GetReplication").under_replicated_ppm / 1e6 - share) < 2e-6, 60, f"a share of {share}")
+    wait_for(
+        lambda: abs(call(one, "GetReplication").under_replicated_ppm / 1e6 - share) < 2e-6,
+        60,
+        f"a share of {share}",
+    )
     report = call(one, "GetReplication")
-    assert (report.node_id, report.mode, report.factor, report.next_factor) == ("node0", report.MODE_ON, 2, 2)
+    assert (report.node_id, report.mode, report.factor, report.next_factor) == (
+        "node0",
+        report.MODE_ON,
+        2,
+        2,
+    )
     assert report.members[2].hints > 0
-    shows(one, factor=2, fallback=0, unavailable_ratio=0, hints=report.members[2].hints, **{'members{health="down"}': 1})
+    shows(
+        one,
+        factor=2,
+        fallback=0,
+        unavailable_ratio=0,
+        hints=report.members[2].hints,
+        **{'members{health="down"}': 1},
+    )
 
     wait_for(lambda: one.sees(active=2), 60, "the node to leave the ring")
+    cli = cli_of(one)
+
+    def shown():
+        hints = sum(call(n, "GetReplication").members[2].hints for n in (one, two))
+        text = cli.ok("cluster", "topology").decode()
+        seen = json.loads(cli.ok("cluster", "topology", "--json"))["replication"]
+        return (
+            re.search(rf"^  node2 +- +down +full +stopped +{hints} +-$", text, re.M)
+            and f"Under-replicated: {-(-report.under_replicated_ppm // 1000) / 10}% of the ring"
+            in text
+            and (seen["under_replicated"], seen["members"][2]["hints"])
+            == (report.under_replicated_ppm / 1e6, hints)
+            and "Health: down\nRole: full\nPresence: stopped\n"
+            in cli.ok("cluster", "node", "node2").decode()
+            and json.loads(cli.ok("cluster", "node", "node2", "--json"))["replica"]["health"]
+            == "down"
+        )
+
+    wait_for(shown, 60, "the command line to show it")
     call(one, "Forget", node_id="node2")
     settled([one, two])
     shows(one, under_replicated_ratio=0, hints=0)
@@ -71,12 +153,18 @@ def test_drain_moves_every_key_and_the_last_node_refuses(replicas):
     one, two = r.nodes
     settled(r.nodes)
     r.write(one, count=100)
-    call(two, "Drain")
+    lines = (
+        cli_of(two).ok("cluster", "drain", "--json", "--interval", "50ms", timeout=120).splitlines()
+    )
+    assert json.loads(lines[-1]) == {"drained": "node1"}
+    assert all(json.loads(line)["draining"] == "node1" for line in lines[:-1])
     assert two.wait(120) == 0, two.log()
     settled([one])
     r.check(one)
-    assert error_of(lambda: call(one, "Drain")) == (grpc.StatusCode.FAILED_PRECONDITION,
-                                                    "no other member is up to take this node's keys")
+    assert error_of(lambda: call(one, "Drain")) == (
+        grpc.StatusCode.FAILED_PRECONDITION,
+        "no other member is up to take this node's keys",
+    )
 
 
 def test_a_node_without_replication_turns_it_off_for_all(replicas):
@@ -91,3 +179,123 @@ def test_a_node_without_replication_turns_it_off_for_all(replicas):
         assert (code, "-rejoin sync" in text) == (grpc.StatusCode.FAILED_PRECONDITION, True)
     plain.stop()
     shows(one, fallback=0)
+
+
+def test_drain_names_the_member_that_is_down(replicas):
+    r = replicas(3, 2)
+    one, two, three = r.nodes
+    settled(r.nodes)
+    r.write(one, count=60)
+    two.stop()
+    with draining(three) as process:
+        assert (
+            b"Waiting for node1, which is down: start it, or remove it with 'cluster forget'\n"
+            in process.stdout
+        )
+        shows(one, **{'awaited_members{reason="down"}': 1, 'member_roles{role="draining"}': 1})
+        wait_for(
+            lambda: b"Waiting for node1, which is down" in cli_of(one).ok("cluster", "topology"),
+            60,
+            "the reason",
+        )
+        wait_for(lambda: one.sees(active=2), 60, "the node to leave the ring")
+        assert cli_of(one).ok("cluster", "forget", "node1") == b"OK\n"
+        assert (
+            process.stdout.read().endswith(b"node2 has left the cluster\n")
+            and process.wait(60) == 0
+        )
+    assert three.wait() == 0
+    r.check(one)
+
+
+def test_a_drain_has_a_bar_and_survives_a_crash(replicas):
+    """At four values a second the drain cannot end before the crash."""
+    r = replicas(2, 1, "-migration-bytes-per-second", "16KiB")
+    one, two = r.nodes
+    settled(r.nodes)
+    with one.client() as c:
+        for i in range(1000):
+            r.values[f"k/{i}"] = b"v"
+            c.put(f"k/{i}", b"v")
+    screen, terminal = pty.openpty()
+    with open(screen, "rb", buffering=0) as output, draining(two, stdout=terminal) as process:
+        os.close(terminal)
+        seen = b""
+        while not re.search(
+            rb"\r\x1b\[K\[[#.]{20}\] \d\d?% of the keys copied, [\d.]+ MiB sent", seen
+        ):
+            seen += output.read(4096)
+        wait_for(
+            lambda: two.metrics()["ocache_replication_copy_remaining_entries"] > 0, 60, "progress"
+        )
+        wait_for(lambda: members(one)["node1"].startswith("draining"), 60, "the other node to know")
+        two.kill()
+        assert (
+            process.stderr.read()
+            == b"Error: node1 stopped before it was drained. Start it to continue.\n"
+        )
+        assert process.wait(60) == 1
+    two.args += ["-migration-bytes-per-second", "0"]
+    two.start(wait_ready=False)
+    assert two.wait(120) == 0, two.log()
+    r.check(one)
+
+
+def test_raising_the_factor_and_replacing_a_disk(replicas):
+    """The procedures of docs/object/cluster.md."""
+    r = replicas(2, 1)
+    settled(r.nodes)
+    r.write(r.nodes[0], count=60)
+    for node in r.nodes:
+        shows(node, factor=1)
+        node.stop()
+        node.args += ["-replication-factor", "2"]
+        node.start()
+    shows(r.nodes[0], factor=2, next_factor=2, under_replicated_ratio=0)
+    r.wait_for_copies(r.nodes, 2)
+    r.nodes[1].kill()
+    shutil.rmtree(r.nodes[1].directory)
+    r.nodes[1].start()
+    settled(r.nodes)
+    r.wait_for_copies(r.nodes, 2)
+    r.check(r.nodes[1])
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["kill", "pause"])
+def test_libocache_fails_over(replicas, fault):
+    """The ring lists the node as ACTIVE throughout, so only the client's own failover can help."""
+    r = replicas(3, 2, "-heartbeat-timeout", "10m")
+    one, _, victim = r.nodes
+    address = f"127.0.0.1:{victim.grpc_port}"
+    settled(r.nodes)
+    with library(f"127.0.0.1:{one.grpc_port}") as lib:
+        keys = [f"k{i}" for i in range(200)]
+        keys = [
+            key
+            for key, owner in zip(keys, lib.addresses_for(keys), strict=True)
+            if owner == address
+        ][:20]
+        with one.client() as c:
+            for key in keys:
+                c.put(key, b"old")
+        assert lib.values(keys) == [b"old"] * 20
+        victim.signal(fault)
+        wait_for(
+            lambda: all(" down " in members(n)["node2"] for n in r.nodes[:2]), 60, "the verdict"
+        )
+        assert lib.values(keys) == [b"old"] * 20
+        assert [lib.put(key, b"new") for key in keys] == [0] * 20
+        assert lib.values(keys) == [b"new"] * 20
+        assert lib.address_for(keys[0]) == address
+        if fault == signal.SIGKILL:
+            return
+        victim.signal(signal.SIGCONT)
+        settled(r.nodes)
+
+        def goes_there_again():
+            forwarded = 'ocache_cluster_route_requests_total{result="forwarded"}'
+            before = [n.metrics().get(forwarded) for n in r.nodes]
+            assert lib.values(keys) == [b"new"] * 20
+            return [n.metrics().get(forwarded) for n in r.nodes] == before
+
+        wait_for(goes_there_again, 60, "reads to go to the node directly")

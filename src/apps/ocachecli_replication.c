@@ -1,0 +1,243 @@
+/* The replication part of `cluster topology` and `cluster node`. Each node knows only its own hints
+ * and progress, so all are asked. */
+#include "apps/ocachecli_replication.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/mem.h"
+
+#define ASK_MS    3000u
+#define FIRST_MAX 4u /* nodes that are tried for the first report, after those of --addr */
+
+#define NAME_IN(names, value) ((size_t)(value) < OC_ARRAY_LEN(names) ? (names)[value] : "unknown")
+
+static const char *const modes[] = {"off", "starting", "on", "fallback"};
+static const char *const roles[] = {"joining", "full", "draining", "removed"};
+static const char *const presences[] = {"ready", "catching_up", "filling", "stopping", "stopped"};
+static const char *const healths[] = {"up", "suspect", "down"};
+
+const char *cli_wait_name(int wait) {
+    static const char *const names[] = {"none", "down", "restart", "copies", "hints"};
+
+    return NAME_IN(names, wait);
+}
+
+const char *cli_wait_reason(int wait) {
+    static const char *const reasons[] = {
+        "is ready", "is down: start it, or remove it with 'cluster forget'", "is restarting",
+        "is sending copies", "is delivering hints"};
+
+    return (size_t)wait < OC_ARRAY_LEN(reasons) ? reasons[wait] : "is not ready";
+}
+
+unsigned cli_percent(uint64_t done, uint64_t total) {
+    return total == 0 ? 0 : (unsigned)(100 * (double)done / (double)total);
+}
+
+/* ---- asking ---- */
+
+/* NULL unless the node has members. */
+static struct ocache_replication *ask(const struct cli *cli, const char *address) {
+    struct ocache_options opt = cli_operation(cli);
+    struct ocache_replication *report = NULL;
+
+    opt.deadline_ms = opt.deadline_ms != 0 ? opt.deadline_ms : ASK_MS;
+    if (!cli_interrupted() &&
+        ocache_replication_get(cli->client, address, &opt, &report, NULL) == 0 &&
+        report->member_count == 0) {
+        ocache_replication_free(OC_TAKE(report));
+    }
+    return report;
+}
+
+static size_t index_of(const struct cli_survey *s, const char *id) {
+    size_t at = 0;
+
+    while (at < s->report->member_count && strcmp(s->report->members[at].id, id) != 0) {
+        at++;
+    }
+    return at;
+}
+
+static void add_report(struct cli_survey *s, const struct ocache_replication *report) {
+    size_t count = s->report->member_count;
+    size_t self = index_of(s, report->node_id);
+
+    if (self < count) {
+        s->members[self].copy_done = report->copy_done;
+        s->members[self].copy_total = report->copy_total;
+    }
+    for (size_t i = 0; i < report->member_count; i++) {
+        size_t at = report->members[i].hints > 0 ? index_of(s, report->members[i].id) : count;
+
+        if (at < count) {
+            s->members[at].hints += report->members[i].hints;
+        }
+    }
+}
+
+struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_topology *t) {
+    struct cli_survey s = {0};
+
+    for (size_t i = 0; i < cli->opt->addr.count && s.report == NULL; i++) {
+        s.report = ask(cli, cli->opt->addr.items[i]);
+    }
+    for (size_t i = 0; i < t->node_count && i < FIRST_MAX && s.report == NULL; i++) {
+        s.report = ask(cli, t->nodes[i].listen_address);
+    }
+    s.members = s.report != NULL ? calloc(s.report->member_count, sizeof *s.members) : NULL;
+    if (s.members == NULL) {
+        ocache_replication_free(OC_TAKE(s.report));
+        return s;
+    }
+    add_report(&s, s.report);
+    for (size_t i = 0; i < s.report->member_count; i++) {
+        const struct ocache_member *m = &s.report->members[i];
+        bool other = m->health == OCACHE_HEALTH_UP && strcmp(m->id, s.report->node_id) != 0;
+        struct ocache_replication *report = other ? ask(cli, m->address) : NULL;
+
+        s.members[i].seen = m;
+        if (report != NULL) {
+            add_report(&s, report);
+        }
+        ocache_replication_free(report);
+    }
+    return s;
+}
+
+void cli_survey_done(struct cli_survey *s) {
+    ocache_replication_free(s->report);
+    free(s->members);
+}
+
+const struct cli_member *cli_survey_find(const struct cli_survey *s, const char *id) {
+    if (s->report == NULL) {
+        return NULL;
+    }
+    size_t at = index_of(s, id);
+
+    return at < s->report->member_count ? &s->members[at] : NULL;
+}
+
+/* ---- text ---- */
+
+static void print_progress(const struct cli_member *m) {
+    if (m->copy_total == 0) {
+        puts("-");
+    } else {
+        printf("%u%% of %" PRIu64 " keys\n", cli_percent(m->copy_done, m->copy_total),
+               m->copy_total);
+    }
+}
+
+static void print_cell(const char *text, int width) {
+    printf("  %s%*s", OC_SHOWN(text), width - cli_characters(text), "");
+}
+
+static void print_members(const struct cli_survey *s) {
+    int id_width = cli_characters("MEMBER");
+    int zone_width = cli_characters("ZONE");
+
+    for (size_t i = 0; i < s->report->member_count; i++) {
+        int id = cli_characters(s->members[i].seen->id);
+        int zone = cli_characters(s->members[i].seen->zone);
+
+        id_width = id > id_width ? id : id_width;
+        zone_width = zone > zone_width ? zone : zone_width;
+    }
+    print_cell("MEMBER", id_width);
+    print_cell("ZONE", zone_width);
+    puts("  HEALTH   ROLE      PRESENCE     HINTS FOR IT  COPYING");
+    for (size_t i = 0; i < s->report->member_count; i++) {
+        const struct ocache_member *m = s->members[i].seen;
+
+        print_cell(m->id, id_width);
+        print_cell(m->zone[0] != 0 ? m->zone : "-", zone_width);
+        printf("  %-7s  %-8s  %-11s  %-12" PRIu64 "  ", NAME_IN(healths, m->health),
+               NAME_IN(roles, m->role), NAME_IN(presences, m->presence), s->members[i].hints);
+        print_progress(&s->members[i]);
+    }
+}
+
+/* Rounded up, so that only nothing shows as 0. */
+static void print_share(const char *name, uint32_t ppm) {
+    uint64_t tenths = ((uint64_t)ppm + 999) / 1000;
+
+    printf("  %s: %" PRIu64 ".%" PRIu64 "%% of the ring\n", name, tenths / 10, tenths % 10);
+}
+
+void cli_survey_print(const struct cli_survey *s) {
+    const struct ocache_replication *r = s->report;
+
+    if (r == NULL) {
+        return;
+    }
+    printf("\nReplication (as %s sees it):\n  Factor: %" PRIu32, OC_SHOWN(r->node_id), r->factor);
+    if (r->next_factor != r->factor) {
+        printf(", changing to %" PRIu32, r->next_factor);
+    }
+    if (r->mode == OCACHE_REPLICATION_FALLBACK) {
+        puts(", because a node of the ring does not replicate");
+    } else {
+        putchar('\n');
+        print_share("Under-replicated", r->under_replicated_ppm);
+        print_share("Unavailable", r->unavailable_ppm);
+    }
+    for (size_t i = 0; i < r->member_count; i++) {
+        if (r->members[i].wait != OCACHE_WAIT_NONE) {
+            printf("  Waiting for %s, which %s\n", OC_SHOWN(r->members[i].id),
+                   cli_wait_reason(r->members[i].wait));
+        }
+    }
+    putchar('\n');
+    print_members(s);
+}
+
+void cli_member_print(const struct cli_member *m) {
+    if (m == NULL) {
+        return;
+    }
+    printf("Zone: %s\nHealth: %s\nRole: %s\nPresence: %s\nHints For It: %" PRIu64 "\nCopying: ",
+           OC_SHOWN(m->seen->zone[0] != 0 ? m->seen->zone : "-"), NAME_IN(healths, m->seen->health),
+           NAME_IN(roles, m->seen->role), NAME_IN(presences, m->seen->presence), m->hints);
+    print_progress(m);
+}
+
+/* ---- JSON ---- */
+
+void cli_print_json_text(const char *before, const char *text) {
+    fputs(before, stdout);
+    if (cli_print_json_string(text, strlen(text)) != 0) {
+        fputs("\"\"", stdout); /* out of memory; cli_flush reports a failed write */
+    }
+}
+
+void cli_member_print_json(const struct cli_member *m) {
+    const struct ocache_member *seen = m->seen;
+
+    cli_print_json_text("{\"id\": ", seen->id);
+    cli_print_json_text(", \"address\": ", seen->address);
+    cli_print_json_text(", \"zone\": ", seen->zone);
+    printf(", \"health\": \"%s\", \"role\": \"%s\", \"presence\": \"%s\", \"wait\": \"%s\"",
+           NAME_IN(healths, seen->health), NAME_IN(roles, seen->role),
+           NAME_IN(presences, seen->presence), cli_wait_name(seen->wait));
+    printf(", \"hints\": %" PRIu64 ", \"copy_done\": %" PRIu64 ", \"copy_total\": %" PRIu64 "}",
+           m->hints, m->copy_done, m->copy_total);
+}
+
+void cli_survey_print_json(const struct cli_survey *s) {
+    const struct ocache_replication *r = s->report;
+
+    cli_print_json_text("{\n    \"node_id\": ", r->node_id);
+    printf(",\n    \"mode\": \"%s\",\n    \"factor\": %" PRIu32 ",\n    \"next_factor\": %" PRIu32,
+           NAME_IN(modes, r->mode), r->factor, r->next_factor);
+    printf(",\n    \"under_replicated\": %g,\n    \"unavailable\": %g,\n    \"members\": [",
+           r->under_replicated_ppm / 1e6, r->unavailable_ppm / 1e6);
+    for (size_t i = 0; i < r->member_count; i++) {
+        printf("%s\n      ", i == 0 ? "" : ",");
+        cli_member_print_json(&s->members[i]);
+    }
+    printf("\n    ]\n  }");
+}

@@ -1,0 +1,38 @@
+/* What `ocachecli cluster` shows of replication. */
+#ifndef OC_APPS_OCACHECLI_REPLICATION_H
+#define OC_APPS_OCACHECLI_REPLICATION_H
+
+#include "apps/ocachecli.h"
+
+struct cli_member {
+    const struct ocache_member *seen; /* as the first node reports it */
+    uint64_t hints;                   /* that all nodes which answered hold for it */
+    uint64_t copy_done, copy_total;   /* as it reports itself */
+};
+
+/* One node's report, with the hints and the progress of every member that is up. */
+struct cli_survey {
+    struct ocache_replication *report; /* NULL: no node that was asked has replication */
+    struct cli_member *members;        /* report->member_count of them */
+};
+
+struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_topology *t);
+void cli_survey_done(struct cli_survey *s);
+const struct cli_member *cli_survey_find(const struct cli_survey *s, const char *id);
+
+/* The two that print text print nothing without a report or a member. */
+void cli_survey_print(const struct cli_survey *s);
+void cli_survey_print_json(const struct cli_survey *s);
+void cli_member_print(const struct cli_member *m);
+void cli_member_print_json(const struct cli_member *m);
+
+/* "down", "copies" and so on, for enum ocache_wait. */
+const char *cli_wait_name(int wait);
+/* As it continues "waiting for node1, which ". */
+const char *cli_wait_reason(int wait);
+/* Rounded down; 0 when `total` is. */
+unsigned cli_percent(uint64_t done, uint64_t total);
+/* Prints `before` unchanged, then `text` as a JSON string. */
+void cli_print_json_text(const char *before, const char *text);
+
+#endif
