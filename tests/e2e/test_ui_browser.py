@@ -12,6 +12,7 @@ import pytest
 import browser
 from cluster import Member, all_see, free_ports
 from harness import wait_for
+from test_replication_admin import settled
 from test_ui import HOSTILE, data
 
 pytestmark = pytest.mark.browser
@@ -125,3 +126,27 @@ def test_it_fits_and_follows_the_colour_scheme(ring, tmp_path, place, dark):
     if os.environ.get("OC_PICTURES"):
         os.makedirs(os.environ["OC_PICTURES"], exist_ok=True)
         shutil.copy(path, os.environ["OC_PICTURES"])
+
+
+def test_a_dead_replica_shows_before_the_heartbeat_timeout(tmp_path):
+    gossip = free_ports(2)
+    args = ("-replication-factor", "2", "-lease-duration", "4s", "-heartbeat-timeout", "10m", "-zone", "<i>z")
+    one, two = nodes = [Member(tmp_path / str(i), name, gossip[i], gossip, *args) for i, name in enumerate(["node-1", HOSTILE])]
+    try:
+        for n in nodes:
+            n.start()
+        all_see(nodes, active=2)
+        settled(nodes)
+        two.kill()
+        wait_for(lambda: one.metrics()['ocache_replication_members{health="down"}'] == 1, 60, "the verdict")
+        with one.client() as c:
+            for i in range(7):
+                c.put(f"k{i}", b"v")
+        dom = browser.text_of(one.url("/ui"))
+    finally:
+        for n in nodes:
+            n.close()
+    escaped = HOSTILE.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    assert f"Replicas that do not answer: {escaped} (down)." in dom and "✕ down" in dom
+    assert f"<strong>{escaped}</strong>: down, zone &lt;i&gt;z, 7 hints wait for it." in dom
+    assert "<dt>Under-replicated</dt><dd>100.0&nbsp;% of the ring</dd>" in dom and "<img" not in dom

@@ -5,6 +5,7 @@
 
 #include "core/codec/json.h"
 #include "object/admin/admin.h"
+#include "object/admin/replication.h"
 #include "object/admin/ui.h"
 #include "object/remote/ring_peers.h"
 #include "io/host/process.h"
@@ -15,6 +16,8 @@
  */
 #define NODE_BYTES ((size_t)12 * OC_RING_TEXT_MAX + 512)
 #define TAIL_BYTES ((size_t)32 << 10)
+/* Replicas come first, and leave at least half of the room to the ring. */
+#define REPLICAS_BYTES (DATA_BYTES / 4)
 
 /* The build makes these from ui/. */
 extern const unsigned char oc_ui_html[], oc_ui_js[];
@@ -199,6 +202,53 @@ static void put_cluster(struct oc_json *j, struct oc_svc *s, bool isolated) {
     ring_copy_done(&c);
 }
 
+static bool is_ordinary(const struct oc_report_member *m) {
+    return m->health == OC_HEALTH_UP && m->role == OC_ROLE_FULL &&
+           m->presence == OC_PRESENCE_READY && m->wait == OC_WAIT_NONE && m->hints == 0;
+}
+
+/* Lists only the members that need attention, as many as fit. */
+static void put_replication(struct oc_json *j, struct oc_svc *s) {
+    OC_CLEANUP(oc_report_done) struct oc_report report = {0};
+    int r = oc_report_take(s, &report);
+    const char *comma = "";
+
+    j->r = j->r == 0 ? r : j->r;
+    if (report.layout == NULL) {
+        oc_json_put(j, ",\"replication\":null");
+        return;
+    }
+    oc_json_bool(j, ",\"replication\":{\"fallback\":", report.mode == OC_REPORT_FALLBACK);
+    oc_json_number(j, ",\"factor\":", report.factor);
+    oc_json_number(j, ",\"nextFactor\":", report.next_factor);
+    oc_json_number(j, ",\"underReplicatedPpm\":", report.under_replicated_ppm);
+    oc_json_number(j, ",\"unavailablePpm\":", report.unavailable_ppm);
+    oc_json_number(j, ",\"hints\":", report.status.hints);
+    oc_json_number(j, ",\"copyDone\":", report.copy_done);
+    oc_json_number(j, ",\"copyTotal\":", report.copy_total);
+    oc_json_number(j, ",\"bytesSent\":", report.status.bytes_pushed);
+    oc_json_number(j, ",\"members\":", report.count);
+    oc_json_put(j, ",\"notable\":[");
+    for (uint32_t i = 0; i < report.count && j->buf.len < REPLICAS_BYTES; i++) {
+        const struct oc_report_member *m = &report.members[i];
+
+        if (is_ordinary(m)) {
+            continue;
+        }
+        oc_json_put(j, comma);
+        oc_json_string(j, "{\"id\":", m->seat->id);
+        oc_json_string(j, ",\"zone\":", m->seat->zone);
+        oc_json_number(j, ",\"health\":", m->health);
+        oc_json_number(j, ",\"role\":", m->role);
+        oc_json_number(j, ",\"presence\":", m->presence);
+        oc_json_number(j, ",\"wait\":", m->wait);
+        oc_json_number(j, ",\"hints\":", m->hints);
+        oc_json_put(j, "}");
+        comma = ",";
+    }
+    oc_json_put(j, "]}");
+}
+
 static void put_history(struct oc_json *j, struct oc_ui *ui) {
     static const char *const names[OC_UI_COUNTS] = {
         [OC_UI_CALLS] = "calls",         [OC_UI_ERRORS] = "errors",
@@ -231,6 +281,7 @@ void oc_ui_data(struct oc_http *req, void *service) {
     oc_buf_init(&j.buf, DATA_BYTES);
     enum oc_svc_part part = oc_svc_part(s, &isolated);
     put_node(&j, s, part);
+    put_replication(&j, s);
     put_cluster(&j, s, isolated);
     put_history(&j, s->ui);
     if (j.r == 0) {

@@ -42,13 +42,14 @@
     svg.replaceChildren(...parts, ...labels);
     svg.setAttribute("aria-label", "Ring: " + (nodes.filter((n) => n.owned > 0).map((n) => `${n.id} ${percent(n.owned / 4294967296)}`).join(", ") || "no active node"));
   }
-  const STATES = { active: "● active", joining: "◐ joining", leaving: "◑ leaving", down: "✕ down", left: "○ left" };
+  const STATES = { active: "● active", joining: "◐ joining", leaving: "◑ leaving", suspect: "? suspect", down: "✕ down", left: "○ left" };
   const BREAKERS = ["", "circuit half open", "circuit open"];
   function linkTo(n) { // the page of another node, when its address is one that a browser can ask
     if (n.self || !/^[A-Za-z0-9.\-]+:[0-9]+$|^\[[0-9a-fA-F:.]+\]:[0-9]+$/.test(n.address)) return null;
     return node("a", { href: location.protocol + "//" + n.address + "/ui", rel: "noreferrer" }, n.address);
   }
-  function drawNodes(cluster) {
+  function drawNodes(cluster, replication) {
+    const health = new Map(replication ? replication.notable.map((m) => [m.id, m.health]) : []); // known before the heartbeat timeout
     const focus = document.activeElement && document.activeElement.dataset ? document.activeElement.dataset.node : undefined;
     const rows = cluster.nodes.map((n, i) => {
       const row = node("tr"), name = node("td", { class: "name" }), no = node("td", { class: "no" }), addr = node("span", { class: "addr" });
@@ -59,7 +60,8 @@
       addr.append(linkTo(n) || n.address || "no address");
       name.append(n.id, n.self ? node("span", { class: "faint" }, " (this node)") : "", addr);
       if (BREAKERS[n.breaker]) name.append(node("strong", {}, "Breaker " + BREAKERS[n.breaker]));
-      row.append(no, name, node("td", { class: "state" + (n.state === "active" ? "" : " bad") }, STATES[n.state] || n.state),
+      const state = n.state !== "down" && health.get(n.id) ? HEALTHS[health.get(n.id)] : n.state;
+      row.append(no, name, node("td", { class: "state" + (state === "active" ? "" : " bad") }, STATES[state] || state),
         node("td", { class: "num share", "data-label": "Share" }, percent(n.owned / 4294967296)),
         node("td", { class: "num", "data-label": "Tokens" }, String(n.tokens)),
         node("td", { class: "num", "data-label": "Calls" }, n.self ? "–" : count(n.calls)));
@@ -70,6 +72,26 @@
     const more = cluster.members - cluster.nodes.length;
     $("nodes-more").hidden = !(more > 0);
     $("nodes-more").textContent = `… and ${more} more, not shown.`;
+  }
+
+  // ---- replication: the numbers are those of ocache.v1.Replication ----
+  const HEALTHS = ["up", "suspect", "down"], ROLES = ["joining", "", "draining"];
+  const PRESENCES = ["", "catching up", "receiving copies", "stopping", "stopped"];
+  const WAITS = ["", "to return or be forgotten", "to restart", "to send its copies", "to deliver its hints"];
+  function drawReplication(r) {
+    $("replication").hidden = !r;
+    if (!r) return;
+    const share = (ppm) => (r.fallback ? "unknown" : percent(ppm / 1e6) + " of the ring");
+    facts($("replication-facts"), [["Factor", r.factor + (r.nextFactor !== r.factor ? ", changing to " + r.nextFactor : "")],
+      ["Under-replicated", share(r.underReplicatedPpm)], ["Unavailable", share(r.unavailablePpm)], ["Hints on this node", count(r.hints)],
+      ["Copying from this node", r.copyTotal > 0 ? `${percent(r.copyDone / r.copyTotal)} of ${count(r.copyTotal)} keys` : "nothing"], ["Copied since start", bytes(r.bytesSent)]]);
+    const lines = r.notable.map((m) => {
+      const line = node("p", { class: "id" });
+      const words = [HEALTHS[m.health], ROLES[m.role], PRESENCES[m.presence], m.zone && "zone " + m.zone, m.hints > 0 && count(m.hints) + " hints wait for it"];
+      line.append(node("strong", {}, m.id), `: ${words.filter(Boolean).join(", ")}.`, m.wait ? ` The pending change waits for it ${WAITS[m.wait]}.` : "");
+      return line;
+    });
+    $("replicas").replaceChildren(...(lines.length ? lines : [node("p", { class: "faint" }, `Members: ${r.members}, all up to date.`)]));
   }
 
   // ---- traffic ----
@@ -126,6 +148,10 @@
     if (c && c.isolated) list.push("Isolated: this node expects peers and sees none. It serves every key alone and cannot read their values.");
     const down = c ? c.nodes.filter((n) => n.state === "down") : [];
     if (down.length) list.push(`No heartbeat from: ${down.map((n) => n.id).join(", ")}. Other nodes serve their keys.`);
+    const r = data.replication, failing = r ? r.notable.filter((m) => m.health > 0) : [];
+    if (failing.length) list.push(`Replicas that do not answer: ${failing.map((m) => `${m.id} (${HEALTHS[m.health]})`).join(", ")}.`);
+    if (r && r.fallback) list.push("Replication is off, because a node of the ring does not replicate. Each key has one copy.");
+    if (r && r.unavailablePpm > 0) list.push(`${percent(r.unavailablePpm / 1e6)} of the keys cannot be served: too few nodes are up.`);
     return list.join(" ");
   }
   function draw() {
@@ -141,9 +167,10 @@
     $("cluster").hidden = !c;
     if (c) {
       drawRing(c);
-      drawNodes(c);
+      drawNodes(c, data.replication);
       $("ring-facts").textContent = c.epoch ? `Epoch ${c.epoch}, the same on every node that sees the same ring. Replication factor ${c.replication}. Isolated: ${c.isolated ? "yes" : "no"}.` : "This node has not received the ring yet.";
     }
+    drawReplication(data.replication);
     drawTraffic(data);
   }
   function failed(text) {
