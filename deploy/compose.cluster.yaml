@@ -8,6 +8,7 @@ x-node: &node
   image: ocache
   ulimits:
     nofile: 65536
+  # More than -handoff-timeout, -drain-timeout and the time of a checkpoint.
   stop_grace_period: 90s
   restart: unless-stopped
 x-environment: &environment
@@ -19,7 +20,8 @@ x-environment: &environment
   OCACHE_TTL: ${OCACHE_TTL:-0}
   OCACHE_MAX_DISK_USAGE: ${OCACHE_MAX_DISK_USAGE:-0}
   OCACHE_MAX_VALUE_SIZE: ${OCACHE_MAX_VALUE_SIZE:-1GiB}
-  OCACHE_REJOIN: ${OCACHE_REJOIN:-keep}
+  OCACHE_REJOIN: ${OCACHE_REJOIN:-sync}
+  OCACHE_REPLICATION_FACTOR: ${OCACHE_REPLICATION_FACTOR:-1}
 
 services:
   node1:

@@ -27,7 +27,7 @@ spec:
     - {name: grpc, port: 9000, targetPort: grpc, appProtocol: kubernetes.io/h2c}
     - {name: http, port: 9001, targetPort: http}
 ---
-# Never more than one node away by anybody's will: there is one copy of each value.
+# Evict one node at a time, so that the others can take over its keys.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -82,7 +82,7 @@ spec:
         prometheus.io/path: /metrics
     spec:
       automountServiceAccountToken: false
-      # preStop, -drain-timeout, leaving the gossip, the checkpoint.
+      # preStop, -handoff-timeout, -drain-timeout, leaving the gossip, the checkpoint.
       terminationGracePeriodSeconds: 90
       securityContext:
         runAsNonRoot: true
@@ -94,6 +94,11 @@ spec:
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: ocache}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app.kubernetes.io/name: ocache}
@@ -111,6 +116,10 @@ spec:
             - -node-id=$(POD_NAME)
             - -cluster-addr=:7000
             - -seeds=ocache-nodes:7000
+            - -rejoin=sync
+            # With 2, a crash of one node loses nothing.
+            - -replication-factor=1
+            - -zone=$(POD_ZONE)
             # Keeps clusters apart. With "accept", nodes without a label can be upgraded one by one.
             - -gossip-label=ocache.$(POD_NAMESPACE)
             - -gossip-label-mode=accept
@@ -121,6 +130,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Empty, which means no zone, unless Kubernetes copies the node's topology labels to its pods.
+            - name: POD_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
           ports:
             - {name: grpc, containerPort: 9000}
             - {name: http, containerPort: 9001}

@@ -154,7 +154,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} nodes of the cluster {{ $labels.job }} are down"
-          description: "Other nodes own their keys, which are now misses. A node stops counting ten minutes after its last heartbeat."
+          description: "Other nodes serve their keys, as misses at factor 1. A node stops counting ten minutes after its last heartbeat."
       - alert: OcacheRingsDiffer
         expr: max by (job) (ocache_cluster_epoch > 0) != min by (job) (ocache_cluster_epoch > 0)
         for: 10m
@@ -197,3 +197,58 @@ groups:
         annotations:
           summary: "Another process uses the node id of {{ $labels.instance }}"
           description: "The log names the other process. Give one of them a new id and an empty data directory."
+
+      - alert: OcacheReplicaDown
+        expr: max by (job) (ocache_replication_members{health="down"}) > 0
+        for: 3m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} replicas of {{ $labels.job }} are down or stopped"
+          description: "Start them, or run ocachecli cluster forget. They are removed after ten minutes."
+      - alert: OcacheUnderReplicated
+        expr: max by (job) (ocache_replication_under_replicated_ratio) > 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the keys of {{ $labels.job }} have too few copies"
+          description: "A node is down or still receiving copies, or there are fewer nodes than the factor."
+      - alert: OcacheKeysUnavailable
+        expr: ocache_replication_unavailable_ratio > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve {{ $value | humanizePercentage }} of the keys"
+          description: "It sees no majority of their owners, or fewer nodes than -min-members."
+      - alert: OcacheReplicationOff
+        expr: max by (job) (ocache_replication_fallback) == 1
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.job }} runs without replication"
+          description: "A Go node, an earlier release or a node with -rejoin keep or drop is in the ring. Each key has one copy and may be stale."
+      - alert: OcacheMigrationStuck
+        expr: sum by (job) (ocache_replication_awaited_members) > 0 and sum by (job) (rate(ocache_replication_keys_offered_total[5m])) == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A join, drain or change of the factor in {{ $labels.job }} makes no progress"
+          description: "ocachecli cluster topology names the member that it waits for."
+      - alert: OcacheHintsPending
+        expr: ocache_replication_hints > 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has held hints for half an hour"
+          description: "A node keeps failing, or cannot store the writes that it missed."
+      - alert: OcacheHintsOverflowed
+        expr: increase(ocache_replication_hint_overflows_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} ran out of memory for hints"
+          description: "The node that missed the writes drops its values when it returns. Raise -hint-memory."
+      - alert: OcacheJournalFails
+        expr: increase(ocache_replication_journal_failures_total[10m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its replication journal"
+          description: "Writes that need a hint fail. Check the disk and its free space."

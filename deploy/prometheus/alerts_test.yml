@@ -267,3 +267,85 @@ tests:
       - expr: ALERTS{alertname="OcacheLogFails"}
         eval_time: 30m
         exp_samples: []
+
+  - name: OcacheReplicaDown fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_members{health="down", job="a", instance="a"}', values: "1x40"}
+      - {series: 'ocache_replication_members{health="down", job="b", instance="b"}', values: "1x1 0x39"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheReplicaDown", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
+  - name: OcacheUnderReplicated fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_under_replicated_ratio{job="a", instance="a"}', values: "0.4x40"}
+      - {series: 'ocache_replication_under_replicated_ratio{job="b", instance="b"}', values: "0.4x12 0x28"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheUnderReplicated", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
+  - name: OcacheKeysUnavailable fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_unavailable_ratio{job="a", instance="a"}', values: "0.1x40"}
+      - {series: 'ocache_replication_unavailable_ratio{job="b", instance="b"}', values: "0x40"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheKeysUnavailable", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
+  - name: OcacheReplicationOff fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_fallback{job="a", instance="a"}', values: "1x40"}
+      - {series: 'ocache_replication_fallback{job="b", instance="b"}', values: "1x20 0x20"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheReplicationOff", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
+  - name: OcacheMigrationStuck fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_awaited_members{reason="down", job="a", instance="a"}', values: "1x40"}
+      - {series: 'ocache_replication_awaited_members{reason="down", job="b", instance="b"}', values: "1x40"}
+      - {series: 'ocache_replication_keys_offered_total{job="a", instance="a"}', values: "5x40"}
+      - {series: 'ocache_replication_keys_offered_total{job="b", instance="b"}', values: "0+100x40"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheMigrationStuck", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
+  - name: OcacheHintsPending fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_hints{job="a", instance="a"}', values: "9x40"}
+      - {series: 'ocache_replication_hints{job="b", instance="b"}', values: "9x9 0x31"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheHintsPending", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
+  - name: OcacheHintsOverflowed fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_hint_overflows_total{job="a", instance="a"}', values: "0x10 1x30"}
+      - {series: 'ocache_replication_hint_overflows_total{job="b", instance="b"}', values: "0x40"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheHintsOverflowed", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
+  - name: OcacheJournalFails fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_journal_failures_total{job="a", instance="a"}', values: "0+1x40"}
+      - {series: 'ocache_replication_journal_failures_total{job="b", instance="b"}', values: "0x40"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheJournalFails", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]

@@ -11,6 +11,7 @@ import yaml
 from cli import clean_env, console_steps, tool
 from cluster import Member, all_see, free_ports
 from harness import ROOT, Node, binary, http_get, wait_for
+from test_replication_admin import settled
 
 DEPLOY = os.path.join(ROOT, "deploy")
 
@@ -47,6 +48,7 @@ def test_the_commands_of_the_guide(tmp_path):
             wait_for(n.ready, 60, n.node_id)
         all_see(nodes, active=3)
         wait_for(lambda: len({n.epoch() for n in nodes}) == 1, 30, "one epoch")
+        settled(nodes)
         env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"], HTTP1=nodes[0].url(""),
                         **{f"NODE{i + 1}": f"127.0.0.1:{n.grpc_port}" for i, n in enumerate(nodes)})
         steps = console_steps("object/cluster")
@@ -92,7 +94,7 @@ def test_services_select_the_pods_and_name_their_ports():
 def test_the_pod_has_the_image_s_user_and_time_to_stop():
     """And as little power as it needs."""
     assert pod()["securityContext"]["runAsUser"] == 1000 and "USER 1000" in read("deploy", "Dockerfile")
-    assert pod()["terminationGracePeriodSeconds"] >= 60
+    assert pod()["terminationGracePeriodSeconds"] >= 60  # preStop 5 s, handover 22 s, requests 10 s, gossip 7 s, checkpoint
     inner = pod()["containers"][0]["securityContext"]
     assert inner["readOnlyRootFilesystem"] and not inner["allowPrivilegeEscalation"] and inner["capabilities"] == {"drop": ["ALL"]}
 
@@ -105,6 +107,7 @@ def arguments(i, gossip):
         name, _, value = a.partition("=")
         assert f"\n  {name} " in usage() or f"\n  {name}\n" in usage(), name
         value = value.replace("$(POD_NAME)", f"ocache-{i}").replace("$(POD_NAMESPACE)", "default")
+        value = value.replace("$(POD_ZONE)", "zone-a" if i else "")
         assert "$" not in value
         if name in ("-disk", "-listen-addr", "-listen-http", "-advertise-addr"):
             continue  # the harness gives the first three
@@ -114,7 +117,7 @@ def arguments(i, gossip):
             value = ",".join(f"127.0.0.1:{p}" for p in gossip)  # as the headless Service's name: one's own among them
         if name == "-max-disk-usage":
             value = "256MiB"
-        args.append(f"{name}={value}" if value else name)
+        args.append(f"{name}={value}" if "=" in a else name)
     return args
 
 
@@ -134,6 +137,7 @@ def test_nodes_with_the_options_of_the_pod_form_a_ring_and_pass_their_probes(tmp
         for n in nodes:
             wait_for(lambda n=n: probe(n, "readinessProbe") == 200, 60, "readiness")
             wait_for(lambda n=n: n.metrics()['ocache_cluster_nodes{status="active"}'] == 3, 60, "the ring")
+            wait_for(lambda n=n: n.metrics()['ocache_replication_members{health="up"}'] == 3, 60, "replication")
         for n in nodes:
             assert n.stop() == 0
     finally:

@@ -30,7 +30,7 @@ QUIET = {
     "states of replication that pass quickly or need other options: see test_replication_admin.py": [
         r"replication_(fallback|unavailable|awaited|copy_|pending_writes|hint_overflows|repairs|completed_writes|rejoins)",
         r'replication_member.*"(suspect|joining|draining|catching_up|filling|stopping)"'],
-    "other options: TLS, -rejoin drop": [r"_tls_", r'reason="stale"'],
+    "other options: TLS, -rejoin keep or drop": [r"_tls_", r'reason="stale"', r"circuit_breaker_opened"],
 }
 
 
@@ -115,6 +115,10 @@ def test_every_series_moves(cluster):
             everything(n)
         nodes[2].kill()
         wait_for(lambda: read_small() or nodes[0].sees(active=2, down=1), 60, "a silent node")
+        with nodes[0].client() as c:
+            for i in range(60):
+                c.put(f"hinted/{i}", b"v")
+        wait_for(lambda: "ocache_replication_hints" in moved, 60, "the watchers to see hints")
         nodes[2].args += ["-sync", "always"]
         nodes[2].start()
         wait_for(lambda: nodes[0].sees(active=3), 60, "the third node again")
