@@ -98,6 +98,9 @@ int main(int argc, char **argv) {
         oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.msg));
         code = 1;
     }
+    /* SIGTERM stays blocked. Wrappers such as timeout(1) send it to the process and then to its
+     * group, and an exit on the second one would leave the node id registered. */
+    (void)sigdelset(&signals, SIGTERM); /* valid arguments */
     oc_accept_second_signal(&signals);
     if (!oc_kv_manager_stop(&manager)) {
         oc_log(OC_LOG_ERROR, "the shutdown did not finish in time");

@@ -246,6 +246,18 @@ def test_a_duplicate_node_id_exits_and_a_graceful_stop_frees_it(kv):
     second.start()
 
 
+def test_a_second_sigterm_does_not_cut_the_shutdown_short(kv):
+    """timeout(1) sends two. The stopped etcd keeps the shutdown waiting for the second one."""
+    etcd = kv.etcd()
+    manager = kv.member(etcd, "a", ["a"])
+    etcd.pause()
+    manager.process.terminate()
+    wait_for(lambda: "INFO stopping" in manager.log(), "the shutdown to begin")
+    manager.process.terminate()
+    etcd.resume()
+    assert manager.wait() == 0
+
+
 def queries_at_once(manager, blocks, chains):
     """Starts the queries while the manager is stopped, so that all their fetches overlap."""
     for keys in chains:
