@@ -473,9 +473,10 @@ static void on_tcp_ended(void *user, int code) {
         client_conn_kill(conn, "TLS: %s", tls);
         return;
     }
-    if (code == 0 && !conn->ready && conn->ch->cfg.tls == NULL) {
-        client_conn_kill(conn, "connection closed by the server immediately: it requires TLS or "
-                               "has too many connections");
+    if (code == 0 && !conn->ready) {
+        client_conn_kill(
+            conn, "connection closed by the server immediately: it %s or has too many connections",
+            conn->ch->cfg.tls == NULL ? "requires TLS" : "does not speak TLS");
         return;
     }
     client_conn_kill(conn, code == 0 ? "connection closed by the server" : "connection lost");

@@ -290,6 +290,13 @@ def test_etcd_with_client_certificates(kv, pki):
     wait_for(a.is_ready, "the registration")
 
 
+def test_https_to_an_etcd_without_tls_names_the_cause(kv, pki):
+    etcd = kv.etcd()
+    etcd.endpoint = f"https://127.0.0.1:{etcd.port}"
+    a = kv.member(etcd, "a", ["a"], f"--etcd-ca={pki.path('ca.pem')}", start=False)
+    etcd_error(a.start(ready=False), "does not speak TLS")
+
+
 def test_etcd_that_offers_only_tls_1_2(kv, pki):
     etcd = kv.etcd()
     port = kv.enter_context(tls_1_2_in_front_of(etcd.port, pki))
