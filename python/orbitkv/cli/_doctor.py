@@ -102,6 +102,13 @@ def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
         covered = len(served) == len(cluster["shards"])
         effect = "other replicas answer" if covered else "most remote lookups miss"
         raise Failure(f"absent catalog nodes: {', '.join(sorted(absent))}; {effect}")
+    if planned := cluster.get("placement", {}).get("next"):
+        names = ", ".join(n["node_id"] for n in planned["nodes"] if n["state"] == "absent")
+        if names:
+            raise Failure(
+                f"a change of the placement waits for absent nodes: {names}; start them, or "
+                "replace the change with `orbitkv placement set`"
+            )
     manager.at(manager.address, timeout_s=40).call("POST", "/cache/sync")
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 
-from ._manager import Failure, Manager, print_table, size
+from ._manager import Failure, Manager, print_table, printable, size
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -14,13 +15,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     manager = Manager.of(args, timeout_s=30)
+    namespaces = manager.call("GET", "/namespaces")["namespaces"]
     if args.name is not None:
         if not (args.name.isascii() and args.name.isalnum()):
             raise Failure(f"{args.name!r} is not a name that `orbitkv drop` lists")
         reply = manager.call("POST", f"/cache/drop?namespace={args.name}")
         print(json.dumps(reply) if args.json else "dropped on every registered manager")
+        if args.name.lower() not in ("all", *(n["name"] for n in namespaces)):
+            warning = f"{manager.address} had no such namespace; check the name"
+            print(printable(f"orbitkv: warning: {warning}"), file=sys.stderr)
         return 0
-    namespaces = manager.call("GET", "/namespaces")["namespaces"]
     if args.json:
         print(json.dumps(namespaces, indent=2))
         return 0

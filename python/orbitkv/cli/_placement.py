@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 import time
 from collections.abc import Callable
 from typing import Any
@@ -69,6 +70,9 @@ def _set(manager: Manager, args: argparse.Namespace) -> dict[str, Any]:
     placement = _wait(manager, is_wanted, _WRITE_S)
     if not is_wanted(placement) and placement["generation"] == before["generation"]:
         raise Failure("etcd did not confirm the change; check `orbitkv placement show`")
+    if placement["next"] is not None and args.timeout > 0:
+        note = f"waiting up to {args.timeout:g} s for the new nodes; Ctrl-C ends only the wait"
+        print(note, file=sys.stderr)
     placement = _wait(manager, lambda p: p["next"] is None or not is_wanted(p), args.timeout)
     if not is_wanted(placement):
         raise Failure("another change replaced this one; check `orbitkv placement show`")

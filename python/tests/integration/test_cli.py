@@ -12,7 +12,7 @@ import threading
 
 import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, payload, wait_for
-from kvpeers import count_remote_hits
+from kvpeers import count_remote_hits, registration
 
 TRACE = [[1, 2, 3], [1, 2, 4, 5], [], [9, 2], [1, 2, 4]]  # 12 blocks, of which 2 + 3 hit
 LINES = [json.dumps({"timestamp": 0, "hash_ids": ids}) for ids in TRACE]
@@ -167,6 +167,24 @@ def test_drop_lists_namespaces_and_drops_one(manager):
     assert row[1:] == ["256", "B", "1", "0", "engine"]
     assert [run(manager, "drop", name).returncode for name in ("a b", "abc", row[0])] == [1, 1, 0]
     assert (old.lookup([b"a"]), other.lookup([b"a"])) == (0, 1)
+
+
+def test_drop_warns_of_a_name_that_the_manager_does_not_have(manager):
+    blocks = manager.connect().namespace("model", 256)
+    assert blocks.save([b"a"], bytes(256)) == 1
+    [listed] = json.loads(run(manager, "drop", "--json").stdout)
+    mistyped = run(manager, "drop", "0" * 64)
+    assert mistyped.returncode == 0 and "had no such namespace" in mistyped.stderr
+    assert [run(manager, "drop", name).stderr for name in (listed["name"], "all")] == ["", ""]
+
+
+def test_a_change_of_the_placement_that_waits_for_an_absent_node_is_reported(kv):
+    etcd, (a, b) = joined(kv, "a", "b", catalog_nodes=["a"])
+    b.kill()  # It stays a member until its lease ends.
+    done = run(a, "placement", "set", "b", "--timeout=0.1")
+    assert done.returncode == 1 and "waiting up to 0.1 s for the new nodes" in done.stderr
+    etcd.call("lease/revoke", ID=registration(etcd, "b")["lease"])
+    wait_problem(a, "catalog", "waits for absent nodes: b", well="ready")
 
 
 def test_one_block_can_be_evicted(manager):
