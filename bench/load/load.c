@@ -1,17 +1,18 @@
 /* A gRPC load generator on bare nghttp2, independent of our client: one thread, one epoll.
  *
  *   load ADDR:PORT OP -n REQUESTS -c CONNECTIONS -m STREAMS [-k KEYS] [-s VALUE_BYTES] [-r SEED]
- *        [-u] [-a USER_AGENT]
+ *        [-u] [-a USER_AGENT] [-f KEY_FILE]
  *
  * OP: put      PutObject of VALUE_BYTES (small), key user%016x of a uniform key number
- *     preload  as put, but every key once, in order (REQUESTS is set to KEYS)
+ *     preload  as put, but every key once, in order (REQUESTS is set to KEYS); large values too
  *     get      Get of a uniform key
  *     stream   Put as a client stream, VALUE_BYTES in messages of 256 KiB
  *     topology GetTopology, an answer of at least VALUE_BYTES
  * Every answer must have grpc-status 0 and, for get and topology, VALUE_BYTES bytes; the value
  * bytes follow from the key number, so for small values each one is compared (not with -u: the echo
  * server's answers are made up). With -a a small request has the two further header fields that
- * h2load always sends, user-agent and content-length. Prints one JSON line. */
+ * h2load always sends, user-agent and content-length. KEY_FILE has the key numbers to use instead of
+ * 0 to KEYS - 1, 64 bits each. Prints one JSON line. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -74,6 +75,7 @@ static struct {
     unsigned connections, streams;
     uint64_t bytes;
     const char *agent; /* NULL: none */
+    uint64_t *numbers; /* of the keys; NULL: 0 to keys - 1 */
 } g = {.connections = 8, .streams = 32, .keys = 1000, .value_bytes = 100, .rng = 1};
 
 static struct request *free_requests;
@@ -232,6 +234,7 @@ static void start_request(struct peer *p) {
     r->peer = p;
     r->status = 99;
     r->key = g.sequential ? g.started : next_random() % g.keys;
+    r->key = g.numbers != NULL ? g.numbers[r->key] : r->key;
     r->piece_left = 0;
     if (g.op == OP_STREAM) {
         stage_next(r);
@@ -459,6 +462,19 @@ static void report(double seconds) {
            percentile_us(n, 1.0));
 }
 
+static void read_numbers(const char *path) {
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    off_t size = fd < 0 ? -1 : lseek(fd, 0, SEEK_END);
+
+    g.numbers = size > 0 ? malloc((size_t)size) : NULL;
+    if (g.numbers == NULL || pread(fd, g.numbers, (size_t)size, 0) != size) {
+        fprintf(stderr, "cannot read key numbers from %s\n", path);
+        exit(2);
+    }
+    g.keys = (uint64_t)size / sizeof *g.numbers;
+    (void)close(fd);
+}
+
 static void parse(int argc, char **argv, struct sockaddr_in *sa) {
     static const char *const ops[] = {"put", "get", "stream", "topology", "preload"};
     char host[64];
@@ -471,7 +487,7 @@ static void parse(int argc, char **argv, struct sockaddr_in *sa) {
         }
     }
     optind = 3;
-    while (op >= 0 && (c = getopt(argc, argv, "n:c:m:k:s:r:ua:")) != -1) {
+    while (op >= 0 && (c = getopt(argc, argv, "n:c:m:k:s:r:ua:f:")) != -1) {
         uint64_t v = optarg == NULL ? 0 : strtoull(optarg, NULL, 10);
 
         switch (c) {
@@ -496,6 +512,9 @@ static void parse(int argc, char **argv, struct sockaddr_in *sa) {
         case 'a':
             g.agent = optarg;
             break;
+        case 'f':
+            read_numbers(optarg);
+            break;
         case 'u':
             g.unchecked = true;
             break;
@@ -505,8 +524,9 @@ static void parse(int argc, char **argv, struct sockaddr_in *sa) {
         }
     }
     g.sequential = op == 4;
-    g.op = op == 4 ? OP_PUT : (enum op_kind)(op < 0 ? 0 : op);
+    g.op = (enum op_kind)(op < 0 ? 0 : op);
     if (g.sequential) {
+        g.op = g.value_bytes > SMALL_MAX ? OP_STREAM : OP_PUT;
         g.requests = g.keys;
     }
     *sa = (struct sockaddr_in){.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
@@ -515,7 +535,7 @@ static void parse(int argc, char **argv, struct sockaddr_in *sa) {
         fprintf(
             stderr,
             "usage: load IPV4:PORT put|get|stream|topology|preload -n N [-c C] [-m M] [-k KEYS] "
-            "[-s BYTES] [-r SEED] [-u] [-a USER_AGENT]\n");
+            "[-s BYTES] [-r SEED] [-u] [-a USER_AGENT] [-f KEY_FILE]\n");
         exit(2);
     }
     (void)snprintf(authority, sizeof authority, "%s:%u", host, port);

@@ -5,6 +5,7 @@
  *   pair hot BYTES         the same, always the same piece
  *   pair tls BYTES         the same as hot, encrypted by the one and decrypted by the other
  *   pair file BYTES PATH   as hot; the receiver writes them to PATH by pwrite, as the store does
+ *   pair copy FROM PATH    as file; the sender reads its pieces from the file FROM
  *
  * What `socket` sends is 64 MiB, cycled, so that it is not all in a cache.
  * Prints one JSON line. */
@@ -30,6 +31,8 @@
 #define PIECE     262144u
 #define POOL      (64u << 20)
 #define FILE_WRAP (1u << 30) /* the file is rewritten from its start after this many bytes */
+
+static int source = -1; /* the file FROM */
 
 static double now_s(void) {
     struct timespec ts;
@@ -80,6 +83,9 @@ static void send_all(uint16_t port, uint64_t total, size_t pool_bytes, int tls, 
         uint64_t at = sent % pool_bytes;
         size_t want = PIECE - at % PIECE;
         want = want < total - sent ? want : total - sent;
+        if (source >= 0 && at == 0 && pread(source, pool, want, (off_t)sent) != (ssize_t)want) {
+            die("pread");
+        }
         if (tls) {
             tls_pair_send(t, pool + at, want);
             sent += want;
@@ -121,11 +127,21 @@ static size_t receive_piece(int fd, uint8_t *buf) {
     return have;
 }
 
+/* Returns its size. */
+static uint64_t open_source(const char *path) {
+    source = open(path, O_RDONLY);
+    if (source < 0) {
+        die(path);
+    }
+    return (uint64_t)lseek(source, 0, SEEK_END);
+}
+
 int main(int argc, char **argv) {
-    int to_file = argc == 4 && strcmp(argv[1], "file") == 0;
+    int copy = argc == 4 && strcmp(argv[1], "copy") == 0;
+    int to_file = copy || (argc == 4 && strcmp(argv[1], "file") == 0);
     int tls = argc == 3 && strcmp(argv[1], "tls") == 0;
     int hot = tls || to_file || (argc == 3 && strcmp(argv[1], "hot") == 0);
-    uint64_t total = argc >= 3 ? strtoull(argv[2], NULL, 10) : 0;
+    uint64_t total = copy ? open_source(argv[2]) : argc >= 3 ? strtoull(argv[2], NULL, 10) : 0;
     struct sockaddr_in sa = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof sa;
     int listener = socket(AF_INET, SOCK_STREAM, 0);
@@ -133,7 +149,7 @@ int main(int argc, char **argv) {
     static uint8_t buf[PIECE];
 
     if (total == 0 || (!hot && (argc != 3 || strcmp(argv[1], "socket") != 0))) {
-        fprintf(stderr, "usage: pair socket|hot|tls BYTES | pair file BYTES PATH\n");
+        fprintf(stderr, "usage: pair socket|hot|tls BYTES | pair file BYTES PATH | pair copy FROM PATH\n");
         return 2;
     }
     if (to_file && (out = open(argv[3], O_CREAT | O_RDWR | O_TRUNC, 0600)) < 0) {

@@ -13,7 +13,7 @@ from harness import Node, drop_stubs  # noqa: E402
 
 # All tests of the modules whose names begin so have the mark `cluster`.
 CLUSTER_MODULES = ("test_absence", "test_cli_cluster", "test_cli_ring", "test_cluster", "test_forward", "test_go_ring",
-                   "test_gossip", "test_netns", "test_partition")
+                   "test_gossip", "test_netns", "test_partition", "test_replication")
 
 
 def pytest_configure(config):

@@ -3,6 +3,7 @@
  *   PAGE              the page size that sysconf reports and madvise goes by
  *   NOWAIT_ERROR      what a read with RWF_NOWAIT fails with; large blocking reads are reported
  *   BARE_FILE_SYSTEM  no size, no fallocate and no fsync of directories
+ *   WALL_AHEAD_S      by how much the wall clock is ahead
  *
  * The headers that declare these functions are left out, because they rename some of them. */
 #include <errno.h>
@@ -76,5 +77,14 @@ int fallocate64(int fd, int mode, long offset, long len) {
 int fsync(int fd) { /* the node syncs files with fdatasync */
     errno = EINVAL;
     return -1;
+}
+#endif
+
+#ifdef WALL_AHEAD_S
+int clock_gettime(int clock, long *time) {
+    int rc = (int)syscall(SYS_clock_gettime, clock, time);
+
+    time[0] += rc == 0 && clock == 0 ? WALL_AHEAD_S : 0; /* CLOCK_REALTIME */
+    return rc;
 }
 #endif

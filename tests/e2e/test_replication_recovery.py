@@ -1,0 +1,267 @@
+"""How replicas become right again after partitions, lost hints, removals, interrupted copies and wrong clocks.
+
+A stall may make a node look down for a moment, so these tests wait for each result and repeat writes that fail."""
+
+import concurrent.futures
+import os
+import shutil
+import subprocess
+
+import grpc
+import pytest
+from cli import Cli
+from cluster import all_see, free_ports
+from harness import pattern, stubs, wait_for
+from history import close_all, replicas, start_together, wait_for_verdicts
+from netns import Inhabitant, Network, in_namespace
+from test_go_ring import GoNode, program  # noqa: F401 (a fixture)
+
+KEYS = [f"k/{i:03}" for i in range(120)]
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """cluster(count, factor, *options) -> nodes that are not started."""
+    nodes = []
+
+    def make(count, factor, *args):
+        nodes.extend(replicas(tmp_path, count, "-replication-factor", str(factor), "-workers", "1", *args))
+        return list(nodes)
+
+    yield make
+    close_all(nodes)
+
+
+def start(nodes):
+    start_together(nodes)
+    all_see(nodes, active=len(nodes))
+    return nodes
+
+
+def answer(call):
+    """The result of call(), once it is not UNAVAILABLE."""
+
+    def attempt():
+        try:
+            return [call()]
+        except grpc.RpcError as e:
+            if e.code() != grpc.StatusCode.UNAVAILABLE:
+                raise
+            return None
+
+    return wait_for(attempt, 90, "an answer")[0]
+
+
+def values(tag, keys=KEYS, deleting=False):
+    return {k: None if deleting and i % 5 == 0 else f"{tag} {k}".encode() for i, k in enumerate(keys)}
+
+
+def write(node, wanted):
+    with node.client() as c:
+        for key, value in wanted.items():
+            answer(lambda key=key, value=value: c.delete(key) if value is None else c.put(key, value))
+    return wanted
+
+
+def read(node, keys):
+    with node.client() as c:
+        return {key: answer(lambda key=key: c.find(key)) for key in keys}
+
+
+def wait_for_values(nodes, wanted):
+    for node in nodes:
+        wait_for(lambda node=node: read(node, wanted) == wanted, 90, f"the last values at {node.node_id}")
+
+
+def assert_nothing_older(node, wanted):
+    assert {k: v for k, v in read(node, wanted).items() if v not in (wanted[k], None)} == {}
+
+
+def local_values(node):
+    """What its store has, copies included."""
+    with node.client() as c:
+        page = answer(lambda: c.stub.ListLocalWithValues(stubs().cache_pb2.ListRequest(), timeout=30))
+    return {entry.key: entry.value for entry in page.entries}
+
+
+def wait_for_copies(nodes, wanted, factor):
+    copies = sorted([(k, v) for k, v in wanted.items() if v is not None] * factor)
+    wait_for(lambda: sorted(item for n in nodes for item in local_values(n).items()) == copies, 90, f"{factor} of each")
+
+
+def converge(tmp_path, factor, *args):
+    """Both sides write during a partition. The later write of each key wins, whichever side made it."""
+    network = Network()
+    args = ("-replication-factor", str(factor), "-workers", "1", *args)
+    nodes = [Inhabitant(tmp_path / f"n{i}", f"node{i}", network[i], [1, 2, 3], *args) for i in (1, 2, 3)]
+    try:
+        start(nodes)
+        last = write(nodes[0], values("old"))
+        wait_for_copies(nodes, last, factor)
+        left, right = nodes[:2], nodes[2:]
+        for side, others in ((left, right), (right, left)):
+            for node in side:
+                node.place.drop(*(f"ip saddr {o.host}" for o in others))
+        wait_for_verdicts(left, right)
+        wait_for_verdicts(right, left)
+        last |= write(left[0], values("left", KEYS[:60], deleting=True))
+        last |= write(right[0], values("right", KEYS[30:90], deleting=True))
+        last |= write(left[1], values("left again", KEYS[52:72], deleting=True))
+        for node in nodes:
+            node.place.drop()
+        wait_for_copies(nodes, last, factor)
+        wait_for_values(nodes, last)
+    finally:
+        close_all(nodes)
+        network.close()
+
+
+@pytest.mark.faults
+@in_namespace
+def test_factor_1_converges_after_a_partition(tmp_path):
+    converge(tmp_path, 1)
+
+
+@in_namespace
+def test_factor_2_converges_after_a_partition(tmp_path):
+    converge(tmp_path, 2)
+
+
+@pytest.mark.faults
+@in_namespace
+def test_factor_3_converges_after_a_partition_beyond_the_heartbeat_timeout(tmp_path):
+    converge(tmp_path, 3, "-heartbeat-timeout", "5s")
+
+
+def test_a_side_below_min_members_does_not_serve(cluster):
+    a, b, c = start(cluster(3, 2, "-min-members", "2"))
+    c.kill()
+    wanted = write(a, values("two of three"))
+    wait_for_copies([a, b], wanted, 2)
+    b.kill()
+    wait_for_verdicts([a], [b, c])
+    with a.client() as client:
+        for call in (lambda: client.get(KEYS[0]), lambda: client.put(KEYS[0], b"x"), client.list_all):
+            with pytest.raises(grpc.RpcError, match="fewer nodes are up than -min-members"):
+                call()
+    b.start()
+    wait_for_values([a, b], wanted)
+
+
+@pytest.mark.parametrize("factor", [1, 2])
+def test_a_node_whose_hints_overflowed_serves_nothing_older(cluster, factor):
+    nodes = a, b, c = start(cluster(3, factor, "-hint-memory", "1KiB"))
+    keys = [key * 20 for key in KEYS]
+    wait_for_copies(nodes, write(a, values("old", keys)), factor)
+    c.kill()
+    wanted = write(a, values("new", keys, deleting=True))
+    assert "too many hints" in a.log() + b.log()
+    c.start()
+    assert_nothing_older(c, wanted)
+    assert "dropping all values" in c.log()
+    if factor > 1:
+        wait_for_copies(nodes, wanted, factor)
+
+
+def test_each_zone_has_a_copy(cluster):
+    nodes = cluster(4, 2)
+    for node, zone in zip(nodes, "aabb", strict=True):
+        node.args += ["-zone", zone]
+    wanted = write(start(nodes)[0], values("zoned"))
+    wait_for_copies(nodes[:2], wanted, 1)
+    wait_for_copies(nodes[2:], wanted, 1)
+    for node in nodes[:2]:
+        node.kill()
+    wait_for_values(nodes[2:], wanted)
+
+
+def test_values_regain_their_copies_after_forget(cluster):
+    nodes = a, b, c = start(cluster(3, 2, "-heartbeat-timeout", "5s"))
+    wanted = write(a, values("kept"))
+    wait_for_copies(nodes, wanted, 2)
+    c.kill()
+    cli = Cli(f"{a.host}:{a.grpc_port}")
+    wait_for(lambda: cli("cluster", "forget", c.node_id).returncode == 0, 90, "the node to be forgotten")
+    wait_for_copies([a, b], wanted, 2)
+
+
+def test_digests_find_what_no_hint_names(cluster, tmp_path):
+    """A directory that is restored from a backup lacks writes that its node has acknowledged."""
+    nodes = a, b = start(cluster(2, 2, "-repair-interval", "1s"))
+    wanted = write(a, values("old"))
+    wait_for_copies(nodes, wanted, 2)
+    assert b.stop() == 0
+    shutil.copytree(b.directory, tmp_path / "backup")
+    b.start()
+    wanted |= write(a, values("new", [*KEYS[:20], "added", "and another"], deleting=True))
+    wait_for_copies(nodes, wanted, 2)
+    assert b.stop() == 0
+    shutil.rmtree(b.directory)
+    shutil.move(tmp_path / "backup", b.directory)
+    b.start()
+    wait_for_copies(nodes, wanted, 2)
+
+
+@pytest.mark.parametrize("victim", [0, 1], ids=["sender", "receiver"])
+def test_a_migration_resumes_after_a_crash(cluster, victim):
+    size = 100_000
+    nodes = old, new = cluster(2, 1, "-migration-bytes-per-second", "2MB")
+    wanted = write(old.start(), {key: pattern(size, seed) for seed, key in enumerate(KEYS)})
+    new.start()
+    wait_for(lambda: new.keys() >= 20, 60, "a part of the values")
+    arrived = new.keys()
+    nodes[victim].kill()
+    nodes[victim].start()
+    wait_for_copies(nodes, wanted, 1)
+    wait_for_values(nodes, wanted)
+    sent = old.metrics()["ocache_replication_values_sent_total"]
+    assert victim == 1 or sent <= new.keys() - arrived + 8, "what had arrived was sent again"
+
+
+def test_a_stand_in_supersedes_an_owner_whose_clock_was_ahead(cluster, tmp_path):
+    nodes = a, _, ahead = cluster(3, 1)
+    source = os.path.join(os.path.dirname(__file__), "host_shim.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-DWALL_AHEAD_S=600", "-o", tmp_path / "shim.so", source], check=True)
+    asan = os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0"
+    ahead.env = dict(os.environ, LD_PRELOAD=str(tmp_path / "shim.so"), ASAN_OPTIONS=asan)
+    start_together(nodes)
+    wait_for_copies(nodes, write(ahead, values("old")), 1)
+    wait_for(ahead.keys, 60, "keys on that node")
+    write(ahead, values("still old"))
+    ahead.kill()
+    wanted = write(a, values("new", deleting=True))
+    ahead.start()
+    assert_nothing_older(ahead, wanted)
+    wait_for_values(nodes, wanted)
+
+
+@pytest.mark.timeout(1100)
+def test_replication_is_off_while_a_go_node_is_in_the_ring(cluster, program):  # noqa: F811
+    nodes = a, b = start(cluster(2, 2))
+    wanted = write(a, values("old"))
+    wait_for_copies(nodes, wanted, 2)
+    # Like a Go node for the replication service, it answers UNIMPLEMENTED.
+    server = grpc.server(concurrent.futures.ThreadPoolExecutor(1))
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    peer = GoNode(program, "gonode", free_ports(1)[0], [a.gossip], "-addr", f"127.0.0.1:{port}")
+    try:
+        peer.ask("ready")
+        for node in nodes:
+            wait_for(lambda node=node: node.metrics()["ocache_replication_fallback"] == 1, 60, "the fallback")
+        with a.client() as c:
+            for key, value in values("new").items():
+                try:
+                    c.put(key, value)
+                    wanted[key] = value
+                except grpc.RpcError as e:
+                    assert e.code() == grpc.StatusCode.UNIMPLEMENTED  # the Go node's key
+        assert 0 < sum(value.startswith(b"new") for value in wanted.values()) < len(KEYS)
+        peer.ask("leave")
+    finally:
+        peer.close()
+        server.stop(0).wait()
+    for node in nodes:
+        wait_for(lambda node=node: node.metrics()["ocache_replication_fallback"] == 0, 90, "the end of the fallback")
+    assert_nothing_older(b, wanted)
+    wait_for_copies(nodes, wanted, 2)
