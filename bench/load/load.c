@@ -11,8 +11,8 @@
  * Every answer must have grpc-status 0 and, for get and topology, VALUE_BYTES bytes; the value
  * bytes follow from the key number, so for small values each one is compared (not with -u: the echo
  * server's answers are made up). With -a a small request has the two further header fields that
- * h2load always sends, user-agent and content-length. KEY_FILE has the key numbers to use instead of
- * 0 to KEYS - 1, 64 bits each. Prints one JSON line. */
+ * h2load always sends, user-agent and content-length. KEY_FILE has the key numbers to use instead
+ * of 0 to KEYS - 1, 64 bits each. Prints one JSON line. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>

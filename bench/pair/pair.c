@@ -149,7 +149,8 @@ int main(int argc, char **argv) {
     static uint8_t buf[PIECE];
 
     if (total == 0 || (!hot && (argc != 3 || strcmp(argv[1], "socket") != 0))) {
-        fprintf(stderr, "usage: pair socket|hot|tls BYTES | pair file BYTES PATH | pair copy FROM PATH\n");
+        fprintf(stderr,
+                "usage: pair socket|hot|tls BYTES | pair file BYTES PATH | pair copy FROM PATH\n");
         return 2;
     }
     if (to_file && (out = open(argv[3], O_CREAT | O_RDWR | O_TRUNC, 0600)) < 0) {

@@ -17,7 +17,12 @@ Op = collections.namedtuple("Op", "kind key value start end code message")
 
 
 def program():
-    return os.path.join(os.environ.get("OCACHE_BUILD", os.path.join(ROOT, "build")), "tests", "cluster", "history_load")
+    return os.path.join(
+        os.environ.get("OCACHE_BUILD", os.path.join(ROOT, "build")),
+        "tests",
+        "cluster",
+        "history_load",
+    )
 
 
 class Load:
@@ -27,8 +32,20 @@ class Load:
         self.path, self.ops, self.rest = path, [], ""
         path.touch()
         self.file = path.open()
-        command = ["setpriv", "--pdeathsig", "KILL", program(), path, keys, threads, deadline_s * 1000, large_every]
-        self.process = subprocess.Popen(list(map(str, command)), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        command = [
+            "setpriv",
+            "--pdeathsig",
+            "KILL",
+            program(),
+            path,
+            keys,
+            threads,
+            deadline_s * 1000,
+            large_every,
+        ]
+        self.process = subprocess.Popen(
+            list(map(str, command)), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
 
     def command(self, *words):
         print(*words, file=self.process.stdin, flush=True)
@@ -36,7 +53,9 @@ class Load:
         *lines, self.rest = (self.rest + self.file.read()).split("\n")
         for line in lines:
             kind, key, value, start, end, code, message = line.split(" ", 6)
-            self.ops.append(Op(kind, int(key), int(value), int(start) / 1e9, int(end) / 1e9, int(code), message))
+            self.ops.append(
+                Op(kind, int(key), int(value), int(start) / 1e9, int(end) / 1e9, int(code), message)
+            )
 
     def use(self, nodes):
         """Returns when no other node has a request."""
@@ -54,7 +73,9 @@ class Load:
 
         def enough():
             self.command("flush")
-            good = [op for op in self.ops[first:] if op.start > since and op.code == 0 and op.value > 0]
+            good = [
+                op for op in self.ops[first:] if op.start > since and op.code == 0 and op.value > 0
+            ]
             writes = sum(op.kind in WRITES for op in good)
             return min(writes, len(good) - writes) >= count or time.sleep(0.1)
 
@@ -97,6 +118,8 @@ class Replica(Member):
 
     def __init__(self, directory, node_id, gossip, seeds, *args):
         super().__init__(directory, node_id, gossip, seeds, *args)
+        at = self.args.index("-join-timeout")  # the previous release has no such option
+        del self.args[at : at + 2]
         self.port = free_ports(1)[0]
         pathlib.Path(self.log_path).touch()
 
@@ -112,8 +135,10 @@ class Replica(Member):
 def replicas(tmp_path, count, *args):
     """Nodes that seed each other; not started."""
     ports = free_ports(count)
-    return [Replica(tmp_path / f"n{i}", f"node{i}", port, [p for p in ports if p != port], *args)
-            for i, port in enumerate(ports)]
+    return [
+        Replica(tmp_path / f"n{i}", f"node{i}", port, [p for p in ports if p != port], *args)
+        for i, port in enumerate(ports)
+    ]
 
 
 def start_together(nodes):
@@ -132,7 +157,11 @@ def wait_for_verdicts(observers, victims):
     """Until the last that each observer has logged of each victim is that it is down."""
 
     def is_down(victim, observer):
-        news = [line for line in observer.log().splitlines() if "replica is" in line and victim.node_id in line]
+        news = [
+            line
+            for line in observer.log().splitlines()
+            if "replica is" in line and victim.node_id in line
+        ]
         return news and "is down" in news[-1]
 
     wait_for(lambda: all(is_down(v, o) for v in victims for o in observers), 60, "the verdicts")

@@ -27,7 +27,9 @@ def checker(tmp_path_factory):
     go_install(".", folder, os.path.join(ROOT, "tests", "interop", "linearizable"))
 
     def check(path, *options):
-        done = subprocess.run([folder / "linearizable", *options, path], capture_output=True, text=True, timeout=600)
+        done = subprocess.run(
+            [folder / "linearizable", *options, path], capture_output=True, text=True, timeout=600
+        )
         return done.returncode, done.stdout
 
     return check
@@ -78,7 +80,11 @@ class Faults:
     def broken_link(self, a, b):
         self.cut([a], [b])
         since = len(a.log())
-        wait_for(lambda: "replica is down" in a.log()[since:] or self.load.wait_for_successes(40), 60, "the verdict")
+        wait_for(
+            lambda: "replica is down" in a.log()[since:] or self.load.wait_for_successes(40),
+            60,
+            "the verdict",
+        )
         self.load.wait_for_successes(40)
         self.mend()
 
@@ -86,7 +92,9 @@ class Faults:
         for turn in range(5 if LONG else 1):
             a, b, c, d, e = self.nodes[turn:] + self.nodes[:turn]
             plan = [(self.kill, a), (self.pause, b), (self.partition, c, d)]
-            for fault, *victims in plan + ([(self.kill, d, e), (self.partition, e), (self.broken_link, a, c)] if LONG else []):
+            for fault, *victims in plan + (
+                [(self.kill, d, e), (self.partition, e), (self.broken_link, a, c)] if LONG else []
+            ):
                 fault(*victims)
                 self.load.wait_for_successes(40)
                 between()
@@ -95,7 +103,10 @@ class Faults:
 def record(tmp_path, args, between):
     """Returns the load, once it has stopped. between(nodes) runs before the faults and after each."""
     network = Network()
-    nodes = [Inhabitant(tmp_path / f"n{i}", f"node{i}", network[i], [1, 2, 3], *ARGS, *args) for i in range(1, 6)]
+    nodes = [
+        Inhabitant(tmp_path / f"n{i}", f"node{i}", network[i], [1, 2, 3], *ARGS, *args)
+        for i in range(1, 6)
+    ]
     load = Load(tmp_path / "history", KEYS, deadline_s=1, threads=12, large_every=20)
     try:
         start_together(nodes)
@@ -145,7 +156,10 @@ def test_the_history_is_linearizable_with_eviction(tmp_path, checker):
             with nodes[0].client() as c, contextlib.suppress(grpc.RpcError):
                 for _ in range(20):
                     c.put(f"filler/{began[-1]}/{next(numbers)}", pattern(200_000))
-            return all(n.metrics()["ocache_cleaner_bytes_freed_total"] > count for n, count in zip(nodes, before, strict=True))
+            return all(
+                n.metrics()["ocache_cleaner_bytes_freed_total"] > count
+                for n, count in zip(nodes, before, strict=True)
+            )
 
         wait_for(fill, 120, "evictions on all nodes")
 
@@ -157,21 +171,26 @@ def test_the_history_is_linearizable_with_eviction(tmp_path, checker):
 SECOND = 10**9
 
 
-@pytest.mark.parametrize(("history", "options", "code"), [
-    ("put 1 1 2, put 2 3 6, get 1 4 5, get 2 7 8", (), 0),
-    ("put 1 1 2, put 2 3 4, get 1 5 6", (), 1),
-    ("put 1 1 2, put 2 3 9, get 2 4 5, get 1 6 7", (), 1),
-    ("put 1 1 2, get -1 3 4", (), 1),
-    ("put 1 1 2, get 0 3 4", (), 1),
-    ("put 1 1 2, delete 0 3 4, get 0 5 6", (), 0),
-    ("put 1 1 2, delete 0 3 4, list 1 5 6", (), 1),
-    ("ttl 1 1 2, get 0 3 4", (), 1),
-    (f"ttl 1 1 2, get 0 {SECOND + 1} {SECOND + 2}", (), 0),
-    ("put 1 1 2, get 0 3 4", ("-evicting-from=5",), 1),
-    ("put 1 1 2, get 0 6 7", ("-evicting-from=5",), 0),
-    ("put 1 1 2, put 2 3 4, get 1 6 7", ("-evicting-from=5",), 1),
-])
+@pytest.mark.parametrize(
+    ("history", "options", "code"),
+    [
+        ("put 1 1 2, put 2 3 6, get 1 4 5, get 2 7 8", (), 0),
+        ("put 1 1 2, put 2 3 4, get 1 5 6", (), 1),
+        ("put 1 1 2, put 2 3 9, get 2 4 5, get 1 6 7", (), 1),
+        ("put 1 1 2, get -1 3 4", (), 1),
+        ("put 1 1 2, get 0 3 4", (), 1),
+        ("put 1 1 2, delete 0 3 4, get 0 5 6", (), 0),
+        ("put 1 1 2, delete 0 3 4, list 1 5 6", (), 1),
+        ("ttl 1 1 2, get 0 3 4", (), 1),
+        (f"ttl 1 1 2, get 0 {SECOND + 1} {SECOND + 2}", (), 0),
+        ("put 1 1 2, get 0 3 4", ("-evicting-from=5",), 1),
+        ("put 1 1 2, get 0 6 7", ("-evicting-from=5",), 0),
+        ("put 1 1 2, put 2 3 4, get 1 6 7", ("-evicting-from=5",), 1),
+    ],
+)
 def test_the_model(tmp_path, checker, history, options, code):
     """Each operation is: kind, value, start, end."""
-    (tmp_path / "history").write_text("".join(op.replace(" ", " 7 ", 1) + " 0\n" for op in history.split(", ")))
+    (tmp_path / "history").write_text(
+        "".join(op.replace(" ", " 7 ", 1) + " 0\n" for op in history.split(", "))
+    )
     assert checker(tmp_path / "history", *options)[0] == code

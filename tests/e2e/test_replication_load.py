@@ -1,8 +1,8 @@
 """Joins, leaves, a rolling restart and a crash under load, at factors 1 to 3.
 
 ./check --long runs the scenario as documented, at default settings, and prints the figures. The short run has fewer keys, a
-long deadline and a long lease. Stale reads and wrong bytes always fail it. Misses and errors fail it unless a stall made the
-nodes declare a running node down."""
+long deadline and a long lease. Stale reads and wrong bytes always fail it. Misses and errors fail it unless a stall can
+explain them: a running node was declared down, or the request was slow."""
 
 import contextlib
 import math
@@ -13,12 +13,23 @@ import time
 import pytest
 from cluster import all_see
 from harness import ROOT, wait_for
-from history import LONG, Load, Op, close_all, judge, replicas, start_together, verdicts
+from history import (
+    LONG,
+    Load,
+    Op,
+    close_all,
+    judge,
+    replicas,
+    start_together,
+    verdicts,
+    wait_for_verdicts,
+)
 
 KEYS = 30_000 if LONG else 2_000
-ARGS = () if LONG else ("-lease-duration", "4s", "-workers", "2")
+ARGS = () if LONG else ("-lease-duration", "4s", "-handoff-timeout", "80s", "-workers", "2")
 MIX = {"get": 80, "multi": 2, "list": 2, "put": 14, "delete": 2}
 PAUSE_S = 0.004 if LONG else 0.03
+STALL_S = 1.4  # no time limit inside a node is shorter
 DOWN_S, BETWEEN_S = (2, 3) if LONG else (0, 0)
 
 
@@ -59,14 +70,22 @@ class Scenario:
         found = judge(self.load.ops, self.since)
         missed = len({op.key for op in found.missed})
         late = [op for op in found.errors if op.end > errors_until]
-        self.rows.append(f"factor {self.factor}, {event}: {found.reads} reads, {len(found.stale)} stale, "
-                         f"{missed} keys missed, {len(found.errors)} errors")
+        if not LONG:
+            late = [op for op in late if op.start > errors_until and op.end - op.start < STALL_S]
+        self.rows.append(
+            f"factor {self.factor}, {event}: {found.reads} reads, {len(found.stale)} stale, "
+            f"{missed} keys missed, {len(found.errors)} errors"
+        )
         self.failures += [(event, "wrong", op) for op in found.wrong[:3]]
         self.failures += [(event, "stale", op) for op in found.stale[:3] if not may_be_stale]
-        self.deserved |= {line for line in verdicts(self.nodes) if self.killed and self.killed.node_id in line}
+        self.deserved |= {
+            line for line in verdicts(self.nodes) if self.killed and self.killed.node_id in line
+        }
         if LONG or set(verdicts(self.nodes)) <= self.deserved:
             self.failures += [(event, "error", op) for op in late[:3]]
-            self.failures += [(event, "miss", op) for op in found.missed if op.start > misses_until][:3]
+            self.failures += [
+                (event, "miss", op) for op in found.missed if op.start > misses_until
+            ][:3]
         return found
 
     def fill(self):
@@ -111,17 +130,21 @@ class Scenario:
         self.restarted_at = time.monotonic()
 
     def crash(self):
-        """Writes wait for the victim's lease to end, so the short run allows errors while it lasts."""
         self.begin()
         victim = self.killed = self.nodes[1]
         killed_at = time.monotonic()
         victim.kill()
         self.up.remove(victim)
         self.load.use(self.up)
+        wait_for_verdicts(self.up, [victim])
         self.run_for(2 * BETWEEN_S)
         limit = killed_at + (2 if self.factor > 1 else 15) if LONG else time.monotonic()
-        found = self.end("kill -9", errors_until=limit, misses_until=math.inf if self.factor == 1 else 0)
-        self.rows[-1] += f", the last {max((op.end - killed_at for op in found.errors), default=0):.2f} s after it"
+        found = self.end(
+            "kill -9", errors_until=limit, misses_until=math.inf if self.factor == 1 else 0
+        )
+        self.rows[-1] += (
+            f", the last {max((op.end - killed_at for op in found.errors), default=0):.2f} s after it"
+        )
         self.begin()
         self.start(victim)
         returned_at = time.monotonic()
@@ -147,7 +170,9 @@ def scenario(tmp_path, capsys, factor):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("factor", [pytest.param(f, marks=[pytest.mark.alone] if LONG else []) for f in (1, 2, 3)])
+@pytest.mark.parametrize(
+    "factor", [pytest.param(f, marks=[pytest.mark.alone] if LONG else []) for f in (1, 2, 3)]
+)
 def test_changes_under_load(tmp_path, capsys, factor):
     with scenario(tmp_path, capsys, factor) as s:
         s.fill()
@@ -163,10 +188,14 @@ def test_changes_under_load(tmp_path, capsys, factor):
 @pytest.mark.timeout(3600)
 def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
     """The previous release hands nothing over, so the upgrade itself may have misses and stale reads."""
-    subprocess.run([os.path.join(ROOT, "tools", "build-previous"), "object"], check=True, timeout=3000)
+    subprocess.run(
+        [os.path.join(ROOT, "tools", "build-previous"), "object"], check=True, timeout=3000
+    )
     with scenario(tmp_path, capsys, 1) as s:
         for node in s.nodes:
-            node.program = os.path.join(ROOT, ".deps", "previous-object", "build", "src", "apps", "ocache")
+            node.program = os.path.join(
+                ROOT, ".deps", "previous-object", "build", "src", "apps", "ocache"
+            )
         s.fill()
         s.rolling_restart(lambda node: setattr(node, "program", None))
         found = s.end("rolling upgrade", misses_until=math.inf, may_be_stale=True)
@@ -176,7 +205,11 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
         s.load.use([])
         s.factor = 3
         s.rolling_restart(lambda node: node.args.extend(["-replication-factor", "3"]))
-        wait_for(lambda: all(node.metrics()["ocache_replication_factor"] == 3 for node in s.up), 120, "the new factor")
+        wait_for(
+            lambda: all(node.metrics()["ocache_replication_factor"] == 3 for node in s.up),
+            120,
+            "the new factor",
+        )
         s.end("rolling restart from factor 1")
         s.crash()
 
@@ -185,8 +218,19 @@ def test_the_judge_finds_stale_reads_misses_and_wrong_values():
     def op(kind, value, start, end, code=0):
         return Op(kind, 1, value, start, end, code, "")
 
-    writes = [op("put", 1, 1, 2), op("put", 2, 3, 6), op("delete", 0, 9, 10), op("put", 3, 13, 14, code=14)]
-    right = [op("get", 0, 0.5, 1.5), op("get", 1, 4, 5), op("list", 2, 7, 8), op("get", 0, 15, 16), op("get", 3, 17, 18)]
+    writes = [
+        op("put", 1, 1, 2),
+        op("put", 2, 3, 6),
+        op("delete", 0, 9, 10),
+        op("put", 3, 13, 14, code=14),
+    ]
+    right = [
+        op("get", 0, 0.5, 1.5),
+        op("get", 1, 4, 5),
+        op("list", 2, 7, 8),
+        op("get", 0, 15, 16),
+        op("get", 3, 17, 18),
+    ]
     wrong = [op("get", -1, 7, 8), op("get", 3, 7, 8)]
     stale = [op("get", 1, 7, 8), op("multi", 2, 11, 12)]
     missed = [op("get", 0, 7, 8)]

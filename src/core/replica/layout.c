@@ -428,6 +428,15 @@ uint64_t oc_held_since(const struct oc_held_range *held, uint32_t count, uint32_
     return held[low].since;
 }
 
+void oc_layout_index_held(struct oc_layout *l) {
+    for (uint32_t step = 0, at = 0; step <= OC_HELD_STEPS; step++) {
+        while (at + 1 < l->held_count && l->held[at + 1].first <= (uint64_t)step << 24) {
+            at++;
+        }
+        l->held_at[step] = at;
+    }
+}
+
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq) {
     struct oc_plan plan;
 

@@ -70,6 +70,8 @@ struct oc_held_range {
     uint64_t since; /* or OC_NOT_HELD */
 };
 
+#define OC_HELD_STEPS 256u
+
 struct oc_layout {
     struct oc_ref ref;
     uint64_t generation;
@@ -84,7 +86,8 @@ struct oc_layout {
     struct oc_token_table *tokens;
     struct oc_held_range *held;
     uint32_t held_count;
-    struct oc_layout_member members[]; /* not REMOVED, by seat key */
+    uint32_t held_at[OC_HELD_STEPS + 1]; /* the range of each top byte's first hash, and the last */
+    struct oc_layout_member members[];   /* not REMOVED, by seat key */
 };
 
 /* Who takes part in the operations on one key. */
@@ -118,8 +121,12 @@ bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t
 bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed);
 
 uint64_t oc_held_since(const struct oc_held_range *held, uint32_t count, uint32_t hash);
+/* Call it once `held` is set. */
+void oc_layout_index_held(struct oc_layout *l);
 static inline uint64_t oc_layout_since(const struct oc_layout *l, uint32_t hash) {
-    return oc_held_since(l->held, l->held_count, hash);
+    const uint32_t *at = &l->held_at[hash >> 24];
+
+    return oc_held_since(l->held + at[0], at[1] - at[0] + 1, hash);
 }
 /* Whether this node is the primary of `key`, and its entry with this sequence number is valid. */
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq);

@@ -83,6 +83,7 @@ static int compute_held(struct holding *h, struct oc_layout *l) {
     oc_buf_done(&folded);
     l->held = (void *)held.data;
     l->held_count = (uint32_t)(held.len / sizeof *before);
+    oc_layout_index_held(l);
     if (r->layout == NULL || r->layout->held_count != l->held_count ||
         (rc == 0 && memcmp(r->layout->held, l->held, held.len) != 0)) {
         r->held_generation = l->generation;

@@ -5,7 +5,7 @@
 
 #include "object/replica/request.h"
 
-#define KEPT 256u
+#define KEPT 1024u
 
 struct wait {
     struct oc_timer timer;

@@ -39,6 +39,9 @@ void oc_admit_start(struct oc_objects *s) {
     uint64_t old = wall_ns > GUARD_NS ? oc_hlc_at(wall_ns - GUARD_NS) : 0;
     uint64_t newest = oc_objects_newest_version(s);
 
+    for (size_t i = 0; i < OC_ARRAY_LEN(s->stamp_ceilings); i++) {
+        s->stamp_ceilings[i] = oc_objects_newest_stamp(s);
+    }
     /* Only the wall clock tells the age of what earlier processes wrote. */
     atomic_store(&s->ages.old_through, old < newest ? old : newest);
     oc_admit_tick(s);
@@ -158,7 +161,22 @@ bool oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_writ
     return newest_in_flight(s, b, w, false) != 0;
 }
 
+static uint64_t *ceiling_of(struct oc_objects *s, const struct oc_write *w) {
+    return &s->stamp_ceilings[w->hash % OC_ARRAY_LEN(s->stamp_ceilings)];
+}
+
+void oc_admit_appended(struct oc_objects *s, const struct oc_write *w) {
+    if (s->cfg.stamped && w->version > *ceiling_of(s, w)) {
+        *ceiling_of(s, w) = w->version;
+    }
+}
+
 bool oc_admit(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
+    /* Most stamps are new, and need no lookup. */
+    if (s->cfg.stamped && w->stamp > *ceiling_of(s, w)) {
+        w->beaten_by = 0;
+        return true;
+    }
     /* In this order: a write is in the index before it leaves the flights. */
     w->beaten_by = OC_PLANT(ADMIT_PAST_FLIGHT) ? 0 : newest_in_flight(s, b, w, true);
     return w->beaten_by == 0 && !oc_admit_refused(s, w);

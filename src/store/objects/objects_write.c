@@ -181,6 +181,7 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
         *bytes += w->is_delete ? 0 : oc_rec_total(w->key.len, 0) + r.object_len;
         w->seq = r.version;
         w->version = r.stamp != 0 ? r.stamp : r.version;
+        oc_admit_appended(s, w);
         w->segment = r.segment;
         w->offset = r.offset;
     }

@@ -59,6 +59,8 @@ struct oc_objects {
     struct oc_tier *tier; /* NULL: none */
     struct oc_reclaim reclaim;
     struct oc_ages ages;
+    /* By hash, a stamp that no entry or write in flight exceeds. Under append_mu. */
+    uint64_t stamp_ceilings[1024];
     _Atomic bool evicting; /* entries are gone from the index whose records are still on the disk */
     _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
@@ -156,6 +158,7 @@ void oc_objects_prune(struct oc_objects *s);
 /* admit.c: which stamped writes are admitted */
 int oc_admit_init(struct oc_objects *s);
 void oc_admit_start(struct oc_objects *s); /* after load */
+void oc_admit_appended(struct oc_objects *s, const struct oc_write *w);
 void oc_admit_tick(struct oc_objects *s);
 /* With append_mu, for `w` of the batch that is being appended. Sets w->beaten_by. */
 bool oc_admit(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
