@@ -26,7 +26,7 @@ def program():
 
 
 class Load:
-    """The clients. `ops` is the history up to the last command, with times as time.monotonic() gives them."""
+    """The clients. `ops` is the history up to the last command, in time.monotonic() times."""
 
     def __init__(self, path, keys, deadline_s=5, threads=16, large_every=0):
         self.path, self.ops, self.rest = path, [], ""
@@ -68,7 +68,7 @@ class Load:
         self.command("sweep", *(weights.get(kind, 0) for kind in KINDS))
 
     def wait_for_successes(self, count):
-        """Until so many reads of a value, and so many writes, have begun after this call and succeeded."""
+        """Until so many reads of a value, and so many writes, have begun and succeeded."""
         since, first = time.monotonic(), len(self.ops)
 
         def enough():
@@ -91,8 +91,8 @@ Findings = collections.namedtuple("Findings", "reads wrong stale missed errors")
 
 
 def judge(ops, since=0.0):
-    """What is amiss with the requests that ended after `since`, in a history without expiry and eviction. No request may be
-    open. A write that failed may take effect at any later time."""
+    """Checks the requests that ended after `since`, in a history without expiry, eviction or
+    open requests. A write that failed may take effect at any later time."""
     writes = collections.defaultdict(lambda: [Op("delete", 0, 0, 0.0, 0.0, 0, "")])
     for op in ops:
         if op.kind in WRITES:

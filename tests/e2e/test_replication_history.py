@@ -1,4 +1,4 @@
-"""Concurrent clients of five nodes at factor 3, under kills, pauses and partitions. Porcupine checks the history."""
+"""Porcupine checks the clients of five nodes at factor 3 under kills, pauses and partitions."""
 
 import contextlib
 import os
@@ -22,7 +22,7 @@ KEYS = 200
 
 @pytest.fixture(scope="module")
 def checker(tmp_path_factory):
-    """check(file, *options) -> (exit code, output). Inside a namespace the modules must be in Go's cache already."""
+    """check(file, *options) -> (exit code, output)."""
     folder = tmp_path_factory.mktemp("linearizable")
     go_install(".", folder, os.path.join(ROOT, "tests", "interop", "linearizable"))
 
@@ -35,11 +35,12 @@ def checker(tmp_path_factory):
     return check
 
 
+# This fetches Porcupine before a test enters its network namespace.
 pytestmark = pytest.mark.usefixtures("checker")
 
 
 class Faults:
-    """Each fault lasts until the other nodes have noticed it and have then served reads and writes."""
+    """Each fault lasts until the other nodes have noticed it and then served reads and writes."""
 
     def __init__(self, nodes, load):
         self.nodes, self.load = nodes, load
@@ -101,7 +102,7 @@ class Faults:
 
 
 def record(tmp_path, args, between):
-    """Returns the load, once it has stopped. between(nodes) runs before the faults and after each."""
+    """Returns the load, stopped. between(nodes) runs before the faults and after each."""
     network = Network()
     nodes = [
         Inhabitant(tmp_path / f"n{i}", f"node{i}", network[i], [1, 2, 3], *ARGS, *args)

@@ -1,8 +1,9 @@
 """Joins, leaves, a rolling restart and a crash under load, at factors 1 to 3.
 
-./check --long runs the scenario as documented, at default settings, and prints the figures. The short run has fewer keys, a
-long deadline and a long lease. Stale reads and wrong bytes always fail it. Misses and errors fail it unless a stall can
-explain them: a running node was declared down, or the request was slow."""
+./check --long runs the scenario as documented, at default settings, and prints the figures. The
+short run has fewer keys, a long deadline and a long lease. Stale reads and wrong bytes always
+fail it. Misses and errors fail it unless a stall can explain them: a running node was declared
+down, or the request was slow."""
 
 import contextlib
 import math
@@ -142,9 +143,8 @@ class Scenario:
         found = self.end(
             "kill -9", errors_until=limit, misses_until=math.inf if self.factor == 1 else 0
         )
-        self.rows[-1] += (
-            f", the last {max((op.end - killed_at for op in found.errors), default=0):.2f} s after it"
-        )
+        last_s = max((op.end - killed_at for op in found.errors), default=0)
+        self.rows[-1] += f", the last {last_s:.2f} s after it"
         self.begin()
         self.start(victim)
         returned_at = time.monotonic()
@@ -187,7 +187,7 @@ def test_changes_under_load(tmp_path, capsys, factor):
 @pytest.mark.alone
 @pytest.mark.timeout(3600)
 def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
-    """The previous release hands nothing over, so the upgrade itself may have misses and stale reads."""
+    """The previous release hands nothing over, so the upgrade may have misses and stale reads."""
     subprocess.run(
         [os.path.join(ROOT, "tools", "build-previous"), "object"], check=True, timeout=3000
     )

@@ -1,10 +1,11 @@
-"""How replicas become right again after partitions, lost hints, removals, interrupted copies and wrong clocks.
+"""Replicas after partitions, lost hints, removals, interrupted copies and wrong clocks.
 
-A stall may make a node look down for a moment, so these tests wait for each result and repeat writes that fail."""
+A stall may make a node look down, so the tests wait for results and retry failed requests."""
 
 import concurrent.futures
 import os
 import shutil
+import signal
 import subprocess
 
 import grpc
@@ -103,7 +104,7 @@ def wait_for_copies(nodes, wanted, factor):
 
 
 def converge(tmp_path, factor, *args):
-    """Both sides write during a partition. Afterwards a key has the later write, whichever side made it, or no value."""
+    """Both sides write during a partition. Afterwards each key has the later write, or none."""
     network = Network()
     args = ("-replication-factor", str(factor), *ARGS, *args)
     nodes = [
@@ -132,10 +133,6 @@ def converge(tmp_path, factor, *args):
         for node in nodes:
             assert_nothing_older(node, last)
         wait_for_values(nodes, {key: last[key] for key in KEYS[90:]})
-        print(
-            sum(read(nodes[0], last)[key] != last[key] for key in KEYS[:1]),
-            [k for k, v in read(nodes[0], last).items() if v != last[k]],
-        )
     finally:
         close_all(nodes)
         network.close()
@@ -190,6 +187,16 @@ def test_a_node_whose_hints_overflowed_serves_nothing_older(cluster, factor):
     assert "dropping all values" in c.log()
     if factor > 1:
         wait_for_copies(nodes, wanted, factor)
+
+
+def test_writes_do_not_wait_for_a_primary_that_is_declared_down(cluster):
+    nodes = a, b = start(cluster(2, 2))
+    wait_for_copies(nodes, write(a, values("old")), 2)
+    with a.client() as c:
+        b.signal(signal.SIGSTOP)
+        puts = [c.stub.PutObject.future(c.pb.PutRequest(key=key), timeout=60) for key in KEYS]
+        errors = {put.details() for put in puts if put.exception()}
+    assert not errors or "the key's primary is down; the write may still take effect" in errors
 
 
 def test_each_zone_has_a_copy(cluster):
@@ -247,8 +254,7 @@ def test_a_migration_resumes_after_a_crash(cluster, victim):
     wait_for_copies(nodes, wanted, 1)
     wait_for_values(nodes, wanted)
     # A push that the crash cuts off is repeated.
-    received = new.metrics()['ocache_network_bytes_total{direction="in"}']
-    print(arrived, new.keys(), received, old.metrics()["ocache_replication_values_sent_total"])
+
     assert old.metrics()["ocache_replication_values_sent_total"] < new.keys() + 10 - (
         0 if victim else arrived
     )

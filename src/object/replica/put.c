@@ -131,6 +131,11 @@ static void finish_local(struct put *p, enum oc_way way, const struct oc_key_rou
     }
 }
 
+static void on_down(struct oc_watched *watched) {
+    oc_request_refuse(OC_CONTAINER(watched, struct oc_replica_request, watched), OC_E_UNAVAILABLE,
+                      "the key's primary is down; the write may still take effect");
+}
+
 /* Called once the value is complete or large, and again after each wait. */
 static void route_put(struct oc_replica_request *rq) {
     struct put *p = (struct put *)rq;
@@ -155,6 +160,12 @@ static void route_put(struct oc_replica_request *rq) {
     } else if (way == OC_WAY_FALLBACK) {
         more = start_inner(p, rq->w->svc->ring_ops, PUT_REMOTE);
     } else if (oc_request_may_forward(rq)) {
+        /* A long upload is too costly to give up on what may be a false alarm. */
+        if (p->finished) {
+            rq->watched.down = on_down;
+            oc_watch_member(rq->w, &rq->watched,
+                            rq->w->replica->layout->members[route.plan.primary].seat->key);
+        }
         more = start_inner(p, &oc_remote_ops, PUT_REMOTE);
     } else {
         return;
