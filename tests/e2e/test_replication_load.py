@@ -214,6 +214,25 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
         s.crash()
 
 
+def test_keys_that_are_written_all_the_time_can_be_read(tmp_path):
+    """The newest write of such a key is never committed."""
+    nodes = replicas(tmp_path, 2, "-replication-factor", "2", *ARGS)
+    load = Load(tmp_path / "history", 10, deadline_s=60, threads=128)
+    try:
+        start_together(nodes)
+        load.use(nodes)
+        load.mix(put=1)
+        for kind in ("get", "multi", "list") * 3:
+            load.sweep(**{kind: 1})
+        load.use([])
+        found = judge(load.ops)
+        assert found.wrong == found.stale == []
+        assert verdicts(nodes) or found.errors == found.missed == []
+    finally:
+        load.close()
+        close_all(nodes)
+
+
 def test_the_judge_finds_stale_reads_misses_and_wrong_values():
     def op(kind, value, start, end, code=0):
         return Op(kind, 1, value, start, end, code, "")

@@ -15,6 +15,7 @@ from cluster import all_see, free_ports
 from harness import pattern, stubs, wait_for
 from history import close_all, replicas, start_together, wait_for_verdicts
 from netns import Inhabitant, Network, in_namespace
+from test_absence import owners
 from test_go_ring import GoNode, program  # noqa: F401 (a fixture)
 
 KEYS = [f"k/{i:03}" for i in range(120)]
@@ -197,6 +198,21 @@ def test_writes_do_not_wait_for_a_primary_that_is_declared_down(cluster):
         puts = [c.stub.PutObject.future(c.pb.PutRequest(key=key), timeout=60) for key in KEYS]
         errors = {put.details() for put in puts if put.exception()}
     assert not errors or "the key's primary is down; the write may still take effect" in errors
+
+
+def test_a_list_waits_for_the_commit_of_what_it_shows(cluster):
+    """The write is pending until the paused node's lease has ended, well after the verdict."""
+    nodes = a, b = start(cluster(2, 2))
+    wait_for_copies(nodes, write(a, values("old")), 2)
+    wait_for(lambda: a.metrics()["ocache_replication_pending_writes"] == 0, 60, "the commits")
+    key = next(key for key, owner in owners(a).items() if owner == a.node_id)
+    with a.client() as c:
+        b.signal(signal.SIGSTOP)
+        put = c.stub.PutObject.future(c.pb.PutRequest(key=key, data=b"new"), timeout=60)
+        wait_for(
+            lambda: put.done() or key in answer(lambda: c.list_all(key)), 60, "the key in a list"
+        )
+        assert put.done() or a.metrics()["ocache_replication_pending_writes"] == 0
 
 
 def test_each_zone_has_a_copy(cluster):

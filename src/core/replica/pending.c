@@ -30,6 +30,7 @@ static void remove_pending(struct oc_replica *r, struct pending *p) {
     oc_list_remove(&p->link);
     (void)oc_map_remove(&r->pending, key); /* it is p */
     atomic_fetch_sub(bucket(r, key), 1);
+    atomic_fetch_sub(&r->pending_total, 1);
     r->pending_bytes -= sizeof *p + p->len;
     free(p);
 }
@@ -61,6 +62,7 @@ int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, boo
         }
         r->pending_bytes += sizeof *p + key.len;
         atomic_fetch_add(bucket(r, key), 1);
+        atomic_fetch_add(&r->pending_total, 1);
     }
     p->first = oc_lesser(p->first, stamp);
     p->last = oc_greater(p->last, stamp);
@@ -95,7 +97,7 @@ uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stam
     if (recover_from != 0 && (stamp == 0 || (stamp >= recover_from && stamp <= r->started_stamp))) {
         return stamp != 0 ? stamp : r->started_stamp;
     }
-    if (atomic_load(bucket(r, key)) == 0) {
+    if (atomic_load(&r->pending_total) == 0 || atomic_load(bucket(r, key)) == 0) {
         return 0;
     }
     oc_replica_lock(r);
@@ -122,6 +124,24 @@ bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp) 
 
 bool oc_replica_is_committed(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     return oc_pending_hold(r, key, stamp) == 0;
+}
+
+uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uint64_t stamp) {
+    bool open = atomic_load(&r->recover_from) != 0;
+    struct oc_span key;
+    void *value;
+
+    stamp = stamp != 0 ? stamp : oc_clock_peek(r) | 0xff;
+    oc_replica_lock(r);
+    for (size_t at = 0;
+         !open && r->pending.count > 0 && oc_map_next(&r->pending, &at, &key, &value);) {
+        const struct pending *p = value;
+
+        open = p->first <= stamp && p->committed < oc_lesser(p->last, stamp) &&
+               oc_span_starts_with(key, prefix);
+    }
+    oc_replica_unlock(r);
+    return open ? stamp : 0;
 }
 
 struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp,

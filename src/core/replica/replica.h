@@ -238,6 +238,9 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
                                       struct oc_span key, uint64_t stamp, uint64_t seq,
                                       uint64_t *ret_hold);
 bool oc_replica_is_committed(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* For a list, after the lookup: call it with a `stamp` of 0, and then with its last result, until
+ * that is 0. Then every write under `prefix` that the lookup may have seen is committed. */
+uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uint64_t stamp);
 
 /* A write at its primary: route it, oc_replica_begin, store it locally with the stamp and with
  * `since` as ignore_through, then oc_replica_replicate or, on failure, oc_replica_abandon. */

@@ -82,7 +82,7 @@ struct oc_replica {
     _Atomic bool closed;
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
     _Atomic unsigned phase, storing[2]; /* stamped writes on their way to the store */
-    _Atomic uint32_t pending_in[OC_PENDING_BUCKETS];
+    _Atomic uint32_t pending_total, pending_in[OC_PENDING_BUCKETS];
 
     struct oc_fellow **fellows; /* by seat key; each lives as long as it has a row or a hello out */
     uint32_t fellow_count;

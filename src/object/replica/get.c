@@ -3,8 +3,6 @@
 #include "object/replica/request.h"
 
 #define FAILOVER_MS 2000u
-#define ARRIVING_MS 1000u
-#define COMMIT_MS   30000u
 
 struct get {
     struct oc_replica_request rq;
@@ -36,9 +34,7 @@ static void release_held(struct oc_replica_request *rq) {
 
     if (!oc_replica_is_committed(rq->w->replica->replica, rq->key, g->hold)) {
         rq->step = release_held;
-        if (!oc_request_wait(rq, COMMIT_MS)) {
-            oc_request_refuse(rq, OC_E_UNAVAILABLE, "a write of this key is not committed");
-        }
+        oc_request_wait_for_commit(rq);
         return;
     }
     if (!g->found) {
@@ -108,7 +104,7 @@ static void on_local_miss(struct get *g, const struct oc_op_result *result) {
 
     if (verdict == OC_READ_RETRY) {
         retry(g);
-    } else if (verdict == OC_READ_ARRIVING && oc_request_wait(rq, ARRIVING_MS)) {
+    } else if (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq)) {
         rq->step = route_get;
     } else if (g->hold != 0) {
         g->found = false;

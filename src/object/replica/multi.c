@@ -6,7 +6,6 @@
 #include "object/replica/request.h"
 
 #define FAILOVER_MS 2000u
-#define ARRIVING_MS 1000u
 
 struct multi {
     struct oc_replica_request rq;
@@ -18,6 +17,8 @@ struct multi {
     bool skipping;  /* its entry is not valid, and the miss is sent */
     bool local;
     uint64_t generation;
+    uint64_t hold;          /* the stamp whose commit `item` waits for */
+    struct oc_op_item item; /* its chunk is in rq.held */
 };
 static_assert(sizeof(struct multi) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -31,8 +32,8 @@ static enum oc_verdict check_item(struct multi *m, const struct oc_op_item *item
     struct oc_replica_io *io = m->rq.w->replica;
     struct oc_span key = m->keys[m->due];
     struct oc_key_route route;
-    uint64_t hold = 0;
 
+    m->hold = 0;
     if (!is_valid(key)) {
         return OC_READ_MISS;
     }
@@ -40,10 +41,45 @@ static enum oc_verdict check_item(struct multi *m, const struct oc_op_item *item
         route.generation != m->generation) {
         return OC_READ_RETRY;
     }
-    enum oc_verdict verdict = oc_replica_check_read(
-        io, &route, key, item->found ? item->value.version : 0, item->value.seq, &hold);
+    return oc_replica_check_read(io, &route, key, item->found ? item->value.version : 0,
+                                 item->value.seq, &m->hold);
+}
 
-    return hold != 0 ? OC_READ_RETRY : verdict;
+/* The time limits start anew for each key, but not that for values on their way. */
+static void next_key(struct multi *m) {
+    m->sent = 0;
+    m->due++;
+    m->rq.waiting_since_ns = m->rq.arriving ? m->rq.waiting_since_ns : 0;
+    m->rq.waits = 0;
+}
+
+static void release_item(struct oc_replica_request *rq) {
+    struct multi *m = (struct multi *)rq;
+
+    if (!oc_replica_is_committed(rq->w->replica->replica, m->keys[m->due], m->hold)) {
+        oc_request_wait_for_commit(rq);
+        return;
+    }
+    m->item.index = m->due;
+    next_key(m);
+    (void)rq->caller->sink->item(rq->caller, &m->item); /* the next item gets the same answer */
+    rq->step = route_multi;
+    if (m->due == m->count) {
+        oc_request_end(rq, &(struct oc_op_result){0});
+    } else if (rq->caller != NULL) {
+        route_multi(rq);
+    }
+}
+
+/* A small value is kept meanwhile, or a key that is written all the time could not be read. */
+static void hold_item(struct multi *m, const struct oc_op_item *item) {
+    bool kept = (!item->found || item->chunk.len == item->value.len) &&
+                oc_request_hold(&m->rq, &item->chunk, item->found && item->chunk.len > 0);
+
+    m->item = *item;
+    m->rq.step = kept ? release_item : route_multi;
+    oc_op_cancel(&m->rq.inner);
+    oc_request_wait_for_commit(&m->rq);
 }
 
 static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
@@ -60,8 +96,12 @@ static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
             oc_request_wait_for(&m->rq, OC_WAY_WAIT);
             return false;
         }
-        if (verdict == OC_READ_ARRIVING && oc_request_wait(&m->rq, ARRIVING_MS)) {
+        if (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(&m->rq)) {
             oc_op_cancel(inner);
+            return false;
+        }
+        if (m->hold != 0) {
+            hold_item(m, got);
             return false;
         }
         m->skipping = verdict != OC_READ_SERVE;
@@ -69,8 +109,7 @@ static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
     item.index += m->first;
     m->sent += got->chunk.len;
     if (!got->found || m->sent >= got->value.len) {
-        m->sent = 0;
-        m->due++;
+        next_key(m);
     }
     if (m->local && m->skipping) {
         return !first || caller->sink->item(caller, &(struct oc_op_item){.index = item.index});

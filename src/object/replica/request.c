@@ -5,8 +5,9 @@
 
 #include "core/route/route_choice.h"
 
-#define WAIT_MAX_MS   30000u /* for leases; the caller's deadline usually comes first */
+#define WAIT_MAX_MS   30000u /* for leases and commits; the caller's deadline usually comes first */
 #define QUORUM_MAX_MS 1500u
+#define ARRIVING_MS   1000u
 #define PAUSE_MAX_MS  20u
 
 const struct oc_ops oc_replica_ops = {
@@ -97,6 +98,23 @@ struct oc_op *oc_request_inner(struct oc_replica_request *rq, const struct oc_op
     return &rq->inner;
 }
 
+static void release_slices(struct oc_replica_request *rq) {
+    while (rq->held_count > 0) {
+        oc_ref_put(rq->held[--rq->held_count].owner);
+    }
+    free(OC_TAKE(rq->held));
+}
+
+bool oc_request_hold(struct oc_replica_request *rq, const struct oc_slice *slices, unsigned count) {
+    release_slices(rq);
+    rq->held = malloc(count * sizeof *slices + 1);
+    for (; rq->held != NULL && rq->held_count < count; rq->held_count++) {
+        rq->held[rq->held_count] = slices[rq->held_count];
+        oc_ref_get(slices[rq->held_count].owner);
+    }
+    return rq->held != NULL;
+}
+
 void oc_request_cancel(void *state) {
     struct oc_replica_request *rq = state;
 
@@ -145,6 +163,9 @@ void oc_request_free_retired(struct oc_replica_worker *rw) {
             free(rq->owned);
             (void)oc_svc_hold_key(rw->w->svc, &rq->key_held, 0); /* gives back only */
         }
+        if (rq->held != NULL) {
+            release_slices(rq);
+        }
         oc_forward_buffer_put(rq->buffer);
         oc_pool_put(&rw->requests, rq);
     }
@@ -163,6 +184,18 @@ bool oc_request_wait(struct oc_replica_request *rq, uint64_t limit_ms) {
     oc_list_remove(&rq->watched.link);
     oc_timer_init(&rq->timer, rq->w->loop, on_timer);
     return oc_timer_start(&rq->timer, pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS, 0) == 0;
+}
+
+bool oc_request_wait_for_value(struct oc_replica_request *rq) {
+    rq->waiting_since_ns = rq->arriving ? rq->waiting_since_ns : 0;
+    rq->arriving = true;
+    return oc_request_wait(rq, ARRIVING_MS);
+}
+
+void oc_request_wait_for_commit(struct oc_replica_request *rq) {
+    if (!oc_request_wait(rq, WAIT_MAX_MS)) {
+        oc_request_refuse(rq, OC_E_UNAVAILABLE, "a write has not reached its replicas: try again");
+    }
 }
 
 void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {

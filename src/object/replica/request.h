@@ -17,11 +17,14 @@ struct oc_replica_request {
     void *owned;       /* freed with the request */
     uint64_t key_held; /* oc_svc_hold_key */
     struct oc_forward_buffer *buffer;
+    struct oc_slice *held; /* see oc_request_hold */
+    unsigned held_count;
     struct oc_list link;
     struct oc_watched watched;
     struct oc_timer timer;
     uint64_t waiting_since_ns; /* 0: it has not waited */
     unsigned waits;
+    bool arriving; /* it waits for a value that is on its way here */
     struct oc_op inner;
     uint8_t short_key[96];
 };
@@ -39,6 +42,9 @@ struct oc_op *oc_request_inner(struct oc_replica_request *rq, const struct oc_op
  * until the end of the loop iteration. */
 void oc_request_end(struct oc_replica_request *rq, const struct oc_op_result *result);
 void oc_request_refuse(struct oc_replica_request *rq, int code, const char *text);
+/* Keeps the slices in rq->held, instead of the last ones, while a result waits for a commit. False:
+ * out of memory. */
+bool oc_request_hold(struct oc_replica_request *rq, const struct oc_slice *slices, unsigned count);
 /* For drivers. */
 void oc_request_cancel(void *state);
 void oc_request_resume(void *state);
@@ -46,6 +52,10 @@ void oc_request_resume(void *state);
 /* Calls rq->step a little later. False, with nothing done, if the request has waited for limit_ms.
  */
 bool oc_request_wait(struct oc_replica_request *rq, uint64_t limit_ms);
+/* The same for OC_READ_ARRIVING, with a limit of its own. */
+bool oc_request_wait_for_value(struct oc_replica_request *rq);
+/* Calls rq->step a little later, or ends the request if no commit comes. */
+void oc_request_wait_for_commit(struct oc_replica_request *rq);
 /* The same for a way other than HERE and FORWARD, but it ends the request at the limit. */
 void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way);
 /* Whether to send the request on now. If not, it waits or has ended: a node that was sent a request

@@ -10,12 +10,15 @@
 #define FAILOVER_MS 3000u
 #define PURGE_MS    3600000u /* without a deadline */
 
+static const char disagreement[] = "the nodes disagree on who is up: try again";
+
 struct scan {
     struct oc_replica_request rq;
     struct oc_op_scan scan;
     bool counting; /* a dry run of a deletion of scan.prefix */
-    bool local;
+    bool local, by_ring;
     uint64_t generation;
+    uint64_t hold; /* not 0: the page is in rq.held, and waits for commits up to this stamp */
 };
 static_assert(sizeof(struct scan) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -23,12 +26,31 @@ static struct scan *scan_of(struct oc_op *inner) {
     return OC_CONTAINER(inner, struct scan, rq.inner);
 }
 
+static void release_page(struct oc_replica_request *rq) {
+    struct scan *s = (struct scan *)rq;
+
+    if (oc_replica_prefix_hold(rq->w->replica->replica, s->scan.prefix, s->hold) != 0) {
+        oc_request_wait_for_commit(rq);
+        return;
+    }
+    rq->caller->sink->page(rq->caller,
+                           &(struct oc_op_page){.slices = rq->held, .count = rq->held_count});
+    oc_request_end(rq, &(struct oc_op_result){0});
+}
+
 static void on_page(struct oc_op *inner, const struct oc_op_page *page) {
     struct scan *s = scan_of(inner);
+    struct oc_replica *r = inner->w->replica->replica;
 
-    if (s->local && !oc_replica_is_current(inner->w->replica->replica, s->generation)) {
+    s->hold = s->local ? oc_replica_prefix_hold(r, s->scan.prefix, 0) : 0;
+    if ((s->local && !oc_replica_is_current(r, s->generation)) ||
+        (s->hold != 0 && !oc_request_hold(&s->rq, page->slices, page->count))) {
         oc_op_cancel(inner);
         oc_request_wait_for(&s->rq, OC_WAY_WAIT);
+    } else if (s->hold != 0) {
+        oc_op_cancel(inner);
+        s->rq.step = release_page;
+        oc_request_wait_for_commit(&s->rq);
     } else {
         s->rq.caller->sink->page(s->rq.caller, page);
     }
@@ -36,8 +58,13 @@ static void on_page(struct oc_op *inner, const struct oc_op_page *page) {
 
 static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     struct scan *s = scan_of(inner);
+    /* The ring has no failover, but a fallback does not end on all nodes at once. */
+    bool may_pass = !s->by_ring ||
+                    (result->text.len > 0 && memmem(result->text.p, result->text.len, disagreement,
+                                                    sizeof disagreement - 1) != NULL);
 
-    if (s->local || result->code != OC_E_UNAVAILABLE || !oc_request_wait(&s->rq, FAILOVER_MS)) {
+    if (s->local || result->code != OC_E_UNAVAILABLE || !may_pass ||
+        !oc_request_wait(&s->rq, FAILOVER_MS)) {
         oc_request_end(&s->rq, result);
     }
 }
@@ -55,6 +82,7 @@ static void start_inner(struct scan *s, const struct oc_ops *ops, struct oc_layo
     struct oc_op_prefix count = {.prefix = s->scan.prefix, .dry_run = true};
 
     inner->by_layout = ops == &oc_remote_ops;
+    s->by_ring = ops == s->rq.w->svc->ring_ops;
     s->local = served_in != NULL;
     s->scan.share.layout = count.share.layout = served_in;
     if (s->counting) {
@@ -99,7 +127,7 @@ static void route_scan(struct oc_replica_request *rq) {
         s->generation = l->generation;
         start_inner(s, &oc_local_ops, l);
     } else if (!oc_request_wait(rq, AGREE_MS)) {
-        oc_request_refuse(rq, OC_E_UNAVAILABLE, "the nodes disagree on who is up: try again");
+        oc_request_refuse(rq, OC_E_UNAVAILABLE, disagreement);
     }
 }
 
@@ -123,9 +151,15 @@ static void start_scan(struct oc_op *caller, const struct oc_op_scan *scan, bool
     route_scan(&s->rq);
 }
 
+/* A client's list stays with this layer during a fallback, so that it can be retried. */
+static bool bypasses(const struct oc_op *caller) {
+    return oc_request_goes_by_ring(caller) &&
+           (caller->forwarded || caller->hops > 0 || caller->w->replica->layout == NULL);
+}
+
 /* A client's ListLocal shows all that this node has, copies included. */
 void oc_replica_scan(struct oc_op *caller, const struct oc_op_scan *scan) {
-    if (oc_request_goes_by_ring(caller) || (scan->local && !caller->forwarded)) {
+    if (bypasses(caller) || (scan->local && !caller->forwarded)) {
         caller->w->svc->ring_ops->scan(caller, scan);
     } else {
         start_scan(caller, scan, false);
