@@ -215,7 +215,7 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
 
 
 def test_keys_that_are_written_all_the_time_can_be_read(tmp_path):
-    """The newest write of such a key is never committed."""
+    """The newest write of such a key is mostly pending, so reads must keep their result."""
     nodes = replicas(tmp_path, 2, "-replication-factor", "2", *ARGS)
     load = Load(tmp_path / "history", 10, deadline_s=60, threads=128)
     try:
