@@ -310,7 +310,18 @@ static bool fit_quota(struct oc_kv_store *s, struct oc_kv_share *share, uint64_t
     return true;
 }
 
-static bool make_room(struct oc_kv_store *s, struct oc_extent *e, uint64_t bytes) {
+/* If the pool lacks the bytes, and not only a gap, share 0 is the one that exceeds its quota. */
+static struct oc_kv_block *take_victim_for(struct oc_kv_store *s, struct oc_kv_share *share,
+                                           uint64_t bytes) {
+    if (bytes <= s->extents.capacity - s->extents.used) {
+        return take_victim(s);
+    }
+    struct oc_kv_block *b = take_victim_of(s, s->shares);
+    return b != NULL ? b : take_victim_of(s, share);
+}
+
+static bool make_room(struct oc_kv_store *s, struct oc_kv_share *share, struct oc_extent *e,
+                      uint64_t bytes) {
     struct oc_extent *last = NULL;
     uint64_t freed = 0;
 
@@ -325,7 +336,8 @@ static bool make_room(struct oc_kv_store *s, struct oc_extent *e, uint64_t bytes
 
         if (b != NULL && b->refs == 0) {
             oc_list_remove(&b->node.link);
-        } else if (freed / EVICTION_FACTOR >= bytes || (b = take_victim(s)) == NULL) {
+        } else if (freed / EVICTION_FACTOR >= bytes ||
+                   (b = take_victim_for(s, share, bytes)) == NULL) {
             return false;
         }
         freed += b->extent.bytes;
@@ -350,7 +362,7 @@ struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespac
     ns->refs++; /* before eviction, which may take its other blocks */
     bytes = bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes;
     if (b == NULL || !fit_quota(s, &s->shares[ns->share], bytes) ||
-        !make_room(s, &b->extent, bytes)) {
+        !make_room(s, &s->shares[ns->share], &b->extent, bytes)) {
         s->stats.alloc_failures++;
         oc_kv_namespace_unref(s, ns);
         free(b);

@@ -25,7 +25,7 @@
 
 /* A tenant's part of the pool. At its quota, a share evicts its own blocks. Share 0 has the rest of
  * the pool as its quota, and may exceed that while the others leave room. A full pool evicts from
- * the share that uses the largest fraction of its quota. */
+ * share 0, and a fragmented one from the share that uses the largest fraction of its quota. */
 struct oc_kv_share {
     uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
     struct oc_kv_order order; /* its indexed blocks that have no reference */

@@ -232,6 +232,42 @@ static void test_the_manager_budget_counts_a_shared_block_once(void **state) {
     oc_kv_store_done(&s);
 }
 
+static void test_a_full_pool_takes_nothing_from_a_tenant_within_its_quota(void **state) {
+    struct oc_kv_block *held[6];
+    struct oc_kv_store s;
+
+    (void)state;
+    for (uint32_t filled = 4; filled <= 6; filled += 2) {
+        assert_int_equal(oc_kv_store_init(&s, 8 * KIB, 1), 0);
+        oc_kv_store_add_share(&s, 6 * KIB);
+        struct oc_kv_namespace *own = open_namespace(&s, 1, KIB, 1);
+        struct oc_kv_namespace *tenant = open_namespace(&s, 2, KIB, 1);
+        assert_int_equal(oc_kv_namespace_charge(tenant, 1, NULL), 0);
+        for (uint32_t key = 0; key < filled; key++) {
+            assert_non_null(put(&s, tenant, key));
+        }
+        for (uint32_t key = 0; key < 20; key++) {
+            assert_non_null(put(&s, own, key));
+        }
+        assert_int_equal(tenant->blocks, filled);
+
+        /* Nor if share 0 has nothing that it could evict. */
+        for (uint32_t i = 0; i < 8 - filled; i++) {
+            held[i] = put(&s, own, 100 + i);
+            oc_kv_block_ref(&s, held[i]);
+        }
+        assert_null(put(&s, own, 200));
+        assert_int_equal(s.shares[1].evictions, 0);
+        assert_non_null(put(&s, tenant, 200));
+        for (uint32_t i = 0; i < 8 - filled; i++) {
+            oc_kv_block_unref(&s, held[i]);
+        }
+        oc_kv_namespace_unref(&s, own);
+        oc_kv_namespace_unref(&s, tenant);
+        oc_kv_store_done(&s);
+    }
+}
+
 /* A request for the chain first..first+length-1: reads what is there and saves the rest. */
 static unsigned request(struct oc_kv_store *s, struct oc_kv_namespace *ns, uint32_t first,
                         uint32_t length) {
@@ -308,6 +344,7 @@ int main(void) {
         cmocka_unit_test(test_a_scan_survives_the_eviction_of_its_next_block),
         cmocka_unit_test(test_partial_blocks_seal_or_expire),
         cmocka_unit_test(test_the_manager_budget_counts_a_shared_block_once),
+        cmocka_unit_test(test_a_full_pool_takes_nothing_from_a_tenant_within_its_quota),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
