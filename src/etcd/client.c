@@ -21,6 +21,9 @@
  * member. That keeps the Watch open, and spares a move to the next endpoint, which may be the hung
  * leader. */
 #define SECOND_ATTEMPT_MS 1000u
+/* For the same reason we stay with a member that refuses so many keep-alives in a row during an
+ * election. The caller's pauses make that about a second, which the shortest lease can spare. */
+#define LEADERLESS_MAX 5u
 
 struct slot {
     struct oc_client_call *call; /* NULL: free, or waiting */
@@ -42,7 +45,8 @@ struct oc_etcd {
     struct oc_buf token; /* empty if etcd has authentication turned off */
     bool has_token;      /* for this channel */
     size_t current;
-    unsigned refs; /* the owner's, and one for each channel that is not freed yet */
+    unsigned leaderless; /* keep-alives in a row that this channel refused for that reason */
+    unsigned refs;       /* the owner's, and one for each channel that is not freed yet */
     struct oc_letter release;
     void (*freed)(void *arg);
     void *freed_arg;
@@ -171,6 +175,7 @@ static void close_channel(struct oc_etcd *e) {
         e->slots[OC_ETCD_SLOT_REQUEST].orphaned = true;
         e->slots[OC_ETCD_SLOT_WATCH].orphaned = true;
         e->has_token = false;
+        e->leaderless = 0;
         oc_channel_free(OC_TAKE(e->channel), unref, e);
     }
 }
@@ -206,6 +211,13 @@ static void deliver(struct oc_etcd *e, const struct slot *slot, const struct oc_
     bool endpoint_works =
         reply->code == 0 || reply->code == OC_E_NOT_FOUND || reply->code == OC_E_RANGE;
 
+    if (slot->method == OC_ETCD_KEEP_ALIVE && !slot->orphaned) {
+        bool electing = reply->code == OC_E_UNAVAILABLE &&
+                        oc_span_equal(reply->cause, OC_SPAN_LIT("etcdserver: no leader"));
+
+        e->leaderless = electing ? e->leaderless + 1 : 0;
+        endpoint_works |= electing && e->leaderless <= LEADERLESS_MAX;
+    }
     if (!endpoint_works && !slot->orphaned) {
         close_channel(e);
         e->current = (e->current + 1) % e->cfg.endpoint_count;
