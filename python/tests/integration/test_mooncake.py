@@ -1,5 +1,6 @@
 """The Mooncake transport under faults, with the makers' wheel over its TCP."""
 
+import json
 import os
 import re
 import socket
@@ -26,6 +27,7 @@ from kvpeers import (
     restored,
     wait_idle,
 )
+from kvtls import Pki
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 LONG_LEASE = "--membership-ttl-secs=600"
@@ -173,6 +175,31 @@ def stuck_library(tmp_path_factory):
     flags = ["-shared", "-fPIC", f"-I{ROOT}/src", "-o", folder / "libtransfer_engine.so"]
     subprocess.run(["gcc", *flags, source], check=True)
     return folder
+
+
+ONE_RDMA_DEVICE = """
+mount -t tmpfs none /sys/class && mount -t tmpfs none /dev && (cd /sys/class &&
+mkdir -p infiniband/mlx5_0/ports/1 infiniband_verbs/uverbs0 /dev/infiniband &&
+echo 4: ACTIVE > infiniband/mlx5_0/ports/1/state && echo mlx5_0 > infiniband_verbs/uverbs0/ibdev &&
+touch /dev/infiniband/uverbs0) && exec "$0" "$@"
+"""
+
+
+@pytest.mark.parametrize(
+    ("tls", "flag", "starts", "warning"),
+    [
+        (False, "--transport=auto", True, ""),
+        (True, "--transport=auto", False, "not using RDMA"),
+        (True, "--nics=mlx5_0", True, "expose the whole pool, despite TLS"),
+    ],
+)
+def test_with_peer_tls_it_starts_only_if_asked_for(kv, stuck_library, tls, flag, starts, warning):
+    flags = Pki(kv.directory).node("a").peer_flags("a") if tls else []
+    env = {"LD_LIBRARY_PATH": str(stuck_library), "STUCK_FAULT": "waiting", "MC_FORCE_TCP": "0"}
+    wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE]
+    manager = kv.member(kv.etcd(), "a", ["a"], flag, *flags, env=env, wrap=wrap)
+    assert json.loads(manager.get("/status")[1])["security"]["mooncake"] == starts
+    assert warning in manager.log()
 
 
 def stuck_pair(kv, library, fault):

@@ -192,7 +192,7 @@ def test_http_needs_a_token_and_speaks_tls(kv, pki, capsys):
     tokens.write_text("# rotated monthly\nfirst\nsecond\n")
     flags = [f"--http-token-file={tokens}", *pki.node("web").pair("http-tls", "web")]
     etcd, tls = kv.etcd(), pki.client()
-    a, b = (kv.member(etcd, node, ["a"], *flags, start=False) for node in "ab")
+    a, b = (kv.member(etcd, node, ["a"], LONG_LEASE, *flags, start=False) for node in "ab")
     for manager in a, b:
         manager.credentials = {"tls": tls, "token": "second"}
         manager.start()
@@ -207,6 +207,8 @@ def test_http_needs_a_token_and_speaks_tls(kv, pki, capsys):
     for method, path in closed:
         assert [status(method, path, t) for t in (None, "firs", "first")] == [401, 401, 200]
     assert a.metric("orbitkv_auth_refused_total") == 2 * len(closed)
+    for path in ("/prefix", "/placement?nodes=b", "/cache/drop?namespace=all", "/cache/sync"):
+        assert [status("POST", path, t) for t in (None, "firs")] == [401, 401]
 
     mine.write_bytes("\ufeff# mine\r\nfirst\r\n".encode("utf-16-le"))
     wait_for(lambda: a.metric("orbitkv_membership_members") == 2, "the second member")

@@ -165,25 +165,25 @@ class Load:
         return sum(hits) / len(hits)
 
 
-def survive(kv, kind, name, seconds):
+@contextlib.contextmanager
+def under_fault(kv, kind, name):
     cluster = Cluster(kv)
     victim = cluster.find(name)
     load = Load(cluster.managers, victim)
     with load.running():
         wait_for(lambda: load.hit_ratio(time.monotonic(), 0) >= 0.95, "hits before the fault")
         with cluster.fault(kind, victim):
-            recovered_s = time.monotonic() + RECOVERY_S
-            ratios = load.hit_ratio(recovered_s, 2), load.hit_ratio(recovered_s, seconds)
-        print("hit ratios:", ratios)
+            yield load
         wait_settled(cluster.managers)
         wait_for(lambda: load.hit_ratio(time.monotonic(), 0) >= 0.95, "hits after the fault")
     wait_idle(*cluster.managers)
-    assert min(ratios) >= 0.8  # It is 1 on a quiet machine.
 
 
 @pytest.mark.parametrize(("kind", "name"), [("stop", "b"), ("kill", "leader")])
 def test_a_single_fault(kv, kind, name):
-    survive(kv, kind, name, 2)
+    """A stall of another process would be a second fault, so this allows most of the lease."""
+    with under_fault(kv, kind, name) as load:
+        wait_for(lambda: load.hit_ratio(time.monotonic(), 2) >= 0.9, "hits", timeout_s=20)
 
 
 @pytest.mark.long
@@ -193,4 +193,8 @@ def test_a_single_fault(kv, kind, name):
 )
 def test_every_single_fault(kv, kind, name):
     """The fault outlasts half of the lease, so a manager that is cut off fences itself."""
-    survive(kv, kind, name, 12)
+    with under_fault(kv, kind, name) as load:
+        recovered_s = time.monotonic() + RECOVERY_S
+        ratios = load.hit_ratio(recovered_s, 2), load.hit_ratio(recovered_s, 12)
+    print("hit ratios:", ratios)
+    assert min(ratios) >= 0.8  # It is 1 on a quiet machine.

@@ -124,10 +124,13 @@ def test_a_quota_is_a_limit_and_a_reservation(kv):
 def test_blocks_from_peers_stay_within_the_tenant_and_its_quota(kv, tmp_path, used_transport):
     kv.use(used_transport)
     etcd, pki = kv.etcd(), Pki(tmp_path).node("a").node("b")
-    a = kv.member(etcd, "a", ["a"], *pki.peer_flags("a"), "--tenant=search:user:4001:32mb")
-    b = kv.member(
-        etcd, "b", ["a"], *pki.peer_flags("b"), "--tenant=search:user:4005:4mb", TENANTS[1]
-    )
+
+    def member(node, *tenants):
+        lease = "--membership-ttl-secs=600"
+        return kv.member(etcd, node, ["a"], lease, *pki.peer_flags(node), *tenants)
+
+    a = member("a", "--tenant=search:user:4001:32mb")
+    b = member("b", "--tenant=search:user:4005:4mb", TENANTS[1])
     keys, data = hashes(24), payload(24 * BLOCK)
     assert engine(a, 4001).save(keys, data) == 24
     a.sync()
