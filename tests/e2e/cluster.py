@@ -10,6 +10,9 @@ from harness import Node, http_get, stubs, wait_for
 
 _claims = []
 
+# For tests that expect no failover: a node is down after half of this, which no stall of a busy machine reaches.
+LONG_LEASE = ("-lease-duration", "8s")
+
 
 def release_ports():
     while _claims:
@@ -106,7 +109,7 @@ def seen_by_all(tmp_path, *always):
 
     def make(count, *args):
         ports = free_ports(count)
-        nodes = [Member(tmp_path / f"n{i}", f"node{i + 1}", ports[i], [p for p in ports if p != ports[i]], *always, *args)
+        nodes = [Member(tmp_path / f"n{i}", f"node{i + 1}", ports[i], [p for p in ports if p != ports[i]], *LONG_LEASE, *always, *args)
                  for i in range(count)]
         made.extend(nodes)
         for n in nodes:

@@ -10,7 +10,7 @@ import pytest
 from cluster import Member, all_see, free_ports, seen_by_all, stop_all
 from harness import error_of, stubs, wait_for
 
-ARGS = ("-heartbeat-timeout", "3s", "-tokens", "256", "-workers", "1")  # each owns about a third of the keys
+ARGS = ("-heartbeat-timeout", "3s", "-tokens", "256", "-workers", "1", "-rejoin", "keep")  # each owns about a third of the keys
 KEYS = [f"key{i}" for i in range(90)]
 
 

@@ -58,7 +58,7 @@ def test_three_nodes_form_a_ring(members):
 
 def test_a_node_restarted_at_its_address_is_called_at_once(members):
     """What calls of others held against it while it was down is over when it speaks again, though the ring shows no change."""
-    first, second = members(2)
+    first, second = members(2, "-rejoin", "keep")
     born = int(time.time())
     all_see([first, second], active=2)
     second.args += ["-listen-addr", f"127.0.0.1:{second.grpc_port}"]

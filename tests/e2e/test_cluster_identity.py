@@ -55,7 +55,7 @@ def test_a_stale_name_serves_nothing_foreign_and_is_looked_up_again(tmp_path, ke
     first, second, third, port = free_ports(4)
     hosts = tmp_path / "hosts"
     hosts.write_text("127.0.0.3 two.test\n")
-    one = keep(Member(tmp_path / "one", "one", first, []))
+    one = keep(Member(tmp_path / "one", "one", first, [], "-rejoin", "keep"))
     one.inside = [*unshare, "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts)]
     two = keep(
         Member(
@@ -67,6 +67,8 @@ def test_a_stale_name_serves_nothing_foreign_and_is_looked_up_again(tmp_path, ke
             f"127.0.0.1:{port}",
             "-advertise-addr",
             f"two.test:{port}",
+            "-rejoin",
+            "keep",
         )
     )
     stranger = None
@@ -262,7 +264,7 @@ def test_a_copied_directory_takes_no_tokens_and_serves_no_old_values(tmp_path, k
     for _ in range(2):
         all_see([copy.start()], active=2)
         with copy.client() as c:
-            assert {c.find(k) for k in KEYS} == {b"new", None}
+            assert {c.find(k) for k in KEYS} <= {b"new", None}
         copy.kill()
     assert "is a copy of another node's" in copy.log()
     assert one.tokens() == tokens and not set(copy.tokens()) & set(tokens)

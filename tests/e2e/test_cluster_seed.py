@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from cli import Cli
-from cluster import Member, all_see, free_ports, stop_all
+from cluster import LONG_LEASE, Member, all_see, free_ports, stop_all
 from harness import Client, error_of, http_get, run, wait_for
 from libocache import library
 
@@ -50,7 +50,7 @@ class Cluster:
         """The next node; `seeds` are nodes."""
         [port] = free_ports(1)
         name = f"node{len(self.nodes) + 1}"
-        n = Member(self.directory / name, name, port, [s.gossip for s in seeds], "-workers", "1", *args)
+        n = Member(self.directory / name, name, port, [s.gossip for s in seeds], "-workers", "1", *LONG_LEASE, *args)
         self.nodes.append(n)
         if start:
             n.start()
@@ -137,8 +137,8 @@ def test_C9_512_tokens_and_replication_factor_1(trio):
     t = trio[2].topology()
     assert [len(n.tokens) for n in t.ring_config.node_tokens] == [512] * 3
     assert t.ring_config.replication_factor == 1
-    code, _, text = run("-cluster-enabled", "-node-id", "a", "-replication-factor", "2")
-    assert code == 2 and "only 1 is supported" in text
+    code, _, text = run("-cluster-enabled", "-node-id", "a", "-replication-factor", "6")
+    assert code == 2 and "replication-factor" in text
 
 
 def test_C6_few_connections_for_many_requests(trio):
@@ -152,7 +152,7 @@ def test_C6_few_connections_for_many_requests(trio):
             assert b"".join(m.data for m in call) == b"v"
         m = trio[0].metrics()
         for other in ("node2", "node3"):
-            assert 1 <= m[f'ocache_cluster_connections_active{{node_id="{other}"}}'] <= 2  # of its one worker
+            assert 1 <= m[f'ocache_cluster_connections_active{{node_id="{other}"}}'] <= 5  # 2 of its worker, 3 of its replica thread
             assert m[f'ocache_cluster_circuit_breaker_state{{node_id="{other}"}}'] == 0
 
 
@@ -172,7 +172,7 @@ def test_C11_C19_defaults_and_what_is_required():
     code, out, _ = run("-print-config")
     assert code == 0
     for line in ("cluster-enabled: false", 'cluster-addr: ":7000"', 'listen-addr: ":9000"', 'seeds: ""',
-                 "heartbeat-interval: 1s", "heartbeat-timeout: 1m", "tokens: 512", "replication-factor: 1", "rejoin: keep"):
+                 "heartbeat-interval: 1s", "heartbeat-timeout: 1m", "tokens: 512", "replication-factor: 1", "rejoin: sync"):
         name, value = line.split(": ", 1)
         found = re.search(rf"^#? ?{name}: *(\S+)", out, re.M)
         assert found, (name, out)
@@ -289,7 +289,7 @@ def test_C18_a_graceful_leave_disturbs_no_writer(cluster, client_of, number):
 
 
 def test_C19_C20_C24_a_crash(cluster, client_of):
-    args = ("-heartbeat-timeout", "5s")
+    args = ("-heartbeat-timeout", "5s", "-rejoin", "keep")  # test_replication.py has the default
     one = cluster.add([], *args)
     two, three = cluster.add([one], *args), cluster.add([one], *args)
     all_see([one, two, three], active=3)
@@ -372,8 +372,8 @@ def test_C4_C22_C23_C25_adding_a_node(cluster, client_of):
     moved = [k for k in KEYS if after[k] != before[k]]
     assert all(after[k] == "node4" for k in moved)  # nothing moves between the others
     assert len(KEYS) * 0.25 * 0.7 < len(moved) < len(KEYS) * 0.25 * 1.3
-    with two.client() as c:  # nothing is moved with them
-        assert all(c.find(k) == (None if k in set(moved) else b"v") for k in batch)
+    with two.client() as c:  # their values move with them
+        assert all(c.find(k) == b"v" for k in batch)
         for k in batch:
             c.put(k, b"again")
         assert all(c.get(k) == b"again" for k in batch)

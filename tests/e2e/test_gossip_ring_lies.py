@@ -91,7 +91,7 @@ def test_lies_about_a_member_heal(members):
 
 
 def test_claimed_tokens_are_back_when_the_claimant_is_forgotten(members):
-    nodes = members(2)
+    nodes = members(2, "-rejoin", "keep")
     victim = nodes[1]
     tokens = victim.tokens()
     peer = Peer("tcp", nodes[0])

@@ -468,7 +468,7 @@ def test_long_keys_of_open_calls_are_counted(new_node, whole):
 
 @pytest.fixture
 def members(tmp_path):
-    yield from seen_by_all(tmp_path, "-buffer-memory", "16MiB", "-heartbeat-timeout", "5m")
+    yield from seen_by_all(tmp_path, "-buffer-memory", "16MiB", "-heartbeat-timeout", "5m", "-rejoin", "keep")
 
 
 def test_requests_for_a_silent_node_are_counted(members):

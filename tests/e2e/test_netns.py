@@ -19,7 +19,7 @@ from netns import Inhabitant, Network, in_namespace, known_to_all
 pytestmark = pytest.mark.faults
 
 # Long enough for a busy machine not to give up nodes that are well.
-ARGS = ("-heartbeat-timeout", "12s", "-tokens", "256", "-workers", "1")
+ARGS = ("-heartbeat-timeout", "12s", "-tokens", "256", "-workers", "1", "-rejoin", "keep")
 
 
 class Trio:

@@ -7,7 +7,7 @@ from harness import wait_for
 from netns import Inhabitant, Network, in_namespace
 from test_absence import KEYS, owners, put_all, stale_reads
 
-ARGS = ("-heartbeat-timeout", "5s", "-tokens", "256", "-workers", "1")
+ARGS = ("-heartbeat-timeout", "5s", "-tokens", "256", "-workers", "1", "-rejoin", "keep")
 
 
 @pytest.fixture
