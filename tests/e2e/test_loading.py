@@ -127,7 +127,8 @@ def test_every_method(node, port):
             assert said == UNAVAILABLE, method
     node.release()
     with node.client() as c:
-        assert list(c.stub.ListLocal(c.pb.ListRequest(), timeout=30).keys) == ["key"]  # whoever owns it now
+        keys = list(c.stub.ListLocal(c.pb.ListRequest(), timeout=30).keys)
+        assert keys == ["key"] or (node.other and keys == [])  # a joining node drops the keys of others
 
 
 @pytest.mark.parametrize("port", ["grpc_port", "http_port"])

@@ -33,9 +33,9 @@ class Trio:
         self.nodes.append(n)
         return n
 
-    def start(self, directory=None):
+    def start(self, directory=None, *args):
         for i in (1, 2, 3):
-            self.add(i, f"node{i}", directory if i == 3 and directory else self.tmp_path / f"n{i}").start()
+            self.add(i, f"node{i}", directory if i == 3 and directory else self.tmp_path / f"n{i}", *args).start()
         all_see(self.nodes, active=3)
         return list(self.nodes)
 
@@ -117,6 +117,29 @@ def test_one_way_partition_of_packets(trio):
 def test_one_way_partition_of_connections(trio):
     """Node 3 can be reached and reaches nobody, as behind a firewall."""
     one_way(trio, "ip saddr 10.77.0.3 tcp flags & (syn | ack) == syn")
+
+
+@in_namespace
+def test_replicas_serve_while_one_node_cannot_open_connections_to_another(trio):
+    """Node 1 reaches node 3, which cannot reach node 1 and so grants it no lease."""
+    one, two, three = trio.start(None, "-rejoin", "sync", "-replication-factor", "3")
+    keys = [f"key/{i}" for i in range(30)]
+    with two.client() as c:
+        for key in keys:
+            c.put(key, b"before")
+        no_connect = "ip saddr 10.77.0.3 tcp flags & (syn | ack) == syn"
+        one.place.drop("ip saddr 10.77.0.3")
+        busy_until = time.monotonic() + 3  # a hello times out, and its connection is given up
+        wait_for(lambda: time.monotonic() > busy_until, 10, "the hello's deadline")
+        one.place.drop(no_connect)
+        assert [c.get(key, timeout=20) for key in keys] == [b"before"] * len(keys)
+        busy_until = time.monotonic() + 10  # well past node 1's next connection to node 3
+        while time.monotonic() < busy_until:
+            for key in keys:
+                c.put(key, b"after", timeout=15)
+        one.place.drop()
+    with three.client() as c:
+        assert [c.get(key, timeout=20) for key in keys] == [b"after"] * len(keys)
 
 
 @in_namespace

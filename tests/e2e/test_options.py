@@ -105,7 +105,7 @@ def test_seed_booleans_and_defaults():
     (["-cluster-enabled", "-node-id=a", "-advertise-addr=:9000"],
      'bad value ":9000" (flag -advertise-addr): expected HOST:PORT that other machines can reach'),
     (["-cluster-enabled", "-node-id=a", "-heartbeat-interval=40s"], "-heartbeat-timeout must be a second or more"),
-    (["-cluster-enabled", "-node-id=a", "-replication-factor=6"], "-replication-factor"),
+    (["-cluster-enabled", "-node-id=a", "-replication-factor=6"], 'bad value "6" (flag -replication-factor)'),
     (["-tokens=0"], 'bad value "0" (flag -tokens)'),
     (["-ttl"], "flag -ttl needs a value: a whole number, from 0 to 2147483647"),
     (["-sync=sometimes"], 'bad value "sometimes" (flag -sync): expected one of none interval always'),

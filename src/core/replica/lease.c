@@ -51,6 +51,7 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
         .factor_epoch = r->factor_epoch,
         .members = oc_table_members(r),
         .flags = r->hello_flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+                 (to->failed ? OC_HELLO_CUT_OFF : 0) |
                  (r->self->row.role == OC_ROLE_JOINING ? OC_HELLO_JOINING : 0),
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
@@ -84,6 +85,11 @@ static void send_hello(struct oc_replica_io *io, struct oc_fellow *f, uint64_t n
     oc_buf_done(&out);
 }
 
+/* It answers us but cannot call us. Waiting for its lease would stop this node for all keys. */
+static bool is_one_way(const struct oc_fellow *f) {
+    return (f->flags & OC_HELLO_CUT_OFF) != 0 && f->cut_off_ns >= RECENT_NS;
+}
+
 static void watch(struct oc_replica *r, struct oc_fellow *f, uint64_t step_ns) {
     uint64_t was_disagreeing = f->disagreed_ns;
 
@@ -92,7 +98,8 @@ static void watch(struct oc_replica *r, struct oc_fellow *f, uint64_t step_ns) {
     if (f->disagreed_ns / RESEND_ROWS_NS != was_disagreeing / RESEND_ROWS_NS) {
         f->acked_changes = f->asked_changes = 0;
     }
-    if (f->silent_ns >= oc_lease_ns(r) / 2 || f->disagreed_ns >= DISAGREE_MAX_NS) {
+    f->cut_off_ns = (f->flags & OC_HELLO_CUT_OFF) != 0 && !f->failed ? f->cut_off_ns + step_ns : 0;
+    if (f->silent_ns >= oc_lease_ns(r) / 2 || f->disagreed_ns >= DISAGREE_MAX_NS || is_one_way(f)) {
         set_liveness(r, f, OC_PEER_DOWN);
     }
     /* Time in which this node did not run does not count against the member. */
@@ -312,7 +319,7 @@ static void hello_answered(struct oc_replica *r, struct oc_fellow *f, const stru
     oc_view_settle(r, now_ns);
     /* It is up only once we agree, so that we know the state in which it returns. */
     f->disagrees = h->view != r->view;
-    if (!f->disagrees) {
+    if (!f->disagrees && !is_one_way(f)) {
         set_liveness(r, f, OC_PEER_UP);
     }
     if (!f->disagrees && h->lease_ms != 0 && f->asked_view == r->view) {

@@ -31,6 +31,7 @@ struct oc_fellow {
     enum oc_liveness liveness;
     uint64_t session;
     uint64_t silent_ns, disagreed_ns; /* time that we ran without an answer; without agreement */
+    uint64_t cut_off_ns;              /* ... while it said that it cannot reach us */
     uint64_t down_ns;                 /* ... and without the member being up */
     bool disagrees, failed, timed_out;
     bool recheck; /* it was down before we were paused, and may be up now */

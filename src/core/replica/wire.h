@@ -87,10 +87,11 @@ struct oc_hello {
 };
 
 enum oc_hello_flags {
-    OC_HELLO_OWES = 1,    /* has hints for the receiver */
-    OC_HELLO_COPIED = 2,  /* has offered all that others need in this view */
-    OC_HELLO_QUIET = 4,   /* has no hints at all */
-    OC_HELLO_JOINING = 8, /* its role */
+    OC_HELLO_OWES = 1,     /* has hints for the receiver */
+    OC_HELLO_COPIED = 2,   /* has offered all that others need in this view */
+    OC_HELLO_QUIET = 4,    /* has no hints at all */
+    OC_HELLO_JOINING = 8,  /* its role */
+    OC_HELLO_CUT_OFF = 16, /* its own hellos do not reach the receiver, so it grants no lease */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
