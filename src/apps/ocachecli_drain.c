@@ -202,7 +202,12 @@ int cli_drain(struct cli *cli) {
     if (ocache_replication_get(cli->client, cli->opt->addr.items[0], &opt, &d.last, &err) != 0 ||
         ocache_cluster_drain(cli->client, &opt, &err) != 0) {
         ocache_replication_free(d.last);
-        return cli_failed("Drain", &err);
+        if (err.code != OCACHE_UNIMPLEMENTED) {
+            return cli_failed("Drain", &err);
+        }
+        fprintf(stderr, "Error: this node cannot be drained. It is a Go node, runs an earlier "
+                        "release, or is embedded in another program.\n");
+        return CLI_FAILED;
     }
     d.bytes_before = d.last->bytes_sent;
     while (!cli_interrupted() && (outcome = look(&d)) == GOING_ON && cli_flush() == 0) {

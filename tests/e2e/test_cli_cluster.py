@@ -94,6 +94,12 @@ def test_node_and_owner():
         assert cli.fails("cluster", "owner", "k", "--mode", "simple") == SIMPLE
 
 
+def test_drain_needs_one_node_that_supports_it():
+    with cluster_of(2) as (servers, _):
+        assert "cannot be drained" in servers[0].cli.fails("cluster", "drain")
+        assert "exactly one address" in Cli(",".join(s.address for s in servers)).fails("cluster", "drain")
+
+
 def test_no_active_node():
     with cluster_of(1) as (servers, cluster):
         cluster["nodes"][0]["status"] = 1
