@@ -92,6 +92,8 @@ class Scenario:
     def fill(self):
         self.up = self.nodes[:3]
         start_together(self.up)
+        if self.up[0].program:
+            all_see(self.up, active=3)  # the previous release loses earlier writes
         self.load.use(self.up)
         self.load.sweep(put=1)
         all_see(self.up, active=3)
