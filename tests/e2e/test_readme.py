@@ -51,7 +51,7 @@ def test_commands_of_the_documents(place, new_node, membership):
     assert {path for path, _ in seen} >= {"README.md", "docs/performance.md", "tests/sim/README.md"}
     for path, command in seen:
         words = command.split()
-        if words[0].startswith("build/tests/sim/sim_swim") != membership:
+        if words[0].startswith(("build/tests/sim/sim_swim", "build/tests/sim/replica/")) != membership:
             continue
         if words[0] == "curl" or words[0] == "build/src/apps/ocachecli":
             small = re.sub(r"--num-ops \d+", "--num-ops 500", command.replace(":9001", f":{node.http_port}"))

@@ -121,6 +121,7 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
     bool alone = true;
 
     r->ticked_ns = now_ns;
+    r->has_ticked = true;
     for (uint32_t i = r->fellow_count; i-- > 0;) {
         struct oc_fellow *f = r->fellows[i];
 

@@ -105,7 +105,7 @@ void oc_replica_free(struct oc_replica *r) {
         return;
     }
     oc_jobs_free(r->jobs);
-    while (r->fellow_count > 0) {
+    while (r->fellows != NULL && r->fellow_count > 0) {
         oc_fellow_delete(r, r->fellows[r->fellow_count - 1]);
     }
     oc_list_each_safe (it, next, &r->purges) {

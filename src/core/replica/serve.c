@@ -156,7 +156,10 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
 
     oc_replica_unlock(r);
     if (rc == 0) {
-        store(ask, (enum oc_copy_kind)item->kind, since, write_stored);
+        /* A newer write may have been among the entries and hints that were dropped. */
+        bool doubtful = item->kind == OC_COPY_VALUE && item->stamp < atomic_load(&r->dirty_stamp);
+
+        store(ask, doubtful ? OC_COPY_MISSING : (enum oc_copy_kind)item->kind, since, write_stored);
         return;
     }
     ask->write.code = rc == OC_E_EXISTS ? 0 : rc;
@@ -204,6 +207,8 @@ static void fall_behind(struct oc_replica *r, bool dirty) {
         r->env.event(r->env.ctx, true, "dropping all values: another node lost its hints for them",
                      OC_SPAN_EMPTY);
         r->distrust_seq = r->env.newest_seq(r->env.ctx);
+        r->dirty_stamp = oc_clock_read(r);
+        r->dirty_generation = r->generation + 1;
         r->layout_due = true;
     }
     oc_self_fall_behind(r, dirty && r->factor > 1 ? OC_PRESENCE_FILLING : OC_PRESENCE_CATCHING_UP);
@@ -229,24 +234,22 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_copy own;
     bool there = r->env.peek(r->env.ctx, item->key, &own);
     bool have = there && own.seq > since;
+    bool news = since != OC_NOT_HELD && (!have || own.stamp < item->stamp ||
+                                         (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
     bool outdates = item->kind != OC_COPY_VALUE || item->op == OC_ITEM_OUTDATE;
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
     if (item->op == OC_ITEM_OFFER &&
         (since == OC_NOT_HELD || (there && !have && own.stamp > item->stamp && is_outdating(r)))) {
         answer(ask, OC_ANSWER_LATER);
-    } else if (since == OC_NOT_HELD ||
-               (have && (own.stamp > item->stamp ||
-                         (own.stamp == item->stamp && own.kind != OC_COPY_MISSING)))) {
-        answer(ask, OC_ANSWER_DONE);
-    } else if (item->op == OC_ITEM_HINTED || (have && outdates)) {
+    } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates))) {
         ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
             fall_behind(r, false);
         }
         store(ask, item->kind == OC_COPY_DELETED ? OC_COPY_DELETED : OC_COPY_MISSING, since,
               marker_stored);
-    } else if (!outdates &&
+    } else if (news && !outdates &&
                (item->op != OC_ITEM_REPAIR || have || !r->env.has_evicted(r->env.ctx))) {
         want(ask);
     } else {

@@ -80,6 +80,7 @@ struct oc_replica {
     _Atomic uint64_t last_us;         /* of the last stamp */
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
+    _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
     _Atomic bool closed;
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
     _Atomic unsigned phase, storing[2]; /* stamped writes on their way to the store */
@@ -95,6 +96,7 @@ struct oc_replica {
     uint64_t distrust_seq; /* entries up to here are invalid in the next layout */
     bool layout_due;       /* liveness or a row changed */
     bool fold_doubts;      /* a member that we doubt was removed */
+    bool has_ticked;       /* so it knows its contacts */
     bool unwritable, fallback;
     bool drain_due;              /* it begins once this node has joined */
     bool incomplete;             /* FILLING is due or under way */

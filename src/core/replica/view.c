@@ -154,7 +154,7 @@ static bool has_unknown(const struct oc_replica *r) {
             return true;
         }
     }
-    return false;
+    return !r->has_ticked;
 }
 
 static void publish_times(struct oc_replica *r, uint64_t now_ns) {

@@ -248,7 +248,10 @@ static void start_round(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
     struct oc_layout *l = oc_replica_layout(w->io);
 
-    if (r->closed || l->fallback || oc_replica_now_ns(r) >= w->deadline_ns) {
+    /* Once all entries here are invalid, nothing tells whether a newer write has replaced it. */
+    bool doubtful = !is_purge(w) && w->generation < atomic_load(&r->dirty_generation);
+
+    if (r->closed || l->fallback || doubtful || oc_replica_now_ns(r) >= w->deadline_ns) {
         finish(w, OC_E_UNAVAILABLE);
         return;
     }

@@ -35,7 +35,7 @@ struct operation {
 };
 
 #define each_write(w, k)                                                                           \
-    for (const struct write *w = (void *)(k)->writes.data,                                         \
+    for (const struct write *(w) = (void *)(k)->writes.data,                                       \
                             *end_ = (void *)((k)->writes.data + (k)->writes.len);                  \
          (w) != end_; (w)++)
 

@@ -34,7 +34,7 @@ static void on_wake(void *arg) {
     struct sim_node *n = arg;
 
     n->woken = false;
-    if (!sim_is_dead(n)) {
+    if (!sim_is_dead(n) && n->ticks > 0) { /* the first tick comes after the contacts */
         sim.messages++;
         oc_replica_tick(&n->thread);
     }
