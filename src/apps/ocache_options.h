@@ -152,8 +152,8 @@
       "stops serving.",                                                                            \
       .max = 4096)                                                                                 \
     X(DURATION, lease_ns, "lease-duration", "0s",                                                  \
-      "Duration of read leases. A node that is silent for half of it is down. 0 means 3s at "      \
-      "factor 1, and 1s otherwise.",                                                               \
+      "Duration of read leases, from 400ms to 1m. A node that is silent for half of it is down. "  \
+      "0 means 3s at factor 1, and 1s otherwise.",                                                 \
       .max = 60000000000)                                                                          \
     X(DURATION, handoff_timeout_ns, "handoff-timeout", "20s",                                      \
       "How long a stopping node may hand its keys and hints to other nodes.",                      \

@@ -26,7 +26,9 @@ class Replicas:
 
     def add(self, *args):
         i = len(self.nodes)
-        node = Member(self.tmp_path / f"n{i}", f"node{i}", self.ports[i], self.ports[:i], *self.args, *args)
+        node = Member(
+            self.tmp_path / f"n{i}", f"node{i}", self.ports[i], self.ports[:i], *self.args, *args
+        )
         self.nodes.append(node)
         node.start()
         return node
@@ -41,7 +43,9 @@ class Replicas:
                     c.delete(key)
                     self.values[key] = None
                 else:
-                    self.values[key] = pattern(sizes.get(i % 50, 100 + i), seed=i + 1000 * generation)
+                    self.values[key] = pattern(
+                        sizes.get(i % 50, 100 + i), seed=i + 1000 * generation
+                    )
                     c.put(key, self.values[key])
 
     def check(self, node):
@@ -79,6 +83,15 @@ def replicas(tmp_path):
     yield make
     for node in made[0].nodes if made else ():
         node.close()
+
+
+def test_a_node_with_another_factor_warns(replicas):
+    odd = replicas(2, 2).add("-replication-factor", "3")
+    wait_for(
+        lambda: "-replication-factor has no effect until all members have it" in odd.log(),
+        60,
+        "the warning",
+    )
 
 
 @pytest.mark.parametrize("factor", [1, 2, 3])

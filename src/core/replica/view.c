@@ -180,6 +180,11 @@ static void publish_times(struct oc_replica *r, uint64_t now_ns) {
     atomic_store(&r->fresh_ns, fresh > now_ns ? fresh : 0);
 }
 
+/* Members with different factors keep the one in effect, which may be fewer copies than ours. */
+static bool factor_overruled(const struct oc_replica *r, const struct oc_layout *l) {
+    return l != NULL && !l->fallback && l->next_factor != r->cfg.factor;
+}
+
 static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
     uint64_t view = hash_view(r);
     bool gained = false;
@@ -197,6 +202,11 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
 
     if (l == NULL) {
         return;
+    }
+    if (factor_overruled(r, l) && !factor_overruled(r, r->layout)) {
+        r->env.event(r->env.ctx, true,
+                     "this node's -replication-factor has no effect until all members have it",
+                     OC_SPAN_EMPTY);
     }
     if (r->layout != NULL) {
         oc_ref_put(&r->layout->ref);

@@ -605,7 +605,7 @@ static const char *keeps(const struct oc_membership *m, const struct oc_ring_nod
     if (oc_ring_fresh(&m->ring, n, oc_membership_now(m)) && !dead) {
         (void)snprintf(text, 512,
                        "node '%.*s' is alive: its last heartbeat is %lld s old. Use 'cluster "
-                       "leave', or stop it and try again",
+                       "leave', or stop it and try again. A crash takes about 30 s to confirm",
                        (int)n->id.len, (const char *)n->id.p,
                        (long long)(now_s > n->timestamp_s ? now_s - n->timestamp_s : 0));
         return text;
