@@ -191,7 +191,7 @@ def test_drain_names_the_member_that_is_down(replicas):
         assert (
             b"Waiting for node1, which is down: start it, or remove it with 'cluster forget'\n"
             in process.stdout
-        )
+        ), process.stderr.read()
         shows(one, **{'awaited_members{reason="down"}': 1, 'member_roles{role="draining"}': 1})
         wait_for(
             lambda: b"Waiting for node1, which is down" in cli_of(one).ok("cluster", "topology"),
