@@ -362,5 +362,6 @@ void oc_replication_close(struct oc_svc *s) {
     }
     if (oc_svc_replica(s) != NULL) {
         oc_replica_close(oc_svc_replica(s));
+        oc_replica_tell_workers(s); /* which give up their calls to other members */
     }
 }

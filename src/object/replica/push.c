@@ -2,6 +2,10 @@
  * stamp and expiry. It streams in both directions, so memory does not depend on its size. */
 #include "object/replica/request.h"
 
+/* A member remembers prefix deletions and evictions for only a minute. So a push that takes long
+ * counts only if its sender still has the value at the end, and has not paused for this long. */
+#define LONG_NS (30 * OC_NS_PER_S)
+
 /* ---- sending ---- */
 
 struct push {
@@ -10,6 +14,7 @@ struct push {
     struct oc_ask *ask;
     struct oc_seat *to;
     uint64_t left; /* bytes of the value */
+    uint64_t stamp, began_ns;
 };
 static_assert(sizeof(struct push) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -57,6 +62,7 @@ static void on_found(struct oc_op *get, const struct oc_op_value *value) {
     p->put.by_layout = true;
     p->put.member = p->to->id;
     p->left = value->len;
+    p->stamp = value->version;
     oc_forward_put(&p->put, p->rq.key, &meta);
 }
 
@@ -71,10 +77,18 @@ static bool on_data(struct oc_op *get, const struct oc_op_data *data) {
     return more;
 }
 
+static bool is_outdated(const struct push *p) {
+    struct oc_object obj;
+
+    return oc_boot_ns() - p->began_ns > LONG_NS &&
+           (oc_objects_peek(p->rq.w->svc->cfg.objects, p->rq.key, &obj) != 0 ||
+            obj.version != p->stamp);
+}
+
 static void on_read(struct oc_op *get, const struct oc_op_result *result) {
     struct push *p = OC_CONTAINER(get, struct push, rq.inner);
 
-    if (result->code == 0) {
+    if (result->code == 0 && !is_outdated(p)) {
         oc_op_finish(&p->put, NULL);
     } else {
         end_push(p, result->code == OC_E_NOT_FOUND ? 0 : result->code);
@@ -85,7 +99,8 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
                      struct oc_ask *ask) {
     static const struct oc_op_sink sink = {.found = on_found, .data = on_data, .end = on_read};
     struct oc_svc_worker *w = oc_replica_worker_of(io)->w;
-    struct push *p = (struct push *)oc_request_new(w, NULL, ask->item.key, NULL);
+    bool closed = atomic_load(&w->svc->replication->closed);
+    struct push *p = closed ? NULL : (struct push *)oc_request_new(w, NULL, ask->item.key, NULL);
 
     if (p == NULL) {
         answer(ask, OC_E_UNAVAILABLE);
@@ -93,6 +108,7 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
     }
     p->put.over = true;
     p->ask = ask;
+    p->began_ns = oc_boot_ns();
     p->to = to->seat;
     oc_ref_get(&p->to->ref);
     p->rq.watched.down = on_down;
@@ -105,6 +121,7 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
 struct intake {
     struct oc_replica_request rq; /* its inner operation stores the value */
     struct oc_op_meta meta;
+    uint64_t heard_ns;
     unsigned ticket;
     bool storing; /* it has a ticket, and goes on without its caller */
 };
@@ -125,12 +142,30 @@ static void on_room(struct oc_op *put) {
     caller->sink->writable(caller);
 }
 
+/* True: the push was refused. */
+static bool refuse_if_stalled(struct intake *in) {
+    uint64_t before_ns = in->heard_ns;
+
+    in->heard_ns = oc_boot_ns();
+    if (in->heard_ns - before_ns <= LONG_NS) {
+        return false;
+    }
+    oc_request_refuse(&in->rq, OC_E_UNAVAILABLE, "the copy has stalled for too long");
+    return true;
+}
+
 static bool take_bytes(void *state, struct oc_span bytes, uint64_t more) {
-    return oc_op_write(&((struct intake *)state)->rq.inner, bytes, more);
+    struct intake *in = state;
+
+    return refuse_if_stalled(in) || oc_op_write(&in->rq.inner, bytes, more);
 }
 
 static void take_end(void *state, const struct oc_op_meta *meta) {
     struct intake *in = state;
+
+    if (refuse_if_stalled(in)) {
+        return;
+    }
     int rc = oc_replica_receive(in->rq.w->replica, in->rq.key, in->meta.stamp, in->meta.pending,
                                 &in->meta.ignore_through, &in->ticket);
 
@@ -171,6 +206,7 @@ void oc_replica_take_push(struct oc_op *caller, struct oc_span key, const struct
         in->meta = *meta;
         in->meta.copy = true;
         in->storing = false;
+        in->heard_ns = oc_boot_ns();
         oc_local_put(oc_request_inner(&in->rq, &sink), key, &in->meta);
     }
 }

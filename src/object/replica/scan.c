@@ -199,7 +199,9 @@ static void route_purge(struct oc_replica_request *rq) {
         oc_request_wait_for(rq, way);
         return;
     }
-    uint64_t left_ms = (caller->deadline_ns - oc_loop_now(rq->w->loop).mono_ns) / OC_NS_PER_MS + 1;
+    uint64_t now_ns = oc_loop_now(rq->w->loop).mono_ns;
+    uint64_t left_ms =
+        (caller->deadline_ns > now_ns ? caller->deadline_ns - now_ns : 0) / OC_NS_PER_MS + 1;
 
     oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_ALL);
     p->write = (struct oc_replica_write){

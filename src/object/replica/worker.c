@@ -85,12 +85,14 @@ static void on_news(struct oc_letter *letter) {
 
     atomic_store(&rw->told, false);
     struct oc_layout *l = oc_replica_layout(io);
+    bool closed = atomic_load(&rw->w->svc->replication->closed); /* else there is a layout */
 
-    /* On failure it is tried again when a peer is needed. */
-    (void)oc_ring_peers_set_layout(&rw->w->routes->peers, l);
+    if (!closed) { /* on failure it is tried again when a peer is needed */
+        (void)oc_ring_peers_set_layout(&rw->w->routes->peers, l);
+    }
     oc_list_init(&lost);
     oc_list_each_safe (it, next, &rw->watched) {
-        if (is_affected(l, OC_CONTAINER(it, struct oc_watched, link))) {
+        if (closed || is_affected(l, OC_CONTAINER(it, struct oc_watched, link))) {
             oc_list_remove(it);
             oc_list_push_back(&lost, it);
         }

@@ -31,7 +31,7 @@ struct oc_replication {
     bool unwritable, start_failed;
 };
 
-/* Work for another member, to be given up when that member is down. */
+/* Work for another member, to be given up when that member is down or this node closes. */
 #define OC_WATCH_ALL 0u
 struct oc_watched {
     struct oc_list link;
