@@ -473,10 +473,11 @@ int oc_seglog_add(struct oc_seglog *log, struct oc_append_record *r, void *cooki
         log->iov_count + IOV_PER_RECORD + 1 > OC_IOV_MAX) {
         (void)oc_seglog_flush(log); /* its records are told */
     }
-    int rc = make_room(log, total + MARK_TOTAL, r->kind,
-                       r->frees_space                ? OC_SPACE_LAST
-                       : r->kind == OC_REC_TOMBSTONE ? OC_SPACE_DELETIONS
-                                                     : OC_SPACE_WRITES);
+    bool deletes = !has_value || r->marker != 0; /* a marker may use the space kept for deletes */
+    int rc = make_room(log, total + MARK_TOTAL, deletes ? OC_REC_TOMBSTONE : r->kind,
+                       r->frees_space ? OC_SPACE_LAST
+                       : deletes      ? OC_SPACE_DELETIONS
+                                      : OC_SPACE_WRITES);
     if (rc == 0 && log->mark_due) {
         rc = stage_mark(log);
     }
