@@ -19,6 +19,7 @@ struct drain {
     uint64_t bytes_before;
     char line[LINE_BYTES]; /* the last one shown */
     bool line_open;        /* on a terminal: it has no newline yet */
+    bool begun;            /* it has reported the role DRAINING */
     unsigned unheard;
 };
 
@@ -156,11 +157,18 @@ static enum outcome look(struct drain *d) {
     ocache_replication_free(d->last);
     d->last = now;
     d->unheard = 0;
-    /* Any other role: a supervisor has restarted it since, and it has joined again. */
-    if (now->role != OCACHE_ROLE_DRAINING) {
-        return now->role != OCACHE_ROLE_REMOVED || ask_others(d, &opt) != GOING_ON ? LEFT
-                                                                                   : GOING_ON;
+    if (now->role == OCACHE_ROLE_REMOVED) {
+        return ask_others(d, &opt) == GOING_ON ? GOING_ON : LEFT;
     }
+    if (now->role != OCACHE_ROLE_DRAINING && d->begun) {
+        return LEFT; /* a supervisor has restarted it since, and it has joined again */
+    }
+    if (now->role != OCACHE_ROLE_DRAINING) {
+        /* The node begins a little after the request, and forgets it if it restarts before. */
+        (void)ocache_cluster_drain(d->cli->client, &opt, NULL); /* repeated in the next round */
+        return GOING_ON;
+    }
+    d->begun = true;
     show(d);
     return GOING_ON;
 }
