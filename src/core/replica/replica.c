@@ -237,7 +237,9 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->ready =
         r->layout != NULL &&
         (r->fallback || (oc_replica_is_fresh(r) && row->presence != OC_PRESENCE_CATCHING_UP));
-    ret->stopped = (row->role == OC_ROLE_REMOVED ||
+    /* A node that takes no more calls hears of no new view, which a write may need. */
+    ret->stopped = atomic_load(&r->coordinating) == 0 &&
+                   (row->role == OC_ROLE_REMOVED ||
                     (row->presence == OC_PRESENCE_STOPPED && r->stop_by_ns != 0)) &&
                    (r->layout == NULL || (!r->layout_due && oc_view_is_known(r)));
     oc_replica_unlock(r);

@@ -82,6 +82,7 @@ struct oc_replica {
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
     _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
     _Atomic bool closed;
+    _Atomic unsigned coordinating;      /* writes and purges in their rounds */
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
     _Atomic unsigned phase, storing[2]; /* stamped writes on their way to the store */
     _Atomic uint32_t pending_total, pending_in[OC_PENDING_BUCKETS];

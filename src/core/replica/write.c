@@ -9,7 +9,7 @@
 #define TIMEOUT_MS   10000u
 #define PAUSE_MAX_MS 50u
 
-enum target_state { TARGET_TODO, TARGET_ACKED, TARGET_SKIPPED };
+enum target_state { TARGET_TO_ASK, TARGET_ACKED, TARGET_SKIPPED };
 
 struct oc_write_target {
     struct oc_ask ask;
@@ -59,6 +59,7 @@ static void finish(struct oc_replica_write *w, int code) {
         oc_replica_unlock(r);
     }
     free_targets(w);
+    atomic_fetch_sub(&r->coordinating, 1);
     w->done(w, code);
 }
 
@@ -83,7 +84,7 @@ static void reset_targets(struct oc_replica_write *w, bool retry_failed) {
         const struct oc_layout_member *m = &w->layout->members[t->member];
         bool skip = !m->up || (!retry_failed && (t->failed || t->state == TARGET_SKIPPED));
 
-        t->state = skip ? TARGET_SKIPPED : TARGET_TODO;
+        t->state = skip ? TARGET_SKIPPED : TARGET_TO_ASK;
         t->failed = false;
         t->hinted_at = 0;
         if (skip) {
@@ -142,7 +143,7 @@ static void end_round(struct oc_replica_write *w) {
             return;
         }
         failed = failed || t->failed;
-        acked = acked && t->state != TARGET_TODO;
+        acked = acked && t->state != TARGET_TO_ASK;
     }
     if (failed) {
         reset_targets(w, false);
@@ -171,7 +172,7 @@ static void on_reply(struct oc_ask *ask) {
     struct oc_replica_write *w = t->w;
 
     t->failed = ask->reply.answer == OC_ANSWER_FAILED;
-    t->state = ask->reply.answer == OC_ANSWER_DONE ? TARGET_ACKED : TARGET_TODO;
+    t->state = ask->reply.answer == OC_ANSWER_DONE ? TARGET_ACKED : TARGET_TO_ASK;
     t->hinted_at = oc_greater(t->hinted_at, ask->reply.hinted_at);
     w->wait_ms = oc_greater(w->wait_ms, ask->reply.wait_ms);
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
@@ -269,7 +270,7 @@ static void start_round(struct oc_replica_write *w) {
     }
     w->waiting = 1;
     for (uint32_t i = 0; i < w->count; i++) {
-        if (w->targets[i].state == TARGET_TODO) {
+        if (w->targets[i].state == TARGET_TO_ASK) {
             w->waiting++;
             send_to(&w->targets[i]);
         }
@@ -285,6 +286,7 @@ static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->targets = NULL;
     w->count = w->rounds = 0;
     w->deleted = 0;
+    atomic_fetch_add(&io->replica->coordinating, 1);
     w->deadline_ns = oc_replica_now_ns(io->replica) + timeout_ms * OC_NS_PER_MS;
     start_round(w);
 }

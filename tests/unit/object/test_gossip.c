@@ -613,9 +613,9 @@ static void test_options(void **state) {
     o.heartbeat_timeout_ms = 1999;
     assert_int_equal(oc_membership_check(&o, &err), OC_E_INVALID);
     o = good;
-    o.replication_factor = 2;
+    o.replication_factor = 6;
     assert_int_equal(oc_membership_check(&o, &err), OC_E_INVALID);
-    assert_non_null(strstr(err.msg, "not replicated"));
+    assert_non_null(strstr(err.msg, "from 1 to 5"));
     /* 65 seeds */
     char many[65 * 4 + 1] = "";
     for (int i = 0; i < 65; i++) {
