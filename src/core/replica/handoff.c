@@ -83,13 +83,17 @@ static bool fill_deliver(struct oc_job *job) {
     bool more = sweep(job, tell_hint);
     struct oc_copy copy;
 
+    oc_replica_lock(job->r);
+    uint64_t distrust_seq = job->r->distrust_seq;
+
+    oc_replica_unlock(job->r);
     for (struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
         struct oc_item *item = &t->ask.item;
 
         t->counted = true;
         /* At factor 1 a stand-in may have given the range back already. */
         if (item->op == OC_ITEM_HINTED && env->peek(env->ctx, item->key, &copy) &&
-            copy.stamp >= item->stamp &&
+            copy.stamp >= item->stamp && copy.seq > distrust_seq &&
             (l->factor == 1 || copy.seq > oc_layout_since(l, oc_fnv1a32(item->key)))) {
             item->kind = copy.kind;
             t->len = copy.len;

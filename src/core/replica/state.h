@@ -94,7 +94,7 @@ struct oc_replica {
     struct oc_layout *layout;
     struct oc_held_range *loaded_held; /* until there is a layout */
     uint32_t loaded_count;
-    uint64_t distrust_seq; /* entries up to here are invalid in the next layout */
+    uint64_t distrust_seq; /* entries up to here are invalid, in every range */
     bool layout_due;       /* liveness or a row changed */
     bool fold_doubts;      /* a member that we doubt was removed */
     bool has_ticked;       /* so it knows its contacts */

@@ -213,7 +213,6 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
     }
     r->layout = l;
     r->layout_due = r->fold_doubts = false;
-    r->distrust_seq = 0;
     oc_fellows_each (f, r) {
         f->served_alone = false;
     }
