@@ -13,7 +13,7 @@ from cli import Cli, clean_env
 from cluster import Member, all_see, free_ports, seen_by_all, stop_all
 from harness import Client, error_of, stubs, wait_for
 
-ARGS = ("-heartbeat-timeout", "3s", "-tokens", "32", "-workers", "1")
+ARGS = ("-heartbeat-timeout", "3s", "-lease-duration", "3s", "-tokens", "32", "-workers", "1")
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_a_dead_node_is_forgotten_by_all(members):
 
 def test_a_node_that_still_runs_is_taken_in_again(members):
     """Forgotten while it stood still: it was heard of no more, and it is back."""
-    one, two, three = members(3)
+    one, two, three = members(3, "-rejoin", "keep")
     with one.client() as c:
         for i in range(90):  # some of them on node3
             c.put(f"key{i}", b"v")

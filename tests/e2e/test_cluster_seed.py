@@ -197,6 +197,7 @@ def test_C12_inspection_commands(trio):
     assert node.startswith(f"Node: node1\nStatus: ACTIVE\nListen Address: 127.0.0.1:{trio[0].grpc_port}\n")
     shown = json.loads(cli.ok("cluster", "node", "node1", "--json"))
     where = f"127.0.0.1:{trio[0].grpc_port}"
+    assert shown.pop("replica")["address"] == where
     assert shown.pop("joined_at") > 1.7e9 and shown == {"id": "node1", "address": where, "listen_address": where}
     owner = owners(trio[0].topology())["key/1"]
     assert cli.ok("cluster", "node", "key/1").decode().startswith(f"Key: key/1\nNode: {owner}\n")

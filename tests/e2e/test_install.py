@@ -140,7 +140,7 @@ def test_unit(installed):
     assert command[0] == os.path.join(installed.prefix, "bin", "ocache")
     assert os.access(installed.root + command[0], os.X_OK) and "@" not in "".join(
         line for line in text.splitlines() if not line.startswith(("#", "SystemCallFilter=")))
-    assert options(text) == {"OCACHE_DISK": "/var/cache/ocache", "OCACHE_MAX_VALUE_SIZE": "1GiB"}
+    assert options(text) == {"OCACHE_DISK": "/var/cache/ocache", "OCACHE_MAX_VALUE_SIZE": "1GiB", "OCACHE_REJOIN": "sync"}
     assert text.index("Environment=") < text.index("EnvironmentFile=")
     assert len(command) == 1, "a flag would win over the file"
     shown = run(installed.root + command[0], "-print-config", env=dict(os.environ, **options(text)))

@@ -109,6 +109,19 @@ static bool agrees(const struct oc_layout *l, struct oc_span epoch) {
            (epoch.len == 0 || oc_span_equal(epoch, oc_span_str(own)));
 }
 
+/* A node that is catching up is the primary of keys whose other owners are down or behind too.
+ * Their values may still be on the way, and a page would leave them out. */
+static bool awaits_values(const struct oc_layout *l) {
+    uint32_t behind = 0;
+
+    for (uint32_t i = 0; i < l->count; i++) {
+        behind += !l->members[i].up || l->members[i].presence == OC_PRESENCE_CATCHING_UP ||
+                  l->members[i].presence == OC_PRESENCE_FILLING;
+    }
+    return l->factor > 1 && l->members[l->self].presence == OC_PRESENCE_CATCHING_UP &&
+           (behind >= l->factor || behind == l->count);
+}
+
 static void route_scan(struct oc_replica_request *rq) {
     struct scan *s = (struct scan *)rq;
     enum oc_way way = oc_request_route(rq->w, OC_SPAN_EMPTY, false, NULL);
@@ -123,6 +136,8 @@ static void route_scan(struct oc_replica_request *rq) {
         rq->watched.down = on_down;
         oc_watch_member(rq->w, &rq->watched, OC_WATCH_ALL);
         start_inner(s, &oc_remote_ops, NULL);
+    } else if (agrees(l, s->scan.epoch) && awaits_values(l)) {
+        oc_request_wait_for(rq, OC_WAY_WAIT);
     } else if (agrees(l, s->scan.epoch)) {
         s->generation = l->generation;
         start_inner(s, &oc_local_ops, l);
