@@ -128,6 +128,7 @@ def record(tmp_path, args, between):
         network.close()
 
 
+@pytest.mark.faults
 @pytest.mark.timeout(900)
 @in_namespace
 def test_the_history_is_linearizable(tmp_path, checker):
