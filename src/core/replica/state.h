@@ -206,7 +206,7 @@ static inline uint64_t oc_lease_ns(const struct oc_replica *r) {
     return (r->cfg.lease_ms != 0 ? r->cfg.lease_ms : usual) * OC_NS_PER_MS;
 }
 #define oc_fellows_each(f, r)                                                                      \
-    for (struct oc_fellow **at_ = (r)->fellows, *f;                                                \
+    for (struct oc_fellow **at_ = (r)->fellows, *(f);                                              \
          at_ != (r)->fellows + (r)->fellow_count && ((f) = *at_, true); at_++)
 
 struct oc_fellow *oc_fellow_find(const struct oc_replica *r, uint64_t key);

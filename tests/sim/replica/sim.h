@@ -79,7 +79,7 @@ struct sim {
 extern struct sim sim;
 
 #define sim_nodes_each(n)                                                                          \
-    for (struct sim_node *n = sim.nodes; (n) < sim.nodes + SIM_NODES_MAX; (n)++)
+    for (struct sim_node * (n) = sim.nodes; (n) < sim.nodes + SIM_NODES_MAX; (n)++)
 
 static inline uint64_t sim_below(uint64_t limit) {
     return oc_rng_below(&sim_world.rng, limit);
