@@ -41,12 +41,26 @@ struct oc_op_read {
     bool quiet;              /* local only: not a use of the key, and no hit or miss */
 };
 
+/* When a write takes place. Otherwise it ends with OC_E_PRECONDITION and changes nothing. The key's
+ * coordinator decides, atomically. An expired or evicted key is absent. */
+enum oc_op_if {
+    OC_IF_ALWAYS,
+    OC_IF_ABSENT,
+    OC_IF_PRESENT,
+    OC_IF_VERSION, /* present, with the version `if_version` */
+};
+
+#define OC_OP_TYPE_MAX 255u /* bytes of a content type */
+
 /* Of a put or a delete. It reaches local/commit.c as the caller gave it. */
 struct oc_op_meta {
     int64_t ttl_s;         /* from the commit on; 0 or less: the default of the node that stores */
     uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s. A peer gets it as a TTL of at
                               least 1 s */
     uint64_t size_hint;    /* the value has at least so many bytes; only used to refuse early */
+    bool never_expires;    /* instead of ttl_s and expires_at_s: no default TTL either */
+    enum oc_op_if condition;
+    uint64_t if_version;
 
     /* Replication; as in struct oc_write. A delete with a `kind` stores that marker. */
     uint64_t stamp, ignore_through, only_seq;
@@ -186,6 +200,8 @@ struct oc_ops {
     /* Then oc_op_write any number of times, and oc_op_finish or oc_op_cancel. */
     void (*put)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
     void (*del)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
+    /* Gives a value the expiry of `meta`, under its condition. OC_E_NOT_FOUND: there is none. */
+    void (*set_ttl)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
     void (*scan)(struct oc_op *op, const struct oc_op_scan *scan);
     /* From 1 to OC_OP_KEYS_MAX keys. */
     void (*multi_get)(struct oc_op *op, const struct oc_span *keys, size_t count);
