@@ -43,44 +43,66 @@ SOURCE_FOLDERS = ("bench", "deploy", "examples", "include", "python", "src", "to
 SOURCE_FILES = ("LICENSE", "README.md", "meson.build", "meson_options.txt", "pyproject.toml")
 
 
-def _compile(build: Path) -> tuple[bytes, bytes]:
-    """Returns the library and the manager."""
+def compile_targets(targets: dict[str, str]) -> list[bytes]:
+    """Builds meson targets, and returns the file in the build folder that each one maps to."""
     # pip isolates a build through PYTHONPATH, which would hide meson's own modules from it.
     env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    targets = ["orbitkv:shared_library", "orbitkv-cache-manager:executable"]
     jobs = str(len(os.sched_getaffinity(0)))
-    commands = (
-        ["meson", "setup", "-Dtests=disabled", str(build), str(ROOT)],
-        ["meson", "compile", "-C", str(build), "-j", jobs, *targets],
-    )
-    for command in commands:
-        if not shutil.which("meson") or subprocess.run(command, env=env, check=False).returncode:
-            raise SystemExit(
-                f"`meson {command[1]}` failed. `tools/deps build` installs what the build needs."
-            )
-    return (
-        (build / "src/kv/client/liborbitkv.so").read_bytes(),
-        (build / "src/apps/orbitkv-cache-manager").read_bytes(),
-    )
+    with tempfile.TemporaryDirectory(prefix="orbitkv-build-") as build:
+        for step in (
+            ["meson", "setup", "-Dtests=disabled", build, str(ROOT)],
+            ["meson", "compile", "-C", build, "-j", jobs, *targets],
+        ):
+            if not shutil.which("meson") or subprocess.run(step, env=env, check=False).returncode:
+                raise SystemExit(
+                    f"`meson {step[1]}` failed. `tools/deps build` installs what the build needs."
+                )
+        return [Path(build, path).read_bytes() for path in targets.values()]
 
 
-def _record(files: dict[str, bytes]) -> bytes:
-    lines = [f"{NAME}.dist-info/RECORD,,\n"]
+def _record(dist_info: str, files: dict[str, bytes]) -> bytes:
+    lines = [f"{dist_info}/RECORD,,\n"]
     for name, data in files.items():
         sha256 = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
         lines.append(f"{name},sha256={sha256},{len(data)}\n")
     return "".join(lines).encode()
 
 
+def write_wheel(
+    directory: str, project: str, programs: dict[str, bytes], info: dict[str, str]
+) -> str:
+    """Packs python/<project>, executable files and the texts of dist-info. Returns the name."""
+    package = ROOT / "python" / project
+    sources = [*sorted(package.rglob("*.py")), package / "py.typed"]
+    dist_info = f"{project}-{VERSION}.dist-info"
+    tag = "py3-none-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
+    wheel_info = f"Wheel-Version: 1.0\nGenerator: {project}\nRoot-Is-Purelib: false\nTag: {tag}\n"
+    files = {
+        **{str(path.relative_to(package.parent)): path.read_bytes() for path in sources},
+        **programs,
+        f"{dist_info}/LICENSE": (ROOT / "LICENSE").read_bytes(),
+        **{f"{dist_info}/{name}": text.encode() for name, text in info.items()},
+        f"{dist_info}/WHEEL": wheel_info.encode(),
+    }
+    files[f"{dist_info}/RECORD"] = _record(dist_info, files)
+    wheel_name = f"{project}-{VERSION}-{tag}.whl"
+    with zipfile.ZipFile(Path(directory) / wheel_name, "w") as wheel:
+        for name, data in files.items():
+            entry = zipfile.ZipInfo(name)
+            entry.external_attr = (0o100755 if name in programs else 0o100644) << 16
+            wheel.writestr(entry, data, zipfile.ZIP_DEFLATED)
+    return wheel_name
+
+
 def build_wheel(
     wheel_directory: str, config_settings: object = None, metadata_directory: object = None
 ) -> str:
-    with tempfile.TemporaryDirectory(prefix="orbitkv-build-") as build:
-        library, manager = _compile(Path(build))
-    package = ROOT / "python/orbitkv"
-    sources = [*sorted(package.rglob("*.py")), package / "py.typed"]
-    tag = "py3-none-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
-    wheel_info = f"Wheel-Version: 1.0\nGenerator: orbitkv\nRoot-Is-Purelib: false\nTag: {tag}\n"
+    library, manager = compile_targets(
+        {
+            "orbitkv:shared_library": "src/kv/client/liborbitkv.so",
+            "orbitkv-cache-manager:executable": "src/apps/orbitkv-cache-manager",
+        }
+    )
     adapter = (ROOT / "python/orbitkv_mooncake.py").read_bytes().partition(b"\n")[2]
     programs = {
         "orbitkv/liborbitkv.so": library,
@@ -88,22 +110,8 @@ def build_wheel(
         # pip replaces this first line with the path of the Python that it installs for.
         f"{NAME}.data/scripts/orbitkv-mooncake-adapter": b"#!python\n" + adapter,
     }
-    files = {
-        **{str(path.relative_to(package.parent)): path.read_bytes() for path in sources},
-        **programs,
-        f"{NAME}.dist-info/LICENSE": (ROOT / "LICENSE").read_bytes(),
-        f"{NAME}.dist-info/METADATA": METADATA.encode(),
-        f"{NAME}.dist-info/entry_points.txt": ENTRY_POINTS.encode(),
-        f"{NAME}.dist-info/WHEEL": wheel_info.encode(),
-    }
-    files[f"{NAME}.dist-info/RECORD"] = _record(files)
-    wheel_name = f"{NAME}-{tag}.whl"
-    with zipfile.ZipFile(Path(wheel_directory) / wheel_name, "w") as wheel:
-        for name, data in files.items():
-            entry = zipfile.ZipInfo(name)
-            entry.external_attr = (0o100755 if name in programs else 0o100644) << 16
-            wheel.writestr(entry, data, zipfile.ZIP_DEFLATED)
-    return wheel_name
+    info = {"METADATA": METADATA, "entry_points.txt": ENTRY_POINTS}
+    return write_wheel(wheel_directory, "orbitkv", programs, info)
 
 
 def build_sdist(sdist_directory: str, config_settings: object = None) -> str:

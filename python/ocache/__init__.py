@@ -1,0 +1,5 @@
+"""Client of the OCache object cache."""
+
+from ._errors import Error
+
+__all__ = ["Error"]
