@@ -100,6 +100,8 @@ static const struct oc_http_route routes[] = {
     {.path = "/v1/cache", .calls = &oc_svc_http_calls},
     {.path = "/v1/cache-entries", .calls = &oc_svc_http_calls},
     {.path = "/v1/topology", .calls = &oc_svc_http_calls},
+    {.path = "/v1/objects", .calls = &oc_svc_http_calls},
+    {.path = "/v1/objects/", .prefix = true, .calls = &oc_svc_http_calls},
     {.path = "/v1/cache/", .prefix = true, .calls = &oc_svc_http_calls},
 };
 

@@ -8,7 +8,7 @@
 #include "core/codec/base64.h"
 #include "core/codec/json.h"
 #include "core/seglog/hlc.h"
-#include "object/http/http_api.h"
+#include "object/http/http_objects.h"
 #include "object/remote/remote.h"
 
 #define PAGE_PIECE ((size_t)64 << 10)
@@ -57,7 +57,8 @@ static void header(struct oc_call *call, const char *name, const char *value) {
 
 void oc_svc_http_begin_json(struct oc_call *call, int status, uint64_t length) {
     header(call, "content-type", "application/json");
-    if (oc_call_method(call) != NULL) { /* a call was made; its metadata is this */
+    /* A call was made; its metadata is this. */
+    if (oc_call_method(call) != NULL && !oc_svc_http_of(call)->plain) {
         header(call, "grpc-metadata-content-type", "application/grpc");
     }
     oc_http_call_begin(call, status, length);
@@ -107,6 +108,9 @@ static void begin_raw(struct oc_svc_http *h) {
     oc_svc_tag_write(tag, obj->version);
     header(call, "etag", tag);
     header(call, "accept-ranges", "bytes");
+    if (h->plain) {
+        oc_svc_http_object_headers(h);
+    }
     /* A version may be ahead of the clock that Date comes from (RFC 9110, 8.8.2.1). */
     uint64_t put_s = oc_hlc_wall_s(obj->version), now_s = oc_svc_http_now_s(h);
     http_date(text, put_s < now_s ? put_s : now_s);
@@ -394,7 +398,8 @@ void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text) {
         oc_http_call_reset(call); /* its length was promised, or its end not reached */
         return;
     }
-    write_line(call, http_status(code, text), error_line(code, text, h->streamed_errors));
+    int status = h->error_status != 0 ? h->error_status : http_status(code, text);
+    write_line(call, status, error_line(code, text, h->streamed_errors));
     oc_http_call_end(call);
 }
 
@@ -418,5 +423,6 @@ void oc_svc_http_closed(struct oc_call *call, int code) {
     if (h != NULL) {
         oc_svc_page_free(OC_TAKE(h->page));
         oc_op_cancel(&h->op);
+        oc_buf_done(&h->held);
     }
 }

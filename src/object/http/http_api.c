@@ -2,29 +2,31 @@
 #include <stdio.h>
 
 #include "base/parse.h"
-#include "object/http/http_api.h"
+#include "object/http/http_objects.h"
 
 #define CACHE_PREFIX  "/v1/cache/"
 #define TOPOLOGY_PATH "/v1/topology"
+/* More than a flow-control window, which is all that can come before a put begins. */
+#define HELD_MAX ((size_t)16 << 20)
 
 static const char json_type[] = "application/json", raw_type[] = "application/octet-stream";
 
-static void refuse(struct oc_svc_http *h, int code, const char *text) {
+void oc_svc_http_refuse(struct oc_svc_http *h, int code, const char *text) {
     oc_svc_refuse(oc_svc_worker_of(h->call), h->call, code, text);
 }
 
-static void set_method(struct oc_svc_http *h, enum oc_svc_method which,
-                       enum oc_svc_http_kind kind) {
+void oc_svc_http_set_method(struct oc_svc_http *h, enum oc_svc_method which,
+                            enum oc_svc_http_kind kind) {
     oc_http_call_set_method(h->call, &h->svc->methods[which]);
     oc_op_init_call(&h->op, h->call, &oc_svc_http_sink);
     h->kind = kind;
 }
 
-static bool is_verb(const struct oc_svc_http *h, const char *verb) {
+bool oc_svc_http_is(const struct oc_svc_http *h, const char *verb) {
     return oc_span_equal(oc_http_call_verb(h->call), oc_span_str(verb));
 }
 
-static void add_header(struct oc_svc_http *h, const char *name, const char *value) {
+void oc_svc_http_header(struct oc_svc_http *h, const char *name, const char *value) {
     (void)oc_call_add_header(h->call, name, oc_span_str(value)); /* fails if it was answered */
 }
 
@@ -34,7 +36,7 @@ void oc_svc_http_warn(struct oc_svc_http *h, const char *text) {
     if (!h->warned) {
         h->warned = true;
         (void)snprintf(value, sizeof value, "299 - \"%s\"", text);
-        add_header(h, "warning", value);
+        oc_svc_http_header(h, "warning", value);
     }
 }
 
@@ -58,17 +60,17 @@ static void warn_of_unknown(struct oc_svc_http *h, const struct oc_http_param *p
 }
 
 /* False: refused. Texts lie in the call's arena. */
-static bool read_query(struct oc_svc_http *h, struct oc_http_param *params, unsigned count) {
+bool oc_svc_http_read_query(struct oc_svc_http *h, struct oc_http_param *params, unsigned count) {
     struct oc_span query = oc_http_call_query(h->call);
     uint8_t *room = (uint8_t *)oc_arena_alloc(oc_call_arena(h->call), query.len + 1);
     struct oc_error err;
 
     if (room == NULL) {
-        refuse(h, OC_E_EXHAUSTED, "out of memory");
+        oc_svc_http_refuse(h, OC_E_EXHAUSTED, "out of memory");
         return false;
     }
     if (oc_http_query_read(query, params, count, room, &err) != 0) {
-        refuse(h, OC_E_INVALID, err.msg);
+        oc_svc_http_refuse(h, OC_E_INVALID, err.msg);
         return false;
     }
     warn_of_unknown(h, params, count);
@@ -80,7 +82,7 @@ static bool read_query(struct oc_svc_http *h, struct oc_http_param *params, unsi
 static bool wants_raw(const struct oc_svc_http *h) {
     struct oc_span accept = oc_call_header_list(h->call, "accept");
 
-    return is_verb(h, "HEAD") ||
+    return oc_svc_http_is(h, "HEAD") ||
            (oc_http_accepts(accept, raw_type) && !oc_http_accepts(accept, json_type));
 }
 
@@ -91,9 +93,10 @@ static void get(struct oc_svc_http *h) {
     h->svc->ops->get(&h->op, h->key, &h->read);
 }
 
-static void get_raw(struct oc_svc_http *h) {
-    set_method(h, OC_SVC_M_GET, OC_SVC_HTTP_GET_RAW);
-    h->read.want = (struct oc_svc_want){.kind = OC_SVC_WANT_WHOLE, .head = is_verb(h, "HEAD")};
+void oc_svc_http_get_raw(struct oc_svc_http *h) {
+    oc_svc_http_set_method(h, OC_SVC_M_GET, OC_SVC_HTTP_GET_RAW);
+    h->read.want =
+        (struct oc_svc_want){.kind = OC_SVC_WANT_WHOLE, .head = oc_svc_http_is(h, "HEAD")};
     oc_svc_want_fields(&h->read.want, oc_call_header(h->call, "range"),
                        oc_call_header(h->call, "if-range"),
                        oc_call_header_list(h->call, "if-none-match"));
@@ -105,9 +108,9 @@ static void get_json(struct oc_svc_http *h) {
     struct oc_http_param params[] = {{"start", "start", OC_HTTP_INT64, false, 0, OC_SPAN_EMPTY},
                                      {"end", "end", OC_HTTP_INT64, false, 0, OC_SPAN_EMPTY}};
 
-    set_method(h, OC_SVC_M_GET, OC_SVC_HTTP_GET_JSON);
+    oc_svc_http_set_method(h, OC_SVC_M_GET, OC_SVC_HTTP_GET_JSON);
     h->streamed_errors = false; /* what is wrong with the query is said before there is a stream */
-    if (!read_query(h, params, OC_ARRAY_LEN(params))) {
+    if (!oc_svc_http_read_query(h, params, OC_ARRAY_LEN(params))) {
         return;
     }
     h->streamed_errors = true;
@@ -117,17 +120,17 @@ static void get_json(struct oc_svc_http *h) {
 }
 
 static void delete_key(struct oc_svc_http *h) {
-    set_method(h, OC_SVC_M_DELETE, OC_SVC_HTTP_RESULT);
+    oc_svc_http_set_method(h, OC_SVC_M_DELETE, OC_SVC_HTTP_RESULT);
     h->svc->ops->del(&h->op, h->key, &(struct oc_op_meta){0});
 }
 
 void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds) {
     if (ttl_seconds < 0) {
         oc_svc_http_warn(h, "a negative TTL means the server's default");
-    } else if (h->ttl_seconds != 0 && h->ttl_seconds != ttl_seconds) {
+    } else if (h->meta.ttl_s != 0 && h->meta.ttl_s != ttl_seconds) {
         oc_svc_http_warn(h, "several TTLs: the body overrides the query, and that the header");
     }
-    h->ttl_seconds = ttl_seconds;
+    h->meta.ttl_s = ttl_seconds;
 }
 
 /* False: refused. A TTL that is not understood must not leave a value that never expires. */
@@ -140,11 +143,12 @@ static bool read_ttl(struct oc_svc_http *h) {
 
     while (oc_http_query_unknown(&query, p, OC_ARRAY_LEN(p), &name)) {
         if (oc_http_names_expiry(name)) {
-            refuse(h, OC_E_INVALID, "unknown query parameter: set the TTL with ttl_seconds");
+            oc_svc_http_refuse(h, OC_E_INVALID,
+                               "unknown query parameter: set the TTL with ttl_seconds");
             return false;
         }
     }
-    if (!read_query(h, p, OC_ARRAY_LEN(p))) {
+    if (!oc_svc_http_read_query(h, p, OC_ARRAY_LEN(p))) {
         return false;
     }
     for (size_t i = 0; i < OC_ARRAY_LEN(headers); i++) {
@@ -154,7 +158,7 @@ static bool read_ttl(struct oc_svc_http *h) {
         if (field.len > 0 && oc_parse_int64(field, &seconds) == 0) {
             oc_svc_http_take_ttl(h, seconds);
         } else if (field.len > 0 && !p[1].set) {
-            refuse(h, OC_E_INVALID, "X-Ttl-Seconds must be a number of seconds");
+            oc_svc_http_refuse(h, OC_E_INVALID, "X-Ttl-Seconds must be a number of seconds");
             return false;
         }
     }
@@ -166,17 +170,22 @@ static bool read_ttl(struct oc_svc_http *h) {
     return true;
 }
 
-static void put_key(struct oc_svc_http *h) {
-    struct oc_span type = oc_call_header(h->call, "content-type");
+void oc_svc_http_warn_of_coding(struct oc_svc_http *h) {
     struct oc_span coding = oc_call_header(h->call, "content-encoding");
-    bool raw =
-        is_verb(h, "PUT") ? !oc_http_is_type(type, json_type) : oc_http_is_type(type, raw_type);
 
-    set_method(h, raw ? OC_SVC_M_PUT : OC_SVC_M_PUT_OBJECT,
-               raw ? OC_SVC_HTTP_PUT_RAW : OC_SVC_HTTP_PUT_JSON);
     if (coding.len > 0 && !oc_http_is_type(coding, "identity")) {
         oc_svc_http_warn(h, "Content-Encoding is not decoded or stored");
     }
+}
+
+static void put_key(struct oc_svc_http *h) {
+    struct oc_span type = oc_call_header(h->call, "content-type");
+    bool raw = oc_svc_http_is(h, "PUT") ? !oc_http_is_type(type, json_type)
+                                        : oc_http_is_type(type, raw_type);
+
+    oc_svc_http_set_method(h, raw ? OC_SVC_M_PUT : OC_SVC_M_PUT_OBJECT,
+                           raw ? OC_SVC_HTTP_PUT_RAW : OC_SVC_HTTP_PUT_JSON);
+    oc_svc_http_warn_of_coding(h);
     if (read_ttl(h)) {
         oc_svc_http_put(h);
     }
@@ -189,51 +198,61 @@ static bool may_write(struct oc_svc_http *h) {
 
     for (size_t i = 0; i < OC_ARRAY_LEN(conditions); i++) {
         if (oc_call_header(h->call, conditions[i]).len > 0) {
-            refuse(h, OC_E_UNIMPLEMENTED, "conditional writes are not supported");
+            oc_svc_http_refuse(h, OC_E_UNIMPLEMENTED, "conditional writes are not supported");
             return false;
         }
     }
     if (oc_call_header(h->call, "content-range").len > 0) {
-        refuse(h, OC_E_INVALID, "partial writes (Content-Range) are not supported");
+        oc_svc_http_refuse(h, OC_E_INVALID, "partial writes (Content-Range) are not supported");
+        return false;
+    }
+    return true;
+}
+
+bool oc_svc_http_read_key(struct oc_svc_http *h, struct oc_span encoded) {
+    uint8_t *room = (uint8_t *)oc_arena_alloc(oc_call_arena(h->call), encoded.len + 1);
+    struct oc_error err;
+
+    if (room == NULL) {
+        oc_svc_http_refuse(h, OC_E_EXHAUSTED, "out of memory");
+        return false;
+    }
+    if (oc_http_key(encoded, room, &h->key, &err) != 0) {
+        oc_svc_http_refuse(h, OC_E_INVALID, err.msg);
         return false;
     }
     return true;
 }
 
 static void key_route(struct oc_svc_http *h, struct oc_span segment) {
-    uint8_t *room = (uint8_t *)oc_arena_alloc(oc_call_arena(h->call), segment.len + 1);
-    struct oc_error err;
-
     if (segment.len > 0 && memchr(segment.p, '/', segment.len) != NULL) {
-        refuse(h, OC_E_NOT_FOUND, "Not Found");
-    } else if (room == NULL) {
-        refuse(h, OC_E_EXHAUSTED, "out of memory");
-    } else if (oc_http_key(segment, room, &h->key, &err) != 0) {
-        refuse(h, OC_E_INVALID, err.msg);
-    } else if (is_verb(h, "GET") || is_verb(h, "HEAD")) {
+        oc_svc_http_refuse(h, OC_E_NOT_FOUND, "Not Found");
+    } else if (!oc_svc_http_read_key(h, segment)) {
+        return;
+    } else if (oc_svc_http_is(h, "GET") || oc_svc_http_is(h, "HEAD")) {
         h->streamed_errors = true;
-        add_header(h, "vary", "accept");
+        oc_svc_http_header(h, "vary", "accept");
         if (wants_raw(h)) {
-            get_raw(h);
+            oc_svc_http_get_raw(h);
         } else {
             get_json(h);
         }
-    } else if (is_verb(h, "POST") || is_verb(h, "PUT")) {
+    } else if (oc_svc_http_is(h, "POST") || oc_svc_http_is(h, "PUT")) {
         if (may_write(h)) {
             put_key(h);
         }
-    } else if (is_verb(h, "DELETE")) {
+    } else if (oc_svc_http_is(h, "DELETE")) {
         if (may_write(h)) {
             delete_key(h);
         }
     } else {
-        refuse(h, OC_E_UNIMPLEMENTED, "Method Not Allowed");
+        oc_svc_http_refuse(h, OC_E_UNIMPLEMENTED, "Method Not Allowed");
     }
 }
 
 /* ---- lists and the topology ---- */
 
-static void list(struct oc_svc_http *h, bool entries) {
+void oc_svc_http_list(struct oc_svc_http *h, bool entries) {
     struct oc_http_param p[] = {
         {"prefix", "prefix", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY},
         {"start_key", "startKey", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY},
@@ -241,9 +260,9 @@ static void list(struct oc_svc_http *h, bool entries) {
         {"continuation_token", "continuationToken", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY},
     };
 
-    set_method(h, entries ? OC_SVC_M_LIST_VALUES : OC_SVC_M_LIST,
-               entries ? OC_SVC_HTTP_ENTRIES : OC_SVC_HTTP_KEYS);
-    if (!read_query(h, p, OC_ARRAY_LEN(p))) {
+    oc_svc_http_set_method(h, entries ? OC_SVC_M_LIST_VALUES : OC_SVC_M_LIST,
+                           entries ? OC_SVC_HTTP_ENTRIES : OC_SVC_HTTP_KEYS);
+    if (!oc_svc_http_read_query(h, p, OC_ARRAY_LEN(p))) {
         return;
     }
     struct oc_op_scan scan = {.prefix = p[0].text,
@@ -256,7 +275,7 @@ static void list(struct oc_svc_http *h, bool entries) {
 }
 
 static void topology(struct oc_svc_http *h) {
-    set_method(h, OC_SVC_M_TOPOLOGY, OC_SVC_HTTP_TOPOLOGY);
+    oc_svc_http_set_method(h, OC_SVC_M_TOPOLOGY, OC_SVC_HTTP_TOPOLOGY);
     oc_svc_http_topology(h);
 }
 
@@ -282,18 +301,19 @@ static bool may_begin(struct oc_svc_http *h) {
 
     if (has_twice(h, &twice)) {
         (void)snprintf(text, sizeof text, "duplicate header %s", twice);
-        refuse(h, OC_E_INVALID, text);
+        oc_svc_http_refuse(h, OC_E_INVALID, text);
         return false;
     }
     if (oc_http_call_bad_timeout(h->call)) {
-        refuse(h, OC_E_INVALID, "invalid grpc-timeout");
+        oc_svc_http_refuse(h, OC_E_INVALID, "invalid grpc-timeout");
         return false;
     }
     const char *closed = oc_svc_closed_for_calls(h->svc);
     if (closed != NULL && !oc_span_equal(oc_http_call_path(h->call), OC_SPAN_LIT(TOPOLOGY_PATH))) {
-        h->streamed_errors = is_verb(h, "GET") && oc_span_starts_with(oc_http_call_path(h->call),
-                                                                      OC_SPAN_LIT(CACHE_PREFIX));
-        refuse(h, OC_E_UNAVAILABLE, closed);
+        h->streamed_errors =
+            oc_svc_http_is(h, "GET") &&
+            oc_span_starts_with(oc_http_call_path(h->call), OC_SPAN_LIT(CACHE_PREFIX));
+        oc_svc_http_refuse(h, OC_E_UNAVAILABLE, closed);
         return false;
     }
     return true;
@@ -301,6 +321,7 @@ static bool may_begin(struct oc_svc_http *h) {
 
 static void start(struct oc_call *call, void *service) {
     struct oc_span path = oc_http_call_path(call), prefix = OC_SPAN_LIT(CACHE_PREFIX);
+    struct oc_span objects = OC_SPAN_LIT(OC_SVC_HTTP_OBJECTS);
     struct oc_svc_http *h = (struct oc_svc_http *)oc_arena_alloc(oc_call_arena(call), sizeof *h);
 
     if (h == NULL) {
@@ -308,20 +329,23 @@ static void start(struct oc_call *call, void *service) {
         return;
     }
     *h = (struct oc_svc_http){.svc = (struct oc_svc *)service, .call = call};
+    oc_buf_init(&h->held, HELD_MAX);
     oc_http_call_set_front(call, h);
     /* Any value, miss or list may change at once: caches must ask again (RFC 9111, 5.2.2.4). */
-    add_header(h, "cache-control", "no-cache");
+    oc_svc_http_header(h, "cache-control", "no-cache");
     if (!may_begin(h)) {
         return;
     }
     if (oc_span_starts_with(path, prefix)) {
         key_route(h, oc_span(path.p + prefix.len, path.len - prefix.len));
-    } else if (!is_verb(h, "GET")) {
-        refuse(h, OC_E_UNIMPLEMENTED, "Method Not Allowed");
+    } else if (oc_span_starts_with(path, objects)) {
+        oc_svc_http_objects(h, oc_span(path.p + objects.len, path.len - objects.len));
+    } else if (!oc_svc_http_is(h, "GET")) {
+        oc_svc_http_refuse(h, OC_E_UNIMPLEMENTED, "Method Not Allowed");
     } else if (oc_span_equal(path, OC_SPAN_LIT(TOPOLOGY_PATH))) {
         topology(h);
     } else {
-        list(h, oc_span_equal(path, OC_SPAN_LIT("/v1/cache-entries")));
+        oc_svc_http_list(h, oc_span_equal(path, OC_SPAN_LIT("/v1/cache-entries")));
     }
 }
 
@@ -336,6 +360,13 @@ static void piece(struct oc_call *call, struct oc_span bytes) {
     if (is_put(h) && !oc_call_finished(call)) {
         h->body_out += bytes.len;
         oc_svc_http_put_piece(h, bytes);
+    } else if (h->kind == OC_SVC_HTTP_CHECK && oc_svc_http_is(h, "PUT") &&
+               !oc_call_finished(call)) {
+        h->body_out += bytes.len;
+        if (oc_buf_append(&h->held, bytes.p, bytes.len) != 0) {
+            oc_op_cancel(&h->op);
+            oc_svc_http_refuse(h, OC_E_EXHAUSTED, oc_svc_no_upload_buffer);
+        }
     } else {
         oc_http_call_consumed(call, bytes.len); /* of no interest */
     }
@@ -344,6 +375,7 @@ static void piece(struct oc_call *call, struct oc_span bytes) {
 static void half_closed(struct oc_call *call) {
     struct oc_svc_http *h = oc_svc_http_of(call);
 
+    h->body_ended = true;
     if (is_put(h) && !oc_call_finished(call)) {
         oc_svc_http_put_end(h);
     }

@@ -14,7 +14,8 @@
 #include "object/op/service.h"
 
 enum oc_svc_http_kind {
-    OC_SVC_HTTP_NONE, /* not known yet, or refused */
+    OC_SVC_HTTP_NONE,  /* not known yet, or refused */
+    OC_SVC_HTTP_CHECK, /* a write waits for the lookup that decides its condition */
     OC_SVC_HTTP_PUT_JSON,
     OC_SVC_HTTP_PUT_RAW,
     OC_SVC_HTTP_RESULT, /* the result of a put or delete is what is left to come */
@@ -36,7 +37,11 @@ struct oc_svc_http {
     bool streamed_errors; /* {"error": …}, as streams have it */
     bool found;
     bool warned;
-    int64_t ttl_seconds; /* of a put, from its query or header */
+    bool plain; /* a route of http_objects.h, which has no gateway headers */
+    bool body_ended;
+    int error_status;       /* not 0: instead of the one that the error's code has */
+    struct oc_op_meta meta; /* of a write, from its query and headers */
+    struct oc_buf held;     /* of the body: what came before its operation could begin */
     struct oc_span key;
     uint64_t body, body_out; /* bytes received; of them, not given back */
     bool blocked;            /* the put asked for a pause */
@@ -58,6 +63,18 @@ static inline uint64_t oc_svc_http_now_s(const struct oc_svc_http *h) {
 
 /* http_api.c */
 extern const struct oc_http_calls oc_svc_http_calls;
+bool oc_svc_http_is(const struct oc_svc_http *h, const char *verb);
+void oc_svc_http_header(struct oc_svc_http *h, const char *name, const char *value);
+void oc_svc_http_refuse(struct oc_svc_http *h, int code, const char *text);
+/* Names the method for metrics, and prepares h->op with oc_svc_http_sink. */
+void oc_svc_http_set_method(struct oc_svc_http *h, enum oc_svc_method which,
+                            enum oc_svc_http_kind kind);
+/* These two return false if they have refused the request. Texts lie in the call's arena. */
+bool oc_svc_http_read_query(struct oc_svc_http *h, struct oc_http_param *params, unsigned count);
+bool oc_svc_http_read_key(struct oc_svc_http *h, struct oc_span encoded);
+void oc_svc_http_get_raw(struct oc_svc_http *h);
+void oc_svc_http_list(struct oc_svc_http *h, bool entries);
+void oc_svc_http_warn_of_coding(struct oc_svc_http *h);
 /* Tells the client in a Warning header that a part of its request has no effect. Only the first is
  * sent. `text` has no quotes or control characters. */
 void oc_svc_http_warn(struct oc_svc_http *h, const char *text);

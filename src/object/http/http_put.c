@@ -50,7 +50,10 @@ static uint64_t announced(const struct oc_svc_http *h) {
 }
 
 static struct oc_op_meta meta_of(const struct oc_svc_http *h) {
-    return (struct oc_op_meta){.ttl_s = h->ttl_seconds, .size_hint = announced(h)};
+    struct oc_op_meta meta = h->meta;
+
+    meta.size_hint = announced(h);
+    return meta;
 }
 
 void oc_svc_http_put(struct oc_svc_http *h) {
@@ -66,6 +69,16 @@ void oc_svc_http_put(struct oc_svc_http *h) {
     }
     struct oc_op_meta meta = meta_of(h);
     h->svc->ops->put(&h->op, h->key, &meta);
+    if (h->held.len > 0) {
+        struct oc_buf held = h->held;
+
+        oc_buf_init(&h->held, 0);
+        oc_svc_http_put_piece(h, oc_buf_span(&held));
+        oc_buf_done(&held);
+    }
+    if (h->body_ended) {
+        oc_svc_http_put_end(h);
+    }
 }
 
 void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes) {

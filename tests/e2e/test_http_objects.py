@@ -1,0 +1,120 @@
+"""/v1/objects with curl, over both HTTP versions."""
+
+import subprocess
+import time
+
+import pytest
+from harness import CHUNK, pattern
+from test_http_api import PROTOCOLS, Api, unary_error
+
+
+class Objects(Api):
+    """Requests with no header but those that a test names."""
+
+    def ask(self, method, key, data=None, **headers):
+        headers = {field.replace("_", "-"): value for field, value in headers.items()}
+        no_type = () if "Content-Type" in headers else ("-H", "Content-Type:")
+        return self(method, f"/v1/objects/{key}", *no_type, data=data, headers=headers, form=True)
+
+    def value(self, key):
+        answer = self.ask("GET", key)
+        assert answer.status in (200, 404), answer.body
+        return answer.body if answer.status == 200 else None
+
+
+@pytest.fixture
+def name(request):
+    """A key that no other test uses."""
+    return request.node.name.replace("[", "-").replace("]", "")
+
+
+@pytest.fixture(params=PROTOCOLS)
+def api(request, node):
+    return Objects(node, node.http_port, request.param)
+
+
+@pytest.mark.parametrize("size", [0, 1, CHUNK, 3_000_001])
+def test_curl_uploads_a_file_and_gets_it_back(api, name, tmp_path, client, size):
+    value = pattern(size)
+    (tmp_path / "f.bin").write_bytes(value)
+    curl = ["curl", "-sSf", PROTOCOLS[api.version]]
+    url = api.node.url(f"/v1/objects/{name}/a/")
+    subprocess.run([*curl, "-T", tmp_path / "f.bin", url], check=True, timeout=90)
+    subprocess.run([*curl, "-T", "-", url + "piped"], input=value, check=True, timeout=90)
+    for last in ("f.bin", "piped"):
+        assert subprocess.check_output([*curl, url + last], timeout=90) == value
+        assert client.get(f"{name}/a/{last}") == value
+
+
+def test_put_head_range_and_delete(api, name):
+    put = api.ask("PUT", name, b"0123456789")
+    assert (put.status, put.body) == (204, b"")
+    tag = put.headers["etag"]
+    head = api.ask("HEAD", name)
+    assert (head.status, head.headers["etag"], head.headers["content-length"]) == (200, tag, "10")
+    assert head.headers["content-type"] == "application/octet-stream"
+    assert "x-ttl-seconds" not in head.headers
+    part = api.ask("GET", name, Range="bytes=2-4")
+    assert (part.status, part.body, part.headers["content-range"]) == (206, b"234", "bytes 2-4/10")
+    assert api.ask("GET", name, Range="bytes=10-").status == 416
+    assert api.ask("GET", name, If_None_Match=tag).status == 304
+    assert api.ask("GET", name, If_Match='"other"').status == 412
+    for _ in range(2):
+        assert api.ask("DELETE", name).status == 204
+    assert unary_error(api.ask("GET", name), 404, 5) == "key not found"
+
+
+def test_a_key_is_the_decoded_rest_of_the_path(api, name, client):
+    assert api.ask("PUT", f"{name}//a%2Fb/../%C3%A9%20+%3F/", b"v").status == 204
+    assert client.get(f"{name}//a/b/../é +?/") == b"v"
+    for bad in ("", "%zz", "%ff"):
+        for method in ("GET", "PUT", "DELETE"):
+            assert "key" in unary_error(api.ask(method, bad), 400, 3)
+    wrong = api.ask("POST", name, b"v")
+    assert (wrong.status, wrong.headers["allow"]) == (405, "GET, HEAD, PUT, PATCH, DELETE")
+    assert api.ask("PUT", name, b"v", Content_Range="bytes 0-0/2").status == 400
+    assert api.value(name) is None
+
+
+def expiry(api, key):
+    """The unix time at which the key expires, or None."""
+    headers = api.ask("HEAD", key).headers
+    assert ("x-expires-at" in headers) == ("x-ttl-seconds" in headers)
+    if "x-expires-at" not in headers:
+        return None
+    at = int(headers["x-expires-at"])
+    assert at - time.time() - 1 <= int(headers["x-ttl-seconds"])
+    return at
+
+
+def expires_in(api, key, seconds, write):
+    before = int(time.time())
+    assert write().status == 204
+    assert before + seconds - 1 <= expiry(api, key) <= time.time() + seconds + 1
+
+
+def test_ttl_is_set_and_shown(api, name):
+    expires_in(api, name, 5000, lambda: api.ask("PUT", name + "?ttl=5000", b"v"))
+    expires_in(api, name, 7000, lambda: api.ask("PUT", name, b"v", X_Ttl_Seconds="7000"))
+    assert int(api.ask("GET", name).headers["x-ttl-seconds"]) <= 7000
+    for query in ("ttl=0", "ttl=-1", "ttl=1h", "ttl=", "expires_in=5", "ttl=1&ttl=2"):
+        unary_error(api.ask("PUT", f"{name}?{query}", b"other"), 400, 3)
+    unary_error(api.ask("PUT", name + "?ttl=5", b"other", X_Ttl_Seconds="6"), 400, 3)
+    assert api.value(name) == b"v"
+
+
+def test_list_and_delete_by_prefix(new_node):
+    node = new_node()
+    api = Objects(node, node.http_port, "1.1")
+    for key in ("a/1", "a/2", "a/3", "b"):
+        api.ask("PUT", key, b"v")
+    page = api("GET", "/v1/objects?prefix=a/&limit=2").json()
+    assert page == {"keys": ["a/1", "a/2"], "continuationToken": "a/2", "hasMore": True}
+    assert api("GET", "/v1/objects?prefix=a/&continuation_token=a/2").json()["keys"] == ["a/3"]
+    accidents = ("", "/", "/?all=true", "?prefix=", "?all=1", "?all=false", "?prefix=&all=true")
+    for rest in (*accidents, "?prefix=a&dryrun=true", "?prefix=a&dry_run", "/b?dry_run=true"):
+        unary_error(api("DELETE", "/v1/objects" + rest), 400, 3)
+    assert api("DELETE", "/v1/objects?all=true&dry_run=true").json() == {"deleted": 4}
+    assert api("DELETE", "/v1/objects?prefix=a/").json() == {"deleted": 3}
+    assert api("GET", "/v1/objects").json()["keys"] == ["b"]
+    assert api("DELETE", "/v1/objects?all=true").json() == {"deleted": 1}
