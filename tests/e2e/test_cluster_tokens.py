@@ -41,6 +41,7 @@ def test_what_other_nodes_are_shown_is_reloaded(tmp_path):
         for n in nodes:
             wait_for(lambda n=n: n.readiness() == (200, {"status": "ready"}), 60, "a ring of two")
         works("first-token")
+        reload("first-token\nnew-token\n")  # all must accept it before any shows it
         reload("new-token\nfirst-token\n")
         works("first-token")
         reload("new-token\n")  # whoever still showed the old one would be refused

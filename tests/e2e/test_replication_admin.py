@@ -182,10 +182,14 @@ def test_a_node_without_replication_turns_it_off_for_all(replicas):
 
 
 def test_drain_names_the_member_that_is_down(replicas):
-    r = replicas(3, 2)
+    """At four values a second, node0 becomes an owner before it has received its copies."""
+    r = replicas(3, 2, "-migration-bytes-per-second", "16KiB")
     one, two, three = r.nodes
     settled(r.nodes)
-    r.write(one, count=60)
+    r.values = {f"k/{i}/key": b"v" for i in range(60)}
+    with one.client() as c:
+        for key, value in r.values.items():
+            c.put(key, value)
     two.stop()
     with draining(three) as process:
         assert (

@@ -185,6 +185,21 @@ static bool factor_overruled(const struct oc_replica *r, const struct oc_layout 
     return l != NULL && !l->fallback && l->next_factor != r->cfg.factor;
 }
 
+/* Whether a member that was down has gone while ranges were being copied. A future owner may then
+ * own a range that it has held for a while, but has not received whole. */
+static bool cuts_copies_short(const struct oc_layout *old, const struct oc_layout *l) {
+    bool copying = old->factor != old->next_factor;
+    bool gone = false;
+
+    for (uint32_t i = 0; i < old->count; i++) {
+        const struct oc_layout_member *m = &old->members[i];
+
+        copying = copying || m->role == OC_ROLE_DRAINING;
+        gone = gone || (!m->up && oc_layout_find(l, m->seat->key) == OC_NO_MEMBER);
+    }
+    return copying && gone && l->self != OC_NO_MEMBER;
+}
+
 static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
     uint64_t view = hash_view(r);
     bool gained = false;
@@ -209,6 +224,7 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
                      OC_SPAN_EMPTY);
     }
     if (r->layout != NULL) {
+        gained = gained || cuts_copies_short(r->layout, l);
         oc_ref_put(&r->layout->ref);
     }
     r->layout = l;
