@@ -48,6 +48,7 @@ static struct oc_journal_record state_record(const struct oc_replica *r) {
         .settled = r->settled,
         .self = r->key,
         .leftover_op = r->leftover_op,
+        .apart_stamp = r->layout->apart ? OC_STAMP_MAX : r->apart_stamp,
     };
 }
 
@@ -214,6 +215,7 @@ static void load_state(struct oc_replica *r, struct oc_span bytes) {
     }
     r->factor = state.factor;
     r->factor_epoch = state.factor_epoch;
+    r->apart_stamp = oc_lesser(state.apart_stamp, r->started_stamp);
     if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
         r->leftover_op = (enum oc_item_op)state.leftover_op;
     }

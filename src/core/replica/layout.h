@@ -82,6 +82,7 @@ struct oc_layout {
     uint32_t count, zones;
     bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
+    bool apart;    /* factor 1: a member that is down may be standing in for this node */
     bool too_few;  /* fewer members are up than the configured minimum */
     struct oc_token_table *tokens;
     struct oc_held_range *held;

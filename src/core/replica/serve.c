@@ -227,6 +227,15 @@ static bool is_outdating(struct oc_replica *r) {
     return outdating;
 }
 
+/* Whether we may have taken a later write than the hinted one while both sides of a split served
+ * the key, and have lost it since. An older value shows that we have not, and so does the marker
+ * that replaced it when we were told of the hint. */
+static bool may_have_lost_later(struct oc_replica *r, const struct oc_item *item,
+                                const struct oc_copy *own) {
+    return item->stamp < r->apart_stamp &&
+           (own == NULL || (own->kind != OC_COPY_VALUE && own->stamp != item->stamp));
+}
+
 static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_replica *r = ask->io->replica;
     const struct oc_item *item = &ask->item;
@@ -246,6 +255,9 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
         ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
             fall_behind(r, false);
+            if (may_have_lost_later(r, item, have ? &own : NULL)) {
+                ask->item.kind = OC_COPY_DELETED; /* which refuses the value */
+            }
         }
         store(ask, item->kind == OC_COPY_DELETED ? OC_COPY_DELETED : OC_COPY_MISSING, since,
               marker_stored);

@@ -72,6 +72,7 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, self, UINT64_MAX),
     NUMBER(oc_journal_record, leftover_op, OC_ITEM_OUTDATE),
+    NUMBER(oc_journal_record, apart_stamp, OC_STAMP_MAX),
 };
 
 static const struct {

@@ -105,6 +105,7 @@ struct oc_journal_record {
     uint64_t stamp;
     uint64_t self;        /* state: the seat key of the node that wrote it */
     uint64_t leftover_op; /* state: how leftovers are still to be offered */
+    uint64_t apart_stamp; /* state: as in struct oc_replica; OC_STAMP_MAX while it grows */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

@@ -303,9 +303,10 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     w->item.op = OC_ITEM_WRITE;
     /* The low byte tells apart members that stamp in the same microsecond. */
     w->item.stamp = oc_clock_read(r) | (route->plan.primary & 0xff);
-    if (w->tracked) {
+    if (w->tracked || io->layout->apart) {
         oc_replica_lock(r);
-        rc = oc_pending_add(r, w->item.key, w->item.stamp, true);
+        rc = w->tracked ? oc_pending_add(r, w->item.key, w->item.stamp, true) : 0;
+        r->apart_stamp = oc_greater(r->apart_stamp, io->layout->apart ? w->item.stamp : 0);
         oc_replica_unlock(r);
     }
     if (rc != 0) {
