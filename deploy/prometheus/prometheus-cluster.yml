@@ -7,6 +7,8 @@ rule_files:
   - alerts.yml
 scrape_configs:
   - job_name: ocache
+    # With -auth-token-file: add a line "TOKEN metrics" there, and put TOKEN alone into this file.
+    # authorization: {credentials_file: /etc/prometheus/ocache-token}
     dns_sd_configs:
       - names: [ocache-nodes]
         type: A

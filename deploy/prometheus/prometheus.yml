@@ -6,5 +6,7 @@ rule_files:
   - alerts.yml
 scrape_configs:
   - job_name: ocache
+    # With -auth-token-file: add a line "TOKEN metrics" there, and put TOKEN alone into this file.
+    # authorization: {credentials_file: /etc/prometheus/ocache-token}
     static_configs:
       - targets: ["localhost:9001"]

@@ -16,6 +16,10 @@
 
 extern char **environ;
 
+static bool is_debug(const struct ocache_app_options *app) {
+    return app->verbose || app->log_level == OC_LOG_DEBUG;
+}
+
 static void log_call(void *user, const struct ocache_call_record *r) {
     static const char *const kinds[] = {"unary", "server", "client", "both"};
     const char *name = strrchr(r->method, '/');
@@ -191,7 +195,7 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
     cfg.on_cluster = log_cluster;
     cfg.on_notice = log_notice;
     cfg.on_leave = on_leave;
-    cfg.on_call = app->request_logging ? log_call : app->verbose ? log_failed_call : NULL;
+    cfg.on_call = app->request_logging ? log_call : is_debug(app) ? log_failed_call : NULL;
     return cfg;
 }
 
@@ -281,7 +285,7 @@ int main(int argc, char **argv) {
     }
     oc_mem_init();
     oc_log_set_clock(oc_clock_real());
-    oc_log_set_level(app.verbose ? OC_LOG_DEBUG : OC_LOG_INFO);
+    oc_log_set_level(is_debug(&app) ? OC_LOG_DEBUG : (enum oc_log_level)app.log_level);
     oc_log_set_format(app.log_format == 1 ? OC_LOG_JSON : OC_LOG_TEXT);
     oc_block_signals(&set, SIGNAL_LEAVE);
     warn_ignored(&o);

@@ -106,8 +106,8 @@
     X(ENUM, tls_min_version, "tls-min-version", "1.3", "Oldest TLS version to accept.",            \
       .words = "1.2|1.3")                                                                          \
     X(STRING, auth_token_file, "auth-token-file", "",                                              \
-      "File of bearer tokens, one per line. Requires a token on all requests except health "       \
-      "checks.",                                                                                   \
+      "File of bearer tokens, one per line, each with an optional scope: read, write, metrics, "   \
+      "admin, prefix=TEXT. Requires a token on all requests except health checks.",                \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(BOOL, cluster_enabled, "cluster-enabled", "false",                                           \
       "Join a cluster. The other cluster and gossip flags need this one.", .group = "Cluster")     \
@@ -196,8 +196,10 @@
       .arg = "NAME")                                                                               \
     X(ENUM, log_format, "log-format", "text", "Format of the log on standard error.",              \
       .words = "text|json", .group = "Logging")                                                    \
-    X(BOOL, verbose, "v", "false",                                                                 \
-      "Log at debug level, including failed requests and background work.")                        \
+    X(ENUM, log_level, "log-level", "info",                                                        \
+      "Least severe level to log. debug adds failed requests and background work.",                \
+      .words = "debug|info|warn|error")                                                            \
+    X(BOOL, verbose, "v", "false", "Log at debug level, whatever -log-level says.")                \
     X(BOOL, request_logging, "request-logging", "false",                                           \
       "Log every request with its method, client address, duration and status.")                   \
     X(STRING, config, "config", "",                                                                \

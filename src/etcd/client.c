@@ -123,6 +123,14 @@ int oc_etcd_new(const struct oc_etcd_config *cfg, struct oc_etcd **ret, struct o
     static const struct oc_etcd_access plain;
     const struct oc_etcd_access *access = cfg->access != NULL ? cfg->access : &plain;
 
+    /* Before any endpoint is quoted: a comma in a password has split it over several of them. */
+    for (size_t i = 0; i < cfg->endpoint_count; i++) {
+        if (strchr(cfg->endpoints[i], '@') != NULL) {
+            return oc_error_set(err, OC_E_INVALID,
+                                "cannot use an etcd endpoint with a user or password in it: use "
+                                "--etcd-user and --etcd-password-file");
+        }
+    }
     if (cfg->endpoint_count == 0 || cfg->endpoint_count > OC_ETCD_ENDPOINTS_MAX) {
         return oc_error_set(err, OC_E_INVALID, "give 1 to %u etcd endpoints, not %zu",
                             OC_ETCD_ENDPOINTS_MAX, cfg->endpoint_count);

@@ -15,6 +15,7 @@ membership_planted_lib = static_library('oc_membership_planted', membership_sour
   dependencies: [base_dep, io_dep, thread_dep], build_by_default: false)
 object_lib = static_library('oc_object',
   files(
+    'admin/access.c',
     'admin/admin.c',
     'admin/collect.c',
     'admin/http_ui.c',
@@ -56,6 +57,7 @@ object_lib = static_library('oc_object',
     'node/security.c',
     'node/service.c',
     'op/buffers.c',
+    'op/guard.c',
     'op/metrics.c',
     'op/op.c',
     'op/rules.c',

@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/check.h"
 #include "base/text.h"
 #include "io/path.h"
 
@@ -20,12 +21,15 @@
 struct tokens {
     bool open; /* everybody can read the file */
     unsigned count;
+    struct oc_span own; /* the first with full rights; may be empty */
     struct oc_span list[TOKENS_MAX];
+    struct oc_grant grants[TOKENS_MAX];
     uint8_t text[FILE_BYTES_MAX + 1];
 };
 
 struct oc_auth {
     char *path;
+    bool needs_own;
     pthread_rwlock_t lock; /* tokens; a leaf */
     struct tokens *tokens;
     _Atomic uint64_t refused;
@@ -78,29 +82,68 @@ static bool is_token(struct oc_span s) {
     return s.len <= TOKEN_MAX;
 }
 
+static int add_line(const char *path, struct tokens *t, unsigned line, struct oc_span text,
+                    struct oc_error *err) {
+    struct oc_span token = oc_span(text.p, 0);
+    struct oc_grant grant;
+    struct oc_error why;
+
+    while (token.len < text.len && text.p[token.len] != ' ' && text.p[token.len] != '\t') {
+        token.len++;
+    }
+    if (!is_token(token)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "the token file '%s' has no valid token in line %u: at most %u "
+                            "visible characters without spaces",
+                            path, line, TOKEN_MAX);
+    }
+    if (oc_grant_parse(oc_span_part(text, token.len, text.len - token.len), &grant, &why) != 0) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "the token file '%s' has no valid token in line %u: %s", path, line,
+                            why.msg);
+    }
+    if (t->count == TOKENS_MAX) {
+        return oc_error_set(err, OC_E_INVALID, "the token file '%s' holds more than %u tokens",
+                            path, TOKENS_MAX);
+    }
+    for (unsigned i = 0; i < t->count; i++) {
+        if (oc_span_equal(token, t->list[i]) && memcmp(&grant, &t->grants[i], sizeof grant) != 0) {
+            return oc_error_set(err, OC_E_INVALID,
+                                "the token file '%s' repeats a token with another scope in line %u",
+                                path, line);
+        }
+    }
+    if (t->own.len == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN)) {
+        t->own = token;
+    }
+    t->list[t->count] = token;
+    t->grants[t->count++] = grant;
+    return 0;
+}
+
 static int parse(const char *path, struct tokens *t, size_t len, struct oc_error *err) {
     struct oc_span rest = oc_text_narrow(t->text, len);
     struct oc_span s;
 
     for (unsigned line = 1; oc_text_next_line(&rest, &s); line++) {
-        if (s.len == 0 || s.p[0] == '#') {
-            continue;
+        if (s.len > 0 && s.p[0] != '#' && add_line(path, t, line, s, err) != 0) {
+            return OC_E_INVALID;
         }
-        if (!is_token(s)) {
-            return oc_error_set(err, OC_E_INVALID,
-                                "the token file '%s' has no valid token in line %u: at most %u "
-                                "visible characters without spaces",
-                                path, line, TOKEN_MAX);
-        }
-        if (t->count == TOKENS_MAX) {
-            return oc_error_set(err, OC_E_INVALID, "the token file '%s' holds more than %u tokens",
-                                path, TOKENS_MAX);
-        }
-        t->list[t->count++] = s;
     }
     return t->count > 0
                ? 0
                : oc_error_set(err, OC_E_INVALID, "the token file '%s' holds no token", path);
+}
+
+static int check_own(const struct oc_auth *a, const struct tokens *t, struct oc_error *err) {
+    if (a->needs_own && t->own.len == 0) {
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "the token file '%s' has no token with the scope admin, which the nodes "
+            "of a cluster need to call each other",
+            a->path);
+    }
+    return 0;
 }
 
 static void tokens_free(struct tokens *t) {
@@ -118,6 +161,9 @@ int oc_auth_reload(struct oc_auth *a, struct oc_error *err) {
     }
     int64_t len = read_file(a->path, t, err);
     int r = len < 0 ? (int)len : parse(a->path, t, (size_t)len, err);
+    if (r == 0) {
+        r = check_own(a, t, err);
+    }
     if (r != 0) {
         tokens_free(t);
         return r;
@@ -182,8 +228,9 @@ static bool same(struct oc_span a, struct oc_span b) {
 }
 
 /* "Bearer", in any case (RFC 9110, 11.1), and one space or more. */
-static struct oc_span token_of(struct oc_span v) {
+struct oc_span oc_auth_bearer(struct oc_span authorization) {
     static const char scheme[] = "bearer";
+    struct oc_span v = authorization;
     size_t at = 0;
 
     while (at < sizeof scheme - 1 && at < v.len && (v.p[at] | 0x20) == scheme[at]) {
@@ -198,14 +245,16 @@ static struct oc_span token_of(struct oc_span v) {
     return oc_span(v.p + at, v.len - at);
 }
 
-bool oc_auth_allows(struct oc_auth *a, struct oc_span authorization) {
-    struct oc_span token = token_of(authorization);
+bool oc_auth_grant(struct oc_auth *a, struct oc_span token, struct oc_grant *ret) {
     bool allowed = false;
 
     if (token.len > 0 && token.len <= TOKEN_MAX) {
         (void)pthread_rwlock_rdlock(&a->lock);
         for (unsigned i = 0; i < a->tokens->count; i++) {
-            allowed |= same(token, a->tokens->list[i]);
+            if (same(token, a->tokens->list[i])) {
+                *ret = a->tokens->grants[i];
+                allowed = true;
+            }
         }
         (void)pthread_rwlock_unlock(&a->lock);
     }
@@ -219,10 +268,16 @@ uint64_t oc_auth_refused(const struct oc_auth *a) {
     return atomic_load_explicit(&a->refused, memory_order_relaxed);
 }
 
+int oc_auth_require_own(struct oc_auth *a, struct oc_error *err) {
+    a->needs_own = true;
+    return check_own(a, a->tokens, err);
+}
+
 void oc_auth_own(struct oc_auth *a, char dst[OC_AUTH_TOKEN_MAX + 1]) {
     pthread_rwlock_rdlock(&a->lock);
-    struct oc_span first = a->tokens->list[0]; /* there is one, else it would not have loaded */
+    struct oc_span first = a->tokens->own;
 
+    OC_CHECK(first.len > 0);
     memcpy(dst, first.p, first.len);
     dst[first.len] = '\0';
     pthread_rwlock_unlock(&a->lock);

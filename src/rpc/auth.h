@@ -1,5 +1,5 @@
-/* Bearer tokens: who may use the node. A file holds the valid ones, one a line; it is read at the
- * start and again when asked for. */
+/* Bearer tokens: who may use the node. A file holds the valid ones, one a line, each perhaps
+ * followed by its scope (core/codec/grant.h); it is read at the start and again when asked for. */
 #ifndef OC_RPC_AUTH_H
 #define OC_RPC_AUTH_H
 
@@ -8,6 +8,7 @@
 
 #include "base/err.h"
 #include "base/span.h"
+#include "core/codec/grant.h"
 
 struct oc_auth;
 
@@ -20,11 +21,17 @@ int oc_auth_reload(struct oc_auth *a, struct oc_error *err);
 /* Everybody can read the file. */
 bool oc_auth_file_is_open(struct oc_auth *a);
 
-/* The value of an `authorization` header holds a valid token. How long this takes says nothing
- * about which bytes are right. Counts what is refused. Any thread. */
-bool oc_auth_allows(struct oc_auth *a, struct oc_span authorization);
-/* A token to show to other nodes of the cluster, which have the same file: the first, as it is now.
- * dst is terminated. */
+/* The token in the value of an `authorization` header; empty if there is none. */
+struct oc_span oc_auth_bearer(struct oc_span authorization);
+/* Is the token valid, and what may it do? How long this takes says nothing about which bytes are
+ * right. Counts what is refused. Any thread. */
+bool oc_auth_grant(struct oc_auth *a, struct oc_span token, struct oc_grant *ret);
+
+/* For a node of a cluster: fails unless the file has a token with full rights, and so does every
+ * reload from now on. Call it before other threads use `a`. */
+int oc_auth_require_own(struct oc_auth *a, struct oc_error *err);
+/* After that, the token to show to other nodes, which have the same file: the first with full
+ * rights, as it is now. dst is terminated. */
 #define OC_AUTH_TOKEN_MAX 512u
 void oc_auth_own(struct oc_auth *a, char dst[OC_AUTH_TOKEN_MAX + 1]);
 uint64_t oc_auth_refused(const struct oc_auth *a);

@@ -227,19 +227,27 @@ bool server_two_tokens(const struct oc_call *call) {
     return oc_call_header_lines(call, "authorization", NULL, 0) > 1;
 }
 
-static bool authorized(const struct oc_call *call) {
+static int authorize(struct oc_call *call) {
+    struct oc_grant grant;
+
+    if (call->conn->w->s->cfg.authorize == NULL) {
+        return 0;
+    }
     /* Which of several counts nobody can say: none does. */
-    return server_authorized(call->conn->w->s, oc_http_call_path(call),
-                             server_two_tokens(call) ? OC_SPAN_EMPTY
-                                                     : oc_call_header(call, "authorization"));
+    struct oc_span shown =
+        server_two_tokens(call) ? OC_SPAN_EMPTY : oc_call_header(call, "authorization");
+    int r = server_authorize(call->conn->w->s, oc_http_call_path(call), shown, &grant);
+
+    return r != 0 ? r : server_call_keep_grant(call, &grant);
 }
 
 /* Not a gRPC call: plain HTTP, or a gRPC method asked for in a wrong way. */
 static void begin_plain(struct oc_call *call) {
     struct oc_rpc_server *s = call->conn->w->s;
 
-    if (server_two_tokens(call) || !authorized(call)) {
-        call->plain = call->refused = true; /* told when it is complete, as a page would be */
+    call->refused = server_two_tokens(call) ? OC_E_UNAUTHENTICATED : authorize(call);
+    if (call->refused != 0) {
+        call->plain = true; /* told when it is complete, as a page would be */
         return;
     }
     const struct oc_http_route *route =
@@ -272,8 +280,9 @@ static void begin_grpc(struct oc_call *call) {
     if (w->s->cfg.begun != NULL) {
         w->s->cfg.begun(w->s->cfg.service, call);
     }
-    if (!authorized(call)) {
-        server_call_finish_str(call, OC_E_UNAUTHENTICATED, SERVER_NO_TOKEN);
+    int refused = authorize(call);
+    if (refused != 0) {
+        server_call_finish_str(call, refused, server_refusal_text(refused));
         return;
     }
     if (method == NULL) {

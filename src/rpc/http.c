@@ -90,10 +90,11 @@ void server_http_dispatch(struct oc_http *req) {
     struct oc_rpc_server *s = req->conn->w->s;
     const struct oc_http_route *route = server_route_find(s, req->path);
 
-    if (req->refused && req->call != NULL && server_two_tokens(req->call)) {
+    if (req->refused != 0 && req->call != NULL && server_two_tokens(req->call)) {
         oc_http_reply(req, 400, "text/plain; charset=utf-8", OC_SPAN_LIT(SERVER_TWO_TOKENS));
-    } else if (req->refused) {
-        oc_http_reply(req, 401, "text/plain; charset=utf-8", OC_SPAN_LIT(SERVER_NO_TOKEN));
+    } else if (req->refused != 0) {
+        oc_http_reply(req, server_refusal_status(req->refused), "text/plain; charset=utf-8",
+                      oc_span_str(server_refusal_text(req->refused)));
     } else if (route != NULL && req->too_large) {
         oc_http_reply(req, 413, "text/plain; charset=utf-8",
                       OC_SPAN_LIT("the request body is too large"));

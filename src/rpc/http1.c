@@ -290,7 +290,8 @@ static struct oc_span path_of(struct oc_span target) {
     return mark != NULL ? oc_span(target.p, (size_t)(mark - target.p)) : target;
 }
 
-static int begin_call(struct http1 *h1, const struct oc_http_calls *calls) {
+static int begin_call(struct http1 *h1, const struct oc_http_calls *calls,
+                      const struct oc_grant *grant) {
     struct oc_call *call = server_call_new(h1->conn, 0);
 
     if (call == NULL) {
@@ -298,6 +299,9 @@ static int begin_call(struct http1 *h1, const struct oc_http_calls *calls) {
     }
     h1->call = call;
     h1->is_call = true;
+    if (server_call_keep_grant(call, grant) != 0) {
+        return fail(h1, 503, "out of memory");
+    }
     call->remote_closed = h1->body_len == 0;
     struct oc_span timeout = oc_call_header(call, "grpc-timeout");
     uint64_t ns;
@@ -364,14 +368,15 @@ static int on_headers_complete(llhttp_t *parser) {
         (void)fail(h1, 400, SERVER_TWO_TOKENS);
         return -1;
     }
-    h1->refused = !server_authorized(h1->conn->w->s, path, shown);
-    if (h1->refused && h1->body_len > 0) { /* it is not read to keep the connection */
-        (void)fail(h1, 401, SERVER_NO_TOKEN);
+    struct oc_grant grant;
+    h1->refused = server_authorize(h1->conn->w->s, path, shown, &grant);
+    if (h1->refused != 0 && h1->body_len > 0) { /* it is not read to keep the connection */
+        (void)fail(h1, server_refusal_status(h1->refused), server_refusal_text(h1->refused));
         return -1;
     }
     const struct oc_http_route *route = server_route_find(h1->conn->w->s, path);
-    if (!h1->refused && route != NULL && route->calls != NULL) {
-        return begin_call(h1, route->calls) != 0 ? -1 : 0;
+    if (h1->refused == 0 && route != NULL && route->calls != NULL) {
+        return begin_call(h1, route->calls, &grant) != 0 ? -1 : 0;
     }
     if ((parser->flags & F_CHUNKED) == 0 && h1->body_len > SERVER_BODY_MAX) {
         (void)too_large(h1);

@@ -34,7 +34,7 @@ struct http1 {
     bool line_ended;       /* a line feed came between the name and its value */
     bool value_begun;      /* the colon is in `fields` */
     bool in_message, head_done, expect, expect_unknown, continued, close, draining, failed, paused;
-    bool refused;         /* the request has no valid token */
+    int refused;          /* the request is not authorized: why */
     bool reading;         /* what the transport was told */
     bool is_call;         /* the message is one; `call` is NULL when it was answered */
     bool input_over;      /* the peer sends no more */

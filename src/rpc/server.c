@@ -186,9 +186,42 @@ uint64_t server_worker_now(struct oc_rpc_worker *w) {
     return w->now_ns;
 }
 
-bool server_authorized(const struct oc_rpc_server *s, struct oc_span path,
-                       struct oc_span authorization) {
-    return s->cfg.authorized == NULL || s->cfg.authorized(s->cfg.service, path, authorization);
+int server_authorize(const struct oc_rpc_server *s, struct oc_span path,
+                     struct oc_span authorization, struct oc_grant *ret) {
+    if (s->cfg.authorize == NULL) {
+        ret->rights = OC_RIGHTS_ALL; /* the rest is not read then */
+        return 0;
+    }
+    *ret = (struct oc_grant){0};
+    return s->cfg.authorize(s->cfg.service, path, authorization, ret);
+}
+
+int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant) {
+    if (oc_grant_has(grant, OC_RIGHT_ADMIN)) {
+        return 0;
+    }
+    struct oc_grant *copy = oc_arena_alloc(&call->arena, sizeof *copy);
+
+    if (copy == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    *copy = *grant;
+    call->grant = copy;
+    return 0;
+}
+
+const struct oc_grant *oc_call_grant(const struct oc_call *call) {
+    return call->grant;
+}
+
+int server_refusal_status(int code) {
+    return code == OC_E_UNAUTHENTICATED ? 401 : code == OC_E_PERMISSION ? 403 : 503;
+}
+
+const char *server_refusal_text(int code) {
+    return code == OC_E_UNAUTHENTICATED ? "a valid bearer token is needed"
+           : code == OC_E_PERMISSION    ? "this token's scope does not allow the request"
+                                        : "out of memory";
 }
 
 bool server_serving(const struct oc_rpc_worker *w) {

@@ -17,6 +17,7 @@
 #include "io/tls.h"
 
 struct oc_call; /* one gRPC call */
+struct oc_grant;
 
 struct oc_method {
     const char *path; /* "/cache.CacheService/Get" */
@@ -57,6 +58,8 @@ struct oc_arena *oc_call_arena(struct oc_call *call); /* freed when the call clo
 uint64_t oc_call_deadline_ns(const struct oc_call *call); /* monotonic; UINT64_MAX = none */
 const char *oc_call_peer(const struct oc_call *call);
 bool oc_call_peer_is(const struct oc_call *call, const char *name); /* see oc_tcp_peer_is */
+/* What `authorize` gave the call; NULL: everything. Valid until closed. */
+const struct oc_grant *oc_call_grant(const struct oc_call *call);
 /* A number of the connection's for the service's own use; 0 at first. */
 uint32_t *oc_call_connection_number(const struct oc_call *call);
 /* A request header by lower-case name; len 0 when absent. Valid until closed. Not kept are what the
@@ -203,9 +206,11 @@ struct oc_rpc_config {
     /* False: grpc.health.v1 answers NOT_SERVING, though calls are taken. May be NULL. */
     bool (*ready)(void *service);
     /* Asked once for every request, when its head is complete: may it go on? `path` is without the
-     * query; authorization is that header, empty when there is none. Who may not gets
-     * UNAUTHENTICATED or 401. NULL: everybody may. */
-    bool (*authorized)(void *service, struct oc_span path, struct oc_span authorization);
+     * query; authorization is that header, empty when there is none. Returns 0,
+     * OC_E_UNAUTHENTICATED (401) or OC_E_PERMISSION (403). *ret allows nothing until it is set.
+     * NULL: everybody may. */
+    int (*authorize)(void *service, struct oc_span path, struct oc_span authorization,
+                     struct oc_grant *ret);
     /* Called for every request that is a call, before anything is said: it may add headers. May be
      * NULL. */
     void (*begun)(void *service, struct oc_call *call);

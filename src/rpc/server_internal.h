@@ -24,6 +24,7 @@
 #include <sys/uio.h>
 
 #include "base/list.h"
+#include "core/codec/grant.h"
 #include "core/codec/grpc_frame.h"
 #include "rpc/h2_mem.h"
 #include "rpc/server.h"
@@ -142,8 +143,7 @@ struct oc_call {
     bool deferred : 1;      /* nghttp2 waits for more data */
     bool eof : 1;           /* the last DATA and the trailers were submitted */
     bool want_writable : 1;
-    bool plain : 1;   /* plain HTTP */
-    bool refused : 1; /* ... and not authorized */
+    bool plain : 1; /* plain HTTP */
     bool head_too_long : 1;
     bool bad_timeout : 1;
     bool assembling : 1;
@@ -154,6 +154,8 @@ struct oc_call {
 
     /* the request's head */
     enum server_content content;
+    int refused;                  /* plain HTTP that is not authorized: why */
+    const struct oc_grant *grant; /* arena; NULL: everything */
     size_t header_bytes;
     uint64_t head_held; /* its part of conn.heads */
     nghttp2_rcbuf *path, *verb;
@@ -352,8 +354,12 @@ uint64_t server_worker_now(struct oc_rpc_worker *w); /* reads the loop's time in
 void server_worker_turn(struct oc_rpc_worker *w);    /* the end of a loop's turn */
 const struct oc_method *server_method_find(const struct oc_rpc_server *s, struct oc_span path);
 const struct oc_http_route *server_route_find(const struct oc_rpc_server *s, struct oc_span path);
-bool server_authorized(const struct oc_rpc_server *s, struct oc_span path,
-                       struct oc_span authorization);
+int server_authorize(const struct oc_rpc_server *s, struct oc_span path,
+                     struct oc_span authorization, struct oc_grant *ret);
+int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant);
+/* The HTTP status and the text for an error of these two. */
+int server_refusal_status(int code);
+const char *server_refusal_text(int code);
 bool server_serving(const struct oc_rpc_worker *w);
 void server_worker_check_drained(struct oc_rpc_worker *w);
 const char *server_date(struct oc_rpc_worker *w);
@@ -482,10 +488,9 @@ struct oc_http {
     struct oc_call *call; /* NULL: HTTP/1.1 */
     struct oc_span method, path, query;
     bool replied;
-    bool refused;   /* not authorized */
+    int refused;    /* not authorized: why */
     bool too_large; /* its body, which is not read to the end */
 };
-#define SERVER_NO_TOKEN   "a valid bearer token is needed"
 #define SERVER_TWO_TOKENS "duplicate header authorization"
 bool server_two_tokens(const struct oc_call *call); /* it is asked before what it means */
 const char *server_http_reason(int status);

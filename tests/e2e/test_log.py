@@ -156,3 +156,15 @@ def test_closed_standard_streams_stay_unused(new_node):
         c.put("a", b"b")
         assert {os.readlink(f"/proc/{n.process.pid}/fd/{fd}") for fd in range(3)} == {"/dev/null"}
     assert n.stop() == 0
+
+
+@pytest.mark.parametrize(("flags", "levels"), [
+    ("-log-level debug", {"DEBUG", "INFO", "WARN"}),
+    ("-log-level warn", {"WARN"}),
+    ("-log-level error", set()),
+    ("-log-level error -v", {"DEBUG", "INFO", "WARN"}),
+])
+def test_log_level(new_node, flags, levels):
+    n = new_node(*flags.split(), "-gossip-label", "unused")  # a warning: it has no effect
+    assert n.stop() == 0
+    assert {line.split()[1] for line in n.log().splitlines()} == levels

@@ -52,7 +52,7 @@ def _read_text(path: str, what: str) -> str:
 def _read_token(path: str) -> str:
     """The first token of a file in the manager's format."""
     lines = (line.strip() for line in _read_text(path, "token file").splitlines())
-    token = next((line for line in lines if line and line[0] != "#"), "")
+    token = next((line.split()[0] for line in lines if line and line[0] != "#"), "")
     if not re.fullmatch("[!-~]+", token):
         raise Failure(f"the token file {path!r} does not start with a valid token")
     return token

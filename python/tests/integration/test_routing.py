@@ -126,12 +126,12 @@ def test_both_event_ports_refuse_wrong_removed_and_missing_tokens(kv):
     tokens = kv.directory / "tokens"
     tokens.write_text("old\nnew\n")
     manager = kv.manager(*ON, f"--kv-events-token-file={tokens}")
-    tokens.write_text("new\n")
+    tokens.write_text("new\nscoped write metrics\n")
     manager.reload()
     failures = zmq.EVENT_HANDSHAKE_FAILED_AUTH | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
     failures |= zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL | zmq.EVENT_DISCONNECTED
     for kind, name in (zmq.SUB, "events"), (zmq.DEALER, "replay"):
-        for password in (None, b"ne", b"old", b"new"):
+        for password in (None, b"ne", b"old", b"scoped", b"new"):
             login = {"plain_username": b"router", "plain_password": password} if password else {}
             socket = open_socket(kv, kind, reconnect_ivl=-1, **login)
             with socket.get_monitor_socket(failures | zmq.EVENT_HANDSHAKE_SUCCEEDED) as monitor:

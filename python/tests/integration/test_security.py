@@ -189,7 +189,7 @@ def test_an_open_connection_ends_when_its_certificate_expires(kv, pki):
 
 def test_http_needs_a_token_and_speaks_tls(kv, pki, capsys):
     tokens, mine, ca = kv.directory / "tokens", kv.directory / "mine", f"--ca={pki.path('ca.pem')}"
-    tokens.write_text("# rotated monthly\nfirst\nsecond\n")
+    tokens.write_text("# rotated monthly\nfirst\nsecond\nscraper metrics\nwriter write\n")
     flags = [f"--http-token-file={tokens}", *pki.node("web").pair("http-tls", "web")]
     etcd, tls = kv.etcd(), pki.client()
     a, b = (kv.member(etcd, node, ["a"], LONG_LEASE, *flags, start=False) for node in "ab")
@@ -206,11 +206,13 @@ def test_http_needs_a_token_and_speaks_tls(kv, pki, capsys):
     closed += [("POST", path) for path in ("/cache/memory/cleanup", "/instances/cleanup")]
     for method, path in closed:
         assert [status(method, path, t) for t in (None, "firs", "first")] == [401, 401, 200]
+        assert status(method, path, "scraper") == (200 if path == "/metrics" else 403)
+        assert status(method, path, "writer") == 403
     assert a.metric("orbitkv_auth_refused_total") == 2 * len(closed)
     for path in ("/prefix", "/placement?nodes=b", "/cache/drop?namespace=all", "/cache/sync"):
         assert [status("POST", path, t) for t in (None, "firs")] == [401, 401]
 
-    mine.write_bytes("\ufeff# mine\r\nfirst\r\n".encode("utf-16-le"))
+    mine.write_bytes("\ufeff# mine\r\nfirst admin\r\n".encode("utf-16-le"))
     wait_for(lambda: a.metric("orbitkv_membership_members") == 2, "the second member")
 
     def members():
@@ -321,6 +323,8 @@ def test_flags_that_cannot_work_are_refused(kv, pki):
         ([*JOIN, "--etcd-ca=ca.pem"], "with TLS, every endpoint must be https://"),
         ([*JOIN, "--etcd-user=u"], "--etcd-user needs --etcd-password-file"),
         ([*JOIN, "--etcd-user=u", "--etcd-password-file=two"], "must hold one line"),
+        ([*JOIN, "--etcd-endpoints=http://u:hunter2@127.0.0.1:1"], "--etcd-password-file"),
+        ([*JOIN, "--etcd-endpoints=http://u:hunter2,x@127.0.0.1:1"], "--etcd-password-file"),
         (["--http-token-file=absent"], "cannot read the token file"),
         (["--http-tls-cert=b.pem", "--http-tls-key=ca.key"], "does not match the certificate"),
         ([*JOIN, "--tenant=x:user:4242:1mb"], "--tenant needs --peer-tls-cert in a cluster"),
@@ -338,3 +342,4 @@ def test_flags_that_cannot_work_are_refused(kv, pki):
         assert done.returncode in (1, 2)
         assert cause in done.stderr
         assert "Sanitizer" not in done.stderr
+        assert "hunter2" not in done.stdout + done.stderr

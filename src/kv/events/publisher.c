@@ -150,23 +150,21 @@ static void serve_replay(void *arg) {
 
 /* ZeroMQ asks about each PLAIN login (ZAP, its RFC 27). The password is the eighth frame. */
 static void serve_login(void *arg) {
-    static const char scheme[] = "Bearer ";
     struct oc_kv_publisher *p = arg;
-    uint8_t header[sizeof scheme + FRAME_BYTES];
     struct message m;
 
     while (receive(p, OC_KV_SOCKET_LOGIN, &m)) {
         struct oc_span password = m.count == FRAMES_MAX ? m.frames[7] : OC_SPAN_LIT("");
-
-        memcpy(header, scheme, sizeof scheme - 1);
-        memcpy(header + sizeof scheme - 1, password.p, password.len);
-        bool ok = oc_auth_allows(p->cfg.tokens, oc_span(header, sizeof scheme - 1 + password.len));
+        struct oc_grant grant;
+        bool ok =
+            oc_auth_grant(p->cfg.tokens, password, &grant) && oc_grant_has(&grant, OC_RIGHT_ADMIN);
         const struct oc_span reply[] = {
             m.frames[0],   m.frames[1],   oc_span_str(ok ? "200" : "400"),
             OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY};
         if (!ok) {
             oc_log_limited(OC_LOG_WARN,
-                           "refused a subscriber to KV events: its password is no valid token",
+                           "refused a subscriber to KV events: its password is no valid token "
+                           "with full rights",
                            OC_F_SPAN("peer", m.frames[3]));
         }
         send_frames(p, OC_KV_SOCKET_LOGIN, reply, OC_ARRAY_LEN(reply), false);

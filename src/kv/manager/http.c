@@ -350,16 +350,22 @@ static void admin_finish(struct oc_call *call, int code, struct oc_span text) {
 }
 
 /* Probes need no token. Nor do the page's files: it must load before it can ask for one. */
-static bool authorized(void *service, struct oc_span path, struct oc_span authorization) {
+static int authorize(void *service, struct oc_span path, struct oc_span authorization,
+                     struct oc_grant *ret) {
     static const char *const open[] = {"/health", "/ready", "/ui", "/ui/page.js", "/ui/page.css"};
     const struct oc_kv_manager *m = service;
 
     for (size_t i = 0; i < OC_ARRAY_LEN(open); i++) {
         if (oc_span_equal(path, oc_span_str(open[i]))) {
-            return true;
+            return 0;
         }
     }
-    return oc_auth_allows(m->security.tokens, authorization);
+    if (!oc_auth_grant(m->security.tokens, oc_auth_bearer(authorization), ret)) {
+        return OC_E_UNAUTHENTICATED;
+    }
+    bool scrape = oc_span_equal(path, OC_SPAN_LIT("/metrics"));
+
+    return oc_grant_has(ret, scrape ? OC_RIGHT_METRICS : OC_RIGHT_ADMIN) ? 0 : OC_E_PERMISSION;
 }
 
 struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
@@ -392,5 +398,5 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
                                   .route_count = OC_ARRAY_LEN(routes),
                                   .service = m,
                                   .tls = m->security.tls[OC_KV_TLS_HTTP],
-                                  .authorized = m->security.tokens != NULL ? authorized : NULL};
+                                  .authorize = m->security.tokens != NULL ? authorize : NULL};
 }

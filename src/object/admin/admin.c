@@ -27,7 +27,7 @@ bool oc_svc_admin_peer_is_local(const char *peer) {
            strncmp(peer, "[::ffff:127.", 12) == 0;
 }
 
-/* Who may do everything else as well, or sits at the machine. */
+/* With a token file, access.c has let only the scope admin through. */
 static bool may(struct oc_call *call) {
     const struct oc_svc *s = oc_svc_worker_of(call)->svc;
 

@@ -13,10 +13,12 @@ bool oc_svc_admin_peer_is_local(const char *peer);
 /* ---- pages.c: for oc_rpc_config ---- */
 const struct oc_http_route *oc_svc_routes(size_t *ret_count);
 void oc_svc_not_found(struct oc_http *req, void *service);
-/* With cfg.auth: a valid token, or health and readiness, which need none. */
-bool oc_svc_authorized(void *service, struct oc_span path, struct oc_span authorization);
 void oc_svc_observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
                     const char *peer);
+
+/* ---- access.c: for oc_rpc_config, with cfg.auth ---- */
+int oc_svc_authorize(void *service, struct oc_span path, struct oc_span authorization,
+                     struct oc_grant *ret);
 
 /* ---- status.c ---- */
 /* For readiness and the metrics page; NULL before it is freed. A node that once had one is ready

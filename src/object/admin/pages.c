@@ -3,7 +3,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "rpc/auth.h"
 #include "object/admin/admin.h"
 #include "object/admin/ui.h"
 #include "object/http/http_api.h"
@@ -104,28 +103,6 @@ static const struct oc_http_route routes[] = {
     {.path = "/v1/objects/", .prefix = true, .calls = &oc_svc_http_calls},
     {.path = "/v1/cache/", .prefix = true, .calls = &oc_svc_http_calls},
 };
-
-/* What balancers and orchestrators ask, and the page without its data: a browser cannot show a
- * token before it has the page that asks for one. Nothing of it says what is stored. */
-bool oc_svc_authorized(void *service, struct oc_span path, struct oc_span authorization) {
-    static const char *const open_paths[] = {"/health",
-                                             "/healthz",
-                                             "/ready",
-                                             "/readyz",
-                                             "/ui",
-                                             "/ui/page.css",
-                                             "/ui/page.js",
-                                             "/grpc.health.v1.Health/Check",
-                                             "/grpc.health.v1.Health/Watch"};
-    const struct oc_svc *s = (const struct oc_svc *)service;
-
-    for (size_t i = 0; i < OC_ARRAY_LEN(open_paths); i++) {
-        if (oc_span_equal(path, oc_span_str(open_paths[i]))) {
-            return true;
-        }
-    }
-    return oc_auth_allows(s->cfg.auth, authorization);
-}
 
 const struct oc_http_route *oc_svc_routes(size_t *ret_count) {
     *ret_count = OC_ARRAY_LEN(routes);

@@ -198,7 +198,7 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
     n->cluster.node_id = n->node_id;
     n->cluster.label = oc_target_hash(oc_span_str(oc_cluster_options(&n->cfg).gossip_label));
     n->cluster.tls = n->security.peer_tls;
-    if (oc_security_authorization(&n->security, n->authorization)) {
+    if (n->node_id != NULL && oc_security_authorization(&n->security, n->authorization)) {
         n->cluster.authorization = n->authorization;
     }
     n->member.cfg = &n->cfg;
@@ -257,7 +257,7 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
         .pressed_stall_ms = WAIT_MS / 2, /* so that who waits is still there */
         .observe = oc_svc_observe,
         .tls = n->security.tls,
-        .authorized = n->security.auth == NULL ? NULL : oc_svc_authorized,
+        .authorize = n->security.auth == NULL ? NULL : oc_svc_authorize,
         .misdirected = oc_svc_route_misdirected,
         .begun = n->cluster.node_id == NULL ? NULL : oc_svc_route_begun,
     };

@@ -101,6 +101,9 @@ int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *r
     }
     if (r == 0 && given(cfg->auth_token_file)) {
         r = oc_auth_new(cfg->auth_token_file, &s.auth, err);
+        if (r == 0 && cfg->node_id != NULL) {
+            r = oc_auth_require_own(s.auth, err);
+        }
     }
     if (r == 0 && cfg->cluster_enabled && given(cfg->gossip_keys)) {
         r = oc_gossip_keys_new(cfg->gossip_keys, &s.gossip_keys, err);

@@ -8,6 +8,7 @@
 #include "object/grpc/grpc.h"
 #include "object/local/local.h"
 #include "object/node/service.h"
+#include "object/op/guard.h"
 #include "object/replica/replica.h"
 #include "object/route/route.h"
 #include "rpc/reflection.h"
@@ -145,6 +146,10 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
     }
     if (r == 0 && cfg->cluster != NULL) {
         r = join_cluster(s, cfg->cluster, err);
+    }
+    if (cfg->auth != NULL) {
+        s->guarded = s->ops;
+        s->ops = &oc_guard_ops;
     }
     if (r == 0) {
         r = start_movers(s, err);

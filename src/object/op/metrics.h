@@ -92,6 +92,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(GAUGE, tls_expiry, "ocache_tls_certificate_expiry_seconds",                                  \
       "Unix time at which the node's certificate expires.")                                        \
     X(COUNTER, auth_refused, "ocache_auth_refused_total", "Requests without a valid token.")       \
+    X(COUNTER, auth_denied, "ocache_auth_denied_total", "Requests outside their token's scope.")   \
     X(COUNTER, network_bytes, "ocache_network_bytes_total", "Bytes sent and received.",            \
       .labels = {&oc_svc_by_network})                                                              \
     X(COUNTER, calls_started, "ocache_rpc_calls_started_total",                                    \

@@ -30,6 +30,7 @@
 #include "store/objects/objects.h"
 
 struct oc_call;
+struct oc_grant;
 struct oc_op;
 struct oc_svc_worker;
 
@@ -184,6 +185,8 @@ struct oc_op {
     /* Operations that share this counter, 0 at first, take turns with others when buffers are
      * short: one for each connection. NULL: the worker's own. */
     uint32_t *waiting;
+    /* What the client may do; NULL: everything. `svc->ops` checks it when the operation starts. */
+    const struct oc_grant *grant;
     /* Remote only: the id of the member to ask, valid until the end. Empty: the owners. */
     struct oc_span member;
     bool by_layout; /* remote only: members and owners are those of the replicas' layout */
@@ -211,8 +214,8 @@ struct oc_ops {
 /* ---- for callers; all but the first two do nothing once the operation is over ---- */
 
 void oc_op_init(struct oc_op *op, struct oc_svc_worker *w, const struct oc_op_sink *sink);
-/* For a gRPC or HTTP call: with its deadline, connection, method and hops. The caller cancels the
- * operation when the call closes. */
+/* For a gRPC or HTTP call: with its deadline, connection, method, grant and hops. The caller
+ * cancels the operation when the call closes. */
 void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_sink *sink);
 /* No callback follows. A write that was finished may still be stored. */
 void oc_op_cancel(struct oc_op *op);

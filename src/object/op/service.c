@@ -128,13 +128,14 @@ void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_
     oc_op_init(op, w, sink);
     op->deadline_ns = oc_call_deadline_ns(call);
     op->caller_times_out = true;
+    op->grant = oc_call_grant(call);
     op->method = oc_svc_method_index(w->svc, oc_call_method(call));
     op->waiting = oc_call_connection_number(call);
     if (w->routes != NULL) {
         op->forwarded = oc_call_header(call, "x-forwarded").len > 0;
         op->hops = oc_route_hops(oc_call_header(call, "x-hop"));
     }
-    if (op->hops > 0) { /* the first node minds the client's pace */
+    if (op->hops > 0 && op->grant == NULL) { /* the first node minds the client's pace */
         oc_call_set_relayed(call);
     }
 }

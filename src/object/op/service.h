@@ -126,6 +126,7 @@ struct oc_svc {
     struct oc_method methods[OC_SVC_METHODS_MAX];
     size_t method_count;
     const struct oc_ops *ops;           /* what front ends call: routing in a cluster, else local */
+    const struct oc_ops *guarded;       /* with a token file: what `ops` passes on to */
     const struct oc_ops *ring_ops;      /* in a cluster: routing by the gossip ring alone */
     struct oc_replication *replication; /* replica/; NULL: none */
     _Atomic uint64_t ring_shares;       /* a cache of admin/replication.c */

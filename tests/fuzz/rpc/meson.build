@@ -4,3 +4,4 @@ fuzz_targets += [
   ['http1_server', [files('fuzz_http1_server.c'), fuzz_rpc_parts], [rpc_dep]],
   ['http1_verdict', [files('fuzz_http1_verdict.c'), fuzz_rpc_parts], [rpc_dep, llhttp_dep]],
 ]
+fuzz_targets += [['token_file', files('fuzz_token_file.c'), [rpc_dep]]]

@@ -95,7 +95,7 @@
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id),
         node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
     } catch (e) {
-      if (e.cause === 401) { // polling resumes when the form is sent
+      if (e.cause === 401 || e.cause === 403) { // polling resumes when the form is sent
         $("login").hidden = false;
         $("main").hidden = true;
         $("summary").textContent = "a token is needed";

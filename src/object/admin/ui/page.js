@@ -185,11 +185,11 @@
     try {
       const headers = token ? { Authorization: "Bearer " + token } : {};
       const reply = await fetch("ui/data", { headers, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
-      if (reply.status === 401) {
+      if (reply.status === 401 || reply.status === 403) {
         $("login").hidden = false;
         $("main").hidden = true;
         $("notice").hidden = !token;
-        $("notice").textContent = "The node rejected this token.";
+        $("notice").textContent = reply.status === 401 ? "The node rejected this token." : "This token lacks the scope metrics.";
         $("summary").textContent = "a token is needed";
         return; // asks again when there is one
       }

@@ -1,0 +1,122 @@
+/* A scope that is not understood is an error: guessing could give a token too many rights. */
+#include "core/codec/grant.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/text.h"
+#include "core/codec/percent.h"
+
+#define PREFIX_WORD "prefix="
+
+/* Empty at the end. */
+static struct oc_span next_word(struct oc_span *rest) {
+    struct oc_span text = oc_text_trim(*rest);
+    size_t len = 0;
+
+    while (len < text.len && text.p[len] != ' ' && text.p[len] != '\t') {
+        len++;
+    }
+    *rest = oc_span_part(text, len, text.len - len);
+    return oc_span_part(text, 0, len);
+}
+
+static unsigned rights_named(struct oc_span word) {
+    static const struct {
+        const char *name;
+        unsigned rights;
+    } scopes[] = {
+        {"read", OC_RIGHT_READ},
+        {"write", OC_RIGHT_READ | OC_RIGHT_WRITE},
+        {"metrics", OC_RIGHT_METRICS},
+        {"admin", OC_RIGHTS_ALL},
+    };
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(scopes); i++) {
+        if (oc_text_is(word, oc_span_str(scopes[i].name))) {
+            return scopes[i].rights;
+        }
+    }
+    return 0;
+}
+
+/* Quotes, lists and wildcards would be taken literally, which nobody who writes them expects. */
+static bool is_literal(struct oc_span text) {
+    for (size_t i = 0; i < text.len; i++) {
+        if (text.p[i] <= ' ' || text.p[i] >= 0x7f || strchr("\"'*,", text.p[i]) != NULL) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static int add_prefix(struct oc_grant *grant, struct oc_span text, struct oc_error *err) {
+    size_t used = grant->prefix_count > 0 ? grant->ends[grant->prefix_count - 1] : 0;
+    uint8_t decoded[3 * OC_GRANT_PREFIX_BYTES];
+    size_t len = text.len;
+
+    if (text.len == 0) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "a prefix is empty (leave it out to allow all keys)");
+    }
+    if (!is_literal(text) || (text.len <= sizeof decoded &&
+                              oc_percent_decode_url(decoded, text, OC_PERCENT_PATH, &len) != 0)) {
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "a prefix is literal: write %%XX for blanks, quotes, '*', ',', '%%' and "
+            "bytes outside ASCII");
+    }
+    if (grant->prefix_count == OC_GRANT_PREFIXES || len > OC_GRANT_PREFIX_BYTES - used) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "a token has at most %u prefixes, of %u bytes in all",
+                            OC_GRANT_PREFIXES, OC_GRANT_PREFIX_BYTES);
+    }
+    memcpy(grant->prefixes + used, decoded, len);
+    grant->ends[grant->prefix_count++] = (uint8_t)(used + len);
+    return 0;
+}
+
+int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *err) {
+    const size_t skip = sizeof PREFIX_WORD - 1;
+    struct oc_span word = next_word(&words);
+    struct oc_grant grant = {.rights = word.len == 0 ? OC_RIGHTS_ALL : 0};
+
+    for (unsigned n = 2; word.len > 0 && word.p[0] != '#'; n++, word = next_word(&words)) {
+        unsigned rights = rights_named(word);
+
+        if (rights != 0) {
+            grant.rights |= (uint8_t)rights;
+        } else if (word.len < skip ||
+                   !oc_text_is(oc_span_part(word, 0, skip), OC_SPAN_LIT(PREFIX_WORD))) {
+            return oc_error_set(
+                err, OC_E_INVALID,
+                "word %u is not read, write, metrics, admin or prefix=TEXT (a token "
+                "has no spaces)",
+                n);
+        } else if (add_prefix(&grant, oc_span_part(word, skip, word.len - skip), err) != 0) {
+            return OC_E_INVALID;
+        }
+    }
+    if (grant.prefix_count > 0 &&
+        (!oc_grant_has(&grant, OC_RIGHT_READ) || oc_grant_has(&grant, OC_RIGHT_ADMIN))) {
+        return oc_error_set(err, OC_E_INVALID, "a prefix needs read or write, and excludes admin");
+    }
+    if (grant.rights == 0) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "write read, write, metrics or admin before the comment");
+    }
+    *ret = grant;
+    return 0;
+}
+
+bool oc_grant_covers(const struct oc_grant *grant, struct oc_span key) {
+    if (grant == NULL || grant->prefix_count == 0) {
+        return true;
+    }
+    for (size_t i = 0, start = 0; i < grant->prefix_count; start = grant->ends[i++]) {
+        if (oc_span_starts_with(key, oc_span(grant->prefixes + start, grant->ends[i] - start))) {
+            return true;
+        }
+    }
+    return false;
+}
