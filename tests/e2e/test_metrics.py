@@ -10,6 +10,7 @@ import pytest
 from cluster import seen_by_all
 from harness import pattern, wait_for
 from test_multi import Objects
+from writes import Code, Writer, code_of
 
 KIB, MIB = 1 << 10, 1 << 20
 
@@ -52,6 +53,14 @@ def large_value_is_served(c, objects):
     return True
 
 
+def new_writes_succeed(w):
+    w.stub.MultiPut(w.pb.MultiPutRequest(puts=[{"header": {"key": "new"}}]))
+    w.stub.MultiDelete(w.pb.MultiDeleteRequest(deletes=[{"key": "new"}]))
+    codes = [code_of(w.put, "new", b"", {"absent": True}) for _ in range(2)]
+    codes += [code_of(w.set_ttl, "new", {"ttl_seconds": 1000}), code_of(w.delete, "new")]
+    return codes == [Code.OK, Code.FAILED_PRECONDITION, Code.OK, Code.OK]
+
+
 def everything(node):
     """Each call of the service, with small and large values, hits and misses, right and wrong arguments."""
     record, large = pattern(200 * KIB), pattern(400 * KIB)
@@ -77,6 +86,8 @@ def everything(node):
         for wrong in (lambda: c.put("", b""), lambda: objects.delete_prefix(""), lambda: objects.stat("none")):
             with pytest.raises(grpc.RpcError):
                 wrong()
+    with Writer(node) as w:
+        wait_for(lambda: new_writes_succeed(w), 120, "conditional writes to succeed")
 
 
 @pytest.mark.timeout(180)

@@ -138,7 +138,7 @@ static void on_completed(struct oc_replica_write *w, int code) {
         oc_pending_commit(r, w->item.key, c->stamp);
         r->stats.completed_writes++;
     }
-    oc_pending_release(r, w->item.key);
+    oc_pending_release(r, w->item.key, 0);
     oc_replica_unlock(r);
     free(c);
     r->jobs->completing--;

@@ -13,6 +13,7 @@
 struct pending {
     struct oc_list link;  /* in no list while it has drivers */
     uint64_t first, last; /* the stamps in question */
+    uint64_t stored;      /* the greatest of them that has no driver and was not withdrawn */
     uint64_t committed, awaited;
     uint64_t due_ns;
     unsigned drivers;
@@ -37,7 +38,7 @@ static void remove_pending(struct oc_replica *r, struct pending *p) {
 
 static void requeue(struct oc_replica *r, struct pending *p) {
     oc_list_remove(&p->link);
-    if (p->drivers == 0 && p->committed >= p->last) {
+    if (p->drivers == 0 && p->committed >= p->stored) {
         remove_pending(r, p);
     } else if (p->drivers == 0) {
         p->due_ns = r->ticked_ns + OVERDUE_NS;
@@ -66,6 +67,7 @@ int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, boo
     }
     p->first = oc_lesser(p->first, stamp);
     p->last = oc_greater(p->last, stamp);
+    p->stored = driven ? p->stored : oc_greater(p->stored, stamp);
     p->drivers += driven;
     requeue(r, p);
     return 0;
@@ -80,10 +82,11 @@ void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp)
     }
 }
 
-void oc_pending_release(struct oc_replica *r, struct oc_span key) {
+void oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     struct pending *p = oc_map_find(&r->pending, key);
 
     OC_CHECK(p != NULL && p->drivers > 0);
+    p->stored = oc_greater(p->stored, stamp);
     p->drivers--;
     requeue(r, p);
 }

@@ -247,6 +247,7 @@ uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uin
 struct oc_replica_write {
     struct oc_item item; /* the caller sets key, kind, expires_at_s and value */
     bool push;           /* the value is not in `item`: send it from the store */
+    bool conditional;    /* it depends on the key's entry */
     uint64_t timeout_ms; /* 0: the default */
     void (*done)(struct oc_replica_write *w, int code); /* may run at once */
     uint64_t deleted;                                   /* by a purge */
@@ -261,15 +262,21 @@ struct oc_replica_write {
     uint32_t count, skipped_count, waiting, rounds;
     unsigned ticket;
     bool tracked;
+    enum { OC_WRITE_COPY, OC_WRITE_AT_PRIMARY, OC_WRITE_ELSEWHERE } origin;
+    bool contested; /* a party has another write instead, and one of the two is conditional */
     struct oc_replica_timer timer;
 };
 
-/* Sets w->item.stamp. OC_E_EXHAUSTED: too many writes are pending. */
+/* Sets w->item.stamp. OC_E_EXHAUSTED: too many writes are pending. OC_AGAIN, only if it is
+ * conditional: route it again. */
 int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                      struct oc_replica_write *w);
-/* Ends with 0 once no node can return anything older. */
+/* Ends with 0 once no node can return anything older. OC_E_ABORTED: it was replicated, but another
+ * primary may have decided a condition without it, or made a write that its condition missed. */
 void oc_replica_replicate(struct oc_replica_write *w);
 void oc_replica_abandon(struct oc_replica_write *w);
+/* The same for a write that is certain not to be in the store. */
+void oc_replica_withdraw(struct oc_replica_write *w);
 /* Deletes every key with the prefix w->item.key on all members. */
 void oc_replica_purge(struct oc_replica_io *io, struct oc_replica_write *w);
 

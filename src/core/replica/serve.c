@@ -101,6 +101,16 @@ static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t 
     return at == 0 ? UINT64_MAX : until_ns - now_ns;
 }
 
+/* See oc_reply.number. */
+static uint64_t replacement_of(struct oc_replica *r, const struct oc_item *item) {
+    struct oc_copy copy;
+
+    if (!r->env.peek(r->env.ctx, item->key, &copy) || copy.stamp < item->stamp) {
+        return 1;
+    }
+    return copy.stamp > item->stamp ? copy.stamp : 0;
+}
+
 /* The view is checked after the store has the write, so that a copy pass of a later view sees
  * every write that was acknowledged in this one. */
 static void acknowledge(struct oc_ask *ask) {
@@ -117,6 +127,9 @@ static void acknowledge(struct oc_ask *ask) {
     bool agreed =
         ask->item.view == 0 || (l->view == ask->item.view && now_ns >= atomic_load(&r->barrier_ns));
 
+    if (ask->item.op == OC_ITEM_WRITE) {
+        ask->reply.number = replacement_of(r, &ask->item);
+    }
     ask->reply.wait_ms = oc_lesser(wait_ns / OC_NS_PER_MS, 50);
     answer(ask, fresh && agreed && wait_ns == 0 ? OC_ANSWER_DONE : OC_ANSWER_LATER);
 }

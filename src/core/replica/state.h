@@ -274,7 +274,8 @@ void oc_journal_tick(struct oc_replica *r, uint64_t now_ns);
 /* `driven`: a write of this node works on it until oc_pending_release. OC_E_EXHAUSTED. */
 int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool driven);
 void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp);
-void oc_pending_release(struct oc_replica *r, struct oc_span key);
+/* `stamp`: of the write, if it may have been stored; else 0. */
+void oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);

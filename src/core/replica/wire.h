@@ -9,6 +9,9 @@
 /* No stamp or clock reading is later: the year 2200. */
 #define OC_STAMP_MAX ((UINT64_C(7258118400) * 1000000) << 8)
 
+/* This bit is set in the stamp of a conditional write. */
+#define OC_STAMP_CONDITIONAL 0x80u
+
 enum oc_item_op {
     OC_ITEM_WRITE = 1, /* store it, and record a hint for each member in `skipped` */
     OC_ITEM_COMMIT,    /* every party has this write or a hint of it */
@@ -55,7 +58,9 @@ struct oc_reply {
     uint64_t answer; /* enum oc_answer */
     uint64_t wait_ms;
     uint64_t hinted_at;
-    uint64_t number; /* PURGE: keys deleted; CLOCK: the clock; FAILED: the status code */
+    /* PURGE: keys deleted; CLOCK: the clock; FAILED: the status code; WRITE: 0 if the key's entry
+     * is this write, else the entry's stamp if that is greater, else 1 */
+    uint64_t number;
 };
 
 /* A row of the member table. Only the member changes it, except that anyone may advance `role`. */

@@ -54,9 +54,14 @@ static void finish(struct oc_replica_write *w, int code) {
             oc_pending_commit(r, w->item.key, w->item.stamp);
         }
         if (w->tracked) {
-            oc_pending_release(r, w->item.key);
+            oc_pending_release(r, w->item.key, w->item.stamp);
         }
         oc_replica_unlock(r);
+    }
+    /* While this node has been the primary throughout, its store has put the writes in order. */
+    if (code == 0 && w->contested && w->origin != OC_WRITE_COPY &&
+        (w->origin == OC_WRITE_ELSEWHERE || !oc_replica_is_current(r, w->generation))) {
+        code = OC_E_ABORTED;
     }
     free_targets(w);
     atomic_fetch_sub(&r->coordinating, 1);
@@ -175,6 +180,10 @@ static void on_reply(struct oc_ask *ask) {
     t->state = ask->reply.answer == OC_ANSWER_DONE ? TARGET_ACKED : TARGET_TO_ASK;
     t->hinted_at = oc_greater(t->hinted_at, ask->reply.hinted_at);
     w->wait_ms = oc_greater(w->wait_ms, ask->reply.wait_ms);
+    if (t->state == TARGET_ACKED && !is_purge(w) && ask->reply.number != 0 &&
+        ((w->item.stamp | ask->reply.number) & OC_STAMP_CONDITIONAL) != 0) {
+        w->contested = true;
+    }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
         (void)oc_clock_see(w->io->replica, ask->reply.number); /* the purge spreads a step */
     }
@@ -286,6 +295,7 @@ static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->targets = NULL;
     w->count = w->rounds = 0;
     w->deleted = 0;
+    w->contested = false;
     atomic_fetch_add(&io->replica->coordinating, 1);
     w->deadline_ns = oc_replica_now_ns(io->replica) + timeout_ms * OC_NS_PER_MS;
     start_round(w);
@@ -299,11 +309,15 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     w->io = io;
     w->generation = route->generation;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
+    w->origin = route->plan.primary == io->layout->self ? OC_WRITE_AT_PRIMARY : OC_WRITE_ELSEWHERE;
     w->ticket = oc_storing_begin(r, route->generation);
     w->item.op = OC_ITEM_WRITE;
-    /* The low byte tells apart members that stamp in the same microsecond. */
-    w->item.stamp = oc_clock_read(r) | (route->plan.primary & 0xff);
-    if (w->tracked || io->layout->apart) {
+    /* The low bits tell apart members that stamp in the same microsecond. */
+    w->item.stamp = oc_clock_read(r) | route->plan.primary % OC_STAMP_CONDITIONAL |
+                    (w->conditional ? OC_STAMP_CONDITIONAL : 0);
+    if (w->conditional && !oc_replica_is_current(r, route->generation)) {
+        rc = OC_AGAIN; /* another primary may have written before this stamp */
+    } else if (w->tracked || io->layout->apart) {
         oc_replica_lock(r);
         rc = w->tracked ? oc_pending_add(r, w->item.key, w->item.stamp, true) : 0;
         r->apart_stamp = oc_greater(r->apart_stamp, io->layout->apart ? w->item.stamp : 0);
@@ -326,21 +340,30 @@ void oc_replica_replicate(struct oc_replica_write *w) {
     start(w->io, w);
 }
 
-void oc_replica_abandon(struct oc_replica_write *w) {
+static void give_up(struct oc_replica_write *w, uint64_t stored) {
     struct oc_replica *r = w->io->replica;
 
     oc_replica_received(r, w->ticket);
     if (w->tracked) {
         oc_replica_lock(r);
-        oc_pending_release(r, w->item.key);
+        oc_pending_release(r, w->item.key, stored);
         oc_replica_unlock(r);
     }
+}
+
+void oc_replica_abandon(struct oc_replica_write *w) {
+    give_up(w, w->item.stamp);
+}
+
+void oc_replica_withdraw(struct oc_replica_write *w) {
+    give_up(w, 0);
 }
 
 void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->item.op = OC_ITEM_WRITE;
     w->generation = io->layout->generation;
     w->tracked = false;
+    w->origin = OC_WRITE_COPY;
     start(io, w);
 }
 

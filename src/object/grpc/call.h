@@ -19,11 +19,30 @@ struct oc_grpc_put {
     bool started, blocked, half_closed;
 };
 
+/* What objects.c knows of one. */
+struct oc_grpc_upload {
+    struct oc_pb_stream in;
+    uint64_t key_held;   /* oc_svc_hold_key */
+    uint64_t chunk_left; /* bytes that follow in this message */
+    size_t owed;         /* received, window held back */
+    bool started, blocked, has_chunk;
+};
+
+struct oc_grpc_batch {
+    struct oc_grpc_outcome *outcomes; /* in the call's arena */
+    size_t count;
+    struct oc_span last_text;
+};
+
 struct oc_grpc_call {
     struct oc_op op;
     struct oc_call *call;
-    struct oc_list link;    /* in the worker's closed_calls */
-    struct oc_grpc_put put; /* only of puts */
+    struct oc_list link; /* in the worker's closed_calls */
+    union {
+        struct oc_grpc_put put;
+        struct oc_grpc_upload upload;
+        struct oc_grpc_batch batch;
+    };
 };
 
 static inline struct oc_grpc_call *oc_grpc_of(struct oc_op *op) {
@@ -54,5 +73,15 @@ void oc_grpc_put_half_closed(struct oc_call *call);
 void oc_grpc_put_closed(struct oc_call *call, int code);
 void oc_grpc_delete(struct oc_call *call, struct oc_span message);
 void oc_grpc_delete_prefix(struct oc_call *call, struct oc_span message);
+
+/* ---- objects.c ---- */
+#define OC_GRPC_BATCH_MAX ((uint64_t)16 << 20) /* bytes of a MultiPut or MultiDelete request */
+void oc_grpc_upload_start(struct oc_call *call, void *service);
+void oc_grpc_upload_piece(struct oc_call *call, struct oc_span bytes, uint64_t message_len,
+                          bool begin, bool end);
+void oc_grpc_upload_half_closed(struct oc_call *call);
+void oc_grpc_upload_closed(struct oc_call *call, int code);
+void oc_grpc_change(struct oc_call *call, struct oc_span message); /* Delete and SetTtl */
+void oc_grpc_batch(struct oc_call *call, struct oc_span message);
 
 #endif

@@ -148,6 +148,9 @@ static void cluster_state(struct oc_call *call, struct oc_span message) {
 #define UNARY(name, handler)                                                                       \
     .path = (name), .max_message_bytes = OC_SVC_REQUEST_MAX, .message = (handler),                 \
     .closed = oc_grpc_closed
+#define BATCH(name)                                                                                \
+    .path = (name), .max_message_bytes = OC_GRPC_BATCH_MAX, .message = oc_grpc_batch,              \
+    .closed = oc_grpc_closed
 #define STREAM(name, handler) UNARY(name, handler), .response_stream = true, .writable = writable
 
 const struct oc_method oc_grpc_methods[OC_SVC_METHODS] = {
@@ -163,6 +166,17 @@ const struct oc_method oc_grpc_methods[OC_SVC_METHODS] = {
     [OC_SVC_M_MULTI_GET] = {STREAM("/ocache.v1.Objects/MultiGet", oc_grpc_multi_get)},
     [OC_SVC_M_DELETE_PREFIX] = {UNARY("/ocache.v1.Objects/DeletePrefix", oc_grpc_delete_prefix)},
     [OC_SVC_M_STAT] = {UNARY("/ocache.v1.Objects/Stat", oc_grpc_stat)},
+    [OC_SVC_M_PUT_IF] = {.path = "/ocache.v1.Objects/Put",
+                         .pieces = true,
+                         .request_stream = true,
+                         .start = oc_grpc_upload_start,
+                         .piece = oc_grpc_upload_piece,
+                         .half_closed = oc_grpc_upload_half_closed,
+                         .closed = oc_grpc_upload_closed},
+    [OC_SVC_M_DELETE_IF] = {UNARY("/ocache.v1.Objects/Delete", oc_grpc_change)},
+    [OC_SVC_M_SET_TTL] = {UNARY("/ocache.v1.Objects/SetTtl", oc_grpc_change)},
+    [OC_SVC_M_MULTI_PUT] = {BATCH("/ocache.v1.Objects/MultiPut")},
+    [OC_SVC_M_MULTI_DELETE] = {BATCH("/ocache.v1.Objects/MultiDelete")},
 };
 
 const struct oc_method oc_grpc_cluster_methods[2] = {

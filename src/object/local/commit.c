@@ -5,13 +5,15 @@
 #include <stdlib.h>
 
 #include "object/local/write.h"
-#include "object/op/rules.h"
 
 /* What the store had no space for is tried again until reclaim made some, at most so long; the
  * calls' own deadlines end it sooner. As long as the store says that something can go it waits for
  * the device, with a sync, and a store that is out of what it could reclaim says so at once. */
 #define SPACE_WAIT_NS  (60 * OC_NS_PER_S)
 #define SPACE_RETRY_MS 5
+
+static_assert((int)OC_IF_ABSENT == OC_WRITE_IF_ABSENT && (int)OC_IF_VERSION == OC_WRITE_IF_VERSION,
+              "the conditions are cast");
 
 struct oc_svc_commit {
     struct oc_svc_worker *w;
@@ -116,8 +118,13 @@ static void answer(struct oc_svc_write *op) {
     struct oc_op_result result = {.version = op->write.version};
     int r = op->write.result;
 
-    if (r == OC_E_PRECONDITION) { /* no fault of the store */
-        oc_svc_write_fail(op, r, "the key has changed");
+    op->kept = (r == OC_E_PRECONDITION || op->write.superseded) && caller != NULL &&
+               caller->sink->keep != NULL;
+    if (op->kept && caller->sink->keep(caller, r != 0)) {
+        return;
+    }
+    if (r == OC_E_PRECONDITION || (r == 0 && op->write.was_absent)) { /* no fault of the store */
+        oc_svc_write_fail(op, OC_E_PRECONDITION, oc_op_unmet(w, &op->meta));
         return;
     }
     oc_svc_count_write(w->svc, op->is_delete, file, r, bytes);
@@ -144,6 +151,16 @@ static void answer_all(struct oc_svc_commit *c) {
     while ((first = oc_list_pop_front(&c->writes)) != NULL) {
         struct oc_svc_write *op = OC_CONTAINER(first, struct oc_svc_write, link);
 
+        if (op->write.contended && op->caller != NULL) {
+            op->committing = false;
+            oc_svc_commit_add(op);
+            continue;
+        }
+        if (op->write.contended) {
+            op->committing = false;
+            oc_svc_write_release(op);
+            continue;
+        }
         if (op->write.result == OC_AGAIN) {
             if (oc_svc_write_later(op)) {
                 continue; /* it counts as being committed meanwhile */
@@ -193,21 +210,15 @@ void oc_svc_commit_turn(struct oc_svc_worker *w) {
     w->commit_runs = false;
 }
 
-/* When a value that is stored now expires, by the store's time; 0: never. */
-static uint32_t expiry_of(const struct oc_svc *s, const struct oc_op_meta *meta) {
-    if (meta->expires_at_s != 0 || meta->copy || (meta->ttl_s <= 0 && s->cfg.default_ttl_s == 0)) {
-        return meta->expires_at_s;
-    }
-    return oc_svc_expiry_s(oc_objects_time_s(s->cfg.objects), meta->ttl_s, s->cfg.default_ttl_s);
-}
-
 void oc_svc_commit_add(struct oc_svc_write *op) {
     struct oc_svc_worker *w = op->w;
 
     if (oc_list_empty(&w->pending)) {
         oc_svc_hook_due(w);
     }
-    op->write.expires_at_s = op->write.is_delete ? 0 : expiry_of(w->svc, &op->meta);
+    op->write.expires_at_s = op->write.is_delete ? 0 : oc_op_expiry_s(w, &op->meta);
+    op->write.condition = (enum oc_write_if)op->meta.condition;
+    op->write.if_version = op->meta.if_version;
     op->write.stamp = op->meta.stamp;
     op->write.ignore_through = op->meta.ignore_through;
     op->write.only_seq = op->meta.only_seq;

@@ -327,9 +327,14 @@ static bool unwrite(void *state, uint64_t len) {
 static void finish(void *state, const struct oc_op_meta *meta) {
     struct oc_svc_write *op = (struct oc_svc_write *)state;
 
-    OC_CHECK(op->write.key.len > 0 && !op->half_closed);
+    OC_CHECK(op->write.key.len > 0 && (op->kept || !op->half_closed));
     if (meta != NULL) {
         op->meta = *meta;
+    }
+    if (op->kept) {
+        op->kept = false;
+        oc_svc_commit_add(op);
+        return;
     }
     op->half_closed = true;
     op->blocked = false;

@@ -32,6 +32,7 @@ struct oc_svc_write {
     bool is_delete;
     bool pending;         /* in the pending list */
     bool committing;      /* in a commit on a mover */
+    bool kept;            /* by oc_op_sink.keep: complete, and not in the store */
     bool half_closed;     /* the client has sent everything */
     bool waiting;         /* for a buffer; bytes go to `spill` meanwhile */
     bool no_space;        /* in the worker's list of those that wait for reclaim */

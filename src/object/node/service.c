@@ -229,6 +229,7 @@ static void turn(struct oc_turn_hook *hook) {
 
     w->hook_ns = oc_loop_now(w->loop).mono_ns;
     oc_grpc_turn(w);
+    oc_svc_free_retired(w);
     oc_svc_early_turn(w);
     oc_svc_buffers_turn(w);
     oc_svc_get_turn(w);
@@ -265,6 +266,7 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
     oc_pool_init(&w->gets, oc_svc_get_bytes(), 0, CACHED_OPS);
     oc_pool_init(&w->lists, oc_svc_list_bytes(), 0, 8);
     oc_grpc_init(w);
+    oc_list_init(&w->retired);
     w->hook.fn = turn;
     if ((s->cluster && oc_svc_routes_new(w) != 0) ||
         (s->replication != NULL && oc_replica_worker_new(w) != 0)) {
@@ -306,6 +308,7 @@ void oc_svc_worker_free(struct oc_svc_worker *w) {
     oc_pool_done(&w->gets);
     oc_pool_done(&w->lists);
     oc_grpc_done(w);
+    oc_svc_free_retired(w);
     oc_svc_early_done(w);
     pthread_mutex_lock(&w->svc->attached);
     w->svc->workers[w->index] = NULL;

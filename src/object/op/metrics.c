@@ -9,7 +9,8 @@
 /* Order of enum oc_svc_method. */
 #define METHODS                                                                                    \
     "Put", "PutObject", "Get", "Delete", "List", "ListLocal", "ListWithValues",                    \
-        "ListLocalWithValues", "GetTopology", "MultiGet", "DeletePrefix", "Stat"
+        "ListLocalWithValues", "GetTopology", "MultiGet", "DeletePrefix", "Stat", "Objects.Put",   \
+        "Objects.Delete", "SetTtl", "MultiPut", "MultiDelete"
 LABEL(by_method, "method", METHODS);
 LABEL(by_failed, "operation", METHODS);
 enum status { SUCCESS, NOT_FOUND, INVALID, FAILED };
@@ -76,6 +77,7 @@ int oc_svc_metrics_new(struct oc_svc *s) {
 static unsigned status_of(int code) {
     switch (code) {
     case 0:
+    case OC_E_PRECONDITION: /* an answer, not a fault */
         return SUCCESS;
     case OC_E_NOT_FOUND:
         return NOT_FOUND;

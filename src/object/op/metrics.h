@@ -22,6 +22,11 @@ enum oc_svc_method {
     OC_SVC_M_MULTI_GET,
     OC_SVC_M_DELETE_PREFIX,
     OC_SVC_M_STAT,
+    OC_SVC_M_PUT_IF,
+    OC_SVC_M_DELETE_IF,
+    OC_SVC_M_SET_TTL,
+    OC_SVC_M_MULTI_PUT,
+    OC_SVC_M_MULTI_DELETE,
     OC_SVC_METHODS,
 };
 
@@ -56,6 +61,8 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Value bytes uploaded and downloaded.", .labels = {&oc_svc_by_direction})                    \
     X(COUNTER, hits, "ocache_cache_hits_total", "Gets that found their key.")                      \
     X(COUNTER, misses, "ocache_cache_misses_total", "Gets that did not find their key.")           \
+    X(COUNTER, conditions_failed, "ocache_conditions_failed_total",                                \
+      "Writes whose condition did not hold, counted by the node that decided.")                    \
     X(COUNTER, stale_reads, "ocache_stale_reads_total",                                            \
       "Values served that predate a rejoin and may be stale (-rejoin keep).", .sparse = true)      \
     X(COUNTER, values_omitted, "ocache_list_values_omitted_total",                                 \

@@ -5,7 +5,42 @@
 #include <stdio.h>
 
 #include "base/parse.h"
+#include "object/op/rules.h"
 #include "object/op/service.h"
+
+const char oc_op_absent_text[] = "the key does not exist";
+
+bool oc_op_meets(const struct oc_op_meta *meta, uint64_t version) {
+    switch (meta->condition) {
+    case OC_IF_ABSENT:
+        return version == 0;
+    case OC_IF_PRESENT:
+        return version != 0;
+    case OC_IF_VERSION:
+        return version != 0 && version == meta->if_version;
+    default:
+        return true;
+    }
+}
+
+const char *oc_op_unmet(const struct oc_svc_worker *w, const struct oc_op_meta *meta) {
+    oc_svc_count(w->svc, OC_SVC_X_conditions_failed, 1);
+    return meta->condition == OC_IF_ABSENT    ? "the key exists"
+           : meta->condition == OC_IF_PRESENT ? oc_op_absent_text
+                                              : "the key does not have that version";
+}
+
+uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *meta) {
+    const struct oc_svc_config *cfg = &w->svc->cfg;
+
+    if (meta->never_expires) {
+        return 0;
+    }
+    if (meta->expires_at_s != 0 || meta->copy || (meta->ttl_s <= 0 && cfg->default_ttl_s == 0)) {
+        return meta->expires_at_s;
+    }
+    return oc_svc_expiry_s(oc_objects_time_s(cfg->objects), meta->ttl_s, cfg->default_ttl_s);
+}
 
 struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]) {
     int n = snprintf(dst, OC_OP_COPY_BYTES, "%" PRIu64 ",%" PRIu32 ",%" PRIu64 ",%d", meta->stamp,
@@ -35,6 +70,17 @@ bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta) {
 
 void oc_op_init(struct oc_op *op, struct oc_svc_worker *w, const struct oc_op_sink *sink) {
     *op = (struct oc_op){.w = w, .sink = sink, .deadline_ns = UINT64_MAX, .method = -1};
+}
+
+void oc_op_init_child(struct oc_op *op, const struct oc_op *parent, const struct oc_op_sink *sink) {
+    oc_op_init(op, parent->w, sink);
+    op->deadline_ns = parent->deadline_ns;
+    op->caller_times_out = true;
+    op->want_version = parent->want_version;
+    op->forwarded = parent->forwarded;
+    op->hops = parent->hops;
+    op->method = parent->method;
+    op->waiting = parent->waiting;
 }
 
 static void mark_over(struct oc_op *op) {

@@ -8,6 +8,7 @@
  * on the worker's thread. Arguments are copied: they need only last for the call.
  *
  * - Starting cannot fail. Every outcome comes through `end`, once, unless the caller cancels.
+ * - Operations that are in progress at the same time take effect in any order.
  * - Any callback, `end` included, may run before the function that causes it has returned.
  * - The struct must not move. It may be freed or used again from `end` on, or after oc_op_cancel.
  * - A callback may cancel its own operation, but the struct must then stay untouched until that
@@ -43,7 +44,8 @@ struct oc_op_read {
 };
 
 /* When a write takes place. Otherwise it ends with OC_E_PRECONDITION and changes nothing. The key's
- * coordinator decides, atomically. An expired or evicted key is absent. */
+ * coordinator decides, atomically. An expired or evicted key is absent. A delete IF_PRESENT of an
+ * absent key ends so too, but still removes the copies that other nodes may have. */
 enum oc_op_if {
     OC_IF_ALWAYS,
     OC_IF_ABSENT,
@@ -56,8 +58,7 @@ enum oc_op_if {
 /* Of a put or a delete. It reaches local/commit.c as the caller gave it. */
 struct oc_op_meta {
     int64_t ttl_s;         /* from the commit on; 0 or less: the default of the node that stores */
-    uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s. A peer gets it as a TTL of at
-                              least 1 s */
+    uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s */
     uint64_t size_hint;    /* the value has at least so many bytes; only used to refuse early */
     bool never_expires;    /* instead of ttl_s and expires_at_s: no default TTL either */
     enum oc_op_if condition;
@@ -71,6 +72,14 @@ struct oc_op_meta {
     bool pending;
     uint64_t pushed_at;
 };
+
+/* Whether the condition holds for a value with this version; 0: for an absent key. */
+bool oc_op_meets(const struct oc_op_meta *meta, uint64_t version);
+/* Counts a failed condition, and returns the text for OC_E_PRECONDITION. */
+const char *oc_op_unmet(const struct oc_svc_worker *w, const struct oc_op_meta *meta);
+extern const char oc_op_absent_text[]; /* that of OC_IF_PRESENT */
+/* When a value that is stored now expires, by the store's time; 0: never. */
+uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *meta);
 
 /* The request header of such a put: stamp, expiry, pushed_at and pending, with commas. */
 #define OC_OP_COPY_HEADER "x-replica"
@@ -144,7 +153,7 @@ struct oc_op_result {
     int code;            /* 0 or OC_E_…; a miss is OC_E_NOT_FOUND */
     struct oc_span text; /* for the client */
     bool declined;       /* the failure is a peer's response with success = false */
-    uint64_t version;    /* put, delete: of what was written; 0: nothing was, or it is not known */
+    uint64_t version;    /* of what was written; 0: nothing was, or it is not known */
     uint64_t deleted;    /* delete_prefix */
 };
 
@@ -159,6 +168,12 @@ struct oc_op_sink {
     bool (*item)(struct oc_op *op, const struct oc_op_item *item); /* multi_get */
     void (*page)(struct oc_op *op, const struct oc_op_page *page); /* scan: once, before `end` */
     void (*writable)(struct oc_op *op); /* put: after oc_op_write returned false */
+    void (*written)(struct oc_op *op, uint32_t index,
+                    const struct oc_op_result *result); /* batch.h */
+    /* Optional, for a local write with a stamp that was not stored, because its condition failed
+     * (`unmet`) or a greater stamp was there. True: the operation does not end; the caller later
+     * cancels it or, for a put, calls oc_op_finish again. */
+    bool (*keep)(struct oc_op *op, bool unmet);
     void (*end)(struct oc_op *op, const struct oc_op_result *result);
 };
 
@@ -203,7 +218,8 @@ struct oc_ops {
     /* Then oc_op_write any number of times, and oc_op_finish or oc_op_cancel. */
     void (*put)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
     void (*del)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
-    /* Gives a value the expiry of `meta`, under its condition. OC_E_NOT_FOUND: there is none. */
+    /* Gives a value the expiry of `meta`, under its condition, and a new version unless the expiry
+     * stays the same. OC_E_NOT_FOUND: there is no value. */
     void (*set_ttl)(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta);
     void (*scan)(struct oc_op *op, const struct oc_op_scan *scan);
     /* From 1 to OC_OP_KEYS_MAX keys. */
@@ -211,12 +227,14 @@ struct oc_ops {
     void (*delete_prefix)(struct oc_op *op, const struct oc_op_prefix *prefix);
 };
 
-/* ---- for callers; all but the first two do nothing once the operation is over ---- */
+/* ---- for callers; all but the first three do nothing once the operation is over ---- */
 
 void oc_op_init(struct oc_op *op, struct oc_svc_worker *w, const struct oc_op_sink *sink);
 /* For a gRPC or HTTP call: with its deadline, connection, method, grant and hops. The caller
  * cancels the operation when the call closes. */
 void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_sink *sink);
+/* For an operation that does part of the work of `parent`, which cancels it when it ends. */
+void oc_op_init_child(struct oc_op *op, const struct oc_op *parent, const struct oc_op_sink *sink);
 /* No callback follows. A write that was finished may still be stored. */
 void oc_op_cancel(struct oc_op *op);
 void oc_op_resume(struct oc_op *op);

@@ -1,6 +1,8 @@
 /* The service's phase, what every operation passes, and what gRPC and HTTP calls share. */
 #include "object/op/service.h"
 
+#include <stdlib.h>
+
 #include "base/parse.h"
 #include "core/route/route_choice.h"
 
@@ -36,6 +38,12 @@ const char *oc_svc_closed_for_calls(void *service) {
 int oc_svc_method_index(const struct oc_svc *s, const struct oc_method *method) {
     return method >= s->methods && method < s->methods + OC_SVC_METHODS ? (int)(method - s->methods)
                                                                         : -1;
+}
+
+void oc_svc_free_retired(struct oc_svc_worker *w) {
+    while (!oc_list_empty(&w->retired)) {
+        free(oc_list_pop_front(&w->retired));
+    }
 }
 
 /* ---- every operation ---- */

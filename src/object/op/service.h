@@ -89,7 +89,7 @@ const char *oc_svc_closed_for_calls(void *service);
 #define OC_SVC_NO_CLUSTER "cluster mode not enabled"
 #define OC_SVC_NO_RING    "this node has not received the ring yet: try again"
 
-#define OC_SVC_METHODS_MAX 32u
+#define OC_SVC_METHODS_MAX 40u
 
 enum oc_svc_load { OC_SVC_LOAD_RUNS, OC_SVC_LOADED, OC_SVC_LOAD_FAILED };
 
@@ -179,6 +179,7 @@ struct oc_svc_worker {
     struct oc_pool forward_puts;   /* forward_put.c */
     struct oc_pool calls;          /* grpc/ */
     struct oc_list closed_calls;   /* of these, to be freed by the hook */
+    struct oc_list retired;        /* oc_svc_free_later */
     size_t live;                   /* writes, gets, lists, multi-gets, deletions by prefix */
     uint8_t *scratch; /* one record of the inline read path; OC_SVC_SMALL_BLOCK bytes */
 };
@@ -193,6 +194,14 @@ static inline void oc_svc_hook_due(struct oc_svc_worker *w) {
         oc_loop_again(w->loop);
     }
 }
+
+/* Frees memory that begins with `link` in the worker's hook, when no callback can be using it. */
+static inline void oc_svc_free_later(struct oc_svc_worker *w, struct oc_list *link) {
+    oc_list_init(link);
+    oc_list_push_back(&w->retired, link);
+    oc_svc_hook_due(w);
+}
+void oc_svc_free_retired(struct oc_svc_worker *w);
 
 /* ---- every operation ---- */
 /* May a key of this length be written? 0, or a status whose text is *ret_text (static). For reads

@@ -38,6 +38,7 @@ void oc_forward_get(struct oc_op *caller, struct oc_span key, const struct oc_op
 void oc_forward_stat(struct oc_op *caller, struct oc_span key);
 void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
 void oc_forward_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
+void oc_forward_set_ttl(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
 void oc_forward_multi_get(struct oc_op *caller, const struct oc_span *keys, size_t count);
 void oc_forward_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *what);
 void oc_list_cluster(struct oc_op *caller, const struct oc_op_scan *scan);

@@ -4,17 +4,20 @@
  *
  * The stream is begun with the first bytes that are due, so that a time to live that comes after a
  * small value (JSON) is known by then; after a larger one it follows in a last message, which nodes
- * of this kind heed (x-ttl-last). */
+ * of this kind heed (x-ttl-last).
+ *
+ * What cache.CacheService cannot express goes to ocache.v1.Objects. */
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "object/op/wire.h"
 #include "object/remote/forward.h"
 
-#define PUT_TTL 2u
+enum { PUT_TTL = 2, PUT_DATA }; /* cache.PutRequest */
 /* Of the value, so much may be in the first message. */
 #define FIRST_MAX ((size_t)64 << 10)
-/* Between key and value in the first message: for the time to live and the value's length. */
-#define GAP_BYTES   ((size_t)2 * (1 + OC_PB_VARINT_MAX))
+/* Between key and value in the first message: for the other fields and the lengths. */
+#define GAP_BYTES   ((size_t)2 * (1 + OC_PB_VARINT_MAX) + OC_WIRE_META_MAX)
 #define LOCAL_BYTES (256u + GAP_BYTES)
 
 struct put {
@@ -24,6 +27,8 @@ struct put {
     struct oc_op_meta meta;
     int64_t ttl_seconds; /* what the first message said */
     bool blocked, finished, succeeded;
+    bool own; /* it goes to ocache.v1.Objects */
+    bool is_put;
     uint64_t version;
     /* The first message, in `local` or `big`: the key's field, a gap, the value's first bytes. */
     uint8_t *first;
@@ -82,6 +87,10 @@ static void answer(void *user, struct oc_span message) {
     struct oc_op *caller = op->caller;
     struct oc_cache_result m;
 
+    if (op->own) {
+        op->succeeded = oc_wire_decode_version(message, &op->version) == 0;
+        return;
+    }
     if (oc_cache_result_decode(message, &m) != 0) {
         return; /* `closed` reports it */
     }
@@ -101,6 +110,10 @@ static void closed(void *user, int code, struct oc_span text) {
         (void)fail(op, OC_E_INTERNAL, "malformed response from the key's owner");
         return;
     }
+    if (code == OC_E_UNIMPLEMENTED && op->own) {
+        text = OC_SPAN_LIT("the key's owner is a Go node or runs an earlier release: it has no "
+                           "conditional writes, TTL changes or expiry other than a TTL");
+    }
     end(op, &(struct oc_op_result){.code = code, .text = text, .version = op->version});
 }
 
@@ -119,23 +132,43 @@ static const struct oc_peer_events events = {
 
 /* ---- to the owner ---- */
 
-static int64_t ttl_of(const struct put *op) {
-    if (op->meta.expires_at_s == 0 || op->meta.stamp != 0) {
-        return op->meta.ttl_s;
-    }
-    int64_t left_s = (int64_t)op->meta.expires_at_s - oc_objects_time_s(op->w->svc->cfg.objects);
-    return left_s > 0 ? left_s : 1;
+static bool needs_own(const struct oc_op_meta *meta) {
+    return meta->stamp == 0 &&
+           (meta->condition != OC_IF_ALWAYS || meta->never_expires || meta->expires_at_s != 0);
 }
 
-/* Closes the gap in the first message. */
-static struct oc_span first_message(struct put *op) {
-    uint8_t head[GAP_BYTES];
-    size_t n = oc_cache_put_request_head(head, sizeof head, OC_SPAN_EMPTY, op->ttl_seconds,
-                                         op->first_value_len);
+/* The bytes in front of `len` bytes of the value. */
+static size_t value_head(const struct put *op, uint8_t dst[OC_OP_ROOM], size_t len) {
+    struct oc_pb_writer w = oc_pb_writer(dst, OC_OP_ROOM);
+
+    if (len > 0) {
+        oc_pb_put_len(&w, op->own ? OC_WIRE_PUT_CHUNK : PUT_DATA, len);
+    }
+    return (size_t)(w.p - dst);
+}
+
+/* Closes the gap in the first message. *ret_key is where the key then is. */
+static struct oc_span first_message(struct put *op, struct oc_span *ret_key) {
+    uint8_t rest[GAP_BYTES + OC_OP_ROOM];
+    struct oc_pb_writer w = oc_pb_writer(rest, GAP_BYTES);
+
+    if (op->own) {
+        oc_wire_put_meta(&w, &op->meta);
+    } else if (op->is_put) {
+        oc_pb_put_int64_opt(&w, PUT_TTL, op->ttl_seconds);
+    }
+    size_t header_len = op->key_end + (size_t)(w.p - rest);
+    size_t n = (size_t)(w.p - rest) + value_head(op, w.p, op->first_value_len);
+    size_t outer = op->own && op->is_put ? oc_pb_len_size(OC_WIRE_PUT_HEADER, header_len) : 0;
     uint8_t *at = memmove(op->first + GAP_BYTES - n, op->first, op->key_end);
 
-    memcpy(at + op->key_end, head, n);
-    return oc_span(at, op->key_end + n + op->first_value_len);
+    memcpy(at + op->key_end, rest, n);
+    if (outer > 0) {
+        w = oc_pb_writer(at - outer, outer);
+        oc_pb_put_len(&w, OC_WIRE_PUT_HEADER, header_len);
+    }
+    *ret_key = oc_span(at + op->key_end - op->key_len, op->key_len);
+    return oc_span(at - outer, outer + op->key_end + n + op->first_value_len);
 }
 
 /* The ring may have changed since the put began: it is asked again. at_least: bytes that the value
@@ -145,13 +178,14 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
         .path = path, .events = &events, .user = op, .unary = whole, .whole = whole};
     uint64_t announced = op->meta.size_hint > at_least ? op->meta.size_hint : at_least;
     char text[256];
+    struct oc_span key;
 
-    op->ttl_seconds = ttl_of(op);
-    rq.first = first_message(op);
-    if (!whole) {
+    op->ttl_seconds = op->meta.ttl_s;
+    rq.first = first_message(op, &key);
+    if (!whole && !op->own) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-ttl-last", OC_SPAN_LIT("1")};
     }
-    if (op->caller->want_version) {
+    if (op->caller->want_version && !op->own) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-want-version", OC_SPAN_LIT("1")};
     }
     if (op->meta.stamp != 0) {
@@ -164,7 +198,6 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
         rq.metadata[rq.metadata_count++] =
             (struct oc_metadata){"x-value-bytes", oc_span(op->announced, (size_t)n)};
     }
-    struct oc_span key = oc_span(rq.first.p + op->key_end - op->key_len, op->key_len);
     int r = oc_forward_call(op->caller, key, &rq, &op->pc, text);
     if (r != 0) {
         return fail(op, r, text);
@@ -174,16 +207,21 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
     return true;
 }
 
+static bool begin_put(struct put *op, bool whole, uint64_t at_least) {
+    op->own = needs_own(&op->meta);
+    return begin(op, op->own ? "/ocache.v1.Objects/Put" : "/cache.CacheService/Put", whole,
+                 at_least);
+}
+
 /* `coming`: bytes that are known to follow those of `fill`. */
 static bool flush(struct put *op, uint64_t coming) {
     uint8_t head[OC_FORWARD_ROOM];
 
-    if (op->pc == NULL && !begin(op, "/cache.CacheService/Put", false,
-                                 op->first_value_len + op->fill->len + coming)) {
+    if (op->pc == NULL && !begin_put(op, false, op->first_value_len + op->fill->len + coming)) {
         return false;
     }
     struct oc_forward_buffer *b = OC_TAKE(op->fill);
-    size_t n = oc_cache_put_request_head(head, sizeof head, OC_SPAN_EMPTY, 0, b->len);
+    size_t n = value_head(op, head, b->len);
     struct oc_slice slice = {memcpy(oc_forward_bytes(b) - n, head, n), n + b->len, &b->ref};
     oc_svc_count_forwarded(op->w->svc, true, b->len);
     op->sent += b->len;
@@ -299,8 +337,12 @@ static void finish(void *state, const struct oc_op_meta *meta) {
         op->meta = *meta;
     }
     if (op->fill == NULL) { /* once a value is past the first message, its last bytes are here */
-        (void)begin(op, "/cache.CacheService/Put", true, 0); /* a failure was reported */
-    } else if (flush(op, 0) && (ttl_of(op) == op->ttl_seconds || send_ttl(op, ttl_of(op)))) {
+        (void)begin_put(op, true, 0); /* a failure was reported */
+    } else if (op->pc != NULL &&
+               (op->own ? op->meta.ttl_s != op->ttl_seconds : needs_own(&op->meta))) {
+        (void)fail(op, OC_E_INVALID, "the condition and the expiry must come before a large value");
+    } else if (flush(op, 0) &&
+               (op->meta.ttl_s == op->ttl_seconds || send_ttl(op, op->meta.ttl_s))) {
         oc_peer_call_patient(op->pc, false);
         oc_peer_call_half_close(op->pc);
     }
@@ -312,8 +354,8 @@ static const struct oc_op_driver put_driver = {
     .cancel = put_free, .write = write_bytes, .unwrite = unwrite, .finish = finish};
 static const struct oc_op_driver delete_driver = {.cancel = put_free};
 
-/* The key is field 1 of both requests. NULL: refused. */
-static struct put *put_new(struct oc_op *caller, struct oc_span key,
+/* The key is field 1 of all requests and headers. NULL: refused. */
+static struct put *put_new(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta,
                            const struct oc_op_driver *driver) {
     struct oc_svc_worker *w = caller->w;
     struct put *op = (struct put *)oc_pool_get_raw(&w->forward_puts);
@@ -325,6 +367,9 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key,
     memset(op, 0, offsetof(struct put, announced));
     op->w = w;
     op->caller = caller;
+    op->meta = *meta;
+    op->is_put = driver == &put_driver;
+    op->finished = !op->is_put;
     op->first = op->local;
     op->first_cap = sizeof op->local;
     op->key_len = key.len;
@@ -339,19 +384,25 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key,
 }
 
 void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
-    struct put *op = put_new(caller, key, &put_driver);
-
-    if (op != NULL) {
-        op->meta = *meta;
-    }
+    (void)put_new(caller, key, meta, &put_driver); /* a failure was reported */
 }
 
 void oc_forward_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
-    struct put *op = put_new(caller, key, &delete_driver);
+    struct oc_op_meta sent = {.condition = meta->condition, .if_version = meta->if_version};
+    struct put *op = put_new(caller, key, &sent, &delete_driver);
 
-    (void)meta; /* a DeleteRequest has only the key */
     if (op != NULL) {
-        op->finished = true;
-        (void)begin(op, "/cache.CacheService/Delete", true, 0); /* a failure was reported */
+        op->own = needs_own(&sent);
+        (void)begin(op, op->own ? "/ocache.v1.Objects/Delete" : "/cache.CacheService/Delete", true,
+                    0); /* a failure was reported */
+    }
+}
+
+void oc_forward_set_ttl(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
+    struct put *op = put_new(caller, key, meta, &delete_driver);
+
+    if (op != NULL) {
+        op->own = true;
+        (void)begin(op, "/ocache.v1.Objects/SetTtl", true, 0); /* a failure was reported */
     }
 }

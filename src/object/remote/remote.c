@@ -10,6 +10,7 @@ const struct oc_ops oc_remote_ops = {
     .get = oc_forward_get,
     .put = oc_forward_put,
     .del = oc_forward_delete,
+    .set_ttl = oc_forward_set_ttl,
     .scan = oc_list_cluster,
     .multi_get = oc_forward_multi_get,
     .delete_prefix = oc_forward_delete_prefix,

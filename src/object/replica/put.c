@@ -1,7 +1,12 @@
-/* Puts and deletes. A small value is collected first, so that it can still go to another node when
- * the layout changes, and so that it travels to the replicas with the write. A large one streams
- * into the local store, or to its primary, and is pushed to the replicas from there. */
-#include "object/op/rules.h"
+/* Puts, deletes and TTL changes. A small value is collected first, so that it can still go to
+ * another node when the layout changes, and so that it travels to the replicas with the write. A
+ * large one streams into the local store, or to its primary, and is pushed to the replicas from
+ * there.
+ *
+ * The primary checks a condition twice: as a read before it takes a stamp, and in the store. A
+ * write that the store refuses starts over, and so does one that a conditional write has overtaken.
+ */
+#include "object/op/rewrite.h"
 #include "object/replica/request.h"
 
 #define SHORT_VALUE 384u
@@ -14,12 +19,17 @@ enum put_state {
     PUT_STAMPED,    /* it goes on without its caller */
 };
 
+enum put_kind { KIND_PUT, KIND_DELETE, KIND_SET_TTL };
+
 struct put {
     struct oc_replica_request rq;
     struct oc_replica_write write;
     struct oc_op_meta meta;
     enum put_state state;
-    bool is_delete, finished, large;
+    enum put_kind kind;
+    bool finished, large;
+    bool was_absent; /* a delete IF_PRESENT, which is replicated all the same */
+    uint64_t hold;   /* the condition has failed on a write that is committed with this stamp */
     bool blocked;    /* the caller waits for `writable` */
     uint64_t coming; /* bytes that are known to follow */
     uint8_t *value;  /* short_value, or in rq.buffer */
@@ -35,8 +45,13 @@ static struct put *put_of(struct oc_op *inner) {
 static void on_replicated(struct oc_replica_write *write, int code) {
     struct put *p = OC_CONTAINER(write, struct put, write);
 
-    if (code == 0) {
+    if (code == 0 && p->was_absent) { /* which the local operation has counted */
+        oc_request_refuse(&p->rq, OC_E_PRECONDITION, oc_op_absent_text);
+    } else if (code == 0) {
         oc_request_end(&p->rq, &(struct oc_op_result){.version = write->item.stamp});
+    } else if (code == OC_E_ABORTED) {
+        oc_request_refuse(&p->rq, OC_E_UNAVAILABLE,
+                          "the key's primary has changed; the write may have taken effect");
     } else {
         oc_request_refuse(&p->rq, code,
                           "the write has not reached its replicas; it may still take effect");
@@ -46,7 +61,8 @@ static void on_replicated(struct oc_replica_write *write, int code) {
 static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     struct put *p = put_of(inner);
 
-    if (p->state == PUT_STAMPED && result->code == 0) {
+    p->was_absent = result->code == OC_E_PRECONDITION; /* on_unstored has taken the others */
+    if (p->state == PUT_STAMPED && (result->code == 0 || p->was_absent)) {
         oc_replica_replicate(&p->write);
         return;
     }
@@ -54,6 +70,32 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
         oc_replica_abandon(&p->write);
     }
     oc_request_end(&p->rq, result);
+}
+
+static bool on_unstored(struct oc_op *inner, bool unmet) {
+    struct put *p = put_of(inner);
+    struct oc_object winner;
+
+    if (p->state != PUT_STAMPED) {
+        return false;
+    }
+    /* A plain write that lost to a plain one counts as made just before it. */
+    if (!unmet && !p->write.conditional &&
+        (oc_objects_peek(p->rq.w->svc->cfg.objects, p->rq.key, &winner) != 0 ||
+         (winner.version & OC_STAMP_CONDITIONAL) == 0)) {
+        return false;
+    }
+    oc_replica_withdraw(&p->write);
+    p->state = p->large ? PUT_LOCAL : PUT_COLLECTING;
+    if (!p->large) {
+        oc_op_cancel(inner);
+    }
+    if (p->rq.caller == NULL) {
+        oc_request_cancel(&p->rq);
+    } else {
+        oc_request_wait_for(&p->rq, OC_WAY_WAIT);
+    }
+    return true;
 }
 
 static void on_writable(struct oc_op *inner) {
@@ -66,17 +108,19 @@ static void on_writable(struct oc_op *inner) {
 }
 
 /* Starts the inner operation with the bytes so far. False: wait for `writable`. */
-static bool start_inner(struct put *p, const struct oc_ops *ops, enum put_state state) {
-    static const struct oc_op_sink sink = {.writable = on_writable, .end = on_end};
+static bool start_inner(struct put *p, const struct oc_ops *ops, enum put_state state,
+                        const struct oc_op_meta *meta) {
+    static const struct oc_op_sink sink = {
+        .writable = on_writable, .keep = on_unstored, .end = on_end};
     struct oc_op *inner = oc_request_inner(&p->rq, &sink);
 
     inner->by_layout = ops == &oc_remote_ops;
     p->state = state;
-    if (p->is_delete) {
-        ops->del(inner, p->rq.key, &p->meta);
+    if (p->kind != KIND_PUT) {
+        (p->kind == KIND_DELETE ? ops->del : ops->set_ttl)(inner, p->rq.key, meta);
         return true;
     }
-    ops->put(inner, p->rq.key, &p->meta);
+    ops->put(inner, p->rq.key, meta);
     bool more = oc_op_write(inner, oc_span(p->value, p->len), p->coming);
 
     if (p->large) {
@@ -85,18 +129,62 @@ static bool start_inner(struct put *p, const struct oc_ops *ops, enum put_state 
     return more;
 }
 
-/* False: the put has ended. */
-static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t since) {
-    const struct oc_svc_config *cfg = &p->rq.w->svc->cfg;
-    struct oc_op_meta *meta = &p->meta;
+static void refuse_when_committed(struct oc_replica_request *rq) {
+    struct put *p = (struct put *)rq;
+
+    if (p->hold == 0 || oc_replica_is_committed(rq->w->replica->replica, rq->key, p->hold)) {
+        oc_request_refuse(rq, OC_E_PRECONDITION, oc_op_unmet(rq->w, &p->meta));
+    } else {
+        rq->step = refuse_when_committed;
+        oc_request_wait_for_commit(rq);
+    }
+}
+
+/* False: the write waits or has ended. A failed condition tells the client of the key's entry, so
+ * it waits for the entry's commit like a read. One that holds need not: its own commit covers both.
+ */
+static bool check_condition(struct put *p, const struct oc_key_route *route) {
+    struct oc_replica_request *rq = &p->rq;
+    struct oc_object obj;
+
+    if (oc_objects_peek(rq->w->svc->cfg.objects, rq->key, &obj) != 0 ||
+        obj.kind != OC_OBJECT_VALUE) {
+        obj = (struct oc_object){0};
+    }
+    enum oc_verdict verdict =
+        oc_replica_check_read(rq->w->replica, route, rq->key, obj.version, obj.seq, &p->hold);
+
+    if (verdict == OC_READ_RETRY) {
+        oc_request_wait_for(rq, OC_WAY_WAIT);
+        return false;
+    }
+    if (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq)) {
+        return false;
+    }
+    if (oc_op_meets(&p->meta, verdict == OC_READ_SERVE ? obj.version : 0) ||
+        (p->kind == KIND_DELETE && p->meta.condition == OC_IF_PRESENT)) {
+        return true;
+    }
+    refuse_when_committed(rq);
+    return false;
+}
+
+/* Makes the `meta` of the local write. False: the put waits or has ended. */
+static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t since,
+                  struct oc_op_meta *meta) {
     struct oc_replica_write *write = &p->write;
 
-    if (p->is_delete) {
+    *meta = p->meta;
+    write->conditional = meta->condition != OC_IF_ALWAYS;
+    if (write->conditional && !check_condition(p, route)) {
+        return false;
+    }
+    if (p->kind == KIND_DELETE) {
         meta->kind = OC_OBJECT_DELETED;
-        meta->expires_at_s = oc_objects_time_s(cfg->objects) + OC_REPLICA_MARKER_S;
-    } else if (meta->expires_at_s == 0 && (meta->ttl_s > 0 || cfg->default_ttl_s != 0)) {
-        meta->expires_at_s =
-            oc_svc_expiry_s(oc_objects_time_s(cfg->objects), meta->ttl_s, cfg->default_ttl_s);
+        meta->never_expires = false;
+        meta->expires_at_s = oc_objects_time_s(p->rq.w->svc->cfg.objects) + OC_REPLICA_MARKER_S;
+    } else {
+        meta->expires_at_s = oc_op_expiry_s(p->rq.w, meta);
     }
     write->item = (struct oc_item){
         .key = p->rq.key,
@@ -107,28 +195,44 @@ static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t sinc
     write->push = p->large;
     write->timeout_ms = 0;
     write->done = on_replicated;
-    if (oc_replica_begin(p->rq.w->replica, route, write) != 0) {
+    int rc = oc_replica_begin(p->rq.w->replica, route, write);
+
+    if (rc == OC_AGAIN) {
+        oc_request_wait_for(&p->rq, OC_WAY_WAIT);
+        return false;
+    }
+    if (rc != 0) {
         oc_request_refuse(&p->rq, OC_E_EXHAUSTED, "too many writes wait for their replicas");
         return false;
     }
     meta->stamp = write->item.stamp;
-    meta->ignore_through = since;
+    meta->ignore_through =
+        write->conditional && route->plan.doubt_seq > since ? route->plan.doubt_seq : since;
     oc_svc_count_route(p->rq.w->svc, OC_SVC_ROUTE_LOCAL);
     return true;
 }
 
 /* The whole value is in the local operation. If the key has moved meanwhile, this node coordinates
- * the write all the same. */
+ * the write all the same, unless it has a condition. */
 static void finish_local(struct put *p, enum oc_way way, const struct oc_key_route *route) {
+    struct oc_op_meta meta;
+
     if (way == OC_WAY_WAIT || way == OC_WAY_NO_QUORUM) {
         oc_request_wait_for(&p->rq, way);
+    } else if (way != OC_WAY_HERE && p->meta.condition != OC_IF_ALWAYS) {
+        oc_request_refuse(&p->rq, OC_E_UNAVAILABLE,
+                          "the key's primary has changed; nothing was written: try again");
     } else if (way == OC_WAY_FALLBACK) {
         p->state = PUT_REMOTE;
         oc_op_finish(&p->rq.inner, &p->meta);
-    } else if (stamp(p, route, way == OC_WAY_HERE ? route->since : 0)) {
+    } else if (stamp(p, route, way == OC_WAY_HERE ? route->since : 0, &meta)) {
         p->state = PUT_STAMPED;
-        oc_op_finish(&p->rq.inner, &p->meta);
+        oc_op_finish(&p->rq.inner, &meta);
     }
+}
+
+static void rewrite_here(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta) {
+    oc_op_rewrite(op, &oc_replica_ops, key, meta);
 }
 
 static void on_down(struct oc_watched *watched) {
@@ -152,13 +256,20 @@ static void route_put(struct oc_replica_request *rq) {
         oc_request_wait_for(rq, way);
         return;
     }
-    if (way == OC_WAY_HERE && p->finished) {
-        more = stamp(p, &route, route.since) && start_inner(p, &oc_local_ops, PUT_STAMPED);
+    if (way == OC_WAY_HERE && p->kind == KIND_SET_TTL) {
+        more = start_inner(p, &(struct oc_ops){.set_ttl = rewrite_here}, PUT_REMOTE, &p->meta);
+    } else if (way == OC_WAY_HERE && p->finished) {
+        struct oc_op_meta meta;
+
+        if (!stamp(p, &route, route.since, &meta)) {
+            return;
+        }
+        more = start_inner(p, &oc_local_ops, PUT_STAMPED, &meta);
     } else if (way == OC_WAY_HERE) {
-        more = start_inner(p, &oc_local_ops, PUT_LOCAL);
+        more = start_inner(p, &oc_local_ops, PUT_LOCAL, &p->meta);
         rq->waiting_since_ns = 0;
     } else if (way == OC_WAY_FALLBACK) {
-        more = start_inner(p, rq->w->svc->ring_ops, PUT_REMOTE);
+        more = start_inner(p, rq->w->svc->ring_ops, PUT_REMOTE, &p->meta);
     } else if (oc_request_may_forward(rq)) {
         /* A long upload is too costly to give up on what may be a false alarm. */
         if (p->finished) {
@@ -166,12 +277,12 @@ static void route_put(struct oc_replica_request *rq) {
             oc_watch_member(rq->w, &rq->watched,
                             rq->w->replica->layout->members[route.plan.primary].seat->key);
         }
-        more = start_inner(p, &oc_remote_ops, PUT_REMOTE);
+        more = start_inner(p, &oc_remote_ops, PUT_REMOTE, &p->meta);
     } else {
         return;
     }
-    if (p->finished && !p->is_delete) {
-        oc_op_finish(&rq->inner, &p->meta);
+    if (p->finished && p->kind == KIND_PUT) {
+        oc_op_finish(&rq->inner, NULL);
     } else if (more && !rq->inner.over) {
         on_writable(&rq->inner);
     }
@@ -269,7 +380,7 @@ static void cancel(void *state) {
 
 /* NULL: it was passed on or refused. */
 static struct put *put_new(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta,
-                           bool is_delete) {
+                           enum put_kind kind) {
     static const struct oc_op_driver put_driver = {
         .cancel = cancel, .write = write_bytes, .unwrite = unwrite, .finish = finish};
     static const struct oc_op_driver delete_driver = {.cancel = cancel};
@@ -282,17 +393,20 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key, const struc
         other = s->ring_ops;
     }
     if (other != NULL) {
-        (is_delete ? other->del : other->put)(caller, key, meta);
+        (kind == KIND_PUT      ? other->put
+         : kind == KIND_DELETE ? other->del
+                               : other->set_ttl)(caller, key, meta);
         return NULL;
     }
     struct put *p = (struct put *)oc_request_new(caller->w, caller, key,
-                                                 is_delete ? &delete_driver : &put_driver);
+                                                 kind == KIND_PUT ? &put_driver : &delete_driver);
 
     if (p != NULL) {
         p->rq.step = route_put;
         p->meta = *meta;
         p->state = PUT_COLLECTING;
-        p->is_delete = p->finished = is_delete;
+        p->kind = kind;
+        p->finished = kind != KIND_PUT;
         p->blocked = false;
         p->large = meta->size_hint > OC_REPLICA_INLINE_MAX;
         p->coming = p->len = 0;
@@ -307,7 +421,7 @@ void oc_replica_put(struct oc_op *caller, struct oc_span key, const struct oc_op
         oc_replica_take_push(caller, key, meta);
         return;
     }
-    struct put *p = put_new(caller, key, meta, false);
+    struct put *p = put_new(caller, key, meta, KIND_PUT);
 
     if (p != NULL && p->large) {
         route_put(&p->rq);
@@ -315,7 +429,15 @@ void oc_replica_put(struct oc_op *caller, struct oc_span key, const struct oc_op
 }
 
 void oc_replica_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
-    struct put *p = put_new(caller, key, meta, true);
+    struct put *p = put_new(caller, key, meta, KIND_DELETE);
+
+    if (p != NULL) {
+        route_put(&p->rq);
+    }
+}
+
+void oc_replica_set_ttl(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
+    struct put *p = put_new(caller, key, meta, KIND_SET_TTL);
 
     if (p != NULL) {
         route_put(&p->rq);

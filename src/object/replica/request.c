@@ -14,6 +14,7 @@ const struct oc_ops oc_replica_ops = {
     .get = oc_replica_get,
     .put = oc_replica_put,
     .del = oc_replica_delete,
+    .set_ttl = oc_replica_set_ttl,
     .scan = oc_replica_scan,
     .multi_get = oc_replica_multi_get,
     .delete_prefix = oc_replica_delete_prefix,
@@ -82,19 +83,12 @@ struct oc_span *oc_request_copy(struct oc_replica_request *rq, const struct oc_s
 }
 
 struct oc_op *oc_request_inner(struct oc_replica_request *rq, const struct oc_op_sink *sink) {
-    const struct oc_op *caller = rq->caller;
-
-    oc_op_init(&rq->inner, rq->w, sink);
-    rq->inner.by_layout = true;
-    if (caller != NULL) {
-        rq->inner.deadline_ns = caller->deadline_ns;
-        rq->inner.caller_times_out = true;
-        rq->inner.want_version = caller->want_version;
-        rq->inner.forwarded = caller->forwarded;
-        rq->inner.hops = caller->hops;
-        rq->inner.method = caller->method;
-        rq->inner.waiting = caller->waiting;
+    if (rq->caller != NULL) {
+        oc_op_init_child(&rq->inner, rq->caller, sink);
+    } else {
+        oc_op_init(&rq->inner, rq->w, sink);
     }
+    rq->inner.by_layout = true;
     return &rq->inner;
 }
 

@@ -76,5 +76,6 @@ void oc_replica_scan(struct oc_op *caller, const struct oc_op_scan *scan);
 void oc_replica_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *what);
 void oc_replica_put(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
 void oc_replica_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
+void oc_replica_set_ttl(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
 
 #endif

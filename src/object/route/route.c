@@ -104,6 +104,14 @@ static void route_delete(struct oc_op *op, struct oc_span key, const struct oc_o
     }
 }
 
+static void route_set_ttl(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta) {
+    const struct oc_ops *ops = is_valid(key) ? by_key(op, key) : &oc_local_ops;
+
+    if (ops != NULL) {
+        ops->set_ttl(op, key, meta);
+    }
+}
+
 static void route_scan(struct oc_op *op, const struct oc_op_scan *scan) {
     bool here = scan->local && op->hops <= OC_ROUTE_HOPS_MAX;
     const struct oc_ops *ops = here ? &oc_local_ops : by_ring(op);
@@ -141,6 +149,7 @@ const struct oc_ops oc_route_ops = {
     .get = route_get,
     .put = route_put,
     .del = route_delete,
+    .set_ttl = route_set_ttl,
     .scan = route_scan,
     .multi_get = route_multi_get,
     .delete_prefix = route_delete_prefix,

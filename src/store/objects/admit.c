@@ -109,7 +109,7 @@ bool oc_admit_refused(struct oc_objects *s, const struct oc_write *w) {
 
 /* ---- writes in flight ---- */
 
-/* Chains the batch's appended puts before `end` by hash. Done on demand and under append_mu, so
+/* Chains the batch's appended writes before `end` by hash. Done on demand and under append_mu, so
  * that batches that nobody asks about cost nothing. */
 static void chain(struct oc_batch *b, const struct oc_list *end) {
     if (b->chained == NULL) {
@@ -120,11 +120,15 @@ static void chain(struct oc_batch *b, const struct oc_list *end) {
         b->chained = b->chained->next;
         struct oc_write *w = OC_CONTAINER(b->chained, struct oc_write, link);
 
-        if (w->seq != 0 && !w->is_delete) {
+        if (w->seq != 0) {
             w->next_chained = b->chains[w->hash % OC_BATCH_CHAINS];
             b->chains[w->hash % OC_BATCH_CHAINS] = w;
         }
     }
+}
+
+static bool is_same_key(const struct oc_write *a, const struct oc_write *b) {
+    return a->hash == b->hash && oc_span_equal(a->key, b->key);
 }
 
 /* The sequence number of the newest put in flight of w's key; with `refusing`, of one that refuses
@@ -146,8 +150,7 @@ static uint64_t newest_in_flight(struct oc_objects *s, struct oc_batch *own, str
             struct oc_entry e = {
                 .version = o->seq, .stamp = o->version, .marker = (uint8_t)o->kind};
 
-            if (o->hash == w->hash && oc_span_equal(o->key, w->key) &&
-                (!refusing || refuses(s, &e, w))) {
+            if (!o->is_delete && is_same_key(o, w) && (!refusing || refuses(s, &e, w))) {
                 newest = o->seq;
                 break;
             }
@@ -160,6 +163,58 @@ static uint64_t newest_in_flight(struct oc_objects *s, struct oc_batch *own, str
 bool oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
     return newest_in_flight(s, b, w, false) != 0;
 }
+
+/* ---- conditions ---- */
+
+static bool holds(struct oc_objects *s, const struct oc_write *w, bool there,
+                  const struct oc_entry *e) {
+    struct oc_object obj;
+    bool present = oc_objects_found(s, there, e, &obj) == 0 && obj.seq > w->ignore_through;
+
+    return w->condition == OC_WRITE_IF_ABSENT
+               ? !present
+               : present && (w->condition == OC_WRITE_IF_PRESENT || obj.version == w->if_version);
+}
+
+/* A write in flight may still fail, so it and the index must give the same answer. */
+int oc_admit_condition(struct oc_objects *s, struct oc_batch *own, struct oc_write *w) {
+    struct oc_shard *shard = oc_shard_at(s, w->hash);
+    uint64_t newest[2] = {0, 0}; /* of the writes in flight, by their answer */
+    struct oc_entry e;
+
+    pthread_mutex_lock(&s->log.flight_mu);
+    oc_list_each (l, &s->log.flights) {
+        struct oc_batch *b = OC_CONTAINER(l, struct oc_batch, flight.link);
+
+        if (!b->deletes && !oc_flight_may_put(&b->flight, w->hash)) {
+            continue;
+        }
+        chain(b, b == own ? &w->link : &b->writes);
+        for (const struct oc_write *o = b->chains[w->hash % OC_BATCH_CHAINS]; o != NULL;
+             o = o->next_chained) {
+            if (is_same_key(o, w)) {
+                e = (struct oc_entry){.version = o->seq,
+                                      .stamp = o->version,
+                                      .marker = (uint8_t)o->kind,
+                                      .expires_at_s = o->expires_at_s};
+                uint64_t *slot = &newest[holds(s, w, !o->is_delete, &e)];
+
+                *slot = o->seq > *slot ? o->seq : *slot;
+            }
+        }
+    }
+    pthread_mutex_unlock(&s->log.flight_mu);
+    /* In this order: a write is in the index before it leaves the flights. */
+    pthread_mutex_lock(&shard->mu);
+    bool there = oc_index_find(shard->index, w->key, &e);
+    pthread_mutex_unlock(&shard->mu);
+    bool met = holds(s, w, there, &e);
+
+    w->beaten_by = newest[!met];
+    return w->beaten_by != 0 ? OC_AGAIN : met ? 0 : OC_E_PRECONDITION;
+}
+
+/* ---- stamps ---- */
 
 static uint64_t *ceiling_of(struct oc_objects *s, const struct oc_write *w) {
     return &s->stamp_ceilings[w->hash % OC_ARRAY_LEN(s->stamp_ceilings)];

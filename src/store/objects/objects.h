@@ -125,6 +125,9 @@ enum oc_object_kind {
     OC_OBJECT_MISSING, /* the value with this stamp exists on another node */
 };
 
+/* What a write requires of its key. A key is present if oc_objects_find would find it. */
+enum oc_write_if { OC_WRITE_ALWAYS, OC_WRITE_IF_ABSENT, OC_WRITE_IF_PRESENT, OC_WRITE_IF_VERSION };
+
 /* ---- small writes: a batch is the writes of one loop turn; they go out in one pwritev ---- */
 struct oc_write {
     struct oc_list link;      /* internal */
@@ -148,6 +151,14 @@ struct oc_write {
     /* Of a deletion: only if the key's entry has this stamp, or sequence number, and no write of
      * the key is in flight (else OC_E_PRECONDITION). 0: any. */
     uint64_t only_version, only_seq;
+    /* Decided atomically with the append; entries up to `ignore_through` are absent. If it does not
+     * hold, the result is OC_E_PRECONDITION. If that depends on a write in flight, the result is
+     * OC_AGAIN with `contended`, and the write may be given to the store again at once.
+     * A deletion or DELETED marker IF_PRESENT is stored in any case, because a copy that is hidden
+     * or elsewhere must not come back; `was_absent` tells the outcome. */
+    enum oc_write_if condition;
+    uint64_t if_version;
+    bool contended, was_absent;
     /* After commit: the stamp and the sequence number, or 0 when nothing was written. */
     uint64_t version, seq;
     bool superseded; /* after commit: not admitted; result is 0, and what beat it is published */
@@ -165,8 +176,9 @@ struct oc_batch {
     size_t count;
     uint64_t bytes;          /* about what will be appended; flush at OC_BATCH_BYTES */
     struct oc_flight flight; /* internal: between append and publish */
-    /* internal: the puts up to `chained` by hash; NULL: `chains` is not set up */
+    /* internal: the writes up to `chained` by hash; NULL: `chains` is not set up */
     struct oc_list *chained;
+    bool deletes; /* internal: some of the writes are deletions */
     struct oc_write *chains[OC_BATCH_CHAINS];
 };
 #define OC_BATCH_BYTES (1u << 20)

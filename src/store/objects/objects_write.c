@@ -113,11 +113,12 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
 
     memset(b->flight.filter, 0, sizeof b->flight.filter);
     b->chained = NULL;
+    b->deletes = false;
     oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);
 
         w->version = w->seq = w->beaten_by = 0;
-        w->superseded = false;
+        w->superseded = w->contended = w->was_absent = false;
         w->segment = 0;
         w->result = check_write(w);
         if (w->result == 0 && !w->is_delete && index_full) {
@@ -128,7 +129,11 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
         }
         w->hash = oc_hash_key(w->key);
         if (w->is_delete) {
-            w->segment = is_conditional(w) || delete_needed(s, w->key, &b->flight) ? 1 : 0;
+            bool needed = is_conditional(w) || delete_needed(s, w->key, &b->flight);
+
+            w->segment = needed || w->condition == OC_WRITE_IF_VERSION ? 1 : 0;
+            w->was_absent = !needed && w->condition == OC_WRITE_IF_PRESENT;
+            b->deletes = true;
         } else {
             oc_flight_note(&b->flight, w->hash);
             if (w->upload == NULL) {
@@ -139,6 +144,17 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
         count += w->segment;
     }
     return count;
+}
+
+/* False: the write has its result. */
+static bool meets_condition(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
+    int rc = w->condition != OC_WRITE_ALWAYS ? oc_admit_condition(s, b, w) : 0;
+
+    w->contended = rc == OC_AGAIN;
+    w->was_absent = rc == OC_E_PRECONDITION && w->condition == OC_WRITE_IF_PRESENT &&
+                    (w->is_delete || w->kind == OC_OBJECT_DELETED);
+    w->result = w->was_absent ? 0 : rc;
+    return w->result == 0;
 }
 
 static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write *w,
@@ -164,6 +180,9 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
     }
     if (is_conditional(w) && !is_newest(s, b, w)) {
         w->result = OC_E_PRECONDITION;
+        return;
+    }
+    if (!meets_condition(s, b, w)) {
         return;
     }
     if (w->stamp != 0 && !oc_admit(s, b, w)) {
@@ -436,7 +455,9 @@ static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
         }
         if (wait && w->beaten_by != 0 && !w->superseded) {
             oc_seglog_wait_landed(&s->log, w->beaten_by);
-            confirm_superseded(s, w);
+            if (!w->contended) {
+                confirm_superseded(s, w);
+            }
         }
         if (w->result != 0) {
             w->version = w->seq = 0;

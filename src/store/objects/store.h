@@ -164,6 +164,9 @@ void oc_admit_tick(struct oc_objects *s);
 bool oc_admit(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
 /* Likewise: was a put of its key appended and not yet published? */
 bool oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
+/* Likewise: 0 if its condition holds, else OC_E_PRECONDITION. OC_AGAIN with w->beaten_by: that
+ * depends on a write in flight. */
+int oc_admit_condition(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
 /* Whether what is published refuses the write. */
 bool oc_admit_refused(struct oc_objects *s, const struct oc_write *w);
 /* With the shard's mutex: the entry leaves the index by eviction, expiry or damage. */

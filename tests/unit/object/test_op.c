@@ -121,8 +121,12 @@ static void on_end(struct oc_op *op, const struct oc_op_result *result) {
 }
 
 static void begin(struct oc_letter *letter) {
-    static const struct oc_op_sink sink = {on_found, on_data,     on_item,
-                                           on_page,  on_writable, on_end};
+    static const struct oc_op_sink sink = {.found = on_found,
+                                           .data = on_data,
+                                           .item = on_item,
+                                           .page = on_page,
+                                           .writable = on_writable,
+                                           .end = on_end};
     struct job *j = OC_CONTAINER(letter, struct job, letter);
 
     oc_op_init(&j->op, svc->workers[0], &sink);
@@ -194,13 +198,11 @@ static void test_a_value_of_each_size(void **state) {
 }
 
 static void test_absolute_expiry(void **state) {
-    uint32_t before_s = oc_objects_time_s(svc->cfg.objects), at_s = before_s + 100000;
+    uint32_t at_s = oc_objects_time_s(svc->cfg.objects) + 100000;
 
     assert_int_equal(RUN(put, .key = "e", .len = 3, .meta.expires_at_s = at_s)->result.code, 0);
     struct job *j = RUN(get, .key = "e", .read.stat = true);
-    /* A peer gets a TTL, and counts it from its commit. */
-    uint32_t slack_s = *state == &oc_local_ops ? 0 : oc_objects_time_s(svc->cfg.objects) - before_s;
-    assert_in_range(j->value.expires_at_s, at_s, at_s + slack_s);
+    assert_int_equal(j->value.expires_at_s, at_s);
     assert_int_equal(j->received, 0);
 }
 

@@ -1,0 +1,166 @@
+/* The writes of a batch start in order, each in a free slot. One whose key is in a slot already
+ * waits for that, and so do all after it. */
+#include "object/op/batch.h"
+
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "object/op/service.h"
+
+#define SLOTS 64u
+
+struct slot {
+    struct oc_op op;
+    struct batch *batch;
+    struct oc_span rest; /* of the value */
+    uint32_t index;
+};
+
+struct batch {
+    struct oc_list link;  /* first: oc_svc_free_later */
+    struct oc_op *caller; /* NULL once it is over */
+    uint64_t charged;
+    struct oc_op_entry *entries;
+    size_t count, next;
+    uint64_t busy; /* a bit for each slot */
+    uint64_t hashes[SLOTS];
+    bool starting; /* start_more is running */
+    struct slot slots[];
+};
+
+static void start_more(struct batch *b);
+
+static void cancel(void *state) {
+    struct batch *b = state;
+    struct oc_svc_worker *w = OC_TAKE(b->caller)->w;
+
+    for (uint64_t left = b->busy; left != 0; left &= left - 1) {
+        oc_op_cancel(&b->slots[__builtin_ctzll(left)].op);
+    }
+    oc_budget_give(&w->svc->forward, b->charged);
+    oc_svc_free_later(w, &b->link);
+}
+
+static void feed(struct oc_op *op) {
+    struct slot *s = OC_CONTAINER(op, struct slot, op);
+    bool more = true;
+
+    while (more && s->rest.len > 0 && !op->over) {
+        struct oc_span piece =
+            oc_span(s->rest.p, s->rest.len < OC_CHUNK_BYTES ? s->rest.len : OC_CHUNK_BYTES);
+
+        s->rest = oc_span(piece.p + piece.len, s->rest.len - piece.len);
+        more = oc_op_write(op, piece, s->rest.len);
+    }
+    if (s->rest.len == 0) {
+        oc_op_finish(op, NULL);
+    }
+}
+
+static void on_writable(struct oc_op *op) {
+    struct batch *b = OC_CONTAINER(op, struct slot, op)->batch;
+    bool starting = b->starting;
+
+    b->starting = true; /* the slot must not be used again meanwhile */
+    feed(op);
+    b->starting = starting;
+    start_more(b);
+}
+
+static void on_end(struct oc_op *op, const struct oc_op_result *result) {
+    struct slot *s = OC_CONTAINER(op, struct slot, op);
+    struct batch *b = s->batch;
+
+    b->busy &= ~(UINT64_C(1) << (s - b->slots));
+    b->caller->sink->written(b->caller, s->index, result);
+    start_more(b);
+}
+
+/* False: it has to wait. */
+static bool start_next(struct batch *b) {
+    static const struct oc_op_sink sink = {.writable = on_writable, .end = on_end};
+    const struct oc_op_entry *e = &b->entries[b->next];
+    const struct oc_ops *ops = b->caller->w->svc->ops;
+    uint64_t hash = oc_hash_key(e->key);
+
+    for (uint64_t left = b->busy; left != 0; left &= left - 1) {
+        if (b->hashes[__builtin_ctzll(left)] == hash) {
+            return false;
+        }
+    }
+    unsigned i = (unsigned)__builtin_ctzll(~b->busy);
+    struct slot *s = &b->slots[i];
+
+    b->busy |= UINT64_C(1) << i;
+    b->hashes[i] = hash;
+    s->batch = b;
+    s->index = (uint32_t)b->next++;
+    s->rest = e->value;
+    oc_op_init_child(&s->op, b->caller, &sink);
+    s->op.grant = b->caller->grant;
+    if (e->is_delete) {
+        ops->del(&s->op, e->key, &e->meta);
+    } else {
+        ops->put(&s->op, e->key, &e->meta);
+        feed(&s->op);
+    }
+    return true;
+}
+
+static void start_more(struct batch *b) {
+    if (b->starting) {
+        return;
+    }
+    b->starting = true;
+    while (b->caller != NULL && b->next < b->count && b->busy != UINT64_MAX && start_next(b)) {
+    }
+    b->starting = false;
+    if (b->caller != NULL && b->next == b->count && b->busy == 0) {
+        struct oc_op *caller = b->caller;
+
+        cancel(b);
+        oc_op_end(caller, &(struct oc_op_result){0});
+    }
+}
+
+static void copy_span(struct oc_span *span, uint8_t **at) {
+    if (span->len > 0) {
+        span->p = memcpy(*at, span->p, span->len);
+        *at += span->len;
+    }
+}
+
+void oc_op_write_batch(struct oc_op *op, const struct oc_op_entry *entries, size_t count) {
+    static const struct oc_op_driver driver = {.cancel = cancel};
+    struct oc_budget *budget = &op->w->svc->forward;
+    size_t slots = count < SLOTS ? count : SLOTS;
+    size_t bytes = sizeof(struct batch) + slots * sizeof(struct slot) + count * sizeof *entries;
+
+    for (size_t i = 0; i < count; i++) {
+        bytes += entries[i].key.len + entries[i].value.len;
+    }
+    if (!oc_budget_take(budget, bytes)) {
+        oc_op_refuse(op, OC_E_EXHAUSTED,
+                     bytes > budget->limit ? "the batch is larger than half of -buffer-memory"
+                                           : oc_svc_no_memory);
+        return;
+    }
+    struct batch *b = malloc(bytes);
+
+    if (b == NULL) {
+        oc_budget_give(budget, bytes);
+        oc_op_refuse(op, OC_E_EXHAUSTED, oc_svc_no_memory);
+        return;
+    }
+    *b = (struct batch){.caller = op, .charged = bytes, .count = count};
+    b->entries = (struct oc_op_entry *)(void *)(b->slots + slots);
+    uint8_t *at = (uint8_t *)(b->entries + count);
+
+    for (size_t i = 0; i < count; i++) {
+        b->entries[i] = entries[i];
+        copy_span(&b->entries[i].key, &at);
+        copy_span(&b->entries[i].value, &at);
+    }
+    oc_op_attach(op, &driver, b);
+    start_more(b);
+}

@@ -1,0 +1,135 @@
+/* The value streams from a get into a put that requires the version that was read. So a new expiry
+ * is stored and replicated like any write, and cannot undo a concurrent one. */
+#include "object/op/rewrite.h"
+
+#include <stdlib.h>
+
+#include "object/op/service.h"
+
+#define ATTEMPTS 4u
+
+struct rewrite {
+    struct oc_list link; /* first: oc_svc_free_later */
+    struct oc_op *caller;
+    const struct oc_ops *ops;
+    struct oc_op_meta meta;
+    struct oc_op get, put;
+    uint64_t left; /* bytes of the value */
+    uint64_t key_held;
+    unsigned attempts;
+    size_t key_len;
+    uint8_t key[];
+};
+
+static void start(struct rewrite *r);
+
+static void cancel(void *state) {
+    struct rewrite *r = state;
+
+    oc_op_cancel(&r->get);
+    oc_op_cancel(&r->put);
+    (void)oc_svc_hold_key(r->get.w->svc, &r->key_held, 0); /* gives back only */
+    oc_svc_free_later(r->get.w, &r->link);
+}
+
+static void end(struct rewrite *r, const struct oc_op_result *result) {
+    cancel(r);
+    oc_op_end(r->caller, result);
+}
+
+static void refuse(struct rewrite *r, int code, const char *text) {
+    end(r, &(struct oc_op_result){.code = code, .text = oc_span_str(text)});
+}
+
+static void on_writable(struct oc_op *put) {
+    oc_op_resume(&OC_CONTAINER(put, struct rewrite, put)->get);
+}
+
+static void on_stored(struct oc_op *put, const struct oc_op_result *result) {
+    struct rewrite *r = OC_CONTAINER(put, struct rewrite, put);
+
+    if (result->code == OC_E_PRECONDITION && r->get.over) {
+        start(r);
+    } else {
+        end(r, result);
+    }
+}
+
+static void on_found(struct oc_op *get, const struct oc_op_value *value) {
+    static const struct oc_op_sink sink = {.writable = on_writable, .end = on_stored};
+    struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
+    struct oc_op_meta meta = r->meta;
+
+    if (value->seq == 0) {
+        refuse(r, OC_E_UNAVAILABLE, "the key has moved to another node: try again");
+    } else if (!oc_op_meets(&meta, value->version)) {
+        refuse(r, OC_E_PRECONDITION, oc_op_unmet(get->w, &meta));
+    } else if (oc_op_expiry_s(get->w, &meta) == value->expires_at_s) {
+        end(r, &(struct oc_op_result){.version = value->version});
+    } else if (r->attempts++ == ATTEMPTS) {
+        /* The key is written all the time. This change counts as made just before the last of those
+         * writes, which has replaced the expiry again. */
+        end(r, &(struct oc_op_result){0});
+    } else {
+        meta.condition = OC_IF_VERSION;
+        meta.if_version = value->version;
+        meta.size_hint = r->left = value->len;
+        oc_op_init_child(&r->put, r->caller, &sink);
+        r->ops->put(&r->put, oc_span(r->key, r->key_len), &meta);
+    }
+}
+
+static bool on_data(struct oc_op *get, const struct oc_op_data *data) {
+    struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
+    bool more = true;
+
+    for (unsigned i = 0; i < data->count; i++) {
+        r->left -= data->slices[i].len;
+        more = oc_op_write(&r->put, oc_span(data->slices[i].p, data->slices[i].len), r->left);
+    }
+    return more;
+}
+
+static void on_read(struct oc_op *get, const struct oc_op_result *result) {
+    struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
+
+    if (result->code == 0) {
+        OC_CHECK(r->left == 0);
+        oc_op_finish(&r->put, NULL);
+    } else {
+        end(r, result);
+    }
+}
+
+static void start(struct rewrite *r) {
+    static const struct oc_op_sink sink = {.found = on_found, .data = on_data, .end = on_read};
+
+    oc_op_init_child(&r->get, r->caller, &sink);
+    r->ops->get(&r->get, oc_span(r->key, r->key_len), &(struct oc_op_read){.quiet = true});
+}
+
+void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *ops, struct oc_span key,
+                   const struct oc_op_meta *meta) {
+    static const struct oc_op_driver driver = {.cancel = cancel};
+    const char *text = NULL;
+    int rc = oc_svc_check_key(key.len, &text);
+
+    if (rc != 0) {
+        oc_op_refuse(caller, rc, text);
+        return;
+    }
+    struct rewrite *r = calloc(1, sizeof *r + key.len);
+
+    if (r == NULL || !oc_svc_hold_key(caller->w->svc, &r->key_held, key.len)) {
+        free(r);
+        oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
+        return;
+    }
+    r->caller = caller;
+    r->ops = ops;
+    r->meta = *meta;
+    r->key_len = key.len;
+    memcpy(r->key, key.p, key.len);
+    oc_op_attach(caller, &driver, r);
+    start(r);
+}
