@@ -5,7 +5,7 @@ import time
 import pytest
 from cluster import LONG_LEASE, Member, all_see, free_ports
 from harness import Node, error_of, pattern, wait_for
-from writes import Code, Counters, Writer, at_once, code_of
+from writes import Code, Counters, Writer, at_once, code_of, is_steady
 
 ABSENT, PRESENT, NEVER = {"absent": True}, {"present": True}, {"never": True}
 UNMET = Code.FAILED_PRECONDITION
@@ -41,7 +41,7 @@ def nodes(request, tmp_path_factory):
             all_see(made, active=3)
         if kind.startswith("factor"):
             for n in made:
-                wait_for(lambda n=n: is_steady(n), 120, "the end of the joins")
+                wait_for(lambda n=n: is_steady(n, 3), 120, "the end of the joins")
         yield made
         for n in made:
             assert n.process.poll() is None, n.log()
@@ -49,12 +49,6 @@ def nodes(request, tmp_path_factory):
     finally:
         for n in made:
             n.close()
-
-
-def is_steady(node):
-    m = node.metrics()
-    full = m.get('ocache_replication_member_roles{role="full"}')
-    return full == m.get('ocache_replication_member_presences{presence="ready"}') == 3
 
 
 def each_writer(nodes):
@@ -196,7 +190,9 @@ def test_a_conditional_write_never_undoes_a_plain_one(nodes, key):
 
     def work(w, i, barrier):
         def puts(when):
-            return w.pb.MultiPutRequest(puts=[{"header": {"key": k, "condition": when}} for k in keys])
+            return w.pb.MultiPutRequest(
+                puts=[{"header": {"key": k, "condition": when}} for k in keys]
+            )
 
         deletes = w.pb.MultiDeleteRequest(deletes=[{"key": k} for k in keys])
         if i == 0:
@@ -229,6 +225,26 @@ def test_a_ttl_change_never_brings_an_older_value_back(nodes, key, size, rounds)
             assert i > 0 or w.client.find(key) == newer
 
     at_once(nodes, 4, work)
+
+
+@pytest.mark.parametrize(("key_bytes", "size", "count"), [(60_000, 0, 90), (10, 5000, 1000)])
+def test_a_default_list_page_fits_the_default_message_limit(nodes, key, key_bytes, size, count):
+    keys = [f"{key}{i:04}".ljust(key_bytes, "k") for i in range(count)]
+    with Writer(nodes[0]) as w:
+        puts = [{"header": {"key": k}, "chunk": bytes(size)} for k in keys]
+        w.stub.MultiPut(w.pb.MultiPutRequest(puts=puts), timeout=120)
+        c = w.client
+        for call in (c.stub.List, c.stub.ListWithValues):
+            listed, page = [], None
+            while page is None or page.has_more:
+                token = page.continuation_token if page else ""
+                page = call(c.pb.ListRequest(prefix=key, continuation_token=token), timeout=120)
+                assert page.ByteSize() <= 4 << 20
+                listed += page.keys if call is c.stub.List else [e.key for e in page.entries]
+            assert listed == keys
+        if len(nodes) == 1:
+            page = c.stub.ListWithValues(c.pb.ListRequest(prefix=key, limit=count), timeout=120)
+            assert len(page.entries) == count
 
 
 def test_bad_requests_are_refused_and_write_nothing(node, key):

@@ -11,6 +11,7 @@ from cli import Cli, PyServer
 from cluster import seen_by_all
 from harness import Client, error_of, http_get, pattern, stubs
 from ring import Ring
+from writes import Code, Writer
 
 MIB = 1 << 20
 
@@ -200,3 +201,21 @@ def test_lists_of_a_cluster_wait_for_forwarding_buffers(members):
         for i in range(10):
             c.put(f"k{i}", bytes(10_000))
         assert {len(page.entries) for page in at_once(c, 100, "ListWithValues")} == {10}
+
+
+@pytest.mark.parametrize("size", [10, MIB])
+def test_a_go_node_is_never_sent_a_conditional_write_as_a_plain_one(ring, go, size):
+    key = ring.key_of(go)
+    with Writer(ring.ours[0]) as w:
+        w.put(key, b"plain", expiry={"ttl_seconds": 1000})
+        for call in (
+            lambda: w.put(key, bytes(size), {"absent": True}),
+            lambda: w.put(key, bytes(size), expiry={"never": True}),
+            lambda: w.delete(key, {"version": 1}),
+            lambda: w.set_ttl(key, {"ttl_seconds": 5}),
+        ):
+            code, message = error_of(call)
+            assert code == Code.UNIMPLEMENTED and "Go node" in message
+        assert w.client.get(key) == b"plain"
+        w.delete(key)
+        assert w.client.find(key) is None

@@ -5,6 +5,7 @@ import json
 import pytest
 import released_data
 from test_multi import Objects
+from writes import Code, Writer, code_of
 
 
 def check(node, expected, etags):
@@ -45,3 +46,18 @@ def test_every_value_is_found(new_node, tmp_path, ending, checkpoint):
         check(n.start(), expected, etags)
         assert n.stop() == 0
     assert (data / "FORMAT").read_text() == "ocache objects 2\n"
+
+
+def test_a_condition_takes_the_version_of_a_released_value(new_node, tmp_path):
+    n = new_node(*released_data.ARGS, directory=released_data.unpack("clean", tmp_path))
+    values = {key: data for key, data in released_data.expected().items() if data is not None}
+    with Writer(n) as w:
+        for key in (
+            min(values, key=lambda k: len(values[k])),
+            max(values, key=lambda k: len(values[k])),
+        ):
+            old = w.stat(key).version
+            assert code_of(w.put, key, b"", {"absent": True}) == Code.FAILED_PRECONDITION
+            new = w.set_ttl(key, {"ttl_seconds": 9999}, {"version": old})
+            assert w.get(key) == (values[key], new) and new > old
+            assert code_of(w.delete, key, {"version": old}) == Code.FAILED_PRECONDITION

@@ -59,6 +59,17 @@ def code_of(call, *args, **kwargs):
     return Code.OK
 
 
+def is_steady(node, count):
+    """Whether it sees `count` members that are up and have finished joining or catching up."""
+    m = node.metrics()
+    series = [
+        'members{health="up"}',
+        'member_roles{role="full"}',
+        'member_presences{presence="ready"}',
+    ]
+    return all(m.get("ocache_replication_" + name) == count for name in series)
+
+
 def at_once(nodes, count, work):
     """Runs work(writer, i, barrier) in `count` threads, each with a connection of its own."""
     barrier = threading.Barrier(count, timeout=2 * TIMEOUT_S)
@@ -109,11 +120,14 @@ class Counters:
             self.unknown[key].append(number)
         return code
 
-    def check(self, node):
+    def check(self, node, may_miss=False):
         with Writer(node) as w:
             for key, won in self.won.items():
-                final = int(w.get(key).data)
                 assert len(won) == len(set(won)), f"{key}: two increments of one value"
+                value = w.get(key)
+                if value is None and may_miss:
+                    continue
+                final = int(value.data)
                 assert max(won, default=0) <= final, f"{key}: an increment was lost"
                 unexplained = set(range(1, final + 1)) - set(won) - set(self.unknown[key])
                 assert not unexplained, f"{key}: refused writes have taken effect"

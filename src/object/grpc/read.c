@@ -5,6 +5,9 @@
 /* Up to here an item is copied into the send queue, so that a few bytes do not keep a buffer. */
 #define COPY_MAX 4096u
 
+/* Without a limit, a page with its token and framing fits the 4 MiB that gRPC libraries accept. */
+#define DEFAULT_PAGE_BYTES (((uint64_t)4 << 20) - OC_KEY_MAX - 1024)
+
 /* StatResponse, MultiGetRequest, MultiGetResponse */
 enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES };
 enum { KEYS = 1 };
@@ -192,6 +195,7 @@ void oc_grpc_list(struct oc_call *call, struct oc_span message) {
         .after = m.start_key,
         .token = m.continuation_token,
         .limit = m.limit,
+        .page_bytes = m.limit <= 0 ? DEFAULT_PAGE_BYTES : 0,
         .values = method == OC_SVC_M_LIST_VALUES || method == OC_SVC_M_LIST_LOCAL_VALUES,
         .local = method == OC_SVC_M_LIST_LOCAL || method == OC_SVC_M_LIST_LOCAL_VALUES,
     };

@@ -98,7 +98,7 @@ struct oc_op_scan {
     bool values;
     bool partial;         /* leave out members that cannot answer */
     bool local;           /* for routing: only what this node has */
-    uint64_t page_bytes;  /* local only: a smaller page than the default; 0: the default */
+    uint64_t page_bytes;  /* a smaller page than the default; 0: the default */
     struct oc_span epoch; /* for routing: the ring by which the calling node merges; may be empty */
     struct oc_share share; /* local only: list just these keys */
 };

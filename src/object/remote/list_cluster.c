@@ -25,7 +25,7 @@
 struct listing {
     struct oc_fan *fan;
     struct oc_timer retry;
-    uint64_t give_up_ns;
+    uint64_t give_up_ns, page_bytes;
     bool retrying; /* counted in the worker's lists_retrying */
     bool entries;
     size_t limit;
@@ -182,7 +182,7 @@ static void progress(struct oc_fan *fan) {
     struct oc_merge_page *pages = (struct oc_merge_page *)calloc(fan->leg_count, sizeof *pages);
     struct oc_merge m = {.entries = l->entries,
                          .limit = l->limit,
-                         .max_bytes = PAGE_BYTES,
+                         .max_bytes = l->page_bytes,
                          .owns = owns,
                          .user = fan,
                          .items = l->items};
@@ -276,7 +276,9 @@ void oc_list_cluster(struct oc_op *caller, const struct oc_op_scan *scan) {
     l->entries = scan->values;
     l->limit = scan->limit <= 0 || (uint32_t)scan->limit > OC_OP_KEYS_MAX ? OC_OP_KEYS_MAX
                                                                           : (size_t)scan->limit;
-    uint64_t share = fan->only != OC_RING_NOBODY ? PAGE_BYTES : PAGE_BYTES / fan->routed_count;
+    l->page_bytes =
+        scan->page_bytes > 0 && scan->page_bytes < PAGE_BYTES ? scan->page_bytes : PAGE_BYTES;
+    uint64_t share = l->page_bytes / (fan->only != OC_RING_NOBODY ? 1 : fan->routed_count);
     (void)snprintf(l->bytes, sizeof l->bytes, "%" PRIu64,
                    share > LEG_BYTES_MIN ? share : LEG_BYTES_MIN);
     (void)snprintf(l->epoch, sizeof l->epoch, "%" PRIu64, fan->epoch);

@@ -107,12 +107,13 @@ static void on_writable(struct oc_op *inner) {
     }
 }
 
+static const struct oc_op_sink inner_sink = {
+    .writable = on_writable, .keep = on_unstored, .end = on_end};
+
 /* Starts the inner operation with the bytes so far. False: wait for `writable`. */
 static bool start_inner(struct put *p, const struct oc_ops *ops, enum put_state state,
                         const struct oc_op_meta *meta) {
-    static const struct oc_op_sink sink = {
-        .writable = on_writable, .keep = on_unstored, .end = on_end};
-    struct oc_op *inner = oc_request_inner(&p->rq, &sink);
+    struct oc_op *inner = oc_request_inner(&p->rq, &inner_sink);
 
     inner->by_layout = ops == &oc_remote_ops;
     p->state = state;
@@ -231,10 +232,6 @@ static void finish_local(struct put *p, enum oc_way way, const struct oc_key_rou
     }
 }
 
-static void rewrite_here(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta) {
-    oc_op_rewrite(op, &oc_replica_ops, key, meta);
-}
-
 static void on_down(struct oc_watched *watched) {
     oc_request_refuse(OC_CONTAINER(watched, struct oc_replica_request, watched), OC_E_UNAVAILABLE,
                       "the key's primary is down; the write may still take effect");
@@ -257,8 +254,11 @@ static void route_put(struct oc_replica_request *rq) {
         return;
     }
     if (way == OC_WAY_HERE && p->kind == KIND_SET_TTL) {
-        more = start_inner(p, &(struct oc_ops){.set_ttl = rewrite_here}, PUT_REMOTE, &p->meta);
-    } else if (way == OC_WAY_HERE && p->finished) {
+        p->state = PUT_REMOTE;
+        oc_op_rewrite(oc_request_inner(rq, &inner_sink), &oc_replica_ops, rq->key, &p->meta);
+        return;
+    }
+    if (way == OC_WAY_HERE && p->finished) {
         struct oc_op_meta meta;
 
         if (!stamp(p, &route, route.since, &meta)) {

@@ -6,3 +6,4 @@ fuzz_targets += [['object_replication_report', files('fuzz_replication_report.c'
 fuzz_targets += [['object_query', files('fuzz_query.c'), [object_dep]]]
 fuzz_targets += [['object_gossip_keys', files('fuzz_gossip_keys.c'), [object_dep]]]
 fuzz_targets += [['object_copy_header', files('fuzz_copy_header.c'), [object_dep]]]
+fuzz_targets += [['object_writes', files('fuzz_writes.c'), [object_dep]]]

@@ -268,6 +268,45 @@ static void test_conditional_deletions(void **state) {
     assert_false(is_there("k"));
 }
 
+static void test_a_condition_waits_for_a_write_in_flight_that_changes_its_answer(void **state) {
+    struct oc_write plain = {.key = K}, gone = {.key = K, .is_delete = true};
+    struct oc_write w[] = {{.key = K, .condition = OC_WRITE_IF_ABSENT},
+                           {.key = K, .condition = OC_WRITE_IF_PRESENT},
+                           {.key = K, .condition = OC_WRITE_IF_VERSION, .if_version = 1}};
+    struct oc_batch first, second;
+
+    (void)state;
+    rig_open(r);
+    for (int deleting = 0; deleting < 2; deleting++) {
+        append(&first, deleting ? &gone : &plain, 1);
+        append(&second, w, 3);
+        assert_int_equal(oc_objects_publish(r->s, &second), 3);
+        assert_true(w[0].result == OC_AGAIN && w[0].contended);
+        assert_true(w[1].result == OC_AGAIN && w[1].contended);
+        assert_int_equal(w[2].result, OC_E_PRECONDITION);
+        assert_int_equal(oc_objects_publish(r->s, &first), 0);
+    }
+    append(&first, w, 2); /* the same within one batch */
+    assert_int_equal(oc_objects_publish(r->s, &first), 1);
+    assert_true(w[0].result == 0 && w[1].contended);
+}
+
+static void test_a_hidden_value_is_absent_and_is_deleted_all_the_same(void **state) {
+    struct oc_write w = {.key = K, .condition = OC_WRITE_IF_VERSION, .if_version = 10};
+
+    (void)state;
+    rig_open(r);
+    assert_true(put("k", 10, 10));
+    w.ignore_through = peek("k").seq;
+    assert_int_equal(rig_write(r, &w, 1, 10), OC_E_PRECONDITION);
+    oc_objects_set_floor(r->s, peek("k").seq, false);
+    w = (struct oc_write){.key = K, .is_delete = true, .condition = OC_WRITE_IF_PRESENT};
+    assert_int_equal(rig_write(r, &w, 0, 0), 0);
+    assert_true(w.was_absent);
+    oc_objects_set_floor(r->s, 0, false);
+    assert_false(is_there("k"));
+}
+
 static int count_listed(void *arg, struct oc_span key, const struct oc_object *obj) {
     (void)key;
     *(uint64_t *)arg += obj->version;
@@ -525,6 +564,10 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_a_failed_write_supersedes_nothing, setup, teardown),
         cmocka_unit_test_setup_teardown(test_racing_commits_write_each_stamp_once, setup, teardown),
         cmocka_unit_test_setup_teardown(test_conditional_deletions, setup, teardown),
+        cmocka_unit_test_setup_teardown(
+            test_a_condition_waits_for_a_write_in_flight_that_changes_its_answer, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_hidden_value_is_absent_and_is_deleted_all_the_same,
+                                        setup, teardown),
         cmocka_unit_test_setup_teardown(test_stamps_and_markers_survive, setup, teardown),
         cmocka_unit_test_setup_teardown(test_quiet_reads_and_writes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_guard_after_expiry, setup, teardown),
