@@ -164,6 +164,8 @@ struct ocache_node_config {
     uint64_t migration_bytes_per_second; /* [64 MiB] of background copies; OCACHE_NONE: no limit */
     uint64_t repair_interval_ms;         /* [60000] between comparisons; OCACHE_NONE: never */
     uint64_t hint_bytes;                 /* [64 MiB] of memory for hints */
+
+    const char *listen_resp; /* [none] "host:port" for the Redis protocol */
 };
 
 /* Everything zero but the addresses (:9000, :9001) and memory_bytes (OCACHE_MEMORY_AUTO). The
@@ -180,6 +182,7 @@ int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_
 /* Bound ports, in host byte order. */
 uint16_t ocache_node_grpc_port(const struct ocache_local_node *node);
 uint16_t ocache_node_http_port(const struct ocache_local_node *node);
+uint16_t ocache_node_resp_port(const struct ocache_local_node *node);   /* 0: none */
 uint16_t ocache_node_gossip_port(const struct ocache_local_node *node); /* 0: no cluster */
 unsigned ocache_node_workers(const struct ocache_local_node *node);
 

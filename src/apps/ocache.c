@@ -78,7 +78,8 @@ static int write_ports(const char *path, const struct ocache_local_node *node) {
     const struct oc_port ports[] = {{"grpc", ocache_node_grpc_port(node)},
                                     {"http", ocache_node_http_port(node)},
                                     {"pid", (unsigned)getpid()},
-                                    {"gossip", ocache_node_gossip_port(node)}};
+                                    {"gossip", ocache_node_gossip_port(node)},
+                                    {"resp", ocache_node_resp_port(node)}};
 
     return oc_write_ports(path, ports, OC_ARRAY_LEN(ports));
 }
@@ -128,6 +129,13 @@ static uint64_t or_none(uint64_t value) {
     return value != 0 ? value : OCACHE_NONE;
 }
 
+static void set_callbacks(struct ocache_node_config *cfg, const struct ocache_app_options *app) {
+    cfg->on_cluster = log_cluster;
+    cfg->on_notice = log_notice;
+    cfg->on_leave = on_leave;
+    cfg->on_call = app->request_logging ? log_call : is_debug(app) ? log_failed_call : NULL;
+}
+
 static struct ocache_node_config node_config(const struct oc_opts *o,
                                              const struct ocache_app_options *app) {
     struct ocache_node_config cfg;
@@ -136,6 +144,7 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
     cfg.disk = app->disk;
     cfg.listen_addr = app->listen_addr;
     cfg.listen_http = app->listen_http;
+    cfg.listen_resp = app->listen_resp;
     cfg.ttl_s = (uint64_t)app->ttl_s;
     cfg.sync = (enum ocache_sync)app->sync;
     cfg.sync_interval_ms = (uint64_t)app->sync_interval_ns / OC_NS_PER_MS;
@@ -192,10 +201,7 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
     cfg.gossip_keys = app->gossip_keys;
     cfg.gossip_tls = app->gossip_tls;
     cfg.gossip_tls_server_name = app->gossip_tls_server_name;
-    cfg.on_cluster = log_cluster;
-    cfg.on_notice = log_notice;
-    cfg.on_leave = on_leave;
-    cfg.on_call = app->request_logging ? log_call : is_debug(app) ? log_failed_call : NULL;
+    set_callbacks(&cfg, app);
     return cfg;
 }
 
@@ -209,6 +215,10 @@ static void log_started(const struct ocache_local_node *node,
            OC_F_STR("listen_addr", app->listen_addr), OC_F_STR("listen_http", app->listen_http),
            OC_F_STR("disk", app->disk), OC_F_STR("sync", sync_names[app->sync]),
            OC_F_U64("workers", ocache_node_workers(node)));
+    if (ocache_node_resp_port(node) != 0) {
+        oc_log(OC_LOG_INFO, "serving the Redis protocol", OC_F_STR("listen_resp", app->listen_resp),
+               OC_F_U64("resp_port", ocache_node_resp_port(node)));
+    }
 }
 
 static void log_loaded(struct ocache_local_node *node) {

@@ -393,6 +393,8 @@ int ocache_config_load(struct oc_opts *o, struct ocache_app_options *app, int ar
     }
     if (check_address(o, "listen-addr", app->listen_addr, &err) != 0 ||
         check_address(o, "listen-http", app->listen_http, &err) != 0 ||
+        (app->listen_resp[0] != '\0' &&
+         check_address(o, "listen-resp", app->listen_resp, &err) != 0) ||
         check_cluster(app, &err) != 0) {
         return bad_usage(o, err.msg);
     }

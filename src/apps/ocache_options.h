@@ -63,6 +63,9 @@
       .arg = "HOST:PORT", .group = "Network")                                                      \
     X(STRING, listen_http, "listen-http", ":9001",                                                 \
       "Address for the HTTP API, health checks, metrics and /ui.", .arg = "HOST:PORT")             \
+    X(STRING, listen_resp, "listen-resp", "",                                                      \
+      "Address for the Redis protocol, such as 127.0.0.1:6379. Empty means off.",                  \
+      .arg = "HOST:PORT")                                                                          \
     X(UINT64, max_connections, "max-connections", "16384",                                         \
       "Maximum open connections per port. Further connections are closed.", .min = 1,              \
       .max = 1000000)                                                                              \

@@ -32,7 +32,7 @@ struct oc_auth {
     bool needs_own;
     pthread_rwlock_t lock; /* tokens; a leaf */
     struct tokens *tokens;
-    _Atomic uint64_t refused;
+    _Atomic uint64_t refused, generation;
 };
 
 /* ---- the file ---- */
@@ -172,8 +172,13 @@ int oc_auth_reload(struct oc_auth *a, struct oc_error *err) {
     struct tokens *old = a->tokens;
     a->tokens = t;
     (void)pthread_rwlock_unlock(&a->lock);
+    atomic_fetch_add(&a->generation, 1);
     tokens_free(old);
     return 0;
+}
+
+uint64_t oc_auth_generation(const struct oc_auth *a) {
+    return atomic_load(&a->generation);
 }
 
 /* ---- life ---- */

@@ -18,6 +18,8 @@ int oc_auth_new(const char *path, struct oc_auth **ret, struct oc_error *err);
 void oc_auth_free(struct oc_auth *a); /* NULL is fine */
 /* On failure the old ones stay valid. Any thread. */
 int oc_auth_reload(struct oc_auth *a, struct oc_error *err);
+/* Changes with every reload that succeeds. Any thread. */
+uint64_t oc_auth_generation(const struct oc_auth *a);
 /* Everybody can read the file. */
 bool oc_auth_file_is_open(struct oc_auth *a);
 

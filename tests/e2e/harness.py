@@ -241,6 +241,7 @@ class Node:
         with open(self.ports_path) as f:
             ports = dict(line.split("=", 1) for line in f.read().split())
         self.grpc_port, self.http_port = int(ports["grpc"]), int(ports["http"])
+        self.resp_port = int(ports["resp"]) if "resp" in ports else None
         assert int(ports["pid"]) == self.process.pid
         if wait_ready:
             wait_for(self.ready, timeout_s, "readiness")

@@ -20,7 +20,7 @@ static void set_at(struct oc_metrics *m, enum oc_svc_metric which, unsigned labe
 
 /* ---- asking ---- */
 
-/* Of both ports together; `attached` is held. False: they are not open. */
+/* Of all ports together; `attached` is held. False: they are not open. */
 static bool sum_listeners(const struct oc_svc *s, struct oc_listener_stats *ret) {
     *ret = (struct oc_listener_stats){0};
     for (size_t i = 0; i < OC_ARRAY_LEN(s->listeners); i++) {

@@ -10,6 +10,7 @@
 #include "io/path.h"
 #include "object/admin/admin.h"
 #include "object/node/node_int.h"
+#include "object/resp/resp.h"
 #include "object/route/route.h"
 
 #define READ_MOVERS 4u
@@ -21,6 +22,7 @@
 struct worker {
     struct ocache_local_node *node;
     struct oc_svc_worker *svc;
+    struct oc_resp_worker *resp; /* may be NULL */
     struct oc_timer quiesce_timer;
 };
 
@@ -85,6 +87,10 @@ static int worker_init(void *arg, unsigned index, struct oc_loop *loop, struct o
     if (r == 0 && index < n->worker_count) {
         r = oc_rpc_worker_new(n->rpc, loop, w->svc, &n->rpc_workers[index]);
     }
+    if (r == 0 && index < n->worker_count && n->resp_server != NULL) {
+        w->resp = oc_resp_worker_new(n->resp_server, w->svc);
+        r = w->resp == NULL ? OC_E_EXHAUSTED : 0;
+    }
     if (r != 0) {
         return oc_error_set(err, r, "out of memory for a worker");
     }
@@ -95,6 +101,7 @@ static int worker_init(void *arg, unsigned index, struct oc_loop *loop, struct o
 static void worker_done(void *arg, unsigned index) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
 
+    oc_resp_worker_free(n->workers[index].resp);
     oc_rpc_worker_free(n->rpc_workers[index]);
     oc_svc_worker_free(n->workers[index].svc);
 }
@@ -111,6 +118,10 @@ static int start_workers(struct ocache_local_node *n, struct oc_error *err) {
 
 static int open_listeners(void *arg, struct oc_error *err) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
+
+    if (n->resp_addr != NULL) { /* three ports share the descriptors of two */
+        n->fds.connections -= n->fds.connections / 3;
+    }
     struct oc_listener_config cfg = {
         .addr = n->grpc_addr,
         .max_connections = oc_fd_connections(&n->fds, n->cfg.max_connections),
@@ -124,10 +135,20 @@ static int open_listeners(void *arg, struct oc_error *err) {
         cfg.flag = "-listen-http";
         r = oc_listener_open(oc_workers_loop(n->threads, 0), &cfg, &n->http, err);
     }
+    if (r == 0 && n->resp_addr != NULL) {
+        for (unsigned i = 0; i < n->worker_count; i++) { /* a listener copies them */
+            n->slots[i].accepted = oc_resp_worker_accept;
+            n->slots[i].user = n->workers[i].resp;
+        }
+        cfg.addr = n->resp_addr;
+        cfg.flag = "-listen-resp";
+        r = oc_listener_open(oc_workers_loop(n->threads, 0), &cfg, &n->resp, err);
+    }
     if (r == 0) {
+        n->resp_port = n->resp != NULL ? oc_listener_port(n->resp) : 0;
         n->grpc_port = oc_listener_port(n->grpc);
         n->http_port = oc_listener_port(n->http);
-        oc_svc_attach(n->svc, n->rpc, n->grpc, n->http);
+        oc_svc_attach(n->svc, n->rpc, n->grpc, n->http, n->resp);
         oc_svc_set_self_addr(n->svc, n->grpc_addr, n->grpc_port);
     }
     return r;
@@ -137,12 +158,15 @@ static int close_listeners(void *arg, struct oc_error *err) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
 
     (void)err; /* cannot fail */
-    oc_svc_attach(n->svc, n->rpc, NULL, NULL);
+    oc_svc_attach(n->svc, n->rpc, NULL, NULL, NULL);
     if (n->grpc != NULL) {
         oc_listener_close(OC_TAKE(n->grpc));
     }
     if (n->http != NULL) {
         oc_listener_close(OC_TAKE(n->http));
+    }
+    if (n->resp != NULL) {
+        oc_listener_close(OC_TAKE(n->resp));
     }
     return 0;
 }
@@ -263,6 +287,19 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
     };
     rpc.methods = oc_svc_methods(n->svc, &rpc.method_count);
     rpc.routes = oc_svc_routes(&rpc.route_count);
+    if (n->resp_addr != NULL) {
+        struct oc_resp_config resp = {.memory_bytes = rpc.receive_budget_bytes,
+                                      .idle_ms = rpc.idle_ms,
+                                      .handshake_ms = rpc.handshake_ms,
+                                      .stall_ms = rpc.stall_ms,
+                                      .pressed = rpc.pressed,
+                                      .pressed_stall_ms = rpc.pressed_stall_ms};
+
+        n->resp_server = oc_resp_server_new(n->svc, &resp);
+        if (n->resp_server == NULL) {
+            return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the Redis port");
+        }
+    }
     return oc_rpc_server_new(&rpc, &n->rpc, err);
 }
 
@@ -286,13 +323,15 @@ static int node_new(const struct ocache_node_config *cfg, struct ocache_local_no
     n->node_id = cfg->node_id == NULL ? NULL : strdup(cfg->node_id);
     n->grpc_addr = strdup(cfg->listen_addr);
     n->http_addr = strdup(cfg->listen_http);
+    bool resp = cfg->listen_resp != NULL && cfg->listen_resp[0] != '\0';
+    n->resp_addr = resp ? strdup(cfg->listen_resp) : NULL;
     n->workers = (struct worker *)calloc(n->cfg.workers + 1, sizeof *n->workers);
     n->slots = (struct oc_worker_slot *)calloc(n->cfg.workers + 1, sizeof *n->slots);
     n->rpc_workers = (struct oc_rpc_worker **)calloc(n->cfg.workers + 1, sizeof *n->rpc_workers);
     *ret = n;
     if ((n->node_id == NULL && cfg->node_id != NULL) || n->disk_path == NULL ||
         n->grpc_addr == NULL || n->http_addr == NULL || n->workers == NULL || n->slots == NULL ||
-        n->rpc_workers == NULL) {
+        n->rpc_workers == NULL || (resp && n->resp_addr == NULL)) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node");
     }
     n->worker_count = n->cfg.workers;
@@ -368,6 +407,10 @@ uint16_t ocache_node_http_port(const struct ocache_local_node *n) {
     return n->http_port;
 }
 
+uint16_t ocache_node_resp_port(const struct ocache_local_node *n) {
+    return n->resp_port;
+}
+
 uint16_t ocache_node_gossip_port(const struct ocache_local_node *n) {
     return n->member.membership == NULL ? 0 : oc_membership_port(n->member.membership);
 }
@@ -411,13 +454,41 @@ static void begin_quiesce(void *arg, unsigned index) {
     check_quiet(&w->quiesce_timer);
 }
 
+struct resp_drain {
+    struct oc_resp_worker *worker;
+    uint64_t timeout_ms;
+};
+
+static int begin_resp_drain(void *arg, struct oc_error *err) {
+    const struct resp_drain *drain = arg;
+
+    (void)err; /* cannot fail */
+    oc_resp_worker_drain(drain->worker, drain->timeout_ms);
+    return 0;
+}
+
+static void await_resp_drain(void *arg, unsigned index) {
+    struct ocache_local_node *n = arg;
+
+    if (n->workers[index].resp != NULL) {
+        oc_resp_worker_await(n->workers[index].resp, oc_workers_finished, n->threads);
+    } else {
+        oc_workers_finished(n->threads);
+    }
+}
+
 static bool end_calls(struct ocache_local_node *n, uint64_t timeout_ms) {
     if (n->threads == NULL) {
         return true;
     }
     (void)oc_workers_run(n->threads, 0, close_listeners, n, NULL);
+    for (unsigned i = 0; n->resp_server != NULL && i < n->worker_count; i++) {
+        (void)oc_workers_run(n->threads, i, begin_resp_drain,
+                             &(struct resp_drain){n->workers[i].resp, timeout_ms}, NULL);
+    }
     /* The drain itself ends at timeout_ms by cutting off what is left. */
-    bool drained = oc_workers_drain(n->threads, n->rpc_workers, n->worker_count, timeout_ms);
+    bool drained = oc_workers_drain(n->threads, n->rpc_workers, n->worker_count, timeout_ms) &&
+                   oc_workers_await(n->threads, await_resp_drain, n, timeout_ms + QUIESCE_MS);
 
     oc_replication_close(n->svc);
     return drained && oc_workers_await(n->threads, begin_quiesce, n, QUIESCE_MS);
@@ -446,6 +517,7 @@ static void node_free(struct ocache_local_node *n) {
     if (n->rpc != NULL) {
         oc_rpc_server_free(n->rpc);
     }
+    oc_resp_server_free(n->resp_server);
     oc_security_close(&n->security);
     if (n->objects != NULL) {
         oc_objects_close(n->objects, n->loaded);
@@ -459,6 +531,7 @@ static void node_free(struct ocache_local_node *n) {
     free(n->node_id);
     free(n->grpc_addr);
     free(n->http_addr);
+    free(n->resp_addr);
     free(n->workers);
     free(n->slots);
     free(n->rpc_workers);

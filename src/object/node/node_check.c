@@ -25,11 +25,19 @@ static int check_addresses(const struct ocache_node_config *cfg, struct oc_error
     struct endpoint all[] = {
         {.flag = "-listen-addr", .addr = cfg->listen_addr},
         {.flag = "-listen-http", .addr = cfg->listen_http},
-        {.flag = "-cluster-addr", .addr = oc_cluster_options(cfg).cluster_addr},
+        {0},
+        {0},
     };
-    size_t count = cfg->cluster_enabled ? 3 : 2;
+    size_t count = 2;
     int r = 0;
 
+    if (cfg->listen_resp != NULL && cfg->listen_resp[0] != '\0') {
+        all[count++] = (struct endpoint){.flag = "-listen-resp", .addr = cfg->listen_resp};
+    }
+    if (cfg->cluster_enabled) {
+        all[count++] = (struct endpoint){.flag = "-cluster-addr",
+                                         .addr = oc_cluster_options(cfg).cluster_addr};
+    }
     for (struct endpoint *e = all; r == 0 && e < all + count; e++) {
         r = oc_addr_split(e->addr, e->host, sizeof e->host, &e->port, err);
         r = r == 0 ? oc_listener_check(e->addr, e->flag, err) : r;

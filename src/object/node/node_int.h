@@ -21,6 +21,7 @@ struct worker; /* node.c */
 struct ocache_local_node {
     struct ocache_node_config cfg;
     char *disk_path, *grpc_addr, *http_addr;
+    char *resp_addr; /* NULL: no Redis port */
     struct oc_security security;
     struct oc_svc_cluster cluster; /* node_id NULL: a single node */
     char *node_id;
@@ -31,14 +32,15 @@ struct ocache_local_node {
     struct oc_objects *objects;
     struct oc_svc *svc;
     struct oc_rpc_server *rpc;
-    struct oc_workers *threads; /* NULL until all of them have started */
+    struct oc_resp_server *resp_server; /* NULL without that port */
+    struct oc_workers *threads;         /* NULL until all of them have started */
     struct worker *workers;
     struct oc_rpc_worker **rpc_workers;
     unsigned worker_count; /* that take connections */
     unsigned thread_count; /* those, and the replica thread if there is one */
     struct oc_worker_slot *slots;
-    struct oc_listener *grpc, *http;
-    uint16_t grpc_port, http_port;
+    struct oc_listener *grpc, *http, *resp;
+    uint16_t grpc_port, http_port, resp_port;
     struct oc_cluster member;
     struct oc_watch watch;           /* the background thread's */
     struct oc_disk_watch disk_watch; /* likewise */

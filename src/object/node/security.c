@@ -40,12 +40,12 @@ static bool is_loopback(const char *addr) {
             strncmp(host, "127.", 4) == 0);
 }
 
-/* Once: for the first of the two that others can reach. */
+/* Once: for the first port that others can reach. */
 static void warn_plain(const struct oc_security *s, const struct ocache_node_config *cfg) {
-    const char *const addrs[] = {cfg->listen_addr, cfg->listen_http};
+    const char *const addrs[] = {cfg->listen_addr, cfg->listen_http, cfg->listen_resp};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(addrs) && s->tls == NULL; i++) {
-        if (!is_loopback(addrs[i])) {
+        if (given(addrs[i]) && !is_loopback(addrs[i])) {
             char text[320];
 
             (void)snprintf(text, sizeof text,

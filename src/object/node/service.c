@@ -203,10 +203,11 @@ bool oc_svc_pressed(void *service) {
 }
 
 void oc_svc_attach(struct oc_svc *s, struct oc_rpc_server *rpc, const struct oc_listener *grpc,
-                   const struct oc_listener *http) {
+                   const struct oc_listener *http, const struct oc_listener *resp) {
     pthread_mutex_lock(&s->attached);
     s->listeners[0] = grpc;
     s->listeners[1] = http;
+    s->listeners[2] = resp;
     s->rpc = rpc;
     pthread_mutex_unlock(&s->attached);
 }

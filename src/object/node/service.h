@@ -29,7 +29,7 @@ bool oc_svc_pressed(void *service); /* somebody waits for a buffer */
 
 /* Sources of figures that the metrics page shows and that exist later than the service. */
 void oc_svc_attach(struct oc_svc *s, struct oc_rpc_server *rpc, const struct oc_listener *grpc,
-                   const struct oc_listener *http);
+                   const struct oc_listener *http, const struct oc_listener *resp);
 /* The load has ended. */
 void oc_svc_loaded(struct oc_svc *s, bool ok, uint64_t load_ms);
 

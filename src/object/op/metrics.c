@@ -1,4 +1,5 @@
 /* Labels, the table itself, and counting. */
+#include "core/codec/resp.h"
 #include "object/op/service.h"
 
 #define LABEL(variable, name_, ...)                                                                \
@@ -48,6 +49,10 @@ LABEL(by_health, "health", "up", "suspect", "down");
 LABEL(by_role, "role", "joining", "full", "draining");
 LABEL(by_presence, "presence", "ready", "catching_up", "filling", "stopping", "stopped");
 LABEL(by_wait, "reason", "down", "restart", "copies", "hints");
+#define COMMAND_NAME(id, name, arity) name,
+LABEL(by_command, "command", OC_RESP_COMMANDS(COMMAND_NAME) "unknown");
+/* Order of enum oc_svc_resp_close. */
+LABEL(by_close, "reason", "protocol", "handshake", "stalled", "idle", "memory", "read_failed");
 
 /* Nanoseconds. From half a millisecond up as dashboards know them; below, what a cache really
  * takes. */

@@ -39,7 +39,8 @@ extern const struct oc_metric_label oc_svc_by_method, oc_svc_by_status, oc_svc_b
     oc_svc_by_network, oc_svc_by_error, oc_svc_by_client, oc_svc_by_usage, oc_svc_by_failed,
     oc_svc_by_handshake, oc_svc_by_route, oc_svc_by_owner, oc_svc_by_routing_error,
     oc_svc_by_member, oc_svc_by_entry, oc_svc_by_gossip, oc_svc_by_message, oc_svc_by_outcome,
-    oc_svc_by_reason, oc_svc_by_health, oc_svc_by_role, oc_svc_by_presence, oc_svc_by_wait;
+    oc_svc_by_reason, oc_svc_by_health, oc_svc_by_role, oc_svc_by_presence, oc_svc_by_wait,
+    oc_svc_by_command, oc_svc_by_close;
 extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_buckets;
 
 /* Counted as it happens. */
@@ -78,6 +79,21 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       .sparse = true)                                                                              \
     X(COUNTER, forwarded_bytes, "ocache_cluster_forwarded_bytes_total",                            \
       "Value bytes forwarded between clients and other nodes.", .labels = {&oc_svc_by_direction},  \
+      .sparse = true)                                                                              \
+    X(COUNTER, resp_commands, "ocache_resp_commands_total", "Redis commands received.",            \
+      .labels = {&oc_svc_by_command}, .sparse = true)                                              \
+    X(COUNTER, resp_errors, "ocache_resp_errors_total", "Redis commands that got an error reply.", \
+      .sparse = true)                                                                              \
+    X(HISTOGRAM, resp_duration, "ocache_resp_duration_ms",                                         \
+      "Time until the reply to a Redis command on keys is complete, in milliseconds.",             \
+      .buckets = &oc_svc_duration_buckets, .decimals = 6, .sparse = true)                          \
+    X(COUNTER, resp_bytes, "ocache_resp_network_bytes_total",                                      \
+      "Bytes sent and received on the Redis port.", .labels = {&oc_svc_by_network},                \
+      .sparse = true)                                                                              \
+    X(GAUGE, resp_connections, "ocache_resp_connections", "Open connections on the Redis port.",   \
+      .sparse = true)                                                                              \
+    X(COUNTER, resp_closed, "ocache_resp_closed_total",                                            \
+      "Connections on the Redis port that the node closed.", .labels = {&oc_svc_by_close},         \
       .sparse = true)                                                                              \
     X(GAUGE, buffer_waiting, "ocache_buffer_waiting", "Operations waiting for a buffer.")          \
     X(COUNTER, buffer_waits, "ocache_buffer_waits_total",                                          \
@@ -355,6 +371,16 @@ enum oc_svc_routed {
     OC_SVC_ROUTE_HOPS,
     OC_SVC_ROUTE_NOBODY,
     OC_SVC_ROUTE_FAILED,
+};
+
+/* Why a connection on the Redis port was closed. */
+enum oc_svc_resp_close {
+    OC_SVC_RESP_PROTOCOL,
+    OC_SVC_RESP_HANDSHAKE,
+    OC_SVC_RESP_STALLED,
+    OC_SVC_RESP_IDLE,
+    OC_SVC_RESP_MEMORY,
+    OC_SVC_RESP_BROKEN, /* a read failed in the middle of a value */
 };
 
 struct oc_svc;

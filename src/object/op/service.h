@@ -116,7 +116,7 @@ struct oc_svc {
     struct oc_rpc_server *rpc;        /* for the metrics page; NULL until attached */
     struct oc_membership *membership; /* NULL: none, or no longer */
     bool clustered;
-    const struct oc_listener *listeners[2];
+    const struct oc_listener *listeners[3];
     _Atomic uint64_t load_ms;      /* set when the load has ended */
     _Atomic uint64_t load_keys;    /* that it found */
     _Atomic int load;              /* enum oc_svc_load */

@@ -1,0 +1,120 @@
+/* Requests of the Redis protocol, which are the same in RESP2 and RESP3: an array of bulk strings,
+ * or an inline command (one line of words). Also its integers and glob patterns. */
+#ifndef OC_CODEC_RESP_H
+#define OC_CODEC_RESP_H
+
+#include "base/span.h"
+
+#define OC_RESP_ARGS_MAX   (1u << 20)
+#define OC_RESP_INLINE_MAX ((size_t)64 << 10)
+/* An inline command is rewritten as bulk strings: at worst 2 bytes become 11. */
+#define OC_RESP_SCRATCH_BYTES (6 * OC_RESP_INLINE_MAX)
+
+/* The commands that a node knows: identifier, name, and arity as COMMAND reports it. The arity
+ * counts the name, and a negative one is a minimum. Those that take keys come before SCAN. */
+#define OC_RESP_COMMANDS(X)                                                                        \
+    X(GET, "get", 2)                                                                               \
+    X(SET, "set", -3)                                                                              \
+    X(MGET, "mget", -2)                                                                            \
+    X(DEL, "del", -2)                                                                              \
+    X(SETEX, "setex", 4)                                                                           \
+    X(EXISTS, "exists", -2)                                                                        \
+    X(EXPIRE, "expire", -3)                                                                        \
+    X(MSET, "mset", -3)                                                                            \
+    X(SETNX, "setnx", 3)                                                                           \
+    X(PSETEX, "psetex", 4)                                                                         \
+    X(UNLINK, "unlink", -2)                                                                        \
+    X(TTL, "ttl", 2)                                                                               \
+    X(PTTL, "pttl", 2)                                                                             \
+    X(PEXPIRE, "pexpire", -3)                                                                      \
+    X(PERSIST, "persist", 2)                                                                       \
+    X(GETRANGE, "getrange", 4)                                                                     \
+    X(STRLEN, "strlen", 2)                                                                         \
+    X(TYPE, "type", 2)                                                                             \
+    X(SCAN, "scan", -2)                                                                            \
+    X(DBSIZE, "dbsize", 1)                                                                         \
+    X(PING, "ping", -1)                                                                            \
+    X(HELLO, "hello", -1)                                                                          \
+    X(AUTH, "auth", -2)                                                                            \
+    X(CLIENT, "client", -2)                                                                        \
+    X(SELECT, "select", 2)                                                                         \
+    X(INFO, "info", -1)                                                                            \
+    X(ECHO, "echo", 2)                                                                             \
+    X(COMMAND, "command", -1)                                                                      \
+    X(CONFIG, "config", -2)                                                                        \
+    X(QUIT, "quit", -1)                                                                            \
+    X(MULTI, "multi", 1)                                                                           \
+    X(EXEC, "exec", 1)                                                                             \
+    X(DISCARD, "discard", 1)
+
+#define OC_RESP_COMMAND_ID(id, name, arity) OC_RESP_##id,
+enum oc_resp_command { OC_RESP_COMMANDS(OC_RESP_COMMAND_ID) OC_RESP_UNKNOWN };
+
+enum oc_resp_command oc_resp_command_find(struct oc_span name); /* in any case */
+const char *oc_resp_command_name(enum oc_resp_command command);
+int oc_resp_command_arity(enum oc_resp_command command);
+
+/* Arguments that the parser has checked. */
+struct oc_resp_args {
+    const uint8_t *p;
+    uint32_t left;
+};
+
+/* Takes the next argument. Empty if none is left. */
+static inline struct oc_span oc_resp_next(struct oc_resp_args *args) {
+    size_t len = 0;
+
+    if (args->left == 0) {
+        return OC_SPAN_EMPTY;
+    }
+    const uint8_t *p = args->p + 1;
+
+    for (; *p != '\r'; p++) {
+        len = len * 10 + (size_t)(*p - '0');
+    }
+    args->p = p + 2 + len + 2;
+    args->left--;
+    return oc_span(p + 2, len);
+}
+
+/* How far one request was checked. All zero before each request. */
+struct oc_resp_parser {
+    size_t at, args_at;
+    uint32_t count, seen;
+    bool counted; /* the array's header was read */
+    bool skipped; /* the input begins with the line end after a skipped argument */
+};
+
+enum oc_resp_status { OC_RESP_WHOLE, OC_RESP_PARTIAL, OC_RESP_BAD };
+
+struct oc_resp_frame {
+    struct oc_resp_args args; /* those that are complete; none for an empty request */
+    size_t len;        /* WHOLE: of the request. PARTIAL with open_len: up to that argument */
+    uint32_t missing;  /* PARTIAL: arguments that are not complete, if that is known */
+    uint64_t open_len; /* PARTIAL: length of the first of them; 0 if it is not known */
+    const char *error; /* BAD; static */
+};
+
+/* Parses the request at the start of `input`. Call it again with the same bytes, and any that came
+ * since, at any address; it does not check an array's bytes twice. The arguments point into `input`
+ * or `scratch`, which has OC_RESP_SCRATCH_BYTES. A line of an HTTP request is BAD. */
+enum oc_resp_status oc_resp_parse(struct oc_resp_parser *p, struct oc_span input, uint8_t *scratch,
+                                  struct oc_resp_frame *ret);
+/* After PARTIAL with open_len: the caller consumes frame.len bytes and that argument itself. The
+ * next input begins after them, and the frame then has only the arguments that follow. */
+void oc_resp_skip(struct oc_resp_parser *p);
+
+/* A decimal integer without a plus sign, blanks or leading zeros. */
+bool oc_resp_integer(struct oc_span text, int64_t *ret);
+
+/* The bytes [*ret_begin, *ret_end) that GETRANGE selects from a value of `len` bytes. */
+void oc_resp_range(int64_t start, int64_t end, uint64_t len, uint64_t *ret_begin,
+                   uint64_t *ret_end);
+
+/* Glob patterns over bytes: `*`, `?`, `[a-z]`, `[^a]` and `\` to escape. The time is at most
+ * proportional to the product of both lengths. */
+bool oc_resp_glob_match(struct oc_span pattern, struct oc_span text);
+/* Writes the bytes that every match begins with; `dst` has room for pattern.len. */
+size_t oc_resp_glob_prefix(struct oc_span pattern, uint8_t *dst);
+
+#endif

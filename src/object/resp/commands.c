@@ -1,0 +1,151 @@
+/* The table of commands, and the checks that they share. */
+#include "object/resp/commands.h"
+
+#include "core/codec/pb.h"
+
+enum needs {
+    NEEDS_NOTHING,
+    NEEDS_LOGIN,
+    NEEDS_STORE, /* and a login */
+};
+
+static const struct {
+    oc_resp_handler *run;
+    enum needs needs;
+    bool alone; /* it waits until all earlier commands are done */
+} commands[OC_RESP_UNKNOWN] = {
+    [OC_RESP_GET] = {oc_resp_get, NEEDS_STORE, false},
+    [OC_RESP_MGET] = {oc_resp_mget, NEEDS_STORE, false},
+    [OC_RESP_GETRANGE] = {oc_resp_getrange, NEEDS_STORE, false},
+    [OC_RESP_EXISTS] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_STRLEN] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_TTL] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_PTTL] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_TYPE] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_SET] = {oc_resp_set, NEEDS_STORE, false},
+    [OC_RESP_SETNX] = {oc_resp_set, NEEDS_STORE, false},
+    [OC_RESP_SETEX] = {oc_resp_set, NEEDS_STORE, false},
+    [OC_RESP_PSETEX] = {oc_resp_set, NEEDS_STORE, false},
+    [OC_RESP_MSET] = {oc_resp_mset, NEEDS_STORE, false},
+    [OC_RESP_DEL] = {oc_resp_del, NEEDS_STORE, false},
+    [OC_RESP_UNLINK] = {oc_resp_del, NEEDS_STORE, false},
+    [OC_RESP_EXPIRE] = {oc_resp_expire, NEEDS_STORE, false},
+    [OC_RESP_PEXPIRE] = {oc_resp_expire, NEEDS_STORE, false},
+    [OC_RESP_PERSIST] = {oc_resp_persist, NEEDS_STORE, false},
+    [OC_RESP_SCAN] = {oc_resp_scan, NEEDS_STORE, true},
+    [OC_RESP_DBSIZE] = {oc_resp_dbsize, NEEDS_STORE, true},
+    [OC_RESP_PING] = {oc_resp_ping, NEEDS_STORE, false}, /* health checks wait for PONG */
+    [OC_RESP_HELLO] = {oc_resp_hello, NEEDS_NOTHING, true},
+    [OC_RESP_AUTH] = {oc_resp_auth, NEEDS_NOTHING, true},
+    [OC_RESP_QUIT] = {oc_resp_quit, NEEDS_NOTHING, false},
+    [OC_RESP_CLIENT] = {oc_resp_client, NEEDS_LOGIN, false},
+    [OC_RESP_SELECT] = {oc_resp_select, NEEDS_LOGIN, false},
+    [OC_RESP_ECHO] = {oc_resp_echo, NEEDS_LOGIN, false},
+    [OC_RESP_INFO] = {oc_resp_info, NEEDS_LOGIN, true},
+    [OC_RESP_COMMAND] = {oc_resp_command, NEEDS_LOGIN, false},
+    [OC_RESP_CONFIG] = {oc_resp_config, NEEDS_LOGIN, false},
+    [OC_RESP_MULTI] = {oc_resp_multi, NEEDS_LOGIN, false},
+    [OC_RESP_EXEC] = {oc_resp_multi, NEEDS_LOGIN, false},
+    [OC_RESP_DISCARD] = {oc_resp_multi, NEEDS_LOGIN, false},
+};
+
+bool oc_resp_refuse_arity(struct oc_resp_conn *c) {
+    return oc_resp_refuse(c, "ERR wrong number of arguments for '%s' command",
+                          oc_resp_command_name(c->command));
+}
+
+/* True: the command was refused. */
+static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
+    int arity = oc_resp_command_arity(c->command);
+
+    if (c->command == OC_RESP_UNKNOWN) {
+        return oc_resp_refuse(c, "ERR unknown command '%.*s', see COMMAND LIST for what OCache has",
+                              OC_RESP_QUOTE(name));
+    }
+    enum needs needs = commands[c->command].needs;
+
+    if (arity > 0 ? count != (uint32_t)arity : count < (uint32_t)-arity) {
+        return oc_resp_refuse_arity(c);
+    }
+    if (needs != NEEDS_NOTHING && !oc_resp_authenticated(c)) {
+        return oc_resp_refuse(c, "NOAUTH Authentication required.");
+    }
+    if (c->in_multi && commands[c->command].run != oc_resp_multi && c->command != OC_RESP_QUIT) {
+        return oc_resp_refuse(c, "ERR transactions are not supported: send the pipeline without "
+                                 "MULTI (in redis-py: transaction=False)");
+    }
+    const char *closed = needs == NEEDS_STORE ? oc_svc_closed_for_calls(c->svc) : NULL;
+
+    return closed != NULL &&
+           oc_resp_refuse(c, "%s %s",
+                          oc_svc_get_phase(c->svc) == OC_SVC_LOADING ? "LOADING" : "ERR", closed);
+}
+
+bool oc_resp_admit(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
+    c->command = oc_resp_command_find(name);
+    oc_metrics_inc(c->svc->metrics, OC_SVC_X_resp_commands, c->command);
+    c->admitted = !refuse(c, name, count);
+    return c->admitted;
+}
+
+bool oc_resp_execute(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_span name = oc_resp_next(&args);
+
+    if (!c->admitted) {
+        if (!oc_resp_may_start(c) || !oc_resp_check_login(c)) {
+            return false;
+        }
+        if (!oc_resp_admit(c, name, args.left + 1)) {
+            return true;
+        }
+    }
+    return !(commands[c->command].alone && c->first != NULL) && commands[c->command].run(c, args);
+}
+
+/* ---- keys ---- */
+
+bool oc_resp_check_key(struct oc_resp_conn *c, struct oc_span key) {
+    /* Keys are strings in gRPC and JSON: one that is not UTF-8 would break every list. */
+    return (key.len > 0 && key.len <= OC_KEY_MAX && oc_utf8_valid(key)) ||
+           !oc_resp_refuse(c, "ERR invalid key: a key is 1 to 65535 bytes of UTF-8");
+}
+
+bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args args, unsigned step,
+                        enum oc_right right) {
+    const struct oc_grant *grant = oc_resp_grant(c);
+
+    for (uint32_t i = 0; !c->checked && args.left > 0; i++) {
+        struct oc_span key = oc_resp_next(&args);
+
+        if (i % step != 0) {
+            continue;
+        }
+        if (!oc_resp_check_key(c, key)) {
+            return false;
+        }
+        if (!oc_grant_has(grant, right) || !oc_grant_covers(grant, key)) {
+            oc_svc_count(c->svc, OC_SVC_X_auth_denied, 1);
+            return !oc_resp_refuse(c, "NOPERM this token may not %s the key '%.*s'",
+                                   right == OC_RIGHT_READ ? "read" : "write", OC_RESP_QUOTE(key));
+        }
+    }
+    c->checked = true;
+    return true;
+}
+
+bool oc_resp_each_key(struct oc_resp_conn *c, struct oc_resp_args args,
+                      bool (*start)(struct oc_resp_conn *c, struct oc_resp_args *args)) {
+    const uint8_t *first = args.p;
+
+    if (c->resume_left > 0) {
+        args = (struct oc_resp_args){first + c->resume_at, c->resume_left};
+    }
+    while (args.left > 0) {
+        c->resume_at = (size_t)(args.p - first);
+        c->resume_left = args.left;
+        if (c->state == OC_RESP_CLOSED || !start(c, &args)) {
+            return false;
+        }
+    }
+    return true;
+}

@@ -1,0 +1,363 @@
+/* A connection's input, its sending, and its end. Commands run straight from the loop's read
+ * buffer; only what cannot run yet is copied. */
+#include <stdlib.h>
+
+#include "object/resp/commands.h"
+
+/* Of one command without a streamed value, and of the input that waits behind unread replies. */
+#define INPUT_MAX ((size_t)64 << 20)
+/* Of a command before authentication, and of the input that waits for operations. */
+#define INPUT_SMALL   ((size_t)16 << 10)
+#define STREAM_MIN    ((uint64_t)8 << 10) /* a longer value is not collected */
+#define UNCHARGED     ((uint64_t)64 << 10)
+#define STEPS_PER_RUN 4096u /* so that one backlog does not delay other connections */
+#define FIRST_WINDOW  16u
+
+static size_t backlog(const struct oc_resp_conn *c) {
+    return c->in.len - c->in_at;
+}
+
+void oc_resp_conn_dirty(struct oc_resp_conn *c) {
+    struct oc_resp_worker *w = c->w;
+
+    if (oc_list_empty(&c->dirty) && c->state != OC_RESP_CLOSED) {
+        oc_list_push_back(&w->dirty, &c->dirty);
+        if (w->hook_ns == oc_resp_now_ns(w)) {
+            oc_loop_again(w->svc->loop);
+        }
+    }
+}
+
+bool oc_resp_memory_short(const struct oc_resp_server *s) {
+    return atomic_load_explicit(&s->memory.used, memory_order_relaxed) > s->memory.limit / 2;
+}
+
+void oc_resp_count_close(struct oc_resp_conn *c, enum oc_svc_resp_close reason) {
+    oc_metrics_inc(c->svc->metrics, OC_SVC_X_resp_closed, reason);
+}
+
+/* ---- the end ---- */
+
+void oc_resp_conn_close(struct oc_resp_conn *c, bool reset) {
+    if (c->state != OC_RESP_CLOSED) {
+        c->state = OC_RESP_CLOSED;
+        oc_list_remove(&c->dirty);
+        oc_resp_cancel_all(c);
+        oc_tcp_close(c->tcp, reset);
+    }
+}
+
+static void on_closed(void *user) {
+    struct oc_resp_conn *c = user;
+    struct oc_resp_worker *w = c->w;
+
+    c->state = OC_RESP_CLOSED; /* also when the loop has closed it */
+    oc_resp_cancel_all(c);
+    oc_resp_free_all(c);
+    oc_resp_out_done(&c->out);
+    oc_resp_logout(c);
+    oc_list_remove(&c->dirty);
+    oc_list_remove(&c->link);
+    oc_buf_done(&c->in);
+    oc_budget_give(&w->server->memory, c->charged);
+    oc_svc_count(c->svc, OC_SVC_X_resp_connections, -1);
+    free(c->name);
+    free(c);
+    oc_resp_worker_conn_gone(w);
+}
+
+/* Replies with an error after the earlier replies, and closes. */
+static void give_up(struct oc_resp_conn *c, enum oc_svc_resp_close reason, const char *why) {
+    oc_resp_count_close(c, reason);
+    if (c->resume_left > 0 || (c->upload != NULL && !c->streaming)) { /* a command is half done */
+        oc_resp_conn_close(c, true);
+        return;
+    }
+    oc_resp_stream_abort(c);
+    (void)oc_resp_refuse(c, "ERR %s%s", reason == OC_SVC_RESP_PROTOCOL ? "Protocol error: " : "",
+                         why);
+    c->state = OC_RESP_FINISHING;
+    oc_resp_conn_dirty(c);
+}
+
+/* All replies are with the kernel. */
+static void finish(struct oc_resp_conn *c) {
+    if (c->input_ended || (oc_tcp_untaken(c->tcp) == 0 && c->active_ns != oc_resp_now_ns(c->w))) {
+        oc_resp_conn_close(c, false);
+        return;
+    }
+    c->state = OC_RESP_LINGERING;
+    c->closing_ns = oc_resp_now_ns(c->w);
+    oc_tcp_shutdown(c->tcp);
+    oc_tcp_read_start(c->tcp);
+}
+
+/* ---- input ---- */
+
+enum step { STEP_TAKEN, STEP_NEEDS_INPUT, STEP_BLOCKED };
+
+static void consume(struct oc_span *in, size_t len) {
+    *in = oc_span_part(*in, len, in->len - len);
+}
+
+static enum step step_value(struct oc_resp_conn *c, struct oc_span *in) {
+    size_t len = in->len < c->value_left ? in->len : (size_t)c->value_left;
+    size_t taken = oc_resp_stream_write(c, oc_span(in->p, len), c->value_left - len);
+
+    c->value_left -= taken;
+    consume(in, taken);
+    return taken < len ? STEP_BLOCKED : STEP_TAKEN;
+}
+
+static enum step step_partial(struct oc_resp_conn *c, struct oc_span *in,
+                              const struct oc_resp_frame *frame) {
+    uint64_t needed = frame->open_len > 0 ? frame->len + frame->open_len : in->len;
+
+    if (!oc_resp_authenticated(c) && !c->streaming && needed > INPUT_SMALL) {
+        give_up(c, OC_SVC_RESP_PROTOCOL, "unauthenticated bulk length");
+    } else if (frame->open_len > STREAM_MIN && !c->streaming && oc_resp_streams_next(c, frame)) {
+        if (!oc_resp_stream_begin(c, frame)) {
+            return STEP_BLOCKED;
+        }
+        c->streaming = true;
+        c->value_left = frame->open_len;
+        consume(in, frame->len);
+        oc_resp_skip(&c->parser);
+        return STEP_TAKEN;
+    } else if (needed > INPUT_MAX) {
+        give_up(c, OC_SVC_RESP_PROTOCOL, "a command is longer than 64 MiB, which only SET may be");
+    }
+    return STEP_NEEDS_INPUT;
+}
+
+static enum step step(struct oc_resp_conn *c, struct oc_span *in) {
+    struct oc_resp_frame frame;
+
+    if (c->value_left > 0) {
+        return step_value(c, in);
+    }
+    enum oc_resp_status status = oc_resp_parse(&c->parser, *in, c->w->scratch, &frame);
+
+    if (status == OC_RESP_BAD) {
+        give_up(c, OC_SVC_RESP_PROTOCOL, frame.error);
+        return STEP_NEEDS_INPUT;
+    }
+    if (status == OC_RESP_PARTIAL) {
+        return step_partial(c, in, &frame);
+    }
+    if (c->streaming) {
+        oc_resp_stream_end(c, frame.args);
+    } else if (frame.args.left > 0 && !oc_resp_execute(c, frame.args)) {
+        return STEP_BLOCKED;
+    }
+    c->streaming = c->admitted = c->checked = false;
+    c->resume_left = 0;
+    c->parser = (struct oc_resp_parser){0};
+    c->commands++;
+    consume(in, frame.len);
+    return STEP_TAKEN;
+}
+
+static bool starts_commands(struct oc_resp_conn *c) {
+    if (c->w->draining && c->state == OC_RESP_OPEN && !c->admitted && !c->streaming) {
+        c->state = OC_RESP_FINISHING;
+    }
+    return c->state == OC_RESP_OPEN && !c->out.failed;
+}
+
+/* Returns what is left of the input. */
+static struct oc_span run(struct oc_resp_conn *c, struct oc_span in) {
+    enum step last = STEP_TAKEN;
+
+    c->active_ns = oc_resp_now_ns(c->w);
+    for (unsigned n = 0; last == STEP_TAKEN && in.len > 0 && starts_commands(c); n++) {
+        if (n == STEPS_PER_RUN) {
+            c->blocked = true;
+            oc_resp_conn_dirty(c);
+            return in;
+        }
+        last = step(c, &in);
+    }
+    c->blocked = last == STEP_BLOCKED;
+    return c->state == OC_RESP_OPEN ? in : OC_SPAN_EMPTY;
+}
+
+static void drop_backlog(struct oc_resp_conn *c) {
+    oc_buf_done(&c->in);
+    c->in_at = 0;
+}
+
+static void run_backlog(struct oc_resp_conn *c) {
+    size_t left = run(c, oc_span(c->in.data + c->in_at, backlog(c))).len;
+
+    c->in_at = c->in.len - left;
+    if (left == 0) {
+        drop_backlog(c);
+    } else if (c->in_at >= left) {
+        memcpy(c->in.data, c->in.data + c->in_at, left);
+        c->in.len = left;
+        c->in_at = 0;
+    }
+}
+
+/* Charges the connection for its buffers. False: that would exceed the limit. */
+static bool charge(struct oc_resp_conn *c, size_t more) {
+    struct oc_budget *memory = &c->w->server->memory;
+    uint64_t held = c->in.len + more + c->out.used;
+    uint64_t due = held > UNCHARGED ? held - UNCHARGED : 0;
+
+    if (due > c->charged && !oc_budget_take(memory, due - c->charged)) {
+        return false;
+    }
+    if (due < c->charged) {
+        oc_budget_give(memory, c->charged - due);
+    }
+    c->charged = due;
+    return true;
+}
+
+static bool keep(struct oc_resp_conn *c, struct oc_span bytes) {
+    if (charge(c, bytes.len) && oc_buf_append(&c->in, bytes.p, bytes.len) == 0) {
+        return true;
+    }
+    give_up(c, OC_SVC_RESP_MEMORY, "too many requests at once: -receive-memory is used up");
+    return false;
+}
+
+/* A client that sends its whole pipeline before it reads would wait forever if we did not. */
+static bool wants_input(const struct oc_resp_conn *c) {
+    if (!c->blocked) {
+        return true;
+    }
+    bool read_ahead =
+        c->socket_full && oc_resp_authenticated(c) && !oc_resp_memory_short(c->w->server);
+
+    return backlog(c) < (read_ahead ? INPUT_MAX : INPUT_SMALL);
+}
+
+static void on_read(void *user, struct oc_span bytes) {
+    struct oc_resp_conn *c = user;
+
+    c->received += bytes.len;
+    oc_metrics_add(c->svc->metrics, OC_SVC_X_resp_bytes, 0, (int64_t)bytes.len);
+    if (c->state != OC_RESP_OPEN) {
+        return;
+    }
+    oc_resp_conn_dirty(c);
+    if (backlog(c) == 0) {
+        bytes = run(c, bytes);
+        if (bytes.len > 0) {
+            (void)keep(c, bytes); /* a failure was reported */
+        }
+    } else if (keep(c, bytes) && !c->blocked) {
+        run_backlog(c);
+    }
+    if (c->state == OC_RESP_OPEN && !wants_input(c)) {
+        oc_tcp_read_stop(c->tcp);
+    }
+}
+
+static void on_ended(void *user, int code) {
+    struct oc_resp_conn *c = user;
+
+    c->input_ended = true;
+    if (code != 0 || c->state == OC_RESP_LINGERING) {
+        oc_resp_conn_close(c, false);
+    }
+    oc_resp_conn_dirty(c);
+}
+
+/* ---- output ---- */
+
+static void on_drained(void *user) {
+    struct oc_resp_conn *c = user;
+
+    c->handshaking = c->socket_full = false;
+    oc_resp_conn_dirty(c);
+}
+
+static void send_replies(struct oc_resp_conn *c) {
+    int64_t n = oc_resp_out_send(&c->out, c->tcp);
+
+    if (n < 0) {
+        oc_resp_conn_close(c, true);
+        return;
+    }
+    c->sent += (uint64_t)n;
+    c->active_ns = oc_resp_now_ns(c->w);
+    oc_metrics_add(c->svc->metrics, OC_SVC_X_resp_bytes, 1, n);
+    c->socket_full = c->out.len > 0;
+    if (c->socket_full) {
+        oc_tcp_want_write(c->tcp);
+    }
+}
+
+void oc_resp_conn_turn(struct oc_resp_conn *c) {
+    bool was_full = c->out.len >= OC_RESP_SEND_AHEAD;
+
+    if (c->state != OC_RESP_OPEN) {
+        drop_backlog(c);
+        c->blocked = false;
+    } else if (c->blocked) {
+        run_backlog(c);
+    }
+    if (c->state != OC_RESP_CLOSED && (c->out.len > 0 || c->out.failed)) {
+        was_full = was_full || c->out.len >= OC_RESP_SEND_AHEAD;
+        send_replies(c);
+    }
+    if (c->state == OC_RESP_CLOSED) {
+        return;
+    }
+    if (c->blocked && was_full && !c->socket_full) {
+        oc_resp_conn_dirty(c);
+    }
+    if (c->first != NULL && c->first->is_get && c->first->paused &&
+        c->out.len < OC_RESP_SEND_AHEAD) {
+        c->first->paused = false;
+        oc_op_resume(&c->first->op);
+    }
+    if (c->state != OC_RESP_CLOSED && !charge(c, 0)) {
+        oc_resp_count_close(c, OC_SVC_RESP_MEMORY);
+        oc_resp_conn_close(c, true);
+    }
+    if (starts_commands(c) && c->input_ended && !c->blocked) {
+        oc_resp_stream_abort(c);
+        c->state = OC_RESP_FINISHING;
+    }
+    if (c->state == OC_RESP_FINISHING && c->first == NULL && c->out.len == 0) {
+        finish(c);
+    } else if (c->state == OC_RESP_FINISHING || (c->state == OC_RESP_OPEN && wants_input(c))) {
+        oc_tcp_read_start(c->tcp);
+    }
+}
+
+/* ---- the start ---- */
+
+void oc_resp_conn_new(struct oc_resp_worker *w, struct oc_tcp *tcp) {
+    static const struct oc_tcp_events events = {
+        .read = on_read, .drained = on_drained, .ended = on_ended, .closed = on_closed};
+    struct oc_svc *svc = w->server->svc;
+    struct oc_resp_conn *c = calloc(1, sizeof *c);
+
+    if (c == NULL || (svc->cfg.tls != NULL && oc_tcp_secure(tcp, svc->cfg.tls, NULL) != 0)) {
+        free(c);
+        oc_tcp_close(tcp, true);
+        return;
+    }
+    c->w = w;
+    c->svc = svc;
+    c->tcp = tcp;
+    c->id = atomic_fetch_add(&w->server->last_id, 1) + 1;
+    c->get_window = FIRST_WINDOW;
+    c->active_ns = c->anonymous_ns = oc_resp_now_ns(w);
+    c->handshaking = svc->cfg.tls != NULL;
+    oc_buf_init(&c->in, SIZE_MAX); /* wants_input and charge limit it */
+    oc_list_init(&c->dirty);
+    oc_list_push_back(&w->conns, &c->link);
+    oc_svc_count(svc, OC_SVC_X_resp_connections, 1);
+    oc_tcp_set_user(tcp, &events, c);
+    oc_tcp_read_start(tcp);
+    if (c->handshaking) {
+        oc_tcp_want_write(tcp);
+    }
+}

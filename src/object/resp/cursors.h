@@ -1,0 +1,25 @@
+/* The positions of SCANs in progress. Clients parse a cursor as an integer, and a position is a
+ * key, so the node remembers it. A scan may go on over any connection to this node. Thread-safe. */
+#ifndef OC_OBJECT_RESP_CURSORS_H
+#define OC_OBJECT_RESP_CURSORS_H
+
+#include "base/mem.h"
+
+#define OC_RESP_SCANS_MAX       16384u
+#define OC_RESP_SCANS_BYTES_MAX ((size_t)16 << 20)
+
+struct oc_resp_cursors;
+
+struct oc_resp_cursors *oc_resp_cursors_new(uint64_t seed); /* NULL when out of memory */
+void oc_resp_cursors_free(struct oc_resp_cursors *t);
+
+/* Appends the position to `ret`. OC_E_NOT_FOUND if the cursor is unknown. */
+int oc_resp_cursors_find(struct oc_resp_cursors *t, uint64_t cursor, struct oc_buf *ret);
+/* Returns the cursor, below 2^53, of the page after the one of `cursor` (0: the first page), or 0
+ * when out of memory. `cursor` stays valid for a retry; the earlier ones of its scan do not. At the
+ * limits, the scan that has paused longest is forgotten. */
+uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t cursor, struct oc_span position);
+/* The scan of `cursor` is complete, so it is the first to be forgotten. */
+void oc_resp_cursors_end(struct oc_resp_cursors *t, uint64_t cursor);
+
+#endif

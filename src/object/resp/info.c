@@ -1,0 +1,160 @@
+/* INFO, COMMAND and CONFIG GET: what clients and tools ask about the server. */
+#include <inttypes.h>
+
+#include "object/resp/commands.h"
+#include "server/build_info.h"
+
+#define INFO_MAX 4096u
+
+/* ---- INFO ---- */
+
+static bool is_wanted(struct oc_resp_args args, struct oc_span section) {
+    bool wanted = args.left == 0;
+
+    while (args.left > 0) {
+        struct oc_span name = oc_resp_next(&args);
+
+        wanted = wanted || oc_text_is(name, section) || oc_resp_is(name, "all") ||
+                 oc_resp_is(name, "default") || oc_resp_is(name, "everything");
+    }
+    return wanted;
+}
+
+/* Appends a section if it was asked for. All of them together fit in INFO_MAX. */
+#define SECTION(name, format, ...)                                                                 \
+    (void)(is_wanted(args, OC_SPAN_LIT(name)) &&                                                   \
+           oc_buf_printf(text, "%s# " name "\r\n" format, text->len > 0 ? "\r\n" : "",             \
+                         ##__VA_ARGS__))
+
+static void write_identity(const struct oc_resp_conn *c, struct oc_resp_args args,
+                           struct oc_buf *text) {
+    SECTION("Server",
+            "redis_version:" OC_RESP_REDIS_VERSION "\r\nserver_name:ocache\r\n"
+            "ocache_version:%s\r\nredis_mode:standalone\r\nuptime_in_seconds:%" PRIu64 "\r\n",
+            oc_build_version, (uint64_t)((oc_mono_ns() - c->w->server->started_ns) / OC_NS_PER_S));
+    SECTION("Persistence", "loading:%d\r\n", oc_svc_get_phase(c->svc) == OC_SVC_LOADING);
+    SECTION("Replication", "role:master\r\n");
+    SECTION("Cluster", "cluster_enabled:0\r\nocache_cluster_enabled:%d\r\n", c->svc->cluster);
+}
+
+static void write_figures(const struct oc_resp_conn *c, struct oc_resp_args args,
+                          struct oc_buf *text) {
+    struct oc_metrics *m = c->svc->metrics;
+    struct oc_objects_stats store = {0};
+    int64_t commands = 0;
+
+    if (atomic_load(&c->svc->load) == OC_SVC_LOADED) {
+        oc_objects_stats(c->svc->cfg.objects, &store);
+    }
+    for (uint32_t i = 0; i <= OC_RESP_UNKNOWN; i++) {
+        commands += oc_metrics_value(m, OC_SVC_X_resp_commands, i);
+    }
+    SECTION("Clients", "connected_clients:%" PRId64 "\r\n",
+            oc_metrics_value(m, OC_SVC_X_resp_connections, 0));
+    SECTION("Memory",
+            "used_memory:%" PRIu64 "\r\nused_disk:%" PRIu64 "\r\nmax_disk:%" PRIu64 "\r\n",
+            store.memory_used_bytes + store.index_bytes, store.physical_bytes, store.cap_bytes);
+    SECTION("Stats",
+            "total_connections_received:%" PRIu64 "\r\ntotal_commands_processed:%" PRId64 "\r\n"
+            "keyspace_hits:%" PRId64 "\r\nkeyspace_misses:%" PRId64 "\r\n"
+            "expired_keys:%" PRIu64 "\r\nevicted_keys:%" PRIu64 "\r\n",
+            atomic_load(&c->w->server->last_id), commands, oc_metrics_value(m, OC_SVC_X_hits, 0),
+            oc_metrics_value(m, OC_SVC_X_misses, 0), store.expired, store.evicted);
+    SECTION("Keyspace", "db0:keys=%" PRIu64 "\r\n", store.keys);
+}
+
+bool oc_resp_info(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_resp_out *out = oc_resp_reply(c);
+    struct oc_buf text;
+
+    oc_buf_init(&text, INFO_MAX);
+    write_identity(c, args, &text);
+    if (oc_grant_has(oc_resp_grant(c), OC_RIGHT_METRICS)) {
+        write_figures(c, args, &text);
+    }
+    if (c->resp3) { /* a verbatim string */
+        oc_resp_put_number(out, '=', (int64_t)text.len + 4);
+        oc_resp_put(out, "txt:");
+        oc_resp_put_bytes(out, oc_buf_span(&text));
+        oc_resp_put(out, "\r\n");
+    } else {
+        oc_resp_put_bulk(out, oc_buf_span(&text));
+    }
+    oc_buf_done(&text);
+    return true;
+}
+
+/* ---- COMMAND ---- */
+
+/* Name, arity, flags, first key, last key, and the step between keys. */
+static void put_description(struct oc_resp_out *out, enum oc_resp_command command) {
+    bool keyed = command < OC_RESP_SCAN;
+    int arity = oc_resp_command_arity(command);
+
+    oc_resp_put_number(out, '*', 6);
+    oc_resp_put_bulk(out, oc_span_str(oc_resp_command_name(command)));
+    oc_resp_put_number(out, ':', arity);
+    oc_resp_put_number(out, '*', 0);
+    oc_resp_put_number(out, ':', keyed);
+    oc_resp_put_number(out, ':', keyed && (arity == -2 || command == OC_RESP_MSET) ? -1 : keyed);
+    oc_resp_put_number(out, ':', command == OC_RESP_MSET ? 2 : keyed);
+}
+
+bool oc_resp_command(struct oc_resp_conn *c, struct oc_resp_args args) {
+    bool describe = args.left == 0;
+    struct oc_span what = oc_resp_next(&args);
+
+    if (oc_resp_is(what, "count") && args.left == 0) {
+        oc_resp_put_number(oc_resp_reply(c), ':', OC_RESP_UNKNOWN);
+        return true;
+    }
+    /* After this error for DOCS, valkey-cli uses its own help texts. */
+    if (!describe && (!oc_resp_is(what, "list") || args.left > 0)) {
+        return oc_resp_refuse(c, "ERR unknown subcommand '%.*s': COMMAND takes COUNT and LIST",
+                              OC_RESP_QUOTE(what));
+    }
+    struct oc_resp_out *out = oc_resp_reply(c);
+
+    oc_resp_put_number(out, '*', OC_RESP_UNKNOWN);
+    for (enum oc_resp_command command = 0; command < OC_RESP_UNKNOWN; command++) {
+        if (describe) {
+            put_description(out, command);
+        } else {
+            oc_resp_put_bulk(out, oc_span_str(oc_resp_command_name(command)));
+        }
+    }
+    return true;
+}
+
+/* ---- CONFIG GET ---- */
+
+bool oc_resp_config(struct oc_resp_conn *c, struct oc_resp_args args) {
+    static const char *const settings[][2] = {
+        {"save", ""}, {"appendonly", "yes"}, {"databases", "1"}};
+    bool wanted[OC_ARRAY_LEN(settings)] = {0};
+    unsigned count = 0;
+
+    if (!oc_resp_is(oc_resp_next(&args), "get") || args.left == 0) {
+        return oc_resp_refuse(c, "ERR only CONFIG GET is supported, with at least one name");
+    }
+    while (args.left > 0) {
+        struct oc_span pattern = oc_resp_next(&args);
+
+        for (size_t i = 0; i < OC_ARRAY_LEN(settings); i++) {
+            if (!wanted[i] && oc_resp_glob_match(pattern, oc_span_str(settings[i][0]))) {
+                wanted[i] = true;
+                count++;
+            }
+        }
+    }
+    struct oc_resp_out *out = oc_resp_reply(c);
+
+    oc_resp_put_map(out, c->resp3, count);
+    for (size_t i = 0; i < OC_ARRAY_LEN(settings); i++) {
+        if (wanted[i]) {
+            oc_resp_put_bulk(out, oc_span_str(settings[i][0]));
+            oc_resp_put_bulk(out, oc_span_str(settings[i][1]));
+        }
+    }
+    return true;
+}

@@ -1,0 +1,280 @@
+/* The queue of a connection's requests. They run concurrently, so that the writes of a pipeline
+ * share a commit and its gets share their waits for memory. Two rules keep the client's order: a
+ * request waits for earlier ones on its key unless all only read, and replies leave in order. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "object/resp/conn.h"
+
+#define WRITE_BYTES_MAX ((uint64_t)4 << 20) /* of the puts in progress */
+/* Many clients send a whole pipeline before they read, so commands with short replies go on. */
+#define REPLY_BYTES_MAX ((uint64_t)16 << 20)
+
+/* ---- starting ---- */
+
+bool oc_resp_may_start(const struct oc_resp_conn *c) {
+    if (c->barrier != NULL || c->depth >= OC_RESP_DEPTH || c->write_bytes >= WRITE_BYTES_MAX) {
+        return false;
+    }
+    return c->out.len < OC_RESP_SEND_AHEAD ||
+           (c->out.len < REPLY_BYTES_MAX && !oc_resp_memory_short(c->w->server));
+}
+
+void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *sink) {
+    struct oc_resp_conn *c = rq->conn;
+
+    oc_op_init(&rq->op, c->w->svc, sink);
+    rq->op.waiting = &c->waiting;
+    rq->op.grant = oc_resp_grant(c);
+}
+
+struct oc_resp_request *oc_resp_request_new(struct oc_resp_conn *c, enum oc_resp_reply reply,
+                                            const struct oc_op_sink *sink) {
+    struct oc_resp_request *rq = oc_pool_get_raw(&c->w->requests);
+
+    if (rq == NULL) {
+        c->out.failed = true;
+        return NULL;
+    }
+    memset(rq, 0, offsetof(struct oc_resp_request, op));
+    rq->conn = c;
+    rq->command = c->command;
+    rq->reply = reply;
+    rq->last = true;
+    rq->resp3 = c->resp3;
+    rq->began_ns = c->active_ns;
+    oc_resp_request_again(rq, sink);
+    *(c->first == NULL ? &c->first : &c->last->next) = rq;
+    c->last = rq;
+    c->depth++;
+    return rq;
+}
+
+static void release_key(struct oc_resp_request *rq) {
+    struct oc_resp_conn *c = rq->conn;
+
+    if (rq->access != OC_RESP_NO_KEY) {
+        c->in_use[rq->hash % OC_RESP_BUCKETS]--;
+        c->writes -= rq->access == OC_RESP_WRITE;
+        c->write_bytes -= rq->weight;
+        rq->access = OC_RESP_NO_KEY;
+    }
+    if (rq->key.len > sizeof rq->short_key) {
+        free((void *)(uintptr_t)rq->key.p);
+    }
+    rq->key = OC_SPAN_EMPTY;
+    if (c->barrier == rq) {
+        c->barrier = NULL;
+    }
+}
+
+/* A request that must be done first. If it is a write, it is the only one on that key. */
+static struct oc_resp_request *find_conflict(const struct oc_resp_conn *c, uint64_t hash,
+                                             enum oc_resp_access access) {
+    if ((access == OC_RESP_READ && c->writes == 0) || c->in_use[hash % OC_RESP_BUCKETS] == 0) {
+        return NULL;
+    }
+    for (struct oc_resp_request *rq = c->first; rq != NULL; rq = rq->next) {
+        if (rq->hash == hash && rq->access != OC_RESP_NO_KEY &&
+            (access == OC_RESP_WRITE || rq->access == OC_RESP_WRITE)) {
+            return rq;
+        }
+    }
+    return NULL;
+}
+
+struct oc_resp_request *oc_resp_request_for(struct oc_resp_conn *c, enum oc_resp_reply reply,
+                                            const struct oc_op_sink *sink, struct oc_span key,
+                                            enum oc_resp_access access, bool replaces) {
+    if (!oc_resp_may_start(c)) {
+        return NULL;
+    }
+    uint64_t hash = oc_hash_seeded(key, c->w->server->hash_seed);
+    struct oc_resp_request *earlier = find_conflict(c, hash, access);
+
+    /* A cancelled local put is dropped or is in an earlier commit. One that was sent to another
+     * node could arrive after its successor. */
+    if (earlier != NULL && !(replaces && earlier->replaceable && !c->svc->cluster &&
+                             oc_span_equal(earlier->key, key))) {
+        return NULL;
+    }
+    struct oc_resp_request *rq = oc_resp_request_new(c, reply, sink);
+
+    if (rq == NULL) {
+        return NULL;
+    }
+    if (earlier != NULL) {
+        oc_op_cancel(&earlier->op);
+        release_key(earlier);
+        rq->replaced = earlier;
+    }
+    rq->hash = hash;
+    rq->access = access;
+    c->in_use[hash % OC_RESP_BUCKETS]++;
+    c->writes += access == OC_RESP_WRITE;
+    return rq;
+}
+
+bool oc_resp_keep_key(struct oc_resp_request *rq, struct oc_span key) {
+    uint8_t *copy = rq->short_key;
+
+    if (key.len > sizeof rq->short_key && (copy = malloc(key.len)) == NULL) {
+        oc_resp_fail_text(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
+        return false;
+    }
+    rq->key = oc_span(memcpy(copy, key.p, key.len), key.len);
+    return true;
+}
+
+/* ---- replying ---- */
+
+static void request_free(struct oc_resp_request *rq) {
+    struct oc_resp_conn *c = rq->conn;
+
+    c->depth--;
+    c->gets -= rq->is_get;
+    free(rq->scan);
+    oc_pool_put(&c->w->requests, rq);
+}
+
+#define METHOD_ROW(id, name, arity) {.path = "/resp/" #id},
+
+static void observe(const struct oc_resp_request *rq, int code) {
+    static const struct oc_method methods[] = {OC_RESP_COMMANDS(METHOD_ROW)};
+    const struct oc_resp_conn *c = rq->conn;
+    const struct oc_svc_config *cfg = &c->svc->cfg;
+    uint64_t duration_ns = oc_resp_now_ns(c->w) - rq->began_ns;
+
+    oc_metrics_observe(c->svc->metrics, OC_SVC_X_resp_duration, 0, duration_ns);
+    if (code != 0) {
+        oc_svc_count(c->svc, OC_SVC_X_resp_errors, 1);
+    }
+    if (cfg->on_call != NULL) {
+        cfg->on_call(cfg->on_call_user, &methods[rq->command], oc_tcp_peer(c->tcp), code,
+                     duration_ns);
+    }
+}
+
+/* Adds the first request, which is done, to the reply of its command. */
+static void add_to_reply(struct oc_resp_conn *c, struct oc_resp_request *rq) {
+    if (rq->out.cap > 0 || rq->out.refs_cap > 0 || rq->out.failed) {
+        if (rq->reply == OC_RESP_REPLY_BYTES || c->code == 0) {
+            oc_resp_out_move(rq->reply == OC_RESP_REPLY_BYTES ? &c->out : &c->error, &rq->out);
+        }
+        oc_resp_out_done(&rq->out);
+    }
+    c->code = c->code != 0 ? c->code : rq->code;
+    c->sum += rq->number;
+    if (!rq->last) {
+        return;
+    }
+    if (rq->reply != OC_RESP_REPLY_BYTES && c->code != 0) {
+        oc_resp_out_move(&c->out, &c->error);
+    } else if (rq->reply == OC_RESP_REPLY_SUM) {
+        oc_resp_put_number(&c->out, ':', c->sum);
+    } else if (rq->reply == OC_RESP_REPLY_OK && c->sum > 0) {
+        oc_resp_put(&c->out, "+OK\r\n");
+    } else if (rq->reply == OC_RESP_REPLY_OK) {
+        oc_resp_put_null(&c->out, rq->resp3);
+    }
+    observe(rq, c->code);
+    c->code = 0;
+    c->sum = 0;
+}
+
+void oc_resp_settle(struct oc_resp_conn *c) {
+    struct oc_resp_request *rq;
+
+    if (c->state == OC_RESP_CLOSED) {
+        return;
+    }
+    while ((rq = c->first) != NULL && rq->done && rq != c->upload) {
+        c->first = rq->next;
+        add_to_reply(c, rq);
+        request_free(rq);
+    }
+    if (rq != NULL && rq->begun && !rq->unsized) { /* from now on it writes there itself */
+        oc_resp_out_move(&c->out, &rq->out);
+    }
+    oc_resp_conn_dirty(c);
+}
+
+void oc_resp_done(struct oc_resp_request *rq, int64_t number) {
+    struct oc_resp_conn *c = rq->conn;
+
+    for (struct oc_resp_request *each = rq; each != NULL; each = each->replaced) {
+        release_key(each);
+        each->number = number;
+        each->paused = false;
+        each->done = true;
+    }
+    oc_resp_settle(c);
+}
+
+void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result) {
+    int shown = result->text.len < 400 ? (int)result->text.len : 400;
+    const char *text = shown > 0 ? (const char *)result->text.p : "";
+    char line[448];
+
+    if (result->code == OC_E_PERMISSION) {
+        (void)snprintf(line, sizeof line, "NOPERM %.*s", shown, text);
+    } else {
+        (void)snprintf(line, sizeof line, "ERR %s: %.*s", oc_err_name(result->code), shown, text);
+    }
+    for (struct oc_resp_request *each = rq; each != NULL; each = each->replaced) {
+        oc_resp_out_done(&each->out);
+        oc_resp_put_error(&each->out, oc_span_str(line));
+        each->code = result->code;
+    }
+    oc_resp_done(rq, 0);
+}
+
+void oc_resp_fail_text(struct oc_resp_request *rq, int code, const char *text) {
+    oc_resp_fail(rq, &(struct oc_op_result){.code = code, .text = oc_span_str(text)});
+}
+
+struct oc_resp_out *oc_resp_reply(struct oc_resp_conn *c) {
+    struct oc_resp_request *rq =
+        c->first == NULL ? NULL : oc_resp_request_new(c, OC_RESP_REPLY_BYTES, NULL);
+
+    if (rq == NULL) {
+        return &c->out;
+    }
+    rq->last = false;
+    rq->done = true;
+    return &rq->out;
+}
+
+bool oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...) {
+    char line[448];
+    va_list args;
+
+    va_start(args, format);
+    (void)vsnprintf(line, sizeof line, format, args);
+    va_end(args);
+    oc_resp_put_error(oc_resp_reply(c), oc_span_str(line));
+    oc_svc_count(c->svc, OC_SVC_X_resp_errors, 1);
+    return true;
+}
+
+/* ---- closing ---- */
+
+void oc_resp_cancel_all(struct oc_resp_conn *c) {
+    for (struct oc_resp_request *rq = c->first; rq != NULL; rq = rq->next) {
+        oc_op_cancel(&rq->op);
+    }
+}
+
+void oc_resp_free_all(struct oc_resp_conn *c) {
+    while (c->first != NULL) {
+        struct oc_resp_request *rq = c->first;
+
+        c->first = rq->next;
+        release_key(rq);
+        oc_resp_out_done(&rq->out);
+        request_free(rq);
+    }
+    oc_resp_out_done(&c->error);
+}

@@ -1,0 +1,225 @@
+/* The commands that concern the connection itself. */
+#include <stdlib.h>
+
+#include "object/resp/commands.h"
+
+#define NAME_MAX_BYTES 256u
+
+static bool reply_ok(struct oc_resp_conn *c) {
+    oc_resp_put(oc_resp_reply(c), "+OK\r\n");
+    return true;
+}
+
+/* ---- tokens ---- */
+
+void oc_resp_logout(struct oc_resp_conn *c) {
+    if (c->login != NULL) {
+        explicit_bzero(c->login->token, sizeof c->login->token);
+        free(OC_TAKE(c->login));
+        c->anonymous_ns = c->active_ns;
+    }
+}
+
+bool oc_resp_check_login(struct oc_resp_conn *c) {
+    struct oc_resp_login *login = c->login;
+    uint64_t generation = login != NULL ? oc_auth_generation(c->svc->cfg.auth) : 0;
+
+    if (login == NULL || login->generation == generation) {
+        return true;
+    }
+    if (c->first != NULL) { /* they point to the grant */
+        return false;
+    }
+    login->generation = generation;
+    if (!oc_auth_grant(c->svc->cfg.auth, oc_span(login->token, login->token_len), &login->grant)) {
+        oc_resp_logout(c);
+    }
+    return true;
+}
+
+/* False: the command was refused, and an earlier login stays. */
+static bool log_in(struct oc_resp_conn *c, struct oc_span token) {
+    struct oc_auth *auth = c->svc->cfg.auth;
+    uint64_t generation = oc_auth_generation(auth);
+    struct oc_grant grant;
+
+    if (!oc_auth_grant(auth, token, &grant) || token.len > OC_AUTH_TOKEN_MAX) {
+        return !oc_resp_refuse(c, "WRONGPASS invalid username-password pair or user is disabled.");
+    }
+    if (c->login == NULL && (c->login = malloc(sizeof *c->login)) == NULL) {
+        return !oc_resp_refuse(c, "ERR %s", oc_svc_no_memory);
+    }
+    c->login->grant = grant;
+    c->login->generation = generation;
+    c->login->token_len = token.len;
+    memcpy(c->login->token, token.p, token.len);
+    return true;
+}
+
+bool oc_resp_auth(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (args.left > 2) {
+        return oc_resp_refuse(c, OC_RESP_SYNTAX);
+    }
+    if (c->svc->cfg.auth == NULL) {
+        return args.left == 2 ? reply_ok(c)
+                              : oc_resp_refuse(c, "ERR AUTH <password> called without any password "
+                                                  "configured: this node has no -auth-token-file");
+    }
+    if (args.left == 2) {
+        (void)oc_resp_next(&args); /* tokens have no user name */
+    }
+    return !log_in(c, oc_resp_next(&args)) || reply_ok(c);
+}
+
+/* ---- HELLO and CLIENT ---- */
+
+/* False: the command was refused. */
+static bool set_name(struct oc_resp_conn *c, struct oc_span name) {
+    for (size_t i = 0; i < name.len; i++) {
+        if (name.p[i] <= ' ' || name.p[i] > '~') {
+            return !oc_resp_refuse(
+                c, "ERR Client names cannot contain spaces, newlines or special characters.");
+        }
+    }
+    if (name.len > NAME_MAX_BYTES) {
+        return !oc_resp_refuse(c, "ERR a client name has at most %u bytes", NAME_MAX_BYTES);
+    }
+    free(c->name);
+    c->name = name.len > 0 ? strndup((const char *)name.p, name.len) : NULL;
+    return true;
+}
+
+static void put_pair(struct oc_resp_out *out, const char *name, const char *value) {
+    oc_resp_put_bulk(out, oc_span_str(name));
+    oc_resp_put_bulk(out, oc_span_str(value));
+}
+
+static void reply_hello(struct oc_resp_conn *c) {
+    struct oc_resp_out *out = oc_resp_reply(c);
+
+    oc_resp_put_map(out, c->resp3, 7);
+    put_pair(out, "server", "ocache");
+    put_pair(out, "version", OC_RESP_REDIS_VERSION);
+    oc_resp_put_bulk(out, OC_SPAN_LIT("proto"));
+    oc_resp_put_number(out, ':', c->resp3 ? 3 : 2);
+    oc_resp_put_bulk(out, OC_SPAN_LIT("id"));
+    oc_resp_put_number(out, ':', (int64_t)c->id);
+    put_pair(out, "mode", "standalone"); /* also in a cluster: clients need not route */
+    put_pair(out, "role", "master");
+    oc_resp_put_bulk(out, OC_SPAN_LIT("modules"));
+    oc_resp_put_number(out, '*', 0);
+}
+
+bool oc_resp_hello(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_span token = OC_SPAN_EMPTY, name = OC_SPAN_EMPTY;
+    int64_t version = c->resp3 ? 3 : 2;
+
+    if (args.left > 0 && !oc_resp_integer(oc_resp_next(&args), &version)) {
+        return oc_resp_refuse(c, "ERR Protocol version is not an integer or out of range");
+    }
+    if (version != 2 && version != 3) {
+        return oc_resp_refuse(c, "NOPROTO unsupported protocol version");
+    }
+    while (args.left > 0) {
+        struct oc_span option = oc_resp_next(&args);
+
+        if (oc_resp_is(option, "auth") && args.left >= 2) {
+            (void)oc_resp_next(&args); /* tokens have no user name */
+            token = oc_resp_next(&args);
+        } else if (oc_resp_is(option, "setname") && args.left >= 1) {
+            name = oc_resp_next(&args);
+        } else {
+            return oc_resp_refuse(c, "ERR Syntax error in HELLO option '%.*s'",
+                                  OC_RESP_QUOTE(option));
+        }
+    }
+    if (token.p != NULL && c->svc->cfg.auth != NULL && !log_in(c, token)) {
+        return true;
+    }
+    if (!oc_resp_authenticated(c)) {
+        return oc_resp_refuse(c, "NOAUTH HELLO must be called with the client already "
+                                 "authenticated, or as HELLO <proto> AUTH default <token>");
+    }
+    if (name.p == NULL || set_name(c, name)) {
+        c->resp3 = version == 3;
+        reply_hello(c);
+    }
+    return true;
+}
+
+bool oc_resp_client(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_span what = oc_resp_next(&args);
+
+    if (oc_resp_is(what, "setinfo") && args.left == 2) {
+        return reply_ok(c);
+    }
+    if (oc_resp_is(what, "setname") && args.left == 1) {
+        return !set_name(c, oc_resp_next(&args)) || reply_ok(c);
+    }
+    if (oc_resp_is(what, "id") && args.left == 0) {
+        oc_resp_put_number(oc_resp_reply(c), ':', (int64_t)c->id);
+    } else if (!oc_resp_is(what, "getname") || args.left != 0) {
+        return oc_resp_refuse(c,
+                              "ERR unknown subcommand or wrong number of arguments for '%.*s': "
+                              "CLIENT takes ID, GETNAME, SETNAME and SETINFO",
+                              OC_RESP_QUOTE(what));
+    } else if (c->name != NULL) {
+        oc_resp_put_bulk(oc_resp_reply(c), oc_span_str(c->name));
+    } else {
+        oc_resp_put_null(oc_resp_reply(c), c->resp3);
+    }
+    return true;
+}
+
+/* ---- the rest ---- */
+
+bool oc_resp_select(struct oc_resp_conn *c, struct oc_resp_args args) {
+    int64_t index;
+
+    if (!oc_resp_integer(oc_resp_next(&args), &index)) {
+        return oc_resp_refuse(c, OC_RESP_NOT_INTEGER);
+    }
+    return index == 0 ? reply_ok(c)
+                      : oc_resp_refuse(c, "ERR DB index is out of range: there is only database 0");
+}
+
+bool oc_resp_echo(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (c->first != NULL) { /* only the connection's own queue counts against its memory */
+        return false;
+    }
+    oc_resp_put_bulk(&c->out, oc_resp_next(&args));
+    return true;
+}
+
+bool oc_resp_ping(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (args.left > 0) {
+        return args.left == 1 ? oc_resp_echo(c, args) : oc_resp_refuse_arity(c);
+    }
+    oc_resp_put(oc_resp_reply(c), "+PONG\r\n");
+    return true;
+}
+
+bool oc_resp_quit(struct oc_resp_conn *c, struct oc_resp_args args) {
+    (void)args; /* ignored, as by Redis */
+    c->state = OC_RESP_FINISHING;
+    return reply_ok(c);
+}
+
+/* Clients send a whole transaction at once. If MULTI itself failed, its commands would run one by
+ * one while the client reports an error. So it succeeds, and all that follow are refused. */
+bool oc_resp_multi(struct oc_resp_conn *c, struct oc_resp_args args) {
+    bool was_in_multi = c->in_multi;
+
+    (void)args; /* there are none */
+    c->in_multi = c->command == OC_RESP_MULTI;
+    if (c->in_multi) {
+        return was_in_multi ? oc_resp_refuse(c, "ERR MULTI calls can not be nested") : reply_ok(c);
+    }
+    if (!was_in_multi) {
+        return oc_resp_refuse(c, "ERR %s without MULTI",
+                              c->command == OC_RESP_EXEC ? "EXEC" : "DISCARD");
+    }
+    return c->command == OC_RESP_DISCARD
+               ? reply_ok(c)
+               : oc_resp_refuse(c, "EXECABORT Transaction discarded: they are not supported.");
+}

@@ -1,0 +1,421 @@
+"""The Redis port's commands, on one node and in clusters: beside a real Valkey, and with real clients."""
+
+import contextlib
+import json
+import random
+import subprocess
+import time
+
+import pytest
+import redis
+from cluster import LONG_LEASE, Member, all_see, free_ports, stop_all
+from golang import go_install
+from harness import ROOT, Node, http_get, pattern, wait_for
+from resp import PORT, TIMEOUT_S, Conn, Error, encode, valkey
+
+CLUSTERS = {"ring": ("-rejoin", "keep"), "replicas": ("-replication-factor", "2")}
+
+
+@pytest.fixture(
+    scope="module",
+    params=["alone", *(pytest.param(c, marks=pytest.mark.cluster) for c in CLUSTERS)],
+)
+def nodes(request, tmp_path_factory):
+    tmp = tmp_path_factory.mktemp("resp")
+    if request.param == "alone":
+        made = [Node(tmp, *PORT)]
+    else:
+        ports = free_ports(3)
+        args = (*PORT, *LONG_LEASE, "-workers", "1", *CLUSTERS[request.param])
+        made = [
+            Member(tmp / str(p), f"n{p}", p, [o for o in ports if o != p], *args) for p in ports
+        ]
+    try:
+        for n in made:
+            n.start(wait_ready=False)
+        for n in made:
+            wait_for(n.ready, 90, "readiness")
+        if len(made) > 1:
+            all_see(made, active=len(made))
+        yield made
+        stop_all(made)
+    finally:
+        for n in made:
+            n.close()
+
+
+@pytest.fixture
+def c(nodes):
+    with Conn(nodes[0].resp_port) as conn:
+        yield conn
+
+
+@pytest.fixture
+def key(request):
+    return request.node.originalname + str(random.getrandbits(32)) + "/"
+
+
+@pytest.fixture(scope="module")
+def valkey_port(tmp_path_factory):
+    (port,) = free_ports(1)
+    command = [valkey("server"), "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+
+    def listens():
+        with contextlib.suppress(OSError), Conn(port):
+            return True
+
+    with subprocess.Popen(
+        ["setpriv", "--pdeathsig", "KILL", *command],
+        cwd=tmp_path_factory.mktemp("valkey"),
+        stdout=subprocess.DEVNULL,
+    ) as process:
+        try:
+            wait_for(listens, what="Valkey")
+            yield port
+        finally:
+            process.kill()
+
+
+@pytest.fixture
+def theirs(valkey_port):
+    with Conn(valkey_port) as conn:
+        yield conn
+
+
+# ---- beside Valkey ----
+
+# Inline commands; @ stands for the test's key prefix.
+SCRIPT = r"""
+PING
+ping hello
+PING a b
+ECHO "a\x41\n\""
+echo 'it\'s \n'
+ECHO ""
+GET @a
+GET
+GET @a @b
+SET @a 1 XX
+SET @a 1 nx
+SET @a 2 NX
+SET @a 3 XX
+SET @a 4 NX XX
+SET @a 4 EX
+SET @a 4 EX 0
+SET @a 4 PX -1
+SET @a 4 EX x
+SET @a 4 EX 1.5
+SET @a 4 EX 9223372036854775807
+SET @a 4 EX 1000 PX 1000
+SET @a 4 what
+GET @a
+SETNX @a 5
+SETNX @b 5
+SETEX @c 0 v
+PSETEX @c x v
+SETEX @c 10000 v
+PERSIST @c
+PERSIST @c
+PERSIST @none
+TTL @c
+PTTL @c
+TTL @none
+PTTL @none
+EXPIRE @c 10000
+SET @c plain
+TTL @c
+EXPIRE @none 10
+EXPIRE @c x
+EXPIRE @c 9223372036854775807
+PEXPIRE @c 0
+EXPIRE @c -1
+MSET @a 1 @b
+MSET @a 1 @b "" @a 2
+MGET @a @none @b @a
+EXISTS @a @none @b @a
+STRLEN @a
+STRLEN @b
+STRLEN @none
+TYPE @a
+TYPE @none
+GETRANGE @none 0 -1
+GETRANGE @a x 1
+DEL @a @a @none
+UNLINK @b @a
+SELECT 0
+SELECT x
+SCAN x
+SCAN 0 COUNT 0
+SCAN 0 COUNT x
+SCAN 0 MATCH
+CLIENT GETNAME
+CLIENT SETNAME "a b"
+CLIENT SETNAME me
+CLIENT GETNAME
+HELLO 4
+HELLO x
+EXEC
+DISCARD
+MULTI
+DISCARD
+"""
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_replies_are_valkeys_byte_for_byte(c, theirs, key, protocol):
+    lines = SCRIPT.strip().replace("@", key).encode().split(b"\n")
+    replies = []
+    for conn in (c, theirs):
+        conn("HELLO", protocol)
+        conn.send(b"\r\n".join(lines) + b"\r\nQUIT\n")
+        replies.append(conn.rest().split(b"\r\n"))
+    assert len(replies[0]) > len(lines)
+    assert replies[0] == replies[1]
+
+
+def test_ranges_are_valkeys(c, theirs, key):
+    commands = []
+    for n, size in enumerate((0, 1, 5, 5, 5, 300_000)):
+        ends = sorted({0, 1, -1, -2, 3, size - 1, size, -size, -size - 1, 2**63 - 1, -(2**63)})
+        commands += [("SET", f"{key}{n}", pattern(size + 8)[8:])]
+        commands += [("GETRANGE", f"{key}{n}", start, end) for start in ends for end in ends]
+    for command, ours, expected in zip(
+        commands, c.pipeline(commands), theirs.pipeline(commands), strict=True
+    ):
+        assert ours == expected, command[2:]
+
+
+def test_patterns_match_as_in_valkey(c, theirs, key):
+    names = ["a", "b", "ab", "abc", "abab", "a*", "a?", "a]", "a-", "a\\", "é", "ê", "a/b", "[a]"]
+    for conn in (c, theirs):
+        assert conn("MSET", *(x for name in names for x in (key + name, 1))) == "OK"
+    globs = r"* a a* *b *ab ? ?? a?c [ab] [^a] [b-a]* a\* a[*?] a[\]] \[a\] a[ [a [] a\ **a**b é* a*/* *[^b] z*"
+    for glob in [*(g.encode() for g in globs.split()), b"\xc3*", b"\xff*"]:
+        match = ("MATCH", key.encode() + glob, "COUNT", 5)
+        assert sorted(c.scan(*match)) == sorted(theirs.scan(*match[:2])), glob
+
+
+def test_a_random_pipeline_has_the_effect_of_its_order(c, theirs, key):
+    rng = random.Random(16)
+
+    def command(n):
+        k, other = key + str(rng.randrange(12)), key + str(rng.randrange(12))
+        value = pattern(rng.choices([10, 3000, 20_000, 300_000], [60, 5, 3, 1])[0], n) + b"%d" % n
+        return rng.choice(
+            [
+                *[("SET", k, value), ("GET", k)] * 4,
+                ("SET", k, value, rng.choice(["NX", "XX"])),
+                ("SETEX", k, 10000, value),
+                ("MSET", k, value, other, n),
+                ("MGET", k, other, k),
+                ("DEL", k, other),
+                ("EXISTS", k, other),
+                ("STRLEN", k),
+                ("EXPIRE", k, 10000),
+                ("PERSIST", k),
+                ("PING",),
+            ]
+        )
+
+    commands = [command(n) for n in range(1500)]
+    for n, (ours, expected) in enumerate(
+        zip(c.pipeline(commands), theirs.pipeline(commands), strict=True)
+    ):
+        assert ours == expected, (n, commands[n][:2])
+
+
+# ---- what differs from Valkey, or only we have ----
+
+
+def test_any_node_and_any_protocol_sees_a_key(nodes, c, key):
+    keys = [f"{key}{i}" for i in range(700)]  # more than a connection runs at once
+    before = c("DBSIZE")
+    assert c("MSET", *(x for k in keys for x in (k, k))) == "OK"
+    assert c("DBSIZE") == before + len(keys)
+    with Conn(nodes[-1].resp_port) as other, nodes[-1].client() as grpc:
+        assert other("MGET", *keys) == [k.encode() for k in keys]
+        assert other.scan("MATCH", key + "*", "COUNT", 64) == sorted(k.encode() for k in keys)
+        assert other.scan("MATCH", key + "*", "TYPE", "hash") == []
+        assert grpc.get(keys[0]) == keys[0].encode()
+        assert other("DEL", *keys) == len(keys)
+    assert c("EXISTS", *keys) == 0
+
+
+def test_a_cursor_can_be_repeated_and_moved_to_another_connection(nodes, c, key):
+    assert c("MSET", *(x for i in range(8) for x in (f"{key}{i}", i))) == "OK"
+    options = ("MATCH", key + "*", "COUNT", 2)
+    first, _ = c("SCAN", 0, *options)
+    assert 0 < int(first) < 2**53  # JavaScript's integers
+    with Conn(nodes[0].resp_port) as other:
+        for conn in (c, other):
+            cursor, page = conn("SCAN", first, *options)
+            assert page == [f"{key}{i}".encode() for i in (2, 3)]
+    c("SCAN", cursor, *options)
+    assert c("SCAN", first, *options).startswith("ERR invalid cursor")
+    assert c("SCAN", 0, "MATCH", "?" * 257).startswith("ERR the pattern is too long")
+
+
+def test_keys_that_other_protocols_cannot_carry_are_refused(nodes, c, key):
+    good, large = key + "good", pattern(600_000)
+    for bad in (b"", b"\xff\xfe", b"k" * 65536):
+        for command in (
+            ("SET", bad, 1),
+            ("SET", bad, large),
+            ("MSET", good, 1, bad, 1),
+            ("MGET", good, bad),
+        ):
+            assert c(*command) == Error("ERR invalid key: a key is 1 to 65535 bytes of UTF-8")
+    assert c("EXISTS", good) == 0
+    odd = [key + "\0\r\n é", key.ljust(65535, "k")]
+    for k in odd:
+        assert c.pipeline([("SET", k, 1), ("SET", k, 2), ("GET", k), ("PERSIST", k)]) == [
+            "OK",
+            "OK",
+            b"2",
+            0,
+        ]
+    with nodes[0].client() as grpc:
+        assert grpc.list_all(key) == odd
+    assert json.loads(http_get(nodes[0].url(f"/v1/cache?prefix={key}"))[2])["keys"] == odd
+    assert c("DEL", *odd) == 2
+
+
+def test_large_values_with_options_after_them(c, key):
+    value = pattern(700_000)
+    for k in (f"{key}{i}" for i in range(6)):  # some are another node's
+        assert c("SET", k, value, "XX") is None
+        assert c("SET", k, value, "NX", "EX", 10000) == "OK"
+        assert c("SET", k, value[1:], "EX", 0).startswith("ERR invalid expire time")
+        assert c("SETNX", k, value[1:]) == 0
+        assert 9000 < c("TTL", k) <= 10000
+        assert c("GET", k) == value
+        assert c("SETEX", k, 20000, value[2:]) == "OK"
+        assert 19000 < c("TTL", k) <= 20000
+        assert c("GET", k) == value[2:]
+
+
+def test_options_for_a_huge_value_are_refused_only_in_a_cluster(nodes, c, key):
+    reply = c("SET", key, bytes(33 << 20), "XX")
+    assert (
+        reply is None
+        if len(nodes) == 1
+        else reply.startswith("ERR in a cluster, SET takes options only")
+    )
+    assert c("EXISTS", key) == 0
+
+
+def test_a_value_expires_neither_early_nor_two_seconds_late(c, key):
+    began = time.time()
+    assert c.pipeline(
+        [("SET", key, 1, "PX", 700), ("SET", key + "b", 1), ("PEXPIRE", key + "b", 700)]
+    ) == ["OK", "OK", 1]
+    stored = time.time()
+
+    def gone():
+        asked = time.time()
+        left = [c("PTTL", k) for k in (key, key + "b")]
+        assert -2 not in left or time.time() >= began + 0.7
+        assert left == [-2, -2] or asked < stored + 2
+        assert max(left) < 2000 and -1 not in left
+        return left == [-2, -2]
+
+    wait_for(gone, what="the expiry")
+
+
+def test_what_is_not_supported_changes_nothing(c, key):
+    replies = c.pipeline([("MULTI",), ("SET", key, 1), ("SET", key, pattern(600_000)), ("EXEC",)])
+    assert [r.split()[0] for r in replies] == ["OK", "ERR", "ERR", "EXECABORT"]
+    for command in (("SET", key, 1, "KEEPTTL"), ("SET", key, 1, "GET"), ("EXPIRE", key, 1, "NX")):
+        assert c(*command).startswith("ERR unsupported option")
+    assert c("INCR", key).startswith("ERR unknown command 'INCR'")
+    assert c("a\r\n+OK\x1b").startswith("ERR unknown command 'a  +OK '")
+    assert c("SELECT", 1).startswith("ERR DB index is out of range")
+    assert c("EXISTS", key) == 0
+
+
+def test_a_request_may_arrive_in_pieces(c, key):
+    for byte in encode("SET", key, "v", "NX") + b"\r\n*0\r\n" + f"GET {key}\r\n".encode():
+        c.send(bytes([byte]))
+    assert [c.read(), c.read()] == ["OK", b"v"]
+
+
+# ---- real clients ----
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_redis_py(nodes, key, protocol):
+    options = {"protocol": protocol, "client_name": "test", "socket_timeout": TIMEOUT_S}
+    with redis.Redis(
+        "127.0.0.1", nodes[0].resp_port, socket_connect_timeout=TIMEOUT_S, **options
+    ) as r:
+        assert r.ping() and r.get(key) is None
+        assert r.set(key, b"\0\xff", nx=True, ex=10000) is True
+        assert r.set(key, "other", nx=True) is None
+        assert r.get(key) == b"\0\xff" and 9000 < r.ttl(key) <= 10000
+        with r.pipeline(transaction=False) as p:
+            assert p.mset({key + "a": 1, key + "b": 2}).mget(key + "a", key + "x").execute() == [
+                True,
+                [b"1", None],
+            ]
+        with r.pipeline() as p, pytest.raises(redis.ResponseError, match="transaction=False"):
+            p.set(key + "c", 1).execute()
+        assert list(r.scan_iter(key + "?", count=1)) == [key.encode() + b"a", key.encode() + b"b"]
+        assert (
+            r.info()["server_name"] == "ocache" and r.info("stats")["total_commands_processed"] > 0
+        )
+        assert r.delete(key, key + "x") == 1
+
+
+def run(program, node, *args, stdin=b""):
+    command = [valkey(program), "-h", "127.0.0.1", "-p", str(node.resp_port), *map(str, args)]
+    done = subprocess.run(command, input=stdin, capture_output=True, timeout=300)
+    assert (done.returncode, done.stderr) == (0, b"")
+    return done.stdout
+
+
+def test_valkey_cli(nodes, key):
+    value = pattern(400_000)
+    assert run("cli", nodes[0], "-x", "SET", key, stdin=value) == b"OK\n"
+    assert run("cli", nodes[-1], "-3", "GET", key) == value + b"\n"
+    many = b"".join(encode("SET", f"{key}{i}", i) for i in range(500))
+    assert b"errors: 0, replies: 500" in run(
+        "cli", nodes[0], "--pipe", "--pipe-timeout", 0, stdin=many
+    )
+    assert len(run("cli", nodes[0], "--scan", "--pattern", key + "?*").split()) == 500
+    assert b"ocache_version:" in run("cli", nodes[0], "-3", "INFO", "server")
+
+
+@pytest.mark.parametrize("keys", [(), ("-r", 1000)], ids=["one key", "many"])
+def test_valkey_benchmark(nodes, c, keys):
+    errors = nodes[0].metrics().get("ocache_resp_errors_total")
+    out = run(
+        "benchmark",
+        nodes[0],
+        "-t",
+        "ping,set,get,mset",
+        "-n",
+        320,
+        "-c",
+        4,
+        "-P",
+        16,
+        "--csv",
+        *keys,
+    )
+    assert len(out.splitlines()) == 1 + 5  # PING runs inline, too
+    assert nodes[0].metrics().get("ocache_resp_errors_total") == errors
+    assert c.scan("MATCH", "key:*")
+
+
+@pytest.fixture(scope="module")
+def goredis(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("goredis")
+    go_install(".", folder, f"{ROOT}/tests/interop/goredis")
+    return folder / "goredis"
+
+
+def test_go_redis(nodes, goredis):
+    done = subprocess.run(
+        [goredis, f"127.0.0.1:{nodes[0].resp_port}"], capture_output=True, text=True, timeout=300
+    )
+    assert (done.returncode, done.stdout) == (0, "ok\n"), done.stderr

@@ -1,0 +1,366 @@
+"""Connections on the Redis port: batching, backpressure, limits, deadlines, TLS, tokens, start and stop."""
+
+import contextlib
+import signal
+import ssl
+import subprocess
+
+import pytest
+from certs import Certificates
+from harness import Node, pattern, run, wait_for
+from resp import PORT, Conn, Error, encode, valkey
+from test_loading import HeldNode
+
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    n = Node(tmp_path_factory.mktemp("data"), *PORT, "-workers", "1", "-memory", "0")
+    try:
+        yield n.start()
+        assert n.stop() == 0
+    finally:
+        n.close()
+
+
+@pytest.fixture
+def c(node):
+    with Conn(node.resp_port) as conn:
+        yield conn
+
+
+def closed(node, reason):
+    return node.metrics().get(f'ocache_resp_closed_total{{reason="{reason}"}}', 0)
+
+
+def commands(node, name):
+    return node.metrics().get(f'ocache_resp_commands_total{{command="{name}"}}', 0)
+
+
+# ---- pipelines ----
+
+
+def test_writes_of_a_pipeline_share_a_commit(new_node):
+    n = new_node(*PORT, "-sync", "always")
+    with Conn(n.resp_port) as c:
+        for keys in (200, 1):
+            before = n.metrics()["ocache_log_syncs_total"]
+            assert c.pipeline([("SET", i % keys, i) for i in range(200)]) == ["OK"] * 200
+            assert n.metrics()["ocache_log_syncs_total"] - before < 20
+        n.kill()
+    with Conn(n.start().resp_port) as c:
+        assert c("MGET", 0, 1) == [b"199", b"1"]
+
+
+def test_a_client_may_send_a_long_pipeline_before_it_reads(c, key):
+    """Neither the requests nor the replies fit into the sockets."""
+    key, value = key.ljust(4000, "k"), pattern(4000)
+    assert c("SET", key, value) == "OK"
+    assert c.pipeline([("GET", key)] * 8000) == [value] * 8000
+
+
+def test_a_reader_that_waits_holds_little_memory(node, c, key):
+    value = pattern(48 * MIB)
+    assert c("SET", key, value) == "OK"
+    started = commands(node, "get")
+    c.send(encode("GET", key) * 40)
+    wait_for(lambda: commands(node, "get") > started)
+    with Conn(node.resp_port) as other:
+        assert other("GETRANGE", key, -4, -1) == value[-4:]
+    for _ in range(2):
+        held = sum(
+            v for name, v in node.metrics().items() if name.startswith("ocache_buffer_used_bytes")
+        )
+        assert held < 32 * MIB  # of 1.9 GiB that were asked for
+        assert c.read() == value
+
+
+def test_a_value_is_stored_while_it_arrives_and_only_if_it_is_complete(new_node, key):
+    n = new_node(*PORT)
+    with Conn(n.resp_port) as c:
+        c.send(encode("SET", key, bytes(8 * MIB))[:-MIB])
+        wait_for(lambda: n.disk_files()[1], what="the value's file")
+    wait_for(
+        lambda: not n.metrics().get("ocache_resp_connections") and not n.disk_files()[1],
+        what="its removal",
+    )
+    with Conn(n.resp_port) as c:
+        assert c("EXISTS", key) == 0
+
+
+def test_a_client_that_has_closed_its_side_gets_its_replies(c, key):
+    c.send(encode("SET", key, 1) + encode("GET", key) + encode("SET", key, 2)[:-1])
+    c.socket.shutdown(1)
+    assert c.rest() == b"+OK\r\n$1\r\n1\r\n"
+
+
+# ---- bad input ----
+
+
+@pytest.mark.parametrize(
+    "start",
+    [b"POST / HTTP/1.1\r\nHost: a", b"SET a HTTP/1.1", b"GET /" + b"a" * 70000 + b" HTTP/1.1"],
+    ids=len,
+)
+def test_an_http_request_runs_no_command(node, c, key, start):
+    c.send(start + b"\r\n\r\n" + encode("SET", key, 1) + f"SET {key} 1\r\n".encode())
+    assert c.read().startswith("ERR Protocol error: ")
+    assert c.rest() == b""
+    with Conn(node.resp_port) as other:
+        assert other("EXISTS", key, "a") == 0
+
+
+@pytest.mark.parametrize(
+    ("bad", "error"),
+    [
+        (b"*1\r\n+PING\r\n", "expected '$'"),
+        (
+            b"*2\r\n$4\r\nECHO\r\n$67108864\r\n",
+            "a command is longer than 64 MiB, which only SET may be",
+        ),
+        (
+            b"*3\r\n$3\r\nSET\r\n$3\r\nbad\r\n$400000\r\n" + bytes(400002),
+            "expected CRLF after a bulk string",
+        ),
+    ],
+    ids=["type", "length", "value"],
+)
+def test_a_protocol_error_follows_the_earlier_replies(node, c, key, bad, error):
+    before = closed(node, "protocol")
+    c.send(encode("SET", key, 1) + bad)
+    assert c.rest() == f"+OK\r\n-ERR Protocol error: {error}\r\n".encode()
+    assert closed(node, "protocol") == before + 1
+    with Conn(node.resp_port) as other:
+        assert other("EXISTS", "bad") == 0
+
+
+def test_a_damaged_value_is_never_completed(new_node):
+    n = new_node(*PORT, "-memory", "0")
+    with Conn(n.resp_port) as c:
+        assert c("SET", "k", pattern(2 * MIB)) == "OK"
+        with open(f"{n.directory}/{n.disk_files()[1][0]}", "r+b") as f:
+            f.seek(MIB + MIB // 2 + 5000)
+            f.write(b"damage")
+        c.send(encode("GET", "k") + encode("PING"))
+        assert len(c.rest()) < 2 * MIB
+    assert closed(n, "read_failed") == 1
+
+
+# ---- limits and deadlines ----
+
+
+def test_limits_of_values_memory_and_connections(new_node):
+    n = new_node(
+        *PORT, "-max-value-size", "1KiB", "-receive-memory", "1MiB", "-max-connections", "8"
+    )
+    with contextlib.ExitStack() as stack:
+        c, *others = (stack.enter_context(Conn(n.resp_port)) for _ in range(8))
+        assert [o("PING") for o in others] == ["PONG"] * 7
+        assert stack.enter_context(Conn(n.resp_port)).rest() == b""
+        for size in (1025, MIB):
+            assert "larger than -max-value-size" in c("SET", "k", bytes(size))
+        assert isinstance(c("MSET", "a", 1, "k", bytes(1025)), Error)
+        assert c("EXISTS", "k") == 0
+        with contextlib.suppress(ConnectionError):
+            c.send(encode("ECHO", bytes(2 * MIB)))
+        wait_for(lambda: closed(n, "memory") == 1)
+        assert others[0]("ECHO", bytes(MIB // 4)) == bytes(MIB // 4)
+
+
+def test_stalled_clients_are_closed(new_node):
+    n = new_node(*PORT)
+    with Conn(n.resp_port) as c:
+        assert c("SET", "k", bytes(MIB)) == "OK"
+    assert n.stop() == 0
+    n.args += ["-stall-timeout", "200ms"]
+    n.start(wait_ready=False)
+    with Conn(n.resp_port) as idle, Conn(n.resp_port) as sender, Conn(n.resp_port) as reader:
+        wait_for(lambda: idle("PING") == sender("PING") == reader("PING") == "PONG")
+        sender.send(b"*2\r\n$3\r\nGET\r\n")
+        reader.send(encode("GET", "k") * 100)
+        assert sender.rest() == b""
+        wait_for(lambda: b"connected_clients:1\r" in idle("INFO"))
+
+
+def test_idle_and_anonymous_clients_are_closed(new_node, tmp_path):
+    (tmp_path / "tokens").write_text("secret\n")
+    for args in (
+        ("-idle-timeout", "100ms"),
+        ("-handshake-timeout", "100ms", "-auth-token-file", tmp_path / "tokens"),
+    ):
+        n = new_node(*PORT, *map(str, args), wait_ready=False)
+        with Conn(n.resp_port) as c:
+            assert c.rest() == b""
+        assert n.stop() == 0
+
+
+# ---- tokens and TLS ----
+
+
+def test_tokens(new_node, tmp_path):
+    tokens = tmp_path / "tokens"
+    tokens.write_text("full\nreader read\nteam write prefix=a/\n")
+    n = new_node(*PORT, "-auth-token-file", str(tokens), "-handshake-timeout", "10m")
+
+    def codes(c, *lines):
+        return " ".join(
+            r.split()[0] if isinstance(r, Error) else "ok"
+            for r in c.pipeline([x.split() for x in lines])
+        )
+
+    with (
+        Conn(n.resp_port) as full,
+        Conn(n.resp_port) as reader,
+        Conn(n.resp_port) as team,
+        Conn(n.resp_port) as nobody,
+    ):
+        assert (
+            codes(full, "GET b", "PING", "INFO", "HELLO 3", "AUTH x", "GET b")
+            == "NOAUTH " * 4 + "WRONGPASS NOAUTH"
+        )
+        assert codes(full, "AUTH full", "SET b 1", "AUTH x", "GET b") == "ok ok WRONGPASS ok"
+        assert (
+            codes(reader, "HELLO 3 AUTH u x", "HELLO 3 AUTH u reader", "GET b", "DBSIZE")
+            == "WRONGPASS ok ok ok"
+        )
+        writes = ("SET b 2", "MSET b 2", "DEL b", "EXPIRE b 1", "EXPIRE b 0", "PERSIST b")
+        assert codes(reader, *writes).split() == ["NOPERM"] * len(writes)
+        assert reader("SET", "b", bytes(MIB)).startswith("NOPERM")
+        assert b"keys=" not in reader("INFO") and b"keys=1" in full("INFO")
+        assert codes(team, "AUTH user team", "SET a/1 1", "SCAN 0 MATCH a/*") == "ok ok ok"
+        outside = (
+            "GET b",
+            "MGET a/1 b",
+            "MSET a/1 2 b 2",
+            "DEL a/1 b",
+            "TTL b",
+            "SCAN 0",
+            "SCAN 0 MATCH a*",
+            "DBSIZE",
+        )
+        assert codes(team, *outside).split() == ["NOPERM"] * len(outside)
+        assert full("MGET", "a/1", "b") == [b"1", b"1"]
+        nobody.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$20000\r\n")
+        assert nobody.rest() == b"-ERR Protocol error: unauthenticated bulk length\r\n"
+
+        tokens.write_text("full\nteam read\n")
+        n.signal(signal.SIGHUP)
+        wait_for(lambda: codes(reader, "GET b") == "NOAUTH", what="the reload")
+        assert codes(team, "GET b", "SET a/1 3") == "ok NOPERM"
+        assert codes(full, "SET b 3") == "ok"
+    assert n.stop() == 0
+
+
+def test_tls(new_node, tmp_path):
+    pki = Certificates(tmp_path).issue("node").issue("app")
+    ca, cert, key = (pki.path(name) for name in ("ca.pem", "app.pem", "app.key"))
+    args = (
+        "-tls-cert",
+        pki.path("node.pem"),
+        "-tls-key",
+        pki.path("node.key"),
+        "-tls-client-ca",
+        ca,
+    )
+    n = new_node(*PORT, *args, "-handshake-timeout", "10m", wait_ready=False)
+    context = ssl.create_default_context(cafile=ca)
+
+    def connect():
+        return Conn(n.resp_port, lambda s: context.wrap_socket(s, server_hostname="localhost"))
+
+    with pytest.raises((OSError, AssertionError)), connect() as without_certificate:
+        without_certificate("SET", "plain", 1)
+    with Conn(n.resp_port) as plain:
+        plain.send(encode("SET", "plain", 1))
+        assert b"+OK" not in plain.rest()
+    context.load_cert_chain(cert, key)
+    with connect() as c:
+        wait_for(lambda: c("PING") == "PONG")
+        value = pattern(6 * MIB)
+        assert c.pipeline([("SET", "k", value), ("GET", "k"), ("GET", "k"), ("GET", "plain")]) == [
+            "OK",
+            value,
+            value,
+            None,
+        ]
+    command = [
+        valkey("cli"),
+        "--tls",
+        "--cacert",
+        ca,
+        "--cert",
+        cert,
+        "--key",
+        key,
+        "-h",
+        "127.0.0.1",
+        "-p",
+        str(n.resp_port),
+    ]
+    assert subprocess.check_output([*command, "STRLEN", "k"], timeout=120) == b"%d\n" % len(value)
+    assert n.stop() == 0
+
+
+# ---- start and stop ----
+
+
+def test_the_port_is_off_by_default_and_can_be_set_in_the_file(new_node, tmp_path):
+    n = new_node()
+    assert n.resp_port is None and n.stop() == 0
+    (tmp_path / "config").write_text("listen-resp: 127.0.0.1:0\nrequest-logging: true\n")
+    n = new_node("-config", str(tmp_path / "config"))
+    with Conn(n.resp_port) as c:
+        assert c("GET", "k") is None
+    wait_for(lambda: "method=GET" in n.log())
+    local = (
+        "-disk",
+        str(tmp_path / "other"),
+        "-listen-addr",
+        "127.0.0.1:0",
+        "-listen-http",
+        "127.0.0.1:0",
+    )
+    for address in ("6379", f"127.0.0.1:{n.resp_port}"):
+        code, _, message = run(*local, "-listen-resp", address)
+        assert code != 0 and "-listen-resp" in message
+
+
+def test_while_loading(tmp_path):
+    n = HeldNode(tmp_path, *PORT)
+    try:
+        with Conn(n.loading().resp_port) as c:
+            for command in (("PING",), ("GET", "k"), ("SET", "k", bytes(MIB)), ("DBSIZE",)):
+                assert c(*command).startswith("LOADING ")
+            assert b"loading:1" in c("INFO")
+            n.release()
+            assert c("GET", "k") is None and b"loading:0" in c("INFO")
+    finally:
+        n.close()
+
+
+def test_a_stop_completes_what_has_begun(new_node):
+    n = new_node(*PORT, "-drain-timeout", "5m")
+    value = pattern(16 * MIB)
+    upload = encode("SET", "late", value)
+    with Conn(n.resp_port) as idle, Conn(n.resp_port) as writer, Conn(n.resp_port) as reader:
+        assert idle("SET", "k", value) == "OK"
+        writer.send(upload[:MIB])
+        reader.send(encode("GET", "k"))
+        wait_for(lambda: commands(n, "set") == 2 and commands(n, "get") == 1)
+        n.signal()
+        assert idle.rest() == b""
+        writer.send(upload[MIB:] + encode("DEL", "k"))
+        assert writer.rest() == b"+OK\r\n"
+        assert reader.read() == value and reader.rest() == b""
+    assert n.wait() == 0
+    with Conn(n.start().resp_port) as c:
+        assert c("MGET", "k", "late") == [value, value]
+
+
+def test_a_stop_does_not_wait_for_a_stalled_client(new_node):
+    n = new_node(*PORT, "-drain-timeout", "2s", "-stall-timeout", "1h")
+    with Conn(n.resp_port) as c:
+        c.send(encode("SET", "k", bytes(MIB))[:100])
+        wait_for(lambda: commands(n, "set") == 1)
+        assert n.stop() == 0
