@@ -21,7 +21,8 @@
  * same, through another node), within its deadline. So a put or a deletion can happen twice, the
  * second time after what another client wrote to the key meanwhile. Only when the server certainly
  * has not begun are repeated: a put from a reader callback (if nothing of it was sent yet),
- * ocache_delete_prefix unless it only counts, ocache_cluster_forget and ocache_cluster_leave.
+ * a change with a condition, ocache_delete_prefix unless it only counts, ocache_cluster_forget and
+ * ocache_cluster_leave.
  *
  * Failover. In a cluster, up to four nodes are tried: for a key, those that follow its owner on the
  * ring. A put or a deletion goes to a third or fourth node, and at a replication factor above 1 to
@@ -129,6 +130,9 @@ void ocache_config_init(struct ocache_config *cfg);
  * no node told of a cluster, with the code of the last failure. */
 int ocache_client_new(const struct ocache_config *cfg, struct ocache_client **ret,
                       struct ocache_error *err);
+/* The same, with a bearer token (copied) instead of cfg->token_file. NULL: as above. */
+int ocache_client_new_with_token(const struct ocache_config *cfg, const char *token,
+                                 struct ocache_client **ret, struct ocache_error *err);
 /* Cancels what is in flight (callbacks run), joins the client's thread. No other call on the client
  * may be running or follow; not from a callback. NULL is fine. */
 void ocache_client_free(struct ocache_client *client);
@@ -322,6 +326,49 @@ int ocache_stat(struct ocache_client *client, const void *key, size_t key_len,
                 const struct ocache_options *opt, struct ocache_object_info *ret,
                 struct ocache_error *err);
 
+#define OCACHE_CONTENT_TYPE_BYTES 256 /* with the zero byte */
+/* The same, with the content type; it is empty if the value has none. */
+int ocache_stat_typed(struct ocache_client *client, const void *key, size_t key_len,
+                      const struct ocache_options *opt, struct ocache_object_info *ret,
+                      char ret_content_type[OCACHE_CONTENT_TYPE_BYTES], struct ocache_error *err);
+
+/* ---- changes: writes with a condition, a content type or a new TTL (ocache.v1.Objects) ---- */
+
+enum ocache_action { OCACHE_PUT = 0, OCACHE_DELETE = 1, OCACHE_SET_TTL = 2 };
+
+/* An expired or evicted key is absent. */
+enum ocache_condition {
+    OCACHE_ALWAYS = 0,
+    OCACHE_IF_ABSENT = 1,
+    OCACHE_IF_PRESENT = 2,
+    OCACHE_IF_VERSION = 3
+};
+
+#define OCACHE_TTL_NEVER ((int64_t)-1)
+
+struct ocache_change {
+    enum ocache_action action;
+    enum ocache_condition condition;
+    uint64_t version; /* for OCACHE_IF_VERSION */
+    const void *key;
+    size_t key_len;
+    const void *value; /* OCACHE_PUT */
+    size_t value_len;
+    int64_t ttl_s;            /* seconds, OCACHE_TTL_NEVER, or 0: the server's default */
+    const char *content_type; /* OCACHE_PUT; may be NULL */
+};
+
+/* *ret_version (may be NULL) is the value's version after a put or a TTL change. opt->ttl_s is not
+ * used. OCACHE_FAILED_PRECONDITION: the condition does not hold, and nothing has changed.
+ * OCACHE_NOT_FOUND: OCACHE_SET_TTL of an absent key. After OCACHE_UNAVAILABLE, OCACHE_CANCELLED or
+ * OCACHE_DEADLINE_EXCEEDED the change may or may not have taken effect. */
+int ocache_apply(struct ocache_client *client, const struct ocache_change *change,
+                 const struct ocache_options *opt, uint64_t *ret_version, struct ocache_error *err);
+/* A put whose value comes from `read`; change->value_len is the expected length, or 0. */
+int ocache_apply_stream(struct ocache_client *client, const struct ocache_change *change,
+                        ocache_read_fn read, void *user, const struct ocache_options *opt,
+                        uint64_t *ret_version, struct ocache_error *err);
+
 /* ---- topology ---- */
 
 enum ocache_node_status {
@@ -437,7 +484,31 @@ int ocache_replication_get(struct ocache_client *client, const char *address,
                            struct ocache_error *err);
 void ocache_replication_free(struct ocache_replication *replication);
 
+/* ---- what a node holds ---- */
+
+struct ocache_node_info {
+    char version[64];
+    uint64_t keys, value_bytes; /* with the copies that it keeps for other nodes */
+    uint64_t disk_bytes, disk_limit_bytes;
+    uint64_t memory_bytes, memory_limit_bytes; /* of values in memory */
+    uint64_t evicted, expired;                 /* values, since it started */
+};
+
+/* `address` is as for ocache_replication_get. OCACHE_UNIMPLEMENTED from a Go node or an earlier
+ * release. */
+int ocache_node_info_get(struct ocache_client *client, const char *address,
+                         const struct ocache_options *opt, struct ocache_node_info *ret,
+                         struct ocache_error *err);
+
 /* ---- operations with callbacks ---- */
+
+/* The result for one key of a batch. */
+struct ocache_item {
+    int code; /* enum ocache_code; a miss is OCACHE_NOT_FOUND */
+    uint64_t version;
+    const void *data; /* the value of a get, or the text of a failed change; not terminated */
+    size_t len;
+};
 
 struct ocache_result {
     int code;            /* enum ocache_code */
@@ -446,6 +517,10 @@ struct ocache_result {
     size_t value_len;
     const struct ocache_list *list;         /* the list operations */
     const struct ocache_topology *topology; /* ocache_topology_async */
+    struct ocache_object_info info;  /* ocache_stat_async; of a change only the version. `value` is
+                                        the content type */
+    uint64_t deleted;                /* ocache_delete_prefix_async */
+    const struct ocache_item *items; /* of a batch: one for each key, in the order given */
 };
 
 /* The end of an operation, exactly once, on the client's thread. Everything in the result is gone
@@ -471,11 +546,40 @@ uint64_t ocache_list_values_page_async(struct ocache_client *client,
 uint64_t ocache_topology_async(struct ocache_client *client, const struct ocache_options *opt,
                                ocache_done_fn done, void *user);
 
+uint64_t ocache_stat_async(struct ocache_client *client, const void *key, size_t key_len,
+                           const struct ocache_options *opt, ocache_done_fn done, void *user);
+uint64_t ocache_apply_async(struct ocache_client *client, const struct ocache_change *change,
+                            const struct ocache_options *opt, ocache_done_fn done, void *user);
+
+/* The next three make one call to one node, so they end with OCACHE_INVALID_ARGUMENT in simple
+ * mode with several addresses. A batch has 1 to 1000 keys and is not atomic. It goes to the owner
+ * of its first key, which forwards what it does not own; see ocache_client_addr_for. */
+uint64_t ocache_delete_prefix_async(struct ocache_client *client, const void *prefix,
+                                    size_t prefix_len, unsigned flags,
+                                    const struct ocache_options *opt, ocache_done_fn done,
+                                    void *user);
+/* The values are gathered in memory, at most max_value_bytes in all. */
+uint64_t ocache_get_batch_async(struct ocache_client *client, const struct ocache_key *keys,
+                                size_t count, const struct ocache_options *opt, ocache_done_fn done,
+                                void *user);
+/* All puts or all deletions. The values are copied. */
+uint64_t ocache_apply_batch_async(struct ocache_client *client, const struct ocache_change *changes,
+                                  size_t count, const struct ocache_options *opt,
+                                  ocache_done_fn done, void *user);
+
 /* `piece` gets the value as it arrives, on the client's thread; non-zero stops the get. The pieces'
  * bytes count as consumed when `piece` returns. */
 uint64_t ocache_get_stream_async(struct ocache_client *client, const void *key, size_t key_len,
                                  const struct ocache_options *opt, ocache_write_fn piece,
                                  ocache_done_fn done, void *user);
+
+/* The same for a slow receiver: the server sends at most 4 MiB more than ocache_consumed has
+ * acknowledged. */
+uint64_t ocache_get_paced_async(struct ocache_client *client, const void *key, size_t key_len,
+                                const struct ocache_options *opt, ocache_write_fn piece,
+                                ocache_done_fn done, void *user);
+/* Returns as ocache_resume. */
+int ocache_consumed(struct ocache_client *client, uint64_t op, size_t bytes);
 
 /* For ocache_put_stream_async: nothing to read now; ocache_resume when there is. */
 #define OCACHE_READ_LATER ((ptrdiff_t)-2)
@@ -488,6 +592,10 @@ uint64_t ocache_put_stream_sized_async(struct ocache_client *client, const void 
                                        size_t key_len, uint64_t expected_bytes, ocache_read_fn read,
                                        const struct ocache_options *opt, ocache_done_fn done,
                                        void *user);
+/* As ocache_apply_stream, with a `read` that must not block. */
+uint64_t ocache_apply_stream_async(struct ocache_client *client, const struct ocache_change *change,
+                                   ocache_read_fn read, const struct ocache_options *opt,
+                                   ocache_done_fn done, void *user);
 /* Call `read` again. OCACHE_RESOURCE_EXHAUSTED without memory, else 0, also for a number that is
  * over. */
 int ocache_resume(struct ocache_client *client, uint64_t op);

@@ -45,6 +45,7 @@ static struct cl_pool *pick_pool(struct ocache_client *client, const struct cl_o
     case CL_TOPOLOGY:
     case CL_FORGET:
     case CL_REPLICATION:
+    case CL_INFO:
         client->next_pool = (client->next_pool + 1) % client->pool_count;
         return &client->pools[client->next_pool];
     default:
@@ -364,6 +365,11 @@ static int detect(struct ocache_client *client, struct ocache_error *err) {
 
 int ocache_client_new(const struct ocache_config *cfg, struct ocache_client **ret,
                       struct ocache_error *err) {
+    return ocache_client_new_with_token(cfg, NULL, ret, err);
+}
+
+int ocache_client_new_with_token(const struct ocache_config *cfg, const char *token,
+                                 struct ocache_client **ret, struct ocache_error *err) {
     struct oc_error loop_err = {0};
     int rv = check_config(cfg, err);
 
@@ -387,7 +393,7 @@ int ocache_client_new(const struct ocache_config *cfg, struct ocache_client **re
         client_done(client);
         return cl_error_set(err, OCACHE_RESOURCE_EXHAUSTED, "out of memory");
     }
-    rv = cl_secure_open(cfg, &client->secure, &loop_err);
+    rv = cl_secure_open(cfg, token, &client->secure, &loop_err);
     if (rv == 0) {
         rv = oc_loop_new(&client->loop, &loop_err);
     }

@@ -31,7 +31,7 @@
 #define CL_TOPOLOGY_TOKENS (4096u * 512u)
 #define CL_REFUSED_BYTES   256u
 #define CL_TRIES           4u /* of one operation in a cluster */
-#define CL_NUMBERS         3u /* of an answer that is only numbers */
+#define CL_NUMBERS         8u /* of an answer that is mostly numbers */
 
 enum cl_kind {
     CL_PUT,
@@ -49,6 +49,10 @@ enum cl_kind {
     CL_LEAVE,
     CL_DRAIN,
     CL_REPLICATION, /* key: a node's address, or nothing */
+    CL_INFO,        /* likewise */
+    CL_CHANGE,      /* a deletion or a TTL change of ocache.v1; its puts are CL_PUT[_STREAM] */
+    CL_CHANGE_BATCH,
+    CL_GET_BATCH,
 };
 
 enum cl_block_kind {
@@ -102,6 +106,16 @@ struct cl_op {
     bool allow_partial;
     bool all, dry_run; /* CL_DELETE_PREFIX */
 
+    const char *refusal; /* not NULL: it ends at once, with INVALID_ARGUMENT and this text */
+
+    /* change.c */
+    const char *path;      /* NULL: by its kind */
+    struct oc_buf request; /* encoded; of a put, its header */
+    bool conditional;
+    struct ocache_item *items; /* of a batch */
+    size_t item_count, items_done;
+    uint64_t item_left; /* CL_GET_BATCH: bytes to come of items[items_done] */
+
     /* CL_PUT_STREAM */
     ocache_read_fn read;
     uint64_t expected_bytes;              /* 0: unknown */
@@ -133,15 +147,16 @@ struct cl_op {
     size_t piece_bulk; /* value bytes within the piece being parsed */
 
     struct oc_pb_stream pb;
-    uint8_t *gathered; /* CL_GET; the struct of CL_REPLICATION */
+    uint8_t *gathered; /* values, a content type, or the struct of CL_REPLICATION */
     size_t gathered_len, gathered_cap;
     bool value_seen; /* in the current message */
     struct ocache_list *list;
     struct ocache_topology *topology;
-    uint64_t numbers[CL_NUMBERS]; /* fields 1 to 3 of the answer */
+    uint64_t numbers[CL_NUMBERS]; /* the answer's first fields */
 
     struct ocache_result result;
     char message[512];
+    char reason[256];  /* of the last UNAVAILABLE that a node sent itself */
     uint8_t strings[]; /* copies of key, start_key, token */
 };
 
@@ -216,7 +231,8 @@ struct ocache_client {
 
 /* ---- secure.c ---- */
 /* What cfg names is read into `ret`, which is closed in any case. */
-int cl_secure_open(const struct ocache_config *cfg, struct cl_secure *ret, struct oc_error *err);
+int cl_secure_open(const struct ocache_config *cfg, const char *token, struct cl_secure *ret,
+                   struct oc_error *err);
 void cl_secure_close(struct cl_secure *s);
 
 /* ---- client.c ---- */
@@ -264,6 +280,8 @@ struct cl_op *cl_op_new(struct ocache_client *client, enum cl_kind kind,
                         struct oc_span start_key, struct oc_span token, struct oc_span value);
 /* Hand it over; returns its number. The op is the client's from here on. */
 uint64_t cl_op_submit(struct cl_op *op);
+/* The same with its callback; 0 for an op that is NULL. */
+uint64_t cl_op_start(struct cl_op *op, ocache_done_fn done, void *user);
 struct cl_op *cl_op_find(struct ocache_client *client, uint64_t id);
 /* What the end will be, unless something worse comes. An empty text becomes the code's words. */
 void cl_op_set_end(struct cl_op *op, int ocache_code, struct oc_span text);
@@ -293,6 +311,9 @@ void cl_read_more(struct cl_op *op);
 
 /* ---- response.c ---- */
 extern const struct oc_pb_stream_config cl_get_pb;
+void cl_op_malformed(struct cl_op *op);
+/* Appends to op->gathered. Non-zero: the operation is being ended. */
+int cl_gather(struct cl_op *op, struct oc_span bytes);
 void cl_on_message(struct oc_client_call *call, struct oc_span message);
 void cl_on_piece(struct oc_client_call *call, struct oc_span bytes, uint64_t message_len,
                  bool begin, bool end);
@@ -302,7 +323,18 @@ struct ocache_list *cl_list_parse(struct oc_span message, bool with_values, stru
 int cl_topology_parse(struct oc_span message, struct ocache_topology **ret, char *text,
                       size_t text_size);
 
+/* ---- change.c ---- */
+/* `streamed`: a put from a reader, which the caller sets. NULL without memory. */
+struct cl_op *cl_change_new(struct ocache_client *client, const struct ocache_change *change,
+                            bool streamed, const struct ocache_options *opt);
+void cl_on_change_batch(struct cl_op *op, struct oc_span message);
+void cl_on_get_batch(struct cl_op *op, struct oc_span message);
+/* For an operation that makes one call about keys of any node. */
+void cl_need_one_node(struct cl_op *op);
+
 /* ---- objects.c ---- */
+/* A MultiGetResponse; ret->offset is not set. */
+int cl_multi_parse(struct oc_span message, struct ocache_multi_piece *ret);
 void cl_on_multi_piece(struct oc_client_call *call, struct oc_span bytes, uint64_t message_len,
                        bool begin, bool end);
 

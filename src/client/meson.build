@@ -1,5 +1,5 @@
 client_lib = static_library('oc_client',
-  files('async.c', 'client.c', 'cluster.c', 'error.c', 'failover.c', 'objects.c', 'op.c', 'replication.c', 'request.c',
+  files('async.c', 'change.c', 'client.c', 'cluster.c', 'error.c', 'failover.c', 'objects.c', 'op.c', 'replication.c', 'request.c',
     'response.c', 'secure.c', 'sync.c'),
   include_directories: inc, c_args: conf_args, implicit_include_directories: false,
   dependencies: [base_dep, codec_dep, io_dep, route_dep, rpc_client_dep, proto_dep])

@@ -1,6 +1,7 @@
 /* ocache.v1: multi-get, deletion by prefix, stat; what is said to a cluster. All wait. A multi-get
  * sorts its keys by node and makes calls of bounded size, one at a time; the raw bytes of the
  * answers travel to the waiting thread, which puts messages together and reports them. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -44,7 +45,7 @@ struct multi {
     const char *fault; /* what is wrong with the answer */
 };
 
-static int parse(struct oc_span message, struct ocache_multi_piece *ret) {
+int cl_multi_parse(struct oc_span message, struct ocache_multi_piece *ret) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_span chunk = OC_SPAN_EMPTY;
     uint64_t index = 0;
@@ -100,7 +101,7 @@ static bool in_order(const struct multi *m, const struct ocache_multi_piece *p) 
 static int deliver(struct multi *m, struct oc_span message) {
     struct ocache_multi_piece p;
 
-    if (parse(message, &p) != 0) {
+    if (cl_multi_parse(message, &p) != 0) {
         m->fault = "malformed response from the server";
         return 1;
     }
@@ -341,6 +342,14 @@ int ocache_delete_prefix(struct ocache_client *client, const void *prefix, size_
 int ocache_stat(struct ocache_client *client, const void *key, size_t key_len,
                 const struct ocache_options *opt, struct ocache_object_info *ret,
                 struct ocache_error *err) {
+    char content_type[OCACHE_CONTENT_TYPE_BYTES];
+
+    return ocache_stat_typed(client, key, key_len, opt, ret, content_type, err);
+}
+
+int ocache_stat_typed(struct ocache_client *client, const void *key, size_t key_len,
+                      const struct ocache_options *opt, struct ocache_object_info *ret,
+                      char ret_content_type[OCACHE_CONTENT_TYPE_BYTES], struct ocache_error *err) {
     struct cl_waiter w = CL_WAITER_INIT;
     int rv = cl_refuse_on_loop(client, err);
 
@@ -353,6 +362,25 @@ int ocache_stat(struct ocache_client *client, const void *key, size_t key_len,
         *ret = (struct ocache_object_info){.value_length = w.numbers[0],
                                            .version = w.numbers[1],
                                            .expires_at_s = (int64_t)w.numbers[2]};
+        (void)snprintf(ret_content_type, OCACHE_CONTENT_TYPE_BYTES, "%.*s", (int)w.value_len,
+                       w.value != NULL ? (const char *)w.value : "");
+    }
+    free(w.value);
+    cl_waiter_done(&w);
+    return rv;
+}
+
+int ocache_apply(struct ocache_client *client, const struct ocache_change *change,
+                 const struct ocache_options *opt, uint64_t *ret_version,
+                 struct ocache_error *err) {
+    struct cl_waiter w = CL_WAITER_INIT;
+    int rv = cl_refuse_on_loop(client, err);
+
+    if (rv == 0) {
+        rv = ask(cl_change_new(client, change, false, opt), &w, err);
+    }
+    if (rv == 0 && ret_version != NULL) {
+        *ret_version = w.numbers[0];
     }
     cl_waiter_done(&w);
     return rv;
@@ -403,25 +431,49 @@ int ocache_cluster_drain(struct ocache_client *client, const struct ocache_optio
     return rv != 0 ? rv : tell(client, CL_DRAIN, OC_SPAN_EMPTY, 0, opt, err);
 }
 
+static int ask_node(struct ocache_client *client, enum cl_kind kind, const char *address,
+                    const struct ocache_options *opt, struct cl_waiter *w,
+                    struct ocache_error *err) {
+    int rv = cl_refuse_on_loop(client, err);
+
+    if (rv != 0) {
+        return rv;
+    }
+    struct cl_op *op = cl_op_new(client, kind, opt, oc_span_str(address != NULL ? address : ""),
+                                 OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY);
+
+    for (size_t i = 0; op != NULL && address != NULL && i < client->pool_count; i++) {
+        op->addr = strcmp(client->pools[i].addr, address) == 0 ? i : op->addr;
+    }
+    return ask(op, w, err);
+}
+
 int ocache_replication_get(struct ocache_client *client, const char *address,
                            const struct ocache_options *opt, struct ocache_replication **ret,
                            struct ocache_error *err) {
     struct cl_waiter w = CL_WAITER_INIT;
-    int rv = cl_refuse_on_loop(client, err);
+    int rv = ask_node(client, CL_REPLICATION, address, opt, &w, err);
 
-    if (rv == 0) {
-        struct cl_op *op =
-            cl_op_new(client, CL_REPLICATION, opt, oc_span_str(address != NULL ? address : ""),
-                      OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY);
-
-        for (size_t i = 0; op != NULL && address != NULL && i < client->pool_count; i++) {
-            op->addr = strcmp(client->pools[i].addr, address) == 0 ? i : op->addr;
-        }
-        rv = ask(op, &w, err);
-    }
     if (rv == 0) {
         *ret = (void *)OC_TAKE(w.value);
     }
+    cl_waiter_done(&w);
+    return rv;
+}
+
+int ocache_node_info_get(struct ocache_client *client, const char *address,
+                         const struct ocache_options *opt, struct ocache_node_info *ret,
+                         struct ocache_error *err) {
+    struct cl_waiter w = CL_WAITER_INIT;
+    int rv = ask_node(client, CL_INFO, address, opt, &w, err);
+    const uint64_t *n = w.numbers; /* InfoResponse has the struct's order */
+
+    if (rv == 0) {
+        *ret = (struct ocache_node_info){"", n[0], n[1], n[2], n[3], n[4], n[5], n[6], n[7]};
+        (void)snprintf(ret->version, sizeof ret->version, "%.*s", (int)w.value_len,
+                       w.value != NULL ? (const char *)w.value : "");
+    }
+    free(w.value);
     cl_waiter_done(&w);
     return rv;
 }

@@ -9,6 +9,9 @@
 static void op_try(struct cl_op *op);
 
 static const char *path_of(const struct cl_op *op) {
+    if (op->path != NULL) {
+        return op->path;
+    }
     switch (op->kind) {
     case CL_PUT:
         return op->opt.force_stream || op->value.len > CL_UNARY_MAX
@@ -39,6 +42,8 @@ static const char *path_of(const struct cl_op *op) {
         return "/ocache.v1.Cluster/Drain";
     case CL_REPLICATION:
         return "/ocache.v1.Cluster/GetReplication";
+    case CL_INFO:
+        return "/ocache.v1.Objects/Info";
     default:
         return "/cache.CacheService/GetTopology";
     }
@@ -52,6 +57,7 @@ static bool is_short(enum cl_kind kind, size_t value_len) {
     case CL_GET:
     case CL_GET_STREAM:
     case CL_MULTI_GET:
+    case CL_GET_BATCH:
         return false;
     default:
         return true;
@@ -120,11 +126,32 @@ static void op_free(struct cl_op *op) {
     cl_held_drop(op);
     cl_feed_done(&op->feed);
     oc_pb_stream_done(&op->pb);
+    oc_buf_done(&op->request);
+    free(op->items);
     free(op->gathered);
     ocache_list_free(op->list);
     ocache_topology_free(op->topology);
     op->magic = 0;
     free(op);
+}
+
+/* What only some kinds report. */
+static void fill_result(struct cl_op *op) {
+    if (op->kind == CL_STAT) {
+        op->result.info = (struct ocache_object_info){.value_length = op->numbers[0],
+                                                      .version = op->numbers[1],
+                                                      .expires_at_s = (int64_t)op->numbers[2]};
+    } else if (op->kind == CL_DELETE_PREFIX) {
+        op->result.deleted = op->numbers[0];
+    } else if (op->path != NULL) {
+        op->result.info.version = op->numbers[0];
+    }
+    op->result.items = op->items;
+    /* The values lie one after another, in memory that has moved while it grew. */
+    for (size_t i = 0, at = 0; op->kind == CL_GET_BATCH && i < op->item_count; i++) {
+        op->items[i].data = op->gathered + at;
+        at += op->items[i].len;
+    }
 }
 
 static void op_finish(struct cl_op *op) {
@@ -134,6 +161,7 @@ static void op_finish(struct cl_op *op) {
         op->result.value_len = op->gathered_len;
         op->result.list = op->list;
         op->result.topology = op->topology;
+        fill_result(op);
     }
     op->result.message = op->message;
     op->done(op->user, &op->result);
@@ -167,7 +195,8 @@ static void finish_later(struct cl_op *op, int code, const char *text) {
 /* Two, or one for each node of a cluster. An operation for one certain node has two. */
 static size_t tries_of(const struct cl_op *op) {
     size_t nodes = op->client->cluster.node_count;
-    bool pinned = op->addr != SIZE_MAX || (op->kind == CL_REPLICATION && op->key.len > 0);
+    bool pinned = op->addr != SIZE_MAX ||
+                  ((op->kind == CL_REPLICATION || op->kind == CL_INFO) && op->key.len > 0);
 
     return pinned || nodes < 2 ? 2 : nodes < CL_TRIES ? nodes : CL_TRIES;
 }
@@ -182,10 +211,13 @@ static bool should_repeat(const struct cl_op *op, const struct oc_client_call *c
     switch (op->kind) {
     case CL_PUT:
     case CL_DELETE:
-        /* With replicas, a write that failed may have been read, and replaced since. */
+    case CL_CHANGE:
+    case CL_CHANGE_BATCH:
+        /* With replicas, a write that failed may have been read, and replaced since. A condition
+         * would fail because of the first try. */
         return oc_client_call_unprocessed(call) ||
                oc_client_call_header(call, "x-not-started").len > 0 ||
-               (op->tries == 1 && !op->client->cluster.replicated);
+               (op->tries == 1 && !op->client->cluster.replicated && !op->conditional);
     case CL_PUT_STREAM:
         return !op->fed && oc_client_call_unprocessed(call);
     case CL_DELETE_PREFIX: /* what is deleted already would not be counted */
@@ -200,15 +232,18 @@ static bool should_repeat(const struct cl_op *op, const struct oc_client_call *c
 
 /* A Go node does not have ocache.v1.Objects, but any of our nodes serves it for the whole ring. */
 static bool should_pass_over(const struct cl_op *op, int code) {
-    return code == OC_E_UNIMPLEMENTED && !op->delivered && !op->client->freeing &&
+    return code == OC_E_UNIMPLEMENTED && !op->delivered && !op->fed && !op->client->freeing &&
            op->passed_over < op->client->cluster.node_count &&
-           (op->kind == CL_MULTI_GET || op->kind == CL_DELETE_PREFIX || op->kind == CL_STAT);
+           (op->kind == CL_MULTI_GET || op->kind == CL_DELETE_PREFIX || op->kind == CL_STAT ||
+            op->path != NULL);
 }
 
 /* Nothing of the first call's answer may show in the second's. */
 static void forget_answer(struct cl_op *op) {
     op->gathered_len = 0;
     op->put_offset = 0;
+    op->items_done = 0;
+    op->item_left = 0;
     op->answered = false;
     op->result.code = OCACHE_OK;
     ocache_list_free(OC_TAKE(op->list));
@@ -233,6 +268,18 @@ static bool answers_in_pieces(const struct cl_op *op) {
     return op->kind == CL_GET || op->kind == CL_GET_STREAM || op->kind == CL_MULTI_GET;
 }
 
+/* A node's own reason, such as a missing majority, says more than a later failure to connect. */
+static struct oc_span best_reason(struct cl_op *op, const struct oc_client_call *call,
+                                  struct oc_span message) {
+    if (oc_client_call_answered(call) && message.len > 0) {
+        (void)snprintf(op->reason, sizeof op->reason, "%.*s", (int)message.len,
+                       (const char *)message.p);
+        return message;
+    }
+    return op->reason[0] != 0 && oc_client_call_unprocessed(call) ? oc_span_str(op->reason)
+                                                                  : message;
+}
+
 static void on_closed(struct oc_client_call *call, int code, struct oc_span message) {
     struct cl_op *op = oc_client_call_user(call);
 
@@ -243,11 +290,13 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     }
     if (code == OC_E_UNAVAILABLE) {
         cl_failover_note(op, oc_client_call_answered(call));
+        message = best_reason(op, call, message);
     }
     if (op->forced_code != 0) {
         cl_op_set_end(op, op->forced_code, oc_span_str(op->forced_text));
     } else if (should_pass_over(op, code)) {
         op->passed_over++;
+        forget_answer(op);
         op_try(op);
         return;
     } else if (should_repeat(op, call, code)) {
@@ -260,6 +309,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         cl_op_set_end(op, OCACHE_INTERNAL, OC_SPAN_LIT("the server sent no response message"));
     } else if (code != 0 || op->result.code == OCACHE_OK) {
         cl_op_set_end(op, -code, message); /* else the response message itself told of a failure */
+    }
+    if (op->result.code == OCACHE_OK && op->items_done != op->item_count) {
+        cl_op_set_end(op, OCACHE_INTERNAL, OC_SPAN_LIT("the server left keys unanswered"));
     }
     op_finish(op);
 }
@@ -350,6 +402,10 @@ static void op_begin(struct cl_op *op) {
         finish_later(op, OCACHE_CANCELLED, "the client is being freed");
         return;
     }
+    if (op->refusal != NULL) {
+        finish_later(op, OCACHE_INVALID_ARGUMENT, op->refusal);
+        return;
+    }
     if (!oc_utf8_valid(op->key) || !oc_utf8_valid(op->start_key) || !oc_utf8_valid(op->token)) {
         finish_later(op, OCACHE_INVALID_ARGUMENT, "key is not valid UTF-8");
         return;
@@ -377,6 +433,15 @@ uint64_t cl_op_submit(struct cl_op *op) {
         oc_loop_post(op->client->loop, &op->letter);
     }
     return id;
+}
+
+uint64_t cl_op_start(struct cl_op *op, ocache_done_fn done, void *user) {
+    if (op == NULL) {
+        return 0;
+    }
+    op->done = done;
+    op->user = user;
+    return cl_op_submit(op);
 }
 
 struct cl_op *cl_op_find(struct ocache_client *client, uint64_t id) {
@@ -416,6 +481,7 @@ struct nudge {
     struct ocache_client *client;
     uint64_t id; /* 0: all */
     bool cancel;
+    size_t consumed; /* bytes of a paced get */
 };
 
 static void nudge_all(struct ocache_client *client) {
@@ -436,30 +502,39 @@ static void on_nudge(struct oc_letter *letter) {
         cl_op_abort(op, OCACHE_CANCELLED, "cancelled");
     } else if (op != NULL && op->kind == CL_PUT_STREAM && op->read != NULL) {
         cl_read_more(op);
+    } else if (op != NULL && op->call != NULL && op->write != NULL &&
+               n->consumed <= op->unconsumed) {
+        op->unconsumed -= n->consumed;
+        oc_client_call_consumed(op->call, n->consumed);
     }
     free(n);
 }
 
-static int nudge(struct ocache_client *client, uint64_t id, bool cancel) {
+static int nudge(struct ocache_client *client, uint64_t id, bool cancel, size_t consumed) {
     struct nudge *n = malloc(sizeof *n);
 
     OC_MAGIC_CHECK(client, CL_CLIENT_MAGIC);
     if (n == NULL) {
         return OCACHE_RESOURCE_EXHAUSTED;
     }
-    *n = (struct nudge){.letter.fn = on_nudge, .client = client, .id = id, .cancel = cancel};
+    *n = (struct nudge){
+        .letter.fn = on_nudge, .client = client, .id = id, .cancel = cancel, .consumed = consumed};
     oc_loop_post(client->loop, &n->letter);
     return 0;
 }
 
 int ocache_cancel(struct ocache_client *client, uint64_t op) {
-    return op == 0 ? 0 : nudge(client, op, true);
+    return op == 0 ? 0 : nudge(client, op, true, 0);
 }
 
 int ocache_cancel_all(struct ocache_client *client) {
-    return nudge(client, 0, true);
+    return nudge(client, 0, true, 0);
 }
 
 int ocache_resume(struct ocache_client *client, uint64_t op) {
-    return op == 0 ? 0 : nudge(client, op, false);
+    return op == 0 ? 0 : nudge(client, op, false, 0);
+}
+
+int ocache_consumed(struct ocache_client *client, uint64_t op, size_t bytes) {
+    return op == 0 ? 0 : nudge(client, op, false, bytes);
 }

@@ -16,13 +16,32 @@ static void head_release(struct oc_ref *ref) {
     free(OC_CONTAINER(ref, struct head, ref));
 }
 
-static struct head *put_head(struct oc_span key, int64_t ttl_s, uint64_t data_len) {
-    size_t len = oc_cache_put_request_head(NULL, 0, key, ttl_s, data_len);
+/* A put's message up to its data. Returns the length, and writes only if that fits. */
+static size_t encode_put(const struct cl_op *op, bool first, uint64_t data_len, void *dst,
+                         size_t cap) {
+    if (op->path == NULL) {
+        return oc_cache_put_request_head(dst, cap, first ? op->key : OC_SPAN_EMPTY,
+                                         first && op->opt.ttl_s > 0 ? op->opt.ttl_s : 0, data_len);
+    }
+    struct oc_span header = first ? oc_buf_span(&op->request) : OC_SPAN_EMPTY;
+    size_t len = oc_pb_bytes_opt_size(1, header) + oc_pb_len_size(2, data_len);
+
+    if (len <= cap) { /* ocache.v1.PutRequest */
+        struct oc_pb_writer w = oc_pb_writer(dst, cap);
+
+        oc_pb_put_bytes_opt(&w, 1, header);
+        oc_pb_put_len(&w, 2, data_len);
+    }
+    return len;
+}
+
+static struct head *put_head(const struct cl_op *op, bool first, uint64_t data_len) {
+    size_t len = encode_put(op, first, data_len, NULL, 0);
     struct head *head = malloc(sizeof *head + len);
 
     if (head != NULL) {
         oc_ref_init(&head->ref, head_release);
-        head->len = oc_cache_put_request_head(head->bytes, len, key, ttl_s, data_len);
+        head->len = encode_put(op, first, data_len, head->bytes, len);
     }
     return head;
 }
@@ -30,21 +49,19 @@ static struct head *put_head(struct oc_span key, int64_t ttl_s, uint64_t data_le
 enum sent { SENT_MORE, SENT_WAIT, SENT_NO_MEMORY };
 
 static enum sent send_put(struct cl_op *op, bool first, struct oc_span data, struct oc_ref *owner) {
-    struct oc_span key = first ? op->key : OC_SPAN_EMPTY;
-    int64_t ttl_s = first && op->opt.ttl_s > 0 ? op->opt.ttl_s : 0;
-    size_t head_len = oc_cache_put_request_head(NULL, 0, key, ttl_s, data.len);
+    size_t head_len = encode_put(op, first, data.len, NULL, 0);
 
     if (head_len + data.len <= CL_SMALL_MESSAGE) {
         uint8_t small[CL_SMALL_MESSAGE];
 
-        (void)oc_cache_put_request_head(small, sizeof small, key, ttl_s, data.len);
+        (void)encode_put(op, first, data.len, small, sizeof small);
         if (data.len > 0) {
             memcpy(small + head_len, data.p, data.len);
         }
         return oc_client_call_send_copy(op->call, oc_span(small, head_len + data.len)) ? SENT_MORE
                                                                                        : SENT_WAIT;
     }
-    struct head *head = put_head(key, ttl_s, data.len);
+    struct head *head = put_head(op, first, data.len);
     if (head == NULL) {
         return SENT_NO_MEMORY;
     }
@@ -326,9 +343,9 @@ static size_t encode_delete_prefix(const struct cl_op *op, void *dst, size_t cap
     return len;
 }
 
-/* The request lies with the waiting function until the end. */
-static bool send_multi_get(struct cl_op *op) {
-    struct oc_slice slice = {op->value.p, op->value.len, NULL};
+/* The request must last until the operation's end. */
+static bool send_whole(struct cl_op *op, struct oc_span request) {
+    struct oc_slice slice = {request.p, request.len, NULL};
 
     (void)oc_client_call_send(op->call, &slice, 1); /* the only message */
     oc_client_call_half_close(op->call);
@@ -355,7 +372,11 @@ bool cl_request_send(struct cl_op *op) {
     case CL_DELETE_PREFIX:
         return send_encoded(op, encode_delete_prefix);
     case CL_MULTI_GET:
-        return send_multi_get(op);
+        return send_whole(op, op->value);
+    case CL_CHANGE:
+    case CL_CHANGE_BATCH:
+    case CL_GET_BATCH:
+        return send_whole(op, oc_buf_span(&op->request));
     case CL_LIST:
     case CL_LIST_VALUES:
         return send_encoded(op, encode_list);

@@ -7,7 +7,7 @@
 #include "client/client_internal.h"
 #include "proto/cache.pb-c.h"
 
-static void malformed(struct cl_op *op) {
+void cl_op_malformed(struct cl_op *op) {
     cl_op_abort(op, OCACHE_INTERNAL, "malformed response from the server");
 }
 
@@ -35,6 +35,16 @@ static int gather_reserve(struct cl_op *op, uint64_t total) {
     op->gathered = bigger;
     op->gathered_cap = (size_t)cap;
     return 0;
+}
+
+int cl_gather(struct cl_op *op, struct oc_span bytes) {
+    int rv = gather_reserve(op, bytes.len);
+
+    if (rv == 0 && bytes.len > 0) {
+        memcpy(op->gathered + op->gathered_len, bytes.p, bytes.len);
+        op->gathered_len += bytes.len;
+    }
+    return rv;
 }
 
 static int on_bulk_begin(void *user, uint64_t total) {
@@ -88,7 +98,7 @@ void cl_on_piece(struct oc_client_call *call, struct oc_span bytes, uint64_t mes
         rv = oc_pb_stream_finish(&op->pb);
     }
     if (rv != 0) {
-        malformed(op); /* unless it was ended above already */
+        cl_op_malformed(op); /* unless it was ended above already */
     }
     if (op->call == NULL || oc_client_call_ended(op->call)) {
         return;
@@ -108,7 +118,7 @@ static void on_result(struct cl_op *op, struct oc_span message) {
     struct oc_span text;
 
     if (oc_cache_result_decode(message, &result) != 0) {
-        malformed(op);
+        cl_op_malformed(op);
     } else if (!result.success || result.error.len > 0) {
         int code = cl_error_parse(result.error, &text);
 
@@ -116,21 +126,26 @@ static void on_result(struct cl_op *op, struct oc_span message) {
     }
 }
 
-/* The answers of DeletePrefix and Stat: fields 1 to 3 are numbers. */
+/* An answer that begins with numbers. A stat and an info then have a text. */
 static void on_numbers(struct cl_op *op, struct oc_span message) {
+    uint32_t numbers = op->kind == CL_INFO ? CL_NUMBERS : op->path != NULL ? 1 : 3;
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field f;
     int more;
 
     while ((more = oc_pb_next(&r, &f)) == 1) {
-        if (f.number >= 1 && f.number <= CL_NUMBERS &&
-            oc_pb_as_uint64(&f, &op->numbers[f.number - 1]) != 0) {
+        if (f.number <= numbers && oc_pb_as_uint64(&f, &op->numbers[f.number - 1]) != 0) {
             more = OC_E_INVALID;
             break;
         }
+        if ((op->kind == CL_STAT || op->kind == CL_INFO) && f.number == numbers + 1 &&
+            f.wire == OC_PB_LEN) {
+            op->gathered_len = 0;
+            (void)cl_gather(op, f.bytes); /* a failure ends the operation */
+        }
     }
     if (more != 0) {
-        malformed(op);
+        cl_op_malformed(op);
     }
 }
 
@@ -139,8 +154,12 @@ void cl_on_message(struct oc_client_call *call, struct oc_span message) {
     char text[sizeof op->message] = "";
     int rv;
 
+    if (op->kind == CL_GET_BATCH) {
+        cl_on_get_batch(op, message);
+        return;
+    }
     if (op->answered) {
-        malformed(op);
+        cl_op_malformed(op);
         return;
     }
     op->answered = true;
@@ -150,7 +169,7 @@ void cl_on_message(struct oc_client_call *call, struct oc_span message) {
         op->list = cl_list_parse(message, op->kind == CL_LIST_VALUES,
                                  oc_client_call_header(call, "x-partial"));
         if (op->list == NULL) {
-            malformed(op);
+            cl_op_malformed(op);
         }
         break;
     case CL_TOPOLOGY:
@@ -168,17 +187,21 @@ void cl_on_message(struct oc_client_call *call, struct oc_span message) {
     case CL_FORGET:
     case CL_LEAVE:
     case CL_DRAIN:
+    case CL_INFO:
         on_numbers(op, message);
         break;
     case CL_REPLICATION:
         free(op->gathered); /* of an earlier try */
         op->gathered = (uint8_t *)cl_replication_parse(message);
         if (op->gathered == NULL) {
-            malformed(op);
+            cl_op_malformed(op);
         }
         break;
+    case CL_CHANGE_BATCH:
+        cl_on_change_batch(op, message);
+        break;
     default:
-        on_result(op, message);
+        (op->path != NULL ? on_numbers : on_result)(op, message);
         break;
     }
 }

@@ -60,7 +60,23 @@ static int read_token(const char *written, char *ret, size_t len, struct oc_erro
     return r;
 }
 
-int cl_secure_open(const struct ocache_config *cfg, struct cl_secure *ret, struct oc_error *err) {
+static int use_token(const char *token, char *ret, size_t len, struct oc_error *err) {
+    bool plain = token[0] != 0;
+
+    for (const uint8_t *p = (const uint8_t *)token; *p != 0; p++) {
+        plain = plain && *p > ' ' && *p != 0x7f && *p != 0xff;
+    }
+    if (!plain) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "the token is empty, or has blanks or control characters");
+    }
+    return (size_t)snprintf(ret, len, "Bearer %s", token) < len
+               ? 0
+               : oc_error_set(err, OC_E_INVALID, "the token is too long");
+}
+
+int cl_secure_open(const struct ocache_config *cfg, const char *token, struct cl_secure *ret,
+                   struct oc_error *err) {
     int r = 0;
 
     if (cfg->tls || given(cfg->tls_ca) || given(cfg->tls_cert) || given(cfg->tls_key)) {
@@ -75,10 +91,11 @@ int cl_secure_open(const struct ocache_config *cfg, struct cl_secure *ret, struc
         ret->server_name = strdup(cfg->tls_server_name);
         r = ret->server_name != NULL ? 0 : oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
     }
-    if (r == 0 && given(cfg->token_file)) {
+    if (r == 0 && (token != NULL || given(cfg->token_file))) {
         char text[LINE_BYTES];
 
-        r = read_token(cfg->token_file, text, sizeof text, err);
+        r = token != NULL ? use_token(token, text, sizeof text, err)
+                          : read_token(cfg->token_file, text, sizeof text, err);
         if (r == 0) {
             ret->authorization = strdup(text);
             r = ret->authorization != NULL ? 0 : oc_error_set(err, OC_E_EXHAUSTED, "out of memory");

@@ -331,31 +331,51 @@ int ocache_put_stream(struct ocache_client *client, const void *key, size_t key_
     return ocache_put_stream_sized(client, key, key_len, 0, read, user, opt, err);
 }
 
-int ocache_put_stream_sized(struct ocache_client *client, const void *key, size_t key_len,
-                            uint64_t expected_bytes, ocache_read_fn read, void *user,
-                            const struct ocache_options *opt, struct ocache_error *err) {
-    struct upload u = {.w = CL_WAITER_INIT, .client = client, .feed.returned = upload_returned};
-    int rv = cl_refuse_on_loop(client, err);
-    struct cl_op *op = NULL;
-
-    if (rv == 0) {
-        op = cl_op_new(client, CL_PUT_STREAM, opt, oc_span(key, key_len), OC_SPAN_EMPTY,
-                       OC_SPAN_EMPTY, OC_SPAN_EMPTY);
-        rv = op == NULL ? cl_no_memory(err) : 0;
+/* Runs a CL_PUT_STREAM, which may be NULL for want of memory. */
+static int upload(struct cl_op *op, ocache_read_fn read, void *user, uint64_t *ret_version,
+                  struct ocache_error *err) {
+    if (op == NULL) {
+        return cl_no_memory(err);
     }
-    if (op != NULL) {
-        op->expected_bytes = expected_bytes;
-        op->begin_feed = upload_begin;
-        op->done = cl_on_done;
-        op->user = &u;
-        u.id = op->id;
-        (void)cl_op_submit(op);
-        upload_run(&u, read, user);
-        rv = cl_wait_end(&u.w, err);
+    struct upload u = {
+        .w = CL_WAITER_INIT, .client = op->client, .id = op->id, .feed.returned = upload_returned};
+
+    op->begin_feed = upload_begin;
+    (void)cl_op_start(op, cl_on_done, &u);
+    upload_run(&u, read, user);
+    int rv = cl_wait_end(&u.w, err);
+
+    if (rv == 0 && ret_version != NULL) {
+        *ret_version = u.w.numbers[0];
     }
     cl_feed_done(&u.feed);
     cl_waiter_done(&u.w);
     return rv;
+}
+
+int ocache_put_stream_sized(struct ocache_client *client, const void *key, size_t key_len,
+                            uint64_t expected_bytes, ocache_read_fn read, void *user,
+                            const struct ocache_options *opt, struct ocache_error *err) {
+    int rv = cl_refuse_on_loop(client, err);
+
+    if (rv != 0) {
+        return rv;
+    }
+    struct cl_op *op = cl_op_new(client, CL_PUT_STREAM, opt, oc_span(key, key_len), OC_SPAN_EMPTY,
+                                 OC_SPAN_EMPTY, OC_SPAN_EMPTY);
+    if (op != NULL) {
+        op->expected_bytes = expected_bytes;
+    }
+    return upload(op, read, user, NULL, err);
+}
+
+int ocache_apply_stream(struct ocache_client *client, const struct ocache_change *change,
+                        ocache_read_fn read, void *user, const struct ocache_options *opt,
+                        uint64_t *ret_version, struct ocache_error *err) {
+    int rv = cl_refuse_on_loop(client, err);
+
+    return rv != 0 ? rv
+                   : upload(cl_change_new(client, change, true, opt), read, user, ret_version, err);
 }
 
 /* ---- downloads to a writer ---- */

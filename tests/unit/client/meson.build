@@ -5,7 +5,7 @@ client_rig = static_library('client_rig', files('fixture.c', 'raw.c'),
 client_play = static_library('client_play', files('play.c'),
   include_directories: inc, implicit_include_directories: false,
   dependencies: [client_dep, cmocka_dep])
-foreach name : ['bounds', 'calls', 'channel', 'flow', 'library', 'repeat', 'threads']
+foreach name : ['bounds', 'calls', 'change', 'channel', 'flow', 'library', 'repeat', 'threads']
   exe = executable('test_client_' + name, files('test_' + name + '.c'),
     include_directories: inc, c_args: conf_args, link_with: [client_play, client_rig],
     link_args: name == 'calls' ? ['-Wl,--wrap=strdup'] : [],
