@@ -21,6 +21,10 @@ proto_lib = static_library('oc_proto', proto_generated,
 proto_dep = declare_dependency(link_with: proto_lib, sources: proto_headers, compile_args: ['-Wno-cast-qual'],
   include_directories: include_directories('.', is_system: true), dependencies: [protobuf_c_dep])
 
+# For clients in other languages.
+install_data('cache.proto', 'cluster.proto', 'ocache.proto', 'ocache_cluster.proto',
+  install_dir: get_option('datadir') / 'ocache' / 'proto')
+
 # What reflection answers from: the descriptors of all that is served, and a C array of their bytes.
 descriptor_set = custom_target('descriptors.bin',
   input: files('cache.proto', 'health.proto', 'ocache.proto', 'ocache_cluster.proto',

@@ -104,6 +104,13 @@ def test_only_public_names_are_exported(installed):
         assert names and all(n.startswith(prefix) for n in names), names
 
 
+def test_proto_files(installed):
+    """They are complete: none imports a file that is not installed."""
+    folder = os.path.join(installed.under("datadir"), "ocache", "proto")
+    assert sorted(os.listdir(folder)) == ["cache.proto", "cluster.proto", "ocache.proto", "ocache_cluster.proto"]
+    run("protoc", f"-I{folder}", f"--descriptor_set_out={installed.root}/descriptors", *os.listdir(folder))
+
+
 def test_programs(installed):
     for program in ("ocache", "ocachecli"):
         out = run(os.path.join(installed.under("bindir"), program), *(["-version"] if program == "ocache" else ["version"]))

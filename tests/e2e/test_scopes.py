@@ -208,7 +208,7 @@ def test_all_other_methods(server):
     with server.client() as c:
         for path in sorted({*paths, OBJECTS + "NotYetWritten"} - set(key_calls("k"))):
             method = path.rpartition("/")[2]
-            needs = "" if method in any_token else "admin"
+            needs = "" if method in any_token else "metrics" if method == "Info" else "admin"
             assert call(c, "wrong", path)[0] == grpc.StatusCode.UNAUTHENTICATED
             for token, rights in MAY.items():
                 if method not in ("Leave", "Drain") or needs not in rights:  # they stop the node

@@ -53,6 +53,7 @@ static const struct rule rules[] = {
 
     RULE("/metrics", METRICS),
     RULE("/ui/data", METRICS),
+    RULE("/ocache.v1.Objects/Info", METRICS),
 
     /* Probes, and the page without its data: it must load before it can ask for a token. */
     RULE("/health", OPEN),

@@ -6,6 +6,7 @@
 #include "object/admin/replication.h"
 #include "object/membership/membership.h"
 #include "object/replica/replica.h"
+#include "server/build_info.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -212,6 +213,38 @@ static void replication_message(struct oc_call *call, struct oc_span message) {
     (void)oc_call_send_copy(call, oc_span(bytes, len)); /* the only message */
     oc_call_finish(call, 0, OC_SPAN_EMPTY);
 }
+
+/* ---- Info ---- */
+
+static void info_message(struct oc_call *call, struct oc_span message) {
+    struct oc_objects_stats st;
+    uint8_t bytes[256];
+    struct oc_pb_writer w = oc_pb_writer(bytes, sizeof bytes);
+    uint32_t field = 1;
+
+    (void)message; /* has no fields */
+    oc_objects_stats(oc_svc_worker_of(call)->svc->cfg.objects, &st);
+    const uint64_t numbers[] = {st.keys,
+                                st.value_bytes,
+                                st.physical_bytes,
+                                st.cap_bytes,
+                                st.memory_used_bytes,
+                                st.memory_limit_bytes,
+                                st.evicted,
+                                st.expired};
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(numbers); i++) {
+        oc_pb_put_uint64(&w, field++, numbers[i]);
+    }
+    oc_pb_put_bytes(&w, field, oc_span_str(oc_build_version));
+    (void)oc_call_send_copy(call, oc_span(bytes, (size_t)(w.p - bytes))); /* the only message */
+    oc_call_finish(call, 0, OC_SPAN_EMPTY);
+}
+
+const struct oc_method oc_svc_info_method = {.path = "/ocache.v1.Objects/Info",
+                                             .max_message_bytes = REQUEST_MAX,
+                                             .message = info_message,
+                                             .closed = leave_closed};
 
 const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS] = {
     {.path = "/ocache.v1.Cluster/Forget",

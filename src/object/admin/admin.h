@@ -6,6 +6,8 @@
 
 #define OC_SVC_ADMIN_METHODS 4u
 extern const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS];
+/* ocache.v1.Objects/Info, which a node outside a cluster has too. */
+extern const struct oc_method oc_svc_info_method;
 
 /* May the peer with this "address:port" say it, where nobody has to show who he is? */
 bool oc_svc_admin_peer_is_local(const char *peer);

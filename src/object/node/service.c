@@ -116,6 +116,7 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
     s->cfg = *cfg;
     s->ops = &oc_local_ops;
     add_methods(s, oc_grpc_methods, OC_ARRAY_LEN(oc_grpc_methods));
+    add_methods(s, &oc_svc_info_method, 1);
     add_methods(s, oc_health_methods, OC_ARRAY_LEN(oc_health_methods));
     add_methods(s, oc_reflection_methods, OC_ARRAY_LEN(oc_reflection_methods));
     if (s->cfg.buffer_bytes < BUFFERS_MIN) {
