@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import importlib.metadata
 import os
 import sys
 from collections.abc import Sequence
@@ -13,12 +14,20 @@ from . import _bench, _doctor, _drop, _placement, _status
 from ._manager import DEFAULT_ADDRESS, Failure, printable
 
 
+def _version() -> str:
+    try:
+        return importlib.metadata.version("orbitkv")
+    except importlib.metadata.PackageNotFoundError:
+        return "(not installed)"
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="orbitkv",
         description="Inspect, test and measure a KV cache.",
         epilog="Exit status: 0 if all is well, 1 for a problem, 2 for a usage error.",
     )
+    parser.add_argument("--version", action="version", version=f"orbitkv {_version()}")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     modules = {"status": _status, "doctor": _doctor, "bench": _bench, "drop": _drop}
     modules["placement"] = _placement

@@ -60,6 +60,8 @@ def test_pip_install(kv, tmp_path, monkeypatch, source):
     assert run("git", "status", "--porcelain", cwd=checkout) == ""
     shutil.rmtree(checkout)
 
+    version = run(programs / "orbitkv", "--version", cwd=tmp_path).split()[1]
+    assert version in run(programs / "orbitkv-cache-manager", "--version", cwd=tmp_path).split()
     monkeypatch.setenv("ORBITKV_CACHE_MANAGER_BINARY", str(programs / "orbitkv-cache-manager"))
     run(programs / "python", "-c", USE, kv.manager().socket, cwd=tmp_path)
 
