@@ -75,6 +75,32 @@ static const struct command commands[] = {
      1,
      cli_stat,
      "ocachecli stat greeting --json\n"},
+    {{"exists", NULL,
+      "Test whether a key exists. Exits with 0 if it does, with 1 if it does not, and with 2 on "
+      "any failure.",
+      NULL},
+     "exists <key> [flags]",
+     1,
+     1,
+     cli_exists,
+     "ocachecli exists greeting && echo cached\n"},
+    {{"expire", NULL, "Change when a value expires. Needs --ttl or --no-expiry. Prints OK.", NULL},
+     "expire <key> --ttl <seconds> | --no-expiry [flags]",
+     1,
+     1,
+     cli_expire,
+     "ocachecli expire greeting --ttl 1h\n"},
+    {{"cp", NULL,
+      "Copy files to or from the cache. One argument is a path and the other is ocache:KEY. With "
+      "--recursive, the files under a folder correspond to the keys under a prefix. Shows a "
+      "progress bar on a terminal.",
+      NULL},
+     "cp <source> <target> [flags]",
+     2,
+     2,
+     cli_copy,
+     "ocachecli cp backup.tar ocache:backups/\n"
+     "ocachecli cp -r ocache:backups/ restored\n"},
     {{"del", "delete",
       "Delete a key, or every key with a prefix. Prints OK even if the key did not exist. With "
       "--prefix, prints the number of keys.",
@@ -91,6 +117,18 @@ static const struct command commands[] = {
      0,
      cli_list,
      "ocachecli list --prefix tenant-1/ --limit 100\n"},
+    {{"ls", NULL, "List the keys with a prefix. With -l, also their sizes and expiry times.", NULL},
+     "ls [prefix] [flags]",
+     0,
+     1,
+     cli_list,
+     "ocachecli ls -l tenant-1/\n"},
+    {{"info", NULL, "Print each node's version, keys, and use of disk and memory.", NULL},
+     "info [flags]",
+     0,
+     0,
+     cli_info,
+     "ocachecli info --json\n"},
     {{"cluster", NULL,
       "Inspect a cluster or remove a node. 'topology' lists the nodes and the state of "
       "replication, 'node' shows one node or a "
@@ -161,8 +199,12 @@ static int print_completion(struct cli *cli) {
         return CLI_FAILED;
     }
     oc_buf_init(&text, HELP_BYTES);
-    if (oc_opts_complete(&table, names, OC_ARRAY_LEN(names), (enum oc_opt_shell)shell, &text) ==
-        0) {
+    int rv = oc_opts_complete(&table, names, OC_ARRAY_LEN(names), (enum oc_opt_shell)shell, &text);
+    if (rv == 0 && cli->opt->json) {
+        printf("{\"shell\": \"%s\", \"script\": ", shells[shell]);
+        (void)cli_print_json_string((const char *)text.data, text.len); /* cli_flush tells */
+        puts("}");
+    } else if (rv == 0) {
         (void)fwrite(text.data, 1, text.len, stdout); /* cli_flush tells */
     }
     oc_buf_done(&text);
@@ -173,6 +215,7 @@ static int print_completion(struct cli *cli) {
 
 static struct {
     atomic_bool interrupted;
+    int exit_code;
     int event_fd;
     pthread_t main_thread;
     pthread_mutex_t lock;
@@ -203,19 +246,20 @@ static void *signal_thread(void *arg) {
         (void)pthread_kill(interrupt.main_thread, SIGUSR1); /* a write to a full pipe ends */
         sig = sigtimedwait(set, NULL, &again);
     } while (sig <= 0);
-    _exit(CLI_FAILED); /* asked a second time */
+    _exit(interrupt.exit_code); /* asked a second time */
 }
 
 static void on_wake(int sig) {
     (void)sig; /* that a system call ended with EINTR is all */
 }
 
-static int catch_signals(void) {
+static int catch_signals(int exit_code) {
     static sigset_t set;
     struct sigaction wake = {.sa_handler = on_wake}; /* without SA_RESTART */
     pthread_t thread;
 
     interrupt.main_thread = pthread_self();
+    interrupt.exit_code = exit_code;
     interrupt.event_fd = eventfd(0, EFD_CLOEXEC);
     sigemptyset(&set);
     sigaddset(&set, SIGINT);
@@ -224,7 +268,7 @@ static int catch_signals(void) {
         pthread_sigmask(SIG_BLOCK, &set, NULL) != 0 ||
         pthread_create(&thread, NULL, signal_thread, &set) != 0) {
         fprintf(stderr, "Error: cannot watch for signals\n");
-        return CLI_FAILED;
+        return exit_code;
     }
     (void)pthread_detach(thread); /* lives until the program ends */
     return 0;
@@ -329,7 +373,7 @@ static int all_commands(struct oc_buf *out) {
     return r == 0 ? oc_buf_append(out, "", 1) : r;
 }
 
-static void print_help(struct oc_opts *opts, const struct command *command, FILE *to) {
+static void print_help(struct oc_opts *opts, const struct command *command) {
     struct oc_opt_table mine = table;
     struct oc_buf usage;
     struct oc_buf buf;
@@ -345,19 +389,22 @@ static void print_help(struct oc_opts *opts, const struct command *command, FILE
     opts->table = &mine;
     oc_buf_init(&buf, HELP_BYTES);
     if (oc_opts_help(opts, command == NULL ? "" : command->is.name, &buf) == 0) {
-        (void)fwrite(buf.data, 1, buf.len, to); /* a lost help text is seen by whoever asked */
+        (void)fwrite(buf.data, 1, buf.len, stdout); /* a lost help text is seen by whoever asked */
     }
     oc_buf_done(&buf);
     oc_buf_done(&usage);
     opts->table = &table;
 }
 
-/* As scripts know it: the error, the usage, the error once more. */
-static int usage_error(struct oc_opts *opts, const struct command *command, const char *text) {
-    fprintf(stderr, "Error: %s\n", OC_SHOWN(text));
-    print_help(opts, command, stderr);
-    fprintf(stderr, "\n%s\n", OC_SHOWN(text));
-    return CLI_FAILED;
+static int failure_of(const struct command *command) {
+    return command != NULL && command->run == cli_exists ? CLI_UNDECIDED : CLI_FAILED;
+}
+
+static int usage_error(const struct command *command, const char *text) {
+    fprintf(stderr, "Error: %s\nUsage: ocachecli %s\nRun 'ocachecli %s%s--help' for details.\n",
+            OC_SHOWN(text), command != NULL ? command->usage : table.usage,
+            command != NULL ? command->is.name : "", command != NULL ? " " : "");
+    return failure_of(command);
 }
 
 static const struct command *find_command(const char *name) {
@@ -376,17 +423,17 @@ static const char *command_name_at(void *arg, size_t i) {
     return commands[i].is.name;
 }
 
-static int unknown_command(struct oc_opts *opts, const char *name) {
+static int unknown_command(const char *name) {
     const char *near = oc_opts_nearest(name, command_name_at, NULL, OC_ARRAY_LEN(commands));
     char text[256];
 
     (void)snprintf(text, sizeof text, "unknown command \"%.100s\" for \"ocachecli\"%s%s%s", name,
                    near == NULL ? "" : " (did you mean \"", near == NULL ? "" : near,
                    near == NULL ? "" : "\"?)");
-    return usage_error(opts, NULL, text);
+    return usage_error(NULL, text);
 }
 
-static int check_args(struct oc_opts *opts, const struct command *command, size_t count) {
+static int check_args(const struct command *command, size_t count) {
     char text[128];
 
     if (count >= command->min_args && count <= command->max_args) {
@@ -399,7 +446,7 @@ static int check_args(struct oc_opts *opts, const struct command *command, size_
         (void)snprintf(text, sizeof text, "accepts between %zu and %zu arg(s), received %zu",
                        command->min_args, command->max_args, count);
     }
-    return usage_error(opts, command, text);
+    return usage_error(command, text);
 }
 
 /* One key, or a prefix: never everything by an oversight. */
@@ -408,14 +455,43 @@ static int check_delete(struct oc_opts *opts, const struct command *command,
     bool prefix = values->prefix[0] != 0 || values->all;
 
     if (opts->arg_count > 1 && (prefix || values->dry_run)) {
-        return usage_error(opts, command,
-                           "--prefix, --all and --dry-run cannot be combined with a key");
+        return usage_error(command, "--prefix, --all and --dry-run cannot be combined with a key");
     }
     if (opts->arg_count == 1 && !prefix) {
-        return usage_error(opts, command,
-                           "accepts 1 arg(s), received 0: give a key, --prefix or --all");
+        return usage_error(command, "accepts 1 arg(s), received 0: give a key, --prefix or --all");
     }
     return 0;
+}
+
+static bool is_flag(struct oc_opts *opts, const char *name) {
+    return strncmp(oc_opts_origin(opts, name), "flag", 4) == 0;
+}
+
+static int check_write(struct oc_opts *opts, const struct command *command,
+                       const struct cli_options *values) {
+    int conditions = values->if_absent + values->if_present + oc_opts_is_set(opts, "if-version");
+
+    if (conditions > 1) {
+        return usage_error(command, "give only one of --if-absent, --if-present and --if-version");
+    }
+    if (conditions > 0 && opts->arg_count == 1) {
+        return usage_error(command, "a condition needs a key");
+    }
+    if (values->no_expiry && values->ttl_s != 0 && is_flag(opts, "ttl")) {
+        return usage_error(command, "--ttl cannot be combined with --no-expiry");
+    }
+    if (command->run == cli_expire && values->ttl_s <= 0 && !values->no_expiry) {
+        return usage_error(command, "give a positive --ttl, or --no-expiry");
+    }
+    return 0;
+}
+
+/* Scripts that set OCACHECLI_JSON rely on these commands printing no JSON. */
+static bool ignores_json_variable(const struct oc_opts *opts, const struct command *command) {
+    int (*f)(struct cli * cli) = command->run;
+
+    return f == cli_put || f == cli_get || f == cli_mget || f == cli_delete || f == cli_version ||
+           f == print_completion || (f == cli_cluster && strcmp(opts->args[1], "watch") == 0);
 }
 
 static int run(struct oc_opts *opts, struct cli_options *values) {
@@ -423,24 +499,41 @@ static int run(struct oc_opts *opts, struct cli_options *values) {
     struct oc_error err = {0};
 
     if (command == NULL) {
-        return unknown_command(opts, opts->args[0]);
+        return unknown_command(opts->args[0]);
     }
     if (oc_opts_check_command(opts, command->is.name, &err) != 0) {
-        return usage_error(opts, command, err.msg);
+        return usage_error(command, err.msg);
     }
-    int rv = check_args(opts, command, opts->arg_count - 1);
+    int rv = check_args(command, opts->arg_count - 1);
     if (rv == 0 && command->run == cli_delete) {
         rv = check_delete(opts, command, values);
     }
+    rv = rv == 0 ? check_write(opts, command, values) : rv;
     if (rv != 0) {
         return rv;
     }
-    if (values->addr.count == 0) {
-        return usage_error(opts, command, "--addr is empty");
+    if (ignores_json_variable(opts, command) && !is_flag(opts, "json")) {
+        values->json = false;
     }
-    struct cli cli = {.opt = values, .args = opts->args + 1, .arg_count = opts->arg_count - 1};
-    rv = catch_signals();
+    if (values->addr.count == 0) {
+        return usage_error(command, "--addr is empty");
+    }
+    struct cli cli = {.opt = values,
+                      .args = opts->args + 1,
+                      .arg_count = opts->arg_count - 1,
+                      .if_version_given = oc_opts_is_set(opts, "if-version")};
+    rv = catch_signals(failure_of(command));
     return rv == 0 ? command->run(&cli) : rv;
+}
+
+/* For a bad flag before the command, whose exit code must still be the command's. */
+static const struct command *guess_command(char **argv) {
+    const struct command *command = NULL;
+
+    for (size_t i = 1; argv[i] != NULL && command == NULL; i++) {
+        command = find_command(argv[i]);
+    }
+    return command;
 }
 
 int main(int argc, char **argv) {
@@ -453,14 +546,19 @@ int main(int argc, char **argv) {
     oc_mem_init();
     rv = oc_opts_load(&opts, &table, &values, argc, argv, environ, &err);
     rv = rv == 0 ? oc_path_resolve_options(&opts, &err) : rv;
-    if (rv == OC_OPT_HELP || (rv == 0 && opts.arg_count == 0)) {
-        print_help(&opts, opts.arg_count > 0 ? find_command(opts.args[0]) : NULL, stdout);
+    if (rv == 0 && values.version) {
+        rv = opts.arg_count == 0
+                 ? cli_version(&(struct cli){.opt = &values})
+                 : usage_error(find_command(opts.args[0]), "--version takes no command");
+    } else if (rv == OC_OPT_HELP || (rv == 0 && opts.arg_count == 0)) {
+        print_help(&opts, opts.arg_count > 0 ? find_command(opts.args[0]) : NULL);
         rv = cli_flush();
     } else if (rv == 0 && strcmp(opts.args[0], "help") == 0) {
-        print_help(&opts, opts.arg_count > 1 ? find_command(opts.args[1]) : NULL, stdout);
+        print_help(&opts, opts.arg_count > 1 ? find_command(opts.args[1]) : NULL);
         rv = cli_flush();
     } else if (rv != 0) {
-        rv = usage_error(&opts, opts.arg_count > 0 ? find_command(opts.args[0]) : NULL, err.msg);
+        rv = usage_error(opts.arg_count > 0 ? find_command(opts.args[0]) : guess_command(argv),
+                         err.msg);
     } else {
         for (size_t at = 0; oc_opts_next_stray(&opts, environ, &at, &err);) {
             fprintf(stderr, "ocachecli: %s\n", OC_SHOWN(err.msg));

@@ -9,13 +9,16 @@
 #include "base/text.h"
 #include "ocache.h"
 
-/* The exit code of every failure; 0 is success. */
-#define CLI_FAILED 1
+/* Exit codes; 0 is success. */
+#define CLI_FAILED           1
+#define CLI_UNDECIDED        2 /* every failure of `exists`, whose 1 means a missing key */
+#define CLI_CONDITION_FAILED 3
 
 struct cli {
     const struct cli_options *opt;
     const char *const *args; /* behind the command */
     size_t arg_count;
+    bool if_version_given;
     struct ocache_client *client; /* while a command runs */
 };
 
@@ -44,6 +47,56 @@ int cli_print_data(const void *data, size_t len, bool lines);
 /* With its quotes. Prints nothing if it is not UTF-8. */
 int cli_print_json_string(const char *s, size_t len);
 
+/* Prints `before` unchanged, then `text` as a JSON string. */
+void cli_print_json_text(const char *before, const char *text);
+/* Prints a value that comes in pieces as base64; all zero at first. */
+struct cli_base64 {
+    uint8_t held[3];
+    size_t count;
+};
+int cli_base64_add(struct cli_base64 *b, const void *data, size_t len);
+int cli_base64_end(struct cli_base64 *b);
+/* Rewrites the terminal's current line as a progress bar. */
+void cli_print_bar(FILE *to, unsigned percent, const char *text);
+
+/* ---- ocachecli_files.c: Ctrl-C interrupts reads and writes ---- */
+struct cli_input {
+    int fd;
+    int errnum; /* why reading failed; 0: it did not, or Ctrl-C came */
+};
+/* An ocache_read_fn. */
+ptrdiff_t cli_input_read(void *input, void *buf, size_t cap);
+/* What is left to read of a file; 0 for a pipe or a terminal. */
+uint64_t cli_input_bytes(int fd);
+
+/* Standard output, or a temporary file that takes the wanted one's place at the end. */
+struct cli_output {
+    int fd;
+    int errnum;       /* why the last function failed; 0 after Ctrl-C */
+    int dir;          /* that the two paths are relative to */
+    const char *path; /* NULL: standard output */
+    char *temporary;
+    uint64_t bytes;
+};
+/* An empty path is standard output. A pipe or a device is written to as it is. 0 or -1. */
+int cli_output_open(struct cli_output *out, const char *path);
+/* A file in `dir`. Whatever has that name is replaced, never followed or written to. */
+int cli_output_open_at(struct cli_output *out, int dir, const char *name);
+/* An ocache_write_fn. */
+int cli_output_write(void *output, const void *data, size_t len);
+/* Without `keep`, or if it sets errnum, the wanted file is unchanged. */
+void cli_output_close(struct cli_output *out, bool keep);
+
+/* ---- ocachecli_commands.c ---- */
+/* Stores what `read` gives, as the flags say. ret_version may be NULL. */
+int cli_store(const struct cli *cli, const char *key, uint64_t expected_bytes, ocache_read_fn read,
+              void *user, uint64_t *ret_version, struct ocache_error *err);
+
+/* ---- ocachecli_objects.c ---- */
+/* One line or JSON object of `ls -l`. */
+int cli_print_long(const struct ocache_entry *entry, const struct ocache_object_info *info,
+                   const char *content_type, bool json);
+
 /* ---- ocachecli_cluster.c ---- */
 /* The width of a name as it is printed. */
 int cli_characters(const char *text);
@@ -57,6 +110,10 @@ int cli_delete(struct cli *cli);
 int cli_list(struct cli *cli);
 int cli_mget(struct cli *cli);
 int cli_stat(struct cli *cli);
+int cli_exists(struct cli *cli);
+int cli_expire(struct cli *cli);
+int cli_copy(struct cli *cli);
+int cli_info(struct cli *cli);
 /* del --prefix */
 int cli_delete_prefix(struct cli *cli);
 int cli_version(struct cli *cli);

@@ -316,45 +316,76 @@ static bool same_tokens(const struct ocache_node *a, const struct ocache_node *b
             memcmp(a->tokens, b->tokens, a->token_count * sizeof *a->tokens) == 0);
 }
 
+static void print_json_change(const char *change, const char *id, const char *from,
+                              const char *to) {
+    printf("{\"change\": \"%s\"", change);
+    cli_print_json_text(", \"node_id\": ", id);
+    if (from != NULL) {
+        cli_print_json_text(", \"from\": ", from);
+    }
+    if (to != NULL) {
+        cli_print_json_text(", \"to\": ", to);
+    }
+    puts("}");
+}
+
+static uint64_t print_node_changes(const struct ocache_node *old, const struct ocache_node *n,
+                                   bool json) {
+    bool status = old->status != n->status;
+    bool address = strcmp(old->listen_address, n->listen_address) != 0;
+    bool tokens = !same_tokens(old, n);
+
+    if (status && json) {
+        print_json_change("status", n->id, status_name(old->status), status_name(n->status));
+    } else if (status) {
+        printf("%s: %s -> %s\n", OC_SHOWN(n->id), status_name(old->status), status_name(n->status));
+    }
+    if (address && json) {
+        print_json_change("address", n->id, old->listen_address, n->listen_address);
+    } else if (address) {
+        printf("%s: address %s -> %s\n", OC_SHOWN(n->id), OC_SHOWN(old->listen_address),
+               OC_SHOWN(n->listen_address));
+    }
+    if (tokens && json) {
+        print_json_change("tokens", n->id, NULL, NULL);
+    } else if (tokens) {
+        printf("%s: other tokens (%zu -> %zu)\n", OC_SHOWN(n->id), old->token_count,
+               n->token_count);
+    }
+    return (uint64_t)status + address + tokens;
+}
+
 /* One line per difference; how many there were. */
 static uint64_t print_changes(const struct ocache_topology *before,
-                              const struct ocache_topology *now) {
+                              const struct ocache_topology *now, bool json) {
     uint64_t count = 0;
 
     for (size_t i = 0; i < now->node_count; i++) {
         const struct ocache_node *n = &now->nodes[i], *old = find(before, n->id);
 
-        if (old == NULL) {
-            count++;
+        count += old != NULL ? print_node_changes(old, n, json) : 1;
+        if (old == NULL && json) {
+            print_json_change("appeared", n->id, NULL, status_name(n->status));
+        } else if (old == NULL) {
             printf("%s appeared: %s at %s\n", OC_SHOWN(n->id), status_name(n->status),
                    OC_SHOWN(n->listen_address));
-            continue;
-        }
-        if (old->status != n->status) {
-            count++;
-            printf("%s: %s -> %s\n", OC_SHOWN(n->id), status_name(old->status),
-                   status_name(n->status));
-        }
-        if (strcmp(old->listen_address, n->listen_address) != 0) {
-            count++;
-            printf("%s: address %s -> %s\n", OC_SHOWN(n->id), OC_SHOWN(old->listen_address),
-                   OC_SHOWN(n->listen_address));
-        }
-        if (!same_tokens(old, n)) {
-            count++;
-            printf("%s: other tokens (%zu -> %zu)\n", OC_SHOWN(n->id), old->token_count,
-                   n->token_count);
         }
     }
     for (size_t i = 0; i < before->node_count; i++) {
-        if (find(now, before->nodes[i].id) == NULL) {
-            count++;
+        bool gone = find(now, before->nodes[i].id) == NULL;
+
+        count += gone;
+        if (gone && json) {
+            print_json_change("gone", before->nodes[i].id, NULL, NULL);
+        } else if (gone) {
             printf("%s is gone\n", OC_SHOWN(before->nodes[i].id));
         }
     }
     if (before->epoch != now->epoch) {
         count++;
-        printf("epoch %" PRIu64 " -> %" PRIu64 "\n", before->epoch, now->epoch);
+        printf(json ? "{\"change\": \"epoch\", \"from\": %" PRIu64 ", \"to\": %" PRIu64 "}\n"
+                    : "epoch %" PRIu64 " -> %" PRIu64 "\n",
+               before->epoch, now->epoch);
     }
     return count;
 }
@@ -372,7 +403,9 @@ static int watch(struct cli *cli, struct ocache_topology *before) {
     bool failing = false;
     int rv = 0;
 
-    printf("epoch %" PRIu64 ", %zu nodes\n", before->epoch, before->node_count);
+    printf(cli->opt->json ? "{\"epoch\": %" PRIu64 ", \"nodes\": %zu}\n"
+                          : "epoch %" PRIu64 ", %zu nodes\n",
+           before->epoch, before->node_count);
     rv = cli_flush();
     while (rv == 0 && !cli_interrupted() && (cli->opt->count == 0 || changes < cli->opt->count)) {
         struct ocache_topology *now = NULL;
@@ -390,7 +423,7 @@ static int watch(struct cli *cli, struct ocache_topology *before) {
             continue;
         }
         failing = false;
-        changes += print_changes(before, now);
+        changes += print_changes(before, now, cli->opt->json);
         ocache_topology_free(before);
         before = now;
         rv = cli_flush();
@@ -509,6 +542,10 @@ int cli_cluster(struct cli *cli) {
     if (cli->arg_count != kinds[k].args) {
         fprintf(stderr, "Error: accepts %zu arg(s), received %zu\n", kinds[k].args - 1,
                 cli->arg_count - 1);
+        if (kinds[k].act == leave || kinds[k].act == cli_drain) {
+            fprintf(stderr, "Name the node by its address: ocachecli cluster %s --addr HOST:PORT\n",
+                    kinds[k].name);
+        }
         return CLI_FAILED;
     }
     if (cli_connect(cli, 0) != 0) {

@@ -1,67 +1,81 @@
 /* ocachecli's commands but bench. Texts and exit codes are what scripts rely on: results on
  * standard output,
  * "<What> failed: <status>" on standard error, exit 1. */
-#include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
-#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include "apps/ocachecli.h"
 #include "base/check.h"
 #include "base/span.h"
 
-/* ---- put ---- */
+/* ---- writes ---- */
 
-struct input {
-    int fd;
-    int errnum; /* why reading failed; 0: it did not, or Ctrl-C came */
-};
+static struct ocache_change change_of(const struct cli *cli, enum ocache_action action,
+                                      const char *key) {
+    const struct cli_options *o = cli->opt;
 
-static ptrdiff_t read_input(void *user, void *buf, size_t cap) {
-    struct input *in = user;
-
-    for (;;) {
-        struct pollfd fds[2] = {{.fd = in->fd, .events = POLLIN},
-                                {.fd = cli_interrupt_fd(), .events = POLLIN}};
-
-        if (poll(fds, 2, -1) < 0 && errno != EINTR) {
-            in->errnum = errno;
-            return -1;
-        }
-        if (cli_interrupted()) {
-            return -1;
-        }
-        if (fds[0].revents == 0) {
-            continue;
-        }
-        ssize_t n = read(in->fd, buf, cap);
-        if (n >= 0) {
-            return n;
-        }
-        if (errno != EINTR && errno != EAGAIN) {
-            in->errnum = errno;
-            return -1;
-        }
-    }
+    return (struct ocache_change){
+        .action = action,
+        .condition = o->if_absent            ? OCACHE_IF_ABSENT
+                     : o->if_present         ? OCACHE_IF_PRESENT
+                     : cli->if_version_given ? OCACHE_IF_VERSION
+                                             : OCACHE_ALWAYS,
+        .version = o->if_version,
+        .key = key,
+        .key_len = strlen(key),
+        .ttl_s = o->no_expiry   ? OCACHE_TTL_NEVER
+                 : o->ttl_s > 0 ? o->ttl_s
+                                : 0,
+        .content_type = o->content_type,
+    };
 }
 
-/* What is left to read of a file; 0 for a pipe or a terminal. */
-static uint64_t input_bytes(int fd) {
-    struct stat st;
-    off_t at = fstat(fd, &st) == 0 && S_ISREG(st.st_mode) ? lseek(fd, 0, SEEK_CUR) : -1;
+/* A plain write uses cache.CacheService, which Go nodes and earlier releases have too. */
+static bool is_plain(const struct ocache_change *c) {
+    return c->condition == OCACHE_ALWAYS && c->ttl_s >= 0 && c->content_type[0] == 0;
+}
 
-    return at >= 0 && at < st.st_size ? (uint64_t)(st.st_size - at) : 0;
+static int report_write(const struct cli *cli, const char *what, int rv, uint64_t version,
+                        const struct ocache_error *err) {
+    bool conditional = change_of(cli, OCACHE_PUT, "").condition != OCACHE_ALWAYS;
+
+    if (rv != 0) {
+        (void)cli_failed(what, err); /* the exit code is chosen here */
+        return conditional && rv == OCACHE_FAILED_PRECONDITION ? CLI_CONDITION_FAILED : CLI_FAILED;
+    }
+    if (!cli->opt->json) {
+        puts("OK");
+        return cli_flush();
+    }
+    cli_print_json_text("{\"key\": ", cli->args[0]);
+    if (version != 0) {
+        printf(", \"version\": %" PRIu64, version);
+    }
+    puts("}");
+    return cli_flush();
+}
+
+int cli_store(const struct cli *cli, const char *key, uint64_t expected_bytes, ocache_read_fn read,
+              void *user, uint64_t *ret_version, struct ocache_error *err) {
+    struct ocache_change change = change_of(cli, OCACHE_PUT, key);
+    struct ocache_options opt = cli_operation(cli);
+
+    opt.ttl_s = change.ttl_s;
+    change.value_len = expected_bytes;
+    return is_plain(&change) && ret_version == NULL
+               ? ocache_put_stream_sized(cli->client, key, change.key_len, expected_bytes, read,
+                                         user, &opt, err)
+               : ocache_apply_stream(cli->client, &change, read, user, &opt, ret_version, err);
 }
 
 int cli_put(struct cli *cli) {
+    struct ocache_change change = change_of(cli, OCACHE_PUT, cli->args[0]);
     struct ocache_options opt = cli_operation(cli);
-    struct input in = {.fd = STDIN_FILENO};
+    struct cli_input in = {.fd = STDIN_FILENO};
     struct ocache_error err = {0};
-    const char *key = cli->args[0];
+    uint64_t version = 0;
     int rv;
 
     if (cli_connect(cli, 0) != 0) {
@@ -73,144 +87,23 @@ int cli_put(struct cli *cli) {
                         "default TTL\n");
     }
     if (cli->arg_count == 2) {
-        rv = ocache_put(cli->client, key, strlen(key), cli->args[1], strlen(cli->args[1]), &opt,
-                        &err);
+        change.value = cli->args[1];
+        change.value_len = strlen(cli->args[1]);
+        rv = is_plain(&change) && !cli->opt->json
+                 ? ocache_put(cli->client, change.key, change.key_len, change.value,
+                              change.value_len, &opt, &err)
+                 : ocache_apply(cli->client, &change, &opt, &version, &err);
     } else {
-        rv = ocache_put_stream_sized(cli->client, key, strlen(key), input_bytes(in.fd), read_input,
-                                     &in, &opt, &err);
+        rv = cli_store(cli, cli->args[0], cli_input_bytes(in.fd), cli_input_read, &in,
+                       cli->opt->json ? &version : NULL, &err);
     }
     cli_disconnect(cli);
     if (rv != 0 && in.errnum != 0) {
         fprintf(stderr, "Put failed: cannot read standard input: %s\n", strerror(in.errnum));
         return CLI_FAILED;
     }
-    if (rv != 0) {
-        return cli_failed("Put", &err);
-    }
-    puts("OK");
-    return cli_flush();
+    return report_write(cli, "Put", rv, version, &err);
 }
-
-/* ---- get ---- */
-
-/* Where the bytes go: standard output, or a file beside the wanted one that takes its place at the
- * end. */
-struct output {
-    int fd;
-    int errnum;
-    const char *path; /* NULL: standard output */
-    char *temporary;
-};
-
-static int write_output(void *user, const void *data, size_t len) {
-    struct output *out = user;
-    const char *p = data;
-
-    if (out->path == NULL && cli_to_terminal()) {
-        bool lost =
-            !cli_interrupted() && (cli_print_escaped(data, len, true) != 0 || fflush(stdout) != 0);
-
-        out->errnum = lost ? errno : 0;
-        return lost || cli_interrupted() ? -1 : 0;
-    }
-    while (len > 0) {
-        ssize_t n = cli_interrupted() ? -1 : write(out->fd, p, len);
-
-        if (n < 0 && cli_interrupted()) {
-            return -1;
-        }
-        if (n < 0 && errno == EINTR) {
-            continue;
-        }
-        if (n < 0) {
-            out->errnum = errno;
-            return -1;
-        }
-        p += n;
-        len -= (size_t)n;
-    }
-    return 0;
-}
-
-static int output_open(struct output *out, const char *path) {
-    struct stat st;
-
-    *out = (struct output){.fd = STDOUT_FILENO};
-    if (path[0] == 0) {
-        return 0;
-    }
-    out->path = path;
-    if (stat(path, &st) == 0 &&
-        !S_ISREG(st.st_mode)) { /* a pipe or device is written to as it is */
-        out->fd = open(path, O_WRONLY | O_CLOEXEC);
-    } else {
-        if (asprintf(&out->temporary, "%s.%ld.part", path, (long)getpid()) < 0) {
-            out->temporary = NULL;
-            errno = ENOMEM;
-            out->fd = -1;
-        } else {
-            out->fd = open(out->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
-        }
-    }
-    if (out->fd < 0) {
-        fprintf(stderr, "Get failed: cannot write to '%s': %s\n", OC_SHOWN(path), strerror(errno));
-        free(out->temporary);
-        return CLI_FAILED;
-    }
-    return 0;
-}
-
-static int output_close(struct output *out, bool keep) {
-    int rv = 0;
-
-    if (out->path == NULL) {
-        return 0;
-    }
-    if (close(out->fd) != 0 && out->errnum == 0) {
-        out->errnum = errno;
-        keep = false;
-    }
-    if (out->temporary != NULL && keep && rename(out->temporary, out->path) != 0) {
-        out->errnum = errno;
-        keep = false;
-    }
-    if (!keep && out->temporary != NULL) {
-        (void)unlink(out->temporary); /* what it held is incomplete; nothing else can be done */
-    }
-    if (!keep && out->errnum != 0) {
-        rv = CLI_FAILED;
-    }
-    free(out->temporary);
-    return rv;
-}
-
-int cli_get(struct cli *cli) {
-    struct ocache_options opt = cli_operation(cli);
-    struct ocache_error err = {0};
-    struct output out;
-    const char *key = cli->args[0];
-
-    if (output_open(&out, cli->opt->output) != 0) {
-        return CLI_FAILED;
-    }
-    if (cli_connect(cli, 0) != 0) {
-        (void)output_close(&out, false);
-        return CLI_FAILED;
-    }
-    opt.start = cli->opt->start;
-    opt.end = cli->opt->end;
-    int rv = ocache_get_stream(cli->client, key, strlen(key), write_output, &out, &opt, &err);
-    cli_disconnect(cli);
-    bool lost = output_close(&out, rv == 0) != 0 || out.errnum != 0;
-    if (lost && !cli_interrupted()) {
-        fprintf(stderr, "Get failed: cannot write to '%s': %s\n",
-                OC_SHOWN(out.path == NULL ? "standard output" : out.path), strerror(out.errnum));
-        return CLI_FAILED;
-    }
-    return rv == 0 ? 0 : cli_failed("Get", &err);
-}
-
-/* ---- del ---- */
 
 int cli_delete(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
@@ -219,17 +112,104 @@ int cli_delete(struct cli *cli) {
     if (cli->arg_count == 0) {
         return cli_delete_prefix(cli);
     }
-    const char *key = cli->args[0];
+    struct ocache_change change = change_of(cli, OCACHE_DELETE, cli->args[0]);
     if (cli_connect(cli, 0) != 0) {
         return CLI_FAILED;
     }
-    int rv = ocache_delete(cli->client, key, strlen(key), &opt, &err);
+    int rv = is_plain(&change) ? ocache_delete(cli->client, change.key, change.key_len, &opt, &err)
+                               : ocache_apply(cli->client, &change, &opt, NULL, &err);
     cli_disconnect(cli);
-    if (rv != 0) {
-        return cli_failed("Delete", &err);
+    return report_write(cli, "Delete", rv, 0, &err);
+}
+
+int cli_expire(struct cli *cli) {
+    struct ocache_change change = change_of(cli, OCACHE_SET_TTL, cli->args[0]);
+    struct ocache_options opt = cli_operation(cli);
+    struct ocache_error err = {0};
+    uint64_t version = 0;
+
+    if (cli_connect(cli, 0) != 0) {
+        return CLI_FAILED;
     }
-    puts("OK");
-    return cli_flush();
+    int rv = ocache_apply(cli->client, &change, &opt, &version, &err);
+    cli_disconnect(cli);
+    return report_write(cli, "Expire", rv, version, &err);
+}
+
+/* ---- get ---- */
+
+/* The object begins with the first bytes, so that a miss prints nothing. */
+struct json_value {
+    const char *key;
+    struct cli_base64 base64;
+    uint64_t bytes;
+    bool begun;
+};
+
+static int print_json_value(void *user, const void *data, size_t len) {
+    struct json_value *v = user;
+
+    if (!v->begun) {
+        cli_print_json_text("{\"key\": ", v->key);
+        fputs(", \"value_base64\": \"", stdout);
+        v->begun = true;
+    }
+    v->bytes += len;
+    return cli_interrupted() ? -1 : cli_base64_add(&v->base64, data, len);
+}
+
+static int get_json(struct cli *cli, const struct ocache_options *opt) {
+    struct json_value v = {.key = cli->args[0]};
+    struct ocache_error err = {0};
+
+    if (cli_connect(cli, 0) != 0) {
+        return CLI_FAILED;
+    }
+    int rv = ocache_get_stream(cli->client, v.key, strlen(v.key), print_json_value, &v, opt, &err);
+    cli_disconnect(cli);
+    if (rv == 0 && print_json_value(&v, "", 0) == 0 && cli_base64_end(&v.base64) == 0) {
+        printf("\", \"size\": %" PRIu64 "}\n", v.bytes);
+        return cli_flush();
+    }
+    return cli_flush() != 0 ? CLI_FAILED : cli_failed("Get", &err);
+}
+
+static int cannot_write(const struct cli_output *out) {
+    fprintf(stderr, "Get failed: cannot write to '%s': %s\n",
+            OC_SHOWN(out->path == NULL ? "standard output" : out->path), strerror(out->errnum));
+    return CLI_FAILED;
+}
+
+int cli_get(struct cli *cli) {
+    struct ocache_options opt = cli_operation(cli);
+    struct ocache_error err = {0};
+    struct cli_output out;
+    const char *key = cli->args[0];
+
+    opt.start = cli->opt->start;
+    opt.end = cli->opt->end;
+    if (cli->opt->json && cli->opt->output[0] == 0) {
+        return get_json(cli, &opt);
+    }
+    if (cli_output_open(&out, cli->opt->output) != 0) {
+        return cannot_write(&out);
+    }
+    if (cli_connect(cli, 0) != 0) {
+        cli_output_close(&out, false);
+        return CLI_FAILED;
+    }
+    int rv = ocache_get_stream(cli->client, key, strlen(key), cli_output_write, &out, &opt, &err);
+    cli_disconnect(cli);
+    cli_output_close(&out, rv == 0);
+    if (out.errnum != 0 && !cli_interrupted()) {
+        return cannot_write(&out);
+    }
+    if (rv == 0 && cli->opt->json) {
+        cli_print_json_text("{\"key\": ", key);
+        printf(", \"size\": %" PRIu64 "}\n", out.bytes);
+        return cli_flush();
+    }
+    return rv == 0 ? 0 : cli_failed("Get", &err);
 }
 
 /* ---- list ---- */
@@ -237,6 +217,8 @@ int cli_delete(struct cli *cli) {
 #define ID_BYTES 256
 
 struct listing {
+    const struct cli *cli;
+    struct ocache_error stat_error;
     uint64_t count;
     uint64_t limit; /* 0: none */
     bool json;
@@ -262,13 +244,25 @@ static void note_missing(void *user, const char *missing) {
 
 static int print_key(void *user, const struct ocache_entry *entry) {
     struct listing *l = user;
+    struct ocache_options opt = cli_operation(l->cli);
+    char content_type[OCACHE_CONTENT_TYPE_BYTES];
+    struct ocache_object_info info;
+    bool detailed = l->cli->opt->long_format;
 
-    if (l->json) {
-        if (fputs(l->count == 0 ? "" : ",\n ", stdout) == EOF ||
-            cli_print_json_string(entry->key, entry->key_len) != 0) {
-            return -1;
-        }
-    } else if (cli_print_data(entry->key, entry->key_len, false) != 0 || putchar('\n') == EOF) {
+    if (detailed && ocache_stat_typed(l->cli->client, entry->key, entry->key_len, &opt, &info,
+                                      content_type, &l->stat_error) != 0) {
+        bool gone = l->stat_error.code == OCACHE_NOT_FOUND; /* since it was listed */
+
+        l->stat_error.code = gone ? 0 : l->stat_error.code;
+        return gone ? 0 : -1;
+    }
+    if (l->json && l->count > 0) {
+        fputs(",\n ", stdout);
+    }
+    int rv = detailed  ? cli_print_long(entry, &info, content_type, l->json)
+             : l->json ? cli_print_json_string(entry->key, entry->key_len)
+                       : cli_print_data(entry->key, entry->key_len, false);
+    if (rv != 0 || (!l->json && putchar('\n') == EOF)) {
         return -1;
     }
     l->count++;
@@ -277,9 +271,10 @@ static int print_key(void *user, const struct ocache_entry *entry) {
 
 int cli_list(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
-    struct listing l = {.limit = cli->opt->limit, .json = cli->opt->json};
-    struct ocache_list_query query = {.prefix = cli->opt->prefix,
-                                      .prefix_len = strlen(cli->opt->prefix),
+    const char *prefix = cli->arg_count > 0 ? cli->args[0] : cli->opt->prefix;
+    struct listing l = {.cli = cli, .limit = cli->opt->limit, .json = cli->opt->json};
+    struct ocache_list_query query = {.prefix = prefix,
+                                      .prefix_len = strlen(prefix),
                                       .allow_partial = cli->opt->allow_partial,
                                       .partial = note_missing};
     struct ocache_error err = {0};
@@ -298,7 +293,7 @@ int cli_list(struct cli *cli) {
     bool reached = l.limit > 0 && l.count >= l.limit;
     if (rv != 0 && !reached) {
         (void)fflush(stdout); /* what was found stays useful; the failure below is what counts */
-        return cli_failed("List", &err);
+        return cli_failed("List", l.stat_error.code != 0 ? &l.stat_error : &err);
     }
     if (l.missing[0] != 0) {
         l.missing[strlen(l.missing) - 1] = 0;
@@ -314,7 +309,8 @@ int cli_list(struct cli *cli) {
 /* ---- version ---- */
 
 int cli_version(struct cli *cli) {
-    (void)cli;
-    printf("ocachecli version %s\n  commit: %s\n  built:  %s\n", OC_VERSION, OC_COMMIT, OC_BUILT);
+    printf(cli->opt->json ? "{\"version\": \"%s\", \"commit\": \"%s\", \"built\": \"%s\"}\n"
+                          : "ocachecli version %s\n  commit: %s\n  built:  %s\n",
+           OC_VERSION, OC_COMMIT, OC_BUILT);
     return cli_flush();
 }

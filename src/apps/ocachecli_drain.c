@@ -2,13 +2,10 @@
  * has crashed, so another member must confirm that it has left. */
 #include <inttypes.h>
 #include <string.h>
-#include <sys/ioctl.h>
-#include <unistd.h>
 
 #include "apps/ocachecli_replication.h"
 #include "base/mem.h"
 
-#define BAR_CELLS     20u
 #define LINE_BYTES    (sizeof(struct oc_shown) + 128)
 #define WITNESSES_MAX 3u
 #define UNHEARD_MAX   60u /* rounds in which no node answered */
@@ -53,20 +50,6 @@ static void end_line(struct drain *d) {
     d->line_open = false;
 }
 
-/* Cut to the terminal's width, since only one row can be rewritten. */
-static void print_bar(unsigned percent, const char *text) {
-    struct winsize size = {0};
-    int columns =
-        ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
-    int room = columns - (int)BAR_CELLS - 4;
-
-    fputs("\r\033[K[", stdout);
-    for (unsigned i = 0; i < BAR_CELLS; i++) {
-        putchar(i < percent * BAR_CELLS / 100 ? '#' : '.');
-    }
-    printf("] %.*s", room > 0 ? room : 0, text);
-}
-
 static void print_json(const struct ocache_replication *r, uint64_t sent,
                        const struct ocache_member *m) {
     cli_print_json_text("{\"draining\": ", r->node_id);
@@ -101,7 +84,7 @@ static void show(struct drain *d) {
     if (d->cli->opt->json) {
         print_json(r, sent, m);
     } else if (m == NULL && cli_to_terminal()) {
-        print_bar(percent, line);
+        cli_print_bar(stdout, percent, line);
         d->line_open = true;
     } else {
         end_line(d);
@@ -177,7 +160,7 @@ static int finish(struct drain *d, enum outcome outcome) {
     const char *id = d->last->node_id;
 
     if (outcome == LEFT && d->line_open) {
-        print_bar(100, "100% of the keys copied");
+        cli_print_bar(stdout, 100, "100% of the keys copied");
     }
     end_line(d);
     if (outcome != LEFT) {

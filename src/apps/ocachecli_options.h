@@ -34,9 +34,29 @@
     X(STRING, token_file, "token-file", "",                                                        \
       "File with a bearer token. The first line that is not blank or a comment is used.",          \
       .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(BOOL, json, "json", "false", "Print results as JSON. Errors stay text.",                     \
+      .group = "Output flags")                                                                     \
+    X(BOOL, version, "version", "false", "Print the version and exit.", .flag_only = true)         \
     X(INT64, ttl_s, "ttl", "0",                                                                    \
       "Time to live, in seconds or as a duration such as 1h. 0 means the server's default.",       \
-      .commands = "put", .arg = "SECONDS", .seconds = true)                                        \
+      .commands = "put cp expire", .arg = "SECONDS", .seconds = true)                              \
+    X(BOOL, no_expiry, "no-expiry", "false",                                                       \
+      "Do not let the value expire, whatever the server's default.", .commands = "put cp expire",  \
+      .flag_only = true)                                                                           \
+    X(STRING, content_type, "content-type", "", "Content type to store with the value.",           \
+      .commands = "put cp", .arg = "TYPE", .flag_only = true)                                      \
+    X(BOOL, if_absent, "if-absent", "false",                                                       \
+      "Only if the key does not exist. Otherwise exit with 3.", .commands = "put",                 \
+      .flag_only = true)                                                                           \
+    X(BOOL, if_present, "if-present", "false", "Only if the key exists. Otherwise exit with 3.",   \
+      .commands = "put del", .flag_only = true)                                                    \
+    X(UINT64, if_version, "if-version", "0",                                                       \
+      "Only if the value has this version, as stat prints it. Otherwise exit with 3.",             \
+      .commands = "put del expire", .arg = "VERSION", .flag_only = true)                           \
+    X(BOOL, recursive, "recursive", "false", "Copy a folder, or all keys under a prefix.",         \
+      .commands = "cp", .letter = 'r', .flag_only = true)                                          \
+    X(BOOL, long_format, "long", "false", "Also print each value's size and expiry time.",         \
+      .commands = "list ls", .letter = 'l', .flag_only = true)                                     \
     X(INT64, start, "start", "0", "First byte to read, counted from 0.", .commands = "get",        \
       .max = INT64_MAX, .arg = "OFFSET")                                                           \
     X(INT64, end, "end", "0", "Last byte to read, inclusive. 0 means the end of the value.",       \
@@ -52,16 +72,15 @@
       "Count the keys that --prefix or --all would delete, and delete nothing.",                   \
       .commands = "del")                                                                           \
     X(UINT64, limit, "limit", "0", "Stop after this many keys. 0 means no limit.",                 \
-      .commands = "list")                                                                          \
+      .commands = "list ls")                                                                       \
     X(BOOL, allow_partial, "allow-partial", "false",                                               \
       "If some cluster nodes do not answer, list the keys of the others and name the missing "     \
       "nodes on standard error.",                                                                  \
-      .commands = "list")                                                                          \
+      .commands = "list ls")                                                                       \
     X(UINT64, count, "count", "0",                                                                 \
       "Stop 'cluster watch' after this many changes. 0 means at Ctrl-C.", .commands = "cluster")   \
     X(DURATION, interval_ns, "interval", "1s",                                                     \
       "Polling interval of 'cluster watch' and 'cluster drain'.", .commands = "cluster")           \
-    X(BOOL, json, "json", "false", "Print JSON.", .commands = "list stat cluster bench")           \
     X(INT64, connection_pool_size, "connection-pool-size", "4",                                    \
       "Number of connections per address.", .commands = "bench", .min = 1, .max = 64)              \
     X(INT64, num_keys, "num-keys", "1000",                                                         \
@@ -87,7 +106,7 @@
       "seed.",                                                                                     \
       .commands = "bench")                                                                         \
     X(BOOL, no_progress, "no-progress", "false", "Do not show the progress line.",                 \
-      .commands = "bench")                                                                         \
+      .commands = "bench cp")                                                                      \
     X(BOOL, force_streaming, "force-streaming", "false",                                           \
       "Use streaming puts for all values, not only those above 4MiB.", .commands = "bench")
 

@@ -207,13 +207,6 @@ void cli_member_print(const struct cli_member *m) {
 
 /* ---- JSON ---- */
 
-void cli_print_json_text(const char *before, const char *text) {
-    fputs(before, stdout);
-    if (cli_print_json_string(text, strlen(text)) != 0) {
-        fputs("\"\"", stdout); /* out of memory; cli_flush reports a failed write */
-    }
-}
-
 void cli_member_print_json(const struct cli_member *m) {
     const struct ocache_member *seen = m->seen;
 

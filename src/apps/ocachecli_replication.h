@@ -32,7 +32,5 @@ const char *cli_wait_name(int wait);
 const char *cli_wait_reason(int wait);
 /* Rounded down; 0 when `total` is. */
 unsigned cli_percent(uint64_t done, uint64_t total);
-/* Prints `before` unchanged, then `text` as a JSON string. */
-void cli_print_json_text(const char *before, const char *text);
 
 #endif

@@ -2,10 +2,16 @@
  * terminal. Pipes and files get keys and values unchanged. */
 #include <jansson.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/ioctl.h>
 #include <unistd.h>
 
 #include "apps/ocachecli.h"
 #include "base/text.h"
+#include "core/codec/base64.h"
+
+#define BAR_CELLS   20u
+#define BASE64_STEP 3072u /* a multiple of 3 */
 
 bool cli_to_terminal(void) {
     static int terminal = -1; /* only the main thread prints */
@@ -54,4 +60,55 @@ int cli_print_json_string(const char *s, size_t len) {
     free(text);
     json_decref(value);
     return rv < 0 ? -1 : 0;
+}
+
+void cli_print_json_text(const char *before, const char *text) {
+    fputs(before, stdout);
+    if (cli_print_json_string(text, strlen(text)) != 0) {
+        fputs("\"\"", stdout); /* out of memory; cli_flush reports a failed write */
+    }
+}
+
+static int print_base64(const uint8_t *p, size_t len) {
+    char text[BASE64_STEP / 3 * 4];
+    size_t n = oc_base64_encode(text, oc_span(p, len));
+
+    return fwrite(text, 1, n, stdout) == n ? 0 : -1;
+}
+
+int cli_base64_add(struct cli_base64 *b, const void *data, size_t len) {
+    const uint8_t *p = data;
+    int rv = 0;
+
+    for (size_t at = 0, n; at < len && rv == 0; at += n) {
+        if (b->count == 0 && len - at >= 3) {
+            n = len - at < BASE64_STEP ? (len - at) / 3 * 3 : BASE64_STEP;
+            rv = print_base64(p + at, n);
+        } else {
+            n = 1;
+            b->held[b->count++] = p[at];
+            rv = b->count == 3 ? cli_base64_end(b) : 0;
+        }
+    }
+    return rv;
+}
+
+int cli_base64_end(struct cli_base64 *b) {
+    size_t count = b->count;
+
+    b->count = 0;
+    return print_base64(b->held, count);
+}
+
+/* Cut to the terminal's width, since only one row can be rewritten. */
+void cli_print_bar(FILE *to, unsigned percent, const char *text) {
+    struct winsize size = {0};
+    int columns = ioctl(fileno(to), TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
+    int room = columns - (int)BAR_CELLS - 4;
+    char cells[BAR_CELLS + 1] = "";
+
+    for (unsigned i = 0; i < BAR_CELLS; i++) {
+        cells[i] = i < percent * BAR_CELLS / 100 ? '#' : '.';
+    }
+    fprintf(to, "\r\033[K[%s] %.*s", cells, room > 0 ? room : 0, text);
 }

@@ -181,8 +181,7 @@ def test_usage_errors(cli, args, text):
     error = cli.fails(*args)
     lines = error.splitlines()
     assert lines[0].startswith("Error: ") and text in lines[0]
-    assert any(line.startswith("Usage: ocachecli ") for line in lines)
-    assert lines[-1] == lines[0][len("Error: "):]  # once more at the end
+    assert len(lines) == 3 and lines[1].startswith("Usage: ocachecli ") and "--help" in lines[2]
 
 
 def test_help(cli):

@@ -272,3 +272,16 @@ def test_watch():
         assert p.stdout.readline() == b"epoch 2, 2 nodes\n"
         p.send_signal(signal.SIGINT)
         assert p.communicate(timeout=30) == (b"", b"") and p.returncode == 0
+
+
+def test_watch_as_json():
+    with cluster_of(2, epoch=1) as (servers, cluster):
+        p = servers[0].cli.start("cluster", "watch", "--interval", "20ms", "--count", "2", "--json", stdout=-1)
+        assert json.loads(p.stdout.readline()) == {"epoch": 1, "nodes": 2}
+        cluster["epoch"] = 2
+        cluster["nodes"][1]["status"] = 2
+        servers[1].tell(cluster)
+        servers[0].tell(cluster)
+        assert [json.loads(line) for line in p.communicate(timeout=60)[0].splitlines()] == [
+            {"change": "status", "node_id": "node2", "from": "ACTIVE", "to": "LEAVING"},
+            {"change": "epoch", "from": 1, "to": 2}]

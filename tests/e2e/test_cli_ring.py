@@ -31,6 +31,10 @@ def test_three_nodes(tmp_path):
             assert cli.ok("get", key) == key.encode()
         assert cli.ok("list", "--prefix", "ring/").decode().splitlines() == keys
         assert cli.ok("mget", *keys).count(b"ring/") == 2 * len(keys)
+        nodes_info = json.loads(cli.ok("info", "--json"))
+        assert [n["id"] for n in nodes_info] == ["node1", "node2", "node3"]
+        assert sum(n["keys"] for n in nodes_info) == len(keys)
+        assert "cluster drain --addr HOST:PORT" in cli.fails("cluster", "drain", "node3")
 
         owner = cli.ok("cluster", "owner", keys[0]).decode().splitlines()[1]
         assert owner in ("Node: node1", "Node: node2", "Node: node3")

@@ -1,0 +1,239 @@
+"""ocachecli cp, exists, ls, info, expire, conditions and --json."""
+
+import base64
+import contextlib
+import json
+import os
+import pty
+import random
+import signal
+import socket
+import subprocess
+
+import pytest
+from cli import Cli, clean_env
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def cli(node):
+    return Cli(f"127.0.0.1:{node.grpc_port}")
+
+
+@pytest.fixture
+def dead():
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        yield Cli(f"127.0.0.1:{refusing.getsockname()[1]}")
+
+
+def files_in(folder):
+    return {
+        os.path.relpath(os.path.join(parent, name), folder): (folder / parent / name).read_bytes()
+        for parent, _, names in os.walk(folder)
+        for name in names
+    }
+
+
+def on_terminal(cli, *args):
+    """Standard output and standard error together."""
+    ours, theirs = pty.openpty()
+    shown = b""
+    with subprocess.Popen(cli.command(*args), stdout=theirs, stderr=theirs, env=clean_env()):
+        os.close(theirs)
+        with contextlib.suppress(OSError):  # the program has ended
+            while data := os.read(ours, 65536):
+                shown += data
+    os.close(ours)
+    return shown.decode()
+
+
+def test_one_file(cli, client, key, tmp_path):
+    value = random.randbytes(3 * MIB)
+    (tmp_path / "a.bin").write_bytes(value)
+    said = cli.ok("cp", tmp_path / "a.bin", f"ocache:{key}", "--ttl=1h", "--content-type=a/b")
+    assert said == b"Copied 1 file, 3145728 bytes\n" and client.get(key + "a.bin") == value
+    stat = json.loads(cli.ok("stat", key + "a.bin", "--json"))
+    assert stat["expires"]
+    cli.ok("cp", tmp_path / "a.bin", f"ocache:{key}b")
+    cli.ok("cp", f"ocache:{key}b", tmp_path)
+    cli.ok("cp", f"ocache:{key}b", tmp_path / "c")
+    assert "key not found" in cli.fails("cp", f"ocache:{key}none", tmp_path / "c")
+    assert "No such file" in cli.fails("cp", f"ocache:{key}b", f"{tmp_path}/none/")
+    assert "No such file" in cli.fails("cp", tmp_path / "none", f"ocache:{key}")
+    assert "add --recursive" in cli.fails("cp", tmp_path, f"ocache:{key}")
+    for pair in (("a", "b"), ("ocache:a", "ocache:b"), ("ocache:a", "")):
+        assert "must be a path" in cli.fails("cp", *pair)
+    assert files_in(tmp_path) == dict.fromkeys(["a.bin", "b", "c"], value)
+
+
+def test_a_folder_both_ways(cli, client, key, tmp_path):
+    files = {"a": b"1", ".hidden": b"", "x/y/é\n z": random.randbytes(MIB), "x/" + "n" * 255: b"2"}
+    source = tmp_path / "source"
+    for name, data in files.items():
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        (source / name).write_bytes(data)
+    (source / "link").symlink_to(source)
+    os.mkfifo(source / "pipe")
+    r = cli("cp", "-r", source, f"ocache:{key}d", "--json")
+    assert json.loads(r.stdout) == {"files": 4, "bytes": MIB + 2, "failed": 0}
+    assert r.returncode == 0 and r.stderr.count("not a regular file") == 2
+    assert client.list_all(key) == sorted(f"{key}d/{name}" for name in files)
+    client.put(key + "d2", b"beside the folder")
+    cli.ok("cp", "-r", f"ocache:{key}d", tmp_path / "target")
+    assert files_in(tmp_path / "target") == files
+    assert "no key has this prefix" in cli.fails("cp", "-r", f"ocache:{key}e", tmp_path / "none")
+    assert not (tmp_path / "none").exists()
+
+
+def test_no_key_leads_out_of_the_folder(cli, client, key, tmp_path):
+    target, outside = tmp_path / "in" / "target", tmp_path / "outside"
+    target.mkdir(parents=True)
+    outside.mkdir()
+    (outside / "file").write_bytes(b"kept")
+    (target / "folder-link").symlink_to(outside)
+    (target / "file-link").symlink_to(outside / "file")
+    bad = ["", ".", "..", "../up", "a/../../up", f"{outside}/absolute", "a//b", "a/", "zero\0/x"]
+    bad += ["folder-link/file", "folder-link/new/file", "good/below", "n" * 256]
+    for name in [*bad, "file-link", "good", "..."]:
+        client.put(key + name, b"new")
+    r = cli("cp", "-r", f"ocache:{key}", target, "--json")
+    assert r.returncode == 1 and json.loads(r.stdout)["failed"] == len(bad)
+    assert "not a safe file name" in cli.fails("cp", f"ocache:{key}..", target)
+    copied = {f"in/target/{name}": b"new" for name in ("file-link", "good", "...")}
+    assert files_in(tmp_path) == {"outside/file": b"kept", **copied}
+
+
+def test_a_failed_download_leaves_the_old_file(cli, client, key, tmp_path):
+    client.put(key + "file", bytes(2 * MIB))
+    (tmp_path / "file").write_bytes(b"old")
+    for args in (
+        ["-r", f"ocache:{key}", tmp_path],
+        [f"ocache:{key}file", tmp_path / "file"],
+    ):
+        limited = ["sh", "-c", 'trap "" XFSZ; ulimit -f 100; exec "$@"', "sh"]
+        r = subprocess.run([*limited, *cli.command("cp", *args)], capture_output=True, timeout=120)
+        assert r.returncode == 1 and b"File too large" in r.stderr
+        assert files_in(tmp_path) == {"file": b"old"}
+
+
+def test_ctrl_c_stores_nothing(cli, client, key, tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    with cli.start("cp", tmp_path / "pipe", f"ocache:{key}k", stdout=subprocess.PIPE) as process:
+        with open(tmp_path / "pipe", "wb") as pipe:
+            pipe.write(bytes(MIB))
+            pipe.flush()
+            process.send_signal(signal.SIGINT)
+            assert process.wait(120) == 1
+        assert process.stderr.read() == b"Copy cancelled\n"
+    assert client.find(key + "k") is None
+
+
+def test_terminals_get_a_bar_and_no_control_characters(cli, client, key, tmp_path):
+    client.put(key + "a", bytes(MIB))
+    client.put(key + "b\x1b]0;title\x07/..", b"")
+    shown = on_terminal(cli, "cp", "-r", f"ocache:{key}", tmp_path)
+    assert "\r\x1b[K[" in shown and "file 1 of 2" in shown and "Copied 1 file" in shown
+    assert "file 1 of 1" in on_terminal(cli, "cp", "-r", tmp_path, f"ocache:{key}up")
+    assert "\x1b" not in on_terminal(cli, "cp", "-r", tmp_path, f"ocache:{key}up", "--no-progress")
+    for text in (shown.replace("\x1b[K", ""), on_terminal(cli, "ls", "-l", key)):
+        assert "title" in text and "\x1b" not in text and "\x07" not in text
+
+
+def test_exists(cli, dead, client, key):
+    client.put(key, b"")
+    assert cli.ok("exists", key) == b""
+    assert cli.fails("exists", key + "none") == ""
+    assert json.loads(cli("exists", key + "x", "--json").stdout) == {
+        "key": key + "x",
+        "exists": False,
+    }
+    for r in (
+        dead("exists", key),
+        dead("exists", key, "--mode", "cluster"),
+        cli("exists"),
+        cli("--timeout", "soon", "exists", key),
+    ):
+        assert r.returncode == 2 and r.stderr and not r.stdout
+
+
+def test_conditions_and_expire(cli, dead, client, key):
+    def refused(*args, **options):
+        before = client.find(key)
+        r = cli(*args, **options)
+        assert r.returncode == 3 and "FailedPrecondition" in r.stderr and client.find(key) == before
+
+    def stat():
+        return json.loads(cli.ok("stat", key, "--json"))
+
+    refused("put", key, "x", "--if-present")
+    refused("del", key, "--if-present")
+    assert "NotFound" in cli.fails("expire", key, "--ttl", "1h")
+    first = json.loads(cli.ok("put", key, "1", "--if-absent", "--json"))["version"]
+    refused("put", key, "--if-absent", stdin=bytes(3 * MIB))
+    refused("put", key, "x", "--if-version", "0")
+    assert cli.ok("put", key, "--if-version", str(first), stdin=b"2") == b"OK\n"
+    refused("del", key, "--if-version", str(first))
+    refused("expire", key, "--ttl", "1h", "--if-version", str(first))
+    assert cli.ok("expire", key, "--ttl", "1h") == b"OK\n" and stat()["expires"]
+    assert cli.ok("expire", key, "--no-expiry") == b"OK\n" and not stat()["expires"]
+    for args in (
+        ["expire", key],
+        ["expire", key, "--ttl", "5", "--no-expiry"],
+        ["put", key, "x", "--if-absent", "--if-present"],
+        ["put", key, "x", "--version"],
+        ["del", "--prefix", key, "--if-present"],
+    ):
+        assert cli.fails(*args).startswith("Error: ")
+    assert "Unavailable" in dead.fails("put", key, "x", "--if-absent")
+    assert client.get(key) == b"2"
+    cli.ok("del", key, "--if-version", str(stat()["version"]))
+    assert client.find(key) is None
+
+
+def test_json(cli, client, key, tmp_path):
+    def parsed(*args):
+        return json.loads(cli.ok(*args, "--json"))
+
+    sizes = (0, 1, 2, 3, MIB + 1)
+    values = {f'{key}{i}"\n': random.randbytes(size) for i, size in enumerate(sizes)}
+    for name, value in values.items():
+        client.put(name, value)
+        text = base64.b64encode(value).decode()
+        assert parsed("get", name) == {"key": name, "value_base64": text, "size": len(value)}
+    none, *found = parsed("mget", key, *values)
+    assert none == {"key": key, "found": False}
+    assert {v["key"]: base64.b64decode(v["value_base64"]) for v in found} == values
+    assert parsed("get", name, "-o", tmp_path / "file") == {"key": name, "size": MIB + 1}
+    assert cli("get", key, "--json").stdout == b""
+    assert parsed("ls", key) == list(values)
+    listed = parsed("ls", "-l", key)
+    assert [(e["key"], e["size"], e["version"]) for e in listed] == [
+        (v["key"], v["size"], v["version"]) for v in found
+    ]
+    assert parsed("del", name) == {"key": name}
+    assert parsed("del", "--prefix", key) == {"deleted": 4, "dry_run": False}
+    assert parsed("completion", "bash")["script"] == cli.ok("completion", "bash").decode()
+    assert cli.ok("--version") == cli.ok("version")
+    assert parsed("--version")["version"] == cli.ok("version").split()[2].decode()
+
+
+def test_the_json_variable_changes_only_what_it_did_before(cli, key):
+    env = clean_env(OCACHECLI_JSON="true")
+    assert cli.ok("put", key, "v", env=env) == b"OK\n"
+    assert cli.ok("get", key, env=env) == b"v"
+    assert json.loads(cli.ok("stat", key, env=env))["size"] == 1
+
+
+def test_info(new_node, dead):
+    node = new_node("-max-disk-usage", "1GiB")
+    cli = Cli(f"127.0.0.1:{node.grpc_port}")
+    cli.ok("put", "a", "123")
+    cli.ok("put", "b", "45")
+    r = Cli(f"{cli.address},{dead.address}")("info", "--json")
+    up, down = json.loads(r.stdout)
+    assert (up["keys"], up["value_bytes"], up["disk_limit_bytes"]) == (2, 5, 1 << 30)
+    assert r.returncode == 1 and down["address"] == dead.address and "refused" in down["error"]
+    assert f"version  {up['version']}\nkeys     2\n" in cli.ok("info").decode()
+    assert up["version"] == cli.ok("version").split()[2].decode()
