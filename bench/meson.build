@@ -3,6 +3,7 @@
 bench_nghttp2 = [nghttp2_dep]
 executable('echo_server', 'load/echo_server.c', dependencies: bench_nghttp2)
 executable('load', 'load/load.c', dependencies: bench_nghttp2)
+executable('versus_load', 'load/versus_load.c')
 executable('pair', 'pair/pair.c', 'pair/tls_pair.c', dependencies: ssl_dep)
 subdir('index')
 subdir('evict')

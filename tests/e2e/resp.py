@@ -1,4 +1,4 @@
-"""For the tests of the Redis port: a client that shows replies as they are, and Valkey's programs."""
+"""A Redis client that shows replies as they are, and the paths of Valkey's programs."""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""The Redis port's commands, on one node and in clusters: beside a real Valkey, and with real clients."""
+"""Redis commands on one node and in clusters: beside a real Valkey, and with real clients."""
 
 import contextlib
 import json
@@ -189,7 +189,8 @@ def test_patterns_match_as_in_valkey(c, theirs, key):
     names = ["a", "b", "ab", "abc", "abab", "a*", "a?", "a]", "a-", "a\\", "é", "ê", "a/b", "[a]"]
     for conn in (c, theirs):
         assert conn("MSET", *(x for name in names for x in (key + name, 1))) == "OK"
-    globs = r"* a a* *b *ab ? ?? a?c [ab] [^a] [b-a]* a\* a[*?] a[\]] \[a\] a[ [a [] a\ **a**b é* a*/* *[^b] z*"
+    globs = r"* a a* *b *ab ? ?? a?c [ab] [^a] [b-a]* a\* a[*?] a[\]] \[a\] a[ [a [] a\ **a**b"
+    globs += " é* a*/* *[^b] z*"
     for glob in [*(g.encode() for g in globs.split()), b"\xc3*", b"\xff*"]:
         match = ("MATCH", key.encode() + glob, "COUNT", 5)
         assert sorted(c.scan(*match)) == sorted(theirs.scan(*match[:2])), glob

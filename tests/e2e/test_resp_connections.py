@@ -1,4 +1,4 @@
-"""Connections on the Redis port: batching, backpressure, limits, deadlines, TLS, tokens, start and stop."""
+"""Redis connections: batching, backpressure, limits, deadlines, TLS, tokens, start and stop."""
 
 import contextlib
 import signal

@@ -223,11 +223,13 @@ void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result)
     } else {
         (void)snprintf(line, sizeof line, "ERR %s: %.*s", oc_err_name(result->code), shown, text);
     }
-    for (struct oc_resp_request *each = rq; each != NULL; each = each->replaced) {
+    struct oc_resp_request *each = rq;
+
+    do {
         oc_resp_out_done(&each->out);
         oc_resp_put_error(&each->out, oc_span_str(line));
         each->code = result->code;
-    }
+    } while ((each = each->replaced) != NULL);
     oc_resp_done(rq, 0);
 }
 
