@@ -4,8 +4,10 @@ import subprocess
 import time
 
 import pytest
-from harness import CHUNK, pattern
+from harness import CHUNK, pattern, wait_for
 from test_http_api import PROTOCOLS, Api, unary_error
+from test_replication import replicas  # noqa: F401 (a fixture)
+from writes import is_steady
 
 
 class Objects(Api):
@@ -14,7 +16,16 @@ class Objects(Api):
     def ask(self, method, key, data=None, **headers):
         headers = {field.replace("_", "-"): value for field, value in headers.items()}
         no_type = () if "Content-Type" in headers else ("-H", "Content-Type:")
-        return self(method, f"/v1/objects/{key}", *no_type, data=data, headers=headers, form=True)
+        return self(
+            method,
+            f"/v1/objects/{key}",
+            "-H",
+            "Expect:",
+            *no_type,
+            data=data,
+            headers=headers,
+            form=True,
+        )
 
     def value(self, key):
         answer = self.ask("GET", key)
@@ -118,3 +129,72 @@ def test_list_and_delete_by_prefix(new_node):
     assert api("DELETE", "/v1/objects?prefix=a/").json() == {"deleted": 3}
     assert api("GET", "/v1/objects").json()["keys"] == ["b"]
     assert api("DELETE", "/v1/objects?all=true").json() == {"deleted": 1}
+
+
+def test_ttl_is_changed(api, name):
+    unary_error(api.ask("PATCH", name + "?ttl=50"), 404, 5)
+    tag = api.ask("PUT", name, b"v").headers["etag"]
+    unary_error(api.ask("PATCH", name), 400, 3)
+    expires_in(api, name, 6000, lambda: api.ask("PATCH", name + "?ttl=6000", If_Match=tag))
+    assert api.ask("PATCH", name + "?ttl=never", If_Match=tag).status == 412
+    tag = api.ask("PATCH", name + "?ttl=never").headers["etag"]
+    assert (expiry(api, name), api.ask("GET", name, If_Match=tag).body) == (None, b"v")
+
+
+def test_never_overrides_the_default_ttl(new_node):
+    node = new_node("-ttl", "4000")
+    api = Objects(node, node.http_port, "1.1")
+    expires_in(api, "k", 4000, lambda: api.ask("PUT", "k", b"v"))
+    api.ask("PUT", "k?ttl=never", b"v")
+    assert expiry(api, "k") is None
+
+
+OTHER = '"0000000000000001"'
+# The fields, with the key's current tag for {}; whether they hold if it is present, and if absent.
+CONDITIONS = [
+    ({"If_None_Match": "*"}, False, True),
+    ({"If_None_Match": "W/{}"}, False, True),
+    ({"If_None_Match": OTHER}, True, True),
+    ({"If_Match": "*"}, True, False),
+    ({"If_Match": "{}"}, True, False),
+    ({"If_Match": OTHER + ", {}"}, True, False),
+    ({"If_Match": OTHER}, False, False),
+    ({"If_Match": "W/{}"}, False, False),
+    ({"If_Match": "unquoted"}, False, False),
+    ({"If_Match": "*", "If_None_Match": "*"}, False, False),
+    ({"If_Match": "*", "If_None_Match": OTHER}, True, False),
+    ({"If_Unmodified_Since": "Sat, 01 Jan 2000 00:00:00 GMT"}, False, True),
+]
+
+
+def check_conditions(api, key, value):
+    for fields, if_present, if_absent in CONDITIONS:
+        for method, after in (("PUT", value), ("DELETE", None)):
+            body = value if method == "PUT" else None
+            tag = api.ask("PUT", key, b"old").headers["etag"]
+            headers = {field: text.format(tag) for field, text in fields.items()}
+            got = api.ask(method, key, body, **headers).status, api.value(key)
+            assert got == ((204, after) if if_present else (412, b"old")), (method, fields)
+            api.ask("DELETE", key)
+            got = api.ask(method, key, body, **headers).status, api.value(key)
+            assert got == ((201 if body else 204, after) if if_absent else (412, None)), fields
+
+
+def test_conditional_writes(api, name):
+    check_conditions(api, name, b"new")
+    unary_error(api.ask("PUT", name, b"v", If_None_Match=", ".join([OTHER] * 8)), 400, 3)
+
+
+@pytest.mark.parametrize("version", PROTOCOLS)
+def test_a_body_waits_while_another_node_is_asked_about_its_condition(replicas, version):  # noqa: F811
+    nodes = replicas(2, 1).nodes
+    wait_for(lambda: all(is_steady(n, 2) for n in nodes), 60, "both nodes to join")
+    for node in nodes:  # one of them does not own the key
+        api = Objects(node, node.http_port, version)
+        for value in (b"", b"small", pattern(3_000_000)):
+            tag = api.ask("PUT", "k", b"old").headers["etag"]
+            fields = {"If_Match": f"{OTHER}, {tag}", "Content_Type": "a/b"}
+            assert api.ask("PUT", "k", value, **fields).status == 204
+            assert api.ask("PUT", "k", b"late", **fields).status == 412
+            got = api.ask("GET", "k")
+            assert got.body == value and got.headers["content-type"] == "a/b"

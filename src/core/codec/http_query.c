@@ -153,6 +153,32 @@ bool oc_http_is_type(struct oc_span field, const char *type) {
     return same_nocase(part(&field, ';'), type);
 }
 
+/* RFC 9110, 5.6.2, of printable characters. */
+static bool is_token(struct oc_span s) {
+    for (size_t i = 0; i < s.len; i++) {
+        if (strchr(" \"(),/:;<=>?@[\\]{}", s.p[i]) != NULL) {
+            return false;
+        }
+    }
+    return s.len > 0;
+}
+
+bool oc_http_type_valid(struct oc_span field) {
+    for (size_t i = 0; i < field.len; i++) {
+        if (field.p[i] < ' ' || field.p[i] > '~') {
+            return false;
+        }
+    }
+    if (oc_span_trim(field).len != field.len) {
+        return false;
+    }
+    struct oc_span subtype = part(&field, ';');
+    size_t len = subtype.len;
+    struct oc_span type = part(&subtype, '/');
+
+    return is_token(type) && is_token(subtype) && type.len + 1 + subtype.len == len;
+}
+
 /* ";q=0", with or without zeros behind it. */
 static bool weight_zero(struct oc_span params) {
     while (params.len > 0) {

@@ -38,6 +38,8 @@ int oc_http_key(struct oc_span segment, uint8_t *room, struct oc_span *ret, stru
 
 /* Is `type` ("application/json") the media type of a Content-Type field? */
 bool oc_http_is_type(struct oc_span field, const char *type);
+/* Is it token/token, with or without parameters, in printable ASCII and without outer blanks? */
+bool oc_http_type_valid(struct oc_span field);
 /* Does an Accept field list it, with a weight above 0? */
 bool oc_http_accepts(struct oc_span field, const char *type);
 

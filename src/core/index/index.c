@@ -47,7 +47,8 @@ void oc_item_load(const struct oc_item *it, struct oc_entry *ret) {
     ret->offset = it->offset;
     ret->expires_at_s = it->expires_at_s;
     ret->flags = it->flags;
-    ret->marker = it->marker;
+    ret->marker = ret->value_len == 0 ? it->marker : 0;
+    ret->type_len = ret->value_len == 0 ? 0 : it->marker;
     ret->stamp = it->stamp;
 }
 
@@ -59,7 +60,7 @@ static void item_store(struct oc_item *it, const struct oc_entry *e) {
     it->offset = e->offset;
     it->expires_at_s = e->expires_at_s;
     it->flags = e->flags;
-    it->marker = e->marker;
+    it->marker = e->value_len == 0 ? e->marker : e->type_len;
     it->stamp = e->stamp;
 }
 
@@ -209,9 +210,10 @@ bool oc_index_find(const struct oc_index *ix, struct oc_span key, struct oc_entr
 
 static void count_reads(struct oc_item *it, unsigned reads) {
     unsigned room = (OC_ENTRY_READS - (it->flags & OC_ENTRY_READS)) / OC_ENTRY_READ;
+    bool is_marker = it->marker != 0 && it->value_len_low == 0 && it->value_len_high == 0;
 
     /* A full count costs no write, so what is read all the time stays clean in every cache. */
-    if ((it->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && it->marker == 0 && room > 0) {
+    if ((it->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && !is_marker && room > 0) {
         it->flags = (uint8_t)(it->flags + (reads < room ? reads : room) * OC_ENTRY_READ);
     }
 }

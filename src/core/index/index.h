@@ -39,6 +39,7 @@ struct oc_entry {
     uint32_t expires_at_s; /* unix seconds; 0 = never */
     uint8_t flags;         /* enum oc_entry_flags */
     uint8_t marker;        /* 0: none; see core/seglog/format.h */
+    uint8_t type_len;      /* of value_len, the bytes of the content type; 0 for a marker */
 };
 
 static inline uint64_t oc_entry_stamp(const struct oc_entry *e) {

@@ -65,8 +65,8 @@ struct oc_item {
     uint32_t value_len_low;
     uint16_t value_len_high;
     uint16_t key_len;
-    uint8_t flags; /* enum oc_entry_flags; OC_SLAB_FREED */
-    uint8_t marker;
+    uint8_t flags;  /* enum oc_entry_flags; OC_SLAB_FREED */
+    uint8_t marker; /* or type_len: a marker has no bytes, and a type has some */
     uint64_t stamp;
     uint8_t key[];
 } __attribute__((packed));

@@ -27,6 +27,7 @@ static const struct field item_fields[] = {
     NUMBER(oc_item, view, UINT64_MAX),         BYTES(oc_item, skipped, 1u << 16),
     NUMBER(oc_item, hinted_at, OC_STAMP_MAX),  NUMBER(oc_item, primary, 1),
     NUMBER(oc_item, age_us, OC_STAMP_MAX),     NUMBER(oc_item, from, UINT64_MAX),
+    BYTES(oc_item, content_type, UINT8_MAX),
 };
 static const struct field reply_fields[] = {
     NUMBER(oc_reply, answer, OC_ANSWER_FAILED),

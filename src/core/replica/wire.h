@@ -45,6 +45,7 @@ struct oc_item {
     uint64_t primary;       /* WRITE: acknowledge only with all read leases */
     uint64_t age_us;        /* how far `stamp` was behind the sender's clock when it was sent */
     uint64_t from;          /* OFFER, REPAIR, HINTED, DIGEST: the sender's seat key */
+    struct oc_span content_type; /* WRITE: of `value` */
 };
 
 enum oc_answer {

@@ -199,11 +199,15 @@ int oc_ckpt_writer_shard(struct oc_ckpt_writer *w, uint32_t shard) {
 
 static uint8_t *entry_put(struct oc_ckpt_writer *w, uint8_t *to, const struct oc_ckpt_entry *e) {
     uint8_t *control = to++;
+    unsigned marker = e->type_len != 0 ? OC_MARKER_TYPED : e->marker;
 
     *control = e->flags & FLAGS_MASK;
-    if (e->flags > FLAGS_MASK || e->marker != 0) {
+    if (e->flags > FLAGS_MASK || marker != 0) {
         *control |= HAS_HIGH;
-        *to++ = (uint8_t)(e->flags >> HIGH_SHIFT | e->marker << MARKER_SHIFT);
+        *to++ = (uint8_t)((unsigned)e->flags >> HIGH_SHIFT | marker << MARKER_SHIFT);
+    }
+    if (e->type_len != 0) {
+        *to++ = e->type_len;
     }
     to = oc_keydelta_put(&w->key, to, e->key);
     to = oc_varint_put(to, oc_zigzag(w->base.version, e->version));
@@ -229,7 +233,7 @@ static uint8_t *entry_put(struct oc_ckpt_writer *w, uint8_t *to, const struct oc
 }
 
 int oc_ckpt_writer_add(struct oc_ckpt_writer *w, const struct oc_ckpt_entry *e) {
-    size_t room = 2 + 8 * OC_VARINT_MAX + e->key.len + 7; /* what it may take at most, and zeros */
+    size_t room = 3 + 8 * OC_VARINT_MAX + e->key.len + 7; /* what it may take at most, and zeros */
 
     if (w->failed != 0) {
         return w->failed;
@@ -349,9 +353,11 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
     }
     s->p++;
     s->len--;
-    if (high >> MARKER_SHIFT > OC_MARKER_MAX || ((control & HAS_HIGH) != 0 && high == 0) ||
-        !oc_keydelta_take(key, s, true) || !oc_varint_take(s, &version) ||
-        !oc_varint_take(s, &value_len)) {
+    uint8_t marker = high >> MARKER_SHIFT, type_len;
+
+    if (marker > OC_MARKER_TYPED || !oc_type_take(s, &marker, &type_len) ||
+        ((control & HAS_HIGH) != 0 && high == 0) || !oc_keydelta_take(key, s, true) ||
+        !oc_varint_take(s, &version) || !oc_varint_take(s, &value_len) || type_len > value_len) {
         return false;
     }
     if ((control & SAME_SEGMENT) == 0) {
@@ -383,7 +389,8 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
         .version = base->version,
         .value_len = value_len,
         .stamp = stamp,
-        .marker = high >> MARKER_SHIFT,
+        .marker = marker,
+        .type_len = type_len,
         .segment = (uint32_t)segment,
         .offset = (uint32_t)offset,
         .expires_at_s = (uint32_t)expires,

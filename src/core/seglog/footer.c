@@ -98,15 +98,18 @@ static void give_entries_up(struct oc_footer_builder *b) {
 
 static void add_entry(struct oc_footer_builder *b, uint64_t offset, const struct oc_record *r) {
     uint64_t gap = (offset - b->base.end) / 8;
-    unsigned control = r->kind | (unsigned)r->marker << MARKER_SHIFT;
+    unsigned control = r->kind | (r->type_len != 0 ? OC_MARKER_TYPED : r->marker) << MARKER_SHIFT;
 
-    if (oc_buf_reserve(&b->entries, 1 + 7 * OC_VARINT_MAX + r->key.len) < 0) {
+    if (oc_buf_reserve(&b->entries, 2 + 7 * OC_VARINT_MAX + r->key.len) < 0) {
         give_entries_up(b);
         return;
     }
     uint8_t *start = b->entries.data + b->entries.len;
     uint8_t *to = start + 1;
 
+    if (r->type_len != 0) {
+        *to++ = r->type_len;
+    }
     if (gap > 0) {
         control |= HAS_GAP;
         to = oc_varint_put(to, gap);
@@ -320,8 +323,9 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
     s->p++;
     s->len--;
     unsigned kind = control & KIND_MASK;
+    uint8_t marker = control >> MARKER_SHIFT, type_len;
 
-    if (kind < OC_REC_PUT || kind > OC_REC_TOMBSTONE ||
+    if (kind < OC_REC_PUT || kind > OC_REC_TOMBSTONE || !oc_type_take(s, &marker, &type_len) ||
         ((control & HAS_GAP) != 0 && (!oc_varint_take(s, &gap) || gap == 0)) ||
         !oc_varint_take(s, &version) ||
         (kind != OC_REC_TOMBSTONE && !oc_varint_take(s, &object_len))) {
@@ -359,7 +363,8 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
                               .object_len = object_len,
                               .version = version,
                               .stamp = stamp,
-                              .marker = control >> MARKER_SHIFT,
+                              .marker = marker,
+                              .type_len = type_len,
                               .expires_at_s = (uint32_t)expires,
                               .total_len = total};
     return oc_rec_stamp_ok(ret);

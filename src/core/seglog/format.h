@@ -8,8 +8,11 @@
  * one node.
  *
  * Stamp: orders the writes of one key across nodes. It is stored only where it differs from the
- * version, and a `stamp` field of 0 means that it does not. Format 1 is format 2 without stamps and
- * markers.
+ * version, and a `stamp` field of 0 means that it does not. Format 1 is format 2 without stamps,
+ * markers and types.
+ *
+ * Type: the first `type_len` bytes of an object are its content type, and the rest is what clients
+ * see as the value. Lengths and checksums in this file cover both.
  *
  * Segment file "seg/<id as 16 hex digits>.seg":
  *     segment header (64 bytes) | records … | [footer entries | footer trailer] x 2
@@ -62,6 +65,9 @@ enum oc_rec_kind {
 /* A marker is an empty PUT with a `marker` of 1 to OC_MARKER_MAX. The store gives it its meaning.
  */
 #define OC_MARKER_MAX 2u
+/* In a footer or checkpoint, this in place of the marker says that a byte with type_len follows. */
+#define OC_MARKER_TYPED   3u
+#define OC_REC_TYPE_SHIFT 56u /* in oc_rec_header.object_len */
 /* oc_rec_header.flags: this bit, and the marker shifted left. */
 #define OC_REC_STAMPED      1u
 #define OC_REC_MARKER_SHIFT 1u
@@ -102,7 +108,8 @@ struct oc_rec_header {
     uint32_t value_crc; /* of the stored value, xor OC_VALUE_CRC_MASK */
     uint64_t version;
     uint64_t object_len; /* the object's size. Stored behind the key: for PUT just as many bytes,
-                            for FILE and MARK their struct, for TOMBSTONE nothing */
+                            for FILE and MARK their struct, for TOMBSTONE nothing. The top byte
+                            is type_len */
     uint32_t expires_at_s;
     uint16_t key_len;
     uint8_t kind; /* enum oc_rec_kind */
@@ -151,7 +158,7 @@ struct oc_record {
     uint64_t object_len;
     uint64_t version;
     uint64_t stamp; /* of PUT and FILE; 0: the version */
-    uint8_t marker;
+    uint8_t marker, type_len;
     uint32_t expires_at_s; /* 0 = never */
     uint32_t value_crc;    /* oc_crc32c(0, value) */
     uint64_t total_len;    /* header + stamp + key + value + padding */
@@ -170,11 +177,12 @@ static inline size_t oc_rec_stamp_bytes(uint64_t stamp) {
 static inline size_t oc_rec_head_len(const struct oc_record *r) {
     return OC_REC_HEADER_BYTES + oc_rec_stamp_bytes(r->stamp) + r->key.len;
 }
-/* Whether a record with these fields may have its stamp and marker. */
+/* Whether a record with these fields may have its stamp, marker and type. */
 static inline bool oc_rec_stamp_ok(const struct oc_record *r) {
     bool has_value = r->kind == OC_REC_PUT || r->kind == OC_REC_FILE;
 
     return (r->stamp == 0 || (has_value && r->stamp != r->version)) &&
+           r->type_len <= r->object_len &&
            (r->marker == 0 ||
             (r->marker <= OC_MARKER_MAX && r->kind == OC_REC_PUT && r->object_len == 0));
 }
@@ -199,10 +207,10 @@ static inline uint64_t oc_rec_value_len(enum oc_rec_kind kind, uint64_t object_l
  * and MARK, which never expire.
  *
  * Write all but the value to dst, which has oc_rec_head_len() bytes. Of
- * `r` kind, key, version, stamp, marker, object_len and expires_at_s count; value_crc for PUT only:
- * of the other kinds the value must be complete (a struct oc_file_ref, a struct oc_mark, empty) and
- * its checksum is computed here. A record against the rules above is a fault of the caller and
- * stops the process. */
+ * `r` kind, key, version, stamp, marker, type_len, object_len and expires_at_s count; value_crc for
+ * PUT only: of the other kinds the value must be complete (a struct oc_file_ref, a struct oc_mark,
+ * empty) and its checksum is computed here. A record against the rules above is a fault of the
+ * caller and stops the process. */
 void oc_rec_encode(void *dst, uint64_t salt, uint64_t offset, const struct oc_record *r);
 
 /* Parse and verify the head at `bytes` (the record's first bytes as far as they are at hand).
@@ -297,8 +305,8 @@ struct oc_ckpt_entry {
     uint64_t version, value_len;
     uint64_t stamp; /* 0: the version */
     uint32_t segment, offset, expires_at_s;
-    uint8_t flags; /* at most 127 */
-    uint8_t marker;
+    uint8_t flags;            /* at most 127 */
+    uint8_t marker, type_len; /* at most one is not 0 */
 };
 
 /* What the last block says of the file. */

@@ -39,7 +39,7 @@ void oc_rec_encode(void *dst, uint64_t salt, uint64_t offset, const struct oc_re
     uint32_t value_crc = r->value_crc;
     struct oc_rec_header h = {
         .version = r->version,
-        .object_len = r->object_len,
+        .object_len = r->object_len | (uint64_t)r->type_len << OC_REC_TYPE_SHIFT,
         .expires_at_s = r->expires_at_s,
         .key_len = (uint16_t)r->key.len,
         .kind = (uint8_t)r->kind,
@@ -78,6 +78,9 @@ int oc_rec_decode(struct oc_span bytes, uint64_t salt, uint64_t offset, uint64_t
         return OC_AGAIN;
     }
     memcpy(&h, bytes.p, sizeof h);
+    uint8_t type_len = (uint8_t)(h.object_len >> OC_REC_TYPE_SHIFT);
+
+    h.object_len &= (UINT64_C(1) << OC_REC_TYPE_SHIFT) - 1;
     if (h.flags > OC_REC_FLAGS_MAX || !fields_ok(h.kind, h.key_len, h.object_len, h.expires_at_s)) {
         return OC_E_DATA_LOSS;
     }
@@ -107,6 +110,7 @@ int oc_rec_decode(struct oc_span bytes, uint64_t salt, uint64_t offset, uint64_t
         .version = h.version,
         .stamp = stamp_len != 0 ? oc_load64(bytes.p + OC_REC_HEADER_BYTES) : 0,
         .marker = h.flags >> OC_REC_MARKER_SHIFT,
+        .type_len = type_len,
         .expires_at_s = h.expires_at_s,
         .value_crc = h.value_crc ^ OC_VALUE_CRC_MASK,
         .total_len = total_len,

@@ -9,6 +9,7 @@
 #include <stdint.h>
 
 #include "base/span.h"
+#include "core/seglog/format.h"
 
 #define OC_VARINT_MAX 10u /* bytes */
 
@@ -80,6 +81,20 @@ static inline size_t oc_shared_prefix(struct oc_span a, struct oc_span b) {
         i++;
     }
     return i;
+}
+
+/* If *marker is OC_MARKER_TYPED, takes the type's length and clears it. False: there is none. */
+static inline bool oc_type_take(struct oc_span *s, uint8_t *marker, uint8_t *ret_len) {
+    *ret_len = 0;
+    if (*marker != OC_MARKER_TYPED) {
+        return true;
+    }
+    if (s->len > 0) {
+        *ret_len = s->p[0];
+        *s = oc_span(s->p + 1, s->len - 1);
+    }
+    *marker = 0;
+    return *ret_len != 0;
 }
 
 #endif

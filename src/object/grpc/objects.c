@@ -103,6 +103,9 @@ static int take_header(void *user, uint32_t number, struct oc_span bytes, uint64
         return refuse_upload(c, text);
     }
     (void)oc_parse_uint64(oc_call_header(c->call, "x-value-bytes"), &e.meta.size_hint); /* or 0 */
+    if (c->op.forwarded && e.meta.content_type.len == 0) {
+        e.meta.content_type = oc_call_header(c->call, OC_OP_TYPE_HEADER);
+    }
     c->upload.started = true;
     c->op.w->svc->ops->put(&c->op, e.key, &e.meta);
     return c->op.over ? OC_E_CANCELLED : 0;

@@ -9,7 +9,7 @@
 #define DEFAULT_PAGE_BYTES (((uint64_t)4 << 20) - OC_KEY_MAX - 1024)
 
 /* StatResponse, MultiGetRequest, MultiGetResponse */
-enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES };
+enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES, STAT_TYPE };
 enum { KEYS = 1 };
 enum { INDEX = 1, FOUND, VERSION, VALUE_LENGTH, CHUNK };
 
@@ -28,6 +28,18 @@ static void get_found(struct oc_op *op, const struct oc_op_value *value) {
     if (op->want_version && !value->unsized) {
         oc_grpc_tell(oc_grpc_of(op)->call, "x-object-version", value->version);
         oc_grpc_tell(oc_grpc_of(op)->call, "x-object-length", value->len);
+    }
+}
+
+static void get_found_with_details(struct oc_op *op, const struct oc_op_value *value) {
+    struct oc_call *call = oc_grpc_of(op)->call;
+
+    get_found(op, value);
+    if (value->expires_at_s != 0) {
+        oc_grpc_tell(call, "x-object-expires", value->expires_at_s);
+    }
+    if (value->content_type.len > 0) {
+        (void)OC_COUNT(oc_call_add_header(call, OC_OP_TYPE_HEADER, value->content_type) == 0);
     }
 }
 
@@ -55,6 +67,8 @@ static bool get_data(struct oc_op *op, const struct oc_op_data *data) {
 
 /* A Get that another node forwards for an HTTP client has what is wanted in its headers. */
 static void read_wants(struct oc_grpc_call *c, struct oc_svc_want *want) {
+    static const struct oc_op_sink sink = {
+        .found = get_found_with_details, .data = get_data, .end = oc_grpc_end};
     struct oc_span kind = oc_call_header(c->call, "x-want");
 
     c->op.want_version = kind.len > 0 || oc_call_header(c->call, "x-want-version").len > 0;
@@ -64,6 +78,10 @@ static void read_wants(struct oc_grpc_call *c, struct oc_svc_want *want) {
         oc_svc_want_fields(want, oc_call_header(c->call, "range"),
                            oc_call_header(c->call, "if-range"),
                            oc_call_header(c->call, "if-none-match"));
+    }
+    if (oc_call_header(c->call, "x-want-details").len > 0) {
+        want->details = true;
+        c->op.sink = &sink;
     }
 }
 
@@ -90,12 +108,15 @@ void oc_grpc_get(struct oc_call *call, struct oc_span message) {
 /* ---- Stat ---- */
 
 static void stat_found(struct oc_op *op, const struct oc_op_value *value) {
-    uint8_t reply[3 * (OC_PB_VARINT_MAX + 1)];
+    uint8_t reply[4 * (OC_PB_VARINT_MAX + 1) + OC_OP_TYPE_MAX];
     struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
 
     oc_pb_put_int64_opt(&w, STAT_VALUE_LENGTH, (int64_t)value->len);
     oc_pb_put_int64_opt(&w, STAT_VERSION, (int64_t)value->version);
     oc_pb_put_int64_opt(&w, STAT_EXPIRES, value->expires_at_s);
+    if (value->content_type.len > 0) {
+        oc_pb_put_bytes(&w, STAT_TYPE, value->content_type);
+    }
     /* The only message. */
     (void)oc_call_send_copy(oc_grpc_of(op)->call, oc_span(reply, (size_t)(w.p - reply)));
 }
@@ -110,7 +131,8 @@ void oc_grpc_stat(struct oc_call *call, struct oc_span message) {
     }
     struct oc_grpc_call *c = oc_grpc_call_new(call, &sink);
     if (c != NULL) {
-        c->op.w->svc->ops->get(&c->op, key, &(struct oc_op_read){.stat = true});
+        c->op.w->svc->ops->get(&c->op, key,
+                               &(struct oc_op_read){.stat = true, .want.details = true});
     }
 }
 

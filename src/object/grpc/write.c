@@ -280,6 +280,9 @@ void oc_grpc_put_start(struct oc_call *call, void *service) {
         oc_parse_uint64(oc_call_header(call, "x-value-bytes"), &announced) == 0) {
         c->put.meta.size_hint = announced;
     }
+    if (c->op.forwarded) {
+        c->put.meta.content_type = oc_call_header(call, OC_OP_TYPE_HEADER);
+    }
     if (c->op.forwarded && peer_asks(c, OC_OP_COPY_HEADER) &&
         (c->op.w->replica == NULL ||
          !oc_op_copy_parse(oc_call_header(call, OC_OP_COPY_HEADER), &c->put.meta))) {

@@ -126,7 +126,10 @@ static void begin_raw(struct oc_svc_http *h) {
         header(call, "content-range", text);
     }
     if (status == 200 || status == 206) {
-        header(call, "content-type", "application/octet-stream");
+        struct oc_span type =
+            obj->content_type.len > 0 ? obj->content_type : OC_SPAN_LIT(OC_SVC_HTTP_RAW);
+
+        (void)OC_COUNT(oc_call_add_header(call, "content-type", type) == 0);
     }
     h->raw_left = h->read.want.head ? 0 : end - begin;
     oc_http_call_begin(call, status, end - begin);
@@ -253,8 +256,14 @@ static struct oc_svc_http *http_of(struct oc_op *op) {
 }
 
 static void on_found(struct oc_op *op, const struct oc_op_value *value) {
-    http_of(op)->found = true;
-    http_of(op)->value = *value;
+    struct oc_svc_http *h = http_of(op);
+    struct oc_span type = value->content_type;
+
+    h->found = true;
+    h->value = *value;
+    /* It may come from another node. */
+    bool valid = type.len <= OC_OP_TYPE_MAX && oc_http_type_valid(type);
+    h->value.content_type = oc_op_copy_type(h->type, valid ? type : OC_SPAN_EMPTY);
 }
 
 static bool on_data(struct oc_op *op, const struct oc_op_data *data) {

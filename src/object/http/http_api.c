@@ -95,8 +95,8 @@ static void get(struct oc_svc_http *h) {
 
 void oc_svc_http_get_raw(struct oc_svc_http *h) {
     oc_svc_http_set_method(h, OC_SVC_M_GET, OC_SVC_HTTP_GET_RAW);
-    h->read.want =
-        (struct oc_svc_want){.kind = OC_SVC_WANT_WHOLE, .head = oc_svc_http_is(h, "HEAD")};
+    h->read.want = (struct oc_svc_want){
+        .kind = OC_SVC_WANT_WHOLE, .head = oc_svc_http_is(h, "HEAD"), .details = h->plain};
     oc_svc_want_fields(&h->read.want, oc_call_header(h->call, "range"),
                        oc_call_header(h->call, "if-range"),
                        oc_call_header_list(h->call, "if-none-match"));

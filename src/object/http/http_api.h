@@ -47,7 +47,8 @@ struct oc_svc_http {
     bool blocked;            /* the put asked for a pause */
     uint64_t raw_left;       /* of a raw response: promised, not written yet */
     struct oc_op_read read;
-    struct oc_op_value value; /* the one that is sent, once found */
+    struct oc_op_value value;     /* the one that is sent, once found */
+    uint8_t type[OC_OP_TYPE_MAX]; /* its content type */
     struct oc_svc_page *page;
     struct oc_http_json *json;
 };

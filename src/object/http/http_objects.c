@@ -142,11 +142,6 @@ static void start_write(struct oc_svc_http *h) {
     static const struct oc_op_sink sink = {.writable = oc_svc_http_put_writable, .end = on_written};
 
     oc_op_init_call(&h->op, h->call, &sink);
-    if (h->svc->ops->set_ttl == NULL && (h->meta.condition != OC_IF_ALWAYS ||
-                                         h->meta.never_expires || oc_svc_http_is(h, "PATCH"))) {
-        oc_svc_http_refuse(h, OC_E_UNIMPLEMENTED, "not supported");
-        return;
-    }
     h->op.want_version = true;
     h->kind = OC_SVC_HTTP_RESULT;
     if (oc_svc_http_is(h, "PUT")) {
@@ -154,7 +149,7 @@ static void start_write(struct oc_svc_http *h) {
         oc_svc_http_put(h);
     } else if (oc_svc_http_is(h, "DELETE")) {
         h->svc->ops->del(&h->op, h->key, &h->meta);
-    } else if (h->svc->ops->set_ttl != NULL) {
+    } else {
         h->svc->ops->set_ttl(&h->op, h->key, &h->meta);
     }
 }
@@ -211,6 +206,10 @@ static void write_if(struct oc_svc_http *h) {
 }
 
 static void put(struct oc_svc_http *h) {
+    struct oc_span type = oc_call_header(h->call, "content-type");
+
+    /* A value without a type is served with this one, so it need not be stored. */
+    h->meta.content_type = oc_span_equal(type, OC_SPAN_LIT(OC_SVC_HTTP_RAW)) ? OC_SPAN_EMPTY : type;
     oc_svc_http_set_method(h, OC_SVC_M_PUT, OC_SVC_HTTP_NONE);
     if (oc_call_header(h->call, "content-range").len > 0) {
         oc_svc_http_refuse(h, OC_E_INVALID, "partial writes (Content-Range) are not supported");
@@ -221,7 +220,7 @@ static void put(struct oc_svc_http *h) {
 }
 
 static void patch(struct oc_svc_http *h) {
-    oc_svc_http_set_method(h, OC_SVC_M_PUT, OC_SVC_HTTP_NONE);
+    oc_svc_http_set_method(h, OC_SVC_M_SET_TTL, OC_SVC_HTTP_NONE);
     if (!read_ttl(h)) {
         return;
     }

@@ -6,6 +6,7 @@
 #include "object/http/http_api.h"
 
 #define OC_SVC_HTTP_OBJECTS "/v1/objects"
+#define OC_SVC_HTTP_RAW     "application/octet-stream"
 
 /* `rest` is the path after OC_SVC_HTTP_OBJECTS. */
 void oc_svc_http_objects(struct oc_svc_http *h, struct oc_span rest);

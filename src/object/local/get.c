@@ -6,7 +6,7 @@
  * the buffer, and the sink may write its own header over that. */
 #include <stdlib.h>
 
-#include "object/local/read.h"
+#include "object/local/get_answer.h"
 
 /* Up to here a value is read into the worker's scratch and copied into the send queue. */
 #define COPY_MAX 4096u
@@ -75,44 +75,13 @@ struct oc_svc_get {
     bool quiet; /* as in struct oc_op_read */
     int result; /* of the last task; sent when `ready` is empty */
     uint8_t local[256];
+    uint8_t type[OC_OP_TYPE_MAX]; /* once `opened`, if needs_type() */
 };
 
 static void pump(struct oc_svc_get *op);
 
 size_t oc_svc_get_bytes(void) {
     return sizeof(struct oc_svc_get);
-}
-
-/* ---- answers ---- */
-
-static void answer_miss(struct oc_op *caller, bool quiet) {
-    if (!quiet) {
-        oc_svc_count_read(caller->w->svc, false, OC_E_NOT_FOUND, 0);
-    }
-    oc_op_refuse(caller, OC_E_NOT_FOUND, NULL);
-}
-
-/* This is the object; before its first byte, or the end when there is none. */
-static void found(struct oc_op *caller, const struct oc_object *obj) {
-    struct oc_op_value value = oc_local_value(obj);
-
-    oc_op_found(caller, &value);
-}
-
-static void answer_hit(struct oc_op *caller, const struct oc_object *obj, bool quiet) {
-    if (!quiet) {
-        oc_svc_count_read(caller->w->svc, !oc_object_is_small(obj), 0, obj->len);
-        oc_svc_count_stale(caller->w->svc, obj);
-    }
-    oc_op_end(caller, &(struct oc_op_result){0});
-}
-
-/* Bytes with room in front of them. False: the sink wants a pause. */
-static bool send_bytes(struct oc_op *caller, struct oc_span bytes, struct oc_ref *owner) {
-    struct oc_slice slice = {bytes.p, bytes.len, owner};
-
-    oc_svc_count_download(caller->w->svc, bytes.len);
-    return oc_op_data(caller, &(struct oc_op_data){&slice, 1, bytes.len, true});
 }
 
 /* ---- in memory: at once ---- */
@@ -137,8 +106,10 @@ static void send_record(struct oc_op *caller, const struct oc_svc_request *rq, s
                         struct oc_block *block) {
     struct oc_span part = oc_span(value.p + rq->begin, (size_t)(rq->end - rq->begin));
 
-    found(caller, &rq->obj);
-    (void)send_bytes(caller, part, block == NULL ? NULL : &block->ref); /* the only bytes */
+    found(caller, &rq->obj, rq->needs_type ? oc_object_type(&rq->obj, value.p) : OC_SPAN_EMPTY);
+    if (part.len > 0) {
+        (void)send_bytes(caller, part, block == NULL ? NULL : &block->ref); /* the only bytes */
+    }
     answer_hit(caller, &rq->obj, rq->quiet);
 }
 
@@ -193,6 +164,7 @@ static int find(struct oc_svc_worker *w, const struct oc_svc_want *want,
     }
     if (r == 0) {
         oc_svc_want_range(want, rq->obj.version, rq->obj.len, &rq->begin, &rq->end);
+        rq->needs_type = want->details && rq->obj.type_len > 0;
     }
     return r;
 }
@@ -353,6 +325,36 @@ static size_t block_room(const struct oc_svc_get *op, const struct oc_block *blo
     return op->bulk ? BUFFER_AT : block->cap;
 }
 
+static bool needs_type(const struct oc_svc_get *op) {
+    return op->want.details && op->obj.type_len > 0;
+}
+
+/* `first` is byte 0 of the value, where it was read. */
+static void keep_type(struct oc_svc_get *op, const uint8_t *first) {
+    if (needs_type(op)) {
+        memcpy(op->type, oc_object_type(&op->obj, first).p, op->obj.type_len);
+    }
+}
+
+/* The type is in a file's first chunk, wherever the range begins. */
+static int read_first_chunk(struct oc_svc_get *op, struct piece *p) {
+    if (needs_type(op)) {
+        int r = oc_reader_chunk(op->reader, 0, p->block->data, false, &p->bytes);
+
+        if (r != 0) {
+            return r;
+        }
+        keep_type(op, p->bytes.p);
+        if (op->pos < p->bytes.len || op->pos == op->end) {
+            size_t skip = op->pos < p->bytes.len ? (size_t)op->pos : p->bytes.len;
+
+            p->bytes = oc_span(p->bytes.p + skip, p->bytes.len - skip);
+            return 0;
+        }
+    }
+    return oc_reader_chunk(op->reader, op->pos, p->block->data, false, &p->bytes);
+}
+
 /* On a mover: the first bytes of what the index names. */
 static int read_first(void *arg) {
     struct oc_svc_get *op = (struct oc_svc_get *)arg;
@@ -361,7 +363,8 @@ static int read_first(void *arg) {
     struct oc_span value;
     int r;
 
-    if (op->pos == op->end) { /* nothing is wanted of what the second lookup found */
+    if (op->pos == op->end &&
+        !needs_type(op)) { /* nothing is wanted of what the second lookup found */
         p->bytes = OC_SPAN_EMPTY;
         return 0;
     }
@@ -373,6 +376,7 @@ static int read_first(void *arg) {
         }
         r = oc_objects_read(objects, op->key, &op->obj, p->block->data, false, &value);
         if (r == 0) {
+            keep_type(op, value.p);
             p->bytes = oc_span(value.p + op->pos, (size_t)(op->end - op->pos));
         }
         return r;
@@ -383,7 +387,7 @@ static int read_first(void *arg) {
             return r;
         }
     }
-    r = oc_reader_chunk(op->reader, op->pos, p->block->data, false, &p->bytes);
+    r = read_first_chunk(op, p);
     if (r != 0) {
         oc_reader_close(OC_TAKE(op->reader));
     }
@@ -471,6 +475,9 @@ static bool read_inline(struct oc_svc_get *op) {
     if (!op->bulk || op->w->inline_left < OC_CHUNK_BYTES || op->end - op->pos > INLINE_REST_BYTES) {
         return false;
     }
+    if (!op->opened && needs_type(op) && (op->pos > 0 || op->end == 0)) {
+        return false;
+    }
     if (op->reader == NULL &&
         oc_reader_try_open(op->w->svc->cfg.objects, op->key, &op->obj, &op->reader) != 0) {
         return false;
@@ -486,6 +493,9 @@ static bool read_inline(struct oc_svc_get *op) {
         return false;
     }
     op->w->inline_left -= OC_CHUNK_BYTES;
+    if (!op->opened) {
+        keep_type(op, p.bytes.p);
+    }
     if (p.bytes.len > op->end - op->pos) {
         p.bytes.len = (size_t)(op->end - op->pos);
     }
@@ -541,7 +551,7 @@ static void send_piece(struct oc_svc_get *op, const struct piece *p) {
     }
     if (!op->sent) {
         op->sent = true;
-        found(op->caller, &op->obj);
+        found(op->caller, &op->obj, oc_span(op->type, needs_type(op) ? op->obj.type_len : 0));
     }
     op->blocked = op->caller != NULL && !send_bytes(op->caller, p->bytes, owner);
     oc_ref_put(owner);
@@ -561,12 +571,15 @@ static void send_ready(struct oc_svc_get *op) {
 static void get_end(struct oc_svc_get *op) {
     struct oc_op *caller = op->caller;
     struct oc_object obj = op->obj;
+    uint8_t type[OC_OP_TYPE_MAX];
+    size_t type_len = needs_type(op) ? obj.type_len : 0;
     bool sent = op->sent, quiet = op->quiet;
 
+    memcpy(type, op->type, type_len);
     oc_op_detach(caller);
     get_release(op);
     if (!sent) {
-        found(caller, &obj);
+        found(caller, &obj, oc_span(type, type_len));
     }
     answer_hit(caller, &obj, quiet);
 }
@@ -664,8 +677,8 @@ static void start_op(struct oc_svc_worker *w, struct oc_op *caller, const struct
 
 /* What was found needs no disk: answered. */
 static bool answer_at_once(struct oc_op *caller, struct oc_svc_request *rq) {
-    if (rq->begin == rq->end || (rq->hot.there && rq->hot.body != NULL)) {
-        found(caller, &rq->obj);
+    if ((rq->begin == rq->end && !rq->needs_type) || (rq->hot.there && rq->hot.body != NULL)) {
+        found(caller, &rq->obj, rq->needs_type ? oc_hot_type(&rq->hot) : OC_SPAN_EMPTY);
         send_body(caller, rq);
         oc_hot_done(&rq->hot);
         answer_hit(caller, &rq->obj, rq->quiet);
@@ -728,12 +741,18 @@ static bool look_up(struct oc_op *caller, struct oc_span key, const struct oc_sv
     return true;
 }
 
-static void stat_key(struct oc_op *caller, struct oc_span key, bool quiet) {
+static void stat_key(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read) {
+    static const struct oc_svc_want head = {
+        .kind = OC_SVC_WANT_WHOLE, .head = true, .details = true};
     struct oc_object obj;
-    int r = find_object(caller->w->svc->cfg.objects, key, quiet, &obj);
+    int r = find_object(caller->w->svc->cfg.objects, key, read->quiet, &obj);
 
-    if (r == 0) {
-        found(caller, &obj);
+    if (r == 0 && read->want.details && obj.type_len > 0) {
+        serve(caller,
+              &(struct oc_svc_request){.key = key, .obj = obj, .quiet = true, .needs_type = true},
+              &head);
+    } else if (r == 0) {
+        found(caller, &obj, OC_SPAN_EMPTY);
         oc_op_end(caller, &(struct oc_op_result){0});
     } else if (r == OC_E_NOT_FOUND) {
         oc_op_refuse(caller, r, NULL);
@@ -746,7 +765,7 @@ void oc_svc_get(struct oc_op *caller, struct oc_span key, const struct oc_op_rea
     struct oc_svc_request rq;
 
     if (read->stat) {
-        stat_key(caller, key, read->quiet);
+        stat_key(caller, key, read);
     } else if (look_up(caller, key, &read->want, read->quiet, &rq)) {
         serve(caller, &rq, &read->want);
     }

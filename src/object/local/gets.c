@@ -99,7 +99,7 @@ static bool is_plain(const struct oc_op_read *read) {
     const struct oc_svc_want *want = &read->want;
 
     return !read->stat && !read->quiet && want->kind == OC_SVC_WANT_CALL && !want->head &&
-           !want->if_match && !want->if_unmodified;
+           !want->details && !want->if_match && !want->if_unmodified;
 }
 
 void oc_local_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read) {

@@ -143,7 +143,7 @@ static int append_small(struct oc_svc_list *op, struct oc_span key, const struct
 /* Each chunk becomes a slice of its own; the entry's head goes in front of them. */
 static int append_chunks(struct oc_svc_list *op, struct oc_reader *reader, struct oc_span key,
                          const struct oc_object *obj) {
-    struct oc_slice chunks[VALUE_BYTES_MAX / OC_CHUNK_BYTES];
+    struct oc_slice chunks[VALUE_BYTES_MAX / OC_CHUNK_BYTES + 1]; /* a type shifts them */
     unsigned count = 0;
     int r = 0;
 

@@ -377,8 +377,13 @@ static bool set_key(struct oc_svc_write *op, struct oc_span key) {
 
 /* NULL: refused. */
 static struct oc_svc_write *put_new(struct oc_op *caller, const struct oc_op_meta *meta) {
-    struct oc_svc_write *op = write_new(caller, meta, &put_driver);
+    struct oc_svc_write *op =
+        oc_op_check_type(caller, meta) ? write_new(caller, meta, &put_driver) : NULL;
 
+    if (op != NULL && meta->content_type.len > 0) { /* it is stored before the value */
+        op->fill_len = op->write.type_len = (uint8_t)meta->content_type.len;
+        memcpy(op->fill, meta->content_type.p, op->fill_len);
+    }
     return op != NULL && admit(op, meta->size_hint, meta->size_hint > OC_CHUNK_BYTES) ? op : NULL;
 }
 

@@ -33,7 +33,8 @@ struct oc_svc_request {
     struct oc_object obj;
     struct oc_hot hot; /* hot.there: the value is in memory */
     uint64_t begin, end;
-    bool quiet; /* as in struct oc_op_read */
+    bool quiet;      /* as in struct oc_op_read */
+    bool needs_type; /* the object has one, and it is wanted */
 };
 /* Gets whose records are read together. _begin answers what it can, or returns true: the record
  * that `rq` names is to be read into OC_SVC_RECORD_MAX bytes and given to _end, if the call still

@@ -70,7 +70,7 @@ struct oc_svc_write {
 
 /* Whole value received so far, spilled bytes included. */
 static inline uint64_t oc_svc_write_len(const struct oc_svc_write *op) {
-    return op->flushed + op->fill_len + op->spill.len;
+    return op->flushed + op->fill_len + op->spill.len - op->write.type_len;
 }
 
 /* The call is over or was answered: give back everything, by a mover where that may block. */

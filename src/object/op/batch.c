@@ -137,7 +137,7 @@ void oc_op_write_batch(struct oc_op *op, const struct oc_op_entry *entries, size
     size_t bytes = sizeof(struct batch) + slots * sizeof(struct slot) + count * sizeof *entries;
 
     for (size_t i = 0; i < count; i++) {
-        bytes += entries[i].key.len + entries[i].value.len;
+        bytes += entries[i].key.len + entries[i].value.len + entries[i].meta.content_type.len;
     }
     if (!oc_budget_take(budget, bytes)) {
         oc_op_refuse(op, OC_E_EXHAUSTED,
@@ -160,6 +160,7 @@ void oc_op_write_batch(struct oc_op *op, const struct oc_op_entry *entries, size
         b->entries[i] = entries[i];
         copy_span(&b->entries[i].key, &at);
         copy_span(&b->entries[i].value, &at);
+        copy_span(&b->entries[i].meta.content_type, &at);
     }
     oc_op_attach(op, &driver, b);
     start_more(b);

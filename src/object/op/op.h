@@ -39,8 +39,8 @@ struct oc_svc_worker;
 
 struct oc_op_read {
     struct oc_svc_want want; /* range and conditions; all zero: the whole value */
-    bool stat;               /* only `found`; ignores `want` and counts as neither hit nor miss */
-    bool quiet;              /* local only: not a use of the key, and no hit or miss */
+    bool stat;  /* only `found`; of `want` only `details` counts. Neither hit nor miss */
+    bool quiet; /* local only: not a use of the key, and no hit or miss */
 };
 
 /* When a write takes place. Otherwise it ends with OC_E_PRECONDITION and changes nothing. The key's
@@ -63,6 +63,8 @@ struct oc_op_meta {
     bool never_expires;    /* instead of ttl_s and expires_at_s: no default TTL either */
     enum oc_op_if condition;
     uint64_t if_version;
+    /* Empty: none. Only `put` reads it, not oc_op_finish; see oc_op_check_type. */
+    struct oc_span content_type;
 
     /* Replication; as in struct oc_write. A delete with a `kind` stores that marker. */
     uint64_t stamp, ignore_through, only_seq;
@@ -81,7 +83,11 @@ extern const char oc_op_absent_text[]; /* that of OC_IF_PRESENT */
 /* When a value that is stored now expires, by the store's time; 0: never. */
 uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *meta);
 
-/* The request header of such a put: stamp, expiry, pushed_at and pending, with commas. */
+/* Carries a content type between nodes, in a forwarded Put or the response to a forwarded Get. A Go
+ * node ignores it and stores the bytes alone. */
+#define OC_OP_TYPE_HEADER "x-object-type"
+
+/* The request header of a put with a stamp: stamp, expiry, pushed_at and pending, with commas. */
 #define OC_OP_COPY_HEADER "x-replica"
 #define OC_OP_COPY_BYTES  64u
 struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]);
@@ -112,11 +118,12 @@ struct oc_op_prefix {
 /* ---- what comes back ---- */
 
 struct oc_op_value {
-    uint64_t version;      /* 0: the peer did not tell */
-    uint64_t len;          /* of the whole value, whatever range is read */
-    uint32_t expires_at_s; /* 0: never. A peer tells it only for a stat */
-    uint64_t seq;          /* local only */
-    bool unsized;          /* the peer told nothing but that there is a value */
+    uint64_t version;            /* 0: the peer did not tell */
+    uint64_t len;                /* of the whole value, whatever range is read */
+    uint32_t expires_at_s;       /* 0: never. A peer tells it only for a stat, or with `details` */
+    uint64_t seq;                /* local only */
+    struct oc_span content_type; /* of a get with want.details; valid during `found` */
+    bool unsized;                /* the peer told nothing but that there is a value */
 };
 
 /* The next bytes of a value. Not empty, except in an item. */
@@ -249,6 +256,13 @@ void oc_op_finish(struct oc_op *op, const struct oc_op_meta *meta);
 
 /* ---- for implementations ---- */
 
+/* False: the put's content type is not a media type of at most OC_OP_TYPE_MAX printable ASCII
+ * characters, and the operation was refused. */
+bool oc_op_check_type(struct oc_op *op, const struct oc_op_meta *meta);
+/* For a type that was checked, and must outlive the call that gave it. */
+static inline struct oc_span oc_op_copy_type(uint8_t dst[OC_OP_TYPE_MAX], struct oc_span type) {
+    return type.len > 0 ? oc_span(memcpy(dst, type.p, type.len), type.len) : OC_SPAN_EMPTY;
+}
 /* The operation goes on after the starting function has returned. */
 void oc_op_attach(struct oc_op *op, const struct oc_op_driver *driver, void *state);
 /* The driver is not called any more, though callbacks may follow. */

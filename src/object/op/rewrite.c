@@ -73,6 +73,7 @@ static void on_found(struct oc_op *get, const struct oc_op_value *value) {
     } else {
         meta.condition = OC_IF_VERSION;
         meta.if_version = value->version;
+        meta.content_type = value->content_type;
         meta.size_hint = r->left = value->len;
         oc_op_init_child(&r->put, r->caller, &sink);
         r->ops->put(&r->put, oc_span(r->key, r->key_len), &meta);
@@ -105,7 +106,8 @@ static void start(struct rewrite *r) {
     static const struct oc_op_sink sink = {.found = on_found, .data = on_data, .end = on_read};
 
     oc_op_init_child(&r->get, r->caller, &sink);
-    r->ops->get(&r->get, oc_span(r->key, r->key_len), &(struct oc_op_read){.quiet = true});
+    r->ops->get(&r->get, oc_span(r->key, r->key_len),
+                &(struct oc_op_read){.quiet = true, .want.details = true});
 }
 
 void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *ops, struct oc_span key,

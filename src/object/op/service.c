@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/parse.h"
+#include "core/codec/http_query.h"
 #include "core/route/route_choice.h"
 
 const char oc_svc_malformed_text[] =
@@ -121,6 +122,18 @@ void oc_op_refuse(struct oc_op *op, int code, const char *text) {
                                   .text = oc_span_str(text != NULL ? text : storage_text(code))};
 
     oc_op_end(op, &result);
+}
+
+bool oc_op_check_type(struct oc_op *op, const struct oc_op_meta *meta) {
+    struct oc_span type = meta->content_type;
+
+    if (type.len == 0 || (type.len <= OC_OP_TYPE_MAX && oc_http_type_valid(type))) {
+        return true;
+    }
+    oc_op_refuse(
+        op, OC_E_INVALID,
+        "the content type must look like type/subtype, in at most 255 printable ASCII characters");
+    return false;
 }
 
 void oc_op_fail(struct oc_op *op, int code) {

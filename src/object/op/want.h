@@ -20,6 +20,7 @@ enum oc_svc_want_kind {
 struct oc_svc_want {
     enum oc_svc_want_kind kind;
     bool head;          /* only what would be sent is asked, not the bytes */
+    bool details;       /* the content type and the expiry too; the type may cost a read */
     int64_t start, end; /* CALL */
     uint64_t first, last;
     bool none_any;  /* If-None-Match: * */

@@ -75,7 +75,7 @@ static int merge_header(struct oc_span message, struct oc_op_entry *e, const cha
         } else if (f.number == CONDITION || f.number == EXPIRY) {
             rc = merge_oneof(&f, &e->meta, ret_text);
         } else {
-            rc = 0;
+            rc = f.number == CONTENT_TYPE ? oc_pb_as_string(&f, &e->meta.content_type) : 0;
         }
     }
     return rc;

@@ -181,7 +181,13 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
 static void get_headers(void *user, struct oc_peer_call *pc) {
     struct forward *op = (struct forward *)user;
     struct oc_op_value value = {0};
+    uint64_t expires_at_s = 0;
 
+    if (op->want.details) {
+        (void)oc_forward_number(pc, "x-object-expires", &expires_at_s); /* else never */
+        value.expires_at_s = (uint32_t)expires_at_s;
+        value.content_type = oc_peer_call_header(pc, OC_OP_TYPE_HEADER);
+    }
     if (op->asked && !op->told && oc_forward_number(pc, "x-object-version", &value.version) &&
         oc_forward_number(pc, "x-object-length", &value.len) && !tell(op, &value)) {
         end(op, 0, OC_SPAN_EMPTY);
@@ -254,7 +260,11 @@ static int make_request(struct forward *op, struct oc_span key, struct oc_peer_r
         rq->first = oc_span(oc_forward_bytes(op->big),
                             oc_cache_get_request_encode(oc_forward_bytes(op->big), n, &m));
     }
-    op->asked = !plain || want->if_match || want->if_unmodified || op->caller->want_version;
+    op->asked = !plain || want->if_match || want->if_unmodified || want->details ||
+                op->caller->want_version;
+    if (want->details) {
+        add_header(rq, "x-want-details", "1");
+    }
     if (!plain) {
         add_wants(rq, want, &op->text);
     } else if (op->asked) {

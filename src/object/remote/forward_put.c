@@ -36,9 +36,10 @@ struct put {
     struct oc_forward_buffer *big;
     struct oc_forward_buffer *fill; /* the next bytes of the value */
     uint64_t sent;
+    size_t type_len;
     /* Not zeroed. */
     char announced[24], replica[OC_OP_COPY_BYTES];
-    uint8_t local[LOCAL_BYTES];
+    uint8_t local[LOCAL_BYTES], type[OC_OP_TYPE_MAX];
 };
 
 size_t oc_svc_forward_put_bytes(void) {
@@ -187,6 +188,10 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
     }
     if (op->caller->want_version && !op->own) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-want-version", OC_SPAN_LIT("1")};
+    }
+    if (op->type_len > 0) {
+        rq.metadata[rq.metadata_count++] =
+            (struct oc_metadata){OC_OP_TYPE_HEADER, oc_span(op->type, op->type_len)};
     }
     if (op->meta.stamp != 0) {
         rq.metadata[rq.metadata_count++] =
@@ -384,7 +389,12 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key, const struc
 }
 
 void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
-    (void)put_new(caller, key, meta, &put_driver); /* a failure was reported */
+    struct put *op =
+        oc_op_check_type(caller, meta) ? put_new(caller, key, meta, &put_driver) : NULL;
+
+    if (op != NULL) {
+        op->type_len = oc_op_copy_type(op->type, meta->content_type).len;
+    }
 }
 
 void oc_forward_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {

@@ -6,7 +6,7 @@
 #define ENTRY_MESSAGE_MAX ((uint64_t)4 << 20)
 
 /* StatResponse, ListWithValuesResponse, KeyValue */
-enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES };
+enum { STAT_VALUE_LENGTH = 1, STAT_VERSION, STAT_EXPIRES, STAT_TYPE };
 enum { ENTRIES = 1 };
 enum { KEY = 1, VALUE, VALUE_LENGTH };
 
@@ -43,13 +43,15 @@ static void answer(struct oc_fan *fan, const struct oc_op_value *value) {
 }
 
 static void answer_from_stat(struct oc_fan *fan, struct oc_span message) {
-    struct oc_pb_field length, version, expires;
+    struct oc_pb_field length, version, expires, type;
 
     if (find_field(message, STAT_VALUE_LENGTH, OC_PB_VARINT, &length) &&
         find_field(message, STAT_VERSION, OC_PB_VARINT, &version) &&
-        find_field(message, STAT_EXPIRES, OC_PB_VARINT, &expires)) {
+        find_field(message, STAT_EXPIRES, OC_PB_VARINT, &expires) &&
+        find_field(message, STAT_TYPE, OC_PB_LEN, &type)) {
         answer(fan, &(struct oc_op_value){.version = version.value,
                                           .len = length.value,
+                                          .content_type = type.bytes,
                                           .expires_at_s = (uint32_t)expires.value});
     } else {
         oc_fan_end(fan, OC_E_INTERNAL, oc_span_str(oc_fan_malformed));

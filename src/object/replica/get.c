@@ -13,6 +13,7 @@ struct get {
     uint64_t hold;
     bool found;
     struct oc_op_value value;
+    uint8_t type[OC_OP_TYPE_MAX];
 };
 static_assert(sizeof(struct get) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -56,6 +57,7 @@ static void hold_value(struct get *g, const struct oc_op_value *value) {
 
     g->found = true;
     g->value = *value;
+    g->value.content_type = oc_op_copy_type(g->type, value->content_type);
     g->rq.buffer = len <= OC_INLINE_MAX ? oc_forward_buffer_new(g->rq.w->svc, (size_t)len) : NULL;
     if (g->rq.buffer == NULL) {
         retry(g);

@@ -52,6 +52,7 @@ static void on_found(struct oc_op *get, const struct oc_op_value *value) {
         oc_replica_push_header(get->w->replica->replica, p->rq.key, value->version);
     struct oc_op_meta meta = {
         .expires_at_s = value->expires_at_s,
+        .content_type = value->content_type,
         .size_hint = value->len,
         .stamp = value->version,
         .pushed_at = header.sent_at,
@@ -113,7 +114,8 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
     oc_ref_get(&p->to->ref);
     p->rq.watched.down = on_down;
     oc_watch_member(w, &p->rq.watched, p->to->key);
-    oc_local_get(oc_request_inner(&p->rq, &sink), p->rq.key, &(struct oc_op_read){.quiet = true});
+    oc_local_get(oc_request_inner(&p->rq, &sink), p->rq.key,
+                 &(struct oc_op_read){.quiet = true, .want.details = true});
 }
 
 /* ---- receiving ---- */

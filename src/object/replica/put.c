@@ -35,6 +35,7 @@ struct put {
     uint8_t *value;  /* short_value, or in rq.buffer */
     size_t len, cap;
     uint8_t short_value[SHORT_VALUE];
+    uint8_t type[OC_OP_TYPE_MAX]; /* of meta.content_type */
 };
 static_assert(sizeof(struct put) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -190,6 +191,7 @@ static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t sinc
     write->item = (struct oc_item){
         .key = p->rq.key,
         .kind = meta->kind,
+        .content_type = p->meta.content_type,
         .expires_at_s = meta->expires_at_s,
         .value = p->large ? OC_SPAN_EMPTY : oc_span(p->value, p->len),
     };
@@ -359,7 +361,10 @@ static bool unwrite(void *state, uint64_t len) {
 static void finish(void *state, const struct oc_op_meta *meta) {
     struct put *p = state;
 
+    struct oc_span type = p->meta.content_type;
+
     p->meta = meta != NULL ? *meta : p->meta;
+    p->meta.content_type = type;
     p->finished = true;
     p->coming = 0;
     if (p->state == PUT_REMOTE) {
@@ -404,6 +409,8 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key, const struc
     if (p != NULL) {
         p->rq.step = route_put;
         p->meta = *meta;
+        p->meta.content_type =
+            oc_op_copy_type(p->type, kind == KIND_PUT ? meta->content_type : OC_SPAN_EMPTY);
         p->state = PUT_COLLECTING;
         p->kind = kind;
         p->finished = kind != KIND_PUT;
@@ -421,7 +428,7 @@ void oc_replica_put(struct oc_op *caller, struct oc_span key, const struct oc_op
         oc_replica_take_push(caller, key, meta);
         return;
     }
-    struct put *p = put_new(caller, key, meta, KIND_PUT);
+    struct put *p = oc_op_check_type(caller, meta) ? put_new(caller, key, meta, KIND_PUT) : NULL;
 
     if (p != NULL && p->large) {
         route_put(&p->rq);

@@ -7,7 +7,7 @@
 #include "object/replica/worker.h"
 
 /* Every kind of request fits in so many bytes. */
-#define OC_REPLICA_REQUEST_BYTES 1536u
+#define OC_REPLICA_REQUEST_BYTES 2048u
 
 struct oc_replica_request {
     struct oc_op *caller; /* NULL once it is over */

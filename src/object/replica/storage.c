@@ -192,6 +192,7 @@ void oc_replica_store(struct oc_replica_io *io, struct oc_ask *ask) {
     /* Reads go to the primary, so a copy stays out of the memory tier. */
     struct oc_op_meta meta = {
         .expires_at_s = ask->write.expires_at_s,
+        .content_type = ask->item.content_type,
         .stamp = ask->item.stamp,
         .ignore_through = ask->write.ignore_through,
         .only_seq = ask->write.drop_seq,

@@ -392,7 +392,7 @@ struct oc_append_record {
     uint32_t expires_at_s;
     uint32_t value_crc; /* of a PUT's value */
     bool frees_space;   /* the tombstone of an eviction */
-    uint8_t marker;
+    uint8_t marker, type_len;
     /* Of a PUT or FILE. In: 0 lets the log pick one above all others. Out: 0 if it is the version.
      */
     uint64_t stamp;

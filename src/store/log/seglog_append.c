@@ -397,6 +397,7 @@ static void stage_record(struct oc_seglog *log, struct oc_append_record *r, uint
                                    .version = r->version,
                                    .stamp = r->stamp,
                                    .marker = r->marker,
+                                   .type_len = r->type_len,
                                    .expires_at_s = r->expires_at_s,
                                    .value_crc = r->value_crc,
                                    .total_len = total};

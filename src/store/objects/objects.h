@@ -142,6 +142,7 @@ struct oc_write {
     uint64_t ignore_through;  /* entries up to this sequence number refuse no stamp */
     struct oc_span key;       /* valid until commit returns */
     struct oc_slice value;    /* at most OC_INLINE_MAX bytes; borrowed until commit returns */
+    uint8_t type_len;         /* the first bytes of `value` or `upload` are the content type */
     uint32_t expires_at_s;    /* 0 = never */
     struct oc_upload *upload; /* non-NULL: commit this finished upload instead of `value` */
     /* After commit: 0 or OC_E_…. OC_AGAIN: there is no space now, but reclaim will make some, or
@@ -223,15 +224,21 @@ bool oc_upload_try_free(struct oc_upload *u);
 struct oc_object {
     uint64_t version; /* the stamp */
     uint64_t seq;
-    uint64_t len; /* value bytes */
+    uint64_t len; /* value bytes, without the type */
     uint32_t expires_at_s;
     enum oc_object_kind kind;
-    uint8_t reads; /* from peek and scan: recent reads, 0 to 3 */
-    bool quiet;    /* reading it does not fill the memory tier; set by peek and scan */
+    uint8_t type_len; /* see oc_object_type */
+    uint8_t reads;    /* from peek and scan: recent reads, 0 to 3 */
+    bool quiet;       /* reading it does not fill the memory tier; set by peek and scan */
     /* internal: */
     uint32_t segment, offset;
     uint8_t flags;
 };
+/* The content type is stored directly before the value, and is read and verified with it. `first`
+ * is where a function below has put byte 0 of the value, also of an empty one. */
+static inline struct oc_span oc_object_type(const struct oc_object *obj, const uint8_t *first) {
+    return obj->type_len > 0 ? oc_span(first - obj->type_len, obj->type_len) : OC_SPAN_EMPTY;
+}
 /* The time that expiry compares with, in whole seconds: the wall clock, or the highest seen so far
  * (also by earlier processes) when that is greater. */
 uint32_t oc_objects_time_s(struct oc_objects *s);
@@ -245,6 +252,7 @@ int oc_objects_peek(struct oc_objects *s, struct oc_span key, struct oc_object *
 #define OC_HOT_SLICES_MAX 40u
 struct oc_hot {
     bool there;                /* the value is in memory; one of the next two has it */
+    uint8_t type_len;          /* internal */
     struct oc_span value;      /* in the caller's dst */
     struct oc_tier_body *body; /* a reference */
 };
@@ -263,6 +271,8 @@ void oc_objects_prefetch_value(struct oc_objects *s, uint64_t hash, struct oc_sp
  * object. */
 unsigned oc_hot_slices(const struct oc_hot *hot, uint64_t begin, uint64_t end,
                        struct oc_slice ret[OC_HOT_SLICES_MAX]);
+/* The content type of a value that is in memory. */
+struct oc_span oc_hot_type(const struct oc_hot *hot);
 void oc_hot_done(struct oc_hot *hot);
 
 /* ---- values on disk ---- */

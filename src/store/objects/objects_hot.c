@@ -26,7 +26,7 @@ void oc_hot_publish(struct oc_shard *shard, const struct oc_write *w) {
         oc_index_add_reads(shard->index, w->key, oc_tier_take_reads(shard->hot, hash, w->key));
         oc_tier_remove(shard->hot, hash, w->key);
     } else {
-        oc_tier_put(shard->hot, hash, w->key, w->seq, w->version, w->expires_at_s,
+        oc_tier_put(shard->hot, hash, w->key, w->seq, w->version, w->expires_at_s, w->type_len,
                     oc_span(w->value.p, w->value.len));
     }
 }
@@ -56,11 +56,12 @@ unsigned oc_hot_take_reads(struct oc_shard *shard, struct oc_span key) {
 static int serve(struct oc_objects *s, struct oc_shard *shard, const struct oc_tier_hit *hit,
                  void *dst, struct oc_object *ret, struct oc_hot *hot) {
     hot->there = true;
+    hot->type_len = hit->type_len;
     hot->body = hit->body;
     if (hit->body != NULL) {
         oc_ref_get(&hit->body->ref);
     } else {
-        hot->value = oc_span(dst, hit->value.len);
+        hot->value = oc_span((uint8_t *)dst + hit->type_len, hit->value.len - hit->type_len);
         if (hit->value.len > 0) {
             memcpy(dst, hit->value.p, hit->value.len);
         }
@@ -73,7 +74,8 @@ static int serve(struct oc_objects *s, struct oc_shard *shard, const struct oc_t
     }
     *ret = (struct oc_object){.version = hit->stamp,
                               .seq = hit->version,
-                              .len = hit->len,
+                              .len = hit->len - hit->type_len,
+                              .type_len = hit->type_len,
                               .expires_at_s = hit->expires_at_s,
                               .flags = hit->len > OC_INLINE_MAX ? OC_ENTRY_FILE : 0};
     return 0;
@@ -138,6 +140,8 @@ unsigned oc_hot_slices(const struct oc_hot *hot, uint64_t begin, uint64_t end,
                        struct oc_slice ret[OC_HOT_SLICES_MAX]) {
     unsigned n = 0;
 
+    begin += hot->type_len;
+    end += hot->type_len;
     OC_CHECK(hot->body != NULL && end <= hot->body->len);
     while (begin < end) {
         struct oc_span piece = oc_tier_body_piece(hot->body, begin);
@@ -148,6 +152,13 @@ unsigned oc_hot_slices(const struct oc_hot *hot, uint64_t begin, uint64_t end,
         begin += piece.len;
     }
     return n;
+}
+
+struct oc_span oc_hot_type(const struct oc_hot *hot) {
+    /* The smallest extent of a body has room for any type. */
+    return oc_span(hot->body != NULL ? oc_tier_body_piece(hot->body, 0).p
+                                     : hot->value.p - hot->type_len,
+                   hot->type_len);
 }
 
 void oc_hot_done(struct oc_hot *hot) {
@@ -166,6 +177,10 @@ static bool still_named(const struct oc_shard *shard, struct oc_span key, uint64
     return oc_index_find(shard->index, key, &e) && e.version == version && is_live(&e);
 }
 
+static uint64_t stored_len(const struct oc_object *obj) {
+    return obj->type_len + obj->len;
+}
+
 /* A body to be filled, or NULL: not wanted, or no room. */
 static struct oc_tier_body *body_begin(struct oc_objects *s, struct oc_span key,
                                        const struct oc_object *obj) {
@@ -176,8 +191,8 @@ static struct oc_tier_body *body_begin(struct oc_objects *s, struct oc_span key,
 
     pthread_mutex_lock(&shard->mu);
     if (!oc_tier_peek(shard->hot, hash, key, &hit) &&
-        oc_tier_wants(shard->hot, hash, key, obj->len)) {
-        body = oc_tier_reserve(shard->hot, obj->len);
+        oc_tier_wants(shard->hot, hash, key, stored_len(obj))) {
+        body = oc_tier_reserve(shard->hot, stored_len(obj));
     }
     pthread_mutex_unlock(&shard->mu);
     return body;
@@ -192,7 +207,7 @@ static void body_end(struct oc_objects *s, struct oc_span key, const struct oc_o
     pthread_mutex_lock(&shard->mu);
     if (still_named(shard, key, obj->seq)) {
         oc_tier_put_body(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s,
-                         OC_TAKE(body));
+                         obj->type_len, OC_TAKE(body));
     }
     pthread_mutex_unlock(&shard->mu);
     if (body != NULL) {
@@ -205,6 +220,7 @@ void oc_hot_admit(struct oc_objects *s, struct oc_span key, const struct oc_obje
     if (s->tier == NULL || obj->quiet || key.len > OC_TIER_KEY_MAX) {
         return;
     }
+    value = oc_span(value.p - obj->type_len, obj->type_len + value.len);
     if (value.len > OC_TIER_COPY_MAX) {
         struct oc_tier_body *body = body_begin(s, key, obj);
 
@@ -219,14 +235,15 @@ void oc_hot_admit(struct oc_objects *s, struct oc_span key, const struct oc_obje
 
     pthread_mutex_lock(&shard->mu);
     if (still_named(shard, key, obj->seq)) {
-        oc_tier_put(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s, value);
+        oc_tier_put(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s, obj->type_len,
+                    value);
     }
     pthread_mutex_unlock(&shard->mu);
 }
 
 void oc_hot_reader_chunk(struct oc_objects *s, struct oc_hot_reader *h, struct oc_span key,
                          const struct oc_object *obj, uint64_t offset, struct oc_span value) {
-    if (s->tier == NULL || obj->quiet || obj->len > OC_TIER_VALUE_MAX) {
+    if (s->tier == NULL || obj->quiet || stored_len(obj) > OC_TIER_VALUE_MAX) {
         return;
     }
     if (offset == 0 && !h->asked) {
@@ -238,7 +255,7 @@ void oc_hot_reader_chunk(struct oc_objects *s, struct oc_hot_reader *h, struct o
     }
     oc_tier_body_write(h->body, offset, value);
     h->filled += value.len;
-    if (h->filled == obj->len) {
+    if (h->filled == stored_len(obj)) {
         body_end(s, key, obj, OC_TAKE(h->body));
     }
 }

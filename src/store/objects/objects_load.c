@@ -84,6 +84,7 @@ static int add_record(void *arg, unsigned thread, uint32_t segment, uint64_t off
     struct item item = {.entry = {.version = r->version,
                                   .stamp = r->stamp,
                                   .marker = r->marker,
+                                  .type_len = r->type_len,
                                   .value_len = r->object_len,
                                   .segment = segment,
                                   .offset = (uint32_t)(offset / 8),

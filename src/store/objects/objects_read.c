@@ -15,7 +15,8 @@ void oc_object_of(const struct oc_entry *e, struct oc_object *ret) {
     *ret = (struct oc_object){.version = oc_entry_stamp(e),
                               .seq = e->version,
                               .kind = (enum oc_object_kind)e->marker,
-                              .len = e->value_len,
+                              .len = e->value_len - e->type_len,
+                              .type_len = e->type_len,
                               .expires_at_s = e->expires_at_s,
                               .segment = e->segment,
                               .offset = e->offset,
@@ -138,7 +139,7 @@ bool oc_object_is_small(const struct oc_object *obj) {
 
 size_t oc_objects_read_room(struct oc_span key, const struct oc_object *obj) {
     return OC_REC_HEADER_BYTES + (obj->version != obj->seq ? OC_REC_STAMP_BYTES : 0) + key.len +
-           (size_t)obj->len;
+           obj->type_len + (size_t)obj->len;
 }
 
 static uint64_t offset_of(const struct oc_object *obj) {
@@ -165,10 +166,11 @@ static int verify_record(struct oc_span key, const struct oc_object *obj, uint64
     if ((size_t)n < want ||
         oc_rec_decode(oc_span(dst, want), salt, offset, offset + want + 8, &r, &need) != 0 ||
         r.kind != OC_REC_PUT || r.version != obj->seq || !oc_span_equal(r.key, key) ||
-        r.value.len != obj->len || !oc_rec_value_ok(&r)) {
+        r.type_len != obj->type_len || r.value.len != obj->type_len + obj->len ||
+        !oc_rec_value_ok(&r)) {
         return OC_E_DATA_LOSS;
     }
-    *ret_value = r.value;
+    *ret_value = oc_span(r.value.p + r.type_len, (size_t)obj->len);
     return 0;
 }
 
@@ -321,8 +323,9 @@ int oc_reader_chunk(struct oc_reader *r, uint64_t offset, void *dst, bool nowait
     if (offset >= r->obj.len) {
         return OC_E_RANGE;
     }
-    int rc =
-        oc_valfile_read(r->handle, r->obj.len, offset / OC_CHUNK_BYTES, dst, nowait, &value, NULL);
+    offset += r->obj.type_len;
+    int rc = oc_valfile_read(r->handle, r->obj.type_len + r->obj.len, offset / OC_CHUNK_BYTES, dst,
+                             nowait, &value, NULL);
     if (rc == OC_E_DATA_LOSS) {
         (void)oc_objects_unreadable(r->store, oc_span(r->key, r->key_len), &r->obj);
     }

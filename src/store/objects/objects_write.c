@@ -87,7 +87,9 @@ static bool is_newest(struct oc_objects *s, struct oc_batch *b, struct oc_write 
 }
 
 static int check_write(const struct oc_write *w) {
-    if (w->key.len == 0 || w->key.len > OC_KEY_MAX) {
+    uint64_t len = w->is_delete ? 0 : w->upload != NULL ? oc_upload_len(w->upload) : w->value.len;
+
+    if (w->key.len == 0 || w->key.len > OC_KEY_MAX || w->type_len > len) {
         return OC_E_INVALID;
     }
     if (w->is_delete) {
@@ -161,6 +163,7 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
                        uint64_t *bytes) {
     struct oc_append_record r = {.key = w->key,
                                  .expires_at_s = w->expires_at_s,
+                                 .type_len = w->type_len,
                                  .marker = (uint8_t)w->kind,
                                  .stamp = w->stamp};
 
@@ -261,6 +264,7 @@ static struct oc_entry entry_of(const struct oc_write *w) {
         return e;
     }
     e.expires_at_s = w->expires_at_s;
+    e.type_len = w->type_len;
     e.value_len = w->value.len;
     if (w->upload != NULL) {
         e.flags = OC_ENTRY_FILE;

@@ -9,6 +9,7 @@
 #include "store/tier/tier_impl.h"
 
 #define FIRST_AT    sizeof(struct tier_page_head) /* of a page's records */
+#define LEN_MASK    0xffffffu                     /* of tier_record.len */
 #define DATA_AT     offsetof(struct tier_record, data)
 #define SLACK_PAGES 4u /* both queues' first and last page may be partly in use */
 /* Records judged to make room for one; then the next ones go whatever was read of them, so that an
@@ -277,8 +278,11 @@ static void rotate(struct oc_tier_part *p, size_t garbage) {
 /* ---- entries ---- */
 
 static void fill_hit(const struct tier_record *r, struct oc_tier_hit *ret) {
-    *ret = (struct oc_tier_hit){
-        .version = r->version, .stamp = r->stamp, .len = r->len, .expires_at_s = r->expires_at_s};
+    *ret = (struct oc_tier_hit){.version = r->version,
+                                .stamp = r->stamp,
+                                .len = r->len,
+                                .type_len = r->type_len,
+                                .expires_at_s = r->expires_at_s};
     if ((r->state & TIER_BODY) != 0) {
         ret->body = body_of(r);
     } else {
@@ -375,12 +379,13 @@ static struct tier_record *append_new(struct oc_tier_part *p, size_t bytes, uint
 
 static void record_fill(struct oc_tier_part *p, struct tier_record *r, uint64_t hash,
                         struct oc_span key, uint64_t version, uint64_t stamp, uint32_t expires_at_s,
-                        size_t len) {
+                        uint8_t type_len, size_t len) {
     r->version = version;
     r->stamp = stamp;
     r->hash = hash;
     r->expires_at_s = expires_at_s;
-    r->len = (uint32_t)len;
+    r->len = len & LEN_MASK;
+    r->type_len = type_len;
     r->key_len = (uint16_t)key.len;
     memcpy(r->data, key.p, key.len);
     tier_table_insert(p, hash, tier_handle_of(p, r));
@@ -398,7 +403,7 @@ static uint8_t succeed(struct oc_tier_part *p, struct tier_record *old, uint64_t
 }
 
 void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                 uint64_t stamp, uint32_t expires_at_s, struct oc_span value) {
+                 uint64_t stamp, uint32_t expires_at_s, uint8_t type_len, struct oc_span value) {
     struct tier_record *old = tier_table_find(p, hash, key);
     size_t bytes = record_bytes(key.len, value.len);
 
@@ -407,7 +412,8 @@ void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint
         old->version = version;
         old->stamp = stamp;
         old->expires_at_s = expires_at_s;
-        old->len = (uint32_t)value.len;
+        old->len = value.len & LEN_MASK;
+        old->type_len = type_len;
         if (value.len > 0) {
             memcpy(old->data + key.len, value.p, value.len);
         }
@@ -422,7 +428,7 @@ void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint
     if (value.len > 0) {
         memcpy(r->data + key.len, value.p, value.len);
     }
-    record_fill(p, r, hash, key, version, stamp, expires_at_s, value.len);
+    record_fill(p, r, hash, key, version, stamp, expires_at_s, type_len, value.len);
 }
 
 bool oc_tier_wants(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t len) {
@@ -454,7 +460,8 @@ struct oc_tier_body *oc_tier_reserve(struct oc_tier_part *p, uint64_t len) {
 }
 
 void oc_tier_put_body(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                      uint64_t stamp, uint32_t expires_at_s, struct oc_tier_body *body) {
+                      uint64_t stamp, uint32_t expires_at_s, uint8_t type_len,
+                      struct oc_tier_body *body) {
     struct tier_record *old = tier_table_find(p, hash, key);
     uint8_t recency = succeed(p, old, hash);
     struct tier_record *r = key.len <= OC_TIER_KEY_MAX
@@ -469,7 +476,7 @@ void oc_tier_put_body(struct oc_tier_part *p, uint64_t hash, struct oc_span key,
     }
     r->state |= TIER_BODY;
     memcpy(r->data + key.len, &body, sizeof body);
-    record_fill(p, r, hash, key, version, stamp, expires_at_s, body->len);
+    record_fill(p, r, hash, key, version, stamp, expires_at_s, type_len, body->len);
 }
 
 /* ---- the whole ---- */

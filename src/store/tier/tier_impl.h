@@ -23,7 +23,8 @@ struct oc_tier_bucket {
 struct tier_record {
     uint64_t version, stamp, hash;
     uint32_t expires_at_s;
-    uint32_t len; /* of the value */
+    uint32_t len : 24; /* of the value, its type included */
+    uint32_t type_len : 8;
     uint16_t key_len;
     uint8_t recency; /* policy.h */
     uint8_t state;

@@ -31,6 +31,12 @@ static void check_query(struct oc_span query) {
     }
 }
 
+static void check_type(struct oc_span field) {
+    for (size_t i = 0; oc_http_type_valid(field) && i < field.len; i++) {
+        OC_CHECK(field.p[i] >= ' ' && field.p[i] < 0x7f && memchr(field.p, '/', field.len) != NULL);
+    }
+}
+
 static void check_key(struct oc_span segment) {
     uint8_t *room = malloc(segment.len);
     struct oc_span key;
@@ -74,6 +80,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     }
     check_query(lines[0]);
     check_key(lines[1]);
+    check_type(lines[1]);
     check_want(lines[2], lines[3], lines[4]);
     (void)oc_http_accepts(lines[5], "application/json"); /* either is right */
     (void)oc_http_is_type(lines[5], "application/json");

@@ -302,6 +302,9 @@ static void test_field_rules(void **state) {
         {OC_REC_PUT, 6, 1, 0, 0, OC_E_DATA_LOSS},
         {OC_REC_PUT, 8, 1, 0, 0, OC_E_DATA_LOSS},
         {OC_REC_PUT, 2, 1, 1, 0, OC_E_DATA_LOSS},
+        {OC_REC_PUT, 0, 1, UINT64_C(9) << OC_REC_TYPE_SHIFT | 9, 0, 0}, /* types */
+        {OC_REC_PUT, 0, 1, UINT64_C(9) << OC_REC_TYPE_SHIFT | 8, 0, OC_E_DATA_LOSS},
+        {OC_REC_TOMBSTONE, 0, 1, UINT64_C(1) << OC_REC_TYPE_SHIFT, 0, OC_E_DATA_LOSS},
         {OC_REC_FILE, 2, 1, 0, 0, OC_E_DATA_LOSS},
         {OC_REC_TOMBSTONE, 2, 1, 0, 0, OC_E_DATA_LOSS},
         {OC_REC_PUT, 0, 0, 0, 0, OC_E_DATA_LOSS},

@@ -371,6 +371,76 @@ static void test_stamps_and_markers_survive(void **state) {
     expect_entries();
 }
 
+/* Type lengths of 1 and 2 share their byte in the index with the two markers. */
+static const struct {
+    const char *key;
+    uint8_t type_len;
+    size_t stored;
+} typed[] = {{"a", 1, 1}, {"b", 2, 100}, {"c", 255, 20000}, {"d", 255, LARGE}};
+
+static void put_typed(void) {
+    for (size_t i = 0; i < OC_ARRAY_LEN(typed); i++) {
+        struct oc_write w = {.key = oc_span_str(typed[i].key), .type_len = typed[i].type_len};
+
+        assert_int_equal(rig_write(r, &w, 7, typed[i].stored), 0);
+    }
+}
+
+static void expect_types(void) {
+    static uint8_t stored[LARGE], dst[OC_REC_TOTAL_MAX];
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(typed); i++) {
+        struct oc_span key = oc_span_str(typed[i].key), first;
+        struct oc_object obj;
+        struct oc_reader *reader;
+
+        value_fill(7, stored, typed[i].stored);
+        assert_int_equal(oc_objects_find(r->s, key, &obj), 0);
+        assert_int_equal(obj.len, typed[i].stored - typed[i].type_len);
+        if (oc_object_is_small(&obj)) {
+            assert_int_equal(oc_objects_read(r->s, key, &obj, dst, false, &first), 0);
+            assert_int_equal(first.len, obj.len);
+        } else {
+            assert_int_equal(oc_reader_open(r->s, key, &obj, &reader, NULL), 0);
+            assert_int_equal(oc_reader_chunk(reader, 0, dst, false, &first), 0);
+            oc_reader_close(reader);
+        }
+        assert_true(
+            oc_span_equal(oc_object_type(&obj, first.p), oc_span(stored, typed[i].type_len)));
+        assert_true(oc_span_equal(first, oc_span(stored + typed[i].type_len, first.len)));
+    }
+    assert_true(rig_stats(r).markers == 0 && oc_objects_verify(r->s));
+}
+
+static void test_types_survive(void **state) {
+    (void)state;
+    r->cfg.reclaim = true;
+    r->cfg.sync = OC_SYNC_INTERVAL;
+    rig_open(r);
+    assert_int_equal(rig_write(r, &(struct oc_write){.key = K, .type_len = 4}, 7, 3), OC_E_INVALID);
+    put_typed();
+    expect_types();
+    rig_reopen(r, false); /* by a scan */
+    expect_types();
+    put_typed(); /* into a segment that will be compacted */
+    write_garbage();
+    rig_reopen(r, false); /* from footers */
+    expect_types();
+    write_garbage();
+    for (unsigned i = 0; i < 100 && rig_stats(r).moved_records < 3; i++) {
+        (void)oc_objects_reclaim(r->s);
+        pass_s(1);
+    }
+    assert_true(rig_stats(r).moved_records >= 3);
+    expect_types();
+    rig_reopen(r, true); /* from the checkpoint */
+    expect_types();
+    rig_close(r, true);
+    remove_checkpoint();
+    rig_open(r); /* from the moved segment */
+    expect_types();
+}
+
 static void test_quiet_reads_and_writes(void **state) {
     static uint8_t dst[OC_HOT_COPY_MAX];
     struct oc_object obj;
@@ -569,6 +639,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_a_hidden_value_is_absent_and_is_deleted_all_the_same,
                                         setup, teardown),
         cmocka_unit_test_setup_teardown(test_stamps_and_markers_survive, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_types_survive, setup, teardown),
         cmocka_unit_test_setup_teardown(test_quiet_reads_and_writes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_guard_after_expiry, setup, teardown),
         cmocka_unit_test_setup_teardown(test_guard_after_eviction, setup, teardown),
