@@ -430,6 +430,10 @@ void oc_call_consumed(struct oc_call *call, size_t n) {
     server_window_consumed(call, n);
 }
 
+bool oc_call_is_last_piece(const struct oc_call *call) {
+    return call->last_piece;
+}
+
 void oc_call_set_relayed(struct oc_call *call) {
     call->relayed = true;
     call->conn->relays = true;

@@ -511,7 +511,7 @@ static void deliver_piece(struct oc_call *call, const struct oc_grpc_piece *piec
     }
 }
 
-static void feed(struct oc_call *call, struct oc_span bytes) {
+static void feed(struct oc_call *call, struct oc_span bytes, bool last) {
     while (!call->finished) {
         struct oc_grpc_piece piece;
         int r = oc_grpc_reader_next(&call->reader, &bytes, &piece);
@@ -525,6 +525,7 @@ static void feed(struct oc_call *call, struct oc_span bytes) {
             server_call_abort(call, OC_E_INTERNAL, "invalid message flag");
         } else if (!piece.begin || message_begins(call, &piece)) {
             if (call->method->pieces) {
+                call->last_piece = last && piece.end && bytes.len == 0;
                 deliver_piece(call, &piece);
             } else {
                 gather(call, &piece);
@@ -540,7 +541,7 @@ void server_call_data(struct oc_call *call, struct oc_span bytes, bool last) {
     if (call->http != NULL) {
         server_http_call_data(call, bytes);
     } else if (call->started) {
-        feed(call, bytes);
+        feed(call, bytes, last);
     } else if (call->plain && !call->finished && call->received > SERVER_BODY_MAX) {
         serve_h2(call, true);
     }

@@ -7,6 +7,10 @@
 
 #define SEND_REPORT_BYTES (256 << 10) /* a worker's share of the count it keeps to itself */
 
+#define JOIN_MESSAGE_MAX 1024u
+#define JOIN_BYTES_MIN   4096u
+#define JOIN_BYTES_MAX   32768u
+
 /* Bytes copied for a queue when they do not fit into the message itself. */
 struct send_copy {
     struct oc_ref ref;
@@ -87,6 +91,17 @@ static void msg_free(struct oc_call *call, struct server_msg *m) {
 }
 
 /* False: the queue is above its high-water mark. */
+static bool count_queued(struct oc_call *call, size_t n) {
+    call->queued += n;
+    account(call, (int64_t)n);
+    if (above_high(call)) {
+        call->want_writable = true;
+        return false;
+    }
+    return true;
+}
+
+/* As count_queued. */
 static bool enqueue(struct oc_call *call, struct server_msg *m) {
     if (call->out_head == NULL) {
         call->out_head = m;
@@ -96,13 +111,7 @@ static bool enqueue(struct oc_call *call, struct server_msg *m) {
         call->out_last->next = m;
     }
     call->out_last = m;
-    call->queued += m->left;
-    account(call, (int64_t)m->left);
-    if (above_high(call)) {
-        call->want_writable = true;
-        return false;
-    }
-    return true;
+    return count_queued(call, m->left);
 }
 
 bool server_send_slices(struct oc_call *call, const struct oc_slice *slices, size_t count,
@@ -138,7 +147,47 @@ bool server_send_slices(struct oc_call *call, const struct oc_slice *slices, siz
     return enqueue(call, m);
 }
 
+/* Small gRPC messages that follow others in the queue share one entry and one buffer, so that many
+ * of them fit in a frame. The buffers grow with the queue, which limits their unused part. */
+static bool send_joined(struct oc_call *call, struct oc_span bytes) {
+    struct server_msg *m = call->out_last;
+    size_t n = OC_GRPC_HEAD_BYTES + bytes.len;
+
+    if (m->room < n) {
+        size_t cap = call->queued < JOIN_BYTES_MIN   ? JOIN_BYTES_MIN
+                     : call->queued < JOIN_BYTES_MAX ? call->queued
+                                                     : JOIN_BYTES_MAX;
+        struct send_copy *copy = malloc(sizeof *copy + cap);
+
+        m = copy != NULL ? msg_new(call, 0, false) : NULL;
+        if (m == NULL) {
+            free(copy);
+            server_h2_reset(call, NGHTTP2_INTERNAL_ERROR); /* out of memory */
+            return true;
+        }
+        oc_ref_init(&copy->ref, send_copy_release);
+        m->fixed[0] = (struct oc_slice){copy->bytes, 0, &copy->ref};
+        m->count = 1;
+        m->room = cap;
+        m->joined = true;
+        call->out_last = call->out_last->next = m;
+    }
+    uint8_t *at = OC_CONTAINER(m->fixed[0].owner, struct send_copy, ref)->bytes + m->fixed[0].len;
+
+    oc_grpc_head_write(at, (uint32_t)bytes.len);
+    if (bytes.len > 0) {
+        memcpy(at + OC_GRPC_HEAD_BYTES, bytes.p, bytes.len);
+    }
+    m->fixed[0].len += n;
+    m->left += n;
+    m->room -= n;
+    return count_queued(call, n);
+}
+
 bool server_send_copy(struct oc_call *call, struct oc_span bytes, bool framed) {
+    if (framed && call->out_last != NULL && bytes.len <= JOIN_MESSAGE_MAX) {
+        return send_joined(call, bytes);
+    }
     if (bytes.len <= SERVER_MSG_INLINE) {
         struct server_msg *m = msg_new(call, bytes.len, framed);
 
@@ -183,7 +232,7 @@ void server_send_drop(struct oc_call *call) {
 }
 
 static bool msg_begun(const struct server_msg *m) {
-    return m->head_left < OC_GRPC_HEAD_BYTES;
+    return m->joined ? m->offset > 0 : m->head_left < OC_GRPC_HEAD_BYTES;
 }
 
 bool server_send_drop_whole(struct oc_call *call) {

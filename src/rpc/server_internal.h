@@ -101,6 +101,8 @@ struct server_msg {
     size_t offset; /* into slices[at] */
     unsigned at, count;
     struct oc_slice *slices; /* `fixed` or from malloc */
+    size_t room;             /* `joined`: for more messages */
+    bool joined;             /* its one slice holds whole gRPC messages with their headers */
     uint8_t head_left;
     uint8_t head[OC_GRPC_HEAD_BYTES];
     struct oc_slice fixed[2];
@@ -147,10 +149,11 @@ struct oc_call {
     bool head_too_long : 1;
     bool bad_timeout : 1;
     bool assembling : 1;
-    bool answered : 1; /* HTTP: the method said how it ended, or we did */
-    bool no_body : 1;  /* HTTP: of the response */
-    bool relayed : 1;  /* oc_call_set_relayed */
-    bool lingers : 1;  /* HTTP/2: sent, but the request goes on */
+    bool answered : 1;   /* HTTP: the method said how it ended, or we did */
+    bool no_body : 1;    /* HTTP: of the response */
+    bool relayed : 1;    /* oc_call_set_relayed */
+    bool last_piece : 1; /* oc_call_is_last_piece */
+    bool lingers : 1;    /* HTTP/2: sent, but the request goes on */
 
     /* the request's head */
     enum server_content content;

@@ -231,6 +231,9 @@ static int take_whole(struct oc_grpc_call *c, struct oc_span message) {
     p->in.ttl_seconds = p->meta.ttl_s = m.ttl_seconds;
     p->started = true;
     c->op.w->svc->ops->put(&c->op, m.key, &p->meta);
+    if (oc_call_is_last_piece(c->call) && oc_op_try_store(&c->op, m.data)) {
+        return 0;
+    }
     return write_value(c, m.data);
 }
 

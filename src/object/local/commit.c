@@ -211,13 +211,8 @@ void oc_svc_commit_turn(struct oc_svc_worker *w) {
     w->commit_runs = false;
 }
 
-void oc_svc_commit_add(struct oc_svc_write *op) {
-    struct oc_svc_worker *w = op->w;
-
-    if (oc_list_empty(&w->pending)) {
-        oc_svc_hook_due(w);
-    }
-    op->write.expires_at_s = op->write.is_delete ? 0 : oc_op_expiry_s(w, &op->meta);
+static void apply_meta(struct oc_svc_write *op) {
+    op->write.expires_at_s = op->write.is_delete ? 0 : oc_op_expiry_s(op->w, &op->meta);
     op->write.condition = (enum oc_write_if)op->meta.condition;
     op->write.if_version = op->meta.if_version;
     op->write.stamp = op->meta.stamp;
@@ -225,6 +220,40 @@ void oc_svc_commit_add(struct oc_svc_write *op) {
     op->write.only_seq = op->meta.only_seq;
     op->write.kind = op->meta.kind;
     op->write.quiet = op->meta.copy;
+}
+
+bool oc_svc_commit_alone(struct oc_svc_write *op, struct oc_span value) {
+    struct oc_svc *s = op->w->svc;
+    struct oc_batch batch;
+
+    /* It must not block, nor overtake a write that came before it. */
+    if (s->commit_movers != NULL || op->w->commit_runs || !oc_list_empty(&op->w->pending) ||
+        !oc_list_empty(&op->w->full)) {
+        return false;
+    }
+    apply_meta(op);
+    op->write.value = (struct oc_slice){.p = value.p, .len = value.len};
+    oc_batch_init(&batch);
+    oc_batch_add(&batch, &op->write);
+    (void)oc_objects_commit(s->cfg.objects, &batch); /* the write has its result */
+    if (s->cfg.wrote != NULL) {
+        s->cfg.wrote(s->cfg.wrote_arg);
+    }
+    if (op->write.result == OC_AGAIN) {
+        op->write.value = (struct oc_slice){0};
+        return false;
+    }
+    answer(op);
+    return true;
+}
+
+void oc_svc_commit_add(struct oc_svc_write *op) {
+    struct oc_svc_worker *w = op->w;
+
+    if (oc_list_empty(&w->pending)) {
+        oc_svc_hook_due(w);
+    }
+    apply_meta(op);
     op->pending = true;
     oc_list_push_back(&w->pending, &op->link);
     w->pending_bytes += write_bytes(op);

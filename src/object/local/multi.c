@@ -11,8 +11,12 @@
 
 #define MESSAGES_MAX 64u /* made before they are sent */
 #define INLINE_MAX   16u /* … on the worker's thread */
-/* What one filling on the worker's thread takes of that thread's share of the turn (get.c). */
-#define INLINE_BYTES (OC_CHUNK_BYTES / 2)
+#define PREFETCHED   16u /* keys at a time */
+/* The least that a key takes of the worker's share of the turn (get.c): one that is looked up, and
+ * one that is read from the page cache. */
+#define LOOKUP_BYTES 256u
+#define READ_BYTES   8192u
+#define INLINE_BYTES ((size_t)INLINE_MAX * READ_BYTES)
 #define HEAD_MAX     OC_OP_ITEM_ROOM /* in front of a value */
 static_assert(OC_SVC_LARGE_BLOCK >= HEAD_MAX + OC_REC_TOTAL_MAX + 8 &&
                   OC_SVC_LARGE_BLOCK >= HEAD_MAX + OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES,
@@ -33,6 +37,8 @@ struct oc_svc_multi {
     struct oc_span key; /* keys[index] */
     bool looked_up;     /* its object is `obj`, which only waits to be read */
     uint32_t index, count;
+    uint32_t prefetched; /* keys before this one were */
+    unsigned reads;      /* of small objects, by the filling in progress */
     /* A value of several messages is under way: `obj`, from `pos`, from one of these two. */
     struct oc_reader *reader;
     struct oc_hot hot;
@@ -85,6 +91,7 @@ static int put_small(struct oc_svc_multi *op) {
     if (room(op) < HEAD_MAX + oc_objects_read_room(op->key, &op->obj)) {
         return FULL;
     }
+    op->reads++;
     int r =
         oc_objects_read(objects, op->key, &op->obj, place_for(op), op->place == ON_WORKER, &value);
     if (r == 0) {
@@ -204,6 +211,24 @@ static int put_key(struct oc_svc_multi *op) {
     return r;
 }
 
+/* So that the next lookups wait for memory together. */
+static void prefetch(struct oc_svc_multi *op) {
+    struct oc_objects *objects = op->w->svc->cfg.objects;
+    const struct oc_span *keys = op->keys + op->index;
+    uint32_t count = op->count - op->index < PREFETCHED ? op->count - op->index : PREFETCHED;
+    uint64_t hashes[PREFETCHED];
+
+    for (uint32_t i = 0; i < count; i++) {
+        hashes[i] = keys[i].len <= OC_KEY_MAX ? oc_objects_prefetch(objects, keys[i], false) : 0;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        if (keys[i].len <= OC_KEY_MAX) {
+            oc_objects_prefetch_value(objects, hashes[i], keys[i], false);
+        }
+    }
+    op->prefetched = op->index + count;
+}
+
 static int fill(struct oc_svc_multi *op) {
     unsigned max = op->place == ON_WORKER ? INLINE_MAX : MESSAGES_MAX;
     int r = 0;
@@ -214,6 +239,9 @@ static int fill(struct oc_svc_multi *op) {
         } else if (op->hot.body != NULL) {
             r = put_hot(op);
         } else if (op->index < op->count) {
+            if (op->index >= op->prefetched) {
+                prefetch(op);
+            }
             op->key = op->keys[op->index];
             r = put_key(op);
         } else {
@@ -325,11 +353,14 @@ static void gave_up(struct oc_svc_waiter *waiter) {
 }
 
 static void send_made(struct oc_svc_multi *op) {
+    uint64_t bytes = 0;
+
     op->pumping = true;
     for (unsigned i = 0; i < op->made_count && op->caller != NULL; i++) {
-        oc_svc_count_download(op->w->svc, op->made[i].chunk.len);
+        bytes += op->made[i].chunk.len;
         op->blocked = !op->caller->sink->item(op->caller, &op->made[i]);
     }
+    oc_svc_count_download(op->w->svc, bytes);
     op->pumping = false;
     op->made_count = 0;
 }
@@ -371,9 +402,12 @@ static bool fill_here(struct oc_svc_multi *op) {
     }
     size_t filled = op->out->len;
     op->place = ON_WORKER;
+    op->reads = 0;
     op->stopped = fill(op);
     filled = op->out->len - filled;
-    filled = filled > INLINE_BYTES ? filled : INLINE_BYTES;
+    size_t least = (size_t)INLINE_MAX * LOOKUP_BYTES + (size_t)op->reads * READ_BYTES;
+
+    filled = filled > least ? filled : least;
     op->w->inline_left -= filled < op->w->inline_left ? filled : op->w->inline_left;
     return true;
 }

@@ -7,6 +7,8 @@
 #include "object/local/write.h"
 
 #define WRITES_KEPT 256u
+/* From here on, copying a value costs more than an append of its own. */
+#define ALONE_MIN 32768u
 
 static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block);
 static void gave_up(struct oc_svc_waiter *waiter);
@@ -343,12 +345,25 @@ static void finish(void *state, const struct oc_op_meta *meta) {
     }
 }
 
+static bool store_whole(void *state, struct oc_span value) {
+    struct oc_svc_write *op = (struct oc_svc_write *)state;
+
+    if (value.len < ALONE_MIN || value.len > OC_INLINE_MAX || op->expected > 0 ||
+        op->fill_len > 0) {
+        return false;
+    }
+    return !admit(op, value.len, false) || oc_svc_commit_alone(op, value);
+}
+
 static void cancel(void *state) {
     oc_svc_write_release((struct oc_svc_write *)state); /* nothing uncommitted is kept */
 }
 
-static const struct oc_op_driver put_driver = {
-    .cancel = cancel, .write = write_bytes, .unwrite = unwrite, .finish = finish};
+static const struct oc_op_driver put_driver = {.cancel = cancel,
+                                               .write = write_bytes,
+                                               .unwrite = unwrite,
+                                               .finish = finish,
+                                               .store = store_whole};
 static const struct oc_op_driver delete_driver = {.cancel = cancel};
 
 /* False: the write has failed. */

@@ -100,6 +100,8 @@ void oc_svc_write_free(struct oc_svc_write *op); /* memory only */
 
 /* Complete: commit with this turn. */
 void oc_svc_commit_add(struct oc_svc_write *op);
+/* Commits `value` now, in a batch of its own, and answers. False: it has to go the usual way. */
+bool oc_svc_commit_alone(struct oc_svc_write *op, struct oc_span value);
 /* The call went away before its write was committed. */
 void oc_svc_commit_cancel(struct oc_svc_write *op);
 

@@ -143,6 +143,10 @@ bool oc_op_unwrite(struct oc_op *op, uint64_t len) {
     return op->driver != NULL && op->driver->unwrite != NULL && op->driver->unwrite(op->state, len);
 }
 
+bool oc_op_try_store(struct oc_op *op, struct oc_span value) {
+    return op->driver != NULL && op->driver->store != NULL && op->driver->store(op->state, value);
+}
+
 void oc_op_finish(struct oc_op *op, const struct oc_op_meta *meta) {
     if (op->driver != NULL) {
         op->driver->finish(op->state, meta);

@@ -193,6 +193,7 @@ struct oc_op_driver {
     bool (*write)(void *state, struct oc_span bytes, uint64_t more);
     bool (*unwrite)(void *state, uint64_t len); /* a put may lack it, too */
     void (*finish)(void *state, const struct oc_op_meta *meta);
+    bool (*store)(void *state, struct oc_span value); /* likewise optional */
 };
 
 struct oc_op {
@@ -253,6 +254,10 @@ bool oc_op_write(struct oc_op *op, struct oc_span bytes, uint64_t more);
 bool oc_op_unwrite(struct oc_op *op, uint64_t len);
 /* The value is complete; no need to wait for `writable`. `meta` replaces the put's; may be NULL. */
 void oc_op_finish(struct oc_op *op, const struct oc_op_meta *meta);
+
+/* Instead of oc_op_write and oc_op_finish, for a whole value: tries to store it at once, without a
+ * copy. True: the put has ended. False: nothing was done. */
+bool oc_op_try_store(struct oc_op *op, struct oc_span value);
 
 /* ---- for implementations ---- */
 
