@@ -126,12 +126,14 @@ int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
     bool same_seats = before != NULL && before->count == l->count;
 
     l->steady = l->factor == l->next_factor;
+    l->all_up = true;
     l->epoch = l->view;
     for (uint32_t i = 0; i < l->count; i++) {
         const struct oc_layout_member *m = &l->members[i];
 
         l->steady = l->steady && m->up && m->voter && m->role == OC_ROLE_FULL &&
                     m->presence == OC_PRESENCE_READY;
+        l->all_up = l->all_up && m->up;
         l->apart = l->apart || (l->factor == 1 && !m->up && m->presence != OC_PRESENCE_STOPPED);
         l->epoch += m->up ? m->seat->key : 0;
         same_seats = same_seats && before->members[i].seat == m->seat;
@@ -286,6 +288,17 @@ static uint32_t add_stand_in(struct walk *w, struct oc_plan *p, uint32_t states)
     return member;
 }
 
+/* After a removal all members are filling. A key's new owner follows its old ones, unless it is in
+ * the removed member's zone. */
+static uint32_t old_owners(const struct oc_layout *l, const struct oc_plan *p) {
+    uint32_t bits = p->owners;
+
+    for (uint32_t i = 0; i < p->count; i++) {
+        bits &= ~((uint32_t)l->members[p->parties[i]].replaces << i);
+    }
+    return bits;
+}
+
 static void choose_primary(struct walk *w, struct oc_plan *p) {
     const struct oc_layout *l = w->l;
     /* At factor 1 the stand-in has the newer values until the owner has caught up. */
@@ -293,9 +306,9 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     uint32_t running = STATE(READY) | STATE(FILLING);
     uint32_t future = l->factor > 1 ? p->future : 0;
     const uint32_t choices[][2] = {
-        {p->owners, COMPLETE}, {p->owners, usable & STATE(CATCHING_UP)},
-        {p->owners, usable},   {future, COMPLETE},
-        {future, usable},
+        {p->owners, COMPLETE},      {p->owners, usable & STATE(CATCHING_UP)},
+        {old_owners(l, p), usable}, {p->owners, usable},
+        {future, COMPLETE},         {future, usable},
     };
 
     for (size_t i = 0; i < OC_ARRAY_LEN(choices) && p->primary == OC_NO_MEMBER; i++) {

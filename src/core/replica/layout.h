@@ -48,6 +48,7 @@ struct oc_layout_member {
     enum oc_presence_state presence;
     bool up;          /* it answers us and has not stopped */
     bool voter;       /* it counts for majorities */
+    bool replaces;    /* as in struct oc_row */
     uint64_t session; /* changes when it comes up: connect anew */
     /* Of a member that is down: */
     uint64_t lease_ends_ns; /* the read lease that we gave it */
@@ -82,8 +83,9 @@ struct oc_layout {
     uint32_t count, zones;
     bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
-    bool apart;    /* factor 1: a member that is down may be standing in for this node */
-    bool too_few;  /* fewer members are up than the configured minimum */
+    bool all_up;
+    bool apart;   /* factor 1: a member that is down may be standing in for this node */
+    bool too_few; /* fewer members are up than the configured minimum */
     struct oc_token_table *tokens;
     struct oc_held_range *held;
     uint32_t held_count;

@@ -40,6 +40,10 @@ static void set_liveness(struct oc_replica *r, struct oc_fellow *f, enum oc_live
  * put our stamps ahead of a stand-in's. */
 static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *to) {
     uint64_t wall = oc_lesser(r->env.wall_ns(r->env.ctx) / OC_NS_PER_US << 8, OC_STAMP_MAX);
+    uint64_t role = r->self->row.role;
+    /* A pass leaves out the members that are down, so it says nothing to them. */
+    uint64_t flags =
+        r->hello_flags & ~(uint64_t)(oc_is_up(to) || !oc_is_member(to) ? 0 : OC_HELLO_COPIED);
 
     return (struct oc_hello){
         .from = r->key,
@@ -50,9 +54,9 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
         .factor = r->factor,
         .factor_epoch = r->factor_epoch,
         .members = oc_table_members(r),
-        .flags = r->hello_flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+        .flags = flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
                  (to->failed ? OC_HELLO_CUT_OFF : 0) |
-                 (r->self->row.role == OC_ROLE_JOINING ? OC_HELLO_JOINING : 0),
+                 (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
 }
@@ -164,14 +168,14 @@ static void forget_removals(struct oc_replica *r) {
 }
 
 /* A member that was removed starts over. After a long partition each side has removed the other;
- * then the smaller side does. What a joining member says of this does not count. */
+ * then the smaller side does. What a joining or drained node says of this does not count. */
 static void resolve_removal(struct oc_replica *r, const struct oc_fellow *f,
                             const struct oc_hello *h) {
     const struct oc_row *own = &r->self->row;
     bool we_removed = f->row.birth != 0 && f->row.role == OC_ROLE_REMOVED;
     uint32_t members = oc_table_members(r);
 
-    if ((h->flags & OC_HELLO_JOINING) != 0 || own->role == OC_ROLE_REMOVED) {
+    if ((h->flags & OC_HELLO_NO_OWNER) != 0 || own->role == OC_ROLE_REMOVED) {
         return;
     }
     bool yields =

@@ -226,17 +226,19 @@ static bool fill_digest(struct oc_job *job) {
     if (oc_job_scan(job)) {
         return true;
     }
+    jobs->repair_at_ns =
+        oc_greater(jobs->repair_at_ns,
+                   job->started_ns + (oc_replica_now_ns(job->r) - job->started_ns) * REPAIR_SHARE);
     (void)oc_slice_add(&job->slice, job->peer, &item); /* the slice knows of a failure */
     return false;
 }
 
 static bool end_digest(struct oc_job *job, bool complete) {
-    struct oc_replica *r = job->r;
+    struct oc_jobs *jobs = job->r->jobs;
 
     (void)complete;
-    r->jobs->repair_at_ns =
-        job->started_ns + oc_greater(r->cfg.repair_interval_ms * OC_NS_PER_MS,
-                                     (oc_replica_now_ns(r) - job->started_ns) * REPAIR_SHARE);
+    jobs->repair_at_ns = oc_greater(
+        jobs->repair_at_ns, job->started_ns + job->r->cfg.repair_interval_ms * OC_NS_PER_MS);
     return false;
 }
 

@@ -221,6 +221,8 @@ static void fall_behind(struct oc_replica *r, bool dirty) {
                      OC_SPAN_EMPTY);
         r->distrust_seq = r->env.newest_seq(r->env.ctx);
         r->dirty_stamp = oc_clock_read(r);
+        /* The lost hints may be later than those of another stand-in. */
+        r->apart_stamp = r->factor == 1 ? r->dirty_stamp : r->apart_stamp;
         r->dirty_generation = r->generation + 1;
         r->layout_due = true;
     }
@@ -304,7 +306,9 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
 
     (void)oc_clock_see(r, stamp); /* hellos spread a step of the clock */
     oc_replica_lock(r);
-    int rc = since == OC_NOT_HELD ? OC_E_EXISTS : admit(r, key, stamp, pending);
+    /* As in serve_write; the write's marker follows. */
+    bool doubtful = pending && stamp < atomic_load(&r->dirty_stamp);
+    int rc = since == OC_NOT_HELD || doubtful ? OC_E_EXISTS : admit(r, key, stamp, pending);
 
     /* The claim outlasts the write to the store. */
     claim_of(r, oc_hash_key(key))->ends_ns = r->ticked_ns + 1;

@@ -143,6 +143,7 @@ void oc_self_set_presence(struct oc_replica *r, enum oc_presence_state presence)
     row->served += presence == OC_PRESENCE_READY;
     row->voter = row->voter && presence != OC_PRESENCE_STOPPED;
     row->handed = false;
+    row->replaces = row->replaces && presence != OC_PRESENCE_READY;
     oc_self_changed(r);
 }
 

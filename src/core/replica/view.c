@@ -104,6 +104,7 @@ static void describe_member(struct oc_replica *r, struct oc_fellow *f, uint64_t 
         .presence = (enum oc_presence_state)f->row.presence,
         .up = oc_is_up(f),
         .voter = f->row.voter && !f->timed_out,
+        .replaces = f->row.replaces != 0,
         .session = f->session,
     };
     oc_ref_get(&f->seat->ref);
@@ -185,19 +186,27 @@ static bool factor_overruled(const struct oc_replica *r, const struct oc_layout 
     return l != NULL && !l->fallback && l->next_factor != r->cfg.factor;
 }
 
-/* Whether a member that was down has gone while ranges were being copied. A future owner may then
- * own a range that it has held for a while, but has not received whole. */
-static bool cuts_copies_short(const struct oc_layout *old, const struct oc_layout *l) {
+/* Returns whether this node lacks copies because a member that was down has gone. If ranges were
+ * being copied, it may own one now that it has held for a while, but has not received whole. */
+static bool note_removals(struct oc_replica *r, const struct oc_layout *l, bool gained) {
+    const struct oc_layout *old = r->layout;
     bool copying = old->factor != old->next_factor;
     bool gone = false;
+    bool from_zone = false;
 
-    for (uint32_t i = 0; i < old->count; i++) {
+    for (uint32_t i = 0; i < old->count && l->self != OC_NO_MEMBER; i++) {
         const struct oc_layout_member *m = &old->members[i];
 
         copying = copying || m->role == OC_ROLE_DRAINING;
-        gone = gone || (!m->up && oc_layout_find(l, m->seat->key) == OC_NO_MEMBER);
+        if (!m->up && oc_layout_find(l, m->seat->key) == OC_NO_MEMBER) {
+            gone = true;
+            from_zone = from_zone || m->seat->zone_key == r->self->seat->zone_key;
+        }
     }
-    return copying && gone && l->self != OC_NO_MEMBER;
+    bool lacks = gone && (gained || copying) && r->factor > 1;
+
+    r->self->row.replaces |= lacks && from_zone;
+    return lacks;
 }
 
 static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
@@ -224,7 +233,7 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
                      OC_SPAN_EMPTY);
     }
     if (r->layout != NULL) {
-        gained = gained || cuts_copies_short(r->layout, l);
+        gained = note_removals(r, l, gained) || gained;
         oc_ref_put(&r->layout->ref);
     }
     r->layout = l;
@@ -296,7 +305,8 @@ bool oc_view_is_known(const struct oc_replica *r) {
  * a copy that is about to count. */
 static void complete_changes(struct oc_replica *r, const struct poll *p) {
     uint32_t next = oc_table_next_factor(r);
-    uint64_t needed = OC_PLANT(REPLICA_EARLY_JOIN) ? 0 : OC_HELLO_COPIED | OC_HELLO_QUIET;
+    uint64_t needed =
+        OC_PLANT(REPLICA_EARLY_JOIN) ? 0 : OC_HELLO_COPIED | OC_HELLO_QUIET | OC_HELLO_ALL_UP;
     uint64_t role = r->self->row.role;
     bool ours = role == OC_ROLE_JOINING || role == OC_ROLE_DRAINING ||
                 (role == OC_ROLE_FULL && p->first && next != r->factor);
@@ -398,7 +408,8 @@ static void choose_fallback(struct oc_replica *r) {
 static void update_flags(struct oc_replica *r) {
     bool copied = r->layout != NULL && r->copied_generation == r->layout->generation;
     uint64_t flags = (copied && !r->layout_due ? OC_HELLO_COPIED : 0) |
-                     (r->stats.hints == 0 ? OC_HELLO_QUIET : 0);
+                     (r->stats.hints == 0 ? OC_HELLO_QUIET : 0) |
+                     (copied && r->layout->all_up ? OC_HELLO_ALL_UP : 0);
 
     if ((flags & ~r->hello_flags) != 0) {
         oc_lease_greet_all(r);

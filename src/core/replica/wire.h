@@ -73,9 +73,10 @@ struct oc_row {
     uint64_t presence;
     uint64_t wanted_factor;
     uint64_t voter;
-    uint64_t served;  /* how often it became READY */
-    uint64_t handed;  /* STOPPED, and all its hints are with other members */
-    uint64_t doubted; /* journal only: it may have recorded hints for us since */
+    uint64_t served;   /* how often it became READY */
+    uint64_t handed;   /* STOPPED, and all its hints are with other members */
+    uint64_t doubted;  /* journal only: it may have recorded hints for us since */
+    uint64_t replaces; /* FILLING, after a member of its zone was removed */
 };
 
 /* Request and response of Hello. Rows follow as field OC_ROWS_FIELD, in requests only. */
@@ -96,8 +97,9 @@ enum oc_hello_flags {
     OC_HELLO_OWES = 1,     /* has hints for the receiver */
     OC_HELLO_COPIED = 2,   /* has offered all that others need in this view */
     OC_HELLO_QUIET = 4,    /* has no hints at all */
-    OC_HELLO_JOINING = 8,  /* its role */
+    OC_HELLO_NO_OWNER = 8, /* it is joining, or has left */
     OC_HELLO_CUT_OFF = 16, /* its own hellos do not reach the receiver, so it grants no lease */
+    OC_HELLO_ALL_UP = 32,  /* so its pass has left no member out */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,

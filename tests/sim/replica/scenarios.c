@@ -153,6 +153,21 @@ static uint32_t count_serving(void) {
     return count;
 }
 
+/* Those that serve and have finished their join. */
+static uint32_t count_owners(void) {
+    uint32_t count = 0;
+
+    sim_nodes_each (n) {
+        struct oc_replica_status s;
+
+        if (n->state == SIM_RUNNING && n->ready) {
+            oc_replica_status(n->replica, &s);
+            count += s.role == OC_ROLE_FULL;
+        }
+    }
+    return count;
+}
+
 /* It returns while a join or a drain goes on, so that they overlap with what follows. */
 static void join_or_drain(void) {
     struct sim_node *n = pick(SIM_RUNNING, true);
@@ -230,7 +245,8 @@ static void outage_step(void) {
         sim_world_run(sim_below(sim_chance(0.5) ? 100 : 1000));
     }
     struct sim_node *n = pick(mixed && sim_chance(0.3) ? SIM_LEAVING : SIM_RUNNING, true);
-    bool copies = sim.factor > 1 && count_serving() > 1u + mixed;
+    uint32_t owners = count_owners();
+    bool copies = sim.factor > 1 && count_serving() > 1u + mixed && owners > 1;
     bool overflows = sim.hint_bytes < 1u << 20;
 
     if (n == NULL) {
@@ -246,7 +262,7 @@ static void outage_step(void) {
     } else {
         crash(n);
     }
-    if (count_serving() > 1 && (sim.factor < 3 || count_serving() > 2u + mixed)) {
+    if (count_serving() > 1 && (sim.factor < 3 || (count_serving() > 2u + mixed && owners > 2))) {
         sim.errors_until_ns = in_ms(sim.factor > 1 ? FAILOVER_MS : FAILOVER_1_MS);
     }
     sim_world_run(ms / 2);
@@ -482,7 +498,9 @@ static void set_up(uint64_t seed, const struct script *script) {
 static void check_recovery(void) {
     heal();
     sim.idle = true;
-    for (uint64_t end_ns = in_ms(SETTLE_MS); sim_world.now_ns < end_ns && unrest() != NULL;) {
+    for (uint64_t end_ns = in_ms(SETTLE_MS);
+         sim_world.now_ns < end_ns &&
+         (unrest() != NULL || (sim.kind == SIM_CHAOS && count_in(SIM_OFF) > 0));) {
         reuse_drained();
         start(pick(SIM_OFF, true));
         sim_world_run(500);
