@@ -101,8 +101,9 @@ class Faults:
                 between()
 
 
-def record(tmp_path, args, between):
-    """Returns the load, stopped. between(nodes) runs before the faults and after each."""
+def record(tmp_path, args, between, rounds=0):
+    """Returns the load, stopped. between(nodes) runs before the faults, after each, and `rounds`
+    times while the clients rest."""
     network = Network()
     nodes = [
         Inhabitant(tmp_path / f"n{i}", f"node{i}", network[i], [1, 2, 3], *ARGS, *args)
@@ -117,6 +118,9 @@ def record(tmp_path, args, between):
         load.wait_for_successes(KEYS)
         between(nodes)
         Faults(nodes, load).run(lambda: between(nodes))
+        load.mix()
+        for _ in range(rounds):
+            between(nodes)
         load.sweep(get=1)
         load.use([])
         load.mix()
@@ -165,7 +169,7 @@ def test_the_history_is_linearizable_with_eviction(tmp_path, checker):
 
         wait_for(fill, 120, "evictions on all nodes")
 
-    load = record(tmp_path, SMALL_DISK, evict)
+    load = record(tmp_path, SMALL_DISK, evict, rounds=40)
     assert checker(load.path, f"-evicting-from={began[0]}") == (0, "")
     assert checker(load.path)[0] == 1, "the clients' keys were never evicted"
 

@@ -48,7 +48,7 @@ static struct oc_journal_record state_record(const struct oc_replica *r) {
         .settled = r->settled,
         .self = r->key,
         .leftover_op = r->leftover_op,
-        .apart_stamp = r->layout->apart ? OC_STAMP_MAX : r->apart_stamp,
+        .apart_stamp = oc_layout_is_apart(r->layout) ? OC_STAMP_MAX : r->apart_stamp,
     };
 }
 

@@ -134,7 +134,7 @@ int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
         l->steady = l->steady && m->up && m->voter && m->role == OC_ROLE_FULL &&
                     m->presence == OC_PRESENCE_READY;
         l->all_up = l->all_up && m->up;
-        l->apart = l->apart || (l->factor == 1 && !m->up && m->presence != OC_PRESENCE_STOPPED);
+        l->cut_off = !m->up && m->presence != OC_PRESENCE_STOPPED ? m->seat->key : l->cut_off;
         l->epoch += m->up ? m->seat->key : 0;
         same_seats = same_seats && before->members[i].seat == m->seat;
     }

@@ -84,8 +84,8 @@ struct oc_layout {
     bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
-    bool apart;   /* factor 1: a member that is down may be standing in for this node */
-    bool too_few; /* fewer members are up than the configured minimum */
+    bool too_few;     /* fewer members are up than the configured minimum */
+    uint64_t cut_off; /* the seat key of a member that is down and may be serving; 0: none */
     struct oc_token_table *tokens;
     struct oc_held_range *held;
     uint32_t held_count;
@@ -111,6 +111,11 @@ struct oc_layout *oc_layout_new(uint32_t count);
 /* Once the members are filled in. `before` may be NULL. OC_E_EXHAUSTED. */
 int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before);
 uint32_t oc_layout_find(const struct oc_layout *l, uint64_t key); /* or OC_NO_MEMBER */
+
+/* Whether another member may be standing in for this node, without a hint from it. */
+static inline bool oc_layout_is_apart(const struct oc_layout *l) {
+    return l->factor == 1 && l->cut_off != 0;
+}
 
 /* `hash` is oc_fnv1a32 of the key. */
 void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *ret);

@@ -191,6 +191,11 @@ static void want(struct oc_ask *ask) {
     uint64_t hash = oc_hash_key(ask->item.key);
     struct oc_claim *claim = claim_of(r, hash);
 
+    /* The node that lost its hints for us may have some for the sender, and be unable to say so. */
+    if (ask->item.skipped.len > 0 && ask->item.stamp < atomic_load(&r->dirty_stamp)) {
+        answer(ask, OC_ANSWER_DONE);
+        return;
+    }
     oc_replica_lock(r);
     bool taken =
         r->ticked_ns < claim->ends_ns && ask->item.from != 0 && claim->from != ask->item.from;

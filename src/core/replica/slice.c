@@ -36,6 +36,9 @@ struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member, const stru
     }
     *t = (struct oc_task){.ask.item = *item, .slice = s, .member = member};
     t->ask.item.key = key;
+    if (item->op >= OC_ITEM_OFFER && item->op <= OC_ITEM_HINTED && s->layout->cut_off != 0) {
+        t->ask.item.skipped = oc_span(&s->layout->cut_off, sizeof s->layout->cut_off);
+    }
     *s->tail = t;
     s->tail = &t->next;
     s->open++;

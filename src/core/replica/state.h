@@ -81,7 +81,7 @@ struct oc_replica {
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
     _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
-    _Atomic uint64_t apart_stamp; /* of our last write in a layout that was `apart` */
+    _Atomic uint64_t apart_stamp;                   /* of our last write while oc_layout_is_apart */
     _Atomic bool closed;
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */

@@ -40,7 +40,7 @@ struct oc_item {
     uint64_t expires_at_s;
     struct oc_span value;
     uint64_t view;          /* WRITE, PURGE: the sender's */
-    struct oc_span skipped; /* seat keys, 8 bytes each */
+    struct oc_span skipped; /* seat keys, 8 bytes each; of an offer: oc_layout.cut_off */
     uint64_t hinted_at;     /* from an earlier reply to the same item: the hints are recorded */
     uint64_t primary;       /* WRITE: acknowledge only with all read leases */
     uint64_t age_us;        /* how far `stamp` was behind the sender's clock when it was sent */

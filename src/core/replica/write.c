@@ -304,6 +304,7 @@ static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
 int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                      struct oc_replica_write *w) {
     struct oc_replica *r = io->replica;
+    bool apart = oc_layout_is_apart(io->layout);
     int rc = 0;
 
     w->io = io;
@@ -317,10 +318,10 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                     (w->conditional ? OC_STAMP_CONDITIONAL : 0);
     if (w->conditional && !oc_replica_is_current(r, route->generation)) {
         rc = OC_AGAIN; /* another primary may have written before this stamp */
-    } else if (w->tracked || io->layout->apart) {
+    } else if (w->tracked || apart) {
         oc_replica_lock(r);
         rc = w->tracked ? oc_pending_add(r, w->item.key, w->item.stamp, true) : 0;
-        r->apart_stamp = oc_greater(r->apart_stamp, io->layout->apart ? w->item.stamp : 0);
+        r->apart_stamp = oc_greater(r->apart_stamp, apart ? w->item.stamp : 0);
         oc_replica_unlock(r);
     }
     if (rc != 0) {

@@ -28,6 +28,7 @@ struct oc_membership_options {
     uint64_t join_timeout_ms;      /* 0: the default */
     uint64_t tokens;
     uint64_t replication_factor;
+    bool catches_up; /* replication brings the values up to date after an absence */
     bool epoch_compat;
     const char *gossip_label; /* empty: none */
     enum oc_gossip_label_mode gossip_label_mode;

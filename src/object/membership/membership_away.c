@@ -68,7 +68,10 @@ static void cut(struct oc_membership *m) {
     }
     a->counted_ns = now_ns;
     m->stats.absences++;
-    oc_membership_event(m, false, "rejoined: values stored before the downtime may be stale",
+    oc_membership_event(m, false,
+                        m->cfg.options.catches_up
+                            ? "rejoined after downtime"
+                            : "rejoined: values stored before the downtime may be stale",
                         OC_SPAN_EMPTY, "");
 }
 

@@ -23,6 +23,7 @@ struct oc_membership_options oc_cluster_options(const struct ocache_node_config 
         .join_timeout_ms = cfg->join_timeout_ms < WAIT_MAX_MS ? cfg->join_timeout_ms : WAIT_MAX_MS,
         .tokens = cfg->tokens == 0 ? 512 : cfg->tokens,
         .replication_factor = cfg->replication_factor == 0 ? 1 : cfg->replication_factor,
+        .catches_up = cfg->rejoin == OCACHE_REJOIN_SYNC,
         .epoch_compat = cfg->epoch_compat,
         .gossip_label = text(cfg->gossip_label, ""),
         .gossip_label_mode = (enum oc_gossip_label_mode)cfg->gossip_label_mode,

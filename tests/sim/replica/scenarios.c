@@ -242,7 +242,8 @@ static void outage_step(void) {
 
     if (mixed) {
         join_or_drain();
-        sim_world_run(sim_below(sim_chance(0.5) ? 100 : 1000));
+        /* A new node that reaches no seed starts a cluster of its own. */
+        sim_world_run((count_serving() < 2 ? 25 : 0) + sim_below(sim_chance(0.5) ? 100 : 1000));
     }
     struct sim_node *n = pick(mixed && sim_chance(0.3) ? SIM_LEAVING : SIM_RUNNING, true);
     uint32_t owners = count_owners();
