@@ -1,7 +1,6 @@
 """Each operation of a replicated cluster across joins, stops and crashes, with one client."""
 
 import os
-import shutil
 import signal
 
 import grpc
@@ -175,25 +174,6 @@ def test_a_minority_does_not_serve(replicas):
             assert (code, "majority" in text) == (grpc.StatusCode.UNAVAILABLE, True)
     r.nodes[1].start()
     r.check(r.nodes[0])
-
-
-def test_deletes_work_when_puts_find_no_space(replicas):
-    node = replicas(1, 1, "-memory", "0", "-max-disk-usage", "16MiB").nodes[0]
-    with node.client() as c:
-        for key in ("one", "two"):
-            c.put(key, pattern(600_000))
-        # Nothing can be synced now, so no space comes back.
-        shutil.rmtree(os.path.join(node.directory, "val"))
-
-        def fill(size):
-            for i in range(100_000):
-                c.put(f"{size}/{i}", pattern(size), timeout=90)
-
-        for size in (200_000, 4000, 0):
-            assert error_of(lambda size=size: fill(size))[0] == grpc.StatusCode.RESOURCE_EXHAUSTED
-        for i in range(20):
-            c.delete(f"200000/{i}")
-            assert c.find(f"200000/{i}") is None
 
 
 def test_running_without_replication_removes_the_journal(replicas):

@@ -88,11 +88,14 @@ def assert_nothing_older(node, wanted):
 
 def local_values(node):
     """What its store has, copies included."""
+    values, request = {}, stubs().cache_pb2.ListRequest()
     with node.client() as c:
-        page = answer(
-            lambda: c.stub.ListLocalWithValues(stubs().cache_pb2.ListRequest(), timeout=30)
-        )
-    return {entry.key: entry.value for entry in page.entries}
+        while True:
+            page = answer(lambda: c.stub.ListLocalWithValues(request, timeout=30))
+            values.update((entry.key, entry.value) for entry in page.entries)
+            if not page.has_more:
+                return values
+            request.continuation_token = page.continuation_token
 
 
 def wait_for_copies(nodes, wanted, factor):

@@ -249,7 +249,8 @@ static uint64_t check_replica(struct sim_node *n, uint32_t key, bool *ret_owner)
     if (!*ret_owner || obj.seq <= oc_layout_since(l, plan.hash)) {
         sim_fail(SIM_SETTLES, "key %u is left over on %s", key, n->id);
     }
-    raise_to(&keys[key].floor, obj.version);
+    /* A write that failed may have left nothing but a hint's marker. */
+    raise_to(&keys[key].floor, obj.kind == OC_OBJECT_MISSING ? 0 : obj.version);
     return obj.kind == OC_OBJECT_VALUE ? obj.version : 0;
 }
 

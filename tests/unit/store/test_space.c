@@ -212,6 +212,30 @@ static void test_ids_of_value_files_never_repeat(void **state) {
 
 /* Full of value files, and the log full too: deletions are taken as long as the segment has room
  * for them, and what they free lets everything go on. */
+/* In a replicated cluster a delete stores a marker. */
+static void test_markers_use_the_space_of_deletes(void **state) {
+    struct rig r;
+    struct oc_write marker = {.key = oc_span_str("small"), .kind = OC_OBJECT_DELETED};
+    struct oc_batch batch;
+    size_t puts = 0;
+
+    (void)state;
+    rig_init(&r);
+    r.cfg.max_disk_bytes = 4 * MIB;
+    rig_open(&r);
+    for (size_t len = 4000; len > 0; len /= 4000) {
+        while (puts < 100000 && rig_put(&r, "small", puts, len - 1) == 0) {
+            puts++;
+        }
+    }
+    assert_in_range(puts, 1, 99999);
+    oc_batch_init(&batch);
+    oc_batch_add(&batch, &marker);
+    (void)oc_objects_commit(r.s, &batch);
+    assert_int_equal(marker.result, 0);
+    rig_done(&r);
+}
+
 static void test_full_log_and_full_disk(void **state) {
     struct rig r;
     char key[32];
@@ -369,6 +393,7 @@ int main(void) {
         cmocka_unit_test(test_value_files_come_and_go),
         cmocka_unit_test(test_value_files_are_used_again),
         cmocka_unit_test(test_ids_of_value_files_never_repeat),
+        cmocka_unit_test(test_markers_use_the_space_of_deletes),
         cmocka_unit_test(test_full_log_and_full_disk),
         cmocka_unit_test(test_a_batch_that_half_fits),
         cmocka_unit_test(test_cap_from_free_space),
