@@ -146,6 +146,7 @@ int cl_pool_add(struct ocache_client *client, struct cl_pool *pool, struct oc_er
         .tls = client->secure.tls,
         .tls_server_name = client->secure.server_name,
         .authorization = client->secure.authorization,
+        .stream_flow_only = true, /* a slow receiver must not hold up other operations */
     };
     /* Other nodes have the same keys, so a silent one is given up early. */
     if (client->cluster.replicated && cfg.keepalive_ms == 0) {

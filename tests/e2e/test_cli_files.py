@@ -55,7 +55,7 @@ def test_one_file(cli, client, key, tmp_path):
     said = cli.ok("cp", tmp_path / "a.bin", f"ocache:{key}", "--ttl=1h", "--content-type=a/b")
     assert said == b"Copied 1 file, 3145728 bytes\n" and client.get(key + "a.bin") == value
     stat = json.loads(cli.ok("stat", key + "a.bin", "--json"))
-    assert stat["expires"]
+    assert stat["content_type"] == "a/b" and stat["expires"]
     cli.ok("cp", tmp_path / "a.bin", f"ocache:{key}b")
     cli.ok("cp", f"ocache:{key}b", tmp_path)
     cli.ok("cp", f"ocache:{key}b", tmp_path / "c")

@@ -45,7 +45,7 @@ def forwarded(nodes):
 
 
 def test_calls_go_to_the_owner(cluster):
-    nodes = cluster(3)
+    nodes = cluster(3, "-lease-duration", "60s")
     with connect(nodes[0]) as cache:
         for key, value in VALUES.items():
             cache.put_file(key, io.BytesIO(value), if_absent=True)
@@ -82,6 +82,7 @@ def test_a_killed_node(cluster):
 
     with connect(nodes[0]) as cache, connect(*nodes) as later:
         works(lambda: cache.put_many(VALUES))
+        wait_for(lambda: all(n.metrics()["ocache_keys_total"] == len(VALUES) for n in nodes), 120)
         nodes[0].kill()
         for client in (cache, later):
             for key, value in VALUES.items():

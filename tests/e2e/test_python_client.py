@@ -154,7 +154,7 @@ def test_ttl_and_content_type(connect, new_node):
         version = write()
         stat = cache.stat("k")
         assert before - 1 <= stat.expires_at.timestamp() - seconds <= time.time() + 1
-        assert stat.version == version
+        assert (stat.version, stat.content_type) == (version, "text/plain")
 
     assert cache.set_ttl("k", 1000) is None
     expires_in(5000, lambda: cache.put("k", b"v", content_type="text/plain"))
@@ -172,7 +172,7 @@ def test_batches_and_lists(cache, key):
     values |= {f"{key}long{i}" + "k" * 60000: b"v" for i in range(10)}
     versions = cache.put_many(values, ttl=5000, content_type="a/b")
     stat = cache.stat(key + "2099")
-    assert stat.version == versions[key + "2099"] and stat.expires_at
+    assert (stat.version, stat.content_type) == (versions[key + "2099"], "a/b") and stat.expires_at
     asked = [key + "none", *reversed(values)]
     assert list(cache.get_many(iter(asked)).items()) == [(k, values.get(k)) for k in asked]
     assert list(cache.keys(key)) == sorted(values)
@@ -495,7 +495,9 @@ def test_fork_collection_and_exit_during_a_call(node):
 
 
 INTERRUPTED = """
-import os, signal, sys, ocache
+import os, signal, sys, warnings, ocache
+
+warnings.simplefilter("ignore", RuntimeWarning)  # of a coroutine that was interrupted unstarted
 
 cache = ocache.Client(sys.argv[1], timeout=1000)
 cache.get("k")
@@ -514,3 +516,29 @@ except KeyboardInterrupt:
 def test_ctrl_c_interrupts_a_call(new_node):
     node = new_node()
     assert output_of(script(INTERRUPTED, address(node), str(node.process.pid))) == "interrupted\n"
+
+
+def test_slow_files_do_not_block_other_calls(node, key):
+    """Together they hold more than the 16 MiB window of each of the four connections."""
+    count, go_on = 24, threading.Event()
+    writing = set()
+
+    class Slow:
+        def write(self, data):
+            writing.add(self)
+            go_on.wait(2 * PATIENT)
+
+    with (
+        ocache.Client(address(node), timeout=PATIENT) as cache,
+        concurrent.futures.ThreadPoolExecutor(count) as pool,
+    ):
+        cache.put(key, bytes(5 * MIB))
+        try:
+            downloads = []
+            for _ in range(count):
+                downloads.append(pool.submit(cache.get_file, key, Slow()))
+                wait_for(lambda: len(writing) == len(downloads))
+            assert len(cache.get(key)) == 5 * MIB
+        finally:
+            go_on.set()
+        assert [download.result() for download in downloads] == [5 * MIB] * count
