@@ -1,9 +1,11 @@
-# The page at /ui, as C arrays.
+# The page at /ui and the OpenAPI file, as C arrays.
 ui_sources = []
 foreach kind, input : {'html': files('admin/ui/page.html'), 'js': ui_common_js + files('admin/ui/page.js')}
   ui_sources += custom_target('ui_' + kind + '.c', input: input, output: 'ui_' + kind + '.c',
     command: embed + ['oc_ui_' + kind])
 endforeach
+ui_sources += custom_target('openapi.c', input: 'http/openapi.yaml', output: 'openapi.c', command: embed + ['oc_openapi'])
+install_data('http/openapi.yaml', install_dir: get_option('datadir') / 'ocache')
 ui_lib = static_library('oc_ui', ui_sources, c_args: ['-w'], implicit_include_directories: false)
 # The membership without its thread: the simulator links it to a clock, timers, names, movers and a network of its own.
 membership_sources = files('membership/gossip_addr.c', 'membership/gossip_tokens.c', 'membership/membership.c',
@@ -32,6 +34,8 @@ object_lib = static_library('oc_object',
     'grpc/write.c',
     'http/http_answer.c',
     'http/http_api.c',
+    'http/http_batch.c',
+    'http/http_batch_parse.c',
     'http/http_json.c',
     'http/http_objects.c',
     'http/http_page.c',

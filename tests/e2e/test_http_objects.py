@@ -3,6 +3,7 @@
 import subprocess
 import time
 
+import browser
 import pytest
 from harness import CHUNK, pattern, wait_for
 from test_http_api import PROTOCOLS, Api, unary_error
@@ -198,3 +199,36 @@ def test_a_body_waits_while_another_node_is_asked_about_its_condition(replicas, 
             assert api.ask("PUT", "k", b"late", **fields).status == 412
             got = api.ask("GET", "k")
             assert got.body == value and got.headers["content-type"] == "a/b"
+
+
+def test_a_stored_page_is_sandboxed_and_stored_code_is_not_served_to_our_pages(api, name):
+    api.ask("PUT", name, b"alert(1)", Content_Type="text/javascript")
+    for fields in ({}, {"Range": "bytes=0-1"}, {"If_None_Match": "*"}):
+        headers = api.ask("GET", name, **fields).headers
+        assert headers["x-content-type-options"] == "nosniff"
+        assert headers["content-security-policy"].startswith("sandbox; default-src 'none'")
+    for site, use, status in [
+        ("same-origin", "script", 403),
+        ("same-origin", "serviceworker", 403),
+        ("same-origin", "image", 200),
+        ("cross-site", "script", 200),
+    ]:
+        assert api.ask("GET", name, Sec_Fetch_Site=site, Sec_Fetch_Dest=use).status == status
+
+
+@pytest.mark.browser
+def test_a_browser_runs_no_stored_script(node, tmp_path):
+    if browser.program() is None:
+        pytest.skip("no browser is installed: tools/deps browser")
+    api = Objects(node, node.http_port, "1.1")
+    script = "<script>document.documentElement.setAttribute('id', 'has' + 'run')</script>"
+    pages = {
+        "p.html": ("text/html", f"<p>shown</p>{script}"),
+        "p.svg": ("image/svg+xml", f'<svg xmlns="http://www.w3.org/2000/svg">shown{script}</svg>'),
+    }
+    for key, (kind, page) in pages.items():
+        (tmp_path / key).write_text(page)
+        assert "hasrun" in browser.text_of((tmp_path / key).as_uri())
+        api.ask("PUT", key, page.encode(), Content_Type=kind)
+        shown = browser.text_of(node.url(f"/v1/objects/{key}"))
+        assert "shown" in shown and "hasrun" not in shown

@@ -41,6 +41,7 @@ static const struct rule rules[] = {
     RULE("/v1/cache-entries", KEYS),
     RULE("/v1/objects", KEYS),
     RULE("/v1/objects/", KEYS),
+    RULE("/v1/batch/", KEYS),
 
     /* Clients route by the ring. */
     RULE("/cache.CacheService/GetTopology", ANY_TOKEN),
@@ -48,6 +49,7 @@ static const struct rule rules[] = {
     RULE("/cache.ClusterService/GetClusterTopology", ANY_TOKEN),
     RULE("/ocache.v1.Cluster/GetReplication", ANY_TOKEN),
     RULE("/v1/topology", ANY_TOKEN),
+    RULE("/v1/openapi.yaml", ANY_TOKEN),
     RULE("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", ANY_TOKEN),
     RULE("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", ANY_TOKEN),
 

@@ -80,6 +80,14 @@ static void metrics(struct oc_http *req, void *service) {
     oc_metrics_reply(req, "ocache", write_metrics, service);
 }
 
+static void openapi(struct oc_http *req, void *service) {
+    extern const unsigned char oc_openapi[];
+    extern const size_t oc_openapi_bytes;
+
+    (void)service;
+    oc_http_reply(req, 200, "application/yaml", oc_span(oc_openapi, oc_openapi_bytes));
+}
+
 /* The shape that clients of the JSON API know for a path that is not there. */
 void oc_svc_not_found(struct oc_http *req, void *service) {
     (void)service;
@@ -99,6 +107,10 @@ static const struct oc_http_route routes[] = {
     {.path = "/v1/cache", .calls = &oc_svc_http_calls},
     {.path = "/v1/cache-entries", .calls = &oc_svc_http_calls},
     {.path = "/v1/topology", .calls = &oc_svc_http_calls},
+    {.path = "/v1/openapi.yaml", .handle = openapi},
+    {.path = "/v1/batch/get", .calls = &oc_svc_http_calls},
+    {.path = "/v1/batch/put", .calls = &oc_svc_http_calls},
+    {.path = "/v1/batch/delete", .calls = &oc_svc_http_calls},
     {.path = "/v1/objects", .calls = &oc_svc_http_calls},
     {.path = "/v1/objects/", .prefix = true, .calls = &oc_svc_http_calls},
     {.path = "/v1/cache/", .prefix = true, .calls = &oc_svc_http_calls},

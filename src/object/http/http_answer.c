@@ -308,7 +308,7 @@ const struct oc_op_sink oc_svc_http_sink = {
 /* ---- the callbacks ---- */
 
 /* As the gateway maps codes. */
-static int http_status(int code, struct oc_span text) {
+int oc_svc_http_status(int code, struct oc_span text) {
     switch (code) {
     case OC_OK:
         return 200;
@@ -407,7 +407,7 @@ void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text) {
         oc_http_call_reset(call); /* its length was promised, or its end not reached */
         return;
     }
-    int status = h->error_status != 0 ? h->error_status : http_status(code, text);
+    int status = h->error_status != 0 ? h->error_status : oc_svc_http_status(code, text);
     write_line(call, status, error_line(code, text, h->streamed_errors));
     oc_http_call_end(call);
 }
@@ -432,6 +432,7 @@ void oc_svc_http_closed(struct oc_call *call, int code) {
     if (h != NULL) {
         oc_svc_page_free(OC_TAKE(h->page));
         oc_op_cancel(&h->op);
+        oc_svc_http_batch_done(h);
         oc_buf_done(&h->held);
     }
 }

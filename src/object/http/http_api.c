@@ -322,6 +322,7 @@ static bool may_begin(struct oc_svc_http *h) {
 static void start(struct oc_call *call, void *service) {
     struct oc_span path = oc_http_call_path(call), prefix = OC_SPAN_LIT(CACHE_PREFIX);
     struct oc_span objects = OC_SPAN_LIT(OC_SVC_HTTP_OBJECTS);
+    struct oc_span batches = OC_SPAN_LIT(OC_SVC_HTTP_BATCHES);
     struct oc_svc_http *h = (struct oc_svc_http *)oc_arena_alloc(oc_call_arena(call), sizeof *h);
 
     if (h == NULL) {
@@ -340,6 +341,8 @@ static void start(struct oc_call *call, void *service) {
         key_route(h, oc_span(path.p + prefix.len, path.len - prefix.len));
     } else if (oc_span_starts_with(path, objects)) {
         oc_svc_http_objects(h, oc_span(path.p + objects.len, path.len - objects.len));
+    } else if (oc_span_starts_with(path, batches)) {
+        oc_svc_http_batch(h, oc_span(path.p + batches.len, path.len - batches.len));
     } else if (!oc_svc_http_is(h, "GET")) {
         oc_svc_http_refuse(h, OC_E_UNIMPLEMENTED, "Method Not Allowed");
     } else if (oc_span_equal(path, OC_SPAN_LIT(TOPOLOGY_PATH))) {
@@ -367,6 +370,9 @@ static void piece(struct oc_call *call, struct oc_span bytes) {
             oc_op_cancel(&h->op);
             oc_svc_http_refuse(h, OC_E_EXHAUSTED, oc_svc_no_upload_buffer);
         }
+    } else if (h->kind == OC_SVC_HTTP_BATCH && !oc_call_finished(call)) {
+        oc_svc_http_batch_piece(h, bytes);
+        oc_http_call_consumed(call, bytes.len);
     } else {
         oc_http_call_consumed(call, bytes.len); /* of no interest */
     }
@@ -378,6 +384,8 @@ static void half_closed(struct oc_call *call) {
     h->body_ended = true;
     if (is_put(h) && !oc_call_finished(call)) {
         oc_svc_http_put_end(h);
+    } else if (h->kind == OC_SVC_HTTP_BATCH && !oc_call_finished(call)) {
+        oc_svc_http_batch_end(h);
     }
 }
 

@@ -16,6 +16,7 @@
 enum oc_svc_http_kind {
     OC_SVC_HTTP_NONE,  /* not known yet, or refused */
     OC_SVC_HTTP_CHECK, /* a write waits for the lookup that decides its condition */
+    OC_SVC_HTTP_BATCH, /* the body is being collected */
     OC_SVC_HTTP_PUT_JSON,
     OC_SVC_HTTP_PUT_RAW,
     OC_SVC_HTTP_RESULT, /* the result of a put or delete is what is left to come */
@@ -26,6 +27,7 @@ enum oc_svc_http_kind {
     OC_SVC_HTTP_TOPOLOGY,
 };
 
+struct oc_svc_http_batch;
 struct oc_svc_page;
 
 /* Of one request; in its call's arena. */
@@ -51,6 +53,7 @@ struct oc_svc_http {
     uint8_t type[OC_OP_TYPE_MAX]; /* its content type */
     struct oc_svc_page *page;
     struct oc_http_json *json;
+    struct oc_svc_http_batch *batch;
 };
 
 static inline struct oc_svc_http *oc_svc_http_of(const struct oc_call *call) {
@@ -92,6 +95,8 @@ void oc_svc_http_put_writable(struct oc_op *op);
 /* http_answer.c */
 extern const struct oc_op_sink oc_svc_http_sink;
 void oc_svc_http_topology(struct oc_svc_http *h);
+/* The HTTP status of a failure. */
+int oc_svc_http_status(int code, struct oc_span text);
 /* For struct oc_http_calls. */
 void oc_svc_http_finish(struct oc_call *call, int code, struct oc_span text);
 void oc_svc_http_writable(struct oc_call *call);

@@ -121,12 +121,21 @@ static bool read_ttl(struct oc_svc_http *h) {
     return true;
 }
 
+int oc_svc_http_write_status(const struct oc_op_result *result, bool creates) {
+    if (result->code == 0) {
+        return creates ? 201 : 204;
+    }
+    return result->code == OC_E_PRECONDITION ? 412 : oc_svc_http_status(result->code, result->text);
+}
+
 static void on_written(struct oc_op *op, const struct oc_op_result *result) {
     struct oc_svc_http *h = http_of(op);
+    int status = oc_svc_http_write_status(result, h->meta.condition == OC_IF_ABSENT &&
+                                                      oc_svc_http_is(h, "PUT"));
     char tag[OC_SVC_TAG_BYTES + 1];
 
     if (result->code != 0) {
-        h->error_status = result->code == OC_E_PRECONDITION ? 412 : 0;
+        h->error_status = status;
         oc_call_finish(h->call, result->code, result->text);
         return;
     }
@@ -134,8 +143,7 @@ static void on_written(struct oc_op *op, const struct oc_op_result *result) {
         oc_svc_tag_write(tag, result->version);
         oc_svc_http_header(h, "etag", tag);
     }
-    bool created = h->meta.condition == OC_IF_ABSENT && oc_svc_http_is(h, "PUT");
-    oc_svc_http_reply(h, created ? 201 : 204, NULL, OC_SPAN_EMPTY);
+    oc_svc_http_reply(h, status, NULL, OC_SPAN_EMPTY);
 }
 
 static void start_write(struct oc_svc_http *h) {

@@ -108,6 +108,9 @@ void oc_svc_http_put_end(struct oc_svc_http *h) {
         if (h->json->ttl_seconds != 0) {
             oc_svc_http_take_ttl(h, h->json->ttl_seconds);
         }
+        if (!h->json->has_data && h->body > 0) {
+            oc_svc_http_warn(h, "the JSON has no data field, so the value is empty");
+        }
         if (h->json->has_unknown && h->json->ttl_seconds == 0) {
             oc_svc_http_warn(h, "JSON fields other than data and ttlSeconds are ignored");
         }

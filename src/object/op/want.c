@@ -20,8 +20,7 @@ void oc_svc_tag_write(char dst[OC_SVC_TAG_BYTES + 1], uint64_t version) {
     dst[18] = '\0';
 }
 
-/* False: not a tag that oc_svc_tag_write makes. */
-static bool tag_read(struct oc_span s, uint64_t *ret) {
+bool oc_svc_tag_read(struct oc_span s, uint64_t *ret) {
     uint64_t v = 0;
 
     if (s.len != OC_SVC_TAG_BYTES || s.p[0] != '"' || s.p[17] != '"') {
@@ -105,7 +104,7 @@ static unsigned read_tags(struct oc_span s, bool weak, uint64_t ret[OC_SVC_WANT_
             tag.p += 2;
             tag.len -= 2;
         }
-        count += tag_read(tag, &ret[count]);
+        count += oc_svc_tag_read(tag, &ret[count]);
         s = comma == NULL ? OC_SPAN_EMPTY : oc_span(comma + 1, s.len - n - 1);
     }
     return count;
@@ -173,7 +172,7 @@ void oc_svc_want_fields(struct oc_svc_want *want, struct oc_span range, struct o
     if (if_range.len > 0) {
         /* A date, a weak tag or a foreign one is no version of ours: the whole value. */
         want->if_range = true;
-        if (!tag_read(oc_span_trim(if_range), &want->if_range_version)) {
+        if (!oc_svc_tag_read(oc_span_trim(if_range), &want->if_range_version)) {
             want->if_range_version = 0; /* never given */
         }
     }

@@ -46,6 +46,8 @@ void oc_svc_want_range(const struct oc_svc_want *want, uint64_t version, uint64_
 /* The strong entity tag of a version, quotes included: 18 characters. */
 #define OC_SVC_TAG_BYTES 18u
 void oc_svc_tag_write(char dst[OC_SVC_TAG_BYTES + 1], uint64_t version);
+/* False: not a tag that oc_svc_tag_write makes. */
+bool oc_svc_tag_read(struct oc_span s, uint64_t *ret);
 
 /* The fields of a request; each may be empty (len 0). A Range that is no single range of bytes is
  * as if it were not there, which RFC 9110 allows and clients must expect. */
