@@ -2,14 +2,17 @@
 
 import json
 import os
+import re
 import socket
 import subprocess
 
+import pytest
 from cluster import free_ports
-from harness import ROOT, http_get, wait_for
+from harness import ROOT, wait_for
+from test_http_types import ask
+from test_scopes import token_file
 
 SCCACHE = os.path.join(ROOT, ".deps", "bin", "sccache")
-HITS = "ocache_cache_hits_total"
 
 
 def environment(home, **settings):
@@ -26,18 +29,32 @@ def compile_with(program, directory, env):
     return (directory / "a.o").read_bytes()
 
 
+def get(node, path):
+    return ask(node, "GET", path, headers={"Authorization": "Bearer admin"})[2].decode()
+
+
 def keys(node):
-    return json.loads(http_get(node.url("/v1/objects"))[2])["keys"]
+    return json.loads(get(node, "/v1/objects"))["keys"]
 
 
-def test_ccache(new_node, tmp_path):
-    node = new_node()
-    remote = node.url("/v1/objects/ccache") + "|connect-timeout=60000|operation-timeout=60000"
+def hits(node):
+    return int(re.search(r"^ocache_cache_hits_total (\d+)", get(node, "/metrics"), re.M)[1])
+
+
+@pytest.fixture
+def node(new_node, tmp_path):
+    tokens = "admin admin\nbuilder write prefix=ccache/ prefix=sccache/\n"
+    return new_node("-auth-token-file", token_file(tmp_path, tokens))
+
+
+def test_ccache(node, tmp_path):
+    remote = node.url("/v1/objects/ccache") + "|bearer-token=builder"
+    remote += "|connect-timeout=60000|operation-timeout=60000"
     first, second = (environment(tmp_path / m, CCACHE_REMOTE_STORAGE=remote) for m in "12")
     compiled = compile_with("ccache", tmp_path, first)
-    assert keys(node) and node.metrics()[HITS] == 0
+    assert keys(node) and hits(node) == 0
     assert compile_with("ccache", tmp_path, second) == compiled
-    assert node.metrics()[HITS] > 0
+    assert hits(node) > 0
     stats = subprocess.check_output(["ccache", "--print-stats"], env=second, text=True, timeout=60)
     assert "cache_miss\t0" in stats.splitlines()
 
@@ -48,18 +65,19 @@ def sccache_session(node, tmp_path, machine):
         tmp_path / machine,
         SCCACHE_WEBDAV_ENDPOINT=node.url("/v1/objects"),
         SCCACHE_WEBDAV_KEY_PREFIX="sccache",
+        SCCACHE_WEBDAV_TOKEN="builder",
         SCCACHE_SERVER_PORT=str(free_ports(1)[0]),
     )
     own = {"SCCACHE_START_SERVER": "1", "SCCACHE_NO_DAEMON": "1"}
     with subprocess.Popen([SCCACHE], env=env | own) as server:
         try:
             wait_for(lambda: is_listening(env["SCCACHE_SERVER_PORT"]), 90, "sccache's server")
-            before = node.metrics()[HITS]  # It has read a probe of its own by now.
+            before = hits(node)  # It has read a probe of its own by now.
             compiled = compile_with(SCCACHE, tmp_path, env)
             wait_for(lambda: any(".sccache_check" not in k for k in keys(node)), 90, "the upload")
             command = [SCCACHE, "--show-stats", "--stats-format=json"]
             stats = json.loads(subprocess.check_output(command, env=env, timeout=60))["stats"]
-            return compiled, node.metrics()[HITS] - before, stats
+            return compiled, hits(node) - before, stats
         finally:
             server.kill()
 
@@ -69,9 +87,8 @@ def is_listening(port):
         return s.connect_ex(("127.0.0.1", int(port))) == 0
 
 
-def test_sccache(new_node, tmp_path):
-    node = new_node()
-    compiled, hits, _ = sccache_session(node, tmp_path, "1")
-    assert hits == 0 and all(key.startswith("sccache/") for key in keys(node))
-    again, hits, stats = sccache_session(node, tmp_path, "2")
-    assert (again, hits, stats["cache_hits"]["counts"]) == (compiled, 1, {"C/C++": 1})
+def test_sccache(node, tmp_path):
+    compiled, found, _ = sccache_session(node, tmp_path, "1")
+    assert found == 0 and all(key.startswith("sccache/") for key in keys(node))
+    again, found, stats = sccache_session(node, tmp_path, "2")
+    assert (again, found, stats["cache_hits"]["counts"]) == (compiled, 1, {"C/C++": 1})

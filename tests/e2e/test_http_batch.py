@@ -8,6 +8,7 @@ from harness import CHUNK, pattern, wait_for
 from test_http_api import PROTOCOLS, unary_error
 from test_http_objects import Objects
 from test_replication import replicas  # noqa: F401 (a fixture)
+from test_scopes import token_file
 from writes import is_steady
 
 
@@ -103,3 +104,19 @@ def test_a_bad_request_writes_nothing_and_names_its_fault(new_node):
         unary_error(api("POST", "/v1/batch/get", data=b" " * ((4 << 20) + 1)), 413, 8)
     assert api("GET", "/v1/objects").json()["keys"] == []
     assert get(api, []) == [] and statuses(batch(api, "put", {"objects": []})) == []
+
+
+def test_a_token_limits_each_key_of_a_batch(new_node, tmp_path):
+    node = new_node("-auth-token-file", token_file(tmp_path, "all\na-writer write prefix=a/\n"))
+    api = Objects(node, node.http_port, "1.1")
+
+    def send(token, action, body):
+        fields = {"Authorization": f"Bearer {token}"}
+        return api("POST", f"/v1/batch/{action}", data=json.dumps(body).encode(), headers=fields)
+
+    puts = {"objects": [put("a/1", b"v"), put("b/1", b"v")]}
+    assert statuses(send("all", "put", puts)) == [204, 204]
+    assert statuses(send("a-writer", "put", puts)) == [204, 403]
+    assert send("a-writer", "get", {"keys": ["a/1"]}).status == 200
+    assert send("a-writer", "get", {"keys": ["a/1", "b/1"]}).status == 403
+    assert statuses(send("a-writer", "delete", {"keys": ["a/1", "b/1"]})) == [204, 403]

@@ -117,6 +117,7 @@ def test_what_is_not_understood_is_refused_or_reported(api):
         "Content-Encoding"
         in api.raw(api.key, b"x", **{"Content-Encoding": "gzip"}).headers["warning"]
     )
+    assert "no data" in api("POST", f"/v1/cache/{api.key}", data=b'{"key":"x"}').headers["warning"]
     assert "start" in api.get_raw(api.key + "?start=1").headers["warning"]
     assert (
         api.get_raw(api.key + '?a"b\\=1').headers["warning"]
