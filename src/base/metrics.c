@@ -237,7 +237,8 @@ void oc_metrics_observe(struct oc_metrics *m, unsigned id, uint32_t series, uint
         return;
     }
     const struct oc_metric_buckets *b = m->table[id].buckets;
-    for (unsigned high = b->count; low < high;) {
+    /* Small and fast requests, where this cost shows, are in the first bucket. */
+    for (unsigned high = b->count > 0 && value <= b->bounds[0] ? 0 : b->count; low < high;) {
         unsigned middle = (low + high) / 2;
 
         if (value <= b->bounds[middle]) {

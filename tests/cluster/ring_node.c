@@ -29,8 +29,8 @@ static int write_ports(const char *path, const struct ocache_local_node *node) {
     if (f == NULL) {
         return -1;
     }
-    (void)fprintf(f, "grpc=%u\nhttp=%u\npid=%ld\n", ocache_node_grpc_port(node),
-                  ocache_node_http_port(node), (long)getpid());
+    (void)fprintf(f, "grpc=%u\nhttp=%u\nresp=%u\npid=%ld\n", ocache_node_grpc_port(node),
+                  ocache_node_http_port(node), ocache_node_resp_port(node), (long)getpid());
     return fclose(f) == 0 && rename(other, path) == 0 ? 0 : -1;
 }
 
@@ -72,7 +72,7 @@ int main(int argc, char **argv) {
     ocache_node_config_init(&cfg);
     cfg.node_id = argv[1];
     cfg.disk = argv[2];
-    cfg.listen_addr = cfg.listen_http = "127.0.0.1:0";
+    cfg.listen_addr = cfg.listen_http = cfg.listen_resp = "127.0.0.1:0";
     cfg.memory_bytes = (uint64_t)64 << 20;
     cfg.workers = argc > 5 ? (unsigned)strtoul(argv[5], NULL, 10) : 1;
     cfg.auth_token_file = getenv("RING_NODE_TOKENS");

@@ -10,6 +10,7 @@ import pytest
 from cli import Cli, PyServer
 from cluster import seen_by_all
 from harness import Client, error_of, http_get, pattern, stubs
+from resp import Conn
 from ring import Ring
 from writes import Code, Writer
 
@@ -219,3 +220,18 @@ def test_a_go_node_is_never_sent_a_conditional_write_as_a_plain_one(ring, go, si
         assert w.client.get(key) == b"plain"
         w.delete(key)
         assert w.client.find(key) is None
+
+
+def test_redis_commands_on_a_go_nodes_key(ring, go):
+    """It does not report a value's length before the value."""
+    key, ours = ring.key_of(go), ring.key_of(ring.ours[0])
+    with Conn(ring.ours[0].resp_port) as c:
+        for value in (b"", b"short", pattern(MIB)):
+            assert c.pipeline([("SET", key, value, "EX", 1000), ("SET", ours, 1)]) == ["OK", "OK"]
+            assert c("MGET", ours, key, key, ours) == [b"1", value, value, b"1"]
+            for start, end in ((0, 0), (1, 3), (2, -1)):
+                assert c("GETRANGE", key, start, end) == value[start : end + 1 or None]
+        assert c.pipeline([("STRLEN", key), ("TTL", key)]) == [MIB, -1]
+        for command in (("GETRANGE", key, -2, -1), ("SET", key, 1, "XX"), ("EXPIRE", key, 5)):
+            assert "Go node" in c(*command)
+        assert c.pipeline([("DEL", key), ("GET", key)]) == [1, None]

@@ -4,6 +4,7 @@ import contextlib
 import signal
 import ssl
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from certs import Certificates
@@ -60,7 +61,7 @@ def test_a_client_may_send_a_long_pipeline_before_it_reads(c, key):
     assert c.pipeline([("GET", key)] * 8000) == [value] * 8000
 
 
-def test_a_reader_that_waits_holds_little_memory(node, c, key):
+def test_readers_that_wait_keep_few_buffers(node, c, key):
     value = pattern(48 * MIB)
     assert c("SET", key, value) == "OK"
     started = commands(node, "get")
@@ -74,6 +75,26 @@ def test_a_reader_that_waits_holds_little_memory(node, c, key):
         )
         assert held < 32 * MIB  # of 1.9 GiB that were asked for
         assert c.read() == value
+
+
+def test_many_pipelines_share_few_buffers(new_node):
+    n = new_node(*PORT, "-memory", "0", "-buffer-memory", "8MiB")
+    values = [pattern(size, size) for size in (100, 5000, 30_000, 100_000, 700_000)] * 3
+
+    def work(name):
+        keys = [f"{name}/{i}" for i in range(len(values))]
+        with Conn(n.resp_port) as c:
+            sets = [("SET", k, v) for k, v in zip(keys, values, strict=True)]
+            replies = [*c.pipeline(sets), *c("MGET", *keys)]
+        # After a long pause of the machine, a wait for a buffer may end in this error.
+        if not any("no buffer is free" in r for r in replies if isinstance(r, Error)):
+            assert replies == ["OK"] * len(values) + values
+            return True
+        return False
+
+    with ThreadPoolExecutor(16) as pool:
+        assert any(list(pool.map(work, range(32))))
+    assert n.stop() == 0
 
 
 def test_a_value_is_stored_while_it_arrives_and_only_if_it_is_complete(new_node, key):
@@ -162,6 +183,10 @@ def test_limits_of_values_memory_and_connections(new_node):
             assert "larger than -max-value-size" in c("SET", "k", bytes(size))
         assert isinstance(c("MSET", "a", 1, "k", bytes(1025)), Error)
         assert c("EXISTS", "k") == 0
+        assert c.pipeline([("SET", "k", 1), ("SET", "k", bytes(1025)), ("GET", "k")])[::2] == [
+            "OK",
+            b"1",
+        ]
         with contextlib.suppress(ConnectionError):
             c.send(encode("ECHO", bytes(2 * MIB)))
         wait_for(lambda: closed(n, "memory") == 1)

@@ -98,9 +98,7 @@ void oc_svc_count(struct oc_svc *s, enum oc_svc_metric which, int64_t n) {
 }
 
 static void count_stream(struct oc_svc *s, enum direction direction, uint64_t bytes) {
-    oc_metrics_add(s->metrics, OC_SVC_X_stream_bytes,
-                   oc_metrics_series(s->metrics, OC_SVC_X_stream_bytes, direction, 0, 0),
-                   (int64_t)bytes);
+    oc_metrics_add(s->metrics, OC_SVC_X_stream_bytes, direction, (int64_t)bytes);
 }
 
 void oc_svc_count_upload(struct oc_svc *s, uint64_t bytes) {
@@ -121,17 +119,17 @@ void oc_svc_count_call(struct oc_svc *s, enum oc_svc_method method, int code,
                        oc_metrics_series(m, OC_SVC_X_rpc_duration, method, 0, 0), duration_ns);
 }
 
+/* It runs for every key, so it numbers the series itself, as oc_metrics_series would. */
 static void count_storage(struct oc_svc *s, enum oc_svc_storage_op op, bool file, int code,
                           uint64_t bytes) {
     struct oc_metrics *m = s->metrics;
+    uint32_t op_and_place = op * oc_svc_by_place.count + file;
 
     oc_metrics_inc(m, OC_SVC_X_storage_operations,
-                   oc_metrics_series(m, OC_SVC_X_storage_operations, op, file, status_of(code)));
+                   op_and_place * oc_svc_by_status.count + status_of(code));
     if (code == 0 && op != OC_SVC_O_DELETE) {
-        oc_metrics_add(m, OC_SVC_X_storage_bytes,
-                       oc_metrics_series(m, OC_SVC_X_storage_bytes, op, file, 0), (int64_t)bytes);
-        oc_metrics_observe(m, OC_SVC_X_object_size,
-                           oc_metrics_series(m, OC_SVC_X_object_size, op, 0, 0), bytes);
+        oc_metrics_add(m, OC_SVC_X_storage_bytes, op_and_place, (int64_t)bytes);
+        oc_metrics_observe(m, OC_SVC_X_object_size, op, bytes);
     }
 }
 

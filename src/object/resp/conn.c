@@ -32,6 +32,10 @@ bool oc_resp_memory_short(const struct oc_resp_server *s) {
     return atomic_load_explicit(&s->memory.used, memory_order_relaxed) > s->memory.limit / 2;
 }
 
+bool oc_resp_may_buffer(const struct oc_resp_conn *c) {
+    return oc_resp_authenticated(c) && !oc_resp_memory_short(c->w->server);
+}
+
 void oc_resp_count_close(struct oc_resp_conn *c, enum oc_svc_resp_close reason) {
     oc_metrics_inc(c->svc->metrics, OC_SVC_X_resp_closed, reason);
 }
@@ -229,10 +233,7 @@ static bool wants_input(const struct oc_resp_conn *c) {
     if (!c->blocked) {
         return true;
     }
-    bool read_ahead =
-        c->socket_full && oc_resp_authenticated(c) && !oc_resp_memory_short(c->w->server);
-
-    return backlog(c) < (read_ahead ? INPUT_MAX : INPUT_SMALL);
+    return backlog(c) < (c->socket_full && oc_resp_may_buffer(c) ? INPUT_MAX : INPUT_SMALL);
 }
 
 static void on_read(void *user, struct oc_span bytes) {

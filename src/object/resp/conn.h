@@ -165,6 +165,8 @@ void oc_resp_conn_turn(struct oc_resp_conn *c);
 void oc_resp_conn_close(struct oc_resp_conn *c, bool reset);
 /* Half of the memory for requests and replies is in use. */
 bool oc_resp_memory_short(const struct oc_resp_server *s);
+/* Whether it may hold much of that memory while its client does not read. */
+bool oc_resp_may_buffer(const struct oc_resp_conn *c);
 void oc_resp_count_close(struct oc_resp_conn *c, enum oc_svc_resp_close reason);
 
 /* ---- server.c ---- */

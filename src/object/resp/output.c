@@ -5,7 +5,7 @@
 
 #include "base/text.h"
 
-#define COPY_MAX    4096u /* so that a few bytes do not keep a pooled buffer */
+#define COPY_MAX    16384u /* so that a short value does not keep a pooled buffer */
 #define FIRST_BYTES 256u
 #define FIRST_REFS  16u
 #define IOVECS      128

@@ -108,7 +108,8 @@ static struct oc_resp_request *get_new(struct oc_resp_conn *c, struct oc_span ke
     static const struct oc_op_sink sink = {
         .found = value_found, .data = value_data, .end = value_end};
 
-    if (c->gets >= c->get_window || c->out.len >= OC_RESP_SEND_AHEAD) {
+    if (c->gets >= c->get_window || c->out.len >= OC_RESP_SEND_AHEAD ||
+        (c->waiting > 0 && c->gets > 0)) { /* more gets would only queue for buffers */
         return NULL;
     }
     struct oc_resp_request *rq =

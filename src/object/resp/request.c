@@ -19,7 +19,7 @@ bool oc_resp_may_start(const struct oc_resp_conn *c) {
         return false;
     }
     return c->out.len < OC_RESP_SEND_AHEAD ||
-           (c->out.len < REPLY_BYTES_MAX && !oc_resp_memory_short(c->w->server));
+           (c->out.len < REPLY_BYTES_MAX && oc_resp_may_buffer(c));
 }
 
 void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *sink) {

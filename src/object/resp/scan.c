@@ -13,6 +13,9 @@
 #define PATTERN_MAX 256u /* bytes after the literal prefix */
 #define PAGE_BYTES  ((uint64_t)256 << 10)
 
+#define TOO_LONG                                                                                   \
+    "ERR the pattern is too long: at most 65535 bytes, and 256 after its literal prefix"
+
 struct oc_resp_scan {
     uint64_t cursor;
     bool other_type; /* no key matches */
@@ -121,6 +124,9 @@ bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (error != NULL) {
         return oc_resp_refuse(c, "%s", error);
     }
+    if (o.pattern.len > OC_KEY_MAX) {
+        return oc_resp_refuse(c, TOO_LONG);
+    }
     struct oc_resp_scan *scan = malloc(sizeof *scan + 2 * o.pattern.len);
 
     if (scan == NULL) {
@@ -135,8 +141,8 @@ bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_buf token;
 
     oc_buf_init(&token, OC_RESP_SCANS_BYTES_MAX);
-    if (o.pattern.len - what.prefix.len > PATTERN_MAX || what.prefix.len > OC_KEY_MAX) {
-        error = "ERR the pattern is too long: at most 256 bytes may follow its literal prefix";
+    if (o.pattern.len - what.prefix.len > PATTERN_MAX) {
+        error = TOO_LONG;
     } else if (cursor != 0 && oc_resp_cursors_find(c->w->server->cursors, cursor, &token) != 0) {
         error = "ERR invalid cursor: it is outdated or from another node; start again with 0";
     } else {

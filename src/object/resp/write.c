@@ -2,6 +2,7 @@
 #include "object/resp/commands.h"
 
 #define PIECE_BYTES ((size_t)256 << 10)  /* given to a put at once */
+#define REPLACE_MAX 16384u               /* bytes of a value that may replace a put in progress */
 #define COLLECT_MAX ((uint64_t)32 << 20) /* see must_collect */
 
 /* ---- expiry ---- */
@@ -120,7 +121,10 @@ static void put_writable(struct oc_op *op) {
 static bool put_begin(struct oc_resp_conn *c, const struct set *set, uint64_t len, bool whole) {
     static const struct oc_op_sink sink = {.writable = put_writable, .end = write_end};
     enum oc_resp_reply reply = c->command == OC_RESP_SETNX ? OC_RESP_REPLY_SUM : OC_RESP_REPLY_OK;
-    bool plain = whole && set->condition == OC_IF_ALWAYS;
+    uint64_t limit = c->svc->cfg.max_value_bytes;
+    /* An earlier put that it replaces shares its result, so it must not be one that is refused. */
+    bool plain = whole && set->condition == OC_IF_ALWAYS && len <= REPLACE_MAX &&
+                 (limit == 0 || len <= limit);
     struct oc_resp_request *rq =
         oc_resp_request_for(c, reply, &sink, set->key, OC_RESP_WRITE, plain);
 
@@ -177,9 +181,12 @@ static bool put_whole(struct oc_resp_conn *c, const struct set *set, struct oc_s
     if (c->upload == NULL && !put_begin(c, set, value.len, true)) {
         return false;
     }
+    c->upload->last = last;
+    if (c->upload->left == value.len && oc_op_try_store(&c->upload->op, value)) {
+        c->upload->left = 0;
+    }
     size_t left = (size_t)c->upload->left;
 
-    c->upload->last = last;
     if (oc_resp_stream_write(c, oc_span(value.p + value.len - left, left), 0) < left) {
         return false;
     }

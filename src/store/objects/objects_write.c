@@ -413,10 +413,13 @@ static unsigned prefetch_some(struct oc_objects *s, struct oc_list *first,
     uint64_t hashes[PREFETCHED];
     unsigned n = 0;
 
+    if (first->next == end) {
+        return 1;
+    }
     for (struct oc_list *l = first; n < PREFETCHED && l != end; l = l->next) {
         hashes[n++] = oc_objects_prefetch(s, write_of(l)->key, true);
     }
-    for (unsigned i = 0; n > 1 && i < n; i++, first = first->next) {
+    for (unsigned i = 0; i < n; i++, first = first->next) {
         oc_objects_prefetch_value(s, hashes[i], write_of(first)->key, true);
     }
     return n;
