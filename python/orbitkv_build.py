@@ -94,6 +94,11 @@ def write_wheel(
     return wheel_name
 
 
+def mooncake_adapter() -> bytes:
+    # pip replaces this first line with the path of the Python that it installs for.
+    return b"#!python\n" + (ROOT / "python/orbitkv_mooncake.py").read_bytes().partition(b"\n")[2]
+
+
 def build_wheel(
     wheel_directory: str, config_settings: object = None, metadata_directory: object = None
 ) -> str:
@@ -103,12 +108,10 @@ def build_wheel(
             "orbitkv-cache-manager:executable": "src/apps/orbitkv-cache-manager",
         }
     )
-    adapter = (ROOT / "python/orbitkv_mooncake.py").read_bytes().partition(b"\n")[2]
     programs = {
         "orbitkv/liborbitkv.so": library,
         f"{NAME}.data/scripts/orbitkv-cache-manager": manager,
-        # pip replaces this first line with the path of the Python that it installs for.
-        f"{NAME}.data/scripts/orbitkv-mooncake-adapter": b"#!python\n" + adapter,
+        f"{NAME}.data/scripts/orbitkv-mooncake-adapter": mooncake_adapter(),
     }
     info = {"METADATA": METADATA, "entry_points.txt": ENTRY_POINTS}
     return write_wheel(wheel_directory, "orbitkv", programs, info)

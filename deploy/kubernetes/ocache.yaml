@@ -82,6 +82,8 @@ spec:
         prometheus.io/path: /metrics
     spec:
       automountServiceAccountToken: false
+      # The Service would otherwise add variables with the prefix of our options.
+      enableServiceLinks: false
       # preStop, -handoff-timeout, -drain-timeout, leaving the gossip, the checkpoint.
       terminationGracePeriodSeconds: 90
       securityContext:

@@ -55,7 +55,8 @@ def test_commands_of_the_documents(place, new_node, membership):
             continue
         if words[0] == "curl" or words[0] == "build/src/apps/ocachecli":
             small = re.sub(r"--num-ops \d+", "--num-ops 500", command.replace(":9001", f":{node.http_port}"))
-            assert shell(small, place, env), command
+            shown = shell(small.replace("curl ", "curl --fail ", 1), place, env)
+            assert shown or "-X PUT" in command, command
         elif words[0].startswith("build/tests/sim/"):
             shell(re.sub(r"--seeds \d+", "--seeds 3", command) if "--planted" not in command else
                   f"test -x {words[0]}", place, env)  # the search takes a while: it is run by ./check
@@ -73,6 +74,9 @@ def test_commands_of_the_documents(place, new_node, membership):
             shell(f"test -x {words[0]} && bash -n {words[0]}", place, env)
         elif words[0] == "tools/gendocs":
             shell(f"{command} --help", place, env)  # test_docs.py runs it
+        elif words[0] == "tools/package":  # tests/packages runs it, and the rest of the quick start
+            usage = shell("tools/package --help", place, env)
+            assert all(w in usage for w in words[1:]), command
         elif words[0] in ("meson", "ninja"):
             pass  # building and installing: what test_install.py does
         else:

@@ -104,15 +104,20 @@ def call(client, token, path, message=None, metadata=()):
     data = message.SerializeToString() if message is not None else b""
     headers = [("authorization", f"Bearer {token}"), *metadata]
     try:
-        return OK, list(client.channel.unary_stream(path)(data, metadata=headers, timeout=60))
+        replies = list(client.channel.unary_stream(path)(data, metadata=headers, timeout=60))
     except grpc.RpcError as e:
         return e.code(), []
+    if path.endswith(("/MultiPut", "/MultiDelete")):  # each write has its own status
+        (result,) = stubs().ocache_pb2.MultiWriteResponse.FromString(replies[0]).results
+        return next(code for code in grpc.StatusCode if code.value[0] == result.code), replies
+    return OK, replies
 
 
 def key_calls(key):
     """{path: (the right it needs, its request)} for the methods that reach keys."""
     old, new = stubs().cache_pb2, stubs().ocache_pb2
     listing = old.ListRequest(prefix=key)
+    write, delete = new.PutRequest(header={"key": key}, chunk=b"new"), new.DeleteRequest(key=key)
     return {
         CACHE + "Get": ("read", old.GetRequest(key=key)),
         CACHE + "List": ("read", listing),
@@ -124,6 +129,11 @@ def key_calls(key):
         CACHE + "Put": ("write", old.PutRequest(key=key, data=b"new")),
         CACHE + "PutObject": ("write", old.PutRequest(key=key, data=b"new")),
         CACHE + "Delete": ("write", old.DeleteRequest(key=key)),
+        OBJECTS + "Put": ("write", write),
+        OBJECTS + "Delete": ("write", delete),
+        OBJECTS + "SetTtl": ("write", new.SetTtlRequest(key=key, expiry={"ttl_seconds": 9999})),
+        OBJECTS + "MultiPut": ("write", new.MultiPutRequest(puts=[write])),
+        OBJECTS + "MultiDelete": ("write", new.MultiDeleteRequest(deletes=[delete])),
         OBJECTS + "DeletePrefix": ("write", new.DeletePrefixRequest(prefix=key)),
     }
 
@@ -146,6 +156,7 @@ def key_routes(key):
         ("write", "PUT", f"/v1/cache/{quoted}", b"new"),
         ("write", "POST", f"/v1/cache/{quoted}", b'{"data":"bmV3"}'),
         ("write", "DELETE", f"/v1/cache/{quoted}", None),
+        ("read", "HEAD", f"/v1/objects/{key}", None),
     ]
 
 
@@ -175,29 +186,29 @@ def keys_on_each_node(node, client, area):
 
 @pytest.mark.parametrize("area", ["a", "b"])
 def test_keys(server, area):
+    def check_effect(key, before, writes, what):
+        """Returns the state for the next request, in which the key has a value again."""
+        assert (state(c, key) != before) == writes, what
+        if not writes:
+            return before
+        put(c, key)
+        return state(c, key)
+
     with server.client() as c:
         for key in keys_on_each_node(server, c, area):
+            put(c, key)
+            now = state(c, key)
             for token, rights in MAY.items():
                 for path, (right, message) in key_calls(key).items():
                     allowed = f"{right}-{area}" in rights
-                    put(c, key)
-                    before = state(c, key)
                     code = call(c, token, path, message)[0]
                     assert code == (OK if allowed else DENIED), (token, path)
-                    assert (state(c, key) != before) == (allowed and right == "write"), (
-                        token,
-                        path,
-                    )
+                    now = check_effect(key, now, allowed and right == "write", (token, path))
                 for right, verb, path, body in key_routes(key):
                     allowed = f"{right}-{area}" in rights
-                    put(c, key)
-                    before = state(c, key)
                     status = ask(server, token, verb, path, body)[0]
                     assert status < 300 if allowed else status == 403, (token, verb, path, status)
-                    assert (state(c, key) != before) == (allowed and right == "write"), (
-                        token,
-                        path,
-                    )
+                    now = check_effect(key, now, allowed and right == "write", (token, verb, path))
 
 
 def test_all_other_methods(server):
@@ -210,8 +221,6 @@ def test_all_other_methods(server):
         service = ".".join(re.findall(r"^(?:package|service) ([\w.]+)", text, re.M))
         paths += [f"/{service}/{method}" for method in re.findall(r"^ *rpc (\w+)", text, re.M)]
     assert "/ocache.v1.Replica/Exchange" in paths
-    writes = {OBJECTS + name for name in ("Put", "Delete", "SetTtl", "MultiPut", "MultiDelete")}
-    paths = set(paths) - writes
     with server.client() as c:
         for path in sorted({*paths, OBJECTS + "NotYetWritten"} - set(key_calls("k"))):
             method = path.rpartition("/")[2]

@@ -1,0 +1,5 @@
+apiVersion: v2
+name: ocache
+description: A cluster of the OCache object cache
+version: 0.1.0
+appVersion: 0.1.0

@@ -1,0 +1,154 @@
+{{- /* deploy/kubernetes has the same objects with comments. A test keeps both equal. */}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "ocache.labels" . }}
+spec:
+  serviceName: {{ .Release.Name }}-nodes
+  replicas: {{ .Values.replicas }}
+  podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate}
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{ include "ocache.labels" . }}
+  template:
+    metadata:
+      labels: {{ include "ocache.labels" . }}
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "9001"
+        prometheus.io/path: /metrics
+        {{- if .Values.secrets.tls }}
+        prometheus.io/scheme: https
+        {{- end }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "ocache.labels" . }}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "ocache.labels" . }}
+      {{- range $name := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+      {{- with get $.Values $name }}
+      {{ $name }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      containers:
+        - name: ocache
+          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args:
+            - -disk=/data
+            - -max-disk-usage={{ .Values.maxDiskUsage }}
+            - -max-value-size={{ .Values.maxValueSize }}
+            - -listen-addr=:9000
+            - -listen-http=:9001
+            - -cluster-enabled
+            - -node-id=$(POD_NAME)
+            - -cluster-addr=:7000
+            - -seeds={{ .Release.Name }}-nodes:7000
+            - -rejoin=sync
+            - -replication-factor={{ .Values.replicationFactor }}
+            - -zone=$(POD_ZONE)
+            - -gossip-label={{ .Release.Name }}.$(POD_NAMESPACE)
+            - -gossip-label-mode=accept
+            - -advertise-addr=$(POD_NAME).{{ .Release.Name }}-nodes.$(POD_NAMESPACE).svc:9000
+            {{- if .Values.resp.enabled }}
+            - -listen-resp=:6379
+            {{- end }}
+            {{- if .Values.secrets.tokens }}
+            - -auth-token-file=/etc/ocache/tokens/tokens
+            {{- end }}
+            {{- if .Values.secrets.tls }}
+            - -tls-cert=/etc/ocache/tls/tls.crt
+            - -tls-key=/etc/ocache/tls/tls.key
+            {{- end }}
+            {{- if .Values.secrets.gossip }}
+            - -gossip-keys=/etc/ocache/gossip/keys
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            {{- if .Values.secrets.tls }}
+            {{- /* Nodes verify each other with it. -tls-client-ca would lock the probes out. */}}
+            - {name: SSL_CERT_FILE, value: /etc/ocache/tls/ca.crt}
+            {{- end }}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: POD_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+          ports:
+            - {name: grpc, containerPort: 9000}
+            - {name: http, containerPort: 9001}
+            - {name: gossip, containerPort: 7000}
+            {{- if .Values.resp.enabled }}
+            - {name: resp, containerPort: 6379}
+            {{- end }}
+          startupProbe:
+            httpGet: {path: /health, port: http{{ include "ocache.scheme" . }} }
+            periodSeconds: 2
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /health, port: http{{ include "ocache.scheme" . }} }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /ready, port: http{{ include "ocache.scheme" . }} }
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 2
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- range $use, $secret := .Values.secrets }}
+            {{- if $secret }}
+            - {name: {{ $use }}, mountPath: /etc/ocache/{{ $use }}, readOnly: true}
+            {{- end }}
+            {{- end }}
+      {{- if values .Values.secrets | compact }}
+      volumes:
+        {{- range $use, $secret := .Values.secrets }}
+        {{- if $secret }}
+        {{- /* 288 is the mode 0440. */}}
+        - {name: {{ $use }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}}
+        {{- end }}
+        {{- end }}
+      {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}

@@ -1,0 +1,41 @@
+# Build it from deploy/Dockerfile. An empty tag means the chart's appVersion.
+image: {repository: ocache, tag: "", pullPolicy: IfNotPresent}
+imagePullSecrets: []
+
+# Read "Kubernetes" in docs/operations/deploy.md before you lower it.
+replicas: 3
+# Copies of each value. With 2, a crash of one node loses nothing.
+replicationFactor: 1
+
+# The volume of each node. Kubernetes does not let an upgrade change it.
+storage: {size: 20Gi, className: ""}
+# Below the volume's size, since the file system needs some of it.
+maxDiskUsage: 18GiB
+maxValueSize: 1GiB
+
+# The Redis protocol, on port 6379.
+resp: {enabled: false}
+
+# Names of existing Secrets. Without them, every pod in the Kubernetes cluster can use the cache.
+secrets:
+  # Key "tokens": bearer tokens.
+  tokens: ""
+  # Keys "tls.crt", "tls.key" and "ca.crt". The certificate is for the Service's name and for
+  # *.RELEASE-nodes.NAMESPACE.svc.
+  tls: ""
+  # Key "keys": gossip keys.
+  gossip: ""
+
+# Further flags, such as -ttl=24h.
+extraArgs: []
+
+# A quarter of the memory limit holds values.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 4Gi}
+# Above -handoff-timeout, -drain-timeout and the time of a checkpoint.
+terminationGracePeriodSeconds: 90
+networkPolicy: {enabled: true}
+nodeSelector: {}
+tolerations: []
+affinity: {}
