@@ -9,6 +9,7 @@ from harness import CHUNK, pattern, stubs, wait_for
 from test_replication import objects, replicas  # noqa: F401 (replicas is a fixture)
 from writes import Writer, is_steady
 
+DOWN = 'ocache_replication_members{health="down"}'
 LONGEST = "text/x; a=" + "b" * 245
 # On both sides of each limit at which a value is stored or sent in another way.
 SIZES = [0, 1, 2000, 12_200, 12_288, 65_536, 65_537, CHUNK - 255, CHUNK, 1 << 20, 3_000_000]
@@ -32,7 +33,7 @@ def ask(node, method, path, body=None, headers=None):
 def put_all(node):
     for key, (value, kind) in VALUES.items():
         path = f"/v1/objects/{key}?ttl=9000"
-        assert ask(node, "PUT", path, value, {"Content-Type": kind})[0] == 204
+        assert ask(node, "PUT", path, value, {"Content-Type": kind})[::2] == (204, b"")
 
 
 def rewrite_all(node):
@@ -40,7 +41,7 @@ def rewrite_all(node):
     with Writer(node) as w:
         for key, (value, kind) in VALUES.items():
             w.put(key, value, when={"present": True}, content_type=kind)
-            assert ask(node, "PATCH", f"/v1/objects/{key}?ttl=8000")[0] == 204
+            assert ask(node, "PATCH", f"/v1/objects/{key}?ttl=8000")[::2] == (204, b"")
 
 
 def check(node):
@@ -97,7 +98,7 @@ def test_a_put_replaces_the_type_and_the_size_limit_ignores_it(new_node):
     node = new_node("-max-value-size", "1000")
     for kind in ("text/plain", None, "image/png"):
         fields = {"Content-Type": kind} if kind else {}
-        assert ask(node, "PUT", "/v1/objects/k", b"v" * 1000, fields)[0] == 204
+        assert ask(node, "PUT", "/v1/objects/k", b"v" * 1000, fields)[::2] == (204, b"")
         _, headers, body = ask(node, "GET", "/v1/objects/k")
         assert (headers["content-type"], body) == (kind or "application/octet-stream", b"v" * 1000)
     assert ask(node, "PUT", "/v1/objects/k", b"v" * 1001, {"Content-Type": "a/b"})[0] == 413
@@ -106,27 +107,32 @@ def test_a_put_replaces_the_type_and_the_size_limit_ignores_it(new_node):
         assert status == 400 and b"content type" in body, bad
 
 
+def wait_until_steady(nodes):
+    wait_for(lambda: all(is_steady(n, len(nodes)) for n in nodes), 90, "all nodes to catch up")
+
+
 @pytest.mark.parametrize("factor", [1, 2])
 def test_forwarded_replicated_hinted_and_moved(replicas, factor):  # noqa: F811
     r = replicas(2, factor)
     first, second = r.nodes
+    wait_until_steady(r.nodes)
     r.values = {key: value for key, (value, _) in VALUES.items()}
     if factor == 2:
         second.kill()
-        wait_for(lambda: "replica is down" in first.log(), 60, "the verdict")
+        wait_for(lambda: first.metrics()[DOWN] == 1, 60, "the verdict")
     put_all(first)
     if factor == 2:
         second.start()
     r.wait_for_copies(r.nodes, factor)
     check(second)
-    wait_for(lambda: all(is_steady(n, 2) for n in r.nodes), 60, "both nodes to catch up")
+    wait_until_steady(r.nodes)
     rewrite_all(second)
     check(first)
     assert first.stop() == 0
     check(second)
     if factor == 2:
         first.start()
-        wait_for(lambda: all(is_steady(n, 2) for n in r.nodes), 60, "both nodes to catch up")
+        wait_until_steady(r.nodes)
         put_all(second)
         assert second.stop() == 0
         check(first)

@@ -129,6 +129,10 @@ static bool on_item(struct oc_op *op, const struct oc_op_item *item) {
     if (item->chunk.len > 0) {
         add_chunk(b, item->chunk, line);
     }
+    if (line->len == 0) { /* the chunk is all in the carry */
+        oc_ref_put(&line->ref);
+        return true;
+    }
     return oc_svc_line_write(h->call, line);
 }
 
