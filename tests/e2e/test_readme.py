@@ -62,15 +62,15 @@ def test_commands_of_the_documents(place, new_node, membership):
                   f"test -x {words[0]}", place, env)  # the search takes a while: it is run by ./check
         elif words[0] == "build/bench/index/index_bench":
             shell(re.sub(r"-n \d+", "-n 1000", command), place, env)
-        elif words[0] == "bench/run":
-            usage = shell("bench/run --help", place, env)
+        elif words[0] in ("bench/run", "bench/versus"):
+            usage = shell(f"{words[0]} --help", place, env)
             for option in re.findall(r"--[a-z]+", command):
                 assert option in usage, command
         elif words[0] == "./check":
             options = re.findall(r"--[a-z-]+", shell("./check --help", place, env))
             assert all(w in stages + options + ["kv", "object"] for w in words[1:]), command
         elif words[0] in ("./quickstart", "tools/deps"):
-            assert all(w in ("stop", "--cluster", "build", "test", "browser", "etcd", "--llm") for w in words[1:]), command
+            assert all(w in ("stop", "--cluster", "build", "test", "browser", "etcd", "valkey", "--llm") for w in words[1:]), command
             shell(f"test -x {words[0]} && bash -n {words[0]}", place, env)
         elif words[0] == "tools/gendocs":
             shell(f"{command} --help", place, env)  # test_docs.py runs it
