@@ -102,7 +102,7 @@ def test_expiry_is_set_and_changed(nodes, key, size):
         assert expires_in(w, 5000, w.put, data, expiry={"ttl_seconds": 5000})
         w.put(key, data, expiry=NEVER)
         assert w.stat(key).expires_at_seconds == 0
-        first = w.put(key, data, expiry={"at_seconds": at})
+        first = w.put(key, data, expiry={"at_seconds": at}, content_type="text/plain")
         assert w.stat(key).expires_at_seconds == at
 
         assert w.set_ttl(key, {"at_seconds": at}) == first
@@ -114,7 +114,7 @@ def test_expiry_is_set_and_changed(nodes, key, size):
         assert expires_in(w, DEFAULT_TTL_S, w.set_ttl, None)
         w.set_ttl(key, NEVER)
         assert w.stat(key).expires_at_seconds == 0
-        assert w.get(key).data == data
+        assert w.get(key).data == data and w.stat(key).content_type == "text/plain"
 
         expired = w.set_ttl(key, {"at_seconds": 1})
         assert w.get(key) is None
@@ -275,6 +275,21 @@ def test_bad_requests_are_refused_and_write_nothing(node, key):
         large = pb.MultiPutRequest(puts=[{"header": header, "chunk": bytes(16 << 20)}])
         assert code_of(w.stub.MultiPut, large, timeout=120) == Code.RESOURCE_EXHAUSTED
         assert w.get(key) is None
+
+
+def test_a_large_value_keeps_its_file_until_it_is_gone(new_node):
+    node, data = new_node("-sync", "interval"), pattern(3 << 20)
+    with Writer(node) as w:
+        w.put("k", data, content_type="a/b")
+        files = node.disk_files()[1]
+        for seconds in (1000, 2000):
+            w.set_ttl("k", {"ttl_seconds": seconds})
+        w.put("other", data)
+        w.delete("other")  # files are removed in order
+        wait_for(lambda: node.disk_files()[1] == files, 120, "the other file to go")
+        assert w.get("k").data == data and w.stat("k").content_type == "a/b"
+        w.set_ttl("k", {"at_seconds": 1})
+        wait_for(lambda: node.disk_files()[1] == [], 120, "the expired file to go")
 
 
 def test_a_failed_condition_is_not_counted_as_an_error(new_node):

@@ -95,7 +95,7 @@ def test_a_ttl_change_reaches_every_replica(replicas):  # noqa: F811
     values = {f"k{i}": pattern((10, 100_000, 600_000)[i % 3], i) for i in range(24)}
     with Writer(a) as w:
         for key, data in values.items():
-            w.put(key, data)
+            w.put(key, data, content_type="a/b")
         versions = {key: w.set_ttl(key, {"at_seconds": at}) for key in values}
     settle([a, b])
     wait_for(lambda: a.metrics()["ocache_replication_hints"] == 0, 60, "no hints")
@@ -104,4 +104,4 @@ def test_a_ttl_change_reaches_every_replica(replicas):  # noqa: F811
     with Writer(b) as w:
         for key, data in values.items():
             assert w.get(key) == (data, versions[key])
-            assert w.stat(key).expires_at_seconds == at
+            assert (w.stat(key).expires_at_seconds, w.stat(key).content_type) == (at, "a/b")

@@ -121,7 +121,7 @@ struct oc_file_ref {
     uint64_t file;        /* id of the value file */
     uint64_t len;         /* value bytes in it; equals the record's object_len */
     uint32_t chunk_bytes; /* OC_CHUNK_BYTES */
-    uint32_t chunks_crc;  /* CRC32C over the chunk checksums in order */
+    uint32_t chunks_crc;  /* CRC32C over the chunk checksums in order; 0 in a second record */
 };
 static_assert(sizeof(struct oc_file_ref) == 24, "disk layout");
 

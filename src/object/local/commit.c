@@ -127,7 +127,7 @@ static void answer(struct oc_svc_write *op) {
         oc_svc_write_fail(op, OC_E_PRECONDITION, oc_op_unmet(w, &op->meta));
         return;
     }
-    bytes -= op->write.type_len;
+    bytes = op->meta.same_value ? 0 : bytes - op->write.type_len;
     oc_svc_count_write(w->svc, op->is_delete, file, r, bytes);
     if (caller == NULL || r != 0) {
         oc_svc_write_fail(op, r, NULL);

@@ -212,6 +212,15 @@ static int store(struct oc_svc_write *op, struct oc_span piece) {
 
 /* Everything is here: commit it, or first the rest of an upload. */
 static void complete(struct oc_svc_write *op) {
+    if (op->meta.same_value) {
+        op->write.upload = op->upload = oc_upload_same(op->w->svc->cfg.objects);
+        if (op->upload == NULL) {
+            oc_svc_write_fail(op, OC_E_EXHAUSTED, oc_svc_no_memory);
+        } else {
+            oc_svc_commit_add(op);
+        }
+        return;
+    }
     if (op->flushed > 0) {
         oc_svc_upload_end(op);
         return;

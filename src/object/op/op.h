@@ -63,6 +63,8 @@ struct oc_op_meta {
     bool never_expires;    /* instead of ttl_s and expires_at_s: no default TTL either */
     enum oc_op_if condition;
     uint64_t if_version;
+    /* rewrite.c: a put without bytes that keeps the value file of `if_version`. Not forwarded. */
+    bool same_value;
     /* Empty: none. Only `put` reads it, not oc_op_finish; see oc_op_check_type. */
     struct oc_span content_type;
 

@@ -1,5 +1,6 @@
-/* The value streams from a get into a put that requires the version that was read. So a new expiry
- * is stored and replicated like any write, and cannot undo a concurrent one. */
+/* The value is put again, on the condition that its version is still the same. So a new expiry is
+ * stored and replicated like any write, and cannot undo a concurrent one. A value that has a file
+ * of its own keeps it; any other is copied from a get. */
 #include "object/op/rewrite.h"
 
 #include <stdlib.h>
@@ -8,12 +9,15 @@
 
 #define ATTEMPTS 4u
 
+const char oc_op_moved_text[] = "the key has moved to another node: try again";
+
 struct rewrite {
     struct oc_list link; /* first: oc_svc_free_later */
     struct oc_op *caller;
     const struct oc_ops *ops;
     struct oc_op_meta meta;
     struct oc_op get, put;
+    uint64_t version;
     uint64_t left; /* bytes of the value */
     uint64_t key_held;
     unsigned attempts;
@@ -55,29 +59,24 @@ static void on_stored(struct oc_op *put, const struct oc_op_result *result) {
     }
 }
 
-static void on_found(struct oc_op *get, const struct oc_op_value *value) {
+static void start_put(struct rewrite *r, struct oc_span content_type, bool same_value) {
     static const struct oc_op_sink sink = {.writable = on_writable, .end = on_stored};
-    struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
     struct oc_op_meta meta = r->meta;
 
-    if (value->seq == 0) {
-        refuse(r, OC_E_UNAVAILABLE, "the key has moved to another node: try again");
-    } else if (!oc_op_meets(&meta, value->version)) {
-        refuse(r, OC_E_PRECONDITION, oc_op_unmet(get->w, &meta));
-    } else if (oc_op_expiry_s(get->w, &meta) == value->expires_at_s) {
-        end(r, &(struct oc_op_result){.version = value->version});
-    } else if (r->attempts++ == ATTEMPTS) {
-        /* The key is written all the time. This change counts as made just before the last of those
-         * writes, which has replaced the expiry again. */
-        end(r, &(struct oc_op_result){0});
-    } else {
-        meta.condition = OC_IF_VERSION;
-        meta.if_version = value->version;
-        meta.content_type = value->content_type;
-        meta.size_hint = r->left = value->len;
-        oc_op_init_child(&r->put, r->caller, &sink);
-        r->ops->put(&r->put, oc_span(r->key, r->key_len), &meta);
-    }
+    meta.condition = OC_IF_VERSION;
+    meta.if_version = r->version;
+    meta.content_type = content_type;
+    meta.size_hint = r->left;
+    meta.same_value = same_value;
+    oc_op_init_child(&r->put, r->caller, &sink);
+    r->ops->put(&r->put, oc_span(r->key, r->key_len), &meta);
+}
+
+static void on_found(struct oc_op *get, const struct oc_op_value *value) {
+    struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
+
+    r->left = value->len; /* if this is a later version, the put fails */
+    start_put(r, value->content_type, false);
 }
 
 static bool on_data(struct oc_op *get, const struct oc_op_data *data) {
@@ -102,12 +101,46 @@ static void on_read(struct oc_op *get, const struct oc_op_result *result) {
     }
 }
 
-static void start(struct rewrite *r) {
+static void on_stat(struct oc_op *get, const struct oc_op_value *value) {
+    struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
+
+    r->version = value->version;
+    r->left = value->len;
+    if (value->seq == 0) {
+        refuse(r, OC_E_UNAVAILABLE, oc_op_moved_text);
+    } else if (!oc_op_meets(&r->meta, value->version)) {
+        refuse(r, OC_E_PRECONDITION, oc_op_unmet(get->w, &r->meta));
+    } else if (oc_op_expiry_s(get->w, &r->meta) == value->expires_at_s) {
+        end(r, &(struct oc_op_result){.version = value->version});
+    } else if (r->attempts++ == ATTEMPTS) {
+        /* The key is written all the time. This change counts as made just before the last of those
+         * writes, which has replaced the expiry again. */
+        end(r, &(struct oc_op_result){0});
+    }
+}
+
+static void on_stat_end(struct oc_op *get, const struct oc_op_result *result) {
     static const struct oc_op_sink sink = {.found = on_found, .data = on_data, .end = on_read};
+    struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
+
+    if (result->code != 0) {
+        end(r, result);
+    } else if (r->left > OC_INLINE_MAX) {
+        start_put(r, OC_SPAN_EMPTY, true);
+        oc_op_finish(&r->put, NULL);
+    } else {
+        oc_op_init_child(get, r->caller, &sink);
+        r->ops->get(get, oc_span(r->key, r->key_len),
+                    &(struct oc_op_read){.quiet = true, .want.details = true});
+    }
+}
+
+static void start(struct rewrite *r) {
+    static const struct oc_op_sink sink = {.found = on_stat, .end = on_stat_end};
 
     oc_op_init_child(&r->get, r->caller, &sink);
     r->ops->get(&r->get, oc_span(r->key, r->key_len),
-                &(struct oc_op_read){.quiet = true, .want.details = true});
+                &(struct oc_op_read){.stat = true, .quiet = true});
 }
 
 void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *ops, struct oc_span key,

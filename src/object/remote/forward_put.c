@@ -10,6 +10,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "object/op/rewrite.h"
 #include "object/op/wire.h"
 #include "object/remote/forward.h"
 
@@ -389,6 +390,10 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key, const struc
 }
 
 void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
+    if (meta->same_value) {
+        oc_op_refuse(caller, OC_E_UNAVAILABLE, oc_op_moved_text);
+        return;
+    }
     struct put *op =
         oc_op_check_type(caller, meta) ? put_new(caller, key, meta, &put_driver) : NULL;
 

@@ -211,6 +211,10 @@ int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct o
 /* All bytes were written; under OC_SYNC_ALWAYS makes the file durable. Then commit with a struct
  * oc_write. BLOCKS. */
 int oc_upload_finish(struct oc_upload *u, struct oc_error *err);
+/* A finished upload that stands for the value file that its key has, with its content type. Commit
+ * it with OC_WRITE_IF_VERSION; the result is OC_E_PRECONDITION if that version is not in a file.
+ * NULL: out of memory. */
+struct oc_upload *oc_upload_same(struct oc_objects *s);
 /* Could a value of so many bytes be stored at all? */
 bool oc_objects_fits(struct oc_objects *s, uint64_t value_len);
 uint64_t oc_upload_len(const struct oc_upload *u);

@@ -25,6 +25,16 @@ int oc_upload_begin(struct oc_objects *s, struct oc_upload **ret, struct oc_erro
     return 0;
 }
 
+struct oc_upload *oc_upload_same(struct oc_objects *s) {
+    struct oc_upload *u = malloc(sizeof *u);
+
+    if (u != NULL) {
+        *u = (struct oc_upload){
+            .magic = OC_UPLOAD_MAGIC, .finished = true, .same = true, .store = s};
+    }
+    return u;
+}
+
 int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct oc_error *err) {
     OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
     OC_CHECK(!u->finished);
@@ -72,7 +82,8 @@ uint64_t oc_upload_len(const struct oc_upload *u) {
 
 bool oc_upload_try_free(struct oc_upload *u) {
     OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
-    if (!(u->committed || u->in_doubt) || !oc_handle_put_unless_last(u->file.handle)) {
+    if (!u->same &&
+        (!(u->committed || u->in_doubt) || !oc_handle_put_unless_last(u->file.handle))) {
         return false;
     }
     u->magic = 0;
@@ -82,7 +93,7 @@ bool oc_upload_try_free(struct oc_upload *u) {
 
 void oc_upload_free(struct oc_upload *u) {
     OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
-    if (u->committed || u->in_doubt) {
+    if (!u->same && (u->committed || u->in_doubt)) {
         oc_valfile_release(&u->file); /* in doubt: the next load knows whether anything names it */
     } else {
         oc_valfile_discard(&u->file);

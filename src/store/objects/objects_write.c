@@ -148,10 +148,32 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
     return count;
 }
 
+/* Takes over the entry's file. From now on the batch is in flight, so the file stays (tick.c). */
+static bool find_same_file(struct oc_objects *s, struct oc_write *w) {
+    struct oc_shard *shard = oc_shard_at(s, w->hash);
+    struct oc_entry e;
+
+    pthread_mutex_lock(&shard->mu);
+    bool there = oc_index_find(shard->index, w->key, &e);
+    pthread_mutex_unlock(&shard->mu);
+    if (!there || (e.flags & OC_ENTRY_FILE) == 0 || w->condition != OC_WRITE_IF_VERSION ||
+        oc_entry_stamp(&e) != w->if_version) {
+        return false;
+    }
+    w->upload->ref = (struct oc_file_ref){
+        .file = oc_entry_file(&e), .len = e.value_len, .chunk_bytes = OC_CHUNK_BYTES};
+    w->upload->file.len = e.value_len;
+    w->type_len = e.type_len;
+    return true;
+}
+
 /* False: the write has its result. */
 static bool meets_condition(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
     int rc = w->condition != OC_WRITE_ALWAYS ? oc_admit_condition(s, b, w) : 0;
 
+    if (rc == 0 && w->upload != NULL && w->upload->same && !find_same_file(s, w)) {
+        rc = OC_E_PRECONDITION;
+    }
     w->contended = rc == OC_AGAIN;
     w->was_absent = rc == OC_E_PRECONDITION && w->condition == OC_WRITE_IF_PRESENT &&
                     (w->is_delete || w->kind == OC_OBJECT_DELETED);
@@ -161,6 +183,9 @@ static bool meets_condition(struct oc_objects *s, struct oc_batch *b, struct oc_
 
 static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write *w,
                        uint64_t *bytes) {
+    if (!meets_condition(s, b, w)) {
+        return;
+    }
     struct oc_append_record r = {.key = w->key,
                                  .expires_at_s = w->expires_at_s,
                                  .type_len = w->type_len,
@@ -183,9 +208,6 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
     }
     if (is_conditional(w) && !is_newest(s, b, w)) {
         w->result = OC_E_PRECONDITION;
-        return;
-    }
-    if (!meets_condition(s, b, w)) {
         return;
     }
     if (w->stamp != 0 && !oc_admit(s, b, w)) {
@@ -312,6 +334,9 @@ static void publish_one(struct oc_objects *s, struct oc_write *w) {
         atomic_store(&s->log.suspect, true);
         write_failed(w, OC_E_EXHAUSTED, true);
         return;
+    }
+    if (w->upload != NULL && w->upload->same) {
+        return; /* the file goes with whatever replaces this entry, or has replaced the old one */
     }
     if (rc == 1 && present && (old.flags & OC_ENTRY_FILE) != 0) {
         oc_valfile_doom(&s->log, oc_entry_file(&old), old.value_len);

@@ -143,6 +143,7 @@ struct oc_upload {
     uint32_t magic;
     bool finished;
     bool committed; /* the file belongs to the index */
+    bool same;      /* oc_upload_same: it never owns the file */
     bool in_doubt;  /* the commit failed, and its record may be in the log all the same */
     struct oc_objects *store;
     struct oc_valfile file;

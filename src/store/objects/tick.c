@@ -84,7 +84,8 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
         return rc == 0 ? OC_SWEEP_NEXT : OC_SWEEP_STOP; /* what stays is met in the next round */
     }
     if ((e->flags & OC_ENTRY_FILE) != 0) {
-        if (w->files.count == w->files.cap) {
+        /* A write in flight may have taken the file over (oc_upload_same). */
+        if (w->files.count == w->files.cap || oc_seglog_may_put(&w->s->log, oc_hash_key(key))) {
             return OC_SWEEP_NEXT; /* the next round */
         }
         w->files.v[w->files.count++] =

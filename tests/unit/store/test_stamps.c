@@ -307,6 +307,55 @@ static void test_a_hidden_value_is_absent_and_is_deleted_all_the_same(void **sta
     assert_false(is_there("k"));
 }
 
+static struct oc_write same_file(void) {
+    return (struct oc_write){.key = K,
+                             .upload = oc_upload_same(r->s),
+                             .condition = OC_WRITE_IF_VERSION,
+                             .if_version = peek("k").version};
+}
+
+static void test_a_file_that_is_taken_over_outlives_the_old_expiry(void **state) {
+    struct oc_write w = {.key = K};
+    struct oc_batch b;
+
+    (void)state;
+    rig_open(r);
+    w.expires_at_s = oc_objects_time_s(r->s) + 2;
+    assert_int_equal(rig_write(r, &w, 1, LARGE), 0);
+    w = same_file();
+    append(&b, &w, 1);
+    pass_s(70);
+    assert_int_equal(oc_objects_publish(r->s, &b), 0);
+    oc_upload_free(w.upload);
+    pass_s(70);
+    for (int clean = 0; clean < 2; clean++) {
+        rig_expect(r, "k", 1, LARGE);
+        assert_true(rig_stats(r).value_files == 1 && oc_objects_verify(r->s));
+        rig_reopen(r, clean);
+    }
+    rig_expect(r, "k", 1, LARGE);
+}
+
+static void test_a_file_that_is_taken_over_and_replaced_goes_once(void **state) {
+    struct oc_write w;
+    struct oc_batch b;
+
+    (void)state;
+    rig_open(r);
+    assert_true(put("k", 10, LARGE));
+    w = same_file();
+    append(&b, &w, 1);
+    assert_true(put("k", AHEAD, 10));
+    assert_int_equal(oc_objects_publish(r->s, &b), 0);
+    oc_upload_free(w.upload);
+    assert_int_equal(rig_stats(r).unlink_queue, 1);
+    w = same_file(); /* this value has no file */
+    append(&b, &w, 1);
+    assert_true(oc_objects_publish(r->s, &b) == 1 && w.result == OC_E_PRECONDITION);
+    oc_upload_free(w.upload);
+    rig_expect(r, "k", AHEAD, 10);
+}
+
 static int count_listed(void *arg, struct oc_span key, const struct oc_object *obj) {
     (void)key;
     *(uint64_t *)arg += obj->version;
@@ -637,6 +686,10 @@ int main(void) {
         cmocka_unit_test_setup_teardown(
             test_a_condition_waits_for_a_write_in_flight_that_changes_its_answer, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_hidden_value_is_absent_and_is_deleted_all_the_same,
+                                        setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_file_that_is_taken_over_outlives_the_old_expiry,
+                                        setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_file_that_is_taken_over_and_replaced_goes_once,
                                         setup, teardown),
         cmocka_unit_test_setup_teardown(test_stamps_and_markers_survive, setup, teardown),
         cmocka_unit_test_setup_teardown(test_types_survive, setup, teardown),
