@@ -117,7 +117,7 @@ struct ocache_node_config {
     unsigned reset_rate;            /* [33] ... and per second for good */
     bool hold_ready;                /* not ready before ocache_node_mark_ready */
     enum ocache_tls_version tls_min_version;
-    /* TLS on both ports: PEM files, both or neither. With a CA, clients need a certificate that
+    /* TLS on all ports: PEM files, both or neither. With a CA, clients need a certificate that
      * it signed. */
     const char *tls_cert, *tls_key, *tls_client_ca;
     const char *auth_token_file; /* bearer tokens, one a line; NULL: no token is needed */
@@ -172,7 +172,7 @@ struct ocache_node_config {
  * caller sets `disk`. */
 void ocache_node_config_init(struct ocache_node_config *cfg);
 
-/* Open the data directory and both ports; the strings are copied. Returns once the ports are bound:
+/* Open the data directory and the ports; the strings are copied. Returns once the ports are bound:
  * health and metrics are answered from then on, everything else UNAVAILABLE until the store has
  * loaded, which goes on in the background. Fails, with nothing left behind, when the directory is
  * not usable (its text says why and what to do) or a port is taken. */

@@ -321,6 +321,7 @@ def test_a_value_expires_neither_early_nor_two_seconds_late(c, key):
         return left == [-2, -2]
 
     wait_for(gone, what="the expiry")
+    assert c("MSET", key, 1, key + "b", 1) == "OK"  # or their sweep changes another test's DBSIZE
 
 
 def test_what_is_not_supported_changes_nothing(c, key):

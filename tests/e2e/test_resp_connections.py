@@ -365,7 +365,7 @@ def test_while_loading(tmp_path):
 
 
 def test_a_stop_completes_what_has_begun(new_node):
-    n = new_node(*PORT, "-drain-timeout", "5m")
+    n = new_node(*PORT, "-drain-timeout", "5m", "-workers", "1")
     value = pattern(16 * MIB)
     upload = encode("SET", "late", value)
     with Conn(n.resp_port) as idle, Conn(n.resp_port) as writer, Conn(n.resp_port) as reader:
