@@ -157,7 +157,7 @@ static void visit(void *arg, struct oc_span key, const struct oc_object *obj) {
 }
 
 void sim_stamps_restarted(struct sim *s, enum sim_ending end) {
-    struct oc_scan *scan = oc_scan_new(s->store, OC_SPAN_EMPTY);
+    struct oc_scan *scan = oc_scan_new(s->store, OC_SPAN_EMPTY, false);
     bool keeps_all = (end == SIM_DEATH || end == SIM_CLEAN) && !s->model.evicts;
     struct visits v = {.s = s};
     uint64_t greatest = 0;

@@ -98,10 +98,27 @@ static void reset_targets(struct oc_replica_write *w, bool retry_failed) {
     }
 }
 
+/* A party that is new since the write began may lack a later write of the key that is already
+ * acknowledged. It must not get this value instead. */
+static void drop_value_if_replaced(struct oc_replica_write *w) {
+    struct oc_replica *r = w->io->replica;
+    struct oc_copy own;
+
+    if (w->item.kind == OC_COPY_VALUE && r->env.peek(r->env.ctx, w->item.key, &own) &&
+        own.stamp > w->item.stamp && oc_replica_is_committed(r, w->item.key, own.stamp)) {
+        w->item.kind = OC_COPY_MISSING;
+        w->item.value = w->item.content_type = OC_SPAN_EMPTY;
+        w->push = false;
+    }
+}
+
 static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
     free_targets(w);
     if (!is_purge(w)) {
         oc_layout_plan(l, oc_fnv1a32(w->item.key), &w->plan);
+    }
+    if (!is_purge(w) && l->generation != w->generation) {
+        drop_value_if_replaced(w);
     }
     uint32_t count = is_purge(w) ? l->count : w->plan.count;
 

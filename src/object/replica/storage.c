@@ -50,7 +50,7 @@ static bool has_evicted(void *ctx) {
 }
 
 static void *scan_new(void *ctx, struct oc_span prefix) {
-    return oc_scan_new(store_of(ctx), prefix);
+    return oc_scan_new(store_of(ctx), prefix, true);
 }
 
 struct visitor {

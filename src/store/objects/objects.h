@@ -332,8 +332,10 @@ int oc_objects_list(struct oc_objects *s, struct oc_span prefix, struct oc_span 
 /* A scan over all that oc_objects_peek would find under a prefix, in any order. An entry that is
  * there throughout is visited exactly once. For one thread at a time. */
 struct oc_scan;
-/* Copies the prefix. NULL when out of memory. */
-struct oc_scan *oc_scan_new(struct oc_objects *s, struct oc_span prefix);
+/* Copies the prefix. NULL when out of memory. With `expired`, entries that have expired are visited
+ * as MISSING markers: until they are removed, a restart with an earlier clock can show them again.
+ */
+struct oc_scan *oc_scan_new(struct oc_objects *s, struct oc_span prefix, bool expired);
 /* Looks at up to `budget` entries, dead ones included, so it may return true without a visit.
  * False: finished. No lock is held in `each`, which may call the store. */
 bool oc_scan_next(struct oc_scan *scan, size_t budget,

@@ -17,6 +17,7 @@ struct item {
 struct oc_scan {
     struct oc_objects *s;
     unsigned shard;
+    bool expired;
     bool past_prefix;       /* in this shard */
     size_t count, keys_len; /* of the slice */
     struct item items[SLICE_MAX];
@@ -30,7 +31,7 @@ static struct oc_span prefix_of(const struct oc_scan *scan) {
     return oc_span(scan->prefix, scan->prefix_len);
 }
 
-struct oc_scan *oc_scan_new(struct oc_objects *s, struct oc_span prefix) {
+struct oc_scan *oc_scan_new(struct oc_objects *s, struct oc_span prefix, bool expired) {
     bool too_long = prefix.len > OC_KEY_MAX; /* for any key */
     size_t len = too_long ? 0 : prefix.len;
 
@@ -40,6 +41,7 @@ struct oc_scan *oc_scan_new(struct oc_objects *s, struct oc_span prefix) {
         return NULL;
     }
     scan->s = s;
+    scan->expired = expired;
     scan->shard = too_long ? s->shard_count : 0;
     scan->prefix_len = len;
     if (len > 0) {
@@ -61,7 +63,13 @@ static int take(void *arg, struct oc_span key, const struct oc_entry *e) {
         scan->past_prefix = true;
         return OC_SWEEP_STOP;
     }
-    if (oc_objects_peeked(scan->s, &scan->s->shards[scan->shard], key, e, &item->obj) == 0) {
+    struct oc_entry seen = *e;
+
+    if (scan->expired && e->expires_at_s != 0 && e->expires_at_s <= oc_objects_time_s(scan->s)) {
+        seen.expires_at_s = 0;
+        seen.marker = OC_OBJECT_MISSING;
+    }
+    if (oc_objects_peeked(scan->s, &scan->s->shards[scan->shard], key, &seen, &item->obj) == 0) {
         memcpy(scan->keys + scan->keys_len, key.p, key.len);
         item->key = oc_span(scan->keys + scan->keys_len, key.len);
         scan->keys_len += key.len;

@@ -91,7 +91,7 @@ static bool has_evicted(void *ctx) {
 }
 
 static void *scan_new(void *ctx, struct oc_span prefix) {
-    return oc_scan_new(((struct sim_node *)ctx)->store, prefix);
+    return oc_scan_new(((struct sim_node *)ctx)->store, prefix, true);
 }
 
 struct visitor {

@@ -592,7 +592,7 @@ static void test_scan(void **state) {
     }
     assert_true(admits(
         (struct oc_write){.key = OC_SPAN_LIT("b/expired"), .stamp = 1, .expires_at_s = 1}, 0));
-    struct oc_scan *scan = oc_scan_new(r->s, oc_span_str(prefix));
+    struct oc_scan *scan = oc_scan_new(r->s, oc_span_str(prefix), false);
     prefix[0] = 'c';
     for (bool more = true; more; calls++) {
         unsigned before = visits[0];
