@@ -302,11 +302,16 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     if (!fresh || l->fallback) {
         return NULL;
     }
-    if (r->copied_generation != l->generation) {
+    bool stays = r->stop_by_ns == 0 && l->self != OC_NO_MEMBER;
+    /* This node defers offers until it has outdated. Two such nodes must not wait for each other.
+     */
+    bool outdates = stays && r->leftover_op == OC_ITEM_OUTDATE && !must_keep_leftovers(r);
+
+    if (r->copied_generation != l->generation && !outdates) {
         job->scanned = r->stats.pass_scanned = 0;
         return &copy;
     }
-    if (r->stop_by_ns != 0 || l->self == OC_NO_MEMBER) {
+    if (!stays) {
         return NULL;
     }
     if ((r->leftovers || r->leftover_op != 0) && !must_keep_leftovers(r)) {

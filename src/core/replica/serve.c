@@ -266,12 +266,14 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     bool news = since != OC_NOT_HELD && (!have || own.stamp < item->stamp ||
                                          (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
     bool outdates = item->kind != OC_COPY_VALUE || item->op == OC_ITEM_OUTDATE;
+    /* An earlier write may still be on its way to a new party. */
+    bool fences = item->op == OC_ITEM_OFFER && item->kind == OC_COPY_DELETED;
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
     if (item->op == OC_ITEM_OFFER &&
         (since == OC_NOT_HELD || (there && !have && own.stamp > item->stamp && is_outdating(r)))) {
         answer(ask, OC_ANSWER_LATER);
-    } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates))) {
+    } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || fences)) {
         ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
             fall_behind(r, false);
