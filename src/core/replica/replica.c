@@ -6,6 +6,7 @@
 #include "core/replica/state.h"
 
 #define REMOVE_AFTER_MS 600000u
+#define WRITE_TIME      (UINT64_C(10000000) << 8) /* the longest, in the unit of stamps */
 #define PENDING_MAX     (1u << 19)
 
 /* Our row for this run, from the journal's or as a new member's. */
@@ -360,11 +361,15 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
     }
     const struct oc_layout *l = oc_replica_layout(io);
 
-    if (l->steady || l->self == OC_NO_MEMBER || l->members[l->self].presence == OC_PRESENCE_READY ||
-        !r->env.peek(r->env.ctx, key, &copy) || copy.seq <= route->since) {
+    if (l->steady || l->self == OC_NO_MEMBER || !r->env.peek(r->env.ctx, key, &copy) ||
+        copy.seq <= route->since) {
         return OC_READ_MISS;
     }
-    if (copy.kind == OC_COPY_DELETED) {
+    /* A node that is READY may know a write by its hint while its coordinator is still at work. */
+    bool settled = l->members[l->self].presence == OC_PRESENCE_READY &&
+                   (l->factor < 3 || copy.stamp + WRITE_TIME < oc_clock_peek(r));
+
+    if (copy.kind == OC_COPY_DELETED || settled) {
         return OC_READ_MISS;
     }
     /* With majorities, a member that is up has the value; a miss would look like a lost write. */

@@ -154,6 +154,8 @@ static void on_result(void *arg, struct sim_result result) {
     struct operation *o = arg;
     const struct sim_request *q = &o->request;
     uint32_t traced = (uint32_t)sim.traced_key;
+    /* A rejoin leaves hints for all members. If they overflow, the writes under way fail. */
+    bool overflowed = sim.removed && sim.hint_bytes < 1u << 20 && result.stamp != 0;
 
     if (q->key == traced || (q->op == SIM_PURGE && sim.traced_key >= 0 &&
                              q->key % SIM_PREFIXES == traced % SIM_PREFIXES)) {
@@ -167,7 +169,7 @@ static void on_result(void *arg, struct sim_result result) {
         sim.writes += q->op != SIM_GET;
     } else if (result.code == OC_E_NOT_FOUND) {
         check_miss(o, result);
-    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node)) {
+    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node) || overflowed) {
         sim.errors++;
     } else {
         sim_fail(SIM_NO_ERROR, "%s of key %u from %.4f at %s failed on n%u: %s", names[q->op],
