@@ -71,6 +71,7 @@ def test_on_one_node(new_node, version):
     check_round_trip(Objects(node, node.http_port, version))
 
 
+@pytest.mark.cluster
 def test_through_a_cluster(replicas):  # noqa: F811
     nodes = replicas(3, 2).nodes
     wait_for(lambda: all(is_steady(n, 3) for n in nodes), 60, "all nodes to join")

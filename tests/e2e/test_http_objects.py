@@ -187,6 +187,7 @@ def test_conditional_writes(api, name):
 
 
 @pytest.mark.parametrize("version", PROTOCOLS)
+@pytest.mark.cluster
 def test_a_body_waits_while_another_node_is_asked_about_its_condition(replicas, version):  # noqa: F811
     nodes = replicas(2, 1).nodes
     wait_for(lambda: all(is_steady(n, 2) for n in nodes), 60, "both nodes to join")

@@ -111,6 +111,7 @@ def wait_until_steady(nodes):
     wait_for(lambda: all(is_steady(n, len(nodes)) for n in nodes), 90, "all nodes to catch up")
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("factor", [1, 2])
 def test_forwarded_replicated_hinted_and_moved(replicas, factor):  # noqa: F811
     r = replicas(2, factor)
