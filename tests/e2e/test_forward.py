@@ -174,6 +174,8 @@ def test_a_value_without_a_key_or_too_much_of_it_is_refused(ring):
         wait_for(lambda: any(n.metrics()["ocache_streams_active"] > 0 for n in ring.nodes), 30, "it is under way")
         future.cancel()
         never.set()
+    held = ("ocache_streams_active", "ocache_cluster_forward_used_bytes")
+    wait_for(lambda: not any(map(via.metrics().get, held)), 30, "the cancelled put to end")
     # Half of -buffer-memory is for all together: a fifth that holds 31 MiB finds no room.
     with Peer(via.grpc_port) as p:
         for stream in range(1, 11, 2):
