@@ -104,10 +104,11 @@ def test_the_debs_under_systemd(root, tmp_path):
     assert "\nall steps passed" in log, log[-8000:]
 
 
-def test_lintian_has_nothing_to_say(dist):
+def test_lintian_has_nothing_to_say(dist, tmp_path):
     debs = sorted(dist.glob("*.deb"))
     assert len(debs) == 7
-    run("lintian", "--fail-on", "error,warning", *debs)
+    env = os.environ | {"TMPDIR": str(tmp_path)}  # it leaves files there
+    run("lintian", "--fail-on", "error,warning", *debs, env=env)
 
 
 def test_wheels_need_no_other_package(root):
