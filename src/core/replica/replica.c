@@ -217,6 +217,9 @@ void oc_replica_stop(struct oc_replica *r, uint64_t timeout_ms) {
     if (r->self->row.role == OC_ROLE_REMOVED) {
         r->stop_by_ns = 1;
     }
+    if (r->self->row.role == OC_ROLE_JOINING) {
+        oc_self_changed(r); /* no member ends the join in the new view */
+    }
     unlock_and_wake(r);
 }
 

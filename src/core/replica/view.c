@@ -363,8 +363,8 @@ static void stop_or_resume(struct oc_replica *r, const struct poll *p, uint64_t 
     bool copied = presence == OC_PRESENCE_STOPPING && (r->hello_flags & OC_HELLO_COPIED) != 0;
     /* At factor 1, a node that is filling may already have the only copy of what it received. */
     bool spare = presence == OC_PRESENCE_FILLING &&
-                 (r->factor > 1 ||
-                  (r->self->row.role == OC_ROLE_JOINING && (p->all & OC_HELLO_COPIED) == 0));
+                 (r->factor > 1 || (r->self->row.role == OC_ROLE_JOINING && p->known &&
+                                    (p->all & OC_HELLO_COPIED) == 0));
     bool done = (copied || spare) && r->hand != OC_HAND_DUE && !p->owed;
 
     if (presence == OC_PRESENCE_STOPPED) {
@@ -409,7 +409,7 @@ static void update_flags(struct oc_replica *r) {
     bool copied = r->layout != NULL && r->copied_generation == r->layout->generation;
     uint64_t flags = (copied && !r->layout_due ? OC_HELLO_COPIED : 0) |
                      (r->stats.hints == 0 ? OC_HELLO_QUIET : 0) |
-                     (copied && r->layout->all_up ? OC_HELLO_ALL_UP : 0);
+                     (copied && r->layout->all_up && r->stop_by_ns == 0 ? OC_HELLO_ALL_UP : 0);
 
     if ((flags & ~r->hello_flags) != 0) {
         oc_lease_greet_all(r);

@@ -99,7 +99,7 @@ enum oc_hello_flags {
     OC_HELLO_QUIET = 4,    /* has no hints at all */
     OC_HELLO_NO_OWNER = 8, /* it is joining, or has left */
     OC_HELLO_CUT_OFF = 16, /* its own hellos do not reach the receiver, so it grants no lease */
-    OC_HELLO_ALL_UP = 32,  /* so its pass has left no member out */
+    OC_HELLO_ALL_UP = 32,  /* its pass has left no member out, and it is not stopping */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
