@@ -244,7 +244,7 @@ static uint32_t add_owners(struct walk *w, struct oc_plan *p, uint32_t want, enu
              count < want && count - first < l->zones && (member = walk_at(w, i)) != OC_NO_MEMBER;
              i++) {
             const struct oc_layout_member *m = &l->members[member];
-            bool taken = m->role == except || (oc_plan_bit(p, member) & bits) != 0;
+            bool taken = m->role == except || m->newcomer || (oc_plan_bit(p, member) & bits) != 0;
 
             for (uint32_t z = first; z < count; z++) {
                 taken = taken || zones[z] == m->seat->zone_key;

@@ -46,10 +46,10 @@ struct oc_layout_member {
     struct oc_seat *seat;
     enum oc_role role;
     enum oc_presence_state presence;
-    bool up;          /* it answers us and has not stopped */
-    bool voter;       /* it counts for majorities */
-    bool replaces;    /* as in struct oc_row */
-    uint64_t session; /* changes when it comes up: connect anew */
+    bool up;                 /* it answers us and has not stopped */
+    bool voter;              /* it counts for majorities */
+    bool replaces, newcomer; /* as in struct oc_row */
+    uint64_t session;        /* changes when it comes up: connect anew */
     /* Of a member that is down: */
     uint64_t lease_ends_ns; /* the read lease that we gave it */
     uint64_t doubt_seq;     /* it may have hints for our entries up to this sequence number */

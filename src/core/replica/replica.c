@@ -25,6 +25,7 @@ static int start_self(struct oc_replica *r, const struct oc_replica_config *cfg)
     if (!known) {
         row.birth = oc_clock_read(r);
         row.voter = true;
+        row.newcomer = cfg->empty;
         /* Values from before replication have one copy. */
         r->factor = cfg->empty ? cfg->factor : 1;
     }

@@ -164,6 +164,7 @@ void oc_self_fall_behind(struct oc_replica *r, enum oc_presence_state presence) 
 void oc_self_rejoin(struct oc_replica *r) {
     r->self->row.birth = oc_clock_read(r);
     r->self->row.role = OC_ROLE_JOINING;
+    r->self->row.newcomer = true;
     r->distrust_seq = r->env.newest_seq(r->env.ctx);
     r->leftover_op = OC_ITEM_OUTDATE;
     r->stats.rejoins++;

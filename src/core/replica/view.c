@@ -105,6 +105,7 @@ static void describe_member(struct oc_replica *r, struct oc_fellow *f, uint64_t 
         .up = oc_is_up(f),
         .voter = f->row.voter && !f->timed_out,
         .replaces = f->row.replaces != 0,
+        .newcomer = f->row.newcomer != 0 && f->row.role == OC_ROLE_JOINING,
         .session = f->session,
     };
     oc_ref_get(&f->seat->ref);
@@ -288,8 +289,9 @@ static struct poll take_poll(const struct oc_replica *r) {
         p.all &= f->flags;
         p.others++;
         p.takers += f->row.presence != OC_PRESENCE_STOPPING;
-        p.complete = p.complete && (f->row.presence == OC_PRESENCE_READY ||
-                                    f->row.presence == OC_PRESENCE_FILLING);
+        p.complete =
+            p.complete && !f->row.newcomer &&
+            (f->row.presence == OC_PRESENCE_READY || f->row.presence == OC_PRESENCE_FILLING);
         p.owed = p.owed || f->hint_count > 0;
         p.first_returning = p.first_returning && (f->row.voter || f->seat->key > r->key);
     }
@@ -330,6 +332,12 @@ static void complete_changes(struct oc_replica *r, const struct poll *p) {
 static void catch_up(struct oc_replica *r, const struct poll *p) {
     struct oc_row *row = &r->self->row;
 
+    /* Before this, a member might have completed changes for which we would take the copies. */
+    if (row->newcomer) {
+        row->newcomer = false;
+        oc_self_changed(r);
+        return;
+    }
     /* Members that return vote again one at a time, so that they never form a majority that the
      * voters have not heard of. */
     if (!row->voter &&

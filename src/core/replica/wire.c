@@ -50,6 +50,7 @@ static const struct field row_fields[] = {
     NUMBER(oc_row, handed, 1),
     NUMBER(oc_row, doubted, 1),
     NUMBER(oc_row, replaces, 1),
+    NUMBER(oc_row, newcomer, 1),
 };
 static const struct field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),

@@ -77,6 +77,7 @@ struct oc_row {
     uint64_t handed;   /* STOPPED, and all its hints are with other members */
     uint64_t doubted;  /* journal only: it may have recorded hints for us since */
     uint64_t replaces; /* FILLING, after a member of its zone was removed */
+    uint64_t newcomer; /* JOINING, and no future owner until every member knows of it */
 };
 
 /* Request and response of Hello. Rows follow as field OC_ROWS_FIELD, in requests only. */
