@@ -124,6 +124,7 @@ static uint32_t count_zones(const struct oc_layout *l) {
 
 int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
     bool same_seats = before != NULL && before->count == l->count;
+    bool has_owners = false;
 
     l->steady = l->factor == l->next_factor;
     l->all_up = true;
@@ -133,10 +134,15 @@ int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
 
         l->steady = l->steady && m->up && m->voter && m->role == OC_ROLE_FULL &&
                     m->presence == OC_PRESENCE_READY;
+        has_owners = has_owners || m->role != OC_ROLE_JOINING;
         l->all_up = l->all_up && m->up;
         l->cut_off = !m->up && m->presence != OC_PRESENCE_STOPPED ? m->seat->key : l->cut_off;
         l->epoch += m->up ? m->seat->key : 0;
         same_seats = same_seats && before->members[i].seat == m->seat;
+    }
+    /* In a new cluster the future owners serve, so they must not change as they get known. */
+    for (uint32_t i = 0; i < l->count && !has_owners; i++) {
+        l->members[i].newcomer = false;
     }
     l->zones = count_zones(l);
     if (!same_seats) {
