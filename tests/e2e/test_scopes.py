@@ -8,6 +8,7 @@ import urllib.parse
 from pathlib import Path
 
 import grpc
+import h2raw
 import pytest
 from cluster import LONG_LEASE, Member, free_ports
 from harness import ROOT, Node, run, stubs, wait_for
@@ -209,6 +210,28 @@ def test_keys(server, area):
                     status = ask(server, token, verb, path, body)[0]
                     assert status < 300 if allowed else status == 403, (token, verb, path, status)
                     now = check_effect(key, now, allowed and right == "write", (token, verb, path))
+
+
+@pytest.mark.parametrize("method", ["Put", "PutObject"])
+def test_a_put_whose_first_message_comes_in_pieces(server, method):
+    """Its key may follow the value, or occur twice."""
+    own, foreign = f"a/pieces-{method}", f"b/pieces-{method}"
+    a, b = (h2raw.field(1, key.encode()) for key in (own, foreign))
+    value = h2raw.field(3, bytes(30_000))
+
+    def send(token, message):
+        with h2raw.Peer(server.grpc_port) as peer:
+            peer.call(1, CACHE + method, message, extra=[("authorization", f"Bearer {token}")])
+            return peer.answer(1, 120).status
+
+    with server.client() as c:
+        for token in ("reader", "a-writer"):
+            assert [send(token, b + value), send(token, value + b)] == [DENIED.value[0]] * 2
+        assert send("a-writer", a + value + b) == grpc.StatusCode.INVALID_ARGUMENT.value[0]
+        assert state(c, own)[0] == state(c, foreign)[0] == grpc.StatusCode.NOT_FOUND
+        for message in (a + value, value + a):
+            before = state(c, own)
+            assert send("a-writer", message) == 0 and state(c, own) != before
 
 
 def test_all_other_methods(server):

@@ -2,8 +2,9 @@
  * is held back while the operation asks for a pause.
  *
  * Key and time to live are those of the first message, in which they may follow the value. A single
- * node stores the value meanwhile. In a cluster the key decides where the value goes, so a value in
- * front of it is kept in forwarding buffers until the message ends. */
+ * node stores the value meanwhile. In a cluster the key decides where the value goes, and a token's
+ * scope whether it may be stored; then a value in front of the key is kept in forwarding buffers
+ * until the message ends. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -42,6 +43,11 @@ static struct oc_op_result respond(struct oc_op *op, const struct oc_op_result *
 
 static bool peer_asks(const struct oc_grpc_call *c, const char *header) {
     return c->op.w->routes != NULL && oc_call_header(c->call, header).len > 0;
+}
+
+/* Otherwise the put goes straight to the local store, past the guard and routing of svc->ops. */
+static bool needs_key_first(const struct oc_grpc_call *c) {
+    return c->op.w->svc->cluster || c->op.grant != NULL;
 }
 
 /* ---- a put's buffers ---- */
@@ -206,7 +212,7 @@ static int data_piece(void *user, struct oc_span piece) {
 static int first_message_ended(struct oc_grpc_call *c) {
     const struct oc_grpc_put *p = &c->put;
 
-    if (!p->started || !c->op.w->svc->cluster) {
+    if (!p->started || !needs_key_first(c)) {
         return take_key(c);
     }
     /* No get would look for another key where this one went. */
@@ -242,7 +248,7 @@ static int take_piece(struct oc_grpc_call *c, struct oc_span bytes, uint64_t mes
     struct oc_grpc_put *p = &c->put;
     struct oc_svc *s = c->op.w->svc;
 
-    if (!p->started && !s->cluster) {
+    if (!p->started && !needs_key_first(c)) {
         p->started = true;
         oc_local_put_unnamed(&c->op, &p->meta);
     }
