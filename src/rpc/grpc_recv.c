@@ -541,7 +541,8 @@ void server_call_data(struct oc_call *call, struct oc_span bytes, bool last) {
     if (call->http != NULL) {
         server_http_call_data(call, bytes);
     } else if (call->started) {
-        feed(call, bytes, last);
+        /* `last` is a flag of the frame, which may arrive in parts. */
+        feed(call, bytes, last && call->conn->frame_left == 0);
     } else if (call->plain && !call->finished && call->received > SERVER_BODY_MAX) {
         serve_h2(call, true);
     }

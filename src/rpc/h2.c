@@ -108,9 +108,12 @@ static int give_up(struct server_conn *conn) {
 /* ---- receiving ---- */
 
 static int on_begin_frame(nghttp2_session *session, const nghttp2_frame_hd *hd, void *user) {
+    struct server_conn *conn = user;
+
     (void)session;
+    conn->frame_left = (uint32_t)hd->length;
     /* nghttp2 keeps the debug data of a GOAWAY until it is complete, whatever its length. */
-    return hd->type == NGHTTP2_GOAWAY && hd->length > SERVER_GOAWAY_MAX ? give_up(user) : 0;
+    return hd->type == NGHTTP2_GOAWAY && hd->length > SERVER_GOAWAY_MAX ? give_up(conn) : 0;
 }
 
 static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame, void *user) {
@@ -164,9 +167,11 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, nghtt
 
 static int on_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, const uint8_t *data,
                    size_t len, void *user) {
-    struct oc_call *call = find_call(user, stream_id);
+    struct server_conn *conn = user;
+    struct oc_call *call = find_call(conn, stream_id);
 
     (void)session;
+    conn->frame_left -= (uint32_t)len;
     if (call != NULL) {
         server_call_data(call, oc_span(data, len), (flags & NGHTTP2_FLAG_END_STREAM) != 0);
     }

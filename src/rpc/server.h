@@ -86,7 +86,7 @@ bool oc_call_send_copy(struct oc_call *call, struct oc_span message);
  * Before half-close: the request side is reset with NO_ERROR as gRPC servers do. */
 void oc_call_finish(struct oc_call *call, int code, struct oc_span message);
 bool oc_call_finished(const struct oc_call *call);
-/* Within `piece`: these bytes end a message, and came in the frame that ends the request. */
+/* Within `piece`: true only if these bytes end a message and the request. */
 bool oc_call_is_last_piece(const struct oc_call *call);
 /* PIECES: give n received bytes' window back. */
 void oc_call_consumed(struct oc_call *call, size_t n);

@@ -226,6 +226,7 @@ struct server_conn {
 
     uint32_t service_number; /* oc_call_connection_number */
     int32_t head_stream;     /* whose head head_ns is about */
+    uint32_t frame_left;     /* bytes of the DATA frame that are still to come, with its padding */
     uint8_t sniffed[24];
     uint8_t sniffed_len;
 

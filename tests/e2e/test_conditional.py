@@ -2,6 +2,7 @@
 
 import time
 
+import h2raw
 import pytest
 from cluster import LONG_LEASE, Member, all_see, free_ports
 from harness import Node, error_of, pattern, wait_for
@@ -275,6 +276,25 @@ def test_bad_requests_are_refused_and_write_nothing(node, key):
         large = pb.MultiPutRequest(puts=[{"header": header, "chunk": bytes(16 << 20)}])
         assert code_of(w.stub.MultiPut, large, timeout=120) == Code.RESOURCE_EXHAUSTED
         assert w.get(key) is None
+
+
+@pytest.mark.parametrize("service", ["cache.CacheService", "ocache.v1.Objects"])
+def test_a_pause_between_two_messages_of_the_last_frame_does_not_end_a_put(new_node, service):
+    node, data = new_node("-workers", "1"), pattern(40_000)
+    key, chunk = h2raw.field(1, b"k"), 3
+    if service == "ocache.v1.Objects":
+        key, chunk = h2raw.field(1, key), 2
+    first = h2raw.grpc_message(key + h2raw.field(chunk, data))
+    second = h2raw.grpc_message(h2raw.field(chunk, b"end"))
+    with h2raw.Peer(node.grpc_port) as peer, node.client() as c:
+        peer.read(lambda: peer.acks, 120, "the settings")
+        peer.call(1, f"/{service}/Put", end=False)
+        peer.send(h2raw.frame(h2raw.DATA, h2raw.END_STREAM, 1, first, len(first + second)))
+        for _ in range(3):  # the only worker reads the first message meanwhile
+            assert c.find("k") is None
+        peer.send(second)
+        assert peer.answer(1, 120).status == 0
+        assert c.get("k") == data + b"end"
 
 
 def test_a_large_value_keeps_its_file_until_it_is_gone(new_node):
