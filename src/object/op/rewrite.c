@@ -101,6 +101,13 @@ static void on_read(struct oc_op *get, const struct oc_op_result *result) {
     }
 }
 
+/* Then a conditional write that won the race would have found no key. */
+static bool ends_now(const struct rewrite *r) {
+    uint32_t expiry_s = oc_op_expiry_s(r->get.w, &r->meta);
+
+    return expiry_s != 0 && expiry_s <= oc_objects_time_s(r->get.w->svc->cfg.objects);
+}
+
 static void on_stat(struct oc_op *get, const struct oc_op_value *value) {
     struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
 
@@ -112,6 +119,8 @@ static void on_stat(struct oc_op *get, const struct oc_op_value *value) {
         refuse(r, OC_E_PRECONDITION, oc_op_unmet(get->w, &r->meta));
     } else if (oc_op_expiry_s(get->w, &r->meta) == value->expires_at_s) {
         end(r, &(struct oc_op_result){.version = value->version});
+    } else if (r->attempts == ATTEMPTS && ends_now(r)) {
+        refuse(r, OC_E_UNAVAILABLE, "the key is written all the time: try again");
     } else if (r->attempts++ == ATTEMPTS) {
         /* The key is written all the time. This change counts as made just before the last of those
          * writes, which has replaced the expiry again. */

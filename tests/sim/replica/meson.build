@@ -4,11 +4,6 @@ replica_sim_sources = files('main.c', 'model.c', 'network.c', 'node.c', 'peers.c
 replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_dep], 'link_args': '-Wl,-z,muldefs'}
 sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim)
 test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
-# Seeds that found bugs which no script plays.
-foreach seed : ['124', '160', '164', '413', '544', '598', '618', '667', '1032', '1317', '1520', '2020', '2353', '2588', '3042', '3482', '3699']
-  test('simulator of replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'], suite: 'unit',
-    timeout: 240)
-endforeach
 test('replication: situations that went wrong', sim_replica, args: ['--scripts', '--seeds', '2'], suite: 'unit', timeout: 240)
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)

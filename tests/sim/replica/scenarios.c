@@ -436,6 +436,28 @@ static void restart_among_late_writes(void) {
     }
 }
 
+static void join_while_seen_as_down(void) {
+    const struct oc_layout *l;
+
+    start(&sim.nodes[0]);
+    do {
+        sim_world_run(1);
+        l = oc_replica_layout(&sim.nodes[1].worker);
+    } while (l->count < 2 || l->members[1 - l->self].newcomer);
+    sim.errors_until_ns = ALWAYS;
+    sim.blocked[1][0] = true;
+    sim_world_run(2500);
+}
+
+static void evict_during_a_split(void) {
+    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    sim.evicts = sim.expires = true;
+    sim.cut[1][2] = sim.cut[2][1] = true;
+    sim_world_run(15000);
+    sim.idle = true;
+    sim_world_run(90000); /* until the store has forgotten what it evicted */
+}
+
 static const struct script {
     void (*run)(void);
     uint32_t factor, nodes;
@@ -448,6 +470,8 @@ static const struct script {
     {step_clocks_forward, 3, 3},
     {purge_without_a_majority, 5, 2},
     {restart_among_late_writes, 3, 3},
+    {join_while_seen_as_down, 2, 1},
+    {evict_during_a_split, 1, 2},
 };
 
 /* ---- one seed ---- */

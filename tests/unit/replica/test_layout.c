@@ -167,12 +167,38 @@ static void held_ranges(void **state) {
     oc_ref_put(&l->ref);
 }
 
+/* The removed member was in zone x and came before a, so b has the values and a does not. */
+static void an_old_owner_serves_after_a_removal(void **state) {
+    struct oc_layout *l = make(2, "FFFF", "xyxy");
+    struct oc_plan plan;
+
+    (void)state;
+    l->members[0].replaces = l->members[2].replaces = true;
+    oc_layout_plan(l, 50, &plan);
+    assert_parties(&plan, plan.owners, "ab");
+    assert_int_equal(plan.primary, 1);
+    oc_ref_put(&l->ref);
+}
+
+static void a_newcomer_displaces_no_future_owner(void **state) {
+    struct oc_layout *l = make(1, "LJR", "");
+    struct oc_plan plan;
+
+    (void)state;
+    l->members[1].newcomer = true;
+    oc_layout_plan(l, 50, &plan);
+    assert_parties(&plan, plan.future, "c");
+    oc_ref_put(&l->ref);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(parties_and_primary),
         cmocka_unit_test(majorities),
         cmocka_unit_test(a_join_needs_both_majorities),
         cmocka_unit_test(held_ranges),
+        cmocka_unit_test(an_old_owner_serves_after_a_removal),
+        cmocka_unit_test(a_newcomer_displaces_no_future_owner),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
