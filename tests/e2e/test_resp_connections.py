@@ -269,6 +269,12 @@ def test_tokens(new_node, tmp_path):
         nobody.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$20000\r\n")
         assert nobody.rest() == b"-ERR Protocol error: unauthenticated bulk length\r\n"
 
+        with Conn(n.resp_port) as late:  # the limit also holds after a value that is discarded
+            late.send(b"*4\r\n$3\r\nSET\r\n$1\r\nb\r\n$9000\r\n")
+            assert late.read().startswith("NOAUTH")
+            late.send(bytes(9000) + b"\r\n$20000\r\n")
+            assert late.read() == "ERR Protocol error: unauthenticated bulk length"
+
         tokens.write_text("full\nteam read\n")
         n.signal(signal.SIGHUP)
         wait_for(lambda: codes(reader, "GET b") == "NOAUTH", what="the reload")

@@ -117,7 +117,7 @@ static enum step step_partial(struct oc_resp_conn *c, struct oc_span *in,
                               const struct oc_resp_frame *frame) {
     uint64_t needed = frame->open_len > 0 ? frame->len + frame->open_len : in->len;
 
-    if (!oc_resp_authenticated(c) && !c->streaming && needed > INPUT_SMALL) {
+    if (!oc_resp_authenticated(c) && needed > INPUT_SMALL) {
         give_up(c, OC_SVC_RESP_PROTOCOL, "unauthenticated bulk length");
     } else if (frame->open_len > STREAM_MIN && !c->streaming && oc_resp_streams_next(c, frame)) {
         if (!oc_resp_stream_begin(c, frame)) {
