@@ -118,6 +118,16 @@ def test_a_failed_download_leaves_the_old_file(cli, client, key, tmp_path):
         assert files_in(tmp_path) == {"file": b"old"}
 
 
+def test_a_replaced_file_keeps_its_permissions(cli, client, key, tmp_path):
+    client.put(key + "file", b"new")
+    file = tmp_path / "file"
+    for args in (["-r", f"ocache:{key}", tmp_path], [f"ocache:{key}file", file]):
+        file.write_bytes(b"old")
+        file.chmod(0o700)
+        cli.ok("cp", *args)
+        assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"new", 0o700)
+
+
 def test_ctrl_c_stores_nothing(cli, client, key, tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with cli.start("cp", tmp_path / "pipe", f"ocache:{key}k", stdout=subprocess.PIPE) as process:
