@@ -12,6 +12,8 @@ _claims = []
 
 # For tests that expect no failover: a node is down after half of this, which no stall of a busy machine reaches.
 LONG_LEASE = ("-lease-duration", "8s")
+# For tests in which no node fails: no pause of the machine makes one count as down.
+LONGEST_LEASE = ("-lease-duration", "60s")
 
 
 def release_ports():

@@ -12,7 +12,7 @@ import kubernetes_validate
 import pytest
 import yaml
 from certs import Certificates
-from cluster import LONG_LEASE, free_ports
+from cluster import LONGEST_LEASE, free_ports
 from harness import ROOT, Node, wait_for
 
 DEPLOY = Path(ROOT, "deploy")
@@ -135,7 +135,7 @@ def test_nodes_with_all_secrets_form_a_cluster(tmp_path):
         text = re.sub(r"-(disk|listen-\w+|advertise-addr)=\S+", "", text)
         text = text.replace("=:7000", f"={gossip[i]}")
         text = text.replace("ocache-nodes:7000", ",".join(gossip)).replace("$(POD_NAMESPACE)", "ns")
-        return Node(tmp_path / f"n{i}", *text.split(), *LONG_LEASE, env=os.environ | env)
+        return Node(tmp_path / f"n{i}", *text.split(), *LONGEST_LEASE, env=os.environ | env)
 
     def ask(n, verb, path, body=None, token="secret"):
         connection = http.client.HTTPSConnection(n.host, n.http_port, timeout=60, context=tls)

@@ -33,7 +33,8 @@ def test_three_nodes(tmp_path):
         assert cli.ok("mget", *keys).count(b"ring/") == 2 * len(keys)
         nodes_info = json.loads(cli.ok("info", "--json"))
         assert [n["id"] for n in nodes_info] == ["node1", "node2", "node3"]
-        assert sum(n["keys"] for n in nodes_info) == len(keys)
+        # A node that still joins may have a second copy for a moment.
+        wait_for(lambda: sum(n["keys"] for n in json.loads(cli.ok("info", "--json"))) == len(keys))
         assert "cluster drain --addr HOST:PORT" in cli.fails("cluster", "drain", "node3")
 
         owner = cli.ok("cluster", "owner", keys[0]).decode().splitlines()[1]

@@ -4,7 +4,7 @@ import time
 
 import h2raw
 import pytest
-from cluster import LONG_LEASE, Member, all_see, free_ports
+from cluster import LONGEST_LEASE, Member, all_see, free_ports
 from harness import Node, error_of, pattern, wait_for
 from writes import Code, Counters, Writer, at_once, code_of, is_steady
 
@@ -15,8 +15,8 @@ SIZES = [0, 100, 100_000, 1_500_000]
 DEFAULT_TTL_S = 100_000
 CLUSTERS = {
     "ring": ("-rejoin", "keep"),
-    "factor1": ("-replication-factor", "1", *LONG_LEASE),
-    "factor3": ("-replication-factor", "3", *LONG_LEASE),
+    "factor1": ("-replication-factor", "1", *LONGEST_LEASE),
+    "factor3": ("-replication-factor", "3", *LONGEST_LEASE),
 }
 COMMON = ("-workers", "2", "-ttl", str(DEFAULT_TTL_S))
 

@@ -5,7 +5,7 @@ import http.client
 import json
 
 import pytest
-from cluster import LONG_LEASE
+from cluster import LONG_LEASE, LONGEST_LEASE
 from harness import CHUNK, pattern, stubs, wait_for
 from test_replication import objects, replicas  # noqa: F401 (replicas is a fixture)
 from writes import Writer, is_steady
@@ -115,7 +115,7 @@ def wait_until_steady(nodes):
 @pytest.mark.cluster
 @pytest.mark.parametrize("factor", [1, 2])
 def test_forwarded_replicated_hinted_and_moved(replicas, factor):  # noqa: F811
-    r = replicas(2, factor, *LONG_LEASE)
+    r = replicas(2, factor, *(LONGEST_LEASE if factor == 1 else LONG_LEASE))
     first, second = r.nodes
     wait_until_steady(r.nodes)
     r.values = {key: value for key, (value, _) in VALUES.items()}

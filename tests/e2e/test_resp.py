@@ -8,10 +8,11 @@ import time
 
 import pytest
 import redis
-from cluster import LONG_LEASE, Member, all_see, free_ports, stop_all
+from cluster import LONGEST_LEASE, Member, all_see, free_ports, stop_all
 from golang import go_install
 from harness import ROOT, Node, http_get, pattern, wait_for
 from resp import PORT, TIMEOUT_S, Conn, Error, encode, valkey
+from writes import is_steady
 
 CLUSTERS = {"ring": ("-rejoin", "keep"), "replicas": ("-replication-factor", "2")}
 
@@ -26,7 +27,7 @@ def nodes(request, tmp_path_factory):
         made = [Node(tmp, *PORT)]
     else:
         ports = free_ports(3)
-        args = (*PORT, *LONG_LEASE, "-workers", "1", *CLUSTERS[request.param])
+        args = (*PORT, *LONGEST_LEASE, "-workers", "1", *CLUSTERS[request.param])
         made = [
             Member(tmp / str(p), f"n{p}", p, [o for o in ports if o != p], *args) for p in ports
         ]
@@ -37,6 +38,11 @@ def nodes(request, tmp_path_factory):
             wait_for(n.ready, 90, "readiness")
         if len(made) > 1:
             all_see(made, active=len(made))
+            for n in made:  # This connects it to the others, which can time out during a pause.
+                with Conn(n.resp_port) as conn:
+                    wait_for(lambda conn=conn: conn("DBSIZE") == 0, 90, "all nodes to answer")
+        if request.param == "replicas":
+            wait_for(lambda: all(is_steady(n, 3) for n in made), 90, "all nodes to join")
         yield made
         stop_all(made)
     finally:

@@ -83,9 +83,14 @@ def test_many_pipelines_share_few_buffers(new_node):
 
     def work(name):
         keys = [f"{name}/{i}" for i in range(len(values))]
-        with Conn(n.resp_port) as c:
-            sets = [("SET", k, v) for k, v in zip(keys, values, strict=True)]
-            replies = [*c.pipeline(sets), *c("MGET", *keys)]
+        sets = [("SET", k, v) for k, v in zip(keys, values, strict=True)]
+        try:
+            with Conn(n.resp_port) as c:
+                replies = [*c.pipeline(sets), *c("MGET", *keys)]
+        except (ConnectionError, AssertionError):
+            if closed(n, "stalled") or closed(n, "read_failed"):  # during a long pause
+                return False
+            raise
         # After a long pause of the machine, a wait for a buffer may end in this error.
         if not any("no buffer is free" in r for r in replies if isinstance(r, Error)):
             assert replies == ["OK"] * len(values) + values
@@ -172,9 +177,8 @@ def test_a_damaged_value_is_never_completed(new_node):
 
 
 def test_limits_of_values_memory_and_connections(new_node):
-    n = new_node(
-        *PORT, "-max-value-size", "1KiB", "-receive-memory", "1MiB", "-max-connections", "8"
-    )
+    limits = ("-max-value-size", "1KiB", "-receive-memory", "1MiB", "-max-connections", "8")
+    n = new_node(*PORT, *limits, "-workers", "1")  # it frees the memory before it serves metrics
     with contextlib.ExitStack() as stack:
         c, *others = (stack.enter_context(Conn(n.resp_port)) for _ in range(8))
         assert [o("PING") for o in others] == ["PONG"] * 7

@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import h2raw
 import pytest
-from cluster import LONG_LEASE, Member, free_ports
+from cluster import LONGEST_LEASE, Member, free_ports
 from harness import ROOT, Node, run, stubs, wait_for
 
 # Nodes must not show each other the first line.
@@ -66,7 +66,7 @@ def server(request, tmp_path_factory):
             args += ["-rejoin", "sync", "-replication-factor", "2"]
         ports = free_ports(2)
         nodes = [
-            Member(tmp / f"n{i}", f"n{i}", ports[i], [ports[1 - i]], *LONG_LEASE, *args)
+            Member(tmp / f"n{i}", f"n{i}", ports[i], [ports[1 - i]], *LONGEST_LEASE, *args)
             for i in (0, 1)
         ]
     try:
