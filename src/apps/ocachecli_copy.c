@@ -370,6 +370,10 @@ int cli_copy(struct cli *cli) {
         fprintf(stderr, "Error: one argument must be a path and the other " SCHEME "KEY\n");
         return CLI_FAILED;
     }
+    if (strcmp(cli->args[to_key != NULL ? 0 : 1], "-") == 0) {
+        fprintf(stderr, "Error: for standard input and output, use 'put' and 'get'\n");
+        return CLI_FAILED;
+    }
     if (cli_connect(cli, 0) != 0) {
         return CLI_FAILED;
     }

@@ -63,6 +63,7 @@ def test_one_file(cli, client, key, tmp_path):
     assert "No such file" in cli.fails("cp", f"ocache:{key}b", f"{tmp_path}/none/")
     assert "No such file" in cli.fails("cp", tmp_path / "none", f"ocache:{key}")
     assert "add --recursive" in cli.fails("cp", tmp_path, f"ocache:{key}")
+    assert "use 'put' and 'get'" in cli.fails("cp", f"ocache:{key}b", "-")
     for pair in (("a", "b"), ("ocache:a", "ocache:b"), ("ocache:a", "")):
         assert "must be a path" in cli.fails("cp", *pair)
     assert files_in(tmp_path) == dict.fromkeys(["a.bin", "b", "c"], value)

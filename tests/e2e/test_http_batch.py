@@ -102,6 +102,8 @@ def test_a_bad_request_writes_nothing_and_names_its_fault(new_node):
         assert text in unary_error(api("POST", "/v1/batch/put", data=body), 400, 3)
     assert "at most 1000" in unary_error(batch(api, "delete", {"keys": ["k"] * 1001}), 400, 3)
     unary_error(batch(api, "put?ttl=5", {"objects": [put("k", b"v")]}), 400, 3)
+    body = json.dumps({"objects": [put("k", b"v")]}).encode()
+    unary_error(api("POST", "/v1/batch/put", data=body, headers={"Origin": "null"}), 403, 7)
     for _ in range(3):
         unary_error(api("POST", "/v1/batch/get", data=b" " * ((4 << 20) + 1)), 413, 8)
     assert api("GET", "/v1/objects").json()["keys"] == []

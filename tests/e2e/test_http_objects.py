@@ -185,6 +185,8 @@ def check_conditions(api, key, value):
 def test_conditional_writes(api, name):
     check_conditions(api, name, b"new")
     unary_error(api.ask("PUT", name, b"v", If_None_Match=", ".join([OTHER] * 8)), 400, 3)
+    unary_error(api("PUT", f"/v1/objects/{name}", "-H", "If-Match;", data=b"v"), 400, 3)
+    unary_error(api("DELETE", f"/v1/objects?prefix={name}", headers={"If-Match": OTHER}), 400, 3)
 
 
 @pytest.mark.parametrize("version", PROTOCOLS)

@@ -184,3 +184,25 @@ def test_running_without_replication_removes_the_journal(replicas):
     node.args += ["-rejoin", "keep"]
     node.start()
     assert not os.path.exists(journal)
+
+
+@pytest.mark.faults
+def test_a_node_whose_id_is_taken_serves_no_old_value(replicas):
+    r = replicas(3, 2)
+    one, _, three = r.nodes
+    r.write(one, count=60)
+    r.wait_for_copies(r.nodes, 2)
+    twin = r.add("-node-id", three.node_id)
+    wait_for(lambda: "joined with this node's id" in three.log(), 60, "the warning")
+    with three.client() as c:
+        assert error_of(lambda: c.get("k/0004"))[0] == grpc.StatusCode.UNAVAILABLE
+    twin.kill()
+
+    def serves():
+        try:
+            r.check(three)
+        except (AssertionError, grpc.RpcError):
+            return False
+        return True
+
+    wait_for(serves, 120, "the first process to serve again")

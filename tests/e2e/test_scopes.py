@@ -317,6 +317,7 @@ def test_denials_are_counted(server):
         ("secret1 secret2", "line 2: word 2 is not read, write, metrics, admin or prefix=TEXT"),
         ("secret1 read,write", "word 2 is not"),
         ("secret1 # read", "before the comment"),
+        ("secret1 read prefix=a write prefix=b", "all rights apply to all prefixes"),
         ("secret1 prefix=a", "a prefix needs read or write"),
         ("secret1 admin prefix=a", "excludes admin"),
         ("secret1 read prefix=", "a prefix is empty"),
@@ -327,7 +328,7 @@ def test_denials_are_counted(server):
         ("secret1 read prefix=" + "a" * 256, "255 bytes"),
         ("secret0 read", "repeats a token with another scope in line 2"),
     ],
-    ids=range(12),
+    ids=range(13),
 )
 def test_a_scope_that_is_not_understood_is_refused(tmp_path, line, says):
     tokens = token_file(tmp_path, f"secret0\n{line}\n")

@@ -84,6 +84,11 @@ int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *
     for (unsigned n = 2; word.len > 0 && word.p[0] != '#'; n++, word = next_word(&words)) {
         unsigned rights = rights_named(word);
 
+        if (rights != 0 && grant.prefix_count > 0 && grant.rights != 0) {
+            return oc_error_set(
+                err, OC_E_INVALID,
+                "all rights apply to all prefixes: write the rights first, or use two tokens");
+        }
         if (rights != 0) {
             grant.rights |= (uint8_t)rights;
         } else if (word.len < skip ||

@@ -84,7 +84,7 @@ struct oc_layout {
     bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
-    bool too_few;     /* fewer members are up than the configured minimum */
+    bool too_few;     /* fewer members are up than the configured minimum, or another has our id */
     uint64_t cut_off; /* the seat key of a member that is down and may be serving; 0: none */
     struct oc_token_table *tokens;
     struct oc_held_range *held;

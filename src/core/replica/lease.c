@@ -57,6 +57,7 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
         .flags = flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
                  (to->failed ? OC_HELLO_CUT_OFF : 0) |
                  (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
+        .to_birth = oc_is_member(to) ? to->row.birth : 0,
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
 }
@@ -196,6 +197,23 @@ static void resolve_removal(struct oc_replica *r, const struct oc_fellow *f,
     }
 }
 
+/* The members take a later process for this node, and no longer tell it of their writes. It serves
+ * nothing, and joins again once they cannot reach that process. */
+static void resolve_twin(struct oc_replica *r, const struct oc_fellow *f,
+                         const struct oc_hello *h) {
+    if (h->to_birth <= r->self->row.birth) {
+        return;
+    }
+    if ((h->flags & OC_HELLO_CUT_OFF) != 0) {
+        oc_self_rejoin(r);
+    } else if (h->to_birth > r->usurper_birth) {
+        r->env.event(r->env.ctx, true,
+                     "a later process has joined with this node's id; not serving", f->seat->id);
+        r->usurper_birth = h->to_birth;
+        r->layout_due = true;
+    }
+}
+
 static void adopt_factor(struct oc_replica *r, const struct oc_hello *h) {
     if (h->factor_epoch > r->factor_epoch ||
         (h->factor_epoch == r->factor_epoch && h->factor < r->factor)) {
@@ -214,6 +232,7 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
         f->acked_changes = f->asked_changes = f->heard_clock = 0;
     }
     f->legacy = false;
+    resolve_twin(r, f, h);
     resolve_removal(r, f, h);
     if (h->clock < f->heard_clock) {
         return; /* overtaken by a later message */

@@ -95,10 +95,11 @@ struct oc_replica {
     struct oc_layout *layout;
     struct oc_held_range *loaded_held; /* until there is a layout */
     uint32_t loaded_count;
-    uint64_t distrust_seq; /* entries up to here are invalid, in every range */
-    bool layout_due;       /* liveness or a row changed */
-    bool fold_doubts;      /* a member that we doubt was removed */
-    bool has_ticked;       /* so it knows its contacts */
+    uint64_t distrust_seq;  /* entries up to here are invalid, in every range */
+    uint64_t usurper_birth; /* above our own: the members take another process for this node */
+    bool layout_due;        /* liveness or a row changed */
+    bool fold_doubts;       /* a member that we doubt was removed */
+    bool has_ticked;        /* so it knows its contacts */
     bool unwritable, fallback;
     bool drain_due;              /* it begins once this node has joined */
     bool incomplete;             /* FILLING is due or under way */

@@ -140,7 +140,7 @@ static struct oc_layout *build_layout(struct oc_replica *r, bool *ret_gained) {
     l->factor = (uint32_t)r->factor;
     l->next_factor = oc_table_next_factor(r);
     l->fallback = r->fallback;
-    l->too_few = up < r->cfg.min_members;
+    l->too_few = up < r->cfg.min_members || r->usurper_birth > r->self->row.birth;
     if (oc_layout_finish(l, r->layout) != 0 || compute_held(&h, l) != 0) {
         oc_ref_put(&l->ref);
         return NULL;

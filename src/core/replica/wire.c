@@ -64,6 +64,7 @@ static const struct field hello_fields[] = {
     NUMBER(oc_hello, flags, UINT64_MAX),
     NUMBER(oc_hello, removed_birth, OC_STAMP_MAX),
     NUMBER(oc_hello, lease_ms, 60000),
+    NUMBER(oc_hello, to_birth, OC_STAMP_MAX),
 };
 static const struct field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),

@@ -92,6 +92,7 @@ struct oc_hello {
     uint64_t flags;         /* enum oc_hello_flags */
     uint64_t removed_birth; /* not 0: the sender has removed the receiver with this birth */
     uint64_t lease_ms;      /* response only */
+    uint64_t to_birth;      /* of the member that the sender knows under the receiver's id */
 };
 
 enum oc_hello_flags {

@@ -191,6 +191,11 @@ static void write_if(struct oc_svc_http *h) {
     struct oc_span none = oc_call_header_list(h->call, "if-none-match");
     struct oc_svc_want *want = &h->read.want;
 
+    /* Such as an unset variable in a script; the write must not become unconditional. */
+    if (match.len == 0 && oc_call_header_lines(h->call, "if-match", &match, 1) > 0) {
+        oc_svc_http_refuse(h, OC_E_INVALID, "If-Match is empty");
+        return;
+    }
     want->kind = OC_SVC_WANT_WHOLE;
     oc_svc_want_fields(want, OC_SPAN_EMPTY, OC_SPAN_EMPTY, none);
     oc_svc_want_preconditions(want, match, oc_call_header_list(h->call, "if-unmodified-since"),
@@ -308,6 +313,9 @@ static void delete_prefix(struct oc_svc_http *h) {
     }
     if (!is_boolean(&p[1]) || !is_boolean(&p[2])) {
         oc_svc_http_refuse(h, OC_E_INVALID, "all and dry_run must be true or false");
+    } else if (oc_call_header(h->call, "if-match").len > 0 ||
+               oc_call_header(h->call, "if-none-match").len > 0) {
+        oc_svc_http_refuse(h, OC_E_INVALID, "a delete by prefix takes no condition");
     } else if (is_true(&p[1]) ? p[0].set : p[0].text.len == 0) {
         oc_svc_http_refuse(h, OC_E_INVALID,
                            "give either a prefix that is not empty, or all=true for every key");

@@ -199,10 +199,11 @@ void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
     const struct oc_layout *l = rq->w->replica->layout;
 
     oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_NOBODY);
-    oc_request_refuse(rq, OC_E_UNAVAILABLE,
-                      way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
-                      : l->too_few            ? "fewer nodes are up than -min-members"
-                                              : "no majority of the key's replicas is up");
+    oc_request_refuse(
+        rq, OC_E_UNAVAILABLE,
+        way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
+        : l->too_few ? "fewer nodes are up than -min-members, or another process has this -node-id"
+                     : "no majority of the key's replicas is up");
 }
 
 bool oc_request_may_forward(struct oc_replica_request *rq) {
