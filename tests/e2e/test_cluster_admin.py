@@ -103,7 +103,7 @@ def test_a_single_node_knows_nothing_of_it(new_node):
         assert error_of(lambda: admin.Leave(stubs().ocache_cluster_pb2.LeaveRequest(), timeout=30))[0] == \
             grpc.StatusCode.UNIMPLEMENTED
     assert cli.fails("cluster", "forget") == "Error: accepts 1 arg(s), received 0\n"
-    assert cli.fails("cluster", "leave", "x") == "Error: accepts 0 arg(s), received 1\n"
+    assert cli.fails("cluster", "leave", "x").startswith("Error: accepts 0 arg(s), received 1\nName the node by")
 
 
 def outside_address():

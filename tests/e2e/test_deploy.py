@@ -76,7 +76,7 @@ def alerts():
 def label_values():
     """{label: values} of docs/object/metrics.md."""
     text = read("docs", "object", "metrics.md").split("END GENERATED")[1]
-    known = {label: set(re.findall(r"`([A-Za-z_]+)`", values))
+    known = {label: set(re.findall(r"`([A-Za-z_.]+)`", values))
              for label, values in re.findall(r"^\| `(\w+)` \| (.*) \|$", text, re.M)}
     known["operation"] |= known["method"]
     return known

@@ -38,7 +38,7 @@ def grpc(node, client, method, message, requests, clients, streams, tmp_path, se
     # A call is counted when its answer has left: the client's are, once one more on its connection is answered.
     client.channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=30)
     before = succeeded(node, method)
-    h2load(node.grpc_port, f"/{service}/{method}", requests, clients, streams,
+    h2load(node.grpc_port, f"/{service}/{method.removeprefix('Objects.')}", requests, clients, streams,
            "-H", "content-type: application/grpc", "-H", "te: trailers", body=body)
     wait_for(lambda: succeeded(node, method) == before + requests, 60, "each call to be counted")
 
@@ -70,6 +70,11 @@ REQUESTS = {
     "MultiGet": lambda pb, key: pb.MultiGetRequest(keys=[key, "none", key]),
     "Stat": lambda pb, key: pb.StatRequest(key=key),
     "DeletePrefix": lambda pb, key: pb.DeletePrefixRequest(prefix=key),
+    "Objects.Put": lambda pb, key: pb.PutRequest(header=pb.PutHeader(key=key), chunk=b"value"),
+    "Objects.Delete": lambda pb, key: pb.DeleteRequest(key=key),
+    "SetTtl": lambda pb, key: pb.SetTtlRequest(key=key, expiry=pb.Expiry(ttl_seconds=9000)),
+    "MultiPut": lambda pb, key: pb.MultiPutRequest(puts=[REQUESTS["Objects.Put"](pb, key)]),
+    "MultiDelete": lambda pb, key: pb.MultiDeleteRequest(deletes=[pb.DeleteRequest(key=key)]),
 }
 
 
@@ -79,15 +84,16 @@ def services():
 
 
 def test_every_method_is_above():
-    assert sorted(REQUESTS) == sorted(m.name for _, service in services() for m in service.methods)
+    names = [name.removeprefix("Objects.") for name in REQUESTS] + ["Info"]  # which is not counted
+    assert sorted(names) == sorted(m.name for _, service in services() for m in service.methods)
 
 
 @pytest.mark.parametrize("method", REQUESTS)
 def test_method(node, client, key, tmp_path, method):
     client.put(key, b"value")
-    pb, service = next((pb, s) for pb, s in services() if method in s.methods_by_name)
+    pb, service = next((pb, s) for pb, s in services() if method in s.methods_by_name or method.startswith(s.name + "."))
     grpc(node, client, method, REQUESTS[method](pb, key).SerializeToString(), 2000, 8, 8, tmp_path, service.full_name)
-    assert client.find(key) == (None if method.startswith("Delete") else b"value")
+    assert client.find(key) == (None if "Delete" in method else b"value")
 
 
 RAW = ["-H", "content-type: application/octet-stream"]
