@@ -58,7 +58,7 @@ def test_commands_of_the_documents(place, new_node, membership):
             shown = shell(small.replace("curl ", "curl --fail ", 1), place, env)
             assert shown or "-X PUT" in command, command
         elif words[0].startswith("build/tests/sim/"):
-            command = command.replace("--capacity 1000", "--capacity 16")
+            command = command.replace("--capacity 1000", "--capacity 32")
             shell(re.sub(r"--seeds \d+", "--seeds 3", command) if "--planted" not in command else
                   f"test -x {words[0]}", place, env)  # the search takes a while: it is run by ./check
         elif words[0] == "build/bench/index/index_bench":
