@@ -11,12 +11,13 @@ import subprocess
 import grpc
 import pytest
 from cli import Cli
-from cluster import all_see, free_ports
-from harness import pattern, stubs, wait_for
+from cluster import LONGEST_LEASE, all_see, free_ports
+from harness import http_get, pattern, stubs, wait_for
 from history import close_all, replicas, start_together, wait_for_verdicts
 from netns import Inhabitant, Network, in_namespace
 from test_absence import owners
 from test_go_ring import GoNode, program  # noqa: F401 (a fixture)
+from test_replication_admin import settled
 
 KEYS = [f"k/{i:03}" for i in range(120)]
 ARGS = ("-workers", "1", "-lease-duration", "4s")
@@ -216,6 +217,59 @@ def test_a_list_waits_for_the_commit_of_what_it_shows(cluster):
             lambda: put.done() or key in answer(lambda: c.list_all(key)), 60, "the key in a list"
         )
         assert put.done() or a.metrics()["ocache_replication_pending_writes"] == 0
+
+
+@pytest.mark.parametrize(
+    ("size", "memory"), [(262_145, "0"), (262_145, "64MiB"), (900_000, "64MiB"), (9_000_000, "0")]
+)
+def test_reads_of_a_large_value_wait_for_the_version_that_they_found(cluster, size, memory):
+    """A read that started over would never end while its key is written all the time."""
+    a, b = start(cluster(2, 2, "-memory", memory, *LONGEST_LEASE))
+    settled([a, b])
+    key, other = [key for key, owner in owners(a).items() if owner == a.node_id][:2]
+    first = pattern(size)
+    write(a, {other: b"other"})
+    with a.client() as c, concurrent.futures.ThreadPoolExecutor(6) as pool:
+
+        def begin(growth, call):
+            before = a.metrics()
+            future = pool.submit(call)
+            for name, least in growth.items():
+                want = before.get(name, 0) + least
+                wait_for(lambda name=name, want=want: a.metrics().get(name, 0) >= want, 60, name)
+            return future
+
+        def multi_get():
+            found = [b""] * 3
+            request = stubs().ocache_pb2.MultiGetRequest(keys=[other, key, other])
+            for m in stubs().ocache_pb2_grpc.ObjectsStub(c.channel).MultiGet(request, timeout=60):
+                found[m.index] += m.chunk
+            return found
+
+        read = {
+            'ocache_cluster_route_requests_total{result="local"}': 1,
+            'ocache_stream_bytes_transferred_total{direction="download"}': 100,
+        }
+        b.signal(signal.SIGSTOP)
+        puts = [begin({"ocache_bytes_total": size}, lambda: c.put_stream(key, pieces(first)))]
+        reads = [
+            begin(read, lambda: c.get(key) == first),
+            begin(read, lambda: http_get(a.url(f"/v1/objects/{key}"))[2] == first),
+            begin(read, lambda: multi_get() == [b"other", first, b"other"]),
+        ]
+        puts.append(
+            begin(
+                {"ocache_bytes_total": 1},
+                lambda: c.put_stream(key, pieces(pattern(size + 1, seed=1))),
+            )
+        )
+        assert not any(future.done() for future in reads + puts)
+        b.signal(signal.SIGCONT)
+        assert [future.result() for future in reads] == [True] * 3
+
+
+def pieces(value):
+    return (value[at : at + 2**20] for at in range(0, len(value), 2**20))
 
 
 def test_each_zone_has_a_copy(cluster):

@@ -9,7 +9,7 @@ struct get {
     struct oc_key_route route;
     struct oc_op_read read;
     bool local, told;
-    /* A result that waits for the commit of this stamp; its bytes are in rq.buffer: */
+    /* A result that waits for the commit of this stamp; its first bytes are in rq.held: */
     uint64_t hold;
     bool found;
     struct oc_op_value value;
@@ -31,7 +31,7 @@ static void retry(struct get *g) {
 
 static void release_held(struct oc_replica_request *rq) {
     struct get *g = (struct get *)rq;
-    struct oc_forward_buffer *b = rq->buffer;
+    bool more = true;
 
     if (!oc_replica_is_committed(rq->w->replica->replica, rq->key, g->hold)) {
         rq->step = release_held;
@@ -43,25 +43,61 @@ static void release_held(struct oc_replica_request *rq) {
         return;
     }
     oc_op_found(rq->caller, &g->value);
-    if (rq->caller != NULL && b->len > 0) {
-        struct oc_slice slice = {oc_forward_bytes(b), b->len, &b->ref};
+    for (unsigned i = 0; i < rq->held_count && rq->caller != NULL; i++) {
+        struct oc_slice slice = rq->held[i];
 
-        (void)oc_op_data(rq->caller, &(struct oc_op_data){&slice, 1, b->len, true}); /* the last */
+        more = oc_op_data(rq->caller, &(struct oc_op_data){&slice, 1, slice.len, false});
     }
-    oc_request_end(rq, &(struct oc_op_result){0});
+    g->told = true;
+    oc_request_drop_held(rq);
+    if (rq->inner.over) {
+        oc_request_end(rq, &(struct oc_op_result){0});
+    } else if (more) {
+        oc_op_resume(&rq->inner);
+    }
 }
 
-/* A small value is kept meanwhile, or a key that is written all the time could not be read. */
-static void hold_value(struct get *g, const struct oc_op_value *value) {
-    uint64_t len = g->read.stat ? 0 : value->len;
+/* A paused read keeps a buffer, and the commit may need one to send the value. */
+static bool may_keep_buffer(const struct oc_svc *s) {
+    struct oc_blockpool_stats stats;
 
+    oc_blockpool_stats(s->pools[OC_SVC_BULK], &stats);
+    return stats.in_use_bytes <= stats.limit_bytes / 4 * 3;
+}
+
+/* The read pauses after its first bytes and keeps this version open. If it started over, a key that
+ * is written all the time could not be read. */
+static void hold_value(struct get *g, const struct oc_op_value *value) {
     g->found = true;
     g->value = *value;
     g->value.content_type = oc_op_copy_type(g->type, value->content_type);
-    g->rq.buffer = len <= OC_INLINE_MAX ? oc_forward_buffer_new(g->rq.w->svc, (size_t)len) : NULL;
-    if (g->rq.buffer == NULL) {
+    g->rq.step = release_held;
+    if (!g->read.stat && value->len > OC_INLINE_MAX && !may_keep_buffer(g->rq.w->svc)) {
         retry(g);
+    } else {
+        oc_request_wait_for_commit(&g->rq);
     }
+}
+
+/* A small value is copied, because it may have no owner, or lie in a much larger block. */
+static bool hold_data(struct get *g, const struct oc_op_data *data) {
+    if (g->value.len > OC_INLINE_MAX) {
+        return oc_request_hold(&g->rq, data->slices, data->count);
+    }
+    struct oc_forward_buffer *b = oc_forward_buffer_new(g->rq.w->svc, data->len);
+
+    if (b == NULL) {
+        return false;
+    }
+    for (unsigned i = 0; i < data->count; i++) {
+        memcpy(oc_forward_bytes(b) + b->len, data->slices[i].p, data->slices[i].len);
+        b->len += data->slices[i].len;
+    }
+    bool held =
+        oc_request_hold(&g->rq, &(struct oc_slice){oc_forward_bytes(b), b->len, &b->ref}, 1);
+
+    oc_forward_buffer_put(b);
+    return held;
 }
 
 static void on_found(struct oc_op *inner, const struct oc_op_value *value) {
@@ -86,17 +122,16 @@ static void on_found(struct oc_op *inner, const struct oc_op_value *value) {
 
 static bool on_data(struct oc_op *inner, const struct oc_op_data *data) {
     struct get *g = get_of(inner);
-    struct oc_forward_buffer *b = g->rq.buffer;
 
     if (g->told) {
         return oc_op_data(g->rq.caller, data);
     }
-    OC_CHECK(data->len <= b->cap - b->len);
-    for (unsigned i = 0; i < data->count; i++) {
-        memcpy(oc_forward_bytes(b) + b->len, data->slices[i].p, data->slices[i].len);
-        b->len += data->slices[i].len;
+    if (!hold_data(g, data)) {
+        oc_op_cancel(inner);
+        oc_request_drop_held(&g->rq);
+        g->rq.step = route_get; /* its timer runs */
     }
-    return true;
+    return false;
 }
 
 static void on_local_miss(struct get *g, const struct oc_op_result *result) {
@@ -120,11 +155,11 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     struct get *g = get_of(inner);
     struct oc_replica_request *rq = &g->rq;
 
+    if (!g->told && g->local && result->code == 0) {
+        return; /* release_held ends it */
+    }
     if (!g->told && g->local && result->code == OC_E_NOT_FOUND) {
-        oc_forward_buffer_put(OC_TAKE(rq->buffer));
         on_local_miss(g, result);
-    } else if (!g->told && g->local && result->code == 0) {
-        release_held(rq);
     } else if (g->told || g->local || result->code != OC_E_UNAVAILABLE || rq->caller->hops > 0 ||
                !oc_request_wait(rq, FAILOVER_MS)) {
         oc_request_end(rq, result);

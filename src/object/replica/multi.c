@@ -18,7 +18,7 @@ struct multi {
     bool local;
     uint64_t generation;
     uint64_t hold;          /* the stamp whose commit `item` waits for */
-    struct oc_op_item item; /* its chunk is in rq.held */
+    struct oc_op_item item; /* its first chunks are in rq.held */
 };
 static_assert(sizeof(struct multi) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -60,26 +60,42 @@ static void release_item(struct oc_replica_request *rq) {
         oc_request_wait_for_commit(rq);
         return;
     }
-    m->item.index = m->due;
-    next_key(m);
-    (void)rq->caller->sink->item(rq->caller, &m->item); /* the next item gets the same answer */
+    struct oc_op_item item = m->item;
+    bool more = true;
+
+    item.index = m->due;
+    for (unsigned i = 0; i < rq->held_count && rq->caller != NULL; i++) {
+        item.chunk = rq->held[i];
+        more = rq->caller->sink->item(rq->caller, &item);
+    }
+    oc_request_drop_held(rq);
     rq->step = route_multi;
+    if (!rq->inner.over) {
+        if (more) {
+            oc_op_resume(&rq->inner);
+        }
+        return;
+    }
+    next_key(m);
     if (m->due == m->count) {
         oc_request_end(rq, &(struct oc_op_result){0});
     } else if (rq->caller != NULL) {
-        route_multi(rq);
+        route_multi(rq); /* its first item gets the same answer as `more` */
     }
 }
 
-/* A small value is kept meanwhile, or a key that is written all the time could not be read. */
-static void hold_item(struct multi *m, const struct oc_op_item *item) {
-    bool kept = (!item->found || item->chunk.len == item->value.len) &&
-                oc_request_hold(&m->rq, &item->chunk, item->found && item->chunk.len > 0);
-
-    m->item = *item;
-    m->rq.step = kept ? release_item : route_multi;
-    oc_op_cancel(&m->rq.inner);
-    oc_request_wait_for_commit(&m->rq);
+/* The read pauses within a large value and keeps this version open. If it started over, a key that
+ * is written all the time could not be read. */
+static void hold_chunk(struct multi *m, const struct oc_op_item *item) {
+    m->sent += item->chunk.len;
+    if (!oc_request_hold(&m->rq, &item->chunk, 1)) {
+        oc_op_cancel(&m->rq.inner);
+        oc_request_drop_held(&m->rq);
+        m->sent = 0;
+        m->rq.step = route_multi;
+    } else if (!item->found || m->sent >= item->value.len) {
+        oc_op_cancel(&m->rq.inner);
+    }
 }
 
 static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
@@ -88,6 +104,10 @@ static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
     struct oc_op_item item = *got;
     bool first = m->sent == 0;
 
+    if (m->rq.step == release_item) {
+        hold_chunk(m, got);
+        return false;
+    }
     if (first && m->local) {
         enum oc_verdict verdict = check_item(m, got);
 
@@ -101,7 +121,11 @@ static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
             return false;
         }
         if (m->hold != 0) {
-            hold_item(m, got);
+            m->item = *got;
+            m->skipping = false;
+            m->rq.step = release_item;
+            hold_chunk(m, got);
+            oc_request_wait_for_commit(&m->rq);
             return false;
         }
         m->skipping = verdict != OC_READ_SERVE;

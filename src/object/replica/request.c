@@ -92,7 +92,7 @@ struct oc_op *oc_request_inner(struct oc_replica_request *rq, const struct oc_op
     return &rq->inner;
 }
 
-static void release_slices(struct oc_replica_request *rq) {
+void oc_request_drop_held(struct oc_replica_request *rq) {
     while (rq->held_count > 0) {
         oc_ref_put(rq->held[--rq->held_count].owner);
     }
@@ -100,13 +100,17 @@ static void release_slices(struct oc_replica_request *rq) {
 }
 
 bool oc_request_hold(struct oc_replica_request *rq, const struct oc_slice *slices, unsigned count) {
-    release_slices(rq);
-    rq->held = malloc(count * sizeof *slices + 1);
-    for (; rq->held != NULL && rq->held_count < count; rq->held_count++) {
-        rq->held[rq->held_count] = slices[rq->held_count];
-        oc_ref_get(slices[rq->held_count].owner);
+    struct oc_slice *held = realloc(rq->held, (rq->held_count + count) * sizeof *slices + 1);
+
+    if (held == NULL) {
+        return false;
     }
-    return rq->held != NULL;
+    rq->held = held;
+    for (unsigned i = 0; i < count; i++) {
+        held[rq->held_count++] = slices[i];
+        oc_ref_get(slices[i].owner);
+    }
+    return true;
 }
 
 void oc_request_cancel(void *state) {
@@ -158,7 +162,7 @@ void oc_request_free_retired(struct oc_replica_worker *rw) {
             (void)oc_svc_hold_key(rw->w->svc, &rq->key_held, 0); /* gives back only */
         }
         if (rq->held != NULL) {
-            release_slices(rq);
+            oc_request_drop_held(rq);
         }
         oc_forward_buffer_put(rq->buffer);
         oc_pool_put(&rw->requests, rq);

@@ -42,9 +42,9 @@ struct oc_op *oc_request_inner(struct oc_replica_request *rq, const struct oc_op
  * until the end of the loop iteration. */
 void oc_request_end(struct oc_replica_request *rq, const struct oc_op_result *result);
 void oc_request_refuse(struct oc_replica_request *rq, int code, const char *text);
-/* Keeps the slices in rq->held, instead of the last ones, while a result waits for a commit. False:
- * out of memory. */
+/* Appends the slices to rq->held, while a result waits for a commit. False: out of memory. */
 bool oc_request_hold(struct oc_replica_request *rq, const struct oc_slice *slices, unsigned count);
+void oc_request_drop_held(struct oc_replica_request *rq);
 /* For drivers. */
 void oc_request_cancel(void *state);
 void oc_request_resume(void *state);
