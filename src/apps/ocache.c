@@ -59,9 +59,20 @@ static void log_notice(void *user, const struct ocache_notice *n) {
 }
 
 static void log_cluster(void *user, const struct ocache_cluster_event *e) {
+    enum oc_log_level level = e->warning ? OC_LOG_WARN : OC_LOG_INFO;
+    struct oc_log_field fields[3] = {OC_F_STR("what", e->what)};
+    size_t count = 1;
+
     (void)user;
-    oc_log(e->warning ? OC_LOG_WARN : OC_LOG_INFO, "cluster", OC_F_STR("what", e->what),
-           OC_F_STR("node", e->node), OC_F_STR("addr", e->addr));
+    if (e->node[0] != '\0') {
+        fields[count++] = OC_F_STR("node", e->node);
+    }
+    if (e->addr[0] != '\0') {
+        fields[count++] = OC_F_STR("addr", e->addr);
+    }
+    if (oc_log_enabled(level)) {
+        oc_log_write(level, "cluster", fields, count);
+    }
 }
 
 /* Tells the main thread, which waits for signals, to stop the node. Not SIGTERM: a second one of

@@ -92,6 +92,7 @@ def test_a_node_with_another_factor_warns(replicas):
         60,
         "the warning",
     )
+    assert '=""' not in odd.log()
 
 
 @pytest.mark.parametrize("factor", [1, 2, 3])
