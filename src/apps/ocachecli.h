@@ -56,6 +56,9 @@ struct cli_base64 {
 };
 int cli_base64_add(struct cli_base64 *b, const void *data, size_t len);
 int cli_base64_end(struct cli_base64 *b);
+/* "512 B", "1.5 KiB", "20.0 MiB" and so on. */
+#define CLI_SIZE_BYTES 16
+const char *cli_size_text(uint64_t bytes, char dst[CLI_SIZE_BYTES]);
 /* Rewrites the terminal's current line as a progress bar. */
 void cli_print_bar(FILE *to, unsigned percent, const char *text);
 

@@ -49,13 +49,13 @@ static void advance(struct copy *c, size_t bytes) {
     uint64_t total = c->total_files > before ? c->total_files : before + 1;
     double part = c->file_done < c->file_size ? (double)c->file_done / (double)c->file_size : 0;
     unsigned percent = (unsigned)(100 * ((double)before + part) / (double)total);
-    char text[128];
+    char text[128], size[CLI_SIZE_BYTES];
 
     if (c->file_size > 0 && c->file_done >= c->file_size) {
         percent = (unsigned)(100 * (before + 1) / total);
     }
-    (void)snprintf(text, sizeof text, "%u%%  file %" PRIu64 " of %" PRIu64 ", %.1f MiB", percent,
-                   before + 1, total, (double)(c->bytes + c->file_done) / (1 << 20));
+    (void)snprintf(text, sizeof text, "%u%%  file %" PRIu64 " of %" PRIu64 ", %s", percent,
+                   before + 1, total, cli_size_text(c->bytes + c->file_done, size));
     cli_print_bar(stderr, percent, text);
     c->bar_shown = true;
     c->drawn_ns = oc_mono_ns();

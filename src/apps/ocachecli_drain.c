@@ -13,7 +13,7 @@
 struct drain {
     struct cli *cli;
     struct ocache_replication *last; /* the node's latest report */
-    uint64_t bytes_before;
+    uint64_t values_before, bytes_before;
     char line[LINE_BYTES]; /* the last one shown */
     bool line_open;        /* on a terminal: it has no newline yet */
     bool begun;            /* it has reported the role DRAINING */
@@ -50,11 +50,12 @@ static void end_line(struct drain *d) {
     d->line_open = false;
 }
 
-static void print_json(const struct ocache_replication *r, uint64_t sent,
+static void print_json(const struct ocache_replication *r, uint64_t values, uint64_t sent,
                        const struct ocache_member *m) {
     cli_print_json_text("{\"draining\": ", r->node_id);
     printf(", \"copy_done\": %" PRIu64 ", \"copy_total\": %" PRIu64 ", \"bytes_sent\": %" PRIu64,
            r->copy_done, r->copy_total, sent);
+    printf(", \"values_sent\": %" PRIu64, values);
     if (m != NULL) {
         cli_print_json_text(", \"waiting_for\": ", m->id);
         printf(", \"reason\": \"%s\"", cli_wait_name(m->wait));
@@ -66,23 +67,24 @@ static void print_json(const struct ocache_replication *r, uint64_t sent,
 static void show(struct drain *d) {
     const struct ocache_replication *r = d->last;
     const struct ocache_member *m = awaited(r);
+    uint64_t values = r->values_sent > d->values_before ? r->values_sent - d->values_before : 0;
     uint64_t sent = r->bytes_sent > d->bytes_before ? r->bytes_sent - d->bytes_before : 0;
     unsigned percent = r->copy_total > 0 ? cli_percent(r->copy_done, r->copy_total) : 100;
-    char line[LINE_BYTES];
+    char line[LINE_BYTES], size[CLI_SIZE_BYTES];
 
     if (m != NULL) {
         (void)snprintf(line, sizeof line, "Waiting for %s, which %s", OC_SHOWN(m->id),
                        cli_wait_reason(m->wait));
     } else {
-        (void)snprintf(line, sizeof line, "%u%% of the keys copied, %.1f MiB sent", percent,
-                       (double)sent / (1 << 20));
+        (void)snprintf(line, sizeof line, "%u%% of the keys copied, %" PRIu64 " value%s (%s) sent",
+                       percent, values, values == 1 ? "" : "s", cli_size_text(sent, size));
     }
     if (strcmp(line, d->line) == 0) {
         return;
     }
     memcpy(d->line, line, sizeof line);
     if (d->cli->opt->json) {
-        print_json(r, sent, m);
+        print_json(r, values, sent, m);
     } else if (m == NULL && cli_to_terminal()) {
         cli_print_bar(stdout, percent, line);
         d->line_open = true;
@@ -200,6 +202,7 @@ int cli_drain(struct cli *cli) {
                         "release, or is embedded in another program.\n");
         return CLI_FAILED;
     }
+    d.values_before = d.last->values_sent;
     d.bytes_before = d.last->bytes_sent;
     while (!cli_interrupted() && (outcome = look(&d)) == GOING_ON && cli_flush() == 0) {
         cli_wait_interval(cli);

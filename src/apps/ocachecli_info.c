@@ -5,12 +5,12 @@
 
 #include "apps/ocachecli.h"
 
-#define MIB 1048576.0
-
 static void print_use(const char *name, uint64_t bytes, uint64_t limit) {
-    printf("%-8s %.1f MiB", name, (double)bytes / MIB);
+    char size[CLI_SIZE_BYTES];
+
+    printf("%-8s %s", name, cli_size_text(bytes, size));
     if (limit != 0) {
-        printf(" of %.1f MiB", (double)limit / MIB);
+        printf(" of %s", cli_size_text(limit, size));
     }
     putchar('\n');
 }

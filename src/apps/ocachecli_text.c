@@ -100,6 +100,18 @@ int cli_base64_end(struct cli_base64 *b) {
     return print_base64(b->held, count);
 }
 
+const char *cli_size_text(uint64_t bytes, char dst[CLI_SIZE_BYTES]) {
+    static const char *const units[] = {"B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"};
+    double number = (double)bytes;
+    size_t unit = 0;
+
+    for (; bytes >= 1024; bytes /= 1024, unit++) {
+        number /= 1024;
+    }
+    (void)snprintf(dst, CLI_SIZE_BYTES, "%.*f %s", unit > 0, number, units[unit]); /* it fits */
+    return dst;
+}
+
 /* Cut to the terminal's width, since only one row can be rewritten. */
 void cli_print_bar(FILE *to, unsigned percent, const char *text) {
     struct winsize size = {0};

@@ -247,4 +247,5 @@ def test_info(new_node, dead):
     assert (up["keys"], up["value_bytes"], up["disk_limit_bytes"]) == (2, 5, 1 << 30)
     assert r.returncode == 1 and down["address"] == dead.address and "refused" in down["error"]
     assert f"version  {up['version']}\nkeys     2\n" in cli.ok("info").decode()
+    assert f"values   {up['value_bytes']} B\n" in cli.ok("info").decode()
     assert up["version"] == cli.ok("version").split()[2].decode()

@@ -225,9 +225,10 @@ def test_a_drain_has_a_bar_and_survives_a_crash(replicas):
     with open(screen, "rb", buffering=0) as output, draining(two, stdout=terminal) as process:
         os.close(terminal)
         seen = b""
-        while not re.search(
-            rb"\r\x1b\[K\[[#.]{20}\] \d\d?% of the keys copied, [\d.]+ MiB sent", seen
-        ):
+        # Each value is one byte long.
+        bar = rb"\r\x1b\[K\[[#.]{20}\] \d\d?% of the keys copied, ([2-9]\d*) values \(\1 B\) sent"
+        while not re.search(bar, seen):
+            assert b"MiB" not in seen
             seen += output.read(4096)
         wait_for(
             lambda: two.metrics()["ocache_replication_copy_remaining_entries"] > 0, 60, "progress"
