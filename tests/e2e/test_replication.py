@@ -197,6 +197,10 @@ def test_a_node_whose_id_is_taken_serves_no_old_value(replicas):
     wait_for(lambda: "joined with this node's id" in three.log(), 60, "the warning")
     with three.client() as c:
         assert error_of(lambda: c.get("k/0004"))[0] == grpc.StatusCode.UNAVAILABLE
+    assert three.readiness() == (
+        503,
+        {"status": "not_ready", "reason": "another process has this -node-id"},
+    )
     twin.kill()
 
     def serves():
@@ -207,3 +211,4 @@ def test_a_node_whose_id_is_taken_serves_no_old_value(replicas):
         return True
 
     wait_for(serves, 120, "the first process to serve again")
+    wait_for(three.ready, 60, "the first process to be ready again")

@@ -12,6 +12,7 @@ import subprocess
 import grpc
 import pytest
 from cli import Cli
+from cluster import all_see
 from harness import error_of, stubs, wait_for
 from libocache import library
 from test_replication import replicas  # noqa: F401 (a fixture)
@@ -146,6 +147,39 @@ def test_a_stopped_node_is_reported_and_can_be_forgotten(replicas):
     shows(one, under_replicated_ratio=0, hints=0)
     r.wait_for_copies([one, two], 2)
     assert error_of(lambda: call(one, "Forget", node_id="node2"))[0] == grpc.StatusCode.NOT_FOUND
+
+
+def test_a_killed_node_can_be_forgotten_as_soon_as_it_is_shown_as_down(replicas):
+    r = replicas(3, 2)
+    one, two, three = r.nodes
+    settled(r.nodes)
+    r.write(one, count=60)
+    three.kill()
+    wait_for(lambda: " down " in members(one)["node2"], 60, "the verdict")
+    call(one, "Forget", node_id="node2")
+    all_see([one, two], active=2)
+    settled([one, two])
+    r.wait_for_copies([one, two], 2)
+    r.write(one, count=60, generation=1)
+    three.start()
+    settled(r.nodes)
+    r.check(three)
+
+
+def test_a_paused_node_that_was_forgotten_at_once_joins_again(replicas):
+    """Gossip has not declared it dead, and it does not notice a downtime by itself."""
+    r = replicas(3, 2)
+    one, _, three = r.nodes
+    settled(r.nodes)
+    r.write(one, count=60)
+    three.signal(signal.SIGSTOP)
+    wait_for(lambda: " down " in members(one)["node2"], 60, "the verdict")
+    call(one, "Forget", node_id="node2")
+    r.write(one, count=60, generation=1)
+    three.signal(signal.SIGCONT)
+    all_see(r.nodes, active=3)
+    settled(r.nodes)
+    r.check(three)
 
 
 def test_drain_moves_every_key_and_the_last_node_refuses(replicas):

@@ -162,7 +162,13 @@ def test_factor_3_converges_after_a_partition_beyond_the_heartbeat_timeout(tmp_p
 
 
 def test_a_side_below_min_members_does_not_serve(cluster):
-    a, b, c = start(cluster(3, 2, "-min-members", "2"))
+    a, b, c = cluster(3, 2, "-min-members", "2", "-join-timeout", "1s")
+    too_few = (503, {"status": "not_ready", "reason": "fewer nodes are up than -min-members"})
+    a.start(wait_ready=False)
+    wait_for(lambda: a.readiness() == too_few, 60, "the reason")
+    start_together([b, c])
+    wait_for(a.ready, 60, "the first node to be ready")
+    all_see([a, b, c], active=3)
     c.kill()
     wanted = write(a, values("two of three"))
     b.kill()
@@ -175,7 +181,9 @@ def test_a_side_below_min_members_does_not_serve(cluster):
         ):
             with pytest.raises(grpc.RpcError, match="fewer nodes are up than -min-members"):
                 call()
+    assert (a.readiness(), a.metrics()["ocache_ready"]) == (too_few, 0)
     start_together([b, c])
+    wait_for(a.ready, 60, "the first node to be ready again")
     wait_for_values([a, b, c], wanted)
 
 

@@ -6,6 +6,7 @@
 #include "core/codec/json.h"
 #include "object/admin/admin.h"
 #include "object/admin/replication.h"
+#include "object/replica/replica.h"
 #include "object/admin/ui.h"
 #include "object/remote/ring_peers.h"
 #include "io/host/process.h"
@@ -36,9 +37,11 @@ void oc_ui_script(struct oc_http *req, void *service) {
 /* ---- the data ---- */
 
 static const char *phase_of(struct oc_svc *s, enum oc_svc_part part) {
+    const char *refusal = oc_replication_refusal(s);
+
     switch (oc_svc_get_phase(s)) {
     case OC_SVC_READY:
-        return part == OC_SVC_NO_MEMBER ? "joining" : "ready";
+        return part == OC_SVC_NO_MEMBER ? "joining" : refusal != NULL ? refusal : "ready";
     case OC_SVC_DRAINING:
         return "stopping";
     default:

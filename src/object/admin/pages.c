@@ -7,6 +7,7 @@
 #include "object/admin/ui.h"
 #include "object/http/http_api.h"
 #include "object/remote/ring_peers.h"
+#include "object/replica/replica.h"
 #include "server/metrics.h"
 
 static void reply_json(struct oc_http *req, int status, const char *body) {
@@ -21,6 +22,7 @@ static void health(struct oc_http *req, void *service) {
 static void ready(struct oc_http *req, void *service) {
     struct oc_svc *s = (struct oc_svc *)service;
     struct oc_load_progress p;
+    const char *refusal;
     char body[256];
     bool isolated;
 
@@ -33,6 +35,13 @@ static void ready(struct oc_http *req, void *service) {
         reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"coordinator not active\"}");
         return;
     case OC_SVC_MEMBER:
+        refusal = oc_replication_refusal(s);
+        if (refusal != NULL) {
+            (void)snprintf(body, sizeof body, "{\"status\":\"not_ready\",\"reason\":\"%s\"}",
+                           refusal);
+            reply_json(req, 503, body);
+            return;
+        }
         if (isolated && oc_svc_get_phase(s) == OC_SVC_READY) {
             reply_json(req, 200, "{\"status\":\"ready\",\"isolated\":true}");
             return;

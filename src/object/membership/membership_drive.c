@@ -588,8 +588,8 @@ void oc_membership_on_answer(void *user, const struct oc_gossip_ask *ask, struct
 /* ---- what an operator says ---- */
 
 /* Why not; NULL: it may be forgotten. */
-static const char *keeps(const struct oc_membership *m, const struct oc_ring_node *n, int *ret,
-                         char text[512]) {
+static const char *keeps(const struct oc_membership *m, const struct oc_ring_node *n, bool down,
+                         int *ret, char text[512]) {
     int64_t now_s = oc_now_s(oc_membership_now(m));
 
     *ret = OC_E_NOT_FOUND;
@@ -602,10 +602,12 @@ static const char *keeps(const struct oc_membership *m, const struct oc_ring_nod
     }
     const struct oc_swim_member *member = oc_swim_find(m->swim, n->id);
     bool dead = member != NULL && (member->state == OC_ML_S_DEAD || member->state == OC_ML_S_LEFT);
+    /* A node that is starting or stopping is down as a replica too, though it runs. */
+    dead = dead || (down && n->state == OC_RING_ACTIVE);
     if (oc_ring_fresh(&m->ring, n, oc_membership_now(m)) && !dead) {
         (void)snprintf(text, 512,
                        "node '%.*s' is alive: its last heartbeat is %lld s old. Use 'cluster "
-                       "leave', or stop it and try again. A crash takes about 30 s to confirm",
+                       "leave', or stop it and try again. A crash takes up to 30 s to confirm",
                        (int)n->id.len, (const char *)n->id.p,
                        (long long)(now_s > n->timestamp_s ? now_s - n->timestamp_s : 0));
         return text;
@@ -623,7 +625,7 @@ static void forget(struct oc_letter *letter) {
         (void)snprintf(ask->text, sizeof ask->text, "this node is not currently a cluster member");
     } else {
         char text[512];
-        const char *why = keeps(m, oc_ring_find(&m->ring, id), &ask->result, text);
+        const char *why = keeps(m, oc_ring_find(&m->ring, id), ask->down, &ask->result, text);
 
         if (why == NULL) {
             ask->result = oc_ring_forget(&m->ring, id, oc_membership_now(m));

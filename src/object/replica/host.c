@@ -190,12 +190,27 @@ static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapsho
 
 /* ---- ticks ---- */
 
+static const char *refusal_of(const struct oc_replication *rep, const struct oc_layout *l) {
+    uint32_t up = 0;
+
+    if (l == NULL || l->fallback || !l->too_few) {
+        return NULL;
+    }
+    for (uint32_t i = 0; i < l->count; i++) {
+        up += l->members[i].up;
+    }
+    return up < rep->options.machine.min_members ? "fewer nodes are up than -min-members"
+                                                 : "another process has this -node-id";
+}
+
 static void publish_status(struct oc_replication *rep, struct oc_replica_io *io) {
     const struct oc_svc_config *cfg = &rep->svc->cfg;
-    const struct oc_layout *l = oc_replica_layout(io);
     struct oc_replica_status status;
 
     oc_replica_status(io->replica, &status);
+    const struct oc_layout *l = oc_replica_layout(io); /* not older than the status */
+
+    atomic_store(&rep->refusal, refusal_of(rep, l));
     if (status.ready) {
         atomic_store(&rep->ready, true);
     }
@@ -337,6 +352,24 @@ struct oc_replica *oc_svc_replica(const struct oc_svc *s) {
 
 bool oc_replication_is_ready(const struct oc_svc *s) {
     return s->replication == NULL || atomic_load(&s->replication->ready);
+}
+
+const char *oc_replication_refusal(const struct oc_svc *s) {
+    return s->replication == NULL ? NULL : atomic_load(&s->replication->refusal);
+}
+
+bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id) {
+    struct oc_replica *machine = oc_svc_replica(s);
+    struct oc_layout *l = machine != NULL ? oc_replica_layout_ref(machine) : NULL;
+
+    if (l == NULL) {
+        return false;
+    }
+    uint32_t member = oc_layout_find(l, oc_seat_key(id));
+    bool down = !l->fallback && member != OC_NO_MEMBER && !l->members[member].up;
+
+    oc_ref_put(&l->ref);
+    return down;
 }
 
 void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms) {

@@ -11,6 +11,7 @@ struct oc_replication {
     char *zone;
     _Atomic(struct oc_replica *) machine;
     _Atomic bool ready, closed, evicted;
+    _Atomic(const char *) refusal; /* oc_replication_refusal */
 
     pthread_mutex_t lock;    /* the machine's; the store's locks come after it */
     struct oc_file *journal; /* under the lock; NULL until it is first replaced */
