@@ -169,12 +169,13 @@ def test_a_killed_node_can_be_forgotten_as_soon_as_it_is_shown_as_down(replicas)
 def test_a_paused_node_that_was_forgotten_at_once_joins_again(replicas):
     """Gossip has not declared it dead, and it does not notice a downtime by itself."""
     r = replicas(3, 2)
-    one, _, three = r.nodes
+    one, two, three = r.nodes
     settled(r.nodes)
     r.write(one, count=60)
     three.signal(signal.SIGSTOP)
     wait_for(lambda: " down " in members(one)["node2"], 60, "the verdict")
     call(one, "Forget", node_id="node2")
+    settled([one, two])
     r.write(one, count=60, generation=1)
     three.signal(signal.SIGCONT)
     all_see(r.nodes, active=3)
