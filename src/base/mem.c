@@ -148,6 +148,7 @@ void *oc_pool_get_raw(struct oc_pool *p) {
     }
     if (object != NULL) {
         p->free_list = *(void **)object;
+        __builtin_prefetch(p->free_list, 1); /* objects are taken in bursts */
         p->cached--;
         ASAN_UNPOISON_MEMORY_REGION(object, p->object_bytes);
     } else {

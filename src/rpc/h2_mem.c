@@ -31,6 +31,7 @@ static void *mem_malloc(size_t size, void *user) {
         c = H2_MEM_CLASSES;
     } else if ((h = mem->free[c]) != NULL) {
         mem->free[c] = h->next;
+        __builtin_prefetch(h->next, 1);
         mem->kept[c]--;
     } else {
         h = malloc(sizeof *h + (c + 1) * CLASS_BYTES);
