@@ -179,6 +179,10 @@ void oc_loop_again(struct oc_loop *loop) {
     loop->again = true;
 }
 
+void oc_loop_yield(struct oc_loop *loop) {
+    loop->yield = true;
+}
+
 /* Each hook is back in the loop's list before it runs, so it may remove itself or any other. */
 static void run_hooks(struct oc_loop *loop) {
     struct oc_list batch;

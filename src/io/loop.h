@@ -60,6 +60,9 @@ void oc_loop_hook_add_first(struct oc_loop *loop, struct oc_turn_hook *hook);
 void oc_loop_hook_remove(struct oc_turn_hook *hook); /* also from inside any hook */
 /* Do not sleep before the next turn: there is more to do. On the loop's thread. */
 void oc_loop_again(struct oc_loop *loop);
+/* From a connection's callback: serve no further connection in this turn. Those that are ready come
+ * first in the next one, which follows without a sleep. */
+void oc_loop_yield(struct oc_loop *loop);
 
 /* ---- timers: milliseconds, one-shot unless repeat_ms > 0. They never fire early. ---- */
 struct oc_timer {

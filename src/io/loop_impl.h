@@ -35,6 +35,7 @@ struct oc_loop {
     int wake_fd; /* eventfd, edge-triggered: never read */
     struct oc_poll wake_poll;
     bool again; /* do not sleep */
+    bool yield; /* oc_loop_yield */
     bool running;
     bool closing; /* stopped; whatever is left is being closed */
     struct oc_now now;

@@ -171,18 +171,16 @@ static void serve(struct oc_tcp *t) {
 
 /* Those that become ready meanwhile have their turn in the next one. */
 void oc_tcp_serve_ready(struct oc_loop *loop) {
-    struct oc_list batch;
+    struct oc_list last;
     struct oc_list *link;
 
-    if (oc_list_empty(&loop->ready)) {
-        return;
-    }
-    oc_list_init(&batch);
-    oc_list_insert_before(&loop->ready, &batch);
-    oc_list_remove(&loop->ready); /* `batch` now heads the ring */
-    while ((link = oc_list_pop_front(&batch)) != NULL) {
+    oc_list_init(&last);
+    oc_list_push_back(&loop->ready, &last);
+    loop->yield = false;
+    while (!loop->yield && (link = oc_list_pop_front(&loop->ready)) != &last) {
         serve(OC_CONTAINER(link, struct oc_tcp, ready_link));
     }
+    oc_list_remove(&last);
 }
 
 /* ---- life ---- */

@@ -225,6 +225,12 @@ void server_call_respond(struct oc_call *call, const nghttp2_nv *nv, size_t coun
     nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_data};
 
     call->responded = true;
+    /* A call keeps a few KiB until its response is sent. After a short turn, that memory is still
+     * in the CPU's cache for the next calls. Writes are not answered yet, so their batches stay
+     * long. */
+    if (++call->conn->w->turn_responses >= SERVER_TURN_RESPONSES) {
+        oc_loop_yield(call->conn->w->loop);
+    }
     if (nghttp2_submit_response(call->conn->h2, call->stream_id, nv, count,
                                 data ? &provider : NULL) != 0) {
         server_conn_kill(call->conn, true);

@@ -256,6 +256,7 @@ void server_worker_turn(struct oc_rpc_worker *w) {
     struct oc_list *link;
 
     w->flushed_ns = server_worker_now(w);
+    w->turn_responses = 0;
     if (oc_list_empty(&w->dirty)) {
         return;
     }

@@ -50,7 +50,8 @@
 #define SERVER_OUT_COPY       (96u << 10) /* copied bytes of one batch */
 #define SERVER_CONTROL_ROOM   (17u << 10) /* the most one nghttp2 step hands out at once */
 #define SERVER_FRAME_ROOM     (SERVER_FRAME_SLICES * SERVER_SEND_COPY + 64u)
-#define SERVER_TURN_BATCHES   4u /* per connection and loop turn */
+#define SERVER_TURN_BATCHES   4u  /* per connection and loop turn */
+#define SERVER_TURN_RESPONSES 32u /* see server_call_respond */
 #define SERVER_HEADERS_INLINE 6u
 #define SERVER_REPLY_HEADERS  16u          /* added by oc_call_add_header */
 #define SERVER_STATUS_BYTES   4096u        /* a grpc-message before encoding */
@@ -282,7 +283,8 @@ struct oc_rpc_worker {
     unsigned conn_count;
     const struct oc_now *frozen; /* tests: the time, instead of the loop's */
     uint64_t now_ns;
-    uint64_t flushed_ns; /* the turn whose hook has run */
+    uint64_t flushed_ns;     /* the turn whose hook has run */
+    unsigned turn_responses; /* begun since then */
     struct oc_turn_hook hook;
     struct oc_timer tick, deadline, wait;
     uint64_t deadline_armed_ns;

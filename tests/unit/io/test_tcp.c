@@ -574,6 +574,82 @@ static void test_stopping_the_loop_closes_what_is_open(void **state) {
     assert_int_equal(p.ends, 0);
 }
 
+/* ---- oc_loop_yield ---- */
+
+enum { BUSY_PEERS = 3, BUSY_READS = 4 * BUSY_PEERS };
+
+struct busy {
+    struct rig rig;
+    struct oc_turn_hook hook;
+    struct busy_peer {
+        struct busy *busy;
+        int fd;
+    } peers[BUSY_PEERS];
+    struct oc_tcp *tcps[BUSY_PEERS];
+    unsigned accepted, turn, reads;
+    unsigned read_turn[BUSY_READS];
+    const struct busy_peer *read_peer[BUSY_READS];
+};
+
+/* The peer that was served is ready again at once. */
+static void busy_read(void *user, struct oc_span bytes) {
+    struct busy_peer *peer = user;
+    struct busy *b = peer->busy;
+
+    b->read_turn[b->reads] = b->turn;
+    b->read_peer[b->reads++] = peer;
+    peer_send(peer->fd, bytes.p, 1);
+    oc_loop_yield(b->rig.loop);
+    for (unsigned i = 0; b->reads == BUSY_READS && i < BUSY_PEERS; i++) {
+        oc_tcp_close(b->tcps[i], true);
+    }
+}
+
+static void busy_closed(void *user) {
+    oc_loop_stop(((struct busy_peer *)user)->busy->rig.loop);
+}
+
+static void busy_accepted(void *user, struct oc_tcp *tcp) {
+    static const struct oc_tcp_events events = {.read = busy_read, .closed = busy_closed};
+    struct busy *b = user;
+
+    oc_tcp_set_user(tcp, &events, &b->peers[b->accepted]);
+    b->tcps[b->accepted++] = tcp;
+    for (unsigned i = 0; b->accepted == BUSY_PEERS && i < BUSY_PEERS; i++) {
+        oc_tcp_read_start(b->tcps[i]);
+    }
+}
+
+static void busy_hook(struct oc_turn_hook *hook) {
+    OC_CONTAINER(hook, struct busy, hook)->turn++;
+}
+
+static void test_a_yield_ends_the_turn_and_starves_nobody(void **state) {
+    struct busy b = {.hook.fn = busy_hook};
+    struct oc_listener *listener;
+
+    (void)state;
+    rig_init(&b.rig);
+    struct oc_worker_slot slot = {b.rig.loop, busy_accepted, &b};
+    struct oc_listener_config cfg = {.addr = "127.0.0.1:0", .workers = &slot, .worker_count = 1};
+
+    assert_int_equal(oc_listener_open(b.rig.loop, &cfg, &listener, NULL), 0);
+    oc_loop_hook_add(b.rig.loop, &b.hook);
+    for (unsigned i = 0; i < BUSY_PEERS; i++) {
+        b.peers[i] = (struct busy_peer){&b, peer_connect(oc_listener_port(listener))};
+        peer_send(b.peers[i].fd, "x", 1);
+    }
+    rig_run(&b.rig);
+    for (unsigned i = 2; i < BUSY_READS; i++) {
+        assert_true(b.read_turn[i] > b.read_turn[i - 1]);
+        assert_true(b.read_peer[i] != b.read_peer[i - 1] && b.read_peer[i] != b.read_peer[i - 2]);
+    }
+    for (unsigned i = 0; i < BUSY_PEERS; i++) {
+        (void)close(b.peers[i].fd);
+    }
+    rig_done(&b.rig);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_echo_of_odd_sizes),
@@ -592,6 +668,7 @@ int main(void) {
         cmocka_unit_test(test_vector_longer_than_the_kernel_takes),
         cmocka_unit_test(test_bytes_that_came_while_stopped_are_read_on_start),
         cmocka_unit_test(test_one_turn_reads_no_more_than_its_share),
+        cmocka_unit_test(test_a_yield_ends_the_turn_and_starves_nobody),
         cmocka_unit_test(test_stopping_the_loop_closes_what_is_open),
     };
 
