@@ -198,6 +198,7 @@ static ssize_t read_data(nghttp2_session *session, int32_t stream_id, uint8_t *b
                          uint32_t *flags, nghttp2_data_source *source, void *user) {
     struct oc_call *call = source->ptr;
     size_t n = server_send_peek(call, len);
+    bool is_grpc = !call->plain && call->http == NULL;
 
     (void)session;
     (void)stream_id;
@@ -207,7 +208,9 @@ static ssize_t read_data(nghttp2_session *session, int32_t stream_id, uint8_t *b
     if (call->finished && n == call->queued) {
         *flags |= NGHTTP2_DATA_FLAG_EOF;
         call->eof = true;
-        if (!call->plain && call->http == NULL) {
+        call->ok_follows = is_grpc && n > 0 && call->status == OC_OK &&
+                           call->status_text.len == 0 && !call->conn->table_size_set;
+        if (is_grpc && !call->ok_follows) {
             *flags |= NGHTTP2_DATA_FLAG_NO_END_STREAM;
             if (server_call_trailers(call) != 0) {
                 return NGHTTP2_ERR_CALLBACK_FAILURE;

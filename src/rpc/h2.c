@@ -226,6 +226,10 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         break;
     case NGHTTP2_SETTINGS:
         conn->settings_seen = true;
+        for (size_t i = 0; i < frame->settings.niv; i++) {
+            conn->table_size_set |=
+                frame->settings.iv[i].settings_id == NGHTTP2_SETTINGS_HEADER_TABLE_SIZE;
+        }
         if ((frame->hd.flags & NGHTTP2_FLAG_ACK) == 0) {
             count_junk(conn); /* a change of the initial window touches every stream */
         }
@@ -268,6 +272,28 @@ static ssize_t on_read_length(nghttp2_session *session, uint8_t type, int32_t st
     return n < (ssize_t)SERVER_SEND_FRAME ? n : (ssize_t)SERVER_SEND_FRAME;
 }
 
+/* The last DATA frame of a successful call, and its trailers. nghttp2 takes the DATA frame for the
+ * end of the stream, which saves it a third of the frames that it sends. The field is a literal
+ * without indexing (RFC 7541, 6.2.2), so HPACK's state stays as nghttp2 knows it. This does not
+ * work once the peer has set the table's size: a header block may then have to confirm the size. */
+static void emit_with_ok(struct oc_call *call, const uint8_t *head, size_t len) {
+    static const char field[] = "\x00\x0bgrpc-status\x01"
+                                "0";
+    struct server_out *out = &call->conn->w->out;
+    uint8_t frame[9 + sizeof field - 1];
+
+    memcpy(frame, head, 9);
+    frame[4] = NGHTTP2_FLAG_NONE;
+    server_out_copy(out, frame, 9);
+    server_send_emit(call, out, len);
+    frame[0] = frame[1] = 0;
+    frame[2] = sizeof field - 1;
+    frame[3] = NGHTTP2_HEADERS;
+    frame[4] = NGHTTP2_FLAG_END_HEADERS | NGHTTP2_FLAG_END_STREAM;
+    memcpy(frame + 9, field, sizeof field - 1);
+    server_out_copy(out, frame, sizeof frame);
+}
+
 static int on_send_data(nghttp2_session *session, nghttp2_frame *frame, const uint8_t *head,
                         size_t len, nghttp2_data_source *source, void *user) {
     struct server_conn *conn = user;
@@ -279,8 +305,12 @@ static int on_send_data(nghttp2_session *session, nghttp2_frame *frame, const ui
     if (!server_out_room(out, SERVER_FRAME_ROOM + SERVER_CONTROL_ROOM, SERVER_FRAME_SLICES * 2)) {
         return NGHTTP2_ERR_WOULDBLOCK;
     }
-    server_out_copy(out, head, 9);
-    server_send_emit(call, out, len);
+    if (call->ok_follows) {
+        emit_with_ok(call, head, len);
+    } else {
+        server_out_copy(out, head, 9);
+        server_send_emit(call, out, len);
+    }
     call->framed = 0;
     call->sent_ns = conn->w->now_ns;
     if (call->want_writable && server_send_below_low(call) && oc_list_empty(&call->write_link)) {

@@ -145,6 +145,7 @@ struct oc_call {
     bool responded : 1;     /* response HEADERS were submitted */
     bool deferred : 1;      /* nghttp2 waits for more data */
     bool eof : 1;           /* the last DATA and the trailers were submitted */
+    bool ok_follows : 1;    /* h2.c writes the trailers itself, after that DATA frame */
     bool want_writable : 1;
     bool plain : 1; /* plain HTTP */
     bool head_too_long : 1;
@@ -218,6 +219,7 @@ struct server_conn {
     bool lingering : 1;
     bool peer_ended : 1;
     bool settings_seen : 1;
+    bool table_size_set : 1; /* the peer has sent SETTINGS_HEADER_TABLE_SIZE */
     bool ping_out : 1;
     bool draining : 1; /* the first GOAWAY was submitted */
     bool goaway_final : 1;

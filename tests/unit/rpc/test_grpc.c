@@ -61,6 +61,24 @@ static void unary_echoes_any_size(void **state) {
     assert_int_equal(atomic_load(&rig->svc.half_closed), 0);
 }
 
+/* RFC 7541, 4.2: the first header block after the change must confirm it, here the trailers. */
+static void header_table_shrinks_during_a_response(void **state) {
+    static const nghttp2_settings_entry settings[] = {{NGHTTP2_SETTINGS_HEADER_TABLE_SIZE, 0},
+                                                      {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, 100}};
+    struct rig *rig = *state;
+    struct h2c h;
+
+    h2c_open(&h, rig->port, &(struct h2c_options){.initial_window = 1, .manual_window = true});
+    struct h2c_stream *st = h2c_grpc(&h, "/t.Test/Unary", NULL, "\0\0\0\0\2hi", 7, 0, false);
+
+    st->hold_window = true;
+    h2c_wait(&h, st->body.len == 1);
+    assert_int_equal(nghttp2_submit_settings(h.s, NGHTTP2_FLAG_NONE, settings, 2), 0);
+    h2c_wait(&h, st->closed || h.ended);
+    assert_echo(st, "hi", 2);
+    h2c_close(&h);
+}
+
 static void many_streams_at_once(void **state) {
     struct rig *rig = *state;
     struct h2c_stream *st[100];
@@ -640,6 +658,7 @@ static void answered_calls_linger(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         T(unary_echoes_any_size),
+        T(header_table_shrinks_during_a_response),
         T(many_streams_at_once),
         T(headers_pass_both_ways),
         T(messages_split_anywhere),
