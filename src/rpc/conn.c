@@ -13,25 +13,6 @@ static const char h2_preface[24] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /* ---- the batch ---- */
 
-void server_out_copy(struct server_out *out, const void *p, size_t len) {
-    uint8_t *at = out->copy + out->copied;
-
-    OC_CHECK(len <= SERVER_OUT_COPY - out->copied);
-    memcpy(at, p, len);
-    out->copied += len;
-    out->bytes += len;
-    if (out->iov_count > 0) {
-        struct iovec *last = &out->iov[out->iov_count - 1];
-
-        if ((uint8_t *)last->iov_base + last->iov_len == at) {
-            last->iov_len += len;
-            return;
-        }
-    }
-    OC_CHECK(out->iov_count < (int)SERVER_OUT_IOVS);
-    out->iov[out->iov_count++] = (struct iovec){at, len};
-}
-
 /* Takes over the caller's reference (owner may be NULL). */
 void server_out_ref(struct server_out *out, const uint8_t *p, size_t len, struct oc_ref *owner) {
     OC_CHECK(out->iov_count < (int)SERVER_OUT_IOVS);

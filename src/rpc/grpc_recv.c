@@ -51,6 +51,10 @@ static void set_timeout(struct oc_call *call, nghttp2_vec v) {
     }
 }
 
+static uint32_t initial_bit(uint8_t first) {
+    return 1u << first % 32;
+}
+
 /* Kept by reference in nghttp2's own counted buffer: nothing is copied. */
 static void keep(struct oc_call *call, nghttp2_rcbuf *name, nghttp2_rcbuf *value) {
     struct server_header *at;
@@ -105,6 +109,11 @@ void server_call_header(struct oc_call *call, nghttp2_rcbuf *name, nghttp2_rcbuf
             return;
         }
         break;
+    case 10:
+        if (NAME_IS(n, ":authority")) {
+            return;
+        }
+        break;
     case 12:
         if (NAME_IS(n, "content-type")) {
             call->content = content_of(nghttp2_rcbuf_get_buf(value));
@@ -125,6 +134,7 @@ void server_call_header(struct oc_call *call, nghttp2_rcbuf *name, nghttp2_rcbuf
     default:
         break;
     }
+    call->initials |= initial_bit(n.base[0]); /* nghttp2 ends it with a zero byte */
     keep(call, name, value);
 }
 
@@ -161,7 +171,9 @@ unsigned oc_call_header_lines(const struct oc_call *call, const char *name, stru
 struct oc_span oc_call_header(const struct oc_call *call, const char *name) {
     struct oc_span value = OC_SPAN_EMPTY;
 
-    (void)oc_call_header_lines(call, name, &value, 1); /* the first, or none */
+    if ((call->initials & initial_bit((uint8_t)name[0])) != 0 || call->conn->proto == PROTO_H1) {
+        (void)oc_call_header_lines(call, name, &value, 1); /* the first, or none */
+    }
     return value;
 }
 

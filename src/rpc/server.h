@@ -64,7 +64,7 @@ const struct oc_grant *oc_call_grant(const struct oc_call *call);
 uint32_t *oc_call_connection_number(const struct oc_call *call);
 /* A request header by lower-case name; len 0 when absent. Valid until closed. Not kept are what the
  * layer itself reads: :method, :scheme, :path, te, content-type, grpc-timeout,
- * grpc-accept-encoding. */
+ * grpc-accept-encoding; nor is :authority. */
 struct oc_span oc_call_header(const struct oc_call *call, const char *name);
 /* Of a field that was sent in several lines: the values of up to `max` of them; how many there are.
  */

@@ -165,6 +165,7 @@ struct oc_call {
     uint64_t head_held; /* its part of conn.heads */
     nghttp2_rcbuf *path, *verb;
     unsigned header_count;
+    uint32_t initials; /* a bit for the first letter of each name; most lookups find nothing */
     struct server_header headers[SERVER_HEADERS_INLINE];
     struct server_headers_more *headers_more;
 
@@ -410,7 +411,24 @@ void server_out_reset(struct server_out *out);
 /* True when the tail (the batch) is out. */
 bool server_conn_send_tail(struct server_conn *conn);
 bool server_conn_send_batch(struct server_conn *conn);
-void server_out_copy(struct server_out *out, const void *p, size_t len);
+static inline void server_out_copy(struct server_out *out, const void *p, size_t len) {
+    uint8_t *at = out->copy + out->copied;
+
+    OC_CHECK(len <= SERVER_OUT_COPY - out->copied);
+    memcpy(at, p, len);
+    out->copied += len;
+    out->bytes += len;
+    if (out->iov_count > 0) {
+        struct iovec *last = &out->iov[out->iov_count - 1];
+
+        if ((uint8_t *)last->iov_base + last->iov_len == at) {
+            last->iov_len += len;
+            return;
+        }
+    }
+    OC_CHECK(out->iov_count < (int)SERVER_OUT_IOVS);
+    out->iov[out->iov_count++] = (struct iovec){at, len};
+}
 void server_out_ref(struct server_out *out, const uint8_t *p, size_t len, struct oc_ref *owner);
 static inline bool server_out_room(const struct server_out *out, size_t copy, unsigned iovs) {
     return SERVER_OUT_COPY - out->copied >= copy &&
