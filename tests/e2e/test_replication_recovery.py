@@ -17,6 +17,7 @@ from history import close_all, replicas, start_together, wait_for_verdicts
 from netns import Inhabitant, Network, in_namespace
 from test_absence import owners
 from test_go_ring import GoNode, program  # noqa: F401 (a fixture)
+from test_replication import objects
 from test_replication_admin import settled
 
 KEYS = [f"k/{i:03}" for i in range(120)]
@@ -302,6 +303,39 @@ def test_values_regain_their_copies_after_forget(cluster):
         lambda: cli("cluster", "forget", c.node_id).returncode == 0, 90, "the node to be forgotten"
     )
     wait_for_copies([a, b], wanted, 2)
+
+
+@pytest.mark.parametrize("overflow", [False, True])
+def test_a_removed_node_outdates_values_with_writes_that_it_has_lost(cluster, overflow):
+    """The sides of the split take turns. The later writes expire before the sides meet."""
+    memory = "4KiB" if overflow else "1MiB"
+    a, b, c = start(cluster(3, 2, "-hint-memory", memory, "-join-timeout", "3s"))
+    wanted = write(a, values("old"))
+    wait_for_copies([a, b, c], wanted, 2)
+    c.kill()
+    cli = Cli(f"{a.host}:{a.grpc_port}")
+    wait_for(
+        lambda: cli("cluster", "forget", c.node_id).returncode == 0, 90, "the node to be forgotten"
+    )
+    wait_for_copies([a, b], wanted, 2)
+    settled([a, b])
+    assert (a.stop(), b.stop()) == (0, 0)
+
+    start_together([c])
+    with c.client() as client:
+        for key in KEYS[:60]:
+            answer(lambda key=key: client.put(key, b"new", ttl=1))
+        request = stubs().ocache_pb2.DeletePrefixRequest(prefix="k/11")
+        answer(lambda: objects(client).DeletePrefix(request, timeout=60))
+    wait_for(lambda: b"new" not in local_values(c).values(), 90, "the values to expire")
+    c.kill()
+
+    start_together([a, b])
+    assert read(a, wanted) == wanted
+    start_together([c])
+    wanted |= dict.fromkeys(KEYS if overflow else KEYS[:60] + KEYS[110:])
+    wait_for_values([a, b, c], wanted)
+    assert ("the other side will drop its values" in c.log()) == overflow
 
 
 def test_digests_find_what_no_hint_names(cluster, tmp_path):

@@ -4,10 +4,6 @@
 #include "base/hash.h"
 #include "core/replica/jobs.h"
 
-static struct oc_span hint_key(struct oc_span hint) {
-    return oc_span(hint.p + 1, hint.len - 1);
-}
-
 /* The task's key is the hint without its first byte; the copy keeps that byte in front. */
 static struct oc_task *add_hint(struct oc_job *job, uint32_t member, struct oc_span hint,
                                 struct oc_item item) {
@@ -16,7 +12,7 @@ static struct oc_task *add_hint(struct oc_job *job, uint32_t member, struct oc_s
     struct oc_task *t = oc_slice_add(&job->slice, member, &item);
 
     if (t != NULL) {
-        t->ask.item.key = hint_key(t->ask.item.key);
+        t->ask.item.key = oc_hint_key(t->ask.item.key);
     }
     return t;
 }
@@ -114,7 +110,7 @@ static bool end_deliver(struct oc_job *job, bool complete) {
 static uint32_t choose_heir(const struct oc_layout *l, struct oc_span hint) {
     struct oc_plan plan;
 
-    oc_layout_plan(l, oc_fnv1a32(hint_key(hint)), &plan);
+    oc_layout_plan(l, oc_fnv1a32(oc_hint_key(hint)), &plan);
     for (uint32_t i = 0; i < plan.count + l->count; i++) {
         uint32_t member = i < plan.count ? plan.parties[i] : i - plan.count;
 

@@ -1,11 +1,20 @@
 /* Hints: for each member, the keys and prefixes of writes that it missed, with their stamps. They
  * are kept in memory, in key order, and in the journal. */
-#include <stdlib.h>
-
 #include "base/plant.h"
 #include "core/replica/state.h"
 
-#define HINT_OVERHEAD 64u /* bytes of index for one hint, besides its key */
+struct oc_span oc_hint_make(struct oc_replica *r, enum oc_hint_type type, struct oc_span key) {
+    /* No room for the type byte: delete by the key's beginning instead. */
+    if (key.len == OC_INDEX_KEY_MAX) {
+        key.len--;
+        type = OC_HINT_PURGE;
+    }
+    r->hint[0] = (uint8_t)type;
+    if (key.len > 0) {
+        memcpy(r->hint + 1, key.p, key.len);
+    }
+    return oc_span(r->hint, key.len + 1);
+}
 
 int oc_hints_add(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint, uint64_t stamp) {
     struct oc_entry entry = {.version = stamp};
@@ -17,14 +26,14 @@ int oc_hints_add(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint,
 
     if (rc > 0 && !had) {
         f->hint_count++;
-        f->hint_bytes += hint.len + HINT_OVERHEAD;
+        f->hint_bytes += oc_hint_cost(hint);
         r->stats.hints++;
-        r->stats.hint_bytes += hint.len + HINT_OVERHEAD;
+        r->stats.hint_bytes += oc_hint_cost(hint);
     }
     return rc < 0 ? rc : 0;
 }
 
-static void free_hints(struct oc_replica *r, struct oc_fellow *f) {
+void oc_hints_free(struct oc_replica *r, struct oc_fellow *f) {
     r->stats.hints -= f->hint_count;
     r->stats.hint_bytes -= f->hint_bytes;
     f->hint_count = f->hint_bytes = 0;
@@ -33,7 +42,7 @@ static void free_hints(struct oc_replica *r, struct oc_fellow *f) {
 
 void oc_hints_clear(struct oc_replica *r, struct oc_fellow *f) {
     if (f->hints != NULL) {
-        free_hints(r, f);
+        oc_hints_free(r, f);
         /* Without this record the hints are delivered once more, which is harmless. */
         (void)oc_journal_append(r, &(struct oc_journal_record){.hint_for = f->seat->key});
     }
@@ -45,9 +54,9 @@ void oc_hints_delivered(struct oc_replica *r, struct oc_fellow *f, struct oc_spa
         return;
     }
     f->hint_count--;
-    f->hint_bytes -= hint.len + HINT_OVERHEAD;
+    f->hint_bytes -= oc_hint_cost(hint);
     r->stats.hints--;
-    r->stats.hint_bytes -= hint.len + HINT_OVERHEAD;
+    r->stats.hint_bytes -= oc_hint_cost(hint);
     r->stats.hints_delivered++;
     if (f->hint_count == 0) {
         oc_hints_clear(r, f);
@@ -60,7 +69,7 @@ static int record(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint
     struct oc_journal_record rec = {.hint_for = f->seat->key, .hint = hint, .stamp = stamp};
 
     if (hint.p[0] == OC_HINT_DIRTY) {
-        free_hints(r, f); /* it stands for all of them, also when the journal is read */
+        oc_hints_free(r, f); /* it stands for all of them, also when the journal is read */
     }
     int rc = oc_hints_add(r, f, hint, stamp);
 
@@ -73,23 +82,24 @@ static int record(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint
     return rc != 0 ? rc : oc_journal_append(r, &rec);
 }
 
-static int record_key(struct oc_replica *r, struct oc_fellow *f, enum oc_hint_type type,
-                      struct oc_span key, uint64_t stamp, uint64_t now) {
-    /* No room for the type byte: delete by the key's beginning instead. */
-    if (key.len == OC_INDEX_KEY_MAX) {
-        key.len--;
-        type = OC_HINT_PURGE;
-    }
-    OC_CLEANUP(oc_free_ptr) uint8_t *hint = malloc(key.len + 1);
+struct passing {
+    struct oc_replica *r;
+    struct oc_fellow *to;
+};
 
-    if (hint == NULL) {
-        return OC_E_EXHAUSTED;
+static int pass_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    const struct passing *p = arg;
+
+    return hint.p[0] == OC_HINT_KEY ||
+           !OC_COUNT(record(p->r, p->to, hint, e->version, oc_clock_read(p->r)) == 0);
+}
+
+void oc_hints_pass_on(struct oc_replica *r, struct oc_fellow *to) {
+    oc_fellows_each (f, r) {
+        if (f != to && f->hints != NULL) {
+            oc_index_walk(f->hints, OC_SPAN_EMPTY, false, pass_hint, &(struct passing){r, to});
+        }
     }
-    hint[0] = (uint8_t)type;
-    if (key.len > 0) {
-        memcpy(hint + 1, key.p, key.len);
-    }
-    return record(r, f, oc_span(hint, key.len + 1), stamp, now);
 }
 
 /* The member with the most hints gets a single one instead, which invalidates all it has. */
@@ -110,7 +120,8 @@ static int overflow(struct oc_replica *r, uint64_t now) {
         const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
 
         if (rc == 0 && oc_purge_is_recent(r, p)) {
-            rc = record_key(r, most, OC_HINT_PURGE, oc_span(p->prefix, p->len), p->stamp, now);
+            rc = record(r, most, oc_hint_make(r, OC_HINT_PURGE, oc_span(p->prefix, p->len)),
+                        p->stamp, now);
         }
     }
     return rc;
@@ -125,9 +136,11 @@ uint64_t oc_hints_record(struct oc_replica *r, struct oc_span members, enum oc_h
         struct oc_fellow *f = oc_fellow_find(r, oc_load64(members.p + at));
 
         if (f != NULL && f != r->self && oc_is_member(f)) {
-            rc = record_key(r, f, type, key, stamp, now);
+            oc_split_lose(r, f);
+            rc = record(r, f, oc_hint_make(r, type, key), stamp, now);
         }
     }
+    oc_split_note(r, type, key, stamp);
     if (rc == 0 && r->stats.hint_bytes > r->cfg.hint_bytes) {
         rc = overflow(r, now);
     }

@@ -38,7 +38,7 @@ struct oc_job {
 
 struct oc_jobs {
     struct oc_job hints, pass, purge;
-    struct oc_index_cursor cursor; /* of `hints` */
+    struct oc_index_cursor cursor, split_cursor; /* of `hints`, and of `pass` */
     uint64_t send_at_ns;
     uint64_t repair_at_ns;
     uint32_t repair_turn;

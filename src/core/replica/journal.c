@@ -48,7 +48,7 @@ static struct oc_journal_record state_record(const struct oc_replica *r) {
         .settled = r->settled,
         .self = r->key,
         .leftover_op = r->leftover_op,
-        .apart_stamp = oc_layout_is_apart(r->layout) ? OC_STAMP_MAX : r->apart_stamp,
+        .apart_stamp = r->split.unlogged > 0 ? OC_STAMP_MAX : r->apart_stamp,
     };
 }
 
@@ -90,16 +90,16 @@ int oc_journal_save_purge(struct oc_replica *r, const struct oc_purge *p) {
 struct rewriting {
     struct oc_replica *r;
     struct oc_buf out;
-    uint64_t member;
+    uint64_t member; /* 0: the split log */
     int rc;
 };
 
 static int put_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     struct rewriting *w = arg;
+    struct oc_journal_record record = {
+        .hint_for = w->member, .split = w->member == 0, .hint = hint, .stamp = e->version};
 
-    w->rc = put_record(
-        w->r, &w->out,
-        &(struct oc_journal_record){.hint_for = w->member, .hint = hint, .stamp = e->version});
+    w->rc = put_record(w->r, &w->out, &record);
     return w->rc;
 }
 
@@ -109,6 +109,9 @@ static void rewrite(struct oc_replica *r) {
 
     oc_buf_init(&w.out, SIZE_MAX);
     w.rc = put_record(r, &w.out, &state);
+    if (w.rc == 0 && r->split.log != NULL) {
+        oc_index_walk(r->split.log, OC_SPAN_EMPTY, false, put_hint, &w);
+    }
     oc_fellows_each (f, r) {
         if (w.rc == 0 && f->hints != NULL) {
             w.member = f->seat->key;
@@ -153,7 +156,8 @@ void oc_journal_tick(struct oc_replica *r, uint64_t now_ns) {
         /* A failure is noted, and an earlier value only costs time. */
         (void)oc_journal_append(r, &(struct oc_journal_record){.settled = r->settled});
     }
-    uint64_t needed = oc_greater(r->stats.hint_bytes, r->stats.hints > 0 ? r->journal_base : 0) +
+    uint64_t hint_bytes = r->stats.hint_bytes + r->split.bytes;
+    uint64_t needed = oc_greater(hint_bytes, hint_bytes > 0 ? r->journal_base : 0) +
                       (uint64_t)r->layout->tokens->count * 4 +
                       r->layout->held_count * sizeof(struct oc_held_range);
 
@@ -235,6 +239,13 @@ static void load_state(struct oc_replica *r, struct oc_span bytes) {
 static void load_hint(struct oc_replica *r, const struct oc_journal_record *record) {
     struct oc_fellow *f = oc_fellow_find(r, record->hint_for);
 
+    if (record->split != 0 &&
+        (record->hint.len == 0 ||
+         (record->stamp != 0 &&
+          (record->hint.p[0] == OC_HINT_KEY ? record->hint.len > 1
+                                            : record->hint.p[0] == OC_HINT_PURGE)))) {
+        (void)oc_split_add(r, record->hint, record->stamp); /* it is in the journal already */
+    }
     if (f == r->self && record->stamp + (OC_PURGE_KEEP_NS / OC_NS_PER_US << 8) >= r->settled) {
         oc_purge_restore(r, record->hint, record->stamp);
     }
@@ -246,6 +257,7 @@ static void load_hint(struct oc_replica *r, const struct oc_journal_record *reco
     }
     if (record->hint.len > 0 && record->hint.p[0] <= OC_HINT_KEY && record->stamp != 0) {
         f->owed_at = 1;
+        oc_split_lose(r, f);
         (void)OC_COUNT(oc_hints_add(r, f, record->hint, record->stamp) == 0);
     }
 }

@@ -323,8 +323,9 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     if (p->primary == OC_NO_MEMBER) {
         p->primary = add_stand_in(w, p, running | STATE(STOPPING));
     }
-    if (p->primary == OC_NO_MEMBER) {
-        p->primary = first_of(l, p, UINT32_MAX, ANY_STATE);
+    for (uint32_t i = 0; i < p->count && p->primary == OC_NO_MEMBER; i++) {
+        p->primary =
+            l->members[p->parties[i]].newcomer ? OC_NO_MEMBER : first_of(l, p, 1u << i, ANY_STATE);
     }
     if (p->primary != OC_NO_MEMBER && l->members[p->primary].presence == OC_PRESENCE_STOPPING &&
         first_of(l, p, p->owners | future, usable | running) == OC_NO_MEMBER) {

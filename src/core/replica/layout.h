@@ -112,11 +112,6 @@ struct oc_layout *oc_layout_new(uint32_t count);
 int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before);
 uint32_t oc_layout_find(const struct oc_layout *l, uint64_t key); /* or OC_NO_MEMBER */
 
-/* Whether another member may be standing in for this node, without a hint from it. */
-static inline bool oc_layout_is_apart(const struct oc_layout *l) {
-    return l->factor == 1 && l->cut_off != 0;
-}
-
 /* `hash` is oc_fnv1a32 of the key. */
 void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *ret);
 uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key); /* or OC_NO_MEMBER */

@@ -32,6 +32,7 @@ static void set_liveness(struct oc_replica *r, struct oc_fellow *f, enum oc_live
     }
     f->liveness = liveness;
     f->session += liveness == OC_PEER_UP;
+    f->stranger = f->stranger && liveness != OC_PEER_UP;
     f->lease_ends_ns = 0;
     r->layout_due = true;
 }
@@ -48,13 +49,15 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
     return (struct oc_hello){
         .from = r->key,
         .to = to->seat->key,
+        .birth = r->self->row.birth,
         .run = r->run,
         .clock = oc_greater(oc_clock_read(r), wall),
         .view = r->view,
         .factor = r->factor,
         .factor_epoch = r->factor_epoch,
-        .members = oc_table_members(r),
+        .side = oc_own_side(r, to),
         .flags = flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+                 (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
                  (to->failed ? OC_HELLO_CUT_OFF : 0) |
                  (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
         .to_birth = oc_is_member(to) ? to->row.birth : 0,
@@ -115,7 +118,7 @@ static void watch(struct oc_replica *r, struct oc_fellow *f, uint64_t step_ns) {
     }
     if (f->down_ns > r->cfg.remove_after_ms * OC_NS_PER_MS) {
         r->env.event(r->env.ctx, true, "removing a replica that has not returned", f->seat->id);
-        oc_fellow_set_role(r, f, OC_ROLE_REMOVED);
+        oc_fellow_remove(r, f);
     }
 }
 
@@ -140,7 +143,11 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
         }
         watch(r, f, oc_lesser(gap_ns, SILENT_STEP_NS));
         alone = alone && !oc_is_up(f);
-        if (f->row.birth == 0 && !f->in_ring && !f->asking) {
+        if (f->row.birth != 0 || oc_is_forgotten(r, f)) {
+            continue;
+        }
+        oc_hints_clear(r, f);
+        if (!f->in_ring && !f->asking) {
             oc_fellow_delete(r, f);
         }
     }
@@ -158,44 +165,6 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
 }
 
 /* ---- what a hello says ---- */
-
-static void forget_removals(struct oc_replica *r) {
-    oc_fellows_each (f, r) {
-        if (f != r->self && f->row.role == OC_ROLE_REMOVED) {
-            f->row = (struct oc_row){0};
-        }
-    }
-    r->run = oc_clock_read(r); /* everyone sends all rows again */
-}
-
-/* A member that was removed starts over. After a long partition each side has removed the other;
- * then the smaller side does. What a joining or drained node says of this does not count. */
-static void resolve_removal(struct oc_replica *r, const struct oc_fellow *f,
-                            const struct oc_hello *h) {
-    const struct oc_row *own = &r->self->row;
-    bool we_removed = f->row.birth != 0 && f->row.role == OC_ROLE_REMOVED;
-    uint32_t members = oc_table_members(r);
-
-    if ((h->flags & OC_HELLO_NO_OWNER) != 0 || own->role == OC_ROLE_REMOVED) {
-        return;
-    }
-    bool yields =
-        h->removed_birth >= own->birth &&
-        (!we_removed || members < h->members || (members == h->members && r->key > f->seat->key));
-
-    if (yields && own->role == OC_ROLE_DRAINING) {
-        oc_fellow_set_role(r, r->self, OC_ROLE_REMOVED);
-        return;
-    }
-    if (we_removed && (yields || own->role == OC_ROLE_JOINING)) {
-        forget_removals(r);
-    }
-    if (yields) {
-        r->env.event(r->env.ctx, true, "this node was removed; joining again without its values",
-                     f->seat->id);
-        oc_self_rejoin(r);
-    }
-}
 
 /* The members take a later process for this node, and no longer tell it of their writes. It serves
  * nothing, and joins again once they cannot reach that process. */
@@ -233,7 +202,7 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
     }
     f->legacy = false;
     resolve_twin(r, f, h);
-    resolve_removal(r, f, h);
+    oc_resolve_removal(r, f, h);
     if (h->clock < f->heard_clock) {
         return; /* overtaken by a later message */
     }
@@ -253,15 +222,15 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
 }
 
 /* Merges the sender's own row, or all the others. */
-static int merge_rows(struct oc_replica *r, struct oc_span rest, uint64_t sender, bool own,
+static int merge_rows(struct oc_replica *r, struct oc_span rest, const struct oc_hello *h, bool own,
                       uint64_t now_ns) {
     struct oc_row row;
     int rc;
 
     while ((rc = oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row)) > 0) {
-        if ((oc_seat_key(row.id) == sender) == own) {
+        if ((oc_seat_key(row.id) == h->from) == own) {
             row.doubted = 0;
-            oc_table_merge(r, &row, own, now_ns);
+            oc_table_merge(r, &row, h, now_ns);
         }
     }
     return rc;
@@ -277,17 +246,23 @@ static int answer_hello(struct oc_replica *r, const struct oc_hello *h, struct o
     uint64_t now_ns = oc_replica_now_ns(r);
     struct oc_fellow *f = oc_fellow_find(r, h->from);
     bool was_member = f != NULL && oc_is_member(f);
-    int rc = merge_rows(r, request, h->from, true, now_ns);
+
+    if (f != NULL && oc_is_forgotten(r, f) && f->forgotten_birth == h->birth) {
+        return OC_E_ABORTED;
+    }
+    int rc = merge_rows(r, request, h, true, now_ns);
 
     f = oc_fellow_find(r, h->from);
     if (rc != 0 || f == NULL) {
         return rc != 0 ? rc : OC_E_ABORTED; /* it sends all rows next time */
     }
     hear(r, f, h);
+    bool rival = h->removed_birth >= r->self->row.birth && (h->flags & OC_HELLO_DRAINED) == 0;
+
     /* The step that ends its drain also changes other rows, and perhaps the factor. */
-    if (was_member || oc_is_member(f)) {
+    if ((was_member || oc_is_member(f)) && !rival) {
         adopt_factor(r, h);
-        (void)merge_rows(r, request, h->from, false, now_ns); /* they were valid above */
+        (void)merge_rows(r, request, h, false, now_ns); /* they were valid above */
     }
     oc_view_settle(r, now_ns);
     struct oc_hello reply = make_hello(r, f);

@@ -153,19 +153,6 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
     }
 }
 
-/* The members that we join have missed the purges of our side. */
-static void hint_purges(struct oc_replica *r) {
-    oc_list_each (it, &r->purges) {
-        const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
-
-        oc_fellows_each (f, r) {
-            (void)OC_COUNT(oc_hints_record(r, oc_span(&f->seat->key, sizeof f->seat->key),
-                                           OC_HINT_PURGE, oc_span(p->prefix, p->len),
-                                           p->stamp) != 0);
-        }
-    }
-}
-
 static bool end_leftovers(struct oc_job *job, bool complete) {
     struct oc_replica *r = job->r;
 
@@ -174,20 +161,73 @@ static bool end_leftovers(struct oc_job *job, bool complete) {
     }
     if (complete && job->phase == 0 && job->slice.layout == r->layout) {
         r->leftover_op = 0;
-        hint_purges(r);
         oc_journal_save_state(r);
     }
     return complete && job->phase == 0;
 }
 
+/* ---- writes that have left no entry here, for the members that we join ---- */
+
+static void offer_purge(struct oc_job *job, struct oc_span prefix, uint64_t stamp) {
+    for (uint32_t i = 0; i < job->slice.layout->count; i++) {
+        offer(job, i, OC_ITEM_PURGE, prefix, &(struct oc_copy){.stamp = stamp});
+    }
+}
+
+static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    struct oc_job *job = arg;
+    struct oc_copy copy = {.stamp = e->version, .kind = OC_COPY_MISSING};
+    struct oc_plan plan;
+
+    if (hint.p[0] == OC_HINT_PURGE) {
+        offer_purge(job, oc_hint_key(hint), e->version);
+        return OC_SWEEP_STOP;
+    }
+    oc_layout_plan(job->slice.layout, oc_fnv1a32(oc_hint_key(hint)), &plan);
+    for (uint32_t i = 0; i < plan.count; i++) {
+        offer(job, plan.parties[i], OC_ITEM_OUTDATE, oc_hint_key(hint), &copy);
+    }
+    return OC_SWEEP_NEXT;
+}
+
+static bool fill_replay(struct oc_job *job) {
+    struct oc_replica *r = job->r;
+    struct oc_index_cursor *cursor = &r->jobs->split_cursor;
+
+    oc_replica_lock(r);
+    bool more = r->split.log != NULL;
+
+    if (more) {
+        (void)oc_index_sweep(r->split.log, cursor, OC_SLICE_ENTRIES, replay_write, job);
+        more = !cursor->done;
+    }
+    oc_list_each (it, &r->purges) {
+        const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+
+        if (!more && r->leftover_op == OC_ITEM_OFFER) { /* a separate cluster has kept no log */
+            offer_purge(job, oc_span(p->prefix, p->len), p->stamp);
+        }
+    }
+    oc_replica_unlock(r);
+    return more;
+}
+
+static bool end_replay(struct oc_job *job, bool complete) {
+    job->r->split.replayed = complete && job->slice.layout == job->r->layout;
+    return false;
+}
+
 /* Hints may need their values, and a member that is down would miss the offers. */
 static bool must_keep_leftovers(const struct oc_replica *r) {
+    bool has_owners = false;
+
     oc_fellows_each (f, r) {
+        has_owners = has_owners || (oc_is_member(f) && f->row.role != OC_ROLE_JOINING);
         if (oc_is_up(f) ? f->hint_count > 0 : oc_is_member(f) && r->leftover_op != 0) {
             return true;
         }
     }
-    return false;
+    return r->leftover_op != 0 && !has_owners;
 }
 
 /* ---- digests: a member sums up what it shares with one other, which offers what differs ---- */
@@ -288,6 +328,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
         .fill = oc_job_scan, .visit = visit_copy, .reap = reap_offers, .end = end_copy};
     static const struct oc_job_kind leftovers = {
         .fill = oc_job_scan, .visit = visit_leftover, .reap = reap_offers, .end = end_leftovers};
+    static const struct oc_job_kind replay = {.fill = fill_replay, .end = end_replay};
     struct oc_replica *r = job->r;
     const struct oc_layout *l = r->layout;
 
@@ -313,6 +354,10 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     }
     if (!stays) {
         return NULL;
+    }
+    if (r->leftover_op != 0 && !r->split.replayed && !must_keep_leftovers(r)) {
+        oc_index_cursor_reset(&r->jobs->split_cursor);
+        return &replay;
     }
     if ((r->leftovers || r->leftover_op != 0) && !must_keep_leftovers(r)) {
         r->leftovers = false;

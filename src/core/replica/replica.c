@@ -117,6 +117,7 @@ void oc_replica_free(struct oc_replica *r) {
         oc_ref_put(&r->layout->ref);
     }
     oc_pending_free(r);
+    oc_index_free(r->split.log);
     free(r->digest.sums);
     free(r->loaded_held);
     free((void *)r->fellows);
@@ -194,7 +195,7 @@ int oc_replica_forget(struct oc_replica *r, struct oc_span id) {
                                            : 0;
 
     if (rc == 0) {
-        oc_fellow_set_role(r, f, OC_ROLE_REMOVED);
+        oc_fellow_remove(r, f);
     }
     unlock_and_wake(r);
     return rc;
@@ -237,6 +238,9 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     *ret = r->stats;
     ret->role = (enum oc_role)row->role;
     ret->presence = (enum oc_presence_state)row->presence;
+    /* The other side's older values are there until it has been told of ours. */
+    ret->hints += r->leftover_op != 0 ? oc_greater(r->split.count, 1) : 0;
+    ret->hint_bytes += r->split.bytes;
     ret->pending_writes = r->pending.count;
     ret->copying = r->layout != NULL && r->copied_generation != r->layout->generation;
     ret->ready =

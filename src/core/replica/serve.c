@@ -43,20 +43,27 @@ void oc_replica_received(struct oc_replica *r, unsigned ticket) {
     }
 }
 
-/* With the lock: whether a write may be stored, and if `pending`, marks it so. OC_E_EXISTS: a purge
- * has deleted it already. */
-static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool pending) {
+bool oc_is_purged(const struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     if (stamp < r->purged_stamp) {
         oc_list_each (it, &r->purges) {
             const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
 
             if (stamp < p->stamp && oc_span_starts_with(key, oc_span(p->prefix, p->len))) {
-                return OC_E_EXISTS;
+                return true;
             }
         }
-        if (stamp < r->forgotten_stamp && r->ticked_ns < r->forgotten_until_ns) {
-            return OC_E_UNAVAILABLE;
-        }
+    }
+    return false;
+}
+
+/* With the lock: whether a write may be stored, and if `pending`, marks it so. OC_E_EXISTS: a purge
+ * has deleted it already. */
+static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool pending) {
+    if (oc_is_purged(r, key, stamp)) {
+        return OC_E_EXISTS;
+    }
+    if (stamp < r->forgotten_stamp && r->ticked_ns < r->forgotten_until_ns) {
+        return OC_E_UNAVAILABLE;
     }
     return pending && oc_pending_add(r, key, stamp, false) != 0 ? OC_E_UNAVAILABLE : 0;
 }
@@ -77,17 +84,20 @@ static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
 
 /* ---- writes ---- */
 
+static enum oc_hint_type hint_type_of(const struct oc_item *item) {
+    return item->op == OC_ITEM_PURGE ? OC_HINT_PURGE : OC_HINT_KEY;
+}
+
 /* Records the hints unless an earlier attempt did, and returns for how long a skipped member may
  * still serve reads without knowing of the write; UINT64_MAX on failure. */
 static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t now_ns) {
     const struct oc_item *item = &ask->item;
-    enum oc_hint_type type = item->op == OC_ITEM_PURGE ? OC_HINT_PURGE : OC_HINT_KEY;
     uint64_t until_ns = now_ns;
 
     oc_replica_lock(r);
-    uint64_t at = item->hinted_at != 0
-                      ? item->hinted_at
-                      : oc_hints_record(r, item->skipped, type, item->key, item->stamp);
+    uint64_t at = item->hinted_at != 0 ? item->hinted_at
+                                       : oc_hints_record(r, item->skipped, hint_type_of(item),
+                                                         item->key, item->stamp);
 
     for (size_t i = 0; i < item->skipped.len; i += 8) {
         const struct oc_fellow *f = oc_fellow_find(r, oc_load64(item->skipped.p + i));
@@ -121,6 +131,11 @@ static void acknowledge(struct oc_ask *ask) {
     if (wait_ns == UINT64_MAX) {
         fail(ask, OC_E_UNAVAILABLE);
         return;
+    }
+    if (atomic_load(&r->split.open)) {
+        oc_replica_lock(r);
+        oc_split_note(r, hint_type_of(&ask->item), ask->item.key, ask->item.stamp);
+        oc_replica_unlock(r);
     }
     bool fresh = !ask->item.primary || oc_replica_is_fresh(r);
     const struct oc_layout *l = oc_replica_layout(ask->io);
@@ -248,12 +263,30 @@ static bool is_outdating(struct oc_replica *r) {
 }
 
 /* Whether we may have taken a later write than the hinted one while both sides of a split served
- * the key, and have lost it since. An older value shows that we have not, and so does the marker
- * that replaced it when we were told of the hint. */
+ * the key, and have lost it since. Where the split log cannot tell, an older value shows that we
+ * have not, and so does the marker that replaced it when we were told of the hint. */
 static bool may_have_lost_later(struct oc_replica *r, const struct oc_item *item,
                                 const struct oc_copy *own) {
-    return item->stamp < r->apart_stamp &&
-           (own == NULL || (own->kind != OC_COPY_VALUE && own->stamp != item->stamp));
+    bool unsure = own == NULL || (own->kind != OC_COPY_VALUE && own->stamp != item->stamp);
+
+    oc_replica_lock(r);
+    bool lost = r->factor == 1 && (item->stamp < oc_split_stamp(r, item->key) ||
+                                   (unsure && item->stamp < r->apart_stamp));
+
+    oc_replica_unlock(r);
+    return lost;
+}
+
+/* Whether an earlier write, or a copy of an older value, may still be on its way to this node. */
+static bool needs_fence(const struct oc_layout *l, const struct oc_item *item) {
+    struct oc_plan plan;
+
+    if (item->op != OC_ITEM_OUTDATE || l->self == OC_NO_MEMBER) {
+        return item->op == OC_ITEM_OFFER && item->kind == OC_COPY_DELETED;
+    }
+    oc_layout_plan(l, oc_fnv1a32(item->key), &plan);
+    return (oc_plan_bit(&plan, l->self) & plan.owners) == 0 ||
+           l->members[l->self].presence == OC_PRESENCE_FILLING;
 }
 
 static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
@@ -266,14 +299,12 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     bool news = since != OC_NOT_HELD && (!have || own.stamp < item->stamp ||
                                          (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
     bool outdates = item->kind != OC_COPY_VALUE || item->op == OC_ITEM_OUTDATE;
-    /* An earlier write may still be on its way to a new party. */
-    bool fences = item->op == OC_ITEM_OFFER && item->kind == OC_COPY_DELETED;
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
     if (item->op == OC_ITEM_OFFER &&
         (since == OC_NOT_HELD || (there && !have && own.stamp > item->stamp && is_outdating(r)))) {
         answer(ask, OC_ANSWER_LATER);
-    } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || fences)) {
+    } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || needs_fence(l, item))) {
         ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
             fall_behind(r, false);

@@ -43,6 +43,9 @@ struct oc_fellow {
     uint64_t lease_ends_ns; /* the lease that it gave us, in the current view */
     bool may_owe;           /* since its last lease it may have recorded hints for us */
     uint64_t doubt_seq;
+    uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
+    bool stranger;            /* its row is new in this run, and it has not been up since */
+    bool forgotten_unlogged;  /* it was removed, and marked UNLOGGED */
 
     /* Its last word: */
     uint64_t run, heard_clock, heard_view, flags;
@@ -81,7 +84,6 @@ struct oc_replica {
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
     _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
-    _Atomic uint64_t apart_stamp;                   /* of our last write while oc_layout_is_apart */
     _Atomic bool closed;
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
@@ -96,6 +98,7 @@ struct oc_replica {
     struct oc_held_range *loaded_held; /* until there is a layout */
     uint32_t loaded_count;
     uint64_t distrust_seq;  /* entries up to here are invalid, in every range */
+    uint64_t forgotten_ns;  /* until then oc_has_changed_sides */
     uint64_t usurper_birth; /* above our own: the members take another process for this node */
     bool layout_due;        /* liveness or a row changed */
     bool fold_doubts;       /* a member that we doubt was removed */
@@ -113,6 +116,18 @@ struct oc_replica {
     struct oc_list pending_list; /* oldest first */
     uint64_t pending_bytes;
     uint64_t started_stamp; /* the store's newest at the start */
+
+    struct {
+        _Atomic bool open; /* writes go to oc_split_note; read without the lock */
+        bool logging;      /* a row is marked LOGGED */
+        bool spoiled;      /* the log lacks a write */
+        bool replayed;     /* since this node began to join again */
+        uint32_t unlogged; /* members that are marked UNLOGGED */
+        struct oc_index *log;
+        uint64_t count, bytes, turnover; /* turnover: bytes, with replaced entries */
+    } split;
+    uint64_t apart_stamp; /* of our last write during a split that the log does not have */
+    uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
 
     struct oc_list purges;
     uint32_t purge_count;
@@ -170,6 +185,8 @@ uint64_t oc_clock_see(struct oc_replica *r, uint64_t stamp);
 unsigned oc_storing_begin(struct oc_replica *r, uint64_t generation);
 /* Remembers a purge that the last run has finished. */
 void oc_purge_restore(struct oc_replica *r, struct oc_span prefix, uint64_t stamp);
+/* With the lock: whether a recent purge deletes this write. */
+bool oc_is_purged(const struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* As oc_replica_serve, for a write that the local store has already. */
 void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask);
 /* Asks `member` of `l`, which may be this node. */
@@ -188,6 +205,9 @@ void oc_jobs_free(struct oc_jobs *jobs);
 
 static inline bool oc_is_member(const struct oc_fellow *f) {
     return f->row.birth != 0 && f->row.role != OC_ROLE_REMOVED;
+}
+static inline bool oc_was_drained(const struct oc_row *row) {
+    return row->role == OC_ROLE_REMOVED && row->split == OC_SPLIT_NONE;
 }
 static inline bool oc_is_up(const struct oc_fellow *f) {
     return oc_is_member(f) && f->liveness == OC_PEER_UP && f->row.presence != OC_PRESENCE_STOPPED;
@@ -218,8 +238,12 @@ void oc_fellow_delete(struct oc_replica *r, struct oc_fellow *f);
 /* Replaces the row, copying its spans. */
 int oc_fellow_set_row(struct oc_replica *r, struct oc_fellow *f, const struct oc_row *row);
 void oc_fellow_set_role(struct oc_replica *r, struct oc_fellow *f, enum oc_role role);
-/* `first_hand`: the row comes from its member. */
-void oc_table_merge(struct oc_replica *r, const struct oc_row *row, bool first_hand,
+/* Without a drain. */
+void oc_fellow_remove(struct oc_replica *r, struct oc_fellow *f);
+/* Takes back a removal. */
+void oc_fellow_revive(struct oc_replica *r, struct oc_fellow *f);
+/* `h` has brought the row. */
+void oc_table_merge(struct oc_replica *r, const struct oc_row *row, const struct oc_hello *h,
                     uint64_t now_ns);
 /* Call it after changing r->self->row. */
 void oc_self_changed(struct oc_replica *r);
@@ -243,11 +267,32 @@ bool oc_view_is_known(const struct oc_replica *r);
 void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns);
 void oc_lease_greet_all(struct oc_replica *r);
 
+/* ---- rejoin.c ---- */
+
+void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h);
+struct oc_side oc_own_side(struct oc_replica *r, const struct oc_fellow *other);
+/* For a while after that, only the new side can bring back a member that we knew, or remove one. */
+static inline bool oc_has_changed_sides(const struct oc_replica *r) {
+    return r->ticked_ns < r->forgotten_ns;
+}
+static inline bool oc_is_forgotten(const struct oc_replica *r, const struct oc_fellow *f) {
+    return f->row.birth == 0 && f->forgotten_birth != 0 && oc_has_changed_sides(r);
+}
+
 /* ---- hints.c ---- */
 
 /* The first byte of a hint, before its key. Hints are delivered in this order. */
 enum oc_hint_type { OC_HINT_DIRTY, OC_HINT_PURGE, OC_HINT_KEY };
 
+/* The result lasts until the next call. */
+struct oc_span oc_hint_make(struct oc_replica *r, enum oc_hint_type type, struct oc_span key);
+static inline struct oc_span oc_hint_key(struct oc_span hint) {
+    return oc_span(hint.p + 1, hint.len - 1);
+}
+/* Its memory in an index. */
+static inline uint64_t oc_hint_cost(struct oc_span hint) {
+    return hint.len + 64;
+}
 /* Records and journals a hint for each member in `members` (seat keys). Returns the clock reading
  * that `told_at` must reach, or 0 on failure. */
 uint64_t oc_hints_record(struct oc_replica *r, struct oc_span members, enum oc_hint_type type,
@@ -256,11 +301,34 @@ uint64_t oc_hints_record(struct oc_replica *r, struct oc_span members, enum oc_h
 int oc_hints_add(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint, uint64_t stamp);
 void oc_hints_delivered(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint,
                         uint64_t stamp);
+/* A new member can get copies from one that has missed a purge, so it must hear of it too. */
+void oc_hints_pass_on(struct oc_replica *r, struct oc_fellow *to);
 void oc_hints_clear(struct oc_replica *r, struct oc_fellow *f);
+void oc_hints_free(struct oc_replica *r, struct oc_fellow *f); /* memory only */
 /* Whether it has been told of all our hints for it. */
 static inline bool oc_hints_are_told(const struct oc_fellow *f) {
     return f->hint_count == 0 || f->told_at >= f->owed_at;
 }
+
+/* ---- split.c ---- */
+
+/* Call it for each write and purge while r->split.open. */
+void oc_split_note(struct oc_replica *r, enum oc_hint_type type, struct oc_span key,
+                   uint64_t stamp);
+/* Memory only; an empty hint ends the log. Returns whether the entry is new. */
+bool oc_split_add(struct oc_replica *r, struct oc_span hint, uint64_t stamp);
+/* The stamp of the key's last logged write, or 0. */
+uint64_t oc_split_stamp(struct oc_replica *r, struct oc_span key);
+/* The member may miss writes from now on. */
+void oc_split_lose(struct oc_replica *r, struct oc_fellow *f);
+/* This node is about to join the side of `f`, which has this many members. */
+void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t members);
+/* A member that we had removed and marked UNLOGGED is on that side. */
+void oc_split_meet(struct oc_replica *r, const struct oc_fellow *f);
+/* Updates the marks, and returns whether they have changed. Save them before oc_split_trim. */
+bool oc_split_review(struct oc_replica *r, uint64_t now_ns);
+/* Frees a log that no member needs. */
+void oc_split_trim(struct oc_replica *r);
 
 /* ---- journal.c ---- */
 

@@ -59,7 +59,7 @@ void oc_fellow_delete(struct oc_replica *r, struct oc_fellow *f) {
         r->fellows[i] = r->fellows[i + 1];
     }
     r->fellow_count--;
-    oc_index_free(f->hints);
+    oc_hints_free(r, f);
     oc_ref_put(&f->seat->ref);
     oc_ref_put(f->moved_to != NULL ? &f->moved_to->ref : NULL);
     free(f);
@@ -120,12 +120,39 @@ void oc_fellow_set_role(struct oc_replica *r, struct oc_fellow *f, enum oc_role 
     if (role != OC_ROLE_REMOVED || f == r->self) {
         return;
     }
+    /* A member that was drained takes its own split log with it. */
+    r->split.spoiled =
+        r->split.spoiled || (oc_was_drained(&f->row) && r->layout != NULL &&
+                             oc_layout_find(r->layout, f->seat->key) != OC_NO_MEMBER);
     r->fold_doubts = r->fold_doubts || f->doubt_seq != 0;
     f->doubt_seq = 0;
     f->may_owe = false;
     f->row.tokens = OC_SPAN_EMPTY;
     oc_hints_clear(r, f);
     limit_removed(r);
+}
+
+/* An owner that has given us copies was removed or has joined again. It may have been on the other
+ * side of a split, where the members that we now join had no hints for us. */
+static void distrust_copies(struct oc_replica *r, const struct oc_fellow *f) {
+    if (r->self->row.role == OC_ROLE_JOINING && oc_is_member(f) && f->row.role != OC_ROLE_JOINING &&
+        (f->session > 0 || f->may_owe || f->doubt_seq != 0) && r->leftover_op == 0) {
+        r->distrust_seq = r->env.newest_seq(r->env.ctx);
+        oc_self_fall_behind(r, OC_PRESENCE_FILLING);
+    }
+}
+
+void oc_fellow_remove(struct oc_replica *r, struct oc_fellow *f) {
+    oc_split_lose(r, f);
+    oc_fellow_set_role(r, f, OC_ROLE_REMOVED);
+}
+
+void oc_fellow_revive(struct oc_replica *r, struct oc_fellow *f) {
+    f->row.role = OC_ROLE_FULL;
+    f->row.presence = OC_PRESENCE_READY;
+    f->row.tokens = f->seat->tokens;
+    f->row.seq = 0; /* its own row replaces this one */
+    row_changed(r, f);
 }
 
 void oc_self_changed(struct oc_replica *r) {
@@ -167,6 +194,7 @@ void oc_self_rejoin(struct oc_replica *r) {
     r->self->row.newcomer = true;
     r->distrust_seq = r->env.newest_seq(r->env.ctx);
     r->leftover_op = OC_ITEM_OUTDATE;
+    r->split.replayed = false;
     r->stats.rejoins++;
     oc_self_fall_behind(r, OC_PRESENCE_FILLING);
     oc_self_changed(r);
@@ -177,7 +205,7 @@ static void merge_own(struct oc_replica *r, const struct oc_row *row, uint64_t n
     struct oc_row *own = &r->self->row;
 
     if (row->birth == own->birth &&
-        (row->role != OC_ROLE_REMOVED || own->role == OC_ROLE_DRAINING)) {
+        (row->role != OC_ROLE_REMOVED || (own->role == OC_ROLE_DRAINING && oc_was_drained(row)))) {
         oc_fellow_set_role(r, r->self, (enum oc_role)row->role);
     }
     if (row->birth < own->birth || (r->reasserted_ns != 0 && now_ns < r->reasserted_ns) ||
@@ -196,27 +224,44 @@ static void merge_own(struct oc_replica *r, const struct oc_row *row, uint64_t n
     oc_self_changed(r);
 }
 
-static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const struct oc_row *row) {
+static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const struct oc_row *row,
+                            const struct oc_hello *h) {
     bool was_member = oc_is_member(f);
     struct oc_row living = *row;
 
+    distrust_copies(r, f);
     living.role = row->role == OC_ROLE_REMOVED ? OC_ROLE_DRAINING : row->role;
+    living.split = row->role == OC_ROLE_REMOVED ? row->split : OC_SPLIT_NONE;
     if (oc_fellow_set_row(r, f, &living) != 0) {
         return;
     }
     f->down_ns = 0;
     f->timed_out = false;
+    f->stranger = true;
     f->next_hello_ns = 0;
     oc_fellow_set_role(r, f, (enum oc_role)row->role);
+    if (was_member) {
+        oc_hints_clear(r, f); /* it has no older values, and may have had newer ones */
+    }
+    if (oc_is_member(f)) {
+        oc_hints_pass_on(r, f);
+    }
+    if (f->forgotten_unlogged && f->forgotten_birth == row->birth &&
+        (oc_is_member(f) || oc_was_drained(row))) {
+        oc_split_meet(r, f);
+    }
     /* It became an owner without us: two clusters merge, and each has keys of the other. */
     if (!was_member && oc_is_member(f) && row->role != OC_ROLE_JOINING &&
-        r->self->row.role != OC_ROLE_JOINING && r->leftover_op == 0) {
+        r->self->row.role != OC_ROLE_JOINING && r->leftover_op == 0 &&
+        h->removed_birth < r->self->row.birth) {
+        r->env.event(r->env.ctx, true, "merging with another cluster", f->seat->id);
         r->leftover_op = OC_ITEM_OFFER;
+        r->split.replayed = false;
         oc_self_fall_behind(r, OC_PRESENCE_FILLING);
     }
 }
 
-void oc_table_merge(struct oc_replica *r, const struct oc_row *row, bool first_hand,
+void oc_table_merge(struct oc_replica *r, const struct oc_row *row, const struct oc_hello *h,
                     uint64_t now_ns) {
     struct oc_fellow *f = oc_fellow_add(r, row->id, row->addr);
 
@@ -228,7 +273,7 @@ void oc_table_merge(struct oc_replica *r, const struct oc_row *row, bool first_h
         return;
     }
     if (row->birth > f->row.birth) {
-        merge_new_birth(r, f, row);
+        merge_new_birth(r, f, row, h);
         return;
     }
     if (row->birth < f->row.birth || f->row.role == OC_ROLE_REMOVED) {
@@ -238,6 +283,7 @@ void oc_table_merge(struct oc_replica *r, const struct oc_row *row, bool first_h
         struct oc_row merged = *row;
 
         merged.role = f->row.role;
+        merged.split = f->row.split;
         f->served_alone = f->served_alone || row->served > f->row.served;
         if (!oc_is_up(f)) {
             f->next_hello_ns = 0;
@@ -245,9 +291,12 @@ void oc_table_merge(struct oc_replica *r, const struct oc_row *row, bool first_h
         (void)oc_fellow_set_row(r, f, &merged); /* on failure the row is sent again */
     }
     /* A member that answers us learns of its removal from the node that removed it, and rejoins. */
-    if (row->role != OC_ROLE_REMOVED || first_hand || !oc_is_up(f) ||
-        f->row.role == OC_ROLE_DRAINING) {
+    if (row->role != OC_ROLE_REMOVED || oc_was_drained(row)) {
+        f->row.split = row->role == OC_ROLE_REMOVED ? OC_SPLIT_NONE : f->row.split;
         oc_fellow_set_role(r, f, (enum oc_role)row->role);
+    } else if (!oc_is_up(f) && !(oc_has_changed_sides(r) && (h->flags & OC_HELLO_NO_OWNER) != 0)) {
+        distrust_copies(r, f);
+        oc_fellow_remove(r, f);
     }
 }
 

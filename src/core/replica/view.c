@@ -266,6 +266,7 @@ struct poll {
     bool accounted;              /* every member is up, stopped or timed out */
     bool owed;                   /* we have hints for one of them */
     bool stays;                  /* some member is not draining */
+    bool owners, owners_up;      /* another member is an owner; one that is up */
     bool first, first_returning; /* no member has a smaller key; none that is up and no voter */
 };
 
@@ -280,6 +281,8 @@ static struct poll take_poll(const struct oc_replica *r) {
         }
         p.first = p.first && f->seat->key > r->key;
         p.behind = p.behind || oc_owes_us(r, f);
+        p.owners = p.owners || f->row.role != OC_ROLE_JOINING;
+        p.owners_up = p.owners_up || (f->row.role != OC_ROLE_JOINING && oc_is_up(f));
         if (!oc_is_up(f)) {
             p.complete = false;
             p.accounted = p.accounted && (f->timed_out || f->row.presence == OC_PRESENCE_STOPPED);
@@ -319,6 +322,7 @@ static void complete_changes(struct oc_replica *r, const struct poll *p) {
     }
     oc_fellows_each (f, r) {
         if (oc_is_member(f) && f->row.role != OC_ROLE_FULL) {
+            f->row.split = OC_SPLIT_NONE;
             oc_fellow_set_role(r, f, (enum oc_role)(f->row.role + 1));
         }
     }
@@ -329,15 +333,28 @@ static void complete_changes(struct oc_replica *r, const struct poll *p) {
     }
 }
 
+static bool may_drain(const struct oc_replica *r) {
+    /* Not while it joins: another member may make it an owner at any moment. */
+    return r->drain_due && r->self->row.role == OC_ROLE_FULL && r->leftover_op == 0;
+}
+
+/* Every member knows that a join or a drain is coming. Before this, one might have completed
+ * changes whose copies the new future owners would drop. */
+static void begin_change(struct oc_replica *r, const struct poll *p) {
+    /* No owner would record hints for a node that it has never heard of. */
+    if (p->owners && !p->owners_up && r->self->row.role == OC_ROLE_JOINING) {
+        return;
+    }
+    r->self->row.newcomer = false;
+    if (may_drain(r)) {
+        oc_fellow_set_role(r, r->self, OC_ROLE_DRAINING);
+    }
+    oc_self_changed(r);
+}
+
 static void catch_up(struct oc_replica *r, const struct poll *p) {
     struct oc_row *row = &r->self->row;
 
-    /* Before this, a member might have completed changes for which we would take the copies. */
-    if (row->newcomer) {
-        row->newcomer = false;
-        oc_self_changed(r);
-        return;
-    }
     /* Members that return vote again one at a time, so that they never form a majority that the
      * voters have not heard of. */
     if (!row->voter &&
@@ -426,9 +443,15 @@ static void update_flags(struct oc_replica *r) {
 }
 
 static void publish(struct oc_replica *r, uint64_t now_ns) {
+    if (oc_split_review(r, now_ns) && !r->layout_due) {
+        oc_journal_save_state(r);
+    }
     /* A layout that gains ranges changes our row, which needs one more. */
     for (int i = 0; i < 2 && r->layout_due; i++) {
         publish_layout(r, now_ns);
+    }
+    if (!r->layout_due) {
+        oc_split_trim(r);
     }
     publish_times(r, now_ns);
     update_flags(r);
@@ -436,15 +459,19 @@ static void publish(struct oc_replica *r, uint64_t now_ns) {
 
 void oc_view_settle(struct oc_replica *r, uint64_t now_ns) {
     choose_fallback(r);
-    /* Not while it joins: another member may make it an owner at any moment. */
-    if (r->drain_due && r->self->row.role == OC_ROLE_FULL) {
-        oc_fellow_set_role(r, r->self, OC_ROLE_DRAINING);
+    if (may_drain(r) && !r->self->row.newcomer) {
+        r->self->row.newcomer = true;
+        oc_self_changed(r);
     }
     publish(r, now_ns);
     struct poll p = take_poll(r);
 
-    if (r->layout != NULL && p.known && now_ns < atomic_load(&r->fresh_ns) &&
-        r->self->row.presence != OC_PRESENCE_STOPPED) {
+    bool agreed = r->layout != NULL && p.known && now_ns < atomic_load(&r->fresh_ns) &&
+                  r->self->row.presence != OC_PRESENCE_STOPPED;
+
+    if (agreed && r->self->row.newcomer) {
+        begin_change(r, &p);
+    } else if (agreed) {
         catch_up(r, &p);
         if (r->self->row.presence == OC_PRESENCE_READY) {
             complete_changes(r, &p);

@@ -51,6 +51,7 @@ static const struct field row_fields[] = {
     NUMBER(oc_row, doubted, 1),
     NUMBER(oc_row, replaces, 1),
     NUMBER(oc_row, newcomer, 1),
+    NUMBER(oc_row, split, OC_SPLIT_UNLOGGED),
 };
 static const struct field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),
@@ -60,11 +61,13 @@ static const struct field hello_fields[] = {
     NUMBER(oc_hello, view, UINT64_MAX),
     NUMBER(oc_hello, factor, OC_FACTOR_MAX),
     NUMBER(oc_hello, factor_epoch, OC_STAMP_MAX),
-    NUMBER(oc_hello, members, UINT32_MAX),
+    NUMBER(oc_hello, side.owners, UINT32_MAX),
     NUMBER(oc_hello, flags, UINT64_MAX),
     NUMBER(oc_hello, removed_birth, OC_STAMP_MAX),
     NUMBER(oc_hello, lease_ms, 60000),
     NUMBER(oc_hello, to_birth, OC_STAMP_MAX),
+    NUMBER(oc_hello, side.least, UINT64_MAX),
+    NUMBER(oc_hello, birth, OC_STAMP_MAX),
 };
 static const struct field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
@@ -77,6 +80,7 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, self, UINT64_MAX),
     NUMBER(oc_journal_record, leftover_op, OC_ITEM_OUTDATE),
     NUMBER(oc_journal_record, apart_stamp, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, split, 1),
 };
 
 static const struct {

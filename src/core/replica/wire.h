@@ -64,6 +64,9 @@ struct oc_reply {
     uint64_t number;
 };
 
+/* Whether a node has lost touch with a member, and has every write since then in its split log. */
+enum oc_split_mark { OC_SPLIT_NONE, OC_SPLIT_LOGGED, OC_SPLIT_UNLOGGED };
+
 /* A row of the member table. Only the member changes it, except that anyone may advance `role`. */
 struct oc_row {
     struct oc_span id, addr, zone, tokens;
@@ -77,7 +80,14 @@ struct oc_row {
     uint64_t handed;   /* STOPPED, and all its hints are with other members */
     uint64_t doubted;  /* journal only: it may have recorded hints for us since */
     uint64_t replaces; /* FILLING, after a member of its zone was removed */
-    uint64_t newcomer; /* JOINING, and no future owner until every member knows of it */
+    uint64_t newcomer; /* its join or drain has no effect until every member knows of it */
+    uint64_t split; /* enum oc_split_mark; each node's own, but a new one adopts a removed row's */
+};
+
+/* The owners that a node is in touch with. */
+struct oc_side {
+    uint64_t owners;
+    uint64_t least; /* of their seat keys; it decides between sides of one size */
 };
 
 /* Request and response of Hello. Rows follow as field OC_ROWS_FIELD, in requests only. */
@@ -88,11 +98,12 @@ struct oc_hello {
     uint64_t clock;
     uint64_t view;
     uint64_t factor, factor_epoch;
-    uint64_t members;
+    struct oc_side side;    /* the sender's, without the receiver */
     uint64_t flags;         /* enum oc_hello_flags */
     uint64_t removed_birth; /* not 0: the sender has removed the receiver with this birth */
     uint64_t lease_ms;      /* response only */
     uint64_t to_birth;      /* of the member that the sender knows under the receiver's id */
+    uint64_t birth;         /* the sender's */
 };
 
 enum oc_hello_flags {
@@ -102,6 +113,7 @@ enum oc_hello_flags {
     OC_HELLO_NO_OWNER = 8, /* it is joining, or has left */
     OC_HELLO_CUT_OFF = 16, /* its own hellos do not reach the receiver, so it grants no lease */
     OC_HELLO_ALL_UP = 32,  /* its pass has left no member out, and it is not stopping */
+    OC_HELLO_DRAINED = 64, /* it has removed the receiver because its drain was complete */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
@@ -116,6 +128,7 @@ struct oc_journal_record {
     uint64_t self;        /* state: the seat key of the node that wrote it */
     uint64_t leftover_op; /* state: how leftovers are still to be offered */
     uint64_t apart_stamp; /* state: as in struct oc_replica; OC_STAMP_MAX while it grows */
+    uint64_t split;       /* `hint` is an entry of the split log; empty: the log has ended */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

@@ -98,14 +98,19 @@ static void reset_targets(struct oc_replica_write *w, bool retry_failed) {
     }
 }
 
-/* A party that is new since the write began may lack a later write of the key that is already
- * acknowledged. It must not get this value instead. */
+/* A party that is new since the write began may lack a later write or purge of the key that is
+ * already acknowledged. It must not get this value instead. */
 static void drop_value_if_replaced(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
     struct oc_copy own;
 
-    if (w->item.kind == OC_COPY_VALUE && r->env.peek(r->env.ctx, w->item.key, &own) &&
-        own.stamp > w->item.stamp && oc_replica_is_committed(r, w->item.key, own.stamp)) {
+    oc_replica_lock(r);
+    bool purged = oc_is_purged(r, w->item.key, w->item.stamp);
+
+    oc_replica_unlock(r);
+    if (w->item.kind == OC_COPY_VALUE &&
+        (purged || (r->env.peek(r->env.ctx, w->item.key, &own) && own.stamp > w->item.stamp &&
+                    oc_replica_is_committed(r, w->item.key, own.stamp)))) {
         w->item.kind = OC_COPY_MISSING;
         w->item.value = w->item.content_type = OC_SPAN_EMPTY;
         w->push = false;
@@ -321,7 +326,7 @@ static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
 int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                      struct oc_replica_write *w) {
     struct oc_replica *r = io->replica;
-    bool apart = oc_layout_is_apart(io->layout);
+    bool apart = atomic_load(&r->split.open);
     int rc = 0;
 
     w->io = io;
@@ -338,7 +343,9 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     } else if (w->tracked || apart) {
         oc_replica_lock(r);
         rc = w->tracked ? oc_pending_add(r, w->item.key, w->item.stamp, true) : 0;
-        r->apart_stamp = oc_greater(r->apart_stamp, apart ? w->item.stamp : 0);
+        if (rc == 0 && apart) {
+            oc_split_note(r, OC_HINT_KEY, w->item.key, w->item.stamp);
+        }
         oc_replica_unlock(r);
     }
     if (rc != 0) {

@@ -324,7 +324,8 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "All entries of this node's current copy pass; 0 if there is none.")                         \
     X(GAUGE, replica_hints, "ocache_replication_hints",                                            \
       "Hints that this node holds for other members.")                                             \
-    X(GAUGE, replica_hint_bytes, "ocache_replication_hint_bytes", "Memory used by hints.")         \
+    X(GAUGE, replica_hint_bytes, "ocache_replication_hint_bytes",                                  \
+      "Memory used by hints and the split log.")                                                   \
     X(GAUGE, replica_pending, "ocache_replication_pending_writes",                                 \
       "Writes stored here and not yet known to be committed.")                                     \
     X(GAUGE, replica_markers, "ocache_replication_markers",                                        \

@@ -74,16 +74,18 @@ static bool find_planted(void) {
         const char *name;
         enum oc_plant plant;
         enum sim_promise promise;
+        uint32_t script;
         uint64_t first; /* the seed that found it last */
     } plants[] = {
-        {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, 33},
-        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 33},
-        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 201},
-        {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 1},
-        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 18},
-        {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 1},
-        {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 6},
-        {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 1},
+        {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, 0, 33},
+        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 46},
+        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 0, 201},
+        {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 0, 1},
+        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 18},
+        {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 0, 1},
+        {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 0, 6},
+        {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 0, 2},
+        {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 11, 1},
     };
     bool all = true;
 
@@ -92,11 +94,11 @@ static bool find_planted(void) {
         uint64_t end = seed + PLANT_SEEDS;
 
         oc_planted = plants[i].plant;
-        while (seed < end && run_apart(seed, 0) != (int)plants[i].promise) {
+        while (seed < end && run_apart(seed, plants[i].script) != (int)plants[i].promise) {
             seed++;
         }
         oc_planted = OC_PLANT_NONE;
-        if (seed < end && run_apart(seed, 0) == 0) {
+        if (seed < end && run_apart(seed, plants[i].script) == 0) {
             printf("planted: %s: found by seed %lu\n", plants[i].name, seed);
         } else {
             printf("planted: %s: NOT FOUND within %u seeds\n", plants[i].name, PLANT_SEEDS);
@@ -111,7 +113,8 @@ int main(int argc, char **argv) {
     uint64_t count = 20;
     uint64_t step = 1;
     uint64_t failed = 0;
-    bool scripted = false;
+    uint32_t first_script = 0;
+    uint32_t last_script = 0;
 
     oc_log_set_level(OC_LOG_ERROR);
     for (int i = 1; i < argc; i++) {
@@ -123,7 +126,9 @@ int main(int argc, char **argv) {
         if (strcmp(argv[i], "--verbose") == 0) {
             sim.verbose = true;
         } else if (strcmp(argv[i], "--scripts") == 0) {
-            scripted = true;
+            first_script = 1, last_script = SIM_SCRIPTS;
+        } else if (i + 1 < argc && value <= SIM_SCRIPTS && strcmp(argv[i], "--script") == 0) {
+            first_script = last_script = (uint32_t)value, i++;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
@@ -133,20 +138,20 @@ int main(int argc, char **argv) {
         } else if (i + 1 < argc && value < SIM_KEYS_MAX && strcmp(argv[i], "--key") == 0) {
             sim.traced_key = (int)value, i++;
         } else {
-            (void)fprintf(
-                stderr,
-                "usage: %s [--first S] [--seeds N] [--step N] [--scripts] [--verbose [--key K]] | "
-                "--planted\n",
-                argv[0]);
+            (void)fprintf(stderr,
+                          "usage: %s [--first S] [--seeds N] [--step N] [--scripts | --script N] "
+                          "[--verbose [--key K]] | "
+                          "--planted\n",
+                          argv[0]);
             return 2;
         }
     }
     for (uint64_t seed = first; seed < first + count * step; seed += step) {
-        for (uint32_t script = scripted; script <= (scripted ? SIM_SCRIPTS : 0); script++) {
+        for (uint32_t script = first_script; script <= last_script; script++) {
             if (run_apart(seed, script) != 0) {
                 printf("seed %lu, script %u failed\n", seed, script);
-                printf("replay: %s --first %lu --seeds 1 --verbose%s\n", argv[0], seed,
-                       scripted ? " --scripts" : "");
+                printf("replay: %s --first %lu --seeds 1 --verbose --script %u\n", argv[0], seed,
+                       script);
                 failed++;
             }
         }

@@ -154,8 +154,6 @@ static void on_result(void *arg, struct sim_result result) {
     struct operation *o = arg;
     const struct sim_request *q = &o->request;
     uint32_t traced = (uint32_t)sim.traced_key;
-    /* A rejoin leaves hints for all members. If they overflow, the writes under way fail. */
-    bool overflowed = sim.removed && sim.hint_bytes < 1u << 20 && result.stamp != 0;
 
     if (q->key == traced || (q->op == SIM_PURGE && sim.traced_key >= 0 &&
                              q->key % SIM_PREFIXES == traced % SIM_PREFIXES)) {
@@ -169,7 +167,7 @@ static void on_result(void *arg, struct sim_result result) {
         sim.writes += q->op != SIM_GET;
     } else if (result.code == OC_E_NOT_FOUND) {
         check_miss(o, result);
-    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node) || overflowed) {
+    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node)) {
         sim.errors++;
     } else {
         sim_fail(SIM_NO_ERROR, "%s of key %u from %.4f at %s failed on n%u: %s", names[q->op],
@@ -262,8 +260,8 @@ void sim_check_replicas(void) {
         bool owners[SIM_NODES_MAX] = {false};
         uint64_t known = keys[key].floor;
 
-        /* Members have no hints for one that they have removed. */
-        keys[key].floor = sim.removed && may_be_gone(key, known) ? 0 : known;
+        /* Separate clusters keep no record of their writes for each other. */
+        keys[key].floor = sim.merged && may_be_gone(key, known) ? 0 : known;
         sim_nodes_each (n) {
             stamps[n->index] = n->state != SIM_OFF ? check_replica(n, key, &owners[n->index]) : 0;
         }

@@ -51,6 +51,7 @@ static void wake(void *ctx) {
 
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)warning;
+    sim.merged = sim.merged || strcmp(what, "merging with another cluster") == 0;
     if (!sim_is_dead(ctx)) {
         sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
                 member.len > 0 ? (const char *)member.p : "");
@@ -220,7 +221,8 @@ static void on_tick(void *arg) {
     }
     oc_replica_tick(&n->thread);
     oc_replica_status(n->replica, &status);
-    sim.removed = sim.removed || status.rejoins > 0;
+    n->rejoined = n->rejoined || status.rejoins > 0;
+    sim.removed = sim.removed || n->rejoined;
     if (status.ready && !n->ready) {
         sim_log("%s is ready", n->id);
         n->ready = true;
@@ -270,7 +272,7 @@ void sim_node_start(struct sim_node *n) {
         .factor = n->factor,
         .heartbeat_timeout_ms = sim.heartbeat_ms,
         .remove_after_ms = sim.remove_ms,
-        .repair_interval_ms = sim.kind == SIM_CHAOS ? 3000 : 20000,
+        .repair_interval_ms = sim.repair_ms,
         .bytes_per_second = sim.bytes_per_second,
         .hint_bytes = sim.hint_bytes,
         .journal = oc_buf_span(&n->journal),

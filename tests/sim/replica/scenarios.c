@@ -71,7 +71,7 @@ static const char *unrest(void) {
 }
 
 static void settle(void) {
-    uint64_t end_ns = in_ms(SETTLE_MS + (sim.kind == SIM_CHAOS ? sim.remove_ms : 0));
+    uint64_t end_ns = in_ms(SETTLE_MS + (sim.remove_ms < SETTLE_MS ? sim.remove_ms : 0));
 
     do {
         sim_world_run(100);
@@ -299,6 +299,15 @@ static void heal(void) {
     sim.loss = sim.late = 0;
 }
 
+static void cut_in_two(uint64_t side) {
+    sim_log("the network is cut in two: %02lx", side);
+    for (uint32_t a = 0; a < SIM_NODES_MAX; a++) {
+        for (uint32_t b = 0; b < SIM_NODES_MAX; b++) {
+            sim.cut[a][b] |= (side >> a & 1) != (side >> b & 1);
+        }
+    }
+}
+
 static void break_network(void) {
     static const char *const shapes[] = {"in two", "one way", "for calls one way", "at random"};
     uint64_t shape = sim_below(6);
@@ -310,14 +319,17 @@ static void break_network(void) {
         sim_log("calls are lost (%.2f) and late (%.2f)", sim.loss, sim.late);
         return;
     }
+    if (shape == 0) {
+        cut_in_two(side);
+        return;
+    }
     sim_log("the network is cut %s: %02lx", shapes[shape], side);
     for (uint32_t a = 0; a < SIM_NODES_MAX; a++) {
         for (uint32_t b = 0; b < SIM_NODES_MAX; b++) {
             bool across = (side >> a & 1) > (side >> b & 1);
 
             sim.blocked[a][b] |= shape == 2 && across;
-            sim.cut[a][b] |= shape == 3 ? sim_chance(0.15) : shape < 2 && across;
-            sim.cut[b][a] |= shape == 0 && across;
+            sim.cut[a][b] |= shape == 3 ? sim_chance(0.15) : shape == 1 && across;
         }
     }
 }
@@ -458,20 +470,91 @@ static void evict_during_a_split(void) {
     sim_world_run(90000); /* until the store has forgotten what it evicted */
 }
 
+/* Both sides remove each other and go on, with joins, drains and restarts of their own. */
+static void split_for_long(void) {
+    /* Each side keeps one of the nodes 1 and 2, or they would become separate clusters. */
+    uint64_t side = (sim_below(1u << SIM_NODES_MAX) | 2) & ~UINT64_C(4);
+
+    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    sim.evicts = sim.expires = sim.removed = true;
+    cut_in_two(side);
+    for (uint64_t end_ns = in_ms(sim.remove_ms + sim_below(sim.remove_ms));
+         sim_world.now_ns < end_ns; sim_world_run(sim_below(15000))) {
+        struct sim_node *n = pick(SIM_RUNNING, true);
+
+        if (sim_chance(0.2)) {
+            crash(n);
+            start(n);
+        } else if (sim_chance(0.15)) {
+            start(pick(SIM_OFF, false));
+        } else if (n->index > 2 && sim_chance(0.15)) {
+            (void)sim_node_drain(n); /* a refusal changes nothing */
+        }
+    }
+    sim.idle = true;
+    sim_world_run(sim_chance(0.5) ? 0 : 70000); /* until the store has forgotten what it evicted */
+    heal();
+    sim_world_run(16000); /* calls that the split has held up arrive */
+    if (sim.nodes[1].rejoined && sim.nodes[2].rejoined) {
+        sim_fail(SIM_NO_MISS, "both sides have lost their values");
+    }
+}
+
+/* Of three nodes, exactly these (bits) must have to join again. */
+static void heal_and_expect(uint32_t rejoined) {
+    heal();
+    sim_world_run(16000);
+    for (uint32_t i = 1; i <= 3; i++) {
+        if (sim.nodes[i].rejoined != (rejoined >> i & 1)) {
+            sim_fail(SIM_NO_MISS, "the wrong side has lost its values");
+        }
+    }
+}
+
+/* A restart begins the time to a removal anew. */
+static void smaller_side_removes_first(void) {
+    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    cut_in_two(1u << 1);
+    sim_world_run(sim.remove_ms / 2);
+    for (uint32_t i = 2; i <= 3; i++) {
+        restart(&sim.nodes[i]);
+    }
+    sim_world_run(sim.remove_ms / 2 + 5000);
+    heal_and_expect(1u << 1);
+}
+
+static void larger_side_was_off(void) {
+    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    sim_node_kill(&sim.nodes[2]);
+    sim_node_kill(&sim.nodes[3]);
+    sim_world_run(sim.remove_ms + 5000);
+    cut_in_two(1u << 1);
+    start(&sim.nodes[2]);
+    start(&sim.nodes[3]);
+    sim_world_run(3000);
+    heal_and_expect(1u << 2 | 1u << 3);
+}
+
 static const struct script {
     void (*run)(void);
     uint32_t factor, nodes;
+    bool removes; /* soon, and without the digests, which would hide a lack of hints */
 } scripts[SIM_SCRIPTS + 1] = {
-    {NULL, 0, 0},
-    {drain_while_joining, 2, 1},
-    {join_while_draining, 1, 2},
-    {join_while_an_owner_is_stopped, 1, 3},
-    {heal_with_hints, 2, 2},
-    {step_clocks_forward, 3, 3},
-    {purge_without_a_majority, 5, 2},
-    {restart_among_late_writes, 3, 3},
-    {join_while_seen_as_down, 2, 1},
-    {evict_during_a_split, 1, 2},
+    {NULL, 0, 0, false},
+    {drain_while_joining, 2, 1, false},
+    {join_while_draining, 1, 2, false},
+    {join_while_an_owner_is_stopped, 1, 3, false},
+    {heal_with_hints, 2, 2, false},
+    {step_clocks_forward, 3, 3, false},
+    {purge_without_a_majority, 5, 2, false},
+    {restart_among_late_writes, 3, 3, false},
+    {join_while_seen_as_down, 2, 1, false},
+    {evict_during_a_split, 1, 2, false},
+    {split_for_long, 1, 3, true},
+    {split_for_long, 2, 5, true},
+    {split_for_long, 3, 5, true},
+    {smaller_side_removes_first, 2, 3, true},
+    {larger_side_was_off, 2, 3, true},
 };
 
 /* ---- one seed ---- */
@@ -488,8 +571,10 @@ static void set_up(uint64_t seed, const struct script *script) {
     sim.zones = sim_chance(0.5) ? 0 : 2 + (uint32_t)sim_below(2);
     sim.keys = (uint32_t)(sim_chance(0.7) ? 20 + sim_below(80) : SIM_KEYS_MAX);
     sim.heartbeat_ms = sim.kind == SIM_PARTITIONS ? 30000 : 10000;
-    sim.remove_ms = sim.kind == SIM_CHAOS ? 30000 : 120000;
-    sim.hint_bytes = sim.kind != SIM_GRACEFUL && sim_chance(0.2) ? 1500 : 1u << 20;
+    sim.remove_ms = sim.kind == SIM_CHAOS || script->removes ? 30000 : 120000;
+    sim.repair_ms = sim.kind == SIM_CHAOS ? 3000 : script->removes ? 0 : 20000;
+    sim.hint_bytes =
+        (sim.kind != SIM_GRACEFUL || script->removes) && sim_chance(0.2) ? 1500 : 1u << 20;
     sim.bytes_per_second = sim_chance(0.5) ? 0 : 2u << 20;
     sim.evicts = sim_chance(0.3);
     sim.expires = sim_chance(0.5);

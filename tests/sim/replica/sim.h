@@ -42,7 +42,7 @@ struct sim_node {
     uint32_t factor;
     struct sim_disk *disk; /* NULL: it is no member */
     struct oc_buf journal;
-    bool evicted;
+    bool evicted, rejoined;
     bool silent; /* while it is off, calls time out instead of being refused */
 
     enum sim_state state;
@@ -61,7 +61,7 @@ struct sim {
     enum sim_kind kind;
     struct sim_node nodes[SIM_NODES_MAX];
     uint32_t factor, zones, keys;
-    uint64_t heartbeat_ms, remove_ms, hint_bytes, bytes_per_second;
+    uint64_t heartbeat_ms, remove_ms, repair_ms, hint_bytes, bytes_per_second;
     bool evicts, expires, purges;
 
     /* The network: */
@@ -73,6 +73,7 @@ struct sim {
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
     bool removed; /* a node has had to join again, or may have formed a cluster of its own */
+    bool merged;  /* clusters that did not know of each other have met */
     bool idle;    /* clients send nothing */
     uint64_t reads, writes, misses, errors;
 };
@@ -164,7 +165,7 @@ void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 9u
+#define SIM_SCRIPTS 14u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -1,0 +1,84 @@
+/* What happens when a node meets one that has removed it: which of the two sides joins the other.
+ * That side loses its values, so it should be the smaller one. */
+#include "core/replica/state.h"
+
+#define FORGOTTEN_NS (30 * OC_NS_PER_S)
+
+struct oc_side oc_own_side(struct oc_replica *r, const struct oc_fellow *other) {
+    uint64_t now_ns = oc_replica_now_ns(r);
+    struct oc_side side = {.least = UINT64_MAX};
+
+    oc_fellows_each (f, r) {
+        bool present = f == r->self ? oc_is_member(f) : oc_is_up(f) && now_ns < f->heard_until_ns;
+
+        if (f != other && present && f->row.role != OC_ROLE_JOINING) {
+            side.owners++;
+            side.least = oc_lesser(side.least, f->seat->key);
+        }
+    }
+    return side;
+}
+
+/* Only the row of `to` stays, and it sends us the others. Without any, the nodes that leave our
+ * side would form a cluster of their own. */
+static void forget_table(struct oc_replica *r, struct oc_fellow *to, bool was_owner) {
+    oc_fellows_each (f, r) {
+        bool lost =
+            was_owner && f->row.role == OC_ROLE_REMOVED && f->row.split == OC_SPLIT_UNLOGGED;
+
+        if (f == to && lost) {
+            oc_split_meet(r, f);
+        }
+        if (f == to && !oc_is_member(f)) {
+            oc_fellow_revive(r, f);
+        }
+        if (f != to && f != r->self && f->row.birth != 0) {
+            f->forgotten_birth = f->row.birth;
+            f->forgotten_unlogged = lost;
+            f->row = (struct oc_row){0};
+            f->liveness = OC_PEER_DOWN;
+        }
+    }
+    to->down_ns = 0;
+    r->forgotten_ns = r->ticked_ns + FORGOTTEN_NS;
+    r->run = oc_clock_read(r); /* everyone sends all rows again */
+}
+
+static void yield_to(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h) {
+    bool was_owner = r->self->row.role != OC_ROLE_JOINING;
+
+    r->env.event(r->env.ctx, true, "this node was removed; joining again without its values",
+                 f->seat->id);
+    r->drain_due = r->drain_due || r->self->row.role == OC_ROLE_DRAINING;
+    oc_self_rejoin(r);
+    if (was_owner) {
+        oc_split_yield(r, f, h->side.owners);
+    }
+    forget_table(r, f, was_owner);
+}
+
+static bool is_smaller(struct oc_side a, struct oc_side b) {
+    return a.owners != b.owners ? a.owners < b.owners : a.least > b.least;
+}
+
+void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h) {
+    const struct oc_row *own = &r->self->row;
+    /* The other side may not know of a node that is joining this one. */
+    bool unknown = own->role == OC_ROLE_JOINING && !oc_is_member(f) && !oc_has_changed_sides(r);
+
+    /* What a joining or drained node says of this does not count. */
+    if ((h->flags & OC_HELLO_NO_OWNER) != 0 || own->role == OC_ROLE_REMOVED ||
+        f->row.birth != h->birth || (h->removed_birth < own->birth && !unknown)) {
+        return;
+    }
+    /* Otherwise we have only been away, and the others have gone on without us. */
+    bool was_split = !oc_is_member(f) || f->timed_out || f->stranger;
+
+    if (own->role == OC_ROLE_DRAINING && (h->flags & OC_HELLO_DRAINED) != 0) {
+        oc_fellow_set_role(r, r->self, OC_ROLE_REMOVED);
+    } else if (!was_split || is_smaller(oc_own_side(r, f), h->side)) {
+        yield_to(r, f, h);
+    } else if (oc_is_member(f)) {
+        oc_fellow_remove(r, f);
+    }
+}

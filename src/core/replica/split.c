@@ -1,0 +1,173 @@
+/* The split log: the keys and prefixes that were written while a member was out of reach, with
+ * their stamps. That member may be serving the same keys. Hints do not cover this: they end when it
+ * is removed, and a key of which it is no party has none. See "Splits" in
+ * docs/design/replication.md.
+ *
+ * oc_row.split says for each member whether the log has every write since we lost it. */
+#include "base/plant.h"
+#include "core/replica/state.h"
+
+#define TURNOVER_MAX 16u /* times its size: this limits the cost if the same keys are written */
+
+static bool is_rejoining(const struct oc_replica *r) {
+    return r->leftover_op == OC_ITEM_OUTDATE;
+}
+
+static bool is_full(const struct oc_replica *r) {
+    return r->split.spoiled || r->split.bytes > r->cfg.hint_bytes ||
+           r->split.turnover / TURNOVER_MAX > r->cfg.hint_bytes;
+}
+
+static void free_log(struct oc_replica *r) {
+    oc_index_free(OC_TAKE(r->split.log));
+    r->split.count = r->split.bytes = r->split.turnover = 0;
+    r->split.spoiled = false;
+}
+
+bool oc_split_add(struct oc_replica *r, struct oc_span hint, uint64_t stamp) {
+    struct oc_entry old;
+    bool had = false;
+
+    if (hint.len == 0) {
+        free_log(r);
+        return false;
+    }
+    r->split.log = r->split.log != NULL ? r->split.log : oc_index_new();
+    int rc =
+        r->split.log == NULL
+            ? OC_E_EXHAUSTED
+            : oc_index_apply(r->split.log, hint, &(struct oc_entry){.version = stamp}, &old, &had);
+
+    r->split.spoiled = r->split.spoiled || rc < 0;
+    r->split.turnover += rc > 0 ? oc_hint_cost(hint) : 0;
+    r->split.bytes += rc > 0 && !had ? oc_hint_cost(hint) : 0;
+    r->split.count += rc > 0 && !had;
+    return rc > 0;
+}
+
+static void append(struct oc_replica *r, struct oc_span hint, uint64_t stamp) {
+    /* After a failure the journal is rewritten from memory. */
+    (void)oc_journal_append(r,
+                            &(struct oc_journal_record){.split = 1, .hint = hint, .stamp = stamp});
+}
+
+static bool log_hint(struct oc_replica *r, enum oc_hint_type type, struct oc_span key,
+                     uint64_t stamp) {
+    struct oc_span hint = oc_hint_make(r, type, key);
+    bool added = !OC_PLANT(REPLICA_NO_SPLIT_LOG) && oc_split_add(r, hint, stamp);
+
+    if (added) {
+        append(r, hint, stamp);
+    }
+    return added;
+}
+
+void oc_split_note(struct oc_replica *r, enum oc_hint_type type, struct oc_span key,
+                   uint64_t stamp) {
+    r->split.spoiled = r->split.spoiled || type == OC_HINT_DIRTY;
+    /* Until the next review a full log grows on, so that a crash finds it complete. */
+    if (r->split.logging && type != OC_HINT_DIRTY && !(is_full(r) && is_rejoining(r))) {
+        (void)log_hint(r, type, key, stamp); /* it may be there already */
+    }
+    if (r->split.unlogged > 0) {
+        r->apart_stamp = oc_greater(r->apart_stamp, stamp);
+    }
+}
+
+void oc_split_lose(struct oc_replica *r, struct oc_fellow *f) {
+    if (f->row.split == OC_SPLIT_NONE) {
+        f->row.split = OC_SPLIT_LOGGED;
+        r->split.logging = true;
+        r->split.open = true;
+    }
+}
+
+uint64_t oc_split_stamp(struct oc_replica *r, struct oc_span key) {
+    struct oc_entry e;
+
+    return r->split.log != NULL &&
+                   oc_index_find(r->split.log, oc_hint_make(r, OC_HINT_KEY, key), &e)
+               ? e.version
+               : 0;
+}
+
+static void outdate_all(struct oc_replica *r, const struct oc_fellow *f, uint64_t stamp) {
+    if (log_hint(r, OC_HINT_PURGE, OC_SPAN_EMPTY, stamp)) {
+        r->env.event(
+            r->env.ctx, true,
+            "the writes during the split are not all known; the other side will drop its values",
+            f->seat->id);
+        r->split.replayed = false;
+    }
+}
+
+void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t members) {
+    /* A side with more members than we had lost includes some that saw our writes. */
+    if (r->split.unlogged > 0 && r->split.unlogged >= members) {
+        outdate_all(r, f, r->apart_stamp + 1);
+    }
+}
+
+void oc_split_meet(struct oc_replica *r, const struct oc_fellow *f) {
+    if (is_rejoining(r)) {
+        outdate_all(r, f, r->self->row.birth);
+    }
+}
+
+/* Whether each of us has the other's writes, or their hints. */
+static bool is_reunited(const struct oc_replica *r, const struct oc_fellow *f, uint64_t now_ns) {
+    return oc_is_up(f) && f->hint_count == 0 && now_ns < f->lease_ends_ns &&
+           now_ns < atomic_load(&r->fresh_ns) && r->self->row.presence == OC_PRESENCE_READY;
+}
+
+static void give_up(struct oc_replica *r) {
+    oc_fellows_each (f, r) {
+        if (f->row.split == OC_SPLIT_LOGGED && oc_is_member(f)) {
+            r->split.unlogged++;
+            r->apart_stamp = oc_clock_read(r);
+        }
+        f->row.split = f->row.split == OC_SPLIT_LOGGED ? OC_SPLIT_UNLOGGED : f->row.split;
+    }
+}
+
+bool oc_split_review(struct oc_replica *r, uint64_t now_ns) {
+    uint32_t logged = 0;
+    uint32_t removed = 0;
+    bool changed = false;
+
+    r->split.unlogged = 0;
+    oc_fellows_each (f, r) {
+        uint64_t before = f->row.split;
+
+        if (f != r->self && oc_is_member(f) && !oc_is_up(f)) {
+            oc_split_lose(r, f);
+        } else if (before != OC_SPLIT_NONE && is_reunited(r, f, now_ns)) {
+            f->row.split = OC_SPLIT_NONE;
+        }
+        changed = changed || f->row.split != before;
+        logged += f->row.split == OC_SPLIT_LOGGED;
+        removed += f->row.split == OC_SPLIT_LOGGED && !oc_is_member(f);
+        r->split.unlogged += f->row.split == OC_SPLIT_UNLOGGED && oc_is_member(f);
+    }
+    /* Only the smaller side needs its log. */
+    bool wins = logged == removed && removed < oc_table_members(r);
+
+    if (logged > 0 && (wins || is_full(r)) && !is_rejoining(r)) {
+        give_up(r);
+        logged = 0;
+        changed = true;
+    }
+    r->split.logging = logged > 0;
+    r->split.open = logged + r->split.unlogged > 0;
+    return changed;
+}
+
+void oc_split_trim(struct oc_replica *r) {
+    if (r->split.logging || is_rejoining(r)) {
+        return;
+    }
+    if (r->split.log != NULL) {
+        append(r, OC_SPAN_EMPTY, 0);
+    }
+    free_log(r);
+}
