@@ -89,9 +89,16 @@ struct passing {
 
 static int pass_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     const struct passing *p = arg;
+    struct oc_entry had;
 
-    return hint.p[0] == OC_HINT_KEY ||
-           !OC_COUNT(record(p->r, p->to, hint, e->version, oc_clock_read(p->r)) == 0);
+    if (hint.p[0] == OC_HINT_KEY) {
+        return 1;
+    }
+    if (p->to->hints != NULL && oc_index_find(p->to->hints, hint, &had) &&
+        had.version >= e->version) {
+        return 0;
+    }
+    return !OC_COUNT(record(p->r, p->to, hint, e->version, oc_clock_read(p->r)) == 0);
 }
 
 void oc_hints_pass_on(struct oc_replica *r, struct oc_fellow *to) {

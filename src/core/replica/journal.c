@@ -62,6 +62,11 @@ static int note_result(struct oc_replica *r, int rc) {
 }
 
 int oc_journal_append(struct oc_replica *r, const struct oc_journal_record *record) {
+    /* The store has the write too, and a sync under the lock would hold up all others. */
+    enum oc_journal_mode mode =
+        record->split != 0 && record->hint.len > 0 && record->hint.p[0] == OC_HINT_KEY
+            ? OC_JOURNAL_NOTE
+            : OC_JOURNAL_APPEND;
     struct oc_buf out;
 
     if (r->journal_broken || r->journal_base == 0) {
@@ -70,7 +75,7 @@ int oc_journal_append(struct oc_replica *r, const struct oc_journal_record *reco
     oc_buf_init(&out, SIZE_MAX);
     int rc = put_record(r, &out, record);
 
-    rc = rc != 0 ? rc : r->env.journal(r->env.ctx, oc_buf_span(&out), false);
+    rc = rc != 0 ? rc : r->env.journal(r->env.ctx, oc_buf_span(&out), mode);
     r->journal_bytes += out.len;
     oc_buf_done(&out);
     return note_result(r, rc);
@@ -126,7 +131,7 @@ static void rewrite(struct oc_replica *r) {
             w.rc = put_record(r, &w.out, &record);
         }
     }
-    w.rc = w.rc != 0 ? w.rc : r->env.journal(r->env.ctx, oc_buf_span(&w.out), true);
+    w.rc = w.rc != 0 ? w.rc : r->env.journal(r->env.ctx, oc_buf_span(&w.out), OC_JOURNAL_REPLACE);
     if (note_result(r, w.rc) == 0) {
         r->journal_bytes = r->journal_base = w.out.len;
     }

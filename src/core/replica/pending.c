@@ -125,8 +125,14 @@ bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp) 
     return p != NULL;
 }
 
-bool oc_replica_is_committed(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
-    return oc_pending_hold(r, key, stamp) == 0;
+enum oc_verdict oc_replica_check_hold(struct oc_replica *r, uint64_t generation, struct oc_span key,
+                                      uint64_t stamp) {
+    bool committed = oc_pending_hold(r, key, stamp) == 0;
+
+    if (!oc_replica_is_current(r, generation) && !OC_PLANT(REPLICA_HELD_READ)) {
+        return OC_READ_RETRY;
+    }
+    return committed ? OC_READ_SERVE : OC_READ_ARRIVING;
 }
 
 uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uint64_t stamp) {

@@ -61,6 +61,19 @@ static bool is_smaller(struct oc_side a, struct oc_side b) {
     return a.owners != b.owners ? a.owners < b.owners : a.least > b.least;
 }
 
+/* Just after a start or a pause, this node does not know yet who is on its side. */
+static bool knows_its_side(struct oc_replica *r, const struct oc_fellow *other) {
+    uint64_t now_ns = oc_replica_now_ns(r);
+
+    oc_fellows_each (f, r) {
+        if (f != other && f != r->self && oc_is_member(f) && !f->timed_out && !f->stranger &&
+            f->row.role != OC_ROLE_JOINING && !(oc_is_up(f) && now_ns < f->heard_until_ns)) {
+            return false;
+        }
+    }
+    return true;
+}
+
 void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h) {
     const struct oc_row *own = &r->self->row;
     /* The other side may not know of a node that is joining this one. */
@@ -76,9 +89,13 @@ void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct 
 
     if (own->role == OC_ROLE_DRAINING && (h->flags & OC_HELLO_DRAINED) != 0) {
         oc_fellow_set_role(r, r->self, OC_ROLE_REMOVED);
-    } else if (!was_split || is_smaller(oc_own_side(r, f), h->side)) {
+    } else if (!was_split) {
         yield_to(r, f, h);
-    } else if (oc_is_member(f)) {
-        oc_fellow_remove(r, f);
+    } else if (knows_its_side(r, f)) {
+        if (is_smaller(oc_own_side(r, f), h->side)) {
+            yield_to(r, f, h);
+        } else if (oc_is_member(f)) {
+            oc_fellow_remove(r, f);
+        }
     }
 }

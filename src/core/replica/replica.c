@@ -239,13 +239,14 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->role = (enum oc_role)row->role;
     ret->presence = (enum oc_presence_state)row->presence;
     /* The other side's older values are there until it has been told of ours. */
-    ret->hints += r->leftover_op != 0 ? oc_greater(r->split.count, 1) : 0;
+    ret->hints += r->leftover_op != 0 && !r->fallback ? oc_greater(r->split.count, 1) : 0;
     ret->hint_bytes += r->split.bytes;
     ret->pending_writes = r->pending.count;
     ret->copying = r->layout != NULL && r->copied_generation != r->layout->generation;
     ret->ready =
         r->layout != NULL &&
-        (r->fallback || (oc_replica_is_fresh(r) && row->presence != OC_PRESENCE_CATCHING_UP));
+        (r->fallback || (oc_replica_is_fresh(r) && row->presence != OC_PRESENCE_CATCHING_UP &&
+                         !(row->role == OC_ROLE_JOINING && row->newcomer)));
     /* A node that takes no more calls hears of no new view, which a write may need. */
     ret->stopped = atomic_load(&r->coordinating) == 0 &&
                    (row->role == OC_ROLE_REMOVED ||

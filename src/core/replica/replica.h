@@ -33,6 +33,12 @@ struct oc_copy {
 
 typedef void oc_copy_fn(void *arg, struct oc_span key, const struct oc_copy *copy);
 
+enum oc_journal_mode {
+    OC_JOURNAL_APPEND,
+    OC_JOURNAL_NOTE, /* an append that need not survive a power loss, whatever -sync says */
+    OC_JOURNAL_REPLACE,
+};
+
 /* Callable from every thread, also under the lock. */
 struct oc_replica_env {
     void *ctx;
@@ -55,7 +61,7 @@ struct oc_replica_env {
 
     /* Appends to the journal, or replaces it as a whole. The bytes must survive a crash of the
      * process once this returns 0. */
-    int (*journal)(void *ctx, struct oc_span bytes, bool replace);
+    int (*journal)(void *ctx, struct oc_span bytes, enum oc_journal_mode mode);
 };
 
 /* One item for one member, and its reply. */
@@ -233,11 +239,14 @@ enum oc_verdict {
     OC_READ_ARRIVING, /* the value is on its way here: route it again, or miss */
 };
 /* Call it after the local lookup; `stamp` is 0 if that found nothing. If *ret_hold is not 0, the
- * answer must wait until oc_replica_is_committed holds for that stamp. */
+ * answer must wait for oc_replica_check_hold. */
 enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_key_route *route,
                                       struct oc_span key, uint64_t stamp, uint64_t seq,
                                       uint64_t *ret_hold);
-bool oc_replica_is_committed(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* SERVE: the write is committed. ARRIVING: ask again. RETRY: another primary may have decided a
+ * condition without this write, so it must not be seen. `generation` is the route's. */
+enum oc_verdict oc_replica_check_hold(struct oc_replica *r, uint64_t generation, struct oc_span key,
+                                      uint64_t stamp);
 /* For a list, after the lookup: call it with a `stamp` of 0, and then with its last result, until
  * that is 0. Then every write under `prefix` that the lookup may have seen is committed. */
 uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uint64_t stamp);

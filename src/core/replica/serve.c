@@ -84,10 +84,6 @@ static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
 
 /* ---- writes ---- */
 
-static enum oc_hint_type hint_type_of(const struct oc_item *item) {
-    return item->op == OC_ITEM_PURGE ? OC_HINT_PURGE : OC_HINT_KEY;
-}
-
 /* Records the hints unless an earlier attempt did, and returns for how long a skipped member may
  * still serve reads without knowing of the write; UINT64_MAX on failure. */
 static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t now_ns) {
@@ -96,7 +92,7 @@ static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t 
 
     oc_replica_lock(r);
     uint64_t at = item->hinted_at != 0 ? item->hinted_at
-                                       : oc_hints_record(r, item->skipped, hint_type_of(item),
+                                       : oc_hints_record(r, item->skipped, oc_hint_type_of(item),
                                                          item->key, item->stamp);
 
     for (size_t i = 0; i < item->skipped.len; i += 8) {
@@ -132,11 +128,7 @@ static void acknowledge(struct oc_ask *ask) {
         fail(ask, OC_E_UNAVAILABLE);
         return;
     }
-    if (atomic_load(&r->split.open)) {
-        oc_replica_lock(r);
-        oc_split_note(r, hint_type_of(&ask->item), ask->item.key, ask->item.stamp);
-        oc_replica_unlock(r);
-    }
+    oc_split_note_stored(r, &ask->item);
     bool fresh = !ask->item.primary || oc_replica_is_fresh(r);
     const struct oc_layout *l = oc_replica_layout(ask->io);
     bool agreed =

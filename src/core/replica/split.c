@@ -74,6 +74,15 @@ void oc_split_note(struct oc_replica *r, enum oc_hint_type type, struct oc_span 
     }
 }
 
+void oc_split_note_stored(struct oc_replica *r, const struct oc_item *item) {
+    /* A purge from a hint or from another node's log has no view. It must not spread further. */
+    if (atomic_load(&r->split.open) && (item->op == OC_ITEM_WRITE || item->view != 0)) {
+        oc_replica_lock(r);
+        oc_split_note(r, oc_hint_type_of(item), item->key, item->stamp);
+        oc_replica_unlock(r);
+    }
+}
+
 void oc_split_lose(struct oc_replica *r, struct oc_fellow *f) {
     if (f->row.split == OC_SPLIT_NONE) {
         f->row.split = OC_SPLIT_LOGGED;
@@ -101,9 +110,9 @@ static void outdate_all(struct oc_replica *r, const struct oc_fellow *f, uint64_
     }
 }
 
-void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t members) {
-    /* A side with more members than we had lost includes some that saw our writes. */
-    if (r->split.unlogged > 0 && r->split.unlogged >= members) {
+void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t owners) {
+    /* A side with more owners than we had lost includes some that saw our writes. */
+    if (oc_is_member(f) && f->row.split == OC_SPLIT_UNLOGGED && r->split.unlogged >= owners) {
         outdate_all(r, f, r->apart_stamp + 1);
     }
 }
@@ -144,6 +153,8 @@ bool oc_split_review(struct oc_replica *r, uint64_t now_ns) {
         } else if (before != OC_SPLIT_NONE && is_reunited(r, f, now_ns)) {
             f->row.split = OC_SPLIT_NONE;
         }
+        r->split.suspected = r->split.suspected || f->timed_out ||
+                             (f->row.role == OC_ROLE_REMOVED && !oc_was_drained(&f->row));
         changed = changed || f->row.split != before;
         logged += f->row.split == OC_SPLIT_LOGGED;
         removed += f->row.split == OC_SPLIT_LOGGED && !oc_is_member(f);

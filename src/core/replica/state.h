@@ -44,7 +44,7 @@ struct oc_fellow {
     bool may_owe;           /* since its last lease it may have recorded hints for us */
     uint64_t doubt_seq;
     uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
-    bool stranger;            /* its row is new in this run, and it has not been up since */
+    bool stranger;            /* new to us while split.suspected, and never up since */
     bool forgotten_unlogged;  /* it was removed, and marked UNLOGGED */
 
     /* Its last word: */
@@ -121,6 +121,7 @@ struct oc_replica {
         _Atomic bool open; /* writes go to oc_split_note; read without the lock */
         bool logging;      /* a row is marked LOGGED */
         bool spoiled;      /* the log lacks a write */
+        bool suspected;    /* a member has timed out, or was removed without a drain */
         bool replayed;     /* since this node began to join again */
         uint32_t unlogged; /* members that are marked UNLOGGED */
         struct oc_index *log;
@@ -284,6 +285,9 @@ static inline bool oc_is_forgotten(const struct oc_replica *r, const struct oc_f
 /* The first byte of a hint, before its key. Hints are delivered in this order. */
 enum oc_hint_type { OC_HINT_DIRTY, OC_HINT_PURGE, OC_HINT_KEY };
 
+static inline enum oc_hint_type oc_hint_type_of(const struct oc_item *item) {
+    return item->op == OC_ITEM_PURGE ? OC_HINT_PURGE : OC_HINT_KEY;
+}
 /* The result lasts until the next call. */
 struct oc_span oc_hint_make(struct oc_replica *r, enum oc_hint_type type, struct oc_span key);
 static inline struct oc_span oc_hint_key(struct oc_span hint) {
@@ -312,7 +316,9 @@ static inline bool oc_hints_are_told(const struct oc_fellow *f) {
 
 /* ---- split.c ---- */
 
-/* Call it for each write and purge while r->split.open. */
+/* For each write and purge. Takes the lock itself, and only if it has to. */
+void oc_split_note_stored(struct oc_replica *r, const struct oc_item *item);
+/* For each hint. */
 void oc_split_note(struct oc_replica *r, enum oc_hint_type type, struct oc_span key,
                    uint64_t stamp);
 /* Memory only; an empty hint ends the log. Returns whether the entry is new. */
@@ -321,8 +327,8 @@ bool oc_split_add(struct oc_replica *r, struct oc_span hint, uint64_t stamp);
 uint64_t oc_split_stamp(struct oc_replica *r, struct oc_span key);
 /* The member may miss writes from now on. */
 void oc_split_lose(struct oc_replica *r, struct oc_fellow *f);
-/* This node is about to join the side of `f`, which has this many members. */
-void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t members);
+/* This node is about to join the side of `f`, which has this many owners. */
+void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t owners);
 /* A member that we had removed and marked UNLOGGED is on that side. */
 void oc_split_meet(struct oc_replica *r, const struct oc_fellow *f);
 /* Updates the marks, and returns whether they have changed. Save them before oc_split_trim. */

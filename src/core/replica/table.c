@@ -237,13 +237,13 @@ static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const str
     }
     f->down_ns = 0;
     f->timed_out = false;
-    f->stranger = true;
+    f->stranger = r->split.suspected;
     f->next_hello_ns = 0;
     oc_fellow_set_role(r, f, (enum oc_role)row->role);
-    if (was_member) {
+    if (was_member || f->forgotten_birth != row->birth) {
         oc_hints_clear(r, f); /* it has no older values, and may have had newer ones */
     }
-    if (oc_is_member(f)) {
+    if (row->role == OC_ROLE_JOINING) {
         oc_hints_pass_on(r, f);
     }
     if (f->forgotten_unlogged && f->forgotten_birth == row->birth &&

@@ -335,7 +335,8 @@ static void complete_changes(struct oc_replica *r, const struct poll *p) {
 
 static bool may_drain(const struct oc_replica *r) {
     /* Not while it joins: another member may make it an owner at any moment. */
-    return r->drain_due && r->self->row.role == OC_ROLE_FULL && r->leftover_op == 0;
+    return r->drain_due && r->self->row.role == OC_ROLE_FULL &&
+           (r->leftover_op == 0 || r->fallback);
 }
 
 /* Every member knows that a join or a drain is coming. Before this, one might have completed

@@ -110,7 +110,7 @@ static void drop_value_if_replaced(struct oc_replica_write *w) {
     oc_replica_unlock(r);
     if (w->item.kind == OC_COPY_VALUE &&
         (purged || (r->env.peek(r->env.ctx, w->item.key, &own) && own.stamp > w->item.stamp &&
-                    oc_replica_is_committed(r, w->item.key, own.stamp)))) {
+                    oc_pending_hold(r, w->item.key, own.stamp) == 0))) {
         w->item.kind = OC_COPY_MISSING;
         w->item.value = w->item.content_type = OC_SPAN_EMPTY;
         w->push = false;
@@ -205,6 +205,11 @@ static void on_reply(struct oc_ask *ask) {
     if (t->state == TARGET_ACKED && !is_purge(w) && ask->reply.number != 0 &&
         ((w->item.stamp | ask->reply.number) & OC_STAMP_CONDITIONAL) != 0) {
         w->contested = true;
+        /* Two owners that have lost each other can both be primaries, each in a current layout. */
+        if (ask->reply.number > 1 && w->origin == OC_WRITE_AT_PRIMARY &&
+            (w->item.stamp ^ ask->reply.number) % OC_STAMP_CONDITIONAL != 0) {
+            w->origin = OC_WRITE_ELSEWHERE;
+        }
     }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
         (void)oc_clock_see(w->io->replica, ask->reply.number); /* the purge spreads a step */
@@ -326,7 +331,6 @@ static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
 int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                      struct oc_replica_write *w) {
     struct oc_replica *r = io->replica;
-    bool apart = atomic_load(&r->split.open);
     int rc = 0;
 
     w->io = io;
@@ -340,12 +344,9 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                     (w->conditional ? OC_STAMP_CONDITIONAL : 0);
     if (w->conditional && !oc_replica_is_current(r, route->generation)) {
         rc = OC_AGAIN; /* another primary may have written before this stamp */
-    } else if (w->tracked || apart) {
+    } else if (w->tracked) {
         oc_replica_lock(r);
-        rc = w->tracked ? oc_pending_add(r, w->item.key, w->item.stamp, true) : 0;
-        if (rc == 0 && apart) {
-            oc_split_note(r, OC_HINT_KEY, w->item.key, w->item.stamp);
-        }
+        rc = oc_pending_add(r, w->item.key, w->item.stamp, true);
         oc_replica_unlock(r);
     }
     if (rc != 0) {
@@ -358,6 +359,7 @@ void oc_replica_replicate(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
 
     oc_replica_received(r, w->ticket);
+    oc_split_note_stored(r, &w->item);
     if (!w->tracked && oc_replica_is_current(r, w->generation)) {
         w->done(w, 0);
         return;

@@ -31,9 +31,16 @@ static void retry(struct get *g) {
 
 static void release_held(struct oc_replica_request *rq) {
     struct get *g = (struct get *)rq;
+    enum oc_verdict verdict =
+        oc_replica_check_hold(rq->w->replica->replica, g->route.generation, rq->key, g->hold);
     bool more = true;
 
-    if (!oc_replica_is_committed(rq->w->replica->replica, rq->key, g->hold)) {
+    if (verdict == OC_READ_RETRY) {
+        oc_request_drop_held(rq);
+        retry(g);
+        return;
+    }
+    if (verdict != OC_READ_SERVE) {
         rq->step = release_held;
         oc_request_wait_for_commit(rq);
         return;

@@ -53,10 +53,22 @@ static void next_key(struct multi *m) {
     m->rq.waits = 0;
 }
 
+static void start_key_over(struct multi *m) {
+    oc_op_cancel(&m->rq.inner);
+    oc_request_drop_held(&m->rq);
+    m->sent = 0;
+    m->rq.step = route_multi;
+}
+
 static void release_item(struct oc_replica_request *rq) {
     struct multi *m = (struct multi *)rq;
+    enum oc_verdict verdict =
+        oc_replica_check_hold(rq->w->replica->replica, m->generation, m->keys[m->due], m->hold);
 
-    if (!oc_replica_is_committed(rq->w->replica->replica, m->keys[m->due], m->hold)) {
+    if (verdict == OC_READ_RETRY) {
+        start_key_over(m);
+    }
+    if (verdict != OC_READ_SERVE) {
         oc_request_wait_for_commit(rq);
         return;
     }
@@ -89,10 +101,7 @@ static void release_item(struct oc_replica_request *rq) {
 static void hold_chunk(struct multi *m, const struct oc_op_item *item) {
     m->sent += item->chunk.len;
     if (!oc_request_hold(&m->rq, &item->chunk, 1)) {
-        oc_op_cancel(&m->rq.inner);
-        oc_request_drop_held(&m->rq);
-        m->sent = 0;
-        m->rq.step = route_multi;
+        start_key_over(m);
     } else if (!item->found || m->sent >= item->value.len) {
         oc_op_cancel(&m->rq.inner);
     }

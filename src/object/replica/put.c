@@ -28,16 +28,19 @@ struct put {
     enum put_state state;
     enum put_kind kind;
     bool finished, large;
-    bool was_absent; /* a delete IF_PRESENT, which is replicated all the same */
-    uint64_t hold;   /* the condition has failed on a write that is committed with this stamp */
-    bool blocked;    /* the caller waits for `writable` */
-    uint64_t coming; /* bytes that are known to follow */
-    uint8_t *value;  /* short_value, or in rq.buffer */
+    bool was_absent;     /* a delete IF_PRESENT, which is replicated all the same */
+    uint64_t hold;       /* the condition has failed on a write that is committed with this stamp */
+    uint64_t generation; /* of the layout in which it failed */
+    bool blocked;        /* the caller waits for `writable` */
+    uint64_t coming;     /* bytes that are known to follow */
+    uint8_t *value;      /* short_value, or in rq.buffer */
     size_t len, cap;
     uint8_t short_value[SHORT_VALUE];
     uint8_t type[OC_OP_TYPE_MAX]; /* of meta.content_type */
 };
 static_assert(sizeof(struct put) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
+
+static void route_put(struct oc_replica_request *rq);
 
 static struct put *put_of(struct oc_op *inner) {
     return OC_CONTAINER(inner, struct put, rq.inner);
@@ -133,9 +136,15 @@ static bool start_inner(struct put *p, const struct oc_ops *ops, enum put_state 
 
 static void refuse_when_committed(struct oc_replica_request *rq) {
     struct put *p = (struct put *)rq;
+    enum oc_verdict verdict = p->hold == 0 ? OC_READ_SERVE
+                                           : oc_replica_check_hold(rq->w->replica->replica,
+                                                                   p->generation, rq->key, p->hold);
 
-    if (p->hold == 0 || oc_replica_is_committed(rq->w->replica->replica, rq->key, p->hold)) {
+    if (verdict == OC_READ_SERVE) {
         oc_request_refuse(rq, OC_E_PRECONDITION, oc_op_unmet(rq->w, &p->meta));
+    } else if (verdict == OC_READ_RETRY) {
+        rq->step = route_put;
+        oc_request_wait_for(rq, OC_WAY_WAIT);
     } else {
         rq->step = refuse_when_committed;
         oc_request_wait_for_commit(rq);
@@ -167,6 +176,7 @@ static bool check_condition(struct put *p, const struct oc_key_route *route) {
         (p->kind == KIND_DELETE && p->meta.condition == OC_IF_PRESENT)) {
         return true;
     }
+    p->generation = route->generation;
     refuse_when_committed(rq);
     return false;
 }

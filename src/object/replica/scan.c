@@ -22,14 +22,23 @@ struct scan {
 };
 static_assert(sizeof(struct scan) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
+static void route_scan(struct oc_replica_request *rq);
+
 static struct scan *scan_of(struct oc_op *inner) {
     return OC_CONTAINER(inner, struct scan, rq.inner);
 }
 
 static void release_page(struct oc_replica_request *rq) {
     struct scan *s = (struct scan *)rq;
+    struct oc_replica *r = rq->w->replica->replica;
+    bool open = oc_replica_prefix_hold(r, s->scan.prefix, s->hold) != 0;
 
-    if (oc_replica_prefix_hold(rq->w->replica->replica, s->scan.prefix, s->hold) != 0) {
+    if (!oc_replica_is_current(r, s->generation)) { /* as in oc_replica_check_hold */
+        oc_request_drop_held(rq);
+        rq->step = route_scan;
+        open = true;
+    }
+    if (open) {
         oc_request_wait_for_commit(rq);
         return;
     }

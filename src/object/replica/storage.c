@@ -77,14 +77,14 @@ static void scan_free(void *scan) {
 
 /* Like the store's log, it is synced only under -sync always. */
 static int write_at(const struct oc_replication *rep, struct oc_file *file, struct oc_span bytes,
-                    uint64_t offset) {
+                    uint64_t offset, bool sync) {
     const struct oc_disk *disk = rep->svc->cfg.disk;
     struct iovec iov = {.iov_len = bytes.len};
 
     memcpy((void *)&iov.iov_base, (const void *)&bytes.p, sizeof iov.iov_base);
     int rc = disk->pwritev(file, &iov, 1, offset, NULL);
 
-    return rc == 0 && rep->svc->cfg.sync == OC_SYNC_ALWAYS ? disk->sync(file, NULL) : rc;
+    return rc == 0 && sync && rep->svc->cfg.sync == OC_SYNC_ALWAYS ? disk->sync(file, NULL) : rc;
 }
 
 static int replace_journal(struct oc_replication *rep, struct oc_span bytes) {
@@ -97,7 +97,7 @@ static int replace_journal(struct oc_replication *rep, struct oc_span bytes) {
         return rc;
     }
     rc = disk->truncate(file, 0, NULL);
-    rc = rc != 0 ? rc : write_at(rep, file, bytes, 0);
+    rc = rc != 0 ? rc : write_at(rep, file, bytes, 0, true);
     rc = rc != 0 ? rc : disk->rename(disk->ctx, JOURNAL_NEW, JOURNAL, NULL);
     if (rc != 0) {
         disk->close(file);
@@ -111,14 +111,15 @@ static int replace_journal(struct oc_replication *rep, struct oc_span bytes) {
     return rep->svc->cfg.sync == OC_SYNC_ALWAYS ? disk->sync_dir(disk->ctx, JOURNAL_DIR, NULL) : 0;
 }
 
-static int journal(void *ctx, struct oc_span bytes, bool replace) {
+static int journal(void *ctx, struct oc_span bytes, enum oc_journal_mode mode) {
     struct oc_replication *rep = ctx;
 
-    if (replace) {
+    if (mode == OC_JOURNAL_REPLACE) {
         return replace_journal(rep, bytes);
     }
     rep->journal_bytes += bytes.len;
-    return write_at(rep, rep->journal, bytes, rep->journal_bytes - bytes.len);
+    return write_at(rep, rep->journal, bytes, rep->journal_bytes - bytes.len,
+                    mode != OC_JOURNAL_NOTE);
 }
 
 int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out) {

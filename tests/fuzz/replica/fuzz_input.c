@@ -58,9 +58,9 @@ static bool scan_next(void *scan, size_t budget, oc_copy_fn *each, void *arg) {
     return false;
 }
 
-static int journal(void *ctx, struct oc_span bytes, bool replace) {
+static int journal(void *ctx, struct oc_span bytes, enum oc_journal_mode mode) {
     (void)ctx;
-    world.journal.len = replace ? 0 : world.journal.len;
+    world.journal.len = mode == OC_JOURNAL_REPLACE ? 0 : world.journal.len;
     return oc_buf_append(&world.journal, bytes.p, bytes.len);
 }
 

@@ -1,6 +1,6 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
 replica_sim_sources = files('main.c', 'model.c', 'network.c', 'node.c', 'peers.c', 'requests.c', 'scenarios.c',
-  '../sim_disk.c', '../sim_world.c')
+  'scripts.c', '../sim_disk.c', '../sim_world.c')
 replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_dep], 'link_args': '-Wl,-z,muldefs'}
 sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim)
 test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)

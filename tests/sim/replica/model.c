@@ -14,6 +14,8 @@ struct write {
     uint64_t stamp, id;
     uint32_t len; /* 0: a delete */
     uint32_t expires_at_s;
+    bool seen;         /* it was acknowledged or read */
+    uint64_t replaced; /* by an acknowledged conditional write */
 };
 
 static struct key {
@@ -35,8 +37,8 @@ struct operation {
 };
 
 #define each_write(w, k)                                                                           \
-    for (const struct write *(w) = (void *)(k)->writes.data,                                       \
-                            *end_ = (void *)((k)->writes.data + (k)->writes.len);                  \
+    for (struct write * (w) = (void *)(k)->writes.data,                                            \
+                        *end_ = (void *)((k)->writes.data + (k)->writes.len);                      \
          (w) != end_; (w)++)
 
 struct oc_span sim_key(uint32_t key) {
@@ -59,7 +61,7 @@ void sim_value(const struct sim_request *request, struct oc_buf *out) {
 }
 
 void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t expires_at_s) {
-    struct write w = {stamp, request->id, request->len, expires_at_s};
+    struct write w = {stamp, request->id, request->len, expires_at_s, false, 0};
 
     raise_to(&keys[request->key].stamped, stamp);
     OC_CHECK(oc_buf_append(&keys[request->key].writes, &w, sizeof w) == 0);
@@ -132,13 +134,49 @@ static void check_miss(const struct operation *o, struct sim_result result) {
     raise_to(&keys[key].floor, deleted);
 }
 
+/* No write may count that lies between a conditional one and the value that it replaced. */
+static void check_conditions(const struct operation *o, struct sim_result result) {
+    const struct key *k = &keys[o->request.key];
+
+    /* A plain write that nobody has read counts as made just before a later plain one or a purge.
+     */
+    if (result.wrote && (result.stamp & OC_STAMP_CONDITIONAL) == 0) {
+        bool overtaken = may_be_gone(o->request.key, result.stamp);
+
+        each_write (w, k) {
+            overtaken =
+                overtaken || (w->stamp > result.stamp && (w->stamp & OC_STAMP_CONDITIONAL) == 0);
+        }
+        if (overtaken) {
+            return;
+        }
+    }
+    each_write (w, k) {
+        w->seen = w->seen || w->stamp == result.stamp;
+        w->replaced = w->stamp == result.stamp && result.wrote ? o->request.if_stamp : w->replaced;
+    }
+    each_write (w, k) {
+        uint64_t from = result.wrote && o->request.if_stamp != 0 ? o->request.if_stamp : UINT64_MAX;
+
+        if ((w->seen && from < w->stamp && w->stamp < result.stamp) ||
+            (w->replaced != 0 && w->replaced < result.stamp && result.stamp < w->stamp)) {
+            sim_fail(SIM_ATOMIC,
+                     "key %u: of the writes %lx and %lx, the later one's condition has missed the "
+                     "earlier",
+                     o->request.key, result.stamp, w->stamp);
+        }
+    }
+}
+
 static void check_order(const struct operation *o, struct sim_result result) {
     uint32_t key = o->request.key;
 
     if (result.stamp < o->floor && o->started_ns >= sim.stale_until_ns) {
         sim_fail(SIM_NOT_OLDER, "key %u was %s on n%u with stamp %lx, after stamp %lx", key,
-                 o->request.op == SIM_GET ? "read" : "written", result.node, result.stamp,
-                 o->floor);
+                 result.wrote ? "written" : "read", result.node, result.stamp, o->floor);
+    }
+    if (o->request.op != SIM_PURGE && o->started_ns >= sim.stale_until_ns) {
+        check_conditions(o, result);
     }
     if (o->request.op != SIM_PURGE) {
         raise_to(&keys[key].floor, result.stamp);
@@ -163,11 +201,12 @@ static void on_result(void *arg, struct sim_result result) {
     }
     if (result.code == 0) {
         check_order(o, result);
-        sim.reads += q->op == SIM_GET;
-        sim.writes += q->op != SIM_GET;
+        sim.reads += !result.wrote;
+        sim.writes += result.wrote;
     } else if (result.code == OC_E_NOT_FOUND) {
         check_miss(o, result);
-    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node)) {
+    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node) ||
+               result.code == SIM_CONTESTED) {
         sim.errors++;
     } else {
         sim_fail(SIM_NO_ERROR, "%s of key %u from %.4f at %s failed on n%u: %s", names[q->op],
@@ -183,13 +222,14 @@ static struct sim_request choose_request(void) {
     struct sim_request q = {.id = ++last_id, .key = (uint32_t)sim_below(sim.keys)};
 
     q.deadline_ns = sim_world.now_ns + SIM_DEADLINE_MS * SIM_MS;
-    q.key = sim_chance(0.4) ? q.key % HOT_KEYS : q.key;
+    q.key = sim.busy || sim_chance(0.4) ? q.key % HOT_KEYS : q.key;
     if (!sim_chance(keys[q.key].stamped == 0 ? 1 : q.key < HOT_KEYS ? 0.3 : 0.15)) {
         return q;
     }
     q.op = sim.purges && sim_chance(0.01) ? SIM_PURGE : sim_chance(0.15) ? SIM_DELETE : SIM_PUT;
     if (q.op == SIM_PUT) {
         q.len = (uint32_t)(sim_chance(0.02) ? OC_REPLICA_INLINE_MAX + 1 : 9 + sim_below(50));
+        q.if_stamp = sim_chance(0.3) ? keys[q.key].floor : 0;
         q.ttl_s = (uint32_t)(sim.expires && sim_chance(0.2) ? 1 + sim_below(10) : 0);
     }
     return q;
@@ -210,7 +250,7 @@ static void on_client(struct sim_host *at, const struct sim_event *e) {
         in_flight++;
         sim_request(n, &o->request, on_result, o);
     }
-    uint64_t wait_ns = sim_below(sim_chance(0.5) ? SIM_MS : 30 * SIM_MS);
+    uint64_t wait_ns = sim_below(sim.busy || sim_chance(0.5) ? SIM_MS : 30 * SIM_MS);
 
     sim_world_push(
         (struct sim_event){.at_ns = sim_world.now_ns + wait_ns, .fn = e->fn, .host = at->index});
@@ -262,6 +302,9 @@ void sim_check_replicas(void) {
 
         /* Separate clusters keep no record of their writes for each other. */
         keys[key].floor = sim.merged && may_be_gone(key, known) ? 0 : known;
+        each_write (w, &keys[key]) {
+            w->seen = w->seen && !sim.merged;
+        }
         sim_nodes_each (n) {
             stamps[n->index] = n->state != SIM_OFF ? check_replica(n, key, &owners[n->index]) : 0;
         }

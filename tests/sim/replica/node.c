@@ -52,6 +52,7 @@ static void wake(void *ctx) {
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)warning;
     sim.merged = sim.merged || strcmp(what, "merging with another cluster") == 0;
+    sim.flushed = sim.flushed || (strstr(what, "drop") != NULL && strstr(what, "too many") == NULL);
     if (!sim_is_dead(ctx)) {
         sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
                 member.len > 0 ? (const char *)member.p : "");
@@ -116,30 +117,31 @@ static void scan_free(void *scan) {
     oc_scan_free(scan);
 }
 
-static int journal(void *ctx, struct oc_span bytes, bool replace) {
+static int journal(void *ctx, struct oc_span bytes, enum oc_journal_mode mode) {
     struct sim_node *n = ctx;
 
     if (sim_is_dead(n)) {
         return OC_E_UNAVAILABLE;
     }
-    n->journal.len = replace ? 0 : n->journal.len;
+    n->journal.len = mode == OC_JOURNAL_REPLACE ? 0 : n->journal.len;
     return oc_buf_append(&n->journal, bytes.p, bytes.len);
 }
 
-int sim_store_put(struct sim_node *n, struct oc_write w) {
+int sim_store_put(struct sim_node *n, struct oc_write *w) {
     struct oc_batch batch;
 
     if (sim_is_dead(n)) {
         return OC_E_UNAVAILABLE;
     }
     oc_batch_init(&batch);
-    oc_batch_add(&batch, &w);
+    oc_batch_add(&batch, w);
     (void)oc_objects_commit(n->store, &batch); /* the write has its result */
-    if (sim.traced_key >= 0 && oc_span_equal(w.key, sim_key((uint32_t)sim.traced_key))) {
-        sim_log("  %s %s kind %d stamp %lx: %d, seq %lx%s", n->id, w.is_delete ? "drops" : "stores",
-                (int)w.kind, w.stamp, w.result, w.seq, w.superseded ? ", superseded" : "");
+    if (sim.traced_key >= 0 && oc_span_equal(w->key, sim_key((uint32_t)sim.traced_key))) {
+        sim_log("  %s %s kind %d stamp %lx: %d, seq %lx%s", n->id,
+                w->is_delete ? "drops" : "stores", (int)w->kind, w->stamp, w->result, w->seq,
+                w->superseded ? ", superseded" : "");
     }
-    return w.result == OC_AGAIN ? OC_E_UNAVAILABLE : w.result;
+    return w->result == OC_AGAIN ? OC_E_UNAVAILABLE : w->result;
 }
 
 void sim_store_read(struct sim_node *n, struct oc_span key, const struct oc_object *obj,
@@ -161,10 +163,10 @@ static void evict(struct sim_node *n) {
         n->evicted = true;
         sim_note_loss(key, obj.version);
         (void)sim_store_put(/* it fails only if the process dies */
-                            n, (struct oc_write){.is_delete = true,
-                                                 .evicts = true,
-                                                 .key = sim_key(key),
-                                                 .only_seq = obj.seq});
+                            n, &(struct oc_write){.is_delete = true,
+                                                  .evicts = true,
+                                                  .key = sim_key(key),
+                                                  .only_seq = obj.seq});
     }
 }
 

@@ -105,7 +105,7 @@ static void write_local(void *arg) {
             .expires_at_s = ask->write.expires_at_s,
         };
     }
-    ask->write.code = sim_store_put(node_of(ask->io), w);
+    ask->write.code = sim_store_put(node_of(ask->io), &w);
     ask->write.done(ask);
 }
 

@@ -17,9 +17,11 @@ struct task {
     struct oc_replica_write write;
     struct oc_buf value;
     uint64_t started_ns, stamp, hold;
+    bool wrote;
 };
 
 static void route(void *arg);
+static void write_here(void *arg);
 
 static void finish_with(struct task *t, struct sim_result result) {
     result.code = sim_is_dead(t->node) ? OC_E_UNAVAILABLE : result.code;
@@ -34,7 +36,7 @@ static void finish_with(struct task *t, struct sim_result result) {
 }
 
 static void finish(struct task *t, int code) {
-    finish_with(t, (struct sim_result){code, t->stamp, t->node->index});
+    finish_with(t, (struct sim_result){code, t->stamp, t->node->index, t->wrote});
 }
 
 static void retry(struct task *t, void (*step)(void *arg)) {
@@ -51,9 +53,15 @@ static void retry(struct task *t, void (*step)(void *arg)) {
 
 static void answer_read(void *arg) {
     struct task *t = arg;
+    enum oc_verdict verdict = t->hold == 0
+                                  ? OC_READ_SERVE
+                                  : oc_replica_check_hold(t->node->replica, t->route.generation,
+                                                          sim_key(t->request.key), t->hold);
 
-    if (t->hold != 0 &&
-        !oc_replica_is_committed(t->node->replica, sim_key(t->request.key), t->hold)) {
+    if (verdict == OC_READ_RETRY) {
+        t->stamp = 0;
+        retry(t, route);
+    } else if (verdict != OC_READ_SERVE) {
         retry(t, answer_read);
     } else {
         finish(t, t->stamp != 0 ? 0 : OC_E_NOT_FOUND);
@@ -78,7 +86,12 @@ static void read_here(void *arg) {
         return;
     }
     if (verdict == OC_READ_SERVE) {
+        if (obj.version == t->request.if_stamp) {
+            write_here(t);
+            return;
+        }
         t->stamp = obj.version;
+        t->value.len = 0;
         sim_store_read(n, key, &obj, &t->value);
         sim_check_value(t->request.key, obj.version, oc_buf_span(&t->value));
     }
@@ -91,28 +104,39 @@ static void on_written(struct oc_replica_write *w, int code) {
     struct task *t = OC_CONTAINER(w, struct task, write);
 
     t->stamp = w->item.stamp;
+    t->wrote = true;
     if (t->request.op == SIM_PURGE) {
         sim_note_purge(t->request.key, t->stamp, -1);
     }
-    finish(t, code);
+    finish(t, code == OC_E_ABORTED ? SIM_CONTESTED : code);
 }
 
 static void store_here(void *arg) {
     struct task *t = arg;
     struct oc_replica_write *w = &t->write;
     uint32_t marker_s = oc_objects_time_s(t->node->store) + OC_REPLICA_MARKER_S;
-    int rc = sim_store_put(
-        t->node,
-        (struct oc_write){
-            .key = w->item.key,
-            .kind = (enum oc_object_kind)w->item.kind,
-            .stamp = w->item.stamp,
-            .ignore_through = t->route.since,
-            .value = {.p = t->value.data, .len = t->value.len},
-            .expires_at_s = t->request.op == SIM_PUT ? (uint32_t)w->item.expires_at_s : marker_s,
-        });
+    uint64_t doubt_seq = w->conditional ? t->route.plan.doubt_seq : 0;
+    struct oc_write local = {
+        .key = w->item.key,
+        .kind = (enum oc_object_kind)w->item.kind,
+        .stamp = w->item.stamp,
+        .ignore_through = doubt_seq > t->route.since ? doubt_seq : t->route.since,
+        .value = {.p = t->value.data, .len = t->value.len},
+        .expires_at_s = t->request.op == SIM_PUT ? (uint32_t)w->item.expires_at_s : marker_s,
+        .condition = w->conditional ? OC_WRITE_IF_VERSION : OC_WRITE_ALWAYS,
+        .if_version = t->request.if_stamp,
+    };
+    int rc = sim_store_put(t->node, &local);
+    struct oc_object winner;
 
-    if (rc == 0) {
+    /* A plain write that lost to a plain one counts as made just before it. */
+    if (rc == OC_E_PRECONDITION ||
+        (local.superseded &&
+         (w->conditional || (oc_objects_peek(t->node->store, local.key, &winner) == 0 &&
+                             (winner.version & OC_STAMP_CONDITIONAL) != 0)))) {
+        oc_replica_withdraw(w);
+        retry(t, route);
+    } else if (rc == 0) {
         oc_replica_replicate(w);
     } else {
         oc_replica_abandon(w);
@@ -125,10 +149,12 @@ static void write_here(void *arg) {
     struct oc_replica_write *w = &t->write;
     uint32_t ttl_s = t->request.ttl_s;
 
+    t->value.len = 0;
     if (t->request.op == SIM_PUT) {
         sim_value(&t->request, &t->value);
     }
     w->push = t->value.len > OC_REPLICA_INLINE_MAX;
+    w->conditional = t->request.if_stamp != 0;
     w->done = on_written;
     w->item = (struct oc_item){
         .key = sim_key(t->request.key),
@@ -136,7 +162,13 @@ static void write_here(void *arg) {
         .expires_at_s = ttl_s != 0 ? oc_objects_time_s(t->node->store) + ttl_s : 0,
         .value = w->push ? OC_SPAN_EMPTY : oc_buf_span(&t->value),
     };
-    OC_CHECK(oc_replica_begin(&t->node->worker, &t->route, w) == 0);
+    int rc = oc_replica_begin(&t->node->worker, &t->route, w);
+
+    if (rc == OC_AGAIN) {
+        retry(t, route);
+        return;
+    }
+    OC_CHECK(rc == 0);
     sim_note_write(&t->request, w->item.stamp, (uint32_t)w->item.expires_at_s);
     sim_soon(t->node, store_here, t);
 }
@@ -201,7 +233,11 @@ static void route(void *arg) {
                           : oc_replica_route(io, sim_key(t->request.key), op != SIM_GET, &t->route);
 
     if (way == OC_WAY_HERE) {
-        sim_soon(t->node, op == SIM_GET ? read_here : op == SIM_PURGE ? purge_here : write_here, t);
+        sim_soon(t->node,
+                 op == SIM_GET || t->request.if_stamp != 0 ? read_here
+                 : op == SIM_PURGE                         ? purge_here
+                                                           : write_here,
+                 t);
     } else if (way != OC_WAY_FORWARD) {
         retry(t, route);
     } else if (t->request.hops == HOPS_MAX) {

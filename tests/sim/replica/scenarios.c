@@ -1,15 +1,14 @@
 /* What happens to the cluster in one seed, and which promises apply meanwhile. */
 #include <stdio.h>
 
-#include "sim.h"
+#include "scenarios.h"
 
 #define FAULTS_MS     30000u
 #define SETTLE_MS     40000u
 #define FAILOVER_MS   2000u
 #define FAILOVER_1_MS 5000u /* at factor 1 */
-#define ALWAYS        UINT64_MAX
 
-static uint64_t in_ms(uint64_t ms) {
+uint64_t in_ms(uint64_t ms) {
     return sim_world.now_ns + ms * SIM_MS;
 }
 
@@ -25,7 +24,7 @@ static uint32_t count_in(enum sim_state state) {
 }
 
 /* A random node in this state, or NULL. SIM_OFF: one that has, or has not, been a member. */
-static struct sim_node *pick(enum sim_state state, bool member) {
+struct sim_node *pick(enum sim_state state, bool member) {
     uint32_t first = (uint32_t)sim_below(SIM_NODES_MAX);
 
     for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
@@ -70,7 +69,7 @@ static const char *unrest(void) {
     return NULL;
 }
 
-static void settle(void) {
+void settle(void) {
     uint64_t end_ns = in_ms(SETTLE_MS + (sim.remove_ms < SETTLE_MS ? sim.remove_ms : 0));
 
     do {
@@ -82,7 +81,7 @@ static void settle(void) {
     sim_log("the cluster is at rest");
 }
 
-static void await(const struct sim_node *n, bool ready) {
+void await(const struct sim_node *n, bool ready) {
     for (uint64_t end_ns = in_ms(SETTLE_MS); ready ? !n->ready : n->state != SIM_OFF;) {
         if (sim_world.now_ns > end_ns) {
             sim_fail(SIM_SETTLES, "%s %s", n->id, ready ? "is not ready" : "has not left");
@@ -99,7 +98,7 @@ static void allow_losses(void) {
 
 /* ---- planned changes ---- */
 
-static void start(struct sim_node *n) {
+void start(struct sim_node *n) {
     if (n != NULL) {
         sim.removed |= sim.kind == SIM_CHAOS && n->disk == NULL && sim_world.now_ns > 0;
         n->factor = sim.factor;
@@ -107,7 +106,7 @@ static void start(struct sim_node *n) {
     }
 }
 
-static void restart(struct sim_node *n) {
+void restart(struct sim_node *n) {
     sim_node_stop(n);
     await(n, false);
     sim_world_run(sim_below(sim_chance(0.8) ? 2500 : 15000));
@@ -203,7 +202,7 @@ static void graceful_step(void) {
 
 /* ---- faults ---- */
 
-static void crash(struct sim_node *n) {
+void crash(struct sim_node *n) {
     n->silent = sim_chance(0.3);
     if (sim_chance(0.5)) { /* in the middle of a write */
         sim_disk_die_at(n->disk, 1 + sim_below(3));
@@ -227,7 +226,7 @@ static void step_clock(void) {
     sim_log("%s's wall clock is off by %ld ms", n->id, n->host->skew_ns / (int64_t)SIM_MS);
 }
 
-static void forget(const struct sim_node *gone) {
+void forget(const struct sim_node *gone) {
     struct sim_node *n = pick(SIM_RUNNING, true);
 
     if (n != NULL && oc_replica_forget(n->replica, oc_span_str(gone->id)) == 0) {
@@ -292,14 +291,14 @@ static void outage_step(void) {
     sim.misses_until_ns = copies ? sim.misses_until_ns : in_ms(0);
 }
 
-static void heal(void) {
+void heal(void) {
     sim_log("the network heals");
     memset(sim.cut, 0, sizeof sim.cut);
     memset(sim.blocked, 0, sizeof sim.blocked);
     sim.loss = sim.late = 0;
 }
 
-static void cut_in_two(uint64_t side) {
+void cut_in_two(uint64_t side) {
     sim_log("the network is cut in two: %02lx", side);
     for (uint32_t a = 0; a < SIM_NODES_MAX; a++) {
         for (uint32_t b = 0; b < SIM_NODES_MAX; b++) {
@@ -387,176 +386,6 @@ static void chaos_step(void) {
     sim_world_run(sim_below(sim_chance(0.5) ? 500 : sim_chance(0.9) ? 5000 : 2 * sim.remove_ms));
 }
 
-/* ---- situations that once went wrong; node 0 is new, the others run ---- */
-
-static void drain_while_joining(void) {
-    start(&sim.nodes[0]);
-    await(&sim.nodes[0], true);
-    OC_CHECK(sim_node_drain(&sim.nodes[0]));
-}
-
-static void join_while_draining(void) {
-    start(&sim.nodes[0]);
-    OC_CHECK(sim_node_drain(&sim.nodes[1]));
-    await(&sim.nodes[1], false);
-}
-
-static void join_while_an_owner_is_stopped(void) {
-    sim_node_stop(&sim.nodes[1]);
-    await(&sim.nodes[1], false);
-    start(&sim.nodes[0]);
-    sim_world_run(2000);
-}
-
-static void heal_with_hints(void) {
-    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
-    for (unsigned i = 0; i < 4; i++) {
-        sim.blocked[1][2] = true;
-        sim.cut[2][1] = i % 2 == 0;
-        sim_world_run(3000);
-        heal();
-        settle();
-    }
-}
-
-static void step_clocks_forward(void) {
-    for (unsigned i = 0; i < 50; i++) {
-        sim.nodes[1].host->skew_ns += (int64_t)(40 * OC_NS_PER_S);
-        sim_world_run(300);
-    }
-}
-
-static void purge_without_a_majority(void) {
-    sim.errors_until_ns = ALWAYS;
-    for (unsigned i = 0; i < 4; i++) {
-        sim.cut[1][2] = sim.cut[2][1] = true;
-        sim_world_run(4000);
-        heal();
-        settle();
-    }
-}
-
-static void restart_among_late_writes(void) {
-    sim.errors_until_ns = ALWAYS;
-    for (unsigned i = 0; i < 20; i++) {
-        sim.late = 0.1;
-        sim_world_run(700);
-        sim_node_kill(&sim.nodes[1]);
-        start(&sim.nodes[1]);
-        heal();
-        settle();
-    }
-}
-
-static void join_while_seen_as_down(void) {
-    const struct oc_layout *l;
-
-    start(&sim.nodes[0]);
-    do {
-        sim_world_run(1);
-        l = oc_replica_layout(&sim.nodes[1].worker);
-    } while (l->count < 2 || l->members[1 - l->self].newcomer);
-    sim.errors_until_ns = ALWAYS;
-    sim.blocked[1][0] = true;
-    sim_world_run(2500);
-}
-
-static void evict_during_a_split(void) {
-    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
-    sim.evicts = sim.expires = true;
-    sim.cut[1][2] = sim.cut[2][1] = true;
-    sim_world_run(15000);
-    sim.idle = true;
-    sim_world_run(90000); /* until the store has forgotten what it evicted */
-}
-
-/* Both sides remove each other and go on, with joins, drains and restarts of their own. */
-static void split_for_long(void) {
-    /* Each side keeps one of the nodes 1 and 2, or they would become separate clusters. */
-    uint64_t side = (sim_below(1u << SIM_NODES_MAX) | 2) & ~UINT64_C(4);
-
-    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
-    sim.evicts = sim.expires = sim.removed = true;
-    cut_in_two(side);
-    for (uint64_t end_ns = in_ms(sim.remove_ms + sim_below(sim.remove_ms));
-         sim_world.now_ns < end_ns; sim_world_run(sim_below(15000))) {
-        struct sim_node *n = pick(SIM_RUNNING, true);
-
-        if (sim_chance(0.2)) {
-            crash(n);
-            start(n);
-        } else if (sim_chance(0.15)) {
-            start(pick(SIM_OFF, false));
-        } else if (n->index > 2 && sim_chance(0.15)) {
-            (void)sim_node_drain(n); /* a refusal changes nothing */
-        }
-    }
-    sim.idle = true;
-    sim_world_run(sim_chance(0.5) ? 0 : 70000); /* until the store has forgotten what it evicted */
-    heal();
-    sim_world_run(16000); /* calls that the split has held up arrive */
-    if (sim.nodes[1].rejoined && sim.nodes[2].rejoined) {
-        sim_fail(SIM_NO_MISS, "both sides have lost their values");
-    }
-}
-
-/* Of three nodes, exactly these (bits) must have to join again. */
-static void heal_and_expect(uint32_t rejoined) {
-    heal();
-    sim_world_run(16000);
-    for (uint32_t i = 1; i <= 3; i++) {
-        if (sim.nodes[i].rejoined != (rejoined >> i & 1)) {
-            sim_fail(SIM_NO_MISS, "the wrong side has lost its values");
-        }
-    }
-}
-
-/* A restart begins the time to a removal anew. */
-static void smaller_side_removes_first(void) {
-    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
-    cut_in_two(1u << 1);
-    sim_world_run(sim.remove_ms / 2);
-    for (uint32_t i = 2; i <= 3; i++) {
-        restart(&sim.nodes[i]);
-    }
-    sim_world_run(sim.remove_ms / 2 + 5000);
-    heal_and_expect(1u << 1);
-}
-
-static void larger_side_was_off(void) {
-    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
-    sim_node_kill(&sim.nodes[2]);
-    sim_node_kill(&sim.nodes[3]);
-    sim_world_run(sim.remove_ms + 5000);
-    cut_in_two(1u << 1);
-    start(&sim.nodes[2]);
-    start(&sim.nodes[3]);
-    sim_world_run(3000);
-    heal_and_expect(1u << 2 | 1u << 3);
-}
-
-static const struct script {
-    void (*run)(void);
-    uint32_t factor, nodes;
-    bool removes; /* soon, and without the digests, which would hide a lack of hints */
-} scripts[SIM_SCRIPTS + 1] = {
-    {NULL, 0, 0, false},
-    {drain_while_joining, 2, 1, false},
-    {join_while_draining, 1, 2, false},
-    {join_while_an_owner_is_stopped, 1, 3, false},
-    {heal_with_hints, 2, 2, false},
-    {step_clocks_forward, 3, 3, false},
-    {purge_without_a_majority, 5, 2, false},
-    {restart_among_late_writes, 3, 3, false},
-    {join_while_seen_as_down, 2, 1, false},
-    {evict_during_a_split, 1, 2, false},
-    {split_for_long, 1, 3, true},
-    {split_for_long, 2, 5, true},
-    {split_for_long, 3, 5, true},
-    {smaller_side_removes_first, 2, 3, true},
-    {larger_side_was_off, 2, 3, true},
-};
-
 /* ---- one seed ---- */
 
 static void set_up(uint64_t seed, const struct script *script) {
@@ -574,7 +403,9 @@ static void set_up(uint64_t seed, const struct script *script) {
     sim.remove_ms = sim.kind == SIM_CHAOS || script->removes ? 30000 : 120000;
     sim.repair_ms = sim.kind == SIM_CHAOS ? 3000 : script->removes ? 0 : 20000;
     sim.hint_bytes =
-        (sim.kind != SIM_GRACEFUL || script->removes) && sim_chance(0.2) ? 1500 : 1u << 20;
+        (sim.kind != SIM_GRACEFUL || script->removes) && sim_chance(script->removes ? 0.4 : 0.2)
+            ? 1500
+            : 1u << 20;
     sim.bytes_per_second = sim_chance(0.5) ? 0 : 2u << 20;
     sim.evicts = sim_chance(0.3);
     sim.expires = sim_chance(0.5);
@@ -637,7 +468,7 @@ void sim_run(uint64_t seed, uint32_t script) {
     static void (*const steps[])(void) = {graceful_step, outage_step, outage_step, partition_step,
                                           chaos_step};
 
-    set_up(seed, &scripts[script]);
+    set_up(seed, &sim_scripts[script]);
     sim_log("kind %d, %u zones, %u keys", (int)sim.kind, sim.zones, sim.keys);
     settle();
     sim_world_run(2000);
@@ -649,7 +480,7 @@ void sim_run(uint64_t seed, uint32_t script) {
         sim.stale_until_ns = holds ? 0 : ALWAYS;
     }
     if (script != 0) {
-        scripts[script].run();
+        sim_scripts[script].run();
     }
     for (uint64_t end_ns = in_ms(FAULTS_MS); script == 0 && sim_world.now_ns < end_ns;) {
         steps[sim.kind]();

@@ -22,6 +22,7 @@ enum sim_promise {
     SIM_SETTLES,
     SIM_BYTES,
     SIM_TRAFFIC,
+    SIM_ATOMIC,
 };
 
 enum sim_kind { SIM_GRACEFUL, SIM_CRASHES, SIM_MIXED, SIM_PARTITIONS, SIM_CHAOS, SIM_KINDS };
@@ -74,6 +75,8 @@ struct sim {
     uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
     bool removed; /* a node has had to join again, or may have formed a cluster of its own */
     bool merged;  /* clusters that did not know of each other have met */
+    bool flushed; /* a node has dropped all its values, or made others do so */
+    bool busy;    /* clients send many requests, all for the hot keys */
     bool idle;    /* clients send nothing */
     uint64_t reads, writes, misses, errors;
 };
@@ -124,7 +127,7 @@ bool sim_node_drain(struct sim_node *n);
 void sim_node_erase(struct sim_node *n);
 void sim_node_step(struct sim_host *host);
 struct sim_node *sim_node_of(const struct oc_seat *seat);
-int sim_store_put(struct sim_node *n, struct oc_write w);
+int sim_store_put(struct sim_node *n, struct oc_write *w);
 /* Appends the value to `out`. */
 void sim_store_read(struct sim_node *n, struct oc_span key, const struct oc_object *obj,
                     struct oc_buf *out);
@@ -139,11 +142,14 @@ struct sim_request {
     uint32_t key; /* its number; a purge takes the key's prefix */
     uint32_t len, ttl_s, hops;
     uint64_t id, deadline_ns;
+    uint64_t if_stamp; /* of a put, unless 0: only in place of this value */
 };
+#define SIM_CONTESTED OC_E_EXISTS /* it raced with a conditional write while the layout changed */
 struct sim_result {
     int code;       /* OC_E_NOT_FOUND: a miss */
     uint64_t stamp; /* of the value that was read, or of the write */
     uint32_t node;  /* that served it */
+    bool wrote;     /* a put whose condition fails is a read */
 };
 typedef void sim_result_fn(void *arg, struct sim_result result);
 void sim_request(struct sim_node *n, const struct sim_request *request, sim_result_fn *done,
@@ -165,7 +171,7 @@ void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 14u
+#define SIM_SCRIPTS 21u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

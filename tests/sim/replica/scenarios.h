@@ -1,0 +1,27 @@
+/* The steps of scenarios.c that scripts.c uses too. */
+#ifndef OC_SIM_REPLICA_SCENARIOS_H
+#define OC_SIM_REPLICA_SCENARIOS_H
+
+#include "sim.h"
+
+#define ALWAYS UINT64_MAX
+
+struct script {
+    void (*run)(void);
+    uint32_t factor, nodes;
+    bool removes; /* soon, and without the digests, which would hide a lack of hints */
+};
+extern const struct script sim_scripts[SIM_SCRIPTS + 1];
+
+uint64_t in_ms(uint64_t ms);
+struct sim_node *pick(enum sim_state state, bool member);
+void settle(void);
+void await(const struct sim_node *n, bool ready);
+void start(struct sim_node *n);
+void restart(struct sim_node *n);
+void crash(struct sim_node *n);
+void forget(const struct sim_node *gone);
+void heal(void);
+void cut_in_two(uint64_t side);
+
+#endif

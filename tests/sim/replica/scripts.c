@@ -1,0 +1,278 @@
+/* Situations that once went wrong. Node 0 is new; the others run. */
+#include "scenarios.h"
+
+static void excuse_all(void) {
+    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+}
+
+static void stop(uint32_t node) {
+    sim_node_stop(&sim.nodes[node]);
+    await(&sim.nodes[node], false);
+}
+
+static void drain_while_joining(void) {
+    start(&sim.nodes[0]);
+    await(&sim.nodes[0], true);
+    OC_CHECK(sim_node_drain(&sim.nodes[0]));
+}
+
+static void join_while_draining(void) {
+    start(&sim.nodes[0]);
+    OC_CHECK(sim_node_drain(&sim.nodes[1]));
+    await(&sim.nodes[1], false);
+}
+
+static void join_while_an_owner_is_stopped(void) {
+    stop(1);
+    start(&sim.nodes[0]);
+    sim_world_run(2000);
+}
+
+static void heal_with_hints(void) {
+    excuse_all();
+    for (unsigned i = 0; i < 4; i++) {
+        sim.blocked[1][2] = true;
+        sim.cut[2][1] = i % 2 == 0;
+        sim_world_run(3000);
+        heal();
+        settle();
+    }
+}
+
+static void step_clocks_forward(void) {
+    for (unsigned i = 0; i < 50; i++) {
+        sim.nodes[1].host->skew_ns += (int64_t)(40 * OC_NS_PER_S);
+        sim_world_run(300);
+    }
+}
+
+static void purge_without_a_majority(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 4; i++) {
+        sim.cut[1][2] = sim.cut[2][1] = true;
+        sim_world_run(4000);
+        heal();
+        settle();
+    }
+}
+
+static void restart_among_late_writes(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 20; i++) {
+        sim.late = 0.1;
+        sim_world_run(700);
+        sim_node_kill(&sim.nodes[1]);
+        start(&sim.nodes[1]);
+        heal();
+        settle();
+    }
+}
+
+static void join_while_seen_as_down(void) {
+    const struct oc_layout *l;
+
+    start(&sim.nodes[0]);
+    do {
+        sim_world_run(1);
+        l = oc_replica_layout(&sim.nodes[1].worker);
+    } while (l->count < 2 || l->members[1 - l->self].newcomer);
+    sim.errors_until_ns = ALWAYS;
+    sim.blocked[1][0] = true;
+    sim_world_run(2500);
+}
+
+static void evict_during_a_split(void) {
+    excuse_all();
+    sim.evicts = sim.expires = true;
+    sim.cut[1][2] = sim.cut[2][1] = true;
+    sim_world_run(15000);
+    sim.idle = true;
+    sim_world_run(90000); /* until the store has forgotten what it evicted */
+}
+
+/* Two owners have lost each other, and each has a majority with the third. */
+static void race_on_two_primaries(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 3; i++) {
+        uint64_t a = 1 + sim_below(3);
+        uint64_t b = 1 + a % 3;
+
+        sim.cut[a][b] = sim.cut[b][a] = true;
+        sim_world_run(1500);
+        sim.busy = true;
+        sim.late = 0.002 * (double)sim_below(10);
+        sim_world_run(sim_below(1000));
+        heal();
+        sim_world_run(700);
+        sim.busy = false;
+        settle();
+    }
+}
+
+/* Both sides remove each other and go on, with joins, drains and restarts of their own. */
+static void split_for_long(void) {
+    /* Each side keeps one of the nodes 1 and 2, or they would become separate clusters. */
+    uint64_t side = (sim_below(1u << SIM_NODES_MAX) | 2) & ~UINT64_C(4);
+
+    excuse_all();
+    sim.evicts = sim.expires = sim.removed = true;
+    cut_in_two(side);
+    for (uint64_t end_ns = in_ms(sim.remove_ms + sim_below(sim.remove_ms));
+         sim_world.now_ns < end_ns; sim_world_run(sim_below(15000))) {
+        struct sim_node *n = pick(SIM_RUNNING, true);
+
+        if (sim_chance(0.2)) {
+            crash(n);
+            start(n);
+        } else if (sim_chance(0.15)) {
+            start(pick(SIM_OFF, false));
+        } else if (n->index > 2 && sim_chance(0.15)) {
+            (void)sim_node_drain(n); /* a refusal changes nothing */
+        }
+    }
+    sim.idle = true;
+    sim_world_run(sim_chance(0.5) ? 0 : 70000); /* until the store has forgotten what it evicted */
+    heal();
+    sim_world_run(16000); /* calls that the split has held up arrive */
+    if (sim.nodes[1].rejoined && sim.nodes[2].rejoined) {
+        sim_fail(SIM_NO_MISS, "both sides have lost their values");
+    }
+}
+
+/* Exactly these nodes (bits) must have to join again. */
+static void heal_and_expect(uint32_t rejoined) {
+    heal();
+    sim_world_run(16000 + sim.heartbeat_ms);
+    for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
+        if (sim.nodes[i].rejoined != (rejoined >> i & 1)) {
+            sim_fail(SIM_NO_MISS, "the wrong side has lost its values");
+        }
+    }
+}
+
+/* A restart begins the time to a removal anew. */
+static void smaller_side_removes_first(void) {
+    excuse_all();
+    cut_in_two(1u << 1);
+    sim_world_run(sim.remove_ms / 2);
+    for (uint32_t i = 2; i <= 3; i++) {
+        restart(&sim.nodes[i]);
+    }
+    sim_world_run(sim.remove_ms / 2 + 5000);
+    heal_and_expect(1u << 1);
+}
+
+static void larger_side_was_off(void) {
+    excuse_all();
+    sim_node_kill(&sim.nodes[2]);
+    sim_node_kill(&sim.nodes[3]);
+    sim_world_run(sim.remove_ms + 5000);
+    cut_in_two(1u << 1);
+    start(&sim.nodes[2]);
+    start(&sim.nodes[3]);
+    sim_world_run(3000);
+    heal_and_expect(1u << 2 | 1u << 3);
+}
+
+/* The same, and no other node may lose its values. */
+static void expect_no_flush(uint32_t rejoined) {
+    sim.flushed = false;
+    heal_and_expect(rejoined);
+    if (sim.flushed) {
+        sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
+    }
+}
+
+static void scale_down_and_up(void) {
+    excuse_all();
+    stop(3);
+    sim_world_run(15000);
+    stop(2);
+    sim_world_run(sim.remove_ms + 10000);
+    start(&sim.nodes[2]);
+    expect_no_flush(1u << 2);
+    start(&sim.nodes[3]);
+    expect_no_flush(1u << 2 | 1u << 3);
+}
+
+static void restart_as_a_split_ends(void) {
+    excuse_all();
+    cut_in_two(1u << 1);
+    sim_world_run(sim.remove_ms + 10000);
+    for (uint32_t i = sim_chance(0.5) ? 1 : 4; i <= 4; i++) {
+        sim_node_kill(&sim.nodes[i]);
+        start(&sim.nodes[i]);
+    }
+    heal_and_expect(1u << 1);
+}
+
+static void return_to_new_nodes(void) {
+    excuse_all();
+    stop(2);
+    stop(3);
+    sim_world_run(sim.remove_ms + 10000);
+    start(&sim.nodes[0]);
+    settle();
+    OC_CHECK(sim_node_drain(&sim.nodes[1]));
+    await(&sim.nodes[1], false);
+    cut_in_two(1u << 0);
+    start(&sim.nodes[2]);
+    start(&sim.nodes[3]);
+    sim_world_run(1000);
+    expect_no_flush(1u << 2 | 1u << 3);
+}
+
+/* The second begins at about the moment at which the first ends. */
+static void drain_after_drain(void) {
+    for (unsigned i = 0; i < 10; i++) {
+        const struct oc_layout *l = oc_replica_layout(&sim.nodes[1].worker);
+
+        OC_CHECK(sim_node_drain(&sim.nodes[1]));
+        while (sim.nodes[1].state == SIM_LEAVING && l->self != OC_NO_MEMBER) {
+            sim_world_run(1);
+            l = sim.nodes[1].state == SIM_LEAVING ? oc_replica_layout(&sim.nodes[1].worker) : l;
+        }
+        OC_CHECK(sim_node_drain(&sim.nodes[2]));
+        for (uint32_t node = 1; node <= 2; node++) {
+            await(&sim.nodes[node], false);
+        }
+        start(&sim.nodes[1]);
+        start(&sim.nodes[2]);
+        settle();
+    }
+}
+
+/* The new node first hears only the one that has missed the purges. */
+static void join_the_minority(void) {
+    sim.errors_until_ns = ALWAYS;
+    cut_in_two(1u << 0 | 1u << 1);
+    sim_world_run(4000);
+    start(&sim.nodes[0]);
+    sim_world_run(4000);
+    sim.idle = true;
+}
+
+const struct script sim_scripts[SIM_SCRIPTS + 1] = {
+    {NULL, 0, 0, false},
+    {drain_while_joining, 2, 1, false},
+    {join_while_draining, 1, 2, false},
+    {join_while_an_owner_is_stopped, 1, 3, false},
+    {heal_with_hints, 2, 2, false},
+    {step_clocks_forward, 3, 3, false},
+    {purge_without_a_majority, 5, 2, false},
+    {restart_among_late_writes, 3, 3, false},
+    {join_while_seen_as_down, 2, 1, false},
+    {evict_during_a_split, 1, 2, false},
+    {split_for_long, 1, 3, true},
+    {split_for_long, 2, 5, true},
+    {split_for_long, 3, 5, true},
+    {smaller_side_removes_first, 2, 3, true},
+    {larger_side_was_off, 2, 3, true},
+    {race_on_two_primaries, 3, 3, false},
+    {scale_down_and_up, 2, 3, true},
+    {scale_down_and_up, 2, 5, true},
+    {restart_as_a_split_ends, 2, 4, true},
+    {return_to_new_nodes, 2, 3, true},
+    {drain_after_drain, 1, 4, false},
+    {join_the_minority, 3, 3, false},
+};
