@@ -56,10 +56,12 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
         .factor = r->factor,
         .factor_epoch = r->factor_epoch,
         .side = oc_own_side(r, to),
-        .flags = flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
-                 (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
-                 (to->failed ? OC_HELLO_CUT_OFF : 0) |
-                 (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
+        .flags =
+            flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+            (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
+            (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(r, to) ? OC_HELLO_UNSURE : 0) |
+            (to->failed ? OC_HELLO_CUT_OFF : 0) |
+            (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
         .to_birth = oc_is_member(to) ? to->row.birth : 0,
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };

@@ -3,6 +3,7 @@
 #include "core/replica/state.h"
 
 #define FORGOTTEN_NS (30 * OC_NS_PER_S)
+#define TURN_UP_NS   (3 * OC_NS_PER_S)
 
 struct oc_side oc_own_side(struct oc_replica *r, const struct oc_fellow *other) {
     uint64_t now_ns = oc_replica_now_ns(r);
@@ -48,7 +49,7 @@ static void yield_to(struct oc_replica *r, struct oc_fellow *f, const struct oc_
     bool was_owner = r->self->row.role != OC_ROLE_JOINING;
 
     r->env.event(r->env.ctx, true, "this node was removed; joining again without its values",
-                 f->seat->id);
+                 OC_SPAN_EMPTY);
     r->drain_due = r->drain_due || r->self->row.role == OC_ROLE_DRAINING;
     oc_self_rejoin(r);
     if (was_owner) {
@@ -61,8 +62,7 @@ static bool is_smaller(struct oc_side a, struct oc_side b) {
     return a.owners != b.owners ? a.owners < b.owners : a.least > b.least;
 }
 
-/* Just after a start or a pause, this node does not know yet who is on its side. */
-static bool knows_its_side(struct oc_replica *r, const struct oc_fellow *other) {
+bool oc_knows_own_side(struct oc_replica *r, const struct oc_fellow *other) {
     uint64_t now_ns = oc_replica_now_ns(r);
 
     oc_fellows_each (f, r) {
@@ -84,14 +84,21 @@ void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct 
         f->row.birth != h->birth || (h->removed_birth < own->birth && !unknown)) {
         return;
     }
+    /* The size of its side decides whether that side drops its values. */
+    if (oc_is_member(f) && f->row.split == OC_SPLIT_UNLOGGED && (h->flags & OC_HELLO_UNSURE) != 0) {
+        return;
+    }
     /* Otherwise we have only been away, and the others have gone on without us. */
     bool was_split = !oc_is_member(f) || f->timed_out || f->stranger;
+    /* The same if those that we knew have not turned up since a stranger brought the news. */
+    bool outlived = oc_is_member(f) && f->stranger && f->early && f->down_ns > TURN_UP_NS &&
+                    !oc_knows_own_side(r, f);
 
     if (own->role == OC_ROLE_DRAINING && (h->flags & OC_HELLO_DRAINED) != 0) {
         oc_fellow_set_role(r, r->self, OC_ROLE_REMOVED);
-    } else if (!was_split) {
+    } else if (!was_split || outlived) {
         yield_to(r, f, h);
-    } else if (knows_its_side(r, f)) {
+    } else if (oc_knows_own_side(r, f)) {
         if (is_smaller(oc_own_side(r, f), h->side)) {
             yield_to(r, f, h);
         } else if (oc_is_member(f)) {

@@ -153,8 +153,7 @@ bool oc_split_review(struct oc_replica *r, uint64_t now_ns) {
         } else if (before != OC_SPLIT_NONE && is_reunited(r, f, now_ns)) {
             f->row.split = OC_SPLIT_NONE;
         }
-        r->split.suspected = r->split.suspected || f->timed_out ||
-                             (f->row.role == OC_ROLE_REMOVED && !oc_was_drained(&f->row));
+        r->split.suspected = r->split.suspected || f->timed_out;
         changed = changed || f->row.split != before;
         logged += f->row.split == OC_SPLIT_LOGGED;
         removed += f->row.split == OC_SPLIT_LOGGED && !oc_is_member(f);

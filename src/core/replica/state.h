@@ -44,8 +44,9 @@ struct oc_fellow {
     bool may_owe;           /* since its last lease it may have recorded hints for us */
     uint64_t doubt_seq;
     uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
-    bool stranger;            /* new to us while split.suspected, and never up since */
-    bool forgotten_unlogged;  /* it was removed, and marked UNLOGGED */
+    bool stranger;            /* its row is new in this run, and it has never been up */
+    bool early;              /* it was an owner when we first heard of it, before split.suspected */
+    bool forgotten_unlogged; /* it was removed, and marked UNLOGGED */
 
     /* Its last word: */
     uint64_t run, heard_clock, heard_view, flags;
@@ -121,7 +122,7 @@ struct oc_replica {
         _Atomic bool open; /* writes go to oc_split_note; read without the lock */
         bool logging;      /* a row is marked LOGGED */
         bool spoiled;      /* the log lacks a write */
-        bool suspected;    /* a member has timed out, or was removed without a drain */
+        bool suspected;    /* in this run a member has timed out, or was removed without a drain */
         bool replayed;     /* since this node began to join again */
         uint32_t unlogged; /* members that are marked UNLOGGED */
         struct oc_index *log;
@@ -272,7 +273,10 @@ void oc_lease_greet_all(struct oc_replica *r);
 
 void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h);
 struct oc_side oc_own_side(struct oc_replica *r, const struct oc_fellow *other);
-/* For a while after that, only the new side can bring back a member that we knew, or remove one. */
+/* Not just after a start or a pause. */
+bool oc_knows_own_side(struct oc_replica *r, const struct oc_fellow *other);
+/* For a while after a change of sides, only the new side can bring back a member that we knew, or
+ * remove one. */
 static inline bool oc_has_changed_sides(const struct oc_replica *r) {
     return r->ticked_ns < r->forgotten_ns;
 }

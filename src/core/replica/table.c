@@ -143,6 +143,7 @@ static void distrust_copies(struct oc_replica *r, const struct oc_fellow *f) {
 }
 
 void oc_fellow_remove(struct oc_replica *r, struct oc_fellow *f) {
+    r->split.suspected = true;
     oc_split_lose(r, f);
     oc_fellow_set_role(r, f, OC_ROLE_REMOVED);
 }
@@ -237,7 +238,8 @@ static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const str
     }
     f->down_ns = 0;
     f->timed_out = false;
-    f->stranger = r->split.suspected;
+    f->stranger = true;
+    f->early = !r->split.suspected && row->role != OC_ROLE_JOINING;
     f->next_hello_ns = 0;
     oc_fellow_set_role(r, f, (enum oc_role)row->role);
     if (was_member || f->forgotten_birth != row->birth) {
@@ -254,7 +256,7 @@ static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const str
     if (!was_member && oc_is_member(f) && row->role != OC_ROLE_JOINING &&
         r->self->row.role != OC_ROLE_JOINING && r->leftover_op == 0 &&
         h->removed_birth < r->self->row.birth) {
-        r->env.event(r->env.ctx, true, "merging with another cluster", f->seat->id);
+        r->env.event(r->env.ctx, false, "merging with nodes that started apart", f->seat->id);
         r->leftover_op = OC_ITEM_OFFER;
         r->split.replayed = false;
         oc_self_fall_behind(r, OC_PRESENCE_FILLING);

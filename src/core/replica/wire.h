@@ -114,6 +114,8 @@ enum oc_hello_flags {
     OC_HELLO_CUT_OFF = 16, /* its own hellos do not reach the receiver, so it grants no lease */
     OC_HELLO_ALL_UP = 32,  /* its pass has left no member out, and it is not stopping */
     OC_HELLO_DRAINED = 64, /* it has removed the receiver because its drain was complete */
+    OC_HELLO_UNSURE =
+        128, /* it has removed the receiver, and its side may be larger than it says */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,

@@ -51,8 +51,10 @@ static void wake(void *ctx) {
 
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)warning;
-    sim.merged = sim.merged || strcmp(what, "merging with another cluster") == 0;
-    sim.flushed = sim.flushed || (strstr(what, "drop") != NULL && strstr(what, "too many") == NULL);
+    sim.merged = sim.merged || strcmp(what, "merging with nodes that started apart") == 0;
+    sim.flushed = sim.flushed || strstr(what, "the other side will drop") != NULL;
+    sim.dropped |= (uint32_t)(strstr(what, "dropping all") != NULL)
+                   << ((struct sim_node *)ctx)->index;
     if (!sim_is_dead(ctx)) {
         sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
                 member.len > 0 ? (const char *)member.p : "");

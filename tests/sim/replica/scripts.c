@@ -174,11 +174,10 @@ static void larger_side_was_off(void) {
     heal_and_expect(1u << 2 | 1u << 3);
 }
 
-/* The same, and no other node may lose its values. */
+/* The same, and only the nodes 2 and 3, which were away, may lose their values. */
 static void expect_no_flush(uint32_t rejoined) {
-    sim.flushed = false;
     heal_and_expect(rejoined);
-    if (sim.flushed) {
+    if (sim.flushed || (sim.dropped & ~(1u << 2 | 1u << 3)) != 0) {
         sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
     }
 }
@@ -215,11 +214,34 @@ static void return_to_new_nodes(void) {
     settle();
     OC_CHECK(sim_node_drain(&sim.nodes[1]));
     await(&sim.nodes[1], false);
+    sim.idle = true;
     cut_in_two(1u << 0);
     start(&sim.nodes[2]);
     start(&sim.nodes[3]);
     sim_world_run(1000);
     expect_no_flush(1u << 2 | 1u << 3);
+}
+
+static void return_after_an_earlier_removal(void) {
+    excuse_all();
+    sim_node_kill(&sim.nodes[4]);
+    sim_node_erase(&sim.nodes[4]);
+    sim_world_run(sim.remove_ms + 10000);
+    return_to_new_nodes();
+}
+
+/* Node 2 takes the other, which has just started, for a cluster of one. */
+static void return_during_a_restart(void) {
+    excuse_all();
+    stop(3);
+    sim_world_run(15000);
+    stop(2);
+    start(&sim.nodes[3]);
+    sim_world_run(sim.remove_ms + 20000);
+    sim_node_kill(&sim.nodes[3]);
+    start(&sim.nodes[3]);
+    start(&sim.nodes[2]);
+    expect_no_flush(1u << 2);
 }
 
 /* The second begins at about the moment at which the first ends. */
@@ -275,4 +297,6 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {return_to_new_nodes, 2, 3, true},
     {drain_after_drain, 1, 4, false},
     {join_the_minority, 3, 3, false},
+    {return_after_an_earlier_removal, 2, 4, true},
+    {return_during_a_restart, 2, 5, true},
 };

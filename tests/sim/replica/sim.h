@@ -73,11 +73,12 @@ struct sim {
 
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
-    bool removed; /* a node has had to join again, or may have formed a cluster of its own */
-    bool merged;  /* clusters that did not know of each other have met */
-    bool flushed; /* a node has dropped all its values, or made others do so */
-    bool busy;    /* clients send many requests, all for the hot keys */
-    bool idle;    /* clients send nothing */
+    bool removed;     /* a node has had to join again, or may have formed a cluster of its own */
+    bool merged;      /* clusters that did not know of each other have met */
+    bool flushed;     /* a node has made all others drop their values */
+    uint32_t dropped; /* the nodes (bits) that have dropped theirs for lack of hints */
+    bool busy;        /* clients send many requests, all for the hot keys */
+    bool idle;        /* clients send nothing */
     uint64_t reads, writes, misses, errors;
 };
 extern struct sim sim;
@@ -171,7 +172,7 @@ void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 21u
+#define SIM_SCRIPTS 23u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif
