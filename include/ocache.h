@@ -399,6 +399,10 @@ struct ocache_topology {
  * enabled") when it knows of no cluster. Free with ocache_topology_free. */
 int ocache_topology_get(struct ocache_client *client, const struct ocache_options *opt,
                         struct ocache_topology **ret, struct ocache_error *err);
+/* The same from one certain node. `address` is as for ocache_replication_get. */
+int ocache_topology_get_at(struct ocache_client *client, const char *address,
+                           const struct ocache_options *opt, struct ocache_topology **ret,
+                           struct ocache_error *err);
 void ocache_topology_free(struct ocache_topology *topology);
 /* The owner of a key by this topology: the active node with an address and the first token strictly
  * above the key's 32-bit FNV-1a hash, wrapping. NULL when there is none. */
@@ -409,6 +413,10 @@ const struct ocache_node *ocache_topology_owner(const struct ocache_topology *to
  * while it is alive, OCACHE_NOT_FOUND when no node or replica has this id. */
 int ocache_cluster_forget(struct ocache_client *client, const char *node_id,
                           const struct ocache_options *opt, struct ocache_error *err);
+/* The same, sent to `address` instead of any node. OCACHE_INVALID_ARGUMENT unless that is one of
+ * the client's addresses. */
+int ocache_cluster_forget_at(struct ocache_client *client, const char *address, const char *node_id,
+                             const struct ocache_options *opt, struct ocache_error *err);
 /* The node at the client's only address leaves the cluster and stops; on return it has begun to.
  * OCACHE_FAILED_PRECONDITION when the client has several addresses. */
 int ocache_cluster_leave(struct ocache_client *client, const struct ocache_options *opt,
@@ -467,8 +475,8 @@ struct ocache_replication {
     int mode; /* enum ocache_replication_mode */
     int role; /* enum ocache_role */
     uint32_t factor, next_factor;
-    /* Millionths of the ring with fewer up-to-date owners up than the factor, and millionths that
-     * cannot be served. */
+    /* Millionths of the ring with fewer up-to-date owners up than the factor (an upper bound while
+     * members are filling), and millionths that cannot be served. */
     uint32_t under_replicated_ppm, unavailable_ppm;
     uint64_t copy_done, copy_total;   /* entries of its current copy pass; 0 without one */
     uint64_t values_sent, bytes_sent; /* in the background, since it started */

@@ -20,6 +20,7 @@ struct cli {
     size_t arg_count;
     bool if_version_given;
     struct ocache_client *client; /* while a command runs */
+    const char *node;             /* the address that last answered cli_topology */
 };
 
 /* ---- ocachecli.c ---- */
@@ -101,6 +102,8 @@ int cli_print_long(const struct ocache_entry *entry, const struct ocache_object_
                    const char *content_type, bool json);
 
 /* ---- ocachecli_cluster.c ---- */
+/* The ring of the first node of --addr that answers, which becomes cli->node. */
+int cli_topology(struct cli *cli, struct ocache_topology **ret, struct ocache_error *err);
 /* The width of a name as it is printed. */
 int cli_characters(const char *text);
 /* Sleeps for --interval, or until Ctrl-C. */

@@ -13,6 +13,23 @@
 
 #define TIME_BYTES 48
 #define COLUMNS    5
+#define ANSWER_MS  2000u /* for one address, before the next is tried */
+
+int cli_topology(struct cli *cli, struct ocache_topology **ret, struct ocache_error *err) {
+    size_t count = cli->opt->addr.count;
+    int rv = OCACHE_UNAVAILABLE;
+
+    for (size_t i = 0; i < count && rv != 0 && rv != OCACHE_CANCELLED; i++) {
+        struct ocache_options opt = cli_operation(cli);
+
+        if (i + 1 < count && (opt.deadline_ms == 0 || opt.deadline_ms > ANSWER_MS)) {
+            opt.deadline_ms = ANSWER_MS;
+        }
+        rv = ocache_topology_get_at(cli->client, cli->opt->addr.items[i], &opt, ret, err);
+        cli->node = rv == 0 ? cli->opt->addr.items[i] : cli->node;
+    }
+    return rv;
+}
 
 static const char *status_name(int status) {
     static const char *const names[] = {"ACTIVE", "JOINING", "LEAVING", "DOWN"};
@@ -398,7 +415,6 @@ void cli_wait_interval(const struct cli *cli) {
 }
 
 static int watch(struct cli *cli, struct ocache_topology *before) {
-    struct ocache_options opt = cli_operation(cli);
     uint64_t changes = 0;
     bool failing = false;
     int rv = 0;
@@ -415,7 +431,7 @@ static int watch(struct cli *cli, struct ocache_topology *before) {
         if (cli_interrupted()) {
             break;
         }
-        if (ocache_topology_get(cli->client, &opt, &now, &err) != 0) {
+        if (cli_topology(cli, &now, &err) != 0) {
             if (!failing && !cli_interrupted()) {
                 (void)cli_failed("Watch", &err); /* told once; it goes on */
             }
@@ -436,9 +452,13 @@ static int watch(struct cli *cli, struct ocache_topology *before) {
 
 static int forget(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
+    struct ocache_topology *t = NULL;
     struct ocache_error err = {0};
+    int rv = cli_topology(cli, &t, &err); /* finds the node */
 
-    if (ocache_cluster_forget(cli->client, cli->args[1], &opt, &err) != 0) {
+    ocache_topology_free(t);
+    if (rv != 0 ||
+        ocache_cluster_forget_at(cli->client, cli->node, cli->args[1], &opt, &err) != 0) {
         return cli_failed("Forget", &err);
     }
     if (cli->opt->json) {
@@ -496,7 +516,7 @@ static bool unreached(int rv) {
 
 /* Auto mode does not tell a node without a cluster from one that cannot be reached. */
 static int no_cluster(struct cli *cli) {
-    struct ocache_options opt = {.deadline_ms = 2000};
+    struct ocache_options opt = {.deadline_ms = ANSWER_MS};
     struct ocache_error err = {0};
     bool chosen = cli->opt->mode == OCACHE_MODE_SIMPLE;
     int rv = chosen ? OCACHE_FAILED_PRECONDITION : OCACHE_UNAVAILABLE;
@@ -526,7 +546,6 @@ static int no_cluster(struct cli *cli) {
 }
 
 int cli_cluster(struct cli *cli) {
-    struct ocache_options opt = cli_operation(cli);
     struct ocache_topology *t = NULL;
     struct ocache_error err = {0};
     size_t k = 0;
@@ -556,7 +575,7 @@ int cli_cluster(struct cli *cli) {
         rv = no_cluster(cli);
     } else if (kinds[k].act != NULL) {
         rv = kinds[k].act(cli);
-    } else if (ocache_topology_get(cli->client, &opt, &t, &err) != 0) {
+    } else if (cli_topology(cli, &t, &err) != 0) {
         fprintf(stderr, "Failed to fetch topology: ");
         cli_print_error(stderr, &err);
         fputc('\n', stderr);

@@ -64,7 +64,6 @@ static int print_node(const struct cli *cli, bool first, const char *address, co
 }
 
 int cli_info(struct cli *cli) {
-    struct ocache_options opt = cli_operation(cli);
     struct ocache_topology *t = NULL;
     struct ocache_error err = {0};
     int rv = 0;
@@ -73,7 +72,7 @@ int cli_info(struct cli *cli) {
         return CLI_FAILED;
     }
     if (ocache_client_mode(cli->client) == OCACHE_MODE_CLUSTER &&
-        ocache_topology_get(cli->client, &opt, &t, &err) != 0) {
+        cli_topology(cli, &t, &err) != 0) {
         cli_disconnect(cli);
         return cli_failed("Info", &err);
     }

@@ -9,7 +9,7 @@
 #include "base/mem.h"
 
 #define ASK_MS    3000u
-#define FIRST_MAX 4u /* nodes that are tried for the first report, after those of --addr */
+#define FIRST_MAX 4u /* nodes that are tried for the first report, after that of --addr */
 
 #define NAME_IN(names, value) ((size_t)(value) < OC_ARRAY_LEN(names) ? (names)[value] : "unknown")
 
@@ -79,11 +79,8 @@ static void add_report(struct cli_survey *s, const struct ocache_replication *re
 }
 
 struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_topology *t) {
-    struct cli_survey s = {0};
+    struct cli_survey s = {.report = ask(cli, cli->node)};
 
-    for (size_t i = 0; i < cli->opt->addr.count && s.report == NULL; i++) {
-        s.report = ask(cli, cli->opt->addr.items[i]);
-    }
     for (size_t i = 0; i < t->node_count && i < FIRST_MAX && s.report == NULL; i++) {
         s.report = ask(cli, t->nodes[i].listen_address);
     }

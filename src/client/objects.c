@@ -409,6 +409,27 @@ int ocache_cluster_forget(struct ocache_client *client, const char *node_id,
     return rv != 0 ? rv : tell(client, CL_FORGET, oc_span_str(node_id), SIZE_MAX, opt, err);
 }
 
+/* SIZE_MAX unless it is one of the client's addresses. */
+static size_t find_address(const struct ocache_client *client, const char *address) {
+    for (size_t i = 0; address != NULL && i < client->pool_count; i++) {
+        if (strcmp(client->pools[i].addr, address) == 0) {
+            return i;
+        }
+    }
+    return SIZE_MAX;
+}
+
+int ocache_cluster_forget_at(struct ocache_client *client, const char *address, const char *node_id,
+                             const struct ocache_options *opt, struct ocache_error *err) {
+    int rv = cl_refuse_on_loop(client, err);
+    size_t addr = find_address(client, address);
+
+    if (rv == 0 && addr == SIZE_MAX) {
+        rv = cl_error_set(err, OCACHE_INVALID_ARGUMENT, "the address is not one of the client's");
+    }
+    return rv != 0 ? rv : tell(client, CL_FORGET, oc_span_str(node_id), addr, opt, err);
+}
+
 int ocache_cluster_leave(struct ocache_client *client, const struct ocache_options *opt,
                          struct ocache_error *err) {
     int rv = cl_refuse_on_loop(client, err);
@@ -442,10 +463,23 @@ static int ask_node(struct ocache_client *client, enum cl_kind kind, const char 
     struct cl_op *op = cl_op_new(client, kind, opt, oc_span_str(address != NULL ? address : ""),
                                  OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY);
 
-    for (size_t i = 0; op != NULL && address != NULL && i < client->pool_count; i++) {
-        op->addr = strcmp(client->pools[i].addr, address) == 0 ? i : op->addr;
+    if (op != NULL) {
+        op->addr = find_address(client, address);
     }
     return ask(op, w, err);
+}
+
+int ocache_topology_get_at(struct ocache_client *client, const char *address,
+                           const struct ocache_options *opt, struct ocache_topology **ret,
+                           struct ocache_error *err) {
+    struct cl_waiter w = CL_WAITER_INIT;
+    int rv = ask_node(client, CL_TOPOLOGY, address, opt, &w, err);
+
+    if (rv == 0) {
+        *ret = w.topology;
+    }
+    cl_waiter_done(&w);
+    return rv;
 }
 
 int ocache_replication_get(struct ocache_client *client, const char *address,

@@ -195,8 +195,8 @@ static void finish_later(struct cl_op *op, int code, const char *text) {
 /* Two, or one for each node of a cluster. An operation for one certain node has two. */
 static size_t tries_of(const struct cl_op *op) {
     size_t nodes = op->client->cluster.node_count;
-    bool pinned = op->addr != SIZE_MAX ||
-                  ((op->kind == CL_REPLICATION || op->kind == CL_INFO) && op->key.len > 0);
+    bool by_address = op->kind == CL_TOPOLOGY || op->kind == CL_REPLICATION || op->kind == CL_INFO;
+    bool pinned = op->addr != SIZE_MAX || (by_address && op->key.len > 0);
 
     return pinned || nodes < 2 ? 2 : nodes < CL_TRIES ? nodes : CL_TRIES;
 }

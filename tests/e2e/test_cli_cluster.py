@@ -94,6 +94,32 @@ def test_node_and_owner():
         assert cli.fails("cluster", "owner", "k", "--mode", "simple") == SIMPLE
 
 
+def test_the_ring_is_that_of_the_first_address_that_answers():
+    """Each node has another epoch and other names for the members, as the sides of a split may."""
+    with cluster_of(3) as (servers, cluster):
+        for i, s in enumerate(servers):
+            s.tell({"epoch": 10 + i, "nodes": [{**n, "id": f"{n['id']}-of-{i}"} for n in cluster["nodes"]]})
+        cli = Cli(f"{servers[2].address},{servers[1].address}")
+        for i in (2, 1):
+            assert cli.ok("cluster", "epoch") == b"Epoch: %d\n" % (10 + i)
+            assert json.loads(cli.ok("cluster", "topology", "--json"))["epoch"] == 10 + i
+            assert b"-of-%d\n" % i in cli.ok("cluster", "owner", "k")
+            assert cli.ok("cluster", "node", f"node1-of-{i}").startswith(b"Node: ")
+            assert b"-of-%d\n" % i in cli("info").stdout
+            servers[i].kill()
+
+
+def test_watch_stays_with_its_node():
+    with cluster_of(2, epoch=1) as (servers, cluster):
+        servers[0].tell({**cluster, "epoch": 7})
+        p = servers[1].cli.start("cluster", "watch", "--interval", "20ms", "--count", "1", stdout=-1)
+        first = p.stdout.readline()
+        asked = servers[1].tell(cluster)
+        wait(lambda: p.poll() is not None or servers[1].tell(cluster) > asked + 3)
+        servers[1].tell({**cluster, "epoch": 2})
+        assert first + p.communicate(timeout=30)[0] == b"epoch 1, 2 nodes\nepoch 1 -> 2\n"
+
+
 def test_drain_needs_one_node_that_supports_it():
     with cluster_of(2) as (servers, _):
         assert "cannot be drained" in servers[0].cli.fails("cluster", "drain")
