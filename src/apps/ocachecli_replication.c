@@ -159,10 +159,21 @@ static void print_members(const struct cli_survey *s) {
 }
 
 /* Rounded up, so that only nothing shows as 0. */
-static void print_share(const char *name, uint32_t ppm) {
+static void print_share(const char *name, uint32_t ppm, bool filling) {
     uint64_t tenths = ((uint64_t)ppm + 999) / 1000;
 
-    printf("  %s: %" PRIu64 ".%" PRIu64 "%% of the ring\n", name, tenths / 10, tenths % 10);
+    printf("  %s: %s%" PRIu64 ".%" PRIu64 "%% of the ring%s\n", name, filling ? "at most " : "",
+           tenths / 10, tenths % 10, filling ? ", while members are filling" : "");
+}
+
+/* A member that is filling counts as having no copies, although it may lack only some ranges. */
+static bool any_filling(const struct ocache_replication *r) {
+    for (size_t i = 0; i < r->member_count; i++) {
+        if (r->members[i].presence == OCACHE_PRESENCE_FILLING) {
+            return true;
+        }
+    }
+    return false;
 }
 
 void cli_survey_print(const struct cli_survey *s) {
@@ -179,8 +190,8 @@ void cli_survey_print(const struct cli_survey *s) {
         puts(", because a node of the ring does not replicate");
     } else {
         putchar('\n');
-        print_share("Under-replicated", r->under_replicated_ppm);
-        print_share("Unavailable", r->unavailable_ppm);
+        print_share("Under-replicated", r->under_replicated_ppm, any_filling(r));
+        print_share("Unavailable", r->unavailable_ppm, false);
     }
     for (size_t i = 0; i < r->member_count; i++) {
         if (r->members[i].wait != OCACHE_WAIT_NONE) {

@@ -30,8 +30,9 @@ def test_a_dead_node_is_forgotten_by_all(members):
     cli = cli_of(one)
     text = cli.fails("cluster", "forget", "node3")
     assert "code = FailedPrecondition" in text and "node 'node3' is alive" in text and text.startswith("Forget failed: ")
+    assert "'cluster drain'" in text and "shows it as down" in text
     assert one.sees(active=3)
-    assert "cannot forget itself" in cli.fails("cluster", "forget", "node1")
+    assert "cannot forget itself: use 'cluster drain'" in cli.fails("cluster", "forget", "node1")
     assert "no node with this id is in the ring" in cli.fails("cluster", "forget", "node9")
     three.kill()
     all_see([one, two], active=2, down=1)
@@ -47,6 +48,40 @@ def test_a_dead_node_is_forgotten_by_all(members):
     all_see([one, two, three], active=3)
     assert three.tokens() == tokens
     stop_all([one, two, three])
+
+
+def test_forget_goes_to_the_first_address_that_answers(members):
+    one, two, three = members(3)
+    for node in (one, two, three):
+        assert "cannot forget itself" in cli_of(node).fails("cluster", "forget", node.node_id)
+    assert "node 'node1' is alive" in cli_of(three, one).fails("cluster", "forget", "node1")
+    three.kill()
+    assert "cannot forget itself" in cli_of(three, two, one).fails("cluster", "forget", "node2")
+
+
+def test_a_node_is_not_isolated_once_all_others_are_forgotten(members):
+    one, two, three = members(3)
+    isolated, ready = (200, {"status": "ready", "isolated": True}), (200, {"status": "ready"})
+
+    def stop(node):
+        assert node.stop() == 0
+        wait_for(lambda: node.node_id not in one.states(), 60, "the node to leave the ring")
+
+    def forget(node):
+        wait_for(lambda: cli_of(one)("cluster", "forget", node.node_id).returncode == 0, 60, "forget")
+
+    stop(three)
+    stop(two)
+    wait_for(lambda: one.readiness() == isolated, 60, "isolation")
+    forget(three)
+    assert one.readiness() == isolated
+    forget(two)
+    wait_for(lambda: one.readiness() == ready, 30, "the end of the isolation")
+    assert one.metrics()["ocache_cluster_isolated"] == 0
+    two.start()
+    all_see([one, two], active=2)
+    stop(two)
+    wait_for(lambda: one.readiness() == isolated, 60, "isolation again")
 
 
 def test_a_node_that_still_runs_is_taken_in_again(members):

@@ -166,6 +166,37 @@ def test_a_killed_node_can_be_forgotten_as_soon_as_it_is_shown_as_down(replicas)
     r.check(three)
 
 
+def test_the_under_replicated_share_is_an_upper_bound_while_members_fill(replicas):
+    """At four values a second, the members are filling for minutes."""
+    r = replicas(3, 2, "-migration-bytes-per-second", "16KiB")
+    one, _, three = r.nodes
+    settled(r.nodes)
+    with one.client() as c:
+        for i in range(2000):
+            c.put(f"{i}/key", b"v")
+    three.kill()
+    wait_for(lambda: " down " in members(one)["node2"], 60, "the verdict")
+    assert re.search(rb"Under-replicated: [\d.]+% of", cli_of(one).ok("cluster", "topology"))
+    call(one, "Forget", node_id="node2")
+    wait_for(lambda: " filling " in members(one)["node0"], 60, "the refill")
+    assert re.search(
+        rb"Under-replicated: at most [\d.]+% of the ring, while members are filling\n",
+        cli_of(one).ok("cluster", "topology"),
+    )
+
+
+def test_a_join_names_only_the_member_that_is_down(replicas):
+    r = replicas(3, 2)
+    one, _, three = r.nodes
+    settled(r.nodes)
+    three.kill()
+    wait_for(lambda: " down " in members(one)["node2"], 60, "the verdict")
+    r.write(one, count=60)
+    r.add()
+    wait_for(lambda: members(one).get("node3", "").startswith("joining"), 60, "the join")
+    assert re.findall(rb"Waiting for (\w+)", cli_of(one).ok("cluster", "topology")) == [b"node2"]
+
+
 def test_a_paused_node_that_was_forgotten_at_once_joins_again(replicas):
     """Gossip has not declared it dead, and it does not notice a downtime by itself."""
     r = replicas(3, 2)

@@ -122,7 +122,7 @@ static void forget_message(struct oc_call *call, struct oc_span message) {
         return;
     }
     *f = (struct forget){.ask.done = forgotten, .back.fn = forget_back, .w = w, .call = call};
-    f->ask.down = oc_replication_sees_down(w->svc, id);
+    f->ask.down = oc_replication_sees_down(w->svc, id, &f->ask.more_replicas);
     f->ask.node_len = id.len;
     memcpy(f->ask.node, id.p, id.len);
     w->live++;

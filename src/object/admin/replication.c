@@ -128,7 +128,8 @@ static int take_members(struct oc_replica *replica, struct oc_report *report) {
             .role = m->role,
             .presence = m->presence,
             .health = m->up ? health : OC_HEALTH_DOWN,
-            .wait = pending ? wait_of(replica, m) : OC_WAIT_NONE,
+            /* The others cannot finish while a member is down, so only that one is named. */
+            .wait = pending && (l->all_up || !m->up) ? wait_of(replica, m) : OC_WAIT_NONE,
             .hints = hints,
         };
     }

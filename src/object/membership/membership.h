@@ -128,7 +128,8 @@ struct oc_membership_ask {
     struct oc_membership *m; /* internal */
     char node[OC_RING_TEXT_MAX];
     size_t node_len;
-    bool down; /* replication sees it as down, so gossip need not have declared it dead */
+    bool down;          /* replication sees it as down, so gossip need not have declared it dead */
+    bool more_replicas; /* there are others besides it and this node */
     /* The answer: 0, OC_E_NOT_FOUND, OC_E_PRECONDITION (it is alive, or this node itself) or
      * OC_E_UNAVAILABLE, and why. */
     int result;

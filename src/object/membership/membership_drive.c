@@ -373,8 +373,10 @@ static void show(struct oc_membership *m) {
     m->stats.ring = m->ring.stats;
     m->stats.life = m->life.stats;
     m->stats.live = oc_swim_live(m->swim);
-    m->stats.isolated = oc_swim_unheard(m->swim, oc_membership_now(m)) ||
-                        (m->stats.live <= 1 && (oc_join_expects_peers(m) || ring_has_others(m)));
+    m->forgot_all = m->forgot_all && !ring_has_others(m);
+    m->stats.isolated = !m->forgot_all &&
+                        (oc_swim_unheard(m->swim, oc_membership_now(m)) ||
+                         (m->stats.live <= 1 && (oc_join_expects_peers(m) || ring_has_others(m))));
     atomic_store(&m->isolated, m->stats.isolated);
     oc_gossip_stats(m->gossip, &m->stats.gossip);
     pthread_mutex_lock(&m->lock);
@@ -598,18 +600,21 @@ static const char *keeps(const struct oc_membership *m, const struct oc_ring_nod
     }
     *ret = OC_E_PRECONDITION;
     if (oc_span_equal(n->id, m->life.cfg.id)) {
-        return "a node cannot forget itself: use 'cluster leave' to stop it";
+        return "a node cannot forget itself: use 'cluster drain' to remove it";
     }
     const struct oc_swim_member *member = oc_swim_find(m->swim, n->id);
     bool dead = member != NULL && (member->state == OC_ML_S_DEAD || member->state == OC_ML_S_LEFT);
     /* A node that is starting or stopping is down as a replica too, though it runs. */
     dead = dead || (down && n->state == OC_RING_ACTIVE);
     if (oc_ring_fresh(&m->ring, n, oc_membership_now(m)) && !dead) {
-        (void)snprintf(text, 512,
-                       "node '%.*s' is alive: its last heartbeat is %lld s old. Use 'cluster "
-                       "leave', or stop it and try again. A crash takes up to 30 s to confirm",
-                       (int)n->id.len, (const char *)n->id.p,
-                       (long long)(now_s > n->timestamp_s ? now_s - n->timestamp_s : 0));
+        (void)snprintf(
+            text, 512,
+            "node '%.*s' is alive: its last heartbeat is %lld s old. Use 'cluster "
+            "drain' to remove a running node. If it has crashed, try again when 'cluster "
+            "topology' shows it as down: after half of -lease-duration, or up to 30 s "
+            "if it was starting or stopping or the cluster does not replicate",
+            (int)n->id.len, (const char *)n->id.p,
+            (long long)(now_s > n->timestamp_s ? now_s - n->timestamp_s : 0));
         return text;
     }
     return NULL;
@@ -630,9 +635,13 @@ static void forget(struct oc_letter *letter) {
         if (why == NULL) {
             ask->result = oc_ring_forget(&m->ring, id, oc_membership_now(m));
             oc_membership_event(m, false, "forgotten at an operator's request", id, "");
-            oc_membership_settle(m, 0);
         } else {
             (void)snprintf(ask->text, sizeof ask->text, "%s", why);
+        }
+        /* A node that has stopped is in no ring, and is forgotten as a replica only. */
+        if (why == NULL || (ask->result == OC_E_NOT_FOUND && ask->down)) {
+            m->forgot_all = !ask->more_replicas;
+            oc_membership_settle(m, 0);
         }
     }
     ask->done(ask);

@@ -103,6 +103,7 @@ struct oc_membership {
     struct oc_lookup *lookup;
     bool looked_up;       /* a lookup of the seeds has ended */
     bool others_expected; /* by the seeds */
+    bool forgot_all;      /* an operator removed the last other node, and none has come since */
     bool marked_ready, leaving, stopping, left, ended;
     uint64_t start_life_ns; /* register by then even if nobody answers */
     uint64_t next_second_ns;

@@ -170,7 +170,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(GAUGE, cluster_tokens, "ocache_cluster_tokens_owned",                                        \
       "Ring tokens (virtual nodes) of this node.")                                                 \
     X(GAUGE, cluster_epoch, "ocache_cluster_epoch",                                                \
-      "The last 53 bits of the ring's epoch: equal on nodes that see the same ring.")              \
+      "The epoch that ocachecli shows, modulo 2^53: equal on nodes that see the same ring.")       \
     X(COUNTER, cluster_added, "ocache_cluster_nodes_added_total", "Nodes added to the ring.")      \
     X(COUNTER, cluster_removed, "ocache_cluster_nodes_removed_total",                              \
       "Nodes removed from the ring.")                                                              \
@@ -315,7 +315,9 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "Members that a join, a drain or a change of the factor waits for.",                         \
       .labels = {&oc_svc_by_wait})                                                                 \
     X(GAUGE, replica_under, "ocache_replication_under_replicated_ratio",                           \
-      "Share of the ring with fewer up-to-date owners up than the factor.", .decimals = 6)         \
+      "Share of the ring with fewer up-to-date owners up than the factor. An upper bound "         \
+      "while members are filling, as after a removal.",                                            \
+      .decimals = 6)                                                                               \
     X(GAUGE, replica_unavailable, "ocache_replication_unavailable_ratio",                          \
       "Share of the ring that lacks a majority of its owners, or -min-members.", .decimals = 6)    \
     X(GAUGE, replica_copy_left, "ocache_replication_copy_remaining_entries",                       \

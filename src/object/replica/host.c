@@ -358,10 +358,11 @@ const char *oc_replication_refusal(const struct oc_svc *s) {
     return s->replication == NULL ? NULL : atomic_load(&s->replication->refusal);
 }
 
-bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id) {
+bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more) {
     struct oc_replica *machine = oc_svc_replica(s);
     struct oc_layout *l = machine != NULL ? oc_replica_layout_ref(machine) : NULL;
 
+    *ret_more = l != NULL && l->count > 2;
     if (l == NULL) {
         return false;
     }

@@ -32,8 +32,8 @@ struct oc_replica *oc_svc_replica(const struct oc_svc *s);
 bool oc_replication_is_ready(const struct oc_svc *s);
 /* Why the node refuses every request for values, as a literal; NULL if it does not. */
 const char *oc_replication_refusal(const struct oc_svc *s);
-/* Whether this node replicates and sees that member as down. */
-bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id);
+/* Whether this node replicates and sees that member as down. *ret_more: there is a third member. */
+bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more);
 /* Hands over and waits until the other members know, for at most timeout_ms and 2 s more. Not on a
  * loop. */
 void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms);

@@ -82,8 +82,9 @@
     $("replication").hidden = !r;
     if (!r) return;
     const share = (ppm) => (r.fallback ? "unknown" : percent(ppm / 1e6) + " of the ring");
+    const filling = !r.fallback && r.notable.some((m) => PRESENCES[m.presence] === "receiving copies");
     facts($("replication-facts"), [["Factor", r.factor + (r.nextFactor !== r.factor ? ", changing to " + r.nextFactor : "")],
-      ["Under-replicated", share(r.underReplicatedPpm)], ["Unavailable", share(r.unavailablePpm)], ["Hints on this node", count(r.hints)],
+      ["Under-replicated", (filling ? "at most " : "") + share(r.underReplicatedPpm)], ["Unavailable", share(r.unavailablePpm)], ["Hints on this node", count(r.hints)],
       ["Copying from this node", r.copyTotal > 0 ? `${percent(r.copyDone / r.copyTotal)} of ${count(r.copyTotal)} keys` : "nothing"], ["Copied since start", bytes(r.bytesSent)]]);
     const lines = r.notable.map((m) => {
       const line = node("p", { class: "id" });
