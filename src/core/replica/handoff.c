@@ -40,6 +40,11 @@ static void reap(struct oc_job *job) {
     for (const struct oc_task *t = job->slice.tasks; f != NULL && t != NULL; t = t->next) {
         const struct oc_item *item = &t->ask.item;
 
+        /* It has a rival write on its way to us; the hinted write's coordinator must hear of it. */
+        if (t->state == OC_TASK_DONE && item->op == OC_ITEM_HINTED &&
+            oc_is_rival(t->ask.reply.number, item->stamp)) {
+            (void)OC_COUNT(oc_pending_add(job->r, item->key, t->ask.reply.number, false) == 0);
+        }
         if (t->state == OC_TASK_DONE && t->counted) {
             oc_hints_delivered(job->r, f, oc_span(item->key.p - 1, item->key.len + 1), item->stamp);
         }

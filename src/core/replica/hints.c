@@ -122,6 +122,13 @@ static int overflow(struct oc_replica *r, uint64_t now) {
                  most->seat->id);
     int rc = record(r, most, oc_span(&dirty, 1), now, now);
 
+    /* A member that is joining may have copies from it, and would not get its markers. */
+    oc_fellows_each (f, r) {
+        if (rc == 0 && f != most && f != r->self && oc_is_member(f) &&
+            f->row.role == OC_ROLE_JOINING && !oc_is_up(f)) {
+            rc = record(r, f, oc_span(&dirty, 1), now, now);
+        }
+    }
     /* It must still refuse the writes that recent purges have overtaken. */
     oc_list_each (it, &r->purges) {
         const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);

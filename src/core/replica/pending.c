@@ -65,6 +65,9 @@ int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, boo
         atomic_fetch_add(bucket(r, key), 1);
         atomic_fetch_add(&r->pending_total, 1);
     }
+    if (oc_is_rival(stamp, p->first) || oc_is_rival(stamp, p->last)) {
+        r->rival_stamp = oc_greater(r->rival_stamp, stamp);
+    }
     p->first = oc_lesser(p->first, stamp);
     p->last = oc_greater(p->last, stamp);
     p->stored = driven ? p->stored : oc_greater(p->stored, stamp);
@@ -114,6 +117,12 @@ uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stam
     return hold;
 }
 
+uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key) {
+    const struct pending *p = oc_map_find(&r->pending, key);
+
+    return p != NULL ? p->last : 0;
+}
+
 bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     oc_replica_lock(r);
     struct pending *p = oc_map_find(&r->pending, key);
@@ -128,8 +137,9 @@ bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp) 
 enum oc_verdict oc_replica_check_hold(struct oc_replica *r, uint64_t generation, struct oc_span key,
                                       uint64_t stamp) {
     bool committed = oc_pending_hold(r, key, stamp) == 0;
+    bool overtaken = stamp < atomic_load(&r->rival_stamp);
 
-    if (!oc_replica_is_current(r, generation) && !OC_PLANT(REPLICA_HELD_READ)) {
+    if ((overtaken || !oc_replica_is_current(r, generation)) && !OC_PLANT(REPLICA_HELD_READ)) {
         return OC_READ_RETRY;
     }
     return committed ? OC_READ_SERVE : OC_READ_ARRIVING;

@@ -273,6 +273,7 @@ struct oc_replica_write {
     bool tracked;
     enum { OC_WRITE_COPY, OC_WRITE_AT_PRIMARY, OC_WRITE_ELSEWHERE } origin;
     bool contested; /* a party has another write instead, and one of the two is conditional */
+    bool rivalled;  /* ... and that is a later, conditional one of another primary */
     struct oc_replica_timer timer;
 };
 
@@ -280,7 +281,7 @@ struct oc_replica_write {
  * conditional: route it again. */
 int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                      struct oc_replica_write *w);
-/* Ends with 0 once no node can return anything older. OC_E_ABORTED: it was replicated, but another
+/* Ends with 0 once no node can return anything older. OC_E_ABORTED: it may take effect, but another
  * primary may have decided a condition without it, or made a write that its condition missed. */
 void oc_replica_replicate(struct oc_replica_write *w);
 void oc_replica_abandon(struct oc_replica_write *w);

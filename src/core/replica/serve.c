@@ -102,7 +102,10 @@ static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t 
             until_ns = oc_greater(until_ns, f->grant_ends_ns);
         }
     }
+    uint64_t last = item->op == OC_ITEM_WRITE ? oc_pending_last(r, item->key) : 0;
+
     oc_replica_unlock(r);
+    ask->reply.number = oc_is_rival(last, item->stamp) ? last : ask->reply.number;
     ask->reply.hinted_at = at;
     return at == 0 ? UINT64_MAX : until_ns - now_ns;
 }
@@ -134,7 +137,7 @@ static void acknowledge(struct oc_ask *ask) {
     bool agreed =
         ask->item.view == 0 || (l->view == ask->item.view && now_ns >= atomic_load(&r->barrier_ns));
 
-    if (ask->item.op == OC_ITEM_WRITE) {
+    if (ask->item.op == OC_ITEM_WRITE && ask->reply.number == 0) {
         ask->reply.number = replacement_of(r, &ask->item);
     }
     ask->reply.wait_ms = oc_lesser(wait_ns / OC_NS_PER_MS, 50);
@@ -293,6 +296,9 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     bool outdates = item->kind != OC_COPY_VALUE || item->op == OC_ITEM_OUTDATE;
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
+    if (item->op == OC_ITEM_HINTED && have && oc_is_rival(own.stamp, item->stamp)) {
+        ask->reply.number = oc_pending_hold(r, item->key, own.stamp);
+    }
     if (item->op == OC_ITEM_OFFER &&
         (since == OC_NOT_HELD || (there && !have && own.stamp > item->stamp && is_outdating(r)))) {
         answer(ask, OC_ANSWER_LATER);

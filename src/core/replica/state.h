@@ -85,6 +85,7 @@ struct oc_replica {
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
     _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
+    _Atomic uint64_t rival_stamp;                   /* of the last rival of any pending write */
     _Atomic bool closed;
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
@@ -174,6 +175,12 @@ static inline uint64_t oc_greater(uint64_t a, uint64_t b) {
 }
 static inline uint64_t oc_lesser(uint64_t a, uint64_t b) {
     return a < b ? a : b;
+}
+
+/* Whether `later` is a conditional write of another primary, which may not have seen `stamp`. */
+static inline bool oc_is_rival(uint64_t later, uint64_t stamp) {
+    return later > stamp && (later & OC_STAMP_CONDITIONAL) != 0 &&
+           (later ^ stamp) % OC_STAMP_CONDITIONAL != 0;
 }
 
 /* clock.c. A reading is a stamp with a low byte of 0, and greater than all before it. */
@@ -358,6 +365,8 @@ void oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp
 /* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* The greatest stamp in question, or 0. */
+uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key);
 /* Notes that a read will return this value once it is committed. False: it is not pending, or not
  * yet known to be. Takes the lock itself. */
 bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp);

@@ -194,6 +194,7 @@ void oc_self_rejoin(struct oc_replica *r) {
     r->self->row.role = OC_ROLE_JOINING;
     r->self->row.newcomer = true;
     r->distrust_seq = r->env.newest_seq(r->env.ctx);
+    r->dirty_generation = r->generation + 1; /* the writes that it coordinates end */
     r->leftover_op = OC_ITEM_OUTDATE;
     r->split.replayed = false;
     r->stats.rejoins++;

@@ -60,7 +60,8 @@ struct oc_reply {
     uint64_t wait_ms;
     uint64_t hinted_at;
     /* PURGE: keys deleted; CLOCK: the clock; FAILED: the status code; WRITE: 0 if the key's entry
-     * is this write, else the entry's stamp if that is greater, else 1 */
+     * is this write, else the entry's stamp if that is greater, else 1; HINTED: the stamp of a
+     * pending rival write, or 0 */
     uint64_t number;
 };
 

@@ -39,6 +39,11 @@ static void finish(struct oc_replica_write *w, int code) {
     struct oc_replica *r = w->io->replica;
     struct oc_item commit = {.op = OC_ITEM_COMMIT, .key = w->item.key, .stamp = w->item.stamp};
 
+    /* It stays pending, so that no read sees it before the rival has replaced it. */
+    if (code == 0 && w->rivalled &&
+        (w->push || w->item.kind != OC_COPY_MISSING || w->origin != OC_WRITE_COPY)) {
+        code = OC_E_ABORTED;
+    }
     for (uint32_t i = 0; code == 0 && i < w->count; i++) {
         const struct oc_write_target *t = &w->targets[i];
 
@@ -205,11 +210,7 @@ static void on_reply(struct oc_ask *ask) {
     if (t->state == TARGET_ACKED && !is_purge(w) && ask->reply.number != 0 &&
         ((w->item.stamp | ask->reply.number) & OC_STAMP_CONDITIONAL) != 0) {
         w->contested = true;
-        /* Two owners that have lost each other can both be primaries, each in a current layout. */
-        if (ask->reply.number > 1 && w->origin == OC_WRITE_AT_PRIMARY &&
-            (w->item.stamp ^ ask->reply.number) % OC_STAMP_CONDITIONAL != 0) {
-            w->origin = OC_WRITE_ELSEWHERE;
-        }
+        w->rivalled = w->rivalled || oc_is_rival(ask->reply.number, w->item.stamp);
     }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
         (void)oc_clock_see(w->io->replica, ask->reply.number); /* the purge spreads a step */
@@ -322,7 +323,7 @@ static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->targets = NULL;
     w->count = w->rounds = 0;
     w->deleted = 0;
-    w->contested = false;
+    w->contested = w->rivalled = false;
     atomic_fetch_add(&io->replica->coordinating, 1);
     w->deadline_ns = oc_replica_now_ns(io->replica) + timeout_ms * OC_NS_PER_MS;
     start_round(w);

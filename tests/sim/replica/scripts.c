@@ -93,15 +93,17 @@ static void evict_during_a_split(void) {
 /* Two owners have lost each other, and each has a majority with the third. */
 static void race_on_two_primaries(void) {
     sim.errors_until_ns = ALWAYS;
-    for (unsigned i = 0; i < 3; i++) {
+    for (unsigned i = 0; i < 10; i++) {
         uint64_t a = 1 + sim_below(3);
         uint64_t b = 1 + a % 3;
 
         sim.cut[a][b] = sim.cut[b][a] = true;
-        sim_world_run(1500);
+        sim.idle = true;
+        sim_world_run(2500);
+        sim.idle = false;
         sim.busy = true;
-        sim.late = 0.002 * (double)sim_below(10);
-        sim_world_run(sim_below(1000));
+        sim.late = 0.02 * (double)sim_below(10);
+        sim_world_run(100);
         heal();
         sim_world_run(700);
         sim.busy = false;
