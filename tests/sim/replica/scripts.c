@@ -111,6 +111,23 @@ static void race_on_two_primaries(void) {
     }
 }
 
+/* The others give a member up while it still has its leases. */
+static void write_past_a_member(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 5; i++) {
+        uint64_t lost = 1 + sim_below(3);
+
+        for (uint32_t from = 1; from <= 3; from++) {
+            sim.blocked[from][lost] = from != lost;
+        }
+        sim.busy = true;
+        sim_world_run(1200);
+        sim.busy = false;
+        heal();
+        settle();
+    }
+}
+
 /* Both sides remove each other and go on, with joins, drains and restarts of their own. */
 static void split_for_long(void) {
     /* Each side keeps one of the nodes 1 and 2, or they would become separate clusters. */
@@ -301,4 +318,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {join_the_minority, 3, 3, false},
     {return_after_an_earlier_removal, 2, 4, true},
     {return_during_a_restart, 2, 5, true},
+    {write_past_a_member, 3, 3, false},
 };
