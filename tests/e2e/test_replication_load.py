@@ -235,6 +235,19 @@ def test_keys_that_are_written_all_the_time_can_be_read(tmp_path):
         close_all(nodes)
 
 
+def test_nodes_that_start_together_are_ready_only_as_one_cluster(tmp_path):
+    for attempt in range(5):
+        nodes = replicas(tmp_path / str(attempt), 2, "-replication-factor", "2", *ARGS)
+        try:
+            start_together(nodes)
+            with nodes[0].client() as a, nodes[1].client() as b:
+                a.put("key", b"old")
+                b.put("key", b"new")
+                assert a.find("key") == b"new"
+        finally:
+            close_all(nodes)
+
+
 def test_the_judge_finds_stale_reads_misses_and_wrong_values():
     def op(kind, value, start, end, code=0):
         return Op(kind, 1, value, start, end, code, "")

@@ -2,12 +2,14 @@
  * hellos. */
 #include <stdlib.h>
 
+#include "object/membership/membership.h"
 #include "object/replica/worker.h"
 
-#define JOURNAL_MAX (UINT64_C(1) << 33)
-#define ANNOUNCE_MS 2000u /* after a handover, for the other members to hear of it */
-#define LINGER_MS   200u
-#define STATS_EVERY 20u /* ticks between two looks at the store's counters */
+#define JOURNAL_MAX   (UINT64_C(1) << 33)
+#define ANNOUNCE_MS   2000u /* after a handover, for the other members to hear of it */
+#define LINGER_MS     200u
+#define PEERS_WAIT_MS 3000u
+#define STATS_EVERY   20u /* ticks between two looks at the store's counters */
 
 /* ---- the machine's environment ---- */
 
@@ -203,6 +205,23 @@ static const char *refusal_of(const struct oc_replication *rep, const struct oc_
                                                  : "another process has this -node-id";
 }
 
+/* Nodes that start together become ACTIVE before they hear that the others have. Until their member
+ * tables have merged, each would serve all keys. */
+static bool awaits_peers(struct oc_replication *rep, const struct oc_layout *l) {
+    struct oc_membership_stats stats = {0};
+
+    rep->first_ready_ns = rep->first_ready_ns != 0 ? rep->first_ready_ns : oc_mono_ns();
+    if (l->fallback || oc_mono_ns() > rep->first_ready_ns + PEERS_WAIT_MS * OC_NS_PER_MS) {
+        return false;
+    }
+    pthread_mutex_lock(&rep->svc->attached);
+    if (rep->svc->membership != NULL) {
+        oc_membership_stats(rep->svc->membership, &stats);
+    }
+    pthread_mutex_unlock(&rep->svc->attached);
+    return stats.live > l->count;
+}
+
 static void publish_status(struct oc_replication *rep, struct oc_replica_io *io) {
     const struct oc_svc_config *cfg = &rep->svc->cfg;
     struct oc_replica_status status;
@@ -211,7 +230,7 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
     const struct oc_layout *l = oc_replica_layout(io); /* not older than the status */
 
     atomic_store(&rep->refusal, refusal_of(rep, l));
-    if (status.ready) {
+    if (status.ready && !atomic_load(&rep->ready) && !awaits_peers(rep, l)) {
         atomic_store(&rep->ready, true);
     }
     if (l != NULL && l->generation != rep->told_generation) {

@@ -28,6 +28,7 @@ struct oc_replication {
     struct oc_timer tick;
     struct oc_ring_snapshot *seen; /* a reference */
     uint64_t told_generation, stopped_ns;
+    uint64_t first_ready_ns; /* when the machine was first ready */
     unsigned ticks;
     bool unwritable, start_failed;
 };
