@@ -96,8 +96,10 @@ def test_every_node_answers_for_every_key(members):
             for c in clients:
                 assert c.get(f"key{i}") == b"value %d" % i
         # They lie where the ring says: on all three.
-        assert all(n.metrics()["ocache_keys_total"] > 5 for n in nodes)
-        assert sum(n.metrics()["ocache_keys_total"] for n in nodes) == 60
+        def placed():  # a join that has just ended leaves copies for a moment
+            counts = [n.metrics()["ocache_keys_total"] for n in nodes]
+            return min(counts) > 5 and sum(counts) == 60
+        wait_for(placed, 60, "each key on one node")
         for c in clients:
             assert len(c.list_all("key")) == 60
     finally:

@@ -92,7 +92,10 @@ static bool needs_copy(const struct oc_layout *l, const struct oc_plan *plan, ui
     if ((plan->owners & bit) != 0) {
         return m->presence == OC_PRESENCE_FILLING;
     }
-    return (plan->future & bit) != 0 ||
+    /* The majority may be writing without knowing of this future owner, and so without hints. */
+    bool current = l->too_few || oc_plan_quorum(l, plan, plan->up);
+
+    return ((plan->future & bit) != 0 && current) ||
            (plan->primary == l->self && l->members[l->self].presence == OC_PRESENCE_STOPPING);
 }
 

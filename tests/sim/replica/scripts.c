@@ -283,14 +283,18 @@ static void drain_after_drain(void) {
     }
 }
 
-/* The new node first hears only the one that has missed the purges. */
+/* The new node first hears only the one that has missed the writes and purges. */
 static void join_the_minority(void) {
     sim.errors_until_ns = ALWAYS;
+    sim.expires = true;
     cut_in_two(1u << 0 | 1u << 1);
     sim_world_run(4000);
-    start(&sim.nodes[0]);
-    sim_world_run(4000);
     sim.idle = true;
+    start(&sim.nodes[0]);
+    sim_world_run(3000);
+    heal();
+    cut_in_two(1u << 0); /* the join waits, while the values of the majority expire */
+    sim_world_run(12000);
 }
 
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
