@@ -290,7 +290,8 @@ def test_a_raw_put_longer_than_any_store(ring):
     key = ring.key_of(owner, "endless")
     path = "/v1/cache/" + key.replace("/", "%2F")
     head = f"PUT {path} HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000000000000000\r\n\r\n".encode()
-    for node, sent in ((owner, 0), (via, 300_000)):  # what is forwarded begins with the first chunk
+    # Forwarding begins at the latest after a first message of 64 KiB and one chunk, however the bytes arrive.
+    for node, sent in ((owner, 0), (via, (64 << 10) + (256 << 10) + 1)):
         with raw_connection(node.http_port) as s:
             s.sendall(head + bytes(sent))
             assert s.recv(4096).startswith(b"HTTP/1.1 429 ")
