@@ -17,6 +17,7 @@ static int put_rows(struct oc_replica *r, struct oc_buf *out) {
         struct oc_row row = f->row;
 
         row.doubted = f == r->self ? r->incomplete : oc_is_up(f) || f->may_owe || f->doubt_seq != 0;
+        row.missed = f->missed;
         if (rc == 0 && row.birth != 0) {
             rc = oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row);
         }
@@ -198,8 +199,7 @@ static bool load_held(struct oc_replica *r, struct oc_span bytes) {
         memcpy(held, bytes.p, bytes.len);
     }
     for (size_t i = 0; ok && i < count; i++) {
-        ok = i == 0 ? held[i].first == 0
-                    : held[i].first > held[i - 1].first && held[i].first <= UINT32_MAX;
+        ok = i == 0 ? held[i].first == 0 : held[i].first > held[i - 1].first;
     }
     if (!ok) {
         free(held);
@@ -231,12 +231,14 @@ static void load_state(struct oc_replica *r, struct oc_span bytes) {
     while (oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
         struct oc_fellow *f = oc_fellow_add(r, row.id, row.addr);
         bool doubted = row.doubted != 0;
+        bool missed = row.missed != 0;
 
-        row.doubted = 0;
+        row.doubted = row.missed = 0;
         if (f == NULL || oc_fellow_set_row(r, f, &row) != 0) {
             continue;
         }
         f->may_owe = doubted && f != r->self;
+        f->missed = missed;
         r->incomplete = f == r->self ? doubted : r->incomplete;
     }
 }

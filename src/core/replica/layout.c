@@ -467,9 +467,9 @@ bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t se
 
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
                    size_t before_count,
-                   uint64_t (*since)(void *arg, const struct oc_plan *plan, uint64_t before),
+                   void (*update)(void *arg, const struct oc_plan *plan, struct oc_held_range *range),
                    void *arg, struct oc_buf *out) {
-    uint64_t last = 0;
+    struct oc_held_range last = {0};
     size_t old = 0;
 
     for (uint64_t hash = 0; hash < HASH_END;) {
@@ -477,12 +477,14 @@ int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before
         uint32_t slot = slot_after(l->tokens, (uint32_t)hash);
 
         oc_layout_plan(l, (uint32_t)hash, &plan);
-        struct oc_held_range range = {hash, since(arg, &plan, before[old].since)};
+        struct oc_held_range range = {(uint32_t)hash, before[old].tentative, before[old].since};
 
-        if ((hash == 0 || range.since != last) && oc_buf_append(out, &range, sizeof range) != 0) {
+        update(arg, &plan, &range);
+        if ((hash == 0 || range.since != last.since || range.tentative != last.tentative) &&
+            oc_buf_append(out, &range, sizeof range) != 0) {
             return OC_E_EXHAUSTED;
         }
-        last = range.since;
+        last = range;
         hash = slot < l->tokens->count ? l->tokens->slots[slot].token : HASH_END;
         if (old + 1 < before_count && before[old + 1].first <= hash) {
             hash = before[++old].first;

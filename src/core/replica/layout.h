@@ -67,7 +67,10 @@ struct oc_token_table {
 /* From `first` to the next range's `first`, entries with a sequence number above `since` are valid.
  * Older ones date from before this node last began to receive the range's writes. */
 struct oc_held_range {
-    uint64_t first; /* a hash */
+    uint32_t first; /* a hash */
+    /* It was gained, and the members have not all been in touch since. Used under the machine's
+     * lock only, which clears it in place. */
+    uint32_t tentative;
     uint64_t since; /* or OC_NOT_HELD */
 };
 
@@ -134,11 +137,11 @@ static inline uint64_t oc_layout_since(const struct oc_layout *l, uint32_t hash)
 /* Whether this node is the primary of `key`, and its entry with this sequence number is valid. */
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq);
 
-/* Appends new held ranges to the empty `out`. `since` gets each stretch of hashes with one plan in
- * `l` and one value in `before`, and returns the new value. OC_E_EXHAUSTED. */
+/* Appends new held ranges to the empty `out`. `update` gets each stretch of hashes with one plan
+ * in `l` and one range in `before`, and may change it. OC_E_EXHAUSTED. */
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
                    size_t before_count,
-                   uint64_t (*since)(void *arg, const struct oc_plan *plan, uint64_t before),
+                   void (*update)(void *arg, const struct oc_plan *plan, struct oc_held_range *range),
                    void *arg, struct oc_buf *out);
 
 #endif

@@ -30,6 +30,14 @@ static void set_liveness(struct oc_replica *r, struct oc_fellow *f, enum oc_live
         r->env.event(r->env.ctx, liveness == OC_PEER_DOWN,
                      liveness == OC_PEER_DOWN ? "replica is down" : "replica is up", f->seat->id);
     }
+    /* Each of us may have served without the other. See "Splits" in docs/design/replication.md. */
+    if (liveness == OC_PEER_UP && f->missed &&
+        (f->flags & (OC_HELLO_MISSED | OC_HELLO_OWES)) != 0) {
+        r->self->row.reunions++;
+        r->drop_tentative = true;
+        oc_self_changed(r);
+    }
+    f->missed = f->missed || (liveness == OC_PEER_DOWN && oc_is_member(f));
     f->liveness = liveness;
     f->session += liveness == OC_PEER_UP;
     f->stranger = f->stranger && liveness != OC_PEER_UP;
@@ -60,7 +68,7 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
             flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
             (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(r, to) ? OC_HELLO_UNSURE : 0) |
-            (to->failed ? OC_HELLO_CUT_OFF : 0) |
+            (to->failed ? OC_HELLO_CUT_OFF : 0) | (to->missed ? OC_HELLO_MISSED : 0) |
             (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
         .to_birth = oc_is_member(to) ? to->row.birth : 0,
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
@@ -231,7 +239,7 @@ static int merge_rows(struct oc_replica *r, struct oc_span rest, const struct oc
 
     while ((rc = oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row)) > 0) {
         if ((oc_seat_key(row.id) == h->from) == own) {
-            row.doubted = 0;
+            row.doubted = row.missed = 0;
             oc_table_merge(r, &row, h, now_ns);
         }
     }
@@ -327,6 +335,7 @@ static void hello_answered(struct oc_replica *r, struct oc_fellow *f, const stru
         f->lease_ends_ns = f->asked_ns + h->lease_ms * OC_NS_PER_MS;
         f->may_owe = f->may_owe && f->lease_ends_ns <= now_ns;
         f->doubt_seq = f->may_owe ? f->doubt_seq : 0;
+        f->missed = f->missed && !oc_is_up(f);
     } else if (oc_is_member(f) && (f->disagrees || (oc_is_up(f) && oc_is_up(r->self)))) {
         f->may_owe = f->may_owe || (h->flags & OC_HELLO_OWES) != 0;
         if (!f->disagrees || is_new_disagreement(f)) {

@@ -34,6 +34,7 @@ struct oc_fellow {
     uint64_t cut_off_ns;              /* ... while it said that it cannot reach us */
     uint64_t down_ns;                 /* ... and without the member being up */
     bool disagrees, failed, timed_out;
+    bool missed;  /* it has been down since it last gave us a lease */
     bool recheck; /* it was down before we were paused, and may be up now */
 
     /* Our hellos: */
@@ -104,6 +105,8 @@ struct oc_replica {
     uint64_t usurper_birth; /* above our own: the members take another process for this node */
     bool layout_due;        /* liveness or a row changed */
     bool fold_doubts;       /* a member that we doubt was removed */
+    bool tentative;         /* some held range may be */
+    bool drop_tentative;    /* a member has reported a reunion */
     bool has_ticked;        /* so it knows its contacts */
     bool unwritable, fallback;
     bool drain_due;              /* it begins once this node has joined */

@@ -223,6 +223,7 @@ static void merge_own(struct oc_replica *r, const struct oc_row *row, uint64_t n
     }
     own->seq = row->seq;
     own->served = oc_greater(own->served, row->served);
+    own->reunions = oc_greater(own->reunions, row->reunions);
     oc_self_changed(r);
 }
 
@@ -288,6 +289,7 @@ void oc_table_merge(struct oc_replica *r, const struct oc_row *row, const struct
         merged.role = f->row.role;
         merged.split = f->row.split;
         f->served_alone = f->served_alone || row->served > f->row.served;
+        r->drop_tentative = r->drop_tentative || row->reunions > f->row.reunions;
         if (!oc_is_up(f)) {
             f->next_hello_ns = 0;
         }

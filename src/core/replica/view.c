@@ -26,9 +26,9 @@ struct holding {
     bool gained; /* a range that it now owns and has not received */
 };
 
-static uint64_t fold_doubt(void *arg, const struct oc_plan *plan, uint64_t before) {
+static void fold_doubt(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
     (void)arg;
-    return oc_greater(before, plan->doubt_seq);
+    range->since = oc_greater(range->since, plan->doubt_seq);
 }
 
 /* Whether a party that we stand in for has served the range alone since we last looked. */
@@ -44,24 +44,28 @@ static bool was_served_alone(const struct holding *h, const struct oc_plan *plan
     return false;
 }
 
-static uint64_t hold_since(void *arg, const struct oc_plan *plan, uint64_t before) {
+static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
     struct holding *h = arg;
     uint32_t bit = oc_plan_bit(plan, h->l->self);
+    bool stands_in = (bit & (plan->owners | plan->future)) == 0;
+    bool dropped = range->tentative && h->r->drop_tentative && !stands_in &&
+                   !OC_PLANT(REPLICA_KEEP_GAINS);
 
     if (OC_PLANT(REPLICA_KEEP_LEFTOVERS)) {
-        return 0;
-    }
-    if (bit == 0) {
-        return OC_NOT_HELD;
-    }
-    if (before == OC_NOT_HELD) {
+        range->since = 0;
+    } else if (bit == 0) {
+        range->since = OC_NOT_HELD;
+        range->tentative = false;
+    } else if (range->since == OC_NOT_HELD || dropped) {
         h->gained = h->gained || (bit & plan->owners) != 0;
-        return h->newest_seq;
+        range->since = h->newest_seq;
+        range->tentative = true;
+    } else if (stands_in && was_served_alone(h, plan)) {
+        range->since = h->newest_seq;
+    } else {
+        range->since = oc_greater(range->since, h->r->distrust_seq);
     }
-    if ((bit & (plan->owners | plan->future)) == 0 && was_served_alone(h, plan)) {
-        return h->newest_seq;
-    }
-    return oc_greater(before, h->r->distrust_seq);
+    h->r->tentative = h->r->tentative || range->tentative;
 }
 
 static int compute_held(struct holding *h, struct oc_layout *l) {
@@ -238,7 +242,7 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
         oc_ref_put(&r->layout->ref);
     }
     r->layout = l;
-    r->layout_due = r->fold_doubts = false;
+    r->layout_due = r->fold_doubts = r->drop_tentative = false;
     oc_fellows_each (f, r) {
         f->served_alone = false;
     }
@@ -331,6 +335,20 @@ static void complete_changes(struct oc_replica *r, const struct poll *p) {
         r->factor_epoch++;
         r->layout_due = true;
     }
+}
+
+/* Every member knows the ranges that we have gained, and none has missed a write. */
+static void confirm_ranges(struct oc_replica *r, const struct poll *p) {
+    uint64_t needed = OC_HELLO_QUIET | OC_HELLO_ALL_UP;
+
+    if (!r->tentative || (p->all & r->hello_flags & needed) != needed) {
+        return;
+    }
+    for (uint32_t i = 0; i < r->layout->held_count; i++) {
+        r->layout->held[i].tentative = false;
+    }
+    r->tentative = false;
+    oc_journal_save_state(r);
 }
 
 static bool may_drain(const struct oc_replica *r) {
@@ -432,10 +450,10 @@ static void choose_fallback(struct oc_replica *r) {
 }
 
 static void update_flags(struct oc_replica *r) {
-    bool copied = r->layout != NULL && r->copied_generation == r->layout->generation;
-    uint64_t flags = (copied && !r->layout_due ? OC_HELLO_COPIED : 0) |
+    bool current = r->layout != NULL && !r->layout_due;
+    uint64_t flags = (current && r->copied_generation == r->layout->generation ? OC_HELLO_COPIED : 0) |
                      (r->stats.hints == 0 ? OC_HELLO_QUIET : 0) |
-                     (copied && r->layout->all_up && r->stop_by_ns == 0 ? OC_HELLO_ALL_UP : 0);
+                     (current && r->layout->all_up && r->stop_by_ns == 0 ? OC_HELLO_ALL_UP : 0);
 
     if ((flags & ~r->hello_flags) != 0) {
         oc_lease_greet_all(r);
@@ -473,6 +491,7 @@ void oc_view_settle(struct oc_replica *r, uint64_t now_ns) {
     if (agreed && r->self->row.newcomer) {
         begin_change(r, &p);
     } else if (agreed) {
+        confirm_ranges(r, &p);
         catch_up(r, &p);
         if (r->self->row.presence == OC_PRESENCE_READY) {
             complete_changes(r, &p);

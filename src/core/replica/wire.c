@@ -52,6 +52,8 @@ static const struct field row_fields[] = {
     NUMBER(oc_row, replaces, 1),
     NUMBER(oc_row, newcomer, 1),
     NUMBER(oc_row, split, OC_SPLIT_UNLOGGED),
+    NUMBER(oc_row, reunions, OC_STAMP_MAX),
+    NUMBER(oc_row, missed, 1),
 };
 static const struct field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),

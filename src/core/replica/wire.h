@@ -83,6 +83,8 @@ struct oc_row {
     uint64_t replaces; /* FILLING, after a member of its zone was removed */
     uint64_t newcomer; /* its join or drain has no effect until every member knows of it */
     uint64_t split; /* enum oc_split_mark; each node's own, but a new one adopts a removed row's */
+    uint64_t reunions; /* how often it has met a member after each had the other as down */
+    uint64_t missed;   /* journal only: as in struct oc_fellow */
 };
 
 /* The owners that a node is in touch with. */
@@ -113,10 +115,11 @@ enum oc_hello_flags {
     OC_HELLO_QUIET = 4,    /* has no hints at all */
     OC_HELLO_NO_OWNER = 8, /* it is joining, or has left */
     OC_HELLO_CUT_OFF = 16, /* its own hellos do not reach the receiver, so it grants no lease */
-    OC_HELLO_ALL_UP = 32,  /* its pass has left no member out, and it is not stopping */
+    OC_HELLO_ALL_UP = 32,  /* it sees every member as up, and is not stopping */
     OC_HELLO_DRAINED = 64, /* it has removed the receiver because its drain was complete */
     OC_HELLO_UNSURE =
         128, /* it has removed the receiver, and its side may be larger than it says */
+    OC_HELLO_MISSED = 256, /* it has had the receiver as down since that last gave it a lease */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,

@@ -297,6 +297,32 @@ static void join_the_minority(void) {
     sim_world_run(12000);
 }
 
+/* Keys get new parties on one side of a short split. The other side has no hints for them. */
+static void change_during_a_split(void) {
+    uint64_t choice = sim_below(3);
+    uint32_t gainer = choice == 0 ? 0 : 2;
+
+    excuse_all();
+    sim.evicts = sim.expires = true;
+    if (choice == 2) {
+        sim_node_kill(&sim.nodes[4]);
+    }
+    cut_in_two(1u << 1 | (sim_chance(0.5) ? 1u << 3 : 0));
+    sim_world_run(2000);
+    if (choice == 0) {
+        start(&sim.nodes[0]);
+    } else if (choice == 1) {
+        OC_CHECK(sim_node_drain(&sim.nodes[4]));
+    } else {
+        OC_CHECK(oc_replica_forget(sim.nodes[2].replica, oc_span_str(sim.nodes[4].id)) == 0);
+        sim_node_erase(&sim.nodes[4]);
+    }
+    sim_world_run(6000);
+    heal();
+    cut_in_two(1u << gainer); /* meanwhile the newer writes are evicted or expire */
+    sim_world_run(12000);
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -323,4 +349,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {return_after_an_earlier_removal, 2, 4, true},
     {return_during_a_restart, 2, 5, true},
     {write_past_a_member, 3, 3, false},
+    {change_during_a_split, 1, 4, true},
+    {change_during_a_split, 2, 4, true},
+    {change_during_a_split, 3, 5, true},
 };

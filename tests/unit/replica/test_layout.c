@@ -140,16 +140,16 @@ static void a_join_needs_both_majorities(void **state) {
     oc_ref_put(&l->ref);
 }
 
-static uint64_t hold_from_9(void *arg, const struct oc_plan *plan, uint64_t before) {
+static void hold_from_9(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
     (void)arg;
-    return oc_plan_bit(plan, 0) == 0 ? OC_NOT_HELD : before == OC_NOT_HELD ? 9 : before;
+    range->since = oc_plan_bit(plan, 0) == 0 ? OC_NOT_HELD : range->since == OC_NOT_HELD ? 9 : range->since;
 }
 
 /* At factor 2, a owns the hashes below 100 and those from 400 on. */
 static void held_ranges(void **state) {
-    static const struct oc_held_range before[] = {{0, 3}, {50, 4}, {250, OC_NOT_HELD}, {450, 3}};
+    static const struct oc_held_range before[] = {{0, 0, 3}, {20, 1, 3}, {50, 0, 4}, {250, 0, OC_NOT_HELD}, {450, 0, 3}};
     static const struct oc_held_range after[] = {
-        {0, 3}, {50, 4}, {100, OC_NOT_HELD}, {400, 9}, {450, 3}};
+        {0, 0, 3}, {20, 1, 3}, {50, 0, 4}, {100, 0, OC_NOT_HELD}, {400, 0, 9}, {450, 0, 3}};
     struct oc_layout *l = make(2, "RRRRR", "");
     struct oc_buf out;
 
@@ -158,11 +158,11 @@ static void held_ranges(void **state) {
     assert_int_equal(oc_layout_hold(l, before, OC_ARRAY_LEN(before), hold_from_9, NULL, &out), 0);
     assert_int_equal(out.len, sizeof after);
     assert_memory_equal(out.data, after, sizeof after);
-    assert_int_equal(oc_held_since(after, 5, 49), 3);
-    assert_int_equal(oc_held_since(after, 5, 50), 4);
-    assert_int_equal(oc_held_since(after, 5, 399), OC_NOT_HELD);
-    assert_int_equal(oc_held_since(after, 5, 400), 9);
-    assert_int_equal(oc_held_since(after, 5, UINT32_MAX), 3);
+    assert_int_equal(oc_held_since(after, 6, 49), 3);
+    assert_int_equal(oc_held_since(after, 6, 50), 4);
+    assert_int_equal(oc_held_since(after, 6, 399), OC_NOT_HELD);
+    assert_int_equal(oc_held_since(after, 6, 400), 9);
+    assert_int_equal(oc_held_since(after, 6, UINT32_MAX), 3);
     oc_buf_done(&out);
     oc_ref_put(&l->ref);
 }
