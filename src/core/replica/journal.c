@@ -252,6 +252,7 @@ static void load_hint(struct oc_replica *r, const struct oc_journal_record *reco
           (record->hint.p[0] == OC_HINT_KEY ? record->hint.len > 1
                                             : record->hint.p[0] == OC_HINT_PURGE)))) {
         (void)oc_split_add(r, record->hint, record->stamp); /* it is in the journal already */
+        r->split.disputed = r->split.log != NULL; /* the last run may have had a reunion */
     }
     if (f == r->self && record->stamp + (OC_PURGE_KEEP_NS / OC_NS_PER_US << 8) >= r->settled) {
         oc_purge_restore(r, record->hint, record->stamp);

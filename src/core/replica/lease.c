@@ -34,7 +34,7 @@ static void set_liveness(struct oc_replica *r, struct oc_fellow *f, enum oc_live
     if (liveness == OC_PEER_UP && f->missed &&
         (f->flags & (OC_HELLO_MISSED | OC_HELLO_OWES)) != 0) {
         r->self->row.reunions++;
-        r->drop_tentative = true;
+        oc_split_reunite(r);
         oc_self_changed(r);
     }
     f->missed = f->missed || (liveness == OC_PEER_DOWN && oc_is_member(f));

@@ -186,6 +186,10 @@ static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e
         offer_purge(job, oc_hint_key(hint), e->version);
         return OC_SWEEP_STOP;
     }
+    /* Its completion brings the value; a marker ahead of that would be a miss. */
+    if (job->r->leftover_op == 0 && oc_pending_last(job->r, oc_hint_key(hint)) >= e->version) {
+        return OC_SWEEP_NEXT;
+    }
     oc_layout_plan(job->slice.layout, oc_fnv1a32(oc_hint_key(hint)), &plan);
     for (uint32_t i = 0; i < plan.count; i++) {
         offer(job, plan.parties[i], OC_ITEM_OUTDATE, oc_hint_key(hint), &copy);
@@ -217,6 +221,7 @@ static bool fill_replay(struct oc_job *job) {
 
 static bool end_replay(struct oc_job *job, bool complete) {
     job->r->split.replayed = complete && job->slice.layout == job->r->layout;
+    job->r->split.disputed = job->r->split.disputed && !job->r->split.replayed;
     return false;
 }
 
@@ -358,7 +363,8 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     if (!stays) {
         return NULL;
     }
-    if (r->leftover_op != 0 && !r->split.replayed && !must_keep_leftovers(r)) {
+    if ((r->leftover_op != 0 ? !r->split.replayed : r->split.disputed && l->all_up) &&
+        !must_keep_leftovers(r)) {
         oc_index_cursor_reset(&r->jobs->split_cursor);
         return &replay;
     }

@@ -239,7 +239,7 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->role = (enum oc_role)row->role;
     ret->presence = (enum oc_presence_state)row->presence;
     /* The other side's older values are there until it has been told of ours. */
-    ret->hints += r->leftover_op != 0 && !r->fallback ? oc_greater(r->split.count, 1) : 0;
+    ret->hints += (r->leftover_op != 0 || r->split.disputed) && !r->fallback ? oc_greater(r->split.count, 1) : 0;
     ret->hint_bytes += r->split.bytes;
     ret->pending_writes = r->pending.count;
     ret->copying = r->layout != NULL && r->copied_generation != r->layout->generation;

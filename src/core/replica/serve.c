@@ -265,8 +265,7 @@ static bool may_have_lost_later(struct oc_replica *r, const struct oc_item *item
     bool unsure = own == NULL || (own->kind != OC_COPY_VALUE && own->stamp != item->stamp);
 
     oc_replica_lock(r);
-    bool lost = r->factor == 1 && (item->stamp < oc_split_stamp(r, item->key) ||
-                                   (unsure && item->stamp < r->apart_stamp));
+    bool lost = r->factor == 1 && unsure && item->stamp < r->apart_stamp;
 
     oc_replica_unlock(r);
     return lost;
@@ -281,7 +280,7 @@ static bool needs_fence(const struct oc_layout *l, const struct oc_item *item) {
     }
     oc_layout_plan(l, oc_fnv1a32(item->key), &plan);
     return (oc_plan_bit(&plan, l->self) & plan.owners) == 0 ||
-           l->members[l->self].presence == OC_PRESENCE_FILLING;
+           l->members[l->self].presence != OC_PRESENCE_READY || !l->all_up;
 }
 
 static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {

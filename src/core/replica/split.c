@@ -21,7 +21,7 @@ static bool is_full(const struct oc_replica *r) {
 static void free_log(struct oc_replica *r) {
     oc_index_free(OC_TAKE(r->split.log));
     r->split.count = r->split.bytes = r->split.turnover = 0;
-    r->split.spoiled = false;
+    r->split.spoiled = r->split.disputed = false;
 }
 
 bool oc_split_add(struct oc_replica *r, struct oc_span hint, uint64_t stamp) {
@@ -91,13 +91,9 @@ void oc_split_lose(struct oc_replica *r, struct oc_fellow *f) {
     }
 }
 
-uint64_t oc_split_stamp(struct oc_replica *r, struct oc_span key) {
-    struct oc_entry e;
-
-    return r->split.log != NULL &&
-                   oc_index_find(r->split.log, oc_hint_make(r, OC_HINT_KEY, key), &e)
-               ? e.version
-               : 0;
+void oc_split_reunite(struct oc_replica *r) {
+    r->drop_tentative = true;
+    r->split.disputed = r->split.log != NULL;
 }
 
 static void outdate_all(struct oc_replica *r, const struct oc_fellow *f, uint64_t stamp) {
@@ -173,7 +169,7 @@ bool oc_split_review(struct oc_replica *r, uint64_t now_ns) {
 }
 
 void oc_split_trim(struct oc_replica *r) {
-    if (r->split.logging || is_rejoining(r)) {
+    if (r->split.logging || is_rejoining(r) || (r->split.disputed && !is_full(r))) {
         return;
     }
     if (r->split.log != NULL) {

@@ -128,6 +128,7 @@ struct oc_replica {
         bool spoiled;      /* the log lacks a write */
         bool suspected;    /* in this run a member has timed out, or was removed without a drain */
         bool replayed;     /* since this node began to join again */
+        bool disputed;     /* the log is to be replayed once all members are up */
         uint32_t unlogged; /* members that are marked UNLOGGED */
         struct oc_index *log;
         uint64_t count, bytes, turnover; /* turnover: bytes, with replaced entries */
@@ -337,8 +338,8 @@ void oc_split_note(struct oc_replica *r, enum oc_hint_type type, struct oc_span 
                    uint64_t stamp);
 /* Memory only; an empty hint ends the log. Returns whether the entry is new. */
 bool oc_split_add(struct oc_replica *r, struct oc_span hint, uint64_t stamp);
-/* The stamp of the key's last logged write, or 0. */
-uint64_t oc_split_stamp(struct oc_replica *r, struct oc_span key);
+/* This node or another has met a member after each had the other as down. */
+void oc_split_reunite(struct oc_replica *r);
 /* The member may miss writes from now on. */
 void oc_split_lose(struct oc_replica *r, struct oc_fellow *f);
 /* This node is about to join the side of `f`, which has this many owners. */

@@ -289,7 +289,9 @@ void oc_table_merge(struct oc_replica *r, const struct oc_row *row, const struct
         merged.role = f->row.role;
         merged.split = f->row.split;
         f->served_alone = f->served_alone || row->served > f->row.served;
-        r->drop_tentative = r->drop_tentative || row->reunions > f->row.reunions;
+        if (row->reunions > f->row.reunions) {
+            oc_split_reunite(r);
+        }
         if (!oc_is_up(f)) {
             f->next_hello_ns = 0;
         }
