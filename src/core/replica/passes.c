@@ -365,6 +365,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     }
     if ((r->leftover_op != 0 ? !r->split.replayed : r->split.disputed && l->all_up) &&
         !must_keep_leftovers(r)) {
+        oc_split_survey(r);
         oc_index_cursor_reset(&r->jobs->split_cursor);
         return &replay;
     }

@@ -20,22 +20,29 @@ struct oc_side oc_own_side(struct oc_replica *r, const struct oc_fellow *other) 
     return side;
 }
 
+static enum oc_former former_of(const struct oc_fellow *f) {
+    if (f->row.split == OC_SPLIT_UNLOGGED) {
+        return oc_is_member(f) ? OC_FORMER_UNLOGGED : OC_FORMER_REMOVED;
+    }
+    return oc_is_member(f) ? OC_FORMER_WITNESS : OC_FORMER_NONE;
+}
+
 /* Only the row of `to` stays, and it sends us the others. Without any, the nodes that leave our
  * side would form a cluster of their own. */
 static void forget_table(struct oc_replica *r, struct oc_fellow *to, bool was_owner) {
     oc_fellows_each (f, r) {
-        bool lost =
-            was_owner && f->row.role == OC_ROLE_REMOVED && f->row.split == OC_SPLIT_UNLOGGED;
-
-        if (f == to && lost) {
+        if (f == r->self || f->row.birth == 0) {
+            continue;
+        }
+        f->forgotten_birth = f->row.birth;
+        f->former = was_owner ? former_of(f) : OC_FORMER_NONE;
+        if (f == to && f->former == OC_FORMER_REMOVED) {
             oc_split_meet(r, f);
         }
         if (f == to && !oc_is_member(f)) {
             oc_fellow_revive(r, f);
         }
-        if (f != to && f != r->self && f->row.birth != 0) {
-            f->forgotten_birth = f->row.birth;
-            f->forgotten_unlogged = lost;
+        if (f != to) {
             f->row = (struct oc_row){0};
             f->liveness = OC_PEER_DOWN;
         }

@@ -113,6 +113,21 @@ void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t ow
     }
 }
 
+void oc_split_survey(struct oc_replica *r) {
+    const struct oc_fellow *unlogged = NULL;
+    bool witness = false;
+
+    oc_fellows_each (f, r) {
+        if (f->row.birth == f->forgotten_birth && (oc_is_member(f) || oc_was_drained(&f->row))) {
+            unlogged = f->former == OC_FORMER_UNLOGGED ? f : unlogged;
+            witness = witness || f->former == OC_FORMER_WITNESS;
+        }
+    }
+    if (unlogged != NULL && !witness && is_rejoining(r)) {
+        outdate_all(r, unlogged, r->apart_stamp + 1);
+    }
+}
+
 void oc_split_meet(struct oc_replica *r, const struct oc_fellow *f) {
     if (is_rejoining(r)) {
         outdate_all(r, f, r->self->row.birth);
@@ -122,7 +137,7 @@ void oc_split_meet(struct oc_replica *r, const struct oc_fellow *f) {
 /* Whether each of us has the other's writes, or their hints. */
 static bool is_reunited(const struct oc_replica *r, const struct oc_fellow *f, uint64_t now_ns) {
     return oc_is_up(f) && f->hint_count == 0 && now_ns < f->lease_ends_ns &&
-           now_ns < atomic_load(&r->fresh_ns) && r->self->row.presence == OC_PRESENCE_READY;
+           now_ns < atomic_load(&r->fresh_ns);
 }
 
 static void give_up(struct oc_replica *r) {

@@ -18,6 +18,14 @@
 
 enum oc_liveness { OC_PEER_UNKNOWN_YET, OC_PEER_UP, OC_PEER_DOWN };
 
+/* Whether a member could know of our writes. */
+enum oc_former {
+    OC_FORMER_NONE,
+    OC_FORMER_WITNESS,
+    OC_FORMER_UNLOGGED,
+    OC_FORMER_REMOVED, /* and marked UNLOGGED */
+};
+
 /* A member, or a node of the gossip ring that has no row yet (row.birth is 0). */
 struct oc_fellow {
     struct oc_seat *seat;
@@ -47,7 +55,7 @@ struct oc_fellow {
     uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
     bool stranger;            /* its row is new in this run, and it has never been up */
     bool early;              /* it was an owner when we first heard of it, before split.suspected */
-    bool forgotten_unlogged; /* it was removed, and marked UNLOGGED */
+    enum oc_former former; /* when we last changed sides as an owner */
 
     /* Its last word: */
     uint64_t run, heard_clock, heard_view, flags;
@@ -344,6 +352,8 @@ void oc_split_reunite(struct oc_replica *r);
 void oc_split_lose(struct oc_replica *r, struct oc_fellow *f);
 /* This node is about to join the side of `f`, which has this many owners. */
 void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t owners);
+/* The same once all of that side is known, since nodes may have joined it. */
+void oc_split_survey(struct oc_replica *r);
 /* A member that we had removed and marked UNLOGGED is on that side. */
 void oc_split_meet(struct oc_replica *r, const struct oc_fellow *f);
 /* Updates the marks, and returns whether they have changed. Save them before oc_split_trim. */

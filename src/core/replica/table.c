@@ -250,7 +250,7 @@ static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const str
     if (row->role == OC_ROLE_JOINING) {
         oc_hints_pass_on(r, f);
     }
-    if (f->forgotten_unlogged && f->forgotten_birth == row->birth &&
+    if (f->former == OC_FORMER_REMOVED && f->forgotten_birth == row->birth &&
         (oc_is_member(f) || oc_was_drained(row))) {
         oc_split_meet(r, f);
     }
