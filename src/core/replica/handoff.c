@@ -96,7 +96,7 @@ static bool fill_deliver(struct oc_job *job) {
         if (item->op == OC_ITEM_HINTED && env->peek(env->ctx, item->key, &copy) &&
             copy.stamp >= item->stamp && copy.seq > distrust_seq &&
             (l->factor == 1 || copy.seq > oc_layout_since(l, oc_fnv1a32(item->key)))) {
-            item->kind = copy.kind;
+            item->kind = oc_kind_to_offer(job, item->key, &copy);
             t->len = copy.len;
         }
     }

@@ -49,6 +49,13 @@ bool oc_job_scan(struct oc_job *job) {
     return job->scan != NULL && env->scan_next(job->scan, OC_SLICE_ENTRIES, job->kind->visit, job);
 }
 
+enum oc_copy_kind oc_kind_to_offer(struct oc_job *job, struct oc_span key,
+                                   const struct oc_copy *copy) {
+    return copy->kind == OC_COPY_DELETED && oc_pending_hold(job->r, key, copy->stamp) != 0
+               ? OC_COPY_MISSING
+               : copy->kind;
+}
+
 static void step(struct oc_job *job) {
     oc_slice_clear(&job->slice);
     /* Most entries need nothing, so a slice may cover several steps of the scan. */
@@ -122,7 +129,7 @@ static void try_start(struct oc_replica_io *io, struct oc_job *job) {
 
 struct completion {
     struct oc_replica_write write;
-    uint64_t stamp; /* the greatest that was pending */
+    struct oc_overdue overdue;
 };
 
 static void complete_overdue(struct oc_replica_io *io);
@@ -135,10 +142,10 @@ static void on_completed(struct oc_replica_write *w, int code) {
 
     oc_replica_lock(r);
     if (code == 0) {
-        oc_pending_commit(r, w->item.key, c->stamp);
+        oc_pending_commit(r, w->item.key, c->overdue.last);
         r->stats.completed_writes++;
     }
-    oc_pending_release(r, w->item.key, 0);
+    (void)oc_pending_release(r, w->item.key, 0); /* no client waits for the result */
     oc_replica_unlock(r);
     free(c);
     r->jobs->completing--;
@@ -149,7 +156,6 @@ static bool complete_one(struct oc_replica_io *io) {
     struct oc_replica *r = io->replica;
     struct completion *c = calloc(1, sizeof *c);
     struct oc_copy copy;
-    uint64_t awaited = 0;
 
     if (c == NULL) {
         return false;
@@ -157,7 +163,7 @@ static bool complete_one(struct oc_replica_io *io) {
     struct oc_replica_write *w = &c->write;
 
     oc_replica_lock(r);
-    w->item.key = oc_pending_take_overdue(r, oc_replica_now_ns(r), &c->stamp, &awaited);
+    w->item.key = oc_pending_take_overdue(r, oc_replica_now_ns(r), &c->overdue);
     oc_replica_unlock(r);
     if (w->item.key.len == 0) {
         free(c);
@@ -167,9 +173,15 @@ static bool complete_one(struct oc_replica_io *io) {
     w->io = io;
     w->done = on_completed;
     if (!r->env.peek(r->env.ctx, w->item.key, &copy) || copy.kind == OC_COPY_MISSING ||
+        copy.stamp < c->overdue.first ||
         copy.seq <= oc_layout_since(oc_replica_layout(io), oc_fnv1a32(w->item.key))) {
         /* A read may still return the value, so older copies must go even without it. */
-        copy = (struct oc_copy){.stamp = awaited, .kind = OC_COPY_MISSING};
+        copy = (struct oc_copy){.stamp = c->overdue.awaited, .kind = OC_COPY_MISSING};
+    }
+    /* Its rival has not come, and would keep it pending until that rival's node returns. */
+    if (copy.stamp != 0 && oc_is_rival(c->overdue.last, copy.stamp) &&
+        c->overdue.last + OC_WRITE_TIME < oc_clock_peek(r)) {
+        copy = (struct oc_copy){.stamp = c->overdue.last, .kind = OC_COPY_MISSING};
     }
     if (copy.stamp == 0) {
         on_completed(w, 0);

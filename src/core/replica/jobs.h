@@ -50,6 +50,11 @@ struct oc_jobs {
 /* A `fill` that passes the next entries of the store to kind->visit. */
 bool oc_job_scan(struct oc_job *job);
 
+/* The kind with which an entry is offered. A delete counts at once where it arrives, unlike a
+ * pushed value, so it must be committed. */
+enum oc_copy_kind oc_kind_to_offer(struct oc_job *job, struct oc_span key,
+                                   const struct oc_copy *copy);
+
 /* With the lock: the next job of each sort, or NULL. They may set the job's fields. */
 const struct oc_job_kind *oc_choose_hint_job(struct oc_job *job);
 const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh);

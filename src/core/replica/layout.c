@@ -467,7 +467,8 @@ bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t se
 
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
                    size_t before_count,
-                   void (*update)(void *arg, const struct oc_plan *plan, struct oc_held_range *range),
+                   void (*update)(void *arg, const struct oc_plan *plan,
+                                  struct oc_held_range *range),
                    void *arg, struct oc_buf *out) {
     struct oc_held_range last = {0};
     size_t old = 0;

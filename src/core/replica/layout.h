@@ -141,7 +141,8 @@ bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t se
  * in `l` and one range in `before`, and may change it. OC_E_EXHAUSTED. */
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
                    size_t before_count,
-                   void (*update)(void *arg, const struct oc_plan *plan, struct oc_held_range *range),
+                   void (*update)(void *arg, const struct oc_plan *plan,
+                                  struct oc_held_range *range),
                    void *arg, struct oc_buf *out);
 
 #endif

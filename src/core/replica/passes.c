@@ -18,8 +18,11 @@ static bool plan_entry(const struct oc_job *job, struct oc_span key, const struc
 
 static void offer(struct oc_job *job, uint32_t member, enum oc_item_op op, struct oc_span key,
                   const struct oc_copy *copy) {
-    struct oc_item item = {
-        .op = op, .key = key, .stamp = copy->stamp, .kind = copy->kind, .from = job->r->key};
+    struct oc_item item = {.op = op,
+                           .key = key,
+                           .stamp = copy->stamp,
+                           .kind = oc_kind_to_offer(job, key, copy),
+                           .from = job->r->key};
     struct oc_task *t = oc_slice_add(&job->slice, member, &item);
 
     if (t != NULL) {
@@ -93,10 +96,10 @@ static bool needs_copy(const struct oc_layout *l, const struct oc_plan *plan, ui
         return m->presence == OC_PRESENCE_FILLING;
     }
     /* The majority may be writing without knowing of this future owner, and so without hints. */
-    bool current = l->too_few || oc_plan_quorum(l, plan, plan->up);
-
-    return ((plan->future & bit) != 0 && current) ||
-           (plan->primary == l->self && l->members[l->self].presence == OC_PRESENCE_STOPPING);
+    if ((plan->future & bit) != 0) {
+        return l->all_up || oc_plan_quorum(l, plan, plan->up);
+    }
+    return plan->primary == l->self && l->members[l->self].presence == OC_PRESENCE_STOPPING;
 }
 
 /* Entries that were read lately go in the first phase. An entry can change sides between the two,

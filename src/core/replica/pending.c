@@ -17,6 +17,8 @@ struct pending {
     uint64_t committed, awaited;
     uint64_t due_ns;
     unsigned drivers;
+    bool rivalled;  /* one of the writes is a rival of another */
+    bool contested; /* ... of one that we know by its hint */
     size_t len;
     uint8_t key[];
 };
@@ -41,6 +43,7 @@ static void requeue(struct oc_replica *r, struct pending *p) {
     if (p->drivers == 0 && p->committed >= p->stored) {
         remove_pending(r, p);
     } else if (p->drivers == 0) {
+        p->last = p->stored;
         p->due_ns = r->ticked_ns + OVERDUE_NS;
         oc_list_push_back(&r->pending_list, &p->link);
     }
@@ -65,9 +68,8 @@ int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, boo
         atomic_fetch_add(bucket(r, key), 1);
         atomic_fetch_add(&r->pending_total, 1);
     }
-    if (oc_is_rival(stamp, p->first) || oc_is_rival(stamp, p->last)) {
-        r->rival_stamp = oc_greater(r->rival_stamp, stamp);
-    }
+    p->rivalled = p->rivalled || oc_is_rival(stamp, p->first) || oc_is_rival(stamp, p->last) ||
+                  oc_is_rival(p->last, stamp);
     p->first = oc_lesser(p->first, stamp);
     p->last = oc_greater(p->last, stamp);
     p->stored = driven ? p->stored : oc_greater(p->stored, stamp);
@@ -80,18 +82,29 @@ void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp)
     struct pending *p = oc_map_find(&r->pending, key);
 
     if (p != NULL && stamp > p->committed) {
+        /* Reads may have found the write that the rival has overtaken. With a new layout they all
+         * start over. */
+        if (p->rivalled) {
+            r->layout_due = true;
+            atomic_store(&r->fresh_ns, 0);
+            r->env.wake(r->env.ctx);
+        }
+        p->rivalled = p->rivalled && stamp < p->last;
         p->committed = stamp;
         requeue(r, p);
     }
 }
 
-void oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+bool oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     struct pending *p = oc_map_find(&r->pending, key);
 
     OC_CHECK(p != NULL && p->drivers > 0);
+    bool contested = p->contested;
+
     p->stored = oc_greater(p->stored, stamp);
     p->drivers--;
     requeue(r, p);
+    return contested;
 }
 
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
@@ -117,6 +130,16 @@ uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stam
     return hold;
 }
 
+void oc_pending_contest(struct oc_replica *r, struct oc_span key) {
+    oc_replica_lock(r);
+    struct pending *p = oc_map_find(&r->pending, key);
+
+    if (p != NULL) {
+        p->contested = true;
+    }
+    oc_replica_unlock(r);
+}
+
 uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key) {
     const struct pending *p = oc_map_find(&r->pending, key);
 
@@ -137,9 +160,8 @@ bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp) 
 enum oc_verdict oc_replica_check_hold(struct oc_replica *r, uint64_t generation, struct oc_span key,
                                       uint64_t stamp) {
     bool committed = oc_pending_hold(r, key, stamp) == 0;
-    bool overtaken = stamp < atomic_load(&r->rival_stamp);
 
-    if ((overtaken || !oc_replica_is_current(r, generation)) && !OC_PLANT(REPLICA_HELD_READ)) {
+    if (!oc_replica_is_current(r, generation) && !OC_PLANT(REPLICA_HELD_READ)) {
         return OC_READ_RETRY;
     }
     return committed ? OC_READ_SERVE : OC_READ_ARRIVING;
@@ -163,8 +185,8 @@ uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uin
     return open ? stamp : 0;
 }
 
-struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp,
-                                       uint64_t *ret_awaited) {
+struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns,
+                                       struct oc_overdue *ret) {
     if (oc_list_empty(&r->pending_list)) {
         return OC_SPAN_EMPTY;
     }
@@ -175,8 +197,8 @@ struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, ui
     }
     p->drivers++;
     oc_list_remove(&p->link);
-    *ret_stamp = p->last;
-    *ret_awaited = p->awaited > p->committed ? p->awaited : 0;
+    *ret = (struct oc_overdue){oc_greater(p->first, p->committed + 1), p->last,
+                               p->awaited > p->committed ? p->awaited : 0};
     return oc_span(p->key, p->len);
 }
 

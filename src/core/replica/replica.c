@@ -6,7 +6,6 @@
 #include "core/replica/state.h"
 
 #define REMOVE_AFTER_MS 600000u
-#define WRITE_TIME      (UINT64_C(10000000) << 8) /* the longest, in the unit of stamps */
 #define PENDING_MAX     (1u << 19)
 
 /* Our row for this run, from the journal's or as a new member's. */
@@ -239,7 +238,9 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->role = (enum oc_role)row->role;
     ret->presence = (enum oc_presence_state)row->presence;
     /* The other side's older values are there until it has been told of ours. */
-    ret->hints += (r->leftover_op != 0 || r->split.disputed) && !r->fallback ? oc_greater(r->split.count, 1) : 0;
+    ret->hints += (r->leftover_op != 0 || r->split.disputed) && !r->fallback
+                      ? oc_greater(r->split.count, 1)
+                      : 0;
     ret->hint_bytes += r->split.bytes;
     ret->pending_writes = r->pending.count;
     ret->copying = r->layout != NULL && r->copied_generation != r->layout->generation;
@@ -356,15 +357,15 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
                                       uint64_t *ret_hold) {
     struct oc_replica *r = io->replica;
     struct oc_copy copy;
+    bool invalid = stamp != 0 && (seq <= route->since || seq <= route->plan.doubt_seq);
 
-    *ret_hold = 0;
+    *ret_hold = invalid ? 0 : oc_pending_hold(r, key, stamp); /* first; see oc_pending_commit */
     if (!oc_replica_is_current(r, route->generation)) {
         return OC_READ_RETRY;
     }
-    if (stamp != 0 && (seq <= route->since || seq <= route->plan.doubt_seq)) {
+    if (invalid) {
         return OC_READ_MISS;
     }
-    *ret_hold = oc_pending_hold(r, key, stamp);
     if (stamp != 0) {
         return *ret_hold == 0 || oc_pending_await(r, key, stamp) ? OC_READ_SERVE : OC_READ_RETRY;
     }
@@ -376,7 +377,7 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
     }
     /* A node that is READY may know a write by its hint while its coordinator is still at work. */
     bool settled = l->members[l->self].presence == OC_PRESENCE_READY &&
-                   (l->factor < 3 || copy.stamp + WRITE_TIME < oc_clock_peek(r));
+                   (l->factor < 3 || copy.stamp + OC_WRITE_TIME < oc_clock_peek(r));
 
     if (copy.kind == OC_COPY_DELETED || settled) {
         return OC_READ_MISS;

@@ -297,6 +297,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
     if (item->op == OC_ITEM_HINTED && have && oc_is_rival(own.stamp, item->stamp)) {
         ask->reply.number = oc_pending_hold(r, item->key, own.stamp);
+        oc_pending_contest(r, item->key);
     }
     if (item->op == OC_ITEM_OFFER &&
         (since == OC_NOT_HELD || (there && !have && own.stamp > item->stamp && is_outdating(r)))) {

@@ -13,6 +13,7 @@
 #define OC_CLAIMS          4096u
 #define OC_PURGE_KEEP_NS   (60 * OC_NS_PER_S)
 #define OC_DIGEST_BUCKETS  4096u
+#define OC_WRITE_TIME      (UINT64_C(10000000) << 8) /* the longest, in the unit of stamps */
 /* A copy that took longer is refused: the store's guard against late copies lasts 60 s. */
 #define OC_COPY_AGE_MAX_US UINT64_C(30000000)
 
@@ -54,7 +55,7 @@ struct oc_fellow {
     uint64_t doubt_seq;
     uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
     bool stranger;            /* its row is new in this run, and it has never been up */
-    bool early;              /* it was an owner when we first heard of it, before split.suspected */
+    bool early;            /* it was an owner when we first heard of it, before split.suspected */
     enum oc_former former; /* when we last changed sides as an owner */
 
     /* Its last word: */
@@ -94,7 +95,6 @@ struct oc_replica {
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
     _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
-    _Atomic uint64_t rival_stamp;                   /* of the last rival of any pending write */
     _Atomic bool closed;
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
@@ -374,8 +374,11 @@ void oc_journal_tick(struct oc_replica *r, uint64_t now_ns);
 /* `driven`: a write of this node works on it until oc_pending_release. OC_E_EXHAUSTED. */
 int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool driven);
 void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp);
-/* `stamp`: of the write, if it may have been stored; else 0. */
-void oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* `stamp`: of the write, if it may have been stored; else 0. Returns whether the key is contested.
+ */
+bool oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* A pending conditional write may have missed an acknowledged one. Takes the lock itself. */
+void oc_pending_contest(struct oc_replica *r, struct oc_span key);
 /* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
@@ -384,10 +387,13 @@ uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key);
 /* Notes that a read will return this value once it is committed. False: it is not pending, or not
  * yet known to be. Takes the lock itself. */
 bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp);
-/* The key of one that is overdue, now marked as driven; empty if there is none. *ret_awaited is the
- * greatest stamp that a read waits for, or 0. */
-struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns, uint64_t *ret_stamp,
-                                       uint64_t *ret_awaited);
+struct oc_overdue {
+    uint64_t first, last; /* the stamps in question */
+    uint64_t awaited;     /* the greatest that a read waits for, or 0 */
+};
+/* The key of one that is overdue, now marked as driven; empty if there is none. */
+struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns,
+                                       struct oc_overdue *ret);
 uint64_t oc_pending_oldest_stamp(const struct oc_replica *r); /* or UINT64_MAX */
 void oc_pending_free(struct oc_replica *r);
 

@@ -48,8 +48,8 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
     struct holding *h = arg;
     uint32_t bit = oc_plan_bit(plan, h->l->self);
     bool stands_in = (bit & (plan->owners | plan->future)) == 0;
-    bool dropped = range->tentative && h->r->drop_tentative && !stands_in &&
-                   !OC_PLANT(REPLICA_KEEP_GAINS);
+    bool dropped =
+        range->tentative && h->r->drop_tentative && !stands_in && !OC_PLANT(REPLICA_KEEP_GAINS);
 
     if (OC_PLANT(REPLICA_KEEP_LEFTOVERS)) {
         range->since = 0;
@@ -451,9 +451,10 @@ static void choose_fallback(struct oc_replica *r) {
 
 static void update_flags(struct oc_replica *r) {
     bool current = r->layout != NULL && !r->layout_due;
-    uint64_t flags = (current && r->copied_generation == r->layout->generation ? OC_HELLO_COPIED : 0) |
-                     (r->stats.hints == 0 ? OC_HELLO_QUIET : 0) |
-                     (current && r->layout->all_up && r->stop_by_ns == 0 ? OC_HELLO_ALL_UP : 0);
+    uint64_t flags =
+        (current && r->copied_generation == r->layout->generation ? OC_HELLO_COPIED : 0) |
+        (r->stats.hints == 0 ? OC_HELLO_QUIET : 0) |
+        (current && r->layout->all_up && r->stop_by_ns == 0 ? OC_HELLO_ALL_UP : 0);
 
     if ((flags & ~r->hello_flags) != 0) {
         oc_lease_greet_all(r);

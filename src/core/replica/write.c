@@ -58,8 +58,8 @@ static void finish(struct oc_replica_write *w, int code) {
         if (code == 0) {
             oc_pending_commit(r, w->item.key, w->item.stamp);
         }
-        if (w->tracked) {
-            oc_pending_release(r, w->item.key, w->item.stamp);
+        if (w->tracked && oc_pending_release(r, w->item.key, w->item.stamp)) {
+            w->contested = true;
         }
         oc_replica_unlock(r);
     }
@@ -374,7 +374,7 @@ static void give_up(struct oc_replica_write *w, uint64_t stored) {
     oc_replica_received(r, w->ticket);
     if (w->tracked) {
         oc_replica_lock(r);
-        oc_pending_release(r, w->item.key, stored);
+        (void)oc_pending_release(r, w->item.key, stored); /* it has failed anyway */
         oc_replica_unlock(r);
     }
 }

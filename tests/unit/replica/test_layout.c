@@ -142,12 +142,15 @@ static void a_join_needs_both_majorities(void **state) {
 
 static void hold_from_9(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
     (void)arg;
-    range->since = oc_plan_bit(plan, 0) == 0 ? OC_NOT_HELD : range->since == OC_NOT_HELD ? 9 : range->since;
+    range->since = oc_plan_bit(plan, 0) == 0     ? OC_NOT_HELD
+                   : range->since == OC_NOT_HELD ? 9
+                                                 : range->since;
 }
 
 /* At factor 2, a owns the hashes below 100 and those from 400 on. */
 static void held_ranges(void **state) {
-    static const struct oc_held_range before[] = {{0, 0, 3}, {20, 1, 3}, {50, 0, 4}, {250, 0, OC_NOT_HELD}, {450, 0, 3}};
+    static const struct oc_held_range before[] = {
+        {0, 0, 3}, {20, 1, 3}, {50, 0, 4}, {250, 0, OC_NOT_HELD}, {450, 0, 3}};
     static const struct oc_held_range after[] = {
         {0, 0, 3}, {20, 1, 3}, {50, 0, 4}, {100, 0, OC_NOT_HELD}, {400, 0, 9}, {450, 0, 3}};
     struct oc_layout *l = make(2, "RRRRR", "");
