@@ -82,33 +82,6 @@ static int record(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint
     return rc != 0 ? rc : oc_journal_append(r, &rec);
 }
 
-struct passing {
-    struct oc_replica *r;
-    struct oc_fellow *to;
-};
-
-static int pass_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
-    const struct passing *p = arg;
-    struct oc_entry had;
-
-    if (hint.p[0] == OC_HINT_KEY) {
-        return 1;
-    }
-    if (p->to->hints != NULL && oc_index_find(p->to->hints, hint, &had) &&
-        had.version >= e->version) {
-        return 0;
-    }
-    return !OC_COUNT(record(p->r, p->to, hint, e->version, oc_clock_read(p->r)) == 0);
-}
-
-void oc_hints_pass_on(struct oc_replica *r, struct oc_fellow *to) {
-    oc_fellows_each (f, r) {
-        if (f != to && f->hints != NULL) {
-            oc_index_walk(f->hints, OC_SPAN_EMPTY, false, pass_hint, &(struct passing){r, to});
-        }
-    }
-}
-
 /* The member with the most hints gets a single one instead, which invalidates all it has. */
 static int overflow(struct oc_replica *r, uint64_t now) {
     static const uint8_t dirty = OC_HINT_DIRTY;
@@ -122,13 +95,6 @@ static int overflow(struct oc_replica *r, uint64_t now) {
                  most->seat->id);
     int rc = record(r, most, oc_span(&dirty, 1), now, now);
 
-    /* A member that is joining may have copies from it, and would not get its markers. */
-    oc_fellows_each (f, r) {
-        if (rc == 0 && f != most && f != r->self && oc_is_member(f) &&
-            f->row.role == OC_ROLE_JOINING && !oc_is_up(f)) {
-            rc = record(r, f, oc_span(&dirty, 1), now, now);
-        }
-    }
     /* It must still refuse the writes that recent purges have overtaken. */
     oc_list_each (it, &r->purges) {
         const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);

@@ -93,7 +93,7 @@ void oc_split_lose(struct oc_replica *r, struct oc_fellow *f) {
 
 void oc_split_reunite(struct oc_replica *r) {
     r->drop_tentative = true;
-    r->split.disputed = r->split.log != NULL;
+    r->split.disputed = r->split.log != NULL && !OC_PLANT(REPLICA_NO_REPLAY);
 }
 
 static void outdate_all(struct oc_replica *r, const struct oc_fellow *f, uint64_t stamp) {

@@ -328,8 +328,6 @@ uint64_t oc_hints_record(struct oc_replica *r, struct oc_span members, enum oc_h
 int oc_hints_add(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint, uint64_t stamp);
 void oc_hints_delivered(struct oc_replica *r, struct oc_fellow *f, struct oc_span hint,
                         uint64_t stamp);
-/* A new member can get copies from one that has missed a purge, so it must hear of it too. */
-void oc_hints_pass_on(struct oc_replica *r, struct oc_fellow *to);
 void oc_hints_clear(struct oc_replica *r, struct oc_fellow *f);
 void oc_hints_free(struct oc_replica *r, struct oc_fellow *f); /* memory only */
 /* Whether it has been told of all our hints for it. */

@@ -247,9 +247,6 @@ static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const str
     if (was_member || f->forgotten_birth != row->birth) {
         oc_hints_clear(r, f); /* it has no older values, and may have had newer ones */
     }
-    if (row->role == OC_ROLE_JOINING) {
-        oc_hints_pass_on(r, f);
-    }
     if (f->former == OC_FORMER_REMOVED && f->forgotten_birth == row->birth &&
         (oc_is_member(f) || oc_was_drained(row))) {
         oc_split_meet(r, f);
