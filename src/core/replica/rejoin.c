@@ -24,7 +24,8 @@ static enum oc_former former_of(const struct oc_fellow *f) {
     if (f->row.split == OC_SPLIT_UNLOGGED) {
         return oc_is_member(f) ? OC_FORMER_UNLOGGED : OC_FORMER_REMOVED;
     }
-    return oc_is_member(f) ? OC_FORMER_WITNESS : OC_FORMER_NONE;
+    return oc_is_member(f) && !f->stranger && f->row.role != OC_ROLE_JOINING ? OC_FORMER_WITNESS
+                                                                             : OC_FORMER_NONE;
 }
 
 /* Only the row of `to` stays, and it sends us the others. Without any, the nodes that leave our
