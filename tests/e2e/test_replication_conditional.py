@@ -1,6 +1,7 @@
 """Conditional writes and TTL changes while nodes stop, crash, pause and join."""
 
 import concurrent.futures
+import resource
 import signal
 import threading
 import time
@@ -8,6 +9,7 @@ import time
 import pytest
 from cluster import LONG_LEASE
 from harness import pattern, wait_for
+from test_absence import owners
 from test_replication import replicas  # noqa: F401 (a fixture)
 from writes import Code, Counters, Writer, code_of, is_steady
 
@@ -105,3 +107,23 @@ def test_a_ttl_change_reaches_every_replica(replicas):  # noqa: F811
         for key, data in values.items():
             assert w.get(key) == (data, versions[key])
             assert (w.stat(key).expires_at_seconds, w.stat(key).content_type) == (at, "a/b")
+
+
+def test_a_conditional_put_that_the_store_refuses_does_not_block_lists(replicas):  # noqa: F811
+    """The stored values are of another primary, which is down."""
+    a, b = replicas(2, 2, *LONG_LEASE).nodes
+    settle([a, b])
+    key = next(k for k, owner in owners(a).items() if owner == b.node_id)
+    with Writer(a) as w:
+        version = w.put(key, b"old")
+        wait_for(lambda: a.metrics()["ocache_replication_pending_writes"] == 0, 60, "the commit")
+        b.kill()
+        wait_for(lambda: down(a) == 1, 60, "the failover")
+        wait_for(lambda: code_of(w.put, "other", b"x") == Code.OK, 60, "writes")
+        limits = resource.prlimit(a.process.pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(a.process.pid, resource.RLIMIT_FSIZE, (1, limits[1]))
+        assert code_of(w.put, key, b"new" * 5000, {"version": version}) == Code.RESOURCE_EXHAUSTED
+        resource.prlimit(a.process.pid, resource.RLIMIT_FSIZE, limits)
+        wait_for(lambda: a.metrics()["ocache_replication_pending_writes"] == 0, 60, "the end of the write")
+        assert w.get(key) == (b"old", version)
+        assert key in w.client.list_all()
