@@ -124,6 +124,6 @@ def test_a_conditional_put_that_the_store_refuses_does_not_block_lists(replicas)
         resource.prlimit(a.process.pid, resource.RLIMIT_FSIZE, (1, limits[1]))
         assert code_of(w.put, key, b"new" * 5000, {"version": version}) == Code.RESOURCE_EXHAUSTED
         resource.prlimit(a.process.pid, resource.RLIMIT_FSIZE, limits)
-        wait_for(lambda: a.metrics()["ocache_replication_pending_writes"] == 0, 60, "the end of the write")
+        wait_for(lambda: a.metrics()["ocache_replication_pending_writes"] == 0, 60, "its end")
         assert w.get(key) == (b"old", version)
         assert key in w.client.list_all()
