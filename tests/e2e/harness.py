@@ -264,6 +264,15 @@ class Node:
 
     def signal(self, number=signal.SIGTERM):
         self.process.send_signal(number)
+        if number == signal.SIGSTOP:  # the other threads run on until one of them gets a CPU and takes the signal
+            wait_for(self.is_stopped, 60, "every thread to stop")
+
+    def is_stopped(self):
+        states = set()
+        for stat in pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/stat"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
+                states.add(stat.read_text().rpartition(") ")[2][0])
+        return states == {"T"}
 
     def wait(self, timeout_s=90.0):
         code = self.process.wait(timeout_s)

@@ -178,9 +178,15 @@ def test_a_value_without_a_key_or_too_much_of_it_is_refused(ring):
     wait_for(lambda: not any(map(via.metrics().get, held)), 30, "the cancelled put to end")
     # Half of -buffer-memory is for all together: a fifth that holds 31 MiB finds no room.
     with Peer(via.grpc_port) as p:
-        for stream in range(1, 11, 2):
+        def begin(stream):
             p.call(stream, "/cache.CacheService/PutObject", raw=b"", end=False)
-            p.upload(stream, grpc_message(b"\x1a" + varint(31 << 20) + bytes(31 << 20), length=32 << 20))
+            p.upload(stream, grpc_message(b"\x1a" + varint(31 << 20), length=32 << 20))
+        for stream in (1, 3, 5, 7):
+            begin(stream)
+        for stream in (1, 3, 5, 7) * 124:  # in turns: while buffers are short, a call that is idle for 5 s is ended
+            p.upload(stream, bytes(256 << 10))
+        begin(9)
+        p.upload(9, bytes(31 << 20))
         assert p.answer(9).status == grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]
         assert "forwarding buffers are full" in p.answers[9].message
         m = via.metrics()
@@ -598,16 +604,6 @@ def test_killed_in_the_middle_of_a_stream(new_ring):
         assert c.get(other, timeout=SOON) == b"other"
 
 
-def is_stopped(node):
-    """Whether the signal has reached each thread."""
-    tasks = f"/proc/{node.process.pid}/task"
-    states = []
-    for task in os.listdir(tasks):
-        with open(f"{tasks}/{task}/stat") as f:
-            states.append(f.read().rpartition(") ")[2][0])
-    return set(states) == {"T"}
-
-
 def test_stopped_node_ends_in_time_and_disturbs_nobody(new_ring):
     ring = new_ring
     owner = ring.nodes[1]
@@ -617,7 +613,6 @@ def test_stopped_node_ends_in_time_and_disturbs_nobody(new_ring):
         c.put(other, b"other")
         owner.signal(signal.SIGSTOP)
         try:
-            wait_for(lambda: is_stopped(owner), 30, "the owner to stand still")
             waiting = c.stub.PutObject.future(
                 stubs().cache_pb2.PutRequest(key=key, data=b"y"), timeout=60)
             assert error_of(lambda: c.get(key, timeout=1))[0] == grpc.StatusCode.DEADLINE_EXCEEDED
