@@ -6,6 +6,7 @@ import random
 import socket
 
 from harness import Node, http_get, stubs, wait_for
+from writes import is_steady
 
 
 _claims = []
@@ -97,6 +98,14 @@ def all_see(members, timeout_s=60.0, **counts):
         wait_for(lambda m=m: m.sees(**counts), timeout_s, f"{m.node_id} sees {counts}, not {m.nodes()}")
 
 
+def all_joined(members):
+    """A node is ACTIVE before it owns its keys. After this, they lie where the ring says. The factor is 0 without replication."""
+    all_see(members, active=len(members))
+    for m in members:
+        wait_for(lambda m=m: m.ready() and (m.metrics()["ocache_replication_factor"] == 0 or is_steady(m, len(members))),
+                 120, f"{m.node_id} to see the end of all joins")
+
+
 def stop_all(members):
     """All at once; each must end in order."""
     for m in members:
@@ -106,7 +115,7 @@ def stop_all(members):
 
 
 def seen_by_all(tmp_path, *always):
-    """The body of a fixture: make(count, *options) -> started nodes that all see each other; `always` are options too."""
+    """The body of a fixture: make(count, *options) -> started nodes that have all joined; `always` are options too."""
     made = []
 
     def make(count, *args):
@@ -116,7 +125,7 @@ def seen_by_all(tmp_path, *always):
         made.extend(nodes)
         for n in nodes:
             n.start()
-        all_see(nodes, active=count)
+        all_joined(nodes)
         return nodes
     yield make
     for n in made:

@@ -37,8 +37,9 @@ def comes_back(node, *others):
     node.start()
     all_see([node, *others], active=1 + len(others))
     for n in others:
-        wait_for(lambda n=n: f"127.0.0.1:{node.grpc_port}" in [o.listen_address for o in n.topology().nodes], 60,
-                 "the new port")
+        # After a crash, the ACTIVE entry that `n` has may be the old one, and the next may say JOINING.
+        wait_for(lambda n=n: (f"127.0.0.1:{node.grpc_port}", 0) in [(o.listen_address, o.status) for o in n.topology().nodes],
+                 60, "ACTIVE at the new port")
 
 
 def put_all(node, keys, value):

@@ -8,7 +8,7 @@ import signal
 
 import grpc
 import pytest
-from cluster import Member, all_see, free_ports
+from cluster import Member, all_joined, all_see, free_ports
 from gossip_keys import key as gossip_key
 from gossip_keys import write_keys
 from harness import Node, error_of, http_get, private_mounts, stubs, wait_for
@@ -104,7 +104,7 @@ def test_the_client_library_does_not_read_from_a_stranger_at_a_members_address(t
     two = keep(
         Member(tmp_path / "two", "two", second, [first], "-listen-addr", f"127.0.0.1:{port}")
     ).start()
-    all_see([one, two], active=2)
+    all_joined([one, two])
     put_all(one, b"ours")
     with library(f"127.0.0.1:{one.grpc_port}") as lib:
         key = next(k for k in KEYS if lib.address_for(k) == f"127.0.0.1:{port}")
@@ -124,7 +124,7 @@ def started(tmp_path, keep, count, *args):
         keep(Member(tmp_path / f"n{i}", f"node{i}", port, ports[:1] if i else [], *args)).start()
         for i, port in enumerate(ports)
     ]
-    all_see(nodes, active=count)
+    all_joined(nodes)
     return nodes
 
 
@@ -172,7 +172,7 @@ def test_neighbouring_label_modes_form_one_cluster(tmp_path, keep, transport, en
             ]
         )
     for pair in pairs:
-        all_see(pair, active=2)
+        all_joined(pair)
         put_all(pair[0], b"ours")
         assert answers(pair[1]) == {b"ours"}
         assert all(
@@ -235,7 +235,7 @@ def test_a_clock_step_is_reported_and_moves_no_keys(tmp_path, keep):
     [one] = started(tmp_path, keep, 1)
     two = keep(Member(tmp_path / "two", "two", free_ports(1)[0], [one.gossip]))
     two.env = clock.env
-    all_see([one, two.start()], active=2)
+    all_joined([one, two.start()])
     for step, words in ((900, "ahead of"), (-900, "")):
         clock.step(step)
         wait_for(

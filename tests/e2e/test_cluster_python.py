@@ -9,7 +9,6 @@ import pytest
 from cluster import LONGEST_LEASE, seen_by_all
 from harness import ROOT, wait_for
 from ring import fnv1a32
-from writes import is_steady
 
 sys.path.append(os.path.join(ROOT, "python"))
 
@@ -47,7 +46,6 @@ def forwarded(nodes):
 
 def test_calls_go_to_the_owner(cluster):
     nodes = cluster(3, *LONGEST_LEASE)
-    wait_for(lambda: all(is_steady(n, 3) for n in nodes), 90, "all nodes to join")
     with connect(nodes[0]) as cache:
         for key, value in VALUES.items():
             cache.put_file(key, io.BytesIO(value), if_absent=True)

@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from cli import Cli
-from cluster import LONG_LEASE, Member, all_see, free_ports, stop_all
+from cluster import LONG_LEASE, Member, all_joined, all_see, free_ports, stop_all
 from harness import Client, error_of, http_get, run, wait_for
 from libocache import library
 
@@ -90,7 +90,7 @@ def trio(tmp_path_factory):
         one = c.add([])
         two = c.add([one])
         c.add([two])
-        all_see(c.nodes, active=3)
+        all_joined(c.nodes)
         wait_for(lambda: len({n.epoch() for n in c.nodes}) == 1, 30, "one epoch")
         yield c.nodes
         stop_all(c.nodes)
@@ -346,7 +346,7 @@ def test_C4_C22_C23_C25_adding_a_node(cluster, client_of):
     one = cluster.add([])
     two, three = cluster.add([one]), cluster.add([one])
     old = [one, two, three]
-    all_see(old, active=3)
+    all_joined(old)
     wait_for(lambda: len({n.epoch() for n in old}) == 1, 30, "one epoch")
     before, epoch = owners(one.topology()), one.epoch()
     batch = KEYS[:300]

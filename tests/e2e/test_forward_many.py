@@ -9,7 +9,7 @@ import grpc
 import pytest
 from cli import Cli, PyServer
 from cluster import seen_by_all
-from harness import Client, error_of, http_get, pattern, stubs
+from harness import Client, error_of, http_get, pattern, stubs, wait_for
 from resp import Conn
 from ring import Ring
 from writes import Code, Writer
@@ -92,7 +92,10 @@ def test_values_that_a_join_left_behind_are_not_listed(ring):
         for k in keys:
             c.put(k, b"old")
         ring.states["n1"] = "ACTIVE"
-        ring.publish()
+        epoch = ring.publish()
+        # A worker may read a request from an open connection before it takes the new ring.
+        request = c.pb.GetTopologyRequest()
+        wait_for(lambda: c.stub.GetTopology(request).topology.epoch == epoch, 60, "the new ring")
         keys.sort()
         moved = [k for k in keys if ring.owner(k) is ring.nodes[1]]
         for k in moved[:40]:

@@ -10,7 +10,7 @@ import zlib
 
 import pytest
 
-from cluster import Member, all_see, free_ports
+from cluster import Member, all_joined, free_ports
 from harness import wait_for
 
 VSN = bytes((1, 5, 2, 0, 0, 0))
@@ -88,7 +88,7 @@ def cluster(request, tmp_path):
     try:
         for n in nodes:
             n.start(wait_ready=False)
-        all_see(nodes, active=2)
+        all_joined(nodes)
         yield nodes, peer
         for n in nodes:
             assert n.process.poll() is None, n.log()

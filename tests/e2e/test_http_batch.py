@@ -5,12 +5,11 @@ import json
 
 import pytest
 from cluster import LONGEST_LEASE
-from harness import CHUNK, pattern, wait_for
+from harness import CHUNK, pattern
 from test_http_api import PROTOCOLS, unary_error
 from test_http_objects import Objects
 from test_replication import replicas  # noqa: F401 (a fixture)
 from test_scopes import token_file
-from writes import is_steady
 
 
 def batch(api, action, body):
@@ -75,7 +74,6 @@ def test_on_one_node(new_node, version):
 @pytest.mark.cluster
 def test_through_a_cluster(replicas):  # noqa: F811
     nodes = replicas(3, 2, *LONGEST_LEASE).nodes
-    wait_for(lambda: all(is_steady(n, 3) for n in nodes), 60, "all nodes to join")
     check_round_trip(Objects(nodes[0], nodes[0].http_port, "1.1"))
 
 

@@ -6,10 +6,9 @@ import time
 import browser
 import pytest
 from cluster import LONGEST_LEASE
-from harness import CHUNK, pattern, wait_for
+from harness import CHUNK, pattern
 from test_http_api import PROTOCOLS, Api, unary_error
 from test_replication import replicas  # noqa: F401 (a fixture)
-from writes import is_steady
 
 
 class Objects(Api):
@@ -193,7 +192,6 @@ def test_conditional_writes(api, name):
 @pytest.mark.cluster
 def test_a_body_waits_while_another_node_is_asked_about_its_condition(replicas, version):  # noqa: F811
     nodes = replicas(2, 1, *LONGEST_LEASE).nodes
-    wait_for(lambda: all(is_steady(n, 2) for n in nodes), 60, "both nodes to join")
     for node in nodes:  # one of them does not own the key
         api = Objects(node, node.http_port, version)
         for value in (b"", b"small", pattern(3_000_000)):

@@ -1,6 +1,7 @@
 """No metric stands still: a cluster under a workload of all calls, in which a node dies, moves each series but for those listed
 here with a reason."""
 
+import http.client
 import re
 import threading
 
@@ -99,7 +100,7 @@ def test_every_series_moves(cluster):
         while not over.wait(0.1):
             try:
                 page = node.metrics()
-            except OSError:
+            except (OSError, http.client.HTTPException):
                 continue  # it is down
             for series, value in page.items():
                 if "_bucket{" not in series and series not in moved:

@@ -5,7 +5,7 @@ import signal
 
 import grpc
 import pytest
-from cluster import Member, all_see, free_ports
+from cluster import Member, all_joined, free_ports
 from harness import error_of, pattern, stubs, wait_for
 
 # Longer than any stall of a busy machine. A killed node is noticed at the next hello all the same.
@@ -77,7 +77,7 @@ def replicas(tmp_path):
         made.append(Replicas(tmp_path, factor, *args))
         for _ in range(count):
             made[0].add()
-        all_see(made[0].nodes, active=count)
+        all_joined(made[0].nodes)
         return made[0]
 
     yield make

@@ -9,7 +9,7 @@ import urllib.request
 
 import pytest
 
-from cluster import Member, all_see, free_ports
+from cluster import Member, all_joined, all_see, free_ports
 from harness import ROOT, http_get, wait_for
 from ring import Ring
 
@@ -87,7 +87,7 @@ def test_three_nodes_one_of_them_with_markup_for_a_name(tmp_path):
     try:
         for n in nodes:
             n.start()
-        all_see(nodes, active=3)
+        all_joined(nodes)
         # What it shows of the ring may be a second old.
         wait_for(lambda: all(int(data(n)["cluster"].get("epoch", "0"), 16) & ((1 << 53) - 1) == n.epoch()
                              for n in nodes) and len({n.epoch() for n in nodes}) == 1, 30, "one epoch")
