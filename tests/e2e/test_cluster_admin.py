@@ -12,6 +12,8 @@ import pytest
 from cli import Cli, clean_env
 from cluster import Member, all_see, free_ports, seen_by_all, stop_all
 from harness import Client, error_of, stubs, wait_for
+from test_gossip_hostile import Peer
+from test_gossip_ring_lies import LEAVING, entry, now
 
 ARGS = ("-heartbeat-timeout", "3s", "-lease-duration", "3s", "-tokens", "32", "-workers", "1")
 
@@ -74,6 +76,11 @@ def test_a_node_is_not_isolated_once_all_others_are_forgotten(members):
     stop(two)
     wait_for(lambda: one.readiness() == isolated, 60, "isolation")
     forget(three)
+    assert one.readiness() == isolated
+    with contextlib.closing(Peer("tcp", one)) as peer:  # a node that is in the ring and never was a replica
+        peer.packet(entry("ghost", now(), LEAVING))
+        wait_for(lambda: one.nodes()["total"] == 2, 60, "its entry")
+    wait_for(lambda: cli_of(one)("cluster", "forget", "ghost").returncode == 0, 60, "forget")
     assert one.readiness() == isolated
     forget(two)
     wait_for(lambda: one.readiness() == ready, 30, "the end of the isolation")

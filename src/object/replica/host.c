@@ -381,13 +381,14 @@ bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *r
     struct oc_replica *machine = oc_svc_replica(s);
     struct oc_layout *l = machine != NULL ? oc_replica_layout_ref(machine) : NULL;
 
-    *ret_more = l != NULL && l->count > 2;
+    *ret_more = false;
     if (l == NULL) {
         return false;
     }
     uint32_t member = oc_layout_find(l, oc_seat_key(id));
     bool down = !l->fallback && member != OC_NO_MEMBER && !l->members[member].up;
 
+    *ret_more = l->count > (member != OC_NO_MEMBER ? 2u : 1u);
     oc_ref_put(&l->ref);
     return down;
 }
