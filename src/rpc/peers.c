@@ -521,6 +521,12 @@ struct oc_span oc_peer_call_header(const struct oc_peer_call *pc, const char *na
     return pc->call == NULL ? OC_SPAN_EMPTY : oc_client_call_header(pc->call, name);
 }
 
+bool oc_peer_call_unstarted(const struct oc_peer_call *pc) {
+    /* Without a call it is between two attempts, and only an unprocessed one is repeated. */
+    return pc->call == NULL || oc_client_call_unprocessed(pc->call) ||
+           oc_peer_call_header(pc, "x-not-started").len > 0;
+}
+
 void oc_peer_call_patient(struct oc_peer_call *pc, bool patient) {
     if (pc->patient && !patient) {
         pc->progress_ns = now_ns(pc->peer->peers);

@@ -188,6 +188,8 @@ bool oc_peer_call_send(struct oc_peer_call *pc, const struct oc_slice *slices, s
 void oc_peer_call_half_close(struct oc_peer_call *pc);
 void oc_peer_call_consumed(struct oc_peer_call *pc, size_t n);
 struct oc_span oc_peer_call_header(const struct oc_peer_call *pc, const char *name);
+/* For `closed`: the peer has certainly done nothing of this call. */
+bool oc_peer_call_unstarted(const struct oc_peer_call *pc);
 /* It is not the peer that we wait for: it may be silent. */
 void oc_peer_call_patient(struct oc_peer_call *pc, bool patient);
 

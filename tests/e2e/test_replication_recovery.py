@@ -3,16 +3,21 @@
 A stall may make a node look down, so the tests wait for results and retry failed requests."""
 
 import concurrent.futures
+import contextlib
 import os
+import select
 import shutil
 import signal
+import socket
+import socketserver
 import subprocess
+import threading
 
 import grpc
 import pytest
 from cli import Cli
 from cluster import LONGEST_LEASE, all_see, free_ports
-from harness import http_get, pattern, stubs, wait_for
+from harness import http_get, pattern, raw_connection, stubs, wait_for
 from history import close_all, replicas, start_together, wait_for_verdicts
 from netns import Inhabitant, Network, in_namespace
 from test_absence import owners
@@ -211,6 +216,57 @@ def test_writes_do_not_wait_for_a_primary_that_is_declared_down(cluster):
         puts = [c.stub.PutObject.future(c.pb.PutRequest(key=key), timeout=60) for key in KEYS]
         errors = {put.details() for put in puts if put.exception()}
     assert not errors or "the key's primary is down; the write may still take effect" in errors
+
+
+@contextlib.contextmanager
+def holding_proxy(port, marker):
+    """Yields its port and two events. Bytes with `marker` set the first and wait for the second."""
+    held, released = threading.Event(), threading.Event()
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            near = self.request
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)) as far:
+                while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 16):
+                    if marker in data:
+                        held.set()
+                        released.wait(120)
+                    (far if source is near else near).sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield server.server_address[1], held, released
+        finally:
+            released.set()
+            server.shutdown()
+
+
+def test_a_write_that_arrives_after_its_primary_has_stopped_goes_to_the_next(cluster):
+    a, b = cluster(2, 1, *LONGEST_LEASE, "-drain-timeout", "60s")
+    with holding_proxy(b.port, b"late" * 4) as (port, held, released):
+        b.args += ["-advertise-addr", f"127.0.0.1:{port}"]
+        settled(start([a, b]))
+        key = next(key for key, owner in owners(a).items() if owner == b.node_id)
+        with a.client() as c, raw_connection(b.http_port) as upload:
+            # This request keeps the node from exiting.
+            upload.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n1")
+            wait_for(lambda: b.metrics()["ocache_streams_active"] > 0, 60, "the upload")
+            put = c.stub.PutObject.future(c.pb.PutRequest(key=key, data=b"late" * 9), timeout=60)
+            assert held.wait(60)
+            b.signal()
+
+            def refuses():
+                try:
+                    return http_get(b.url("/v1/cache"))[0] == 503
+                except OSError:
+                    return True
+
+            wait_for(refuses, 60, "the node to refuse calls")
+            released.set()
+            assert put.result().success
+            assert c.get(key) == b"late" * 9
 
 
 def test_a_list_waits_for_the_commit_of_what_it_shows(cluster):

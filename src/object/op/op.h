@@ -162,6 +162,7 @@ struct oc_op_result {
     int code;            /* 0 or OC_E_…; a miss is OC_E_NOT_FOUND */
     struct oc_span text; /* for the client */
     bool declined;       /* the failure is a peer's response with success = false */
+    bool unstarted;      /* a forwarded write that its node has not begun */
     uint64_t version;    /* of what was written; 0: nothing was, or it is not known */
     uint64_t deleted;    /* delete_prefix */
 };

@@ -106,6 +106,7 @@ static void answer(void *user, struct oc_span message) {
 
 static void closed(void *user, int code, struct oc_span text) {
     struct put *op = (struct put *)user;
+    bool unstarted = code == OC_E_UNAVAILABLE && oc_peer_call_unstarted(op->pc);
 
     op->pc = NULL;
     if (code == 0 && !op->succeeded) {
@@ -116,7 +117,8 @@ static void closed(void *user, int code, struct oc_span text) {
         text = OC_SPAN_LIT("the key's owner is a Go node or runs an earlier release: it has no "
                            "conditional writes, TTL changes or expiry other than a TTL");
     }
-    end(op, &(struct oc_op_result){.code = code, .text = text, .version = op->version});
+    end(op, &(struct oc_op_result){
+                .code = code, .text = text, .unstarted = unstarted, .version = op->version});
 }
 
 static void writable(void *user) {

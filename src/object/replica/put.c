@@ -9,6 +9,7 @@
 #include "object/op/rewrite.h"
 #include "object/replica/request.h"
 
+#define FAILOVER_MS 2000u
 #define SHORT_VALUE 384u
 #define SPILL_MAX   ((size_t)16 << 20) /* what a caller may send after it was asked to wait */
 
@@ -72,6 +73,12 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     }
     if (p->state == PUT_STAMPED) {
         oc_replica_abandon(&p->write);
+    }
+    /* The primary may have stopped while the write was on its way. */
+    if (result->unstarted && inner->by_layout && !p->large && p->rq.caller->hops == 0 &&
+        oc_request_wait(&p->rq, FAILOVER_MS)) {
+        p->state = PUT_COLLECTING;
+        return;
     }
     oc_request_end(&p->rq, result);
 }
