@@ -189,8 +189,11 @@ def test_a_node_that_stood_still_for_longer_than_the_timeout_was_away(members):
     put_all(one, KEYS, b"old")
     mine = [k for k, owner in owners(one).items() if owner == "node3"]
     three.signal(signal.SIGSTOP)
+    stopped = int(time.time())
     try:
         wait_for(lambda: one.sees(active=2, down=1), 60, "node3 is silent")
+        # Node1 may have missed the last heartbeats, and so be early. The ring counts whole seconds.
+        wait_for(lambda: int(time.time()) - stopped > 3, 60, "a pause longer than the timeout")
         put_all(one, mine, b"new")
     finally:
         three.signal(signal.SIGCONT)
