@@ -592,7 +592,10 @@ struct oc_walk {
     int (*record)(void *arg, uint64_t offset, const struct oc_record *r);
     /* Nothing readable in the range. May be NULL. */
     void (*bad)(void *arg, uint64_t offset, uint64_t bytes);
+    /* The keys of the next records, up to OC_WALK_AHEAD, for prefetching. May be NULL. */
+    void (*ahead)(void *arg, const struct oc_span *keys, size_t count);
 };
+#define OC_WALK_AHEAD        16u
 #define OC_WALK_BUFFER_BYTES ((UINT32_C(2) << 20) + OC_REC_TOTAL_MAX)
 /* All records of [offset, end) in order. `buffer` has OC_WALK_BUFFER_BYTES. What the device cannot
  * read is bad and makes the log suspect. BLOCKS. */

@@ -22,6 +22,7 @@ struct walker {
     size_t window_len;
     unsigned io_failures;
     struct oc_seg_scan scan;
+    uint64_t ahead_at; /* where the last look ahead ended */
     const struct oc_walk *cb;
 };
 
@@ -62,11 +63,29 @@ static void read_window(struct walker *w, uint64_t offset) {
     oc_n_add(&w->log->n.bytes_done, (uint64_t)n);
 }
 
+/* Uses a copy of the scan, so the walk is the same with and without it. */
+static void look_ahead(struct walker *w, struct oc_span window) {
+    struct oc_seg_scan scan = w->scan;
+    struct oc_seg_scan_item item;
+    struct oc_span keys[OC_WALK_AHEAD];
+    size_t count = 0;
+
+    while (count < OC_WALK_AHEAD &&
+           oc_seg_scan_next(&scan, w->window_at, window, &item) == OC_SCAN_RECORD) {
+        keys[count++] = item.record.key;
+    }
+    w->ahead_at = scan.offset;
+    w->cb->ahead(w->cb->arg, keys, count);
+}
+
 /* 1: go on, 0: done, negative or what a callback said otherwise. */
 static int step(struct walker *w) {
     struct oc_seg_scan_item item;
     struct oc_span window = oc_span(w->buffer, w->window_len);
 
+    if (w->cb->ahead != NULL && w->scan.offset >= w->ahead_at) {
+        look_ahead(w, window);
+    }
     switch (oc_seg_scan_next(&w->scan, w->window_at, window, &item)) {
     case OC_SCAN_RECORD:
         if (item.record.kind != OC_REC_PUT && item.record.value.len < item.record.value_len) {

@@ -15,6 +15,18 @@ bool oc_reclaim_may_drop(struct oc_objects *s, const struct oc_entry *e) {
     return e->version < oc_seglog_horizon(&s->log);
 }
 
+/* A lookup mostly waits for memory. This lets the waits of several overlap. */
+static void prefetch(void *arg, const struct oc_span *keys, size_t count) {
+    uint64_t hashes[OC_WALK_AHEAD];
+
+    for (size_t i = 0; i < count; i++) {
+        hashes[i] = oc_objects_prefetch(arg, keys[i], true);
+    }
+    for (size_t i = 0; i < count; i++) {
+        oc_objects_prefetch_value(arg, hashes[i], keys[i], true);
+    }
+}
+
 /* ---- moving ---- */
 
 static enum oc_stream stream_of(const struct oc_reclaim *r) {
@@ -24,8 +36,7 @@ static enum oc_stream stream_of(const struct oc_reclaim *r) {
     return r->victim->kept ? OC_STREAM_COLD : OC_STREAM_YOUNG;
 }
 
-static void relocate(struct oc_objects *s, const struct oc_move *m) {
-    struct oc_span key = oc_span(s->reclaim.keys + m->key_at, m->key_len);
+static void relocate(struct oc_objects *s, const struct oc_move *m, struct oc_span key) {
     struct oc_shard *shard = oc_shard_of(s, key);
     struct oc_entry e;
 
@@ -48,13 +59,26 @@ static void relocate(struct oc_objects *s, const struct oc_move *m) {
     pthread_mutex_unlock(&shard->mu);
 }
 
+static void relocate_some(struct oc_objects *s, const struct oc_move *moves, size_t left) {
+    struct oc_span keys[OC_WALK_AHEAD];
+    size_t count = left < OC_WALK_AHEAD ? left : OC_WALK_AHEAD;
+
+    for (size_t i = 0; i < count; i++) {
+        keys[i] = oc_span(s->reclaim.keys + moves[i].key_at, moves[i].key_len);
+    }
+    prefetch(s, keys, count);
+    for (size_t i = 0; i < count; i++) {
+        relocate(s, &moves[i], keys[i]);
+    }
+}
+
 int oc_reclaim_settle(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
     bool synced = oc_moved_sync(&s->log, NULL) == 0 ||
                   oc_moved_sync(&s->log, NULL) == 0; /* written once more */
 
-    for (size_t i = 0; synced && i < r->move_count; i++) {
-        relocate(s, &r->moves[i]);
+    for (size_t i = 0; synced && i < r->move_count; i += OC_WALK_AHEAD) {
+        relocate_some(s, &r->moves[i], r->move_count - i);
     }
     r->move_count = 0;
     r->keys_len = 0;
@@ -364,7 +388,7 @@ static int find_end(struct oc_objects *s, struct oc_handle *h) {
 
 int oc_reclaim_walk(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
-    struct oc_walk walk = {.arg = s, .record = each_record, .bad = each_bad};
+    struct oc_walk walk = {.arg = s, .record = each_record, .bad = each_bad, .ahead = prefetch};
     struct oc_handle *h = NULL;
     int rc = 0;
 
