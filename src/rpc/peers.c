@@ -163,13 +163,13 @@ static void retry_channels(struct oc_peer *peer) {
     }
 }
 
-static struct oc_channel *channel_of(struct oc_peer *peer) {
+static struct oc_channel *channel_of(struct oc_peer *peer, bool same) {
     struct oc_peers *p = peer->peers;
     uint64_t turn_ns = now_ns(p);
 
     retry_channels(peer);
     /* Calls of one turn share a connection, and with it a system call each way. */
-    peer->next += peer->turn_ns != turn_ns;
+    peer->next += !same && peer->turn_ns != turn_ns;
     peer->turn_ns = turn_ns;
     struct oc_channel **slot = &peer->channels[peer->next % p->cfg.channels];
     if (*slot != NULL) {
@@ -282,7 +282,7 @@ static struct oc_span decimal(char text[DECIMAL_MAX], uint32_t v) {
 
 static int begin(struct oc_peer_call *pc) {
     struct oc_peers *p = pc->peer->peers;
-    struct oc_channel *ch = channel_of(pc->peer);
+    struct oc_channel *ch = channel_of(pc->peer, pc->rq.same_channel);
     struct oc_metadata md[OC_PEER_METADATA + 1];
     char hops[DECIMAL_MAX];
     unsigned n = 0;

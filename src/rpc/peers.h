@@ -166,7 +166,10 @@ struct oc_peer_request {
     uint64_t deadline_ns; /* monotonic; UINT64_MAX: none */
     bool unary;           /* without a deadline it gets `unary_ms` */
     bool once;            /* no retries */
-    unsigned hops;        /* of the call that this one is made for */
+    /* Use the channel of the previous call, so that the peer reads and answers a series of small
+     * calls with fewer system calls. Otherwise the channels alternate by loop iteration. */
+    bool same_channel;
+    unsigned hops; /* of the call that this one is made for */
     struct oc_span
         first;  /* the first message; with retries it must stay until the call has ended */
     bool whole; /* … and the only one */

@@ -2,14 +2,16 @@
  * loop iteration leaves in one Exchange call; the replies come in the same order. */
 #include <stdlib.h>
 
+#include "object/local/local.h"
 #include "object/replica/worker.h"
 
-#define FIELD       1u /* of ExchangeRequest and ExchangeResponse */
-#define FLUSH_BYTES (512u << 10)
-#define MESSAGE_MAX (2u << 20)
-#define HELLO_MAX   (32u << 20)
-#define ITEMS_MAX   4096u
-#define LINGER_MS   10u
+#define FIELD        1u /* of ExchangeRequest and ExchangeResponse */
+#define FLUSH_BYTES  (512u << 10)
+#define MESSAGE_MAX  (2u << 20)
+#define HELLO_MAX    (32u << 20)
+#define ITEMS_MAX    4096u
+#define LINGER_MS    10u
+#define COMMIT_BYTES (8u << 10)
 /* A member that is down ends the call sooner. */
 #define WORKER_ASK_MS 5000u
 
@@ -80,6 +82,7 @@ static void send_outbox(struct outbox *box) {
         .deadline_ns = oc_loop_now(w->loop).mono_ns + timeout_ms * OC_NS_PER_MS,
         .unary = true,
         .once = true,
+        .same_channel = true,
         .first = oc_buf_span(&box->request),
         .whole = true,
     };
@@ -265,6 +268,11 @@ static void serve_exchange(struct oc_call *call, struct oc_span message) {
         x->items[i].exchange = x;
         x->items[i].ask.done = on_served;
         oc_replica_serve(io, &x->items[i].ask);
+    }
+    /* Several calls arrive in one loop iteration, and together their writes would outgrow the CPU's
+     * cache and the worker's free list. A batch that ends in a sync stays as long as it can be. */
+    if (w->pending_bytes >= COMMIT_BYTES && w->svc->commit_movers == NULL) {
+        oc_svc_commit_turn(w);
     }
     item_done(x);
 }

@@ -18,6 +18,7 @@ struct fixture {
     struct oc_turn_hook hook;
     struct oc_peer_stats *stats; /* of the id "a" */
     unsigned open_calls;
+    bool same_channel;   /* of the next calls */
     int64_t connections; /* when the last call ended */
 };
 
@@ -111,6 +112,7 @@ static void start(struct fixture *f, struct oc_peer *peer, const char *path, str
         .user = ret,
         .deadline_ns = oc_loop_now(f->loop).mono_ns + timeout_ms * OC_NS_PER_MS,
         .unary = true,
+        .same_channel = f->same_channel,
         .first = message,
         .whole = true,
     };
@@ -255,6 +257,22 @@ static void test_refusal_makes_a_name_resolve_again(void **state) {
     assert_int_equal(r[2].channel, OC_CHANNEL_READY); /* no name */
 }
 
+static void test_same_channel_keeps_to_one_connection(void **state) {
+    struct fixture *f = *state;
+    struct oc_peer *peer = find(f, "a", f->addr, "1");
+    struct result r[3];
+
+    f->peers.cfg.channels = 2;
+    for (int i = 0; i < 3; i++) {
+        f->same_channel = i < 2;
+        peer->turn_ns = 0; /* as in a new loop iteration */
+        start(f, peer, "/t.Test/Unary", OC_SPAN_LIT("hello"), NO_HURRY_MS, &r[i]);
+        assert_int_equal(atomic_load(&f->stats->connections), f->same_channel ? 1 : 2);
+    }
+    run(f);
+    assert_true(r[0].code == 0 && r[1].code == 0 && r[2].code == 0);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_peer_is_named_by_id_address_and_incarnation, setup,
@@ -264,6 +282,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_no_retry_and_no_breaker, setup, teardown),
         cmocka_unit_test_setup_teardown(test_hop_header_is_configuration, setup, teardown),
         cmocka_unit_test_setup_teardown(test_refusal_makes_a_name_resolve_again, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_same_channel_keeps_to_one_connection, setup, teardown),
     };
     return cmocka_run_group_tests_name("rpc peers", tests, NULL, NULL);
 }
