@@ -416,26 +416,27 @@ bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t
            (l->next_factor < 3 || majority_of(l, p, p->future, parties));
 }
 
-bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
-    bool majorities = l->factor >= 3 || l->next_factor >= 3;
-    uint32_t missing = failed;
-    uint32_t stayers = 0;
-    uint32_t owners = 0;
+/* For the owners, or the future owners: the members that do not have the role `except`. */
+static bool all_have_majority(const struct oc_layout *l, uint32_t factor, enum oc_role except,
+                              uint32_t missing) {
+    uint32_t count = 0;
     uint32_t abstain = 0;
 
-    for (uint32_t i = 0; i < l->count; i++) {
-        missing += !l->members[i].up && l->members[i].voter;
-        abstain += !l->members[i].voter;
-        owners += l->members[i].role != OC_ROLE_JOINING;
-        stayers += l->members[i].role != OC_ROLE_DRAINING;
+    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
+        if (m->role != except && !m->newcomer) {
+            count++;
+            missing += !m->up && m->voter;
+            abstain += !m->voter;
+        }
     }
-    /* The worst key has the fewest owners, and among them all that are missing or do not vote. */
-    uint32_t size = l->factor < 3 ? l->next_factor : l->factor;
+    /* The worst key has all that are missing or do not vote among its owners. */
+    return factor < 3 || count == 0 || missing == 0 ||
+           2 * missing + abstain < (count < factor ? count : factor);
+}
 
-    size = l->next_factor >= 3 && l->next_factor < size ? l->next_factor : size;
-    size = owners < size ? owners : size;
-    size = stayers < size ? stayers : size;
-    return !l->too_few && (!majorities || missing == 0 || 2 * missing + abstain < size);
+bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
+    return !l->too_few && all_have_majority(l, l->factor, OC_ROLE_JOINING, failed) &&
+           all_have_majority(l, l->next_factor, OC_ROLE_DRAINING, failed);
 }
 
 /* ---- held ranges ---- */

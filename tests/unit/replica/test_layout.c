@@ -9,7 +9,8 @@
 #include "core/replica/layout.h"
 
 /* `states` has a letter for each member: Ready, Down, Catching up, Filling, Stopping, Joining,
- * Leaving (draining), or down and no Voter. `zones` has a letter for each, or is empty. */
+ * Leaving (draining), down and no Voter, or X for joining and down. `zones` has a letter for each,
+ * or is empty. */
 static struct oc_layout *make(uint32_t factor, const char *states, const char *zones) {
     struct oc_layout *l = oc_layout_new(5);
 
@@ -22,14 +23,14 @@ static struct oc_layout *make(uint32_t factor, const char *states, const char *z
 
         l->members[l->count] = (struct oc_layout_member){
             .seat = oc_seat_new(id, id, zone, oc_span(&token, sizeof token)),
-            .role = state == 'J'   ? OC_ROLE_JOINING
-                    : state == 'L' ? OC_ROLE_DRAINING
-                                   : OC_ROLE_FULL,
+            .role = state == 'J' || state == 'X' ? OC_ROLE_JOINING
+                    : state == 'L'               ? OC_ROLE_DRAINING
+                                                 : OC_ROLE_FULL,
             .presence = state == 'C'                   ? OC_PRESENCE_CATCHING_UP
                         : state == 'F' || state == 'J' ? OC_PRESENCE_FILLING
                         : state == 'S'                 ? OC_PRESENCE_STOPPING
                                                        : OC_PRESENCE_READY,
-            .up = state != 'D' && state != 'V',
+            .up = state != 'D' && state != 'V' && state != 'X',
             .voter = state != 'V',
         };
     }
@@ -113,6 +114,7 @@ static void majorities(void **state) {
         {"DDRRR", 3, false, false}, {"DRRDR", 3, true, false},  {"DDDRR", 3, false, false},
         {"VVRRR", 3, true, true},   {"VDRRR", 3, false, false}, {"DDRRR", 5, true, true},
         {"DDDRR", 5, false, false}, {"RD", 3, false, false},    {"RRDD", 5, false, false},
+        {"RRX", 3, true, true},     {"RDX", 3, false, false},
     };
 
     (void)state;
