@@ -4,14 +4,14 @@ import contextlib
 import json
 import signal
 import socket
-import subprocess
 
 import grpc
 import pytest
 
-from cli import Cli, clean_env
+from cli import Cli
 from cluster import Member, all_see, free_ports, seen_by_all, stop_all
 from harness import Client, error_of, stubs, wait_for
+from netns import NETWORK, in_namespace, run
 from test_gossip_hostile import Peer
 from test_gossip_ring_lies import LEAVING, entry, now
 
@@ -148,16 +148,11 @@ def test_a_single_node_knows_nothing_of_it(new_node):
     assert cli.fails("cluster", "leave", "x").startswith("Error: accepts 0 arg(s), received 1\nName the node by")
 
 
-def outside_address():
-    """An address of this machine that is not loopback, or None."""
-    r = subprocess.run(["hostname", "-I"], capture_output=True, text=True, env=clean_env())
-    return next((a for a in r.stdout.split() if "." in a), None)
-
-
+@in_namespace
 def test_without_tokens_only_this_machine_is_listened_to(tmp_path):
-    address = outside_address()
-    if address is None:
-        pytest.skip("this machine has loopback only")
+    address = f"{NETWORK}1"
+    run("ip", "link", "set", "lo", "up")
+    run("ip", "addr", "add", f"{address}/32", "dev", "lo")
     [port] = free_ports(1)
     n = Member(tmp_path / "n", "node1", port, [], *ARGS)
     n.args = ["-listen-addr", "0.0.0.0:0"] + n.args
