@@ -57,7 +57,7 @@ int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, boo
         if (p == NULL) {
             return OC_E_EXHAUSTED;
         }
-        *p = (struct pending){.first = stamp, .len = key.len};
+        *p = (struct pending){.first = stamp, .last = stamp, .len = key.len};
         memcpy(p->key, key.p, key.len);
         oc_list_init(&p->link);
         if (oc_map_put(&r->pending, oc_span(p->key, p->len), p, NULL) != 0) {

@@ -230,6 +230,16 @@ void oc_replica_set_writable(struct oc_replica *r, bool writable) {
     unlock_and_wake(r);
 }
 
+/* A node that ends its drain as it is cut off is the only one that knows of that. */
+static bool is_view_shared(const struct oc_replica *r) {
+    oc_fellows_each (f, r) {
+        if (oc_is_member(f) && f->heard_view == r->view) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     oc_replica_lock(r);
     const struct oc_row *row = &r->self->row;
@@ -250,7 +260,7 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
                          !(row->role == OC_ROLE_JOINING && row->newcomer)));
     /* A node that takes no more calls hears of no new view, which a write may need. */
     ret->stopped = atomic_load(&r->coordinating) == 0 &&
-                   (row->role == OC_ROLE_REMOVED ||
+                   ((row->role == OC_ROLE_REMOVED && (r->stop_by_ns != 0 || is_view_shared(r))) ||
                     (row->presence == OC_PRESENCE_STOPPED && r->stop_by_ns != 0)) &&
                    (r->layout == NULL || (!r->layout_due && oc_view_is_known(r)));
     oc_replica_unlock(r);

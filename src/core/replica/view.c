@@ -23,6 +23,7 @@ struct holding {
     struct oc_replica *r;
     const struct oc_layout *l;
     uint64_t newest_seq;
+    bool dropped;
     bool gained; /* a range that it now owns and has not received */
 };
 
@@ -60,6 +61,7 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
         h->gained = h->gained || (bit & plan->owners) != 0;
         range->since = h->newest_seq;
         range->tentative = true;
+        h->dropped = h->dropped || dropped;
     } else if (stands_in && was_served_alone(h, plan)) {
         range->since = h->newest_seq;
     } else {
@@ -126,7 +128,7 @@ static void describe_member(struct oc_replica *r, struct oc_fellow *f, uint64_t 
 
 static struct oc_layout *build_layout(struct oc_replica *r, bool *ret_gained) {
     struct oc_layout *l = oc_layout_new(oc_table_members(r));
-    struct holding h = {r, l, r->env.newest_seq(r->env.ctx), false};
+    struct holding h = {r, l, r->env.newest_seq(r->env.ctx), false, false};
     uint32_t up = 0;
 
     if (l == NULL) {
@@ -148,6 +150,11 @@ static struct oc_layout *build_layout(struct oc_replica *r, bool *ret_gained) {
     if (oc_layout_finish(l, r->layout) != 0 || compute_held(&h, l) != 0) {
         oc_ref_put(&l->ref);
         return NULL;
+    }
+    if (h.dropped) {
+        r->env.event(r->env.ctx, true,
+                     "ranges gained during a network split may be outdated; copying them again",
+                     OC_SPAN_EMPTY);
     }
     *ret_gained = h.gained;
     return l;

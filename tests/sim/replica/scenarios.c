@@ -435,6 +435,15 @@ static void set_up(uint64_t seed, const struct script *script) {
     }
 }
 
+static uint64_t count_layouts(void) {
+    uint64_t count = 0;
+
+    sim_nodes_each (n) {
+        count += n->state != SIM_OFF ? oc_replica_layout(&n->worker)->generation : 0;
+    }
+    return count;
+}
+
 /* Everything is repaired. Then the replicas must agree, and all promises hold again. */
 static void check_recovery(void) {
     heal();
@@ -461,7 +470,11 @@ static void check_recovery(void) {
     }
     sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = in_ms(0);
     sim.idle = false;
+    before = count_layouts();
     sim_world_run(2000);
+    if (count_layouts() != before) {
+        sim_fail(SIM_TRAFFIC, "requests have changed a layout");
+    }
 }
 
 void sim_run(uint64_t seed, uint32_t script) {
