@@ -185,6 +185,12 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
         store(ask, doubtful ? OC_COPY_MISSING : (enum oc_copy_kind)item->kind, since, write_stored);
         return;
     }
+    /* The purge may not have come to the key yet, and the older value must go now. */
+    if (rc == OC_E_EXISTS && since != OC_NOT_HELD) {
+        ask->reply.number = 1;
+        store(ask, OC_COPY_DELETED, since, write_stored);
+        return;
+    }
     ask->write.code = rc == OC_E_EXISTS ? 0 : rc;
     write_stored(ask);
 }
