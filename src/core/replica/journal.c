@@ -49,6 +49,7 @@ static struct oc_journal_record state_record(const struct oc_replica *r) {
         .settled = r->settled,
         .self = r->key,
         .leftover_op = r->leftover_op,
+        .disputed = r->split.disputed,
         .apart_stamp = r->split.unlogged > 0 ? OC_STAMP_MAX : r->apart_stamp,
     };
 }
@@ -252,7 +253,6 @@ static void load_hint(struct oc_replica *r, const struct oc_journal_record *reco
           (record->hint.p[0] == OC_HINT_KEY ? record->hint.len > 1
                                             : record->hint.p[0] == OC_HINT_PURGE)))) {
         (void)oc_split_add(r, record->hint, record->stamp); /* it is in the journal already */
-        r->split.disputed = r->split.log != NULL; /* the last run may have had a reunion */
     }
     if (f == r->self && record->stamp + (OC_PURGE_KEEP_NS / OC_NS_PER_US << 8) >= r->settled) {
         oc_purge_restore(r, record->hint, record->stamp);
@@ -274,9 +274,11 @@ void oc_journal_load(struct oc_replica *r, struct oc_span bytes) {
     struct oc_journal_record record;
     struct oc_span state = OC_SPAN_EMPTY;
     struct oc_span one;
+    bool disputed = false;
 
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         state = record.held.len > 0 ? one : state;
+        disputed = record.held.len > 0 ? record.disputed != 0 : disputed;
         r->settled = record.settled != 0 ? record.settled : r->settled;
     }
     if (state.len > 0) {
@@ -285,4 +287,5 @@ void oc_journal_load(struct oc_replica *r, struct oc_span bytes) {
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         load_hint(r, &record);
     }
+    r->split.disputed = disputed && r->split.log != NULL;
 }

@@ -30,12 +30,8 @@ static void set_liveness(struct oc_replica *r, struct oc_fellow *f, enum oc_live
         r->env.event(r->env.ctx, liveness == OC_PEER_DOWN,
                      liveness == OC_PEER_DOWN ? "replica is down" : "replica is up", f->seat->id);
     }
-    /* Each of us may have served without the other. See "Splits" in docs/design/replication.md. */
-    if (liveness == OC_PEER_UP && f->missed &&
-        (f->flags & (OC_HELLO_MISSED | OC_HELLO_OWES)) != 0) {
-        r->self->row.reunions++;
-        oc_split_reunite(r);
-        oc_self_changed(r);
+    if (liveness == OC_PEER_UP) {
+        oc_split_reunite(r, f);
     }
     f->missed = f->missed || (liveness == OC_PEER_DOWN && oc_is_member(f));
     f->liveness = liveness;
@@ -69,6 +65,7 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
             (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(r, to) ? OC_HELLO_UNSURE : 0) |
             (to->failed ? OC_HELLO_CUT_OFF : 0) | (to->missed ? OC_HELLO_MISSED : 0) |
+            (to->row.split == OC_SPLIT_UNLOGGED ? OC_HELLO_UNLOGGED : 0) |
             (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
         .to_birth = oc_is_member(to) ? to->row.birth : 0,
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
@@ -225,6 +222,7 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
     }
     if (oc_is_member(f)) {
         adopt_factor(r, h);
+        oc_split_hear(r, f);
     }
     if (oc_owes_us(r, f)) {
         oc_self_fall_behind(r, OC_PRESENCE_CATCHING_UP);

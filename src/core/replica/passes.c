@@ -172,11 +172,13 @@ static bool end_leftovers(struct oc_job *job, bool complete) {
     return complete && job->phase == 0;
 }
 
-/* ---- writes that have left no entry here, for the members that we join ---- */
+/* ---- the split log: writes that may have left no entry here ---- */
 
 static void offer_purge(struct oc_job *job, struct oc_span prefix, uint64_t stamp) {
     for (uint32_t i = 0; i < job->slice.layout->count; i++) {
-        offer(job, i, OC_ITEM_PURGE, prefix, &(struct oc_copy){.stamp = stamp});
+        if (job->slice.layout->members[i].up) {
+            offer(job, i, OC_ITEM_PURGE, prefix, &(struct oc_copy){.stamp = stamp});
+        }
     }
 }
 
@@ -190,12 +192,14 @@ static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e
         return OC_SWEEP_STOP;
     }
     /* Its completion brings the value; a marker ahead of that would be a miss. */
-    if (job->r->leftover_op == 0 && oc_pending_last(job->r, oc_hint_key(hint)) >= e->version) {
+    if (job->r->leftover_op == 0 && oc_pending_last(job->r, oc_hint_key(hint)) == e->version) {
         return OC_SWEEP_NEXT;
     }
     oc_layout_plan(job->slice.layout, oc_fnv1a32(oc_hint_key(hint)), &plan);
     for (uint32_t i = 0; i < plan.count; i++) {
-        offer(job, plan.parties[i], OC_ITEM_OUTDATE, oc_hint_key(hint), &copy);
+        if ((plan.up & 1u << i) != 0) {
+            offer(job, plan.parties[i], OC_ITEM_OUTDATE, oc_hint_key(hint), &copy);
+        }
     }
     return OC_SWEEP_NEXT;
 }
@@ -224,7 +228,8 @@ static bool fill_replay(struct oc_job *job) {
 
 static bool end_replay(struct oc_job *job, bool complete) {
     job->r->split.replayed = complete && job->slice.layout == job->r->layout;
-    job->r->split.disputed = job->r->split.disputed && !job->r->split.replayed;
+    job->r->split.disputed =
+        job->r->split.disputed && !(job->r->split.replayed && job->slice.layout->all_up);
     return false;
 }
 
@@ -358,16 +363,18 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     /* This node defers offers until it has outdated. Two such nodes must not wait for each other.
      */
     bool outdates = stays && r->leftover_op == OC_ITEM_OUTDATE && !must_keep_leftovers(r);
+    bool replays = stays && !must_keep_leftovers(r) &&
+                   (r->leftover_op != 0 ? !r->split.replayed
+                                        : r->split.disputed && (!r->split.replayed || l->all_up));
 
-    if (r->copied_generation != l->generation && !outdates) {
+    if (r->copied_generation != l->generation && !outdates && !(replays && r->leftover_op == 0)) {
         job->scanned = r->stats.pass_scanned = 0;
         return &copy;
     }
     if (!stays) {
         return NULL;
     }
-    if ((r->leftover_op != 0 ? !r->split.replayed : r->split.disputed && l->all_up) &&
-        !must_keep_leftovers(r)) {
+    if (replays) {
         oc_split_survey(r);
         oc_index_cursor_reset(&r->jobs->split_cursor);
         return &replay;

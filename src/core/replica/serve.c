@@ -264,7 +264,7 @@ static bool is_outdating(struct oc_replica *r) {
 }
 
 /* Whether we may have taken a later write than the hinted one while both sides of a split served
- * the key, and have lost it since. Where the split log cannot tell, an older value shows that we
+ * the key, and have lost it since. The split log lacks such writes; an older value shows that we
  * have not, and so does the marker that replaced it when we were told of the hint. */
 static bool may_have_lost_later(struct oc_replica *r, const struct oc_item *item,
                                 const struct oc_copy *own) {

@@ -91,9 +91,25 @@ void oc_split_lose(struct oc_replica *r, struct oc_fellow *f) {
     }
 }
 
-void oc_split_reunite(struct oc_replica *r) {
-    r->drop_tentative = true;
-    r->split.disputed = r->split.log != NULL && !OC_PLANT(REPLICA_NO_REPLAY);
+void oc_split_hear(struct oc_replica *r, const struct oc_fellow *f) {
+    /* Each of us may have served without the other. */
+    if ((f->flags & OC_HELLO_MISSED) != 0 && (f->missed || f->hint_count > 0) &&
+        r->split.log != NULL && !r->split.disputed && !OC_PLANT(REPLICA_NO_REPLAY)) {
+        r->split.disputed = true;
+        r->split.replayed = false;
+        r->layout_due = true; /* which saves it */
+    }
+}
+
+/* Both of us report it, since each may copy old values until it sees the other as up. */
+void oc_split_reunite(struct oc_replica *r, const struct oc_fellow *f) {
+    if (!f->missed || (f->flags & (OC_HELLO_MISSED | OC_HELLO_OWES)) == 0) {
+        return;
+    }
+    r->split.replayed = false;
+    if (f->row.split == OC_SPLIT_UNLOGGED || (f->flags & OC_HELLO_UNLOGGED) != 0) {
+        r->split.lapse_due = true;
+    }
 }
 
 static void outdate_all(struct oc_replica *r, const struct oc_fellow *f, uint64_t stamp) {
@@ -178,13 +194,25 @@ bool oc_split_review(struct oc_replica *r, uint64_t now_ns) {
         logged = 0;
         changed = true;
     }
+    if (r->split.disputed && (is_full(r) || r->fallback) && !is_rejoining(r)) {
+        r->split.disputed = false;
+        r->split.lapse_due = true;
+    }
+    /* Each report is a new view, and many members may come up at once. */
+    if (r->split.lapse_due && now_ns >= r->split.next_lapse_ns) {
+        r->split.lapse_due = false;
+        r->split.next_lapse_ns = now_ns + OC_NS_PER_S;
+        r->drop_tentative = true;
+        r->self->row.lapses++;
+        oc_self_changed(r);
+    }
     r->split.logging = logged > 0;
     r->split.open = logged + r->split.unlogged > 0;
     return changed;
 }
 
 void oc_split_trim(struct oc_replica *r) {
-    if (r->split.logging || is_rejoining(r) || (r->split.disputed && !is_full(r))) {
+    if (r->split.logging || is_rejoining(r) || r->split.disputed) {
         return;
     }
     if (r->split.log != NULL) {

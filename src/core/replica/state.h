@@ -114,7 +114,7 @@ struct oc_replica {
     bool layout_due;        /* liveness or a row changed */
     bool fold_doubts;       /* a member that we doubt was removed */
     bool tentative;         /* some held range may be */
-    bool drop_tentative;    /* a member has reported a reunion */
+    bool drop_tentative;    /* a member has reported a lapse */
     bool has_ticked;        /* so it knows its contacts */
     bool unwritable, fallback;
     bool drain_due;              /* it begins once this node has joined */
@@ -135,8 +135,10 @@ struct oc_replica {
         bool logging;      /* a row is marked LOGGED */
         bool spoiled;      /* the log lacks a write */
         bool suspected;    /* in this run a member has timed out, or was removed without a drain */
-        bool replayed;     /* since this node began to join again */
-        bool disputed;     /* the log is to be replayed once all members are up */
+        bool replayed;     /* since the last reunion, or since this node began to join again */
+        bool disputed;     /* the log is to be replayed, and again until all members are up */
+        bool lapse_due;    /* it is to be counted in our row, from next_lapse_ns on */
+        uint64_t next_lapse_ns;
         uint32_t unlogged; /* members that are marked UNLOGGED */
         struct oc_index *log;
         uint64_t count, bytes, turnover; /* turnover: bytes, with replaced entries */
@@ -344,8 +346,9 @@ void oc_split_note(struct oc_replica *r, enum oc_hint_type type, struct oc_span 
                    uint64_t stamp);
 /* Memory only; an empty hint ends the log. Returns whether the entry is new. */
 bool oc_split_add(struct oc_replica *r, struct oc_span hint, uint64_t stamp);
-/* This node or another has met a member after each had the other as down. */
-void oc_split_reunite(struct oc_replica *r);
+/* After each hello of a member, and when it comes up. */
+void oc_split_hear(struct oc_replica *r, const struct oc_fellow *f);
+void oc_split_reunite(struct oc_replica *r, const struct oc_fellow *f);
 /* The member may miss writes from now on. */
 void oc_split_lose(struct oc_replica *r, struct oc_fellow *f);
 /* This node is about to join the side of `f`, which has this many owners. */

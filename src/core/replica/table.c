@@ -223,7 +223,7 @@ static void merge_own(struct oc_replica *r, const struct oc_row *row, uint64_t n
     }
     own->seq = row->seq;
     own->served = oc_greater(own->served, row->served);
-    own->reunions = oc_greater(own->reunions, row->reunions);
+    own->lapses = oc_greater(own->lapses, row->lapses);
     oc_self_changed(r);
 }
 
@@ -286,9 +286,7 @@ void oc_table_merge(struct oc_replica *r, const struct oc_row *row, const struct
         merged.role = f->row.role;
         merged.split = f->row.split;
         f->served_alone = f->served_alone || row->served > f->row.served;
-        if (row->reunions > f->row.reunions) {
-            oc_split_reunite(r);
-        }
+        r->drop_tentative = r->drop_tentative || row->lapses > f->row.lapses;
         if (!oc_is_up(f)) {
             f->next_hello_ns = 0;
         }

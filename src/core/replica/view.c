@@ -457,10 +457,11 @@ static void choose_fallback(struct oc_replica *r) {
 }
 
 static void update_flags(struct oc_replica *r) {
+    bool quiet = r->stats.hints == 0 && !r->split.disputed && !r->split.lapse_due;
     bool current = r->layout != NULL && !r->layout_due;
     uint64_t flags =
         (current && r->copied_generation == r->layout->generation ? OC_HELLO_COPIED : 0) |
-        (r->stats.hints == 0 ? OC_HELLO_QUIET : 0) |
+        (quiet ? OC_HELLO_QUIET : 0) |
         (current && r->layout->all_up && r->stop_by_ns == 0 ? OC_HELLO_ALL_UP : 0);
 
     if ((flags & ~r->hello_flags) != 0) {

@@ -52,7 +52,7 @@ static const struct field row_fields[] = {
     NUMBER(oc_row, replaces, 1),
     NUMBER(oc_row, newcomer, 1),
     NUMBER(oc_row, split, OC_SPLIT_UNLOGGED),
-    NUMBER(oc_row, reunions, OC_STAMP_MAX),
+    NUMBER(oc_row, lapses, OC_STAMP_MAX),
     NUMBER(oc_row, missed, 1),
 };
 static const struct field hello_fields[] = {
@@ -83,6 +83,7 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, leftover_op, OC_ITEM_OUTDATE),
     NUMBER(oc_journal_record, apart_stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, split, 1),
+    NUMBER(oc_journal_record, disputed, 1),
 };
 
 static const struct {

@@ -82,9 +82,9 @@ struct oc_row {
     uint64_t doubted;  /* journal only: it may have recorded hints for us since */
     uint64_t replaces; /* FILLING, after a member of its zone was removed */
     uint64_t newcomer; /* its join or drain has no effect until every member knows of it */
-    uint64_t split; /* enum oc_split_mark; each node's own, but a new one adopts a removed row's */
-    uint64_t reunions; /* how often it has met a member after each had the other as down */
-    uint64_t missed;   /* journal only: as in struct oc_fellow */
+    uint64_t split;  /* enum oc_split_mark; each node's own, but a new one adopts a removed row's */
+    uint64_t lapses; /* how often it has found that the log of a split is incomplete */
+    uint64_t missed; /* journal only: as in struct oc_fellow */
 };
 
 /* The owners that a node is in touch with. */
@@ -112,14 +112,15 @@ struct oc_hello {
 enum oc_hello_flags {
     OC_HELLO_OWES = 1,     /* has hints for the receiver */
     OC_HELLO_COPIED = 2,   /* has offered all that others need in this view */
-    OC_HELLO_QUIET = 4,    /* has no hints at all */
+    OC_HELLO_QUIET = 4,    /* has no hints at all, and no split log to replay */
     OC_HELLO_NO_OWNER = 8, /* it is joining, or has left */
     OC_HELLO_CUT_OFF = 16, /* its own hellos do not reach the receiver, so it grants no lease */
     OC_HELLO_ALL_UP = 32,  /* it sees every member as up, and is not stopping */
     OC_HELLO_DRAINED = 64, /* it has removed the receiver because its drain was complete */
     OC_HELLO_UNSURE =
         128, /* it has removed the receiver, and its side may be larger than it says */
-    OC_HELLO_MISSED = 256, /* it has had the receiver as down since that last gave it a lease */
+    OC_HELLO_MISSED = 256,   /* it has had the receiver as down since that last gave it a lease */
+    OC_HELLO_UNLOGGED = 512, /* it has marked the receiver so */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
@@ -135,6 +136,7 @@ struct oc_journal_record {
     uint64_t leftover_op; /* state: how leftovers are still to be offered */
     uint64_t apart_stamp; /* state: as in struct oc_replica; OC_STAMP_MAX while it grows */
     uint64_t split;       /* `hint` is an entry of the split log; empty: the log has ended */
+    uint64_t disputed;    /* state: as in struct oc_replica */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

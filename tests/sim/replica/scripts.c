@@ -84,10 +84,10 @@ static void join_while_seen_as_down(void) {
 static void evict_during_a_split(void) {
     excuse_all();
     sim.evicts = sim.expires = true;
-    sim.cut[1][2] = sim.cut[2][1] = true;
+    cut_in_two(1u << 1);
     sim_world_run(15000);
     sim.idle = true;
-    sim_world_run(90000); /* until the store has forgotten what it evicted */
+    sim_world_run(70000); /* until the store has forgotten what it evicted */
 }
 
 /* Two owners have lost each other, and each has a majority with the third. */
@@ -323,6 +323,44 @@ static void change_during_a_split(void) {
     sim_world_run(12000);
 }
 
+static void drain_as_a_split_ends(void) {
+    evict_during_a_split();
+    OC_CHECK(sim_node_drain(&sim.nodes[3]));
+    sim_world_run(1000);
+}
+
+/* The log fills up after the split, because a member is still down. */
+static void split_while_one_is_dead(void) {
+    sim.hint_bytes = 12000;
+    for (uint32_t i = 1; i <= 3; i++) {
+        restart(&sim.nodes[i]);
+    }
+    sim_node_kill(&sim.nodes[4]);
+    evict_during_a_split();
+    heal();
+    sim_world_run(5000);
+    sim.idle = false;
+    sim.busy = true;
+    sim_world_run(25000);
+    sim.busy = false;
+}
+
+/* The gained ranges have the only copies, and are tentative while node 4 is off. */
+static void split_briefly_after_a_removal(void) {
+    stop(3);
+    stop(4);
+    sim_world_run(2000);
+    forget(&sim.nodes[3]);
+    sim_node_erase(&sim.nodes[3]);
+    sim_world_run(10000);
+    sim.idle = true;
+    sim_world_run(3000);
+    cut_in_two(1u << 1);
+    sim_world_run(2500);
+    heal();
+    sim_world_run(8000);
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -352,4 +390,8 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {change_during_a_split, 1, 4, true},
     {change_during_a_split, 2, 4, true},
     {change_during_a_split, 3, 5, true},
+    {drain_as_a_split_ends, 1, 3, false},
+    {split_while_one_is_dead, 1, 4, false},
+    {split_briefly_after_a_removal, 1, 4, false},
+    {split_briefly_after_a_removal, 2, 4, false},
 };
