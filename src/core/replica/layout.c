@@ -328,7 +328,7 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
             l->members[p->parties[i]].newcomer ? OC_NO_MEMBER : first_of(l, p, 1u << i, ANY_STATE);
     }
     if (p->primary != OC_NO_MEMBER && l->members[p->primary].presence == OC_PRESENCE_STOPPING &&
-        first_of(l, p, p->owners | future, usable | running) == OC_NO_MEMBER) {
+        first_of(l, p, p->owners | future, (usable | running) & ~STATE(STOPPING)) == OC_NO_MEMBER) {
         (void)add_stand_in(w, p, running); /* the successor is a party now; it needs no name */
     }
 }

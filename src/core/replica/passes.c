@@ -99,7 +99,8 @@ static bool needs_copy(const struct oc_layout *l, const struct oc_plan *plan, ui
     if ((plan->future & bit) != 0) {
         return l->all_up || oc_plan_quorum(l, plan, plan->up);
     }
-    return plan->primary == l->self && l->members[l->self].presence == OC_PRESENCE_STOPPING;
+    return plan->primary == l->self && l->members[l->self].presence == OC_PRESENCE_STOPPING &&
+           m->presence != OC_PRESENCE_STOPPING;
 }
 
 /* Entries that were read lately go in the first phase. An entry can change sides between the two,

@@ -361,6 +361,14 @@ static void split_briefly_after_a_removal(void) {
     sim_world_run(8000);
 }
 
+/* The second to stop has the last copy of some keys. */
+static void stop_all_owners(void) {
+    stop(3);
+    stop(4);
+    sim_world_run(3000);
+    sim.misses_until_ns = ALWAYS; /* a stand-in does not give its values back */
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -393,5 +401,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {drain_as_a_split_ends, 1, 3, false},
     {split_while_one_is_dead, 1, 4, false},
     {split_briefly_after_a_removal, 1, 4, false},
-    {split_briefly_after_a_removal, 2, 4, false},
+    {stop_all_owners, 2, 4, false},
 };
