@@ -198,8 +198,9 @@ static bool factor_overruled(const struct oc_replica *r, const struct oc_layout 
     return l != NULL && !l->fallback && l->next_factor != r->cfg.factor;
 }
 
-/* Returns whether this node lacks copies because a member that was down has gone. If ranges were
- * being copied, it may own one now that it has held for a while, but has not received whole. */
+/* Returns whether this node lacks copies because a member that was down has gone, or an owner joins
+ * anew. If ranges were being copied, it may own one now that it has held for a while, but has not
+ * received whole. */
 static bool note_removals(struct oc_replica *r, const struct oc_layout *l, bool gained) {
     const struct oc_layout *old = r->layout;
     bool copying = old->factor != old->next_factor;
@@ -208,9 +209,12 @@ static bool note_removals(struct oc_replica *r, const struct oc_layout *l, bool 
 
     for (uint32_t i = 0; i < old->count && l->self != OC_NO_MEMBER; i++) {
         const struct oc_layout_member *m = &old->members[i];
+        uint32_t now = oc_layout_find(l, m->seat->key);
 
         copying = copying || m->role == OC_ROLE_DRAINING;
-        if (!m->up && oc_layout_find(l, m->seat->key) == OC_NO_MEMBER) {
+        if (now == OC_NO_MEMBER
+                ? !m->up
+                : l->members[now].role < m->role && l->members[now].role == OC_ROLE_JOINING) {
             gone = true;
             from_zone = from_zone || m->seat->zone_key == r->self->seat->zone_key;
         }

@@ -435,11 +435,17 @@ static void set_up(uint64_t seed, const struct script *script) {
     }
 }
 
+/* Not those of a new view, which a failed call can still cause. */
 static uint64_t count_layouts(void) {
     uint64_t count = 0;
 
     sim_nodes_each (n) {
-        count += n->state != SIM_OFF ? oc_replica_layout(&n->worker)->generation : 0;
+        struct oc_replica_status s;
+
+        if (n->state != SIM_OFF) {
+            oc_replica_status(n->replica, &s);
+            count += oc_replica_layout(&n->worker)->generation - s.view_changes;
+        }
     }
     return count;
 }

@@ -369,6 +369,17 @@ static void stop_all_owners(void) {
     sim.misses_until_ns = ALWAYS; /* a stand-in does not give its values back */
 }
 
+/* A future owner becomes an owner before it has its copies. */
+static void lose_a_disk_during_a_drain(void) {
+    sim.errors_until_ns = ALWAYS;
+    OC_CHECK(sim_node_drain(&sim.nodes[1]));
+    sim_world_run(5 + sim_below(20));
+    sim_node_kill(&sim.nodes[2]);
+    sim_node_erase(&sim.nodes[2]);
+    start(&sim.nodes[2]);
+    sim.idle = true;
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -402,4 +413,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {split_while_one_is_dead, 1, 4, false},
     {split_briefly_after_a_removal, 1, 4, false},
     {stop_all_owners, 2, 4, false},
+    {lose_a_disk_during_a_drain, 3, 4, false},
 };
