@@ -24,6 +24,7 @@ from test_absence import owners
 from test_go_ring import GoNode, program  # noqa: F401 (a fixture)
 from test_replication import objects
 from test_replication_admin import settled
+from writes import is_steady
 
 KEYS = [f"k/{i:03}" for i in range(120)]
 ARGS = ("-workers", "1", "-lease-duration", "4s")
@@ -165,6 +166,46 @@ def test_factor_2_converges_after_a_partition(tmp_path):
 @in_namespace
 def test_factor_3_converges_after_a_partition_beyond_the_heartbeat_timeout(tmp_path):
     converge(tmp_path, 3, "-heartbeat-timeout", "5s")
+
+
+@in_namespace
+def test_a_put_that_failed_in_a_partition_does_not_replace_a_later_one(tmp_path):
+    """The kernel delivers it when the partition ends, on a connection that its sender has closed."""
+    network = Network()
+    args = ("-replication-factor", "3", *ARGS)
+    nodes = [
+        Inhabitant(tmp_path / f"n{i}", f"node{i}", network[i], [1, 2, 3], *args) for i in (1, 2, 3)
+    ]
+    a, _, c = nodes
+
+    def unsent():
+        lines = a.place.run(
+            "ss", "-Htn", "exclude", "established", "dst", f"{c.host}:{c.grpc_port}"
+        )
+        return sum(int(line.split()[2]) for line in lines.splitlines() if "FIN-WAIT-1" in line)
+
+    try:
+        start(nodes)
+        wait_for_copies(nodes, write(a, values("old")), 3)
+        keys = [key for key, owner in owners(a).items() if owner == c.node_id][:8]
+        write(a, dict.fromkeys(keys, b"old"))
+        c.place.cable(False)
+        with a.client() as client, concurrent.futures.ThreadPoolExecutor(len(keys)) as pool:
+            assert any(
+                [f.exception() for f in [pool.submit(client.put, k, b"failed") for k in keys]]
+            )
+        wanted = write(a, dict.fromkeys(keys, b"later"))
+        wait_for(unsent, 30, "the closed connection")
+        c.place.cable(True)
+        wait_for(lambda: not unsent(), 90, "its end")
+        wait_for(lambda: all(is_steady(n, 3) for n in nodes), 90, "a steady cluster")
+        wait_for(lambda: c.metrics()["ocache_streams_active"] == 0, 60, "the end of late calls")
+        for node in nodes:
+            with node.client() as client:
+                assert {k: answer(lambda k=k, client=client: client.get(k)) for k in keys} == wanted
+    finally:
+        close_all(nodes)
+        network.close()
 
 
 def test_a_side_below_min_members_does_not_serve(cluster):

@@ -35,7 +35,7 @@ static void set_liveness(struct oc_replica *r, struct oc_fellow *f, enum oc_live
     }
     f->missed = f->missed || (liveness == OC_PEER_DOWN && oc_is_member(f));
     f->liveness = liveness;
-    f->session += liveness == OC_PEER_UP;
+    f->session = liveness == OC_PEER_UP ? oc_clock_read(r) : f->session;
     f->stranger = f->stranger && liveness != OC_PEER_UP;
     f->lease_ends_ns = 0;
     r->layout_due = true;
@@ -60,6 +60,7 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
         .factor = r->factor,
         .factor_epoch = r->factor_epoch,
         .side = oc_own_side(r, to),
+        .session = to->liveness == OC_PEER_UP ? to->session : oc_clock_read(r),
         .flags =
             flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
@@ -215,6 +216,7 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
     }
     f->heard_clock = h->clock;
     f->heard_view = h->view;
+    f->heard_session = h->session;
     f->flags = h->flags;
     f->heard_until_ns = r->ticked_ns + RECENT_NS;
     if (h->view != f->grant_view) {

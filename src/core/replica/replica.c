@@ -348,6 +348,25 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
     return may ? OC_WAY_HERE : OC_WAY_WAIT;
 }
 
+uint64_t oc_replica_key(const struct oc_replica *r) {
+    return r->key;
+}
+
+int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t session) {
+    oc_replica_lock(r);
+    const struct oc_fellow *f = oc_fellow_find(r, from);
+    int rc = 0;
+
+    if (f != NULL && session < f->heard_session) {
+        rc = OC_E_ABORTED;
+    } else if (f != NULL && f->liveness == OC_PEER_DOWN && !oc_was_drained(&f->row) &&
+               f->row.presence != OC_PRESENCE_STOPPED) { /* those finish their requests */
+        rc = OC_AGAIN;
+    }
+    oc_replica_unlock(r);
+    return rc;
+}
+
 enum oc_way oc_replica_route_all(struct oc_replica_io *io) {
     const struct oc_layout *l = oc_replica_layout(io);
 

@@ -227,6 +227,11 @@ struct oc_key_route {
 };
 enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool write,
                              struct oc_key_route *ret);
+/* For a write that the member `from` has forwarded in its oc_layout_member.session for us; call it
+ * after each routing. 0: go on. OC_AGAIN: that member is down, so wait. OC_E_ABORTED: it has told
+ * its client of a failure, and the key may have been written again since. */
+int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t session);
+uint64_t oc_replica_key(const struct oc_replica *r); /* this node's seat key */
 /* Whether the layout is still this one, and this node has its read leases. */
 bool oc_replica_is_current(struct oc_replica *r, uint64_t generation);
 /* For operations on all keys: HERE, WAIT, NO_QUORUM or FALLBACK. */

@@ -38,7 +38,7 @@ struct oc_fellow {
     bool served_alone;        /* it became READY since the held ranges were computed */
 
     enum oc_liveness liveness;
-    uint64_t session;
+    uint64_t session;                 /* the clock when it last came up */
     uint64_t silent_ns, disagreed_ns; /* time that we ran without an answer; without agreement */
     uint64_t cut_off_ns;              /* ... while it said that it cannot reach us */
     uint64_t down_ns;                 /* ... and without the member being up */
@@ -59,7 +59,7 @@ struct oc_fellow {
     enum oc_former former; /* when we last changed sides as an owner */
 
     /* Its last word: */
-    uint64_t run, heard_clock, heard_view, flags;
+    uint64_t run, heard_clock, heard_view, heard_session, flags;
     uint64_t heard_until_ns; /* until then it counts as recent, even if the member is not up */
     uint64_t grant_ends_ns, grant_view; /* the lease that we gave it */
 

@@ -7,6 +7,7 @@
 #include "core/seglog/format.h"
 
 #define TOKENS_MAX 4096u
+#define SKIPPED    SIZE_MAX /* as an offset */
 
 /* A field's number is its position plus one. `max` limits a number, or the length of bytes. */
 struct field {
@@ -70,6 +71,8 @@ static const struct field hello_fields[] = {
     NUMBER(oc_hello, to_birth, OC_STAMP_MAX),
     NUMBER(oc_hello, side.least, UINT64_MAX),
     NUMBER(oc_hello, birth, OC_STAMP_MAX),
+    {.offset = SKIPPED}, /* OC_ROWS_FIELD */
+    NUMBER(oc_hello, session, OC_STAMP_MAX),
 };
 static const struct field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
@@ -104,6 +107,9 @@ static size_t put_fields(struct oc_pb_writer *w, enum oc_wire_type type, const v
     size_t size = 0;
 
     for (uint32_t i = 0; i < types[type].count; i++) {
+        if (types[type].fields[i].offset == SKIPPED) {
+            continue;
+        }
         const void *at = (const uint8_t *)message + types[type].fields[i].offset;
         const struct oc_span *bytes = at;
         const uint64_t *number = at;
@@ -168,7 +174,7 @@ int oc_wire_get(struct oc_span bytes, enum oc_wire_type type, void *ret) {
 
     memset(ret, 0, types[type].size);
     while ((rc = oc_pb_next(&reader, &f)) > 0) {
-        if (f.number > types[type].count) {
+        if (f.number > types[type].count || types[type].fields[f.number - 1].offset == SKIPPED) {
             continue;
         }
         const struct field *known = &types[type].fields[f.number - 1];

@@ -107,6 +107,7 @@ struct oc_hello {
     uint64_t lease_ms;      /* response only */
     uint64_t to_birth;      /* of the member that the sender knows under the receiver's id */
     uint64_t birth;         /* the sender's */
+    uint64_t session;       /* the sender has given up the calls of earlier sessions */
 };
 
 enum oc_hello_flags {

@@ -49,10 +49,8 @@ struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_C
     return oc_span(dst, (size_t)n);
 }
 
-bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta) {
-    uint64_t numbers[4];
-
-    for (size_t i = 0; i < OC_ARRAY_LEN(numbers); i++) {
+static bool parse_numbers(struct oc_span text, uint64_t *numbers, size_t count) {
+    for (size_t i = 0; i < count; i++) {
         const uint8_t *comma = text.len > 0 ? memchr(text.p, ',', text.len) : NULL;
         size_t len = comma != NULL ? (size_t)(comma - text.p) : text.len;
 
@@ -60,6 +58,23 @@ bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta) {
             return false;
         }
         text = comma != NULL ? oc_span(comma + 1, text.len - len - 1) : OC_SPAN_EMPTY;
+    }
+    return true;
+}
+
+struct oc_op_sender oc_op_sender_parse(struct oc_span text) {
+    uint64_t numbers[2];
+
+    return parse_numbers(text, numbers, OC_ARRAY_LEN(numbers))
+               ? (struct oc_op_sender){numbers[0], numbers[1]}
+               : (struct oc_op_sender){0};
+}
+
+bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta) {
+    uint64_t numbers[4];
+
+    if (!parse_numbers(text, numbers, OC_ARRAY_LEN(numbers))) {
+        return false;
     }
     meta->stamp = numbers[0];
     meta->expires_at_s = (uint32_t)numbers[1];
@@ -79,6 +94,7 @@ void oc_op_init_child(struct oc_op *op, const struct oc_op *parent, const struct
     op->want_version = parent->want_version;
     op->forwarded = parent->forwarded;
     op->hops = parent->hops;
+    op->sender = parent->sender;
     op->method = parent->method;
     op->waiting = parent->waiting;
 }

@@ -95,6 +95,16 @@ uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *
 struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]);
 bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta);
 
+/* The member that has forwarded a write, and its session (oc_replica_check_forwarded). In the
+ * header the two numbers have a comma between them. */
+#define OC_OP_SENDER_HEADER "x-sender"
+struct oc_op_sender {
+    uint64_t key; /* 0: none */
+    uint64_t session;
+};
+/* None if the text is malformed. */
+struct oc_op_sender oc_op_sender_parse(struct oc_span text);
+
 #define OC_OP_KEYS_MAX 1000u /* of a multi-get, and of a page */
 
 /* One page of keys in ascending order. */
@@ -207,7 +217,8 @@ struct oc_op {
     bool want_version;     /* ask a peer for version and length; this costs two headers */
     bool forwarded;        /* another node sent it here, so it is not sent on */
     unsigned hops;         /* how many nodes it came through */
-    int method;            /* enum oc_svc_method, for the counter of storage errors; or -1 */
+    struct oc_op_sender sender;
+    int method; /* enum oc_svc_method, for the counter of storage errors; or -1 */
     /* Operations that share this counter, 0 at first, take turns with others when buffers are
      * short: one for each connection. NULL: the worker's own. */
     uint32_t *waiting;

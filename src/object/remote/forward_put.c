@@ -39,7 +39,7 @@ struct put {
     uint64_t sent;
     size_t type_len;
     /* Not zeroed. */
-    char announced[24], replica[OC_OP_COPY_BYTES];
+    char announced[24], sender[48], replica[OC_OP_COPY_BYTES];
     uint8_t local[LOCAL_BYTES], type[OC_OP_TYPE_MAX];
 };
 
@@ -199,6 +199,12 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
     if (op->meta.stamp != 0) {
         rq.metadata[rq.metadata_count++] =
             (struct oc_metadata){OC_OP_COPY_HEADER, oc_op_copy_format(&op->meta, op->replica)};
+    } else if (op->caller->by_layout) {
+        int n = snprintf(op->sender, sizeof op->sender, "%" PRIu64 ",%" PRIu64,
+                         op->caller->sender.key, op->caller->sender.session);
+
+        rq.metadata[rq.metadata_count++] =
+            (struct oc_metadata){OC_OP_SENDER_HEADER, oc_span(op->sender, (size_t)n)};
     }
     if (announced > OC_CHUNK_BYTES) { /* the owner may have no room for it, whatever it evicts */
         int n = snprintf(op->announced, sizeof op->announced, "%" PRIu64, announced);

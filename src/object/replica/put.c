@@ -32,9 +32,10 @@ struct put {
     bool was_absent;     /* a delete IF_PRESENT, which is replicated all the same */
     uint64_t hold;       /* the condition has failed on a write that is committed with this stamp */
     uint64_t generation; /* of the layout in which it failed */
-    bool blocked;        /* the caller waits for `writable` */
-    uint64_t coming;     /* bytes that are known to follow */
-    uint8_t *value;      /* short_value, or in rq.buffer */
+    struct oc_op_sender as_sender; /* this node, when it forwards */
+    bool blocked;                  /* the caller waits for `writable` */
+    uint64_t coming;               /* bytes that are known to follow */
+    uint8_t *value;                /* short_value, or in rq.buffer */
     size_t len, cap;
     uint8_t short_value[SHORT_VALUE];
     uint8_t type[OC_OP_TYPE_MAX]; /* of meta.content_type */
@@ -127,6 +128,7 @@ static bool start_inner(struct put *p, const struct oc_ops *ops, enum put_state 
     struct oc_op *inner = oc_request_inner(&p->rq, &inner_sink);
 
     inner->by_layout = ops == &oc_remote_ops;
+    inner->sender = p->as_sender;
     p->state = state;
     if (p->kind != KIND_PUT) {
         (p->kind == KIND_DELETE ? ops->del : ops->set_ttl)(inner, p->rq.key, meta);
@@ -256,6 +258,23 @@ static void on_down(struct oc_watched *watched) {
                       "the key's primary is down; the write may still take effect");
 }
 
+/* A write that a split or a pause has held up must not replace later ones. False: it waits or has
+ * ended. */
+static bool is_still_wanted(struct oc_replica_request *rq) {
+    struct oc_op_sender sender = rq->caller->sender;
+    int rc = sender.key == 0
+                 ? 0
+                 : oc_replica_check_forwarded(rq->w->replica->replica, sender.key, sender.session);
+
+    if (rc == OC_AGAIN) {
+        oc_request_wait_for(rq, OC_WAY_WAIT);
+    } else if (rc != 0) {
+        oc_request_refuse(rq, OC_E_UNAVAILABLE,
+                          "the key's primary was out of reach; nothing was written: try again");
+    }
+    return rc == 0;
+}
+
 /* Called once the value is complete or large, and again after each wait. */
 static void route_put(struct oc_replica_request *rq) {
     struct put *p = (struct put *)rq;
@@ -264,6 +283,9 @@ static void route_put(struct oc_replica_request *rq) {
     enum oc_way way = oc_request_route(rq->w, rq->key, p->finished, &route);
     bool more;
 
+    if (way != OC_WAY_WAIT && !is_still_wanted(rq)) {
+        return;
+    }
     if (p->state == PUT_LOCAL) {
         finish_local(p, way, &route);
         return;
@@ -290,11 +312,13 @@ static void route_put(struct oc_replica_request *rq) {
     } else if (way == OC_WAY_FALLBACK) {
         more = start_inner(p, rq->w->svc->ring_ops, PUT_REMOTE, &p->meta);
     } else if (oc_request_may_forward(rq)) {
+        const struct oc_layout_member *to = &rq->w->replica->layout->members[route.plan.primary];
+
+        p->as_sender = (struct oc_op_sender){oc_replica_key(rq->w->replica->replica), to->session};
         /* A long upload is too costly to give up on what may be a false alarm. */
         if (p->finished) {
             rq->watched.down = on_down;
-            oc_watch_member(rq->w, &rq->watched,
-                            rq->w->replica->layout->members[route.plan.primary].seat->key);
+            oc_watch_member(rq->w, &rq->watched, to->seat->key);
         }
         more = start_inner(p, &oc_remote_ops, PUT_REMOTE, &p->meta);
     } else {
@@ -432,6 +456,7 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key, const struc
         p->kind = kind;
         p->finished = kind != KIND_PUT;
         p->blocked = false;
+        p->as_sender = (struct oc_op_sender){0};
         p->large = meta->size_hint > OC_REPLICA_INLINE_MAX;
         p->coming = p->len = 0;
         p->value = p->short_value;

@@ -231,8 +231,15 @@ static void route(void *arg) {
     enum oc_way way = op == SIM_PURGE
                           ? oc_replica_route_all(io)
                           : oc_replica_route(io, sim_key(t->request.key), op != SIM_GET, &t->route);
+    int late = op != SIM_GET && t->request.hops > 0 && way != OC_WAY_WAIT
+                   ? oc_replica_check_forwarded(io->replica, t->request.from, t->request.session)
+                   : 0;
 
-    if (way == OC_WAY_HERE) {
+    if (late == OC_AGAIN) {
+        retry(t, route);
+    } else if (late != 0) {
+        finish(t, OC_E_UNAVAILABLE);
+    } else if (way == OC_WAY_HERE) {
         sim_soon(t->node,
                  op == SIM_GET || t->request.if_stamp != 0 ? read_here
                  : op == SIM_PURGE                         ? purge_here
@@ -243,8 +250,12 @@ static void route(void *arg) {
     } else if (t->request.hops == HOPS_MAX) {
         finish(t, NOT_HERE);
     } else {
-        sim_call(t->node, sim_node_of(io->layout->members[t->route.plan.primary].seat),
-                 serve_forwarded, oc_span(&t->request, sizeof t->request),
+        const struct oc_layout_member *to = &io->layout->members[t->route.plan.primary];
+        struct sim_request sent = t->request;
+
+        sent.from = oc_replica_key(io->replica);
+        sent.session = to->session;
+        sim_call(t->node, sim_node_of(to->seat), serve_forwarded, oc_span(&sent, sizeof sent),
                  (t->request.deadline_ns - sim_world.now_ns) / SIM_MS + 1, on_forwarded, t);
     }
 }

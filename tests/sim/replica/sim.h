@@ -143,7 +143,8 @@ struct sim_request {
     uint32_t key; /* its number; a purge takes the key's prefix */
     uint32_t len, ttl_s, hops;
     uint64_t id, deadline_ns;
-    uint64_t if_stamp; /* of a put, unless 0: only in place of this value */
+    uint64_t from, session; /* of the node that has forwarded it */
+    uint64_t if_stamp;      /* of a put, unless 0: only in place of this value */
 };
 #define SIM_CONTESTED OC_E_EXISTS /* it raced with a conditional write while the layout changed */
 struct sim_result {
