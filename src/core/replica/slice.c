@@ -75,11 +75,18 @@ static void task_ended(struct oc_task *t, enum oc_task_state state) {
 }
 
 static void on_reply(struct oc_ask *ask) {
+    struct oc_task *t = OC_CONTAINER(ask, struct oc_task, ask);
     uint64_t answer = ask->reply.answer;
 
-    task_ended(OC_CONTAINER(ask, struct oc_task, ask), answer == OC_ANSWER_DONE   ? OC_TASK_DONE
-                                                       : answer == OC_ANSWER_WANT ? OC_TASK_TO_PUSH
-                                                                                  : OC_TASK_TO_ASK);
+    /* A member that has dropped all its values discards an older one that is still pending. */
+    if (answer == OC_ANSWER_WANT && ask->item.op == OC_ITEM_OFFER &&
+        t->slice->layout->members[t->member].presence == OC_PRESENCE_FILLING &&
+        oc_pending_hold(t->slice->io->replica, ask->item.key, ask->item.stamp) != 0) {
+        answer = OC_ANSWER_LATER;
+    }
+    task_ended(t, answer == OC_ANSWER_DONE   ? OC_TASK_DONE
+                  : answer == OC_ANSWER_WANT ? OC_TASK_TO_PUSH
+                                             : OC_TASK_TO_ASK);
 }
 
 static void on_dropped(struct oc_ask *ask) {
