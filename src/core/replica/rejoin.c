@@ -62,6 +62,8 @@ static void yield_to(struct oc_replica *r, struct oc_fellow *f, const struct oc_
     oc_self_rejoin(r);
     if (was_owner) {
         oc_split_yield(r, f, h->side.owners);
+    } else {
+        oc_split_yield_joining(r, f);
     }
     forget_table(r, f, was_owner);
 }

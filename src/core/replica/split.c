@@ -69,6 +69,9 @@ void oc_split_note(struct oc_replica *r, enum oc_hint_type type, struct oc_span 
     if (r->split.logging && type != OC_HINT_DIRTY && !(is_full(r) && is_rejoining(r))) {
         (void)log_hint(r, type, key, stamp); /* it may be there already */
     }
+    if (r->split.no_owner) {
+        r->split.ownerless_stamp = oc_greater(r->split.ownerless_stamp, stamp);
+    }
     if (r->split.unlogged > 0) {
         r->apart_stamp = oc_greater(r->apart_stamp, stamp);
     }
@@ -122,6 +125,13 @@ static void outdate_all(struct oc_replica *r, const struct oc_fellow *f, uint64_
     }
 }
 
+void oc_split_yield_joining(struct oc_replica *r, const struct oc_fellow *f) {
+    if (r->split.ownerless_stamp != 0 &&
+        (f->row.split == OC_SPLIT_UNLOGGED || r->split.unlogged > 0 || is_full(r))) {
+        outdate_all(r, f, r->split.ownerless_stamp + 1);
+    }
+}
+
 void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t owners) {
     /* A side with more owners than we had lost includes some that saw our writes. */
     if (oc_is_member(f) && f->row.split == OC_SPLIT_UNLOGGED && r->split.unlogged >= owners) {
@@ -172,9 +182,11 @@ bool oc_split_review(struct oc_replica *r, uint64_t now_ns) {
     bool changed = false;
 
     r->split.unlogged = 0;
+    r->split.no_owner = true;
     oc_fellows_each (f, r) {
         uint64_t before = f->row.split;
 
+        r->split.no_owner = r->split.no_owner && (!oc_is_up(f) || f->row.role == OC_ROLE_JOINING);
         if (f != r->self && oc_is_member(f) && !oc_is_up(f)) {
             oc_split_lose(r, f);
         } else if (before != OC_SPLIT_NONE && is_reunited(r, f, now_ns)) {
@@ -208,6 +220,7 @@ bool oc_split_review(struct oc_replica *r, uint64_t now_ns) {
     }
     r->split.logging = logged > 0;
     r->split.open = logged + r->split.unlogged > 0;
+    r->split.ownerless_stamp = r->split.open || r->split.no_owner ? r->split.ownerless_stamp : 0;
     return changed;
 }
 

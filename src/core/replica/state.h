@@ -137,7 +137,10 @@ struct oc_replica {
         bool suspected;    /* in this run a member has timed out, or was removed without a drain */
         bool replayed;     /* since the last reunion, or since this node began to join again */
         bool disputed;     /* the log is to be replayed, and again until all members are up */
-        bool lapse_due;    /* it is to be counted in our row, from next_lapse_ns on */
+        bool no_owner;     /* no owner is up, so joining members serve */
+        uint64_t ownerless_stamp; /* of the last write meanwhile; 0 once an owner and all others are
+                                     back */
+        bool lapse_due;           /* it is to be counted in our row, from next_lapse_ns on */
         uint64_t next_lapse_ns;
         uint32_t unlogged; /* members that are marked UNLOGGED */
         struct oc_index *log;
@@ -353,7 +356,9 @@ void oc_split_reunite(struct oc_replica *r, const struct oc_fellow *f);
 void oc_split_lose(struct oc_replica *r, struct oc_fellow *f);
 /* This node is about to join the side of `f`, which has this many owners. */
 void oc_split_yield(struct oc_replica *r, const struct oc_fellow *f, uint64_t owners);
-/* The same once all of that side is known, since nodes may have joined it. */
+/* The same for a node that was joining. Its writes matter only if no owner has seen them. */
+void oc_split_yield_joining(struct oc_replica *r, const struct oc_fellow *f);
+/* As oc_split_yield, once all of that side is known, since nodes may have joined it. */
 void oc_split_survey(struct oc_replica *r);
 /* A member that we had removed and marked UNLOGGED is on that side. */
 void oc_split_meet(struct oc_replica *r, const struct oc_fellow *f);
