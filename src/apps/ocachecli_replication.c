@@ -26,8 +26,8 @@ const char *cli_wait_name(int wait) {
 
 const char *cli_wait_reason(int wait) {
     static const char *const reasons[] = {
-        "is ready", "is down: start it, repair the network, or 'cluster forget' it",
-        "is restarting", "is sending copies", "is delivering hints"};
+        "is ready", "is down: start it, check the network, or 'cluster forget'", "is restarting",
+        "is sending copies", "is delivering hints"};
 
     return (size_t)wait < OC_ARRAY_LEN(reasons) ? reasons[wait] : "is not ready";
 }

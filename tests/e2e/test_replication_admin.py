@@ -259,7 +259,7 @@ def test_drain_names_the_member_that_is_down(replicas):
     two.stop()
     with draining(three) as process:
         assert (
-            b"Waiting for node1, which is down: start it, repair the network, or 'cluster forget' it\n"
+            b"Waiting for node1, which is down: start it, check the network, or 'cluster forget'\n"
             in process.stdout
         ), process.stderr.read()
         shows(one, **{'awaited_members{reason="down"}': 1, 'member_roles{role="draining"}': 1})

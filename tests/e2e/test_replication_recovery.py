@@ -170,7 +170,7 @@ def test_factor_3_converges_after_a_partition_beyond_the_heartbeat_timeout(tmp_p
 
 @in_namespace
 def test_a_put_that_failed_in_a_partition_does_not_replace_a_later_one(tmp_path):
-    """The kernel delivers it when the partition ends, on a connection that its sender has closed."""
+    """The kernel delivers it when the partition ends, on a connection that is already closed."""
     network = Network()
     args = ("-replication-factor", "3", *ARGS)
     nodes = [
@@ -191,9 +191,8 @@ def test_a_put_that_failed_in_a_partition_does_not_replace_a_later_one(tmp_path)
         write(a, dict.fromkeys(keys, b"old"))
         c.place.cable(False)
         with a.client() as client, concurrent.futures.ThreadPoolExecutor(len(keys)) as pool:
-            assert any(
-                [f.exception() for f in [pool.submit(client.put, k, b"failed") for k in keys]]
-            )
+            puts = [pool.submit(client.put, key, b"failed") for key in keys]
+        assert any(put.exception() for put in puts)
         wanted = write(a, dict.fromkeys(keys, b"later"))
         wait_for(unsent, 30, "the closed connection")
         c.place.cable(True)

@@ -235,9 +235,8 @@ static void route(void *arg) {
                    ? oc_replica_check_forwarded(io->replica, t->request.from, t->request.session)
                    : 0;
 
-    if (late == OC_AGAIN) {
-        retry(t, route);
-    } else if (late != 0) {
+    way = late == OC_AGAIN ? OC_WAY_WAIT : way;
+    if (late == OC_E_ABORTED) {
         finish(t, OC_E_UNAVAILABLE);
     } else if (way == OC_WAY_HERE) {
         sim_soon(t->node,
