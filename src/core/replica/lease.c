@@ -60,7 +60,9 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
         .factor = r->factor,
         .factor_epoch = r->factor_epoch,
         .side = oc_own_side(r, to),
-        .session = to->liveness == OC_PEER_UP ? to->session : oc_clock_read(r),
+        .session = to->liveness == OC_PEER_UP || oc_has_left(to) || oc_has_left(r->self)
+                       ? to->session
+                       : oc_clock_read(r),
         .flags =
             flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
@@ -114,7 +116,9 @@ static void watch(struct oc_replica *r, struct oc_fellow *f, uint64_t step_ns) {
     if (f->disagreed_ns / RESEND_ROWS_NS != was_disagreeing / RESEND_ROWS_NS) {
         f->acked_changes = f->asked_changes = 0;
     }
-    f->cut_off_ns = (f->flags & OC_HELLO_CUT_OFF) != 0 && !f->failed ? f->cut_off_ns + step_ns : 0;
+    f->cut_off_ns = (f->flags & OC_HELLO_CUT_OFF) != 0 && !f->failed && !oc_has_left(r->self)
+                        ? f->cut_off_ns + step_ns
+                        : 0;
     if (f->silent_ns >= oc_lease_ns(r) / 2 || f->disagreed_ns >= DISAGREE_MAX_NS || is_one_way(f)) {
         set_liveness(r, f, OC_PEER_DOWN);
     }

@@ -359,8 +359,7 @@ int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t ses
 
     if (f != NULL && session < f->heard_session) {
         rc = OC_E_ABORTED;
-    } else if (f != NULL && f->liveness == OC_PEER_DOWN && !oc_was_drained(&f->row) &&
-               f->row.presence != OC_PRESENCE_STOPPED) { /* those finish their requests */
+    } else if (f != NULL && f->liveness == OC_PEER_DOWN && !oc_has_left(f)) {
         rc = OC_AGAIN;
     }
     oc_replica_unlock(r);

@@ -235,6 +235,10 @@ static inline bool oc_is_member(const struct oc_fellow *f) {
 static inline bool oc_was_drained(const struct oc_row *row) {
     return row->role == OC_ROLE_REMOVED && row->split == OC_SPLIT_NONE;
 }
+/* It takes no more calls, but finishes the requests that it has. */
+static inline bool oc_has_left(const struct oc_fellow *f) {
+    return f->row.presence == OC_PRESENCE_STOPPED || oc_was_drained(&f->row);
+}
 static inline bool oc_is_up(const struct oc_fellow *f) {
     return oc_is_member(f) && f->liveness == OC_PEER_UP && f->row.presence != OC_PRESENCE_STOPPED;
 }

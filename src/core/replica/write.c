@@ -282,6 +282,15 @@ static void send_to(struct oc_write_target *t) {
     oc_ask_member(w->io, w->layout, t->member, &t->ask);
 }
 
+static bool all_have_stopped(const struct oc_layout *l) {
+    for (uint32_t i = 0; i < l->count; i++) {
+        if (l->members[i].presence != OC_PRESENCE_STOPPED) {
+            return false;
+        }
+    }
+    return true;
+}
+
 static void start_round(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
     struct oc_layout *l = oc_replica_layout(w->io);
@@ -289,7 +298,8 @@ static void start_round(struct oc_replica_write *w) {
     /* Once all entries here are invalid, nothing tells whether a newer write has replaced it. */
     bool doubtful = !is_purge(w) && w->generation < atomic_load(&r->dirty_generation);
 
-    if (r->closed || l->fallback || doubtful || oc_replica_now_ns(r) >= w->deadline_ns) {
+    if (r->closed || l->fallback || doubtful || all_have_stopped(l) ||
+        oc_replica_now_ns(r) >= w->deadline_ns) {
         finish(w, OC_E_UNAVAILABLE);
         return;
     }

@@ -315,7 +315,7 @@ static void route_put(struct oc_replica_request *rq) {
         const struct oc_layout_member *to = &rq->w->replica->layout->members[route.plan.primary];
 
         p->as_sender = (struct oc_op_sender){oc_replica_key(rq->w->replica->replica), to->session};
-        /* A long upload is too costly to give up on what may be a false alarm. */
+        /* An upload is not watched; the primary refuses it at its end if it was down meanwhile. */
         if (p->finished) {
             rq->watched.down = on_down;
             oc_watch_member(rq->w, &rq->watched, to->seat->key);

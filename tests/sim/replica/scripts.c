@@ -380,6 +380,39 @@ static void lose_a_disk_during_a_drain(void) {
     sim.idle = true;
 }
 
+/* Node 1 has forwarded a slow upload to node 2, and one of them stops. */
+static void stop_during_an_upload(void) {
+    struct sim_node *sender = &sim.nodes[1];
+    struct sim_node *primary = &sim.nodes[2];
+    struct sim_node *leaver = sim_chance(0.5) ? sender : primary;
+    const struct oc_layout *l = oc_replica_layout(&sender->worker);
+    uint64_t session = l->members[oc_layout_find(l, oc_replica_key(primary->replica))].session;
+
+    leaver->requests++;
+    sim_node_stop(leaver);
+    sim_world_run(5000);
+    if (oc_replica_check_forwarded(primary->replica, oc_replica_key(sender->replica), session) !=
+        0) {
+        sim_fail(SIM_NO_ERROR, "the upload is refused");
+    }
+    leaver->requests--;
+    await(leaver, false);
+}
+
+static void stop_all_at_once(void) {
+    excuse_all();
+    sim.busy = true;
+    sim_world_run(100);
+    for (uint32_t i = 1; i <= 5; i++) {
+        sim_node_stop(&sim.nodes[i]);
+    }
+    sim_world_run(8000);
+    sim.busy = false;
+    if (pick(SIM_LEAVING, true) != NULL) {
+        sim_fail(SIM_SETTLES, "a node waits for a write that has no party");
+    }
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -414,4 +447,6 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {split_briefly_after_a_removal, 1, 4, false},
     {stop_all_owners, 2, 4, false},
     {lose_a_disk_during_a_drain, 3, 4, false},
+    {stop_during_an_upload, 2, 3, false},
+    {stop_all_at_once, 2, 5, false},
 };
