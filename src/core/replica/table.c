@@ -117,6 +117,13 @@ void oc_fellow_set_role(struct oc_replica *r, struct oc_fellow *f, enum oc_role 
     }
     f->row.role = role;
     row_changed(r, f);
+    if (f == r->self) {
+        r->env.event(r->env.ctx, false,
+                     role == OC_ROLE_FULL       ? "this node has joined and owns its keys"
+                     : role == OC_ROLE_DRAINING ? "this node is draining"
+                                                : "this node has finished its drain",
+                     OC_SPAN_EMPTY);
+    }
     if (role != OC_ROLE_REMOVED || f == r->self) {
         return;
     }

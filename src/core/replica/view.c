@@ -248,6 +248,9 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
                      "this node's -replication-factor has no effect until all members have it",
                      OC_SPAN_EMPTY);
     }
+    if (r->layout != NULL && r->layout->factor != l->factor) {
+        r->env.event(r->env.ctx, false, "another replication factor is in effect", OC_SPAN_EMPTY);
+    }
     if (r->layout != NULL) {
         gained = note_removals(r, l, gained) || gained;
         oc_ref_put(&r->layout->ref);
