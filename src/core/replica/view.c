@@ -67,6 +67,9 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
     } else {
         range->since = oc_greater(range->since, h->r->distrust_seq);
     }
+    /* A new node starts out holding everything, and keeps the ranges in which a stand-in passes it.
+     */
+    range->tentative |= bit != 0 && h->l->members[h->l->self].newcomer;
     h->r->tentative = h->r->tentative || range->tentative;
 }
 
