@@ -401,7 +401,7 @@ struct oc_overdue {
     uint64_t first, last; /* the stamps in question */
     uint64_t awaited;     /* the greatest that a read waits for, or 0 */
 };
-/* The key of one that is overdue, now marked as driven; empty if there is none. */
+/* Marks an overdue pending write as driven and returns its key, or an empty span. */
 struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns,
                                        struct oc_overdue *ret);
 uint64_t oc_pending_oldest_stamp(const struct oc_replica *r); /* or UINT64_MAX */
