@@ -27,7 +27,7 @@ from .._identity import digest, portable_config
 from .._layout import Layout, Piece
 from .._options import Options
 from .._store import Jobs, Lane, Store
-from ._config import model_identity
+from ._identity import model_identity
 
 __all__ = ["OrbitKVTier"]
 
