@@ -1,9 +1,12 @@
 """A vLLM plug-in that lets the published CUDA wheel run on a CPU, for tests and the demo.
 
 That wheel has vLLM's Python code for the CPU but not its kernels. These plain torch versions cover
-a dense model with full attention and greedy decoding. The scheduler, the block manager and the
-model remain vLLM's own. `tools/engines run` loads the plug-in into every process of an engine.
+the model runner, with greedy decoding, and attention; cpu_layers.py has the rest. The scheduler,
+the block manager and the model remain vLLM's own. `tools/engines run` loads the plug-in into every
+process of an engine.
 """
+
+import os
 
 import torch
 
@@ -24,13 +27,50 @@ def install():
     CpuPlatform.import_kernels = classmethod(lambda cls: None)
     torch.ops._C.init_cpu_memory_env = lambda nodes: None
 
-    from vllm import _cpu_ops
+    import cpu_layers
+    import vllm
     from vllm.model_executor.custom_op import CustomOp
 
     CustomOp.dispatch_forward = lambda self, *args, **kwargs: self.forward_native
+    older = vllm.__version__ < "0.35"
+    try:
+        from vllm import _cpu_ops as operations
+    except ImportError:
+        from vllm import _custom_ops as operations
     for function in KERNELS:
-        assert hasattr(_cpu_ops, function.__name__), f"vLLM has no kernel {function.__name__}"
-        setattr(_cpu_ops, function.__name__, function)
+        assert older or hasattr(operations, function.__name__), f"no kernel {function.__name__}"
+        setattr(operations, function.__name__, function)
+    cpu_layers.install()
+    if os.environ.get("TRITON_INTERPRET"):
+        accept_integer_masks()
+    if os.environ.get("CPU_ASYNC_SCHEDULING"):
+        schedule_asynchronously(CpuPlatform)
+
+
+def accept_integer_masks():
+    """Triton 3.9's interpreter rejects masks that its own operators have widened to integers."""
+    from triton.runtime.interpreter import InterpreterBuilder as Builder
+    from triton.runtime.interpreter import TensorHandle
+
+    def cast(mask):
+        return TensorHandle(mask.data.astype(bool), mask.dtype)
+
+    load, store = Builder.create_masked_load, Builder.create_masked_store
+    Builder.create_masked_load = lambda self, at, mask, *rest: load(self, at, cast(mask), *rest)
+    Builder.create_masked_store = lambda self, at, value, mask, *rest: store(
+        self, at, value, cast(mask), *rest
+    )
+
+
+def schedule_asynchronously(platform):
+    """That is the default on a GPU, but vLLM's CPU platform turns it off."""
+    update = platform.check_and_update_config.__func__
+
+    def update_then_enable(cls, config):
+        update(cls, config)
+        config.scheduler_config.async_scheduling = True
+
+    platform.check_and_update_config = classmethod(update_then_enable)
 
 
 def batch(values, starts):
@@ -57,18 +97,44 @@ def cpu_attn_reshape_and_cache(key, value, key_cache, value_cache, slots, *args,
 def cpu_attention_with_kv_cache(
     query, key_cache, value_cache, output, query_start_loc, seq_lens, scale, block_table, **kwargs
 ):
+    window, cap, sinks = kwargs["sliding_window"], kwargs["softcap"], kwargs["s_aux"]
+    size = key_cache.shape[2]
     for row, length, first, end in batch(seq_lens, query_start_loc):
-        blocks = block_table[row, : -(-length // key_cache.shape[2])].long()
+        past = length - (end - first)
+        # Blocks before the window have been freed, and must not be read.
+        start = max(0, past - window + 1) if window > 0 else 0
+        blocks = block_table[row, start // size : -(-length // size)].long()
         keys, values = (
-            cache[blocks].transpose(0, 1).flatten(1, 2)[None, :, :length]
+            cache[blocks]
+            .transpose(0, 1)
+            .flatten(1, 2)[None, :, start % size :][:, :, : length - start]
             for cache in (key_cache, value_cache)
         )
-        past = length - (end - first)
-        mask = torch.ones(end - first, length, dtype=torch.bool).tril(past) if past else None
         queries = query[first:end].transpose(0, 1)[None]
-        output[first:end] = torch.nn.functional.scaled_dot_product_attention(
-            queries, keys, values, mask, is_causal=not past, scale=scale, enable_gqa=True
-        )[0].transpose(0, 1)
+        mask = None
+        if past or window > 0 or cap or sinks is not None:
+            mask = torch.ones(end - first, length - start, dtype=torch.bool).tril(past - start)
+            mask = mask.triu(past - start - window + 1) if window > 0 else mask
+        if cap or sinks is not None:
+            result = attend(queries, keys, values, mask, scale, cap, sinks)
+        else:
+            result = torch.nn.functional.scaled_dot_product_attention(
+                queries, keys, values, mask, is_causal=mask is None, scale=scale, enable_gqa=True
+            )
+        output[first:end] = result[0].transpose(0, 1)
+
+
+def attend(queries, keys, values, mask, scale, cap, sinks):
+    """Attention with a soft cap or with sinks, which torch's own function lacks."""
+    keys, values = (
+        part.float().repeat_interleave(queries.shape[1] // part.shape[1], 1)
+        for part in (keys, values)
+    )
+    scores = queries.float() @ keys.transpose(2, 3) * scale
+    scores = (cap * torch.tanh(scores / cap) if cap else scores).masked_fill(~mask, -torch.inf)
+    if sinks is not None:
+        scores = torch.cat([scores, sinks.float()[:, None, None].expand_as(scores[..., :1])], -1)
+    return scores.softmax(-1)[..., : keys.shape[2]] @ values
 
 
 @kernel

@@ -1,6 +1,6 @@
 """Lets vLLM's OffloadingConnector run on a CPU, for tests and the demo.
 
-Only the copy between device and host is replaced. It takes one KV group and one block per chunk.
+Only the copy between device and host is replaced. It takes one block per chunk.
 """
 
 import ctypes
@@ -12,11 +12,14 @@ from vllm.v1.kv_offload.tiering.spec import TieringOffloadingSpec
 
 class CopyWorker(OffloadingWorker):
     def __init__(self, kv_caches, region):
-        self.region, self.results = region, []
+        self.region, self.results, self.groups = region, [], kv_caches.group_data_refs
         self.layers = [region.create_next_worker_view(t.page_size_bytes) for t in kv_caches.tensors]
 
     def copy(self, job_id, device, host, load):
-        pieces = [layer[chunk].data_ptr() for layer in self.layers for chunk in host.block_ids]
+        chunks, pieces = host.block_ids.tolist(), []
+        for refs, count in zip(self.groups, device.group_block_counts, strict=True):
+            mine, chunks = chunks[:count], chunks[count:]
+            pieces += [self.layers[ref.tensor_idx][c].data_ptr() for ref in refs for c in mine]
         for block, size, piece in zip(
             device.ptrs.tolist(), device.sizes.tolist(), pieces, strict=True
         ):

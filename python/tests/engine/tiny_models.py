@@ -1,0 +1,213 @@
+"""Makes tiny models with random weights: `tools/engines run tiny_models.py FOLDER KIND...`.
+
+Each goes into FOLDER/KIND. The kinds are those of KINDS, llava, and eagle, a draft model for qwen3.
+"""
+
+import json
+import sys
+from pathlib import Path
+
+import torch
+import transformers
+from safetensors.torch import load_file, save_file
+
+TOKENIZER = Path(__file__).resolve().parents[3] / ".deps/engines/model"
+BASE = {
+    "vocab_size": 1024,
+    "hidden_size": 128,
+    "intermediate_size": 256,
+    "num_hidden_layers": 4,
+    "num_attention_heads": 4,
+    "num_key_value_heads": 2,
+    "head_dim": 32,
+    "max_position_embeddings": 4096,
+    "initializer_range": 0.15,
+    "tie_word_embeddings": False,
+    "bos_token_id": 1,
+    "eos_token_id": 2,
+    "pad_token_id": 0,
+}
+WINDOW, FULL, LINEAR = "sliding_attention", "full_attention", "linear_attention"
+KINDS = {
+    "qwen3": ("Qwen3Config", {}),
+    "mistral_swa": ("MistralConfig", {"sliding_window": 96}),
+    "gemma3": (
+        "Gemma3TextConfig",
+        {
+            "sliding_window": 96,
+            "layer_types": [WINDOW, WINDOW, WINDOW, FULL],
+            "query_pre_attn_scalar": 32,
+        },
+    ),
+    "gemma4": (
+        "Gemma4TextConfig",
+        {
+            "sliding_window": 96,
+            "layer_types": [WINDOW, WINDOW, WINDOW, FULL],
+            "global_head_dim": 64,
+            "vocab_size_per_layer_input": 1024,
+            "hidden_size_per_layer_input": 16,
+        },
+    ),
+    "gpt_oss": (
+        "GptOssConfig",
+        {
+            "sliding_window": 96,
+            "layer_types": [WINDOW, FULL, WINDOW, FULL],
+            "num_local_experts": 4,
+            "num_experts_per_tok": 2,
+            "intermediate_size": 128,
+            "max_position_embeddings": 131072,
+        },
+    ),
+    "llama4": (
+        "Llama4TextConfig",
+        {"attention_chunk_size": 256, "num_local_experts": 2, "intermediate_size_mlp": 256},
+    ),
+    "deepseek_v3": (
+        "DeepseekV3Config",
+        {
+            "num_key_value_heads": 4,
+            "head_dim": 64,
+            "kv_lora_rank": 512,
+            "q_lora_rank": 64,
+            "qk_rope_head_dim": 64,
+            "qk_nope_head_dim": 32,
+            "v_head_dim": 32,
+            "first_k_dense_replace": 2,
+            "n_routed_experts": 4,
+            "num_experts_per_tok": 2,
+            "n_group": 1,
+            "topk_group": 1,
+            "moe_intermediate_size": 64,
+            "num_mtp_layers": 0,
+            "topk_method": "noaux_tc",
+            "scoring_func": "sigmoid",
+            "initializer_range": 0.08,
+        },
+    ),
+    "nemotron_h": (
+        "NemotronHConfig",
+        {
+            "hybrid_override_pattern": "M*M-",
+            "num_hidden_layers": None,
+            "mamba_num_heads": 8,
+            "mamba_head_dim": 32,
+            "ssm_state_size": 16,
+            "n_groups": 2,
+            "use_mamba_kernels": False,
+        },
+    ),
+    "qwen3_5": (
+        "Qwen3_5TextConfig",
+        {
+            "layer_types": [LINEAR, LINEAR, LINEAR, FULL],
+            "linear_key_head_dim": 32,
+            "linear_value_head_dim": 32,
+            "linear_num_key_heads": 2,
+            "linear_num_value_heads": 4,
+        },
+    ),
+    # As many bytes per token as Llama 3.1 8B in bfloat16 (128 KiB), and almost nothing to compute.
+    "wide_kv": (
+        "Qwen3Config",
+        {
+            "hidden_size": 32,
+            "intermediate_size": 32,
+            "num_hidden_layers": 16,
+            "num_attention_heads": 8,
+            "num_key_value_heads": 8,
+            "head_dim": 128,
+            "vocab_size": 49152,
+        },
+    ),
+}
+
+
+def make_text_model(kind, folder):
+    name, own = KINDS[kind]
+    settings = {key: value for key, value in {**BASE, **own}.items() if value is not None}
+    model = transformers.AutoModelForCausalLM.from_config(getattr(transformers, name)(**settings))
+    with torch.no_grad():
+        for name, weight in model.named_parameters():
+            if name.endswith("A_log"):  # A slow decay makes a recurrent state matter for long.
+                weight.fill_(-5)
+    model.save_pretrained(folder)
+
+
+def make_llava(folder):
+    tokenizer = transformers.AutoTokenizer.from_pretrained(TOKENIZER)
+    tokenizer.add_special_tokens({"additional_special_tokens": ["<image>"]})
+    vision = transformers.CLIPVisionConfig(
+        hidden_size=64,
+        intermediate_size=64,
+        num_hidden_layers=2,
+        hidden_act="gelu",
+        num_attention_heads=2,
+        image_size=112,
+        patch_size=14,
+    )
+    text = transformers.Qwen3Config(
+        **{**BASE, "vocab_size": 49216}, architectures=["Qwen3ForCausalLM"]
+    )
+    config = transformers.LlavaConfig(
+        vision_config=vision,
+        text_config=text,
+        image_token_index=tokenizer.convert_tokens_to_ids("<image>"),
+        image_seq_length=64,
+    )
+    transformers.LlavaForConditionalGeneration(config).save_pretrained(folder)
+    pictures = transformers.CLIPImageProcessor(
+        size={"shortest_edge": 112}, crop_size={"height": 112, "width": 112}
+    )
+    transformers.LlavaProcessor(
+        pictures,
+        tokenizer,
+        patch_size=14,
+        vision_feature_select_strategy="default",
+        num_additional_image_tokens=1,
+    ).save_pretrained(folder)
+    # vLLM expects the older names.
+    weights = {
+        name.replace("vision_tower.", "vision_tower.vision_model."): value.clone()
+        for name, value in load_file(folder / "model.safetensors").items()
+    }
+    save_file(weights, folder / "model.safetensors")
+
+
+def make_eagle(folder):
+    """One layer, which reuses the target's first."""
+    target = load_file(make("qwen3", folder.parent) / "model.safetensors")
+    folder.mkdir()
+    config = {
+        **BASE,
+        "num_hidden_layers": 1,
+        "model_type": "llama",
+        "architectures": ["LlamaForCausalLM"],
+    }
+    (folder / "config.json").write_text(json.dumps(config))
+    weights = {
+        name.removeprefix("model."): value
+        for name, value in target.items()
+        if "layers.0." in name
+        and not name.endswith(("q_norm.weight", "k_norm.weight", "input_layernorm.weight"))
+    }
+    torch.manual_seed(0)
+    save_file({**weights, "fc.weight": torch.randn(128, 256) * 0.1}, folder / "model.safetensors")
+
+
+def make(kind, parent):
+    """Returns the model's folder. A model that is already there is kept."""
+    folder = Path(parent) / kind
+    if not folder.exists():
+        torch.manual_seed(0)
+        if kind in KINDS:
+            make_text_model(kind, folder)
+        else:
+            {"llava": make_llava, "eagle": make_eagle}[kind](folder)
+    return folder
+
+
+if __name__ == "__main__":
+    for kind in sys.argv[2:]:
+        make(kind, sys.argv[1])
