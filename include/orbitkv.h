@@ -2,7 +2,8 @@
  * orbitkv-cache-manager of its host. Plain C11; C++ can include it.
  *
  * A block is named by a namespace and a hash. The hash must be chained: it covers the block's
- * tokens and all tokens before them. Every result is the length of a prefix of the given hashes.
+ * tokens and all tokens before them. Except for sets, every result is the length of a prefix of the
+ * given hashes.
  *
  * A manager that dies or stops responding makes calls fail with ORBITKV_UNAVAILABLE within the
  * timeout. Treat that as a miss. The client reconnects on a later call; namespaces and memory stay
@@ -213,6 +214,45 @@ int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
 /* Cancels a query and releases its lease without waiting. For a save or restore it first waits for
  * the copies that have started. NULL is allowed. */
 void orbitkv_op_free(struct orbitkv_op *op);
+
+/* ---- sets of keys ----
+ * For models whose groups of layers need different blocks, such as a whole prefix, a trailing
+ * window or one state. Each group is a namespace, and a set spans namespaces of one client.
+ *
+ * The start functions behave like those above and take any number of parts and hashes. For a set,
+ * *ret_blocks of orbitkv_op_wait is the number of keys found; after a failure every key is a miss.
+ * A set of more than 16,384 hashes or 512 KiB of them needs orbitkv_op_wait to send the rest. */
+
+/* The keys are a chain: all after its first miss are misses, and are not searched for. */
+#define ORBITKV_PART_PREFIX 1u
+
+struct orbitkv_part {
+    struct orbitkv_namespace *ns;
+    struct orbitkv_keys keys; /* may be empty */
+    uint32_t flags;           /* ORBITKV_PART_* */
+    uint32_t reserved;        /* must be 0 */
+};
+
+enum orbitkv_source {
+    ORBITKV_SOURCE_MISS = 0,
+    ORBITKV_SOURCE_DRAM = 1,
+    ORBITKV_SOURCE_SSD = 2,
+    ORBITKV_SOURCE_PEER = 3,
+};
+
+/* Finds which keys exist, on any tier or manager. It reserves and moves nothing, so a later lease
+ * may find less. Misses are not remembered. */
+int orbitkv_find_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
+                       size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *err);
+/* Brings the keys that exist into the local pool and leases them, as orbitkv_query_start does for a
+ * prefix. The parts are given room in their order. */
+int orbitkv_lease_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
+                        size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *err);
+/* An enum orbitkv_source for each key, part after part, valid until the operation is freed. NULL
+ * before orbitkv_op_wait has reported its end, and for other operations. */
+const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op);
+/* 1 if a lease or query has ended, and a budget or a full pool left out keys that exist. */
+int orbitkv_op_limited(const struct orbitkv_op *op);
 
 /* ---- KV events for routers ---- */
 

@@ -6,7 +6,17 @@ blocks.save(hashes, data)
 n = blocks.restore(hashes, out)
 """
 
-from ._client import DEFAULT_SOCKET, Cache, Namespace, Operation, Registration, connect
+from ._client import (
+    DEFAULT_SOCKET,
+    Cache,
+    Keys,
+    Namespace,
+    Operation,
+    Registration,
+    SetOperation,
+    Source,
+    connect,
+)
 from ._errors import ClosedError, Error, InvalidArgumentError, UnavailableError
 from ._layout import Layout, Piece
 
@@ -16,11 +26,14 @@ __all__ = [
     "ClosedError",
     "Error",
     "InvalidArgumentError",
+    "Keys",
     "Layout",
     "Namespace",
     "Operation",
     "Piece",
     "Registration",
+    "SetOperation",
+    "Source",
     "UnavailableError",
     "connect",
 ]

@@ -114,9 +114,10 @@ def keys_of(hashes: Sequence[bytes]) -> _native.Keys:
         lengths = bytes(map(len, items))
     except (TypeError, ValueError):
         raise _bad_hash(items) from None
-    if 0 in lengths or sum(lengths) != len(joined):
+    uniform = items and lengths.count(lengths[0]) == len(items)
+    if 0 in lengths or (lengths[0] * len(items) if uniform else sum(lengths)) != len(joined):
         raise _bad_hash(items)
-    if items and lengths.count(lengths[0]) == len(items):
+    if uniform:
         return _native.Keys(joined, len(items), lengths[0], None)
     return _native.Keys(joined, len(items), 0, lengths)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import array
 import ctypes
+import enum
 import functools
 import math
 import os
@@ -11,7 +12,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from . import _native
 from ._buffers import Region, integer, keys_of, region_of
@@ -20,6 +21,7 @@ from ._errors import (
     PENDING,
     UNAVAILABLE,
     ClosedError,
+    Error,
     InvalidArgumentError,
     RateLimitedLog,
     error_for,
@@ -65,9 +67,12 @@ class _Resource:
         self._log: RateLimitedLog = parent._log if parent else RateLimitedLog()
         self._children: weakref.WeakValueDictionary[int, _Resource] = weakref.WeakValueDictionary()
         if parent:
-            parent._children[id(self)] = self
-            if parent._handle is None:  # Another thread has closed it in the meantime.
-                self.close()
+            self._belong_to(parent)
+
+    def _belong_to(self, parent: _Resource) -> None:
+        parent._children[id(self)] = self
+        if parent._handle is None:  # Another thread has closed it in the meantime.
+            self.close()
 
     def _open_handle(self) -> Handle:
         handle = self._handle
@@ -95,7 +100,7 @@ class _Resource:
 class Operation(_Resource):
     """A query, save or restore in progress. A query holds its lease until it is closed."""
 
-    def __init__(self, handle: Handle, parent: Namespace) -> None:
+    def __init__(self, handle: Handle, parent: Namespace | Cache) -> None:
         self._lock = threading.Lock()
         self._owner = handle
         super().__init__(handle, parent)
@@ -124,10 +129,14 @@ class Operation(_Resource):
             if not handle.free.alive:
                 raise ClosedError("the operation is closed")
             code = library().orbitkv_op_wait(handle.pointer, timeout_ms, blocks, failure)
-        if code == PENDING:
-            return None
+            if code == PENDING:
+                return None
+            self._read_result(handle)
         _check(code, failure, self._log)
         return blocks.value
+
+    def _read_result(self, handle: Handle) -> None:
+        """Called with the lock, after the end."""
 
     def close(self) -> None:
         """Cancels the operation. Afterwards the manager no longer uses its buffers."""
@@ -135,6 +144,63 @@ class Operation(_Resource):
         if self._owner.pid == os.getpid():
             with self._lock:
                 self._owner.free()
+
+
+class Keys(NamedTuple):
+    """The part of a set that is in one namespace.
+
+    With `prefix` the hashes are a chain: all after its first miss are misses, and are not searched
+    for.
+    """
+
+    namespace: Namespace
+    hashes: Sequence[bytes]
+    prefix: bool = False
+
+
+class Source(enum.IntEnum):
+    """Where a key was found."""
+
+    MISS = 0
+    DRAM = 1
+    SSD = 2
+    PEER = 3
+
+
+class SetOperation(Operation):
+    """A find or lease of a set of keys. poll() and wait() return the number of keys found."""
+
+    def __init__(
+        self, handle: Handle, parent: Cache, namespaces: Sequence[Namespace], counts: Sequence[int]
+    ) -> None:
+        self._counts = counts
+        self._sources: list[bytes] | None = None
+        self._limited = False
+        super().__init__(handle, parent)
+        for namespace in namespaces:
+            self._belong_to(namespace)
+
+    def sources(self) -> list[bytes]:
+        """For each part, a Source for each key. The operation must have ended."""
+        if self._sources is None:
+            self.poll()
+        if self._sources is None:
+            raise Error("the operation has not ended (call wait() first)")
+        return list(self._sources)
+
+    @property
+    def limited(self) -> bool:
+        """Whether a budget or a full pool left out keys that exist. False before the end."""
+        return self._limited
+
+    def _read_result(self, handle: Handle) -> None:
+        if self._sources is None:
+            address, sources = library().orbitkv_op_sources(handle.pointer), []
+            for count in self._counts:
+                sources.append(ctypes.string_at(address, count))
+                address += count
+            self._limited = bool(library().orbitkv_op_limited(handle.pointer))
+            self._sources = sources
 
 
 class Registration(_Resource):
@@ -324,6 +390,34 @@ class Cache(_Resource):
         )
         owner = Handle(pointer, library().orbitkv_namespace_close, handle)
         return Namespace(owner, self, sum(slots))
+
+    def start_find(self, parts: Sequence[Keys]) -> SetOperation:
+        """Finds which keys exist, on any tier or manager. It reserves and moves nothing."""
+        return self._start_set(library().orbitkv_find_start, parts)
+
+    def start_lease(self, parts: Sequence[Keys]) -> SetOperation:
+        """Brings the keys that exist into the local pool, and pins them until it is closed.
+
+        The parts are given room in their order. Any process on this host can restore those blocks.
+        """
+        return self._start_set(library().orbitkv_lease_start, parts)
+
+    def _start_set(self, function: Callable[..., int], parts: Sequence[Keys]) -> SetOperation:
+        handle = self._open_handle()
+        native = (_native.Part * len(parts))()
+        namespaces, handles, counts = [], [], []
+        for index, part in enumerate(parts):
+            if not isinstance(part, Keys) or not isinstance(part.namespace, Namespace):
+                raise TypeError(f"parts[{index}] must be Keys(namespace, hashes)")
+            keys = keys_of(part.hashes)
+            namespaces.append(part.namespace)
+            handles.append(part.namespace._open_handle())
+            counts.append(keys.count)
+            flags = _native.PART_PREFIX if part.prefix else 0
+            native[index] = _native.Part(handles[-1].pointer, keys, flags)
+        pointer = _create(function, handle.pointer, native, len(native))
+        owner = Handle(pointer, library().orbitkv_op_free, handle, handles)
+        return SetOperation(owner, self, namespaces, counts)
 
     def allocate(self, nbytes: int) -> memoryview:
         """Zeroed memory that the manager can map, which saves one copy in each save and restore.

@@ -16,6 +16,7 @@ CONNECT_LAZY = 1
 CONNECT_PINNED = 2
 DEVICE_STAGED = 1
 MAX_HASH_BYTES = 255
+PART_PREFIX = 1
 
 _LIBRARY = "liborbitkv.so"
 
@@ -44,6 +45,10 @@ class Keys(ctypes.Structure):
         ("hash_bytes", c_size_t),
         ("lengths", c_char_p),
     )
+
+
+class Part(ctypes.Structure):
+    _fields_ = (("ns", c_void_p), ("keys", Keys), ("flags", c_uint32), ("reserved", c_uint32))
 
 
 class Description(ctypes.Structure):
@@ -116,6 +121,8 @@ def library() -> ctypes.CDLL:
         "query_start": [handle, keys, ret],
         "save_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
         "restore_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
+        "find_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
+        "lease_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
         "describe": [handle, keys, ctypes.POINTER(Description), count],
         "op_wait": [handle, c_int, count],
     }
@@ -132,6 +139,8 @@ def library() -> ctypes.CDLL:
         function = getattr(lib, f"orbitkv_{name}")
         function.argtypes = [handle] * (2 if name == "memory_free" else 1)
         function.restype = None
+    lib.orbitkv_op_sources.argtypes = lib.orbitkv_op_limited.argtypes = [handle]
+    lib.orbitkv_op_sources.restype = c_void_p
     return lib
 
 

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, Literal, TypeVar
 
-from ._client import Cache
+from ._client import Cache, Keys, Source
 from ._errors import Error, RateLimitedLog
 from ._layout import Layout
 from ._options import Options
@@ -44,26 +44,6 @@ def or_else(call: Callable[[], _T], failed: _T) -> _T:
         return failed
 
 
-def _each(count: int, prefix: Callable[[int, int], int], max_gap: int) -> list[bool]:
-    """Gets a result for each of `count` keys from a call that stops at the first miss.
-
-    `prefix(first, end)` returns the number of leading hits in that range. A miss can cost a round
-    trip to the catalog, so all keys after `max_gap` misses in a row count as misses.
-    """
-    found: list[bool] = []
-    gap = 0
-    while len(found) < count and gap < max_gap:
-        first = len(found)
-        end = first + 1 if gap else count
-        hits = prefix(first, end)
-        found += [True] * hits
-        gap = 0 if hits else gap
-        if first + hits < end:
-            found.append(False)
-            gap += 1
-    return found + [False] * (count - len(found))
-
-
 class Store:
     """Blocks of one identity and size. A number as a result is the length of a prefix.
 
@@ -79,6 +59,7 @@ class Store:
         copier: Cache | None = None,
     ) -> None:
         self.identity = json.dumps({**identity, "scope": options.cache_scope}, default=str)
+        self._cache = cache
         self._query_timeout_s = options.query_timeout_s
         self._queries = cache.namespace(self.identity, block_bytes)
         self._copies = copier.namespace(self.identity, block_bytes) if copier else self._queries
@@ -117,18 +98,53 @@ class Store:
         return done
 
     def find(self, keys: Sequence[bytes], max_gap: int) -> list[bool]:
-        """Whether each key is cached."""
-        return _each(len(keys), lambda first, end: self.lookup(keys[first:end]), max_gap)
+        """Whether each key is cached. With a `max_gap` of 1, the first miss ends the search."""
+        return list(map(bool, self._sources(self._named(keys), prefix=max_gap <= 1)))
 
     def restore_each(
         self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int], max_gap: int
     ) -> list[bool]:
-        """Whether each key was restored."""
+        """Whether each key was restored; see find(). The keys may exceed the query budget."""
+        if max_gap <= 1:
+            count = self.restore(keys, layout, block_ids)
+            return [index < count for index in range(len(keys))]
+        keys, restored = self._named(keys), [False] * len(keys)
 
-        def restore(first: int, end: int) -> int:
-            return self.restore(keys[first:end], layout, block_ids[first:end])
+        def copy(places: list[int]) -> None:
+            while places:  # A restore stops at a block that is corrupt or gone.
+                names, ids = [keys[i] for i in places], [block_ids[i] for i in places]
+                with self._copies.start_restore(names, layout, ids) as restore:
+                    copied = restore.wait() or 0
+                for place in places[:copied]:
+                    restored[place] = True
+                places = self._existing(keys, places[copied + 1 :], Source.DRAM)
 
-        return _each(len(keys), restore, max_gap)
+        for first in range(0, len(keys), _QUERY_BLOCKS):
+            wanted = list(range(first, min(first + _QUERY_BLOCKS, len(keys))))
+            while wanted:
+                part = Keys(self._queries, [keys[i] for i in wanted])
+                with self._cache.start_lease([part]) as lease:
+                    leased = lease.wait(self._query_timeout_s)
+                    if leased is None:
+                        raise Error("no result within orbitkv.query_timeout_ms")
+                    sources = dict(zip(wanted, lease.sources()[0], strict=True))
+                    copy([i for i in wanted if sources[i]])
+                left = [i for i in wanted if not sources[i]] if lease.limited else []
+                if leased == 0:
+                    # If others hold the whole budget, local blocks can be copied without a lease.
+                    copy(self._existing(keys, left, Source.DRAM))
+                    break
+                wanted = self._existing(keys, left, Source.PEER)
+        return restored
+
+    def _sources(self, names: Sequence[bytes], prefix: bool = False) -> bytes:
+        with self._cache.start_find([Keys(self._queries, names, prefix)]) as find:
+            find.wait()
+            return find.sources()[0]
+
+    def _existing(self, names: Sequence[bytes], places: list[int], farthest: Source) -> list[int]:
+        sources = self._sources([names[i] for i in places]) if places else b""
+        return [i for i, source in zip(places, sources, strict=True) if 0 < source <= farthest]
 
     def close(self) -> None:
         self._queries.close()

@@ -77,12 +77,12 @@ def test_scattered_buffers_are_copied_in_one_request(kv, manager):
     assert manager.metric("orbitkv_load_duration_seconds_count") == before + 1
 
 
-def test_hits_after_a_miss_are_found_up_to_a_gap_of_three(kv, manager):
+def test_hits_after_a_miss_are_found_whatever_the_gap(kv, manager):
     plugin, keys, data = Plugin(kv, manager), names(13), chunks(13, KIB)
     stored = [1, 2, 6, 7, 12]
     assert plugin.set([keys[i] for i in stored], [data[i] for i in stored])
-    assert plugin.exists(keys) == [i in stored[:4] for i in range(13)]
-    assert plugin.get(keys, KIB) == [data[i] if i in stored[:4] else None for i in range(13)]
+    assert plugin.exists(keys) == [i in stored for i in range(13)]
+    assert plugin.get(keys, KIB) == [data[i] if i in stored else None for i in range(13)]
     assert plugin.exists(keys[12:]) == [True]
 
 

@@ -13,7 +13,9 @@ def test_example(manager, page, capsys, monkeypatch):
     (example,) = (text for text in examples if "print(" in text)
     cache = manager.connect()
     monkeypatch.setattr("orbitkv.connect", lambda: cache)
-    exec(example, {})
+    for text in examples:
+        if text is example or "assert " in text:
+            exec(text, {})
     assert capsys.readouterr().out == re.search(r"print\(.*# (.*\n)", example)[1]
 
 

@@ -13,6 +13,8 @@ from kvpeers import KIB, eventually_restored, new_chain, wait_idle
 from kvplacement import set_placement, wait_settled
 from test_cli import run
 
+from orbitkv import Keys
+
 LONG_LEASE = "--membership-ttl-secs=600"
 OLDER = "orbitkv_membership_older_members"
 ENGINE = """
@@ -100,6 +102,21 @@ def test_engines_and_managers_of_both_releases_work_together(kv, previous, manag
     blocks, keys, data = manager.connect().namespace("model", KIB), hashes(4), payload(4 * KIB)
     assert blocks.save(keys, data) == 4
     eventually_restored(blocks, keys, data)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("call", ["start_find", "start_lease"])
+def test_sets_work_with_a_manager_that_has_none(previous, manager, call):
+    start_as(manager, older_binary(previous))
+    cache, keys = manager.connect(), hashes(20000)
+    blocks = cache.namespace("model", 4)
+    assert blocks.save(keys[1:-1], bytes(4 * 19998)) == 19998
+    parts = [Keys(blocks, keys, True), Keys(blocks, keys[1:], True), Keys(blocks, keys[:3])]
+    with getattr(cache, call)(parts) as operation:
+        assert operation.wait() == 20000
+        assert operation.sources() == [bytes(20000), b"\1" * 19998 + b"\0", b"\0\1\1"]
+        assert manager.metric("orbitkv_query_reserved_bytes") == 4 * 19998 * (call == "start_lease")
+    manager.wait_metric("orbitkv_query_reserved_bytes", 0)
 
 
 def test_the_newest_common_version_is_chosen_for_each_member(kv):

@@ -12,13 +12,15 @@
 #include "base/clock.h"
 #include "orbitkv.h"
 
+static_assert(ORBITKV_MAX_QUERY_BLOCKS == OC_KV_REQUEST_KEYS, "a query is one request");
+
 static uint64_t ids_bytes(const struct oc_kv_header *h) {
     return h->piece_count > 0 ? (uint64_t)h->key_count * sizeof(uint32_t) : 0;
 }
 
 static uint64_t used_bytes(const struct oc_kv_header *h) {
     return sizeof *h + (uint64_t)h->piece_count * sizeof(struct oc_kv_wire_piece) + ids_bytes(h) +
-           h->key_count + h->hash_bytes;
+           h->key_count + h->hash_bytes + (uint64_t)h->part_count * sizeof(struct oc_kv_wire_part);
 }
 
 void oc_kv_request_measure(struct oc_kv_request *rq) {
@@ -53,7 +55,9 @@ bool oc_kv_channel_write(struct oc_kv_channel *ch, uint64_t head, const struct o
     at = put(ch, at, rq->pieces, h->piece_count * sizeof *rq->pieces);
     at = put(ch, at, rq->block_ids, ids_bytes(h));
     at = put(ch, at, rq->keys.lengths, h->key_count);
-    (void)put(ch, at, rq->keys.hashes, h->hash_bytes); /* the padding is not written */
+    at = put(ch, at, rq->keys.hashes, h->hash_bytes);
+    (void)put(ch, at, rq->parts,
+              h->part_count * sizeof *rq->parts); /* the padding is not written */
     atomic_store(&ch->head, head + h->bytes);
     return atomic_load(&ch->polled) == 0;
 }
@@ -70,7 +74,8 @@ int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer
     atomic_signal_fence(memory_order_seq_cst); /* the compiler must not read the ring again */
     if (available > OC_KV_RING_BYTES || h->bytes > available || h->bytes > OC_KV_REQUEST_MAX ||
         h->bytes % OC_KV_REQUEST_ALIGN != 0 || used_bytes(h) > h->bytes || h->cell >= OC_KV_CELLS ||
-        h->key_count > ORBITKV_MAX_QUERY_BLOCKS || h->piece_count > ORBITKV_MAX_PIECES) {
+        h->key_count > OC_KV_REQUEST_KEYS || h->piece_count > ORBITKV_MAX_PIECES ||
+        h->part_count > OC_KV_REQUEST_PARTS) {
         return OC_E_INVALID;
     }
     uint64_t at = *tail + sizeof *h;
@@ -83,10 +88,30 @@ int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer
     ret->pieces = (const void *)buffer;
     ret->block_ids = (const void *)(ret->pieces + h->piece_count);
     const uint8_t *lengths = (const uint8_t *)ret->block_ids + ids_bytes(h);
+    ret->parts = (const void *)(lengths + h->key_count + h->hash_bytes);
     return oc_kv_keys_parse(oc_span(lengths, h->key_count),
                             oc_span(lengths + h->key_count, h->hash_bytes), &ret->keys)
                ? 0
                : OC_E_INVALID;
+}
+
+void oc_kv_sources_write(struct oc_kv_set_channel *ch, size_t cell, const uint8_t *sources,
+                         size_t count) {
+    for (size_t first = 0; first < count; first += 4) {
+        unsigned packed = 0;
+
+        for (size_t i = 0; i < 4 && first + i < count; i++) {
+            packed |= (unsigned)sources[first + i] << 2 * i;
+        }
+        ch->sources[cell][first / 4] = (uint8_t)packed;
+    }
+}
+
+void oc_kv_sources_read(const struct oc_kv_set_channel *ch, uint32_t cell, uint8_t *ret,
+                        size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        ret[i] = ch->sources[cell][i / 4] >> i % 4 * 2 & 3;
+    }
 }
 
 bool oc_kv_shares_cpu(_Atomic uint32_t *mine, const _Atomic uint32_t *theirs) {

@@ -15,13 +15,17 @@
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
 #define OC_KV_CHANNEL_VERSION  1u
-#define OC_KV_CHANNEL_FEATURES UINT64_C(0)
+#define OC_KV_CHANNEL_FEATURES OC_KV_HAS_SETS
+/* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
+#define OC_KV_HAS_SETS UINT64_C(1)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)
 #define OC_KV_REQUEST_MAX   (640u << 10)
 #define OC_KV_REQUEST_ALIGN 64u
 #define OC_KV_INSTANCE_MAX  128u
+#define OC_KV_REQUEST_KEYS  16384u
+#define OC_KV_REQUEST_PARTS 256u
 /* How long either end polls before it sleeps. */
 #define OC_KV_SPIN_NS 50000u
 
@@ -37,6 +41,9 @@ enum oc_kv_op {
     /* As UNREGISTER, with a result once the manager has closed the memory. */
     OC_KV_OP_CLOSE_MEMORY = 16,
     OC_KV_OP_DROP, /* of a namespace, on every manager */
+    /* Of a set. They have parts in place of a namespace id. A LEASE may add to an earlier one. */
+    OC_KV_OP_FIND,
+    OC_KV_OP_LEASE,
 };
 
 /* Request flag: the header has `drops`. */
@@ -45,7 +52,7 @@ enum oc_kv_op {
 #define OC_KV_LIMITED 1u
 
 /* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
- * hashes' lengths, and the hashes. Later versions may append to it. */
+ * hashes' lengths, the hashes, and the parts. Later versions may append to it. */
 struct oc_kv_header {
     uint32_t bytes; /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
     uint16_t op, flags;
@@ -56,7 +63,8 @@ struct oc_kv_header {
     uint32_t key_count, hash_bytes;
     uint32_t piece_count, first_slot;
     uint32_t drops; /* the channel's, when the operation began */
-    uint8_t reserved[12];
+    uint32_t part_count;
+    uint8_t reserved[8];
 };
 static_assert(sizeof(struct oc_kv_header) == 64, "wire format");
 
@@ -65,6 +73,14 @@ struct oc_kv_wire_piece {
     uint64_t offset, bytes, stride;
 };
 static_assert(sizeof(struct oc_kv_wire_piece) == 32, "wire format");
+
+#define OC_KV_PART_CHAIN 1u
+
+/* The next `key_count` keys of a set; see struct oc_kv_set_part. It is not aligned. */
+struct __attribute__((packed)) oc_kv_wire_part {
+    uint32_t id, flags, key_count, beyond;
+};
+static_assert(sizeof(struct oc_kv_wire_part) == 16, "wire format");
 
 struct oc_kv_cell {
     _Atomic uint32_t tag;      /* the request's, once the result is complete; a futex */
@@ -93,22 +109,32 @@ struct oc_kv_channel {
 };
 static_assert(sizeof(struct oc_kv_channel) == 4096 + 65536 + OC_KV_RING_BYTES, "wire format");
 
+/* For each cell, the result of a set: an enum oc_kv_where for each key, four in a byte. */
+struct oc_kv_set_channel {
+    struct oc_kv_channel channel;
+    uint8_t sources[OC_KV_CELLS][OC_KV_REQUEST_KEYS / 4];
+};
+
 struct oc_kv_request {
     struct oc_kv_header header;
     const struct oc_kv_wire_piece *pieces;
     const uint32_t *block_ids;
     struct oc_kv_keys keys;
+    const struct oc_kv_wire_part *parts;
 };
 
 /* ---- the engine's end ---- */
 
-/* Sets the header's sizes from `keys` and `header.piece_count`. */
+/* Sets the header's sizes from `keys`, `header.piece_count` and `header.part_count`. */
 void oc_kv_request_measure(struct oc_kv_request *rq);
 /* Writes a measured request at `head`, which must have room, and publishes it. Returns whether the
  * manager has to be woken. */
 bool oc_kv_channel_write(struct oc_kv_channel *ch, uint64_t head, const struct oc_kv_request *rq);
 /* Sleeps until the cell has this tag, for at most `timeout_ns`. It may return early. */
 void oc_kv_cell_sleep(struct oc_kv_cell *cell, uint32_t tag, uint64_t timeout_ns);
+/* Reads the result of a set whose cell is complete. */
+void oc_kv_sources_read(const struct oc_kv_set_channel *ch, uint32_t cell, uint8_t *ret,
+                        size_t count);
 
 /* ---- the manager's end ---- */
 
@@ -116,6 +142,9 @@ void oc_kv_cell_sleep(struct oc_kv_cell *cell, uint32_t tag, uint64_t timeout_ns
  * *tail. OC_AGAIN if there is none. OC_E_INVALID if the ring or the request is malformed. */
 int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer,
                        struct oc_kv_request *ret);
+/* Call it before the cell is completed. */
+void oc_kv_sources_write(struct oc_kv_set_channel *ch, size_t cell, const uint8_t *sources,
+                         size_t count);
 /* `text` may be NULL if `code` is 0. */
 void oc_kv_cell_complete(struct oc_kv_cell *cell, uint32_t tag, int code, uint64_t blocks,
                          uint32_t flags, const char *text);

@@ -263,6 +263,98 @@ int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_key
                               ret_err);
 }
 
+/* Adds up the keys of the parts and their bytes. */
+static int measure_set(const struct orbitkv_client *c, const struct orbitkv_part *parts,
+                       size_t part_count, size_t *keys, size_t *bytes, struct oc_error *err) {
+    for (size_t i = 0; i < part_count; i++) {
+        const struct orbitkv_keys *in = &parts[i].keys;
+
+        if (parts[i].ns == NULL || parts[i].ns->client != c) {
+            return oc_error_set(err, OC_E_INVALID,
+                                "the namespace of part %zu does not belong to this client", i);
+        }
+        if ((parts[i].flags & ~ORBITKV_PART_PREFIX) != 0 || parts[i].reserved != 0) {
+            return oc_error_set(err, OC_E_INVALID, "part %zu has an unknown flag", i);
+        }
+        if (in->count > KEYS_MAX - *keys) {
+            return oc_error_set(err, OC_E_INVALID, "a set has more than %u hashes", KEYS_MAX);
+        }
+        *keys += in->count;
+        /* A length that is too large is refused when the keys are read. */
+        *bytes += in->lengths != NULL
+                      ? oc_kv_keys_bytes((struct oc_kv_keys){in->lengths, NULL, in->count})
+                      : in->count * (uint8_t)in->hash_bytes;
+    }
+    return 0;
+}
+
+/* One allocation holds the operation, its parts that have keys, its result and the keys. */
+static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, const struct orbitkv_part *parts,
+                     size_t part_count, struct orbitkv_op **ret, struct oc_error *err) {
+    size_t count = 0, bytes = 0;
+    int r = measure_set(c, parts, part_count, &count, &bytes, err);
+
+    if (r != 0) {
+        return r;
+    }
+    struct oc_kv_client_set *set;
+    OC_CLEANUP(oc_free_ptr)
+    struct orbitkv_op *op =
+        malloc(sizeof *op + sizeof *set + part_count * sizeof *set->parts + 2 * count + bytes);
+    if (op == NULL) {
+        return no_memory(err);
+    }
+    set = (void *)(op + 1);
+    *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count)};
+    uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
+    uint8_t *at = lengths + count;
+    *op = (struct orbitkv_op){.kind = kind, .keys = {lengths, at, 0}, .set = set};
+    for (const struct orbitkv_part *p = parts; p < parts + part_count; p++) {
+        struct oc_kv_keys keys;
+
+        if ((r = read_keys(&p->keys, lengths + op->keys.count, &keys, err)) != 0) {
+            return r;
+        }
+        if (keys.count > 0) {
+            (void)append(&at, keys.hashes, oc_kv_keys_bytes(keys)); /* op->keys covers them */
+            op->keys.count += keys.count;
+            op->ns = p->ns;
+            set->parts[set->part_count++] = (struct oc_kv_client_part){
+                p->ns, op->keys.count, (p->flags & ORBITKV_PART_PREFIX) != 0};
+        }
+    }
+    op->ended = count == 0;
+    if (!op->ended) {
+        oc_kv_op_begin(op);
+    }
+    *ret = OC_TAKE(op);
+    return 0;
+}
+
+int orbitkv_find_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
+                       size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    struct oc_error err;
+
+    return oc_kv_public_error(start_set(c, OC_KV_OP_FIND, parts, part_count, ret, &err), &err,
+                              ret_err);
+}
+
+int orbitkv_lease_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
+                        size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    struct oc_error err;
+
+    return oc_kv_public_error(start_set(c, OC_KV_OP_LEASE, parts, part_count, ret, &err), &err,
+                              ret_err);
+}
+
+const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op) {
+    return op->ended && op->set != NULL ? op->set->sources : NULL;
+}
+
+int orbitkv_op_limited(const struct orbitkv_op *op) {
+    return op->ended && op->limited;
+}
+
 int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
                     struct orbitkv_error *err) {
     uint64_t until_ns =
@@ -276,8 +368,8 @@ int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
 }
 
 void orbitkv_op_free(struct orbitkv_op *op) {
-    if (op != NULL) {
+    if (op != NULL && op->ns != NULL) { /* an empty set has no namespace and never began */
         oc_kv_op_done(op);
-        free(op);
     }
+    free(op);
 }

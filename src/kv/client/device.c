@@ -187,7 +187,7 @@ static void await_close(struct orbitkv_client *c, uint32_t id) {
     OC_CLEANUP(oc_kv_link_unref_ptr) struct oc_kv_link *l = c->link;
     struct oc_kv_request rq = {.header = {.op = OC_KV_OP_CLOSE_MEMORY, .id = id}};
     uint64_t deadline_ns = oc_mono_ns() + (c->suspect ? 0 : c->timeout_ns);
-    struct oc_kv_receipt answer;
+    struct oc_kv_receipt answer = {0};
 
     l->refs++;
     if (oc_kv_link_request(l, &rq, &answer) != 0) {

@@ -55,7 +55,7 @@ static int connect_socket(struct oc_kv_link *l, const char *path, struct oc_erro
 }
 
 static int greet(struct oc_kv_link *l, const char *instance, struct oc_error *err) {
-    int r = oc_shm_create(&l->memory, "orbitkv-channel", sizeof *l->channel, 0, err);
+    int r = oc_shm_create(&l->memory, "orbitkv-channel", sizeof(struct oc_kv_set_channel), 0, err);
 
     if (r != 0) {
         return r;
@@ -129,6 +129,7 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
                 welcome->version);
         }
         l->welcomed = true;
+        l->features = welcome->features;
         oc_kv_packet_done(&packet);
         if (r != 0) {
             return r;
@@ -207,6 +208,7 @@ void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_receipt *answer) {
         answer->flags = cell->flags;
         answer->blocks = cell->blocks;
         memcpy(answer->text, cell->text, answer->code != 0 ? sizeof answer->text : 0);
+        oc_kv_sources_read((void *)l->channel, answer->cell, answer->sources, answer->source_count);
     }
 }
 

@@ -13,6 +13,8 @@ struct oc_kv_receipt {
     int code;
     uint32_t flags;
     uint64_t blocks;
+    uint8_t *sources; /* of a set: where to put its result */
+    size_t source_count;
     char text[sizeof((struct oc_kv_cell *)NULL)->text];
 };
 
@@ -26,6 +28,7 @@ struct oc_kv_link {
     uint32_t controls;   /* messages sent */
     uint64_t checked_ns; /* when the manager last showed that it is connected */
     bool welcomed;
+    uint64_t features;          /* the manager's, once it has welcomed us */
     bool ended;                 /* the manager has closed the socket, so its copies have stopped */
     uint64_t ended_ns;          /* when we saw that */
     bool exposed;               /* it failed while the manager may still write to our memory */

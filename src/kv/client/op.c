@@ -236,8 +236,22 @@ static int submit(struct orbitkv_op *op, struct oc_kv_request *rq) {
     return r == 0 ? 0 : OC_AGAIN; /* the wait that follows finds out why */
 }
 
-/* False if it cannot be sent now. */
-static bool send_part(struct orbitkv_op *op) {
+static bool send_set(struct orbitkv_op *op) {
+    struct orbitkv_client *c = op->ns->client;
+
+    oc_kv_client_lock(c);
+    if (!op->link->welcomed) {
+        oc_kv_client_check(c, op->link); /* the welcome says which requests the manager has */
+    }
+    bool sent = op->link == c->link && !c->suspect && op->link->welcomed &&
+                oc_kv_set_send(op, &op->parts[op->sent % OC_KV_PARTS]) == 0;
+    oc_kv_client_unlock(c);
+    op->sent += sent;
+    op->heard_ns = sent ? 0 : op->heard_ns;
+    return sent;
+}
+
+static bool send_keys(struct orbitkv_op *op) {
     uint32_t in_order[OC_KV_PART_KEYS];
     struct oc_kv_keys rest = op->unsent;
     size_t first = op->keys.count - rest.count;
@@ -283,6 +297,11 @@ static bool send_part(struct orbitkv_op *op) {
     return true;
 }
 
+/* False if it cannot be sent now. */
+static bool send_part(struct orbitkv_op *op) {
+    return op->set != NULL ? send_set(op) : send_keys(op);
+}
+
 static bool has_unsent(const struct orbitkv_op *op) {
     return !op->stopped && (op->unsent.count > 0 || (op->sent == 0 && !is_copy(op)));
 }
@@ -319,7 +338,10 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t
         stage(op, op->finished, part->first, blocks, &op->error) != 0) {
         op->stopped = true;
     }
-    if (!op->stopped && op->device != NULL && !op->staged && answer->code == OC_E_PRECONDITION) {
+    if (!op->stopped && op->set != NULL) {
+        oc_kv_set_take_result(op, part);
+    } else if (!op->stopped && op->device != NULL && !op->staged &&
+               answer->code == OC_E_PRECONDITION) {
         fall_back(op, answer->text);
     } else if (!op->stopped) {
         op->blocks += blocks;
@@ -443,6 +465,11 @@ void oc_kv_op_begin(struct orbitkv_op *op) {
 /* Gives back everything but a query's lease and the link. */
 static void end(struct orbitkv_op *op) {
     op->ended = true;
+    if (op->set != NULL && op->error.code != 0) {
+        memset(op->set->sources, OC_KV_NOWHERE, op->keys.count);
+        op->blocks = 0;
+        op->limited = false;
+    }
     if (!is_copy(op)) {
         return;
     }
@@ -531,6 +558,9 @@ void oc_kv_op_done(struct orbitkv_op *op) {
     oc_kv_client_lock(c);
     if (op->finished < op->sent) {
         oc_kv_link_collect(op->link, &oldest_part(op)->answer);
+    }
+    if (op->kind == OC_KV_OP_LEASE) {
+        oc_kv_set_release(op);
     }
     if (op->kind == OC_KV_OP_QUERY && op->sent > 0 && (op->blocks > 0 || !op->ended)) {
         oc_kv_client_notify(c, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);

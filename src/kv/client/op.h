@@ -23,6 +23,7 @@ struct orbitkv_op {
     struct oc_kv_keys keys;
     struct orbitkv_layout layout; /* of a save or restore */
     const uint32_t *block_ids;
+    struct oc_kv_client_set *set; /* of a FIND or LEASE; `ns` is then one of its namespaces */
 
     /* The result. */
     bool ended, limited;
@@ -50,6 +51,29 @@ struct orbitkv_op {
     uint64_t heard_ns; /* when the manager last made progress; 0: we have not had to wait yet */
     uint64_t pulse;
 };
+
+/* The progress of an operation on a set. It has one request under way at a time. */
+struct oc_kv_client_set {
+    uint8_t *sources;           /* for each of the operation's keys */
+    size_t lease_count;         /* ids from op->lease on that hold blocks */
+    unsigned restarts;          /* of the current part, for a manager without sets */
+    size_t current, part_count; /* the current part has the first unsent key */
+    struct oc_kv_client_part {
+        struct orbitkv_namespace *ns;
+        size_t end; /* of its keys, among the operation's */
+        bool chain;
+    } parts[];
+};
+
+/* ---- set.c; for op.c ---- */
+
+/* Sends the next request, with the lock. Returns as oc_kv_link_request. */
+int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part);
+void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_part *part);
+/* Releases its leases, with the lock. */
+void oc_kv_set_release(struct orbitkv_op *op);
+
+/* ---- op.c ---- */
 
 /* Starts it. Failures become its result. */
 void oc_kv_op_begin(struct orbitkv_op *op);

@@ -22,6 +22,9 @@ struct oc_kv_result {
     size_t blocks;                /* the completed prefix */
     bool limited;                 /* more exists, but a budget or the pool has no room for it */
     const struct oc_error *error; /* NULL, or why a GPU copy failed */
+    /* Of a set: an enum oc_kv_where for each key. `blocks` is then the number of hits. */
+    const uint8_t *sources;
+    size_t source_count;
 };
 
 /* `done` is called once for each operation, possibly before the function that starts it returns.
@@ -29,14 +32,30 @@ struct oc_kv_result {
 struct oc_kv_waiter {
     void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
     struct oc_kv_query *query; /* while a query waits for the SSD or a peer */
+    struct oc_kv_set *set;     /* the same for a set */
+    /* NULL, or where a query writes the source of each leased block. Its caller then counts. */
+    uint8_t *sources;
 };
 
-/* With a lease, which must be empty: brings the longest prefix into the pool and adds it to the
+/* The keys of a set that are in one namespace. */
+struct oc_kv_set_part {
+    struct oc_kv_namespace *ns;
+    struct oc_kv_keys keys;
+    bool chain;      /* every key after its first miss is a miss */
+    uint32_t beyond; /* keys of the chain that the engine sends later, unless one of these misses */
+};
+
+/* With a lease: brings the longest prefix into the pool and adds it to the
  * lease. Without one: only measures that prefix. */
 void oc_kv_cache_query(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                        struct oc_kv_lease *lease, struct oc_kv_waiter *w);
-/* Ends a waiting query now, with what it has. Does nothing for any other operation. */
+/* With a lease: brings the keys that exist into the pool and adds them to it, part by part. A limit
+ * ends one part. Without one: only reports where they are. */
+void oc_kv_cache_set(struct oc_kv_cache *c, const struct oc_kv_set_part *parts, size_t part_count,
+                     struct oc_kv_lease *lease, struct oc_kv_waiter *w);
+/* Ends a waiting query or set now, with what it has. Does nothing for any other operation. */
 void oc_kv_cache_cancel(struct oc_kv_waiter *w);
+void oc_kv_set_cancel(struct oc_kv_set *s); /* for oc_kv_cache_cancel */
 
 /* With a target of no pieces it stores nothing, and reports the prefix that is already sealed. The
  * blocks are added to `hold`, if that is not NULL, before this returns. */

@@ -45,6 +45,9 @@ static bool has_next(const struct progress *p) {
 }
 
 static void take_local(struct progress *p) {
+    static const uint8_t sources[] = {[OC_KV_TIER_RAM] = OC_KV_FROM_DRAM,
+                                      [OC_KV_TIER_SSD] = OC_KV_FROM_SSD,
+                                      [OC_KV_TIER_REMOTE] = OC_KV_FROM_PEER};
     struct oc_kv_store *store = &p->cache->store;
     struct oc_kv_block *blocks[BATCH];
     size_t held = BATCH;
@@ -61,7 +64,12 @@ static void take_local(struct progress *p) {
         size_t found = oc_kv_store_prefix(store, p->ns, oc_kv_keys_take(&rest, BATCH), blocks);
 
         for (held = 0; held < found && oc_kv_lease_add(p->lease, store, blocks[held]); held++) {
-            p->tiers[tier_of(p, blocks[held])]++;
+            enum oc_kv_tier tier = tier_of(p, blocks[held]);
+
+            p->tiers[tier]++;
+            if (p->waiter->sources != NULL) {
+                p->waiter->sources[p->result.blocks + held] = sources[tier];
+            }
         }
         p->result.limited = held < found;
         take(p, held);
@@ -75,7 +83,7 @@ static void answer(const struct progress *p) {
     if (p->lease == NULL) {
         oc_kv_count(m, OC_KV_M_LOOKUP_HITS, 0, hits);
         oc_kv_count(m, OC_KV_M_LOOKUP_MISSES, 0, misses);
-    } else {
+    } else if (p->waiter->sources == NULL) {
         /* The engine asks again for what a limit has cut off. */
         misses = p->result.limited ? 0 : misses;
         oc_kv_count(m, OC_KV_M_HITS, 0, hits);
@@ -193,5 +201,7 @@ void oc_kv_cache_query(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct
 void oc_kv_cache_cancel(struct oc_kv_waiter *w) {
     if (w->query != NULL) {
         finish(w->query);
+    } else if (w->set != NULL) {
+        oc_kv_set_cancel(w->set);
     }
 }

@@ -39,13 +39,14 @@ size_t oc_kv_session_expire(struct oc_kv_session *s, uint64_t now_ns) {
     return before - s->leases.count;
 }
 
-/* A query needs a new lease. A save may add to the lease of an earlier save. */
+/* A query needs a new lease. A save or a set may add to the lease of an earlier one. */
 static int find_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
                       struct oc_kv_session_lease **ret, struct oc_error *err) {
     struct oc_kv_session_lease *l = oc_map_find(&s->leases, oc_span(&h->lease, sizeof h->lease));
-    bool query = h->op == OC_KV_OP_QUERY;
+    bool query = h->op != OC_KV_OP_SAVE;
 
-    if (h->lease == 0 || (l != NULL && (query || l->lease.manager != NULL))) {
+    if (h->lease == 0 || (l != NULL && (h->op == OC_KV_OP_QUERY || l->filling != NULL ||
+                                        query != (l->lease.manager != NULL)))) {
         return oc_error_set(err, OC_E_INVALID, "the lease id is zero or in use");
     }
     if (l == NULL) {
@@ -154,6 +155,7 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct oc_kv_session_lease *lease = OC_TAKE(slot->lease);
     const struct oc_error *error = s->closing ? &closed : result.error;
 
+    oc_kv_sources_write(s->sets, (size_t)(slot - s->slots), result.sources, result.source_count);
     oc_kv_cell_complete(&s->channel->cells[slot - s->slots], slot->tag,
                         error != NULL ? error->code : 0, result.blocks,
                         result.limited ? OC_KV_LIMITED : 0, error != NULL ? error->msg : NULL);
@@ -161,7 +163,7 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     s->engines->pending--;
     if (lease != NULL) {
         lease->filling = NULL;
-        if (result.blocks == 0) {
+        if (result.blocks == 0 && !slot->extends) {
             release(s, lease->id); /* the engine sends no release for an empty lease */
         }
     }
@@ -214,6 +216,47 @@ static void drop(struct oc_kv_dropper *dropper, const struct oc_kv_namespace *ns
     }
 }
 
+/* Makes the slot's operation the one that adds to the lease. */
+static void fill(struct oc_kv_slot *slot, struct oc_kv_session_lease *lease) {
+    if (lease != NULL) {
+        lease->filling = slot;
+        slot->lease = lease;
+        slot->extends = lease->lease.count > 0;
+    }
+}
+
+static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                     struct oc_error *err) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_set_part parts[OC_KV_REQUEST_PARTS];
+    struct oc_kv_session_lease *lease = NULL;
+    struct oc_kv_keys rest = rq->keys;
+    uint64_t key_count = 0;
+
+    for (size_t i = 0; i < h->part_count; i++) {
+        const struct oc_kv_wire_part *p = &rq->parts[i];
+        const struct oc_kv_handle *handle = find_namespace(s, p->id, err);
+
+        if (handle == NULL) {
+            return err->code;
+        }
+        parts[i] = (struct oc_kv_set_part){handle->ns, oc_kv_keys_take(&rest, p->key_count),
+                                           (p->flags & OC_KV_PART_CHAIN) != 0, p->beyond};
+        key_count += p->key_count;
+    }
+    if (key_count != rq->keys.count) {
+        return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
+    }
+    if (h->op == OC_KV_OP_LEASE && find_lease(s, h, &lease, err) != 0) {
+        return err->code;
+    }
+    struct oc_kv_slot *slot = occupy(s, h);
+    fill(slot, lease);
+    oc_kv_cache_set(s->engines->cache, parts, h->part_count, lease != NULL ? &lease->lease : NULL,
+                    &slot->waiter);
+    return 0;
+}
+
 static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
     struct oc_kv_cache *cache = s->engines->cache;
@@ -222,6 +265,9 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     bool copies = h->op == OC_KV_OP_SAVE || h->op == OC_KV_OP_RESTORE;
     int r = 0;
 
+    if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE) && s->sets != NULL) {
+        return start_set(s, rq, err);
+    }
     if (!copies && h->op != OC_KV_OP_LOOKUP && h->op != OC_KV_OP_QUERY &&
         (h->op != OC_KV_OP_DROP || s->engines->dropper == NULL)) {
         return oc_error_set(err, OC_E_UNIMPLEMENTED, "the manager has no operation %u", h->op);
@@ -252,10 +298,7 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     } else if (h->op == OC_KV_OP_RESTORE) {
         oc_kv_cache_restore(cache, handle->ns, rq->keys, &target, rq->block_ids, &slot->waiter);
     } else {
-        if (lease != NULL) {
-            lease->filling = slot;
-            slot->lease = lease;
-        }
+        fill(slot, lease);
         oc_kv_cache_query(cache, handle->ns, rq->keys, held, &slot->waiter);
     }
     return 0;

@@ -27,11 +27,11 @@ static void close_fd(int *fd) {
     *fd = -1;
 }
 
-static void send_welcome(int socket, const struct oc_error *refusal) {
+static void send_welcome(int socket, uint64_t features, const struct oc_error *refusal) {
     Orbitkv__V1__Welcome welcome = ORBITKV__V1__WELCOME__INIT;
 
     welcome.version = OC_KV_CHANNEL_VERSION;
-    welcome.features = OC_KV_CHANNEL_FEATURES;
+    welcome.features = features & OC_KV_CHANNEL_FEATURES;
     if (refusal != NULL) {
         welcome.code = (uint32_t)-refusal->code;
         welcome.message = (char *)refusal->msg;
@@ -40,7 +40,7 @@ static void send_welcome(int socket, const struct oc_error *refusal) {
 }
 
 static void refuse(struct oc_kv_engines *e, int socket, pid_t pid, const struct oc_error *why) {
-    send_welcome(socket, why);
+    send_welcome(socket, 0, why);
     oc_kv_count(e->cache->metrics, OC_KV_M_BAD_SESSIONS, 0, 1);
     oc_log_limited(OC_LOG_WARN, "closing an engine connection", OC_F_I64("pid", pid),
                    OC_F_STR("reason", why->msg));
@@ -236,7 +236,8 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
                             "the greeting needs an instance name and two descriptors, or the "
                             "manager has reached its limit on open files");
     }
-    int r = oc_shm_import(&s->memory, fds[0], sizeof *s->channel, err);
+    bool has_sets = (hello->features & OC_KV_HAS_SETS) != 0;
+    int r = oc_shm_import(&s->memory, fds[0], has_sets ? sizeof *s->sets : sizeof *s->channel, err);
     if (r != 0) {
         return err->code = r;
     }
@@ -246,9 +247,10 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     s->doorbell = fds[1];
     fds[1] = -1;
     s->channel = (void *)s->memory.base;
+    s->sets = has_sets ? (void *)s->memory.base : NULL;
     atomic_store(&s->channel->drops, s->drops);
     memcpy(s->instance, hello->instance.data, hello->instance.len);
-    send_welcome(s->socket, NULL);
+    send_welcome(s->socket, hello->features, NULL);
     oc_log(OC_LOG_DEBUG, "engine connected", OC_F_STR("instance", s->instance),
            OC_F_I64("pid", s->pid));
     return 0;

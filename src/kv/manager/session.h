@@ -26,6 +26,7 @@ struct oc_kv_slot {
     struct oc_kv_waiter waiter;
     struct oc_kv_session *session; /* NULL: the cell is free */
     struct oc_kv_session_lease *lease;
+    bool extends; /* the lease had blocks before */
     uint32_t tag;
 };
 
@@ -43,7 +44,8 @@ struct oc_kv_session {
     uint32_t controls; /* messages read */
     uint32_t drops;    /* of any namespace, since it connected */
     struct oc_shm memory;
-    struct oc_kv_channel *channel; /* NULL before the greeting */
+    struct oc_kv_channel *channel;  /* NULL before the greeting */
+    struct oc_kv_set_channel *sets; /* the same memory, or NULL if the engine has no sets */
     uint64_t tail;
     struct oc_map namespaces, regions, leases;
     struct oc_kv_budget budget;

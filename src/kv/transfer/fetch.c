@@ -632,6 +632,7 @@ void oc_kv_fetcher_init(struct oc_kv_fetcher *fetcher, const struct oc_kv_transf
     oc_book_init(&fetcher->book, oc_random_seed());
     oc_list_init(&fetcher->fetches);
     oc_list_init(&fetcher->closing);
+    oc_list_init(&fetcher->rounds);
 }
 
 static bool any_uses_mooncake(const struct oc_list *fetches) {

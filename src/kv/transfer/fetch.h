@@ -15,6 +15,8 @@ struct oc_kv_fetcher {
     struct oc_book book;
     struct oc_list fetches; /* running */
     struct oc_list closing; /* overdue, or ended and not yet acknowledged as closed */
+    struct oc_list rounds;  /* of discovery, that wait for their turn; see round.h */
+    size_t round_keys;      /* of those that have it */
     unsigned overdue;
     bool stopped;
     struct oc_timer drain;

@@ -1,10 +1,6 @@
 /* Discovery and planning for one query. */
 #include "kv/transfer/remote.h"
 
-/* The caller's wait ends after 200 ms without progress. Counting ticks, not time, keeps a pause of
- * this process from being blamed on the peer. */
-#define TICK_MS     25u
-#define TICKS_MAX   8u
 #define LOCATE_KEYS 1024u
 /* A fetch of up to this size is short enough for the pause after it to matter. */
 #define OVERLAP_BYTES (UINT64_C(32) << 20)
@@ -47,7 +43,7 @@ void oc_kv_remote_done(struct oc_kv_remote *r) {
 static bool begin_wait(struct oc_kv_remote *r) {
     r->idle_ticks = 0;
     r->progress = r->fetch != NULL ? oc_kv_fetch_progress(r->fetch) : 0;
-    if (oc_timer_start(&r->watchdog, TICK_MS, TICK_MS) != 0) {
+    if (oc_timer_start(&r->watchdog, OC_KV_TICK_MS, OC_KV_TICK_MS) != 0) {
         oc_kv_remote_done(r);
         return false;
     }
@@ -69,7 +65,7 @@ static void on_tick(struct oc_timer *timer) {
     } else if (r->fetch != NULL && oc_kv_fetch_progress(r->fetch) != r->progress) {
         r->progress = oc_kv_fetch_progress(r->fetch);
         r->idle_ticks = 0;
-    } else if (++r->idle_ticks == TICKS_MAX) {
+    } else if (++r->idle_ticks == OC_KV_TICKS_MAX) {
         /* After a stalled discovery, what the other hosts have answered can still be fetched. */
         r->miss = r->fetch != NULL ? oc_kv_fetch_stalled(r->fetch) : OC_KV_MISS_DISCOVERY_TIMEOUT;
         if (r->fetch != NULL) {

@@ -5,6 +5,11 @@
 
 #include "kv/transfer/fetch.h"
 
+/* The caller's wait ends after 200 ms without progress. Counting ticks, not time, keeps a pause of
+ * this process from being blamed on the peer. */
+#define OC_KV_TICK_MS   25u
+#define OC_KV_TICKS_MAX 8u
+
 /* One query's dealings with peers. */
 struct oc_kv_remote {
     struct oc_kv_fetcher *fetcher;

@@ -90,7 +90,14 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
                                .pieces = pieces + slot,
                                .block_ids = ids,
                                .keys = {lengths, hashes.p, hashes.len}};
+    const uint32_t first = (uint32_t)hashes.len / 2;
+    const struct oc_kv_wire_part parts[] = {{0, shape & 1u, first, shape},
+                                            {0, shape >> 1 & 1u, (uint32_t)hashes.len - first, 0}};
 
+    if (op == OC_KV_OP_FIND || op == OC_KV_OP_LEASE) {
+        rq.parts = parts;
+        rq.header.part_count = OC_ARRAY_LEN(parts);
+    }
     oc_kv_request_measure(&rq);
     (void)oc_kv_channel_write(ch, e->head, &rq); /* the session is served without its doorbell */
     (void)patch(in, ch->ring + e->head, rq.header.bytes);
@@ -103,6 +110,7 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
     Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
 
     hello.version = OC_KV_CHANNEL_VERSION;
+    hello.features = in.len % 8 != 0 ? OC_KV_HAS_SETS : 0;
     hello.instance = (ProtobufCBinaryData){1, (uint8_t *)"e"};
     control.hello = &hello;
     send_control(e, &in, &control, (int[]){e->channel.fd, e->doorbell}, 2);
@@ -112,6 +120,8 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
 
         if (byte >= 240) {
             send_description(e, &in);
+        } else if (byte >= 200) {
+            send_request(e, &in, byte % 2 != 0 ? OC_KV_OP_LEASE : OC_KV_OP_FIND);
         } else if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {
@@ -151,7 +161,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     OC_CHECK(oc_kv_store_init(&cache.store, POOL_BYTES, 1) == 0);
     oc_kv_events_start(&events, engines.loop, &cache.store);
     OC_CHECK(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, sockets) == 0);
-    OC_CHECK(oc_shm_create(&e.channel, "channel", sizeof(struct oc_kv_channel), 0, NULL) == 0);
+    OC_CHECK(oc_shm_create(&e.channel, "channel", sizeof(struct oc_kv_set_channel), 0, NULL) == 0);
     OC_CHECK(oc_shm_create(&e.memory, "memory", 4096, 0, NULL) == 0);
     e.socket = sockets[0];
     oc_kv_session_open(&engines, sockets[1]);

@@ -163,12 +163,66 @@ static void test_bad_arguments_name_their_cause(void **state) {
         ORBITKV_INVALID_ARGUMENT);
 }
 
+/* The results of sets survive the reuse of their cells. */
+static void test_more_sets_than_result_cells(void **state) {
+    static struct orbitkv_op *ops[3 * OC_KV_CELLS];
+    static uint8_t data[BLOCK_BYTES];
+    static const char hashes[] = "....hh....";
+    size_t n = 0;
+
+    (void)state;
+    assert_int_equal(orbitkv_save(ns, &(struct orbitkv_keys){"h", 1, 1, NULL}, data, &n, NULL), 0);
+    for (size_t i = 0; i < OC_ARRAY_LEN(ops); i++) {
+        const struct orbitkv_part parts[] = {
+            {ns, {hashes + i % 5, 5, 1, NULL}, 0, 0},
+            {ns, {0}, 0, 0},
+            {ns, {"hxxh", 3, 0, (const uint8_t[]){1, 2, 1}}, ORBITKV_PART_PREFIX, 0}};
+
+        assert_int_equal((i % 2 != 0 ? orbitkv_find_start : orbitkv_lease_start)(
+                             client, parts, OC_ARRAY_LEN(parts), &ops[i], NULL),
+                         0);
+        assert_null(orbitkv_op_sources(ops[i]));
+    }
+    for (size_t i = OC_ARRAY_LEN(ops); i-- > 0;) {
+        uint8_t expected[8] = {[5] = ORBITKV_SOURCE_DRAM};
+
+        for (size_t k = 0; k < 5; k++) {
+            expected[k] = hashes[i % 5 + k] == 'h' ? ORBITKV_SOURCE_DRAM : ORBITKV_SOURCE_MISS;
+        }
+        if (i % 3 != 0) {
+            assert_int_equal(orbitkv_op_wait(ops[i], -1, &n, NULL), 0);
+            assert_int_equal(n, i % 5 == 0 ? 2 : 3);
+            assert_memory_equal(orbitkv_op_sources(ops[i]), expected, sizeof expected);
+            assert_false(orbitkv_op_limited(ops[i]));
+        }
+        orbitkv_op_free(ops[i]);
+    }
+}
+
+static void test_bad_sets_name_their_cause(void **state) {
+    struct orbitkv_part part = {ns, {"h", 1, 1, NULL}, 2, 0};
+    struct orbitkv_error err;
+    struct orbitkv_op *op;
+
+    (void)state;
+    assert_int_equal(orbitkv_find_start(client, &part, 1, &op, &err), ORBITKV_INVALID_ARGUMENT);
+    assert_string_equal(err.message, "part 0 has an unknown flag");
+    part = (struct orbitkv_part){ns, {"h", 1, 257, NULL}, 0, 0};
+    assert_int_equal(orbitkv_lease_start(client, &part, 1, &op, &err), ORBITKV_INVALID_ARGUMENT);
+    assert_string_equal(err.message, "hash 0 must have 1 to 255 bytes");
+    part.keys.count = SIZE_MAX;
+    assert_int_equal(orbitkv_lease_start(client, &part, 1, &op, &err), ORBITKV_INVALID_ARGUMENT);
+    assert_string_equal(err.message, "a set has more than 268435456 hashes");
+}
+
 #define TEST(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_threads_share_a_client_while_the_manager_restarts),
         TEST(test_more_operations_than_result_cells),
+        TEST(test_more_sets_than_result_cells),
+        TEST(test_bad_sets_name_their_cause),
         TEST(test_bad_arguments_name_their_cause),
     };
 

@@ -1,0 +1,126 @@
+/* The requests of an operation on a set. Each takes as many of the unsent keys as fit, from any
+ * number of parts. A manager without sets gets a lookup or a query for each part instead. */
+#include "kv/client/op.h"
+
+/* A manager without sets stops at a miss. It is asked for the rest of a part this many times. */
+#define RESTARTS_MAX 32u
+/* Such a manager needs a new lease for each query, and allows a connection 1,024. */
+#define LEASE_IDS 2048u
+
+static_assert((int)OC_KV_FROM_DRAM == ORBITKV_SOURCE_DRAM &&
+                  (int)OC_KV_FROM_SSD == ORBITKV_SOURCE_SSD &&
+                  (int)OC_KV_FROM_PEER == ORBITKV_SOURCE_PEER,
+              "sources pass through unchanged");
+
+static bool has_sets(const struct orbitkv_op *op) {
+    return (op->link->features & OC_KV_HAS_SETS) != 0;
+}
+
+static size_t first_unsent(const struct orbitkv_op *op) {
+    return op->keys.count - op->unsent.count;
+}
+
+/* How many of the unsent keys fit one request. */
+static size_t fitting(const struct orbitkv_op *op) {
+    struct oc_kv_keys keys = op->unsent;
+
+    keys.count = keys.count < OC_KV_REQUEST_KEYS ? keys.count : OC_KV_REQUEST_KEYS;
+    for (size_t bytes = oc_kv_keys_bytes(keys); bytes > ORBITKV_MAX_QUERY_HASH_BYTES;) {
+        bytes -= keys.lengths[--keys.count];
+    }
+    return keys.count;
+}
+
+int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
+    const struct oc_kv_client_set *set = op->set;
+    struct oc_kv_wire_part wire[OC_KV_REQUEST_PARTS];
+    struct oc_kv_request rq = {.header = {.op = (uint16_t)op->kind}, .parts = wire};
+    size_t first = first_unsent(op), limit = first + fitting(op), at = first;
+    uint32_t count = 0;
+
+    for (; at < limit && count < (has_sets(op) ? OC_KV_REQUEST_PARTS : 1); count++) {
+        const struct oc_kv_client_part *p = &set->parts[set->current + count];
+        size_t end = p->end < limit ? p->end : limit;
+        int r = oc_kv_namespace_announce(p->ns, op->link);
+
+        if (r != 0) {
+            return r;
+        }
+        wire[count] = (struct oc_kv_wire_part){p->ns->id, p->chain ? OC_KV_PART_CHAIN : 0,
+                                               (uint32_t)(end - at), (uint32_t)(p->end - end)};
+        at = end;
+    }
+    if (op->kind == OC_KV_OP_LEASE && op->lease == 0) {
+        op->lease = op->ns->client->last_lease + 1;
+        op->ns->client->last_lease += LEASE_IDS;
+    }
+    *part = (struct oc_kv_part){.first = first, .count = at - first};
+    rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
+    rq.header.lease = op->lease;
+    if (has_sets(op)) {
+        rq.header.part_count = count;
+        part->answer.sources = set->sources + first;
+        part->answer.source_count = part->count;
+    } else {
+        rq.header.op = op->kind == OC_KV_OP_LEASE ? OC_KV_OP_QUERY : OC_KV_OP_LOOKUP;
+        rq.header.id = set->parts[set->current].ns->id;
+        rq.header.lease += set->lease_count;
+    }
+    return oc_kv_link_request(op->link, &rq, &part->answer);
+}
+
+/* Returns the key at which a manager without sets is asked next. */
+static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_part *part, size_t blocks) {
+    struct oc_kv_client_set *set = op->set;
+    const struct oc_kv_client_part *p = &set->parts[set->current];
+
+    memset(set->sources + part->first, OC_KV_FROM_DRAM, blocks);
+    set->lease_count += op->kind == OC_KV_OP_LEASE && blocks > 0;
+    if (blocks == part->count) {
+        return part->first + blocks;
+    }
+    return p->chain || (part->answer.flags & OC_KV_LIMITED) != 0 || set->restarts++ == RESTARTS_MAX
+               ? p->end
+               : part->first + blocks + 1;
+}
+
+void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_part *part) {
+    struct oc_kv_client_set *set = op->set;
+    const struct oc_kv_receipt *answer = &part->answer;
+    size_t blocks = answer->blocks < part->count ? answer->blocks : part->count;
+    size_t next = part->first + part->count;
+
+    if (answer->code != 0) {
+        op->stopped = true;
+        (void)oc_error_set(&op->error, answer->code, "%.231s", answer->text);
+        return;
+    }
+    op->blocks += blocks;
+    op->limited |= (answer->flags & OC_KV_LIMITED) != 0;
+    if (has_sets(op)) {
+        set->lease_count = op->blocks > 0;
+        while (set->parts[set->current].end < next) {
+            set->current++;
+        }
+        if (set->parts[set->current].chain && set->sources[next - 1] == OC_KV_NOWHERE) {
+            next = set->parts[set->current].end;
+        }
+    } else {
+        next = take_prefix(op, part, blocks);
+    }
+    if (next == set->parts[set->current].end) {
+        set->current++;
+        set->restarts = 0;
+    }
+    (void)oc_kv_keys_take(&op->unsent, next - part->first); /* these are done */
+}
+
+void oc_kv_set_release(struct orbitkv_op *op) {
+    /* The request that is under way may be filling one more. */
+    size_t count = op->set->lease_count + (op->finished < op->sent);
+
+    while (count-- > 0) {
+        oc_kv_client_notify(op->ns->client, op->link->serial, OC_KV_OP_RELEASE, 0,
+                            op->lease + count);
+    }
+}
