@@ -11,6 +11,7 @@
 #define OCACHE_NODE_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 #include "ocache.h"
@@ -178,6 +179,20 @@ void ocache_node_config_init(struct ocache_node_config *cfg);
  * not usable (its text says why and what to do) or a port is taken. */
 int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_node **ret,
                       struct ocache_error *err);
+
+/* Settings that struct ocache_node_config has no room for. Set `size` to the struct's size and the
+ * rest to zero first: later releases append fields. */
+struct ocache_node_extras {
+    size_t size;
+    /* [any] "name,*.example.com": HTTP requests under other host names get 403. IP addresses
+     * always pass. It keeps web pages away from a node without tokens (DNS rebinding). */
+    const char *allowed_hosts;
+};
+
+/* As ocache_node_start; `extras` may be NULL. */
+int ocache_node_start_with(const struct ocache_node_config *cfg,
+                           const struct ocache_node_extras *extras, struct ocache_local_node **ret,
+                           struct ocache_error *err);
 
 /* Bound ports, in host byte order. */
 uint16_t ocache_node_grpc_port(const struct ocache_local_node *node);

@@ -14,6 +14,7 @@
 #include "base/opt_complete.h"
 #include "base/opt_file.h"
 #include "base/text.h"
+#include "core/codec/http_origin.h"
 #include "io/path.h"
 #include "io/tcp.h"
 #include "object/membership/membership.h"
@@ -395,6 +396,7 @@ int ocache_config_load(struct oc_opts *o, struct ocache_app_options *app, int ar
         check_address(o, "listen-http", app->listen_http, &err) != 0 ||
         (app->listen_resp[0] != '\0' &&
          check_address(o, "listen-resp", app->listen_resp, &err) != 0) ||
+        oc_http_hosts_check(oc_span_str(app->allowed_hosts), "-allowed-hosts", &err) != 0 ||
         check_cluster(app, &err) != 0) {
         return bad_usage(o, err.msg);
     }

@@ -112,6 +112,11 @@
       "File of bearer tokens, one per line, each with an optional scope: read, write, metrics, "   \
       "admin, prefix=TEXT. Requires a token on all requests except health checks.",                \
       .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, allowed_hosts, "allowed-hosts", "",                                                  \
+      "Host names under which HTTP requests are served, such as localhost,*.example.com. It "      \
+      "keeps "                                                                                     \
+      "web pages out (DNS rebinding). IP addresses always pass. Empty means any name.",            \
+      .arg = "NAME,...", .commas = true)                                                           \
     X(BOOL, cluster_enabled, "cluster-enabled", "false",                                           \
       "Join a cluster. The other cluster and gossip flags need this one.", .group = "Cluster")     \
     X(STRING, node_id, "node-id", "",                                                              \

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "core/codec/http_origin.h"
 #include "io/path.h"
 #include "server/build_info.h"
 
@@ -269,6 +270,8 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = r != 0 ? r : check_transport(v, err);
     r = r != 0 ? r : check_ssd(o, v, err);
     r = r != 0 ? r : check_security(v, err);
+    r = r != 0 ? r
+               : oc_http_hosts_check(oc_span_str(v->allowed_hosts), "--http-allowed-hosts", err);
     r = r != 0 ? r : check_events(o, v, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
@@ -294,6 +297,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         /* Managers in different network namespaces can have the same port and the same /tmp. */
         .other_socket_path = v->socket[0] == '\0' && v->node_id[0] != '\0' ? v->node_socket : NULL,
         .http_addr = v->http_addr,
+        .allowed_hosts = v->allowed_hosts,
         .metrics = v->metrics != 0,
         .remote_admin = v->remote_admin,
         .security = {v->peer_cert, v->peer_key, v->peer_ca, v->node_id, v->http_cert, v->http_key,

@@ -153,6 +153,11 @@
     X(STRING, http_addr, "http-addr", "0.0.0.0:9091",                                              \
       "Address for health checks, metrics and administration.", .arg = "HOST:PORT",                \
       .group = "Administration")                                                                   \
+    X(STRING, allowed_hosts, "http-allowed-hosts", "",                                             \
+      "Host names under which HTTP requests are served, such as localhost,*.example.com. It "      \
+      "keeps "                                                                                     \
+      "web pages out (DNS rebinding). IP addresses always pass. Empty means any name.",            \
+      .arg = "NAME,...", .commas = true)                                                           \
     X(BOOL, remote_admin, "http-remote-admin", "false",                                            \
       "Accept POST requests from other hosts. Use it with --http-token-file.")                     \
     X(ENUM, metrics, "enable-prometheus", "true", "Serve /metrics.", .words = "false|true")        \

@@ -178,7 +178,7 @@ static int by_token(const void *a, const void *b) {
 
 int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology *t) {
     struct cl_cluster *c = &client->cluster;
-    size_t tokens, n = 0, nodes = 0;
+    size_t tokens = 0, n = 0, nodes = 0;
     int rv = check(c, t, &tokens);
 
     if (rv != 0) {

@@ -12,6 +12,7 @@
 
 #include "base/check.h"
 #include "base/text.h"
+#include "core/codec/base64.h"
 #include "io/path.h"
 
 #define FILE_BYTES_MAX ((size_t)256 << 10)
@@ -96,6 +97,12 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
                             "the token file '%s' has no valid token in line %u: at most %u "
                             "visible characters without spaces",
                             path, line, TOKEN_MAX);
+    }
+    if (oc_grant_lacks_token(text)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "the token file '%s' has a scope or a separator instead of a token in "
+                            "line %u: write a scope after its token, on the same line",
+                            path, line);
     }
     if (oc_grant_parse(oc_span_part(text, token.len, text.len - token.len), &grant, &why) != 0) {
         return oc_error_set(err, OC_E_INVALID,
@@ -232,22 +239,35 @@ static bool same(struct oc_span a, struct oc_span b) {
     return differ == 0;
 }
 
-/* "Bearer", in any case (RFC 9110, 11.1), and one space or more. */
-struct oc_span oc_auth_bearer(struct oc_span authorization) {
-    static const char scheme[] = "bearer";
-    struct oc_span v = authorization;
-    size_t at = 0;
+/* What follows the scheme, in any case (RFC 9110, 11.1), and one space or more. */
+static struct oc_span credentials(struct oc_span v, struct oc_span scheme) {
+    size_t at = scheme.len;
 
-    while (at < sizeof scheme - 1 && at < v.len && (v.p[at] | 0x20) == scheme[at]) {
-        at++;
-    }
-    if (at < sizeof scheme - 1 || at == v.len || v.p[at] != ' ') {
+    if (v.len <= at || v.p[at] != ' ' || !oc_text_is(oc_span(v.p, at), scheme)) {
         return OC_SPAN_EMPTY;
     }
     while (at < v.len && v.p[at] == ' ') {
         at++;
     }
     return oc_span(v.p + at, v.len - at);
+}
+
+/* RFC 7617: the base64 of "user:password". Tokens have no user name. */
+bool oc_auth_grant_header(struct oc_auth *a, struct oc_span authorization, struct oc_grant *ret) {
+    struct oc_span basic = credentials(authorization, OC_SPAN_LIT("basic"));
+    uint8_t pair[2 * TOKEN_MAX];
+    size_t len = 0;
+
+    if (basic.len == 0 || oc_base64_decoded_max(basic.len) > sizeof pair) {
+        return oc_auth_grant(a, credentials(authorization, OC_SPAN_LIT("bearer")), ret);
+    }
+    const uint8_t *colon = oc_base64_decode(pair, basic, &len) == 0 ? memchr(pair, ':', len) : NULL;
+    bool allowed = oc_auth_grant(
+        a, colon != NULL ? oc_span(colon + 1, len - (size_t)(colon + 1 - pair)) : OC_SPAN_EMPTY,
+        ret);
+
+    explicit_bzero(pair, sizeof pair);
+    return allowed;
 }
 
 bool oc_auth_grant(struct oc_auth *a, struct oc_span token, struct oc_grant *ret) {

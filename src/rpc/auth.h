@@ -23,11 +23,11 @@ uint64_t oc_auth_generation(const struct oc_auth *a);
 /* Everybody can read the file. */
 bool oc_auth_file_is_open(struct oc_auth *a);
 
-/* The token in the value of an `authorization` header; empty if there is none. */
-struct oc_span oc_auth_bearer(struct oc_span authorization);
 /* Is the token valid, and what may it do? How long this takes says nothing about which bytes are
  * right. Counts what is refused. Any thread. */
 bool oc_auth_grant(struct oc_auth *a, struct oc_span token, struct oc_grant *ret);
+/* The same for the value of an `authorization` header: a Bearer token or a Basic password. */
+bool oc_auth_grant_header(struct oc_auth *a, struct oc_span authorization, struct oc_grant *ret);
 
 /* For a node of a cluster: fails unless the file has a token with full rights, and so does every
  * reload from now on. Call it before other threads use `a`. */

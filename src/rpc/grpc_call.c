@@ -77,6 +77,9 @@ void server_call_free(struct oc_call *call) {
     if (call->verb != NULL) {
         nghttp2_rcbuf_decref(call->verb);
     }
+    if (call->authority != NULL) {
+        nghttp2_rcbuf_decref(call->authority);
+    }
     headers_drop(call->headers, call->header_count < SERVER_HEADERS_INLINE ? call->header_count
                                                                            : SERVER_HEADERS_INLINE);
     for (struct server_headers_more *m = call->headers_more; m != NULL; m = m->next) {

@@ -111,6 +111,8 @@ void server_call_header(struct oc_call *call, nghttp2_rcbuf *name, nghttp2_rcbuf
         break;
     case 10:
         if (NAME_IS(n, ":authority")) {
+            nghttp2_rcbuf_incref(value);
+            call->authority = value;
             return;
         }
         break;
@@ -257,7 +259,10 @@ static int authorize(struct oc_call *call) {
 static void begin_plain(struct oc_call *call) {
     struct oc_rpc_server *s = call->conn->w->s;
 
-    call->refused = server_two_tokens(call) ? OC_E_UNAUTHENTICATED : authorize(call);
+    call->refused = server_check_host(s, server_call_host(call));
+    if (call->refused == 0) {
+        call->refused = server_two_tokens(call) ? OC_E_UNAUTHENTICATED : authorize(call);
+    }
     if (call->refused != 0) {
         call->plain = true; /* told when it is complete, as a page would be */
         return;

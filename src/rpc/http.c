@@ -62,8 +62,8 @@ bool server_http_has_cache_control(const struct oc_http_field *fields, size_t co
     return false;
 }
 
-/* "http://host/path" (RFC 9112, 3.2.2) is the path; the host makes no difference here. */
-struct oc_span server_http_target(struct oc_span url) {
+/* Of "http://host/path" (RFC 9112, 3.2.2). `p` is NULL for a target of another form. */
+struct oc_span server_http_authority(struct oc_span url) {
     static const char *const schemes[] = {"http://", "https://"};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(schemes); i++) {
@@ -78,12 +78,26 @@ struct oc_span server_http_target(struct oc_span url) {
         while (at < url.len && url.p[at] != '/' && url.p[at] != '?') {
             at++;
         }
-        if (at == url.len || url.p[at] == '?') {
-            return at == url.len ? OC_SPAN_LIT("/") : oc_span(url.p + at, url.len - at);
-        }
-        return oc_span(url.p + at, url.len - at);
+        return oc_span(url.p + n, at - n);
     }
-    return url;
+    return OC_SPAN_EMPTY;
+}
+
+struct oc_span server_http_target(struct oc_span url) {
+    struct oc_span host = server_http_authority(url);
+
+    if (host.p == NULL) {
+        return url;
+    }
+    size_t at = (size_t)(host.p - url.p) + host.len;
+
+    return at == url.len ? OC_SPAN_LIT("/") : oc_span(url.p + at, url.len - at);
+}
+
+/* Many clients send a password only when they are asked for Basic. A browser is not asked: it would
+ * show a login dialog over /ui, and then add the password to the requests of other pages. */
+bool server_http_offers_basic(struct oc_span user_agent) {
+    return !oc_span_starts_with(user_agent, OC_SPAN_LIT("Mozilla/"));
 }
 
 void server_http_dispatch(struct oc_http *req) {
@@ -131,7 +145,7 @@ static nghttp2_nv nv_str(const char *name, struct oc_span value) {
 static void h2_reply(struct oc_call *call, int status, const char *content_type,
                      const struct oc_http_field *fields, size_t field_count, struct oc_span body) {
     char status_text[4], length_text[24];
-    nghttp2_nv nv[6 + OC_HTTP_FIELDS];
+    nghttp2_nv nv[7 + OC_HTTP_FIELDS];
     bool head = call->verb != NULL && nghttp2_rcbuf_get_buf(call->verb).len == 4 &&
                 memcmp(nghttp2_rcbuf_get_buf(call->verb).base, "HEAD", 4) == 0;
     bool data = body.len > 0 && !head && !server_http_no_body(status);
@@ -151,6 +165,9 @@ static void h2_reply(struct oc_call *call, int status, const char *content_type,
     }
     if (status == 401) {
         nv[count++] = nv_str("www-authenticate", OC_SPAN_LIT("Bearer"));
+        if (server_http_offers_basic(oc_call_header(call, "user-agent"))) {
+            nv[count++] = nv_str("www-authenticate", OC_SPAN_LIT(SERVER_BASIC));
+        }
     }
     if (!server_http_has_cache_control(fields, field_count)) {
         nv[count++] = nv_str("cache-control", OC_SPAN_LIT("no-store"));

@@ -17,6 +17,15 @@ static struct http1 *self(llhttp_t *parser) {
 
 /* ---- replies ---- */
 
+static const char *challenges(const struct http1 *h1) {
+    struct oc_span agent = OC_SPAN_EMPTY;
+
+    (void)http1_header_lines(h1, "user-agent", &agent, 1); /* the first, or none */
+    return server_http_offers_basic(agent)
+               ? "WWW-Authenticate: Bearer\r\nWWW-Authenticate: " SERVER_BASIC "\r\n"
+               : "WWW-Authenticate: Bearer\r\n";
+}
+
 /* False: out of memory or beyond the bound; the connection cannot go on. */
 static bool append_reply(struct http1 *h1, int status, const char *content_type,
                          const struct oc_http_field *fields, size_t count, struct oc_span body,
@@ -26,7 +35,7 @@ static bool append_reply(struct http1 *h1, int status, const char *content_type,
                                                           : "";
     int r = oc_buf_printf(&h1->out, "HTTP/1.1 %d %s\r\nDate: %s\r\n%s%s", status,
                           server_http_reason(status), server_date(h1->conn->w), connection,
-                          status == 401 ? "WWW-Authenticate: Bearer\r\n" : "");
+                          status == 401 ? challenges(h1) : "");
 
     if (r == OC_OK && !server_http_has_cache_control(fields, count)) {
         r = oc_buf_printf(&h1->out, "Cache-Control: no-store\r\n");
@@ -369,7 +378,10 @@ static int on_headers_complete(llhttp_t *parser) {
         return -1;
     }
     struct oc_grant grant;
-    h1->refused = server_authorize(h1->conn->w->s, path, shown, &grant);
+    h1->refused = server_check_host(h1->conn->w->s, http1_host(h1));
+    if (h1->refused == 0) {
+        h1->refused = server_authorize(h1->conn->w->s, path, shown, &grant);
+    }
     if (h1->refused != 0 && h1->body_len > 0) { /* it is not read to keep the connection */
         (void)fail(h1, server_refusal_status(h1->refused), server_refusal_text(h1->refused));
         return -1;
@@ -635,6 +647,15 @@ bool http1_ended(struct http1 *h1) {
 
 struct oc_span http1_call_target(const struct oc_call *call) {
     return server_http_target(oc_buf_span(&call->conn->h1->url));
+}
+
+struct oc_span http1_host(const struct http1 *h1) {
+    struct oc_span host = server_http_authority(oc_buf_span(&h1->url));
+
+    if (host.len == 0) {
+        (void)http1_header_lines(h1, "host", &host, 1); /* at most one */
+    }
+    return host;
 }
 
 struct oc_span http1_call_verb(const struct oc_call *call) {

@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "core/codec/grpc_frame.h"
+#include "core/codec/http_origin.h"
 #include "rpc/server_internal.h"
 
 static bool is_h1(const struct oc_call *call) {
@@ -48,6 +49,22 @@ struct oc_span oc_http_call_query(const struct oc_call *call) {
 
     target(call, &path, &query);
     return query;
+}
+
+struct oc_span server_call_host(const struct oc_call *call) {
+    if (is_h1(call)) {
+        return http1_host(call->conn->h1);
+    }
+    return call->authority != NULL ? rcbuf_span(call->authority) : oc_call_header(call, "host");
+}
+
+bool oc_http_call_is_cross_origin(const struct oc_call *call) {
+    return oc_http_is_cross_origin(&(struct oc_http_source){
+        .origin = oc_call_header(call, "origin"),
+        .fetch_site = oc_call_header(call, "sec-fetch-site"),
+        .host = server_call_host(call),
+        .forwarded_host = oc_call_header(call, "x-forwarded-host"),
+    });
 }
 
 bool oc_http_call_bad_timeout(const struct oc_call *call) {

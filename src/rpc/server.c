@@ -6,6 +6,7 @@
 
 #include "base/event.h"
 #include "base/hash.h"
+#include "core/codec/http_origin.h"
 #include "rpc/server_internal.h"
 
 #define MSGS_CACHED    8192u
@@ -214,11 +215,25 @@ const struct oc_grant *oc_call_grant(const struct oc_call *call) {
     return call->grant;
 }
 
+int server_check_host(const struct oc_rpc_server *s, struct oc_span host) {
+    const char *list = s->cfg.allowed_hosts;
+
+    return list == NULL || list[0] == '\0' || oc_http_host_allowed(oc_span_str(list), host)
+               ? 0
+               : SERVER_E_HOST;
+}
+
 int server_refusal_status(int code) {
-    return code == OC_E_UNAUTHENTICATED ? 401 : code == OC_E_PERMISSION ? 403 : 503;
+    return code == OC_E_UNAUTHENTICATED                       ? 401
+           : code == OC_E_PERMISSION || code == SERVER_E_HOST ? 403
+                                                              : 503;
 }
 
 const char *server_refusal_text(int code) {
+    if (code == SERVER_E_HOST) {
+        return "this host name is not allowed: use an IP address, or add the name to "
+               "-allowed-hosts (ocache) or --http-allowed-hosts (orbitkv-cache-manager)";
+    }
     return code == OC_E_UNAUTHENTICATED ? "a valid bearer token is needed"
            : code == OC_E_PERMISSION    ? "this token's scope does not allow the request"
                                         : "out of memory";

@@ -142,6 +142,8 @@ bool oc_call_is_http(const struct oc_call *call);
 struct oc_span oc_http_call_verb(const struct oc_call *call);
 struct oc_span oc_http_call_path(const struct oc_call *call); /* still encoded */
 struct oc_span oc_http_call_query(const struct oc_call *call);
+/* A web page of another origin sent it. Browsers send a POST to any site without asking first. */
+bool oc_http_call_is_cross_origin(const struct oc_call *call);
 bool oc_http_call_bad_timeout(const struct oc_call *call); /* Grpc-Timeout is malformed */
 /* What oc_call_method says from now on; who observes calls hears of those that have one. */
 void oc_http_call_set_method(struct oc_call *call, const struct oc_method *method);
@@ -213,6 +215,9 @@ struct oc_rpc_config {
      * NULL: everybody may. */
     int (*authorize)(void *service, struct oc_span path, struct oc_span authorization,
                      struct oc_grant *ret);
+    /* Plain HTTP requests under another name get 403; see core/codec/http_origin.h. Browsers cannot
+     * make gRPC calls, so those pass. NULL or empty: any name. Must outlive the server. */
+    const char *allowed_hosts;
     /* Called for every request that is a call, before anything is said: it may add headers. May be
      * NULL. */
     void (*begun)(void *service, struct oc_call *call);

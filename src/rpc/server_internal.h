@@ -163,7 +163,7 @@ struct oc_call {
     const struct oc_grant *grant; /* arena; NULL: everything */
     size_t header_bytes;
     uint64_t head_held; /* its part of conn.heads */
-    nghttp2_rcbuf *path, *verb;
+    nghttp2_rcbuf *path, *verb, *authority;
     unsigned header_count;
     uint32_t initials; /* a bit for the first letter of each name; most lookups find nothing */
     struct server_header headers[SERVER_HEADERS_INLINE];
@@ -366,7 +366,10 @@ const struct oc_http_route *server_route_find(const struct oc_rpc_server *s, str
 int server_authorize(const struct oc_rpc_server *s, struct oc_span path,
                      struct oc_span authorization, struct oc_grant *ret);
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant);
-/* The HTTP status and the text for an error of these two. */
+/* 0, or SERVER_E_HOST if `host` is not among the allowed ones. */
+#define SERVER_E_HOST OC_E_PRECONDITION
+int server_check_host(const struct oc_rpc_server *s, struct oc_span host);
+/* The HTTP status and the text for an error of these three. */
 int server_refusal_status(int code);
 const char *server_refusal_text(int code);
 bool server_serving(const struct oc_rpc_worker *w);
@@ -520,10 +523,13 @@ struct oc_http {
 #define SERVER_TWO_TOKENS "duplicate header authorization"
 bool server_two_tokens(const struct oc_call *call); /* it is asked before what it means */
 const char *server_http_reason(int status);
-struct oc_span server_http_target(struct oc_span url); /* without scheme and host */
+struct oc_span server_http_target(struct oc_span url);    /* without scheme and host */
+struct oc_span server_http_authority(struct oc_span url); /* empty if it has none */
 bool server_http_no_body(int status);
 /* False if the page sets no Cache-Control of its own; then it is sent with "no-store". */
 bool server_http_has_cache_control(const struct oc_http_field *fields, size_t count);
+#define SERVER_BASIC "Basic realm=\"cache\""
+bool server_http_offers_basic(struct oc_span user_agent); /* in a 401 */
 void server_http_dispatch(struct oc_http *req);
 /* A complete request over HTTP/2; it waits while too much of the replies before it is queued. */
 void server_http_h2(struct oc_call *call);
@@ -534,6 +540,7 @@ void server_http_h2_reply(struct oc_call *call, int status, const char *content_
                           struct oc_span body);
 
 /* ---- http_call.c ---- */
+struct oc_span server_call_host(const struct oc_call *call);
 /* The head of a request to such a route is complete. */
 void server_http_call_start(struct oc_call *call, const struct oc_http_calls *calls);
 void server_http_call_data(struct oc_call *call, struct oc_span bytes);
@@ -547,6 +554,7 @@ void server_http_call_abort(struct oc_call *call, int code, const char *text);
 void http1_call_begin(struct oc_call *call, int status, uint64_t length);
 void http1_call_wants_body(struct oc_call *call); /* 100-continue */
 struct oc_span http1_call_target(const struct oc_call *call);
+struct oc_span http1_host(const struct http1 *h1);
 struct oc_span http1_call_verb(const struct oc_call *call);
 unsigned http1_header_lines(const struct http1 *h1, const char *name, struct oc_span *dst,
                             unsigned max);

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import textwrap
@@ -37,7 +38,12 @@ def quickstart(tmp_path):
 
 
 def alive(pid):
-    return os.path.exists(f"/proc/{pid}")
+    return os.path.exists(f"/proc/{pid}/exe")  # a zombie has none; some init processes reap late
+
+
+def status_under(name, url):
+    command = ["curl", "-so", os.devnull, "-w", "%{http_code}", "-H", f"Host: {name}", url]
+    return int(subprocess.run(command, capture_output=True, check=True, timeout=60).stdout)
 
 
 def tables(text):
@@ -76,6 +82,7 @@ def test_one_node_twice_in_a_row(quickstart):
         pid = int(re.search(r"process (\d+), gRPC on port", text)[1])
         page = re.search(r"(http://localhost:\d+/ui)", text)[1].replace("localhost", "127.0.0.1")
         assert alive(pid) and http_get(page)[0] == 200
+        assert [status_under(name, page) for name in ("localhost", socket.gethostname(), "other.example")] == [200, 200, 403]
         assert seen is None or not alive(seen)
         seen = pid
     assert "stopped" in quickstart("stop") and not alive(seen)
@@ -92,6 +99,7 @@ def test_two_managers_twice_in_a_row(quickstart, tmp_path):
         assert len(pids) == 3 and all(map(alive, pids)) and not any(map(alive, seen))
         seen = pids
         metrics_of_b = http_get(re.findall(r"http://127\S+/metrics", ends)[1])[-1]
+        assert status_under("other.example", re.findall(r"http://127\S+/metrics", ends)[1]) == 403
         assert re.search(rb"^orbitkv_remote_fetch_bytes_total 33554432$", metrics_of_b, re.M)
     # The lines that it suggests work.
     code = textwrap.dedent(re.search(r"^ +import orbitkv\n(?: {4,}.*\n)+", ends, re.M)[0])

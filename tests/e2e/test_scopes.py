@@ -5,6 +5,7 @@ import json
 import re
 import signal
 import urllib.parse
+import urllib.request
 from pathlib import Path
 
 import grpc
@@ -12,6 +13,7 @@ import h2raw
 import pytest
 from cluster import LONGEST_LEASE, Member, free_ports
 from harness import ROOT, Node, run, stubs, wait_for
+from test_http_api import PROTOCOLS, Api
 
 # Nodes must not show each other the first line.
 TOKENS = """\
@@ -336,8 +338,55 @@ def test_a_scope_that_is_not_understood_is_refused(tmp_path, line, says):
     assert code != 0 and says in log and "secret" not in log
 
 
+@pytest.mark.parametrize("first", ["secret0", "secret0 read", "# The token's variable was unset."])
+def test_a_scope_without_a_token_is_refused(tmp_path, first):
+    lines = ["read", "  Write", "\tmetrics # x", "admin", "prefix=a/", "read metrics", "read,write"]
+    lines += ["read prefix=a", '"read"', "read-only", "scope=read", "read#ci", "---", "\\"]
+    for line in lines:
+        tokens = token_file(tmp_path, f"{first}\r\n\r\n{line}\r\nsecret1\r\n")
+        code, _, log = run(
+            "-disk", str(tmp_path / "d"), "-auth-token-file", tokens, "-check-config"
+        )
+        assert code == 2 and "instead of a token in line 3" in log, line
+
+
+def test_a_reload_does_not_make_a_scope_a_token(new_node, tmp_path):
+    n = new_node("-auth-token-file", token_file(tmp_path, "secret0 read\n"))
+    token_file(tmp_path, "secret0\nread\n")
+    n.signal(signal.SIGHUP)
+    wait_for(lambda: "in line 2" in n.log(), 60, "the reload to fail")
+    assert [ask(n, token, "DELETE", "/v1/cache/k")[0] for token in ("read", "secret0")] == [
+        401,
+        403,
+    ]
+
+
+@pytest.mark.parametrize("version", PROTOCOLS)
+def test_a_token_is_accepted_as_a_basic_password(new_node, tmp_path, version):
+    n = new_node("-auth-token-file", token_file(tmp_path, "se:cret write\nreader read\n"))
+    api = Api(n, n.http_port, version)
+    statuses = {
+        "ci:se:cret": 204,
+        ":se:cret": 204,
+        "ci:reader": 403,
+        "ci:wrong": 401,
+        "reader:": 401,
+    }
+    for login, status in statuses.items():
+        assert api("PUT", "/v1/objects/k", "-u", login, data=b"v").status == status, login
+    # This client sends its password only after a challenge. A browser gets none.
+    challenge = api("GET", "/v1/objects/k").headers["www-authenticate"]
+    assert challenge.startswith("Basic realm=")
+    assert api("GET", "/ui/data", "-A", "Mozilla/5.0").headers["www-authenticate"] == "Bearer"
+    passwords = urllib.request.HTTPPasswordMgrWithDefaultRealm()
+    passwords.add_password(None, n.url("/"), "ci", "reader")
+    opener = urllib.request.build_opener(urllib.request.HTTPBasicAuthHandler(passwords))
+    with opener.open(n.url("/v1/objects/k"), timeout=60) as response:
+        assert response.read() == b"v"
+
+
 def test_lines_without_a_scope_keep_full_rights(new_node, tmp_path):
-    tokens = ["read", "t:read", "t,read", "prefix=a", "t#read", "read"]
+    tokens = ["reader", "t:read", "t,read", "read-7", "t#read", "-+/=", "reader"]
     n = new_node("-auth-token-file", token_file(tmp_path, "\n".join(tokens)))
     assert [ask(n, token, "GET", "/not-yet-written")[0] for token in tokens] == [404] * len(tokens)
 

@@ -18,6 +18,7 @@ echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
 . ./quick-start.sh >shown
 is 3 grep -c 'hello, world' shown
 is '127.0.0.1:6379 127.0.0.1:9000 127.0.0.1:9001' listeners
+is 403 curl -s -o /dev/null -w '%{http_code}' -H 'Host: other.example' http://127.0.0.1:9001/v1/objects
 is ocache stat -c %U "/proc/$(pid_of ocache)"
 systemctl is-enabled ocache
 
@@ -39,6 +40,7 @@ useradd engine
 systemctl enable --now orbitkv-cache-manager@engine
 ready 9091
 is 127.0.0.1:9091 listeners
+is 403 curl -s -o /dev/null -w '%{http_code}' -H 'Host: other.example' http://127.0.0.1:9091/status
 save_and_restore_a_block runuser -u engine -- python3
 orbitkv --version
 manager=$(pid_of orbitkv-cache-manager@engine)

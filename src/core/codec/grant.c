@@ -40,6 +40,54 @@ static unsigned rights_named(struct oc_span word) {
     return 0;
 }
 
+static bool is_prefix(struct oc_span word) {
+    const struct oc_span start = OC_SPAN_LIT(PREFIX_WORD);
+
+    return word.len >= start.len && oc_text_is(oc_span_part(word, 0, start.len), start);
+}
+
+/* Also what people write for a scope, although oc_grant_parse refuses it. */
+static bool suggests_scope(struct oc_span word) {
+    static const char *const others[] = {"only", "readonly", "readwrite", "ro",
+                                         "rw",   "scope",    "scopes",    "prefix"};
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(others); i++) {
+        if (oc_text_is(word, oc_span_str(others[i]))) {
+            return true;
+        }
+    }
+    return rights_named(word) != 0;
+}
+
+static bool is_alphanumeric(uint8_t c) {
+    return (c >= '0' && c <= '9') || ((c | 0x20) >= 'a' && (c | 0x20) <= 'z');
+}
+
+bool oc_grant_lacks_token(struct oc_span line) {
+    struct oc_span word = next_word(&line);
+    bool scope = false, uniform = true;
+
+    if (oc_span_equal(word, next_word(&line))) {
+        return false;
+    }
+    for (size_t at = 0, len = 0; at < word.len; at += len + 1, len = 0) {
+        struct oc_span rest = oc_span_part(word, at, word.len - at);
+
+        while (len < rest.len && is_alphanumeric(rest.p[len])) {
+            len++;
+        }
+        if (is_prefix(rest) || (scope && rest.p[-1] == '#')) {
+            return true;
+        }
+        if (len > 0 && !suggests_scope(oc_span_part(rest, 0, len))) {
+            return false;
+        }
+        scope = scope || len > 0;
+        uniform = uniform && rest.p[0] == word.p[0];
+    }
+    return scope || uniform;
+}
+
 /* Quotes, lists and wildcards would be taken literally, which nobody who writes them expects. */
 static bool is_literal(struct oc_span text) {
     for (size_t i = 0; i < text.len; i++) {
@@ -91,8 +139,7 @@ int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *
         }
         if (rights != 0) {
             grant.rights |= (uint8_t)rights;
-        } else if (word.len < skip ||
-                   !oc_text_is(oc_span_part(word, 0, skip), OC_SPAN_LIT(PREFIX_WORD))) {
+        } else if (!is_prefix(word)) {
             return oc_error_set(
                 err, OC_E_INVALID,
                 "word %u is not read, write, metrics, admin or prefix=TEXT (a token "

@@ -32,6 +32,11 @@ struct oc_grant {
  * The error does not quote the words, since they may be a misplaced secret. */
 int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *err);
 
+/* Is the first word of this line a scope or a separator, such as `read`, `prefix=a`, `read-only` or
+ * `---`? As a token, anybody could guess it. A word that is repeated, as in `admin admin`, is meant
+ * as a token. */
+bool oc_grant_lacks_token(struct oc_span line);
+
 /* Does it have all of these rights? Here and below, a NULL grant allows everything. */
 static inline bool oc_grant_has(const struct oc_grant *grant, unsigned rights) {
     return grant == NULL || (grant->rights & rights) == rights;

@@ -360,7 +360,7 @@ static int authorize(void *service, struct oc_span path, struct oc_span authoriz
             return 0;
         }
     }
-    if (!oc_auth_grant(m->security.tokens, oc_auth_bearer(authorization), ret)) {
+    if (!oc_auth_grant_header(m->security.tokens, authorization, ret)) {
         return OC_E_UNAUTHENTICATED;
     }
     bool scrape = oc_span_equal(path, OC_SPAN_LIT("/metrics"));
@@ -397,6 +397,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
     return (struct oc_rpc_config){.routes = routes,
                                   .route_count = OC_ARRAY_LEN(routes),
                                   .service = m,
+                                  .allowed_hosts = m->cfg.allowed_hosts,
                                   .tls = m->security.tls[OC_KV_TLS_HTTP],
                                   .authorize = m->security.tokens != NULL ? authorize : NULL};
 }

@@ -89,7 +89,7 @@ int oc_svc_authorize(void *service, struct oc_span path, struct oc_span authoriz
     if (needs == OPEN) {
         return 0;
     }
-    if (!oc_auth_grant(s->cfg.auth, oc_auth_bearer(authorization), ret)) {
+    if (!oc_auth_grant_header(s->cfg.auth, authorization, ret)) {
         return OC_E_UNAUTHENTICATED;
     }
     if (!oc_grant_has(ret, needs)) {

@@ -304,6 +304,11 @@ static bool may_begin(struct oc_svc_http *h) {
         oc_svc_http_refuse(h, OC_E_INVALID, text);
         return false;
     }
+    /* Every other method that writes needs a preflight, which the node never grants. */
+    if (oc_svc_http_is(h, "POST") && oc_http_call_is_cross_origin(h->call)) {
+        oc_svc_http_refuse(h, OC_E_PERMISSION, "a page of another origin may not send a POST");
+        return false;
+    }
     if (oc_http_call_bad_timeout(h->call)) {
         oc_svc_http_refuse(h, OC_E_INVALID, "invalid grpc-timeout");
         return false;

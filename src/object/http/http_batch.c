@@ -263,12 +263,6 @@ void oc_svc_http_batch(struct oc_svc_http *h, struct oc_span action) {
         return;
     }
     oc_svc_http_set_method(h, method, OC_SVC_HTTP_NONE);
-    /* Browsers send a POST to any site without asking it first. */
-    if (oc_call_header(h->call, "origin").len > 0 &&
-        !oc_span_equal(oc_call_header(h->call, "sec-fetch-site"), OC_SPAN_LIT("same-origin"))) {
-        oc_svc_http_refuse(h, OC_E_PERMISSION, "a page of another origin may not send a batch");
-        return;
-    }
     for (size_t i = 0; i < OC_ARRAY_LEN(conditions); i++) {
         if (oc_call_header(h->call, conditions[i]).len > 0) {
             oc_svc_http_refuse(h, OC_E_INVALID,

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "core/codec/http_origin.h"
 #include "core/route/target.h"
 #include "io/host/memory.h"
 #include "io/disk.h"
@@ -282,6 +283,7 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
         .observe = oc_svc_observe,
         .tls = n->security.tls,
         .authorize = n->security.auth == NULL ? NULL : oc_svc_authorize,
+        .allowed_hosts = n->allowed_hosts,
         .misdirected = oc_svc_route_misdirected,
         .begun = n->cluster.node_id == NULL ? NULL : oc_svc_route_begun,
     };
@@ -350,8 +352,28 @@ static int start_background(struct ocache_local_node *n, struct oc_error *err) {
     return 0;
 }
 
+static int take_extras(struct ocache_local_node *n, const struct ocache_node_extras *extras,
+                       struct oc_error *err) {
+    if (extras != NULL && extras->size < sizeof *extras) {
+        return oc_error_set(err, OC_E_INVALID, "set extras.size to the size of the struct");
+    }
+    if (extras == NULL || extras->allowed_hosts == NULL) {
+        return 0;
+    }
+    n->allowed_hosts = strdup(extras->allowed_hosts);
+    return n->allowed_hosts == NULL
+               ? oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node")
+               : oc_http_hosts_check(oc_span_str(n->allowed_hosts), "allowed_hosts", err);
+}
+
 int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_node **ret,
-                      struct ocache_error *ret_err) {
+                      struct ocache_error *err) {
+    return ocache_node_start_with(cfg, NULL, ret, err);
+}
+
+int ocache_node_start_with(const struct ocache_node_config *cfg,
+                           const struct ocache_node_extras *extras, struct ocache_local_node **ret,
+                           struct ocache_error *ret_err) {
     struct ocache_local_node *n = NULL;
     struct oc_error err = {0};
     int r = oc_node_config_check(cfg, &err);
@@ -360,6 +382,9 @@ int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_
         return oc_node_error(ret_err, &err, r);
     }
     r = node_new(cfg, &n, &err);
+    if (r == 0) {
+        r = take_extras(n, extras, &err);
+    }
     if (r == 0) {
         r = oc_security_open(cfg, &n->security, &err);
     }
@@ -532,6 +557,7 @@ static void node_free(struct ocache_local_node *n) {
     free(n->grpc_addr);
     free(n->http_addr);
     free(n->resp_addr);
+    free(n->allowed_hosts);
     free(n->workers);
     free(n->slots);
     free(n->rpc_workers);

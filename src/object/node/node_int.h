@@ -21,7 +21,8 @@ struct worker; /* node.c */
 struct ocache_local_node {
     struct ocache_node_config cfg;
     char *disk_path, *grpc_addr, *http_addr;
-    char *resp_addr; /* NULL: no Redis port */
+    char *resp_addr;     /* NULL: no Redis port */
+    char *allowed_hosts; /* NULL: any */
     struct oc_security security;
     struct oc_svc_cluster cluster; /* node_id NULL: a single node */
     char *node_id;

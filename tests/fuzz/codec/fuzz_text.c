@@ -4,6 +4,7 @@
 
 #include "base/check.h"
 #include "core/codec/base64.h"
+#include "core/codec/http_origin.h"
 #include "core/codec/percent.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -56,6 +57,17 @@ static void percent(struct oc_span in, uint8_t *coded, uint8_t *plain) {
     }
 }
 
+/* The first half is a list of names or an origin, and the second a host. */
+static void hosts(struct oc_span in) {
+    struct oc_span a = oc_span(in.p, in.len / 2), host = oc_span_part(in, a.len, in.len - a.len);
+    struct oc_error err;
+
+    (void)oc_http_hosts_check(a, "list", &err); /* either verdict */
+    OC_CHECK(oc_http_host_allowed(a, host) || !oc_http_host_allowed(OC_SPAN_EMPTY, host));
+    OC_CHECK(oc_http_is_cross_origin(&(struct oc_http_source){.origin = a}) == (a.len > 0));
+    (void)oc_http_is_cross_origin(&(struct oc_http_source){a, OC_SPAN_EMPTY, host, host});
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct oc_span in = oc_span(data, size);
     uint8_t *coded = malloc(3 * size + 8);
@@ -68,6 +80,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     OC_CHECK(coded != NULL && plain != NULL);
     base64(in, coded, plain);
     percent(in, coded, plain);
+    hosts(in);
     while (oc_query_next(&query, &name, &value)) {
         bytes += name.len + value.len + 1;
         OC_CHECK(bytes <= size + 1);
