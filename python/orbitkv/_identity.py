@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
+import enum
 import hashlib
 import json
 import os
 import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from ._errors import Error
+from ._file_digests import file_digest
 
 _WEIGHT_SUFFIXES = (".safetensors", ".bin", ".pt", ".pth", ".gguf")
 _IRRELEVANT_CONFIG_KEYS = ("_name_or_path", "_commit_hash", "transformers_version")
@@ -19,6 +23,61 @@ _IRRELEVANT_CONFIG_KEYS = ("_name_or_path", "_commit_hash", "transformers_versio
 def digest(value: object) -> str:
     """SHA-256 of a value that JSON can describe."""
     return hashlib.sha256(json.dumps(value, sort_keys=True, default=str).encode()).hexdigest()
+
+
+def portable(value: Any) -> Any:
+    """A form of a setting that JSON can describe, and that is the same in every process.
+
+    An unknown object is described by its text. If that has an address, no other process matches it.
+    """
+    if isinstance(value, enum.Enum):
+        return value.name
+    if value is None or isinstance(value, (bool, int, float, str)):
+        return value
+    if isinstance(value, type):
+        return f"{value.__module__}.{value.__qualname__}"
+    if dataclasses.is_dataclass(value):
+        return {name: portable(field) for name, field, _ in fields_of(value)}
+    if isinstance(value, Mapping):
+        return {str(key): portable(item) for key, item in value.items()}
+    if isinstance(value, (set, frozenset)):
+        return sorted(map(portable, value), key=digest)
+    if isinstance(value, (list, tuple)):
+        return [portable(item) for item in value]
+    return str(value)
+
+
+def fields_of(config: Any) -> Iterator[tuple[str, Any, Any]]:
+    """The name, value and default of each field of a dataclass, which may be pydantic's."""
+    for field in dataclasses.fields(config):
+        source: Any = field.default if hasattr(field.default, "default_factory") else field
+        default = source.default_factory() if callable(source.default_factory) else source.default
+        yield field.name, getattr(config, field.name, default), default
+
+
+class Settings:
+    """The kind of each of an engine's settings. Each keyword is a kind, and lists names.
+
+    `covered` and `irrelevant` settings never enter the identity. The others, and those that are not
+    listed, enter it when they differ from their defaults, so that most identities have none.
+    """
+
+    def __init__(self, **names: str) -> None:
+        self.kinds = {name: kind for kind, text in names.items() for name in text.split()}
+
+    def matters(self, name: str, conditions: Collection[str] = ()) -> bool:
+        """`conditions` has the kinds, other than `always`, that apply to this engine."""
+        return self.kinds.get(name, "always") in ("always", *conditions)
+
+    def changed(
+        self, fields: Iterable[tuple[str, Any, Any]], conditions: Collection[str] = ()
+    ) -> dict[str, str]:
+        """Takes names, values and defaults. Gives digests, because identities are logged."""
+        return {
+            name: digest(portable(value))[:32]
+            for name, value, default in fields
+            if self.matters(name, conditions) and portable(value) != portable(default)
+        }
 
 
 def portable_config(config: Any) -> Any:
@@ -50,7 +109,7 @@ def weights_digest(folder: Path) -> str:
     """A digest of the weights' contents. It does not depend on where the folder is."""
     files = weight_files(folder)
     with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
-        contents = list(pool.map(_file_digest, files))
+        contents = list(pool.map(file_digest, files))
     return digest([[str(path.relative_to(folder)) for path in files], contents])
 
 
@@ -81,15 +140,3 @@ def model_digest(
             f"cannot identify the weights of {model}: {error} "
             "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
         ) from None
-
-
-def _file_digest(path: Path) -> str:
-    # The Hugging Face cache names each large file after its SHA-256.
-    target = path.resolve()
-    if target.parent.name == "blobs" and re.fullmatch("[0-9a-f]{64}", target.name):
-        return target.name
-    sha256 = hashlib.sha256()
-    with target.open("rb") as file:
-        while chunk := file.read(1 << 20):
-            sha256.update(chunk)
-    return sha256.hexdigest()

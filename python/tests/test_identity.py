@@ -1,11 +1,27 @@
 """The parts of an engine's identity that need no engine."""
 
+import dataclasses
+import enum
 import hashlib
+import os
+import time
+from pathlib import Path
 
 import pytest
 
 import orbitkv
-from orbitkv._identity import portable_config, rope_depends_on_length, weights_digest
+from orbitkv import _file_digests
+from orbitkv._file_digests import file_digest
+from orbitkv._identity import (
+    Settings,
+    fields_of,
+    portable,
+    portable_config,
+    rope_depends_on_length,
+    weights_digest,
+)
+
+LARGE = 8 << 20
 
 
 def folder_with(path, files):
@@ -49,3 +65,91 @@ def test_the_configuration_loses_its_paths():
 @pytest.mark.parametrize(("kind", "depends"), [("longrope", True), ("llama3", False)])
 def test_length_dependent_rotary_embeddings_are_recognized(kind, depends):
     assert rope_depends_on_length({"rope_parameters": {"rope_type": kind}}) == depends
+
+
+def test_only_changed_settings_that_matter_enter_an_identity():
+    config = dataclasses.make_dataclass(
+        "Config",
+        [(name, int, 0) for name in ("port", "dtype", "layout", "state")]
+        + [("new", list, dataclasses.field(default_factory=list))],
+    )
+    settings = Settings(irrelevant="port", covered="dtype", always="layout", mamba="state")
+    changed = config(1, 1, 1, 1, [1])
+    assert settings.changed(fields_of(config()), ["mamba"]) == {}
+    assert list(settings.changed(fields_of(changed))) == ["layout", "new"]
+    assert list(settings.changed(fields_of(changed), ["mamba"])) == ["layout", "state", "new"]
+
+
+def test_a_setting_has_the_same_form_in_every_process():
+    kind = enum.Enum("Kind", "ONE")
+    assert portable({1: (kind.ONE, int)}) == {"1": ["ONE", "builtins.int"]}
+    assert portable({0, 8}) == portable({8, 0})  # These collide, so their order differs.
+
+
+@pytest.fixture
+def entries(tmp_path, monkeypatch):
+    """The folder of kept digests. The clock is ahead, so that new files count as settled."""
+    now_ns = time.time_ns
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(time, "time_ns", lambda: now_ns() + 10**10)
+    return tmp_path / "cache/orbitkv/digests"
+
+
+def large_file(path, byte=b"a"):
+    """Returns its digest."""
+    path.write_bytes(byte * LARGE)
+    return hashlib.sha256(byte * LARGE).hexdigest()
+
+
+def is_read(path, expected):
+    def bytes_read():
+        return int(Path("/proc/self/io").read_text().split()[1])
+
+    before = bytes_read()
+    assert file_digest(path) == expected
+    return bytes_read() - before >= LARGE
+
+
+def test_a_file_is_read_once_and_again_after_a_write_that_hides_its_time(tmp_path, entries):
+    path = tmp_path / "model.pth"
+    expected = large_file(path)
+    assert [is_read(path, expected) for _ in range(2)] == [True, False]
+    old = path.stat()
+    while path.stat().st_ctime_ns == old.st_ctime_ns:
+        expected = large_file(path, b"b")
+    os.utime(path, ns=(old.st_atime_ns, old.st_mtime_ns))
+    assert [is_read(path, expected) for _ in range(2)] == [True, False]
+
+
+def test_the_digest_of_a_file_that_was_just_written_is_not_kept(tmp_path, entries, monkeypatch):
+    path = tmp_path / "model.pth"
+    expected = large_file(path)
+    monkeypatch.setattr(time, "time_ns", lambda: path.stat().st_ctime_ns + 10**9)
+    assert [is_read(path, expected) for _ in range(2)] == [True, True]
+
+
+@pytest.mark.parametrize("fault", ["damaged", "shared", "not a folder"])
+def test_a_bad_cache_of_digests_is_not_used(tmp_path, entries, fault):
+    path = tmp_path / "model.pth"
+    expected = large_file(path)
+    file_digest(path)
+    (entry,) = entries.iterdir()
+    if fault == "damaged":
+        entry.write_bytes(b"\xff" * 64)
+    elif fault == "shared":
+        entry.write_text("0" * 64)
+        entries.chmod(0o777)
+    else:
+        entry.unlink()
+        entries.rmdir()
+        entries.touch()
+    assert is_read(path, expected)
+
+
+def test_the_cache_of_digests_has_a_limit(tmp_path, entries, monkeypatch):
+    monkeypatch.setattr(_file_digests, "_MAX_ENTRIES", 4)
+    for index in range(7):
+        expected = large_file(tmp_path / str(index))
+        file_digest(tmp_path / str(index))
+        assert len(list(entries.iterdir())) <= 4
+    assert not is_read(tmp_path / "6", expected)

@@ -1,29 +1,127 @@
-"""What the bytes of a vLLM engine's blocks depend on."""
+"""What the bytes of a vLLM engine's blocks depend on.
+
+An entry that most engines do not need is left out for them, so that their stored blocks stay valid.
+"""
 
 from __future__ import annotations
 
 import importlib.metadata
+import os
+from collections.abc import Iterator
 from typing import Any
 
 from .. import _options
-from .._identity import digest, model_digest, rope_depends_on_length
+from .._identity import (
+    digest,
+    fields_of,
+    model_digest,
+    portable,
+    portable_config,
+    rope_depends_on_length,
+)
+from ._settings import CONFIGS, ENVIRONMENT, SPECS
 
 # Formats that read nothing but the weight files of the model's folder.
 _FILE_FORMATS = ("auto", "hf", "safetensors", "mistral", "pt")
+# These propose tokens without a model, so they write nothing into a block.
+_DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")
+# What vLLM reads for these variables when they are not set. For the others it is false or empty.
+_ENVIRONMENT_DEFAULTS = {
+    "VLLM_FP8_MOE_REQUANT": "none",
+    "VLLM_FP8_MOE_REQUANT_ACT": "a8w4",
+    "VLLM_ROCM_USE_AITER_MHA": True,
+    "VLLM_ROCM_USE_AITER_MLA": True,
+    "VLLM_VIDEO_LOADER_BACKEND": "opencv",
+}
 
 
-def model_identity(vllm_config: Any, options: _options.Options) -> dict[str, Any]:
-    """What the scheduler's process knows about the contents of a block."""
-    model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
-    load = vllm_config.load_config
-    config = model.hf_config.to_dict()
+def model_identity(
+    vllm_config: Any, options: _options.Options, *, media: bool = True, sees_workers: bool = True
+) -> dict[str, Any]:
+    """What the scheduler's process knows about the contents of a block.
+
+    `media` is whether blocks with images, audio or video are shared. `sees_workers` is whether the
+    caller adds each worker's description of its tensors and kernels.
+    """
+    model, parallel = vllm_config.model_config, vllm_config.parallel_config
+    draft = vllm_config.speculative_config
+    context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
+    conditions = {
+        "context": context_ranks > 1,
+        "draft": draft is not None and draft.method not in _DRAFT_FREE_METHODS,
+        "media": media and model.multimodal_config is not None,
+        "remote_code": model.using_transformers_backend(),
+        "state": model.is_hybrid or model.is_attention_free or model.has_inner_state,
+        "unseen": not sees_workers,
+    }
+    identity = _common_entries(vllm_config, options)
+    if conditions["draft"]:
+        identity.update(_draft_entries(vllm_config, options))
+    if conditions["state"]:
+        identity["conv_layout"] = _conv_layout()
+    if settings := _changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
+        identity["settings"] = settings
+    return identity
+
+
+def cache_identity(kv_cache_config: Any) -> dict[str, Any]:
+    """vLLM's own description of each group and layer. Empty for one group of plain attention."""
+    groups = kv_cache_config.kv_cache_groups
+    if len(groups) == 1 and _is_plain(groups[0]):
+        return {}
+    described = [
+        {
+            "manager": _describe_manager(group),
+            "layers": [[name, _describe(spec)] for name, spec in _specs(group).items()],
+        }
+        for group in groups
+    ]
+    # The shapes do not show the order of a square state.
+    return {
+        "groups": described,
+        "conv_layout": _conv_layout() if kv_cache_config.has_mamba_layers else None,
+    }
+
+
+def has_only_attention(kv_cache_config: Any) -> bool:
+    """Whether each layer keeps keys and values, and has a spec whose fields are all classified."""
+    from vllm.v1.kv_cache_interface import AttentionSpec
+
+    return all(
+        isinstance(spec, AttentionSpec) and not SPECS.changed(fields_of(spec))
+        for group in kv_cache_config.kv_cache_groups
+        for spec in _specs(group).values()
+    )
+
+
+def stored_config(model: Any) -> Any:
+    """Reads it again: loading the model changes vLLM's copy if the engine has only one process."""
+    from vllm.transformers_utils.config import get_config
+
+    config = get_config(
+        model.hf_config_path or model.model,
+        model.trust_remote_code,
+        model.revision,
+        model.code_revision,
+        model.config_format,
+        token=model.hf_token,
+    )
+    return portable_config(config.to_dict())
+
+
+def _weights(model: Any, load: Any, options: _options.Options) -> str:
     other_format = load.load_format not in _FILE_FORMATS or model.model_weights
-    weights = options.model_fingerprint or model_digest(
+    return options.model_fingerprint or model_digest(
         model.model, model.revision, load.download_dir, load.load_format if other_format else None
     )
+
+
+def _common_entries(vllm_config: Any, options: _options.Options) -> dict[str, Any]:
+    model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
+    config = model.hf_config.to_dict()
     return {
         "engine": f"vllm {importlib.metadata.version('vllm')}",
-        "weights": weights,
+        "weights": _weights(model, vllm_config.load_config, options),
         "implementation": [model.architecture, model.model_impl, model.model_class_overrides],
         "max_tokens": model.max_model_len if rope_depends_on_length(config) else None,
         "sliding_window": model.get_sliding_window(),
@@ -36,6 +134,92 @@ def model_identity(vllm_config: Any, options: _options.Options) -> dict[str, Any
         and [
             str(lora.lora_dtype),
             sorted(lora.target_modules or ()),
-            lora.enable_embedding_modules,
+            getattr(lora, "enable_embedding_modules", False),
         ],
     }
+
+
+def _draft_entries(vllm_config: Any, options: _options.Options) -> dict[str, Any]:
+    """The draft's layers are part of each block."""
+    target, speculation = vllm_config.model_config, vllm_config.speculative_config
+    draft = speculation.draft_model_config or target
+    entries: dict[str, Any] = {
+        "speculation": [speculation.method, vllm_config.num_hash_lookahead_tokens]
+    }
+    # An MTP head is in the target's files, so the target's entries describe it.
+    if draft.model != target.model or any(
+        getattr(speculation, name) not in (None, getattr(target, name))
+        for name in ("revision", "quantization")
+    ):
+        config = stored_config(draft)
+        settings = [
+            config,
+            draft.architecture,
+            draft.dtype,
+            draft.quantization,
+            draft.max_model_len if rope_depends_on_length(config) else None,
+            speculation.draft_tensor_parallel_size,
+        ]
+        load = speculation.draft_load_config or vllm_config.load_config
+        entries["draft_model"] = [_weights(draft, load, options), digest(settings)]
+    return entries
+
+
+def _conv_layout() -> str:
+    from vllm.model_executor.layers.mamba.mamba_utils import get_conv_state_layout
+
+    return str(get_conv_state_layout())
+
+
+def _changed_settings(vllm_config: Any, conditions: list[str]) -> dict[str, str]:
+    changed = ENVIRONMENT.changed(_environment(conditions), conditions)
+    sections = [value for _, value, _ in fields_of(vllm_config)]
+    for config in (vllm_config, *sections, vllm_config.model_config.multimodal_config):
+        # A platform may have put a subclass in its place.
+        if name := next((c.__name__ for c in type(config).__mro__ if c.__name__ in CONFIGS), None):
+            fields = CONFIGS[name].changed(fields_of(config), conditions)
+            changed.update({f"{name}.{field}": value for field, value in fields.items()})
+    return dict(sorted(changed.items()))
+
+
+def _environment(conditions: list[str]) -> Iterator[tuple[str, Any, Any]]:
+    """vLLM does not give the default of a variable, so an unknown one counts whenever it is set."""
+    from vllm.envs import environment_variables
+
+    for name, read in environment_variables.items():
+        if name in os.environ and ENVIRONMENT.matters(name, conditions):
+            value = (read() or None) if name in ENVIRONMENT.kinds else os.environ[name]
+            yield name, value, _ENVIRONMENT_DEFAULTS.get(name)
+
+
+def _specs(group: Any) -> dict[str, Any]:
+    """Before vLLM 0.35, a group has one spec, which may hold one for each layer."""
+    spec = getattr(group, "kv_cache_spec", group)
+    if hasattr(spec, "kv_cache_specs"):
+        return {name: spec.kv_cache_specs[name] for name in group.layer_names}
+    return dict.fromkeys(group.layer_names, spec)
+
+
+def _describe(spec: Any) -> dict[str, Any]:
+    fields = {n: v for n, v, _ in fields_of(spec) if SPECS.matters(n, ["covered"])}
+    return {"class": type(spec).__name__, **portable(fields)}
+
+
+def _describe_manager(group: Any) -> list[Any] | None:
+    """Before vLLM 0.35, the class of the spec decides on the manager and has its parameters."""
+    if manager := getattr(group, "manager_config", None):
+        return [manager.manager_cls.__name__, _describe(manager.params), group.block_size]
+    return None
+
+
+def _is_plain(group: Any) -> bool:
+    specs = _specs(group).values()
+    if manager := getattr(group, "manager_config", None):
+        full, kind = manager.manager_cls.__name__ == "FullAttentionManager", "AttentionSpec"
+    else:
+        full, kind = True, "FullAttentionSpec"
+    return (
+        full
+        and all(type(s).__name__ == kind and not SPECS.changed(fields_of(s)) for s in specs)
+        and len({(spec.dtype, spec.kv_quant_mode) for spec in specs}) <= 1
+    )

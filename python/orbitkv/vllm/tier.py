@@ -18,16 +18,15 @@ from typing import Any
 import torch
 from vllm.logger import init_logger
 from vllm.platforms import current_platform
-from vllm.transformers_utils.config import get_config
 from vllm.v1.kv_offload.base import LookupResult, Medium, get_offload_group_idx
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
 from .._errors import Error
-from .._identity import digest, portable_config
+from .._identity import digest
 from .._layout import Layout, Piece
 from .._options import Options
 from .._store import Jobs, Lane, Store
-from ._identity import model_identity
+from ._identity import cache_identity, has_only_attention, model_identity, stored_config
 
 __all__ = ["OrbitKVTier"]
 
@@ -41,26 +40,13 @@ class _Answers(dict[bytes, Any]):
     """What one request has been told about each key. vLLM keeps it in the request's context."""
 
 
-def _vllm_config() -> Any:
+def _from_caller(name: str) -> Any:
     """A tier is given no more than the model's name, so this looks at who is constructing it."""
     frame = inspect.currentframe()
     while frame := frame and frame.f_back:
-        if "vllm_config" in frame.f_locals:
-            return frame.f_locals["vllm_config"]
+        if name in frame.f_locals:
+            return frame.f_locals[name]
     raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
-
-
-def _config_digest(model: Any) -> str:
-    """Reads it again: loading the model changes vLLM's copy if the engine has only one process."""
-    config = get_config(
-        model.hf_config_path or model.model,
-        model.trust_remote_code,
-        model.revision,
-        model.code_revision,
-        model.config_format,
-        token=model.hf_token,
-    )
-    return digest([portable_config(config.to_dict()), model.hf_overrides])
 
 
 def _device() -> object:
@@ -75,18 +61,24 @@ def _device() -> object:
     ]
 
 
-def _identity(vllm_config: Any, config: Any, options: Options) -> dict[str, object]:
+def _identity(
+    vllm_config: Any, kv_cache_config: Any, config: Any, options: Options
+) -> dict[str, object]:
     if vllm_config.lora_config and not options.model_fingerprint:
         raise Error(
             "OrbitKVTier does not support LoRA unless orbitkv.model_fingerprint names the weights "
             "and all adapters"
         )
     parallel, draft = config.parallel, vllm_config.speculative_config
-    return {
-        **model_identity(vllm_config, options),
+    model = vllm_config.model_config
+    common = model_identity(vllm_config, options, sees_workers=False)
+    # "draft" has the method, and keys with another lookahead differ anyway.
+    common.pop("speculation", None)
+    identity = {
+        **common,
         "interface": "secondary tier",
-        "config": _config_digest(vllm_config.model_config),
-        "draft": draft and [draft.method, draft.model],
+        "config": digest([stored_config(model), model.hf_overrides]),
+        "draft": draft and [draft.method, None if "draft_model" in common else draft.model],
         # These decide which attention kernel the workers choose, and it orders a block's bytes.
         "attention": digest(dataclasses.asdict(vllm_config.attention_config)),
         "device": _device(),
@@ -95,6 +87,10 @@ def _identity(vllm_config: Any, config: Any, options: Options) -> dict[str, obje
         "chunk": dataclasses.astuple(config.cache),
         "ranks": [parallel.tp_size, parallel.pp_size, parallel.pcp_size, parallel.dcp_size],
     }
+    # The specs of attention layers follow from the entries above.
+    if not has_only_attention(kv_cache_config):
+        identity["cache"] = digest(cache_identity(kv_cache_config))
+    return identity
 
 
 class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
@@ -107,7 +103,8 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         super().__init__(offloading_spec, primary_kv_view, tier_type, **base)
         config = offloading_spec.config
         options = Options(f"vllm-{config.engine_id:.64}", given, "secondary_tiers")
-        identity = _identity(_vllm_config(), config, options)
+        engine = _from_caller("vllm_config"), _from_caller("kv_cache_config")
+        identity = _identity(*engine, config, options)
         self._cache = options.connect("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(primary_kv_view, self.block_size_bytes)])

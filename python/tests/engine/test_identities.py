@@ -1,0 +1,41 @@
+"""Each setting of an engine is classified, and released identities that were right are kept."""
+
+import io
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+from engines import DEADLINE_S, TOOL, model, private_network
+from kvharness import ROOT
+
+RELEASE = "82e14b4"
+
+
+@pytest.fixture
+def check(tmp_path, monkeypatch):
+    """Runs a script in an engine's environment, where `released` is the released package."""
+    command = ["git", "archive", "--prefix=released/", f"{RELEASE}:python/orbitkv"]
+    archive = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    for name in ("TMPDIR", "XDG_CACHE_HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+
+    def run(engine, script, *args):
+        command = [TOOL, "in", engine, "python", Path(__file__).with_name(script), *args]
+        with private_network():
+            done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+        assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]
+        assert done.stdout.splitlines()[-1] == "passed"
+
+    return run
+
+
+def test_vllm(check, tmp_path):
+    check("vllm", "vllm_identity_checks.py", model(), tmp_path)
+
+
+def test_vllm_cache_specs(check, tmp_path):
+    check("vllm", "vllm_cache_checks.py", tmp_path)

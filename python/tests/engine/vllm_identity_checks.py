@@ -1,0 +1,159 @@
+"""Checks identities on vLLM's real configurations, without running a model. usage: MODEL FOLDER"""
+
+import dataclasses
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+from unittest import mock
+
+import transformers
+import vllm.config
+from released.vllm._config import model_identity as released_identity
+from vllm import EngineArgs, envs
+from vllm.model_executor.layers.mamba.mamba_utils import get_conv_state_layout
+from vllm.v1 import kv_cache_interface
+from vllm.v1.core import single_type_kv_cache_manager
+
+from orbitkv._options import Options
+from orbitkv.vllm._identity import model_identity
+from orbitkv.vllm._settings import CONFIGS, ENVIRONMENT, SPECS
+
+MODEL, FOLDER = sys.argv[1], Path(sys.argv[2])
+OPTIONS = Options("test", {}, "test")
+
+
+def unclassified(settings, *classes):
+    return {field.name for c in classes for field in dataclasses.fields(c)} - set(settings.kinds)
+
+
+def check_that_every_setting_is_classified():
+    missing = {name: unclassified(s, getattr(vllm.config, name)) for name, s in CONFIGS.items()}
+    missing["environment"] = set(envs.environment_variables) - set(ENVIRONMENT.kinds)
+    classes = [c for c in vars(kv_cache_interface).values() if isinstance(c, type)]
+    specs = [c for c in classes if issubclass(c, kv_cache_interface.KVCacheSpec)]
+    managers = vars(single_type_kv_cache_manager).values()
+    params = [c.Params for c in managers if isinstance(c, type) and hasattr(c, "Params")]
+    missing["specs"] = unclassified(SPECS, *specs, *params)
+    assert not any(missing.values()), f"classify these in orbitkv/vllm/_settings.py: {missing}"
+
+
+def folder_with(name, config, weights=b"weights"):
+    config.save_pretrained(FOLDER / name)
+    (FOLDER / name / "model.bin").write_bytes(weights)
+    return str(FOLDER / name)
+
+
+def configure(model=MODEL, speculation=None, **arguments):
+    arguments = {"dtype": "float16", "max_model_len": 1024, "enforce_eager": True, **arguments}
+    config = EngineArgs(model, skip_tokenizer_init=True, **arguments).create_engine_config()
+    if speculation:
+        # vLLM refuses an engine that speculates without Triton, so this is added afterwards.
+        config.speculative_config = vllm.config.SpeculativeConfig(
+            target_model_config=config.model_config,
+            target_parallel_config=config.parallel_config,
+            num_speculative_tokens=2,
+            **speculation,
+        )
+    return config
+
+
+def identity(config, env=None, **keywords):
+    get_conv_state_layout.cache_clear()
+    with mock.patch.dict(os.environ, env or {}):
+        return json.dumps(model_identity(config, OPTIONS, **keywords))
+
+
+def check_distinct(*identities):
+    assert len(set(identities)) == len(identities), "\n".join(identities)
+
+
+def check_dense():
+    plain = configure()
+    # The release fails on LoRA before vLLM 0.35.
+    lora = hasattr(vllm.config.LoRAConfig, "enable_embedding_modules")
+    for config in (
+        plain,
+        configure(dtype="bfloat16", block_size=32, enable_lora=lora),
+        configure(seed=5, max_num_seqs=3, mamba_ssm_cache_dtype="float32"),
+    ):
+        released = json.dumps(released_identity(config, OPTIONS))
+        assert identity(config) == identity(config, sees_workers=False) == released
+    harmless = {"VLLM_SSM_CONV_STATE_LAYOUT": "DS", "VLLM_PORT": "1", "VLLM_BATCH_INVARIANT": "0"}
+    assert identity(plain, harmless) == identity(plain)
+    check_distinct(identity(plain), identity(plain, {"VLLM_BATCH_INVARIANT": "1"}))
+
+    stages = {"VLLM_PP_LAYER_PARTITION": "10,20"}
+    assert identity(plain, stages) == identity(plain)
+    check_distinct(identity(plain), identity(plain, stages, sees_workers=False))
+
+
+def check_defaults_of_variables():
+    """A variable that is set to its default must not change the identity."""
+    plain = configure()
+    for name, read in envs.environment_variables.items():
+        if ENVIRONMENT.matters(name, ["unseen"]) and (value := read()) is not None:
+            text = str(int(value)) if isinstance(value, bool) else value
+            assert identity(plain, {name: text}, sees_workers=False) == identity(plain), name
+
+
+def check_unknown_settings():
+    config = configure(seed=5)
+    before = identity(config)
+    with mock.patch.dict(CONFIGS["ModelConfig"].kinds) as kinds:
+        del kinds["max_logprobs"]
+        assert identity(config) == before
+        del kinds["seed"]
+        assert "ModelConfig.seed" in identity(config)
+    with mock.patch.dict(envs.environment_variables, {"VLLM_NEW": lambda: 0}):
+        assert identity(config) == before
+        check_distinct(before, *(identity(config, {"VLLM_NEW": value}) for value in "01"))
+
+
+def check_state():
+    config = transformers.NemotronHConfig(architectures=["NemotronHForCausalLM"])
+    model = folder_with("mamba", config)
+    plain = configure(model)
+    assert identity(plain, {"VLLM_SSM_CONV_STATE_LAYOUT": "SD"}) == identity(plain)
+    check_distinct(
+        # Engines with any of these settings stored their blocks under this one.
+        json.dumps(released_identity(plain, OPTIONS)),
+        identity(plain),
+        identity(plain, {"VLLM_SSM_CONV_STATE_LAYOUT": "DS"}),
+        identity(configure(model, mamba_ssm_cache_dtype="float16")),
+        identity(configure(model, mamba_ssm_cache_dtype="bfloat16")),
+        identity(configure(model, mamba_cache_dtype="float32")),
+    )
+
+
+def check_speculation():
+    def eagle(head):
+        return identity(configure(speculation={"method": "eagle", "model": head}))
+
+    plain = identity(configure())
+    assert identity(configure(speculation={"method": "ngram", "prompt_lookup_max": 3})) == plain
+    config = transformers.AutoConfig.from_pretrained(MODEL, num_hidden_layers=1)
+    head, retrained = folder_with("head", config), folder_with("retrained", config, b"other")
+    config.rms_norm_eps *= 2
+    check_distinct(plain, eagle(head), eagle(retrained), eagle(folder_with("changed", config)))
+    assert eagle(str(shutil.copytree(head, FOLDER / "copy"))) == eagle(head)
+
+
+def check_media():
+    config = transformers.LlavaConfig(architectures=["LlavaForConditionalGeneration"])
+    model = folder_with("llava", config)
+    plain, resized = configure(model), configure(model, mm_processor_kwargs={"size": 224})
+    released = json.dumps(released_identity(plain, OPTIONS))
+    assert identity(plain) == identity(resized, media=False) == released
+    check_distinct(identity(plain), identity(resized))
+
+
+check_that_every_setting_is_classified()
+check_dense()
+check_defaults_of_variables()
+check_unknown_settings()
+check_state()
+check_speculation()
+check_media()
+print("passed")
