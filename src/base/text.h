@@ -11,6 +11,16 @@ struct oc_span oc_text_trim(struct oc_span s);
 /* Takes the next line off *rest, trimmed. Lines end in LF, CRLF or CR. False at the end. */
 bool oc_text_next_line(struct oc_span *rest, struct oc_span *ret);
 
+/* Takes what comes before the first `separator`, or all, off *rest, and the separator too. */
+static inline struct oc_span oc_text_cut(struct oc_span *rest, char separator) {
+    const uint8_t *end =
+        rest->len > 0 ? (const uint8_t *)memchr(rest->p, separator, rest->len) : NULL;
+    struct oc_span part = oc_span(rest->p, end != NULL ? (size_t)(end - rest->p) : rest->len);
+
+    *rest = end != NULL ? oc_span(end + 1, rest->len - part.len - 1) : OC_SPAN_EMPTY;
+    return part;
+}
+
 /* For files whose content is ASCII. If the bytes start with a UTF-16 byte order mark, as Windows
  * PowerShell writes it, converts them in place; other characters than ASCII become 0xff. */
 struct oc_span oc_text_narrow(uint8_t *p, size_t len);

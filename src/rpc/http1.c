@@ -10,6 +10,7 @@
 #include "rpc/http1_internal.h"
 
 #define TEXT_PLAIN "text/plain; charset=utf-8"
+#define NO_NAME    "a header field has no name"
 
 static struct http1 *self(llhttp_t *parser) {
     return parser->data;
@@ -124,10 +125,14 @@ static int count_head(struct http1 *h1, size_t len) {
 static int on_url(llhttp_t *parser, const char *at, size_t len) {
     struct http1 *h1 = self(parser);
 
-    if (oc_buf_append(&h1->url, at, len) < 0) {
-        return fail(h1, 414, "the request's path is too long");
+    size_t room = H1_URL_BYTES - h1->url.len;
+
+    /* Of the two limits, the one that is passed first answers. */
+    if (count_head(h1, len <= room ? len : room) != 0) {
+        return HPE_USER;
     }
-    return count_head(h1, len);
+    return oc_buf_append(&h1->url, at, len) < 0 ? fail(h1, 414, "the request's path is too long")
+                                                : 0;
 }
 
 static void keep_cut(char *dst, size_t cap, size_t have, const char *at, size_t len) {
@@ -190,6 +195,9 @@ static int begin_value(struct http1 *h1) {
 static int on_value(llhttp_t *parser, const char *at, size_t len) {
     struct http1 *h1 = self(parser);
 
+    if (h1->name_len == 0) {
+        return fail(h1, 400, NO_NAME);
+    }
     bool goes_on =
         h1->field_end == h1->input ? h1->goes_on && at == h1->input : at == h1->field_end;
     if (len > 0) {
@@ -226,7 +234,7 @@ static int on_value_complete(llhttp_t *parser) {
     struct http1 *h1 = self(parser);
 
     if (h1->name_len == 0) {
-        return fail(h1, 400, "a header field has no name");
+        return fail(h1, 400, NO_NAME);
     }
     if (begin_value(h1) != 0) {
         return HPE_USER;
@@ -474,9 +482,21 @@ static const llhttp_settings_t settings = {
 
 /* ---- input ---- */
 
+/* The parser hands out a part of a target or field at the end of each read, but not at an error.
+ * Without it, a fault before the parser's would be found only if a read ends between the two. */
+static void finish_part(struct http1 *h1) {
+    const char *from = h1->parser._span_pos0, *to = llhttp_get_error_pos(&h1->parser);
+    int (*callback)(llhttp_t *, const char *, const char *) = h1->parser._span_cb0;
+
+    if (from != NULL && to > from) {
+        (void)callback(&h1->parser, from, to); /* it answers if it fails */
+    }
+}
+
 static void parser_failed(struct http1 *h1, llhttp_errno_t e) {
     char text[160];
 
+    finish_part(h1);
     switch (e) {
     case HPE_INVALID_VERSION:
         (void)fail(h1, 505, "this server speaks HTTP/1.1, HTTP/1.0 and HTTP/2");

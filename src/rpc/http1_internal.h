@@ -7,11 +7,11 @@
 #include "rpc/server_internal.h"
 
 #define H1_URL_BYTES   8192u
-#define H1_OUT_HIGH    (256u << 10) /* queued replies: stop parsing */
-#define H1_OUT_MAX     (64u << 20)  /* one reply's bound */
-#define H1_PENDING_MAX (1u << 20)   /* unparsed bytes kept while stopped */
-#define H1_PENDING_OFF (64u << 10)  /* ... beyond these nothing more is read */
-#define H1_KEEP_BYTES  4096u        /* buffers up to this stay with an idle connection */
+#define H1_OUT_HIGH    (32u << 10) /* queued replies: stop parsing */
+#define H1_OUT_MAX     (64u << 20) /* one reply's bound */
+#define H1_PENDING_MAX (1u << 20)  /* unparsed bytes kept while stopped */
+#define H1_PENDING_OFF (64u << 10) /* ... beyond these nothing more is read */
+#define H1_KEEP_BYTES  4096u       /* buffers up to this stay with an idle connection */
 #define H1_NAME_BYTES  32u
 #define H1_VALUE_BYTES 32u
 

@@ -1,6 +1,7 @@
 """Tokens with a scope: each scope against each gRPC method and HTTP route, and the token file."""
 
 import http.client
+import itertools
 import json
 import re
 import signal
@@ -304,6 +305,19 @@ def test_only_admin_may_speak_as_a_node(server):
             copy = [*marks, ("x-replica", "99999999999,0,0,0")]
             assert call(c, "writer", CACHE + "Put", request, copy)[0] == DENIED
         assert (state(c, "a/marked")[0] == OK) == (expected == OK)
+
+
+def test_a_condition_does_not_hide_that_a_token_may_not_write(server):
+    with server.client() as c:
+        put(c, "a/conditional")
+    conditions = [
+        {"If-Match": '"0000000000000001", "0000000000000002"'},
+        {"If-None-Match": '"0000000000000001"', "If-Match": '"0000000000000001"'},
+        {"If-Unmodified-Since": "Thu, 01 Jan 1970 00:00:00 GMT"},
+    ]
+    for verb, query in (("PUT", ""), ("DELETE", ""), ("PATCH", "?ttl=5")):
+        for key, headers in itertools.product(("a/conditional", "a/absent"), conditions):
+            assert ask(server, "reader", verb, f"/v1/objects/{key}{query}", **headers)[0] == 403
 
 
 def test_denials_are_counted(server):

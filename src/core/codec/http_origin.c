@@ -21,18 +21,9 @@ static struct oc_span after(struct oc_span s, size_t len) {
     return oc_span_part(s, len, s.len - len);
 }
 
-/* Takes what comes before the first `separator` off *rest, and the separator too. */
-static struct oc_span cut(struct oc_span *rest, char separator) {
-    const uint8_t *end = rest->len > 0 ? memchr(rest->p, separator, rest->len) : NULL;
-    struct oc_span part = oc_span(rest->p, end != NULL ? (size_t)(end - rest->p) : rest->len);
-
-    *rest = end != NULL ? after(*rest, part.len + 1) : OC_SPAN_EMPTY;
-    return part;
-}
-
 /* Without a port and a final dot. */
 static struct oc_span name_of(struct oc_span host) {
-    struct oc_span port = host, name = cut(&port, ':');
+    struct oc_span port = host, name = oc_text_cut(&port, ':');
 
     if (!consists_of(port, DIGITS)) {
         return host;
@@ -50,14 +41,14 @@ static bool is_address(struct oc_span host) {
     }
     if (host.p[0] == '[') {
         rest = after(host, 1);
-        host = cut(&rest, ']');
+        host = oc_text_cut(&rest, ']');
         if (name_of(rest).len > 0) {
             return false;
         }
     }
-    host = cut(&host, '%'); /* the zone */
+    host = oc_text_cut(&host, '%'); /* the zone */
     rest = host;
-    (void)cut(&rest, ':'); /* an IPv6 address has a second colon */
+    (void)oc_text_cut(&rest, ':'); /* an IPv6 address has a second colon */
     return consists_of(host, DIGITS "abcdefABCDEF:.") && !consists_of(rest, DIGITS "abcdefABCDEF.");
 }
 
@@ -67,7 +58,7 @@ static bool is_wildcard(struct oc_span name) {
 
 int oc_http_hosts_check(struct oc_span list, const char *flag, struct oc_error *err) {
     while (list.len > 0) {
-        struct oc_span item = oc_text_trim(cut(&list, ',')), name = name_of(item);
+        struct oc_span item = oc_text_trim(oc_text_cut(&list, ',')), name = name_of(item);
         bool plain = name.len > 0 && name.p[0] != '.' &&
                      consists_of(after(name, is_wildcard(name)), LETTERS DIGITS "-_.");
 
@@ -97,7 +88,7 @@ bool oc_http_host_allowed(struct oc_span list, struct oc_span host) {
     struct oc_span name = name_of(host);
 
     while (list.len > 0) {
-        if (matches(name_of(oc_text_trim(cut(&list, ','))), name)) {
+        if (matches(name_of(oc_text_trim(oc_text_cut(&list, ','))), name)) {
             return true;
         }
     }
@@ -115,8 +106,8 @@ bool oc_http_is_cross_origin(const struct oc_http_source *source) {
     if (source->fetch_site.len > 0) {
         return !oc_span_equal(source->fetch_site, OC_SPAN_LIT("same-origin"));
     }
-    (void)cut(&rest, '/'); /* the scheme and its two slashes */
-    (void)cut(&rest, '/');
-    return rest.len == 0 ||
-           !(oc_text_is(rest, source->host) || oc_text_is(rest, oc_span_trim(cut(&proxies, ','))));
+    (void)oc_text_cut(&rest, '/'); /* the scheme and its two slashes */
+    (void)oc_text_cut(&rest, '/');
+    return rest.len == 0 || !(oc_text_is(rest, source->host) ||
+                              oc_text_is(rest, oc_span_trim(oc_text_cut(&proxies, ','))));
 }

@@ -4,6 +4,8 @@
 #include <inttypes.h>
 #include <string.h>
 
+#include "core/codec/pb.h"
+
 size_t oc_json_escaped_len(struct oc_span in) {
     size_t n = in.len;
 
@@ -40,6 +42,79 @@ size_t oc_json_escape(uint8_t *dst, struct oc_span in) {
         }
     }
     return (size_t)(at - dst);
+}
+
+#define NO_CODE UINT32_MAX
+
+/* The number in a \uXXXX at text[at]. */
+static uint32_t code_at(const uint8_t *text, size_t at, size_t len) {
+    uint32_t code = 0;
+
+    if (len - at < 6 || text[at] != '\\' || text[at + 1] != 'u') {
+        return NO_CODE;
+    }
+    for (size_t i = at + 2; i < at + 6; i++) {
+        uint32_t digit = (uint32_t)text[i] - '0', letter = (text[i] | 0x20u) - 'a';
+
+        if (digit > 9 && letter > 5) {
+            return NO_CODE;
+        }
+        code = code << 4 | (digit <= 9 ? digit : letter + 10);
+    }
+    return code;
+}
+
+/* The character of the escape at text[*at], which moves past it. */
+static uint32_t take_escape(const uint8_t *text, size_t *at, size_t len) {
+    static const char letters[] = "\"\\/bfnrt", bytes[] = "\"\\/\b\f\n\r\t";
+    uint32_t code = code_at(text, *at, len);
+
+    if (code == NO_CODE) {
+        const char *letter =
+            len - *at < 2 ? NULL : memchr(letters, text[*at + 1], sizeof letters - 1);
+
+        *at += 2;
+        return letter != NULL ? (uint8_t)bytes[letter - letters] : NO_CODE;
+    }
+    *at += 6;
+    if (code >> 10 == 0xd800 >> 10 && code_at(text, *at, len) >> 10 == 0xdc00 >> 10) {
+        code = 0x10000 + ((code & 0x3ff) << 10) + (code_at(text, *at, len) & 0x3ff);
+        *at += 6;
+    }
+    return code;
+}
+
+static size_t put_utf8(uint8_t *dst, uint32_t code) {
+    static const uint8_t leads[] = {0, 0xc0, 0xe0, 0xf0};
+    size_t more = (size_t)(code >= 0x80) + (code >= 0x800) + (code >= 0x10000);
+
+    for (size_t i = more; i > 0; i--, code >>= 6) {
+        dst[i] = (uint8_t)(0x80 | (code & 0x3f));
+    }
+    dst[0] = (uint8_t)(leads[more] | code);
+    return more + 1;
+}
+
+size_t oc_json_unescape(uint8_t *text, size_t len, struct oc_span *ret) {
+    size_t at = 0, n = 0;
+
+    while (at < len && text[at] != '"' && text[at] >= ' ') {
+        if (text[at] != '\\') {
+            text[n++] = text[at++];
+            continue;
+        }
+        uint32_t code = take_escape(text, &at, len);
+
+        if (code == NO_CODE) {
+            return 0;
+        }
+        n += put_utf8(text + n, code);
+    }
+    if (at == len || text[at] != '"' || !oc_utf8_valid(oc_span(text, n))) { /* or half a pair */
+        return 0;
+    }
+    *ret = oc_span(text, n);
+    return at + 1;
 }
 
 void oc_json_put(struct oc_json *j, const char *text) {

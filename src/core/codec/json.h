@@ -1,4 +1,4 @@
-/* Writing JSON text. The caller supplies the punctuation. */
+/* Writing JSON text, and reading its strings. The caller deals with the punctuation. */
 #ifndef OC_CORE_CODEC_JSON_H
 #define OC_CORE_CODEC_JSON_H
 
@@ -8,6 +8,10 @@
 /* `in` as the inside of a string; dst has room for 6 times its bytes. Returns the length. */
 size_t oc_json_escape(uint8_t *dst, struct oc_span in);
 size_t oc_json_escaped_len(struct oc_span in);
+
+/* Decodes, in place, the string whose opening quote is before `text`. Returns how many bytes it had
+ * with its closing quote, or 0 if it is malformed or not UTF-8. */
+size_t oc_json_unescape(uint8_t *text, size_t len, struct oc_span *ret);
 
 /* A text that grows. The caller initialises and frees `buf`. */
 struct oc_json {

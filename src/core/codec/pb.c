@@ -139,54 +139,47 @@ int oc_pb_as_string(const struct oc_pb_field *f, struct oc_span *ret) {
     return OC_OK;
 }
 
-/* Length of the well-formed sequence at p (Unicode 15, table 3-7), 0 when there is none. */
-static size_t utf8_sequence(const uint8_t *p, size_t left) {
-    uint8_t low = 0x80;
-    uint8_t high = 0xbf;
-    size_t len;
+/* Well-formed UTF-8 (Unicode 15, table 3-7) as an automaton without branches. A state is the place
+ * of its successor in a byte's row, and 0 is the error, which no byte leaves. */
+enum {
+    WHOLE = 6,
+    NEEDS_1 = 12,
+    NEEDS_2 = 18,
+    NEEDS_3 = 24,
+    AFTER_E0 = 30, /* shorter forms exist below U+0800 */
+    AFTER_ED = 36, /* surrogates */
+    AFTER_F0 = 42,
+    AFTER_F4 = 48,
+};
+#define GO(from, to) ((uint64_t)(to) << (from))
+#define TAIL         (GO(NEEDS_1, WHOLE) | GO(NEEDS_2, NEEDS_1) | GO(NEEDS_3, NEEDS_2))
 
-    if (p[0] < 0x80) {
-        return 1;
-    }
-    if (p[0] >= 0xc2 && p[0] <= 0xdf) {
-        len = 2;
-    } else if ((p[0] & 0xf0) == 0xe0) {
-        len = 3;
-        low = p[0] == 0xe0 ? 0xa0 : low;   /* shorter forms exist below U+0800 */
-        high = p[0] == 0xed ? 0x9f : high; /* surrogates */
-    } else if (p[0] >= 0xf0 && p[0] <= 0xf4) {
-        len = 4;
-        low = p[0] == 0xf0 ? 0x90 : low;
-        high = p[0] == 0xf4 ? 0x8f : high;
-    } else {
-        return 0;
-    }
-    if (left < len || p[1] < low || p[1] > high) {
-        return 0;
-    }
-    for (size_t i = 2; i < len; i++) {
-        if ((p[i] & 0xc0) != 0x80) {
-            return 0;
-        }
-    }
-    return len;
-}
+static const uint64_t utf8_rows[256] = {
+    [0x00 ... 0x7f] = GO(WHOLE, WHOLE),
+    [0x80 ... 0x8f] = TAIL | GO(AFTER_ED, NEEDS_1) | GO(AFTER_F4, NEEDS_2),
+    [0x90 ... 0x9f] = TAIL | GO(AFTER_ED, NEEDS_1) | GO(AFTER_F0, NEEDS_2),
+    [0xa0 ... 0xbf] = TAIL | GO(AFTER_E0, NEEDS_1) | GO(AFTER_F0, NEEDS_2),
+    [0xc2 ... 0xdf] = GO(WHOLE, NEEDS_1),
+    [0xe0] = GO(WHOLE, AFTER_E0),
+    [0xe1 ... 0xec] = GO(WHOLE, NEEDS_2),
+    [0xed] = GO(WHOLE, AFTER_ED),
+    [0xee ... 0xef] = GO(WHOLE, NEEDS_2),
+    [0xf0] = GO(WHOLE, AFTER_F0),
+    [0xf1 ... 0xf3] = GO(WHOLE, NEEDS_3),
+    [0xf4] = GO(WHOLE, AFTER_F4),
+};
 
 bool oc_utf8_valid(struct oc_span s) {
+    uint64_t state = WHOLE;
     size_t i = 0;
 
-    while (i < s.len) {
-        if (s.len - i >= 8 && (oc_load64(s.p + i) & 0x8080808080808080ull) == 0) {
-            i += 8;
-            continue;
-        }
-        size_t n = utf8_sequence(s.p + i, s.len - i);
-        if (n == 0) {
-            return false;
-        }
-        i += n;
+    while (s.len - i >= 8 && (oc_load64(s.p + i) & 0x8080808080808080ull) == 0) {
+        i += 8;
     }
-    return true;
+    for (; i < s.len; i++) {
+        state = utf8_rows[s.p[i]] >> (state & 63);
+    }
+    return (state & 63) == WHOLE;
 }
 
 size_t oc_pb_varint_size(uint64_t v) {

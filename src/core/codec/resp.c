@@ -359,6 +359,54 @@ bool oc_resp_glob_match(struct oc_span pattern, struct oc_span text) {
     return at == pattern.len;
 }
 
+void oc_resp_glob_compile(struct oc_span pattern, struct oc_span prefix, struct oc_resp_glob *ret) {
+    size_t at = 0;
+
+    *ret = (struct oc_resp_glob){.prefix = prefix};
+    for (size_t i = 0; i < prefix.len; i++) {
+        (void)element_matches(pattern, &at, 0); /* skips it */
+    }
+    while (at < pattern.len) {
+        unsigned word = ret->count / 64;
+        uint64_t bit = UINT64_C(1) << ret->count % 64;
+        size_t start = at;
+
+        if (pattern.p[at] == '*') {
+            ret->stars[word] |= bit;
+            at++;
+            continue;
+        }
+        for (unsigned c = 0; c < 256; c++) {
+            at = start;
+            ret->accepts[c][word] |= element_matches(pattern, &at, (uint8_t)c) ? bit : 0;
+        }
+        ret->count++;
+    }
+}
+
+/* Shift-And: bit i of the state says that the first i elements match the text so far. */
+bool oc_resp_glob_run(const struct oc_resp_glob *glob, struct oc_span text) {
+    const unsigned last = glob->count / 64;
+    const uint64_t all = UINT64_C(1) << glob->count % 64;
+    uint64_t state[OC_RESP_GLOB_WORDS] = {1};
+
+    if (!oc_span_starts_with(text, glob->prefix)) {
+        return false;
+    }
+    for (size_t i = glob->prefix.len; i < text.len && (state[last] & glob->stars[last] & all) == 0;
+         i++) {
+        uint64_t carry = 0;
+
+        for (unsigned w = 0; w <= last; w++) {
+            uint64_t moving = state[w] & glob->accepts[text.p[i]][w];
+
+            state[w] = moving << 1 | carry | (state[w] & glob->stars[w]);
+            carry = moving >> 63;
+        }
+    }
+    return (state[last] & all) != 0;
+}
+
 size_t oc_resp_glob_prefix(struct oc_span pattern, uint8_t *dst) {
     size_t n = 0;
 

@@ -114,6 +114,19 @@ void oc_resp_range(int64_t start, int64_t end, uint64_t len, uint64_t *ret_begin
 /* Glob patterns over bytes: `*`, `?`, `[a-z]`, `[^a]` and `\` to escape. The time is at most
  * proportional to the product of both lengths. */
 bool oc_resp_glob_match(struct oc_span pattern, struct oc_span text);
+/* The same in a time that is proportional to the text alone. */
+#define OC_RESP_GLOB_MAX   256u /* bytes of a pattern after its literal prefix */
+#define OC_RESP_GLOB_WORDS (OC_RESP_GLOB_MAX / 64 + 1)
+struct oc_resp_glob {
+    struct oc_span prefix;
+    unsigned count; /* of the elements after it, stars aside */
+    /* Bit i: a star comes before element i; element i matches this byte. */
+    uint64_t stars[OC_RESP_GLOB_WORDS], accepts[256][OC_RESP_GLOB_WORDS];
+};
+/* `prefix` is that of oc_resp_glob_prefix and must outlive *ret; at most OC_RESP_GLOB_MAX bytes of
+ * the pattern follow it. */
+void oc_resp_glob_compile(struct oc_span pattern, struct oc_span prefix, struct oc_resp_glob *ret);
+bool oc_resp_glob_run(const struct oc_resp_glob *glob, struct oc_span text);
 /* Writes the bytes that every match begins with; `dst` has room for pattern.len. */
 size_t oc_resp_glob_prefix(struct oc_span pattern, uint8_t *dst);
 

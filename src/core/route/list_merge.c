@@ -6,6 +6,7 @@
 
 #include "base/err.h"
 #include "core/codec/base64.h"
+#include "core/codec/json.h"
 #include "core/codec/pb.h"
 
 #define CURSORS_MAX 16384u
@@ -201,5 +202,27 @@ int oc_list_token(struct oc_span token, struct oc_span prefix, uint8_t *room, st
         }
     }
     json_decref(root);
+    return r;
+}
+
+int oc_list_token_write(struct oc_span key, struct oc_span prefix, struct oc_buf *out) {
+    struct oc_json json = {0};
+    struct oc_span read;
+
+    if (oc_buf_reserve(out, key.len + 4) != 0) {
+        return OC_E_EXHAUSTED;
+    }
+    (void)oc_list_token(key, prefix, out->data + out->len, &read); /* `read` tells which kind */
+    if (read.p == key.p) {
+        return oc_buf_append(out, key.p, key.len);
+    }
+    oc_buf_init(&json.buf, out->max_bytes);
+    oc_json_string(&json, "{\"node_cursors\":{\"\":", key);
+    oc_json_string(&json, "},\"prefix\":", prefix);
+    oc_json_put(&json, "}");
+    int r = json.r != 0 ? json.r : oc_buf_reserve(out, oc_base64_encoded_size(json.buf.len));
+
+    out->len += r == 0 ? oc_base64_encode(out->data + out->len, oc_buf_span(&json.buf)) : 0;
+    oc_buf_done(&json.buf);
     return r;
 }

@@ -6,6 +6,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/mem.h"
 #include "base/span.h"
 
 /* One node's page: a ListResponse or ListWithValuesResponse. */
@@ -42,5 +43,10 @@ int oc_list_merge(struct oc_merge *m, struct oc_merge_page *pages, size_t page_c
  * points into the token, or into `room` (at least token.len + 4 bytes). OC_E_INVALID: it was made
  * for another prefix. */
 int oc_list_token(struct oc_span token, struct oc_span prefix, uint8_t *room, struct oc_span *ret);
+
+/* Appends the token after which a list goes on after `key`. That is the key itself, unless
+ * oc_list_token would take it for a token of the other kind: then it is one, with the key as its
+ * cursor. 0 or OC_E_EXHAUSTED. */
+int oc_list_token_write(struct oc_span key, struct oc_span prefix, struct oc_buf *out);
 
 #endif

@@ -6,7 +6,8 @@
 #include "object/op/wire.h"
 
 #define HEADER_MAX (OC_KEY_MAX + 4096u)
-#define TEXT_MAX   200u /* of one result's message */
+#define FIELDS_MAX 65536u /* of a batch, at all levels; an entry needs at most 9 */
+#define TEXT_MAX   200u   /* of one result's message */
 
 enum { ENTRIES = 1 };                /* MultiPutRequest, MultiDeleteRequest */
 enum { RESULTS = 1 };                /* MultiWriteResponse */
@@ -270,13 +271,33 @@ static void batch_end(struct oc_op *op, const struct oc_op_result *result) {
     oc_grpc_end(op, result);
 }
 
+/* Unknown and repeated fields are legal, but millions of them would hold the worker. `nested` has,
+ * for each level, a bit for each field number that is a message. */
+static size_t count_fields(struct oc_span message, const uint8_t *nested, size_t count) {
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_pb_field f;
+
+    while (count <= FIELDS_MAX && oc_pb_next(&r, &f) == 1) {
+        bool is_message = f.wire == OC_PB_LEN && f.number < 8 && (*nested >> f.number & 1) != 0;
+
+        count = is_message ? count_fields(f.bytes, nested + 1, count + 1) : count + 1;
+    }
+    return count;
+}
+
 /* Returns their number, or OC_E_INVALID as the decoders do. */
 static int decode_entries(struct oc_span message, bool deletes, struct oc_op_entry *entries,
                           const char **ret_text) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field f;
     int count = 0, rc;
+    /* A header's fields 2 and 3 are its condition and expiry. A delete is only a header. */
+    static const uint8_t nested[] = {1 << ENTRIES, 1 << OC_WIRE_PUT_HEADER, 1 << 2 | 1 << 3, 0};
 
+    if (count_fields(message, nested + deletes, 0) > FIELDS_MAX) {
+        *ret_text = "more than 1000 writes or 65536 fields in one call";
+        return OC_E_INVALID;
+    }
     while ((rc = oc_pb_next(&r, &f)) == 1) {
         if (f.number != ENTRIES) {
             continue;

@@ -433,6 +433,7 @@ void oc_svc_http_closed(struct oc_call *call, int code) {
         oc_svc_page_free(OC_TAKE(h->page));
         oc_op_cancel(&h->op);
         oc_svc_http_batch_done(h);
+        oc_svc_http_digest_done(h);
         oc_buf_done(&h->held);
     }
 }

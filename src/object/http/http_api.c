@@ -321,7 +321,7 @@ static bool may_begin(struct oc_svc_http *h) {
         oc_svc_http_refuse(h, OC_E_UNAVAILABLE, closed);
         return false;
     }
-    return true;
+    return !(oc_svc_http_is(h, "PUT") || oc_svc_http_is(h, "POST")) || oc_svc_http_digest_begin(h);
 }
 
 static void start(struct oc_call *call, void *service) {
@@ -365,6 +365,7 @@ static void piece(struct oc_call *call, struct oc_span bytes) {
     struct oc_svc_http *h = oc_svc_http_of(call);
 
     h->body += bytes.len;
+    oc_svc_http_digest_piece(h, bytes);
     if (is_put(h) && !oc_call_finished(call)) {
         h->body_out += bytes.len;
         oc_svc_http_put_piece(h, bytes);
@@ -387,7 +388,10 @@ static void half_closed(struct oc_call *call) {
     struct oc_svc_http *h = oc_svc_http_of(call);
 
     h->body_ended = true;
-    if (is_put(h) && !oc_call_finished(call)) {
+    if (!oc_svc_http_digest_matches(h)) {
+        oc_op_cancel(&h->op);
+        oc_svc_http_refuse(h, OC_E_INVALID, "the body does not match its digest: send it again");
+    } else if (is_put(h) && !oc_call_finished(call)) {
         oc_svc_http_put_end(h);
     } else if (h->kind == OC_SVC_HTTP_BATCH && !oc_call_finished(call)) {
         oc_svc_http_batch_end(h);

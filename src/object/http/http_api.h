@@ -3,6 +3,7 @@
  *
  *   http_api.c     routes; which operation a request means
  *   http_put.c     bodies on their way to the put
+ *   http_digest.c  their digests
  *   http_answer.c  what an operation gives, as an HTTP response
  *   http_page.c    list pages as JSON, in pieces
  *   http_json.c, http_query.c, want.c  reading; pure */
@@ -28,6 +29,7 @@ enum oc_svc_http_kind {
 };
 
 struct oc_svc_http_batch;
+struct oc_svc_http_digest;
 struct oc_svc_page;
 
 /* Of one request; in its call's arena. */
@@ -54,6 +56,7 @@ struct oc_svc_http {
     struct oc_svc_page *page;
     struct oc_http_json *json;
     struct oc_svc_http_batch *batch;
+    struct oc_svc_http_digest *digest; /* NULL: the request gives none */
 };
 
 static inline struct oc_svc_http *oc_svc_http_of(const struct oc_call *call) {
@@ -91,6 +94,12 @@ void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes);
 void oc_svc_http_put_end(struct oc_svc_http *h);
 /* For the sink. */
 void oc_svc_http_put_writable(struct oc_op *op);
+
+/* http_digest.c */
+bool oc_svc_http_digest_begin(struct oc_svc_http *h); /* false: refused */
+void oc_svc_http_digest_piece(struct oc_svc_http *h, struct oc_span bytes);
+bool oc_svc_http_digest_matches(struct oc_svc_http *h); /* once, at the end of the body */
+void oc_svc_http_digest_done(struct oc_svc_http *h);
 
 /* http_answer.c */
 extern const struct oc_op_sink oc_svc_http_sink;

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/parse.h"
 #include "core/codec/base64.h"
 #include "core/codec/json.h"
 #include "object/http/http_batch_parse.h"
@@ -232,8 +233,10 @@ void oc_svc_http_batch_piece(struct oc_svc_http *h, struct oc_span bytes) {
     if (h->body > BODY_MAX) {
         h->error_status = 413;
         oc_svc_http_refuse(h, OC_E_EXHAUSTED, "a batch request has at most 4 MiB");
-    } else if (charge(h, bytes.len) && oc_buf_append(&h->held, bytes.p, bytes.len) != 0) {
+    } else if (oc_buf_append(&h->held, bytes.p, bytes.len) != 0) {
         oc_svc_http_refuse(h, OC_E_EXHAUSTED, oc_svc_no_memory);
+    } else if (!charge(h, h->held.cap - h->batch->charged)) {
+        oc_buf_done(&h->held);
     }
 }
 
@@ -279,5 +282,9 @@ void oc_svc_http_batch(struct oc_svc_http *h, struct oc_span action) {
         return;
     }
     *h->batch = (struct oc_svc_http_batch){.method = method};
+    uint64_t len = BODY_MAX;
+
+    (void)oc_parse_uint64(oc_call_header(h->call, "content-length"), &len); /* if there is one */
+    oc_buf_init(&h->held, (size_t)(len < BODY_MAX ? len : BODY_MAX));
     h->kind = OC_SVC_HTTP_BATCH;
 }

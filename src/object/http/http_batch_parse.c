@@ -1,163 +1,229 @@
-/* Jansson copies every string, and none is longer than it was in the text. So the text's buffer has
- * room for the results, and the document is freed at once. */
+/* The grammar is fixed and flat, so it is read in one pass without a document. Strings are decoded
+ * where they lie: none gets longer. */
 #include "object/http/http_batch_parse.h"
 
-#include <jansson.h>
 #include <stdlib.h>
 
+#include "base/parse.h"
 #include "core/codec/base64.h"
+#include "core/codec/json.h"
 
-#define MEMBERS 6u /* of a put */
+enum member { KEY, VALUE, TTL, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, MEMBERS };
+
+static const char *const member_names[MEMBERS] = {"key",         "value",   "ttl",
+                                                  "contentType", "ifMatch", "ifNoneMatch"};
 
 struct reader {
-    uint8_t *next; /* where the next string goes */
+    uint8_t *text;
+    size_t at, len;
     struct oc_error *err;
-    size_t index;
+    size_t index; /* of the element */
 };
 
-/* Jansson takes about 100 bytes for an element, however short its text is. */
-static bool has_too_many_elements(struct oc_span text) {
-    size_t count = 0;
-    bool in_string = false;
+/* ---- JSON ---- */
 
-    for (size_t i = 0; i < text.len; i++) {
-        uint8_t c = text.p[i];
+static int malformed(const struct reader *r, const char *problem) {
+    return oc_error_set(r->err, OC_E_INVALID, "invalid JSON at byte %zu: %s", r->at, problem);
+}
 
-        i += c == '\\';
-        in_string ^= c == '"';
-        count += !in_string && (c == ',' || c == '[' || c == '{');
+/* The next byte that is not white space; -1 at the end. */
+static int peek(struct reader *r) {
+    for (; r->at < r->len; r->at++) {
+        uint8_t c = r->text[r->at];
+
+        if (c != ' ' && c != '\n' && c != '\r' && c != '\t') {
+            return c;
+        }
     }
-    return count > (size_t)(MEMBERS + 2) * OC_OP_KEYS_MAX;
+    return -1;
 }
 
-static struct oc_span span_of(const json_t *string) {
-    return oc_span(json_string_value(string), json_string_length(string));
+static bool take(struct reader *r, char c) {
+    bool found = peek(r) == c;
+
+    r->at += found;
+    return found;
 }
 
-static int invalid(const struct reader *r, const char *name, const char *problem) {
-    return oc_error_set(r->err, OC_E_INVALID, "element %zu: \"%.40s\" %s", r->index, name, problem);
-}
-
-static int take_text(struct reader *r, const char *name, const json_t *j, struct oc_span *ret) {
-    if (!json_is_string(j)) {
-        return invalid(r, name, "must be a string");
+static int take_string(struct reader *r, struct oc_span *ret) {
+    if (!take(r, '"')) {
+        return malformed(r, "a string is expected");
     }
-    size_t len = json_string_length(j);
+    size_t used = oc_json_unescape(r->text + r->at, r->len - r->at, ret);
 
-    *ret = oc_span(memcpy(r->next, json_string_value(j), len), len);
-    r->next += len;
-    return 0;
+    r->at += used;
+    return used > 0 ? 0 : malformed(r, "a string has no end, a bad escape, or is not UTF-8");
 }
 
-static int take_value(struct reader *r, const json_t *j, struct oc_span *ret) {
-    uint8_t *at = r->next;
-    int rc = take_text(r, "value", j, ret);
+static int take_name(struct reader *r, struct oc_span *ret) {
+    int rc = take_string(r, ret);
 
-    if (rc == 0 && oc_base64_decode(at, *ret, &ret->len) != 0) {
-        return invalid(r, "value", "must be base64");
+    return rc != 0 || take(r, ':') ? rc : malformed(r, "':' is expected");
+}
+
+/* ---- elements ---- */
+
+static int invalid(struct reader *r, enum member member, const char *problem) {
+    return oc_error_set(r->err, OC_E_INVALID, "element %zu: \"%s\" %s", r->index,
+                        member_names[member], problem);
+}
+
+static int take_text(struct reader *r, enum member member, struct oc_span *ret) {
+    int c = peek(r);
+
+    return c == '"' || c < 0 || c == ']' ? take_string(r, ret)
+                                         : invalid(r, member, "must be a string");
+}
+
+static int take_ttl(struct reader *r, struct oc_op_meta *meta) {
+    struct oc_span text = OC_SPAN_EMPTY;
+    int rc = 0, first = peek(r);
+
+    if (first == '"') {
+        rc = take_string(r, &text);
+        meta->never_expires = oc_span_equal(text, OC_SPAN_LIT("never"));
+    } else if (first >= '1' && first <= '9') {
+        text.p = r->text + r->at;
+        for (; r->at < r->len && r->text[r->at] != 0 &&
+               strchr("0123456789.eE", r->text[r->at]) != NULL && text.len < 32;
+             r->at++) {
+            text.len++;
+        }
+        (void)oc_parse_int64(text, &meta->ttl_s); /* or it stays 0 */
     }
-    return rc;
+    return rc != 0 || meta->ttl_s > 0 || meta->never_expires
+               ? rc
+               : invalid(r, TTL, "must be a positive number of seconds, or \"never\"");
 }
 
-static int take_ttl(const struct reader *r, const json_t *j, struct oc_op_meta *meta) {
-    meta->ttl_s = json_integer_value(j);
-    meta->never_expires = oc_span_equal(span_of(j), OC_SPAN_LIT("never"));
-    return meta->ttl_s > 0 || meta->never_expires
-               ? 0
-               : invalid(r, "ttl", "must be a positive number of seconds, or \"never\"");
-}
-
-static int take_condition(const struct reader *r, const json_t *match, const json_t *none,
+/* An absent member has a NULL text. */
+static int take_condition(struct reader *r, struct oc_span match, struct oc_span none,
                           struct oc_op_meta *meta) {
-    if (none != NULL) {
+    if (none.p != NULL) {
         meta->condition = OC_IF_ABSENT;
-        return match == NULL && oc_span_equal(span_of(none), OC_SPAN_LIT("*"))
+        return match.p == NULL && oc_span_equal(none, OC_SPAN_LIT("*"))
                    ? 0
-                   : invalid(r, "ifNoneMatch", "must be \"*\", and without \"ifMatch\"");
+                   : invalid(r, IF_NONE_MATCH, "must be \"*\", and without \"ifMatch\"");
     }
-    if (match == NULL) {
+    if (match.p == NULL) {
         return 0;
     }
-    bool any = oc_span_equal(span_of(match), OC_SPAN_LIT("*"));
+    bool any = oc_span_equal(match, OC_SPAN_LIT("*"));
 
     meta->condition = any ? OC_IF_PRESENT : OC_IF_VERSION;
-    return any || oc_svc_tag_read(span_of(match), &meta->if_version)
+    return any || oc_svc_tag_read(match, &meta->if_version)
                ? 0
-               : invalid(r, "ifMatch", "must be \"*\", or an ETag with its quotes");
+               : invalid(r, IF_MATCH, "must be \"*\", or an ETag with its quotes");
 }
 
-static int take_put(struct reader *r, json_t *object, struct oc_op_entry *e) {
-    json_t *key, *value, *ttl = NULL, *type = NULL, *match = NULL, *none = NULL;
-    json_error_t error;
+static int take_member(struct reader *r, struct oc_span texts[MEMBERS], struct oc_op_meta *meta) {
+    struct oc_span name = OC_SPAN_EMPTY;
+    int rc = take_name(r, &name);
 
-    if (json_unpack_ex(object, &error, JSON_STRICT, "{s:o,s:o,s?o,s?o,s?o,s?o}", "key", &key,
-                       "value", &value, "ttl", &ttl, "contentType", &type, "ifMatch", &match,
-                       "ifNoneMatch", &none) != 0) {
-        return oc_error_set(r->err, OC_E_INVALID, "element %zu: %s", r->index, error.text);
+    for (enum member m = 0; rc == 0 && m < MEMBERS; m++) {
+        if (!oc_span_equal(name, oc_span_str(member_names[m]))) {
+            continue;
+        }
+        if (texts[m].p != NULL) {
+            return malformed(r, "duplicate object key");
+        }
+        texts[m] = name;
+        return m == TTL ? take_ttl(r, meta) : take_text(r, m, &texts[m]);
     }
-    int rc = take_text(r, "key", key, &e->key);
-
-    rc = rc != 0 ? rc : take_value(r, value, &e->value);
-    rc = rc != 0 || ttl == NULL ? rc : take_ttl(r, ttl, &e->meta);
-    rc = rc != 0 || type == NULL ? rc : take_text(r, "contentType", type, &e->meta.content_type);
-    e->meta.size_hint = e->value.len;
-    return rc != 0 ? rc : take_condition(r, match, none, &e->meta);
+    return rc != 0
+               ? rc
+               : oc_error_set(r->err, OC_E_INVALID, "element %zu: \"%.*s\" is unknown", r->index,
+                              name.len <= 100 ? (int)name.len : 0, (const char *)name.p);
 }
 
-static int too_many(struct oc_error *err) {
-    return oc_error_set(err, OC_E_INVALID, "a batch has at most %u keys", OC_OP_KEYS_MAX);
-}
-
-static int take_all(struct reader *r, const json_t *root, bool puts, struct oc_op_entry **ret,
-                    size_t *ret_count) {
-    const char *name = puts ? "objects" : "keys";
-    const json_t *list = json_object_get(root, name);
-    size_t count = json_array_size(list);
+static int take_put(struct reader *r, struct oc_op_entry *e) {
+    struct oc_span texts[MEMBERS] = {0};
     int rc = 0;
 
-    if (!json_is_array(list) || json_object_size(root) != 1) {
-        return oc_error_set(r->err, OC_E_INVALID, "the body must be {\"%s\": [...]}", name);
+    if (!take(r, '{')) {
+        return peek(r) < 0
+                   ? malformed(r, "an object is expected")
+                   : oc_error_set(r->err, OC_E_INVALID, "element %zu must be an object", r->index);
     }
-    if (count > OC_OP_KEYS_MAX) {
-        return too_many(r->err);
+    for (bool more = peek(r) != '}'; rc == 0 && more; more = take(r, ',')) {
+        rc = take_member(r, texts, &e->meta);
     }
-    struct oc_op_entry *entries = calloc(count + 1, sizeof *entries);
+    if (rc != 0 || !take(r, '}')) {
+        return rc != 0 ? rc : malformed(r, "',' or '}' is expected");
+    }
+    if (texts[KEY].p == NULL || texts[VALUE].p == NULL) {
+        return invalid(r, texts[KEY].p == NULL ? KEY : VALUE, "is missing");
+    }
+    e->key = texts[KEY];
+    e->value.p = texts[VALUE].p;
+    if (oc_base64_decode(r->text + (e->value.p - r->text), texts[VALUE], &e->value.len) != 0) {
+        return invalid(r, VALUE, "must be base64");
+    }
+    e->meta.content_type = texts[CONTENT_TYPE];
+    e->meta.size_hint = e->value.len;
+    return take_condition(r, texts[IF_MATCH], texts[IF_NONE_MATCH], &e->meta);
+}
 
-    if (entries == NULL) {
-        return oc_error_set(r->err, OC_E_EXHAUSTED, "out of memory");
-    }
-    for (; rc == 0 && r->index < count; r->index++) {
-        json_t *element = json_array_get(list, r->index);
-        struct oc_op_entry *e = &entries[r->index];
+/* ---- the list ---- */
 
-        e->is_delete = !puts;
-        rc = puts ? take_put(r, element, e) : take_text(r, "key", element, &e->key);
+static int wrong_shape(const struct reader *r, const char *name) {
+    return oc_error_set(r->err, OC_E_INVALID,
+                        "the body must be {\"%s\": [...]}, with at most %u elements", name,
+                        OC_OP_KEYS_MAX);
+}
+
+static int take_elements(struct reader *r, bool puts, struct oc_buf *entries) {
+    int rc = 0;
+
+    for (bool more = peek(r) != ']'; rc == 0 && more; more = take(r, ','), r->index++) {
+        struct oc_op_entry e = {.is_delete = !puts};
+
+        if (r->index == OC_OP_KEYS_MAX) {
+            return oc_error_set(r->err, OC_E_INVALID, "a batch has at most %u keys",
+                                OC_OP_KEYS_MAX);
+        }
+        rc = puts ? take_put(r, &e) : take_text(r, KEY, &e.key);
+        if (rc == 0 && oc_buf_append(entries, &e, sizeof e) != 0) {
+            return oc_error_set(r->err, OC_E_EXHAUSTED, "out of memory");
+        }
     }
-    if (rc != 0) {
-        free(entries);
-        return rc;
+    return rc != 0 || take(r, ']') ? rc : malformed(r, "',' or ']' is expected");
+}
+
+static int take_all(struct reader *r, bool puts, struct oc_buf *entries) {
+    const char *wanted = puts ? "objects" : "keys";
+    struct oc_span name = OC_SPAN_EMPTY;
+
+    if (!take(r, '{') || peek(r) == '}') {
+        return wrong_shape(r, wanted);
     }
-    *ret = entries;
-    *ret_count = count;
-    return 0;
+    int rc = take_name(r, &name);
+
+    if (rc == 0 && !(oc_span_equal(name, oc_span_str(wanted)) && take(r, '['))) {
+        return wrong_shape(r, wanted);
+    }
+    rc = rc != 0 ? rc : take_elements(r, puts, entries);
+    if (rc == 0 && take(r, ',') && (rc = take_name(r, &name)) == 0) {
+        return oc_span_equal(name, oc_span_str(wanted)) ? malformed(r, "duplicate object key")
+                                                        : wrong_shape(r, wanted);
+    }
+    return rc != 0 || (take(r, '}') && peek(r) < 0) ? rc
+                                                    : malformed(r, "'}' and the end are expected");
 }
 
 int oc_http_batch_parse(struct oc_buf *text, bool puts, struct oc_op_entry **ret, size_t *ret_count,
                         struct oc_error *err) {
-    json_error_t error;
+    struct reader r = {.text = text->data, .len = text->len, .err = err};
+    struct oc_buf entries;
 
-    if (has_too_many_elements(oc_buf_span(text))) {
-        return too_many(err);
+    oc_buf_init(&entries, OC_OP_KEYS_MAX * sizeof **ret);
+    int rc = take_all(&r, puts, &entries);
+
+    if (rc != 0) {
+        oc_buf_done(&entries);
+        return rc;
     }
-    json_t *root = json_loadb(text->len > 0 ? (const char *)text->data : "", text->len,
-                              JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, &error);
-
-    if (root == NULL) {
-        return oc_error_set(err, OC_E_INVALID, "invalid JSON at byte %d: %s", error.position,
-                            error.text);
-    }
-    int rc = take_all(&(struct reader){.next = text->data, .err = err}, root, puts, ret, ret_count);
-
-    json_decref(root);
-    return rc;
+    *ret = (struct oc_op_entry *)(void *)entries.data;
+    *ret_count = r.index;
+    return 0;
 }

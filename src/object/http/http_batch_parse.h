@@ -6,7 +6,7 @@
 
 /* Reads {"objects": […]} if `puts`, else {"keys": […]}, with up to OC_OP_KEYS_MAX elements. The
  * text is overwritten with the keys, values and types that the entries point to. The caller frees
- * *ret. OC_E_INVALID with the reason, or OC_E_EXHAUSTED. */
+ * *ret, which is NULL for no elements. OC_E_INVALID with the reason, or OC_E_EXHAUSTED. */
 int oc_http_batch_parse(struct oc_buf *text, bool puts, struct oc_op_entry **ret, size_t *ret_count,
                         struct oc_error *err);
 

@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/parse.h"
+#include "object/op/guard.h"
 
 #define KEY_METHODS "GET, HEAD, PUT, PATCH, DELETE"
 
@@ -212,7 +213,9 @@ static void write_if(struct oc_svc_http *h) {
     } else if (match.len > 0 || want->nones > 0 || want->if_unmodified) {
         h->kind = OC_SVC_HTTP_CHECK;
         oc_op_init_call(&h->op, h->call, &sink);
-        h->svc->ops->get(&h->op, h->key, &(struct oc_op_read){.stat = true});
+        if (oc_guard_allows(&h->op, OC_RIGHT_WRITE, h->key)) {
+            h->svc->ops->get(&h->op, h->key, &(struct oc_op_read){.stat = true});
+        }
         return;
     }
     start_write(h);

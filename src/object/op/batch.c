@@ -7,7 +7,8 @@
 #include "base/hash.h"
 #include "object/op/service.h"
 
-#define SLOTS 64u
+#define SLOTS       64u
+#define SLICE_BYTES ((size_t)2 << 20) /* of keys and values; then other requests go first */
 
 struct slot {
     struct oc_op op;
@@ -22,6 +23,8 @@ struct batch {
     uint64_t charged;
     struct oc_op_entry *entries;
     size_t count, next;
+    size_t slice_bytes;
+    struct oc_timer pause;
     uint64_t busy; /* a bit for each slot */
     uint64_t hashes[SLOTS];
     bool starting; /* start_more is running */
@@ -37,6 +40,7 @@ static void cancel(void *state) {
     for (uint64_t left = b->busy; left != 0; left &= left - 1) {
         oc_op_cancel(&b->slots[__builtin_ctzll(left)].op);
     }
+    oc_timer_done(&b->pause);
     oc_budget_give(&w->svc->forward, b->charged);
     oc_svc_free_later(w, &b->link);
 }
@@ -76,6 +80,19 @@ static void on_end(struct oc_op *op, const struct oc_op_result *result) {
     start_more(b);
 }
 
+static void on_pause_over(struct oc_timer *timer) {
+    struct batch *b = OC_CONTAINER(timer, struct batch, pause);
+
+    b->slice_bytes = 0;
+    start_more(b);
+}
+
+/* Without memory for the timer it goes on at once. */
+static bool pauses(struct batch *b) {
+    return b->slice_bytes >= SLICE_BYTES &&
+           (oc_timer_running(&b->pause) || oc_timer_start(&b->pause, 0, 0) == 0);
+}
+
 /* False: it has to wait. */
 static bool start_next(struct batch *b) {
     static const struct oc_op_sink sink = {.writable = on_writable, .end = on_end};
@@ -96,6 +113,7 @@ static bool start_next(struct batch *b) {
     s->batch = b;
     s->index = (uint32_t)b->next++;
     s->rest = e->value;
+    b->slice_bytes += e->key.len + e->value.len;
     oc_op_init_child(&s->op, b->caller, &sink);
     s->op.grant = b->caller->grant;
     if (e->is_delete) {
@@ -112,7 +130,8 @@ static void start_more(struct batch *b) {
         return;
     }
     b->starting = true;
-    while (b->caller != NULL && b->next < b->count && b->busy != UINT64_MAX && start_next(b)) {
+    while (b->caller != NULL && b->next < b->count && b->busy != UINT64_MAX && !pauses(b) &&
+           start_next(b)) {
     }
     b->starting = false;
     if (b->caller != NULL && b->next == b->count && b->busy == 0) {
@@ -153,6 +172,7 @@ void oc_op_write_batch(struct oc_op *op, const struct oc_op_entry *entries, size
         return;
     }
     *b = (struct batch){.caller = op, .charged = bytes, .count = count};
+    oc_timer_init(&b->pause, op->w->loop, on_pause_over);
     b->entries = (struct oc_op_entry *)(void *)(b->slots + slots);
     uint8_t *at = (uint8_t *)(b->entries + count);
 

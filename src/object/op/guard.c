@@ -6,8 +6,7 @@
 #include "core/codec/grant.h"
 #include "object/op/service.h"
 
-/* False: the operation was refused. `key` may be a prefix. */
-static bool allowed(struct oc_op *op, enum oc_right right, struct oc_span key) {
+bool oc_guard_allows(struct oc_op *op, enum oc_right right, struct oc_span key) {
     const char *why;
 
     if (oc_grant_has(op->grant, OC_RIGHT_ADMIN)) {
@@ -28,39 +27,39 @@ static bool allowed(struct oc_op *op, enum oc_right right, struct oc_span key) {
 }
 
 static void guard_get(struct oc_op *op, struct oc_span key, const struct oc_op_read *read) {
-    if (allowed(op, OC_RIGHT_READ, key)) {
+    if (oc_guard_allows(op, OC_RIGHT_READ, key)) {
         op->w->svc->guarded->get(op, key, read);
     }
 }
 
 static void guard_put(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta) {
-    if (allowed(op, OC_RIGHT_WRITE, key)) {
+    if (oc_guard_allows(op, OC_RIGHT_WRITE, key)) {
         op->w->svc->guarded->put(op, key, meta);
     }
 }
 
 static void guard_delete(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta) {
-    if (allowed(op, OC_RIGHT_WRITE, key)) {
+    if (oc_guard_allows(op, OC_RIGHT_WRITE, key)) {
         op->w->svc->guarded->del(op, key, meta);
     }
 }
 
 static void guard_set_ttl(struct oc_op *op, struct oc_span key, const struct oc_op_meta *meta) {
-    if (allowed(op, OC_RIGHT_WRITE, key)) {
+    if (oc_guard_allows(op, OC_RIGHT_WRITE, key)) {
         op->w->svc->guarded->set_ttl(op, key, meta);
     }
 }
 
 /* A start key or continuation token only says where to begin among the keys with the prefix. */
 static void guard_scan(struct oc_op *op, const struct oc_op_scan *scan) {
-    if (allowed(op, OC_RIGHT_READ, scan->prefix)) {
+    if (oc_guard_allows(op, OC_RIGHT_READ, scan->prefix)) {
         op->w->svc->guarded->scan(op, scan);
     }
 }
 
 static void guard_multi_get(struct oc_op *op, const struct oc_span *keys, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        if (!allowed(op, OC_RIGHT_READ, keys[i])) {
+        if (!oc_guard_allows(op, OC_RIGHT_READ, keys[i])) {
             return;
         }
     }
@@ -68,7 +67,7 @@ static void guard_multi_get(struct oc_op *op, const struct oc_span *keys, size_t
 }
 
 static void guard_delete_prefix(struct oc_op *op, const struct oc_op_prefix *prefix) {
-    if (allowed(op, prefix->dry_run ? OC_RIGHT_READ : OC_RIGHT_WRITE, prefix->prefix)) {
+    if (oc_guard_allows(op, prefix->dry_run ? OC_RIGHT_READ : OC_RIGHT_WRITE, prefix->prefix)) {
         op->w->svc->guarded->delete_prefix(op, prefix);
     }
 }

@@ -58,7 +58,9 @@ struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, 
         return NULL;
     }
     if (fan != NULL) {
-        fan->legs = (struct oc_fan_leg *)calloc(fan->member_count, sizeof *fan->legs);
+        size_t most = fan->member_count + bytes / (OC_SVC_REQUEST_MAX / 2);
+
+        fan->legs = (struct oc_fan_leg *)calloc(most, sizeof *fan->legs);
     }
     if (fan == NULL || fan->legs == NULL || !oc_budget_take(&w->svc->forward, bytes)) {
         free(fan == NULL ? NULL : fan->legs);
@@ -71,7 +73,7 @@ struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, 
     fan->w = w;
     fan->caller = caller;
     oc_ref_get(fan->layout != NULL ? &fan->layout->ref : &fan->view->ref);
-    oc_buf_init(&fan->request, (size_t)OC_SVC_REQUEST_MAX * 2);
+    oc_buf_init(&fan->request, bytes + (size_t)OC_SVC_REQUEST_MAX);
     w->routes->live++;
     oc_op_attach(caller, &driver, fan);
     return fan;

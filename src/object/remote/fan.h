@@ -71,7 +71,8 @@ struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, 
 uint32_t oc_fan_owner(const struct oc_fan *fan, struct oc_span key);
 /* A leg to each member that is asked for a prefix. */
 void oc_fan_add_all(struct oc_fan *fan);
-/* A leg to this member of the view: once for each. */
+/* A leg to this member of the view: one for each, and one more for each half of
+ * OC_SVC_REQUEST_MAX in the request's bytes. */
 struct oc_fan_leg *oc_fan_add(struct oc_fan *fan, uint32_t member);
 /* Begin as many legs as may be; may end the fan. */
 void oc_fan_run(struct oc_fan *fan);

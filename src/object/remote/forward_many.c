@@ -3,6 +3,8 @@
  * A MultiGet's messages leave in the order of the request's keys: what a member sends ahead of its
  * turn waits, bounded by its stream's window.
  *
+ * A member's keys are sent in several calls if they exceed the limit of one message.
+ *
  * A Go node has no MultiGet, so it gets a Get for each key when that is due. Its answer does not
  * tell the value's length, which our first message must: the value is gathered. */
 #include <stdlib.h>
@@ -20,9 +22,9 @@ enum { INDEX = 1, FOUND, VERSION, VALUE_LENGTH, CHUNK };
 
 struct many {
     uint32_t count, due;
-    bool due_got; /* a message of it was passed on */
-    struct oc_fan_leg *of[OC_OP_KEYS_MAX];
-    struct oc_span keys[OC_OP_KEYS_MAX]; /* in the fan's request */
+    bool due_got;                          /* a message of it was passed on */
+    struct oc_fan_leg *of[OC_OP_KEYS_MAX]; /* NULL: the key is too long to exist */
+    struct oc_span keys[OC_OP_KEYS_MAX];   /* in the fan's request */
     /* The Get for the key that is due: */
     bool asked;
     struct oc_list chunks; /* struct oc_forward_buffer.link: of its value, not sent yet */
@@ -165,8 +167,12 @@ static bool get_step(struct oc_fan *fan, struct oc_fan_leg *leg) {
 static bool multi_step(struct oc_fan *fan) {
     struct many *m = (struct many *)fan->more;
     struct oc_fan_leg *leg = m->of[m->due];
-    struct oc_op_item item;
+    struct oc_op_item item = {0};
 
+    if (leg == NULL) {
+        send_item(fan, &item);
+        return !fan->over && next_key(fan);
+    }
     if (leg->kind == &get_kind || (leg->code == OC_E_UNIMPLEMENTED && !m->due_got)) {
         return get_step(fan, leg);
     }
@@ -223,10 +229,16 @@ static const struct oc_fan_kind multi_kind = {.path = "/ocache.v1.Objects/MultiG
 
 static int add_key(struct oc_fan *fan, struct oc_fan_leg **by_member, struct oc_span key) {
     struct many *m = (struct many *)fan->more;
+
+    if (key.len > OC_KEY_MAX) {
+        m->count++;
+        return 0;
+    }
     uint32_t owner = oc_fan_owner(fan, key);
     struct oc_fan_leg *leg = by_member[owner];
+    size_t n = oc_pb_len_size(KEYS, key.len) + key.len;
 
-    if (leg == NULL) {
+    if (leg == NULL || leg->request.len + n > OC_SVC_REQUEST_MAX) {
         leg = by_member[owner] = oc_fan_add(fan, owner);
     }
     if (leg->count == leg->cap) {
@@ -242,7 +254,6 @@ static int add_key(struct oc_fan *fan, struct oc_fan_leg **by_member, struct oc_
     leg->indices[leg->count++] = m->count;
     m->keys[m->count] = key;
     m->of[m->count++] = leg;
-    size_t n = oc_pb_len_size(KEYS, key.len) + key.len;
     if (oc_buf_reserve(&leg->request, n) != 0) {
         return OC_E_EXHAUSTED;
     }

@@ -116,8 +116,7 @@ static struct oc_span name_missing(const struct oc_fan *fan, char missing[PARTIA
 }
 
 /* The chosen entries and the tail as one message. */
-static void send_page(struct oc_fan *fan, const struct oc_merge *m) {
-    struct oc_span token = m->more ? m->last : OC_SPAN_EMPTY;
+static void send_page(struct oc_fan *fan, const struct oc_merge *m, struct oc_span token) {
     size_t tail = oc_cache_list_tail_encode(NULL, 0, token, m->more);
     size_t len = (size_t)m->bytes + tail;
     struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, len);
@@ -138,6 +137,20 @@ static void send_page(struct oc_fan *fan, const struct oc_merge *m) {
     fan->caller->sink->page(fan->caller, &page);
     oc_forward_buffer_put(b);
     oc_fan_end(fan, 0, OC_SPAN_EMPTY);
+}
+
+static void finish_page(struct oc_fan *fan, const struct oc_merge *m) {
+    struct oc_cache_list_request asked;
+    struct oc_buf token;
+
+    OC_CHECK(oc_cache_list_request_decode(oc_buf_span(&fan->request), &asked) == 0);
+    oc_buf_init(&token, OC_SVC_REQUEST_MAX);
+    if (m->more && oc_list_token_write(m->last, asked.prefix, &token) != 0) {
+        refuse(fan, OC_E_EXHAUSTED, oc_forward_no_room);
+    } else {
+        send_page(fan, m, oc_buf_span(&token));
+    }
+    oc_buf_done(&token);
 }
 
 static bool owns(void *user, size_t page, struct oc_span key) {
@@ -204,7 +217,7 @@ static void progress(struct oc_fan *fan) {
     } else if (m.more && m.count == 0 && ++l->rounds < ROUNDS_MAX) {
         ask_again(fan, m.last);
     } else {
-        send_page(fan, &m);
+        finish_page(fan, &m);
     }
 }
 
@@ -231,6 +244,16 @@ static const struct oc_fan_kind entries_kind = {.path = "/cache.CacheService/Lis
                                                 .progress = progress,
                                                 .done = done};
 
+/* Between two characters, since members take only UTF-8. */
+static struct oc_span cut_after_longest_key(struct oc_span text) {
+    size_t len = OC_KEY_MAX + 1;
+
+    while (len < text.len && (text.p[len] & 0xc0) == 0x80) {
+        len++;
+    }
+    return oc_span(text.p, len < text.len ? len : text.len);
+}
+
 /* What each member is asked. 0, or the fan has ended. */
 static int make_request(struct oc_fan *fan, const struct oc_op_scan *m) {
     struct oc_cache_list_request ask = {
@@ -248,6 +271,9 @@ static int make_request(struct oc_fan *fan, const struct oc_op_scan *m) {
             return OC_E_INVALID;
         }
     }
+    /* These cuts change no result, and keep the request within a member's limit. */
+    ask.start_key = cut_after_longest_key(ask.start_key);
+    ask.prefix = cut_after_longest_key(ask.prefix);
     int r = oc_fan_list_request(&fan->request, &ask);
     if (r != 0) {
         refuse(fan, r, oc_forward_no_room);

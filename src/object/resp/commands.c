@@ -3,6 +3,8 @@
 
 #include "core/codec/pb.h"
 
+#define OPTIONS_MAX 256u /* arguments of a command that takes no list of keys */
+
 enum needs {
     NEEDS_NOTHING,
     NEEDS_LOGIN,
@@ -54,6 +56,11 @@ bool oc_resp_refuse_arity(struct oc_resp_conn *c) {
                           oc_resp_command_name(c->command));
 }
 
+static bool takes_many_keys(enum oc_resp_command command) {
+    return command == OC_RESP_MSET ||
+           (command < OC_RESP_SCAN && oc_resp_command_arity(command) == -2);
+}
+
 /* True: the command was refused. */
 static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
     int arity = oc_resp_command_arity(c->command);
@@ -66,6 +73,10 @@ static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) 
 
     if (arity > 0 ? count != (uint32_t)arity : count < (uint32_t)-arity) {
         return oc_resp_refuse_arity(c);
+    }
+    if (count > OPTIONS_MAX && !takes_many_keys(c->command)) {
+        return oc_resp_refuse(c, "ERR '%s' takes at most %u arguments",
+                              oc_resp_command_name(c->command), OPTIONS_MAX - 1);
     }
     if (needs != NEEDS_NOTHING && !oc_resp_authenticated(c)) {
         return oc_resp_refuse(c, "NOAUTH Authentication required.");
@@ -99,7 +110,8 @@ bool oc_resp_execute(struct oc_resp_conn *c, struct oc_resp_args args) {
             return true;
         }
     }
-    return !(commands[c->command].alone && c->first != NULL) && commands[c->command].run(c, args);
+    return !(commands[c->command].alone && c->first != NULL) && commands[c->command].run(c, args) &&
+           !c->yielded;
 }
 
 /* ---- keys ---- */
@@ -110,15 +122,28 @@ bool oc_resp_check_key(struct oc_resp_conn *c, struct oc_span key) {
            !oc_resp_refuse(c, "ERR invalid key: a key is 1 to 65535 bytes of UTF-8");
 }
 
-bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args args, unsigned step,
+/* Where an earlier call has stopped. */
+static struct oc_resp_args resumed(const struct oc_resp_conn *c, struct oc_resp_args args) {
+    return c->resume_left > 0 ? (struct oc_resp_args){args.p + c->resume_at, c->resume_left} : args;
+}
+
+bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args all, unsigned step,
                         enum oc_right right) {
     const struct oc_grant *grant = oc_resp_grant(c);
 
-    for (uint32_t i = 0; !c->checked && args.left > 0; i++) {
+    if (c->checked) {
+        return true;
+    }
+    for (struct oc_resp_args args = resumed(c, all); args.left > 0;) {
+        if (oc_resp_must_yield(c)) {
+            c->resume_at = (size_t)(args.p - all.p);
+            c->resume_left = args.left;
+            return false;
+        }
         struct oc_span key = oc_resp_next(&args);
 
-        if (i % step != 0) {
-            continue;
+        for (unsigned i = 1; i < step; i++) {
+            (void)oc_resp_next(&args); /* its value */
         }
         if (!oc_resp_check_key(c, key)) {
             return false;
@@ -130,6 +155,7 @@ bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args args, unsign
         }
     }
     c->checked = true;
+    c->resume_left = 0;
     return true;
 }
 
@@ -137,13 +163,10 @@ bool oc_resp_each_key(struct oc_resp_conn *c, struct oc_resp_args args,
                       bool (*start)(struct oc_resp_conn *c, struct oc_resp_args *args)) {
     const uint8_t *first = args.p;
 
-    if (c->resume_left > 0) {
-        args = (struct oc_resp_args){first + c->resume_at, c->resume_left};
-    }
-    while (args.left > 0) {
+    for (args = resumed(c, args); args.left > 0;) {
         c->resume_at = (size_t)(args.p - first);
         c->resume_left = args.left;
-        if (c->state == OC_RESP_CLOSED || !start(c, &args)) {
+        if (c->state == OC_RESP_CLOSED || oc_resp_must_yield(c) || !start(c, &args)) {
             return false;
         }
     }

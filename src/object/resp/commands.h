@@ -23,7 +23,8 @@ bool oc_resp_refuse_arity(struct oc_resp_conn *c);
 /* False: the command was refused, because no such key can be stored. */
 bool oc_resp_check_key(struct oc_resp_conn *c, struct oc_span key);
 /* For a command with several keys, one in each `step` arguments. Checks all of them once, so that
- * a bad one changes nothing. False: the command was refused. */
+ * a bad one changes nothing. False: the command was refused, or has yielded and is called again
+ * whatever its handler returns. */
 bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args args, unsigned step,
                         enum oc_right right);
 /* Calls `start` for each key that was not started yet, until it returns false. It takes the key's

@@ -7,11 +7,12 @@
 /* Of one command without a streamed value, and of the input that waits behind unread replies. */
 #define INPUT_MAX ((size_t)64 << 20)
 /* Of a command before authentication, and of the input that waits for operations. */
-#define INPUT_SMALL   ((size_t)16 << 10)
-#define STREAM_MIN    ((uint64_t)8 << 10) /* a longer value is not collected */
-#define UNCHARGED     ((uint64_t)64 << 10)
-#define STEPS_PER_RUN 4096u /* so that one backlog does not delay other connections */
-#define FIRST_WINDOW  16u
+#define INPUT_SMALL  ((size_t)16 << 10)
+#define STREAM_MIN   ((uint64_t)8 << 10) /* a longer value is not collected */
+#define UNCHARGED    ((uint64_t)64 << 10)
+#define SLICE_NS     (5 * OC_NS_PER_MS) /* so that one backlog does not delay other connections */
+#define CLOCK_STEPS  16u                /* between two looks at the clock */
+#define FIRST_WINDOW 16u
 
 static size_t backlog(const struct oc_resp_conn *c) {
     return c->in.len - c->in_at;
@@ -26,6 +27,20 @@ void oc_resp_conn_dirty(struct oc_resp_conn *c) {
             oc_loop_again(w->svc->loop);
         }
     }
+}
+
+bool oc_resp_must_yield(struct oc_resp_conn *c) {
+    if (++c->steps % CLOCK_STEPS != 0) {
+        return false;
+    }
+    uint64_t now_ns = oc_mono_ns();
+
+    c->slice_ns = c->steps == CLOCK_STEPS ? now_ns : c->slice_ns;
+    c->yielded = now_ns - c->slice_ns >= SLICE_NS;
+    if (c->yielded) {
+        oc_resp_conn_dirty(c);
+    }
+    return c->yielded;
 }
 
 bool oc_resp_memory_short(const struct oc_resp_server *s) {
@@ -174,13 +189,10 @@ static struct oc_span run(struct oc_resp_conn *c, struct oc_span in) {
     enum step last = STEP_TAKEN;
 
     c->active_ns = oc_resp_now_ns(c->w);
-    for (unsigned n = 0; last == STEP_TAKEN && in.len > 0 && starts_commands(c); n++) {
-        if (n == STEPS_PER_RUN) {
-            c->blocked = true;
-            oc_resp_conn_dirty(c);
-            return in;
-        }
-        last = step(c, &in);
+    c->steps = 0;
+    c->yielded = false;
+    while (last == STEP_TAKEN && in.len > 0 && starts_commands(c)) {
+        last = oc_resp_must_yield(c) ? STEP_BLOCKED : step(c, &in);
     }
     c->blocked = last == STEP_BLOCKED;
     return c->state == OC_RESP_OPEN ? in : OC_SPAN_EMPTY;
@@ -191,6 +203,18 @@ static void drop_backlog(struct oc_resp_conn *c) {
     c->in_at = 0;
 }
 
+/* Into a buffer of its own: shrunk in place, it would split the space that becomes free. */
+static void move_backlog(struct oc_resp_conn *c) {
+    struct oc_buf rest;
+
+    oc_buf_init(&rest, backlog(c));
+    if (oc_buf_append(&rest, c->in.data + c->in_at, backlog(c)) == 0) { /* or it stays charged */
+        drop_backlog(c);
+        c->in = rest;
+        c->in.max_bytes = SIZE_MAX;
+    }
+}
+
 static void run_backlog(struct oc_resp_conn *c) {
     size_t left = run(c, oc_span(c->in.data + c->in_at, backlog(c))).len;
 
@@ -198,16 +222,15 @@ static void run_backlog(struct oc_resp_conn *c) {
     if (left == 0) {
         drop_backlog(c);
     } else if (c->in_at >= left) {
-        memcpy(c->in.data, c->in.data + c->in_at, left);
-        c->in.len = left;
-        c->in_at = 0;
+        move_backlog(c);
     }
 }
 
-/* Charges the connection for its buffers. False: that would exceed the limit. */
+/* Charges the connection for what it has allocated, and `more`. False: that would exceed the limit.
+ */
 static bool charge(struct oc_resp_conn *c, size_t more) {
     struct oc_budget *memory = &c->w->server->memory;
-    uint64_t held = c->in.len + more + c->out.used;
+    uint64_t held = c->in.cap + more + oc_resp_out_bytes(&c->out) + oc_resp_request_bytes(c);
     uint64_t due = held > UNCHARGED ? held - UNCHARGED : 0;
 
     if (due > c->charged && !oc_budget_take(memory, due - c->charged)) {
@@ -220,8 +243,30 @@ static bool charge(struct oc_resp_conn *c, size_t more) {
     return true;
 }
 
+/* The buffer grows by a quarter, or by less if memory is short. */
+static bool make_room(struct oc_resp_conn *c, size_t len) {
+    size_t need = c->in.len + len, spare = need / 4;
+
+    if (need <= c->in.cap) {
+        return true;
+    }
+    while (!charge(c, need + spare - c->in.cap)) {
+        if (spare == 0) {
+            return false;
+        }
+        spare /= 4;
+    }
+    uint8_t *data = realloc(c->in.data, need + spare);
+
+    if (data != NULL) {
+        c->in.data = data;
+        c->in.cap = need + spare;
+    }
+    return data != NULL;
+}
+
 static bool keep(struct oc_resp_conn *c, struct oc_span bytes) {
-    if (charge(c, bytes.len) && oc_buf_append(&c->in, bytes.p, bytes.len) == 0) {
+    if (make_room(c, bytes.len) && oc_buf_append(&c->in, bytes.p, bytes.len) == 0) {
         return true;
     }
     give_up(c, OC_SVC_RESP_MEMORY, "too many requests at once: -receive-memory is used up");

@@ -89,6 +89,7 @@ enum oc_resp_state {
 struct oc_resp_login {
     struct oc_grant grant;
     uint64_t generation; /* of the token file when the token was last checked */
+    uint64_t id;         /* the same for all logins with this token */
     size_t token_len;
     uint8_t token[OC_AUTH_TOKEN_MAX];
 };
@@ -111,6 +112,11 @@ struct oc_resp_conn {
     struct oc_resp_parser parser;
     struct oc_resp_out out;
     uint64_t charged; /* to the server's memory */
+
+    /* Of the current run of commands; see oc_resp_must_yield. */
+    unsigned steps;
+    uint64_t slice_ns;
+    bool yielded;
 
     /* The command at the start of the input: */
     enum oc_resp_command command;
@@ -161,6 +167,9 @@ static inline bool oc_resp_authenticated(const struct oc_resp_conn *c) {
 void oc_resp_conn_new(struct oc_resp_worker *w, struct oc_tcp *tcp);
 void oc_resp_conn_dirty(struct oc_resp_conn *c);
 void oc_resp_conn_turn(struct oc_resp_conn *c);
+/* Counts one step of work. True: other connections go first, and this one goes on in the next loop
+ * iteration. */
+bool oc_resp_must_yield(struct oc_resp_conn *c);
 /* Cancels its requests and closes it at once. Allowed in their callbacks. */
 void oc_resp_conn_close(struct oc_resp_conn *c, bool reset);
 /* Half of the memory for requests and replies is in use. */
@@ -192,6 +201,8 @@ void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result)
 void oc_resp_fail_text(struct oc_resp_request *rq, int code, const char *text);
 /* Moves the replies whose turn has come to the connection's queue. */
 void oc_resp_settle(struct oc_resp_conn *c);
+/* The memory that its requests have allocated. */
+uint64_t oc_resp_request_bytes(const struct oc_resp_conn *c);
 void oc_resp_cancel_all(struct oc_resp_conn *c);
 void oc_resp_free_all(struct oc_resp_conn *c);
 /* Where to write a reply that is complete before the current command returns. */

@@ -13,14 +13,24 @@ struct position {
     size_t len;
 };
 
+/* Of scans: a token, or `complete`. A token's is freed with its last scan. */
+struct owner {
+    struct oc_list link;
+    struct oc_list scans; /* the first is forgotten first */
+    uint64_t id;
+    size_t count, bytes;
+};
+
 struct scan {
     struct oc_list link;
+    struct owner *owner;
     struct position positions[2];
 };
 
 struct oc_resp_cursors {
-    pthread_mutex_t lock;        /* a leaf */
-    struct oc_list used, unused; /* the first of `used` is forgotten first */
+    pthread_mutex_t lock; /* a leaf */
+    struct oc_list owners, unused;
+    struct owner complete;
     uint64_t seed, issued;
     size_t bytes;
     struct scan scans[OC_RESP_SCANS_MAX];
@@ -32,7 +42,8 @@ struct oc_resp_cursors *oc_resp_cursors_new(uint64_t seed) {
     if (t != NULL) {
         pthread_mutex_init(&t->lock, NULL);
         t->seed = seed;
-        oc_list_init(&t->used);
+        oc_list_init(&t->owners);
+        oc_list_init(&t->complete.scans);
         oc_list_init(&t->unused);
         for (size_t i = 0; i < OC_RESP_SCANS_MAX; i++) {
             oc_list_push_back(&t->unused, &t->scans[i].link);
@@ -41,23 +52,73 @@ struct oc_resp_cursors *oc_resp_cursors_new(uint64_t seed) {
     return t;
 }
 
+static size_t bytes_of(const struct scan *scan) {
+    return scan->positions[0].len + scan->positions[1].len;
+}
+
 static void clear(struct oc_resp_cursors *t, struct position *p) {
     t->bytes -= p->len;
     free(p->bytes);
     *p = (struct position){0};
 }
 
-static void forget_oldest(struct oc_resp_cursors *t) {
-    struct scan *scan = OC_CONTAINER(oc_list_pop_front(&t->used), struct scan, link);
+static void attach(struct scan *scan, struct owner *owner) {
+    scan->owner = owner;
+    owner->count++;
+    owner->bytes += bytes_of(scan);
+    oc_list_push_back(&owner->scans, &scan->link);
+}
 
+static void detach(struct oc_resp_cursors *t, struct scan *scan) {
+    struct owner *owner = OC_TAKE(scan->owner);
+
+    oc_list_remove(&scan->link);
+    owner->bytes -= bytes_of(scan);
+    if (--owner->count == 0 && owner != &t->complete) {
+        oc_list_remove(&owner->link);
+        free(owner);
+    }
+}
+
+/* NULL when out of memory. */
+static struct owner *owner_get(struct oc_resp_cursors *t, uint64_t id) {
+    oc_list_each (link, &t->owners) {
+        if (OC_CONTAINER(link, struct owner, link)->id == id) {
+            return OC_CONTAINER(link, struct owner, link);
+        }
+    }
+    struct owner *owner = calloc(1, sizeof *owner);
+
+    if (owner != NULL) {
+        owner->id = id;
+        oc_list_init(&owner->scans);
+        oc_list_push_back(&t->owners, &owner->link);
+    }
+    return owner;
+}
+
+static void forget_one(struct oc_resp_cursors *t, bool for_bytes) {
+    struct owner *most = &t->complete;
+
+    oc_list_each (link, &t->owners) {
+        struct owner *o = OC_CONTAINER(link, struct owner, link);
+
+        if (t->complete.count == 0 &&
+            (for_bytes ? o->bytes > most->bytes : o->count > most->count)) {
+            most = o;
+        }
+    }
+    struct scan *scan = OC_CONTAINER(most->scans.next, struct scan, link);
+
+    detach(t, scan);
     clear(t, &scan->positions[0]);
     clear(t, &scan->positions[1]);
     oc_list_push_back(&t->unused, &scan->link);
 }
 
 void oc_resp_cursors_free(struct oc_resp_cursors *t) {
-    while (!oc_list_empty(&t->used)) {
-        forget_oldest(t);
+    while (t->complete.count > 0 || !oc_list_empty(&t->owners)) {
+        forget_one(t, false);
     }
     pthread_mutex_destroy(&t->lock);
     free(t);
@@ -85,7 +146,8 @@ int oc_resp_cursors_find(struct oc_resp_cursors *t, uint64_t cursor, struct oc_b
     return r;
 }
 
-uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t cursor, struct oc_span position) {
+uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint64_t cursor,
+                              struct oc_span position) {
     uint8_t *bytes = malloc(position.len);
 
     if (bytes == NULL) {
@@ -96,7 +158,7 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t cursor, struct
     int which = position_of(t, cursor);
 
     if (which < 0 && oc_list_empty(&t->unused)) {
-        forget_oldest(t);
+        forget_one(t, false);
     }
     struct scan *scan = which >= 0 ? &t->scans[cursor % OC_RESP_SCANS_MAX]
                                    : OC_CONTAINER(t->unused.next, struct scan, link);
@@ -106,13 +168,19 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t cursor, struct
     uint64_t high = oc_hash_seeded(oc_span(&t->issued, sizeof t->issued), t->seed) >> 26;
     uint64_t next = (high + 1) * OC_RESP_SCANS_MAX + (uint64_t)(scan - t->scans);
 
+    if (which >= 0) {
+        detach(t, scan);
+    } else {
+        oc_list_remove(&scan->link);
+    }
     clear(t, p);
     *p = (struct position){next, bytes, position.len};
     t->bytes += position.len;
-    oc_list_remove(&scan->link);
-    oc_list_push_back(&t->used, &scan->link);
+    struct owner *owner = owner_get(t, owner_id);
+
+    attach(scan, owner != NULL ? owner : &t->complete);
     while (t->bytes > OC_RESP_SCANS_BYTES_MAX) {
-        forget_oldest(t);
+        forget_one(t, true);
     }
     pthread_mutex_unlock(&t->lock);
     return next;
@@ -123,8 +191,8 @@ void oc_resp_cursors_end(struct oc_resp_cursors *t, uint64_t cursor) {
 
     pthread_mutex_lock(&t->lock);
     if (position_of(t, cursor) >= 0) {
-        oc_list_remove(&scan->link);
-        oc_list_push_front(&t->used, &scan->link);
+        detach(t, scan);
+        attach(scan, &t->complete);
     }
     pthread_mutex_unlock(&t->lock);
 }

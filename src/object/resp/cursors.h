@@ -17,8 +17,10 @@ void oc_resp_cursors_free(struct oc_resp_cursors *t);
 int oc_resp_cursors_find(struct oc_resp_cursors *t, uint64_t cursor, struct oc_buf *ret);
 /* Returns the cursor, below 2^53, of the page after the one of `cursor` (0: the first page), or 0
  * when out of memory. `cursor` stays valid for a retry; the earlier ones of its scan do not. At the
- * limits, the scan that has paused longest is forgotten. */
-uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t cursor, struct oc_span position);
+ * limits, a complete scan is forgotten, or else the one that has paused longest of the owner that
+ * holds the most. */
+uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint64_t cursor,
+                              struct oc_span position);
 /* The scan of `cursor` is complete, so it is the first to be forgotten. */
 void oc_resp_cursors_end(struct oc_resp_cursors *t, uint64_t cursor);
 

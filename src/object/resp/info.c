@@ -140,6 +140,10 @@ bool oc_resp_config(struct oc_resp_conn *c, struct oc_resp_args args) {
     while (args.left > 0) {
         struct oc_span pattern = oc_resp_next(&args);
 
+        if (pattern.len > OC_RESP_GLOB_MAX) {
+            return oc_resp_refuse(c, "ERR the pattern is too long: at most %u bytes",
+                                  OC_RESP_GLOB_MAX);
+        }
         for (size_t i = 0; i < OC_ARRAY_LEN(settings); i++) {
             if (!wanted[i] && oc_resp_glob_match(pattern, oc_span_str(settings[i][0]))) {
                 wanted[i] = true;

@@ -7,6 +7,7 @@
 
 #define COPY_MAX    16384u /* so that a short value does not keep a pooled buffer */
 #define FIRST_BYTES 256u
+#define KEPT_BYTES  ((size_t)32 << 10) /* a larger buffer shrinks as it empties */
 #define FIRST_REFS  16u
 #define IOVECS      128
 #define NUMBER_MAX  24u /* type, sign, 19 digits, CRLF */
@@ -25,21 +26,30 @@ void oc_resp_out_done(struct oc_resp_out *o) {
     *o = (struct oc_resp_out){0};
 }
 
+uint64_t oc_resp_out_bytes(const struct oc_resp_out *o) {
+    return o->cap + o->refs_cap * sizeof *o->refs;
+}
+
 /* ---- appending ---- */
 
-static bool grow(struct oc_resp_out *o, size_t len) {
-    size_t cap = o->cap == 0 ? FIRST_BYTES : o->cap * 2;
-
-    cap = cap < o->used + len ? o->used + len : cap;
+static bool resize(struct oc_resp_out *o, size_t cap) {
     uint8_t *bytes = realloc(o->bytes, cap);
 
-    if (bytes == NULL) {
-        o->failed = true;
-        return false;
+    if (bytes != NULL) {
+        o->bytes = bytes;
+        o->cap = cap;
     }
-    o->bytes = bytes;
-    o->cap = cap;
-    return true;
+    return bytes != NULL;
+}
+
+static bool grow(struct oc_resp_out *o, size_t len) {
+    /* Capacity is charged, so a large buffer has little to spare. */
+    size_t step = o->cap < KEPT_BYTES ? o->cap : o->cap / 4;
+    size_t cap = o->cap == 0 ? FIRST_BYTES : o->cap + step;
+    bool grown = resize(o, cap < o->used + len ? o->used + len + NUMBER_MAX : cap);
+
+    o->failed = o->failed || !grown;
+    return grown;
 }
 
 static inline bool reserve(struct oc_resp_out *o, size_t len) {
@@ -198,6 +208,9 @@ static void compact(struct oc_resp_out *o) {
             o->refs[i].at -= o->sent;
         }
         o->sent = 0;
+        if (o->cap > KEPT_BYTES) { /* if it fails, it stays charged */
+            (void)resize(o, o->used > KEPT_BYTES ? o->used : KEPT_BYTES);
+        }
     }
 }
 
@@ -220,6 +233,10 @@ int64_t oc_resp_out_send(struct oc_resp_out *o, struct oc_tcp *tcp) {
         consume(o, (size_t)n);
         total += n;
     }
-    compact(o);
+    if (o->len == 0 && oc_resp_out_bytes(o) > KEPT_BYTES) {
+        oc_resp_out_done(o);
+    } else {
+        compact(o);
+    }
     return total;
 }

@@ -15,7 +15,8 @@ struct oc_resp_out {
     uint64_t len; /* not sent yet, references included */
 };
 
-void oc_resp_out_done(struct oc_resp_out *o); /* leaves it empty */
+void oc_resp_out_done(struct oc_resp_out *o);            /* leaves it empty */
+uint64_t oc_resp_out_bytes(const struct oc_resp_out *o); /* that it has allocated */
 /* Appends all of `from`, of which nothing was sent, and leaves that empty. */
 void oc_resp_out_move(struct oc_resp_out *to, struct oc_resp_out *from);
 /* Sends what the socket takes. Returns that number of bytes, or OC_E_…. */

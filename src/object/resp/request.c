@@ -11,11 +11,13 @@
 #define WRITE_BYTES_MAX ((uint64_t)4 << 20) /* of the puts in progress */
 /* Many clients send a whole pipeline before they read, so commands with short replies go on. */
 #define REPLY_BYTES_MAX ((uint64_t)16 << 20)
+#define SHORT_DEPTH     2u /* requests in progress while memory is short */
 
 /* ---- starting ---- */
 
 bool oc_resp_may_start(const struct oc_resp_conn *c) {
-    if (c->barrier != NULL || c->depth >= OC_RESP_DEPTH || c->write_bytes >= WRITE_BYTES_MAX) {
+    if (c->barrier != NULL || c->depth >= OC_RESP_DEPTH || c->write_bytes >= WRITE_BYTES_MAX ||
+        (c->depth >= SHORT_DEPTH && oc_resp_memory_short(c->w->server))) {
         return false;
     }
     return c->out.len < OC_RESP_SEND_AHEAD ||
@@ -259,6 +261,15 @@ bool oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...) {
     oc_resp_put_error(oc_resp_reply(c), oc_span_str(line));
     oc_svc_count(c->svc, OC_SVC_X_resp_errors, 1);
     return true;
+}
+
+uint64_t oc_resp_request_bytes(const struct oc_resp_conn *c) {
+    uint64_t bytes = 0;
+
+    for (const struct oc_resp_request *rq = c->first; rq != NULL; rq = rq->next) {
+        bytes += sizeof *rq + oc_resp_out_bytes(&rq->out) + rq->key.len;
+    }
+    return bytes;
 }
 
 /* ---- closing ---- */

@@ -9,9 +9,8 @@
 #include "object/resp/commands.h"
 
 #define DEFAULT_COUNT 100
-/* Matching runs on the worker. These two limit the time that a page can take. */
-#define PATTERN_MAX 256u /* bytes after the literal prefix */
-#define PAGE_BYTES  ((uint64_t)256 << 10)
+#define PAGE_BYTES    ((uint64_t)256 << 10) /* it is matched on the worker */
+#define CURSOR_DIGITS 32u
 
 #define TOO_LONG                                                                                   \
     "ERR the pattern is too long: at most 65535 bytes, and 256 after its literal prefix"
@@ -19,7 +18,7 @@
 struct oc_resp_scan {
     uint64_t cursor;
     bool other_type; /* no key matches */
-    size_t pattern_len;
+    size_t pattern_len, prefix_len;
     uint8_t bytes[]; /* the pattern, and then its prefix */
 };
 
@@ -52,18 +51,21 @@ static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
     struct oc_resp_request *rq = oc_resp_request_of(op);
     struct oc_resp_cursors *cursors = rq->conn->w->server->cursors;
     const struct oc_resp_scan *scan = rq->scan;
+    const struct oc_resp_login *login = rq->conn->login;
     struct oc_span token = OC_SPAN_EMPTY, key;
     struct oc_resp_out keys = {0};
     int64_t count = 0;
     char text[24];
+    struct oc_resp_glob glob;
 
+    oc_resp_glob_compile(oc_span(scan->bytes, scan->pattern_len),
+                         oc_span(scan->bytes + scan->pattern_len, scan->prefix_len), &glob);
     for (unsigned i = 0; i < page->count; i++) {
         struct oc_cache_list_reader r =
             oc_cache_list_reader(oc_span(page->slices[i].p, page->slices[i].len));
 
         while (oc_cache_list_next_key(&r, &key) == 1) {
-            if (!scan->other_type &&
-                oc_resp_glob_match(oc_span(scan->bytes, scan->pattern_len), key)) {
+            if (!scan->other_type && oc_resp_glob_run(&glob, key)) {
                 oc_resp_put_bulk(&keys, key);
                 count++;
             }
@@ -73,7 +75,7 @@ static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
     uint64_t next = 0;
 
     if (token.len > 0 && !scan->other_type) {
-        next = oc_resp_cursors_next(cursors, scan->cursor, token);
+        next = oc_resp_cursors_next(cursors, login != NULL ? login->id : 0, scan->cursor, token);
         keys.failed = keys.failed || next == 0;
     } else {
         oc_resp_cursors_end(cursors, scan->cursor);
@@ -114,9 +116,10 @@ static void start_scan(struct oc_resp_conn *c, struct oc_resp_scan *scan, struct
 
 bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct options o;
+    struct oc_span digits = oc_resp_next(&args);
     uint64_t cursor;
 
-    if (oc_parse_uint64(oc_resp_next(&args), &cursor) != 0) {
+    if (digits.len > CURSOR_DIGITS || oc_parse_uint64(digits, &cursor) != 0) {
         return oc_resp_refuse(c, "ERR invalid cursor");
     }
     const char *error = parse_options(args, &o);
@@ -132,7 +135,7 @@ bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (scan == NULL) {
         return oc_resp_refuse(c, "ERR %s", oc_svc_no_memory);
     }
-    *scan = (struct oc_resp_scan){cursor, o.other_type, o.pattern.len};
+    *scan = (struct oc_resp_scan){cursor, o.other_type, o.pattern.len, 0};
     uint8_t *prefix = (uint8_t *)memcpy(scan->bytes, o.pattern.p, o.pattern.len) + o.pattern.len;
     struct oc_op_scan what = {.prefix = oc_span(prefix, oc_resp_glob_prefix(o.pattern, prefix)),
                               .limit = o.count < OC_OP_KEYS_MAX ? (int32_t)o.count
@@ -140,8 +143,9 @@ bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
                               .page_bytes = PAGE_BYTES};
     struct oc_buf token;
 
+    scan->prefix_len = what.prefix.len;
     oc_buf_init(&token, OC_RESP_SCANS_BYTES_MAX);
-    if (o.pattern.len - what.prefix.len > PATTERN_MAX) {
+    if (o.pattern.len - what.prefix.len > OC_RESP_GLOB_MAX) {
         error = TOO_LONG;
     } else if (cursor != 0 && oc_resp_cursors_find(c->w->server->cursors, cursor, &token) != 0) {
         error = "ERR invalid cursor: it is outdated or from another node; start again with 0";

@@ -1,9 +1,11 @@
 /* The commands that concern the connection itself. */
 #include <stdlib.h>
 
+#include "base/hash.h"
 #include "object/resp/commands.h"
 
-#define NAME_MAX_BYTES 256u
+#define NAME_MAX_BYTES   256u
+#define ECHO_PIECE_BYTES ((size_t)128 << 10)
 
 static bool reply_ok(struct oc_resp_conn *c) {
     oc_resp_put(oc_resp_reply(c), "+OK\r\n");
@@ -51,6 +53,7 @@ static bool log_in(struct oc_resp_conn *c, struct oc_span token) {
     }
     c->login->grant = grant;
     c->login->generation = generation;
+    c->login->id = oc_hash_seeded(token, c->w->server->hash_seed);
     c->login->token_len = token.len;
     memcpy(c->login->token, token.p, token.len);
     return true;
@@ -75,7 +78,7 @@ bool oc_resp_auth(struct oc_resp_conn *c, struct oc_resp_args args) {
 
 /* False: the command was refused. */
 static bool set_name(struct oc_resp_conn *c, struct oc_span name) {
-    for (size_t i = 0; i < name.len; i++) {
+    for (size_t i = 0; i < name.len && i < NAME_MAX_BYTES; i++) {
         if (name.p[i] <= ' ' || name.p[i] > '~') {
             return !oc_resp_refuse(
                 c, "ERR Client names cannot contain spaces, newlines or special characters.");
@@ -184,10 +187,24 @@ bool oc_resp_select(struct oc_resp_conn *c, struct oc_resp_args args) {
 }
 
 bool oc_resp_echo(struct oc_resp_conn *c, struct oc_resp_args args) {
-    if (c->first != NULL) { /* only the connection's own queue counts against its memory */
+    struct oc_span text = oc_resp_next(&args);
+
+    if (c->first != NULL) { /* it writes to the connection's own queue, piece by piece */
         return false;
     }
-    oc_resp_put_bulk(&c->out, oc_resp_next(&args));
+    if (c->resume_left == 0) {
+        oc_resp_put_number(&c->out, '$', (int64_t)text.len);
+        c->resume_at = 0;
+        c->resume_left = 1;
+    }
+    for (; text.len - c->resume_at > ECHO_PIECE_BYTES; c->resume_at += ECHO_PIECE_BYTES) {
+        if (!oc_resp_may_start(c) || oc_resp_must_yield(c)) {
+            return false;
+        }
+        oc_resp_put_bytes(&c->out, oc_span_part(text, c->resume_at, ECHO_PIECE_BYTES));
+    }
+    oc_resp_put_bytes(&c->out, oc_span_part(text, c->resume_at, text.len - c->resume_at));
+    oc_resp_put(&c->out, "\r\n");
     return true;
 }
 

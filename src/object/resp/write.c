@@ -21,7 +21,14 @@ static enum verdict parse_ttl(struct oc_span text, bool seconds, int64_t *ret_ms
     if (!oc_resp_integer(text, &number)) {
         return BAD_INTEGER;
     }
-    return __builtin_mul_overflow(number, seconds ? 1000 : 1, ret_ms) ? BAD_TTL : VALID;
+    if (__builtin_mul_overflow(number, seconds ? 1000 : 1, ret_ms)) {
+        return BAD_TTL;
+    }
+    /* As in Valkey, the unix time of the expiry must fit, in milliseconds. */
+    return *ret_ms > INT64_MAX / 2 && (uint64_t)(INT64_MAX - *ret_ms) <
+                                          oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_MS
+               ? BAD_TTL
+               : VALID;
 }
 
 static bool refuse(struct oc_resp_conn *c, enum verdict verdict) {

@@ -7,7 +7,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-#define PATTERN_MAX 128u
+#define PATTERN_MAX OC_RESP_GLOB_MAX
 
 static uint8_t scratch[OC_RESP_SCRATCH_BYTES], other_scratch[OC_RESP_SCRATCH_BYTES];
 
@@ -32,9 +32,12 @@ static void use_arguments(struct oc_resp_args args) {
             oc_resp_range(start, end, args.left, &from, &to);
             OC_CHECK(from <= to && to <= args.left);
         }
-        if (before.len <= PATTERN_MAX && oc_resp_glob_match(before, arg)) {
-            OC_CHECK(
-                oc_span_starts_with(arg, oc_span(prefix, oc_resp_glob_prefix(before, prefix))));
+        if (before.len <= PATTERN_MAX) {
+            struct oc_resp_glob glob;
+
+            oc_resp_glob_compile(before, oc_span(prefix, oc_resp_glob_prefix(before, prefix)),
+                                 &glob);
+            OC_CHECK(oc_resp_glob_run(&glob, arg) == oc_resp_glob_match(before, arg));
         }
         before = arg;
     }

@@ -4,6 +4,7 @@
 
 #include "base/check.h"
 #include "core/codec/base64.h"
+#include "core/codec/http_digest.h"
 #include "core/codec/http_origin.h"
 #include "core/codec/percent.h"
 
@@ -81,6 +82,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     base64(in, coded, plain);
     percent(in, coded, plain);
     hosts(in);
+    (void)oc_http_digests_add_list(&(struct oc_http_digests){0}, in); /* either verdict */
     while (oc_query_next(&query, &name, &value)) {
         bytes += name.len + value.len + 1;
         OC_CHECK(bytes <= size + 1);

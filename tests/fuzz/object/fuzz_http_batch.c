@@ -1,5 +1,8 @@
-/* The JSON of /v1/batch: what is accepted lies inside the text's buffer. */
+/* The JSON of /v1/batch: what is accepted lies inside the text's buffer, and Jansson agrees on what
+ * is JSON and on the keys. */
+#include <jansson.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/check.h"
 #include "object/http/http_batch_parse.h"
@@ -21,13 +24,24 @@ static void check(const uint8_t *data, size_t size, bool puts) {
     int rc = oc_http_batch_parse(&text, puts, &entries, &count, &err);
 
     OC_CHECK(rc == 0 ? count <= OC_OP_KEYS_MAX : rc == OC_E_INVALID && err.msg[0] != '\0');
+    json_t *root =
+        json_loadb((const char *)data, size, JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, NULL);
+    const json_t *list = json_object_get(root, puts ? "objects" : "keys");
+
+    OC_CHECK(rc == 0 ? json_is_array(list) && json_array_size(list) == count
+                     : root == NULL || strncmp(err.msg, "invalid JSON", 12) != 0);
     for (size_t i = 0; i < count; i++) {
         const struct oc_op_entry *e = &entries[i];
+        const json_t *element = json_array_get(list, i);
+        const json_t *key = puts ? json_object_get(element, "key") : element;
 
+        OC_CHECK(oc_span_equal(e->key, oc_span(json_string_value(key), json_string_length(key))));
+        OC_CHECK(e->meta.ttl_s == json_integer_value(json_object_get(element, "ttl")));
         OC_CHECK(is_inside(e->key, &text) && is_inside(e->value, &text) &&
                  is_inside(e->meta.content_type, &text));
         OC_CHECK(e->is_delete != puts && e->meta.ttl_s >= 0);
     }
+    json_decref(root);
     free(entries);
     oc_buf_done(&text);
 }

@@ -8,4 +8,4 @@ fuzz_targets += [['object_gossip_keys', files('fuzz_gossip_keys.c'), [object_dep
 fuzz_targets += [['object_copy_header', files('fuzz_copy_header.c'), [object_dep]]]
 fuzz_targets += [['object_writes', files('fuzz_writes.c'), [object_dep]]]
 fuzz_targets += [['object_client_batch', files('fuzz_client_batch.c'), [client_dep]]]
-fuzz_targets += [['object_http_batch', files('fuzz_http_batch.c'), [object_dep]]]
+fuzz_targets += [['object_http_batch', files('fuzz_http_batch.c'), [object_dep, jansson_dep]]]

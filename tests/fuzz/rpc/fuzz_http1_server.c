@@ -1,6 +1,5 @@
 /* A server connection that gets HTTP/1.1. Whatever way the bytes are cut and the answers are taken,
- * the answers are the same, but for which of two faults a refusal names. The first byte chooses the
- * cut. */
+ * the answers are the same. The first byte chooses the cut. */
 #include "../../unit/rpc/mem_io.h"
 
 #include "base/check.h"
@@ -12,23 +11,6 @@ static void talk(struct mem_server *s, struct mem_peer *p, const uint8_t *data, 
     mem_peer_open(p, s);
     p->write_max = write_max;
     mem_peer_feed(p, data, size, part);
-}
-
-/* What must be the same: up to the status of the last answer when that refuses what cannot be read,
- * else all. */
-static struct oc_span told(const struct mem_peer *p) {
-    static const char refusal[] = "HTTP/1.1 400 ";
-    size_t len = sizeof refusal - 1;
-
-    for (size_t at = p->out.len < len ? 0 : p->out.len - len + 1; at > 0; at--) {
-        const uint8_t *from = p->out.data + at - 1;
-
-        if (memcmp(from, "HTTP/1.1 ", 9) == 0) {
-            return memcmp(from, refusal, len) == 0 ? oc_span(p->out.data, at - 1 + len)
-                                                   : oc_buf_span(&p->out);
-        }
-    }
-    return oc_buf_span(&p->out);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
@@ -46,7 +28,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     talk(&s, &whole, data + 1, size - 1, 0, 0);
     talk(&s, &cut, data + 1, size - 1, 1 + data[0] % 64u,
          data[0] >> 6 == 0 ? 0 : data[0] % 50u + 1);
-    OC_CHECK(oc_span_equal(told(&whole), told(&cut)));
+    OC_CHECK(oc_span_equal(oc_buf_span(&whole.out), oc_buf_span(&cut.out)));
     OC_CHECK((whole.conn == NULL || whole.shut) == (cut.conn == NULL || cut.shut));
     mem_peer_close(&whole);
     mem_peer_close(&cut);

@@ -1,0 +1,385 @@
+"""The rows of docs/operations/listeners.md as the test of that table drives them.
+
+A row is a subclass of Listener. Those of the KV cache manager are in kv_listeners.py.
+"""
+
+import contextlib
+import hashlib
+import http.client
+import json
+import socket
+
+import grpc
+import h2raw
+from cluster import Member, free_ports
+from h2raw import field
+from harness import Node, wait_for
+from resp import PORT, Conn, Error, encode
+from test_gossip_hostile import message, raw
+
+KIB, MIB = 1 << 10, 1 << 20
+
+
+class Listener(contextlib.ExitStack):
+    """A daemon that runs until the stack is closed, and one of its listeners.
+
+    Methods whose names begin as follows are cases, each with a daemon of its own:
+
+    hog_*()       opens a connection that holds as much memory as it can, and returns its socket
+    oversized_*() sends something beyond a limit, and asserts that it is refused
+    costly_*()    prepares a request that takes much CPU time; returns a function that makes it
+    share_*()     lets one token or tenant take all that it can, and asserts that another is served
+    """
+
+    row = None  # The first cell of its row in the table.
+    port = pid = None
+    max_connections = 32  # As the daemon is started here.
+    hogs = 30  # So many connections of one hog_* case ...
+    memory_bytes = None  # ... may add this much to the daemon's resident memory.
+    threads = "oc-worker"  # How the names of the threads begin that no request may hold.
+
+    def start(self, directory):
+        """Sets `port` and `pid`."""
+        raise NotImplementedError
+
+    def client(self):
+        """Connects a client. Returns a function that makes a cheap request and checks its reply."""
+        raise NotImplementedError
+
+    def with_little_memory(self):
+        """Lowers the limits that hog_* cases run into, where they have options."""
+
+    def connect(self):
+        """A connection that sends nothing, and has little room for replies."""
+        s = self.enter_context(socket.socket())
+        s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * KIB)
+        s.settimeout(60)
+        s.connect(("127.0.0.1", self.port))
+        return s
+
+    def offer(self, data):
+        """A connection that has sent as much of `data` as the daemon takes."""
+        s, rest = self.connect(), memoryview(data)
+        s.settimeout(0.05)
+        with contextlib.suppress(OSError):
+            while rest:
+                rest = rest[s.send(rest) :]
+        return s
+
+
+class NodeListener(Listener):
+    port_name = None
+    memory_bytes = (16 + 32) * MIB + Listener.hogs * 256 * KIB  # docs/operations/sizing.md
+
+    def options(self):
+        return [
+            *PORT,
+            *("-workers", "1", "-memory", "0", "-max-connections", str(self.max_connections)),
+            *("-handshake-timeout", "10m"),
+        ]
+
+    def run(self, node):
+        self.node = node
+        self.callback(node.close)
+        node.start()
+        self.port, self.pid = getattr(node, self.port_name), node.process.pid
+
+    def start(self, directory):
+        self.directory = directory
+        self.run(Node(directory / "data", *self.options()))
+
+    def restart(self, *options):
+        self.node.kill()
+        self.run(Node(self.directory / "data", *self.options(), *options))
+
+    def with_little_memory(self):
+        self.restart("-receive-memory", "16MiB", "-buffer-memory", "32MiB")
+
+
+class Grpc(NodeListener):
+    row, port_name = "gRPC", "grpc_port"
+
+    def call(self, path, body, **options):
+        if not hasattr(self, "channel"):
+            self.channel = self.enter_context(self.node.client()).channel
+        try:
+            list(self.channel.unary_stream(path)(body, timeout=120, **options))
+        except grpc.RpcError as e:
+            return e.code().name
+        return "OK"
+
+    def client(self):
+        peer = self.enter_context(h2raw.Peer(self.port))
+
+        def ping():
+            answered = peer.pongs
+            peer.send(h2raw.frame(h2raw.PING, 0, 0, bytes(8)))
+            peer.read(lambda: peer.pongs > answered)
+
+        return ping
+
+    def streams(self, path, body, flags, *headers, count=100):
+        head = h2raw.request(path, *headers)
+        return self.offer(
+            h2raw.PREFACE
+            + h2raw.settings()
+            + b"".join(
+                h2raw.frame(h2raw.HEADERS, h2raw.END_HEADERS, stream, head)
+                + h2raw.frame(h2raw.DATA, flags, stream, body)
+                for stream in range(1, 2 * count, 2)
+            )
+        )
+
+    def hog_half_messages(self):
+        begun = h2raw.grpc_message(bytes(600), length=4 * MIB)
+        return self.streams("/ocache.v1.Objects/MultiPut", begun, 0, count=20)
+
+    def hog_headers(self):
+        return self.streams("/cache.CacheService/Get", b"\0", 0, ("x", "y" * 15000))
+
+    def hog_unread_values(self):
+        if not self.node.disk_files()[1]:
+            with Conn(self.node.resp_port) as c:
+                c("SET", "k", bytes(MIB))
+        get = h2raw.grpc_message(field(1, b"k"))
+        return self.streams("/cache.CacheService/Get", get, h2raw.END_STREAM, count=20)
+
+    def oversized_messages(self):
+        key, put = field(1, b"k"), field(1, field(1, field(1, b"k")))
+        for method, body, code in [
+            ("Stat", field(1, bytes(MIB)), "RESOURCE_EXHAUSTED"),
+            ("MultiPut", bytes(16 * MIB + 1), "RESOURCE_EXHAUSTED"),
+            ("MultiGet", key * 1001, "INVALID_ARGUMENT"),
+            ("MultiPut", put * 1001, "INVALID_ARGUMENT"),
+            ("MultiDelete", field(1, key) * 1001, "INVALID_ARGUMENT"),
+        ]:
+            assert self.call(f"/ocache.v1.Objects/{method}", body) == code
+
+    def request(self, method, body, code="OK"):
+        def make():
+            assert self.call(f"/ocache.v1.Objects/{method}", body) == code
+
+        return make
+
+    def costly_batch_of_long_keys(self):
+        keys = [f"{i:03}{'é' * 8000}".encode() for i in range(1000)]
+        return self.request("MultiDelete", b"".join(field(1, field(1, key)) for key in keys))
+
+    def costly_batch_of_values(self):
+        puts = [field(1, field(1, b"%d" % i)) + field(2, bytes(16000)) for i in range(1000)]
+        return self.request("MultiPut", b"".join(field(1, put) for put in puts))
+
+    def costly_unknown_fields(self):
+        return self.request("MultiPut", field(15, 0) * (8 * MIB), "INVALID_ARGUMENT")
+
+    def costly_repeated_fields(self):
+        return self.request("MultiDelete", field(1, field(1, b"k") * (5 * MIB)), "INVALID_ARGUMENT")
+
+
+class Http(NodeListener):
+    row, port_name = "HTTP", "http_port"
+
+    def connection(self):
+        return contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=120))
+
+    def status(self, method, path, body=None, **headers):
+        with self.connection() as c:
+            with contextlib.suppress(ConnectionError):  # The refusal came first.
+                c.request(method, path, body, headers)
+            response = c.getresponse()
+            response.read()
+            return response.status
+
+    def client(self):
+        c = self.enter_context(self.connection())
+
+        def ask():
+            c.request("GET", "/health")
+            response = c.getresponse()
+            assert response.status == 200 and response.read()
+
+        return ask
+
+    def hog_half_batches(self):
+        head = b"POST /v1/batch/get HTTP/1.1\r\nHost: a\r\nContent-Length: 4000000\r\n\r\n"
+        return self.offer(head + b" " * (2 * MIB + 1))
+
+    def hog_unread_pages(self):
+        return self.offer(b"GET /ui/page.js HTTP/1.1\r\nHost: a\r\n\r\n" * 10000)
+
+    def oversized_requests(self):
+        assert self.status("GET", "/v1/objects/" + "k" * 8 * KIB) == 414
+        assert self.status("GET", "/health", x="y" * 32 * KIB) == 431
+        assert self.status("POST", "/v1/batch/get", json.dumps({"keys": ["k"] * 1001})) == 400
+        assert self.status("POST", "/v1/batch/get", " " * (4 * MIB + 1)) == 413
+
+    def request(self, path, body, status=200):
+        def make():
+            assert self.status("POST", path, body) == status
+
+        return make
+
+    def costly_batch_of_values(self):
+        puts = [{"key": str(i), "value": "A" * 4000} for i in range(1000)]
+        return self.request("/v1/batch/put", json.dumps({"objects": puts}).encode())
+
+    def costly_batch_of_one_value(self):
+        return self.request(
+            "/v1/batch/put", b'{"objects":[{"key":"k","value":"%b"}]}' % (b"A" * 4_000_000)
+        )
+
+    def costly_batch_of_escapes(self):
+        keys = [f"{i}" + "\x01é" * 340 for i in range(1000)]
+        return self.request("/v1/batch/get", json.dumps({"keys": keys}).encode())
+
+    def costly_batch_of_one_key(self):
+        body = json.dumps({"keys": ["é" * (2 * MIB - 10)]}, ensure_ascii=False)
+        return self.request("/v1/batch/get", body.encode())
+
+    def costly_json_put(self):
+        return self.request("/v1/cache/k", b'{"data":"","x":[%s0]}' % (b"[0]," * 2 * MIB))
+
+    def costly_pipeline(self):
+        def make():
+            with socket.create_connection(("127.0.0.1", self.port), timeout=120) as s:
+                s.sendall(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n" * 500)
+                s.shutdown(socket.SHUT_WR)
+                assert s.makefile("rb").read().count(b"HTTP/1.1 200") == 500
+
+        return make
+
+
+class Redis(NodeListener):
+    row, port_name = "Redis", "resp_port"
+
+    def conn(self):
+        return self.enter_context(Conn(self.port))
+
+    def client(self):
+        c = self.conn()
+
+        def ping():
+            assert c("PING") == "PONG"
+
+        return ping
+
+    def hog_a_large_command_and_a_begun_one(self):
+        c = self.conn()
+        with contextlib.suppress(ConnectionError, AssertionError):
+            c.send(encode("ECHO", bytes(5 * MIB)) + b"*1\r\n")
+            c.read()
+        return c.socket
+
+    def hog_half_commands(self):
+        return self.offer(encode("MSET", "k", bytes(8 * MIB))[: 4 * MIB + 1])
+
+    def hog_unread_replies(self):
+        return self.offer(encode("COMMAND") * 100_000)
+
+    def oversized_commands(self):
+        for data in (b"*1048577\r\n", b"*2\r\n$4\r\nECHO\r\n$67108864\r\n", b"x" * 64 * KIB):
+            c = self.conn()
+            c.send(data)
+            assert "Protocol error" in c.read()
+        assert "too long" in self.conn()("CONFIG", "GET", "*" * 257)
+        assert "at most 255 arguments" in self.conn()("INFO", *["all"] * 256)
+        assert "too long" in self.conn()("SCAN", 0, "MATCH", "*" + "a" * 256)
+
+    def request(self, data, replies=1):
+        def make():
+            with Conn(self.port) as c:
+                c.send(data + encode("QUIT"))
+                assert c.rest().count(b"\r\n") > replies
+
+        return make
+
+    def costly_many_keys(self):
+        head = b"*1048576\r\n$6\r\nEXISTS\r\n"
+        return self.request(head + b"$1\r\nk\r\n" * (MIB - 1))
+
+    def costly_long_keys(self):
+        return self.request(encode("MGET", *["é" * 32000] * 500))
+
+    def costly_many_options(self):
+        options = b"$5\r\nCOUNT\r\n$1\r\n1\r\n" * 500_000
+        return self.request(
+            b"*1000001\r\n$4\r\nINFO\r\n%b*1000002\r\n$4\r\nSCAN\r\n$1\r\n0\r\n%b"
+            % (options, options)
+        )
+
+    def costly_config_pattern(self):
+        return self.request(encode("CONFIG", "GET", b"*[%b]" % bytes(8 * MIB)))
+
+    def costly_scan_pattern(self):
+        self.conn().pipeline([("SET", "a" * 65000 + str(i), "") for i in range(4)])
+        return self.request(encode("SCAN", 0, "MATCH", "*" + "a" * 254 + "b"))
+
+    def costly_echo(self):
+        return self.request(encode("ECHO", bytes(60 * MIB)))
+
+    def share_of_cursors(self):
+        (self.directory / "tokens").write_text("one read\nother write\n")
+        self.restart("-auth-token-file", str(self.directory / "tokens"))
+        one, other = self.conn(), self.conn()
+        assert one("AUTH", "one") == other("AUTH", "other") == "OK"
+        long = "l" * 60000
+        other("MSET", "a", "", "b", "", long + "1", "", long + "2", "")
+        cursor, _ = other("SCAN", 0, "COUNT", 1)
+        for pattern, scans in (("*", 16385), ("l*", 300)):
+            first, _ = one("SCAN", 0, "COUNT", 1, "MATCH", pattern)
+            one.pipeline([("SCAN", 0, "COUNT", 1, "MATCH", pattern)] * scans)
+            assert isinstance(one("SCAN", first), Error)
+        assert other("SCAN", cursor, "COUNT", 1)[1] == [b"b"]
+
+
+class Gossip(NodeListener):
+    row, port_name = "Gossip", "gossip"
+    max_connections = 512
+    hogs, memory_bytes = 30, (96 + 32) * MIB
+
+    def start(self, directory):
+        port = free_ports(1)[0]
+        self.run(Member(directory / "data", "n", port, [port], *self.options()))
+
+    def with_little_memory(self):
+        pass  # Its limit is fixed.
+
+    def exchange(self, data):
+        address = ("127.0.0.1", self.port)
+        with socket.create_connection(address, timeout=120) as s, contextlib.suppress(OSError):
+            s.sendall(data)
+            s.shutdown(socket.SHUT_WR)
+            return s.makefile("rb").read()
+        return b""
+
+    def client(self):
+        def ping():
+            assert self.exchange(b"\x02" + message(0, SeqNo=1, Node="n"))
+
+        return ping
+
+    def packet(self, payload):
+        return (
+            bytes((1, len(self.address))) + self.address + payload + hashlib.md5(payload).digest()
+        )
+
+    @property
+    def address(self):
+        return b"127.0.0.1:%d" % self.port
+
+    def hog_half_packets(self):
+        return self.offer(self.packet(bytes(9 * MIB)))
+
+    def oversized_messages(self):
+        nodes = b"\x02\x06\x81" + raw("Nodes") + b"\xce\x00\x01\x00\x01"
+        for count, data in enumerate((self.packet(bytes(11 * MIB)), nodes), 1):
+            assert self.exchange(data) == b""
+            refused = 'ocache_cluster_gossip_refused_total{reason="size"}'
+            wait_for(lambda count=count, name=refused: self.node.metrics()[name] == count)
+
+    def costly_packet(self):
+        data = self.packet(bytes(10 * MIB))
+        return lambda: self.exchange(data)
+
+
+ROWS = [Grpc, Http, Redis, Gossip]
