@@ -18,6 +18,7 @@ from ._client import (
     connect,
 )
 from ._errors import ClosedError, Error, InvalidArgumentError, UnavailableError
+from ._groups import Group, longest_hit
 from ._layout import Layout, Piece
 
 __all__ = [
@@ -25,6 +26,7 @@ __all__ = [
     "Cache",
     "ClosedError",
     "Error",
+    "Group",
     "InvalidArgumentError",
     "Keys",
     "Layout",
@@ -36,4 +38,5 @@ __all__ = [
     "Source",
     "UnavailableError",
     "connect",
+    "longest_hit",
 ]

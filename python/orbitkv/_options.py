@@ -19,9 +19,9 @@ class Options:
         engine: str,
         given: Mapping[str, Any],
         where: str,
-        switches: Mapping[str, bool] | None = None,
+        switches: Mapping[str, int] | None = None,
     ) -> None:
-        """`switches` are the adapter's own options, with their defaults."""
+        """`switches` are the adapter's own options, with their defaults: bools or milliseconds."""
         self._engine = engine
         values: dict[str, Any] = {
             "orbitkv.bootstrap_socket": None,
@@ -36,7 +36,7 @@ class Options:
                 f"unknown option {unknown[0]!r} in {where}; the options are {', '.join(values)}"
             )
         values.update(given)
-        self._socket = values["orbitkv.bootstrap_socket"]
+        self.socket = values["orbitkv.bootstrap_socket"]
         self._timeout_s, self.query_timeout_s = (
             integer(values[name], name, 1, 86_400_000) / 1000
             for name in ("orbitkv.timeout_ms", "orbitkv.query_timeout_ms")
@@ -44,12 +44,14 @@ class Options:
         self.model_fingerprint = values["orbitkv.model_fingerprint"]
         self.cache_scope = values["orbitkv.cache_scope"]
         self._switches = {name: values[name] for name in switches or ()}
-        for name, value in self._switches.items():
-            if not isinstance(value, bool):
+        for name, default in (switches or {}).items():
+            if not isinstance(default, bool):
+                integer(values[name], name, 0, 86_400_000)
+            elif not isinstance(value := values[name], bool):
                 raise InvalidArgumentError(f"{name} must be true or false, not {value!r}")
 
     def connect(self, role: str, pinned: bool = False) -> Cache:
         instance = f"{self._engine}-{role}"
         return connect(
-            self._socket, instance=instance, timeout=self._timeout_s, lazy=True, pinned=pinned
+            self.socket, instance=instance, timeout=self._timeout_s, lazy=True, pinned=pinned
         )

@@ -4,6 +4,9 @@
  "kv_role": "kv_both", "kv_connector_extra_config": {"orbitkv.bootstrap_socket": "/path"}}
 """
 
-from ._connector import OrbitKVConnector
+from ._release import adapting_to_vllm
+
+with adapting_to_vllm():
+    from ._connector import OrbitKVConnector
 
 __all__ = ["OrbitKVConnector"]

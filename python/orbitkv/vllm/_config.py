@@ -1,33 +1,58 @@
-"""The connector's options, the engines that it refuses, and the identity of an engine's blocks."""
+"""The connector's options, the engines that it refuses, and the rules of those that it serves."""
 
 from __future__ import annotations
 
-import json
-from typing import Any, NoReturn
+import math
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from .. import _options
 from .._errors import Error
-from .._identity import digest
-from ._identity import model_identity
-from ._messages import Geometry, Rank
+from .._groups import Group
+from ._rules import Rules
+
+if TYPE_CHECKING:
+    from vllm.config import VllmConfig
+    from vllm.v1.kv_cache_interface import KVCacheConfig
 
 LAYERWISE_LOADS = "orbitkv.layerwise_loads"
 _DROP_ON_RESET = "orbitkv.drop_on_reset"
+_SHARE_MULTIMODAL = "orbitkv.share_multimodal"
+_HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
+
+# vLLM's kinds of cache that are served, each with the manager that it had before vLLM 0.35.
+# A subclass may mean anything, so only these very classes count.
+_SPECS = {
+    "AttentionSpec": "FullAttentionManager",
+    "FullAttentionSpec": "FullAttentionManager",
+    "MLAAttentionSpec": "FullAttentionManager",
+    "SlidingWindowSpec": "SlidingWindowManager",
+    "SlidingWindowMLASpec": "SlidingWindowManager",
+    "ChunkedLocalAttentionSpec": "ChunkedLocalAttentionManager",
+    "MambaSpec": "MambaManager",
+}
 
 
 class Options(_options.Options):
     """The entries of kv_connector_extra_config."""
 
-    def __init__(self, vllm_config: Any) -> None:
+    def __init__(self, vllm_config: VllmConfig) -> None:
         config = vllm_config.kv_transfer_config
+        assert config is not None
         engine = f"vllm-{config.engine_id:.64}"
         # vLLM's sleep() resets the connector too, and a connector cannot tell the two apart.
         sleeps = vllm_config.model_config.enable_sleep_mode
-        switches = {LAYERWISE_LOADS: False, _DROP_ON_RESET: not sleeps}
+        switches = {
+            LAYERWISE_LOADS: False,
+            _DROP_ON_RESET: not sleeps,
+            _SHARE_MULTIMODAL: False,
+            _HANDOFF_TIMEOUT: 5000,
+        }
         given = config.kv_connector_extra_config
         super().__init__(engine, given, "kv_connector_extra_config", switches)
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
         self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
+        self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
+        self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
         # The next step would already compute on a failed load, and vLLM would keep its result.
         if self.layerwise_loads and (
             vllm_config.scheduler_config.async_scheduling
@@ -40,50 +65,94 @@ def refuse(feature: str) -> NoReturn:
     raise Error(f"OrbitKVConnector does not support {feature}")
 
 
-def check_supported(vllm_config: Any, kv_cache_config: Any) -> None:
-    """Refuses engines whose state is not whole blocks of causal attention."""
+class CacheGroup(NamedTuple):
+    """One of vLLM's groups of layers, in a form that is the same for every supported release."""
+
+    layers: list[str]
+    specs: list[Any]
+    manager: str
+    policy: Any  # has the manager's parameters
+    block_tokens: int
+
+
+def cache_groups(kv_cache_config: KVCacheConfig) -> dict[int, CacheGroup]:
+    """The groups to transfer. vLLM rebuilds the others after any hit."""
+    groups = {}
+    for number in kv_cache_config.prefix_cacheable_group_ids:
+        group: Any = kv_cache_config.kv_cache_groups[number]
+        if hasattr(group, "manager_config"):
+            specs, policy = list(group.distinct_specs), group.manager_config.params
+            manager, size = group.manager_cls.__name__, group.block_size
+        else:
+            whole = group.kv_cache_spec
+            specs = list(getattr(whole, "kv_cache_specs", {"": whole}).values())
+            if not specs:  # This pipeline stage has none of the group's layers.
+                continue
+            policy, size = specs[0], whole.block_size
+            manager = _SPECS.get(type(policy).__name__, "")
+        groups[number] = CacheGroup(group.layer_names, specs, manager, policy, size)
+    return groups
+
+
+def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
+    """Refuses engines whose state is not whole blocks of causal attention or recurrent states."""
     model, parallel = vllm_config.model_config, vllm_config.parallel_config
     device = vllm_config.device_config.device_type
-    groups = kv_cache_config.kv_cache_groups
+    groups = cache_groups(kv_cache_config).values()
     context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
     unsupported = {
         f"KV caches on the device '{device}'": device not in ("cpu", "cuda"),
-        "hybrid or attention-free models": len(groups) != 1,
         "pooling models": model.runner_type != "generate",
         "diffusion models": vllm_config.diffusion_config is not None,
-        "non-causal attention": vllm_config.attention_config.use_non_causal,
-        "speculative decoding": vllm_config.speculative_config is not None,
-        "context parallelism": context_ranks > 1,
+        "models without a KV cache": not groups,
+        "non-causal attention": vllm_config.attention_config.use_non_causal
+        or any(getattr(group.policy, "non_causal", False) for group in groups),
+        "context parallelism (use OrbitKVTier)": context_ranks > 1,
         "weight transfer": vllm_config.weight_transfer_config is not None,
         "sleep mode on a CPU": model.enable_sleep_mode and device == "cpu",
-        "kv_sharing_fast_prefill": vllm_config.cache_config.kv_sharing_fast_prefill,
+        "--kv-sharing-fast-prefill (leave it out)": vllm_config.cache_config.kv_sharing_fast_prefill,
+        "HiSparse (leave hisparse_config out)": bool(kv_cache_config.host_group_ids),
     }
     for feature, present in unsupported.items():
         if present:
             refuse(feature)
-    kinds = {groups[0].manager_cls.__name__, *(type(s).__name__ for s in groups[0].distinct_specs)}
-    if others := sorted(kinds - {"FullAttentionManager", "AttentionSpec"}):
-        refuse(f"layers other than full attention ({', '.join(others)})")
-    if kv_cache_config.has_mixed_precision_kv_cache:
-        refuse("KV caches of mixed precision")
-    if kv_cache_config.hash_block_size not in (None, groups[0].block_size):
-        refuse("a prefix_match_unit that differs from the block size")
+    for group in groups:
+        kinds = {group.manager, *(type(spec).__name__ for spec in group.specs)}
+        if others := sorted(kinds - {"", *_SPECS, *_SPECS.values()}):
+            way = " (use another speculative method)" if "DFlash" in group.manager else ""
+            refuse(f"layers of the kind {', '.join(others)}{way}")
+        if group.manager == "MambaManager" and not vllm_config.cache_config.enable_prefix_caching:
+            refuse("Mamba or linear attention without prefix caching (add --enable-prefix-caching)")
 
 
-def geometry(vllm_config: Any, options: Options, ranks: dict[tuple[int, int], Rank]) -> Geometry:
-    """vLLM's block hashes add the tokens, the cache salt and the name of the LoRA adapter."""
-    if not all(isinstance(rank, Rank) for rank in ranks.values()):
-        refuse("running beside another connector that has a handshake")
-    if len({rank.host for rank in ranks.values()}) > 1:
-        refuse("an engine whose ranks are on several hosts")
-    order = sorted(ranks)
-    identity = {
-        **model_identity(vllm_config, options),
-        "ranks": digest([[rank, ranks[rank].description] for rank in order]),
-        "scope": options.cache_scope,
-    }
-    shared = Geometry(json.dumps(identity), {}, [])
-    for rank in order:
-        shared.first_slots[rank] = len(shared.slot_bytes)
-        shared.slot_bytes += ranks[rank].slot_bytes
-    return shared
+def fails_by_block(kv_cache_config: KVCacheConfig) -> bool:
+    """Whether vLLM can keep the blocks before a failed one. Otherwise the whole load must fail."""
+    managers = [group.manager for group in cache_groups(kv_cache_config).values()]
+    return len(kv_cache_config.kv_cache_groups) == 1 and managers == ["FullAttentionManager"]
+
+
+def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: Options) -> Rules:
+    if "PrefixLM" in str(vllm_config.scheduler_config.scheduler_cls):
+        refuse("PrefixLM models")
+    if options.layerwise_loads and not fails_by_block(kv_cache_config):
+        refuse(f"{LAYERWISE_LOADS} with layers other than full attention (leave it out)")
+    groups = {number: _rule(group) for number, group in cache_groups(kv_cache_config).items()}
+    sizes = [group.block_tokens for group in groups.values()]
+    hash_tokens = kv_cache_config.hash_block_size or math.gcd(*sizes)
+    if any(size % hash_tokens for size in sizes):
+        refuse(f"blocks of {sizes} tokens with a hash for every {hash_tokens}")
+    hashed = vllm_config.num_hash_lookahead_tokens
+    lookahead = max(hashed, vllm_config.num_prefill_lookahead_tokens)
+    retention = kv_cache_config.prefix_cache_retention_interval
+    return Rules(groups, hash_tokens, lookahead, hashed == lookahead, retention)
+
+
+def _rule(group: CacheGroup) -> Group:
+    size, policy = group.block_tokens, group.policy
+    if group.manager == "SlidingWindowManager":
+        # The next token is part of its own window.
+        span = policy.sliding_window - 1 + policy.extra_retained_tokens
+        return Group(size, "window", max(span, 1))
+    if group.manager == "ChunkedLocalAttentionManager":
+        return Group(size, "chunk", policy.attention_chunk_size)
+    return Group(size, "state" if group.manager == "MambaManager" else "prefix")

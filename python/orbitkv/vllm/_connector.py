@@ -2,19 +2,70 @@
 
 from __future__ import annotations
 
-from typing import Any
+import functools
+import inspect
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
-from vllm.config.kv_transfer import KVCacheAccess
-from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1, SupportsHMA
+from vllm.distributed.kv_transfer.kv_connector.v1.base import (
+    KVConnectorBase_V1,
+    KVConnectorTransferResults,
+    SupportsHMA,
+)
 from vllm.logger import init_logger
+from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
-from ._config import LAYERWISE_LOADS, Options, check_supported, geometry
-from ._messages import EndedSaves, Plan, Rank
+from .. import Cache, Source
+from ._allocator import HostAllocator
+from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
+from ._geometry import geometries
+from ._handoff import announcement_in
+from ._identity import model_identity
+from ._messages import EndedSaves, Plan, Rank, RankId
+from ._metrics import Prometheus, Recorder, Stats
 from ._scheduler import Scheduler
-from ._worker import Worker
+from ._worker import Worker, connect
+
+if TYPE_CHECKING:
+    import torch
+    from vllm.config import KVTransferConfig, VllmConfig
+    from vllm.config.kv_transfer import KVCacheAccess
+    from vllm.distributed.kv_transfer.kv_connector.v1.base import (
+        KVConnectorHandshakeMetadata,
+        KVConnectorRole,
+    )
+    from vllm.forward_context import ForwardContext
+    from vllm.v1.attention.backend import AttentionMetadata
+    from vllm.v1.core.kv_cache_manager import KVCacheBlocks
+    from vllm.v1.core.sched.output import SchedulerOutput
+    from vllm.v1.kv_cache_interface import KVCacheConfig
+    from vllm.v1.outputs import KVConnectorOutput
+    from vllm.v1.request import Request
 
 # vLLM's handlers print only the loggers below its own.
 _logger = init_logger("vllm.orbitkv")
+
+_SOURCES: dict[int, CacheHitSource] = {
+    Source.DRAM: CacheHitSource.HOST,
+    Source.SSD: CacheHitSource.DISK,
+    Source.PEER: CacheHitSource.P2P,
+}
+
+
+def _recompute_failed_loads(own: KVTransferConfig) -> None:
+    """With vLLM's default, "fail", the loss of a manager would fail requests.
+
+    MultiConnector gives its children copies of the configuration, and the scheduler reads the
+    original after it has made them. That is found in the callers' frames.
+    """
+    own.kv_load_failure_policy = "recompute"
+    frame = inspect.currentframe()
+    while frame := frame and frame.f_back:
+        outer = getattr(frame.f_locals.get("vllm_config"), "kv_transfer_config", None)
+        if outer and outer.kv_connector == "MultiConnector":
+            if outer.kv_load_failure_policy != "recompute":
+                _logger.warning("OrbitKV sets MultiConnector's kv_load_failure_policy to recompute")
+            outer.kv_load_failure_policy = "recompute"
 
 
 class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
@@ -23,21 +74,29 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     _scheduler: Scheduler
     _worker: Worker
 
-    def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
+    def __init__(
+        self, vllm_config: VllmConfig, role: KVConnectorRole, kv_cache_config: KVCacheConfig
+    ) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
         check_supported(vllm_config, kv_cache_config)
         self._options = Options(vllm_config)
         self._side: Scheduler | Worker | None = None
-        # With vLLM's default, "fail", the loss of a manager would fail requests.
-        vllm_config.kv_transfer_config.kv_load_failure_policy = "recompute"
+        self._recorder = Recorder()
+        _recompute_failed_loads(self._kv_transfer_config)
 
     @property
     def requires_kv_delivery(self) -> bool:
         return False
 
+    @property
+    def supports_transfer_polling(self) -> bool:
+        return not self._options.layerwise_loads
+
     @classmethod
-    def kv_cache_access(cls, kv_transfer_config: Any) -> Any:
-        """Makes vLLM allocate GPU memory that CUDA IPC can export."""
+    def kv_cache_access(cls, kv_transfer_config: KVTransferConfig) -> KVCacheAccess:
+        """Makes vLLM allocate GPU memory that CUDA IPC can export. vLLM 0.33 always does."""
+        from vllm.config.kv_transfer import KVCacheAccess
+
         return KVCacheAccess.LEGACY_IPC
 
     @classmethod
@@ -45,51 +104,95 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         """A full graph skips the hooks of the layers."""
         return bool(extra_config.get(LAYERWISE_LOADS))
 
+    def get_kv_connector_stats(self) -> Stats | None:
+        return self._recorder.take()
+
+    @classmethod
+    def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> Stats:
+        return Stats({operation: list(samples) for operation, samples in (data or {}).items()})
+
+    @classmethod
+    def build_prom_metrics(
+        cls,
+        vllm_config: VllmConfig,
+        metric_types: dict[Any, Any],
+        labelnames: list[str],
+        per_engine_labelvalues: dict[int, list[object]],
+    ) -> Prometheus:
+        return Prometheus(vllm_config, metric_types, labelnames, per_engine_labelvalues)
+
     def shutdown(self) -> None:
         if self._side:
             self._side.close()
 
     # The scheduler's hooks.
 
-    def set_xfer_handshake_metadata_pp_aware(self, metadata: dict[tuple[int, int], Rank]) -> None:
-        config = self._vllm_config
-        shared = geometry(config, self._options, metadata)
-        _logger.info("OrbitKV blocks have %d bytes: %s", sum(shared.slot_bytes), shared.identity)
-        self._scheduler = Scheduler(config, self._options, shared, self._kv_cache_manager)
+    def set_xfer_handshake_metadata_pp_aware(
+        self, metadata: Mapping[RankId, KVConnectorHandshakeMetadata]
+    ) -> None:
+        if self._side:  # vLLM repeats the handshake when it wakes up.
+            return
+        ranks = {rank: entry for rank, entry in metadata.items() if isinstance(entry, Rank)}
+        if len(ranks) < len(metadata):
+            refuse("running beside another connector that has a handshake")
+        config, options, blocks = self._vllm_config, self._options, self._kv_cache_manager
+        assert blocks is not None
+        rules = rules_of(config, self._kv_cache_config, options)
+        identity = model_identity(config, options, media=options.share_multimodal)
+        first, *others = geometries(identity, options.cache_scope, rules, ranks)
+        _logger.info("OrbitKV blocks have %d bytes: %s", sum(first.slot_bytes), first.identity)
+        if others:
+            hosts = len({rank.host for rank in ranks.values()})
+            _logger.info("OrbitKV serves %d host(s) with these groups: %s", hosts, rules.groups)
+        record = functools.partial(self._recorder.record, "query", 0)
+        self._scheduler = Scheduler(config, options, first, blocks, others, rules, record)
         self._side = self._scheduler
 
-    def on_new_request(self, request: Any) -> None:
-        self._scheduler.add(request)
+    def on_new_request(self, request: Request) -> None:
+        self._scheduler.add(request, announcement_in(request.kv_transfer_params))
 
-    def may_load_async(self, request: Any) -> bool:
+    def may_load_async(self, request: Request) -> bool:
         return self._kv_transfer_config.is_kv_consumer and not self._options.layerwise_loads
 
     def get_num_new_matched_tokens(
-        self, request: Any, num_computed_tokens: int
+        self, request: Request, num_computed_tokens: int
     ) -> tuple[int | None, bool]:
         tokens = self._scheduler.match(request, num_computed_tokens)
         return tokens, bool(tokens) and not self._options.layerwise_loads
 
-    def update_state_after_alloc(self, request: Any, blocks: Any, num_external_tokens: int) -> None:
+    def get_external_cache_hit_sources(
+        self, request: Request, num_external_tokens: int
+    ) -> dict[CacheHitSource, int]:
+        sources = self._scheduler.sources(request.request_id, num_external_tokens)
+        return {_SOURCES[source]: tokens for source, tokens in sources.items()}
+
+    def update_state_after_alloc(
+        self, request: Request, blocks: KVCacheBlocks, num_external_tokens: int
+    ) -> None:
         self._scheduler.allocated(request.request_id, blocks, num_external_tokens)
 
-    def build_connector_meta(self, scheduler_output: Any) -> Plan:
+    def build_connector_meta(self, scheduler_output: SchedulerOutput) -> Plan:
         return self._scheduler.plan(scheduler_output)
 
-    def update_connector_output(self, connector_output: Any) -> None:
+    def update_connector_output(self, connector_output: KVConnectorOutput) -> None:
         self._scheduler.update(connector_output)
 
-    def request_finished(self, request: Any, block_ids: Any) -> tuple[bool, None]:
+    def request_finished(
+        self, request: Request, block_ids: object
+    ) -> tuple[bool, dict[str, Any] | None]:
+        asked = (request.kv_transfer_params or {}).get("do_remote_decode")
+        hands_off = asked or not self._kv_transfer_config.is_kv_consumer
+        announcement = self._scheduler.announce(request.request_id) if hands_off else None
         self._scheduler.remove(request.request_id)
-        return False, None
+        return False, announcement.to_params() if announcement else None
 
     request_finished_all_groups = request_finished
 
     def has_pending_block_frees(self) -> bool:
-        return self._scheduler.is_saving
+        return self._scheduler.will_free_blocks()
 
     def has_pending_push_work(self) -> bool:
-        return self._scheduler.is_saving
+        return self._scheduler.needs_steps
 
     def reset_cache(self) -> bool:
         _logger.warning("After this reset, the engine shares no blocks with others until a restart")
@@ -98,9 +201,18 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     # The workers' hooks.
 
-    def register_kv_caches(self, kv_caches: dict[str, Any]) -> None:
-        block_count = self._kv_cache_config.num_blocks
-        self._side = self._worker = Worker(self._vllm_config, self._options, kv_caches, block_count)
+    @functools.cached_property
+    def _cache(self) -> Cache:
+        return connect(self._options)
+
+    def get_mem_pool_context(self) -> HostAllocator | None:
+        on_cpu = self._vllm_config.device_config.device_type == "cpu"
+        return HostAllocator(self._cache) if on_cpu else None
+
+    def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
+        config, layout, record = self._vllm_config, self._kv_cache_config, self._recorder.record
+        self._worker = Worker(self._cache, config, self._options, kv_caches, layout, record)
+        self._side = self._worker
 
     def unregister_kv_caches(self) -> None:
         if isinstance(self._side, Worker):
@@ -113,21 +225,30 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_handshake_metadata(self) -> Rank:
         return self._worker.description
 
-    def start_load_kv(self, forward_context: Any, **kwargs: Any) -> None:
-        self._worker.start_loads(self._get_connector_metadata())
+    @property
+    def _plan(self) -> Plan:
+        plan = self._get_connector_metadata()
+        assert isinstance(plan, Plan)
+        return plan
+
+    def start_load_kv(self, forward_context: ForwardContext, **kwargs: Any) -> None:
+        self._worker.start_loads(self._plan)
 
     def wait_for_layer_load(self, layer_name: str) -> None:
         self._worker.wait_for_layer(layer_name)
 
-    def save_kv_layer(self, layer_name: str, kv_layer: Any, attn_metadata: Any, **kw: Any) -> None:
-        self._worker.save_layer(self._get_connector_metadata(), layer_name)
+    def save_kv_layer(
+        self, layer_name: str, kv_layer: torch.Tensor, attn_metadata: AttentionMetadata, **kw: Any
+    ) -> None:
+        self._worker.save_layer(self._plan, layer_name)
 
     def wait_for_save(self) -> None:
         self._worker.finish_layer_loads()
-        self._worker.start_saves(self._get_connector_metadata())
+        self._worker.start_saves(self._plan)
 
-    def get_finished(self, finished_req_ids: set[str]) -> tuple[None, set[str]]:
-        return None, self._worker.take_ended_loads()
+    def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
+        ended, failed = self._worker.take_ended_loads()
+        return KVConnectorTransferResults(finished_recving=ended, failed_recving=failed)
 
     def get_block_ids_with_load_errors(self) -> set[int]:
         return self._worker.take_failed_block_ids()

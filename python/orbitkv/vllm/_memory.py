@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import importlib.util
 import platform
-from typing import Any
 
 import torch
 
@@ -12,7 +12,7 @@ from .._layout import Piece
 from ._config import refuse
 
 
-def _piece(buffer: object, tensor: Any, block_count: int) -> Piece:
+def _piece(buffer: object, tensor: torch.Tensor, block_count: int) -> Piece:
     """Some kernels divide a block into several rows of the tensor, and some reorder its axes."""
     rows, rest = divmod(len(tensor), block_count)
     row = 1
@@ -25,53 +25,38 @@ def _piece(buffer: object, tensor: Any, block_count: int) -> Piece:
     return Piece(buffer, nbytes, rows * step * width, tensor.storage_offset() * width)
 
 
-class HostMemory:
-    """Moves the still empty tensors, and the layers' views of them, to registered memory."""
+class Memory:
+    """The tensors of one device, where they are. Those on a GPU are registered."""
 
-    def __init__(self, cache: Cache, tensors: list[Any], views: list[Any], blocks: int) -> None:
-        old = tensors[0].untyped_storage()
-        if any(t.untyped_storage().data_ptr() != old.data_ptr() for t in tensors + views):
-            refuse("KV caches that are not one allocation")
-        # Free the old memory first: there may be no room for both.
-        nbytes = old.nbytes()
-        old.resize_(0)
-        memory = cache.allocate(nbytes)
-        new = torch.frombuffer(memory, dtype=torch.uint8).untyped_storage()
-        with torch.inference_mode():
-            for tensor in tensors + views:
-                tensor.set_(new, tensor.storage_offset(), tensor.shape, tensor.stride())
-        self.pieces = [_piece(memory, tensor, blocks) for tensor in tensors]
-
-    def describe(self) -> list[object]:
-        from vllm import _cpu_ops  # Only now is the device known to be a CPU.
-
-        return [
-            # Kernels order the bytes within a block differently, although the shape is the same.
-            _cpu_ops.cpu_attn_reshape_and_cache.__module__,
-            platform.machine(),
-            torch.backends.cpu.get_cpu_capability(),
-            torch.cpu._is_amx_tile_supported(),
-        ]
-
-
-class GpuMemory:
-    """Registers the tensors where they are."""
-
-    def __init__(self, cache: Cache, tensors: list[Any], blocks: int) -> None:
+    def __init__(self, cache: Cache, tensors: list[torch.Tensor], blocks: int) -> None:
+        devices = sorted({tensor.device.type for tensor in tensors})
+        if devices not in (["cpu"], ["cuda"]):
+            refuse(f"KV caches on the device '{', '.join(devices)}'")
+        self.on_gpu = devices == ["cuda"]
         self._device = tensors[0].device
         self._registrations: list[Registration] = []
         self.pieces = []
-        buffers: dict[int, Any] = {}
+        buffers: dict[int, torch.Tensor] = {}
         for tensor in tensors:
             storage = tensor.untyped_storage()
             if storage.data_ptr() not in buffers:
                 whole = tensor.as_strided((storage.nbytes() // tensor.element_size(),), (1,), 0)
                 buffers[storage.data_ptr()] = whole
-                self._registrations.append(cache.register(whole))
+                self._registrations += [cache.register(whole)] if self.on_gpu else []
             self.pieces.append(_piece(buffers[storage.data_ptr()], tensor, blocks))
 
     def describe(self) -> list[object]:
-        return ["cuda", torch.cuda.get_device_capability(self._device)]
+        if self.on_gpu:
+            return ["cuda", torch.cuda.get_device_capability(self._device)]
+        # vLLM 0.33 keeps the CPU's kernels with the GPU's.
+        name = "vllm._cpu_ops" if importlib.util.find_spec("vllm._cpu_ops") else "vllm._custom_ops"
+        return [
+            # Kernels order the bytes within a block differently, although the shape is the same.
+            importlib.import_module(name).cpu_attn_reshape_and_cache.__module__,
+            platform.machine(),
+            torch.backends.cpu.get_cpu_capability(),
+            torch.cpu._is_amx_tile_supported(),
+        ]
 
     def staging_reason(self) -> str | None:
         return next(filter(None, (r.staging_reason for r in self._registrations)), None)

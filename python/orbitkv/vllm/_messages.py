@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorHandshakeMetadata,
@@ -11,45 +12,105 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorWorkerMetadata,
 )
 
+# (pipeline rank, tensor rank)
+RankId = tuple[int, int]
+# Groups have vLLM's numbers. A model without full attention gets this one too, whose blocks have
+# one byte and no meaning. They show how much of a prompt has been seen before.
+MARKS = -1
+
 
 @dataclass
 class Rank(KVConnectorHandshakeMetadata):  # type: ignore[misc]
-    """A worker describes its part of each block, once at start."""
+    """A worker describes its slots, once at start. `host` identifies its manager."""
 
     host: str
     slot_bytes: list[int]
     description: dict[str, Any]
+    # The group of each slot; empty if all are in group 0.
+    slot_groups: list[int] = field(default_factory=list)
+    # By group: how many consecutive tensor ranks hold the same bytes, if more than one.
+    replicas: dict[int, int] = field(default_factory=dict)
 
 
 @dataclass
 class Geometry:
-    """The namespace that all ranks share. Each (pipeline, tensor) rank has consecutive slots."""
+    """The namespace of one group on one host. Each of the host's ranks has consecutive slots.
+
+    Ranks with the same first slot are replicas: the lowest saves, and all load.
+    """
 
     identity: str
-    first_slots: dict[tuple[int, int], int]
+    first_slots: dict[RankId, int]
     slot_bytes: list[int]
+    group: int = 0
+    host: str = ""
+
+    def is_saved_by(self, rank: RankId) -> bool:
+        slot = self.first_slots[rank]
+        return rank == min(other for other, first in self.first_slots.items() if first == slot)
 
 
 @dataclass
 class Transfer:
-    hashes: list[bytes]
-    block_ids: list[int]
+    hashes: list[bytes] = field(default_factory=list)
+    block_ids: list[int] = field(default_factory=list)
+    # (group, number of blocks), in the order of the blocks
+    runs: list[tuple[int, int]] = field(default_factory=list)
+
+    def add(self, group: int, hashes: list[bytes], block_ids: list[int]) -> None:
+        if hashes:
+            self.hashes += hashes
+            self.block_ids += block_ids
+            self.runs.append((group, len(hashes)))
+
+    def parts(self) -> Iterator[tuple[int, list[bytes], list[int]]]:
+        first = 0
+        for group, count in self.runs:
+            yield group, self.hashes[first : first + count], self.block_ids[first : first + count]
+            first += count
+
+
+class Question(NamedTuple):
+    """Which of these keys of each group exist. The answer has a Source for each key."""
+
+    keys: dict[int, list[bytes]]
+    prefix: bool  # nothing after a group's first miss matters
+    lease: bool
 
 
 @dataclass
 class Plan(KVConnectorMetadata):  # type: ignore[misc]
-    """One step's new loads, by request id, and saves, by number. `geometry` comes with either."""
+    """One step's new loads, by request id, and saves, by number. `geometries` come with any work.
 
-    geometry: Geometry | None = None
+    If the ranks are on several hosts, the lowest rank of each also asks its manager the questions,
+    keeps their leases until they are released, and drops the blocks if `drop` is set.
+    """
+
+    geometries: list[Geometry] = field(default_factory=list)
     loads: dict[str, Transfer] = field(default_factory=dict)
     saves: dict[int, Transfer] = field(default_factory=dict)
+    # Whether the step computes most of the blocks to be saved.
+    fresh: bool = False
+    questions: dict[int, Question] = field(default_factory=dict)
+    releases: list[int] = field(default_factory=list)
+    drop: bool = False
 
 
 @dataclass
 class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
-    """A save's number appears once for each rank on which it has ended."""
+    """A save's number appears once for each rank on which it has ended.
+
+    A question's answer comes once from each host.
+    """
 
     numbers: list[int]
+    stored_nothing: bool = False
+    answers: list[tuple[int, list[bytes]]] = field(default_factory=list)
 
-    def aggregate(self, other: EndedSaves) -> EndedSaves:
-        return EndedSaves(self.numbers + other.numbers)
+    def aggregate(self, other: KVConnectorWorkerMetadata) -> EndedSaves:
+        assert isinstance(other, EndedSaves)
+        return EndedSaves(
+            self.numbers + other.numbers,
+            self.stored_nothing or other.stored_nothing,
+            self.answers + other.answers,
+        )

@@ -6,97 +6,110 @@ on the model's stream: the kernels that fill a saved block, or that still use a 
 
 from __future__ import annotations
 
-import socket
+import logging
+import time
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from typing import Any
+from typing import TYPE_CHECKING, NamedTuple
 
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
-from vllm.logger import init_logger
 
-from .._client import Namespace, Operation
+from .._client import Cache, Operation
 from .._errors import Error, RateLimitedLog
-from .._identity import digest, portable_config
-from .._layout import Layout
-from ._config import Options, refuse
-from ._memory import GpuMemory, HostMemory
-from ._messages import EndedSaves, Geometry, Plan, Rank, Transfer
+from ._config import Options, fails_by_block
+from ._hosts import Host, Relay
+from ._messages import EndedSaves, Geometry, Plan, RankId, Transfer
+from ._slots import Slots
 
-# On a GPU each layer is a slot, which is saved while the later layers are computed. Each save
-# costs the model's thread some time, so in a deeper model neighbouring layers share a slot.
-_MAX_GPU_SLOTS = 32
+if TYPE_CHECKING:
+    import torch
+    from vllm.config import VllmConfig
+    from vllm.v1.kv_cache_interface import KVCacheConfig
 
-_logger = init_logger("vllm.orbitkv")
+_logger = logging.getLogger("orbitkv")
+
+
+def _own_rank() -> RankId:
+    return get_pp_group().rank_in_group, get_tp_group().rank_in_group
+
+
+def connect(options: Options) -> Cache:
+    return options.connect("worker-{}-{}".format(*_own_rank()))
+
+
+class _Copy(NamedTuple):
+    operation: Operation | None  # None if it could not start
+    blocks: int
+    block_bytes: int  # 0 if the copy is left to other ranks
+
+
+class _StepSaves:
+    """The saves of one step, as one transfer."""
+
+    def __init__(self, plan: Plan) -> None:
+        self.plan = plan
+        self.written: set[str] = set()
+        self.next_slot = 0
+        groups: dict[int, tuple[list[bytes], list[int]]] = {}
+        for save in plan.saves.values():
+            for group, hashes, block_ids in save.parts():
+                all_hashes, all_ids = groups.setdefault(group, ([], []))
+                all_hashes += hashes
+                all_ids += block_ids
+        self.transfer = Transfer()
+        for group, blocks in groups.items():
+            self.transfer.add(group, *blocks)
 
 
 class Worker:
-    """Threads wait for the transfers, so that these advance during a forward pass and when idle."""
+    """Threads wait for the transfers, so that these advance during a forward pass and when idle.
+
+    `record` takes each transfer's operation, bytes and seconds, and whether it missed a block.
+    """
 
     def __init__(
-        self, vllm_config: Any, options: Options, kv_caches: dict[str, Any], block_count: int
+        self,
+        cache: Cache,
+        vllm_config: VllmConfig,
+        options: Options,
+        kv_caches: dict[str, torch.Tensor],
+        kv_cache_config: KVCacheConfig,
+        record: Callable[[str, int, float, bool], None],
     ) -> None:
-        self._rank = (get_pp_group().rank_in_group, get_tp_group().rank_in_group)
-        self._cache = options.connect(f"worker-{self._rank[0]}-{self._rank[1]}")
-        self._namespace: Namespace | None = None
-        self._layouts: dict[range, Layout] = {}
+        self._rank, self._cache = _own_rank(), cache
+        self._slots = Slots(self._cache, vllm_config, kv_caches, kv_cache_config)
+        self.description = self._slots.describe(options)
+        self._record = record
+        self._geometries: dict[int, Geometry] = {}
+        self._host: Host | None = None
+        self._relay = Relay()
         self._load_thread = ThreadPoolExecutor(1, "orbitkv-load")
         self._save_thread = ThreadPoolExecutor(1, "orbitkv-save")
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}
+        self._step: _StepSaves | None = None
         self._loads_layers = options.layerwise_loads
         # The loads of this step that the model has not waited for, by slot.
         self._layer_loads: dict[int, list[tuple[Future[int], list[int]]]] = {}
+        self._fails_by_block = fails_by_block(kv_cache_config)
         self._failed_block_ids: set[int] = set()
         self._log = RateLimitedLog()
         self._staging_reason: str | None = None
 
-        # Layers that share a cache have the same tensor.
-        tensors = {tensor.data_ptr(): (name, tensor) for name, tensor in kv_caches.items()}
-        owners = dict(tensors.values())
-        layers = vllm_config.compilation_config.static_forward_context
-        self._tensors, self._block_count = list(owners.values()), block_count
-        memory = self._register([layers[name].kv_cache for name in kv_caches])
-        self._memory: HostMemory | GpuMemory | None = memory
-
-        count = min(len(owners), _MAX_GPU_SLOTS if isinstance(memory, GpuMemory) else 1)
-        self._bounds = [slot * len(owners) // count for slot in range(count + 1)]
-        self._slot_layers = [set(list(owners)[self._span(range(i, i + 1))]) for i in range(count)]
-        self._slot_of = {name: i for i, names in enumerate(self._slot_layers) for name in names}
-        # With micro-batches, a layer's hook runs before all of the step's tokens are written.
-        self._layerwise = count > 1 and not vllm_config.parallel_config.use_ubatching
-        self._step: _StepSaves | None = None
-        sizes = [piece.nbytes for piece in memory.pieces]
-        self.description = Rank(
-            socket.gethostname(),
-            [sum(sizes[self._span(range(i, i + 1))]) for i in range(count)],
-            {**_describe(vllm_config, owners, layers), "device": memory.describe()},
-        )
-
-    def _register(self, views: list[Any]) -> HostMemory | GpuMemory:
-        devices = sorted({tensor.device.type for tensor in self._tensors})
-        if devices == ["cuda"]:
-            return GpuMemory(self._cache, self._tensors, self._block_count)
-        if devices != ["cpu"]:
-            refuse(f"KV caches on the device '{', '.join(devices)}'")
-        return HostMemory(self._cache, self._tensors, views, self._block_count)
-
-    def _span(self, slots: range) -> slice:
-        """The layers of these slots."""
-        return slice(self._bounds[slots.start], self._bounds[slots.stop])
-
     def unregister(self) -> None:
         """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
-        if isinstance(self._memory, GpuMemory):
-            wait([*self._saves.values(), *(done for done, _ in self._loads.values())])
-            self._memory.close()
-            self._memory = None
-            self._layouts.clear()
+        wait([*self._saves.values(), *(done for done, _ in self._loads.values())])
+        self._slots.unregister()
 
     def reregister(self) -> None:
-        if self._memory is None:
-            self._memory = self._register([])
+        self._slots.reregister()
+
+    # Loads.
 
     def start_loads(self, plan: Plan) -> None:
-        every_slot = range(len(self._slot_layers))
+        if plan.questions or plan.releases or plan.drop:
+            self._serve_scheduler(plan)
+        every_slot = range(self._slots.count)
         if not self._loads_layers:
             for request_id, transfer in plan.loads.items():
                 self._loads[request_id] = self._load(plan, transfer, every_slot)
@@ -104,18 +117,28 @@ class Worker:
             for slot in every_slot:
                 slots = range(slot, slot + 1)
                 self._layer_loads[slot] = [self._load(plan, t, slots) for t in plan.loads.values()]
-            if not self._layerwise:
+            if not self._slots.has_hooks:
                 for slot in every_slot:
                     self._await_slot(slot)
 
+    def _serve_scheduler(self, plan: Plan) -> None:
+        host = self._open(plan)
+        ranks = [rank for geometry in self._geometries.values() for rank in geometry.first_slots]
+        if self._rank == min(ranks, default=None):
+            self._relay.start(host, plan)
+            try:
+                if host and plan.drop:
+                    host.drop()
+            except Error as error:
+                _logger.warning("other engines may get blocks from before the reset: %s", error)
+
     def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
-        operation = self._start(plan.geometry, transfer, slots, load=True)
-        return self._load_thread.submit(self._wait, operation), transfer.block_ids
+        return self._start("load", plan, transfer, slots), transfer.block_ids
 
     def wait_for_layer(self, name: str) -> None:
         """The model is about to queue the kernels that read this layer."""
-        if self._layer_loads and name in self._slot_of:
-            self._await_slot(self._slot_of[name])
+        if self._layer_loads and name in self._slots.slot_of:
+            self._await_slot(self._slots.slot_of[name])
 
     def finish_layer_loads(self) -> None:
         """A layer that ran without its hook may have read its blocks too early."""
@@ -128,59 +151,59 @@ class Worker:
         for done, block_ids in self._layer_loads.pop(slot, ()):
             self._failed_block_ids.update(block_ids[done.result() :])
 
+    def take_ended_loads(self) -> tuple[set[str], set[str]]:
+        """The requests whose loads have ended, and those among them that must start again."""
+        ended = {request_id for request_id, (done, _) in self._loads.items() if done.done()}
+        failed = set()
+        for request_id in ended:
+            done, block_ids = self._loads.pop(request_id)
+            if self._fails_by_block:
+                self._failed_block_ids.update(block_ids[done.result() :])
+            elif done.result() < len(block_ids):
+                _logger.warning("a load failed, so request %r is computed", request_id)
+                failed.add(request_id)
+        if ended:
+            self._report_staging()
+        return ended, failed
+
+    def take_failed_block_ids(self) -> set[int]:
+        failed, self._failed_block_ids = self._failed_block_ids, set()
+        return failed
+
+    # Saves.
+
     def save_layer(self, plan: Plan, name: str) -> None:
-        """The kernels that write this layer have been queued."""
-        if not plan.saves or not self._layerwise:
+        """The kernels that write this layer have been queued. The last slot is left for the end."""
+        if not plan.saves or not plan.fresh or not self._slots.has_hooks:
             return
-        step = self._saves_of(plan)
+        step, layers = self._saves_of(plan), self._slots.layers
         step.written.add(name)
-        while step.next_slot < len(self._slot_layers) and (
-            self._slot_layers[step.next_slot] <= step.written
-        ):
-            self._save_next_slot(step)
+        while step.next_slot < len(layers) - 1 and layers[step.next_slot] <= step.written:
+            self._start("save", plan, step.transfer, range(step.next_slot, step.next_slot + 1))
+            step.next_slot += 1
 
     def start_saves(self, plan: Plan) -> None:
         """Saves the remaining layers. That is all of them if a CUDA graph skipped their hooks."""
-        if not plan.saves:
-            return
-        step = self._saves_of(plan)
-        while step.next_slot < len(self._slot_layers):
-            self._save_next_slot(step)
-        # The thread works in order, so the last slot ends last.
-        self._saves.update(dict.fromkeys(plan.saves, step.last))
-        self._step = None
+        if plan.saves:
+            step, self._step = self._saves_of(plan), None
+            # The thread works in order, so this ends last.
+            done = self._start(
+                "save", plan, step.transfer, range(step.next_slot, self._slots.count)
+            )
+            self._saves.update(dict.fromkeys(plan.saves, done))
 
     def _saves_of(self, plan: Plan) -> _StepSaves:
         if self._step is None or self._step.plan is not plan:
             self._step = _StepSaves(plan)
         return self._step
 
-    def _save_next_slot(self, step: _StepSaves) -> None:
-        slots = range(step.next_slot, step.next_slot + 1)
-        operation = self._start(step.plan.geometry, step.transfer, slots, load=False)
-        step.last = self._save_thread.submit(self._wait, operation)
-        step.next_slot += 1
-
-    def take_ended_loads(self) -> set[str]:
-        ended = {request_id for request_id, (done, _) in self._loads.items() if done.done()}
-        for request_id in ended:
-            done, block_ids = self._loads.pop(request_id)
-            self._failed_block_ids.update(block_ids[done.result() :])
-        if ended:
-            self._report_staging()
-        return ended
-
-    def take_failed_block_ids(self) -> set[int]:
-        failed, self._failed_block_ids = self._failed_block_ids, set()
-        return failed
-
     def take_ended_saves(self) -> EndedSaves | None:
         ended = [number for number, done in self._saves.items() if done.done()]
-        for number in ended:
-            del self._saves[number]
+        stored = [self._saves.pop(number).result() for number in ended]
         if ended:
             self._report_staging()
-        return EndedSaves(ended) if ended else None
+        answers = self._relay.take_answers()
+        return EndedSaves(ended, 0 in stored[-1:], answers) if ended or answers else None
 
     def close(self) -> None:
         """Finishes the transfers that have started."""
@@ -190,28 +213,67 @@ class Worker:
         self._cache.close()
 
     def _report_staging(self) -> None:
-        reason = self._memory.staging_reason() if isinstance(self._memory, GpuMemory) else None
+        reason = self._slots.staging_reason()
         if reason and reason != self._staging_reason:
             self._staging_reason = reason
             _logger.warning("OrbitKV copies through host memory, which is slower: %s", reason)
 
-    def _start(
-        self, geometry: Geometry | None, transfer: Transfer, slots: range, load: bool
-    ) -> Operation | None:
-        assert geometry is not None
-        if self._memory is None:
-            return None
+    # Copies.
+
+    def _open(self, plan: Plan) -> Host | None:
+        if self._host is None and plan.geometries:
+            own = [g for g in plan.geometries if g.host == self.description.host]
+            self._geometries = {geometry.group: geometry for geometry in own}
+            try:
+                self._host = Host(self._cache, own)
+            except Error as error:
+                self._log.warn("cannot open a namespace: %s", error)
+        return self._host
+
+    def _start(self, kind: str, plan: Plan, transfer: Transfer, slots: range) -> Future[int]:
+        """The result is the number of leading blocks that need no more from this rank."""
+        started_s, host = time.monotonic(), self._open(plan)
+        copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
+        thread = self._load_thread if kind == "load" else self._save_thread
+        return thread.submit(self._finish, kind, copies, started_s)
+
+    def _copy(
+        self,
+        kind: str,
+        host: Host | None,
+        group: int,
+        hashes: list[bytes],
+        block_ids: list[int],
+        slots: range,
+    ) -> _Copy:
+        geometry, operation = self._geometries.get(group), None
+        if (
+            geometry is None
+            or self._rank not in geometry.first_slots
+            or (kind == "save" and not geometry.is_saved_by(self._rank))
+        ):
+            return _Copy(None, len(hashes), 0)
+        first = geometry.first_slots[self._rank]
         try:
-            if self._namespace is None:
-                self._namespace = self._cache.namespace(geometry.identity, geometry.slot_bytes)
-            if slots not in self._layouts:
-                first_slot = geometry.first_slots[self._rank] + slots.start
-                self._layouts[slots] = Layout(self._memory.pieces[self._span(slots)], first_slot)
-            start = self._namespace.start_restore if load else self._namespace.start_save
-            return start(transfer.hashes, self._layouts[slots], transfer.block_ids)
+            if host and (layout := self._slots.layout(group, slots, first)):
+                blocks = host.namespaces[group]
+                start = blocks.start_restore if kind == "load" else blocks.start_save
+                operation = start(hashes, layout, block_ids)
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)
-            return None
+        nbytes = sum(geometry.slot_bytes[first + slots.start : first + slots.stop])
+        return _Copy(operation, len(hashes), nbytes)
+
+    def _finish(self, kind: str, copies: list[_Copy], started_s: float) -> int:
+        leading, nbytes, whole = 0, 0, True
+        for copy in copies:
+            done = self._wait(copy.operation) if copy.block_bytes else copy.blocks
+            leading += done if whole else 0
+            whole &= done == copy.blocks
+            nbytes += done * copy.block_bytes
+        if any(copy.block_bytes for copy in copies):
+            self._record(kind, nbytes, time.monotonic() - started_s, not whole)
+        return leading
 
     def _wait(self, operation: Operation | None) -> int:
         """The number of leading blocks that were copied."""
@@ -223,30 +285,3 @@ class Worker:
         except Error as error:
             self._log.warn("a transfer failed: %s", error)
             return 0
-
-
-class _StepSaves:
-    """The saves of one step, as one transfer for each slot."""
-
-    last: Future[int]
-
-    def __init__(self, plan: Plan) -> None:
-        self.plan = plan
-        self.transfer = Transfer(
-            [key for save in plan.saves.values() for key in save.hashes],
-            [block_id for save in plan.saves.values() for block_id in save.block_ids],
-        )
-        self.written: set[str] = set()
-        self.next_slot = 0
-
-
-def _describe(vllm_config: Any, tensors: dict[str, Any], layers: dict[str, Any]) -> dict[str, Any]:
-    def describe(name: str, tensor: Any) -> list[object]:
-        kernel = type(layers[name].impl).__qualname__
-        return [name, tensor.shape[1:], tensor.stride()[1:], str(tensor.dtype), kernel]
-
-    return {
-        # Loading the model changes this, which the scheduler sees only if it shares the process.
-        "config": digest(portable_config(vllm_config.model_config.hf_config.to_dict())),
-        "layers": [describe(name, tensor) for name, tensor in tensors.items()],
-    }

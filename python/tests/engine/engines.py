@@ -3,9 +3,12 @@
 import contextlib
 import ctypes
 import functools
+import hashlib
 import json
 import os
+import random
 import select
+import shutil
 import signal
 import subprocess
 import tempfile
@@ -27,6 +30,24 @@ def model():
     return subprocess.run([TOOL, "model"], check=True, stdout=subprocess.PIPE, text=True).stdout[
         :-1
     ]
+
+
+def tiny_model(kind):
+    """The folder of a model of tiny_models.py. It is made once for each version of that file."""
+    script = Path(__file__).with_name("tiny_models.py")
+    parent = ROOT / ".deps/engines/tiny" / hashlib.sha256(script.read_bytes()).hexdigest()[:12]
+    if not (parent / f"{kind}.made").exists():
+        shutil.rmtree(parent / kind, ignore_errors=True)
+        with tempfile.TemporaryDirectory() as scratch:
+            command, env = [TOOL, "run", script, parent, kind], {**os.environ, "TMPDIR": scratch}
+            subprocess.run(command, env=env, check=True, timeout=DEADLINE_S)
+        (parent / f"{kind}.made").touch()
+    return str(parent / kind)
+
+
+def tokens(seed, count):
+    """A prompt for a tiny model."""
+    return random.Random(seed).choices(range(3, 1000), k=count)
 
 
 @contextlib.contextmanager
@@ -109,7 +130,7 @@ class Vllm(Driven):
             "kv_cache_memory_bytes": 256 << 20,
             "enforce_eager": True,
             "disable_log_stats": False,
-            "kv_transfer_config": {"kv_role": "kv_both", **connector},
+            "kv_transfer_config": connector and {"kv_role": "kv_both", **connector},
         }
         env = {
             **(env or {}),

@@ -36,6 +36,8 @@ class FakeGpuConnector(OrbitKVConnector):
         super().register_kv_caches({n: t.as_subclass(CudaTensor) for n, t in kv_caches.items()})
 
     def wait_for_save(self):
-        step = self._worker._step
-        assert not self._get_connector_metadata().saves or step.next_slot == len(step.written) > 1
+        if self._plan.fresh:
+            step = self._worker._step
+            assert step.next_slot + 1 == len(step.written) > 1
+            print("saved layer by layer", flush=True)
         super().wait_for_save()

@@ -14,10 +14,10 @@ LOADED = "orbitkv_load_bytes_total"
 
 
 @contextlib.contextmanager
-def two_managers(directory):
+def two_managers(directory, pool="--pool-size=128mb"):
     with private_network(), Deployment(directory) as kv:
         etcd = kv.etcd()
-        flags = ["--pool-size=128mb", "--membership-ttl-secs=120"]
+        flags = [pool, "--membership-ttl-secs=120"]
         b, a = (kv.member(etcd, name, ["b"], *flags) for name in "ba")
         yield kv, a, b
 

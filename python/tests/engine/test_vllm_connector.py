@@ -142,9 +142,9 @@ def test_preempted_requests_resume_from_the_manager(engine, manager):
     # Both prompts fit into the engine, but not their outputs.
     prompts = [engine.call("prompt", seed, 7 * BLOCK) for seed in (6, 7)]
     expected = [run(engine, prompt, max_tokens=70, salt="alone")["tokens"] for prompt in prompts]
-    preemptions, loaded = engine.call("preemptions"), manager.metric(LOADED)
+    preemptions, loaded = engine.call("metric", "num_preemptions"), manager.metric(LOADED)
     results = engine.generate(*prompts, max_tokens=70)
-    assert engine.call("preemptions") > preemptions
+    assert engine.call("metric", "num_preemptions") > preemptions
     assert [result["cached"] for result in results] == [0, 0]
     assert manager.metric(LOADED) > loaded
     assert [result["tokens"] for result in results] == expected
@@ -212,15 +212,6 @@ def test_two_ranks_save_and_load_their_own_layers(kv):
     assert (cold["cached"], restored["cached"]) == (0, 2 * BLOCK)
     assert manager.metric(LOADED) - loaded == 2 * BLOCK_BYTES
     assert restored["tokens"] == cold["tokens"]
-
-
-def test_sliding_window_attention_is_refused_by_name(kv):
-    overrides = {"architectures": ["MistralForCausalLM"], "sliding_window": 256}
-    engine = kv.own(
-        Engine(kv.directory / "engine.log", str(kv.sockets / "none"), hf_overrides=overrides)
-    )
-    assert engine.process.wait(600) != 0
-    assert "not support layers other than full attention (SlidingWindowManager)" in engine.log()
 
 
 @pytest.fixture(scope="module")

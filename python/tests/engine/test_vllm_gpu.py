@@ -66,6 +66,7 @@ def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch,
         assert manager.metric("orbitkv_gpu_copy_bytes_total") == 16 * BLOCK_BYTES
         assert [result["tokens"] for result in restored] == [result["tokens"] for result in cold]
         assert cold[0]["tokens"] != cold[1]["tokens"], "the tokens must depend on the prefix"
+        assert "saved layer by layer" in engine.log()
         assert "KV load failure" not in engine.log()
         assert driver.open_handles() == 2
         engine.kill()

@@ -108,6 +108,15 @@ KINDS = {
             "linear_num_value_heads": 4,
         },
     ),
+    "glm4_mtp": (
+        "Glm4MoeConfig",
+        dict(
+            n_routed_experts=4,
+            num_experts_per_tok=2,
+            moe_intermediate_size=64,
+            num_nextn_predict_layers=1,
+        ),
+    ),
     # As many bytes per token as Llama 3.1 8B in bfloat16 (128 KiB), and almost nothing to compute.
     "wide_kv": (
         "Qwen3Config",
@@ -133,6 +142,21 @@ def make_text_model(kind, folder):
             if name.endswith("A_log"):  # A slow decay makes a recurrent state matter for long.
                 weight.fill_(-5)
     model.save_pretrained(folder)
+    if kind.endswith("_mtp"):
+        add_mtp_head(folder / "model.safetensors")
+
+
+def add_mtp_head(path):
+    """One more layer, which reuses the last."""
+    weights, count, width = load_file(path), BASE["num_hidden_layers"], BASE["hidden_size"]
+    last = f"model.layers.{count - 1}."
+    head = {name.removeprefix(last): w for name, w in weights.items() if name.startswith(last)}
+    head |= {f"{name}.weight": torch.ones(width) for name in ("enorm", "hnorm", "shared_head.norm")}
+    head["eh_proj.weight"] = torch.randn(width, 2 * width) * 0.1
+    head["embed_tokens.weight"] = weights["model.embed_tokens.weight"]
+    head["shared_head.head.weight"] = weights["lm_head.weight"]
+    weights |= {f"model.layers.{count}.{name}": w.clone() for name, w in head.items()}
+    save_file(weights, path)
 
 
 def make_llava(folder):

@@ -13,7 +13,8 @@ class Driver:
         from vllm import LLM
         from vllm.config import KVEventsConfig, KVTransferConfig
 
-        options["kv_transfer_config"] = KVTransferConfig(**options["kv_transfer_config"])
+        transfer = options["kv_transfer_config"]
+        options["kv_transfer_config"] = transfer and KVTransferConfig(**transfer)
         if events := options.get("kv_events_config"):
             options["kv_events_config"] = KVEventsConfig(**events)
         self.llm = LLM(**options)
@@ -24,17 +25,25 @@ class Driver:
     def prompt(self, seed, length):
         return prompt(self.llm.get_tokenizer(), seed, length)
 
-    def add(self, prompt, max_tokens=12, salt=None, lora=None):
+    def add(self, prompt, max_tokens=12, salt=None, lora=None, image=None, handoff=None):
+        """`image` is the angle of a picture, and `handoff` the kv_transfer_params."""
         from vllm import SamplingParams
         from vllm.lora.request import LoRARequest
 
         self.count += 1
         name = str(self.count)
         self.results[name] = {"start_s": time.perf_counter()}
+        inputs = {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})}
+        if image is not None:
+            from PIL import Image
+
+            picture = Image.linear_gradient("L").rotate(image).convert("RGB")
+            inputs["multi_modal_data"] = {"image": picture}
+        extra = handoff and {"kv_transfer_params": handoff}
         self.engine.add_request(
             name,
-            {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})},
-            SamplingParams(temperature=0, max_tokens=max_tokens, ignore_eos=True),
+            inputs,
+            SamplingParams(temperature=0, max_tokens=max_tokens, ignore_eos=True, extra_args=extra),
             lora_request=lora and LoRARequest(*lora),
         )
         return name
@@ -48,6 +57,8 @@ class Driver:
             result = self.results[output.request_id]
             result.setdefault("first_token_s", time.perf_counter() - result["start_s"])
             result.update(tokens=list(output.outputs[0].token_ids), cached=output.num_cached_tokens)
+            if output.kv_transfer_params:
+                result["handoff"] = output.kv_transfer_params
 
     def finish(self):
         """Runs all requests to their end and returns their results."""
@@ -60,9 +71,12 @@ class Driver:
         """Empties vLLM's own prefix cache, which succeeds only if nothing holds a block."""
         return self.llm.reset_prefix_cache(reset_connector=connector)
 
-    def preemptions(self):
-        metrics = self.llm.get_metrics()
-        return sum(metric.value for metric in metrics if metric.name == "vllm:num_preemptions")
+    def metric(self, name, **labels):
+        """The sum of the counters, or of the histograms' counts, that have these labels."""
+        named = [metric for metric in self.llm.get_metrics() if metric.name == f"vllm:{name}"]
+        assert named, f"vLLM has no metric {name}"
+        chosen = [metric for metric in named if labels.items() <= metric.labels.items()]
+        return sum(metric.count if hasattr(metric, "count") else metric.value for metric in chosen)
 
     def decode_events(self, payloads):
         """Decodes batches, given in hex, as a subscriber that uses vLLM's classes does."""
@@ -79,6 +93,56 @@ class Driver:
         """Steps until the connector's transfers have ended, as a server's loop does."""
         while self.engine.engine_core.engine_core.scheduler.has_requests():
             self.step()
+
+    def groups(self):
+        """The numbers of vLLM's groups of layers, and the tokens at whose multiples a hit ends."""
+        scheduler = self.engine.engine_core.engine_core.scheduler
+        return scheduler.kv_cache_config.prefix_cacheable_group_ids, scheduler.block_size
+
+    def scheduler_class(self):
+        return type(self.engine.engine_core.engine_core.scheduler).__name__
+
+    def zero_next_load(self, group):
+        """Zeroes the next load's blocks of that group before they are used."""
+        import torch
+        from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+        worker = get_kv_transfer_group()._worker
+        start = worker._load
+
+        def load_then_zero(plan, transfer, slots):
+            del worker._load
+            done, _ = load = start(plan, transfer, slots)
+            done.result()
+            (block_ids,) = (ids for number, _, ids in transfer.parts() if number == group)
+            layers = list(worker._slots._tensors.values())[worker._slots._span(group, slots)]
+            with torch.inference_mode():
+                for layer in layers:
+                    layer.unflatten(0, (worker._slots._cache_config.num_blocks, -1))[block_ids] = 0
+            return load
+
+        worker._load = load_then_zero
+
+    def step_until_load(self):
+        """Stops before the step that starts a load."""
+        side = self.engine.engine_core.engine_core.scheduler.connector._scheduler
+        match = side.match
+        side.match = lambda *args: None if match(*args) != 0 else 0
+        while not any(state.hit for state in side._requests.values()):
+            self.step()
+        del side.match
+
+    def preempt(self):
+        """Takes vLLM's free blocks until it has preempted a request and forgotten its blocks."""
+        scheduler = self.engine.engine_core.engine_core.scheduler
+        pool, taken = scheduler.kv_cache_manager.block_pool, []
+        while not all("tokens" in result for result in self.results.values()):
+            self.step()
+        while not any(request.num_preemptions for request in scheduler.requests.values()):
+            assert scheduler.running, "the requests have ended without a preemption"
+            taken += pool.get_new_blocks(pool.get_num_free_blocks())
+            self.step()
+        pool.free_blocks(taken + pool.get_new_blocks(pool.get_num_free_blocks()))
 
     def zero_kv_cache(self):
         import torch

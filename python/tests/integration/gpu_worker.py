@@ -80,13 +80,19 @@ bases = (f"KVConnector{kind}Metadata" for kind in ("", "Handshake", "Worker"))
 module("vllm.distributed.kv_transfer.kv_connector.v1.base", **dict.fromkeys(bases, object))
 module("orbitkv.vllm", __path__=[str(ROOT / "python/orbitkv/vllm")])
 
+module("orbitkv.vllm._identity", cache_identity=lambda config: {})
+
 from orbitkv.vllm._config import Options  # noqa: E402
 from orbitkv.vllm._messages import Geometry, Plan, Transfer  # noqa: E402
-from orbitkv.vllm._worker import Worker  # noqa: E402
+from orbitkv.vllm._worker import Worker, connect  # noqa: E402
 
 
 def page(key, layer):
     return payload(PAGE, f"{key} {layer} {RANK}")
+
+
+def transfer(keys, ids):
+    return Transfer([key.encode() for key in keys], ids, [(0, len(ids))])
 
 
 class Rank:
@@ -102,26 +108,42 @@ class Rank:
         config = SimpleNamespace(
             kv_transfer_config=SimpleNamespace(engine_id="e", kv_connector_extra_config=extra),
             compilation_config=SimpleNamespace(static_forward_context=layers),
-            parallel_config=SimpleNamespace(use_ubatching=False, pipeline_parallel_size=1),
+            parallel_config=SimpleNamespace(
+                use_ubatching=False, pipeline_parallel_size=1, tensor_parallel_size=1
+            ),
+            speculative_config=None,
             scheduler_config=SimpleNamespace(async_scheduling=False),
             model_config=SimpleNamespace(
                 hf_config=SimpleNamespace(to_dict=dict), enable_sleep_mode=False
             ),
         )
         self.config = config
-        self.worker = Worker(config, Options(config), self.tensors, BLOCKS)
+        spec = type("FullAttentionSpec", (), {"block_size": 16})()
+        group = SimpleNamespace(layer_names=list(layers), kv_cache_spec=spec)
+        cache = SimpleNamespace(
+            num_blocks=BLOCKS, kv_cache_groups=[group], prefix_cacheable_group_ids=[0]
+        )
+        options, self.transfers = Options(config), []
+        self.worker = Worker(connect(options), config, options, self.tensors, cache, self.record)
         self.plan = self.geometry = None
+
+    def record(self, operation, nbytes, seconds, failed):
+        self.transfers.append([operation, nbytes, failed])
+
+    def take_transfers(self):
+        transfers, self.transfers = self.transfers, []
+        return transfers
 
     def join(self, ranks):
         slots = self.worker.description.slot_bytes
         firsts = {(0, rank): rank * len(slots) for rank in range(ranks)}
-        self.geometry = Geometry("model", firsts, slots * ranks)
+        self.geometry = Geometry("model", firsts, slots * ranks, 0, self.worker.description.host)
         return self.geometry.slot_bytes
 
     def begin(self, *saves):
         """Each save is a list of keys and a list of block ids."""
-        transfers = [Transfer([key.encode() for key in keys], ids) for keys, ids in saves]
-        self.plan = Plan(self.geometry, saves=dict(enumerate(transfers)))
+        transfers = [transfer(keys, ids) for keys, ids in saves]
+        self.plan = Plan([self.geometry], saves=dict(enumerate(transfers)), fresh=True)
 
     def compute(self, first, end, hooks=True):
         """Queues these layers' kernels, and does not wait for them."""
@@ -146,8 +168,8 @@ class Rank:
         """Returns the ids that were reported as failed, and those that hold the right bytes."""
         hashes = [key.encode() for key in keys]
         self.memory.start_write(bytes(self.memory.nbytes))  # An earlier step is still running.
-        self.worker.start_loads(Plan(self.geometry, loads={"r": Transfer(hashes, ids)}))
-        assert wait_for(self.worker.take_ended_loads, "the load to end") == {"r"}
+        self.worker.start_loads(Plan([self.geometry], loads={"r": transfer(keys, ids)}))
+        assert wait_for(lambda: self.worker.take_ended_loads()[0], "the load to end") == {"r"}
         data = self.memory.read()
         right = [
             block
@@ -159,9 +181,9 @@ class Rank:
         return sorted(self.worker.take_failed_block_ids()), right
 
     def begin_load(self, keys, ids):
-        self.loading = Transfer([key.encode() for key in keys], ids)
+        self.loading = transfer(keys, ids)
         self.memory.start_write(bytes(self.memory.nbytes))
-        self.worker.start_loads(Plan(self.geometry, loads={"r": self.loading}))
+        self.worker.start_loads(Plan([self.geometry], loads={"r": self.loading}))
 
     def attend(self, layer):
         """The ids that hold the right bytes when this layer runs."""
@@ -175,7 +197,7 @@ class Rank:
 
     def end_load(self):
         self.worker.finish_layer_loads()
-        assert not self.worker.take_ended_loads()
+        assert not any(self.worker.take_ended_loads())
         return sorted(self.worker.take_failed_block_ids())
 
     def hold_loads_after(self, count):

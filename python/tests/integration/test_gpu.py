@@ -610,8 +610,12 @@ def test_every_block_of_a_chunked_prompt_is_saved_with_and_without_layer_hooks(s
     keys, ids = [f"k{i}" for i in range(21)], list(range(21))
     for at in range(0, 21, 3):
         engine.step(layers, [keys[at : at + 3], ids[at : at + 3]], hooks=at % 2 == 0)
-    assert manager.metric("orbitkv_save_blocks_total") == 21 * len(engine.slots)
-    assert manager.metric("orbitkv_save_blocks_total", outcome="stored") == 21 * len(engine.slots)
+    # Four steps save slot by slot. The three without hooks save all slots at once.
+    transfers = engine.call("take_transfers")
+    assert len(transfers) == 4 * 32 + 3
+    assert sum(nbytes for _, nbytes, _ in transfers) == 21 * layers * PAGE
+    assert manager.metric("orbitkv_save_blocks_total") == 2 * 3 * len(transfers)
+    assert manager.metric("orbitkv_save_blocks_total", outcome="stored") == 2 * 3 * len(transfers)
     assert engine.call("load", keys, ids[::-1]) == [[], ids[::-1]]
     wait_idle(manager)
 

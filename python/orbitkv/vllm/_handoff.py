@@ -1,0 +1,25 @@
+"""The entry of kv_transfer_params by which a prefill engine tells a decode engine what to await."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+
+class Announcement(NamedTuple):
+    tokens: int
+    name: str  # a digest of the engine's identity and of the key at `tokens`
+
+    def to_params(self) -> dict[str, Any]:
+        return {"orbitkv": self._asdict()}
+
+
+def announcement_in(params: object) -> Announcement | None:
+    """The parameters come from a client, so a malformed entry is ignored."""
+    entry = params.get("orbitkv") if isinstance(params, dict) else None
+    if not isinstance(entry, dict):
+        return None
+    tokens, name = entry.get("tokens"), entry.get("name")
+    # A proxy that uses protobuf's Struct turns every number into a float.
+    if isinstance(tokens, (int, float)) and 1 <= tokens < 2**32 and isinstance(name, str):
+        return Announcement(int(tokens), name)
+    return None

@@ -1,0 +1,151 @@
+"""Asks the managers beside an engine's ranks which blocks they can supply. Nothing here waits.
+
+On one host the scheduler asks the manager itself. On several, the questions travel with the steps
+to one worker of each host, and a key is found if every host has found it.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import Protocol
+
+from .. import Cache, Error, Keys, Source
+from .._errors import RateLimitedLog
+from ._messages import Geometry, Plan, Question
+
+
+class Answer(Protocol):
+    def poll(self) -> list[bytes] | None:
+        """A Source for each key of each group, or None if they are not yet known."""
+
+    def close(self) -> None:
+        """Ends the question and its lease."""
+
+
+class Host:
+    """The namespaces of one manager."""
+
+    def __init__(self, cache: Cache, geometries: Sequence[Geometry]) -> None:
+        self.cache = cache
+        self.namespaces = {g.group: cache.namespace(g.identity, g.slot_bytes) for g in geometries}
+
+    def ask(self, question: Question) -> Answer:
+        return _LocalAnswer(self, question)
+
+    def drop(self) -> None:
+        for namespace in self.namespaces.values():
+            namespace.drop()
+
+
+class _LocalAnswer:
+    def __init__(self, host: Host, question: Question) -> None:
+        self._question = question
+        self._groups = [group for group in question.keys if group in host.namespaces]
+        start = host.cache.start_lease if question.lease else host.cache.start_find
+        self._operation = start(
+            [Keys(host.namespaces[g], question.keys[g], question.prefix) for g in self._groups]
+        )
+
+    def poll(self) -> list[bytes] | None:
+        if self._operation.poll() is None:
+            return None
+        sources = dict(zip(self._groups, self._operation.sources(), strict=True))
+        # A pipeline stage without layers of a group lacks nothing of it.
+        return [
+            sources.get(group, bytes([Source.DRAM]) * len(keys))
+            for group, keys in self._question.keys.items()
+        ]
+
+    def close(self) -> None:
+        self._operation.close()
+
+
+class Hosts:
+    """The scheduler's end of the relay."""
+
+    def __init__(self, count: int) -> None:
+        self.count = count
+        self.answers: dict[int, list[list[bytes]]] = {}
+        self._numbers = itertools.count()
+        self._outbox = Plan()
+
+    @property
+    def has_news(self) -> bool:
+        return bool(self._outbox.questions or self._outbox.releases or self._outbox.drop)
+
+    def ask(self, question: Question) -> Answer:
+        number = next(self._numbers)
+        self._outbox.questions[number], self.answers[number] = question, []
+        return _RelayedAnswer(self, number)
+
+    def release(self, number: int) -> None:
+        del self.answers[number]
+        if self._outbox.questions.pop(number, None) is None:
+            self._outbox.releases.append(number)
+
+    def drop(self) -> None:
+        self._outbox.drop = True
+
+    def take_plan(self) -> Plan:
+        plan, self._outbox = self._outbox, Plan()
+        return plan
+
+    def receive(self, answers: Sequence[tuple[int, list[bytes]]]) -> None:
+        for number, sources in answers:
+            if number in self.answers:
+                self.answers[number].append(sources)
+
+
+class _RelayedAnswer:
+    def __init__(self, hosts: Hosts, number: int) -> None:
+        self._hosts, self._number = hosts, number
+
+    def poll(self) -> list[bytes] | None:
+        answers = self._hosts.answers[self._number]
+        if len(answers) < self._hosts.count:
+            return None
+        # The farthest source, or a miss if any host has one.
+        return [
+            bytes(min(key) and max(key) for key in zip(*group, strict=True))
+            for group in zip(*answers, strict=True)
+        ]
+
+    def close(self) -> None:
+        self._hosts.release(self._number)
+
+
+class Relay:
+    """A worker's end of the relay. A question that fails is answered with misses."""
+
+    def __init__(self) -> None:
+        self._open: dict[int, Answer] = {}
+        self._unanswered: dict[int, Question] = {}
+        self._log = RateLimitedLog()
+
+    def start(self, host: Host | None, plan: Plan) -> None:
+        for number in plan.releases:
+            self._unanswered.pop(number, None)
+            if answer := self._open.pop(number, None):
+                answer.close()
+        for number, question in plan.questions.items():
+            self._unanswered[number] = question
+            try:
+                if host:
+                    self._open[number] = host.ask(question)
+            except Error as error:
+                self._log.warn("cannot start a query: %s", error)
+
+    def take_answers(self) -> list[tuple[int, list[bytes]]]:
+        answers = []
+        for number, question in list(self._unanswered.items()):
+            sources: list[bytes] | None = [bytes(len(keys)) for keys in question.keys.values()]
+            try:
+                if number in self._open:
+                    sources = self._open[number].poll()
+            except Error as error:
+                self._log.warn("a query failed: %s", error)
+            if sources is not None:
+                answers.append((number, sources))
+                del self._unanswered[number]
+        return answers

@@ -1,0 +1,85 @@
+"""Where a model can resume, which blocks are kept for that, and what their keys are."""
+
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from .._groups import Group
+from ._messages import MARKS
+
+if TYPE_CHECKING:
+    from vllm.v1.request import Request
+
+
+@dataclass
+class Rules:
+    groups: dict[int, Group]  # by vLLM's number
+    hash_tokens: int  # vLLM hashes a prompt in steps of this size
+    # A draft model's cache depends on so many tokens after a block. vLLM's hashes may cover them.
+    lookahead: int = 0
+    hashes_look_ahead: bool = True
+    # Besides the ends of prompts and the points where they branch, windows are kept at multiples
+    # of this: nowhere else if it is 0, and everywhere if it is None.
+    retention_tokens: int | None = 0
+
+    step: int = field(init=False)  # hits end at multiples of this
+    chains: list[int] = field(init=False)  # the groups that need the whole prefix
+    tails: list[int] = field(init=False)  # the others
+    sparse: bool = field(init=False)  # whether hits can end only at some multiples of `step`
+
+    def __post_init__(self) -> None:
+        self.step = math.lcm(*(group.block_tokens for group in self.groups.values()))
+        self.chains = [number for number, group in self.groups.items() if group.rule == "prefix"]
+        self.tails = [number for number in self.groups if number not in self.chains]
+        self.sparse = any(group.rule in ("window", "state") for group in self.groups.values())
+        if not self.chains:
+            self.groups[MARKS], self.chains = Group(self.step), [MARKS]
+
+    def floor(self, tokens: int) -> int:
+        return max(tokens - tokens % self.step, 0)
+
+    def reusable(self, tokens: int) -> int:
+        """The longest hit. The engine must compute the last token to sample the next one."""
+        return self.floor(tokens - max(1, self.lookahead))
+
+    def hashed(self, request: Request) -> int:
+        """The tokens whose blocks have a key. A draft token has none until it is accepted."""
+        tokens: int = min(
+            len(request.block_hashes) * self.hash_tokens, request.num_tokens - self.lookahead
+        )
+        return tokens
+
+    def keys(self, request: Request, group: int, blocks: range, suffix: bytes) -> list[bytes]:
+        """A block's key is the hash at its end, which covers the cache salt too."""
+        size = self.groups[group].block_tokens
+        hashes = size // self.hash_tokens
+        ends = request.block_hashes[(blocks.start + 1) * hashes - 1 : blocks.stop * hashes : hashes]
+        keys: list[bytes] = [block_hash + suffix for block_hash in ends]
+        if self.lookahead and not self.hashes_look_ahead:
+            pack = struct.Struct(f"<{self.lookahead}I").pack
+            for index, block in enumerate(blocks):
+                end = (block + 1) * size
+                keys[index] += pack(*request.all_token_ids[end : end + self.lookahead])
+        return keys
+
+    def kept(self, number: int, first: int, end: int, stops: Iterable[int]) -> list[range]:
+        """The blocks to save of those that end in the tokens (first, end].
+
+        `stops` are where a later request is expected to resume.
+        """
+        group, every = self.groups[number], self.retention_tokens
+        blocks = range(first // group.block_tokens, end // group.block_tokens)
+        if group.rule != "window" or every is None:
+            return [blocks]
+        regular = range(first - first % every, end + group.span + 1, every) if every else ()
+        runs, done = [], blocks.start
+        for stop in sorted({self.floor(stop) for stop in (*stops, *regular)}):
+            window = group.blocks(stop)
+            if run := range(max(window.start, done), min(window.stop, blocks.stop)):
+                runs.append(run)
+                done = run.stop
+        return runs
