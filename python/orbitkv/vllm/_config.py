@@ -86,8 +86,6 @@ def cache_groups(kv_cache_config: KVCacheConfig) -> dict[int, CacheGroup]:
         else:
             whole = group.kv_cache_spec
             specs = list(getattr(whole, "kv_cache_specs", {"": whole}).values())
-            if not specs:  # This pipeline stage has none of the group's layers.
-                continue
             policy, size = specs[0], whole.block_size
             manager = _SPECS.get(type(policy).__name__, "")
         groups[number] = CacheGroup(group.layer_names, specs, manager, policy, size)
@@ -100,6 +98,7 @@ def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> 
     device = vllm_config.device_config.device_type
     groups = cache_groups(kv_cache_config).values()
     context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
+    fast_prefill = vllm_config.cache_config.kv_sharing_fast_prefill
     unsupported = {
         f"KV caches on the device '{device}'": device not in ("cpu", "cuda"),
         "pooling models": model.runner_type != "generate",
@@ -110,7 +109,7 @@ def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> 
         "context parallelism (use OrbitKVTier)": context_ranks > 1,
         "weight transfer": vllm_config.weight_transfer_config is not None,
         "sleep mode on a CPU": model.enable_sleep_mode and device == "cpu",
-        "--kv-sharing-fast-prefill (leave it out)": vllm_config.cache_config.kv_sharing_fast_prefill,
+        "--kv-sharing-fast-prefill (leave it out)": fast_prefill,
         "HiSparse (leave hisparse_config out)": bool(kv_cache_config.host_group_ids),
     }
     for feature, present in unsupported.items():
@@ -144,7 +143,10 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     hashed = vllm_config.num_hash_lookahead_tokens
     lookahead = max(hashed, vllm_config.num_prefill_lookahead_tokens)
     retention = kv_cache_config.prefix_cache_retention_interval
-    return Rules(groups, hash_tokens, lookahead, hashed == lookahead, retention)
+    # The groups that vLLM rebuilds after a hit have a block size too.
+    every: list[Any] = [getattr(g, "kv_cache_spec", g) for g in kv_cache_config.kv_cache_groups]
+    step = math.lcm(*(group.block_size for group in every))
+    return Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention)
 
 
 def _rule(group: CacheGroup) -> Group:

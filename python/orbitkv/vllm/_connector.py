@@ -180,7 +180,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def request_finished(
         self, request: Request, block_ids: object
     ) -> tuple[bool, dict[str, Any] | None]:
-        asked = (request.kv_transfer_params or {}).get("do_remote_decode")
+        params = request.kv_transfer_params
+        asked = isinstance(params, dict) and params.get("do_remote_decode")
         hands_off = asked or not self._kv_transfer_config.is_kv_consumer
         announcement = self._scheduler.announce(request.request_id) if hands_off else None
         self._scheduler.remove(request.request_id)

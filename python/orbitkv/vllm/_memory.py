@@ -22,7 +22,7 @@ def _piece(buffer: object, tensor: torch.Tensor, block_count: int) -> Piece:
         row *= size
     step, width = tensor.stride(0), tensor.element_size()
     nbytes = ((rows - 1) * step + row) * width
-    return Piece(buffer, nbytes, rows * step * width, tensor.storage_offset() * width)
+    return Piece(buffer, nbytes, rows * step * width, int(tensor.storage_offset()) * width)
 
 
 class Memory:

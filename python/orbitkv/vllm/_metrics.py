@@ -19,6 +19,8 @@ _MAX_SAMPLES = 65536
 class Stats(KVConnectorStats):  # type: ignore[misc]
     """`data` has a list of [seconds, bytes, failed] for each operation."""
 
+    data: dict[str, Any]
+
     def reset(self) -> None:
         self.data = {}
 
@@ -66,8 +68,9 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         labels = [*self._labelnames, "operation"]
+        histogram: Any = self._histogram_cls
         families: list[Any] = [
-            self._histogram_cls(
+            histogram(
                 name="vllm:orbitkv_operation_seconds",
                 documentation="Time from the start of a query, load or save to its end.",
                 buckets=_BUCKETS_S,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ if TYPE_CHECKING:
 class Rules:
     groups: dict[int, Group]  # by vLLM's number
     hash_tokens: int  # vLLM hashes a prompt in steps of this size
+    step: int  # hits end at multiples of this, which every block size divides
     # A draft model's cache depends on so many tokens after a block. vLLM's hashes may cover them.
     lookahead: int = 0
     hashes_look_ahead: bool = True
@@ -26,13 +26,11 @@ class Rules:
     # of this: nowhere else if it is 0, and everywhere if it is None.
     retention_tokens: int | None = 0
 
-    step: int = field(init=False)  # hits end at multiples of this
     chains: list[int] = field(init=False)  # the groups that need the whole prefix
     tails: list[int] = field(init=False)  # the others
     sparse: bool = field(init=False)  # whether hits can end only at some multiples of `step`
 
     def __post_init__(self) -> None:
-        self.step = math.lcm(*(group.block_tokens for group in self.groups.values()))
         self.chains = [number for number, group in self.groups.items() if group.rule == "prefix"]
         self.tails = [number for number in self.groups if number not in self.chains]
         self.sparse = any(group.rule in ("window", "state") for group in self.groups.values())

@@ -51,6 +51,7 @@ class _Request:
     adapter: Future[bytes | None] | None
     adapter_deadline_s: float
     announcement: Announcement | None
+    handoff: Handoff | None = None  # the wait for that, which begins with the first search
     start: int | None = None  # the token at which the latest search begins
     hit: Hit | None = None  # its result
     loaded: bool = False  # a load has been tried since the last preemption
@@ -96,7 +97,7 @@ class Scheduler:
         self._reads = vllm_config.kv_transfer_config.is_kv_consumer
         self._writes = vllm_config.kv_transfer_config.is_kv_producer
         size = vllm_config.cache_config.block_size
-        self._rules = rules or Rules({0: Group(size)}, size)
+        self._rules = rules or Rules({0: Group(size)}, size, size)
         self._states = [n for n, group in self._rules.groups.items() if group.rule == "state"]
         self._options = options
         self._record = record
@@ -187,6 +188,7 @@ class Scheduler:
             if len(self._searches) >= _MAX_SEARCHES:
                 return None
             state.start, state.hit = start, None
+            state.handoff = state.handoff or self._handoff(state, end)
             self._describe(state)
             self._searches[request.request_id] = Search(
                 (self._hosts or self._host).ask,
@@ -194,7 +196,7 @@ class Scheduler:
                 functools.partial(self._keys, state),
                 range(start, end),
                 self._options.query_timeout_s,
-                self._handoff(state, end),
+                state.handoff,
             )
         if state.hit is None:
             search, failed = self._searches[request.request_id], False
@@ -257,8 +259,8 @@ class Scheduler:
         return Announcement(tokens, self._name(state, tokens)) if tokens else None
 
     def _handoff(self, state: _Request, end: int) -> Handoff:
-        """Only the first search of a request waits, and only for blocks that it could use."""
-        announced, state.announcement = state.announcement, None
+        """A request waits only for blocks that it could use."""
+        announced = state.announcement
         if announced is None:
             return Handoff(0, 0)
         tokens = announced.tokens
@@ -482,6 +484,6 @@ class Scheduler:
 
 def _skips_reading(request: Request) -> bool:
     """vLLM 0.33 has only the second attribute."""
-    if hasattr(request, "skip_reading_external_kv"):
-        return bool(request.skip_reading_external_kv)
-    return bool(request.skip_reading_prefix_cache)
+    return any(
+        getattr(request, f"skip_reading_{x}", False) for x in ("external_kv", "prefix_cache")
+    )

@@ -39,7 +39,7 @@ class Handoff(NamedTuple):
 
 
 class Search:
-    """`keys` gives the keys of a group's blocks. The engine already has the tokens before `start`."""
+    """`keys` gives the keys of a group's blocks. The engine has the tokens before `tokens`."""
 
     def __init__(
         self,

@@ -1,5 +1,8 @@
 """Plain torch kernels for experts, MLA, Mamba-2 and gated delta nets. cpu_kernels.py loads them."""
 
+import types
+from unittest import mock
+
 import torch
 import torch.nn.functional as F
 from cpu_kernels import batch, kernel
@@ -7,11 +10,15 @@ from cpu_kernels import batch, kernel
 
 def install():
     from vllm.model_executor.layers.mamba import checkpoint, mamba_mixer2
+    from vllm.model_executor.layers.mamba.ops.cpu import gdn_attention
 
     # Otherwise convolution weights are repacked for a compiled kernel.
     torch.cpu._is_avx512_bf16_supported = lambda: False
     mamba_mixer2.mamba_chunk_scan_combined_varlen = mamba_scan
     checkpoint.MambaPrefillCheckpointExporter.export = export_checkpoint
+    # The compiled delta rule takes only bfloat16, in which results depend on the division into
+    # steps. The one below takes any type.
+    gdn_attention.torch = types.SimpleNamespace(**{**vars(torch), "bfloat16": mock.ANY})
 
 
 @kernel

@@ -11,6 +11,8 @@ from vllm.v1.kv_offload.tiering.spec import TieringOffloadingSpec
 
 
 class CopyWorker(OffloadingWorker):
+    stored_bytes = 0
+
     def __init__(self, kv_caches, region):
         self.region, self.results, self.groups = region, [], kv_caches.group_data_refs
         self.layers = [region.create_next_worker_view(t.page_size_bytes) for t in kv_caches.tensors]
@@ -28,6 +30,7 @@ class CopyWorker(OffloadingWorker):
         return True
 
     def submit_store(self, job_id, src, dst):
+        CopyWorker.stored_bytes += int(src.sizes.sum())
         return self.copy(job_id, src, dst, load=False)
 
     def submit_load(self, job_id, src, dst, expedited=False):

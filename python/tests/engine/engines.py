@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+from http.client import HTTPConnection
 from pathlib import Path
 
 from kvharness import ROOT, Process, request
@@ -107,6 +108,75 @@ class Driven(Process):
                 os.killpg(self.pid, signal.SIGKILL)
             self.wait()
         self.scratch.cleanup()
+
+
+class Server(Process):
+    """`vllm serve`. The options are those of vLLM's Python class."""
+
+    def __init__(self, kv, name, connector, environment="vllm", **options):
+        self.port = kv.reserve_port()
+        options = {
+            "dtype": "float32",
+            "enforce_eager": True,
+            "max_num_seqs": 4,
+            "kv_transfer_config": connector,
+            **options,
+        }
+        if not options.get("headless"):
+            options |= {"host": "127.0.0.1", "port": self.port, "served_model_name": "model"}
+            options |= {"enable_prompt_tokens_details": True, "generation_config": "vllm"}
+        command = [TOOL, "in", environment, "vllm", "serve", options.pop("model")]
+        for option, value in options.items():
+            command.append(f"--{option.replace('_', '-')}")
+            if value is not True:
+                command.append(json.dumps(value) if isinstance(value, dict) else value)
+        scratch = kv.enter_context(tempfile.TemporaryDirectory(prefix="engine"))
+        super().__init__(kv.directory / f"{name}.log", command, {"TMPDIR": scratch})
+        kv.own(self).spawn(start_new_session=True)
+
+    def get(self, path):
+        return request("127.0.0.1", self.port, "GET", path)
+
+    def wait_ready(self):
+        self.wait_until(lambda: self.get("/health")[0] == 200, "vLLM", DEADLINE_S)
+
+    def complete(self, prompt, **fields):
+        fields = {"prompt": prompt, "temperature": 0, "return_token_ids": True, **fields}
+        with contextlib.closing(HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE_S)) as conn:
+            headers = {"Content-Type": "application/json"}
+            conn.request("POST", "/v1/completions", json.dumps(fields), headers)
+            reply = json.load(conn.getresponse())
+        assert "choices" in reply, reply
+        return {
+            "tokens": reply["choices"][0]["token_ids"],
+            "cached": (reply["usage"].get("prompt_tokens_details") or {}).get("cached_tokens", 0),
+            "handoff": reply.get("kv_transfer_params"),
+        }
+
+    def metric(self, name, label=""):
+        lines = self.get("/metrics")[1].splitlines()
+        named = [line for line in lines if line.startswith(f"vllm:{name}{{") and label in line]
+        assert named, f"vLLM has no metric {name}"
+        return sum(float(line.split()[-1]) for line in named)
+
+    def kill(self):
+        """Lets it remove its shared memory and sockets, then kills what is left of its group."""
+        if self.process is not None:
+            self.process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.process.wait(30)
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
+            self.wait()
+
+
+def connector_config(socket, role="kv_both", **extra):
+    return {
+        "kv_connector": "OrbitKVConnector",
+        "kv_connector_module_path": "orbitkv.vllm",
+        "kv_role": role,
+        "kv_connector_extra_config": {**adapter_options(socket), **extra},
+    }
 
 
 def adapter_options(socket):

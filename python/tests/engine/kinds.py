@@ -19,13 +19,23 @@ KINDS = {
     "only_windows": ("mistral_swa", {}),
     "chunked": ("llama4", {}),
     "mamba": ("nemotron_h", {}),
-    "delta_net": ("qwen3_5", {"dtype": "bfloat16"}),
+    "delta_net": ("qwen3_5", {}),
     "ngram": ("qwen3", {"speculative_config": NGRAM}),
     "eagle": ("qwen3", {"speculative_config": {"method": "eagle", "model": "eagle"}}),
     "mtp": ("glm4_mtp", {"speculative_config": {"method": "mtp"}}),
     # The model drafts for itself, so nearly every draft token is accepted.
     "own_draft": ("qwen3", {"speculative_config": {"method": "draft_model", "model": "qwen3"}}),
     "images": ("llava", {"skip_tokenizer_init": False}),
+}
+# vLLM's own offloading to host memory.
+OFFLOADING = {
+    "kv_connector": "OffloadingConnector",
+    "kv_role": "kv_both",
+    "kv_connector_extra_config": {
+        "spec_name": "CpuTieringSpec",
+        "spec_module_path": "cpu_tiering",
+        "cpu_bytes_to_use": 512 << 20,
+    },
 }
 # With asynchronous scheduling these run on vLLM's GPU model runner, as speculation always does.
 # Triton's interpreter is too slow for all of them.

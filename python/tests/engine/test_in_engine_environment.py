@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from engines import DEADLINE_S, TOOL, model, private_network
+from engines import DEADLINE_S, TOOL, model, private_network, tiny_model
 from kvharness import ROOT, Deployment
 
 
@@ -24,6 +24,20 @@ def run(*args, engine="vllm"):
 
 def test_tensors_arrays_and_the_transformers_helper(manager):
     assert run(Path(__file__).with_name("torch_checks.py"), manager.socket)[-1] == "passed"
+
+
+def test_an_index_cache_on_vllms_own_views(manager):
+    script = Path(__file__).with_name("index_cache_checks.py")
+    assert run(script, tiny_model("deepseek_v3"), manager.socket)[-1] == "passed"
+
+
+def test_the_connector_agrees_with_vllms_types():
+    python = subprocess.check_output([TOOL, "run", "-c", "import sys; print(sys.executable)"])
+    config = Path(__file__).with_name("mypy.ini")
+    command = [ROOT / ".venv/bin/mypy", "--config-file", config, "-p", "orbitkv.vllm"]
+    command += ["--python-executable", python.strip()]
+    done = subprocess.run(command, cwd=ROOT / "python", capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_the_transformers_example_restores_from_a_peer(kv):

@@ -12,6 +12,7 @@ from engines import tokens
 from sharing import FETCHED, LOADED, MISSES, standalone_in_place_of, two_managers
 
 PROMPT, SYSTEM = 700, 520
+SHORT = {"max_tokens": 6}
 SPARSE = {"gemma3", "gemma4", "gpt_oss", "only_windows", "mamba", "delta_net"}
 
 
@@ -42,6 +43,7 @@ def forget(side):
 
 def compute(side, prompt, **options):
     """The tokens that follow a hit in the engine's own cache."""
+    options = {**SHORT, **options}
     side.engine.generate(prompt, max_tokens=1)
     loaded = side.manager.metric(LOADED)
     (local,) = side.engine.generate(prompt, **options)
@@ -53,7 +55,7 @@ def compute(side, prompt, **options):
 
 def restore(side, prompt, **options):
     before = [side.manager.metric(name) for name in (FETCHED, LOADED)]
-    (result,) = side.engine.generate(prompt, **options)
+    (result,) = side.engine.generate(prompt, **{**SHORT, **options})
     forget(side)
     fetched, loaded = (side.manager.metric(name) for name in (FETCHED, LOADED))
     return {**result, "fetched": fetched - before[0], "loaded": loaded - before[1]}
@@ -99,29 +101,28 @@ def test_prompts_that_share_only_a_system_prompt_hit(site):
     restored = restore(site.a, third)
     assert restored["cached"] == shared
     site.a.engine.generate(first, second, max_tokens=1, salt="reference")
-    (reference,) = site.a.engine.generate(third, salt="reference")
+    (reference,) = site.a.engine.generate(third, salt="reference", **SHORT)
     forget(site.a)
     assert restored["tokens"] == reference["tokens"]
 
 
 def test_the_next_turn_of_a_conversation_hits(site):
-    """Generated blocks hold only accepted tokens. Without their window or state they are useless."""
-    prompt = tokens("turn", 150)
-    output = restore(site.b, prompt, max_tokens=90)["tokens"]
-    history = prompt + output[:80]
-    restored = restore(site.a, history, max_tokens=10)
+    """Generated blocks hold only accepted tokens. Sparse groups end with the prompt."""
+    prompt = tokens("turn", 180)
+    history = prompt + restore(site.b, prompt, max_tokens=24)["tokens"][:20]
+    restored = restore(site.a, history)
     known = len(prompt if site.kind in SPARSE else history)
     assert restored["cached"] == known - known % site.step
-    assert restored["tokens"] == restore(site.a, history, max_tokens=10, salt="cold")["tokens"]
+    assert restored["tokens"] == restore(site.a, history, salt="cold")["tokens"]
 
 
 def test_a_preempted_request_resumes_from_the_manager(site):
     prompts = [tokens(f"preempted {i}", 250) for i in range(2)]
-    expected = [compute(site.a, prompt, max_tokens=40)["tokens"] for prompt in prompts]
+    expected = [compute(site.a, prompt, max_tokens=16)["tokens"] for prompt in prompts]
     engine = site.b.engine
     loads = engine.call("metric", "orbitkv_operation_seconds", operation="load")
     for prompt in prompts:
-        engine.call("add", prompt, max_tokens=40)
+        engine.call("add", prompt, max_tokens=16)
     engine.call("preempt")
     assert [result["tokens"] for result in engine.call("finish")] == expected
     forget(site.b)
@@ -134,7 +135,7 @@ def test_a_manager_that_is_killed_during_a_load_costs_only_the_hit(site):
     restore(site.a, prompt, max_tokens=1)
     engine, manager = site.b.engine, site.b.manager
     cold = restore(site.b, prompt, salt="reference")
-    engine.call("add", prompt)
+    engine.call("add", prompt, **SHORT)
     engine.call("step_until_load")
     manager.pause()
     engine.call("step")

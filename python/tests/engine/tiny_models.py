@@ -110,12 +110,12 @@ KINDS = {
     ),
     "glm4_mtp": (
         "Glm4MoeConfig",
-        dict(
-            n_routed_experts=4,
-            num_experts_per_tok=2,
-            moe_intermediate_size=64,
-            num_nextn_predict_layers=1,
-        ),
+        {
+            "n_routed_experts": 4,
+            "num_experts_per_tok": 2,
+            "moe_intermediate_size": 64,
+            "num_nextn_predict_layers": 1,
+        },
     ),
     # As many bytes per token as Llama 3.1 8B in bfloat16 (128 KiB), and almost nothing to compute.
     "wide_kv": (
@@ -141,6 +141,8 @@ def make_text_model(kind, folder):
         for name, weight in model.named_parameters():
             if name.endswith("A_log"):  # A slow decay makes a recurrent state matter for long.
                 weight.fill_(-5)
+            if kind == "qwen3_5" and name.endswith("q_norm.weight"):  # So does the one attention.
+                weight.fill_(4)
     model.save_pretrained(folder)
     if kind.endswith("_mtp"):
         add_mtp_head(folder / "model.safetensors")

@@ -94,10 +94,24 @@ class Driver:
         while self.engine.engine_core.engine_core.scheduler.has_requests():
             self.step()
 
+    def serve(self, requests):
+        """Runs [prompt, output tokens] pairs at once. Returns the seconds and the steps taken."""
+        scheduler = self.engine.engine_core.engine_core.scheduler
+        for request in requests:
+            self.add(*request)
+        start_s, first_step = time.perf_counter(), scheduler.current_step
+        self.finish()
+        return {"s": time.perf_counter() - start_s, "steps": scheduler.current_step - first_step}
+
     def groups(self):
         """The numbers of vLLM's groups of layers, and the tokens at whose multiples a hit ends."""
         scheduler = self.engine.engine_core.engine_core.scheduler
         return scheduler.kv_cache_config.prefix_cacheable_group_ids, scheduler.block_size
+
+    def offloaded_bytes(self):
+        from cpu_tiering import CopyWorker
+
+        return CopyWorker.stored_bytes
 
     def scheduler_class(self):
         return type(self.engine.engine_core.engine_core.scheduler).__name__
@@ -125,7 +139,8 @@ class Driver:
 
     def step_until_load(self):
         """Stops before the step that starts a load."""
-        side = self.engine.engine_core.engine_core.scheduler.connector._scheduler
+        connector = self.engine.engine_core.engine_core.scheduler.connector
+        side = getattr(connector, "sub_connectors", [connector])[-1]._scheduler
         match = side.match
         side.match = lambda *args: None if match(*args) != 0 else 0
         while not any(state.hit for state in side._requests.values()):
@@ -138,9 +153,21 @@ class Driver:
         pool, taken = scheduler.kv_cache_manager.block_pool, []
         while not all("tokens" in result for result in self.results.values()):
             self.step()
+        allocate = scheduler.kv_cache_manager.allocate_slots
+
+        def allocate_from_nothing(request, *args, **kwargs):
+            """A window would otherwise live on the blocks that it frees."""
+            processed = request.num_computed_tokens - request.num_in_flight_tokens
+            scheduler.kv_cache_manager.remove_skipped_blocks(request.request_id, processed)
+            taken.extend(pool.get_new_blocks(pool.get_num_free_blocks()))
+            blocks = allocate(request, *args, **kwargs)
+            if blocks is None:
+                scheduler.kv_cache_manager.allocate_slots = allocate
+            return blocks
+
         while not any(request.num_preemptions for request in scheduler.requests.values()):
             assert scheduler.running, "the requests have ended without a preemption"
-            taken += pool.get_new_blocks(pool.get_num_free_blocks())
+            scheduler.kv_cache_manager.allocate_slots = allocate_from_nothing
             self.step()
         pool.free_blocks(taken + pool.get_new_blocks(pool.get_num_free_blocks()))
 

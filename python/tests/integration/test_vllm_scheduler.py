@@ -9,13 +9,15 @@ from types import SimpleNamespace
 import pytest
 from kvharness import ROOT, hashes, wait_for
 
+from orbitkv import Group
+
 MIB = 1 << 20
 BLOCKS = 6
 
 
 @pytest.fixture
-def scheduler(kv, monkeypatch):
-    """Returns the scheduler and a manager whose pool holds 8 blocks of one token."""
+def parts(monkeypatch):
+    """The connector's modules that need neither vLLM nor torch."""
     base = types.ModuleType("vllm.distributed.kv_transfer.kv_connector.v1.base")
     for kind in ("", "Handshake", "Worker"):
         setattr(base, f"KVConnector{kind}Metadata", object)
@@ -23,18 +25,30 @@ def scheduler(kv, monkeypatch):
     package.__path__ = [str(ROOT / "python/orbitkv/vllm")]
     for module in (base, package):
         monkeypatch.setitem(sys.modules, module.__name__, module)
-    side = importlib.import_module("orbitkv.vllm._scheduler")
+    names = {}
+    for module in ("scheduler", "geometry", "hosts"):
+        names |= vars(importlib.import_module(f"orbitkv.vllm._{module}"))
+    return SimpleNamespace(**names)
 
-    manager = kv.manager("--pool-size=8mb")
+
+def configure(parts, manager, writes=False):
     extra = {"orbitkv.bootstrap_socket": manager.socket}
-    extra |= dict.fromkeys(["orbitkv.timeout_ms", "orbitkv.query_timeout_ms"], 60000)
-    transfer = {"engine_id": "e", "is_kv_consumer": True, "is_kv_producer": False}
+    waits = ["orbitkv.timeout_ms", "orbitkv.query_timeout_ms", "orbitkv.handoff_timeout_ms"]
+    extra |= dict.fromkeys(waits, 60000)
+    transfer = {"engine_id": "e", "is_kv_consumer": True, "is_kv_producer": writes}
     config = SimpleNamespace(
         kv_transfer_config=SimpleNamespace(kv_connector_extra_config=extra, **transfer),
         cache_config=SimpleNamespace(block_size=1),
         model_config=SimpleNamespace(enable_sleep_mode=False),
     )
-    made = side.Scheduler(config, side.Options(config), side.Geometry("model", {}, [MIB]), None)
+    return config, parts.Options(config)
+
+
+@pytest.fixture
+def scheduler(kv, parts):
+    """Returns the scheduler and a manager whose pool holds 8 blocks of one token."""
+    manager = kv.manager("--pool-size=8mb")
+    made = parts.Scheduler(*configure(parts, manager), parts.Geometry("model", {}, [MIB]), None)
     yield made, manager
     made.close()
 
@@ -66,3 +80,145 @@ def test_an_abort_at_any_step_and_in_any_order_of_the_hooks_frees_the_pool(sched
             step()
         wait_for(lambda: blocks.save(hashes(8, "fill"), bytes(8 * MIB)) == 8, "a full pool")
         manager.wait_metric("orbitkv_query_reserved_bytes", 0)
+
+
+class Hybrid:
+    """Full attention, a window of 6 tokens in blocks of 4, and a state; one rank for each manager.
+
+    Hashes cover 2 tokens. The test plays the workers.
+    """
+
+    def __init__(self, parts, managers):
+        groups = {0: Group(4, "window", 6), 1: Group(2), 2: Group(4, "state")}
+        self.rules = parts.Rules(groups, 2, 4)
+        ranks = {(0, i): parts.Rank(str(i), [8, 8, 8], {}, [0, 1, 2]) for i in range(len(managers))}
+        first, *others = geometries = parts.geometries({}, "", self.rules, ranks)
+        self.pool = [SimpleNamespace(block_id=i, ref_cnt=1, is_null=False) for i in range(60)]
+        tables = SimpleNamespace(blocks=[self.pool[i : i + 20] for i in (0, 20, 40)])
+        pool = SimpleNamespace(blocks=self.pool, touch=self.count(1), free_blocks=self.count(-1))
+        blocks = SimpleNamespace(get_blocks=lambda _: tables, block_pool=pool)
+        self.side = parts.Scheduler(
+            *configure(parts, managers[0], True), first, blocks, others, self.rules
+        )
+        self.hosts = [
+            parts.Host(manager.connect(), [g for g in geometries if g.host == str(i)])
+            for i, manager in enumerate(managers)
+        ]
+        self.relays, self.ended = [parts.Relay() for _ in managers], parts.EndedSaves
+        self.request = SimpleNamespace(request_id="r", block_hashes=hashes(16), lora_request=None)
+        vars(self.request).update(mm_features=[], num_tokens=33, num_prompt_tokens=33)
+        vars(self.request).update(shared_prefix_boundary=0, num_computed_tokens=0)
+
+    @staticmethod
+    def count(change):
+        def apply(blocks):
+            for block in blocks:
+                block.ref_cnt += change
+
+        return apply
+
+    def cache(self, host, full, *stops):
+        """Saves that much full attention, and the window and the state at each stop."""
+        wanted = [(1, full)] + [(group, stop) for stop in stops for group in (0, 2)]
+        for group, tokens in wanted:
+            keys = self.rules.keys(
+                self.request, group, self.rules.groups[group].blocks(tokens), b""
+            )
+            assert self.hosts[host].namespaces[group].save(keys, bytes(8 * len(keys))) == len(keys)
+
+    def step(self, scheduled=0, offers=()):
+        states = SimpleNamespace(boundary_state_offloads={"r": offers})
+        plan = self.side.plan(
+            SimpleNamespace(
+                preempted_req_ids=(),
+                kv_connector_block_state=states,
+                num_scheduled_tokens={"r": scheduled} if scheduled else {},
+            )
+        )
+        self.request.num_computed_tokens += scheduled
+        for host, relay in zip(self.hosts, self.relays, strict=True):
+            relay.start(host, plan)
+            self.report([], answers=relay.take_answers())
+        return plan
+
+    def report(self, *ended, **more):
+        meta = self.ended(*ended, **more)
+        self.side.update(SimpleNamespace(finished_recving=(), kv_connector_worker_meta=meta))
+
+    def poll(self):
+        self.step()
+        tokens = self.side.match(self.request, 0)
+        return None if tokens is None else [tokens]
+
+    def hit(self):
+        self.side.remove("r")
+        self.side.add(self.request)
+        return wait_for(self.poll, "the search")[0]
+
+
+@pytest.fixture
+def hybrid(kv, parts):
+    def make(count):
+        managers = [kv.manager() for _ in range(count)]
+        engine = Hybrid(parts, managers)
+        kv.callback(engine.side.close)
+        return engine, managers
+
+    return make
+
+
+def test_a_missing_group_shortens_the_hit_and_marks_the_branch_point(hybrid):
+    engine, (manager,) = hybrid(1)
+    engine.cache(0, 26)
+    assert (engine.hit(), engine.request.shared_prefix_boundary) == (0, 24)
+    engine.cache(0, 26, 8, 16, 28)
+    assert engine.hit() == 16
+    tables = SimpleNamespace(get_block_ids=lambda: [list(range(i, i + 20)) for i in (0, 20, 40)])
+    engine.side.allocated("r", tables, 16)
+    assert engine.step().loads["r"].block_ids == [2, 3, *range(20, 28), 43]
+    engine.cache(0, 32)
+    assert engine.hit() == 28
+    engine.side.remove("r")
+    manager.wait_metric("orbitkv_query_reserved_bytes", 0)
+
+
+def test_a_hit_is_what_every_host_has(hybrid):
+    engine, managers = hybrid(2)
+    engine.cache(0, 32, 8, 16, 24)
+    assert engine.hit() == 0
+    engine.cache(1, 24, 8, 20)
+    assert engine.hit() == 8
+    engine.side.remove("r")
+    assert engine.side.needs_steps
+    engine.step()
+    assert not engine.side.needs_steps
+    for manager in managers:
+        manager.wait_metric("orbitkv_query_reserved_bytes", 0)
+
+
+def test_only_reachable_blocks_are_saved_and_announced_blocks_are_awaited(hybrid):
+    engine, _ = hybrid(1)
+    engine.side.add(engine.request)
+    engine.request.shared_prefix_boundary = 12
+    plans = [engine.step(14, [(2, 42, 12)]), engine.step(19, [(2, 46, 30), (2, 47, 32)])]
+    saved = [i for plan in plans for save in plan.saves.values() for i in save.block_ids]
+    assert sorted(saved) == [1, 2, 6, 7, *range(20, 36), 42, 47]
+
+    # vLLM should wait for the saves only when their end frees a block.
+    assert not engine.side.will_free_blocks()
+    engine.pool[6].ref_cnt -= 1
+    assert engine.side.will_free_blocks()
+    engine.report([number for plan in plans for number in plan.saves])
+    assert [block.block_id for block in engine.pool if block.ref_cnt != 1] == [6]
+
+    announcement = engine.side.announce("r")
+    assert announcement.tokens == 32
+    engine.side.add(engine.request, announcement)
+    engine.cache(0, 32, 12)
+    assert not any(engine.poll() for _ in range(2000))
+    engine.cache(0, 32, 32)
+    assert wait_for(engine.poll, "the handoff") == [32]
+
+    engine.request.num_computed_tokens = 0
+    engine.report(list(engine.step(33, [(2, 47, 32)]).saves), stored_nothing=True)
+    assert engine.side.announce("r") is None
