@@ -22,6 +22,7 @@ from typing import Any
 
 from ._buffers import region_of
 from ._errors import InvalidArgumentError
+from ._identity import Settings, fields_of, from_caller
 from ._layout import Layout, Piece
 from ._options import Options
 from ._store import Jobs, Lane, Store, view_at
@@ -31,6 +32,24 @@ __all__ = ["OrbitKVPlugin"]
 _MAX_GAP = 4
 _MAX_FAMILIES = 65536
 _MAX_OPEN_SIZES = 64
+
+# The fields of LMCache's configurations of its server and of this adapter. One that is missing
+# counts as `always`, and python/tests/engine/test_identities.py fails.
+_SETTINGS = Settings(
+    always="""
+        enable_blend_reorder enable_dedup_content enable_segmented_prefix engine_type serde_config
+    """,
+    # By the keys and the size of a chunk, or by the options.
+    covered="adapter_params chunk_size hash_algorithm separate_object_groups",
+    irrelevant="""
+        api_key_files class_name eviction_config grpc_server_mode grpc_server_workers host
+        instance_id isolated_ipc kv_event_log_size kv_load_policy max_capacity_gb max_cpu_workers
+        max_gpu_workers max_workers module_path null_block_id p2p_config persist_config port
+        run_script_api_enabled runtime_plugin_config script_allowed_imports server_modules
+        session_ttl_seconds shared shm_name supported_transfer_mode transport
+        worker_reap_timeout_seconds worker_registration_grace_seconds
+    """,
+)
 
 # The job's id, whether it succeeded, an error text, and a result for each key.
 _Completion = tuple[int, bool, str, list[bool]]
@@ -79,6 +98,17 @@ def _version() -> str:
     return next((found.version for found in importlib.metadata.distributions(name="lmcache")), "")
 
 
+def _changed_settings() -> dict[str, str]:
+    """An adapter that is added to a running server sees only its own configuration."""
+    server, adapter = from_caller("MPServerConfig"), from_caller("NativePluginL2AdapterConfig")
+    fields = list(fields_of(server)) if server else []
+    if adapter:
+        fields += [
+            (n, value, getattr(type(adapter), n, None)) for n, value in vars(adapter).items()
+        ]
+    return dict(sorted(_SETTINGS.changed(fields).items()))
+
+
 class OrbitKVPlugin:
     """No submit method waits for the manager or raises."""
 
@@ -89,7 +119,12 @@ class OrbitKVPlugin:
                 "LMCache's keys name only the model: set orbitkv.model_fingerprint to a name that "
                 "changes with the weights, the KV data type, and the engine's version and kernels"
             )
-        identity = {"engine": f"lmcache {_version()}", "weights": options.model_fingerprint}
+        identity: dict[str, object] = {
+            "engine": f"lmcache {_version()}",
+            "weights": options.model_fingerprint,
+        }
+        if changed := _changed_settings():
+            identity["settings"] = changed
         self._cache = options.connect("server")
         self._chunks = functools.lru_cache(_MAX_OPEN_SIZES)(
             functools.partial(Store, self._cache, options, identity)

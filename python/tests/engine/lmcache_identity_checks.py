@@ -1,0 +1,52 @@
+"""Checks the identities of the plug-in when LMCache's own factory makes it."""
+
+import argparse
+import dataclasses
+import json
+
+from lmcache.v1.distributed.api import ObjectKeyIdentity
+from lmcache.v1.distributed.l2_adapters import config, create_l2_adapter
+from lmcache.v1.multiprocess.config import MPServerConfig
+
+from orbitkv.lmcache import _SETTINGS
+
+
+def adapter_config(package="orbitkv", **entries):
+    adapter = {
+        "type": "native_plugin",
+        "module_path": f"{package}.lmcache",
+        "class_name": "OrbitKVPlugin",
+        "adapter_params": {"orbitkv.model_fingerprint": "f", "orbitkv.bootstrap_socket": "absent"},
+        **entries,
+    }
+    arguments = argparse.Namespace(l2_adapter=[json.dumps(adapter)])
+    return config.parse_args_to_l2_adapters_config(arguments).adapters[0]
+
+
+def identity(server, **entries):
+    """The plug-in finds `server` here, as it does in LMCache's run_cache_server."""
+    adapter = create_l2_adapter(adapter_config(**entries))
+    try:
+        return adapter._client._size_blocks.identity
+    finally:
+        adapter.close()
+
+
+names = {field.name for field in dataclasses.fields(MPServerConfig)} | set(vars(adapter_config()))
+missing = names - set(_SETTINGS.kinds)
+assert not missing, f"classify these in orbitkv/lmcache.py: {missing}"
+# The text of a key has these, and the plug-in splits it accordingly.
+in_keys = {"chunk_hash", "model_name", "kv_rank", "object_group_id", "cache_salt"}
+assert {field.name for field in dataclasses.fields(ObjectKeyIdentity)} == in_keys
+
+plain = identity(MPServerConfig())
+assert plain == identity(MPServerConfig(), package="released")
+assert plain == identity(MPServerConfig(port=1, chunk_size=512), shared=True)
+distinct = [
+    plain,
+    identity(MPServerConfig(engine_type="blend")),
+    identity(MPServerConfig(), serde={"type": "fp8", "fp8_dtype": "float8_e4m3fn"}),
+    identity(MPServerConfig(), serde={"type": "fp8", "fp8_dtype": "float8_e5m2"}),
+]
+assert len(set(distinct)) == len(distinct), distinct
+print("passed")
