@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import inspect
+import itertools
 import time
 from collections.abc import Callable
 from typing import Any
@@ -22,10 +22,11 @@ from vllm.v1.kv_offload.base import LookupResult, Medium, get_offload_group_idx
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
 from .._errors import Error
-from .._identity import digest
+from .._identity import digest, from_caller
 from .._layout import Layout, Piece
 from .._options import Options
-from .._store import Jobs, Lane, Store
+from .._store import Jobs, Lane
+from .._store_sets import GroupStore, find
 from ._identity import cache_identity, has_only_attention, model_identity, stored_config
 
 __all__ = ["OrbitKVTier"]
@@ -38,15 +39,6 @@ _BASE_OPTIONS = ("backpressure_detector", "access_mode")
 
 class _Answers(dict[bytes, Any]):
     """What one request has been told about each key. vLLM keeps it in the request's context."""
-
-
-def _from_caller(name: str) -> Any:
-    """A tier is given no more than the model's name, so this looks at who is constructing it."""
-    frame = inspect.currentframe()
-    while frame := frame and frame.f_back:
-        if name in frame.f_locals:
-            return frame.f_locals[name]
-    raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
 
 
 def _device() -> object:
@@ -88,7 +80,7 @@ def _identity(
         "ranks": [parallel.tp_size, parallel.pp_size, parallel.pcp_size, parallel.dcp_size],
     }
     # The specs of attention layers follow from the entries above.
-    if not has_only_attention(kv_cache_config):
+    if kv_cache_config is not None and not has_only_attention(kv_cache_config):
         identity["cache"] = digest(cache_identity(kv_cache_config))
     return identity
 
@@ -103,15 +95,18 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         super().__init__(offloading_spec, primary_kv_view, tier_type, **base)
         config = offloading_spec.config
         options = Options(f"vllm-{config.engine_id:.64}", given, "secondary_tiers")
-        engine = _from_caller("vllm_config"), _from_caller("kv_cache_config")
-        identity = _identity(*engine, config, options)
+        # A tier is given no more than the model's name.
+        vllm_config, kv_cache_config = from_caller("VllmConfig"), from_caller("KVCacheConfig")
+        if vllm_config is None:
+            raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
+        identity = _identity(vllm_config, kv_cache_config, config, options)
         self._cache = options.connect("tier")
-        self._store = Store(self._cache, options, identity, self.block_size_bytes)
+        self._store = GroupStore(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(primary_kv_view, self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
-        self._asked: dict[tuple[str, int], tuple[_Answers, list[bytes]]] = {}
-        self._lookups: Jobs[tuple[_Answers, list[bytes], list[bool]]] = Jobs("lookup")
+        self._asked: dict[str, tuple[_Answers, dict[int, list[bytes]]]] = {}
+        self._lookups: Jobs[tuple[_Answers, dict[bytes, bool]]] = Jobs("lookup")
         self._transfers: Jobs[tuple[Any, int, float]] = Jobs("load", "store")
         _logger.info("OrbitKV chunks have the identity %s", self._store.identity)
 
@@ -121,17 +116,17 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             self._take_answers()
         elif key not in answers:
             answers[key] = LookupResult.RETRY
-            batch = req_context.req_id, get_offload_group_idx(key)
-            self._asked.setdefault(batch, (answers, []))[1].append(key)
+            _, groups = self._asked.setdefault(req_context.req_id, (answers, {}))
+            groups.setdefault(get_offload_group_idx(key), []).append(key)
         return answers[key]
 
     def on_schedule_end(self, context: object) -> None:
         self._take_answers()
         asked, self._asked = self._asked, {}
-        for (_request, group), (answers, keys) in asked.items():
-            max_gap = len(keys) if group in self._windowed else 1
-            find = functools.partial(self._find, answers, keys, max_gap)
-            self._lookups.submit("lookup", find, (answers, keys, [False] * len(keys)))
+        for answers, groups in asked.values():
+            misses = dict.fromkeys(itertools.chain(*groups.values()), False)
+            call = functools.partial(self._find, answers, groups)
+            self._lookups.submit("lookup", call, (answers, misses))
 
     def submit_store(self, job: Any) -> None:
         self._submit("store", self._store.save, job)
@@ -175,14 +170,17 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         return answers
 
     def _take_answers(self) -> None:
-        for answers, keys, found in self._lookups.take_results():
-            for key, hit in zip(keys, found, strict=True):
+        for answers, found in self._lookups.take_results():
+            for key, hit in found.items():
                 answers[key] = LookupResult.HIT if hit else LookupResult.MISS
 
     def _find(
-        self, answers: _Answers, keys: list[bytes], max_gap: int
-    ) -> tuple[_Answers, list[bytes], list[bool]]:
-        return answers, keys, self._store.find(keys, max_gap)
+        self, answers: _Answers, groups: dict[int, list[bytes]]
+    ) -> tuple[_Answers, dict[bytes, bool]]:
+        """All groups of a request share one round of discovery."""
+        parts = [self._store.part(keys, g not in self._windowed) for g, keys in groups.items()]
+        found = itertools.chain(*find(self._cache, parts))
+        return answers, dict(zip(itertools.chain(*groups.values()), found, strict=True))
 
     def _submit(
         self, lane: Lane, copy: Callable[[list[bytes], Layout, list[int]], int], job: Any

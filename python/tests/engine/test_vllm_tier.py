@@ -15,8 +15,8 @@ from sharing import (
 )
 
 
-def start_vllm(kv, manager, processes):
-    tier = {"type": "OrbitKVTier", "module_path": "orbitkv.vllm.tier"}
+def start_vllm(kv, manager, processes, module="orbitkv.vllm.tier", name="vllm", **options):
+    tier = {"type": "OrbitKVTier", "module_path": module}
     connector = {
         "kv_connector": "OffloadingConnector",
         "kv_connector_extra_config": {
@@ -26,7 +26,8 @@ def start_vllm(kv, manager, processes):
             "secondary_tiers": [{**tier, **adapter_options(manager.socket)}],
         },
     }
-    return kv.own(Vllm(kv.directory / f"vllm-{manager.name}.log", connector, processes))
+    log = kv.directory / f"{name}-{manager.name}.log"
+    return kv.own(Vllm(log, connector, processes, **options))
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,6 @@ import time
 
 import numpy
 from vllm import EngineArgs
-from vllm.v1.kv_cache_interface import KVCacheConfig
 from vllm.v1.kv_offload import config as offloading
 from vllm.v1.kv_offload.base import LookupResult, ReqContext, make_offload_key
 from vllm.v1.kv_offload.tiering.base import TransferJob
@@ -39,7 +38,6 @@ def attach(options=None, changes=None, **engine):
     """Returns a tier and its primary tier of random bytes."""
     arguments = {"model": sys.argv[1], "dtype": "float16", "enforce_eager": True, **engine}
     vllm_config = EngineArgs(**arguments).create_engine_config()  # noqa: F841 (the tier finds it)
-    kv_cache_config = KVCacheConfig(8, [], [])  # noqa: F841
     chunks = numpy.random.default_rng().integers(0, 255, (8, 4096), numpy.uint8)
     spec = TieringOffloadingSpec(dataclasses.replace(CONFIG, **(changes or {})))
     tier = TIER | (options or {})
