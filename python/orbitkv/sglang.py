@@ -3,35 +3,48 @@
 
 {"backend_name": "orbitkv", "module_path": "orbitkv.sglang", "class_name": "OrbitKVStorage"}
 
-SGLang allocates its host pool before it loads a backend. So install(), which SGLang calls as a
+A model with sliding windows, a recurrent state or an index has several host pools. Each has its own
+namespace, and all use the same page hashes as keys.
+
+SGLang allocates its host pools before it loads a backend. So install(), which SGLang calls as a
 plug-in, makes it allocate registered memory, to and from which the manager copies directly.
 """
 
 from __future__ import annotations
 
-import importlib.metadata
+import itertools
 import logging
 import math
 import os
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 import torch
 from sglang.srt import runtime_context
-from sglang.srt.mem_cache.hicache_storage import HiCacheStorage
+from sglang.srt.mem_cache.hicache_storage import (
+    HiCacheStorage,
+    PoolHitPolicy,
+    PoolTransferResult,
+    l3_page_span,
+)
 from sglang.srt.mem_cache.pool_host.common import HostTensorAllocator
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
+from ._client import Cache
 from ._errors import Error, RateLimitedLog
-from ._identity import digest, model_digest, portable_config, rope_depends_on_length
 from ._layout import Layout, Piece
 from ._options import Options
-from ._store import Store, or_else, view_at
+from ._sglang_identity import engine_identity, pool_identity
+from ._store import or_else, view_at
+from ._store_sets import GroupStore, find
 
 __all__ = ["OrbitKVStorage", "install"]
 
-# Formats that read nothing but the weight files of the model's folder.
-_FILE_FORMATS = ("auto", "safetensors", "fastsafetensors", "mistral", "pt")
+# SGLang's name for the pool whose pages every other pool follows.
+_FIRST_POOL = "kv"
+_MIN_PAGE_TOKENS = 16
+
+_T = TypeVar("_T")
 
 _logger = logging.getLogger("orbitkv")
 _weight_updates = 0
@@ -93,62 +106,73 @@ def _refuse(feature: str) -> NoReturn:
     raise Error(f"OrbitKVStorage does not support {feature}")
 
 
-def _pieces(pool: Any) -> list[Piece]:
-    """The pool describes single pages. Its first, second and last page give the strides."""
-    last = pool.page_num - 1
-    (bases, sizes), (seconds, _), (lasts, _) = (
-        pool.get_page_buffer_meta(torch.arange(pool.page_size) + page * pool.page_size)
-        for page in (0, 1, last)
+def _regions(pool: Any, page: int) -> list[tuple[int, int]]:
+    """The address and size of each part of a page. A pool may group the parts in lists."""
+    span = l3_page_span(pool)
+    addresses, sizes = (
+        list(itertools.chain.from_iterable(v if isinstance(v, list) else [v] for v in values))
+        for values in pool.get_page_buffer_meta(torch.arange(span) + page * span)
     )
+    return list(zip(addresses, sizes, strict=True))
+
+
+def _pieces(name: str, pool: Any) -> list[Piece]:
+    """The pool describes single pages. Its first, second and last page give the strides."""
+    what = f"the host pool '{name}' ({type(pool).__name__})"
+    if pool.allocator is None:
+        _refuse(f"compressed caches such as DeepSeek V4's: {what} has no pages of its own")
+    if getattr(pool, "slot_state_buffers", None):
+        _refuse(f"{what} with side states, whose addresses SGLang does not give")
+    if pool.layout == "layer_first" and name.endswith("indexer"):
+        _refuse(f"{what} in the layout layer_first (use --hicache-mem-layout page_first)")
+    last = pool.size // l3_page_span(pool) - 1
+    pages = [_regions(pool, page) for page in (0, 1, last)]
+    scales = getattr(pool, "k_scale_host", None)
+    if scales is not None and scales.data_ptr() not in dict(pages[0]):
+        _refuse(f"{what}, whose pages lack their scales (use another --kv-cache-dtype)")
     pieces = []
-    for base, size, second, final in zip(bases, sizes, seconds, lasts, strict=True):
+    for (base, size), (second, _), (final, _) in zip(*pages, strict=True):
         if final != base + last * (second - base):
             _refuse(f"the host layout {pool.layout}, whose pages are not evenly spaced")
         pieces.append(Piece(view_at(base, final - base + size), size, second - base))
     return pieces
 
 
-def _logical_dtype(config: Any) -> str:
-    """The pool holds all 8-bit types as uint8. The real one ends the model's name."""
-    return str(config.model_name).rpartition("dtype_")[2]
+class _Pool(GroupStore):
+    """The stored pages of one host pool."""
+
+    def __init__(
+        self,
+        cache: Cache,
+        options: Options,
+        identity: dict[str, object],
+        pool: Any,
+        pieces: list[Piece],
+    ) -> None:
+        copier = pool.allocator.cache if isinstance(pool.allocator, _Allocator) else None
+        super().__init__(cache, options, identity, sum(p.nbytes for p in pieces), copier)
+        self._layout, self._span = Layout(pieces), l3_page_span(pool)
+
+    def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
+        pages = (slots[:: self._span] // self._span).tolist()
+        return (self.restore if load else self.save)(keys, self._layout, pages)
 
 
-def _identity(config: Any, pool: Any, options: Options) -> dict[str, object]:
-    """SGLang's page hashes add the tokens, the cache salt and the id of the LoRA adapter."""
-    model, kernel = runtime_context.get_model(), runtime_context.get_exec().kernel
-    draft = runtime_context.get_spec()
-    if runtime_context.get_lora().enable_lora and not options.model_fingerprint:
-        _refuse("LoRA unless orbitkv.model_fingerprint names the weights and all adapters")
-    other_format = None if model.load_format in _FILE_FORMATS else model.load_format
-    weights = options.model_fingerprint or model_digest(
-        model.model_path, model.revision, model.download_dir, other_format
-    )
-    settings = portable_config(runtime_context.process_model_config().hf_config.to_dict())
-    return {
-        "engine": f"sglang {importlib.metadata.version('sglang')}",
-        "weights": [weights, runtime_context.get_serving().weight_version],
-        "config": digest(settings),
-        "max_tokens": model.context_length if rope_depends_on_length(settings) else None,
-        "implementation": [model.model_impl, runtime_context.get_device().device],
-        "dtype": [model.dtype, model.kv_cache_dtype, pool.dtype, _logical_dtype(config)],
-        "quantization": [model.quantization, model.quantization_param_path],
-        "attention": [
-            kernel.attention_backend,
-            kernel.prefill_attention_backend,
-            kernel.decode_attention_backend,
-        ],
-        "draft": [draft.speculative_algorithm, draft.speculative_draft_model_path],
-        "layout": [type(pool).__name__, pool.layout, pool.storage_format_tag, pool.page_size],
-        "layers": [pool.start_layer, pool.layer_num],
-        # Where all ranks hold the same bytes, only the first one saves them.
-        "tensor_rank": None if config.is_rank_replicated else [config.tp_rank, config.tp_size],
-        "pipeline_rank": [config.pp_rank, config.pp_size],
-        "context_rank": [config.attn_cp_rank, config.attn_cp_size],
-    }
+def _encoded(keys: Sequence[str]) -> list[bytes]:
+    return [key.encode() for key in keys]
+
+
+def _restorable(found: list[bool], reach: int) -> list[int]:
+    """The lengths of the prefixes whose last `reach` pages were all found."""
+    runs = itertools.accumulate(found, lambda run, hit: run + 1 if hit else 0, initial=0)
+    return [length for length, run in enumerate(runs) if length and run >= min(reach, length)]
 
 
 class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
     """SGLang makes one for each rank, and calls the batch methods from threads of its own."""
+
+    # Otherwise only the first rank of an MLA model would save its part of the draft's pages.
+    rank_keyed_mha_drafts = True
 
     def __init__(self, config: Any, _kwargs: object = None) -> None:
         self._config = config
@@ -158,55 +182,77 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         self._cache = self._options.connect(f"rank-{config.pp_rank}-{config.tp_rank}")
         self._log = RateLimitedLog()
         self._known_updates = 0
+        self._pools: dict[str, _Pool] = {}
 
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)
-        pieces = _pieces(pool)
-        self._layout = Layout(pieces)
-        direct = isinstance(pool.allocator, _Allocator)
-        self._store = Store(
-            self._cache,
-            self._options,
-            _identity(self._config, pool, self._options),
-            sum(piece.nbytes for piece in pieces),
-            pool.allocator.cache if direct else None,
-        )
-        _logger.info("OrbitKV pages have the identity %s", self._store.identity)
-        if not direct:
+        self._identity = engine_identity(self._config, pool, self._options)
+        self._open(_FIRST_POOL, pool, {})
+        if not isinstance(pool.allocator, _Allocator):
             _logger.warning(
                 "the host pool is not registered memory, so each page is copied twice (install "
                 "orbitkv with pip, allow it in SGLANG_PLUGINS, and choose the backend at start-up)"
             )
+        if pool.page_size < _MIN_PAGE_TOKENS:
+            _logger.warning(
+                "the page size is %d, and OrbitKV stores and looks up each page on its own "
+                "(pass --page-size 64)",
+                pool.page_size,
+            )
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: Any) -> None:
-        if host_pool_name != "kv":
-            _refuse(f"models with a second host pool ({host_pool_name})")
+        if (name := str(host_pool_name)) == _FIRST_POOL:
+            return
+        pools = {name: host_pool}
+        # More settings matter with several pools, also for the first one.
+        if len(self._pools) == 1:
+            pools[_FIRST_POOL] = self.mem_pool_host
+        for name, pool in pools.items():
+            self._open(name, pool, pool_identity(self._config, name, pool))
+
+    def on_host_pools_registered(self) -> None:
+        for pool in self._pools.values():
+            _logger.info("OrbitKV pages have the identity %s", pool.identity)
 
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
-        return self._call(keys, self._store.lookup)
+        return self._call(lambda: self._pools[_FIRST_POOL].lookup(_encoded(keys)), 0)
+
+    def batch_exists_v2(
+        self, keys: Sequence[str], pool_transfers: Any = None, extra_info: object = None
+    ) -> Any:
+        return self._call(
+            lambda: self._find(_encoded(keys), pool_transfers or []), PoolTransferResult(0, {}, [])
+        )
 
     def batch_get_v1(
         self, keys: Sequence[str], host_indices: Any, extra_info: object = None
     ) -> list[bool]:
-        return self._copy(self._store.restore, keys, host_indices)
+        return self._copy(_FIRST_POOL, keys, host_indices, load=True)
 
     def batch_set_v1(
         self, keys: Sequence[str], host_indices: Any, extra_info: object = None
     ) -> list[bool]:
-        return self._copy(self._store.save, keys, host_indices)
+        return self._copy(_FIRST_POOL, keys, host_indices, load=False)
+
+    def batch_get_v2(self, transfers: Any, extra_info: object = None) -> dict[str, list[bool]]:
+        return self._copy_pools(transfers, load=True)
+
+    def batch_set_v2(self, transfers: Any, extra_info: object = None) -> dict[str, list[bool]]:
+        return self._copy_pools(transfers, load=False)
 
     def exists(self, key: str) -> bool:
         return self.batch_exists([key]) == 1
 
     def clear(self) -> None:
         """Other engines keep their pages. This one shares none until it restarts."""
-        self._store.forget()
+        for pool in self._pools.values():
+            pool.forget()
         self._known_updates = _weight_updates
 
     def close(self) -> None:
         self._cache.close()
-        if hasattr(self, "_store"):
-            self._store.close()
+        for pool in self._pools.values():
+            pool.close()
 
     # The older interface, which SGLang does not call once interface_v1 is set.
 
@@ -221,17 +267,48 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
 
     batch_set = set
 
-    def _call(self, keys: Sequence[str], call: Callable[[list[bytes]], int]) -> int:
+    def _open(self, name: str, pool: Any, entries: dict[str, object]) -> None:
+        identity, pieces = {**self._identity, **entries}, _pieces(name, pool)
+        if name in self._pools:
+            self._pools.pop(name).close()
+        self._pools[name] = _Pool(self._cache, self._options, identity, pool, pieces)
+
+    def _call(self, call: Callable[[], _T], failed: _T) -> _T:
         if self._known_updates != _weight_updates:
             self._log.warn("the weights have changed, so storage is off until it is cleared")
-            return 0
-        return or_else(lambda: call([key.encode() for key in keys]), 0)
+            return failed
+        return or_else(call, failed)
 
-    def _copy(
-        self, copy: Callable[[list[bytes], Layout, list[int]], int], keys: Sequence[str], slots: Any
-    ) -> list[bool]:
-        size = self.mem_pool_host.page_size
-        done = self._call(
-            keys, lambda names: copy(names, self._layout, (slots[::size] // size).tolist())
-        )
+    def _find(self, keys: list[bytes], transfers: Sequence[Any]) -> Any:
+        """SGLang takes the longest prefix that all ranks can restore, so this lists them all."""
+        reaches = [(_FIRST_POOL, len(keys))]
+        for transfer in transfers:
+            if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
+                reaches.append((transfer.name, max(1, len(transfer.keys or ()))))
+            elif transfer.hit_policy == PoolHitPolicy.ALL_PAGES:
+                reaches.append((transfer.name, len(keys)))
+            else:
+                _refuse(f"the hit policy {transfer.hit_policy} of the pool '{transfer.name}'")
+        parts = [self._pools[name].part(keys, reach >= len(keys)) for name, reach in reaches]
+        found = find(self._cache, parts)
+        pages = sum(found[0])
+        common, longest = set(range(1, pages + 1)), {}
+        for (name, reach), hits in zip(reaches, found, strict=True):
+            lengths = _restorable(hits[:pages], reach)
+            common.intersection_update(lengths)
+            longest[name] = max(lengths, default=0)
+        return PoolTransferResult(max(common, default=0), longest, sorted(common))
+
+    def _copy(self, name: str, keys: Sequence[str], slots: Any, load: bool) -> list[bool]:
+        done = self._call(lambda: self._pools[name].copy(_encoded(keys), slots, load), 0)
         return [index < done for index in range(len(keys))]
+
+    def _copy_pools(self, transfers: Sequence[Any], load: bool) -> dict[str, list[bool]]:
+        results: dict[str, list[bool]] = {}
+        for transfer in transfers:
+            keys = transfer.keys or []
+            copied = self._copy(transfer.name, keys, transfer.host_indices, load) if keys else []
+            # A pool has one result, which must not hide the failure of an earlier transfer.
+            if all(results.get(transfer.name, ())):
+                results[transfer.name] = copied
+        return results

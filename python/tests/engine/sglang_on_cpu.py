@@ -1,7 +1,7 @@
-"""Lets the published SGLang wheel run a dense model with HiCache on a CPU, for tests and the demo.
+"""Lets the published SGLang wheel run a model with HiCache on a CPU, for tests and the demo.
 
-It replaces the absent sgl_kernel package, CUDA's page pinning and the two copies between device and
-host. The scheduler, the radix tree, the host pool and the storage threads remain SGLang's own.
+It replaces the absent sgl_kernel package, CUDA's page pinning and the copies between device and
+host. The scheduler, the radix tree, the host pools and the storage threads remain SGLang's own.
 `python -m sglang_on_cpu ARGS...` is `python -m sglang.launch_server ARGS...`.
 """
 
@@ -10,6 +10,7 @@ import os
 import sys
 import types
 
+import sglang_mamba_on_cpu
 import torch
 
 
@@ -40,19 +41,37 @@ def to_device(src_ptrs, dst_ptrs, src_indices, dst_indices, layer_id, page_size)
         ]
 
 
+def with_window_slots(attend):
+    """SGLang's torch_native backend reads a window's pool at the slots of the full pool."""
+    from sglang.srt.layers.attention.torch_native_backend import IdSpaceKind
+
+    def corrected(self, query, output, keys, values, slots, *args, **kwargs):
+        if self.use_sliding_window_kv_pool and kwargs["sliding_window_size"] is not None:
+            slots = self.runner_ids.ids_in(IdSpaceKind.SLIDING_WINDOW, slots.flatten().long())
+            slots = slots.view_as(self.req_to_token_pool.req_to_token)
+        return attend(self, query, output, keys, values, slots, *args, **kwargs)
+
+    return corrected
+
+
 def install():
     os.environ["SGLANG_USE_CPU_ENGINE"] = "1"
-    for name in ("sgl_kernel", "sgl_kernel.kvcacheio"):
+    for name in ("sgl_kernel", "sgl_kernel.kvcacheio", "sgl_kernel.mamba"):
         module = sys.modules[name] = Absent(name)
         module.__path__, module.__spec__ = [], importlib.machinery.ModuleSpec(name, None)
+    torch.Tensor.pin_memory = lambda self: self
     torch.cpu.Stream.synchronize = lambda self: None
 
+    from sglang.srt.layers.attention.torch_native_backend import TorchNativeAttnBackend as Backend
     from sglang.srt.mem_cache.pool_host import common, mha
 
+    Backend._run_sdpa_forward_extend = with_window_slots(Backend._run_sdpa_forward_extend)
+    Backend._run_sdpa_forward_decode = with_window_slots(Backend._run_sdpa_forward_decode)
     common._cuda_host_register = common._cuda_host_unregister = lambda *args, **kwargs: None
     mha._cuda_host_unregister = common._cuda_host_unregister
     mha.transfer_kv_all_layer_direct_lf_pf = to_host
     mha.transfer_kv_per_layer_direct_pf_lf = to_device
+    sglang_mamba_on_cpu.install(to_device)
 
 
 # SGLang's child processes import the main module again, and so run this too.

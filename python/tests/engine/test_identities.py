@@ -19,6 +19,8 @@ def check(tmp_path, monkeypatch):
     archive = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(tmp_path)
+    # It imports the connector, which worked with only one version of vLLM.
+    (tmp_path / "released/vllm/__init__.py").write_text("")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     for name in ("TMPDIR", "XDG_CACHE_HOME"):
         monkeypatch.setenv(name, str(tmp_path))
@@ -33,9 +35,18 @@ def check(tmp_path, monkeypatch):
     return run
 
 
-def test_vllm(check, tmp_path):
-    check("vllm", "vllm_identity_checks.py", model(), tmp_path)
+@pytest.mark.parametrize("engine", ["vllm", "vllm-0.34.0", "vllm-0.33.0"])
+def test_vllm(check, tmp_path, engine):
+    check(engine, "vllm_identity_checks.py", model(), tmp_path)
 
 
 def test_vllm_cache_specs(check, tmp_path):
     check("vllm", "vllm_cache_checks.py", tmp_path)
+
+
+def test_sglang(check, manager, tmp_path):
+    check("sglang", "sglang_identity_checks.py", model(), manager.socket, tmp_path)
+
+
+def test_lmcache(check):
+    check("lmcache", "lmcache_identity_checks.py")

@@ -52,7 +52,9 @@ def test_the_transformers_example_restores_from_a_peer(kv):
     assert b.metric("orbitkv_remote_fetch_bytes_total") == a.metric("orbitkv_save_bytes_total")
 
 
-@pytest.mark.parametrize(("engine", "script"), [("sglang", "sglang"), ("vllm", "tier")])
+@pytest.mark.parametrize(
+    ("engine", "script"), [("sglang", "sglang"), ("sglang", "sglang_hybrid"), ("vllm", "tier")]
+)
 def test_an_adapter_without_a_model(manager, engine, script):
     path = Path(__file__).with_name(f"{script}_checks.py")
     assert run(path, model(), manager.socket, engine=engine)[-1] == "passed"

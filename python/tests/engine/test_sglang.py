@@ -18,7 +18,7 @@ from sharing import (
 )
 
 
-def start_sglang(kv, manager):
+def start_sglang(kv, manager, **changes):
     backend = {"backend_name": "orbitkv", "module_path": "orbitkv.sglang"}
     backend |= {"class_name": "OrbitKVStorage", **adapter_options(manager.socket)}
     options = {
@@ -44,7 +44,9 @@ def start_sglang(kv, manager):
         "hicache_storage_backend_extra_config": json.dumps(backend),
     }
     log = kv.directory / f"sglang-{manager.name}.log"
-    return kv.own(Driven(log, "sglang", "sglang_driver.py", options))
+    # Without AMX nothing is bound, but SGLang wants a NUMA node or a list of cores for each rank.
+    env = {"SGLANG_CPU_OMP_THREADS_BIND": "0|0"}
+    return kv.own(Driven(log, "sglang", "sglang_driver.py", options | changes, env))
 
 
 @pytest.fixture(scope="module")

@@ -1,0 +1,76 @@
+"""Checks the identities of the SGLang backend. usage: MODEL SOCKET FOLDER"""
+
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+from unittest import mock
+
+import torch
+from sglang_pools import attach
+
+# isort: split
+from released import sglang as released
+from sglang.srt.environ import EnvField, envs
+from sglang.srt.mem_cache.device_pool_info import MambaStateBufferInfo
+from sglang.srt.server_args import ServerArgs
+
+from orbitkv._sglang_identity import engine_identity
+from orbitkv._sglang_settings import ARGUMENTS, ENVIRONMENT
+
+
+def identities(env=None, **settings):
+    """The current one and the released one."""
+    with mock.patch.dict(os.environ, env or {}):
+        backend = attach(**settings)
+        given = backend._config, backend.mem_pool_host, backend._options
+        return [json.dumps(f(*given), default=str) for f in (engine_identity, released._identity)]
+
+
+def eagle(name, weights=b"weights", config="{}", **settings):
+    folder = Path(sys.argv[3], name)
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    (folder / "model.bin").write_bytes(weights)
+    (folder / "config.json").write_text(config)
+    draft = {"speculative_algorithm": "EAGLE", "speculative_draft_model_path": str(folder)}
+    return identities(**draft, **settings)[0]
+
+
+variables = {name for name, field in vars(type(envs)).items() if isinstance(field, EnvField)}
+missing = set(ServerArgs.__struct_fields__) - set(ARGUMENTS.kinds)
+missing |= {name.removeprefix("SGLANG_") for name in variables} - set(ENVIRONMENT.kinds)
+assert variables and not missing, f"classify these in orbitkv/_sglang_settings.py: {missing}"
+assert MambaStateBufferInfo.__struct_fields__ == ("temporal", "conv", "extra_checkpoint_buffers")
+
+for settings in (
+    {},
+    {"mla": True},
+    {"dtype": torch.float8_e4m3fn, "rank": {"tp_rank": 1}, "quantization": "fp8"},
+    {"speculative_algorithm": "NGRAM"},
+    {"speculative_algorithm": "NGRAM", "quantization": "fp8"},
+    {"speculative_algorithm": "EAGLE", "speculative_draft_model_path": sys.argv[1]},
+    {"port": 1, "mamba_backend": "flashinfer", "env": {"SGLANG_LOG_GC": "1"}},
+    {"env": {"SGLANG_INT4_WEIGHT": "0"}},
+):
+    current, old = identities(**settings)
+    assert current == old, (settings, current, old)
+
+distinct = [
+    identities()[0],
+    identities(enable_deterministic_inference=True)[0],
+    identities({"SGLANG_INT4_WEIGHT": "1"})[0],
+    eagle("head"),
+    eagle("head", weights=b"retrained"),
+    eagle("head", config='{"rope_theta": 1}'),
+    eagle("head", speculative_draft_kv_cache_dtype="fp8_e5m2"),
+    eagle("head", speculative_draft_model_quantization="fp8"),
+]
+with mock.patch.dict(ARGUMENTS.kinds), mock.patch.dict(ENVIRONMENT.kinds):
+    del ARGUMENTS.kinds["port"], ENVIRONMENT.kinds["LOG_GC"]
+    assert identities()[0] == distinct[0]
+    distinct += [identities(port=1)[0], identities({"SGLANG_LOG_GC": "1"})[0]]
+assert len(set(distinct)) == len(distinct), distinct
+assert eagle("elsewhere") == eagle("head")
+print("passed")
