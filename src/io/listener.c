@@ -27,7 +27,6 @@ struct oc_listener {
     struct oc_timer pause;
     struct oc_deferred freed;
     uint16_t port;
-    unsigned max_connections;
     unsigned next; /* where the search for the least loaded worker starts */
     struct oc_listener_counts *counts;
     unsigned worker_count;
@@ -226,7 +225,7 @@ static void refuse(struct oc_listener *l, int fd) {
 static void hand_over(struct oc_listener *l, int fd, const union oc_sockaddr *addr) {
     struct oc_listener_counts *c = l->counts;
 
-    if (l->max_connections > 0 && relaxed(&c->open) >= l->max_connections) {
+    if (c->max > 0 && relaxed(&c->open) >= c->max) {
         refuse(l, fd);
         return;
     }
@@ -321,13 +320,14 @@ static void listener_event(struct oc_poll *p, uint32_t events) {
 
 /* ---- life ---- */
 
-static int counts_new(struct oc_listener *l) {
+static int counts_new(struct oc_listener *l, unsigned max_connections) {
     struct oc_listener_counts *c = calloc(1, sizeof *c + l->worker_count * sizeof c->open_at[0]);
 
     if (c == NULL) {
         return OC_E_EXHAUSTED;
     }
     atomic_init(&c->refs, 1);
+    c->max = max_connections;
     l->counts = c;
     return 0;
 }
@@ -361,7 +361,6 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
     l->magic = LISTENER_MAGIC;
     l->poll.ready = listener_event;
     l->loop = loop;
-    l->max_connections = cfg->max_connections;
     l->worker_count = cfg->worker_count;
     memcpy(l->workers, cfg->workers, slots_bytes);
     oc_list_init(&l->link);
@@ -377,7 +376,7 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
     }
     l->port = bound_port(l->fd);
     l->reserve_fd = open_reserve();
-    int rc = counts_new(l);
+    int rc = counts_new(l, cfg->max_connections);
     if (rc == 0) {
         rc = oc_loop_poll_add(loop, l->fd, EPOLLIN, &l->poll);
     }

@@ -16,6 +16,7 @@
 
 /* Bytes that one connection may read per turn, so that one fast peer does not starve the others,
  * nor a mover wait long for its next job. */
+#define KEPT_EACH       64u /* connections of a listener, for each holder */
 #define READ_TURN_BYTES ((size_t)256 * 1024)
 /* Unread bytes thrown away at an orderly close: see close_socket. */
 #define CLOSE_DISCARD_ROUNDS 4
@@ -216,7 +217,33 @@ int oc_tcp_attach(struct oc_tcp *t, struct oc_loop *loop) {
     return rc;
 }
 
+static void unclaim(struct oc_tcp *t) {
+    atomic_fetch_sub(OC_TAKE(t->claim), 1);
+    atomic_fetch_sub(&t->counts->claimed, 1);
+}
+
+bool oc_tcp_claim(struct oc_tcp *t, uint32_t holder, unsigned holders) {
+    struct oc_listener_counts *c = t->counts;
+
+    if (t->claim != NULL || c == NULL) {
+        return true;
+    }
+    t->claim = &c->claimed_by[holder % OC_TCP_HOLDERS];
+    uint32_t own = atomic_fetch_add(t->claim, 1), all = atomic_fetch_add(&c->claimed, 1);
+    unsigned kept = c->max / 8 < holders * KEPT_EACH ? c->max / 8 : holders * KEPT_EACH;
+
+    if (holders < 2 || kept == 0 || all < c->max - kept || own == 0 || own < kept / holders) {
+        return true;
+    }
+    unclaim(t);
+    atomic_fetch_add_explicit(&c->refused, 1, memory_order_relaxed);
+    return false;
+}
+
 static void uncount(struct oc_tcp *t) {
+    if (t->claim != NULL) {
+        unclaim(t);
+    }
     if (t->counts != NULL) {
         atomic_fetch_sub_explicit(&t->counts->open, 1, memory_order_relaxed);
         atomic_fetch_sub_explicit(&t->counts->open_at[t->worker], 1, memory_order_relaxed);

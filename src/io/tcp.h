@@ -56,6 +56,12 @@ void oc_tcp_stall_limit(struct oc_tcp *tcp, uint64_t ms);
  * `rtt_us`, and then returns true. Advice only. */
 bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes);
 
+/* Counts an accepted connection for one of `holders`, such as tokens, until it closes; later calls
+ * change nothing. Up to an eighth of the listener's connections is kept for holders that have few.
+ * False: only those are left and this holder has its part, so refuse the connection. */
+bool oc_tcp_claim(struct oc_tcp *tcp, uint32_t holder, unsigned holders);
+#define OC_TCP_NO_SHARE "this token has too many connections; the rest are kept for other tokens"
+
 /* Connect to "host:port" (name, IPv4, [IPv6]); names are resolved off the loop. `fn` is called
  * once. */
 struct oc_connect;

@@ -9,9 +9,10 @@
 #include "io/loop_impl.h"
 #include "io/tcp.h"
 
-#define OC_TCP_MAGIC  0x4e4e4f43u /* "CONN" */
-#define OC_HOST_BYTES 256         /* a DNS name has at most 253 characters */
-#define OC_PEER_BYTES 64          /* "[" + 45 characters of an IPv6 address + "%scope]:65535" */
+#define OC_TCP_MAGIC   0x4e4e4f43u /* "CONN" */
+#define OC_HOST_BYTES  256         /* a DNS name has at most 253 characters */
+#define OC_TCP_HOLDERS 8192u
+#define OC_PEER_BYTES  64 /* "[" + 45 characters of an IPv6 address + "%scope]:65535" */
 
 /* Counts that connections of a listener keep up to date after the listener is gone. */
 struct oc_listener_counts {
@@ -19,7 +20,10 @@ struct oc_listener_counts {
     _Atomic uint64_t accepted;
     _Atomic uint64_t refused;
     _Atomic uint64_t open;
-    _Atomic uint64_t open_at[]; /* per worker */
+    unsigned max; /* 0: no limit */
+    _Atomic uint32_t claimed,
+        claimed_by[OC_TCP_HOLDERS]; /* oc_tcp_claim; a few holders share a count */
+    _Atomic uint64_t open_at[];     /* per worker */
 };
 
 union oc_sockaddr {
@@ -51,6 +55,7 @@ struct oc_tcp {
     struct oc_list ready_link; /* in loop->ready, or alone */
     struct oc_deferred closed;
     struct oc_listener_counts *counts; /* NULL for outgoing connections */
+    _Atomic uint32_t *claim;           /* in `counts`; may be NULL */
     unsigned worker;
     /* On the way from the listener to its worker. */
     struct oc_letter letter;

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "base/hash.h"
 #include "base/text.h"
 #include "core/codec/base64.h"
 #include "io/path.h"
@@ -109,6 +110,7 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
                             "the token file '%s' has no valid token in line %u: %s", path, line,
                             why.msg);
     }
+    grant.token_id = (uint32_t)oc_hash_seeded(token, 0);
     if (t->count == TOKENS_MAX) {
         return oc_error_set(err, OC_E_INVALID, "the token file '%s' holds more than %u tokens",
                             path, TOKENS_MAX);
@@ -278,6 +280,7 @@ bool oc_auth_grant(struct oc_auth *a, struct oc_span token, struct oc_grant *ret
         for (unsigned i = 0; i < a->tokens->count; i++) {
             if (same(token, a->tokens->list[i])) {
                 *ret = a->tokens->grants[i];
+                ret->token_count = (uint16_t)a->tokens->count;
                 allowed = true;
             }
         }

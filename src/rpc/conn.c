@@ -538,6 +538,10 @@ bool oc_call_peer_is(const struct oc_call *call, const char *name) {
     return call->conn->io == &tcp_io && oc_tcp_peer_is(call->conn->io_ctx, name);
 }
 
+bool server_conn_claim(struct server_conn *conn, const struct oc_grant *grant) {
+    return conn->io != &tcp_io || oc_tcp_claim(conn->io_ctx, grant->token_id, grant->token_count);
+}
+
 void server_conn_accept_tcp(struct oc_rpc_worker *w, struct oc_tcp *tcp) {
     struct server_conn *conn =
         w->draining ? NULL : server_conn_new(w, &tcp_io, tcp, oc_tcp_peer(tcp));

@@ -250,8 +250,11 @@ static int authorize(struct oc_call *call) {
     /* Which of several counts nobody can say: none does. */
     struct oc_span shown =
         server_two_tokens(call) ? OC_SPAN_EMPTY : oc_call_header(call, "authorization");
-    int r = server_authorize(call->conn->w->s, oc_http_call_path(call), shown, &grant);
+    int r = server_authorize(call->conn, oc_http_call_path(call), shown, &grant);
 
+    if (r == SERVER_E_SHARE) {
+        server_conn_drain(call->conn);
+    }
     return r != 0 ? r : server_call_keep_grant(call, &grant);
 }
 
@@ -343,7 +346,7 @@ static void begin_grpc(struct oc_call *call) {
 
 /* The head stays until the call ends, and many calls of one peer may keep long ones. */
 static bool head_fits(struct oc_call *call) {
-    if (server_window_head(call, call->header_bytes)) {
+    if (server_window_head(call, call->header_bytes) && server_window_state(call, true)) {
         return true;
     }
     static const char text[] = "the server's receive buffer is full";

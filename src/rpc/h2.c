@@ -12,6 +12,8 @@
 #define H2_JUNK_PER_S 1000u
 /* A connection that relays calls carries the cancellations of many clients. */
 #define H2_RELAY_RESETS 64u
+/* Refused streams linger only on a connection with at most so many. */
+#define H2_UNCHARGED_LINGER 64u
 
 static const char ping_alive[8] = "oc-alive";
 static const char ping_drain[8] = "oc-drain";
@@ -353,8 +355,9 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
             }
             /* Answered before the request was complete: the rest of it is not wanted. gRPC clients
              * know that; some of HTTP take a reset for a failure while they still send, and get a
-             * moment to end by themselves. */
-            if (call->http != NULL || call->plain) {
+             * moment to end by themselves, unless many wait that no budget covers. */
+            if ((call->http != NULL || call->plain) &&
+                (call->state_held > 0 || conn->call_count <= H2_UNCHARGED_LINGER)) {
                 call->lingers = true;
                 call->sent_ns = conn->w->now_ns;
             } else if (nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, frame->hd.stream_id,

@@ -15,8 +15,11 @@
  * whatever the other streams of the connection hold, and nothing can leak away. */
 #include "rpc/server_internal.h"
 
-#define SMALL_MESSAGE 16384u /* gathered without a reservation */
-#define WAIT_RETRY_MS 5u     /* budget freed by another worker is noticed after this */
+#define SMALL_MESSAGE 16384u     /* gathered without a reservation */
+#define WAIT_RETRY_MS 5u         /* budget freed by another worker is noticed after this */
+#define GRPC_STATE    (5u << 10) /* measured, with the service's state and one block of the arena */
+#define HTTP_STATE    (14u << 10)  /* likewise, for a JSON put */
+#define STATE_STEP    (128u << 10) /* charged at once, since all workers share the account */
 #define CREDIT_MAX    (1 << 30)
 
 static bool pressed(const struct oc_rpc_server *s) {
@@ -71,18 +74,21 @@ void server_window_stream(struct oc_call *call) {
 
 /* ---- accounts ---- */
 
-static bool charge(struct server_conn *conn) {
-    struct oc_rpc_server *s = conn->w->s;
-    uint64_t want = conn->held > SERVER_H2_WINDOW ? conn->held - SERVER_H2_WINDOW : 0;
-    bool ok = true;
-
-    if (want > conn->charged) {
-        ok = oc_budget_take(&s->hold, want - conn->charged);
-        conn->charged = ok ? want : conn->charged;
-    } else if (want < conn->charged) {
-        oc_budget_give(&s->hold, conn->charged - want);
-        conn->charged = want;
+/* Makes *charged `want`. False: the budget does not allow that. */
+static bool settle(struct oc_budget *budget, uint64_t *charged, uint64_t want) {
+    if (want > *charged && !oc_budget_take(budget, want - *charged)) {
+        return false;
     }
+    if (want < *charged) {
+        oc_budget_give(budget, *charged - want);
+    }
+    *charged = want;
+    return true;
+}
+
+static bool charge(struct server_conn *conn) {
+    bool ok = settle(&conn->w->s->hold, &conn->charged,
+                     conn->held > SERVER_H2_WINDOW ? conn->held - SERVER_H2_WINDOW : 0);
     uint64_t floor = conn->held < SERVER_H2_WINDOW ? conn->held : SERVER_H2_WINDOW;
     if (floor != conn->floor) {
         server_count(&conn->w->counts.floor_used, floor - conn->floor); /* wraps as it should */
@@ -113,19 +119,23 @@ bool server_window_hold(struct oc_call *call) {
 
 bool server_window_head(struct oc_call *call, uint64_t bytes) {
     struct server_conn *conn = call->conn;
-    struct oc_rpc_server *s = conn->w->s;
 
     conn->heads += bytes - call->head_held;
     call->head_held = bytes;
-    uint64_t want = conn->heads > SERVER_H2_WINDOW ? conn->heads - SERVER_H2_WINDOW : 0;
-    bool ok = true;
-    if (want > conn->heads_charged) {
-        ok = oc_budget_take(&s->hold, want - conn->heads_charged);
-        conn->heads_charged = ok ? want : conn->heads_charged;
-    } else if (want < conn->heads_charged) {
-        oc_budget_give(&s->hold, conn->heads_charged - want);
-        conn->heads_charged = want;
-    }
+    return settle(&conn->w->s->hold, &conn->heads_charged,
+                  conn->heads > SERVER_H2_WINDOW ? conn->heads - SERVER_H2_WINDOW : 0);
+}
+
+bool server_window_state(struct oc_call *call, bool open) {
+    struct server_conn *conn = call->conn;
+
+    conn->states -= call->state_held;
+    call->state_held = !open ? 0 : call->content == CONTENT_GRPC ? GRPC_STATE : HTTP_STATE;
+    uint64_t states = conn->states + call->state_held;
+    bool ok = settle(&conn->w->s->states, &conn->states_charged, states - states % STATE_STEP);
+
+    call->state_held = ok ? call->state_held : 0;
+    conn->states += call->state_held;
     return ok;
 }
 

@@ -388,8 +388,9 @@ static int on_headers_complete(llhttp_t *parser) {
     struct oc_grant grant;
     h1->refused = server_check_host(h1->conn->w->s, http1_host(h1));
     if (h1->refused == 0) {
-        h1->refused = server_authorize(h1->conn->w->s, path, shown, &grant);
+        h1->refused = server_authorize(h1->conn, path, shown, &grant);
     }
+    h1->close = h1->close || h1->refused == SERVER_E_SHARE;
     if (h1->refused != 0 && h1->body_len > 0) { /* it is not read to keep the connection */
         (void)fail(h1, server_refusal_status(h1->refused), server_refusal_text(h1->refused));
         return -1;

@@ -112,6 +112,7 @@ int oc_rpc_server_new(const struct oc_rpc_config *cfg, struct oc_rpc_server **re
     uint64_t budget = s->cfg.receive_budget_bytes;
     oc_budget_init(&s->reserve, budget - budget / 4);
     oc_budget_init(&s->hold, budget / 4);
+    oc_budget_init(&s->states, budget > SERVER_STATES_MIN ? budget : SERVER_STATES_MIN);
     uint64_t first = budget / 1024; /* so that a thousand streams fit into what is held */
     s->stream_window = first < SERVER_STREAM_MIN ? SERVER_STREAM_MIN
                        : first > (256u << 10)    ? 256u << 10
@@ -133,7 +134,8 @@ void oc_rpc_server_free(struct oc_rpc_server *s) {
         return;
     }
     OC_CHECK(oc_list_empty(&s->workers));
-    OC_CHECK(atomic_load(&s->reserve.used) == 0 && atomic_load(&s->hold.used) == 0);
+    OC_CHECK(atomic_load(&s->reserve.used) == 0 && atomic_load(&s->hold.used) == 0 &&
+             atomic_load(&s->states.used) == 0);
     if (s->h2_callbacks != NULL) {
         nghttp2_session_callbacks_del(s->h2_callbacks);
     }
@@ -175,7 +177,8 @@ void oc_rpc_server_stats(struct oc_rpc_server *s, struct oc_rpc_stats *ret) {
     }
     (void)pthread_mutex_unlock(&s->lock);
     ret->receive_used += look(&s->reserve.used) + look(&s->hold.used);
-    ret->receive_denied = look(&s->reserve.denied) + look(&s->hold.denied);
+    ret->receive_denied =
+        look(&s->reserve.denied) + look(&s->hold.denied) + look(&s->states.denied);
     int64_t sent = (int64_t)look(&s->send_used);
     ret->send_used = sent > 0 ? (uint64_t)sent : 0;
 }
@@ -187,14 +190,18 @@ uint64_t server_worker_now(struct oc_rpc_worker *w) {
     return w->now_ns;
 }
 
-int server_authorize(const struct oc_rpc_server *s, struct oc_span path,
-                     struct oc_span authorization, struct oc_grant *ret) {
+int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_span authorization,
+                     struct oc_grant *ret) {
+    const struct oc_rpc_server *s = conn->w->s;
+
     if (s->cfg.authorize == NULL) {
         ret->rights = OC_RIGHTS_ALL; /* the rest is not read then */
         return 0;
     }
     *ret = (struct oc_grant){0};
-    return s->cfg.authorize(s->cfg.service, path, authorization, ret);
+    int r = s->cfg.authorize(s->cfg.service, path, authorization, ret);
+
+    return r != 0 || ret->token_count == 0 || server_conn_claim(conn, ret) ? r : SERVER_E_SHARE;
 }
 
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant) {
@@ -235,6 +242,7 @@ const char *server_refusal_text(int code) {
                "-allowed-hosts (ocache) or --http-allowed-hosts (orbitkv-cache-manager)";
     }
     return code == OC_E_UNAUTHENTICATED ? "a valid bearer token is needed"
+           : code == SERVER_E_SHARE     ? OC_TCP_NO_SHARE
            : code == OC_E_PERMISSION    ? "this token's scope does not allow the request"
                                         : "out of memory";
 }

@@ -62,6 +62,7 @@
 #define SERVER_LINGER_MS      1000u /* a closed connection waits so long for the peer's end */
 #define SERVER_WATCHERS_MAX   1024u /* health watches of one worker */
 #define SERVER_MESSAGE_MAX    (128ull << 20)
+#define SERVER_STATES_MIN     (64u << 20)  /* of the budget for streams */
 #define SERVER_H1_WINDOW      (256u << 10) /* unconsumed body of an HTTP/1.1 call: stop reading */
 
 struct server_conn;
@@ -162,7 +163,8 @@ struct oc_call {
     int refused;                  /* plain HTTP that is not authorized: why */
     const struct oc_grant *grant; /* arena; NULL: everything */
     size_t header_bytes;
-    uint64_t head_held; /* its part of conn.heads */
+    uint64_t head_held;  /* its part of conn.heads */
+    uint32_t state_held; /* its part of conn.states */
     nghttp2_rcbuf *path, *verb, *authority;
     unsigned header_count;
     uint32_t initials; /* a bit for the first letter of each name; most lookups find nothing */
@@ -244,16 +246,17 @@ struct server_conn {
     unsigned call_count;
     struct oc_call *hot; /* the stream last looked up */
     struct oc_list writable, flushing;
-    uint64_t held;                /* received bytes that no reservation covers */
-    uint64_t open;                /* reserved bytes that have not arrived yet */
-    uint64_t charged;             /* of `held`, taken from the server's budget */
-    uint64_t floor;               /* of `held`, counted in the worker's floor_used */
-    uint32_t window;              /* target of the connection's window */
-    uint64_t heads;               /* request heads that are kept */
-    uint64_t heads_charged;       /* of `heads`, taken from the server's budget */
-    size_t plain_queued;          /* bytes of plain replies that wait in streams' queues */
-    struct oc_list plain_waiting; /* oc_call.wait_link: requests that are not answered for it */
-    uint64_t queued;              /* bytes in its streams' send queues */
+    uint64_t held;                   /* received bytes that no reservation covers */
+    uint64_t open;                   /* reserved bytes that have not arrived yet */
+    uint64_t charged;                /* of `held`, taken from the server's budget */
+    uint64_t floor;                  /* of `held`, counted in the worker's floor_used */
+    uint32_t window;                 /* target of the connection's window */
+    uint64_t heads;                  /* request heads that are kept */
+    uint64_t heads_charged;          /* of `heads`, taken from the server's budget */
+    uint64_t states, states_charged; /* the same for what its streams cost by themselves */
+    size_t plain_queued;             /* bytes of plain replies that wait in streams' queues */
+    struct oc_list plain_waiting;    /* oc_call.wait_link: requests that are not answered for it */
+    uint64_t queued;                 /* bytes in its streams' send queues */
     uint64_t out_total, out_done;
     struct server_tail *tail;
     uint64_t reset_tokens_ns, reset_at_ns; /* token bucket, in nanoseconds of its rate */
@@ -330,6 +333,8 @@ struct oc_rpc_server {
     struct oc_budget reserve; /* three quarters of receive_budget_bytes: promised to streams */
     struct oc_budget
         hold; /* the rest: what arrives without a promise, beyond each connection's floor */
+    struct oc_budget
+        states; /* what HTTP/2 streams cost by themselves, beyond each connection's floor */
     _Atomic uint64_t send_used;
     pthread_mutex_t lock; /* workers, gone */
     struct oc_list workers;
@@ -363,8 +368,10 @@ uint64_t server_worker_now(struct oc_rpc_worker *w); /* reads the loop's time in
 void server_worker_turn(struct oc_rpc_worker *w);    /* the end of a loop's turn */
 const struct oc_method *server_method_find(const struct oc_rpc_server *s, struct oc_span path);
 const struct oc_http_route *server_route_find(const struct oc_rpc_server *s, struct oc_span path);
-int server_authorize(const struct oc_rpc_server *s, struct oc_span path,
-                     struct oc_span authorization, struct oc_grant *ret);
+/* SERVER_E_SHARE: the token has too many connections, and this one is to end. */
+#define SERVER_E_SHARE OC_E_UNAVAILABLE
+int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_span authorization,
+                     struct oc_grant *ret);
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant);
 /* 0, or SERVER_E_HOST if `host` is not among the allowed ones. */
 #define SERVER_E_HOST OC_E_PRECONDITION
@@ -407,6 +414,7 @@ void server_conn_kill(struct server_conn *conn, bool reset);
 uint64_t server_conn_taken(const struct server_conn *conn);
 /* Serve nothing more; close when what was queued is out. */
 void server_conn_end(struct server_conn *conn);
+bool server_conn_claim(struct server_conn *conn, const struct oc_grant *grant); /* oc_tcp_claim */
 void server_conn_drain(struct server_conn *conn);
 
 /* ---- output batch (conn.c) ---- */
@@ -460,6 +468,8 @@ uint64_t server_window_h1(const struct oc_call *call);
 bool server_window_hold(struct oc_call *call);
 /* As above for what the call keeps of its request's head. */
 bool server_window_head(struct oc_call *call, uint64_t bytes);
+/* As above for the stream itself and the state of its request; `open`, or it is freed. */
+bool server_window_state(struct oc_call *call, bool open);
 /* Give the stream's window back as far as it is due. */
 void server_window_stream(struct oc_call *call);
 /* A message of this length begins and its bytes will be gathered in call->body. OC_OK: go on, with

@@ -18,6 +18,7 @@ from resp import PORT, Conn, Error, encode
 from test_gossip_hostile import message, raw
 
 KIB, MIB = 1 << 10, 1 << 20
+STREAMS_BYTES = (64 + 16) * MIB  # The least limit for streams, and -receive-memory.
 
 
 class Listener(contextlib.ExitStack):
@@ -92,6 +93,16 @@ class NodeListener(Listener):
         self.node.kill()
         self.run(Node(self.directory / "data", *self.options(), *options))
 
+    def with_tokens(self):
+        (self.directory / "tokens").write_text("one read\nother write\n")
+        self.restart("-auth-token-file", str(self.directory / "tokens"))
+
+    def check_share_of_connections(self, log_in):
+        """log_in(token) opens a connection. It returns False if that was refused and closed."""
+        self.with_tokens()
+        assert [log_in("one") for _ in range(29)] == [True] * 28 + [False]
+        assert log_in("other") and log_in("other")
+
     def with_little_memory(self):
         self.restart("-receive-memory", "16MiB", "-buffer-memory", "32MiB")
 
@@ -134,6 +145,10 @@ class Grpc(NodeListener):
         begun = h2raw.grpc_message(bytes(600), length=4 * MIB)
         return self.streams("/ocache.v1.Objects/MultiPut", begun, 0, count=20)
 
+    def hog_streams(self):
+        self.memory_bytes = STREAMS_BYTES
+        return self.streams("/ocache.v1.Objects/Put", b"", 0, count=1024)
+
     def hog_headers(self):
         return self.streams("/cache.CacheService/Get", b"\0", 0, ("x", "y" * 15000))
 
@@ -175,6 +190,19 @@ class Grpc(NodeListener):
     def costly_repeated_fields(self):
         return self.request("MultiDelete", field(1, field(1, b"k") * (5 * MIB)), "INVALID_ARGUMENT")
 
+    def share_of_connections(self):
+        def log_in(token):
+            peer = self.enter_context(h2raw.Peer(self.port))
+            headers = [("authorization", f"Bearer {token}")]
+            peer.call(1, "/ocache.v1.Objects/Stat", field(1, b"k"), extra=headers)
+            if "too many connections" not in peer.answer(1).message:
+                return True
+            assert peer.closed() == h2raw.NO_ERROR
+            peer.close()
+            return False
+
+        self.check_share_of_connections(log_in)
+
 
 class Http(NodeListener):
     row, port_name = "HTTP", "http_port"
@@ -203,6 +231,12 @@ class Http(NodeListener):
     def hog_half_batches(self):
         head = b"POST /v1/batch/get HTTP/1.1\r\nHost: a\r\nContent-Length: 4000000\r\n\r\n"
         return self.offer(head + b" " * (2 * MIB + 1))
+
+    def hog_streams(self):
+        self.memory_bytes = STREAMS_BYTES
+        head = h2raw.request("/v1/cache/k", content=None)
+        frames = (h2raw.frame(h2raw.HEADERS, h2raw.END_HEADERS, i, head) for i in range(1, 2048, 2))
+        return self.offer(h2raw.PREFACE + h2raw.settings() + b"".join(frames))
 
     def hog_unread_pages(self):
         return self.offer(b"GET /ui/page.js HTTP/1.1\r\nHost: a\r\n\r\n" * 10000)
@@ -247,6 +281,16 @@ class Http(NodeListener):
                 assert s.makefile("rb").read().count(b"HTTP/1.1 200") == 500
 
         return make
+
+    def share_of_connections(self):
+        def log_in(token):
+            c = self.enter_context(self.connection())
+            c.request("GET", "/v1/objects", headers={"Authorization": f"Bearer {token}"})
+            response = c.getresponse()
+            assert (b"too many connections" in response.read()) == response.will_close
+            return response.status == 200
+
+        self.check_share_of_connections(log_in)
 
 
 class Redis(NodeListener):
@@ -317,19 +361,30 @@ class Redis(NodeListener):
     def costly_echo(self):
         return self.request(encode("ECHO", bytes(60 * MIB)))
 
+    def share_of_connections(self):
+        def log_in(token):
+            with contextlib.ExitStack() as stack:
+                c = stack.enter_context(Conn(self.port))
+                if (reply := c("AUTH", token)) != "OK":
+                    assert "too many connections" in reply and c.rest() == b""
+                    return False
+                self.push(stack.pop_all())
+                return True
+
+        self.check_share_of_connections(log_in)
+
     def share_of_cursors(self):
-        (self.directory / "tokens").write_text("one read\nother write\n")
-        self.restart("-auth-token-file", str(self.directory / "tokens"))
+        self.with_tokens()
         one, other = self.conn(), self.conn()
         assert one("AUTH", "one") == other("AUTH", "other") == "OK"
         long = "l" * 60000
-        other("MSET", "a", "", "b", "", long + "1", "", long + "2", "")
+        other("MSET", "a", "", "ab", "", long + "1", "", long + "2", "")
         cursor, _ = other("SCAN", 0, "COUNT", 1)
-        for pattern, scans in (("*", 16385), ("l*", 300)):
+        for pattern, scans in (("a*", 16385), ("l*", 300)):
             first, _ = one("SCAN", 0, "COUNT", 1, "MATCH", pattern)
             one.pipeline([("SCAN", 0, "COUNT", 1, "MATCH", pattern)] * scans)
             assert isinstance(one("SCAN", first), Error)
-        assert other("SCAN", cursor, "COUNT", 1)[1] == [b"b"]
+        assert other("SCAN", cursor, "COUNT", 1)[1] == [b"ab"]
 
 
 class Gossip(NodeListener):

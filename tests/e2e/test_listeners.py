@@ -25,7 +25,8 @@ def check_connections(listener, _):
     poll = select.poll()
     for s in sockets:
         poll.register(s, select.POLLRDHUP)
-    wait_for(lambda: len(poll.poll(0)) >= 20, what="connections to be closed")
+    # Before a listener's timeout of 10 s could close them.
+    wait_for(lambda: len(poll.poll(0)) >= 20, 9, "connections to be closed")
     for s in sockets:
         s.close()
 

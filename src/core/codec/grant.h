@@ -21,6 +21,9 @@ enum oc_right {
 
 /* Plain data: it may be copied, and compared with memcmp. All zero allows nothing. */
 struct oc_grant {
+    uint32_t token_id;               /* the same for the same token, also after a reload */
+    uint16_t token_count;            /* in its file */
+    uint8_t unused;                  /* so that there is no padding */
     uint8_t rights;                  /* enum oc_right */
     uint8_t prefix_count;            /* 0: every key */
     uint8_t ends[OC_GRANT_PREFIXES]; /* in `prefixes` */

@@ -89,7 +89,6 @@ enum oc_resp_state {
 struct oc_resp_login {
     struct oc_grant grant;
     uint64_t generation; /* of the token file when the token was last checked */
-    uint64_t id;         /* the same for all logins with this token */
     size_t token_len;
     uint8_t token[OC_AUTH_TOKEN_MAX];
 };

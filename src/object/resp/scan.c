@@ -75,7 +75,8 @@ static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
     uint64_t next = 0;
 
     if (token.len > 0 && !scan->other_type) {
-        next = oc_resp_cursors_next(cursors, login != NULL ? login->id : 0, scan->cursor, token);
+        next = oc_resp_cursors_next(cursors, login != NULL ? login->grant.token_id : 0,
+                                    scan->cursor, token);
         keys.failed = keys.failed || next == 0;
     } else {
         oc_resp_cursors_end(cursors, scan->cursor);

@@ -1,7 +1,6 @@
 /* The commands that concern the connection itself. */
 #include <stdlib.h>
 
-#include "base/hash.h"
 #include "object/resp/commands.h"
 
 #define NAME_MAX_BYTES   256u
@@ -48,12 +47,15 @@ static bool log_in(struct oc_resp_conn *c, struct oc_span token) {
     if (!oc_auth_grant(auth, token, &grant) || token.len > OC_AUTH_TOKEN_MAX) {
         return !oc_resp_refuse(c, "WRONGPASS invalid username-password pair or user is disabled.");
     }
+    if (!oc_tcp_claim(c->tcp, grant.token_id, grant.token_count)) {
+        c->state = OC_RESP_FINISHING;
+        return !oc_resp_refuse(c, "ERR max number of clients reached: " OC_TCP_NO_SHARE);
+    }
     if (c->login == NULL && (c->login = malloc(sizeof *c->login)) == NULL) {
         return !oc_resp_refuse(c, "ERR %s", oc_svc_no_memory);
     }
     c->login->grant = grant;
     c->login->generation = generation;
-    c->login->id = oc_hash_seeded(token, c->w->server->hash_seed);
     c->login->token_len = token.len;
     memcpy(c->login->token, token.p, token.len);
     return true;

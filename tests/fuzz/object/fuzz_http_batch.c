@@ -27,9 +27,11 @@ static void check(const uint8_t *data, size_t size, bool puts) {
     json_t *root =
         json_loadb((const char *)data, size, JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, NULL);
     const json_t *list = json_object_get(root, puts ? "objects" : "keys");
+    bool has_zero =
+        size > 0 && memchr(data, 0, size) != NULL; /* Jansson skips one after a number */
 
     OC_CHECK(rc == 0 ? json_is_array(list) && json_array_size(list) == count
-                     : root == NULL || strncmp(err.msg, "invalid JSON", 12) != 0);
+                     : root == NULL || has_zero || strncmp(err.msg, "invalid JSON", 12) != 0);
     for (size_t i = 0; i < count; i++) {
         const struct oc_op_entry *e = &entries[i];
         const json_t *element = json_array_get(list, i);
