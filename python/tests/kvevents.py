@@ -1,12 +1,15 @@
 """A router's end of the KV events."""
 
 import re
+import struct
+from socket import create_connection
 
 import msgpack
 import zmq
 from kvharness import DEADLINE_S
 
 ON = ["--kv-events-addr=127.0.0.1:0", "--kv-events-replay-addr=tcp://127.0.0.1:0"]
+GREETING = b"\xff" + bytes(8) + b"\x7f" + b"\3\1NULL".ljust(54, b"\0")
 
 
 def port_of(manager, name):
@@ -44,6 +47,25 @@ def replay(socket, first):
     while (message := socket.recv_multipart()) != [b"", b"", b"\xff" * 8, b""]:
         messages.append(message[1:])
     return messages
+
+
+def frame(body, flags=0):
+    return struct.pack(">BQ", flags | 2, len(body)) + body
+
+
+def raw_router(kv, manager, port):
+    """A connection that has finished ZeroMQ's handshake."""
+    kind = b"SUB" if port == "events" else b"DEALER"
+    stream = kv.enter_context(create_connection(("127.0.0.1", port_of(manager, port)), DEADLINE_S))
+    stream.sendall(
+        GREETING + frame(b"\5READY\13Socket-Type" + struct.pack(">I", len(kind)) + kind, 4)
+    )
+    received = b""
+    while b"Socket-Type" not in received:
+        more = stream.recv(1024)
+        assert more, "the manager closed the connection"
+        received += more
+    return stream
 
 
 class Subscriber:

@@ -471,6 +471,15 @@ uint64_t oc_tcp_untaken(struct oc_tcp *t) {
     return (uint64_t)bytes + (t->tls != NULL ? oc_tls_pending(t) : 0);
 }
 
+void oc_tcp_keep_alive(struct oc_tcp *t) {
+    const int on = 1;
+
+    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
+    if (!t->closing) {
+        (void)setsockopt(t->fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on); /* cannot fail */
+    }
+}
+
 void oc_tcp_stall_limit(struct oc_tcp *t, uint64_t ms) {
     unsigned value = ms < INT_MAX ? (unsigned)ms : INT_MAX;
 

@@ -1,6 +1,9 @@
 /* The table of epochs: a sorted array, since it changes rarely. */
 #include "core/block/epochs.h"
 
+/* Left free by tenants, for the drops that other managers admit at the same time. */
+#define SPARE_NAMES 64u
+
 /* The first item that is not before `name`. */
 static size_t position(const struct oc_kv_epochs *t, const struct oc_kv_digest *name) {
     size_t low = 0, high = t->count;
@@ -78,6 +81,31 @@ bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other
         changed |= oc_kv_epochs_raise(t, &other->items[i].name, other->items[i].epoch);
     }
     return changed;
+}
+
+uint16_t oc_kv_epoch_tag(const char *tenant) {
+    return (uint16_t)(1 + oc_hash_key(oc_span_str(tenant)) % UINT16_MAX);
+}
+
+uint64_t oc_kv_epochs_next(const struct oc_kv_epochs *t, uint16_t tag, uint64_t wall_ns) {
+    uint64_t least = oc_kv_epochs_get(t, NULL) + 1;
+
+    least = wall_ns > least ? wall_ns : least;
+    return least + (uint16_t)(tag - least);
+}
+
+bool oc_kv_epochs_admit(const struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint16_t tag,
+                        size_t tenant_count) {
+    size_t own = 0;
+
+    if (t->count < OC_KV_EPOCHS_MAX / 2 || is_at(t, position(t, name), name)) {
+        return true;
+    }
+    for (size_t i = 0; i < t->count; i++) {
+        own += (uint16_t)t->items[i].epoch == tag;
+    }
+    return t->count < OC_KV_EPOCHS_MAX - SPARE_NAMES &&
+           own < (OC_KV_EPOCHS_MAX / 2 - SPARE_NAMES) / tenant_count;
 }
 
 struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch) {

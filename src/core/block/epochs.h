@@ -27,6 +27,16 @@ uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_diges
 bool oc_kv_epochs_raise(struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint64_t epoch);
 bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other);
 
+/* The low bits of an epoch say who dropped the name. They travel and are stored with it, so every
+ * manager can count a tenant's names, also after a restart. The operator's tag is 0. */
+uint16_t oc_kv_epoch_tag(const char *tenant);
+/* An epoch with this tag that is above all in the table, and not before the wall clock. */
+uint64_t oc_kv_epochs_next(const struct oc_kv_epochs *t, uint16_t tag, uint64_t wall_ns);
+/* Whether one of `tenant_count` tenants may drop this name. The first half of the table is for
+ * anyone, and most of the rest is reserved in equal parts. No tenant can make it overflow. */
+bool oc_kv_epochs_admit(const struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint16_t tag,
+                        size_t tenant_count);
+
 /* The digest of a name's blocks. In epoch 0 it is the name itself. */
 struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch);
 

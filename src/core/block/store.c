@@ -10,6 +10,9 @@
 /* Pinned blocks can keep every gap too small. An allocation gives up when it has evicted this many
  * times its size. */
 #define EVICTION_FACTOR 4u
+/* One step of a sweep passes so many blocks, of which a dropped one counts this many times. */
+#define SWEEP_BLOCKS 65536u
+#define DISCARD_COST 8u
 
 enum slot_state { SLOT_EMPTY, SLOT_CLAIMED, SLOT_WRITTEN };
 
@@ -95,9 +98,23 @@ static void move_to_share(struct oc_kv_namespace *ns, uint8_t share) {
     ns->share = share;
 }
 
+/* Share 0 leaves every other share half of its equal part. */
+static bool crowds_others(const struct oc_kv_store *s) {
+    uint64_t reserved = OC_KV_NAMESPACES_MAX / 2 / s->share_count, needed = s->namespaces.count;
+
+    for (size_t i = 1; i < s->share_count; i++) {
+        needed += reserved > s->shares[i].namespaces ? reserved - s->shares[i].namespaces : 0;
+    }
+    return needed > OC_KV_NAMESPACES_MAX;
+}
+
 int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_error *err) {
     const struct oc_kv_share *to = &ns->store->shares[share];
 
+    if (share == 0 && ns->refs == 1 && crowds_others(ns->store)) {
+        return oc_error_set(err, OC_E_EXHAUSTED,
+                            "the remaining namespaces are reserved for other tenants");
+    }
     if (ns->share == share) {
         return 0;
     }
@@ -505,32 +522,60 @@ void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
     }
 }
 
-void oc_kv_store_clear(struct oc_kv_store *s) {
-    struct oc_kv_block *b;
-
-    while ((b = take_victim(s)) != NULL) {
+bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count) {
+    for (struct oc_kv_block *b; (b = take_victim(s)) != NULL;) {
         (void)evict(s, b); /* no caller needs the gap */
+        if (--count == 0) {
+            return true;
+        }
     }
     for (size_t i = 0; i < s->share_count; i++) {
         oc_kv_order_reset(&s->shares[i].order);
     }
+    return false;
+}
+
+void oc_kv_store_clear(struct oc_kv_store *s) {
+    OC_CHECK(!oc_kv_store_clear_some(s, SIZE_MAX));
 }
 
 /* ---- drops ---- */
 
-static void discard_dropped(struct oc_kv_store *s) {
-    for (struct oc_extent *e = &s->extents.start; (e = oc_extents_next(&s->extents, e)) != NULL;) {
-        struct oc_kv_block *b = block_of(e);
+/* False at the end of the pool. */
+static bool discard_dropped(struct oc_kv_store *s) {
+    for (size_t work = 0; s->sweep.next != NULL && work < SWEEP_BLOCKS; work++) {
+        struct oc_kv_block *b = block_of(s->sweep.next);
 
-        if (b->ns->dropped && b->refs == 0) {
-            oc_list_remove(&b->node.link);
+        s->sweep.next = oc_extents_next(&s->extents, s->sweep.next);
+        if (b->ns->dropped) {
+            oc_kv_block_ref(s, b);
             oc_kv_block_discard(s, b);
-            e = block_free(s, b);
-        } else if (b->ns->dropped) {
-            oc_kv_block_discard(s, b);
+            oc_kv_block_unref(s, b);
+            work += DISCARD_COST - 1;
         }
     }
-    s->ssd.unswept = s->ssd.segments.next;
+    return s->sweep.next != NULL;
+}
+
+/* A pass is never restarted, so that a series of drops cannot keep it from its end. */
+bool oc_kv_store_sweep(struct oc_kv_store *s) {
+    if (s->sweeping_version == 0 && s->dropped_version > s->swept_version) {
+        s->sweeping_version = s->epochs_version;
+        oc_kv_scan_begin(s, &s->sweep);
+    }
+    if (s->sweeping_version != 0 && !discard_dropped(s)) {
+        oc_kv_scan_end(&s->sweep);
+        s->swept_version = s->sweeping_version;
+        s->sweeping_version = 0;
+        s->ssd.unswept = s->ssd.segments.next; /* writes may have ended during the pass */
+        if (s->ssd.on_work != NULL) {
+            s->ssd.on_work(s->ssd.on_work_arg);
+        }
+    }
+    if (s->dropped_version <= s->swept_version) {
+        s->swept_version = s->epochs_version;
+    }
+    return s->swept_version < s->epochs_version;
 }
 
 void oc_kv_store_apply_epochs(struct oc_kv_store *s) {
@@ -552,7 +597,11 @@ void oc_kv_store_apply_epochs(struct oc_kv_store *s) {
         dropped[i]->dropped = true;
     }
     if (count > 0) {
-        discard_dropped(s);
+        s->dropped_version = s->epochs_version;
+        s->ssd.unswept = s->ssd.segments.next;
+    }
+    if (s->sweeping_version == 0) {
+        (void)oc_kv_store_sweep(s); /* the caller goes on with it */
     }
     if (s->ssd.on_work != NULL) {
         s->ssd.on_work(s->ssd.on_work_arg);

@@ -80,6 +80,16 @@ struct oc_kv_store_stats {
     uint64_t alloc_failures, partial_expired;
 };
 
+/* A walk over the blocks in the pool and on SSD, in no useful order, that survives changes to the
+ * store. It yields each block for which no record is emitted meanwhile, and may yield others. A
+ * block that is written to SSD meanwhile may come twice. */
+struct oc_kv_scan {
+    struct oc_list link;
+    struct oc_extent *next;
+    struct oc_kv_entry *entry; /* next, once the pool is done */
+    bool in_pool;
+};
+
 struct oc_kv_store {
     struct oc_extents extents;
     struct oc_kv_share shares[OC_KV_SHARES_MAX];
@@ -101,6 +111,10 @@ struct oc_kv_store {
     struct oc_kv_ssd_index ssd;
     uint64_t epochs_version; /* counts the changes of `epochs` */
     struct oc_kv_epochs epochs;
+    /* Of those versions: the last that dropped a namespace, the one that the sweep works on (0:
+     * none), and the last whose dropped blocks have all left the pool. */
+    uint64_t dropped_version, sweeping_version, swept_version;
+    struct oc_kv_scan sweep;
 };
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
@@ -115,16 +129,20 @@ int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
                         const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
                         struct oc_error *err);
 /* Moves a namespace of share 0 to another. OC_E_EXHAUSTED if that has its equal part of all
- * namespaces already, or a block would not fit its quota. */
+ * namespaces already, or a block would not fit its quota. Also for share 0, if the namespace is new
+ * and takes what is reserved for the others. */
 int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_error *err);
 void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns);
 struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
                                              const struct oc_kv_digest *digest);
 /* If *ns has been dropped, moves the caller's reference to the current namespace of its name. */
 int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err);
-/* Call it after changing s->epochs. Drops each namespace whose epoch has risen, with its
- * blocks; referenced ones become private. Its entries are hidden, and left to oc_kv_ssd_sweep. */
+/* Call it after changing s->epochs. Drops each namespace whose epoch has risen, which hides its
+ * blocks and entries, and takes the first step of a sweep. The entries are left to oc_kv_ssd_sweep.
+ */
 void oc_kv_store_apply_epochs(struct oc_kv_store *s);
+/* Frees a limited number of dropped blocks; referenced ones become private. True: call it again. */
+bool oc_kv_store_sweep(struct oc_kv_store *s);
 
 /* Whether the block is sealed in the pool or can be read from SSD. */
 bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
@@ -171,16 +189,9 @@ void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns);
 void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash);
 /* Evicts every block that has no reference. */
 void oc_kv_store_clear(struct oc_kv_store *s);
+/* Evicts at most `count` of them, which is not 0. True if more may be left. */
+bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count);
 
-/* A walk over the blocks in the pool and on SSD, in no useful order, that survives changes to the
- * store. It yields each block for which no record is emitted meanwhile, and may yield others. A
- * block that is written to SSD meanwhile may come twice. */
-struct oc_kv_scan {
-    struct oc_list link;
-    struct oc_extent *next;
-    struct oc_kv_entry *entry; /* next, once the pool is done */
-    bool in_pool;
-};
 void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan);
 /* False at the end. The record is valid until the store changes. */
 bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret);

@@ -95,6 +95,12 @@ int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer
                : OC_E_INVALID;
 }
 
+uint32_t oc_kv_channel_peek(struct oc_kv_channel *ch, uint64_t tail) {
+    const volatile struct oc_kv_header *h = (const void *)(ch->ring + tail % OC_KV_RING_BYTES);
+
+    return h->controls;
+}
+
 void oc_kv_sources_write(struct oc_kv_set_channel *ch, size_t cell, const uint8_t *sources,
                          size_t count) {
     for (size_t first = 0; first < count; first += 4) {

@@ -26,6 +26,7 @@
 #define OC_KV_INSTANCE_MAX  128u
 #define OC_KV_REQUEST_KEYS  16384u
 #define OC_KV_REQUEST_PARTS 256u
+#define OC_KV_COPY_KEYS     1024u /* in a SAVE or a RESTORE */
 /* How long either end polls before it sleeps. */
 #define OC_KV_SPIN_NS 50000u
 
@@ -142,6 +143,8 @@ void oc_kv_sources_read(const struct oc_kv_set_channel *ch, uint32_t cell, uint8
  * *tail. OC_AGAIN if there is none. OC_E_INVALID if the ring or the request is malformed. */
 int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer,
                        struct oc_kv_request *ret);
+/* The `controls` of the request at `tail`, which must exist. The engine can still change it. */
+uint32_t oc_kv_channel_peek(struct oc_kv_channel *ch, uint64_t tail);
 /* Call it before the cell is completed. */
 void oc_kv_sources_write(struct oc_kv_set_channel *ch, size_t cell, const uint8_t *sources,
                          size_t count);

@@ -8,7 +8,7 @@
 
 #define OC_KV_PARTS 4u
 /* Hashes in one request of a copy or a lookup. */
-#define OC_KV_PART_KEYS 1024u
+#define OC_KV_PART_KEYS OC_KV_COPY_KEYS
 
 struct oc_kv_part {
     struct oc_kv_receipt answer;

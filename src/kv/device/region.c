@@ -1,10 +1,54 @@
 /* Mapping and unmapping an engine's memory off the control loop. */
 #include "kv/device/region.h"
 
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 
 #include "base/check.h"
+
+#define DEFAULT_MAP_COUNT 65530u
+/* Half of a process's addresses on x86-64. */
+#define ADDRESS_BYTES (UINT64_C(1) << 46)
+
+/* A quarter of the kernel's limit is left for channels, threads, malloc and pending unmaps. */
+void oc_kv_mappings_init(struct oc_kv_mappings *m, size_t share_count) {
+    FILE *file = fopen("/proc/sys/vm/max_map_count", "re");
+    uint64_t limit = 0;
+    char line[32];
+
+    if (file != NULL) {
+        limit = fgets(line, sizeof line, file) != NULL ? strtoull(line, NULL, 10) : 0;
+        (void)fclose(file); /* only read */
+    }
+    oc_kv_ration_init(&m->count, (limit > 0 ? limit : DEFAULT_MAP_COUNT) / 4 * 3, share_count);
+    oc_kv_ration_init(&m->bytes, ADDRESS_BYTES, share_count);
+}
+
+int oc_kv_mappings_admit(const struct oc_kv_mappings *m, uint8_t share, uint64_t bytes,
+                         struct oc_error *err) {
+    if (oc_kv_ration_room(&m->count, share) == 0) {
+        return oc_error_set(err, OC_E_EXHAUSTED,
+                            "the manager already maps %" PRIu64 " allocations of this tenant "
+                            "(free some, or raise vm.max_map_count and restart the manager)",
+                            m->count.used[share]);
+    }
+    if (oc_kv_ration_room(&m->bytes, share) < bytes) {
+        return oc_error_set(err, OC_E_EXHAUSTED,
+                            "%" PRIu64 " more bytes exceed this tenant's part of the manager's "
+                            "address space",
+                            bytes);
+    }
+    return 0;
+}
+
+void oc_kv_region_charge(struct oc_kv_region *r, struct oc_kv_mappings *m, uint8_t share) {
+    r->charged = m;
+    r->share = share;
+    oc_kv_ration_take(&m->count, share, 1);
+    oc_kv_ration_take(&m->bytes, share, r->bytes);
+}
 
 static void unmap(struct oc_job *job) {
     struct oc_kv_region *r = OC_CONTAINER(job, struct oc_kv_region, job);
@@ -29,6 +73,10 @@ static void unmapped(struct oc_job *job) {
 void oc_kv_region_unref(struct oc_kv_region *r) {
     if (--r->refs > 0) {
         return;
+    }
+    if (r->charged != NULL) {
+        oc_kv_ration_give(&r->charged->count, r->share, 1);
+        oc_kv_ration_give(&r->charged->bytes, r->share, r->bytes);
     }
     r->job = (struct oc_job){.run = unmap, .done = unmapped};
     struct oc_loop *home = r->closed != NULL ? oc_loop_current() : NULL;

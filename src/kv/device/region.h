@@ -4,12 +4,20 @@
 
 #include <pthread.h>
 
+#include "core/block/ration.h"
 #include "kv/device/gpu.h"
+
+/* The mappings and the address space that engines may take in this process. */
+struct oc_kv_mappings {
+    struct oc_kv_ration count, bytes;
+};
 
 struct oc_kv_region {
     uint64_t bytes;
     struct oc_shm shm;
     unsigned refs;
+    struct oc_kv_mappings *charged; /* may be NULL */
+    uint8_t share;
     struct oc_movers *background; /* maps and unmaps the pages, which can take seconds */
     struct oc_job job;
     /* If set, it is called on the loop once the memory is unmapped. */
@@ -22,6 +30,13 @@ struct oc_kv_region {
     struct oc_cuda_allocation allocation;
     struct oc_error error;
 };
+
+void oc_kv_mappings_init(struct oc_kv_mappings *m, size_t share_count);
+/* OC_E_EXHAUSTED if the share has no room for a region of this size. */
+int oc_kv_mappings_admit(const struct oc_kv_mappings *m, uint8_t share, uint64_t bytes,
+                         struct oc_error *err);
+/* Until its last reference goes. */
+void oc_kv_region_charge(struct oc_kv_region *r, struct oc_kv_mappings *m, uint8_t share);
 
 /* Does not keep the descriptor. The region has one reference. `background` may be NULL. */
 int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd, uint64_t bytes,

@@ -80,7 +80,7 @@ static void on_change(void *events, const struct oc_kv_namespace *ns, struct oc_
                       bool present) {
     struct oc_kv_events *e = events;
     const struct oc_kv_description *what =
-        present ? oc_kv_descriptions_find(&e->descriptions, &ns->name, hash) : NULL;
+        present ? oc_kv_descriptions_find(&e->descriptions[ns->share], &ns->name, hash) : NULL;
     unsigned kind = !present ? REMOVED : what != NULL ? WITH_TOKENS : WITHOUT_TOKENS;
 
     oc_metrics_inc(e->metrics, M_BLOCKS, oc_metrics_series(e->metrics, M_BLOCKS, kind, 0, 0));
@@ -170,7 +170,7 @@ int oc_kv_events_describe(struct oc_kv_events *e, const struct oc_kv_namespace *
             parent.len > 0, oc_kv_event_hash(parent, m->hash_bytes), tokens, m->block_tokens};
 
         parent = oc_kv_keys_next(&keys);
-        oc_kv_descriptions_put(&e->descriptions, &ns->name, parent, &what);
+        oc_kv_descriptions_put(&e->descriptions[ns->share], &ns->name, parent, &what);
     }
     return 0;
 }
@@ -196,17 +196,22 @@ void oc_kv_events_start(struct oc_kv_events *e, struct oc_loop *loop, struct oc_
     store->on_change_arg = e;
     oc_list_init(&e->topics);
     oc_timer_init(&e->flush, loop, flush_all);
-    oc_kv_descriptions_init(&e->descriptions, DESCRIPTIONS_BYTES, store->seed);
+    for (size_t i = 0; i < store->share_count; i++) {
+        oc_kv_descriptions_init(&e->descriptions[i], DESCRIPTIONS_BYTES / store->share_count,
+                                store->seed);
+    }
     e->own = e->cfg.topic[0] != '\0' ? topic_ref(e, e->cfg.topic, NULL) : NULL;
 }
 
 void oc_kv_events_stop(struct oc_kv_events *e) {
     if (e->store != NULL) {
+        for (size_t i = 0; i < e->store->share_count; i++) {
+            oc_kv_descriptions_done(&e->descriptions[i]);
+        }
         OC_TAKE(e->store)->on_change = NULL;
         oc_kv_topic_release(OC_TAKE(e->own));
         OC_CHECK(oc_list_empty(&e->topics));
         oc_timer_done(&e->flush);
-        oc_kv_descriptions_done(&e->descriptions);
     }
 }
 

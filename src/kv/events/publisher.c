@@ -9,9 +9,10 @@
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "base/log.h"
-#include "io/tcp.h"
+#include "core/routing/zmtp.h"
 
 #define KEPT_MAX       10000 /* as in vLLM */
 #define KEPT_BYTES_MAX (64u << 20)
@@ -19,6 +20,13 @@
 #define FRAME_BYTES    256u /* names, passwords and routing ids have at most 255 */
 #define STALL_MS       30000
 #define LINGER_MS      200
+#define HANDSHAKE_MS   10000
+/* Inbound messages that libzmq queues for each connection. */
+#define REQUESTS_MAX      4
+#define SUBSCRIPTIONS_MAX 1000
+/* Above this, subscribers that are behind lose their connections. */
+#define HELD_BYTES_MAX (256u << 20)
+#define MESSAGE_BYTES  384u /* in libzmq's queue: five frames and a reference count */
 
 struct batch {
     struct oc_letter letter;
@@ -65,10 +73,21 @@ static void send_frames(struct oc_kv_publisher *p, unsigned which, const struct 
     }
 }
 
+/* `bytes` is NULL for our own reference. */
 static void batch_unref(void *bytes, void *batch) {
-    (void)bytes; /* they are part of the batch */
-    if (atomic_fetch_sub(&((struct batch *)batch)->refs, 1) == 1) {
-        free(batch);
+    struct batch *b = batch;
+
+    b->publisher->held_bytes -= bytes != NULL ? MESSAGE_BYTES : 0;
+    if (atomic_fetch_sub(&b->refs, 1) == 1) {
+        b->publisher->held_bytes -= b->len;
+        free(b);
+    }
+}
+
+static void limit_queues(struct oc_kv_publisher *p) {
+    if (p->held_bytes > HELD_BYTES_MAX) {
+        oc_kv_gate_shed(&p->gates[OC_KV_SOCKET_LIVE]);
+        oc_kv_gate_shed(&p->gates[OC_KV_SOCKET_REPLAY]);
     }
 }
 
@@ -83,6 +102,7 @@ static void send_batch(struct oc_kv_publisher *p, unsigned which, struct batch *
         return;
     }
     atomic_fetch_add(&b->refs, 1);
+    p->held_bytes += MESSAGE_BYTES;
     if (p->zmq.msg_send(&payload, p->sockets[which], ZMQ_DONTWAIT) < 0) {
         (void)p->zmq.msg_close(&payload); /* fails only for an invalid message */
     }
@@ -125,7 +145,8 @@ static void serve_live(void *arg) {
     read_subscriptions(p);
 }
 
-/* A request is [routing id, empty, first sequence]. The answer ends with the sequence -1. */
+/* A request is [routing id, empty, first sequence]. The answer ends with the sequence -1. One loop
+ * iteration answers one request. */
 static void serve_replay(void *arg) {
     static const uint64_t end = UINT64_MAX;
     const struct oc_span last[] = {OC_SPAN_EMPTY, oc_span(&end, 8), OC_SPAN_EMPTY};
@@ -133,19 +154,26 @@ static void serve_replay(void *arg) {
     struct message m;
     uint64_t first;
 
-    while (receive(p, OC_KV_SOCKET_REPLAY, &m)) {
-        if (m.count != 3 || m.frames[1].len != 0 || m.frames[2].len != sizeof first) {
-            oc_log_limited(OC_LOG_WARN, "ignored a malformed request to replay KV events");
-            continue;
-        }
-        memcpy(&first, m.frames[2].p, sizeof first);
-        for (struct oc_list *it = find_from(p, be64toh(first)); it != &p->kept; it = it->next) {
-            send_frames(p, OC_KV_SOCKET_REPLAY, m.frames, 2, true);
-            send_batch(p, OC_KV_SOCKET_REPLAY, OC_CONTAINER(it, struct batch, link));
-        }
-        send_frames(p, OC_KV_SOCKET_REPLAY, m.frames, 2, true);
-        send_frames(p, OC_KV_SOCKET_REPLAY, last, OC_ARRAY_LEN(last), false);
+    if (oc_timer_running(&p->replay) || !receive(p, OC_KV_SOCKET_REPLAY, &m)) {
+        return;
     }
+    (void)OC_COUNT(oc_timer_start(&p->replay, 0, 0) == 0);
+    if (m.count != 3 || m.frames[1].len != 0 || m.frames[2].len != sizeof first) {
+        oc_log_limited(OC_LOG_WARN, "ignored a malformed request to replay KV events");
+        return;
+    }
+    memcpy(&first, m.frames[2].p, sizeof first);
+    for (struct oc_list *it = find_from(p, be64toh(first)); it != &p->kept; it = it->next) {
+        send_frames(p, OC_KV_SOCKET_REPLAY, m.frames, 2, true);
+        send_batch(p, OC_KV_SOCKET_REPLAY, OC_CONTAINER(it, struct batch, link));
+    }
+    send_frames(p, OC_KV_SOCKET_REPLAY, m.frames, 2, true);
+    send_frames(p, OC_KV_SOCKET_REPLAY, last, OC_ARRAY_LEN(last), false);
+    limit_queues(p);
+}
+
+static void on_next_replay(struct oc_timer *timer) {
+    serve_replay(OC_CONTAINER(timer, struct oc_kv_publisher, replay));
 }
 
 /* ZeroMQ asks about each PLAIN login (ZAP, its RFC 27). The password is the eighth frame. */
@@ -162,10 +190,13 @@ static void serve_login(void *arg) {
             m.frames[0],   m.frames[1],   oc_span_str(ok ? "200" : "400"),
             OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY};
         if (!ok) {
+            const char *peer = oc_kv_gate_peer(&p->gates[OC_KV_SOCKET_LIVE], password);
+
+            peer = peer != NULL ? peer : oc_kv_gate_peer(&p->gates[OC_KV_SOCKET_REPLAY], password);
             oc_log_limited(OC_LOG_WARN,
                            "refused a subscriber to KV events: its password is no valid token "
                            "with full rights",
-                           OC_F_SPAN("peer", m.frames[3]));
+                           OC_F_SPAN("peer", peer != NULL ? oc_span_str(peer) : m.frames[3]));
         }
         send_frames(p, OC_KV_SOCKET_LOGIN, reply, OC_ARRAY_LEN(reply), false);
     }
@@ -191,6 +222,7 @@ static void on_batch(struct oc_letter *letter) {
     p->kept_bytes += b->len;
     if (p->context != NULL) {
         serve_live(p);
+        limit_queues(p);
     }
     while (p->kept_count > KEPT_MAX || p->kept_bytes > KEPT_BYTES_MAX) {
         forget_oldest(p);
@@ -215,6 +247,7 @@ bool oc_kv_publisher_send(struct oc_kv_publisher *p, const char *topic, struct o
     memcpy(b->bytes, payload.p, payload.len);
     memcpy(b->bytes + payload.len, name.p, name.len);
     p->posted_bytes += payload.len;
+    p->held_bytes += payload.len;
     oc_loop_post(oc_workers_loop(p->thread, 0), &b->letter);
     return true;
 }
@@ -225,10 +258,14 @@ static int open_socket(struct oc_kv_publisher *p, unsigned which, struct oc_loop
                        struct oc_error *err) {
     static const int types[] = {ZMQ_REP, ZMQ_XPUB, ZMQ_ROUTER};
     static void (*const handlers[])(void *) = {serve_login, serve_live, serve_replay};
-    static const int64_t inbound_bytes = 4096;
+    static const int64_t inbound_bytes = OC_ZMTP_FRAME_BYTES;
     const int options[][2] = {
         {ZMQ_LINGER, LINGER_MS},
         {ZMQ_SNDHWM, KEPT_MAX + 1},
+        {ZMQ_RCVHWM, which == OC_KV_SOCKET_REPLAY ? REQUESTS_MAX : SUBSCRIPTIONS_MAX},
+        {ZMQ_BACKLOG, (int)p->cfg.max_connections},
+        {ZMQ_HANDSHAKE_IVL, HANDSHAKE_MS},
+        {ZMQ_IPC_FILTER_PID, getpid()},
         {ZMQ_TCP_MAXRT, STALL_MS},
         {ZMQ_TCP_KEEPALIVE, 1},
         {ZMQ_PLAIN_SERVER, p->cfg.tokens != NULL},
@@ -251,11 +288,25 @@ static int open_socket(struct oc_kv_publisher *p, unsigned which, struct oc_loop
     return 0;
 }
 
+static int listen_at(struct oc_kv_publisher *p, unsigned which, const char *addr,
+                     struct oc_error *err) {
+    struct oc_kv_gate *gate = &p->gates[which];
+
+    if (p->zmq.bind(p->sockets[which], gate->url) != 0) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "cannot open a Unix socket for KV events: %s",
+                            p->zmq.strerror(errno));
+    }
+    int r = oc_kv_gate_listen(
+        gate, addr, which == OC_KV_SOCKET_LIVE ? "--kv-events-addr" : "--kv-events-replay-addr",
+        err);
+    p->ports[which] = gate->port;
+    return r;
+}
+
 static int attach(struct oc_kv_publisher *p, unsigned which, const char *addr, bool listen,
                   struct oc_error *err) {
     void *socket = p->sockets[which];
     char host[256], url[320];
-    size_t url_len = sizeof url;
     struct oc_error why;
     uint16_t port;
 
@@ -263,20 +314,15 @@ static int attach(struct oc_kv_publisher *p, unsigned which, const char *addr, b
     if (oc_addr_split(addr, host, sizeof host, &port, &why) != 0) {
         return oc_error_set(err, OC_E_INVALID, "an address for KV events is wrong: %s", why.msg);
     }
-    const int v6 = addr[0] == '[';
-    bool local = listen && strcmp(host, "localhost") == 0; /* ZeroMQ binds to no host name */
-    (void)snprintf(url, sizeof url, v6 ? "tcp://[%s]:%u" : "tcp://%s:%u",
-                   local             ? "127.0.0.1"
-                   : host[0] != '\0' ? host
-                                     : "*",
-                   port);
-    if (p->zmq.setsockopt(socket, ZMQ_IPV6, &v6, sizeof v6) != 0 ||
-        (listen ? p->zmq.bind : p->zmq.connect)(socket, url) != 0) {
-        return oc_error_set(err, OC_E_UNAVAILABLE, "cannot %s '%.200s' for KV events: %s",
-                            listen ? "listen on" : "connect to", addr, p->zmq.strerror(errno));
+    if (listen) {
+        return listen_at(p, which, addr, err);
     }
-    if (listen && p->zmq.getsockopt(socket, ZMQ_LAST_ENDPOINT, url, &url_len) == 0) {
-        p->ports[which] = (uint16_t)strtoul(strrchr(url, ':') + 1, NULL, 10);
+    const int v6 = addr[0] == '[';
+    (void)snprintf(url, sizeof url, "tcp://%s", addr);
+    if (p->zmq.setsockopt(socket, ZMQ_IPV6, &v6, sizeof v6) != 0 ||
+        p->zmq.connect(socket, url) != 0) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "cannot connect to '%.200s' for KV events: %s",
+                            addr, p->zmq.strerror(errno));
     }
     return 0;
 }
@@ -289,6 +335,13 @@ static int open_sockets(void *arg, unsigned index, struct oc_loop *loop, struct 
     (void)index; /* there is one */
     if ((p->context = p->zmq.ctx_new()) == NULL) {
         return oc_error_errno(err, errno, "cannot start ZeroMQ");
+    }
+    oc_timer_init(&p->replay, loop, on_next_replay);
+    for (unsigned i = 0; i < OC_KV_SOCKETS; i++) {
+        p->gates[i] = (struct oc_kv_gate){.loop = loop,
+                                          .max_connections = p->cfg.max_connections,
+                                          .subscribers = i == OC_KV_SOCKET_LIVE};
+        oc_kv_gate_init(&p->gates[i]);
     }
     for (unsigned i = p->cfg.tokens == NULL; r == 0 && i < OC_KV_SOCKETS; i++) {
         r = open_socket(p, i, loop, err);
@@ -310,7 +363,9 @@ static void close_sockets(void *arg, unsigned index) {
     struct oc_kv_publisher *p = arg;
 
     (void)index; /* there is one */
+    oc_timer_stop(&p->replay);
     for (unsigned i = OC_KV_SOCKETS; i-- > 0;) {
+        oc_kv_gate_done(&p->gates[i]);
         oc_fd_watch_free(p->watches[i]);
         if (p->sockets[i] != NULL) {
             (void)p->zmq.close(p->sockets[i]); /* fails only for an invalid socket */
@@ -330,6 +385,21 @@ int oc_kv_publisher_start(struct oc_kv_publisher *p, const struct oc_kv_publishe
     p->cfg = *cfg;
     oc_list_init(&p->kept);
     return r != 0 ? r : oc_workers_start(&thread, &p->thread, err);
+}
+
+static int recheck(void *arg, struct oc_error *err) {
+    struct oc_kv_publisher *p = arg;
+
+    (void)err; /* cannot fail */
+    oc_kv_gate_recheck(&p->gates[OC_KV_SOCKET_LIVE], p->cfg.tokens);
+    oc_kv_gate_recheck(&p->gates[OC_KV_SOCKET_REPLAY], p->cfg.tokens);
+    return 0;
+}
+
+void oc_kv_publisher_recheck(struct oc_kv_publisher *p) {
+    if (p->thread != NULL && p->cfg.tokens != NULL) {
+        (void)oc_workers_run(p->thread, 0, recheck, p, NULL); /* cannot fail */
+    }
 }
 
 void oc_kv_publisher_stop(struct oc_kv_publisher *p) {

@@ -5,8 +5,8 @@
 #include <stdatomic.h>
 
 #include "base/list.h"
+#include "kv/events/gate.h"
 #include "kv/events/zmq.h"
-#include "rpc/auth.h"
 #include "server/workers.h"
 
 /* Addresses are "HOST:PORT", with or without "tcp://". NULL or empty: none. */
@@ -14,7 +14,8 @@ struct oc_kv_publisher_config {
     const char *addr, *replay_addr;
     const char *const *routers; /* to connect to */
     size_t router_count;
-    struct oc_auth *tokens; /* NULL: subscribers need no password */
+    struct oc_auth *tokens;   /* NULL: subscribers need no password */
+    unsigned max_connections; /* of each port */
 };
 
 enum { OC_KV_SOCKET_LOGIN, OC_KV_SOCKET_LIVE, OC_KV_SOCKET_REPLAY, OC_KV_SOCKETS };
@@ -24,6 +25,7 @@ struct oc_kv_publisher {
     struct oc_workers *thread;
     uint64_t sequence;           /* of the next batch; the caller's */
     _Atomic size_t posted_bytes; /* on their way to the thread */
+    _Atomic size_t held_bytes;   /* of all batches that exist, and of their queued messages */
     _Atomic int64_t subscriptions;
     uint16_t ports[OC_KV_SOCKETS];
 
@@ -31,7 +33,9 @@ struct oc_kv_publisher {
     struct oc_zmq zmq;
     void *context, *sockets[OC_KV_SOCKETS];
     struct oc_fd_watch *watches[OC_KV_SOCKETS];
-    struct oc_list kept; /* oldest first */
+    struct oc_kv_gate gates[OC_KV_SOCKETS];
+    struct oc_timer replay; /* for the next request */
+    struct oc_list kept;    /* oldest first */
     size_t kept_count, kept_bytes;
     uint64_t unsent; /* the first sequence that waits for a subscriber */
 };
@@ -41,6 +45,8 @@ int oc_kv_publisher_start(struct oc_kv_publisher *p, const struct oc_kv_publishe
                           struct oc_error *err);
 /* One thread. Copies both. False if the batch is lost, which leaves a gap in the sequence. */
 bool oc_kv_publisher_send(struct oc_kv_publisher *p, const char *topic, struct oc_span payload);
+/* Closes the connections of removed tokens. On the thread that started it, if any did. */
+void oc_kv_publisher_recheck(struct oc_kv_publisher *p);
 void oc_kv_publisher_stop(struct oc_kv_publisher *p);
 
 #endif

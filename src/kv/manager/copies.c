@@ -7,6 +7,8 @@
 
 /* The most blocks that one save's hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
+/* Large blocks can displace a great many small ones. A save pauses after so many. */
+#define STEP_EVICTIONS 16384u
 
 struct operation {
     struct oc_kv_copy copy;
@@ -14,6 +16,7 @@ struct operation {
     struct oc_kv_waiter *waiter;
     size_t asked;        /* blocks */
     uint64_t span_bytes; /* of one block's share in this copy */
+    uint64_t due_bytes;  /* of a save */
     bool whole;          /* it covers every slot */
     uint64_t start_ns;
     struct oc_kv_piece pieces[]; /* then the items */
@@ -151,6 +154,67 @@ static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struc
     w->done(w, (struct oc_kv_result){.blocks = count});
 }
 
+/* The rest of a save that has evicted as much as one loop iteration may. */
+struct remainder {
+    struct oc_timer timer;
+    struct operation *op;
+    struct oc_kv_namespace *ns;
+    struct oc_kv_keys keys;
+    uint8_t key_bytes[];
+};
+
+/* Gives the next keys their blocks. True if it has paused before the end. */
+static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys *keys,
+                          struct oc_kv_lease *hold) {
+    const struct oc_kv_store_stats *stats = &op->cache->store.stats;
+
+    for (uint64_t most = stats->evictions + STEP_EVICTIONS; keys->count > 0 && !ns->dropped;) {
+        struct oc_kv_item *item = &op->copy.items[op->copy.item_count];
+
+        if (stats->evictions >= most) {
+            return true;
+        }
+        if (!prepare_item(op, ns, oc_kv_keys_next(keys), item)) {
+            break;
+        }
+        op->copy.item_count++;
+        op->due_bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;
+        add_hold(op->cache, hold, item->block);
+    }
+    return false;
+}
+
+/* The hold may have been released by now, so these blocks go without it. */
+static void on_remainder(struct oc_timer *timer) {
+    struct remainder *r = OC_CONTAINER(timer, struct remainder, timer);
+
+    if (!prepare_items(r->op, r->ns, &r->keys, NULL) || oc_timer_start(timer, 0, 0) != 0) {
+        oc_kv_namespace_unref(&r->op->cache->store, r->ns);
+        oc_kv_copy_start(&r->op->copy, r->op->due_bytes);
+        free(r);
+    }
+}
+
+/* False without memory. */
+static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
+    size_t bytes = oc_kv_keys_bytes(keys);
+    struct remainder *r = malloc(sizeof *r + keys.count + bytes);
+
+    if (r == NULL) {
+        return false;
+    }
+    *r = (struct remainder){.op = op, .ns = ns, .keys = keys};
+    r->keys.lengths = memcpy(r->key_bytes, keys.lengths, keys.count);
+    r->keys.hashes = memcpy(r->key_bytes + keys.count, keys.hashes, bytes);
+    oc_timer_init(&r->timer, op->cache->copier.loop, on_remainder);
+    if (oc_timer_start(&r->timer, 0, 0) != 0) {
+        free(r);
+        return false;
+    }
+    ns->refs++;
+    return true;
+}
+
 void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                       const struct oc_kv_target *from, const uint32_t *ids,
                       struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
@@ -159,24 +223,17 @@ void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct 
         return;
     }
     struct operation *op = operation_new(c, ns, keys.count, from, w);
-    uint64_t bytes = 0;
     if (op == NULL) {
         return;
     }
-    for (size_t i = 0; keys.count > 0; i++) {
-        struct oc_kv_item *item = &op->copy.items[i];
-
-        if (!prepare_item(op, ns, oc_kv_keys_next(&keys), item)) {
-            break;
-        }
-        item->id = ids[i];
-        op->copy.item_count++;
-        bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;
-        add_hold(c, hold, item->block);
+    for (size_t i = 0; i < keys.count; i++) {
+        op->copy.items[i].id = ids[i];
     }
     op->copy.save = true;
     op->copy.done = on_saved;
-    oc_kv_copy_start(&op->copy, bytes);
+    if (!prepare_items(op, ns, &keys, hold) || !postpone(op, ns, keys)) {
+        oc_kv_copy_start(&op->copy, op->due_bytes);
+    }
 }
 
 /* ---- restore ---- */

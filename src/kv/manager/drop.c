@@ -34,6 +34,7 @@ struct oc_kv_drop {
     const struct oc_kv_digest *name; /* NULL, or `name_bytes` */
     struct oc_kv_digest name_bytes;
     uint64_t epoch, version, deadline_ns;
+    uint8_t tenant;
     bool repeated;
     void (*fn)(void *arg, const struct oc_error *err);
     void *arg;
@@ -234,12 +235,15 @@ static bool all_answered(struct oc_kv_dropper *d, uint64_t version, struct oc_bu
 
 /* ---- drops ---- */
 
+static uint16_t tag_of(const struct oc_kv_dropper *d, uint8_t tenant) {
+    return tenant == 0 ? 0 : oc_kv_epoch_tag(oc_kv_tenant_name(&d->engines->tenants, tenant));
+}
+
 static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
     struct oc_kv_store *store = store_of(d);
-    uint64_t next = oc_kv_epochs_get(&store->epochs, NULL) + 1;
-    uint64_t wall_ns = oc_loop_now(d->timer.loop).wall_ns;
 
-    drop->epoch = wall_ns > next ? wall_ns : next;
+    drop->epoch = oc_kv_epochs_next(&store->epochs, tag_of(d, drop->tenant),
+                                    oc_loop_now(d->timer.loop).wall_ns);
     OC_CHECK(oc_kv_epochs_raise(&store->epochs, drop->name, drop->epoch));
     epochs_changed(d);
     drop->version = store->epochs_version;
@@ -254,7 +258,8 @@ static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, ui
 
     oc_buf_init(&names, NAMES_MAX);
     bool answered = all_answered(d, drop->version, &names);
-    if (now_ns < drop->deadline_ns && !(durable && (answered || isolated))) {
+    if (now_ns < drop->deadline_ns &&
+        !(durable && (answered || isolated) && store_of(d)->swept_version >= drop->version)) {
         return OC_AGAIN;
     }
     if (!durable || isolated) {
@@ -272,6 +277,7 @@ static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, ui
 static void end_drop(struct oc_kv_dropper *d, struct oc_kv_drop *drop, const struct oc_error *err) {
     oc_list_remove(&drop->link);
     d->drop_count--;
+    oc_kv_ration_give(&d->waiting, drop->tenant, 1);
     if (err != NULL) {
         oc_log_limited(OC_LOG_WARN, "a drop is incomplete", OC_F_STR("reason", err->msg));
     }
@@ -285,6 +291,7 @@ static void on_timer(struct oc_timer *timer) {
     struct oc_kv_dropper *d = OC_CONTAINER(timer, struct oc_kv_dropper, timer);
     struct oc_kv_store *store = store_of(d);
     uint64_t now_ns = oc_loop_now(timer->loop).mono_ns;
+    bool sweeping = oc_kv_store_sweep(store);
 
     oc_list_each_safe (it, tmp, &d->drops) {
         struct oc_kv_drop *drop = OC_CONTAINER(it, struct oc_kv_drop, link);
@@ -305,30 +312,41 @@ static void on_timer(struct oc_timer *timer) {
     if (now_ns > d->withhold_until_ns || (self != NULL && !unconfirmed)) {
         store->ssd.withheld = false;
     }
-    if (unconfirmed || store->ssd.withheld || d->drop_count > 0) {
+    if (sweeping) {
+        wake_in(d, 0);
+    } else if (unconfirmed || store->ssd.withheld || d->drop_count > 0) {
         wake_in(d, d->drop_count > 0 ? POLL_MS : RETRY_MS);
     }
 }
 
-int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name,
+int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
                      void (*fn)(void *arg, const struct oc_error *err), void *arg,
                      struct oc_kv_drop **ret, struct oc_error *err) {
+    /* A name that does not fit the table of epochs drops the blocks of every tenant. */
+    if (tenant != 0 && !oc_kv_epochs_admit(&store_of(d)->epochs, name, tag_of(d, tenant),
+                                           d->engines->tenants.others)) {
+        return oc_error_set(
+            err, OC_E_EXHAUSTED,
+            "too many namespaces have been dropped; the operator must run `orbitkv drop all`");
+    }
     struct oc_kv_drop *drop =
-        d->stopped || d->drop_count == DROPS_MAX ? NULL : malloc(sizeof *drop);
-
+        d->stopped || oc_kv_ration_room(&d->waiting, tenant) == 0 ? NULL : malloc(sizeof *drop);
     if (drop == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED,
                             "nothing was dropped: the manager is shutting down, or too many drops "
                             "are waiting");
     }
-    *drop = (struct oc_kv_drop){
-        .deadline_ns = oc_loop_now(d->timer.loop).mono_ns + DEADLINE_NS, .fn = fn, .arg = arg};
+    *drop = (struct oc_kv_drop){.deadline_ns = oc_loop_now(d->timer.loop).mono_ns + DEADLINE_NS,
+                                .tenant = tenant,
+                                .fn = fn,
+                                .arg = arg};
     if (name != NULL) {
         drop->name_bytes = *name;
         drop->name = &drop->name_bytes;
     }
     oc_list_push_back(&d->drops, &drop->link);
     d->drop_count++;
+    oc_kv_ration_take(&d->waiting, tenant, 1);
     oc_log(OC_LOG_INFO, "dropping blocks",
            OC_F_STR("namespace", name != NULL ? oc_kv_digest_format(name).text : "all"));
     advance(d, drop);
@@ -351,6 +369,7 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
                                 .calls = calls,
                                 .withhold_until_ns = oc_mono_ns() + DEADLINE_NS};
     oc_map_init(&d->by_incarnation, OC_KV_MEMBERS_MAX, oc_random_seed());
+    oc_kv_ration_init(&d->waiting, DROPS_MAX, engines->tenants.others + 1);
     oc_list_init(&d->peers);
     oc_list_init(&d->drops);
     oc_timer_init(&d->timer, engines->loop, on_timer);

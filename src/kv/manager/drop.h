@@ -17,6 +17,7 @@ struct oc_kv_dropper {
     struct oc_map by_incarnation;
     struct oc_list peers, drops;
     size_t drop_count, call_count;
+    struct oc_kv_ration waiting; /* the drops */
     struct oc_timer timer;
     uint64_t withhold_until_ns;
     bool stopped;
@@ -34,8 +35,8 @@ extern const struct oc_method oc_kv_drop_method;
 
 /* Drops a name, or with NULL all of them, on this manager before it returns. `fn` is called later:
  * with NULL if all members and disks have confirmed, or else with OC_E_PRECONDITION. If this fails,
- * nothing was dropped. `ret` may be NULL. */
-int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name,
+ * nothing was dropped. The operator is tenant 0. `ret` may be NULL. */
+int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
                      void (*fn)(void *arg, const struct oc_error *err), void *arg,
                      struct oc_kv_drop **ret, struct oc_error *err);
 /* `fn` is not called. The drop goes on. */

@@ -14,6 +14,9 @@
 #define SWEEP_MS      5000u
 #define GREETING_NS   (5 * OC_NS_PER_S)
 #define INCOMPLETE_NS (300 * OC_NS_PER_S) /* how long a block may wait for its other slots */
+/* Of all sessions together. */
+#define REQUEST_BYTES (256u << 20)
+#define LEASE_ENTRIES (8u << 20)
 
 static struct oc_kv_session *polled_session(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_session, polled_link);
@@ -62,7 +65,8 @@ static void stop_polling(struct oc_kv_engines *e) {
             atomic_store(&s->channel->polled, 0);
         }
         if (!s->closing && !s->readable &&
-            (s->channel == NULL || atomic_load(&s->channel->head) == s->tail)) {
+            (s->channel == NULL || atomic_load(&s->channel->head) == s->tail ||
+             oc_kv_session_is_full(s))) {
             oc_list_remove(it);
         }
     }
@@ -72,6 +76,7 @@ static void end_of_iteration(struct oc_turn_hook *hook) {
     struct oc_kv_engines *e = OC_CONTAINER(hook, struct oc_kv_engines, hook);
     uint64_t now_ns = oc_loop_now(e->loop).mono_ns, slice_end_ns = now_ns + SLICE_NS;
 
+    oc_kv_engines_release(e, false);
     while (!oc_list_empty(&e->polled)) {
         bool expect_more = serve_polled(e);
 
@@ -96,6 +101,7 @@ static void end_of_iteration(struct oc_turn_hook *hook) {
         (void)oc_timer_start(&e->pulse, PULSE_MS, 0); /* without it, long waits become misses */
     }
     if (e->stopped != NULL && e->session_count == 0) {
+        oc_kv_engines_release(e, true);
         oc_loop_hook_remove(hook);
         OC_TAKE(e->stopped)(e->stopped_arg);
         oc_loop_again(e->loop);
@@ -197,11 +203,26 @@ static int listen_at(struct oc_kv_engines *e, const char *path, struct oc_error 
     return 0;
 }
 
+static void divide_limits(struct oc_kv_engines *e) {
+    size_t count = e->tenants.others + 1;
+
+    oc_kv_ration_init(&e->connections, e->max_sessions, count);
+    oc_kv_ration_init(&e->request_bytes, REQUEST_BYTES, count);
+    oc_kv_ration_init(&e->leased.entries, LEASE_ENTRIES, count);
+    oc_kv_ration_init(&e->leased.bytes, e->cache->query_budget.limit, count);
+    for (size_t i = 0; i < count; i++) {
+        oc_kv_ration_trim(&e->leased.bytes, i, e->cache->store.shares[i].quota_bytes);
+    }
+    oc_kv_mappings_init(&e->mappings, count);
+}
+
 int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, const char *other_path,
                        struct oc_error *err) {
     e->socket = -1;
     oc_list_init(&e->sessions);
     oc_list_init(&e->polled);
+    oc_list_init(&e->releasing);
+    divide_limits(e);
     oc_timer_init(&e->pulse, e->loop, on_pulse);
     oc_timer_init(&e->sweep, e->loop, on_sweep);
     e->hook.fn = end_of_iteration;

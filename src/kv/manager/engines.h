@@ -24,7 +24,16 @@ struct oc_kv_engines {
 
     struct oc_list sessions;
     struct oc_list polled; /* sessions that are served at the end of each loop iteration */
-    size_t session_count, tenant_sessions[OC_KV_SHARES_MAX];
+    size_t session_count;
+    /* What the tenants share. */
+    struct oc_kv_ration connections, request_bytes;
+    struct oc_kv_lease_rations leased;
+    struct oc_kv_mappings mappings;
+    /* See leases.c. */
+    struct oc_list releasing;
+    uint64_t release_ns;
+    size_t released_blocks;
+
     size_t pending; /* requests that wait for a copy or a peer */
     uint64_t poll_until_ns;
     struct oc_turn_hook hook;

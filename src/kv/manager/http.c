@@ -14,7 +14,8 @@
 #include "server/metrics.h"
 #include "server/ui.h"
 
-#define VALUE_MAX (3 * OC_KV_HASH_MAX + 1) /* of a query parameter, while it is encoded */
+#define VALUE_MAX      (3 * OC_KV_HASH_MAX + 1) /* of a query parameter, while it is encoded */
+#define CLEANUP_BLOCKS 8192u                    /* in one loop iteration */
 
 static char *encode(json_t *value) {
     char *text = json_dumps(value, JSON_COMPACT);
@@ -208,7 +209,7 @@ static void drop_namespace(struct oc_call *call, struct oc_kv_manager *m) {
     if (!all && !oc_kv_digest_parse(oc_span(text, len), &name)) {
         oc_kv_http_error(call, 400,
                          "pass namespace=all, or a name from /namespaces (64 hex digits)");
-    } else if (oc_kv_drop_start(&m->dropper, all ? NULL : &name, on_synced, call, &drop, &err) !=
+    } else if (oc_kv_drop_start(&m->dropper, all ? NULL : &name, 0, on_synced, call, &drop, &err) !=
                0) {
         oc_kv_http_error(call, 429, err.msg);
     } else {
@@ -216,24 +217,62 @@ static void drop_namespace(struct oc_call *call, struct oc_kv_manager *m) {
     }
 }
 
+struct cleanup {
+    struct oc_timer timer;
+    struct oc_call *call;
+    struct oc_kv_store *store;
+    uint64_t most; /* so that it ends while engines go on saving */
+    uint64_t blocks, bytes;
+};
+
+static void cleanup_free(struct cleanup *c) {
+    oc_call_set_user(c->call, NULL);
+    oc_timer_done(&c->timer);
+    free(c);
+}
+
+/* Evicts the block with this hash, or else the next of all blocks. */
+static void cleanup_step(struct cleanup *c, struct oc_span hash) {
+    const struct oc_kv_store_stats before = c->store->stats, *after = &c->store->stats;
+    struct oc_call *call = c->call;
+    bool more = hash.len == 0 && oc_kv_store_clear_some(c->store, CLEANUP_BLOCKS);
+
+    if (hash.len > 0) {
+        oc_kv_store_evict(c->store, hash);
+    }
+    c->blocks += after->evictions - before.evictions;
+    c->bytes += after->evicted_bytes - before.evicted_bytes;
+    if (more && c->blocks <= c->most && oc_timer_start(&c->timer, 0, 0) == 0) {
+        return;
+    }
+    json_t *result =
+        json_pack("{s:I,s:I,s:I}", "evicted_blocks", (json_int_t)c->blocks, "evicted_bytes",
+                  (json_int_t)c->bytes, "still_referenced_blocks", (json_int_t)after->blocks);
+    cleanup_free(c);
+    oc_kv_http_reply(call, 200, result);
+}
+
+static void on_cleanup(struct oc_timer *timer) {
+    cleanup_step(OC_CONTAINER(timer, struct cleanup, timer), OC_SPAN_EMPTY);
+}
+
 static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
-    const struct oc_kv_store_stats before = m->cache.store.stats, *after = &m->cache.store.stats;
+    struct oc_kv_store *store = &m->cache.store;
     uint8_t hash[VALUE_MAX];
     size_t len;
 
     if (!read_parameter(call, "hash=", hash, &len)) {
         return;
     }
-    if (len > 0) {
-        oc_kv_store_evict(&m->cache.store, oc_span(hash, len));
-    } else {
-        oc_kv_store_clear(&m->cache.store);
+    struct cleanup *c = malloc(sizeof *c);
+    if (c == NULL) {
+        oc_kv_http_error(call, 503, "out of memory");
+        return;
     }
-    oc_kv_http_reply(call, 200,
-                     json_pack("{s:I,s:I,s:I}", "evicted_blocks",
-                               (json_int_t)(after->evictions - before.evictions), "evicted_bytes",
-                               (json_int_t)(after->evicted_bytes - before.evicted_bytes),
-                               "still_referenced_blocks", (json_int_t)after->blocks));
+    *c = (struct cleanup){.call = call, .store = store, .most = store->index.count};
+    oc_timer_init(&c->timer, m->loop, on_cleanup);
+    oc_call_set_user(call, c);
+    cleanup_step(c, oc_span(hash, len));
 }
 
 static void clean_instances(struct oc_call *call, struct oc_kv_manager *m) {
@@ -289,6 +328,10 @@ static bool is_drop(struct oc_call *call) {
     return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/drop"));
 }
 
+static bool is_cleanup(struct oc_call *call) {
+    return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/memory/cleanup"));
+}
+
 static void admin_start(struct oc_call *call, void *service) {
     struct oc_kv_manager *m = service;
     struct oc_span path = oc_http_call_path(call);
@@ -302,7 +345,7 @@ static void admin_start(struct oc_call *call, void *service) {
         oc_kv_http_error(call, 403, "POST is not accepted from web pages");
     } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/sync"))) {
         sync_cache(call, m);
-    } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/memory/cleanup"))) {
+    } else if (is_cleanup(call)) {
         clean_memory(call, m);
     } else if (oc_span_equal(path, OC_SPAN_LIT("/placement"))) {
         set_placement(call, m);
@@ -329,6 +372,8 @@ static void admin_closed(struct oc_call *call, int code) {
         oc_kv_probe_cancel(oc_call_user(call));
     } else if (oc_call_user(call) != NULL && is_drop(call)) {
         oc_kv_drop_cancel(oc_call_user(call));
+    } else if (oc_call_user(call) != NULL && is_cleanup(call)) {
+        cleanup_free(oc_call_user(call));
     } else if (oc_call_user(call) != NULL) {
         oc_kv_sync_cancel(oc_call_user(call));
     }

@@ -15,6 +15,7 @@
 
 #define SESSIONS_MAX    1024u
 #define CONNECTIONS_MAX 8192u
+#define ROUTERS_MAX     256u
 #define COPY_JOBS_MAX   65536u
 #define MAP_JOBS_MAX    4096u
 #define STOP_MS         10000u
@@ -183,6 +184,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     const struct oc_rpc_config http = oc_kv_http_config(m);
 
     m->engines.loop = m->cache.copier.loop = m->loop;
+    oc_kv_questions_init(&m->questions, m->loop);
     oc_kv_events_start(&m->events, m->loop, &m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
     if (r == 0) {
@@ -255,7 +257,10 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     return oc_movers_new(&c->copier.threads, c->copier.thread_count, COPY_JOBS_MAX, err);
 }
 
-static int open_events(struct oc_kv_manager *m, struct oc_error *err) {
+static int open_events(struct oc_kv_manager *m, const struct oc_fd_shares *fds,
+                       struct oc_error *err) {
+    /* Two ports, at three descriptors for each connection, take most of a store's share. */
+    m->cfg.events.publisher.max_connections = clamp(fds->store / 8, 1, ROUTERS_MAX);
     m->engines.events = &m->events;
     m->cfg.events.publisher.tokens = m->security.event_tokens;
     return oc_kv_events_open(&m->events, &m->cfg.events, err);
@@ -269,7 +274,7 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
 
     m->cfg = *cfg;
     if (r != 0 || (r = oc_kv_security_open(&m->security, &cfg->security, err)) != 0 ||
-        (r = open_events(m, err)) != 0 || (r = open_cache(m, cpus, err)) != 0 ||
+        (r = open_events(m, &fds, err)) != 0 || (r = open_cache(m, cpus, err)) != 0 ||
         (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, &m->pool, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
@@ -317,6 +322,7 @@ static int use_credentials(void *arg, struct oc_error *err) {
 
 void oc_kv_manager_reload(struct oc_kv_manager *m) {
     oc_kv_security_reload(&m->security);
+    oc_kv_publisher_recheck(&m->events.publisher);
     (void)oc_workers_run(m->control, 0, use_credentials, m, NULL); /* cannot fail */
 }
 

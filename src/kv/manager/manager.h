@@ -5,6 +5,7 @@
 #define OC_KV_MANAGER_MANAGER_H
 
 #include "kv/manager/drop.h"
+#include "kv/manager/prefix.h"
 #include "kv/manager/security.h"
 #include "kv/pool/pool.h"
 #include "kv/transfer/fetch.h"
@@ -56,7 +57,7 @@ struct oc_kv_manager {
     struct oc_kv_dropper dropper;
     struct oc_kv_events events;
     struct oc_kv_port http, peer;
-    size_t question_bytes; /* held by requests to /prefix */
+    struct oc_kv_questions questions;
     bool stopping;
 
     /* Distributed mode. */
@@ -69,6 +70,7 @@ struct oc_kv_manager {
     struct oc_kv_transports transports;
     struct oc_kv_source source;
     struct oc_kv_fetcher fetcher;
+    size_t staged_count; /* peers' requests that wait for the SSD */
 };
 
 /* Allocates the pool and starts serving; it joins the cluster in the background. Stop it afterwards

@@ -4,6 +4,9 @@
 
 #include "kv/manager/session.h"
 
+/* Engines can open millions of handles. Of more than this many, each gets an equal part. */
+#define HANDLES_MAX 4096u
+
 static json_t *row_of(json_t *by_name, json_t *rows, const struct oc_kv_namespace *ns) {
     const struct oc_kv_digest_text name = oc_kv_digest_format(&ns->name);
 
@@ -23,14 +26,20 @@ json_t *oc_kv_namespaces_page(const struct oc_kv_engines *e) {
     json_t *by_name = json_object(), *rows = json_array();
     struct oc_span key;
     void *value;
+    size_t handles = 0;
 
     for (size_t at = 0; oc_map_next(&e->cache->store.namespaces, &at, &key, &value);) {
         (void)row_of(by_name, rows, value); /* it is in `rows` */
     }
     oc_list_each (it, &e->sessions) {
+        handles += OC_CONTAINER(it, struct oc_kv_session, link)->namespaces.count;
+    }
+    size_t most = handles > HANDLES_MAX ? HANDLES_MAX / e->session_count : HANDLES_MAX;
+    oc_list_each (it, &e->sessions) {
         const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+        size_t left = s->closing ? 0 : most;
 
-        for (size_t at = 0; !s->closing && oc_map_next(&s->namespaces, &at, &key, &value);) {
+        for (size_t at = 0; left-- > 0 && oc_map_next(&s->namespaces, &at, &key, &value);) {
             const struct oc_kv_handle *h = value;
 
             if (h->ns != NULL) {

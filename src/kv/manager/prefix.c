@@ -3,16 +3,24 @@
 
 #include <stdlib.h>
 
-#include "base/text.h"
 #include "core/routing/holders.h"
+#include "core/routing/question.h"
 #include "kv/manager/http.h"
 
 #define BODY_BYTES (1u << 20)
 #define ALL_BYTES  (64u << 20) /* of all requests in progress */
 #define BUSY       "too many requests are in progress"
 #define WAIT_MS    200u /* as long as an engine waits for the catalog */
+/* One loop iteration reads so much of the bodies, and counts this much more for each. */
+#define TURN_BYTES    (128u << 10)
+#define QUESTION_COST 1024u
+/* Leaves most of the catalog's queues to the engines. */
+#define LOCATING_KEYS 16384u
 
 struct question {
+    struct oc_list link; /* while it waits for its turn */
+    uint64_t complete_ns;
+    size_t locating_keys;
     struct oc_kv_manager *manager;
     struct oc_call *call;
     struct oc_buf body; /* then the hashes */
@@ -71,6 +79,9 @@ static void add_peers(const struct question *q, json_t *rows) {
 }
 
 static void stop_waiting(struct question *q) {
+    oc_list_remove(&q->link);
+    q->manager->questions.locating_keys -= q->locating_keys;
+    q->locating_keys = 0;
     oc_timer_stop(&q->timer);
     if (q->locate != NULL) {
         oc_kv_locate_cancel(OC_TAKE(q->locate));
@@ -106,47 +117,55 @@ static void on_located(void *arg, int code) {
 
 /* ---- the question ---- */
 
-static uint8_t digit(char c) {
-    return (uint8_t)(c <= '9' ? c - '0' : (c | 0x20) - 'a' + 10);
+/* With `locate` false, it answers from the candidates that are cached. */
+static void ask(struct question *q, bool locate) {
+    const struct oc_kv_transfer *t = &q->manager->transfer;
+    const char *problem = oc_kv_prefix_parse(q->body.data, q->body.len, &q->prefix);
+
+    if (problem != NULL) {
+        oc_kv_http_error(q->call, 400, problem);
+        return;
+    }
+    const struct oc_kv_digest *name = &q->prefix.name;
+    q->digest = oc_kv_epoch_digest(name, oc_kv_epochs_get(&q->manager->cache.store.epochs, name));
+    int r = t->catalog == NULL || q->prefix.keys.count == 0 ? 0
+            : !locate || !oc_kv_members_admits(t->members) || q->manager->stopping
+                ? OC_E_UNAVAILABLE
+                : oc_kv_catalog_locate(t->catalog, &q->digest, q->prefix.keys, on_located, q,
+                                       &q->locate);
+    if (r == OC_AGAIN) {
+        q->locating_keys = q->prefix.keys.count;
+        q->manager->questions.locating_keys += q->locating_keys;
+    }
+    if (r != OC_AGAIN || oc_timer_start(&q->timer, WAIT_MS, 0) != 0) {
+        answer(q, r == 0);
+    }
 }
 
-/* The hashes are shorter than the body that they replace. */
-static const char *parse(const json_t *request, uint8_t *out, struct oc_kv_prefix *ret) {
-    const json_t *name = json_object_get(request, "namespace");
-    const json_t *hashes = json_object_get(request, "hashes");
+static void on_turn(struct oc_timer *timer) {
+    struct oc_kv_questions *all = OC_CONTAINER(timer, struct oc_kv_questions, timer);
+    uint64_t now_ns = oc_loop_now(timer->loop).mono_ns, pause_ms = 0;
 
-    ret->keys = (struct oc_kv_keys){ret->lengths, out, json_array_size(hashes)};
-    if (!json_is_string(name) || !json_is_array(hashes)) {
-        return "send JSON such as {\"namespace\": NAME, \"hashes\": [HEX, ...]}";
-    }
-    if (!oc_kv_digest_parse(oc_span_str(json_string_value(name)), &ret->name)) {
-        return "the namespace must be a name from /namespaces (64 hex digits)";
-    }
-    if (json_array_size(hashes) > OC_KV_PREFIX_HASHES) {
-        return "send at most 8192 hashes";
-    }
-    for (size_t i = 0; i < json_array_size(hashes); i++) {
-        const char *text = json_string_value(json_array_get(hashes, i));
-        size_t len = text != NULL ? strspn(text, "0123456789abcdefABCDEF") : 0;
+    for (size_t bytes = 0; bytes < TURN_BYTES && !oc_list_empty(&all->waiting);) {
+        struct question *q = OC_CONTAINER(all->waiting.next, struct question, link);
+        bool has_room = all->locating_keys < LOCATING_KEYS;
 
-        if (len == 0 || len % 2 != 0 || len / 2 > OC_KV_HASH_MAX || text[len] != '\0') {
-            return "each hash must be a string of 1 to 255 bytes in hex";
+        if (!has_room && now_ns - q->complete_ns < WAIT_MS * OC_NS_PER_MS) {
+            pause_ms = 1;
+            break;
         }
-        ret->lengths[i] = (uint8_t)(len / 2);
-        for (size_t k = 0; k < len; k += 2) {
-            *out++ = (uint8_t)(digit(text[k]) << 4 | digit(text[k + 1]));
-        }
+        oc_list_remove(&q->link);
+        bytes += QUESTION_COST + q->body.len;
+        ask(q, has_room);
     }
-    return NULL;
+    if (!oc_list_empty(&all->waiting)) {
+        (void)OC_COUNT(oc_timer_start(timer, pause_ms, 0) == 0);
+    }
 }
 
-const char *oc_kv_prefix_parse(uint8_t *body, size_t len, struct oc_kv_prefix *ret) {
-    struct oc_span text = oc_text_trim(oc_span(body, len));
-    json_t *request = json_loadb((const char *)text.p, text.len, 0, NULL);
-    const char *problem = parse(request, body, ret);
-
-    json_decref(request);
-    return problem;
+void oc_kv_questions_init(struct oc_kv_questions *all, struct oc_loop *loop) {
+    oc_list_init(&all->waiting);
+    oc_timer_init(&all->timer, loop, on_turn);
 }
 
 static void on_request(struct oc_call *call) {
@@ -155,35 +174,26 @@ static void on_request(struct oc_call *call) {
     if (oc_http_call_begun(call)) {
         return;
     }
-    const struct oc_kv_transfer *t = &q->manager->transfer;
-    const char *problem = oc_kv_prefix_parse(q->body.data, q->body.len, &q->prefix);
-    if (problem != NULL) {
-        oc_kv_http_error(call, 400, problem);
+    if (oc_timer_start(&q->manager->questions.timer, 0, 0) != 0) {
+        oc_kv_http_error(call, 503, BUSY);
         return;
     }
-    const struct oc_kv_digest *name = &q->prefix.name;
-    q->digest = oc_kv_epoch_digest(name, oc_kv_epochs_get(&q->manager->cache.store.epochs, name));
-    int r = t->catalog == NULL || q->prefix.keys.count == 0 ? 0
-            : !oc_kv_members_admits(t->members) || q->manager->stopping
-                ? OC_E_UNAVAILABLE
-                : oc_kv_catalog_locate(t->catalog, &q->digest, q->prefix.keys, on_located, q,
-                                       &q->locate);
-    if (r != OC_AGAIN || oc_timer_start(&q->timer, WAIT_MS, 0) != 0) {
-        answer(q, r == 0);
-    }
+    q->complete_ns = oc_loop_now(q->manager->loop).mono_ns;
+    oc_list_push_back(&q->manager->questions.waiting, &q->link);
 }
 
 static void on_start(struct oc_call *call, void *service) {
     struct oc_kv_manager *m = service;
     bool post = oc_span_equal(oc_http_call_verb(call), OC_SPAN_LIT("POST"));
-    struct question *q = post && m->question_bytes < ALL_BYTES ? calloc(1, sizeof *q) : NULL;
+    struct question *q = post && m->questions.bytes < ALL_BYTES ? calloc(1, sizeof *q) : NULL;
 
     if (q == NULL) {
         (void)oc_call_add_header(call, "allow", OC_SPAN_LIT("POST")); /* the body says it too */
         oc_kv_http_error(call, post ? 503 : 405, post ? BUSY : "use POST");
         return;
     }
-    m->question_bytes += sizeof *q;
+    m->questions.bytes += sizeof *q;
+    oc_list_init(&q->link);
     q->manager = m;
     q->call = call;
     oc_buf_init(&q->body, BODY_BYTES);
@@ -198,12 +208,13 @@ static void on_piece(struct oc_call *call, struct oc_span bytes) {
     if (oc_http_call_begun(call)) {
         return;
     }
-    if (q->manager->question_bytes > ALL_BYTES) {
+    size_t before = q->body.cap;
+    if (q->manager->questions.bytes > ALL_BYTES) {
         oc_kv_http_error(call, 503, BUSY);
     } else if (oc_buf_append(&q->body, bytes.p, bytes.len) != 0) {
         oc_kv_http_error(call, 413, "the body is larger than 1 MiB");
     } else {
-        q->manager->question_bytes += bytes.len;
+        q->manager->questions.bytes += q->body.cap - before;
     }
 }
 
@@ -217,7 +228,7 @@ static void on_closed(struct oc_call *call, int code) {
     (void)code; /* nobody is left to tell */
     if (q != NULL) {
         stop_waiting(q);
-        q->manager->question_bytes -= sizeof *q + q->body.len;
+        q->manager->questions.bytes -= sizeof *q + q->body.cap;
         oc_timer_done(&q->timer);
         oc_buf_done(&q->body);
         free(q);

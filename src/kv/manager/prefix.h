@@ -3,19 +3,18 @@
 #ifndef OC_KV_MANAGER_PREFIX_H
 #define OC_KV_MANAGER_PREFIX_H
 
-#include "core/block/key.h"
 #include "rpc/server.h"
 
-#define OC_KV_PREFIX_HASHES 8192u
-
-struct oc_kv_prefix {
-    struct oc_kv_digest name; /* of the namespace */
-    struct oc_kv_keys keys;
-    uint8_t lengths[OC_KV_PREFIX_HASHES];
+/* The requests in progress. They are answered in order and a few in each loop iteration, so that
+ * engines are served in between. */
+struct oc_kv_questions {
+    struct oc_list waiting;
+    struct oc_timer timer;
+    size_t bytes;         /* allocated */
+    size_t locating_keys; /* that the catalog is being asked for */
 };
 
-/* Reads a request's body, and overwrites it with the hashes. Returns NULL, or what is wrong. */
-const char *oc_kv_prefix_parse(uint8_t *body, size_t len, struct oc_kv_prefix *ret);
+void oc_kv_questions_init(struct oc_kv_questions *all, struct oc_loop *loop);
 
 /* The route's service is the struct oc_kv_manager. */
 extern const struct oc_http_calls oc_kv_prefix_calls;

@@ -1,74 +1,11 @@
 /* Turns a session's requests into operations of the cache, after checking every id and range. */
-#include <stdlib.h>
-
 #include "kv/manager/drop.h"
 #include "kv/manager/session.h"
 
-#define QUERY_LEASE_NS (600 * OC_NS_PER_S)
-/* A save's hold is charged to no budget, so it lasts only while the save goes on. */
-#define SAVE_LEASE_NS (10 * OC_NS_PER_S)
-
-/* ---- leases ---- */
-
-static void release(struct oc_kv_session *s, uint64_t id) {
-    struct oc_kv_session_lease *l = oc_map_remove(&s->leases, oc_span(&id, sizeof id));
-
-    if (l == NULL) {
-        return;
-    }
-    if (l->filling != NULL) {
-        oc_kv_cache_cancel(&l->filling->waiter);
-    }
-    oc_kv_lease_release(&l->lease, &s->engines->cache->store);
-    free(l);
-}
-
-size_t oc_kv_session_expire(struct oc_kv_session *s, uint64_t now_ns) {
-    size_t before = s->leases.count, at = 0;
-    struct oc_span key;
-    void *value;
-
-    while (oc_map_next(&s->leases, &at, &key, &value)) {
-        const struct oc_kv_session_lease *l = value;
-
-        if (l->expires_ns < now_ns) {
-            release(s, l->id);
-            at = 0; /* the map has changed */
-        }
-    }
-    return before - s->leases.count;
-}
-
-/* A query needs a new lease. A save or a set may add to the lease of an earlier one. */
-static int find_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
-                      struct oc_kv_session_lease **ret, struct oc_error *err) {
-    struct oc_kv_session_lease *l = oc_map_find(&s->leases, oc_span(&h->lease, sizeof h->lease));
-    bool query = h->op != OC_KV_OP_SAVE;
-
-    if (h->lease == 0 || (l != NULL && (h->op == OC_KV_OP_QUERY || l->filling != NULL ||
-                                        query != (l->lease.manager != NULL)))) {
-        return oc_error_set(err, OC_E_INVALID, "the lease id is zero or in use");
-    }
-    if (l == NULL) {
-        if ((l = calloc(1, sizeof *l)) != NULL) {
-            l->id = h->lease;
-        }
-        if (l == NULL || oc_map_put(&s->leases, oc_span(&l->id, sizeof l->id), l, NULL) != 0) {
-            free(l);
-            return oc_error_set(err, OC_E_EXHAUSTED,
-                                "a connection can hold at most %zu leases; end some queries first",
-                                s->leases.max_count);
-        }
-    }
-    if (query) {
-        l->lease.manager = &s->engines->cache->query_budget;
-        l->lease.instance = &s->budget;
-    }
-    l->expires_ns =
-        oc_loop_now(s->engines->loop).mono_ns + (query ? QUERY_LEASE_NS : SAVE_LEASE_NS);
-    *ret = l;
-    return 0;
-}
+/* The most memory that a request holds while it waits, besides twice its own size. */
+#define REQUEST_BYTES 2048u
+#define KEY_BYTES     24u
+#define PART_BYTES    128u
 
 /* ---- checking ---- */
 
@@ -104,6 +41,10 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
     uint64_t filled = 0, end;
     struct oc_kv_gpu *gpu = NULL;
 
+    if (rq->keys.count > OC_KV_COPY_KEYS) {
+        return oc_error_set(err, OC_E_INVALID, "one request can copy at most %u blocks",
+                            OC_KV_COPY_KEYS);
+    }
     for (size_t i = 0; h->piece_count > 0 && i < rq->keys.count; i++) {
         last_id = rq->block_ids[i] > last_id ? rq->block_ids[i] : last_id;
     }
@@ -159,12 +100,15 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     oc_kv_cell_complete(&s->channel->cells[slot - s->slots], slot->tag,
                         error != NULL ? error->code : 0, result.blocks,
                         result.limited ? OC_KV_LIMITED : 0, error != NULL ? error->msg : NULL);
+    s->pending_bytes -= slot->bytes;
+    oc_kv_ration_give(&s->engines->request_bytes, s->tenant, slot->bytes);
     s->pending--;
     s->engines->pending--;
     if (lease != NULL) {
         lease->filling = NULL;
         if (result.blocks == 0 && !slot->extends) {
-            release(s, lease->id); /* the engine sends no release for an empty lease */
+            oc_kv_session_release(s,
+                                  lease->id); /* the engine sends no release for an empty lease */
         }
     }
     /* The engine's next request is likely to follow at once. */
@@ -172,8 +116,13 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
 }
 
 static struct oc_kv_slot *occupy(struct oc_kv_session *s, const struct oc_kv_header *h) {
-    s->slots[h->cell] =
-        (struct oc_kv_slot){.waiter = {.done = on_done}, .session = s, .tag = h->tag};
+    uint32_t bytes =
+        REQUEST_BYTES + 2 * h->bytes + KEY_BYTES * h->key_count + PART_BYTES * h->part_count;
+
+    s->slots[h->cell] = (struct oc_kv_slot){
+        .waiter = {.done = on_done}, .session = s, .tag = h->tag, .bytes = bytes};
+    s->pending_bytes += bytes;
+    oc_kv_ration_take(&s->engines->request_bytes, s->tenant, bytes);
     s->pending++;
     s->engines->pending++;
     return &s->slots[h->cell];
@@ -200,18 +149,12 @@ static void on_dropped(void *waiter, const struct oc_error *err) {
     on_done(waiter, (struct oc_kv_result){.error = err});
 }
 
-static void drop(struct oc_kv_dropper *dropper, const struct oc_kv_namespace *ns,
+static void drop(struct oc_kv_session *s, const struct oc_kv_namespace *ns,
                  struct oc_kv_waiter *w) {
     struct oc_error err;
 
-    /* A name that does not fit the table of epochs drops the blocks of every tenant. */
-    if (ns->share != 0 && ns->epoch == ns->store->epochs.floor &&
-        ns->store->epochs.count >= OC_KV_EPOCHS_MAX / 2) {
-        (void)oc_error_set(
-            &err, OC_E_EXHAUSTED,
-            "too many namespaces have been dropped; the operator must run `orbitkv drop all`");
-        on_dropped(w, &err);
-    } else if (oc_kv_drop_start(dropper, &ns->name, on_dropped, w, NULL, &err) != 0) {
+    if (oc_kv_drop_start(s->engines->dropper, &ns->name, s->tenant, on_dropped, w, NULL, &err) !=
+        0) {
         on_dropped(w, &err);
     }
 }
@@ -247,7 +190,7 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     if (key_count != rq->keys.count) {
         return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
     }
-    if (h->op == OC_KV_OP_LEASE && find_lease(s, h, &lease, err) != 0) {
+    if (h->op == OC_KV_OP_LEASE && oc_kv_session_lease(s, h, &lease, err) != 0) {
         return err->code;
     }
     struct oc_kv_slot *slot = occupy(s, h);
@@ -280,7 +223,7 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
         r = read_target(s, rq, handle->ns, &target, err);
     }
     if (r == 0 && (h->op == OC_KV_OP_QUERY || (h->op == OC_KV_OP_SAVE && h->lease != 0))) {
-        r = find_lease(s, h, &lease, err);
+        r = oc_kv_session_lease(s, h, &lease, err);
     }
     if (r != 0) {
         return r;
@@ -288,7 +231,7 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     struct oc_kv_lease *held = lease != NULL ? &lease->lease : NULL;
     struct oc_kv_slot *slot = occupy(s, h);
     if (h->op == OC_KV_OP_DROP) {
-        drop(s->engines->dropper, handle->ns, &slot->waiter);
+        drop(s, handle->ns, &slot->waiter);
     } else if (h->op == OC_KV_OP_SAVE && (h->flags & OC_KV_HAS_DROPS) != 0 &&
                h->drops < handle->drops) {
         oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
@@ -310,7 +253,7 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
 
     switch (h->op) {
     case OC_KV_OP_RELEASE:
-        release(s, h->lease);
+        oc_kv_session_release(s, h->lease);
         return 0;
     case OC_KV_OP_CLOSE_NAMESPACE:
         oc_kv_session_drop(s, &s->namespaces, h->id);

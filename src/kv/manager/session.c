@@ -16,9 +16,10 @@
 #define NAMESPACES_MAX (2 * (size_t)ORBITKV_MAX_NAMESPACES)
 #define REGIONS_MAX    (3 * (size_t)ORBITKV_MAX_MEMORIES)
 #define LEASES_MAX     1024u
-#define TURN_MESSAGES  16u
-/* More control messages than the socket can hold. */
-#define CONTROLS_AHEAD_MAX 4096u
+#define ENTRIES_MAX    (UINT64_C(1) << 20) /* in its leases */
+#define PENDING_BYTES  (64u << 20)
+/* A turn ends after so many small messages, or after one request of this many KiB. */
+#define TURN_MESSAGES 16u
 
 static void close_fd(int *fd) {
     if (*fd >= 0) {
@@ -189,17 +190,21 @@ static int open_gpu_memory(struct oc_kv_engines *e, const Orbitkv__V1__RegisterM
 static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterMemory *memory,
                            int fd, struct oc_error *err) {
     struct oc_kv_handle *h = handle_new(&s->regions, memory->id, "memory regions", err);
+    struct oc_kv_engines *e = s->engines;
 
     if (h == NULL) {
         return err->code;
     }
-    if (memory->ipc_handle.len > 0) {
-        return remember(h, open_gpu_memory(s->engines, memory, &h->region, err), err);
+    int r = oc_kv_mappings_admit(&e->mappings, s->tenant, memory->bytes, err);
+    if (r == 0) {
+        r = memory->ipc_handle.len > 0
+                ? open_gpu_memory(e, memory, &h->region, err)
+                : oc_kv_region_open(e->loop, e->background, fd, memory->bytes, &h->region, err);
     }
-    return remember(h,
-                    oc_kv_region_open(s->engines->loop, s->engines->background, fd, memory->bytes,
-                                      &h->region, err),
-                    err);
+    if (r == 0) {
+        oc_kv_region_charge(h->region, &e->mappings, s->tenant);
+    }
+    return remember(h, r, err);
 }
 
 /* ---- the socket ---- */
@@ -286,35 +291,50 @@ static bool read_control(struct oc_kv_session *s) {
     return r == 0;
 }
 
-/* False if there was no request, or the session has closed. */
-static bool read_request(struct oc_kv_session *s) {
+/* Whether a request was sent after control messages that have not been read. */
+static bool is_ahead(const struct oc_kv_session *s, uint32_t controls) {
+    return controls - s->controls - 1 < INT32_MAX;
+}
+
+/* Returns how many messages of a turn it counts as: 0 if there was no request. */
+static unsigned read_request(struct oc_kv_session *s) {
     static const struct oc_error malformed = {OC_E_INVALID, "a request is malformed"};
     struct oc_kv_request rq;
     struct oc_error err;
-    int r = oc_kv_channel_read(s->channel, &s->tail, s->engines->buffer, &rq);
 
-    if (r == OC_AGAIN) {
-        return false;
+    if (atomic_load(&s->channel->head) == s->tail) {
+        return 0;
     }
     /* The messages that were sent before it are in the socket by now. */
-    while (r == 0 && rq.header.controls - s->controls - 1 < CONTROLS_AHEAD_MAX) {
-        r = read_control(s) ? 0 : OC_E_INVALID;
+    if (is_ahead(s, oc_kv_channel_peek(s->channel, s->tail))) {
+        if (!read_control(s)) {
+            oc_kv_session_close(s, &malformed);
+        }
+        return 1;
     }
-    if (r != 0) {
+    if (oc_kv_channel_read(s->channel, &s->tail, s->engines->buffer, &rq) != 0) {
         oc_kv_session_close(s, &malformed);
-    } else if (oc_kv_session_execute(s, &rq, &err) != 0) {
+        return 1;
+    }
+    if (oc_kv_session_execute(s, &rq, &err) != 0) {
         oc_kv_session_close(s, &err);
     }
-    return !s->closing;
+    return rq.header.op == OC_KV_OP_DROP ? TURN_MESSAGES : 1 + rq.header.bytes / 1024;
+}
+
+bool oc_kv_session_is_full(const struct oc_kv_session *s) {
+    return s->pending > 0 && (s->pending_bytes >= PENDING_BYTES ||
+                              oc_kv_ration_room(&s->engines->request_bytes, s->tenant) == 0);
 }
 
 bool oc_kv_session_serve(struct oc_kv_session *s) {
     unsigned served = 0;
 
-    while (!s->closing && served < TURN_MESSAGES &&
-           ((s->readable && read_control(s)) ||
-            (!s->closing && s->channel != NULL && read_request(s)))) {
-        served++;
+    for (unsigned n = 1; n > 0 && !s->closing && served < TURN_MESSAGES; served += n) {
+        n = s->readable && read_control(s);
+        if (n == 0 && !s->closing && s->channel != NULL && !oc_kv_session_is_full(s)) {
+            n = read_request(s);
+        }
     }
     return served > 0;
 }
@@ -328,14 +348,15 @@ static int admit(const struct oc_kv_engines *e, int socket, uint8_t *ret_tenant,
     if (r != 0) {
         return r;
     }
-    if (*ret_tenant != 0 &&
-        e->tenant_sessions[*ret_tenant] * (e->tenants.others + 1) >= e->max_sessions) {
-        return oc_error_set(err, OC_E_EXHAUSTED, "the tenant already has %zu engine connections",
-                            e->tenant_sessions[*ret_tenant]);
-    }
     if (e->session_count >= e->max_sessions) {
         return oc_error_set(err, OC_E_EXHAUSTED, "the manager already has %u engine connections",
                             e->max_sessions);
+    }
+    size_t open = e->connections.used[*ret_tenant];
+    if ((*ret_tenant != 0 && open * (e->tenants.others + 1) >= e->max_sessions) ||
+        oc_kv_ration_room(&e->connections, *ret_tenant) == 0) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "the tenant already has %zu engine connections",
+                            open);
     }
     return 0;
 }
@@ -355,11 +376,12 @@ void oc_kv_session_open(struct oc_kv_engines *e, int socket) {
     s->engines = e;
     s->pid = peer.pid;
     s->tenant = tenant;
-    e->tenant_sessions[tenant]++;
+    oc_kv_ration_take(&e->connections, tenant, 1);
     s->opened_ns = oc_loop_now(e->loop).mono_ns;
     s->socket = socket;
     s->doorbell = -1;
     s->budget.limit = e->instance_budget_bytes;
+    s->lease_entries.limit = ENTRIES_MAX;
     oc_map_init(&s->namespaces, NAMESPACES_MAX, e->cache->store.seed);
     oc_map_init(&s->regions, REGIONS_MAX, e->cache->store.seed);
     oc_map_init(&s->leases, LEASES_MAX, e->cache->store.seed);
@@ -408,7 +430,7 @@ void oc_kv_session_free(struct oc_kv_session *s) {
     close_fd(&s->doorbell);
     close_fd(&s->process);
     oc_shm_done(&s->memory);
-    s->engines->tenant_sessions[s->tenant]--;
+    oc_kv_ration_give(&s->engines->connections, s->tenant, 1);
     oc_list_remove(&s->link);
     oc_list_remove(&s->polled_link);
     oc_kv_gauge(s->engines->cache->metrics, OC_KV_M_SESSIONS, --s->engines->session_count);

@@ -16,6 +16,7 @@ struct oc_kv_handle {
 };
 
 struct oc_kv_session_lease {
+    struct oc_list link; /* while it is released in steps */
     uint64_t id, expires_ns;
     struct oc_kv_lease lease;
     struct oc_kv_slot *filling; /* the query that is still adding to it, or NULL */
@@ -28,6 +29,7 @@ struct oc_kv_slot {
     struct oc_kv_session_lease *lease;
     bool extends; /* the lease had blocks before */
     uint32_t tag;
+    uint32_t bytes; /* of memory that it is charged */
 };
 
 struct oc_kv_session {
@@ -48,8 +50,8 @@ struct oc_kv_session {
     struct oc_kv_set_channel *sets; /* the same memory, or NULL if the engine has no sets */
     uint64_t tail;
     struct oc_map namespaces, regions, leases;
-    struct oc_kv_budget budget;
-    size_t pending;
+    struct oc_kv_budget budget, lease_entries;
+    size_t pending, pending_bytes;
     struct oc_kv_slot slots[OC_KV_CELLS];
 };
 
@@ -60,6 +62,8 @@ void oc_kv_session_open(struct oc_kv_engines *e, int socket);
 /* Reads a limited number of messages and requests. Returns whether there were any. It may close the
  * session, but does not free it. */
 bool oc_kv_session_serve(struct oc_kv_session *s);
+/* Whether its requests stay in the ring until one of those in progress has freed its memory. */
+bool oc_kv_session_is_full(const struct oc_kv_session *s);
 /* Releases what it holds. `why` is NULL, or the error to send and log. */
 void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why);
 /* When it is closing and has no pending request. */
@@ -72,6 +76,16 @@ void oc_kv_session_drop(struct oc_kv_session *s, struct oc_map *handles, uint32_
 /* A failure is a breach of the protocol, which must close the session. */
 int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *rq,
                           struct oc_error *err);
+
+/* ---- leases.c ---- */
+
+/* The request's lease. A query needs a new one; a save or a set may add to an earlier one. */
+int oc_kv_session_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
+                        struct oc_kv_session_lease **ret, struct oc_error *err);
+/* Does nothing if there is no such lease. */
+void oc_kv_session_release(struct oc_kv_session *s, uint64_t id);
+/* Goes on with the leases that were too large to release at once. */
+void oc_kv_engines_release(struct oc_kv_engines *e, bool all);
 /* Releases the leases that expire before this time. Returns their number. */
 size_t oc_kv_session_expire(struct oc_kv_session *s, uint64_t now_ns);
 

@@ -9,9 +9,12 @@
 
 /* The requester sees no progress until the grant, so one request reads only this much. */
 #define STAGE_BYTES (UINT64_C(32) << 20)
+/* Each holds a copy of its request. Further ones get only what is in the pool. */
+#define STAGED_MAX 1024u
 
 struct staged {
     struct oc_kv_ssd_waiter waiter;
+    struct oc_kv_manager *manager;
     struct oc_call *call;
     size_t len;
     uint8_t message[];
@@ -31,6 +34,7 @@ static void on_request(struct oc_call *call, struct oc_span message);
 static void on_loaded(struct oc_kv_ssd_waiter *w) {
     struct staged *s = OC_CONTAINER(w, struct staged, waiter);
 
+    s->manager->staged_count--;
     oc_call_set_user(s->call, NULL);
     if (!oc_call_finished(s->call)) {
         on_request(s->call, oc_span(s->message, s->len));
@@ -65,7 +69,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
     struct oc_kv_manager *m =
         OC_CONTAINER(oc_rpc_worker_user(oc_call_worker(call)), struct oc_kv_manager, services);
     Orbitkv__V1__AuthorizeTransferRequest *rq =
-        m->cache.store.ssd.count > 0
+        m->cache.store.ssd.count > 0 && m->staged_count < STAGED_MAX
             ? orbitkv__v1__authorize_transfer_request__unpack(NULL, message.len, message.p)
             : NULL;
     struct staged *s = rq != NULL ? malloc(sizeof *s + message.len) : NULL;
@@ -74,6 +78,8 @@ static void on_request(struct oc_call *call, struct oc_span message) {
         oc_kv_ssd_waiter_init(&s->waiter, on_loaded);
     }
     if (s != NULL && load(m, rq, false, s)) {
+        m->staged_count++;
+        s->manager = m;
         s->call = call;
         s->len = message.len;
         memcpy(s->message, message.p, message.len);
@@ -94,6 +100,7 @@ static void on_closed(struct oc_call *call, int code) {
 
     (void)code; /* nobody is left to tell */
     if (s != NULL) {
+        s->manager->staged_count--;
         oc_list_remove(&s->waiter.link);
         free(s);
     }

@@ -207,9 +207,14 @@ static bool serves(struct oc_kv_transport *t, const struct oc_kv_uuid *window) {
 
 static void accept_links(void *arg) {
     struct oc_kv_shm *shm = arg;
-    int fd;
 
-    while ((fd = accept4(shm->listener, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC)) >= 0) {
+    /* The backlog holds no more. Whoever connects meanwhile causes another call. */
+    for (unsigned i = 0; i <= LINKS_MAX; i++) {
+        int fd = accept4(shm->listener, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+
+        if (fd < 0) {
+            return;
+        }
         (void)link_new(shm, &shm->accepted, fd); /* a refused link leaves the window to TCP */
     }
 }

@@ -157,6 +157,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         events.cfg.enabled = true;
         oc_list_init(&engines.sessions);
         oc_list_init(&engines.polled);
+        oc_list_init(&engines.releasing);
     }
     OC_CHECK(oc_kv_store_init(&cache.store, POOL_BYTES, 1) == 0);
     oc_kv_events_start(&events, engines.loop, &cache.store);
@@ -170,6 +171,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     oc_kv_session_close(s, NULL);
     OC_CHECK(s->budget.used == 0);
     oc_kv_session_free(s);
+    oc_kv_engines_release(&engines, true);
+    OC_CHECK(engines.leased.bytes.used[0] == 0 && engines.leased.entries.used[0] == 0 &&
+             engines.request_bytes.used[0] == 0 && engines.mappings.count.used[0] == 0);
     OC_CHECK(cache.query_budget.used == 0 && cache.store.stats.referenced_bytes == 0);
     oc_kv_events_stop(&events);
     oc_kv_store_done(&cache.store);

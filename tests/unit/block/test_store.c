@@ -334,8 +334,45 @@ static void test_a_chain_is_evicted_from_its_end(void **state) {
     oc_kv_store_done(&s);
 }
 
+static void test_a_ration_keeps_a_part_for_each_share(void **state) {
+    struct oc_kv_ration r = {0};
+
+    (void)state;
+    assert_int_equal(oc_kv_ration_room(&r, 0), UINT64_MAX);
+    oc_kv_ration_init(&r, 100, 1);
+    assert_int_equal(oc_kv_ration_room(&r, 0), 100);
+    oc_kv_ration_init(&r, 120, 3); /* 20 each, and 60 in common */
+    oc_kv_ration_trim(&r, 2, 5);
+    assert_int_equal(oc_kv_ration_room(&r, 0), 95);
+    oc_kv_ration_take(&r, 0, 200);
+    assert_int_equal(oc_kv_ration_room(&r, 0), 0);
+    assert_int_equal(oc_kv_ration_room(&r, 1), 20);
+    assert_int_equal(oc_kv_ration_room(&r, 2), 5);
+    oc_kv_ration_give(&r, 0, 170);
+    assert_int_equal(oc_kv_ration_room(&r, 1), 85);
+}
+
+/* A merge is how other managers and a restarted one learn the table. */
+static void test_a_tenants_drops_count_on_every_manager(void **state) {
+    static struct oc_kv_epochs here, there;
+    const uint16_t a = oc_kv_epoch_tag("a"), b = oc_kv_epoch_tag("b");
+    struct oc_kv_digest name = {0};
+
+    (void)state;
+    for (uint64_t i = 1; oc_kv_epochs_admit(&here, &name, a, 2); i++) {
+        assert_true(oc_kv_epochs_raise(&here, &name, oc_kv_epochs_next(&here, a, 1000)));
+        oc_store64(name.bytes, i);
+    }
+    assert_true(oc_kv_epochs_merge(&there, &here));
+    assert_int_equal(there.count, OC_KV_EPOCHS_MAX / 2);
+    assert_false(oc_kv_epochs_admit(&there, &name, a, 2));
+    assert_true(oc_kv_epochs_admit(&there, &name, b, 2));
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_ration_keeps_a_part_for_each_share),
+        cmocka_unit_test(test_a_tenants_drops_count_on_every_manager),
         cmocka_unit_test(test_random_operations_match_the_records),
         cmocka_unit_test(test_a_large_block_does_not_empty_a_fragmented_pool),
         cmocka_unit_test(test_an_allocation_that_pins_prevent_evicts_little),
