@@ -32,7 +32,7 @@ static void send_welcome(int socket, uint64_t features, const struct oc_error *r
     Orbitkv__V1__Welcome welcome = ORBITKV__V1__WELCOME__INIT;
 
     welcome.version = OC_KV_CHANNEL_VERSION;
-    welcome.features = features & OC_KV_CHANNEL_FEATURES;
+    welcome.features = features;
     if (refusal != NULL) {
         welcome.code = (uint32_t)-refusal->code;
         welcome.message = (char *)refusal->msg;
@@ -241,8 +241,9 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
                             "the greeting needs an instance name and two descriptors, or the "
                             "manager has reached its limit on open files");
     }
-    bool has_sets = (hello->features & OC_KV_HAS_SETS) != 0;
-    int r = oc_shm_import(&s->memory, fds[0], has_sets ? sizeof *s->sets : sizeof *s->channel, err);
+    bool has_sets = (hello->features & OC_KV_HAS_SETS) != 0 &&
+                    oc_shm_import(&s->memory, fds[0], sizeof *s->sets, NULL) == 0;
+    int r = has_sets ? 0 : oc_shm_import(&s->memory, fds[0], sizeof *s->channel, err);
     if (r != 0) {
         return err->code = r;
     }
@@ -255,7 +256,7 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     s->sets = has_sets ? (void *)s->memory.base : NULL;
     atomic_store(&s->channel->drops, s->drops);
     memcpy(s->instance, hello->instance.data, hello->instance.len);
-    send_welcome(s->socket, hello->features, NULL);
+    send_welcome(s->socket, has_sets ? OC_KV_HAS_SETS : 0, NULL);
     oc_log(OC_LOG_DEBUG, "engine connected", OC_F_STR("instance", s->instance),
            OC_F_I64("pid", s->pid));
     return 0;
