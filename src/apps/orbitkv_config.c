@@ -305,7 +305,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                      v->etcd_user, v->etcd_password_file, v->events_token_file},
         .events = {has_events(v),
                    {v->events_addr, v->events_replay_addr, v->events_routers.items,
-                    v->events_routers.count, NULL},
+                    v->events_routers.count, NULL, 0},
                    v->events_topic,
                    v->events_medium,
                    v->events_format != 0},
