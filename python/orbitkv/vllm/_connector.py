@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorBase_V1,
     KVConnectorTransferResults,
@@ -68,11 +70,22 @@ def _recompute_failed_loads(own: KVTransferConfig) -> None:
             outer.kv_load_failure_policy = "recompute"
 
 
+def _register(connector: type) -> None:
+    """MultiConnector finds the class for a child's statistics by its name alone."""
+    with contextlib.suppress(ValueError):  # The user has registered it.
+        name = connector.__name__
+        KVConnectorFactory.register_connector(name, connector.__module__, name)
+
+
 class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     """vLLM makes one for its scheduler and one for each worker."""
 
     _scheduler: Scheduler
     _worker: Worker
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        _register(cls)
 
     def __init__(
         self, vllm_config: VllmConfig, role: KVConnectorRole, kv_cache_config: KVCacheConfig
@@ -190,7 +203,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     request_finished_all_groups = request_finished
 
     def has_pending_block_frees(self) -> bool:
-        return self._scheduler.will_free_blocks()
+        return self._scheduler.saves.will_free_blocks()
 
     def has_pending_push_work(self) -> bool:
         return self._scheduler.needs_steps
@@ -256,3 +269,6 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def build_connector_worker_meta(self) -> EndedSaves | None:
         return self._worker.take_ended_saves()
+
+
+_register(OrbitKVConnector)

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from .._identity import digest
+from ._messages import Geometry
+from ._prompt import Prompt
+
 
 class Announcement(NamedTuple):
     tokens: int
@@ -11,6 +15,15 @@ class Announcement(NamedTuple):
 
     def to_params(self) -> dict[str, Any]:
         return {"orbitkv": self._asdict()}
+
+
+def announcement_of(prompt: Prompt, geometry: Geometry, tokens: int) -> Announcement | None:
+    """What an engine with this namespace would announce, or None if no hit can end there."""
+    if not 0 < tokens <= prompt.shareable() or tokens % prompt.rules.step:
+        return None
+    end = tokens // prompt.rules.groups[geometry.group].block_tokens
+    (key,) = prompt.keys(geometry.group, range(end - 1, end))
+    return Announcement(tokens, digest([geometry.identity, key.hex()]))
 
 
 def announcement_in(params: object) -> Announcement | None:

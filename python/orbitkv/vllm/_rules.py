@@ -28,11 +28,13 @@ class Rules:
 
     chains: list[int] = field(init=False)  # the groups that need the whole prefix
     tails: list[int] = field(init=False)  # the others
+    states: list[int] = field(init=False)  # those of them that are recurrent
     sparse: bool = field(init=False)  # whether hits can end only at some multiples of `step`
 
     def __post_init__(self) -> None:
         self.chains = [number for number, group in self.groups.items() if group.rule == "prefix"]
         self.tails = [number for number in self.groups if number not in self.chains]
+        self.states = [number for number, group in self.groups.items() if group.rule == "state"]
         self.sparse = any(group.rule in ("window", "state") for group in self.groups.values())
         if not self.chains:
             self.groups[MARKS], self.chains = Group(self.step), [MARKS]
@@ -71,6 +73,8 @@ class Rules:
         """
         group, every = self.groups[number], self.retention_tokens
         blocks = range(first // group.block_tokens, end // group.block_tokens)
+        if group.rule == "state":  # vLLM says which of these blocks are safe to read.
+            return []
         if group.rule != "window" or every is None:
             return [blocks]
         regular = range(first - first % every, end + group.span + 1, every) if every else ()

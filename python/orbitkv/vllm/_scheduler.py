@@ -2,8 +2,6 @@
 
 A search brings the hit into the local pools and leases it until the workers have loaded it. By
 default a load is asynchronous, so vLLM learns of a failure before it computes from those blocks.
-A save holds a reference to its vLLM blocks, so they outlive a finished or preempted request and a
-window that moves on.
 
 A layerwise load runs during its request's first step, and a failure is known only afterwards. Until
 then no other request may use that request's new blocks, and they are not saved.
@@ -11,59 +9,44 @@ then no other request may use that request's new blocks, and they are not saved.
 
 from __future__ import annotations
 
-import collections
-import functools
 import os
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .._errors import Error, RateLimitedLog
 from .._groups import Group
-from .._identity import digest
 from ._adapters import Adapters
 from ._config import Options
-from ._handoff import Announcement
+from ._handoff import Announcement, announcement_of
 from ._hosts import Host, Hosts
 from ._messages import MARKS, EndedSaves, Geometry, Plan, Transfer
+from ._prompt import Prompt
 from ._rules import Rules
+from ._saves import Saves
 from ._search import Handoff, Hit, Search
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
     from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
-    from vllm.v1.core.kv_cache_utils import KVCacheBlock
     from vllm.v1.core.sched.output import SchedulerOutput
     from vllm.v1.outputs import KVConnectorOutput
     from vllm.v1.request import Request
 
 # Without a limit, a long queue would lease the pool for requests that cannot run yet.
 _MAX_SEARCHES = 64
-# About as many as the socket takes at once. Later steps send the rest.
-_DESCRIBED_TOKENS = 32768
 
 
 @dataclass
 class _Request:
-    request: Request
-    adapter: Future[bytes | None] | None
+    prompt: Prompt
     adapter_deadline_s: float
     announcement: Announcement | None
     handoff: Handoff | None = None  # the wait for that, which begins with the first search
     start: int | None = None  # the token at which the latest search begins
     hit: Hit | None = None  # its result
     loaded: bool = False  # a load has been tried since the last preemption
-    saved: int = 0  # leading tokens whose blocks have been offered to the manager
-    resumable: int = 0  # the longest prefix of the prompt whose recurrent states have been
-    described: int = 0  # leading blocks whose tokens it has been given
-
-
-@dataclass
-class _Save:
-    blocks: list[KVCacheBlock]
-    ranks_left: int
 
 
 @dataclass
@@ -98,11 +81,9 @@ class Scheduler:
         self._writes = vllm_config.kv_transfer_config.is_kv_producer
         size = vllm_config.cache_config.block_size
         self._rules = rules or Rules({0: Group(size)}, size, size)
-        self._states = [n for n, group in self._rules.groups.items() if group.rule == "state"]
         self._options = options
         self._record = record
         self._geometry, self._geometries = geometry, [geometry, *others]
-        self._ranks = len({rank for g in self._geometries for rank in g.first_slots})
         self._block_manager = blocks
         own = [g for g in self._geometries if g.host == geometry.host]
         self._host = Host(options.connect("scheduler"), own)
@@ -114,8 +95,8 @@ class Scheduler:
         self._requests: dict[str, _Request] = {}
         self._searches: dict[str, Search] = {}
         self._loads: dict[str, Transfer] = {}
-        self._saves: dict[int, _Save] = {}
-        self._save_count = 0
+        ranks = {rank for g in self._geometries for rank in g.first_slots}
+        self.saves = Saves(self._rules, blocks, len(ranks))
         self._saves_fail = False
         # Steps do not overlap with layerwise loads: these are of the next and of the last plan.
         self._planned: dict[str, _Unproven] = {}
@@ -129,18 +110,14 @@ class Scheduler:
     @property
     def needs_steps(self) -> bool:
         """Whether something must still go to the workers or come back from them."""
-        return bool(self._saves or (self._hosts and self._hosts.has_news))
-
-    def will_free_blocks(self) -> bool:
-        """Whether saves hold the last references to a block."""
-        held = [block for save in self._saves.values() for block in save.blocks]
-        counts = collections.Counter(block.block_id for block in held)
-        return any(block.ref_cnt == counts[block.block_id] for block in held)
+        return bool(self.saves or (self._hosts and self._hosts.has_news))
 
     def add(self, request: Request, announcement: Announcement | None = None) -> None:
         adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
         deadline_s = time.monotonic() + self._options.query_timeout_s
-        self._requests[request.request_id] = _Request(request, adapter, deadline_s, announcement)
+        media = self._options.share_multimodal
+        prompt = Prompt(request, self._rules, adapter, media, self._generation)
+        self._requests[request.request_id] = _Request(prompt, deadline_s, announcement)
 
     def remove(self, request_id: str) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
@@ -160,7 +137,7 @@ class Scheduler:
         state = self._requests.get(request.request_id)
         if state is None:
             return 0
-        if state.adapter and not state.adapter.done():
+        if state.prompt.adapter and not state.prompt.adapter.done():
             if time.monotonic() < state.adapter_deadline_s:
                 return None
             self._log.warn("a request bypasses the cache: %s", "its adapter is still being read")
@@ -172,28 +149,28 @@ class Scheduler:
         if hit is None:
             return None
         if self._rules.sparse:
-            self._keep_branch_point(state, hit)
+            _keep_branch_point(state.prompt, hit)
         if hit.tokens == computed_tokens:
             self._release(request.request_id)
         return hit.tokens - computed_tokens
 
     def _search(self, state: _Request, start: int) -> Hit | None:
-        request, nothing = state.request, Hit(start, start)
+        request, nothing = state.prompt.request, Hit(start, start)
         if state.start != start:
             self._release(request.request_id)
             state.start = None
-            end = min(self._rules.reusable(request.num_tokens), self._shareable(state))
+            end = min(self._rules.reusable(request.num_tokens), state.prompt.shareable())
             if end <= start or start % self._rules.step:
                 return nothing
             if len(self._searches) >= _MAX_SEARCHES:
                 return None
             state.start, state.hit = start, None
-            state.handoff = state.handoff or self._handoff(state, end)
-            self._describe(state)
+            state.handoff = state.handoff or self._handoff(state)
+            self._describe(state.prompt)
             self._searches[request.request_id] = Search(
                 (self._hosts or self._host).ask,
                 self._rules,
-                functools.partial(self._keys, state),
+                state.prompt.keys,
                 range(start, end),
                 self._options.query_timeout_s,
                 state.handoff,
@@ -208,14 +185,6 @@ class Scheduler:
             if state.hit is not None:
                 self._record(time.monotonic() - search.started_s, failed)
         return state.hit
-
-    def _keep_branch_point(self, state: _Request, hit: Hit) -> None:
-        """Makes vLLM stop and keep its windows and states where the next such prompt can resume."""
-        request, shareable = state.request, self._shareable(state)
-        cut_short = shareable < self._rules.reusable(request.num_tokens)
-        point = shareable if cut_short and hit.seen_tokens == hit.tokens else hit.seen_tokens
-        if point > max(hit.tokens, request.shared_prefix_boundary):
-            request.shared_prefix_boundary = point
 
     def sources(self, request_id: str, tokens: int) -> dict[int, int]:
         """How many of the tokens that are being loaded each Source has supplied."""
@@ -237,11 +206,11 @@ class Scheduler:
             if number != MARKS:
                 needed = group.blocks(start + external_tokens, start)
                 block_ids = tables[number][needed.start : needed.stop]
-                load.add(number, self._keys(state, number, needed), block_ids)
+                load.add(number, state.prompt.keys(number, needed), block_ids)
         self._loads[request_id] = load
         if self._options.layerwise_loads:
             first = start // self._rules.step
-            first_hash = state.request.block_hashes[first]
+            first_hash = state.prompt.request.block_hashes[first]
             self._planned[request_id] = _Unproven(first, first_hash, set(tables[0][first:]))
         # If this load fails, the request is computed. Another try might fail for ever.
         state.loaded = True
@@ -253,29 +222,21 @@ class Scheduler:
         state = self._requests.get(request_id)
         if state is None or self._saves_fail:
             return None
-        reusable = self._rules.reusable(state.request.num_prompt_tokens)
-        tokens = min(reusable, self._rules.floor(state.saved))
-        tokens = min(tokens, state.resumable) if self._states else tokens
-        return Announcement(tokens, self._name(state, tokens)) if tokens else None
+        prompt, rules = state.prompt, self._rules
+        tokens = min(rules.reusable(prompt.request.num_prompt_tokens), rules.floor(prompt.saved))
+        tokens = min(tokens, prompt.last_state) if rules.states else tokens
+        return announcement_of(prompt, self._geometry, tokens)
 
-    def _handoff(self, state: _Request, end: int) -> Handoff:
+    def _handoff(self, state: _Request) -> Handoff:
         """A request waits only for blocks that it could use."""
-        announced = state.announcement
+        announced, prompt = state.announcement, state.prompt
         if announced is None:
             return Handoff(0, 0)
-        tokens = announced.tokens
-        if tokens > end or tokens % self._rules.step or announced.name != self._name(state, tokens):
-            self._log.warn(
-                "a handoff is ignored: %s", "the prefill engine has another identity or prompt"
-            )
+        tokens = min(announced.tokens, self._rules.reusable(prompt.request.num_tokens))
+        if announced != announcement_of(prompt, self._geometry, tokens):
+            self._log.warn("a handoff is ignored: %s", "its identity or prompt is not this one")
             return Handoff(0, 0)
         return Handoff(tokens, time.monotonic() + self._options.handoff_timeout_s)
-
-    def _name(self, state: _Request, tokens: int) -> str:
-        group = self._geometry.group
-        end = tokens // self._rules.groups[group].block_tokens
-        (key,) = self._keys(state, group, range(end - 1, end))
-        return digest([self._geometry.identity, key.hex()])
 
     # Steps and saves.
 
@@ -291,7 +252,7 @@ class Scheduler:
         self._loads, self._planned, self._unproven = {}, {}, self._planned
         for request_id in step.preempted_req_ids or ():
             if state := self._requests.get(request_id):
-                state.loaded, state.saved = False, 0
+                state.loaded, state.prompt.saved = False, 0
         if self._writes:
             self._plan_saves(plan, step)
         if plan.loads or plan.saves or plan.questions or plan.drop:
@@ -300,86 +261,20 @@ class Scheduler:
 
     def _plan_saves(self, plan: Plan, step: SchedulerOutput) -> None:
         offers = {}
-        if self._states and step.kv_connector_block_state:
+        if self._rules.states and step.kv_connector_block_state:
             offers = step.kv_connector_block_state.boundary_state_offloads
-        for request_id, offered in offers.items():
+        scheduled, new_tokens = step.num_scheduled_tokens, 0
+        for request_id in {**scheduled, **offers}:
             if state := self._requests.get(request_id):
-                self._save_states(plan, state, offered)
-        hash_tokens, tokens_saved = self._rules.hash_tokens, 0
-        for request_id, tokens in step.num_scheduled_tokens.items():
-            state = self._requests.get(request_id)
-            if state and (done := state.request.num_computed_tokens + tokens) >= (
-                state.saved + hash_tokens
-            ):
-                tokens_saved += self._save_blocks(plan, state, done - done % hash_tokens)
-        if plan.saves:
-            plan.fresh = tokens_saved <= 2 * sum(step.num_scheduled_tokens.values())
-
-    def _save_blocks(self, plan: Plan, state: _Request, end: int) -> int:
-        """Blocks that vLLM already had are offered too: the manager may have lost them."""
-        request, rules = state.request, self._rules
-        shareable = self._shareable(state, rules.hash_tokens)
-        stops = []
-        if rules.sparse:
-            prompt = request.num_prompt_tokens
-            stops = [rules.reusable(prompt), rules.floor(prompt), request.shared_prefix_boundary]
-            stops += [shareable] if shareable < rules.reusable(request.num_tokens) else []
-            if rules.retention_tokens == 0:
-                end = min(end, rules.floor(max(stops)))  # No hit could reach a later block.
-        first, end = state.saved, min(end, shareable)
-        if end <= first:
-            return 0
-        state.saved = end
-        self._describe(state)
-        tables = self._block_manager.get_blocks(request.request_id).blocks
-        if first == 0 and self._states:
-            self._save_states(plan, state, self._states_of_local_hit(request, tables))
-        transfer, held = Transfer(), []
-        for number, group in rules.groups.items():
-            for run in rules.kept(number, first, end, stops) if group.rule != "state" else ():
-                if number == MARKS:
-                    transfer.add(number, self._keys(state, number, run), [0] * len(run))
-                    continue
-                table = tables[number]
-                if group.rule != "prefix":  # A window has no blocks where it has moved on.
-                    run = range(next((i for i in run if not table[i].is_null), run.stop), run.stop)
-                blocks = list(table[run.start : run.stop])
-                transfer.add(number, self._keys(state, number, run), [b.block_id for b in blocks])
-                held += blocks
-        self._start_save(plan, state, transfer, held)
-        return end - first
-
-    def _states_of_local_hit(
-        self, request: Request, tables: Sequence[Sequence[KVCacheBlock]]
-    ) -> list[tuple[int, int, int]]:
-        """vLLM does not offer these again. A state with a hash is never overwritten."""
-        tokens, offers = request.num_computed_tokens, []
-        for number in self._states if tokens >= self._rules.step else ():
-            block = tables[number][tokens // self._rules.groups[number].block_tokens - 1]
-            if block.block_hash is not None and block.block_hash_num_tokens == tokens:
-                offers.append((number, block.block_id, tokens))
-        return offers
-
-    def _save_states(self, plan: Plan, state: _Request, offers: list[tuple[int, int, int]]) -> None:
-        """An offer is (group, block id, tokens). Any other state's block may still change."""
-        transfer, held, shareable = Transfer(), [], self._shareable(state)
-        for number, block_id, tokens in offers:
-            if number in self._states and tokens <= shareable and tokens % self._rules.step == 0:
-                block = self._rules.groups[number].blocks(tokens)
-                transfer.add(number, self._keys(state, number, block), [block_id])
-                held.append(self._block_manager.block_pool.blocks[block_id])
-                if tokens <= self._rules.reusable(state.request.num_prompt_tokens):
-                    state.resumable = max(state.resumable, tokens)
-        self._start_save(plan, state, transfer, held)
-
-    def _start_save(
-        self, plan: Plan, state: _Request, transfer: Transfer, blocks: list[KVCacheBlock]
-    ) -> None:
-        if transfer.hashes:
-            self._block_manager.block_pool.touch(blocks)
-            self._save_count += 1
-            self._saves[self._save_count] = _Save(blocks, self._ranks)
-            self._unproven.get(state.request.request_id, plan).saves[self._save_count] = transfer
+                prompt, before = state.prompt, state.prompt.saved
+                tokens = scheduled.get(request_id, 0)
+                computed = tokens and prompt.request.num_computed_tokens + tokens
+                if computed >= before + self._rules.hash_tokens or request_id in offers:
+                    saves = self.saves.start(prompt, computed, offers.get(request_id, ()))
+                    self._unproven.get(request_id, plan).saves.update(saves)
+                    new_tokens += prompt.saved - before
+                    self._describe(prompt)
+        plan.fresh = bool(plan.saves) and new_tokens <= 2 * sum(scheduled.values())
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
@@ -389,40 +284,34 @@ class Scheduler:
                 self._discard(request_id)
         ended = output.kv_connector_worker_meta
         for number in getattr(ended, "numbers", ()):
-            save = self._saves[number]
-            save.ranks_left -= 1
-            if save.ranks_left == 0:
-                self._end_save(number)
+            self.saves.rank_ended(number)
         if isinstance(ended, EndedSaves):
             self._saves_fail = ended.stored_nothing if ended.numbers else self._saves_fail
             if self._hosts:
                 self._hosts.receive(ended.answers)
-
-    def _end_save(self, number: int) -> None:
-        self._block_manager.block_pool.free_blocks(reversed(self._saves.pop(number).blocks))
 
     def _discard(self, request_id: str) -> None:
         """vLLM keeps these blocks in its prefix cache, even if it never computes them again."""
         load = self._unproven.pop(request_id)
         self._block_manager.evict_blocks(load.block_ids)
         for number in load.saves:
-            self._end_save(number)
+            self.saves.end(number)
         self._release(request_id)
         if state := self._requests.get(request_id):
-            state.saved = 0
+            state.prompt.saved = 0
 
     def reset(self) -> None:
         """Makes all later keys private, and perhaps drops the old blocks everywhere.
 
         Another engine of the same identity may still have the old weights, or get different ones.
         """
+        self._generation = os.urandom(16)
         for request_id, state in list(self._requests.items()):
-            state.start = None
+            state.start, state.handoff, state.prompt.generation = None, None, self._generation
             self._release(request_id)
             # What it computes next would build on blocks from before the reset.
-            if state.request.num_computed_tokens > 0:
+            if state.prompt.request.num_computed_tokens > 0:
                 del self._requests[request_id]
-        self._generation = os.urandom(16)
         try:
             if self._options.drop_on_reset:
                 (self._hosts or self._host).drop()
@@ -433,47 +322,11 @@ class Scheduler:
         self._host.cache.close()
         self._adapters.close()
 
-    # Keys.
-
-    def _shareable(self, state: _Request, step: int = 0) -> int:
-        """The leading tokens whose keys other engines can trust: a multiple of the step of hits."""
-        request, adapter = state.request, state.adapter
-        if adapter and not (adapter.done() and adapter.result()):
-            return 0
-        tokens = self._rules.hashed(request)
-        # The hash of an image may be a name chosen by the client. A streaming request can gain one.
-        if request.mm_features and not self._options.share_multimodal:
-            first_item = min(feature.mm_position.offset for feature in request.mm_features)
-            tokens = min(tokens, first_item - self._rules.lookahead)
-        return max(tokens - tokens % (step or self._rules.step), 0)
-
-    def _keys(self, state: _Request, group: int, blocks: range) -> list[bytes]:
-        adapter = state.adapter.result() if state.adapter else b""
-        assert adapter is not None
-        return self._rules.keys(state.request, group, blocks, adapter + self._generation)
-
-    def _describe(self, state: _Request) -> None:
-        """Sends the new tokens, if vLLM publishes events and the hashes cover nothing else."""
-        request, group = state.request, self._geometry.group
-        if not self._topic or state.adapter or self._rules.lookahead or request.cache_salt:
-            return
-        if not request.prompt_token_ids or request.prompt_embeds is not None:
-            return
-        size, first = self._rules.groups[group].block_tokens, state.described
-        text = min([self._shareable(state), *(f.mm_position.offset for f in request.mm_features)])
-        end = min(text // size, first + _DESCRIBED_TOKENS // size + 1)
-        if end <= first:
-            return
-        parents = self._rules.keys(request, group, range(first - 1, first), b"") if first else [b""]
+    def _describe(self, prompt: Prompt) -> None:
+        group = self._geometry.group
         try:
-            state.described += self._host.namespaces[group].describe(
-                self._keys(state, group, range(first, end)),
-                request.all_token_ids[first * size : end * size],
-                size,
-                parent=parents[0],
-                topic=self._topic,
-                hash_bytes=len(request.block_hashes[0]),
-            )
+            if self._topic:
+                prompt.describe(self._host.namespaces[group], group, self._topic)
         except Error as error:
             self._log.warn("KV events lack tokens: %s", error)
 
@@ -482,8 +335,16 @@ class Scheduler:
             search.close()
 
 
+def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:
+    """Makes vLLM stop and keep its windows and states where the next such prompt can resume."""
+    point = hit.seen_tokens
+    if point == hit.tokens and prompt.is_cut_short():
+        point = prompt.shareable()
+    if point > max(hit.tokens, prompt.request.shared_prefix_boundary):
+        prompt.request.shared_prefix_boundary = point
+
+
 def _skips_reading(request: Request) -> bool:
     """vLLM 0.33 has only the second attribute."""
-    return any(
-        getattr(request, f"skip_reading_{x}", False) for x in ("external_kv", "prefix_cache")
-    )
+    names = ("skip_reading_external_kv", "skip_reading_prefix_cache")
+    return any(getattr(request, name, False) for name in names)

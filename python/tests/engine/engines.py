@@ -22,6 +22,8 @@ TOOL = ROOT / "tools/engines"
 LMCACHE = [str(TOOL), "in", "lmcache", "python", "-m", "lmcache.cli.main"]
 CLONE_NEWNET = 0x40000000
 DEADLINE_S = 600
+# Even in eager mode, several ranks would compile a few functions at every start.
+NO_COMPILER = {"TORCHDYNAMO_DISABLE": "1"}
 # SmolLM2-135M in float32: 30 layers, K and V, 3 heads of 64 numbers.
 TOKEN_BYTES = 30 * 2 * 3 * 64 * 4
 
@@ -131,7 +133,7 @@ class Server(Process):
             if value is not True:
                 command.append(json.dumps(value) if isinstance(value, dict) else value)
         scratch = kv.enter_context(tempfile.TemporaryDirectory(prefix="engine"))
-        super().__init__(kv.directory / f"{name}.log", command, {"TMPDIR": scratch})
+        super().__init__(kv.directory / f"{name}.log", command, {"TMPDIR": scratch, **NO_COMPILER})
         kv.own(self).spawn(start_new_session=True)
 
     def get(self, path):
@@ -206,6 +208,7 @@ class Vllm(Driven):
             **(env or {}),
             "VLLM_ENABLE_V1_MULTIPROCESSING": str(int(processes)),
             "LMCACHE_MP_TRANSFER_MODE": "lmcache_driven",
+            **NO_COMPILER,
         }
         super().__init__(log_path, environment, "vllm_driver.py", {**defaults, **options}, env)
 

@@ -205,9 +205,9 @@ def test_only_reachable_blocks_are_saved_and_announced_blocks_are_awaited(hybrid
     assert sorted(saved) == [1, 2, 6, 7, *range(20, 36), 42, 47]
 
     # vLLM should wait for the saves only when their end frees a block.
-    assert not engine.side.will_free_blocks()
+    assert not engine.side.saves.will_free_blocks()
     engine.pool[6].ref_cnt -= 1
-    assert engine.side.will_free_blocks()
+    assert engine.side.saves.will_free_blocks()
     engine.report([number for plan in plans for number in plan.saves])
     assert [block.block_id for block in engine.pool if block.ref_cnt != 1] == [6]
 

@@ -1,0 +1,77 @@
+"""One request as the scheduler's side sees it: its keys, and how far its saves have come."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from .._client import Namespace
+from ._rules import Rules
+
+if TYPE_CHECKING:
+    from vllm.v1.request import Request
+
+# About as many as the socket takes at once. Later steps send the rest.
+_DESCRIBED_TOKENS = 32768
+
+
+@dataclass
+class Prompt:
+    request: Request
+    rules: Rules
+    adapter: Future[bytes | None] | None  # the digest of its LoRA adapter
+    shares_media: bool
+    generation: bytes  # makes the keys private after a reset
+    saved: int = 0  # leading tokens whose blocks have been offered to the manager
+    last_state: int = 0  # the latest offered recurrent state that this prompt could resume from
+    described: int = 0  # leading blocks whose tokens the manager has been given
+
+    def shareable(self) -> int:
+        """The longest hit whose keys other engines can trust."""
+        return self.rules.floor(self.keyed())
+
+    def keyed(self) -> int:
+        """The leading tokens that have such keys."""
+        if self.adapter and not (self.adapter.done() and self.adapter.result()):
+            return 0
+        tokens = self.rules.hashed(self.request)
+        # The hash of an image may be a name chosen by the client. A streaming request can gain one.
+        if self.request.mm_features and not self.shares_media:
+            tokens = min(tokens, self._text_tokens() - self.rules.lookahead)
+        return max(tokens, 0)
+
+    def is_cut_short(self) -> bool:
+        """Whether an image ends the part that can be shared."""
+        return self.shareable() < self.rules.reusable(self.request.num_tokens)
+
+    def keys(self, group: int, blocks: range) -> list[bytes]:
+        adapter = self.adapter.result() if self.adapter else b""
+        assert adapter is not None
+        return self.rules.keys(self.request, group, blocks, adapter + self.generation)
+
+    def describe(self, namespace: Namespace, group: int, topic: str) -> None:
+        """Sends the new tokens for the manager's KV events, if the hashes cover nothing else."""
+        request = self.request
+        if self.adapter or self.rules.lookahead or request.cache_salt:
+            return
+        if not request.prompt_token_ids or request.prompt_embeds is not None:
+            return
+        size, first = self.rules.groups[group].block_tokens, self.described
+        tokens = min(self.keyed(), self._text_tokens())
+        end = min(tokens // size, first + _DESCRIBED_TOKENS // size + 1)
+        if end > first:
+            parents = self.rules.keys(request, group, range(max(first - 1, 0), first), b"")
+            self.described += namespace.describe(
+                self.keys(group, range(first, end)),
+                request.all_token_ids[first * size : end * size],
+                size,
+                parent=b"".join(parents),
+                topic=topic,
+                hash_bytes=len(request.block_hashes[0]),
+            )
+
+    def _text_tokens(self) -> int:
+        offsets = (feature.mm_position.offset for feature in self.request.mm_features)
+        tokens: int = min(offsets, default=self.request.num_tokens)
+        return tokens

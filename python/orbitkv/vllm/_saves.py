@@ -1,0 +1,125 @@
+"""Chooses the blocks to save, and holds a reference to them until every rank has ended the save.
+
+So they outlive a finished or preempted request, and a window that moves on.
+"""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from ._messages import MARKS, Transfer
+from ._prompt import Prompt
+from ._rules import Rules
+
+if TYPE_CHECKING:
+    from vllm.v1.core.kv_cache_manager import KVCacheManager
+    from vllm.v1.core.kv_cache_utils import KVCacheBlock
+
+# A recurrent state that will not change any more: (group, block id, tokens).
+Offer = tuple[int, int, int]
+
+
+@dataclass
+class _Save:
+    ranks_left: int
+    transfer: Transfer = field(default_factory=Transfer)
+    blocks: list[KVCacheBlock] = field(default_factory=list)
+
+    def add(self, prompt: Prompt, group: int, run: range, blocks: Sequence[KVCacheBlock]) -> None:
+        self.transfer.add(group, prompt.keys(group, run), [block.block_id for block in blocks])
+        self.blocks += blocks
+
+
+class Saves:
+    def __init__(self, rules: Rules, block_manager: KVCacheManager, ranks: int) -> None:
+        self._rules, self._block_manager, self._ranks = rules, block_manager, ranks
+        self._open: dict[int, _Save] = {}
+        self._count = 0
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def will_free_blocks(self) -> bool:
+        """Whether saves hold the last references to a block."""
+        held = [block for save in self._open.values() for block in save.blocks]
+        counts = collections.Counter(block.block_id for block in held)
+        return any(block.ref_cnt == counts[block.block_id] for block in held)
+
+    def start(self, prompt: Prompt, computed: int, offers: Sequence[Offer]) -> dict[int, Transfer]:
+        """The save, if any, for a step after which so many of the request's tokens are computed.
+
+        Blocks that vLLM already had are offered too: the manager may have lost them.
+        """
+        save, rules = _Save(self._ranks), self._rules
+        first, end = prompt.saved, min(computed - computed % rules.hash_tokens, prompt.keyed())
+        stops = self._resume_points(prompt) if rules.sparse else []
+        if stops and rules.retention_tokens == 0:
+            end = min(end, rules.floor(max(stops)))  # No hit could reach a later block.
+        if end > first:
+            prompt.saved = end
+            tables = self._block_manager.get_blocks(prompt.request.request_id).blocks
+            for group in rules.groups:
+                for run in rules.kept(group, first, end, stops):
+                    self._add_blocks(save, prompt, group, run, tables)
+            if first == 0:
+                offers = [*offers, *self._states_of_hit(prompt, tables)]
+        self._add_states(save, prompt, offers)
+        if not save.transfer.hashes:
+            return {}
+        self._block_manager.block_pool.touch(save.blocks)
+        self._count += 1
+        self._open[self._count] = save
+        return {self._count: save.transfer}
+
+    def rank_ended(self, number: int) -> None:
+        self._open[number].ranks_left -= 1
+        if self._open[number].ranks_left == 0:
+            self.end(number)
+
+    def end(self, number: int) -> None:
+        self._block_manager.block_pool.free_blocks(reversed(self._open.pop(number).blocks))
+
+    def _resume_points(self, prompt: Prompt) -> list[int]:
+        """Where the same prompt, a longer one, and one with the same beginning would resume."""
+        tokens = prompt.request.num_prompt_tokens
+        points = [self._rules.reusable(tokens), tokens, prompt.request.shared_prefix_boundary]
+        return [*points, prompt.shareable()] if prompt.is_cut_short() else points
+
+    def _add_blocks(
+        self,
+        save: _Save,
+        prompt: Prompt,
+        group: int,
+        run: range,
+        tables: Sequence[Sequence[KVCacheBlock]],
+    ) -> None:
+        if group == MARKS:
+            save.transfer.add(group, prompt.keys(group, run), [0] * len(run))
+            return
+        table = tables[group]
+        if group in self._rules.tails:  # These have no blocks where they have moved on.
+            run = range(next((i for i in run if not table[i].is_null), run.stop), run.stop)
+        save.add(prompt, group, run, table[run.start : run.stop])
+
+    def _states_of_hit(
+        self, prompt: Prompt, tables: Sequence[Sequence[KVCacheBlock]]
+    ) -> list[Offer]:
+        """vLLM does not offer these again. A state with a hash is never overwritten."""
+        tokens, offers = prompt.request.num_computed_tokens, []
+        for group in self._rules.states if tokens >= self._rules.step else ():
+            block = tables[group][tokens // self._rules.groups[group].block_tokens - 1]
+            if block.block_hash is not None and block.block_hash_num_tokens == tokens:
+                offers.append((group, block.block_id, tokens))
+        return offers
+
+    def _add_states(self, save: _Save, prompt: Prompt, offers: Sequence[Offer]) -> None:
+        rules = self._rules
+        for group, block_id, tokens in dict.fromkeys(offers):
+            if group in rules.states and tokens <= prompt.keyed() and tokens % rules.step == 0:
+                block = self._block_manager.block_pool.blocks[block_id]
+                save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
+                if tokens <= rules.reusable(prompt.request.num_prompt_tokens):
+                    prompt.last_state = max(prompt.last_state, tokens)
