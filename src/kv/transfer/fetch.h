@@ -13,10 +13,12 @@ struct oc_kv_fetch;
 struct oc_kv_fetcher {
     const struct oc_kv_transfer *transfer;
     struct oc_book book;
-    struct oc_list fetches; /* running */
-    struct oc_list closing; /* overdue, or ended and not yet acknowledged as closed */
-    struct oc_list rounds;  /* of discovery, that wait for their turn; see round.h */
-    size_t round_keys;      /* of those that have it */
+    struct oc_list fetches;        /* running */
+    struct oc_list closing;        /* overdue, or ended and not yet acknowledged as closed */
+    struct oc_list rounds;         /* of discovery, that wait for their turn; see round.h */
+    size_t round_keys;             /* of those that have it */
+    uint64_t turns, answered_turn; /* given so far; of the round that had the last answer */
+    uint64_t answers;
     unsigned overdue;
     bool stopped;
     struct oc_timer drain;

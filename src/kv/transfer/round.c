@@ -13,6 +13,8 @@ static const struct oc_kv_transfer *transfer_of(const struct oc_kv_round *r) {
 static void take_turn(struct oc_kv_round *r) {
     oc_list_remove(&r->link);
     r->has_turn = true;
+    r->turn = ++r->fetcher->turns;
+    r->answers = r->fetcher->answers;
     r->fetcher->round_keys += r->keys;
 }
 
@@ -53,6 +55,8 @@ static void on_located(void *arg, int code) {
     struct oc_kv_round *r = q->round;
 
     r->idle_ticks = 0;
+    r->fetcher->answers++;
+    r->fetcher->answered_turn = r->turn;
     if (code == OC_AGAIN) {
         return;
     }
@@ -104,6 +108,15 @@ static bool begin(struct oc_kv_round *r) {
     return r->has_turn;
 }
 
+/* Its batches queue behind those of earlier rounds, so their answers are progress too. */
+static bool is_idle(struct oc_kv_round *r) {
+    bool moved = r->answers != r->fetcher->answers && r->fetcher->answered_turn < r->turn;
+
+    r->answers = r->fetcher->answers;
+    r->idle_ticks = moved ? 0 : r->idle_ticks + 1;
+    return r->idle_ticks == OC_KV_TICKS_MAX;
+}
+
 static void on_tick(struct oc_timer *timer) {
     struct oc_kv_round *r = OC_CONTAINER(timer, struct oc_kv_round, timer);
 
@@ -114,7 +127,7 @@ static void on_tick(struct oc_timer *timer) {
         if (!begin(r)) {
             r->ended(r);
         }
-    } else if (++r->idle_ticks == OC_KV_TICKS_MAX) {
+    } else if (is_idle(r)) {
         note(r, OC_E_DEADLINE);
         oc_kv_round_stop(r);
         give_turns(r->fetcher, SIZE_MAX); /* or each would wait for the silent host in turn */

@@ -28,6 +28,7 @@ struct oc_kv_round {
     size_t keys;
     bool has_turn;
     unsigned idle_ticks;
+    uint64_t turn, answers; /* the fetcher's counts: when it got its turn; at its last tick */
     uint64_t start_ns;
 };
 
