@@ -134,6 +134,22 @@ class ManagerHttp(ManagerListener):
         assert self.status("POST", "/prefix", " " * (MIB + 1)) == 413
         assert self.status("POST", "/prefix", self.question(hashes=["00"] * 8193)) == 400
 
+    def share_of_connections(self):
+        tokens = self.kv.directory / "tokens"
+        tokens.write_text("one\nother metrics\n")
+        manager = self.kv.manager(f"--http-token-file={tokens}", wrap=["prlimit", "--nofile=1024"])
+        self.port = manager.http_port
+
+        def hold(token):
+            c = self.enter_context(self.connection())
+            c.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"})
+            response = c.getresponse()
+            response.read()
+            return response.status == 200
+
+        assert not all(hold("one") for _ in range(self.max_connections))
+        assert hold("other")
+
     def costly_question(self):
         return self.request("/prefix", self.question(hashes=["ab" * 60] * 8192))
 
