@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import inspect
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +18,7 @@ from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
 from ._allocator import HostAllocator
+from ._callers import free_blocks_at_once, recompute_failed_loads
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._geometry import geometries
 from ._handoff import announcement_in
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     )
     from vllm.forward_context import ForwardContext
     from vllm.v1.attention.backend import AttentionMetadata
-    from vllm.v1.core.kv_cache_manager import KVCacheBlocks
+    from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
     from vllm.v1.core.sched.output import SchedulerOutput
     from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
@@ -52,22 +52,6 @@ _SOURCES: dict[int, CacheHitSource] = {
     Source.SSD: CacheHitSource.DISK,
     Source.PEER: CacheHitSource.P2P,
 }
-
-
-def _recompute_failed_loads(own: KVTransferConfig) -> None:
-    """With vLLM's default, "fail", the loss of a manager would fail requests.
-
-    MultiConnector gives its children copies of the configuration, and the scheduler reads the
-    original after it has made them. That is found in the callers' frames.
-    """
-    own.kv_load_failure_policy = "recompute"
-    frame = inspect.currentframe()
-    while frame := frame and frame.f_back:
-        outer = getattr(frame.f_locals.get("vllm_config"), "kv_transfer_config", None)
-        if outer and outer.kv_connector == "MultiConnector":
-            if outer.kv_load_failure_policy != "recompute":
-                _logger.warning("OrbitKV sets MultiConnector's kv_load_failure_policy to recompute")
-            outer.kv_load_failure_policy = "recompute"
 
 
 def _register(connector: type) -> None:
@@ -95,7 +79,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._options = Options(vllm_config)
         self._side: Scheduler | Worker | None = None
         self._recorder = Recorder()
-        _recompute_failed_loads(self._kv_transfer_config)
+        recompute_failed_loads(self._kv_transfer_config)
 
     @property
     def requires_kv_delivery(self) -> bool:
@@ -139,6 +123,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             self._side.close()
 
     # The scheduler's hooks.
+
+    def bind_kv_cache_manager(self, kv_cache_manager: KVCacheManager) -> None:
+        super().bind_kv_cache_manager(kv_cache_manager)
+        free_blocks_at_once(self)
 
     def set_xfer_handshake_metadata_pp_aware(
         self, metadata: Mapping[RankId, KVConnectorHandshakeMetadata]

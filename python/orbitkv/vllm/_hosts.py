@@ -44,7 +44,7 @@ class _LocalAnswer:
         self._groups = [group for group in question.keys if group in host.namespaces]
         start = host.cache.start_lease if question.lease else host.cache.start_find
         self._operation = start(
-            [Keys(host.namespaces[g], question.keys[g], question.prefix) for g in self._groups]
+            [Keys(host.namespaces[g], question.keys[g], question.lease) for g in self._groups]
         )
 
     def poll(self) -> list[bytes] | None:

@@ -74,8 +74,7 @@ class Question(NamedTuple):
     """Which of these keys of each group exist. The answer has a Source for each key."""
 
     keys: dict[int, list[bytes]]
-    prefix: bool  # nothing after a group's first miss matters
-    lease: bool
+    lease: bool  # brings in and pins each group's keys up to its first miss
 
 
 @dataclass

@@ -23,9 +23,14 @@ class Prompt:
     adapter: Future[bytes | None] | None  # the digest of its LoRA adapter
     shares_media: bool
     generation: bytes  # makes the keys private after a reset
+    examined: int = 0  # leading tokens for which the blocks to save have been chosen
     saved: int = 0  # leading tokens whose blocks have been offered to the manager
     last_state: int = 0  # the latest offered recurrent state that this prompt could resume from
     described: int = 0  # leading blocks whose tokens the manager has been given
+
+    def start_over(self) -> None:
+        """The request is computed again, so its blocks are offered again."""
+        self.examined = self.saved = 0
 
     def shareable(self) -> int:
         """The longest hit whose keys other engines can trust."""
@@ -39,7 +44,7 @@ class Prompt:
         # The hash of an image may be a name chosen by the client. A streaming request can gain one.
         if self.request.mm_features and not self.shares_media:
             tokens = min(tokens, self._text_tokens() - self.rules.lookahead)
-        return max(tokens, 0)
+        return max(tokens - tokens % self.rules.hash_tokens, 0)
 
     def is_cut_short(self) -> bool:
         """Whether an image ends the part that can be shared."""

@@ -48,10 +48,8 @@ class Rules:
 
     def hashed(self, request: Request) -> int:
         """The tokens whose blocks have a key. A draft token has none until it is accepted."""
-        tokens: int = min(
-            len(request.block_hashes) * self.hash_tokens, request.num_tokens - self.lookahead
-        )
-        return tokens
+        known: int = (request.num_tokens - self.lookahead) // self.hash_tokens
+        return min(len(request.block_hashes), known) * self.hash_tokens
 
     def keys(self, request: Request, group: int, blocks: range, suffix: bytes) -> list[bytes]:
         """A block's key is the hash at its end, which covers the cache salt too."""

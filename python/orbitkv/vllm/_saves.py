@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from vllm.v1.core.kv_cache_manager import KVCacheManager
     from vllm.v1.core.kv_cache_utils import KVCacheBlock
 
+# While vLLM waits for blocks, all later running requests sit out. A preemption delays only one,
+# which resumes from the manager. With fewer blocks than this, waiting costs more steps.
+_BLOCKS_WORTH_A_STALL = 16
 # A recurrent state that will not change any more: (group, block id, tokens).
 Offer = tuple[int, int, int]
 
@@ -43,10 +46,11 @@ class Saves:
         return len(self._open)
 
     def will_free_blocks(self) -> bool:
-        """Whether saves hold the last references to a block."""
+        """Whether saves hold the last references to enough blocks that vLLM should wait."""
         held = [block for save in self._open.values() for block in save.blocks]
         counts = collections.Counter(block.block_id for block in held)
-        return any(block.ref_cnt == counts[block.block_id] for block in held)
+        last = {block.block_id for block in held if block.ref_cnt == counts[block.block_id]}
+        return len(last) >= _BLOCKS_WORTH_A_STALL
 
     def start(self, prompt: Prompt, computed: int, offers: Sequence[Offer]) -> dict[int, Transfer]:
         """The save, if any, for a step after which so many of the request's tokens are computed.
@@ -54,7 +58,9 @@ class Saves:
         Blocks that vLLM already had are offered too: the manager may have lost them.
         """
         save, rules = _Save(self._ranks), self._rules
-        first, end = prompt.saved, min(computed - computed % rules.hash_tokens, prompt.keyed())
+        computed -= computed % rules.hash_tokens
+        prompt.examined = max(prompt.examined, min(computed, rules.hashed(prompt.request)))
+        first, end = prompt.saved, min(computed, prompt.keyed())
         stops = self._resume_points(prompt) if rules.sparse else []
         if stops and rules.retention_tokens == 0:
             end = min(end, rules.floor(max(stops)))  # No hit could reach a later block.

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from vllm.v1.request import Request
 
 # Without a limit, a long queue would lease the pool for requests that cannot run yet.
-_MAX_SEARCHES = 64
+_MAX_LEASES = 64
 
 
 @dataclass
@@ -162,7 +162,7 @@ class Scheduler:
             end = min(self._rules.reusable(request.num_tokens), state.prompt.shareable())
             if end <= start or start % self._rules.step:
                 return nothing
-            if len(self._searches) >= _MAX_SEARCHES:
+            if len(self._searches) >= _MAX_LEASES and self._leases() >= _MAX_LEASES:
                 return None
             state.start, state.hit = start, None
             state.handoff = state.handoff or self._handoff(state)
@@ -185,6 +185,10 @@ class Scheduler:
             if state.hit is not None:
                 self._record(time.monotonic() - search.started_s, failed)
         return state.hit
+
+    def _leases(self) -> int:
+        """A search that waits for a prefill engine holds nothing most of the time."""
+        return sum(search.holds_lease for search in self._searches.values())
 
     def sources(self, request_id: str, tokens: int) -> dict[int, int]:
         """How many of the tokens that are being loaded each Source has supplied."""
@@ -252,7 +256,8 @@ class Scheduler:
         self._loads, self._planned, self._unproven = {}, {}, self._planned
         for request_id in step.preempted_req_ids or ():
             if state := self._requests.get(request_id):
-                state.loaded, state.prompt.saved = False, 0
+                state.loaded = False
+                state.prompt.start_over()
         if self._writes:
             self._plan_saves(plan, step)
         if plan.loads or plan.saves or plan.questions or plan.drop:
@@ -269,8 +274,12 @@ class Scheduler:
                 prompt, before = state.prompt, state.prompt.saved
                 tokens = scheduled.get(request_id, 0)
                 computed = tokens and prompt.request.num_computed_tokens + tokens
-                if computed >= before + self._rules.hash_tokens or request_id in offers:
-                    saves = self.saves.start(prompt, computed, offers.get(request_id, ()))
+                offered = offers.get(request_id, [])
+                if offered and request_id in step.scheduled_spec_decode_tokens:
+                    # Such a state is put in place after sampling, on early stages steps later.
+                    offered = [o for o in offered if o[2] <= prompt.request.num_computed_tokens]
+                if offered or computed >= prompt.examined + self._rules.hash_tokens:
+                    saves = self.saves.start(prompt, computed, offered)
                     self._unproven.get(request_id, plan).saves.update(saves)
                     new_tokens += prompt.saved - before
                     self._describe(prompt)
@@ -298,7 +307,7 @@ class Scheduler:
             self.saves.end(number)
         self._release(request_id)
         if state := self._requests.get(request_id):
-            state.prompt.saved = 0
+            state.prompt.start_over()
 
     def reset(self) -> None:
         """Makes all later keys private, and perhaps drops the old blocks everywhere.
@@ -337,11 +346,14 @@ class Scheduler:
 
 def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:
     """Makes vLLM stop and keep its windows and states where the next such prompt can resume."""
-    point = hit.seen_tokens
+    request, rules, point = prompt.request, prompt.rules, hit.seen_tokens
     if point == hit.tokens and prompt.is_cut_short():
         point = prompt.shareable()
-    if point > max(hit.tokens, prompt.request.shared_prefix_boundary):
-        prompt.request.shared_prefix_boundary = point
+    elif point == hit.tokens and rules.states and rules.hash_tokens < rules.step:
+        # With finer hashes, vLLM would keep only a state inside a block.
+        point = rules.reusable(request.num_prompt_tokens)
+    if point > max(hit.tokens, request.shared_prefix_boundary):
+        request.shared_prefix_boundary = point
 
 
 def _skips_reading(request: Request) -> bool:

@@ -17,7 +17,7 @@ from ._messages import Question
 from ._rules import Rules
 
 # Blocks that were found can be evicted before they are leased.
-_MAX_TAIL_LEASES = 4
+_MAX_SHORTER_LEASES = 3
 # Between two searches for blocks that another engine is still saving.
 _FIRST_PAUSE_S, _MAX_PAUSE_S = 0.001, 0.05
 
@@ -54,9 +54,12 @@ class Search:
         self._ask, self._rules, self._keys = ask, rules, keys
         self._start, self._end = tokens.start, tokens.stop
         self._timeout_s = timeout_s
-        self._deadline_s = 0.0
         self._answers: list[Answer] = []
         self._steps = self._run(handoff)
+
+    @property
+    def holds_lease(self) -> bool:
+        return bool(self._answers)
 
     def poll(self) -> Hit | None:
         """Do not call it again once it has returned a hit or raised."""
@@ -70,65 +73,75 @@ class Search:
     def close(self) -> None:
         """Releases the leases."""
         self._steps.close()
-        self._release(0)
+        self._release()
 
     def _run(self, handoff: Handoff) -> _Steps[Hit]:
         pause_s = _FIRST_PAUSE_S
         while True:
-            self._deadline_s = time.monotonic() + self._timeout_s
             hit = yield from self._lease_longest()
             if hit.tokens >= handoff.tokens or time.monotonic() >= handoff.deadline_s:
                 return hit
-            self._release(0)
+            self._release()
             resume_s = time.monotonic() + pause_s
             pause_s = min(2 * pause_s, _MAX_PAUSE_S)
             while time.monotonic() < resume_s:
                 yield
 
     def _lease_longest(self) -> _Steps[Hit]:
-        rules, start = self._rules, self._start
-        chains = {number: self._all(number, self._end) for number in rules.chains}
-        found = yield from self._question(chains, prefix=True, lease=True)
-        groups = [rules.groups[number] for number in chains]
-        tokens = seen = longest_hit(groups, found, start, rules.step)
-        if rules.tails:
-            tokens = yield from self._lease_tails(seen)
+        rules = self._rules
+        found = yield from self._question(self._needed(rules.chains, self._end))
+        tokens = seen = self._longest(rules.chains, found)
+        if rules.tails and tokens > self._start:
+            leased = yield from self._question(self._needed(rules.tails, tokens))
+            if any(0 in sources for sources in leased):
+                tokens = yield from self._lease_shorter(tokens - rules.step)
         return Hit(tokens, seen, found[0])
 
-    def _lease_tails(self, tokens: int) -> _Steps[int]:
-        groups = {number: self._rules.groups[number] for number in self._rules.tails}
-        for _ in range(_MAX_TAIL_LEASES):
-            if tokens <= self._start:
+    def _lease_shorter(self, tokens: int) -> _Steps[int]:
+        """The tails come first in these leases, so a full budget shortens the prefix instead."""
+        rules = self._rules
+        below = {number: self._all(number, tokens) for number in rules.tails}
+        found = yield from self._question(below, lease=False)
+        for _ in range(_MAX_SHORTER_LEASES):
+            sizes = [len(self._all(number, tokens)) for number in rules.tails]
+            tokens = self._longest(rules.tails, [f[:n] for f, n in zip(found, sizes, strict=True)])
+            if tokens == self._start:
                 break
-            needed = {number: group.blocks(tokens, self._start) for number, group in groups.items()}
-            leased = yield from self._question(needed, prefix=True, lease=True)
+            self._release()
+            leased = yield from self._question(self._needed(rules.tails + rules.chains, tokens))
             if not any(0 in sources for sources in leased):
                 return tokens
-            self._release(1)
-            below = {number: self._all(number, tokens - self._rules.step) for number in groups}
-            found = yield from self._question(below, prefix=False, lease=False)
-            self._release(1)
-            tokens = longest_hit(list(groups.values()), found, self._start, self._rules.step)
+            prefix = self._longest(rules.chains, leased[len(rules.tails) :])
+            tokens = min(prefix, tokens - rules.step)
         return self._start
+
+    def _longest(self, numbers: list[int], found: list[bytes]) -> int:
+        groups = [self._rules.groups[number] for number in numbers]
+        return longest_hit(groups, found, self._start, self._rules.step)
+
+    def _needed(self, numbers: list[int], tokens: int) -> dict[int, range]:
+        return {n: self._rules.groups[n].blocks(tokens, self._start) for n in numbers}
 
     def _all(self, number: int, end: int) -> range:
         size = self._rules.groups[number].block_tokens
         return range(self._start // size, end // size)
 
-    def _question(
-        self, blocks: Mapping[int, range], prefix: bool, lease: bool
-    ) -> _Steps[list[bytes]]:
+    def _question(self, blocks: Mapping[int, range], lease: bool = True) -> _Steps[list[bytes]]:
+        """A lease ends at a group's first miss. Each question has its own deadline, because vLLM
+        does not poll while it has no room for the request.
+        """
         if not any(blocks.values()):
             return [b""] * len(blocks)
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
-        answer = self._ask(Question(keys, prefix, lease))
+        answer = self._ask(Question(keys, lease))
         self._answers.append(answer)
+        deadline_s = time.monotonic() + self._timeout_s
         while (sources := answer.poll()) is None:
-            if time.monotonic() > self._deadline_s:
+            if time.monotonic() > deadline_s:
                 raise Error(f"no result within orbitkv.query_timeout_ms ({self._timeout_s} s)")
             yield
         return sources
 
-    def _release(self, keep: int) -> None:
-        while len(self._answers) > keep:
+    def _release(self) -> None:
+        while self._answers:
             self._answers.pop().close()

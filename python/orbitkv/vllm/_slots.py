@@ -56,7 +56,13 @@ class Slots:
             set(list(self._tensors)[self._span(0, range(slot, slot + 1))])
             for slot in range(self.count if divided else 0)
         ]
-        self.slot_of = {name: slot for slot, names in enumerate(self.layers) for name in names}
+        # A cache that several layers share is described under the name of the last.
+        slot_at = {
+            kv_caches[name].data_ptr(): slot
+            for slot, names in enumerate(self.layers)
+            for name in names
+        }
+        self.slot_of = {name: slot_at[t.data_ptr()] for name, t in kv_caches.items() if divided}
         modules = vllm_config.compilation_config.static_forward_context
         # Whether a layer's hooks surround all use of its cache in a step. Micro-batches and draft
         # models run a layer several times, and index caches and Mamba layers have no hooks.

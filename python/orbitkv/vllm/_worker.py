@@ -251,6 +251,7 @@ class Worker:
             geometry is None
             or self._rank not in geometry.first_slots
             or (kind == "save" and not geometry.is_saved_by(self._rank))
+            or slots.start >= len(geometry.slot_bytes)  # MARKS has only one slot.
         ):
             return _Copy(None, len(hashes), 0)
         first = geometry.first_slots[self._rank]

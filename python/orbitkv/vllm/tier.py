@@ -18,7 +18,7 @@ from typing import Any
 import torch
 from vllm.logger import init_logger
 from vllm.platforms import current_platform
-from vllm.v1.kv_offload.base import LookupResult, Medium, get_offload_group_idx
+from vllm.v1.kv_offload.base import LookupResult, Medium, OffloadKey, get_offload_group_idx
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
 from .._errors import Error
@@ -110,7 +110,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._transfers: Jobs[tuple[Any, int, float]] = Jobs("load", "store")
         _logger.info("OrbitKV chunks have the identity %s", self._store.identity)
 
-    def lookup(self, key: bytes, req_context: Any) -> Any:
+    def lookup(self, key: OffloadKey, req_context: Any) -> Any:
         answers = self._answers(req_context)
         if answers.get(key) is LookupResult.RETRY:
             self._take_answers()

@@ -9,8 +9,8 @@ import pytest
 from engines import Server, connector_config, tiny_model, tokens
 from sharing import FETCHED, two_managers
 
-PROMPT, HIT = 1000, 992
-TOKEN_BYTES = 128 << 10
+PROMPT, HIT = 260, 256
+TOKEN_BYTES = 320 << 10
 DEADLINE_MS = 8000
 
 
@@ -26,7 +26,7 @@ def start_servers(kv, a, b, **options):
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     """A save takes long beside the computation. The pools are full after a few prompts."""
-    with two_managers(tmp_path_factory.mktemp("handoff"), "--pool-size=1gb") as (kv, a, b):
+    with two_managers(tmp_path_factory.mktemp("handoff"), "--pool-size=512mb") as (kv, a, b):
         options = {**kinds.TINY, "model": tiny_model("wide_kv"), "kv_cache_memory_bytes": 512 << 20}
         prefill, decode = start_servers(kv, a, b, **options)
         yield SimpleNamespace(a=a, b=b, prefill=prefill, decode=decode)

@@ -28,7 +28,7 @@ def site(request, tmp_path_factory):
             ),
         ]
         groups, step = sides[0].engine.call("groups")
-        assert sides[1].engine.call("scheduler_class") == "AsyncScheduler"
+        assert sides[1].engine.call("scheduling") == ["AsyncScheduler", False]
         yield SimpleNamespace(kv=kv, kind=kind, a=sides[0], b=sides[1], groups=groups, step=step)
 
 

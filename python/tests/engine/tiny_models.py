@@ -117,13 +117,13 @@ KINDS = {
             "num_nextn_predict_layers": 1,
         },
     ),
-    # As many bytes per token as Llama 3.1 8B in bfloat16 (128 KiB), and almost nothing to compute.
+    # As many bytes per token as Llama 3 70B in bfloat16 (320 KiB), and almost nothing to compute.
     "wide_kv": (
         "Qwen3Config",
         {
             "hidden_size": 32,
             "intermediate_size": 32,
-            "num_hidden_layers": 16,
+            "num_hidden_layers": 40,
             "num_attention_heads": 8,
             "num_key_value_heads": 8,
             "head_dim": 128,

@@ -113,8 +113,10 @@ class Driver:
 
         return CopyWorker.stored_bytes
 
-    def scheduler_class(self):
-        return type(self.engine.engine_core.engine_core.scheduler).__name__
+    def scheduling(self):
+        """The scheduler's class, and whether it delays the reuse of freed blocks."""
+        scheduler = self.engine.engine_core.engine_core.scheduler
+        return type(scheduler).__name__, scheduler.defer_block_free
 
     def zero_next_load(self, group):
         """Zeroes the next load's blocks of that group before they are used."""

@@ -103,6 +103,8 @@ class Rank:
             f"layer{i}": Tensor(self.memory, (2 * BLOCKS, 2, 8, 8), (128, 8, 16, 1), offset)
             for i, offset in enumerate(range(0, self.memory.nbytes // 2, BLOCKS * PAGE // 2))
         }
+        # Like Gemma 3n's last layers, this one uses the cache of an earlier one.
+        self.tensors["sharing"] = self.tensors["layer1"]
         layers = {name: SimpleNamespace(kv_cache=t, impl=self) for name, t in self.tensors.items()}
         extra = {"orbitkv.bootstrap_socket": SOCKET, "orbitkv.timeout_ms": 60000, **EXTRA}
         config = SimpleNamespace(
@@ -153,6 +155,8 @@ class Rank:
                     self.memory.start_write(page(key, layer), (layer * BLOCKS + block) * PAGE)
             if hooks:
                 self.worker.save_layer(self.plan, f"layer{layer}")
+                if layer == 1:
+                    self.worker.save_layer(self.plan, "sharing")
 
     def finish(self):
         self.worker.start_saves(self.plan)

@@ -3,6 +3,7 @@
 import importlib
 import itertools
 import sys
+import time
 import types
 from types import SimpleNamespace
 
@@ -104,6 +105,7 @@ class Hybrid:
             parts.Host(manager.connect(), [g for g in geometries if g.host == str(i)])
             for i, manager in enumerate(managers)
         ]
+        self.drafts = {}
         self.relays, self.ended = [parts.Relay() for _ in managers], parts.EndedSaves
         self.request = SimpleNamespace(request_id="r", block_hashes=hashes(16), lora_request=None)
         vars(self.request).update(mm_features=[], num_tokens=33, num_prompt_tokens=33)
@@ -132,6 +134,7 @@ class Hybrid:
             SimpleNamespace(
                 preempted_req_ids=(),
                 kv_connector_block_state=states,
+                scheduled_spec_decode_tokens=self.drafts,
                 num_scheduled_tokens={"r": scheduled} if scheduled else {},
             )
         )
@@ -158,8 +161,8 @@ class Hybrid:
 
 @pytest.fixture
 def hybrid(kv, parts):
-    def make(count):
-        managers = [kv.manager() for _ in range(count)]
+    def make(count, *flags):
+        managers = [kv.manager(*flags) for _ in range(count)]
         engine = Hybrid(parts, managers)
         kv.callback(engine.side.close)
         return engine, managers
@@ -204,12 +207,13 @@ def test_only_reachable_blocks_are_saved_and_announced_blocks_are_awaited(hybrid
     saved = [i for plan in plans for save in plan.saves.values() for i in save.block_ids]
     assert sorted(saved) == [1, 2, 6, 7, *range(20, 36), 42, 47]
 
-    # vLLM should wait for the saves only when their end frees a block.
-    assert not engine.side.saves.will_free_blocks()
-    engine.pool[6].ref_cnt -= 1
+    # vLLM should wait for the saves only when their end frees many blocks.
+    for block in engine.pool[20:36]:
+        assert not engine.side.saves.will_free_blocks()
+        block.ref_cnt -= 1
     assert engine.side.saves.will_free_blocks()
     engine.report([number for plan in plans for number in plan.saves])
-    assert [block.block_id for block in engine.pool if block.ref_cnt != 1] == [6]
+    assert [block.block_id for block in engine.pool if block.ref_cnt != 1] == list(range(20, 36))
 
     announcement = engine.side.announce("r")
     assert announcement.tokens == 32
@@ -222,3 +226,35 @@ def test_only_reachable_blocks_are_saved_and_announced_blocks_are_awaited(hybrid
     engine.request.num_computed_tokens = 0
     engine.report(list(engine.step(33, [(2, 47, 32)]).saves), stored_nothing=True)
     assert engine.side.announce("r") is None
+
+
+def test_a_state_that_a_step_with_drafts_computes_is_not_saved(hybrid):
+    engine, _ = hybrid(1)
+    engine.side.add(engine.request)
+    engine.step(31)
+    engine.drafts = {"r": [5, 6]}
+    (save,) = engine.step(3, [(2, 46, 28), (2, 47, 32)]).saves.values()
+    assert [i for i in save.block_ids if i >= 40] == [46]
+
+
+def test_a_small_budget_shortens_the_hit(hybrid):
+    """A hit of 16 tokens leases 11 blocks of 8 bytes, and one of 24 would lease 15."""
+    engine, _ = hybrid(1, "--query-budget=112")
+    engine.cache(0, 32, 8, 16, 24, 32)
+    assert engine.hit() == 16
+
+
+def test_time_in_the_queue_is_no_timeout(hybrid, monkeypatch):
+    engine, (manager,) = hybrid(1)
+    engine.cache(0, 32, 32)
+    engine.side.add(engine.request)
+    manager.pause()
+    assert engine.poll() is None
+    manager.resume()
+    wait_for(lambda: manager.metric("orbitkv_query_reserved_bytes"), "the first lease")
+    clock = time.monotonic
+    monkeypatch.setattr(time, "monotonic", lambda: clock() + 3600)
+    manager.pause()
+    assert engine.poll() is None
+    manager.resume()
+    assert wait_for(engine.poll, "the second lease") == [32]
