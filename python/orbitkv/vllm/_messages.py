@@ -90,6 +90,8 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     saves: dict[int, Transfer] = field(default_factory=dict)
     # Whether the step computes most of the blocks to be saved.
     fresh: bool = False
+    # Whether every request is waiting for a search or a load.
+    idle: bool = False
     questions: dict[int, Question] = field(default_factory=dict)
     releases: list[int] = field(default_factory=list)
     drop: bool = False

@@ -258,6 +258,7 @@ class Scheduler:
             if state := self._requests.get(request_id):
                 state.loaded = False
                 state.prompt.start_over()
+        plan.idle = not step.num_scheduled_tokens and len(self._searches) == len(self._requests)
         if self._writes:
             self._plan_saves(plan, step)
         if plan.loads or plan.saves or plan.questions or plan.drop:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from typing import TYPE_CHECKING, NamedTuple
 
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
@@ -25,6 +25,10 @@ if TYPE_CHECKING:
     import torch
     from vllm.config import VllmConfig
     from vllm.v1.kv_cache_interface import KVCacheConfig
+
+# An engine with nothing else to do waits this long in a step for a load. Its empty steps would
+# otherwise keep Python's lock from the thread that runs the load.
+_IDLE_WAIT_S = 0.002
 
 _logger = logging.getLogger("orbitkv")
 
@@ -113,6 +117,8 @@ class Worker:
         if not self._loads_layers:
             for request_id, transfer in plan.loads.items():
                 self._loads[request_id] = self._load(plan, transfer, every_slot)
+            if plan.idle and self._loads:
+                wait([done for done, _ in self._loads.values()], _IDLE_WAIT_S, FIRST_COMPLETED)
         elif plan.loads:
             for slot in every_slot:
                 slots = range(slot, slot + 1)

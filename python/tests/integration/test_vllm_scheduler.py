@@ -72,7 +72,7 @@ def test_an_abort_at_any_step_and_in_any_order_of_the_hooks_frees_the_pool(sched
         lambda: side.match(request, 0),
         leased,
         lambda: side.allocated("r", table, BLOCKS),
-        lambda: side.plan(SimpleNamespace(preempted_req_ids=None)),
+        lambda: side.plan(SimpleNamespace(preempted_req_ids=None, num_scheduled_tokens={})),
     ]
     for count, order in itertools.product(range(1, 6), (1, -1)):
         request.block_hashes = hashes(BLOCKS, (count, order))
