@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import fcntl
 import functools
 import hashlib
 import json
@@ -39,12 +40,14 @@ def tiny_model(kind):
     """The folder of a model of tiny_models.py. It is made once for each version of that file."""
     script = Path(__file__).with_name("tiny_models.py")
     parent = ROOT / ".deps/engines/tiny" / hashlib.sha256(script.read_bytes()).hexdigest()[:12]
-    if not (parent / f"{kind}.made").exists():
-        shutil.rmtree(parent / kind, ignore_errors=True)
-        with tempfile.TemporaryDirectory() as scratch:
+    parent.mkdir(parents=True, exist_ok=True)
+    with open(parent / "lock", "w") as lock, tempfile.TemporaryDirectory() as scratch:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (parent / f"{kind}.made").exists():
+            shutil.rmtree(parent / kind, ignore_errors=True)
             command, env = [TOOL, "run", script, parent, kind], {**os.environ, "TMPDIR": scratch}
             subprocess.run(command, env=env, check=True, timeout=DEADLINE_S)
-        (parent / f"{kind}.made").touch()
+            (parent / f"{kind}.made").touch()
     return str(parent / kind)
 
 

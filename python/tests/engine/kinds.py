@@ -22,6 +22,7 @@ KINDS = {
     "delta_net": ("qwen3_5", {}),
     "ngram": ("qwen3", {"speculative_config": NGRAM}),
     "eagle": ("qwen3", {"speculative_config": {"method": "eagle", "model": "eagle"}}),
+    "eagle_windows": ("gemma3", {"speculative_config": {"method": "eagle", "model": "eagle"}}),
     "mtp": ("glm4_mtp", {"speculative_config": {"method": "mtp"}}),
     # The model drafts for itself, so nearly every draft token is accepted.
     "own_draft": ("qwen3", {"speculative_config": {"method": "draft_model", "model": "qwen3"}}),

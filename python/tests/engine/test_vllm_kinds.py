@@ -13,18 +13,20 @@ from sharing import FETCHED, LOADED, MISSES, standalone_in_place_of, two_manager
 
 PROMPT, SYSTEM = 700, 520
 SHORT = {"max_tokens": 6}
-SPARSE = {"gemma3", "gemma4", "gpt_oss", "only_windows", "mamba", "delta_net"}
+SPARSE = {"gemma3", "gemma4", "gpt_oss", "only_windows", "mamba", "delta_net", "eagle_windows"}
 
 
-@pytest.fixture(scope="module", params=[kind for kind in kinds.KINDS if kind != "images"])
+@pytest.fixture(scope="module", params=kinds.KINDS)
 def site(request, tmp_path_factory):
     kind = request.param
     with two_managers(tmp_path_factory.mktemp(kind), "--pool-size=256mb") as (kv, a, b):
-        chunks = {"max_num_batched_tokens": 256}
+        options = {"max_num_batched_tokens": 256}
+        if kind == "images":
+            options |= {"extra": {"orbitkv.share_multimodal": True}, "image_at": 40}
         sides = [
-            SimpleNamespace(kind=kind, manager=a, engine=kinds.start(kv, kind, a, "a", **chunks)),
+            SimpleNamespace(kind=kind, manager=a, engine=kinds.start(kv, kind, a, "a", **options)),
             SimpleNamespace(
-                kind=kind, manager=b, engine=kinds.start(kv, kind, b, "b", True, **chunks)
+                kind=kind, manager=b, engine=kinds.start(kv, kind, b, "b", True, **options)
             ),
         ]
         groups, step = sides[0].engine.call("groups")

@@ -17,6 +17,8 @@ class Driver:
         options["kv_transfer_config"] = transfer and KVTransferConfig(**transfer)
         if events := options.get("kv_events_config"):
             options["kv_events_config"] = KVEventsConfig(**events)
+        # If set, an image takes the place of 64 tokens of every prompt, from this one on.
+        self.image_at = options.pop("image_at", None)
         self.llm = LLM(**options)
         self.engine = self.llm.llm_engine
         self.results = {}
@@ -33,6 +35,9 @@ class Driver:
         self.count += 1
         name = str(self.count)
         self.results[name] = {"start_s": time.perf_counter()}
+        if at := self.image_at:
+            token = self.engine.model_config.hf_config.image_token_index
+            prompt, image = [*prompt[:at], token, *prompt[at + 64 :]], 0
         inputs = {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})}
         if image is not None:
             from PIL import Image
