@@ -103,6 +103,7 @@ class Operation(_Resource):
     def __init__(self, handle: Handle, parent: Namespace | Cache) -> None:
         self._lock = threading.Lock()
         self._owner = handle
+        self.unavailable = False  # whether it ended because the manager did not answer
         super().__init__(handle, parent)
 
     def poll(self) -> int | None:
@@ -132,6 +133,7 @@ class Operation(_Resource):
             if code == PENDING:
                 return None
             self._read_result(handle)
+        self.unavailable = code == UNAVAILABLE
         _check(code, failure, self._log)
         return blocks.value
 

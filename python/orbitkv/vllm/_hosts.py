@@ -50,6 +50,8 @@ class _LocalAnswer:
     def poll(self) -> list[bytes] | None:
         if self._operation.poll() is None:
             return None
+        if self._operation.unavailable:
+            raise Error("the manager is unavailable")
         sources = dict(zip(self._groups, self._operation.sources(), strict=True))
         # A pipeline stage without layers of a group lacks nothing of it.
         return [

@@ -176,15 +176,23 @@ class Scheduler:
                 state.handoff,
             )
         if state.hit is None:
-            search, failed = self._searches[request.request_id], False
-            try:
-                state.hit = search.poll()
-            except Error as error:
-                self._log.warn("a query failed, so the prefix is computed: %s", error)
-                state.hit, failed = nothing, True
-            if state.hit is not None:
-                self._record(time.monotonic() - search.started_s, failed)
+            self._poll(state, self._searches[request.request_id], nothing)
         return state.hit
+
+    def _poll(self, state: _Request, search: Search, nothing: Hit) -> None:
+        awaited = state.handoff.tokens if state.handoff else 0
+        try:
+            state.hit = search.poll()
+            if state.hit is None:
+                return
+            if failed := state.hit.tokens < awaited:
+                template = "only %d of %d announced tokens came within orbitkv.handoff_timeout_ms"
+                self._log.warn(template, state.hit.tokens, awaited)
+        except Error as error:
+            self._log.warn("a query failed, so the prefix is computed: %s", error)
+            state.hit, failed = nothing, True
+        state.handoff = Handoff(0, 0)
+        self._record(time.monotonic() - search.started_s, failed)
 
     def _leases(self) -> int:
         """A search that waits for a prefill engine holds nothing most of the time."""
@@ -317,7 +325,8 @@ class Scheduler:
         """
         self._generation = os.urandom(16)
         for request_id, state in list(self._requests.items()):
-            state.start, state.handoff, state.prompt.generation = None, None, self._generation
+            state.start, state.prompt.generation = None, self._generation
+            state.handoff = Handoff(0, 0)
             self._release(request_id)
             # What it computes next would build on blocks from before the reset.
             if state.prompt.request.num_computed_tokens > 0:

@@ -69,6 +69,8 @@ def test_blocks_that_never_come_are_computed_at_the_deadline(site):
     second = site.decode.complete(prompt, max_tokens=1, kv_transfer_params=first["handoff"])
     assert time.monotonic() - started_s >= DEADLINE_MS / 1000
     assert (second["cached"], second["tokens"]) == (0, first["tokens"])
+    assert site.decode.metric("orbitkv_failures_total", '"query"') == 1
+    assert "only 0 of 96 announced tokens came" in site.decode.log()
 
 
 @pytest.mark.parametrize("entry", [{"tokens": 96, "name": "other"}, {"tokens": "x"}, [], None])

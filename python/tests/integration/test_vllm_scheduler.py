@@ -98,8 +98,14 @@ class Hybrid:
         tables = SimpleNamespace(blocks=[self.pool[i : i + 20] for i in (0, 20, 40)])
         pool = SimpleNamespace(blocks=self.pool, touch=self.count(1), free_blocks=self.count(-1))
         blocks = SimpleNamespace(get_blocks=lambda _: tables, block_pool=pool)
+        self.failures = []
         self.side = parts.Scheduler(
-            *configure(parts, managers[0], True), first, blocks, others, self.rules
+            *configure(parts, managers[0], True),
+            first,
+            blocks,
+            others,
+            self.rules,
+            lambda seconds, failed: self.failures.append(failed),
         )
         self.hosts = [
             parts.Host(manager.connect(), [g for g in geometries if g.host == str(i)])
@@ -258,3 +264,13 @@ def test_time_in_the_queue_is_no_timeout(hybrid, monkeypatch):
     assert engine.poll() is None
     manager.resume()
     assert wait_for(engine.poll, "the second lease") == [32]
+
+
+def test_a_dead_manager_is_a_failure_and_ends_the_wait_for_a_handoff(hybrid):
+    engine, (manager,) = hybrid(1)
+    engine.side.add(engine.request)
+    engine.step(33, [(2, 47, 32)])
+    engine.side.add(engine.request, engine.side.announce("r"))
+    manager.kill()
+    assert wait_for(engine.poll, "the miss", timeout_s=30) == [0]
+    assert engine.failures == [True]
