@@ -71,9 +71,7 @@ static void emit(struct oc_kv_store *s, const struct oc_kv_entry *e, bool presen
     if (s->on_record != NULL) {
         s->on_record(s->on_record_arg, &record);
     }
-    if (s->on_change != NULL) {
-        s->on_change(s->on_change_arg, e->ns, record.hash, present);
-    }
+    oc_kv_store_report_change(s, e->ns, record.hash, present);
 }
 
 void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {

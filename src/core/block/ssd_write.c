@@ -141,14 +141,16 @@ void oc_kv_write_commit(struct oc_kv_store *s, struct oc_kv_write *w, bool writt
     }
     for (size_t i = w->count; i-- > 0;) {
         struct oc_kv_block *b = w->blocks[i];
+        /* A dropped block stays sealed until the sweep reaches it. */
+        bool live = b->state == OC_KV_SEALED && !b->ns->dropped;
 
-        if (b->state == OC_KV_SEALED && !written) {
+        if (live && !written) {
             oc_list_push_front(&s->ssd.queue, &b->write_link);
             s->ssd.queued++;
         } else {
             b->write_due = false;
         }
-        if (b->state == OC_KV_SEALED && written) {
+        if (live && written) {
             struct oc_kv_entry *e =
                 oc_kv_entry_add(s, g, b->ns, oc_kv_block_hash(b),
                                 w->data_offset + i * b->extent.bytes, oc_kv_block_checksum(b));

@@ -182,9 +182,24 @@ static void emit(struct oc_kv_store *s, struct oc_kv_block *b, bool present) {
         record.present = present;
         s->on_record(s->on_record_arg, &record);
     }
-    if (s->on_change != NULL) {
-        s->on_change(s->on_change_arg, b->ns, oc_kv_block_hash(b), present);
+    oc_kv_store_report_change(s, b->ns, oc_kv_block_hash(b), present);
+}
+
+void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                               struct oc_span hash, bool present) {
+    if (s->on_change == NULL) {
+        return;
     }
+    if (ns->dropped) {
+        const struct oc_kv_digest digest =
+            oc_kv_epoch_digest(&ns->name, oc_kv_epochs_get(&s->epochs, &ns->name));
+        const struct oc_kv_namespace *successor = oc_kv_namespace_find(s, &digest);
+
+        if (successor != NULL && oc_kv_store_has(s, successor, hash)) {
+            return;
+        }
+    }
+    s->on_change(s->on_change_arg, ns, hash, present);
 }
 
 /* Of a referenced block. */

@@ -147,6 +147,9 @@ bool oc_kv_store_sweep(struct oc_kv_store *s);
 /* Whether the block is sealed in the pool or can be read from SSD. */
 bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                      struct oc_span hash);
+/* Calls `on_change`, except for a dropped block whose hash has been saved again since the drop. */
+void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                               struct oc_span hash, bool present);
 /* The sealed or partial block, or NULL. */
 struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                      struct oc_span hash);

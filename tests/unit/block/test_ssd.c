@@ -13,6 +13,7 @@
 #define PAGE     ((uint64_t)OC_KV_PAGE_BYTES)
 #define CAPACITY (512 * PAGE)
 #define KEYS     900u
+#define MANY     10000u /* more than one step of a sweep discards */
 #define VOLUMES  2u
 #define FILES    512u /* segments that can exist at once in a volume */
 
@@ -268,6 +269,52 @@ static void test_a_block_that_began_before_a_drop_is_not_sealed(void **state) {
     assert_int_equal(world.store.extents.used, 0);
 }
 
+static void watch_last(void *seen, const struct oc_kv_namespace *ns, struct oc_span hash,
+                       bool present) {
+    (void)ns;
+    if (oc_load32(hash.p) == MANY - 1) {
+        *(int *)seen = present;
+    }
+}
+
+/* The sweep that follows a drop has not yet reached the last blocks when these things happen. */
+static void test_a_write_and_a_save_during_the_sweep_of_a_drop(void **state) {
+    struct oc_kv_store *s = &world.store;
+    struct oc_kv_volume *v = &world.volumes[0];
+    struct oc_kv_write *w = &world.writes[0];
+    int routers_see_last = 0;
+
+    (void)state;
+    memset(&world, 0, sizeof world);
+    assert_int_equal(oc_kv_store_init(s, 4 * PAGE * MANY, 7), 0);
+    assert_int_equal(oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL), 0);
+    s->on_change = watch_last;
+    s->on_change_arg = &routers_see_last;
+    oc_kv_volume_init(v, CAPACITY);
+    assert_int_equal(oc_kv_namespace_ref(s, &name, (uint64_t[]){PAGE}, 1, &world.ns, NULL), 0);
+    for (uint32_t key = 0; key < MANY; key++) {
+        oc_kv_write_skip_all(s);
+        put(world.ns, key, 0, false);
+    }
+    assert_true(oc_kv_write_plan(s, v, PAGE, false, w));
+
+    assert_true(oc_kv_epochs_raise(&s->epochs, &name, 1));
+    oc_kv_store_apply_epochs(s);
+    assert_int_equal(w->blocks[0]->state, OC_KV_SEALED);
+    oc_kv_write_commit(s, w, true);
+    assert_int_equal(s->ssd.count, 0);
+
+    assert_int_equal(oc_kv_namespace_renew(&world.ns, NULL), 0);
+    put(world.ns, MANY - 1, 0, false);
+    while (oc_kv_store_sweep(s)) {
+    }
+    assert_int_equal(s->stats.blocks, 1);
+    assert_true(routers_see_last);
+    oc_kv_volume_done(s, v);
+    oc_kv_namespace_unref(s, world.ns);
+    oc_kv_store_done(s);
+}
+
 static void test_any_damage_to_a_frame_is_found(void **state) {
     struct oc_kv_frame frame;
 
@@ -331,6 +378,7 @@ int main(void) {
         TEST(test_namespaces_on_ssd_leave_room_for_new_ones),
         TEST(test_a_block_that_began_before_a_drop_is_not_sealed),
         TEST(test_any_damage_to_a_frame_is_found),
+        cmocka_unit_test(test_a_write_and_a_save_during_the_sweep_of_a_drop),
         cmocka_unit_test(test_epochs_never_fall_and_tables_converge),
     };
 
