@@ -64,7 +64,7 @@ def test_a_hit_is_what_all_hosts_have(tmp_path, kind, division):
             assert cached(long, cold) >= 640
 
         assert engine.call("reset", connector=True)
-        run(engine, tokens(2, 5))
+        run(engine, tokens(2, 5), max_tokens=1)  # It fills no block.
         for manager in (a, b):
             manager.wait_metric("orbitkv_cache_resident_blocks", 0)
         run(engine, long)
