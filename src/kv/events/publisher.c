@@ -134,15 +134,17 @@ static void read_subscriptions(struct oc_kv_publisher *p) {
 static void serve_live(void *arg) {
     struct oc_kv_publisher *p = arg;
 
-    read_subscriptions(p);
-    for (struct oc_list *it = p->subscriptions > 0 ? find_from(p, p->unsent) : &p->kept;
-         it != &p->kept; it = it->next) {
-        struct batch *b = OC_CONTAINER(it, struct batch, link);
+    /* Any read may take the first subscription, for which libzmq does not wake this thread again.
+     */
+    for (read_subscriptions(p); p->subscriptions > 0 && find_from(p, p->unsent) != &p->kept;
+         read_subscriptions(p)) {
+        for (struct oc_list *it = find_from(p, p->unsent); it != &p->kept; it = it->next) {
+            struct batch *b = OC_CONTAINER(it, struct batch, link);
 
-        send_batch(p, OC_KV_SOCKET_LIVE, b);
-        p->unsent = b->sequence + 1;
+            send_batch(p, OC_KV_SOCKET_LIVE, b);
+            p->unsent = b->sequence + 1;
+        }
     }
-    read_subscriptions(p);
 }
 
 /* A request is [routing id, empty, first sequence]. The answer ends with the sequence -1. One loop
