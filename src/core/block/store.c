@@ -442,6 +442,10 @@ bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_
     return reused;
 }
 
+void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent) {
+    b->follows |= parent.len > 0;
+}
+
 void oc_kv_block_hit(struct oc_kv_block *b) {
     b->from_ssd = false;
     oc_kv_write_offer(b->ns->store, b);

@@ -63,6 +63,7 @@ struct oc_kv_block {
     uint8_t state : 2;  /* enum oc_kv_block_state */
     bool write_due : 1; /* it waits to be written, or is being written */
     bool from_ssd : 1;  /* it was read from there, and has not been used since */
+    bool follows : 1;   /* it continues another block */
     uint32_t crcs[];    /* CRC32C of each slot. The hash and the slots' states follow. */
 };
 /* With one slot and a hash of 32 bytes, malloc then takes 176 bytes. The index adds up to 24. */
@@ -172,6 +173,8 @@ bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_
  * which is an earlier one if there was one, or NULL without memory or in a dropped namespace. The
  * caller's reference moves to the result. */
 struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b);
+/* Records the block before a referenced one, unless that is known already or `parent` is empty. */
+void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent);
 /* Counts a read of a referenced block, for the eviction order and the SSD's write policy. */
 void oc_kv_block_hit(struct oc_kv_block *b);
 /* Makes a referenced block private, such as one that failed its checksum. */

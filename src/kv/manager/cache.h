@@ -57,11 +57,17 @@ void oc_kv_cache_set(struct oc_kv_cache *c, const struct oc_kv_set_part *parts, 
 void oc_kv_cache_cancel(struct oc_kv_waiter *w);
 void oc_kv_set_cancel(struct oc_kv_set *s); /* for oc_kv_cache_cancel */
 
+/* How the keys of a save relate. Each key after the first continues the one before it. */
+struct oc_kv_lineage {
+    struct oc_span parent; /* the hash before the first key; empty if there is none or not named */
+    bool unchained;        /* each block is useful alone and has no parent */
+};
+
 /* With a target of no pieces it stores nothing, and reports the prefix that is already sealed. The
  * blocks are added to `hold`, if that is not NULL, before this returns. */
 void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                      const struct oc_kv_target *from, const uint32_t *ids,
-                      struct oc_kv_lease *hold, struct oc_kv_waiter *w);
+                      struct oc_kv_lineage lineage, const struct oc_kv_target *from,
+                      const uint32_t *ids, struct oc_kv_lease *hold, struct oc_kv_waiter *w);
 void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                          const struct oc_kv_target *to, const uint32_t *ids,
                          struct oc_kv_waiter *w);

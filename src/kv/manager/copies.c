@@ -216,8 +216,8 @@ static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc
 }
 
 void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                      const struct oc_kv_target *from, const uint32_t *ids,
-                      struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
+                      struct oc_kv_lineage lineage, const struct oc_kv_target *from,
+                      const uint32_t *ids, struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
     if (from->piece_count == 0) {
         probe(c, ns, keys, hold, w);
         return;
@@ -231,7 +231,11 @@ void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct 
     }
     op->copy.save = true;
     op->copy.done = on_saved;
-    if (!prepare_items(op, ns, &keys, hold) || !postpone(op, ns, keys)) {
+    bool paused = prepare_items(op, ns, &keys, hold);
+    if (op->copy.item_count > 0 && !lineage.unchained) {
+        oc_kv_block_follow(op->copy.items[0].block, lineage.parent);
+    }
+    if (!paused || !postpone(op, ns, keys)) {
         oc_kv_copy_start(&op->copy, op->due_bytes);
     }
 }

@@ -237,7 +237,8 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
         oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
         on_done(&slot->waiter, (struct oc_kv_result){0});
     } else if (h->op == OC_KV_OP_SAVE) {
-        oc_kv_cache_save(cache, handle->ns, rq->keys, &target, rq->block_ids, held, &slot->waiter);
+        oc_kv_cache_save(cache, handle->ns, rq->keys, (struct oc_kv_lineage){0}, &target,
+                         rq->block_ids, held, &slot->waiter);
     } else if (h->op == OC_KV_OP_RESTORE) {
         oc_kv_cache_restore(cache, handle->ns, rq->keys, &target, rq->block_ids, &slot->waiter);
     } else {
