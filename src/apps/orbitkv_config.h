@@ -150,9 +150,10 @@
       "File of bearer tokens, one on each line. Every HTTP request except /health and /ready "     \
       "then needs one.",                                                                           \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, http_addr, "http-addr", "0.0.0.0:9091",                                              \
-      "Address for health checks, metrics and administration.", .arg = "HOST:PORT",                \
-      .group = "Administration")                                                                   \
+    X(STRING, http_addr, "http-addr", ":9091",                                                     \
+      "Address for health checks, metrics and administration. Without a host it is every IPv4 "    \
+      "and IPv6 address.",                                                                         \
+      .arg = "HOST:PORT", .group = "Administration")                                               \
     X(STRING, allowed_hosts, "http-allowed-hosts", "",                                             \
       "Host names under which HTTP requests are served, such as localhost,*.example.com. It "      \
       "keeps "                                                                                     \

@@ -251,9 +251,9 @@ int oc_kv_gate_listen(struct oc_kv_gate *g, const char *addr, const char *flag,
     }
     resolve_interface(host, sizeof host);
     (void)snprintf(resolved, sizeof resolved, addr[0] == '[' ? "[%s]:%u" : "%s:%u",
-                   host[0] == '\0' || strcmp(host, "*") == 0 ? "0.0.0.0"
-                   : strcmp(host, "localhost") == 0          ? "127.0.0.1"
-                                                             : host,
+                   strcmp(host, "*") == 0           ? ""
+                   : strcmp(host, "localhost") == 0 ? "127.0.0.1"
+                                                    : host,
                    port);
     const struct oc_listener_config cfg = {resolved, flag, g->max_connections, &slot, 1};
     r = oc_listener_open(g->loop, &cfg, &listener, err);
