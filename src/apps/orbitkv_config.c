@@ -7,7 +7,9 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "core/catalog/directory.h"
 #include "core/codec/http_origin.h"
+#include "io/host/memory.h"
 #include "io/path.h"
 #include "server/build_info.h"
 
@@ -322,7 +324,10 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .transfer_port = (uint16_t)v->transfer_port,
         .transfer_fanout = (unsigned)v->transfer_fanout,
         .transports = v->transports,
-        .catalog_budget_bytes = v->catalog_budget,
+        .catalog_budget_bytes =
+            v->catalog_budget != UINT64_MAX
+                ? v->catalog_budget
+                : oc_kv_directory_default_budget(oc_memory_usable(), v->pool_size),
         .journal_bytes = v->journal_bytes,
         .transfer_budget_bytes =
             v->transfer_budget != UINT64_MAX ? v->transfer_budget : v->pool_size / 2,

@@ -80,8 +80,10 @@
     X(INT64, ttl_s, "membership-ttl-secs", "30",                                                   \
       "Lifetime of the etcd lease. Remote work stops after half of it without a renewal.",         \
       .min = 12, .max = 3600, .seconds = true)                                                     \
-    X(SIZE, catalog_budget, "catalog-budget", "256mb",                                             \
-      "Memory for the catalog shards that this manager hosts.", .min = 16 << 20)                   \
+    X(SIZE, catalog_budget, "catalog-budget", "auto",                                              \
+      "Most memory for the catalog shards that this manager hosts. auto is an eighth of what the " \
+      "pool leaves of the cgroup's or the machine's memory, and at least 256mb.",                  \
+      .words = "auto", .min = 16 << 20)                                                            \
     X(SIZE, journal_bytes, "inventory-journal-bytes", "16mb",                                      \
       "Memory for inventory changes that catalog nodes have not acknowledged. An overflow causes " \
       "a snapshot.",                                                                               \

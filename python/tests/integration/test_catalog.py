@@ -231,29 +231,48 @@ def test_cold_lookups_are_batched_and_warm_ones_need_no_call(kv):
     wait_for(warm, "a lookup from the candidate cache")
 
 
-def test_a_full_host_keeps_its_budget_and_is_repaired_when_it_has_room(kv):
+def test_a_full_host_keeps_new_and_used_prefixes_and_is_repaired_when_it_has_room(kv):
     etcd = kv.etcd()
-    budget = 16 << 20  # the smallest allowed, for about 175,000 replicas
+    budget = 16 << 20  # the smallest allowed, for about 233,000 replicas
     host = kv.member(etcd, "a", ["a"], LONG_LEASE, f"--catalog-budget={budget}")
-    large, small = (kv.member(etcd, n, ["a"], LONG_LEASE) for n in ("large", "small"))
+    large = kv.member(etcd, "large", ["a"], LONG_LEASE, "--pool-size=96mb")
+    small = kv.member(etcd, "small", ["a"], LONG_LEASE)
     blocks = blocks_of(large)
-    for batch in range(200):
-        blocks.save(hashes(1000, batch), bytes(1000 * BLOCK_BYTES))
+    chains = [[struct.pack("<2I", chain, i) for i in range(1000)] for chain in range(260)]
+    other = hashes(200)
+    save(small, other)
+    for chain in chains:
+        assert blocks.save(chain, bytes(1000 * BLOCK_BYTES)) == 1000
     status, text = large.post("/cache/sync")
     assert (status, "--catalog-budget" in text) == (503, True)
     assert 0.99 * budget < host.metric("orbitkv_catalog_metadata_bytes") <= budget
     missing = large.metric("orbitkv_inventory_missing_blocks")
-    assert host.metric(REPLICAS) + missing >= 200_000 > host.metric(REPLICAS)
-
-    keys = hashes(200)
-    save(small, keys)
-    assert small.post("/cache/sync")[0] == 503
+    assert host.metric(REPLICAS) + missing == 260_200
+    assert host.metric("orbitkv_catalog_dropped_records_total") == missing > 0
     assert large.metric(SNAPSHOTS) == small.metric(SNAPSHOTS) == 1
 
+    def found():
+        assert large.post("/cache/sync")[0] == 503
+        small.sync()
+        return [blocks_of(host).lookup(keys) for keys in (other, *chains[:2], chains[-1])]
+
+    assert found() == [200, 0, 0, 1000]
+    assert blocks.restore(chains[1], bytearray(1000 * BLOCK_BYTES)) == 1000  # a local hit
+    assert found() == [200, 0, 1000, 1000]
+
+    assert host.stop() == 0
+    host.start()
+    for owner in (large, small):
+        owner.wait_metric("orbitkv_inventory_snapshots_completed_total", 2)
+    assert found() == [200, 0, 0, 1000]
+
+    more = [struct.pack("<Q", i) + b"more" for i in range(200_000)]
+    for first in range(0, len(more), 4000):
+        save(small, more[first : first + 4000])
+    assert small.post("/cache/sync")[0] == 503
     assert large.stop() == 0
-    host.wait_metric(REPLICAS, 200)
+    host.wait_metric(REPLICAS, 200_200)
     small.sync()
-    assert blocks_of(host).lookup(keys) == 200
 
 
 def varint(n):

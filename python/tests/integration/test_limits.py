@@ -1,6 +1,7 @@
 """Defaults, limits and failure rules of a cluster, with real managers and a real etcd."""
 
 import contextlib
+import os
 import re
 import subprocess
 from pathlib import Path
@@ -45,7 +46,9 @@ def test_the_default_lease_and_catalog_budget(kv):
     assert leased == {"epochs/a": False, "format": False, "members/a": True, "placement": False}
     lease = entries["/orbitkv/v1/inference/members/a"]["lease"]
     assert etcd.call("lease/timetolive", ID=lease)["grantedTTL"] == "30"
-    assert 256 * MIB - 16 < manager.metric("orbitkv_catalog_budget_bytes") <= 256 * MIB
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    most = max(256 * MIB, (memory - 64 * MIB) // 8)  # A cgroup can make it less.
+    assert 256 * MIB - 16 < manager.metric("orbitkv_catalog_budget_bytes") <= most
 
 
 @pytest.mark.parametrize(

@@ -94,7 +94,7 @@ def test_a_host_without_room_does_not_take_over(kv):
     a = kv.member(etcd, "a", "a", LONG_LEASE)
     small = kv.member(etcd, "small", "a", LONG_LEASE, "--catalog-budget=16mb")
     blocks = a.connect().namespace("many", 1)
-    for start in range(0, 180_000, 4000):  # 16 MiB hold 174,762 copies.
+    for start in range(0, 240_000, 4000):  # 16 MiB hold 233,016 copies.
         keys = [n.to_bytes(4, "little") for n in range(start, start + 4000)]
         assert blocks.save(keys, bytes(len(keys))) == len(keys)
     wait_settled([a, small])

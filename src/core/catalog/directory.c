@@ -1,22 +1,36 @@
 /* A view holds the replicas of one owner's inventory in one shard. Each replica is in the table of
  * its view and in a ring with the other replicas of its id, one of which is in the shard's table.
- * Showing or hiding a view changes only its `owner`. */
+ * Showing or hiding a view changes only the view. */
 #include "core/catalog/directory.h"
 
 #include <stdlib.h>
 
+#include "core/catalog/ages.h"
 #include "core/member/member.h"
 
 /* A lookup chooses among so many owners, which limits its cost for a block that everyone has. */
 #define OWNERS_CONSIDERED 32u
+#define PREFETCH_RECORDS  4u
+/* Used replicas that are at most this part of their view are kept at any age. */
+#define USED_PART 4u
+/* Freeing a chunk of replicas takes as long as so many steps of a reap. */
+#define CHUNK_STEPS 128u
+/* The default budget is this part of the memory outside the pool, where the engines run too. */
+#define DEFAULT_PART      8u
+#define DEFAULT_MIN_BYTES (UINT64_C(256) << 20)
 
 struct oc_kv_view {
-    const struct owner *owner; /* NULL while it is hidden */
+    struct owner *owner; /* NULL once it is garbage */
+    bool shown;
     struct oc_kv_table table;
-    struct oc_list link; /* in the shard's garbage */
+    struct oc_kv_ages ages[2]; /* by a replica's `used`: since it was saved, or since its use */
+    struct oc_list link;       /* in the shard's views or garbage */
 };
 
-_Static_assert(sizeof(struct oc_kv_replica) + 5 * sizeof(void *) <= OC_KV_REPLICA_BYTES, "charge");
+_Static_assert(sizeof(struct oc_kv_replica) +
+                       (2 * sizeof(uint32_t) + sizeof(struct oc_kv_age)) * 3 / 2 <=
+                   OC_KV_REPLICA_BYTES,
+               "charge");
 _Static_assert(sizeof(struct oc_kv_view) <= OC_KV_VIEW_BYTES, "charge");
 
 struct inventory {
@@ -28,6 +42,7 @@ struct owner {
     struct oc_kv_uuid incarnation;
     struct oc_list link;
     uint64_t generation, next_index;
+    uint64_t newest; /* the highest sequence that it has sent */
     bool staging;
     bool whole;
     struct inventory shown, staged;
@@ -35,62 +50,95 @@ struct owner {
 
 /* ---- replicas and views ---- */
 
-static struct oc_kv_replica *ring_next(const struct oc_kv_replica *r) {
-    return OC_CONTAINER(r->ring.next, struct oc_kv_replica, ring);
+static struct oc_kv_replica *at(const struct oc_kv_directory *d, uint32_t n) {
+    return oc_kv_record_at(&d->records, n);
 }
 
-static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, uint64_t id,
-                        uint64_t sequence) {
-    struct oc_kv_shard *shard = &d->shards[oc_kv_shard(id)];
-    struct oc_kv_replica *first = oc_kv_table_find(&shard->keys, id);
-    struct oc_kv_replica *r = oc_pool_get_raw(&d->replicas);
+static struct oc_kv_view *view_of(struct oc_list *link) {
+    return OC_CONTAINER(link, struct oc_kv_view, link);
+}
 
-    if (r == NULL) {
+/* A record on its way in. */
+struct arrival {
+    uint64_t id, sequence;
+    uint32_t tick;
+    bool used;
+};
+
+static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, struct arrival a) {
+    struct oc_kv_shard *shard = &d->shards[oc_kv_shard(a.id)];
+    uint32_t first = oc_kv_table_find(&shard->keys, a.id);
+    uint32_t n = oc_kv_ages_reserve(&view->ages[a.used]) ? oc_kv_records_get(&d->records) : 0;
+
+    if (n == 0) {
         return false;
     }
-    *r = (struct oc_kv_replica){.id = id, .sequence = sequence, .view = view};
-    if (first == NULL) {
-        oc_list_init(&r->ring);
-        oc_kv_table_add(&shard->keys, r);
-    } else {
-        oc_list_insert_before(&first->ring, &r->ring);
+    struct oc_kv_replica *r = at(d, n);
+    *r = (struct oc_kv_replica){.id = a.id, .sequence = a.sequence, .view = view, .used = a.used};
+    r->ring_next = first != 0 ? first : n;
+    r->ring_prev = first != 0 ? at(d, first)->ring_prev : n;
+    at(d, r->ring_prev)->ring_next = at(d, r->ring_next)->ring_prev = n;
+    if (first == 0) {
+        oc_kv_table_add(&shard->keys, n);
     }
-    oc_kv_table_add(&view->table, r);
+    oc_kv_table_add(&view->table, n);
+    oc_kv_ages_add(&view->ages[a.used], &d->records, (struct oc_kv_age){a.tick, n});
     shard->bytes += OC_KV_REPLICA_BYTES;
-    shard->replicas += view->owner != NULL;
+    shard->replicas += view->shown;
     return true;
 }
 
-static void replica_free(struct oc_kv_directory *d, struct oc_kv_replica *r) {
+static void replica_free(struct oc_kv_directory *d, uint32_t n) {
+    const struct oc_kv_replica *r = at(d, n);
     struct oc_kv_shard *shard = &d->shards[oc_kv_shard(r->id)];
 
-    if (oc_kv_table_find(&shard->keys, r->id) == r) {
-        oc_kv_table_remove(&shard->keys, r);
-        if (ring_next(r) != r) {
-            oc_kv_table_add(&shard->keys, ring_next(r));
-        }
+    if (r->ring_next == n) {
+        oc_kv_table_remove(&shard->keys, n);
+    } else if (oc_kv_table_find(&shard->keys, r->id) == n) {
+        oc_kv_table_remove(&shard->keys, n);
+        oc_kv_table_add(&shard->keys, r->ring_next);
     }
-    oc_list_remove(&r->ring);
-    oc_kv_table_remove(&r->view->table, r);
+    at(d, r->ring_prev)->ring_next = r->ring_next;
+    at(d, r->ring_next)->ring_prev = r->ring_prev;
+    oc_kv_table_remove(&r->view->table, n);
+    oc_kv_ages_remove(&r->view->ages[r->used], &d->records, r->position);
     shard->bytes -= OC_KV_REPLICA_BYTES;
-    shard->replicas -= r->view->owner != NULL;
-    oc_pool_put(&d->replicas, r);
+    shard->replicas -= r->view->shown;
+    oc_kv_records_put(&d->records, n);
 }
 
-static void view_set_owner(struct oc_kv_shard *shard, struct oc_kv_view *view,
-                           const struct owner *owner) {
-    shard->replicas -= view->owner != NULL ? view->table.count : 0;
-    shard->replicas += owner != NULL ? view->table.count : 0;
-    view->owner = owner;
+/* Without memory the use is not noted. */
+static void replica_use(struct oc_kv_directory *d, uint32_t n) {
+    struct oc_kv_replica *r = at(d, n);
+    struct oc_kv_ages *ages = r->view->ages;
+    const struct oc_kv_age age = {oc_kv_tick(r->view->owner->newest), n};
+
+    if (r->used) {
+        oc_kv_ages_set(&ages[true], &d->records, r->position, age);
+    } else if (oc_kv_ages_reserve(&ages[true])) {
+        oc_kv_ages_remove(&ages[false], &d->records, r->position);
+        oc_kv_ages_add(&ages[true], &d->records, age);
+        r->used = true;
+    }
+}
+
+static void view_show(struct oc_kv_shard *shard, struct oc_kv_view *view, bool shown) {
+    shard->replicas -= view->shown ? view->table.count : 0;
+    shard->replicas += shown ? view->table.count : 0;
+    view->shown = shown;
+}
+
+static void view_discard(struct oc_kv_shard *shard, struct oc_kv_view *view) {
+    view_show(shard, view, false);
+    view->owner = NULL;
+    oc_list_remove(&view->link);
+    oc_list_push_back(&shard->garbage, &view->link);
 }
 
 static void inventory_discard(struct oc_kv_directory *d, struct inventory *inventory) {
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
-        struct oc_kv_view *view = inventory->views[s];
-
-        if (view != NULL) {
-            view_set_owner(&d->shards[s], view, NULL);
-            oc_list_push_back(&d->shards[s].garbage, &view->link);
+        if (inventory->views[s] != NULL) {
+            view_discard(&d->shards[s], inventory->views[s]);
         }
     }
     *inventory = (struct inventory){0};
@@ -98,17 +146,21 @@ static void inventory_discard(struct oc_kv_directory *d, struct inventory *inven
 
 /* Frees one replica or one empty view of the shard's garbage. */
 static void reap_one(struct oc_kv_directory *d, struct oc_kv_shard *shard) {
-    struct oc_kv_view *view = OC_CONTAINER(shard->garbage.next, struct oc_kv_view, link);
-    struct oc_kv_replica *r = oc_kv_table_any(&view->table);
+    struct oc_kv_view *view = view_of(shard->garbage.next);
+    const struct oc_kv_ages *ages = &view->ages[view->ages[true].count > 0];
 
-    if (r != NULL) {
+    if (ages->count > 0) {
+        uint32_t n = ages->slots[ages->count - 1].replica;
+
         d->reaped_replicas++;
-        d->reaped_keys += ring_next(r) == r;
-        replica_free(d, r);
+        d->reaped_keys += at(d, n)->ring_next == n;
+        replica_free(d, n);
     } else {
         oc_list_remove(&view->link);
         OC_CHECK(shard->garbage.next != &view->link);
         shard->bytes -= OC_KV_VIEW_BYTES;
+        free(view->ages[false].slots); /* reserved for a replica that got no memory */
+        free(view->ages[true].slots);
         free(view);
     }
 }
@@ -122,7 +174,59 @@ bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps) {
             reap_one(d, &d->shards[s]);
         }
     }
-    return false;
+    return d->retired && d->records.live == 0 &&
+           oc_kv_records_release(&d->records, steps / CHUNK_STEPS + 1);
+}
+
+/* ---- a full shard ---- */
+
+/* The replica that a view which is not empty gives up first. */
+static struct oc_kv_age least_valuable(const struct oc_kv_view *view) {
+    const struct oc_kv_ages *unused = &view->ages[false], *used = &view->ages[true];
+    bool take_used =
+        unused->count == 0 || (used->count > view->table.count / USED_PART &&
+                               oc_kv_tick_before(used->slots[0].tick, unused->slots[0].tick));
+
+    return view->ages[take_used].slots[0];
+}
+
+/* Each call compares the largest view so far with the next one in turn, so its cost does not grow
+ * with the number of owners. `own` wins a tie. Either it or the result can be NULL. */
+static struct oc_kv_view *largest_view(struct oc_kv_shard *shard, struct oc_kv_view *own) {
+    if (oc_list_empty(&shard->views)) {
+        return NULL;
+    }
+    struct oc_kv_view *largest = view_of(shard->views.next), *next = view_of(shard->views.prev);
+    if (next != largest) {
+        oc_list_remove(&next->link);
+        if (next->table.count > largest->table.count) {
+            oc_list_push_front(&shard->views, &next->link);
+            largest = next;
+        } else {
+            oc_list_insert_before(largest->link.next, &next->link);
+        }
+    }
+    return own != NULL && own->table.count >= largest->table.count ? own : largest;
+}
+
+/* Drops a replica for the arrival. False if the arrival is the one to leave out. */
+static bool drop_one(struct oc_kv_directory *d, struct oc_kv_view *own, struct arrival a) {
+    unsigned s = oc_kv_shard(a.id);
+    struct oc_kv_shard *shard = &d->shards[s];
+    struct oc_kv_view *view = largest_view(shard, own);
+
+    if (view == NULL || view->table.count == 0) {
+        return false;
+    }
+    const struct oc_kv_age victim = least_valuable(view);
+    if (view == own && oc_kv_tick_before(a.tick, victim.tick)) {
+        return false;
+    }
+    replica_free(d, victim.replica);
+    (view->shown ? &view->owner->shown : &view->owner->staged)->missing[s]++;
+    shard->refused++;
+    shard->dropped++;
+    return true;
 }
 
 /* ---- records ---- */
@@ -131,30 +235,33 @@ static struct inventory *target_of(struct owner *o) {
     return o->staging ? &o->staged : &o->shown;
 }
 
-static bool make_room(struct oc_kv_directory *d, struct owner *o, unsigned s, uint64_t bytes) {
+static bool make_room(struct oc_kv_directory *d, struct owner *o, struct arrival a) {
+    unsigned s = oc_kv_shard(a.id);
     struct oc_kv_shard *shard = &d->shards[s];
-    struct oc_kv_view *replaced = o->staging ? o->shown.views[s] : NULL;
+    struct oc_kv_view *own = target_of(o)->views[s];
+    uint64_t bytes = OC_KV_REPLICA_BYTES + (own == NULL ? OC_KV_VIEW_BYTES : 0);
 
     while (shard->bytes + bytes > d->shard_budget_bytes) {
+        struct oc_kv_view *replaced = o->staging ? o->shown.views[s] : NULL;
+
         if (!oc_list_empty(&shard->garbage)) {
             reap_one(d, shard);
-        } else if (replaced == NULL) {
+        } else if (replaced != NULL && replaced->table.count > 0) {
+            replica_free(d, least_valuable(replaced).replica);
+        } else if (replaced != NULL) {
+            view_discard(shard, OC_TAKE(o->shown.views[s]));
+        } else if (!drop_one(d, own, a)) {
             return false;
-        } else if (replaced->table.count > 0) {
-            replica_free(d, oc_kv_table_any(&replaced->table));
-        } else {
-            oc_list_push_back(&shard->garbage, &OC_TAKE(replaced)->link);
-            o->shown.views[s] = NULL;
         }
     }
     return true;
 }
 
-static bool insert(struct oc_kv_directory *d, struct owner *o, uint64_t id, uint64_t sequence) {
-    unsigned s = oc_kv_shard(id);
+static bool insert(struct oc_kv_directory *d, struct owner *o, struct arrival a) {
+    unsigned s = oc_kv_shard(a.id);
     struct oc_kv_view **view = &target_of(o)->views[s];
 
-    if (!make_room(d, o, s, OC_KV_REPLICA_BYTES + (*view == NULL ? OC_KV_VIEW_BYTES : 0))) {
+    if (!make_room(d, o, a)) {
         return false;
     }
     if (*view == NULL) {
@@ -162,11 +269,12 @@ static bool insert(struct oc_kv_directory *d, struct owner *o, uint64_t id, uint
         if (*view == NULL) {
             return false;
         }
-        (*view)->owner = o->staging ? NULL : o;
-        oc_kv_table_init(&(*view)->table, OC_KV_TABLE_OF_VIEW, d->seed);
+        **view = (struct oc_kv_view){.owner = o, .shown = !o->staging};
+        oc_kv_table_init(&(*view)->table, OC_KV_TABLE_OF_VIEW, &d->records, d->seed);
+        oc_list_push_back(&d->shards[s].views, &(*view)->link);
         d->shards[s].bytes += OC_KV_VIEW_BYTES;
     }
-    return replica_add(d, *view, id, sequence);
+    return replica_add(d, *view, a);
 }
 
 static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id,
@@ -174,18 +282,41 @@ static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id
     struct inventory *inventory = target_of(o);
     unsigned s = oc_kv_shard(id);
     struct oc_kv_view *view = inventory->views[s];
-    struct oc_kv_replica *r = view == NULL ? NULL : oc_kv_table_find(&view->table, id);
+    uint32_t n = view == NULL ? 0 : oc_kv_table_find(&view->table, id);
+    bool used = !o->staging && sequence != 0 && sequence <= o->newest;
 
-    if (r != NULL && sequence != 0) {
-        r->sequence = sequence;
-    } else if (r != NULL) {
-        replica_free(d, r);
-    } else if (sequence == 0) {
-        /* During a snapshot, this may instead be a block that the scan has not reached. */
-        inventory->missing[s] -= !o->staging && inventory->missing[s] > 0;
-    } else if (!insert(d, o, id, sequence)) {
+    o->newest = sequence > o->newest ? sequence : o->newest;
+    if (n != 0 && sequence != 0) {
+        at(d, n)->sequence = sequence;
+        replica_use(d, n);
+        return;
+    }
+    if (n != 0) {
+        replica_free(d, n);
+        return;
+    }
+    /* During a snapshot, a removal may instead be of a block that the scan has not reached. */
+    inventory->missing[s] -= (used || (sequence == 0 && !o->staging)) && inventory->missing[s] > 0;
+    const struct arrival a = {id, sequence, oc_kv_tick(used ? o->newest : sequence), used};
+    if (sequence != 0 && !insert(d, o, a)) {
         inventory->missing[s]++;
         d->shards[s].refused++;
+    }
+}
+
+static void apply_records(struct oc_kv_directory *d, struct owner *o,
+                          const struct oc_kv_update *u) {
+    for (size_t i = 0; i < u->count; i++) {
+        if (i + PREFETCH_RECORDS < u->count) {
+            uint64_t id = u->ids[i + PREFETCH_RECORDS];
+            struct oc_kv_view *view = target_of(o)->views[oc_kv_shard(id)];
+
+            oc_kv_table_prefetch(&d->shards[oc_kv_shard(id)].keys, id);
+            if (view != NULL) {
+                oc_kv_table_prefetch(&view->table, id);
+            }
+        }
+        apply_record(d, o, u->ids[i], u->sequences[i]);
     }
 }
 
@@ -231,22 +362,29 @@ static void commit(struct oc_kv_directory *d, struct owner *o) {
     o->staging = false;
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
         if (o->shown.views[s] != NULL) {
-            view_set_owner(&d->shards[s], o->shown.views[s], o);
+            view_show(&d->shards[s], o->shown.views[s], true);
         }
     }
 }
 
+/* A snapshot brings back whole prefixes only if every shard that lacks records can take them. A
+ * host that hovers around its budget thus asks for none. */
 static struct oc_kv_ack ack_for(const struct oc_kv_directory *d, struct owner *o) {
     struct oc_kv_ack ack = {0};
+    bool blocked = false;
 
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
         uint64_t missing = target_of(o)->missing[s];
         uint64_t free_bytes = d->shard_budget_bytes - d->shards[s].bytes;
+        bool tight =
+            free_bytes < d->shard_budget_bytes / 4 + OC_KV_VIEW_BYTES + OC_KV_REPLICA_BYTES;
 
         ack.missing += missing;
-        ack.has_room |=
-            missing > 0 && free_bytes >= missing * OC_KV_REPLICA_BYTES + OC_KV_VIEW_BYTES;
+        ack.wants_uses |= tight;
+        blocked |=
+            missing > 0 && tight && free_bytes < missing * OC_KV_REPLICA_BYTES + OC_KV_VIEW_BYTES;
     }
+    ack.has_room = ack.missing > 0 && !blocked;
     return ack;
 }
 
@@ -299,9 +437,7 @@ int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *ow
             o->generation = update->generation;
             o->staging = true;
         }
-        for (size_t i = 0; i < update->count; i++) {
-            apply_record(d, o, update->ids[i], update->sequences[i]);
-        }
+        apply_records(d, o, update);
         if (update->commit) {
             commit(d, o);
         }
@@ -335,7 +471,7 @@ void oc_kv_directory_doubt(struct oc_kv_directory *d) {
 }
 
 void oc_kv_directory_retire(struct oc_kv_directory *d) {
-    d->replicas.max_cached = 0;
+    d->retired = true;
     oc_list_each_safe (link, next, &d->owners) {
         owner_free(d, OC_CONTAINER(link, struct owner, link));
     }
@@ -350,36 +486,43 @@ static uint64_t rank_of(const struct oc_kv_uuid *owner, const struct oc_kv_uuid 
 size_t oc_kv_directory_locate(struct oc_kv_directory *d, uint64_t id,
                               const struct oc_kv_uuid *requester,
                               struct oc_kv_candidate ret[OC_KV_CANDIDATES_MAX]) {
-    const struct oc_kv_replica *first = oc_kv_table_find(&d->shards[oc_kv_shard(id)].keys, id);
+    uint32_t first = oc_kv_table_find(&d->shards[oc_kv_shard(id)].keys, id);
     struct {
         uint64_t rank;
-        const struct oc_kv_replica *replica;
+        uint32_t replica;
     } best[OC_KV_CANDIDATES_MAX + 1]; /* sorted; the last place takes what falls out */
     size_t count = 0;
     size_t considered = 0;
 
-    for (const struct oc_kv_replica *r = first; r != NULL && considered < OWNERS_CONSIDERED;
-         r = ring_next(r) == first ? NULL : ring_next(r)) {
-        const struct owner *o = r->view->owner;
+    for (uint32_t n = first; n != 0 && considered < OWNERS_CONSIDERED;
+         n = at(d, n)->ring_next == first ? 0 : at(d, n)->ring_next) {
+        const struct oc_kv_view *view = at(d, n)->view;
 
-        if (o == NULL || oc_kv_uuid_equal(&o->incarnation, requester)) {
+        if (!view->shown || oc_kv_uuid_equal(&view->owner->incarnation, requester)) {
             continue;
         }
-        uint64_t rank = rank_of(&o->incarnation, requester);
-        size_t at = count;
-        for (; at > 0 && best[at - 1].rank < rank; at--) {
-            best[at] = best[at - 1];
+        uint64_t rank = rank_of(&view->owner->incarnation, requester);
+        size_t place = count;
+        for (; place > 0 && best[place - 1].rank < rank; place--) {
+            best[place] = best[place - 1];
         }
-        best[at].rank = rank;
-        best[at].replica = r;
+        best[place].rank = rank;
+        best[place].replica = n;
         count += count < OC_KV_CANDIDATES_MAX;
         considered++;
     }
     for (size_t i = 0; i < count; i++) {
-        ret[i].owner = best[i].replica->view->owner->incarnation;
-        ret[i].sequence = best[i].replica->sequence;
+        ret[i].owner = at(d, best[i].replica)->view->owner->incarnation;
+        ret[i].sequence = at(d, best[i].replica)->sequence;
+        replica_use(d, best[i].replica);
     }
     return count;
+}
+
+uint64_t oc_kv_directory_default_budget(uint64_t memory_bytes, uint64_t pool_bytes) {
+    uint64_t bytes = memory_bytes > pool_bytes ? (memory_bytes - pool_bytes) / DEFAULT_PART : 0;
+
+    return bytes > DEFAULT_MIN_BYTES ? bytes : DEFAULT_MIN_BYTES;
 }
 
 void oc_kv_directory_init(struct oc_kv_directory *d, unsigned hosted, uint64_t budget_bytes,
@@ -387,19 +530,16 @@ void oc_kv_directory_init(struct oc_kv_directory *d, unsigned hosted, uint64_t b
     *d = (struct oc_kv_directory){.hosted = hosted, .seed = seed};
     d->shard_budget_bytes = hosted == 0 ? 0 : budget_bytes / (unsigned)__builtin_popcount(hosted);
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
-        oc_kv_table_init(&d->shards[s].keys, OC_KV_TABLE_OF_SHARD, seed);
+        oc_kv_table_init(&d->shards[s].keys, OC_KV_TABLE_OF_SHARD, &d->records, seed);
+        oc_list_init(&d->shards[s].views);
         oc_list_init(&d->shards[s].garbage);
     }
     oc_map_init(&d->owners_by_incarnation, OC_KV_MEMBERS_MAX, seed);
     oc_list_init(&d->owners);
-    /* Freed replicas are kept for reuse, within the budget. The C library would merge a million
-     * small free chunks in one long step. */
-    oc_pool_init(&d->replicas, sizeof(struct oc_kv_replica), 0, SIZE_MAX);
 }
 
 void oc_kv_directory_done(struct oc_kv_directory *d) {
     oc_kv_directory_retire(d);
     OC_CHECK(!oc_kv_directory_reap(d, SIZE_MAX));
     oc_map_done(&d->owners_by_incarnation);
-    oc_pool_done(&d->replicas);
 }

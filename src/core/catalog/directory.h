@@ -5,26 +5,35 @@
  * small steps.
  *
  * Each shard has an equal part of the budget. In a full shard, a snapshot takes the room of the
- * inventory that it will replace. Records that still do not fit are left out and counted in the
- * acknowledgement, so that the stream goes on and later removals make room. */
+ * inventory that it will replace. Beyond that, the owner with the most replicas loses the one that
+ * was saved or used longest ago, except that used ones keep a quarter of its room at any age.
+ *
+ * A prefix has blocks in every shard. Age is therefore exact and on the owner's clock, its
+ * sequence, so that all shards on all hosts give up the same prefixes without talking to each
+ * other. A use is a lookup, or a record that the owner sends again. Both cover the beginning of a
+ * prefix.
+ *
+ * What is left out is counted in the owner's acknowledgements, and its stream goes on. */
 #ifndef OC_CORE_CATALOG_DIRECTORY_H
 #define OC_CORE_CATALOG_DIRECTORY_H
 
+#include "base/list.h"
 #include "base/map.h"
-#include "base/mem.h"
 #include "core/catalog/table.h"
 
-/* What is charged: a replica with the allocator's header and two buckets in each of its tables,
- * and the table of one owner in one shard. */
-#define OC_KV_REPLICA_BYTES 96u
+/* What is charged: a replica with its part of two tables and a heap when those are emptiest, and
+ * the view of one owner in one shard. */
+#define OC_KV_REPLICA_BYTES 72u
 #define OC_KV_VIEW_BYTES    512u
 
 struct oc_kv_shard {
     struct oc_kv_table keys; /* one replica of each id, hidden ones included */
+    struct oc_list views;    /* the first is the largest, as far as is known */
     struct oc_list garbage;  /* views to be freed */
     uint64_t bytes;
     uint64_t replicas; /* visible */
-    uint64_t refused;  /* records that did not fit */
+    uint64_t refused;  /* records that were left out, on arrival or later */
+    uint64_t dropped;  /* those of them that made room for another */
 };
 
 struct oc_kv_directory {
@@ -34,13 +43,18 @@ struct oc_kv_directory {
     struct oc_kv_shard shards[OC_KV_SHARDS];
     struct oc_map owners_by_incarnation;
     struct oc_list owners;
-    struct oc_pool replicas;
+    struct oc_kv_records records;
+    bool retired;
     size_t members;      /* in the cluster; the caller keeps it up to date */
     size_t whole_owners; /* that have committed an inventory of which nothing is missing */
     bool complete;       /* all members have been whole owners at one time */
     uint64_t departed_owners, reaped_replicas, reaped_keys;
 };
 
+/* The budget for a manager that may use `memory_bytes` (0: unknown), its pool included. */
+uint64_t oc_kv_directory_default_budget(uint64_t memory_bytes, uint64_t pool_bytes);
+
+/* It must not move. */
 void oc_kv_directory_init(struct oc_kv_directory *d, unsigned hosted, uint64_t budget_bytes,
                           uint64_t seed);
 void oc_kv_directory_done(struct oc_kv_directory *d);
@@ -68,7 +82,7 @@ bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps);
 
 /* Up to four owners of a block, other than the requester. Each requester has its own order of
  * preference, the same for all blocks and on all hosts: requesters spread over the owners, and the
- * blocks of one prefix come from the same ones. */
+ * blocks of one prefix come from the same ones. Their replicas count as used. */
 size_t oc_kv_directory_locate(struct oc_kv_directory *d, uint64_t id,
                               const struct oc_kv_uuid *requester,
                               struct oc_kv_candidate ret[OC_KV_CANDIDATES_MAX]);

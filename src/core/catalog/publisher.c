@@ -71,6 +71,12 @@ const struct oc_kv_update *oc_kv_publisher_withdraw(struct oc_kv_publisher *p) {
     return &p->update;
 }
 
+static void journal_add(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence) {
+    size_t at = (p->journal_head + p->journal_count++) % p->journal_capacity;
+
+    p->journal[at] = (struct oc_kv_journal_entry){id, sequence};
+}
+
 void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence) {
     OC_DCHECK((p->shards & oc_kv_shard_bit(id)) != 0 && (sequence != 0 || p->blocks > 0));
     p->blocks = sequence != 0 ? p->blocks + 1 : p->blocks - 1;
@@ -85,8 +91,19 @@ void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t seq
         }
         return;
     }
-    size_t at = (p->journal_head + p->journal_count++) % p->journal_capacity;
-    p->journal[at] = (struct oc_kv_journal_entry){id, sequence};
+    journal_add(p, id, sequence);
+}
+
+bool oc_kv_publisher_wants_uses(const struct oc_kv_publisher *p) {
+    return p->ack.wants_uses && p->phase == OC_KV_STREAM_LIVE &&
+           p->journal_count < p->journal_capacity / 4;
+}
+
+void oc_kv_publisher_use(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence) {
+    if (oc_kv_publisher_wants_uses(p)) {
+        p->made.changes++;
+        journal_add(p, id, sequence);
+    }
 }
 
 /* Doubles with each try from 1 on. Up to a quarter is taken off at random. */

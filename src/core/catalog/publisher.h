@@ -86,6 +86,11 @@ const struct oc_kv_update *oc_kv_publisher_withdraw(struct oc_kv_publisher *p);
 
 /* Takes every change of the store in the host's shards. Sequence 0 is a removal. */
 void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence);
+/* Whether the host is nearly full, and the journal has room to spare for a use. */
+bool oc_kv_publisher_wants_uses(const struct oc_kv_publisher *p);
+/* If so, sends the record of a block in the store again, so that the host keeps it or takes it
+ * back. */
+void oc_kv_publisher_use(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence);
 
 /* When the next update is due; UINT64_MAX while it is closed or waits for an answer. */
 uint64_t oc_kv_publisher_due_ns(const struct oc_kv_publisher *p);

@@ -1,9 +1,11 @@
 /* Linear hashing (Litwin, 1980) with chains. The buckets lie in segments of doubling size, which
- * are never copied and are touched only as buckets come into use. There are at most two buckets
- * for each replica. */
+ * are never copied and are touched only as buckets come into use. There are at most three buckets
+ * for two replicas. */
 #include "core/catalog/table.h"
 
 #include <stdlib.h>
+
+#include "base/check.h"
 
 static unsigned floor_log2(size_t n) {
     return 63u - (unsigned)__builtin_clzll(n);
@@ -14,30 +16,34 @@ static size_t parent_of(size_t n) {
     return n - ((size_t)1 << floor_log2(n));
 }
 
-static struct oc_kv_replica **bucket_at(struct oc_kv_table *t, size_t n) {
+static uint32_t *bucket_at(struct oc_kv_table *t, size_t n) {
     return n == 0 ? &t->first_bucket : &t->segments[floor_log2(n)][parent_of(n)];
 }
 
-static struct oc_kv_replica **bucket_of(struct oc_kv_table *t, uint64_t id) {
+static uint32_t *bucket_of(struct oc_kv_table *t, uint64_t id) {
     size_t mask = ((size_t)2 << floor_log2(t->buckets)) - 1;
     size_t n = oc_kv_mix(id ^ t->seed) & mask;
 
     return bucket_at(t, n < t->buckets ? n : n & (mask >> 1));
 }
 
-static void push(struct oc_kv_table *t, struct oc_kv_replica *r) {
-    struct oc_kv_replica **bucket = bucket_of(t, r->id);
-
-    r->next[t->kind] = *bucket;
-    *bucket = r;
+static uint32_t *next_of(const struct oc_kv_table *t, uint32_t replica) {
+    return &oc_kv_record_at(t->all, replica)->next[t->kind];
 }
 
-static void push_chain(struct oc_kv_table *t, struct oc_kv_replica *chain) {
-    while (chain != NULL) {
-        struct oc_kv_replica *r = chain;
+static void push(struct oc_kv_table *t, uint32_t replica) {
+    uint32_t *bucket = bucket_of(t, oc_kv_record_at(t->all, replica)->id);
 
-        chain = r->next[t->kind];
-        push(t, r);
+    *next_of(t, replica) = *bucket;
+    *bucket = replica;
+}
+
+static void push_chain(struct oc_kv_table *t, uint32_t chain) {
+    while (chain != 0) {
+        uint32_t replica = chain;
+
+        chain = *next_of(t, replica);
+        push(t, replica);
     }
 }
 
@@ -49,14 +55,15 @@ static void grow(struct oc_kv_table *t) {
         if (segment == OC_KV_TABLE_SEGMENTS) {
             return;
         }
-        t->segments[segment] = malloc(n * sizeof(void *));
+        t->segments[segment] = malloc(n * sizeof(uint32_t));
         if (t->segments[segment] == NULL) {
             return;
         }
     }
     t->buckets++;
-    *bucket_at(t, n) = NULL;
-    push_chain(t, OC_TAKE(*bucket_at(t, parent_of(n))));
+    uint32_t chain = *bucket_at(t, parent_of(n));
+    *bucket_at(t, n) = *bucket_at(t, parent_of(n)) = 0;
+    push_chain(t, chain);
 }
 
 static void shrink(struct oc_kv_table *t) {
@@ -68,44 +75,42 @@ static void shrink(struct oc_kv_table *t) {
     }
 }
 
-void oc_kv_table_init(struct oc_kv_table *t, enum oc_kv_table_kind kind, uint64_t seed) {
-    *t = (struct oc_kv_table){.buckets = 1, .seed = seed, .kind = kind};
+void oc_kv_table_init(struct oc_kv_table *t, enum oc_kv_table_kind kind,
+                      const struct oc_kv_records *all, uint64_t seed) {
+    *t = (struct oc_kv_table){.buckets = 1, .seed = seed, .kind = kind, .all = all};
 }
 
-struct oc_kv_replica *oc_kv_table_find(struct oc_kv_table *t, uint64_t id) {
-    struct oc_kv_replica *r = *bucket_of(t, id);
+uint32_t oc_kv_table_find(struct oc_kv_table *t, uint64_t id) {
+    uint32_t replica = *bucket_of(t, id);
 
-    while (r != NULL && r->id != id) {
-        r = r->next[t->kind];
+    while (replica != 0 && oc_kv_record_at(t->all, replica)->id != id) {
+        replica = *next_of(t, replica);
     }
-    return r;
+    return replica;
 }
 
-void oc_kv_table_add(struct oc_kv_table *t, struct oc_kv_replica *r) {
-    OC_DCHECK(oc_kv_table_find(t, r->id) == NULL);
-    push(t, r);
+void oc_kv_table_prefetch(struct oc_kv_table *t, uint64_t id) {
+    __builtin_prefetch(bucket_of(t, id));
+}
+
+void oc_kv_table_add(struct oc_kv_table *t, uint32_t replica) {
+    OC_DCHECK(oc_kv_table_find(t, oc_kv_record_at(t->all, replica)->id) == 0);
+    push(t, replica);
     if (++t->count > t->buckets) {
         grow(t);
     }
 }
 
-void oc_kv_table_remove(struct oc_kv_table *t, struct oc_kv_replica *r) {
-    struct oc_kv_replica **link = bucket_of(t, r->id);
+void oc_kv_table_remove(struct oc_kv_table *t, uint32_t replica) {
+    uint32_t *link = bucket_of(t, oc_kv_record_at(t->all, replica)->id);
 
-    while (*link != r) {
-        OC_CHECK(*link != NULL);
-        link = &(*link)->next[t->kind];
+    while (*link != replica) {
+        OC_CHECK(*link != 0);
+        link = next_of(t, *link);
     }
-    *link = r->next[t->kind];
+    *link = *next_of(t, replica);
     t->count--;
-    while (t->buckets > 1 && t->buckets > 2 * t->count) {
+    while (t->buckets > 1 && t->buckets > t->count + t->count / 2) {
         shrink(t);
     }
-}
-
-struct oc_kv_replica *oc_kv_table_any(struct oc_kv_table *t) {
-    while (t->buckets > 1 && *bucket_at(t, t->buckets - 1) == NULL) {
-        shrink(t);
-    }
-    return *bucket_at(t, t->buckets - 1);
 }

@@ -60,6 +60,7 @@ struct oc_kv_ack {
     uint64_t missing;
     bool has_room;
     bool complete;
+    bool wants_uses;
 };
 
 #endif

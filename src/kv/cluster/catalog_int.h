@@ -42,7 +42,7 @@ struct oc_kv_layout {
 /* Counts that outlive their layout. */
 struct oc_kv_totals {
     struct oc_kv_publisher_stats streams;
-    uint64_t refused[OC_KV_SHARDS];
+    uint64_t refused[OC_KV_SHARDS], dropped[OC_KV_SHARDS];
     uint64_t departed_owners, reaped_replicas, reaped_keys, coalesced, failovers;
 };
 
@@ -65,6 +65,7 @@ struct oc_kv_catalog {
     struct oc_timer publish_timer;
     struct oc_list syncs;
     size_t sync_count;
+    uint16_t recent_uses[1u << 16]; /* tags of the uses that were published lately */
 
     struct oc_kv_candidates candidates;
     struct oc_timer locate_timer;

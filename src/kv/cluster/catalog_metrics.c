@@ -35,6 +35,7 @@ void oc_kv_totals_add(struct oc_kv_totals *sum, const struct oc_kv_layout *l) {
     }
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
         sum->refused[s] += l->directory.shards[s].refused;
+        sum->dropped[s] += l->directory.shards[s].dropped;
     }
     sum->departed_owners += l->directory.departed_owners;
     sum->reaped_replicas += l->directory.reaped_replicas;
@@ -57,6 +58,7 @@ static void collect_totals(struct oc_metrics *m, const struct oc_kv_catalog *c) 
     set(m, OC_KV_CM_HISTORY_GAPS, 0, sum.streams.history_gaps);
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
         set(m, OC_KV_CM_REFUSED, s, sum.refused[s]);
+        set(m, OC_KV_CM_DROPPED, s, sum.dropped[s]);
     }
     set(m, OC_KV_CM_SWEPT_NODES, 0, sum.departed_owners);
     set(m, OC_KV_CM_SWEPT_OWNERS, 0, sum.reaped_replicas);

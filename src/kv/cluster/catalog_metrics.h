@@ -36,6 +36,9 @@ enum oc_kv_lookup_result { OC_KV_LOOKUP_OK, OC_KV_LOOKUP_ERROR, OC_KV_LOOKUP_TIM
       "The budget of a shard; 0 if it is placed on another manager.", .labels = {&by_shard}) \
     X(COUNTER, REFUSED, "orbitkv_catalog_refused_records_total", \
       "Records left out of a shard because its budget was full.", .labels = {&by_shard}) \
+    X(COUNTER, DROPPED, "orbitkv_catalog_dropped_records_total", \
+      "Those of the refused records that a shard had taken, and dropped for a newer one.", \
+      .labels = {&by_shard}) \
     X(COUNTER, SWEPT_NODES, "orbitkv_catalog_sweep_removed_nodes_total", \
       "Owners removed because they left the cluster.") \
     X(COUNTER, SWEPT_OWNERS, "orbitkv_catalog_sweep_removed_owners_total", \

@@ -80,8 +80,10 @@ int oc_kv_sync_reply_read(const Orbitkv__V1__SyncInventoryResponse *reply,
         reply->index != update->index || (reply->has_room && reply->missing == 0)) {
         return OC_E_INTERNAL;
     }
-    *ret = (struct oc_kv_ack){
-        .missing = reply->missing, .has_room = reply->has_room, .complete = reply->complete};
+    *ret = (struct oc_kv_ack){.missing = reply->missing,
+                              .has_room = reply->has_room,
+                              .complete = reply->complete,
+                              .wants_uses = reply->wants_uses};
     return OC_OK;
 }
 
@@ -234,6 +236,7 @@ int oc_kv_host_sync(const struct oc_kv_host *host, const Orbitkv__V1__SyncInvent
     ret->missing = ack.missing;
     ret->has_room = ack.has_room;
     ret->complete = ack.complete;
+    ret->wants_uses = ack.wants_uses;
     return OC_OK;
 }
 

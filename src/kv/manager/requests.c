@@ -1,6 +1,7 @@
 /* Turns a session's requests into operations of the cache, after checking every id and range. */
 #include "kv/manager/drop.h"
 #include "kv/manager/session.h"
+#include "kv/transfer/fetch.h"
 
 /* The most memory that a request holds while it waits, besides twice its own size. */
 #define REQUEST_BYTES 2048u
@@ -204,7 +205,7 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     const struct oc_kv_header *h = &rq->header;
     struct oc_kv_cache *cache = s->engines->cache;
     struct oc_kv_session_lease *lease = NULL;
-    struct oc_kv_target target;
+    struct oc_kv_target target = {0};
     bool copies = h->op == OC_KV_OP_SAVE || h->op == OC_KV_OP_RESTORE;
     int r = 0;
 
@@ -230,6 +231,9 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     }
     struct oc_kv_lease *held = lease != NULL ? &lease->lease : NULL;
     struct oc_kv_slot *slot = occupy(s, h);
+    if (cache->peers != NULL && (!copies || target.first_slot == 0)) {
+        oc_kv_catalog_use(cache->peers->transfer->catalog, handle->ns, rq->keys);
+    }
     if (h->op == OC_KV_OP_DROP) {
         drop(s, handle->ns, &slot->waiter);
     } else if (h->op == OC_KV_OP_SAVE && (h->flags & OC_KV_HAS_DROPS) != 0 &&

@@ -185,28 +185,41 @@ static void test_refused_and_repeated_updates_change_nothing(void **state) {
     assert_int_equal(sequence_shown(&dir, 1, 1), 0);
 }
 
-static void test_a_full_shard_leaves_records_out_and_reports_room(void **state) {
+static void test_a_full_shard_reports_what_it_left_out_and_when_it_has_room(void **state) {
     (void)state;
-    APPLY(1, 1, 0, true, 1, 100, 5);
+    APPLY(1, 1, 0, true, 1, 50, 100);
+    assert_false(ack.wants_uses);
+    APPLY(1, 1, 1, false, 51, 50, 200);
     assert_int_equal(dir.shards[0].bytes, SHARD_BYTES);
+    assert_true(ack.missing == 0 && ack.wants_uses);
+
+    /* A small owner gets its room from the large one: 28 replicas pay for 20 and their view. */
+    APPLY(2, 1, 0, true, 1, 20, 6);
+    assert_int_equal(ack.missing, 0);
+    APPLY(1, 1, 2, false, id_in(1, 1), 20, 300); /* the other shard has its own budget */
+    assert_true(ack.missing == 28 && !ack.has_room);
+    assert_int_equal(replicas_shown(&dir), 112);
+    assert_true(dir.shards[0].refused == 28 && dir.shards[0].dropped == 28);
+    APPLY(1, 1, 3, false, 1, 50, 0); /* 28 of these were left out */
     assert_int_equal(ack.missing, 0);
 
-    APPLY(2, 1, 0, false, 1, 20, 6);
-    APPLY(2, 1, 1, true, 50, 5, 0); /* blocks that left before the scan reached them */
-    assert_true(ack.missing == 20 && !ack.has_room);
-    APPLY(2, 1, 2, false, id_in(1, 1), 20, 7); /* the other shard has its own budget */
-    assert_true(ack.missing == 20 && !ack.has_room);
-    assert_int_equal(replicas_shown(&dir), 120);
-    APPLY(2, 1, 3, false, 1, 5, 0);
-    assert_true(ack.missing == 15 && !ack.has_room);
-    assert_int_equal(dir.shards[0].refused, 20);
+    APPLY(1, 2, 0, false, 1, 72, 1000);
+    APPLY(1, 2, 1, false, 101, 10, 5); /* too old to displace any */
+    APPLY(1, 2, 2, true, 201, 5, 0);   /* blocks that left before the scan reached them */
+    assert_true(ack.missing == 10 && !ack.has_room);
+    assert_true(dir.shards[0].refused == 38 && dir.shards[0].dropped == 28);
+    APPLY(2, 1, 1, false, 1, 20, 0);
+    APPLY(1, 2, 3, false, 0, 0, 0);
+    assert_true(ack.missing == 10 && ack.has_room);
+}
 
-    APPLY(1, 1, 1, false, 1, 30, 0);
-    APPLY(2, 1, 4, false, 0, 0, 0);
-    assert_true(ack.missing == 15 && ack.has_room);
-    APPLY(2, 2, 0, true, 6, 15, 6);
-    assert_true(ack.missing == 0 && !ack.has_room);
-    assert_int_equal(sequence_shown(&dir, 20, 2), 6);
+static void test_the_default_budget_leaves_room_for_the_pool(void **state) {
+    const uint64_t gib = UINT64_C(1) << 30;
+
+    (void)state;
+    assert_int_equal(oc_kv_directory_default_budget(1024 * gib, 800 * gib), 28 * gib);
+    assert_int_equal(oc_kv_directory_default_budget(31 * gib, 30 * gib), gib / 4);
+    assert_int_equal(oc_kv_directory_default_budget(0, 30 * gib), gib / 4);
 }
 
 static void test_a_snapshot_fits_wherever_the_inventory_did(void **state) {
@@ -291,7 +304,7 @@ static void test_tables_grow_and_shrink_with_their_replicas(void **state) {
         assert_int_equal(sequence_shown(&dir, i * page + i, 1), i + 1);
         APPLY(1, 1, pages + i - 1, false, i * page, page, 0);
     }
-    assert_int_equal(dir.shards[0].keys.buckets, 2 * page);
+    assert_int_equal(dir.shards[0].keys.buckets, page + page / 2);
     for (uint64_t id = 0; id < 2 * page; id++) {
         assert_int_equal(sequence_shown(&dir, id, 1), id < page);
     }
@@ -306,7 +319,8 @@ int main(void) {
         TEST(test_another_host_takes_shards_but_moves_no_others),
         TEST(test_a_snapshot_replaces_the_inventory_when_it_commits),
         TEST(test_refused_and_repeated_updates_change_nothing),
-        TEST(test_a_full_shard_leaves_records_out_and_reports_room),
+        TEST(test_a_full_shard_reports_what_it_left_out_and_when_it_has_room),
+        TEST(test_the_default_budget_leaves_room_for_the_pool),
         TEST(test_a_snapshot_fits_wherever_the_inventory_did),
         TEST(test_a_departed_owner_vanishes_at_once_and_is_freed_in_steps),
         TEST(test_lookups_filter_before_the_cap_and_spread),

@@ -262,7 +262,7 @@ static void test_a_full_host_gets_no_snapshots_until_it_has_room(void **state) {
     (void)state;
     start(1, LARGE, UINT64_C(12) * (2 * OC_KV_VIEW_BYTES + 100 * OC_KV_REPLICA_BYTES));
     toggle_first(&owners[0], 2000);
-    toggle_first(o, 600);
+    toggle_first(o, 900);
     assert_int_equal(sync_now(&owners[0]), OC_E_EXHAUSTED);
     assert_int_equal(sync_now(o), OC_E_EXHAUSTED);
     for (uint64_t end_ns = now_ns + 60 * OC_NS_PER_S, n = 0; now_ns < end_ns; n++) {
@@ -364,6 +364,10 @@ static void random_step(uint64_t budget_bytes) {
     for (uint64_t n = oc_rng_below(&rng, chance(200) ? 3000 : 8); n > 0; n--) {
         toggle(o, (uint32_t)oc_rng_below(&rng, KEYS));
     }
+    uint32_t key = (uint32_t)oc_rng_below(&rng, KEYS);
+    if (hosted(key) && find(o, key) != NULL) {
+        oc_kv_publisher_use(&o->publisher, id_of(key), find(o, key)->sequence);
+    }
     if (oc_kv_publisher_due_ns(&o->publisher) <= now_ns) {
         send_update(o);
     } else if (o->call != 0 && chance(10)) {
@@ -390,7 +394,7 @@ static void test_seeded_runs_end_with_the_truth(void **state) {
     uint64_t gaps = 0;
 
     for (uint64_t seed = 1; seed <= 12; seed++) {
-        uint64_t budget_bytes = seed % 4 == 0 ? 600000 : LARGE;
+        uint64_t budget_bytes = seed % 4 == 0 ? 450000 : LARGE;
         uint64_t blocks = 0;
 
         print_message("seed %u\n", (unsigned)seed);
