@@ -14,6 +14,8 @@
 #define OC_KV_PAGE_BYTES   4096u
 #define OC_KV_BATCH_BLOCKS 256u
 #define OC_KV_RETIRED_MAX  16u
+/* What one write adds to a segment's index. */
+#define OC_KV_FRAME_BYTES_MAX (160u << 10)
 
 struct oc_kv_block;
 struct oc_kv_namespace;
@@ -98,6 +100,8 @@ struct oc_kv_write {
     uint64_t segment_id, data_offset, index_offset, data_bytes, index_bytes;
     struct oc_kv_block *blocks[OC_KV_BATCH_BLOCKS]; /* of one namespace; referenced */
     size_t count;
+    uint64_t block_bytes, sources[OC_KV_BATCH_BLOCKS]; /* the size and pool offsets of the blocks */
+    uint8_t frame[OC_KV_FRAME_BYTES_MAX];              /* `index_bytes` of it */
 };
 
 /* Plans the next step, with at most `max_bytes` or else one block; 0 takes none. With `shrink` it

@@ -106,7 +106,7 @@ static bool retire_segments(struct oc_kv_store *s, struct oc_kv_volume *v, bool 
 
 bool oc_kv_write_plan(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t max_bytes,
                       bool shrink, struct oc_kv_write *ret) {
-    *ret = (struct oc_kv_write){0};
+    memset(ret, 0, offsetof(struct oc_kv_write, frame));
     if (max_bytes > 0) {
         choose_blocks(s, v, max_bytes, ret);
     }
@@ -128,7 +128,10 @@ bool oc_kv_write_plan(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t ma
     for (size_t i = 0; i < ret->count; i++) {
         oc_list_remove(&ret->blocks[i]->write_link);
         oc_kv_block_ref(s, ret->blocks[i]);
+        ret->sources[i] = ret->blocks[i]->extent.offset;
     }
+    ret->block_bytes = ret->blocks[0]->extent.bytes;
+    oc_kv_frame_encode(ret, ret->frame);
     s->ssd.queued -= ret->count;
     return true;
 }

@@ -254,7 +254,8 @@ void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id) {
 static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                          int flags, struct oc_kv_ring **ring) {
     OC_CLEANUP(close_file) int fd = open_blocks(f, w->segment_id, flags);
-    struct oc_kv_io io = {.fd = fd, .write = true, .count = w->count};
+    struct oc_kv_io io = {
+        .fd = fd, .write = true, .count = w->count, .shared_progress = &f->progress};
 
     /* Direct writes that extend a file would run one at a time. */
     if (fd < 0 || (fallocate(fd, 0, (off_t)w->data_offset, (off_t)w->data_bytes) != 0 &&
@@ -262,11 +263,9 @@ static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uin
         return errno;
     }
     for (size_t i = 0; i < w->count; i++) {
-        const struct oc_extent *range = &w->blocks[i]->extent;
-
-        io.memory[i].iov_base = pool + range->offset;
-        io.memory[i].iov_len = range->bytes;
-        io.offsets[i] = w->data_offset + i * range->bytes;
+        io.memory[i].iov_base = pool + w->sources[i];
+        io.memory[i].iov_len = w->block_bytes;
+        io.offsets[i] = w->data_offset + i * w->block_bytes;
     }
     oc_kv_io_run(&io, ring);
     for (size_t i = 0; i < w->count; i++) {
@@ -279,11 +278,8 @@ static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uin
 
 int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                        struct oc_kv_ring **ring) {
-    OC_CLEANUP(oc_free_ptr) uint8_t *frame = malloc(w->index_bytes);
     int flags = O_WRONLY | (w->data_offset == 0 ? O_CREAT : 0);
-    int errnum = frame == NULL                                          ? ENOMEM
-                 : oc_kv_files_room(f) < w->data_bytes + w->index_bytes ? ENOSPC
-                                                                        : 0;
+    int errnum = oc_kv_files_room(f) < w->data_bytes + w->index_bytes ? ENOSPC : 0;
 
     if (errnum != 0 || (errnum = append_blocks(f, w, pool, flags, ring)) != 0) {
         return errnum;
@@ -292,8 +288,7 @@ int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8
     if (fd < 0) {
         return errno;
     }
-    oc_kv_frame_encode(w, frame);
-    return write_all(fd, oc_span(frame, w->index_bytes), w->index_offset);
+    return write_all(fd, oc_span(w->frame, w->index_bytes), w->index_offset);
 }
 
 void oc_kv_files_read(struct oc_kv_files *f, uint64_t segment_id, struct oc_kv_io *io,
@@ -301,6 +296,7 @@ void oc_kv_files_read(struct oc_kv_files *f, uint64_t segment_id, struct oc_kv_i
     OC_CLEANUP(close_file) int fd = open_blocks(f, segment_id, O_RDONLY);
 
     io->fd = fd;
+    io->shared_progress = &f->progress;
     for (size_t i = 0; fd < 0 && i < io->count; i++) {
         io->errors[i] = errno;
     }

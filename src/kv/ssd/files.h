@@ -11,9 +11,10 @@
 
 struct oc_kv_files {
     const char *path;
-    int fd;                /* of the directory; it carries the lock */
-    _Atomic bool buffered; /* the file system has refused O_DIRECT */
-    bool has_state;        /* at start */
+    int fd;                    /* of the directory; it carries the lock */
+    _Atomic bool buffered;     /* the file system has refused O_DIRECT */
+    _Atomic uint64_t progress; /* reads and writes of payload that have ended */
+    bool has_state;            /* at start */
 };
 
 /* Creates the directory if only its last part is missing, locks it, and merges its state into
@@ -32,10 +33,10 @@ uint64_t oc_kv_files_room(const struct oc_kv_files *f);
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
 int oc_kv_files_delete_state(const struct oc_kv_files *f);
 void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id);
-/* Writes the blocks, and then their frame. */
+/* Writes the blocks, which lie at w->sources in `pool`, and then w->frame. */
 int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                        struct oc_kv_ring **ring);
-/* Sets io->fd and runs `io`. */
+/* Sets io->fd and io->shared_progress, and runs `io`. */
 void oc_kv_files_read(struct oc_kv_files *f, uint64_t segment_id, struct oc_kv_io *io,
                       struct oc_kv_ring **ring);
 

@@ -7,29 +7,47 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-/* A run of blocks that lie one after another in the file. */
+/* A run of blocks that lie one after another in the file, or a part of one large block. */
 struct request {
-    size_t first, count;
-    uint64_t bytes;
-    bool ended;
+    size_t first, count; /* count 0: the request is not in use */
+    uint64_t offset, bytes;
+    const struct iovec *memory;
+    struct iovec part;
 };
 
-static size_t make_requests(const struct oc_kv_io *io, struct request *ret) {
-    size_t count = 0;
+struct cursor {
+    struct oc_kv_io *io;
+    size_t block;                      /* of the next request */
+    uint64_t at;                       /* in that block */
+    uint64_t done[OC_KV_BATCH_BLOCKS]; /* bytes of each block whose requests have ended */
+};
 
-    for (size_t i = 0; i < io->count; i++) {
-        struct request *last = count > 0 ? &ret[count - 1] : NULL;
-        uint64_t bytes = io->memory[i].iov_len;
+static bool has_more(const struct cursor *c) {
+    return c->block < c->io->count;
+}
 
-        if (last != NULL && io->offsets[last->first] + last->bytes == io->offsets[i] &&
-            last->bytes + bytes <= OC_KV_REQUEST_BYTES) {
-            last->count++;
-            last->bytes += bytes;
-        } else {
-            ret[count++] = (struct request){.first = i, .count = 1, .bytes = bytes};
-        }
+static void next_request(struct cursor *c, struct request *rq) {
+    const struct oc_kv_io *io = c->io;
+    const struct iovec *block = &io->memory[c->block];
+
+    *rq = (struct request){
+        .first = c->block, .count = 1, .offset = io->offsets[c->block] + c->at, .memory = block};
+    if (block->iov_len > OC_KV_REQUEST_BYTES) {
+        uint64_t left = block->iov_len - c->at;
+
+        rq->bytes = left < OC_KV_REQUEST_BYTES ? left : OC_KV_REQUEST_BYTES;
+        rq->part = (struct iovec){(uint8_t *)block->iov_base + c->at, rq->bytes};
+        rq->memory = &rq->part;
+        c->at = rq->bytes < left ? c->at + rq->bytes : 0;
+        c->block += c->at == 0;
+        return;
     }
-    return count;
+    rq->bytes = block->iov_len;
+    while (++c->block < io->count && io->offsets[c->block] == rq->offset + rq->bytes &&
+           rq->bytes + io->memory[c->block].iov_len <= OC_KV_REQUEST_BYTES) {
+        rq->bytes += io->memory[c->block].iov_len;
+        rq->count++;
+    }
 }
 
 static ssize_t transfer(const struct oc_kv_io *io, const struct iovec *memory, size_t count,
@@ -38,12 +56,10 @@ static ssize_t transfer(const struct oc_kv_io *io, const struct iovec *memory, s
                      : preadv(io->fd, memory, (int)count, (off_t)offset);
 }
 
-static int transfer_block(const struct oc_kv_io *io, size_t index) {
-    const struct iovec *whole = &io->memory[index];
-
+static int transfer_whole(const struct oc_kv_io *io, const struct iovec *whole, uint64_t offset) {
     for (size_t at = 0; at < whole->iov_len;) {
         const struct iovec rest = {(uint8_t *)whole->iov_base + at, whole->iov_len - at};
-        ssize_t n = transfer(io, &rest, 1, io->offsets[index] + at);
+        ssize_t n = transfer(io, &rest, 1, offset + at);
 
         if (n <= 0) {
             return n < 0 ? errno : ENODATA; /* no signal reaches an I/O thread */
@@ -54,14 +70,29 @@ static int transfer_block(const struct oc_kv_io *io, size_t index) {
 }
 
 /* After a failure it goes block by block, so that one bad sector costs one block. */
-static void end_request(struct oc_kv_io *io, struct request *rq, int64_t result) {
+static void end_request(struct cursor *c, struct request *rq, int64_t result) {
+    struct oc_kv_io *io = c->io;
+    uint64_t offset = rq->offset;
+
+    atomic_fetch_add_explicit(&io->progress, 1, memory_order_relaxed);
+    atomic_fetch_add_explicit(io->shared_progress, 1, memory_order_relaxed);
     for (size_t i = rq->first; i < rq->first + rq->count; i++) {
-        io->errors[i] = result == (int64_t)rq->bytes ? 0 : transfer_block(io, i);
-        if (io->errors[i] == 0 && io->arrived != NULL) {
+        const struct iovec *memory = &rq->memory[i - rq->first];
+
+        if (result != (int64_t)rq->bytes && io->errors[i] == 0) {
+            io->errors[i] = transfer_whole(io, memory, offset);
+        }
+        offset += memory->iov_len;
+        c->done[i] += memory->iov_len;
+        if (c->done[i] == io->memory[i].iov_len && io->errors[i] == 0 && io->arrived != NULL) {
             io->arrived(io, i);
         }
     }
-    rq->ended = true;
+    rq->count = 0;
+}
+
+static void run_request(struct cursor *c, struct request *rq) {
+    end_request(c, rq, transfer(c->io, rq->memory, rq->count, rq->offset));
 }
 
 #ifdef OC_HAVE_URING
@@ -97,23 +128,28 @@ static void prepare(struct oc_kv_ring *ring, const struct oc_kv_io *io, struct r
     struct io_uring_sqe *sqe = io_uring_get_sqe(&ring->uring);
 
     OC_CHECK(sqe != NULL);
-    io_uring_prep_rw(io->write ? IORING_OP_WRITEV : IORING_OP_READV, sqe, io->fd,
-                     &io->memory[rq->first], (unsigned)rq->count, io->offsets[rq->first]);
+    io_uring_prep_rw(io->write ? IORING_OP_WRITEV : IORING_OP_READV, sqe, io->fd, rq->memory,
+                     (unsigned)rq->count, rq->offset);
     io_uring_sqe_set_data(sqe, rq);
 }
 
 /* False if the ring has failed. No request is under way then either. */
-static bool run_on_ring(struct oc_kv_ring *ring, struct oc_kv_io *io, struct request *requests,
-                        size_t count) {
-    size_t prepared = 0, ended = 0;
+static bool run_on_ring(struct oc_kv_ring *ring, struct cursor *c) {
+    struct request requests[OC_KV_BATCH_BLOCKS];
+    size_t depth = ring->depth < OC_KV_BATCH_BLOCKS ? ring->depth : OC_KV_BATCH_BLOCKS, busy = 0;
     bool works = true;
 
-    while (ended < (works ? count : prepared - io_uring_sq_ready(&ring->uring))) {
+    memset(requests, 0, depth * sizeof *requests);
+    while (works ? busy > 0 || has_more(c) : busy > io_uring_sq_ready(&ring->uring)) {
         struct io_uring_cqe *cqe;
 
         if (works) {
-            while (prepared < count && prepared - ended < ring->depth) {
-                prepare(ring, io, &requests[prepared++]);
+            for (struct request *rq = requests; busy < depth && has_more(c); rq++) {
+                if (rq->count == 0) {
+                    next_request(c, rq);
+                    prepare(ring, c->io, rq);
+                    busy++;
+                }
             }
             int r = io_uring_submit_and_wait(&ring->uring, 1);
             works = r >= 0 || r == -EINTR;
@@ -126,8 +162,13 @@ static bool run_on_ring(struct oc_kv_ring *ring, struct oc_kv_io *io, struct req
             int result = cqe->res;
 
             io_uring_cqe_seen(&ring->uring, cqe);
-            end_request(io, rq, result);
-            ended++;
+            end_request(c, rq, result);
+            busy--;
+        }
+    }
+    for (struct request *rq = requests; rq < requests + depth; rq++) {
+        if (rq->count > 0) {
+            run_request(c, rq);
         }
     }
     return works;
@@ -150,16 +191,14 @@ void oc_kv_ring_free(struct oc_kv_ring *ring) {
 #endif
 
 void oc_kv_io_run(struct oc_kv_io *io, struct oc_kv_ring **ring) {
-    struct request requests[OC_KV_BATCH_BLOCKS];
-    size_t count = make_requests(io, requests);
+    struct cursor c = {.io = io};
 
-    if (*ring != NULL && !run_on_ring(*ring, io, requests, count)) {
+    memset(io->errors, 0, io->count * sizeof *io->errors);
+    if (*ring != NULL && !run_on_ring(*ring, &c)) {
         oc_kv_ring_free(OC_TAKE(*ring));
     }
-    for (struct request *rq = requests; rq < requests + count; rq++) {
-        if (!rq->ended) {
-            end_request(io, rq,
-                        transfer(io, &io->memory[rq->first], rq->count, io->offsets[rq->first]));
-        }
+    for (struct request rq; has_more(&c);) {
+        next_request(&c, &rq);
+        run_request(&c, &rq);
     }
 }

@@ -3,6 +3,7 @@
 #ifndef OC_KV_SSD_IO_H
 #define OC_KV_SSD_IO_H
 
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -10,7 +11,8 @@
 
 #include "core/block/ssd.h"
 
-/* Blocks that are neighbours in the file share a request up to this size. */
+/* Blocks that are neighbours in the file share a request up to this size. A larger block is split,
+ * so that a slow disk shows progress. */
 #define OC_KV_REQUEST_BYTES (UINT64_C(1) << 20)
 
 struct oc_kv_ring;
@@ -25,6 +27,8 @@ struct oc_kv_io {
     size_t count;
     struct iovec memory[OC_KV_BATCH_BLOCKS];
     uint64_t offsets[OC_KV_BATCH_BLOCKS];
+    /* Both count the requests that have ended, and any thread may read them. */
+    _Atomic uint64_t progress, *shared_progress;
     /* Called for each block that has been read, while others are under way. May be NULL. */
     void (*arrived)(struct oc_kv_io *io, size_t index);
     int errors[OC_KV_BATCH_BLOCKS]; /* the result: 0 or an errno; ENODATA past the end of the file
