@@ -163,10 +163,16 @@ struct orbitkv_keys {
  * restore may find less. */
 int orbitkv_lookup(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                    size_t *ret_blocks, struct orbitkv_error *err);
-/* `data` holds the blocks one after another. A block that is already cached keeps its bytes. The
- * prefix is short if the pool has no room. */
+/* `data` holds the blocks one after another. Each continues the one before it. A block that is
+ * already cached keeps its bytes. The prefix is short if the pool has no room. */
 int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, const void *data,
                  size_t *ret_blocks, struct orbitkv_error *err);
+/* The same, for blocks that continue an earlier save or belong to several prompts. `parents` has
+ * the hash of the block before each, or a length of 0 if a block needs no other. The manager evicts
+ * a block before its parent. NULL: no block has a parent, as for sliding windows and states. */
+int orbitkv_save_linked(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                        const struct orbitkv_keys *parents, const void *data, size_t *ret_blocks,
+                        struct orbitkv_error *err);
 /* Fills the first *ret_blocks blocks of `out`, fetching from other managers as needed. The rest of
  * `out` is not written, unless a block fails its checksum or the call fails. */
 int orbitkv_restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, void *out,
@@ -192,15 +198,22 @@ struct orbitkv_layout {
 };
 
 /* Brings the longest cached prefix into the local pool and leases it: until the operation is freed
- * (at most 10 minutes), any process on this host can restore those blocks. The manager's query
- * budget can shorten the prefix. */
+ * (at most 10 minutes), any process on this host can restore those blocks. It waits its turn for
+ * the manager's query budget. The prefix is cut short if it is larger than that budget, or if other
+ * leases keep the budget for longer than the manager's --query-stall-ms. */
 int orbitkv_query_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                         struct orbitkv_op **ret, struct orbitkv_error *err);
 /* `block_ids` has one entry for each hash. Do not change the blocks until the operation ends. */
 int orbitkv_save_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                        const struct orbitkv_layout *layout, const uint32_t *block_ids,
                        struct orbitkv_op **ret, struct orbitkv_error *err);
-/* Restores from the local pool only; run a query first to fetch from other managers. */
+/* See orbitkv_save_linked. */
+int orbitkv_save_linked_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                              const struct orbitkv_keys *parents,
+                              const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                              struct orbitkv_op **ret, struct orbitkv_error *err);
+/* Restores the blocks that are in the local pool or in a sliding lease. Run a query first to read
+ * from the SSD and from other managers. */
 int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                           const struct orbitkv_layout *layout, const uint32_t *block_ids,
                           struct orbitkv_op **ret, struct orbitkv_error *err);
@@ -211,6 +224,9 @@ int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_key
  * on failure. An operation on unregistered memory moves its data during this call. */
 int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
                     struct orbitkv_error *err);
+/* Makes a query, lease or find end now, with the blocks that have arrived. orbitkv_op_wait then
+ * reports them. It never waits, and does nothing for other operations. */
+void orbitkv_op_finish(struct orbitkv_op *op);
 /* Cancels a query and releases its lease without waiting. For a save or restore it first waits for
  * the copies that have started. NULL is allowed. */
 void orbitkv_op_free(struct orbitkv_op *op);
@@ -225,6 +241,9 @@ void orbitkv_op_free(struct orbitkv_op *op);
 
 /* The keys are a chain: all after its first miss are misses, and are not searched for. */
 #define ORBITKV_PART_PREFIX 1u
+/* With ORBITKV_PART_PREFIX: the blocks do not depend on each other, as those of a sliding window.
+ */
+#define ORBITKV_PART_UNLINKED 2u
 
 struct orbitkv_part {
     struct orbitkv_namespace *ns;
@@ -248,6 +267,18 @@ int orbitkv_find_start(struct orbitkv_client *client, const struct orbitkv_part 
  * prefix. The parts are given room in their order. */
 int orbitkv_lease_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
                         size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *err);
+
+/* The lease may be larger than the query budget and the pool. It pins the blocks that fit, and the
+ * manager reads the others while they are restored, so restore them in order. Those others can be
+ * evicted meanwhile, and the restore then ends early. */
+#define ORBITKV_LEASE_SLIDING 1u
+/* Do not wait for the query budget. Use it while you hold another lease for the same request. */
+#define ORBITKV_LEASE_NO_WAIT 2u
+
+/* As orbitkv_lease_start, with ORBITKV_LEASE_* flags. A manager that lacks them ignores them. */
+int orbitkv_lease_start_with(struct orbitkv_client *client, const struct orbitkv_part *parts,
+                             size_t part_count, uint32_t flags, struct orbitkv_op **ret,
+                             struct orbitkv_error *err);
 /* An enum orbitkv_source for each key, part after part, valid until the operation is freed. NULL
  * before orbitkv_op_wait has reported its end, and for other operations. */
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op);

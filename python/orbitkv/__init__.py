@@ -6,6 +6,7 @@ blocks.save(hashes, data)
 n = blocks.restore(hashes, out)
 """
 
+from ._chains import Chain
 from ._client import (
     DEFAULT_SOCKET,
     Cache,
@@ -24,6 +25,7 @@ from ._layout import Layout, Piece
 __all__ = [
     "DEFAULT_SOCKET",
     "Cache",
+    "Chain",
     "ClosedError",
     "Error",
     "Group",

@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeVar
 
 from . import _native
 from ._buffers import Region, integer, keys_of, region_of
+from ._chains import Chain, parents_of
 from ._errors import (
     OK,
     PENDING,
@@ -121,6 +122,13 @@ class Operation(_Resource):
             if blocks is not None or left_s <= _WAIT_SLICE_S:
                 return blocks
 
+    def finish(self) -> None:
+        """Makes a query, lease or find end now. wait() then returns the blocks that have arrived."""
+        handle = self._open_handle()
+        with self._lock:
+            if handle.pid == os.getpid() and handle.free.alive:
+                library().orbitkv_op_finish(handle.pointer)
+
     def _advance(self, timeout_ms: int) -> int | None:
         handle = self._open_handle()
         if handle.pid != os.getpid():
@@ -152,7 +160,7 @@ class Keys(NamedTuple):
     """The part of a set that is in one namespace.
 
     With `prefix` the hashes are a chain: all after its first miss are misses, and are not searched
-    for.
+    for. Pass a Chain if such blocks do not each continue the one before.
     """
 
     namespace: Namespace
@@ -245,7 +253,11 @@ class Namespace(_Resource):
 
         Returns the number of leading blocks that this manager now has, which is less than
         len(hashes) if its pool has no room. A block that is already cached keeps its bytes.
+        Pass a Chain if the first block continues one that was saved earlier.
         """
+        if isinstance(hashes, Chain):
+            save = library().orbitkv_save_linked
+            return self._copy(save, hashes, data, "data", parents_of(hashes))
         return self._copy(library().orbitkv_save, hashes, data, "data")
 
     def lookup(self, hashes: Sequence[bytes]) -> int:
@@ -303,7 +315,8 @@ class Namespace(_Resource):
     def start_query(self, hashes: Sequence[bytes]) -> Operation:
         """Brings the longest cached prefix into the local pool and leases it.
 
-        Until the operation is closed, any process on this host can restore those blocks.
+        Until the operation is closed, any process on this host can restore those blocks. It
+        waits its turn for the manager's query budget, which also limits the prefix.
         """
         return self._start(library().orbitkv_query_start, None, keys_of(hashes))
 
@@ -313,12 +326,15 @@ class Namespace(_Resource):
         """Saves the layout's slots of the given blocks. Do not change them until it ends."""
         keys = keys_of(hashes)
         ids = layout._block_ids(block_ids, keys.count)
+        if isinstance(hashes, Chain):
+            save = library().orbitkv_save_linked_start
+            return self._start(save, layout, keys, parents_of(hashes), layout._native, ids)
         return self._start(library().orbitkv_save_start, layout, keys, layout._native, ids)
 
     def start_restore(
         self, hashes: Sequence[bytes], layout: Layout, block_ids: Sequence[int]
     ) -> Operation:
-        """Restores from the local pool only. Run a query first to fetch from other managers."""
+        """Restores from the local pool or a sliding lease. Run a query or a lease first."""
         if layout.readonly:
             raise InvalidArgumentError("the layout has a read-only buffer")
         keys = keys_of(hashes)
@@ -326,7 +342,12 @@ class Namespace(_Resource):
         return self._start(library().orbitkv_restore_start, layout, keys, layout._native, ids)
 
     def _copy(
-        self, function: Callable[..., int], hashes: Sequence[bytes], buffer: object, name: str
+        self,
+        function: Callable[..., int],
+        hashes: Sequence[bytes],
+        buffer: object,
+        name: str,
+        *parents: _native.Keys,
     ) -> int:
         keys = keys_of(hashes)
         region = region_of(buffer, name)
@@ -340,9 +361,9 @@ class Namespace(_Resource):
             )
         on_gpu = [region] if region.stream and region.nbytes else []
         _registrations = self._cache._prepare_gpu(on_gpu)  # They must outlive the call.
-        return self._call(function, keys, region.address)
+        return self._call(function, keys, *parents, region.address)
 
-    def _call(self, function: Callable[..., int], keys: _native.Keys, *arguments: int) -> int:
+    def _call(self, function: Callable[..., int], keys: _native.Keys, *arguments: object) -> int:
         handle = self._open_handle()
         if keys.count == 0:
             return 0
@@ -397,14 +418,23 @@ class Cache(_Resource):
         """Finds which keys exist, on any tier or manager. It reserves and moves nothing."""
         return self._start_set(library().orbitkv_find_start, parts)
 
-    def start_lease(self, parts: Sequence[Keys]) -> SetOperation:
+    def start_lease(
+        self, parts: Sequence[Keys], *, sliding: bool = False, wait: bool = True
+    ) -> SetOperation:
         """Brings the keys that exist into the local pool, and pins them until it is closed.
 
         The parts are given room in their order. Any process on this host can restore those blocks.
-        """
-        return self._start_set(library().orbitkv_lease_start, parts)
 
-    def _start_set(self, function: Callable[..., int], parts: Sequence[Keys]) -> SetOperation:
+        A `sliding` lease may be larger than the query budget and the pool: the manager pins what
+        fits, and reads the rest while it is restored. Pass `wait=False` while you hold another
+        lease for the same request, so that this one does not queue for the budget.
+        """
+        flags = (_native.LEASE_SLIDING if sliding else 0) | (0 if wait else _native.LEASE_NO_WAIT)
+        return self._start_set(library().orbitkv_lease_start_with, parts, flags)
+
+    def _start_set(
+        self, function: Callable[..., int], parts: Sequence[Keys], *options: int
+    ) -> SetOperation:
         handle = self._open_handle()
         native = (_native.Part * len(parts))()
         namespaces, handles, counts = [], [], []
@@ -416,8 +446,10 @@ class Cache(_Resource):
             handles.append(part.namespace._open_handle())
             counts.append(keys.count)
             flags = _native.PART_PREFIX if part.prefix else 0
+            if isinstance(part.hashes, Chain) and part.hashes.parents[1:] != part.hashes[:-1]:
+                flags |= _native.PART_UNLINKED
             native[index] = _native.Part(handles[-1].pointer, keys, flags)
-        pointer = _create(function, handle.pointer, native, len(native))
+        pointer = _create(function, handle.pointer, native, len(native), *options)
         owner = Handle(pointer, library().orbitkv_op_free, handle, handles)
         return SetOperation(owner, self, namespaces, counts)
 

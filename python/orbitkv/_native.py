@@ -15,8 +15,11 @@ from ._errors import Error
 CONNECT_LAZY = 1
 CONNECT_PINNED = 2
 DEVICE_STAGED = 1
+LEASE_NO_WAIT = 2
+LEASE_SLIDING = 1
 MAX_HASH_BYTES = 255
 PART_PREFIX = 1
+PART_UNLINKED = 2
 
 _LIBRARY = "liborbitkv.so"
 
@@ -117,12 +120,14 @@ def library() -> ctypes.CDLL:
         "device_status": [handle],
         "lookup": [handle, keys, count],
         "save": [handle, keys, c_void_p, count],
+        "save_linked": [handle, keys, keys, c_void_p, count],
         "restore": [handle, keys, c_void_p, count],
         "query_start": [handle, keys, ret],
         "save_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
+        "save_linked_start": [handle, keys, keys, layout, ctypes.POINTER(c_uint32), ret],
         "restore_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
         "find_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
-        "lease_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
+        "lease_start_with": [handle, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
         "describe": [handle, keys, ctypes.POINTER(Description), count],
         "op_wait": [handle, c_int, count],
     }
@@ -132,6 +137,7 @@ def library() -> ctypes.CDLL:
         "close",
         "namespace_close",
         "memory_free",
+        "op_finish",
         "op_free",
         "device_unregister",
         "set_stream",

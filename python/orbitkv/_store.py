@@ -11,8 +11,9 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, Literal, TypeVar
 
-from ._client import Cache, Keys, Source
-from ._errors import Error, RateLimitedLog
+from ._chains import Chain
+from ._client import Cache, Keys, SetOperation, Source
+from ._errors import RateLimitedLog
 from ._layout import Layout
 from ._options import Options
 
@@ -77,25 +78,31 @@ class Store:
             return save.wait() or 0
 
     def restore(self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int]) -> int:
-        """Alternates between leasing and copying, so the keys may exceed the query budget."""
-        keys, done = self._named(keys), 0
-        while done < len(keys):
-            asked = keys[done : done + _QUERY_BLOCKS]
-            with self._queries.start_query(asked) as lease:
-                leased = lease.wait(self._query_timeout_s)
-                if leased is None:
-                    raise Error("no result within orbitkv.query_timeout_ms")
-                # If others hold the whole budget, local blocks can still be copied without a lease.
-                count = leased or self._queries.lookup(asked)
+        """At the query timeout it restores what has arrived. See Keys for unlinked keys."""
+        names, done = self._named(keys), 0
+        while done < len(names):
+            asked = names.cut(done, done + _QUERY_BLOCKS)
+            with self._lease(Keys(self._queries, asked, prefix=True)) as lease:
+                leased = lease.wait() or 0
+                # A manager without sliding leases can still copy local blocks without a lease.
+                count = leased or (self._queries.lookup(asked) if lease.limited else 0)
                 if count == 0:
                     break
                 ids = block_ids[done : done + count]
                 with self._copies.start_restore(asked[:count], layout, ids) as restore:
                     copied = restore.wait() or 0
             done += copied
-            if copied < count:
+            if copied < (count if lease.limited else len(asked)):
                 break
         return done
+
+    def _lease(self, part: Keys) -> SetOperation:
+        """It has ended, or is about to."""
+        lease = self._cache.start_lease([part], sliding=True)
+        if lease.wait(self._query_timeout_s) is None:
+            _log.warn("a query has not ended within %s", "orbitkv.query_timeout_ms")
+            lease.finish()
+        return lease
 
     def find(self, keys: Sequence[bytes], max_gap: int) -> list[bool]:
         """Whether each key is cached. With a `max_gap` of 1, the first miss ends the search."""
@@ -122,11 +129,8 @@ class Store:
         for first in range(0, len(keys), _QUERY_BLOCKS):
             wanted = list(range(first, min(first + _QUERY_BLOCKS, len(keys))))
             while wanted:
-                part = Keys(self._queries, [keys[i] for i in wanted])
-                with self._cache.start_lease([part]) as lease:
-                    leased = lease.wait(self._query_timeout_s)
-                    if leased is None:
-                        raise Error("no result within orbitkv.query_timeout_ms")
+                with self._lease(Keys(self._queries, [keys[i] for i in wanted])) as lease:
+                    leased = lease.wait()
                     sources = dict(zip(wanted, lease.sources()[0], strict=True))
                     copy([i for i in wanted if sources[i]])
                 left = [i for i in wanted if not sources[i]] if lease.limited else []
@@ -150,8 +154,12 @@ class Store:
         self._queries.close()
         self._copies.close()
 
-    def _named(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        return [key + self._generation for key in keys] if self._generation else keys
+    def _named(self, keys: Sequence[bytes]) -> Chain:
+        chain, suffix = keys if isinstance(keys, Chain) else Chain(keys), self._generation
+        if not suffix:
+            return chain
+        parents = (parent and parent + suffix for parent in chain.parents)
+        return Chain.linked((key + suffix for key in chain), parents)
 
 
 class Jobs(Generic[_T]):

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from ._buffers import region_of
+from ._chains import Chain
 from ._errors import InvalidArgumentError
 from ._identity import Settings, fields_of, from_caller
 from ._layout import Layout, Piece
@@ -32,6 +33,7 @@ __all__ = ["OrbitKVPlugin"]
 _MAX_GAP = 4
 _MAX_FAMILIES = 65536
 _MAX_OPEN_SIZES = 64
+_MAX_LINKS = 1 << 17
 
 # The fields of LMCache's configurations of its server and of this adapter. One that is missing
 # counts as `always`, and python/tests/engine/test_identities.py fails.
@@ -131,6 +133,7 @@ class OrbitKVPlugin:
         )
         self._size_blocks = Store(self._cache, options, {**identity, "holds": "sizes"}, 8)
         self._sizes: dict[tuple[str, ...], int] = {}
+        self._parents: collections.OrderedDict[bytes, bytes] = collections.OrderedDict()
         self._ids = itertools.count(1)
         self._ready, self._signal = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._lock = threading.Lock()
@@ -184,6 +187,7 @@ class OrbitKVPlugin:
         return job
 
     def _exists(self, keys: Sequence[str]) -> list[bool]:
+        self._note_order(keys)
         families = [_family(key) for key in keys]
         self._restore_sizes([one for one in dict.fromkeys(families) if one not in self._sizes])
         chains = collections.defaultdict(list)
@@ -197,6 +201,23 @@ class OrbitKVPlugin:
                 found[index] = True
         return found
 
+    def _note_order(self, keys: Sequence[str]) -> None:
+        """A call lists a family's chunks in order. A store does not say what its first chunk
+        continues, but the lookup that came before it did.
+        """
+        last: dict[tuple[str, ...], bytes] = {}
+        links = {}
+        for key in keys:
+            family, name = _family(key), _digest(key)
+            if family in last:
+                links[name] = last[family]
+            last[family] = name
+        with self._lock:
+            for name, parent in links.items():
+                self._parents.setdefault(name, parent)
+            while len(self._parents) > _MAX_LINKS:
+                self._parents.popitem(last=False)
+
     def _get(self, keys: Sequence[str], views: Sequence[memoryview]) -> list[bool]:
         if any(view.readonly for view in views):
             raise InvalidArgumentError("a chunk's buffer is read-only")
@@ -206,9 +227,11 @@ class OrbitKVPlugin:
         return found
 
     def _set(self, keys: Sequence[str], views: Sequence[memoryview]) -> list[bool]:
+        self._note_order(keys)
         stored = []
         for size, names, layout in _batches(keys, views):
-            saved = self._chunks(size).save(names, layout, layout.ids)
+            chain = Chain.linked(names, (self._parents.get(name, b"") for name in names))
+            saved = self._chunks(size).save(chain, layout, layout.ids)
             stored += [index < saved for index in range(len(names))]
         self._save_sizes({_family(keys[i]): view.nbytes for i, view in enumerate(views)})
         return stored
@@ -219,7 +242,9 @@ class OrbitKVPlugin:
             self._remember(sizes)
             data = b"".join(size.to_bytes(8, "little") for size in sizes.values())
             names = [_digest("@".join(family)) for family in sizes]
-            self._size_blocks.save(names, Layout([Piece(data, 8)]), range(len(names)))
+            self._size_blocks.save(
+                Chain.unlinked(names), Layout([Piece(data, 8)]), range(len(names))
+            )
 
     def _restore_sizes(self, families: list[tuple[str, ...]]) -> None:
         if families:

@@ -30,6 +30,7 @@ from sglang.srt.mem_cache.hicache_storage import (
 from sglang.srt.mem_cache.pool_host.common import HostTensorAllocator
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
+from ._chains import Chain
 from ._client import Cache
 from ._errors import Error, RateLimitedLog
 from ._layout import Layout, Piece
@@ -83,6 +84,11 @@ def _choose_allocator(chosen: type, allocator_type: str) -> type:
     return _Allocator if ours else chosen
 
 
+def _ask_for_prefix_keys(parsed: tuple[Any, ...], *_args: object, **_kwargs: object) -> Any:
+    """The last value is hicache_storage_pass_prefix_keys, by which a save knows its parent."""
+    return (*parsed[:-1], True) if parsed[0].get("module_path") == __name__ else parsed
+
+
 def _count_weight_update(*_args: object) -> None:
     global _weight_updates
     _weight_updates += 1
@@ -92,6 +98,10 @@ def install() -> None:
     """The entry point in the group sglang.srt.plugins."""
     pools = "sglang.srt.mem_cache.pool_host.common"
     updater = "sglang.srt.managers.scheduler_components.weight_updater"
+    controller = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
+    HookRegistry.register(
+        f"{controller}.parse_storage_backend_extra_config", _ask_for_prefix_keys, HookType.AFTER
+    )
     HookRegistry.register(
         f"{pools}._get_allocator_class_from_storage", _choose_allocator, HookType.AFTER
     )
@@ -162,6 +172,11 @@ def _encoded(keys: Sequence[str]) -> list[bytes]:
     return [key.encode() for key in keys]
 
 
+def _chain(keys: Sequence[str], extra_info: object) -> Chain:
+    before = getattr(extra_info, "prefix_keys", None) or [""]
+    return Chain(_encoded(keys), before[-1].encode())
+
+
 def _restorable(found: list[bool], reach: int) -> list[int]:
     """The lengths of the prefixes whose last `reach` pages were all found."""
     runs = itertools.accumulate(found, lambda run, hit: run + 1 if hit else 0, initial=0)
@@ -227,18 +242,18 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
     def batch_get_v1(
         self, keys: Sequence[str], host_indices: Any, extra_info: object = None
     ) -> list[bool]:
-        return self._copy(_FIRST_POOL, keys, host_indices, load=True)
+        return self._copy(_FIRST_POOL, _chain(keys, extra_info), host_indices, load=True)
 
     def batch_set_v1(
         self, keys: Sequence[str], host_indices: Any, extra_info: object = None
     ) -> list[bool]:
-        return self._copy(_FIRST_POOL, keys, host_indices, load=False)
+        return self._copy(_FIRST_POOL, _chain(keys, extra_info), host_indices, load=False)
 
     def batch_get_v2(self, transfers: Any, extra_info: object = None) -> dict[str, list[bool]]:
-        return self._copy_pools(transfers, load=True)
+        return self._copy_pools(transfers, extra_info, load=True)
 
     def batch_set_v2(self, transfers: Any, extra_info: object = None) -> dict[str, list[bool]]:
-        return self._copy_pools(transfers, load=False)
+        return self._copy_pools(transfers, extra_info, load=False)
 
     def exists(self, key: str) -> bool:
         return self.batch_exists([key]) == 1
@@ -299,14 +314,18 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
             longest[name] = max(lengths, default=0)
         return PoolTransferResult(max(common, default=0), longest, sorted(common))
 
-    def _copy(self, name: str, keys: Sequence[str], slots: Any, load: bool) -> list[bool]:
-        done = self._call(lambda: self._pools[name].copy(_encoded(keys), slots, load), 0)
+    def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
+        done = self._call(lambda: self._pools[name].copy(keys, slots, load), 0)
         return [index < done for index in range(len(keys))]
 
-    def _copy_pools(self, transfers: Sequence[Any], load: bool) -> dict[str, list[bool]]:
+    def _copy_pools(
+        self, transfers: Sequence[Any], extra_info: object, load: bool
+    ) -> dict[str, list[bool]]:
         results: dict[str, list[bool]] = {}
         for transfer in transfers:
-            keys = transfer.keys or []
+            keys = _chain(transfer.keys or [], extra_info)
+            if transfer.hit_policy != PoolHitPolicy.ALL_PAGES:
+                keys = Chain.unlinked(keys)
             copied = self._copy(transfer.name, keys, transfer.host_indices, load) if keys else []
             # A pool has one result, which must not hide the failure of an earlier transfer.
             if all(results.get(transfer.name, ())):

@@ -295,6 +295,8 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .query_budget_bytes =
             v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,
         .instance_budget_bytes = v->instance_budget,
+        .queue = {(uint64_t)v->query_stall_ms * OC_NS_PER_MS,
+                  (uint64_t)v->query_wait_ms * OC_NS_PER_MS},
         .socket_path = v->socket[0] != '\0' ? v->socket : v->default_socket,
         /* Managers in different network namespaces can have the same port and the same /tmp. */
         .other_socket_path = v->socket[0] == '\0' && v->node_id[0] != '\0' ? v->node_socket : NULL,

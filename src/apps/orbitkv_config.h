@@ -57,6 +57,12 @@
       "Bytes that the query leases of one engine connection may pin. With auto, only "             \
       "--query-budget applies.",                                                                   \
       .words = "auto", .min = 1)                                                                   \
+    X(INT64, query_stall_ms, "query-stall-ms", "3000",                                             \
+      "Time for which a query waits for a budget or a full pool while no earlier query makes "     \
+      "progress. It then gets what fits.",                                                         \
+      .min = 0, .max = 600000)                                                                     \
+    X(INT64, query_wait_ms, "query-wait-ms", "60000",                                              \
+      "Longest time that a query waits for a budget.", .min = 0, .max = 600000)                    \
     X(LIST, tenant_texts, "tenant", "",                                                            \
       "Admit the engines of another user or of a group, with their own namespaces and a quota in " \
       "the pool: NAME:user:USER:QUOTA or NAME:group:GROUP:QUOTA. Repeat it for each tenant.",      \

@@ -19,6 +19,9 @@ class Answer(Protocol):
     def poll(self) -> list[bytes] | None:
         """A Source for each key of each group, or None if they are not yet known."""
 
+    def finish(self) -> None:
+        """Asks for an answer now, with the blocks that have arrived."""
+
     def close(self) -> None:
         """Ends the question and its lease."""
 
@@ -42,9 +45,11 @@ class _LocalAnswer:
     def __init__(self, host: Host, question: Question) -> None:
         self._question = question
         self._groups = [group for group in question.keys if group in host.namespaces]
-        start = host.cache.start_lease if question.lease else host.cache.start_find
-        self._operation = start(
-            [Keys(host.namespaces[g], question.keys[g], question.lease) for g in self._groups]
+        parts = [Keys(host.namespaces[g], question.keys[g], question.lease) for g in self._groups]
+        self._operation = (
+            host.cache.start_lease(parts, sliding=question.sliding, wait=question.wait)
+            if question.lease
+            else host.cache.start_find(parts)
         )
 
     def poll(self) -> list[bytes] | None:
@@ -58,6 +63,9 @@ class _LocalAnswer:
             sources.get(group, bytes([Source.DRAM]) * len(keys))
             for group, keys in self._question.keys.items()
         ]
+
+    def finish(self) -> None:
+        self._operation.finish()
 
     def close(self) -> None:
         self._operation.close()
@@ -74,12 +82,16 @@ class Hosts:
 
     @property
     def has_news(self) -> bool:
-        return bool(self._outbox.questions or self._outbox.releases or self._outbox.drop)
+        plan = self._outbox
+        return bool(plan.questions or plan.finishes or plan.releases or plan.drop)
 
     def ask(self, question: Question) -> Answer:
         number = next(self._numbers)
         self._outbox.questions[number], self.answers[number] = question, []
         return _RelayedAnswer(self, number)
+
+    def finish(self, number: int) -> None:
+        self._outbox.finishes.append(number)
 
     def release(self, number: int) -> None:
         del self.answers[number]
@@ -113,6 +125,9 @@ class _RelayedAnswer:
             for group in zip(*answers, strict=True)
         ]
 
+    def finish(self) -> None:
+        self._hosts.finish(self._number)
+
     def close(self) -> None:
         self._hosts.release(self._number)
 
@@ -137,6 +152,9 @@ class Relay:
                     self._open[number] = host.ask(question)
             except Error as error:
                 self._log.warn("cannot start a query: %s", error)
+        for number in plan.finishes:
+            if answer := self._open.get(number):
+                answer.finish()
 
     def take_answers(self) -> list[tuple[int, list[bytes]]]:
         answers = []

@@ -12,6 +12,8 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorWorkerMetadata,
 )
 
+from .._chains import Chain
+
 # (pipeline rank, tensor rank)
 RankId = tuple[int, int]
 # Groups have vLLM's numbers. A model without full attention gets this one too, whose blocks have
@@ -52,29 +54,32 @@ class Geometry:
 
 @dataclass
 class Transfer:
-    hashes: list[bytes] = field(default_factory=list)
+    hashes: Chain = field(default_factory=Chain)
     block_ids: list[int] = field(default_factory=list)
     # (group, number of blocks), in the order of the blocks
     runs: list[tuple[int, int]] = field(default_factory=list)
 
-    def add(self, group: int, hashes: list[bytes], block_ids: list[int]) -> None:
+    def add(self, group: int, hashes: Chain, block_ids: list[int]) -> None:
         if hashes:
-            self.hashes += hashes
+            self.hashes.add(hashes)
             self.block_ids += block_ids
             self.runs.append((group, len(hashes)))
 
-    def parts(self) -> Iterator[tuple[int, list[bytes], list[int]]]:
+    def parts(self) -> Iterator[tuple[int, Chain, list[int]]]:
         first = 0
         for group, count in self.runs:
-            yield group, self.hashes[first : first + count], self.block_ids[first : first + count]
-            first += count
+            end = first + count
+            yield group, self.hashes.cut(first, end), self.block_ids[first:end]
+            first = end
 
 
 class Question(NamedTuple):
     """Which of these keys of each group exist. The answer has a Source for each key."""
 
-    keys: dict[int, list[bytes]]
+    keys: dict[int, Chain]
     lease: bool  # brings in and pins each group's keys up to its first miss
+    sliding: bool = False  # see Cache.start_lease
+    wait: bool = True
 
 
 @dataclass
@@ -93,6 +98,7 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     # Whether every request is waiting for a search or a load.
     idle: bool = False
     questions: dict[int, Question] = field(default_factory=dict)
+    finishes: list[int] = field(default_factory=list)  # the questions to answer now
     releases: list[int] = field(default_factory=list)
     drop: bool = False
 

@@ -6,6 +6,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from .._chains import Chain
 from .._client import Namespace
 from ._rules import Rules
 
@@ -50,10 +51,15 @@ class Prompt:
         """Whether an image ends the part that can be shared."""
         return self.shareable() < self.rules.reusable(self.request.num_tokens)
 
-    def keys(self, group: int, blocks: range) -> list[bytes]:
+    def keys(self, group: int, blocks: range) -> Chain:
         adapter = self.adapter.result() if self.adapter else b""
         assert adapter is not None
-        return self.rules.keys(self.request, group, blocks, adapter + self.generation)
+        suffix = adapter + self.generation
+        keys = self.rules.keys(self.request, group, blocks, suffix)
+        if group in self.rules.tails:
+            return Chain.unlinked(keys)
+        before = range(max(blocks.start - 1, 0), blocks.start)
+        return Chain(keys, b"".join(self.rules.keys(self.request, group, before, suffix)))
 
     def describe(self, namespace: Namespace, group: int, topic: str) -> None:
         """Sends the new tokens for the manager's KV events, if the hashes cover nothing else."""

@@ -1,7 +1,7 @@
 """The scheduler's side: decides what to load and save, and never waits for a manager.
 
-A search brings the hit into the local pools and leases it until the workers have loaded it. By
-default a load is asynchronous, so vLLM learns of a failure before it computes from those blocks.
+A search brings the hit into the local pools and leases it until the workers have loaded it. What
+does not fit the query budget is read during the load. By default a load is asynchronous, so vLLM learns of a failure before it computes from those blocks.
 
 A layerwise load runs during its request's first step, and a failure is known only afterwards. Until
 then no other request may use that request's new blocks, and they are not saved.
@@ -174,6 +174,8 @@ class Scheduler:
                 range(start, end),
                 self._options.query_timeout_s,
                 state.handoff,
+                # Each layer would read the whole prefix again.
+                sliding=not self._options.layerwise_loads,
             )
         if state.hit is None:
             self._poll(state, self._searches[request.request_id], nothing)
@@ -188,6 +190,9 @@ class Scheduler:
             if failed := state.hit.tokens < awaited:
                 template = "only %d of %d announced tokens came within orbitkv.handoff_timeout_ms"
                 self._log.warn(template, state.hit.tokens, awaited)
+            elif failed := search.timed_out:
+                template = "only %d tokens arrived within orbitkv.query_timeout_ms"
+                self._log.warn(template, state.hit.tokens)
         except Error as error:
             self._log.warn("a query failed, so the prefix is computed: %s", error)
             state.hit, failed = nothing, True

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Generator, Mapping
 from typing import NamedTuple, TypeVar
 
+from .._chains import Chain
 from .._errors import Error
 from .._groups import longest_hit
 from ._hosts import Answer
@@ -20,6 +21,10 @@ from ._rules import Rules
 _MAX_SHORTER_LEASES = 3
 # Between two searches for blocks that another engine is still saving.
 _FIRST_PAUSE_S, _MAX_PAUSE_S = 0.001, 0.05
+
+# vLLM does not poll while it has no room for the request. A pause between two polls counts as at
+# most this part of the timeout.
+_LONGEST_PAUSE = 0.1
 
 _T = TypeVar("_T")
 _Steps = Generator[None, None, _T]
@@ -45,15 +50,17 @@ class Search:
         self,
         ask: Callable[[Question], Answer],
         rules: Rules,
-        keys: Callable[[int, range], list[bytes]],
+        keys: Callable[[int, range], Chain],
         tokens: range,
         timeout_s: float,
         handoff: Handoff,
+        sliding: bool,
     ) -> None:
+        self.timed_out = False
         self.started_s = time.monotonic()
         self._ask, self._rules, self._keys = ask, rules, keys
         self._start, self._end = tokens.start, tokens.stop
-        self._timeout_s = timeout_s
+        self._timeout_s, self._sliding = timeout_s, sliding
         self._answers: list[Answer] = []
         self._steps = self._run(handoff)
 
@@ -127,19 +134,26 @@ class Search:
         return range(self._start // size, end // size)
 
     def _question(self, blocks: Mapping[int, range], lease: bool = True) -> _Steps[list[bytes]]:
-        """A lease ends at a group's first miss. Each question has its own deadline, because vLLM
-        does not poll while it has no room for the request.
-        """
+        """A lease ends at a group's first miss. At the timeout it gets what has arrived."""
         if not any(blocks.values()):
             return [b""] * len(blocks)
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
-        answer = self._ask(Question(keys, lease))
+        # Leases that held a part of the budget and waited for more could block each other.
+        answer = self._ask(Question(keys, lease, self._sliding, wait=not self._answers))
         self._answers.append(answer)
-        deadline_s = time.monotonic() + self._timeout_s
-        while (sources := answer.poll()) is None:
-            if time.monotonic() > deadline_s:
+        if (sources := (yield from self._await(answer))) is None:
+            self.timed_out = True
+            answer.finish()
+            if (sources := (yield from self._await(answer))) is None:
                 raise Error(f"no result within orbitkv.query_timeout_ms ({self._timeout_s} s)")
+        return sources
+
+    def _await(self, answer: Answer) -> _Steps[list[bytes] | None]:
+        left_s, polled_s = self._timeout_s, time.monotonic()
+        while (sources := answer.poll()) is None and left_s > 0:
             yield
+            before_s, polled_s = polled_s, time.monotonic()
+            left_s -= min(polled_s - before_s, _LONGEST_PAUSE * self._timeout_s)
         return sources
 
     def _release(self) -> None:

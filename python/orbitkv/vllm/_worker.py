@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
 
+from .._chains import Chain
 from .._client import Cache, Operation
 from .._errors import Error, RateLimitedLog
 from ._config import Options, fails_by_block
@@ -54,11 +55,11 @@ class _StepSaves:
         self.plan = plan
         self.written: set[str] = set()
         self.next_slot = 0
-        groups: dict[int, tuple[list[bytes], list[int]]] = {}
+        groups: dict[int, tuple[Chain, list[int]]] = {}
         for save in plan.saves.values():
             for group, hashes, block_ids in save.parts():
-                all_hashes, all_ids = groups.setdefault(group, ([], []))
-                all_hashes += hashes
+                all_hashes, all_ids = groups.setdefault(group, (Chain(), []))
+                all_hashes.add(hashes)
                 all_ids += block_ids
         self.transfer = Transfer()
         for group, blocks in groups.items():
@@ -111,7 +112,7 @@ class Worker:
     # Loads.
 
     def start_loads(self, plan: Plan) -> None:
-        if plan.questions or plan.releases or plan.drop:
+        if plan.questions or plan.finishes or plan.releases or plan.drop:
             self._serve_scheduler(plan)
         every_slot = range(self._slots.count)
         if not self._loads_layers:
@@ -248,7 +249,7 @@ class Worker:
         kind: str,
         host: Host | None,
         group: int,
-        hashes: list[bytes],
+        hashes: Chain,
         block_ids: list[int],
         slots: range,
     ) -> _Copy:

@@ -21,6 +21,7 @@ from vllm.platforms import current_platform
 from vllm.v1.kv_offload.base import LookupResult, Medium, OffloadKey, get_offload_group_idx
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
+from .._chains import Chain
 from .._errors import Error
 from .._identity import digest, from_caller
 from .._layout import Layout, Piece
@@ -39,6 +40,19 @@ _BASE_OPTIONS = ("backpressure_detector", "access_mode")
 
 class _Answers(dict[bytes, Any]):
     """What one request has been told about each key. vLLM keeps it in the request's context."""
+
+
+class _Chunks:
+    """One request's keys by group and end token, as far as they have been read from its context."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.keys: dict[tuple[int, int], bytes] = {}
+        self.tokens: dict[int, int] = {}  # in a chunk of each group
+
+    def parent(self, group: int, end: int) -> bytes:
+        """A key may end inside a chunk."""
+        return self.keys.get((group, end - 1 - (end - 1) % self.tokens.get(group, 1)), b"")
 
 
 def _device() -> object:
@@ -169,6 +183,20 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             req_context.set_state(answers := _Answers())
         return answers
 
+    def _chain(self, job: Any) -> Chain:
+        """A job has keys of any groups, in any order. Only vLLM's context relates them."""
+        ends: dict[bytes, int] = getattr(job.req_context, "_offload_key_positions", {})
+        chunks: _Chunks | None = job.req_context.get_state(_Chunks)
+        if chunks is None:
+            job.req_context.set_state(chunks := _Chunks())
+        for key, end in itertools.islice(ends.items(), chunks.count, None):
+            if (group := get_offload_group_idx(key)) not in self._windowed:
+                chunks.tokens.setdefault(group, end)
+                chunks.keys[group, end] = key
+        chunks.count = len(ends)
+        parents = (chunks.parent(get_offload_group_idx(key), ends.get(key, 0)) for key in job.keys)
+        return Chain.linked(job.keys, parents)
+
     def _take_answers(self) -> None:
         for answers, found in self._lookups.take_results():
             for key, hit in found.items():
@@ -185,9 +213,11 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def _submit(
         self, lane: Lane, copy: Callable[[list[bytes], Layout, list[int]], int], job: Any
     ) -> None:
+        keys = self._chain(job)
+
         def run() -> tuple[Any, int, float]:
             start_s = time.monotonic()
-            done = copy(list(job.keys), self._layout, job.chunk_ids.tolist())
+            done = copy(keys, self._layout, job.chunk_ids.tolist())
             return job, done, time.monotonic() - start_s
 
         self._transfers.submit(lane, run, (job, 0, 0.0))

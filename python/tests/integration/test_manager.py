@@ -132,7 +132,12 @@ def test_a_save_larger_than_the_pool_keeps_its_beginning(kv):
 
 
 def test_leases_pin_blocks_within_their_budgets(kv):
-    manager = kv.manager("--pool-size=8mb", "--query-budget=6mb", "--query-instance-budget=4mb")
+    manager = kv.manager(
+        "--pool-size=8mb",
+        "--query-budget=6mb",
+        "--query-instance-budget=4mb",
+        "--query-stall-ms=100",
+    )
     first, second = (manager.connect().namespace("model", MIB) for _ in range(2))
     keys, other, data = hashes(5), hashes(3, "other"), payload(5 * MIB)
     first.save(keys, data)

@@ -392,7 +392,7 @@ def test_a_tenant_cannot_take_all_mappings_or_addresses(kv, connections, nbytes)
 
 @as_root
 def test_the_query_budget_has_a_part_for_each_tenant(kv):
-    manager, keys = kv.manager("--query-budget=12mb", *TENANTS), hashes(16)
+    manager, keys = kv.manager("--query-budget=12mb", "--query-stall-ms=100", *TENANTS), hashes(16)
     leased = []
     for uid in (4001, 4002, 0):
         blocks = engine(manager, uid, MIB)

@@ -194,7 +194,7 @@ def test_parts_are_given_room_in_their_order(kv):
         assert (lease.wait(), lease.limited) == (6, True)
         assert lease.sources() == [MISS + 4 * DRAM, 2 * DRAM + 3 * MISS]
         assert manager.metric("orbitkv_query_reserved_bytes") == 6 * KIB
-        assert tiers(manager) == {"ram": 6, "ssd": 0, "remote": 0, "miss": 2}
+        assert tiers(manager) == {"ram": 6, "ssd": 0, "remote": 0, "miss": 4}
         with cache.start_lease([Keys(second, keys[4:])]) as absent:
             assert (absent.wait(), absent.limited) == (0, False)
         with cache.start_find([Keys(second, keys)]) as find:

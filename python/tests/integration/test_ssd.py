@@ -110,19 +110,22 @@ def test_a_prefix_may_exceed_the_pool_and_is_spread_over_the_directories(kv, tmp
 
 
 def test_queries_for_the_same_blocks_share_a_read_within_the_budget(kv, disk, faults):
-    manager = kv.manager(*ssd(disk), f"--query-budget={20 * BLOCK}", env=faults.env)
+    manager = kv.manager(
+        *ssd(disk), f"--query-budget={20 * BLOCK}", "--query-stall-ms=600000", env=faults.env
+    )
     keys, _ = on_ssd_only(manager, 16)
     other_keys, _ = on_ssd_only(manager, 16, "other")
     blocks = model(manager)
     faults.on("stall_read")
     queries = [blocks.start_query(chain) for chain in (keys, keys, keys[:3], other_keys)]
     assert blocks.lookup(keys) == 16  # Requests start in order, so the queries have started.
-    assert manager.metric("orbitkv_inflight_bytes") == 20 * BLOCK
+    assert manager.metric("orbitkv_inflight_bytes") == 16 * BLOCK
     queries.pop(2).close()
     faults.off()
-    assert [query.wait() for query in queries] == [16, 16, 4]
-    assert manager.metric(READ_BYTES) == 20 * BLOCK
+    assert [query.wait() for query in queries[:2]] == [16, 16]
+    assert manager.metric(READ_BYTES) == 16 * BLOCK
     for query in queries:
+        assert query.wait() == 16
         query.close()
     wait_idle(manager)
 

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from kvharness import ROOT, hashes, wait_for
+from kvssd import empty_pool, ssd
 
 from orbitkv import Group
 
@@ -48,7 +49,7 @@ def configure(parts, manager, writes=False):
 @pytest.fixture
 def scheduler(kv, parts):
     """Returns the scheduler and a manager whose pool holds 8 blocks of one token."""
-    manager = kv.manager("--pool-size=8mb")
+    manager = kv.manager("--pool-size=8mb", "--query-budget=8mb")
     made = parts.Scheduler(*configure(parts, manager), parts.Geometry("model", {}, [MIB]), None)
     yield made, manager
     made.close()
@@ -243,11 +244,34 @@ def test_a_state_that_a_step_with_drafts_computes_is_not_saved(hybrid):
     assert [i for i in save.block_ids if i >= 40] == [46]
 
 
-def test_a_small_budget_shortens_the_hit(hybrid):
+def test_a_small_budget_does_not_shorten_the_hit(hybrid):
     """A hit of 16 tokens leases 11 blocks of 8 bytes, and one of 24 would lease 15."""
     engine, _ = hybrid(1, "--query-budget=112")
     engine.cache(0, 32, 8, 16, 24, 32)
-    assert engine.hit() == 16
+    assert engine.hit() == 32
+
+
+def test_saves_name_the_block_before_only_for_full_attention(hybrid):
+    engine, _ = hybrid(1)
+    engine.side.add(engine.request)
+    engine.step(14)
+    (save,) = engine.step(19, [(2, 47, 32)]).saves.values()
+    parents = {group: chain.parents for group, chain, _ in save.parts()}
+    assert parents == {0: [b"", b""], 1: engine.request.block_hashes[6:15], 2: [b""]}
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_at_the_query_timeout_the_hit_is_what_has_arrived(kv, parts, tmp_path, faults, hosts):
+    managers = [kv.manager(*ssd(tmp_path / str(i)), env=faults.env) for i in range(hosts)]
+    engine = Hybrid(parts, managers)
+    kv.callback(engine.side.close)
+    for host, manager in enumerate(managers):
+        engine.cache(host, 32, 32)
+        empty_pool(manager)
+        engine.cache(host, 20, 16)
+    faults.on("stall_read")
+    engine.side._options.query_timeout_s = 1
+    assert (engine.hit(), engine.failures) == (16, [True])
 
 
 def test_time_in_the_queue_is_no_timeout(hybrid, monkeypatch):

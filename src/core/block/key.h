@@ -72,6 +72,19 @@ static inline size_t oc_kv_keys_bytes(struct oc_kv_keys keys) {
     return total;
 }
 
+/* The memory that a copy of the list takes. */
+static inline size_t oc_kv_keys_size(struct oc_kv_keys keys) {
+    return keys.count + oc_kv_keys_bytes(keys);
+}
+
+static inline struct oc_kv_keys oc_kv_keys_copy(uint8_t *to, struct oc_kv_keys keys) {
+    if (keys.count > 0) {
+        keys.hashes = memcpy(to + keys.count, keys.hashes, oc_kv_keys_bytes(keys));
+        keys.lengths = memcpy(to, keys.lengths, keys.count);
+    }
+    return keys;
+}
+
 /* Removes and returns the first `count` hashes, or all if there are fewer. */
 static inline struct oc_kv_keys oc_kv_keys_take(struct oc_kv_keys *keys, size_t count) {
     struct oc_kv_keys head = *keys;

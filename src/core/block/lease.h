@@ -1,13 +1,24 @@
 /* A lease keeps blocks in the pool for an engine. Query leases are charged to two byte budgets: one
  * for the manager, which counts a block once however many leases hold it, and one for each engine
- * connection, which counts every lease. */
+ * connection, which counts every lease. A query reserves its bytes first (admission.h) and adds
+ * blocks only within that reservation. */
 #ifndef OC_CORE_BLOCK_LEASE_H
 #define OC_CORE_BLOCK_LEASE_H
 
 #include "core/block/ration.h"
 
 struct oc_kv_budget {
-    uint64_t used, limit; /* bytes, or entries */
+    uint64_t used, limit; /* bytes, or entries; reservations count as used */
+    /* For admission.c. */
+    uint64_t passed;       /* reserved by the leases that went ahead of older ones */
+    uint64_t blocked_pass; /* the last pass over the queue in which a query waited for it */
+    /* Of the manager's budget: bytes were given back. It must not call the store. May be NULL. */
+    void (*on_room)(struct oc_kv_budget *b);
+};
+
+/* An amount of each of the two budgets. */
+struct oc_kv_charge {
+    uint64_t manager, instance;
 };
 
 /* What the tenants' leases share: the manager's budget, and the entries of all leases. An entry is
@@ -25,13 +36,27 @@ struct oc_kv_lease {
     struct oc_kv_block **blocks;
     size_t count, capacity;
     uint64_t bytes;
+    struct oc_kv_charge reserved; /* and not yet used by blocks */
+    uint64_t passed;              /* its part of the manager's `passed` */
+    struct oc_kv_slider *slider;  /* NULL, or the manager's record of the keys that did not fit */
 };
 
-/* How many more blocks of this size, held by no other lease, the budgets allow. */
+/* Of a lease with budgets: what they have free now, and what they would with no other lease. */
+struct oc_kv_charge oc_kv_lease_available(const struct oc_kv_lease *l);
+struct oc_kv_charge oc_kv_lease_ceiling(const struct oc_kv_lease *l);
+/* Raises the reservation to `total`, as far as the budgets allow. */
+void oc_kv_lease_reserve(struct oc_kv_lease *l, struct oc_kv_charge total);
+void oc_kv_lease_unreserve(struct oc_kv_lease *l);
+
+/* Charges other memory of the lease, at 8 bytes for each entry. False if there is no room. */
+bool oc_kv_lease_take_entries(struct oc_kv_lease *l, uint64_t count);
+void oc_kv_lease_give_entries(struct oc_kv_lease *l, uint64_t count);
+
+/* How many more blocks of this size, held by no other lease, its reservation allows. */
 uint64_t oc_kv_lease_room(const struct oc_kv_lease *l, uint64_t block_bytes);
-/* Takes a reference. False if a budget is full or there is no memory. */
+/* Takes a reference. False if the reservation or the entries are used up, or there is no memory. */
 bool oc_kv_lease_add(struct oc_kv_lease *l, struct oc_kv_store *s, struct oc_kv_block *b);
-/* Releases its last blocks, at most `count`. Returns their number. */
+/* Releases its reservation and its last blocks, at most `count`. Returns their number. */
 size_t oc_kv_lease_shrink(struct oc_kv_lease *l, struct oc_kv_store *s, size_t count);
 void oc_kv_lease_release(struct oc_kv_lease *l, struct oc_kv_store *s);
 /* Refunds its connection, which may then go away. Afterwards it can only be released. */

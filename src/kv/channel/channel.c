@@ -18,9 +18,14 @@ static uint64_t ids_bytes(const struct oc_kv_header *h) {
     return h->piece_count > 0 ? (uint64_t)h->key_count * sizeof(uint32_t) : 0;
 }
 
+static size_t parent_count(const struct oc_kv_header *h) {
+    return (h->flags & OC_KV_HAS_PARENTS) != 0 ? h->key_count : 0;
+}
+
 static uint64_t used_bytes(const struct oc_kv_header *h) {
     return sizeof *h + (uint64_t)h->piece_count * sizeof(struct oc_kv_wire_piece) + ids_bytes(h) +
-           h->key_count + h->hash_bytes + (uint64_t)h->part_count * sizeof(struct oc_kv_wire_part);
+           h->key_count + h->hash_bytes + (uint64_t)h->part_count * sizeof(struct oc_kv_wire_part) +
+           (parent_count(h) > 0 ? parent_count(h) + h->parent_bytes : 0);
 }
 
 void oc_kv_request_measure(struct oc_kv_request *rq) {
@@ -28,6 +33,7 @@ void oc_kv_request_measure(struct oc_kv_request *rq) {
 
     h->key_count = (uint32_t)rq->keys.count;
     h->hash_bytes = (uint32_t)oc_kv_keys_bytes(rq->keys);
+    h->parent_bytes = (uint32_t)oc_kv_keys_bytes(rq->parents);
     h->bytes = (uint32_t)(used_bytes(h) + OC_KV_REQUEST_ALIGN - 1) & ~(OC_KV_REQUEST_ALIGN - 1);
 }
 
@@ -56,8 +62,9 @@ bool oc_kv_channel_write(struct oc_kv_channel *ch, uint64_t head, const struct o
     at = put(ch, at, rq->block_ids, ids_bytes(h));
     at = put(ch, at, rq->keys.lengths, h->key_count);
     at = put(ch, at, rq->keys.hashes, h->hash_bytes);
-    (void)put(ch, at, rq->parts,
-              h->part_count * sizeof *rq->parts); /* the padding is not written */
+    at = put(ch, at, rq->parts, h->part_count * sizeof *rq->parts);
+    at = put(ch, at, rq->parents.lengths, parent_count(h));
+    (void)put(ch, at, rq->parents.hashes, h->parent_bytes); /* the padding is not written */
     atomic_store(&ch->head, head + h->bytes);
     return atomic_load(&ch->polled) == 0;
 }
@@ -89,8 +96,11 @@ int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer
     ret->block_ids = (const void *)(ret->pieces + h->piece_count);
     const uint8_t *lengths = (const uint8_t *)ret->block_ids + ids_bytes(h);
     ret->parts = (const void *)(lengths + h->key_count + h->hash_bytes);
-    return oc_kv_keys_parse(oc_span(lengths, h->key_count),
-                            oc_span(lengths + h->key_count, h->hash_bytes), &ret->keys)
+    const uint8_t *parents = (const uint8_t *)(ret->parts + h->part_count);
+    ret->parents = (struct oc_kv_keys){parents, parents + parent_count(h), parent_count(h)};
+    return (parent_count(h) == 0 || oc_kv_keys_bytes(ret->parents) == h->parent_bytes) &&
+                   oc_kv_keys_parse(oc_span(lengths, h->key_count),
+                                    oc_span(lengths + h->key_count, h->hash_bytes), &ret->keys)
                ? 0
                : OC_E_INVALID;
 }

@@ -18,6 +18,8 @@
 #define OC_KV_CHANNEL_FEATURES OC_KV_HAS_SETS
 /* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
 #define OC_KV_HAS_SETS UINT64_C(1)
+/* Of a manager: it has FINISH. */
+#define OC_KV_HAS_FINISH UINT64_C(2)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)
@@ -45,15 +47,24 @@ enum oc_kv_op {
     /* Of a set. They have parts in place of a namespace id. A LEASE may add to an earlier one. */
     OC_KV_OP_FIND,
     OC_KV_OP_LEASE,
+    /* Ends the query that has this cell and tag, with what has arrived. It gets no result itself.
+     */
+    OC_KV_OP_FINISH,
 };
 
 /* Request flag: the header has `drops`. */
 #define OC_KV_HAS_DROPS 1u
+/* Flags of a QUERY or a LEASE; see ORBITKV_LEASE_SLIDING and ORBITKV_LEASE_NO_WAIT. */
+#define OC_KV_SLIDING 2u
+#define OC_KV_NO_WAIT 4u
+/* Flag of a SAVE: it names the parent of each key. */
+#define OC_KV_HAS_PARENTS 8u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 
 /* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
- * hashes' lengths, the hashes, and the parts. Later versions may append to it. */
+ * hashes' lengths, the hashes, the parts, and perhaps the parents' lengths (0: none) and hashes.
+ * Later versions may append to it. */
 struct oc_kv_header {
     uint32_t bytes; /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
     uint16_t op, flags;
@@ -65,7 +76,8 @@ struct oc_kv_header {
     uint32_t piece_count, first_slot;
     uint32_t drops; /* the channel's, when the operation began */
     uint32_t part_count;
-    uint8_t reserved[8];
+    uint32_t parent_bytes; /* of their hashes */
+    uint8_t reserved[4];
 };
 static_assert(sizeof(struct oc_kv_header) == 64, "wire format");
 
@@ -75,7 +87,8 @@ struct oc_kv_wire_piece {
 };
 static_assert(sizeof(struct oc_kv_wire_piece) == 32, "wire format");
 
-#define OC_KV_PART_CHAIN 1u
+#define OC_KV_PART_CHAIN    1u
+#define OC_KV_PART_UNLINKED 2u
 
 /* The next `key_count` keys of a set; see struct oc_kv_set_part. It is not aligned. */
 struct __attribute__((packed)) oc_kv_wire_part {
@@ -105,6 +118,7 @@ struct oc_kv_channel {
     _Alignas(128) _Atomic uint32_t pulse;   /* changes while the manager works on requests */
     _Alignas(128) _Atomic uint32_t writers; /* threads that are writing to the engine's memory */
     _Alignas(128) _Atomic uint32_t drops;   /* how often the manager has dropped namespaces */
+    _Alignas(128) _Atomic uint32_t reading; /* restores that wait for the SSD or a peer */
     _Alignas(4096) struct oc_kv_cell cells[OC_KV_CELLS];
     uint8_t ring[OC_KV_RING_BYTES];
 };
@@ -122,11 +136,12 @@ struct oc_kv_request {
     const uint32_t *block_ids;
     struct oc_kv_keys keys;
     const struct oc_kv_wire_part *parts;
+    struct oc_kv_keys parents; /* one for each key, or none */
 };
 
 /* ---- the engine's end ---- */
 
-/* Sets the header's sizes from `keys`, `header.piece_count` and `header.part_count`. */
+/* Sets the header's sizes from `keys`, `parents`, `header.piece_count` and `header.part_count`. */
 void oc_kv_request_measure(struct oc_kv_request *rq);
 /* Writes a measured request at `head`, which must have room, and publishes it. Returns whether the
  * manager has to be woken. */

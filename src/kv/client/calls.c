@@ -39,11 +39,40 @@ static int check_count(const struct orbitkv_keys *keys, struct oc_error *err) {
                : oc_error_set(err, OC_E_INVALID, "%zu hashes are too many", keys->count);
 }
 
+/* Stands for the parents of a plain save: each key continues the one before it. */
+static const struct orbitkv_keys chained;
+
+/* `lengths` has room for one for each key. */
+static int read_parents(const struct orbitkv_keys *in, struct oc_kv_keys keys, uint8_t *lengths,
+                        struct oc_kv_keys *ret, struct oc_error *err) {
+    *ret = (struct oc_kv_keys){0};
+    if (in == NULL || keys.count == 0) {
+        return 0;
+    }
+    if (in == &chained) {
+        lengths[0] = 0;
+        memcpy(lengths + 1, keys.lengths, keys.count - 1);
+    } else if (in->count != keys.count) {
+        return oc_error_set(err, OC_E_INVALID, "%zu hashes cannot have %zu parents", keys.count,
+                            in->count);
+    } else if (in->lengths != NULL) {
+        memcpy(lengths, in->lengths, keys.count);
+    } else if (in->hash_bytes <= OC_KV_HASH_MAX) {
+        memset(lengths, (int)in->hash_bytes, keys.count);
+    } else {
+        return oc_error_set(err, OC_E_INVALID, "a parent has at most %u bytes", OC_KV_HASH_MAX);
+    }
+    /* The hashes may be NULL if all are empty. */
+    *ret = (struct oc_kv_keys){lengths, in->hashes != NULL ? in->hashes : keys.hashes, keys.count};
+    return 0;
+}
+
 /* ---- blocking calls ---- */
 
 /* Saves or restores whole blocks that lie one after another, and adds their number to *blocks. */
 static int copy_contiguous(struct orbitkv_namespace *ns, enum oc_kv_op kind, struct oc_kv_keys keys,
-                           uint8_t *data, size_t *blocks, struct oc_error *err) {
+                           struct oc_kv_keys parents, uint8_t *data, size_t *blocks,
+                           struct oc_error *err) {
     OC_CLEANUP(oc_free_ptr)
     struct orbitkv_piece *pieces =
         malloc(ns->slot_count * sizeof *pieces + keys.count * sizeof(uint32_t));
@@ -61,6 +90,7 @@ static int copy_contiguous(struct orbitkv_namespace *ns, enum oc_kv_op kind, str
     struct orbitkv_op op = {.kind = kind,
                             .ns = ns,
                             .keys = keys,
+                            .parents = parents,
                             .layout = {pieces, ns->slot_count, 0},
                             .block_ids = ids};
     int r = oc_kv_op_run(&op, err);
@@ -77,8 +107,10 @@ static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t
 
     while (r == 0 && more && keys.count > 0) {
         struct oc_kv_keys rest = keys;
-        struct orbitkv_op query = {
-            .kind = OC_KV_OP_QUERY, .ns = ns, .keys = oc_kv_keys_take(&rest, OC_KV_PART_KEYS)};
+        struct orbitkv_op query = {.kind = OC_KV_OP_QUERY,
+                                   .flags = OC_KV_SLIDING,
+                                   .ns = ns,
+                                   .keys = oc_kv_keys_take(&rest, OC_KV_PART_KEYS)};
         size_t before = *blocks;
 
         oc_kv_op_begin(&query);
@@ -90,7 +122,8 @@ static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t
         } else if (count > 0) {
             rest = keys;
             r = copy_contiguous(ns, OC_KV_OP_RESTORE, oc_kv_keys_take(&rest, count),
-                                out + before * ns->block_bytes, blocks, err);
+                                (struct oc_kv_keys){0}, out + before * ns->block_bytes, blocks,
+                                err);
         }
         oc_kv_op_done(&query);
         more = *blocks - before == count && (query.limited || count == query.keys.count);
@@ -106,19 +139,21 @@ static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t
 }
 
 static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct orbitkv_keys *in,
-               void *data, size_t *ret_blocks, struct orbitkv_error *ret_err) {
+               const struct orbitkv_keys *in_parents, void *data, size_t *ret_blocks,
+               struct orbitkv_error *ret_err) {
     OC_CLEANUP(oc_free_ptr) uint8_t *allocated = NULL;
-    uint8_t lengths[INLINE_KEYS];
-    struct oc_kv_keys keys;
+    uint8_t inline_lengths[2 * INLINE_KEYS], *lengths = inline_lengths;
+    struct oc_kv_keys keys, parents;
     struct oc_error err;
     int r = check_count(in, &err);
 
     *ret_blocks = 0;
-    if (r == 0 && in->count > INLINE_KEYS && (allocated = malloc(in->count)) == NULL) {
+    if (r == 0 && in->count > INLINE_KEYS &&
+        (lengths = allocated = malloc(2 * in->count)) == NULL) {
         r = no_memory(&err);
     }
-    if (r != 0 || in->count == 0 ||
-        (r = read_keys(in, allocated != NULL ? allocated : lengths, &keys, &err)) != 0) {
+    if (r != 0 || in->count == 0 || (r = read_keys(in, lengths, &keys, &err)) != 0 ||
+        (r = read_parents(in_parents, keys, lengths + keys.count, &parents, &err)) != 0) {
         return oc_kv_public_error(r, &err, ret_err);
     }
     if (kind == OC_KV_OP_LOOKUP) {
@@ -129,7 +164,7 @@ static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct or
     } else if (data == NULL) {
         r = oc_error_set(&err, OC_E_INVALID, "the buffer is NULL");
     } else if (kind == OC_KV_OP_SAVE) {
-        r = copy_contiguous(ns, kind, keys, data, ret_blocks, &err);
+        r = copy_contiguous(ns, kind, keys, parents, data, ret_blocks, &err);
     } else {
         r = restore(ns, keys, data, ret_blocks, &err);
     }
@@ -138,17 +173,24 @@ static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct or
 
 int orbitkv_lookup(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                    size_t *ret_blocks, struct orbitkv_error *err) {
-    return run(ns, OC_KV_OP_LOOKUP, keys, NULL, ret_blocks, err);
+    return run(ns, OC_KV_OP_LOOKUP, keys, NULL, NULL, ret_blocks, err);
 }
 
 int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, const void *data,
                  size_t *ret_blocks, struct orbitkv_error *err) {
-    return run(ns, OC_KV_OP_SAVE, keys, (void *)data, ret_blocks, err); /* a save only reads it */
+    return orbitkv_save_linked(ns, keys, &chained, data, ret_blocks, err);
+}
+
+int orbitkv_save_linked(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                        const struct orbitkv_keys *parents, const void *data, size_t *ret_blocks,
+                        struct orbitkv_error *err) {
+    /* A save only reads the data. */
+    return run(ns, OC_KV_OP_SAVE, keys, parents, (void *)data, ret_blocks, err);
 }
 
 int orbitkv_restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, void *out,
                     size_t *ret_blocks, struct orbitkv_error *err) {
-    return run(ns, OC_KV_OP_RESTORE, keys, out, ret_blocks, err);
+    return run(ns, OC_KV_OP_RESTORE, keys, NULL, out, ret_blocks, err);
 }
 
 int orbitkv_namespace_drop(struct orbitkv_namespace *ns, struct orbitkv_error *ret_err) {
@@ -196,16 +238,17 @@ static void *append(uint8_t **at, const void *data, size_t len) {
 
 /* One allocation holds the operation and copies of its arguments. */
 static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct orbitkv_keys *in,
-                 const struct orbitkv_layout *layout, const uint32_t *block_ids,
-                 struct orbitkv_op **ret, struct oc_error *err) {
+                 const struct orbitkv_keys *in_parents, const struct orbitkv_layout *layout,
+                 const uint32_t *block_ids, struct orbitkv_op **ret, struct oc_error *err) {
     int r = check_count(in, err);
 
     if (r != 0 || (layout != NULL && (r = check_layout(ns, layout, err)) != 0)) {
         return r;
     }
-    OC_CLEANUP(oc_free_ptr) uint8_t *lengths = malloc(in->count + 1);
-    struct oc_kv_keys keys;
-    if (lengths == NULL || (r = read_keys(in, lengths, &keys, err)) != 0) {
+    OC_CLEANUP(oc_free_ptr) uint8_t *lengths = malloc(2 * in->count + 1);
+    struct oc_kv_keys keys, parents;
+    if (lengths == NULL || (r = read_keys(in, lengths, &keys, err)) != 0 ||
+        (r = read_parents(in_parents, keys, lengths + keys.count, &parents, err)) != 0) {
         return lengths == NULL ? no_memory(err) : r;
     }
     size_t hash_bytes = oc_kv_keys_bytes(keys);
@@ -217,7 +260,8 @@ static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct 
     }
     size_t pieces_bytes = layout != NULL ? layout->piece_count * sizeof *layout->pieces : 0;
     size_t ids_bytes = layout != NULL ? keys.count * sizeof *block_ids : 0;
-    struct orbitkv_op *op = malloc(sizeof *op + pieces_bytes + ids_bytes + keys.count + hash_bytes);
+    struct orbitkv_op *op = malloc(sizeof *op + pieces_bytes + ids_bytes + keys.count + hash_bytes +
+                                   oc_kv_keys_size(parents));
     if (op == NULL) {
         return no_memory(err);
     }
@@ -228,8 +272,8 @@ static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct 
         op->layout.pieces = append(&at, layout->pieces, pieces_bytes);
         op->block_ids = append(&at, block_ids, ids_bytes);
     }
-    op->keys.lengths = append(&at, lengths, keys.count);
-    op->keys.hashes = append(&at, keys.hashes, hash_bytes);
+    op->keys = oc_kv_keys_copy(at, keys);
+    op->parents = oc_kv_keys_copy(at + keys.count + hash_bytes, parents);
     oc_kv_op_begin(op);
     *ret = op;
     return 0;
@@ -239,18 +283,25 @@ int orbitkv_query_start(struct orbitkv_namespace *ns, const struct orbitkv_keys 
                         struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     struct oc_error err;
 
-    return oc_kv_public_error(start(ns, OC_KV_OP_QUERY, keys, NULL, NULL, ret, &err), &err,
+    return oc_kv_public_error(start(ns, OC_KV_OP_QUERY, keys, NULL, NULL, NULL, ret, &err), &err,
                               ret_err);
 }
 
 int orbitkv_save_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                        const struct orbitkv_layout *layout, const uint32_t *block_ids,
                        struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    return orbitkv_save_linked_start(ns, keys, &chained, layout, block_ids, ret, ret_err);
+}
+
+int orbitkv_save_linked_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                              const struct orbitkv_keys *parents,
+                              const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                              struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     struct oc_error err;
 
     OC_CHECK(layout != NULL);
-    return oc_kv_public_error(start(ns, OC_KV_OP_SAVE, keys, layout, block_ids, ret, &err), &err,
-                              ret_err);
+    return oc_kv_public_error(start(ns, OC_KV_OP_SAVE, keys, parents, layout, block_ids, ret, &err),
+                              &err, ret_err);
 }
 
 int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
@@ -259,8 +310,8 @@ int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_key
     struct oc_error err;
 
     OC_CHECK(layout != NULL);
-    return oc_kv_public_error(start(ns, OC_KV_OP_RESTORE, keys, layout, block_ids, ret, &err), &err,
-                              ret_err);
+    return oc_kv_public_error(start(ns, OC_KV_OP_RESTORE, keys, NULL, layout, block_ids, ret, &err),
+                              &err, ret_err);
 }
 
 /* Adds up the keys of the parts and their bytes. */
@@ -273,7 +324,8 @@ static int measure_set(const struct orbitkv_client *c, const struct orbitkv_part
             return oc_error_set(err, OC_E_INVALID,
                                 "the namespace of part %zu does not belong to this client", i);
         }
-        if ((parts[i].flags & ~ORBITKV_PART_PREFIX) != 0 || parts[i].reserved != 0) {
+        if ((parts[i].flags & ~(ORBITKV_PART_PREFIX | ORBITKV_PART_UNLINKED)) != 0 ||
+            parts[i].reserved != 0) {
             return oc_error_set(err, OC_E_INVALID, "part %zu has an unknown flag", i);
         }
         if (in->count > KEYS_MAX - *keys) {
@@ -289,8 +341,9 @@ static int measure_set(const struct orbitkv_client *c, const struct orbitkv_part
 }
 
 /* One allocation holds the operation, its parts that have keys, its result and the keys. */
-static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, const struct orbitkv_part *parts,
-                     size_t part_count, struct orbitkv_op **ret, struct oc_error *err) {
+static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, uint16_t flags,
+                     const struct orbitkv_part *parts, size_t part_count, struct orbitkv_op **ret,
+                     struct oc_error *err) {
     size_t count = 0, bytes = 0;
     int r = measure_set(c, parts, part_count, &count, &bytes, err);
 
@@ -308,7 +361,7 @@ static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, const struct 
     *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count)};
     uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
     uint8_t *at = lengths + count;
-    *op = (struct orbitkv_op){.kind = kind, .keys = {lengths, at, 0}, .set = set};
+    *op = (struct orbitkv_op){.kind = kind, .flags = flags, .keys = {lengths, at, 0}, .set = set};
     for (const struct orbitkv_part *p = parts; p < parts + part_count; p++) {
         struct oc_kv_keys keys;
 
@@ -320,7 +373,8 @@ static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, const struct 
             op->keys.count += keys.count;
             op->ns = p->ns;
             set->parts[set->part_count++] = (struct oc_kv_client_part){
-                p->ns, op->keys.count, (p->flags & ORBITKV_PART_PREFIX) != 0};
+                p->ns, op->keys.count, (p->flags & ORBITKV_PART_PREFIX) != 0,
+                (p->flags & ORBITKV_PART_UNLINKED) != 0};
         }
     }
     op->ended = count == 0;
@@ -335,16 +389,26 @@ int orbitkv_find_start(struct orbitkv_client *c, const struct orbitkv_part *part
                        size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     struct oc_error err;
 
-    return oc_kv_public_error(start_set(c, OC_KV_OP_FIND, parts, part_count, ret, &err), &err,
+    return oc_kv_public_error(start_set(c, OC_KV_OP_FIND, 0, parts, part_count, ret, &err), &err,
                               ret_err);
 }
 
 int orbitkv_lease_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
                         size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
-    struct oc_error err;
+    return orbitkv_lease_start_with(c, parts, part_count, 0, ret, ret_err);
+}
 
-    return oc_kv_public_error(start_set(c, OC_KV_OP_LEASE, parts, part_count, ret, &err), &err,
-                              ret_err);
+int orbitkv_lease_start_with(struct orbitkv_client *c, const struct orbitkv_part *parts,
+                             size_t part_count, uint32_t flags, struct orbitkv_op **ret,
+                             struct orbitkv_error *ret_err) {
+    uint16_t wire = ((flags & ORBITKV_LEASE_SLIDING) != 0 ? OC_KV_SLIDING : 0) |
+                    ((flags & ORBITKV_LEASE_NO_WAIT) != 0 ? OC_KV_NO_WAIT : 0);
+    struct oc_error err;
+    int r = (flags & ~(ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT)) != 0
+                ? oc_error_set(&err, OC_E_INVALID, "the lease has an unknown flag")
+                : start_set(c, OC_KV_OP_LEASE, wire, parts, part_count, ret, &err);
+
+    return oc_kv_public_error(r, &err, ret_err);
 }
 
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op) {
@@ -365,6 +429,12 @@ int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
     }
     *ret_blocks = op->blocks;
     return oc_kv_public_error(op->error.code, &op->error, err);
+}
+
+void orbitkv_op_finish(struct orbitkv_op *op) {
+    if (!op->ended) {
+        oc_kv_op_finish(op);
+    }
 }
 
 void orbitkv_op_free(struct orbitkv_op *op) {

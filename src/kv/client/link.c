@@ -250,3 +250,10 @@ int oc_kv_link_notify(struct oc_kv_link *l, enum oc_kv_op op, uint32_t id, uint6
 
     return write_request(l, &rq, 0);
 }
+
+int oc_kv_link_finish(struct oc_kv_link *l, const struct oc_kv_receipt *answer) {
+    struct oc_kv_request rq = {
+        .header = {.op = OC_KV_OP_FINISH, .cell = answer->cell, .tag = answer->tag}};
+
+    return (l->features & OC_KV_HAS_FINISH) != 0 ? write_request(l, &rq, 0) : OC_E_UNIMPLEMENTED;
+}

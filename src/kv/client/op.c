@@ -257,7 +257,7 @@ static bool send_keys(struct orbitkv_op *op) {
     size_t first = op->keys.count - rest.count;
     struct oc_kv_request rq = {
         .header = {.op = (uint16_t)op->kind,
-                   .flags = OC_KV_HAS_DROPS,
+                   .flags = op->flags | OC_KV_HAS_DROPS,
                    .id = op->ns->id,
                    .lease = op->lease,
                    .drops = op->drops},
@@ -268,6 +268,13 @@ static bool send_keys(struct orbitkv_op *op) {
         rq.header.first_slot = (uint32_t)op->layout.first_slot;
         rq.pieces = op->wire;
         rq.block_ids = op->block_ids + first;
+    }
+    if (op->parents.count > 0) {
+        struct oc_kv_keys parents = op->parents;
+
+        (void)oc_kv_keys_take(&parents, first); /* these were sent */
+        rq.parents = oc_kv_keys_take(&parents, rq.keys.count);
+        rq.header.flags |= OC_KV_HAS_PARENTS;
     }
     if (op->staged && !op->probing) {
         struct oc_error err;
@@ -303,7 +310,8 @@ static bool send_part(struct orbitkv_op *op) {
 }
 
 static bool has_unsent(const struct orbitkv_op *op) {
-    return !op->stopped && (op->unsent.count > 0 || (op->sent == 0 && !is_copy(op)));
+    return !op->stopped && !op->finishing &&
+           (op->unsent.count > 0 || (op->sent == 0 && !is_copy(op)));
 }
 
 /* ---- results ---- */
@@ -386,9 +394,12 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
     struct orbitkv_client *c = op->ns->client;
     uint64_t tail = atomic_load(&op->link->channel->tail);
     uint64_t pulse = tail + atomic_load(&op->link->channel->pulse);
-    const struct oc_kv_part *part = oldest_part(op);
+    struct oc_kv_part *part = oldest_part(op);
     struct oc_error why = {0};
 
+    if (part != NULL && atomic_load(&op->link->channel->reading) > 0) {
+        part->sent_ns = now_ns; /* it may be waiting for a disk or a peer, and not for the GPU */
+    }
     if (op->heard_ns == 0 || pulse != op->pulse) {
         op->heard_ns = now_ns;
         op->pulse = pulse;
@@ -548,6 +559,23 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
     return op->ended;
 }
 
+void oc_kv_op_finish(struct orbitkv_op *op) {
+    struct orbitkv_client *c = op->ns->client;
+    struct oc_kv_part *part = oldest_part(op);
+
+    if (op->finishing || is_copy(op)) {
+        return;
+    }
+    op->finishing = true;
+    oc_kv_client_lock(c);
+    oc_kv_client_check(c, op->link); /* the welcome may be unread */
+    if (part != NULL && op->link == c->link && !oc_kv_link_answered(op->link, &part->answer) &&
+        oc_kv_link_finish(op->link, &part->answer) != 0) {
+        op->stopped = op->ended = true; /* oc_kv_op_done abandons the request */
+    }
+    oc_kv_client_unlock(c);
+}
+
 void oc_kv_op_done(struct orbitkv_op *op) {
     struct orbitkv_client *c = op->ns->client;
 
@@ -562,7 +590,7 @@ void oc_kv_op_done(struct orbitkv_op *op) {
     if (op->kind == OC_KV_OP_LEASE) {
         oc_kv_set_release(op);
     }
-    if (op->kind == OC_KV_OP_QUERY && op->sent > 0 && (op->blocks > 0 || !op->ended)) {
+    if (op->kind == OC_KV_OP_QUERY && op->sent > 0 && (op->blocks > 0 || op->finished < op->sent)) {
         oc_kv_client_notify(c, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);
     }
     if (op->device != NULL) {

@@ -23,6 +23,8 @@ struct orbitkv_op {
     struct oc_kv_keys keys;
     struct orbitkv_layout layout; /* of a save or restore */
     const uint32_t *block_ids;
+    struct oc_kv_keys parents;    /* of a save: one for each key, or none */
+    uint16_t flags;               /* of its requests */
     struct oc_kv_client_set *set; /* of a FIND or LEASE; `ns` is then one of its namespaces */
 
     /* The result. */
@@ -34,8 +36,9 @@ struct orbitkv_op {
     uint64_t lease;
     uint32_t drops; /* the channel's, at the beginning */
     struct oc_kv_keys unsent;
-    bool stopped; /* no more parts will be sent */
-    bool probing; /* a save is asking which blocks the manager already has */
+    bool stopped;   /* no more parts will be sent */
+    bool finishing; /* the same, but the result of the last one counts */
+    bool probing;   /* a save is asking which blocks the manager already has */
     struct oc_kv_part parts[OC_KV_PARTS];
     size_t sent, finished; /* parts */
     size_t depth, part_blocks;
@@ -61,7 +64,7 @@ struct oc_kv_client_set {
     struct oc_kv_client_part {
         struct orbitkv_namespace *ns;
         size_t end; /* of its keys, among the operation's */
-        bool chain;
+        bool chain, unlinked;
     } parts[];
 };
 
@@ -79,6 +82,8 @@ void oc_kv_set_release(struct orbitkv_op *op);
 void oc_kv_op_begin(struct orbitkv_op *op);
 /* Advances it until it ends or the monotonic clock passes `until_ns`. Returns op->ended. */
 bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns);
+/* See orbitkv_op_finish. */
+void oc_kv_op_finish(struct orbitkv_op *op);
 /* Stops it, waits for its copies, and releases its lease. */
 void oc_kv_op_done(struct orbitkv_op *op);
 /* All three. Returns the result's code. */

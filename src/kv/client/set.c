@@ -34,7 +34,8 @@ static size_t fitting(const struct orbitkv_op *op) {
 int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
     const struct oc_kv_client_set *set = op->set;
     struct oc_kv_wire_part wire[OC_KV_REQUEST_PARTS];
-    struct oc_kv_request rq = {.header = {.op = (uint16_t)op->kind}, .parts = wire};
+    struct oc_kv_request rq = {.header = {.op = (uint16_t)op->kind, .flags = op->flags},
+                               .parts = wire};
     size_t first = first_unsent(op), limit = first + fitting(op), at = first;
     uint32_t count = 0;
 
@@ -46,8 +47,9 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
         if (r != 0) {
             return r;
         }
-        wire[count] = (struct oc_kv_wire_part){p->ns->id, p->chain ? OC_KV_PART_CHAIN : 0,
-                                               (uint32_t)(end - at), (uint32_t)(p->end - end)};
+        wire[count] = (struct oc_kv_wire_part){
+            p->ns->id, (p->chain ? OC_KV_PART_CHAIN : 0) | (p->unlinked ? OC_KV_PART_UNLINKED : 0),
+            (uint32_t)(end - at), (uint32_t)(p->end - end)};
         at = end;
     }
     if (op->kind == OC_KV_OP_LEASE && op->lease == 0) {

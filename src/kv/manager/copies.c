@@ -159,13 +159,13 @@ struct remainder {
     struct oc_timer timer;
     struct operation *op;
     struct oc_kv_namespace *ns;
-    struct oc_kv_keys keys;
+    struct oc_kv_keys keys, parents;
     uint8_t key_bytes[];
 };
 
 /* Gives the next keys their blocks. True if it has paused before the end. */
 static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys *keys,
-                          struct oc_kv_lease *hold) {
+                          struct oc_kv_keys *parents, struct oc_kv_lease *hold) {
     const struct oc_kv_store_stats *stats = &op->cache->store.stats;
 
     for (uint64_t most = stats->evictions + STEP_EVICTIONS; keys->count > 0 && !ns->dropped;) {
@@ -176,6 +176,9 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
         }
         if (!prepare_item(op, ns, oc_kv_keys_next(keys), item)) {
             break;
+        }
+        if (parents->count > 0) {
+            oc_kv_block_follow(item->block, oc_kv_keys_next(parents));
         }
         op->copy.item_count++;
         op->due_bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;
@@ -188,7 +191,8 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
 static void on_remainder(struct oc_timer *timer) {
     struct remainder *r = OC_CONTAINER(timer, struct remainder, timer);
 
-    if (!prepare_items(r->op, r->ns, &r->keys, NULL) || oc_timer_start(timer, 0, 0) != 0) {
+    if (!prepare_items(r->op, r->ns, &r->keys, &r->parents, NULL) ||
+        oc_timer_start(timer, 0, 0) != 0) {
         oc_kv_namespace_unref(&r->op->cache->store, r->ns);
         oc_kv_copy_start(&r->op->copy, r->op->due_bytes);
         free(r);
@@ -196,16 +200,17 @@ static void on_remainder(struct oc_timer *timer) {
 }
 
 /* False without memory. */
-static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
-    size_t bytes = oc_kv_keys_bytes(keys);
-    struct remainder *r = malloc(sizeof *r + keys.count + bytes);
+static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                     struct oc_kv_keys parents) {
+    size_t bytes = oc_kv_keys_size(keys);
+    struct remainder *r = malloc(sizeof *r + bytes + oc_kv_keys_size(parents));
 
     if (r == NULL) {
         return false;
     }
-    *r = (struct remainder){.op = op, .ns = ns, .keys = keys};
-    r->keys.lengths = memcpy(r->key_bytes, keys.lengths, keys.count);
-    r->keys.hashes = memcpy(r->key_bytes + keys.count, keys.hashes, bytes);
+    *r = (struct remainder){.op = op, .ns = ns};
+    r->keys = oc_kv_keys_copy(r->key_bytes, keys);
+    r->parents = oc_kv_keys_copy(r->key_bytes + bytes, parents);
     oc_timer_init(&r->timer, op->cache->copier.loop, on_remainder);
     if (oc_timer_start(&r->timer, 0, 0) != 0) {
         free(r);
@@ -216,7 +221,7 @@ static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc
 }
 
 void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                      struct oc_kv_lineage lineage, const struct oc_kv_target *from,
+                      struct oc_kv_keys parents, const struct oc_kv_target *from,
                       const uint32_t *ids, struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
     if (from->piece_count == 0) {
         probe(c, ns, keys, hold, w);
@@ -231,11 +236,7 @@ void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct 
     }
     op->copy.save = true;
     op->copy.done = on_saved;
-    bool paused = prepare_items(op, ns, &keys, hold);
-    if (op->copy.item_count > 0 && !lineage.unchained) {
-        oc_kv_block_follow(op->copy.items[0].block, lineage.parent);
-    }
-    if (!paused || !postpone(op, ns, keys)) {
+    if (!prepare_items(op, ns, &keys, &parents, hold) || !postpone(op, ns, keys, parents)) {
         oc_kv_copy_start(&op->copy, op->due_bytes);
     }
 }

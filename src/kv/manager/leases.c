@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "kv/manager/session.h"
+#include "kv/manager/slide.h"
 
 #define QUERY_LEASE_NS (600 * OC_NS_PER_S)
 /* A save's hold is charged to no budget, so it lasts only while the save goes on. */
@@ -44,6 +45,7 @@ void oc_kv_session_release(struct oc_kv_session *s, uint64_t id) {
     if (l->filling != NULL) {
         oc_kv_cache_cancel(&l->filling->waiter);
     }
+    oc_kv_slider_end(&l->lease);
     if (release_some(s->engines, l)) {
         free(l);
     } else {

@@ -183,7 +183,8 @@ static int start_serving(void *arg, struct oc_error *err) {
     struct oc_kv_manager *m = arg;
     const struct oc_rpc_config http = oc_kv_http_config(m);
 
-    m->engines.loop = m->cache.copier.loop = m->loop;
+    m->engines.loop = m->loop;
+    oc_kv_cache_start(&m->cache, m->loop, m->cfg.queue);
     oc_kv_questions_init(&m->questions, m->loop);
     oc_kv_events_start(&m->events, m->loop, &m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);

@@ -5,6 +5,10 @@
 
 static const char *const tiers[] = {"ram", "ssd", "remote", "miss"};
 static const char *const outcomes[] = {"stored", "duplicate", "no_room", "aborted"};
+static const char *const reasons[] = {"not_cached", "budget",     "pool_full",  "deadline",
+                                      "cancelled",  "ssd_failed", "peer_failed"};
+static_assert(OC_ARRAY_LEN(reasons) == OC_KV_REASONS, "a name for each");
+static const struct oc_metric_label by_reason = {"reason", reasons, OC_ARRAY_LEN(reasons)};
 static const struct oc_metric_label by_tier = {"tier", tiers, OC_ARRAY_LEN(tiers)};
 static const struct oc_metric_label by_outcome = {"outcome", outcomes, OC_ARRAY_LEN(outcomes)};
 
@@ -27,6 +31,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_BYTES, s->extents.used - s->stats.bytes);
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, s->stats.partial_expired);
     oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
+    oc_kv_gauge(m, OC_KV_M_QUERY_WAITING, c->queue.admission.count);
     size_t handles = 0;
     for (size_t i = 0; i < c->gpus.count; i++) {
         handles += c->gpus.items[i].handles;

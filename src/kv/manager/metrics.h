@@ -5,6 +5,17 @@
 #include "kv/transfer/metrics.h"
 
 enum oc_kv_tier { OC_KV_TIER_RAM, OC_KV_TIER_SSD, OC_KV_TIER_REMOTE, OC_KV_TIER_MISS };
+/* Why a queried block was not delivered. */
+enum oc_kv_reason {
+    OC_KV_NOT_CACHED,
+    OC_KV_BUDGET,
+    OC_KV_POOL_FULL,
+    OC_KV_DEADLINE,
+    OC_KV_CANCELLED,
+    OC_KV_SSD_FAILED,
+    OC_KV_PEER_FAILED,
+    OC_KV_REASONS,
+};
 enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_ABORTED };
 
 #define OC_KV_MANAGER_METRICS(X)                                                                   \
@@ -18,7 +29,9 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
     X(GAUGE, BLOCKS, "orbitkv_cache_resident_blocks", "Sealed blocks in the pool.")                \
     X(GAUGE, BYTES, "orbitkv_cache_resident_bytes", "Bytes of the sealed blocks.")                 \
     X(COUNTER, HITS, "orbitkv_cache_block_hits_total", "Blocks that queries found.")               \
-    X(COUNTER, MISSES, "orbitkv_cache_block_misses_total", "Blocks that queries did not find.")    \
+    X(COUNTER, MISSES, "orbitkv_cache_block_misses_total", "Blocks that queries did not get.")     \
+    X(COUNTER, MISS_REASONS, "orbitkv_cache_block_miss_reasons_total",                             \
+      "Blocks that queries did not get, by reason.", .labels = {&by_reason})                       \
     X(COUNTER, TIER_REQUESTS, "orbitkv_cache_tier_block_requests_total",                           \
       "Queried blocks, by where they came from.", .labels = {&by_tier})                            \
     X(COUNTER, LOOKUP_HITS, "orbitkv_cache_candidate_hits_total",                                  \
@@ -35,7 +48,13 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       "Allocated bytes that belong to no sealed block.")                                           \
     X(COUNTER, INFLIGHT_EXPIRED, "orbitkv_inflight_gc_cleaned_total",                              \
       "Blocks dropped because some of their slots never arrived.")                                 \
-    X(GAUGE, QUERY_BYTES, "orbitkv_query_reserved_bytes", "Bytes that query leases hold.")         \
+    X(GAUGE, QUERY_BYTES, "orbitkv_query_reserved_bytes",                                          \
+      "Bytes that query leases hold or have reserved.")                                            \
+    X(GAUGE, QUERY_WAITING, "orbitkv_query_waiting", "Queries that wait for a budget.")            \
+    X(HISTOGRAM, QUERY_WAIT_TIME, "orbitkv_query_wait_duration_seconds",                           \
+      "Time that a query spent in the queue for the budgets.", OC_KV_TIMED)                        \
+    X(COUNTER, SLIDES, "orbitkv_query_lease_slides_total",                                         \
+      "Times that a restore moved a lease on to blocks that had not fitted the budget.")           \
     X(COUNTER, QUERY_LIMITED, "orbitkv_query_budget_bypasses_total",                               \
       "Queries that a budget or a full pool cut short.")                                           \
     X(COUNTER, LEASES_EXPIRED, "orbitkv_query_leases_expired_total",                               \

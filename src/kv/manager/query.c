@@ -1,151 +1,230 @@
 /* Lookups and queries: for each block the pool first, then the SSD, then the peers. One that the
  * pool answers allocates nothing for itself. */
+#include "kv/manager/query.h"
+
 #include <stdlib.h>
 
-#include "kv/manager/cache.h"
 #include "kv/transfer/remote.h"
 
-#define BATCH 128u
+#define BATCH        128u
+#define POOL_POLL_MS 2u
 
 struct progress {
     struct oc_kv_cache *cache;
-    struct oc_kv_namespace *ns;
-    struct oc_kv_keys rest;
-    struct oc_kv_lease *lease;
+    struct oc_kv_run run; /* its keys are those that are left */
     struct oc_kv_waiter *waiter;
     struct oc_kv_result result;
     uint64_t sequence; /* the store's, when it first asked the peers */
-    size_t tiers[OC_KV_TIER_MISS];
+    const struct oc_kv_block *last;
+    bool whole; /* it is an engine's request, and not a part of one */
+    struct oc_kv_applicant applicant;
+    struct oc_kv_tally tally;
 };
 
 struct oc_kv_query {
     struct progress p;
     struct oc_kv_ssd_waiter ssd;
     struct oc_kv_remote remote; /* only if the cache has peers */
+    /* While the pool is full: what was pinned at the last attempt, and the end of its patience. */
+    struct oc_timer pool_poll;
+    uint64_t pinned_bytes, give_up_ns;
     uint8_t key_bytes[];
 };
 
-static void take(struct progress *p, size_t count) {
-    (void)oc_kv_keys_take(&p->rest, count); /* they are counted */
-    p->result.blocks += count;
-}
+/* ---- counting ---- */
 
-static enum oc_kv_tier tier_of(const struct progress *p, struct oc_kv_block *b) {
-    bool from_ssd = b->from_ssd;
+void oc_kv_tally_count(const struct oc_kv_tally *t, struct oc_metrics *m) {
+    static const enum oc_kv_tier tiers[] = {[OC_KV_FROM_DRAM] = OC_KV_TIER_RAM,
+                                            [OC_KV_FROM_SSD] = OC_KV_TIER_SSD,
+                                            [OC_KV_FROM_PEER] = OC_KV_TIER_REMOTE};
 
-    b->from_ssd = false;
-    return from_ssd                    ? OC_KV_TIER_SSD
-           : b->sequence > p->sequence ? OC_KV_TIER_REMOTE
-                                       : OC_KV_TIER_RAM;
-}
-
-static bool has_next(const struct progress *p) {
-    return p->rest.count > 0 &&
-           oc_kv_store_has(&p->cache->store, p->ns, oc_span(p->rest.hashes, p->rest.lengths[0]));
-}
-
-static void take_local(struct progress *p) {
-    static const uint8_t sources[] = {[OC_KV_TIER_RAM] = OC_KV_FROM_DRAM,
-                                      [OC_KV_TIER_SSD] = OC_KV_FROM_SSD,
-                                      [OC_KV_TIER_REMOTE] = OC_KV_FROM_PEER};
-    struct oc_kv_store *store = &p->cache->store;
-    struct oc_kv_block *blocks[BATCH];
-    size_t held = BATCH;
-
-    if (p->lease == NULL) {
-        take(p, oc_kv_store_prefix(store, p->ns, p->rest, NULL));
-        while (p->ns->ssd_blocks > 0 && has_next(p)) {
-            take(p, 1);
+    for (unsigned i = OC_KV_FROM_DRAM; i <= OC_KV_FROM_PEER; i++) {
+        if (t->hits[i] > 0) {
+            oc_kv_count(m, OC_KV_M_HITS, 0, t->hits[i]);
+            oc_kv_count(m, OC_KV_M_TIER_REQUESTS, tiers[i], t->hits[i]);
         }
-        return;
     }
-    while (held == BATCH) {
-        struct oc_kv_keys rest = p->rest;
-        size_t found = oc_kv_store_prefix(store, p->ns, oc_kv_keys_take(&rest, BATCH), blocks);
-
-        for (held = 0; held < found && oc_kv_lease_add(p->lease, store, blocks[held]); held++) {
-            enum oc_kv_tier tier = tier_of(p, blocks[held]);
-
-            p->tiers[tier]++;
-            if (p->waiter->sources != NULL) {
-                p->waiter->sources[p->result.blocks + held] = sources[tier];
-            }
+    for (unsigned i = 0; i < OC_KV_REASONS; i++) {
+        if (t->misses[i] > 0) {
+            oc_kv_count(m, OC_KV_M_MISSES, 0, t->misses[i]);
+            oc_kv_count(m, OC_KV_M_TIER_REQUESTS, OC_KV_TIER_MISS, t->misses[i]);
+            oc_kv_count(m, OC_KV_M_MISS_REASONS, i, t->misses[i]);
         }
-        p->result.limited = held < found;
-        take(p, held);
+    }
+    if (t->misses[OC_KV_BUDGET] + t->misses[OC_KV_POOL_FULL] > 0) {
+        oc_kv_count(m, OC_KV_M_QUERY_LIMITED, 0, 1);
     }
 }
 
-static void answer(const struct progress *p) {
+enum oc_kv_reason oc_kv_peer_reason(enum oc_kv_miss miss) {
+    return miss == OC_KV_MISS_POOL_FULL ? OC_KV_POOL_FULL
+           : miss == OC_KV_NO_MISS || miss == OC_KV_MISS_NOT_FOUND || miss == OC_KV_MISS_STALE
+               ? OC_KV_NOT_CACHED
+               : OC_KV_PEER_FAILED;
+}
+
+static enum oc_kv_reason ssd_reason(enum oc_kv_ssd_miss miss) {
+    return miss == OC_KV_SSD_POOL_FULL                                ? OC_KV_POOL_FULL
+           : miss == OC_KV_SSD_NO_MISS || miss == OC_KV_SSD_NOT_FOUND ? OC_KV_NOT_CACHED
+                                                                      : OC_KV_SSD_FAILED;
+}
+
+static void answer(struct progress *p) {
     struct oc_metrics *m = p->cache->metrics;
-    int64_t hits = (int64_t)p->result.blocks, misses = (int64_t)p->rest.count;
 
-    if (p->lease == NULL) {
-        oc_kv_count(m, OC_KV_M_LOOKUP_HITS, 0, hits);
-        oc_kv_count(m, OC_KV_M_LOOKUP_MISSES, 0, misses);
-    } else if (p->waiter->sources == NULL) {
-        /* The engine asks again for what a limit has cut off. */
-        misses = p->result.limited ? 0 : misses;
-        oc_kv_count(m, OC_KV_M_HITS, 0, hits);
-        oc_kv_count(m, OC_KV_M_MISSES, 0, misses);
-        for (unsigned i = 0; hits > 0 && i < OC_ARRAY_LEN(p->tiers); i++) {
-            oc_kv_count(m, OC_KV_M_TIER_REQUESTS, i, (int64_t)p->tiers[i]);
-        }
-        oc_kv_count(m, OC_KV_M_TIER_REQUESTS, OC_KV_TIER_MISS, misses);
-        oc_kv_count(m, OC_KV_M_QUERY_LIMITED, 0, p->result.limited);
+    if (p->run.lease == NULL) {
+        oc_kv_count(m, OC_KV_M_LOOKUP_HITS, 0, (int64_t)p->result.blocks);
+        oc_kv_count(m, OC_KV_M_LOOKUP_MISSES, 0, (int64_t)p->run.keys.count);
+    } else if (p->whole) {
+        p->tally.misses[p->result.miss] = (int64_t)p->run.keys.count;
+        oc_kv_tally_count(&p->tally, m);
+        oc_kv_lease_unreserve(p->run.lease);
+        oc_kv_queue_leave(&p->cache->queue, &p->applicant);
     }
     p->waiter->done(p->waiter, p->result);
 }
 
-static void finish(struct oc_kv_query *q) {
-    q->p.waiter->query = NULL;
+/* ---- the pool ---- */
+
+static void take(struct progress *p, size_t count) {
+    (void)oc_kv_keys_take(&p->run.keys, count); /* they are counted */
+    p->result.blocks += count;
+}
+
+static bool has_next(const struct progress *p) {
+    const struct oc_kv_keys *keys = &p->run.keys;
+
+    return keys->count > 0 &&
+           oc_kv_store_has(&p->cache->store, p->run.ns, oc_span(keys->hashes, keys->lengths[0]));
+}
+
+static void note_leased(struct progress *p, struct oc_kv_block *b, size_t place) {
+    enum oc_kv_where source = b->from_ssd                 ? OC_KV_FROM_SSD
+                              : b->sequence > p->sequence ? OC_KV_FROM_PEER
+                                                          : OC_KV_FROM_DRAM;
+
+    b->from_ssd = false;
+    p->tally.hits[source]++;
+    if (p->run.sources != NULL) {
+        p->run.sources[place] = (uint8_t)source;
+    }
+    if (p->run.linked && p->last != NULL) {
+        oc_kv_block_follow(b, oc_kv_block_hash(p->last));
+    }
+    p->last = b;
+}
+
+/* Returns whether it should look further. */
+static bool take_local(struct progress *p) {
+    struct oc_kv_store *store = &p->cache->store;
+    struct oc_kv_block *blocks[BATCH];
+    size_t held = BATCH, found = 0;
+
+    if (p->run.lease == NULL) {
+        take(p, oc_kv_store_prefix(store, p->run.ns, p->run.keys, NULL));
+        while (p->run.ns->ssd_blocks > 0 && has_next(p)) {
+            take(p, 1);
+        }
+        return p->run.keys.count > 0;
+    }
+    while (held == BATCH) {
+        struct oc_kv_keys rest = p->run.keys;
+
+        found = oc_kv_store_prefix(store, p->run.ns, oc_kv_keys_take(&rest, BATCH), blocks);
+        for (held = 0; held < found && oc_kv_lease_add(p->run.lease, store, blocks[held]); held++) {
+            note_leased(p, blocks[held], p->result.blocks + held);
+        }
+        take(p, held);
+    }
+    p->result.miss = held < found ? OC_KV_BUDGET : OC_KV_NOT_CACHED;
+    return p->run.keys.count > 0 && held == found;
+}
+
+/* ---- the SSD and the peers ---- */
+
+static void stop_waiting(struct oc_kv_query *q) {
     oc_list_remove(&q->ssd.link);
+    oc_timer_stop(&q->pool_poll);
     if (q->p.cache->peers != NULL) {
         oc_kv_remote_done(&q->remote);
     }
-    if (q->p.ns->dropped) {
-        q->p.rest.count += q->p.result.blocks;
+}
+
+static void finish(struct oc_kv_query *q) {
+    q->p.waiter->interrupt = NULL;
+    stop_waiting(q);
+    if (q->p.run.ns->dropped) {
+        q->p.run.keys.count += q->p.result.blocks;
         q->p.result = (struct oc_kv_result){0};
+        q->p.tally = (struct oc_kv_tally){0};
     }
-    oc_kv_namespace_unref(&q->p.cache->store, q->p.ns);
+    oc_kv_namespace_unref(&q->p.cache->store, q->p.run.ns);
     answer(&q->p);
     free(q);
+}
+
+static void interrupt(void *query, enum oc_kv_reason why) {
+    struct oc_kv_query *q = query;
+
+    stop_waiting(q);
+    if (why == OC_KV_DEADLINE) {
+        (void)take_local(&q->p); /* it ends either way */
+    }
+    q->p.result.miss = why;
+    finish(q);
 }
 
 /* True if it waits for a peer. */
 static bool ask_peers(struct oc_kv_query *q, uint64_t room) {
     struct progress *p = &q->p;
-    size_t available;
+    size_t available = 0;
 
     p->sequence = p->sequence != UINT64_MAX ? p->sequence : p->cache->store.sequence;
-    if (room > 0) {
-        bool waits = oc_kv_remote_fetch(&q->remote, p->ns, p->rest, room);
-
-        p->result.limited = !waits && q->remote.miss == OC_KV_MISS_POOL_FULL;
-        return waits;
-    }
-    if (oc_kv_remote_lookup(&q->remote, p->ns, p->rest, &available)) {
+    if (room > 0 ? oc_kv_remote_fetch(&q->remote, p->run.ns, p->run.keys, room)
+                 : oc_kv_remote_lookup(&q->remote, p->run.ns, p->run.keys, &available)) {
         return true;
     }
-    if (p->lease == NULL) {
+    enum oc_kv_reason why = available > 0 ? OC_KV_BUDGET : oc_kv_peer_reason(q->remote.miss);
+    if (p->run.lease == NULL) {
         take(p, available);
-    } else {
-        p->result.limited = available > 0;
+    } else if (why != OC_KV_NOT_CACHED) {
+        p->result.miss = why;
     }
     return false;
 }
 
-/* True if it waits for the SSD or a peer. */
+/* True if it waits for others to unpin something. */
+static bool await_pool(struct oc_kv_query *q) {
+    const struct oc_kv_queue *queue = &q->p.cache->queue;
+    const struct oc_kv_lease *lease = q->p.run.lease;
+    uint64_t own_bytes = 0;
+
+    for (size_t i = 0; i < lease->count; i++) {
+        own_bytes += lease->blocks[i]->extent.bytes;
+    }
+    q->pinned_bytes = q->p.cache->store.stats.referenced_bytes;
+    if (q->give_up_ns == 0) {
+        q->give_up_ns = oc_loop_now(queue->loop).mono_ns + queue->cfg.stall_ns;
+    }
+    return q->pinned_bytes > own_bytes &&
+           oc_timer_start(&q->pool_poll, POOL_POLL_MS, POOL_POLL_MS) == 0;
+}
+
+/* True if it waits. */
 static bool ask(struct oc_kv_query *q) {
     struct progress *p = &q->p;
     struct oc_kv_ssd *ssd = &p->cache->ssd;
-    uint64_t room = p->lease != NULL ? oc_kv_lease_room(p->lease, p->ns->block_bytes) : 0;
+    struct oc_kv_namespace *ns = p->run.ns;
+    uint64_t room = p->run.lease != NULL ? oc_kv_lease_room(p->run.lease, ns->block_bytes) : 0;
 
-    if (room > 0 && oc_kv_ssd_read(ssd, p->ns, p->rest, room, &q->ssd)) {
+    if (room > 0 && oc_kv_ssd_read(ssd, ns, p->run.keys, room, &q->ssd)) {
         return true;
     }
-    p->result.limited = room > 0 ? q->ssd.miss == OC_KV_SSD_POOL_FULL : has_next(p);
-    if (!p->result.limited && p->cache->peers != NULL && ask_peers(q, room)) {
+    p->result.miss = room > 0      ? ssd_reason(q->ssd.miss)
+                     : has_next(p) ? OC_KV_BUDGET
+                                   : OC_KV_NOT_CACHED;
+    if ((!oc_kv_is_limit(p->result.miss) && p->cache->peers != NULL && ask_peers(q, room)) ||
+        (p->result.miss == OC_KV_POOL_FULL && p->run.patient && await_pool(q))) {
         return true;
     }
     if (room > 0 && ssd->path_count > 0) {
@@ -155,8 +234,11 @@ static bool ask(struct oc_kv_query *q) {
 }
 
 static void resume(struct oc_kv_query *q) {
-    take_local(&q->p);
-    if (q->p.rest.count == 0 || q->p.result.limited || q->p.ns->dropped || !ask(q)) {
+    size_t before = q->p.result.blocks;
+    bool more = take_local(&q->p);
+
+    q->give_up_ns = q->p.result.blocks > before ? 0 : q->give_up_ns;
+    if (!more || q->p.run.ns->dropped || !ask(q)) {
         finish(q);
     }
 }
@@ -169,39 +251,77 @@ static void on_fetched(struct oc_kv_remote *remote) {
     resume(OC_CONTAINER(remote, struct oc_kv_query, remote));
 }
 
-void oc_kv_cache_query(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                       struct oc_kv_lease *lease, struct oc_kv_waiter *w) {
-    struct progress p = {
-        .cache = c, .ns = ns, .rest = keys, .lease = lease, .waiter = w, .sequence = UINT64_MAX};
+static void init_waits(struct oc_kv_query *q) {
+    oc_kv_ssd_waiter_init(&q->ssd, on_read);
+    if (q->p.cache->peers != NULL) {
+        oc_kv_remote_init(&q->remote, q->p.cache->peers, on_fetched);
+    }
+}
 
-    take_local(&p);
-    bool has_more = c->peers != NULL || (c->ssd.path_count > 0 && lease != NULL);
-    size_t hash_bytes = oc_kv_keys_bytes(p.rest);
-    struct oc_kv_query *q = p.rest.count == 0 || p.result.limited || !has_more
-                                ? NULL
-                                : malloc(sizeof *q + p.rest.count + hash_bytes);
-    if (q == NULL) {
-        answer(&p);
+static void on_pool_poll(struct oc_timer *timer) {
+    struct oc_kv_query *q = OC_CONTAINER(timer, struct oc_kv_query, pool_poll);
+    uint64_t pinned_bytes = q->p.cache->store.stats.referenced_bytes;
+
+    if (oc_loop_now(q->p.cache->queue.loop).mono_ns >= q->give_up_ns) {
+        finish(q);
+    } else if (pinned_bytes < q->pinned_bytes) {
+        stop_waiting(q);
+        init_waits(q);
+        resume(q);
+    } else {
+        q->pinned_bytes = pinned_bytes;
+    }
+}
+
+/* ---- starting ---- */
+
+static void start(struct progress *p) {
+    struct oc_kv_cache *c = p->cache;
+    bool has_more = c->peers != NULL || (c->ssd.path_count > 0 && p->run.lease != NULL);
+
+    p->sequence = UINT64_MAX;
+    if (!take_local(p) || !has_more || p->run.pool_only) {
+        answer(p);
         return;
     }
-    q->p = p;
-    q->p.rest.lengths = memcpy(q->key_bytes, p.rest.lengths, p.rest.count);
-    q->p.rest.hashes = memcpy(q->key_bytes + p.rest.count, p.rest.hashes, hash_bytes);
-    ns->refs++;
-    w->query = q;
-    oc_kv_ssd_waiter_init(&q->ssd, on_read);
-    if (c->peers != NULL) {
-        oc_kv_remote_init(&q->remote, c->peers, on_fetched);
+    struct oc_kv_query *q = malloc(sizeof *q + oc_kv_keys_size(p->run.keys));
+    if (q == NULL) {
+        answer(p);
+        return;
     }
+    q->p = *p;
+    q->p.run.keys = oc_kv_keys_copy(q->key_bytes, p->run.keys);
+    q->give_up_ns = 0;
+    p->run.ns->refs++;
+    p->waiter->interrupt = interrupt;
+    p->waiter->operation = q;
+    oc_timer_init(&q->pool_poll, c->queue.loop, on_pool_poll);
+    init_waits(q);
     if (!ask(q)) {
         finish(q);
     }
 }
 
-void oc_kv_cache_cancel(struct oc_kv_waiter *w) {
-    if (w->query != NULL) {
-        finish(w->query);
-    } else if (w->set != NULL) {
-        oc_kv_set_cancel(w->set);
+void oc_kv_run_start(struct oc_kv_cache *c, const struct oc_kv_run *run, struct oc_kv_waiter *w) {
+    start(&(struct progress){.cache = c, .run = *run, .waiter = w});
+}
+
+void oc_kv_cache_query(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                       struct oc_kv_lease *lease, struct oc_kv_waiter *w) {
+    uint64_t bytes = keys.count * ns->block_bytes;
+    struct progress p = {
+        .cache = c,
+        .run = {.ns = ns, .keys = keys, .lease = lease, .linked = true, .patient = !w->no_wait},
+        .waiter = w,
+        .whole = true,
+        .applicant = {.lease = lease}};
+
+    /* If there may not be room for every key, a set finds out how many of them exist. */
+    if (lease == NULL || oc_kv_admission_try(&c->queue.admission, &p.applicant,
+                                             (struct oc_kv_charge){bytes, bytes})) {
+        start(&p);
+    } else {
+        oc_kv_cache_set(c, &(struct oc_kv_set_part){.ns = ns, .keys = keys, .chain = true}, 1,
+                        lease, w);
     }
 }

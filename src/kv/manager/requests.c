@@ -2,6 +2,7 @@
 #include "kv/manager/drop.h"
 #include "kv/manager/session.h"
 #include "kv/transfer/fetch.h"
+#include "kv/manager/slide.h"
 
 /* The most memory that a request holds while it waits, besides twice its own size. */
 #define REQUEST_BYTES 2048u
@@ -97,10 +98,14 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct oc_kv_session_lease *lease = OC_TAKE(slot->lease);
     const struct oc_error *error = s->closing ? &closed : result.error;
 
-    oc_kv_sources_write(s->sets, (size_t)(slot - s->slots), result.sources, result.source_count);
+    if (s->sets != NULL) {
+        oc_kv_sources_write(s->sets, (size_t)(slot - s->slots), result.sources,
+                            result.source_count);
+    }
     oc_kv_cell_complete(&s->channel->cells[slot - s->slots], slot->tag,
                         error != NULL ? error->code : 0, result.blocks,
-                        result.limited ? OC_KV_LIMITED : 0, error != NULL ? error->msg : NULL);
+                        oc_kv_is_limit(result.miss) ? OC_KV_LIMITED : 0,
+                        error != NULL ? error->msg : NULL);
     s->pending_bytes -= slot->bytes;
     oc_kv_ration_give(&s->engines->request_bytes, s->tenant, slot->bytes);
     s->pending--;
@@ -121,7 +126,12 @@ static struct oc_kv_slot *occupy(struct oc_kv_session *s, const struct oc_kv_hea
         REQUEST_BYTES + 2 * h->bytes + KEY_BYTES * h->key_count + PART_BYTES * h->part_count;
 
     s->slots[h->cell] = (struct oc_kv_slot){
-        .waiter = {.done = on_done}, .session = s, .tag = h->tag, .bytes = bytes};
+        .waiter = {.done = on_done,
+                   .sliding = (h->flags & OC_KV_SLIDING) != 0,
+                   .no_wait = (h->flags & OC_KV_NO_WAIT) != 0 || oc_kv_session_is_crowded(s)},
+        .session = s,
+        .tag = h->tag,
+        .bytes = bytes};
     s->pending_bytes += bytes;
     oc_kv_ration_take(&s->engines->request_bytes, s->tenant, bytes);
     s->pending++;
@@ -165,7 +175,7 @@ static void fill(struct oc_kv_slot *slot, struct oc_kv_session_lease *lease) {
     if (lease != NULL) {
         lease->filling = slot;
         slot->lease = lease;
-        slot->extends = lease->lease.count > 0;
+        slot->extends = lease->lease.count > 0 || lease->lease.slider != NULL;
     }
 }
 
@@ -185,7 +195,8 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
             return err->code;
         }
         parts[i] = (struct oc_kv_set_part){handle->ns, oc_kv_keys_take(&rest, p->key_count),
-                                           (p->flags & OC_KV_PART_CHAIN) != 0, p->beyond};
+                                           (p->flags & OC_KV_PART_CHAIN) != 0,
+                                           (p->flags & OC_KV_PART_UNLINKED) != 0, p->beyond};
         key_count += p->key_count;
     }
     if (key_count != rq->keys.count) {
@@ -241,10 +252,11 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
         oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
         on_done(&slot->waiter, (struct oc_kv_result){0});
     } else if (h->op == OC_KV_OP_SAVE) {
-        oc_kv_cache_save(cache, handle->ns, rq->keys, (struct oc_kv_lineage){0}, &target,
-                         rq->block_ids, held, &slot->waiter);
+        oc_kv_cache_save(cache, handle->ns, rq->keys, rq->parents, &target, rq->block_ids, held,
+                         &slot->waiter);
     } else if (h->op == OC_KV_OP_RESTORE) {
-        oc_kv_cache_restore(cache, handle->ns, rq->keys, &target, rq->block_ids, &slot->waiter);
+        oc_kv_sliding_restore(cache, handle->ns, rq->keys, &target, rq->block_ids,
+                              &s->channel->reading, &slot->waiter);
     } else {
         fill(slot, lease);
         oc_kv_cache_query(cache, handle->ns, rq->keys, held, &slot->waiter);
@@ -265,6 +277,11 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
         return 0;
     case OC_KV_OP_UNREGISTER:
         oc_kv_session_drop(s, &s->regions, h->id);
+        return 0;
+    case OC_KV_OP_FINISH:
+        if (s->slots[h->cell].session != NULL && s->slots[h->cell].tag == h->tag) {
+            oc_kv_cache_interrupt(&s->slots[h->cell].waiter, OC_KV_DEADLINE);
+        }
         return 0;
     default:
         break;

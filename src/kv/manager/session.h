@@ -64,6 +64,9 @@ void oc_kv_session_open(struct oc_kv_engines *e, int socket);
 bool oc_kv_session_serve(struct oc_kv_session *s);
 /* Whether its requests stay in the ring until one of those in progress has freed its memory. */
 bool oc_kv_session_is_full(const struct oc_kv_session *s);
+/* Whether it is nearly full. Its queries then do not wait for a budget, because the restores and
+ * releases that would free one could not be read. */
+bool oc_kv_session_is_crowded(const struct oc_kv_session *s);
 /* Releases what it holds. `why` is NULL, or the error to send and log. */
 void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why);
 /* When it is closing and has no pending request. */

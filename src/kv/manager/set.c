@@ -1,16 +1,20 @@
 /* Finds and leases of sets of keys. A set first surveys where each key is, with one round of
- * discovery for all its parts. A lease then takes the parts in order. It packs the keys that exist
- * into runs, one for each tier and peer, and gives each run to a query as if it were a prefix, so
- * that reads and fetches are batched, shared and retried in the same way. */
+ * discovery for all its parts. A lease then waits for the budget that those keys need, and takes
+ * the parts in order. It packs the keys that exist into runs, one for each tier and peer, and gives
+ * each run to a query as if it were a prefix, so that reads and fetches are batched, shared and
+ * retried in the same way. */
 #include <stdlib.h>
 
-#include "kv/manager/cache.h"
+#include "kv/manager/query.h"
+#include "kv/manager/slide.h"
 #include "kv/transfer/round.h"
 
 /* The first round asks for so many keys of a chain. Each later one doubles what is known. */
 #define CHAIN_KEYS 1024u
 /* A part is given up after so many runs in a row that brought nothing. */
 #define FAILURES_MAX 8u
+/* A sliding lease loses little without a reservation, so it gives up so many times sooner. */
+#define SLIDING_HASTE 4u
 
 struct part {
     struct oc_kv_set_part given; /* its namespace is referenced, and its keys are our copy */
@@ -19,7 +23,8 @@ struct part {
     size_t known, asked; /* leading keys: found; covered by discovery */
     size_t wanted;       /* keys for the next round */
     unsigned failures;
-    bool limited;
+    enum oc_kv_reason miss;        /* of the keys that are left in `found` */
+    int64_t failed[OC_KV_REASONS]; /* keys that were tried in vain */
     struct oc_kv_question question;
 };
 
@@ -35,10 +40,15 @@ struct oc_kv_set {
     struct oc_kv_keys run;
     uint8_t *run_lengths, *run_hashes, *run_end;
     uint32_t *places;
+    uint8_t *run_sources;
     struct oc_kv_waiter run_waiter;
-    enum { IDLE, QUERYING, ASKING } state; /* of a lease, after the survey */
-    bool nested;                           /* the query is being started */
-    bool cancelled;
+    struct oc_kv_queued queued;
+    enum { SURVEYING, QUEUED, IDLE, QUERYING, ASKING } state;
+    bool nested;   /* the query is being started */
+    bool resident; /* all that it needs is in the pool */
+    bool interrupted;
+    enum oc_kv_reason unknown; /* of the keys that the survey has not found */
+    enum oc_kv_reason why;     /* it was interrupted */
 
     size_t current, part_count;
     struct part parts[];
@@ -64,54 +74,203 @@ static struct oc_kv_keys keys_from(const struct part *p, size_t first) {
 
 /* ---- the result ---- */
 
+static const struct part *last_part(const struct oc_kv_set *s) {
+    return &s->parts[s->part_count - 1];
+}
+
+/* Whether the engine will send more of the last chain. */
+static bool continues(const struct oc_kv_set *s, const uint8_t *sources) {
+    return s->key_count > 0 && last_part(s)->given.chain && last_part(s)->given.beyond > 0 &&
+           sources[s->key_count - 1] != OC_KV_NOWHERE;
+}
+
+/* Records the part's hits for sliding. Those that found no room are then hits too. */
+static void record_part(struct oc_kv_set *s, struct part *p) {
+    struct oc_kv_keys keys = p->given.keys;
+    bool limited = oc_kv_is_limit(p->miss);
+
+    run_clear(s);
+    for (size_t i = 0; keys.count > 0; i++) {
+        struct oc_span hash = oc_kv_keys_next(&keys);
+
+        if (p->leased[i] != OC_KV_NOWHERE || (limited && p->found[i] != OC_KV_NOWHERE)) {
+            run_add(s, i, hash);
+        }
+    }
+    if (s->run.count > 0 && oc_kv_slider_record(s->cache, s->lease, p->given.ns, s->run)) {
+        for (const uint32_t *place = s->places; place < s->places + s->run.count; place++) {
+            p->leased[*place] |= p->found[*place];
+            p->found[*place] = OC_KV_NOWHERE;
+        }
+    }
+}
+
+/* A slide releases every block of the lease, so it records all parts or none. */
+static void record_parts(struct oc_kv_set *s) {
+    bool needed = s->lease->slider != NULL || continues(s, s->leased);
+
+    for (size_t i = 0; i < s->part_count; i++) {
+        needed |= oc_kv_is_limit(s->parts[i].miss);
+    }
+    for (size_t i = 0; needed && i < s->part_count; i++) {
+        record_part(s, &s->parts[i]);
+    }
+}
+
 /* Returns the part's hits. */
-static size_t count_part(const struct oc_kv_set *s, const struct part *p) {
-    struct oc_metrics *m = s->cache->metrics;
+static size_t tally_part(const struct oc_kv_set *s, const struct part *p, struct oc_kv_tally *t) {
     uint8_t *sources = s->lease != NULL ? p->leased : p->found;
-    size_t count = p->given.keys.count;
-    int64_t by_source[OC_KV_FROM_PEER + 1] = {0}, left_out = 0;
+    int64_t count = (int64_t)p->given.keys.count, hits = 0, left = 0;
 
     if (p->given.ns->dropped) {
-        memset(sources, OC_KV_NOWHERE, count);
+        memset(sources, OC_KV_NOWHERE, p->given.keys.count);
+        t->misses[OC_KV_NOT_CACHED] += count + (p->given.chain ? p->given.beyond : 0);
+        return 0;
     }
-    for (size_t i = 0; i < count; i++) {
-        by_source[sources[i]]++;
-        left_out += p->limited && p->found[i] != OC_KV_NOWHERE;
+    for (int64_t i = 0; i < count; i++) {
+        t->hits[sources[i]]++;
+        hits += sources[i] != OC_KV_NOWHERE;
+        left += sources[i] == OC_KV_NOWHERE && p->found[i] != OC_KV_NOWHERE;
     }
-    int64_t misses = by_source[OC_KV_NOWHERE], hits = (int64_t)count - misses;
-    /* The engine asks again for what a limit has cut off. */
-    if (p->given.chain && misses > 0) {
-        misses = p->limited ? 0 : misses + p->given.beyond;
-    } else {
-        misses -= left_out;
+    int64_t unknown = count - hits - left;
+    for (size_t i = 0; i < OC_KV_REASONS; i++) {
+        t->misses[i] += p->failed[i];
+        unknown -= p->failed[i];
     }
-    oc_kv_count(m, s->lease != NULL ? OC_KV_M_HITS : OC_KV_M_LOOKUP_HITS, 0, hits);
-    oc_kv_count(m, s->lease != NULL ? OC_KV_M_MISSES : OC_KV_M_LOOKUP_MISSES, 0, misses);
-    if (s->lease != NULL) {
-        oc_kv_count(m, OC_KV_M_TIER_REQUESTS, OC_KV_TIER_RAM, by_source[OC_KV_FROM_DRAM]);
-        oc_kv_count(m, OC_KV_M_TIER_REQUESTS, OC_KV_TIER_SSD, by_source[OC_KV_FROM_SSD]);
-        oc_kv_count(m, OC_KV_M_TIER_REQUESTS, OC_KV_TIER_REMOTE, by_source[OC_KV_FROM_PEER]);
-        oc_kv_count(m, OC_KV_M_TIER_REQUESTS, OC_KV_TIER_MISS, misses);
+    t->misses[p->miss] += left;
+    t->misses[s->unknown] += unknown;
+    if (p->given.chain && hits < count) {
+        t->misses[unknown > 0 ? s->unknown : p->miss] += p->given.beyond;
     }
     return (size_t)hits;
+}
+
+static void end_lease(struct oc_kv_set *s) {
+    for (size_t i = s->current; s->interrupted && i < s->part_count; i++) {
+        s->parts[i].miss = s->why;
+    }
+    if (s->waiter->sliding && s->why != OC_KV_CANCELLED) {
+        record_parts(s);
+    }
+    if (s->interrupted || !continues(s, s->leased)) {
+        oc_kv_lease_unreserve(s->lease);
+    }
+    oc_kv_slider_set_filling(s->lease, false);
+    oc_kv_queue_leave(&s->cache->queue, &s->queued.applicant);
 }
 
 static void finish(struct oc_kv_set *s) {
     struct oc_kv_result result = {.sources = s->lease != NULL ? s->leased : s->found,
                                   .source_count = s->key_count};
+    struct oc_kv_tally tally = {0};
 
-    s->waiter->set = NULL;
+    s->waiter->interrupt = NULL;
     if (s->cache->peers != NULL) {
         oc_kv_round_stop(&s->round);
     }
+    if (s->lease != NULL) {
+        end_lease(s);
+    }
     for (struct part *p = s->parts; p < s->parts + s->part_count; p++) {
-        result.blocks += count_part(s, p);
-        result.limited |= p->limited;
+        result.blocks += tally_part(s, p, &tally);
         oc_kv_namespace_unref(&s->cache->store, p->given.ns);
     }
-    oc_kv_count(s->cache->metrics, OC_KV_M_QUERY_LIMITED, 0, result.limited);
+    if (s->lease != NULL) {
+        oc_kv_tally_count(&tally, s->cache->metrics);
+        for (unsigned i = OC_KV_REASONS; i-- > OC_KV_BUDGET;) {
+            result.miss = tally.misses[i] > 0 ? i : result.miss; /* a limit before others */
+        }
+    } else {
+        oc_kv_count(s->cache->metrics, OC_KV_M_LOOKUP_HITS, 0, (int64_t)result.blocks);
+        for (unsigned i = 0; i < OC_KV_REASONS; i++) {
+            oc_kv_count(s->cache->metrics, OC_KV_M_LOOKUP_MISSES, 0, tally.misses[i]);
+        }
+    }
     s->waiter->done(s->waiter, result);
     free(s);
+}
+
+/* ---- waiting for the budgets ---- */
+
+/* A set that cannot have all it needs at once asks for the most that it can have. That is less if
+ * it slides, which leaves room for others. */
+static uint64_t within(const struct oc_kv_set *s, uint64_t need, uint64_t ceiling) {
+    uint64_t held = s->lease->bytes < ceiling ? s->lease->bytes : ceiling;
+    uint64_t most = oc_kv_admission_cap(ceiling), block_bytes = 0;
+
+    most = need > most && s->waiter->sliding ? ceiling / 2 : most;
+    for (size_t i = s->current; i < s->part_count; i++) {
+        uint64_t bytes = s->parts[i].given.ns->block_bytes;
+
+        block_bytes = bytes > block_bytes ? bytes : block_bytes;
+    }
+    most = most < block_bytes ? block_bytes : most;
+    most = most < ceiling - held ? most : ceiling - held;
+    return need < most ? need : most;
+}
+
+static struct oc_kv_charge measure(struct oc_kv_applicant *a) {
+    struct oc_kv_set *s = OC_CONTAINER(a, struct oc_kv_set, queued.applicant);
+    const struct oc_kv_charge ceiling = oc_kv_lease_ceiling(s->lease);
+    struct oc_kv_charge need = {0};
+
+    s->resident = true;
+    for (const struct part *p = s->parts + s->current; p < s->parts + s->part_count; p++) {
+        struct oc_kv_keys keys = p->given.keys;
+
+        for (size_t i = 0; keys.count > 0; i++) {
+            struct oc_span hash = oc_kv_keys_next(&keys);
+
+            if (p->found[i] != OC_KV_NOWHERE) {
+                const struct oc_kv_block *b = oc_kv_store_find(&s->cache->store, p->given.ns, hash);
+
+                need.manager += b == NULL || b->leases == 0 ? p->given.ns->block_bytes : 0;
+                need.instance += p->given.ns->block_bytes;
+                s->resident &= b != NULL;
+            }
+        }
+    }
+    if (continues(s, s->found)) {
+        need.manager += last_part(s)->given.beyond * last_part(s)->given.ns->block_bytes;
+        need.instance += last_part(s)->given.beyond * last_part(s)->given.ns->block_bytes;
+    }
+    return (struct oc_kv_charge){within(s, need.manager, ceiling.manager),
+                                 within(s, need.instance, ceiling.instance)};
+}
+
+static void lease_parts(struct oc_kv_set *s);
+
+static void on_admitted(struct oc_kv_queued *queued) {
+    struct oc_kv_set *s = OC_CONTAINER(queued, struct oc_kv_set, queued);
+
+    s->state = IDLE;
+    lease_parts(s);
+}
+
+/* The state is then IDLE or QUEUED. */
+static void reserve(struct oc_kv_set *s) {
+    struct oc_kv_queue *queue = &s->cache->queue;
+    struct oc_kv_applicant *a = &s->queued.applicant;
+    bool sliding = s->waiter->sliding;
+
+    oc_kv_queue_leave(queue, a);
+    s->queued = (struct oc_kv_queued){
+        .applicant = {.lease = s->lease, .measure = measure, .all_or_nothing = sliding},
+        .admitted = on_admitted};
+    s->state = oc_kv_queue_join(queue, &s->queued) ? QUEUED : IDLE;
+    if (!s->waiter->no_wait && !(sliding && s->resident)) {
+        a->stall_ns = queue->cfg.stall_ns / (sliding ? SLIDING_HASTE : 1);
+        a->deadline_ns = a->joined_ns + queue->cfg.timeout_ns;
+    }
+}
+
+/* Whether a part that has used up the reservation should wait for more. */
+static bool may_reserve_more(const struct oc_kv_set *s, const struct part *p) {
+    const struct oc_kv_charge ceiling = oc_kv_lease_ceiling(s->lease);
+    uint64_t bytes = s->lease->bytes + p->given.ns->block_bytes;
+
+    return !s->waiter->sliding && !s->queued.applicant.gave_up && !s->interrupted &&
+           p->failures < 2 && bytes <= ceiling.manager && bytes <= ceiling.instance;
 }
 
 /* ---- leasing ---- */
@@ -173,8 +332,6 @@ static void review_run(struct oc_kv_set *s) {
     }
 }
 
-static void lease_parts(struct oc_kv_set *s);
-
 static void on_asked_again(struct oc_kv_round *round) {
     struct oc_kv_set *s = OC_CONTAINER(round, struct oc_kv_set, round);
 
@@ -184,10 +341,13 @@ static void on_asked_again(struct oc_kv_round *round) {
 }
 
 static void skip_failure(struct oc_kv_set *s, size_t failed) {
-    s->parts[s->current].found[s->places[failed]] = OC_KV_NOWHERE;
+    struct part *p = &s->parts[s->current];
+
+    p->found[s->places[failed]] = OC_KV_NOWHERE;
+    p->failed[p->miss]++;
     (void)oc_kv_keys_take(&s->run, failed + 1); /* the run is now its rest */
     memmove(s->places, s->places + failed + 1, s->run.count * sizeof *s->places);
-    if (s->cache->peers != NULL && s->run.count > 0 && !s->cancelled) {
+    if (s->cache->peers != NULL && s->run.count > 0) {
         oc_kv_round_init(&s->round, s->cache->peers, ask_again, on_asked_again);
         if (oc_kv_round_start(&s->round, s->run.count)) {
             s->state = ASKING;
@@ -202,13 +362,19 @@ static void on_run(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct part *p = &s->parts[s->current];
 
     for (size_t i = 0; i < result.blocks; i++) {
-        p->leased[s->places[i]] = w->sources[i];
+        p->leased[s->places[i]] = s->run_sources[i];
         p->found[s->places[i]] = OC_KV_NOWHERE;
     }
     s->state = IDLE;
-    p->limited = result.limited;
+    p->miss = result.miss;
     p->failures = result.blocks > 0 ? 0 : p->failures + 1;
-    if (p->limited || p->given.chain || p->failures == FAILURES_MAX || p->given.ns->dropped) {
+    if (p->miss == OC_KV_BUDGET && may_reserve_more(s, p)) {
+        reserve(s);
+    } else if (s->interrupted) {
+        p->miss = s->why;
+        s->current++;
+    } else if (oc_kv_is_limit(p->miss) || p->given.chain || p->failures == FAILURES_MAX ||
+               p->given.ns->dropped) {
         s->current++;
     } else if (result.blocks < s->run.count) {
         skip_failure(s, result.blocks);
@@ -219,7 +385,7 @@ static void on_run(struct oc_kv_waiter *w, struct oc_kv_result result) {
 }
 
 static void lease_parts(struct oc_kv_set *s) {
-    while (s->state == IDLE && !s->cancelled && s->current < s->part_count) {
+    while (s->state == IDLE && s->why != OC_KV_CANCELLED && s->current < s->part_count) {
         struct part *p = &s->parts[s->current];
 
         plan_run(s, p);
@@ -227,9 +393,16 @@ static void lease_parts(struct oc_kv_set *s) {
             s->current++;
             continue;
         }
+        const struct oc_kv_run run = {.ns = p->given.ns,
+                                      .keys = s->run,
+                                      .lease = s->lease,
+                                      .sources = s->run_sources,
+                                      .linked = p->given.chain && !p->given.unlinked,
+                                      .pool_only = s->interrupted,
+                                      .patient = !s->waiter->sliding && !s->waiter->no_wait};
         s->state = QUERYING;
         s->nested = true;
-        oc_kv_cache_query(s->cache, p->given.ns, s->run, s->lease, &s->run_waiter);
+        oc_kv_run_start(s->cache, &run, &s->run_waiter);
         s->nested = false;
     }
     if (s->state == IDLE) {
@@ -328,6 +501,7 @@ static void survey(struct oc_kv_set *s) {
     } while (s->round.asked);
     if (s->cache->peers != NULL && known < s->key_count) {
         oc_kv_round_count_miss(&s->round);
+        s->unknown = oc_kv_peer_reason(s->round.miss);
     }
     if (s->lease == NULL) {
         finish(s);
@@ -336,6 +510,11 @@ static void survey(struct oc_kv_set *s) {
     if (memchr(s->found, OC_KV_FROM_SSD, s->key_count) != NULL ||
         memchr(s->found, OC_KV_FROM_PEER, s->key_count) != NULL) {
         refresh(s);
+    }
+    s->state = IDLE;
+    /* A later request of a sliding lease has what the first one reserved. */
+    if (s->lease->slider == NULL) {
+        reserve(s);
     }
     lease_parts(s);
 }
@@ -372,7 +551,7 @@ static struct oc_kv_set *set_new(const struct oc_kv_set_part *parts, size_t part
     *s = (struct oc_kv_set){
         .key_count = keys, .part_count = part_count, .run_waiter = {.done = on_run}};
     s->places = carve(&at, run_keys * sizeof *s->places);
-    s->run_waiter.sources = carve(&at, run_keys);
+    s->run_sources = carve(&at, run_keys);
     s->run_lengths = carve(&at, run_keys);
     s->run_hashes = carve(&at, run_bytes);
     s->found = memset(carve(&at, 2 * keys), OC_KV_NOWHERE, 2 * keys);
@@ -382,12 +561,32 @@ static struct oc_kv_set *set_new(const struct oc_kv_set_part *parts, size_t part
 
         s->parts[i] = (struct part){
             .given = parts[i], .found = s->found + first, .leased = s->leased + first};
-        bytes = oc_kv_keys_bytes(from);
-        s->parts[i].given.keys.lengths = memcpy(carve(&at, from.count), from.lengths, from.count);
-        s->parts[i].given.keys.hashes = memcpy(carve(&at, bytes), from.hashes, bytes);
+        s->parts[i].given.keys = oc_kv_keys_copy(carve(&at, oc_kv_keys_size(from)), from);
         parts[i].ns->refs++;
     }
     return s;
+}
+
+static void interrupt(void *set, enum oc_kv_reason why) {
+    struct oc_kv_set *s = set;
+
+    s->interrupted = true;
+    s->why = why;
+    s->unknown = s->state == SURVEYING ? why : s->unknown;
+    if (s->state == QUERYING) {
+        oc_kv_cache_interrupt(&s->run_waiter, why);
+        return;
+    }
+    if (s->cache->peers != NULL) {
+        oc_kv_round_stop(&s->round);
+    }
+    if (s->lease == NULL || why == OC_KV_CANCELLED) {
+        finish(s);
+        return;
+    }
+    oc_kv_lease_reserve(s->lease, oc_kv_lease_ceiling(s->lease)); /* until the end of this call */
+    s->state = IDLE;
+    lease_parts(s);
 }
 
 void oc_kv_cache_set(struct oc_kv_cache *c, const struct oc_kv_set_part *parts, size_t part_count,
@@ -402,18 +601,13 @@ void oc_kv_cache_set(struct oc_kv_cache *c, const struct oc_kv_set_part *parts, 
     s->cache = c;
     s->lease = lease;
     s->waiter = w;
-    w->set = s;
+    w->interrupt = interrupt;
+    w->operation = s;
+    if (lease != NULL) {
+        oc_kv_slider_set_filling(lease, true);
+    }
     if (c->peers != NULL) {
         oc_kv_round_init(&s->round, c->peers, ask, on_round);
     }
     survey(s);
-}
-
-void oc_kv_set_cancel(struct oc_kv_set *s) {
-    s->cancelled = true;
-    if (s->state == QUERYING) {
-        oc_kv_cache_cancel(&s->run_waiter);
-    } else {
-        finish(s);
-    }
 }

@@ -76,6 +76,7 @@ static void send_description(struct engine *e, struct oc_span *in) {
 
 static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
     static const uint8_t lengths[] = {1, 1, 1, 1, 1, 1, 1, 1};
+    static const uint8_t parent_lengths[] = {0, 1, 1, 1, 0, 1, 1, 1};
     static const uint32_t ids[] = {0, 1, 2, 3, 4, 5, 6, 7};
     static const struct oc_kv_wire_piece pieces[] = {
         {0, 0, 0, 100, 512}, {0, 0, 100, 50, 512}, {0, 0, 150, 150, 512}};
@@ -97,6 +98,12 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
     if (op == OC_KV_OP_FIND || op == OC_KV_OP_LEASE) {
         rq.parts = parts;
         rq.header.part_count = OC_ARRAY_LEN(parts);
+    }
+    if (op == OC_KV_OP_SAVE && hashes.len > 1 && hashes.p[0] % 2 != 0) {
+        rq.header.flags = OC_KV_HAS_PARENTS;
+        rq.parents = (struct oc_kv_keys){parent_lengths, hashes.p, hashes.len};
+    } else if (hashes.len > 0) {
+        rq.header.flags = hashes.p[0] & (OC_KV_SLIDING | OC_KV_NO_WAIT);
     }
     oc_kv_request_measure(&rq);
     (void)oc_kv_channel_write(ch, e->head, &rq); /* the session is served without its doorbell */
@@ -135,7 +142,7 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     static _Alignas(8) uint8_t buffer[OC_KV_REQUEST_MAX], pool[POOL_BYTES];
     static struct oc_kv_piece pieces[ORBITKV_MAX_PIECES];
-    static struct oc_kv_cache cache = {.query_budget = {0, 2000}, .copier = {.pool = pool}};
+    static struct oc_kv_cache cache = {.query_budget = {.limit = 2000}, .copier = {.pool = pool}};
     /* The publisher's queue is full, so batches are encoded and then dropped. */
     static struct oc_kv_events events = {.publisher = {.posted_bytes = SIZE_MAX}};
     static struct oc_kv_engines engines = {.cache = &cache,
@@ -151,6 +158,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         oc_log_set_fd(-1);
         OC_CHECK(oc_loop_new(&engines.loop, NULL) == 0);
         OC_CHECK(oc_kv_manager_metrics_new(&cache, &cache.metrics) == 0);
+        oc_kv_cache_start(&cache, engines.loop, (struct oc_kv_queue_config){0});
         OC_CHECK(oc_kv_events_open(&events,
                                    &(struct oc_kv_events_config){.topic = "all", .medium = "CPU"},
                                    NULL) == 0);

@@ -107,7 +107,8 @@ static void check_budgets(const struct sim_manager *m) {
     oc_list_each (it, &m->requests) {
         const struct sim_request *r = OC_CONTAINER(it, struct sim_request, link);
 
-        each_lease += r->lease.count * r->ns->block_bytes;
+        each_lease += r->lease.count * r->ns->block_bytes + r->lease.reserved.instance;
+        leased += r->lease.reserved.manager;
     }
     oc_list_each (it, &windows->holds) {
         held += OC_CONTAINER(it, struct oc_hold, link)->bytes;

@@ -245,6 +245,8 @@ void sim_manager_start(struct sim_host *host) {
     *t = (struct oc_kv_transfer){
         .store = &m->cache.store, .tcp = &m->tcp, .timeout_ns = SIM_TIMEOUT_NS};
     OC_CHECK(oc_loop_new(&t->loop, NULL) == 0 && oc_kv_transfer_metrics_new(&t->metrics) == 0);
+    oc_kv_cache_start(&m->cache, t->loop,
+                      (struct oc_kv_queue_config){3 * OC_NS_PER_S, 60 * OC_NS_PER_S});
     m->tcp = (struct oc_kv_tcp){.control = t->loop,
                                 .pool = &m->pool,
                                 .metrics = t->metrics,

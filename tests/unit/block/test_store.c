@@ -211,13 +211,15 @@ static void test_partial_blocks_seal_or_expire(void **state) {
 }
 
 static void test_the_manager_budget_counts_a_shared_block_once(void **state) {
-    struct oc_kv_budget manager = {0, 2 * KIB}, instance = {0, 3 * KIB};
+    struct oc_kv_budget manager = {.limit = 2 * KIB}, instance = {.limit = 3 * KIB};
     struct oc_kv_lease first = {.manager = &manager, .instance = &instance}, second = first;
     struct oc_kv_store s;
 
     (void)state;
     assert_int_equal(oc_kv_store_init(&s, 8 * KIB, 1), 0);
     struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    oc_kv_lease_reserve(&first, (struct oc_kv_charge){2 * KIB, 2 * KIB});
+    oc_kv_lease_reserve(&second, (struct oc_kv_charge){2 * KIB, 2 * KIB});
     assert_true(oc_kv_lease_add(&first, &s, put(&s, ns, 0)));
     assert_true(oc_kv_lease_add(&first, &s, put(&s, ns, 1)));
     assert_false(oc_kv_lease_add(&first, &s, put(&s, ns, 2)));
@@ -225,6 +227,7 @@ static void test_the_manager_budget_counts_a_shared_block_once(void **state) {
     assert_false(oc_kv_lease_add(&second, &s, find(&s, ns, 1)));
     oc_kv_lease_release(&first, &s);
     assert_int_equal(manager.used, KIB);
+    oc_kv_lease_reserve(&second, (struct oc_kv_charge){2 * KIB, 2 * KIB});
     assert_int_equal(oc_kv_lease_room(&second, KIB), 1);
     oc_kv_lease_release(&second, &s);
     assert_int_equal(manager.used + instance.used, 0);

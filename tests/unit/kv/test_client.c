@@ -25,6 +25,7 @@ static void start_manager(void) {
     const struct oc_kv_manager_config cfg = {.pool = {.bytes = 6 << 20},
                                              .query_budget_bytes = 2 << 20,
                                              .instance_budget_bytes = UINT64_MAX,
+                                             .queue = {OC_NS_PER_S, OC_NS_PER_S},
                                              .socket_path = path,
                                              .http_addr = "127.0.0.1:0"};
     struct oc_error err;

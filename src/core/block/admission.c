@@ -1,0 +1,151 @@
+/* Each call of oc_kv_admission_next is one pass over the queue, from the oldest query on. */
+#include "core/block/admission.h"
+
+#include "base/plant.h"
+
+/* What the older queries of a pass are waiting for. */
+struct pass {
+    uint64_t number;
+    uint64_t shares; /* a bit for each tenant that waits for the manager's budget */
+    bool measured;
+};
+static_assert(OC_KV_SHARES_MAX <= 64, "one bit for each");
+
+void oc_kv_admission_init(struct oc_kv_admission *q) {
+    *q = (struct oc_kv_admission){0};
+    oc_list_init(&q->waiting);
+}
+
+/* What it needs beyond its reservation. */
+static struct oc_kv_charge missing(const struct oc_kv_applicant *a) {
+    const struct oc_kv_charge *has = &a->lease->reserved;
+
+    return (struct oc_kv_charge){
+        a->need.manager > has->manager ? a->need.manager - has->manager : 0,
+        a->need.instance > has->instance ? a->need.instance - has->instance : 0};
+}
+
+static bool fits(const struct oc_kv_applicant *a) {
+    const struct oc_kv_charge more = missing(a), room = oc_kv_lease_available(a->lease);
+
+    return more.manager <= room.manager && more.instance <= room.instance;
+}
+
+static void admit(struct oc_kv_admission *q, struct oc_kv_applicant *a, bool passes) {
+    OC_CHECK(!a->in_order);
+    if (passes) {
+        a->lease->passed += missing(a).manager;
+        a->lease->manager->passed += missing(a).manager;
+    }
+    a->in_order = !passes;
+    q->filling += a->in_order;
+    oc_kv_lease_reserve(a->lease, a->need);
+}
+
+bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
+                         struct oc_kv_charge need) {
+    const struct oc_kv_charge ceiling = oc_kv_lease_ceiling(a->lease);
+
+    a->need = need;
+    if (q->count > 0 || !fits(a) || need.manager > oc_kv_admission_cap(ceiling.manager) ||
+        need.instance > oc_kv_admission_cap(ceiling.instance)) {
+        return false;
+    }
+    admit(q, a, false);
+    return true;
+}
+
+void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
+                          struct oc_kv_charge need, uint64_t now_ns) {
+    OC_CHECK(!a->in_order && a->lease->manager != NULL);
+    a->need = need;
+    a->joined_ns = now_ns;
+    a->measured_at = q->ends;
+    oc_list_insert_before(a->lease->count > 0 ? q->waiting.next : &q->waiting, &a->link);
+    q->count++;
+}
+
+/* Whether it would take bytes that an older query is waiting for. */
+static bool is_behind(const struct pass *p, const struct oc_kv_applicant *a) {
+    const struct oc_kv_lease *l = a->lease;
+    const struct oc_kv_ration *r = l->rations != NULL ? &l->rations->bytes : NULL;
+    bool own_part = r != NULL && (p->shares >> l->share & 1) == 0 &&
+                    r->used[l->share] + missing(a).manager <= r->reserved[l->share];
+
+    return l->instance->blocked_pass == p->number || (p->shares != 0 && !own_part);
+}
+
+static bool may_pass(const struct oc_kv_applicant *a) {
+    const struct oc_kv_charge more = missing(a), ceiling = oc_kv_lease_ceiling(a->lease);
+
+    return a->lease->manager->passed + more.manager <= ceiling.manager / 8 &&
+           more.instance <= ceiling.instance / 8;
+}
+
+static bool may_go(const struct pass *p, const struct oc_kv_applicant *a) {
+    return fits(a) && (!is_behind(p, a) || may_pass(a));
+}
+
+static bool has_waited_enough(const struct oc_kv_admission *q, const struct oc_kv_applicant *a,
+                              uint64_t now_ns) {
+    uint64_t since_ns = q->moved_ns > a->joined_ns ? q->moved_ns : a->joined_ns;
+
+    return now_ns >= a->deadline_ns || (q->filling == 0 && now_ns - since_ns >= a->stall_ns) ||
+           OC_PLANT(KV_BUDGET_MISSES);
+}
+
+static void block_later_ones(struct pass *p, const struct oc_kv_applicant *a) {
+    if (missing(a).instance > oc_kv_lease_available(a->lease).instance ||
+        a->lease->instance->blocked_pass == p->number) {
+        a->lease->instance->blocked_pass = p->number;
+    } else {
+        p->shares |= UINT64_C(1) << a->lease->share;
+    }
+}
+
+static void leave(struct oc_kv_admission *q, struct oc_kv_applicant *a) {
+    OC_CHECK(q->count > 0);
+    oc_list_remove(&a->link);
+    q->count--;
+}
+
+struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t now_ns) {
+    struct pass p = {.number = ++q->pass};
+
+    oc_list_each (it, &q->waiting) {
+        struct oc_kv_applicant *a = OC_CONTAINER(it, struct oc_kv_applicant, link);
+
+        /* Measuring takes a lookup for each key, so a pass does it for one query. */
+        if (!p.measured && a->measured_at != q->ends) {
+            a->need = a->measure(a);
+            a->measured_at = q->ends;
+            p.measured = true;
+        }
+        bool goes = may_go(&p, a);
+        if (goes || has_waited_enough(q, a, now_ns)) {
+            leave(q, a);
+            a->gave_up = !goes;
+            if (goes) {
+                admit(q, a, is_behind(&p, a));
+            } else if (!a->all_or_nothing) {
+                oc_kv_lease_reserve(a->lease, a->need);
+            }
+            return a;
+        }
+        block_later_ones(&p, a);
+    }
+    return NULL;
+}
+
+void oc_kv_admission_end(struct oc_kv_admission *q, struct oc_kv_applicant *a, uint64_t now_ns) {
+    if (a->link.next != NULL && !oc_list_empty(&a->link)) {
+        leave(q, a);
+    }
+    if (a->in_order) {
+        OC_CHECK(q->filling > 0);
+        a->in_order = false;
+        q->filling--;
+        q->moved_ns = now_ns;
+        q->ends++;
+    }
+}

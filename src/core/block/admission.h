@@ -1,0 +1,53 @@
+/* The queue for the query budgets. A query reserves all that it needs at once, so two queries never
+ * hold a part each and wait for the rest. They are admitted in order, with two exceptions:
+ *
+ * - A query that waits for its connection's budget, or for its tenant's part of the manager's,
+ *   does not hold up other connections or tenants.
+ * - Small queries pass a waiting one while those that have passed hold an eighth of the budget or
+ *   less. No reservation exceeds the other seven eighths, so neither kind can starve the other. */
+#ifndef OC_CORE_BLOCK_ADMISSION_H
+#define OC_CORE_BLOCK_ADMISSION_H
+
+#include "core/block/lease.h"
+
+struct oc_kv_applicant {
+    struct oc_list link;
+    struct oc_kv_lease *lease;
+    /* Returns what it wants reserved in all. That changes as other leases take the same blocks. */
+    struct oc_kv_charge (*measure)(struct oc_kv_applicant *a);
+    uint64_t stall_ns;    /* it gives up when the queue has stood still for so long, */
+    uint64_t deadline_ns; /* and at this time */
+    bool all_or_nothing;  /* false: when it gives up, it takes what is free */
+    bool gave_up;         /* the result */
+
+    struct oc_kv_charge need;
+    uint64_t joined_ns, measured_at;
+    bool in_order; /* it was admitted without passing another, and has not ended */
+};
+
+struct oc_kv_admission {
+    struct oc_list waiting; /* oldest first */
+    size_t count;
+    size_t filling;    /* queries that were admitted in order and are still reading */
+    uint64_t moved_ns; /* when the last of those ended */
+    uint64_t ends;     /* how many have */
+    uint64_t pass;
+};
+
+void oc_kv_admission_init(struct oc_kv_admission *q);
+/* The most that one reservation takes of a budget. */
+static inline uint64_t oc_kv_admission_cap(uint64_t ceiling) {
+    return ceiling - ceiling / 8;
+}
+/* Admits it if nobody waits and `need` is free and within the caps. It does not call `measure`. */
+bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
+                         struct oc_kv_charge need);
+/* A lease that has blocks already goes to the front, since others may be waiting for its end. */
+void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
+                          struct oc_kv_charge need, uint64_t now_ns);
+/* Removes and returns a query that has got its reservation or has given up, or NULL. */
+struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t now_ns);
+/* The query has stopped waiting or reading. It may be in any state, also zeroed. */
+void oc_kv_admission_end(struct oc_kv_admission *q, struct oc_kv_applicant *a, uint64_t now_ns);
+
+#endif
