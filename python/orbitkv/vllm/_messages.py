@@ -59,6 +59,10 @@ class Transfer:
     # (group, number of blocks), in the order of the blocks
     runs: list[tuple[int, int]] = field(default_factory=list)
 
+    def __post_init__(self) -> None:
+        if type(self.hashes) is not Chain:
+            self.hashes = Chain.unlinked(self.hashes)
+
     def add(self, group: int, hashes: Chain, block_ids: list[int]) -> None:
         if hashes:
             self.hashes.add(hashes)
