@@ -111,3 +111,34 @@ def bridged_hosts(stack, count):
         host.run(f"ip addr add {host.address}/24 dev wire")
         host.run("ip link set wire up")
     return hub, hosts
+
+
+class Lan:
+    """Managers on hosts of their own, and etcd at the hub, which the calling thread enters."""
+
+    def __init__(self, kv, nodes, *flags, catalog=None):
+        """The first node has the catalog, unless `catalog` names others."""
+        self.hub, hosts = bridged_hosts(kv, len(nodes))
+        kv.enter_context(self.hub.entered())
+        etcd, self.managers = kv.etcd("10.0.0.254"), []
+        flags = ("--http-remote-admin", "--membership-ttl-secs=600", "--transport=tcp", *flags)
+        for node, host in zip(nodes, hosts, strict=True):
+            with host.entered():
+                manager = kv.member(etcd, node, catalog or nodes[:1], *flags, host=host.address)
+            manager.place = host
+            self.managers.append(manager)
+        for manager in self.managers:
+            manager.wait_metric("orbitkv_membership_members", len(nodes))
+
+
+def limit(host, mbit, queue_ms=10, burst="256k"):
+    """Limits what the host sends."""
+    shape = f"rate {mbit}mbit burst {burst} latency {queue_ms}ms"
+    host.run(f"tc qdisc replace dev wire root tbf {shape}")
+
+
+def drop(host, match):
+    """The host drops the packets that it receives and that match this nftables expression."""
+    host.run("nft add table ip faults")
+    host.run("nft add chain ip faults in { type filter hook input priority 0 ; }")
+    host.run(f"nft add rule ip faults in {match} drop")

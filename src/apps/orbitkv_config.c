@@ -324,6 +324,8 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                     .ttl_s = (unsigned)v->ttl_s},
         .addr = v->addr,
         .transfer_port = (uint16_t)v->transfer_port,
+        .peer_limits = {(uint64_t)v->peer_stall_ms, (uint64_t)v->peer_retry_ms,
+                        (uint64_t)v->peer_progress_ms},
         .transfer_fanout = (unsigned)v->transfer_fanout,
         .transports = v->transports,
         .catalog_budget_bytes =

@@ -104,6 +104,16 @@
     X(INT64, transfer_timeout_s, "transfer-lock-timeout-secs", "120",                              \
       "Longest time that one transfer between managers may take.", .min = 1, .max = 86400,         \
       .seconds = true)                                                                             \
+    X(INT64, peer_stall_ms, "peer-stall-ms", "200",                                                \
+      "Time after which queries stop waiting for a manager that answers nothing, not even pings. " \
+      "It grows with a long round trip.",                                                          \
+      .min = 100, .max = 600000)                                                                   \
+    X(INT64, peer_retry_ms, "peer-retry-ms", "3000",                                               \
+      "Time after which a silent call or connection to another manager is replaced.", .min = 600,  \
+      .max = 600000)                                                                               \
+    X(INT64, peer_progress_ms, "peer-progress-timeout-ms", "10000",                                \
+      "Time after which queries stop waiting for a manager that answers but makes no progress.",   \
+      .min = 500, .max = 86400000)                                                                 \
     X(INT64, transfer_port, "transfer-port", "0",                                                  \
       "TCP port for block data, at the IP address of --addr. 0 picks a free one.", .max = 65535,   \
       .arg = "PORT")                                                                               \

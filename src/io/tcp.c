@@ -448,6 +448,16 @@ const char *oc_tcp_peer(struct oc_tcp *t) {
     return t->peer;
 }
 
+uint64_t oc_tcp_rtt_ns(struct oc_tcp *t) {
+    struct tcp_info info;
+    socklen_t len = sizeof info;
+
+    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
+    return !t->closing && getsockopt(t->fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0
+               ? info.tcpi_rtt * UINT64_C(1000)
+               : 0;
+}
+
 bool oc_tcp_limit_if_near(struct oc_tcp *t, unsigned rtt_us, int bytes) {
     struct { /* the kernel's tcp_info, which is longer than the C library's */
         uint8_t earlier_fields[148];

@@ -54,6 +54,8 @@ uint64_t oc_tcp_untaken(struct oc_tcp *tcp);
 void oc_tcp_stall_limit(struct oc_tcp *tcp, uint64_t ms);
 /* Has the kernel probe a silent peer, at the system's intervals. */
 void oc_tcp_keep_alive(struct oc_tcp *tcp);
+/* The kernel's estimate of the round trip; 0 if it has none. */
+uint64_t oc_tcp_rtt_ns(struct oc_tcp *tcp);
 /* Limits the send buffer to about twice `bytes` if the shortest round trip so far took at most
  * `rtt_us`, and then returns true. Advice only. */
 bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes);

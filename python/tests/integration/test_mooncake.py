@@ -53,12 +53,11 @@ def test_a_source_fails_in_mid_read(kv, fault):
     keys, data = new_chain(a, 16, MIB)
     here.run("tc qdisc add dev wire root tbf rate 8mbit burst 64kb latency 20ms")
 
-    def is_reading():
-        assert data.startswith(restored(blocks, keys))
-        return b.metric("orbitkv_pool_pinned_bytes") >= len(data)
-
-    wait_for(is_reading, "the read to start")
-    a.kill() if fault == "killed" else a.pause()
+    with ThreadPoolExecutor(1) as thread:
+        result = thread.submit(restored, blocks, keys)
+        wait_for(lambda: b.metric("orbitkv_pool_pinned_bytes"), "the read to start")
+        a.kill() if fault == "killed" else a.pause()
+        assert data.startswith(result.result())
     here.run("tc qdisc del dev wire root")
     wait_for(lambda: b.metric("orbitkv_remote_fetch_total", status="error"), "the read to fail")
     assert restored(blocks, keys) != data
@@ -280,7 +279,8 @@ def test_at_most_1024_requests_are_outstanding_at_a_peer(kv, stuck_library):
     queries = [blocks.start_query(keys) for keys, _ in chains]
     b.resume()
     for query in queries:
-        query.wait()
+        with query:
+            query.wait()
     wait_for(lambda: is_settled(b), "the reads to be given up")
     release.touch()
     wait_idle(a, b)

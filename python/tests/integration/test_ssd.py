@@ -332,7 +332,8 @@ def test_the_catalog_follows_the_ssd_and_a_peer_replaces_a_corrupt_copy(kv, disk
 
 def test_a_peer_gives_up_on_a_stalled_ssd(kv, disk, faults):
     etcd = kv.etcd()
-    a, b = kv.member(etcd, "a", ["a"], *ssd(disk), env=faults.env), kv.member(etcd, "b", ["a"])
+    a = kv.member(etcd, "a", ["a"], *ssd(disk), env=faults.env)
+    b = kv.member(etcd, "b", ["a"], "--peer-progress-timeout-ms=600")
     keys, data = on_ssd_only(a, 4)
     a.sync()
     faults.on("stall_read")
@@ -343,7 +344,7 @@ def test_a_peer_gives_up_on_a_stalled_ssd(kv, disk, faults):
         return a.metric("orbitkv_ssd_prefetch_inflight") > 0
 
     wait_for(misses_on_the_disk, "the source to read")
-    wait_idle(b)  # Its call has reached its deadline.
+    wait_idle(b)
     faults.off()
     eventually_restored(blocks, keys, data)
     wait_idle(a, b)

@@ -1,4 +1,5 @@
-/* Only a fetch that brings a block resets the counts, so every query ends. */
+/* Only a fetch that brings a block resets the counts, so every query ends. Slow attempts end when
+ * their peer counts as stuck. */
 #include "core/catalog/choice.h"
 
 #include "base/check.h"
@@ -20,7 +21,7 @@ size_t oc_kv_choice_order(const struct oc_kv_choice *c, const struct oc_kv_candi
             ret[kept++] = owners[at].owner;
         }
     }
-    return kept;
+    return c->failures > 0 && kept > 0 ? 1 : kept;
 }
 
 void oc_kv_choice_ended(struct oc_kv_choice *c, enum oc_kv_attempt attempt) {
@@ -29,7 +30,7 @@ void oc_kv_choice_ended(struct oc_kv_choice *c, enum oc_kv_attempt attempt) {
     } else if (c->mode == OC_KV_CHOICE_REFERRED && attempt != OC_KV_ATTEMPT_HOPELESS &&
                !OC_PLANT(KV_NO_FALLBACK)) {
         c->mode = OC_KV_CHOICE_INSISTS;
-    } else {
+    } else if (attempt != OC_KV_ATTEMPT_SLOW) {
         c->failures = attempt == OC_KV_ATTEMPT_FAILED ? c->failures + 1 : OC_KV_CHOICE_FAILURES;
     }
 }

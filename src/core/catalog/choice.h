@@ -8,7 +8,7 @@
 
 #include "core/catalog/types.h"
 
-#define OC_KV_CHOICE_FAILURES 3u  /* in a row */
+#define OC_KV_CHOICE_FAILURES 4u  /* in a row: one for each candidate */
 #define OC_KV_CHOICE_HOPS     12u /* referrals in a row */
 #define OC_KV_CHOICE_POLL_MS  5u
 #define OC_KV_CHOICE_POLLS    40u /* of a peer whose own fetch makes no progress */
@@ -32,12 +32,13 @@ struct oc_kv_choice {
 enum oc_kv_attempt {
     OC_KV_ATTEMPT_OK,
     OC_KV_ATTEMPT_FAILED,
-    OC_KV_ATTEMPT_STALLED,  /* the caller has waited as long as it will for one owner */
+    OC_KV_ATTEMPT_SLOW,     /* it ran out of time, but the peer answers: try again */
     OC_KV_ATTEMPT_HOPELESS, /* no other peer would do better */
 };
 
-/* Puts the owners to try into `ret`, best first, and returns how many. Those in the set `suspects`
- * failed last time, and count only when the others have failed too. */
+/* Puts the owners to choose from into `ret`, and returns how many. Those in the set `suspects`
+ * failed last time, and count only when the others have failed too. After a failure it names one
+ * owner at a time, in turn. */
 size_t oc_kv_choice_order(const struct oc_kv_choice *c, const struct oc_kv_candidate *owners,
                           size_t count, unsigned suspects,
                           struct oc_kv_uuid ret[OC_KV_CANDIDATES_MAX]);

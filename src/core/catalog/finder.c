@@ -232,6 +232,18 @@ int oc_kv_finder_locate(struct oc_kv_finder *f, const struct oc_kv_lookup *looku
     return OC_AGAIN;
 }
 
+unsigned oc_kv_finder_awaited(const struct oc_kv_locate *locate, struct oc_kv_finder **ret_finder) {
+    unsigned hosts = 0;
+
+    oc_list_each (link, &locate->waiters) {
+        const struct oc_kv_batch *b = OC_CONTAINER(link, struct waiter, in_locate)->batch;
+
+        hosts |= 1u << b->host;
+        *ret_finder = b->finder;
+    }
+    return hosts;
+}
+
 void oc_kv_finder_cancel(struct oc_kv_locate *locate) {
     OC_CHECK(!oc_list_empty(&locate->waiters));
     oc_list_each_safe (link, next, &locate->waiters) {

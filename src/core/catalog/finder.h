@@ -82,6 +82,8 @@ struct oc_kv_lookup {
 /* Returns OC_AGAIN and a handle if calls are needed. Otherwise it returns the final code. */
 int oc_kv_finder_locate(struct oc_kv_finder *f, const struct oc_kv_lookup *lookup, uint64_t now_ns,
                         struct oc_kv_locate **ret);
+/* The set of hosts that it still waits for, and their finder. */
+unsigned oc_kv_finder_awaited(const struct oc_kv_locate *locate, struct oc_kv_finder **ret_finder);
 /* Drops the batches that are not sent and that no other locate needs. */
 void oc_kv_finder_cancel(struct oc_kv_locate *locate);
 

@@ -60,6 +60,13 @@ struct oc_book_source *oc_book_reserve(struct oc_book *b, const struct oc_kv_uui
     return s;
 }
 
+bool oc_book_has_spare(const struct oc_book *b, const struct oc_kv_uuid *incarnation) {
+    const struct oc_book_source *s = oc_book_find(b, incarnation);
+
+    return b->records < OC_BOOK_RECORDS_MAX / 2 &&
+           (s == NULL || (unsigned)__builtin_popcountll(s->used) < OC_TICKET_SLOTS / 2);
+}
+
 void oc_book_release(struct oc_book *b, struct oc_book_source *s, uint32_t slot) {
     OC_CHECK((s->used >> slot & 1) != 0 && b->records > 0);
     s->used &= ~(UINT64_C(1) << slot);

@@ -23,9 +23,6 @@ struct oc_book_source {
     unsigned overdue;      /* reads that we have given up, but that may still be running */
     uint64_t tcp_until_ns; /* the transport has failed: use TCP until then */
     bool opening;          /* a call is opening one */
-    unsigned stalled;      /* transfers that have stopped making progress */
-    uint64_t avoid_ns;     /* do not use it before this time */
-    uint64_t suspect_ns;   /* its last fetch failed: prefer other owners until then */
 };
 
 struct oc_book {
@@ -42,6 +39,8 @@ struct oc_book_source *oc_book_find(const struct oc_book *b, const struct oc_kv_
  * book is full. The source stays valid until its last slot is released. */
 struct oc_book_source *oc_book_reserve(struct oc_book *b, const struct oc_kv_uuid *incarnation,
                                        struct oc_ticket *ticket);
+/* Whether a fetch that nobody needs yet may take a slot. It leaves half of them to the others. */
+bool oc_book_has_spare(const struct oc_book *b, const struct oc_kv_uuid *incarnation);
 void oc_book_release(struct oc_book *b, struct oc_book_source *source, uint32_t slot);
 
 /* The transport for the next read. While Mooncake has an overdue read from a source, further ones

@@ -10,6 +10,7 @@ struct oc_window {
     struct oc_kv_uuid id, requester;
     char node_id[OC_KV_NODE_ID_MAX + 1];
     unsigned hold_count;
+    uint64_t held_bytes;
     struct {
         uint64_t generation; /* the newest that was spent */
         struct oc_hold *hold;
@@ -30,7 +31,7 @@ static bool evict_idle(struct oc_windows *w) {
 }
 
 void oc_windows_init(struct oc_windows *w, uint64_t budget_bytes, uint64_t seed) {
-    *w = (struct oc_windows){.budget_bytes = budget_bytes};
+    *w = (struct oc_windows){.budget_bytes = budget_bytes, .orphan_ns = OC_HOLD_ORPHAN_NS};
     oc_map_init(&w->by_id, OC_WINDOWS_MAX, seed);
     oc_list_init(&w->idle);
     oc_list_init(&w->holds);
@@ -105,6 +106,12 @@ uint64_t oc_windows_room(const struct oc_windows *w) {
     return w->hold_count < OC_HOLDS_MAX ? w->budget_bytes - w->held_bytes : 0;
 }
 
+uint64_t oc_windows_held(const struct oc_windows *w, const struct oc_kv_uuid *id) {
+    const struct oc_window *window = oc_map_find(&w->by_id, key_of(id));
+
+    return window != NULL ? window->held_bytes : 0;
+}
+
 void oc_windows_hold(struct oc_windows *w, const struct oc_ticket *t, struct oc_hold *hold,
                      uint64_t bytes) {
     struct oc_window *window = oc_map_find(&w->by_id, key_of(&t->window));
@@ -114,6 +121,7 @@ void oc_windows_hold(struct oc_windows *w, const struct oc_ticket *t, struct oc_
     *hold = (struct oc_hold){.window = window, .slot = t->slot, .bytes = bytes};
     window->slots[t->slot].hold = hold;
     window->hold_count++;
+    window->held_bytes += bytes;
     oc_list_remove(&window->link);
     oc_list_push_back(&w->holds, &hold->link);
     w->hold_count++;
@@ -146,6 +154,7 @@ void oc_windows_release(struct oc_windows *w, struct oc_hold *hold) {
 
     OC_CHECK(window->slots[hold->slot].hold == hold && w->held_bytes >= hold->bytes);
     window->slots[hold->slot].hold = NULL;
+    window->held_bytes -= hold->bytes;
     if (--window->hold_count == 0) {
         oc_list_push_back(&w->idle, &window->link);
     }
@@ -160,7 +169,7 @@ enum oc_hold_verdict oc_windows_judge(struct oc_windows *w, struct oc_hold *hold
     bool late = now_ns > hold->created_ns + timeout_ns;
 
     if (hold->transport == OC_TRANSPORT_TCP || OC_PLANT(KV_TIMEOUT_FREES)) {
-        return late || now_ns > active_ns + OC_HOLD_ORPHAN_NS ? OC_HOLD_REVOKE : OC_HOLD_KEEP;
+        return late || now_ns > active_ns + w->orphan_ns ? OC_HOLD_REVOKE : OC_HOLD_KEEP;
     }
     if (!late || hold->overdue) {
         return OC_HOLD_KEEP;

@@ -41,6 +41,7 @@ struct oc_windows {
     struct oc_list holds; /* oldest first */
     size_t hold_count, overdue_count;
     uint64_t held_bytes, budget_bytes;
+    uint64_t orphan_ns; /* OC_HOLD_ORPHAN_NS, unless the driver changes it */
 };
 
 void oc_windows_init(struct oc_windows *w, uint64_t budget_bytes, uint64_t seed);
@@ -59,6 +60,8 @@ int oc_windows_spend(struct oc_windows *w, const struct oc_ticket *t,
                      const struct oc_kv_uuid *requester);
 /* The bytes that a new hold may take; 0 if there are too many holds. */
 uint64_t oc_windows_room(const struct oc_windows *w);
+/* The bytes of this window's holds. */
+uint64_t oc_windows_held(const struct oc_windows *w, const struct oc_kv_uuid *id);
 /* Right after oc_windows_spend has accepted the ticket. `bytes` is within the room. */
 void oc_windows_hold(struct oc_windows *w, const struct oc_ticket *t, struct oc_hold *hold,
                      uint64_t bytes);

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "io/tcp.h"
 #include "rpc/peers.h"
 
 #define MESSAGE_BYTES_MAX (4u << 20)
@@ -16,6 +17,14 @@
 struct oc_kv_calls {
     struct oc_kv_members *members;
     struct oc_peers peers;
+};
+
+struct oc_kv_ping {
+    struct oc_connect *connect;
+    struct oc_tcp *tcp;
+    struct oc_timer timer;
+    oc_kv_ping_fn fn; /* NULL once it has ended */
+    void *arg;
 };
 
 struct oc_kv_call {
@@ -82,6 +91,12 @@ void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls) {
     oc_peers_retain(&c->peers, keep_none, NULL);
 }
 
+void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms) {
+    c->peers.cfg.channel.connect_timeout_ms = timeout_ms;
+    c->peers.cfg.channel.keepalive_timeout_ms =
+        timeout_ms > KEEPALIVE_TIMEOUT_MS ? timeout_ms : KEEPALIVE_TIMEOUT_MS;
+}
+
 void oc_kv_calls_members_changed(struct oc_kv_calls *c) {
     oc_peers_retain(&c->peers, is_member, c->members);
 }
@@ -138,13 +153,15 @@ static void keep_backoff_short(struct oc_peer *peer) {
 static int send_request(struct oc_peer *peer, const char *path, const ProtobufCMessage *request,
                         struct oc_kv_call *call) {
     static const struct oc_peer_events events = {.message = on_message, .closed = on_closed};
+    const struct oc_peers_config *cfg = &peer->peers->cfg;
     size_t len;
     uint8_t *bytes = encode(request, &len);
     const struct oc_peer_request rq = {
         .path = path,
         .events = &events,
         .user = call,
-        .deadline_ns = oc_loop_now(peer->peers->cfg.loop).mono_ns + OC_KV_RPC_MS * OC_NS_PER_MS,
+        .deadline_ns =
+            oc_loop_now(cfg->loop).mono_ns + cfg->channel.connect_timeout_ms * OC_NS_PER_MS,
         .first = oc_span(bytes, len),
         .whole = true,
     };
@@ -183,6 +200,93 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
 void oc_kv_call_drop(struct oc_kv_call *call) {
     oc_peer_call_drop(call->peer_call);
     call_free(call);
+}
+
+/* ---- pings ---- */
+
+void oc_kv_ping_drop(struct oc_kv_ping *p) {
+    p->fn = NULL;
+    oc_timer_done(&p->timer);
+    if (p->tcp != NULL) {
+        oc_tcp_close(p->tcp, true);
+        return;
+    }
+    if (p->connect != NULL) {
+        oc_tcp_connect_cancel(p->connect);
+    }
+    free(p);
+}
+
+static void ping_end(struct oc_kv_ping *p, int code) {
+    oc_kv_ping_fn fn = p->fn;
+    void *arg = p->arg;
+
+    oc_kv_ping_drop(p);
+    fn(arg, code, 0);
+}
+
+static void on_ping_read(void *user, struct oc_span bytes) {
+    (void)bytes; /* whatever it says, it runs */
+    ping_end(user, 0);
+}
+
+static void on_ping_ended(void *user, int code) {
+    ping_end(user, code == OC_E_DEADLINE ? code : 0); /* a server may close with a reset */
+}
+
+static void on_ping_closed(void *user) {
+    struct oc_kv_ping *p = user;
+
+    p->tcp = NULL;
+    if (p->fn != NULL) {
+        ping_end(p, OC_E_CANCELLED); /* the loop has stopped */
+    } else {
+        free(p);
+    }
+}
+
+static void on_ping_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *err) {
+    static const struct oc_tcp_events events = {
+        .read = on_ping_read, .ended = on_ping_ended, .closed = on_ping_closed};
+    struct oc_kv_ping *p = arg;
+
+    p->connect = NULL;
+    if (tcp == NULL) {
+        ping_end(p, err->code);
+        return;
+    }
+    p->tcp = tcp;
+    oc_tcp_set_user(tcp, &events, p);
+    oc_tcp_read_start(tcp);
+    p->fn(p->arg, OC_AGAIN, oc_tcp_rtt_ns(tcp));
+    oc_tcp_shutdown(tcp);
+}
+
+static void on_ping_timeout(struct oc_timer *timer) {
+    ping_end(OC_CONTAINER(timer, struct oc_kv_ping, timer), OC_E_DEADLINE);
+}
+
+int oc_kv_ping_start(struct oc_kv_calls *c, const struct oc_kv_member *to, oc_kv_ping_fn fn,
+                     void *arg, struct oc_kv_ping **ret) {
+    const struct oc_peers_config *cfg = &c->peers.cfg;
+    uint64_t timeout_ms = cfg->channel.connect_timeout_ms;
+    struct oc_kv_ping *p = malloc(sizeof *p);
+
+    if (p == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    *p = (struct oc_kv_ping){.fn = fn, .arg = arg};
+    oc_timer_init(&p->timer, cfg->loop, on_ping_timeout);
+    int r = oc_timer_start(&p->timer, timeout_ms, 0);
+    if (r == 0) {
+        r = oc_tcp_connect(cfg->loop, to->endpoint, timeout_ms, on_ping_connected, p, &p->connect);
+    }
+    if (r != 0) {
+        oc_kv_ping_drop(p);
+        return r;
+    }
+    *ret = p;
+    return 0;
 }
 
 /* ---- the server ---- */

@@ -8,10 +8,11 @@
 #include "kv/cluster/members.h"
 #include "rpc/server.h"
 
-#define OC_KV_RPC_MS 3000u /* the deadline of every call */
+#define OC_KV_RPC_MS 3000u /* the deadline of every call, unless oc_kv_calls_limit changes it */
 
 struct oc_kv_calls;
 struct oc_kv_call;
+struct oc_kv_ping;
 
 /* The user data of the peer server's worker. Method handlers find their state in it. */
 struct oc_kv_services {
@@ -26,6 +27,8 @@ int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct 
 /* Later calls go over new connections with this TLS. A peer's certificate must be for its node id.
  */
 void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls);
+/* Sets the deadline of calls, pings and connection attempts. Before the first call. */
+void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms);
 /* Closes the channels to incarnations that have left the view, each after its last call. */
 void oc_kv_calls_members_changed(struct oc_kv_calls *c);
 /* Every call must have ended or been dropped. Closes the channels, which takes loop iterations. */
@@ -42,6 +45,16 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
                      const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type,
                      oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret);
 void oc_kv_call_drop(struct oc_kv_call *call);
+
+/* A ping connects to a member's port, sends nothing but the end of the stream, and waits for the
+ * member to close. Only a running process does that, of any version and with or without TLS.
+ *
+ * `fn` is called with OC_AGAIN and the network's round trip when the member's host has accepted
+ * the connection. It is then called a last time, with 0 if the process has answered. */
+typedef void (*oc_kv_ping_fn)(void *arg, int code, uint64_t rtt_ns);
+int oc_kv_ping_start(struct oc_kv_calls *c, const struct oc_kv_member *to, oc_kv_ping_fn fn,
+                     void *arg, struct oc_kv_ping **ret);
+void oc_kv_ping_drop(struct oc_kv_ping *ping); /* not inside `fn` */
 
 /* Serves a unary method, from its `message` callback: decodes the request and passes it to
  * `handle`, which ends the call with oc_kv_reply or oc_kv_refuse. A request that cannot be decoded

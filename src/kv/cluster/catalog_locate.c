@@ -214,6 +214,20 @@ int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
     return r;
 }
 
+size_t oc_kv_locate_hosts(const struct oc_kv_locate *locate,
+                          const struct oc_kv_member *ret[OC_KV_HOSTS_MAX]) {
+    struct oc_kv_finder *finder = NULL;
+    size_t count = 0;
+
+    for (unsigned set = oc_kv_finder_awaited(locate, &finder); set != 0; set &= set - 1) {
+        const struct oc_kv_layout *l = OC_CONTAINER(finder, struct oc_kv_layout, finder);
+
+        ret[count] = oc_kv_link_member(&l->links[__builtin_ctz(set)]);
+        count += ret[count] != NULL;
+    }
+    return count;
+}
+
 void oc_kv_locate_cancel(struct oc_kv_locate *locate) {
     oc_kv_finder_cancel(locate);
 }

@@ -92,6 +92,7 @@ static void on_members_changed(void *arg) {
     if (m->transfer.catalog != NULL) {
         oc_kv_calls_members_changed(m->transfer.calls);
         oc_kv_catalog_members_changed(m->transfer.catalog);
+        oc_kv_peers_survey(&m->fetcher.peers);
         oc_kv_dropper_members_changed(&m->dropper);
         (void)oc_timer_start(&m->absent_timer, ABSENT_MS, 0); /* it only logs */
     }
@@ -108,6 +109,7 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
 
     m->tcp.control = m->loop;
     m->tcp.pool = &m->pool;
+    m->tcp.retry_ms = m->cfg.peer_limits.retry_ms;
     m->tcp.metrics = m->transfer.metrics;
     m->tcp.server_tls = m->security.tls[OC_KV_TLS_PEER_SERVER];
     m->tcp.client_tls = m->security.tls[OC_KV_TLS_PEER_CLIENT];
@@ -121,7 +123,7 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     m->methods[count++] = oc_kv_probe_method;
     m->methods[count++] = oc_kv_drop_method;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
-    oc_kv_stage_install(m->methods + count, OC_KV_SOURCE_METHODS);
+    oc_kv_stage_install(&m->stage, m->methods + count, OC_KV_SOURCE_METHODS);
     const struct oc_rpc_config rpc = {.tls = m->tcp.server_tls,
                                       .recheck_clients = m->tcp.server_tls != NULL,
                                       .methods = m->methods,
@@ -145,6 +147,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     t->loop = members->loop = m->loop;
     t->store = &m->cache.store;
     t->timeout_ns = m->cfg.transfer_timeout_ns;
+    t->limits = m->cfg.peer_limits;
     oc_timer_init(&m->absent_timer, m->loop, report_absent_hosts);
     members->endpoint = m->endpoint;
     members->http_port = m->http.number;
@@ -159,6 +162,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     if (oc_kv_calls_new(m->loop, t->members, &t->calls) != 0) {
         return no_memory(err);
     }
+    oc_kv_calls_limit(t->calls, t->limits.retry_ms);
     const struct oc_kv_catalog_config catalog = {.loop = m->loop,
                                                  .members = t->members,
                                                  .calls = t->calls,

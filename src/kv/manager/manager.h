@@ -8,6 +8,7 @@
 #include "kv/manager/prefix.h"
 #include "kv/manager/security.h"
 #include "kv/pool/pool.h"
+#include "kv/manager/stage.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/transports.h"
 #include "server/workers.h"
@@ -32,6 +33,7 @@ struct oc_kv_manager_config {
     const char *addr; /* a concrete "ip:port" */
     uint16_t transfer_port;
     unsigned transfer_fanout;
+    struct oc_pulse_limits peer_limits;
     struct oc_kv_transports_config transports;
     uint64_t catalog_budget_bytes, journal_bytes, transfer_budget_bytes, transfer_timeout_ns;
     /* On the control thread: it cannot join the cluster, and should be stopped. */
@@ -71,7 +73,7 @@ struct oc_kv_manager {
     struct oc_kv_transports transports;
     struct oc_kv_source source;
     struct oc_kv_fetcher fetcher;
-    size_t staged_count; /* peers' requests that wait for the SSD */
+    struct oc_kv_stage_queue stage;
 };
 
 /* Allocates the pool and starts serving; it joins the cluster in the background. Stop it afterwards

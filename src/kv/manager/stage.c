@@ -1,5 +1,8 @@
-/* A staged request waits until the SSD can add nothing more, or until its deadline. The source then
- * grants the prefix that is in the pool, and the requester asks again for the rest. */
+/* A staged request waits until the SSD can add nothing more. The source then grants the prefix that
+ * is in the pool, and the requester asks again for the rest. If the disk takes longer than the
+ * request may wait, the requester is told to ask again, and the read goes on.
+ *
+ * The reads of all requests together stay within the transfer budget, and begin in order. */
 #include "kv/manager/stage.h"
 
 #include <stdlib.h>
@@ -7,15 +10,22 @@
 #include "kv/manager/manager.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
-/* The requester sees no progress until the grant, so one request reads only this much. */
+/* Nothing is sent before the grant, so one request reads only this much. */
 #define STAGE_BYTES (UINT64_C(32) << 20)
-/* Each holds a copy of its request. Further ones get only what is in the pool. */
+/* Each holds its request. */
 #define STAGED_MAX 1024u
 
 struct staged {
+    struct oc_list link;
     struct oc_kv_ssd_waiter waiter;
+    struct oc_kv_parked parked;
+    struct oc_timer timer;
     struct oc_kv_manager *manager;
-    struct oc_call *call;
+    struct oc_call *call; /* NULL once it has ended */
+    struct oc_kv_namespace *ns;
+    struct oc_kv_keys keys; /* in `rq` */
+    Orbitkv__V1__AuthorizeTransferRequest *rq;
+    uint64_t bytes; /* 0 until its read begins */
     size_t len;
     uint8_t message[];
 };
@@ -29,89 +39,194 @@ static void authorize(struct oc_call *call, struct oc_span message) {
     method->message(call, message);
 }
 
-static void on_request(struct oc_call *call, struct oc_span message);
+/* The keys that `parts` requests would read. */
+static struct oc_kv_keys leading(const struct staged *s, unsigned parts) {
+    uint64_t budget = s->manager->source.windows.budget_bytes, block = s->ns->block_bytes;
+    uint64_t wanted = parts * ((STAGE_BYTES + block - 1) / block);
+    struct oc_kv_keys keys = s->keys;
 
-static void on_loaded(struct oc_kv_ssd_waiter *w) {
-    struct staged *s = OC_CONTAINER(w, struct staged, waiter);
+    return oc_kv_keys_take(&keys, wanted < budget / block ? wanted : budget / block);
+}
 
-    s->manager->staged_count--;
-    oc_call_set_user(s->call, NULL);
-    if (!oc_call_finished(s->call)) {
-        on_request(s->call, oc_span(s->message, s->len));
+static bool load(struct staged *s, unsigned parts) {
+    struct oc_kv_keys keys = leading(s, parts);
+
+    return oc_kv_ssd_read(&s->manager->cache.ssd, s->ns, keys, keys.count, &s->waiter);
+}
+
+static bool fits(const struct staged *s, unsigned parts) {
+    return s->manager->stage.reading_bytes + leading(s, parts).count * s->ns->block_bytes <=
+           s->manager->source.windows.budget_bytes;
+}
+
+/* The call, if it can still be answered. */
+static struct oc_call *take_call(struct staged *s) {
+    struct oc_call *call = OC_TAKE(s->call);
+
+    oc_timer_stop(&s->timer);
+    if (call != NULL) {
+        oc_call_set_user(call, NULL);
     }
+    return call != NULL && !oc_call_finished(call) ? call : NULL;
+}
+
+static void staged_free(struct staged *s) {
+    struct oc_kv_manager *m = s->manager;
+
+    m->stage.count--;
+    m->stage.reading_bytes -= s->bytes;
+    oc_list_remove(&s->link);
+    oc_list_remove(&s->waiter.link);
+    oc_timer_done(&s->timer);
+    oc_kv_namespace_unref(&m->cache.store, s->ns);
+    orbitkv__v1__authorize_transfer_request__free_unpacked(s->rq, NULL);
     free(s);
 }
 
-/* True if it waits. What is wrong with a request is left to the source to report. */
-static bool load(struct oc_kv_manager *m, const Orbitkv__V1__AuthorizeTransferRequest *rq,
-                 bool ahead, struct staged *s) {
-    struct oc_kv_namespace *ns =
-        rq->namespace_digest.len == sizeof(struct oc_kv_digest)
-            ? oc_kv_namespace_find(&m->cache.store, (const void *)rq->namespace_digest.data)
-            : NULL;
-    uint64_t room = oc_windows_room(&m->source.windows);
-    struct oc_kv_uuid requester;
-    struct oc_kv_keys keys;
+static void pass_on(struct staged *s) {
+    struct oc_call *call = take_call(s);
 
-    if (ns == NULL || room < ns->block_bytes || !oc_kv_members_admits(m->transfer.members) ||
+    if (call != NULL) {
+        authorize(call, oc_span(s->message, s->len));
+        if (fits(s, 2)) {
+            (void)load(s, 2); /* the next part is read while this one is sent */
+        }
+    }
+    staged_free(s);
+}
+
+static void begin_reads(struct oc_kv_stage_queue *q) {
+    oc_list_each_safe (it, tmp, &q->waiting) {
+        struct staged *s = OC_CONTAINER(it, struct staged, link);
+
+        if (!fits(s, 1)) {
+            return;
+        }
+        oc_list_remove(&s->link);
+        if (load(s, 1)) {
+            s->bytes = leading(s, 1).count * s->ns->block_bytes;
+            q->reading_bytes += s->bytes;
+        } else {
+            pass_on(s);
+        }
+    }
+}
+
+static void on_loaded(struct oc_kv_ssd_waiter *w) {
+    struct staged *s = OC_CONTAINER(w, struct staged, waiter);
+    struct oc_kv_stage_queue *q = &s->manager->stage;
+
+    if (s->call == NULL || !load(s, 1)) {
+        q->reading_bytes -= s->bytes;
+        s->bytes = 0;
+        pass_on(s);
+        begin_reads(q);
+    }
+}
+
+/* Its call has ended. A read that has begun counts until it ends. */
+static void abandon(struct staged *s) {
+    struct oc_kv_stage_queue *q = &s->manager->stage;
+
+    if (s->bytes == 0) {
+        staged_free(s);
+        begin_reads(q);
+    }
+}
+
+static void on_closed(struct oc_kv_parked *parked) {
+    struct staged *s = OC_CONTAINER(parked, struct staged, parked);
+
+    (void)take_call(s); /* it has gone */
+    abandon(s);
+}
+
+static void on_timeout(struct oc_timer *timer) {
+    struct staged *s = OC_CONTAINER(timer, struct staged, timer);
+    struct oc_kv_manager *m = s->manager;
+    struct oc_kv_keys keys = s->keys;
+    struct oc_call *call = take_call(s);
+
+    if (call != NULL &&
+        oc_kv_store_prefix(&m->cache.store, s->ns, oc_kv_keys_take(&keys, 1), NULL) > 0) {
+        authorize(call, oc_span(s->message, s->len));
+    } else if (call != NULL) {
+        oc_kv_source_defer(call, m->cache.store.stats.insertions);
+    }
+    abandon(s);
+}
+
+/* Whether a block that it would read is on SSD only. What is wrong with a request is left to the
+ * source to report. */
+static bool needs_ssd(struct staged *s) {
+    const Orbitkv__V1__AuthorizeTransferRequest *rq = s->rq;
+    const struct oc_kv_members *members = s->manager->transfer.members;
+    struct oc_kv_store *store = &s->manager->cache.store;
+    struct oc_kv_uuid requester;
+
+    if (rq->namespace_digest.len != sizeof(struct oc_kv_digest) ||
+        (s->ns = oc_kv_namespace_find(store, (const void *)rq->namespace_digest.data)) == NULL ||
+        !oc_kv_members_admits(members) ||
         !oc_kv_uuid_parse(oc_kv_field_span(rq->requester), &requester) ||
-        oc_kv_members_by_incarnation(m->transfer.members, &requester) == NULL ||
+        oc_kv_members_by_incarnation(members, &requester) == NULL ||
         !oc_kv_keys_parse(oc_kv_field_span(rq->hash_lengths), oc_kv_field_span(rq->hashes),
-                          &keys)) {
+                          &s->keys) ||
+        s->keys.count > OC_TICKET_KEYS) {
         return false;
     }
-    size_t part = (STAGE_BYTES + ns->block_bytes - 1) / ns->block_bytes;
-    keys = oc_kv_keys_take(&keys, (ahead ? 2 : 1) * part);
-    return oc_kv_ssd_read(&m->cache.ssd, ns, keys, room / ns->block_bytes, &s->waiter);
+    struct oc_kv_keys keys = leading(s, 1);
+    (void)oc_kv_keys_take(&keys, oc_kv_store_prefix(store, s->ns, keys, NULL)); /* in the pool */
+    return keys.count > 0 && oc_kv_store_has(store, s->ns, oc_kv_keys_next(&keys));
+}
+
+/* A request that comes back after a deferral keeps its place. */
+static void enqueue(struct oc_kv_stage_queue *q, struct staged *s) {
+    struct oc_list *before = q->waiting.prev;
+
+    while (before != &q->waiting &&
+           OC_CONTAINER(before, struct staged, link)->rq->waited_ms < s->rq->waited_ms) {
+        before = before->prev;
+    }
+    oc_list_insert_before(before->next, &s->link);
+    q->count++;
 }
 
 static void on_request(struct oc_call *call, struct oc_span message) {
     struct oc_kv_manager *m =
         OC_CONTAINER(oc_rpc_worker_user(oc_call_worker(call)), struct oc_kv_manager, services);
-    Orbitkv__V1__AuthorizeTransferRequest *rq =
-        m->cache.store.ssd.count > 0 && m->staged_count < STAGED_MAX
-            ? orbitkv__v1__authorize_transfer_request__unpack(NULL, message.len, message.p)
-            : NULL;
-    struct staged *s = rq != NULL ? malloc(sizeof *s + message.len) : NULL;
+    struct staged *s = m->cache.store.ssd.count > 0 ? malloc(sizeof *s + message.len) : NULL;
 
-    if (s != NULL) {
-        oc_kv_ssd_waiter_init(&s->waiter, on_loaded);
-    }
-    if (s != NULL && load(m, rq, false, s)) {
-        m->staged_count++;
-        s->manager = m;
-        s->call = call;
-        s->len = message.len;
-        memcpy(s->message, message.p, message.len);
-        oc_call_set_user(call, s);
-    } else {
+    if (s == NULL) {
         authorize(call, message);
-        /* Read the next part while this one is sent. */
-        if (s != NULL && load(m, rq, true, s)) {
-            oc_list_remove(&s->waiter.link);
-        }
-        free(s);
+        return;
     }
-    orbitkv__v1__authorize_transfer_request__free_unpacked(rq, NULL);
+    *s = (struct staged){.parked = {on_closed}, .manager = m, .call = call, .len = message.len};
+    s->rq = orbitkv__v1__authorize_transfer_request__unpack(NULL, message.len, message.p);
+    oc_timer_init(&s->timer, m->loop, on_timeout);
+    if (s->rq == NULL || !needs_ssd(s)) {
+        authorize(call, message);
+    } else if (m->stage.count == STAGED_MAX ||
+               (s->rq->wait_ms > 0 &&
+                oc_timer_start(&s->timer, oc_kv_source_wait_ms(&m->source, s->rq), 0) != 0)) {
+        oc_kv_refuse(call, OC_E_EXHAUSTED, "too many requests wait for the SSD");
+    } else {
+        s->ns->refs++;
+        memcpy(s->message, message.p, message.len);
+        oc_kv_ssd_waiter_init(&s->waiter, on_loaded);
+        oc_call_set_user(call, &s->parked);
+        enqueue(&m->stage, s);
+        begin_reads(&m->stage);
+        return;
+    }
+    orbitkv__v1__authorize_transfer_request__free_unpacked(s->rq, NULL);
+    free(s);
 }
 
-static void on_closed(struct oc_call *call, int code) {
-    struct staged *s = oc_call_user(call);
-
-    (void)code; /* nobody is left to tell */
-    if (s != NULL) {
-        s->manager->staged_count--;
-        oc_list_remove(&s->waiter.link);
-        free(s);
-    }
-}
-
-void oc_kv_stage_install(struct oc_method *methods, size_t count) {
+void oc_kv_stage_install(struct oc_kv_stage_queue *q, struct oc_method *methods, size_t count) {
+    oc_list_init(&q->waiting);
     for (struct oc_method *method = methods; method < methods + count; method++) {
         if (strcmp(method->path, OC_KV_AUTHORIZE_PATH) == 0) {
-            OC_CHECK(method->closed == NULL);
             method->message = on_request;
-            method->closed = on_closed;
         }
     }
 }

@@ -6,7 +6,13 @@
 
 #include "rpc/server.h"
 
+struct oc_kv_stage_queue {
+    struct oc_list waiting; /* requests whose read has not begun, oldest first */
+    size_t count;           /* of those, and of the ones that are being read */
+    uint64_t reading_bytes;
+};
+
 /* Changes the authorization method in a copy of the source's methods. */
-void oc_kv_stage_install(struct oc_method *methods, size_t count);
+void oc_kv_stage_install(struct oc_kv_stage_queue *q, struct oc_method *methods, size_t count);
 
 #endif

@@ -1,20 +1,25 @@
-/* A fetch brings a run of blocks from one peer into the pool: it reserves a ticket, opens a window
+/* A fetch brings a run of blocks from one peer into the pool: it waits for a ticket, opens a window
  * if none is cached, authorizes, reads, and closes the ticket. It does not depend on who waits for
- * it, and runs to its own three-second deadlines when they have left. */
+ * it. When they have all left, it goes on for at most a second. */
 #ifndef OC_KV_TRANSFER_FETCH_H
 #define OC_KV_TRANSFER_FETCH_H
 
 #include "core/catalog/choice.h"
 #include "core/ticket/book.h"
-#include "kv/transfer/transfer.h"
+#include "kv/transfer/peers.h"
 
 struct oc_kv_fetch;
 
 struct oc_kv_fetcher {
     const struct oc_kv_transfer *transfer;
     struct oc_book book;
-    struct oc_list fetches;        /* running */
-    struct oc_list closing;        /* overdue, or ended and not yet acknowledged as closed */
+    struct oc_kv_peers peers;
+    struct oc_list queued;  /* waiting for a ticket, oldest first */
+    struct oc_list fetches; /* running */
+    struct oc_list closing; /* overdue, or ended and not yet acknowledged as closed */
+    size_t queued_count;
+    struct oc_map arriving; /* the blocks of the fetches that can be joined */
+    struct oc_timer tick, dequeue;
     struct oc_list rounds;         /* of discovery, that wait for their turn; see round.h */
     size_t round_keys;             /* of those that have it */
     uint64_t turns, answered_turn; /* given so far; of the round that had the last answer */
@@ -31,13 +36,22 @@ struct oc_kv_plan {
     struct oc_kv_keys keys; /* 1 to OC_TICKET_KEYS */
     uint64_t sequences[OC_TICKET_KEYS];
     bool insists; /* it accepts no referral */
+    bool trial;   /* it only measures the peer, so nobody finds or joins it */
 };
 
+/* It waits for `count` blocks of a fetch, from the one at `first` on. */
 struct oc_kv_fetch_waiter {
     struct oc_list link;
-    struct oc_kv_referral referral; /* set before `ended` if the source gave one */
-    /* The fetch has ended. The blocks that it brought cannot be evicted before this returns. */
-    void (*ended)(struct oc_kv_fetch_waiter *w, enum oc_kv_miss miss);
+    struct oc_kv_fetch *fetch; /* NULL once the wait has ended */
+    size_t first, count;
+    struct oc_kv_block **blocks; /* has room for `count` */
+    /* The fetch has ended, was given up, or its peer is stalled. The rest is set before this. */
+    void (*ended)(struct oc_kv_fetch_waiter *w);
+
+    size_t arrived; /* leading `blocks`; they are sealed, and the waiter has a reference to each */
+    enum oc_kv_miss miss;
+    enum oc_kv_attempt attempt;
+    struct oc_kv_referral referral;
 };
 
 void oc_kv_fetcher_init(struct oc_kv_fetcher *f, const struct oc_kv_transfer *transfer);
@@ -48,26 +62,40 @@ void oc_kv_fetcher_drain(struct oc_kv_fetcher *f, void (*drained)(struct oc_kv_f
 void oc_kv_fetcher_stop(struct oc_kv_fetcher *f);
 void oc_kv_fetcher_done(struct oc_kv_fetcher *f); /* after the reads have ended */
 
-/* False while a fetch from this peer is stalled, and for a moment after it could not be reached. */
+/* False while this peer is stalled, and for a moment after it was stuck or could not be reached. */
 bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
 /* Whether the last fetch from this peer failed, not long ago. */
 bool oc_kv_fetcher_suspects(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
-/* A running fetch that includes this block and is not stalled, or NULL. */
+/* Whether this member is stalled. Ask at every tick of a wait for it. */
+bool oc_kv_fetcher_watch(struct oc_kv_fetcher *f, const struct oc_kv_member *member);
+/* Its speed and load. The fields for one query are zero. */
+struct oc_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *f,
+                                      const struct oc_kv_uuid *owner);
+/* Whether a fetch that nobody needs yet may take a ticket. */
+bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
+
+/* A fetch that brings this block from a peer that is not stalled, and the block's place in it; or
+ * NULL. */
 struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *f,
-                                     const struct oc_kv_namespace *ns, struct oc_span hash);
-/* The fetch to wait for when our own fetches have used up a budget: the oldest that is running and
- * not stalled, or NULL. *ret_bytes is what all of those will bring. With an `owner` it considers
- * that peer only, and falls back to a fetch whose close is under way. */
-struct oc_kv_fetch *oc_kv_fetch_oldest(const struct oc_kv_fetcher *f,
-                                       const struct oc_kv_uuid *owner, uint64_t *ret_bytes);
+                                     const struct oc_kv_namespace *ns, struct oc_span hash,
+                                     size_t *ret_index);
+/* The oldest fetch that has taken room in the pool and will end, or NULL. */
+struct oc_kv_fetch *oc_kv_fetch_reading(const struct oc_kv_fetcher *f);
 /* Copies the plan. Returns OC_KV_NO_MISS and the fetch, or why it could not start. */
 enum oc_kv_miss oc_kv_fetch_start(struct oc_kv_fetcher *f, struct oc_kv_namespace *ns,
                                   const struct oc_kv_plan *plan, struct oc_kv_fetch **ret);
-/* To stop waiting, remove the waiter's link. */
+/* The caller has set first, count, blocks and ended. */
 void oc_kv_fetch_join(struct oc_kv_fetch *fetch, struct oc_kv_fetch_waiter *w);
+/* Stops waiting, also after the wait has ended. It seals the blocks that have arrived so far,
+ * releases the waiter's, and calls nobody back. */
+void oc_kv_fetch_leave(struct oc_kv_fetcher *f, struct oc_kv_fetch_waiter *w);
+/* Gives it up as too slow, and ends all waits for it inside this call. */
+void oc_kv_fetch_replace(struct oc_kv_fetch *fetch);
+const struct oc_kv_uuid *oc_kv_fetch_owner(const struct oc_kv_fetch *fetch);
+struct oc_fetch_progress oc_kv_fetch_measure(const struct oc_kv_fetch *fetch);
+/* The reason for a miss if a wait for it ends now. */
+enum oc_kv_miss oc_kv_fetch_timeout(const struct oc_kv_fetch *fetch);
 /* A number that changes whenever the fetch makes progress. */
 uint64_t oc_kv_fetch_progress(const struct oc_kv_fetch *fetch);
-/* Reports that it has made none for too long. Returns the reason, by its stage. */
-enum oc_kv_miss oc_kv_fetch_stalled(struct oc_kv_fetch *fetch);
 
 #endif

@@ -4,7 +4,7 @@
 #define MISS_NAME(id, name) name,
 static const char *const misses[] = {OC_KV_MISSES(MISS_NAME)};
 static const char *const stages[] = {"discovery_rpc", "window", "authorization", "read", "release"};
-static const char *const statuses[] = {"ok", "rejected", "error"};
+static const char *const statuses[] = {"ok", "rejected", "error", "cancelled"};
 static const char *const rejections[] = {"bytes", "sessions"};
 static const char *const transports[OC_TRANSPORT_COUNT] = {"tcp", "shm", "mooncake"};
 

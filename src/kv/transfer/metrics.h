@@ -27,7 +27,12 @@
 enum oc_kv_miss { OC_KV_MISSES(OC_KV_MISS_ID) OC_KV_NO_MISS };
 
 enum oc_kv_stage { OC_KV_DISCOVERY, OC_KV_WINDOW, OC_KV_AUTHORIZATION, OC_KV_READ, OC_KV_RELEASE };
-enum oc_kv_fetch_status { OC_KV_FETCH_OK, OC_KV_FETCH_REJECTED, OC_KV_FETCH_ERROR };
+enum oc_kv_fetch_status {
+    OC_KV_FETCH_OK,
+    OC_KV_FETCH_REJECTED,
+    OC_KV_FETCH_ERROR,
+    OC_KV_FETCH_CANCELLED
+};
 enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
 
 #define OC_KV_TIMED .buckets = &oc_buckets_latency, .decimals = 9
@@ -49,7 +54,17 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
     X(COUNTER, CLOSE_RETRIES, "orbitkv_transfer_completion_retries_total",                         \
       "Repeated attempts to close a ticket.")                                                      \
     X(COUNTER, NO_RECORD, "orbitkv_transfer_completion_rejections_total",                          \
-      "Fetches skipped because no ticket was free.")                                               \
+      "Fetches skipped because too many were waiting for a ticket.")                               \
+    X(COUNTER, TICKET_WAITS, "orbitkv_transfer_ticket_waits_total",                                \
+      "Fetches that waited for a ticket.")                                                         \
+    X(COUNTER, PINGS, "orbitkv_peer_pings_total",                                                  \
+      "Connections made to see whether a peer answers.")                                           \
+    X(COUNTER, STALLS, "orbitkv_peer_stalls_total",                                                \
+      "Times that a peer stopped answering (--peer-stall-ms).")                                    \
+    X(COUNTER, GRANT_WAITS, "orbitkv_transfer_grant_waits_total",                                  \
+      "Authorizations that waited for the transfer budget.")                                       \
+    X(GAUGE, GRANT_QUEUE, "orbitkv_transfer_grant_queue",                                          \
+      "Authorizations that are waiting for the transfer budget.")                                  \
     X(COUNTER, RECEIVED_BYTES, "orbitkv_transfer_received_bytes_total",                            \
       "Payload bytes received, before verification.")                                              \
     X(COUNTER, SENT_BYTES, "orbitkv_transfer_sent_bytes_total",                                    \

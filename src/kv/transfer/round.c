@@ -1,8 +1,6 @@
 /* Rounds of discovery, and the queue in which they wait for their turn. */
 #include "kv/transfer/round.h"
 
-#include "kv/transfer/remote.h"
-
 /* A quarter of the candidate cache. With the longest hashes it is half of the finder's memory. */
 #define RUNNING_KEYS_MAX 32768u
 
@@ -24,7 +22,7 @@ static void give_turns(struct oc_kv_fetcher *f, size_t max_keys) {
         struct oc_kv_round *r = OC_CONTAINER(f->rounds.next, struct oc_kv_round, link);
 
         take_turn(r);
-        (void)OC_COUNT(oc_timer_start(&r->timer, 0, OC_KV_TICK_MS) == 0); /* it was running */
+        (void)OC_COUNT(oc_timer_start(&r->timer, 0, OC_PULSE_TICK_MS) == 0); /* it was running */
     }
 }
 
@@ -54,15 +52,20 @@ static void on_located(void *arg, int code) {
     struct oc_kv_question *q = arg;
     struct oc_kv_round *r = q->round;
 
-    r->idle_ticks = 0;
-    r->fetcher->answers++;
-    r->fetcher->answered_turn = r->turn;
+    if (code >= 0) {
+        r->search.idle_ticks = 0;
+        r->fetcher->answers++;
+        r->fetcher->answered_turn = r->turn;
+    }
     if (code == OC_AGAIN) {
         return;
     }
-    note(r, code);
+    if (code == OC_E_DEADLINE && !r->asks_again) {
+        r->asks_again = oc_kv_search_repeats(&r->search, r->fetcher, code);
+    }
+    note(r, r->asks_again ? 0 : code);
     oc_list_remove(&q->link);
-    if (oc_list_empty(&r->questions)) {
+    if (oc_list_empty(&r->questions) && !r->asks_again) { /* or the next tick begins it anew */
         oc_kv_observe(transfer_of(r)->metrics, OC_KV_T_STAGE_TIME, OC_KV_DISCOVERY,
                       oc_loop_now(transfer_of(r)->loop).mono_ns - r->start_ns);
         oc_kv_round_stop(r);
@@ -99,7 +102,7 @@ void oc_kv_round_forget(struct oc_kv_round *r, const struct oc_kv_namespace *ns,
 
 /* True if it waits for answers. */
 static bool begin(struct oc_kv_round *r) {
-    r->idle_ticks = 0;
+    r->asks_again = false;
     r->asked = true;
     r->ask(r);
     if (oc_list_empty(&r->questions)) {
@@ -111,10 +114,15 @@ static bool begin(struct oc_kv_round *r) {
 /* Its batches queue behind those of earlier rounds, so their answers are progress too. */
 static bool is_idle(struct oc_kv_round *r) {
     bool moved = r->answers != r->fetcher->answers && r->fetcher->answered_turn < r->turn;
+    bool heard = false;
 
     r->answers = r->fetcher->answers;
-    r->idle_ticks = moved ? 0 : r->idle_ticks + 1;
-    return r->idle_ticks == OC_KV_TICKS_MAX;
+    r->search.idle_ticks = moved ? 0 : r->search.idle_ticks;
+    oc_list_each (it, &r->questions) {
+        heard |=
+            oc_kv_search_heard(r->fetcher, OC_CONTAINER(it, struct oc_kv_question, link)->locate);
+    }
+    return !oc_kv_search_tick(&r->search, r->fetcher, heard);
 }
 
 static void on_tick(struct oc_timer *timer) {
@@ -143,11 +151,12 @@ bool oc_kv_round_start(struct oc_kv_round *r, size_t keys) {
         r->miss = OC_KV_MISS_NOT_REGISTERED;
         return false;
     }
-    if (oc_timer_start(&r->timer, OC_KV_TICK_MS, OC_KV_TICK_MS) != 0) {
+    if (oc_timer_start(&r->timer, OC_PULSE_TICK_MS, OC_PULSE_TICK_MS) != 0) {
         note(r, OC_E_EXHAUSTED);
         return false;
     }
     r->keys = keys;
+    r->search = (struct oc_kv_search){0};
     r->start_ns = oc_loop_now(f->transfer->loop).mono_ns;
     if (f->round_keys >= RUNNING_KEYS_MAX) {
         oc_list_push_back(&f->rounds, &r->link);

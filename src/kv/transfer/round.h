@@ -6,7 +6,7 @@
 #ifndef OC_KV_TRANSFER_ROUND_H
 #define OC_KV_TRANSFER_ROUND_H
 
-#include "kv/transfer/fetch.h"
+#include "kv/transfer/search.h"
 
 /* A round's keys of one namespace. */
 struct oc_kv_question {
@@ -27,7 +27,8 @@ struct oc_kv_round {
     struct oc_timer timer;
     size_t keys;
     bool has_turn;
-    unsigned idle_ticks;
+    struct oc_kv_search search;
+    bool asks_again;        /* a question ran out of time, but its hosts answer */
     uint64_t turn, answers; /* the fetcher's counts: when it got its turn; at its last tick */
     uint64_t start_ns;
 };

@@ -1,5 +1,6 @@
 /* Authorization, not the catalog, protects a read: it checks namespace, hash and insertion sequence
- * of each copy and pins it in the same step. */
+ * of each copy and pins it in the same step. A request that waits for the budget pins nothing and
+ * has not spent its ticket, so it is checked anew in its turn, and a close fences it as usual. */
 #include "kv/transfer/source.h"
 
 #include <stdlib.h>
@@ -11,11 +12,32 @@
 
 #define SWEEP_MS      500u
 #define REQUEST_BYTES (128u << 10)
+/* A requester that does not know deferrals gives up after 200 ms. */
+#define SHORT_WAIT_MS 100u
 
 struct grant {
     struct oc_hold hold;
     struct oc_kv_export export;
     struct oc_kv_store *store;
+};
+
+struct waiting {
+    struct oc_grant_request request;
+    struct oc_kv_parked parked;
+    struct oc_kv_source *source;
+    const struct oc_kv_services *services;
+    struct oc_call *call;
+    struct oc_timer expiry;
+    uint64_t releases;                        /* the source's, on arrival */
+    Orbitkv__V1__AuthorizeTransferRequest rq; /* it points into the rest */
+    Orbitkv__V1__Ticket ticket;
+    uint64_t data[];
+};
+
+enum turn {
+    ARRIVED, /* it may wait */
+    DUE,     /* it may take what is free */
+    PASSED,  /* its time is over, and others are before it */
 };
 
 /* ---- grants ---- */
@@ -24,6 +46,13 @@ static void update_gauges(const struct oc_kv_source *s) {
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_HOLDS, s->windows.hold_count);
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_HELD_BYTES, s->windows.held_bytes);
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_OVERDUE_HOLDS, s->windows.overdue_count);
+    oc_kv_gauge(s->transfer->metrics, OC_KV_T_GRANT_QUEUE, s->queue.count);
+}
+
+static void dispatch_soon(struct oc_kv_source *s) {
+    if (s->queue.count > 0) {
+        (void)OC_COUNT(oc_timer_start(&s->dispatch, 0, 0) == 0); /* or they expire */
+    }
 }
 
 static void grant_free(struct oc_kv_export *e) {
@@ -46,7 +75,10 @@ static void end_grant(struct oc_kv_source *s, struct oc_hold *hold) {
         grant_free(&g->export);
     }
     oc_kv_count(s->transfer->metrics, OC_KV_T_RELEASES, 0, 1);
+    s->releases++;
+    s->progress++;
     update_gauges(s);
+    dispatch_soon(s);
 }
 
 void oc_kv_source_unlinked(struct oc_kv_source *s, const struct oc_kv_uuid *window) {
@@ -66,10 +98,11 @@ static void sweep(struct oc_timer *timer) {
     }
     oc_list_each_safe (it, tmp, &s->windows.holds) {
         struct grant *g = OC_CONTAINER(it, struct grant, hold.link);
+        uint64_t active_ns = atomic_load(&g->export.active_ns);
         enum oc_hold_verdict verdict =
-            oc_windows_judge(&s->windows, &g->hold, now_ns, atomic_load(&g->export.active_ns),
-                             s->transfer->timeout_ns);
+            oc_windows_judge(&s->windows, &g->hold, now_ns, active_ns, s->transfer->timeout_ns);
 
+        s->progress += active_ns + SWEEP_MS * OC_NS_PER_MS > now_ns;
         oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, verdict != OC_HOLD_KEEP);
         if (verdict == OC_HOLD_REVOKE) {
             oc_log_limited(OC_LOG_WARN, "revoked a transfer that its requester did not finish",
@@ -236,6 +269,14 @@ static void refer(struct oc_call *call, const struct oc_kv_uuid *peer, uint64_t 
     oc_kv_reply(call, &reply.base);
 }
 
+void oc_kv_source_defer(struct oc_call *call, uint64_t progress) {
+    Orbitkv__V1__AuthorizeTransferReply reply = ORBITKV__V1__AUTHORIZE_TRANSFER_REPLY__INIT;
+
+    reply.deferred = true;
+    reply.progress = progress;
+    oc_kv_reply(call, &reply.base);
+}
+
 /* A requester that was referred here may arrive before our own copy does. */
 static void refuse_missing(struct oc_call *call, const struct oc_kv_services *services,
                            const Orbitkv__V1__AuthorizeTransferRequest *rq,
@@ -243,9 +284,10 @@ static void refuse_missing(struct oc_call *call, const struct oc_kv_services *se
     const struct oc_kv_transfer *t = services->source->transfer;
     const struct oc_kv_namespace *ns =
         oc_kv_namespace_find(t->store, (const void *)rq->namespace_digest.data);
+    size_t index;
     const struct oc_kv_fetch *arriving =
         ns != NULL && rq->accepts_referral && rq->sequences[0] == 0 && !OC_PLANT(KV_NO_WAITING)
-            ? oc_kv_fetch_find(services->fetcher, ns, oc_kv_keys_next(&keys))
+            ? oc_kv_fetch_find(services->fetcher, ns, oc_kv_keys_next(&keys), &index)
             : NULL;
 
     if (arriving != NULL) {
@@ -255,11 +297,11 @@ static void refuse_missing(struct oc_call *call, const struct oc_kv_services *se
     }
 }
 
-/* Grants the leading blocks that we have not sent too often and that fit the budget. */
-static void serve(struct oc_call *call, struct oc_kv_source *s,
-                  const Orbitkv__V1__AuthorizeTransferRequest *rq, const struct oc_ticket *ticket,
-                  const struct oc_kv_uuid *requester, struct oc_kv_block **blocks, size_t found) {
-    uint64_t room = oc_windows_room(&s->windows) / blocks[0]->extent.bytes;
+/* How many of the leading blocks we have not sent too often. */
+static size_t count_allowed(const struct oc_kv_source *s,
+                            const Orbitkv__V1__AuthorizeTransferRequest *rq,
+                            const struct oc_kv_uuid *requester, struct oc_kv_block **blocks,
+                            size_t found) {
     uint64_t now_ns = oc_loop_now(s->transfer->loop).mono_ns;
     size_t count = rq->accepts_referral ? 0 : found;
 
@@ -267,34 +309,66 @@ static void serve(struct oc_call *call, struct oc_kv_source *s,
            oc_spread_allows(&s->spread, blocks[count]->sequence, requester, now_ns)) {
         count++;
     }
-    if (count == 0) {
-        const struct oc_kv_uuid peer = oc_spread_refer(&s->spread, blocks[0]->sequence);
+    return count;
+}
 
-        oc_kv_count(s->transfer->metrics, OC_KV_T_REFERRALS, 0, 1);
-        refer(call, &peer, 0);
-        return;
-    }
-    if (room == 0) {
-        oc_kv_count(s->transfer->metrics, OC_KV_T_REJECTIONS,
-                    s->windows.hold_count == OC_HOLDS_MAX ? OC_KV_REJECTED_SESSIONS
-                                                          : OC_KV_REJECTED_BYTES,
-                    1);
+static void refuse_budget(struct oc_call *call, struct oc_kv_source *s,
+                          const Orbitkv__V1__AuthorizeTransferRequest *rq, uint64_t block_bytes) {
+    oc_kv_count(
+        s->transfer->metrics, OC_KV_T_REJECTIONS,
+        s->windows.hold_count == OC_HOLDS_MAX ? OC_KV_REJECTED_SESSIONS : OC_KV_REJECTED_BYTES, 1);
+    if (rq->wait_ms > 0 && block_bytes > s->windows.budget_bytes) {
+        oc_kv_refuse(call, OC_E_RANGE, "one block is larger than the transfer budget");
+    } else {
         oc_kv_refuse(call, OC_E_EXHAUSTED, "the transfer budget is full");
-        return;
     }
-    count = count < room ? count : room;
+}
+
+static void note_readers(struct oc_kv_source *s, const Orbitkv__V1__AuthorizeTransferRequest *rq,
+                         const struct oc_kv_uuid *requester, struct oc_kv_block **blocks,
+                         size_t count) {
+    uint64_t now_ns = oc_loop_now(s->transfer->loop).mono_ns;
+
     if (rq->version >= OC_KV_REFERRAL_VERSION) { /* an older reader could not serve a referral */
         oc_kv_count(s->transfer->metrics, OC_KV_T_RETURNS, 0, !rq->accepts_referral);
         for (size_t i = 0; i < count; i++) {
             oc_spread_granted(&s->spread, blocks[i]->sequence, requester, now_ns);
         }
     }
-    grant(call, s, ticket, (enum oc_transport)rq->transport, blocks, count);
 }
 
-static void authorize(struct oc_call *call, const struct oc_kv_services *services,
-                      const ProtobufCMessage *message) {
-    const Orbitkv__V1__AuthorizeTransferRequest *rq = (const void *)message;
+static bool park(struct oc_call *call, const struct oc_kv_services *services,
+                 const Orbitkv__V1__AuthorizeTransferRequest *rq, uint64_t block_bytes);
+
+/* False if it has refused the call. */
+static bool spend(struct oc_call *call, struct oc_kv_source *s, const struct oc_ticket *ticket,
+                  const struct oc_kv_uuid *requester, uint32_t transport) {
+    int r = oc_windows_spend(&s->windows, ticket, requester);
+
+    if (r != 0) {
+        oc_kv_refuse(call, r,
+                     r == OC_E_NOT_FOUND ? "unknown window" : "the ticket is malformed or spent");
+    } else if (!has_transport(s, ticket, transport)) {
+        oc_kv_refuse(call, OC_E_NOT_FOUND, "the window does not have that transport");
+    } else {
+        return true;
+    }
+    return false;
+}
+
+/* Whether the first block has left the pool for the SSD while its request waited. */
+static bool has_moved(const struct oc_kv_store *store,
+                      const Orbitkv__V1__AuthorizeTransferRequest *rq, struct oc_kv_keys keys) {
+    const struct oc_kv_namespace *ns =
+        oc_kv_namespace_find(store, (const void *)rq->namespace_digest.data);
+    struct oc_span hash = oc_kv_keys_next(&keys);
+
+    return ns != NULL && oc_kv_store_find(store, ns, hash) == NULL &&
+           oc_kv_store_has(store, ns, hash);
+}
+
+static void attempt(struct oc_call *call, const struct oc_kv_services *services,
+                    const Orbitkv__V1__AuthorizeTransferRequest *rq, enum turn turn) {
     struct oc_kv_source *s = services->source;
     struct oc_kv_block *blocks[OC_TICKET_KEYS];
     struct oc_kv_uuid requester;
@@ -313,23 +387,154 @@ static void authorize(struct oc_call *call, const struct oc_kv_services *service
                      "a request needs a ticket, a namespace and 1 to 128 hashes with sequences");
         return;
     }
-    int r = oc_windows_spend(&s->windows, &ticket, &requester);
-    if (r != 0) {
-        oc_kv_refuse(call, r,
-                     r == OC_E_NOT_FOUND ? "unknown window" : "the ticket is malformed or spent");
+    size_t found = find_copies(s->transfer->store, rq, keys, blocks);
+    size_t count = count_allowed(s, rq, &requester, blocks, found);
+    uint64_t bytes = found > 0 ? blocks[0]->extent.bytes : 1;
+    bool waits =
+        turn == ARRIVED && count > 0 && oc_grant_queue_blocks(&s->queue, &s->windows, bytes);
+    if ((waits && park(call, services, rq, bytes)) ||
+        !spend(call, s, &ticket, &requester, (uint32_t)rq->transport)) {
         return;
     }
-    if (!has_transport(s, &ticket, (uint32_t)rq->transport)) {
-        oc_kv_refuse(call, OC_E_NOT_FOUND, "the window does not have that transport");
-        return;
-    }
-    size_t count = find_copies(s->transfer->store, rq, keys, blocks);
-    if (count == 0) {
+    uint64_t room =
+        waits || turn == PASSED ? 0 : oc_grant_queue_allowance(&s->queue, &s->windows, bytes);
+    if (turn != ARRIVED && rq->wait_ms > 0 &&
+        (found == 0 ? has_moved(s->transfer->store, rq, keys) : count > 0 && room == 0)) {
+        oc_kv_source_defer(call, s->progress);
+    } else if (found == 0) {
         refuse_missing(call, services, rq, keys);
+    } else if (count == 0) {
+        const struct oc_kv_uuid peer = oc_spread_refer(&s->spread, blocks[0]->sequence);
+
+        oc_kv_count(s->transfer->metrics, OC_KV_T_REFERRALS, 0, 1);
+        refer(call, &peer, 0);
+    } else if (room == 0) {
+        refuse_budget(call, s, rq, bytes);
     } else {
-        serve(call, s, rq, &ticket, &requester, blocks, count);
+        count = count < room ? count : room;
+        note_readers(s, rq, &requester, blocks, count);
+        grant(call, s, &ticket, (enum oc_transport)rq->transport, blocks, count);
     }
 }
+
+static void authorize(struct oc_call *call, const struct oc_kv_services *services,
+                      const ProtobufCMessage *message) {
+    attempt(call, services, (const void *)message, ARRIVED);
+}
+
+/* ---- waiting for the budget ---- */
+
+uint64_t oc_kv_source_wait_ms(const struct oc_kv_source *s,
+                              const Orbitkv__V1__AuthorizeTransferRequest *rq) {
+    uint64_t most_ms = s->transfer->limits.retry_ms;
+
+    return rq->wait_ms == 0 ? SHORT_WAIT_MS : rq->wait_ms < most_ms ? rq->wait_ms : most_ms;
+}
+
+static void leave_queue(struct waiting *w) {
+    oc_call_set_user(w->call, NULL);
+    oc_timer_done(&w->expiry);
+    oc_grant_queue_remove(&w->source->queue, &w->request);
+    update_gauges(w->source);
+}
+
+static void resume(struct waiting *w, enum turn turn) {
+    leave_queue(w);
+    if (!oc_call_finished(w->call)) {
+        attempt(w->call, w->services, &w->rq, turn);
+    }
+    free(w);
+}
+
+static void dispatch(struct oc_timer *timer) {
+    struct oc_kv_source *s = OC_CONTAINER(timer, struct oc_kv_source, dispatch);
+    struct oc_grant_request *next;
+
+    while ((next = oc_grant_queue_next(&s->queue, &s->windows)) != NULL) {
+        resume(OC_CONTAINER(next, struct waiting, request), DUE);
+    }
+}
+
+/* If no hold has ended meanwhile, the room that the next request waits for may never come, and this
+ * one may pass it. */
+static void on_expiry(struct oc_timer *timer) {
+    struct waiting *w = OC_CONTAINER(timer, struct waiting, expiry);
+    struct oc_kv_source *s = w->source;
+
+    resume(w, w->releases == s->releases ? DUE : PASSED);
+    dispatch_soon(s);
+}
+
+static void on_waiter_closed(struct oc_kv_parked *parked) {
+    struct waiting *w = OC_CONTAINER(parked, struct waiting, parked);
+
+    leave_queue(w);
+    dispatch_soon(w->source);
+    free(w);
+}
+
+static void keep_request(struct waiting *w, const Orbitkv__V1__AuthorizeTransferRequest *rq) {
+    ProtobufCBinaryData *fields[] = {&w->rq.source,       &w->rq.requester, &w->rq.namespace_digest,
+                                     &w->rq.hash_lengths, &w->rq.hashes,    &w->ticket.window};
+    uint8_t *at = (uint8_t *)(w->data + rq->n_sequences);
+
+    w->rq = *rq;
+    w->ticket = *rq->ticket;
+    w->rq.ticket = &w->ticket;
+    w->rq.sequences = memcpy(w->data, rq->sequences, rq->n_sequences * sizeof *w->data);
+    for (size_t i = 0; i < OC_ARRAY_LEN(fields); i++) {
+        fields[i]->data = memcpy(at, fields[i]->data, fields[i]->len);
+        at += fields[i]->len;
+    }
+}
+
+/* The request is well-formed. False if it cannot wait. */
+static bool park(struct oc_call *call, const struct oc_kv_services *services,
+                 const Orbitkv__V1__AuthorizeTransferRequest *rq, uint64_t block_bytes) {
+    struct oc_kv_source *s = services->source;
+    size_t bytes = sizeof(struct waiting) + rq->n_sequences * sizeof(uint64_t) +
+                   3 * sizeof(struct oc_kv_uuid) + rq->namespace_digest.len + rq->hash_lengths.len +
+                   rq->hashes.len;
+    struct waiting *w = malloc(bytes);
+
+    if (w == NULL) {
+        return false;
+    }
+    *w = (struct waiting){.request = {.block_bytes = block_bytes,
+                                      .memory_bytes = bytes,
+                                      .age_ns = rq->waited_ms * OC_NS_PER_MS,
+                                      .arrived_ns = oc_loop_now(s->transfer->loop).mono_ns},
+                          .parked = {on_waiter_closed},
+                          .source = s,
+                          .services = services,
+                          .call = call,
+                          .releases = s->releases};
+    memcpy(&w->request.window, rq->ticket->window.data, sizeof w->request.window);
+    keep_request(w, rq);
+    oc_timer_init(&w->expiry, s->transfer->loop, on_expiry);
+    if (oc_timer_start(&w->expiry, oc_kv_source_wait_ms(s, rq), 0) != 0 ||
+        !oc_grant_queue_add(&s->queue, &w->request)) {
+        oc_timer_done(&w->expiry);
+        free(w);
+        return false;
+    }
+    oc_call_set_user(call, &w->parked);
+    oc_kv_count(s->transfer->metrics, OC_KV_T_GRANT_WAITS, 0, rq->waited_ms == 0);
+    update_gauges(s);
+    dispatch_soon(s);
+    return true;
+}
+
+static void on_call_closed(struct oc_call *call, int code) {
+    struct oc_kv_parked *parked = oc_call_user(call);
+
+    (void)code; /* nobody is left to tell */
+    if (parked != NULL) {
+        parked->closed(parked);
+    }
+}
+
+/* ---- closing ---- */
 
 /* A close names no requester, because it must work after that has left the cluster. */
 static bool may_close(const struct oc_call *call, const struct oc_kv_source *s,
@@ -377,7 +582,10 @@ static void on_close(struct oc_call *call, struct oc_span message) {
 }
 
 #define METHOD(path_, fn)                                                                          \
-    { .path = (path_), .max_message_bytes = REQUEST_BYTES, .message = (fn) }
+    {                                                                                              \
+        .path = (path_), .max_message_bytes = REQUEST_BYTES, .message = (fn),                      \
+        .closed = on_call_closed                                                                   \
+    }
 
 const struct oc_method oc_kv_source_methods[OC_KV_SOURCE_METHODS] = {
     METHOD(OC_KV_OPEN_WINDOW_PATH, on_open_window),
@@ -389,14 +597,21 @@ void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *tran
                        uint64_t budget_bytes) {
     *s = (struct oc_kv_source){.transfer = transfer};
     oc_windows_init(&s->windows, budget_bytes, oc_random_seed());
+    s->windows.orphan_ns = transfer->limits.retry_ms * OC_NS_PER_MS * 4 / 3;
+    oc_grant_queue_init(&s->queue);
     oc_timer_init(&s->sweep, transfer->loop, sweep);
+    oc_timer_init(&s->dispatch, transfer->loop, dispatch);
 }
 
 void oc_kv_source_done(struct oc_kv_source *s) {
+    oc_list_each_safe (it, tmp, &s->queue.requests) {
+        on_waiter_closed(&OC_CONTAINER(it, struct waiting, request.link)->parked);
+    }
     oc_list_each_safe (it, tmp, &s->windows.holds) {
         end_grant(s, OC_CONTAINER(it, struct oc_hold, link));
     }
     oc_timer_done(&s->sweep);
+    oc_timer_done(&s->dispatch);
     oc_windows_done(&s->windows);
     oc_spread_done(&s->spread);
 }

@@ -2,8 +2,8 @@
 #ifndef OC_KV_TRANSFER_SOURCE_H
 #define OC_KV_TRANSFER_SOURCE_H
 
+#include "core/ticket/queue.h"
 #include "core/ticket/spread.h"
-#include "core/ticket/windows.h"
 #include "kv/transfer/transfer.h"
 
 struct oc_kv_source {
@@ -11,6 +11,15 @@ struct oc_kv_source {
     struct oc_windows windows;
     struct oc_spread spread; /* off until the owner initializes it */
     struct oc_timer sweep;
+    struct oc_grant_queue queue;
+    struct oc_timer dispatch;
+    uint64_t releases;
+    uint64_t progress; /* changes while any grant is being read */
+};
+
+/* The user data of an authorization that has not been answered yet. */
+struct oc_kv_parked {
+    void (*closed)(struct oc_kv_parked *p); /* the call has gone */
 };
 
 void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *transfer,
@@ -19,6 +28,12 @@ void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *tran
 void oc_kv_source_done(struct oc_kv_source *s);
 /* Releases the window's shared-memory holds: its link has ended. */
 void oc_kv_source_unlinked(struct oc_kv_source *s, const struct oc_kv_uuid *window);
+
+/* How long a request may be kept waiting. */
+uint64_t oc_kv_source_wait_ms(const struct oc_kv_source *s,
+                              const Orbitkv__V1__AuthorizeTransferRequest *rq);
+/* Tells a requester with a `wait_ms` to ask again. */
+void oc_kv_source_defer(struct oc_call *call, uint64_t progress);
 
 #define OC_KV_SOURCE_METHODS 3u
 extern const struct oc_method oc_kv_source_methods[OC_KV_SOURCE_METHODS];

@@ -37,6 +37,7 @@ struct oc_kv_tcp {
     struct oc_loop *control;
     const struct oc_shm *pool;
     struct oc_metrics *metrics;
+    uint64_t retry_ms;                      /* a lane that moves no byte for this long is closed */
     struct oc_tls *server_tls, *client_tls; /* both or neither */
     _Atomic unsigned reloads; /* of the certificates: the requester reuses no older lane */
     struct oc_kv_tcp_thread threads[OC_KV_LANES_MAX];
@@ -47,8 +48,8 @@ struct oc_kv_tcp {
     struct oc_map exports;
 };
 
-/* Listens at `addr`. The caller has set control, pool, metrics, TLS, thread_count and each thread's
- * loop. oc_kv_tcp_done is due in any case. */
+/* Listens at `addr`. The caller has set control, pool, metrics, retry_ms, TLS, thread_count and
+ * each thread's loop. oc_kv_tcp_done is due in any case. */
 int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connections,
                    struct oc_error *err);
 /* Stops accepting. Stopping the threads' loops then ends all lanes and reads. */
@@ -66,7 +67,7 @@ struct oc_kv_export {
     /* After oc_kv_tcp_revoke, possibly inside it: no thread is sending the blocks any more. */
     void (*released)(struct oc_kv_export *e);
 
-    _Atomic uint64_t active_ns; /* when it was created or last sent from */
+    _Atomic uint64_t active_ns; /* when it was created, or its bytes last moved */
     _Atomic unsigned refs;
     _Atomic bool revoked;
     struct oc_letter letter;

@@ -11,6 +11,7 @@
 #include "kv/transfer/tcp.h"
 
 #define PART_BYTES_MIN (UINT64_C(512) << 10)
+#define CHECK_MS       50u /* how soon a silent lane sees that its read is cancelled */
 #define IDLE_LANES_MAX 64u /* of one thread */
 
 struct lane {
@@ -25,7 +26,7 @@ struct lane {
     struct oc_kv_read_part *part;
     uint64_t at; /* in the current block */
     uint32_t slot, crc;
-    uint64_t read_ns; /* of the last progress */
+    uint64_t silent_ms; /* counted in checks, so a pause of this process does not count */
 };
 
 /* ---- parts ---- */
@@ -85,11 +86,11 @@ static void fail(struct lane *l, int code) {
 
 static void on_timer(struct oc_timer *timer) {
     struct lane *l = OC_CONTAINER(timer, struct lane, timer);
-    uint64_t silent_ms = (oc_loop_now(timer->loop).mono_ns - l->read_ns) / OC_NS_PER_MS;
 
-    if (l->part == NULL || silent_ms >= OC_KV_LANE_STALL_MS ||
-        l->read_ns > l->part->read->deadline_ns ||
-        oc_timer_start(timer, OC_KV_LANE_STALL_MS - silent_ms, 0) != 0) {
+    l->silent_ms += CHECK_MS;
+    if (l->part == NULL || l->silent_ms > l->thread->tcp->retry_ms ||
+        atomic_load(&l->part->read->cancelled) ||
+        oc_loop_now(timer->loop).mono_ns > l->part->read->deadline_ns) {
         fail(l, OC_E_DEADLINE);
     }
 }
@@ -141,7 +142,7 @@ static bool consume(struct lane *l, struct oc_span *bytes) {
     l->crc = 0;
     if (++l->slot == b->ns->slot_count) {
         l->at = l->slot = 0;
-        l->part->verified++;
+        atomic_store(&l->part->read->complete[l->part->first + l->part->verified++], true);
     }
     return true;
 }
@@ -153,7 +154,7 @@ static void on_read(void *user, struct oc_span bytes) {
         fail(l, 0);
         return;
     }
-    l->read_ns = oc_loop_now(l->thread->loop).mono_ns;
+    l->silent_ms = 0;
     atomic_fetch_add_explicit(&l->part->read->received_bytes, bytes.len, memory_order_relaxed);
     oc_kv_count(l->thread->tcp->metrics, OC_KV_T_RECEIVED_BYTES, 0, (int64_t)bytes.len);
     while (bytes.len > 0 && l->part->verified < l->part->count) {
@@ -245,7 +246,7 @@ static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr,
         }
     }
     struct lane *l = calloc(1, sizeof *l);
-    if (l == NULL || oc_tcp_connect(thread->loop, addr, OC_KV_LANE_STALL_MS, on_connected, l,
+    if (l == NULL || oc_tcp_connect(thread->loop, addr, thread->tcp->retry_ms, on_connected, l,
                                     &l->connect) != 0) {
         free(l);
         return NULL;
@@ -268,8 +269,8 @@ static void start_part(struct oc_letter *letter) {
         return;
     }
     l->part = part;
-    l->read_ns = oc_loop_now(part->thread->loop).mono_ns;
-    if (oc_timer_start(&l->timer, OC_KV_LANE_STALL_MS, 0) != 0) {
+    l->silent_ms = 0;
+    if (oc_timer_start(&l->timer, CHECK_MS, CHECK_MS) != 0) {
         fail(l, OC_E_UNAVAILABLE);
     } else if (l->ready) {
         send_request(l);

@@ -8,6 +8,7 @@
 #include "kv/transfer/tcp.h"
 
 #define TURN_BYTES (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
+#define CHECKS     6u                  /* of a full socket within the retry time */
 /* On a short path a small send buffer is faster, because its pages stay in the CPU cache. This one
  * allows 25 GB/s at that round trip. Longer paths keep the kernel's own sizing. */
 #define NEAR_RTT_US       20u
@@ -21,7 +22,9 @@ struct lane {
     size_t request_bytes;        /* received so far */
     struct oc_kv_export *export; /* NULL between reads */
     uint64_t at, end;            /* positions in the export's blocks, laid end to end */
-    bool near;                   /* its send buffer is limited */
+    uint64_t untaken;            /* in the socket at the last check; 0 after a write */
+    unsigned silent_checks;
+    bool near; /* its send buffer is limited */
 };
 
 static struct oc_span token_span(const struct oc_kv_uuid *token) {
@@ -125,7 +128,8 @@ static void pump(void *user) {
         allow_ms(l, 2 * (uint64_t)OC_KV_LANE_IDLE_MS);
     } else {
         oc_tcp_want_write(l->tcp);
-        allow_ms(l, OC_KV_LANE_STALL_MS);
+        l->untaken = l->silent_checks = 0;
+        allow_ms(l, l->owner->retry_ms / CHECKS);
     }
 }
 
@@ -187,8 +191,21 @@ static void on_closed(void *user) {
     free(l);
 }
 
+/* On a slow link a full socket takes no more for seconds, while its bytes are leaving. */
 static void on_timeout(struct oc_timer *timer) {
-    abort_lane(OC_CONTAINER(timer, struct lane, timer));
+    struct lane *l = OC_CONTAINER(timer, struct lane, timer);
+
+    if (l->export == NULL || atomic_load(&l->export->revoked) || ++l->silent_checks > CHECKS) {
+        abort_lane(l);
+        return;
+    }
+    uint64_t untaken = oc_tcp_untaken(l->tcp);
+    if (untaken < l->untaken) {
+        l->silent_checks = 0;
+        atomic_store(&l->export->active_ns, oc_loop_now(timer->loop).mono_ns);
+    }
+    l->untaken = untaken;
+    allow_ms(l, l->owner->retry_ms / CHECKS);
 }
 
 static void on_accepted(void *user, struct oc_tcp *tcp) {

@@ -3,6 +3,7 @@
 #ifndef OC_KV_TRANSFER_TRANSFER_H
 #define OC_KV_TRANSFER_TRANSFER_H
 
+#include "core/ticket/pulse.h"
 #include "kv/cluster/catalog.h"
 #include "kv/transfer/tcp.h"
 
@@ -22,6 +23,7 @@ struct oc_kv_transfer {
     struct oc_kv_transport *transports[OC_TRANSPORT_COUNT]; /* NULL: not in use; never for TCP */
     struct oc_metrics *metrics;
     uint64_t timeout_ns; /* the longest that a grant, a read or a query may last */
+    struct oc_pulse_limits limits;
 };
 
 #endif

@@ -13,10 +13,8 @@
 #include "kv/transfer/metrics.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
-#define OC_KV_LANES_MAX 8u
-/* A read fails after this long without progress. */
-#define OC_KV_LANE_STALL_MS 3000u
-#define OC_KV_ADDR_BYTES    80u
+#define OC_KV_LANES_MAX  8u
+#define OC_KV_ADDR_BYTES 80u
 
 /* One TCP lane's share of a read. */
 struct oc_kv_read_part {
@@ -43,6 +41,8 @@ struct oc_kv_read {
      * that can be long after the deadline, or never. The first `verified` are complete. If that is
      * not all, `code` is OC_E_DATA_LOSS (checksum), OC_E_DEADLINE or OC_E_UNAVAILABLE. */
     void (*done)(struct oc_kv_read *read, size_t verified, int code);
+    /* A transport may set this when a block is verified. It then touches that block no more. */
+    _Atomic bool complete[OC_TICKET_KEYS];
     _Atomic bool cancelled;          /* nobody needs it; a transport may end it early */
     _Atomic uint64_t received_bytes; /* grows while it makes progress */
 

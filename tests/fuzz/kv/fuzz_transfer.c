@@ -17,10 +17,15 @@ struct oc_kv_call {
     const struct oc_method *method; /* NULL once the source has seen it */
     const ProtobufCMessageDescriptor *reply_type;
     oc_kv_reply_fn fn; /* NULL once the requester has its result */
-    void *arg;
+    void *arg, *user;
     uint8_t bytes[512]; /* the request, then the reply */
     size_t len;
-    int code;
+    int code; /* OC_AGAIN while the source keeps it waiting */
+};
+
+struct oc_kv_ping {
+    oc_kv_ping_fn fn; /* NULL once it has ended */
+    void *arg;
 };
 
 struct oc_tcp {
@@ -34,11 +39,12 @@ struct oc_tcp {
 
 static struct world {
     uint64_t now_ns, random;
-    struct oc_kv_call calls[MOST], *serving;
+    struct oc_kv_call calls[MOST];
+    struct oc_kv_ping pings[MOST];
     struct oc_tcp ends[2 * MOST]; /* a requester's, then the source's */
     struct oc_timer *timers[MOST];
     struct oc_letter *mail[4 * MOST];
-    size_t call_count, end_count, posted, delivered;
+    size_t call_count, ping_count, end_count, posted, delivered;
     struct oc_worker_slot acceptor;
     struct oc_kv_services services;
     bool lied; /* a message other than payload was damaged */
@@ -117,6 +123,13 @@ const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
     (void)m, (void)node_id;
     return &member;
 }
+size_t oc_kv_members_count(const struct oc_kv_members *m) {
+    return m == NULL;
+}
+const struct oc_kv_member *oc_kv_members_next(const struct oc_kv_members *m, size_t *at) {
+    (void)m;
+    return (*at)++ == 0 ? &member : NULL;
+}
 void oc_kv_catalog_reject(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                           struct oc_span hash, const struct oc_kv_candidate *candidate) {
     OC_CHECK(c == NULL && ns != NULL && hash.len == 1 && candidate->sequence == hash.p[0] + 1u);
@@ -140,37 +153,68 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
 void oc_kv_call_drop(struct oc_kv_call *call) {
     call->fn = NULL;
 }
+int oc_kv_ping_start(struct oc_kv_calls *c, const struct oc_kv_member *to, oc_kv_ping_fn fn,
+                     void *arg, struct oc_kv_ping **ret) {
+    if (c != NULL || to == NULL || w.ping_count == MOST) {
+        return OC_E_EXHAUSTED;
+    }
+    *ret = &w.pings[w.ping_count++];
+    **ret = (struct oc_kv_ping){fn, arg};
+    return 0;
+}
+void oc_kv_ping_drop(struct oc_kv_ping *ping) {
+    ping->fn = NULL;
+}
+static void answer_ping(struct oc_kv_ping *ping, uint8_t rtt_ms) {
+    if (ping->fn != NULL) {
+        ping->fn(ping->arg, OC_AGAIN, rtt_ms * OC_NS_PER_MS);
+        OC_TAKE(ping->fn)(ping->arg, rtt_ms % 2 == 0 ? 0 : OC_E_DEADLINE, 0);
+    }
+}
+
+/* Both ends of a call share one struct. */
+void oc_call_set_user(struct oc_call *call, void *user) {
+    ((struct oc_kv_call *)(void *)call)->user = user;
+}
+void *oc_call_user(const struct oc_call *call) {
+    return ((const struct oc_kv_call *)(const void *)call)->user;
+}
+bool oc_call_finished(const struct oc_call *call) {
+    return ((const struct oc_kv_call *)(const void *)call)->code != OC_AGAIN;
+}
 void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
-    OC_CHECK(call == NULL && code < 0 && text != NULL && w.serving->code == OC_AGAIN);
-    w.serving->code = code;
+    OC_CHECK(code < 0 && text != NULL && !oc_call_finished(call));
+    ((struct oc_kv_call *)(void *)call)->code = code;
 }
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
-    OC_CHECK(call == NULL && w.serving->code == OC_AGAIN);
-    w.serving->code = 0;
-    w.serving->len = protobuf_c_message_pack(reply, w.serving->bytes);
+    struct oc_kv_call *c = (void *)call;
+
+    OC_CHECK(c->code == OC_AGAIN);
+    c->code = 0;
+    c->len = protobuf_c_message_pack(reply, c->bytes);
 }
 void oc_kv_serve(struct oc_call *call, struct oc_span message,
                  const ProtobufCMessageDescriptor *request_type,
                  void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
                                 const ProtobufCMessage *request)) {
+    struct oc_kv_call *c = (void *)call;
     ProtobufCMessage *request =
         protobuf_c_message_unpack(request_type, NULL, message.len, message.p);
 
-    w.serving->code = request != NULL ? OC_AGAIN : OC_E_INVALID;
+    c->code = request != NULL ? OC_AGAIN : OC_E_INVALID;
     if (request != NULL) {
         handle(call, &w.services, request);
         protobuf_c_message_free_unpacked(request, NULL);
     }
-    OC_CHECK(w.serving->code != OC_AGAIN);
+    OC_CHECK((c->code == OC_AGAIN) == (c->user != NULL));
 }
 
 /* Moves a call one step on. If it is `lost`, the requester gives up, and it may still arrive. */
 static void step_call(struct oc_kv_call *call, struct oc_span *in, bool lost) {
     w.lied |= patch(in, call->bytes, call->len);
     if (call->method != NULL && !lost) {
-        w.serving = call;
-        OC_TAKE(call->method)->message(NULL, oc_span(call->bytes, call->len));
-    } else if (call->fn != NULL) {
+        OC_TAKE(call->method)->message((void *)call, oc_span(call->bytes, call->len));
+    } else if (call->fn != NULL && (lost || call->code != OC_AGAIN)) {
         ProtobufCMessage *reply =
             lost || call->code != 0
                 ? NULL
@@ -244,6 +288,9 @@ bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes) {
     (void)tcp, (void)rtt_us, (void)bytes;
     return false;
 }
+uint64_t oc_tcp_untaken(struct oc_tcp *tcp) {
+    return tcp->sent_len;
+}
 void oc_tcp_want_write(struct oc_tcp *tcp) {
     tcp->wants_write = true;
 }
@@ -309,13 +356,15 @@ static void side_open(struct side *s) {
     static struct oc_metrics *metrics;
 
     OC_CHECK(metrics != NULL || oc_kv_transfer_metrics_new(&metrics) == 0);
-    *s = (struct side){.pool = {s->memory, POOL_BYTES, -1},
-                       .tcp = {.pool = &s->pool, .metrics = metrics, .thread_count = 1},
-                       .transfer = {.store = &s->store,
-                                    .tcp = &s->tcp,
-                                    .transports = {&s->tcp.transport},
-                                    .metrics = metrics,
-                                    .timeout_ns = 20 * OC_NS_PER_S}};
+    *s = (struct side){
+        .pool = {s->memory, POOL_BYTES, -1},
+        .tcp = {.pool = &s->pool, .metrics = metrics, .retry_ms = 3000, .thread_count = 1},
+        .transfer = {.store = &s->store,
+                     .tcp = &s->tcp,
+                     .transports = {&s->tcp.transport},
+                     .metrics = metrics,
+                     .timeout_ns = 20 * OC_NS_PER_S,
+                     .limits = {100, 3000, 500}}};
     OC_CHECK(oc_kv_store_init(&s->store, POOL_BYTES, 1) == 0 &&
              oc_kv_tcp_open(&s->tcp, "", 0, NULL) == 0);
     OC_CHECK(oc_kv_namespace_ref(&s->store, &(struct oc_kv_digest){{7}}, (uint64_t[]){100, 200}, 2,
@@ -357,6 +406,28 @@ static void start_fetch(struct oc_kv_fetcher *fetcher, struct oc_kv_namespace *n
     (void)oc_kv_fetch_start(fetcher, ns, &plan, &fetch); /* a full budget is a valid outcome */
 }
 
+static struct oc_kv_fetch_waiter waiters[BLOCKS];
+
+static void on_ended(struct oc_kv_fetch_waiter *waiter) {
+    OC_CHECK(waiter->arrived == 0 || oc_kv_block_hash(waiter->blocks[0]).p[0] == waiter - waiters);
+    oc_kv_fetch_leave(w.services.fetcher, waiter);
+}
+
+/* Starts or stops waiting for one block. */
+static void toggle_waiter(struct oc_kv_fetcher *fetcher, struct oc_kv_namespace *ns, size_t i) {
+    static struct oc_kv_block *blocks[BLOCKS];
+    size_t index;
+    struct oc_kv_fetch *fetch = oc_kv_fetch_find(fetcher, ns, oc_span(hashes + i, 1), &index);
+
+    if (waiters[i].fetch != NULL) {
+        oc_kv_fetch_leave(fetcher, &waiters[i]);
+    } else if (fetch != NULL) {
+        waiters[i] = (struct oc_kv_fetch_waiter){
+            .first = index, .count = 1, .blocks = blocks + i, .ended = on_ended};
+        oc_kv_fetch_join(fetch, &waiters[i]);
+    }
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     static struct side requester, owner;
     struct oc_span in = oc_span(data, size);
@@ -381,17 +452,32 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
             step_end(arg % w.end_count, &in, op == 5);
         } else if (op == 6) {
             pass_time(arg * UINT64_C(20));
-        } else if (op == 7) {
+        } else if (op == 7 && arg < 32) {
             oc_kv_store_clear(&owner.store);
+        } else if (op == 7 && arg < 96) {
+            toggle_waiter(&fetcher, requester.ns, arg % BLOCKS);
+        } else if (op == 7 && arg < 128 && waiters[arg % BLOCKS].fetch != NULL) {
+            oc_kv_fetch_replace(waiters[arg % BLOCKS].fetch);
+        } else if (op == 7 && arg < 160 && w.ping_count > 0) {
+            answer_ping(&w.pings[w.ping_count - 1 - arg % w.ping_count], take_byte(&in));
+        } else if (op == 7) {
+            pass_time(OC_PULSE_TICK_MS);
         }
         deliver_mail();
+    }
+    for (size_t i = 0; i < BLOCKS; i++) {
+        if (waiters[i].fetch != NULL) {
+            oc_kv_fetch_leave(&fetcher, &waiters[i]);
+        }
     }
     oc_kv_fetcher_stop(&fetcher);
     for (size_t i = 0; i < 3 * w.end_count; i++) {
         step_end(i % w.end_count, &in, true);
     }
     deliver_mail();
-    pass_time(5000);
+    for (size_t i = 0; i < 2 * MOST && source.windows.hold_count + source.queue.count > 0; i++) {
+        pass_time(5000); /* a request that waited may be granted, and then becomes an orphan */
+    }
     OC_CHECK(source.windows.hold_count == 0 && owner.store.stats.referenced_bytes == 0);
     oc_kv_source_done(&source);
     oc_kv_fetcher_done(&fetcher);

@@ -242,14 +242,17 @@ void sim_manager_start(struct sim_host *host) {
     (void)snprintf(m->endpoint, sizeof m->endpoint, "10.0.%u.%u:1", host->index >> 8 & 255,
                    host->index & 255);
     open_cache(m);
-    *t = (struct oc_kv_transfer){
-        .store = &m->cache.store, .tcp = &m->tcp, .timeout_ns = SIM_TIMEOUT_NS};
+    *t = (struct oc_kv_transfer){.store = &m->cache.store,
+                                 .tcp = &m->tcp,
+                                 .timeout_ns = SIM_TIMEOUT_NS,
+                                 .limits = OC_PULSE_DEFAULTS};
     OC_CHECK(oc_loop_new(&t->loop, NULL) == 0 && oc_kv_transfer_metrics_new(&t->metrics) == 0);
     oc_kv_cache_start(&m->cache, t->loop,
                       (struct oc_kv_queue_config){3 * OC_NS_PER_S, 60 * OC_NS_PER_S});
     m->tcp = (struct oc_kv_tcp){.control = t->loop,
                                 .pool = &m->pool,
                                 .metrics = t->metrics,
+                                .retry_ms = t->limits.retry_ms,
                                 .threads = {{.loop = t->loop}, {.loop = t->loop}},
                                 .thread_count = 2};
     OC_CHECK(oc_kv_tcp_open(&m->tcp, m->endpoint, 0, NULL) == 0);

@@ -16,6 +16,14 @@ struct oc_kv_call {
 
 struct oc_call {
     struct oc_kv_call *caller;
+    void *user;
+};
+
+struct oc_kv_ping {
+    oc_kv_ping_fn fn; /* NULL once it has ended */
+    void *arg;
+    uint32_t host, life;
+    uint64_t start_ns;
 };
 
 void *sim_alloc(size_t bytes) {
@@ -101,6 +109,15 @@ static void answer(struct oc_call *call, int code, const ProtobufCMessage *reply
                                              .arg = call->caller}));
 }
 
+void oc_call_set_user(struct oc_call *call, void *user) {
+    call->user = user;
+}
+
+bool oc_call_finished(const struct oc_call *call) {
+    (void)call; /* a source never learns that a caller has gone */
+    return false;
+}
+
 void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
     OC_CHECK(code < 0 && text != NULL);
     answer(call, code, NULL);
@@ -141,14 +158,16 @@ static const struct oc_method *find_method(const char *path) {
 
 /* It reaches whichever process has the address by now. */
 static void on_request(struct sim_host *at, const struct sim_event *e) {
-    struct oc_call call = {e->arg};
+    struct oc_call *call = sim_alloc(sizeof *call);
 
+    call->caller = e->arg;
     at->in.packets++;
     at->in.bytes += e->len;
     if (sim.managers[at->index] == NULL) {
-        answer(&call, OC_E_UNAVAILABLE, NULL);
+        answer(call, OC_E_UNAVAILABLE, NULL);
+        free(call);
     } else {
-        find_method(call.caller->path)->message(&call, oc_span(e->bytes, e->len));
+        find_method(call->caller->path)->message(call, oc_span(e->bytes, e->len));
     }
 }
 
@@ -177,4 +196,59 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
 
 void oc_kv_call_drop(struct oc_kv_call *call) {
     call->fn = NULL;
+}
+
+/* ---- pings ---- */
+
+/* The event's number is the negated status. */
+static void on_ping_ended(struct sim_host *at, const struct sim_event *e) {
+    struct oc_kv_ping *ping = e->arg;
+
+    (void)at;
+    if (ping->fn != NULL) {
+        OC_TAKE(ping->fn)(ping->arg, -(int)e->number, 0);
+    }
+}
+
+static void on_ping(struct sim_host *at, const struct sim_event *e) {
+    struct oc_kv_ping *ping = e->arg;
+
+    sim_send((struct sim_event){
+        .fn = on_ping_ended,
+        .host = ping->host,
+        .life = ping->life,
+        .number = sim.managers[at->index] == NULL ? (uint64_t)-OC_E_UNAVAILABLE : 0,
+        .arg = ping});
+}
+
+/* The kernel of a paused process accepts the connection too. The event's number is that host. */
+static void on_ping_connected(struct sim_host *at, const struct sim_event *e) {
+    struct oc_kv_ping *ping = e->arg;
+
+    if (ping->fn != NULL && sim_connected(at, &sim_world.hosts[e->number]) &&
+        sim_connected(&sim_world.hosts[e->number], at)) {
+        ping->fn(ping->arg, OC_AGAIN, e->at_ns - ping->start_ns);
+        sim_send((struct sim_event){.fn = on_ping, .host = (uint32_t)e->number, .arg = ping});
+    }
+}
+
+int oc_kv_ping_start(struct oc_kv_calls *c, const struct oc_kv_member *to, oc_kv_ping_fn fn,
+                     void *arg, struct oc_kv_ping **ret) {
+    const struct sim_host *self = sim_world.current;
+
+    (void)c;
+    *ret = sim_alloc(sizeof **ret);
+    **ret = (struct oc_kv_ping){fn, arg, self->index, self->life, sim_world.now_ns};
+    sim_send((struct sim_event){.at_ns = sim_delay_ns(),
+                                .fn = on_ping_connected,
+                                .host = self->index,
+                                .life = self->life,
+                                .number = sim_host_of(to->endpoint)->index,
+                                .arg = *ret});
+    sim_after(OC_KV_RPC_MS, on_ping_ended, *ret, (uint64_t)-OC_E_DEADLINE);
+    return 0;
+}
+
+void oc_kv_ping_drop(struct oc_kv_ping *ping) {
+    ping->fn = NULL;
 }

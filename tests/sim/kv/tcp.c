@@ -106,6 +106,10 @@ bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes) {
     return false;
 }
 
+uint64_t oc_tcp_untaken(struct oc_tcp *tcp) {
+    return tcp->sent_len;
+}
+
 void oc_tcp_want_write(struct oc_tcp *tcp) {
     tcp->wants_write = true;
 }

@@ -19,9 +19,13 @@ static void test_a_suspect_is_asked_only_after_the_others(void **state) {
     assert_true(oc_kv_uuid_equal(&order[0], &owners[1].owner));
     assert_int_equal(oc_kv_choice_order(&c, owners, 2, 0x3, order), 2);
     oc_kv_choice_ended(&c, OC_KV_ATTEMPT_FAILED);
-    assert_int_equal(oc_kv_choice_order(&c, owners, 2, 0x2, order), 2);
+    assert_int_equal(oc_kv_choice_order(&c, owners, 2, 0x2, order), 1);
     assert_true(oc_kv_uuid_equal(&order[0], &owners[1].owner));
-    oc_kv_choice_ended(&c, OC_KV_ATTEMPT_STALLED);
+    for (unsigned i = 0; i < OC_KV_CHOICE_FAILURES; i++) {
+        oc_kv_choice_ended(&c, OC_KV_ATTEMPT_SLOW);
+    }
+    assert_int_equal(c.failures, 1);
+    oc_kv_choice_ended(&c, OC_KV_ATTEMPT_HOPELESS);
     assert_true(oc_kv_choice_exhausted(&c));
 }
 
@@ -30,7 +34,7 @@ static void test_referrals_that_lead_nowhere_end_at_the_owners(void **state) {
 
     (void)state;
     assert_false(refer(&stalled, 1, 2, 0));
-    oc_kv_choice_ended(&stalled, OC_KV_ATTEMPT_STALLED);
+    oc_kv_choice_ended(&stalled, OC_KV_ATTEMPT_FAILED);
     assert_true(stalled.mode == OC_KV_CHOICE_INSISTS && stalled.failures == 0);
 
     for (unsigned i = 0; i <= OC_KV_CHOICE_HOPS + OC_KV_CHOICE_FAILURES; i++) {

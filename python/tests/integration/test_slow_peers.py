@@ -1,0 +1,240 @@
+"""A slow peer costs time and a dead one 200 ms: real limited links, loss and a stalled disk."""
+
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import kvssd
+import pytest
+from kvharness import hashes, payload, wait_for
+from kvhosts import Lan, drop, limit, two_hosts
+from kvpeers import KIB, MIB, Code, Requester, empty_pool, new_chain, restored, wait_idle
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+# Where the stall time is not the subject, a busy machine must not look like a dead peer.
+PATIENT = "--peer-stall-ms=5000"
+SENT = "orbitkv_transfer_sent_bytes_total"
+
+
+def store(holders, count, block_bytes, seed=0):
+    keys, data = hashes(count, seed), payload(count * block_bytes, seed)
+    for holder in holders:
+        with holder.connect() as client:
+            assert client.namespace("model", block_bytes).save(keys, data) == count
+        holder.sync()
+    return keys, data
+
+
+def timed(blocks, keys):
+    started = time.monotonic()
+    with blocks.start_query(keys) as query:
+        return query.wait(), time.monotonic() - started
+
+
+@needs_root
+@pytest.mark.alone
+@pytest.mark.parametrize("port", ["data", "calls", "discovery"])
+def test_a_connection_that_is_silent_for_a_while_costs_no_hit(kv, port):
+    """As after a run of lost packets: one connection is silent, while new ones get through."""
+    flags = ["--peer-retry-ms=600", "--transfer-port=50056"]
+    a, b = Lan(kv, "ab", *flags, catalog="a" if port == "discovery" else "b").managers
+    blocks = b.connect().namespace("model", KIB)
+    keys, data = new_chain(a)
+    assert restored(blocks, keys) == data
+    keys, data = new_chain(a)
+    if port == "data":
+        drop(a.place, "tcp dport 50056")
+    else:  # A ping carries no data.
+        drop(a.place, f"ip saddr {b.host} tcp dport {a.grpc_port} tcp flags & psh == psh")
+    with ThreadPoolExecutor(1) as thread:
+        result, pings = thread.submit(restored, blocks, keys), b.metric("orbitkv_peer_pings_total")
+        wait_for(
+            lambda: result.done() or b.metric("orbitkv_peer_pings_total") > pings + 20,
+            "a second of silence",
+        )
+        assert not result.done()
+        a.place.run("nft flush ruleset")
+        assert result.result() == data
+    wait_idle(a, b)
+
+
+@needs_root
+@pytest.mark.alone
+def test_packet_loss_costs_no_hit(kv):
+    a, b = Lan(kv, "ab").managers
+    keys, data = store([a], 256, 4 * KIB)
+    for here, there in ((a, b), (b, a)):
+        here.place.run("ip link set wire gso_max_segs 1")
+        drop(here.place, f"ip saddr {there.host} numgen random mod 100 < 4")
+    blocks = b.connect().namespace("model", 4 * KIB)
+    for _ in range(3):
+        assert timed(blocks, keys)[0] == len(keys)
+        assert restored(blocks, keys) == data
+        empty_pool(b)
+
+
+@needs_root
+@pytest.mark.alone
+def test_a_long_round_trip_costs_no_hit(kv):
+    here, there = two_hosts(kv, delay_s=0.13)
+    flags = ["--transport=tcp", "--http-remote-admin"]
+    with here.entered():
+        etcd = kv.etcd("10.0.0.1")
+        a = kv.member(etcd, "a", ["a"], *flags, host="10.0.0.1")
+    with there.entered():
+        b = kv.member(etcd, "b", ["a"], *flags, host="10.0.0.2")
+    with here.entered():
+        keys, data = new_chain(a)
+    with there.entered():
+        b.sync()
+    assert restored(b.connect().namespace("model", KIB), keys) == data
+
+
+@needs_root
+@pytest.mark.alone
+@pytest.mark.parametrize("fault", ["stopped", "cut off"])
+def test_a_dead_holder_costs_the_stall_time_once(kv, fault):
+    reader, dead, other = Lan(kv, "rab").managers
+    blocks = reader.connect().namespace("model", KIB)
+    (lost, data), (shared, copy) = store([dead], 4, KIB), store([dead, other], 4, KIB, 1)
+    if fault == "stopped":
+        dead.pause()
+    else:
+        drop(dead.place, f"ip saddr {reader.host}")
+    count, seconds = timed(blocks, lost)
+    assert count == 0
+    assert 0.19 < seconds < 1
+    assert timed(blocks, lost)[1] < 0.19
+    assert restored(blocks, shared) == copy
+    assert reader.metric("orbitkv_peer_stalls_total") == 1
+    dead.resume()
+    dead.place.run("nft flush ruleset")
+    wait_for(lambda: restored(blocks, lost) == data, "the holder to be used again")
+
+
+@needs_root
+def test_a_peer_that_answers_but_never_sends_ends_at_the_limit(kv):
+    flags = ["--transfer-port=50056", "--peer-progress-timeout-ms=600", PATIENT]
+    a, b = Lan(kv, "ab", *flags).managers
+    keys, _ = new_chain(a)
+    drop(a.place, "tcp dport 50056")
+    count, seconds = timed(b.connect().namespace("model", KIB), keys)
+    assert count == 0
+    assert 0.6 <= seconds < 2.9
+    assert b.metric("orbitkv_remote_misses_total", reason="transfer_timeout") == 1
+    wait_idle(a, b)
+
+
+@needs_root
+def test_a_full_socket_on_a_slow_link_is_not_a_silent_requester(kv):
+    """The kernel takes 4 MiB at once, and then nothing for longer than the retry time."""
+    a, b = Lan(kv, "ab", "--peer-retry-ms=600", PATIENT).managers
+    with a.place.entered():
+        Path("/proc/sys/net/ipv4/tcp_wmem").write_text("4096 4194304 4194304")
+    keys, data = store([a], 1, 5 * MIB)
+    limit(a.place, 12, queue_ms=50, burst="32k")
+    assert restored(b.connect().namespace("model", 5 * MIB), keys) == data
+    assert a.metric(SENT) == len(data)
+
+
+@needs_root
+def test_what_has_arrived_is_kept_and_the_rest_is_given_up(kv):
+    """The link becomes slow while the reader still takes it for fast, and asks for much at once."""
+    a, b = Lan(kv, "ab", "--pool-size=128mb", PATIENT).managers
+    blocks = b.connect().namespace("model", 512 * KIB)
+    assert timed(blocks, store([a], 64, 512 * KIB, 1)[0])[0] == 64
+    keys, data = store([a], 128, 512 * KIB)
+    limit(a.place, 100)
+    received = "orbitkv_transfer_received_bytes_total"
+    before = b.metric(received)
+    with blocks.start_query(keys):
+        wait_for(lambda: b.metric(received) - before > 24 * MIB, "a part of the prefix")
+        arrived = b.metric(received) - before
+    wait_idle(a, b)
+    assert b.metric(received) - before < 48 * MIB
+    a.kill()
+    got = restored(blocks, keys)
+    assert got == data[: len(got)]
+    assert len(got) > 0.7 * arrived
+
+
+@needs_root
+def test_holders_share_a_prefix_by_their_speed(kv):
+    reader, *holders = Lan(kv, "rabc", "--pool-size=128mb", PATIENT).managers
+    for holder, mbit in zip(holders, (200, 200, 10), strict=True):
+        limit(holder.place, mbit, burst="64k")
+    blocks = reader.connect().namespace("model", 256 * KIB)
+
+    def shares(seed):
+        keys, data = store(holders, 192, 256 * KIB, seed)
+        before = [holder.metric(SENT) for holder in holders]
+        assert restored(blocks, keys) == data
+        return [(h.metric(SENT) - b) / len(data) for h, b in zip(holders, before, strict=True)]
+
+    first, second, slow = shares(0)
+    assert min(first, second) > 0.3
+    assert slow < 0.2
+    limit(holders[2].place, 2000)
+    wait_for(lambda: shares(time.monotonic_ns())[2] > 0.3, "the third holder to be used again")
+    wait_idle(reader, *holders)
+
+
+def test_requesters_queue_for_a_small_budget(kv, transport):
+    etcd = kv.etcd()
+    a, *readers = (kv.member(etcd, n, ["a"], "--transfer-budget=1mb", PATIENT) for n in "abcd")
+    chains = [store([a], 12, MIB, seed) for seed in range(3)]
+    spaces = [reader.connect().namespace("model", MIB) for reader in readers]
+    with ThreadPoolExecutor(3) as threads:
+        results = list(threads.map(restored, spaces, [keys for keys, _ in chains]))
+    assert results == [data for _, data in chains]
+    assert a.metric("orbitkv_transfer_grant_waits_total") > 0
+    assert a.metric("orbitkv_transfer_lock_rejections_total", reason="bytes") == 0
+    wait_idle(a, *readers)
+
+
+def test_a_waiting_request_is_deferred_granted_or_fenced(kv):
+    kv.use("tcp")
+    etcd = kv.etcd()
+    flags = ["--transfer-budget=4kb", "--peer-retry-ms=60000"]
+    a, _ = kv.cluster("a", "b", etcd=etcd, flags=flags)
+    keys, _ = store([a], 4, KIB)
+    large, _ = store([a], 1, 8 * KIB)
+    peer = Requester(kv, etcd, a)
+    assert peer.authorize(peer.ticket(0, 1), keys, KIB).blocks == 4
+    assert peer.authorize(peer.ticket(1, 1), keys, KIB, wait_ms=20).deferred
+    assert peer.authorize(peer.ticket(1, 2), large, 8 * KIB, 5, wait_ms=20) == Code.OUT_OF_RANGE
+    with ThreadPoolExecutor(3) as threads:
+        calls = []
+        for slot in (2, 3, 4):
+            ticket = peer.ticket(slot, 1)
+            calls.append(threads.submit(peer.authorize, ticket, keys, KIB, wait_ms=60000))
+            a.wait_metric("orbitkv_transfer_grant_queue", len(calls))
+        assert peer.close(peer.ticket(2, 1)) == 0
+        assert peer.close(peer.ticket(0, 1)) == 4
+        assert calls[0].result() == Code.FAILED_PRECONDITION
+        assert [call.result().blocks for call in calls[1:]] == [2, 2]
+
+
+@pytest.mark.alone
+def test_a_prefix_on_a_slow_disk_arrives(kv):
+    faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
+    etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--transfer-budget=2mb"]
+    a = kv.member(etcd, "a", ["a"], *flags, *kvssd.ssd(kv.directory / "ssd"), env=faults.env)
+    b = kv.member(etcd, "b", ["a"], *flags)
+    chains = [store([a], 4, MIB, seed) for seed in range(3)]
+    kvssd.empty_pool(a)
+    faults.on("stall_read")
+    blocks = b.connect().namespace("model", MIB)
+    with ThreadPoolExecutor(3) as threads:
+        results = [threads.submit(restored, blocks, keys) for keys, _ in chains]
+        faults.wait_stalled()
+        pings = b.metric("orbitkv_peer_pings_total")
+        wait_for(
+            lambda: results[0].done() or b.metric("orbitkv_peer_pings_total") > pings + 20,
+            "a second without progress",
+        )
+        faults.off()
+        assert [result.result() for result in results] == [data for _, data in chains]
+    assert b.metric("orbitkv_remote_fetch_total", status="error") == 0
+    kvssd.wait_idle(a)
