@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 # An engine with nothing else to do waits this long in a step for a load. Its empty steps would
 # otherwise keep Python's lock from the thread that runs the load.
 _IDLE_WAIT_S = 0.002
+# Layers are saved together until they have this size. A GPU copies it in under a millisecond, and
+# each save costs the model's thread and the manager's control thread some time.
+_MIN_SAVE_BYTES = 16 << 20
 
 _logger = logging.getLogger("orbitkv")
 
@@ -54,7 +57,7 @@ class _StepSaves:
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.written: set[str] = set()
-        self.next_slot = 0
+        self.next_slot = self.written_slots = 0
         groups: dict[int, tuple[Chain, list[int]]] = {}
         for save in plan.saves.values():
             for group, hashes, block_ids in save.parts():
@@ -185,9 +188,13 @@ class Worker:
             return
         step, layers = self._saves_of(plan), self._slots.layers
         step.written.add(name)
-        while step.next_slot < len(layers) - 1 and layers[step.next_slot] <= step.written:
-            self._start("save", plan, step.transfer, range(step.next_slot, step.next_slot + 1))
-            step.next_slot += 1
+        while step.written_slots < len(layers) - 1 and layers[step.written_slots] <= step.written:
+            step.written_slots += 1
+        slots = range(step.next_slot, step.written_slots)
+        block_bytes = sum(self.description.slot_bytes[slots.start : slots.stop])
+        if slots and block_bytes * len(step.transfer.hashes) >= _MIN_SAVE_BYTES:
+            self._start("save", plan, step.transfer, slots)
+            step.next_slot = slots.stop
 
     def start_saves(self, plan: Plan) -> None:
         """Saves the remaining layers. That is all of them if a CUDA graph skipped their hooks."""

@@ -2,7 +2,7 @@
 
 The few names that the worker takes from torch and vLLM are replaced here, so that this runs without
 them. Each line of the input calls a method of Rank. Arguments: socket, rank, number of layers,
-and the connector's options as JSON.
+and the connector's options as JSON, which may also have `min_save_bytes`.
 """
 
 import itertools
@@ -20,7 +20,7 @@ from orbitkv._cuda import Gpu, GpuBuffer
 BLOCKS, PAGE = 64, 512
 SOCKET, RANK, LAYERS = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 EXTRA = json.loads(sys.argv[4])
-GPU = Gpu(RANK)
+GPU = Gpu(RANK % 2)
 
 
 class Tensor:
@@ -82,9 +82,12 @@ module("orbitkv.vllm", __path__=[str(ROOT / "python/orbitkv/vllm")])
 
 module("orbitkv.vllm._identity", cache_identity=lambda config: {})
 
+from orbitkv.vllm import _worker  # noqa: E402
 from orbitkv.vllm._config import Options  # noqa: E402
 from orbitkv.vllm._messages import Geometry, Plan, Transfer  # noqa: E402
 from orbitkv.vllm._worker import Worker, connect  # noqa: E402
+
+_worker._MIN_SAVE_BYTES = EXTRA.pop("min_save_bytes", 0)  # These pages are tiny.
 
 
 def page(key, layer):

@@ -579,6 +579,14 @@ def test_two_ranks_save_layer_by_layer_and_load(site):
     assert manager.metric(HANDLES) == 2
 
 
+def test_small_layers_are_saved_together(site):
+    engine = Ranks(site, site.manager(), layers=8, options={"min_save_bytes": 6 * PAGE})
+    engine.step(8, [["a", "b"], [9, 3]])
+    sizes = [nbytes // (2 * PAGE) for _, nbytes, _ in engine.call("take_transfers")]
+    assert sizes == [3, 3, 2]
+    assert engine.call("load", ["a", "b"], [5, 63]) == [[], [5, 63]]
+
+
 def test_two_ranks_load_layer_by_layer(site):
     manager = site.manager()
     engine = Ranks(site, manager, options={"orbitkv.layerwise_loads": True})
