@@ -1,5 +1,5 @@
-/* The ticks are in the heap's array and a node's children fill one cache line, so moving down a
- * level reads no replica and costs about one cache miss. */
+/* The ticks are in the heap's array and a node's children lie side by side, so moving down a
+ * level reads no replica. */
 #include "core/catalog/ages.h"
 
 #include <stdlib.h>
@@ -9,23 +9,57 @@
 #define CHILDREN  8u
 #define MIN_SLOTS 4u
 
-static bool resize(struct oc_kv_ages *a, size_t capacity) {
-    struct oc_kv_age *slots = realloc(a->slots, capacity * sizeof *slots);
+static size_t page_count(const struct oc_kv_ages *a) {
+    return (a->capacity + OC_KV_PAGE_AGES - 1) / OC_KV_PAGE_AGES;
+}
 
-    if (slots != NULL) {
-        a->slots = slots;
+void oc_kv_ages_done(struct oc_kv_ages *a) {
+    for (size_t i = 0; i < page_count(a); i++) {
+        free(a->pages[i]);
+    }
+    free(a->pages);
+    *a = (struct oc_kv_ages){0};
+}
+
+/* Of a heap with one page. */
+static bool resize(struct oc_kv_ages *a) {
+    size_t capacity = a->count + a->count / 4 + MIN_SLOTS;
+
+    capacity = capacity < OC_KV_PAGE_AGES ? capacity : OC_KV_PAGE_AGES;
+    struct oc_kv_age *page = realloc(a->pages[0], capacity * sizeof *page);
+    if (page != NULL) {
+        a->pages[0] = page;
         a->capacity = capacity;
     }
-    return slots != NULL;
+    return page != NULL;
+}
+
+static bool add_page(struct oc_kv_ages *a, size_t slots) {
+    size_t count = page_count(a);
+    struct oc_kv_age **pages = realloc(a->pages, (count + 1) * sizeof(void *));
+
+    if (pages == NULL) {
+        return false;
+    }
+    a->pages = pages;
+    pages[count] = malloc(slots * sizeof **pages);
+    a->capacity += pages[count] != NULL ? slots : 0;
+    return pages[count] != NULL;
 }
 
 bool oc_kv_ages_reserve(struct oc_kv_ages *a) {
-    return a->count < a->capacity || resize(a, a->count + a->count / 4 + MIN_SLOTS);
+    if (a->count < a->capacity) {
+        return true;
+    }
+    if (a->capacity > 0 && a->capacity < OC_KV_PAGE_AGES) {
+        return resize(a);
+    }
+    return add_page(a, a->capacity == 0 ? MIN_SLOTS : OC_KV_PAGE_AGES);
 }
 
 static void place(struct oc_kv_ages *a, const struct oc_kv_records *all, size_t at,
                   struct oc_kv_age age) {
-    a->slots[at] = age;
+    *oc_kv_age_at(a, at) = age;
     oc_kv_record_at(all, age.replica)->position = (uint32_t)at;
 }
 
@@ -33,7 +67,8 @@ static size_t oldest_child(const struct oc_kv_ages *a, size_t first) {
     size_t oldest = first;
 
     for (size_t i = first + 1; i < first + CHILDREN && i < a->count; i++) {
-        oldest = oc_kv_tick_before(a->slots[i].tick, a->slots[oldest].tick) ? i : oldest;
+        oldest =
+            oc_kv_tick_before(oc_kv_age_at(a, i)->tick, oc_kv_age_at(a, oldest)->tick) ? i : oldest;
     }
     return oldest;
 }
@@ -43,17 +78,17 @@ void oc_kv_ages_set(struct oc_kv_ages *a, const struct oc_kv_records *all, size_
     size_t at = position;
 
     OC_CHECK(at < a->count);
-    while (at > 0 && oc_kv_tick_before(age.tick, a->slots[(at - 1) / CHILDREN].tick)) {
-        place(a, all, at, a->slots[(at - 1) / CHILDREN]);
+    while (at > 0 && oc_kv_tick_before(age.tick, oc_kv_age_at(a, (at - 1) / CHILDREN)->tick)) {
+        place(a, all, at, *oc_kv_age_at(a, (at - 1) / CHILDREN));
         at = (at - 1) / CHILDREN;
     }
     while (at >= position && at * CHILDREN + 1 < a->count) {
         size_t child = oldest_child(a, at * CHILDREN + 1);
 
-        if (!oc_kv_tick_before(a->slots[child].tick, age.tick)) {
+        if (!oc_kv_tick_before(oc_kv_age_at(a, child)->tick, age.tick)) {
             break;
         }
-        place(a, all, at, a->slots[child]);
+        place(a, all, at, *oc_kv_age_at(a, child));
         at = child;
     }
     place(a, all, at, age);
@@ -67,12 +102,16 @@ void oc_kv_ages_add(struct oc_kv_ages *a, const struct oc_kv_records *all, struc
 void oc_kv_ages_remove(struct oc_kv_ages *a, const struct oc_kv_records *all, size_t position) {
     OC_CHECK(position < a->count);
     if (position < --a->count) {
-        oc_kv_ages_set(a, all, position, a->slots[a->count]);
+        oc_kv_ages_set(a, all, position, *oc_kv_age_at(a, a->count));
     }
     if (a->count == 0) {
-        free(a->slots);
-        *a = (struct oc_kv_ages){0};
+        oc_kv_ages_done(a);
+    } else if (a->capacity > OC_KV_PAGE_AGES) {
+        if (a->capacity - a->count > OC_KV_PAGE_AGES + OC_KV_PAGE_AGES / 8) {
+            free(a->pages[page_count(a) - 1]);
+            a->capacity -= OC_KV_PAGE_AGES;
+        }
     } else if (a->capacity > a->count + a->count / 2 + 2 * (size_t)MIN_SLOTS) {
-        (void)resize(a, a->count + a->count / 4 + MIN_SLOTS); /* or it stays larger */
+        (void)resize(a); /* or it stays larger */
     }
 }

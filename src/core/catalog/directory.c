@@ -150,7 +150,7 @@ static void reap_one(struct oc_kv_directory *d, struct oc_kv_shard *shard) {
     const struct oc_kv_ages *ages = &view->ages[view->ages[true].count > 0];
 
     if (ages->count > 0) {
-        uint32_t n = ages->slots[ages->count - 1].replica;
+        uint32_t n = oc_kv_age_at(ages, ages->count - 1)->replica;
 
         d->reaped_replicas++;
         d->reaped_keys += at(d, n)->ring_next == n;
@@ -159,8 +159,8 @@ static void reap_one(struct oc_kv_directory *d, struct oc_kv_shard *shard) {
         oc_list_remove(&view->link);
         OC_CHECK(shard->garbage.next != &view->link);
         shard->bytes -= OC_KV_VIEW_BYTES;
-        free(view->ages[false].slots); /* reserved for a replica that got no memory */
-        free(view->ages[true].slots);
+        oc_kv_ages_done(&view->ages[false]); /* reserved for a replica that got no memory */
+        oc_kv_ages_done(&view->ages[true]);
         free(view);
     }
 }
@@ -183,11 +183,11 @@ bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps) {
 /* The replica that a view which is not empty gives up first. */
 static struct oc_kv_age least_valuable(const struct oc_kv_view *view) {
     const struct oc_kv_ages *unused = &view->ages[false], *used = &view->ages[true];
-    bool take_used =
-        unused->count == 0 || (used->count > view->table.count / USED_PART &&
-                               oc_kv_tick_before(used->slots[0].tick, unused->slots[0].tick));
+    bool take_used = unused->count == 0 || (used->count > view->table.count / USED_PART &&
+                                            oc_kv_tick_before(oc_kv_age_at(used, 0)->tick,
+                                                              oc_kv_age_at(unused, 0)->tick));
 
-    return view->ages[take_used].slots[0];
+    return *oc_kv_age_at(&view->ages[take_used], 0);
 }
 
 /* Each call compares the largest view so far with the next one in turn, so its cost does not grow
@@ -304,17 +304,22 @@ static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id
     }
 }
 
+static void prefetch(struct oc_kv_directory *d, struct owner *o, uint64_t id, bool replica) {
+    struct oc_kv_view *view = target_of(o)->views[oc_kv_shard(id)];
+
+    oc_kv_table_prefetch(&d->shards[oc_kv_shard(id)].keys, id, replica);
+    if (view != NULL) {
+        oc_kv_table_prefetch(&view->table, id, replica);
+    }
+}
+
+/* A record costs little besides its cache misses, so those of the next records start early. */
 static void apply_records(struct oc_kv_directory *d, struct owner *o,
                           const struct oc_kv_update *u) {
     for (size_t i = 0; i < u->count; i++) {
         if (i + PREFETCH_RECORDS < u->count) {
-            uint64_t id = u->ids[i + PREFETCH_RECORDS];
-            struct oc_kv_view *view = target_of(o)->views[oc_kv_shard(id)];
-
-            oc_kv_table_prefetch(&d->shards[oc_kv_shard(id)].keys, id);
-            if (view != NULL) {
-                oc_kv_table_prefetch(&view->table, id);
-            }
+            prefetch(d, o, u->ids[i + PREFETCH_RECORDS], false);
+            prefetch(d, o, u->ids[i + PREFETCH_RECORDS / 2], true);
         }
         apply_record(d, o, u->ids[i], u->sequences[i]);
     }

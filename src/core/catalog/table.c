@@ -7,6 +7,8 @@
 
 #include "base/check.h"
 
+#define SPLITS_AHEAD 2u
+
 static unsigned floor_log2(size_t n) {
     return 63u - (unsigned)__builtin_clzll(n);
 }
@@ -64,6 +66,11 @@ static void grow(struct oc_kv_table *t) {
     uint32_t chain = *bucket_at(t, parent_of(n));
     *bucket_at(t, n) = *bucket_at(t, parent_of(n)) = 0;
     push_chain(t, chain);
+    /* Buckets split in order, so the replicas of the next splits are known. */
+    chain = *bucket_at(t, parent_of(n + SPLITS_AHEAD) % n);
+    if (chain != 0) {
+        __builtin_prefetch(oc_kv_record_at(t->all, chain));
+    }
 }
 
 static void shrink(struct oc_kv_table *t) {
@@ -89,8 +96,14 @@ uint32_t oc_kv_table_find(struct oc_kv_table *t, uint64_t id) {
     return replica;
 }
 
-void oc_kv_table_prefetch(struct oc_kv_table *t, uint64_t id) {
-    __builtin_prefetch(bucket_of(t, id));
+void oc_kv_table_prefetch(struct oc_kv_table *t, uint64_t id, bool replica) {
+    const uint32_t *bucket = bucket_of(t, id);
+
+    if (!replica) {
+        __builtin_prefetch(bucket);
+    } else if (*bucket != 0) {
+        __builtin_prefetch(oc_kv_record_at(t->all, *bucket));
+    }
 }
 
 void oc_kv_table_add(struct oc_kv_table *t, uint32_t replica) {

@@ -24,8 +24,8 @@ void oc_kv_table_init(struct oc_kv_table *t, enum oc_kv_table_kind kind,
                       const struct oc_kv_records *all, uint64_t seed);
 /* The replica's number, or 0. */
 uint32_t oc_kv_table_find(struct oc_kv_table *t, uint64_t id);
-/* Starts to load what a search for the id reads first. */
-void oc_kv_table_prefetch(struct oc_kv_table *t, uint64_t id);
+/* Starts to load the id's bucket or, once that has arrived, the first replica in it. */
+void oc_kv_table_prefetch(struct oc_kv_table *t, uint64_t id, bool replica);
 /* The id must not be in the table. Without memory the table only gets slower. */
 void oc_kv_table_add(struct oc_kv_table *t, uint32_t replica);
 void oc_kv_table_remove(struct oc_kv_table *t, uint32_t replica);

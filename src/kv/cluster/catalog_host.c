@@ -3,7 +3,7 @@
 
 /* Both requests are smaller than this; the rest is for fields of later versions. */
 #define REQUEST_BYTES_MAX (OC_KV_BATCH_BYTES + 4096u)
-#define REAP_STEPS        1024u
+#define REAP_STEPS        256u
 /* When many owners send snapshots at once, one loop iteration applies about so many records and
  * then refuses further large updates, which their owners send again. */
 #define ITERATION_RECORDS    4096u
