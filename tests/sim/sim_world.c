@@ -218,6 +218,10 @@ struct oc_now sim_world_now(const struct sim_host *h) {
                                START_S * OC_NS_PER_S + sim_world.now_ns + (uint64_t)h->skew_ns};
 }
 
+void oc_loop_yield(struct oc_loop *loop) {
+    (void)loop; /* every event has an iteration of its own */
+}
+
 struct oc_now oc_loop_now(struct oc_loop *loop) {
     return sim_world_now(loop->host);
 }

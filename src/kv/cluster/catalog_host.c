@@ -4,8 +4,9 @@
 /* Both requests are smaller than this; the rest is for fields of later versions. */
 #define REQUEST_BYTES_MAX (OC_KV_BATCH_BYTES + 4096u)
 #define REAP_STEPS        256u
-/* When many owners send snapshots at once, one loop iteration applies about so many records and
- * then refuses further large updates, which their owners send again. */
+/* When many owners send snapshots at once, the other connections wait for the next loop iteration
+ * after one full update. Should an iteration reach so many records all the same, it refuses further
+ * large updates, which their owners send again. */
 #define ITERATION_RECORDS    4096u
 #define SMALL_UPDATE_RECORDS 64u
 
@@ -75,6 +76,9 @@ static int admit_records(struct oc_kv_catalog *c, size_t count, struct oc_error 
         return oc_error_set(err, OC_E_EXHAUSTED, "the catalog is busy; send the update again");
     }
     c->iteration_records += count;
+    if (c->iteration_records >= OC_KV_UPDATE_RECORDS) {
+        oc_loop_yield(c->cfg.loop);
+    }
     return OC_OK;
 }
 
