@@ -123,7 +123,7 @@ class Operation(_Resource):
                 return blocks
 
     def finish(self) -> None:
-        """Makes a query, lease or find end now. wait() then returns the blocks that have arrived."""
+        """Makes a query, lease or find end now. wait() then returns what has arrived."""
         handle = self._open_handle()
         with self._lock:
             if handle.pid == os.getpid() and handle.free.alive:

@@ -1,7 +1,8 @@
 """The scheduler's side: decides what to load and save, and never waits for a manager.
 
 A search brings the hit into the local pools and leases it until the workers have loaded it. What
-does not fit the query budget is read during the load. By default a load is asynchronous, so vLLM learns of a failure before it computes from those blocks.
+does not fit the query budget is read during the load. By default a load is asynchronous, so vLLM
+learns of a failure before it computes from those blocks.
 
 A layerwise load runs during its request's first step, and a failure is known only afterwards. Until
 then no other request may use that request's new blocks, and they are not saved.

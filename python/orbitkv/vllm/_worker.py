@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 # An engine with nothing else to do waits this long in a step for a load. Its empty steps would
 # otherwise keep Python's lock from the thread that runs the load.
 _IDLE_WAIT_S = 0.002
+# A load may read a long prompt from a disk or a peer, which must not hold up the others.
+_LOAD_THREADS = 8
 # Layers are saved together until they have this size. A GPU copies it in under a millisecond, and
 # each save costs the model's thread and the manager's control thread some time.
 _MIN_SAVE_BYTES = 16 << 20
@@ -91,7 +93,8 @@ class Worker:
         self._geometries: dict[int, Geometry] = {}
         self._host: Host | None = None
         self._relay = Relay()
-        self._load_thread = ThreadPoolExecutor(1, "orbitkv-load")
+        threads = 1 if options.layerwise_loads else _LOAD_THREADS
+        self._load_thread = ThreadPoolExecutor(threads, "orbitkv-load")
         self._save_thread = ThreadPoolExecutor(1, "orbitkv-save")
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}

@@ -1,4 +1,4 @@
-"""A limit means a wait: the queue for the query budget, sliding leases and results at a deadline."""
+"""The queue for the query budget, sliding leases and results at a deadline."""
 
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -122,6 +122,39 @@ def test_at_a_deadline_a_query_gets_what_has_arrived(kv, disk, faults, state):
         out = bytearray(10 * BLOCK)
         assert (restore(blocks, keys[:10], out), out) == (10, data[: 10 * BLOCK])
     assert reasons(manager) == {"deadline": 20}
+
+
+def test_at_a_deadline_a_sliding_lease_gets_the_pool_although_the_budget_is_full(kv, disk):
+    manager = kv.manager(*ssd(disk), budget(64), PATIENT)
+    (keys, data), (other, _) = store(manager, 30, "asked"), store(manager, 64, "held")
+    empty_pool(manager)
+    cache = manager.connect()
+    blocks, out = cache.namespace("model", BLOCK), bytearray(25 * BLOCK)
+    assert blocks.start_query(keys[:25]).wait() == 25
+    with blocks.start_query(other) as held:
+        assert held.wait() == 64
+        lease = cache.start_lease([Keys(blocks, keys, prefix=True)], sliding=True)
+        manager.wait_metric(WAITING, 1)
+        lease.finish()
+        assert lease.wait() == restore(blocks, keys[:25], out) == 25
+    assert (out, reasons(manager)) == (data[: 25 * BLOCK], {"deadline": 5})
+
+
+def test_a_query_that_cannot_be_whole_does_not_wait_for_a_small_lease(kv):
+    manager = kv.manager(budget(64), PATIENT)
+    (keys, _), (other, _) = store(manager, 200, "long"), store(manager, 1, "held")
+    blocks = manager.connect().namespace("model", BLOCK)
+    with blocks.start_query(other) as held:
+        assert (held.wait(), blocks.start_query(keys).wait()) == (1, 63)
+
+
+def test_the_unsent_keys_of_a_withdrawn_chain_are_counted(manager):
+    cache, keys = manager.connect(), hashes(20000)
+    blocks = cache.namespace("model", 1)
+    assert blocks.save(keys, bytes(20000)) == 20000
+    with cache.start_lease([Keys(blocks, keys, prefix=True)]):
+        manager.wait_metric("orbitkv_cache_block_hits_total", 16384)
+    wait_for(lambda: reasons(manager) == {"cancelled": 20000 - 16384}, "the release")
 
 
 def test_an_adapter_restores_what_has_arrived_at_its_timeout(kv, disk, faults):

@@ -31,14 +31,21 @@ static bool fits(const struct oc_kv_applicant *a) {
     return more.manager <= room.manager && more.instance <= room.instance;
 }
 
+static struct oc_kv_applicant *applicant_of(struct oc_list *link) {
+    return OC_CONTAINER(link, struct oc_kv_applicant, link);
+}
+
 static void admit(struct oc_kv_admission *q, struct oc_kv_applicant *a, bool passes) {
-    OC_CHECK(!a->in_order);
+    OC_CHECK(!a->filling);
     if (passes) {
         a->lease->passed += missing(a).manager;
         a->lease->manager->passed += missing(a).manager;
     }
-    a->in_order = !passes;
-    q->filling += a->in_order;
+    a->filling = true;
+    q->filling++;
+    oc_list_each (it, &q->waiting) {
+        applicant_of(it)->older_filling += applicant_of(it)->number > a->number;
+    }
     oc_kv_lease_reserve(a->lease, a->need);
 }
 
@@ -51,16 +58,18 @@ bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
         need.instance > oc_kv_admission_cap(ceiling.instance)) {
         return false;
     }
+    a->lease->number = a->number = ++q->arrivals;
     admit(q, a, false);
     return true;
 }
 
 void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                           struct oc_kv_charge need, uint64_t now_ns) {
-    OC_CHECK(!a->in_order && a->lease->manager != NULL);
+    OC_CHECK(!a->filling && a->lease->manager != NULL);
     a->need = need;
-    a->joined_ns = now_ns;
-    a->measured_at = q->ends;
+    a->lease->number = a->number = ++q->arrivals;
+    a->joined_ns = a->moved_ns = now_ns;
+    a->older_filling = q->filling;
     oc_list_insert_before(a->lease->count > 0 ? q->waiting.next : &q->waiting, &a->link);
     q->count++;
 }
@@ -78,7 +87,7 @@ static bool is_behind(const struct pass *p, const struct oc_kv_applicant *a) {
 static bool may_pass(const struct oc_kv_applicant *a) {
     const struct oc_kv_charge more = missing(a), ceiling = oc_kv_lease_ceiling(a->lease);
 
-    return a->lease->manager->passed + more.manager <= ceiling.manager / 8 &&
+    return (more.manager == 0 || a->lease->manager->passed + more.manager <= ceiling.manager / 8) &&
            more.instance <= ceiling.instance / 8;
 }
 
@@ -86,11 +95,9 @@ static bool may_go(const struct pass *p, const struct oc_kv_applicant *a) {
     return fits(a) && (!is_behind(p, a) || may_pass(a));
 }
 
-static bool has_waited_enough(const struct oc_kv_admission *q, const struct oc_kv_applicant *a,
-                              uint64_t now_ns) {
-    uint64_t since_ns = q->moved_ns > a->joined_ns ? q->moved_ns : a->joined_ns;
-
-    return now_ns >= a->deadline_ns || (q->filling == 0 && now_ns - since_ns >= a->stall_ns) ||
+static bool has_waited_enough(const struct oc_kv_applicant *a, uint64_t now_ns) {
+    return now_ns >= a->deadline_ns ||
+           (a->older_filling == 0 && now_ns - a->moved_ns >= a->stall_ns) ||
            OC_PLANT(KV_BUDGET_MISSES);
 }
 
@@ -109,20 +116,36 @@ static void leave(struct oc_kv_admission *q, struct oc_kv_applicant *a) {
     q->count--;
 }
 
+/* Only older leases count as progress. Their number is finite, so a stream of new queries cannot
+ * prolong a wait. */
+static void note_refunds(struct oc_kv_admission *q, uint64_t now_ns) {
+    struct oc_kv_budget *manager = applicant_of(q->waiting.next)->lease->manager;
+
+    oc_list_each (it, &q->waiting) {
+        if (manager->oldest_refund != 0 && manager->oldest_refund < applicant_of(it)->number) {
+            applicant_of(it)->moved_ns = now_ns;
+        }
+    }
+    manager->oldest_refund = 0;
+}
+
 struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t now_ns) {
     struct pass p = {.number = ++q->pass};
 
+    if (q->count > 0) {
+        note_refunds(q, now_ns);
+    }
     oc_list_each (it, &q->waiting) {
-        struct oc_kv_applicant *a = OC_CONTAINER(it, struct oc_kv_applicant, link);
+        struct oc_kv_applicant *a = applicant_of(it);
 
         /* Measuring takes a lookup for each key, so a pass does it for one query. */
-        if (!p.measured && a->measured_at != q->ends) {
+        if (!p.measured && a->stale) {
             a->need = a->measure(a);
-            a->measured_at = q->ends;
+            a->stale = false;
             p.measured = true;
         }
         bool goes = may_go(&p, a);
-        if (goes || has_waited_enough(q, a, now_ns)) {
+        if (goes || has_waited_enough(a, now_ns)) {
             leave(q, a);
             a->gave_up = !goes;
             if (goes) {
@@ -141,11 +164,19 @@ void oc_kv_admission_end(struct oc_kv_admission *q, struct oc_kv_applicant *a, u
     if (a->link.next != NULL && !oc_list_empty(&a->link)) {
         leave(q, a);
     }
-    if (a->in_order) {
-        OC_CHECK(q->filling > 0);
-        a->in_order = false;
-        q->filling--;
-        q->moved_ns = now_ns;
-        q->ends++;
+    if (!a->filling) {
+        return;
+    }
+    OC_CHECK(q->filling > 0);
+    a->filling = false;
+    q->filling--;
+    oc_list_each (it, &q->waiting) {
+        struct oc_kv_applicant *later = applicant_of(it);
+
+        if (later->number > a->number) {
+            later->older_filling--;
+            later->moved_ns = now_ns;
+            later->stale = true;
+        }
     }
 }

@@ -15,23 +15,23 @@ struct oc_kv_applicant {
     struct oc_kv_lease *lease;
     /* Returns what it wants reserved in all. That changes as other leases take the same blocks. */
     struct oc_kv_charge (*measure)(struct oc_kv_applicant *a);
-    uint64_t stall_ns;    /* it gives up when the queue has stood still for so long, */
+    uint64_t stall_ns;    /* it gives up when no older query has made progress for so long, */
     uint64_t deadline_ns; /* and at this time */
     bool all_or_nothing;  /* false: when it gives up, it takes what is free */
     bool gave_up;         /* the result */
 
     struct oc_kv_charge need;
-    uint64_t joined_ns, measured_at;
-    bool in_order; /* it was admitted without passing another, and has not ended */
+    uint64_t number; /* in the order of arrival, from 1 */
+    uint64_t joined_ns, moved_ns;
+    size_t older_filling;
+    bool filling; /* it has been admitted and has not ended */
+    bool stale;   /* an older query has ended since it was measured */
 };
 
 struct oc_kv_admission {
     struct oc_list waiting; /* oldest first */
-    size_t count;
-    size_t filling;    /* queries that were admitted in order and are still reading */
-    uint64_t moved_ns; /* when the last of those ended */
-    uint64_t ends;     /* how many have */
-    uint64_t pass;
+    size_t count, filling;
+    uint64_t arrivals, pass;
 };
 
 void oc_kv_admission_init(struct oc_kv_admission *q);

@@ -10,8 +10,9 @@
 struct oc_kv_budget {
     uint64_t used, limit; /* bytes, or entries; reservations count as used */
     /* For admission.c. */
-    uint64_t passed;       /* reserved by the leases that went ahead of older ones */
-    uint64_t blocked_pass; /* the last pass over the queue in which a query waited for it */
+    uint64_t passed;        /* reserved by the leases that went ahead of older ones */
+    uint64_t blocked_pass;  /* the last pass over the queue in which a query waited for it */
+    uint64_t oldest_refund; /* 0, or the lowest number of a lease that gave bytes back lately */
     /* Of the manager's budget: bytes were given back. It must not call the store. May be NULL. */
     void (*on_room)(struct oc_kv_budget *b);
 };
@@ -38,6 +39,8 @@ struct oc_kv_lease {
     uint64_t bytes;
     struct oc_kv_charge reserved; /* and not yet used by blocks */
     uint64_t passed;              /* its part of the manager's `passed` */
+    uint64_t number;              /* of its last query, in the order of their arrival */
+    uint64_t unsent;              /* keys of a chain that the engine has yet to send */
     struct oc_kv_slider *slider;  /* NULL, or the manager's record of the keys that did not fit */
 };
 

@@ -142,16 +142,16 @@ static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct or
                const struct orbitkv_keys *in_parents, void *data, size_t *ret_blocks,
                struct orbitkv_error *ret_err) {
     OC_CLEANUP(oc_free_ptr) uint8_t *allocated = NULL;
-    uint8_t inline_lengths[2 * INLINE_KEYS], *lengths = inline_lengths;
+    uint8_t inline_lengths[2 * INLINE_KEYS];
     struct oc_kv_keys keys, parents;
     struct oc_error err;
     int r = check_count(in, &err);
 
     *ret_blocks = 0;
-    if (r == 0 && in->count > INLINE_KEYS &&
-        (lengths = allocated = malloc(2 * in->count)) == NULL) {
+    if (r == 0 && in->count > INLINE_KEYS && (allocated = malloc(2 * in->count)) == NULL) {
         r = no_memory(&err);
     }
+    uint8_t *lengths = allocated != NULL ? allocated : inline_lengths;
     if (r != 0 || in->count == 0 || (r = read_keys(in, lengths, &keys, &err)) != 0 ||
         (r = read_parents(in_parents, keys, lengths + keys.count, &parents, &err)) != 0) {
         return oc_kv_public_error(r, &err, ret_err);

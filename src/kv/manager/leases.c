@@ -2,6 +2,7 @@
  * left over wait in a queue that belongs to no session. */
 #include <stdlib.h>
 
+#include "kv/manager/query.h"
 #include "kv/manager/session.h"
 #include "kv/manager/slide.h"
 
@@ -45,6 +46,8 @@ void oc_kv_session_release(struct oc_kv_session *s, uint64_t id) {
     if (l->filling != NULL) {
         oc_kv_cache_cancel(&l->filling->waiter);
     }
+    oc_kv_tally_count(&(struct oc_kv_tally){.misses[OC_KV_CANCELLED] = (int64_t)l->lease.unsent},
+                      s->engines->cache->metrics);
     oc_kv_slider_end(&l->lease);
     if (release_some(s->engines, l)) {
         free(l);

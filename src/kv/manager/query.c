@@ -196,17 +196,22 @@ static bool ask_peers(struct oc_kv_query *q, uint64_t room) {
 /* True if it waits for others to unpin something. */
 static bool await_pool(struct oc_kv_query *q) {
     const struct oc_kv_queue *queue = &q->p.cache->queue;
+    const struct oc_kv_store *store = &q->p.cache->store;
     const struct oc_kv_lease *lease = q->p.run.lease;
-    uint64_t own_bytes = 0;
+    uint8_t share = q->p.run.ns->share;
+    uint64_t own_bytes = 0, block_bytes = q->p.run.ns->block_bytes;
 
     for (size_t i = 0; i < lease->count; i++) {
-        own_bytes += lease->blocks[i]->extent.bytes;
+        block_bytes = lease->blocks[i]->extent.bytes;
+        own_bytes += block_bytes;
     }
-    q->pinned_bytes = q->p.cache->store.stats.referenced_bytes;
+    q->pinned_bytes = store->stats.referenced_bytes;
     if (q->give_up_ns == 0) {
         q->give_up_ns = oc_loop_now(queue->loop).mono_ns + queue->cfg.stall_ns;
     }
     return q->pinned_bytes > own_bytes &&
+           own_bytes + block_bytes <=
+               (share != 0 ? store->shares[share].quota_bytes : store->extents.capacity) &&
            oc_timer_start(&q->pool_poll, POOL_POLL_MS, POOL_POLL_MS) == 0;
 }
 

@@ -5,7 +5,8 @@
 #include "core/block/admission.h"
 #include "io/loop.h"
 
-/* A query stops waiting when the queue has stood still for `stall_ns`, or after `timeout_ns`. */
+/* A query stops waiting when no older one has made progress for `stall_ns`, or after `timeout_ns`.
+ */
 struct oc_kv_queue_config {
     uint64_t stall_ns, timeout_ns;
 };

@@ -45,6 +45,7 @@ struct oc_kv_set {
     struct oc_kv_queued queued;
     enum { SURVEYING, QUEUED, IDLE, QUERYING, ASKING } state;
     bool nested;   /* the query is being started */
+    bool oversize; /* it needs more than a budget has */
     bool resident; /* all that it needs is in the pool */
     bool interrupted;
     enum oc_kv_reason unknown; /* of the keys that the survey has not found */
@@ -72,6 +73,21 @@ static struct oc_kv_keys keys_from(const struct part *p, size_t first) {
     return keys;
 }
 
+static enum oc_kv_where source_of(struct oc_kv_set *s, const struct part *p, struct oc_span hash) {
+    const struct oc_kv_namespace *ns = p->given.ns;
+    const struct oc_kv_block *b = oc_kv_store_find(&s->cache->store, ns, hash);
+    struct oc_kv_uuid any = {0};
+
+    if (b != NULL && b->state == OC_KV_SEALED) {
+        return OC_KV_FROM_DRAM;
+    }
+    if (ns->ssd_blocks > 0 && oc_kv_store_has(&s->cache->store, ns, hash)) {
+        return OC_KV_FROM_SSD;
+    }
+    return s->cache->peers != NULL && oc_kv_round_owner(&s->round, ns, hash, &any) ? OC_KV_FROM_PEER
+                                                                                   : OC_KV_NOWHERE;
+}
+
 /* ---- the result ---- */
 
 static const struct part *last_part(const struct oc_kv_set *s) {
@@ -81,20 +97,25 @@ static const struct part *last_part(const struct oc_kv_set *s) {
 /* Whether the engine will send more of the last chain. */
 static bool continues(const struct oc_kv_set *s, const uint8_t *sources) {
     return s->key_count > 0 && last_part(s)->given.chain && last_part(s)->given.beyond > 0 &&
-           sources[s->key_count - 1] != OC_KV_NOWHERE;
+           !last_part(s)->given.ns->dropped && sources[s->key_count - 1] != OC_KV_NOWHERE;
 }
 
-/* Records the part's hits for sliding. Those that found no room are then hits too. */
+/* Records the part's hits for sliding. The keys that found no room become hits too, but after a
+ * deadline only those in the pool. */
 static void record_part(struct oc_kv_set *s, struct part *p) {
     struct oc_kv_keys keys = p->given.keys;
-    bool limited = oc_kv_is_limit(p->miss);
 
     run_clear(s);
     for (size_t i = 0; keys.count > 0; i++) {
         struct oc_span hash = oc_kv_keys_next(&keys);
 
-        if (p->leased[i] != OC_KV_NOWHERE || (limited && p->found[i] != OC_KV_NOWHERE)) {
+        if (p->leased[i] != OC_KV_NOWHERE ||
+            (p->found[i] != OC_KV_NOWHERE &&
+             (oc_kv_is_limit(p->miss) ||
+              (p->miss == OC_KV_DEADLINE && source_of(s, p, hash) == OC_KV_FROM_DRAM)))) {
             run_add(s, i, hash);
+        } else if (p->given.chain) {
+            break;
         }
     }
     if (s->run.count > 0 && oc_kv_slider_record(s->cache, s->lease, p->given.ns, s->run)) {
@@ -107,7 +128,7 @@ static void record_part(struct oc_kv_set *s, struct part *p) {
 
 /* A slide releases every block of the lease, so it records all parts or none. */
 static void record_parts(struct oc_kv_set *s) {
-    bool needed = s->lease->slider != NULL || continues(s, s->leased);
+    bool needed = s->lease->slider != NULL || s->interrupted || continues(s, s->leased);
 
     for (size_t i = 0; i < s->part_count; i++) {
         needed |= oc_kv_is_limit(s->parts[i].miss);
@@ -152,7 +173,8 @@ static void end_lease(struct oc_kv_set *s) {
     if (s->waiter->sliding && s->why != OC_KV_CANCELLED) {
         record_parts(s);
     }
-    if (s->interrupted || !continues(s, s->leased)) {
+    s->lease->unsent = continues(s, s->leased) ? last_part(s)->given.beyond : 0;
+    if (s->interrupted || s->lease->unsent == 0) {
         oc_kv_lease_unreserve(s->lease);
     }
     oc_kv_slider_set_filling(s->lease, false);
@@ -234,6 +256,8 @@ static struct oc_kv_charge measure(struct oc_kv_applicant *a) {
         need.manager += last_part(s)->given.beyond * last_part(s)->given.ns->block_bytes;
         need.instance += last_part(s)->given.beyond * last_part(s)->given.ns->block_bytes;
     }
+    s->oversize = s->lease->bytes + need.manager > ceiling.manager ||
+                  s->lease->bytes + need.instance > ceiling.instance;
     return (struct oc_kv_charge){within(s, need.manager, ceiling.manager),
                                  within(s, need.instance, ceiling.instance)};
 }
@@ -258,7 +282,8 @@ static void reserve(struct oc_kv_set *s) {
         .applicant = {.lease = s->lease, .measure = measure, .all_or_nothing = sliding},
         .admitted = on_admitted};
     s->state = oc_kv_queue_join(queue, &s->queued) ? QUEUED : IDLE;
-    if (!s->waiter->no_wait && !(sliding && s->resident)) {
+    /* One that will be cut short anyway does not wait for the last eighth. */
+    if (!s->waiter->no_wait && !(sliding && s->resident) && !(s->oversize && s->lease->count > 0)) {
         a->stall_ns = queue->cfg.stall_ns / (sliding ? SLIDING_HASTE : 1);
         a->deadline_ns = a->joined_ns + queue->cfg.timeout_ns;
     }
@@ -274,21 +299,6 @@ static bool may_reserve_more(const struct oc_kv_set *s, const struct part *p) {
 }
 
 /* ---- leasing ---- */
-
-static enum oc_kv_where source_of(struct oc_kv_set *s, const struct part *p, struct oc_span hash) {
-    const struct oc_kv_namespace *ns = p->given.ns;
-    const struct oc_kv_block *b = oc_kv_store_find(&s->cache->store, ns, hash);
-    struct oc_kv_uuid any = {0};
-
-    if (b != NULL && b->state == OC_KV_SEALED) {
-        return OC_KV_FROM_DRAM;
-    }
-    if (ns->ssd_blocks > 0 && oc_kv_store_has(&s->cache->store, ns, hash)) {
-        return OC_KV_FROM_SSD;
-    }
-    return s->cache->peers != NULL && oc_kv_round_owner(&s->round, ns, hash, &any) ? OC_KV_FROM_PEER
-                                                                                   : OC_KV_NOWHERE;
-}
 
 /* A chain is one run. Any other part has one for each tier, nearest first, and for each peer. A key
  * whose candidates have expired joins the first of those, and the query finds its owner again. */

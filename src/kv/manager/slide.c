@@ -151,7 +151,7 @@ void oc_kv_sliding_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns,
     load->ids = memcpy(own_ids, ids, keys.count * sizeof *ids);
     load->keys = oc_kv_keys_copy((uint8_t *)(own_ids + keys.count), keys);
     for (size_t i = 0; i < to->piece_count; i++) {
-        load->pieces[i].region->refs++;
+        to->pieces[i].region->refs++;
     }
     ns->refs++;
     load_step(load);
@@ -219,6 +219,8 @@ static void on_timer(struct oc_timer *timer) {
                                   .lease = &s->window,
                                   .patient = true};
     s->moving = load->tried = true;
+    oc_list_remove(&s->link);
+    oc_list_push_front(&s->cache->sliders, &s->link); /* the next search finds it first */
     oc_kv_count(s->cache->metrics, OC_KV_M_SLIDES, 0, 1);
     oc_kv_run_start(s->cache, &run, &s->run);
 }

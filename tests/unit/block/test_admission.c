@@ -107,6 +107,27 @@ static void test_a_wait_ends_only_when_the_queue_stands_still(void **state) {
     assert_int_equal(w.queries[1].lease.reserved.manager, 30);
 }
 
+static void test_older_releases_prolong_a_wait_and_newer_queries_do_not(void **state) {
+    (void)state;
+    w.instances[0].limit = 40;
+    ask(0, 15, 0, 0);
+    ask(1, 15, 0, 0);
+    ask(2, 30, 0, 0);
+    for (ptrdiff_t i = 0; i < 2; i++) {
+        assert_int_equal(next(0), i);
+        oc_kv_admission_end(&w.queue, &w.queries[i].applicant, 0);
+    }
+    release(0, 90);
+    assert_int_equal(next(90), -1);
+    ask(3, 20, 1, 150);
+    ask(4, 20, 1, 150);
+    assert_int_equal(next(150), 3);
+    assert_int_equal(next(150), 4);
+    release(3, 180);
+    assert_int_equal(next(90 + STALL_NS - 1), -1);
+    assert_int_equal(next(90 + STALL_NS), 2);
+}
+
 static void test_a_waiting_query_needs_less_when_another_has_leased_its_blocks(void **state) {
     (void)state;
     ask(0, 50, 0, 0);
@@ -178,6 +199,7 @@ int main(void) {
         cmocka_unit_test_setup(test_a_wait_ends_only_when_the_queue_stands_still, reset),
         cmocka_unit_test_setup(test_a_waiting_query_needs_less_when_another_has_leased_its_blocks,
                                reset),
+        cmocka_unit_test_setup(test_older_releases_prolong_a_wait_and_newer_queries_do_not, reset),
         cmocka_unit_test_setup(test_a_connection_at_its_limit_holds_up_only_itself, reset),
         cmocka_unit_test_setup(test_a_tenant_gets_its_own_part_while_another_waits, reset),
         cmocka_unit_test_setup(test_nobody_starves_in_a_random_stream, reset),
