@@ -104,3 +104,30 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} publishes KV events that nobody reads"
           description: "Check the router, and --kv-events-connect or --kv-events-addr."
+      - alert: OrbitkvGpuMissing
+        expr: orbitkv_gpu_missing > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use a GPU that it should have"
+          description: "Its engines copy through host memory. `orbitkv doctor` gives the reason; fix it and restart the manager. Without GPUs, set --devices none."
+      - alert: OrbitkvGpuContextLost
+        expr: max_over_time(orbitkv_gpus_lost[15m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has lost the CUDA context of a GPU"
+          description: "Restart the manager unless a liveness probe has, and look for Xid errors in the kernel's log."
+      - alert: OrbitkvEngineStaging
+        expr: orbitkv_gpu_staging_engines > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has engines that copy through host memory"
+          description: "That is slower than CUDA IPC. `orbitkv doctor` gives the reason."
+      - alert: OrbitkvRdmaMissing
+        expr: orbitkv_rdma_missing > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} uses TCP instead of RDMA"
+          description: "`orbitkv doctor` gives the reason; fix it and restart the manager. If TCP is intended, set --transport tcp."

@@ -137,3 +137,35 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="OrbitkvNoRouter", alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_gpu_missing{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_gpu_missing{instance="good"}', values: 1x3 0x37}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvGpuMissing", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_gpus_lost{instance="bad"}', values: 0x20 1 0x19}
+      - {series: 'orbitkv_gpus_lost{instance="good"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvGpuContextLost", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_gpu_staging_engines{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_gpu_staging_engines{instance="good"}', values: 1x3 0x37}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvEngineStaging", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_rdma_missing{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_rdma_missing{instance="good"}', values: 1x3 0x37}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvRdmaMissing", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]

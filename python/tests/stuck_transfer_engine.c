@@ -55,7 +55,10 @@ void *createTransferEngine(const char *metadata, const char *name, const char *h
 }
 
 void *installTransport(void *engine, const char *protocol, void **args) {
-    (void)protocol, (void)args;
+    const char *affinity = getenv("MC_ENABLE_DEST_DEVICE_AFFINITY");
+
+    (void)args;
+    (void)fprintf(stderr, "installed %s, affinity %d\n", protocol, affinity != NULL);
     return engine;
 }
 

@@ -49,7 +49,8 @@
       .hint = OC_OPT_HINT_FILE, .group = "Engines")                                                \
     X(LIST, devices, "devices", "auto",                                                            \
       "GPUs whose memory the manager copies directly, by CUDA number or UUID. auto is every "      \
-      "visible GPU, and none is no GPU.",                                                          \
+      "visible GPU that works. all is the same, but exits unless there is one and each works. "    \
+      "none is no GPU.",                                                                           \
       .arg = "GPU,...")                                                                            \
     X(SIZE, query_budget, "query-budget", "auto",                                                  \
       "Bytes that all query leases may pin. auto is 75 % of the pool.", .words = "auto", .min = 1) \

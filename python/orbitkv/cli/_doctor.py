@@ -95,6 +95,18 @@ def _check_events(status: dict[str, Any]) -> None:
         raise Failure("no router has subscribed; check its address, its token and firewalls")
 
 
+def _check_devices(devices: dict[str, Any]) -> None:
+    if devices["problems"]:
+        raise Failure("; ".join(devices["problems"]))
+
+
+def _check_staging(staging: dict[str, Any]) -> None:
+    raise Failure(
+        f"{staging['engines']} engine process(es) copy through host memory, which is slower: "
+        + staging["reason"]
+    )
+
+
 def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
     absent = shards_by_node(cluster).keys() - {member["node_id"] for member in cluster["members"]}
     if absent:
@@ -131,6 +143,11 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
         yield "security", lambda: _check_security(status)
     if status.get("events"):
         yield "events", lambda: _check_events(status)
+    for name, key in (("GPU", "gpus"), ("RDMA", "rdma")):
+        if status.get(key):
+            yield name, functools.partial(_check_devices, status[key])
+    if status.get("staging"):
+        yield "staging", lambda: _check_staging(status["staging"])
     yield "DRAM", lambda: _check_dram(blocks())
     if status["ssd"]:
         yield "SSD", lambda: _check_ssd(manager, blocks())

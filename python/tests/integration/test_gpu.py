@@ -3,7 +3,9 @@
 import ctypes
 import itertools
 import json
+import os
 import random
+import runpy
 import select
 import signal
 import subprocess
@@ -16,6 +18,7 @@ import pytest
 from fakegpu import Driver, build_driver, compile_c
 from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
 from kvpeers import assert_moved, empty_pool
+from test_cli import problems
 from test_manager import flip_a_pool_byte
 
 import orbitkv
@@ -25,6 +28,7 @@ from orbitkv._cuda import Gpu, GpuBuffer
 KIB, MIB = 1 << 10, 1 << 20
 UUID_1 = "GPU-a1a1a1a1-a1a1-a1a1-a1a1-a1a1a1a1a1a1"
 DIRECT = "orbitkv_gpu_copy_bytes_total"
+STAGING = "orbitkv_gpu_staging_engines"
 HANDLES = "orbitkv_gpu_open_handles"
 
 
@@ -150,6 +154,19 @@ def test_every_driver_generation_copies_directly(site, tmp_path, kind):
     assert manager.metric("orbitkv_gpu_host_registered_bytes") == 64 * MIB
     counts = manager.driver.counts()
     assert (counts["batch"], counts["pageable-copy"]) == (0 if "batches" in kind else 2, 0)
+    assert counts["time-slice"] == 0
+
+
+@pytest.mark.parametrize(("switches", "result"), [([], "pinned"), (["little-ram"], "pageable")])
+def test_a_pool_above_the_drivers_limit_is_pinned_whole_or_not_at_all(site, switches, result):
+    program, driver = site.kv.directory / "large_pool", site.new_driver(*switches)
+    sources = [Path(__file__).with_name("large_pool.c"), *ROOT.glob("src/kv/cuda/*.c")]
+    base = Path(os.environ.get("OCACHE_BUILD") or ROOT / "build", "src/base/liboc_base.a")
+    libraries = [base, site.library / "libcuda.so.1", "-pthread"]
+    compile_c(13, f"-I{ROOT}/src", f"-I{ROOT}/include", *sources, *libraries, "-o", program)
+    done = subprocess.run([program], env=driver.env, capture_output=True, timeout=DEADLINE_S)
+    assert (done.returncode, done.stdout.decode().strip()) == (0, result), done.stderr
+    assert driver.count("copy" if switches else "pageable-copy") == 0
 
 
 # ---- copies ----
@@ -308,6 +325,27 @@ def test_memory_that_the_manager_cannot_use_is_staged(site, flags, switches, cau
     engine.registration.close()
     assert manager.driver.open_handles() == 0
     wait_idle(manager)
+    assert cause in json.loads(manager.get("/status")[1])["staging"]["reason"]
+    assert manager.get("/health")[0] == (503 if "fail" in switches else 200)
+
+
+def test_the_manager_reports_an_engine_that_falls_back_to_staging(site):
+    manager, cause = site.manager(), "cannot export the memory by CUDA IPC"
+    Engine(manager).round_trip()
+    unregistered = GpuBuffer(Gpu(0), KIB)
+    assert manager.connect().namespace("other", KIB).save(hashes(1), unregistered) == 1
+    assert problems(manager) == {"ready": None, "GPU": None, "DRAM": None}
+
+    site.driver.set("vmm")
+    engine = Engine(manager, piece=128 * KIB, instance="sleeper")
+    engine.round_trip(1)
+    assert manager.metric(STAGING) == 1
+    assert cause in problems(manager)["staging"]
+    assert manager.log().count(cause) == 1
+    instances = json.loads(manager.get("/instances")[1])["instances"]
+    assert [each["id"] for each in instances if cause in each.get("staging", "")] == ["sleeper"]
+    engine.cache.close()
+    manager.wait_metric(STAGING, 0)
 
 
 def test_a_restore_survives_the_loss_of_the_managers_context(site):
@@ -321,17 +359,70 @@ def test_a_restore_survives_the_loss_of_the_managers_context(site):
     assert manager.metric("orbitkv_gpu_copy_failures_total") == 1
 
 
+def test_a_lost_context_fails_the_health_check_until_a_restart(site):
+    manager = site.manager()
+    manager.driver.set("fail")
+    Engine(manager, gpu=1).round_trip()
+    (manager.driver.folder / "fail").unlink()
+    assert (manager.get("/health")[0], manager.get("/ready")[0]) == (503, 200)
+    assert (manager.metric("orbitkv_gpus"), manager.metric("orbitkv_gpus_lost")) == (1, 1)
+    assert f"{UUID_1}: its CUDA context is lost" in problems(manager)["GPU"]
+    assert "CUDA context is lost" in manager.log()
+    other = Engine(manager, gpu=0)
+    other.round_trip(1)
+    assert other.registration.staging_reason is None
+    assert manager.stop() == 0
+    assert manager.start().get("/health")[0] == 200
+
+
+@pytest.mark.browser
+def test_the_page_shows_gpu_problems(site):
+    manager = site.manager(switches=["full"])
+    Engine(manager, instance="first").round_trip()
+    text_of = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))["text_of"]
+    page = text_of(f"http://{manager.host}:{manager.http_port}/ui")
+    assert '<p id="warnings" class="notice" role="alert">GPU: cannot use a GPU' in page
+    assert "Staging: 1 engine" in page and "first (staging)" in page
+
+
 def test_a_pool_that_cannot_be_pinned_still_works(site):
     manager = site.manager(switches=["no-pin"])
     Engine(manager).round_trip()
     assert manager.metric("orbitkv_gpu_host_registered_bytes") == 0
     assert "the pool is not pinned" in manager.log()
+    assert "the pool is not pinned" in problems(manager)["GPU"]
 
 
 # ---- flags ----
 
 
-@pytest.mark.parametrize(("names", "count"), [("auto", 2), (f"0,{UUID_1}", 1), (f"1,{UUID_1}", 2)])
+@pytest.mark.parametrize(
+    ("env", "switches", "cause"),
+    [
+        ({"LD_LIBRARY_PATH": ""}, [], None),
+        ({"LD_LIBRARY_PATH": "", "NVIDIA_VISIBLE_DEVICES": "void"}, [], None),
+        ({"LD_LIBRARY_PATH": "", "NVIDIA_VISIBLE_DEVICES": "all"}, [], "the runtime class nvidia"),
+        ({"CUDA_VISIBLE_DEVICES": ""}, [], None),
+        ({"CUDA_VISIBLE_DEVICES": "GPU-x"}, [], "CUDA_ERROR_NO_DEVICE"),
+        ({}, ["full"], "cannot create a CUDA context: CUDA_ERROR_OUT_OF_MEMORY"),
+    ],
+)
+def test_a_missing_gpu_is_reported_where_it_was_expected(site, env, switches, cause):
+    manager = site.manager(env=env, switches=switches)
+    assert (cause or "running without a GPU") in manager.log()
+    assert manager.metric("orbitkv_gpu_missing") == bool(cause)
+    found = problems(manager)
+    assert cause in found["GPU"] if cause else "GPU" not in found
+
+    strict = site.manager("--devices=all", env=env, switches=switches, start=False)
+    strict.spawn()
+    assert strict.wait() > 0
+    assert "--devices: cannot" in strict.log()
+
+
+@pytest.mark.parametrize(
+    ("names", "count"), [("auto", 2), ("all", 2), (f"0,{UUID_1}", 1), (f"1,{UUID_1}", 2)]
+)
 def test_devices_selects_gpus_by_number_or_uuid(site, names, count):
     assert site.manager(f"--devices={names}").metric("orbitkv_gpus") == count
 

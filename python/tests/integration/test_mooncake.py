@@ -28,6 +28,7 @@ from kvpeers import (
     wait_idle,
 )
 from kvtls import Pki
+from test_cli import problems
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 LONG_LEASE = "--membership-ttl-secs=600"
@@ -199,6 +200,44 @@ def test_with_peer_tls_it_starts_only_if_asked_for(kv, stuck_library, tls, flag,
     manager = kv.member(kv.etcd(), "a", ["a"], flag, *flags, env=env, wrap=wrap)
     assert json.loads(manager.get("/status")[1])["security"]["mooncake"] == starts
     assert warning in manager.log()
+
+
+@pytest.mark.parametrize(
+    ("env", "affinity"),
+    [
+        ({}, 1),
+        ({"MC_ENABLE_DEST_DEVICE_AFFINITY": "0"}, 0),
+        ({"MC_ENABLE_HCA_PEER_AFFINITY": "1"}, 0),
+    ],
+)
+def test_rdma_stays_on_one_rail_by_default(kv, stuck_library, env, affinity):
+    env = {"LD_LIBRARY_PATH": str(stuck_library), "MC_FORCE_TCP": "0", **env}
+    wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE]
+    manager = kv.member(kv.etcd(), "a", ["a"], env=env, wrap=wrap)
+    assert f"installed rdma, affinity {affinity}" in manager.log()
+    assert problems(manager)["RDMA"] is None
+    assert manager.metric("orbitkv_rdma_missing") == 0
+
+
+@pytest.mark.parametrize(
+    ("change", "flag", "cause"),
+    [
+        ("rm /dev/infiniband/*", "--transport=auto", "cannot open its file in /dev/infiniband"),
+        ("rm /dev/infiniband/*", "--transport=tcp", None),
+        ("rm -r /sys/class/*", "--transport=auto", None),
+        ("rm -r /sys/class/*", "--transport=mooncake", "no RDMA device with an active port"),
+        ("export LD_LIBRARY_PATH=$EMPTY", "--transport=auto", "Mooncake"),
+    ],
+)
+def test_missing_rdma_is_reported_where_it_was_expected(kv, stuck_library, change, flag, cause):
+    empty = ["-shared", "-xc", os.devnull, "-o", kv.directory / "libtransfer_engine.so"]
+    subprocess.run(["gcc", *empty], check=True)
+    env = {"LD_LIBRARY_PATH": str(stuck_library), "EMPTY": str(kv.directory), "MC_FORCE_TCP": "0"}
+    wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE.replace("exec", f"{change} && exec")]
+    manager = kv.member(kv.etcd(), "a", ["a"], flag, env=env, wrap=wrap)
+    assert manager.metric("orbitkv_rdma_missing") == bool(cause)
+    found = problems(manager)
+    assert (cause in found["RDMA"] and cause in manager.log()) if cause else "RDMA" not in found
 
 
 def stuck_pair(kv, library, fault):

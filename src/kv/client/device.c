@@ -102,7 +102,8 @@ static int inspect(struct orbitkv_device_memory *m, CUdeviceptr base, size_t byt
         (r = oc_cuda_gpu_open(&m->gpu, err)) != 0) {
         return r;
     }
-    r = (flags & ORBITKV_DEVICE_STAGED) != 0
+    m->asked_staged = (flags & ORBITKV_DEVICE_STAGED) != 0;
+    r = m->asked_staged
             ? oc_error_set(&m->why_staged, OC_E_PRECONDITION, "it was registered for staging")
             : oc_cuda_export(&m->gpu, base, bytes, &m->range, &m->why_staged);
     if (r == OC_E_RANGE) {
@@ -302,13 +303,27 @@ void oc_kv_device_op_free(struct oc_kv_device_op *d) {
     free(d);
 }
 
+/* If the socket is full, the next operation tries again. */
+static void report_staging(struct orbitkv_device_memory *m, struct oc_kv_link *l) {
+    Orbitkv__V1__Staging staging = ORBITKV__V1__STAGING__INIT;
+    Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
+
+    staging.reason = (ProtobufCBinaryData){strlen(m->why_staged.msg), (uint8_t *)m->why_staged.msg};
+    control.staging = &staging;
+    if (!m->asked_staged && m->reported != l->serial &&
+        oc_kv_link_control(l, &control.base, -1) == 0) {
+        m->reported = l->serial;
+    }
+}
+
 bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitkv_layout *layout,
-                            const struct oc_kv_link *l, struct oc_kv_wire_piece *wire) {
+                            struct oc_kv_link *l, struct oc_kv_wire_piece *wire) {
     for (size_t i = 0; i < d->count; i++) {
-        const struct orbitkv_device_memory *m = d->memories[i];
+        struct orbitkv_device_memory *m = d->memories[i];
         const struct orbitkv_piece *p = &layout->pieces[i];
 
         if (!m->exported || m->abandoned || m->refused == l->serial) {
+            report_staging(m, l);
             return false;
         }
         wire[i] = (struct oc_kv_wire_piece){.memory = m->id,
@@ -319,13 +334,14 @@ bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitk
     return true;
 }
 
-void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, const struct oc_kv_link *l,
+void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, struct oc_kv_link *l,
                             const char *why) {
     for (size_t i = 0; i < d->count; i++) {
         d->memories[i]->refused = l->serial;
         (void)oc_error_set(&d->memories[i]->why_staged, OC_E_PRECONDITION,
                            "the manager reports: %.231s", why);
     }
+    report_staging(d->memories[0], l);
 }
 
 void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_error *why) {
@@ -387,7 +403,7 @@ int oc_kv_device_op_stage(struct oc_kv_device_op *d, struct oc_kv_memory *stagin
 
 void oc_kv_staging_unpin(const struct orbitkv_client *c, struct oc_kv_memory *staging) {
     if (staging->pinner.context != NULL && owns_driver(c)) {
-        oc_cuda_unpin(&staging->pinner, staging->shm.base);
+        oc_cuda_unpin(&staging->pinner, staging->shm.base, staging->shm.bytes);
         oc_cuda_gpu_close(&staging->pinner);
     }
 }

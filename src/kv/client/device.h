@@ -12,10 +12,12 @@ struct orbitkv_device_memory {
     struct oc_cuda_gpu gpu;
     struct oc_cuda_allocation range; /* the whole allocation if it is exported */
     bool exported;
-    bool abandoned; /* a copy by the manager has hung */
+    bool asked_staged; /* ORBITKV_DEVICE_STAGED */
+    bool abandoned;    /* a copy by the manager has hung */
     uint32_t id;
     uint64_t announced; /* the serial of the link that knows it */
     uint64_t refused;   /* the serial of the link whose manager cannot copy to it */
+    uint64_t reported;  /* the serial of the link whose manager knows `why_staged` */
     struct oc_error why_staged;
 };
 
@@ -34,12 +36,12 @@ struct oc_kv_device_op {
 int oc_kv_device_op_new(struct orbitkv_client *c, const struct orbitkv_layout *layout,
                         uint32_t last_id, struct oc_kv_device_op **ret, struct oc_error *err);
 void oc_kv_device_op_free(struct oc_kv_device_op *d);
-/* Whether the link's manager can copy every piece by itself. If so, it fills `wire`. */
+/* Whether the link's manager can copy every piece by itself. If so, it fills `wire`. If not, it
+ * tells the manager why. */
 bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitkv_layout *layout,
-                            const struct oc_kv_link *l, struct oc_kv_wire_piece *wire);
+                            struct oc_kv_link *l, struct oc_kv_wire_piece *wire);
 /* Stages later copies of these memories, as long as this link lasts. */
-void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, const struct oc_kv_link *l,
-                            const char *why);
+void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, struct oc_kv_link *l, const char *why);
 /* Stages them permanently. Each further copy that hung would pin more of the manager's pool. */
 void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_error *why);
 /* As oc_kv_memory_announce. */

@@ -17,6 +17,7 @@
     X(CU_EVENT_BLOCKING_SYNC, 1)                                                                   \
     X(CU_EVENT_DISABLE_TIMING, 2)                                                                  \
     X(CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS, 1)                                                       \
+    X(CU_MEMCPY_FLAG_PREFER_OVERLAP_WITH_COMPUTE, 1)                                               \
     X(CU_MEMCPY_SRC_ACCESS_ORDER_STREAM, 1)                                                        \
     X(CU_MEMHOSTREGISTER_PORTABLE, 1)                                                              \
     X(CU_POINTER_ATTRIBUTE_DEVICE_ORDINAL, 9)                                                      \
@@ -68,7 +69,7 @@ typedef struct {
     char reserved[64];
 } CUipcMemHandle;
 typedef struct {
-    unsigned srcAccessOrder, unused[5];
+    unsigned srcAccessOrder, unused[4], flags;
 } CUmemcpyAttributes;
 #define OC_CUDA_DEFINE(name, value) name = (value),
 enum { OC_CUDA_CONSTANTS(OC_CUDA_DEFINE) };
@@ -79,7 +80,9 @@ static_assert(sizeof(CUresult) == 4 && sizeof(CUdevice_attribute) == 4 &&
               "CUDA ABI");
 static_assert(sizeof(CUdeviceptr) == 8 && sizeof(CUuuid) == 16 && sizeof(CUipcMemHandle) == 64,
               "CUDA ABI");
-static_assert(sizeof(CUmemcpyAttributes) == 24 && offsetof(CUmemcpyAttributes, srcAccessOrder) == 0,
+static_assert(sizeof(CUmemcpyAttributes) == 24 &&
+                  offsetof(CUmemcpyAttributes, srcAccessOrder) == 0 &&
+                  offsetof(CUmemcpyAttributes, flags) == 20,
               "CUDA ABI");
 
 /* cuMemcpyBatchAsync of CUDA 12.8, and cuMemcpyBatchAsync_v2 of CUDA 13. */

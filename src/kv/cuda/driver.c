@@ -108,17 +108,27 @@ void oc_cuda_leave(const bool *entered) {
     }
 }
 
-int oc_cuda_pin(const struct oc_cuda_gpu *gpu, void *base, size_t bytes, struct oc_error *err) {
+int oc_cuda_pin(const struct oc_cuda_gpu *gpu, uint8_t *base, size_t bytes, struct oc_error *err) {
     OC_CUDA_ENTER(gpu);
 
-    return oc_cuda_check(oc_cuda.cuMemHostRegister_v2(base, bytes, CU_MEMHOSTREGISTER_PORTABLE),
-                         "pin host memory", err);
+    for (size_t at = 0, part; at < bytes; at += part) {
+        part = oc_cuda_pin_part(base + at, bytes - at);
+        CUresult result =
+            oc_cuda.cuMemHostRegister_v2(base + at, part, CU_MEMHOSTREGISTER_PORTABLE);
+        if (result != CUDA_SUCCESS) {
+            oc_cuda_unpin(gpu, base, at);
+            return oc_cuda_check(result, "pin host memory", err);
+        }
+    }
+    return 0;
 }
 
-void oc_cuda_unpin(const struct oc_cuda_gpu *gpu, void *base) {
+void oc_cuda_unpin(const struct oc_cuda_gpu *gpu, uint8_t *base, size_t bytes) {
     OC_CUDA_ENTER(gpu);
 
-    (void)oc_cuda.cuMemHostUnregister(base); /* fails only if the context is lost */
+    for (size_t at = 0; at < bytes; at += oc_cuda_pin_part(base + at, bytes - at)) {
+        (void)oc_cuda.cuMemHostUnregister(base + at); /* fails only if the context is lost */
+    }
 }
 
 /* The allocation around this range. */

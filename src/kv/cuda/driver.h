@@ -47,9 +47,21 @@ void oc_cuda_gpu_close(struct oc_cuda_gpu *gpu);
         oc_cuda.cuCtxPushCurrent_v2((gpu)->context) == CUDA_SUCCESS
 void oc_cuda_leave(const bool *entered);
 
-/* Page-locks host memory for all GPUs, so that they copy to and from it directly. */
-int oc_cuda_pin(const struct oc_cuda_gpu *gpu, void *base, size_t bytes, struct oc_error *err);
-void oc_cuda_unpin(const struct oc_cuda_gpu *gpu, void *base);
+/* Drivers from R580 on cannot pin 512 GiB in one call, and no copy may span two calls' memory. So
+ * both are divided at the addresses that are multiples of this. */
+#define OC_CUDA_PIN_BYTES (UINT64_C(64) << 30)
+
+/* How many of these bytes lie before the next such address. */
+static inline size_t oc_cuda_pin_part(const uint8_t *at, size_t bytes) {
+    uint64_t room = OC_CUDA_PIN_BYTES - (uintptr_t)at % OC_CUDA_PIN_BYTES;
+
+    return bytes < room ? bytes : room;
+}
+
+/* Page-locks host memory for all GPUs, so that they copy to and from it directly. After a failure
+ * none of it is locked. */
+int oc_cuda_pin(const struct oc_cuda_gpu *gpu, uint8_t *base, size_t bytes, struct oc_error *err);
+void oc_cuda_unpin(const struct oc_cuda_gpu *gpu, uint8_t *base, size_t bytes);
 
 /* A whole allocation, which is what an IPC handle names. */
 struct oc_cuda_allocation {

@@ -72,7 +72,8 @@ static int compare_ranges(const void *a, const void *b) {
 
 static bool continues(const struct oc_cuda_range *first, const struct oc_cuda_range *next) {
     return first->allocation == next->allocation && first->device + first->bytes == next->device &&
-           first->host + first->bytes == next->host;
+           first->host + first->bytes == next->host &&
+           (uintptr_t)next->host % OC_CUDA_PIN_BYTES != 0;
 }
 
 /* Fills the driver's arrays and returns their length. */
@@ -95,7 +96,10 @@ static size_t coalesce(struct oc_cuda_queue *q) {
 }
 
 static CUresult start_copies(struct oc_cuda_queue *q, size_t count) {
-    CUmemcpyAttributes how = {.srcAccessOrder = CU_MEMCPY_SRC_ACCESS_ORDER_STREAM};
+    /* Without the flag the driver may copy with a kernel, which would take time slices from the
+     * engine's process. */
+    CUmemcpyAttributes how = {.srcAccessOrder = CU_MEMCPY_SRC_ACCESS_ORDER_STREAM,
+                              .flags = CU_MEMCPY_FLAG_PREFER_OVERLAP_WITH_COMPUTE};
     CUresult result = CUDA_SUCCESS;
     size_t first = 0, failed;
 
@@ -126,10 +130,18 @@ void oc_cuda_queue_submit(struct oc_cuda_queue *q) {
 }
 
 void oc_cuda_queue_add(struct oc_cuda_queue *q, struct oc_cuda_range range) {
-    if (q->count == RANGES_MAX) {
-        oc_cuda_queue_submit(q);
+    while (range.bytes > 0) {
+        size_t part = oc_cuda_pin_part(range.host, range.bytes);
+
+        if (q->count == RANGES_MAX) {
+            oc_cuda_queue_submit(q);
+        }
+        q->ranges[q->count++] =
+            (struct oc_cuda_range){range.device, range.host, part, range.allocation};
+        range.device += part;
+        range.host += part;
+        range.bytes -= part;
     }
-    q->ranges[q->count++] = range;
 }
 
 int oc_cuda_queue_wait(struct oc_cuda_queue *q, struct oc_error *err) {
@@ -145,4 +157,11 @@ int oc_cuda_queue_wait(struct oc_cuda_queue *q, struct oc_error *err) {
         (void)oc_cuda.cuStreamSynchronize(q->stream);
     }
     return oc_cuda_check(result, q->to_device ? "copy to the GPU" : "copy from the GPU", err);
+}
+
+/* An error that loses the context is returned by every later call, and no other error is. */
+bool oc_cuda_queue_is_lost(struct oc_cuda_queue *q) {
+    OC_CUDA_ENTER(q->gpu);
+
+    return oc_cuda.cuStreamSynchronize(q->stream) != CUDA_SUCCESS;
 }

@@ -27,5 +27,7 @@ void oc_cuda_queue_add(struct oc_cuda_queue *q, struct oc_cuda_range range);
 void oc_cuda_queue_submit(struct oc_cuda_queue *q);
 /* Returns when no copy is running, with the batch's first failure. */
 int oc_cuda_queue_wait(struct oc_cuda_queue *q, struct oc_error *err);
+/* Between batches: whether the context is lost, so that only a new process can use the GPU. */
+bool oc_cuda_queue_is_lost(struct oc_cuda_queue *q);
 
 #endif

@@ -3,6 +3,7 @@
 #include "kv/device/gpu.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
@@ -16,7 +17,7 @@ static bool is_only(struct oc_kv_gpu_names names, const char *word) {
 }
 
 int oc_kv_gpu_names_check(struct oc_kv_gpu_names names, struct oc_error *err) {
-    if (is_only(names, "auto") || is_only(names, "none")) {
+    if (is_only(names, "auto") || is_only(names, "all") || is_only(names, "none")) {
         return 0;
     }
     for (size_t i = 0; i < names.count; i++) {
@@ -26,7 +27,7 @@ int oc_kv_gpu_names_check(struct oc_kv_gpu_names names, struct oc_error *err) {
         if (!ordinal && strncmp(name, "GPU-", 4) != 0 && strncmp(name, "MIG-", 4) != 0) {
             return oc_error_set(err, OC_E_INVALID,
                                 "--devices: '%.100s' is not a GPU's number or UUID (see nvidia-smi "
-                                "-L); auto and none must stand alone",
+                                "-L); auto, all and none must stand alone",
                                 name);
         }
     }
@@ -52,6 +53,23 @@ struct oc_cuda_queue *oc_kv_gpu_queue(struct oc_kv_gpu *gpu) {
         mine = gpu->queues[index];
     }
     return mine;
+}
+
+void oc_kv_gpu_failed(struct oc_kv_gpu *gpu, const struct oc_error *why) {
+    if (oc_cuda_queue_is_lost(oc_kv_gpu_queue(gpu)) && !atomic_exchange(&gpu->lost, true)) {
+        oc_log(OC_LOG_ERROR, "a GPU's CUDA context is lost; restart the manager",
+               OC_F_STR("uuid", oc_cuda_name_of(&gpu->cuda.uuid).text),
+               OC_F_STR("reason", why->msg));
+    }
+}
+
+size_t oc_kv_gpus_lost(const struct oc_kv_gpus *gpus) {
+    size_t lost = 0;
+
+    for (size_t i = 0; i < gpus->count; i++) {
+        lost += gpus->items[i].lost;
+    }
+    return lost;
 }
 
 static void close_gpu(struct oc_kv_gpu *gpu) {
@@ -113,19 +131,21 @@ static int add_named(struct oc_kv_gpus *gpus, const char *name, int visible, str
                         visible);
 }
 
-static void warn_unusable(const struct oc_error *why) {
+static void note_missing(struct oc_kv_gpus *gpus, const struct oc_error *why) {
     oc_log(OC_LOG_WARN, "cannot use a GPU, so its engines copy through host memory",
            OC_F_STR("reason", why->msg));
+    gpus->missing = *why;
 }
 
 static int add_gpus(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names, struct oc_error *err) {
     int visible = 0, r = oc_cuda_load(err);
+    bool lenient = is_only(names, "auto");
 
     if (r != 0 ||
         (r = oc_cuda_check(oc_cuda.cuDeviceGetCount(&visible), "count the GPUs", err)) != 0) {
         return r;
     }
-    if (!is_only(names, "auto")) {
+    if (!lenient && !is_only(names, "all")) {
         for (size_t i = 0; r == 0 && i < names.count; i++) {
             r = add_named(gpus, names.items[i], visible, err);
         }
@@ -134,11 +154,39 @@ static int add_gpus(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names, struc
     for (int i = 0; i < visible; i++) {
         struct oc_cuda_gpu found;
 
-        if (oc_cuda_gpu_find(i, &found, err) != 0 || add_gpu(gpus, &found, err) != 0) {
-            warn_unusable(err);
+        if ((r = oc_cuda_gpu_find(i, &found, err)) == 0 && (r = add_gpu(gpus, &found, err)) == 0) {
+            continue;
         }
+        if (!lenient) {
+            return r;
+        }
+        note_missing(gpus, err);
     }
-    return 0;
+    return visible > 0 ? 0 : oc_error_set(err, OC_E_PRECONDITION, "no GPU is visible");
+}
+
+static bool hides_gpus(const char *list) {
+    return list[0] == '\0' || list[0] == '-' || strcmp(list, "none") == 0 ||
+           strcmp(list, "void") == 0;
+}
+
+/* A GPU is expected where the driver is installed, or where a container has asked for it. */
+static void note_no_gpus(struct oc_kv_gpus *gpus, int code, const struct oc_error *why) {
+    const char *shown = getenv("CUDA_VISIBLE_DEVICES"), *asked = getenv("NVIDIA_VISIBLE_DEVICES");
+    struct oc_error advice;
+
+    if ((shown != NULL && hides_gpus(shown)) ||
+        (asked != NULL ? hides_gpus(asked) : code == OC_E_NOT_FOUND)) {
+        oc_log(OC_LOG_INFO, "running without a GPU", OC_F_STR("reason", why->msg));
+    } else if (code == OC_E_NOT_FOUND) {
+        (void)oc_error_set(&advice, code,
+                           "%.200s (NVIDIA_VISIBLE_DEVICES asks for GPUs; the container may need "
+                           "the runtime class nvidia, or --gpus all)",
+                           why->msg);
+        note_missing(gpus, &advice);
+    } else {
+        note_missing(gpus, why);
+    }
 }
 
 int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
@@ -149,17 +197,17 @@ int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
     if (r != 0 && !is_only(names, "auto")) {
         return oc_error_set(err, r, "--devices: %.350s", why.msg);
     }
-    if (r != 0 && r != OC_E_NOT_FOUND) {
-        warn_unusable(&why);
+    if (r != 0) {
+        note_no_gpus(gpus, r, &why);
     }
     if (gpus->count == 0) {
         return 0;
     }
-    if (oc_cuda_pin(&gpus->items[0].cuda, pool->base, pool->bytes, &why) == 0) {
+    if (oc_cuda_pin(&gpus->items[0].cuda, pool->base, pool->bytes, &gpus->unpinned) == 0) {
         gpus->pinned = pool;
     } else {
         oc_log(OC_LOG_WARN, "the pool is not pinned, so GPU copies are slower",
-               OC_F_STR("reason", why.msg));
+               OC_F_STR("reason", gpus->unpinned.msg));
     }
     return 0;
 }
@@ -172,7 +220,7 @@ void oc_kv_gpus_stop(struct oc_kv_gpus *gpus) {
 
 void oc_kv_gpus_done(struct oc_kv_gpus *gpus) {
     if (gpus->pinned != NULL) {
-        oc_cuda_unpin(&gpus->items[0].cuda, gpus->pinned->base);
+        oc_cuda_unpin(&gpus->items[0].cuda, gpus->pinned->base, gpus->pinned->bytes);
     }
     for (size_t i = 0; i < gpus->count; i++) {
         close_gpu(&gpus->items[i]);

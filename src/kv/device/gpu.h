@@ -19,6 +19,7 @@ struct oc_kv_gpu {
     struct oc_cuda_queue *queues[OC_KV_GPU_THREADS];
     _Atomic unsigned queues_taken;
     _Atomic size_t handles; /* open IPC handles */
+    _Atomic bool lost;      /* its context, until the manager restarts */
 };
 
 /* Zeroed, it has no GPU. */
@@ -26,9 +27,11 @@ struct oc_kv_gpus {
     struct oc_kv_gpu items[OC_KV_GPUS_MAX];
     size_t count;
     const struct oc_shm *pinned; /* the pool, or NULL */
+    struct oc_error missing;     /* unless its code is 0: why an expected GPU is not among them */
+    struct oc_error unpinned;    /* likewise, why the pool is not pinned */
 };
 
-/* Ordinals or UUIDs; or "auto" or "none" alone. An empty list means none. */
+/* Ordinals or UUIDs; or "auto", "all" or "none" alone. An empty list means none. */
 struct oc_kv_gpu_names {
     const char *const *items;
     size_t count;
@@ -46,6 +49,9 @@ void oc_kv_gpus_stop(struct oc_kv_gpus *gpus);
 void oc_kv_gpus_done(struct oc_kv_gpus *gpus);
 
 struct oc_kv_gpu *oc_kv_gpus_find(struct oc_kv_gpus *gpus, const CUuuid *uuid);
+size_t oc_kv_gpus_lost(const struct oc_kv_gpus *gpus);
+/* On one of the GPU's threads, after a call of the driver has failed: sets `lost` if it is so. */
+void oc_kv_gpu_failed(struct oc_kv_gpu *gpu, const struct oc_error *why);
 /* The queue of the calling thread, which must be one of this GPU's. */
 struct oc_cuda_queue *oc_kv_gpu_queue(struct oc_kv_gpu *gpu);
 

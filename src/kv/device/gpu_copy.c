@@ -104,5 +104,6 @@ void oc_kv_gpu_copy_batch(struct oc_kv_copy *c) {
     }
     if (r < 0 && !atomic_exchange(&c->failed, true)) {
         c->error = err;
+        oc_kv_gpu_failed(c->target.gpu, &err);
     }
 }

@@ -34,8 +34,10 @@ static void reply_page(struct oc_http *req, int status, json_t *value) {
 }
 
 static void health(struct oc_http *req, void *service) {
-    (void)service; /* answering is the proof */
-    oc_http_reply(req, 200, "text/plain", OC_SPAN_LIT("ok"));
+    bool lost = oc_kv_gpus_lost(&((const struct oc_kv_manager *)service)->cache.gpus) > 0;
+
+    oc_http_reply(req, lost ? 503 : 200, "text/plain",
+                  oc_span_str(lost ? "a GPU's CUDA context is lost; restart the manager" : "ok"));
 }
 
 static void ready(struct oc_http *req, void *service) {
@@ -52,8 +54,9 @@ static void status(struct oc_http *req, void *service) {
 
 static int write_metrics(void *arg, struct oc_buf *out) {
     const struct oc_kv_manager *m = arg;
-    int r = oc_metrics_write(m->cache.metrics, out);
 
+    oc_kv_gauge(m->cache.metrics, OC_KV_M_RDMA_MISSING, m->transports.no_rdma.code != 0);
+    int r = oc_metrics_write(m->cache.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->cache.ssd.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->transfer.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->security.metrics, out);
@@ -94,14 +97,15 @@ static void instances(struct oc_http *req, void *service) {
         if (is_connected(s)) {
             (void)json_array_append_new(/* fails only without memory */
                                         list,
-                                        json_pack("{s:o,s:s,s:i,s:I,s:I,s:I,s:I}", "id",
+                                        json_pack("{s:o,s:s,s:i,s:I,s:I,s:I,s:I,s:s*}", "id",
                                                   instance_name(s), "tenant",
                                                   oc_kv_tenant_name(&m->engines.tenants, s->tenant),
                                                   "pid", (int)s->pid, "namespaces",
                                                   (json_int_t)s->namespaces.count, "memory_regions",
                                                   (json_int_t)s->regions.count, "leases",
                                                   (json_int_t)s->leases.count, "leased_bytes",
-                                                  (json_int_t)s->budget.used));
+                                                  (json_int_t)s->budget.used, "staging",
+                                                  s->staging[0] != '\0' ? s->staging : NULL));
         }
     }
     reply_page(req, 200, json_pack("{s:o}", "instances", list));

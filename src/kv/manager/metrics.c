@@ -36,7 +36,10 @@ static void collect(struct oc_metrics *m, void *arg) {
     for (size_t i = 0; i < c->gpus.count; i++) {
         handles += c->gpus.items[i].handles;
     }
-    oc_kv_gauge(m, OC_KV_M_GPUS, c->gpus.count);
+    size_t lost = oc_kv_gpus_lost(&c->gpus);
+    oc_kv_gauge(m, OC_KV_M_GPUS, c->gpus.count - lost);
+    oc_kv_gauge(m, OC_KV_M_GPUS_LOST, lost);
+    oc_kv_gauge(m, OC_KV_M_GPU_MISSING, c->gpus.missing.code != 0);
     oc_kv_gauge(m, OC_KV_M_GPU_PINNED, c->gpus.pinned != NULL ? c->gpus.pinned->bytes : 0);
     oc_kv_gauge(m, OC_KV_M_GPU_HANDLES, handles);
 }

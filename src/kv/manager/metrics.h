@@ -71,6 +71,13 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
     X(COUNTER, LOAD_FAILURES, "orbitkv_load_failures_total",                                       \
       "Restore requests that ended before their last block.")                                      \
     X(GAUGE, GPUS, "orbitkv_gpus", "GPUs whose memory the manager can open.")                      \
+    X(GAUGE, GPU_MISSING, "orbitkv_gpu_missing",                                                   \
+      "1 if the manager could not use a GPU that it was expected to have.")                        \
+    X(GAUGE, GPUS_LOST, "orbitkv_gpus_lost", "GPUs whose CUDA context is lost until a restart.")   \
+    X(GAUGE, STAGING, "orbitkv_gpu_staging_engines",                                               \
+      "Connected engine processes that have fallen back to copying through host memory.")          \
+    X(GAUGE, RDMA_MISSING, "orbitkv_rdma_missing",                                                 \
+      "1 if the manager was expected to use RDMA and cannot.")                                     \
     X(GAUGE, GPU_PINNED, "orbitkv_gpu_host_registered_bytes",                                      \
       "Bytes of the pool that are page-locked for GPU copies.")                                    \
     X(GAUGE, GPU_HANDLES, "orbitkv_gpu_open_handles", "GPU allocations of engines that are open.") \

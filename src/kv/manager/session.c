@@ -207,6 +207,19 @@ static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterM
     return remember(h, r, err);
 }
 
+static void note_staging(struct oc_kv_session *s, ProtobufCBinaryData reason) {
+    if (s->staging[0] != '\0' || reason.len == 0) {
+        return;
+    }
+    for (size_t i = 0; i < reason.len && i + 1 < sizeof s->staging; i++) {
+        s->staging[i] =
+            (char)(reason.data[i] >= ' ' && reason.data[i] <= '~' ? reason.data[i] : '?');
+    }
+    oc_kv_count(s->engines->cache->metrics, OC_KV_M_STAGING, 0, 1);
+    oc_log_limited(OC_LOG_WARN, "an engine copies through host memory, which is slower",
+                   OC_F_STR("instance", s->instance), OC_F_STR("reason", s->staging));
+}
+
 /* ---- the socket ---- */
 
 static void on_doorbell(void *arg) {
@@ -280,6 +293,8 @@ static bool read_control(struct oc_kv_session *s) {
             r = register_memory(s, control->register_memory, packet.fds[0], &err);
         } else if (control->describe_blocks != NULL) {
             r = describe_blocks(s, control->describe_blocks, &err);
+        } else if (control->staging != NULL) {
+            note_staging(s, control->staging->reason);
         }
         oc_kv_packet_done(&packet);
     } else if (r == OC_E_UNAVAILABLE) {
@@ -409,6 +424,7 @@ void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why) {
         return;
     }
     s->closing = true;
+    oc_kv_count(s->engines->cache->metrics, OC_KV_M_STAGING, 0, s->staging[0] != '\0' ? -1 : 0);
     if (why != NULL) {
         refuse(s->engines, s->socket, s->pid, why);
     }

@@ -36,6 +36,7 @@ struct oc_kv_session {
     struct oc_list link, polled_link;
     struct oc_kv_engines *engines;
     char instance[OC_KV_INSTANCE_MAX + 1];
+    char staging[320]; /* why it has fallen back to staging, in ASCII; or empty */
     pid_t pid;
     uint8_t tenant;
     uint64_t opened_ns;

@@ -2,6 +2,7 @@
 #include "kv/manager/status.h"
 
 #include "kv/manager/placement.h"
+#include "kv/manager/session.h"
 #include "server/build_info.h"
 #include "server/ui.h"
 
@@ -82,6 +83,69 @@ static json_t *security_of(const struct oc_kv_manager *m) {
         "etcd_error", etcd_error[0] != '\0' ? json_string(etcd_error) : NULL);
 }
 
+/* Appends "what: why", or only `what` if `why` is not UTF-8. */
+static void add_problem(json_t *list, const char *what, const char *why) {
+    json_t *text = json_pack("s++", what, ": ", why);
+
+    (void)json_array_append_new(list, text != NULL ? text : json_string(what));
+}
+
+/* NULL if it has no GPU and was not expected to. */
+static json_t *gpus_of(const struct oc_kv_gpus *gpus) {
+    if (gpus->count == 0 && gpus->missing.code == 0) {
+        return NULL;
+    }
+    json_t *names = json_array(), *problems = json_array();
+    for (size_t i = 0; i < gpus->count; i++) {
+        struct oc_cuda_name name = oc_cuda_name_of(&gpus->items[i].cuda.uuid);
+
+        (void)json_array_append_new(names, json_string(name.text));
+        if (gpus->items[i].lost) {
+            add_problem(problems, name.text, "its CUDA context is lost; restart the manager");
+        }
+    }
+    if (gpus->missing.code != 0) {
+        add_problem(problems, "cannot use a GPU", gpus->missing.msg);
+    }
+    if (gpus->unpinned.code != 0) {
+        add_problem(problems, "the pool is not pinned, so copies are slower", gpus->unpinned.msg);
+    }
+    return json_pack("{s:o,s:o}", "devices", names, "problems", problems);
+}
+
+/* NULL if it does not use RDMA and was not expected to. */
+static json_t *rdma_of(const struct oc_kv_transports *t) {
+    bool used = t->te.engine != NULL && t->te.rdma;
+
+    if (!used && t->no_rdma.code == 0) {
+        return NULL;
+    }
+    json_t *names = json_array(), *problems = json_array();
+    for (size_t i = 0; used && i < t->cfg.nics.count; i++) {
+        (void)json_array_append_new(names, json_string(t->cfg.nics.names[i]));
+    }
+    if (!used) {
+        add_problem(problems, "blocks move over TCP instead of RDMA", t->no_rdma.msg);
+    }
+    return json_pack("{s:o,s:o}", "devices", names, "problems", problems);
+}
+
+/* NULL if no engine has fallen back to staging. /instances has the reason of each. */
+static json_t *staging_of(const struct oc_kv_engines *e) {
+    const char *reason = NULL;
+    json_int_t count = 0;
+
+    oc_list_each (it, &e->sessions) {
+        const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+
+        if (!s->closing && s->staging[0] != '\0') {
+            reason = s->staging;
+            count++;
+        }
+    }
+    return count > 0 ? json_pack("{s:I,s:s}", "engines", count, "reason", reason) : NULL;
+}
+
 json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     const struct oc_kv_members_config *cfg = &m->cfg.members;
     json_t *cluster =
@@ -93,8 +157,10 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "placement", oc_kv_placement_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?}", "version", oc_build_version, "problem",
-                     oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path),
-                     "ssd", m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster,
-                     "security", security_of(m), "events", events_of(&m->events));
+    return json_pack(
+        "{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?}", "version", oc_build_version, "problem",
+        oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path), "ssd",
+        m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
+        security_of(m), "events", events_of(&m->events), "gpus", gpus_of(&m->cache.gpus), "rdma",
+        rdma_of(&m->transports), "staging", staging_of(&m->engines));
 }

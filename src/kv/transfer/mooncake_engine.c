@@ -78,6 +78,7 @@ void oc_kv_nics_find(struct oc_kv_nics *ret) {
     glob_t ports;
 
     ret->count = 0;
+    ret->denied = false;
     if (glob(DEVICES "*/ports/*/state", 0, NULL, &ports) != 0) {
         return;
     }
@@ -86,8 +87,13 @@ void oc_kv_nics_find(struct oc_kv_nics *ret) {
         char name[OC_KV_NIC_NAME_BYTES];
 
         (void)snprintf(name, sizeof name, "%.*s", (int)strcspn(rest, "/"), rest);
-        if (is_active(ports.gl_pathv[i]) && may_open(name)) {
+        if (!is_active(ports.gl_pathv[i])) {
+            continue;
+        }
+        if (may_open(name)) {
             add_nic(ret, name);
+        } else {
+            ret->denied = true;
         }
     }
     globfree(&ports);
@@ -194,6 +200,20 @@ static int confine_ports(const struct listeners *earlier, const char *host, stru
 
 /* ---- the engine ---- */
 
+/* Mooncake picks the peer's device at random, which fails where devices are on separate rails. With
+ * this it prefers the one with the name of ours. It takes even "0" for yes, and uses neither rule
+ * if both are set. */
+static void prefer_same_rail(void) {
+    static const char name[] = "MC_ENABLE_DEST_DEVICE_AFFINITY";
+    const char *value = getenv(name);
+
+    if (value != NULL && strcmp(value, "0") == 0) {
+        (void)unsetenv(name);
+    } else if (getenv("MC_ENABLE_HCA_PEER_AFFINITY") == NULL) {
+        (void)setenv(name, "1", 0);
+    }
+}
+
 /* What the user has set stays. A failure leaves Mooncake's own default. */
 static void set_defaults(const char *host, bool rdma) {
     (void)setenv("MC_LOG_LEVEL", "ERROR", 0);
@@ -205,6 +225,7 @@ static void set_defaults(const char *host, bool rdma) {
     }
     if (rdma) {
         (void)unsetenv("MC_FORCE_TCP"); /* Mooncake takes even "0" for yes */
+        prefer_same_rail();
     }
 }
 

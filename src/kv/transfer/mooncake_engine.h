@@ -13,6 +13,7 @@
 struct oc_kv_nics {
     char names[OC_KV_NICS_MAX][OC_KV_NIC_NAME_BYTES];
     size_t count;
+    bool denied; /* there is an active device that this process may not open */
 };
 
 /* The RDMA devices of this host that have an active port and that this process may open. */

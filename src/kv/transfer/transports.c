@@ -6,6 +6,23 @@
 
 #define VERIFY_JOBS_MAX ((size_t)OC_BOOK_RECORDS_MAX * OC_KV_LANES_MAX)
 
+/* RDMA is expected with --transport mooncake, and with auto on a host that has an active device. */
+static void note_missing_devices(struct oc_kv_transports *t) {
+    const struct oc_kv_transports_config *cfg = &t->cfg;
+    bool expected = cfg->choice == OC_KV_CHOOSE_MOONCAKE ||
+                    (cfg->choice == OC_KV_CHOOSE_AUTO && cfg->nics.denied && !cfg->guarded);
+
+    if (expected && !cfg->force_tcp && cfg->nics.count == 0) {
+        (void)oc_error_set(&t->no_rdma, OC_E_PRECONDITION, "%s",
+                           cfg->nics.denied
+                               ? "this host has an active RDMA device, but the manager cannot open "
+                                 "its file in /dev/infiniband"
+                               : "this host has no RDMA device with an active port");
+        oc_log(OC_LOG_WARN, "blocks move over TCP instead of RDMA",
+               OC_F_STR("reason", t->no_rdma.msg));
+    }
+}
+
 int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transports_config *cfg,
                            const char *addr, const struct oc_shm *pool, struct oc_error *err) {
     bool required = cfg->choice == OC_KV_CHOOSE_MOONCAKE;
@@ -13,6 +30,7 @@ int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transp
 
     t->cfg = *cfg;
     t->cfg.nics.count = cfg->force_tcp ? 0 : cfg->nics.count;
+    note_missing_devices(t);
     if (!required && (cfg->choice != OC_KV_CHOOSE_AUTO || t->cfg.nics.count == 0)) {
         return 0;
     }
@@ -34,6 +52,7 @@ int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transp
     } else {
         oc_log(OC_LOG_WARN, "this host has RDMA, but Mooncake cannot be used",
                OC_F_STR("reason", why.msg));
+        (void)oc_error_set(&t->no_rdma, r, "cannot use Mooncake: %.300s", why.msg);
     }
     return 0;
 }

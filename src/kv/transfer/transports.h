@@ -26,6 +26,7 @@ struct oc_kv_transports {
     struct oc_kv_transports_config cfg;
     struct oc_te te; /* `engine` is NULL unless Mooncake runs */
     bool te_loaded;  /* its code and threads are in the process, even if it failed to start */
+    struct oc_error no_rdma; /* unless its code is 0: why it lacks the RDMA that was expected */
     struct oc_kv_verifier verifier;
     struct oc_kv_shm shm;
 };

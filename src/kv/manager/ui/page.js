@@ -38,7 +38,7 @@
     facts($("store"), [["Pool", `${bytes(value("pool_used_bytes"))} of ${bytes(value("pool_capacity_bytes"))}`],
       ["Blocks in the pool", count(value("cache_resident_blocks"))], ["Pinned", bytes(value("pool_pinned_bytes"))],
       ["Blocks evicted", count(value("cache_block_evictions_total"))],
-      ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"]]);
+      ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"], ["GPUs", count(value("gpus"))]]);
     const misses = [...metrics("orbitkv_remote_misses_total"), ...metrics("orbitkv_ssd_misses_total").map(([reason, n]) => ["ssd_" + reason, n])]
       .filter(([, queries]) => queries > 0);
     $("misses-box").hidden = misses.length === 0;
@@ -76,6 +76,13 @@
     return ids.filter((id) => !members.has(id));
   }
 
+  function drawWarnings({ gpus, rdma, staging }) {
+    const warnings = [...(gpus?.problems || []).map((p) => "GPU: " + p), ...(rdma?.problems || []).map((p) => "Peers: " + p)];
+    if (staging) warnings.push(`Staging: ${staging.engines} engine process(es) copy through host memory, which is slower: ${staging.reason}`);
+    $("warnings").hidden = warnings.length === 0;
+    $("warnings").replaceChildren(...warnings.flatMap((text) => [node("br"), text + "."]).slice(1));
+  }
+
   function notify(text) {
     $("notice").hidden = !text;
     $("notice").textContent = text;
@@ -90,9 +97,10 @@
       $("node-id").textContent = cluster ? cluster.node_id : "standalone";
       $("summary").textContent = `${status.problem ? "not ready" : "ready"}, ${cluster ? `cluster ${cluster.name}, ` : ""}version ${status.version}`;
       notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. ${absent.length < cluster.placement.current.replicas ? "Other replicas answer" : "Most remote lookups miss"}.` : "");
+      drawWarnings(status);
       drawFigures(metrics);
       drawTraffic(metrics);
-      fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id),
+      fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id + (e.staging ? " (staging)" : "")),
         node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
     } catch (e) {
       if (e.cause === 401 || e.cause === 403) { // polling resumes when the form is sent
