@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from vllm.config import KVTransferConfig
 
 
-def _of_callers(name: str) -> Iterator[Any]:
+def of_callers(name: str) -> Iterator[Any]:
     """The values of the variables of this name, from the innermost frame outwards."""
     frame = inspect.currentframe()
     while frame := frame and frame.f_back:
@@ -29,7 +29,7 @@ def recompute_failed_loads(own: KVTransferConfig) -> None:
     original after it has made them.
     """
     own.kv_load_failure_policy = "recompute"
-    for config in _of_callers("vllm_config"):
+    for config in of_callers("vllm_config"):
         outer: Any = getattr(config, "kv_transfer_config", None)
         if outer and outer.kv_load_failure_policy != "recompute":
             outer.kv_load_failure_policy = "recompute"
@@ -44,6 +44,6 @@ def free_blocks_at_once(connector: object) -> None:
     vLLM keeps a request's blocks until its steps have ended, and on a full cache stalls rather
     than preempts. Our loads follow the work on the model's stream, as vLLM's own kernels do.
     """
-    for caller in _of_callers("self"):
+    for caller in of_callers("self"):
         if getattr(caller, "connector", None) is connector and hasattr(caller, "defer_block_free"):
             caller.defer_block_free = False

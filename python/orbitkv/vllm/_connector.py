@@ -23,6 +23,7 @@ from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._geometry import geometries
 from ._handoff import announcement_in
 from ._identity import model_identity
+from ._kv_layout import preferred_layout
 from ._messages import EndedSaves, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
 from ._scheduler import Scheduler
@@ -95,6 +96,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         from vllm.config.kv_transfer import KVCacheAccess
 
         return KVCacheAccess.LEGACY_IPC
+
+    @classmethod
+    def get_required_kvcache_layout(cls, vllm_config: VllmConfig) -> str | None:
+        return preferred_layout()
 
     @classmethod
     def requires_piecewise_for_cudagraph(cls, extra_config: dict[str, Any]) -> bool:

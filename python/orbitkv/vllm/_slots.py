@@ -12,6 +12,7 @@ from .._identity import digest, portable_config
 from .._layout import Layout, Piece
 from ._config import CacheGroup, Options, cache_groups
 from ._identity import cache_identity
+from ._kv_layout import SMALL_COPY_BYTES
 from ._memory import Memory
 from ._messages import MARKS, Rank
 
@@ -63,6 +64,8 @@ class Slots:
             for name in names
         }
         self.slot_of = {name: slot_at[t.data_ptr()] for name, t in kv_caches.items() if divided}
+        if divided and self._merge_into_large_copies():
+            self.layers = []  # One save follows the forward pass.
         modules = vllm_config.compilation_config.static_forward_context
         # Whether a layer's hooks surround all use of its cache in a step. Micro-batches and draft
         # models run a layer several times, and index caches and Mamba layers have no hooks.
@@ -72,6 +75,13 @@ class Slots:
             and vllm_config.speculative_config is None
             and all(hasattr(modules.get(name), "impl") for name in self._tensors)
         )
+
+    def _merge_into_large_copies(self) -> bool:
+        """Whether a slot is a small copy, and a block's slots are neighbours."""
+        pieces = self._memory.pieces if self._memory else []
+        nbytes = sum(piece.nbytes for piece in pieces)
+        small = nbytes < self.count * SMALL_COPY_BYTES
+        return small and all(piece.stride == nbytes for piece in pieces)
 
     def _register(self) -> Memory:
         return Memory(self._cache, list(self._tensors.values()), self._cache_config.num_blocks)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from engines import DEADLINE_S, TOOL, model, private_network, tiny_model
+from fakegpu import Driver, build_driver
 from kvharness import ROOT, Deployment
 
 
@@ -29,6 +30,15 @@ def test_tensors_arrays_and_the_transformers_helper(manager):
 def test_an_index_cache_on_vllms_own_views(manager):
     script = Path(__file__).with_name("index_cache_checks.py")
     assert run(script, tiny_model("deepseek_v3"), manager.socket)[-1] == "passed"
+
+
+@pytest.mark.parametrize("engine", ["vllm", "vllm-0.34.0", "vllm-0.33.0"])
+def test_the_layout_that_vllm_picks_keeps_gpu_copies_large(kv, tmp_path, monkeypatch, engine):
+    driver = Driver(build_driver(tmp_path), tmp_path / "gpu", "host-access")
+    manager = kv.manager(env=driver.env)
+    monkeypatch.setenv("FAKE_CUDA_DIR", driver.env["FAKE_CUDA_DIR"])
+    script, library = Path(__file__).with_name("layout_checks.py"), tmp_path / "libcuda.so.1"
+    assert run(script, model(), manager.socket, library, engine=engine)[-1] == "passed"
 
 
 def test_the_connector_agrees_with_vllms_types():

@@ -1,0 +1,42 @@
+"""The order of vLLM's KV cache that keeps GPU copies large.
+
+With vLLM's default, each layer of each block is a copy of its own. With blocks outermost, a
+block's layers are neighbours and become one copy.
+"""
+
+from __future__ import annotations
+
+from ._callers import of_callers
+
+# Below this, batched copies were measured at a fifth of the bus's speed on an H100.
+SMALL_COPY_BYTES = 28 << 10
+
+_PLAIN_SPECS = (
+    "AttentionSpec",
+    "FullAttentionSpec",
+    "SlidingWindowSpec",
+    "ChunkedLocalAttentionSpec",
+)
+# Kernels may divide other blocks, and vLLM then refuses to start with blocks outermost.
+_WHOLE_BLOCK_TOKENS = (16, 32, 64)
+
+
+def preferred_layout() -> str | None:
+    """None leaves the choice to vLLM. Its hook passes too little, so this reads the callers."""
+    # MultiConnector refuses to start if its children differ, and NIXL and others have a preference.
+    transfers = (getattr(c, "kv_transfer_config", None) for c in of_callers("vllm_config"))
+    if any(
+        transfer and transfer.get_from_extra_config("connectors", None) for transfer in transfers
+    ):
+        return None
+    specs = next(of_callers("kv_cache_specs"), ())
+    if len({spec.page_size_bytes for spec in specs}) > 1 or not all(
+        type(spec).__name__ in _PLAIN_SPECS
+        and spec.block_size in _WHOLE_BLOCK_TOKENS
+        and spec.page_size_bytes < SMALL_COPY_BYTES
+        for spec in specs
+    ):
+        return None
+    names = [layout.name for layout in next(of_callers("candidates"), ())] or ["BLHNC"]
+    # The same order within a layer's block as vLLM's own choice keeps stored blocks usable.
+    return next((name for name in (f"BL{names[0][2:]}", "BLHNC", "BLNHC") if name in names), None)
