@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import uuid
 from collections.abc import Iterator
 from ctypes import byref, c_int, c_size_t, c_uint64, c_void_p
 from typing import Any
@@ -32,6 +33,13 @@ def gpu_count() -> int:
     return count.value
 
 
+def driver_version() -> str:
+    """The newest CUDA that the driver supports."""
+    version = c_int()
+    _call("cuDriverGetVersion", byref(version))
+    return f"{version.value // 1000}.{version.value % 1000 // 10}"
+
+
 class Gpu:
     """One GPU's primary context and a stream. Both last as long as the process."""
 
@@ -45,6 +53,10 @@ class Gpu:
         _call("cuDevicePrimaryCtxRetain", byref(self._context), device)
         self.call("cuStreamCreate", byref(self.stream), _STREAM_NON_BLOCKING)
         self.name = name.value.decode(errors="replace")
+        _call("cuDeviceGetPCIBusId", name, len(name), device)
+        self.bus_id = name.value.decode(errors="replace").lower()
+        _call("cuDeviceGetUuid_v2", name, device)
+        self.uuid = f"GPU-{uuid.UUID(bytes=name.raw[:16])}"
 
     def call(self, name: str, *arguments: object) -> None:
         _call("cuCtxPushCurrent_v2", self._context)

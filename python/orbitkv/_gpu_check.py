@@ -4,22 +4,54 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
 import os
 import random
 import statistics
 import sys
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from ._buffers import region_of
 from ._client import DEFAULT_SOCKET, Cache, Operation, connect
 from ._cuda import Gpu, GpuBuffer, gpu_count
 from ._errors import Error
+from ._gpu_report import describe_gpu, describe_host, describe_manager
 from ._layout import Layout, Piece
 
-_LAYERS = 16
-_PIECE_BYTES = 64 << 10
-_BLOCK_BYTES = _LAYERS * _PIECE_BYTES
+_MIB = 1 << 20
+_REPORT = "orbitkv-gpu-check.json"
+
+
+class _Shape(NamedTuple):
+    """How an engine lays out its blocks. A piece is one layer of one block in one rank."""
+
+    piece_kib: int
+    example: str = ""
+    blocks_outermost: bool = False
+
+    @property
+    def layers(self) -> int:
+        """A block has at most 1 MiB."""
+        return max(min(1024 // self.piece_kib, 80), 1)
+
+
+_USUAL = _Shape(64)
+_MODELS = [
+    _Shape(8, "1 KV head of 128, BF16, 16 tokens"),
+    _Shape(16, "1 KV head of 128, FP8, 64 tokens"),
+    _Shape(16, "the same, with blocks outermost", blocks_outermost=True),
+    _Shape(32, "1 KV head of 128, BF16, 64 tokens"),
+    _Shape(72, "MLA, BF16, 64 tokens"),
+    _Shape(256, "8 KV heads of 128, BF16, 64 tokens"),
+]
+
+
+class _NoRoom(Error):
+    pass
 
 
 def _seconds(action: Callable[[], object]) -> float:
@@ -28,7 +60,7 @@ def _seconds(action: Callable[[], object]) -> float:
     return time.perf_counter() - start_s
 
 
-def _bus_seconds(buffer: GpuBuffer, rounds: int) -> tuple[float, float]:
+def _bus_rates(buffer: GpuBuffer, rounds: int) -> list[float]:
     """One plain copy of the whole buffer from and to the GPU, with pinned host memory."""
     gpu, host = buffer.gpu, region_of(bytearray(buffer.nbytes), "host")
 
@@ -37,76 +69,151 @@ def _bus_seconds(buffer: GpuBuffer, rounds: int) -> tuple[float, float]:
             gpu.start_copy(to, source, buffer.nbytes)
             gpu.synchronize()
 
-        return statistics.median(_seconds(run) for _ in range(rounds))
+        return buffer.nbytes / 1e9 / statistics.median(_seconds(run) for _ in range(rounds))
 
     with gpu.pinned(host.address, host.nbytes):
-        return copy(host.address, buffer.address), copy(buffer.address, host.address)
+        return [copy(host.address, buffer.address), copy(buffer.address, host.address)]
 
 
-def _finish(operation: Operation, blocks: int, what: str) -> None:
-    with operation:
-        if (done := operation.wait()) != blocks:
-            raise Error(
-                f"only {done} of {blocks} blocks were {what} "
-                "(is the manager running, with room for --mib?)"
-            )
+class _Trip:
+    """Scattered blocks in the first `nbytes` of a buffer, which are restored to other places."""
+
+    def __init__(self, cache: Cache, buffer: GpuBuffer, shape: _Shape, nbytes: int) -> None:
+        piece = shape.piece_kib << 10
+        block = shape.layers * piece
+        count = nbytes // block
+        stride, step = (block, piece) if shape.blocks_outermost else (piece, count * piece)
+        self.nbytes, self._buffer = count * block, buffer
+        self._pieces = [Piece(buffer, piece, stride, i * step) for i in range(shape.layers)]
+        self._layout, self._stride = Layout(self._pieces), stride
+        self._sources, self._targets = (random.sample(range(count), count) for _ in range(2))
+        self.blocks = cache.namespace("orbitkv gpu-check", block)
+        self._data = os.urandom(self.nbytes)
+        self._keys: list[bytes] = []
+
+    def _finish(self, operation: Operation, what: str) -> None:
+        with operation:
+            if (done := operation.wait()) != len(self._keys):
+                raise _NoRoom(
+                    f"only {done} of {len(self._keys)} blocks were {what} "
+                    "(is the manager running, with room for --mib?)"
+                )
+
+    def new_keys(self) -> None:
+        self._keys = [os.urandom(16) for _ in self._sources]
+
+    def save(self) -> None:
+        self._finish(self.blocks.start_save(self._keys, self._layout, self._sources), "saved")
+
+    def restore(self) -> None:
+        self._finish(self.blocks.start_restore(self._keys, self._layout, self._targets), "restored")
+
+    # The writes are not waited for: the copies must follow them by themselves.
+
+    def write_and_save(self) -> None:
+        self._buffer.start_write(self._data)
+        self.save()
+
+    def restore_and_compare(self) -> None:
+        self._buffer.start_write(bytes(self.nbytes))
+        self.restore()
+        restored = self._buffer.read()
+        for index, target in enumerate(self._targets):
+            for layer, piece in enumerate(self._pieces):
+                was, now = (piece.offset + i * self._stride for i in (self._sources[index], target))
+                if restored[now : now + piece.nbytes] != self._data[was : was + piece.nbytes]:
+                    name = self._buffer.gpu.uuid
+                    raise Error(f"WRONG BYTES in layer {layer} of block {target} on {name}")
 
 
-def _round(cache: Cache, buffer: GpuBuffer) -> tuple[float, float]:
-    """Saves scattered blocks, restores them elsewhere and compares. Returns both times."""
-    count = buffer.nbytes // _BLOCK_BYTES
-    layer_bytes = count * _PIECE_BYTES
-    layout = Layout([Piece(buffer, _PIECE_BYTES, offset=i * layer_bytes) for i in range(_LAYERS)])
-    keys = [os.urandom(16) for _ in range(count)]
-    sources, targets = (random.sample(range(count), count) for _ in range(2))
-    data = os.urandom(buffer.nbytes)
+def _rates(
+    engines: Sequence[tuple[Cache, GpuBuffer]], shape: _Shape, nbytes: int, rounds: int
+) -> list[float]:
+    """Verifies the bytes. Returns the GB/s of saves and of restores, of all engines together."""
+    with contextlib.ExitStack() as stack:
+        trips = [_Trip(cache, buffer, shape, nbytes) for cache, buffer in engines]
+        for trip in trips:
+            stack.enter_context(trip.blocks)
+        threads = stack.enter_context(ThreadPoolExecutor(len(trips)))
 
-    with cache.namespace("orbitkv gpu-check", _BLOCK_BYTES) as blocks:
-        # The writes are not waited for: the copies must follow them by themselves.
-        buffer.start_write(data)
-        _finish(blocks.start_save(keys, layout, sources), count, "saved")
-        buffer.start_write(bytes(buffer.nbytes))
-        _finish(blocks.start_restore(keys, layout, targets), count, "restored")
-        restored = buffer.read()
-        for index, target in enumerate(targets):
-            source = sources[index]
-            for layer in range(_LAYERS):
-                was, now = (layer * layer_bytes + i * _PIECE_BYTES for i in (source, target))
-                if restored[now : now + _PIECE_BYTES] != data[was : was + _PIECE_BYTES]:
-                    raise Error(f"WRONG BYTES in layer {layer} of block {target}")
+        def at_once(step: Callable[[_Trip], None]) -> float:
+            return _seconds(lambda: list(threads.map(step, trips)))
 
-        keys = [os.urandom(16) for _ in range(count)]
-        return (
-            _seconds(lambda: _finish(blocks.start_save(keys, layout, sources), count, "saved")),
-            _seconds(
-                lambda: _finish(blocks.start_restore(keys, layout, targets), count, "restored")
-            ),
-        )
+        for step in (_Trip.new_keys, _Trip.write_and_save, _Trip.restore_and_compare):
+            at_once(step)
+        steps = (_Trip.new_keys, _Trip.save, _Trip.restore)
+        times = [[at_once(step) for step in steps] for _ in range(rounds)]
+    total = sum(trip.nbytes for trip in trips)
+    return [total / 1e9 / statistics.median(each[i] for each in times) for i in (1, 2)]
 
 
-def _check_gpu(cache: Cache, ordinal: int, nbytes: int, rounds: int) -> None:
-    gpu = Gpu(ordinal)
-    print(f"GPU {ordinal}: {gpu.name}", flush=True)
+class _Check:
+    """Each GPU has a connection of its own, as each rank of an engine has."""
 
-    def show(path: str, times: Sequence[float], note: str = "") -> None:
+    def __init__(self, args: argparse.Namespace, stack: contextlib.ExitStack) -> None:
+        self._args, self._stack, self._nbytes = args, stack, args.mib * _MIB
+        self._engines: dict[int, tuple[Cache, GpuBuffer]] = {}
+        self._bus: dict[int, list[float]] = {}
+        self.report: dict[str, list[Any]] = {"gpus": [], "results": [], "errors": []}
+
+    def fail(self, error: object) -> None:
+        print(f"orbitkv gpu-check: {error}", file=sys.stderr, flush=True)
+        self.report["errors"].append(str(error))
+
+    def _show(self, test: str, ordinals: list[int], rates: list[float], note: str = "") -> None:
         save, restore = (
-            f"{nbytes / times[i] / 1e9:6.2f} GB/s ({bus[i] / times[i]:.2f})" for i in (0, 1)
+            f"{rates[i]:6.2f} GB/s ({rates[i] / sum(self._bus[n][i] for n in ordinals):.2f})"
+            for i in (0, 1)
         )
-        print(f"  {path:<10}  save {save}  restore {restore}{note}", flush=True)
+        print(f"  {test:<10}  save {save}  restore {restore}  {note}".rstrip(), flush=True)
+        figures = {"save_gb_s": round(rates[0], 3), "restore_gb_s": round(rates[1], 3)}
+        self.report["results"].append({"test": test, "note": note, "gpus": ordinals, **figures})
 
-    def measure() -> list[float]:
-        results = [_round(cache, buffer) for _ in range(rounds)]
-        return [statistics.median(times[i] for times in results) for i in (0, 1)]
-
-    with contextlib.closing(GpuBuffer(gpu, nbytes)) as buffer:
-        bus = _bus_seconds(buffer, rounds)
-        show("plain copy", bus)
-        show("staged", measure(), "  bytes correct")
+    def _require_ipc(self, buffer: GpuBuffer, cache: Cache) -> None:
         with cache.register(buffer) as registration:
-            times = measure()
             if reason := registration.staging_reason:
                 raise Error(f"CUDA IPC does not work, so copies are staged: {reason}")
-        show("CUDA IPC", times, "  bytes correct")
+
+    def check_gpu(self, ordinal: int) -> None:
+        gpu, rounds = Gpu(ordinal), self._args.rounds
+        print(f"GPU {ordinal}: {gpu.name}", flush=True)
+        self.report["gpus"].append({"number": ordinal, **describe_gpu(gpu)})
+        with contextlib.ExitStack() as stack:
+            buffer = stack.enter_context(contextlib.closing(GpuBuffer(gpu, self._nbytes)))
+            cache = connect(self._args.socket, instance=f"gpu-check-{ordinal}", timeout=30)
+            engine = stack.enter_context(cache), buffer
+            self._bus[ordinal] = _bus_rates(buffer, rounds)
+            self._show("plain copy", [ordinal], self._bus[ordinal])
+            rates = _rates([engine], _USUAL, self._nbytes, rounds)
+            self._show("staged", [ordinal], rates, "bytes correct")
+            stack.enter_context(cache.register(buffer))
+            rates = _rates([engine], _USUAL, self._nbytes, rounds)
+            self._require_ipc(buffer, cache)
+            self._show("CUDA IPC", [ordinal], rates, "bytes correct")
+            self._engines[ordinal] = engine
+            self._stack.push(stack.pop_all())
+
+    def check_shapes(self) -> None:
+        """On the GPUs that have passed alone."""
+        shapes = [_Shape(kib) for kib in self._args.piece_kib or ()] or _MODELS
+        passed = list(self._engines)
+        for ordinals in [passed[:1], passed][: len(passed)]:
+            which = f"GPU {passed[0]}" if len(ordinals) == 1 else f"{len(passed)} GPUs at once"
+            print(f"By the size of a layer's piece, {which}:", flush=True)
+            engines = [self._engines[ordinal] for ordinal in ordinals]
+            for shape in shapes:
+                rates = self._rates_that_fit(engines, shape)
+                for cache, buffer in engines:
+                    self._require_ipc(buffer, cache)
+                self._show(f"{shape.piece_kib} KiB", ordinals, rates, shape.example)
+
+    def _rates_that_fit(self, engines: list[tuple[Cache, GpuBuffer]], shape: _Shape) -> list[float]:
+        """The pool is only known to hold the blocks of one GPU."""
+        try:
+            return _rates(engines, shape, self._nbytes, self._args.rounds)
+        except _NoRoom:
+            share = max(self._nbytes // len(engines), _MIB)
+            return _rates(engines, shape, share, self._args.rounds)
 
 
 def _positive(text: str) -> int:
@@ -115,30 +222,63 @@ def _positive(text: str) -> int:
     return int(text)
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="orbitkv gpu-check",
         description=__doc__,
-        epilog="The test blocks take room in the pool until they are evicted. The figure in "
-        "parentheses is the speed relative to the plain copy. The exit status is 1 on any failure.",
+        epilog="The test blocks evict others from the pool. The figure in parentheses is the speed "
+        "relative to the plain copy. The exit status is 1 on any failure.",
     )
-    parser.add_argument("--socket", default=DEFAULT_SOCKET, help="default: %(default)s")
-    parser.add_argument("--device", type=int, action="append", help="a GPU's number; default: all")
-    parser.add_argument("--mib", type=_positive, default=256, help="of each copy; default: 256")
-    parser.add_argument("--rounds", type=_positive, default=3, help="default: 3")
+    add = parser.add_argument
+    add("--socket", default=DEFAULT_SOCKET, help="default: %(default)s")
+    add("--device", type=int, action="append", help="a GPU's number; default: all")
+    add("--mib", type=_positive, default=256, help="of each copy; default: 256")
+    add("--rounds", type=_positive, default=3, help="default: 3")
+    add(
+        "--piece-kib",
+        type=_positive,
+        action="append",
+        help="size of one layer of one block, up to 1024; default: those of common models",
+    )
+    add("--report", metavar="FILE", help=f"default: {_REPORT}; - is the standard output")
+    add("--manager", metavar="HOST:PORT", help="add this manager's status to the report")
     args = parser.parse_args(argv)
-    failed = False
+    if max(args.piece_kib or [0]) > 1024:
+        parser.error("--piece-kib is at most 1024")
+    return args
+
+
+def _write(report: dict[str, Any], name: str | None) -> bool:
+    """A folder that cannot be written, as in a container, is a failure only if it was named."""
+    text = json.dumps(report, indent=2)
+    if name == "-":
+        print(text)
+        return True
     try:
-        ordinals = args.device or range(gpu_count())
-        cache = connect(args.socket, instance="gpu-check", timeout=30)
-    except Error as error:
-        print(f"orbitkv gpu-check: {error}", file=sys.stderr)
-        return 1
-    with cache:
-        for ordinal in ordinals:
-            try:
-                _check_gpu(cache, ordinal, args.mib * _BLOCK_BYTES, args.rounds)
-            except Error as error:
-                print(f"orbitkv gpu-check: GPU {ordinal}: {error}", file=sys.stderr)
-                failed = True
-    return int(failed)
+        Path(name or _REPORT).write_text(text + "\n")
+    except OSError as error:
+        print(f"orbitkv gpu-check: no report was written (see --report): {error}", file=sys.stderr)
+        return name is None
+    print(f"The report is in {name or _REPORT}.")
+    return True
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    args = _parse(argv)
+    progress = contextlib.redirect_stdout(sys.stderr if args.report == "-" else sys.stdout)
+    with progress, contextlib.ExitStack() as stack:
+        check = _Check(args, stack)
+        try:
+            ordinals = dict.fromkeys(args.device or range(gpu_count()))
+            connect(args.socket, instance="gpu-check", timeout=30).close()
+            for ordinal in ordinals:
+                try:
+                    check.check_gpu(ordinal)
+                except Error as error:
+                    check.fail(f"GPU {ordinal}: {error}")
+            check.check_shapes()
+        except Error as error:
+            check.fail(error)
+        manager = args.manager and describe_manager(args.manager)
+    report = {"arguments": vars(args), "host": describe_host(), "manager": manager, **check.report}
+    return int(not _write(report, args.report) or bool(check.report["errors"]))

@@ -752,16 +752,40 @@ def test_the_worker_hits_after_sleep_and_wake_at_new_addresses(site, exportable)
 
 
 def gpu_check(manager, *flags):
-    return cli.main(["gpu-check", "--socket", manager.socket, "--mib=2", "--rounds=1", *flags])
+    """Returns the exit status and the report."""
+    report = manager.driver.folder / "report.json"
+    usual = ["--socket", manager.socket, "--mib=2", "--rounds=1", f"--report={report}"]
+    return cli.main(["gpu-check", *usual, *flags]), json.loads(report.read_text())
 
 
 def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):
     manager = site.manager()
-    assert gpu_check(manager) == 0
+    assert gpu_check(manager, "--piece-kib=128")[0] == 0
     out = capsys.readouterr().out
     assert (out.count("Fake GPU"), out.count("CUDA IPC"), out.count("bytes correct")) == (2, 2, 4)
-    assert manager.metric(DIRECT) == 2 * 4 * 2 * MIB
+    # Each GPU alone, and then the chosen size on one GPU and on both.
+    assert manager.metric(DIRECT) == (2 + 1 + 2) * 4 * 2 * MIB
     assert manager.driver.open_handles() == 0
+
+
+def test_gpu_check_reports_real_piece_sizes_on_all_gpus_at_once(site):
+    manager = site.manager("--pool-size=3mb")  # It cannot hold 2 MiB for each GPU.
+    status, report = gpu_check(manager, f"--manager={manager.host}:{manager.http_port}")
+    assert (status, report["errors"]) == (0, [])
+    together = [each["test"] for each in report["results"] if each["gpus"] == [0, 1]]
+    assert together == [f"{kib} KiB" for kib in (8, 16, 16, 32, 72, 256)]
+    for kib in (8, 16, 32, 72, 256, 1024):
+        assert manager.driver.count(f"{kib * KIB}-bytes") > 0
+    assert report["gpus"][1]["uuid"] == UUID_1
+    assert UUID_1 in report["manager"]["gpus"]["devices"]
+    assert report["manager"]["gpu_copy_bytes_total"] == manager.metric(DIRECT)
+    assert report["host"]["cuda"].startswith("13.")
+
+
+def test_gpu_check_prints_a_report_without_a_manager(site, capsys):
+    assert cli.main(["gpu-check", f"--socket={site.kv.sockets}/none", "--report=-"]) == 1
+    (error,) = json.loads(capsys.readouterr().out)["errors"]
+    assert f"{site.kv.sockets}/none" in error
 
 
 @pytest.mark.parametrize(
@@ -774,5 +798,6 @@ def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):
     ],
 )
 def test_gpu_check_names_what_is_wrong(site, capsys, switch, flags, cause):
-    assert gpu_check(site.manager("--pool-size=4mb", switches=[switch]), *flags) == 1
-    assert cause in capsys.readouterr().err
+    status, report = gpu_check(site.manager("--pool-size=4mb", switches=[switch]), *flags)
+    assert status == 1
+    assert cause in capsys.readouterr().err and cause in report["errors"][0]
