@@ -20,7 +20,8 @@ RUN apt-get update \
     && mkdir -p /run/orbitkv
 COPY --from=build /opt/orbitkv /opt/orbitkv
 ENV PATH=/opt/orbitkv/bin:$PATH ORBITKV_BOOTSTRAP_SOCKET=/run/orbitkv/manager.sock
-# There is no USER: the manager must have the engines' uid, which is 0 in their usual images.
+# There is no USER: the manager must have the engines' uid, which is 0 in most of their images.
+# For others, pass --user, and give /run/orbitkv to that uid.
 EXPOSE 9091 50055
 HEALTHCHECK --interval=30s --timeout=5s --start-period=120s \
     CMD ["python3", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 9091); c.request('GET', '/health'); assert c.getresponse().status == 200"]

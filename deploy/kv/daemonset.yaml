@@ -38,6 +38,9 @@ spec:
       labels: {app.kubernetes.io/name: orbitkv}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9091"}
     spec:
+      # NVIDIA's GPU Operator needs this from 25.10 on, unless its NRI plugin is on.
+      # runtimeClassName: nvidia
+      # From 26.7 on, add nvidia.com/gpu.deploy.client: "true", or the manager blocks driver upgrades.
       nodeSelector: {orbitkv: "true"}
       tolerations:
         - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
@@ -70,7 +73,8 @@ spec:
             - {name: blocks, containerPort: 50056}
           resources:
             requests: {cpu: "2", memory: 32Gi}
-            limits: {memory: 32Gi}
+            # Beside the pool: a CUDA context for each GPU, and page tables for the engines' memory.
+            limits: {memory: 40Gi}
           securityContext:
             runAsUser: 0
             allowPrivilegeEscalation: false
@@ -79,7 +83,8 @@ spec:
           startupProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 2
-            failureThreshold: 150
+            # A pool of terabytes takes minutes to allocate and pin.
+            failureThreshold: 600
           livenessProbe:
             httpGet: {path: /health, port: http}
             timeoutSeconds: 5

@@ -24,6 +24,36 @@ POD = {
     "tolerations": [{"operator": "Exists"}],
     "affinity": {"podAntiAffinity": {}},
 }
+USUAL = {
+    "runtimeClassName": "other",
+    "priorityClassName": "system-node-critical",
+    "serviceAccountName": "default",
+    "podLabels": {"team": "a"},
+    "podAnnotations": {"prometheus.io/scrape": "false"},
+    "podSecurityContext": {"runAsUser": 1000770000, "runAsNonRoot": True},
+    "securityContext": {"readOnlyRootFilesystem": False},
+    "extraEnv": [{"name": "A", "value": "1"}],
+    "extraEnvFrom": [{"secretRef": {"name": "more"}}],
+    "extraVolumes": [{"name": "more", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
+}
+CHANGED = {
+    "ocache": {
+        **USUAL,
+        "resp": {"enabled": True},
+        "ports": {"grpc": 1001, "http": 1002, "gossip": 1003, "resp": 1004},
+        "service": {"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv6"]},
+    },
+    "orbitkv": {
+        **USUAL,
+        "ipv6": True,
+        "ports": {"http": 1001, "peers": 1002},
+        "config": {"ORBITKV_TRANSFER_PORT": "1003"},
+        "hostPaths": {"ssd": "/mnt/nvme"},
+        "hostRdmaDevices": True,
+        "pauseForDriverUpgrades": True,
+    },
+}
 EVERYTHING = {
     "ocache": {
         **POD,
@@ -57,6 +87,11 @@ def by_name(text):
     return {f"{m['kind']}/{m['metadata']['name']}": m for m in yaml.safe_load_all(text) if m}
 
 
+def template_of(manifests):
+    (found,) = (m for m in manifests.values() if m["kind"] in ("DaemonSet", "StatefulSet"))
+    return found["spec"]["template"]
+
+
 def without(tree, names):
     if isinstance(tree, dict):
         return {name: without(value, names) for name, value in tree.items() if name not in names}
@@ -73,6 +108,67 @@ def test_helm_and_kubernetes_accept_it(chart):
     manifest["spec" if "spec" in manifest else "metadata"]["mistyped"] = 1
     with pytest.raises(kubernetes_validate.ValidationError):
         kubernetes_validate.validate(manifest, "1.33", strict=True)
+
+
+@pytest.mark.parametrize("chart", PLAIN)
+def test_the_usual_values_reach_the_pod(chart):
+    manifests = render(chart, CHANGED[chart])
+    for manifest in manifests.values():
+        kubernetes_validate.validate(manifest, "1.33", strict=True)
+    assert not re.search(r"\b(900[01]|7000|6379|9091|5005[56])\b", yaml.safe_dump(manifests))
+    template = template_of(manifests)
+    pod, (container,) = template["spec"], template["spec"]["containers"]
+    for name in ("runtimeClassName", "priorityClassName", "serviceAccountName"):
+        assert pod[name] == USUAL[name]
+    for name, found in {
+        "podLabels": template["metadata"]["labels"],
+        "podAnnotations": template["metadata"]["annotations"],
+        "podSecurityContext": pod["securityContext"],
+        "securityContext": container["securityContext"],
+    }.items():
+        assert USUAL[name].items() <= found.items()
+    assert container["securityContext"]["capabilities"]["drop"] == ["ALL"]
+    assert USUAL["extraVolumes"][0] in pod["volumes"]
+    for name in ("Env", "EnvFrom", "VolumeMounts"):
+        assert USUAL[f"extra{name}"][0] in container[name[0].lower() + name[1:]]
+
+
+def test_the_manager_gets_its_ports_devices_and_labels():
+    pod = template_of(render("orbitkv", CHANGED["orbitkv"]))["spec"]
+    (container,) = pod["containers"]
+    env = {entry["name"]: entry.get("value") for entry in container["env"]}
+    assert (env["ORBITKV_HTTP_ADDR"], env["ORBITKV_ADDR"]) == (":1001", "[$(HOST_IP)]:1002")
+    assert [port["containerPort"] for port in container["ports"]] == [1001, 1002, 1003]
+    assert pod["nodeSelector"] == {"orbitkv": "true", "nvidia.com/gpu.deploy.client": "true"}
+    paths = {volume.get("hostPath", {}).get("path") for volume in pod["volumes"]}
+    assert {"/dev/infiniband", "/mnt/nvme", "/run/orbitkv"} <= paths
+    assert container["securityContext"]["privileged"]
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"runAsUser": 1000770000},
+        {"securityContext": {"runAsUser": 1000770000}},
+        {"podSecurityContext": {"runAsUser": 1000770000}},
+    ],
+)
+def test_the_managers_user_owns_its_folders(values):
+    pod = template_of(render("orbitkv", values))["spec"]
+    assert pod["containers"][0]["securityContext"]["runAsUser"] == 1000770000
+    (init,) = pod["initContainers"]
+    folders = [mount["mountPath"] for mount in init["volumeMounts"]]
+    assert init["command"] == ["chown", "-R", "1000770000", *folders]
+    assert folders == ["/run/orbitkv", "/var/cache/orbitkv"]
+
+
+def test_the_memory_limit_has_room_for_the_engines_of_a_large_host():
+    manifests = render("orbitkv")
+    pool_gib = int(manifests["ConfigMap/orbitkv"]["data"]["ORBITKV_POOL_SIZE"].removesuffix("gb"))
+    limit = template_of(manifests)["spec"]["containers"][0]["resources"]["limits"]["memory"]
+    spare_gib = int(limit.removesuffix("Gi")) - pool_gib
+    # Page tables for 960 GiB, an allowance of 0.5 GiB for each of 8 contexts, and the catalog.
+    assert spare_gib > 960 / 512 + 8 * 0.5 + spare_gib / 8
 
 
 @pytest.mark.parametrize("chart", PLAIN)

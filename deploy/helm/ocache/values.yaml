@@ -13,7 +13,12 @@ storage: {size: 20Gi, className: ""}
 maxDiskUsage: 18GiB
 maxValueSize: 1GiB
 
-# The Redis protocol, on port 6379.
+ports: {grpc: 9000, http: 9001, gossip: 7000, resp: 6379}
+# Of both Services, such as {ipFamilyPolicy: PreferDualStack, ipFamilies: [IPv6, IPv4]}. Without
+# them they have the cluster's first family.
+service: {ipFamilyPolicy: "", ipFamilies: []}
+
+# The Redis protocol.
 resp: {enabled: false}
 
 # Names of existing Secrets. Without them, every pod in the Kubernetes cluster can use the cache.
@@ -39,3 +44,16 @@ networkPolicy: {enabled: true}
 nodeSelector: {}
 tolerations: []
 affinity: {}
+runtimeClassName: ""
+priorityClassName: ""
+serviceAccountName: ""
+podLabels: {}
+podAnnotations: {}
+# Their fields replace those that the chart sets for the pod and the container.
+podSecurityContext: {}
+securityContext: {}
+# As in a pod's specification.
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []

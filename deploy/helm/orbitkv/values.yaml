@@ -14,15 +14,48 @@ config:
   ORBITKV_SSD_CACHE_CAPACITY: 100gb
   ORBITKV_TRANSFER_PORT: "50056"
   ORBITKV_LOG_FORMAT: json
+  # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.
+  # ORBITKV_DEVICES: all
 
+# The uid of the engines, such as 2000 for llm-d's image. If it is not 0, an init container gives
+# the folders for the socket and the SSD to it.
+runAsUser: 0
+hostPaths: {socket: /run/orbitkv, ssd: /var/cache/orbitkv, credentials: /etc/orbitkv}
+
+# The runtime that shows the GPUs to the manager. "" is the nodes' default. With "auto", an
+# installation takes "nvidia" if the cluster has NVIDIA's GPU Operator and that class, and an
+# upgrade keeps the class that it finds.
+runtimeClassName: auto
+# Lets the GPU Operator, from 26.7 on, stop the manager while it changes the driver or MIG. Only
+# nodes with GPUs are then chosen.
+pauseForDriverUpgrades: false
+# Mounts /dev/infiniband, which needs a privileged container. If the cluster has a device plugin
+# for RDMA, ask for its resource in `resources` instead.
+hostRdmaDevices: false
+
+# On the nodes' own addresses. The third port is ORBITKV_TRANSFER_PORT.
+ports: {http: 9091, peers: 50055}
 # The nodes' primary addresses are IPv6.
 ipv6: false
 
-# The memory must exceed the pool.
+# The limit must cover the pool, a CUDA context for each GPU, and 2 MiB for each GiB of the engines'
+# host memory (docs/kv/operations.md).
 resources:
   requests: {cpu: "2", memory: 32Gi}
-  limits: {memory: 32Gi}
+  limits: {memory: 40Gi}
 nodeSelector: {orbitkv: "true"}
 tolerations:
   - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
 affinity: {}
+priorityClassName: ""
+serviceAccountName: ""
+podLabels: {}
+podAnnotations: {}
+# Their fields replace those that the chart sets for the pod and the container.
+podSecurityContext: {}
+securityContext: {}
+# As in a pod's specification.
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []

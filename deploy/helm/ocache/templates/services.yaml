@@ -1,16 +1,18 @@
+{{- $ports := include "ocache.ports" . | fromJson }}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-nodes
   labels: {{ include "ocache.labels" . }}
 spec:
+  {{- include "ocache.families" . }}
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {{ include "ocache.labels" . }}
   ports:
-    - {name: grpc, port: 9000, targetPort: grpc}
-    - {name: http, port: 9001, targetPort: http}
-    - {name: gossip, port: 7000, targetPort: gossip}
+    - {name: grpc, port: {{ $ports.grpc }}, targetPort: grpc}
+    - {name: http, port: {{ $ports.http }}, targetPort: http}
+    - {name: gossip, port: {{ $ports.gossip }}, targetPort: gossip}
 ---
 apiVersion: v1
 kind: Service
@@ -18,10 +20,11 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{ include "ocache.labels" . }}
 spec:
+  {{- include "ocache.families" . }}
   selector: {{ include "ocache.labels" . }}
   ports:
-    - {name: grpc, port: 9000, targetPort: grpc, appProtocol: kubernetes.io/h2c}
-    - {name: http, port: 9001, targetPort: http}
+    - {name: grpc, port: {{ $ports.grpc }}, targetPort: grpc, appProtocol: kubernetes.io/h2c}
+    - {name: http, port: {{ $ports.http }}, targetPort: http}
     {{- if .Values.resp.enabled }}
-    - {name: resp, port: 6379, targetPort: resp}
+    - {name: resp, port: {{ $ports.resp }}, targetPort: resp}
     {{- end }}

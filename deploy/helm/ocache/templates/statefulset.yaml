@@ -1,4 +1,5 @@
 {{- /* deploy/kubernetes has the same objects with comments. A test keeps both equal. */}}
+{{- $ports := include "ocache.ports" . | fromJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -14,25 +15,18 @@ spec:
     matchLabels: {{ include "ocache.labels" . }}
   template:
     metadata:
-      labels: {{ include "ocache.labels" . }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9001"
-        prometheus.io/path: /metrics
-        {{- if .Values.secrets.tls }}
-        prometheus.io/scheme: https
-        {{- end }}
+      labels: {{ merge (include "ocache.labels" . | fromYaml) (.Values.podLabels | default dict) | toJson }}
+      {{- $notes := dict "prometheus.io/scrape" "true" "prometheus.io/port" (toString $ports.http) "prometheus.io/path" "/metrics" }}
+      {{- if .Values.secrets.tls }}
+      {{- $_ := set $notes "prometheus.io/scheme" "https" }}
+      {{- end }}
+      annotations: {{ mergeOverwrite $notes (.Values.podAnnotations | default dict) | toJson }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 1000
-        runAsGroup: 1000
-        fsGroup: 1000
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- $pod := dict "runAsNonRoot" true "runAsUser" 1000 "runAsGroup" 1000 "fsGroup" 1000 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+      securityContext: {{ mergeOverwrite $pod (.Values.podSecurityContext | default dict) | toJson }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -44,7 +38,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{ include "ocache.labels" . }}
-      {{- range $name := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+      {{- range $name := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "runtimeClassName" "priorityClassName" "serviceAccountName" }}
       {{- with get $.Values $name }}
       {{ $name }}: {{ toJson . }}
       {{- end }}
@@ -57,20 +51,20 @@ spec:
             - -disk=/data
             - -max-disk-usage={{ .Values.maxDiskUsage }}
             - -max-value-size={{ .Values.maxValueSize }}
-            - -listen-addr=:9000
-            - -listen-http=:9001
+            - -listen-addr=:{{ $ports.grpc }}
+            - -listen-http=:{{ $ports.http }}
             - -cluster-enabled
             - -node-id=$(POD_NAME)
-            - -cluster-addr=:7000
-            - -seeds={{ .Release.Name }}-nodes:7000
+            - -cluster-addr=:{{ $ports.gossip }}
+            - -seeds={{ .Release.Name }}-nodes:{{ $ports.gossip }}
             - -rejoin=sync
             - -replication-factor={{ .Values.replicationFactor }}
             - -zone=$(POD_ZONE)
             - -gossip-label={{ .Release.Name }}.$(POD_NAMESPACE)
             - -gossip-label-mode=accept
-            - -advertise-addr=$(POD_NAME).{{ .Release.Name }}-nodes.$(POD_NAMESPACE).svc:9000
+            - -advertise-addr=$(POD_NAME).{{ .Release.Name }}-nodes.$(POD_NAMESPACE).svc:{{ $ports.grpc }}
             {{- if .Values.resp.enabled }}
-            - -listen-resp=:6379
+            - -listen-resp=:{{ $ports.resp }}
             {{- end }}
             {{- if .Values.secrets.tokens }}
             - -auth-token-file=/etc/ocache/tokens/tokens
@@ -96,12 +90,18 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: POD_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
-            - {name: grpc, containerPort: 9000}
-            - {name: http, containerPort: 9001}
-            - {name: gossip, containerPort: 7000}
+            - {name: grpc, containerPort: {{ $ports.grpc }} }
+            - {name: http, containerPort: {{ $ports.http }} }
+            - {name: gossip, containerPort: {{ $ports.gossip }} }
             {{- if .Values.resp.enabled }}
-            - {name: resp, containerPort: 6379}
+            - {name: resp, containerPort: {{ $ports.resp }} }
             {{- end }}
           startupProbe:
             httpGet: {path: /health, port: http{{ include "ocache.scheme" . }} }
@@ -121,10 +121,8 @@ spec:
             preStop:
               exec: {command: [sleep, "5"]}
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+          securityContext: {{ mergeOverwrite $container (.Values.securityContext | default dict) | toJson }}
           volumeMounts:
             - {name: data, mountPath: /data}
             {{- range $use, $secret := .Values.secrets }}
@@ -132,8 +130,14 @@ spec:
             - {name: {{ $use }}, mountPath: /etc/ocache/{{ $use }}, readOnly: true}
             {{- end }}
             {{- end }}
-      {{- if values .Values.secrets | compact }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      {{- if or (values .Values.secrets | compact) .Values.extraVolumes }}
       volumes:
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- range $use, $secret := .Values.secrets }}
         {{- if $secret }}
         {{- /* 288 is the mode 0440. */}}

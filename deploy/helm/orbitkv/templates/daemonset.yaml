@@ -1,4 +1,20 @@
 {{- /* deploy/kv/daemonset.yaml has the same objects with comments. A test keeps both equal. */}}
+{{- /* Defaults are repeated here, because `helm upgrade --reuse-values` does not add new ones. */}}
+{{- $ports := merge dict (.Values.ports | default dict) (dict "http" 9091 "peers" 50055) }}
+{{- with .Values.config.ORBITKV_HTTP_ADDR }}
+{{- $_ := set $ports "http" (splitList ":" . | last | int) }}
+{{- end }}
+{{- $paths := merge dict (.Values.hostPaths | default dict) (dict "socket" "/run/orbitkv" "ssd" "/var/cache/orbitkv" "credentials" "/etc/orbitkv") }}
+{{- $security := include "orbitkv.securityContext" . | fromJson }}
+{{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- $given := dict }}
+{{- range .Values.extraEnv }}
+{{- $_ := set $given .name true }}
+{{- end }}
+{{- $nodes := deepCopy (.Values.nodeSelector | default dict) }}
+{{- if .Values.pauseForDriverUpgrades }}
+{{- $_ := set $nodes "nvidia.com/gpu.deploy.client" "true" }}
+{{- end }}
 {{- $scheme := empty .Values.config.ORBITKV_HTTP_TLS_CERT | ternary "" ", scheme: HTTPS" }}
 apiVersion: v1
 kind: ConfigMap
@@ -20,16 +36,24 @@ spec:
     rollingUpdate: {maxUnavailable: 1}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: orbitkv, app.kubernetes.io/instance: {{ quote .Release.Name }}}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9091"
-        checksum/config: {{ toJson .Values.config | sha256sum | quote }}
+      {{- $labels := dict "app.kubernetes.io/name" "orbitkv" "app.kubernetes.io/instance" .Release.Name }}
+      labels: {{ merge $labels (.Values.podLabels | default dict) | toJson }}
+      {{- $notes := dict "prometheus.io/scrape" "true" "prometheus.io/port" (toString $ports.http) "checksum/config" (toJson .Values.config | sha256sum) }}
+      annotations: {{ mergeOverwrite $notes (.Values.podAnnotations | default dict) | toJson }}
     spec:
-      {{- range $name := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+      {{- range $name := list "imagePullSecrets" "tolerations" "affinity" "priorityClassName" "serviceAccountName" }}
       {{- with get $.Values $name }}
       {{ $name }}: {{ toJson . }}
       {{- end }}
+      {{- end }}
+      {{- with $nodes }}
+      nodeSelector: {{ toJson . }}
+      {{- end }}
+      {{- with include "orbitkv.runtimeClass" . }}
+      runtimeClassName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.podSecurityContext }}
+      securityContext: {{ toJson . }}
       {{- end }}
       hostNetwork: true
       hostIPC: true
@@ -37,33 +61,59 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       automountServiceAccountToken: false
       enableServiceLinks: false
+      {{- if $security.runAsUser }}
+      initContainers:
+        - name: own-folders
+          image: {{ $image }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [chown, -R, "{{ int64 $security.runAsUser }}", /run/orbitkv, /var/cache/orbitkv]
+          resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 64Mi}}
+          securityContext:
+            runAsUser: 0
+            runAsNonRoot: false
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL], add: [CHOWN, DAC_OVERRIDE]}
+          volumeMounts:
+            - {name: socket, mountPath: /run/orbitkv}
+            - {name: ssd, mountPath: /var/cache/orbitkv}
+      {{- end }}
       containers:
         - name: manager
-          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          image: {{ $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           envFrom:
             - configMapRef: {name: {{ quote .Release.Name }}}
+            {{- range .Values.extraEnvFrom }}
+            - {{ toJson . }}
+            {{- end }}
           env:
             - name: ORBITKV_NODE_ID
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: HOST_IP
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
-            - {name: ORBITKV_ADDR, value: "{{ ternary "[$(HOST_IP)]" "$(HOST_IP)" .Values.ipv6 }}:50055"}
+            - {name: ORBITKV_ADDR, value: "{{ ternary "[$(HOST_IP)]" "$(HOST_IP)" .Values.ipv6 }}:{{ $ports.peers }}"}
+            {{- if and (not .Values.config.ORBITKV_HTTP_ADDR) (ne (int $ports.http) 9091) }}
+            - {name: ORBITKV_HTTP_ADDR, value: ":{{ $ports.http }}"}
+            {{- end }}
+            {{- if not (dig "NVIDIA_VISIBLE_DEVICES" false $given) }}
             - {name: NVIDIA_VISIBLE_DEVICES, value: all}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
-            - {name: http, containerPort: 9091}
-            - {name: peers, containerPort: 50055}
-            - {name: blocks, containerPort: 50056}
+            - {name: http, containerPort: {{ $ports.http }} }
+            - {name: peers, containerPort: {{ $ports.peers }} }
+            {{- with int .Values.config.ORBITKV_TRANSFER_PORT }}
+            - {name: blocks, containerPort: {{ . }} }
+            {{- end }}
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            runAsUser: 0
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL], add: [IPC_LOCK]}
+          securityContext: {{ toJson $security }}
           startupProbe:
             httpGet: {path: /health, port: http{{ $scheme }} }
             periodSeconds: 2
-            failureThreshold: 150
+            failureThreshold: 600
           livenessProbe:
             httpGet: {path: /health, port: http{{ $scheme }} }
             timeoutSeconds: 5
@@ -73,10 +123,23 @@ spec:
             - {name: socket, mountPath: /run/orbitkv}
             - {name: ssd, mountPath: /var/cache/orbitkv}
             - {name: credentials, mountPath: /etc/orbitkv, readOnly: true}
+            {{- if .Values.hostRdmaDevices }}
+            - {name: rdma, mountPath: /dev/infiniband}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: credentials
-          hostPath: {path: /etc/orbitkv, type: DirectoryOrCreate}
+          hostPath: {path: {{ quote $paths.credentials }}, type: DirectoryOrCreate}
         - name: socket
-          hostPath: {path: /run/orbitkv, type: DirectoryOrCreate}
+          hostPath: {path: {{ quote $paths.socket }}, type: DirectoryOrCreate}
         - name: ssd
-          hostPath: {path: /var/cache/orbitkv, type: DirectoryOrCreate}
+          hostPath: {path: {{ quote $paths.ssd }}, type: DirectoryOrCreate}
+        {{- if .Values.hostRdmaDevices }}
+        - name: rdma
+          hostPath: {path: /dev/infiniband, type: DirectoryOrCreate}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
