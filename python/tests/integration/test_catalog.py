@@ -241,6 +241,7 @@ def test_a_full_host_keeps_new_and_used_prefixes_and_is_repaired_when_it_has_roo
     chains = [[struct.pack("<2I", chain, i) for i in range(1000)] for chain in range(260)]
     other = hashes(200)
     save(small, other)
+    small.sync()
     for chain in chains:
         assert blocks.save(chain, bytes(1000 * BLOCK_BYTES)) == 1000
     status, text = large.post("/cache/sync")

@@ -65,7 +65,7 @@ struct oc_kv_catalog {
     struct oc_timer publish_timer;
     struct oc_list syncs;
     size_t sync_count;
-    uint16_t recent_uses[1u << 16]; /* tags of the uses that were published lately */
+    uint32_t recent_uses[1u << 16]; /* tags of the uses that were published lately */
 
     struct oc_kv_candidates candidates;
     struct oc_timer locate_timer;

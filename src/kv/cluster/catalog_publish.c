@@ -85,8 +85,8 @@ static uint64_t sequence_of(struct oc_kv_store *store, const struct oc_kv_namesp
 /* A hot prefix is published once a second, or more often if the store changes fast. */
 static bool is_recent_use(struct oc_kv_catalog *c, uint64_t id) {
     uint64_t period = oc_kv_catalog_now(c) / OC_NS_PER_S + c->cfg.store->sequence / USE_CHANGES;
-    uint16_t *slot = &c->recent_uses[id % OC_ARRAY_LEN(c->recent_uses)];
-    uint16_t tag = (uint16_t)((id >> 16) + period), before = *slot;
+    uint32_t *slot = &c->recent_uses[id % OC_ARRAY_LEN(c->recent_uses)];
+    uint32_t tag = (uint32_t)((id >> 16) + period), before = *slot;
 
     *slot = tag;
     return tag == before;
