@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from kvharness import ROOT, hashes, manager_binary, payload, wait_for
@@ -116,6 +117,11 @@ def test_a_scan_does_not_evict_blocks_that_were_read(kv):
         assert blocks.save(hashes(16, scan), data[:MIB]) == 16
     assert manager.metric("orbitkv_cache_block_evictions_total") == 64 + 80 * 16 - 256
     assert restored(blocks, hot) == data
+
+
+def test_a_pool_of_several_slices_is_allocated_whole_at_start(kv):
+    status = Path(f"/proc/{kv.manager('--pool-size=1030mb').pid}/status").read_text()
+    assert f"{1030 * 1024} kB" in next(line for line in status.splitlines() if "RssShmem" in line)
 
 
 def test_a_save_larger_than_the_pool_keeps_its_beginning(kv):

@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <linux/mempolicy.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,9 +13,13 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "io/host/cpus.h"
 #include "io/host/memory.h"
 
-#define NODES_MAX 1024u
+#define NODES_MAX   1024u
+#define THREADS_MAX 16u
+/* Each thread populates a multiple of this, which is also one of every huge page size. */
+#define SLICE_BYTES (UINT64_C(1) << 30)
 
 /* A number of /proc/meminfo, in the unit that it is given in; 0 if it is missing. */
 static uint64_t meminfo(const char *key) {
@@ -78,6 +83,44 @@ static void interleave(const struct oc_shm *pool) {
     }
 }
 
+struct slice {
+    struct oc_shm range;
+    pthread_t thread;
+    bool started;
+    int code;
+};
+
+static void *populate_slice(void *slice) {
+    ((struct slice *)slice)->code = oc_shm_populate(&((struct slice *)slice)->range, NULL);
+    return NULL;
+}
+
+/* One thread would take many minutes to clear a terabyte. */
+static int populate(const struct oc_shm *pool, struct oc_error *err) {
+    unsigned threads = oc_cpus_usable() < THREADS_MAX ? oc_cpus_usable() : THREADS_MAX;
+    uint64_t step = ((pool->bytes - 1) / SLICE_BYTES / threads + 1) * SLICE_BYTES;
+    struct slice slices[THREADS_MAX], *end = slices;
+    int r = 0;
+
+    for (uint64_t at = 0; at < pool->bytes; at += step, end++) {
+        *end =
+            (struct slice){.range = {.base = pool->base + at,
+                                     .bytes = pool->bytes - at < step ? pool->bytes - at : step}};
+        end->started = at > 0 && pthread_create(&end->thread, NULL, populate_slice, end) == 0;
+    }
+    for (struct slice *s = slices; s < end; s++) {
+        if (s->started) {
+            (void)pthread_join(s->thread, NULL); /* cannot fail for our own joinable thread */
+        } else {
+            (void)populate_slice(s); /* the result is in the slice */
+        }
+        r = r != 0 ? r : s->code;
+    }
+    return r == 0 ? 0
+                  : oc_error_set(err, r, "cannot allocate %zu bytes of memory for the pool",
+                                 pool->bytes);
+}
+
 int oc_kv_pool_open(const struct oc_kv_pool_config *cfg, struct oc_shm *ret, struct oc_error *err) {
     uint64_t bytes = cfg->bytes;
     int r = check_size(cfg, &bytes, err);
@@ -89,7 +132,7 @@ int oc_kv_pool_open(const struct oc_kv_pool_config *cfg, struct oc_shm *ret, str
     if (cfg->interleave) {
         interleave(ret);
     }
-    if ((r = oc_shm_populate(ret, err)) != 0) {
+    if ((r = populate(ret, err)) != 0) {
         oc_shm_done(ret);
         return r;
     }
