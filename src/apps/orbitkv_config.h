@@ -39,7 +39,8 @@
     X(INT64, ssd_reads, "ssd-prefetch-inflight", "16",                                             \
       "Requests of a batch of reads that are under way at once.", .min = 1, .max = 256)            \
     X(INT64, ssd_read_timeout_ms, "ssd-read-timeout-ms", "1000",                                   \
-      "Time after which queries stop waiting for a batch of reads.", .min = 8, .max = 600000)      \
+      "Time without progress after which queries stop waiting for a directory.", .min = 8,         \
+      .max = 600000)                                                                               \
     X(INT64, ssd_shards, "ssd-cache-shards", "1", "A directory always has many files.", .min = 1,  \
       .hidden = true)                                                                              \
     X(ENUM, ssd_read_path, "ssd-read-path", "uring", "Reads always go through the pool.",          \

@@ -22,10 +22,17 @@ static uint64_t gap_after(const struct oc_extents *a, const struct oc_extent *e)
     return (next != NULL ? next->offset : a->capacity) - e->offset - e->bytes;
 }
 
+/* Whether the gap after it is. */
+static bool is_fenced(const struct oc_extents *a, const struct oc_extent *e) {
+    return a->fence_end > 0 &&
+           (e == a->cursor || (e != &a->start && e->offset < a->fence_end &&
+                               e->offset >= a->cursor->offset + a->cursor->bytes));
+}
+
 static void list_gap(struct oc_extents *a, struct oc_extent *e) {
     uint64_t gap = gap_after(a, e);
 
-    if (gap > 0) {
+    if (gap > 0 && !is_fenced(a, e)) {
         unsigned c = class_of(gap);
 
         oc_list_push_front(&a->classes[c], &e->gap);
@@ -49,6 +56,7 @@ void oc_extents_init(struct oc_extents *a, uint64_t capacity_bytes) {
     for (unsigned c = 0; c < OC_EXTENT_CLASSES; c++) {
         oc_list_init(&a->classes[c]);
     }
+    a->cursor = &a->start;
     oc_list_init(&a->start.order);
     oc_list_init(&a->start.gap);
     list_gap(a, &a->start);
@@ -78,6 +86,10 @@ static struct oc_extent *find_gap(struct oc_extents *a, uint64_t bytes) {
     return NULL;
 }
 
+bool oc_extents_has_gap(struct oc_extents *a, uint64_t bytes) {
+    return find_gap(a, bytes) != NULL;
+}
+
 bool oc_extents_alloc(struct oc_extents *a, struct oc_extent *e, uint64_t bytes) {
     OC_CHECK(bytes > 0 && bytes % OC_EXTENT_ALIGN == 0);
     struct oc_extent *before = find_gap(a, bytes);
@@ -95,16 +107,45 @@ bool oc_extents_alloc(struct oc_extents *a, struct oc_extent *e, uint64_t bytes)
     return true;
 }
 
-struct oc_extent *oc_extents_free(struct oc_extents *a, struct oc_extent *e) {
+void oc_extents_free(struct oc_extents *a, struct oc_extent *e) {
     struct oc_extent *before = OC_CONTAINER(e->order.prev, struct oc_extent, order);
 
     OC_CHECK(e != &a->start && a->used >= e->bytes);
     unlist_gap(a, e);
     unlist_gap(a, before);
     oc_list_remove(&e->order);
+    a->cursor = a->cursor == e ? before : a->cursor;
     list_gap(a, before);
     a->used -= e->bytes;
-    return before;
+}
+
+void oc_extents_fence(struct oc_extents *a, struct oc_extent *after, uint64_t bytes) {
+    a->cursor = after;
+    a->fence_end = after->offset + after->bytes + bytes;
+    for (struct oc_extent *e = after; e != NULL && is_fenced(a, e); e = oc_extents_next(a, e)) {
+        unlist_gap(a, e);
+    }
+}
+
+struct oc_extent *oc_extents_fenced(const struct oc_extents *a) {
+    struct oc_extent *e = oc_extents_next(a, a->cursor);
+
+    return e != NULL && e->offset < a->fence_end ? e : NULL;
+}
+
+void oc_extents_move(struct oc_extents *a, struct oc_extent *e) {
+    OC_CHECK(e != a->cursor && is_fenced(a, e));
+    oc_extents_free(a, e);
+    OC_CHECK(oc_extents_alloc(a, e, e->bytes));
+}
+
+void oc_extents_unfence(struct oc_extents *a) {
+    uint64_t end = a->fence_end;
+
+    a->fence_end = 0;
+    for (struct oc_extent *e = a->cursor; e != NULL && e->offset < end; e = oc_extents_next(a, e)) {
+        list_gap(a, e);
+    }
 }
 
 uint64_t oc_extents_largest(const struct oc_extents *a) {

@@ -20,6 +20,8 @@ struct oc_extent {
 struct oc_extents {
     struct oc_extent start; /* empty, at offset 0: the head of `order` */
     uint64_t capacity, used;
+    struct oc_extent *cursor; /* for the owner; if it is freed, the one before it takes its role */
+    uint64_t fence_end;       /* 0, or where the fenced range ends, which begins after `cursor` */
     uint64_t filled[OC_EXTENT_CLASSES / 64]; /* a bit for each class that has a gap */
     struct oc_list classes[OC_EXTENT_CLASSES];
 };
@@ -27,8 +29,18 @@ struct oc_extents {
 void oc_extents_init(struct oc_extents *a, uint64_t capacity_bytes);
 /* `bytes` is a positive multiple of OC_EXTENT_ALIGN. False if no gap was found. */
 bool oc_extents_alloc(struct oc_extents *a, struct oc_extent *e, uint64_t bytes);
-/* Returns the extent before it (or `start`), whose gap now includes the range. */
-struct oc_extent *oc_extents_free(struct oc_extents *a, struct oc_extent *e);
+/* Whether oc_extents_alloc would succeed. */
+bool oc_extents_has_gap(struct oc_extents *a, uint64_t bytes);
+void oc_extents_free(struct oc_extents *a, struct oc_extent *e);
+
+/* Keeps allocations out of the `bytes` after an extent, so that they can be cleared. */
+void oc_extents_fence(struct oc_extents *a, struct oc_extent *after, uint64_t bytes);
+/* The first extent that is left in that range, or NULL. */
+struct oc_extent *oc_extents_fenced(const struct oc_extents *a);
+/* Gives a fenced extent another offset. There must be a gap for it. */
+void oc_extents_move(struct oc_extents *a, struct oc_extent *e);
+void oc_extents_unfence(struct oc_extents *a);
+
 /* The next extent by offset, or NULL. */
 struct oc_extent *oc_extents_next(const struct oc_extents *a, const struct oc_extent *e);
 /* The largest gap, to within its size class. */

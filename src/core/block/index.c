@@ -1,145 +1,152 @@
-/* A lookup costs two cache misses, one for the slot and one for the block. Prefix lookups work in
- * groups and prefetch each step for the whole group, so that the misses overlap. */
+/* While the table grows, a code is in exactly one of the two tables, depending on its home slot in
+ * the old one. So a lookup probes once, and the new table's pages are first touched in order. */
 #include "core/block/index.h"
 
 #include <stdlib.h>
 
-#include "core/block/store.h"
-
 #define FIRST_SLOTS 16u
-#define GROUP       32u
+#define MOVE_SLOTS  16u /* for each node that is added */
 
 static uint8_t tag_of(uint64_t code) {
     return (uint8_t)(code >> 56 | 1);
 }
 
-static bool make_table(struct oc_kv_index *x, size_t slots) {
-    struct oc_kv_block **blocks = calloc(slots, sizeof(void *) + 1);
+static bool make_table(struct oc_kv_slots *t, size_t slots) {
+    struct oc_kv_node **nodes = calloc(slots, sizeof(void *) + 1);
 
-    if (blocks == NULL) {
+    if (nodes == NULL) {
         return false;
     }
-    *x = (struct oc_kv_index){blocks, (uint8_t *)(blocks + slots), slots - 1, 0};
+    *t = (struct oc_kv_slots){nodes, (uint8_t *)(nodes + slots), slots - 1};
     return true;
 }
 
 bool oc_kv_index_init(struct oc_kv_index *x) {
-    return make_table(x, FIRST_SLOTS);
+    *x = (struct oc_kv_index){0};
+    return make_table(&x->table, FIRST_SLOTS);
 }
 
 void oc_kv_index_done(struct oc_kv_index *x) {
-    free(OC_TAKE(x->blocks));
+    free(OC_TAKE(x->table.nodes));
+    free(OC_TAKE(x->old.nodes));
 }
 
-static void place(struct oc_kv_index *x, struct oc_kv_block *b) {
-    size_t i = b->node.hash & x->mask;
-
-    while (x->tags[i] != 0) {
-        i = (i + 1) & x->mask;
-    }
-    x->tags[i] = tag_of(b->node.hash);
-    x->blocks[i] = b;
-    x->count++;
-}
-
-bool oc_kv_index_add(struct oc_kv_index *x, struct oc_kv_block *b) {
-    if (x->count >= (x->mask + 1) / 5 * 4) {
-        struct oc_kv_index old = *x;
-
-        if (!make_table(x, 2 * (old.mask + 1))) {
-            return false;
-        }
-        for (size_t i = 0; i <= old.mask; i++) {
-            if (old.tags[i] != 0) {
-                place(x, old.blocks[i]);
-            }
-        }
-        oc_kv_index_done(&old);
-    }
-    place(x, b);
-    return true;
-}
-
-void oc_kv_index_remove(struct oc_kv_index *x, const struct oc_kv_block *b) {
-    size_t hole = b->node.hash & x->mask;
-
-    while (x->blocks[hole] != b) {
-        OC_CHECK(x->tags[hole] != 0);
-        hole = (hole + 1) & x->mask;
-    }
-    /* Move later entries back, unless that would put one before its home slot. */
-    for (size_t i = (hole + 1) & x->mask; x->tags[i] != 0; i = (i + 1) & x->mask) {
-        if (((i - x->blocks[i]->node.hash) & x->mask) >= ((i - hole) & x->mask)) {
-            x->blocks[hole] = x->blocks[i];
-            x->tags[hole] = x->tags[i];
-            hole = i;
-        }
-    }
-    x->blocks[hole] = NULL;
-    x->tags[hole] = 0;
-    x->count--;
+static const struct oc_kv_slots *table_of(const struct oc_kv_index *x, uint64_t code) {
+    return x->old.nodes != NULL && ((code - x->start) & x->old.mask) >= x->moved ? &x->old
+                                                                                 : &x->table;
 }
 
 /* The first slot from `i` on that has this tag or is empty. */
-static size_t probe(const struct oc_kv_index *x, size_t i, uint8_t tag) {
-    for (i &= x->mask; x->tags[i] != 0 && x->tags[i] != tag; i = (i + 1) & x->mask) {
+static size_t probe(const struct oc_kv_slots *t, size_t i, uint8_t tag) {
+    for (i &= t->mask; t->tags[i] != 0 && t->tags[i] != tag; i = (i + 1) & t->mask) {
     }
     return i;
 }
 
-/* `i` is a result of probe(). */
-static struct oc_kv_block *match(const struct oc_kv_index *x, size_t i,
-                                 const struct oc_kv_namespace *ns, struct oc_span hash) {
-    for (; x->tags[i] != 0; i = probe(x, i + 1, x->tags[i])) {
-        struct oc_kv_block *b = x->blocks[i];
+/* The slot that has this code, or else an empty one. */
+static size_t slot_of(const struct oc_kv_slots *t, uint64_t code) {
+    size_t i = probe(t, code, tag_of(code));
 
-        if (b->ns == ns && oc_span_equal(oc_kv_block_hash(b), hash)) {
-            return b;
-        }
+    while (t->tags[i] != 0 && t->nodes[i]->code != code) {
+        i = probe(t, i + 1, tag_of(code));
     }
-    return NULL;
+    return i;
 }
 
-struct oc_kv_block *oc_kv_index_find(const struct oc_kv_index *x, const struct oc_kv_namespace *ns,
-                                     struct oc_span hash) {
-    uint64_t code = oc_hash_seeded(hash, ns->seed);
+static void place(const struct oc_kv_slots *t, struct oc_kv_node *n) {
+    size_t i = probe(t, n->code, 0);
 
-    return match(x, probe(x, code, tag_of(code)), ns, hash);
+    t->tags[i] = tag_of(n->code);
+    t->nodes[i] = n;
 }
 
-size_t oc_kv_index_prefix(const struct oc_kv_index *x, const struct oc_kv_namespace *ns,
-                          struct oc_kv_keys keys, struct oc_kv_block **ret) {
-    size_t found = 0;
+/* It stops only at an empty slot, so no node is left whose home slot is done. */
+static void move_some(struct oc_kv_index *x) {
+    size_t least = x->moved + MOVE_SLOTS;
 
-    while (keys.count > 0) {
-        size_t n = keys.count < GROUP ? keys.count : GROUP;
-        struct oc_span hashes[GROUP];
-        uint64_t at[GROUP];
+    for (;; x->moved++) {
+        size_t i = (x->start + x->moved) & x->old.mask;
 
-        for (size_t i = 0; i < n; i++) {
-            hashes[i] = oc_kv_keys_next(&keys);
-            at[i] = oc_hash_seeded(hashes[i], ns->seed);
-            __builtin_prefetch(&x->tags[at[i] & x->mask]);
-            __builtin_prefetch(&x->blocks[at[i] & x->mask]);
-        }
-        for (size_t i = 0; i < n; i++) {
-            at[i] = probe(x, at[i], tag_of(at[i]));
-            const struct oc_kv_block *b = x->blocks[at[i]];
-            if (b != NULL) {
-                __builtin_prefetch(&b->ns);
-                __builtin_prefetch((const uint8_t *)(b->crcs + ns->slot_count) + hashes[i].len - 1);
-            }
-        }
-        for (size_t i = 0; i < n; i++, found++) {
-            struct oc_kv_block *b = match(x, at[i], ns, hashes[i]);
-
-            if (b == NULL || b->state != OC_KV_SEALED) {
-                return found;
-            }
-            if (ret != NULL) {
-                ret[found] = b;
-            }
+        if (x->old.tags[i] != 0) {
+            place(&x->table, OC_TAKE(x->old.nodes[i]));
+            x->old.tags[i] = 0;
+        } else if (x->moved >= least) {
+            break;
         }
     }
-    return found;
+    if (x->moved > x->old.mask) {
+        free(OC_TAKE(x->old.nodes));
+    }
+}
+
+bool oc_kv_index_add(struct oc_kv_index *x, struct oc_kv_node *n) {
+    if (x->old.nodes == NULL && x->count >= (x->table.mask + 1) / 5 * 4) {
+        const struct oc_kv_slots old = x->table;
+
+        if (!make_table(&x->table, 2 * (old.mask + 1))) {
+            return false;
+        }
+        x->old = old;
+        x->start = probe(&old, 0, 0);
+        x->moved = 0;
+    }
+    if (x->old.nodes != NULL) {
+        move_some(x);
+    }
+    place(table_of(x, n->code), n);
+    x->count++;
+    return true;
+}
+
+void oc_kv_index_replace(struct oc_kv_index *x, struct oc_kv_node *n) {
+    const struct oc_kv_slots *t = table_of(x, n->code);
+    size_t i = slot_of(t, n->code);
+
+    OC_CHECK(t->tags[i] != 0);
+    t->nodes[i] = n;
+}
+
+void oc_kv_index_remove(struct oc_kv_index *x, const struct oc_kv_node *n) {
+    const struct oc_kv_slots *t = table_of(x, n->code);
+    size_t hole = slot_of(t, n->code);
+
+    OC_CHECK(t->nodes[hole] == n);
+    /* Move later nodes back, unless that would put one before its home slot. */
+    for (size_t i = (hole + 1) & t->mask; t->tags[i] != 0; i = (i + 1) & t->mask) {
+        if (((i - t->nodes[i]->code) & t->mask) >= ((i - hole) & t->mask)) {
+            t->nodes[hole] = t->nodes[i];
+            t->tags[hole] = t->tags[i];
+            hole = i;
+        }
+    }
+    t->nodes[hole] = NULL;
+    t->tags[hole] = 0;
+    x->count--;
+}
+
+struct oc_kv_node *oc_kv_index_find(const struct oc_kv_index *x, uint64_t code) {
+    const struct oc_kv_slots *t = table_of(x, code);
+    size_t i = slot_of(t, code);
+
+    return t->tags[i] != 0 ? t->nodes[i] : NULL;
+}
+
+void oc_kv_index_prefetch(const struct oc_kv_index *x, const uint64_t *codes, size_t count,
+                          size_t further) {
+    for (size_t i = 0; i < count; i++) {
+        const struct oc_kv_slots *t = table_of(x, codes[i]);
+
+        __builtin_prefetch(&t->tags[codes[i] & t->mask]);
+        __builtin_prefetch(&t->nodes[codes[i] & t->mask]);
+    }
+    for (size_t i = 0; i < count; i++) {
+        const struct oc_kv_slots *t = table_of(x, codes[i]);
+        const struct oc_kv_node *n = t->nodes[probe(t, codes[i], tag_of(codes[i]))];
+
+        if (n != NULL) {
+            __builtin_prefetch(&n->code);
+            __builtin_prefetch(n + 1);
+            __builtin_prefetch((const void *)((uintptr_t)n + further));
+        }
+    }
 }

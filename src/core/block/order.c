@@ -12,8 +12,9 @@
 
 void oc_kv_order_init(struct oc_kv_order *o) {
     *o = (struct oc_kv_order){.weight = WEIGHT_START};
-    oc_list_init(&o->queues[0]);
-    oc_list_init(&o->queues[1]);
+    for (size_t i = 0; i < OC_ARRAY_LEN(o->lists); i++) {
+        oc_list_init(&o->lists[i]);
+    }
 }
 
 void oc_kv_order_reset(struct oc_kv_order *o) {
@@ -22,23 +23,18 @@ void oc_kv_order_reset(struct oc_kv_order *o) {
 }
 
 /* The queue is kept in the lowest bit, which does not affect the choice of the ghost's set. */
-static uint64_t ghost_key(const struct oc_kv_order_node *n, bool reused) {
-    return n->hash ^ reused;
+static uint64_t ghost_key(uint64_t code, bool reused) {
+    return code ^ reused;
 }
 
-void oc_kv_order_admit(struct oc_kv_order *o, struct oc_kv_order_node *n) {
+void oc_kv_order_admit(struct oc_kv_order *o, struct oc_kv_node *n) {
     o->clock++;
     for (unsigned from = 0; from < 2 && o->ghost_blocks > 0; from++) {
-        if (oc_ghost_take(&o->ghost, ghost_key(n, from))) {
+        if (oc_ghost_take(&o->ghost, ghost_key(n->code, from))) {
             o->returned[from]++;
             n->reused = true;
         }
     }
-}
-
-void oc_kv_order_release(struct oc_kv_order *o, struct oc_kv_order_node *n) {
-    n->idle_since = o->clock;
-    oc_list_push_back(&o->queues[n->reused], &n->link);
 }
 
 /* A queue without recent evictions counts as returning one block in ten. */
@@ -58,7 +54,7 @@ static void adjust(struct oc_kv_order *o) {
     }
 }
 
-static void remember(struct oc_kv_order *o, const struct oc_kv_order_node *n, size_t blocks) {
+void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks) {
     struct oc_ghost ghost;
 
     if (blocks > 2 * o->ghost_blocks && oc_ghost_init(&ghost, GHOSTS_PER_BLOCK * blocks) == 0) {
@@ -67,36 +63,41 @@ static void remember(struct oc_kv_order *o, const struct oc_kv_order_node *n, si
         o->ghost_blocks = blocks;
     }
     if (o->ghost_blocks > 0) {
-        oc_ghost_note(&o->ghost, ghost_key(n, n->reused));
+        oc_ghost_note(&o->ghost, ghost_key(code, reused));
     }
-    o->evicted[n->reused]++;
+    o->evicted[reused]++;
     if (++o->evictions > blocks / ADJUSTMENTS) {
         adjust(o);
     }
 }
 
-static struct oc_kv_order_node *oldest(struct oc_kv_order *o, bool reused) {
-    struct oc_list *queue = &o->queues[reused];
-
-    return oc_list_empty(queue) ? NULL : OC_CONTAINER(queue->next, struct oc_kv_order_node, link);
+bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code) {
+    return o->ghost_blocks > 0 && (oc_ghost_has(&o->ghost, ghost_key(code, false)) ||
+                                   oc_ghost_has(&o->ghost, ghost_key(code, true)));
 }
 
-static bool outlives(const struct oc_kv_order *o, const struct oc_kv_order_node *fresh,
-                     const struct oc_kv_order_node *reused, size_t blocks) {
-    uint32_t fresh_age = o->clock - fresh->idle_since, reused_age = o->clock - reused->idle_since;
-
-    return (double)reused_age > (double)fresh_age * (fresh_age < blocks / GRACE ? 1 : o->weight);
+static uint32_t age_of(const struct oc_kv_order *o, const struct oc_kv_node *n) {
+    return o->clock - n->idle_since;
 }
 
-struct oc_kv_order_node *oc_kv_order_evict(struct oc_kv_order *o, size_t blocks) {
-    struct oc_kv_order_node *n = oldest(o, false), *reused = oldest(o, true);
+static bool outlives(const struct oc_kv_order *o, const struct oc_kv_node *fresh,
+                     const struct oc_kv_node *reused, size_t blocks) {
+    uint32_t fresh_age = age_of(o, fresh);
 
-    if (n == NULL || (reused != NULL && outlives(o, n, reused, blocks))) {
-        n = reused;
+    return (double)age_of(o, reused) >
+           (double)fresh_age * (fresh_age < blocks / GRACE ? 1 : o->weight);
+}
+
+struct oc_kv_node *oc_kv_order_next(const struct oc_kv_order *o, size_t blocks, bool doubt) {
+    struct oc_kv_node *n = oc_kv_order_first(o, OC_KV_FRESH);
+    struct oc_kv_node *reused = oc_kv_order_first(o, OC_KV_REUSED);
+    struct oc_kv_node *lost = oc_kv_order_first(o, OC_KV_LOST);
+
+    if (lost != NULL && !doubt) {
+        return lost;
     }
-    if (n != NULL) {
-        oc_list_remove(&n->link);
-        remember(o, n, blocks);
+    if (n == NULL || (lost != NULL && age_of(o, lost) > age_of(o, n))) {
+        n = lost;
     }
-    return n;
+    return n == NULL || (reused != NULL && outlives(o, n, reused, blocks)) ? reused : n;
 }

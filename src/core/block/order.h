@@ -1,47 +1,76 @@
-/* The eviction order of the block store: two LRU queues, one for blocks that have only been written
- * and one for blocks that have been reused. A reused block may stay idle `weight` times as long as
- * a new one. The weight follows the workload: it rises while evicted reused blocks come back more
- * often than evicted new ones, and falls to 1, which is plain LRU, otherwise.
+/* The eviction order of one share of a tier: two LRU queues, one for blocks that have only been
+ * written and one for blocks that have been reused. A reused block may stay idle `weight` times as
+ * long as a new one. The weight follows the workload: it rises while evicted reused blocks come
+ * back more often than evicted new ones, and falls to 1, which is plain LRU, otherwise.
  *
- * The beginning of a prefix is used at least as often and as recently as its end, so it is never
- * evicted first. Every call takes constant time. */
+ * tree.h decides which blocks are in the queues. Every call takes constant time. */
 #ifndef OC_CORE_BLOCK_ORDER_H
 #define OC_CORE_BLOCK_ORDER_H
 
 #include "base/list.h"
 #include "core/evict/ghost.h"
 
-struct oc_kv_order_node {
-    struct oc_list link; /* in its queue while it can be evicted */
-    uint64_t hash;
-    uint32_t idle_since; /* on the order's clock */
-    bool reused;         /* may be set while it is in no queue */
-    uint8_t share;       /* which of the store's orders it belongs to */
+/* Where a node is. The first three are the queues. The next three list blocks that have children,
+ * and are evicted only if the queues are empty. */
+enum oc_kv_place {
+    OC_KV_FRESH,
+    OC_KV_REUSED,
+    OC_KV_LOST,  /* no prefix can reach it */
+    OC_KV_SPARE, /* the next tier has a copy, so evicting it cuts no chain */
+    OC_KV_HELD,  /* it is probably the last block before pinned ones */
+    OC_KV_INNER,
+    OC_KV_PINNED,
+    OC_KV_HOLE, /* not a block: it counts the children of one that this tier lacks */
 };
 
-/* The arrays are indexed by `reused`. */
+#define OC_KV_CHILDREN_MAX ((1u << 19) - 1)
+
+struct oc_kv_node {
+    struct oc_list link; /* in the list of its place */
+    uint64_t code;       /* the hash of its namespace and key */
+    uint64_t parent;     /* its code. 0, or its own: none is known. */
+    union {
+        uint32_t idle_since; /* on the order's clock */
+        uint32_t expected;   /* of a hole: saves under way that will fill it */
+    };
+    unsigned children : 19;  /* on this tier */
+    unsigned share : 6;      /* which of the tier's orders it belongs to */
+    unsigned place : 3;      /* enum oc_kv_place */
+    bool reused : 1;         /* may be set while it is pinned */
+    bool backed : 1;         /* the next tier has a copy */
+    bool lost : 1, seen : 1; /* see reach.h */
+};
+
 struct oc_kv_order {
-    struct oc_list queues[2]; /* oldest first */
-    uint32_t clock;           /* blocks admitted; it wraps */
-    struct oc_ghost ghost;    /* empty until the first eviction */
-    size_t ghost_blocks;      /* the cache size that it was made for */
+    struct oc_list lists[OC_KV_PINNED]; /* oldest first */
+    uint32_t clock;                     /* blocks admitted; it wraps */
+    struct oc_ghost ghost;              /* empty until the first eviction */
+    size_t ghost_blocks;                /* the cache size that it was made for */
     double weight;
-    double evicted[2], returned[2]; /* decaying counts */
+    double evicted[2], returned[2]; /* decaying counts, indexed by `reused` */
     size_t evictions;               /* since the weight was adjusted */
 };
 
 void oc_kv_order_init(struct oc_kv_order *o);
-/* Also forgets the history. The order can be used again. */
+/* Forgets the history. The lists must be empty, and the order can be used again. */
 void oc_kv_order_reset(struct oc_kv_order *o);
 
-/* A block with this node's hash has entered the cache. It is in no queue yet. */
-void oc_kv_order_admit(struct oc_kv_order *o, struct oc_kv_order_node *n);
-/* Makes it evictable, as the newest of its queue. To undo this, remove its link. */
-void oc_kv_order_release(struct oc_kv_order *o, struct oc_kv_order_node *n);
-static inline bool oc_kv_order_is_empty(const struct oc_kv_order *o) {
-    return oc_list_empty(&o->queues[0]) && oc_list_empty(&o->queues[1]);
+/* The oldest node in a place, or NULL. */
+static inline struct oc_kv_node *oc_kv_order_first(const struct oc_kv_order *o,
+                                                   enum oc_kv_place place) {
+    const struct oc_list *list = &o->lists[place];
+
+    return oc_list_empty(list) ? NULL : OC_CONTAINER(list->next, struct oc_kv_node, link);
 }
-/* Removes and returns the next victim, or NULL. `blocks` is how many the cache has. */
-struct oc_kv_order_node *oc_kv_order_evict(struct oc_kv_order *o, size_t blocks);
+
+/* The first node of the queue that is next, or NULL. `blocks` is how many the cache has. With
+ * `doubt`, a lost block counts as a new one. */
+struct oc_kv_node *oc_kv_order_next(const struct oc_kv_order *o, size_t blocks, bool doubt);
+
+/* A block with this node's code has entered the cache. */
+void oc_kv_order_admit(struct oc_kv_order *o, struct oc_kv_node *n);
+/* A block was evicted, or found no room. */
+void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks);
+bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code);
 
 #endif

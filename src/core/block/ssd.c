@@ -1,189 +1,42 @@
-/* The entries and segments of the SSD tier. The hash table grows by one bucket at a time (linear
- * hashing): it can hold millions of entries, and rehashing them at once would stop the manager. */
+/* The entries, segments and volumes of the SSD tier. */
 #include <stdlib.h>
 
-#include "core/block/ssd_format.h"
+#include "core/block/store.h"
 
-#define FIRST_BUCKETS 64u
+/* A volume frees whole segments and keeps room for one, so a segment is a small part of it. */
+#define SEGMENTS_MIN      64u
+#define SEGMENT_BYTES_MAX (UINT64_C(256) << 20)
+/* One step of a sweep passes so many entries, of which a dropped one counts this many times. */
+#define SWEEP_ENTRIES 16384u
+#define REMOVAL_COST  8u
 
-static struct oc_span hash_of(const struct oc_kv_entry *e) {
-    return oc_span(e->hash, e->hash_len);
-}
-
-/* ---- the hash table ---- */
-
-static size_t power_of_two_in(size_t n) {
-    return (size_t)1 << (63 - __builtin_clzll(n));
-}
-
-static struct oc_kv_entry **bucket_of(const struct oc_kv_ssd_index *x, uint32_t code) {
-    size_t half = power_of_two_in(x->bucket_count), at = code & (2 * half - 1);
-
-    return &x->buckets[at < x->bucket_count ? at : at - half];
-}
-
-static void link_entry(struct oc_kv_ssd_index *x, struct oc_kv_entry *e) {
-    struct oc_kv_entry **bucket = bucket_of(x, e->code);
-
-    e->chain = *bucket;
-    *bucket = e;
-}
-
-static void split_bucket(struct oc_kv_ssd_index *x) {
-    size_t half = power_of_two_in(x->bucket_count);
-
-    if (x->bucket_count == half) {
-        struct oc_kv_entry **buckets = reallocarray(x->buckets, 2 * half, sizeof(void *));
-
-        if (buckets == NULL) {
-            return; /* the chains get longer */
-        }
-        x->buckets = buckets;
-    }
-    struct oc_kv_entry *e = OC_TAKE(x->buckets[x->bucket_count - half]);
-    x->buckets[x->bucket_count++] = NULL;
-    while (e != NULL) {
-        struct oc_kv_entry *next = e->chain;
-
-        link_entry(x, e);
-        e = next;
-    }
-}
-
-struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
-                                     struct oc_span hash) {
-    if (ns->ssd_blocks == 0 || ns->dropped) {
-        return NULL;
-    }
-    uint32_t code = (uint32_t)oc_hash_seeded(hash, ns->seed);
-    struct oc_kv_entry *e = *bucket_of(&s->ssd, code);
-    while (e != NULL && (e->code != code || e->ns != ns || !oc_span_equal(hash_of(e), hash))) {
-        e = e->chain;
-    }
-    return e;
-}
-
-/* ---- entries ---- */
-
-static void emit(struct oc_kv_store *s, const struct oc_kv_entry *e, bool present) {
-    const struct oc_kv_record record = {&e->ns->digest, hash_of(e), e->sequence, present};
-
-    if (s->on_record != NULL) {
-        s->on_record(s->on_record_arg, &record);
-    }
-    oc_kv_store_report_change(s, e->ns, record.hash, present);
-}
-
-void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {
-    struct oc_kv_entry **at = bucket_of(&s->ssd, e->code);
-    struct oc_kv_block *b = oc_kv_store_find(s, e->ns, hash_of(e));
-    struct oc_kv_segment *g = e->segment;
-    bool in_pool = b != NULL && b->entry == e;
-
-    while (*at != e) {
-        at = &(*at)->chain;
-    }
-    *at = e->chain;
-    /* A scan leaves a block that has an entry for later, so it would miss this one. */
-    if (!in_pool || !oc_list_empty(&s->scans)) {
-        e->sequence = ++s->sequence;
-        emit(s, e, false);
-        if (in_pool) {
-            b->sequence = e->sequence = ++s->sequence;
-            emit(s, e, true);
-        }
-    }
-    if (in_pool) {
-        b->entry = NULL;
-    }
-    s->ssd.count--;
-    s->ssd.bytes -= oc_kv_page_round(e->ns->block_bytes);
-    s->ssd.namespaces -= --e->ns->ssd_blocks == 0;
-    oc_kv_namespace_unref(s, OC_TAKE(e->ns));
-    if (--g->live == 0) {
-        oc_list_remove(&g->volume_link);
-        oc_list_push_front(&g->volume->segments, &g->volume_link);
-        if (s->ssd.on_work != NULL) {
-            s->ssd.on_work(s->ssd.on_work_arg);
-        }
-    }
-}
-
-struct oc_kv_entry *oc_kv_entry_add(struct oc_kv_store *s, struct oc_kv_segment *g,
-                                    struct oc_kv_namespace *ns, struct oc_span hash,
-                                    uint64_t offset, uint64_t checksum) {
-    struct oc_kv_entry *old = oc_kv_entry_find(s, ns, hash), *e = malloc(sizeof *e + hash.len);
-
-    OC_CHECK(ns->refs > 0 && !ns->dropped && offset / OC_KV_PAGE_BYTES <= UINT32_MAX);
-    if (e == NULL) {
-        return NULL;
-    }
-    *e = (struct oc_kv_entry){.next = g->entries,
-                              .ns = ns,
-                              .segment = g,
-                              .checksum = checksum,
-                              .code = (uint32_t)oc_hash_seeded(hash, ns->seed),
-                              .page = (uint32_t)(offset / OC_KV_PAGE_BYTES),
-                              .hash_len = (uint8_t)hash.len};
-    memcpy(e->hash, hash.p, hash.len);
-    g->entries = e;
-    g->live++;
-    ns->refs++;
-    if (old != NULL) {
-        oc_kv_entry_remove(s, old);
-    }
-    s->ssd.namespaces += ns->ssd_blocks++ == 0;
-    s->ssd.bytes += oc_kv_page_round(ns->block_bytes);
-    link_entry(&s->ssd, e);
-    s->ssd.count++;
-    /* Each entry that a lookup passes is a cache miss, so keep the chains short. */
-    for (int i = 0; i < 2 && 2 * s->ssd.count > s->ssd.bucket_count; i++) {
-        split_bucket(&s->ssd);
-    }
-    return e;
-}
-
-static struct oc_kv_entry *first_entry_from(const struct oc_kv_store *s, struct oc_list *link) {
-    for (; link != &s->ssd.segments; link = link->next) {
-        const struct oc_kv_segment *g = OC_CONTAINER(link, struct oc_kv_segment, link);
-
-        if (g->entries != NULL) {
-            return g->entries;
-        }
-    }
-    return NULL;
-}
-
-struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct oc_kv_entry *e) {
-    if (e == NULL) {
-        return first_entry_from(s, s->ssd.segments.next);
-    }
-    return e->next != NULL ? e->next : first_entry_from(s, e->segment->link.next);
-}
-
-bool oc_kv_ssd_sweep(struct oc_kv_store *s) {
-    if (s->ssd.unswept != &s->ssd.segments) {
-        const struct oc_kv_segment *g = OC_CONTAINER(s->ssd.unswept, struct oc_kv_segment, link);
-
-        for (struct oc_kv_entry *e = g->entries; e != NULL; e = e->next) {
-            if (e->ns != NULL && e->ns->dropped) {
-                oc_kv_entry_remove(s, e);
-            }
-        }
-        s->ssd.unswept = g->link.next;
-    }
-    return s->ssd.unswept != &s->ssd.segments;
-}
-
-void oc_kv_ssd_announce(struct oc_kv_store *s) {
-    for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(s, e)) != NULL;) {
-        if (e->ns != NULL) {
-            emit(s, e, true);
-        }
+void oc_kv_ssd_notify(const struct oc_kv_store *s) {
+    if (s->ssd.on_work != NULL) {
+        s->ssd.on_work(s->ssd.on_work_arg);
     }
 }
 
 /* ---- segments ---- */
+
+static void refile(struct oc_kv_segment *g) {
+    unsigned fill =
+        g->live_bytes == 0
+            ? 0
+            : (unsigned)((g->live_bytes * OC_KV_FILL_STEPS + g->data_bytes - 1) / g->data_bytes);
+
+    /* The entries of a damaged index may overlap. */
+    fill = fill < OC_KV_FILL_STEPS ? fill : OC_KV_FILL_STEPS;
+    if (fill != g->fill) {
+        g->fill = fill;
+        oc_list_remove(&g->volume_link);
+        oc_list_push_back(&g->volume->fills[fill], &g->volume_link);
+    }
+}
+
+uint64_t oc_kv_segment_limit(const struct oc_kv_volume *v) {
+    return v->capacity / SEGMENTS_MIN < SEGMENT_BYTES_MAX ? v->capacity / SEGMENTS_MIN
+                                                          : SEGMENT_BYTES_MAX;
+}
 
 struct oc_kv_segment *oc_kv_segment_new(struct oc_kv_store *s, struct oc_kv_volume *v,
                                         uint64_t id) {
@@ -191,9 +44,10 @@ struct oc_kv_segment *oc_kv_segment_new(struct oc_kv_store *s, struct oc_kv_volu
 
     v->next_id = id + 1;
     if (g != NULL) {
-        *g = (struct oc_kv_segment){.volume = v, .id = id, .position = v->written};
+        *g = (struct oc_kv_segment){.volume = v, .id = id, .position = v->used};
+        oc_list_init(&g->entries);
         oc_list_push_back(&s->ssd.segments, &g->link);
-        oc_list_push_back(&v->segments, &g->volume_link);
+        oc_list_push_back(&v->fills[0], &g->volume_link);
     }
     return g;
 }
@@ -201,103 +55,204 @@ struct oc_kv_segment *oc_kv_segment_new(struct oc_kv_store *s, struct oc_kv_volu
 void oc_kv_segment_grow(struct oc_kv_segment *g, uint64_t data_bytes, uint64_t index_bytes) {
     g->data_bytes += data_bytes;
     g->index_bytes += index_bytes;
+    g->volume->data_bytes += data_bytes;
     g->volume->used += data_bytes + index_bytes;
-    g->volume->written += data_bytes + index_bytes;
+    refile(g);
+}
+
+void oc_kv_segment_close(struct oc_kv_segment *g) {
+    for (size_t i = 0; i < OC_ARRAY_LEN(g->volume->open); i++) {
+        g->volume->open[i] = g->volume->open[i] == g ? NULL : g->volume->open[i];
+    }
 }
 
 void oc_kv_segment_free(struct oc_kv_store *s, struct oc_kv_segment *g) {
-    oc_list_each (it, &s->scans) {
-        struct oc_kv_scan *scan = OC_CONTAINER(it, struct oc_kv_scan, link);
-
-        if (scan->entry != NULL && scan->entry->segment == g) {
-            scan->entry = first_entry_from(s, g->link.next);
-        }
+    oc_list_each_safe (it, tmp, &g->entries) {
+        oc_kv_entry_remove(s, OC_CONTAINER(it, struct oc_kv_entry, link));
     }
-    while (g->entries != NULL) {
-        struct oc_kv_entry *e = g->entries;
-
-        g->entries = e->next;
-        if (e->ns != NULL) {
-            oc_kv_entry_remove(s, e);
-        }
-        free(e);
-    }
-    if (s->ssd.unswept == &g->link) {
-        s->ssd.unswept = g->link.next;
-    }
-    if (g->volume->open == g) {
-        g->volume->open = NULL;
-    }
+    oc_kv_segment_close(g);
+    g->volume->data_bytes -= g->data_bytes;
     g->volume->used -= g->data_bytes + g->index_bytes;
     oc_list_remove(&g->link);
     oc_list_remove(&g->volume_link);
     free(g);
 }
 
-/* ---- volumes ---- */
+/* ---- entries ---- */
 
-int oc_kv_ssd_index_enable(struct oc_kv_store *s, enum oc_kv_write_policy policy) {
-    OC_CHECK(s->extents.used == 0 && s->ssd.buckets == NULL);
-    if ((s->ssd.buckets = calloc(FIRST_BUCKETS, sizeof(void *))) == NULL) {
-        return OC_E_EXHAUSTED;
-    }
-    s->ssd.bucket_count = FIRST_BUCKETS;
-    s->ssd.policy = policy;
-    s->align_bytes = OC_KV_PAGE_BYTES;
-    return 0;
+struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                     struct oc_span hash) {
+    struct oc_kv_node *n = ns->ssd_blocks > 0 && !ns->dropped
+                               ? oc_kv_tree_find(&s->ssd.tree, oc_kv_code(ns, hash))
+                               : NULL;
+    struct oc_kv_entry *e = n != NULL ? oc_kv_entry_of(n) : NULL;
+
+    return e != NULL && e->segment != NULL && e->ns == ns &&
+                   oc_span_equal(oc_kv_entry_hash(e), hash)
+               ? e
+               : NULL;
 }
 
-void oc_kv_volume_init(struct oc_kv_volume *v, uint64_t capacity_bytes) {
+struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
+                                    struct oc_span hash, uint64_t parent, uint64_t checksum) {
+    struct oc_kv_entry *e = malloc(sizeof *e + hash.len);
+
+    OC_CHECK(ns->refs > 0);
+    if (e == NULL) {
+        return NULL;
+    }
+    *e = (struct oc_kv_entry){.node = {.code = oc_kv_code(ns, hash), .parent = parent},
+                              .ns = ns,
+                              .checksum = checksum,
+                              .hash_len = (uint8_t)hash.len};
+    memcpy(e->hash, hash.p, hash.len);
+    if (!oc_kv_reach_add(s, &s->ssd.tree, &e->node)) {
+        free(e);
+        return NULL;
+    }
+    ns->refs++;
+    return e;
+}
+
+void oc_kv_entry_touch(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    oc_kv_tree_release(&s->ssd.tree, &e->node);
+}
+
+static void leave_segment(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    struct oc_kv_segment *g = e->segment;
+
+    oc_kv_scans_pass_entry(s, e);
+    oc_list_remove(&e->link);
+    g->live_bytes -= oc_kv_entry_bytes(e);
+    g->volume->live_bytes -= oc_kv_entry_bytes(e);
+    refile(g);
+    if (g->fill == 0) {
+        oc_kv_ssd_notify(s);
+    }
+}
+
+static struct oc_kv_block *block_with(const struct oc_kv_store *s, const struct oc_kv_entry *e) {
+    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, e->node.code);
+
+    return n != NULL && n->backed ? oc_kv_block_of(n) : NULL;
+}
+
+/* Makes up for a scan that may miss this block. */
+static void announce_again(struct oc_kv_store *s, struct oc_kv_entry *e, struct oc_kv_block *b) {
+    if (oc_kv_scans_need_records(s)) {
+        oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), false);
+        e->sequence = oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), true);
+        if (b != NULL) {
+            b->sequence = e->sequence;
+        }
+    }
+}
+
+void oc_kv_entry_place(struct oc_kv_store *s, struct oc_kv_entry *e, struct oc_kv_segment *g,
+                       uint64_t offset) {
+    OC_CHECK(!e->ns->dropped && offset / OC_KV_PAGE_BYTES <= UINT32_MAX);
+    if (e->segment == NULL) {
+        s->ssd.namespaces += e->ns->ssd_blocks++ == 0;
+        s->ssd.bytes += oc_kv_entry_bytes(e);
+        s->ssd.count++;
+        s->ssd.order.clock++;
+        oc_kv_entry_touch(s, e);
+    } else {
+        leave_segment(s, e);
+        if (g->id < e->segment->id) {
+            announce_again(s, e, block_with(s, e));
+            oc_kv_reach_moved(s, &e->node);
+        }
+    }
+    e->segment = g;
+    e->page = (uint32_t)(offset / OC_KV_PAGE_BYTES);
+    e->reading = false;
+    oc_list_push_back(&g->entries, &e->link);
+    g->live_bytes += oc_kv_entry_bytes(e);
+    g->volume->live_bytes += oc_kv_entry_bytes(e);
+    refile(g);
+}
+
+void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    if (e->segment != NULL) {
+        struct oc_kv_block *b = block_with(s, e);
+
+        if (b != NULL) {
+            announce_again(s, e, b); /* a scan leaves a block that has an entry for later */
+            oc_kv_tree_set_backed(&s->tree, &b->node, false);
+        } else {
+            oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), false);
+        }
+        leave_segment(s, e);
+        s->ssd.count--;
+        s->ssd.bytes -= oc_kv_entry_bytes(e);
+        s->ssd.namespaces -= --e->ns->ssd_blocks == 0;
+    }
+    oc_kv_reach_remove(s, &s->ssd.tree, &e->node);
+    oc_kv_namespace_unref(s, e->ns);
+    free(e);
+}
+
+struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct oc_kv_entry *e) {
+    if (e != NULL && e->link.next != &e->segment->entries) {
+        return OC_CONTAINER(e->link.next, struct oc_kv_entry, link);
+    }
+    for (struct oc_list *link = e != NULL ? e->segment->link.next : s->ssd.segments.next;
+         link != &s->ssd.segments; link = link->next) {
+        const struct oc_kv_segment *g = OC_CONTAINER(link, struct oc_kv_segment, link);
+
+        if (!oc_list_empty(&g->entries)) {
+            return OC_CONTAINER(g->entries.next, struct oc_kv_entry, link);
+        }
+    }
+    return NULL;
+}
+
+/* A pass is never restarted, so that a series of drops cannot keep it from its end. */
+bool oc_kv_ssd_sweep(struct oc_kv_store *s) {
+    struct oc_kv_scan *scan = &s->ssd_sweep;
+
+    if (oc_list_empty(&scan->link) && s->ssd.sweep_due) {
+        s->ssd.sweep_due = false;
+        oc_kv_scan_begin(s, scan);
+        scan->internal = true;
+    }
+    for (size_t work = 0; !oc_list_empty(&scan->link) && work < SWEEP_ENTRIES; work++) {
+        struct oc_kv_entry *e = oc_kv_scan_entry(s, scan);
+
+        if (e == NULL) {
+            oc_kv_scan_end(scan);
+        } else if (e->ns->dropped) {
+            oc_kv_entry_remove(s, e);
+            work += REMOVAL_COST - 1;
+        }
+    }
+    return !oc_list_empty(&scan->link) || s->ssd.sweep_due;
+}
+
+/* ---- volumes ---- */
+
+void oc_kv_ssd_index_enable(struct oc_kv_store *s, enum oc_kv_write_policy policy) {
+    OC_CHECK(s->extents.used == 0);
+    s->ssd.policy = policy;
+    s->align_bytes = OC_KV_PAGE_BYTES;
+}
+
+void oc_kv_volume_init(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t capacity_bytes) {
     *v = (struct oc_kv_volume){.capacity = capacity_bytes};
-    oc_list_init(&v->segments);
+    for (size_t i = 0; i < OC_ARRAY_LEN(v->fills); i++) {
+        oc_list_init(&v->fills[i]);
+    }
+    oc_list_push_back(&s->ssd.volumes, &v->link);
 }
 
 void oc_kv_volume_done(struct oc_kv_store *s, struct oc_kv_volume *v) {
-    oc_list_each_safe (it, tmp, &v->segments) {
-        oc_kv_segment_free(s, OC_CONTAINER(it, struct oc_kv_segment, volume_link));
-    }
-}
+    oc_list_each_safe (it, tmp, &s->ssd.segments) {
+        struct oc_kv_segment *g = OC_CONTAINER(it, struct oc_kv_segment, link);
 
-static void recover_frame(struct oc_kv_store *s, struct oc_kv_segment *g, struct oc_kv_frame *f) {
-    struct oc_kv_namespace *ns;
-
-    /* A namespace also fails to open if its blocks no longer fit the pool. */
-    if (f->epoch != oc_kv_epochs_get(&s->epochs, &f->name) ||
-        oc_kv_namespace_ref(s, &f->name, f->slot_bytes, f->slot_count, &ns, NULL) != 0) {
-        return;
-    }
-    uint64_t bytes = oc_kv_page_round(ns->block_bytes);
-    for (size_t i = 0; f->keys.count > 0 && f->offset + (i + 1) * bytes <= g->data_bytes; i++) {
-        struct oc_kv_entry *e =
-            oc_kv_entry_add(s, g, ns, oc_kv_keys_next(&f->keys), f->offset + i * bytes,
-                            oc_load64(f->checksums + i * sizeof(uint64_t)));
-
-        if (e != NULL) {
-            e->sequence = ++s->sequence;
+        if (g->volume == v) {
+            oc_kv_segment_free(s, g);
         }
     }
-    oc_kv_namespace_unref(s, ns);
-}
-
-int oc_kv_volume_recover(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t id,
-                         uint64_t data_bytes, uint64_t index_bytes, struct oc_span index) {
-    struct oc_kv_segment *g = oc_kv_segment_new(s, v, id);
-    struct oc_kv_frame frame;
-    int r = 0;
-
-    if (g == NULL) {
-        return OC_E_EXHAUSTED;
-    }
-    oc_kv_segment_grow(g, data_bytes, index_bytes);
-    while (r == 0 && index.len > 0) {
-        r = oc_kv_frame_parse(&index, id, &frame);
-        if (r == 0 && data_bytes / OC_KV_PAGE_BYTES <= UINT32_MAX) {
-            recover_frame(s, g, &frame);
-        }
-    }
-    if (g->live == 0) {
-        oc_list_remove(&g->volume_link);
-        oc_list_push_front(&v->segments, &g->volume_link);
-    }
-    return r;
+    oc_list_remove(&v->link);
 }

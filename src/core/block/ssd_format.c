@@ -56,32 +56,66 @@ static int take_record(struct oc_span *bytes, uint32_t magic, struct oc_span *re
 
 /* ---- frames ---- */
 
-size_t oc_kv_frame_bytes(size_t slot_count, size_t block_count, size_t hash_bytes) {
-    return HEADER_BYTES + FRAME_FIXED + 8 * slot_count + 9 * block_count + hash_bytes;
+static_assert(2 * (HEADER_BYTES + FRAME_FIXED + OC_KV_BATCH_BLOCKS * (9 + OC_KV_HASH_MAX)) +
+                      8 * OC_KV_FRAME_SLOTS_MAX <=
+                  OC_KV_FRAME_BYTES_MAX,
+              "the links and the frame of any write fit");
+
+/* What a frame lists for each block. */
+struct rows {
+    size_t count;
+    uint64_t numbers[OC_KV_BATCH_BLOCKS];
+    struct oc_span hashes[OC_KV_BATCH_BLOCKS];
+};
+
+static void add_row(struct rows *rows, uint64_t number, struct oc_span hash) {
+    rows->numbers[rows->count] = number;
+    rows->hashes[rows->count++] = hash;
 }
 
-void oc_kv_frame_encode(const struct oc_kv_write *w, uint8_t *dst) {
-    const struct oc_kv_namespace *ns = w->blocks[0]->ns;
-    uint8_t *at = put64(dst + HEADER_BYTES, w->segment_id);
+static void add_frame(struct oc_kv_write *w, uint64_t epoch, size_t slot_count,
+                      const struct rows *rows) {
+    const struct oc_kv_namespace *ns = w->entries[0]->ns;
+    uint8_t *dst = w->frame + w->index_bytes, *at = put64(dst + HEADER_BYTES, w->segment_id);
 
     at = put64(at, w->data_offset);
-    at = put64(at, ns->epoch);
+    at = put64(at, epoch);
     at = put_bytes(at, &ns->name, sizeof ns->name);
-    at = put64(at, ns->slot_count | (uint64_t)w->count << 32);
-    for (size_t i = 0; i < ns->slot_count; i++) {
+    at = put64(at, slot_count | (uint64_t)rows->count << 32);
+    for (size_t i = 0; i < slot_count; i++) {
         at = put64(at, ns->slot_offsets[i + 1] - ns->slot_offsets[i]);
     }
-    for (size_t i = 0; i < w->count; i++) {
-        at = put64(at, oc_kv_block_checksum(w->blocks[i]));
+    for (size_t i = 0; i < rows->count; i++) {
+        at = put64(at, rows->numbers[i]);
     }
-    for (size_t i = 0; i < w->count; i++) {
-        *at++ = w->blocks[i]->hash_len;
+    for (size_t i = 0; i < rows->count; i++) {
+        *at++ = (uint8_t)rows->hashes[i].len;
     }
-    for (size_t i = 0; i < w->count; i++) {
-        at = put_bytes(at, oc_kv_block_hash(w->blocks[i]).p, w->blocks[i]->hash_len);
+    for (size_t i = 0; i < rows->count; i++) {
+        at = put_bytes(at, rows->hashes[i].p, rows->hashes[i].len);
     }
-    size_t len = seal_record(dst, at, FRAME_MAGIC);
-    OC_CHECK(len == w->index_bytes);
+    w->index_bytes += seal_record(dst, at, FRAME_MAGIC);
+}
+
+void oc_kv_frame_encode(struct oc_kv_write *w, const struct oc_span *parents) {
+    const struct oc_kv_namespace *ns = w->entries[0]->ns;
+    struct rows rows;
+
+    OC_CHECK(ns->slot_count <= OC_KV_FRAME_SLOTS_MAX);
+    w->index_bytes = rows.count = 0;
+    for (size_t i = 0; i < w->count; i++) {
+        if (parents[i].len > 0) {
+            add_row(&rows, i, parents[i]);
+        }
+    }
+    if (rows.count > 0) {
+        add_frame(w, OC_KV_LINKS_EPOCH, 0, &rows);
+    }
+    rows.count = 0;
+    for (size_t i = 0; i < w->count; i++) {
+        add_row(&rows, w->entries[i]->checksum, oc_kv_entry_hash(w->entries[i]));
+    }
+    add_frame(w, ns->epoch, ns->slot_count, &rows);
 }
 
 int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_frame *ret) {
@@ -96,7 +130,7 @@ int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_f
     memcpy(&ret->name, body.p + 24, sizeof ret->name);
     ret->slot_count = oc_load32(body.p + 56);
     size_t count = oc_load32(body.p + 60);
-    size_t hashes_at = oc_kv_frame_bytes(ret->slot_count, count, 0) - HEADER_BYTES;
+    size_t hashes_at = FRAME_FIXED + 8 * ret->slot_count + 9 * count;
     if (ret->offset % OC_KV_PAGE_BYTES != 0 || ret->offset > NUMBER_MAX ||
         ret->slot_count > OC_KV_FRAME_SLOTS_MAX || hashes_at > body.len ||
         !oc_kv_keys_parse(oc_span_part(body, hashes_at - count, count),

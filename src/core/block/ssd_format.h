@@ -10,6 +10,9 @@
  * frame: segment id (8), data offset (8), epoch (8), namespace name (32), slot count (4), block
  *        count (4), bytes of each slot (8), checksum of each block (8), length of each hash (1),
  *        the hashes
+ * links: a frame with the epoch 2^64 - 1 and no slots, just before the frame that it describes. Its
+ *        hashes are those of parents, and in place of a checksum each has the position of its
+ * child. Older releases write no links, and skip them as a frame of a dropped epoch.
  * state: floor (8), then for each dropped namespace its name (32) and epoch (8) */
 #ifndef OC_CORE_BLOCK_SSD_FORMAT_H
 #define OC_CORE_BLOCK_SSD_FORMAT_H
@@ -17,12 +20,9 @@
 #include "core/block/store.h"
 
 #define OC_KV_SSD_VERSION     1u
+#define OC_KV_LINKS_EPOCH     UINT64_MAX
 #define OC_KV_FRAME_SLOTS_MAX 2048u
 #define OC_KV_STATE_BYTES_MAX (24u + 40u * OC_KV_EPOCHS_MAX)
-
-static inline uint64_t oc_kv_page_round(uint64_t bytes) {
-    return (bytes + OC_KV_PAGE_BYTES - 1) / OC_KV_PAGE_BYTES * OC_KV_PAGE_BYTES;
-}
 
 /* Covers the block's namespace, its hash and the CRC of each slot. */
 uint64_t oc_kv_block_checksum(const struct oc_kv_block *b);
@@ -37,9 +37,9 @@ struct oc_kv_frame {
     struct oc_kv_keys keys;
 };
 
-size_t oc_kv_frame_bytes(size_t slot_count, size_t block_count, size_t hash_bytes);
-/* Writes w->index_bytes. It reads only what is constant while the write is under way. */
-void oc_kv_frame_encode(const struct oc_kv_write *w, uint8_t *dst);
+/* Fills w->frame and w->index_bytes for w->count entries of one namespace. `parents` has a hash for
+ * each, which is empty if there is none. */
+void oc_kv_frame_encode(struct oc_kv_write *w, const struct oc_span *parents);
 /* Removes the first frame from `bytes`. OC_E_DATA_LOSS if it is not a frame of this segment. */
 int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_frame *ret);
 

@@ -1,5 +1,5 @@
-/* A block leaves the eviction queues with its first reference and returns with its last, so
- * eviction never meets a referenced block and takes constant time however many are pinned. */
+/* Namespaces, and the states of a block. room.c finds its range, and tree.c its place in the order
+ * of eviction. */
 #include "core/block/store.h"
 
 #include <inttypes.h>
@@ -7,18 +7,12 @@
 
 #include "core/block/ssd_format.h"
 
-/* Pinned blocks can keep every gap too small. An allocation gives up when it has evicted this many
- * times its size. */
-#define EVICTION_FACTOR 4u
+#define EXPIRE_BLOCKS 4096u /* in one call */
 /* One step of a sweep passes so many blocks, of which a dropped one counts this many times. */
-#define SWEEP_BLOCKS 65536u
+#define SWEEP_BLOCKS 16384u
 #define DISCARD_COST 8u
 
 enum slot_state { SLOT_EMPTY, SLOT_CLAIMED, SLOT_WRITTEN };
-
-static struct oc_kv_block *block_of(struct oc_extent *e) {
-    return e == NULL ? NULL : OC_CONTAINER(e, struct oc_kv_block, extent);
-}
 
 /* ---- namespaces ---- */
 
@@ -170,19 +164,15 @@ int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
 
 /* ---- the index and its records ---- */
 
-static struct oc_kv_record record_of(const struct oc_kv_block *b) {
-    return (struct oc_kv_record){&b->ns->digest, oc_kv_block_hash(b), b->sequence, true};
-}
+uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                          struct oc_span hash, bool present) {
+    const struct oc_kv_record record = {&ns->digest, hash, ++s->sequence, present};
 
-static void emit(struct oc_kv_store *s, struct oc_kv_block *b, bool present) {
-    b->sequence = ++s->sequence;
     if (s->on_record != NULL) {
-        struct oc_kv_record record = record_of(b);
-
-        record.present = present;
         s->on_record(s->on_record_arg, &record);
     }
-    oc_kv_store_report_change(s, b->ns, oc_kv_block_hash(b), present);
+    oc_kv_store_report_change(s, ns, hash, present);
+    return record.sequence;
 }
 
 void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
@@ -204,10 +194,10 @@ void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_n
 
 /* Of a referenced block. */
 static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
-    if (!oc_kv_index_add(&s->index, b)) {
+    if (!oc_kv_reach_add(s, &s->tree, &b->node)) {
         return false;
     }
-    oc_kv_order_admit(&s->shares[b->node.share].order, &b->node);
+    oc_kv_order_admit(&s->orders[b->node.share], &b->node);
     return true;
 }
 
@@ -219,19 +209,13 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
         oc_kv_entry_remove(s, OC_TAKE(e));
     }
     b->state = OC_KV_SEALED;
-    b->entry = e;
+    oc_kv_tree_set_backed(&s->tree, &b->node, e != NULL);
     b->ns->blocks++;
     s->stats.blocks++;
     s->stats.bytes += b->extent.bytes;
     s->stats.insertions++;
-    if (e != NULL) {
-        b->sequence = e->sequence;
-    } else {
-        emit(s, b, true);
-    }
-    if (s->ssd.policy == OC_KV_WRITE_ALL) {
-        oc_kv_write_offer(s, b);
-    }
+    b->sequence = e != NULL ? e->sequence : oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
+    oc_kv_block_resave(b);
 }
 
 void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
@@ -240,10 +224,11 @@ void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (state == OC_KV_PRIVATE) {
         return;
     }
-    oc_kv_index_remove(&s->index, b);
+    oc_kv_reach_remove(s, &s->tree, &b->node);
     b->state = OC_KV_PRIVATE;
     if (state == OC_KV_PARTIAL) {
         s->stats.partial_blocks--;
+        oc_list_remove(&b->queue_link);
         return;
     }
     s->stats.blocks--;
@@ -252,9 +237,10 @@ void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (oc_kv_write_withdraw(s, b) && !b->ns->dropped) {
         s->ssd.skips[OC_KV_SKIP_EVICTED]++;
     }
-    if (OC_TAKE(b->entry) == NULL) {
-        emit(s, b, false);
+    if (!b->node.backed) {
+        b->sequence = oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), false);
     }
+    b->node.backed = false;
 }
 
 bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
@@ -268,122 +254,68 @@ bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *
     return e != NULL && !e->segment->volume->stalled && !s->ssd.withheld;
 }
 
+static struct oc_kv_block *find_block(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                      struct oc_span hash, uint64_t code) {
+    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
+    struct oc_kv_block *b = n != NULL ? oc_kv_block_of(n) : NULL;
+
+    return b != NULL && b->ns == ns && oc_span_equal(oc_kv_block_hash(b), hash) ? b : NULL;
+}
+
 struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                      struct oc_span hash) {
-    return oc_kv_index_find(&s->index, ns, hash);
+    return find_block(s, ns, hash, oc_kv_code(ns, hash));
 }
 
 size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_kv_keys keys, struct oc_kv_block **ret) {
-    return oc_kv_index_prefix(&s->index, ns, keys, ret);
-}
+    size_t found = 0, hash_at = offsetof(struct oc_kv_block, crcs) -
+                                offsetof(struct oc_kv_block, node) +
+                                ns->slot_count * sizeof(uint32_t);
 
-/* ---- allocation and eviction ---- */
+    while (keys.count > 0) {
+        size_t n = keys.count < OC_KV_INDEX_GROUP ? keys.count : OC_KV_INDEX_GROUP;
+        size_t hash_end = hash_at + keys.lengths[0] - 1;
+        struct oc_span hashes[OC_KV_INDEX_GROUP];
+        uint64_t codes[OC_KV_INDEX_GROUP];
 
-/* Returns the extent whose gap has grown. */
-static struct oc_extent *block_free(struct oc_kv_store *s, struct oc_kv_block *b) {
-    OC_CHECK(b->refs == 0 && b->leases == 0 && b->state == OC_KV_PRIVATE);
-    oc_list_each (it, &s->scans) {
-        struct oc_kv_scan *scan = OC_CONTAINER(it, struct oc_kv_scan, link);
+        for (size_t i = 0; i < n; i++) {
+            hashes[i] = oc_kv_keys_next(&keys);
+            codes[i] = oc_kv_code(ns, hashes[i]);
+        }
+        oc_kv_index_prefetch(&s->tree.index, codes, n, hash_end);
+        for (size_t i = 0; i < n; i++, found++) {
+            struct oc_kv_block *b = find_block(s, ns, hashes[i], codes[i]);
 
-        if (scan->next == &b->extent) {
-            scan->next = oc_extents_next(&s->extents, &b->extent);
+            if (b == NULL || b->state != OC_KV_SEALED) {
+                return found;
+            }
+            if (ret != NULL) {
+                ret[found] = b;
+            }
         }
     }
-    struct oc_extent *before = oc_extents_free(&s->extents, &b->extent);
+    return found;
+}
+
+/* ---- blocks ---- */
+
+void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b) {
+    OC_CHECK(b->refs == 0 && b->leases == 0 && b->state == OC_KV_PRIVATE);
+    oc_kv_scans_pass_block(s, b);
+    oc_extents_free(&s->extents, &b->extent);
     s->shares[b->node.share].used_bytes -= b->extent.bytes;
     s->shares[b->node.share].blocks--;
     oc_kv_namespace_unref(s, b->ns);
     free(b);
-    return before;
-}
-
-/* Of a block that has left the eviction queues. */
-static struct oc_extent *evict(struct oc_kv_store *s, struct oc_kv_block *b) {
-    s->stats.evictions++;
-    s->shares[b->node.share].evictions++;
-    s->stats.evicted_bytes += b->extent.bytes;
-    oc_kv_block_discard(s, b);
-    return block_free(s, b);
-}
-
-static struct oc_kv_block *take_victim_of(struct oc_kv_store *s, struct oc_kv_share *share) {
-    struct oc_kv_order_node *node =
-        oc_kv_order_evict(&share->order, s->share_count > 1 ? share->blocks : s->index.count);
-
-    return node == NULL ? NULL : OC_CONTAINER(node, struct oc_kv_block, node);
-}
-
-static struct oc_kv_block *take_victim(struct oc_kv_store *s) {
-    struct oc_kv_share *fullest = s->shares;
-    double most = 0;
-
-    for (size_t i = 0; s->share_count > 1 && i < s->share_count; i++) {
-        struct oc_kv_share *share = &s->shares[i];
-        double fill = (double)share->used_bytes / (double)(share->quota_bytes + 1);
-
-        if (fill > most && !oc_kv_order_is_empty(&share->order)) {
-            most = fill;
-            fullest = share;
-        }
-    }
-    return take_victim_of(s, fullest);
-}
-
-static bool fit_quota(struct oc_kv_store *s, struct oc_kv_share *share, uint64_t bytes) {
-    while (share != s->shares && share->used_bytes + bytes > share->quota_bytes) {
-        struct oc_kv_block *b = take_victim_of(s, share);
-
-        if (b == NULL) {
-            return false;
-        }
-        (void)evict(s, b); /* no caller needs the gap */
-    }
-    return true;
-}
-
-/* If the pool lacks the bytes, and not only a gap, share 0 is the one that exceeds its quota. */
-static struct oc_kv_block *take_victim_for(struct oc_kv_store *s, struct oc_kv_share *share,
-                                           uint64_t bytes) {
-    if (bytes <= s->extents.capacity - s->extents.used) {
-        return take_victim(s);
-    }
-    struct oc_kv_block *b = take_victim_of(s, s->shares);
-    return b != NULL ? b : take_victim_of(s, share);
-}
-
-static bool make_room(struct oc_kv_store *s, struct oc_kv_share *share, struct oc_extent *e,
-                      uint64_t bytes) {
-    struct oc_extent *last = NULL;
-    uint64_t freed = 0;
-
-    if (bytes > s->extents.capacity - s->stats.referenced_bytes) {
-        return false;
-    }
-    while (!oc_extents_alloc(&s->extents, e, bytes)) {
-        /* Small victims may lie far apart. Once enough bytes are free, widen the last gap instead
-         * of emptying the pool in search of a contiguous range. */
-        struct oc_kv_block *b =
-            freed >= bytes ? block_of(oc_extents_next(&s->extents, last)) : NULL;
-
-        if (b != NULL && b->refs == 0) {
-            oc_list_remove(&b->node.link);
-        } else if (freed / EVICTION_FACTOR >= bytes ||
-                   (b = take_victim_for(s, share, bytes)) == NULL) {
-            return false;
-        }
-        freed += b->extent.bytes;
-        last = evict(s, b);
-    }
-    return true;
 }
 
 static uint8_t *slot_states(struct oc_kv_block *b) {
     return (uint8_t *)(b->crcs + b->ns->slot_count) + b->hash_len;
 }
 
-struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
-                                    struct oc_span hash) {
+struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namespace *ns,
+                                      struct oc_span hash, enum oc_kv_claim claim) {
     OC_CHECK(hash.len > 0 && hash.len <= OC_KV_HASH_MAX);
     uint64_t bytes = (ns->block_bytes + s->align_bytes - 1) / s->align_bytes * s->align_bytes;
     size_t states = ns->slot_count > 1 ? ns->slot_count : 0;
@@ -393,8 +325,7 @@ struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespac
     OC_CHECK(ns->refs > 0);
     ns->refs++; /* before eviction, which may take its other blocks */
     bytes = bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes;
-    if (b == NULL || !fit_quota(s, &s->shares[ns->share], bytes) ||
-        !make_room(s, &s->shares[ns->share], &b->extent, bytes)) {
+    if (b == NULL || !oc_kv_room_take(s, ns->share, bytes, claim, &b->extent)) {
         s->stats.alloc_failures++;
         oc_kv_namespace_unref(s, ns);
         free(b);
@@ -402,11 +333,11 @@ struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespac
     }
     s->shares[ns->share].used_bytes += b->extent.bytes;
     s->shares[ns->share].blocks++;
-    b->node.share = ns->share;
+    b->node.share = ns->share % OC_KV_SHARES_MAX;
     b->ns = ns;
     b->refs = 1;
     b->hash_len = (uint8_t)hash.len;
-    b->node.hash = oc_hash_seeded(hash, ns->seed);
+    b->node.code = oc_kv_code(ns, hash);
     memcpy(b->crcs + ns->slot_count, hash.p, hash.len);
     s->stats.referenced_bytes += b->extent.bytes;
     return b;
@@ -414,7 +345,7 @@ struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespac
 
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->refs++ == 0) {
-        oc_list_remove(&b->node.link);
+        oc_kv_tree_pin(&s->tree, &b->node);
         s->stats.referenced_bytes += b->extent.bytes;
     }
 }
@@ -429,21 +360,34 @@ void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b) {
         oc_kv_block_discard(s, b);
     }
     if (b->state == OC_KV_PRIVATE) {
-        (void)block_free(s, b); /* no caller needs the gap */
+        oc_kv_block_free(s, b);
     } else {
-        oc_kv_order_release(&s->shares[b->node.share].order, &b->node);
+        oc_kv_tree_release(&s->tree, &b->node);
     }
 }
 
-bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_reused) {
-    bool reused = b->node.reused |= later_reused;
-
-    oc_kv_block_unref(s, b);
-    return reused;
+static void set_parent(struct oc_kv_block *b, uint64_t parent) {
+    if (b->state != OC_KV_PRIVATE) {
+        oc_kv_reach_follow(b->ns->store, &b->node, parent);
+    } else if (parent != 0) {
+        b->node.parent = parent;
+    }
 }
 
 void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent) {
-    b->follows |= parent.len > 0;
+    set_parent(b, parent.len > 0 ? oc_kv_code(b->ns, parent) : 0);
+}
+
+void oc_kv_block_guess(struct oc_kv_block *b, const struct oc_kv_block *before) {
+    if (b->node.parent == 0 && b->leases == 0 && b->ns == before->ns) {
+        set_parent(b, before->node.code);
+    }
+}
+
+void oc_kv_block_resave(struct oc_kv_block *b) {
+    if (b->node.backed || b->ns->store->ssd.policy == OC_KV_WRITE_ALL) {
+        oc_kv_write_offer(b->ns->store, b);
+    }
 }
 
 void oc_kv_block_hit(struct oc_kv_block *b) {
@@ -461,9 +405,11 @@ struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *
     if (other != NULL) {
         oc_kv_block_ref(s, other);
         if (other->state == OC_KV_SEALED) {
+            set_parent(other, other->node.parent == 0 ? b->node.parent : 0);
             oc_kv_block_unref(s, b);
             return other;
         }
+        set_parent(b, b->node.parent == 0 ? other->node.parent : 0);
         oc_kv_block_discard(s, other);
         oc_kv_block_unref(s, other);
     }
@@ -483,6 +429,7 @@ bool oc_kv_block_share(struct oc_kv_store *s, struct oc_kv_block *b, uint64_t no
     b->state = OC_KV_PARTIAL;
     b->sequence = now_ns;
     s->stats.partial_blocks++;
+    oc_list_push_back(&s->partials, &b->queue_link);
     return true;
 }
 
@@ -507,55 +454,28 @@ void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t f
     b->slots_done = (uint16_t)(b->slots_done + (written ? slot_count : 0));
     if (b->state == OC_KV_PARTIAL && b->slots_done == b->ns->slot_count) {
         s->stats.partial_blocks--;
+        oc_list_remove(&b->queue_link);
         mark_sealed(s, b);
     }
 }
 
-void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns) {
-    struct oc_extent *e = &s->extents.start;
+bool oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns) {
+    size_t count = 0;
 
-    while (s->stats.partial_blocks > 0 && (e = oc_extents_next(&s->extents, e)) != NULL) {
-        struct oc_kv_block *b = block_of(e);
+    oc_list_each_safe (it, tmp, &s->partials) {
+        struct oc_kv_block *b = OC_CONTAINER(it, struct oc_kv_block, queue_link);
 
-        if (b->state == OC_KV_PARTIAL && b->refs == 0 && b->sequence < before_ns) {
-            s->stats.partial_expired++;
-            oc_list_remove(&b->node.link);
+        if (b->sequence >= before_ns || count == EXPIRE_BLOCKS) {
+            break;
+        }
+        if (b->refs == 0) {
+            count++;
             oc_kv_block_discard(s, b);
-            e = block_free(s, b);
+            oc_kv_block_free(s, b);
         }
     }
-}
-
-void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
-    struct oc_span digest;
-    void *ns;
-
-    for (size_t at = 0; oc_map_next(&s->namespaces, &at, &digest, &ns);) {
-        struct oc_kv_block *b = oc_kv_store_find(s, ns, hash);
-
-        if (b != NULL && b->refs == 0 && !b->write_due) {
-            oc_list_remove(&b->node.link);
-            (void)evict(s, b); /* no caller needs the gap */
-            return;
-        }
-    }
-}
-
-bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count) {
-    for (struct oc_kv_block *b; (b = take_victim(s)) != NULL;) {
-        (void)evict(s, b); /* no caller needs the gap */
-        if (--count == 0) {
-            return true;
-        }
-    }
-    for (size_t i = 0; i < s->share_count; i++) {
-        oc_kv_order_reset(&s->shares[i].order);
-    }
-    return false;
-}
-
-void oc_kv_store_clear(struct oc_kv_store *s) {
-    OC_CHECK(!oc_kv_store_clear_some(s, SIZE_MAX));
+    s->stats.partial_expired += count;
+    return count == EXPIRE_BLOCKS;
 }
 
 /* ---- drops ---- */
@@ -563,9 +483,8 @@ void oc_kv_store_clear(struct oc_kv_store *s) {
 /* False at the end of the pool. */
 static bool discard_dropped(struct oc_kv_store *s) {
     for (size_t work = 0; s->sweep.next != NULL && work < SWEEP_BLOCKS; work++) {
-        struct oc_kv_block *b = block_of(s->sweep.next);
+        struct oc_kv_block *b = oc_kv_scan_block(s, &s->sweep);
 
-        s->sweep.next = oc_extents_next(&s->extents, s->sweep.next);
         if (b->ns->dropped) {
             oc_kv_block_ref(s, b);
             oc_kv_block_discard(s, b);
@@ -581,15 +500,12 @@ bool oc_kv_store_sweep(struct oc_kv_store *s) {
     if (s->sweeping_version == 0 && s->dropped_version > s->swept_version) {
         s->sweeping_version = s->epochs_version;
         oc_kv_scan_begin(s, &s->sweep);
+        s->sweep.internal = true;
     }
     if (s->sweeping_version != 0 && !discard_dropped(s)) {
         oc_kv_scan_end(&s->sweep);
         s->swept_version = s->sweeping_version;
         s->sweeping_version = 0;
-        s->ssd.unswept = s->ssd.segments.next; /* writes may have ended during the pass */
-        if (s->ssd.on_work != NULL) {
-            s->ssd.on_work(s->ssd.on_work_arg);
-        }
     }
     if (s->dropped_version <= s->swept_version) {
         s->swept_version = s->epochs_version;
@@ -617,54 +533,12 @@ void oc_kv_store_apply_epochs(struct oc_kv_store *s) {
     }
     if (count > 0) {
         s->dropped_version = s->epochs_version;
-        s->ssd.unswept = s->ssd.segments.next;
+        s->ssd.sweep_due = true;
     }
     if (s->sweeping_version == 0) {
         (void)oc_kv_store_sweep(s); /* the caller goes on with it */
     }
-    if (s->ssd.on_work != NULL) {
-        s->ssd.on_work(s->ssd.on_work_arg);
-    }
-}
-
-/* ---- scans ---- */
-
-void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan) {
-    scan->next = oc_extents_next(&s->extents, &s->extents.start);
-    scan->entry = NULL;
-    scan->in_pool = true;
-    oc_list_push_back(&s->scans, &scan->link);
-}
-
-bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret) {
-    while (scan->next != NULL) {
-        struct oc_kv_block *b = block_of(scan->next);
-
-        scan->next = oc_extents_next(&s->extents, scan->next);
-        if (b->state == OC_KV_SEALED && b->entry == NULL) {
-            *ret = record_of(b);
-            return true;
-        }
-    }
-    if (scan->in_pool) {
-        scan->in_pool = false;
-        scan->entry = oc_kv_entry_after(s, NULL);
-    }
-    while (scan->entry != NULL) {
-        const struct oc_kv_entry *e = scan->entry;
-
-        scan->entry = oc_kv_entry_after(s, e);
-        if (e->ns != NULL) {
-            *ret = (struct oc_kv_record){&e->ns->digest, oc_span(e->hash, e->hash_len), e->sequence,
-                                         true};
-            return true;
-        }
-    }
-    return false;
-}
-
-void oc_kv_scan_end(struct oc_kv_scan *scan) {
-    oc_list_remove(&scan->link);
+    oc_kv_ssd_notify(s);
 }
 
 /* ---- the store ---- */
@@ -674,28 +548,38 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
         .align_bytes = OC_EXTENT_ALIGN, .seed = seed, .ssd = {.policy = OC_KV_WRITE_NONE}};
     oc_list_init(&s->ssd.segments);
     oc_list_init(&s->ssd.queue);
-    s->ssd.unswept = &s->ssd.segments;
+    oc_list_init(&s->ssd.volumes);
+    oc_list_init(&s->ssd_sweep.link);
+    oc_list_init(&s->partials);
+    s->tree.orders = s->orders;
+    s->ssd.tree.orders = &s->ssd.order;
+    oc_kv_order_init(&s->ssd.order);
     oc_extents_init(&s->extents, capacity_bytes);
     oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
     oc_list_init(&s->scans);
     s->share_count = 1;
     s->shares[0].quota_bytes = capacity_bytes;
-    oc_kv_order_init(&s->shares[0].order);
-    return oc_kv_index_init(&s->index) ? 0 : OC_E_EXHAUSTED;
+    oc_kv_order_init(&s->orders[0]);
+    if (!oc_kv_index_init(&s->tree.index) || !oc_kv_index_init(&s->ssd.tree.index)) {
+        oc_kv_index_done(&s->tree.index);
+        return OC_E_EXHAUSTED;
+    }
+    return 0;
 }
 
 void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes) {
     OC_CHECK(s->share_count < OC_KV_SHARES_MAX && quota_bytes <= s->shares[0].quota_bytes);
     s->shares[0].quota_bytes -= quota_bytes;
     s->shares[s->share_count].quota_bytes = quota_bytes;
-    oc_kv_order_init(&s->shares[s->share_count++].order);
+    oc_kv_order_init(&s->orders[s->share_count++]);
 }
 
 void oc_kv_store_done(struct oc_kv_store *s) {
     s->on_record = NULL;
+    s->census.on_due = NULL;
     oc_kv_store_clear(s);
     OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);
-    oc_kv_index_done(&s->index);
-    free(s->ssd.buckets);
+    oc_kv_index_done(&s->tree.index);
+    oc_kv_index_done(&s->ssd.tree.index);
     oc_map_done(&s->namespaces);
 }

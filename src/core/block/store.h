@@ -3,7 +3,8 @@
  *
  * A block starts private: allocated, but in no index. Sealing makes it immutable and visible. A
  * block whose slots arrive separately is partial in between: other writers find it, readers do
- * not. A block with a reference is never evicted or reused. */
+ * not. A block with a reference is never evicted or reused. An allocation may move a block that has
+ * none, or only those of query leases, so take a reference of your own before using its offset. */
 #ifndef OC_CORE_BLOCK_STORE_H
 #define OC_CORE_BLOCK_STORE_H
 
@@ -13,9 +14,8 @@
 #include "base/map.h"
 #include "core/block/epochs.h"
 #include "core/block/extent.h"
-#include "core/block/index.h"
 #include "core/block/key.h"
-#include "core/block/order.h"
+#include "core/block/reach.h"
 #include "core/block/ssd.h"
 
 #define OC_KV_NAMESPACES_MAX 4096u
@@ -28,7 +28,6 @@
  * share 0, and a fragmented one from the share that uses the largest fraction of its quota. */
 struct oc_kv_share {
     uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
-    struct oc_kv_order order; /* its indexed blocks that have no reference */
 };
 
 struct oc_kv_namespace {
@@ -50,12 +49,11 @@ enum oc_kv_block_state { OC_KV_PRIVATE, OC_KV_PARTIAL, OC_KV_SEALED };
 
 struct oc_kv_block {
     struct oc_extent extent;
-    struct oc_kv_order_node node;
+    struct oc_kv_node node; /* `backed` if it is sealed and on SSD too */
     struct oc_kv_namespace *ns;
     /* Sealed: the insertion sequence. Partial: when it was created, in monotonic ns. */
     uint64_t sequence;
-    struct oc_kv_entry *entry; /* of a sealed block that is on SSD too */
-    struct oc_list write_link;
+    struct oc_list queue_link; /* in the write queue, or among the partial blocks */
     uint32_t refs;
     uint32_t leases; /* of the references, those that query leases hold */
     uint16_t slots_done;
@@ -63,7 +61,7 @@ struct oc_kv_block {
     uint8_t state : 2;  /* enum oc_kv_block_state */
     bool write_due : 1; /* it waits to be written, or is being written */
     bool from_ssd : 1;  /* it was read from there, and has not been used since */
-    bool follows : 1;   /* it continues another block */
+    bool unfit : 1;     /* the SSD has no room for it, and so none for its children */
     uint32_t crcs[];    /* CRC32C of each slot. The hash and the slots' states follow. */
 };
 /* With one slot and a hash of 32 bytes, malloc then takes 176 bytes. The index adds up to 24. */
@@ -73,22 +71,32 @@ static inline struct oc_span oc_kv_block_hash(const struct oc_kv_block *b) {
     return oc_span(b->crcs + b->ns->slot_count, b->hash_len);
 }
 
+static inline struct oc_kv_block *oc_kv_block_of(struct oc_kv_node *n) {
+    return OC_CONTAINER(n, struct oc_kv_block, node);
+}
+
+/* Links and indexes name a block by this. A block whose code another has is not stored. */
+static inline uint64_t oc_kv_code(const struct oc_kv_namespace *ns, struct oc_span hash) {
+    return oc_hash_seeded(hash, ns->seed);
+}
+
+static inline uint64_t oc_kv_entry_bytes(const struct oc_kv_entry *e) {
+    return oc_kv_page_round(e->ns->block_bytes);
+}
+
+/* What an allocation may evict. */
+enum oc_kv_claim {
+    OC_KV_CLAIM_FREE, /* nothing */
+    OC_KV_CLAIM_ENDS, /* the ends of chains, and blocks that are on SSD too */
+    OC_KV_CLAIM_ANY,  /* as a last resort also the blocks before pinned ones */
+};
+
 struct oc_kv_store_stats {
     uint64_t blocks, bytes; /* sealed */
     uint64_t partial_blocks;
     uint64_t referenced_bytes; /* of blocks that have a reference */
-    uint64_t insertions, evictions, evicted_bytes;
+    uint64_t insertions, evictions, evicted_bytes, moved_bytes;
     uint64_t alloc_failures, partial_expired;
-};
-
-/* A walk over the blocks in the pool and on SSD, in no useful order, that survives changes to the
- * store. It yields each block for which no record is emitted meanwhile, and may yield others. A
- * block that is written to SSD meanwhile may come twice. */
-struct oc_kv_scan {
-    struct oc_list link;
-    struct oc_extent *next;
-    struct oc_kv_entry *entry; /* next, once the pool is done */
-    bool in_pool;
 };
 
 struct oc_kv_store {
@@ -96,8 +104,11 @@ struct oc_kv_store {
     struct oc_kv_share shares[OC_KV_SHARES_MAX];
     size_t share_count;
     struct oc_map namespaces;
-    struct oc_kv_index index; /* of the sealed and partial blocks */
-    uint64_t align_bytes;     /* of every block's range */
+    struct oc_kv_order orders[OC_KV_SHARES_MAX];
+    struct oc_kv_tree tree; /* of the sealed and partial blocks */
+    struct oc_kv_census census;
+    struct oc_list partials; /* oldest first */
+    uint64_t align_bytes;    /* of every block's range */
     uint64_t seed;
     uint64_t sequence; /* of the last record */
     struct oc_list scans;
@@ -108,6 +119,9 @@ struct oc_kv_store {
     void (*on_change)(void *arg, const struct oc_kv_namespace *ns, struct oc_span hash,
                       bool present);
     void *on_change_arg;
+    /* Copies bytes within the pool. If it is NULL, blocks are evicted where they would move. */
+    void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);
+    void *on_move_arg;
     struct oc_kv_store_stats stats;
     struct oc_kv_ssd_index ssd;
     uint64_t epochs_version; /* counts the changes of `epochs` */
@@ -115,7 +129,7 @@ struct oc_kv_store {
     /* Of those versions: the last that dropped a namespace, the one that the sweep works on (0:
      * none), and the last whose dropped blocks have all left the pool. */
     uint64_t dropped_version, sweeping_version, swept_version;
-    struct oc_kv_scan sweep;
+    struct oc_kv_scan sweep, ssd_sweep;
 };
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
@@ -160,23 +174,40 @@ size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namesp
                           struct oc_kv_keys keys, struct oc_kv_block **ret);
 
 /* A private block with one reference, evicting others as needed. NULL if there is no room. */
-struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
-                                    struct oc_span hash);
+struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namespace *ns,
+                                      struct oc_span hash, enum oc_kv_claim claim);
+/* The same for a block that a reader waits for. */
+static inline struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
+                                                  struct oc_span hash) {
+    return oc_kv_block_alloc(s, ns, hash, OC_KV_CLAIM_ANY);
+}
+/* The claim of a save that continues `parent`, which may be empty. If that block was evicted or
+ * refused, the rest of its chain displaces nothing. */
+enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                   struct oc_span parent);
+/* Notes that the last block of a save has found no room. */
+void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code);
+/* Between these calls a block counts as present, so a later save may end before its own. */
+void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code);
+void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code);
+
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b);
-/* With its last reference a private block is freed, and any other joins the newest end of its
- * eviction queue. Release a chain from its end, so that its beginning is evicted last. */
+/* With its last reference a private block is freed, and any other counts as just used, as do the
+ * blocks before it. */
 void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b);
-/* The same for a chain, from its end. A block counts as reused if a later one does, since that one
- * is useless without it. Pass false for the last block, and then the previous result. */
-bool oc_kv_chain_unref(struct oc_kv_store *s, struct oc_kv_block *b, bool later_reused);
 /* Seals a private block whose bytes and CRCs are complete. Returns the sealed block of that name,
  * which is an earlier one if there was one, or NULL without memory or in a dropped namespace. The
  * caller's reference moves to the result. */
 struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b);
-/* Records the block before a referenced one, unless that is known already or `parent` is empty. */
+/* Records the block before this one, unless `parent` is empty. The last call counts. */
 void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent);
+/* The same from the order of a request's keys, which may belong to several prompts. It counts only
+ * if nothing else is known and no query is about to tell. */
+void oc_kv_block_guess(struct oc_kv_block *b, const struct oc_kv_block *before);
 /* Counts a read of a referenced block, for the eviction order and the SSD's write policy. */
 void oc_kv_block_hit(struct oc_kv_block *b);
+/* Counts a save of a sealed block that was here already, which keeps its copy on SSD. */
+void oc_kv_block_resave(struct oc_kv_block *b);
 /* Makes a referenced block private, such as one that failed its checksum. */
 void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b);
 
@@ -189,8 +220,9 @@ uint32_t oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t 
 /* Ends a claim. The block is sealed when its last slot is written. */
 void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t first_slot,
                         uint32_t slot_count, bool written);
-/* Drops the unreferenced partial blocks that were created before `before_ns`. */
-void oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns);
+/* Drops a limited number of the unreferenced partial blocks that were created before `before_ns`.
+ * True: call it again. */
+bool oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns);
 /* Evicts one block with this hash, of any namespace, unless it is referenced or due for SSD. */
 void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash);
 /* Evicts every block that has no reference. */
@@ -198,9 +230,14 @@ void oc_kv_store_clear(struct oc_kv_store *s);
 /* Evicts at most `count` of them, which is not 0. True if more may be left. */
 bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count);
 
-void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan);
-/* False at the end. The record is valid until the store changes. */
-bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret);
-void oc_kv_scan_end(struct oc_kv_scan *scan);
+/* ---- for core/block only ---- */
+
+/* Emits the next record and returns its sequence. */
+uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                          struct oc_span hash, bool present);
+void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b); /* private, unreferenced */
+/* Allocates a range for a share. False if there is no room. */
+bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
+                     struct oc_extent *ret);
 
 #endif

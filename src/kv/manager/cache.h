@@ -82,7 +82,8 @@ static inline void oc_kv_cache_cancel(struct oc_kv_waiter *w) {
  * blocks are added to `hold`, if that is not NULL, before this returns.
  *
  * `parents` has the hash before each key, which is empty if there is none, or has no entries at
- * all. The order of the keys says nothing: engines merge the blocks of many requests into one save.
+ * all. Engines merge the blocks of many requests into one save, so without it the order of the keys
+ * is only a guess at their links.
  */
 void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                       struct oc_kv_keys parents, const struct oc_kv_target *from,

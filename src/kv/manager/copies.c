@@ -7,8 +7,20 @@
 
 /* The most blocks that one save's hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
-/* Large blocks can displace a great many small ones. A save pauses after so many. */
-#define STEP_EVICTIONS 16384u
+/* Large blocks can displace a great many small ones. A save pauses after evicting so many, or after
+ * moving so much. */
+#define STEP_EVICTIONS   4096u
+#define STEP_MOVED_BYTES (UINT64_C(4) << 20)
+
+/* Keys of a save of which each continues the one before it. */
+struct run {
+    size_t end;    /* the position after its last key */
+    uint64_t last; /* the code of that key */
+    struct oc_kv_block
+        *parent; /* referenced, so that the save cannot evict its own chain; or NULL */
+    enum oc_kv_claim claim;
+    bool refused;
+};
 
 struct operation {
     struct oc_kv_copy copy;
@@ -19,7 +31,10 @@ struct operation {
     uint64_t due_bytes;  /* of a save */
     bool whole;          /* it covers every slot */
     uint64_t start_ns;
-    struct oc_kv_piece pieces[]; /* then the items */
+    struct run *runs; /* of a save */
+    size_t run_count, run;
+    uint8_t share;
+    struct oc_kv_piece pieces[]; /* then the items and the runs */
 };
 
 /* Answers the waiter itself if there is no memory. */
@@ -27,7 +42,7 @@ static struct operation *operation_new(struct oc_kv_cache *c, const struct oc_kv
                                        size_t count, const struct oc_kv_target *target,
                                        struct oc_kv_waiter *w) {
     struct operation *op = malloc(sizeof *op + target->piece_count * sizeof *op->pieces +
-                                  count * sizeof(struct oc_kv_item));
+                                  count * (sizeof(struct oc_kv_item) + sizeof(struct run)));
 
     if (op == NULL) {
         w->done(w, (struct oc_kv_result){0});
@@ -44,6 +59,7 @@ static struct operation *operation_new(struct oc_kv_cache *c, const struct oc_kv
                            .start_ns = oc_mono_ns()};
     op->copy.target.pieces = op->pieces;
     op->copy.items = (void *)(op->pieces + target->piece_count);
+    op->runs = (void *)(op->copy.items + count);
     for (size_t i = 0; i < target->piece_count; i++) {
         op->pieces[i] = target->pieces[i];
         op->pieces[i].region->refs++;
@@ -52,14 +68,12 @@ static struct operation *operation_new(struct oc_kv_cache *c, const struct oc_kv
 }
 
 static void operation_end(struct operation *op, size_t blocks) {
-    bool reused = false;
-
     for (size_t i = op->copy.item_count; i-- > 0;) {
         if (op->copy.target.gpu != NULL && op->copy.items[i].state == OC_KV_ITEM_COPIED) {
             oc_kv_count(op->cache->metrics, OC_KV_M_GPU_BYTES, 0, (int64_t)op->span_bytes);
         }
         if (op->copy.items[i].block != NULL) {
-            reused = oc_kv_chain_unref(&op->cache->store, op->copy.items[i].block, reused);
+            oc_kv_block_unref(&op->cache->store, op->copy.items[i].block);
         }
     }
     for (size_t i = 0; i < op->copy.target.piece_count; i++) {
@@ -79,6 +93,58 @@ static void operation_end(struct operation *op, size_t blocks) {
 
 /* ---- save ---- */
 
+static void begin_run(struct operation *op, const struct oc_kv_namespace *ns,
+                      struct oc_span parent) {
+    struct oc_kv_store *store = &op->cache->store;
+    struct oc_kv_block *b = parent.len > 0 ? oc_kv_store_find(store, ns, parent) : NULL;
+
+    b = b != NULL && !b->node.lost ? b : NULL;
+    if (b != NULL) {
+        oc_kv_block_ref(store, b);
+    }
+    op->runs[op->run_count++] =
+        (struct run){.parent = b, .claim = oc_kv_store_claim(store, ns, parent)};
+}
+
+/* Without parents the keys are one run. */
+static void begin_runs(struct operation *op, const struct oc_kv_namespace *ns,
+                       struct oc_kv_keys keys, struct oc_kv_keys parents) {
+    bool named = parents.count > 0, continues = false;
+
+    for (size_t i = 0; keys.count > 0; i++) {
+        struct oc_span hash = oc_kv_keys_next(&keys);
+        struct oc_span parent = named ? oc_kv_keys_next(&parents) : (struct oc_span){0};
+
+        if (!continues) {
+            begin_run(op, ns, parent);
+        }
+        continues = keys.count > 0 &&
+                    (!named || oc_span_equal(oc_span(parents.hashes, parents.lengths[0]), hash));
+        if (!continues) {
+            struct run *run = &op->runs[op->run_count - 1];
+
+            run->end = i + 1;
+            run->last = oc_kv_code(ns, hash);
+            oc_kv_store_expect(&op->cache->store, run->last);
+        }
+    }
+}
+
+/* The blocks still have their references, so their release covers the parents. */
+static void end_runs(struct operation *op) {
+    struct oc_kv_store *store = &op->cache->store;
+
+    for (const struct run *run = op->runs; run < op->runs + op->run_count; run++) {
+        oc_kv_store_unexpect(store, run->last);
+        if (run->refused || run->end > op->copy.item_count) {
+            oc_kv_store_refuse(store, op->share, run->last);
+        }
+        if (run->parent != NULL) {
+            oc_kv_block_unref(store, run->parent);
+        }
+    }
+}
+
 static void on_saved(struct oc_kv_copy *copy) {
     struct operation *op = OC_CONTAINER(copy, struct operation, copy);
     struct oc_kv_store *store = &op->cache->store;
@@ -90,6 +156,10 @@ static void on_saved(struct oc_kv_copy *copy) {
         bool skipped = item->state == OC_KV_ITEM_SKIP;
         bool written = item->state == OC_KV_ITEM_COPIED && !copy->revoked;
 
+        if (item->block == NULL) {
+            outcomes[OC_KV_NO_ROOM]++;
+            continue;
+        }
         if (!skipped && !op->whole) {
             oc_kv_block_commit(store, item->block, copy->target.first_slot, copy->target.slot_count,
                                written);
@@ -105,22 +175,40 @@ static void on_saved(struct oc_kv_copy *copy) {
     }
     oc_kv_count(op->cache->metrics, OC_KV_M_SAVE_BYTES, 0,
                 outcomes[OC_KV_STORED] * (int64_t)op->span_bytes);
+    end_runs(op);
     operation_end(op, prefix);
 }
 
 /* Finds or allocates the block that an item writes to. False if there is no room, or if only some
- * of its slots are free. */
+ * of its slots are free. The item of a refused run gets no block. If `parent` is NULL, a new
+ * block follows `before`. That is a guess, which the next query corrects if it is wrong.
+ */
 static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struct oc_span hash,
+                         const struct oc_span *parent, const struct oc_kv_block *before,
                          struct oc_kv_item *item) {
     struct oc_kv_store *store = &op->cache->store;
     const struct oc_kv_target *target = &op->copy.target;
     struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
+    struct run *run = &op->runs[op->run];
 
     if (b != NULL && (b->state == OC_KV_SEALED || !op->whole)) {
         oc_kv_block_ref(store, b);
-    } else if ((b = oc_kv_block_new(store, ns, hash)) == NULL) {
-        return false;
-    } else if (!op->whole && !oc_kv_block_share(store, b, op->start_ns)) {
+    } else if (run->refused || (b = oc_kv_block_alloc(store, ns, hash, run->claim)) == NULL) {
+        run->refused = true;
+        item->block = NULL;
+        item->state = OC_KV_ITEM_SKIP;
+        return run->claim == OC_KV_CLAIM_FREE;
+    }
+    if (parent != NULL) {
+        oc_kv_block_follow(b, *parent);
+    } else if (b->state == OC_KV_PRIVATE && before != NULL &&
+               oc_kv_entry_find(store, ns, hash) == NULL) {
+        oc_kv_block_guess(b, before);
+    }
+    if (b->state == OC_KV_SEALED) {
+        oc_kv_block_resave(b);
+    } else if (b->state == OC_KV_PRIVATE && !op->whole &&
+               !oc_kv_block_share(store, b, op->start_ns)) {
         oc_kv_block_unref(store, b);
         return false;
     }
@@ -138,17 +226,25 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
 }
 
 static void add_hold(struct oc_kv_cache *c, struct oc_kv_lease *hold, struct oc_kv_block *b) {
-    if (hold != NULL && hold->count < HOLD_BLOCKS_MAX) {
+    if (hold != NULL && b != NULL && hold->count < HOLD_BLOCKS_MAX) {
         (void)oc_kv_lease_add(hold, &c->store, b); /* without it the block is only less protected */
     }
 }
 
 static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                  struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
+                  struct oc_kv_keys parents, struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
     size_t count = oc_kv_store_prefix(&c->store, ns, keys, NULL);
 
     for (size_t i = 0; i < count; i++) {
-        add_hold(c, hold, oc_kv_store_find(&c->store, ns, oc_kv_keys_next(&keys)));
+        struct oc_kv_block *b = oc_kv_store_find(&c->store, ns, oc_kv_keys_next(&keys));
+
+        oc_kv_block_ref(&c->store, b);
+        if (parents.count > 0) {
+            oc_kv_block_follow(b, oc_kv_keys_next(&parents));
+        }
+        oc_kv_block_resave(b);
+        add_hold(c, hold, b);
+        oc_kv_block_unref(&c->store, b);
     }
     oc_kv_count(c->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_DUPLICATE, (int64_t)count);
     w->done(w, (struct oc_kv_result){.blocks = count});
@@ -163,22 +259,36 @@ struct remainder {
     uint8_t key_bytes[];
 };
 
+/* The parts of one save share a hold. */
+static const struct oc_kv_block *block_before(const struct operation *op,
+                                              const struct oc_kv_lease *hold) {
+    if (op->copy.item_count > 0) {
+        return op->copy.items[op->copy.item_count - 1].block;
+    }
+    return hold != NULL && hold->count > 0 && hold->count < HOLD_BLOCKS_MAX
+               ? hold->blocks[hold->count - 1]
+               : NULL;
+}
+
 /* Gives the next keys their blocks. True if it has paused before the end. */
 static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys *keys,
                           struct oc_kv_keys *parents, struct oc_kv_lease *hold) {
     const struct oc_kv_store_stats *stats = &op->cache->store.stats;
+    uint64_t evictions = stats->evictions, moved_bytes = stats->moved_bytes;
 
-    for (uint64_t most = stats->evictions + STEP_EVICTIONS; keys->count > 0 && !ns->dropped;) {
+    while (keys->count > 0 && !ns->dropped) {
         struct oc_kv_item *item = &op->copy.items[op->copy.item_count];
 
-        if (stats->evictions >= most) {
+        if (stats->evictions - evictions >= STEP_EVICTIONS ||
+            stats->moved_bytes - moved_bytes >= STEP_MOVED_BYTES) {
             return true;
         }
-        if (!prepare_item(op, ns, oc_kv_keys_next(keys), item)) {
+        bool named = parents->count > 0;
+        const struct oc_span parent = named ? oc_kv_keys_next(parents) : (struct oc_span){0};
+        op->run += op->copy.item_count == op->runs[op->run].end;
+        if (!prepare_item(op, ns, oc_kv_keys_next(keys), named ? &parent : NULL,
+                          block_before(op, hold), item)) {
             break;
-        }
-        if (parents->count > 0) {
-            oc_kv_block_follow(item->block, oc_kv_keys_next(parents));
         }
         op->copy.item_count++;
         op->due_bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;
@@ -224,7 +334,7 @@ void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct 
                       struct oc_kv_keys parents, const struct oc_kv_target *from,
                       const uint32_t *ids, struct oc_kv_lease *hold, struct oc_kv_waiter *w) {
     if (from->piece_count == 0) {
-        probe(c, ns, keys, hold, w);
+        probe(c, ns, keys, parents, hold, w);
         return;
     }
     struct operation *op = operation_new(c, ns, keys.count, from, w);
@@ -236,6 +346,8 @@ void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct 
     }
     op->copy.save = true;
     op->copy.done = on_saved;
+    op->share = ns->share;
+    begin_runs(op, ns, keys, parents);
     if (!prepare_items(op, ns, &keys, &parents, hold) || !postpone(op, ns, keys, parents)) {
         oc_kv_copy_start(&op->copy, op->due_bytes);
     }
@@ -280,6 +392,9 @@ void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, stru
             break;
         }
         oc_kv_block_ref(&c->store, b);
+        if (i > 0) {
+            oc_kv_block_guess(b, op->copy.items[i - 1].block);
+        }
         oc_kv_block_hit(b);
         op->copy.items[op->copy.item_count++] = (struct oc_kv_item){b, ids[i], OC_KV_ITEM_DUE};
     }

@@ -8,12 +8,11 @@
 #include "kv/manager/session.h"
 #include "orbitkv.h"
 
-#define BACKLOG       1024
-#define SLICE_NS      (10 * OC_NS_PER_US) /* of polling, between two looks at the sockets */
-#define PULSE_MS      20u
-#define SWEEP_MS      5000u
-#define GREETING_NS   (5 * OC_NS_PER_S)
-#define INCOMPLETE_NS (300 * OC_NS_PER_S) /* how long a block may wait for its other slots */
+#define BACKLOG     1024
+#define SLICE_NS    (10 * OC_NS_PER_US) /* of polling, between two looks at the sockets */
+#define PULSE_MS    20u
+#define SWEEP_MS    5000u
+#define GREETING_NS (5 * OC_NS_PER_S)
 /* Of all sessions together. */
 #define REQUEST_BYTES (256u << 20)
 #define LEASE_ENTRIES (8u << 20)
@@ -147,10 +146,6 @@ static void on_sweep(struct oc_timer *timer) {
             oc_kv_count(e->cache->metrics, OC_KV_M_LEASES_EXPIRED, 0,
                         (int64_t)oc_kv_session_expire(s, now_ns));
         }
-    }
-    /* This walks the whole pool if a block is incomplete, so it runs once a minute. */
-    if (++e->sweeps % (60000 / SWEEP_MS) == 0 && now_ns > INCOMPLETE_NS) {
-        oc_kv_store_expire(&e->cache->store, now_ns - INCOMPLETE_NS);
     }
     on_connection(e);
 }

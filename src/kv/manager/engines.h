@@ -38,7 +38,6 @@ struct oc_kv_engines {
     uint64_t poll_until_ns;
     struct oc_turn_hook hook;
     struct oc_timer pulse, sweep;
-    unsigned sweeps;
     void (*stopped)(void *arg);
     void *stopped_arg;
 

@@ -15,7 +15,7 @@
 #include "server/ui.h"
 
 #define VALUE_MAX      (3 * OC_KV_HASH_MAX + 1) /* of a query parameter, while it is encoded */
-#define CLEANUP_BLOCKS 8192u                    /* in one loop iteration */
+#define CLEANUP_BLOCKS 4096u                    /* in one loop iteration */
 
 static char *encode(json_t *value) {
     char *text = json_dumps(value, JSON_COMPACT);
@@ -273,7 +273,7 @@ static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
         oc_kv_http_error(call, 503, "out of memory");
         return;
     }
-    *c = (struct cleanup){.call = call, .store = store, .most = store->index.count};
+    *c = (struct cleanup){.call = call, .store = store, .most = store->tree.index.count};
     oc_timer_init(&c->timer, m->loop, on_cleanup);
     oc_call_set_user(call, c);
     cleanup_step(c, oc_span(hash, len));

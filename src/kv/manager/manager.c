@@ -202,6 +202,7 @@ static int start_serving(void *arg, struct oc_error *err) {
         port_close(&m->peer); /* no call may reach the parts that are missing */
     }
     oc_kv_ssd_start(&m->cache.ssd, m->loop);
+    oc_kv_upkeep_start(&m->upkeep, &m->cache.store, m->loop);
     oc_kv_dropper_init(&m->dropper, &m->engines, r == 0 ? m->transfer.members : NULL,
                        m->transfer.calls);
     return r;
@@ -232,6 +233,10 @@ static unsigned clamp(unsigned value, unsigned least, unsigned most) {
     return value < least ? least : value > most ? most : value;
 }
 
+static void move_in_pool(void *pool, uint64_t to, uint64_t from, uint64_t bytes) {
+    memcpy((uint8_t *)pool + to, (uint8_t *)pool + from, bytes);
+}
+
 static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *err) {
     struct oc_kv_cache *c = &m->cache;
     int r = oc_kv_pool_open(&m->cfg.pool, &m->pool, err);
@@ -250,6 +255,8 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
         oc_kv_store_add_share(&c->store, m->cfg.tenants.items[i].quota_bytes);
     }
     c->copier.pool = m->pool.base;
+    c->store.on_move = move_in_pool;
+    c->store.on_move_arg = m->pool.base;
     c->copier.thread_count = clamp(cpus, 1, OC_KV_COPY_THREADS_MAX);
     c->query_budget.limit = m->cfg.query_budget_bytes;
     if (oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
@@ -385,6 +392,7 @@ static void stop_ssd(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
+    oc_kv_upkeep_stop(&m->upkeep);
     oc_kv_ssd_stop(&m->cache.ssd, oc_workers_finished, m->control);
 }
 

@@ -4,6 +4,7 @@
 #ifndef OC_KV_MANAGER_MANAGER_H
 #define OC_KV_MANAGER_MANAGER_H
 
+#include "kv/manager/upkeep.h"
 #include "kv/manager/drop.h"
 #include "kv/manager/prefix.h"
 #include "kv/manager/security.h"
@@ -56,6 +57,7 @@ struct oc_kv_manager {
     struct oc_workers *control, *lanes;
     struct oc_loop *loop; /* the control thread's */
     struct oc_kv_cache cache;
+    struct oc_kv_upkeep upkeep;
     struct oc_kv_engines engines;
     struct oc_kv_dropper dropper;
     struct oc_kv_events events;

@@ -10,6 +10,7 @@ static const char *const reasons[] = {"not_cached", "budget",     "pool_full",  
 static_assert(OC_ARRAY_LEN(reasons) == OC_KV_REASONS, "a name for each");
 static const struct oc_metric_label by_reason = {"reason", reasons, OC_ARRAY_LEN(reasons)};
 static const struct oc_metric_label by_tier = {"tier", tiers, OC_ARRAY_LEN(tiers)};
+static const struct oc_metric_label by_local_tier = {"tier", tiers, OC_KV_TIER_REMOTE};
 static const struct oc_metric_label by_outcome = {"outcome", outcomes, OC_ARRAY_LEN(outcomes)};
 
 static const struct oc_metric table[] = {OC_KV_MANAGER_METRICS(OC_METRIC_ROW)};
@@ -25,6 +26,13 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_M_ALLOC_FAILURES, s->stats.alloc_failures);
     oc_kv_gauge(m, OC_KV_M_BLOCKS, s->stats.blocks);
     oc_kv_gauge(m, OC_KV_M_BYTES, s->stats.bytes);
+    oc_metrics_set(m, OC_KV_M_UNREACHABLE,
+                   oc_metrics_series(m, OC_KV_M_UNREACHABLE, OC_KV_TIER_RAM, 0, 0),
+                   (int64_t)s->tree.lost_bytes);
+    oc_metrics_set(m, OC_KV_M_UNREACHABLE,
+                   oc_metrics_series(m, OC_KV_M_UNREACHABLE, OC_KV_TIER_SSD, 0, 0),
+                   (int64_t)s->ssd.tree.lost_bytes);
+    oc_kv_gauge(m, OC_KV_M_MOVED_BYTES, s->stats.moved_bytes);
     oc_kv_gauge(m, OC_KV_M_INSERTIONS, s->stats.insertions);
     oc_kv_gauge(m, OC_KV_M_EVICTIONS, s->stats.evictions);
     oc_kv_gauge(m, OC_KV_M_EVICTED_BYTES, s->stats.evicted_bytes);

@@ -28,6 +28,11 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       "Blocks that found no room after eviction.")                                                 \
     X(GAUGE, BLOCKS, "orbitkv_cache_resident_blocks", "Sealed blocks in the pool.")                \
     X(GAUGE, BYTES, "orbitkv_cache_resident_bytes", "Bytes of the sealed blocks.")                 \
+    X(GAUGE, UNREACHABLE, "orbitkv_cache_unreachable_bytes",                                       \
+      "Bytes of blocks that follow a block which is on no local tier.",                            \
+      .labels = {&by_local_tier})                                                                  \
+    X(COUNTER, MOVED_BYTES, "orbitkv_pool_moved_bytes_total",                                      \
+      "Bytes moved within the pool to make room for larger blocks.")                               \
     X(COUNTER, HITS, "orbitkv_cache_block_hits_total", "Blocks that queries found.")               \
     X(COUNTER, MISSES, "orbitkv_cache_block_misses_total", "Blocks that queries did not get.")     \
     X(COUNTER, MISS_REASONS, "orbitkv_cache_block_miss_reasons_total",                             \

@@ -118,7 +118,8 @@ static void record_part(struct oc_kv_set *s, struct part *p) {
             break;
         }
     }
-    if (s->run.count > 0 && oc_kv_slider_record(s->cache, s->lease, p->given.ns, s->run)) {
+    if (s->run.count > 0 && oc_kv_slider_record(s->cache, s->lease, p->given.ns, s->run,
+                                                p->given.chain && !p->given.unlinked)) {
         for (const uint32_t *place = s->places; place < s->places + s->run.count; place++) {
             p->leased[*place] |= p->found[*place];
             p->found[*place] = OC_KV_NOWHERE;

@@ -16,6 +16,7 @@ struct record {
     struct oc_list link;
     struct oc_kv_namespace *ns;
     struct oc_kv_keys keys;
+    bool linked;
     uint8_t key_bytes[];
 };
 
@@ -27,6 +28,7 @@ struct oc_kv_slider {
     struct oc_kv_waiter run;
     struct oc_timer timer;
     uint64_t entries;
+    struct oc_span parent; /* of the window's first block; empty if it has none */
     bool moving, filling;
 };
 
@@ -44,19 +46,29 @@ struct load {
     struct oc_kv_piece pieces[]; /* then the ids and the keys */
 };
 
+/* Where a key is recorded. */
+struct origin {
+    bool linked;
+    struct oc_span parent;
+};
+
 /* The recorded keys from the load's next one on. None if it is not recorded. */
-static struct oc_kv_keys recorded_from(const struct oc_kv_slider *s, const struct load *load) {
+static struct oc_kv_keys recorded_from(const struct oc_kv_slider *s, const struct load *load,
+                                       struct origin *ret) {
     struct oc_span wanted = oc_span(load->keys.hashes, load->keys.lengths[0]);
 
     oc_list_each (it, &s->records) {
         const struct record *r = OC_CONTAINER(it, struct record, link);
 
+        *ret = (struct origin){.linked = r->linked};
         for (struct oc_kv_keys keys = r->keys; r->ns == load->ns && keys.count > 0;) {
             const struct oc_kv_keys from = keys;
+            struct oc_span hash = oc_kv_keys_next(&keys);
 
-            if (oc_span_equal(oc_kv_keys_next(&keys), wanted)) {
+            if (oc_span_equal(hash, wanted)) {
                 return from;
             }
+            ret->parent = r->linked ? hash : ret->parent;
         }
     }
     return (struct oc_kv_keys){0};
@@ -90,7 +102,8 @@ static bool await_slide(struct load *load) {
     oc_list_each (it, &load->cache->sliders) {
         struct oc_kv_slider *s = OC_CONTAINER(it, struct oc_kv_slider, link);
 
-        if (recorded_from(s, load).count > 0 && oc_timer_start(&s->timer, 0, 0) == 0) {
+        if (recorded_from(s, load, &(struct origin){0}).count > 0 &&
+            oc_timer_start(&s->timer, 0, 0) == 0) {
             oc_list_push_back(&s->loads, &load->link);
             load->waiter->interrupt = interrupt;
             load->waiter->operation = load;
@@ -176,6 +189,9 @@ static void on_moved(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct oc_kv_slider *s = OC_CONTAINER(w, struct oc_kv_slider, run);
 
     s->moving = false;
+    if (s->window.count > 0) {
+        oc_kv_block_follow(s->window.blocks[0], s->parent);
+    }
     if (result.miss == OC_KV_CANCELLED && !oc_list_empty(&s->loads)) {
         OC_CONTAINER(s->loads.next, struct load, link)->tried = false;
     }
@@ -212,12 +228,15 @@ static void on_timer(struct oc_timer *timer) {
         return;
     }
     struct load *load = OC_CONTAINER(s->loads.next, struct load, link);
-    struct oc_kv_keys keys = recorded_from(s, load);
+    struct origin origin = {0};
+    struct oc_kv_keys keys = recorded_from(s, load, &origin);
     uint64_t blocks = free_window(s) / load->ns->block_bytes;
     const struct oc_kv_run run = {.ns = load->ns,
                                   .keys = oc_kv_keys_take(&keys, blocks > 0 ? blocks : 1),
                                   .lease = &s->window,
+                                  .linked = origin.linked,
                                   .patient = true};
+    s->parent = origin.parent;
     s->moving = load->tried = true;
     oc_list_remove(&s->link);
     oc_list_push_front(&s->cache->sliders, &s->link); /* the next search finds it first */
@@ -240,8 +259,20 @@ static struct oc_kv_slider *slider_new(struct oc_kv_cache *c, struct oc_kv_lease
     return s;
 }
 
+/* Those that arrive later get their links from the slide. */
+static void link_resident(struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
+    for (struct oc_span parent = {0}, hash; keys.count > 0; parent = hash) {
+        hash = oc_kv_keys_next(&keys);
+        struct oc_kv_block *b = oc_kv_store_find(ns->store, ns, hash);
+
+        if (b != NULL) {
+            oc_kv_block_follow(b, parent);
+        }
+    }
+}
+
 bool oc_kv_slider_record(struct oc_kv_cache *c, struct oc_kv_lease *lease,
-                         struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
+                         struct oc_kv_namespace *ns, struct oc_kv_keys keys, bool linked) {
     size_t bytes = sizeof(struct record) + oc_kv_keys_size(keys);
     struct record *r = malloc(bytes);
 
@@ -252,6 +283,10 @@ bool oc_kv_slider_record(struct oc_kv_cache *c, struct oc_kv_lease *lease,
     }
     lease->slider->entries += bytes / sizeof(void *);
     r->ns = ns;
+    r->linked = linked;
+    if (linked) {
+        link_resident(ns, keys);
+    }
     r->keys = oc_kv_keys_copy(r->key_bytes, keys);
     ns->refs++;
     oc_list_push_back(&lease->slider->records, &r->link);

@@ -7,9 +7,9 @@
 #include "kv/manager/cache.h"
 
 /* Adds keys to the lease's record, in the order in which they will be restored. False if its
- * entries or the memory do not allow that. */
+ * entries or the memory do not allow that. With `linked`, each continues the one before it. */
 bool oc_kv_slider_record(struct oc_kv_cache *c, struct oc_kv_lease *lease,
-                         struct oc_kv_namespace *ns, struct oc_kv_keys keys);
+                         struct oc_kv_namespace *ns, struct oc_kv_keys keys, bool linked);
 /* While a query adds to the lease, it keeps its blocks. */
 void oc_kv_slider_set_filling(struct oc_kv_lease *lease, bool filling);
 /* Call it before the lease is released. */

@@ -6,7 +6,7 @@
 static const char *const misses[] = {"not_found", "checksum", "io_error", "timeout", "pool_full"};
 static const char *const fallbacks[] = {"no_io_uring", "no_direct_io"};
 static const char *const failures[] = {"disk_full", "io_error"};
-static const char *const skips[] = {"evicted", "too_large", "unavailable"};
+static const char *const skips[] = {"evicted", "too_large", "unavailable", "unreachable"};
 static const struct oc_metric_label by_miss = {"reason", misses, OC_ARRAY_LEN(misses)};
 static const struct oc_metric_label by_fallback = {"reason", fallbacks, OC_ARRAY_LEN(fallbacks)};
 static const struct oc_metric_label by_failure = {"reason", failures, OC_ARRAY_LEN(failures)};
@@ -33,6 +33,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_S_BLOCKS, index->count);
     oc_kv_gauge(m, OC_KV_S_BYTES, index->bytes);
     oc_kv_gauge(m, OC_KV_S_EVICTIONS, index->evictions);
+    oc_kv_gauge(m, OC_KV_S_MOVED_BYTES, index->moved_bytes);
     oc_kv_gauge(m, OC_KV_S_WRITE_QUEUE, index->queued);
     oc_kv_gauge(m, OC_KV_S_READING, ssd->reading_blocks);
     for (unsigned i = 0; i < OC_KV_SKIPS; i++) {

@@ -29,6 +29,8 @@ enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
     X(COUNTER, FALLBACKS, "orbitkv_ssd_fallbacks_total",                                           \
       "Batches that ran without io_uring or without O_DIRECT.", .labels = {&by_fallback})          \
     X(COUNTER, WRITE_BYTES, "orbitkv_ssd_write_bytes_total", "Block bytes written to SSD.")        \
+    X(COUNTER, MOVED_BYTES, "orbitkv_ssd_moved_bytes_total",                                       \
+      "Bytes copied from one segment to another, so that the first can be deleted.")               \
     X(HISTOGRAM, WRITE_TIME, "orbitkv_ssd_write_duration_seconds", "Time of a batch of writes.",   \
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, WRITE_FAILURES, "orbitkv_ssd_write_failures_total",                                 \

@@ -13,7 +13,9 @@ struct oc_kv_reader {
     struct oc_kv_ring *ring;
     struct oc_kv_batch *batch;
     uint64_t start_ns;
-    unsigned ticks; /* of the watchdog, since the batch began */
+    /* Ticks of the watchdog since the directory, and since this batch, last made progress. */
+    unsigned ticks, own_ticks;
+    uint64_t progress; /* of the batch, at the last tick */
 };
 
 struct oc_kv_path {
@@ -24,10 +26,13 @@ struct oc_kv_path {
 
     struct oc_kv_reader *readers;
     unsigned reader_count;
-    uint64_t read_batch_bytes;
-    struct oc_list batches; /* that wait for a reader */
+    uint64_t read_batch_bytes, read_batch_limit; /* the first follows the disk's speed */
+    struct oc_list batches; /* that wait for a reader; at most one of each load */
+    uint64_t progress;      /* of the files, at the last tick of the watchdog */
 
-    bool writing, failing, shrink;
+    uint64_t capacity_bytes; /* as configured; the volume has less while the disk lacks the space */
+    uint64_t probe_ns;       /* when to look at the free space again */
+    bool writing, failing;
     uint64_t resume_ns; /* after a failure */
     /* Versions of the store's epochs: that the state file has, and that no restart can undo. */
     uint64_t saved_version, durable_version;
@@ -40,6 +45,8 @@ struct oc_kv_path {
     size_t state_bytes; /* 0: the state file is current */
     uint8_t state[OC_KV_STATE_BYTES_MAX];
     int error;
+    bool probes;
+    uint64_t room_bytes; /* the free space, after a probe or a failure */
     bool state_saved, state_deleted;
 };
 

@@ -1,6 +1,9 @@
 /* Reads. A load brings a run of blocks into the pool, in batches that each read one segment. A
  * batch owns its blocks, which stay private until they are verified. A timeout only ends the
- * waiting: the memory is reused when the kernel has let go of it, however long that takes. */
+ * waiting: the memory is reused when the kernel has let go of it, however long that takes.
+ *
+ * The loads take turns at each directory, one batch at a time. A load wakes its waiters whenever
+ * its first batch ends, so a prefix grows in small steps. */
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -9,13 +12,18 @@
 #define LOAD_BLOCKS 1024u
 /* Counting ticks, not time, keeps a pause of this process from being blamed on the disk. */
 #define TICKS_MAX 8u
+/* A read that gets nowhere has stalled after this many ticks, even if the directory does other
+ * work. */
+#define OWN_TICKS_MAX (10 * TICKS_MAX)
+/* A batch should take about this long. */
+#define BATCH_NS (25 * OC_NS_PER_MS)
 
 struct oc_kv_load {
     struct oc_list link, waiters;
     struct oc_kv_ssd *ssd;
     struct oc_list batches; /* that have not ended */
     enum oc_kv_ssd_miss miss;
-    uint64_t bytes;
+    uint64_t queued; /* a bit for each directory in whose queue it has a batch */
     size_t count;
     struct oc_kv_block *blocks[]; /* referenced and sealed, or NULL */
 };
@@ -25,6 +33,7 @@ struct oc_kv_batch {
     struct oc_kv_load *load; /* NULL once that has ended */
     struct oc_kv_path *path;
     uint64_t segment_id;
+    bool held; /* it is in no queue yet */
     struct oc_kv_io io;
     struct item {
         struct oc_kv_block *block;
@@ -56,20 +65,45 @@ static void run_batch(struct oc_job *job) {
 
 /* ---- endings ---- */
 
-static void end_load(struct oc_kv_load *load) {
-    struct oc_list *link;
+static struct oc_kv_batch *batch_of(struct oc_list *load_link) {
+    return OC_CONTAINER(load_link, struct oc_kv_batch, load_link);
+}
 
-    while ((link = oc_list_pop_front(&load->batches)) != NULL) {
-        OC_CONTAINER(link, struct oc_kv_batch, load_link)->load = NULL;
-    }
-    oc_list_remove(&load->link);
-    load->ssd->load_bytes -= load->bytes;
-    while ((link = oc_list_pop_front(&load->waiters)) != NULL) {
+static uint64_t bit_of(const struct oc_kv_path *p) {
+    return UINT64_C(1) << (p - p->ssd->paths);
+}
+
+static void enqueue(struct oc_kv_batch *batch) {
+    batch->held = false;
+    batch->load->queued |= bit_of(batch->path);
+    oc_list_push_back(&batch->path->batches, &batch->link);
+}
+
+/* Those that wait again are woken the next time. */
+static void wake_waiters(struct oc_kv_load *load) {
+    struct oc_list due, *link;
+
+    oc_list_insert_before(&load->waiters, &due);
+    oc_list_remove(&load->waiters);
+    while ((link = oc_list_pop_front(&due)) != NULL) {
         struct oc_kv_ssd_waiter *w = OC_CONTAINER(link, struct oc_kv_ssd_waiter, link);
 
         w->miss = load->miss;
         w->wake(w);
     }
+}
+
+static void end_load(struct oc_kv_load *load) {
+    struct oc_list *link;
+
+    while ((link = oc_list_pop_front(&load->batches)) != NULL) {
+        if (batch_of(link)->held) {
+            enqueue(batch_of(link));
+        }
+        batch_of(link)->load = NULL;
+    }
+    oc_list_remove(&load->link);
+    wake_waiters(load);
     while (load->count-- > 0) {
         if (load->blocks[load->count] != NULL) {
             oc_kv_block_unref(load->ssd->store, load->blocks[load->count]);
@@ -148,16 +182,37 @@ static void end_batch(struct oc_kv_batch *batch, bool was_read) {
         }
     }
     ssd->reading_blocks -= batch->io.count;
+    bool was_first = load != NULL && load->batches.next == &batch->load_link;
     oc_list_remove(&batch->load_link);
     free(batch);
     if (load != NULL && oc_list_empty(&load->batches)) {
         end_load(load);
+    } else if (was_first) {
+        wake_waiters(load);
     }
 }
 
 /* ---- readers ---- */
 
 static void on_batch_read(struct oc_job *job);
+
+/* The next batch of its load goes to the end of the queue. */
+static struct oc_kv_batch *dequeue(struct oc_kv_path *p) {
+    struct oc_kv_batch *batch =
+        OC_CONTAINER(oc_list_pop_front(&p->batches), struct oc_kv_batch, link);
+    struct oc_kv_load *load = batch->load;
+
+    if (load != NULL) {
+        load->queued &= ~bit_of(p);
+        for (struct oc_list *it = batch->load_link.next; it != &load->batches; it = it->next) {
+            if (batch_of(it)->path == p && batch_of(it)->held) {
+                enqueue(batch_of(it));
+                break;
+            }
+        }
+    }
+    return batch;
+}
 
 static void dispatch(struct oc_kv_path *p) {
     struct oc_kv_ssd *ssd = p->ssd;
@@ -167,7 +222,8 @@ static void dispatch(struct oc_kv_path *p) {
         struct oc_kv_reader *r = &p->readers[i];
 
         if (r->batch == NULL) {
-            r->batch = OC_CONTAINER(oc_list_pop_front(&p->batches), struct oc_kv_batch, link);
+            r->batch = dequeue(p);
+            r->progress = 0;
             r->start_ns = oc_loop_now(ssd->loop).mono_ns;
             r->job = (struct oc_job){.run = run_batch, .done = on_batch_read};
             OC_CHECK(oc_movers_submit(p->threads, ssd->loop, &r->job) == 0);
@@ -180,21 +236,32 @@ static void dispatch(struct oc_kv_path *p) {
 
 static bool has_stalled_reader(const struct oc_kv_path *p) {
     for (unsigned i = 0; i < p->reader_count; i++) {
-        if (p->readers[i].ticks > TICKS_MAX) {
+        if (p->readers[i].ticks > TICKS_MAX || p->readers[i].own_ticks > OWN_TICKS_MAX) {
             return true;
         }
     }
     return false;
 }
 
+static void adapt_batches(struct oc_kv_path *p, const struct oc_kv_io *io, uint64_t took_ns) {
+    if (took_ns > 2 * BATCH_NS && p->read_batch_bytes > OC_KV_REQUEST_BYTES) {
+        p->read_batch_bytes /= 2;
+    } else if (took_ns < BATCH_NS / 2 && p->read_batch_bytes < p->read_batch_limit &&
+               io->count * io->memory[0].iov_len > p->read_batch_bytes / 2) {
+        p->read_batch_bytes *= 2;
+    }
+}
+
 static void on_batch_read(struct oc_job *job) {
     struct oc_kv_reader *r = OC_CONTAINER(job, struct oc_kv_reader, job);
     struct oc_kv_batch *batch = OC_TAKE(r->batch);
     struct oc_kv_path *p = r->path;
+    uint64_t took_ns = oc_mono_ns() - r->start_ns;
 
     oc_kv_path_count_fallbacks(p, r->ring);
-    oc_kv_observe(p->ssd->metrics, OC_KV_S_READ_TIME, 0, oc_mono_ns() - r->start_ns);
-    r->ticks = 0;
+    oc_kv_observe(p->ssd->metrics, OC_KV_S_READ_TIME, 0, took_ns);
+    adapt_batches(p, &batch->io, took_ns);
+    r->ticks = r->own_ticks = 0;
     p->volume.stalled = has_stalled_reader(p);
     dispatch(p);
     end_batch(batch, true);
@@ -224,13 +291,28 @@ void oc_kv_path_give_up(struct oc_kv_path *p) {
     }
 }
 
+/* Once a read has stalled, only its own progress ends that. */
+static void count_ticks(struct oc_kv_path *p) {
+    uint64_t progress = atomic_load(&p->files.progress);
+    bool works = progress != p->progress && !p->volume.stalled;
+
+    p->progress = progress;
+    for (struct oc_kv_reader *r = p->readers; r < p->readers + p->reader_count; r++) {
+        uint64_t own = r->batch != NULL ? atomic_load(&r->batch->io.progress) : 0;
+        bool waits = r->batch != NULL && own == r->progress;
+
+        r->progress = own;
+        r->ticks = waits && !works ? r->ticks + (r->ticks <= TICKS_MAX) : 0;
+        r->own_ticks = waits ? r->own_ticks + (r->own_ticks <= OWN_TICKS_MAX) : 0;
+    }
+    p->volume.stalled = p->volume.stalled && has_stalled_reader(p);
+}
+
 void oc_kv_ssd_on_watchdog(struct oc_timer *timer) {
     struct oc_kv_ssd *ssd = OC_CONTAINER(timer, struct oc_kv_ssd, watchdog);
 
     for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
-        for (unsigned i = 0; i < p->reader_count; i++) {
-            p->readers[i].ticks += p->readers[i].batch != NULL && p->readers[i].ticks <= TICKS_MAX;
-        }
+        count_ticks(p);
         if (!p->volume.stalled && has_stalled_reader(p)) {
             oc_log_limited(OC_LOG_WARN,
                            "a read from the SSD cache has stalled; its blocks miss until that ends",
@@ -304,16 +386,22 @@ static bool add_read(struct oc_kv_load *load, size_t place, struct oc_kv_entry *
             oc_kv_block_unref(load->ssd->store, b);
             return false;
         }
-        *batch = (struct oc_kv_batch){
-            .load = load, .path = p, .segment_id = e->segment->id, .io = {.arrived = verify}};
+        *batch = (struct oc_kv_batch){.load = load,
+                                      .path = p,
+                                      .segment_id = e->segment->id,
+                                      .held = true,
+                                      .io = {.arrived = verify}};
         oc_list_push_back(&load->batches, &batch->load_link);
-        oc_list_push_back(&p->batches, &batch->link);
+        if ((load->queued & bit_of(p)) == 0) {
+            enqueue(batch);
+        }
     }
     size_t i = batch->io.count++;
     batch->io.memory[i] = (struct iovec){load->ssd->pool + b->extent.offset, b->extent.bytes};
     batch->io.offsets[i] = (uint64_t)e->page * OC_KV_PAGE_BYTES;
     batch->items[i] = (struct item){.block = b, .checksum = e->checksum, .place = place};
     e->reading = true;
+    oc_kv_entry_touch(load->ssd->store, e);
     load->ssd->reading_blocks++;
     return true;
 }
@@ -346,8 +434,6 @@ static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_n
             break;
         }
     }
-    load->bytes = load->count * ns->block_bytes;
-    ssd->load_bytes += load->bytes;
     if (oc_list_empty(&load->batches)) {
         end_load(load);
         return NULL;
@@ -385,16 +471,14 @@ void oc_kv_ssd_waiter_init(struct oc_kv_ssd_waiter *w, void (*wake)(struct oc_kv
 
 bool oc_kv_ssd_read(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                     uint64_t max_blocks, struct oc_kv_ssd_waiter *w) {
-    uint64_t promised = (ssd->load_bytes + ns->block_bytes - 1) / ns->block_bytes;
-    uint64_t room = max_blocks > promised ? max_blocks - promised : 0;
     struct oc_kv_keys asked =
         oc_kv_keys_take(&keys, max_blocks < LOAD_BLOCKS ? max_blocks : LOAD_BLOCKS);
     const struct run run = measure(ns, asked);
     struct oc_kv_load *load = NULL;
 
     if (run.reads > 0) {
-        load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count < room ? run.count : room));
-        /* When the other loads have the budget or the pool, wait for one of them. */
+        load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count));
+        /* When the other loads have the pool, wait for one of them. */
         if (load == NULL && !oc_list_empty(&ssd->loads)) {
             load = OC_CONTAINER(ssd->loads.next, struct oc_kv_load, link);
         }

@@ -6,7 +6,7 @@
 #include "base/log.h"
 #include "kv/ssd/path.h"
 
-#define PAUSE_MS           1000u /* after a failed write */
+#define PAUSE_MS           1000u /* after a failed write, and between looks at the free space */
 #define STOP_FLUSH_NS      (5 * OC_NS_PER_S)
 #define READ_BATCH_BYTES   (UINT64_C(16) << 20)
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
@@ -31,7 +31,46 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
                 atomic_load(&p->files.buffered));
 }
 
+/* ---- capacity ---- */
+
+static void set_capacity(struct oc_kv_path *p, uint64_t available_bytes) {
+    bool was_limited = p->volume.capacity < p->capacity_bytes;
+    uint64_t bytes = least(p->capacity_bytes, available_bytes);
+
+    p->volume.capacity = bytes > CAPACITY_BYTES_MIN ? bytes : CAPACITY_BYTES_MIN;
+    if (!was_limited && p->volume.capacity < p->capacity_bytes) {
+        oc_log(OC_LOG_WARN,
+               "the file system has less free space than --ssd-cache-capacity; the SSD cache "
+               "grows when there is more",
+               OC_F_STR("path", p->files.path), OC_F_U64("capacity_bytes", p->volume.capacity),
+               OC_F_U64("configured_bytes", p->capacity_bytes));
+    }
+}
+
 /* ---- writes ---- */
+
+/* On an I/O thread. A copy keeps its checksum, so it is verified when it is read for use. */
+static int move_blocks(struct oc_kv_path *p) {
+    struct oc_kv_write *w = &p->write;
+    OC_CLEANUP(oc_free_ptr) uint8_t *buffer = aligned_alloc(OC_KV_PAGE_BYTES, w->data_bytes);
+    struct oc_kv_io io = {.count = w->count};
+
+    if (buffer == NULL) {
+        return ENOMEM;
+    }
+    for (size_t i = 0; i < w->count; i++) {
+        io.memory[i] = (struct iovec){buffer + w->sources[i], w->block_bytes};
+        io.offsets[i] = w->moves[i].offset;
+    }
+    oc_kv_files_read(&p->files, w->from_id, &io, &p->ring);
+    for (size_t i = 0; i < w->count; i++) {
+        w->moves[i].unreadable = io.errors[i] != 0;
+        if (w->moves[i].unreadable) {
+            memset(buffer + w->sources[i], 0, w->block_bytes);
+        }
+    }
+    return oc_kv_files_append(&p->files, w, buffer, &p->ring);
+}
 
 /* On an I/O thread. */
 static void run_write(struct oc_job *job) {
@@ -47,19 +86,25 @@ static void run_write(struct oc_job *job) {
         p->state_deleted = p->error != 0 && oc_kv_files_delete_state(&p->files) == 0;
     }
     if (p->error == 0 && p->write.count > 0) {
-        p->error = oc_kv_files_append(&p->files, &p->write, p->ssd->pool, &p->ring);
+        p->error = p->write.from != NULL
+                       ? move_blocks(p)
+                       : oc_kv_files_append(&p->files, &p->write, p->ssd->pool, &p->ring);
+    }
+    if (p->probes || p->error != 0) {
+        p->room_bytes = oc_kv_files_room(&p->files);
     }
 }
 
-static void write_failed(struct oc_kv_path *p, uint64_t now_ns) {
-    const struct oc_list *segments = &p->volume.segments;
+static void write_failed(struct oc_kv_path *p, uint64_t unwritten_bytes, uint64_t now_ns) {
     bool full = p->error == ENOSPC || p->error == EDQUOT;
 
     oc_kv_count(p->ssd->metrics, OC_KV_S_WRITE_FAILURES, full ? OC_KV_DISK_FULL : OC_KV_WRITE_ERROR,
                 1);
-    p->shrink = full && !oc_list_empty(segments) &&
-                OC_CONTAINER(segments->prev, struct oc_kv_segment, volume_link)->live > 0;
-    if (!p->shrink) {
+    if (full) {
+        set_capacity(p,
+                     least(p->volume.capacity, p->volume.used - unwritten_bytes + p->room_bytes));
+    }
+    if (!full || !oc_kv_volume_shrink(&p->volume)) {
         p->failing = true;
         p->resume_ns = now_ns + PAUSE_MS * OC_NS_PER_MS;
         oc_log_limited(OC_LOG_WARN, "cannot write to the SSD cache",
@@ -78,27 +123,33 @@ static void on_written(struct oc_job *job) {
     if (p->write.count > 0 && p->error == 0) {
         p->failing = false;
         oc_kv_path_count_fallbacks(p, p->ring);
-        oc_kv_count(ssd->metrics, OC_KV_S_WRITE_BYTES, 0,
-                    (int64_t)(p->write.count * p->write.blocks[0]->ns->block_bytes));
         oc_kv_observe(ssd->metrics, OC_KV_S_WRITE_TIME, 0, now_ns - p->start_ns);
     }
+    if (p->write.count > 0 && p->error == 0 && p->write.from == NULL) {
+        oc_kv_count(ssd->metrics, OC_KV_S_WRITE_BYTES, 0,
+                    (int64_t)(p->write.count * p->write.blocks[0]->ns->block_bytes));
+    }
+    uint64_t planned_bytes = p->write.count > 0 ? p->write.data_bytes + p->write.index_bytes : 0;
     oc_kv_write_commit(ssd->store, &p->write, p->error == 0);
     if (p->error != 0) {
-        write_failed(p, now_ns);
+        write_failed(p, planned_bytes, now_ns);
+    } else if (p->probes && p->volume.used + p->room_bytes > p->volume.capacity) {
+        set_capacity(p, p->volume.used + p->room_bytes);
     }
     oc_kv_ssd_wake(ssd);
 }
 
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
-    bool planned =
-        oc_kv_write_plan(store, &p->volume, p->ssd->cfg.write_batch_bytes, p->shrink, &p->write);
+    bool planned = oc_kv_write_plan(store, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
 
-    p->shrink = false;
+    p->probes =
+        p->volume.capacity < p->capacity_bytes && now_ns >= p->probe_ns && p->ssd->stop_ns == 0;
+    p->probe_ns = p->probes ? now_ns + PAUSE_MS * OC_NS_PER_MS : p->probe_ns;
     p->state_version = store->epochs_version;
     p->state_bytes =
         p->saved_version != p->state_version ? oc_kv_state_encode(&store->epochs, p->state) : 0;
-    if (planned || p->state_bytes > 0) {
+    if (planned || p->state_bytes > 0 || p->probes) {
         p->writing = true;
         p->start_ns = now_ns;
         p->error = 0;
@@ -111,15 +162,18 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
 static void on_work(struct oc_timer *timer) {
     struct oc_kv_ssd *ssd = OC_CONTAINER(timer, struct oc_kv_ssd, work);
     uint64_t now_ns = oc_mono_ns();
-    size_t paused = 0, writing = 0, first = ssd->next_path;
+    size_t paused = 0, limited = 0, writing = 0, first = ssd->next_path;
     bool sweeping = oc_kv_ssd_sweep(ssd->store);
 
+    for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
+        p->volume.paused = now_ns < p->resume_ns || (ssd->stop_ns != 0 && now_ns > ssd->stop_ns);
+        paused += p->volume.paused;
+        limited += p->volume.capacity < p->capacity_bytes;
+    }
     for (size_t i = 0; i < ssd->path_count; i++) {
         struct oc_kv_path *p = &ssd->paths[(first + i) % ssd->path_count];
 
-        if (now_ns < p->resume_ns || (ssd->stop_ns != 0 && now_ns > ssd->stop_ns)) {
-            paused++;
-        } else if (!p->writing) {
+        if (!p->volume.paused && !p->writing) {
             start_write(p, now_ns);
             ssd->next_path = p->write.count > 0 ? (size_t)(p - ssd->paths) + 1 : ssd->next_path;
         }
@@ -128,12 +182,14 @@ static void on_work(struct oc_timer *timer) {
     if (paused == ssd->path_count) {
         oc_kv_write_skip_all(ssd->store);
     }
-    if (ssd->stopped != NULL && writing == 0 && ssd->reading_blocks == 0) {
+    bool again = oc_timer_running(timer); /* the store has more to plan */
+    if (ssd->stopped != NULL && writing == 0 && ssd->reading_blocks == 0 &&
+        (!again || paused == ssd->path_count)) {
         ssd->store->ssd.on_work = NULL;
         oc_timer_stop(&ssd->work);
         oc_timer_stop(&ssd->watchdog);
         OC_TAKE(ssd->stopped)(ssd->stopped_arg);
-    } else if (sweeping || paused > 0) {
+    } else if (!again && (sweeping || paused > 0 || limited > 0)) {
         wake_in(ssd, sweeping ? 0 : PAUSE_MS);
     }
 }
@@ -160,7 +216,8 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
                OC_F_STR("path", p->files.path), OC_F_STR("reason", strerror(errno)));
     }
     /* Without a ring, each reader has one request under way. */
-    p->read_batch_bytes = p->ring != NULL ? READ_BATCH_BYTES : OC_KV_REQUEST_BYTES;
+    p->read_batch_limit = p->ring != NULL ? READ_BATCH_BYTES : OC_KV_REQUEST_BYTES;
+    p->read_batch_bytes = least(p->read_batch_limit, READ_BATCH_BYTES / 4);
     unsigned count = p->ring != NULL || cfg->read_depth < cfg->read_batches ? cfg->read_batches
                                                                             : cfg->read_depth;
     if ((p->readers = calloc(count, sizeof *p->readers)) == NULL) {
@@ -182,8 +239,7 @@ static int recover_path(struct oc_kv_path *p, struct oc_error *err) {
     if (r != 0) {
         return r;
     }
-    v->capacity = least(v->capacity, v->used + oc_kv_files_room(&p->files));
-    v->capacity = v->capacity > CAPACITY_BYTES_MIN ? v->capacity : CAPACITY_BYTES_MIN;
+    set_capacity(p, v->used + oc_kv_files_room(&p->files));
     oc_kv_count(ssd->metrics, OC_KV_S_DAMAGED, 0, (int64_t)damaged);
     oc_log(damaged > 0 ? OC_LOG_WARN : OC_LOG_INFO, "opened an SSD cache",
            OC_F_STR("path", p->files.path), OC_F_U64("capacity_bytes", v->capacity),
@@ -201,9 +257,11 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
     ssd->pool = pool;
     oc_list_init(&ssd->loads);
     if (oc_kv_ssd_metrics_new(ssd, &ssd->metrics) != 0 ||
-        (ssd->paths = calloc(count + 1, sizeof *ssd->paths)) == NULL ||
-        (count > 0 && oc_kv_ssd_index_enable(store, cfg->policy) != 0)) {
+        (ssd->paths = calloc(count + 1, sizeof *ssd->paths)) == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
+    if (count > 0) {
+        oc_kv_ssd_index_enable(store, cfg->policy);
     }
     /* All states come first: one directory may know of a drop that another has missed. */
     for (size_t i = 0; r == 0 && i < count; i++) {
@@ -211,7 +269,8 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
 
         p->ssd = ssd;
         oc_list_init(&p->batches);
-        oc_kv_volume_init(&p->volume, cfg->capacity_bytes / count);
+        p->capacity_bytes = cfg->capacity_bytes / count;
+        oc_kv_volume_init(store, &p->volume, p->capacity_bytes);
         r = oc_kv_files_open(&p->files, cfg->paths[i], &store->epochs, err);
         r = r != 0 ? r : open_readers(p, err);
         ssd->cfg.write_batch_bytes =

@@ -34,7 +34,7 @@ struct oc_kv_ssd {
     size_t path_count, next_path;
     struct oc_timer work, watchdog;
     struct oc_list loads; /* oldest first */
-    uint64_t load_bytes, reading_blocks;
+    uint64_t reading_blocks;
     uint64_t stop_ns; /* 0, or when writing ends */
     void (*stopped)(void *arg);
     void *stopped_arg;
@@ -62,9 +62,9 @@ struct oc_kv_ssd_waiter {
 };
 
 void oc_kv_ssd_waiter_init(struct oc_kv_ssd_waiter *w, void (*wake)(struct oc_kv_ssd_waiter *w));
-/* Brings leading keys into the pool. Together with the other reads it takes at most `max_blocks`.
- * True: `wake` is called later, and the caller looks into the pool and may ask again. False: it can
- * add nothing to the prefix that is in the pool, for the reason in w->miss. */
+/* Brings at most `max_blocks` leading keys into the pool. True: `wake` is called later, when the
+ * prefix in the pool may have grown, and the caller looks into the pool and may ask again. False:
+ * it can add nothing to that prefix, for the reason in w->miss. */
 bool oc_kv_ssd_read(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                     uint64_t max_blocks, struct oc_kv_ssd_waiter *w);
 

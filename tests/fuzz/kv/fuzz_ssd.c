@@ -31,14 +31,23 @@ static void recover(struct oc_span index) {
     struct oc_kv_volume volume;
 
     OC_CHECK(oc_kv_store_init(&store, DATA_BYTES, 1) == 0);
-    OC_CHECK(oc_kv_ssd_index_enable(&store, OC_KV_WRITE_ALL) == 0);
-    oc_kv_volume_init(&volume, DATA_BYTES);
+    oc_kv_ssd_index_enable(&store, OC_KV_WRITE_ALL);
+    oc_kv_volume_init(&store, &volume, DATA_BYTES);
     (void)oc_kv_volume_recover(&store, &volume, 0, DATA_BYTES, index.len, index); /* may fail */
-    for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(&store, e)) != NULL;) {
-        OC_CHECK(e->ns == NULL ||
-                 ((uint64_t)e->page * OC_KV_PAGE_BYTES + e->ns->block_bytes <= DATA_BYTES &&
-                  oc_kv_entry_find(&store, e->ns, oc_span(e->hash, e->hash_len)) == e));
+    oc_kv_ssd_announce(&store);
+    while (oc_kv_census_step(&store) != OC_KV_NO_DOUBT) {
     }
+    for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(&store, e)) != NULL;) {
+        OC_CHECK((uint64_t)e->page * OC_KV_PAGE_BYTES + e->ns->block_bytes <= DATA_BYTES &&
+                 oc_kv_entry_find(&store, e->ns, oc_kv_entry_hash(e)) == e);
+    }
+    /* Whatever the links say, every entry that is left can be evicted as the end of a chain. */
+    OC_CHECK(store.ssd.tree.holes == 0 && store.ssd.tree.lost_bytes == 0);
+    for (struct oc_kv_node *n;
+         (n = oc_kv_tree_victim(&store.ssd.order, 0, false, false)) != NULL;) {
+        oc_kv_entry_remove(&store, oc_kv_entry_of(n));
+    }
+    OC_CHECK(store.ssd.count == 0);
     oc_kv_volume_done(&store, &volume);
     oc_kv_store_done(&store);
 }

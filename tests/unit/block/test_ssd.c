@@ -65,10 +65,10 @@ static void start(const struct oc_kv_epochs *epochs) {
     struct oc_kv_store *s = &world.store;
 
     assert_int_equal(oc_kv_store_init(s, 64 * PAGE, 7), 0);
-    assert_int_equal(oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL), 0);
+    oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL);
     s->epochs = *epochs;
     for (size_t v = 0; v < VOLUMES; v++) {
-        oc_kv_volume_init(&world.volumes[v], CAPACITY);
+        oc_kv_volume_init(s, &world.volumes[v], CAPACITY);
         for (const struct file *next = world.files[v]; next != NULL;) {
             next = NULL;
             for (const struct file *f = world.files[v]; f < world.files[v] + FILES; f++) {
@@ -138,7 +138,7 @@ static void step_volume(size_t v, bool written) {
     struct oc_kv_write *w = &world.writes[v];
 
     if (w->count == 0) {
-        (void)oc_kv_write_plan(&world.store, &world.volumes[v], 8 * PAGE, false, w);
+        (void)oc_kv_write_plan(&world.store, &world.volumes[v], 8 * PAGE, w);
         for (size_t i = 0; i < w->retired_count; i++) {
             file_of(v, w->retired[i])->exists = false;
         }
@@ -150,7 +150,7 @@ static void step_volume(size_t v, bool written) {
 
         assert_int_equal(w->data_offset, f->data_bytes);
         assert_int_equal(w->index_offset, f->index_bytes);
-        oc_kv_frame_encode(w, f->index + f->index_bytes);
+        memcpy(f->index + f->index_bytes, w->frame, w->index_bytes);
         f->data_bytes += w->data_bytes;
         f->index_bytes += w->index_bytes;
     }
@@ -176,7 +176,7 @@ static void check_key(uint32_t key) {
     const struct oc_kv_entry *e = entry(key);
 
     assert_int_equal(world.sequences[key], b != NULL ? b->sequence : e != NULL ? e->sequence : 0);
-    assert_true(b == NULL || b->entry == e);
+    assert_true(b == NULL || b->node.backed == (e != NULL));
     assert_true(b == NULL || e == NULL ||
                 (e->sequence == b->sequence && e->checksum == oc_kv_block_checksum(b)));
 }
@@ -187,7 +187,6 @@ static void drop(void) {
     assert_true(oc_kv_epochs_raise(&s->epochs, &name, world.ns->epoch + 1));
     oc_kv_store_apply_epochs(s);
     assert_int_equal(oc_kv_namespace_renew(&world.ns, NULL), 0);
-    assert_true(s->ssd.count == 0 || oc_kv_ssd_sweep(s));
     step_volume(0, true);
     step_volume(0, true);
     while (oc_kv_ssd_sweep(s)) {
@@ -254,7 +253,7 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
                          0);
         put(ns, 0, 0, false);
         oc_kv_namespace_unref(&world.store, ns);
-        assert_true(oc_kv_write_plan(&world.store, v, PAGE, false, &w));
+        assert_true(oc_kv_write_plan(&world.store, v, PAGE, &w));
         oc_kv_write_commit(&world.store, &w, true);
     }
     assert_in_range(world.store.ssd.namespaces, 1024, OC_KV_NAMESPACES_MAX / 2 + 1);
@@ -287,16 +286,16 @@ static void test_a_write_and_a_save_during_the_sweep_of_a_drop(void **state) {
     (void)state;
     memset(&world, 0, sizeof world);
     assert_int_equal(oc_kv_store_init(s, 4 * PAGE * MANY, 7), 0);
-    assert_int_equal(oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL), 0);
+    oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL);
     s->on_change = watch_last;
     s->on_change_arg = &routers_see_last;
-    oc_kv_volume_init(v, CAPACITY);
+    oc_kv_volume_init(s, v, CAPACITY);
     assert_int_equal(oc_kv_namespace_ref(s, &name, (uint64_t[]){PAGE}, 1, &world.ns, NULL), 0);
     for (uint32_t key = 0; key < MANY; key++) {
         oc_kv_write_skip_all(s);
         put(world.ns, key, 0, false);
     }
-    assert_true(oc_kv_write_plan(s, v, PAGE, false, w));
+    assert_true(oc_kv_write_plan(s, v, PAGE, w));
 
     assert_true(oc_kv_epochs_raise(&s->epochs, &name, 1));
     oc_kv_store_apply_epochs(s);

@@ -282,12 +282,13 @@ static unsigned request(struct oc_kv_store *s, struct oc_kv_namespace *ns, uint3
         hits += hits == i && blocks[i] != NULL;
         blocks[i] = blocks[i] != NULL ? blocks[i] : put(s, ns, first + i);
         oc_kv_block_ref(s, blocks[i]);
+        oc_kv_block_follow(blocks[i], oc_span(&(uint32_t){first + i - 1}, i > 0 ? 4 : 0));
         if (i < hits) {
             oc_kv_block_hit(blocks[i]);
         }
     }
-    for (bool reused = false; length-- > 0;) {
-        reused = oc_kv_chain_unref(s, blocks[length], reused);
+    while (length-- > 0) {
+        oc_kv_block_unref(s, blocks[length]);
     }
     return hits;
 }

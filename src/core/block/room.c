@@ -1,0 +1,266 @@
+/* Finds room in the pool. It evicts the ends of chains, in the order of tree.h, until enough bytes
+ * are free. If those lie far apart, it clears one range by moving its blocks into the other gaps.
+ * Evicting them instead would cut their chains. */
+#include "core/block/store.h"
+
+/* An allocation gives up when it has evicted this many times its size. */
+#define EVICTION_FACTOR 4u
+/* Free space lets gaps merge, which saves moves. Up to this part of the pool is freed for that. */
+#define SLACK_PART 64u
+/* The search for a range passes so many blocks, and fewer once it has found one. */
+#define SEARCH_BLOCKS 16384u
+#define CHOICE_BLOCKS 512u
+/* A block for which no gap is free counts this many times. */
+#define MISFIT_COST 8u
+
+struct request {
+    struct oc_kv_store *store;
+    struct oc_kv_share *share;
+    uint64_t bytes, freed;
+    bool may_cut;
+};
+
+static struct oc_kv_block *block_at(struct oc_extent *e) {
+    return OC_CONTAINER(e, struct oc_kv_block, extent);
+}
+
+/* ---- victims ---- */
+
+static size_t blocks_of(const struct oc_kv_store *s, size_t share) {
+    return s->share_count > 1 ? s->shares[share].blocks : s->stats.blocks + s->stats.partial_blocks;
+}
+
+static struct oc_kv_block *victim_of(struct oc_kv_store *s, const struct oc_kv_share *share,
+                                     bool cut) {
+    size_t i = (size_t)(share - s->shares);
+    struct oc_kv_node *n = oc_kv_tree_victim(
+        &s->orders[i], blocks_of(s, i), oc_kv_census_doubt(&s->census) == OC_KV_MAY_BE_FOUND, cut);
+
+    return n != NULL ? oc_kv_block_of(n) : NULL;
+}
+
+static struct oc_kv_block *victim_of_fullest(struct oc_kv_store *s, bool cut) {
+    struct oc_kv_block *victim = NULL;
+    double most = -1;
+
+    for (struct oc_kv_share *share = s->shares; share < s->shares + s->share_count; share++) {
+        double fill = (double)share->used_bytes / (double)(share->quota_bytes + 1);
+        struct oc_kv_block *b = fill > most ? victim_of(s, share, cut) : NULL;
+
+        if (b != NULL) {
+            most = fill;
+            victim = b;
+        }
+    }
+    return victim;
+}
+
+/* If the pool lacks the bytes, and not only a gap, share 0 is the one that exceeds its quota. */
+static struct oc_kv_block *victim_for(const struct request *rq) {
+    struct oc_kv_store *s = rq->store;
+
+    if (rq->bytes <= s->extents.capacity - s->extents.used) {
+        return victim_of_fullest(s, rq->may_cut);
+    }
+    struct oc_kv_block *b = victim_of(s, s->shares, rq->may_cut || rq->share != s->shares);
+    return b != NULL ? b : victim_of(s, rq->share, rq->may_cut);
+}
+
+static void evict(struct oc_kv_store *s, struct oc_kv_block *b) {
+    s->stats.evictions++;
+    s->shares[b->node.share].evictions++;
+    s->stats.evicted_bytes += b->extent.bytes;
+    oc_kv_block_discard(s, b);
+    oc_kv_block_free(s, b);
+}
+
+static bool evict_for(struct request *rq, struct oc_kv_block *b) {
+    struct oc_kv_store *s = rq->store;
+
+    if (b != NULL) {
+        oc_kv_order_remember(&s->orders[b->node.share], b->node.code, b->node.reused,
+                             blocks_of(s, b->node.share));
+        rq->freed += b->extent.bytes;
+        evict(s, b);
+    }
+    return b != NULL;
+}
+
+static bool evict_next(struct request *rq) {
+    return rq->freed / EVICTION_FACTOR < rq->bytes && evict_for(rq, victim_for(rq));
+}
+
+/* ---- clearing a range ---- */
+
+/* Nothing reads the bytes of a block that only query leases hold. */
+static bool can_leave(const struct request *rq, const struct oc_kv_block *b) {
+    return b->refs == 0 || (b->refs == b->leases && rq->store->on_move != NULL);
+}
+
+static uint64_t cost_of(const struct oc_extent *e, uint64_t largest_gap) {
+    return e->bytes <= largest_gap ? e->bytes : MISFIT_COST * e->bytes;
+}
+
+/* The extent after which the cheapest range begins, or NULL. The search goes on where the last one
+ * ended. A range consists of the blocks after `first`, up to `last`, and the gaps around them. */
+static struct oc_extent *choose_range(const struct request *rq) {
+    struct oc_extents *a = &rq->store->extents;
+    struct oc_extent *first = a->cursor, *last = first, *best = NULL;
+    uint64_t largest = oc_extents_largest(a), cost = 0, least = UINT64_MAX;
+
+    for (size_t passed = 0, most = SEARCH_BLOCKS, laps = 0; laps < 2;) {
+        struct oc_extent *next = oc_extents_next(a, last);
+        uint64_t end = next != NULL ? next->offset : a->capacity;
+
+        if (end - first->offset - first->bytes >= rq->bytes) {
+            best = cost < least ? first : best;
+            least = cost < least ? cost : least;
+            most = passed + CHOICE_BLOCKS < most ? passed + CHOICE_BLOCKS : most;
+            if (first == last || passed >= most) {
+                break;
+            }
+            first = oc_extents_next(a, first);
+            cost -= cost_of(first, largest);
+        } else if (next != NULL && next->bytes < rq->bytes && can_leave(rq, block_at(next))) {
+            last = next;
+            cost += cost_of(next, largest);
+            passed++;
+        } else if (passed++ >= most) {
+            break;
+        } else {
+            first = last = next != NULL ? next : &a->start;
+            laps += next == NULL;
+            cost = 0;
+        }
+    }
+    a->cursor = last;
+    return best;
+}
+
+static bool move(struct oc_kv_store *s, struct oc_kv_block *b) {
+    uint64_t from = b->extent.offset;
+
+    if (s->on_move == NULL || !oc_extents_has_gap(&s->extents, b->extent.bytes)) {
+        return false;
+    }
+    if (b->ns->dropped) {
+        oc_kv_block_discard(s, b); /* the sweep could miss it */
+    }
+    oc_kv_scans_pass_block(s, b);
+    oc_extents_move(&s->extents, &b->extent);
+    s->on_move(s->on_move_arg, b->extent.offset, from, b->extent.bytes);
+    s->stats.moved_bytes += b->extent.bytes;
+    if (b->state != OC_KV_PRIVATE && b->extent.offset < from) {
+        oc_kv_reach_moved(s, &b->node);
+        if (b->state == OC_KV_SEALED && !b->node.backed && oc_kv_scans_need_records(s)) {
+            oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), false);
+            b->sequence = oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
+        }
+    }
+    return true;
+}
+
+static bool clear_range(struct request *rq, struct oc_extent *after) {
+    struct oc_kv_store *s = rq->store;
+    struct oc_extent *e;
+
+    oc_extents_fence(&s->extents, after, rq->bytes);
+    while ((e = oc_extents_fenced(&s->extents)) != NULL) {
+        struct oc_kv_block *b = block_at(e);
+
+        if (b->refs == 0 && b->ns->dropped) {
+            evict(s, b);
+        } else if (!move(s, b) && (s->on_move == NULL || !evict_next(rq)) &&
+                   !evict_for(rq, b->refs == 0 ? b : NULL)) {
+            break;
+        }
+    }
+    oc_extents_unfence(&s->extents);
+    return e == NULL;
+}
+
+/* ---- allocation ---- */
+
+static bool make_gap(struct request *rq) {
+    struct oc_extents *a = &rq->store->extents;
+    uint64_t slack = a->capacity / SLACK_PART < rq->bytes ? a->capacity / SLACK_PART : rq->bytes;
+
+    while (!oc_extents_has_gap(a, rq->bytes)) {
+        if (a->capacity - a->used < rq->bytes + slack && evict_next(rq)) {
+            continue;
+        }
+        if (a->capacity - a->used < rq->bytes) {
+            return false;
+        }
+        struct oc_extent *after = choose_range(rq);
+        if (after != NULL) {
+            return clear_range(rq, after);
+        }
+        while (!oc_extents_has_gap(a, rq->bytes) && evict_next(rq)) {
+        }
+        break;
+    }
+    return true;
+}
+
+bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
+                     struct oc_extent *ret) {
+    struct request rq = {s, &s->shares[share], bytes, .may_cut = claim == OC_KV_CLAIM_ANY};
+
+    while (share != 0 && rq.share->used_bytes + bytes > rq.share->quota_bytes) {
+        if (claim == OC_KV_CLAIM_FREE || !evict_for(&rq, victim_of(s, rq.share, rq.may_cut))) {
+            return false;
+        }
+    }
+    rq.freed = 0;
+    return oc_extents_alloc(&s->extents, ret, bytes) ||
+           (claim != OC_KV_CLAIM_FREE && bytes <= s->extents.capacity - s->stats.referenced_bytes &&
+            make_gap(&rq) && oc_extents_alloc(&s->extents, ret, bytes));
+}
+
+enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                   struct oc_span parent) {
+    uint64_t code = oc_kv_code(ns, parent);
+
+    return parent.len > 0 && oc_kv_reach_find(s, code) == NULL &&
+                   oc_kv_order_remembers(&s->orders[ns->share], code)
+               ? OC_KV_CLAIM_FREE
+               : OC_KV_CLAIM_ENDS;
+}
+
+void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code) {
+    oc_kv_order_remember(&s->orders[share], code, false, blocks_of(s, share));
+}
+
+/* ---- on request ---- */
+
+void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
+    struct oc_span digest;
+    void *ns;
+
+    for (size_t at = 0; oc_map_next(&s->namespaces, &at, &digest, &ns);) {
+        struct oc_kv_block *b = oc_kv_store_find(s, ns, hash);
+
+        if (b != NULL && b->refs == 0 && !b->write_due) {
+            evict(s, b);
+            return;
+        }
+    }
+}
+
+bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count) {
+    for (struct oc_kv_block *b; (b = victim_of_fullest(s, true)) != NULL;) {
+        evict(s, b);
+        if (--count == 0) {
+            return true;
+        }
+    }
+    for (size_t i = 0; i < s->share_count; i++) {
+        oc_kv_order_reset(&s->orders[i]);
+    }
+    return false;
+}
+
+void oc_kv_store_clear(struct oc_kv_store *s) {
+    OC_CHECK(!oc_kv_store_clear_some(s, SIZE_MAX));
+}

@@ -1,0 +1,51 @@
+/* The chains of one tier. Each block names its parent and counts its children, and only a block
+ * without children is evicted, so a chain loses its end first.
+ *
+ * A block leaves its queue when a child enters one, and takes the place of its last child when that
+ * is evicted. So using a block counts for all of its ancestors, in constant time. Private to
+ * core/block. */
+#ifndef OC_CORE_BLOCK_TREE_H
+#define OC_CORE_BLOCK_TREE_H
+
+#include "core/block/index.h"
+
+struct oc_kv_tree {
+    struct oc_kv_index index;
+    struct oc_kv_order *orders; /* by share */
+    size_t holes;
+    uint64_t lost_bytes; /* kept by reach.c */
+    /* The parent of the node that was released last, and that node's queue. */
+    uint64_t last_parent;
+    enum oc_kv_place last_queue;
+};
+
+static inline bool oc_kv_node_has_parent(const struct oc_kv_node *n) {
+    return n->parent != 0 && n->parent != n->code;
+}
+
+/* NULL also for a hole. */
+static inline struct oc_kv_node *oc_kv_tree_find(const struct oc_kv_tree *t, uint64_t code) {
+    struct oc_kv_node *n = oc_kv_index_find(&t->index, code);
+
+    return n != NULL && n->place != OC_KV_HOLE ? n : NULL;
+}
+
+/* Adds a node as pinned. False without memory, or if another has its code. */
+bool oc_kv_tree_add(struct oc_kv_tree *t, struct oc_kv_node *n);
+void oc_kv_tree_remove(struct oc_kv_tree *t, struct oc_kv_node *n);
+/* Changes its parent. It gets none if that one has too many children, or without memory. */
+void oc_kv_tree_link(struct oc_kv_tree *t, struct oc_kv_node *n, uint64_t parent);
+/* Counts a save that will add this code, or the end of one. Both ignore a code that is present. */
+void oc_kv_tree_expect(struct oc_kv_tree *t, uint64_t code);
+void oc_kv_tree_unexpect(struct oc_kv_tree *t, uint64_t code);
+
+void oc_kv_tree_pin(struct oc_kv_tree *t, struct oc_kv_node *n);
+/* Makes it evictable, as the most recently used. */
+void oc_kv_tree_release(struct oc_kv_tree *t, struct oc_kv_node *n);
+void oc_kv_tree_set_backed(struct oc_kv_tree *t, struct oc_kv_node *n, bool backed);
+
+/* The next victim, or NULL: the end of a chain, or else a node that is `backed`, or else with `cut`
+ * any that is not pinned. See oc_kv_order_next for `blocks` and `doubt`. */
+struct oc_kv_node *oc_kv_tree_victim(struct oc_kv_order *o, size_t blocks, bool doubt, bool cut);
+
+#endif

@@ -1,0 +1,17 @@
+/* The block store's background work, in short steps on the control loop: the census of unreachable
+ * blocks, and the expiry of blocks whose slots never all arrive. */
+#ifndef OC_KV_MANAGER_UPKEEP_H
+#define OC_KV_MANAGER_UPKEEP_H
+
+#include "core/block/store.h"
+#include "io/loop.h"
+
+struct oc_kv_upkeep {
+    struct oc_kv_store *store;
+    struct oc_timer census, expiry;
+};
+
+void oc_kv_upkeep_start(struct oc_kv_upkeep *u, struct oc_kv_store *store, struct oc_loop *loop);
+void oc_kv_upkeep_stop(struct oc_kv_upkeep *u);
+
+#endif
