@@ -12,6 +12,7 @@
 #define FETCH_BYTES_MAX (64 * MIB)
 #define FIRST_BYTES     (4 * MIB) /* of a fetch from a source that has not been measured */
 #define FIRST_RATE      0.125     /* 1 Gbit/s */
+#define SERIAL_RATE     0.5
 #define RATE_MIN        1e-6
 #define DEPTH_MAX       8u
 #define TRIAL_NS        (250 * OC_NS_PER_MS)
@@ -113,6 +114,13 @@ size_t oc_speed_divide(const struct oc_holder *holders, size_t count, uint64_t b
     blocks = least(blocks, least((double)left, OC_TICKET_KEYS));
     *ret_blocks = has_enough(h, rate) ? 0 : (size_t)blocks;
     return best;
+}
+
+bool oc_speed_serial(const struct oc_holder *h, uint64_t bytes) {
+    double rate = rate_or(&h->speed, 0);
+
+    return rate >= SERIAL_RATE && (double)bytes >= FIRST_BYTES &&
+           (double)bytes / rate >= 16 * (double)h->rtt_ns;
 }
 
 bool oc_speed_wants_trial(const struct oc_holder *h, const struct oc_holder *chosen,

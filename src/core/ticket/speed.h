@@ -37,6 +37,10 @@ struct oc_holder {
  * first. *ret_blocks is how many to ask it for, or 0 if the query has enough under way there. */
 size_t oc_speed_divide(const struct oc_holder *holders, size_t count, uint64_t block_bytes,
                        size_t left, size_t *ret_blocks);
+/* Whether a fetch of this size should follow the query's previous one on the same connections. On a
+ * fast and short path the pause between them is small, and more connections only fill the CPU's
+ * cache with their buffers. */
+bool oc_speed_serial(const struct oc_holder *h, uint64_t bytes);
 /* Whether `h` is so much slower than `chosen` that it gets no work, and it is time to measure it
  * again, with a fetch that nobody waits for. The pause doubles from 0.25 to 2 s. */
 bool oc_speed_wants_trial(const struct oc_holder *h, const struct oc_holder *chosen,

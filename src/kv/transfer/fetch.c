@@ -384,6 +384,7 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
     }
     enter(f, OC_KV_READ);
     f->read.done = on_read;
+    f->read.series = f->plan.series;
     f->read.deadline_ns = now_ns(f) + transfer_of(f)->timeout_ns;
     transport->read(transport, &f->read);
 }

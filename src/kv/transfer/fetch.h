@@ -35,8 +35,9 @@ struct oc_kv_plan {
     struct oc_kv_uuid owner;
     struct oc_kv_keys keys; /* 1 to OC_TICKET_KEYS */
     uint64_t sequences[OC_TICKET_KEYS];
-    bool insists; /* it accepts no referral */
-    bool trial;   /* it only measures the peer, so nobody finds or joins it */
+    uintptr_t series; /* see struct oc_kv_read */
+    bool insists;     /* it accepts no referral */
+    bool trial;       /* it only measures the peer, so nobody finds or joins it */
 };
 
 /* It waits for `count` blocks of a fetch, from the one at `first` on. */

@@ -227,6 +227,9 @@ static void make_plan(const struct walk *w, struct oc_kv_plan *plan) {
     if (w->first || oc_kv_fetcher_has_spare(p->fetcher, &plan->owner)) {
         fill_plan(w, blocks, referred, plan);
     }
+    if (oc_speed_serial(&holders[best], plan->keys.count * w->ns->block_bytes)) {
+        plan->series = (uintptr_t)p;
+    }
     if (plan->keys.count > 0) {
         start_trials(w, found, usable, &holders[best]);
     }

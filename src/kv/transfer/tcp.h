@@ -30,6 +30,7 @@ struct oc_kv_tcp_thread {
     struct oc_loop *loop;
     struct oc_list idle; /* the requester's lanes, least recently used first */
     size_t idle_count;
+    struct oc_list serial; /* those that work on a series */
 };
 
 struct oc_kv_tcp {

@@ -16,6 +16,7 @@
 
 struct lane {
     struct oc_list link; /* in the thread's `idle` while it has no part */
+    struct oc_list serial_link;
     struct oc_kv_tcp_thread *thread;
     char addr[OC_KV_ADDR_BYTES], node_id[OC_KV_NODE_ID_MAX + 1];
     unsigned reloads; /* the transport's, when the lane was made */
@@ -63,11 +64,22 @@ static void leave_idle(struct lane *l) {
     }
 }
 
+/* Returns the parts that were waiting for the lane. */
+static struct oc_kv_read_part *end_lane_part(struct lane *l, int code) {
+    struct oc_kv_read_part *next = l->part->next;
+
+    oc_list_remove(&l->serial_link);
+    part_end(OC_TAKE(l->part), code);
+    return next;
+}
+
 static void detach(struct lane *l, int code) {
     leave_idle(l);
     oc_timer_done(&l->timer);
-    if (l->part != NULL) {
-        part_end(OC_TAKE(l->part), code);
+    for (struct oc_kv_read_part *p = l->part != NULL ? end_lane_part(l, code) : NULL, *next;
+         p != NULL; p = next) {
+        next = p->next;
+        part_end(p, code == OC_E_DEADLINE ? code : OC_E_UNAVAILABLE);
     }
 }
 
@@ -123,6 +135,19 @@ static void send_request(struct lane *l) {
     }
 }
 
+static void begin_part(struct lane *l, struct oc_kv_read_part *part) {
+    l->part = part;
+    l->silent_ms = 0;
+    if (part->read->series != 0) {
+        oc_list_push_back(&l->thread->serial, &l->serial_link);
+    }
+    if (oc_timer_start(&l->timer, CHECK_MS, CHECK_MS) != 0) {
+        fail(l, OC_E_UNAVAILABLE);
+    } else if (l->ready) {
+        send_request(l);
+    }
+}
+
 /* Takes bytes up to the end of the current slot. False if that slot's checksum is wrong. */
 static bool consume(struct lane *l, struct oc_span *bytes) {
     const struct oc_kv_block *b = l->part->read->blocks[l->part->first + l->part->verified];
@@ -168,8 +193,12 @@ static void on_read(void *user, struct oc_span bytes) {
     }
     if (bytes.len > 0) {
         fail(l, 0); /* the blocks are good, but the source is out of step */
+        return;
+    }
+    struct oc_kv_read_part *next = end_lane_part(l, 0);
+    if (next != NULL) {
+        begin_part(l, next);
     } else {
-        part_end(OC_TAKE(l->part), 0);
         become_idle(l);
     }
 }
@@ -256,24 +285,46 @@ static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr,
     (void)snprintf(l->node_id, sizeof l->node_id, "%s", node_id);
     l->reloads = atomic_load(&thread->tcp->reloads);
     oc_list_init(&l->link);
+    oc_list_init(&l->serial_link);
     oc_timer_init(&l->timer, thread->loop, on_timer);
     return l;
 }
 
+/* False if no lane works on its series. */
+static bool follow_series(struct oc_kv_read_part *part) {
+    const struct oc_kv_read *read = part->read;
+
+    oc_list_each (it, &part->thread->serial) {
+        struct lane *l = OC_CONTAINER(it, struct lane, serial_link);
+        struct oc_kv_read_part *last = l->part;
+        bool wanted = !atomic_load(&last->read->cancelled);
+
+        if (last->read->series != read->series || !leads_to(l, read->addr, read->node_id)) {
+            continue;
+        }
+        while (last->next != NULL) {
+            last = last->next;
+            wanted = wanted && !atomic_load(&last->read->cancelled);
+        }
+        if (wanted) {
+            last->next = part;
+            return true;
+        }
+    }
+    return false;
+}
+
 static void start_part(struct oc_letter *letter) {
     struct oc_kv_read_part *part = OC_CONTAINER(letter, struct oc_kv_read_part, letter);
-    struct lane *l = take_lane(part->thread, part->read->addr, part->read->node_id);
 
-    if (l == NULL) {
-        part_end(part, OC_E_UNAVAILABLE);
+    if (part->read->series != 0 && follow_series(part)) {
         return;
     }
-    l->part = part;
-    l->silent_ms = 0;
-    if (oc_timer_start(&l->timer, CHECK_MS, CHECK_MS) != 0) {
-        fail(l, OC_E_UNAVAILABLE);
-    } else if (l->ready) {
-        send_request(l);
+    struct lane *l = take_lane(part->thread, part->read->addr, part->read->node_id);
+    if (l == NULL) {
+        part_end(part, OC_E_UNAVAILABLE);
+    } else {
+        begin_part(l, part);
     }
 }
 

@@ -251,6 +251,7 @@ int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connect
     for (unsigned i = 0; i < tcp->thread_count; i++) {
         tcp->threads[i].tcp = tcp;
         oc_list_init(&tcp->threads[i].idle);
+        oc_list_init(&tcp->threads[i].serial);
         slots[i] = (struct oc_worker_slot){tcp->threads[i].loop, on_accepted, &tcp->threads[i]};
     }
     int r = oc_listener_open(tcp->control, &cfg, &tcp->listener, err);

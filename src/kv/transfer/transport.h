@@ -21,6 +21,7 @@ struct oc_kv_read_part {
     struct oc_letter letter;
     struct oc_kv_read *read;
     struct oc_kv_tcp_thread *thread;
+    struct oc_kv_read_part *next; /* that waits for its lane */
     uint32_t first, count;
     uint32_t verified; /* leading blocks */
     int code;
@@ -31,6 +32,7 @@ struct oc_kv_read {
     const char *node_id;         /* the source's */
     struct oc_kv_uuid source, window;
     uint64_t deadline_ns; /* monotonic */
+    uintptr_t series; /* unless it is 0, the read may wait for earlier ones with the same number */
     /* The grant has a token for TCP, and each block's address for the other transports. */
     struct oc_kv_uuid token;
     uint64_t addresses[OC_TICKET_KEYS];

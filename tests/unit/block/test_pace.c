@@ -150,6 +150,17 @@ static void test_a_slow_holder_is_left_and_tried_again(void **state) {
     assert_int_equal(blocks, 4 * OC_SPEED_TRIAL_BYTES / MIB);
 }
 
+static void test_only_large_fetches_on_a_fast_and_short_path_share_lanes(void **state) {
+    struct oc_holder fast = holder_at(3000), slow = holder_at(120);
+
+    (void)state;
+    assert_true(oc_speed_serial(&fast, 24 * MIB));
+    assert_false(oc_speed_serial(&fast, MIB));
+    assert_false(oc_speed_serial(&slow, 24 * MIB));
+    fast.rtt_ns = MS;
+    assert_false(oc_speed_serial(&fast, 24 * MIB));
+}
+
 static void test_only_a_fetch_of_several_blocks_can_be_oversized(void **state) {
     (void)state;
     assert_true(oc_speed_oversized(&(struct oc_fetch_progress){64 * MIB, MIB, MIB, 500 * MS}));
@@ -217,6 +228,7 @@ int main(void) {
         cmocka_unit_test(test_a_peer_that_only_answers_ends_as_stuck),
         cmocka_unit_test(test_holders_end_together_whatever_their_speed),
         cmocka_unit_test(test_a_slow_holder_is_left_and_tried_again),
+        cmocka_unit_test(test_only_large_fetches_on_a_fast_and_short_path_share_lanes),
         cmocka_unit_test(test_only_a_fetch_of_several_blocks_can_be_oversized),
         cmocka_unit_test(test_grants_go_in_order_and_starve_nobody),
     };
