@@ -10,6 +10,7 @@ import pytest
 from kvharness import hashes, payload, wait_for
 from kvhosts import Lan, drop, limit, two_hosts
 from kvpeers import KIB, MIB, Code, Requester, empty_pool, new_chain, restored, wait_idle
+from kvtls import Pki
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 # Where the stall time is not the subject, a busy machine must not look like a dead peer.
@@ -172,9 +173,11 @@ def test_holders_share_a_prefix_by_their_speed(kv):
         assert restored(blocks, keys) == data
         return [(h.metric(SENT) - b) / len(data) for h, b in zip(holders, before, strict=True)]
 
-    first, second, slow = shares(0)
-    assert min(first, second) > 0.3
-    assert slow < 0.2
+    def follow_speed():
+        first, second, slow = shares(time.monotonic_ns())
+        return min(first, second) > 0.4 and slow < 0.1
+
+    wait_for(follow_speed, "a read whose measurements nothing else disturbs")
     limit(holders[2].place, 2000)
     wait_for(lambda: shares(time.monotonic_ns())[2] > 0.3, "the third holder to be used again")
     wait_idle(reader, *holders)
@@ -218,10 +221,12 @@ def test_a_waiting_request_is_deferred_granted_or_fenced(kv):
 
 @pytest.mark.alone
 def test_a_prefix_on_a_slow_disk_arrives(kv):
+    """With TLS, which a ping does not speak."""
     faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
     etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--transfer-budget=2mb"]
-    a = kv.member(etcd, "a", ["a"], *flags, *kvssd.ssd(kv.directory / "ssd"), env=faults.env)
-    b = kv.member(etcd, "b", ["a"], *flags)
+    pki, disk = Pki(kv.directory), kvssd.ssd(kv.directory / "ssd")
+    a = kv.member(etcd, "a", ["a"], *flags, *pki.node("a").peer_flags("a"), *disk, env=faults.env)
+    b = kv.member(etcd, "b", ["a"], *flags, *pki.node("b").peer_flags("b"))
     chains = [store([a], 4, MIB, seed) for seed in range(3)]
     kvssd.empty_pool(a)
     faults.on("stall_read")
@@ -237,4 +242,24 @@ def test_a_prefix_on_a_slow_disk_arrives(kv):
         faults.off()
         assert [result.result() for result in results] == [data for _, data in chains]
     assert b.metric("orbitkv_remote_fetch_total", status="error") == 0
+    assert "TLS" not in "".join(line for line in a.log().splitlines() if "WARN" in line)
     kvssd.wait_idle(a)
+
+
+def test_a_prefix_on_ssd_waits_for_room_in_the_sources_pool(kv):
+    etcd, flags = kv.etcd(), ["--pool-size=4mb", "--query-budget=4mb", PATIENT]
+    a = kv.member(etcd, "a", ["a"], *flags, *kvssd.ssd(kv.directory / "ssd"))
+    b = kv.member(etcd, "b", ["a"], PATIENT)
+    keys, data = store([a], 2, MIB)
+    kvssd.empty_pool(a)
+    pinned, _ = store([a], 4, MIB, 1)
+    with ThreadPoolExecutor(1) as thread:
+        with a.connect().namespace("model", MIB).start_query(pinned) as lease:
+            assert lease.wait() == 4
+            pings = b.metric("orbitkv_peer_pings_total")
+            result = thread.submit(restored, b.connect().namespace("model", MIB), keys)
+            wait_for(
+                lambda: result.done() or b.metric("orbitkv_peer_pings_total") > pings + 2,
+                "the request to wait",
+            )
+        assert result.result() == data

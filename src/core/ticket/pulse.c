@@ -22,6 +22,17 @@ bool oc_pulse_stuck(const struct oc_pulse *p, const struct oc_pulse_limits *limi
     return p->idle_ticks * OC_PULSE_TICK_MS > limits->progress_ms;
 }
 
+uint64_t oc_pulse_pause_ms(const struct oc_pulse *p, const struct oc_pulse_limits *limits) {
+    return limits->retry_ms << p->setbacks;
+}
+
+void oc_pulse_resume(struct oc_pulse *p, const struct oc_pulse_limits *limits) {
+    if (oc_pulse_stuck(p, limits)) {
+        p->idle_ticks = 0;
+        p->setbacks += p->setbacks < 3;
+    }
+}
+
 bool oc_pulse_excuses(const struct oc_pulse *p, const struct oc_pulse_limits *limits,
                       uint64_t elapsed_ns) {
     return !oc_pulse_stalled(p, limits) && elapsed_ns >= limits->retry_ms * OC_NS_PER_MS / 2;

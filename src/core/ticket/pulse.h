@@ -24,7 +24,8 @@ struct oc_pulse_limits {
 /* It starts zeroed. */
 struct oc_pulse {
     uint64_t silent_ticks, idle_ticks, unpinged_ticks;
-    uint64_t rtt_ns; /* of the network alone; 0: unknown */
+    unsigned setbacks; /* times that it was stuck since its last progress */
+    uint64_t rtt_ns;   /* of the network alone; 0: unknown */
 };
 
 /* One tick while somebody waits for the peer, or while it is stalled. `working`: it has transfers
@@ -36,11 +37,16 @@ static inline void oc_pulse_heard(struct oc_pulse *p) {
     p->silent_ticks = 0;
 }
 static inline void oc_pulse_progressed(struct oc_pulse *p) {
-    p->silent_ticks = p->idle_ticks = 0;
+    p->silent_ticks = p->idle_ticks = p->setbacks = 0;
 }
 
 bool oc_pulse_stalled(const struct oc_pulse *p, const struct oc_pulse_limits *limits);
 bool oc_pulse_stuck(const struct oc_pulse *p, const struct oc_pulse_limits *limits);
+/* How long to avoid it while it is stuck: the retry time, doubled for each of up to three setbacks.
+ */
+uint64_t oc_pulse_pause_ms(const struct oc_pulse *p, const struct oc_pulse_limits *limits);
+/* It gets work after having had none. If it was stuck, that is a new chance. */
+void oc_pulse_resume(struct oc_pulse *p, const struct oc_pulse_limits *limits);
 /* Whether an attempt that failed after so long was only slow, and is worth repeating. */
 bool oc_pulse_excuses(const struct oc_pulse *p, const struct oc_pulse_limits *limits,
                       uint64_t elapsed_ns);

@@ -83,10 +83,19 @@ static void staged_free(struct staged *s) {
     free(s);
 }
 
+static bool has_first(const struct staged *s) {
+    struct oc_kv_keys keys = s->keys;
+
+    return oc_kv_store_prefix(&s->manager->cache.store, s->ns, oc_kv_keys_take(&keys, 1), NULL) > 0;
+}
+
 static void pass_on(struct staged *s) {
     struct oc_call *call = take_call(s);
 
-    if (call != NULL) {
+    if (call != NULL && s->waiter.miss == OC_KV_SSD_POOL_FULL && s->rq->wait_ms > 0 &&
+        !has_first(s)) {
+        oc_kv_source_defer(call, s->manager->source.progress); /* until something is unpinned */
+    } else if (call != NULL) {
         authorize(call, oc_span(s->message, s->len));
         if (fits(s, 2)) {
             (void)load(s, 2); /* the next part is read while this one is sent */
@@ -144,11 +153,9 @@ static void on_closed(struct oc_kv_parked *parked) {
 static void on_timeout(struct oc_timer *timer) {
     struct staged *s = OC_CONTAINER(timer, struct staged, timer);
     struct oc_kv_manager *m = s->manager;
-    struct oc_kv_keys keys = s->keys;
     struct oc_call *call = take_call(s);
 
-    if (call != NULL &&
-        oc_kv_store_prefix(&m->cache.store, s->ns, oc_kv_keys_take(&keys, 1), NULL) > 0) {
+    if (call != NULL && has_first(s)) {
         authorize(call, oc_span(s->message, s->len));
     } else if (call != NULL) {
         oc_kv_source_defer(call, m->cache.store.stats.insertions);

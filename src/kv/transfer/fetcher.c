@@ -236,7 +236,7 @@ static void judge(struct oc_kv_fetch *f, struct oc_list *woken) {
     } else if (oc_kv_peer_stalled(f->peer) && !oc_list_empty(&f->waiters)) {
         release_waiters(f, OC_KV_ATTEMPT_FAILED, woken);
     } else if (oc_pulse_stuck(&f->peer->pulse, limits)) {
-        f->peer->avoid_ns = now_ns + limits->retry_ms * OC_NS_PER_MS;
+        f->peer->avoid_ns = now_ns + oc_pulse_pause_ms(&f->peer->pulse, limits) * OC_NS_PER_MS;
         cut(f, OC_KV_CUT_STUCK, woken);
     } else if (f->cut == OC_KV_UNCUT && reads && !one_sided &&
                (f->lonely_ticks > LONELY_MS / OC_PULSE_TICK_MS || is_oversized(f))) {
@@ -347,9 +347,7 @@ static struct oc_kv_fetch *fetch_new(struct oc_kv_fetcher *fetcher, struct oc_kv
     peer->speed.trials = plan->trial ? peer->speed.trials + 1 : 0;
     peer->pending_bytes += f->pending_bytes;
     if (peer->fetches++ == 0) {
-        if (f->start_ns - peer->busy_ns >= fetcher->transfer->limits.retry_ms * OC_NS_PER_MS / 2) {
-            peer->pulse.idle_ticks = 0; /* this is no retry of its earlier work */
-        }
+        oc_pulse_resume(&peer->pulse, &fetcher->transfer->limits);
         peer->busy_ns = f->start_ns;
     }
     oc_list_init(&f->waiters);

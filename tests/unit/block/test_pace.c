@@ -65,6 +65,13 @@ static void test_a_peer_that_only_answers_ends_as_stuck(void **state) {
     assert_int_equal(ms, 9000 + 10000 + OC_PULSE_TICK_MS);
     assert_true(oc_pulse_excuses(&p, &OC_PULSE_DEFAULTS, 3000 * MS));
     assert_false(oc_pulse_excuses(&p, &OC_PULSE_DEFAULTS, MS));
+
+    assert_int_equal(oc_pulse_pause_ms(&p, &OC_PULSE_DEFAULTS), 3000);
+    oc_pulse_resume(&p, &OC_PULSE_DEFAULTS);
+    assert_false(oc_pulse_stuck(&p, &OC_PULSE_DEFAULTS));
+    assert_int_equal(oc_pulse_pause_ms(&p, &OC_PULSE_DEFAULTS), 6000);
+    oc_pulse_progressed(&p);
+    assert_int_equal(oc_pulse_pause_ms(&p, &OC_PULSE_DEFAULTS), 3000);
 }
 
 /* ---- speed ---- */
