@@ -12,9 +12,36 @@
 
 /* Populating holds the process's mmap lock; other threads get it between two steps. */
 #define POPULATE_STEP_BYTES ((size_t)8 << 20)
+#define PAGE_BYTES          ((size_t)4096)
+#define HUGE_BYTES          ((size_t)2 << 20)
+/* Each failure may have compacted memory in vain. */
+#define COLLAPSE_FAILURES_MAX 8u
+#ifndef MADV_COLLAPSE
+#define MADV_COLLAPSE 25 /* Linux 6.1 */
+#endif
+
+/* Huge pages can be mapped as such only at a multiple of their size. */
+static void *map_aligned(int fd, size_t bytes, int protection) {
+    uint8_t *base = mmap(NULL, bytes, protection, MAP_SHARED, fd, 0);
+
+    if (base == MAP_FAILED || bytes < HUGE_BYTES || (uintptr_t)base % HUGE_BYTES == 0) {
+        return base;
+    }
+    size_t pages = (bytes + PAGE_BYTES - 1) / PAGE_BYTES * PAGE_BYTES;
+    uint8_t *room = mmap(NULL, pages + HUGE_BYTES, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (room == MAP_FAILED) {
+        return base;
+    }
+    size_t gap = -(uintptr_t)room % HUGE_BYTES;
+    uint8_t *moved = mremap(base, bytes, bytes, MREMAP_MAYMOVE | MREMAP_FIXED, room + gap);
+    /* These are our own mappings. After a failure the middle may be another thread's by now. */
+    (void)(gap > 0 && munmap(room, gap) == 0);
+    (void)munmap(room + gap + pages, HUGE_BYTES - gap);
+    return moved != MAP_FAILED ? moved : base;
+}
 
 static int map(struct oc_shm *m, int fd, size_t bytes, int protection, struct oc_error *err) {
-    void *base = mmap(NULL, bytes, protection, MAP_SHARED, fd, 0);
+    void *base = map_aligned(fd, bytes, protection);
 
     if (base == MAP_FAILED) {
         (void)oc_error_errno(err, errno, "cannot map %zu bytes of shared memory", bytes);
@@ -82,11 +109,28 @@ int oc_shm_populate(const struct oc_shm *m, struct oc_error *err) {
             return OC_E_EXHAUSTED;
         }
         /* Before Linux 5.14. Reading a shared page allocates it too. */
-        for (size_t i = 0; i < len; i += 4096) {
+        for (size_t i = 0; i < len; i += PAGE_BYTES) {
             (void)*(volatile const uint8_t *)(m->base + at + i);
         }
     }
     return 0;
+}
+
+int oc_shm_allocate(const struct oc_shm *m, struct oc_error *err) {
+    unsigned failures = 0;
+
+    for (size_t i = 0; i < m->bytes / HUGE_BYTES && failures < COLLAPSE_FAILURES_MAX; i++) {
+        uint8_t *huge = m->base + i * HUGE_BYTES;
+        /* A collapse needs one page, and uses its NUMA node. Under an interleaving policy that
+         * depends on the page's offset. */
+        uint8_t *page = huge + i * PAGE_BYTES % HUGE_BYTES;
+
+        failures = madvise(page, PAGE_BYTES, MADV_POPULATE_WRITE) == 0 &&
+                           madvise(huge, HUGE_BYTES, MADV_COLLAPSE) == 0
+                       ? 0
+                       : failures + 1;
+    }
+    return oc_shm_populate(m, err);
 }
 
 void oc_shm_done(struct oc_shm *m) {

@@ -26,6 +26,9 @@ int oc_shm_import(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err
 int oc_shm_import_read_only(struct oc_shm *m, int fd, uint64_t bytes, struct oc_error *err);
 /* Allocates and maps every page now. The contents do not change. */
 int oc_shm_populate(const struct oc_shm *m, struct oc_error *err);
+/* The same for new memory, in transparent huge pages as far as the kernel has them. Small pages
+ * cost each process that maps them 2 MiB of page tables for each GiB. */
+int oc_shm_allocate(const struct oc_shm *m, struct oc_error *err);
 void oc_shm_done(struct oc_shm *m);
 
 #endif

@@ -185,7 +185,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
 
     def _chain(self, job: Any) -> Chain:
         """A job has keys of any groups, in any order. Only vLLM's context relates them."""
-        ends: dict[bytes, int] = getattr(job.req_context, "_offload_key_positions", {})
+        ends: dict[OffloadKey, int] = getattr(job.req_context, "_offload_key_positions", {})
         chunks: _Chunks | None = job.req_context.get_state(_Chunks)
         if chunks is None:
             job.req_context.set_state(chunks := _Chunks())

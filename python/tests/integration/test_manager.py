@@ -3,6 +3,7 @@
 import ctypes
 import fcntl
 import json
+import mmap
 import os
 import signal
 import socket
@@ -122,6 +123,24 @@ def test_a_scan_does_not_evict_blocks_that_were_read(kv):
 def test_a_pool_of_several_slices_is_allocated_whole_at_start(kv):
     status = Path(f"/proc/{kv.manager('--pool-size=1030mb').pid}/status").read_text()
     assert f"{1030 * 1024} kB" in next(line for line in status.splitlines() if "RssShmem" in line)
+
+
+@pytest.mark.alone
+def test_the_memory_of_an_engine_costs_the_manager_few_page_tables(manager):
+    probe = mmap.mmap(-1, 4 * MIB, flags=mmap.MAP_PRIVATE)
+    probe.write(b"x" * 4 * MIB)
+    try:
+        probe.madvise(25)  # MADV_COLLAPSE
+    except OSError as error:
+        pytest.skip(f"the kernel gives no transparent huge pages: {error}")
+
+    def status_kib(name):
+        return int(Path(f"/proc/{manager.pid}/status").read_text().split(name)[1].split()[0])
+
+    tables, mapped = status_kib("VmPTE:"), status_kib("RssShmem:")
+    memory = manager.connect().allocate(256 * MIB + 1)
+    wait_for(lambda: status_kib("RssShmem:") - mapped > len(memory) // 1024, "the mapping")
+    assert status_kib("VmPTE:") - tables < 256, "small pages take 512 KiB"
 
 
 def test_a_save_larger_than_the_pool_keeps_its_beginning(kv):

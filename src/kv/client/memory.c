@@ -24,7 +24,7 @@ static int memory_new(size_t bytes, struct oc_kv_memory **ret, struct oc_error *
     /* Populating here charges the pages to the engine, not to the manager that first writes them.
      */
     int r = oc_shm_create(&m->shm, "orbitkv-engine", bytes, 0, err);
-    if (r != 0 || (r = oc_shm_populate(&m->shm, err)) != 0) {
+    if (r != 0 || (r = oc_shm_allocate(&m->shm, err)) != 0) {
         oc_shm_done(&m->shm);
         free(m);
         return r;

@@ -91,7 +91,7 @@ struct slice {
 };
 
 static void *populate_slice(void *slice) {
-    ((struct slice *)slice)->code = oc_shm_populate(&((struct slice *)slice)->range, NULL);
+    ((struct slice *)slice)->code = oc_shm_allocate(&((struct slice *)slice)->range, NULL);
     return NULL;
 }
 
