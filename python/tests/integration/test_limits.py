@@ -135,12 +135,13 @@ def test_a_repaired_catalog_does_not_bring_back_lost_blocks(kv):
 
 
 def connections(process, port):
-    """The inodes of the process's TCP connections to this port."""
+    """The inodes of the process's TCP connections to this port, without half-closed pings."""
     files = set()
     for link in Path(f"/proc/{process.pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
             files.add(link.readlink().name)
     rows = map(str.split, Path(f"/proc/{process.pid}/net/tcp").read_text().splitlines()[1:])
+    rows = (r for r in rows if r[3] == "01")
     return {r[9] for r in rows if r[2].endswith(f":{port:04X}") and f"socket:[{r[9]}]" in files}
 
 
@@ -183,7 +184,7 @@ def query_together(requester, source, count):
 def test_fetches_reserve_their_tickets_and_then_share_one_window(kv):
     b, a = members(kv, kv.etcd(), "ba", ["b"])
     query_together(b, a, 70)
-    assert b.metric("orbitkv_transfer_completion_rejections_total") >= 70 - 64
+    assert b.metric("orbitkv_transfer_ticket_waits_total") >= 70 - 64
     a.resume()
     eventually_restored(model(b), *new_chain(a))
     assert a.metric(WINDOWS) == 1 or errors(b)
@@ -207,7 +208,7 @@ def test_a_source_with_64_open_tickets_holds_up_nobody_else(kv):
     assert a.metric("orbitkv_transfer_grants_total") <= granted + 64
 
 
-def test_the_next_fetch_of_a_long_prefix_starts_early(kv):
+def test_the_next_fetches_of_a_long_prefix_start_early(kv):
     b, a = members(kv, kv.etcd(), "ba", ["b"])
     blocks = model(b)
     eventually_restored(blocks, *new_chain(a))
@@ -216,7 +217,7 @@ def test_the_next_fetch_of_a_long_prefix_starts_early(kv):
     wait_for(lambda: blocks.lookup(keys) == len(keys), "the catalog to list the blocks")
     a.pause()
     assert restored(blocks, keys) == b""
-    assert b.metric(RECORDS) == 2
+    assert b.metric(RECORDS) == 3
     a.resume()
     eventually_restored(blocks, keys, data)
     wait_idle(a, b)
