@@ -116,6 +116,23 @@ def test_large_blocks_move_leased_small_ones_and_change_no_byte(kv):
     assert restored(large, hashes(8, "large")) == large_data
 
 
+def test_a_save_that_pauses_while_it_clears_a_range_stores_every_block(kv):
+    manager = kv.manager("--pool-size=96mb")
+    small, large = model(manager, MIB), model(manager, 20 * MIB)
+    prompts = [(hashes(24, i), payload(24 * MIB, i)) for i in range(4)]
+    for at in range(24):
+        for keys, data in prompts:
+            step = Chain(keys[at : at + 1], parent=keys[at - 1] if at else b"")
+            assert small.save(step, data[at * MIB : (at + 1) * MIB]) == 1
+    large_data = payload(40 * MIB, "large")
+    assert large.save(hashes(2, "large"), large_data) == 2
+    assert manager.metric("orbitkv_pool_moved_bytes_total") > 16 * MIB
+    assert manager.metric("orbitkv_cache_block_evictions_total") <= 44
+    assert manager.metric("orbitkv_pool_alloc_failures_total") == 0
+    assert restored(large, hashes(2, "large")) == large_data
+    assert all(restored(small, keys) == data for keys, data in prompts[2:])
+
+
 def test_a_prompt_on_two_disks_loses_its_end_after_a_restart(kv, tmp_path):
     manager = kv.manager(*ssd(tmp_path / "a", tmp_path / "b", capacity="8mb"), "--pool-size=1mb")
     keys, data = hashes(1536), payload(1536 * BLOCK)

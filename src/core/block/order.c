@@ -5,10 +5,14 @@
 #define GHOSTS_PER_BLOCK 4u
 #define ADJUSTMENTS      8u  /* while the cache is replaced once */
 #define GRACE            16u /* a new block stays until this part of the cache has been replaced */
-#define DECAY            0.97
-#define STEP             1.04
-#define WEIGHT_START     4.0
-#define WEIGHT_MAX       256.0
+/* A new ghost table is touched in order before its use. Otherwise each of the next thousands of
+ * evictions would take a page fault. */
+#define TOUCH_SETS   16u
+#define SMALL_SETS   4096u
+#define DECAY        0.97
+#define STEP         1.04
+#define WEIGHT_START 4.0
+#define WEIGHT_MAX   256.0
 
 void oc_kv_order_init(struct oc_kv_order *o) {
     *o = (struct oc_kv_order){.weight = WEIGHT_START};
@@ -19,6 +23,7 @@ void oc_kv_order_init(struct oc_kv_order *o) {
 
 void oc_kv_order_reset(struct oc_kv_order *o) {
     oc_ghost_done(&o->ghost);
+    oc_ghost_done(&o->larger);
     oc_kv_order_init(o);
 }
 
@@ -54,14 +59,28 @@ static void adjust(struct oc_kv_order *o) {
     }
 }
 
-void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks) {
-    struct oc_ghost ghost;
-
-    if (blocks > 2 * o->ghost_blocks && oc_ghost_init(&ghost, GHOSTS_PER_BLOCK * blocks) == 0) {
-        oc_ghost_done(&o->ghost);
-        o->ghost = ghost;
-        o->ghost_blocks = blocks;
+static void grow_ghost(struct oc_kv_order *o, size_t blocks) {
+    if (o->larger_blocks == 0) {
+        if (blocks <= 2 * o->ghost_blocks ||
+            oc_ghost_init(&o->larger, GHOSTS_PER_BLOCK * blocks) != 0) {
+            return;
+        }
+        o->larger_blocks = blocks;
+        o->touched = 0;
     }
+    o->larger.sets[o->touched].fragments[0] = 0;
+    o->touched += TOUCH_SETS;
+    if (o->touched >= o->larger.set_count || o->larger.set_count <= SMALL_SETS) {
+        oc_ghost_done(&o->ghost);
+        o->ghost = o->larger;
+        o->ghost_blocks = o->larger_blocks;
+        o->larger = (struct oc_ghost){0};
+        o->larger_blocks = 0;
+    }
+}
+
+void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks) {
+    grow_ghost(o, blocks);
     if (o->ghost_blocks > 0) {
         oc_ghost_note(&o->ghost, ghost_key(code, reused));
     }

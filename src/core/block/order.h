@@ -46,6 +46,8 @@ struct oc_kv_order {
     uint32_t clock;                     /* blocks admitted; it wraps */
     struct oc_ghost ghost;              /* empty until the first eviction */
     size_t ghost_blocks;                /* the cache size that it was made for */
+    struct oc_ghost larger;             /* replaces it once `touched` has passed all of its sets */
+    size_t larger_blocks, touched;
     double weight;
     double evicted[2], returned[2]; /* decaying counts, indexed by `reused` */
     size_t evictions;               /* since the weight was adjusted */

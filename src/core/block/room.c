@@ -16,7 +16,7 @@
 struct request {
     struct oc_kv_store *store;
     struct oc_kv_share *share;
-    uint64_t bytes, freed;
+    uint64_t bytes, max_moved_bytes, freed;
     bool may_cut;
 };
 
@@ -162,10 +162,12 @@ static bool move(struct oc_kv_store *s, struct oc_kv_block *b) {
 
 static bool clear_range(struct request *rq, struct oc_extent *after) {
     struct oc_kv_store *s = rq->store;
+    uint64_t moved_bytes = s->stats.moved_bytes;
     struct oc_extent *e;
 
     oc_extents_fence(&s->extents, after, rq->bytes);
-    while ((e = oc_extents_fenced(&s->extents)) != NULL) {
+    while ((e = oc_extents_fenced(&s->extents)) != NULL &&
+           s->stats.moved_bytes - moved_bytes < rq->max_moved_bytes) {
         struct oc_kv_block *b = block_at(e);
 
         if (b->refs == 0 && b->ns->dropped) {
@@ -204,8 +206,9 @@ static bool make_gap(struct request *rq) {
 }
 
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
-                     struct oc_extent *ret) {
-    struct request rq = {s, &s->shares[share], bytes, .may_cut = claim == OC_KV_CLAIM_ANY};
+                     uint64_t max_moved_bytes, struct oc_extent *ret) {
+    struct request rq = {s, &s->shares[share], bytes, max_moved_bytes,
+                         .may_cut = claim == OC_KV_CLAIM_ANY};
 
     while (share != 0 && rq.share->used_bytes + bytes > rq.share->quota_bytes) {
         if (claim == OC_KV_CLAIM_FREE || !evict_for(&rq, victim_of(s, rq.share, rq.may_cut))) {

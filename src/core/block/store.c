@@ -315,9 +315,11 @@ static uint8_t *slot_states(struct oc_kv_block *b) {
 }
 
 struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namespace *ns,
-                                      struct oc_span hash, enum oc_kv_claim claim) {
+                                      struct oc_span hash, enum oc_kv_claim claim,
+                                      uint64_t max_moved_bytes) {
     OC_CHECK(hash.len > 0 && hash.len <= OC_KV_HASH_MAX);
     uint64_t bytes = (ns->block_bytes + s->align_bytes - 1) / s->align_bytes * s->align_bytes;
+    uint64_t moved_bytes = s->stats.moved_bytes;
     size_t states = ns->slot_count > 1 ? ns->slot_count : 0;
     struct oc_kv_block *b = calloc(1, offsetof(struct oc_kv_block, crcs) +
                                           ns->slot_count * sizeof(uint32_t) + hash.len + states);
@@ -325,8 +327,8 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
     OC_CHECK(ns->refs > 0);
     ns->refs++; /* before eviction, which may take its other blocks */
     bytes = bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes;
-    if (b == NULL || !oc_kv_room_take(s, ns->share, bytes, claim, &b->extent)) {
-        s->stats.alloc_failures++;
+    if (b == NULL || !oc_kv_room_take(s, ns->share, bytes, claim, max_moved_bytes, &b->extent)) {
+        s->stats.alloc_failures += s->stats.moved_bytes - moved_bytes < max_moved_bytes;
         oc_kv_namespace_unref(s, ns);
         free(b);
         return NULL;

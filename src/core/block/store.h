@@ -173,13 +173,16 @@ struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct o
 size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_kv_keys keys, struct oc_kv_block **ret);
 
-/* A private block with one reference, evicting others as needed. NULL if there is no room. */
+/* A private block with one reference, evicting others as needed. NULL if there is no room, or once
+ * it has added `max_moved_bytes` to stats.moved_bytes; the next call then goes on with that work.
+ */
 struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namespace *ns,
-                                      struct oc_span hash, enum oc_kv_claim claim);
+                                      struct oc_span hash, enum oc_kv_claim claim,
+                                      uint64_t max_moved_bytes);
 /* The same for a block that a reader waits for. */
 static inline struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                                   struct oc_span hash) {
-    return oc_kv_block_alloc(s, ns, hash, OC_KV_CLAIM_ANY);
+    return oc_kv_block_alloc(s, ns, hash, OC_KV_CLAIM_ANY, UINT64_MAX);
 }
 /* The claim of a save that continues `parent`, which may be empty. If that block was evicted or
  * refused, the rest of its chain displaces nothing. */
@@ -238,6 +241,6 @@ uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *n
 void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b); /* private, unreferenced */
 /* Allocates a range for a share. False if there is no room. */
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
-                     struct oc_extent *ret);
+                     uint64_t max_moved_bytes, struct oc_extent *ret);
 
 #endif

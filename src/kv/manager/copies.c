@@ -11,6 +11,9 @@
  * moving so much. */
 #define STEP_EVICTIONS   4096u
 #define STEP_MOVED_BYTES (UINT64_C(4) << 20)
+/* Other saves may refill the range that it clears. After so many pauses for one block it goes on.
+ */
+#define PAUSES_MAX 256u
 
 /* Keys of a save of which each continues the one before it. */
 struct run {
@@ -34,6 +37,7 @@ struct operation {
     struct run *runs; /* of a save */
     size_t run_count, run;
     uint8_t share;
+    unsigned pauses;             /* for the next block */
     struct oc_kv_piece pieces[]; /* then the items and the runs */
 };
 
@@ -193,11 +197,14 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
 
     if (b != NULL && (b->state == OC_KV_SEALED || !op->whole)) {
         oc_kv_block_ref(store, b);
-    } else if (run->refused || (b = oc_kv_block_alloc(store, ns, hash, run->claim)) == NULL) {
-        run->refused = true;
+    } else if (run->refused ||
+               (b = oc_kv_block_alloc(store, ns, hash, run->claim,
+                                      op->pauses < PAUSES_MAX ? STEP_MOVED_BYTES : UINT64_MAX)) ==
+                   NULL) {
+        run->refused = run->claim == OC_KV_CLAIM_FREE;
         item->block = NULL;
         item->state = OC_KV_ITEM_SKIP;
-        return run->claim == OC_KV_CLAIM_FREE;
+        return run->refused;
     }
     if (parent != NULL) {
         oc_kv_block_follow(b, *parent);
@@ -283,13 +290,19 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
             stats->moved_bytes - moved_bytes >= STEP_MOVED_BYTES) {
             return true;
         }
-        bool named = parents->count > 0;
-        const struct oc_span parent = named ? oc_kv_keys_next(parents) : (struct oc_span){0};
+        const struct oc_span parent = parents->count > 0
+                                          ? oc_span(parents->hashes, parents->lengths[0])
+                                          : (struct oc_span){0};
+        uint64_t moved_before = stats->moved_bytes;
         op->run += op->copy.item_count == op->runs[op->run].end;
-        if (!prepare_item(op, ns, oc_kv_keys_next(keys), named ? &parent : NULL,
-                          block_before(op, hold), item)) {
-            break;
+        if (!prepare_item(op, ns, oc_span(keys->hashes, keys->lengths[0]),
+                          parents->count > 0 ? &parent : NULL, block_before(op, hold), item)) {
+            return stats->moved_bytes - moved_before >= STEP_MOVED_BYTES &&
+                   op->pauses++ < PAUSES_MAX;
         }
+        (void)oc_kv_keys_take(keys, 1);    /* it is done */
+        (void)oc_kv_keys_take(parents, 1); /* the same */
+        op->pauses = 0;
         op->copy.item_count++;
         op->due_bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;
         add_hold(op->cache, hold, item->block);
