@@ -65,6 +65,17 @@ def test_a_prompt_that_exceeds_the_pool_keeps_its_beginning(kv):
     assert manager.metric("orbitkv_save_blocks_total", outcome="no_room") == 488
 
 
+def test_a_chain_that_was_cut_does_not_stop_the_others_in_its_save(kv):
+    manager = kv.manager("--pool-size=4mb")
+    blocks, cut, whole = model(manager), hashes(610, "cut"), hashes(200, "whole")
+    prefill(blocks, cut[:10], 10)
+    prefill(blocks, hashes(1024, "other"), 1024)
+    step = Chain(cut[10:], parent=cut[9])
+    step.add(Chain(whole))
+    assert blocks.save(step, bytes(800 * BLOCK)) == 0
+    assert (present(blocks, cut), blocks.lookup(whole)) == (0, 200)
+
+
 @pytest.mark.parametrize("read", ["query", "restore"])
 def test_a_read_links_the_saves_of_a_client_that_names_no_parent(kv, read):
     manager = kv.manager("--pool-size=1mb")

@@ -327,8 +327,24 @@ static void fall_back(struct orbitkv_op *op, const char *why) {
     plan_staging(op);
     plan_lease(op);
     oc_kv_client_unlock(op->ns->client);
+    op->has_gap = false;
     op->unsent = op->keys;
     (void)oc_kv_keys_take(&op->unsent, op->blocks); /* these are done */
+}
+
+/* Whether a save goes on after a block that found no room. It does unless it is one whole prompt:
+ * other prompts may find room, and the manager must learn which chains it has cut. */
+static bool outlasts_gap(const struct orbitkv_op *op) {
+    struct oc_kv_keys keys = op->keys, parents = op->parents;
+
+    for (struct oc_span before = {0}; parents.count > 0; before = oc_kv_keys_next(&keys)) {
+        struct oc_span parent = oc_kv_keys_next(&parents);
+
+        if (parent.len != before.len || (parent.len > 0 && !oc_span_equal(parent, before))) {
+            return true;
+        }
+    }
+    return false;
 }
 
 static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t now_ns) {
@@ -352,7 +368,7 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t
                answer->code == OC_E_PRECONDITION) {
         fall_back(op, answer->text);
     } else if (!op->stopped) {
-        op->blocks += blocks;
+        op->blocks += op->has_gap ? 0 : blocks;
         op->limited = (answer->flags & OC_KV_LIMITED) != 0;
         if (answer->code != 0) {
             op->stopped = true;
@@ -361,8 +377,9 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t
             op->probing = false;
             op->unsent = op->keys;
             (void)oc_kv_keys_take(&op->unsent, op->blocks); /* the manager has these */
-        } else if (blocks < part->count) {
-            op->stopped = true;
+        } else if (blocks < part->count && !op->has_gap) {
+            op->has_gap = true;
+            op->stopped = !outlasts_gap(op);
         }
     }
     op->finished++;

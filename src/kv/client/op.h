@@ -36,6 +36,7 @@ struct orbitkv_op {
     uint64_t lease;
     uint32_t drops; /* the channel's, at the beginning */
     struct oc_kv_keys unsent;
+    bool has_gap;   /* a part was cut short, so later ones do not add to `blocks` */
     bool stopped;   /* no more parts will be sent */
     bool finishing; /* the same, but the result of the last one counts */
     bool probing;   /* a save is asking which blocks the manager already has */
