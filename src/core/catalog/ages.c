@@ -51,6 +51,9 @@ bool oc_kv_ages_reserve(struct oc_kv_ages *a) {
     if (a->count < a->capacity) {
         return true;
     }
+    if (a->count >= INT32_MAX) {
+        return false;
+    }
     if (a->capacity > 0 && a->capacity < OC_KV_PAGE_AGES) {
         return resize(a);
     }
@@ -60,7 +63,7 @@ bool oc_kv_ages_reserve(struct oc_kv_ages *a) {
 static void place(struct oc_kv_ages *a, const struct oc_kv_records *all, size_t at,
                   struct oc_kv_age age) {
     *oc_kv_age_at(a, at) = age;
-    oc_kv_record_at(all, age.replica)->position = (uint32_t)at;
+    oc_kv_record_at(all, age.replica)->position = at & INT32_MAX;
 }
 
 static size_t oldest_child(const struct oc_kv_ages *a, size_t first) {

@@ -13,6 +13,8 @@
 #define PREFETCH_RECORDS  4u
 /* Used replicas that are at most this part of their view are kept at any age. */
 #define USED_PART 4u
+/* A view's count of uses stops this far after its oldest use, so that it cannot wrap past that. */
+#define USES_APART (UINT32_C(1) << 30)
 /* Freeing a chunk of replicas takes as long as so many steps of a reap. */
 #define CHUNK_STEPS 128u
 /* The default budget is this part of the memory outside the pool, where the engines run too. */
@@ -23,8 +25,11 @@ struct oc_kv_view {
     struct owner *owner; /* NULL once it is garbage */
     bool shown;
     struct oc_kv_table table;
-    struct oc_kv_ages ages[2]; /* by a replica's `used`: since it was saved, or since its use */
-    struct oc_list link;       /* in the shard's views or garbage */
+    /* By a replica's `used`. The unused ones are in the order of the owner's clock. That stands
+     * still while the owner only reads, so the used ones are in the order of `uses`. */
+    struct oc_kv_ages ages[2];
+    uint32_t uses;
+    struct oc_list link; /* in one of the shard's lists */
 };
 
 _Static_assert(sizeof(struct oc_kv_replica) +
@@ -65,6 +70,13 @@ struct arrival {
     bool used;
 };
 
+static struct oc_kv_age next_use(struct oc_kv_view *view, uint32_t n) {
+    const struct oc_kv_ages *used = &view->ages[true];
+
+    view->uses += used->count == 0 || view->uses - oc_kv_age_at(used, 0)->tick < USES_APART;
+    return (struct oc_kv_age){view->uses, n};
+}
+
 static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, struct arrival a) {
     struct oc_kv_shard *shard = &d->shards[oc_kv_shard(a.id)];
     uint32_t first = oc_kv_table_find(&shard->keys, a.id);
@@ -74,7 +86,8 @@ static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, stru
         return false;
     }
     struct oc_kv_replica *r = at(d, n);
-    *r = (struct oc_kv_replica){.id = a.id, .sequence = a.sequence, .view = view, .used = a.used};
+    *r = (struct oc_kv_replica){
+        .id = a.id, .sequence = a.sequence, .view = view, .tick = a.tick, .used = a.used};
     r->ring_next = first != 0 ? first : n;
     r->ring_prev = first != 0 ? at(d, first)->ring_prev : n;
     at(d, r->ring_prev)->ring_next = at(d, r->ring_next)->ring_prev = n;
@@ -82,7 +95,8 @@ static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, stru
         oc_kv_table_add(&shard->keys, n);
     }
     oc_kv_table_add(&view->table, n);
-    oc_kv_ages_add(&view->ages[a.used], &d->records, (struct oc_kv_age){a.tick, n});
+    oc_kv_ages_add(&view->ages[a.used], &d->records,
+                   a.used ? next_use(view, n) : (struct oc_kv_age){a.tick, n});
     shard->bytes += OC_KV_REPLICA_BYTES;
     shard->replicas += view->shown;
     return true;
@@ -111,8 +125,9 @@ static void replica_free(struct oc_kv_directory *d, uint32_t n) {
 static void replica_use(struct oc_kv_directory *d, uint32_t n) {
     struct oc_kv_replica *r = at(d, n);
     struct oc_kv_ages *ages = r->view->ages;
-    const struct oc_kv_age age = {oc_kv_tick(r->view->owner->newest), n};
+    const struct oc_kv_age age = next_use(r->view, n);
 
+    r->tick = oc_kv_tick(r->view->owner->newest);
     if (r->used) {
         oc_kv_ages_set(&ages[true], &d->records, r->position, age);
     } else if (oc_kv_ages_reserve(&ages[true])) {
@@ -120,6 +135,11 @@ static void replica_use(struct oc_kv_directory *d, uint32_t n) {
         oc_kv_ages_add(&ages[true], &d->records, age);
         r->used = true;
     }
+}
+
+static void set_whole(struct oc_kv_directory *d, struct owner *o, bool whole) {
+    d->whole_owners = d->whole_owners - o->whole + whole;
+    o->whole = whole;
 }
 
 static void view_show(struct oc_kv_shard *shard, struct oc_kv_view *view, bool shown) {
@@ -181,13 +201,28 @@ bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps) {
 /* ---- a full shard ---- */
 
 /* The replica that a view which is not empty gives up first. */
-static struct oc_kv_age least_valuable(const struct oc_kv_view *view) {
+static uint32_t least_valuable(const struct oc_kv_directory *d, const struct oc_kv_view *view) {
     const struct oc_kv_ages *unused = &view->ages[false], *used = &view->ages[true];
-    bool take_used = unused->count == 0 || (used->count > view->table.count / USED_PART &&
-                                            oc_kv_tick_before(oc_kv_age_at(used, 0)->tick,
-                                                              oc_kv_age_at(unused, 0)->tick));
+    bool take_used =
+        unused->count == 0 || (used->count > view->table.count / USED_PART &&
+                               oc_kv_tick_before(at(d, oc_kv_age_at(used, 0)->replica)->tick,
+                                                 oc_kv_age_at(unused, 0)->tick));
 
-    return *oc_kv_age_at(&view->ages[take_used], 0);
+    return oc_kv_age_at(&view->ages[take_used], 0)->replica;
+}
+
+/* A snapshot takes from its own owner first. */
+static void shrink_replaced(struct oc_kv_directory *d, const struct owner *o, unsigned s) {
+    struct oc_kv_view *view = o->staging && o->shown.views[s] != NULL
+                                  ? o->shown.views[s]
+                                  : view_of(d->shards[s].replaced.next);
+
+    if (view->table.count > 0) {
+        replica_free(d, least_valuable(d, view));
+    } else {
+        view->owner->shown.views[s] = NULL;
+        view_discard(&d->shards[s], view);
+    }
 }
 
 /* Each call compares the largest view so far with the next one in turn, so its cost does not grow
@@ -218,12 +253,13 @@ static bool drop_one(struct oc_kv_directory *d, struct oc_kv_view *own, struct a
     if (view == NULL || view->table.count == 0) {
         return false;
     }
-    const struct oc_kv_age victim = least_valuable(view);
-    if (view == own && oc_kv_tick_before(a.tick, victim.tick)) {
+    uint32_t victim = least_valuable(d, view);
+    if (view == own && oc_kv_tick_before(a.tick, at(d, victim)->tick)) {
         return false;
     }
-    replica_free(d, victim.replica);
+    replica_free(d, victim);
     (view->shown ? &view->owner->shown : &view->owner->staged)->missing[s]++;
+    set_whole(d, view->owner, false);
     shard->refused++;
     shard->dropped++;
     return true;
@@ -242,14 +278,10 @@ static bool make_room(struct oc_kv_directory *d, struct owner *o, struct arrival
     uint64_t bytes = OC_KV_REPLICA_BYTES + (own == NULL ? OC_KV_VIEW_BYTES : 0);
 
     while (shard->bytes + bytes > d->shard_budget_bytes) {
-        struct oc_kv_view *replaced = o->staging ? o->shown.views[s] : NULL;
-
         if (!oc_list_empty(&shard->garbage)) {
             reap_one(d, shard);
-        } else if (replaced != NULL && replaced->table.count > 0) {
-            replica_free(d, least_valuable(replaced).replica);
-        } else if (replaced != NULL) {
-            view_discard(shard, OC_TAKE(o->shown.views[s]));
+        } else if (!oc_list_empty(&shard->replaced)) {
+            shrink_replaced(d, o, s);
         } else if (!drop_one(d, own, a)) {
             return false;
         }
@@ -346,11 +378,6 @@ static struct owner *owner_new(struct oc_kv_directory *d, const struct oc_kv_uui
     return o;
 }
 
-static void set_whole(struct oc_kv_directory *d, struct owner *o, bool whole) {
-    d->whole_owners = d->whole_owners - o->whole + whole;
-    o->whole = whole;
-}
-
 static void owner_free(struct oc_kv_directory *d, struct owner *o) {
     set_whole(d, o, false);
     inventory_discard(d, &o->shown);
@@ -358,6 +385,18 @@ static void owner_free(struct oc_kv_directory *d, struct owner *o) {
     OC_CHECK(oc_map_remove(&d->owners_by_incarnation, key_of(&o->incarnation)) == o);
     oc_list_remove(&o->link);
     free(o);
+}
+
+static void begin_snapshot(struct oc_kv_directory *d, struct owner *o, uint64_t generation) {
+    inventory_discard(d, &o->staged);
+    o->generation = generation;
+    o->staging = true;
+    for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
+        if (o->shown.views[s] != NULL) {
+            oc_list_remove(&o->shown.views[s]->link);
+            oc_list_push_back(&d->shards[s].replaced, &o->shown.views[s]->link);
+        }
+    }
 }
 
 static void commit(struct oc_kv_directory *d, struct owner *o) {
@@ -438,9 +477,7 @@ int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *ow
     }
     if (r != OC_AGAIN) {
         if (update->index == 0) {
-            inventory_discard(d, &o->staged);
-            o->generation = update->generation;
-            o->staging = true;
+            begin_snapshot(d, o, update->generation);
         }
         apply_records(d, o, update);
         if (update->commit) {
@@ -537,6 +574,7 @@ void oc_kv_directory_init(struct oc_kv_directory *d, unsigned hosted, uint64_t b
     for (unsigned s = 0; s < OC_KV_SHARDS; s++) {
         oc_kv_table_init(&d->shards[s].keys, OC_KV_TABLE_OF_SHARD, &d->records, seed);
         oc_list_init(&d->shards[s].views);
+        oc_list_init(&d->shards[s].replaced);
         oc_list_init(&d->shards[s].garbage);
     }
     oc_map_init(&d->owners_by_incarnation, OC_KV_MEMBERS_MAX, seed);

@@ -4,9 +4,9 @@
  * inventories and those of departed owners vanish at once, and oc_kv_directory_reap frees them in
  * small steps.
  *
- * Each shard has an equal part of the budget. In a full shard, a snapshot takes the room of the
- * inventory that it will replace. Beyond that, the owner with the most replicas loses the one that
- * was saved or used longest ago, except that used ones keep a quarter of its room at any age.
+ * Each shard has an equal part of the budget. In a full shard, a record takes the room of an
+ * inventory that is being replaced. Beyond that, the owner with the most replicas loses the one
+ * that was saved or used longest ago, except that used ones keep a quarter of its room at any age.
  *
  * A prefix has blocks in every shard. Age is therefore exact and on the owner's clock, its
  * sequence, so that all shards on all hosts give up the same prefixes without talking to each
@@ -29,6 +29,7 @@
 struct oc_kv_shard {
     struct oc_kv_table keys; /* one replica of each id, hidden ones included */
     struct oc_list views;    /* the first is the largest, as far as is known */
+    struct oc_list replaced; /* views that are shown until a snapshot commits */
     struct oc_list garbage;  /* views to be freed */
     uint64_t bytes;
     uint64_t replicas; /* visible */

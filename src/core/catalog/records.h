@@ -13,8 +13,9 @@ struct oc_kv_replica {
     struct oc_kv_view *view;
     uint32_t next[2];              /* by enum oc_kv_table_kind */
     uint32_t ring_next, ring_prev; /* all replicas of this id */
-    uint32_t position;             /* in one of its view's heaps */
-    bool used;                     /* which of them */
+    uint32_t tick;                 /* the owner's clock at its save or last use */
+    uint32_t position : 31;        /* in one of its view's heaps */
+    bool used : 1;                 /* which of them */
 };
 
 /* All zero is empty. Freed replicas are kept for reuse. */

@@ -130,6 +130,15 @@ static void test_a_host_is_complete_when_every_member_has_committed(void **state
     assert_false(dir.complete);
 }
 
+static void test_a_host_that_dropped_an_idle_owners_records_is_not_complete(void **state) {
+    (void)state;
+    dir.members = 2;
+    APPLY(1, 1, 0, true, 1, 90, 5);
+    APPLY(2, 1, 0, true, 1, 20, 5);
+    assert_int_equal(ack.missing, 0);
+    assert_false(dir.complete);
+}
+
 static void test_a_snapshot_replaces_the_inventory_when_it_commits(void **state) {
     (void)state;
     APPLY(1, 1, 0, false, 1, 10, 5);
@@ -316,6 +325,7 @@ int main(void) {
         TEST(test_placement_and_ids_are_stable),
         TEST(test_the_second_replica_is_where_the_shard_would_move),
         TEST(test_a_host_is_complete_when_every_member_has_committed),
+        TEST(test_a_host_that_dropped_an_idle_owners_records_is_not_complete),
         TEST(test_another_host_takes_shards_but_moves_no_others),
         TEST(test_a_snapshot_replaces_the_inventory_when_it_commits),
         TEST(test_refused_and_repeated_updates_change_nothing),

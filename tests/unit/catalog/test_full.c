@@ -8,7 +8,7 @@
 #define SHARD_BYTES (UINT64_C(1) * ROOM * LENGTH / OC_KV_SHARDS * OC_KV_REPLICA_BYTES)
 
 static struct oc_kv_directory hosts[2];
-static struct { uint64_t sequence, updates[2]; } owners[4];
+static struct { uint64_t sequence, restarts, updates[2]; } owners[4];
 
 static int set_up(void **state) {
     (void)state;
@@ -33,7 +33,7 @@ static struct oc_kv_ack send_update(unsigned owner, unsigned host, struct oc_kv_
     const struct oc_kv_uuid uuid = uuid_of(owner);
     struct oc_kv_ack ack;
 
-    update.generation = 1;
+    update.generation = 1 + owners[owner].restarts;
     update.index = owners[owner].updates[host]++;
     assert_int_equal(oc_kv_directory_apply(&hosts[host], &uuid, &update, &ack, NULL), 0);
     return ack;
@@ -147,6 +147,33 @@ static void test_a_beginning_that_its_owner_uses_comes_back(void **state) {
                      2 * SAVED * LENGTH);
 }
 
+/* Its sequence stands still, so only the order of the uses tells them apart. */
+static void test_an_owner_that_only_reads_keeps_what_it_read_last(void **state) {
+    (void)state;
+    save(0, SAVED);
+    for (unsigned i = 0; i < 2 * ROOM * LENGTH; i++) {
+        send_block(0, i);
+    }
+    expect_newest(0, 2 * ROOM, ROOM);
+}
+
+/* The two inventories fit, but not a second copy of one. */
+static void test_a_snapshot_costs_another_owner_nothing(void **state) {
+    const unsigned each = ROOM * 2 / 5;
+
+    (void)state;
+    save(0, each);
+    save(1, each);
+    owners[1].restarts++;
+    owners[1].updates[0] = owners[1].updates[1] = 0;
+    for (unsigned i = 0; i < each * LENGTH; i++) {
+        send_block(1, i);
+    }
+    save(0, 20);
+    assert_int_equal(send_empty(1, true) + send_empty(0, false), 0);
+    assert_int_equal(whole(0, 0, each + 20) + whole(1, 0, each), 2 * each + 20);
+}
+
 int main(void) {
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
     const struct CMUnitTest tests[] = {
@@ -156,6 +183,8 @@ int main(void) {
         TEST(test_used_prefixes_outlast_a_flood),
         TEST(test_prefixes_that_were_used_long_ago_make_room),
         TEST(test_a_beginning_that_its_owner_uses_comes_back),
+        TEST(test_an_owner_that_only_reads_keeps_what_it_read_last),
+        TEST(test_a_snapshot_costs_another_owner_nothing),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
