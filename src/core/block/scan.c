@@ -29,18 +29,44 @@ struct oc_kv_entry *oc_kv_scan_entry(struct oc_kv_store *s, struct oc_kv_scan *s
     return e;
 }
 
+static struct oc_kv_record record_of_block(const struct oc_kv_block *b) {
+    return (struct oc_kv_record){&b->ns->digest, oc_kv_block_hash(b), b->sequence, true};
+}
+
+static struct oc_kv_record record_of_entry(const struct oc_kv_entry *e) {
+    return (struct oc_kv_record){&e->ns->digest, oc_kv_entry_hash(e), e->sequence, true};
+}
+
 bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret) {
-    for (const struct oc_kv_block *b; (b = oc_kv_scan_block(s, scan)) != NULL;) {
-        if (b->state == OC_KV_SEALED && !b->node.backed) {
-            *ret = (struct oc_kv_record){&b->ns->digest, oc_kv_block_hash(b), b->sequence, true};
-            return true;
-        }
+    const struct oc_kv_block *b = oc_kv_scan_block(s, scan);
+
+    if (b != NULL) {
+        *ret = b->state == OC_KV_SEALED && !b->node.backed ? record_of_block(b)
+                                                           : (struct oc_kv_record){0};
+        return true;
     }
     const struct oc_kv_entry *e = oc_kv_scan_entry(s, scan);
     if (e != NULL) {
-        *ret = (struct oc_kv_record){&e->ns->digest, oc_kv_entry_hash(e), e->sequence, true};
+        *ret = record_of_entry(e);
     }
     return e != NULL;
+}
+
+uint64_t oc_kv_store_record(const struct oc_kv_store *s, uint64_t code, struct oc_kv_record *ret) {
+    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
+
+    *ret = (struct oc_kv_record){0};
+    if (n != NULL && oc_kv_block_of(n)->state == OC_KV_SEALED) {
+        *ret = record_of_block(oc_kv_block_of(n));
+    } else if (s->ssd.count > 0) {
+        struct oc_kv_node *stored = oc_kv_tree_find(&s->ssd.tree, code);
+
+        if (stored != NULL && oc_kv_entry_of(stored)->segment != NULL) {
+            *ret = record_of_entry(oc_kv_entry_of(stored));
+            n = stored;
+        }
+    }
+    return n != NULL && oc_kv_node_has_parent(n) ? n->parent : 0;
 }
 
 void oc_kv_scan_end(struct oc_kv_scan *scan) {

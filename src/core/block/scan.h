@@ -16,7 +16,8 @@ struct oc_kv_scan {
 };
 
 void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan);
-/* False at the end. The record is valid until the store changes. */
+/* Takes one step. False at the end. The record is valid until the store changes, and is not
+ * `present` if this step has found nothing. */
 bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret);
 void oc_kv_scan_end(struct oc_kv_scan *scan);
 

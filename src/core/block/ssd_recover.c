@@ -77,7 +77,8 @@ static int by_age(const void *a, const void *b) {
     return (share_before(a) > share_before(b)) - (share_before(a) < share_before(b));
 }
 
-/* The volumes were read one after another, but written side by side. */
+/* The volumes were read one after another, but written side by side. The order decides what is
+ * evicted first, here and, through the sequences, in a full catalog. */
 static void interleave_volumes(struct oc_kv_store *s) {
     size_t count = 0;
 
@@ -94,6 +95,8 @@ static void interleave_volumes(struct oc_kv_store *s) {
     }
     qsort(all, count, sizeof(void *), by_age);
     for (size_t i = 0; i < count; i++) {
+        oc_list_remove(&all[i]->link);
+        oc_list_push_back(&s->ssd.segments, &all[i]->link);
         oc_list_each (it, &all[i]->entries) {
             struct oc_kv_entry *e = OC_CONTAINER(it, struct oc_kv_entry, link);
 

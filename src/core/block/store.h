@@ -162,6 +162,9 @@ bool oc_kv_store_sweep(struct oc_kv_store *s);
 /* Whether the block is sealed in the pool or can be read from SSD. */
 bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                      struct oc_span hash);
+/* Gives the record of the block with this code on either tier, or one that is not `present`.
+ * Returns the code of its parent, or 0. */
+uint64_t oc_kv_store_record(const struct oc_kv_store *s, uint64_t code, struct oc_kv_record *ret);
 /* Calls `on_change`, except for a dropped block whose hash has been saved again since the drop. */
 void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                struct oc_span hash, bool present);

@@ -161,6 +161,9 @@ static void take_from_scan(struct oc_kv_publisher *p) {
             p->update.commit = true;
             return;
         }
+        if (!record.present) {
+            continue;
+        }
         uint64_t id = oc_kv_id(oc_kv_id_seed(record.ns), record.hash);
         if ((p->shards & oc_kv_shard_bit(id)) != 0) {
             append(&p->update, id, record.sequence);

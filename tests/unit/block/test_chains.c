@@ -582,13 +582,51 @@ static void test_a_scan_misses_no_block_that_moves(void **state) {
     w.store.on_record_arg = seen;
     oc_kv_scan_begin(&w.store, &scan);
     for (int i = 0; oc_kv_scan_next(&w.store, &scan, &record); i++) {
-        note_key(seen, &record);
+        if (record.present) {
+            note_key(seen, &record);
+        }
         assert_true(i % 200 != 0 || save_in(w.large, new_keys(NOT_A_KEY, 1), 1) == 1);
     }
     oc_kv_scan_end(&scan);
     assert_true(w.store.stats.moved_bytes > 0);
     for (uint32_t key = 1; key < w.next_key; key++) {
         assert_true(in_pool(key) == NULL || seen[key]);
+    }
+    end();
+}
+
+static void test_a_scan_passes_blocks_that_are_on_ssd_in_steps(void **state) {
+    struct oc_kv_record record;
+    struct oc_kv_scan scan;
+    size_t steps[2] = {0};
+
+    (void)state;
+    begin(256, 1, 4096, 1);
+    prefill(NOT_A_KEY, 200, 50);
+    oc_kv_scan_begin(&w.store, &scan);
+    while (oc_kv_scan_next(&w.store, &scan, &record)) {
+        steps[record.present]++;
+    }
+    oc_kv_scan_end(&scan);
+    assert_int_equal(steps[false], 200);
+    assert_int_equal(steps[true], 200);
+    end();
+}
+
+/* A full catalog keeps the highest sequences. */
+static void test_after_a_restart_new_chains_have_the_highest_sequences(void **state) {
+    const uint32_t count = 3200;
+
+    (void)state;
+    begin(256, 2, 4096, 1);
+    for (uint32_t i = 0; i < count; i += 64) {
+        prefill(NOT_A_KEY, 64, 64);
+    }
+    stop();
+    start();
+    assert_int_equal(w.store.sequence, count);
+    for (uint32_t key = count * 6 / 10; key <= count; key++) {
+        assert_true(on_ssd(key)->sequence > count / 2);
     }
     end();
 }
@@ -606,6 +644,8 @@ int main(void) {
         cmocka_unit_test(test_a_save_may_end_before_the_one_that_it_continues),
         cmocka_unit_test(test_a_large_block_evicts_its_size_and_cuts_no_chain),
         cmocka_unit_test(test_a_scan_misses_no_block_that_moves),
+        cmocka_unit_test(test_a_scan_passes_blocks_that_are_on_ssd_in_steps),
+        cmocka_unit_test(test_after_a_restart_new_chains_have_the_highest_sequences),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -161,7 +161,9 @@ static void step_scan(void) {
     struct oc_kv_record record;
 
     if (oc_kv_scan_next(&world.store, &world.scan, &record)) {
-        world.snapshot[oc_load32(record.hash.p)] = record.sequence;
+        if (record.present) {
+            world.snapshot[oc_load32(record.hash.p)] = record.sequence;
+        }
         return;
     }
     assert_memory_equal(world.snapshot, world.sequences, sizeof world.snapshot);
