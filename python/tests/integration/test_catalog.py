@@ -8,6 +8,8 @@ import grpc
 import pytest
 from kvharness import DEADLINE_S, hashes, wait_for
 
+from orbitkv import Chain, Keys
+
 BLOCK_BYTES = 256
 HOSTS = ("a", "b")
 MEMBERS = "/orbitkv/v1/orbitkv/members/"
@@ -274,6 +276,43 @@ def test_a_full_host_keeps_new_and_used_prefixes_and_is_repaired_when_it_has_roo
     assert large.stop() == 0
     host.wait_metric(REPLICAS, 200_200)
     small.sync()
+
+
+def test_a_full_host_keeps_the_beginnings_that_requests_do_not_name(kv):
+    etcd = kv.etcd()
+    host = kv.member(etcd, "a", ["a"], LONG_LEASE, f"--catalog-budget={16 << 20}")
+    owner = kv.member(etcd, "owner", ["a"], LONG_LEASE, "--pool-size=96mb")
+    cache = owner.connect()
+    blocks = cache.namespace("catalog", BLOCK_BYTES)
+    chains = [[struct.pack("<2I", chain, i) for i in range(1000)] for chain in range(260)]
+    for chain in chains:
+        assert blocks.save(Chain(chain), bytes(1000 * BLOCK_BYTES)) == 1000
+    idle, decoded, merged, found, leased, restored = chains[:6]
+    assert owner.post("/cache/sync")[0] == 503
+
+    step = Chain([b"next"], parent=decoded[-1])
+    step.add(Chain(merged))
+    assert blocks.save(step, bytes(1001 * BLOCK_BYTES)) == 1001
+    with cache.start_find([Keys(blocks, found)]) as find:
+        assert find.wait() == 1000
+    with cache.start_lease([Keys(blocks, leased)]) as lease:
+        assert lease.wait() == 1000
+    assert blocks.restore(restored[-8:], bytearray(8 * BLOCK_BYTES)) == 8
+    for keys in ([*decoded, b"next"], merged, found, leased, restored):
+        wait_found(host, keys)
+    assert blocks_of(host).lookup(idle) == 0
+
+    # Further steps of a conversation do not send its beginning again, even after a flood of hits.
+    sent, parent = "orbitkv_inventory_records_sent_total", b"next"
+    for chain in chains[-100:]:
+        assert blocks.lookup(chain) == 1000
+    assert owner.post("/cache/sync")[0] == 503
+    before = owner.metric(sent)
+    for key in hashes(20):
+        assert blocks.save(Chain([key], parent=parent), bytes(BLOCK_BYTES)) == 1
+        parent = key
+    assert owner.post("/cache/sync")[0] == 503
+    assert owner.metric(sent) - before == 20
 
 
 def varint(n):

@@ -42,11 +42,11 @@ const struct oc_kv_standing *oc_kv_catalog_standing(const struct oc_kv_catalog *
 extern const struct oc_method oc_kv_catalog_methods[];
 extern const size_t oc_kv_catalog_method_count;
 
-/* An engine uses those of these blocks that the store has, up to the first that it lacks. Hosts
+/* An engine uses those of these blocks that the store has, and the blocks before them. Hosts
  * that are nearly full hear of it: they see no lookup for a local hit, and would drop the old
- * beginning of a prefix that is still growing. */
+ * beginning of a prefix that is still growing. `parents` has one for each key, or none. */
 void oc_kv_catalog_use(struct oc_kv_catalog *c, const struct oc_kv_namespace *ns,
-                       struct oc_kv_keys keys);
+                       struct oc_kv_keys keys, struct oc_kv_keys parents);
 
 /* Reads the candidate cache. Returns how many candidates it wrote. Their owners are in the current
  * view, and none is this manager. */

@@ -46,6 +46,19 @@ struct oc_kv_totals {
     uint64_t departed_owners, reaped_replicas, reaped_keys, coalesced, failovers;
 };
 
+/* A block, and the store's sequence when the use of all blocks before it was last published. */
+struct oc_kv_tip {
+    uint64_t code, sequence;
+};
+
+struct oc_kv_uses {
+    uint32_t recent[1u << 16]; /* tags of those that were published lately */
+    struct oc_kv_tip tips[1u << 14];
+    uint64_t climbs[1024]; /* a ring of the code that each visits next */
+    size_t first_climb, climb_count;
+    size_t climbed; /* blocks, by the first */
+};
+
 struct oc_kv_catalog {
     struct oc_kv_catalog_config cfg;
     struct oc_kv_uuid incarnation; /* ours, as the links know it */
@@ -65,7 +78,7 @@ struct oc_kv_catalog {
     struct oc_timer publish_timer;
     struct oc_list syncs;
     size_t sync_count;
-    uint32_t recent_uses[1u << 16]; /* tags of the uses that were published lately */
+    struct oc_kv_uses uses;
 
     struct oc_kv_candidates candidates;
     struct oc_timer locate_timer;
@@ -131,6 +144,10 @@ void oc_kv_catalog_on_stop(struct oc_timer *timer);
 void oc_kv_link_restart(struct oc_kv_link *link);
 /* The layouts have changed their roles. */
 void oc_kv_catalog_mark_syncs(struct oc_kv_catalog *c);
+
+/* catalog_uses.c */
+/* Goes on with the climbs, as far as the journals have room. */
+void oc_kv_catalog_climb(struct oc_kv_catalog *c);
 
 /* catalog_locate.c */
 void oc_kv_catalog_on_locate(struct oc_timer *timer);

@@ -19,9 +19,6 @@
  * switch the placement, and by everyone else. */
 #define SWITCH_POLL_NS (100 * OC_NS_PER_MS)
 #define POLL_NS        OC_NS_PER_S
-/* The keys of one request whose use is published, which limits the pause. */
-#define USE_KEYS    16384u
-#define USE_CHANGES 8192u
 
 struct oc_kv_sync {
     struct oc_kv_catalog *catalog;
@@ -58,66 +55,6 @@ void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_record *record) {
     *blocks = record->present ? *blocks + 1 : *blocks - 1;
     oc_kv_each_layout (l, c) {
         publish(l, id, record->present ? record->sequence : 0);
-    }
-}
-
-static bool wants_uses(const struct oc_kv_layout *l) {
-    for (size_t i = 0; i < l->hosts.count; i++) {
-        if (oc_kv_publisher_wants_uses(&l->links[i].publisher)) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* 0 if the store lacks the block. */
-static uint64_t sequence_of(struct oc_kv_store *store, const struct oc_kv_namespace *ns,
-                            struct oc_span hash) {
-    const struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
-
-    if (b != NULL && b->state == OC_KV_SEALED) {
-        return b->sequence;
-    }
-    const struct oc_kv_entry *e = oc_kv_entry_find(store, ns, hash);
-    return e != NULL ? e->sequence : 0;
-}
-
-/* A hot prefix is published once a second, or more often if the store changes fast. */
-static bool is_recent_use(struct oc_kv_catalog *c, uint64_t id) {
-    uint64_t period = oc_kv_catalog_now(c) / OC_NS_PER_S + c->cfg.store->sequence / USE_CHANGES;
-    uint32_t *slot = &c->recent_uses[id % OC_ARRAY_LEN(c->recent_uses)];
-    uint32_t tag = (uint32_t)((id >> 16) + period), before = *slot;
-
-    *slot = tag;
-    return tag == before;
-}
-
-void oc_kv_catalog_use(struct oc_kv_catalog *c, const struct oc_kv_namespace *ns,
-                       struct oc_kv_keys keys) {
-    struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
-
-    if (!wants_uses(l) || ns->dropped) {
-        return;
-    }
-    keys = oc_kv_keys_take(&keys, USE_KEYS);
-    for (uint64_t seed = oc_kv_id_seed(&ns->digest); keys.count > 0;) {
-        struct oc_span hash = oc_kv_keys_next(&keys);
-        uint64_t id = oc_kv_id(seed, hash), sequence = sequence_of(c->cfg.store, ns, hash);
-
-        if (sequence == 0) {
-            break;
-        }
-        if (is_recent_use(c, id)) {
-            continue;
-        }
-        for (size_t i = 0; i < l->hosts.count; i++) {
-            if ((l->links[i].publisher.shards & oc_kv_shard_bit(id)) != 0) {
-                oc_kv_publisher_use(&l->links[i].publisher, id, sequence);
-            }
-        }
-    }
-    for (size_t i = 0; i < l->hosts.count; i++) {
-        oc_kv_catalog_wake(&c->publish_timer, oc_kv_publisher_due_ns(&l->links[i].publisher));
     }
 }
 
@@ -398,6 +335,7 @@ static uint64_t check_syncs(struct oc_kv_catalog *c) {
 void oc_kv_catalog_on_publish(struct oc_timer *timer) {
     struct oc_kv_catalog *c = OC_CONTAINER(timer, struct oc_kv_catalog, publish_timer);
 
+    oc_kv_catalog_climb(c);
     oc_kv_each_layout (l, c) {
         oc_kv_catalog_wake(timer, send_updates(l));
     }

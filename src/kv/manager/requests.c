@@ -179,6 +179,13 @@ static void fill(struct oc_kv_slot *slot, struct oc_kv_session_lease *lease) {
     }
 }
 
+static void note_use(struct oc_kv_cache *c, const struct oc_kv_namespace *ns,
+                     struct oc_kv_keys keys, struct oc_kv_keys parents) {
+    if (c->peers != NULL) {
+        oc_kv_catalog_use(c->peers->transfer->catalog, ns, keys, parents);
+    }
+}
+
 static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
                      struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
@@ -206,6 +213,9 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
         return err->code;
     }
     struct oc_kv_slot *slot = occupy(s, h);
+    for (size_t i = 0; i < h->part_count; i++) {
+        note_use(s->engines->cache, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0});
+    }
     fill(slot, lease);
     oc_kv_cache_set(s->engines->cache, parts, h->part_count, lease != NULL ? &lease->lease : NULL,
                     &slot->waiter);
@@ -242,8 +252,8 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     }
     struct oc_kv_lease *held = lease != NULL ? &lease->lease : NULL;
     struct oc_kv_slot *slot = occupy(s, h);
-    if (cache->peers != NULL && (!copies || target.first_slot == 0)) {
-        oc_kv_catalog_use(cache->peers->transfer->catalog, handle->ns, rq->keys);
+    if (!copies || target.first_slot == 0) {
+        note_use(cache, handle->ns, rq->keys, rq->parents);
     }
     if (h->op == OC_KV_OP_DROP) {
         drop(s, handle->ns, &slot->waiter);
