@@ -4,6 +4,7 @@ import base64
 import http.client
 import os
 import re
+import socket
 import ssl
 import subprocess
 from pathlib import Path
@@ -158,8 +159,47 @@ def test_the_managers_user_owns_its_folders(values):
     assert pod["containers"][0]["securityContext"]["runAsUser"] == 1000770000
     (init,) = pod["initContainers"]
     folders = [mount["mountPath"] for mount in init["volumeMounts"]]
-    assert init["command"] == ["chown", "-R", "1000770000", *folders]
+    assert init["args"] == ["1000770000", "/run/orbitkv/manager.sock", *folders]
     assert folders == ["/run/orbitkv", "/var/cache/orbitkv"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="chown needs root")
+def test_the_init_container_takes_only_the_managers_files(tmp_path, monkeypatch):
+    run, ssd = "run/orbitkv", "var/cache/orbitkv"
+    paths = ",".join(f"/{ssd}/{name}" for name in ("a/", "new", "link", "link/deep"))
+    values = {"runAsUser": 2000, "config": {"ORBITKV_SSD_CACHE_PATH": paths}}
+    (init,) = template_of(render("orbitkv", values))["spec"]["initContainers"]
+    ours = [f"{ssd}/orbitkv.state", f"{ssd}/orbitkv-01.blocks", f"{ssd}/a/orbitkv-01.index"]
+    monkeypatch.chdir(tmp_path)
+    for name in [*ours, f"{run}/x", f"{ssd}/x", f"{ssd}/b/orbitkv.state", "etc/deep/orbitkv.state"]:
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).touch()
+    for name in ("manager.sock", "other.sock"):
+        with socket.socket(socket.AF_UNIX) as stale:
+            stale.bind(f"{run}/{name}")
+    Path(ssd, "link").symlink_to(tmp_path / "etc")
+    Path(ssd, "orbitkv-02.blocks").symlink_to(tmp_path / "etc/deep/orbitkv.state")
+    os.link(f"{ssd}/x", f"{ssd}/orbitkv-03.blocks")
+    words = init["command"] + init.get("args", [])
+    subprocess.run([re.sub("^/", f"{tmp_path.resolve()}/", w) for w in words], check=True)
+    taken = {str(path) for path in Path().rglob("*") if path.lstat().st_uid == 2000}
+    assert taken == {run, f"{run}/manager.sock", ssd, f"{ssd}/a", *ours}
+
+
+PRIVILEGED = [{"privileged": True}, {"capabilities": {"add": ["CAP_SYS_ADMIN"]}}]
+
+
+@pytest.mark.parametrize("chart", PLAIN)
+@pytest.mark.parametrize("context", PRIVILEGED)
+def test_a_privileged_container_may_escalate(chart, context):
+    (container,) = template_of(render(chart, {"securityContext": context}))["spec"]["containers"]
+    assert "allowPrivilegeEscalation" not in container["securityContext"]
+
+
+def test_without_a_cluster_no_runtime_class_is_chosen():
+    """Argo CD renders so, also for an upgrade."""
+    done = helm("template", DEPLOY / "helm/orbitkv", "--api-versions=nvidia.com/v1/ClusterPolicy")
+    assert "runtimeClassName" not in template_of(by_name(done.stdout))["spec"]
 
 
 def test_the_memory_limit_has_room_for_the_engines_of_a_large_host():
@@ -188,6 +228,8 @@ def test_the_defaults_are_the_plain_manifests(chart):
         ("ocache", {"replicationFactor": 6}, "replicationFactor"),
         ("ocache", {"storage": {"size": "20GiB"}}, "size"),
         ("orbitkv", {"config": {"POOL_SIZE": "1gb"}}, "POOL_SIZE"),
+        ("orbitkv", {"hostPaths": {"ssd": "/"}}, "hostPaths.ssd"),
+        ("orbitkv", {"hostPaths": {"socket": "//run/.."}}, "hostPaths.socket"),
     ],
 )
 def test_wrong_values_are_refused(chart, values, says):

@@ -15,7 +15,7 @@ import yaml
 from certs import Certificates
 from cluster import free_ports
 from harness import ROOT, wait_for
-from test_charts import CHANGED, DEPLOY, EVERYTHING, PLAIN, helm
+from test_charts import CHANGED, DEPLOY, EVERYTHING, PLAIN, PRIVILEGED, helm
 
 pytestmark = pytest.mark.kubernetes
 
@@ -71,10 +71,21 @@ class Api:
         status, text = self.ask("POST", path, body)
         assert status == 201, text
 
+    def let_deploy(self, namespace):
+        """Gives the user "deployer" the kinds of the chart and of Helm, in one namespace."""
+        self.create("/api/v1/namespaces", {"metadata": {"name": namespace}})
+        path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}"
+        named, kinds = {"name": "deployer"}, ["configmaps", "secrets", "daemonsets"]
+        rule = {"apiGroups": ["", "apps"], "resources": kinds, "verbs": ["*"]}
+        self.create(f"{path}/roles", {"metadata": named, "rules": [rule]})
+        binding = {"roleRef": {"kind": "Role", **named}, "subjects": [{"kind": "User", **named}]}
+        self.create(f"{path}/rolebindings", {"metadata": named, **binding})
+
     def apply(self, verb, namespace, chart, *flags, values=None):
         """Runs Helm, and returns the specification of a pod that the server has admitted."""
         flags = (f"--kubeconfig={self.config}", "--namespace", namespace, *flags)
-        done = helm(verb, "cache", chart, *flags, "--create-namespace", values=values)
+        self.ask("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
+        done = helm(verb, "cache", chart, *flags, values=values)
         assert done.returncode == 0, done.stderr
         kind = "statefulsets" if chart.name == "ocache" else "daemonsets"
         owner = json.loads(self.ask("GET", f"/apis/apps/v1/namespaces/{namespace}/{kind}/cache")[1])
@@ -92,7 +103,7 @@ def api(tmp_path_factory):
     pki = Certificates(folder).issue("node")
     port, *etcd_ports = free_ports(3)
     clients, peers = (f"http://127.0.0.1:{number}" for number in etcd_ports)
-    (folder / "tokens").write_text("test,test,test,system:masters\n")
+    (folder / "tokens").write_text("test,test,test,system:masters\ndeployer,deployer,2\n")
     programs = {
         "etcd": {
             "data-dir": folder / "etcd",
@@ -108,6 +119,7 @@ def api(tmp_path_factory):
             "tls-cert-file": pki.path("node.pem"),
             "tls-private-key-file": pki.path("node.key"),
             "token-auth-file": folder / "tokens",
+            "authorization-mode": "RBAC",
             "service-account-issuer": "test",
             "service-account-key-file": pki.path("node.pem"),
             "service-account-signing-key-file": pki.path("node.key"),
@@ -147,6 +159,9 @@ def released(tmp_path_factory):
 def test_it_installs_with_every_value(api, chart):
     for name, values in {"plain": {}, "all": EVERYTHING[chart], "changed": CHANGED[chart]}.items():
         api.apply("install", f"{chart}-{name}", DEPLOY / "helm" / chart, values=values)
+    for i, context in enumerate(PRIVILEGED):
+        values = {"securityContext": context}
+        api.apply("install", f"{chart}-{i}", DEPLOY / "helm" / chart, values=values)
 
 
 @pytest.mark.parametrize("chart", PLAIN)
@@ -159,7 +174,7 @@ def test_it_upgrades_the_last_release_with_its_values(api, released, chart):
             assert after["containers"][0].get(field) == before["containers"][0].get(field)
 
 
-def test_the_runtime_class_is_chosen_only_where_it_works(api):
+def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
     chart = DEPLOY / "helm/orbitkv"
 
     def chosen(verb, namespace, **values):
@@ -176,5 +191,14 @@ def test_the_runtime_class_is_chosen_only_where_it_works(api):
     assert chosen("install", "refused", runtimeClassName="") is None
     assert chosen("upgrade", "class-only") is None
 
+    deployer = "--kube-token=deployer"
+    for namespace in ("limited", "older"):
+        api.let_deploy(namespace)
+    for verb in ("install", "upgrade"):
+        assert api.apply(verb, "limited", chart, deployer)["runtimeClassName"] == "nvidia"
+    api.apply("install", "older", released / "orbitkv", deployer)
+    assert "runtimeClassName" not in api.apply("upgrade", "older", chart, deployer)
+
     assert api.ask("DELETE", f"{CLASSES}/nvidia")[0] == 200  # as the Operator's NRI plugin does
-    assert chosen("install", "nri") is None
+    assert chosen("upgrade", "older") is None
+    assert chosen("install", "nri", runtimeClassName="") is None

@@ -23,8 +23,8 @@ runAsUser: 0
 hostPaths: {socket: /run/orbitkv, ssd: /var/cache/orbitkv, credentials: /etc/orbitkv}
 
 # The runtime that shows the GPUs to the manager. "" is the nodes' default. With "auto", an
-# installation takes "nvidia" if the cluster has NVIDIA's GPU Operator and that class, and an
-# upgrade keeps the class that it finds.
+# installation takes "nvidia" if the cluster has NVIDIA's GPU Operator, and an upgrade keeps the
+# class that it finds. Set "" if the Operator's NRI plugin is on.
 runtimeClassName: auto
 # Lets the GPU Operator, from 26.7 on, stop the manager while it changes the driver or MIG. Only
 # nodes with GPUs are then chosen.

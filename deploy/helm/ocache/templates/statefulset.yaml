@@ -121,8 +121,13 @@ spec:
             preStop:
               exec: {command: [sleep, "5"]}
           resources: {{ toJson .Values.resources }}
-          {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
-          securityContext: {{ mergeOverwrite $container (.Values.securityContext | default dict) | toJson }}
+          {{- $own := .Values.securityContext | default dict }}
+          {{- $container := dict "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+          {{- /* Kubernetes rejects it beside either of these. */}}
+          {{- if not (or $own.privileged (has "CAP_SYS_ADMIN" (dig "capabilities" "add" list $own))) }}
+          {{- $_ := set $container "allowPrivilegeEscalation" false }}
+          {{- end }}
+          securityContext: {{ mergeOverwrite $container $own | toJson }}
           volumeMounts:
             - {name: data, mountPath: /data}
             {{- range $use, $secret := .Values.secrets }}

@@ -5,6 +5,11 @@
 {{- $_ := set $ports "http" (splitList ":" . | last | int) }}
 {{- end }}
 {{- $paths := merge dict (.Values.hostPaths | default dict) (dict "socket" "/run/orbitkv" "ssd" "/var/cache/orbitkv" "credentials" "/etc/orbitkv") }}
+{{- range $name, $path := $paths }}
+{{- if eq (clean $path) "/" }}
+{{- fail (printf "hostPaths.%s must not be the node's root folder" $name) }}
+{{- end }}
+{{- end }}
 {{- $security := include "orbitkv.securityContext" . | fromJson }}
 {{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 {{- $given := dict }}
@@ -66,7 +71,28 @@ spec:
         - name: own-folders
           image: {{ $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [chown, -R, "{{ int64 $security.runAsUser }}", /run/orbitkv, /var/cache/orbitkv]
+          {{- $socket := .Values.config.ORBITKV_BOOTSTRAP_SOCKET | default "/run/orbitkv/manager.sock" }}
+          {{- $folders := list "/run/orbitkv" "/var/cache/orbitkv" }}
+          {{- range append (splitList "," (.Values.config.ORBITKV_SSD_CACHE_PATH | default "")) (dir $socket) }}
+          {{- if regexMatch "^/(run|var/cache)/orbitkv/" (clean (trim .)) }}
+          {{- $folders = append $folders (clean (trim .)) }}
+          {{- end }}
+          {{- end }}
+          {{- /* The host's folders may have other files, so this takes only the manager's own. */}}
+          command:
+            - sh
+            - -ec
+            - |
+              uid=$0 socket=$1
+              shift
+              for folder; do
+                [ -d "$folder" ] && [ "$(realpath "$folder")" = "$folder" ] || continue
+                chown -h "$uid" "$folder"
+                find "$folder" -maxdepth 1 -links 1 \( -type s -path "$socket" -o -type f \
+                  \( -name orbitkv.state -o -name orbitkv.state.new -o -name 'orbitkv-*.blocks' \
+                  -o -name 'orbitkv-*.index' \) \) -exec chown -h "$uid" {} +
+              done
+          args: {{ concat (list (toString (int64 $security.runAsUser)) (clean $socket)) $folders | toJson }}
           resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 64Mi}}
           securityContext:
             runAsUser: 0
