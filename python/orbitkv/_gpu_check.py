@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -50,8 +51,20 @@ _MODELS = [
 ]
 
 
-class _NoRoom(Error):
-    pass
+class _Pattern:
+    """Random bytes that all GPUs share. Each write starts at another byte, so its pieces differ."""
+
+    _STARTS = 1024  # the smallest piece
+
+    def __init__(self, nbytes: int) -> None:
+        self.data = os.urandom(nbytes + self._STARTS)
+        self._address, self._writes = region_of(self.data, "data").address, itertools.count()
+
+    def start_write(self, buffer: GpuBuffer, nbytes: int) -> int:
+        """Returns where in `data` the bytes begin."""
+        start = next(self._writes) % self._STARTS
+        buffer.gpu.start_copy(buffer.address, self._address + start, nbytes)
+        return start
 
 
 def _seconds(action: Callable[[], object]) -> float:
@@ -78,7 +91,9 @@ def _bus_rates(buffer: GpuBuffer, rounds: int) -> list[float]:
 class _Trip:
     """Scattered blocks in the first `nbytes` of a buffer, which are restored to other places."""
 
-    def __init__(self, cache: Cache, buffer: GpuBuffer, shape: _Shape, nbytes: int) -> None:
+    def __init__(
+        self, cache: Cache, buffer: GpuBuffer, pattern: _Pattern, shape: _Shape, nbytes: int
+    ) -> None:
         piece = shape.piece_kib << 10
         block = shape.layers * piece
         count = nbytes // block
@@ -88,16 +103,18 @@ class _Trip:
         self._layout, self._stride = Layout(self._pieces), stride
         self._sources, self._targets = (random.sample(range(count), count) for _ in range(2))
         self.blocks = cache.namespace("orbitkv gpu-check", block)
-        self._data = os.urandom(self.nbytes)
+        self._pattern, self._start = pattern, 0
         self._keys: list[bytes] = []
 
     def _finish(self, operation: Operation, what: str) -> None:
         with operation:
             if (done := operation.wait()) != len(self._keys):
-                raise _NoRoom(
-                    f"only {done} of {len(self._keys)} blocks were {what} "
-                    "(is the manager running, with room for --mib?)"
+                cause = (
+                    "the manager does not answer"
+                    if operation.unavailable
+                    else "has the pool room for --mib? If so, see the manager's log"
                 )
+                raise Error(f"only {done} of {len(self._keys)} blocks were {what} ({cause})")
 
     def new_keys(self) -> None:
         self._keys = [os.urandom(16) for _ in self._sources]
@@ -111,40 +128,52 @@ class _Trip:
     # The writes are not waited for: the copies must follow them by themselves.
 
     def write_and_save(self) -> None:
-        self._buffer.start_write(self._data)
+        self._start = self._pattern.start_write(self._buffer, self.nbytes)
         self.save()
 
-    def restore_and_compare(self) -> None:
-        self._buffer.start_write(bytes(self.nbytes))
+    def overwrite_and_restore(self) -> None:
+        self._pattern.start_write(self._buffer, self.nbytes)
         self.restore()
-        restored = self._buffer.read()
+
+    def compare(self) -> None:
+        restored, saved = self._buffer.read(), memoryview(self._pattern.data)[self._start :]
         for index, target in enumerate(self._targets):
             for layer, piece in enumerate(self._pieces):
                 was, now = (piece.offset + i * self._stride for i in (self._sources[index], target))
-                if restored[now : now + piece.nbytes] != self._data[was : was + piece.nbytes]:
+                if not restored.startswith(saved[was : was + piece.nbytes], now):
                     name = self._buffer.gpu.uuid
                     raise Error(f"WRONG BYTES in layer {layer} of block {target} on {name}")
 
 
-def _rates(
-    engines: Sequence[tuple[Cache, GpuBuffer]], shape: _Shape, nbytes: int, rounds: int
-) -> list[float]:
-    """Verifies the bytes. Returns the GB/s of saves and of restores, of all engines together."""
-    with contextlib.ExitStack() as stack:
-        trips = [_Trip(cache, buffer, shape, nbytes) for cache, buffer in engines]
-        for trip in trips:
-            stack.enter_context(trip.blocks)
-        threads = stack.enter_context(ThreadPoolExecutor(len(trips)))
+def _rates(trips: Sequence[_Trip], rounds: int) -> list[float]:
+    """Verifies the bytes. Returns the GB/s of saves and of restores, of all trips together."""
+    times = []
+    with ThreadPoolExecutor(len(trips)) as threads:
 
         def at_once(step: Callable[[_Trip], None]) -> float:
             return _seconds(lambda: list(threads.map(step, trips)))
 
-        for step in (_Trip.new_keys, _Trip.write_and_save, _Trip.restore_and_compare):
-            at_once(step)
-        steps = (_Trip.new_keys, _Trip.save, _Trip.restore)
-        times = [[at_once(step) for step in steps] for _ in range(rounds)]
+        for _ in range(rounds):
+            for step in (_Trip.new_keys, _Trip.write_and_save, _Trip.overwrite_and_restore):
+                at_once(step)
+            for trip in trips:  # One at a time, because each reads its buffer into host memory.
+                trip.compare()
+            times.append([at_once(step) for step in (_Trip.new_keys, _Trip.save, _Trip.restore)])
     total = sum(trip.nbytes for trip in trips)
     return [total / 1e9 / statistics.median(each[i] for each in times) for i in (1, 2)]
+
+
+def _room_mib(cache: Cache, limit_mib: int) -> int:
+    """How much the pool holds at once, up to the limit. No GPU takes part."""
+    keys, layout = [os.urandom(16) for _ in range(limit_mib)], Layout([Piece(bytes(_MIB), _MIB)])
+    with (
+        cache.namespace("orbitkv gpu-check", _MIB) as blocks,
+        blocks.start_save(keys, layout, [0] * limit_mib) as save,
+    ):
+        saved = save.wait() or 0
+        if save.unavailable:
+            raise Error("the manager does not answer")
+        return min(saved, blocks.lookup(keys))
 
 
 class _Check:
@@ -153,6 +182,7 @@ class _Check:
     def __init__(self, args: argparse.Namespace, stack: contextlib.ExitStack) -> None:
         self._args, self._stack, self._nbytes = args, stack, args.mib * _MIB
         self._engines: dict[int, tuple[Cache, GpuBuffer]] = {}
+        self._pattern = _Pattern(self._nbytes)
         self._bus: dict[int, list[float]] = {}
         self.report: dict[str, list[Any]] = {"gpus": [], "results": [], "errors": []}
 
@@ -160,14 +190,30 @@ class _Check:
         print(f"orbitkv gpu-check: {error}", file=sys.stderr, flush=True)
         self.report["errors"].append(str(error))
 
-    def _show(self, test: str, ordinals: list[int], rates: list[float], note: str = "") -> None:
+    def _show(
+        self, test: str, ordinals: list[int], mib: int, rates: list[float], note: str = ""
+    ) -> None:
         save, restore = (
             f"{rates[i]:6.2f} GB/s ({rates[i] / sum(self._bus[n][i] for n in ordinals):.2f})"
             for i in (0, 1)
         )
         print(f"  {test:<10}  save {save}  restore {restore}  {note}".rstrip(), flush=True)
         figures = {"save_gb_s": round(rates[0], 3), "restore_gb_s": round(rates[1], 3)}
-        self.report["results"].append({"test": test, "note": note, "gpus": ordinals, **figures})
+        self.report["results"].append(
+            {"test": test, "note": note, "gpus": ordinals, "mib": mib, **figures}
+        )
+
+    def _connect(self, ordinal: int) -> Cache:
+        return connect(self._args.socket, instance=f"gpu-check-{ordinal}", timeout=30)
+
+    def _measure(
+        self, engines: Sequence[tuple[Cache, GpuBuffer]], shape: _Shape, mib: int
+    ) -> list[float]:
+        with contextlib.ExitStack() as stack:
+            trips = [_Trip(*engine, self._pattern, shape, mib * _MIB) for engine in engines]
+            for trip in trips:
+                stack.enter_context(trip.blocks)
+            return _rates(trips, self._args.rounds)
 
     def _require_ipc(self, buffer: GpuBuffer, cache: Cache) -> None:
         with cache.register(buffer) as registration:
@@ -175,21 +221,22 @@ class _Check:
                 raise Error(f"CUDA IPC does not work, so copies are staged: {reason}")
 
     def check_gpu(self, ordinal: int) -> None:
-        gpu, rounds = Gpu(ordinal), self._args.rounds
+        gpu, mib = Gpu(ordinal), self._args.mib
         print(f"GPU {ordinal}: {gpu.name}", flush=True)
         self.report["gpus"].append({"number": ordinal, **describe_gpu(gpu)})
         with contextlib.ExitStack() as stack:
             buffer = stack.enter_context(contextlib.closing(GpuBuffer(gpu, self._nbytes)))
-            cache = connect(self._args.socket, instance=f"gpu-check-{ordinal}", timeout=30)
-            engine = stack.enter_context(cache), buffer
-            self._bus[ordinal] = _bus_rates(buffer, rounds)
-            self._show("plain copy", [ordinal], self._bus[ordinal])
-            rates = _rates([engine], _USUAL, self._nbytes, rounds)
-            self._show("staged", [ordinal], rates, "bytes correct")
+            self._bus[ordinal] = _bus_rates(buffer, self._args.rounds)
+            self._show("plain copy", [ordinal], mib, self._bus[ordinal])
+            with self._connect(ordinal) as cache:  # Closing it frees its staging buffers.
+                rates = self._measure([(cache, buffer)], _USUAL, mib)
+            self._show("staged", [ordinal], mib, rates, "bytes correct")
+            cache = stack.enter_context(self._connect(ordinal))
+            engine = cache, buffer
             stack.enter_context(cache.register(buffer))
-            rates = _rates([engine], _USUAL, self._nbytes, rounds)
+            rates = self._measure([engine], _USUAL, mib)
             self._require_ipc(buffer, cache)
-            self._show("CUDA IPC", [ordinal], rates, "bytes correct")
+            self._show("CUDA IPC", [ordinal], mib, rates, "bytes correct")
             self._engines[ordinal] = engine
             self._stack.push(stack.pop_all())
 
@@ -199,21 +246,30 @@ class _Check:
         passed = list(self._engines)
         for ordinals in [passed[:1], passed][: len(passed)]:
             which = f"GPU {passed[0]}" if len(ordinals) == 1 else f"{len(passed)} GPUs at once"
-            print(f"By the size of a layer's piece, {which}:", flush=True)
             engines = [self._engines[ordinal] for ordinal in ordinals]
+            mib = self._mib_that_fit(engines)
+            which += f", {mib} MiB a copy"
+            print(f"By the size of a layer's piece, {which}:", flush=True)
             for shape in shapes:
-                rates = self._rates_that_fit(engines, shape)
-                for cache, buffer in engines:
-                    self._require_ipc(buffer, cache)
-                self._show(f"{shape.piece_kib} KiB", ordinals, rates, shape.example)
+                test = f"{shape.piece_kib} KiB"
+                try:
+                    rates = self._measure(engines, shape, mib)
+                    for cache, buffer in engines:
+                        self._require_ipc(buffer, cache)
+                except Error as error:
+                    raise Error(f"{which}, pieces of {test}: {error}") from None
+                self._show(test, ordinals, mib, rates, shape.example)
 
-    def _rates_that_fit(self, engines: list[tuple[Cache, GpuBuffer]], shape: _Shape) -> list[float]:
-        """The pool is only known to hold the blocks of one GPU."""
-        try:
-            return _rates(engines, shape, self._nbytes, self._args.rounds)
-        except _NoRoom:
-            share = max(self._nbytes // len(engines), _MIB)
-            return _rates(engines, shape, share, self._args.rounds)
+    def _mib_that_fit(self, engines: Sequence[tuple[Cache, GpuBuffer]]) -> int:
+        """For each GPU. The size is chosen beforehand, so that any missing block is a failure.
+
+        The pool has held --mib. More is used only up to half of what the pool holds.
+        """
+        mib: int = self._args.mib
+        if len(engines) == 1:
+            return mib
+        total = max(_room_mib(engines[0][0], 2 * mib * len(engines)) // 2, mib)
+        return max(total // len(engines), 1)
 
 
 def _positive(text: str) -> int:

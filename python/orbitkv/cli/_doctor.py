@@ -29,7 +29,8 @@ _ADVICE = {
     "--transfer-port and Mooncake's ports",
 }
 
-Check = Callable[[], None]
+# It raises a failure. It returns a warning if the cache works, but more slowly than it could.
+Check = Callable[[], "str | None"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -95,15 +96,17 @@ def _check_events(status: dict[str, Any]) -> None:
         raise Failure("no router has subscribed; check its address, its token and firewalls")
 
 
-def _check_devices(devices: dict[str, Any]) -> None:
-    if devices["problems"]:
-        raise Failure("; ".join(devices["problems"]))
+def _check_devices(devices: dict[str, Any]) -> str | None:
+    problems = "; ".join(devices["problems"])
+    if devices.get("lost"):
+        raise Failure(problems)
+    return problems or None
 
 
-def _check_staging(staging: dict[str, Any]) -> None:
-    raise Failure(
+def _check_staging(staging: dict[str, Any]) -> str:
+    return (
         f"{staging['engines']} engine process(es) copy through host memory, which is slower: "
-        + staging["reason"]
+        f"{staging['reason']}"
     )
 
 
@@ -160,16 +163,16 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
 def run(args: argparse.Namespace) -> int:
     results = []
     for name, check in _checks(Manager.of(args), args.socket):
-        start_s, problem = time.perf_counter(), None
+        start_s, problem, warning = time.perf_counter(), None, None
         try:
-            check()
+            warning = check()
         except (Failure, Error) as error:
             problem = str(error)
         ms = round(1000 * (time.perf_counter() - start_s), 1)
-        results.append({"check": name, "problem": problem, "milliseconds": ms})
+        results.append({"check": name, "problem": problem, "warning": warning, "milliseconds": ms})
         if not args.json:
-            line = f"FAILED  {name}: {problem}" if problem else f"ok      {name} ({ms} ms)"
-            print(printable(line), flush=True)
+            line = f"WARNING {name}: {warning}" if warning else f"ok      {name} ({ms} ms)"
+            print(printable(f"FAILED  {name}: {problem}" if problem else line), flush=True)
     if args.json:
         print(json.dumps(results, indent=2))
     return any(result["problem"] for result in results)

@@ -38,6 +38,13 @@ def problems(manager):
     return found
 
 
+def warnings(manager):
+    """The doctor must pass in spite of them."""
+    done = run(manager, "doctor", "--json")
+    assert done.returncode == 0, done.stdout
+    return {each["check"]: each["warning"] for each in json.loads(done.stdout)}
+
+
 def wait_problem(manager, check, text, well):
     """The doctor also reports a process that stalls for seconds, so one run is not enough."""
 

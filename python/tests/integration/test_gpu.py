@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import time
+import tracemalloc
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,7 +19,7 @@ import pytest
 from fakegpu import Driver, build_driver, compile_c
 from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
 from kvpeers import assert_moved, empty_pool
-from test_cli import problems
+from test_cli import problems, run, warnings
 from test_manager import flip_a_pool_byte
 
 import orbitkv
@@ -322,10 +323,14 @@ def test_memory_that_the_manager_cannot_use_is_staged(site, flags, switches, cau
     engine.round_trip()
     assert cause in engine.registration.staging_reason
     assert manager.metric(DIRECT) == 0
+    assert cause in json.loads(manager.get("/status")[1])["staging"]["reason"]
+    assert manager.metric(STAGING) == (flags != ["--devices=none"])
+    assert run(manager, "doctor").returncode == ("fail" in switches)
     engine.registration.close()
     assert manager.driver.open_handles() == 0
     wait_idle(manager)
-    assert cause in json.loads(manager.get("/status")[1])["staging"]["reason"]
+    wait_for(lambda: not json.loads(manager.get("/status")[1])["staging"], "staging to end")
+    assert manager.metric(STAGING) == 0
     assert manager.get("/health")[0] == (503 if "fail" in switches else 200)
 
 
@@ -334,18 +339,34 @@ def test_the_manager_reports_an_engine_that_falls_back_to_staging(site):
     Engine(manager).round_trip()
     unregistered = GpuBuffer(Gpu(0), KIB)
     assert manager.connect().namespace("other", KIB).save(hashes(1), unregistered) == 1
-    assert problems(manager) == {"ready": None, "GPU": None, "DRAM": None}
+    assert warnings(manager) == {"ready": None, "GPU": None, "DRAM": None}
 
     site.driver.set("vmm")
     engine = Engine(manager, piece=128 * KIB, instance="sleeper")
     engine.round_trip(1)
     assert manager.metric(STAGING) == 1
-    assert cause in problems(manager)["staging"]
+    assert cause in warnings(manager)["staging"]
+    assert "WARNING staging: 1 engine" in run(manager, "doctor").stdout
     assert manager.log().count(cause) == 1
     instances = json.loads(manager.get("/instances")[1])["instances"]
     assert [each["id"] for each in instances if cause in each.get("staging", "")] == ["sleeper"]
     engine.cache.close()
     manager.wait_metric(STAGING, 0)
+
+
+def test_staging_lasts_until_the_last_staged_registration_closes(site):
+    manager = site.manager()
+    site.driver.set("no-export")
+    engine = Engine(manager)
+    for seed in range(2):
+        other = engine.cache.register(GpuBuffer(Gpu(0), KIB))
+        engine.round_trip(seed)
+        engine.registration.close()
+        engine.blocks.lookup(hashes(1))  # The manager has then read the earlier messages.
+        assert manager.metric(STAGING) == 1
+        other.close()
+        manager.wait_metric(STAGING, 0)
+        engine.registration = engine.cache.register(engine.pages)
 
 
 def test_a_restore_survives_the_loss_of_the_managers_context(site):
@@ -390,7 +411,7 @@ def test_a_pool_that_cannot_be_pinned_still_works(site):
     Engine(manager).round_trip()
     assert manager.metric("orbitkv_gpu_host_registered_bytes") == 0
     assert "the pool is not pinned" in manager.log()
-    assert "the pool is not pinned" in problems(manager)["GPU"]
+    assert "the pool is not pinned" in warnings(manager)["GPU"]
 
 
 # ---- flags ----
@@ -404,6 +425,9 @@ def test_a_pool_that_cannot_be_pinned_still_works(site):
         ({"LD_LIBRARY_PATH": "", "NVIDIA_VISIBLE_DEVICES": "all"}, [], "the runtime class nvidia"),
         ({"CUDA_VISIBLE_DEVICES": ""}, [], None),
         ({"CUDA_VISIBLE_DEVICES": "GPU-x"}, [], "CUDA_ERROR_NO_DEVICE"),
+        ({"CUDA_VISIBLE_DEVICES": "GPU-x", "NVIDIA_VISIBLE_DEVICES": "void"}, [], "NO_DEVICE"),
+        ({"CUDA_VISIBLE_DEVICES": "GPU-x", "NVIDIA_VISIBLE_DEVICES": ""}, [], "NO_DEVICE"),
+        ({"CUDA_VISIBLE_DEVICES": "GPU-x", "NVIDIA_VISIBLE_DEVICES": "none"}, [], None),
         ({}, ["full"], "cannot create a CUDA context: CUDA_ERROR_OUT_OF_MEMORY"),
     ],
 )
@@ -411,7 +435,7 @@ def test_a_missing_gpu_is_reported_where_it_was_expected(site, env, switches, ca
     manager = site.manager(env=env, switches=switches)
     assert (cause or "running without a GPU") in manager.log()
     assert manager.metric("orbitkv_gpu_missing") == bool(cause)
-    found = problems(manager)
+    found = warnings(manager)
     assert cause in found["GPU"] if cause else "GPU" not in found
 
     strict = site.manager("--devices=all", env=env, switches=switches, start=False)
@@ -760,7 +784,8 @@ def gpu_check(manager, *flags):
 
 def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):
     manager = site.manager()
-    assert gpu_check(manager, "--piece-kib=128")[0] == 0
+    status, report = gpu_check(manager, "--piece-kib=128")
+    assert (status, {each["mib"] for each in report["results"]}) == (0, {2})
     out = capsys.readouterr().out
     assert (out.count("Fake GPU"), out.count("CUDA IPC"), out.count("bytes correct")) == (2, 2, 4)
     # Each GPU alone, and then the chosen size on one GPU and on both.
@@ -772,14 +797,51 @@ def test_gpu_check_reports_real_piece_sizes_on_all_gpus_at_once(site):
     manager = site.manager("--pool-size=3mb")  # It cannot hold 2 MiB for each GPU.
     status, report = gpu_check(manager, f"--manager={manager.host}:{manager.http_port}")
     assert (status, report["errors"]) == (0, [])
-    together = [each["test"] for each in report["results"] if each["gpus"] == [0, 1]]
-    assert together == [f"{kib} KiB" for kib in (8, 16, 16, 32, 72, 256)]
+    together = [(each["test"], each["mib"]) for each in report["results"] if each["gpus"] == [0, 1]]
+    assert together == [(f"{kib} KiB", 1) for kib in (8, 16, 16, 32, 72, 256)]
     for kib in (8, 16, 32, 72, 256, 1024):
         assert manager.driver.count(f"{kib * KIB}-bytes") > 0
     assert report["gpus"][1]["uuid"] == UUID_1
     assert UUID_1 in report["manager"]["gpus"]["devices"]
     assert report["manager"]["gpu_copy_bytes_total"] == manager.metric(DIRECT)
     assert report["host"]["cuda"].startswith("13.")
+
+
+def before_a_restore(monkeypatch, number, action):
+    start, numbers = orbitkv.Namespace.start_restore, itertools.count(1)
+
+    def start_restore(*arguments):
+        if next(numbers) == number:
+            action()
+        return start(*arguments)
+
+    monkeypatch.setattr(orbitkv.Namespace, "start_restore", start_restore)
+
+
+def test_gpu_check_fails_if_blocks_are_lost_once_in_a_pool_with_room(site, monkeypatch):
+    manager = site.manager()
+    # A run has two restores. Five runs come before the one on both GPUs.
+    before_a_restore(monkeypatch, 11, lambda: manager.post("/cache/memory/cleanup"))
+    status, report = gpu_check(manager, "--piece-kib=128")
+    assert status == 1
+    assert "2 GPUs at once, 2 MiB a copy, pieces of 128 KiB: only 0 of 2" in report["errors"][0]
+
+
+def test_gpu_check_compares_the_bytes_in_every_round(site, monkeypatch):
+    before_a_restore(monkeypatch, 5, lambda: site.driver.set("garble"))
+    status, report = gpu_check(site.manager(), "--device=0", "--rounds=3", "--piece-kib=128")
+    assert (status, [each["test"] for each in report["results"]]) == (1, ["plain copy"])
+    assert "WRONG BYTES" in report["errors"][0]
+
+
+def test_gpu_check_needs_no_more_host_memory_for_more_gpus(site):
+    manager = site.manager()
+    tracemalloc.start()
+    try:
+        assert gpu_check(manager, "--mib=8", "--piece-kib=128")[0] == 0
+        assert tracemalloc.get_traced_memory()[1] < 4 * 8 * MIB
+    finally:
+        tracemalloc.stop()
 
 
 def test_gpu_check_prints_a_report_without_a_manager(site, capsys):

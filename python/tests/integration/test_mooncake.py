@@ -28,7 +28,7 @@ from kvpeers import (
     wait_idle,
 )
 from kvtls import Pki
-from test_cli import problems
+from test_cli import warnings
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 LONG_LEASE = "--membership-ttl-secs=600"
@@ -215,7 +215,7 @@ def test_rdma_stays_on_one_rail_by_default(kv, stuck_library, env, affinity):
     wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE]
     manager = kv.member(kv.etcd(), "a", ["a"], env=env, wrap=wrap)
     assert f"installed rdma, affinity {affinity}" in manager.log()
-    assert problems(manager)["RDMA"] is None
+    assert warnings(manager)["RDMA"] is None
     assert manager.metric("orbitkv_rdma_missing") == 0
 
 
@@ -236,7 +236,7 @@ def test_missing_rdma_is_reported_where_it_was_expected(kv, stuck_library, chang
     wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE.replace("exec", f"{change} && exec")]
     manager = kv.member(kv.etcd(), "a", ["a"], flag, env=env, wrap=wrap)
     assert manager.metric("orbitkv_rdma_missing") == bool(cause)
-    found = problems(manager)
+    found = warnings(manager)
     assert (cause in found["RDMA"] and cause in manager.log()) if cause else "RDMA" not in found
 
 

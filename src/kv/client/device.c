@@ -54,9 +54,37 @@ static void destroy(struct orbitkv_device_memory *m) {
     free(m);
 }
 
+static bool is_staged(const struct orbitkv_device_memory *m, const struct oc_kv_link *l) {
+    return !m->exported || m->abandoned || (l != NULL && m->refused == l->serial);
+}
+
+/* Tells the manager why memory is staged, or that none is. If the socket is full, the next
+ * operation tries again. */
+static void send_staging(struct orbitkv_client *c, struct oc_kv_link *l) {
+    Orbitkv__V1__Staging staging = ORBITKV__V1__STAGING__INIT;
+    Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
+
+    oc_list_each (it, &c->devices) {
+        struct orbitkv_device_memory *m = OC_CONTAINER(it, struct orbitkv_device_memory, link);
+
+        if (!m->asked_staged && is_staged(m, l)) {
+            m->reported = l->serial;
+            staging.reason =
+                (ProtobufCBinaryData){strlen(m->why_staged.msg), (uint8_t *)m->why_staged.msg};
+        }
+    }
+    control.staging = &staging;
+    l->staging_unsent = oc_kv_link_control(l, &control.base, -1) != 0;
+}
+
 static void unlist(struct orbitkv_device_memory *m) {
+    struct orbitkv_client *c = m->client;
+
     oc_list_remove(&m->link);
-    m->client->memory_count -= m->exported;
+    c->memory_count -= m->exported;
+    if (c->link != NULL && m->reported == c->link->serial) {
+        send_staging(c, c->link);
+    }
 }
 
 int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l) {
@@ -175,9 +203,7 @@ int orbitkv_device_status(struct orbitkv_device_memory *m, struct orbitkv_error 
     struct orbitkv_client *c = m->client;
 
     oc_kv_client_lock(c);
-    bool staged =
-        !m->exported || m->abandoned || (c->link != NULL && m->refused == c->link->serial);
-    int r = oc_kv_public_error(staged ? OC_E_PRECONDITION : 0, &m->why_staged, err);
+    int r = oc_kv_public_error(is_staged(m, c->link) ? OC_E_PRECONDITION : 0, &m->why_staged, err);
     oc_kv_client_unlock(c);
     return r;
 }
@@ -303,27 +329,19 @@ void oc_kv_device_op_free(struct oc_kv_device_op *d) {
     free(d);
 }
 
-/* If the socket is full, the next operation tries again. */
-static void report_staging(struct orbitkv_device_memory *m, struct oc_kv_link *l) {
-    Orbitkv__V1__Staging staging = ORBITKV__V1__STAGING__INIT;
-    Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
-
-    staging.reason = (ProtobufCBinaryData){strlen(m->why_staged.msg), (uint8_t *)m->why_staged.msg};
-    control.staging = &staging;
-    if (!m->asked_staged && m->reported != l->serial &&
-        oc_kv_link_control(l, &control.base, -1) == 0) {
-        m->reported = l->serial;
-    }
-}
-
 bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitkv_layout *layout,
                             struct oc_kv_link *l, struct oc_kv_wire_piece *wire) {
+    if (l->staging_unsent) {
+        send_staging(d->memories[0]->client, l);
+    }
     for (size_t i = 0; i < d->count; i++) {
         struct orbitkv_device_memory *m = d->memories[i];
         const struct orbitkv_piece *p = &layout->pieces[i];
 
-        if (!m->exported || m->abandoned || m->refused == l->serial) {
-            report_staging(m, l);
+        if (is_staged(m, l)) {
+            if (!m->asked_staged && m->reported != l->serial) {
+                send_staging(m->client, l);
+            }
             return false;
         }
         wire[i] = (struct oc_kv_wire_piece){.memory = m->id,
@@ -341,7 +359,7 @@ void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, struct oc_kv_link *
         (void)oc_error_set(&d->memories[i]->why_staged, OC_E_PRECONDITION,
                            "the manager reports: %.231s", why);
     }
-    report_staging(d->memories[0], l);
+    send_staging(d->memories[0]->client, l);
 }
 
 void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_error *why) {

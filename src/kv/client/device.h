@@ -17,7 +17,7 @@ struct orbitkv_device_memory {
     uint32_t id;
     uint64_t announced; /* the serial of the link that knows it */
     uint64_t refused;   /* the serial of the link whose manager cannot copy to it */
-    uint64_t reported;  /* the serial of the link whose manager knows `why_staged` */
+    uint64_t reported;  /* the serial of the link whose manager knows that it is staged */
     struct oc_error why_staged;
 };
 

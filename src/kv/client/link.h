@@ -28,6 +28,7 @@ struct oc_kv_link {
     uint32_t controls;   /* messages sent */
     uint64_t checked_ns; /* when the manager last showed that it is connected */
     bool welcomed;
+    bool staging_unsent;        /* the latest Staging message did not fit into the socket */
     uint64_t features;          /* the manager's, once it has welcomed us */
     bool ended;                 /* the manager has closed the socket, so its copies have stopped */
     uint64_t ended_ns;          /* when we saw that */

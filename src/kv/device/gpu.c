@@ -170,13 +170,15 @@ static bool hides_gpus(const char *list) {
            strcmp(list, "void") == 0;
 }
 
-/* A GPU is expected where the driver is installed, or where a container has asked for it. */
+/* A GPU is expected where the driver is installed, or where a container has asked for it. CDI sets
+ * NVIDIA_VISIBLE_DEVICES=void in containers that do get GPUs; only "none" gives a driver alone. */
 static void note_no_gpus(struct oc_kv_gpus *gpus, int code, const struct oc_error *why) {
     const char *shown = getenv("CUDA_VISIBLE_DEVICES"), *asked = getenv("NVIDIA_VISIBLE_DEVICES");
+    bool hidden =
+        (shown != NULL && hides_gpus(shown)) || (asked != NULL && strcmp(asked, "none") == 0);
     struct oc_error advice;
 
-    if ((shown != NULL && hides_gpus(shown)) ||
-        (asked != NULL ? hides_gpus(asked) : code == OC_E_NOT_FOUND)) {
+    if (hidden || (code == OC_E_NOT_FOUND && (asked == NULL || hides_gpus(asked)))) {
         oc_log(OC_LOG_INFO, "running without a GPU", OC_F_STR("reason", why->msg));
     } else if (code == OC_E_NOT_FOUND) {
         (void)oc_error_set(&advice, code,
@@ -192,8 +194,9 @@ static void note_no_gpus(struct oc_kv_gpus *gpus, int code, const struct oc_erro
 int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
                     const struct oc_shm *pool, struct oc_error *err) {
     struct oc_error why;
-    int r = names.count == 0 || is_only(names, "none") ? 0 : add_gpus(gpus, names, &why);
 
+    gpus->disabled = names.count == 0 || is_only(names, "none");
+    int r = gpus->disabled ? 0 : add_gpus(gpus, names, &why);
     if (r != 0 && !is_only(names, "auto")) {
         return oc_error_set(err, r, "--devices: %.350s", why.msg);
     }

@@ -26,6 +26,7 @@ struct oc_kv_gpu {
 struct oc_kv_gpus {
     struct oc_kv_gpu items[OC_KV_GPUS_MAX];
     size_t count;
+    bool disabled;               /* by --devices none */
     const struct oc_shm *pinned; /* the pool, or NULL */
     struct oc_error missing;     /* unless its code is 0: why an expected GPU is not among them */
     struct oc_error unpinned;    /* likewise, why the pool is not pinned */

@@ -80,7 +80,8 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       "1 if the manager could not use a GPU that it was expected to have.")                        \
     X(GAUGE, GPUS_LOST, "orbitkv_gpus_lost", "GPUs whose CUDA context is lost until a restart.")   \
     X(GAUGE, STAGING, "orbitkv_gpu_staging_engines",                                               \
-      "Connected engine processes that have fallen back to copying through host memory.")          \
+      "Engine processes that have fallen back to copying through host memory. 0 with --devices "   \
+      "none.")                                                                                     \
     X(GAUGE, RDMA_MISSING, "orbitkv_rdma_missing",                                                 \
       "1 if the manager was expected to use RDMA and cannot.")                                     \
     X(GAUGE, GPU_PINNED, "orbitkv_gpu_host_registered_bytes",                                      \

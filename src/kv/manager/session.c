@@ -207,17 +207,22 @@ static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterM
     return remember(h, r, err);
 }
 
+/* An empty reason ends the state. With --devices none, staging is intended and raises no alert. */
 static void note_staging(struct oc_kv_session *s, ProtobufCBinaryData reason) {
-    if (s->staging[0] != '\0' || reason.len == 0) {
-        return;
-    }
+    int change = (reason.len > 0) - (s->staging[0] != '\0');
+
+    memset(s->staging, 0, sizeof s->staging);
     for (size_t i = 0; i < reason.len && i + 1 < sizeof s->staging; i++) {
         s->staging[i] =
             (char)(reason.data[i] >= ' ' && reason.data[i] <= '~' ? reason.data[i] : '?');
     }
-    oc_kv_count(s->engines->cache->metrics, OC_KV_M_STAGING, 0, 1);
-    oc_log_limited(OC_LOG_WARN, "an engine copies through host memory, which is slower",
-                   OC_F_STR("instance", s->instance), OC_F_STR("reason", s->staging));
+    if (!s->engines->cache->gpus.disabled) {
+        oc_kv_count(s->engines->cache->metrics, OC_KV_M_STAGING, 0, change);
+    }
+    if (change > 0) {
+        oc_log_limited(OC_LOG_WARN, "an engine copies through host memory, which is slower",
+                       OC_F_STR("instance", s->instance), OC_F_STR("reason", s->staging));
+    }
 }
 
 /* ---- the socket ---- */
@@ -424,7 +429,7 @@ void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why) {
         return;
     }
     s->closing = true;
-    oc_kv_count(s->engines->cache->metrics, OC_KV_M_STAGING, 0, s->staging[0] != '\0' ? -1 : 0);
+    note_staging(s, (ProtobufCBinaryData){0});
     if (why != NULL) {
         refuse(s->engines, s->socket, s->pid, why);
     }

@@ -110,7 +110,8 @@ static json_t *gpus_of(const struct oc_kv_gpus *gpus) {
     if (gpus->unpinned.code != 0) {
         add_problem(problems, "the pool is not pinned, so copies are slower", gpus->unpinned.msg);
     }
-    return json_pack("{s:o,s:o}", "devices", names, "problems", problems);
+    return json_pack("{s:o,s:o,s:I}", "devices", names, "problems", problems, "lost",
+                     (json_int_t)oc_kv_gpus_lost(gpus));
 }
 
 /* NULL if it does not use RDMA and was not expected to. */
