@@ -35,17 +35,21 @@ static struct oc_kv_applicant *applicant_of(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_applicant, link);
 }
 
-static void admit(struct oc_kv_admission *q, struct oc_kv_applicant *a, bool passes) {
+void oc_kv_admission_fill(struct oc_kv_admission *q, struct oc_kv_applicant *a) {
     OC_CHECK(!a->filling);
-    if (passes) {
-        a->lease->passed += missing(a).manager;
-        a->lease->manager->passed += missing(a).manager;
-    }
     a->filling = true;
     q->filling++;
     oc_list_each (it, &q->waiting) {
         applicant_of(it)->older_filling += applicant_of(it)->number > a->number;
     }
+}
+
+static void admit(struct oc_kv_admission *q, struct oc_kv_applicant *a, bool passes) {
+    if (passes) {
+        a->lease->passed += missing(a).manager;
+        a->lease->manager->passed += missing(a).manager;
+    }
+    oc_kv_admission_fill(q, a);
     oc_kv_lease_reserve(a->lease, a->need);
 }
 
@@ -63,6 +67,10 @@ bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
     return true;
 }
 
+static bool holds_any(const struct oc_kv_lease *l) {
+    return l->count > 0 || (l->reserved.manager | l->reserved.instance) != 0;
+}
+
 void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                           struct oc_kv_charge need, uint64_t now_ns) {
     OC_CHECK(!a->filling && a->lease->manager != NULL);
@@ -70,7 +78,7 @@ void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
     a->lease->number = a->number = ++q->arrivals;
     a->joined_ns = a->moved_ns = now_ns;
     a->older_filling = q->filling;
-    oc_list_insert_before(a->lease->count > 0 ? q->waiting.next : &q->waiting, &a->link);
+    oc_list_insert_before(holds_any(a->lease) ? q->waiting.next : &q->waiting, &a->link);
     q->count++;
 }
 
@@ -143,6 +151,10 @@ struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t
             a->need = a->measure(a);
             a->stale = false;
             p.measured = true;
+        }
+        /* Blocks that it shares may have been released since, and it must reserve those too. */
+        if (may_go(&p, a)) {
+            a->need = a->measure(a);
         }
         bool goes = may_go(&p, a);
         if (goes || has_waited_enough(a, now_ns)) {

@@ -42,11 +42,13 @@ static inline uint64_t oc_kv_admission_cap(uint64_t ceiling) {
 /* Admits it if nobody waits and `need` is free and within the caps. It does not call `measure`. */
 bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                          struct oc_kv_charge need);
-/* A lease that has blocks already goes to the front, since others may be waiting for its end. */
+/* A lease with blocks or a reservation goes to the front, since others may wait for its end. */
 void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                           struct oc_kv_charge need, uint64_t now_ns);
 /* Removes and returns a query that has got its reservation or has given up, or NULL. */
 struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t now_ns);
+/* Counts a read for a lease that was admitted earlier, and whose number `a` has, until its end. */
+void oc_kv_admission_fill(struct oc_kv_admission *q, struct oc_kv_applicant *a);
 /* The query has stopped waiting or reading. It may be in any state, also zeroed. */
 void oc_kv_admission_end(struct oc_kv_admission *q, struct oc_kv_applicant *a, uint64_t now_ns);
 

@@ -26,6 +26,7 @@ struct oc_kv_slider {
     struct oc_kv_lease *lease;
     struct oc_kv_lease window; /* it has no budgets: the lease's reservation pays for it */
     struct oc_kv_waiter run;
+    struct oc_kv_applicant read; /* later queries wait for a slide as for a query */
     struct oc_timer timer;
     uint64_t entries;
     struct oc_span parent; /* of the window's first block; empty if it has none */
@@ -192,6 +193,7 @@ static void on_moved(struct oc_kv_waiter *w, struct oc_kv_result result) {
     if (s->window.count > 0) {
         oc_kv_block_follow(s->window.blocks[0], s->parent);
     }
+    oc_kv_queue_leave(&s->cache->queue, &s->read);
     if (result.miss == OC_KV_CANCELLED && !oc_list_empty(&s->loads)) {
         OC_CONTAINER(s->loads.next, struct load, link)->tried = false;
     }
@@ -238,6 +240,8 @@ static void on_timer(struct oc_timer *timer) {
                                   .patient = true};
     s->parent = origin.parent;
     s->moving = load->tried = true;
+    s->read.number = s->lease->number;
+    oc_kv_admission_fill(&s->cache->queue.admission, &s->read);
     oc_list_remove(&s->link);
     oc_list_push_front(&s->cache->sliders, &s->link); /* the next search finds it first */
     oc_kv_count(s->cache->metrics, OC_KV_M_SLIDES, 0, 1);

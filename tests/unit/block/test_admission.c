@@ -139,6 +139,48 @@ static void test_a_waiting_query_needs_less_when_another_has_leased_its_blocks(v
     assert_int_equal(next(0), 1);
 }
 
+static void test_a_waiting_query_reserves_the_shared_blocks_that_were_released(void **state) {
+    (void)state;
+    ask(0, 70, 0, 0);
+    ask(1, 20, 0, 0);
+    assert_int_equal(next(0), 0);
+    oc_kv_admission_end(&w.queue, &w.queries[0].applicant, 0);
+    assert_int_equal(next(0), -1);
+    w.queries[1].bytes = 60;
+    release(0, 0);
+    assert_int_equal(next(0), 1);
+    assert_int_equal(w.queries[1].lease.reserved.manager, 60);
+}
+
+static void test_a_query_that_needs_more_goes_before_those_that_wait_for_it(void **state) {
+    struct query *q = &w.queries[0];
+
+    (void)state;
+    ask(0, 30, 0, 0);
+    ask(1, 60, 0, 0);
+    assert_int_equal(next(0), 0);
+    oc_kv_admission_end(&w.queue, &q->applicant, 0);
+    q->bytes = 60;
+    oc_kv_admission_join(&w.queue, &q->applicant, measure(&q->applicant), 0);
+    assert_int_equal(next(0), 0);
+}
+
+static void test_a_later_read_of_an_older_lease_prolongs_a_wait(void **state) {
+    struct oc_kv_applicant slide = {0};
+
+    (void)state;
+    ask(0, 50, 0, 0);
+    ask(1, 50, 0, 0);
+    assert_int_equal(next(0), 0);
+    oc_kv_admission_end(&w.queue, &w.queries[0].applicant, 0);
+    slide.number = w.queries[0].lease.number;
+    oc_kv_admission_fill(&w.queue, &slide);
+    assert_int_equal(next(1000), -1);
+    oc_kv_admission_end(&w.queue, &slide, 1000);
+    assert_int_equal(next(1000 + STALL_NS - 1), -1);
+    assert_int_equal(next(1000 + STALL_NS), 1);
+}
+
 static void test_a_connection_at_its_limit_holds_up_only_itself(void **state) {
     (void)state;
     w.instances[0].limit = 40;
@@ -200,6 +242,11 @@ int main(void) {
         cmocka_unit_test_setup(test_a_waiting_query_needs_less_when_another_has_leased_its_blocks,
                                reset),
         cmocka_unit_test_setup(test_older_releases_prolong_a_wait_and_newer_queries_do_not, reset),
+        cmocka_unit_test_setup(test_a_waiting_query_reserves_the_shared_blocks_that_were_released,
+                               reset),
+        cmocka_unit_test_setup(test_a_query_that_needs_more_goes_before_those_that_wait_for_it,
+                               reset),
+        cmocka_unit_test_setup(test_a_later_read_of_an_older_lease_prolongs_a_wait, reset),
         cmocka_unit_test_setup(test_a_connection_at_its_limit_holds_up_only_itself, reset),
         cmocka_unit_test_setup(test_a_tenant_gets_its_own_part_while_another_waits, reset),
         cmocka_unit_test_setup(test_nobody_starves_in_a_random_stream, reset),
