@@ -186,15 +186,20 @@ static void on_located(void *arg, int code) {
     r->locates_again = oc_kv_search_repeats(&r->search, r->fetcher, code);
     note_discovery(r, r->locates_again ? 0 : code);
     oc_kv_observe(transfer_of(r)->metrics, OC_KV_T_STAGE_TIME, OC_KV_DISCOVERY,
-                  now_ns(r) - r->located_ns);
-    r->located_ns = now_ns(r); /* or a slow discovery would be repeated without end */
+                  now_ns(r) - r->locating_ns);
+    r->located_ns = now_ns(r);
     stop_waiting(r);
     r->wake(r);
 }
 
+/* Whether a first key without candidates has none. A locate always asks for its own first key, but
+ * for the others it may have relied on cached candidates that have expired since. */
 static bool is_located(const struct oc_kv_remote *r, struct oc_kv_keys keys) {
-    return keys.count > r->unlocated && now_ns(r) - r->located_ns < OC_KV_LOCATED_NS &&
-           !r->locates_again;
+    uint64_t since_ns = keys.count == r->located ? r->located_ns : r->locating_ns;
+
+    return now_ns(r) > r->deadline_ns ||
+           (keys.count <= r->located && keys.count > r->unlocated &&
+            now_ns(r) - since_ns < OC_KV_LOCATED_NS && !r->locates_again);
 }
 
 /* True if it waits. */
@@ -208,8 +213,9 @@ static bool locate(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
         r->search = (struct oc_kv_search){0};
     }
     r->locates_again = false;
+    r->located = batch.count + keys.count;
     r->unlocated = keys.count;
-    r->located_ns = now_ns(r);
+    r->locating_ns = r->located_ns = now_ns(r);
     if (code == OC_AGAIN) {
         return begin_wait(r, NULL);
     }

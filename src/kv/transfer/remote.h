@@ -15,8 +15,9 @@ struct oc_kv_remote {
     struct oc_timer timer;
     struct oc_kv_locate *locate;
     struct oc_kv_search search;
-    bool locates_again; /* the last locate ran out of time, but its hosts answer */
-    uint64_t located_ns;
+    bool locates_again;               /* the last locate ran out of time, but its hosts answer */
+    uint64_t locating_ns, located_ns; /* when the last locate began and ended */
+    size_t located;                   /* how many hashes the query had left when it began */
     size_t unlocated; /* how many hashes at the end of the query have not been looked up */
     struct oc_kv_parts parts;
     struct oc_kv_part *awaited;
