@@ -144,6 +144,14 @@ void oc_kv_reach_follow(struct oc_kv_store *s, struct oc_kv_node *n, uint64_t pa
     }
 }
 
+bool oc_kv_reach_judge(struct oc_kv_store *s, struct oc_kv_node *n) {
+    if (!n->lost && inherits_loss(s, n)) {
+        set_verdict(s, n->code, true, n->seen);
+        oc_kv_census_request(s, OC_KV_MAY_BE_LOST);
+    }
+    return n->lost;
+}
+
 void oc_kv_reach_moved(struct oc_kv_store *s, struct oc_kv_node *n) {
     if (n->seen != s->census.seen) {
         set_verdict(s, n->code, n->lost, s->census.seen);

@@ -48,6 +48,8 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
 void oc_kv_reach_remove(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n);
 /* Sets the parent of a block, unless that is 0, and renews its verdict. */
 void oc_kv_reach_follow(struct oc_kv_store *s, struct oc_kv_node *n, uint64_t parent);
+/* Whether it is lost. If its parent is, it gets that verdict now, ahead of the census. */
+bool oc_kv_reach_judge(struct oc_kv_store *s, struct oc_kv_node *n);
 /* A running scan may miss this node, because it has moved. */
 void oc_kv_reach_moved(struct oc_kv_store *s, struct oc_kv_node *n);
 

@@ -224,8 +224,9 @@ bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum 
 enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                    struct oc_span parent) {
     uint64_t code = oc_kv_code(ns, parent);
+    const struct oc_kv_node *n = oc_kv_reach_find(s, code);
 
-    return parent.len > 0 && oc_kv_reach_find(s, code) == NULL &&
+    return parent.len > 0 && (n == NULL || n->lost) &&
                    oc_kv_order_remembers(&s->orders[ns->share], code)
                ? OC_KV_CLAIM_FREE
                : OC_KV_CLAIM_ENDS;

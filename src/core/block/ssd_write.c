@@ -98,10 +98,6 @@ static struct oc_kv_node *unwritten_parent(const struct oc_kv_store *s,
                : parent;
 }
 
-static bool is_unreachable(const struct oc_kv_store *s, const struct oc_kv_node *n) {
-    return n->lost || (oc_kv_node_has_parent(n) && oc_kv_reach_find(s, n->parent) == NULL);
-}
-
 static void take_first(struct oc_kv_store *s, struct oc_kv_write *w) {
     struct oc_kv_block *b = first_queued(s);
     struct oc_kv_entry *e =
@@ -139,7 +135,7 @@ static void choose_blocks(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_
         } else if (too_large || b->ns->slot_count > OC_KV_FRAME_SLOTS_MAX ||
                    (parent != NULL && oc_kv_block_of(parent)->unfit)) {
             skip_first(s, OC_KV_SKIP_TOO_LARGE);
-        } else if (is_unreachable(s, &b->node)) {
+        } else if (oc_kv_reach_judge(s, &b->node)) {
             skip_first(s, OC_KV_SKIP_UNREACHABLE);
         } else if (parent != NULL) {
             put_first(s, oc_kv_block_of(parent));

@@ -191,7 +191,7 @@ static inline struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct 
  * refused, the rest of its chain displaces nothing. */
 enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                    struct oc_span parent);
-/* Notes that the last block of a save has found no room. */
+/* Notes that the last block of a save has found no room, or could claim only free space. */
 void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code);
 /* Between these calls a block counts as present, so a later save may end before its own. */
 void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code);

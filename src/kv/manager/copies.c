@@ -140,7 +140,7 @@ static void end_runs(struct operation *op) {
 
     for (const struct run *run = op->runs; run < op->runs + op->run_count; run++) {
         oc_kv_store_unexpect(store, run->last);
-        if (run->refused || run->end > op->copy.item_count) {
+        if (run->refused || run->claim == OC_KV_CLAIM_FREE || run->end > op->copy.item_count) {
             oc_kv_store_refuse(store, op->share, run->last);
         }
         if (run->parent != NULL) {

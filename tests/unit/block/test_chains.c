@@ -521,6 +521,31 @@ static void test_a_save_may_end_before_the_one_that_it_continues(void **state) {
     end();
 }
 
+static void test_the_rest_of_an_evicted_chain_displaces_nothing_in_any_later_save(void **state) {
+    (void)state;
+    begin(64, 0, 0, 1);
+    uint32_t first = new_keys(NOT_A_KEY, 8), last = first + 7;
+    save_in(w.small, first + 4, 4);
+    /* The beginning may be on a peer. */
+    assert_int_equal(oc_kv_store_claim(&w.store, w.small, span_of(&last)), OC_KV_CLAIM_ENDS);
+    oc_kv_store_refuse(&w.store, 0, oc_kv_code(w.small, span_of(&last)));
+    assert_int_equal(oc_kv_store_claim(&w.store, w.small, span_of(&last)), OC_KV_CLAIM_FREE);
+    end();
+}
+
+static void test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_census(void **state) {
+    (void)state;
+    begin(64, 1, 512, 1);
+    uint32_t first = new_keys(NOT_A_KEY, 8);
+    save_in(w.small, first, 8);
+    struct oc_kv_block *damaged = fetch(first);
+    oc_kv_block_discard(&w.store, damaged);
+    oc_kv_block_unref(&w.store, damaged);
+    flush();
+    assert_int_equal(w.store.ssd.skips[OC_KV_SKIP_UNREACHABLE], 7);
+    end();
+}
+
 /* 16 requests decode side by side, so their blocks alternate all over the pool. */
 static void age_pool(void) {
     uint32_t next[16] = {0}, ends[16] = {0};
@@ -642,6 +667,8 @@ int main(void) {
         cmocka_unit_test(test_a_small_volume_does_not_empty_a_large_one),
         cmocka_unit_test(test_cycles_are_cut_and_evicted),
         cmocka_unit_test(test_a_save_may_end_before_the_one_that_it_continues),
+        cmocka_unit_test(test_the_rest_of_an_evicted_chain_displaces_nothing_in_any_later_save),
+        cmocka_unit_test(test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_census),
         cmocka_unit_test(test_a_large_block_evicts_its_size_and_cuts_no_chain),
         cmocka_unit_test(test_a_scan_misses_no_block_that_moves),
         cmocka_unit_test(test_a_scan_passes_blocks_that_are_on_ssd_in_steps),
