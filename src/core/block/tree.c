@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/plant.h"
+
 static bool is_queued(const struct oc_kv_node *n) {
     return n->place <= OC_KV_LOST;
 }
@@ -80,7 +82,7 @@ void oc_kv_tree_unexpect(struct oc_kv_tree *t, uint64_t code) {
 /* ---- links ---- */
 
 static void attach(struct oc_kv_tree *t, struct oc_kv_node *n) {
-    if (!oc_kv_node_has_parent(n)) {
+    if (!oc_kv_node_has_parent(n) || OC_PLANT(KV_NO_CHAINS)) {
         return;
     }
     struct oc_kv_node *p = find_or_add(t, n->parent);

@@ -2,6 +2,7 @@
 #include "core/ticket/pulse.h"
 
 #include "base/clock.h"
+#include "base/plant.h"
 
 /* Pings at this interval follow the round trip of a busy peer, and find a stalled one again. */
 #define CALM_TICKS 10u
@@ -15,7 +16,7 @@ static uint64_t patience_ticks(const struct oc_pulse *p, const struct oc_pulse_l
 }
 
 bool oc_pulse_stalled(const struct oc_pulse *p, const struct oc_pulse_limits *limits) {
-    return p->silent_ticks > patience_ticks(p, limits);
+    return p->silent_ticks > patience_ticks(p, limits) && !OC_PLANT(KV_NEVER_STALLED);
 }
 
 bool oc_pulse_stuck(const struct oc_pulse *p, const struct oc_pulse_limits *limits) {

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/plant.h"
 
 /* Beyond either limit, a peer's new ping takes the place of its oldest. */
 #define PEER_PINGS_MAX 32u
@@ -52,7 +53,7 @@ static void on_ping(void *arg, int code, uint64_t rtt_ns) {
         peer->measured_ns = ping->start_ns;
         oc_pulse_measured(&peer->pulse, rtt_ns);
     }
-    if (code == 0) {
+    if (code == 0 && !OC_PLANT(KV_SLOW_IS_DEAD)) {
         oc_pulse_heard(&peer->pulse);
     }
     if (code != OC_AGAIN) {

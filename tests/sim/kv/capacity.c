@@ -31,7 +31,7 @@ static struct oc_kv_keys chain_of(size_t owner, uint64_t number, struct chain *c
 }
 
 static void save(size_t owner, uint64_t number) {
-    struct oc_kv_store *store = &sim.managers[owner]->cache.store;
+    struct oc_kv_store *store = &sim.managers[owner]->kv.cache.store;
     struct chain chain;
 
     for (struct oc_kv_keys keys = chain_of(owner, number, &chain); keys.count > 0;) {
@@ -53,7 +53,7 @@ static void look_up(size_t reader, uint64_t number) {
     struct chain chain;
 
     w->done = on_found;
-    oc_kv_cache_query(&sim.managers[reader]->cache, namespaces[reader],
+    oc_kv_cache_query(&sim.managers[reader]->kv.cache, namespaces[reader],
                       chain_of(neighbour, number, &chain), NULL, w);
 }
 
@@ -78,7 +78,7 @@ static void report_memory(void) {
     uint64_t bytes = 0, copies = 0;
 
     for (size_t i = 0; i < sim.catalog_nodes; i++) {
-        const struct oc_kv_layout *l = sim.managers[i]->transfer.catalog->layouts[OC_KV_CURRENT];
+        const struct oc_kv_layout *l = sim.managers[i]->kv.transfer.catalog->layouts[OC_KV_CURRENT];
 
         for (size_t s = 0; s < OC_KV_SHARDS; s++) {
             bytes += l->directory.shards[s].bytes;
@@ -91,7 +91,7 @@ static void report_memory(void) {
 static void fill(uint64_t chains) {
     for (size_t i = sim.catalog_nodes; i < sim.count; i++) {
         sim_host_enter(&sim_world.hosts[i]);
-        OC_CHECK(oc_kv_namespace_ref(&sim.managers[i]->cache.store, &(struct oc_kv_digest){{9}},
+        OC_CHECK(oc_kv_namespace_ref(&sim.managers[i]->kv.cache.store, &(struct oc_kv_digest){{9}},
                                      (uint64_t[]){BLOCK_BYTES}, 1, &namespaces[i], NULL) == 0);
         for (uint64_t n = 0; n < chains; n++) {
             save(i, n);
@@ -104,7 +104,8 @@ static void fill(uint64_t chains) {
 bool sim_capacity(uint64_t blocks) {
     uint64_t chains = blocks / LENGTH, owners = sim.count - sim.catalog_nodes;
 
-    sim_world_init(sim.count + 1, 1);
+    sim_init(1);
+    sim_world.step = NULL;
     sim_world.max_delay_ns = OC_NS_PER_MS / 4;
     sim.idle = true;
     sim.ttl_s = 30;

@@ -32,7 +32,7 @@ static void on_probed(struct oc_kv_waiter *w, struct oc_kv_result result) {
 }
 
 static bool has_query_open(const struct sim_manager *m) {
-    oc_kv_each_layout (l, m->transfer.catalog) {
+    oc_kv_each_layout (l, m->kv.transfer.catalog) {
         for (unsigned host = 0; host < l->hosts.count; host++) {
             oc_list_each (it, &l->finder.hosts[host].sent) {
                 if (!oc_list_empty(&OC_CONTAINER(it, struct oc_kv_batch, link)->waiters)) {
@@ -57,11 +57,11 @@ static void probe(struct sim_manager *m) {
         p->lengths[i] = 2;
         p->hashes[i][0] = CHAIN / SIM_NAMESPACES;
         p->hashes[i][1] = (uint8_t)i;
-        if (oc_kv_catalog_candidates(m->transfer.catalog, &ns->digest, hash, found) > 0) {
-            oc_kv_catalog_reject(m->transfer.catalog, &ns->digest, hash, found);
+        if (oc_kv_catalog_candidates(m->kv.transfer.catalog, &ns->digest, hash, found) > 0) {
+            oc_kv_catalog_reject(m->kv.transfer.catalog, &ns->digest, hash, found);
         }
     }
-    oc_kv_cache_query(&m->cache, ns, (struct oc_kv_keys){p->lengths, p->hashes[0], LENGTH}, NULL,
+    oc_kv_cache_query(&m->kv.cache, ns, (struct oc_kv_keys){p->lengths, p->hashes[0], LENGTH}, NULL,
                       &p->waiter);
     sim_host_leave();
 }
@@ -80,7 +80,7 @@ static void probe_for(uint64_t ms) {
 }
 
 static const struct oc_kv_placement_record *placement(void) {
-    return oc_kv_members_placement(owner->transfer.members);
+    return oc_kv_members_placement(owner->kv.transfer.members);
 }
 
 int sim_change_placement(struct sim_manager *m) {
@@ -89,7 +89,7 @@ int sim_change_placement(struct sim_manager *m) {
 
     OC_CHECK(oc_kv_hosts_init(&wanted, sim.node_ids + sim_below(sim.count - count + 1), count,
                               1 + sim_below(count < 3 ? count : 3), NULL) == 0);
-    return oc_kv_members_begin_change(m->transfer.members, &wanted, NULL);
+    return oc_kv_members_begin_change(m->kv.transfer.members, &wanted, NULL);
 }
 
 static void lose_a_host(bool killed) {
@@ -102,7 +102,7 @@ static void lose_a_host(bool killed) {
     promise = SIM_FAILOVER;
     victim = sim_world.current = m->host;
     if (killed) {
-        sim_manager_exit(m, UINT64_C(1200) * sim.ttl_s);
+        sim_manager_exit(m, UINT64_C(1200) * sim.ttl_s, false);
     } else {
         m->host->paused_until_ns = sim_world.now_ns + sim_below(sim.ttl_s * OC_NS_PER_S * 3 / 2);
     }
@@ -134,7 +134,7 @@ static void want(size_t first, size_t end, unsigned chain) {
     sim.leased_blocks = 0;
     for (size_t i = first; i < end; i++) {
         sim_host_enter(&sim_world.hosts[i]);
-        sim_manager_request(sim.managers[i], chain, LENGTH);
+        sim_engine_request(sim.managers[i], chain, LENGTH);
         sim_host_leave();
     }
     sim_world_run(2500);
@@ -147,14 +147,15 @@ static void want(size_t first, size_t end, unsigned chain) {
 
 static void spread_a_prefix(void) {
     size_t last = sim.count - 1, readers = last < 16 ? last : 16;
-    uint64_t before = owner->granted_bytes, chain_bytes = LENGTH * UINT64_C(512);
+    uint64_t before = owner->granted_bytes;
+    uint64_t chain_bytes = LENGTH * (uint64_t)(sim.ssd_bytes > 0 ? OC_KV_PAGE_BYTES : 512);
 
     sim.transfer_budget_bytes = 4 * sim.pool_bytes; /* or it would limit the sends by itself */
     for (size_t i = 0; i < sim.count; i++) {
-        if (sim.managers[i]->source.windows.hold_count > 0) {
+        if (sim.managers[i]->kv.source.windows.hold_count > 0) {
             return;
         }
-        sim.managers[i]->source.windows.budget_bytes = sim.transfer_budget_bytes;
+        sim.managers[i]->kv.source.windows.budget_bytes = sim.transfer_budget_bytes;
     }
     want(last, sim.count, CHAIN + 2);
     want(0, readers, CHAIN + 2);
@@ -165,7 +166,7 @@ static void spread_a_prefix(void) {
     }
     for (size_t i = 0; i < readers; i++) { /* the referrals now lead nowhere */
         sim_host_enter(&sim_world.hosts[i]);
-        oc_kv_store_clear(&sim.managers[i]->cache.store);
+        oc_kv_store_clear(&sim.managers[i]->kv.cache.store);
         sim_host_leave();
     }
     want(readers - 1, readers, CHAIN + 2);
@@ -182,7 +183,7 @@ static void write_an_old_placement(const struct oc_kv_placement_record *old) {
     sim_world_run(2000);
     for (size_t i = 0; i < sim.count; i++) {
         sim_host_enter(&sim_world.hosts[i]);
-        if (oc_kv_members_admits(sim.managers[i]->transfer.members)) {
+        if (oc_kv_members_admits(sim.managers[i]->kv.transfer.members)) {
             sim_fail(SIM_FENCED, "it admits after an old placement was written again");
         }
         sim_host_leave();
@@ -191,11 +192,11 @@ static void write_an_old_placement(const struct oc_kv_placement_record *old) {
 
 void sim_drills(void) {
     owner = sim.managers[sim.count - 1];
-    if (owner->source.windows.hold_count > 0) {
+    if (owner->kv.source.windows.hold_count > 0) {
         return; /* holds that must stay may fill its pool */
     }
     sim_host_enter(owner->host);
-    sim_manager_request(owner, CHAIN, LENGTH);
+    sim_engine_request(owner, CHAIN, LENGTH);
     sim_host_leave();
     sim_world_run(4000);
 

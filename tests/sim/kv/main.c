@@ -1,4 +1,4 @@
-/* The scenario of one seed, and the search for planted bugs. See ../README.md. */
+/* The scenario of faults, and the search for planted bugs. See ../README.md. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,8 +18,7 @@ enum oc_plant oc_planted;
 
 static void set_up(uint64_t seed) {
     sim.count = (uint32_t)(seed % 16 == 0 ? 64 : seed % 4 == 0 ? 7 + seed % 23 : 2 + seed % 5);
-    sim_world_init(sim.count + 1, seed);
-    sim_world.step = sim_check_step;
+    sim_init(seed);
     sim_world.max_delay_ns = (1 + sim_below(15)) * OC_NS_PER_MS;
     sim.catalog_nodes = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
     sim.catalog_replicas = 1 + (unsigned)sim_below(sim.catalog_nodes < 3 ? sim.catalog_nodes : 3);
@@ -28,6 +27,14 @@ static void set_up(uint64_t seed) {
     sim.ttl_s = 2 + (unsigned)sim_below(9);
     sim.pool_bytes = (16 + sim_below(48)) << 10;
     sim.transfer_budget_bytes = sim.pool_bytes >> sim_below(4);
+    sim.query_budget_bytes = sim.pool_bytes / 2;
+    sim.instance_budget_bytes = sim.pool_bytes * 7 / 16;
+    if (seed % 7 < 3 && sim.count < 16) {
+        sim.ssd_bytes = UINT64_C(1) << 20;
+        sim.rings = seed % 2 == 0;
+        sim.pool_bytes *= 8; /* a block takes a page */
+        sim.transfer_budget_bytes *= 8;
+    }
     sim.journal_bytes = UINT64_C(256) << sim_below(8);
     for (uint32_t i = 0; i <= sim.count; i++) {
         sim_world.hosts[i].drift_percent = (int)sim_below(3) * 5 - 5; /* up to 10 % apart */
@@ -40,11 +47,14 @@ static void heal(void) {
     for (uint32_t i = 0; i < sim.count; i++) {
         sim_world.hosts[i].group = 0;
         sim.cut_from_etcd[i] = false;
+        sim.links[i].bytes_per_s = 0;
+        sim.ssds[i].bytes_per_s = SIM_FAST;
+        sim_ssd_faults(i, 0);
     }
 }
 
 static const char *network_fault(void) {
-    switch (sim_below(6)) {
+    switch (sim_below(7)) {
     case 0:
         sim_world.one_way = sim_chance(0.3);
         for (uint32_t i = 0; i < sim.count; i++) {
@@ -62,6 +72,13 @@ static const char *network_fault(void) {
         sim.late = 0.01 * (double)sim_below(10);
         sim.corrupt = 0.002 * (double)sim_below(10);
         return "lost, duplicated, late and damaged messages";
+    case 3:
+        for (uint32_t i = 0; i < sim.count; i++) {
+            sim.links[i].bytes_per_s = UINT64_C(8000) << sim_below(6);
+            sim.ssds[i].bytes_per_s = UINT64_C(4000) << sim_below(10);
+            sim_ssd_faults(i, 1000 * (unsigned)sim_below(3));
+        }
+        return "slow links, and slow and failing disks";
     default:
         heal();
         return "heal";
@@ -73,9 +90,15 @@ static const char *process_fault(struct sim_manager *m) {
     struct sim_host *etcd = &sim_world.hosts[sim.count];
 
     sim_world.current = m->host;
-    switch (sim_below(10)) {
+    switch (sim_below(sim.ssd_bytes > 0 ? 12 : 10)) {
+    case 10:
+        sim_manager_exit(m, ms, true);
+        return "power loss";
+    case 11:
+        sim_disk_die_at(sim.ssds[m->host->index].disk, 1 + sim_below(8));
+        return "crash in one of the next disk calls";
     case 0:
-        sim_manager_exit(m, ms);
+        sim_manager_exit(m, ms, false);
         return "crash";
     case 1:
         sim_manager_stop(m);
@@ -88,7 +111,7 @@ static const char *process_fault(struct sim_manager *m) {
         etcd->paused_until_ns = sim_world.now_ns + ms * OC_NS_PER_MS / 2;
         return "pause of etcd";
     case 5:
-        m->revoked = oc_kv_members_self(m->transfer.members)->incarnation;
+        m->revoked = oc_kv_members_self(m->kv.transfer.members)->incarnation;
         sim_world.current = etcd;
         if (sim_etcd_has(m, &m->revoked)) {
             sim_etcd_revoke(m);
@@ -111,13 +134,13 @@ static const char *process_fault(struct sim_manager *m) {
 static void check_sharing(void) {
     struct sim_manager *pair[] = {sim.managers[0], sim.managers[sim.count - 1]};
 
-    if (pair[0]->source.windows.hold_count + pair[1]->source.windows.hold_count > 0) {
+    if (pair[0]->kv.source.windows.hold_count + pair[1]->kv.source.windows.hold_count > 0) {
         return; /* holds that must stay may fill a budget */
     }
     for (size_t i = 0; i < 2; i++) {
         sim.leased_blocks = 0;
         sim_host_enter(pair[i]->host);
-        sim_manager_request(pair[i], 500, 6);
+        sim_engine_request(pair[i], 500, 6);
         sim_host_leave();
         sim_world_run(4000);
     }
@@ -127,8 +150,7 @@ static void check_sharing(void) {
     }
 }
 
-static void run(uint64_t seed) {
-    oc_log_set_level(sim.verbose ? OC_LOG_INFO : OC_LOG_ERROR);
+static void run_faults(uint64_t seed) {
     set_up(seed);
     while (sim_world.now_ns < FAULTS_MS * OC_NS_PER_MS) {
         sim_world_run(sim_below(2000));
@@ -152,18 +174,22 @@ static void run(uint64_t seed) {
 }
 
 /* 0, the promise that was broken, or -1 for a crash. */
-static int run_apart(uint64_t seed) {
+static int run_apart(void (*run)(uint64_t seed), uint64_t seed) {
     int status;
 
     (void)fflush(stdout);
     pid_t child = fork();
     OC_CHECK(child >= 0);
     if (child == 0) {
+        oc_log_set_level(sim.verbose ? OC_LOG_INFO : OC_LOG_ERROR);
         run(seed);
         (void)fflush(stdout);
         _exit(0);
     }
     OC_CHECK(waitpid(child, &status, 0) == child);
+    if (WIFSIGNALED(status)) {
+        printf("seed %" PRIu64 " ended with signal %d\n", seed, WTERMSIG(status));
+    }
     return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
 
@@ -192,18 +218,25 @@ static bool find_planted(void) {
         {"a source never refers", OC_PLANT_KV_NO_REFERRAL, SIM_SPREADS},
         {"a reader refuses while its copy arrives", OC_PLANT_KV_NO_WAITING, SIM_SPREADS},
         {"a referral that leads nowhere is a miss", OC_PLANT_KV_NO_FALLBACK, SIM_SPREADS},
+        {"200 ms without a byte end the wait for a live peer", OC_PLANT_KV_SLOW_IS_DEAD, SIM_WHOLE},
+        {"a full budget is a miss", OC_PLANT_KV_BUDGET_MISSES, SIM_WAITS},
+        {"a dead peer is taken for a slow one", OC_PLANT_KV_NEVER_STALLED, SIM_PROMPT},
+        {"blocks are evicted without regard to chains", OC_PLANT_KV_NO_CHAINS, SIM_CHAINS},
     };
-    bool all = true;
+    bool all = true, passes[2][PLANT_SEEDS + 1] = {0};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(plants); i++) {
+        bool load = plants[i].promise >= SIM_WHOLE;
+        void (*run)(uint64_t seed) = load ? sim_load : run_faults;
         uint64_t seed = 1;
 
         oc_planted = plants[i].plant;
-        while (seed <= PLANT_SEEDS && run_apart(seed) != (int)plants[i].promise) {
+        while (seed <= PLANT_SEEDS && run_apart(run, seed) != (int)plants[i].promise) {
             seed++;
         }
         oc_planted = OC_PLANT_NONE;
-        if (seed <= PLANT_SEEDS && run_apart(seed) == 0) {
+        if (seed <= PLANT_SEEDS && (passes[load][seed] || run_apart(run, seed) == 0)) {
+            passes[load][seed] = true;
             printf("planted: %s: found by seed %" PRIu64 "\n", plants[i].name, seed);
         } else {
             printf("planted: %s: NOT FOUND within %u seeds\n", plants[i].name, PLANT_SEEDS);
@@ -235,6 +268,7 @@ static int capacity(char **words) {
 
 int main(int argc, char **argv) {
     uint64_t first = 1, count = 20;
+    bool faults = true, load = true;
 
     if (argc == 6 && strcmp(argv[1], "--capacity") == 0) {
         return capacity(argv + 2);
@@ -247,20 +281,27 @@ int main(int argc, char **argv) {
         }
         if (strcmp(argv[i], "--verbose") == 0) {
             sim.verbose = true;
+            (void)setvbuf(stdout, NULL, _IOLBF, 0); /* in order with the log */
+        } else if (strcmp(argv[i], "--faults") == 0) {
+            load = false;
+        } else if (strcmp(argv[i], "--load") == 0) {
+            faults = false;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
             first = value, i++;
         } else {
             (void)fprintf(stderr,
-                          "usage: %s [--first S] [--seeds N] [--verbose] | --planted | "
+                          "usage: %s [--first S] [--seeds N] [--faults | --load] [--verbose] | "
+                          "--planted | "
                           "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
                           argv[0]);
             return 2;
         }
     }
     for (uint64_t seed = first; seed < first + count; seed++) {
-        if (run_apart(seed) != 0) {
+        if ((faults && run_apart(run_faults, seed) != 0) ||
+            (load && run_apart(sim_load, seed) != 0)) {
             printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
             return 1;
         }

@@ -1,12 +1,20 @@
-/* The network, and unary calls between managers over it. A request may be lost, arrive after its
- * deadline, or arrive twice. */
+/* The network, and unary calls between managers over it. Without `sim.streams` a request may be
+ * lost, arrive after its deadline, or arrive twice. */
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "kv/cluster/catalog_wire.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 #include "sim.h"
 
+#define STREAM_MANAGERS_MAX 8u
+
+struct channel {
+    struct sim_flow out, back;
+};
+
 struct oc_kv_call {
+    struct channel *channel; /* NULL without `sim.streams` */
     const char *path;
     const ProtobufCMessageDescriptor *reply_type;
     oc_kv_reply_fn fn; /* NULL once it has ended */
@@ -22,7 +30,7 @@ struct oc_call {
 struct oc_kv_ping {
     oc_kv_ping_fn fn; /* NULL once it has ended */
     void *arg;
-    uint32_t host, life;
+    struct channel channel;
     uint64_t start_ns;
 };
 
@@ -45,7 +53,13 @@ uint64_t sim_delay_ns(void) {
 }
 
 void sim_send(struct sim_event e) {
-    if (!sim_connected(sim_world.current, &sim_world.hosts[e.host]) || sim_chance(sim_world.loss)) {
+    bool repeated = sim.streams && (e.host == sim.count || sim_world.current->index == sim.count);
+
+    while (repeated && sim_chance(sim_world.loss)) {
+        e.at_ns += e.at_ns + SIM_RETRANSMIT_NS;
+    }
+    if (!sim_connected(sim_world.current, &sim_world.hosts[e.host]) ||
+        (!repeated && sim_chance(sim_world.loss))) {
         free(e.bytes);
         return;
     }
@@ -85,6 +99,14 @@ static struct sim_event carry(const ProtobufCMessage *message, struct sim_event 
     return e;
 }
 
+static void trace(const struct oc_kv_call *call, const char *what, int code) {
+    if (sim.verbose && call->channel != NULL) {
+        printf("%.3f s: %s from %s to %s %s %d\n", (double)sim_world.now_ns / 1e9,
+               strrchr(call->path, '/') + 1, sim.node_ids[call->host],
+               sim.node_ids[call->channel->out.to->index], what, code);
+    }
+}
+
 /* The event's number is the negated status. */
 static void on_result(struct sim_host *at, const struct sim_event *e) {
     struct oc_kv_call *call = e->arg;
@@ -95,18 +117,36 @@ static void on_result(struct sim_host *at, const struct sim_event *e) {
             e->number == 0 ? protobuf_c_message_unpack(call->reply_type, NULL, e->len, e->bytes)
                            : NULL;
 
+        trace(call, "ends with", -(int)e->number);
         OC_TAKE(call->fn)(call->arg, -(int)e->number, reply);
         protobuf_c_message_free_unpacked(reply, NULL);
     }
 }
 
 static void answer(struct oc_call *call, int code, const ProtobufCMessage *reply) {
-    sim_world.current->out.bytes += reply != NULL ? protobuf_c_message_get_packed_size(reply) : 0;
-    sim_send(carry(reply, (struct sim_event){.fn = on_result,
-                                             .host = call->caller->host,
-                                             .life = call->caller->life,
-                                             .number = (uint64_t)-code,
-                                             .arg = call->caller}));
+    struct oc_kv_call *caller = call->caller;
+    const struct sim_event e = carry(reply, (struct sim_event){.fn = on_result,
+                                                               .host = caller->host,
+                                                               .life = caller->life,
+                                                               .number = (uint64_t)-code,
+                                                               .arg = caller});
+
+    sim_world.current->out.bytes += e.len;
+    if (caller->channel != NULL) {
+        sim_flow_send(&caller->channel->back, e);
+    } else {
+        sim_send(e);
+    }
+}
+
+struct oc_rpc_worker *oc_call_worker(const struct oc_call *call) {
+    (void)call; /* a manager has one */
+    return NULL;
+}
+
+void *oc_rpc_worker_user(const struct oc_rpc_worker *w) {
+    (void)w;
+    return &sim.managers[sim_world.current->index]->kv.services;
 }
 
 void oc_call_set_user(struct oc_call *call, void *user) {
@@ -139,7 +179,7 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
         protobuf_c_message_unpack(request_type, NULL, message.len, message.p);
 
     OC_CHECK(request != NULL);
-    handle(call, &sim.managers[sim_world.current->index]->services, request);
+    handle(call, oc_rpc_worker_user(NULL), request);
     protobuf_c_message_free_unpacked(request, NULL);
 }
 
@@ -149,7 +189,7 @@ static const struct oc_method *find_method(const char *path) {
             return &oc_kv_catalog_methods[i];
         }
     }
-    const struct oc_method *method = oc_kv_source_methods;
+    const struct oc_method *method = sim.managers[sim_world.current->index]->source_methods;
     while (strcmp(method->path, path) != 0) {
         method++;
     }
@@ -171,6 +211,22 @@ static void on_request(struct sim_host *at, const struct sim_event *e) {
     }
 }
 
+static void channel_open(struct channel *c, struct sim_host *to, struct sim_event connected) {
+    sim_flow_connect(&c->out, to, connected);
+    sim_flow_accept(&c->back, to, sim_world.current);
+}
+
+static struct channel *channel_to(struct sim_host *to) {
+    static struct channel *channels[STREAM_MANAGERS_MAX][STREAM_MANAGERS_MAX];
+
+    OC_CHECK(sim.count <= STREAM_MANAGERS_MAX);
+    struct channel **c = &channels[sim_world.current->index][to->index];
+    if (*c == NULL || (*c)->out.life != sim_world.current->life || (*c)->back.life != to->life) {
+        channel_open(*c = sim_alloc(sizeof **c), to, (struct sim_event){0});
+    }
+    return *c;
+}
+
 int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const char *path,
                      const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type,
                      oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret) {
@@ -179,8 +235,14 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
     bool slow = self->index == sim.count - 1 && strcmp(path, OC_KV_SYNC_PATH) == 0;
 
     (void)c;
-    *call = (struct oc_kv_call){path, reply_type, fn, arg, self->index, self->life};
-    for (int copies = sim_chance(sim_world.dup) ? 2 : 1; copies > 0; copies--) {
+    *call = (struct oc_kv_call){NULL, path, reply_type, fn, arg, self->index, self->life};
+    if (sim.streams) {
+        call->channel = channel_to(sim_host_of(to->endpoint));
+        trace(call, "begins, of bytes:", (int)protobuf_c_message_get_packed_size(request));
+        sim_flow_send(&call->channel->out,
+                      carry(request, (struct sim_event){.fn = on_request, .arg = call}));
+    }
+    for (int copies = sim.streams ? 0 : 1 + sim_chance(sim_world.dup); copies > 0; copies--) {
         sim_send(carry(request,
                        (struct sim_event){.at_ns = slow ? sim.slow_updates_ms * OC_NS_PER_MS : 0,
                                           .fn = on_request,
@@ -200,55 +262,58 @@ void oc_kv_call_drop(struct oc_kv_call *call) {
 
 /* ---- pings ---- */
 
+void oc_kv_ping_drop(struct oc_kv_ping *ping) {
+    ping->fn = NULL;
+    ping->channel.out.closed = ping->channel.back.closed = true;
+}
+
+static void end_ping(struct oc_kv_ping *ping, int code) {
+    oc_kv_ping_fn fn = ping->fn;
+
+    oc_kv_ping_drop(ping);
+    if (fn != NULL) {
+        fn(ping->arg, code, 0);
+    }
+}
+
 /* The event's number is the negated status. */
 static void on_ping_ended(struct sim_host *at, const struct sim_event *e) {
-    struct oc_kv_ping *ping = e->arg;
-
     (void)at;
-    if (ping->fn != NULL) {
-        OC_TAKE(ping->fn)(ping->arg, -(int)e->number, 0);
-    }
+    end_ping(e->arg, -(int)e->number);
 }
 
 static void on_ping(struct sim_host *at, const struct sim_event *e) {
     struct oc_kv_ping *ping = e->arg;
 
-    sim_send((struct sim_event){
-        .fn = on_ping_ended,
-        .host = ping->host,
-        .life = ping->life,
-        .number = sim.managers[at->index] == NULL ? (uint64_t)-OC_E_UNAVAILABLE : 0,
-        .arg = ping});
+    (void)at;
+    sim_flow_send(
+        &ping->channel.back,
+        (struct sim_event){.fn = on_ping_ended, .life = ping->channel.out.life, .arg = ping});
 }
 
-/* The kernel of a paused process accepts the connection too. The event's number is that host. */
+/* The kernel of a paused process accepts the connection too. Kernels take no round trip from a
+ * handshake that they had to repeat. */
 static void on_ping_connected(struct sim_host *at, const struct sim_event *e) {
     struct oc_kv_ping *ping = e->arg;
+    struct channel *c = &ping->channel;
 
-    if (ping->fn != NULL && sim_connected(at, &sim_world.hosts[e->number]) &&
-        sim_connected(&sim_world.hosts[e->number], at)) {
-        ping->fn(ping->arg, OC_AGAIN, e->at_ns - ping->start_ns);
-        sim_send((struct sim_event){.fn = on_ping, .host = (uint32_t)e->number, .arg = ping});
+    (void)at;
+    if (sim.managers[c->out.to->index] == NULL) {
+        end_ping(ping, OC_E_UNAVAILABLE);
+    } else if (ping->fn != NULL) {
+        ping->fn(ping->arg, OC_AGAIN, c->out.transmissions == 1 ? e->at_ns - ping->start_ns : 0);
+        sim_flow_send(&c->out, (struct sim_event){.fn = on_ping, .arg = ping});
     }
 }
 
 int oc_kv_ping_start(struct oc_kv_calls *c, const struct oc_kv_member *to, oc_kv_ping_fn fn,
                      void *arg, struct oc_kv_ping **ret) {
-    const struct sim_host *self = sim_world.current;
+    struct oc_kv_ping *ping = *ret = sim_alloc(sizeof *ping);
 
     (void)c;
-    *ret = sim_alloc(sizeof **ret);
-    **ret = (struct oc_kv_ping){fn, arg, self->index, self->life, sim_world.now_ns};
-    sim_send((struct sim_event){.at_ns = sim_delay_ns(),
-                                .fn = on_ping_connected,
-                                .host = self->index,
-                                .life = self->life,
-                                .number = sim_host_of(to->endpoint)->index,
-                                .arg = *ret});
-    sim_after(OC_KV_RPC_MS, on_ping_ended, *ret, (uint64_t)-OC_E_DEADLINE);
+    *ping = (struct oc_kv_ping){.fn = fn, .arg = arg, .start_ns = sim_world.now_ns};
+    channel_open(&ping->channel, sim_host_of(to->endpoint),
+                 (struct sim_event){.fn = on_ping_connected, .arg = ping});
+    sim_after(OC_KV_RPC_MS, on_ping_ended, ping, (uint64_t)-OC_E_DEADLINE);
     return 0;
-}
-
-void oc_kv_ping_drop(struct oc_kv_ping *ping) {
-    ping->fn = NULL;
 }

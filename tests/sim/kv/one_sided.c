@@ -39,8 +39,8 @@ static void read_block(struct sim_host *at, const struct sim_event *e) {
         sim_after(200, read_block, p, 0);
         return;
     }
-    const uint8_t *from = p->source->pool.base + (uint32_t)read->addresses[p->verified];
-    uint8_t *to = self->pool.base + b->extent.offset;
+    const uint8_t *from = p->source->kv.pool.base + (uint32_t)read->addresses[p->verified];
+    uint8_t *to = self->kv.pool.base + b->extent.offset;
     sim_check_pinned(p->source, from, b->ns->block_bytes);
     sim_check_pinned(self, to, b->ns->block_bytes);
     memcpy(to, from, b->ns->block_bytes);

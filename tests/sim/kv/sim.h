@@ -3,14 +3,22 @@
 #ifndef OC_SIM_KV_SIM_H
 #define OC_SIM_KV_SIM_H
 
+#include "../sim_disk.h"
 #include "../sim_world.h"
-#include "kv/manager/cache.h"
-#include "kv/transfer/fetch.h"
-#include "kv/transfer/source.h"
 
-#define SIM_MANAGERS_MAX 1000u
-#define SIM_NAMESPACES   2u
-#define SIM_TIMEOUT_NS   (8 * OC_NS_PER_S) /* of a transfer */
+/* The catalog's private headers have another struct of this name. */
+#define oc_kv_publisher oc_kv_event_publisher
+#include "kv/events/events.h"
+#undef oc_kv_publisher
+#include "kv/manager/manager.h"
+
+#define SIM_MANAGERS_MAX  1000u
+#define SIM_NAMESPACES    2u
+#define SIM_SLOTS_MAX     2u
+#define SIM_INSTANCES     2u /* engine connections of a manager */
+#define SIM_CHAIN_MAX     255u
+#define SIM_FAST          (UINT64_C(1) << 30) /* bytes a second */
+#define SIM_RETRANSMIT_NS (200 * OC_NS_PER_MS)
 
 /* A violation ends the process with this exit status. */
 enum sim_promise {
@@ -24,50 +32,103 @@ enum sim_promise {
     SIM_FAILOVER,
     SIM_SEAMLESS,
     SIM_SPREADS,
+    SIM_COUNTED,
+    SIM_WHOLE,
+    SIM_WAITS, /* as SIM_WHOLE, where the reason of the miss is a limit */
+    SIM_PROMPT,
+    SIM_CHAINS,
+};
+
+/* A set also asks for the same keys in the other namespace, each by itself. */
+enum sim_kind { SIM_PREFIX, SIM_SET, SIM_SLIDING, SIM_LOOKUP };
+
+struct sim_request;
+struct sim_query {
+    enum sim_kind kind;
+    unsigned chain, instance;
+    size_t length;
+    uint64_t deadline_ms, hold_ms;
+    bool no_wait, saves;
+    bool cancels;                                  /* at the deadline it takes nothing */
+    void (*finished)(const struct sim_request *r); /* after the restore; may be NULL */
 };
 
 /* An engine's query, and then its lease. */
 struct sim_request {
     struct oc_list link;
     struct sim_manager *manager;
+    struct sim_query query;
     struct oc_kv_namespace *ns;
     struct oc_kv_waiter waiter;
     struct oc_kv_lease lease;
-    struct oc_timer timer;
-    uint8_t lengths[16], hashes[16][2];
-    size_t count;
-    bool answered;
+    struct oc_timer deadline, next;
+    struct sim_buffer *buffer;
+    enum { SIM_ASKING, SIM_RESTORING, SIM_HOLDING } state;
+    uint64_t start_ns;
+    size_t asked, hits, prefix, restored;
+    enum oc_kv_reason miss;
+};
+
+struct sim_keys {
+    uint8_t lengths[SIM_CHAIN_MAX], hashes[SIM_CHAIN_MAX][2];
 };
 
 /* One life of a manager process. */
 struct sim_manager {
     struct sim_host *host;
-    char endpoint[32];
-    struct oc_shm pool;
-    struct oc_kv_cache cache;
-    struct oc_kv_transfer transfer;
-    struct oc_kv_tcp tcp;
-    struct oc_kv_source source;
-    struct oc_kv_fetcher fetcher;
-    struct oc_kv_services services;
+    struct oc_kv_manager kv; /* without its ports, sessions and threads */
+    struct oc_method source_methods[OC_KV_SOURCE_METHODS];
     struct oc_kv_namespace *namespaces[SIM_NAMESPACES];
-    struct oc_kv_budget instance_budget;
+    struct oc_kv_budget instances[SIM_INSTANCES];
+    struct oc_tcp *sockets;
     struct oc_list requests;
     struct oc_timer work;
     struct oc_worker_slot acceptor;
     struct oc_kv_uuid revoked; /* an incarnation whose lease an operator has taken away */
     uint64_t granted_bytes;
-    bool stopping;
+};
+
+struct sim_link {
+    uint64_t bytes_per_s;          /* in each direction; 0: no limit */
+    uint64_t sent_ns, received_ns; /* when its queues will be empty */
+    uint64_t read_ns;              /* when a peer last read from one of its lanes */
+};
+
+struct sim_ssd {
+    struct sim_disk *disk;
+    uint64_t bytes_per_s, free_ns;
+};
+
+/* One direction of a TCP connection. Windows are counted in segments. */
+struct sim_flow {
+    struct sim_host *from, *to;
+    uint32_t life; /* of the sender */
+    bool closed;
+    struct sim_segment *first, *last; /* that have not been delivered */
+    struct sim_segment *due;          /* none before it waits to be sent */
+    uint64_t in_flight, dropped, window, threshold, acknowledged;
+    uint64_t transmissions, halved_at, timer;
+    unsigned timeouts; /* in a row */
 };
 
 struct sim {
-    uint32_t count;                                 /* of managers; the host after them is etcd */
+    uint32_t count;                                 /* of managers; etcd and the kernels follow */
     struct sim_manager *managers[SIM_MANAGERS_MAX]; /* NULL while down */
     const char *node_ids[SIM_MANAGERS_MAX];         /* sorted */
     size_t catalog_nodes;                           /* the first so many */
     unsigned catalog_replicas, fanout, ttl_s;
     uint64_t pool_bytes, transfer_budget_bytes, journal_bytes;
+    uint64_t query_budget_bytes, instance_budget_bytes, transfer_timeout_ns;
+    uint64_t slot_bytes[SIM_NAMESPACES][SIM_SLOTS_MAX]; /* the second namespace has one slot */
+    uint64_t ssd_bytes;                                 /* 0: no SSD */
+    bool rings;   /* the SSD tier is set up as with io_uring */
+    bool streams; /* calls travel on flows, and so are never lost, repeated or reordered */
     bool one_sided, verbose;
+
+    struct sim_link links[SIM_MANAGERS_MAX];
+    struct sim_ssd ssds[SIM_MANAGERS_MAX];
+    uint64_t queue_ns; /* of every link */
+    size_t segment_bytes, socket_bytes;
 
     /* Faults; the others are in sim_world. */
     double late, corrupt;
@@ -76,7 +137,7 @@ struct sim {
     uint64_t slow_watch_ms;   /* and the first manager's Watch events */
     bool idle;                /* engines make no requests */
 
-    uint64_t leased_blocks, grants;
+    uint64_t asked_blocks, hit_blocks, leased_blocks, grants;
 };
 extern struct sim sim;
 
@@ -99,6 +160,23 @@ void *sim_alloc(size_t bytes);
 struct sim_host *sim_host_of(const char *addr);
 size_t sim_index_of(const char *node_id);
 
+/* link.c. `connected` happens on the current host after the handshake, unless its `fn` is NULL. */
+void sim_flow_connect(struct sim_flow *f, struct sim_host *to, struct sim_event connected);
+void sim_flow_accept(struct sim_flow *f, struct sim_host *from, struct sim_host *to);
+/* Sends one segment of e.len bytes. `e` happens at the receiver, after those before it. */
+void sim_flow_send(struct sim_flow *f, struct sim_event e);
+
+/* tcp.c. The kernel resets the connections of a process that ends. */
+void sim_tcp_reset_all(const struct sim_manager *m);
+
+/* ssd.c */
+struct oc_kv_io;
+void sim_ssd_open(struct sim_manager *m);
+/* Of 65,536 reads, writes and syncs, so many fail. */
+void sim_ssd_faults(uint32_t host, unsigned errors);
+/* The running job has made a request. `io` is NULL unless it is for payload. */
+void sim_ssd_charge(uint64_t bytes, const struct iovec *memory, struct oc_kv_io *io);
+
 /* one_sided.c */
 struct oc_kv_transport *sim_one_sided_new(void);
 
@@ -109,20 +187,30 @@ void sim_etcd_put(const char *key, struct oc_span value);
 void sim_etcd_revoke(const struct sim_manager *m);
 
 /* manager.c. These run on the manager's host. */
-void sim_start_all(void); /* on no host */
+void sim_init(uint64_t seed); /* for sim.count managers with tiny blocks; on no host */
+void sim_start_all(void);     /* on no host */
 void sim_manager_start(struct sim_host *host);
 void sim_manager_stop(struct sim_manager *m);
 /* Ends the process at once; a supervisor starts another after so long. */
-void sim_manager_exit(struct sim_manager *m, uint64_t down_ms);
-/* Queries a chain, and then saves what was missing. */
-void sim_manager_request(struct sim_manager *m, unsigned chain, size_t length);
-/* The right value of a block's byte. */
-uint8_t sim_block_byte(const struct oc_kv_block *b, size_t at);
+void sim_manager_exit(struct sim_manager *m, uint64_t down_ms, bool power_lost);
+
+/* engine.c. These run on the manager's host. The remainder of a chain's number is its namespace. */
+struct oc_kv_keys sim_keys(struct sim_keys *k, unsigned chain, size_t first, size_t end);
+void sim_engine_start(struct sim_manager *m);
+void sim_engine_stop(struct sim_manager *m);
+void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t end);
+void sim_engine_ask(struct sim_manager *m, struct sim_query query);
+/* Asks for a prefix with a deadline of 2 s, and then saves what was missing. */
+void sim_engine_request(struct sim_manager *m, unsigned chain, size_t length);
 
 /* check.c */
 __attribute__((noreturn, format(printf, 2, 3))) void sim_fail(enum sim_promise promise,
                                                               const char *format, ...);
 void sim_check_pinned(const struct sim_manager *m, const void *at, size_t bytes);
+/* Writes, or compares with, the right bytes of a block. */
+void sim_fill(const struct oc_kv_namespace *ns, const uint8_t *hash, uint8_t *dst);
+void sim_check_block(const struct oc_kv_namespace *ns, const uint8_t *hash, const uint8_t *bytes);
+void sim_check_counts(void);
 void sim_check_bytes(const struct sim_manager *m, const struct oc_kv_block *b);
 /* The current manager has just granted a read to this life of a host. */
 void sim_check_grant(uint32_t host, uint32_t life);
@@ -132,6 +220,9 @@ void sim_check_catalog(void);
 
 /* capacity.c. `blocks` fit the pool of each manager. False if a lookup missed. */
 bool sim_capacity(uint64_t blocks);
+
+/* load.c */
+void sim_load(uint64_t seed);
 
 /* drills.c */
 /* Asks for a random placement, on the manager's host. */

@@ -1,95 +1,92 @@
-/* TCP for the transfer lanes. Bytes arrive in order and in small pieces, and a sender can have only
- * a few under way, so that every read lasts long enough for faults to meet it. */
+/* The sockets of the transfer lanes, each a pair of flows (link.c). */
 #include <stdlib.h>
 
 #include "sim.h"
 
-#define BUFFER_BYTES  900u
-#define RETRANSMIT_MS 200u
-
 struct oc_tcp {
-    struct oc_tcp *other; /* NULL until it is accepted */
-    struct sim_host *host, *to;
-    uint32_t life;
+    struct sim_flow flow; /* of what it sends */
+    struct oc_tcp *other, *next;
     void (*connected)(void *arg, struct oc_tcp *tcp, const struct oc_error *err);
     const struct oc_tcp_events *events;
     void *user;
-    uint8_t sent[BUFFER_BYTES]; /* not yet read by the other end */
-    size_t sent_len;
-    bool wants_write, ended, closed;
+    size_t unread; /* of what it has sent */
+    bool wants_write, ended;
 };
 
 static bool is_gone(const struct oc_tcp *tcp) {
-    return tcp->closed || tcp->life != tcp->host->life;
+    return tcp->flow.closed || tcp->flow.life != tcp->flow.from->life;
 }
 
-static void schedule(struct oc_tcp *tcp, uint64_t wait_ns,
-                     void (*fn)(struct sim_host *at, const struct sim_event *e)) {
-    sim_world_push((struct sim_event){.at_ns = sim_world.now_ns + wait_ns,
-                                      .fn = fn,
-                                      .host = tcp->host->index,
-                                      .life = tcp->life,
-                                      .arg = tcp});
+static struct sim_event event_for(struct oc_tcp *tcp,
+                                  void (*fn)(struct sim_host *at, const struct sim_event *e)) {
+    return (struct sim_event){
+        .fn = fn, .host = tcp->flow.from->index, .life = tcp->flow.life, .arg = tcp};
 }
 
-static bool gets_through(const struct oc_tcp *tcp) {
-    return sim_connected(tcp->host, tcp->to) && sim_connected(tcp->to, tcp->host) &&
-           !sim_chance(sim_world.loss);
-}
-
-static void on_drained(struct sim_host *at, const struct sim_event *e) {
+static void on_reset(struct sim_host *at, const struct sim_event *e) {
     struct oc_tcp *tcp = e->arg;
 
     (void)at;
-    if (!tcp->closed && tcp->wants_write) {
-        tcp->wants_write = false;
+    if (!tcp->flow.closed && !tcp->ended && tcp->events != NULL) {
+        tcp->ended = true;
+        tcp->events->ended(tcp->user, OC_E_UNAVAILABLE);
+    }
+}
+
+static void on_drained(struct sim_host *at, const struct sim_event *e) {
+    const struct oc_tcp *tcp = e->arg;
+
+    (void)at;
+    if (!tcp->flow.closed) {
         tcp->events->drained(tcp->user);
     }
 }
 
-static void on_readable(struct sim_host *at, const struct sim_event *e) {
-    struct oc_tcp *tcp = e->arg, *other = tcp->other;
+static void on_bytes(struct sim_host *at, const struct sim_event *e) {
+    struct oc_tcp *sender = e->arg, *tcp = sender->other;
 
     (void)at;
-    if (tcp->closed || tcp->ended) {
+    if (is_gone(tcp)) {
+        sim_send(event_for(sender, on_reset));
         return;
     }
-    if (tcp->events == NULL || !gets_through(tcp)) {
-        schedule(tcp, RETRANSMIT_MS * OC_NS_PER_MS, on_readable);
-    } else if (is_gone(other)) {
-        tcp->ended = true;
-        tcp->events->ended(tcp->user, OC_E_UNAVAILABLE);
-    } else if (other->sent_len > 0) {
-        uint8_t bytes[BUFFER_BYTES];
-        size_t n = sim_chance(0.5) ? other->sent_len : 1 + sim_below(other->sent_len);
+    sender->unread -= e->len;
+    sim.links[sender->flow.from->index].read_ns = sim_world.now_ns;
+    if (sender->wants_write && sender->unread <= sim.socket_bytes * 2 / 3) {
+        struct sim_event drained = event_for(sender, on_drained);
 
-        memcpy(bytes, other->sent, n);
-        memmove(other->sent, other->sent + n, other->sent_len -= n);
-        bytes[sim_below(n)] ^= sim_chance(sim.corrupt) ? 0x10 : 0;
-        schedule(other->sent_len > 0 ? tcp : other, sim_delay_ns(),
-                 other->sent_len > 0 ? on_readable : on_drained);
-        tcp->events->read(tcp->user, oc_span(bytes, n));
+        sender->wants_write = false;
+        drained.at_ns = sim_world.now_ns + sim_delay_ns();
+        sim_world_push(drained);
+    }
+    e->bytes[sim_below(e->len)] ^= sim_chance(sim.corrupt) ? 0x10 : 0;
+    if (!tcp->ended) {
+        tcp->events->read(tcp->user, oc_span(e->bytes, e->len));
     }
 }
 
+static void send_segment(struct oc_tcp *tcp, const uint8_t *bytes, size_t len) {
+    uint8_t *copy = malloc(len);
+
+    OC_CHECK(copy != NULL);
+    tcp->unread += len;
+    sim_flow_send(&tcp->flow,
+                  (struct sim_event){
+                      .fn = on_bytes, .arg = tcp, .bytes = memcpy(copy, bytes, len), .len = len});
+}
+
 int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_count) {
-    size_t before = tcp->sent_len;
+    size_t before = tcp->unread;
 
-    OC_CHECK(!tcp->closed);
-    for (int i = 0; i < iov_count; i++) {
-        size_t room = BUFFER_BYTES - tcp->sent_len;
-        size_t n = iov[i].iov_len < room ? iov[i].iov_len : room;
-
-        sim_check_pinned(sim.managers[tcp->host->index], iov[i].iov_base, iov[i].iov_len);
-        memcpy(tcp->sent + tcp->sent_len, iov[i].iov_base, n);
-        tcp->sent_len += n;
+    OC_CHECK(!tcp->flow.closed);
+    for (const struct iovec *v = iov; v < iov + iov_count && tcp->unread < sim.socket_bytes; v++) {
+        sim_check_pinned(sim.managers[tcp->flow.from->index], v->iov_base, v->iov_len);
+        for (size_t at = 0, n; at < v->iov_len && tcp->unread < sim.socket_bytes; at += n) {
+            n = v->iov_len - at < sim.segment_bytes ? v->iov_len - at : sim.segment_bytes;
+            send_segment(tcp, (const uint8_t *)v->iov_base + at, n);
+        }
     }
-    if (before == 0) {
-        schedule(tcp->other, sim_delay_ns(), on_readable);
-        /* If the other process is gone, its kernel answers with a reset. */
-        schedule(tcp, 2 * sim_world.max_delay_ns, on_readable);
-    }
-    return (int64_t)(tcp->sent_len - before);
+    return (int64_t)(tcp->unread - before);
 }
 
 void oc_tcp_set_user(struct oc_tcp *tcp, const struct oc_tcp_events *events, void *user) {
@@ -107,7 +104,7 @@ bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes) {
 }
 
 uint64_t oc_tcp_untaken(struct oc_tcp *tcp) {
-    return tcp->sent_len;
+    return tcp->unread;
 }
 
 void oc_tcp_want_write(struct oc_tcp *tcp) {
@@ -123,48 +120,69 @@ static void on_closed(struct sim_host *at, const struct sim_event *e) {
 
 void oc_tcp_close(struct oc_tcp *tcp, bool reset) {
     (void)reset;
-    if (!tcp->closed) {
-        tcp->closed = true;
-        schedule(tcp, 0, on_closed);
-        schedule(tcp->other, sim_delay_ns(), on_readable);
+    if (!tcp->flow.closed) {
+        tcp->flow.closed = true;
+        sim_after(0, on_closed, tcp, 0);
+        sim_send(event_for(tcp->other, on_reset));
     }
 }
 
-/* The event's number is 1 for the timeout. */
+void sim_tcp_reset_all(const struct sim_manager *m) {
+    for (struct oc_tcp *tcp = m->sockets; tcp != NULL; tcp = tcp->next) {
+        if (!tcp->flow.closed) {
+            sim_send(event_for(tcp->other, on_reset));
+        }
+    }
+}
+
+static void adopt(struct sim_manager *m, struct oc_tcp *tcp, struct oc_tcp *other) {
+    tcp->other = other;
+    tcp->next = m->sockets;
+    m->sockets = tcp;
+}
+
+static void on_accepted(struct sim_host *at, const struct sim_event *e) {
+    struct oc_tcp *tcp = e->arg;
+    const struct oc_worker_slot *acceptor = &sim.managers[at->index]->acceptor;
+
+    if (acceptor->accepted != NULL) {
+        acceptor->accepted(acceptor->user, tcp);
+    } else {
+        tcp->flow.closed = true;
+    }
+}
+
+/* The event's number is 1 for the timeout. The kernel of a paused process accepts too. */
 static void on_connected(struct sim_host *at, const struct sim_event *e) {
     struct oc_tcp *tcp = e->arg;
+    struct sim_manager *server = sim.managers[tcp->flow.to->index];
     const struct oc_error err = {.code = e->number == 1 ? OC_E_DEADLINE : OC_E_UNAVAILABLE};
 
-    (void)at;
-    if (tcp->connected != NULL) {
-        tcp->closed = tcp->other == NULL || e->number == 1;
-        OC_TAKE(tcp->connected)(tcp->user, tcp->closed ? NULL : tcp, tcp->closed ? &err : NULL);
+    if (tcp->connected == NULL) {
+        return;
     }
-}
-
-static void on_syn(struct sim_host *at, const struct sim_event *e) {
-    struct oc_tcp *tcp = e->arg;
-    const struct sim_manager *m = sim.managers[at->index];
-
-    if (m != NULL && m->acceptor.accepted != NULL) {
-        tcp->other = sim_alloc(sizeof *tcp);
-        *tcp->other = (struct oc_tcp){.other = tcp, .host = at, .to = tcp->host, .life = at->life};
-        m->acceptor.accepted(m->acceptor.user, tcp->other);
+    if (e->number == 1 || server == NULL || server->acceptor.accepted == NULL) {
+        tcp->flow.closed = true;
+        OC_TAKE(tcp->connected)(tcp->user, NULL, &err);
+        return;
     }
-    sim_send((struct sim_event){
-        .fn = on_connected, .host = tcp->host->index, .life = tcp->life, .arg = tcp});
+    struct oc_tcp *other = sim_alloc(sizeof *other);
+    sim_flow_accept(&other->flow, server->host, at);
+    adopt(server, other, tcp);
+    adopt(sim.managers[at->index], tcp, other);
+    sim_flow_send(&tcp->flow, event_for(other, on_accepted));
+    OC_TAKE(tcp->connected)(tcp->user, tcp, NULL);
 }
 
 int oc_tcp_connect(struct oc_loop *loop, const char *addr, uint64_t timeout_ms,
                    void (*fn)(void *arg, struct oc_tcp *tcp_or_null, const struct oc_error *err),
                    void *arg, struct oc_connect **ret) {
-    struct sim_host *self = sim_world.current;
     struct oc_tcp *tcp = sim_alloc(sizeof *tcp);
 
     (void)loop;
-    *tcp = (struct oc_tcp){
-        .host = self, .to = sim_host_of(addr), .life = self->life, .connected = fn, .user = arg};
-    sim_send((struct sim_event){.fn = on_syn, .host = tcp->to->index, .arg = tcp});
+    *tcp = (struct oc_tcp){.connected = fn, .user = arg};
+    sim_flow_connect(&tcp->flow, sim_host_of(addr),
+                     (struct sim_event){.fn = on_connected, .arg = tcp});
     sim_after(timeout_ms, on_connected, tcp, 1);
     *ret = (void *)tcp;
     return 0;
@@ -174,7 +192,7 @@ void oc_tcp_connect_cancel(struct oc_connect *c) {
     struct oc_tcp *tcp = (void *)c;
 
     tcp->connected = NULL;
-    tcp->closed = true;
+    tcp->flow.closed = true;
 }
 
 int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
