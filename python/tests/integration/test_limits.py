@@ -52,7 +52,7 @@ def test_the_default_lease_and_catalog_budget(kv):
 
 
 @pytest.mark.parametrize(
-    ("flag", "default"), [("inventory-journal-bytes", "16mb"), ("http-addr", "0.0.0.0:9091")]
+    ("flag", "default"), [("inventory-journal-bytes", "16mb"), ("http-addr", '":9091"')]
 )
 def test_other_defaults(flag, default):
     text = subprocess.check_output([manager_binary(), "--help"], text=True)

@@ -5,6 +5,7 @@ import re
 import shlex
 import threading
 import time
+from pathlib import Path
 
 import pytest
 from kvharness import ROOT, Etcd, Manager, hashes, manager_binary, payload, request, wait_for
@@ -71,9 +72,10 @@ def test_a_prefix_crosses_the_network(hosts):
         assert request("10.0.0.1", 9091, "POST", "/cache/memory/cleanup")[0] == 403
     assert metric(a, "orbitkv_cache_resident_blocks") == 16
     # Peer control and block data listen on the configured address only.
-    with open(f"/proc/{b.pid}/net/tcp") as table:
-        listeners = [row.split()[1] for row in table if row.split()[3] == "0A"]
-    assert sorted(address[:8] for address in listeners) == ["00000000", "0200000A", "0200000A"]
+    tables = Path(f"/proc/{b.pid}/net").glob("tcp*")
+    rows = [row.split() for table in tables for row in table.read_text().splitlines()]
+    listeners = [row[1].split(":")[0].lstrip("0") for row in rows if row[3] == "0A"]
+    assert sorted(listeners) == ["", "200000A", "200000A"]
 
 
 @pytest.mark.parametrize("fault", ["source killed", "requester killed", "link down"])
