@@ -44,7 +44,7 @@ def parents_of(chain: Chain) -> _native.Keys:
     try:
         joined, lengths = b"".join(chain.parents), bytes(map(len, chain.parents))
     except TypeError:
-        raise TypeError("a parent must be bytes") from None
+        raise TypeError('a parent must be bytes, or b"" for none') from None
     except ValueError:
         raise InvalidArgumentError(f"a parent has at most {_native.MAX_HASH_BYTES} bytes") from None
     if sum(lengths) != len(joined):

@@ -228,6 +228,8 @@ def test_the_defaults_are_the_plain_manifests(chart):
         ("ocache", {"replicationFactor": 6}, "replicationFactor"),
         ("ocache", {"storage": {"size": "20GiB"}}, "size"),
         ("orbitkv", {"config": {"POOL_SIZE": "1gb"}}, "POOL_SIZE"),
+        ("orbitkv", {"ports": {"http": 50055}}, "must differ"),
+        ("orbitkv", {"ports": {"peers": 50056}}, "must differ"),
         ("orbitkv", {"hostPaths": {"ssd": "/"}}, "hostPaths.ssd"),
         ("orbitkv", {"hostPaths": {"socket": "//run/.."}}, "hostPaths.socket"),
     ],

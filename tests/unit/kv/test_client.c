@@ -201,7 +201,7 @@ static void test_more_sets_than_result_cells(void **state) {
 }
 
 static void test_bad_sets_name_their_cause(void **state) {
-    struct orbitkv_part part = {ns, {"h", 1, 1, NULL}, 2, 0};
+    struct orbitkv_part part = {ns, {"h", 1, 1, NULL}, ORBITKV_PART_UNLINKED << 1, 0};
     struct orbitkv_error err;
     struct orbitkv_op *op;
 

@@ -4,6 +4,10 @@
 {{- with .Values.config.ORBITKV_HTTP_ADDR }}
 {{- $_ := set $ports "http" (splitList ":" . | last | int) }}
 {{- end }}
+{{- $used := list (int $ports.http) (int $ports.peers) (int (.Values.config.ORBITKV_TRANSFER_PORT | default 0)) }}
+{{- if ne (len (uniq $used)) 3 }}
+{{- fail "ports.http, ports.peers and config.ORBITKV_TRANSFER_PORT must differ" }}
+{{- end }}
 {{- $paths := merge dict (.Values.hostPaths | default dict) (dict "socket" "/run/orbitkv" "ssd" "/var/cache/orbitkv" "credentials" "/etc/orbitkv") }}
 {{- range $name, $path := $paths }}
 {{- if eq (clean $path) "/" }}
