@@ -245,12 +245,16 @@ bool oc_kv_remote_lookup(struct oc_kv_remote *r, const struct oc_kv_namespace *n
     if (!is_admitted(r)) {
         return count_miss(r);
     }
+    if (keys.count > r->unconfirmed) { /* their candidates may have expired during the wait */
+        *ret_count = oc_kv_keys_take(&keys, keys.count - r->unconfirmed).count;
+    }
     while (keys.count > 0) {
         struct oc_kv_keys rest = keys;
         struct oc_span hash = oc_kv_keys_next(&rest);
 
         if (is_local(r, ns, hash) || has_holder(r, ns, hash)) {
             keys = rest;
+            r->unconfirmed = keys.count;
             ++*ret_count;
         } else if (is_located(r, keys)) {
             return count_miss(r);
@@ -299,6 +303,7 @@ void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,
                                .wake = wake,
                                .miss = OC_KV_NO_MISS,
                                .unlocated = SIZE_MAX,
+                               .unconfirmed = SIZE_MAX,
                                .deadline_ns = oc_loop_now(fetcher->transfer->loop).mono_ns +
                                               fetcher->transfer->timeout_ns};
     oc_kv_parts_init(&r->parts, fetcher, on_part);

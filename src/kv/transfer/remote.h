@@ -18,7 +18,8 @@ struct oc_kv_remote {
     bool locates_again;               /* the last locate ran out of time, but its hosts answer */
     uint64_t locating_ns, located_ns; /* when the last locate began and ended */
     size_t located;                   /* how many hashes the query had left when it began */
-    size_t unlocated; /* how many hashes at the end of the query have not been looked up */
+    size_t unlocated;   /* how many hashes at the end of the query have not been looked up */
+    size_t unconfirmed; /* and how many a lookup has not found yet */
     struct oc_kv_parts parts;
     struct oc_kv_part *awaited;
     struct oc_kv_candidate holders[OC_KV_CANDIDATES_MAX]; /* of that part's first block */
