@@ -9,7 +9,7 @@ import sys
 
 import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
-from kvpeers import KIB, eventually_restored, new_chain, wait_idle
+from kvpeers import KIB, eventually_restored, new_chain, restored, wait_idle
 from kvplacement import set_placement, wait_settled
 from test_cli import run
 
@@ -68,6 +68,23 @@ def test_a_cluster_is_upgraded_and_rolled_back_one_manager_at_a_time(kv, previou
             start_as(manager, binary)
             everyone_reads_everyone(managers)
             assert run(manager, "status").returncode == 0
+
+
+@pytest.mark.long
+def test_an_older_source_that_refuses_a_large_block_still_serves_small_ones(kv, previous):
+    etcd = kv.etcd()
+    limits = ["--peer-retry-ms=600", "--peer-progress-timeout-ms=1500", "--peer-stall-ms=5000"]
+    new = kv.member(etcd, "a", "a", LONG_LEASE, *limits)
+    old = kv.member(etcd, "b", "a", LONG_LEASE, "--transfer-budget=4kb", start=False)
+    start_as(old, older_binary(previous))
+    new.wait_metric(OLDER, 1)
+    large, _ = new_chain(old, 1, 8 * KIB)
+    client = new.connect()
+    for _ in range(4):
+        keys, data = new_chain(old)
+        assert restored(client.namespace("model", 8 * KIB), large) == b""
+        assert restored(client.namespace("model", KIB), keys) == data
+    assert new.metric("orbitkv_remote_misses_total", reason="source_budget") == 4
 
 
 @pytest.mark.long

@@ -34,6 +34,16 @@ void oc_pulse_resume(struct oc_pulse *p, const struct oc_pulse_limits *limits) {
     }
 }
 
+bool oc_pulse_refused(struct oc_pulse *p, const struct oc_pulse_limits *limits, uint64_t now_ns) {
+    uint64_t retry_ns = limits->retry_ms * OC_NS_PER_MS;
+
+    if (p->last_refusal_ns == 0 || now_ns - p->last_refusal_ns > retry_ns) {
+        p->first_refusal_ns = now_ns;
+    }
+    p->last_refusal_ns = now_ns;
+    return now_ns - p->first_refusal_ns < retry_ns;
+}
+
 bool oc_pulse_excuses(const struct oc_pulse *p, const struct oc_pulse_limits *limits,
                       uint64_t elapsed_ns) {
     return !oc_pulse_stalled(p, limits) && elapsed_ns >= limits->retry_ms * OC_NS_PER_MS / 2;

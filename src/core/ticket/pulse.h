@@ -26,6 +26,7 @@ struct oc_pulse {
     uint64_t silent_ticks, idle_ticks, unpinged_ticks;
     unsigned setbacks; /* times that it was stuck since its last progress */
     uint64_t rtt_ns;   /* of the network alone; 0: unknown */
+    uint64_t first_refusal_ns, last_refusal_ns; /* since its last progress; 0: none */
 };
 
 /* One tick while somebody waits for the peer, or while it is stalled. `working`: it has transfers
@@ -38,7 +39,11 @@ static inline void oc_pulse_heard(struct oc_pulse *p) {
 }
 static inline void oc_pulse_progressed(struct oc_pulse *p) {
     p->silent_ticks = p->idle_ticks = p->setbacks = 0;
+    p->first_refusal_ns = p->last_refusal_ns = 0;
 }
+/* It has refused a request that it cannot queue, and may never grant it. Returns whether to ask
+ * again: not once it has kept refusing for the retry time without progress. */
+bool oc_pulse_refused(struct oc_pulse *p, const struct oc_pulse_limits *limits, uint64_t now_ns);
 
 bool oc_pulse_stalled(const struct oc_pulse *p, const struct oc_pulse_limits *limits);
 bool oc_pulse_stuck(const struct oc_pulse *p, const struct oc_pulse_limits *limits);

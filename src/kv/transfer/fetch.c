@@ -331,7 +331,8 @@ static void ask_again(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransfe
     }
     f->source_progress = reply != NULL ? reply->progress : f->source_progress;
     f->deferrals++;
-    if (oc_list_empty(&f->waiters) ||
+    if ((reply == NULL && !oc_pulse_refused(&f->peer->pulse, &transfer_of(f)->limits, now_ns(f))) ||
+        oc_list_empty(&f->waiters) ||
         oc_timer_start(&f->retry, waited_ms < pause_ms ? pause_ms - waited_ms : 0, 0) != 0) {
         oc_kv_fetch_finish(f, OC_KV_MISS_SOURCE_BUDGET);
     }
@@ -339,6 +340,8 @@ static void ask_again(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransfe
 
 static void note_answer(struct oc_kv_fetch *f, int code) {
     f->call = NULL;
+    f->peer->polling = f->peer->polling - f->polls + (code == OC_E_EXHAUSTED);
+    f->polls = code == OC_E_EXHAUSTED;
     if (code != OC_E_DEADLINE && code != OC_E_UNAVAILABLE && code != OC_E_CANCELLED) {
         oc_pulse_heard(&f->peer->pulse);
     }

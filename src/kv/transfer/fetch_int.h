@@ -36,6 +36,7 @@ struct oc_kv_fetch {
     uint64_t peer_bytes;                   /* that the peer had delivered at its start */
     unsigned idle_ticks, lonely_ticks;     /* without a byte; without a waiter */
     unsigned deferrals;
+    bool polls;               /* its last call was refused as busy */
     uint64_t source_progress; /* in the last deferral */
     uint64_t absent_ns;       /* when a close first found the source gone from the cluster */
     unsigned close_failures;

@@ -83,6 +83,7 @@ void oc_kv_fetch_retire(struct oc_kv_fetch *f) {
     unindex_blocks(f);
     if (f->peer != NULL) {
         f->peer->pending_bytes -= f->pending_bytes;
+        f->peer->polling -= f->polls;
         OC_TAKE(f->peer)->fetches--;
     }
 }

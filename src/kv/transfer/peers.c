@@ -153,7 +153,8 @@ bool oc_kv_peers_tick(struct oc_kv_peers *p) {
             continue;
         }
         peer->wanted = false;
-        for (unsigned n = oc_pulse_tick(&peer->pulse, &p->transfer->limits, peer->fetches > 0);
+        for (unsigned n =
+                 oc_pulse_tick(&peer->pulse, &p->transfer->limits, peer->fetches > peer->polling);
              n > 0; n--) {
             send_ping(peer);
         }

@@ -18,6 +18,7 @@ struct oc_kv_peer {
 
     /* The rest belongs to the fetcher. */
     unsigned fetches; /* they keep it from being freed */
+    unsigned polling; /* of those: it has refused them, so it owes them no progress */
     uint64_t pending_bytes;
     struct oc_speed speed;
     uint64_t busy_ns;    /* `speed` includes the time up to here */
