@@ -161,6 +161,27 @@ def test_what_has_arrived_is_kept_and_the_rest_is_given_up(kv):
 
 
 @needs_root
+@pytest.mark.long
+def test_a_fetch_that_is_given_up_does_not_fail_the_one_behind_it(kv):
+    """The link becomes slow, so the first of two fetches on the same connections is too large."""
+    a, b = Lan(kv, "ab", "--pool-size=256mb", "--peer-retry-ms=30000", PATIENT).managers
+    blocks = b.connect().namespace("model", 512 * KIB)
+    assert timed(blocks, store([a], 128, 512 * KIB, 1)[0])[0] == 128
+    keys, data = store([a], 128, 512 * KIB)
+    limit(a.place, 20)
+    with ThreadPoolExecutor(1) as thread:
+        result = thread.submit(restored, blocks, keys)
+        wait_for(
+            lambda: b.metric("orbitkv_remote_fetch_total", status="cancelled") > 0,
+            "a fetch to be given up",
+        )
+        a.place.run("tc qdisc del dev wire root")
+        assert result.result() == data
+    wait_idle(a, b)
+    assert b.metric("orbitkv_remote_fetch_total", status="error") == 0
+
+
+@needs_root
 def test_holders_share_a_prefix_by_their_speed(kv):
     reader, *holders = Lan(kv, "rabc", "--pool-size=128mb", PATIENT).managers
     for holder, mbit in zip(holders, (200, 200, 10), strict=True):

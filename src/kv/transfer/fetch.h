@@ -24,6 +24,7 @@ struct oc_kv_fetcher {
     size_t round_keys;             /* of those that have it */
     uint64_t turns, answered_turn; /* given so far; of the round that had the last answer */
     uint64_t answers;
+    uint64_t series; /* the last that a query was given */
     unsigned overdue;
     bool stopped;
     struct oc_timer drain;
@@ -35,9 +36,9 @@ struct oc_kv_plan {
     struct oc_kv_uuid owner;
     struct oc_kv_keys keys; /* 1 to OC_TICKET_KEYS */
     uint64_t sequences[OC_TICKET_KEYS];
-    uintptr_t series; /* see struct oc_kv_read */
-    bool insists;     /* it accepts no referral */
-    bool trial;       /* it only measures the peer, so nobody finds or joins it */
+    uint64_t series; /* see struct oc_kv_read */
+    bool insists;    /* it accepts no referral */
+    bool trial;      /* it only measures the peer, so nobody finds or joins it */
 };
 
 /* It waits for `count` blocks of a fetch, from the one at `first` on. */

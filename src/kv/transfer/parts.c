@@ -93,7 +93,7 @@ void oc_kv_parts_clear(struct oc_kv_parts *p) {
 
 void oc_kv_parts_init(struct oc_kv_parts *p, struct oc_kv_fetcher *fetcher,
                       void (*ended)(struct oc_kv_fetch_waiter *w)) {
-    *p = (struct oc_kv_parts){.fetcher = fetcher, .ended = ended};
+    *p = (struct oc_kv_parts){.fetcher = fetcher, .ended = ended, .series = ++fetcher->series};
     oc_list_init(&p->list);
 }
 
@@ -228,7 +228,7 @@ static void make_plan(const struct walk *w, struct oc_kv_plan *plan) {
         fill_plan(w, blocks, referred, plan);
     }
     if (oc_speed_serial(&holders[best], plan->keys.count * w->ns->block_bytes)) {
-        plan->series = (uintptr_t)p;
+        plan->series = p->series;
     }
     if (plan->keys.count > 0) {
         start_trials(w, found, usable, &holders[best]);

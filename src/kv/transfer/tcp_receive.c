@@ -96,14 +96,32 @@ static void fail(struct lane *l, int code) {
     free(l);
 }
 
+static void start_part(struct oc_letter *letter);
+
+/* Only the lane's current part is given up. Those that wait for it move to another lane. */
+static void abandon_part(struct lane *l) {
+    struct oc_kv_read_part *p = OC_TAKE(l->part->next);
+
+    fail(l, OC_E_DEADLINE);
+    for (struct oc_kv_read_part *next; p != NULL; p = next) {
+        next = OC_TAKE(p->next);
+        if (atomic_load(&p->read->cancelled)) {
+            part_end(p, OC_E_DEADLINE);
+        } else {
+            start_part(&p->letter);
+        }
+    }
+}
+
 static void on_timer(struct oc_timer *timer) {
     struct lane *l = OC_CONTAINER(timer, struct lane, timer);
 
     l->silent_ms += CHECK_MS;
-    if (l->part == NULL || l->silent_ms > l->thread->tcp->retry_ms ||
-        atomic_load(&l->part->read->cancelled) ||
-        oc_loop_now(timer->loop).mono_ns > l->part->read->deadline_ns) {
+    if (l->part == NULL || l->silent_ms > l->thread->tcp->retry_ms) {
         fail(l, OC_E_DEADLINE);
+    } else if (atomic_load(&l->part->read->cancelled) ||
+               oc_loop_now(timer->loop).mono_ns > l->part->read->deadline_ns) {
+        abandon_part(l);
     }
 }
 

@@ -32,7 +32,7 @@ struct oc_kv_read {
     const char *node_id;         /* the source's */
     struct oc_kv_uuid source, window;
     uint64_t deadline_ns; /* monotonic */
-    uintptr_t series; /* unless it is 0, the read may wait for earlier ones with the same number */
+    uint64_t series; /* unless it is 0, the read may wait for earlier ones with the same number */
     /* The grant has a token for TCP, and each block's address for the other transports. */
     struct oc_kv_uuid token;
     uint64_t addresses[OC_TICKET_KEYS];
