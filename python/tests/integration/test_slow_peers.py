@@ -267,6 +267,27 @@ def test_a_prefix_on_a_slow_disk_arrives(kv):
     kvssd.wait_idle(a)
 
 
+def test_saves_at_a_source_are_not_progress_of_its_disk(kv):
+    faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
+    etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--peer-progress-timeout-ms=1000", PATIENT]
+    disk = [*kvssd.ssd(kv.directory / "ssd"), "--ssd-read-timeout-ms=60000"]
+    a = kv.member(etcd, "a", ["a"], *flags, *disk, env=faults.env)
+    b = kv.member(etcd, "b", ["a"], *flags)
+    keys, _ = store([a], 1, MIB)
+    kvssd.empty_pool(a)
+    faults.on("stall_read")
+    local, limit_s = a.connect().namespace("local", KIB), time.monotonic() + 10
+    with ThreadPoolExecutor(1) as thread:
+        result = thread.submit(restored, b.connect().namespace("model", MIB), keys)
+        while not result.done() and time.monotonic() < limit_s:
+            local.save([os.urandom(16)], bytes(KIB))
+            time.sleep(0.02)
+        ended = result.done()
+        faults.off()
+    assert ended
+    assert result.result() == b""
+
+
 def test_a_prefix_on_ssd_waits_for_room_in_the_sources_pool(kv):
     etcd, flags = kv.etcd(), ["--pool-size=4mb", "--query-budget=4mb", PATIENT]
     a = kv.member(etcd, "a", ["a"], *flags, *kvssd.ssd(kv.directory / "ssd"))

@@ -158,7 +158,7 @@ static void on_timeout(struct oc_timer *timer) {
     if (call != NULL && has_first(s)) {
         authorize(call, oc_span(s->message, s->len));
     } else if (call != NULL) {
-        oc_kv_source_defer(call, m->cache.store.stats.insertions);
+        oc_kv_source_defer(call, m->cache.ssd.read_blocks);
     }
     abandon(s);
 }

@@ -182,6 +182,7 @@ static void end_batch(struct oc_kv_batch *batch, bool was_read) {
         }
     }
     ssd->reading_blocks -= batch->io.count;
+    ssd->read_blocks += was_read ? batch->io.count : 0;
     bool was_first = load != NULL && load->batches.next == &batch->load_link;
     oc_list_remove(&batch->load_link);
     free(batch);

@@ -35,7 +35,8 @@ struct oc_kv_ssd {
     struct oc_timer work, watchdog;
     struct oc_list loads; /* oldest first */
     uint64_t reading_blocks;
-    uint64_t stop_ns; /* 0, or when writing ends */
+    uint64_t read_blocks; /* so far, verified or not */
+    uint64_t stop_ns;     /* 0, or when writing ends */
     void (*stopped)(void *arg);
     void *stopped_arg;
 };
