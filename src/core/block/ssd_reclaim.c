@@ -18,6 +18,11 @@ static bool fits(const struct oc_kv_volume *v, uint64_t bytes) {
     return v->ceiling == 0 && v->used + bytes <= v->capacity - oc_kv_segment_limit(v);
 }
 
+/* A volume can open with no room for moves. Only a write evicts to make that room. */
+static bool may_rest(const struct oc_kv_volume *v) {
+    return v->ceiling == 0 && v->used <= v->capacity;
+}
+
 /* The emptiest segment with at most so many eighths live, or NULL. */
 static struct oc_kv_segment *emptiest(const struct oc_kv_volume *v, unsigned most) {
     for (unsigned i = 0; i <= most; i++) {
@@ -114,7 +119,7 @@ enum oc_kv_space oc_kv_volume_reclaim(struct oc_kv_store *s, struct oc_kv_volume
     for (size_t count = 0; count < STEP_EVICTIONS && retire_empty(s, v, w); count++) {
         struct oc_kv_entry *e = s->ssd.namespaces > NAMESPACES_MAX ? oldest_end(s) : NULL;
 
-        if (e == NULL && fits(v, bytes)) {
+        if (e == NULL && (bytes > 0 ? fits(v, bytes) : may_rest(v))) {
             return OC_KV_SPACE_FREE;
         }
         if (e == NULL && (w->from = worth_moving(v)) != NULL) {

@@ -656,6 +656,20 @@ static void test_after_a_restart_new_chains_have_the_highest_sequences(void **st
     end();
 }
 
+static void test_a_volume_that_opens_full_evicts_nothing_before_a_write(void **state) {
+    (void)state;
+    begin(256, 1, 1024, 1);
+    uint32_t first = prefill(NOT_A_KEY, 512, 64);
+    w.disk_pages = oc_kv_page_round(w.disks[0].volume.used) / PAGE;
+    stop();
+    start();
+    flush();
+    assert_int_equal(count_present(first, 512), 512);
+    assert_non_null(on_ssd(prefill(NOT_A_KEY, 8, 8) + 7));
+    expect_whole_chains();
+    end();
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_no_order_of_use_cuts_a_chain_in_the_pool),
@@ -673,6 +687,7 @@ int main(void) {
         cmocka_unit_test(test_a_scan_misses_no_block_that_moves),
         cmocka_unit_test(test_a_scan_passes_blocks_that_are_on_ssd_in_steps),
         cmocka_unit_test(test_after_a_restart_new_chains_have_the_highest_sequences),
+        cmocka_unit_test(test_a_volume_that_opens_full_evicts_nothing_before_a_write),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
