@@ -160,25 +160,39 @@ static bool move(struct oc_kv_store *s, struct oc_kv_block *b) {
     return true;
 }
 
+/* Victims may lie anywhere. One just before the range extends the gap at its beginning. */
+static bool has_room(const struct request *rq, const struct oc_extent *first_left) {
+    struct oc_extents *a = &rq->store->extents;
+
+    return first_left->offset - a->cursor->offset - a->cursor->bytes >= rq->bytes ||
+           oc_extents_has_gap(a, rq->bytes);
+}
+
+/* Whether a block that cannot move may be evicted out of order. */
+static bool is_expendable(const struct request *rq, const struct oc_kv_block *b) {
+    return b->refs == 0 && (b->node.children == 0 || b->node.backed || b->node.lost ||
+                            rq->may_cut || rq->store->on_move == NULL);
+}
+
 static bool clear_range(struct request *rq, struct oc_extent *after) {
     struct oc_kv_store *s = rq->store;
     uint64_t moved_bytes = s->stats.moved_bytes;
     struct oc_extent *e;
 
     oc_extents_fence(&s->extents, after, rq->bytes);
-    while ((e = oc_extents_fenced(&s->extents)) != NULL &&
+    while ((e = oc_extents_fenced(&s->extents)) != NULL && !has_room(rq, e) &&
            s->stats.moved_bytes - moved_bytes < rq->max_moved_bytes) {
         struct oc_kv_block *b = block_at(e);
 
         if (b->refs == 0 && b->ns->dropped) {
             evict(s, b);
         } else if (!move(s, b) && (s->on_move == NULL || !evict_next(rq)) &&
-                   !evict_for(rq, b->refs == 0 ? b : NULL)) {
+                   !evict_for(rq, is_expendable(rq, b) ? b : NULL)) {
             break;
         }
     }
     oc_extents_unfence(&s->extents);
-    return e == NULL;
+    return oc_extents_has_gap(&s->extents, rq->bytes);
 }
 
 /* ---- allocation ---- */

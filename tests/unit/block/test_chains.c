@@ -195,7 +195,8 @@ static uint32_t new_keys(uint32_t parent, uint32_t count) {
 /* As kv/manager/copies.c. Returns how many were stored. */
 static uint32_t save_in(struct oc_kv_namespace *ns, uint32_t first, uint32_t count) {
     struct oc_kv_store *s = &w.store;
-    struct oc_kv_block *blocks[SAVE_MAX], *parent = in_pool(w.parents[first]);
+    struct oc_kv_block *blocks[SAVE_MAX];
+    struct oc_kv_block *parent = oc_kv_store_find(s, ns, span_of(&w.parents[first]));
     enum oc_kv_claim claim = oc_kv_store_claim(s, ns, span_of(&w.parents[first]));
     uint32_t n = 0;
 
@@ -670,6 +671,32 @@ static void test_a_volume_that_opens_full_evicts_nothing_before_a_write(void **s
     end();
 }
 
+static void test_blocks_of_similar_sizes_cut_no_chain_in_a_small_pool(void **state) {
+    struct oc_kv_namespace *models[4];
+    uint32_t last[OC_ARRAY_LEN(models)] = {0}, stored = 0;
+
+    (void)state;
+    begin(48, 0, 0, 1);
+    for (size_t i = 0; i < OC_ARRAY_LEN(models); i++) {
+        assert_int_equal(oc_kv_namespace_ref(&w.store, &(struct oc_kv_digest){{3, (uint8_t)i}},
+                                             &(uint64_t){PAGE + 2 * PAGE * i}, 1, &models[i], NULL),
+                         0);
+    }
+    for (int step = 0; step < 20000; step++) {
+        uint32_t i = below(OC_ARRAY_LEN(models));
+        bool continues = below(4) > 0 && oc_kv_store_has(&w.store, models[i], span_of(&last[i]));
+
+        last[i] = new_keys(continues ? last[i] : NOT_A_KEY, 1);
+        stored += save_in(models[i], last[i], 1);
+        assert_int_equal(w.store.tree.holes, 0);
+    }
+    assert_in_range(stored, 19500, 20000);
+    for (size_t i = 0; i < OC_ARRAY_LEN(models); i++) {
+        oc_kv_namespace_unref(&w.store, models[i]);
+    }
+    end();
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_no_order_of_use_cuts_a_chain_in_the_pool),
@@ -688,6 +715,7 @@ int main(void) {
         cmocka_unit_test(test_a_scan_passes_blocks_that_are_on_ssd_in_steps),
         cmocka_unit_test(test_after_a_restart_new_chains_have_the_highest_sequences),
         cmocka_unit_test(test_a_volume_that_opens_full_evicts_nothing_before_a_write),
+        cmocka_unit_test(test_blocks_of_similar_sizes_cut_no_chain_in_a_small_pool),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
