@@ -94,6 +94,10 @@ struct oc_kv_ssd_index {
     /* Sealed blocks that wait to be written, oldest first. They can be evicted meanwhile. */
     struct oc_list queue;
     uint64_t queued;
+    /* From a queued block to its first unwritten ancestor, by codes. It may take several plans. */
+    struct oc_kv_climb {
+        uint64_t at, anchor, steps;
+    } climb;
     /* There may be something to plan. It must not call the store. */
     void (*on_work)(void *arg);
     void *on_work_arg;

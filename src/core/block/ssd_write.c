@@ -98,6 +98,25 @@ static struct oc_kv_node *unwritten_parent(const struct oc_kv_store *s,
                : parent;
 }
 
+/* Puts a block's parent before it. If the climb returns to its anchor, the links form a cycle,
+ * which is cut here. The anchor moves at each power of two, as in the census. */
+static void climb(struct oc_kv_store *s, struct oc_kv_node *n, struct oc_kv_node *parent) {
+    struct oc_kv_climb *c = &s->ssd.climb;
+
+    if (c->at != n->code) {
+        *c = (struct oc_kv_climb){.anchor = n->code};
+    }
+    if (parent->code == c->anchor) {
+        oc_kv_tree_link(&s->tree, n, 0);
+        c->at = 0;
+        return;
+    }
+    c->at = parent->code;
+    c->steps++;
+    c->anchor = (c->steps & (c->steps - 1)) == 0 ? c->at : c->anchor;
+    put_first(s, oc_kv_block_of(parent));
+}
+
 static void take_first(struct oc_kv_store *s, struct oc_kv_write *w) {
     struct oc_kv_block *b = first_queued(s);
     struct oc_kv_entry *e =
@@ -138,7 +157,7 @@ static void choose_blocks(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_
         } else if (oc_kv_reach_judge(s, &b->node)) {
             skip_first(s, OC_KV_SKIP_UNREACHABLE);
         } else if (parent != NULL) {
-            put_first(s, oc_kv_block_of(parent));
+            climb(s, &b->node, parent);
         } else {
             take_first(s, w);
         }

@@ -697,6 +697,28 @@ static void test_blocks_of_similar_sizes_cut_no_chain_in_a_small_pool(void **sta
     end();
 }
 
+static void test_a_cycle_does_not_stall_the_writes_until_the_census(void **state) {
+    static const uint32_t lengths[] = {2, 3, 12, 3000};
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(lengths); i++) {
+        uint32_t length = lengths[i];
+
+        begin(POOL_MAX, 1, 4096, 1);
+        uint32_t first = new_keys(NOT_A_KEY, length), last = first + length - 1;
+        for (uint32_t key = first; key <= last; key++) {
+            save_in(w.small, key, 1);
+        }
+        struct oc_kv_block *b = fetch(first);
+        oc_kv_block_follow(b, span_of(&last));
+        oc_kv_block_unref(&w.store, b);
+        prefill(NOT_A_KEY, 8, 8);
+        assert_int_equal(w.store.ssd.count, length + 8);
+        settle();
+        end();
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_no_order_of_use_cuts_a_chain_in_the_pool),
@@ -716,6 +738,7 @@ int main(void) {
         cmocka_unit_test(test_after_a_restart_new_chains_have_the_highest_sequences),
         cmocka_unit_test(test_a_volume_that_opens_full_evicts_nothing_before_a_write),
         cmocka_unit_test(test_blocks_of_similar_sizes_cut_no_chain_in_a_small_pool),
+        cmocka_unit_test(test_a_cycle_does_not_stall_the_writes_until_the_census),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
