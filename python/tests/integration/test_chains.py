@@ -76,6 +76,19 @@ def test_a_chain_that_was_cut_does_not_stop_the_others_in_its_save(kv):
     assert (present(blocks, cut), blocks.lookup(whole)) == (0, 200)
 
 
+def test_a_save_that_brings_back_an_evicted_prefix_stores_its_branches(kv):
+    manager = kv.manager("--pool-size=1mb")
+    blocks, first, branch = model(manager), hashes(4, "first"), hashes(3, "branch")
+    prefill(blocks, first[:2], 2)
+    prefill(blocks, hashes(256, "other"), 256)
+    assert present(blocks, first) == 0
+    step = Chain(first)
+    step.add(Chain(branch[:1], parent=first[1]))
+    assert blocks.save(step, bytes(5 * BLOCK)) == 5
+    assert blocks.save(Chain(branch[1:], parent=branch[0]), bytes(2 * BLOCK)) == 2
+    assert (blocks.lookup(first), blocks.lookup(first[:2] + branch)) == (4, 5)
+
+
 @pytest.mark.parametrize("read", ["query", "restore"])
 def test_a_read_links_the_saves_of_a_client_that_names_no_parent(kv, read):
     manager = kv.manager("--pool-size=1mb")

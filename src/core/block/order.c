@@ -32,8 +32,7 @@ static uint64_t ghost_key(uint64_t code, bool reused) {
     return code ^ reused;
 }
 
-void oc_kv_order_admit(struct oc_kv_order *o, struct oc_kv_node *n) {
-    o->clock++;
+void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n) {
     for (unsigned from = 0; from < 2 && o->ghost_blocks > 0; from++) {
         if (oc_ghost_take(&o->ghost, ghost_key(n->code, from))) {
             o->returned[from]++;

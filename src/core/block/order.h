@@ -69,8 +69,8 @@ static inline struct oc_kv_node *oc_kv_order_first(const struct oc_kv_order *o,
  * `doubt`, a lost block counts as a new one. */
 struct oc_kv_node *oc_kv_order_next(const struct oc_kv_order *o, size_t blocks, bool doubt);
 
-/* A block with this node's code has entered the cache. */
-void oc_kv_order_admit(struct oc_kv_order *o, struct oc_kv_node *n);
+/* A block with this node's code has got room. If it is remembered, it counts as reused instead. */
+void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n);
 /* A block was evicted, or found no room. */
 void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks);
 bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code);

@@ -197,7 +197,7 @@ static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (!oc_kv_reach_add(s, &s->tree, &b->node)) {
         return false;
     }
-    oc_kv_order_admit(&s->orders[b->node.share], &b->node);
+    s->orders[b->node.share].clock++;
     return true;
 }
 
@@ -340,6 +340,7 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
     b->refs = 1;
     b->hash_len = (uint8_t)hash.len;
     b->node.code = oc_kv_code(ns, hash);
+    oc_kv_order_recall(&s->orders[b->node.share], &b->node);
     memcpy(b->crcs + ns->slot_count, hash.p, hash.len);
     s->stats.referenced_bytes += b->extent.bytes;
     return b;

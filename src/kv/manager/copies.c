@@ -106,8 +106,7 @@ static void begin_run(struct operation *op, const struct oc_kv_namespace *ns,
     if (b != NULL) {
         oc_kv_block_ref(store, b);
     }
-    op->runs[op->run_count++] =
-        (struct run){.parent = b, .claim = oc_kv_store_claim(store, ns, parent)};
+    op->runs[op->run_count++] = (struct run){.parent = b};
 }
 
 /* Without parents the keys are one run. */
@@ -295,6 +294,10 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
                                           : (struct oc_span){0};
         uint64_t moved_before = stats->moved_bytes;
         op->run += op->copy.item_count == op->runs[op->run].end;
+        if (op->copy.item_count == (op->run > 0 ? op->runs[op->run - 1].end : 0)) {
+            /* Only now, because an earlier run may have brought its parent back. */
+            op->runs[op->run].claim = oc_kv_store_claim(&op->cache->store, ns, parent);
+        }
         if (!prepare_item(op, ns, oc_span(keys->hashes, keys->lengths[0]),
                           parents->count > 0 ? &parent : NULL, block_before(op, hold), item)) {
             return stats->moved_bytes - moved_before >= STEP_MOVED_BYTES &&
