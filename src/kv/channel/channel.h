@@ -15,10 +15,10 @@
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
 #define OC_KV_CHANNEL_VERSION  1u
-#define OC_KV_CHANNEL_FEATURES OC_KV_HAS_SETS
+#define OC_KV_CHANNEL_FEATURES (OC_KV_HAS_SETS | OC_KV_HAS_FINISH)
 /* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
 #define OC_KV_HAS_SETS UINT64_C(1)
-/* Of a manager: it has FINISH. */
+/* Both ends know FINISH. */
 #define OC_KV_HAS_FINISH UINT64_C(2)
 
 #define OC_KV_CELLS         256u

@@ -274,7 +274,7 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     s->sets = has_sets ? (void *)s->memory.base : NULL;
     atomic_store(&s->channel->drops, s->drops);
     memcpy(s->instance, hello->instance.data, hello->instance.len);
-    send_welcome(s->socket, has_sets ? OC_KV_HAS_SETS | OC_KV_HAS_FINISH : 0, NULL);
+    send_welcome(s->socket, has_sets ? hello->features & OC_KV_CHANNEL_FEATURES : 0, NULL);
     oc_log(OC_LOG_DEBUG, "engine connected", OC_F_STR("instance", s->instance),
            OC_F_I64("pid", s->pid));
     return 0;
