@@ -166,7 +166,8 @@ def test_a_prompt_on_two_disks_loses_its_end_after_a_restart(kv, tmp_path):
     for seed in range(6):
         prefill(blocks, hashes(128, f"other {seed}"), 128, after_step=lambda: wait_idle(manager))
     usable = blocks.lookup(keys)
-    assert 1100 < usable == present(blocks, keys) <= 1280
+    # Of 2,048 pages, 3 % are for indexes and moves. An eighth of the rest may be dead.
+    assert 2048 * 0.97 * 7 / 8 - 6 * 128 < usable == present(blocks, keys) <= 1280
     assert restored(blocks, keys) == data[: usable * BLOCK]
     assert unreachable(manager) == [0, 0]
 
