@@ -147,8 +147,8 @@ class Process:
 
     def stop(self):
         """Sends SIGTERM and returns the exit status."""
+        self.resume()  # A SIGCONT during the exit can hang LeakSanitizer, which stops the threads.
         self.process.terminate()
-        self.resume()
         return self.wait()
 
     def kill(self):
