@@ -230,6 +230,13 @@ def test_the_defaults_are_the_plain_manifests(chart):
         ("orbitkv", {"config": {"POOL_SIZE": "1gb"}}, "POOL_SIZE"),
         ("orbitkv", {"ports": {"http": 50055}}, "must differ"),
         ("orbitkv", {"ports": {"peers": 50056}}, "must differ"),
+        ("ocache", {"ports": {"http": 9000}}, "must differ"),
+        ("ocache", {"ports": {"gossip": 6379}, "resp": {"enabled": True}}, "must differ"),
+        ("orbitkv", {"config": {"ORBITKV_POOL_SIZE": "40gb"}}, "(40gb) must be below"),
+        ("orbitkv", {"config": {"ORBITKV_POOL_SIZE": "0.5 TiB"}}, "limits.memory (40Gi)"),
+        ("orbitkv", {"resources": {"limits": {"memory": "32G"}}}, "must be below"),
+        ("orbitkv", {"resources": {"limits": {"memory": 30 << 30}}}, "must be below"),
+        ("orbitkv", {"extraEnv": [{"name": "ORBITKV_POOL_SIZE", "value": "1t"}]}, "must be below"),
         ("orbitkv", {"hostPaths": {"ssd": "/"}}, "hostPaths.ssd"),
         ("orbitkv", {"hostPaths": {"socket": "//run/.."}}, "hostPaths.socket"),
     ],
@@ -237,6 +244,28 @@ def test_the_defaults_are_the_plain_manifests(chart):
 def test_wrong_values_are_refused(chart, values, says):
     done = helm("template", chart, DEPLOY / "helm" / chart, values=values)
     assert done.returncode != 0 and says in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("chart", "values"),
+    [
+        ("ocache", {"ports": {"http": 6379}}),
+        ("orbitkv", {"resources": {"limits": {"memory": "33G"}}}),
+        ("orbitkv", {"resources": {"limits": None}, "config": {"ORBITKV_POOL_SIZE": "1tb"}}),
+        ("orbitkv", {"resources": None, "config": {"ORBITKV_POOL_SIZE": None}}),
+        ("orbitkv", {"config": {"ORBITKV_POOL_SIZE": "1tb", "ORBITKV_USE_HUGEPAGES": "true"}}),
+    ],
+)
+def test_unusual_values_that_work_are_accepted(chart, values):
+    assert render(chart, values)
+
+
+@pytest.mark.parametrize(("size", "warns"), [("20Gi", False), ("19G", True), ("10Gi", True)])
+def test_a_volume_below_the_disk_limit_gets_a_warning(size, warns):
+    values = {"storage": {"size": size}}
+    done = helm("install", "cache", DEPLOY / "helm/ocache", "--dry-run=client", values=values)
+    assert done.returncode == 0, done.stderr
+    assert (f"(18GiB) is not below storage.size ({size})" in done.stdout) == warns
 
 
 def mount_secrets(folder, pod):

@@ -184,6 +184,10 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
         chosen("install", "forced", runtimeClassName="nvidia")
     api.create(CLASSES, {"metadata": {"name": "nvidia"}, "handler": "nvidia"})
     assert chosen("install", "class-only") is None
+    deployer = "--kube-token=deployer"
+    for namespace in ("plain", "limited", "older"):
+        api.let_deploy(namespace)
+    assert "runtimeClassName" not in api.apply("install", "plain", chart, deployer)
 
     api.create(DEFINITIONS, OPERATOR)
     wait_for(lambda: "ClusterPolicy" in api.ask("GET", "/apis/nvidia.com/v1")[1], 60, "the kind")
@@ -191,14 +195,14 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
     assert chosen("install", "refused", runtimeClassName="") is None
     assert chosen("upgrade", "class-only") is None
 
-    deployer = "--kube-token=deployer"
-    for namespace in ("limited", "older"):
-        api.let_deploy(namespace)
+    with pytest.raises(AssertionError, match="get RuntimeClasses, set runtimeClassName"):
+        api.apply("install", "limited", chart, deployer)
     for verb in ("install", "upgrade"):
-        assert api.apply(verb, "limited", chart, deployer)["runtimeClassName"] == "nvidia"
+        api.apply(verb, "limited", chart, deployer, "--set=runtimeClassName=nvidia")
     api.apply("install", "older", released / "orbitkv", deployer)
     assert "runtimeClassName" not in api.apply("upgrade", "older", chart, deployer)
 
     assert api.ask("DELETE", f"{CLASSES}/nvidia")[0] == 200  # as the Operator's NRI plugin does
     assert chosen("upgrade", "older") is None
-    assert chosen("install", "nri", runtimeClassName="") is None
+    assert chosen("install", "nri") is None
+    assert chosen("upgrade", "operator") is None

@@ -18,3 +18,14 @@
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{- /* Bytes of (list SIZE BASE), or 0. "1G" is BASE^3: 1000 for Kubernetes, 1024 for our options. */}}
+{{- define "ocache.bytes" -}}
+{{- $size := first . | toString | lower | nospace }}
+{{- $unit := regexFind "[kmgtp]i?b?$" $size }}
+{{- $bytes := trimSuffix $unit $size | trimSuffix "b" | float64 }}
+{{- range until (get (dict "k" 1 "m" 2 "g" 3 "t" 4 "p" 5) (trunc 1 $unit) | int) }}
+{{- $bytes = mulf $bytes (contains "i" $unit | ternary 1024 (last $)) }}
+{{- end }}
+{{- int64 $bytes }}
+{{- end }}

@@ -1,5 +1,9 @@
 {{- /* deploy/kubernetes has the same objects with comments. A test keeps both equal. */}}
 {{- $ports := include "ocache.ports" . | fromJson }}
+{{- $used := values (empty .Values.resp.enabled | ternary (omit $ports "resp") $ports) }}
+{{- if ne (len (uniq $used)) (len $used) }}
+{{- fail "ports.grpc, ports.http, ports.gossip and, if resp.enabled is set, ports.resp must differ" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,18 +1,28 @@
 {{- /*
 A pod does not start if its class is missing in the cluster or on its node. Some distributions have
-the class "nvidia" without its runtime, and a deployer may have no right to read classes, so the GPU
-Operator decides. The list of DaemonSets is nothing at all only where Helm has no cluster, as in Argo
-CD. There an upgrade looks like an installation, and must not get a class.
+the class "nvidia" without its runtime, and the GPU Operator's NRI plugin deletes it, so both the
+Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it finds no class.
 */}}
 {{- define "orbitkv.runtimeClass" -}}
 {{- $class := dig "runtimeClassName" "auto" .Values.AsMap }}
 {{- if ne $class "auto" }}
 {{- $class }}
-{{- else if .Release.IsUpgrade }}
-{{- lookup "apps/v1" "DaemonSet" .Release.Namespace .Release.Name | dig "spec" "template" "spec" "runtimeClassName" "" }}
+{{- else }}
+{{- $class = "" }}
+{{- if .Release.IsUpgrade }}
+{{- $class = lookup "apps/v1" "DaemonSet" .Release.Namespace .Release.Name | dig "spec" "template" "spec" "runtimeClassName" "" }}
 {{- else if and (.Capabilities.APIVersions.Has "nvidia.com/v1/ClusterPolicy") (ne (toString .Values.config.ORBITKV_DEVICES) "none") }}
-{{- if lookup "apps/v1" "DaemonSet" .Release.Namespace "" }}nvidia{{ end }}
+{{- $class = "nvidia" }}
 {{- end }}
+{{- with $class }}
+{{- include "orbitkv: without the right to get RuntimeClasses, set runtimeClassName" . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* The class, if it exists. A refused lookup cannot be caught, but its error shows this name. */}}
+{{- define "orbitkv: without the right to get RuntimeClasses, set runtimeClassName" -}}
+{{- if lookup "node.k8s.io/v1" "RuntimeClass" "" . }}{{ . }}{{ end }}
 {{- end }}
 
 {{- define "orbitkv.securityContext" -}}
@@ -29,4 +39,30 @@ CD. There an upgrade looks like an installation, and must not get a class.
 {{- $_ := set $context "allowPrivilegeEscalation" false }}
 {{- end }}
 {{- toJson $context }}
+{{- end }}
+
+{{- /* Bytes of (list SIZE BASE), or 0. "1G" is BASE^3: 1000 for Kubernetes, 1024 for our options. */}}
+{{- define "orbitkv.bytes" -}}
+{{- $size := first . | toString | lower | nospace }}
+{{- $unit := regexFind "[kmgtp]i?b?$" $size }}
+{{- $bytes := trimSuffix $unit $size | trimSuffix "b" | float64 }}
+{{- range until (get (dict "k" 1 "m" 2 "g" 3 "t" 4 "p" 5) (trunc 1 $unit) | int) }}
+{{- $bytes = mulf $bytes (contains "i" $unit | ternary 1024 (last $)) }}
+{{- end }}
+{{- int64 $bytes }}
+{{- end }}
+
+{{- /* The manager would exit at once. Huge pages have a limit of their own. */}}
+{{- define "orbitkv.checkPool" -}}
+{{- $env := deepCopy .Values.config }}
+{{- range .Values.extraEnv }}
+{{- $_ := set $env .name (.value | default "unknown") }}
+{{- end }}
+{{- $pool := $env.ORBITKV_POOL_SIZE | default "30gb" }}
+{{- $limit := get (get (.Values.resources | default dict) "limits" | default dict) "memory" }}
+{{- $allowed := include "orbitkv.bytes" (list $limit 1000) | int64 }}
+{{- $plain := regexMatch "^(?i)(0|f|false|n|no|off)$" ($env.ORBITKV_USE_HUGEPAGES | default "no") }}
+{{- if and $allowed $plain (not .Values.extraEnvFrom) (ge (include "orbitkv.bytes" (list $pool 1024) | int64) $allowed) }}
+{{- fail (printf "config.ORBITKV_POOL_SIZE (%s) must be below resources.limits.memory (%v); leave about 10Gi on a host with GPUs" $pool $limit) }}
+{{- end }}
 {{- end }}

@@ -8,6 +8,7 @@
 {{- if ne (len (uniq $used)) 3 }}
 {{- fail "ports.http, ports.peers and config.ORBITKV_TRANSFER_PORT must differ" }}
 {{- end }}
+{{- include "orbitkv.checkPool" . }}
 {{- $paths := merge dict (.Values.hostPaths | default dict) (dict "socket" "/run/orbitkv" "ssd" "/var/cache/orbitkv" "credentials" "/etc/orbitkv") }}
 {{- range $name, $path := $paths }}
 {{- if eq (clean $path) "/" }}
