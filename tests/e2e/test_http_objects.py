@@ -107,9 +107,12 @@ def expires_in(api, key, seconds, write):
 
 def test_ttl_is_set_and_shown(api, name):
     expires_in(api, name, 5000, lambda: api.ask("PUT", name + "?ttl=5000", b"v"))
+    expires_in(api, name, 5400, lambda: api.ask("PUT", name + "?ttl=1h30m", b"v"))
+    expires_in(api, name, 604800, lambda: api.ask("PATCH", name + "?ttl=7d"))
     expires_in(api, name, 7000, lambda: api.ask("PUT", name, b"v", X_Ttl_Seconds="7000"))
     assert int(api.ask("GET", name).headers["x-ttl-seconds"]) <= 7000
-    for query in ("ttl=0", "ttl=-1", "ttl=1h", "ttl=", "expires_in=5", "ttl=1&ttl=2"):
+    bad = ("ttl=0", "ttl=-1", "ttl=1x", "ttl=0s", "ttl=-1h", "ttl=1M", "ttl=")
+    for query in (*bad, "expires_in=5", "ttl=1&ttl=2"):
         unary_error(api.ask("PUT", f"{name}?{query}", b"other"), 400, 3)
     unary_error(api.ask("PUT", name + "?ttl=5", b"other", X_Ttl_Seconds="6"), 400, 3)
     assert api.value(name) == b"v"

@@ -103,10 +103,11 @@ def test_a_ttl_is_honoured_wherever_it_is(api, size):
             fields,
         )
     assert api.raw(api.key, bytes(size), "?ttl=3600").status == 200 and ttl_of(api) == 1
+    assert api.raw(api.key, bytes(size), "?ttl=2h").status == 200 and ttl_of(api) == 2
 
 
 def test_what_is_not_understood_is_refused_or_reported(api):
-    for query in ("?ttl=1h", "?TTL=60", "?ttl-seconds=60", "?expires_in=60", "?cacheTtl=60"):
+    for query in ("?ttl=1x", "?TTL=60", "?ttl-seconds=60", "?expires_in=60", "?cacheTtl=60"):
         assert api.raw(api.key, b"x", query).status == 400, query
     assert api.get_raw(api.key).status == 404
     assert (

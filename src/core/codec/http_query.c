@@ -10,6 +10,17 @@ static int shown(struct oc_span s) {
     return s.len < SHOWN ? (int)s.len : SHOWN;
 }
 
+int oc_http_ttl(struct oc_span text, int64_t *ret_s) {
+    const int64_t second_ns = 1000000000;
+    int64_t ns;
+    int r = oc_parse_int64(text, ret_s);
+
+    if (r == OC_E_INVALID && (r = oc_parse_duration(text, &ns)) == OC_OK) {
+        *ret_s = ns / second_ns + (ns % second_ns > 0);
+    }
+    return r;
+}
+
 static int take_value(struct oc_http_param *p, struct oc_span value, struct oc_error *err) {
     int r;
 
@@ -23,7 +34,7 @@ static int take_value(struct oc_http_param *p, struct oc_span value, struct oc_e
                    ? OC_OK
                    : oc_error_set(err, OC_E_INVALID, "field \"%s\" is not valid UTF-8", p->name);
     }
-    r = oc_parse_int64(value, &p->number);
+    r = (p->kind == OC_HTTP_TTL ? oc_http_ttl : oc_parse_int64)(value, &p->number);
     if (r == OC_OK && p->kind == OC_HTTP_INT32 &&
         (p->number < INT32_MIN || p->number > INT32_MAX)) {
         r = OC_E_RANGE;

@@ -8,7 +8,7 @@
 #include "base/err.h"
 #include "base/span.h"
 
-enum oc_http_param_kind { OC_HTTP_INT64, OC_HTTP_INT32, OC_HTTP_STRING };
+enum oc_http_param_kind { OC_HTTP_INT64, OC_HTTP_INT32, OC_HTTP_STRING, OC_HTTP_TTL };
 
 struct oc_http_param {
     const char *name, *json_name; /* "start_key" and "startKey": either is understood */
@@ -29,6 +29,9 @@ int oc_http_query_read(struct oc_span query, struct oc_http_param *params, unsig
  * there is none. *ret_name is as it was sent, and may have any bytes. */
 bool oc_http_query_unknown(struct oc_span *query, const struct oc_http_param *params,
                            unsigned count, struct oc_span *ret_name);
+/* A number of seconds, or a duration with units such as 1h30m, which is rounded up to seconds.
+ * Errors as in base/parse.h. */
+int oc_http_ttl(struct oc_span text, int64_t *ret_s);
 /* Does a word of the name begin with "ttl" or "expir", in any case? */
 bool oc_http_names_expiry(struct oc_span name);
 

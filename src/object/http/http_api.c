@@ -137,7 +137,7 @@ void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds) {
 static bool read_ttl(struct oc_svc_http *h) {
     static const char *const headers[] = {"x-ttl", "x-ttl-seconds"};
     struct oc_http_param p[] = {
-        {"ttl", "ttl", OC_HTTP_INT64, false, 0, OC_SPAN_EMPTY},
+        {"ttl", "ttl", OC_HTTP_TTL, false, 0, OC_SPAN_EMPTY},
         {"ttl_seconds", "ttlSeconds", OC_HTTP_INT64, false, 0, OC_SPAN_EMPTY}};
     struct oc_span query = oc_http_call_query(h->call), name;
 

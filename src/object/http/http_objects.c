@@ -114,9 +114,10 @@ static bool read_ttl(struct oc_svc_http *h) {
     }
     field = p[0].set ? p[0].text : field;
     h->meta.never_expires = oc_span_equal(field, OC_SPAN_LIT("never"));
-    if (!h->meta.never_expires &&
-        (oc_parse_int64(field, &h->meta.ttl_s) != 0 || h->meta.ttl_s <= 0)) {
-        oc_svc_http_refuse(h, OC_E_INVALID, "a TTL is a positive number of seconds, or \"never\"");
+    if (!h->meta.never_expires && (oc_http_ttl(field, &h->meta.ttl_s) != 0 || h->meta.ttl_s <= 0)) {
+        oc_svc_http_refuse(
+            h, OC_E_INVALID,
+            "a TTL is a positive number of seconds, a duration such as 1h, or \"never\"");
         return false;
     }
     return true;

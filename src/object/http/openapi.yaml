@@ -298,7 +298,7 @@ components:
     ttl:
       name: ttl
       in: query
-      description: Seconds, or never. A put without a TTL gets the server's default.
+      description: Seconds, a duration such as 1h30m, or never. A put without a TTL gets the server's default.
       schema: {type: string, pattern: "^([1-9][0-9]*|never)$"}
     ttlHeader:
       name: X-Ttl-Seconds
