@@ -320,6 +320,9 @@ class Redis(NodeListener):
     def hog_unread_replies(self):
         return self.offer(encode("COMMAND") * 100_000)
 
+    def hog_open_transactions(self):
+        return self.offer(encode("MULTI") + encode("SET", "k", bytes(4000)) * 1000)
+
     def oversized_commands(self):
         for data in (b"*1048577\r\n", b"*2\r\n$4\r\nECHO\r\n$67108864\r\n", b"x" * 64 * KIB):
             c = self.conn()
@@ -357,6 +360,19 @@ class Redis(NodeListener):
     def costly_scan_pattern(self):
         self.conn().pipeline([("SET", "a" * 65000 + str(i), "") for i in range(4)])
         return self.request(encode("SCAN", 0, "MATCH", "*" + "a" * 254 + "b"))
+
+    def costly_transaction(self):
+        queued = encode("PING") * 300_000 + encode("ECHO", bytes(40 * MIB))
+        return self.request(encode("MULTI") + queued + encode("EXEC"))
+
+    def costly_keys(self):
+        keys = [(b"%d" % i).ljust(32000, b"\xff") for i in range(400)]
+        assert self.conn()("MSET", *(x for key in keys for x in (key, ""))) == "OK"
+        return self.request(encode("KEYS", "*"))
+
+    def costly_old_value(self):
+        assert self.conn()("SET", "k", bytes(16 * MIB)) == "OK"
+        return self.request(encode("GETSET", "k", bytes(16 * MIB)))
 
     def costly_echo(self):
         return self.request(encode("ECHO", bytes(60 * MIB)))

@@ -7,6 +7,7 @@ from harness import ROOT
 
 PORT = ("-listen-resp", "127.0.0.1:0")
 TIMEOUT_S = 120
+MARK = "\U0010ffffG5yjGQQV1ekn".encode()  # in the stored names of other databases and binary keys
 
 
 class Error(str):

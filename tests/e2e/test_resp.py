@@ -5,13 +5,15 @@ import json
 import random
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 from cluster import LONGEST_LEASE, Member, all_see, free_ports, stop_all
 from golang import go_install
 from harness import ROOT, Node, http_get, pattern, wait_for
-from resp import PORT, TIMEOUT_S, Conn, Error, encode, valkey
+from resp import MARK, PORT, TIMEOUT_S, Conn, encode, valkey
+from test_http_types import ask
 from writes import is_steady
 
 CLUSTERS = {"ring": ("-rejoin", "keep"), "replicas": ("-replication-factor", "2")}
@@ -164,10 +166,122 @@ CLIENT SETNAME me
 CLIENT GETNAME
 HELLO 4
 HELLO x
+SELECT 16
+SELECT -1
+INCR @n
+INCRBY @n -5
+DECR @n
+DECRBY @n 7
+INCRBY @n 1.0
+INCRBY @n " 1"
+DECRBY @n -9223372036854775808
+INCRBY @n -9223372036854775808
+SET @n 9223372036854775806 EXAT 4000000000
+INCR @n
+INCR @n
+EXPIRETIME @n
+INCRBYFLOAT @n 1.5
+PEXPIRETIME @n
+INCR @n
+MSET @n 010 @f 10.50 @e ""
+INCR @n
+INCR @e
+INCRBYFLOAT @e 1
+INCRBYFLOAT @f 0.1
+INCRBYFLOAT @f -10.6
+INCRBYFLOAT @f 5.0e3
+INCRBYFLOAT @f 0x10
+INCRBYFLOAT @f inf
+INCRBYFLOAT @f nan
+INCRBYFLOAT @f 1e99999
+INCRBYFLOAT @f "1 "
+INCRBYFLOAT @f " 1"
+INCRBYFLOAT @f "1\x00"
+INCRBYFLOAT @f 1e4000
+INCRBYFLOAT @g -1e-30
+GETSET @s 1
+GETSET @s 2
+SET @s 3 GET NX
+SET @s 3 XX GET EXAT 4000000000
+SET @s 4 KEEPTTL
+SET @s 5 KEEPTTL XX GET
+EXPIRETIME @s
+SET @s 5 KEEPTTL EX 1
+SET @s 5 EXAT 1 PXAT 1
+SET @s 5 EXAT 0
+SET @s 5 PERSIST
+SET @s 5 NX EXAT 1
+SET @s 5 PXAT 1 GET
+SET @s 5 XX EXAT 1
+SET @s 5 NX EXAT 1
+SET @s 5 XX GET
+EXISTS @s
+EXPIRETIME @s
+GETEX @s PERSIST
+SET @s 6 PXAT 4000000000000
+GETEX @s
+GETEX @s EXAT 4000000001
+EXPIRETIME @s
+GETEX @s EX 0
+GETEX @s EX x
+GETEX @s EX 1 PERSIST
+GETEX @s KEEPTTL
+GETEX @s NX
+GETEX @s PERSIST
+EXPIRETIME @s
+EXPIRE @s 10000 XX
+EXPIRE @s 10000 GT
+EXPIRE @s 10000 LT XX
+EXPIRE @s 10000 NX
+EXPIRE @s 10000 NX
+EXPIRE @s 20000 LT
+EXPIRE @s 20000 GT XX
+EXPIRE @s 1 NX XX
+EXPIRE @s 1 GT LT
+EXPIRE @s x what
+EXPIRE @s -1 GT
+EXPIRE @s -9223372036854775807
+EXPIREAT @s 9223372036854775807
+PEXPIREAT @s 4000000000000
+EXPIREAT @s 4000000000 GT
+EXPIREAT @s 4000000000 LT
+TOUCH @s @none @s
+GETEX @s PXAT 1
+GETDEL @s
+GETDEL @f
+EXPIREAT @g -1 LT
+EXPIREAT @e 1
+EXISTS @f @g @e
+FLUSHDB what
+KEYS @n
 EXEC
 DISCARD
 MULTI
+EXEC
+MULTI
+SET @t 1
 DISCARD
+MULTI
+INCR @t
+SET @t x what
+MSET @t 2 @u
+MGET @t @u
+SELECT 3
+SET @t "\xff"
+INCR @t
+KEYS @*
+PING
+EXEC
+GET @t
+SELECT 0
+MULTI
+INCR @t
+GET
+INCR @t
+EXEC
+GET @t
+MULTI
+INCR @t
 """
 
 
@@ -197,38 +311,64 @@ def test_ranges_are_valkeys(c, theirs, key):
 
 def test_patterns_match_as_in_valkey(c, theirs, key):
     names = ["a", "b", "ab", "abc", "abab", "a*", "a?", "a]", "a-", "a\\", "é", "ê", "a/b", "[a]"]
+    names = [*(n.encode() for n in names), b"\xc3", b"\xff", b"\xffabcd", b"a\xe9", MARK + b"a"]
     for conn in (c, theirs):
-        assert conn("MSET", *(x for name in names for x in (key + name, 1))) == "OK"
+        assert conn("MSET", *(x for name in names for x in (key.encode() + name, 1))) == "OK"
     globs = r"* a a* *b *ab ? ?? a?c [ab] [^a] [b-a]* a\* a[*?] a[\]] \[a\] a[ [a [] a\ **a**b"
     globs += " é* a*/* *[^b] z*"
-    for glob in [*(g.encode() for g in globs.split()), b"\xc3*", b"\xff*"]:
+    for glob in [
+        *(g.encode() for g in globs.split()),
+        b"\xc3*",
+        b"\xff*",
+        b"\xffabc*",
+        MARK + b"*",
+    ]:
         match = ("MATCH", key.encode() + glob, "COUNT", 5)
         assert sorted(c.scan(*match)) == sorted(theirs.scan(*match[:2])), glob
+        assert sorted(c("KEYS", match[1])) == sorted(theirs("KEYS", match[1])), glob
 
 
 def test_a_random_pipeline_has_the_effect_of_its_order(c, theirs, key):
     rng = random.Random(16)
 
+    names = [b"%d" % i for i in range(6)] + [b"\xff", MARK + b"=\xc3\xbf"]
+
     def command(n):
-        k, other = key + str(rng.randrange(12)), key + str(rng.randrange(12))
+        k, other = (key.encode() + rng.choice(names) for _ in range(2))
         value = pattern(rng.choices([10, 3000, 20_000, 300_000], [60, 5, 3, 1])[0], n) + b"%d" % n
+        at = rng.choice([1, *range(4_000_000_000, 4_000_000_005)])
+        expiry = rng.choice([("EXAT", at), ("PXAT", at * 1000)])
+        only = rng.choice([(), ("NX",), ("XX",)])
         return rng.choice(
             [
-                *[("SET", k, value), ("GET", k)] * 4,
+                *[("SET", k, value), ("GET", k), ("SET", k, n)] * 3,
                 ("SET", k, value, rng.choice(["NX", "XX"])),
-                ("SETEX", k, 10000, value),
+                ("SET", k, value, *only, *rng.choice([expiry, ["KEEPTTL"]])),
+                ("SET", k, value, *only, "GET", *rng.choice([expiry, ["KEEPTTL"], []])),
+                ("GETSET", k, value),
+                ("GETDEL", k),
+                ("GETEX", k, *rng.choice([expiry, ["PERSIST"], []])),
+                (rng.choice(["INCR", "DECR"]), k),
+                (rng.choice(["INCRBY", "DECRBY"]), k, rng.choice([n, 2**62])),
+                ("INCRBYFLOAT", k, rng.choice([2, 0.1])),
                 ("MSET", k, value, other, n),
                 ("MGET", k, other, k),
                 ("DEL", k, other),
-                ("EXISTS", k, other),
+                (rng.choice(["EXISTS", "TOUCH"]), k, other),
                 ("STRLEN", k),
-                ("EXPIRE", k, 10000),
+                ("EXPIREAT", k, at, *rng.choice([only, ["GT"], ["LT"], ["LT", "XX"]])),
+                *[("EXPIRETIME", k)] * 3,
                 ("PERSIST", k),
+                ("SELECT", rng.choice([0, 0, 15])),
                 ("PING",),
             ]
         )
 
-    commands = [command(n) for n in range(1500)]
+    commands = []
+    while len(commands) < 2000:
+        group = [command(len(commands) + i) for i in range(rng.randrange(8))]
+        ending = rng.choice([["EXEC"]] * 6 + [["DISCARD"], ["GET", "EXEC"]])
+        commands += [("MULTI",), *group, *zip(ending)] if rng.random() < 0.2 else group
     for n, (ours, expected) in enumerate(
         zip(c.pipeline(commands), theirs.pipeline(commands), strict=True)
     ):
@@ -266,16 +406,17 @@ def test_a_cursor_can_be_repeated_and_moved_to_another_connection(nodes, c, key)
     assert c("SCAN", 0, "MATCH", "?" * 257).startswith("ERR the pattern is too long")
 
 
-def test_keys_that_other_protocols_cannot_carry_are_refused(nodes, c, key):
+def test_long_and_odd_keys(nodes, c, key):
     good, large = key + "good", pattern(600_000)
-    for bad in (b"", b"\xff\xfe", b"k" * 65536):
+    for bad in (b"\xff" * 33000, b"k" * 65536):
         for command in (
             ("SET", bad, 1),
             ("SET", bad, large),
             ("MSET", good, 1, bad, 1),
             ("MGET", good, bad),
+            ("INCR", bad),
         ):
-            assert c(*command) == Error("ERR invalid key: a key is 1 to 65535 bytes of UTF-8")
+            assert c(*command).startswith("ERR the key is too long")
     assert c("EXISTS", good) == 0
     odd = [key + "\0\r\n é", key.ljust(65535, "k")]
     for k in odd:
@@ -305,14 +446,17 @@ def test_large_values_with_options_after_them(c, key):
         assert c("GET", k) == value[2:]
 
 
-def test_options_for_a_huge_value_are_refused_only_in_a_cluster(nodes, c, key):
-    reply = c("SET", key, bytes(33 << 20), "XX")
-    assert (
-        reply is None
-        if len(nodes) == 1
-        else reply.startswith("ERR in a cluster, SET takes options only")
-    )
-    assert c("EXISTS", key) == 0
+def test_options_after_a_huge_value(nodes, key):
+    """A cluster does not collect it, and the key is another node's for all but one of them."""
+    value = bytes(33 << 20)
+    for n in nodes[:2]:
+        with Conn(n.resp_port) as c:
+            assert c("SET", key, value, "XX") is None
+            assert c("SET", key, "old", "EXAT", 4 * 10**9) == "OK"
+            assert c("SET", key, value, "KEEPTTL", "GET") == b"old"
+            assert "at most 16 MiB" in c("GETDEL", key)
+            replies = c.pipeline([("STRLEN", key), ("EXPIRETIME", key), ("DEL", key)])
+            assert replies == [len(value), 4 * 10**9, 1]
 
 
 def test_a_value_expires_neither_early_nor_two_seconds_late(c, key):
@@ -335,13 +479,15 @@ def test_a_value_expires_neither_early_nor_two_seconds_late(c, key):
 
 
 def test_what_is_not_supported_changes_nothing(c, key):
-    replies = c.pipeline([("MULTI",), ("SET", key, 1), ("SET", key, pattern(600_000)), ("EXEC",)])
-    assert [r.split()[0] for r in replies] == ["OK", "ERR", "ERR", "EXECABORT"]
-    for command in (("SET", key, 1, "KEEPTTL"), ("SET", key, 1, "GET"), ("EXPIRE", key, 1, "NX")):
-        assert c(*command).startswith("ERR unsupported option")
-    assert c("INCR", key).startswith("ERR unknown command 'INCR'")
+    commands = [("SET", key, pattern(600_000)), ("EVAL", "return 1", 0), ("SET", key, 1)]
+    replies = c.pipeline([("MULTI",), *commands, ("EXEC",)])
+    assert [r.split()[0] for r in replies] == ["OK", "QUEUED", "ERR", "QUEUED", "EXECABORT"]
+    for command in (("WATCH", key), ("MSETNX", key, 1), ("HSET", key, 1, 1)):
+        assert c(*command).startswith(f"ERR unknown command '{command[0]}'")
+    for refused in (("MULTI",), ("SET", "k" * 65536, 1)):
+        replies = c.pipeline([("MULTI",), ("SET", key, 1), refused, ("EXEC",)])
+        assert [r.split()[0] for r in replies] == ["OK", "QUEUED", "ERR", "EXECABORT"]
     assert c("a\r\n+OK\x1b").startswith("ERR unknown command 'a  +OK '")
-    assert c("SELECT", 1).startswith("ERR DB index is out of range")
     assert c("EXISTS", key) == 0
 
 
@@ -349,6 +495,117 @@ def test_a_request_may_arrive_in_pieces(c, key):
     for byte in encode("SET", key, "v", "NX") + b"\r\n*0\r\n" + f"GET {key}\r\n".encode():
         c.send(bytes([byte]))
     assert [c.read(), c.read()] == ["OK", b"v"]
+
+
+# ---- databases ----
+
+
+def stored_names(node):
+    with node.client() as grpc:
+        return [name.encode() for name in grpc.list_all("")]
+
+
+def test_no_two_keys_collide(nodes, c):
+    """The keys of the second round are the stored names of the first."""
+    keys = [b"", b"k", b"k\xff", "kÿ".encode(), b"\xac\xed\0\5", MARK, MARK[:4], b"\xff" * 8000]
+    databases = (0, 1, 10, 15)
+    assert c("FLUSHALL") == "OK"
+    for _ in range(2):
+        for db in databases:
+            pairs = [x for i, k in enumerate(keys) for x in (k, f"{db}/{i}")]
+            assert c.pipeline([("SELECT", db), ("MSET", *pairs)]) == ["OK", "OK"]
+        with Conn(nodes[-1].resp_port) as other:
+            for db in databases:
+                assert other("SELECT", db) == "OK"
+                assert other("MGET", *keys) == [b"%d/%d" % (db, i) for i in range(len(keys))]
+                assert other("DBSIZE") == len(keys)
+                assert sorted(other("KEYS", "*")) == sorted(other.scan("COUNT", 7)) == sorted(keys)
+        names = stored_names(nodes[0])
+        assert len(names) == len(keys) * len(databases)
+        keys = list({*keys, *names})
+    # What is on disk must stay readable.
+    assert {b"k", b"k" + MARK + "=ÿ".encode(), MARK + b"=", MARK + b"#10k"} <= set(names)
+    assert c("FLUSHALL", "ASYNC") == "OK" and stored_names(nodes[0]) == []
+
+
+@pytest.mark.parametrize("db", [0, 1])
+def test_a_flush_deletes_one_database(nodes, c, db):
+    last = MARK[:4]
+    keys = [b"", b"\0", b"a", b"ab", "é".encode(), b"\xff", last, last * 3, MARK[:9], MARK + b"#"]
+    for each in (0, 1, 11, db):
+        assert c("SELECT", each) == c("MSET", *(x for k in keys for x in (k, 1))) == "OK"
+    assert c("FLUSHDB") == "OK"
+    for each in (0, 1, 11):
+        assert c("SELECT", each) == "OK"
+        assert c("DBSIZE") == c("EXISTS", *keys) == (0 if each == db else len(keys))
+    for each in (1, 11, 0):  # the last one finds the others empty
+        assert c("SELECT", each) == c("SET", "k", 1) == "OK"
+        assert c("FLUSHDB", "SYNC") == "OK" and c("EXISTS", "k", *keys) == 0
+
+
+def test_a_delete_by_prefix_takes_keys_that_are_not_text(nodes, c, key):
+    assert c("MSET", key.encode() + b"\xff", 1, key.encode() + MARK, 1) == "OK"
+    assert ask(nodes[0], "DELETE", f"/v1/objects?prefix={key}")[0] == 200
+    assert c("KEYS", key + "*") == []
+
+
+def test_the_limit_of_keys(c, key):
+    keys = [f"{key}{i}".ljust(60_000, "k") for i in range(290)]
+    assert c("MSET", *(x for k in keys for x in (k, 1))) == "OK"
+    assert len(c("KEYS", key + "1*")) == 111  # many pages
+    assert "KEYS returns at most" in c("KEYS", key + "*")
+    assert c("DEL", *keys) == len(keys)
+
+
+# ---- concurrent clients ----
+
+
+def on_clients(nodes, count, work):
+    def client(i):
+        with Conn(nodes[i % len(nodes)].resp_port) as conn:
+            return work(conn, i)
+
+    with ThreadPoolExecutor(count) as pool:
+        return [reply for replies in pool.map(client, range(count)) for reply in replies]
+
+
+def test_no_increment_and_no_expiry_is_lost(nodes, c, key):
+    def work(conn, i):
+        commands = [("INCR", key)] * 8
+        if i == 63:
+            commands.insert(4, ("EXPIREAT", key, 4 * 10**9))
+        replies = conn.pipeline(commands)
+        assert i != 63 or replies.pop(4) == 1
+        return replies
+
+    assert sorted(on_clients(nodes, 64, work)) == list(range(1, 64 * 8 + 1))
+    assert c("EXPIRETIME", key) == 4 * 10**9
+
+
+@pytest.mark.parametrize("size", [10, 400_000], ids=["collected", "streamed"])
+def test_each_value_is_replaced_once(nodes, c, key, size):
+    values = [(b"%d" % i).ljust(size) for i in range(24)]
+
+    def work(conn, i):
+        return [conn("SET", key, value, "GET") for value in values[i::6]]
+
+    replaced = [*on_clients(nodes, 6, work), c("GETDEL", key)]
+    assert len(replaced) == len(set(replaced)) and set(replaced) == {None, *values}
+
+
+def test_a_transaction_takes_effect_in_order(nodes, c, key):
+    """A large write takes longer than the small one after it."""
+    value = pattern(3 << 20)
+    c.send(b"".join(encode(*x) for x in [["MULTI"], ["SET", key, value], ["SET", key + "b", 1]]))
+    assert [c.read() for _ in range(3)] == ["OK", "QUEUED", "QUEUED"]
+    with Conn(nodes[-1].resp_port) as other:
+        assert other("EXISTS", key, key + "b") == 0
+        c.send(encode("EXEC"))
+        deadline = time.monotonic() + TIMEOUT_S
+        while not other("EXISTS", key + "b"):
+            assert time.monotonic() < deadline
+        assert other("STRLEN", key) == len(value)
+    assert c.read() == ["OK", "OK"]
 
 
 # ---- real clients ----
@@ -369,8 +626,8 @@ def test_redis_py(nodes, key, protocol):
                 True,
                 [b"1", None],
             ]
-        with r.pipeline() as p, pytest.raises(redis.ResponseError, match="transaction=False"):
-            p.set(key + "c", 1).execute()
+        with r.pipeline() as p:
+            assert p.set(key + "tx", 1).incr(key + "tx").execute() == [True, 2]
         assert list(r.scan_iter(key + "?", count=1)) == [key.encode() + b"a", key.encode() + b"b"]
         assert (
             r.info()["server_name"] == "ocache" and r.info("stats")["total_commands_processed"] > 0

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from certs import Certificates
 from harness import Node, pattern, run, wait_for
-from resp import PORT, Conn, Error, encode, valkey
+from resp import MARK, PORT, Conn, Error, encode, valkey
 from test_loading import HeldNode
 
 MIB = 1 << 20
@@ -197,6 +197,31 @@ def test_limits_of_values_memory_and_connections(new_node):
         assert others[0]("ECHO", bytes(MIB // 4)) == bytes(MIB // 4)
 
 
+def test_limits_of_a_transaction(new_node):
+    for options, size, error in (
+        ((), 25 * MIB, "at most 64 MiB"),
+        (("-receive-memory", "4MiB"), MIB // 8, "-receive-memory is used up"),
+    ):
+        n = new_node(*PORT, *options)
+        with Conn(n.resp_port) as c:
+            assert c("MULTI") == "OK"
+            replies = (c("SET", "k", bytes(size)) for _ in range(64))
+            assert error in next(r for r in replies if r != "QUEUED")
+            if not options:  # without memory for its input, a connection is closed
+                assert c("EXEC").startswith("EXECABORT")
+        with Conn(n.resp_port) as c:
+            assert c("EXISTS", "k") == 0
+        assert n.stop() == 0
+
+
+def test_a_client_that_leaves_gives_up_its_turn_on_a_key(node, c, key):
+    for _ in range(20):
+        with Conn(node.resp_port) as other:
+            other.send(encode("INCR", key) * 200)
+            assert isinstance(other.read(), int)
+    assert c("INCR", key) > 20
+
+
 def test_stalled_clients_are_closed(new_node):
     n = new_node(*PORT)
     with Conn(n.resp_port) as c:
@@ -254,6 +279,7 @@ def test_tokens(new_node, tmp_path):
             == "WRONGPASS ok ok ok"
         )
         writes = ("SET b 2", "MSET b 2", "DEL b", "EXPIRE b 1", "EXPIRE b 0", "PERSIST b")
+        writes += ("INCR b", "GETDEL x", "GETEX b", "GETSET b 2", "FLUSHDB", "FLUSHALL")
         assert codes(reader, *writes).split() == ["NOPERM"] * len(writes)
         assert reader("SET", "b", bytes(MIB)).startswith("NOPERM")
         assert b"keys=" not in reader("INFO") and b"keys=1" in full("INFO")
@@ -267,8 +293,22 @@ def test_tokens(new_node, tmp_path):
             "SCAN 0",
             "SCAN 0 MATCH a*",
             "DBSIZE",
+            "KEYS *",
+            "TOUCH a/1 b",
+            "INCR b",
+            "SET b 2 KEEPTTL",
+            "FLUSHDB",
+            "FLUSHALL",
         )
-        assert codes(team, *outside).split() == ["NOPERM"] * len(outside)
+        for db in (1, 0):
+            assert codes(team, f"SELECT {db}", "SET a/1 1", "KEYS a/*") == "ok ok ok"
+            assert codes(team, *outside).split() == ["NOPERM"] * len(outside)
+            assert team("INCR", b"a/\xff") == 1
+            for key in (b"", b"\xff", MARK + b"#01a/1"):
+                assert team("GET", key).startswith("NOPERM")
+                assert team("SET", key, bytes(MIB)).startswith("NOPERM")
+        for refused in ("DEL a/1 b", "GETEX b", "FLUSHDB"):
+            assert codes(team, "MULTI", "SET a/1 2", refused, "EXEC") == "ok ok NOPERM EXECABORT"
         assert full("MGET", "a/1", "b") == [b"1", b"1"]
         nobody.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$20000\r\n")
         assert nobody.rest() == b"-ERR Protocol error: unauthenticated bulk length\r\n"
@@ -319,6 +359,8 @@ def test_tls(new_node, tmp_path):
             value,
             None,
         ]
+        commands = [("MULTI",), ("SELECT", 1), ("SET", "k", value), ("GETDEL", "k"), ("EXEC",)]
+        assert c.pipeline(commands)[-1] == ["OK", "OK", value]
     command = [
         valkey("cli"),
         "--tls",
@@ -391,6 +433,21 @@ def test_a_stop_completes_what_has_begun(new_node):
     assert n.wait() == 0
     with Conn(n.start().resp_port) as c:
         assert c("MGET", "k", "late") == [value, value]
+
+
+def test_a_stop_completes_a_transaction_that_runs(new_node):
+    """It cannot go on before the client has read the large reply."""
+    n = new_node(*PORT, "-drain-timeout", "5m", "-workers", "1")
+    value = pattern(32 * MIB)
+    with Conn(n.resp_port) as idle, Conn(n.resp_port) as c:
+        assert idle("SET", "k", value) == "OK"
+        c.pipeline([("MULTI",), ("GET", "k"), ("INCR", "n")])
+        c.send(encode("EXEC"))
+        assert c.file.readline() == b"*2\r\n"
+        n.signal()
+        assert idle.rest() == b""
+        assert [c.read(), c.read()] == [value, 1]
+    assert n.wait() == 0
 
 
 def test_a_stop_does_not_wait_for_a_stalled_client(new_node):

@@ -40,6 +40,12 @@ int oc_resp_command_arity(enum oc_resp_command command) {
     return commands[command].arity;
 }
 
+unsigned oc_resp_command_step(enum oc_resp_command command) {
+    return command == OC_RESP_MSET ? 2
+                                   : command < OC_RESP_SCAN && commands[command].arity == -2 &&
+                                         command != OC_RESP_GETEX;
+}
+
 /* ---- arrays ---- */
 
 static enum oc_resp_status bad(struct oc_resp_frame *ret, const char *error) {

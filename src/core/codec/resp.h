@@ -31,8 +31,24 @@
     X(GETRANGE, "getrange", 4)                                                                     \
     X(STRLEN, "strlen", 2)                                                                         \
     X(TYPE, "type", 2)                                                                             \
+    X(INCR, "incr", 2)                                                                             \
+    X(INCRBY, "incrby", 3)                                                                         \
+    X(DECR, "decr", 2)                                                                             \
+    X(DECRBY, "decrby", 3)                                                                         \
+    X(INCRBYFLOAT, "incrbyfloat", 3)                                                               \
+    X(GETEX, "getex", -2)                                                                          \
+    X(GETDEL, "getdel", 2)                                                                         \
+    X(GETSET, "getset", 3)                                                                         \
+    X(TOUCH, "touch", -2)                                                                          \
+    X(EXPIREAT, "expireat", -3)                                                                    \
+    X(PEXPIREAT, "pexpireat", -3)                                                                  \
+    X(EXPIRETIME, "expiretime", 2)                                                                 \
+    X(PEXPIRETIME, "pexpiretime", 2)                                                               \
     X(SCAN, "scan", -2)                                                                            \
     X(DBSIZE, "dbsize", 1)                                                                         \
+    X(KEYS, "keys", 2)                                                                             \
+    X(FLUSHDB, "flushdb", -1)                                                                      \
+    X(FLUSHALL, "flushall", -1)                                                                    \
     X(PING, "ping", -1)                                                                            \
     X(HELLO, "hello", -1)                                                                          \
     X(AUTH, "auth", -2)                                                                            \
@@ -53,6 +69,8 @@ enum oc_resp_command { OC_RESP_COMMANDS(OC_RESP_COMMAND_ID) OC_RESP_UNKNOWN };
 enum oc_resp_command oc_resp_command_find(struct oc_span name); /* in any case */
 const char *oc_resp_command_name(enum oc_resp_command command);
 int oc_resp_command_arity(enum oc_resp_command command);
+/* For a command with a list of keys, the number of arguments for each; else 0. */
+unsigned oc_resp_command_step(enum oc_resp_command command);
 
 /* Arguments that the parser has checked. */
 struct oc_resp_args {

@@ -26,6 +26,8 @@ struct oc_grpc_upload {
     uint64_t chunk_left; /* bytes that follow in this message */
     size_t owed;         /* received, window held back */
     bool started, blocked, has_chunk;
+    bool late;               /* a second header is due (OC_OP_LATE_HEADER) */
+    struct oc_op_meta *last; /* of that header; in the call's arena */
 };
 
 struct oc_grpc_batch {

@@ -93,7 +93,7 @@ static int take_header(void *user, uint32_t number, struct oc_span bytes, uint64
     const char *text;
 
     (void)number; /* the only field that is collected */
-    if (c->upload.started) {
+    if (c->upload.started && !c->upload.late) {
         return refuse_upload(c, "a put has only one header");
     }
     if (total > bytes.len) {
@@ -103,6 +103,18 @@ static int take_header(void *user, uint32_t number, struct oc_span bytes, uint64
     if (oc_wire_decode_header(bytes, &e, &text) != 0) {
         return refuse_upload(c, text);
     }
+    if (c->upload.started) {
+        c->upload.last = oc_arena_alloc(oc_call_arena(c->call), sizeof e.meta);
+        if (c->upload.last == NULL) {
+            return OC_E_EXHAUSTED;
+        }
+        *c->upload.last = e.meta;
+        c->upload.last->content_type = OC_SPAN_EMPTY;
+        c->upload.late = false;
+        return 0;
+    }
+    c->upload.late = e.meta.late =
+        c->op.forwarded && oc_call_header(c->call, OC_OP_LATE_HEADER).len > 0;
     (void)oc_parse_uint64(oc_call_header(c->call, "x-value-bytes"), &e.meta.size_hint); /* or 0 */
     if (c->op.forwarded && e.meta.content_type.len == 0) {
         e.meta.content_type = oc_call_header(c->call, OC_OP_TYPE_HEADER);
@@ -192,8 +204,8 @@ void oc_grpc_upload_half_closed(struct oc_call *call) {
     if (c == NULL || c->op.over) {
         return;
     }
-    if (c->upload.started) {
-        oc_op_finish(&c->op, NULL);
+    if (c->upload.started && !c->upload.late) {
+        oc_op_finish(&c->op, c->upload.last);
     } else {
         (void)refuse_upload(c, "a put needs a header with the key");
     }

@@ -65,6 +65,9 @@ struct oc_op_meta {
     uint64_t if_version;
     /* rewrite.c: a put without bytes that keeps the value file of `if_version`. Not forwarded. */
     bool same_value;
+    /* Of a put: oc_op_finish brings the condition and the expiry, however large the value is. Then
+     * a Go node or an earlier release may refuse it. */
+    bool late;
     /* Empty: none. Only `put` reads it, not oc_op_finish; see oc_op_check_type. */
     struct oc_span content_type;
 
@@ -88,6 +91,9 @@ uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *
 /* Carries a content type between nodes, in a forwarded Put or the response to a forwarded Get. A Go
  * node ignores it and stores the bytes alone. */
 #define OC_OP_TYPE_HEADER "x-object-type"
+
+/* Marks a forwarded, `late` put. Its last message is a second PutHeader. */
+#define OC_OP_LATE_HEADER "x-header-last"
 
 /* The request header of a put with a stamp: stamp, expiry, pushed_at and pending, with commas. */
 #define OC_OP_COPY_HEADER "x-replica"

@@ -8,6 +8,9 @@
 #include "object/op/service.h"
 
 #define ATTEMPTS 4u
+/* A value this short may be a Redis counter, whose writes keep the expiry. */
+#define COUNTER_BYTES    64u
+#define COUNTER_ATTEMPTS 1000u
 
 const char oc_op_moved_text[] = "the key has moved to another node: try again";
 
@@ -110,6 +113,7 @@ static bool ends_now(const struct rewrite *r) {
 
 static void on_stat(struct oc_op *get, const struct oc_op_value *value) {
     struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
+    bool last = r->attempts++ >= (value->len <= COUNTER_BYTES ? COUNTER_ATTEMPTS : ATTEMPTS);
 
     r->version = value->version;
     r->left = value->len;
@@ -119,9 +123,9 @@ static void on_stat(struct oc_op *get, const struct oc_op_value *value) {
         refuse(r, OC_E_PRECONDITION, oc_op_unmet(get->w, &r->meta));
     } else if (oc_op_expiry_s(get->w, &r->meta) == value->expires_at_s) {
         end(r, &(struct oc_op_result){.version = value->version});
-    } else if (r->attempts == ATTEMPTS && ends_now(r)) {
+    } else if (last && ends_now(r)) {
         refuse(r, OC_E_UNAVAILABLE, "the key is written all the time: try again");
-    } else if (r->attempts++ == ATTEMPTS) {
+    } else if (last) {
         /* The key is written all the time. This change counts as made just before the last of those
          * writes, which has replaced the expiry again. */
         end(r, &(struct oc_op_result){0});

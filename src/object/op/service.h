@@ -122,6 +122,7 @@ struct oc_svc {
     _Atomic int load;              /* enum oc_svc_load */
     _Atomic uint64_t stale_before; /* values up to this version may be out of date: counted */
     _Atomic bool unwritable;       /* the data directory */
+    _Atomic uint64_t race_lost_ns; /* when a write last found another version than it required */
     /* Ours, then those of the health service and of reflection, then those of the cluster. */
     struct oc_method methods[OC_SVC_METHODS_MAX];
     size_t method_count;

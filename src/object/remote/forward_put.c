@@ -6,7 +6,8 @@
  * small value (JSON) is known by then; after a larger one it follows in a last message, which nodes
  * of this kind heed (x-ttl-last).
  *
- * What cache.CacheService cannot express goes to ocache.v1.Objects. */
+ * What cache.CacheService cannot express goes to ocache.v1.Objects. So does a put whose condition
+ * comes last; a node that does not know OC_OP_LATE_HEADER refuses its second header. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -137,8 +138,8 @@ static const struct oc_peer_events events = {
 /* ---- to the owner ---- */
 
 static bool needs_own(const struct oc_op_meta *meta) {
-    return meta->stamp == 0 &&
-           (meta->condition != OC_IF_ALWAYS || meta->never_expires || meta->expires_at_s != 0);
+    return meta->stamp == 0 && (meta->condition != OC_IF_ALWAYS || meta->never_expires ||
+                                meta->expires_at_s != 0 || meta->late);
 }
 
 /* The bytes in front of `len` bytes of the value. */
@@ -188,6 +189,10 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
     rq.first = first_message(op, &key);
     if (!whole && !op->own) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-ttl-last", OC_SPAN_LIT("1")};
+    }
+    if (op->meta.late) {
+        rq.metadata[rq.metadata_count++] =
+            (struct oc_metadata){OC_OP_LATE_HEADER, OC_SPAN_LIT("1")};
     }
     if (op->caller->want_version && !op->own) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-want-version", OC_SPAN_LIT("1")};
@@ -330,14 +335,21 @@ static bool unwrite(void *state, uint64_t len) {
     return true;
 }
 
-static bool send_ttl(struct put *op, int64_t ttl_seconds) {
+/* The last message: a second header, or else the TTL. */
+static bool send_last(struct put *op, bool header) {
     if (!grow(op, &op->fill, GAP_BYTES, OC_SPAN_EMPTY)) {
         return false;
     }
-    uint8_t *at = oc_forward_bytes(op->fill);
-    struct oc_pb_writer w = oc_pb_writer(at, GAP_BYTES);
+    uint8_t *at = oc_forward_bytes(op->fill), fields[OC_WIRE_META_MAX];
+    struct oc_pb_writer w = oc_pb_writer(at, GAP_BYTES),
+                        inner = oc_pb_writer(fields, sizeof fields);
 
-    oc_pb_put_uint64(&w, PUT_TTL, (uint64_t)ttl_seconds); /* also when it is 0 */
+    if (header) {
+        oc_wire_put_meta(&inner, &op->meta);
+        oc_pb_put_bytes(&w, OC_WIRE_PUT_HEADER, oc_span(fields, (size_t)(inner.p - fields)));
+    } else {
+        oc_pb_put_uint64(&w, PUT_TTL, (uint64_t)op->meta.ttl_s); /* also when it is 0 */
+    }
     struct oc_slice slice = {at, (size_t)(w.p - at), &op->fill->ref};
     (void)oc_peer_call_send(op->pc, &slice, 1); /* the last one: nobody waits for room */
     return true;
@@ -345,18 +357,20 @@ static bool send_ttl(struct put *op, int64_t ttl_seconds) {
 
 static void finish(void *state, const struct oc_op_meta *meta) {
     struct put *op = (struct put *)state;
+    bool late = op->meta.late && op->pc != NULL;
 
     op->finished = true;
     if (meta != NULL) {
         op->meta = *meta;
     }
+    op->meta.late = false;
     if (op->fill == NULL) { /* once a value is past the first message, its last bytes are here */
         (void)begin_put(op, true, 0); /* a failure was reported */
-    } else if (op->pc != NULL &&
+    } else if (op->pc != NULL && !late &&
                (op->own ? op->meta.ttl_s != op->ttl_seconds : needs_own(&op->meta))) {
         (void)fail(op, OC_E_INVALID, "the condition and the expiry must come before a large value");
     } else if (flush(op, 0) &&
-               (op->meta.ttl_s == op->ttl_seconds || send_ttl(op, op->meta.ttl_s))) {
+               ((!late && op->meta.ttl_s == op->ttl_seconds) || send_last(op, late))) {
         oc_peer_call_patient(op->pc, false);
         oc_peer_call_half_close(op->pc);
     }

@@ -1,14 +1,13 @@
 /* The table of commands, and the checks that they share. */
 #include "object/resp/commands.h"
 
-#include "core/codec/pb.h"
-
 #define OPTIONS_MAX 256u /* arguments of a command that takes no list of keys */
 
 enum needs {
     NEEDS_NOTHING,
     NEEDS_LOGIN,
     NEEDS_STORE, /* and a login */
+    NEEDS_WRITE, /* and the store */
 };
 
 static const struct {
@@ -20,20 +19,36 @@ static const struct {
     [OC_RESP_MGET] = {oc_resp_mget, NEEDS_STORE, false},
     [OC_RESP_GETRANGE] = {oc_resp_getrange, NEEDS_STORE, false},
     [OC_RESP_EXISTS] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_TOUCH] = {oc_resp_stat, NEEDS_STORE, false},
     [OC_RESP_STRLEN] = {oc_resp_stat, NEEDS_STORE, false},
     [OC_RESP_TTL] = {oc_resp_stat, NEEDS_STORE, false},
     [OC_RESP_PTTL] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_EXPIRETIME] = {oc_resp_stat, NEEDS_STORE, false},
+    [OC_RESP_PEXPIRETIME] = {oc_resp_stat, NEEDS_STORE, false},
     [OC_RESP_TYPE] = {oc_resp_stat, NEEDS_STORE, false},
-    [OC_RESP_SET] = {oc_resp_set, NEEDS_STORE, false},
-    [OC_RESP_SETNX] = {oc_resp_set, NEEDS_STORE, false},
-    [OC_RESP_SETEX] = {oc_resp_set, NEEDS_STORE, false},
-    [OC_RESP_PSETEX] = {oc_resp_set, NEEDS_STORE, false},
-    [OC_RESP_MSET] = {oc_resp_mset, NEEDS_STORE, false},
-    [OC_RESP_DEL] = {oc_resp_del, NEEDS_STORE, false},
-    [OC_RESP_UNLINK] = {oc_resp_del, NEEDS_STORE, false},
-    [OC_RESP_EXPIRE] = {oc_resp_expire, NEEDS_STORE, false},
-    [OC_RESP_PEXPIRE] = {oc_resp_expire, NEEDS_STORE, false},
-    [OC_RESP_PERSIST] = {oc_resp_persist, NEEDS_STORE, false},
+    [OC_RESP_SET] = {oc_resp_set, NEEDS_WRITE, false},
+    [OC_RESP_SETNX] = {oc_resp_set, NEEDS_WRITE, false},
+    [OC_RESP_SETEX] = {oc_resp_set, NEEDS_WRITE, false},
+    [OC_RESP_PSETEX] = {oc_resp_set, NEEDS_WRITE, false},
+    [OC_RESP_GETSET] = {oc_resp_set, NEEDS_WRITE, false},
+    [OC_RESP_MSET] = {oc_resp_mset, NEEDS_WRITE, false},
+    [OC_RESP_DEL] = {oc_resp_del, NEEDS_WRITE, false},
+    [OC_RESP_UNLINK] = {oc_resp_del, NEEDS_WRITE, false},
+    [OC_RESP_INCR] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_INCRBY] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_DECR] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_DECRBY] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_INCRBYFLOAT] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_GETEX] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_GETDEL] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_EXPIRE] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_PEXPIRE] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_EXPIREAT] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_PEXPIREAT] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_PERSIST] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_FLUSHDB] = {oc_resp_flush, NEEDS_WRITE, true},
+    [OC_RESP_FLUSHALL] = {oc_resp_flush, NEEDS_WRITE, true},
+    [OC_RESP_KEYS] = {oc_resp_keys, NEEDS_STORE, true},
     [OC_RESP_SCAN] = {oc_resp_scan, NEEDS_STORE, true},
     [OC_RESP_DBSIZE] = {oc_resp_dbsize, NEEDS_STORE, true},
     [OC_RESP_PING] = {oc_resp_ping, NEEDS_STORE, false}, /* health checks wait for PONG */
@@ -56,11 +71,6 @@ bool oc_resp_refuse_arity(struct oc_resp_conn *c) {
                           oc_resp_command_name(c->command));
 }
 
-static bool takes_many_keys(enum oc_resp_command command) {
-    return command == OC_RESP_MSET ||
-           (command < OC_RESP_SCAN && oc_resp_command_arity(command) == -2);
-}
-
 /* True: the command was refused. */
 static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
     int arity = oc_resp_command_arity(c->command);
@@ -74,18 +84,17 @@ static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) 
     if (arity > 0 ? count != (uint32_t)arity : count < (uint32_t)-arity) {
         return oc_resp_refuse_arity(c);
     }
-    if (count > OPTIONS_MAX && !takes_many_keys(c->command)) {
+    if (count > OPTIONS_MAX && oc_resp_command_step(c->command) == 0) {
         return oc_resp_refuse(c, "ERR '%s' takes at most %u arguments",
                               oc_resp_command_name(c->command), OPTIONS_MAX - 1);
     }
     if (needs != NEEDS_NOTHING && !oc_resp_authenticated(c)) {
         return oc_resp_refuse(c, "NOAUTH Authentication required.");
     }
-    if (c->in_multi && commands[c->command].run != oc_resp_multi && c->command != OC_RESP_QUIT) {
-        return oc_resp_refuse(c, "ERR transactions are not supported: send the pipeline without "
-                                 "MULTI (in redis-py: transaction=False)");
-    }
-    const char *closed = needs == NEEDS_STORE ? oc_svc_closed_for_calls(c->svc) : NULL;
+    /* A transaction that has begun is completed, also while the node stops. */
+    const char *closed = needs >= NEEDS_STORE && c->transaction.state != OC_RESP_TX_RUNNING
+                             ? oc_svc_closed_for_calls(c->svc)
+                             : NULL;
 
     return closed != NULL &&
            oc_resp_refuse(c, "%s %s",
@@ -94,7 +103,10 @@ static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) 
 
 bool oc_resp_admit(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
     c->command = oc_resp_command_find(name);
-    oc_metrics_inc(c->svc->metrics, OC_SVC_X_resp_commands, c->command);
+    if (c->transaction.state != OC_RESP_TX_RUNNING) { /* else it was counted when it was queued */
+        oc_metrics_inc(c->svc->metrics, OC_SVC_X_resp_commands, c->command);
+    }
+    oc_resp_check_login(c);
     c->admitted = !refuse(c, name, count);
     return c->admitted;
 }
@@ -103,7 +115,7 @@ bool oc_resp_execute(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span name = oc_resp_next(&args);
 
     if (!c->admitted) {
-        if (!oc_resp_may_start(c) || !oc_resp_check_login(c)) {
+        if (!oc_resp_may_start(c)) {
             return false;
         }
         if (!oc_resp_admit(c, name, args.left + 1)) {
@@ -116,10 +128,33 @@ bool oc_resp_execute(struct oc_resp_conn *c, struct oc_resp_args args) {
 
 /* ---- keys ---- */
 
-bool oc_resp_check_key(struct oc_resp_conn *c, struct oc_span key) {
-    /* Keys are strings in gRPC and JSON: one that is not UTF-8 would break every list. */
-    return (key.len > 0 && key.len <= OC_KEY_MAX && oc_utf8_valid(key)) ||
-           !oc_resp_refuse(c, "ERR invalid key: a key is 1 to 65535 bytes of UTF-8");
+/* False: the command was refused. */
+static bool check_scope(struct oc_resp_conn *c, struct oc_span key, const char *what) {
+    const struct oc_grant *grant = oc_resp_grant(c);
+    bool writes = grant != NULL && commands[c->command].needs == NEEDS_WRITE;
+
+    if (grant == NULL || (oc_grant_has(grant, writes ? OC_RIGHT_WRITE : OC_RIGHT_READ) &&
+                          oc_grant_covers(grant, key))) {
+        return true;
+    }
+    oc_svc_count(c->svc, OC_SVC_X_auth_denied, 1);
+    return !oc_resp_refuse(c, "NOPERM this token may not %s %s '%.*s'", writes ? "write" : "read",
+                           what, OC_RESP_QUOTE(key));
+}
+
+bool oc_resp_check_prefix(struct oc_resp_conn *c, struct oc_span prefix) {
+    return check_scope(c, prefix.len > 0 ? prefix : OC_SPAN_LIT(""), "all keys that begin with");
+}
+
+bool oc_resp_take_key(struct oc_resp_conn *c, struct oc_span *key) {
+    if (c->login != NULL && !check_scope(c, *key, "the key")) {
+        return false;
+    }
+    *key = oc_resp_name(c, *key);
+    return key->len > 0 ||
+           !oc_resp_refuse(c,
+                           "ERR the key is too long: at most 65535 bytes of UTF-8 in database 0, "
+                           "65516 in the others, or 32000 of any kind");
 }
 
 /* Where an earlier call has stopped. */
@@ -127,13 +162,17 @@ static struct oc_resp_args resumed(const struct oc_resp_conn *c, struct oc_resp_
     return c->resume_left > 0 ? (struct oc_resp_args){args.p + c->resume_at, c->resume_left} : args;
 }
 
-bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args all, unsigned step,
-                        enum oc_right right) {
-    const struct oc_grant *grant = oc_resp_grant(c);
+bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args all) {
+    unsigned step = oc_resp_command_step(c->command);
+    bool flush = c->command == OC_RESP_FLUSHDB || c->command == OC_RESP_FLUSHALL;
 
     if (c->checked) {
         return true;
     }
+    if (flush && !oc_resp_check_prefix(c, OC_SPAN_EMPTY)) {
+        return false;
+    }
+    all.left = step > 0 ? all.left : c->command < OC_RESP_SCAN;
     for (struct oc_resp_args args = resumed(c, all); args.left > 0;) {
         if (oc_resp_must_yield(c)) {
             c->resume_at = (size_t)(args.p - all.p);
@@ -145,13 +184,9 @@ bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args all, unsigne
         for (unsigned i = 1; i < step; i++) {
             (void)oc_resp_next(&args); /* its value */
         }
-        if (!oc_resp_check_key(c, key)) {
+        if (key.len > OC_RESP_KEY_FITS ? !oc_resp_take_key(c, &key)
+                                       : !check_scope(c, key, "the key")) {
             return false;
-        }
-        if (!oc_grant_has(grant, right) || !oc_grant_covers(grant, key)) {
-            oc_svc_count(c->svc, OC_SVC_X_auth_denied, 1);
-            return !oc_resp_refuse(c, "NOPERM this token may not %s the key '%.*s'",
-                                   right == OC_RIGHT_READ ? "read" : "write", OC_RESP_QUOTE(key));
         }
     }
     c->checked = true;

@@ -78,6 +78,7 @@ static void on_closed(void *user) {
     oc_list_remove(&c->dirty);
     oc_list_remove(&c->link);
     oc_buf_done(&c->in);
+    oc_buf_done(&c->transaction.queue);
     oc_budget_give(&w->server->memory, c->charged);
     oc_svc_count(c->svc, OC_SVC_X_resp_connections, -1);
     free(c->name);
@@ -88,7 +89,8 @@ static void on_closed(void *user) {
 /* Replies with an error after the earlier replies, and closes. */
 static void give_up(struct oc_resp_conn *c, enum oc_svc_resp_close reason, const char *why) {
     oc_resp_count_close(c, reason);
-    if (c->resume_left > 0 || (c->upload != NULL && !c->streaming)) { /* a command is half done */
+    if (c->resume_left > 0 || (c->upload != NULL && !c->streaming) ||
+        c->transaction.state == OC_RESP_TX_RUNNING) { /* a command is half done */
         oc_resp_conn_close(c, true);
         return;
     }
@@ -166,11 +168,12 @@ static enum step step(struct oc_resp_conn *c, struct oc_span *in) {
     }
     if (c->streaming) {
         oc_resp_stream_end(c, frame.args);
-    } else if (frame.args.left > 0 && !oc_resp_execute(c, frame.args)) {
+    } else if (frame.args.left > 0 &&
+               !(c->transaction.state == OC_RESP_TX_NONE ? oc_resp_execute(c, frame.args)
+                                                         : oc_resp_transact(c, frame.args))) {
         return STEP_BLOCKED;
     }
-    c->streaming = c->admitted = c->checked = false;
-    c->resume_left = 0;
+    oc_resp_next_command(c);
     c->parser = (struct oc_resp_parser){0};
     c->commands++;
     consume(in, frame.len);
@@ -178,7 +181,8 @@ static enum step step(struct oc_resp_conn *c, struct oc_span *in) {
 }
 
 static bool starts_commands(struct oc_resp_conn *c) {
-    if (c->w->draining && c->state == OC_RESP_OPEN && !c->admitted && !c->streaming) {
+    if (c->w->draining && c->state == OC_RESP_OPEN && !c->admitted && !c->streaming &&
+        c->transaction.state != OC_RESP_TX_RUNNING) {
         c->state = OC_RESP_FINISHING;
     }
     return c->state == OC_RESP_OPEN && !c->out.failed;
@@ -230,7 +234,8 @@ static void run_backlog(struct oc_resp_conn *c) {
  */
 static bool charge(struct oc_resp_conn *c, size_t more) {
     struct oc_budget *memory = &c->w->server->memory;
-    uint64_t held = c->in.cap + more + oc_resp_out_bytes(&c->out) + oc_resp_request_bytes(c);
+    uint64_t held = c->in.cap + c->transaction.queue.cap + more + oc_resp_out_bytes(&c->out) +
+                    oc_resp_request_bytes(c);
     uint64_t due = held > UNCHARGED ? held - UNCHARGED : 0;
 
     if (due > c->charged && !oc_budget_take(memory, due - c->charged)) {
@@ -244,29 +249,30 @@ static bool charge(struct oc_resp_conn *c, size_t more) {
 }
 
 /* The buffer grows by a quarter, or by less if memory is short. */
-static bool make_room(struct oc_resp_conn *c, size_t len) {
-    size_t need = c->in.len + len, spare = need / 4;
+bool oc_resp_conn_reserve(struct oc_resp_conn *c, struct oc_buf *buf, size_t len) {
+    size_t need = buf->len + len, spare = need / 4;
 
-    if (need <= c->in.cap) {
+    if (need <= buf->cap) {
         return true;
     }
-    while (!charge(c, need + spare - c->in.cap)) {
+    while (!charge(c, need + spare - buf->cap)) {
         if (spare == 0) {
             return false;
         }
         spare /= 4;
     }
-    uint8_t *data = realloc(c->in.data, need + spare);
+    uint8_t *data = realloc(buf->data, need + spare);
 
     if (data != NULL) {
-        c->in.data = data;
-        c->in.cap = need + spare;
+        buf->data = data;
+        buf->cap = need + spare;
     }
     return data != NULL;
 }
 
 static bool keep(struct oc_resp_conn *c, struct oc_span bytes) {
-    if (make_room(c, bytes.len) && oc_buf_append(&c->in, bytes.p, bytes.len) == 0) {
+    if (oc_resp_conn_reserve(c, &c->in, bytes.len) &&
+        oc_buf_append(&c->in, bytes.p, bytes.len) == 0) {
         return true;
     }
     give_up(c, OC_SVC_RESP_MEMORY, "too many requests at once: -receive-memory is used up");

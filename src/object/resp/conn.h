@@ -5,6 +5,7 @@
 #ifndef OC_OBJECT_RESP_CONN_H
 #define OC_OBJECT_RESP_CONN_H
 
+#include "base/rng.h"
 #include "core/codec/resp.h"
 #include "object/resp/cursors.h"
 #include "object/resp/output.h"
@@ -26,6 +27,12 @@ struct oc_resp_server {
     _Atomic uint64_t last_id;
 };
 
+/* The updates of the keys that share a bucket, oldest first. */
+struct oc_resp_lane {
+    struct oc_list updates;
+    uint64_t local_hash, local_ns; /* of the last one that wrote a key of this node */
+};
+
 struct oc_resp_worker {
     struct oc_resp_server *server;
     struct oc_svc_worker *svc;
@@ -39,6 +46,9 @@ struct oc_resp_worker {
     uint64_t drain_deadline_ns;
     void (*drained)(void *arg);
     void *drained_arg;
+    struct oc_rng rng;
+    struct oc_resp_lane lanes[OC_RESP_BUCKETS];
+    uint8_t key_room[OC_KEY_MAX], name_room[OC_KEY_MAX]; /* for core/codec/resp_key.h */
 };
 
 /* What a command's requests add up to. */
@@ -50,6 +60,16 @@ enum oc_resp_reply {
 
 enum oc_resp_access { OC_RESP_NO_KEY, OC_RESP_READ, OC_RESP_WRITE };
 
+/* The start of the state of a request that takes several operations. It is freed with that. */
+struct oc_resp_task {
+    struct oc_resp_request *rq;
+    struct oc_timer timer;
+    void (*step)(struct oc_resp_task *task);
+    void (*stop)(struct oc_resp_task *task); /* optional; may be called twice */
+    size_t bytes;
+    struct oc_buf after; /* of a list: the name after which it goes on */
+};
+
 /* One key of a command, or a reply that waits for its turn. */
 struct oc_resp_request {
     struct oc_resp_request *next;
@@ -59,6 +79,7 @@ struct oc_resp_request {
     enum oc_resp_access access;
     bool last; /* of its command */
     bool done;
+    bool held; /* it is not freed yet, even if it is done */
     bool is_get;
     bool resp3;
     bool paused;      /* a get that waits for oc_op_resume, or a put that waits for `writable` */
@@ -73,7 +94,7 @@ struct oc_resp_request {
     struct oc_resp_request *replaced; /* a cancelled put that gets this one's result */
     struct oc_span key;               /* after oc_resp_keep_key, until it is done */
     struct oc_resp_out out;           /* what it has replied before its turn */
-    struct oc_resp_scan *scan;
+    struct oc_resp_task *task;
     /* From here on a new request is not zeroed. */
     struct oc_op op;
     uint8_t short_key[96];
@@ -93,13 +114,26 @@ struct oc_resp_login {
     uint8_t token[OC_AUTH_TOKEN_MAX];
 };
 
+struct oc_resp_transaction {
+    enum oc_resp_transaction_state {
+        OC_RESP_TX_NONE,
+        OC_RESP_TX_OPEN,
+        OC_RESP_TX_FAILED, /* a command was refused, so EXEC will be */
+        OC_RESP_TX_RUNNING,
+    } state;
+    uint32_t count;
+    size_t at; /* in the queue: where to copy or run next */
+    struct oc_buf queue;
+};
+
 struct oc_resp_conn {
     struct oc_resp_worker *w;
     struct oc_svc *svc;
     struct oc_tcp *tcp;
     struct oc_list link, dirty;
     enum oc_resp_state state;
-    bool resp3, in_multi;
+    unsigned db;
+    bool resp3;
     bool handshaking; /* TLS */
     bool input_ended;
     bool blocked;                /* a command in `in` could not start or go on */
@@ -110,6 +144,7 @@ struct oc_resp_conn {
     size_t in_at;
     struct oc_resp_parser parser;
     struct oc_resp_out out;
+    struct oc_resp_transaction transaction;
     uint64_t charged; /* to the server's memory */
 
     /* Of the current run of commands; see oc_resp_must_yield. */
@@ -123,7 +158,6 @@ struct oc_resp_conn {
     bool checked;                   /* ... also those of all its keys */
     bool streaming;                 /* its value is passed on as it arrives */
     uint64_t value_left;            /* of that value */
-    int64_t value_ttl_ms;           /* of a streamed SETEX */
     size_t resume_at;               /* offset of its first argument that was not started */
     uint32_t resume_left;           /* arguments from there on; 0: none was started */
     struct oc_resp_request *upload; /* its put that takes bytes */
@@ -162,6 +196,11 @@ static inline bool oc_resp_authenticated(const struct oc_resp_conn *c) {
     return c->svc->cfg.auth == NULL || c->login != NULL;
 }
 
+static inline void oc_resp_next_command(struct oc_resp_conn *c) {
+    c->streaming = c->admitted = c->checked = false;
+    c->resume_left = 0;
+}
+
 /* ---- conn.c ---- */
 void oc_resp_conn_new(struct oc_resp_worker *w, struct oc_tcp *tcp);
 void oc_resp_conn_dirty(struct oc_resp_conn *c);
@@ -171,6 +210,8 @@ void oc_resp_conn_turn(struct oc_resp_conn *c);
 bool oc_resp_must_yield(struct oc_resp_conn *c);
 /* Cancels its requests and closes it at once. Allowed in their callbacks. */
 void oc_resp_conn_close(struct oc_resp_conn *c, bool reset);
+/* Makes room for `len` more bytes in its input or its transaction. False: there is no memory. */
+bool oc_resp_conn_reserve(struct oc_resp_conn *c, struct oc_buf *buf, size_t len);
 /* Half of the memory for requests and replies is in use. */
 bool oc_resp_memory_short(const struct oc_resp_server *s);
 /* Whether it may hold much of that memory while its client does not read. */
@@ -194,10 +235,23 @@ bool oc_resp_may_start(const struct oc_resp_conn *c);
 void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *sink);
 /* False: out of memory, and the request is done. */
 bool oc_resp_keep_key(struct oc_resp_request *rq, struct oc_span key);
-/* These three end a request, which may be freed by them. */
+/* Gives a request a zeroed task of `size` bytes, and `extra` that are not zeroed. NULL: out of
+ * memory, and the request is done. */
+void *oc_resp_task_new(struct oc_resp_request *rq, size_t size, size_t extra);
+/* The same with a new request, before whose end no command starts. */
+void *oc_resp_task_alone(struct oc_resp_conn *c, enum oc_resp_reply reply, size_t size,
+                         size_t extra);
+/* Calls `step` from the loop, unless the task is stopped first. */
+void oc_resp_task_later(struct oc_resp_task *task, void (*step)(struct oc_resp_task *task),
+                        uint64_t delay_ms);
+/* Also cancels the request's operation. */
+void oc_resp_task_stop(struct oc_resp_task *task);
+/* These four end a request, which may be freed by them. */
 void oc_resp_done(struct oc_resp_request *rq, int64_t number);
 void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result);
 void oc_resp_fail_text(struct oc_resp_request *rq, int code, const char *text);
+/* `line` is the whole error reply. */
+void oc_resp_reject(struct oc_resp_request *rq, int code, const char *line);
 /* Moves the replies whose turn has come to the connection's queue. */
 void oc_resp_settle(struct oc_resp_conn *c);
 /* The memory that its requests have allocated. */

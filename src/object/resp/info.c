@@ -90,14 +90,15 @@ bool oc_resp_info(struct oc_resp_conn *c, struct oc_resp_args args) {
 static void put_description(struct oc_resp_out *out, enum oc_resp_command command) {
     bool keyed = command < OC_RESP_SCAN;
     int arity = oc_resp_command_arity(command);
+    unsigned step = oc_resp_command_step(command);
 
     oc_resp_put_number(out, '*', 6);
     oc_resp_put_bulk(out, oc_span_str(oc_resp_command_name(command)));
     oc_resp_put_number(out, ':', arity);
     oc_resp_put_number(out, '*', 0);
     oc_resp_put_number(out, ':', keyed);
-    oc_resp_put_number(out, ':', keyed && (arity == -2 || command == OC_RESP_MSET) ? -1 : keyed);
-    oc_resp_put_number(out, ':', command == OC_RESP_MSET ? 2 : keyed);
+    oc_resp_put_number(out, ':', step > 0 ? -1 : keyed);
+    oc_resp_put_number(out, ':', step > 0 ? step : keyed);
 }
 
 bool oc_resp_command(struct oc_resp_conn *c, struct oc_resp_args args) {
@@ -130,7 +131,7 @@ bool oc_resp_command(struct oc_resp_conn *c, struct oc_resp_args args) {
 
 bool oc_resp_config(struct oc_resp_conn *c, struct oc_resp_args args) {
     static const char *const settings[][2] = {
-        {"save", ""}, {"appendonly", "yes"}, {"databases", "1"}};
+        {"save", ""}, {"appendonly", "yes"}, {"databases", "16"}};
     bool wanted[OC_ARRAY_LEN(settings)] = {0};
     unsigned count = 0;
 

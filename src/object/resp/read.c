@@ -138,18 +138,18 @@ static bool start_get(struct oc_resp_conn *c, struct oc_span key, bool last) {
 bool oc_resp_get(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span key = oc_resp_next(&args);
 
-    return !oc_resp_check_key(c, key) || start_get(c, key, true);
+    return !oc_resp_take_key(c, &key) || start_get(c, key, true);
 }
 
 static bool start_element(struct oc_resp_conn *c, struct oc_resp_args *args) {
-    struct oc_span key = oc_resp_next(args);
+    struct oc_span key = oc_resp_name(c, oc_resp_next(args));
 
     return start_get(c, key, args->left == 0);
 }
 
 bool oc_resp_mget(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (!c->checked) {
-        if (!oc_resp_check_keys(c, args, 1, OC_RIGHT_READ)) {
+        if (!oc_resp_check_keys(c, args)) {
             return true;
         }
         oc_resp_put_number(oc_resp_reply(c), '*', args.left);
@@ -174,7 +174,7 @@ bool oc_resp_getrange(struct oc_resp_conn *c, struct oc_resp_args args) {
         !oc_resp_integer(oc_resp_next(&args), &end)) {
         return oc_resp_refuse(c, OC_RESP_NOT_INTEGER);
     }
-    if (!oc_resp_check_key(c, key)) {
+    if (!oc_resp_take_key(c, &key)) {
         return true;
     }
     struct oc_resp_request *rq = get_new(c, key);
@@ -187,7 +187,7 @@ bool oc_resp_getrange(struct oc_resp_conn *c, struct oc_resp_args args) {
     return rq != NULL;
 }
 
-/* ---- EXISTS, STRLEN, TTL, PTTL and TYPE ---- */
+/* ---- EXISTS, TOUCH, STRLEN, TYPE, and TTL and its variants ---- */
 
 /* The unix time that expiry compares with, rounded up. */
 static int64_t time_ms(const struct oc_resp_conn *c) {
@@ -197,15 +197,22 @@ static int64_t time_ms(const struct oc_resp_conn *c) {
     return (wall_ms > store_ms ? wall_ms : store_ms) + 1;
 }
 
+static bool asks_expiry(const struct oc_resp_request *rq) {
+    return rq->command == OC_RESP_TTL || rq->command == OC_RESP_PTTL ||
+           rq->command == OC_RESP_EXPIRETIME || rq->command == OC_RESP_PEXPIRETIME;
+}
+
 static void stat_found(struct oc_op *op, const struct oc_op_value *value) {
     struct oc_resp_request *rq = oc_resp_request_of(op);
 
     if (rq->command == OC_RESP_STRLEN) {
         rq->number = (int64_t)value->len;
-    } else if (rq->command != OC_RESP_TTL && rq->command != OC_RESP_PTTL) {
+    } else if (!asks_expiry(rq)) {
         rq->number = 1;
     } else if (value->expires_at_s == 0) {
         rq->number = -1;
+    } else if (rq->command == OC_RESP_EXPIRETIME || rq->command == OC_RESP_PEXPIRETIME) {
+        rq->number = (int64_t)value->expires_at_s * (rq->command == OC_RESP_EXPIRETIME ? 1 : 1000);
     } else {
         int64_t left_ms = (int64_t)value->expires_at_s * 1000 - time_ms(rq->conn);
 
@@ -226,7 +233,7 @@ static void stat_end(struct oc_op *op, const struct oc_op_result *result) {
     } else if (found) {
         oc_resp_done(rq, rq->number);
     } else {
-        oc_resp_done(rq, rq->command == OC_RESP_TTL || rq->command == OC_RESP_PTTL ? -2 : 0);
+        oc_resp_done(rq, asks_expiry(rq) ? -2 : 0);
     }
 }
 
@@ -234,7 +241,7 @@ static bool start_stat(struct oc_resp_conn *c, struct oc_resp_args *args) {
     static const struct oc_op_sink sink = {.found = stat_found, .end = stat_end};
     static const struct oc_op_read stat = {.stat = true};
     enum oc_resp_reply reply = c->command == OC_RESP_TYPE ? OC_RESP_REPLY_BYTES : OC_RESP_REPLY_SUM;
-    struct oc_span key = oc_resp_next(args);
+    struct oc_span key = oc_resp_name(c, oc_resp_next(args));
     struct oc_resp_request *rq = oc_resp_request_for(c, reply, &sink, key, OC_RESP_READ, false);
 
     if (rq != NULL) {
@@ -245,5 +252,5 @@ static bool start_stat(struct oc_resp_conn *c, struct oc_resp_args *args) {
 }
 
 bool oc_resp_stat(struct oc_resp_conn *c, struct oc_resp_args args) {
-    return !oc_resp_check_keys(c, args, 1, OC_RIGHT_READ) || oc_resp_each_key(c, args, start_stat);
+    return !oc_resp_check_keys(c, args) || oc_resp_each_key(c, args, start_stat);
 }

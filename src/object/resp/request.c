@@ -29,7 +29,6 @@ void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *
 
     oc_op_init(&rq->op, c->w->svc, sink);
     rq->op.waiting = &c->waiting;
-    rq->op.grant = oc_resp_grant(c);
 }
 
 struct oc_resp_request *oc_resp_request_new(struct oc_resp_conn *c, enum oc_resp_reply reply,
@@ -130,6 +129,57 @@ bool oc_resp_keep_key(struct oc_resp_request *rq, struct oc_span key) {
     return true;
 }
 
+/* ---- tasks ---- */
+
+static void on_timer(struct oc_timer *timer) {
+    struct oc_resp_task *task = OC_CONTAINER(timer, struct oc_resp_task, timer);
+
+    task->step(task);
+}
+
+void *oc_resp_task_new(struct oc_resp_request *rq, size_t size, size_t extra) {
+    struct oc_resp_task *task = malloc(size + extra);
+
+    if (task == NULL) {
+        oc_op_cancel(&rq->op);
+        oc_resp_fail_text(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
+        return NULL;
+    }
+    memset(task, 0, size);
+    task->rq = rq;
+    task->bytes = size + extra;
+    oc_timer_init(&task->timer, rq->conn->w->svc->loop, on_timer);
+    oc_buf_init(&task->after, OC_RESP_SCANS_BYTES_MAX);
+    rq->task = task;
+    oc_resp_conn_dirty(rq->conn); /* which charges it */
+    return task;
+}
+
+void *oc_resp_task_alone(struct oc_resp_conn *c, enum oc_resp_reply reply, size_t size,
+                         size_t extra) {
+    struct oc_resp_request *rq = oc_resp_request_new(c, reply, NULL);
+
+    c->barrier = rq;
+    return rq != NULL ? oc_resp_task_new(rq, size, extra) : NULL;
+}
+
+void oc_resp_task_later(struct oc_resp_task *task, void (*step)(struct oc_resp_task *task),
+                        uint64_t delay_ms) {
+    task->step = step;
+    if (oc_timer_start(&task->timer, delay_ms, 0) != 0) { /* no memory: the connection closes */
+        task->rq->conn->out.failed = true;
+        oc_resp_conn_dirty(task->rq->conn);
+    }
+}
+
+void oc_resp_task_stop(struct oc_resp_task *task) {
+    oc_op_cancel(&task->rq->op);
+    oc_timer_stop(&task->timer);
+    if (task->stop != NULL) {
+        task->stop(task);
+    }
+}
+
 /* ---- replying ---- */
 
 static void request_free(struct oc_resp_request *rq) {
@@ -137,7 +187,11 @@ static void request_free(struct oc_resp_request *rq) {
 
     c->depth--;
     c->gets -= rq->is_get;
-    free(rq->scan);
+    if (rq->task != NULL) {
+        oc_timer_done(&rq->task->timer);
+        oc_buf_done(&rq->task->after);
+        free(rq->task);
+    }
     oc_pool_put(&c->w->requests, rq);
 }
 
@@ -192,7 +246,7 @@ void oc_resp_settle(struct oc_resp_conn *c) {
     if (c->state == OC_RESP_CLOSED) {
         return;
     }
-    while ((rq = c->first) != NULL && rq->done && rq != c->upload) {
+    while ((rq = c->first) != NULL && rq->done && !rq->held) {
         c->first = rq->next;
         add_to_reply(c, rq);
         request_free(rq);
@@ -225,12 +279,16 @@ void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result)
     } else {
         (void)snprintf(line, sizeof line, "ERR %s: %.*s", oc_err_name(result->code), shown, text);
     }
+    oc_resp_reject(rq, result->code, line);
+}
+
+void oc_resp_reject(struct oc_resp_request *rq, int code, const char *line) {
     struct oc_resp_request *each = rq;
 
     do {
         oc_resp_out_done(&each->out);
         oc_resp_put_error(&each->out, oc_span_str(line));
-        each->code = result->code;
+        each->code = code;
     } while ((each = each->replaced) != NULL);
     oc_resp_done(rq, 0);
 }
@@ -268,6 +326,7 @@ uint64_t oc_resp_request_bytes(const struct oc_resp_conn *c) {
 
     for (const struct oc_resp_request *rq = c->first; rq != NULL; rq = rq->next) {
         bytes += sizeof *rq + oc_resp_out_bytes(&rq->out) + rq->key.len;
+        bytes += rq->task != NULL ? rq->task->bytes + rq->task->after.cap : 0;
     }
     return bytes;
 }
@@ -277,6 +336,9 @@ uint64_t oc_resp_request_bytes(const struct oc_resp_conn *c) {
 void oc_resp_cancel_all(struct oc_resp_conn *c) {
     for (struct oc_resp_request *rq = c->first; rq != NULL; rq = rq->next) {
         oc_op_cancel(&rq->op);
+        if (rq->task != NULL) {
+            oc_resp_task_stop(rq->task);
+        }
     }
 }
 

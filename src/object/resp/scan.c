@@ -1,36 +1,209 @@
-/* SCAN and DBSIZE. Both run alone on their connection, so they see its earlier writes and none of
- * its later ones. */
+/* SCAN, KEYS and DBSIZE. They run alone on their connection, so they see its earlier writes and
+ * none of its later ones. A position is a stored name, never a list's continuation token, whose
+ * form depends on the number of nodes. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/parse.h"
 #include "core/codec/cache_pb.h"
+#include "core/route/list_merge.h"
 #include "object/resp/commands.h"
 
 #define DEFAULT_COUNT 100
 #define PAGE_BYTES    ((uint64_t)256 << 10) /* it is matched on the worker */
 #define CURSOR_DIGITS 32u
+#define KEYS_BYTES    ((uint64_t)16 << 20) /* of the reply to KEYS */
+#define KEYS_MAX      1000000              /* so that one DEL takes them */
 
 #define TOO_LONG                                                                                   \
     "ERR the pattern is too long: at most 65535 bytes, and 256 after its literal prefix"
 
-struct oc_resp_scan {
+struct options {
+    struct oc_span pattern;
     uint64_t cursor;
+    int64_t count;
     bool other_type; /* no key matches */
-    size_t pattern_len, prefix_len;
+};
+
+struct scan {
+    struct oc_resp_task task;
+    struct options options;
+    struct oc_span prefix; /* of the pattern */
+    int64_t matches;       /* in the request's reply */
+    bool more;
     uint8_t bytes[]; /* the pattern, and then its prefix */
 };
 
-struct options {
-    struct oc_span pattern;
-    int64_t count;
-    bool other_type;
+/* ---- positions ---- */
+
+bool oc_resp_list_from(struct oc_resp_task *task, struct oc_span name) {
+    task->after.len = 0;
+    task->rq->conn->out.failed |= oc_buf_append(&task->after, name.p, name.len) != 0;
+    return !task->rq->conn->out.failed;
+}
+
+bool oc_resp_list_page(struct oc_resp_task *task, const struct oc_op_page *page,
+                       struct oc_span prefix, void (*each)(void *arg, struct oc_span name),
+                       void *arg) {
+    struct oc_span token = OC_SPAN_EMPTY, last = OC_SPAN_EMPTY, name;
+    uint8_t *room = NULL;
+
+    for (unsigned i = 0; i < page->count; i++) {
+        struct oc_cache_list_reader r =
+            oc_cache_list_reader(oc_span(page->slices[i].p, page->slices[i].len));
+
+        while (oc_cache_list_next_key(&r, &name) == 1) {
+            each(arg, name);
+            last = name;
+        }
+        token = r.continuation_token.len > 0 ? r.continuation_token : token;
+    }
+    if (last.len == 0 && token.len > 0) { /* only a cluster's page is empty before the end */
+        room = malloc(token.len + 4);
+        task->rq->conn->out.failed |=
+            room == NULL || oc_list_token(token, prefix, room, &last) != 0;
+    }
+    if (task->rq->conn->db == 0 && oc_span_starts_with(last, OC_SPAN_LIT(OC_RESP_OTHERS))) {
+        last = OC_SPAN_LIT(OC_RESP_PAST_OTHERS);
+    }
+    bool more = oc_resp_list_from(task, last) && token.len > 0;
+
+    free(room);
+    return more;
+}
+
+/* ---- SCAN and KEYS ---- */
+
+struct matching {
+    struct scan *scan;
+    struct oc_resp_glob glob;
 };
+
+static void match(void *arg, struct oc_span name) {
+    struct matching *m = arg;
+    struct oc_resp_request *rq = m->scan->task.rq;
+    struct oc_span key;
+
+    if (!m->scan->options.other_type &&
+        oc_resp_key_decode(rq->conn->db, name, rq->conn->w->key_room, &key) &&
+        oc_resp_glob_run(&m->glob, key)) {
+        oc_resp_put_bulk(&rq->out, key);
+        m->scan->matches++;
+    }
+}
+
+static struct oc_span stored_prefix(const struct scan *scan) {
+    const struct oc_resp_conn *c = scan->task.rq->conn;
+
+    return oc_resp_key_prefix(c->db, scan->prefix, c->w->name_room);
+}
+
+static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
+    struct matching m = {.scan = (struct scan *)oc_resp_request_of(op)->task};
+
+    oc_resp_glob_compile(m.scan->options.pattern, m.scan->prefix, &m.glob);
+    m.scan->more = oc_resp_list_page(&m.scan->task, page, stored_prefix(m.scan), match, &m) &&
+                   !m.scan->options.other_type;
+    oc_resp_conn_dirty(m.scan->task.rq->conn); /* which charges the reply */
+}
+
+static void put_cursor(struct oc_resp_conn *c, const struct scan *scan) {
+    struct oc_resp_cursors *cursors = c->w->server->cursors;
+    uint64_t next = 0;
+    char text[24];
+
+    if (scan->more) {
+        next = oc_resp_cursors_next(cursors, c->login != NULL ? c->login->grant.token_id : 0,
+                                    scan->options.cursor, oc_buf_span(&scan->task.after));
+        c->out.failed |= next == 0;
+    } else {
+        oc_resp_cursors_end(cursors, scan->options.cursor);
+    }
+    (void)snprintf(text, sizeof text, "%" PRIu64, next);
+    oc_resp_put(&c->out, "*2\r\n");
+    oc_resp_put_bulk(&c->out, oc_span_str(text));
+}
+
+static void ask(struct oc_resp_task *task);
+
+static void scan_end(struct oc_op *op, const struct oc_op_result *result) {
+    struct oc_resp_request *rq = oc_resp_request_of(op);
+    struct scan *scan = (struct scan *)rq->task;
+
+    if (result->code != 0) {
+        oc_resp_fail(rq, result);
+    } else if (rq->out.len > KEYS_BYTES || scan->matches > KEYS_MAX) {
+        oc_resp_fail_text(rq, OC_E_EXHAUSTED,
+                          "KEYS returns at most 1000000 keys and 16 MiB: use SCAN");
+    } else if (rq->command == OC_RESP_KEYS && scan->more) {
+        oc_resp_task_later(&scan->task, ask, 0);
+    } else { /* it is the first request, so its keys follow what is written here */
+        if (rq->command == OC_RESP_SCAN) {
+            put_cursor(rq->conn, scan);
+        }
+        oc_resp_put_number(&rq->conn->out, '*', scan->matches);
+        oc_resp_done(rq, 0);
+    }
+}
+
+static void ask(struct oc_resp_task *task) {
+    static const struct oc_op_sink sink = {.page = scan_page, .end = scan_end};
+    struct scan *scan = (struct scan *)task;
+    int64_t count = scan->options.count < OC_OP_KEYS_MAX ? scan->options.count : OC_OP_KEYS_MAX;
+
+    scan->more = false;
+    oc_resp_request_again(task->rq, &sink);
+    task->rq->conn->svc->ops->scan(&task->rq->op,
+                                   &(struct oc_op_scan){.prefix = stored_prefix(scan),
+                                                        .after = oc_buf_span(&task->after),
+                                                        .limit = (int32_t)count,
+                                                        .page_bytes = PAGE_BYTES});
+}
+
+static bool start_scan(struct oc_resp_conn *c, const struct options *o) {
+    if (o->pattern.len > OC_KEY_MAX) {
+        return oc_resp_refuse(c, TOO_LONG);
+    }
+    struct oc_span prefix =
+        oc_span(c->w->key_room, oc_resp_glob_prefix(o->pattern, c->w->key_room));
+
+    if (o->pattern.len - prefix.len > OC_RESP_GLOB_MAX) {
+        return oc_resp_refuse(c, TOO_LONG);
+    }
+    if (!oc_resp_check_prefix(c, prefix)) {
+        return true;
+    }
+    struct scan *scan =
+        oc_resp_task_alone(c, OC_RESP_REPLY_BYTES, sizeof *scan, 2 * o->pattern.len);
+
+    if (scan == NULL) {
+        return true;
+    }
+    scan->options = *o;
+    if (o->pattern.len > 0) {
+        scan->options.pattern.p = memcpy(scan->bytes, o->pattern.p, o->pattern.len);
+    }
+    scan->prefix = oc_span(memcpy(scan->bytes + o->pattern.len, prefix.p, prefix.len), prefix.len);
+    if (o->cursor != 0 &&
+        oc_resp_cursors_find(c->w->server->cursors, o->cursor, &scan->task.after) != 0) {
+        oc_resp_reject(
+            scan->task.rq, OC_E_INVALID,
+            "ERR invalid cursor: it is outdated or from another node; start again with 0");
+    } else {
+        ask(&scan->task);
+    }
+    return true;
+}
 
 /* Returns an error, or NULL. */
 static const char *parse_options(struct oc_resp_args args, struct options *ret) {
+    struct oc_span digits = oc_resp_next(&args);
+
     *ret = (struct options){.pattern = OC_SPAN_LIT("*"), .count = DEFAULT_COUNT};
+    if (digits.len > CURSOR_DIGITS || oc_parse_uint64(digits, &ret->cursor) != 0) {
+        return "ERR invalid cursor";
+    }
     while (args.left >= 2) {
         struct oc_span name = oc_resp_next(&args), value = oc_resp_next(&args);
 
@@ -47,136 +220,70 @@ static const char *parse_options(struct oc_resp_args args, struct options *ret) 
     return args.left > 0 || ret->count < 1 ? OC_RESP_SYNTAX : NULL;
 }
 
-static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
-    struct oc_resp_request *rq = oc_resp_request_of(op);
-    struct oc_resp_cursors *cursors = rq->conn->w->server->cursors;
-    const struct oc_resp_scan *scan = rq->scan;
-    const struct oc_resp_login *login = rq->conn->login;
-    struct oc_span token = OC_SPAN_EMPTY, key;
-    struct oc_resp_out keys = {0};
-    int64_t count = 0;
-    char text[24];
-    struct oc_resp_glob glob;
-
-    oc_resp_glob_compile(oc_span(scan->bytes, scan->pattern_len),
-                         oc_span(scan->bytes + scan->pattern_len, scan->prefix_len), &glob);
-    for (unsigned i = 0; i < page->count; i++) {
-        struct oc_cache_list_reader r =
-            oc_cache_list_reader(oc_span(page->slices[i].p, page->slices[i].len));
-
-        while (oc_cache_list_next_key(&r, &key) == 1) {
-            if (!scan->other_type && oc_resp_glob_run(&glob, key)) {
-                oc_resp_put_bulk(&keys, key);
-                count++;
-            }
-        }
-        token = r.continuation_token.len > 0 ? r.continuation_token : token;
-    }
-    uint64_t next = 0;
-
-    if (token.len > 0 && !scan->other_type) {
-        next = oc_resp_cursors_next(cursors, login != NULL ? login->grant.token_id : 0,
-                                    scan->cursor, token);
-        keys.failed = keys.failed || next == 0;
-    } else {
-        oc_resp_cursors_end(cursors, scan->cursor);
-    }
-    (void)snprintf(text, sizeof text, "%" PRIu64, next);
-    oc_resp_put(&rq->out, "*2\r\n");
-    oc_resp_put_bulk(&rq->out, oc_span_str(text));
-    oc_resp_put_number(&rq->out, '*', count);
-    oc_resp_out_move(&rq->out, &keys);
-}
-
-/* Also of the count behind DBSIZE. */
-static void scan_end(struct oc_op *op, const struct oc_op_result *result) {
-    if (result->code == 0) {
-        oc_resp_done(oc_resp_request_of(op), (int64_t)result->deleted);
-    } else {
-        oc_resp_fail(oc_resp_request_of(op), result);
-    }
-}
-
-/* Takes over `scan`. */
-static void start_scan(struct oc_resp_conn *c, struct oc_resp_scan *scan, struct oc_op_scan *what) {
-    static const struct oc_op_sink sink = {.page = scan_page, .end = scan_end};
-    struct oc_resp_request *rq = oc_resp_request_new(c, OC_RESP_REPLY_BYTES, &sink);
-
-    if (rq == NULL) {
-        free(scan);
-        return;
-    }
-    /* The pattern may end a character early, and other nodes take only UTF-8. */
-    for (int cut = 0; !oc_utf8_valid(what->prefix); cut++) {
-        what->prefix.len = cut < 3 ? what->prefix.len - 1 : 0;
-    }
-    rq->scan = scan;
-    c->barrier = rq;
-    c->svc->ops->scan(&rq->op, what);
-}
-
 bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct options o;
-    struct oc_span digits = oc_resp_next(&args);
-    uint64_t cursor;
-
-    if (digits.len > CURSOR_DIGITS || oc_parse_uint64(digits, &cursor) != 0) {
-        return oc_resp_refuse(c, "ERR invalid cursor");
-    }
     const char *error = parse_options(args, &o);
 
-    if (error != NULL) {
-        return oc_resp_refuse(c, "%s", error);
-    }
-    if (o.pattern.len > OC_KEY_MAX) {
-        return oc_resp_refuse(c, TOO_LONG);
-    }
-    struct oc_resp_scan *scan = malloc(sizeof *scan + 2 * o.pattern.len);
+    return error != NULL ? oc_resp_refuse(c, "%s", error) : start_scan(c, &o);
+}
 
-    if (scan == NULL) {
-        return oc_resp_refuse(c, "ERR %s", oc_svc_no_memory);
-    }
-    *scan = (struct oc_resp_scan){cursor, o.other_type, o.pattern.len, 0};
-    uint8_t *prefix = (uint8_t *)memcpy(scan->bytes, o.pattern.p, o.pattern.len) + o.pattern.len;
-    struct oc_op_scan what = {.prefix = oc_span(prefix, oc_resp_glob_prefix(o.pattern, prefix)),
-                              .limit = o.count < OC_OP_KEYS_MAX ? (int32_t)o.count
-                                                                : (int32_t)OC_OP_KEYS_MAX,
-                              .page_bytes = PAGE_BYTES};
-    struct oc_buf token;
+bool oc_resp_keys(struct oc_resp_conn *c, struct oc_resp_args args) {
+    return c->out.len < OC_RESP_SEND_AHEAD &&
+           start_scan(c,
+                      &(struct options){.pattern = oc_resp_next(&args), .count = OC_OP_KEYS_MAX});
+}
 
-    scan->prefix_len = what.prefix.len;
-    oc_buf_init(&token, OC_RESP_SCANS_BYTES_MAX);
-    if (o.pattern.len - what.prefix.len > OC_RESP_GLOB_MAX) {
-        error = TOO_LONG;
-    } else if (cursor != 0 && oc_resp_cursors_find(c->w->server->cursors, cursor, &token) != 0) {
-        error = "ERR invalid cursor: it is outdated or from another node; start again with 0";
+/* ---- DBSIZE ---- */
+
+/* The count is exact, but it visits every key. */
+static void count(struct oc_resp_request *rq, struct oc_span prefix,
+                  const struct oc_op_sink *sink) {
+    oc_resp_request_again(rq, sink);
+    rq->conn->svc->ops->delete_prefix(&rq->op,
+                                      &(struct oc_op_prefix){.prefix = prefix, .dry_run = true});
+}
+
+static void counted(struct oc_op *op, const struct oc_op_result *result) {
+    struct oc_resp_request *rq = oc_resp_request_of(op);
+    int64_t keys = (int64_t)result->deleted - rq->number;
+
+    if (result->code == 0) {
+        oc_resp_done(rq, keys > 0 ? keys : 0);
     } else {
-        what.token = oc_buf_span(&token);
-        start_scan(c, OC_TAKE(scan), &what);
+        oc_resp_fail(rq, result);
     }
-    oc_buf_done(&token);
-    free(scan);
-    return error == NULL || oc_resp_refuse(c, "%s", error);
+}
+
+static const struct oc_op_sink count_sink = {.end = counted};
+
+/* Database 0 has all keys that the others do not have. */
+static void counted_others(struct oc_op *op, const struct oc_op_result *result) {
+    struct oc_resp_request *rq = oc_resp_request_of(op);
+    struct oc_objects_stats stats;
+
+    if (result->code != 0) {
+        oc_resp_fail(rq, result);
+    } else if (rq->conn->svc->cluster || result->deleted > 0) {
+        rq->number = (int64_t)result->deleted;
+        count(rq, OC_SPAN_EMPTY, &count_sink);
+    } else {
+        oc_objects_stats(rq->conn->svc->cfg.objects, &stats);
+        oc_resp_done(rq, (int64_t)stats.keys);
+    }
 }
 
 bool oc_resp_dbsize(struct oc_resp_conn *c, struct oc_resp_args args) {
-    static const struct oc_op_sink sink = {.end = scan_end};
-    struct oc_resp_request *rq = oc_resp_request_new(c, OC_RESP_REPLY_SUM, &sink);
+    static const struct oc_op_sink others_sink = {.end = counted_others};
+    struct oc_resp_request *rq = oc_resp_check_prefix(c, OC_SPAN_EMPTY)
+                                     ? oc_resp_request_new(c, OC_RESP_REPLY_SUM, NULL)
+                                     : NULL;
 
     (void)args; /* there are none */
-    if (rq == NULL) {
-        return true;
+    c->barrier = rq;
+    if (rq != NULL && c->db == 0) {
+        count(rq, OC_SPAN_LIT(OC_RESP_OTHERS), &others_sink);
+    } else if (rq != NULL) {
+        count(rq, oc_resp_key_prefix(c->db, OC_SPAN_EMPTY, c->w->name_room), &count_sink);
     }
-    /* The count is exact and checks the token's scope, but it visits every key. */
-    if (c->svc->cluster || !oc_grant_has(oc_resp_grant(c), OC_RIGHT_READ) ||
-        !oc_grant_covers(oc_resp_grant(c), OC_SPAN_EMPTY)) {
-        c->barrier = rq;
-        c->svc->ops->delete_prefix(&rq->op, &(struct oc_op_prefix){.dry_run = true});
-        return true;
-    }
-    struct oc_objects_stats stats;
-
-    oc_objects_stats(c->svc->cfg.objects, &stats);
-    oc_resp_done(rq, (int64_t)stats.keys);
     return true;
 }

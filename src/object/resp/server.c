@@ -48,7 +48,9 @@ static bool passed(uint64_t now_ns, uint64_t since_ns, uint64_t limit_ms) {
 
 static bool is_stalled(struct oc_resp_conn *c, uint64_t now_ns, bool pressed) {
     const struct oc_resp_config *cfg = &c->w->server->cfg;
-    bool mid_command = c->state == OC_RESP_OPEN && !c->blocked && (c->streaming || c->in.len > 0);
+    bool large_transaction = c->transaction.queue.len > 0 && c->charged > 0;
+    bool mid_command = c->state == OC_RESP_OPEN && !c->blocked &&
+                       (c->streaming || c->in.len > 0 || large_transaction);
 
     if (!c->socket_full && !mid_command) {
         c->stall_ns = 0;
@@ -157,6 +159,10 @@ struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_sv
     }
     oc_list_init(&w->conns);
     oc_list_init(&w->dirty);
+    for (size_t i = 0; i < OC_ARRAY_LEN(w->lanes); i++) {
+        oc_list_init(&w->lanes[i].updates);
+    }
+    oc_rng_init(&w->rng, oc_random_seed());
     oc_pool_init(&w->requests, sizeof(struct oc_resp_request), 0, REQUESTS_KEPT);
     w->hook.fn = on_turn;
     oc_loop_hook_add(svc->loop, &w->hook); /* after the service's, whose results it sends */

@@ -21,21 +21,17 @@ void oc_resp_logout(struct oc_resp_conn *c) {
     }
 }
 
-bool oc_resp_check_login(struct oc_resp_conn *c) {
+void oc_resp_check_login(struct oc_resp_conn *c) {
     struct oc_resp_login *login = c->login;
     uint64_t generation = login != NULL ? oc_auth_generation(c->svc->cfg.auth) : 0;
 
     if (login == NULL || login->generation == generation) {
-        return true;
-    }
-    if (c->first != NULL) { /* they point to the grant */
-        return false;
+        return;
     }
     login->generation = generation;
     if (!oc_auth_grant(c->svc->cfg.auth, oc_span(login->token, login->token_len), &login->grant)) {
         oc_resp_logout(c);
     }
-    return true;
 }
 
 /* False: the command was refused, and an earlier login stays. */
@@ -184,8 +180,11 @@ bool oc_resp_select(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (!oc_resp_integer(oc_resp_next(&args), &index)) {
         return oc_resp_refuse(c, OC_RESP_NOT_INTEGER);
     }
-    return index == 0 ? reply_ok(c)
-                      : oc_resp_refuse(c, "ERR DB index is out of range: there is only database 0");
+    if (index < 0 || index >= OC_RESP_DATABASES) {
+        return oc_resp_refuse(c, "ERR DB index is out of range");
+    }
+    c->db = (unsigned)index;
+    return reply_ok(c);
 }
 
 bool oc_resp_echo(struct oc_resp_conn *c, struct oc_resp_args args) {
@@ -222,23 +221,4 @@ bool oc_resp_quit(struct oc_resp_conn *c, struct oc_resp_args args) {
     (void)args; /* ignored, as by Redis */
     c->state = OC_RESP_FINISHING;
     return reply_ok(c);
-}
-
-/* Clients send a whole transaction at once. If MULTI itself failed, its commands would run one by
- * one while the client reports an error. So it succeeds, and all that follow are refused. */
-bool oc_resp_multi(struct oc_resp_conn *c, struct oc_resp_args args) {
-    bool was_in_multi = c->in_multi;
-
-    (void)args; /* there are none */
-    c->in_multi = c->command == OC_RESP_MULTI;
-    if (c->in_multi) {
-        return was_in_multi ? oc_resp_refuse(c, "ERR MULTI calls can not be nested") : reply_ok(c);
-    }
-    if (!was_in_multi) {
-        return oc_resp_refuse(c, "ERR %s without MULTI",
-                              c->command == OC_RESP_EXEC ? "EXEC" : "DISCARD");
-    }
-    return c->command == OC_RESP_DISCARD
-               ? reply_ok(c)
-               : oc_resp_refuse(c, "EXECABORT Transaction discarded: they are not supported.");
 }

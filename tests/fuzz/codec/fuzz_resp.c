@@ -1,9 +1,12 @@
 /* Requests of the Redis protocol. Fed in pieces, and with an argument skipped, the parser must find
- * what it finds in the whole input. The arguments also serve as integers and patterns. */
+ * what it finds in the whole input. The arguments also serve as integers, patterns, keys, and
+ * the options and values of commands that change a key. */
 #include <stdlib.h>
 
 #include "base/check.h"
-#include "core/codec/resp.h"
+#include "core/codec/pb.h"
+#include "core/codec/resp_change.h"
+#include "core/codec/resp_key.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -18,8 +21,57 @@ static void check_same(struct oc_resp_args a, struct oc_resp_args b) {
     }
 }
 
+/* Keys and names correspond one to one. */
+static void check_key(struct oc_span key, unsigned db, size_t cut) {
+    static uint8_t room[OC_KEY_MAX], other_room[OC_KEY_MAX];
+    struct oc_span name = oc_resp_key_encode(db, key, room), back;
+
+    OC_CHECK(name.len > 0 || key.len > OC_RESP_KEY_FITS);
+    OC_CHECK(db > 0 || !oc_resp_key_is_ascii(key) || name.p == key.p);
+    if (name.len > 0) {
+        OC_CHECK(oc_utf8_valid(name) && (oc_resp_key_apart(name).len == 0 || db == 0));
+        OC_CHECK(oc_resp_key_decode(db, name, other_room, &back) && oc_span_equal(back, key));
+        OC_CHECK(!oc_resp_key_decode((db + 1) % OC_RESP_DATABASES, name, other_room, &back));
+        back = oc_resp_key_prefix(db, oc_span(key.p, cut % (key.len + 1)), other_room);
+        OC_CHECK(oc_utf8_valid(back) && oc_span_starts_with(name, back));
+    }
+    if (oc_utf8_valid(key) && oc_resp_key_decode(db, key, room, &back)) {
+        OC_CHECK(oc_span_equal(oc_resp_key_encode(db, back, other_room), key));
+    }
+}
+
+/* The key is also what it holds. */
+static void check_change(struct oc_resp_args args) {
+    static uint8_t text[OC_RESP_FLOAT_BYTES];
+    enum oc_resp_command command = oc_resp_command_find(oc_resp_next(&args));
+    struct oc_span key = oc_resp_next(&args);
+    const uint32_t now_s = 1800000000;
+    struct oc_resp_change change;
+    struct oc_resp_plan plan;
+
+    if (key.p == NULL ||
+        oc_resp_change_parse(command, args, (uint64_t)now_s * 1000, &change, NULL) != 0) {
+        return;
+    }
+    for (uint32_t i = 0; i < 3; i++) {
+        struct oc_resp_found found = {i > 0, i > 1 ? now_s + 100 : 0, key.len, text};
+
+        memcpy(text, key.p, key.len < sizeof text ? key.len : sizeof text);
+        if (oc_resp_change_plan(&change, &found, now_s, &plan) == NULL) {
+            OC_CHECK(plan.expiry.kind <= OC_RESP_EXPIRY_NEVER);
+            OC_CHECK(plan.expiry.kind != OC_RESP_EXPIRY_AT ||
+                     (plan.expiry.seconds > now_s && plan.expiry.seconds <= UINT32_MAX));
+            OC_CHECK(found.present || plan.action == OC_RESP_DO_PUT ||
+                     plan.action == OC_RESP_DO_NOTHING);
+            OC_CHECK(plan.text.len == 0 || plan.text.len < oc_resp_change_room(&change));
+        }
+    }
+}
+
 static void use_arguments(struct oc_resp_args args) {
     struct oc_span before = OC_SPAN_EMPTY;
+
+    check_change(args);
 
     while (args.left > 0) {
         struct oc_span arg = oc_resp_next(&args);
@@ -39,6 +91,8 @@ static void use_arguments(struct oc_resp_args args) {
                                  &glob);
             OC_CHECK(oc_resp_glob_run(&glob, arg) == oc_resp_glob_match(before, arg));
         }
+        check_key(arg, 0, before.len);
+        check_key(arg, 1 + args.left % (OC_RESP_DATABASES - 1), before.len);
         before = arg;
     }
 }

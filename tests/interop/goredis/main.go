@@ -74,16 +74,24 @@ func batches(c *redis.Client, p string) {
 
 	tx := c.TxPipeline()
 	tx.Set(ctx, p+"tx", "1", 0)
+	tx.Expire(ctx, p+"tx", time.Hour)
+	sum := tx.IncrBy(ctx, p+"tx", 2)
 	_, err = tx.Exec(ctx)
-	must(err != nil, "a transaction must fail")
-	expect(c.Exists(ctx, p+"tx"), int64(0))
+	must(err == nil, "transaction", err)
+	expect(sum, int64(3))
+	expect(c.Set(ctx, p+"tx", "0.5", redis.KeepTTL), "OK")
+	expect(c.IncrByFloat(ctx, p+"tx", 1), 1.5)
+	expect(c.ExpireNX(ctx, p+"tx", time.Hour), false)
+	expect(c.GetEx(ctx, p+"tx", 0), "1.5")
+	expect(c.FlushDB(ctx), "OK")
+	expect(c.Keys(ctx, "*"), []string{})
 	commands, err := c.Command(ctx).Result()
 	must(err == nil && commands["mset"].StepCount == 2, "command", err)
 }
 
 func main() {
 	for _, protocol := range []int{2, 3} {
-		c := redis.NewClient(&redis.Options{Addr: os.Args[1], Protocol: protocol, ClientName: "test",
+		c := redis.NewClient(&redis.Options{Addr: os.Args[1], Protocol: protocol, ClientName: "test", DB: 7,
 			MaxRetries: -1, DialTimeout: time.Minute, ReadTimeout: time.Minute, WriteTimeout: time.Minute})
 		prefix := fmt.Sprintf("go%d/", protocol)
 		expect(c.ClientGetName(ctx), "test")

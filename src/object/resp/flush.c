@@ -1,0 +1,140 @@
+/* FLUSHDB and FLUSHALL, as deletes by prefix. Database 0 has no prefix of its own: it is deleted
+ * one first character at a time, each found by a list that begins after the one before.
+ *
+ * A cluster may have copies that no list shows, such as those of a node that is down. So there it
+ * deletes the empty prefix if the other databases have no keys, and else every ASCII character and
+ * the escape, whether or not a key is seen to begin with it. */
+#include "object/resp/commands.h"
+
+#define ASCII 128u
+
+struct flush {
+    struct oc_resp_task task;
+    unsigned fixed; /* how many of the prefixes that need no list were deleted */
+    bool more;      /* the last list has not ended */
+    bool found;     /* it has found a name of database 0, and that is task.after */
+};
+
+static void step(struct oc_resp_task *task);
+
+static void on_last_deleted(struct oc_op *op, const struct oc_op_result *result) {
+    if (result->code == 0) {
+        oc_resp_done(oc_resp_request_of(op), 1);
+    } else {
+        oc_resp_fail(oc_resp_request_of(op), result);
+    }
+}
+
+static void on_deleted(struct oc_op *op, const struct oc_op_result *result) {
+    if (result->code == 0) {
+        oc_resp_task_later(oc_resp_request_of(op)->task, step, 0);
+    } else {
+        oc_resp_fail(oc_resp_request_of(op), result);
+    }
+}
+
+static const struct oc_op_sink last_sink = {.end = on_last_deleted},
+                               delete_sink = {.end = on_deleted};
+
+static void delete_prefix(struct oc_resp_request *rq, struct oc_span prefix,
+                          const struct oc_op_sink *sink) {
+    oc_resp_request_again(rq, sink);
+    rq->conn->svc->ops->delete_prefix(&rq->op, &(struct oc_op_prefix){.prefix = prefix});
+}
+
+/* ---- database 0 ---- */
+
+static void note_name(void *arg, struct oc_span name) {
+    ((struct flush *)arg)->found = !oc_span_starts_with(name, OC_SPAN_LIT(OC_RESP_OTHERS));
+}
+
+static void on_page(struct oc_op *op, const struct oc_op_page *page) {
+    struct flush *f = (struct flush *)oc_resp_request_of(op)->task;
+
+    f->more = oc_resp_list_page(&f->task, page, OC_SPAN_EMPTY, note_name, f);
+}
+
+static void on_listed(struct oc_op *op, const struct oc_op_result *result) {
+    static const char past[] = OC_RESP_LAST_CHAR OC_RESP_LAST_CHAR;
+    struct oc_resp_request *rq = oc_resp_request_of(op);
+    struct flush *f = (struct flush *)rq->task;
+    struct oc_span name = oc_buf_span(&f->task.after), prefix = oc_resp_key_apart(name);
+    uint8_t next[sizeof OC_RESP_OTHERS + 2 * sizeof past];
+
+    if (result->code != 0 || rq->conn->out.failed || (!f->found && !f->more)) {
+        on_last_deleted(op, result);
+    } else if (!f->found) {
+        on_deleted(op, result);
+    } else if (prefix.len == 0) {
+        oc_resp_request_again(rq, &delete_sink);
+        rq->conn->svc->ops->del(op, name, &(struct oc_op_meta){0});
+    } else { /* the list goes on after the prefix, so that new keys cannot prolong the flush */
+        prefix.p = memcpy(next, prefix.p, prefix.len);
+        memcpy(next + prefix.len, past, sizeof past);
+        (void)oc_resp_list_from(&f->task, oc_span(next, prefix.len + sizeof past - 1)); /* sticky */
+        delete_prefix(rq, prefix, &delete_sink);
+    }
+}
+
+static void step(struct oc_resp_task *task) {
+    static const struct oc_op_sink sink = {.page = on_page, .end = on_listed};
+    struct flush *f = (struct flush *)task;
+    struct oc_resp_request *rq = task->rq;
+
+    if (rq->conn->svc->cluster && f->fixed <= ASCII) {
+        uint8_t first = (uint8_t)f->fixed++;
+
+        delete_prefix(rq, first < ASCII ? oc_span(&first, 1) : OC_SPAN_LIT(OC_RESP_ESCAPE),
+                      &delete_sink);
+        return;
+    }
+    f->found = f->more = false;
+    oc_resp_request_again(rq, &sink);
+    rq->conn->svc->ops->scan(&rq->op,
+                             &(struct oc_op_scan){.after = oc_buf_span(&task->after), .limit = 1});
+}
+
+static void on_others(struct oc_op *op, const struct oc_op_page *page) {
+    ((struct flush *)oc_resp_request_of(op)->task)->more =
+        page->count > 0 && page->slices[0].len > 0;
+}
+
+static void on_others_listed(struct oc_op *op, const struct oc_op_result *result) {
+    struct oc_resp_request *rq = oc_resp_request_of(op);
+
+    if (result->code == 0 && !((struct flush *)rq->task)->more) {
+        delete_prefix(rq, OC_SPAN_EMPTY, &last_sink);
+    } else {
+        on_deleted(op, result);
+    }
+}
+
+bool oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
+    static const struct oc_op_sink others_sink = {.page = on_others, .end = on_others_listed};
+    struct oc_span mode = args.left > 0 ? oc_resp_next(&args) : OC_SPAN_LIT("sync");
+
+    if (args.left > 0 || (!oc_resp_is(mode, "sync") && !oc_resp_is(mode, "async"))) {
+        return oc_resp_refuse(c, OC_RESP_SYNTAX);
+    }
+    struct flush *f = oc_resp_check_prefix(c, OC_SPAN_EMPTY)
+                          ? oc_resp_task_alone(c, OC_RESP_REPLY_OK, sizeof *f, 0)
+                          : NULL;
+
+    if (f == NULL) {
+        return true;
+    }
+    struct oc_resp_request *rq = f->task.rq;
+
+    if (c->command == OC_RESP_FLUSHALL) {
+        delete_prefix(rq, OC_SPAN_EMPTY, &last_sink);
+    } else if (c->db > 0) {
+        delete_prefix(rq, oc_resp_key_prefix(c->db, OC_SPAN_EMPTY, c->w->name_room), &last_sink);
+    } else if (c->svc->cluster) {
+        oc_resp_request_again(rq, &others_sink);
+        c->svc->ops->scan(&rq->op,
+                          &(struct oc_op_scan){.prefix = OC_SPAN_LIT(OC_RESP_OTHERS), .limit = 1});
+    } else {
+        step(&f->task);
+    }
+    return true;
+}
