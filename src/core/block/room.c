@@ -92,9 +92,9 @@ static bool evict_next(struct request *rq) {
 
 /* ---- clearing a range ---- */
 
-/* Nothing reads the bytes of a block that only query leases hold. */
+/* Nothing reads the bytes of a block that only query leases and retentions hold. */
 static bool can_leave(const struct request *rq, const struct oc_kv_block *b) {
-    return b->refs == 0 || (b->refs == b->leases && rq->store->on_move != NULL);
+    return b->refs == 0 || (b->refs == b->leases + b->retained && rq->store->on_move != NULL);
 }
 
 static uint64_t cost_of(const struct oc_extent *e, uint64_t largest_gap) {
@@ -184,7 +184,7 @@ static bool clear_range(struct request *rq, struct oc_extent *after) {
            s->stats.moved_bytes - moved_bytes < rq->max_moved_bytes) {
         struct oc_kv_block *b = block_at(e);
 
-        if (b->refs == 0 && b->ns->dropped) {
+        if (b->refs == b->retained && b->ns->dropped) {
             evict(s, b);
         } else if (!move(s, b) && (s->on_move == NULL || !evict_next(rq)) &&
                    !evict_for(rq, is_expendable(rq, b) ? b : NULL)) {

@@ -216,6 +216,17 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     s->stats.insertions++;
     b->sequence = e != NULL ? e->sequence : oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
     oc_kv_block_resave(b);
+    if (s->retained.count > 0 && oc_kv_index_find(&s->retained, b->node.code) != NULL) {
+        oc_kv_block_set_retained(s, b, true);
+    }
+}
+
+void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained) {
+    if (b->retained != retained) {
+        b->retained = retained;
+        s->stats.retained_bytes += retained ? b->extent.bytes : -b->extent.bytes;
+        (retained ? oc_kv_block_ref : oc_kv_block_unref)(s, b);
+    }
 }
 
 void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
@@ -224,6 +235,7 @@ void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (state == OC_KV_PRIVATE) {
         return;
     }
+    oc_kv_block_set_retained(s, b, false);
     oc_kv_reach_remove(s, &s->tree, &b->node);
     b->state = OC_KV_PRIVATE;
     if (state == OC_KV_PARTIAL) {
@@ -318,7 +330,7 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
                                       struct oc_span hash, enum oc_kv_claim claim,
                                       uint64_t max_moved_bytes) {
     OC_CHECK(hash.len > 0 && hash.len <= OC_KV_HASH_MAX);
-    uint64_t bytes = (ns->block_bytes + s->align_bytes - 1) / s->align_bytes * s->align_bytes;
+    uint64_t bytes = oc_kv_pool_bytes(ns);
     uint64_t moved_bytes = s->stats.moved_bytes;
     size_t states = ns->slot_count > 1 ? ns->slot_count : 0;
     struct oc_kv_block *b = calloc(1, offsetof(struct oc_kv_block, crcs) +
@@ -326,7 +338,6 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
 
     OC_CHECK(ns->refs > 0);
     ns->refs++; /* before eviction, which may take its other blocks */
-    bytes = bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes;
     if (b == NULL || !oc_kv_room_take(s, ns->share, bytes, claim, max_moved_bytes, &b->extent)) {
         s->stats.alloc_failures += s->stats.moved_bytes - moved_bytes < max_moved_bytes;
         oc_kv_namespace_unref(s, ns);
@@ -563,8 +574,10 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     s->share_count = 1;
     s->shares[0].quota_bytes = capacity_bytes;
     oc_kv_order_init(&s->orders[0]);
-    if (!oc_kv_index_init(&s->tree.index) || !oc_kv_index_init(&s->ssd.tree.index)) {
+    if (!oc_kv_index_init(&s->tree.index) || !oc_kv_index_init(&s->ssd.tree.index) ||
+        !oc_kv_index_init(&s->retained)) {
         oc_kv_index_done(&s->tree.index);
+        oc_kv_index_done(&s->ssd.tree.index);
         return OC_E_EXHAUSTED;
     }
     return 0;
@@ -584,5 +597,6 @@ void oc_kv_store_done(struct oc_kv_store *s) {
     OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);
     oc_kv_index_done(&s->tree.index);
     oc_kv_index_done(&s->ssd.tree.index);
+    oc_kv_index_done(&s->retained);
     oc_map_done(&s->namespaces);
 }

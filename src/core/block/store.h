@@ -4,7 +4,8 @@
  * A block starts private: allocated, but in no index. Sealing makes it immutable and visible. A
  * block whose slots arrive separately is partial in between: other writers find it, readers do
  * not. A block with a reference is never evicted or reused. An allocation may move a block that has
- * none, or only those of query leases, so take a reference of your own before using its offset. */
+ * none, or only those of query leases and retentions, so take a reference of your own before using
+ * its offset. */
 #ifndef OC_CORE_BLOCK_STORE_H
 #define OC_CORE_BLOCK_STORE_H
 
@@ -62,6 +63,7 @@ struct oc_kv_block {
     bool write_due : 1; /* it waits to be written, or is being written */
     bool from_ssd : 1;  /* it was read from there, and has not been used since */
     bool unfit : 1;     /* the SSD has no room for it, and so none for its children */
+    bool retained : 1;  /* one of its references is that of retention.h */
     uint32_t crcs[];    /* CRC32C of each slot. The hash and the slots' states follow. */
 };
 /* With one slot and a hash of 32 bytes, malloc then takes 176 bytes. The index adds up to 24. */
@@ -95,6 +97,7 @@ struct oc_kv_store_stats {
     uint64_t blocks, bytes; /* sealed */
     uint64_t partial_blocks;
     uint64_t referenced_bytes; /* of blocks that have a reference */
+    uint64_t retained_bytes;   /* the part of those that is retained */
     uint64_t insertions, evictions, evicted_bytes, moved_bytes;
     uint64_t alloc_failures, partial_expired;
 };
@@ -105,7 +108,8 @@ struct oc_kv_store {
     size_t share_count;
     struct oc_map namespaces;
     struct oc_kv_order orders[OC_KV_SHARES_MAX];
-    struct oc_kv_tree tree; /* of the sealed and partial blocks */
+    struct oc_kv_tree tree;      /* of the sealed and partial blocks */
+    struct oc_kv_index retained; /* the codes that retention.c keeps from eviction */
     struct oc_kv_census census;
     struct oc_list partials; /* oldest first */
     uint64_t align_bytes;    /* of every block's range */
@@ -131,6 +135,13 @@ struct oc_kv_store {
     uint64_t dropped_version, sweeping_version, swept_version;
     struct oc_kv_scan sweep, ssd_sweep;
 };
+
+/* What a block of the namespace takes of the pool. */
+static inline uint64_t oc_kv_pool_bytes(const struct oc_kv_namespace *ns) {
+    uint64_t align = ns->store->align_bytes, bytes = (ns->block_bytes + align - 1) / align * align;
+
+    return bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes;
+}
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
 /* No block or namespace may have a reference left. Emits no records. */
@@ -242,6 +253,8 @@ bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count);
 uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_span hash, bool present);
 void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b); /* private, unreferenced */
+/* Takes or drops the reference that retains a sealed block. */
+void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained);
 /* Allocates a range for a share. False if there is no room. */
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
                      uint64_t max_moved_bytes, struct oc_extent *ret);
