@@ -157,6 +157,24 @@ def test_a_save_that_pauses_while_it_clears_a_range_stores_every_block(kv):
     assert all(restored(small, keys) == data for keys, data in prompts[2:])
 
 
+def test_a_read_from_ssd_pauses_while_it_clears_a_range(kv, disk):
+    manager = kv.manager("--pool-size=96mb", *ssd(disk))
+    small, large = model(manager, MIB), model(manager, 20 * MIB)
+    large_data = payload(20 * MIB, "large")
+    assert large.save(hashes(1, "large"), large_data) == 1
+    empty_pool(manager)
+    prompts = [hashes(24, i) for i in range(4)]
+    for at in range(24):
+        for keys in prompts:
+            assert small.save(Chain([keys[at]], parent=keys[at - 1] if at else b""), bytes(MIB))
+    wait_idle(manager)
+    assert restored(large, hashes(1, "large")) == large_data
+    moved = manager.metric("orbitkv_pool_moved_bytes_total")
+    assert moved > 8 * MIB
+    assert manager.metric("orbitkv_ssd_prefetch_pauses_total") >= moved // (4 * MIB) - 1
+    assert manager.metric("orbitkv_pool_alloc_failures_total") == 0
+
+
 def test_a_prompt_on_two_disks_loses_its_end_after_a_restart(kv, tmp_path):
     manager = kv.manager(*ssd(tmp_path / "a", tmp_path / "b", capacity="8mb"), "--pool-size=1mb")
     keys, data = hashes(1536), payload(1536 * BLOCK)

@@ -267,6 +267,29 @@ def test_a_prefix_on_a_slow_disk_arrives(kv):
     kvssd.wait_idle(a)
 
 
+def test_a_request_that_asks_again_is_charged_once_for_its_read(kv):
+    faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
+    etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--transfer-budget=2mb"]
+    a = kv.member(etcd, "a", ["a"], *flags, *kvssd.ssd(kv.directory / "ssd"), env=faults.env)
+    b = kv.member(etcd, "b", ["a"], *flags, "--peer-progress-timeout-ms=60000")
+    chains = [store([a], 1, MIB, seed) for seed in range(2)]
+    kvssd.empty_pool(a)
+    faults.on("stall_read")
+    blocks = b.connect().namespace("model", MIB)
+    with ThreadPoolExecutor(2) as threads:
+        try:
+            first = threads.submit(restored, blocks, chains[0][0])
+            faults.wait_stalled()
+            pings = b.metric("orbitkv_peer_pings_total")
+            wait_for(lambda: b.metric("orbitkv_peer_pings_total") > pings + 20, "a deferral")
+            second = threads.submit(restored, blocks, chains[1][0])
+            wait_for(lambda: a.metric("orbitkv_ssd_prefetch_inflight") == 2, "both reads", 15)
+        finally:
+            faults.off()
+        assert [first.result(), second.result()] == [data for _, data in chains]
+    kvssd.wait_idle(a)
+
+
 def test_saves_at_a_source_are_not_progress_of_its_disk(kv):
     faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
     etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--peer-progress-timeout-ms=1000", PATIENT]

@@ -93,7 +93,8 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
         oc_kv_refuse(call, OC_E_INVALID, "the epochs are damaged or of another version");
     } else {
         reply.state = oc_kv_field(state, oc_kv_state_encode(&store_of(d)->epochs, state));
-        reply.durable = oc_kv_ssd_durable(&d->engines->cache->ssd, store_of(d)->epochs_version);
+        reply.durable =
+            oc_kv_lower_durable(&d->engines->cache->ssd.tier, store_of(d)->epochs_version);
         oc_kv_reply(call, &reply.base);
     }
 }
@@ -252,7 +253,7 @@ static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
 /* 0, OC_AGAIN, or what has not confirmed. */
 static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, uint64_t now_ns,
                       struct oc_error *err) {
-    bool durable = oc_kv_ssd_durable(&d->engines->cache->ssd, drop->version);
+    bool durable = oc_kv_lower_durable(&d->engines->cache->ssd.tier, drop->version);
     bool isolated = d->members != NULL && !oc_kv_members_admits(d->members);
     OC_CLEANUP(oc_buf_done) struct oc_buf names;
 

@@ -23,7 +23,7 @@ struct progress {
 
 struct oc_kv_query {
     struct progress p;
-    struct oc_kv_ssd_waiter ssd;
+    struct oc_kv_lower_waiter ssd;
     struct oc_kv_remote remote; /* only if the cache has peers */
     /* While the pool is full: what was pinned at the last attempt, and the end of its patience. */
     struct oc_timer pool_poll;
@@ -63,10 +63,10 @@ enum oc_kv_reason oc_kv_peer_reason(enum oc_kv_miss miss) {
                : OC_KV_PEER_FAILED;
 }
 
-static enum oc_kv_reason ssd_reason(enum oc_kv_ssd_miss miss) {
-    return miss == OC_KV_SSD_POOL_FULL                                ? OC_KV_POOL_FULL
-           : miss == OC_KV_SSD_NO_MISS || miss == OC_KV_SSD_NOT_FOUND ? OC_KV_NOT_CACHED
-                                                                      : OC_KV_SSD_FAILED;
+enum oc_kv_reason oc_kv_lower_reason(enum oc_kv_lower_miss miss, enum oc_kv_reason failed) {
+    return miss == OC_KV_LOWER_POOL_FULL                                  ? OC_KV_POOL_FULL
+           : miss == OC_KV_LOWER_NO_MISS || miss == OC_KV_LOWER_NOT_FOUND ? OC_KV_NOT_CACHED
+                                                                          : failed;
 }
 
 static void answer(struct progress *p) {
@@ -215,25 +215,46 @@ static bool await_pool(struct oc_kv_query *q) {
            oc_timer_start(&q->pool_poll, POOL_POLL_MS, POOL_POLL_MS) == 0;
 }
 
+/* True if it waits for the tier. */
+static bool ask_lower(struct progress *p, struct oc_kv_lower *tier, struct oc_kv_lower_waiter *w,
+                      uint64_t room, enum oc_kv_reason failed) {
+    const struct oc_kv_keys keys = p->run.keys;
+
+    if (tier->ops == NULL || oc_kv_is_limit(p->result.miss)) {
+        return false;
+    }
+    if (room > 0 && tier->ops->read(tier, p->run.ns, keys, room, w)) {
+        return true;
+    }
+    enum oc_kv_reason why = room > 0 ? oc_kv_lower_reason(w->miss, failed)
+                            : tier->ops->has(tier, p->run.ns, oc_span(keys.hashes, keys.lengths[0]))
+                                ? OC_KV_BUDGET
+                                : OC_KV_NOT_CACHED;
+    p->result.miss = why != OC_KV_NOT_CACHED ? why : p->result.miss;
+    return false;
+}
+
+static void count_miss(struct oc_kv_lower *tier, const struct oc_kv_lower_waiter *w) {
+    if (tier->ops != NULL && w->miss != OC_KV_LOWER_NO_MISS) {
+        tier->ops->count_miss(tier, w->miss);
+    }
+}
+
 /* True if it waits. */
 static bool ask(struct oc_kv_query *q) {
     struct progress *p = &q->p;
-    struct oc_kv_ssd *ssd = &p->cache->ssd;
-    struct oc_kv_namespace *ns = p->run.ns;
-    uint64_t room = p->run.lease != NULL ? oc_kv_lease_room(p->run.lease, ns->block_bytes) : 0;
+    struct oc_kv_cache *c = p->cache;
+    uint64_t room =
+        p->run.lease != NULL ? oc_kv_lease_room(p->run.lease, p->run.ns->block_bytes) : 0;
 
-    if (room > 0 && oc_kv_ssd_read(ssd, ns, p->run.keys, room, &q->ssd)) {
-        return true;
-    }
-    p->result.miss = room > 0      ? ssd_reason(q->ssd.miss)
-                     : has_next(p) ? OC_KV_BUDGET
-                                   : OC_KV_NOT_CACHED;
-    if ((!oc_kv_is_limit(p->result.miss) && p->cache->peers != NULL && ask_peers(q, room)) ||
+    p->result.miss = OC_KV_NOT_CACHED;
+    if (ask_lower(p, &c->ssd.tier, &q->ssd, room, OC_KV_SSD_FAILED) ||
+        (!oc_kv_is_limit(p->result.miss) && c->peers != NULL && ask_peers(q, room)) ||
         (p->result.miss == OC_KV_POOL_FULL && p->run.patient && await_pool(q))) {
         return true;
     }
-    if (room > 0 && ssd->path_count > 0) {
-        oc_kv_count(ssd->metrics, OC_KV_S_MISSES, q->ssd.miss, 1);
+    if (room > 0) {
+        count_miss(&c->ssd.tier, &q->ssd);
     }
     return false;
 }
@@ -248,7 +269,7 @@ static void resume(struct oc_kv_query *q) {
     }
 }
 
-static void on_read(struct oc_kv_ssd_waiter *w) {
+static void on_read(struct oc_kv_lower_waiter *w) {
     resume(OC_CONTAINER(w, struct oc_kv_query, ssd));
 }
 
@@ -257,7 +278,7 @@ static void on_fetched(struct oc_kv_remote *remote) {
 }
 
 static void init_waits(struct oc_kv_query *q) {
-    oc_kv_ssd_waiter_init(&q->ssd, on_read);
+    oc_kv_lower_waiter_init(&q->ssd, on_read);
     if (q->p.cache->peers != NULL) {
         oc_kv_remote_init(&q->remote, q->p.cache->peers, on_fetched);
     }

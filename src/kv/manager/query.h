@@ -26,5 +26,7 @@ struct oc_kv_tally {
 void oc_kv_tally_count(const struct oc_kv_tally *t, struct oc_metrics *m);
 /* The reason for a block that the peers did not supply. */
 enum oc_kv_reason oc_kv_peer_reason(enum oc_kv_miss miss);
+/* The same for a tier below the pool, which has `failed` as its own reason. */
+enum oc_kv_reason oc_kv_lower_reason(enum oc_kv_lower_miss miss, enum oc_kv_reason failed);
 
 #endif

@@ -2,7 +2,8 @@
  * is in the pool, and the requester asks again for the rest. If the disk takes longer than the
  * request may wait, the requester is told to ask again, and the read goes on.
  *
- * The reads of all requests together stay within the transfer budget, and begin in order. */
+ * The reads of all requests together stay within the transfer budget, and begin in order.
+ * Requests that begin with the same block share their read, and so its charge. */
 #include "kv/manager/stage.h"
 
 #include <stdlib.h>
@@ -17,7 +18,7 @@
 
 struct staged {
     struct oc_list link;
-    struct oc_kv_ssd_waiter waiter;
+    struct oc_kv_lower_waiter waiter;
     struct oc_kv_parked parked;
     struct oc_timer timer;
     struct oc_kv_manager *manager;
@@ -25,7 +26,7 @@ struct staged {
     struct oc_kv_namespace *ns;
     struct oc_kv_keys keys; /* in `rq` */
     Orbitkv__V1__AuthorizeTransferRequest *rq;
-    uint64_t bytes; /* 0 until its read begins */
+    uint64_t bytes; /* that it is charged */
     size_t len;
     uint8_t message[];
 };
@@ -49,14 +50,51 @@ static struct oc_kv_keys leading(const struct staged *s, unsigned parts) {
 }
 
 static bool load(struct staged *s, unsigned parts) {
+    struct oc_kv_lower *ssd = &s->manager->cache.ssd.tier;
     struct oc_kv_keys keys = leading(s, parts);
 
-    return oc_kv_ssd_read(&s->manager->cache.ssd, s->ns, keys, keys.count, &s->waiter);
+    return ssd->ops->read(ssd, s->ns, keys, keys.count, &s->waiter);
+}
+
+static bool shares_read(const struct staged *a, const struct staged *b) {
+    return a->ns == b->ns && oc_span_equal(oc_span(a->keys.hashes, a->keys.lengths[0]),
+                                           oc_span(b->keys.hashes, b->keys.lengths[0]));
+}
+
+/* The bytes of `parts` requests that no other request has been charged for. */
+static uint64_t cost(const struct staged *s, unsigned parts) {
+    uint64_t bytes = leading(s, parts).count * s->ns->block_bytes;
+
+    oc_list_each (it, &s->manager->stage.reading) {
+        const struct staged *other = OC_CONTAINER(it, struct staged, link);
+
+        if (other->bytes > 0 && shares_read(s, other)) {
+            bytes -= other->bytes < bytes ? other->bytes : bytes;
+        }
+    }
+    return bytes;
 }
 
 static bool fits(const struct staged *s, unsigned parts) {
-    return s->manager->stage.reading_bytes + leading(s, parts).count * s->ns->block_bytes <=
+    return s->manager->stage.reading_bytes + cost(s, parts) <=
            s->manager->source.windows.budget_bytes;
+}
+
+/* A request that still waits for the same read takes the charge over. */
+static void discharge(struct staged *s) {
+    struct oc_kv_stage_queue *q = &s->manager->stage;
+
+    oc_list_remove(&s->link);
+    oc_list_each (it, &q->reading) {
+        struct staged *other = OC_CONTAINER(it, struct staged, link);
+
+        if (shares_read(s, other)) {
+            other->bytes += s->bytes;
+            s->bytes = 0;
+        }
+    }
+    q->reading_bytes -= s->bytes;
+    s->bytes = 0;
 }
 
 /* The call, if it can still be answered. */
@@ -74,7 +112,6 @@ static void staged_free(struct staged *s) {
     struct oc_kv_manager *m = s->manager;
 
     m->stage.count--;
-    m->stage.reading_bytes -= s->bytes;
     oc_list_remove(&s->link);
     oc_list_remove(&s->waiter.link);
     oc_timer_done(&s->timer);
@@ -92,7 +129,7 @@ static bool has_first(const struct staged *s) {
 static void pass_on(struct staged *s) {
     struct oc_call *call = take_call(s);
 
-    if (call != NULL && s->waiter.miss == OC_KV_SSD_POOL_FULL && s->rq->wait_ms > 0 &&
+    if (call != NULL && s->waiter.miss == OC_KV_LOWER_POOL_FULL && s->rq->wait_ms > 0 &&
         !has_first(s)) {
         oc_kv_source_defer(call, s->manager->source.progress); /* until something is unpinned */
     } else if (call != NULL) {
@@ -113,7 +150,8 @@ static void begin_reads(struct oc_kv_stage_queue *q) {
         }
         oc_list_remove(&s->link);
         if (load(s, 1)) {
-            s->bytes = leading(s, 1).count * s->ns->block_bytes;
+            s->bytes = cost(s, 1);
+            oc_list_push_back(&q->reading, &s->link);
             q->reading_bytes += s->bytes;
         } else {
             pass_on(s);
@@ -121,13 +159,12 @@ static void begin_reads(struct oc_kv_stage_queue *q) {
     }
 }
 
-static void on_loaded(struct oc_kv_ssd_waiter *w) {
+static void on_loaded(struct oc_kv_lower_waiter *w) {
     struct staged *s = OC_CONTAINER(w, struct staged, waiter);
     struct oc_kv_stage_queue *q = &s->manager->stage;
 
     if (s->call == NULL || !load(s, 1)) {
-        q->reading_bytes -= s->bytes;
-        s->bytes = 0;
+        discharge(s);
         pass_on(s);
         begin_reads(q);
     }
@@ -219,7 +256,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
     } else {
         s->ns->refs++;
         memcpy(s->message, message.p, message.len);
-        oc_kv_ssd_waiter_init(&s->waiter, on_loaded);
+        oc_kv_lower_waiter_init(&s->waiter, on_loaded);
         oc_call_set_user(call, &s->parked);
         enqueue(&m->stage, s);
         begin_reads(&m->stage);
@@ -231,6 +268,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
 
 void oc_kv_stage_install(struct oc_kv_stage_queue *q, struct oc_method *methods, size_t count) {
     oc_list_init(&q->waiting);
+    oc_list_init(&q->reading);
     for (struct oc_method *method = methods; method < methods + count; method++) {
         if (strcmp(method->path, OC_KV_AUTHORIZE_PATH) == 0) {
             method->message = on_request;

@@ -8,7 +8,8 @@
 
 struct oc_kv_stage_queue {
     struct oc_list waiting; /* requests whose read has not begun, oldest first */
-    size_t count;           /* of those, and of the ones that are being read */
+    struct oc_list reading;
+    size_t count; /* of both */
     uint64_t reading_bytes;
 };
 

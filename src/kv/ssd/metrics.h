@@ -4,15 +4,6 @@
 
 #include "kv/transfer/metrics.h"
 
-/* Why a block was not read from SSD. */
-enum oc_kv_ssd_miss {
-    OC_KV_SSD_NOT_FOUND,
-    OC_KV_SSD_CHECKSUM,
-    OC_KV_SSD_IO_ERROR,
-    OC_KV_SSD_TIMEOUT,
-    OC_KV_SSD_POOL_FULL,
-    OC_KV_SSD_NO_MISS,
-};
 enum oc_kv_ssd_fallback { OC_KV_NO_URING, OC_KV_NO_DIRECT_IO };
 enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
 
@@ -45,6 +36,8 @@ enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, READ_FAILURES, "orbitkv_ssd_prefetch_failures_total",                               \
       "Blocks whose read from SSD gave no block.", .labels = {&by_miss})                           \
+    X(COUNTER, READ_PAUSES, "orbitkv_ssd_prefetch_pauses_total",                                   \
+      "Times that a read paused while it made room in the pool, to let other requests run.")       \
     X(GAUGE, READING, "orbitkv_ssd_prefetch_inflight", "Blocks that are queued or being read.")    \
     X(COUNTER, MISSES, "orbitkv_ssd_misses_total",                                                 \
       "Queries that neither the SSD nor a peer completed, by the SSD's reason.",                   \

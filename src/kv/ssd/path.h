@@ -56,6 +56,9 @@ void oc_kv_ssd_wake(void *ssd);
 void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_ring *ring);
 
 /* ---- read.c ---- */
+bool oc_kv_ssd_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                    uint64_t max_blocks, struct oc_kv_lower_waiter *w);
+void oc_kv_ssd_on_resume(struct oc_timer *timer);
 void oc_kv_ssd_on_watchdog(struct oc_timer *timer);
 /* Ends the loads that need this directory, and drops the batches that no reader has. */
 void oc_kv_path_give_up(struct oc_kv_path *p);

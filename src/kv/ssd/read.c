@@ -22,7 +22,7 @@ struct oc_kv_load {
     struct oc_list link, waiters;
     struct oc_kv_ssd *ssd;
     struct oc_list batches; /* that have not ended */
-    enum oc_kv_ssd_miss miss;
+    enum oc_kv_lower_miss miss;
     uint64_t queued; /* a bit for each directory in whose queue it has a batch */
     size_t count;
     struct oc_kv_block *blocks[]; /* referenced and sealed, or NULL */
@@ -79,20 +79,6 @@ static void enqueue(struct oc_kv_batch *batch) {
     oc_list_push_back(&batch->path->batches, &batch->link);
 }
 
-/* Those that wait again are woken the next time. */
-static void wake_waiters(struct oc_kv_load *load) {
-    struct oc_list due, *link;
-
-    oc_list_insert_before(&load->waiters, &due);
-    oc_list_remove(&load->waiters);
-    while ((link = oc_list_pop_front(&due)) != NULL) {
-        struct oc_kv_ssd_waiter *w = OC_CONTAINER(link, struct oc_kv_ssd_waiter, link);
-
-        w->miss = load->miss;
-        w->wake(w);
-    }
-}
-
 static void end_load(struct oc_kv_load *load) {
     struct oc_list *link;
 
@@ -103,7 +89,7 @@ static void end_load(struct oc_kv_load *load) {
         batch_of(link)->load = NULL;
     }
     oc_list_remove(&load->link);
-    wake_waiters(load);
+    oc_kv_lower_wake(&load->waiters, load->miss);
     while (load->count-- > 0) {
         if (load->blocks[load->count] != NULL) {
             oc_kv_block_unref(load->ssd->store, load->blocks[load->count]);
@@ -125,22 +111,22 @@ static struct oc_kv_entry *entry_of(const struct oc_kv_batch *batch, size_t inde
 }
 
 /* Forgets a copy that could not be read, and returns why. */
-static enum oc_kv_ssd_miss reject(const struct oc_kv_batch *batch, size_t index,
-                                  struct oc_kv_entry *e) {
+static enum oc_kv_lower_miss reject(const struct oc_kv_batch *batch, size_t index,
+                                    struct oc_kv_entry *e) {
     int errnum = batch->io.errors[index];
 
     if (e == NULL) {
-        return OC_KV_SSD_NOT_FOUND;
+        return OC_KV_LOWER_NOT_FOUND;
     }
     oc_kv_entry_remove(batch->path->ssd->store, e);
     oc_log_limited(OC_LOG_WARN, "cannot read a block from the SSD cache",
                    OC_F_STR("path", batch->path->files.path),
                    OC_F_U64("segment", batch->segment_id),
                    OC_F_STR("reason", errnum != 0 ? strerror(errnum) : "wrong checksum"));
-    return errnum != 0 ? OC_KV_SSD_IO_ERROR : OC_KV_SSD_CHECKSUM;
+    return errnum != 0 ? OC_KV_LOWER_IO_ERROR : OC_KV_LOWER_CHECKSUM;
 }
 
-static enum oc_kv_ssd_miss end_item(struct oc_kv_batch *batch, size_t index, bool was_read) {
+static enum oc_kv_lower_miss end_item(struct oc_kv_batch *batch, size_t index, bool was_read) {
     struct oc_kv_ssd *ssd = batch->path->ssd;
     const struct item *item = &batch->items[index];
     struct oc_kv_entry *e = entry_of(batch, index);
@@ -151,12 +137,12 @@ static enum oc_kv_ssd_miss end_item(struct oc_kv_batch *batch, size_t index, boo
     }
     if (!item->verified) {
         oc_kv_block_unref(ssd->store, b);
-        return was_read ? reject(batch, index, e) : OC_KV_SSD_TIMEOUT;
+        return was_read ? reject(batch, index, e) : OC_KV_LOWER_TIMEOUT;
     }
     b->from_ssd = true;
     if ((b = oc_kv_block_seal(ssd->store, b)) == NULL) {
         (void)reject(batch, index, e); /* out of memory: keep queries from retrying */
-        return OC_KV_SSD_NOT_FOUND;
+        return OC_KV_LOWER_NOT_FOUND;
     }
     oc_kv_count(ssd->metrics, OC_KV_S_READ_BYTES, 0, (int64_t)b->ns->block_bytes);
     if (batch->load != NULL) {
@@ -164,7 +150,7 @@ static enum oc_kv_ssd_miss end_item(struct oc_kv_batch *batch, size_t index, boo
     } else {
         oc_kv_block_unref(ssd->store, b);
     }
-    return OC_KV_SSD_NO_MISS;
+    return OC_KV_LOWER_NO_MISS;
 }
 
 static void end_batch(struct oc_kv_batch *batch, bool was_read) {
@@ -172,12 +158,12 @@ static void end_batch(struct oc_kv_batch *batch, bool was_read) {
     struct oc_kv_load *load = batch->load;
 
     for (size_t i = batch->io.count; i-- > 0;) {
-        enum oc_kv_ssd_miss miss = end_item(batch, i, was_read);
+        enum oc_kv_lower_miss miss = end_item(batch, i, was_read);
 
-        if (miss != OC_KV_SSD_NO_MISS) {
+        if (miss != OC_KV_LOWER_NO_MISS) {
             oc_kv_count(ssd->metrics, OC_KV_S_READ_FAILURES, miss, 1);
         }
-        if (miss != OC_KV_SSD_NO_MISS && load != NULL) {
+        if (miss != OC_KV_LOWER_NO_MISS && load != NULL) {
             load->miss = miss;
         }
     }
@@ -189,7 +175,7 @@ static void end_batch(struct oc_kv_batch *batch, bool was_read) {
     if (load != NULL && oc_list_empty(&load->batches)) {
         end_load(load);
     } else if (was_first) {
-        wake_waiters(load);
+        oc_kv_lower_wake(&load->waiters, load->miss);
     }
 }
 
@@ -273,7 +259,7 @@ static void on_batch_read(struct oc_job *job) {
 
 static void time_out(struct oc_kv_batch *batch) {
     if (batch != NULL && batch->load != NULL) {
-        batch->load->miss = OC_KV_SSD_TIMEOUT;
+        batch->load->miss = OC_KV_LOWER_TIMEOUT;
         end_load(OC_TAKE(batch->load));
     }
 }
@@ -367,10 +353,11 @@ static bool batch_takes(const struct oc_kv_batch *batch, const struct oc_kv_entr
            (batch->io.count + 1) * batch->io.memory[0].iov_len <= batch->path->read_batch_bytes;
 }
 
-/* False if there is no room in the pool, or no memory. */
-static bool add_read(struct oc_kv_load *load, size_t place, struct oc_kv_entry *e) {
+/* False if there is no room in the pool now, or no memory. */
+static bool add_read(struct oc_kv_load *load, struct oc_kv_intake *in, size_t place,
+                     struct oc_kv_entry *e) {
     struct oc_kv_path *p = OC_CONTAINER(e->segment->volume, struct oc_kv_path, volume);
-    struct oc_kv_block *b = oc_kv_block_new(load->ssd->store, e->ns, oc_span(e->hash, e->hash_len));
+    struct oc_kv_block *b = oc_kv_intake_alloc(in, e->ns, oc_kv_entry_hash(e));
     struct oc_kv_batch *batch =
         oc_list_empty(&load->batches)
             ? NULL
@@ -409,13 +396,13 @@ static bool add_read(struct oc_kv_load *load, size_t place, struct oc_kv_entry *
 
 /* NULL if not one block found room. */
 static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_namespace *ns,
-                                     struct oc_kv_keys keys) {
+                                     struct oc_kv_keys keys, struct oc_kv_intake *in) {
     struct oc_kv_load *load = calloc(1, sizeof *load + keys.count * sizeof(void *));
 
     if (load == NULL) {
         return NULL;
     }
-    *load = (struct oc_kv_load){.ssd = ssd, .miss = OC_KV_SSD_NO_MISS, .count = keys.count};
+    *load = (struct oc_kv_load){.ssd = ssd, .miss = OC_KV_LOWER_NO_MISS, .count = keys.count};
     oc_list_init(&load->waiters);
     oc_list_init(&load->batches);
     oc_list_push_back(&ssd->loads, &load->link);
@@ -431,7 +418,7 @@ static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_n
         struct oc_kv_entry *e =
             load->blocks[i] == NULL ? oc_kv_entry_find(ssd->store, ns, hash) : NULL;
 
-        if (e != NULL && !e->reading && !add_read(load, i, e)) {
+        if (e != NULL && !e->reading && !add_read(load, in, i, e)) {
             break;
         }
     }
@@ -465,30 +452,36 @@ static struct oc_kv_load *find_load(const struct oc_kv_ssd *ssd, const struct oc
     return NULL;
 }
 
-void oc_kv_ssd_waiter_init(struct oc_kv_ssd_waiter *w, void (*wake)(struct oc_kv_ssd_waiter *w)) {
-    *w = (struct oc_kv_ssd_waiter){.wake = wake, .miss = OC_KV_SSD_NO_MISS};
-    oc_list_init(&w->link);
+void oc_kv_ssd_on_resume(struct oc_timer *timer) {
+    oc_kv_lower_wake(&OC_CONTAINER(timer, struct oc_kv_ssd, resume)->paused, OC_KV_LOWER_NO_MISS);
 }
 
-bool oc_kv_ssd_read(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                    uint64_t max_blocks, struct oc_kv_ssd_waiter *w) {
+bool oc_kv_ssd_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                    uint64_t max_blocks, struct oc_kv_lower_waiter *w) {
+    struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
+    struct oc_kv_intake in = {.waiter = w};
     struct oc_kv_keys asked =
         oc_kv_keys_take(&keys, max_blocks < LOAD_BLOCKS ? max_blocks : LOAD_BLOCKS);
     const struct run run = measure(ns, asked);
     struct oc_kv_load *load = NULL;
 
     if (run.reads > 0) {
-        load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count));
+        load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count), &in);
+        oc_kv_count(ssd->metrics, OC_KV_S_READ_PAUSES, 0, in.paused);
+        if (load == NULL && in.paused && oc_timer_start(&ssd->resume, 0, 0) == 0) {
+            oc_list_push_back(&ssd->paused, &w->link);
+            return true;
+        }
         /* When the other loads have the pool, wait for one of them. */
         if (load == NULL && !oc_list_empty(&ssd->loads)) {
             load = OC_CONTAINER(ssd->loads.next, struct oc_kv_load, link);
         }
-        w->miss = OC_KV_SSD_POOL_FULL;
+        w->miss = OC_KV_LOWER_POOL_FULL;
     } else if (run.obstacle != NULL) {
         load = run.obstacle->segment->volume->stalled ? NULL : find_load(ssd, run.obstacle);
-        w->miss = OC_KV_SSD_TIMEOUT;
-    } else if (w->miss != OC_KV_SSD_CHECKSUM && w->miss != OC_KV_SSD_IO_ERROR) {
-        w->miss = OC_KV_SSD_NOT_FOUND;
+        w->miss = OC_KV_LOWER_TIMEOUT;
+    } else if (w->miss != OC_KV_LOWER_CHECKSUM && w->miss != OC_KV_LOWER_IO_ERROR) {
+        w->miss = OC_KV_LOWER_NOT_FOUND;
     }
     if (load != NULL) {
         oc_list_push_back(&load->waiters, &w->link);

@@ -188,13 +188,26 @@ static void on_work(struct oc_timer *timer) {
         ssd->store->ssd.on_work = NULL;
         oc_timer_stop(&ssd->work);
         oc_timer_stop(&ssd->watchdog);
+        oc_timer_stop(&ssd->resume);
         OC_TAKE(ssd->stopped)(ssd->stopped_arg);
     } else if (!again && (sweeping || paused > 0 || limited > 0)) {
         wake_in(ssd, sweeping ? 0 : PAUSE_MS);
     }
 }
 
-bool oc_kv_ssd_durable(const struct oc_kv_ssd *ssd, uint64_t epochs_version) {
+/* ---- the tier ---- */
+
+static bool has(struct oc_kv_lower *tier, const struct oc_kv_namespace *ns, struct oc_span hash) {
+    return oc_kv_store_has(OC_CONTAINER(tier, struct oc_kv_ssd, tier)->store, ns, hash);
+}
+
+static void count_miss(struct oc_kv_lower *tier, enum oc_kv_lower_miss miss) {
+    oc_kv_count(OC_CONTAINER(tier, struct oc_kv_ssd, tier)->metrics, OC_KV_S_MISSES, miss, 1);
+}
+
+static bool durable(struct oc_kv_lower *tier, uint64_t epochs_version) {
+    const struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
+
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         if (p->durable_version < epochs_version) {
             return false;
@@ -202,6 +215,9 @@ bool oc_kv_ssd_durable(const struct oc_kv_ssd *ssd, uint64_t epochs_version) {
     }
     return true;
 }
+
+static const struct oc_kv_lower_ops ops = {
+    .has = has, .read = oc_kv_ssd_read, .count_miss = count_miss, .durable = durable};
 
 /* ---- start and stop ---- */
 
@@ -256,11 +272,13 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
     ssd->store = store;
     ssd->pool = pool;
     oc_list_init(&ssd->loads);
+    oc_list_init(&ssd->paused);
     if (oc_kv_ssd_metrics_new(ssd, &ssd->metrics) != 0 ||
         (ssd->paths = calloc(count + 1, sizeof *ssd->paths)) == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
     }
     if (count > 0) {
+        ssd->tier.ops = &ops;
         oc_kv_ssd_index_enable(store, cfg->policy);
     }
     /* All states come first: one directory may know of a drop that another has missed. */
@@ -287,6 +305,7 @@ void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
     ssd->loop = loop;
     oc_timer_init(&ssd->work, loop, on_work);
     oc_timer_init(&ssd->watchdog, loop, oc_kv_ssd_on_watchdog);
+    oc_timer_init(&ssd->resume, loop, oc_kv_ssd_on_resume);
     ssd->store->ssd.on_work = oc_kv_ssd_wake;
     ssd->store->ssd.on_work_arg = ssd;
     oc_kv_ssd_announce(ssd->store);

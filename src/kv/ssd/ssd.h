@@ -1,10 +1,10 @@
 /* The SSD tier. It belongs to the control loop, which never waits for a disk: each directory has
- * its own I/O threads. Without directories it is off, and every read is a miss. */
+ * its own I/O threads. Without directories it is off. */
 #ifndef OC_KV_SSD_SSD_H
 #define OC_KV_SSD_SSD_H
 
-#include "core/block/store.h"
 #include "io/loop.h"
+#include "kv/pool/lower.h"
 #include "kv/ssd/metrics.h"
 
 #define OC_KV_SSD_PATHS_MAX 64u
@@ -25,6 +25,7 @@ struct oc_kv_ssd_config {
 };
 
 struct oc_kv_ssd {
+    struct oc_kv_lower tier;
     struct oc_kv_ssd_config cfg;
     struct oc_kv_store *store;
     uint8_t *pool;
@@ -32,8 +33,9 @@ struct oc_kv_ssd {
     struct oc_metrics *metrics;
     struct oc_kv_path *paths;
     size_t path_count, next_path;
-    struct oc_timer work, watchdog;
-    struct oc_list loads; /* oldest first */
+    struct oc_timer work, watchdog, resume;
+    struct oc_list paused; /* waiters that go on making room when `resume` fires */
+    struct oc_list loads;  /* oldest first */
     uint64_t reading_blocks;
     uint64_t read_blocks; /* so far, verified or not */
     uint64_t stop_ns;     /* 0, or when writing ends */
@@ -51,22 +53,5 @@ void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop);
  * disk that never happens. Nobody may be waiting for a read. */
 void oc_kv_ssd_stop(struct oc_kv_ssd *ssd, void (*stopped)(void *arg), void *arg);
 void oc_kv_ssd_close(struct oc_kv_ssd *ssd); /* after the loop has stopped */
-
-/* Whether no restart can bring back what was dropped up to this version of the store's epochs. */
-bool oc_kv_ssd_durable(const struct oc_kv_ssd *ssd, uint64_t epochs_version);
-
-struct oc_kv_ssd_waiter {
-    struct oc_list link; /* remove it to stop waiting */
-    /* The blocks that were read cannot be evicted before this returns. */
-    void (*wake)(struct oc_kv_ssd_waiter *w);
-    enum oc_kv_ssd_miss miss; /* the last failure */
-};
-
-void oc_kv_ssd_waiter_init(struct oc_kv_ssd_waiter *w, void (*wake)(struct oc_kv_ssd_waiter *w));
-/* Brings at most `max_blocks` leading keys into the pool. True: `wake` is called later, when the
- * prefix in the pool may have grown, and the caller looks into the pool and may ask again. False:
- * it can add nothing to that prefix, for the reason in w->miss. */
-bool oc_kv_ssd_read(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                    uint64_t max_blocks, struct oc_kv_ssd_waiter *w);
 
 #endif
