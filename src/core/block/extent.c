@@ -16,7 +16,7 @@ struct oc_extent *oc_extents_next(const struct oc_extents *a, const struct oc_ex
                                             : OC_CONTAINER(e->order.next, struct oc_extent, order);
 }
 
-static uint64_t gap_after(const struct oc_extents *a, const struct oc_extent *e) {
+uint64_t oc_extents_gap_after(const struct oc_extents *a, const struct oc_extent *e) {
     const struct oc_extent *next = oc_extents_next(a, e);
 
     return (next != NULL ? next->offset : a->capacity) - e->offset - e->bytes;
@@ -30,7 +30,7 @@ static bool is_fenced(const struct oc_extents *a, const struct oc_extent *e) {
 }
 
 static void list_gap(struct oc_extents *a, struct oc_extent *e) {
-    uint64_t gap = gap_after(a, e);
+    uint64_t gap = oc_extents_gap_after(a, e);
 
     if (gap > 0 && !is_fenced(a, e)) {
         unsigned c = class_of(gap);
@@ -44,7 +44,7 @@ static void unlist_gap(struct oc_extents *a, struct oc_extent *e) {
     if (oc_list_empty(&e->gap)) {
         return;
     }
-    unsigned c = class_of(gap_after(a, e));
+    unsigned c = class_of(oc_extents_gap_after(a, e));
     oc_list_remove(&e->gap);
     if (oc_list_empty(&a->classes[c])) {
         a->filled[c / 64] &= ~(UINT64_C(1) << (c % 64));
@@ -68,7 +68,7 @@ static struct oc_extent *find_gap(struct oc_extents *a, uint64_t bytes) {
     oc_list_each (it, &a->classes[c]) {
         struct oc_extent *e = OC_CONTAINER(it, struct oc_extent, gap);
 
-        if (gap_after(a, e) >= bytes) {
+        if (oc_extents_gap_after(a, e) >= bytes) {
             return e;
         }
         if (++tries == FIT_TRIES) {
@@ -97,11 +97,14 @@ bool oc_extents_alloc(struct oc_extents *a, struct oc_extent *e, uint64_t bytes)
     if (before == NULL) {
         return false;
     }
+    uint64_t start = before->offset + before->bytes, rest = oc_extents_gap_after(a, before) - bytes;
     unlist_gap(a, before);
-    e->offset = before->offset + before->bytes;
+    /* A gap that has just grown downwards will probably go on, and can then use the rest. */
+    e->offset = start == a->freed_offset && start > 0 && rest < bytes ? start + rest : start;
     e->bytes = bytes;
     oc_list_init(&e->gap);
     oc_list_insert_before(before->order.next, &e->order);
+    list_gap(a, before);
     list_gap(a, e);
     a->used += bytes;
     return true;
@@ -117,6 +120,7 @@ void oc_extents_free(struct oc_extents *a, struct oc_extent *e) {
     a->cursor = a->cursor == e ? before : a->cursor;
     list_gap(a, before);
     a->used -= e->bytes;
+    a->freed_offset = e->offset;
 }
 
 void oc_extents_fence(struct oc_extents *a, struct oc_extent *after, uint64_t bytes) {
@@ -148,11 +152,24 @@ void oc_extents_unfence(struct oc_extents *a) {
     }
 }
 
-uint64_t oc_extents_largest(const struct oc_extents *a) {
+void oc_extents_push(struct oc_extents *a, struct oc_extent *e) {
+    struct oc_extent *before = OC_CONTAINER(e->order.prev, struct oc_extent, order);
+
+    unlist_gap(a, before);
+    unlist_gap(a, e);
+    e->offset = before->offset + before->bytes;
+    list_gap(a, e);
+}
+
+const struct oc_extent *oc_extents_before_largest(const struct oc_extents *a) {
     for (unsigned c = OC_EXTENT_CLASSES; c-- > 0;) {
         if (!oc_list_empty(&a->classes[c])) {
-            return gap_after(a, OC_CONTAINER(a->classes[c].next, struct oc_extent, gap));
+            return OC_CONTAINER(a->classes[c].next, struct oc_extent, gap);
         }
     }
-    return 0;
+    return &a->start;
+}
+
+uint64_t oc_extents_largest(const struct oc_extents *a) {
+    return oc_extents_gap_after(a, oc_extents_before_largest(a));
 }

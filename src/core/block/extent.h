@@ -20,6 +20,7 @@ struct oc_extent {
 struct oc_extents {
     struct oc_extent start; /* empty, at offset 0: the head of `order` */
     uint64_t capacity, used;
+    uint64_t freed_offset;    /* of the last extent that was freed */
     struct oc_extent *cursor; /* for the owner; if it is freed, the one before it takes its role */
     uint64_t fence_end;       /* 0, or where the fenced range ends, which begins after `cursor` */
     uint64_t filled[OC_EXTENT_CLASSES / 64]; /* a bit for each class that has a gap */
@@ -40,10 +41,14 @@ struct oc_extent *oc_extents_fenced(const struct oc_extents *a);
 /* Gives a fenced extent another offset. There must be a gap for it. */
 void oc_extents_move(struct oc_extents *a, struct oc_extent *e);
 void oc_extents_unfence(struct oc_extents *a);
+/* Moves it up to the extent before it, so that the gap between them joins the one after it. */
+void oc_extents_push(struct oc_extents *a, struct oc_extent *e);
 
 /* The next extent by offset, or NULL. */
 struct oc_extent *oc_extents_next(const struct oc_extents *a, const struct oc_extent *e);
-/* The largest gap, to within its size class. */
+uint64_t oc_extents_gap_after(const struct oc_extents *a, const struct oc_extent *e);
+/* The largest gap, to within its size class, and the extent before it. */
 uint64_t oc_extents_largest(const struct oc_extents *a);
+const struct oc_extent *oc_extents_before_largest(const struct oc_extents *a);
 
 #endif

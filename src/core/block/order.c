@@ -119,3 +119,19 @@ struct oc_kv_node *oc_kv_order_next(const struct oc_kv_order *o, size_t blocks, 
     }
     return n == NULL || (reused != NULL && outlives(o, n, reused, blocks)) ? reused : n;
 }
+
+struct oc_kv_node *oc_kv_order_step(struct oc_kv_order_walk *w) {
+    struct oc_kv_node *heads[2];
+
+    for (size_t i = 0; i < 2; i++) {
+        heads[i] = w->next[i] != &w->order->lists[i]
+                       ? OC_CONTAINER(w->next[i], struct oc_kv_node, link)
+                       : NULL;
+    }
+    size_t i =
+        heads[0] == NULL || (heads[1] != NULL && outlives(w->order, heads[0], heads[1], w->blocks));
+    if (heads[i] != NULL) {
+        w->next[i] = w->next[i]->next;
+    }
+    return heads[i];
+}

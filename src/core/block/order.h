@@ -69,6 +69,22 @@ static inline struct oc_kv_node *oc_kv_order_first(const struct oc_kv_order *o,
  * `doubt`, a lost block counts as a new one. */
 struct oc_kv_node *oc_kv_order_next(const struct oc_kv_order *o, size_t blocks, bool doubt);
 
+/* Goes through the queues of new and reused blocks in the order of eviction. It is valid until they
+ * change. */
+struct oc_kv_order_walk {
+    const struct oc_kv_order *order;
+    size_t blocks;
+    struct oc_list *next[2];
+};
+
+static inline struct oc_kv_order_walk oc_kv_order_walk(const struct oc_kv_order *o, size_t blocks) {
+    return (struct oc_kv_order_walk){
+        o, blocks, {o->lists[OC_KV_FRESH].next, o->lists[OC_KV_REUSED].next}};
+}
+
+/* NULL at the end. */
+struct oc_kv_node *oc_kv_order_step(struct oc_kv_order_walk *w);
+
 /* A block with this node's code has got room. If it is remembered, it counts as reused instead. */
 void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n);
 /* A block was evicted, or found no room. */

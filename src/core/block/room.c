@@ -1,12 +1,16 @@
 /* Finds room in the pool. It evicts the ends of chains, in the order of tree.h, until enough bytes
  * are free. If those lie far apart, it clears one range by moving its blocks into the other gaps.
- * Evicting them instead would cut their chains. */
+ * Evicting them instead would cut their chains. Where blocks as large as the request lie between
+ * the gaps, it pushes those together. */
 #include "core/block/store.h"
 
 /* An allocation gives up when it has evicted this many times its size. */
 #define EVICTION_FACTOR 4u
-/* Free space lets gaps merge, which saves moves. Up to this part of the pool is freed for that. */
+/* Free space lets gaps merge, which saves moves. Up to this part of the pool is freed for that, and
+ * by one allocation as much as it needs itself. */
 #define SLACK_PART 64u
+/* An allocation pushes at most this many times its size. */
+#define PUSH_FACTOR 32u
 /* The search for a range passes so many blocks, and fewer once it has found one. */
 #define SEARCH_BLOCKS 16384u
 #define CHOICE_BLOCKS 512u
@@ -88,6 +92,20 @@ static bool evict_for(struct request *rq, struct oc_kv_block *b) {
 
 static bool evict_next(struct request *rq) {
     return rq->freed / EVICTION_FACTOR < rq->bytes && evict_for(rq, victim_for(rq));
+}
+
+/* The share's next end of a chain that is large enough by itself, or NULL. */
+static struct oc_kv_block *large_victim(const struct request *rq) {
+    const struct oc_kv_order *o = &rq->store->orders[rq->share - rq->store->shares];
+    struct oc_kv_order_walk walk = oc_kv_order_walk(o, rq->share->blocks);
+    struct oc_kv_node *n;
+
+    for (size_t i = 0; i < SEARCH_BLOCKS && (n = oc_kv_order_step(&walk)) != NULL; i++) {
+        if (n->children == 0 && oc_kv_block_of(n)->extent.bytes >= rq->bytes) {
+            return oc_kv_block_of(n);
+        }
+    }
+    return NULL;
 }
 
 /* ---- clearing a range ---- */
@@ -195,28 +213,102 @@ static bool clear_range(struct request *rq, struct oc_extent *after) {
     return oc_extents_has_gap(&s->extents, rq->bytes);
 }
 
+/* ---- pushing blocks together ---- */
+
+static struct oc_extent *before(const struct oc_extent *e) {
+    return OC_CONTAINER(e->order.prev, struct oc_extent, order);
+}
+
+static uint64_t end_of(const struct oc_extent *e) {
+    return e->offset + e->bytes;
+}
+
+/* The extent after which the fewest bytes must be pushed, near the largest gap; or NULL. */
+static struct oc_extent *choose_push(const struct request *rq) {
+    struct oc_extents *a = &rq->store->extents;
+    const struct oc_extent *middle = oc_extents_before_largest(a);
+    struct oc_extent *first = middle != &a->start ? before(middle) : &a->start, *best = NULL;
+    uint64_t least = PUSH_FACTOR * rq->bytes, around = end_of(first), pushed = 0;
+
+    for (size_t i = 0;
+         i < SEARCH_BLOCKS / 2 && first != &a->start && around - first->offset < least; i++) {
+        first = before(first);
+    }
+    struct oc_extent *last = first;
+    for (size_t passed = 0; passed < SEARCH_BLOCKS;) {
+        struct oc_extent *next = oc_extents_next(a, last);
+
+        if ((next != NULL ? next->offset : a->capacity) - end_of(first) - pushed >= rq->bytes) {
+            best = pushed < least ? first : best;
+            least = pushed < least ? pushed : least;
+            if (first == last) {
+                break;
+            }
+            first = oc_extents_next(a, first);
+            pushed -= first->bytes;
+        } else if (next == NULL) {
+            break;
+        } else {
+            bool movable = can_leave(rq, block_at(next));
+
+            first = movable ? first : next;
+            pushed = movable ? pushed + next->bytes : 0;
+            last = next;
+            passed++;
+        }
+    }
+    return best;
+}
+
+/* The blocks keep their order, so no scan misses one. False if there is no such place. */
+static bool push(const struct request *rq) {
+    struct oc_kv_store *s = rq->store;
+    struct oc_extent *e = s->on_move != NULL ? choose_push(rq) : NULL;
+    uint64_t moved_bytes = s->stats.moved_bytes;
+
+    while (e != NULL && oc_extents_gap_after(&s->extents, e) < rq->bytes &&
+           s->stats.moved_bytes - moved_bytes < rq->max_moved_bytes) {
+        e = oc_extents_next(&s->extents, e);
+        uint64_t from = e->offset;
+        oc_extents_push(&s->extents, e);
+        if (e->offset != from) {
+            s->on_move(s->on_move_arg, e->offset, from, e->bytes);
+            s->stats.moved_bytes += e->bytes;
+        }
+    }
+    return e != NULL;
+}
+
 /* ---- allocation ---- */
 
-static bool make_gap(struct request *rq) {
-    struct oc_extents *a = &rq->store->extents;
-    uint64_t slack = a->capacity / SLACK_PART < rq->bytes ? a->capacity / SLACK_PART : rq->bytes;
+static bool wants_more(const struct request *rq) {
+    const struct oc_extents *a = &rq->store->extents;
+    uint64_t free_bytes = a->capacity - a->used;
 
-    while (!oc_extents_has_gap(a, rq->bytes)) {
-        if (a->capacity - a->used < rq->bytes + slack && evict_next(rq)) {
-            continue;
-        }
-        if (a->capacity - a->used < rq->bytes) {
-            return false;
-        }
-        struct oc_extent *after = choose_range(rq);
-        if (after != NULL) {
-            return clear_range(rq, after);
-        }
+    return free_bytes < rq->bytes ||
+           (free_bytes < rq->bytes + a->capacity / SLACK_PART && rq->freed / 2 < rq->bytes);
+}
+
+static void make_gap(struct request *rq) {
+    struct oc_kv_store *s = rq->store;
+    struct oc_extents *a = &s->extents;
+    uint64_t moved_bytes = s->stats.moved_bytes;
+
+    while (!oc_extents_has_gap(a, rq->bytes) && wants_more(rq) && evict_next(rq)) {
+    }
+    if (oc_extents_has_gap(a, rq->bytes) || a->capacity - a->used < rq->bytes) {
+        return;
+    }
+    struct oc_extent *after = choose_range(rq);
+    if (after != NULL &&
+        (clear_range(rq, after) || s->stats.moved_bytes - moved_bytes >= rq->max_moved_bytes)) {
+        return;
+    }
+    if (!push(rq) && !evict_for(rq, large_victim(rq))) {
         while (!oc_extents_has_gap(a, rq->bytes) && evict_next(rq)) {
         }
-        break;
+        (void)push(rq); /* the caller looks for the gap */
     }
-    return true;
 }
 
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
@@ -230,9 +322,13 @@ bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum 
         }
     }
     rq.freed = 0;
-    return oc_extents_alloc(&s->extents, ret, bytes) ||
-           (claim != OC_KV_CLAIM_FREE && bytes <= s->extents.capacity - s->stats.referenced_bytes &&
-            make_gap(&rq) && oc_extents_alloc(&s->extents, ret, bytes));
+    if (oc_extents_alloc(&s->extents, ret, bytes)) {
+        return true;
+    }
+    if (claim != OC_KV_CLAIM_FREE && bytes <= s->extents.capacity - s->stats.referenced_bytes) {
+        make_gap(&rq);
+    }
+    return oc_extents_alloc(&s->extents, ret, bytes);
 }
 
 enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,

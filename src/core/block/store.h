@@ -123,7 +123,8 @@ struct oc_kv_store {
     void (*on_change)(void *arg, const struct oc_kv_namespace *ns, struct oc_span hash,
                       bool present);
     void *on_change_arg;
-    /* Copies bytes within the pool. If it is NULL, blocks are evicted where they would move. */
+    /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
+     * they would move. */
     void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);
     void *on_move_arg;
     struct oc_kv_store_stats stats;

@@ -234,7 +234,7 @@ static unsigned clamp(unsigned value, unsigned least, unsigned most) {
 }
 
 static void move_in_pool(void *pool, uint64_t to, uint64_t from, uint64_t bytes) {
-    memcpy((uint8_t *)pool + to, (uint8_t *)pool + from, bytes);
+    memmove((uint8_t *)pool + to, (uint8_t *)pool + from, bytes);
 }
 
 static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *err) {

@@ -90,7 +90,7 @@ static void on_join_failed(void *arg, const struct oc_error *err) {
 }
 
 static void move_in_pool(void *pool, uint64_t to, uint64_t from, uint64_t bytes) {
-    memcpy((uint8_t *)pool + to, (uint8_t *)pool + from, bytes);
+    memmove((uint8_t *)pool + to, (uint8_t *)pool + from, bytes);
 }
 
 static void open_cache(struct sim_manager *m) {

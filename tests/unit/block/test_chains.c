@@ -58,8 +58,7 @@ static uint32_t below(uint32_t limit) {
 
 static void move_pages(void *arg, uint64_t to, uint64_t from, uint64_t bytes) {
     (void)arg;
-    assert_true(to + bytes <= from || from + bytes <= to);
-    memcpy(w.pool + to / PAGE, w.pool + from / PAGE, bytes / PAGE * sizeof *w.pool);
+    memmove(w.pool + to / PAGE, w.pool + from / PAGE, bytes / PAGE * sizeof *w.pool);
 }
 
 static void settle(void) {
@@ -596,6 +595,53 @@ static void note_key(void *seen, const struct oc_kv_record *record) {
     ((bool *)seen)[oc_load32(record->hash.p)] = record->present;
 }
 
+/* The oldest blocks are small ones that lie singly between large ones. */
+static void test_large_blocks_are_pushed_together_to_join_the_gaps_between_them(void **state) {
+    const uint32_t pairs = 40, small = LARGE / 4;
+    uint32_t large[40];
+
+    (void)state;
+    begin((uint64_t)pairs * (LARGE + small), 0, 0, 1);
+    for (uint32_t i = 0; i < pairs; i++) {
+        (void)prefill(NOT_A_KEY, small, small);
+        assert_int_equal(save_in(w.large, large[i] = new_keys(NOT_A_KEY, 1), 1), 1);
+    }
+    for (uint32_t i = 0; i < pairs; i++) {
+        struct oc_kv_block *b = oc_kv_store_find(&w.store, w.large, span_of(&large[i]));
+
+        oc_kv_block_ref(&w.store, b);
+        oc_kv_block_hit(b);
+        oc_kv_block_unref(&w.store, b);
+    }
+    assert_int_equal(save_in(w.large, new_keys(NOT_A_KEY, 6), 6), 6);
+    for (uint32_t i = 0; i < pairs; i++) {
+        const struct oc_kv_block *b = oc_kv_store_find(&w.store, w.large, span_of(&large[i]));
+
+        assert_non_null(b);
+        for (uint64_t page = 0; page < LARGE; page++) {
+            assert_int_equal(w.pool[b->extent.offset / PAGE + page], large[i]);
+        }
+    }
+    end();
+}
+
+static void test_no_save_is_refused_when_the_size_of_the_blocks_changes(void **state) {
+    (void)state;
+    for (uint64_t seed = 1; seed <= 20; seed++) {
+        begin(POOL_MAX / 2, 0, 0, seed);
+        for (int round = 0; round < 60; round++) {
+            bool large = below(3) == 0;
+            uint32_t count = large ? 8 + below(16) : 1 + below(SAVE_MAX);
+            uint32_t first = new_keys(NOT_A_KEY, count);
+
+            assert_int_equal(save_in(large ? w.large : w.small, first, count), count);
+            (void)read_prefix(1 + below(w.next_key - 1), 1);
+        }
+        expect_whole_chains();
+        end();
+    }
+}
+
 static void test_a_scan_misses_no_block_that_moves(void **state) {
     static bool seen[KEYS];
     struct oc_kv_record record;
@@ -733,6 +779,8 @@ int main(void) {
         cmocka_unit_test(test_the_rest_of_an_evicted_chain_displaces_nothing_in_any_later_save),
         cmocka_unit_test(test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_census),
         cmocka_unit_test(test_a_large_block_evicts_its_size_and_cuts_no_chain),
+        cmocka_unit_test(test_large_blocks_are_pushed_together_to_join_the_gaps_between_them),
+        cmocka_unit_test(test_no_save_is_refused_when_the_size_of_the_blocks_changes),
         cmocka_unit_test(test_a_scan_misses_no_block_that_moves),
         cmocka_unit_test(test_a_scan_passes_blocks_that_are_on_ssd_in_steps),
         cmocka_unit_test(test_after_a_restart_new_chains_have_the_highest_sequences),
