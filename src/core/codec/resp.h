@@ -49,6 +49,7 @@
     X(KEYS, "keys", 2)                                                                             \
     X(FLUSHDB, "flushdb", -1)                                                                      \
     X(FLUSHALL, "flushall", -1)                                                                    \
+    X(EVAL, "eval", -3)                                                                            \
     X(PING, "ping", -1)                                                                            \
     X(HELLO, "hello", -1)                                                                          \
     X(AUTH, "auth", -2)                                                                            \

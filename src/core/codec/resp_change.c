@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "base/check.h"
+#include "base/hash.h"
 #include "base/text.h"
 
 #define NOT_FLOAT     "ERR value is not a valid float"
@@ -244,6 +245,34 @@ int oc_resp_change_parse(enum oc_resp_command command, struct oc_resp_args args,
     return rc;
 }
 
+int oc_resp_change_parse_script(struct oc_resp_args args, struct oc_span *ret_key,
+                                struct oc_resp_change *ret, struct oc_error *err) {
+    /* Each text is the same from django-redis 4.12 to 7.0. */
+    static const struct {
+        size_t len;
+        uint64_t hash;
+        uint8_t only;
+    } scripts[] = {{240, 0xbf989812af933aba, OC_RESP_XX}, {87, 0x4093b4d61d59d9a6, 0}};
+    struct oc_span text = oc_resp_next(&args), key_count = oc_resp_next(&args);
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(scripts); i++) {
+        if (text.len == scripts[i].len && oc_hash_key(text) == scripts[i].hash &&
+            IS(key_count, "1") && args.left == 2) {
+            struct oc_span key = oc_resp_next(&args);
+            int rc = oc_resp_change_parse(OC_RESP_INCRBY, args, 0, ret, err);
+
+            if (rc == 0) {
+                *ret_key = key;
+                ret->only = scripts[i].only;
+            }
+            return rc;
+        }
+    }
+    return oc_error_set(
+        err, OC_E_INVALID,
+        "ERR OCache runs no Lua: EVAL takes only the scripts of django-redis's incr");
+}
+
 /* ---- plans ---- */
 
 size_t oc_resp_change_room(const struct oc_resp_change *change) {
@@ -304,7 +333,7 @@ const char *oc_resp_change_plan(const struct oc_resp_change *change,
         .expiry = change->expiry.kind == OC_RESP_EXPIRY_KEEP ? old : change->expiry,
         .number = 1,
     };
-    if (oc_resp_change_room(change) > 0) {
+    if (oc_resp_change_room(change) > 0 && (found->present || change->only == 0)) {
         return add(change, found, ret);
     }
     int64_t before = moment(old, now_s), after = moment(ret->expiry, now_s);

@@ -34,7 +34,7 @@ enum oc_resp_action {
     OC_RESP_DO_NOTHING,
 };
 
-/* NX and XX concern the key for a put, and else its expiry. */
+/* NX and XX concern the key for a put or a counter, and else its expiry. */
 enum { OC_RESP_NX = 1, OC_RESP_XX = 2, OC_RESP_GT = 4, OC_RESP_LT = 8 };
 
 /* All zero is a SET without options. */
@@ -53,6 +53,12 @@ struct oc_resp_change {
  * `now_ms` is the unix time. 0 or OC_E_INVALID. */
 int oc_resp_change_parse(enum oc_resp_command command, struct oc_resp_args args, uint64_t now_ms,
                          struct oc_resp_change *ret, struct oc_error *err);
+
+/* The same for EVAL, with all its arguments. No Lua runs, but the two scripts that django-redis
+ * sends for `incr` are recognized and become an INCRBY. After an error for those, it would get and
+ * set the value instead, and silently lose increments. */
+int oc_resp_change_parse_script(struct oc_resp_args args, struct oc_span *ret_key,
+                                struct oc_resp_change *ret, struct oc_error *err);
 
 /* Bytes of the buffer for a counter's text; 0 for other changes. */
 size_t oc_resp_change_room(const struct oc_resp_change *change);

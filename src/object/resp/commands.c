@@ -46,6 +46,7 @@ static const struct {
     [OC_RESP_EXPIREAT] = {oc_resp_modify, NEEDS_WRITE, false},
     [OC_RESP_PEXPIREAT] = {oc_resp_modify, NEEDS_WRITE, false},
     [OC_RESP_PERSIST] = {oc_resp_modify, NEEDS_WRITE, false},
+    [OC_RESP_EVAL] = {oc_resp_eval, NEEDS_WRITE, false},
     [OC_RESP_FLUSHDB] = {oc_resp_flush, NEEDS_WRITE, true},
     [OC_RESP_FLUSHALL] = {oc_resp_flush, NEEDS_WRITE, true},
     [OC_RESP_KEYS] = {oc_resp_keys, NEEDS_STORE, true},
@@ -90,6 +91,9 @@ static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) 
     }
     if (needs != NEEDS_NOTHING && !oc_resp_authenticated(c)) {
         return oc_resp_refuse(c, "NOAUTH Authentication required.");
+    }
+    if (c->command == OC_RESP_EVAL && c->transaction.state != OC_RESP_TX_NONE) {
+        return oc_resp_refuse(c, "ERR OCache runs no Lua, and takes no EVAL in a transaction");
     }
     /* A transaction that has begun is completed, also while the node stops. */
     const char *closed = needs >= NEEDS_STORE && c->transaction.state != OC_RESP_TX_RUNNING

@@ -47,7 +47,7 @@ oc_resp_handler oc_resp_get, oc_resp_mget, oc_resp_getrange, oc_resp_stat;
 /* ---- write.c ---- */
 oc_resp_handler oc_resp_set, oc_resp_mset, oc_resp_del;
 /* Of the commands that take a key but no value. */
-oc_resp_handler oc_resp_modify;
+oc_resp_handler oc_resp_modify, oc_resp_eval;
 /* Neither PAST nor KEEP. */
 struct oc_op_meta oc_resp_meta(struct oc_resp_expiry expiry);
 /* Whether the incomplete argument of `frame` is a value that is to be passed on as it arrives. */

@@ -115,12 +115,14 @@ static void fail(struct update *u, int code, const char *text) {
 
 static void succeed(struct update *u) {
     struct oc_resp_request *rq = end(u);
+    bool no_counter = u->change.action == OC_RESP_DO_ADD && u->plan.action == OC_RESP_DO_NOTHING;
 
     if (u->change.action == OC_RESP_DO_ADD_FLOAT) {
         oc_resp_put_bulk(&rq->out, u->plan.text);
     } else if (u->change.get && u->found.present) {
         oc_resp_put(&rq->out, "\r\n");
-    } else if (u->change.get) {
+    } else if (u->change.get || no_counter) {
+        rq->reply = OC_RESP_REPLY_BYTES;
         oc_resp_put_null(&rq->out, rq->resp3);
     }
     oc_resp_done(rq, u->plan.number);

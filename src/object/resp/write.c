@@ -321,3 +321,14 @@ bool oc_resp_modify(struct oc_resp_conn *c, struct oc_resp_args args) {
                ? start_delete(c, key, true)
                : oc_resp_update(c, key, &change, OC_SPAN_EMPTY);
 }
+
+bool oc_resp_eval(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_resp_change change;
+    struct oc_error err;
+    struct oc_span key;
+
+    if (oc_resp_change_parse_script(args, &key, &change, &err) != 0) {
+        return oc_resp_refuse(c, "%s", err.msg);
+    }
+    return !oc_resp_take_key(c, &key) || oc_resp_update(c, key, &change, OC_SPAN_EMPTY);
+}

@@ -44,13 +44,16 @@ static void check_key(struct oc_span key, unsigned db, size_t cut) {
 static void check_change(struct oc_resp_args args) {
     static uint8_t text[OC_RESP_FLOAT_BYTES];
     enum oc_resp_command command = oc_resp_command_find(oc_resp_next(&args));
+    struct oc_resp_args all = args;
     struct oc_span key = oc_resp_next(&args);
     const uint32_t now_s = 1800000000;
     struct oc_resp_change change;
     struct oc_resp_plan plan;
 
     if (key.p == NULL ||
-        oc_resp_change_parse(command, args, (uint64_t)now_s * 1000, &change, NULL) != 0) {
+        (command == OC_RESP_EVAL
+             ? oc_resp_change_parse_script(all, &key, &change, NULL)
+             : oc_resp_change_parse(command, args, (uint64_t)now_s * 1000, &change, NULL)) != 0) {
         return;
     }
     for (uint32_t i = 0; i < 3; i++) {
