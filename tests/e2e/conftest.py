@@ -21,6 +21,7 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "alone: measures time or memory; no other test runs beside it in ./check")
     config.addinivalue_line("markers", "browser: needs a browser, which only ./check --long installs")
     config.addinivalue_line("markers", "kubernetes: needs an API server, which only ./check --long installs")
+    config.addinivalue_line("markers", "frameworks: needs the clients that only ./check --long installs")
     config.addinivalue_line("markers", "faults: clusters in trouble, for minutes; ./check faults and ./check --long")
 
 

@@ -6,13 +6,15 @@ import random
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import quote
 
 import pytest
 import redis
 from cluster import LONGEST_LEASE, Member, all_see, free_ports, stop_all
 from golang import go_install
 from harness import ROOT, Node, http_get, pattern, wait_for
-from resp import MARK, PORT, TIMEOUT_S, Conn, encode, valkey
+from history import LONG
+from resp import MARK, PORT, TIMEOUT_S, Conn, Error, encode, valkey
 from test_http_types import ask
 from writes import is_steady
 
@@ -328,8 +330,40 @@ def test_patterns_match_as_in_valkey(c, theirs, key):
         assert sorted(c("KEYS", match[1])) == sorted(theirs("KEYS", match[1])), glob
 
 
-def test_a_random_pipeline_has_the_effect_of_its_order(c, theirs, key):
-    rng = random.Random(16)
+SEEDS = range(16, 46 if LONG else 17)
+
+
+def compare(c, theirs, commands):
+    for n, (ours, expected) in enumerate(
+        zip(c.pipeline(commands), theirs.pipeline(commands), strict=True)
+    ):
+        if isinstance(ours, Error) and ours.startswith("ERR Unsupported option"):
+            ours, expected = ours[:24], expected[:24]  # we quote less of it
+        assert ours == expected, (n, str(commands[n])[:300])
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_arguments_get_valkeys_replies(c, theirs, key, seed):
+    """Most are invalid. Times are past or centuries away, so no reply depends on the clock."""
+    rng = random.Random(seed)
+    names = "SET SET SET SETNX GETSET GETDEL GETEX GETEX INCR INCRBY DECRBY INCRBYFLOAT PERSIST"
+    names += " SETEX PSETEX EXPIRE PEXPIRE EXPIREAT PEXPIREAT"
+    options = ["nx", "XX", "gt", "LT", "get", "KEEPTTL", "persist", "ex", "PX", "exat", "PXAT"]
+    numbers = [0, -1, -(2**63), 2**63 - 1, 2**63, 2**62, 10**14, "-0", "+1", "01", "1.5", "1e3"]
+    numbers += ["", " 1", "1 ", "1\0", "-inf", "nan", "0x1p3", ".5", "1e-5000", "9" * 6000]
+    commands = []
+    for _ in range(1500):
+        name, k = rng.choice(names.split()), f"{key}{rng.randrange(3)}"
+        words = [rng.choice(rng.choice([options, numbers])) for _ in range(rng.randrange(3))]
+        if "EXPIRE" in name:  # two times beyond 2106 compare as equal here
+            commands += [("PERSIST", k)]
+        commands += [(name, k, *rng.sample(numbers, rng.random() < 0.7), *words), ("GET", k)]
+    compare(c, theirs, commands)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_random_pipeline_has_the_effect_of_its_order(c, theirs, key, seed):
+    rng = random.Random(seed)
 
     names = [b"%d" % i for i in range(6)] + [b"\xff", MARK + b"=\xc3\xbf"]
 
@@ -361,6 +395,8 @@ def test_a_random_pipeline_has_the_effect_of_its_order(c, theirs, key):
                 ("PERSIST", k),
                 ("SELECT", rng.choice([0, 0, 15])),
                 ("PING",),
+                ("KEYS", key.encode() + rng.choice([b"0", b"[1]", b"\xff*"])),
+                rng.choice([("FLUSHALL",), *[("FLUSHDB",)] * 2, *[("TYPE", k)] * 12]),
             ]
         )
 
@@ -369,10 +405,7 @@ def test_a_random_pipeline_has_the_effect_of_its_order(c, theirs, key):
         group = [command(len(commands) + i) for i in range(rng.randrange(8))]
         ending = rng.choice([["EXEC"]] * 6 + [["DISCARD"], ["GET", "EXEC"]])
         commands += [("MULTI",), *group, *zip(ending)] if rng.random() < 0.2 else group
-    for n, (ours, expected) in enumerate(
-        zip(c.pipeline(commands), theirs.pipeline(commands), strict=True)
-    ):
-        assert ours == expected, (n, commands[n][:2])
+    compare(c, theirs, commands)
 
 
 # ---- what differs from Valkey, or only we have ----
@@ -484,6 +517,7 @@ def test_what_is_not_supported_changes_nothing(c, key):
     assert [r.split()[0] for r in replies] == ["OK", "QUEUED", "ERR", "QUEUED", "EXECABORT"]
     for command in (("WATCH", key), ("MSETNX", key, 1), ("HSET", key, 1, 1)):
         assert c(*command).startswith(f"ERR unknown command '{command[0]}'")
+    assert c("EVAL", "return redis.call('INCR', KEYS[1])", 1, key).startswith("ERR OCache runs no")
     for refused in (("MULTI",), ("SET", "k" * 65536, 1)):
         replies = c.pipeline([("MULTI",), ("SET", key, 1), refused, ("EXEC",)])
         assert [r.split()[0] for r in replies] == ["OK", "QUEUED", "ERR", "EXECABORT"]
@@ -541,6 +575,37 @@ def test_a_flush_deletes_one_database(nodes, c, db):
     for each in (1, 11, 0):  # the last one finds the others empty
         assert c("SELECT", each) == c("SET", "k", 1) == "OK"
         assert c("FLUSHDB", "SYNC") == "OK" and c("EXISTS", "k", *keys) == 0
+
+
+@pytest.mark.parametrize("db", [0, 1])
+def test_a_flush_ends_and_spares_the_others_while_all_are_written(nodes, c, db):
+    old = [chr(first) + "old" for first in (*range(0, 0x120, 3), 0xFFFF, 0x10FFFF)]
+    assert c("SELECT", 2) == c("FLUSHDB") == c("SET", "first", 1) == c("SELECT", db) == "OK"
+    assert c("MSET", *(x for k in old for x in (k, 1))) == "OK"
+    with ThreadPoolExecutor(1) as pool, Conn(nodes[-1].resp_port) as writer:
+        flush, written = pool.submit(c, "FLUSHDB"), []
+        while not flush.done():
+            k = chr(len(written) % 200) + str(len(written))
+            commands = [("SELECT", db), ("SET", k, 1), ("SELECT", 2), ("SET", k, 1)]
+            assert writer.pipeline(commands) == ["OK"] * 4
+            written.append(k)
+        assert flush.result() == "OK" and c("EXISTS", *old) == 0
+        assert (
+            writer("SELECT", 2) == "OK" and writer("EXISTS", "first", *written) == len(written) + 1
+        )
+
+
+def test_an_earlier_key_keeps_its_name(nodes, c, key):
+    """Also with the character that begins the mark, and with all but the end of the mark."""
+    names = [n + key.encode() for n in (b"", "é".encode(), MARK[:4], MARK[:-1] + b"#01")]
+    names += [key.encode() + n for n in (MARK[:4], MARK[:-1], MARK[:4] + b"=")]
+    with nodes[-1].client() as grpc:
+        for name in names:
+            grpc.put(name.decode(), name)
+        assert c("MGET", *names) == names and sorted(c("KEYS", f"*{key}*")) == sorted(names)
+        for name in names:
+            assert c("GETSET", name, "new") == name and grpc.get(name.decode()) == b"new"
+            assert ask(nodes[0], "GET", "/v1/objects/" + quote(name))[2] == b"new"
 
 
 def test_a_delete_by_prefix_takes_keys_that_are_not_text(nodes, c, key):
@@ -687,4 +752,4 @@ def test_go_redis(nodes, goredis):
     done = subprocess.run(
         [goredis, f"127.0.0.1:{nodes[0].resp_port}"], capture_output=True, text=True, timeout=300
     )
-    assert (done.returncode, done.stdout) == (0, "ok\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, "Watch\n" * 2), done.stderr

@@ -1,4 +1,5 @@
 // Drives a node's Redis port with go-redis, over RESP2 and RESP3: goredis ADDRESS.
+// It prints the calls that were refused.
 package main
 
 import (
@@ -97,7 +98,9 @@ func main() {
 		expect(c.ClientGetName(ctx), "test")
 		values(c, prefix)
 		batches(c, prefix)
+		if c.Watch(ctx, func(*redis.Tx) error { return nil }, prefix) != nil {
+			fmt.Println("Watch")
+		}
 		must(c.Close() == nil, "close")
 	}
-	fmt.Println("ok")
 }

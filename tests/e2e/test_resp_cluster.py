@@ -1,0 +1,82 @@
+"""Redis commands in a cluster that loses a node, or is half upgraded."""
+
+import subprocess
+
+import pytest
+from cluster import LONGEST_LEASE, all_joined, free_ports
+from harness import ROOT, wait_for
+from history import LONG, Replica
+from resp import PORT, Conn, Error
+from test_resp import on_clients
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    ports, nodes = free_ports(3), []
+
+    def start(*args, programs=(None,) * 3):
+        for port, program in zip(ports, programs, strict=True):
+            nodes.append(Replica(tmp_path / str(port), f"n{port}", port, ports, *PORT, *args))
+            nodes[-1].program = program
+            nodes[-1].start(wait_ready=False)
+        for n in nodes:
+            wait_for(n.ready, 90, "readiness")
+        all_joined(nodes)
+        return nodes
+
+    yield start
+    for n in nodes:
+        n.close()
+
+
+@pytest.mark.parametrize("factor", [1, 2] if LONG else [1])
+def test_a_node_that_missed_a_flush_brings_no_key_back(cluster, factor):
+    nodes = cluster("-replication-factor", str(factor), "-lease-duration", "4s", "-workers", "1")
+    keys = [start + b"%d" % i for start in (b"a", b"\0", b"\xff", b"a\xff") for i in range(10)]
+    fill = ("MSET", *(x for k in keys for x in (k, 1)))
+
+    def answered(c, *command):
+        return wait_for(lambda: [r for r in [c(*command)] if not isinstance(r, Error)], 90)[0]
+
+    with Conn(nodes[0].resp_port) as c:
+        for db in (0, 1, 2):
+            assert c("SELECT", db) == answered(c, *fill) == "OK"
+        nodes[2].kill()
+        for db in (0, 1):
+            assert c("SELECT", db) == answered(c, "FLUSHDB") == "OK"
+    nodes[2].start()
+    all_joined(nodes)
+    with Conn(nodes[2].resp_port) as c:
+        for db, count in enumerate((0, 0, len(keys))):
+            assert c("SELECT", db) == "OK"
+            assert answered(c, "EXISTS", *keys) == answered(c, "DBSIZE") == count
+
+
+@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.parametrize("factor", [1, 2, 3])
+def test_a_half_upgraded_cluster_loses_no_increment(cluster, factor):
+    subprocess.run([f"{ROOT}/tools/build-previous", "redis"], check=True, timeout=3000)
+    old = f"{ROOT}/.deps/previous-redis/build/src/apps/ocache"
+    nodes = cluster("-replication-factor", str(factor), *LONGEST_LEASE, programs=(None, None, old))
+    keys = [start + b"%d" % i for start in (b"n", b"\xff") for i in range(12)]
+    expiry = 4 * 10**9
+
+    def work(conn, i):
+        commands = [("INCR", k) for k in keys for _ in range(3)]
+        if i == 0:
+            commands += [("EXPIREAT", k, expiry) for k in keys]
+        assert conn("SELECT", i % 4 // 2) == "OK"
+        replies = conn.pipeline(commands * 2)
+        assert [r for r in replies if isinstance(r, Error)] == []
+        return replies
+
+    on_clients(nodes[:2], 16, work)
+    assert nodes[2].keys() > 0
+    with Conn(nodes[0].resp_port) as new, Conn(nodes[2].resp_port) as earlier:
+        assert earlier("INCR", keys[0]).startswith("ERR unknown command")
+        assert earlier("MGET", *keys[:12]) == [b"48"] * 12
+        assert new.pipeline([("EXPIRETIME", k) for k in keys]) == [expiry] * len(keys)
+        assert new("FLUSHDB") == "OK" and new("EXISTS", *keys) == 0
+        assert new("SELECT", 1) == "OK" and new("MGET", *keys) == [b"48"] * len(keys)
