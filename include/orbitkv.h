@@ -285,6 +285,32 @@ const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op);
 /* 1 if a lease or query has ended, and a budget or a full pool left out keys that exist. */
 int orbitkv_op_limited(const struct orbitkv_op *op);
 
+/* ---- hints ----
+ * These are operations on sets too. They count as neither hits nor misses. Freeing one that has not
+ * ended cancels its reads, but undoes nothing. */
+
+#define ORBITKV_MAX_RETENTION_NAME_BYTES 1024
+#define ORBITKV_MAX_RETENTION_MS         86400000
+
+/* Brings the keys that exist into the local pool, as far as the query budget allows, and does not
+ * pin them. */
+int orbitkv_prefetch_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
+                           size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *err);
+/* Prefetches the keys, and keeps them in the local pool for `ttl_ms`, also those that are saved
+ * only later. Pass a chain from its first block. The retention outlives the client. Engines of one
+ * tenant share its `name`; using that again adds keys and may prolong it. *ret_blocks is the number
+ * of keys that are in the pool now.
+ *
+ * ORBITKV_RESOURCE_EXHAUSTED: the keys exceed the tenant's part of --retain-limit. None of them
+ * (or of a large set's last request) was added. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+int orbitkv_retain_start(struct orbitkv_client *client, const char *name,
+                         const struct orbitkv_part *parts, size_t part_count, uint32_t ttl_ms,
+                         struct orbitkv_op **ret, struct orbitkv_error *err);
+/* Ends a retention. Its blocks stay cached. *ret_blocks is the number of its keys, or 0 if there
+ * was none. */
+int orbitkv_release_start(struct orbitkv_client *client, const char *name, struct orbitkv_op **ret,
+                          struct orbitkv_error *err);
+
 /* ---- KV events for routers ---- */
 
 #define ORBITKV_MAX_TOPIC_BYTES  255

@@ -59,6 +59,12 @@ def _c_string(value: bytes, name: str) -> bytes:
     return value
 
 
+def _retention(name: str) -> bytes:
+    if not isinstance(name, str):
+        raise TypeError(f"the name of a retention must be a str, not {type(name).__name__}")
+    return _c_string(name.encode(errors="surrogatepass"), "the name of a retention")
+
+
 class _Resource:
     """Closing a resource closes those that were made from it."""
 
@@ -154,6 +160,11 @@ class Operation(_Resource):
         if self._owner.pid == os.getpid():
             with self._lock:
                 self._owner.free()
+
+
+def _result(operation: Operation) -> int:
+    with operation:
+        return operation.wait() or 0
 
 
 class Keys(NamedTuple):
@@ -267,6 +278,14 @@ class Namespace(_Resource):
     def restore(self, hashes: Sequence[bytes], out: object) -> int:
         """Fills the first n blocks of `out`, fetching from peers as needed, and returns n."""
         return self._copy(library().orbitkv_restore, hashes, out, "out")
+
+    def prefetch(self, hashes: Sequence[bytes]) -> int:
+        """Brings the longest cached prefix into the local pool, and returns its length."""
+        return _result(self._cache.start_prefetch([Keys(self, hashes, prefix=True)]))
+
+    def retain(self, name: str, hashes: Sequence[bytes], ttl: float = 300) -> int:
+        """Prefetches a prefix and keeps it in the local pool; see Cache.start_retain."""
+        return _result(self._cache.start_retain(name, [Keys(self, hashes, prefix=True)], ttl))
 
     def drop(self) -> None:
         """Drops the blocks from every tier of every manager, after the weights have changed.
@@ -431,6 +450,33 @@ class Cache(_Resource):
         """
         flags = (_native.LEASE_SLIDING if sliding else 0) | (0 if wait else _native.LEASE_NO_WAIT)
         return self._start_set(library().orbitkv_lease_start_with, parts, flags)
+
+    def start_prefetch(self, parts: Sequence[Keys]) -> SetOperation:
+        """Brings the keys that exist into the local pool, and does not pin them."""
+        return self._start_set(library().orbitkv_prefetch_start, parts)
+
+    def start_retain(self, name: str, parts: Sequence[Keys], ttl: float = 300) -> SetOperation:
+        """Prefetches the keys, and keeps them in the local pool for `ttl` seconds.
+
+        That covers keys that are saved only later, and outlives this process. Using `name` again
+        adds keys and may prolong the time. The result is the number of keys in the pool now.
+        Waiting raises Error if the keys exceed the tenant's part of the manager's --retain-limit.
+        """
+        if not 0 < ttl <= _native.MAX_RETENTION_S:
+            raise InvalidArgumentError(f"ttl must be above 0 and at most 86400 seconds, not {ttl}")
+        retain, text = library().orbitkv_retain_start, _retention(name)
+        return self._start_set(
+            lambda client, *rest: retain(client, text, *rest), parts, math.ceil(ttl * 1000)
+        )
+
+    def start_release(self, name: str) -> SetOperation:
+        """As release(), without waiting."""
+        release, text = library().orbitkv_release_start, _retention(name)
+        return self._start_set(lambda client, _parts, _n, *out: release(client, text, *out), [])
+
+    def release(self, name: str) -> int:
+        """Ends a retention, and returns the number of its keys. The blocks stay cached."""
+        return _result(self.start_release(name))
 
     def _start_set(
         self, function: Callable[..., int], parts: Sequence[Keys], *options: int

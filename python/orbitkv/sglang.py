@@ -33,8 +33,10 @@ from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 from ._chains import Chain
 from ._client import Cache
 from ._errors import Error, RateLimitedLog
+from ._hints import read_hints
 from ._layout import Layout, Piece
 from ._options import Options
+from ._sglang_hints import PageHints
 from ._sglang_identity import engine_identity, pool_identity
 from ._store import or_else, view_at
 from ._store_sets import GroupStore, find
@@ -94,6 +96,23 @@ def _count_weight_update(*_args: object) -> None:
     _weight_updates += 1
 
 
+def _pass_hints(
+    tree: Any,
+    _request: object,
+    _node: object,
+    _tokens: object,
+    _last_hash: object = None,
+    prefix_keys: Sequence[str] | None = None,
+    *_args: object,
+    kv_hints: object = None,
+    **_kwargs: object,
+) -> None:
+    """SGLang passes hints only with a lookup, and makes none for a short or a cached prompt."""
+    backend = kv_hints and getattr(tree.cache_controller, "storage_backend", None)
+    if isinstance(backend, OrbitKVStorage):
+        backend.apply_hints(kv_hints, prefix_keys or [], [])
+
+
 def install() -> None:
     """The entry point in the group sglang.srt.plugins."""
     pools = "sglang.srt.mem_cache.pool_host.common"
@@ -110,6 +129,8 @@ def install() -> None:
         _count_weight_update,
         HookType.BEFORE,
     )
+    tree = "sglang.srt.mem_cache.unified_radix_cache.UnifiedRadixCache"
+    HookRegistry.register(f"{tree}.prefetch_from_storage", _pass_hints, HookType.BEFORE)
 
 
 def _refuse(feature: str) -> NoReturn:
@@ -198,6 +219,7 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         self._log = RateLimitedLog()
         self._known_updates = 0
         self._pools: dict[str, _Pool] = {}
+        self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
 
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)
@@ -229,12 +251,29 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         for pool in self._pools.values():
             _logger.info("OrbitKV pages have the identity %s", pool.identity)
 
+    def consumes_kv_hints(self) -> bool:
+        return True
+
+    def apply_hints(self, envelope: object, before: Sequence[str], keys: Sequence[str]) -> None:
+        """SGLang has the pages `before`, and looks up `keys`."""
+        pages = _encoded([*before, *keys])
+        self._call(lambda: self._hints.apply(read_hints(envelope), pages, len(before)), None)
+
+    def _read_hints(self, keys: Sequence[str], transfers: Any, extra_info: object) -> None:
+        for transfer in transfers or ():
+            if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
+                self._hints.reaches[transfer.name] = max(1, len(transfer.keys or ()))
+        if envelope := (getattr(extra_info, "extra_info", None) or {}).get("kv_hints"):
+            self.apply_hints(envelope, getattr(extra_info, "prefix_keys", None) or [], keys)
+
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
+        self._read_hints(keys, None, extra_info)
         return self._call(lambda: self._pools[_FIRST_POOL].lookup(_encoded(keys)), 0)
 
     def batch_exists_v2(
         self, keys: Sequence[str], pool_transfers: Any = None, extra_info: object = None
     ) -> Any:
+        self._read_hints(keys, pool_transfers, extra_info)
         return self._call(
             lambda: self._find(_encoded(keys), pool_transfers or []), PoolTransferResult(0, {}, [])
         )
@@ -316,6 +355,7 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
 
     def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
         done = self._call(lambda: self._pools[name].copy(keys, slots, load), 0)
+        self._call(lambda: self._hints.copied(name, keys[:done]), None)
         return [index < done for index in range(len(keys))]
 
     def _copy_pools(

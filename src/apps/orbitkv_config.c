@@ -269,6 +269,9 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
                    v->node_id);
     r = check_budget("query-budget", v->query_budget, v->pool_size, err);
     r = r != 0 ? r : check_budget("transfer-budget", v->transfer_budget, v->pool_size, err);
+    if (r == 0 && v->retain_limit != UINT64_MAX && v->retain_limit > v->pool_size / 4 * 3) {
+        r = oc_error_set(err, OC_E_INVALID, "--retain-limit is more than 75 %% of --pool-size");
+    }
     r = r != 0 ? r : check_transport(v, err);
     r = r != 0 ? r : check_ssd(o, v, err);
     r = r != 0 ? r : check_security(v, err);
@@ -295,6 +298,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .query_budget_bytes =
             v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,
         .instance_budget_bytes = v->instance_budget,
+        .retain_limit_bytes = v->retain_limit != UINT64_MAX ? v->retain_limit : v->pool_size / 4,
         .queue = {(uint64_t)v->query_stall_ms * OC_NS_PER_MS,
                   (uint64_t)v->query_wait_ms * OC_NS_PER_MS},
         .socket_path = v->socket[0] != '\0' ? v->socket : v->default_socket,

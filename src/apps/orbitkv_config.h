@@ -59,6 +59,10 @@
       "Bytes that the query leases of one engine connection may pin. With auto, only "             \
       "--query-budget applies.",                                                                   \
       .words = "auto", .min = 1)                                                                   \
+    X(SIZE, retain_limit, "retain-limit", "auto",                                                  \
+      "Bytes that retentions may keep from eviction, at most 75 % of the pool. auto is 25 %. "     \
+      "Tenants get parts in proportion to their quotas.",                                          \
+      .words = "auto")                                                                             \
     X(INT64, query_stall_ms, "query-stall-ms", "3000",                                             \
       "Time for which a query waits for a budget or a full pool while no earlier query makes "     \
       "progress. It then gets what fits.",                                                         \

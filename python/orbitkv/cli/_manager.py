@@ -34,6 +34,9 @@ class Metrics:
         """The series of `orbitkv_<name>`, by the value of their first label."""
         return {label: int(float(value)) for each, label, value in self._samples if each == name}
 
+    def ratios(self, name: str) -> dict[str, float]:
+        return {label: float(value) for each, label, value in self._samples if each == name}
+
     def total(self, name: str) -> int:
         return sum(self.by_label(name).values())
 

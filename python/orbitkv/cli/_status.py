@@ -1,6 +1,7 @@
 """Show members, catalog shards, pools, hit ratios by tier and misses by reason.
 
-Counts are totals since each manager started. Every member's HTTP port is asked.
+It also shows retentions, and the hit ratio that smaller and larger pools would have. Counts are
+totals since each manager started. Every member's HTTP port is asked.
 """
 
 from __future__ import annotations
@@ -21,6 +22,9 @@ _GAUGES = {
     "ssd_capacity_bytes": "ssd_capacity_bytes",
     "blocks": "cache_resident_blocks",
     "engines": "engine_connections",
+    "retentions": "retentions",
+    "retained_bytes": "tenant_retained_bytes",
+    "retain_limit_bytes": "tenant_retain_limit_bytes",
 }
 
 
@@ -32,11 +36,13 @@ def _figures(manager: Manager) -> dict[str, Any]:
     metrics = manager.metrics()
     misses = metrics.by_label("remote_misses_total")
     misses |= {f"ssd_{reason}": n for reason, n in metrics.by_label("ssd_misses_total").items()}
+    predicts = metrics.total("prediction_queried_blocks") > 0
     return {
         "problem": manager.status()["problem"],
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
         "blocks_by_tier": metrics.by_label("cache_tier_block_requests_total"),
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
+        "predicted_hit_ratio": metrics.ratios("predicted_hit_ratio") if predicts else {},
         "catalog_copies": metrics.total("catalog_block_owners"),
     }
 
@@ -91,6 +97,21 @@ def _member_row(member: dict[str, Any]) -> list[object]:
     ]
 
 
+def _print_pools(members: list[dict[str, Any]]) -> None:
+    if curves := {m["node_id"]: c for m in members if (c := m.get("predicted_hit_ratio"))}:
+        scales = list(next(iter(curves.values())))
+        rows = [[name, *(percent(c.get(s, 0), 1) for s in scales)] for name, c in curves.items()]
+        print()
+        print_table([["DRAM HITS WITH A POOL OF", *(f"{scale}x" for scale in scales)], *rows])
+    if retaining := [member for member in members if member.get("retentions")]:
+        rows = [["NODE", "RETENTIONS", "RETAINED"]]
+        for m in retaining:
+            used = f"{size(m['retained_bytes'])} / {size(m['retain_limit_bytes'])}"
+            rows.append([m["node_id"], m["retentions"], used])
+        print()
+        print_table(rows)
+
+
 def _print(result: dict[str, Any]) -> None:
     members, absent = result["members"], result["absent_catalog_nodes"]
     title = f"cluster {result['cluster']}" if result["cluster"] else "standalone manager"
@@ -99,6 +120,7 @@ def _print(result: dict[str, Any]) -> None:
         "NODE|ADDRESS|STATE|ENGINES|POOL|SSD|QUERIED BLOCKS|DRAM HITS|SSD HITS|PEER HITS|MISSES"
     )
     print_table([titles.split("|"), *map(_member_row, members)])
+    _print_pools(members)
     if result["shards"]:
         copies = {m["node_id"]: m.get("catalog_copies", "-") for m in members}
         rows = [["CATALOG NODE", "COPIES", "SHARDS"]]

@@ -46,11 +46,14 @@ class _LocalAnswer:
         self._question = question
         self._groups = [group for group in question.keys if group in host.namespaces]
         parts = [Keys(host.namespaces[g], question.keys[g], question.lease) for g in self._groups]
-        self._operation = (
-            host.cache.start_lease(parts, sliding=question.sliding, wait=question.wait)
-            if question.lease
-            else host.cache.start_find(parts)
-        )
+        if question.hint:
+            self._operation = question.hint.start(host.cache, parts)
+        elif question.lease:
+            self._operation = host.cache.start_lease(
+                parts, sliding=question.sliding, wait=question.wait
+            )
+        else:
+            self._operation = host.cache.start_find(parts)
 
     def poll(self) -> list[bytes] | None:
         if self._operation.poll() is None:

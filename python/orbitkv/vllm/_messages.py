@@ -13,6 +13,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 )
 
 from .._chains import Chain
+from .._hints import Hint
 
 # (pipeline rank, tensor rank)
 RankId = tuple[int, int]
@@ -84,6 +85,7 @@ class Question(NamedTuple):
     lease: bool  # brings in and pins each group's keys up to its first miss
     sliding: bool = False  # see Cache.start_lease
     wait: bool = True
+    hint: Hint | None = None  # applied to the keys, in place of a lease
 
 
 @dataclass

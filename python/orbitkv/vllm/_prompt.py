@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -27,6 +28,7 @@ class Prompt:
     examined: int = 0  # leading tokens for which the blocks to save have been chosen
     saved: int = 0  # leading tokens whose blocks have been offered to the manager
     last_state: int = 0  # the latest offered recurrent state that this prompt could resume from
+    newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
     described: int = 0  # leading blocks whose tokens the manager has been given
 
     def start_over(self) -> None:
@@ -60,6 +62,18 @@ class Prompt:
             return Chain.unlinked(keys)
         before = range(max(blocks.start - 1, 0), blocks.start)
         return Chain(keys, b"".join(self.rules.keys(self.request, group, before, suffix)))
+
+    def keys_to_resume(self, stops: set[int], state_stops: set[int]) -> dict[int, Chain]:
+        """The blocks for hits of so many tokens. States are kept at other points than windows."""
+        keys = {}
+        for number, group in self.rules.groups.items():
+            points = (state_stops if group.rule == "state" else stops) - {0}
+            if points and number in self.rules.chains:
+                keys[number] = self.keys(number, group.blocks(max(points)))
+            elif points:
+                runs = (self.keys(number, group.blocks(tokens)) for tokens in sorted(points))
+                keys[number] = Chain.unlinked([*dict.fromkeys(itertools.chain(*runs))])
+        return keys
 
     def describe(self, namespace: Namespace, group: int, topic: str) -> None:
         """Sends the new tokens for the manager's KV events, if the hashes cover nothing else."""

@@ -127,5 +127,6 @@ class Saves:
             if group in rules.states and tokens <= prompt.keyed() and tokens % rules.step == 0:
                 block = self._block_manager.block_pool.blocks[block_id]
                 save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
+                prompt.newest_state = max(prompt.newest_state, tokens)
                 if tokens <= rules.reusable(prompt.request.num_prompt_tokens):
                     prompt.last_state = max(prompt.last_state, tokens)

@@ -16,13 +16,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from .._chains import Chain
 from .._errors import Error, RateLimitedLog
 from .._groups import Group
+from .._hints import Hint, Retains, Sender
 from ._adapters import Adapters
 from ._config import Options
 from ._handoff import Announcement, announcement_of
 from ._hosts import Host, Hosts
-from ._messages import MARKS, EndedSaves, Geometry, Plan, Transfer
+from ._messages import MARKS, EndedSaves, Geometry, Plan, Question, Transfer
 from ._prompt import Prompt
 from ._rules import Rules
 from ._saves import Saves
@@ -99,6 +101,7 @@ class Scheduler:
         ranks = {rank for g in self._geometries for rank in g.first_slots}
         self.saves = Saves(self._rules, blocks, len(ranks))
         self._saves_fail = False
+        self._retains, self._hints = Retains(), Sender()
         # Steps do not overlap with layerwise loads: these are of the next and of the last plan.
         self._planned: dict[str, _Unproven] = {}
         self._unproven: dict[str, _Unproven] = {}
@@ -111,7 +114,7 @@ class Scheduler:
     @property
     def needs_steps(self) -> bool:
         """Whether something must still go to the workers or come back from them."""
-        return bool(self.saves or (self._hosts and self._hosts.has_news))
+        return bool(self.saves or self._hints or (self._hosts and self._hosts.has_news))
 
     def add(self, request: Request, announcement: Announcement | None = None) -> None:
         adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
@@ -119,11 +122,34 @@ class Scheduler:
         media = self._options.share_multimodal
         prompt = Prompt(request, self._rules, adapter, media, self._generation)
         self._requests[request.request_id] = _Request(prompt, deadline_s, announcement)
+        for hint in self._retains.arrive(request.request_id, getattr(request, "kv_hints", None)):
+            if hint.action == "release":
+                self._send(hint, {})
+            elif self._reads and not _skips_reading(request):
+                stops = {min(self._rules.reusable(request.num_tokens), prompt.shareable())}
+                self._send(hint, prompt.keys_to_resume(stops, stops))
 
     def remove(self, request_id: str) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
-        self._requests.pop(request_id, None)
+        state = self._requests.pop(request_id, None)
+        for hint in self._retains.end(request_id):
+            self._send(hint, self._cached_keys(state) if state else {})
         self._release(request_id)
+
+    # Hints.
+
+    def _cached_keys(self, state: _Request) -> dict[int, Chain]:
+        """What the same prompt and a longer one need. Saves of these may still be under way."""
+        prompt, rules = state.prompt, self._rules
+        hit = state.hit.tokens if state.hit else 0
+        end = min(max(rules.floor(prompt.saved), hit), prompt.shareable())
+        same = min(rules.reusable(prompt.request.num_prompt_tokens), end)
+        states = {min(tokens, end) for tokens in (prompt.last_state or hit, prompt.newest_state)}
+        return prompt.keys_to_resume({same, end}, states)
+
+    def _send(self, hint: Hint, keys: dict[int, Chain]) -> None:
+        question = Question(keys, lease=True, hint=hint)
+        self._hints.send(hint, lambda: (self._hosts or self._host).ask(question))
 
     # Loads.
 
@@ -259,6 +285,8 @@ class Scheduler:
     # Steps and saves.
 
     def plan(self, step: SchedulerOutput) -> Plan:
+        if self._hints:
+            self._hints.poll()
         plan = self._hosts.take_plan() if self._hosts else Plan()
         plan.loads = self._loads
         for request_id, proven in self._unproven.items():

@@ -22,7 +22,9 @@ from vllm.v1.kv_offload.base import LookupResult, Medium, OffloadKey, get_offloa
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
 from .._chains import Chain
+from .._client import Keys
 from .._errors import Error
+from .._hints import Hint, Retains, Sender
 from .._identity import digest, from_caller
 from .._layout import Layout, Piece
 from .._options import Options
@@ -40,6 +42,10 @@ _BASE_OPTIONS = ("backpressure_detector", "access_mode")
 
 class _Answers(dict[bytes, Any]):
     """What one request has been told about each key. vLLM keeps it in the request's context."""
+
+
+class _Copied(set[bytes]):
+    """The keys that a request with hints has stored or loaded."""
 
 
 class _Chunks:
@@ -119,10 +125,34 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._layout = Layout([Piece(primary_kv_view, self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
+        self._retains, self._hints = Retains(), Sender()
         self._asked: dict[str, tuple[_Answers, dict[int, list[bytes]]]] = {}
         self._lookups: Jobs[tuple[_Answers, dict[bytes, bool]]] = Jobs("lookup")
         self._transfers: Jobs[tuple[Any, int, float]] = Jobs("load", "store")
         _logger.info("OrbitKV chunks have the identity %s", self._store.identity)
+
+    def on_new_request(self, req_context: Any) -> Any:
+        """A prefetch needs nothing: vLLM gives no keys before it looks them up and loads them."""
+        for hint in self._retains.arrive(req_context.req_id, req_context.kv_hints):
+            if hint.action == "release":
+                self._send(hint, [])
+        return super().on_new_request(req_context)
+
+    def on_request_finished(self, req_context: Any) -> None:
+        """Retains the prefix of each full-attention group, and the other chunks that were used."""
+        if not (hints := self._retains.end(req_context.req_id)):
+            return
+        groups: dict[int, list[bytes]] = {}
+        ends: dict[OffloadKey, int] = getattr(req_context, "_offload_key_positions", {})
+        copied = req_context.get_state(_Copied) or ()
+        for key in sorted(ends, key=ends.__getitem__):
+            if (group := get_offload_group_idx(key)) not in self._windowed or key in copied:
+                groups.setdefault(group, []).append(key)
+        for hint in hints:
+            self._send(hint, [self._store.part(keys, False) for keys in groups.values()])
+
+    def _send(self, hint: Hint, parts: list[Keys]) -> None:
+        self._hints.send(hint, lambda: hint.start(self._cache, parts))
 
     def lookup(self, key: OffloadKey, req_context: Any) -> Any:
         answers = self._answers(req_context)
@@ -136,6 +166,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
 
     def on_schedule_end(self, context: object) -> None:
         self._take_answers()
+        self._hints.poll()
         asked, self._asked = self._asked, {}
         for answers, groups in asked.values():
             misses = dict.fromkeys(itertools.chain(*groups.values()), False)
@@ -214,6 +245,10 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self, lane: Lane, copy: Callable[[list[bytes], Layout, list[int]], int], job: Any
     ) -> None:
         keys = self._chain(job)
+        if job.req_context.kv_hints:
+            copied = job.req_context.get_state(_Copied) or _Copied()
+            copied.update(keys)
+            job.req_context.set_state(copied)
 
         def run() -> tuple[Any, int, float]:
             start_s = time.monotonic()

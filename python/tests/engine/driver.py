@@ -19,6 +19,22 @@ def prompt(tokenizer, seed, length):
     return prefix + tokenizer.encode(f". The secret code is {code[:2]}")
 
 
+def envelope(action):
+    """The kv_hints for one action on the retention "chat", or None."""
+    return action and {
+        "protocol_version": "0.1",
+        "message_id": str(random.random()),
+        "actions": [
+            {
+                "action_id": "1",
+                "action_type": action,
+                "action_version": "1.0",
+                "payload": {"lease_id": "chat", "ttl_s": 3600},
+            }
+        ],
+    }
+
+
 def serve(make_driver):
     # Engines log to standard output.
     with os.fdopen(os.dup(1), "w") as replies:

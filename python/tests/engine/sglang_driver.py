@@ -5,7 +5,7 @@ import tempfile
 from pathlib import Path
 
 import sglang_on_cpu  # noqa: F401
-from driver import prompt, serve
+from driver import envelope, prompt, serve
 from sglang.srt.mem_cache.hicache_storage import PoolTransfer
 
 from orbitkv.sglang import OrbitKVStorage
@@ -53,9 +53,11 @@ class Driver:
     def prompt(self, seed, length):
         return prompt(self.engine.tokenizer_manager.tokenizer, seed, length)
 
-    def run(self, prompt):
+    def run(self, prompt, hint=None):
         sampling = {"temperature": 0, "max_new_tokens": 12, "ignore_eos": True}
-        output = self.engine.generate(input_ids=prompt, sampling_params=sampling)
+        output = self.engine.generate(
+            input_ids=prompt, sampling_params=sampling, kv_hints=envelope(hint)
+        )
         details = output["meta_info"].get("cached_tokens_details") or {}
         return {"tokens": output["output_ids"], "cached": details.get("storage", 0)}
 

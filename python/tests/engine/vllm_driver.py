@@ -5,7 +5,7 @@ import json
 import os
 import time
 
-from driver import prompt, serve
+from driver import envelope, prompt, serve
 
 
 class Driver:
@@ -27,10 +27,12 @@ class Driver:
     def prompt(self, seed, length):
         return prompt(self.llm.get_tokenizer(), seed, length)
 
-    def add(self, prompt, max_tokens=12, salt=None, lora=None, image=None, handoff=None):
+    def add(self, prompt, max_tokens=12, salt=None, lora=None, image=None, handoff=None, hint=None):
         """`image` is the angle of a picture, and `handoff` the kv_transfer_params."""
+        import msgspec
         from vllm import SamplingParams
         from vllm.lora.request import LoRARequest
+        from vllm.v1.kv_hints import KvHintsEnvelope
 
         self.count += 1
         name = str(self.count)
@@ -50,6 +52,7 @@ class Driver:
             inputs,
             SamplingParams(temperature=0, max_tokens=max_tokens, ignore_eos=True, extra_args=extra),
             lora_request=lora and LoRARequest(*lora),
+            kv_hints=hint and msgspec.convert(envelope(hint), KvHintsEnvelope),
         )
         return name
 

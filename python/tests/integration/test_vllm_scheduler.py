@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 from kvharness import ROOT, hashes, wait_for
 from kvssd import empty_pool, ssd
+from test_hints import envelope
 
 from orbitkv import Group
 
@@ -298,3 +299,38 @@ def test_a_dead_manager_is_a_failure_and_ends_the_wait_for_a_handoff(hybrid):
     manager.kill()
     assert wait_for(engine.poll, "the miss", timeout_s=30) == [0]
     assert engine.failures == [True]
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_hints_retain_and_release_every_group_on_every_host(hybrid, hosts):
+    engine, managers = hybrid(hosts, "--pool-size=1mb")
+
+    def request_with(*actions):
+        engine.request.kv_hints = envelope(*actions)
+        tokens = engine.hit()
+        engine.request.kv_hints = None
+        engine.side.remove("r")
+        wait_for(lambda: engine.step() and not engine.side.needs_steps, "the hints")
+        for manager in managers:
+            blocks = manager.connect().namespace("scan", 65536)
+            for turn in range(160):
+                keys, data = hashes(1, (actions, turn)), bytearray(65536)
+                assert blocks.save(keys, data) == blocks.restore(keys, data) == 1
+        return tokens
+
+    for host in range(hosts):
+        engine.cache(host, 32, 8, 32)
+    assert request_with(("cpu.retain", {"lease_id": "chat"})) == 32
+    for manager in managers:  # 16 blocks of full attention, 2 of the window, and a state
+        assert manager.metric("orbitkv_pool_retained_bytes") == 19 * 256
+    assert request_with(("cpu.release", {"lease_id": "chat"})) == 32
+    assert engine.hit() == 0
+
+
+def test_a_fetch_hint_reads_the_prefix_before_the_request_is_scheduled(hybrid, disk):
+    engine, (manager,) = hybrid(1, *ssd(disk))
+    engine.cache(0, 32, 32)
+    empty_pool(manager)
+    engine.request.kv_hints = envelope(("kv.fetch", {}))
+    engine.side.add(engine.request)
+    manager.wait_metric("orbitkv_prefetched_blocks_total", 19)

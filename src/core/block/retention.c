@@ -63,7 +63,7 @@ static void let_go(struct oc_kv_retentions *all, const struct holding *h, struct
         set_retained(all->store, m->node.code, false);
     }
     if (m->holdings == 0) {
-        all->bytes[m->share] -= m->bytes;
+        all->store->shares[m->share].retained_bytes -= m->bytes;
         oc_kv_index_remove(&all->store->retained, &m->node);
         oc_list_remove(&m->node.link);
         free(m);
@@ -83,7 +83,7 @@ static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code)
             return false;
         }
         oc_list_push_front(&all->marks, &m->node.link);
-        all->bytes[m->share] += m->bytes;
+        all->store->shares[m->share].retained_bytes += m->bytes;
         set_retained(all->store, code, true);
     }
     m->holdings++;
@@ -268,6 +268,7 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                  const struct oc_kv_retention_part *parts, size_t part_count,
                  struct oc_error *err) {
     uint8_t share = r->key[0];
+    const struct oc_kv_share *tenant = &all->store->shares[share];
     uint64_t entries = 0, bytes = 0;
 
     for (const struct oc_kv_retention_part *p = parts; p < parts + part_count; p++) {
@@ -284,11 +285,11 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
             return too_many(err);
         }
     }
-    if (bytes > all->limit_bytes[share] - all->bytes[share]) {
+    if (bytes > tenant->retain_limit_bytes - tenant->retained_bytes) {
         return oc_error_set(err, OC_E_EXHAUSTED,
                             "cannot retain %" PRIu64 " more bytes: the tenant retains %" PRIu64
                             " of at most %" PRIu64 " (release some, or raise --retain-limit)",
-                            bytes, all->bytes[share], all->limit_bytes[share]);
+                            bytes, tenant->retained_bytes, tenant->retain_limit_bytes);
     }
     return entries > oc_kv_ration_room(&all->entries, share) ? too_many(err) : 0;
 }
@@ -360,8 +361,9 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
     oc_kv_ration_init(&all->holdings, HOLDINGS_MAX, store->share_count);
     oc_kv_ration_init(&all->entries, ENTRIES_MAX, store->share_count);
     for (size_t i = 0; i < store->share_count; i++) {
-        all->limit_bytes[i] = (uint64_t)((double)store->shares[i].quota_bytes /
-                                         (double)store->extents.capacity * (double)limit_bytes);
+        store->shares[i].retain_limit_bytes =
+            (uint64_t)((double)store->shares[i].quota_bytes / (double)store->extents.capacity *
+                       (double)limit_bytes);
     }
 }
 

@@ -40,7 +40,6 @@ struct oc_kv_retentions {
     struct oc_list ending; /* holdings whose keys are let go in steps */
     struct oc_list marks;  /* the next one to check first */
     struct oc_kv_ration holdings, entries;
-    uint64_t limit_bytes[OC_KV_SHARES_MAX], bytes[OC_KV_SHARES_MAX];
     uint64_t next_expiry_ns, dropped_version;
     uint64_t events[OC_KV_RETENTION_EVENTS];
 };

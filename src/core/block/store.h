@@ -29,6 +29,7 @@
  * share 0, and a fragmented one from the share that uses the largest fraction of its quota. */
 struct oc_kv_share {
     uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
+    uint64_t retain_limit_bytes, retained_bytes; /* of keys; see retention.h */
 };
 
 struct oc_kv_namespace {

@@ -22,10 +22,14 @@ static size_t parent_count(const struct oc_kv_header *h) {
     return (h->flags & OC_KV_HAS_PARENTS) != 0 ? h->key_count : 0;
 }
 
+static size_t name_bytes(const struct oc_kv_header *h) {
+    return h->op == OC_KV_OP_RETAIN || h->op == OC_KV_OP_END_RETENTION ? h->name_bytes : 0;
+}
+
 static uint64_t used_bytes(const struct oc_kv_header *h) {
     return sizeof *h + (uint64_t)h->piece_count * sizeof(struct oc_kv_wire_piece) + ids_bytes(h) +
            h->key_count + h->hash_bytes + (uint64_t)h->part_count * sizeof(struct oc_kv_wire_part) +
-           (parent_count(h) > 0 ? parent_count(h) + h->parent_bytes : 0);
+           (parent_count(h) > 0 ? parent_count(h) + h->parent_bytes : 0) + name_bytes(h);
 }
 
 void oc_kv_request_measure(struct oc_kv_request *rq) {
@@ -34,6 +38,7 @@ void oc_kv_request_measure(struct oc_kv_request *rq) {
     h->key_count = (uint32_t)rq->keys.count;
     h->hash_bytes = (uint32_t)oc_kv_keys_bytes(rq->keys);
     h->parent_bytes = (uint32_t)oc_kv_keys_bytes(rq->parents);
+    h->name_bytes = (uint32_t)rq->name.len;
     h->bytes = (uint32_t)(used_bytes(h) + OC_KV_REQUEST_ALIGN - 1) & ~(OC_KV_REQUEST_ALIGN - 1);
 }
 
@@ -64,7 +69,8 @@ bool oc_kv_channel_write(struct oc_kv_channel *ch, uint64_t head, const struct o
     at = put(ch, at, rq->keys.hashes, h->hash_bytes);
     at = put(ch, at, rq->parts, h->part_count * sizeof *rq->parts);
     at = put(ch, at, rq->parents.lengths, parent_count(h));
-    (void)put(ch, at, rq->parents.hashes, h->parent_bytes); /* the padding is not written */
+    at = put(ch, at, rq->parents.hashes, h->parent_bytes);
+    (void)put(ch, at, rq->name.p, name_bytes(h)); /* the padding is not written */
     atomic_store(&ch->head, head + h->bytes);
     return atomic_load(&ch->polled) == 0;
 }
@@ -98,6 +104,7 @@ int oc_kv_channel_read(struct oc_kv_channel *ch, uint64_t *tail, uint8_t *buffer
     ret->parts = (const void *)(lengths + h->key_count + h->hash_bytes);
     const uint8_t *parents = (const uint8_t *)(ret->parts + h->part_count);
     ret->parents = (struct oc_kv_keys){parents, parents + parent_count(h), parent_count(h)};
+    ret->name = oc_span(buffer + len - name_bytes(h), name_bytes(h));
     return (parent_count(h) == 0 || oc_kv_keys_bytes(ret->parents) == h->parent_bytes) &&
                    oc_kv_keys_parse(oc_span(lengths, h->key_count),
                                     oc_span(lengths + h->key_count, h->hash_bytes), &ret->keys)

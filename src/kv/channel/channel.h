@@ -50,6 +50,9 @@ enum oc_kv_op {
     /* Ends the query that has this cell and tag, with what has arrived. It gets no result itself.
      */
     OC_KV_OP_FINISH,
+    /* These have the name of a retention. RETAIN is also a LEASE with OC_KV_PREFETCH. */
+    OC_KV_OP_RETAIN,
+    OC_KV_OP_END_RETENTION,
 };
 
 /* Request flag: the header has `drops`. */
@@ -59,25 +62,27 @@ enum oc_kv_op {
 #define OC_KV_NO_WAIT 4u
 /* Flag of a SAVE: it names the parent of each key. */
 #define OC_KV_HAS_PARENTS 8u
+/* Flag of a LEASE: it ends with its request, and counts no hits or misses. */
+#define OC_KV_PREFETCH 16u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 
 /* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
- * hashes' lengths, the hashes, the parts, and perhaps the parents' lengths (0: none) and hashes.
- * Later versions may append to it. */
+ * hashes' lengths, the hashes, the parts, perhaps the parents' lengths (0: none) and hashes, and
+ * perhaps a name. Later versions may append to it. */
 struct oc_kv_header {
     uint32_t bytes; /* of the whole request: a multiple of OC_KV_REQUEST_ALIGN */
     uint16_t op, flags;
     uint32_t cell, tag;
     uint32_t controls; /* how many control messages were sent before it */
-    uint32_t id;       /* of the namespace; for UNREGISTER, of the memory */
+    uint32_t id;       /* of the namespace; for UNREGISTER, of the memory; for RETAIN, the ms */
     uint64_t lease;    /* chosen by the engine; 0: none */
     uint32_t key_count, hash_bytes;
     uint32_t piece_count, first_slot;
     uint32_t drops; /* the channel's, when the operation began */
     uint32_t part_count;
     uint32_t parent_bytes; /* of their hashes */
-    uint8_t reserved[4];
+    uint32_t name_bytes;   /* of a retention */
 };
 static_assert(sizeof(struct oc_kv_header) == 64, "wire format");
 
@@ -137,11 +142,12 @@ struct oc_kv_request {
     struct oc_kv_keys keys;
     const struct oc_kv_wire_part *parts;
     struct oc_kv_keys parents; /* one for each key, or none */
+    struct oc_span name;
 };
 
 /* ---- the engine's end ---- */
 
-/* Sets the header's sizes from `keys`, `parents`, `header.piece_count` and `header.part_count`. */
+/* Sets the header's sizes from `keys`, `parents`, `name` and its counts of pieces and parts. */
 void oc_kv_request_measure(struct oc_kv_request *rq);
 /* Writes a measured request at `head`, which must have room, and publishes it. Returns whether the
  * manager has to be woken. */

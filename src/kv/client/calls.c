@@ -340,8 +340,17 @@ static int measure_set(const struct orbitkv_client *c, const struct orbitkv_part
     return 0;
 }
 
-/* One allocation holds the operation, its parts that have keys, its result and the keys. */
-static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, uint16_t flags,
+/* What an operation on a set does. */
+struct purpose {
+    enum oc_kv_op kind;
+    uint16_t flags;
+    struct oc_span retention;
+    uint32_t ttl_ms;
+};
+
+/* One allocation holds the operation, its parts that have keys, its result, the keys and the name.
+ * A set may have no namespace, so it also holds one that only names the client. */
+static int start_set(struct orbitkv_client *c, struct purpose purpose,
                      const struct orbitkv_part *parts, size_t part_count, struct orbitkv_op **ret,
                      struct oc_error *err) {
     size_t count = 0, bytes = 0;
@@ -353,15 +362,20 @@ static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, uint16_t flag
     struct oc_kv_client_set *set;
     OC_CLEANUP(oc_free_ptr)
     struct orbitkv_op *op =
-        malloc(sizeof *op + sizeof *set + part_count * sizeof *set->parts + 2 * count + bytes);
+        malloc(sizeof *op + sizeof *op->ns + sizeof *set + part_count * sizeof *set->parts +
+               2 * count + bytes + purpose.retention.len);
     if (op == NULL) {
         return no_memory(err);
     }
-    set = (void *)(op + 1);
-    *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count)};
+    struct orbitkv_namespace *ns = (void *)(op + 1);
+    *ns = (struct orbitkv_namespace){.client = c};
+    set = (void *)ns->slot_bytes;
+    *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count),
+                                     .ttl_ms = purpose.ttl_ms};
     uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
     uint8_t *at = lengths + count;
-    *op = (struct orbitkv_op){.kind = kind, .flags = flags, .keys = {lengths, at, 0}, .set = set};
+    *op = (struct orbitkv_op){
+        .kind = purpose.kind, .flags = purpose.flags, .keys = {lengths, at, 0}, .set = set};
     for (const struct orbitkv_part *p = parts; p < parts + part_count; p++) {
         struct oc_kv_keys keys;
 
@@ -371,14 +385,16 @@ static int start_set(struct orbitkv_client *c, enum oc_kv_op kind, uint16_t flag
         if (keys.count > 0) {
             (void)append(&at, keys.hashes, oc_kv_keys_bytes(keys)); /* op->keys covers them */
             op->keys.count += keys.count;
-            op->ns = p->ns;
             set->parts[set->part_count++] = (struct oc_kv_client_part){
                 p->ns, op->keys.count, (p->flags & ORBITKV_PART_PREFIX) != 0,
                 (p->flags & ORBITKV_PART_UNLINKED) != 0};
         }
     }
-    op->ended = count == 0;
+    set->retention =
+        oc_span(append(&at, purpose.retention.p, purpose.retention.len), purpose.retention.len);
+    op->ended = count == 0 && purpose.retention.len == 0;
     if (!op->ended) {
+        op->ns = ns;
         oc_kv_op_begin(op);
     }
     *ret = OC_TAKE(op);
@@ -389,8 +405,9 @@ int orbitkv_find_start(struct orbitkv_client *c, const struct orbitkv_part *part
                        size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     struct oc_error err;
 
-    return oc_kv_public_error(start_set(c, OC_KV_OP_FIND, 0, parts, part_count, ret, &err), &err,
-                              ret_err);
+    return oc_kv_public_error(
+        start_set(c, (struct purpose){.kind = OC_KV_OP_FIND}, parts, part_count, ret, &err), &err,
+        ret_err);
 }
 
 int orbitkv_lease_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
@@ -406,9 +423,51 @@ int orbitkv_lease_start_with(struct orbitkv_client *c, const struct orbitkv_part
     struct oc_error err;
     int r = (flags & ~(ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT)) != 0
                 ? oc_error_set(&err, OC_E_INVALID, "the lease has an unknown flag")
-                : start_set(c, OC_KV_OP_LEASE, wire, parts, part_count, ret, &err);
+                : start_set(c, (struct purpose){.kind = OC_KV_OP_LEASE, .flags = wire}, parts,
+                            part_count, ret, &err);
 
     return oc_kv_public_error(r, &err, ret_err);
+}
+
+int orbitkv_prefetch_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
+                           size_t part_count, struct orbitkv_op **ret,
+                           struct orbitkv_error *ret_err) {
+    const struct purpose purpose = {.kind = OC_KV_OP_LEASE, .flags = OC_KV_PREFETCH};
+    struct oc_error err;
+
+    return oc_kv_public_error(start_set(c, purpose, parts, part_count, ret, &err), &err, ret_err);
+}
+
+static int start_retention(struct orbitkv_client *c, const char *name, uint32_t ttl_ms,
+                           const struct orbitkv_part *parts, size_t part_count,
+                           struct orbitkv_op **ret, struct oc_error *err) {
+    size_t len = name != NULL ? strnlen(name, ORBITKV_MAX_RETENTION_NAME_BYTES + 1) : 0;
+
+    if (len == 0 || len > ORBITKV_MAX_RETENTION_NAME_BYTES) {
+        return oc_error_set(err, OC_E_INVALID, "the name of a retention must have 1 to %d bytes",
+                            ORBITKV_MAX_RETENTION_NAME_BYTES);
+    }
+    return start_set(c, (struct purpose){OC_KV_OP_LEASE, 0, oc_span(name, len), ttl_ms}, parts,
+                     part_count, ret, err);
+}
+
+int orbitkv_retain_start(struct orbitkv_client *c, const char *name,
+                         const struct orbitkv_part *parts, size_t part_count, uint32_t ttl_ms,
+                         struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    struct oc_error err;
+    int r = ttl_ms == 0 || ttl_ms > ORBITKV_MAX_RETENTION_MS
+                ? oc_error_set(&err, OC_E_INVALID, "a retention must last 1 ms to 24 hours")
+                : start_retention(c, name, ttl_ms, parts, part_count, ret, &err);
+
+    return oc_kv_public_error(r, &err, ret_err);
+}
+
+int orbitkv_release_start(struct orbitkv_client *c, const char *name, struct orbitkv_op **ret,
+                          struct orbitkv_error *ret_err) {
+    static const struct orbitkv_part none;
+    struct oc_error err;
+
+    return oc_kv_public_error(start_retention(c, name, 0, &none, 0, ret, &err), &err, ret_err);
 }
 
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op) {

@@ -25,7 +25,7 @@ struct orbitkv_op {
     const uint32_t *block_ids;
     struct oc_kv_keys parents;    /* of a save: one for each key, or none */
     uint16_t flags;               /* of its requests */
-    struct oc_kv_client_set *set; /* of a FIND or LEASE; `ns` is then one of its namespaces */
+    struct oc_kv_client_set *set; /* of a FIND or LEASE; only the client of `ns` is then used */
 
     /* The result. */
     bool ended, limited;
@@ -61,6 +61,8 @@ struct oc_kv_client_set {
     uint8_t *sources;           /* for each of the operation's keys */
     size_t lease_count;         /* ids from op->lease on that hold blocks */
     unsigned restarts;          /* of the current part, for a manager without sets */
+    struct oc_span retention;   /* the name, if it retains or releases */
+    uint32_t ttl_ms;            /* 0: it releases */
     size_t current, part_count; /* the current part has the first unsent key */
     struct oc_kv_client_part {
         struct orbitkv_namespace *ns;

@@ -59,11 +59,16 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
     *part = (struct oc_kv_part){.first = first, .count = at - first};
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
+    if (set->retention.len > 0) {
+        rq.header.op = set->ttl_ms > 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION;
+        rq.header.id = set->ttl_ms;
+        rq.name = set->retention;
+    }
     if (has_sets(op)) {
         rq.header.part_count = count;
         part->answer.sources = set->sources + first;
         part->answer.source_count = part->count;
-    } else {
+    } else if (set->retention.len == 0) {
         rq.header.op = op->kind == OC_KV_OP_LEASE ? OC_KV_OP_QUERY : OC_KV_OP_LOOKUP;
         rq.header.id = set->parts[set->current].ns->id;
         rq.header.lease += set->lease_count;
@@ -94,7 +99,14 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_part *part)
 
     if (answer->code != 0) {
         op->stopped = true;
-        (void)oc_error_set(&op->error, answer->code, "%.231s", answer->text);
+        (void)oc_error_set(&op->error, answer->code, "%.231s",
+                           answer->code == OC_E_UNIMPLEMENTED && set->retention.len > 0
+                               ? "the manager is too old to retain blocks; upgrade it"
+                               : answer->text);
+        return;
+    }
+    if (part->count == 0) { /* it has released a retention, or only prolonged one */
+        op->blocks = answer->blocks;
         return;
     }
     op->blocks += blocks;
@@ -104,7 +116,8 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_part *part)
         while (set->parts[set->current].end < next) {
             set->current++;
         }
-        if (set->parts[set->current].chain && set->sources[next - 1] == OC_KV_NOWHERE) {
+        if (set->parts[set->current].chain && set->sources[next - 1] == OC_KV_NOWHERE &&
+            set->retention.len == 0) {
             next = set->parts[set->current].end;
         }
     } else {

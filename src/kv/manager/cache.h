@@ -3,7 +3,9 @@
 #ifndef OC_KV_MANAGER_CACHE_H
 #define OC_KV_MANAGER_CACHE_H
 
+#include "core/block/curve.h"
 #include "kv/device/copy.h"
+#include "kv/manager/hints.h"
 #include "kv/manager/metrics.h"
 #include "kv/manager/queue.h"
 #include "kv/ssd/ssd.h"
@@ -13,6 +15,8 @@ struct oc_kv_cache {
     struct oc_kv_budget query_budget;
     struct oc_kv_queue queue;
     struct oc_list sliders;
+    struct oc_kv_hints hints;
+    struct oc_kv_curve curve;
     struct oc_kv_copier copier;
     struct oc_kv_gpus gpus;
     struct oc_kv_ssd ssd;
@@ -40,6 +44,7 @@ struct oc_kv_waiter {
     void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
     /* Of a query with a lease; see ORBITKV_LEASE_SLIDING and ORBITKV_LEASE_NO_WAIT. */
     bool sliding, no_wait;
+    bool prefetch; /* of a set: its keys count as neither hits nor misses */
     /* While the operation waits for a budget, the SSD or a peer: what ends it now, for a reason. */
     void (*interrupt)(void *operation, enum oc_kv_reason why);
     void *operation;

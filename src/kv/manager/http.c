@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "core/codec/percent.h"
+#include "kv/manager/hint_routes.h"
 #include "kv/manager/namespaces.h"
 #include "kv/manager/placement.h"
 #include "kv/manager/prefix.h"
@@ -113,6 +114,10 @@ static void instances(struct oc_http *req, void *service) {
 
 static void namespaces(struct oc_http *req, void *service) {
     reply_page(req, 200, oc_kv_namespaces_page(&((const struct oc_kv_manager *)service)->engines));
+}
+
+static void retentions(struct oc_http *req, void *service) {
+    reply_page(req, 200, oc_kv_retentions_page(service));
 }
 
 /* ---- POST ---- */
@@ -273,6 +278,9 @@ static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
         oc_kv_http_error(call, 503, "out of memory");
         return;
     }
+    if (len == 0) {
+        oc_kv_curve_clear(&m->cache.curve);
+    }
     *c = (struct cleanup){.call = call, .store = store, .most = store->tree.index.count};
     oc_timer_init(&c->timer, m->loop, on_cleanup);
     oc_call_set_user(call, c);
@@ -336,10 +344,7 @@ static bool is_cleanup(struct oc_call *call) {
     return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/memory/cleanup"));
 }
 
-static void admin_start(struct oc_call *call, void *service) {
-    struct oc_kv_manager *m = service;
-    struct oc_span path = oc_http_call_path(call);
-
+bool oc_kv_http_admit(struct oc_call *call, const struct oc_kv_manager *m) {
     if (!oc_span_equal(oc_http_call_verb(call), OC_SPAN_LIT("POST"))) {
         (void)oc_call_add_header(call, "allow", OC_SPAN_LIT("POST")); /* the body says it too */
         oc_kv_http_error(call, 405, "use POST");
@@ -347,6 +352,21 @@ static void admin_start(struct oc_call *call, void *service) {
         oc_kv_http_error(call, 403, "POST is accepted from loopback only (--http-remote-admin)");
     } else if (oc_call_header(call, "origin").len > 0) {
         oc_kv_http_error(call, 403, "POST is not accepted from web pages");
+    } else {
+        return true;
+    }
+    return false;
+}
+
+static void admin_start(struct oc_call *call, void *service) {
+    struct oc_kv_manager *m = service;
+    struct oc_span path = oc_http_call_path(call);
+
+    if (!oc_kv_http_admit(call, m)) {
+        return;
+    }
+    if (oc_span_equal(path, OC_SPAN_LIT("/cache/release"))) {
+        oc_kv_hint_release(call, m);
     } else if (oc_span_equal(path, OC_SPAN_LIT("/cache/sync"))) {
         sync_cache(call, m);
     } else if (is_cleanup(call)) {
@@ -439,6 +459,10 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/cache/drop", .calls = &admin},
         {.path = "/placement", .calls = &admin},
         {.path = "/prefix", .calls = &oc_kv_prefix_calls},
+        {.path = "/retentions", .handle = retentions},
+        {.path = "/cache/retain", .calls = &oc_kv_prefix_calls},
+        {.path = "/cache/prefetch", .calls = &oc_kv_prefix_calls},
+        {.path = "/cache/release", .calls = &admin},
         {.path = "/cache/sync", .calls = &admin},
         {.path = "/cache/memory/cleanup", .calls = &admin},
     };

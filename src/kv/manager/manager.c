@@ -189,6 +189,7 @@ static int start_serving(void *arg, struct oc_error *err) {
 
     m->engines.loop = m->loop;
     oc_kv_cache_start(&m->cache, m->loop, m->cfg.queue);
+    oc_kv_hints_start(&m->cache.hints, &m->cache.store, m->loop, m->cfg.retain_limit_bytes);
     oc_kv_questions_init(&m->questions, m->loop);
     oc_kv_events_start(&m->events, m->loop, &m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
@@ -254,6 +255,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     for (size_t i = 1; i <= m->cfg.tenants.others; i++) {
         oc_kv_store_add_share(&c->store, m->cfg.tenants.items[i].quota_bytes);
     }
+    oc_kv_curve_init(&c->curve, &c->store);
     c->copier.pool = m->pool.base;
     c->store.on_move = move_in_pool;
     c->store.on_move_arg = m->pool.base;
@@ -347,6 +349,7 @@ static void stop_engines(void *arg, unsigned index) {
     m->stopping = true;
     port_close(&m->http);
     oc_kv_dropper_stop(&m->dropper);
+    oc_kv_hints_stop(&m->cache.hints);
     oc_kv_engines_stop(&m->engines, oc_workers_finished, m->control);
 }
 
@@ -442,6 +445,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     }
     if (m->cache.copier.pool != NULL) {
         oc_kv_ssd_close(&m->cache.ssd);
+        oc_kv_curve_done(&m->cache.curve);
         oc_kv_store_done(&m->cache.store);
     }
     oc_metrics_free(m->transfer.metrics);

@@ -19,7 +19,7 @@ struct oc_kv_manager_config {
     struct oc_kv_pool_config pool;
     struct oc_kv_gpu_names devices;
     struct oc_kv_ssd_config ssd;
-    uint64_t query_budget_bytes, instance_budget_bytes;
+    uint64_t query_budget_bytes, instance_budget_bytes, retain_limit_bytes;
     struct oc_kv_queue_config queue;
     const char *socket_path, *http_addr, *allowed_hosts;
     const char *other_socket_path; /* used if socket_path is taken; may be NULL */

@@ -8,12 +8,28 @@ static const char *const outcomes[] = {"stored", "duplicate", "no_room", "aborte
 static const char *const reasons[] = {"not_cached", "budget",     "pool_full",  "deadline",
                                       "cancelled",  "ssd_failed", "peer_failed"};
 static_assert(OC_ARRAY_LEN(reasons) == OC_KV_REASONS, "a name for each");
+static const char *const events[] = {"granted", "refused", "released", "expired", "dropped"};
+static_assert(OC_ARRAY_LEN(events) == OC_KV_RETENTION_EVENTS, "a name for each");
+static const char *const scales[OC_KV_CURVE_POINTS] = {"0.25", "0.5", "1", "2", "4", "8"};
+static const struct oc_metric_label by_scale = {"pool_scale", scales, OC_ARRAY_LEN(scales)};
+static const struct oc_metric_label by_event = {"event", events, OC_ARRAY_LEN(events)};
 static const struct oc_metric_label by_reason = {"reason", reasons, OC_ARRAY_LEN(reasons)};
 static const struct oc_metric_label by_tier = {"tier", tiers, OC_ARRAY_LEN(tiers)};
 static const struct oc_metric_label by_local_tier = {"tier", tiers, OC_KV_TIER_REMOTE};
 static const struct oc_metric_label by_outcome = {"outcome", outcomes, OC_ARRAY_LEN(outcomes)};
 
 static const struct oc_metric table[] = {OC_KV_MANAGER_METRICS(OC_METRIC_ROW)};
+
+static void collect_curve(struct oc_metrics *m, const struct oc_kv_curve *curve) {
+    for (unsigned i = 0; i < OC_KV_CURVE_POINTS; i++) {
+        double ratio = oc_kv_curve_ratio(curve, i);
+
+        oc_metrics_set(m, OC_KV_M_PREDICTED, oc_metrics_series(m, OC_KV_M_PREDICTED, i, 0, 0),
+                       ratio > 0 ? (int64_t)(ratio * 1e4 + 0.5) : 0);
+    }
+    oc_kv_gauge(m, OC_KV_M_PREDICTED_BLOCKS, (uint64_t)(curve->asked + 0.5));
+    oc_kv_gauge(m, OC_KV_M_PREDICTION_BYTES, oc_kv_curve_bytes(curve));
+}
 
 static void collect(struct oc_metrics *m, void *arg) {
     const struct oc_kv_cache *c = arg;
@@ -40,6 +56,14 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, s->stats.partial_expired);
     oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
     oc_kv_gauge(m, OC_KV_M_QUERY_WAITING, c->queue.admission.count);
+    oc_kv_gauge(m, OC_KV_M_RETENTIONS, c->hints.retentions.names.count);
+    oc_kv_gauge(m, OC_KV_M_RETAINED, s->stats.retained_bytes);
+    for (unsigned i = 0; i < OC_KV_RETENTION_EVENTS; i++) {
+        oc_metrics_set(m, OC_KV_M_RETENTION_EVENTS,
+                       oc_metrics_series(m, OC_KV_M_RETENTION_EVENTS, i, 0, 0),
+                       (int64_t)c->hints.retentions.events[i]);
+    }
+    collect_curve(m, &c->curve);
     size_t handles = 0;
     for (size_t i = 0; i < c->gpus.count; i++) {
         handles += c->gpus.items[i].handles;

@@ -43,6 +43,13 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       "Blocks that lookups found here or at a peer.")                                              \
     X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
       "Blocks that lookups did not find.")                                                         \
+    X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \
+      "Part of the recently queried blocks that a pool of this multiple of the size would have "   \
+      "had. 0 before the first query.",                                                            \
+      .labels = {&by_scale}, .decimals = 4)                                                        \
+    X(GAUGE, PREDICTED_BLOCKS, "orbitkv_prediction_queried_blocks",                                \
+      "Queried blocks on which the prediction rests. Their weight halves each hour.")              \
+    X(GAUGE, PREDICTION_BYTES, "orbitkv_prediction_memory_bytes", "Memory of the prediction.")     \
     X(COUNTER, INSERTIONS, "orbitkv_cache_block_insertions_total", "Blocks sealed.")               \
     X(COUNTER, EVICTIONS, "orbitkv_cache_block_evictions_total", "Blocks evicted.")                \
     X(COUNTER, EVICTED_BYTES, "orbitkv_cache_eviction_reclaimed_bytes_total",                      \
@@ -64,6 +71,14 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       "Queries that a budget or a full pool cut short.")                                           \
     X(COUNTER, LEASES_EXPIRED, "orbitkv_query_leases_expired_total",                               \
       "Leases that an engine did not release in time.")                                            \
+    X(GAUGE, RETENTIONS, "orbitkv_retentions", "Retentions that have not ended.")                  \
+    X(GAUGE, RETAINED, "orbitkv_pool_retained_bytes",                                              \
+      "The part of the pinned bytes that retentions keep from eviction.")                          \
+    X(COUNTER, RETENTION_EVENTS, "orbitkv_retention_events_total",                                 \
+      "Requests to retain keys that were granted or refused, and retentions that have ended.",     \
+      .labels = {&by_event})                                                                       \
+    X(COUNTER, PREFETCHED, "orbitkv_prefetched_blocks_total",                                      \
+      "Blocks that prefetches and retentions brought into the pool.")                              \
     X(COUNTER, SAVE_BLOCKS, "orbitkv_save_blocks_total",                                           \
       "Blocks that engines offered, by outcome.", .labels = {&by_outcome})                         \
     X(COUNTER, SAVE_BYTES, "orbitkv_save_bytes_total", "Bytes copied from engines into the pool.") \

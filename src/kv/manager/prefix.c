@@ -5,7 +5,7 @@
 
 #include "core/routing/holders.h"
 #include "core/routing/question.h"
-#include "kv/manager/http.h"
+#include "kv/manager/hint_routes.h"
 
 #define BODY_BYTES (1u << 20)
 #define ALL_BYTES  (64u << 20) /* of all requests in progress */
@@ -21,6 +21,7 @@ struct question {
     struct oc_list link; /* while it waits for its turn */
     uint64_t complete_ns;
     size_t locating_keys;
+    bool is_hint;
     struct oc_kv_manager *manager;
     struct oc_call *call;
     struct oc_buf body; /* then the hashes */
@@ -83,6 +84,7 @@ static void stop_waiting(struct question *q) {
     q->manager->questions.locating_keys -= q->locating_keys;
     q->locating_keys = 0;
     oc_timer_stop(&q->timer);
+    oc_kv_hint_cancel(q->call);
     if (q->locate != NULL) {
         oc_kv_locate_cancel(OC_TAKE(q->locate));
     }
@@ -128,6 +130,10 @@ static void ask(struct question *q, bool locate) {
     }
     const struct oc_kv_digest *name = &q->prefix.name;
     q->digest = oc_kv_epoch_digest(name, oc_kv_epochs_get(&q->manager->cache.store.epochs, name));
+    if (q->is_hint) {
+        oc_kv_hint_start(q->call, q->manager, &q->digest, q->prefix.keys);
+        return;
+    }
     int r = t->catalog == NULL || q->prefix.keys.count == 0 ? 0
             : !locate || !oc_kv_members_admits(t->members) || q->manager->stopping
                 ? OC_E_UNAVAILABLE
@@ -185,8 +191,12 @@ static void on_request(struct oc_call *call) {
 static void on_start(struct oc_call *call, void *service) {
     struct oc_kv_manager *m = service;
     bool post = oc_span_equal(oc_http_call_verb(call), OC_SPAN_LIT("POST"));
-    struct question *q = post && m->questions.bytes < ALL_BYTES ? calloc(1, sizeof *q) : NULL;
+    bool is_hint = !oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/prefix"));
 
+    if (is_hint && !oc_kv_http_admit(call, m)) {
+        return;
+    }
+    struct question *q = post && m->questions.bytes < ALL_BYTES ? calloc(1, sizeof *q) : NULL;
     if (q == NULL) {
         (void)oc_call_add_header(call, "allow", OC_SPAN_LIT("POST")); /* the body says it too */
         oc_kv_http_error(call, post ? 503 : 405, post ? BUSY : "use POST");
@@ -196,6 +206,7 @@ static void on_start(struct oc_call *call, void *service) {
     oc_list_init(&q->link);
     q->manager = m;
     q->call = call;
+    q->is_hint = is_hint;
     oc_buf_init(&q->body, BODY_BYTES);
     oc_timer_init(&q->timer, q->manager->loop, on_timeout);
     oc_http_call_set_front(call, q);

@@ -1,5 +1,5 @@
 /* POST /prefix: which managers hold how much of a prefix. It changes nothing, so any host may ask.
- */
+ * The hints that have the same body are read here too. */
 #ifndef OC_KV_MANAGER_PREFIX_H
 #define OC_KV_MANAGER_PREFIX_H
 

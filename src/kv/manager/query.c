@@ -203,13 +203,13 @@ static bool await_pool(struct oc_kv_query *q) {
 
     for (size_t i = 0; i < lease->count; i++) {
         block_bytes = lease->blocks[i]->extent.bytes;
-        own_bytes += block_bytes;
+        own_bytes += lease->blocks[i]->retained ? 0 : block_bytes;
     }
     q->pinned_bytes = store->stats.referenced_bytes;
     if (q->give_up_ns == 0) {
         q->give_up_ns = oc_loop_now(queue->loop).mono_ns + queue->cfg.stall_ns;
     }
-    return q->pinned_bytes > own_bytes &&
+    return q->pinned_bytes - store->stats.retained_bytes > own_bytes &&
            own_bytes + block_bytes <=
                (share != 0 ? store->shares[share].quota_bytes : store->extents.capacity) &&
            oc_timer_start(&q->pool_poll, POOL_POLL_MS, POOL_POLL_MS) == 0;

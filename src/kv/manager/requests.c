@@ -112,9 +112,9 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     s->engines->pending--;
     if (lease != NULL) {
         lease->filling = NULL;
-        if (result.blocks == 0 && !slot->extends) {
-            oc_kv_session_release(s,
-                                  lease->id); /* the engine sends no release for an empty lease */
+        /* The engine sends no release for an empty lease. */
+        if (w->prefetch || (result.blocks == 0 && !slot->extends)) {
+            oc_kv_session_release(s, lease->id);
         }
     }
     /* The engine's next request is likely to follow at once. */
@@ -124,10 +124,13 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
 static struct oc_kv_slot *occupy(struct oc_kv_session *s, const struct oc_kv_header *h) {
     uint32_t bytes =
         REQUEST_BYTES + 2 * h->bytes + KEY_BYTES * h->key_count + PART_BYTES * h->part_count;
+    bool prefetch =
+        h->op == OC_KV_OP_RETAIN || (h->op == OC_KV_OP_LEASE && (h->flags & OC_KV_PREFETCH) != 0);
 
     s->slots[h->cell] = (struct oc_kv_slot){
         .waiter = {.done = on_done,
-                   .sliding = (h->flags & OC_KV_SLIDING) != 0,
+                   .prefetch = prefetch,
+                   .sliding = (h->flags & OC_KV_SLIDING) != 0 && !prefetch,
                    .no_wait = (h->flags & OC_KV_NO_WAIT) != 0 || oc_kv_session_is_crowded(s)},
         .session = s,
         .tag = h->tag,
@@ -186,6 +189,33 @@ static void note_use(struct oc_kv_cache *c, const struct oc_kv_namespace *ns,
     }
 }
 
+static_assert(OC_KV_CURVE_KEYS >= OC_KV_REQUEST_KEYS, "a request is noted at once");
+
+/* Call it after the operation has started, so that an answer from the pool does not wait for it. */
+static void predict(struct oc_kv_session *s, enum oc_kv_use use, const struct oc_kv_namespace *ns,
+                    struct oc_kv_keys keys, struct oc_kv_keys parents, bool linked) {
+    oc_kv_curve_fade(&s->engines->cache->curve, oc_loop_now(s->engines->loop).mono_ns);
+    oc_kv_curve_note(&s->engines->cache->curve, use, ns, keys, parents, linked);
+}
+
+/* Returns as oc_kv_hints_retain. Keys that are all in the pool need not wait for a budget. */
+static int retain(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                  const struct oc_kv_set_part *parts, struct oc_error *err) {
+    uint8_t sources[OC_KV_REQUEST_KEYS];
+    size_t count = rq->keys.count;
+    int r = oc_kv_hints_retain(&s->engines->cache->hints,
+                               (struct oc_kv_retention_name){s->tenant, rq->name}, rq->header.id,
+                               parts, rq->header.part_count, err);
+
+    if (r == 0) {
+        on_done(&occupy(s, &rq->header)->waiter,
+                (struct oc_kv_result){.blocks = count,
+                                      .sources = memset(sources, OC_KV_FROM_DRAM, count),
+                                      .source_count = count});
+    }
+    return r;
+}
+
 static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
                      struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
@@ -209,7 +239,11 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     if (key_count != rq->keys.count) {
         return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
     }
-    if (h->op == OC_KV_OP_LEASE && oc_kv_session_lease(s, h, &lease, err) != 0) {
+    int r = h->op == OC_KV_OP_RETAIN ? retain(s, rq, parts, err) : OC_AGAIN;
+    if (r != OC_AGAIN) {
+        return r;
+    }
+    if (h->op != OC_KV_OP_FIND && oc_kv_session_lease(s, h, &lease, err) != 0) {
         return err->code;
     }
     struct oc_kv_slot *slot = occupy(s, h);
@@ -217,8 +251,13 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
         note_use(s->engines->cache, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0});
     }
     fill(slot, lease);
+    bool counts = lease != NULL && !slot->waiter.prefetch;
     oc_kv_cache_set(s->engines->cache, parts, h->part_count, lease != NULL ? &lease->lease : NULL,
                     &slot->waiter);
+    for (size_t i = 0; counts && i < h->part_count; i++) {
+        predict(s, OC_KV_USE_QUERY, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0},
+                parts[i].chain && !parts[i].unlinked);
+    }
     return 0;
 }
 
@@ -230,7 +269,8 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     bool copies = h->op == OC_KV_OP_SAVE || h->op == OC_KV_OP_RESTORE;
     int r = 0;
 
-    if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE) && s->sets != NULL) {
+    if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE || h->op == OC_KV_OP_RETAIN) &&
+        s->sets != NULL) {
         return start_set(s, rq, err);
     }
     if (!copies && h->op != OC_KV_OP_LOOKUP && h->op != OC_KV_OP_QUERY &&
@@ -271,6 +311,13 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
         fill(slot, lease);
         oc_kv_cache_query(cache, handle->ns, rq->keys, held, &slot->waiter);
     }
+    if (h->op == OC_KV_OP_QUERY || (copies && target.first_slot == 0)) {
+        predict(s,
+                !copies                  ? OC_KV_USE_QUERY
+                : h->op == OC_KV_OP_SAVE ? OC_KV_USE_SAVE
+                                         : OC_KV_USE_RESTORE,
+                handle->ns, rq->keys, rq->parents, true);
+    }
     return 0;
 }
 
@@ -301,6 +348,12 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
     }
     if (h->op == OC_KV_OP_CLOSE_MEMORY) {
         close_memory(s, h);
+    } else if (h->op == OC_KV_OP_END_RETENTION) {
+        oc_kv_cell_complete(
+            &s->channel->cells[h->cell], h->tag, 0,
+            oc_kv_retention_release(&s->engines->cache->hints.retentions,
+                                    (struct oc_kv_retention_name){s->tenant, rq->name}),
+            0, NULL);
     } else if (start(s, rq, err) != 0) {
         oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, err->code, 0, 0, err->msg);
     }

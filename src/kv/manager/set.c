@@ -174,7 +174,8 @@ static void end_lease(struct oc_kv_set *s) {
     if (s->waiter->sliding && s->why != OC_KV_CANCELLED) {
         record_parts(s);
     }
-    s->lease->unsent = continues(s, s->leased) ? last_part(s)->given.beyond : 0;
+    s->lease->unsent =
+        continues(s, s->leased) && !s->waiter->prefetch ? last_part(s)->given.beyond : 0;
     if (s->interrupted || s->lease->unsent == 0) {
         oc_kv_lease_unreserve(s->lease);
     }
@@ -199,7 +200,12 @@ static void finish(struct oc_kv_set *s) {
         oc_kv_namespace_unref(&s->cache->store, p->given.ns);
     }
     if (s->lease != NULL) {
-        oc_kv_tally_count(&tally, s->cache->metrics);
+        if (s->waiter->prefetch) {
+            oc_kv_count(s->cache->metrics, OC_KV_M_PREFETCHED, 0,
+                        (int64_t)result.blocks - tally.hits[OC_KV_FROM_DRAM]);
+        } else {
+            oc_kv_tally_count(&tally, s->cache->metrics);
+        }
         for (unsigned i = OC_KV_REASONS; i-- > OC_KV_BUDGET;) {
             result.miss = tally.misses[i] > 0 ? i : result.miss; /* a limit before others */
         }

@@ -95,7 +95,11 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
     const struct oc_kv_wire_part parts[] = {{0, shape & 1u, first, shape},
                                             {0, shape >> 1 & 1u, (uint32_t)hashes.len - first, 0}};
 
-    if (op == OC_KV_OP_FIND || op == OC_KV_OP_LEASE) {
+    if (op == OC_KV_OP_RETAIN || op == OC_KV_OP_END_RETENTION) {
+        rq.name = take_bytes(in, take_byte(in) % 3);
+        rq.header.id = take_byte(in);
+    }
+    if (op == OC_KV_OP_FIND || op == OC_KV_OP_LEASE || op == OC_KV_OP_RETAIN) {
         rq.parts = parts;
         rq.header.part_count = OC_ARRAY_LEN(parts);
     }
@@ -103,7 +107,7 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
         rq.header.flags = OC_KV_HAS_PARENTS;
         rq.parents = (struct oc_kv_keys){parent_lengths, hashes.p, hashes.len};
     } else if (hashes.len > 0) {
-        rq.header.flags = hashes.p[0] & (OC_KV_SLIDING | OC_KV_NO_WAIT);
+        rq.header.flags = hashes.p[0] & (OC_KV_SLIDING | OC_KV_NO_WAIT | OC_KV_PREFETCH);
     }
     oc_kv_request_measure(&rq);
     (void)oc_kv_channel_write(ch, e->head, &rq); /* the session is served without its doorbell */
@@ -129,6 +133,8 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
             send_description(e, &in);
         } else if (byte >= 200) {
             send_request(e, &in, byte % 2 != 0 ? OC_KV_OP_LEASE : OC_KV_OP_FIND);
+        } else if (byte >= 170) {
+            send_request(e, &in, byte % 4 != 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION);
         } else if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {
@@ -168,6 +174,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         oc_list_init(&engines.releasing);
     }
     OC_CHECK(oc_kv_store_init(&cache.store, POOL_BYTES, 1) == 0);
+    oc_kv_hints_start(&cache.hints, &cache.store, engines.loop, POOL_BYTES / 2);
     oc_kv_events_start(&events, engines.loop, &cache.store);
     OC_CHECK(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, sockets) == 0);
     OC_CHECK(oc_shm_create(&e.channel, "channel", sizeof(struct oc_kv_set_channel), 0, NULL) == 0);
@@ -180,6 +187,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     OC_CHECK(s->budget.used == 0);
     oc_kv_session_free(s);
     oc_kv_engines_release(&engines, true);
+    OC_CHECK(cache.store.stats.retained_bytes <= POOL_BYTES / 2);
+    oc_kv_hints_stop(&cache.hints);
     OC_CHECK(engines.leased.bytes.used[0] == 0 && engines.leased.entries.used[0] == 0 &&
              engines.request_bytes.used[0] == 0 && engines.mappings.count.used[0] == 0);
     OC_CHECK(cache.query_budget.used == 0 && cache.store.stats.referenced_bytes == 0);

@@ -222,12 +222,13 @@ static bool find_planted(void) {
         {"a full budget is a miss", OC_PLANT_KV_BUDGET_MISSES, SIM_WAITS},
         {"a dead peer is taken for a slow one", OC_PLANT_KV_NEVER_STALLED, SIM_PROMPT},
         {"blocks are evicted without regard to chains", OC_PLANT_KV_NO_CHAINS, SIM_CHAINS},
+        {"one retention ends the others of a block", OC_PLANT_KV_RETAINED_ONCE, SIM_RETAINED},
     };
-    bool all = true, passes[2][PLANT_SEEDS + 1] = {0};
+    bool all = true, passes[3][PLANT_SEEDS + 1] = {0};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(plants); i++) {
-        bool load = plants[i].promise >= SIM_WHOLE;
-        void (*run)(uint64_t seed) = load ? sim_load : run_faults;
+        size_t load = plants[i].promise == SIM_RETAINED ? 2 : plants[i].promise >= SIM_WHOLE;
+        void (*run)(uint64_t seed) = load == 2 ? sim_hints : load ? sim_load : run_faults;
         uint64_t seed = 1;
 
         oc_planted = plants[i].plant;
@@ -300,7 +301,7 @@ int main(int argc, char **argv) {
         }
     }
     for (uint64_t seed = first; seed < first + count; seed++) {
-        if ((faults && run_apart(run_faults, seed) != 0) ||
+        if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0)) ||
             (load && run_apart(sim_load, seed) != 0)) {
             printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
             return 1;

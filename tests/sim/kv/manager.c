@@ -162,6 +162,7 @@ void sim_manager_start(struct sim_host *host) {
     m->kv.loop = t->loop;
     oc_kv_cache_start(&m->kv.cache, t->loop,
                       (struct oc_kv_queue_config){3 * OC_NS_PER_S, 60 * OC_NS_PER_S});
+    oc_kv_hints_start(&m->kv.cache.hints, t->store, t->loop, sim.pool_bytes / 4);
     m->kv.tcp = (struct oc_kv_tcp){.control = t->loop,
                                    .pool = &m->kv.pool,
                                    .metrics = t->metrics,

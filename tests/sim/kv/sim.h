@@ -33,6 +33,7 @@ enum sim_promise {
     SIM_SEAMLESS,
     SIM_SPREADS,
     SIM_COUNTED,
+    SIM_RETAINED,
     SIM_WHOLE,
     SIM_WAITS, /* as SIM_WHOLE, where the reason of the miss is a limit */
     SIM_PROMPT,
@@ -220,6 +221,9 @@ void sim_check_catalog(void);
 
 /* capacity.c. `blocks` fit the pool of each manager. False if a lookup missed. */
 bool sim_capacity(uint64_t blocks);
+
+/* hints.c */
+void sim_hints(uint64_t seed);
 
 /* load.c */
 void sim_load(uint64_t seed);

@@ -37,7 +37,7 @@
     const ssdBytes = value("ssd_capacity_bytes");
     facts($("store"), [["Pool", `${bytes(value("pool_used_bytes"))} of ${bytes(value("pool_capacity_bytes"))}`],
       ["Blocks in the pool", count(value("cache_resident_blocks"))], ["Pinned", bytes(value("pool_pinned_bytes"))],
-      ["Blocks evicted", count(value("cache_block_evictions_total"))],
+      ["Retained", `${bytes(value("pool_retained_bytes"))} in ${count(value("retentions"))} retention(s)`], ["Blocks evicted", count(value("cache_block_evictions_total"))],
       ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"], ["GPUs", count(value("gpus"))]]);
     const misses = [...metrics("orbitkv_remote_misses_total"), ...metrics("orbitkv_ssd_misses_total").map(([reason, n]) => ["ssd_" + reason, n])]
       .filter(([, queries]) => queries > 0);
@@ -55,6 +55,18 @@
     drawChart("hits", [growth(2).map((hits, k) => (asked[k] > 0 ? hits / asked[k] : null))], ms, percent, 1);
     drawChart("engines", [rate(3), rate(4)], ms, speed);
     drawChart("peers", [rate(5)], ms, speed);
+  }
+
+  function drawCurve(metrics) {
+    const points = metrics("orbitkv_predicted_hit_ratio"), pool = total(metrics, "orbitkv_pool_capacity_bytes"), svg = $("chart-curve");
+    $("curve-box").hidden = total(metrics, "orbitkv_prediction_queried_blocks") === 0;
+    const x = (i) => 35 + (350 * i) / (points.length - 1), y = (ratio) => 138 - 120 * ratio;
+    const label = (i, at, text) => shape("text", { x: x(i), y: at, "text-anchor": "middle", class: points[i][0] === "1" ? "own" : "" }, text);
+    svg.replaceChildren(...[0, 0.5, 1].map((v) => shape("line", { x1: 4, x2: 416, y1: y(v), y2: y(v), class: "grid" })),
+      shape("polyline", { points: points.map(([, ratio], i) => `${x(i)},${y(ratio)}`).join(" "), class: "line" }),
+      ...points.flatMap(([scale, ratio], i) => [shape("circle", { cx: x(i), cy: y(ratio), r: scale === "1" ? 4.5 : 3, class: scale === "1" ? "n1" : "n0" }),
+        label(i, y(ratio) - 8, percent(ratio)), label(i, 153, bytes(scale * pool)), label(i, 165, scale === "1" ? "now" : "× " + scale)]));
+    svg.setAttribute("aria-label", points.map(([scale, ratio]) => `${bytes(scale * pool)}: ${percent(ratio)}`).join(", "));
   }
 
   // Returns the catalog nodes that are absent.
@@ -100,6 +112,7 @@
       drawWarnings(status);
       drawFigures(metrics);
       drawTraffic(metrics);
+      drawCurve(metrics);
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id + (e.staging ? " (staging)" : "")),
         node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
     } catch (e) {

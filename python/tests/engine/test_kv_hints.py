@@ -1,0 +1,98 @@
+"""Real engines retain and release a prompt of a hybrid model through `kv_hints`."""
+
+import random
+
+import kinds
+import pytest
+from engines import private_network, tiny_model, tokens
+from kvharness import Deployment, hashes, wait_for
+from test_sglang import start_sglang
+from test_sglang_hybrids import MAMBA, make_olmo3
+from test_vllm_tier import start_vllm
+
+MIB = 1 << 20
+POOL_MIB = 128
+
+
+@pytest.fixture
+def site(tmp_path):
+    with private_network(), Deployment(tmp_path) as kv:
+        yield kv, kv.manager(f"--pool-size={POOL_MIB}mb")
+
+
+def retain_scan_and_release(manager, run):
+    """`run` returns a prompt's result, and then empties the engine's own caches."""
+    prompt, blocks = tokens(1, 700), manager.connect().namespace("scan", MIB)
+
+    def scan():
+        data = bytearray(8 * MIB)
+        for _ in range(10 * POOL_MIB // 8):
+            keys = hashes(8, random.random())
+            assert blocks.save(keys, data) == blocks.restore(keys, data) == 8
+
+    assert run(prompt, "cpu.retain")["cached"] == 0
+    before = run(prompt, None)
+    scan()
+    after = run(prompt, None)
+    assert (after["cached"], after["tokens"]) == (before["cached"], before["tokens"])
+    assert after["cached"] >= 512
+    run(tokens(2, 8), "cpu.release")
+    manager.wait_metric("orbitkv_retentions", 0)
+    scan()
+    assert run(prompt, None)["cached"] == 0
+
+
+@pytest.mark.parametrize("kind", ["gemma3", "mamba"])
+def test_the_vllm_connector(site, kind):
+    kv, manager = site
+    engine = kinds.start(kv, kind, manager, max_num_batched_tokens=256)
+
+    def run(prompt, hint):
+        (result,) = engine.generate(prompt, max_tokens=6, hint=hint)
+        engine.call("drain")
+        assert engine.call("reset")
+        return result
+
+    retain_scan_and_release(manager, run)
+
+
+def test_the_vllm_tier(site):
+    """A reset would make the keys private, so a second engine restores them."""
+    kv, manager = site
+    engines = [
+        start_vllm(kv, manager, False, name=name, **kinds.TINY, model=tiny_model("gemma3"))
+        for name in "ab"
+    ]
+    prompt, blocks = tokens(1, 700), manager.connect().namespace("scan", MIB)
+    engines[0].generate(prompt, hint="orbitkv.retain")
+    engines[0].call("drain")
+    (local,) = engines[0].generate(prompt)
+    for turn in range(10 * POOL_MIB):
+        keys, data = hashes(1, turn), bytearray(MIB)
+        assert blocks.save(keys, data) == blocks.restore(keys, data) == 1
+    (restored,) = engines[1].generate(prompt)
+    assert (restored["cached"], restored["tokens"]) == (672, local["tokens"])
+    engines[1].generate(tokens(2, 8), hint="orbitkv.release")
+    manager.wait_metric("orbitkv_retentions", 0)
+
+
+@pytest.mark.parametrize("kind", ["olmo3", "nemotron_h"])
+def test_sglang(site, kind):
+    kv, manager = site
+    engine = start_sglang(
+        kv,
+        manager,
+        model_path=make_olmo3(kv.directory) if kind == "olmo3" else tiny_model(kind),
+        skip_tokenizer_init=True,
+        max_total_tokens=4096,
+        sleep_on_idle=True,
+        hicache_storage_prefetch_retry_poll_interval=0,
+        **({} if kind == "olmo3" else MAMBA),
+    )
+
+    def run(prompt, hint):
+        result = engine.call("run", prompt, hint)
+        wait_for(lambda: engine.call("reset"), "SGLang to be idle")
+        return result
+
+    retain_scan_and_release(manager, run)

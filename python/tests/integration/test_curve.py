@@ -1,0 +1,50 @@
+"""The predicted hit ratios of other pool sizes."""
+
+import json
+import os
+import re
+import runpy
+
+import pytest
+from kvharness import ROOT, hashes
+from test_cli import run
+
+BLOCK, POOL = 65536, 256  # bytes, blocks
+PREDICTED = "orbitkv_predicted_hit_ratio"
+
+
+@pytest.fixture
+def looped(kv):
+    """Three pools of prompts are asked for five times, so four pools would hit 80 %."""
+    manager = kv.manager(f"--pool-size={POOL * BLOCK}")
+    cache = manager.connect()
+    blocks, data = cache.namespace("model", BLOCK), cache.allocate(16 * BLOCK)
+    assert "WITH A POOL OF" not in run(manager, "status").stdout
+    for prompt in 5 * list(range(3 * POOL // 16)):
+        keys = hashes(16, prompt)
+        assert blocks.lookup(keys) == blocks.prefetch(keys) == blocks.restore(keys, data)
+        blocks.save(keys, data)
+    assert blocks.retain("chat", keys) == 16
+    return manager
+
+
+def test_metrics_and_status_show_the_size_that_would_hit(looped):
+    assert looped.metric("orbitkv_prediction_queried_blocks") == pytest.approx(15 * POOL, rel=0.05)
+    assert looped.metric("orbitkv_prediction_memory_bytes") < POOL * BLOCK / 100
+    (member,) = json.loads(run(looped, "status", "--json").stdout)["members"]
+    expected = {"0.25": 0, "0.5": 0, "1": 0, "2": 0, "4": 0.8, "8": 0.8}
+    assert member["predicted_hit_ratio"] == pytest.approx(expected, abs=0.02)
+    assert looped.metric(PREDICTED, pool_scale=4) == member["predicted_hit_ratio"]["4"]
+    text = run(looped, "status").stdout
+    assert re.search(r"WITH A POOL OF +0.25x .* 8x\nlocal +0.0 % .* 80\.\d %\n", text)
+    assert re.search(r"RETAINED\nlocal +1 +1.0 MiB / 4.0 MiB", text)
+
+
+@pytest.mark.browser
+def test_a_browser_plots_it(looped):
+    browser = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))
+    url = f"http://{looped.host}:{looped.http_port}/ui"
+    (plot,) = re.findall(r'<svg id="chart-curve".*?</svg>', browser["text_of"](url))
+    assert plot.count("<circle") == 6 and re.search(r"128&nbsp;MiB: 80\.\d", plot)
+    if pictures := os.environ.get("OC_PICTURES"):
+        browser["picture"](url, f"{pictures}/kv-curve.png", (1280, 1000))

@@ -1,0 +1,235 @@
+"""Retaining, releasing and prefetching, through Python and HTTP."""
+
+import json
+import random
+import socket
+import struct
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+from kvharness import ROOT, hashes, manager_binary, payload, wait_for
+from kvssd import empty_pool, ssd, tiers, wait_idle
+
+import orbitkv
+from orbitkv import Chain, Keys
+from orbitkv._hints import Retains, read_hints
+
+BLOCK, POOL = 4096, 256  # bytes, blocks
+SIZE = f"--pool-size={POOL * BLOCK}"
+RETAINED, EVENTS = "orbitkv_pool_retained_bytes", "orbitkv_retention_events_total"
+
+
+def scan(blocks):
+    """Saves and reads ten pools, so that these blocks count as reused."""
+    count = 16 * BLOCK // blocks.block_bytes
+    for _ in range(10 * POOL // 16):
+        keys, data = hashes(count, random.random()), bytearray(16 * BLOCK)
+        assert blocks.save(keys, data) == blocks.restore(keys, data) == count
+
+
+def post(manager, path, keys=None):
+    name = json.loads(manager.get("/namespaces")[1])["namespaces"][0]["name"]
+    body = keys and json.dumps({"namespace": name, "hashes": [key.hex() for key in keys]})
+    status, text = manager.post(path, body)
+    return status, json.loads(text)
+
+
+def test_a_retained_prefix_outlives_its_client_and_a_scan_until_it_is_released(kv):
+    manager = kv.manager(SIZE)
+    keys, data, out = hashes(60), payload(60 * BLOCK), bytearray(40 * BLOCK)
+    with manager.connect() as first:
+        blocks = first.namespace("model", BLOCK)
+        blocks.save(keys[:30], data[: 30 * BLOCK])
+        assert blocks.retain("chat", keys[:40]) == 30
+        blocks.save(keys, data)
+    cache = manager.connect()
+    blocks = cache.namespace("model", BLOCK)
+    scan(blocks)
+    scan(cache.namespace("large", 16 * BLOCK))
+    assert manager.metric("orbitkv_pool_moved_bytes_total") > 0
+    assert blocks.lookup(keys) == blocks.restore(keys[:40], out) == 40
+    assert out == data[: 40 * BLOCK] and manager.metric(RETAINED) == 40 * BLOCK
+    assert (cache.release("chat"), cache.release("chat")) == (40, 0)
+    scan(blocks)
+    assert blocks.lookup(keys) == manager.metric(RETAINED) == 0
+
+
+def test_a_retention_ends_at_its_time_and_with_a_drop(kv):
+    manager = kv.manager(SIZE)
+    blocks, keys = manager.connect().namespace("model", BLOCK), hashes(64)
+    blocks.save(keys, bytes(64 * BLOCK))
+    assert blocks.retain("short", keys, ttl=0.05) == blocks.retain("long", keys[:8]) * 8
+    manager.wait_metric(RETAINED, 8 * BLOCK)
+    blocks.drop()
+    manager.wait_metric("orbitkv_tenant_retained_bytes", 0)
+    assert manager.metric("orbitkv_pool_used_bytes") == manager.metric("orbitkv_retentions") == 0
+    assert manager.metric(EVENTS, event="expired") == manager.metric(EVENTS, event="dropped") == 1
+
+
+def test_a_hybrid_model_retains_all_groups_or_none(kv):
+    manager = kv.manager(SIZE)
+    cache, keys = manager.connect(), hashes(40)
+    full, state = cache.namespace("full", BLOCK), cache.namespace("state", 16 * BLOCK)
+    full.save(keys, bytes(40 * BLOCK))
+    state.save(Chain.unlinked(keys[-2:]), bytes(32 * BLOCK))
+    parts = [Keys(full, keys, prefix=True), Keys(state, keys[-2:])]
+    with pytest.raises(orbitkv.Error, match=rf"{72 * BLOCK} more .* {64 * BLOCK} .*--retain-limit"):
+        cache.start_retain("chat", parts).wait()
+    assert manager.metric(RETAINED) == 0
+    assert cache.start_retain("chat", [parts[0], Keys(state, keys[-1:])]).wait() == 41
+    scan(full)
+    scan(state)
+    with cache.start_find(parts) as find:
+        assert find.wait() and find.sources() == [b"\1" * 40, b"\0\1"]
+
+
+def test_a_prefix_of_several_requests_is_retained_whole(kv):
+    manager = kv.manager()
+    blocks, keys = manager.connect().namespace("model", 256), hashes(20000)
+    assert blocks.retain("long", keys) == 0
+    blocks.save(keys, bytes(256 * len(keys)))
+    assert manager.metric(RETAINED) == 256 * len(keys)
+    assert blocks.retain("long", []) == 0 and manager.metric("orbitkv_retentions") == 1
+
+
+@pytest.mark.parametrize("through", ["python", "http"])
+def test_hints_bring_blocks_from_the_ssd_and_from_peers_and_count_no_hit(kv, disk, through):
+    etcd = kv.etcd()
+    a, b = kv.member(etcd, "a", "a"), kv.member(etcd, "b", "a", *ssd(disk))
+    keys, data = hashes(40), payload(40 * BLOCK)
+    a.connect().namespace("model", BLOCK).save(keys[:30], data[: 30 * BLOCK])
+    a.sync()
+    blocks = b.connect().namespace("model", BLOCK)
+    if through == "python":
+        assert blocks.prefetch(keys) == 30
+    else:
+        assert post(b, "/cache/prefetch", keys) == (200, {"blocks": 30, "limited": False})
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == 30 * BLOCK
+    wait_idle(b)
+    assert a.stop() == 0
+    blocks.save(keys, data)
+    empty_pool(b)
+    if through == "python":
+        assert blocks.retain("chat", keys) == 40
+    else:
+        assert post(b, "/cache/retain?name=chat", keys)[1]["blocks"] == 40
+    assert b.metric(RETAINED) == 40 * BLOCK and b.metric("orbitkv_prefetched_blocks_total") == 70
+    assert not any(tiers(b).values()) and b.metric("orbitkv_query_reserved_bytes") == 0
+    out = bytearray(len(data))
+    assert blocks.restore(keys, out) == tiers(b)["ram"] == 40 and out == data
+
+
+def test_http_retains_lists_and_releases(kv):
+    manager = kv.manager(SIZE)
+    blocks, keys = manager.connect().namespace("model", BLOCK), hashes(65)
+    blocks.save(keys, bytes(65 * BLOCK))
+    assert post(manager, "/cache/retain?name=caf%C3%A9&ttl_s=600", keys[:9])[1]["blocks"] == 9
+    (row,) = json.loads(manager.get("/retentions")[1])["retentions"]
+    assert 500 < row.pop("ttl_s") <= 600
+    assert row == {"name": "café", "tenant": "default", "blocks": 9, "bytes": 9 * BLOCK}
+    for path, status, says in [
+        ("retain", 400, "needs a name"),
+        ("retain?name=a&ttl=5", 400, "ttl_s"),
+        ("retain?name=a&ttl_s=-1", 400, "24 hours"),
+        ("retain?name=a&ttl_s=86401", 400, "24 hours"),
+        ("retain?name=a", 429, "--retain-limit"),
+        ("prefetch?name=a", 400, "prefix=0"),
+        ("release", 400, "name=NAME"),
+        ("release?name=a&tenant=b", 400, "no such tenant"),
+    ]:
+        answer = post(manager, f"/cache/{path}", keys)
+        assert answer[0] == status and says in answer[1]["error"], path
+    unknown = json.dumps({"namespace": "0" * 64, "hashes": []})
+    assert manager.post("/cache/prefetch", unknown)[0] == 404
+    assert manager.get("/cache/retain?name=a")[0] == 405
+    assert post(manager, "/cache/release?name=caf%C3%A9") == (200, {"blocks": 9})
+    assert manager.metric(RETAINED) == 0
+
+
+def test_a_prefetch_that_waits_for_the_budget_ends_with_its_caller_or_the_manager(kv):
+    manager = kv.manager(SIZE, f"--query-budget={8 * BLOCK}", "--query-stall-ms=600000")
+    blocks, held, keys = manager.connect().namespace("model", BLOCK), hashes(7, "a"), hashes(7)
+    for chain in (held, keys):
+        blocks.save(chain, bytes(7 * BLOCK))
+    name = json.loads(manager.get("/namespaces")[1])["namespaces"][0]["name"]
+    body = json.dumps({"namespace": name, "hashes": [key.hex() for key in keys]})
+    request = (
+        f"POST /cache/prefetch HTTP/1.1\r\nHost: a\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+    )
+    with blocks.start_query(held) as query:
+        assert query.wait() == blocks.retain("resident", keys) == 7
+        with socket.create_connection((manager.host, manager.http_port)) as caller:
+            caller.sendall(request.encode())
+            manager.wait_metric("orbitkv_query_waiting", 1)
+            caller.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        manager.wait_metric("orbitkv_query_waiting", 0)
+        with socket.create_connection((manager.host, manager.http_port)) as caller:
+            caller.sendall(request.encode())
+            manager.wait_metric("orbitkv_query_waiting", 1)
+            assert manager.stop() == 0
+
+
+def test_bad_arguments_and_limits_are_named(kv):
+    blocks = kv.manager("--retain-limit=0").connect().namespace("model", BLOCK)
+    for name, ttl, says in [("", 1, "1 to 1024"), ("a", 0, "ttl"), ("a", 86401, "ttl")]:
+        with pytest.raises(orbitkv.InvalidArgumentError, match=says):
+            blocks.retain(name, hashes(1), ttl)
+    with pytest.raises(orbitkv.Error, match="at most 0"):
+        blocks.retain("a", hashes(1))
+    manager = kv.manager("--retain-limit=49mb", start=False)
+    manager.spawn()
+    assert manager.wait() == 2 and "--retain-limit is more than 75 %" in manager.log()
+
+
+@pytest.mark.long
+def test_an_older_manager_prefetches_and_refuses_to_retain(kv):
+    subprocess.run([ROOT / "tools/build-previous"], check=True, timeout=3600)
+    manager = kv.manager(start=False)
+    assert manager.command[0] == manager_binary()
+    manager.command[0] = str(ROOT / ".deps/previous/build/src/apps/orbitkv-cache-manager")
+    cache = manager.start().connect()
+    blocks, keys = cache.namespace("model", BLOCK), hashes(4)
+    assert blocks.save(keys, bytes(4 * BLOCK)) == blocks.prefetch(keys) == 4
+    for call in (lambda: blocks.retain("a", keys), lambda: cache.release("a")):
+        with pytest.raises(orbitkv.Error, match="too old"):
+            call()
+    wait_for(lambda: manager.metric("orbitkv_pool_pinned_bytes") == 0, "the end of the lease")
+    assert blocks.lookup(keys) == 4
+
+
+def envelope(*actions, message="m", version="0.1"):
+    """Each action is a type and a payload."""
+    return SimpleNamespace(
+        protocol_version=version,
+        message_id=message,
+        actions=[
+            SimpleNamespace(action_id=str(i), action_type=kind, action_version="1.0", payload=load)
+            for i, (kind, load) in enumerate(actions)
+        ],
+    )
+
+
+def test_a_release_voids_the_retains_before_it_but_not_those_of_its_own_message():
+    retain, release = (("cpu.retain", {"lease_id": "a"}), ("cpu.release", {"lease_id": "a"}))
+    assert read_hints(envelope(retain, release)) == [("release", "a", 0)]
+    assert read_hints(envelope(retain, version="0.2")) == []
+    retains = Retains()
+    retains.arrive("earlier", envelope(retain, message="other"))
+    for sample in "12":
+        assert retains.arrive(sample, envelope(release, retain)) == [("release", "a", 0)]
+    assert retains.end("earlier") == []
+    assert retains.end("1") == retains.end("2") == [("retain", "a", 300)]
+
+
+def test_random_payloads_give_only_hints_that_a_manager_accepts(manager):
+    cache, chance, seen = manager.connect(), random.Random(0), set()
+    values = [None, True, 0, -1, 1, 1e-300, 1e300, 10**400, float("nan"), float("inf"), [], {}]
+    values += ["", "a", "5", "\0", "\ud800", "\U0010ffff" * 256, "a" * 257]
+    kinds = ["cpu.retain", "orbitkv.retain", "cpu.release", "kv.fetch", "cpu.other", ""]
+    for _ in range(3000):
+        load = {key: chance.choice(values) for key in ("lease_id", "ttl_s")[: chance.randrange(3)]}
+        for hint in read_hints(envelope((chance.choice(kinds), load))):
+            assert hint.start(cache, []).wait() == 0 and hint.ttl_s <= 3600
+            seen.add(hint.action)
+    assert len(seen) == 3
