@@ -14,6 +14,8 @@
 #include "server/build_info.h"
 
 #define BAD_USAGE 2
+/* The shared tier queues and remembers so many blocks, in 12 MiB. */
+#define SHARED_BLOCKS (1u << 18)
 
 /* OrbitKV's flags for features that this manager lacks. Their help text names the feature. */
 #define MISSING(name, feature)                                                                     \
@@ -177,6 +179,32 @@ static int check_ssd(const struct oc_opts *o, const struct orbitkv_options *v,
                               OC_KV_SSD_PATHS_MAX);
 }
 
+static int check_shared(const struct oc_opts *o, const struct orbitkv_options *v,
+                        struct oc_error *err) {
+    struct oc_error why;
+    char host[256];
+    uint16_t port;
+
+    for (size_t i = 0; v->shared_addrs.count == 0 && i < OC_ARRAY_LEN(opts); i++) {
+        if (strncmp(opts[i].name, "shared-cache-", 13) == 0 && oc_opts_is_set(o, opts[i].name)) {
+            return oc_error_set(err, OC_E_INVALID, "--%s needs --shared-cache", opts[i].name);
+        }
+    }
+    for (size_t i = 0; i < v->shared_addrs.count; i++) {
+        if (oc_addr_split(v->shared_addrs.items[i], host, sizeof host, &port, &why) != 0) {
+            return oc_error_set(err, OC_E_INVALID, "--shared-cache: %s", why.msg);
+        }
+    }
+    if (v->shared_addrs.count > 0 && v->tenant_texts.count > 0 && v->shared_cert[0] == '\0' &&
+        v->shared_token_file[0] == '\0') {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--tenant needs --shared-cache-token-file or --shared-cache-tls-cert: "
+                            "without them, a tenant could read the blocks of others from the "
+                            "object cache");
+    }
+    return check_label("shared-cache-prefix", v->shared_prefix, err);
+}
+
 static bool has_etcd_tls(const struct orbitkv_options *v) {
     bool tls = v->etcd_ca[0] != '\0' || v->etcd_cert[0] != '\0';
 
@@ -199,6 +227,8 @@ static int check_security(struct orbitkv_options *v, struct oc_error *err) {
         {"etcd-key", v->etcd_key, "etcd-cert", v->etcd_cert},
         {"etcd-user", v->etcd_user, "etcd-password-file", v->etcd_password_file},
         {"etcd-password-file", v->etcd_password_file, "etcd-user", v->etcd_user},
+        {"shared-cache-tls-cert", v->shared_cert, "shared-cache-tls-key", v->shared_key},
+        {"shared-cache-tls-key", v->shared_key, "shared-cache-tls-cert", v->shared_cert},
         {"http-tls-cert", v->http_cert, "http-tls-key", v->http_key},
         {"http-tls-key", v->http_key, "http-tls-cert", v->http_cert},
     };
@@ -274,11 +304,35 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     }
     r = r != 0 ? r : check_transport(v, err);
     r = r != 0 ? r : check_ssd(o, v, err);
+    r = r != 0 ? r : check_shared(o, v, err);
     r = r != 0 ? r : check_security(v, err);
     r = r != 0 ? r
                : oc_http_hosts_check(oc_span_str(v->allowed_hosts), "--http-allowed-hosts", err);
     r = r != 0 ? r : check_events(o, v, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
+}
+
+static const char *given(const char *text) {
+    return text[0] != '\0' ? text : NULL;
+}
+
+static struct oc_kv_shared_config to_shared_config(const struct orbitkv_options *v) {
+    return (struct oc_kv_shared_config){.client = {.addrs = v->shared_addrs.items,
+                                                   .addr_count = v->shared_addrs.count,
+                                                   .tls = v->shared_tls || given(v->shared_ca) ||
+                                                          given(v->shared_cert) ||
+                                                          given(v->shared_server_name),
+                                                   .tls_ca = given(v->shared_ca),
+                                                   .tls_cert = given(v->shared_cert),
+                                                   .tls_key = given(v->shared_key),
+                                                   .tls_server_name = given(v->shared_server_name),
+                                                   .token_file = given(v->shared_token_file)},
+                                        .prefix = v->shared_prefix,
+                                        .pack_bytes = v->shared_object_size,
+                                        .timeout_ms = (uint64_t)v->shared_timeout_ms,
+                                        .refresh_ms = (uint64_t)v->shared_refresh_ms,
+                                        .flush_ms = (uint64_t)v->shared_flush_ms,
+                                        .backlog_blocks = SHARED_BLOCKS};
 }
 
 static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
@@ -295,6 +349,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                 .read_depth = (unsigned)v->ssd_reads,
                 .read_batches = (unsigned)v->ssd_read_batches,
                 .read_timeout_ms = (uint64_t)v->ssd_read_timeout_ms},
+        .shared = to_shared_config(v),
         .query_budget_bytes =
             v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,
         .instance_budget_bytes = v->instance_budget,

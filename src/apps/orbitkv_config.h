@@ -45,6 +45,41 @@
       .hidden = true)                                                                              \
     X(ENUM, ssd_read_path, "ssd-read-path", "uring", "Reads always go through the pool.",          \
       .words = "uring", .hidden = true)                                                            \
+    X(LIST, shared_addrs, "shared-cache", "",                                                      \
+      "Keep copies of the blocks in this object cache, where they outlive every manager: one "     \
+      "node, or some nodes of one cluster.",                                                       \
+      .arg = "HOST:PORT,...", .group = "Shared tier")                                              \
+    X(STRING, shared_prefix, "shared-cache-prefix", "orbitkv",                                     \
+      "Beginning of all keys. Managers with the same one share their blocks and their drops.",     \
+      .arg = "NAME")                                                                               \
+    X(SIZE, shared_object_size, "shared-cache-object-size", "8mb",                                 \
+      "Most bytes of blocks in one object. A larger block is an object of its own.",               \
+      .min = 1 << 12, .max = 1 << 28)                                                              \
+    X(INT64, shared_timeout_ms, "shared-cache-timeout-ms", "500",                                  \
+      "Time without an answer after which queries stop waiting for the object cache, and skip "    \
+      "it for a while.",                                                                           \
+      .min = 10, .max = 600000)                                                                    \
+    X(INT64, shared_refresh_ms, "shared-cache-refresh-ms", "30000",                                \
+      "Least time between two checks of a block that is in use. A check keeps it from eviction, "  \
+      "or has it written again.",                                                                  \
+      .min = 0, .max = 86400000)                                                                   \
+    X(INT64, shared_flush_ms, "shared-cache-flush-ms", "5000",                                     \
+      "Longest time that a stopping manager spends on the blocks that are not written yet.",       \
+      .min = 0, .max = 3600000)                                                                    \
+    X(BOOL, shared_tls, "shared-cache-tls", "false",                                               \
+      "Use TLS. Each of the next four flags turns it on too.")                                     \
+    X(STRING, shared_ca, "shared-cache-tls-ca", "",                                                \
+      "CA certificates that sign the nodes' certificates. The default is the system's.",           \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, shared_cert, "shared-cache-tls-cert", "",                                            \
+      "Client certificate, for nodes that ask for one.", .hint = OC_OPT_HINT_FILE)                 \
+    X(STRING, shared_key, "shared-cache-tls-key", "", "Its private key.",                          \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, shared_server_name, "shared-cache-tls-server-name", "",                              \
+      "Name that the nodes' certificates must have. The default is the host of each address.",     \
+      .arg = "NAME")                                                                               \
+    X(STRING, shared_token_file, "shared-cache-token-file", "",                                    \
+      "File with a bearer token. SIGHUP reloads it and the TLS files.", .hint = OC_OPT_HINT_FILE)  \
     X(STRING, socket, "bootstrap-socket", "",                                                      \
       "Unix socket for engines. The default is /tmp/orbitkv-PORT.sock, with the port of --addr.",  \
       .hint = OC_OPT_HINT_FILE, .group = "Engines")                                                \

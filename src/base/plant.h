@@ -77,6 +77,10 @@ enum oc_plant {
     OC_PLANT_KV_NEVER_STALLED,
     OC_PLANT_KV_NO_CHAINS,
     OC_PLANT_KV_RETAINED_ONCE,
+    /* Of its shared tier; tests/sim/kv/shared/main.c describes and finds these. */
+    OC_PLANT_KV_SHARED_NO_ANCESTORS = 300,
+    OC_PLANT_KV_SHARED_ONE_GENERATION,
+    OC_PLANT_KV_SHARED_DROPS_UNREAD,
 };
 
 #ifdef OC_PLANTED_BUGS

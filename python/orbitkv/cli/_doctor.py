@@ -20,6 +20,7 @@ from ._manager import Failure, Manager, add_socket_argument, printable, shards_b
 
 _BLOCK_BYTES = 64 << 10
 _SSD_WAIT_S = 10
+_SHARED_WAIT_S = 10
 _SECURITY_FEATURES = ("peer_tls", "http_tls", "http_tokens", "etcd_tls", "etcd_login", "tenants")
 _ADVICE = {
     "control": "its --addr does not answer; check that it runs, that firewalls allow the port, "
@@ -68,6 +69,30 @@ def _check_ssd(manager: Manager, blocks: Namespace) -> None:
             )
         time.sleep(0.005)
     _restore(blocks, key, data, "a block was not written or not read back; see the manager's log")
+
+
+def _check_shared(manager: Manager, blocks: Namespace) -> None:
+    """With an SSD tier the block would come back from there, so it is only written."""
+    deadline_s, pause_s = time.monotonic() + _SHARED_WAIT_S, 0.25
+    while time.monotonic() < deadline_s:
+        written = manager.metrics().total("shared_write_bytes_total")
+        key, data = _save(blocks)
+        time.sleep(pause_s)
+        pause_s *= 2
+        status = manager.status()
+        if status["shared"]["problems"]:
+            raise Failure("; ".join(status["shared"]["problems"]))
+        if manager.metrics().total("shared_write_bytes_total") == written:
+            continue
+        if status["ssd"]:
+            return
+        evicted = manager.call("POST", f"/cache/memory/cleanup?hash={key.decode()}")
+        if evicted["evicted_blocks"] and blocks.lookup([key]):
+            _restore(blocks, key, data, "a block was not read back; see the manager's log")
+            return
+    raise Failure(
+        f"a block was not written within {_SHARED_WAIT_S} s; the object cache is slow or full"
+    )
 
 
 def _check_ready(status: dict[str, Any]) -> None:
@@ -154,6 +179,8 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
     yield "DRAM", lambda: _check_dram(blocks())
     if status["ssd"]:
         yield "SSD", lambda: _check_ssd(manager, blocks())
+    if status.get("shared"):
+        yield "shared tier", lambda: _check_shared(manager, blocks())
     if (cluster := status["cluster"]) and not status["problem"]:
         yield "catalog", lambda: _check_catalog(manager, cluster)
         for node_id in sorted({m["node_id"] for m in cluster["members"]} - {cluster["node_id"]}):

@@ -36,9 +36,13 @@ def _figures(manager: Manager) -> dict[str, Any]:
     metrics = manager.metrics()
     misses = metrics.by_label("remote_misses_total")
     misses |= {f"ssd_{reason}": n for reason, n in metrics.by_label("ssd_misses_total").items()}
+    for reason, count in metrics.by_label("shared_misses_total").items():
+        misses[f"shared_{reason}"] = count
+    status = manager.status()
     predicts = metrics.total("prediction_queried_blocks") > 0
     return {
-        "problem": manager.status()["problem"],
+        "problem": status["problem"],
+        "shared_tier": status.get("shared"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
         "blocks_by_tier": metrics.by_label("cache_tier_block_requests_total"),
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
@@ -77,7 +81,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     }
 
 
-def _member_row(member: dict[str, Any]) -> list[object]:
+def _member_row(member: dict[str, Any], shown: list[str]) -> list[object]:
     row = [member["node_id"], member.get("endpoint", "-")]
     if "blocks" not in member:
         return [*row, member.get("error", "not asked")]
@@ -93,7 +97,7 @@ def _member_row(member: dict[str, Any]) -> list[object]:
             for capacity in [member[f"{tier}_capacity_bytes"]]
         ),
         asked,
-        *(percent(tiers.get(tier, 0), asked) for tier in ("ram", "ssd", "remote", "miss")),
+        *(percent(tiers.get(tier, 0), asked) for tier in shown),
     ]
 
 
@@ -116,10 +120,12 @@ def _print(result: dict[str, Any]) -> None:
     members, absent = result["members"], result["absent_catalog_nodes"]
     title = f"cluster {result['cluster']}" if result["cluster"] else "standalone manager"
     print(printable(f"{title}, version {result['version']}"), end="\n\n")
-    titles = (
-        "NODE|ADDRESS|STATE|ENGINES|POOL|SSD|QUERIED BLOCKS|DRAM HITS|SSD HITS|PEER HITS|MISSES"
-    )
-    print_table([titles.split("|"), *map(_member_row, members)])
+    tiers = {"ram": "DRAM HITS", "ssd": "SSD HITS", "remote": "PEER HITS"}
+    if any(member.get("shared_tier") for member in members):
+        tiers["shared"] = "SHARED HITS"
+    tiers["miss"] = "MISSES"
+    titles = ["NODE", "ADDRESS", "STATE", "ENGINES", "POOL", "SSD", "QUERIED BLOCKS"]
+    print_table([[*titles, *tiers.values()], *(_member_row(m, list(tiers)) for m in members)])
     _print_pools(members)
     if result["shards"]:
         copies = {m["node_id"]: m.get("catalog_copies", "-") for m in members}
@@ -141,6 +147,8 @@ def _print(result: dict[str, Any]) -> None:
     for member in members:
         if member.get("problem"):
             print("\n" + printable(f"{member['node_id']} is not ready: {member['problem']}"))
+        for problem in (member.get("shared_tier") or {}).get("problems", []):
+            print("\n" + printable(f"{member['node_id']}, shared tier: {problem}"))
 
 
 def run(args: argparse.Namespace) -> int:

@@ -98,8 +98,15 @@ static inline struct oc_kv_keys oc_kv_keys_take(struct oc_kv_keys *keys, size_t 
     return head;
 }
 
-/* Where a key was found, nearest first. The same numbers as enum orbitkv_source. */
-enum oc_kv_where { OC_KV_NOWHERE, OC_KV_FROM_DRAM, OC_KV_FROM_SSD, OC_KV_FROM_PEER };
+/* Where a key was found, nearest first. The same numbers as enum orbitkv_source, in which the
+ * shared tier counts as a peer. */
+enum oc_kv_where {
+    OC_KV_NOWHERE,
+    OC_KV_FROM_DRAM,
+    OC_KV_FROM_SSD,
+    OC_KV_FROM_PEER,
+    OC_KV_FROM_SHARED
+};
 
 /* A sealed block entered or left a manager (its pool and SSD together). Each such event takes the
  * next number of one sequence, which starts at 1. A block's insertion sequence identifies that copy

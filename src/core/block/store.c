@@ -398,13 +398,23 @@ void oc_kv_block_guess(struct oc_kv_block *b, const struct oc_kv_block *before) 
     }
 }
 
+static void report_use(const struct oc_kv_block *b) {
+    const struct oc_kv_store *s = b->ns->store;
+
+    if (s->on_use != NULL && b->state == OC_KV_SEALED) {
+        s->on_use(s->on_use_arg, b);
+    }
+}
+
 void oc_kv_block_resave(struct oc_kv_block *b) {
+    report_use(b);
     if (b->node.backed || b->ns->store->ssd.policy == OC_KV_WRITE_ALL) {
         oc_kv_write_offer(b->ns->store, b);
     }
 }
 
 void oc_kv_block_hit(struct oc_kv_block *b) {
+    report_use(b);
     b->from_ssd = false;
     oc_kv_write_offer(b->ns->store, b);
     b->node.reused = true;

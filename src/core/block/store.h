@@ -124,6 +124,9 @@ struct oc_kv_store {
     void (*on_change)(void *arg, const struct oc_kv_namespace *ns, struct oc_span hash,
                       bool present);
     void *on_change_arg;
+    /* A sealed block was saved or read. It must not change the store. May be NULL. */
+    void (*on_use)(void *arg, const struct oc_kv_block *b);
+    void *on_use_arg;
     /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
      * they would move. */
     void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);

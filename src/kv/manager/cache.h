@@ -8,6 +8,7 @@
 #include "kv/manager/hints.h"
 #include "kv/manager/metrics.h"
 #include "kv/manager/queue.h"
+#include "kv/shared/shared.h"
 #include "kv/ssd/ssd.h"
 
 struct oc_kv_cache {
@@ -20,6 +21,7 @@ struct oc_kv_cache {
     struct oc_kv_copier copier;
     struct oc_kv_gpus gpus;
     struct oc_kv_ssd ssd;
+    struct oc_kv_shared shared;
     struct oc_kv_fetcher *peers; /* NULL: standalone */
     struct oc_metrics *metrics;
 };
@@ -45,7 +47,8 @@ struct oc_kv_waiter {
     /* Of a query with a lease; see ORBITKV_LEASE_SLIDING and ORBITKV_LEASE_NO_WAIT. */
     bool sliding, no_wait;
     bool prefetch; /* of a set: its keys count as neither hits nor misses */
-    /* While the operation waits for a budget, the SSD or a peer: what ends it now, for a reason. */
+    /* While the operation waits for a budget, a lower tier or a peer: what ends it now, for a
+     * reason. */
     void (*interrupt)(void *operation, enum oc_kv_reason why);
     void *operation;
 };

@@ -44,14 +44,29 @@ static struct oc_kv_store *store_of(const struct oc_kv_dropper *d) {
     return &d->engines->cache->store;
 }
 
+static struct oc_kv_shared *shared_of(const struct oc_kv_dropper *d) {
+    return &d->engines->cache->shared;
+}
+
+/* Which lower tier has yet to record this version of the epochs, or NULL. */
+static const char *unrecorded(const struct oc_kv_dropper *d, uint64_t version) {
+    return !oc_kv_lower_durable(&d->engines->cache->ssd.tier, version)
+               ? "each of its SSD directories"
+           : !oc_kv_lower_durable(&shared_of(d)->tier, version) ? "the shared tier"
+                                                                : NULL;
+}
+
 static void wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms) {
     if (!d->stopped) {
         (void)OC_COUNT(oc_timer_start(&d->timer, timeout_ms, 0) == 0);
     }
 }
 
-static void epochs_changed(struct oc_kv_dropper *d) {
+static void epochs_changed(void *dropper) {
+    struct oc_kv_dropper *d = dropper;
+
     oc_kv_store_apply_epochs(store_of(d));
+    oc_kv_shared_epochs_changed(shared_of(d));
     oc_list_each (it, &d->engines->sessions) {
         struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
 
@@ -93,8 +108,7 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
         oc_kv_refuse(call, OC_E_INVALID, "the epochs are damaged or of another version");
     } else {
         reply.state = oc_kv_field(state, oc_kv_state_encode(&store_of(d)->epochs, state));
-        reply.durable =
-            oc_kv_lower_durable(&d->engines->cache->ssd.tier, store_of(d)->epochs_version);
+        reply.durable = unrecorded(d, store_of(d)->epochs_version) == NULL;
         oc_kv_reply(call, &reply.base);
     }
 }
@@ -253,20 +267,24 @@ static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
 /* 0, OC_AGAIN, or what has not confirmed. */
 static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, uint64_t now_ns,
                       struct oc_error *err) {
-    bool durable = oc_kv_lower_durable(&d->engines->cache->ssd.tier, drop->version);
+    const char *lagging = unrecorded(d, drop->version);
     bool isolated = d->members != NULL && !oc_kv_members_admits(d->members);
     OC_CLEANUP(oc_buf_done) struct oc_buf names;
 
     oc_buf_init(&names, NAMES_MAX);
     bool answered = all_answered(d, drop->version, &names);
-    if (now_ns < drop->deadline_ns &&
-        !(durable && (answered || isolated) && store_of(d)->swept_version >= drop->version)) {
+    if (now_ns < drop->deadline_ns && !(lagging == NULL && (answered || isolated) &&
+                                        store_of(d)->swept_version >= drop->version)) {
         return OC_AGAIN;
     }
-    if (!durable || isolated) {
-        return oc_error_set(err, OC_E_PRECONDITION, "dropped on this manager, but %s",
-                            isolated ? "it is not registered in etcd, so others may not know yet"
-                                     : "not yet recorded in each of its SSD directories");
+    if (isolated) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "dropped on this manager, but it is not registered in etcd, so others "
+                            "may not know yet");
+    }
+    if (lagging != NULL) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "dropped on this manager, but not yet recorded in %s", lagging);
     }
     return answered && names.len == 0
                ? 0
@@ -310,7 +328,8 @@ static void on_timer(struct oc_timer *timer) {
     }
     const struct oc_kv_member *self = caller(d);
     bool unconfirmed = send_epochs(d, self, now_ns);
-    if (now_ns > d->withhold_until_ns || (self != NULL && !unconfirmed)) {
+    if (now_ns > d->withhold_until_ns || ((d->members == NULL || (self != NULL && !unconfirmed)) &&
+                                          oc_kv_shared_informed(shared_of(d)))) {
         store->ssd.withheld = false;
     }
     if (sweeping) {
@@ -374,7 +393,10 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     oc_list_init(&d->peers);
     oc_list_init(&d->drops);
     oc_timer_init(&d->timer, engines->loop, on_timer);
-    store_of(d)->ssd.withheld = members != NULL && store_of(d)->ssd.count > 0;
+    shared_of(d)->on_dropped = epochs_changed;
+    shared_of(d)->on_dropped_arg = d;
+    store_of(d)->ssd.withheld =
+        (members != NULL || oc_kv_shared_on(shared_of(d))) && store_of(d)->ssd.count > 0;
     wake_in(d, 0);
 }
 

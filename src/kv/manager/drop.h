@@ -23,8 +23,8 @@ struct oc_kv_dropper {
     bool stopped;
 };
 
-/* In a cluster it withholds the blocks that were recovered from SSD until it has asked the members.
- */
+/* It withholds the blocks that were recovered from SSD until it has asked the members and the
+ * shared tier. */
 void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
                         struct oc_kv_members *members, struct oc_kv_calls *calls);
 void oc_kv_dropper_members_changed(struct oc_kv_dropper *d);

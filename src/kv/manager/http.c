@@ -59,6 +59,7 @@ static int write_metrics(void *arg, struct oc_buf *out) {
     oc_kv_gauge(m->cache.metrics, OC_KV_M_RDMA_MISSING, m->transports.no_rdma.code != 0);
     int r = oc_metrics_write(m->cache.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->cache.ssd.metrics, out);
+    r = r != 0 ? r : oc_metrics_write(m->cache.shared.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->transfer.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->security.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->events.metrics, out);

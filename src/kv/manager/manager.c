@@ -203,6 +203,7 @@ static int start_serving(void *arg, struct oc_error *err) {
         port_close(&m->peer); /* no call may reach the parts that are missing */
     }
     oc_kv_ssd_start(&m->cache.ssd, m->loop);
+    oc_kv_shared_start(&m->cache.shared, m->loop);
     oc_kv_upkeep_start(&m->upkeep, &m->cache.store, m->loop);
     oc_kv_dropper_init(&m->dropper, &m->engines, r == 0 ? m->transfer.members : NULL,
                        m->transfer.calls);
@@ -265,7 +266,9 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
         oc_kv_transfer_metrics_new(&m->transfer.metrics) != 0) {
         return no_memory(err);
     }
-    if ((r = oc_kv_ssd_open(&c->ssd, &m->cfg.ssd, &c->store, m->pool.base, err)) != 0) {
+    m->cfg.shared.lanes = clamp(cpus / 2, 1, OC_KV_SHARED_LANES_MAX);
+    if ((r = oc_kv_ssd_open(&c->ssd, &m->cfg.ssd, &c->store, m->pool.base, err)) != 0 ||
+        (r = oc_kv_shared_open(&c->shared, &m->cfg.shared, &c->store, m->pool.base, err)) != 0) {
         return r;
     }
     return oc_movers_new(&c->copier.threads, c->copier.thread_count, COPY_JOBS_MAX, err);
@@ -330,6 +333,7 @@ static int use_credentials(void *arg, struct oc_error *err) {
         oc_kv_calls_secure(m->transfer.calls, m->tcp.client_tls);
         atomic_fetch_add(&m->tcp.reloads, 1);
     }
+    oc_kv_shared_reload(&m->cache.shared);
     m->security.reloads++;
     return 0;
 }
@@ -391,6 +395,14 @@ static int close_transports(void *arg, struct oc_error *err) {
     return 0;
 }
 
+/* It may still learn of a drop, which the SSD must record, so it stops first. */
+static void stop_shared(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    oc_kv_shared_stop(&m->cache.shared, oc_workers_finished, m->control);
+}
+
 static void stop_ssd(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
@@ -421,6 +433,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     if (m->control != NULL) {
         if (!oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
             !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer) ||
+            !oc_workers_await(m->control, stop_shared, m, m->cfg.shared.flush_ms + STOP_MS) ||
             !oc_workers_await(m->control, stop_ssd, m, STOP_MS)) {
             return false;
         }
@@ -444,6 +457,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
         oc_kv_tcp_done(&m->tcp);
     }
     if (m->cache.copier.pool != NULL) {
+        oc_kv_shared_close(&m->cache.shared);
         oc_kv_ssd_close(&m->cache.ssd);
         oc_kv_curve_done(&m->cache.curve);
         oc_kv_store_done(&m->cache.store);

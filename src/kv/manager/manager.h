@@ -19,6 +19,7 @@ struct oc_kv_manager_config {
     struct oc_kv_pool_config pool;
     struct oc_kv_gpu_names devices;
     struct oc_kv_ssd_config ssd;
+    struct oc_kv_shared_config shared; /* the manager fills in the lanes */
     uint64_t query_budget_bytes, instance_budget_bytes, retain_limit_bytes;
     struct oc_kv_queue_config queue;
     const char *socket_path, *http_addr, *allowed_hosts;

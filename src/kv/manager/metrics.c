@@ -3,10 +3,10 @@
 
 #include "kv/manager/cache.h"
 
-static const char *const tiers[] = {"ram", "ssd", "remote", "miss"};
+static const char *const tiers[] = {"ram", "ssd", "remote", "shared", "miss"};
 static const char *const outcomes[] = {"stored", "duplicate", "no_room", "aborted"};
-static const char *const reasons[] = {"not_cached", "budget",     "pool_full",  "deadline",
-                                      "cancelled",  "ssd_failed", "peer_failed"};
+static const char *const reasons[] = {"not_cached", "budget",     "pool_full",   "deadline",
+                                      "cancelled",  "ssd_failed", "peer_failed", "shared_failed"};
 static_assert(OC_ARRAY_LEN(reasons) == OC_KV_REASONS, "a name for each");
 static const char *const events[] = {"granted", "refused", "released", "expired", "dropped"};
 static_assert(OC_ARRAY_LEN(events) == OC_KV_RETENTION_EVENTS, "a name for each");

@@ -4,7 +4,13 @@
 
 #include "kv/transfer/metrics.h"
 
-enum oc_kv_tier { OC_KV_TIER_RAM, OC_KV_TIER_SSD, OC_KV_TIER_REMOTE, OC_KV_TIER_MISS };
+enum oc_kv_tier {
+    OC_KV_TIER_RAM,
+    OC_KV_TIER_SSD,
+    OC_KV_TIER_REMOTE,
+    OC_KV_TIER_SHARED,
+    OC_KV_TIER_MISS
+};
 /* Why a queried block was not delivered. */
 enum oc_kv_reason {
     OC_KV_NOT_CACHED,
@@ -14,6 +20,7 @@ enum oc_kv_reason {
     OC_KV_CANCELLED,
     OC_KV_SSD_FAILED,
     OC_KV_PEER_FAILED,
+    OC_KV_SHARED_FAILED,
     OC_KV_REASONS,
 };
 enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_ABORTED };
@@ -40,7 +47,7 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
     X(COUNTER, TIER_REQUESTS, "orbitkv_cache_tier_block_requests_total",                           \
       "Queried blocks, by where they came from.", .labels = {&by_tier})                            \
     X(COUNTER, LOOKUP_HITS, "orbitkv_cache_candidate_hits_total",                                  \
-      "Blocks that lookups found here or at a peer.")                                              \
+      "Blocks that lookups found on any tier or at a peer.")                                       \
     X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
       "Blocks that lookups did not find.")                                                         \
     X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \

@@ -1,5 +1,5 @@
-/* Lookups and queries: for each block the pool first, then the SSD, then the peers. One that the
- * pool answers allocates nothing for itself. */
+/* Lookups and queries: for each block the pool first, then the SSD, then the peers, then the shared
+ * tier. One that the pool answers allocates nothing for itself. */
 #include "kv/manager/query.h"
 
 #include <stdlib.h>
@@ -14,7 +14,8 @@ struct progress {
     struct oc_kv_run run; /* its keys are those that are left */
     struct oc_kv_waiter *waiter;
     struct oc_kv_result result;
-    uint64_t sequence; /* the store's, when it first asked the peers */
+    uint64_t sequence;       /* the store's, when it first asked another host */
+    enum oc_kv_where origin; /* of the blocks sealed since: where it has last waited */
     const struct oc_kv_block *last;
     bool whole; /* it is an engine's request, and not a part of one */
     struct oc_kv_applicant applicant;
@@ -23,7 +24,7 @@ struct progress {
 
 struct oc_kv_query {
     struct progress p;
-    struct oc_kv_lower_waiter ssd;
+    struct oc_kv_lower_waiter ssd, shared;
     struct oc_kv_remote remote; /* only if the cache has peers */
     /* While the pool is full: what was pinned at the last attempt, and the end of its patience. */
     struct oc_timer pool_poll;
@@ -36,9 +37,10 @@ struct oc_kv_query {
 void oc_kv_tally_count(const struct oc_kv_tally *t, struct oc_metrics *m) {
     static const enum oc_kv_tier tiers[] = {[OC_KV_FROM_DRAM] = OC_KV_TIER_RAM,
                                             [OC_KV_FROM_SSD] = OC_KV_TIER_SSD,
-                                            [OC_KV_FROM_PEER] = OC_KV_TIER_REMOTE};
+                                            [OC_KV_FROM_PEER] = OC_KV_TIER_REMOTE,
+                                            [OC_KV_FROM_SHARED] = OC_KV_TIER_SHARED};
 
-    for (unsigned i = OC_KV_FROM_DRAM; i <= OC_KV_FROM_PEER; i++) {
+    for (unsigned i = OC_KV_FROM_DRAM; i <= OC_KV_FROM_SHARED; i++) {
         if (t->hits[i] > 0) {
             oc_kv_count(m, OC_KV_M_HITS, 0, t->hits[i]);
             oc_kv_count(m, OC_KV_M_TIER_REQUESTS, tiers[i], t->hits[i]);
@@ -100,7 +102,7 @@ static bool has_next(const struct progress *p) {
 
 static void note_leased(struct progress *p, struct oc_kv_block *b, size_t place) {
     enum oc_kv_where source = b->from_ssd                 ? OC_KV_FROM_SSD
-                              : b->sequence > p->sequence ? OC_KV_FROM_PEER
+                              : b->sequence > p->sequence ? p->origin
                                                           : OC_KV_FROM_DRAM;
 
     b->from_ssd = false;
@@ -140,10 +142,11 @@ static bool take_local(struct progress *p) {
     return p->run.keys.count > 0 && held == found;
 }
 
-/* ---- the SSD and the peers ---- */
+/* ---- the lower tiers and the peers ---- */
 
 static void stop_waiting(struct oc_kv_query *q) {
     oc_list_remove(&q->ssd.link);
+    oc_list_remove(&q->shared.link);
     oc_timer_stop(&q->pool_poll);
     if (q->p.cache->peers != NULL) {
         oc_kv_remote_done(&q->remote);
@@ -174,14 +177,22 @@ static void interrupt(void *query, enum oc_kv_reason why) {
     finish(q);
 }
 
+static void mark_sequence(struct progress *p) {
+    p->sequence = p->sequence != UINT64_MAX ? p->sequence : p->cache->store.sequence;
+}
+
 /* True if it waits for a peer. */
 static bool ask_peers(struct oc_kv_query *q, uint64_t room) {
     struct progress *p = &q->p;
     size_t available = 0;
 
-    p->sequence = p->sequence != UINT64_MAX ? p->sequence : p->cache->store.sequence;
+    if (p->cache->peers == NULL || oc_kv_is_limit(p->result.miss)) {
+        return false;
+    }
+    mark_sequence(p);
     if (room > 0 ? oc_kv_remote_fetch(&q->remote, p->run.ns, p->run.keys, room)
                  : oc_kv_remote_lookup(&q->remote, p->run.ns, p->run.keys, &available)) {
+        p->origin = OC_KV_FROM_PEER;
         return true;
     }
     enum oc_kv_reason why = available > 0 ? OC_KV_BUDGET : oc_kv_peer_reason(q->remote.miss);
@@ -240,7 +251,20 @@ static void count_miss(struct oc_kv_lower *tier, const struct oc_kv_lower_waiter
     }
 }
 
-/* True if it waits. */
+/* True if it waits for the shared tier. */
+static bool ask_shared(struct oc_kv_query *q, uint64_t room) {
+    struct progress *p = &q->p;
+
+    if (!ask_lower(p, &p->cache->shared.tier, &q->shared, room, OC_KV_SHARED_FAILED)) {
+        return false;
+    }
+    mark_sequence(p);
+    p->origin = OC_KV_FROM_SHARED;
+    return true;
+}
+
+/* True if it waits. A query that has reached the shared tier stays with it for as long as that has
+ * its keys, which saves a round of discovery for each object. */
 static bool ask(struct oc_kv_query *q) {
     struct progress *p = &q->p;
     struct oc_kv_cache *c = p->cache;
@@ -249,12 +273,14 @@ static bool ask(struct oc_kv_query *q) {
 
     p->result.miss = OC_KV_NOT_CACHED;
     if (ask_lower(p, &c->ssd.tier, &q->ssd, room, OC_KV_SSD_FAILED) ||
-        (!oc_kv_is_limit(p->result.miss) && c->peers != NULL && ask_peers(q, room)) ||
+        (p->origin == OC_KV_FROM_SHARED ? ask_shared(q, room) || ask_peers(q, room)
+                                        : ask_peers(q, room) || ask_shared(q, room)) ||
         (p->result.miss == OC_KV_POOL_FULL && p->run.patient && await_pool(q))) {
         return true;
     }
     if (room > 0) {
         count_miss(&c->ssd.tier, &q->ssd);
+        count_miss(&c->shared.tier, &q->shared);
     }
     return false;
 }
@@ -273,12 +299,17 @@ static void on_read(struct oc_kv_lower_waiter *w) {
     resume(OC_CONTAINER(w, struct oc_kv_query, ssd));
 }
 
+static void on_shared(struct oc_kv_lower_waiter *w) {
+    resume(OC_CONTAINER(w, struct oc_kv_query, shared));
+}
+
 static void on_fetched(struct oc_kv_remote *remote) {
     resume(OC_CONTAINER(remote, struct oc_kv_query, remote));
 }
 
 static void init_waits(struct oc_kv_query *q) {
     oc_kv_lower_waiter_init(&q->ssd, on_read);
+    oc_kv_lower_waiter_init(&q->shared, on_shared);
     if (q->p.cache->peers != NULL) {
         oc_kv_remote_init(&q->remote, q->p.cache->peers, on_fetched);
     }
@@ -303,9 +334,11 @@ static void on_pool_poll(struct oc_timer *timer) {
 
 static void start(struct progress *p) {
     struct oc_kv_cache *c = p->cache;
-    bool has_more = c->peers != NULL || (c->ssd.path_count > 0 && p->run.lease != NULL);
+    bool has_more = c->peers != NULL || oc_kv_shared_on(&c->shared) ||
+                    (c->ssd.path_count > 0 && p->run.lease != NULL);
 
     p->sequence = UINT64_MAX;
+    p->origin = p->run.no_peer ? OC_KV_FROM_SHARED : OC_KV_FROM_PEER;
     if (!take_local(p) || !has_more || p->run.pool_only) {
         answer(p);
         return;
@@ -342,9 +375,12 @@ void oc_kv_cache_query(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct
         .whole = true,
         .applicant = {.lease = lease}};
 
-    /* If there may not be room for every key, a set finds out how many of them exist. */
-    if (lease == NULL || oc_kv_admission_try(&c->queue.admission, &p.applicant,
-                                             (struct oc_kv_charge){bytes, bytes})) {
+    /* If there may not be room for every key, a set finds out how many of them exist. So it does
+     * for a lookup that may need the shared tier. */
+    if (lease == NULL ? !oc_kv_shared_on(&c->shared) ||
+                            oc_kv_store_prefix(&c->store, ns, keys, NULL) == keys.count
+                      : oc_kv_admission_try(&c->queue.admission, &p.applicant,
+                                            (struct oc_kv_charge){bytes, bytes})) {
         start(&p);
     } else {
         oc_kv_cache_set(c, &(struct oc_kv_set_part){.ns = ns, .keys = keys, .chain = true}, 1,

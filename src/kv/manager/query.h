@@ -12,6 +12,7 @@ struct oc_kv_run {
     uint8_t *sources; /* NULL, or it receives the source of each leased block */
     bool linked;      /* each key continues the one before it */
     bool pool_only;
+    bool no_peer; /* the peers have just been asked for its first key */
     bool patient; /* it waits while others have pinned the whole pool */
 };
 
@@ -19,7 +20,7 @@ void oc_kv_run_start(struct oc_kv_cache *c, const struct oc_kv_run *run, struct 
 
 /* The fate of each block that a query has asked for. */
 struct oc_kv_tally {
-    int64_t hits[OC_KV_FROM_PEER + 1]; /* by enum oc_kv_where */
+    int64_t hits[OC_KV_FROM_SHARED + 1]; /* by enum oc_kv_where */
     int64_t misses[OC_KV_REASONS];
 };
 

@@ -1,8 +1,8 @@
 /* Finds and leases of sets of keys. A set first surveys where each key is, with one round of
- * discovery for all its parts. A lease then waits for the budget that those keys need, and takes
- * the parts in order. It packs the keys that exist into runs, one for each tier and peer, and gives
- * each run to a query as if it were a prefix, so that reads and fetches are batched, shared and
- * retried in the same way. */
+ * discovery for all its parts, and then asks the shared tier for what is left. A lease then waits
+ * for the budget that those keys need, and takes the parts in order. It packs the keys that exist
+ * into runs, one for each tier and peer, and gives each run to a query as if it were a prefix, so
+ * that reads and fetches are batched, shared and retried in the same way. */
 #include <stdlib.h>
 
 #include "kv/manager/query.h"
@@ -26,6 +26,9 @@ struct part {
     enum oc_kv_reason miss;        /* of the keys that are left in `found` */
     int64_t failed[OC_KV_REASONS]; /* keys that were tried in vain */
     struct oc_kv_question question;
+    struct oc_kv_set *set;
+    struct oc_kv_lower_waiter shared;
+    size_t located; /* leading keys that the shared tier was asked for, or that were found nearer */
 };
 
 struct oc_kv_set {
@@ -33,6 +36,7 @@ struct oc_kv_set {
     struct oc_kv_lease *lease;
     struct oc_kv_waiter *waiter;
     struct oc_kv_round round; /* only if the cache has peers */
+    size_t locating;          /* parts that wait for the shared tier */
     size_t key_count;
     uint8_t *found, *leased;
 
@@ -86,6 +90,18 @@ static enum oc_kv_where source_of(struct oc_kv_set *s, const struct part *p, str
     }
     return s->cache->peers != NULL && oc_kv_round_owner(&s->round, ns, hash, &any) ? OC_KV_FROM_PEER
                                                                                    : OC_KV_NOWHERE;
+}
+
+/* The same with the shared tier, which must have been asked for this key. */
+static enum oc_kv_where any_source_of(struct oc_kv_set *s, const struct part *p,
+                                      struct oc_span hash) {
+    struct oc_kv_lower *shared = &s->cache->shared.tier;
+    enum oc_kv_where where = source_of(s, p, hash);
+
+    return where == OC_KV_NOWHERE && shared->ops != NULL &&
+                   shared->ops->has(shared, p->given.ns, hash)
+               ? OC_KV_FROM_SHARED
+               : where;
 }
 
 /* ---- the result ---- */
@@ -151,6 +167,7 @@ static size_t tally_part(const struct oc_kv_set *s, const struct part *p, struct
     }
     for (int64_t i = 0; i < count; i++) {
         t->hits[sources[i]]++;
+        sources[i] = sources[i] == OC_KV_FROM_SHARED ? OC_KV_FROM_PEER : sources[i];
         hits += sources[i] != OC_KV_NOWHERE;
         left += sources[i] == OC_KV_NOWHERE && p->found[i] != OC_KV_NOWHERE;
     }
@@ -196,6 +213,7 @@ static void finish(struct oc_kv_set *s) {
         end_lease(s);
     }
     for (struct part *p = s->parts; p < s->parts + s->part_count; p++) {
+        oc_list_remove(&p->shared.link);
         result.blocks += tally_part(s, p, &tally);
         oc_kv_namespace_unref(&s->cache->store, p->given.ns);
     }
@@ -345,7 +363,7 @@ static void review_run(struct oc_kv_set *s) {
     struct part *p = &s->parts[s->current];
 
     for (const uint32_t *place = s->places; s->run.count > 0; place++) {
-        p->found[*place] = (uint8_t)source_of(s, p, oc_kv_keys_next(&s->run));
+        p->found[*place] = (uint8_t)any_source_of(s, p, oc_kv_keys_next(&s->run));
     }
 }
 
@@ -416,6 +434,7 @@ static void lease_parts(struct oc_kv_set *s) {
                                       .sources = s->run_sources,
                                       .linked = p->given.chain && !p->given.unlinked,
                                       .pool_only = s->interrupted,
+                                      .no_peer = p->found[s->places[0]] == OC_KV_FROM_SHARED,
                                       .patient = !s->waiter->sliding && !s->waiter->no_wait};
         s->state = QUERYING;
         s->nested = true;
@@ -462,7 +481,7 @@ static size_t survey_part(struct oc_kv_set *s, struct part *p) {
         struct oc_span hash = oc_kv_keys_next(&keys);
 
         if (p->found[i] == OC_KV_NOWHERE) {
-            p->found[i] = (uint8_t)source_of(s, p, hash);
+            p->found[i] = (uint8_t)(i < p->located ? any_source_of : source_of)(s, p, hash);
         }
         unknown += p->found[i] == OC_KV_NOWHERE;
         p->known += unknown == 0;
@@ -499,33 +518,89 @@ static void ask(struct oc_kv_round *round) {
     }
 }
 
-static void survey(struct oc_kv_set *s) {
-    size_t wanted, known;
+/* True if it waits for a round. */
+static bool survey_peers(struct oc_kv_set *s) {
+    size_t wanted;
 
     do {
-        wanted = known = 0;
+        wanted = 0;
         for (struct part *p = s->parts; p < s->parts + s->part_count; p++) {
             p->wanted = survey_part(s, p);
             wanted += p->wanted;
-            known += p->known;
         }
         if (s->cache->peers == NULL || wanted == 0) {
-            break;
+            return false;
         }
         if (oc_kv_round_start(&s->round, wanted)) {
-            return;
+            return true;
         }
     } while (s->round.asked);
+    return false;
+}
+
+static bool has_failed(const struct part *p) {
+    return oc_kv_lower_reason(p->shared.miss, OC_KV_SHARED_FAILED) != OC_KV_NOT_CACHED;
+}
+
+/* True if it waits for the shared tier. */
+static bool survey_shared(struct oc_kv_set *s) {
+    struct oc_kv_lower *shared = &s->cache->shared.tier;
+
+    for (struct part *p = s->parts; shared->ops != NULL && p < s->parts + s->part_count; p++) {
+        size_t most = p->given.chain && p->located == 0 ? OC_KV_FIRST_KEYS : OC_KV_LOCATE_KEYS;
+        size_t i = p->known > p->located ? p->known : p->located;
+        struct oc_kv_keys keys = keys_from(p, i);
+
+        if (has_failed(p) || (p->given.chain && p->known < p->located)) {
+            continue;
+        }
+        for (run_clear(s); keys.count > 0 && s->run.count < most; i++) {
+            struct oc_span hash = oc_kv_keys_next(&keys);
+
+            if (p->found[i] == OC_KV_NOWHERE) {
+                run_add(s, i, hash);
+            }
+        }
+        if (s->run.count > 0 && shared->ops->locate(shared, p->given.ns, s->run, &p->shared)) {
+            p->located = i;
+            s->locating++;
+        }
+    }
+    return s->locating > 0;
+}
+
+/* Counts the keys that are nowhere, and gives them their reason. */
+static void explain_unknown(struct oc_kv_set *s) {
+    struct oc_kv_lower *shared = &s->cache->shared.tier;
+    enum oc_kv_lower_miss miss = OC_KV_LOWER_NOT_FOUND;
+    size_t known = 0;
+
+    for (const struct part *p = s->parts; p < s->parts + s->part_count; p++) {
+        known += p->known;
+        miss = has_failed(p) ? p->shared.miss : miss;
+    }
     if (s->cache->peers != NULL && known < s->key_count) {
         oc_kv_round_count_miss(&s->round);
         s->unknown = oc_kv_peer_reason(s->round.miss);
     }
+    if (shared->ops != NULL && known < s->key_count) {
+        shared->ops->count_miss(shared, miss);
+        s->unknown = miss != OC_KV_LOWER_NOT_FOUND ? OC_KV_SHARED_FAILED : s->unknown;
+    }
+}
+
+static void survey(struct oc_kv_set *s) {
+    if (survey_peers(s) || survey_shared(s)) {
+        return;
+    }
+    explain_unknown(s);
     if (s->lease == NULL) {
         finish(s);
         return;
     }
     if (memchr(s->found, OC_KV_FROM_SSD, s->key_count) != NULL ||
-        memchr(s->found, OC_KV_FROM_PEER, s->key_count) != NULL) {
+        memchr(s->found, OC_KV_FROM_PEER, s->key_count) != NULL ||
+        memchr(s->found, OC_KV_FROM_SHARED, s->key_count) != NULL) {
         refresh(s);
     }
     s->state = IDLE;
@@ -538,6 +613,14 @@ static void survey(struct oc_kv_set *s) {
 
 static void on_round(struct oc_kv_round *round) {
     survey(OC_CONTAINER(round, struct oc_kv_set, round));
+}
+
+static void on_located(struct oc_kv_lower_waiter *w) {
+    struct oc_kv_set *s = OC_CONTAINER(w, struct part, shared)->set;
+
+    if (--s->locating == 0) {
+        survey(s);
+    }
 }
 
 /* ---- starting and cancelling ---- */
@@ -577,8 +660,9 @@ static struct oc_kv_set *set_new(const struct oc_kv_set_part *parts, size_t part
         struct oc_kv_keys from = parts[i].keys;
 
         s->parts[i] = (struct part){
-            .given = parts[i], .found = s->found + first, .leased = s->leased + first};
+            .set = s, .given = parts[i], .found = s->found + first, .leased = s->leased + first};
         s->parts[i].given.keys = oc_kv_keys_copy(carve(&at, oc_kv_keys_size(from)), from);
+        oc_kv_lower_waiter_init(&s->parts[i].shared, on_located);
         parts[i].ns->refs++;
     }
     return s;

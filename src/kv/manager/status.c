@@ -24,8 +24,13 @@ const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
     const char *problem =
         m->transfer.members != NULL ? oc_kv_members_problem(m->transfer.members) : NULL;
 
+    if (problem == NULL && oc_kv_shared_on(&m->cache.shared) && !m->cache.shared.settled) {
+        problem = "connecting to the shared tier";
+    }
     if (problem == NULL && m->cache.store.ssd.withheld) {
-        problem = "asking the other members for dropped namespaces";
+        problem = oc_kv_shared_informed(&m->cache.shared)
+                      ? "asking the other members for dropped namespaces"
+                      : "asking the shared tier for dropped namespaces";
     }
     return m->stopping ? "shutting down" : problem;
 }
@@ -147,6 +152,25 @@ static json_t *staging_of(const struct oc_kv_engines *e) {
     return count > 0 ? json_pack("{s:I,s:s}", "engines", count, "reason", reason) : NULL;
 }
 
+/* NULL if it is off. */
+static json_t *shared_of(const struct oc_kv_shared *s) {
+    if (!oc_kv_shared_on(s)) {
+        return NULL;
+    }
+    const struct ocache_config *client = &s->cfg.client;
+    json_t *addresses = json_array(), *problems = json_array();
+    for (size_t i = 0; i < client->addr_count; i++) {
+        (void)json_array_append_new(addresses, json_string(client->addrs[i]));
+    }
+    if (oc_kv_shared_problem(s) != NULL) {
+        add_problem(problems, "queries skip it", oc_kv_shared_problem(s));
+    } else if (s->write_error.code != 0) {
+        add_problem(problems, "the last write has failed", s->write_error.msg);
+    }
+    return json_pack("{s:o,s:s,s:b,s:o}", "addresses", addresses, "prefix", s->cfg.prefix, "tls",
+                     client->tls, "problems", problems);
+}
+
 json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     const struct oc_kv_members_config *cfg = &m->cfg.members;
     json_t *cluster =
@@ -158,10 +182,11 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "placement", oc_kv_placement_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack(
-        "{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?}", "version", oc_build_version, "problem",
-        oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path), "ssd",
-        m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
-        security_of(m), "events", events_of(&m->events), "gpus", gpus_of(&m->cache.gpus), "rdma",
-        rdma_of(&m->transports), "staging", staging_of(&m->engines));
+    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?}", "version",
+                     oc_build_version, "problem", oc_kv_manager_problem(m), "socket",
+                     json_string(m->engines.address.sun_path), "ssd",
+                     m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
+                     security_of(m), "events", events_of(&m->events), "gpus",
+                     gpus_of(&m->cache.gpus), "rdma", rdma_of(&m->transports), "staging",
+                     staging_of(&m->engines), "shared", shared_of(&m->cache.shared));
 }

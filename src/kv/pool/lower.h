@@ -49,6 +49,8 @@ struct oc_kv_lower_ops {
 };
 
 #define OC_KV_LOCATE_KEYS 1000u
+/* The first round for a chain has only so many, which keeps a cold prompt cheap. */
+#define OC_KV_FIRST_KEYS 128u
 
 struct oc_kv_lower {
     const struct oc_kv_lower_ops *ops; /* NULL: the tier is off */

@@ -1,7 +1,7 @@
 // Polls status, instances and metrics. Whatever comes from the manager is set as text, never as markup.
 (() => {
   const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300;
-  const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers" };
+  const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
   let samples = [], token = "";
   try { token = sessionStorage.getItem("orbitkv-token") || ""; } catch { /* storage is turned off */ }
 
@@ -28,18 +28,20 @@
     }));
   }
 
-  function drawFigures(metrics) {
+  function drawFigures(metrics, shared) {
     const value = (name) => total(metrics, "orbitkv_" + name), asked = total(metrics, TIERS);
     const share = (blocks) => (asked > 0 ? percent(blocks / asked) : "–");
-    const hits = metrics(TIERS).filter(([tier]) => tier !== "miss");
+    const hits = metrics(TIERS).filter(([tier]) => tier !== "miss" && (shared || tier !== "shared"));
     facts($("figures"), [["Blocks queried", count(asked)], ["Hit ratio", share(sum(hits.map(([, blocks]) => blocks)))],
       ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
     const ssdBytes = value("ssd_capacity_bytes");
     facts($("store"), [["Pool", `${bytes(value("pool_used_bytes"))} of ${bytes(value("pool_capacity_bytes"))}`],
       ["Blocks in the pool", count(value("cache_resident_blocks"))], ["Pinned", bytes(value("pool_pinned_bytes"))],
       ["Retained", `${bytes(value("pool_retained_bytes"))} in ${count(value("retentions"))} retention(s)`], ["Blocks evicted", count(value("cache_block_evictions_total"))],
-      ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"], ["GPUs", count(value("gpus"))]]);
-    const misses = [...metrics("orbitkv_remote_misses_total"), ...metrics("orbitkv_ssd_misses_total").map(([reason, n]) => ["ssd_" + reason, n])]
+      ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"], ["GPUs", count(value("gpus"))],
+      ...(shared ? [["Shared tier", `${bytes(value("shared_read_bytes_total"))} read, ${bytes(value("shared_write_bytes_total"))} written`]] : [])]);
+    const misses = [...metrics("orbitkv_remote_misses_total"),
+      ...["ssd", "shared"].flatMap((tier) => metrics(`orbitkv_${tier}_misses_total`).map(([reason, n]) => [`${tier}_${reason}`, n]))]
       .filter(([, queries]) => queries > 0);
     $("misses-box").hidden = misses.length === 0;
     facts($("misses"), misses.map(([reason, queries]) => [reason, count(queries)]));
@@ -88,8 +90,9 @@
     return ids.filter((id) => !members.has(id));
   }
 
-  function drawWarnings({ gpus, rdma, staging }) {
+  function drawWarnings({ gpus, rdma, staging, shared }) {
     const warnings = [...(gpus?.problems || []).map((p) => "GPU: " + p), ...(rdma?.problems || []).map((p) => "Peers: " + p)];
+    warnings.push(...(shared?.problems || []).map((p) => "Shared tier: " + p));
     if (staging) warnings.push(`Staging: ${staging.engines} engine process(es) copy through host memory, which is slower: ${staging.reason}`);
     $("warnings").hidden = warnings.length === 0;
     $("warnings").replaceChildren(...warnings.flatMap((text) => [node("br"), text + "."]).slice(1));
@@ -110,7 +113,7 @@
       $("summary").textContent = `${status.problem ? "not ready" : "ready"}, ${cluster ? `cluster ${cluster.name}, ` : ""}version ${status.version}`;
       notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. ${absent.length < cluster.placement.current.replicas ? "Other replicas answer" : "Most remote lookups miss"}.` : "");
       drawWarnings(status);
-      drawFigures(metrics);
+      drawFigures(metrics, status.shared);
       drawTraffic(metrics);
       drawCurve(metrics);
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id + (e.staging ? " (staging)" : "")),

@@ -1,0 +1,406 @@
+"""The shared tier, with real managers and real object cache nodes."""
+
+import json
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from kvharness import hashes, payload, wait_for
+from kvpeers import eventually_restored, restored
+from kvshared import Node, calls, hits, object_cluster, shared, wait_written
+from kvssd import empty_pool, record, ssd, wait_idle
+from kvtls import Pki
+from test_tenants import engine
+
+from orbitkv import Chain, Keys, Source, cli
+
+KIB, MIB = 1 << 10, 1 << 20
+BLOCK = 4 * KIB
+READ, WRITTEN = "orbitkv_shared_read_bytes_total", "orbitkv_shared_write_bytes_total"
+FAILING = "orbitkv_shared_failing"
+REASONS = "orbitkv_cache_block_miss_reasons_total"
+
+
+@pytest.fixture
+def node(kv):
+    return Node(kv, "ocache").start()
+
+
+def model(manager, block_bytes=BLOCK, name="model"):
+    return manager.connect().namespace(name, block_bytes)
+
+
+def store(manager, count, seed=0, block_bytes=BLOCK, name="model"):
+    keys, data = hashes(count, seed), payload(count * block_bytes, seed)
+    assert model(manager, block_bytes, name).save(Chain(keys), data) == count
+    wait_written(manager)
+    return keys, data
+
+
+def run_cli(manager, capsys, *words):
+    code = cli.main([*words, f"--manager=127.0.0.1:{manager.http_port}"])
+    return code, capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("slots", "count"), [([1], 3), ([700, 1, 3000], 40), ([3 * MIB, 5], 5)])
+def test_a_new_manager_restores_what_a_stopped_one_saved(kv, node, slots, count):
+    first = kv.manager(*shared(node))
+    keys, data = hashes(count), payload(count * sum(slots))
+    assert first.connect().namespace("model", slots).save(keys, data) == count
+    assert first.stop() == 0  # At once: the stop writes them.
+    second = kv.manager(*shared(node))
+    blocks = second.connect().namespace("model", slots)
+    assert restored(blocks, keys[:1]) == data[: sum(slots)]
+    assert blocks.lookup([*keys, b"new"]) == count
+    assert restored(blocks, [*keys, b"new", b"newer"]) == data
+    assert hits(second) == {"ram": 1, "shared": count, "miss": 2}
+    assert second.metric(REASONS, reason="not_cached") == 2
+    assert second.metric(READ) == len(data)
+    assert restored(second.connect().namespace("other", slots), keys) == b""
+    wait_written(second)
+    assert second.metric(WRITTEN) == 0
+    wait_idle(second)
+
+
+def test_a_long_prefix_takes_few_objects_and_few_calls(kv, node):
+    a, b = (kv.manager(*shared(node)) for _ in range(2))
+    keys, data = store(a, 3000, block_bytes=8 * KIB)
+    assert len(node.keys("/p/")) <= 5
+    with model(b, 8 * KIB).start_query(keys) as lease:
+        assert lease.wait() == 3000
+    assert calls(b, "lookup") == 4
+    assert calls(b, "read") <= 8
+    assert restored(model(b, 8 * KIB), keys) == data
+    assert restored(model(b, 8 * KIB), hashes(3000, "cold")) == b""
+    assert calls(b, "lookup") == 5
+
+
+def test_prefixes_may_branch_or_end_inside_an_object_and_grow_by_turns(kv, node):
+    a, b, c = (kv.manager(*shared(node)) for _ in range(3))
+    keys, data = store(a, 64)
+    branch, branch_data = keys[:20], data[: 20 * BLOCK]
+    for turn, manager in enumerate([b, a, b]):
+        assert restored(model(manager), branch) == branch_data
+        more, more_data = hashes(7, f"turn {turn}"), payload(7 * BLOCK, turn + 1)
+        assert model(manager).save(Chain(more, parent=branch[-1]), more_data) == 7
+        branch, branch_data = branch + more, branch_data + more_data
+        wait_written(manager)
+    assert a.metric(WRITTEN) + b.metric(WRITTEN) == (64 + 21) * BLOCK
+    assert restored(model(c), branch) == branch_data
+    assert restored(model(c), keys[:50]) == data[: 50 * BLOCK]
+    assert hits(c) == {"shared": 41 + 30, "ram": 20}
+    assert c.metric(READ) == 71 * BLOCK
+
+
+def test_interleaved_prompts_get_objects_of_their_own_and_duplicates_none(kv, node):
+    a, b = (kv.manager(*shared(node)) for _ in range(2))
+    prompts, step = [hashes(12, i) for i in range(3)], Chain()
+    for at in range(12):
+        for keys in prompts:
+            step.add(Chain([keys[at]], parent=keys[at - 1] if at else b""))
+    for manager in (a, b):
+        assert model(manager).save(step, payload(36 * BLOCK)) == 36
+        wait_written(manager)
+    assert [len(node.read(key)) for key in node.keys("/p/")] == [12 * BLOCK] * 3
+    assert (b.metric(WRITTEN), b.metric("orbitkv_shared_refreshed_blocks_total")) == (0, 36)
+
+
+def test_it_comes_after_the_pool_the_ssd_and_the_peers(kv, node, disk):
+    etcd, patient = kv.etcd(), "--peer-stall-ms=30000"
+    keys, data = store(kv.manager(*shared(node)), 40)
+    peer = kv.member(etcd, "a", ["a"], patient)
+    own = kv.member(etcd, "b", ["a"], patient, *shared(node), *ssd(disk))
+    assert model(peer).save(keys[:30], data[: 30 * BLOCK]) == 30
+    peer.sync()
+    assert model(own).save(keys[:20], data[: 20 * BLOCK]) == 20
+    wait_written(own)
+    empty_pool(own)
+    assert model(own).save(keys[:10], data[: 10 * BLOCK]) == 10
+    assert model(own).lookup(keys) == 40
+    assert restored(model(own), [*keys, b"new"]) == data
+    assert hits(own) == {"ram": 10, "ssd": 10, "remote": 10, "shared": 10, "miss": 1}
+    assert own.metric(READ) == own.metric("orbitkv_remote_fetch_bytes_total") == 10 * BLOCK
+
+
+def test_a_set_finds_and_leases_scattered_keys_of_several_namespaces(kv, node):
+    a, b = (kv.manager(*shared(node)) for _ in range(2))
+    keys, data = store(a, 1500, block_bytes=256, name="full")
+    states, state_data = keys[9::10], payload(150 * 1000, 1)
+    assert model(a, 1000, "state").save(states, state_data) == 150
+    wait_written(a)
+    cache = b.connect()
+    full, state = cache.namespace("full", 256), cache.namespace("state", 1000)
+    parts = [Keys(full, [*keys, b"new", keys[0]], prefix=True), Keys(state, keys)]
+    wanted = [bytes([Source.PEER] * 1500 + [0, 0]), bytes([0] * 9 + [Source.PEER]) * 150]
+    with cache.start_find(parts) as find:
+        assert (find.wait(), find.sources()) == (1650, wanted)
+    assert b.metric(READ) == 0
+    with cache.start_lease(parts) as lease:
+        assert (lease.wait(), lease.sources()) == (1650, wanted)
+    assert hits(b) == {"shared": 1650, "miss": 1352}
+    assert (restored(full, keys), restored(state, states)) == (data, state_data)
+
+
+def test_a_sliding_lease_restores_more_than_the_pool(kv, node):
+    keys, data = store(kv.manager(*shared(node)), 96, block_bytes=256 * KIB)
+    small = kv.manager(*shared(node), "--pool-size=4mb")
+    assert restored(model(small, 256 * KIB), keys) == data
+    assert hits(small) == {"shared": 96}
+    assert small.metric("orbitkv_query_lease_slides_total") > 0
+    assert small.metric(READ) == len(data)
+    wait_idle(small)
+
+
+def test_many_queries_share_their_reads_and_take_turns(kv, node):
+    a = kv.manager(*shared(node), "--shared-cache-object-size=16kb")
+    prompts = [store(a, 400, seed) for seed in range(2)]
+    b = kv.manager(*shared(node))
+    engines = [model(b) for _ in range(8)]
+    with ThreadPoolExecutor(8) as threads:
+        got = list(threads.map(lambda i: restored(engines[i], prompts[i % 2][0]), range(8)))
+    assert got == [prompts[i % 2][1] for i in range(8)]
+    assert b.metric(READ) == 800 * BLOCK
+    assert set(hits(b)) <= {"ram", "shared"}
+    assert sum(hits(b).values()) == 3200
+    wait_idle(b)
+
+
+@pytest.mark.parametrize("kind", ["/p/", "/b/"])
+def test_what_was_evicted_is_a_miss_and_is_written_again_when_it_is_used(kv, node, kind):
+    a = kv.manager(*shared(node), "--shared-cache-refresh-ms=0")
+    keys, data = store(a, 8)
+    for key in node.keys(kind):
+        node.delete(key)
+    b = kv.manager(*shared(node))
+    assert model(b).lookup(keys) == 0
+    assert restored(model(b), keys) == b""
+    assert b.metric(REASONS, reason="not_cached") == 8
+    assert restored(model(a), keys[-1:]) == data[-BLOCK:]  # The engine has the others.
+    wait_written(a)
+    assert restored(model(b), keys) == data
+
+
+def test_a_conversation_keeps_its_beginning_while_the_object_cache_evicts(kv):
+    node = Node(kv, "ocache", "-max-disk-usage", "48MiB").start()
+    a = kv.manager(*shared(node), "--shared-cache-refresh-ms=0", "--pool-size=256mb")
+    size, keys, data = 512 * KIB, hashes(16), payload(16 * 512 * KIB)
+    blocks = model(a, size)
+    for turn in range(16):
+        step = Chain([keys[turn]], parent=keys[turn - 1] if turn else b"")
+        assert blocks.save(step, data[turn * size : (turn + 1) * size]) == 1
+        for other in range(4):
+            assert blocks.save(Chain(hashes(4, (turn, other))), bytes(4 * size)) == 4
+        wait_written(a)
+    assert node.metric("ocache_evicted_files_total") > 30
+    assert a.metric(WRITTEN) <= (16 + 256 + 4) * size  # It was kept, and not written again.
+    b = kv.manager(*shared(node))
+    assert restored(model(b, size), keys) == data
+    assert model(b, size).lookup(hashes(4, (0, 0))) == 0
+
+
+@pytest.mark.parametrize("damage", ["flip", "cut", "swap", "locator"])
+def test_a_damaged_object_gives_no_wrong_byte_and_is_replaced(kv, node, damage):
+    keys, data = store(kv.manager(*shared(node)), 8)
+    [pack], [third], [fourth] = (node.keys(part) for part in ("/p/", keys[2].hex(), keys[3].hex()))
+    if damage == "flip":
+        node.write(pack, data[: 2 * BLOCK] + bytes([data[2 * BLOCK] ^ 1]) + data[2 * BLOCK + 1 :])
+    elif damage == "cut":
+        node.write(pack, data[: 3 * BLOCK - 1])
+    elif damage == "swap":
+        node.write(third, node.read(fourth))
+    else:
+        node.write(third, node.read(third)[:-1])
+    b = kv.manager(*shared(node))
+    assert restored(model(b), keys) == data[: 2 * BLOCK]
+    assert b.metric("orbitkv_shared_damaged_objects_total") >= 1
+    assert hits(b) == {"shared": 2, "miss": 6}
+    if damage in ("flip", "cut"):
+        assert b.metric("orbitkv_shared_misses_total", reason="checksum") == 1
+        assert b.metric(REASONS, reason="shared_failed") == 6
+        wait_for(lambda: node.read(pack) is None, "the pack to be deleted")
+    assert model(b).save(Chain(keys), data) == 8
+    wait_written(b)
+    assert restored(model(kv.manager(*shared(node))), keys) == data
+
+
+def test_a_drop_reaches_other_clusters_absent_managers_and_new_ones(kv, node, disk):
+    a, other, away = (kv.manager(*shared(node)) for _ in range(3))
+    rebooted = kv.manager(*shared(node), *ssd(disk))
+    keys, data = store(a, 8)
+    kept = store(a, 8, 1, name="kept")
+    for manager in (other, rebooted):
+        assert restored(model(manager), keys) == data
+    assert model(away).lookup(keys) == 8
+    assert rebooted.stop() == 0
+    away.pause()
+    model(a).drop()
+    a.kill()
+    for manager in (kv.manager(*shared(node)), rebooted.start()):
+        assert restored(model(manager), keys) == b""
+        assert restored(model(manager, name="kept"), kept[0]) == kept[1]
+    away.resume()
+    for manager in (other, away):
+        wait_for(lambda m=manager: "dropped namespace" in m.log(), "the drop to arrive")
+        assert restored(model(manager), keys) == b""
+    new_data = payload(8 * BLOCK, "new")
+    assert model(other).save(keys, new_data) == 8
+    wait_written(other)
+    assert restored(model(away), keys) == new_data
+
+
+def test_a_lost_root_is_put_back_or_else_hides_every_block(kv, node):
+    a = kv.manager(*shared(node))
+    dropped, _ = store(a, 4)
+    model(a).drop()
+    kept, data = store(a, 4, 1)
+    node.delete("orbitkv/root")
+    wait_for(lambda: node.read("orbitkv/root"), "the root to come back")
+    assert a.stop() == 0
+    b = kv.manager(*shared(node))
+    assert (restored(model(b), dropped), restored(model(b), kept)) == (b"", data)
+    assert b.stop() == 0
+    node.delete("orbitkv/root")
+    c = kv.manager(*shared(node))
+    assert restored(model(c), dropped) == restored(model(c), kept) == b""
+
+
+def test_prefixes_keep_deployments_apart_and_a_newer_format_is_left_alone(kv, node, capsys):
+    keys, _ = store(kv.manager(*shared(node)), 4)
+    assert restored(model(kv.manager(*shared(node), "--shared-cache-prefix=b")), keys) == b""
+    # An SSD record has its length where the root has its version.
+    newer = record(b"OKVR", 0, b"")
+    node.write("c/root", newer)
+    manager = kv.manager(*shared(node), "--shared-cache-prefix=c", "--shared-cache-flush-ms=0")
+    code, out = run_cli(manager, capsys, "doctor")
+    assert code == 1
+    assert "a newer release has written the shared tier" in out
+    assert (node.keys("c/v"), node.read("c/root")) == ([], newer)
+
+
+def test_a_stopped_object_cache_costs_one_timeout_and_delays_no_save(kv, node):
+    keys, data = store(kv.manager(*shared(node)), 8)
+    b = kv.manager(*shared(node, timeout_ms=1000), "--pool-size=8mb")
+    blocks = model(b)
+    b.wait_metric(FAILING, 0)
+    node.pause()
+    for _ in range(20):
+        assert restored(blocks, keys) == b""
+    assert calls(b, "lookup") <= 1
+    assert b.metric(REASONS, reason="shared_failed") == hits(b)["miss"] == 160
+    assert b.metric("orbitkv_shared_misses_total", reason="unavailable") >= 19
+    for seed in range(16):
+        assert blocks.save(hashes(512, f"new {seed}"), bytes(512 * BLOCK)) == 512
+    assert b.metric("orbitkv_pool_pinned_bytes") == 0
+    assert b.is_ready()
+    node.resume()
+    b.wait_metric(FAILING, 0)
+    wait_written(b)
+    assert b.metric(WRITTEN) / BLOCK + b.metric("orbitkv_shared_write_skips_total") == 16 * 512
+    assert b.metric(WRITTEN) == 8 * MIB
+    eventually_restored(blocks, keys, data)
+
+
+def test_a_stop_gives_up_on_a_stopped_object_cache(kv, node):
+    manager = kv.manager(*shared(node), "--shared-cache-flush-ms=300", "--pool-size=128mb")
+    blocks = model(manager, MIB)
+    assert blocks.save(hashes(100), bytes(100 * MIB)) == 100
+    node.pause()
+    assert blocks.save(hashes(1, 1), bytes(MIB)) == 1
+    manager.wait_metric("orbitkv_pool_pinned_bytes", 0)
+    start_s = time.monotonic()
+    assert manager.stop() == 0
+    assert time.monotonic() - start_s < 9
+    assert "not written to the shared tier" in manager.log()
+
+
+def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, node, capsys):
+    first = kv.manager(*shared(node))
+    old, _ = store(first, 4, name="old")
+    name = json.loads(first.get("/namespaces")[1])["namespaces"][0]["name"]
+    assert first.stop() == node.stop() == 0
+    b = kv.manager(*shared(node))
+    assert b.metric(FAILING) == 1
+    assert "shared tier: queries skip it" in run_cli(b, capsys, "status")[1]
+    keys, data = hashes(4, 1), payload(4 * BLOCK)
+    assert model(b).save(keys, data) == 4
+    with ThreadPoolExecutor(1) as thread:
+        drop = thread.submit(b.post, f"/cache/drop?namespace={name}")
+        wait_for(lambda: "dropping blocks" in b.log(), "the drop to begin")
+        assert not drop.done()
+        node.start()
+        assert drop.result()[0] == 200
+    wait_written(b)
+    c = kv.manager(*shared(node))
+    assert (restored(model(c), keys), restored(model(c, name="old"), old)) == (data, b"")
+    code, out = run_cli(c, capsys, "doctor")
+    assert (code, "ok      shared tier" in out) == (0, True)
+    assert "SHARED HITS" in run_cli(c, capsys, "status")[1]
+
+
+def test_a_cluster_of_factor_2_serves_every_block_after_a_node_is_killed(kv):
+    nodes = object_cluster(kv, 3, 2)
+    a = kv.manager(*shared(*nodes), "--shared-cache-object-size=64kb")
+    prompts = [store(a, 64, seed) for seed in range(4)]
+    assert a.stop() == 0
+    nodes[0].kill()
+    b = kv.manager(*shared(*nodes))
+    for keys, data in prompts:
+        eventually_restored(model(b), keys, data)
+    assert b.metric(READ) == 256 * BLOCK
+
+
+def test_tls_and_a_token_that_is_reloaded(kv, tmp_path):
+    pki, tokens, token = Pki(tmp_path).node("ocache").node("kv"), tmp_path / "all", tmp_path / "own"
+    tokens.write_text("0123456789abcdef-right\n")
+    token.write_text("0123456789abcdef-wrong\n")
+    secure = ["-tls-cert", pki.path("ocache.pem"), "-tls-key", pki.path("ocache.key")]
+    secure += ["-tls-client-ca", pki.path("ca.pem"), "-auth-token-file", tokens]
+    node = Node(kv, "ocache", *secure)
+    node.credentials = {"tls": pki.client("kv")}
+    flags = [*shared(node.start()), *pki.pair("shared-cache-tls", "kv")]
+    flags += [f"--shared-cache-tls-ca={pki.path('ca.pem')}", f"--shared-cache-token-file={token}"]
+    a = kv.manager(*flags)
+    assert "token" in json.loads(a.get("/status")[1])["shared"]["problems"][0]
+    token.write_text(tokens.read_text())
+    a.reload()
+    keys, data = store(a, 4)
+    a.reload()
+    assert restored(model(kv.manager(*flags)), keys) == data
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_tenants_stay_apart(kv, tmp_path):
+    token = tmp_path / "token"
+    token.write_text("0123456789abcdef-token\n")
+    flags = [*shared(Node(kv, "ocache", "-auth-token-file", token).start())]
+    flags += [f"--shared-cache-token-file={token}"]
+    flags += ["--tenant=search:user:4001:4mb", "--tenant=ads:user:4002:4mb"]
+    kv.sockets.chmod(0o777)
+    a, b = kv.manager(*flags), kv.manager(*flags)
+    keys, data = hashes(4), payload(4 * BLOCK)
+    assert restored(model(a), keys) == b""
+    assert engine(a, 4001, BLOCK).save(keys, data) == 4
+    wait_written(a)
+    engine(b, 4002, BLOCK).drop()
+    assert restored(engine(b, 4002, BLOCK), keys) == restored(model(b), keys) == b""
+    assert restored(engine(b, 4001, BLOCK), keys) == data
+    assert b.metric("orbitkv_tenant_used_bytes", tenant="search") == len(data)
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        (["--shared-cache-tls"], "--shared-cache-tls needs --shared-cache"),
+        (["--shared-cache=nowhere"], "--shared-cache: "),
+        (["--shared-cache=ADDR", "--shared-cache-prefix=a/b"], "--shared-cache-prefix"),
+        (["--shared-cache=ADDR", "--shared-cache-token-file=/none"], "/none"),
+        (["--shared-cache=ADDR", "--tenant=a:user:4001:1mb"], "a tenant could read"),
+    ],
+)
+def test_bad_flags_are_named(kv, flags, message):
+    address = f"127.0.0.1:{kv.reserve_port()}"
+    manager = kv.manager(*(flag.replace("ADDR", address) for flag in flags), start=False)
+    manager.spawn()
+    assert manager.wait() in (1, 2)
+    assert message in manager.log()

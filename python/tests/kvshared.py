@@ -1,0 +1,128 @@
+"""Real object cache nodes as the shared tier of managers."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from http.client import HTTPConnection
+from pathlib import Path
+from urllib.parse import quote
+
+from kvharness import DEADLINE_S, ROOT, SANITIZER_REPORT, Process, request, wait_for
+
+TIERS = ("ram", "ssd", "remote", "shared", "miss")
+
+
+def ocache_binary():
+    build = Path(os.environ.get("OCACHE_BUILD") or ROOT / "build")
+    path = os.environ.get("OCACHE_BIN") or build / "src/apps/ocache"
+    assert os.access(path, os.X_OK), f"{path} is missing: build it or set OCACHE_BIN"
+    return str(path)
+
+
+class Node(Process):
+    """An ocache process. It keeps its data and its gRPC port over a restart."""
+
+    def __init__(self, kv, name, *flags):
+        self.address, self.disk = f"127.0.0.1:{kv.reserve_port()}", kv.directory / name
+        self.ports_file, self.ports, self.credentials = kv.directory / f"{name}.ports", {}, {}
+        own = ["-disk", self.disk, "-listen-addr", self.address, "-listen-http", "127.0.0.1:0"]
+        own += ["-ports-file", self.ports_file, "-memory", "32MiB"]
+        super().__init__(kv.directory / f"{name}.log", [ocache_binary(), *own, *flags])
+        kv.callback(shutil.rmtree, self.disk, ignore_errors=True)
+        kv.callback(self._check_log)
+        kv.own(self)
+
+    def _check_log(self):
+        assert not SANITIZER_REPORT.search(self.log())
+
+    def start(self, ready=True):
+        self.ports_file.unlink(missing_ok=True)
+        self.spawn()
+        self.ports = self.wait_until(self._ports, "the node to listen")
+        return self.wait_ready() if ready else self
+
+    def _ports(self):
+        text = self.ports_file.read_text() if self.ports_file.exists() else ""
+        ports = {name: int(port) for name, port in re.findall(r"(\w+)=(\d+)\n", text)}
+        return ports if {"http", "pid"} <= ports.keys() else None
+
+    def wait_ready(self):
+        self.wait_until(lambda: self.http("GET", "/ready")[0] == 200, "the node to be ready")
+        return self
+
+    def http(self, method, path, body=None):
+        return request("127.0.0.1", self.ports["http"], method, path, body, **self.credentials)
+
+    def metric(self, name):
+        text = self.http("GET", "/metrics")[1]
+        return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.M)))
+
+    def keys(self, part=""):
+        """The keys that contain `part`."""
+        found, token = [], ""
+        while True:
+            page = json.loads(self.http("GET", f"/v1/cache?continuation_token={quote(token)}")[1])
+            found += [key for key in page.get("keys", []) if part in key]
+            if not page.get("hasMore"):
+                return found
+            token = page["continuationToken"]
+
+    def read(self, key):
+        connection = HTTPConnection("127.0.0.1", self.ports["http"], timeout=DEADLINE_S)
+        try:
+            connection.request("GET", f"/v1/objects/{key}")
+            response = connection.getresponse()
+            return response.read() if response.status == 200 else None
+        finally:
+            connection.close()
+
+    def write(self, key, value):
+        assert self.http("PUT", f"/v1/objects/{key}", value)[0] in (200, 201, 204)
+
+    def delete(self, key):
+        assert self.http("DELETE", f"/v1/objects/{key}")[0] in (200, 204)
+
+
+def object_cluster(kv, size, factor, *flags):
+    """Returns once every node has its keys."""
+    nodes, seeds = [], []
+    for i in range(size):
+        own = ["-cluster-enabled", "-node-id", f"o{i}", "-cluster-addr", "127.0.0.1:0", *seeds]
+        nodes.append(Node(kv, f"o{i}", *own, "-replication-factor", factor, *flags).start(False))
+        seeds = ["-seeds", f"127.0.0.1:{nodes[0].ports['gossip']}"]
+
+    def settled(node):
+        cli = Path(ocache_binary()).with_name("ocachecli")
+        command = [cli, "--addr", node.address, "cluster", "topology", "--json"]
+        done = subprocess.run(command, capture_output=True, timeout=DEADLINE_S, check=False)
+        members = json.loads(done.stdout or "{}").get("replication", {}).get("members", [])
+        states = [(m["role"], m["presence"], m["health"]) for m in members]
+        return states == [("full", "ready", "up")] * size
+
+    for node in nodes:
+        node.wait_ready()
+    wait_for(lambda: all(map(settled, nodes)), "the object cluster to form")
+    return nodes
+
+
+def shared(*nodes, timeout_ms=30000):
+    """Flags. With the long timeout, a loaded machine causes no misses."""
+    addresses = ",".join(node.address for node in nodes)
+    return [f"--shared-cache={addresses}", f"--shared-cache-timeout-ms={timeout_ms}"]
+
+
+def wait_written(*managers):
+    for manager in managers:
+        manager.wait_metric("orbitkv_shared_write_queue_pending", 0)
+
+
+def hits(manager):
+    """The tiers that have a count."""
+    metrics, name = manager.metrics(), "orbitkv_cache_tier_block_requests_total"
+    return {tier: n for tier in TIERS if (n := metrics[f'{name}{{tier="{tier}"}}'])}
+
+
+def calls(manager, op):
+    return manager.metric("orbitkv_shared_call_duration_seconds_count", op=op)

@@ -1,0 +1,63 @@
+/* A manager's view of the root, and whether it may use the shared tier.
+ *
+ * Every manager reads the root twice a second, takes over the drops in it, and adds its own with a
+ * conditional put. It uses the tier only while its last read is recent, so it cannot get blocks
+ * whose drop it has missed. The same read is the probe that ends a pause after a failure.
+ *
+ * The object cache may lose the root. A manager that has read it before puts it back. One that has
+ * not cannot know what was dropped, so it starts a new generation, which hides all older objects.
+ */
+#ifndef OC_CORE_SHARED_ROOT_H
+#define OC_CORE_SHARED_ROOT_H
+
+#include "base/clock.h"
+#include "core/shared/format.h"
+
+#define OC_KV_ROOT_POLL_NS (500 * OC_NS_PER_MS)
+/* Replicas see no reads, and would evict it. So it is written again while blocks are. */
+#define OC_KV_ROOT_REWRITE_NS (5 * OC_NS_PER_S)
+#define OC_KV_PAUSE_MIN_NS    (250 * OC_NS_PER_MS)
+#define OC_KV_PAUSE_MAX_NS    (8 * OC_NS_PER_S)
+
+/* A circuit breaker. Its pause doubles while failures keep following it. Zeroed, it is closed. */
+struct oc_kv_pause {
+    uint64_t until_ns, length_ns;
+};
+
+void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns);
+
+/* Zeroed but for `timeout_ns`, it has not read the root. */
+struct oc_kv_root {
+    uint64_t timeout_ns; /* of a read */
+    uint64_t generation; /* 0: none is known */
+    uint64_t valid_until_ns;
+    uint64_t stored_version; /* of the store's epochs: the last that the root was seen to cover */
+    uint64_t rewrite_ns;
+    bool wrote_blocks; /* set by the driver; since the root was last put */
+    struct oc_kv_pause pause;
+};
+
+/* The result of a read. */
+struct oc_kv_root_step {
+    bool foreign;  /* a newer release has written it; nothing else is set */
+    bool dropped;  /* the store's epochs have risen: apply them, which takes the next version */
+    bool renewed;  /* the generation has changed, so every block is absent */
+    size_t to_put; /* bytes to put if the root is still as it was read; or 0 */
+};
+
+/* `value` is empty if there is no root. `began_ns` is when the read was sent. `put` has room for
+ * OC_KV_ROOT_BYTES_MAX. */
+struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
+                                       struct oc_span value, uint64_t began_ns, uint64_t random,
+                                       uint8_t *put);
+/* A read of the root has failed. */
+void oc_kv_root_lost(struct oc_kv_root *r);
+/* A call for a query has failed. */
+void oc_kv_root_trip(struct oc_kv_root *r, uint64_t now_ns);
+
+bool oc_kv_root_usable(const struct oc_kv_root *r, uint64_t now_ns);
+/* Whether the root holds the drops up to this version of the store's epochs. */
+bool oc_kv_root_covers(const struct oc_kv_root *r, const struct oc_kv_store *store,
+                       uint64_t epochs_version);
+
+#endif

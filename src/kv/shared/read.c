@@ -1,0 +1,402 @@
+/* Lookups and reads for queries. A lookup fills the memo. A fetch is one ranged get of a pack,
+ * which a client's thread copies into private blocks. A query has a window of fetches ahead of it,
+ * and shares those that others have begun. Its fetches are sealed in order, so what arrives early
+ * stays pinned until the query reaches it. */
+#include <stdlib.h>
+
+#include "base/log.h"
+#include "kv/shared/survey.h"
+
+#define LOOKUPS_SENT     32u
+#define WAITING_KEYS_MAX (1u << 18)
+#define FETCHES_MAX      32u
+#define FETCHING_BYTES   (UINT64_C(128) << 20)
+#define WINDOW_BYTES     (UINT64_C(32) << 20)
+#define WINDOW_BLOCKS    2048u
+/* A fetch that makes progress gets this many timeouts for each started multiple of these bytes. */
+#define SLOW_TIMEOUTS 10u
+#define SLOW_BYTES    (UINT64_C(8) << 20)
+
+struct lookup {
+    struct oc_list link, waiters;
+    struct oc_kv_shared *shared;
+    struct oc_kv_survey survey;
+};
+
+struct fetch {
+    struct oc_list link, waiters;
+    struct oc_kv_shared *shared;
+    struct oc_kv_shared_call call;
+    struct fetch *before, *after; /* in the window that began it */
+    struct oc_kv_namespace *ns;
+    struct oc_kv_object_key key;
+    uint64_t pack, bytes, deadline_ns;
+    size_t first, count; /* of the pack's blocks */
+    bool arrived;
+    /* Where the next byte goes. The client's thread owns these and the blocks until it ends. */
+    size_t block, slot;
+    uint64_t offset;
+    struct item {
+        struct oc_kv_block *block;
+        uint64_t checksum;
+    } items[];
+};
+
+static struct oc_kv_shared *shared_of(struct oc_kv_lower *tier) {
+    return OC_CONTAINER(tier, struct oc_kv_shared, tier);
+}
+
+/* ---- lookups ---- */
+
+static void lookup_end(struct lookup *l, enum oc_kv_lower_miss miss) {
+    oc_kv_lower_wake(&l->waiters, miss);
+    oc_kv_roster_done(&l->survey.roster);
+    free(l);
+}
+
+static void on_looked_up(struct oc_kv_shared_call *call);
+
+static void send_lookups(struct oc_kv_shared *s) {
+    while (s->lookups_sent < LOOKUPS_SENT && !oc_list_empty(&s->lookups)) {
+        struct lookup *l = OC_CONTAINER(oc_list_pop_front(&s->lookups), struct lookup, link);
+
+        s->waiting_keys -= l->survey.roster.count;
+        if (oc_list_empty(&l->waiters) || !oc_kv_shared_usable(s)) {
+            lookup_end(l, OC_KV_LOWER_UNAVAILABLE);
+        } else {
+            s->lookups_sent++;
+            oc_kv_shared_call_begin(s, &l->survey.call, OC_KV_SHARED_LOOKUP, on_looked_up);
+            oc_kv_survey_send(&l->survey, s->cfg.timeout_ms);
+        }
+    }
+}
+
+static void on_looked_up(struct oc_kv_shared_call *call) {
+    struct lookup *l = OC_CONTAINER(call, struct lookup, survey.call);
+    const struct oc_kv_roster *r = &l->survey.roster;
+    struct oc_kv_shared *s = l->shared;
+    bool valid = call->error.code == 0 && r->generation == s->root.generation;
+    enum oc_kv_lower_miss miss =
+        call->error.code != 0 ? oc_kv_shared_trip(s, &call->error) : OC_KV_LOWER_NO_MISS;
+
+    for (const struct oc_kv_listed *item = r->items; valid && item < r->items + r->count; item++) {
+        oc_kv_memo_learn(&s->backlog.memo, item->code, item->present ? &item->locator : NULL,
+                         call->began_ns + s->backlog.refresh_ns);
+    }
+    oc_kv_count(s->metrics, OC_KV_H_DAMAGED, 0, l->survey.damaged);
+    s->lookups_sent--;
+    send_lookups(s);
+    lookup_end(l, miss);
+}
+
+bool oc_kv_shared_locate(struct oc_kv_lower *tier, struct oc_kv_namespace *ns,
+                         struct oc_kv_keys keys, struct oc_kv_lower_waiter *w) {
+    struct oc_kv_shared *s = shared_of(tier);
+    struct lookup *l =
+        oc_kv_shared_usable(s) && s->waiting_keys < WAITING_KEYS_MAX ? calloc(1, sizeof *l) : NULL;
+
+    w->miss = OC_KV_LOWER_UNAVAILABLE;
+    if (l == NULL) {
+        return false;
+    }
+    l->shared = s;
+    oc_list_init(&l->waiters);
+    bool listed = oc_kv_roster_init(&l->survey.roster, s, keys.count);
+    while (listed && keys.count > 0) {
+        listed = oc_kv_roster_add(&l->survey.roster, s, ns, oc_kv_keys_next(&keys));
+    }
+    if (!listed) {
+        lookup_end(l, w->miss);
+        return false;
+    }
+    oc_list_push_back(&l->waiters, &w->link);
+    oc_list_push_back(&s->lookups, &l->link);
+    s->waiting_keys += l->survey.roster.count;
+    send_lookups(s); /* the tier is usable, so this wakes nobody */
+    return true;
+}
+
+/* ---- fetches, on a client's thread ---- */
+
+static int on_piece(void *call, const void *data, size_t len) {
+    struct fetch *f = OC_CONTAINER(call, struct fetch, call);
+    const uint64_t *offsets = f->ns->slot_offsets;
+
+    /* A range cannot end at byte 0, so one more byte than was wanted may come. */
+    for (const uint8_t *from = data; len > 0 && f->block < f->count;) {
+        struct oc_kv_block *b = f->items[f->block].block;
+        size_t left = offsets[f->slot + 1] - f->offset, n = len < left ? len : left;
+
+        b->crcs[f->slot] = oc_crc32c_copy(b->crcs[f->slot],
+                                          f->shared->pool + b->extent.offset + f->offset, from, n);
+        from += n;
+        len -= n;
+        f->offset += n;
+        f->slot += n == left;
+        if (f->slot == f->ns->slot_count) {
+            f->block++;
+            f->slot = f->offset = 0;
+        }
+    }
+    if (f->block < f->count && oc_mono_ns() > f->deadline_ns) {
+        return oc_error_set(&f->call.error, OC_E_DEADLINE, "the object cache sends too slowly");
+    }
+    return 0;
+}
+
+/* ---- the end of a fetch ---- */
+
+static bool has_room(const struct oc_kv_shared *s) {
+    return s->fetch_count < FETCHES_MAX && s->fetching_bytes < FETCHING_BYTES;
+}
+
+/* In their order, for as long as they can begin a fetch. */
+static void wake_starved(struct oc_kv_shared *s) {
+    struct oc_list due;
+
+    oc_list_insert_before(&s->starved, &due);
+    oc_list_remove(&s->starved);
+    while (!oc_list_empty(&due) && (has_room(s) || !oc_kv_shared_usable(s))) {
+        struct oc_kv_lower_waiter *w =
+            OC_CONTAINER(oc_list_pop_front(&due), struct oc_kv_lower_waiter, link);
+
+        w->miss = OC_KV_LOWER_NO_MISS;
+        w->wake(w);
+    }
+    while (!oc_list_empty(&due)) {
+        struct oc_list *last = due.prev;
+
+        oc_list_remove(last);
+        oc_list_push_front(&s->starved, last);
+    }
+}
+
+void oc_kv_shared_on_resume(struct oc_timer *timer) {
+    wake_starved(OC_CONTAINER(timer, struct oc_kv_shared, resume));
+}
+
+static void on_deleted(struct oc_kv_shared_call *call) {
+    free(call);
+}
+
+/* Otherwise every check would find it present, and nobody would write its blocks again. */
+static void delete_pack(const struct fetch *f) {
+    struct oc_kv_shared *s = f->shared;
+    struct oc_kv_shared_call *call = s->link != NULL ? malloc(sizeof *call) : NULL;
+
+    oc_kv_count(s->metrics, OC_KV_H_DAMAGED, 0, 1);
+    oc_log_limited(OC_LOG_WARN, "an object of the shared tier is damaged, and is deleted",
+                   OC_F_STR("namespace", oc_kv_digest_format(&f->ns->name).text));
+    if (call != NULL) {
+        oc_kv_shared_call_begin(s, call, OC_KV_SHARED_WRITE, on_deleted);
+        oc_kv_shared_call_sent(call, ocache_delete_async(s->link->small, f->key.text, f->key.len,
+                                                         NULL, oc_kv_shared_call_end, call));
+    }
+}
+
+/* Seals the leading blocks that are intact. Returns why the next one is not. */
+static enum oc_kv_lower_miss seal(struct fetch *f) {
+    struct oc_kv_shared *s = f->shared;
+    int code = f->call.error.code;
+    size_t good = 0;
+
+    while (good < f->block &&
+           oc_kv_block_checksum(f->items[good].block) == f->items[good].checksum) {
+        good++;
+    }
+    bool damaged = good < f->block || (good < f->count && (code == 0 || code == OC_E_DATA_LOSS));
+    for (size_t i = 0; (damaged || code == OC_E_NOT_FOUND) && i < f->count; i++) {
+        oc_kv_memo_learn(&s->backlog.memo, f->items[i].block->node.code, NULL, 0);
+    }
+    if (damaged) {
+        delete_pack(f);
+    }
+    oc_kv_count(s->metrics, OC_KV_H_READ_BYTES, 0, (int64_t)(good * f->ns->block_bytes));
+    bool sealed = true;
+    for (size_t i = 0; i < good; i++) {
+        sealed &= (f->items[i].block = oc_kv_block_seal(s->store, f->items[i].block)) != NULL;
+    }
+    return damaged                               ? OC_KV_LOWER_CHECKSUM
+           : !sealed                             ? OC_KV_LOWER_IO_ERROR
+           : code == 0 || code == OC_E_NOT_FOUND ? OC_KV_LOWER_NO_MISS
+           : code == OC_E_DEADLINE               ? OC_KV_LOWER_TIMEOUT
+                                                 : OC_KV_LOWER_IO_ERROR;
+}
+
+static void fetch_end(struct fetch *f) {
+    struct oc_kv_shared *s = f->shared;
+    enum oc_kv_lower_miss miss = seal(f);
+
+    oc_list_remove(&f->link);
+    s->fetch_count--;
+    s->fetching_bytes -= f->bytes;
+    wake_starved(s); /* or this fetch's waiters would take its place for ever */
+    oc_kv_lower_wake(&f->waiters, miss);
+    while (f->count-- > 0) {
+        if (f->items[f->count].block != NULL) {
+            oc_kv_block_unref(s->store, f->items[f->count].block);
+        }
+    }
+    oc_kv_namespace_unref(s->store, f->ns);
+}
+
+static void on_fetched(struct oc_kv_shared_call *call) {
+    struct fetch *f = OC_CONTAINER(call, struct fetch, call);
+    struct oc_kv_shared *s = f->shared;
+    int code = call->error.code;
+
+    if (code != 0 && code != OC_E_NOT_FOUND && code != OC_E_DATA_LOSS) {
+        (void)oc_kv_shared_trip(s, &call->error); /* the reason follows from the code */
+    }
+    f->arrived = true;
+    while (f != NULL && f->arrived && f->before == NULL) {
+        fetch_end(f);
+        struct fetch *after = f->after;
+        if (after != NULL) {
+            after->before = NULL;
+        }
+        free(f);
+        f = after;
+    }
+    wake_starved(s);
+}
+
+/* ---- starting fetches ---- */
+
+/* One pass over the keys that are ahead of a query. */
+struct window {
+    struct oc_kv_shared *shared;
+    struct oc_kv_namespace *ns;
+    struct oc_kv_intake intake;
+    struct fetch *first, *last; /* of those that bring its keys */
+    struct fetch *open;         /* `last`, while it has not been sent */
+};
+
+static struct fetch *find_fetch(const struct window *win, const struct oc_kv_known *k) {
+    oc_list_each (it, &win->shared->fetches) {
+        struct fetch *f = OC_CONTAINER(it, struct fetch, link);
+
+        if (f->pack == k->pack && k->index >= f->first && k->index < f->first + f->count &&
+            f->items[k->index - f->first].block->node.code == k->code) {
+            return f;
+        }
+    }
+    return NULL;
+}
+
+static void send_open(struct window *win) {
+    struct oc_kv_shared *s = win->shared;
+    struct fetch *f = OC_TAKE(win->open);
+
+    if (f == NULL) {
+        return;
+    }
+    uint64_t start = f->first * f->ns->block_bytes, end = start + f->bytes - 1;
+    const struct ocache_options opt = {.start = (int64_t)start, .end = end > 0 ? (int64_t)end : 1};
+    oc_kv_folder_key(s->cfg.prefix, s->root.generation, f->ns, &f->key);
+    oc_kv_pack_key(&f->key, f->pack);
+    oc_kv_shared_call_begin(s, &f->call, OC_KV_SHARED_READ, on_fetched);
+    f->deadline_ns = f->call.began_ns +
+                     (f->bytes / SLOW_BYTES + 1) * SLOW_TIMEOUTS * s->cfg.timeout_ms * OC_NS_PER_MS;
+    oc_kv_shared_call_sent(&f->call, ocache_get_stream_async(oc_kv_link_lane(s->link), f->key.text,
+                                                             f->key.len, &opt, on_piece,
+                                                             oc_kv_shared_call_end, &f->call));
+}
+
+/* False without memory. */
+static bool open_fetch(struct window *win, const struct oc_kv_known *k, size_t most) {
+    struct fetch *f = malloc(sizeof *f + most * sizeof *f->items);
+
+    if (f == NULL) {
+        return false;
+    }
+    *f = (struct fetch){.shared = win->shared, .ns = win->ns, .pack = k->pack, .first = k->index};
+    if (win->last != NULL && win->last->after == NULL) {
+        f->before = win->last;
+        win->last->after = f;
+    }
+    f->ns->refs++;
+    oc_list_init(&f->waiters);
+    oc_list_push_back(&win->shared->fetches, &f->link);
+    win->shared->fetch_count++;
+    win->open = win->last = f;
+    return true;
+}
+
+/* Has a fetch bring this block. `most` are left, with this one. False if none can now. */
+static bool add(struct window *win, struct oc_span hash, struct oc_kv_known k, size_t most,
+                bool may_open) {
+    struct fetch *f = win->open;
+
+    if (f == NULL || f->pack != k.pack || f->first + f->count != k.index) {
+        send_open(win);
+        if ((f = find_fetch(win, &k)) != NULL) {
+            win->last = f;
+            return true;
+        }
+        if (!may_open || !has_room(win->shared)) {
+            return false;
+        }
+    }
+    struct oc_kv_block *b = oc_kv_intake_alloc(&win->intake, win->ns, hash);
+    if (b != NULL && f == NULL && !open_fetch(win, &k, most)) {
+        oc_kv_block_unref(win->shared->store, OC_TAKE(b));
+    }
+    if (b != NULL) {
+        win->open->items[win->open->count++] = (struct item){b, k.checksum};
+        win->open->bytes += win->ns->block_bytes;
+        win->shared->fetching_bytes += win->ns->block_bytes;
+    }
+    return b != NULL;
+}
+
+/* The first key is present. A fetch that begins within the window may go beyond it. */
+static void fill(struct window *win, struct oc_kv_keys keys) {
+    for (uint64_t bytes = 0; keys.count > 0; bytes += win->ns->block_bytes) {
+        size_t most = keys.count;
+        struct oc_span hash = oc_kv_keys_next(&keys);
+        const struct oc_kv_known *k =
+            oc_kv_memo_present(&win->shared->backlog.memo, oc_kv_code(win->ns, hash));
+
+        if (k == NULL || (bytes > 0 && oc_kv_store_has(win->shared->store, win->ns, hash)) ||
+            !add(win, hash, *k, most, bytes < WINDOW_BYTES)) {
+            break;
+        }
+        win->first = win->first != NULL ? win->first : win->last;
+    }
+    send_open(win);
+}
+
+bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                       uint64_t max_blocks, struct oc_kv_lower_waiter *w) {
+    struct oc_kv_shared *s = shared_of(tier);
+    struct window win = {.shared = s, .ns = ns, .intake = {.waiter = w}};
+
+    if (w->miss != OC_KV_LOWER_NO_MISS && w->miss != OC_KV_LOWER_NOT_FOUND) {
+        return false;
+    }
+    if (!oc_kv_shared_usable(s)) {
+        w->miss = OC_KV_LOWER_UNAVAILABLE;
+        return false;
+    }
+    if (!tier->ops->has(tier, ns, oc_span(keys.hashes, keys.lengths[0]))) {
+        if (keys.count > w->unlocated) {
+            w->miss = OC_KV_LOWER_NOT_FOUND;
+            return false;
+        }
+        const struct oc_kv_keys asked =
+            oc_kv_keys_take(&keys, w->unlocated == SIZE_MAX ? OC_KV_FIRST_KEYS : OC_KV_LOCATE_KEYS);
+        w->unlocated = keys.count;
+        return oc_kv_shared_locate(tier, ns, asked, w);
+    }
+    fill(&win, oc_kv_keys_take(&keys, max_blocks < WINDOW_BLOCKS ? max_blocks : WINDOW_BLOCKS));
+    if (win.first != NULL) {
+        oc_list_push_back(&win.first->waiters, &w->link);
+    } else if (win.intake.paused ? oc_timer_start(&s->resume, 0, 0) == 0 : s->fetch_count > 0) {
+        oc_list_push_back(&s->starved, &w->link);
+    } else {
+        w->miss = OC_KV_LOWER_POOL_FULL;
+        return false;
+    }
+    return true;
+}

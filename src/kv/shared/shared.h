@@ -1,0 +1,107 @@
+/* The shared tier: copies of blocks in an object cache, which outlive this manager and serve
+ * others. It belongs to the control loop, which never waits for the network. Without addresses it
+ * is off, and its functions do nothing. */
+#ifndef OC_KV_SHARED_SHARED_H
+#define OC_KV_SHARED_SHARED_H
+
+#include "core/shared/backlog.h"
+#include "core/shared/root.h"
+#include "io/loop.h"
+#include "kv/pool/lower.h"
+#include "kv/shared/metrics.h"
+#include "ocache.h"
+
+#define OC_KV_SHARED_LANES_MAX 4u
+#define OC_KV_SPARE_BUFFERS    4u
+
+/* What it points to must outlive the tier. */
+struct oc_kv_shared_config {
+    struct ocache_config client; /* the addresses and credentials */
+    const char *prefix;
+    uint64_t pack_bytes;
+    uint64_t timeout_ms, refresh_ms, flush_ms;
+    unsigned lanes; /* threads that receive and send blocks */
+    size_t backlog_blocks;
+};
+
+struct oc_kv_shared {
+    struct oc_kv_lower tier;
+    struct oc_kv_shared_config cfg;
+    struct oc_kv_store *store;
+    uint8_t *pool;
+    struct oc_loop *loop;
+    struct oc_metrics *metrics;
+    struct oc_movers *threads; /* they connect, and copy packs */
+    struct oc_timer work;
+    enum { OC_KV_SHARED_SERVING, OC_KV_SHARED_FLUSHING, OC_KV_SHARED_CLOSING } phase;
+    uint64_t stop_ns;
+    void (*stopped)(void *arg);
+    void *stopped_arg;
+    /* The store's epochs have risen, and must be applied. Set it before the start. */
+    void (*on_dropped)(void *arg);
+    void *on_dropped_arg;
+
+    /* link.c */
+    struct oc_kv_link *link; /* NULL until it has connected */
+    struct oc_list links;    /* also those that are being opened, or have been replaced */
+    bool connecting, stale;  /* stale: the credentials have changed */
+    uint64_t connect_ns;     /* of the next attempt */
+
+    /* shared.c */
+    struct oc_kv_root root;
+    bool polling, settled; /* settled: the first attempt to read the root has ended */
+    unsigned puts;         /* of the root, in a row */
+    uint64_t poll_ns;
+    bool outage;                             /* it has been logged */
+    struct oc_error read_error, write_error; /* the last ones; code 0 after a success */
+
+    /* read.c */
+    struct oc_list lookups; /* that have not been sent */
+    size_t lookups_sent, waiting_keys;
+    struct oc_list fetches, starved; /* starved: waiters for a fetch of their own, or for room */
+    size_t fetch_count;
+    uint64_t fetching_bytes;
+    struct oc_timer resume;
+
+    /* write.c */
+    struct oc_kv_backlog backlog;
+    struct oc_kv_pause write_pause;
+    size_t checking_blocks, writing_blocks, write_count;
+    uint64_t writing_bytes;
+    bool copying;
+    uint8_t *buffers[OC_KV_SPARE_BUFFERS];
+    size_t buffer_count;
+};
+
+/* Checks the addresses and the credentials' files, and connects to nobody. `s` must be zeroed.
+ * Close it even after a failure. */
+int oc_kv_shared_open(struct oc_kv_shared *s, const struct oc_kv_shared_config *cfg,
+                      struct oc_kv_store *store, uint8_t *pool, struct oc_error *err);
+void oc_kv_shared_start(struct oc_kv_shared *s, struct oc_loop *loop);
+/* Writes what is queued for up to `flush_ms`, and then ends its calls. Nobody may be waiting for a
+ * read. */
+void oc_kv_shared_stop(struct oc_kv_shared *s, void (*stopped)(void *arg), void *arg);
+void oc_kv_shared_close(struct oc_kv_shared *s); /* after the loop has stopped */
+
+/* Connects again, with what the credentials' files now hold. */
+void oc_kv_shared_reload(struct oc_kv_shared *s);
+/* The store's epochs have changed, so the root is brought up to date at once. */
+void oc_kv_shared_epochs_changed(struct oc_kv_shared *s);
+
+/* Why queries skip it now, or NULL. */
+const char *oc_kv_shared_problem(const struct oc_kv_shared *s);
+
+static inline bool oc_kv_shared_on(const struct oc_kv_shared *s) {
+    return s->tier.ops != NULL;
+}
+
+/* Whether it has ever read the drops in the root, or is off. */
+static inline bool oc_kv_shared_informed(const struct oc_kv_shared *s) {
+    return !oc_kv_shared_on(s) || s->root.generation != 0;
+}
+
+static inline size_t oc_kv_shared_pending(const struct oc_kv_shared *s) {
+    return s->backlog.count + s->backlog.absent_count + s->checking_blocks + s->writing_blocks;
+}
+
+#endif
