@@ -75,19 +75,36 @@ void server_window_stream(struct oc_call *call) {
 /* ---- accounts ---- */
 
 /* Makes *charged `want`. False: the budget does not allow that. */
-static bool settle(struct oc_budget *budget, uint64_t *charged, uint64_t want) {
-    if (want > *charged && !oc_budget_take(budget, want - *charged)) {
+static bool settle(const struct server_conn *conn, struct oc_shares *shares,
+                   struct oc_budget *budget, uint64_t *charged, uint64_t want) {
+    if (want > *charged &&
+        !oc_share_take(shares, budget, conn->holder, *charged, want - *charged)) {
         return false;
     }
     if (want < *charged) {
-        oc_budget_give(budget, *charged - want);
+        oc_share_give(shares, budget, conn->holder, *charged - want);
     }
     *charged = want;
     return true;
 }
 
+void server_window_claim(struct server_conn *conn, const struct oc_grant *grant) {
+    struct oc_rpc_server *s = conn->w->s;
+
+    if (conn->holder.count > 0) {
+        return;
+    }
+    conn->holder = oc_holder(grant->token_id, grant->token_count);
+    oc_share_add(&s->hold_shares, conn->holder, conn->charged + conn->heads_charged);
+    oc_share_add(&s->state_shares, conn->holder, conn->states_charged);
+    oc_list_each (link, &conn->calls) {
+        oc_share_add(&s->reserve_shares, conn->holder,
+                     OC_CONTAINER(link, struct oc_call, link)->reserved);
+    }
+}
+
 static bool charge(struct server_conn *conn) {
-    bool ok = settle(&conn->w->s->hold, &conn->charged,
+    bool ok = settle(conn, &conn->w->s->hold_shares, &conn->w->s->hold, &conn->charged,
                      conn->held > SERVER_H2_WINDOW ? conn->held - SERVER_H2_WINDOW : 0);
     uint64_t floor = conn->held < SERVER_H2_WINDOW ? conn->held : SERVER_H2_WINDOW;
     if (floor != conn->floor) {
@@ -122,7 +139,7 @@ bool server_window_head(struct oc_call *call, uint64_t bytes) {
 
     conn->heads += bytes - call->head_held;
     call->head_held = bytes;
-    return settle(&conn->w->s->hold, &conn->heads_charged,
+    return settle(conn, &conn->w->s->hold_shares, &conn->w->s->hold, &conn->heads_charged,
                   conn->heads > SERVER_H2_WINDOW ? conn->heads - SERVER_H2_WINDOW : 0);
 }
 
@@ -132,7 +149,8 @@ bool server_window_state(struct oc_call *call, bool open) {
     conn->states -= call->state_held;
     call->state_held = !open ? 0 : call->content == CONTENT_GRPC ? GRPC_STATE : HTTP_STATE;
     uint64_t states = conn->states + call->state_held;
-    bool ok = settle(&conn->w->s->states, &conn->states_charged, states - states % STATE_STEP);
+    bool ok = settle(conn, &conn->w->s->state_shares, &conn->w->s->states, &conn->states_charged,
+                     states - states % STATE_STEP);
 
     call->state_held = ok ? call->state_held : 0;
     conn->states += call->state_held;
@@ -140,6 +158,13 @@ bool server_window_state(struct oc_call *call, bool open) {
 }
 
 /* ---- reservations ---- */
+
+static bool take_reserve(const struct oc_call *call, uint64_t bytes) {
+    struct oc_rpc_server *s = call->conn->w->s;
+
+    return oc_share_take(&s->reserve_shares, &s->reserve, call->conn->holder, call->reserved,
+                         bytes);
+}
 
 static void wait_for(struct oc_call *call) {
     struct oc_rpc_worker *w = call->conn->w;
@@ -172,7 +197,7 @@ int server_window_reserve(struct oc_call *call, uint64_t len) {
         return OC_E_EXHAUSTED;
     }
     bool fits_window = len <= s->stream_window;
-    if ((fits_window || oc_list_empty(&w->waiting)) && oc_budget_take(&s->reserve, len)) {
+    if ((fits_window || oc_list_empty(&w->waiting)) && take_reserve(call, len)) {
         reserved(call, len);
         return OC_OK;
     }
@@ -188,7 +213,7 @@ void server_window_unreserve(struct oc_call *call) {
 
     oc_list_remove(&call->wait_link);
     if (call->reserved > 0) {
-        oc_budget_give(&w->s->reserve, call->reserved);
+        oc_share_give(&w->s->reserve_shares, &w->s->reserve, call->conn->holder, call->reserved);
         call->reserved = 0;
     }
     call->window = w->s->stream_window;
@@ -198,16 +223,33 @@ void server_window_unreserve(struct oc_call *call) {
     }
 }
 
+/* The oldest waiting call, except those of tokens that wait for their own share. NULL if none. */
+static struct oc_call *next_in_line(struct oc_rpc_worker *w) {
+    bool passed[OC_SHARE_SLOTS] = {0};
+
+    oc_list_each (link, &w->waiting) {
+        struct oc_call *call = OC_CONTAINER(link, struct oc_call, wait_link);
+        struct oc_holder h = call->conn->holder;
+
+        if (h.count < 2 ||
+            !(passed[h.slot] || oc_share_exceeded(&w->s->reserve_shares, &w->s->reserve, h, 0,
+                                                  call->reader.message_len))) {
+            return call;
+        }
+        passed[h.slot] = true;
+    }
+    return NULL;
+}
+
 void server_window_retry(struct oc_rpc_worker *w) {
     if (w->retrying) {
         return; /* a call ended below: the loop goes on with what it gave back */
     }
     w->retrying = true;
-    while (!oc_list_empty(&w->waiting)) {
-        struct oc_call *call = OC_CONTAINER(w->waiting.next, struct oc_call, wait_link);
+    for (struct oc_call *call; (call = next_in_line(w)) != NULL;) {
         uint64_t len = call->reader.message_len;
 
-        if (!oc_budget_take(&w->s->reserve, len)) {
+        if (!take_reserve(call, len)) {
             break;
         }
         oc_list_remove(&call->wait_link);
@@ -241,7 +283,7 @@ static void grow(struct oc_call *call) {
         more = SERVER_STREAM_MAX - call->window;
     }
     if (more > 0 && !pressed(s) && oc_list_empty(&call->conn->w->waiting) &&
-        oc_budget_take(&s->reserve, more)) {
+        take_reserve(call, more)) {
         call->reserved += more;
         call->window += more;
     }

@@ -201,7 +201,11 @@ int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_sp
     *ret = (struct oc_grant){0};
     int r = s->cfg.authorize(s->cfg.service, path, authorization, ret);
 
-    return r != 0 || ret->token_count == 0 || server_conn_claim(conn, ret) ? r : SERVER_E_SHARE;
+    if (r != 0 || ret->token_count == 0) {
+        return r;
+    }
+    server_window_claim(conn, ret);
+    return server_conn_claim(conn, ret) ? 0 : SERVER_E_SHARE;
 }
 
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant) {

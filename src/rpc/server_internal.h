@@ -24,6 +24,7 @@
 #include <sys/uio.h>
 
 #include "base/list.h"
+#include "base/share.h"
 #include "core/codec/grant.h"
 #include "core/codec/grpc_frame.h"
 #include "rpc/h2_mem.h"
@@ -254,6 +255,7 @@ struct server_conn {
     uint64_t heads;                  /* request heads that are kept */
     uint64_t heads_charged;          /* of `heads`, taken from the server's budget */
     uint64_t states, states_charged; /* the same for what its streams cost by themselves */
+    struct oc_holder holder;         /* its first token, whose share pays for these */
     size_t plain_queued;             /* bytes of plain replies that wait in streams' queues */
     struct oc_list plain_waiting;    /* oc_call.wait_link: requests that are not answered for it */
     uint64_t queued;                 /* bytes in its streams' send queues */
@@ -335,6 +337,7 @@ struct oc_rpc_server {
         hold; /* the rest: what arrives without a promise, beyond each connection's floor */
     struct oc_budget
         states; /* what HTTP/2 streams cost by themselves, beyond each connection's floor */
+    struct oc_shares reserve_shares, hold_shares, state_shares;
     _Atomic uint64_t send_used;
     pthread_mutex_t lock; /* workers, gone */
     struct oc_list workers;
@@ -460,6 +463,8 @@ void server_h2_reset(struct oc_call *call, uint32_t code);
 void server_h2_terminate(struct server_conn *conn, uint32_t code);
 
 /* ---- h2_window.c ---- */
+/* From its first token on, a connection's memory counts for that token. */
+void server_window_claim(struct server_conn *conn, const struct oc_grant *grant);
 void server_window_init(struct server_conn *conn);
 /* Unconsumed bytes of an HTTP/1.1 call at which no more is read. */
 uint64_t server_window_h1(const struct oc_call *call);

@@ -93,9 +93,9 @@ class NodeListener(Listener):
         self.node.kill()
         self.run(Node(self.directory / "data", *self.options(), *options))
 
-    def with_tokens(self):
-        (self.directory / "tokens").write_text("one read\nother write\n")
-        self.restart("-auth-token-file", str(self.directory / "tokens"))
+    def with_tokens(self, *options):
+        (self.directory / "tokens").write_text("one read write\nother write\n")
+        self.restart("-auth-token-file", str(self.directory / "tokens"), *options)
 
     def check_share_of_connections(self, log_in):
         """log_in(token) opens a connection. It returns False if that was refused and closed."""
@@ -202,6 +202,37 @@ class Grpc(NodeListener):
             return False
 
         self.check_share_of_connections(log_in)
+
+    def share_of_buffers(self):
+        """The stalled messages would be dropped only after the other token's deadline."""
+        self.with_tokens("-receive-memory", "16MiB", "-stall-timeout", "10m")
+        path, hog = "/ocache.v1.Objects/MultiPut", ("authorization", "Bearer one")
+        for _ in range(3):
+            self.streams(path, h2raw.grpc_message(bytes(600), length=MIB), 0, hog, count=10)
+        put = field(1, field(1, field(1, b"k")) + field(2, bytes(MIB)))
+        assert self.call(path, put, metadata=[("authorization", "Bearer other")]) == "OK"
+
+    def share_of_streams(self):
+        self.with_tokens("-receive-memory", "16MiB", "-stall-timeout", "10m")
+        path = "/ocache.v1.Objects/Put"
+        for _ in range(16):
+            peer = self.enter_context(h2raw.Peer(self.port))
+            head = h2raw.request(path, ("authorization", "Bearer one"))
+            heads = (
+                h2raw.frame(h2raw.HEADERS, h2raw.END_HEADERS, i, head) for i in range(1, 2048, 2)
+            )
+            peer.send(b"".join(heads) + h2raw.frame(h2raw.PING, 0, 0, bytes(8)))
+            peer.read(lambda peer=peer: peer.pongs > 0)
+        assert "buffer is full" in peer.answer(2047).message
+        peer, other = self.enter_context(h2raw.Peer(self.port)), ("authorization", "Bearer other")
+        head = h2raw.request(path, other)
+        peer.send(
+            b"".join(
+                h2raw.frame(h2raw.HEADERS, h2raw.END_HEADERS, i, head) for i in range(1, 400, 2)
+            )
+        )
+        peer.call(401, "/ocache.v1.Objects/Delete", field(1, b"k"), extra=[other])
+        assert "buffer is full" not in peer.answer(401).message
 
 
 class Http(NodeListener):
@@ -388,6 +419,17 @@ class Redis(NodeListener):
                 return True
 
         self.check_share_of_connections(log_in)
+
+    def share_of_buffers(self):
+        self.with_tokens("-receive-memory", "16MiB")
+        for size in (4 * MIB, MIB, 256 * KIB):
+            for _ in range(5):
+                c = self.conn()
+                assert c("AUTH", "one") == c("MULTI") == "OK"
+                with contextlib.suppress(ConnectionError, AssertionError):
+                    c("MSET", "k", bytes(size))
+        other = self.conn()
+        assert other("AUTH", "other") == other("MSET", "k", bytes(3 * MIB // 2)) == "OK"
 
     def share_of_cursors(self):
         self.with_tokens()

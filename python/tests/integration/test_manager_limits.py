@@ -172,7 +172,7 @@ def sealed_memory(kv, nbytes):
     return fd
 
 
-def raw_engine(kv, manager, uid=None):
+def raw_engine(kv, manager, uid=None, channel=None):
     stream = kv.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
     stream.settimeout(DEADLINE_S)
     folder, doorbell = os.open(kv.sockets, os.O_PATH), os.eventfd(0, os.EFD_NONBLOCK)
@@ -181,7 +181,7 @@ def raw_engine(kv, manager, uid=None):
     with acting_as(uid) if uid else contextlib.nullcontext():
         stream.connect(f"/proc/self/fd/{folder}/{manager.name}")
     hello = field(1, field(1, 1) + field(3, b"raw"))
-    socket.send_fds(stream, [hello], [sealed_memory(kv, 4 * MIB), doorbell])
+    socket.send_fds(stream, [hello], [channel or sealed_memory(kv, 4 * MIB), doorbell])
     assert stream.recv(KIB) == field(1, 1)
     return stream
 
@@ -388,6 +388,27 @@ def test_a_tenant_cannot_take_all_mappings_or_addresses(kv, connections, nbytes)
 
     wait_for(mapped, "the other tenant's memory to be mapped", 30)
     assert engine(manager, 4002, KIB).save(hashes(1), bytes(KIB)) == 1 and saves(manager)
+
+
+@as_root
+@pytest.mark.parametrize(("allocated_bytes", "code"), [(0, -3), (MIB, -3), (2 * MIB, 0)])
+def test_a_tenant_cannot_make_the_manager_allocate_its_memory(kv, allocated_bytes, code):
+    """It registers the first MiB of a file, of which the end is allocated, and saves from it."""
+    manager = kv.manager(*TENANTS)
+    channel, memory = sealed_memory(kv, 4 * MIB), sealed_memory(kv, 2 * MIB)
+    os.pwrite(memory, bytes(allocated_bytes), 2 * MIB - allocated_bytes)
+    before, stream = os.fstat(memory).st_blocks, raw_engine(kv, manager, 4001, channel)
+    request = struct.pack("<IHH4IQ6I8x", 128, 3, 0, 0, 1, 1, 1, 0, 1, 1, 1, 0, 0, 0)
+    request += struct.pack("<IIQQQI", 1, 0, 0, MIB, 0, 0) + b"\1k"
+    socket.send_fds(stream, [field(3, field(1, 1) + field(2, MIB))], [memory])
+    stream.send(field(2, field(1, 1) + field(2, b"model") + field(3, MIB)))
+    wait_for(lambda: "block_bytes" in manager.get("/namespaces")[1], "the namespace")
+    os.pwrite(channel, request, 4096 + 65536)
+    os.pwrite(channel, b"\x80", 0)
+    stream.send(field(15, 0))  # An unknown message wakes the manager.
+    wait_for(lambda: os.pread(channel, 1, 4096) == b"\1", "the answer")
+    assert struct.unpack("<i", os.pread(channel, 4, 4096 + 8)) == (code,)
+    assert os.fstat(memory).st_blocks == before
 
 
 @as_root

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from kvharness import hashes, manager_binary, payload, wait_for
 from kvpeers import KIB, MIB, eventually_restored, moved, restored
+from kvssd import ssd, wait_idle
 from kvtls import Pki
 
 import orbitkv
@@ -118,6 +119,23 @@ def test_a_quota_is_a_limit_and_a_reservation(kv):
     fill(engine(manager, 4002, gid=5000), "ads", 100)
     assert [used(manager, t) for t in ("default", "search", "ads")] == [4 * MIB, 4 * MIB, 8 * MIB]
     assert all(search.lookup(hashes(1, f"first {i}")) for i in range(24, 40))
+
+
+def test_a_tenant_cannot_displace_another_on_ssd_or_retain_its_part(kv, disk):
+    manager = kv.manager("--pool-size=16mb", *TENANTS, *ssd(disk, capacity="64mb"))
+    search, ads = engine(manager, 4001), engine(manager, 4002, gid=5000)
+    for blocks, rounds in ((search, 4), (ads, 40)):
+        for turn in range(rounds):
+            assert blocks.save(hashes(8, turn), bytes(8 * BLOCK)) == 8
+            wait_idle(manager)
+    assert [search.lookup(hashes(8, turn)) for turn in range(4)] == [8] * 4
+    assert manager.metric("orbitkv_tenant_ssd_bytes", tenant="ads") > 40 * MIB
+    assert ads.retain("chat", hashes(8, 39)) == 8
+    with pytest.raises(orbitkv.Error, match=f"retains 0 of at most {MIB}"):
+        search.retain("chat", hashes(8, 0))
+    assert search.retain("chat", hashes(4, 0)) == 4
+    assert manager.post("/cache/release?name=chat&tenant=ads") == (200, '{"blocks":8}')
+    assert manager.metric("orbitkv_pool_retained_bytes") == MIB
 
 
 @pytest.mark.parametrize("used_transport", ["tcp", "shm"])

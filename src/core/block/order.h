@@ -24,6 +24,7 @@ enum oc_kv_place {
 };
 
 #define OC_KV_CHILDREN_MAX ((1u << 19) - 1)
+#define OC_KV_SHARES_MAX   64u
 
 struct oc_kv_node {
     struct oc_list link; /* in the list of its place */

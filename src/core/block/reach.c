@@ -234,8 +234,11 @@ static void mark(struct oc_kv_store *s, struct oc_kv_census *c) {
 }
 
 static void drop(struct oc_kv_store *s, struct oc_kv_census *c) {
-    struct oc_kv_node *n = oc_kv_order_first(&s->ssd.order, OC_KV_LOST);
+    struct oc_kv_node *n = NULL;
 
+    for (size_t i = 0; n == NULL && i < s->share_count; i++) {
+        n = oc_kv_order_first(&s->ssd.orders[i], OC_KV_LOST);
+    }
     if (n == NULL) {
         c->running = OC_KV_NO_DOUBT;
     } else if (!inherits_loss(s, n)) {

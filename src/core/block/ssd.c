@@ -101,7 +101,9 @@ struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespac
     if (e == NULL) {
         return NULL;
     }
-    *e = (struct oc_kv_entry){.node = {.code = oc_kv_code(ns, hash), .parent = parent},
+    *e = (struct oc_kv_entry){.node = {.code = oc_kv_code(ns, hash),
+                                       .parent = parent,
+                                       .share = ns->share % OC_KV_SHARES_MAX},
                               .ns = ns,
                               .checksum = checksum,
                               .hash_len = (uint8_t)hash.len};
@@ -155,7 +157,8 @@ void oc_kv_entry_place(struct oc_kv_store *s, struct oc_kv_entry *e, struct oc_k
         s->ssd.namespaces += e->ns->ssd_blocks++ == 0;
         s->ssd.bytes += oc_kv_entry_bytes(e);
         s->ssd.count++;
-        s->ssd.order.clock++;
+        s->ssd.orders[e->node.share].clock++;
+        s->shares[e->node.share].ssd_bytes += oc_kv_entry_bytes(e);
         oc_kv_entry_touch(s, e);
     } else {
         leave_segment(s, e);
@@ -185,6 +188,7 @@ void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {
         }
         leave_segment(s, e);
         s->ssd.count--;
+        s->shares[e->node.share].ssd_bytes -= oc_kv_entry_bytes(e);
         s->ssd.bytes -= oc_kv_entry_bytes(e);
         s->ssd.namespaces -= --e->ns->ssd_blocks == 0;
     }

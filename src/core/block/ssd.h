@@ -85,7 +85,7 @@ static inline struct oc_span oc_kv_entry_hash(const struct oc_kv_entry *e) {
 struct oc_kv_ssd_index {
     enum oc_kv_write_policy policy;
     struct oc_kv_tree tree;
-    struct oc_kv_order order; /* no entry counts as reused, which makes it plain LRU */
+    struct oc_kv_order orders[OC_KV_SHARES_MAX]; /* no entry counts as reused: plain LRU */
     size_t count;
     bool withheld;     /* set by the driver: no entry may be read yet */
     bool sweep_due;    /* entries may be of dropped namespaces */

@@ -92,10 +92,21 @@ static bool retire_empty(struct oc_kv_store *s, struct oc_kv_volume *v, struct o
 }
 
 static struct oc_kv_entry *oldest_end(struct oc_kv_store *s) {
-    struct oc_kv_node *n = oc_kv_tree_victim(
-        &s->ssd.order, s->ssd.count, oc_kv_census_doubt(&s->census) == OC_KV_MAY_BE_FOUND, false);
+    bool doubt = oc_kv_census_doubt(&s->census) == OC_KV_MAY_BE_FOUND;
+    struct oc_kv_entry *victim = NULL;
+    double most = -1;
 
-    return n != NULL ? oc_kv_entry_of(n) : NULL;
+    for (size_t i = 0; i < s->share_count; i++) {
+        double fill = (double)s->shares[i].ssd_bytes / (double)(s->shares[i].quota_bytes + 1);
+        struct oc_kv_node *n =
+            fill > most ? oc_kv_tree_victim(&s->ssd.orders[i], s->ssd.count, doubt, false) : NULL;
+
+        if (n != NULL) {
+            most = fill;
+            victim = oc_kv_entry_of(n);
+        }
+    }
+    return victim;
 }
 
 /* The last resort, which may cut a chain. */

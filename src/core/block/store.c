@@ -576,8 +576,8 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     oc_list_init(&s->ssd_sweep.link);
     oc_list_init(&s->partials);
     s->tree.orders = s->orders;
-    s->ssd.tree.orders = &s->ssd.order;
-    oc_kv_order_init(&s->ssd.order);
+    s->ssd.tree.orders = s->ssd.orders;
+    oc_kv_order_init(&s->ssd.orders[0]);
     oc_extents_init(&s->extents, capacity_bytes);
     oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
     oc_list_init(&s->scans);
@@ -597,6 +597,7 @@ void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes) {
     OC_CHECK(s->share_count < OC_KV_SHARES_MAX && quota_bytes <= s->shares[0].quota_bytes);
     s->shares[0].quota_bytes -= quota_bytes;
     s->shares[s->share_count].quota_bytes = quota_bytes;
+    oc_kv_order_init(&s->ssd.orders[s->share_count]);
     oc_kv_order_init(&s->orders[s->share_count++]);
 }
 

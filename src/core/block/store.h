@@ -22,13 +22,13 @@
 #define OC_KV_NAMESPACES_MAX 4096u
 /* A smaller block takes this much of the pool all the same, which limits the metadata. */
 #define OC_KV_BLOCK_BYTES_MIN 256u
-#define OC_KV_SHARES_MAX      64u
 
 /* A tenant's part of the pool. At its quota, a share evicts its own blocks. Share 0 has the rest of
  * the pool as its quota, and may exceed that while the others leave room. A full pool evicts from
  * share 0, and a fragmented one from the share that uses the largest fraction of its quota. */
 struct oc_kv_share {
     uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
+    uint64_t ssd_bytes; /* a full SSD evicts from the share with the most for its quota */
     uint64_t retain_limit_bytes, retained_bytes; /* of keys; see retention.h */
 };
 

@@ -118,8 +118,8 @@ int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd
     r->background = background;
     r->job = (struct oc_job){.run = populate, .done = populated};
     /* Only pages that the engine has allocated: a sparse file must not cost us its size. */
-    if (fstat(fd, &st) == 0 && (uint64_t)st.st_blocks * 512 >= bytes && background != NULL &&
-        oc_movers_submit(background, loop, &r->job) == 0) {
+    r->sparse = fstat(fd, &st) != 0 || st.st_blocks < st.st_size / 512;
+    if (!r->sparse && background != NULL && oc_movers_submit(background, loop, &r->job) == 0) {
         r->refs++;
     }
     *ret = r;

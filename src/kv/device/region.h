@@ -14,6 +14,7 @@ struct oc_kv_mappings {
 
 struct oc_kv_region {
     uint64_t bytes;
+    bool sparse; /* the engine had not allocated all of its file when it was opened */
     struct oc_shm shm;
     unsigned refs;
     struct oc_kv_mappings *charged; /* may be NULL */

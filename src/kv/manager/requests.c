@@ -59,6 +59,12 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
         if (memory == NULL) {
             return err->code;
         }
+        /* The kernel would charge the missing pages to the manager, outside any quota. */
+        if (memory->region->sparse && s->tenant != 0) {
+            return oc_error_set(
+                err, OC_E_INVALID,
+                "a tenant must allocate all pages of a memfd before it registers it");
+        }
         if (p->bytes == 0 || p->bytes > slot_bytes - filled ||
             !oc_mul_ok(p->stride, last_id, &end) || !oc_add_ok(end, p->offset, &end) ||
             !oc_add_ok(end, p->bytes, &end) || end > memory->region->bytes) {

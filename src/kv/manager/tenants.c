@@ -153,6 +153,8 @@ int oc_kv_tenants_write_metrics(const struct oc_kv_tenants *t, const struct oc_k
          offsetof(struct oc_kv_share, used_bytes)},
         {"orbitkv_tenant_evictions_total", "counter", "Blocks of a tenant that were evicted.",
          offsetof(struct oc_kv_share, evictions)},
+        {"orbitkv_tenant_ssd_bytes", "gauge", "Bytes of a tenant's blocks on SSD.",
+         offsetof(struct oc_kv_share, ssd_bytes)},
         {"orbitkv_tenant_retained_bytes", "gauge",
          "Bytes of the keys that a tenant retains, also of those that are not in the pool.",
          offsetof(struct oc_kv_share, retained_bytes)},

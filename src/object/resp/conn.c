@@ -79,7 +79,7 @@ static void on_closed(void *user) {
     oc_list_remove(&c->link);
     oc_buf_done(&c->in);
     oc_buf_done(&c->transaction.queue);
-    oc_budget_give(&w->server->memory, c->charged);
+    oc_share_give(&w->server->shares, &w->server->memory, c->holder, c->charged);
     oc_svc_count(c->svc, OC_SVC_X_resp_connections, -1);
     free(c->name);
     free(c);
@@ -234,15 +234,17 @@ static void run_backlog(struct oc_resp_conn *c) {
  */
 static bool charge(struct oc_resp_conn *c, size_t more) {
     struct oc_budget *memory = &c->w->server->memory;
+    struct oc_shares *shares = &c->w->server->shares;
     uint64_t held = c->in.cap + c->transaction.queue.cap + more + oc_resp_out_bytes(&c->out) +
                     oc_resp_request_bytes(c);
     uint64_t due = held > UNCHARGED ? held - UNCHARGED : 0;
 
-    if (due > c->charged && !oc_budget_take(memory, due - c->charged)) {
+    if (due > c->charged &&
+        !oc_share_take(shares, memory, c->holder, c->charged, due - c->charged)) {
         return false;
     }
     if (due < c->charged) {
-        oc_budget_give(memory, c->charged - due);
+        oc_share_give(shares, memory, c->holder, c->charged - due);
     }
     c->charged = due;
     return true;

@@ -5,6 +5,7 @@
 #ifndef OC_OBJECT_RESP_CONN_H
 #define OC_OBJECT_RESP_CONN_H
 
+#include "base/share.h"
 #include "base/rng.h"
 #include "core/codec/resp.h"
 #include "object/resp/cursors.h"
@@ -22,6 +23,7 @@ struct oc_resp_server {
     struct oc_svc *svc;
     struct oc_resp_config cfg;
     struct oc_budget memory;
+    struct oc_shares shares; /* of `memory` */
     struct oc_resp_cursors *cursors;
     uint64_t started_ns, hash_seed;
     _Atomic uint64_t last_id;
@@ -145,7 +147,8 @@ struct oc_resp_conn {
     struct oc_resp_parser parser;
     struct oc_resp_out out;
     struct oc_resp_transaction transaction;
-    uint64_t charged; /* to the server's memory */
+    uint64_t charged;        /* to the server's memory */
+    struct oc_holder holder; /* its first token, whose share pays for that */
 
     /* Of the current run of commands; see oc_resp_must_yield. */
     unsigned steps;

@@ -47,6 +47,10 @@ static bool log_in(struct oc_resp_conn *c, struct oc_span token) {
         c->state = OC_RESP_FINISHING;
         return !oc_resp_refuse(c, "ERR max number of clients reached: " OC_TCP_NO_SHARE);
     }
+    if (c->holder.count == 0) {
+        c->holder = oc_holder(grant.token_id, grant.token_count);
+        oc_share_add(&c->w->server->shares, c->holder, c->charged);
+    }
     if (c->login == NULL && (c->login = malloc(sizeof *c->login)) == NULL) {
         return !oc_resp_refuse(c, "ERR %s", oc_svc_no_memory);
     }

@@ -44,7 +44,7 @@ static void recover(struct oc_span index) {
     /* Whatever the links say, every entry that is left can be evicted as the end of a chain. */
     OC_CHECK(store.ssd.tree.holes == 0 && store.ssd.tree.lost_bytes == 0);
     for (struct oc_kv_node *n;
-         (n = oc_kv_tree_victim(&store.ssd.order, 0, false, false)) != NULL;) {
+         (n = oc_kv_tree_victim(store.ssd.orders, 0, false, false)) != NULL;) {
         oc_kv_entry_remove(&store, oc_kv_entry_of(n));
     }
     OC_CHECK(store.ssd.count == 0);
