@@ -84,6 +84,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write to an SSD"
           description: "Its log names the directory and the error."
+      - alert: OrbitkvSharedTierFailing
+        expr: avg_over_time(orbitkv_shared_failing[5m]) > 0.5
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its shared tier"
+          description: "Its blocks miss. `orbitkv doctor` gives the reason."
       - alert: OrbitkvCertificateExpires
         expr: (orbitkv_tls_certificate_expiry_seconds > 0) - time() < 7 * 86400
         labels: {severity: ticket}

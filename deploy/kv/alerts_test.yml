@@ -110,6 +110,14 @@ tests:
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'orbitkv_shared_failing{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_shared_failing{instance="good"}', values: 0x25 1 0x14}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvSharedTierFailing", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'orbitkv_tls_certificate_expiry_seconds{instance="bad"}', values: 86400x40}
       - {series: 'orbitkv_tls_certificate_expiry_seconds{instance="good"}', values: 8640000x40}
       - {series: 'orbitkv_tls_certificate_expiry_seconds{instance="plain"}', values: 0x40}

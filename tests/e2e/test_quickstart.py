@@ -94,6 +94,7 @@ def test_two_managers_twice_in_a_row(quickstart, tmp_path):
     for _ in range(2):
         text = quickstart()
         assert "32 MiB came from manager a" in text and "equal to what was saved" in text
+        assert "restored 32 blocks; 32 MiB came from the object cache" in text
         ends = text.split("The KV cache is running")[1]
         pids = [int(p) for p in re.findall(r"process (\d+)", ends)]
         assert len(pids) == 3 and all(map(alive, pids)) and not any(map(alive, seen))

@@ -16,6 +16,10 @@ config:
   ORBITKV_LOG_FORMAT: json
   # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.
   # ORBITKV_DEVICES: all
+  # An object cache in which the blocks outlive these nodes (docs/kv/shared-tier.md).
+  # ORBITKV_SHARED_CACHE: ocache:9000
+  # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
+  # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token
 
 # The uid of the engines, such as 2000 for llm-d's image. If it is not 0, an init container gives
 # the folders for the socket and the SSD to it.

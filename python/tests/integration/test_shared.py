@@ -2,17 +2,19 @@
 
 import json
 import os
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from kvharness import hashes, payload, wait_for
+from kvharness import ROOT, hashes, payload, wait_for
 from kvpeers import eventually_restored, restored
 from kvshared import Node, calls, hits, object_cluster, shared, wait_written
 from kvssd import empty_pool, record, ssd, wait_idle
 from kvtls import Pki
 from test_tenants import engine
 
+import orbitkv
 from orbitkv import Chain, Keys, Source, cli
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -61,6 +63,17 @@ def test_a_new_manager_restores_what_a_stopped_one_saved(kv, node, slots, count)
     wait_written(second)
     assert second.metric(WRITTEN) == 0
     wait_idle(second)
+
+
+def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
+    connect = orbitkv.connect
+    page = (ROOT / "docs/kv/shared-tier.md").read_text()
+    for example in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
+        manager = kv.manager(*shared(node))
+        monkeypatch.setattr("orbitkv.connect", lambda m=manager: connect(m.socket, timeout=30))
+        exec(example, {})
+        assert manager.stop() == 0
+    assert capsys.readouterr().out == re.search(r"print\(.*# (.*\n)", page)[1]
 
 
 def test_a_long_prefix_takes_few_objects_and_few_calls(kv, node):
@@ -352,7 +365,7 @@ def test_a_cluster_of_factor_2_serves_every_block_after_a_node_is_killed(kv):
 
 def test_tls_and_a_token_that_is_reloaded(kv, tmp_path):
     pki, tokens, token = Pki(tmp_path).node("ocache").node("kv"), tmp_path / "all", tmp_path / "own"
-    tokens.write_text("0123456789abcdef-right\n")
+    tokens.write_text("0123456789abcdef-right write prefix=orbitkv/\n")
     token.write_text("0123456789abcdef-wrong\n")
     secure = ["-tls-cert", pki.path("ocache.pem"), "-tls-key", pki.path("ocache.key")]
     secure += ["-tls-client-ca", pki.path("ca.pem"), "-auth-token-file", tokens]
@@ -362,7 +375,7 @@ def test_tls_and_a_token_that_is_reloaded(kv, tmp_path):
     flags += [f"--shared-cache-tls-ca={pki.path('ca.pem')}", f"--shared-cache-token-file={token}"]
     a = kv.manager(*flags)
     assert "token" in json.loads(a.get("/status")[1])["shared"]["problems"][0]
-    token.write_text(tokens.read_text())
+    token.write_text("0123456789abcdef-right\n")
     a.reload()
     keys, data = store(a, 4)
     a.reload()

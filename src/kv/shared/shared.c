@@ -79,15 +79,19 @@ static void poll_end(struct oc_kv_shared *s, struct poll *p) {
 }
 
 static void on_root_put(struct oc_kv_shared_call *call) {
+    static const struct oc_error not_kept = {OC_E_ABORTED,
+                                             "the object cache does not keep the root"};
     struct oc_kv_shared *s = call->link->shared;
     int code = call->error.code;
+    bool answered = code == 0 || code == OC_E_PRECONDITION;
 
-    if (code == 0 || code == OC_E_PRECONDITION) {
-        s->poll_ns = s->puts++ < QUICK_PUTS ? 0 : s->poll_ns;
-    } else if (oc_kv_shared_usable(s)) {
+    if (answered && s->puts < QUICK_PUTS) {
+        s->puts++;
+        s->poll_ns = 0;
+    } else if (!oc_kv_shared_usable(s)) {
+        note_absence(s, answered ? &not_kept : &call->error);
+    } else if (!answered) {
         s->write_error = call->error;
-    } else {
-        note_absence(s, &call->error);
     }
     poll_end(s, OC_CONTAINER(call, struct poll, call));
 }

@@ -16,3 +16,4 @@ foreach name : ['core/block/admission', 'core/block/lease', 'core/block/retentio
 endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
   build_by_default: build_planted)
+subdir('shared')

@@ -1,0 +1,59 @@
+/* The shared tier's values: the input is read as a locator and as a root. If its length is odd, its
+ * CRCs are repaired first, so that the fuzzer gets past them. */
+#include <stdlib.h>
+
+#include "core/shared/root.h"
+
+#define STATE_AT 20u /* in a root */
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+static void repair(uint8_t *at, size_t len) {
+    if (len >= 12) {
+        oc_store32(at + 4, oc_crc32c(0, at + 8, len - 8));
+    }
+}
+
+static void read_locator(struct oc_span bytes) {
+    uint8_t encoded[OC_KV_LOCATOR_BYTES];
+    struct oc_kv_locator locator;
+
+    if (oc_kv_locator_parse(bytes, OC_SPAN_EMPTY, &locator)) {
+        oc_kv_locator_encode(&locator, OC_SPAN_EMPTY, encoded);
+        OC_CHECK(oc_span_equal(bytes, oc_span(encoded, sizeof encoded)) &&
+                 locator.index < OC_KV_PACK_BLOCKS &&
+                 !oc_kv_locator_parse(bytes, OC_SPAN_LIT("another key"), &locator));
+    }
+}
+
+/* Whatever was there, a manager is content with what it has put in its place. */
+static void read_root(struct oc_span bytes) {
+    static uint8_t put[OC_KV_ROOT_BYTES_MAX], again[OC_KV_ROOT_BYTES_MAX];
+    static struct oc_kv_store store;
+    struct oc_kv_root root = {0};
+
+    store.epochs.count = store.epochs.floor = 0;
+    OC_CHECK(oc_kv_epochs_raise(&store.epochs, &(struct oc_kv_digest){{1}}, 1000));
+    struct oc_kv_root_step step = oc_kv_root_read(&root, &store, bytes, 1, 2, put);
+    if (step.to_put > 0) {
+        step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 2, again);
+    }
+    OC_CHECK(step.to_put == 0 && oc_kv_root_usable(&root, 1) == !step.foreign);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
+    size_t len = size & ~(size_t)1;
+    uint8_t *bytes = len > 0 ? malloc(len) : NULL;
+
+    if (bytes != NULL) {
+        memcpy(bytes, data, len);
+        if (len < size) {
+            repair(bytes + (len > STATE_AT ? STATE_AT : 0), len > STATE_AT ? len - STATE_AT : 0);
+            repair(bytes, len);
+        }
+        read_locator(oc_span(bytes, len));
+        read_root(oc_span(bytes, len));
+        free(bytes);
+    }
+    return 0;
+}

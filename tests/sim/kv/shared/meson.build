@@ -1,0 +1,6 @@
+# The simulator defines the loop, the I/O threads and libocache, so it takes the tier's sources.
+shared_sim = {'include_directories': inc, 'dependencies': [block_dep],
+  'sources': [files('main.c', 'objects.c', 'world.c', '../../../../src/kv/pool/lower.c'), kv_shared_sources, shared_core_sources]}
+test('simulator of the shared tier', executable('sim_shared', kwargs: shared_sim), args: ['--seeds', '10'],
+  suite: ['unit', 'kv'], timeout: 120)
+executable('sim_shared_planted', kwargs: shared_sim, c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)

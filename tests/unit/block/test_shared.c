@@ -1,0 +1,303 @@
+/* The decisions of the shared tier: its format, its backlog and its root. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "core/shared/backlog.h"
+#include "core/shared/root.h"
+
+#define BLOCK      256u
+#define CAPACITY   64u
+#define REFRESH_NS (30 * OC_NS_PER_S)
+
+static const struct oc_kv_digest name = {{0xab}};
+static const struct oc_kv_locator somewhere = {.pack = 1};
+static struct oc_kv_store store;
+static struct oc_kv_namespace *ns;
+static struct oc_kv_backlog backlog;
+static uint8_t root_bytes[OC_KV_ROOT_BYTES_MAX], put[OC_KV_ROOT_BYTES_MAX];
+
+static int set_up(void **state) {
+    (void)state;
+    return oc_kv_store_init(&store, UINT64_C(1) << 20, 1) != 0 ||
+           oc_kv_namespace_ref(&store, &name, &(uint64_t){BLOCK}, 1, &ns, NULL) != 0 ||
+           !oc_kv_backlog_init(&backlog, &store, CAPACITY, REFRESH_NS, UINT64_C(4) * BLOCK);
+}
+
+static int tear_down(void **state) {
+    (void)state;
+    oc_kv_backlog_done(&backlog);
+    oc_kv_namespace_unref(&store, ns);
+    oc_kv_store_done(&store);
+    return 0;
+}
+
+/* A block's hash is one letter. */
+static struct oc_kv_block *block(char hash) {
+    return oc_kv_store_find(&store, ns, oc_span(&hash, 1));
+}
+
+static void save(char hash, char parent, uint64_t now_ns) {
+    struct oc_kv_block *b = oc_kv_block_new(&store, ns, oc_span(&hash, 1));
+
+    oc_kv_block_follow(b, oc_span(&parent, parent != 0));
+    b = oc_kv_block_seal(&store, b);
+    oc_kv_backlog_offer(&backlog, b, now_ns);
+    oc_kv_block_unref(&store, b);
+}
+
+/* Checks the whole queue, and returns the letters in their order. */
+static const char *check(bool present, uint64_t now_ns) {
+    static char letters[CAPACITY + 1];
+    size_t count = 0;
+
+    while (backlog.count > 0) {
+        struct oc_kv_namespace *of;
+        struct oc_span hash;
+        uint64_t code;
+
+        if (oc_kv_backlog_take(&backlog, now_ns, &code, &of, &hash)) {
+            letters[count++] = (char)hash.p[0];
+            if (present) {
+                oc_kv_backlog_present(&backlog, code, &somewhere, now_ns);
+            } else {
+                oc_kv_backlog_absent(&backlog, code);
+            }
+        }
+    }
+    letters[count] = '\0';
+    return letters;
+}
+
+static const char *pack(void) {
+    static char letters[CAPACITY + 1];
+    struct oc_kv_block *blocks[OC_KV_PACK_BLOCKS];
+    size_t count = oc_kv_backlog_pack(&backlog, blocks);
+
+    for (size_t i = 0; i < count; i++) {
+        letters[i] = (char)oc_kv_block_hash(blocks[i]).p[0];
+    }
+    letters[count] = '\0';
+    return letters;
+}
+
+/* ---- the format ---- */
+
+/* The keys and bytes are those of docs/kv/shared-tier.md. Stored data depends on them. */
+static void keys_and_locators_have_the_documented_form(void **state) {
+    const struct oc_kv_locator locator = {.pack = 0x0102, .checksum = 3, .index = 999};
+    uint8_t bytes[OC_KV_LOCATOR_BYTES];
+    struct oc_kv_object_key key;
+    struct oc_kv_locator parsed;
+
+    (void)state;
+    oc_kv_folder_key("kv", 0x1f, ns, &key);
+    assert_string_equal(
+        key.text, "kv/v1/ab00000000000000000000000000000000000000000000000000000000000000/1f-0/");
+    oc_kv_pack_key(&key, locator.pack);
+    assert_memory_equal(key.text + key.folder_len, "p/0201000000000000", key.len - key.folder_len);
+    oc_kv_locator_key(&key, OC_SPAN_LIT("\x00\xfe"));
+    assert_memory_equal(key.text + key.folder_len, "b/00fe", key.len - key.folder_len);
+
+    const struct oc_span text = oc_span(key.text, key.len);
+    oc_kv_locator_encode(&locator, text, bytes);
+    assert_memory_equal(bytes, "OKVL", 4);
+    assert_int_equal(oc_load32(bytes + 4),
+                     oc_crc32c(oc_crc32c(0, text.p, text.len), bytes + 8, 24));
+    assert_memory_equal(bytes + 8, "\1\0\0\0\xe7\3\0\0\2\1\0\0\0\0\0\0\3\0\0\0\0\0\0\0", 24);
+    assert_true(oc_kv_locator_parse(oc_span(bytes, sizeof bytes), text, &parsed));
+    assert_true(parsed.pack == 0x0102 && parsed.checksum == 3 && parsed.index == 999);
+    for (size_t bit = 0; bit < 8 * sizeof bytes; bit++) {
+        bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
+        assert_false(oc_kv_locator_parse(oc_span(bytes, sizeof bytes), text, &parsed));
+        bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
+    }
+}
+
+/* ---- the backlog ---- */
+
+static void a_pack_holds_one_chain_or_blocks_without_parents(void **state) {
+    static const char links[][2] = {"x",  "a",  "A",  "ba", "BA", "y",
+                                    "cb", "CB", "dc", "ed", "Zb", "z"};
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(links); i++) {
+        save(links[i][0], links[i][1], 0);
+    }
+    assert_string_equal(check(false, 0), "xaAbBycCdeZz");
+    assert_string_equal(pack(), "xyz");
+    assert_string_equal(pack(), "abcd");
+    assert_string_equal(pack(), "ABC");
+    assert_string_equal(pack(), "e");
+    assert_string_equal(pack(), "Z");
+    assert_string_equal(pack(), "");
+}
+
+static void blocks_linger_until_they_fill_a_pack(void **state) {
+    (void)state;
+    save('a', 0, 5);
+    assert_false(oc_kv_backlog_due(&backlog, 4 + OC_KV_LINGER_NS, false));
+    assert_true(oc_kv_backlog_due(&backlog, 5 + OC_KV_LINGER_NS, false));
+    assert_true(oc_kv_backlog_due(&backlog, 5, true));
+    save('b', 'a', 5);
+    save('c', 'b', 5);
+    assert_false(oc_kv_backlog_due(&backlog, 5, false));
+    save('d', 'c', 5);
+    assert_true(oc_kv_backlog_due(&backlog, 5, false));
+}
+
+static void a_growing_chain_refreshes_its_beginning_once_in_each_period(void **state) {
+    (void)state;
+    save('a', 0, 0);
+    save('b', 'a', 0);
+    assert_string_equal(check(true, 0), "ab");
+    oc_kv_backlog_offer(&backlog, block('b'), REFRESH_NS - 1);
+    save('c', 'b', REFRESH_NS - 1);
+    assert_string_equal(check(true, REFRESH_NS - 1), "c");
+    save('d', 'c', REFRESH_NS);
+    assert_string_equal(check(true, REFRESH_NS), "abcd");
+    save('e', 'd', REFRESH_NS + 1);
+    assert_string_equal(check(true, REFRESH_NS + 1), "e");
+}
+
+static void a_cycle_of_parents_ends_the_climb(void **state) {
+    (void)state;
+    save('a', 'b', 0);
+    save('b', 'a', 0);
+    assert_string_equal(check(true, 0), "ab");
+    oc_kv_backlog_offer(&backlog, block('a'), REFRESH_NS);
+    assert_string_equal(check(true, REFRESH_NS), "ba");
+}
+
+static void every_unwritten_block_is_counted(void **state) {
+    (void)state;
+    for (unsigned i = 1; i <= CAPACITY + 3; i++) {
+        save((char)i, 0, 0);
+    }
+    assert_int_equal(backlog.skips[OC_KV_UNWRITTEN_OVERFLOW], 3);
+    oc_kv_store_evict(&store, OC_SPAN_LIT("\4"));
+    assert_int_equal(strlen(check(false, 0)), CAPACITY - 1);
+    oc_kv_store_evict(&store, OC_SPAN_LIT("\5"));
+    assert_string_equal(pack(), "\6\7\10\11");
+    assert_int_equal(backlog.skips[OC_KV_UNWRITTEN_EVICTED], 2);
+}
+
+static void a_refused_block_is_tried_first_and_then_given_up(void **state) {
+    (void)state;
+    save('a', 0, 0);
+    for (unsigned i = 0; i < OC_KV_WRITE_TRIES; i++) {
+        assert_string_equal(check(false, 0), "a");
+        assert_string_equal(pack(), "a");
+        oc_kv_backlog_retry(&backlog, block('a')->node.code, true);
+    }
+    assert_int_equal(backlog.count, 0);
+    assert_int_equal(backlog.skips[OC_KV_UNWRITTEN_FAILED], 1);
+    oc_kv_backlog_offer(&backlog, block('a'), 0);
+    assert_string_equal(check(false, 0), "a");
+    assert_string_equal(pack(), "a");
+    save('b', 0, 0);
+    oc_kv_backlog_retry(&backlog, block('a')->node.code, true);
+    assert_string_equal(check(true, 0), "ab");
+}
+
+/* ---- the root ---- */
+
+static struct oc_span root_of(uint64_t generation, uint64_t floor) {
+    static struct oc_kv_epochs epochs;
+
+    epochs.floor = floor;
+    return oc_span(root_bytes, oc_kv_root_encode(generation, &epochs, root_bytes));
+}
+
+static uint64_t generation_put(struct oc_kv_root_step step) {
+    static struct oc_kv_epochs epochs;
+    uint64_t generation = 0;
+
+    assert_int_equal(oc_kv_root_parse(oc_span(put, step.to_put), &generation, &epochs), 0);
+    assert_false(oc_kv_epochs_merge(&epochs, &store.epochs));
+    return generation;
+}
+
+static void only_a_manager_that_knew_a_lost_root_keeps_its_generation(void **state) {
+    struct oc_kv_root root = {0};
+
+    (void)state;
+    assert_int_equal(generation_put(oc_kv_root_read(&root, &store, OC_SPAN_EMPTY, 1, 9, put)), 9);
+    assert_false(oc_kv_root_usable(&root, 1));
+    assert_false(oc_kv_root_read(&root, &store, root_of(7, 0), 1, 9, put).renewed);
+    assert_true(oc_kv_root_usable(&root, 2 * OC_KV_ROOT_POLL_NS));
+    assert_false(oc_kv_root_usable(&root, 2 * OC_KV_ROOT_POLL_NS + 1));
+    assert_int_equal(generation_put(oc_kv_root_read(&root, &store, OC_SPAN_LIT("?"), 1, 9, put)),
+                     7);
+    assert_true(oc_kv_root_read(&root, &store, root_of(5, 0), 1, 9, put).renewed);
+}
+
+static void a_drop_is_covered_once_it_has_been_read_back(void **state) {
+    struct oc_kv_root root = {0};
+
+    (void)state;
+    assert_true(oc_kv_root_read(&root, &store, root_of(7, 10), 1, 9, put).dropped);
+    oc_kv_store_apply_epochs(&store);
+    assert_true(ns->dropped && oc_kv_root_covers(&root, &store, store.epochs_version));
+    assert_true(oc_kv_epochs_raise(&store.epochs, &name, 20));
+    oc_kv_store_apply_epochs(&store);
+    struct oc_kv_root_step step = oc_kv_root_read(&root, &store, root_of(7, 10), 1, 9, put);
+    assert_int_equal(generation_put(step), 7);
+    assert_false(oc_kv_root_covers(&root, &store, store.epochs_version));
+    step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 9, root_bytes);
+    assert_true(step.to_put == 0 && oc_kv_root_covers(&root, &store, store.epochs_version));
+}
+
+static void the_root_is_written_again_while_blocks_are(void **state) {
+    struct oc_kv_root root = {.wrote_blocks = true};
+    const uint64_t later_ns = 1 + OC_KV_ROOT_REWRITE_NS;
+
+    (void)state;
+    assert_true(oc_kv_root_read(&root, &store, root_of(7, 0), 1, 9, put).to_put > 0);
+    root.wrote_blocks = true;
+    assert_int_equal(oc_kv_root_read(&root, &store, root_of(7, 0), 2, 9, put).to_put, 0);
+    assert_true(oc_kv_root_read(&root, &store, root_of(7, 0), later_ns, 9, put).to_put > 0);
+    assert_int_equal(oc_kv_root_read(&root, &store, root_of(7, 0), 9 * later_ns, 9, put).to_put, 0);
+}
+
+static void the_pause_doubles_and_ends_only_after_a_read_of_the_root(void **state) {
+    static const uint64_t lengths_ms[] = {250, 500, 1000, 2000, 4000, 8000, 8000};
+    struct oc_kv_root root = {0};
+    uint64_t now_ns = 1;
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(lengths_ms); i++) {
+        oc_kv_root_trip(&root, now_ns);
+        oc_kv_root_trip(&root, now_ns + 1);
+        now_ns += lengths_ms[i] * OC_NS_PER_MS;
+        assert_false(oc_kv_root_usable(&root, now_ns));
+        (void)oc_kv_root_read(&root, &store, root_of(7, 0), now_ns - 1, 9, put);
+        assert_false(oc_kv_root_usable(&root, now_ns - 1));
+        assert_true(oc_kv_root_usable(&root, now_ns));
+    }
+    oc_kv_root_trip(&root, now_ns + 11 * OC_NS_PER_S);
+    assert_int_equal(root.pause.length_ns, OC_KV_PAUSE_MIN_NS);
+}
+
+#define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        TEST(keys_and_locators_have_the_documented_form),
+        TEST(a_pack_holds_one_chain_or_blocks_without_parents),
+        TEST(blocks_linger_until_they_fill_a_pack),
+        TEST(a_growing_chain_refreshes_its_beginning_once_in_each_period),
+        TEST(a_cycle_of_parents_ends_the_climb),
+        TEST(every_unwritten_block_is_counted),
+        TEST(a_refused_block_is_tried_first_and_then_given_up),
+        TEST(only_a_manager_that_knew_a_lost_root_keeps_its_generation),
+        TEST(a_drop_is_covered_once_it_has_been_read_back),
+        TEST(the_root_is_written_again_while_blocks_are),
+        TEST(the_pause_doubles_and_ends_only_after_a_read_of_the_root),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
