@@ -58,7 +58,7 @@ groups:
           summary: "{{ $labels.instance }} fails more than a tenth of its reads from peers"
           description: "`orbitkv doctor` names the peer and the step."
       - alert: OrbitkvPoolPinned
-        expr: orbitkv_pool_pinned_bytes / orbitkv_pool_capacity_bytes > 0.7
+        expr: (orbitkv_pool_pinned_bytes - orbitkv_pool_retained_bytes or orbitkv_pool_pinned_bytes) / orbitkv_pool_capacity_bytes > 0.7
         for: 15m
         labels: {severity: ticket}
         annotations:

@@ -77,7 +77,8 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'orbitkv_pool_pinned_bytes{instance="bad"}', values: 75x40}
-      - {series: 'orbitkv_pool_pinned_bytes{instance="good"}', values: 10x40}
+      - {series: 'orbitkv_pool_pinned_bytes{instance="good"}', values: 75x40}
+      - {series: 'orbitkv_pool_retained_bytes{instance="good"}', values: 65x40}
       - {series: 'orbitkv_pool_capacity_bytes{instance="bad"}', values: 100x40}
       - {series: 'orbitkv_pool_capacity_bytes{instance="good"}', values: 100x40}
     promql_expr_test:

@@ -153,6 +153,12 @@ class ManagerHttp(ManagerListener):
     def costly_question(self):
         return self.request("/prefix", self.question(hashes=["ab" * 60] * 8192))
 
+    def costly_retention(self):
+        self.engine().fill(b"model", 1000)
+        (row,) = json.loads(self.manager.get("/namespaces")[1])["namespaces"]
+        body = self.question(namespace=row["name"], hashes=[f"{i:0120x}" for i in range(8192)])
+        return self.request("/cache/retain?name=a&prefix=0", body)
+
     def costly_unknown_member(self):
         return self.request("/prefix", self.question(other=[{}] * 250000))
 

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from kvharness import ROOT, hashes, manager_binary, payload, wait_for
+from kvshared import Node, shared, wait_written
 from kvssd import empty_pool, ssd, tiers, wait_idle
 
 import orbitkv
@@ -118,6 +119,17 @@ def test_hints_bring_blocks_from_the_ssd_and_from_peers_and_count_no_hit(kv, dis
     assert not any(tiers(b).values()) and b.metric("orbitkv_query_reserved_bytes") == 0
     out = bytearray(len(data))
     assert blocks.restore(keys, out) == tiers(b)["ram"] == 40 and out == data
+
+
+def test_hints_bring_blocks_from_the_shared_tier(kv):
+    flags, keys = shared(Node(kv, "ocache").start()), hashes(40)
+    a, b = kv.manager(*flags), kv.manager(*flags)
+    a.connect().namespace("model", BLOCK).save(keys, bytes(40 * BLOCK))
+    wait_written(a)
+    blocks = b.connect().namespace("model", BLOCK)
+    assert (blocks.prefetch(keys[:10]), blocks.retain("chat", keys)) == (10, 40)
+    assert b.metric("orbitkv_shared_read_bytes_total") == b.metric(RETAINED) == 40 * BLOCK
+    assert b.metric("orbitkv_cache_block_hits_total") == 0
 
 
 def test_http_retains_lists_and_releases(kv):
