@@ -204,6 +204,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
         .memory_bytes = oc_memory_for_values(n->cfg.memory_bytes),
         .recovery_threads = n->worker_count,
         .max_open_files = n->fds.store,
+        .checkpoint_delay_ms = 30000, /* when Linux writes dirty pages by itself */
         .reclaim = true,
         .stamped = oc_cluster_replicates(&n->cfg),
         .policy = (enum oc_evict_policy)n->cfg.eviction_policy,

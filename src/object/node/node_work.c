@@ -122,6 +122,7 @@ static void *reclaim_main(void *arg) {
     bool stopping = false;
     (void)pthread_setname_np(pthread_self(), "oc-reclaim"); /* a name for people */
     while (!stopping) {
+        oc_objects_prepare(n->objects); /* this thread wakes far more often than the other */
         uint64_t begin = oc_node_now_ns(n);
         bool more = oc_objects_reclaim(n->objects);
         uint64_t look_ns = oc_node_now_ns(n) - begin;

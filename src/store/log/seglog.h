@@ -290,7 +290,8 @@ struct oc_seglog {
     struct oc_segment *open; /* NULL: the next record opens one */
     struct oc_handle *open_handle;
     size_t untrimmed;         /* closed segments that the tick has not seen to */
-    struct oc_segment *spare; /* prepared by the tick */
+    struct oc_segment *spare; /* prepared ahead of its use */
+    bool preparing;           /* a thread is making it */
     struct oc_handle *spare_handle;
     bool header_due; /* the open segment's header goes out with its first records */
     struct oc_seg_header header;
@@ -435,7 +436,7 @@ int oc_seglog_flush(struct oc_seglog *log);
 int oc_segments_roll(struct oc_seglog *log, uint64_t least, enum oc_space_for what);
 /* append_mu held: no more appends to the open segment. */
 void oc_segments_poison_open(struct oc_seglog *log);
-/* Keep one segment ready (the tick). BLOCKS. */
+/* Keep one segment ready. Any thread. BLOCKS. */
 void oc_segments_prepare_spare(struct oc_seglog *log);
 /* Write footers of sealed segments (the tick). BLOCKS. */
 void oc_segments_seal(struct oc_seglog *log);

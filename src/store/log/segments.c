@@ -291,19 +291,22 @@ void oc_segments_prepare_spare(struct oc_seglog *log) {
     struct oc_handle *h = NULL;
 
     pthread_mutex_lock(&log->append_mu);
-    bool wanted =
-        log->spare == NULL && log->open != NULL && log->open->end >= log->open->charged / 2;
+    bool wanted = log->spare == NULL && !log->preparing && log->open != NULL &&
+                  log->open->end >= log->open->charged / 2;
+    log->preparing = log->preparing || wanted;
     uint32_t id = wanted ? log->next_segment++ : 0;
     uint64_t salt = wanted ? oc_rng_next(&log->rng) : 0;
     pthread_mutex_unlock(&log->append_mu);
 
-    /* When it fails the append that needs the segment tries again and answers for it. */
-    if (!wanted ||
-        create_file(log, id, salt, log->segment_bytes, OC_SPACE_WRITES, &seg, &h, NULL) != 0) {
+    if (!wanted) {
         return;
     }
+    /* When it fails the append that needs the segment tries again and answers for it. */
+    int rc = create_file(log, id, salt, log->segment_bytes, OC_SPACE_WRITES, &seg, &h, NULL);
+
     pthread_mutex_lock(&log->append_mu);
-    if (log->spare == NULL && (log->open == NULL || log->open->id < id)) {
+    log->preparing = false;
+    if (rc == 0 && log->spare == NULL && (log->open == NULL || log->open->id < id)) {
         log->spare = OC_TAKE(seg);
         log->spare_handle = OC_TAKE(h);
     }

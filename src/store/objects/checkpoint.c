@@ -210,6 +210,7 @@ int oc_checkpoint_write(struct oc_objects *s, void (*between)(struct oc_objects 
     s->checkpoint_charged = out.charged;
     s->checkpoint_at_bytes = appended;
     s->checkpoint_at_key_cost = key_cost;
+    s->checkpoint_by_ns = 0;
     oc_n_add(&s->checkpoints, 1);
     atomic_store(&s->checkpoint_bytes, out.offset);
     oc_event(OC_EV_CHECKPOINT, h.from.segment, h.from.offset);

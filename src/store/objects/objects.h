@@ -57,6 +57,8 @@ struct oc_objects_config {
     unsigned recovery_threads; /* 0: as many as CPUs; 1 in the simulator: no threads are started */
     unsigned max_open_files;   /* value files and segments kept open; 0: 4096 */
     uint64_t checkpoint_bytes; /* write a checkpoint after so much log at the least; 0: 64 MiB */
+    /* How long it may then wait, if that log is mostly large values that nothing else syncs. */
+    uint64_t checkpoint_delay_ms;
     /* Reclaiming space. Without `reclaim` nobody calls oc_objects_reclaim, and a full store says
      * so. */
     bool reclaim;
@@ -94,6 +96,10 @@ void oc_objects_close(struct oc_objects *s, bool clean);
 /* Periodic work: interval syncs, deferred unlinks, checkpoints, expiry sweep, version ceiling. Call
  * about every 100 ms from ONE background thread. BLOCKS. */
 void oc_objects_tick(struct oc_objects *s);
+
+/* Makes the next segment's file if that is due, so that no write waits for it. The tick does this
+ * too, but too rarely for fast writers. Any thread. BLOCKS. */
+void oc_objects_prepare(struct oc_objects *s);
 
 /* Reclaiming space: one bounded step (a few MiB read and written). Call it from ONE thread of its
  * own; true: there is more to do at once, false: come again after a few ten milliseconds, or when

@@ -74,6 +74,7 @@ struct oc_objects {
     uint64_t last_sync_ns, last_space_ns;
     uint64_t checkpoint_at_bytes; /* appended_bytes when the last one began */
     uint64_t checkpoint_retry_ns;
+    uint64_t checkpoint_by_ns;   /* the latest time for one that is due; 0: none is */
     uint64_t checkpoint_charged; /* bytes accounted for the file */
     unsigned sweep_shard;
     uint64_t floor_swept; /* the floor that the sweep goes by */

@@ -6,6 +6,8 @@
 
 #define SPACE_EVERY_NS     OC_NS_PER_S
 #define CHECKPOINT_RETRY   (10 * OC_NS_PER_S)
+#define BURST_FACTOR       16u /* times cfg.checkpoint_bytes */
+#define LARGE_RECORDS      64u /* bytes of log for each byte that its keys cost the index */
 #define PERSIST_TIME_EVERY (10 * OC_NS_PER_S)
 #define SWEEP_SLICE        1024u  /* entries under one lock */
 #define SWEEP_PER_TICK     65536u /* entries looked at by one tick */
@@ -14,11 +16,12 @@
  * waits to be written. So when space gets short, and reclaim needs a sync before the first bytes
  * come back, gigabytes in thousands of files may be in front of that, and all writes wait for them.
  * Once the cap has come into sight they are synced in pieces. */
-static bool sync_for_reclaim(struct oc_objects *s) {
-    uint64_t cap = oc_n_get(&s->log.space.cap);
+static bool cap_in_sight(struct oc_objects *s) {
+    return s->cfg.reclaim && oc_n_get(&s->log.space.used) > oc_n_get(&s->log.space.cap) / 2;
+}
 
-    return s->cfg.sync == OC_SYNC_NONE && s->cfg.reclaim &&
-           oc_n_get(&s->log.space.used) > cap / 2 && oc_seglog_backlog(&s->log);
+static bool sync_for_reclaim(struct oc_objects *s) {
+    return s->cfg.sync == OC_SYNC_NONE && cap_in_sight(s) && oc_seglog_backlog(&s->log);
 }
 
 /* Due at their time, also while something long runs. */
@@ -37,6 +40,12 @@ static void tick_urgent(struct oc_objects *s) {
         }
     } else if (sync_for_reclaim(s)) {
         (void)oc_seglog_sync(&s->log, NULL); /* likewise */
+    }
+}
+
+void oc_objects_prepare(struct oc_objects *s) {
+    if (oc_space_has(&s->log.space, s->log.segment_bytes, OC_SPACE_WRITES)) {
+        oc_segments_prepare_spare(&s->log);
     }
 }
 
@@ -161,6 +170,14 @@ static void sweep_expired(struct oc_objects *s) {
 
 /* ---- checkpoints ---- */
 
+/* A checkpoint syncs the log, and writers stall while the disk is that busy. A start reads keys and
+ * not values, so after a burst of large values the checkpoint saves it little, and can wait until
+ * the kernel has written them. */
+static bool checkpoint_may_wait(struct oc_objects *s, uint64_t grown, uint64_t keys) {
+    return s->cfg.sync == OC_SYNC_NONE && !cap_in_sight(s) && keys < grown / LARGE_RECORDS &&
+           grown / BURST_FACTOR < s->cfg.checkpoint_bytes;
+}
+
 static bool checkpoint_due(struct oc_objects *s, const struct oc_now *now) {
     uint64_t grown = oc_n_get(&s->log.n.appended_bytes) - s->checkpoint_at_bytes;
     uint64_t limit = oc_n_get(&s->checkpoint_bytes) * OC_CHECKPOINT_FACTOR;
@@ -171,7 +188,14 @@ static bool checkpoint_due(struct oc_objects *s, const struct oc_now *now) {
     limit = limit < s->cfg.checkpoint_bytes ? s->cfg.checkpoint_bytes : limit;
     /* A start holds the keys of the checkpoint and of the log after it together (load_limit.c). */
     uint64_t keys = oc_n_get(&s->log.n.appended_key_cost) - s->checkpoint_at_key_cost;
-    return grown >= limit || (s->cfg.index_bytes != 0 && keys >= s->cfg.index_bytes / 3);
+    if (s->cfg.index_bytes != 0 && keys >= s->cfg.index_bytes / 3) {
+        return true;
+    }
+    if (grown >= limit && s->checkpoint_by_ns == 0) {
+        s->checkpoint_by_ns = now->mono_ns + s->cfg.checkpoint_delay_ms * OC_NS_PER_MS;
+    }
+    return grown >= limit &&
+           (now->mono_ns >= s->checkpoint_by_ns || !checkpoint_may_wait(s, grown, keys));
 }
 
 void oc_objects_tick(struct oc_objects *s) {

@@ -355,8 +355,64 @@ static void test_E9_a_start_on_a_volume_without_a_block(void **state) {
     rig_done(&r);
 }
 
+static void grow(struct rig *r, size_t bytes) {
+    for (size_t n = 0; n < bytes; n += 100000) {
+        assert_int_equal(rig_put(r, "filler", n, 100000), 0);
+    }
+}
+
+static uint64_t checkpoints_after_tick(struct rig *r) {
+    oc_objects_tick(r->s);
+    return rig_stats(r).checkpoints;
+}
+
+static void test_a_checkpoint_waits_only_for_a_burst_of_large_values(void **state) {
+    struct rig r;
+
+    (void)state;
+    rig_init(&r);
+    r.cfg.checkpoint_bytes = 256 << 10;
+    r.cfg.checkpoint_delay_ms = 30000;
+    rig_open(&r);
+    for (uint64_t done = 0; done < 2; done++) {
+        grow(&r, 1 << 20);
+        assert_int_equal(checkpoints_after_tick(&r), done);
+        rig_pass_ms(&r, 29999);
+        assert_int_equal(checkpoints_after_tick(&r), done);
+        rig_pass_ms(&r, 1);
+        assert_int_equal(checkpoints_after_tick(&r), done + 1);
+    }
+    grow(&r, 4 << 20); /* 16 times checkpoint_bytes */
+    assert_int_equal(checkpoints_after_tick(&r), 3);
+    for (uint64_t i = 0; i < 300; i++) {
+        assert_int_equal(rig_put(&r, "small", i, 1000), 0);
+    }
+    assert_int_equal(checkpoints_after_tick(&r), 4);
+    rig_done(&r);
+}
+
+static void test_the_next_segment_is_made_without_a_tick(void **state) {
+    struct rig r;
+
+    (void)state;
+    rig_init(&r);
+    rig_open(&r);
+    grow(&r, 600000); /* over half of a segment */
+    uint64_t used = rig_stats(&r).physical_bytes;
+
+    for (int i = 0; i < 2; i++) {
+        oc_objects_prepare(r.s);
+        assert_int_equal(rig_stats(&r).physical_bytes, used + r.cfg.segment_bytes);
+    }
+    grow(&r, 600000);
+    assert_int_equal(rig_stats(&r).physical_bytes, used + r.cfg.segment_bytes);
+    rig_done(&r);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_checkpoint_waits_only_for_a_burst_of_large_values),
+        cmocka_unit_test(test_the_next_segment_is_made_without_a_tick),
         cmocka_unit_test(test_moved_segments_after_a_kill_in_a_sync),
         cmocka_unit_test(test_E9_a_start_on_a_volume_without_a_block),
         cmocka_unit_test(test_garbage_behind_full_segments),
