@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/stream_copy.h"
 #include "kv/shared/survey.h"
 
 #define LOOKUPS_SENT     32u
@@ -127,8 +128,8 @@ static int on_piece(void *call, const void *data, size_t len) {
         struct oc_kv_block *b = f->items[f->block].block;
         size_t left = offsets[f->slot + 1] - f->offset, n = len < left ? len : left;
 
-        b->crcs[f->slot] = oc_crc32c_copy(b->crcs[f->slot],
-                                          f->shared->pool + b->extent.offset + f->offset, from, n);
+        b->crcs[f->slot] = oc_stream_copy_crc32c(
+            b->crcs[f->slot], f->shared->pool + b->extent.offset + f->offset, from, n);
         from += n;
         len -= n;
         f->offset += n;
