@@ -79,11 +79,11 @@ def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
 def test_a_long_prefix_takes_few_objects_and_few_calls(kv, node):
     a, b = (kv.manager(*shared(node)) for _ in range(2))
     keys, data = store(a, 3000, block_bytes=8 * KIB)
-    assert len(node.keys("/p/")) <= 5
+    assert len(node.keys("/p/")) <= 8  # 3 or 4, unless the save arrives in slow parts.
     with model(b, 8 * KIB).start_query(keys) as lease:
         assert lease.wait() == 3000
     assert calls(b, "lookup") == 4
-    assert calls(b, "read") <= 8
+    assert calls(b, "read") <= len(node.keys("/p/")) + 3  # Each lookup may end inside one.
     assert restored(model(b, 8 * KIB), keys) == data
     assert restored(model(b, 8 * KIB), hashes(3000, "cold")) == b""
     assert calls(b, "lookup") == 5
