@@ -20,7 +20,7 @@ static int client_new(const struct oc_kv_shared_config *cfg, enum ocache_mode mo
 }
 
 static void free_clients(struct oc_job *job) {
-    struct oc_kv_link *link = OC_CONTAINER(job, struct oc_kv_link, job);
+    struct oc_kv_shared_link *link = OC_CONTAINER(job, struct oc_kv_shared_link, job);
 
     ocache_client_free(OC_TAKE(link->small));
     for (size_t i = 0; i < OC_KV_SHARED_LANES_MAX; i++) {
@@ -30,7 +30,7 @@ static void free_clients(struct oc_job *job) {
 
 /* OCACHE_MODE_AUTO would take a cluster that is down for independent nodes, and keep that view. */
 static void open_clients(struct oc_job *job) {
-    struct oc_kv_link *link = OC_CONTAINER(job, struct oc_kv_link, job);
+    struct oc_kv_shared_link *link = OC_CONTAINER(job, struct oc_kv_shared_link, job);
     const struct oc_kv_shared_config *cfg = &link->shared->cfg;
     enum ocache_mode mode = OCACHE_MODE_CLUSTER;
     int code = client_new(cfg, mode, &link->small, &link->error);
@@ -50,7 +50,7 @@ static void open_clients(struct oc_job *job) {
 
 /* ---- links ---- */
 
-int oc_kv_link_check(const struct oc_kv_shared_config *cfg, struct oc_error *err) {
+int oc_kv_shared_link_check(const struct oc_kv_shared_config *cfg, struct oc_error *err) {
     struct ocache_client *client = NULL;
     struct ocache_error why;
     int code = client_new(cfg, OCACHE_MODE_SIMPLE, &client, &why);
@@ -60,13 +60,13 @@ int oc_kv_link_check(const struct oc_kv_shared_config *cfg, struct oc_error *err
 }
 
 static void on_freed(struct oc_job *job) {
-    struct oc_kv_link *link = OC_CONTAINER(job, struct oc_kv_link, job);
+    struct oc_kv_shared_link *link = OC_CONTAINER(job, struct oc_kv_shared_link, job);
 
     oc_list_remove(&link->link);
     free(link);
 }
 
-static void unref(struct oc_kv_link *link) {
+static void unref(struct oc_kv_shared_link *link) {
     if (link != NULL && --link->refs == 0) {
         link->job = (struct oc_job){.run = free_clients, .done = on_freed};
         OC_CHECK(oc_movers_submit(link->shared->threads, link->shared->loop, &link->job) == 0);
@@ -74,7 +74,7 @@ static void unref(struct oc_kv_link *link) {
 }
 
 static void on_opened(struct oc_job *job) {
-    struct oc_kv_link *link = OC_CONTAINER(job, struct oc_kv_link, job);
+    struct oc_kv_shared_link *link = OC_CONTAINER(job, struct oc_kv_shared_link, job);
     struct oc_kv_shared *s = link->shared;
     struct oc_error err;
 
@@ -94,23 +94,24 @@ static void on_opened(struct oc_job *job) {
     oc_kv_shared_connected(s, &err);
 }
 
-void oc_kv_link_connect(struct oc_kv_shared *s) {
-    struct oc_kv_link *link = malloc(sizeof *link);
+void oc_kv_shared_link_connect(struct oc_kv_shared *s) {
+    struct oc_kv_shared_link *link = malloc(sizeof *link);
 
     if (link == NULL) {
         oc_kv_shared_connected(s, &(struct oc_error){OC_E_EXHAUSTED, "out of memory"});
         return;
     }
-    *link = (struct oc_kv_link){.shared = s, .job = {.run = open_clients, .done = on_opened}};
+    *link =
+        (struct oc_kv_shared_link){.shared = s, .job = {.run = open_clients, .done = on_opened}};
     oc_list_push_back(&s->links, &link->link);
     s->connecting = true;
     OC_CHECK(oc_movers_submit(s->threads, s->loop, &link->job) == 0);
 }
 
-void oc_kv_link_close_all(struct oc_kv_shared *s) {
+void oc_kv_shared_link_close_all(struct oc_kv_shared *s) {
     unref(OC_TAKE(s->link));
     oc_list_each (it, &s->links) {
-        const struct oc_kv_link *link = OC_CONTAINER(it, struct oc_kv_link, link);
+        const struct oc_kv_shared_link *link = OC_CONTAINER(it, struct oc_kv_shared_link, link);
 
         for (unsigned i = 0; link->refs > 0 && i <= s->cfg.lanes; i++) {
             (void)ocache_cancel_all(i == 0 ? link->small : link->lanes[i - 1]); /* it is repeated */
@@ -118,7 +119,7 @@ void oc_kv_link_close_all(struct oc_kv_shared *s) {
     }
 }
 
-struct ocache_client *oc_kv_link_lane(struct oc_kv_link *link) {
+struct ocache_client *oc_kv_shared_link_lane(struct oc_kv_shared_link *link) {
     return link->lanes[link->next_lane++ % link->shared->cfg.lanes];
 }
 
@@ -126,7 +127,7 @@ struct ocache_client *oc_kv_link_lane(struct oc_kv_link *link) {
 
 static void on_returned(struct oc_letter *letter) {
     struct oc_kv_shared_call *call = OC_CONTAINER(letter, struct oc_kv_shared_call, letter);
-    struct oc_kv_link *link = call->link;
+    struct oc_kv_shared_link *link = call->link;
     struct oc_metrics *metrics = link->shared->metrics;
     int code = call->error.code;
 

@@ -8,7 +8,7 @@
 #define OC_KV_BACKGROUND_MS 30000u
 
 /* Each client has a thread. Small calls have their own, so that they never queue behind blocks. */
-struct oc_kv_link {
+struct oc_kv_shared_link {
     struct oc_list link;
     struct oc_job job;
     struct oc_kv_shared *shared;
@@ -21,7 +21,7 @@ struct oc_kv_link {
 /* One or more operations of libocache, one after another, whose end returns to the control loop. */
 struct oc_kv_shared_call {
     struct oc_letter letter;
-    struct oc_kv_link *link;
+    struct oc_kv_shared_link *link;
     enum oc_kv_shared_op op;
     uint64_t began_ns;
     struct oc_error error; /* its code is 0 after a success */
@@ -29,14 +29,14 @@ struct oc_kv_shared_call {
 };
 
 /* Whether the configuration can make a client. It does not wait for the network. */
-int oc_kv_link_check(const struct oc_kv_shared_config *cfg, struct oc_error *err);
+int oc_kv_shared_link_check(const struct oc_kv_shared_config *cfg, struct oc_error *err);
 /* Opens a link in the background, and then calls oc_kv_shared_connected. */
-void oc_kv_link_connect(struct oc_kv_shared *s);
+void oc_kv_shared_link_connect(struct oc_kv_shared *s);
 /* Gives up the current link and cancels all calls. Repeat it until s->links is empty. */
-void oc_kv_link_close_all(struct oc_kv_shared *s);
-struct ocache_client *oc_kv_link_lane(struct oc_kv_link *link);
+void oc_kv_shared_link_close_all(struct oc_kv_shared *s);
+struct ocache_client *oc_kv_shared_link_lane(struct oc_kv_shared_link *link);
 
-/* The tier must have a link. `done` is called on the control loop, after oc_kv_call_end. */
+/* The tier must have a link. `done` is called on the control loop, after oc_kv_shared_call_end. */
 void oc_kv_shared_call_begin(struct oc_kv_shared *s, struct oc_kv_shared_call *call,
                              enum oc_kv_shared_op op, void (*done)(struct oc_kv_shared_call *call));
 /* An ocache_done_fn, for any thread. */

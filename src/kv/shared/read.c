@@ -299,9 +299,9 @@ static void send_open(struct window *win) {
     oc_kv_shared_call_begin(s, &f->call, OC_KV_SHARED_READ, on_fetched);
     f->deadline_ns = f->call.began_ns +
                      (f->bytes / SLOW_BYTES + 1) * SLOW_TIMEOUTS * s->cfg.timeout_ms * OC_NS_PER_MS;
-    oc_kv_shared_call_sent(&f->call, ocache_get_stream_async(oc_kv_link_lane(s->link), f->key.text,
-                                                             f->key.len, &opt, on_piece,
-                                                             oc_kv_shared_call_end, &f->call));
+    oc_kv_shared_call_sent(
+        &f->call, ocache_get_stream_async(oc_kv_shared_link_lane(s->link), f->key.text, f->key.len,
+                                          &opt, on_piece, oc_kv_shared_call_end, &f->call));
 }
 
 /* False without memory. */

@@ -214,7 +214,7 @@ static bool flushed(struct oc_kv_shared *s) {
 }
 
 static void close_step(struct oc_kv_shared *s) {
-    oc_kv_link_close_all(s);
+    oc_kv_shared_link_close_all(s);
     if (!oc_list_empty(&s->links) || s->copying) {
         wake_in(s, 1);
         return;
@@ -241,7 +241,7 @@ static void on_work(struct oc_timer *timer) {
     }
     if ((s->link == NULL || s->stale) && !s->connecting && now_ns >= s->connect_ns) {
         s->stale = false;
-        oc_kv_link_connect(s);
+        oc_kv_shared_link_connect(s);
     }
     if (s->link != NULL && !s->polling && now_ns >= s->poll_ns) {
         read_root(s, now_ns);
@@ -312,7 +312,7 @@ int oc_kv_shared_open(struct oc_kv_shared *s, const struct oc_kv_shared_config *
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
     }
     s->tier.ops = &ops;
-    int r = oc_kv_link_check(cfg, err);
+    int r = oc_kv_shared_link_check(cfg, err);
     return r != 0 ? r : oc_movers_new(&s->threads, 2, JOBS_MAX, err);
 }
 

@@ -42,10 +42,10 @@ struct oc_kv_shared {
     void *on_dropped_arg;
 
     /* link.c */
-    struct oc_kv_link *link; /* NULL until it has connected */
-    struct oc_list links;    /* also those that are being opened, or have been replaced */
-    bool connecting, stale;  /* stale: the credentials have changed */
-    uint64_t connect_ns;     /* of the next attempt */
+    struct oc_kv_shared_link *link; /* NULL until it has connected */
+    struct oc_list links;           /* also those that are being opened, or have been replaced */
+    bool connecting, stale;         /* stale: the credentials have changed */
+    uint64_t connect_ns;            /* of the next attempt */
 
     /* shared.c */
     struct oc_kv_root root;

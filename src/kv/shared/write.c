@@ -224,7 +224,7 @@ static void on_copied(struct oc_job *job) {
     oc_kv_pack_key(key, w->roster.items[0].locator.pack);
     oc_kv_shared_call_begin(s, &w->call, OC_KV_SHARED_WRITE, on_written);
     oc_kv_shared_call_sent(&w->call,
-                           ocache_put_async(oc_kv_link_lane(s->link), key->text, key->len,
+                           ocache_put_async(oc_kv_shared_link_lane(s->link), key->text, key->len,
                                             w->buffer, w->bytes, &opt, on_pack_put, &w->call));
     oc_kv_shared_write(s);
 }
