@@ -7,7 +7,7 @@
     media       the same, if clients may name their images (--trust-mm-content-hashes)
     pools       the same, for a model with several host pools
 
-A setting that is missing here counts as `always`, and python/tests/engine/test_identities.py fails.
+A setting that is missing here counts as `always`, and tests/kv/engine/test_identities.py fails.
 Moving a setting to or from the first two kinds changes the identity of the engines that use it.
 """
 

@@ -36,7 +36,7 @@ _MAX_OPEN_SIZES = 64
 _MAX_LINKS = 1 << 17
 
 # The fields of LMCache's configurations of its server and of this adapter. One that is missing
-# counts as `always`, and python/tests/engine/test_identities.py fails.
+# counts as `always`, and tests/kv/engine/test_identities.py fails.
 _SETTINGS = Settings(
     always="""
         enable_blend_reorder enable_dedup_content enable_segmented_prefix engine_type serde_config

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from harness import ROOT, wait_for
 
-sys.path += [f"{ROOT}/python", f"{ROOT}/python/tests"]  # For kvharness.
+sys.path += [f"{ROOT}/python", f"{ROOT}/tests/kv"]  # For kvharness.
 
 import kv_listeners
 import listeners

@@ -10,7 +10,7 @@
     state        the same, for a model with recurrent state
     unseen       the same, for an adapter that does not see the workers' tensors and kernels
 
-A setting that is missing here counts as `always`, and python/tests/engine/test_identities.py fails.
+A setting that is missing here counts as `always`, and tests/kv/engine/test_identities.py fails.
 Moving a setting to or from the first two kinds changes the identity of the engines that use it.
 """
 

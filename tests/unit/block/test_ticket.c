@@ -1,4 +1,4 @@
-/* The limits of tickets. The peer gate in python/tests tests the order of authorize and close. */
+/* The limits of tickets. The peer gate in tests/kv tests the order of authorize and close. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

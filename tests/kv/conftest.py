@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).resolve().parent
-sys.path[:0] = [str(TESTS), str(TESTS.parent)]
+sys.path[:0] = [str(TESTS), str(TESTS.parents[1] / "python")]
 pytest.register_assert_rewrite("kvharness", "kvplacement", "kvssd", "sharing")
 
 from kvharness import Deployment  # noqa: E402
@@ -29,9 +29,9 @@ def pytest_collection_modifyitems(config, items):
 
 
 def pytest_itemcollected(item):
-    if TESTS / "integration" in item.path.parents:
+    if TESTS / "integration" in item.path.resolve().parents:
         item.add_marker("integration")
-    if TESTS / "engine" in item.path.parents:
+    if TESTS / "engine" in item.path.resolve().parents:
         item.add_marker("engine")
 
 

@@ -171,7 +171,7 @@ def test_segments_that_open_at_once_get_their_own_handles():
 
 @pytest.fixture(scope="module")
 def stuck_library(tmp_path_factory):
-    folder, source = tmp_path_factory.mktemp("stuck"), ROOT / "python/tests/stuck_transfer_engine.c"
+    folder, source = tmp_path_factory.mktemp("stuck"), ROOT / "tests/kv/stuck_transfer_engine.c"
     flags = ["-shared", "-fPIC", f"-I{ROOT}/src", "-o", folder / "libtransfer_engine.so"]
     subprocess.run(["gcc", *flags, source], check=True)
     return folder

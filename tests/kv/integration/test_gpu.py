@@ -62,7 +62,7 @@ class Site:
         return manager
 
     def script(self, name, *arguments, switches=()):
-        paths = f"{ROOT}/python:{ROOT}/python/tests"
+        paths = f"{ROOT}/python:{ROOT}/tests/kv"
         env = {**self.new_driver(*switches).env, "PYTHONPATH": paths}
         command = [sys.executable, Path(__file__).with_name(name), *arguments]
         log = self.kv.directory / f"engine-{next(self.numbers)}.log"

@@ -10,7 +10,7 @@ RENEWALS = "orbitkv_membership_keepalives_total"
 
 def behind_proxy(kv, refusal_period, ttl_s):
     etcd, port = kv.etcd(), kv.reserve_port()
-    script = ROOT / "python/tests/leaderless_etcd.py"
+    script = ROOT / "tests/kv/leaderless_etcd.py"
     command = [sys.executable, script, port, etcd.port, refusal_period]
     kv.own(Process(kv.directory / "proxy.log", command)).spawn()
     etcd.endpoint = f"http://127.0.0.1:{port}"

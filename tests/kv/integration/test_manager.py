@@ -223,7 +223,7 @@ sys.stdin.read()
 
 
 def test_a_killed_engine_releases_all_that_it_held(manager):
-    env = {**os.environ, "PYTHONPATH": f"{ROOT}/python:{ROOT}/python/tests"}
+    env = {**os.environ, "PYTHONPATH": f"{ROOT}/python:{ROOT}/tests/kv"}
     command = [sys.executable, "-c", ENGINE, manager.socket]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env

@@ -84,7 +84,7 @@ def test_a_fault_at_any_step_gives_no_wrong_byte_and_leaves_nothing(kv, victim, 
     flags = [f"--transport={transport}", "--membership-ttl-secs=120"]
     a, b = kv.cluster("a", "b", etcd=etcd, flags=flags)
     process = {"source": a, "requester": b, "etcd": etcd}.get(victim)
-    env = {**os.environ, "PYTHONPATH": f"{ROOT}/python:{ROOT}/python/tests"}
+    env = {**os.environ, "PYTHONPATH": f"{ROOT}/python:{ROOT}/tests/kv"}
     for step in STEPS:
         command = [sys.executable, "-c", ENGINE, a.socket, b.socket, step]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
