@@ -1,4 +1,4 @@
-"""The rows of docs/operations/listeners.md as the test of that table drives them.
+"""The rows of docs/listeners.md as the test of that table drives them.
 
 A row is a subclass of Listener. Those of the KV cache manager are in kv_listeners.py.
 """
@@ -70,7 +70,7 @@ class Listener(contextlib.ExitStack):
 
 class NodeListener(Listener):
     port_name = None
-    memory_bytes = (16 + 32) * MIB + Listener.hogs * 256 * KIB  # docs/operations/sizing.md
+    memory_bytes = (16 + 32) * MIB + Listener.hogs * 256 * KIB  # docs/object/sizing.md
 
     def options(self):
         return [

@@ -14,7 +14,7 @@ from harness import ROOT, binary, program_env
 
 TOP = Path(ROOT)
 PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", *sorted((TOP / "docs").rglob("*.md"))]
-OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "operations")]
+OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "docs")]
 
 
 def build():
@@ -82,7 +82,7 @@ def test_the_readme_links_to_every_page():
 
 
 def test_named_flags_and_files_exist():
-    text = "".join(prose(page) for page in [*OBJECT_PAGES, TOP / "docs/compatibility.md"])
+    text = "".join(prose(page) for page in OBJECT_PAGES)
     flags = set(re.findall(r"`-([a-z][a-z0-9-]*)", text)) - {"name", "l", "o", "r"}
     assert len(flags) > 50
     for flag in flags:
@@ -108,7 +108,7 @@ def test_example_command_lines_are_valid(tmp_path):
 
 
 def test_troubleshooting_has_every_alert_and_only_real_messages():
-    page = (TOP / "docs/operations/troubleshooting.md").read_text()
+    page = (TOP / "docs/object/troubleshooting.md").read_text()
     rules = yaml.safe_load((TOP / "deploy/prometheus/alerts.yml").read_text())["groups"]
     alerts = {rule["alert"] for group in rules for rule in group["rules"]}
     assert set(re.findall(r"^\| `(Ocache\w+)`", page, re.M)) == {a for a in alerts if "Ocache" in a}
