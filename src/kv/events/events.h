@@ -6,7 +6,7 @@
 
 #include "base/metrics.h"
 #include "core/block/store.h"
-#include "core/routing/batch.h"
+#include "core/kvevents/batch.h"
 #include "kv/events/publisher.h"
 #include "proto/orbitkv_channel.pb-c.h"
 

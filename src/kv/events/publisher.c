@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "core/routing/zmtp.h"
+#include "core/kvevents/zmtp.h"
 
 #define KEPT_MAX       10000 /* as in vLLM */
 #define KEPT_BYTES_MAX (64u << 20)

@@ -3,8 +3,8 @@
 
 #include <stdlib.h>
 
-#include "core/routing/holders.h"
-#include "core/routing/question.h"
+#include "core/kvevents/holders.h"
+#include "core/kvevents/question.h"
 #include "kv/manager/hint_routes.h"
 
 #define BODY_BYTES (1u << 20)

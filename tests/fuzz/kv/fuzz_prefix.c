@@ -7,7 +7,7 @@
 #include "base/check.h"
 #include "base/text.h"
 #include "core/block/epochs.h"
-#include "core/routing/question.h"
+#include "core/kvevents/question.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -1,7 +1,7 @@
 /* The tokens of blocks, which only engines know. An engine reports them before the blocks are
  * stored. The least recently reported ones are forgotten when the budget is full. */
-#ifndef OC_CORE_ROUTING_DESCRIPTIONS_H
-#define OC_CORE_ROUTING_DESCRIPTIONS_H
+#ifndef OC_CORE_KVEVENTS_DESCRIPTIONS_H
+#define OC_CORE_KVEVENTS_DESCRIPTIONS_H
 
 #include "base/list.h"
 #include "base/map.h"

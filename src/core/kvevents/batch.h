@@ -1,9 +1,9 @@
 /* A batch of KV events in the MessagePack form of vllm/distributed/kv_events.py. Neighbouring
  * blocks are merged into one event. */
-#ifndef OC_CORE_ROUTING_BATCH_H
-#define OC_CORE_ROUTING_BATCH_H
+#ifndef OC_CORE_KVEVENTS_BATCH_H
+#define OC_CORE_KVEVENTS_BATCH_H
 
-#include "core/routing/descriptions.h"
+#include "core/kvevents/descriptions.h"
 
 #define OC_KV_MEDIUM_MAX   31u
 #define OC_KV_EVENT_BLOCKS 256u

@@ -6,8 +6,8 @@
 
 #include <cmocka.h>
 
-#include "core/routing/batch.h"
-#include "core/routing/holders.h"
+#include "core/kvevents/batch.h"
+#include "core/kvevents/holders.h"
 
 /* Each word lists the owners of one block. */
 static size_t prefix_of(const char *lists, char owner) {

@@ -1,7 +1,7 @@
 /* The body of POST /prefix: {"namespace": NAME, "hashes": [HEX, ...]}. It is read in one pass and
  * without allocating, so a body costs no more than its length. Other members are skipped. */
-#ifndef OC_CORE_ROUTING_QUESTION_H
-#define OC_CORE_ROUTING_QUESTION_H
+#ifndef OC_CORE_KVEVENTS_QUESTION_H
+#define OC_CORE_KVEVENTS_QUESTION_H
 
 #include "core/block/key.h"
 

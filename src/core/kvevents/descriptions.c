@@ -1,5 +1,5 @@
 /* One allocation for each block, in a map and in a queue. */
-#include "core/routing/descriptions.h"
+#include "core/kvevents/descriptions.h"
 
 #include <stdlib.h>
 

@@ -1,5 +1,5 @@
 /* It looks at one byte at a time, so the result cannot depend on how they were cut into reads. */
-#include "core/routing/zmtp.h"
+#include "core/kvevents/zmtp.h"
 
 enum { FLAG_MORE = 1, FLAG_LONG = 2, FLAG_COMMAND = 4 };
 

@@ -1,5 +1,5 @@
 /* A batch is [time, events, nil]. llm-d needs all three, and hashes that take all 8 bytes. */
-#include "core/routing/batch.h"
+#include "core/kvevents/batch.h"
 
 #include "base/check.h"
 #include "core/codec/msgpack.h"

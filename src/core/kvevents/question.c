@@ -1,6 +1,6 @@
 /* A JSON reader (RFC 8259) that keeps only what a question needs. Of a repeated member, the last
  * counts. A hash is shorter than its text, so writing it never overtakes the reading. */
-#include "core/routing/question.h"
+#include "core/kvevents/question.h"
 
 #include "base/check.h"
 #include "base/text.h"

@@ -1,7 +1,7 @@
 /* How long a prefix each other manager holds. The catalog names only OC_KV_CANDIDATES_MAX owners of
  * a block, so a manager that is missing from a full list may still have that block. */
-#ifndef OC_CORE_ROUTING_HOLDERS_H
-#define OC_CORE_ROUTING_HOLDERS_H
+#ifndef OC_CORE_KVEVENTS_HOLDERS_H
+#define OC_CORE_KVEVENTS_HOLDERS_H
 
 #include "core/catalog/types.h"
 

@@ -1,8 +1,8 @@
 /* Follows the frames that a ZeroMQ peer sends (ZMTP 2.0 and 3.x; ZeroMQ's RFCs 15, 23 and 37), to
  * enforce the limits that libzmq lacks. It would keep any number of frames of an unfinished
  * message, and any number of subscriptions. */
-#ifndef OC_CORE_ROUTING_ZMTP_H
-#define OC_CORE_ROUTING_ZMTP_H
+#ifndef OC_CORE_KVEVENTS_ZMTP_H
+#define OC_CORE_KVEVENTS_ZMTP_H
 
 #include "base/span.h"
 

@@ -1,5 +1,5 @@
 /* When the table is full, a new manager replaces the one with the shortest prefix. */
-#include "core/routing/holders.h"
+#include "core/kvevents/holders.h"
 
 static struct oc_kv_holder *find_or_add(struct oc_kv_holders *h, const struct oc_kv_uuid *owner) {
     struct oc_kv_holder *place = h->items;
