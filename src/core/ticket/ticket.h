@@ -17,6 +17,11 @@ enum oc_transport {
     OC_TRANSPORT_COUNT
 };
 
+/* Whether a read can be stopped. One that cannot keeps both sides' blocks until it ends. */
+static inline bool oc_transport_cancellable(enum oc_transport transport) {
+    return transport != OC_TRANSPORT_MOONCAKE;
+}
+
 struct oc_ticket {
     struct oc_kv_uuid window;
     uint32_t slot;

@@ -161,7 +161,7 @@ static enum oc_kv_attempt report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
         peer->avoid_ns = now_ns(f) + AVOID_NS;
     }
     if (status == OC_KV_FETCH_ERROR && f->stage == OC_KV_READ &&
-        f->transport == OC_TRANSPORT_MOONCAKE) {
+        !oc_transport_cancellable(f->transport)) {
         f->source->tcp_until_ns = now_ns(f) + FALLBACK_NS;
     }
     return miss == OC_KV_NO_MISS                     ? OC_KV_ATTEMPT_OK

@@ -226,11 +226,11 @@ static bool is_oversized(const struct oc_kv_fetch *f) {
 static void judge(struct oc_kv_fetch *f, struct oc_list *woken) {
     const struct oc_pulse_limits *limits = &f->fetcher->transfer->limits;
     uint64_t now_ns = oc_kv_fetcher_now(f->fetcher);
-    bool reads = f->stage == OC_KV_READ, one_sided = f->transport == OC_TRANSPORT_MOONCAKE;
+    bool reads = f->stage == OC_KV_READ, cancellable = oc_transport_cancellable(f->transport);
 
     f->lonely_ticks += oc_list_empty(&f->waiters);
     f->idle_ticks += reads;
-    if (reads && one_sided &&
+    if (reads && !cancellable &&
         (f->idle_ticks > limits->retry_ms / OC_PULSE_TICK_MS || now_ns > f->read.deadline_ns)) {
         oc_kv_fetch_take_waiters(f, OC_KV_MISS_TRANSFER_TIMEOUT, OC_KV_ATTEMPT_SLOW, woken);
         oc_kv_fetch_set_overdue(f);
@@ -239,7 +239,7 @@ static void judge(struct oc_kv_fetch *f, struct oc_list *woken) {
     } else if (oc_pulse_stuck(&f->peer->pulse, limits)) {
         f->peer->avoid_ns = now_ns + oc_pulse_pause_ms(&f->peer->pulse, limits) * OC_NS_PER_MS;
         cut(f, OC_KV_CUT_STUCK, woken);
-    } else if (f->cut == OC_KV_UNCUT && reads && !one_sided &&
+    } else if (f->cut == OC_KV_UNCUT && reads && cancellable &&
                (f->lonely_ticks > LONELY_MS / OC_PULSE_TICK_MS || is_oversized(f))) {
         cut(f, OC_KV_CUT_NEEDLESS, woken);
     }
@@ -403,9 +403,9 @@ void oc_kv_fetcher_init(struct oc_kv_fetcher *fetcher, const struct oc_kv_transf
     oc_timer_init(&fetcher->dequeue, transfer->loop, on_dequeue);
 }
 
-static bool any_uses_mooncake(const struct oc_list *fetches) {
+static bool any_uncancellable(const struct oc_list *fetches) {
     oc_list_each (it, fetches) {
-        if (fetch_at(it)->transport == OC_TRANSPORT_MOONCAKE) {
+        if (!oc_transport_cancellable(fetch_at(it)->transport)) {
             return true;
         }
     }
@@ -415,7 +415,7 @@ static bool any_uses_mooncake(const struct oc_list *fetches) {
 static void on_drain(struct oc_timer *timer) {
     struct oc_kv_fetcher *fetcher = OC_CONTAINER(timer, struct oc_kv_fetcher, drain);
 
-    if (!(any_uses_mooncake(&fetcher->fetches) || any_uses_mooncake(&fetcher->closing)) ||
+    if (!(any_uncancellable(&fetcher->fetches) || any_uncancellable(&fetcher->closing)) ||
         oc_kv_fetcher_now(fetcher) > fetcher->drain_until_ns ||
         oc_timer_start(timer, DRAIN_POLL_MS, 0) != 0) {
         fetcher->drained(fetcher);
