@@ -353,8 +353,7 @@ static bool find(enum oc_plant plant, const char *bug, enum promise promise) {
 }
 
 int main(int argc, char **argv) {
-    uint64_t seeds = argc == 3 && strcmp(argv[1], "--seeds") == 0 ? strtoull(argv[2], NULL, 10) : 0;
-    uint64_t hits = 0;
+    uint64_t first = 1, seeds = 0, hits = 0;
 
     oc_log_set_level(OC_LOG_ERROR);
     if (argc == 2 && strcmp(argv[1], "--planted") == 0) {
@@ -366,11 +365,17 @@ int main(int argc, char **argv) {
             find(OC_PLANT_KV_SHARED_DROPS_UNREAD, "the drops in the root are ignored", DROPS_HOLD);
         return !all;
     }
-    if (seeds == 0) {
-        printf("usage: %s --seeds N | --planted\n", argv[0]);
+    bool valid = argc % 2 == 1;
+    for (int i = 1; valid && i < argc; i += 2) {
+        bool is_first = strcmp(argv[i], "--first") == 0;
+        valid = is_first || strcmp(argv[i], "--seeds") == 0;
+        *(is_first ? &first : &seeds) = strtoull(argv[i + 1], NULL, 10);
+    }
+    if (!valid || first == 0 || seeds == 0) {
+        printf("usage: %s [--first S] --seeds N | --planted\n", argv[0]);
         return 2;
     }
-    for (uint64_t seed = 1; seed <= seeds; seed++) {
+    for (uint64_t seed = first; seed - first < seeds; seed++) {
         if (run(seed) != KEPT) {
             printf("seed %" PRIu64 " breaks the promise that %s\n", seed, promises[sim.broken]);
             return 1;
