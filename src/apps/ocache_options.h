@@ -99,8 +99,8 @@
     X(DURATION, drain_timeout_ns, "drain-timeout", "10s",                                          \
       "Time that requests in progress get to finish at shutdown.", .max = 3600000000000)           \
     X(STRING, tls_cert, "tls-cert", "",                                                            \
-      "PEM certificate chain. Enables TLS on the gRPC and HTTP ports.", .hint = OC_OPT_HINT_FILE,  \
-      .group = "TLS and authentication")                                                           \
+      "PEM certificate chain. Enables TLS on the gRPC, HTTP and Redis ports.",                     \
+      .hint = OC_OPT_HINT_FILE, .group = "TLS and authentication")                                 \
     X(STRING, tls_key, "tls-key", "", "PEM private key for -tls-cert.", .hint = OC_OPT_HINT_FILE)  \
     X(STRING, tls_client_ca, "tls-client-ca", "",                                                  \
       "PEM CA certificates. Requires clients to present a certificate signed by one of them "      \
@@ -136,7 +136,8 @@
       "Time between heartbeats. Values below 1s count as 1s.", .min = 1000000,                     \
       .max = 3600000000000)                                                                        \
     X(DURATION, heartbeat_timeout_ns, "heartbeat-timeout", "1m",                                   \
-      "Reassign a node's keys after this long without a heartbeat. At least twice "                \
+      "Show a node as down in the ring after this long without a heartbeat. Failover waits for "   \
+      "this only while replication is off. At least twice "                                        \
       "-heartbeat-interval.",                                                                      \
       .min = 1000000000, .max = 86400000000000)                                                    \
     X(DURATION, join_timeout_ns, "join-timeout", "30s",                                            \

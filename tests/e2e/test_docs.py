@@ -83,7 +83,7 @@ def test_the_readme_links_to_every_page():
 
 def test_named_flags_and_files_exist():
     text = "".join(prose(page) for page in OBJECT_PAGES)
-    flags = set(re.findall(r"`-([a-z][a-z0-9-]*)", text)) - {"name", "l", "o", "r"}
+    flags = set(re.findall(r"`-([a-z][a-z0-9-]*)", text)) - {"name", "l", "m", "o", "r"}
     assert len(flags) > 50
     for flag in flags:
         assert "unknown flag" not in run(binary(), "-check-config", f"-{flag}=1").stderr, flag

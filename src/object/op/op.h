@@ -1,7 +1,8 @@
-/* The operations of the object cache, between the front ends (gRPC, HTTP) and what serves them.
+/* The operations of the object cache, between the front ends and what serves them.
  *
- * Three tables implement them: oc_local_ops (this node's store), oc_remote_ops (other nodes, over
- * the public protocol) and oc_route_ops, which picks one of the two. Front ends call `svc->ops`.
+ * Four tables implement them: oc_local_ops (this node's store), oc_replica_ops (a key's owners; the
+ * default in a cluster), oc_remote_ops (other nodes, over the public protocol) and oc_route_ops,
+ * which picks local or remote while replication is off. Front ends call `svc->ops`.
  *
  * The caller owns a struct oc_op, usually as a member of its own state. It calls oc_op_init, may
  * change the public fields, and passes the operation to one function of a table. Everything happens
