@@ -83,6 +83,9 @@ def test_one_node_twice_in_a_row(quickstart):
         page = re.search(r"(http://localhost:\d+/ui)", text)[1].replace("localhost", "127.0.0.1")
         assert alive(pid) and http_get(page)[0] == 200
         assert [status_under(name, page) for name in ("localhost", socket.gethostname(), "other.example")] == [200, 200, 403]
+        sockets = subprocess.check_output(["ss", "-Hlntup"], text=True).splitlines()
+        for process in [pid, *re.findall(r"process (\d+)", text.split("The KV cache is running")[1])]:
+            assert {s.split()[4].rpartition(":")[0] for s in sockets if f"pid={process}," in s} == {"127.0.0.1"}
         assert seen is None or not alive(seen)
         seen = pid
     assert "stopped" in quickstart("stop") and not alive(seen)
