@@ -10,6 +10,7 @@ import pytest
 from kvharness import ROOT
 from kvpeers import read_through
 
+INSTALL = ["install", "-v", "--no-index", "--find-links", ROOT / ".deps/build-backend"]
 USE = """
 import importlib.metadata, importlib.resources, orbitkv, sys
 assert orbitkv.__file__.startswith(sys.prefix)
@@ -51,9 +52,7 @@ def test_pip_install(kv, tmp_path, monkeypatch, source):
     if "mooncake" in source:  # pip finds the tests' own copy of that wheel.
         (packages,) = programs.parent.glob("lib/*/site-packages")
         (packages / "tests.pth").write_text(sysconfig.get_path("platlib"))
-    log = run(
-        programs / "pip", "install", "-v", "--no-index", source.format(checkout), cwd=checkout
-    )
+    log = run(programs / "pip", *INSTALL, source.format(checkout), cwd=checkout)
     compiled = [line for line in log.splitlines() if "Compiling C object" in line]
     assert compiled
     assert not [c for c in compiled if any(x in c for x in (" tests/", " bench/", " src/object/"))]
@@ -70,3 +69,14 @@ def test_pip_install(kv, tmp_path, monkeypatch, source):
         kv.use("mooncake")
         kv.transport_env = {"MC_FORCE_TCP": "1"}  # The installed manager needs no PATH.
         read_through("mooncake", *kv.cluster("a", "b"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("source", ["./python", "git+file://{}#subdirectory=python"])
+def test_pip_installs_the_object_client(tmp_path, source):
+    checkout, programs = tmp_path / "checkout", tmp_path / "venv/bin"
+    copy_checkout(checkout)
+    run(sys.executable, "-m", "venv", programs.parent, cwd=tmp_path)
+    run(programs / "pip", *INSTALL, source.format(checkout), cwd=checkout)
+    shutil.rmtree(checkout)
+    run(programs / "python", "-c", "import ocache._native as n; n.library()", cwd=tmp_path)
