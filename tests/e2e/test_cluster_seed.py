@@ -1,4 +1,4 @@
-"""The guide to cluster mode, sentence by sentence, on real nodes; see docs/design/acceptance.md. Each test's name
+"""The guide to cluster mode, sentence by sentence, on real nodes. Each test's name
 carries its row."""
 
 import contextlib

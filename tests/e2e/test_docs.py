@@ -13,7 +13,8 @@ from certs import Certificates
 from harness import ROOT, binary, program_env
 
 TOP = Path(ROOT)
-PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", *sorted((TOP / "docs").rglob("*.md"))]
+PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", TOP / "CHANGELOG.md"]
+PAGES += sorted((TOP / "docs").rglob("*.md"))
 OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "docs")]
 
 
@@ -77,8 +78,9 @@ def test_links_lead_somewhere():
     assert broken == []
 
 
-def test_the_readme_links_to_every_page():
-    assert set(PAGES[1:]) - {file for file, _ in links(PAGES[0])} == set()
+def test_the_readme_or_an_index_links_to_every_page():
+    linked = {file for page in PAGES if page.name == "README.md" for file, _ in links(page)}
+    assert set(PAGES[1:]) - linked == set()
 
 
 def test_named_flags_and_files_exist():
@@ -94,7 +96,7 @@ def test_named_flags_and_files_exist():
 
 def test_example_command_lines_are_valid(tmp_path):
     config = tmp_path / "ocache.yaml"
-    config.write_text(blocks(TOP / "docs/object/configuration.md", "yaml")[0])
+    config.write_text(blocks(TOP / "docs/object/options.md", "yaml")[0])
     text = "".join(block for page in OBJECT_PAGES for block in blocks(page, "sh"))
     text += run(binary(), "-h").stdout.replace("  $ ", "")
     commands = re.findall(r"^ocache (.*)", text.replace("/etc/ocache.yaml", str(config)), re.M)

@@ -1,4 +1,4 @@
-"""Eviction and the physical cap with real processes: tests E1, E2, E3 and E10; see docs/design/acceptance.md."""
+"""Eviction and the physical cap with real processes: tests E1, E2, E3 and E10."""
 import os
 import socket
 

@@ -1,4 +1,4 @@
-"""List and ListWithValues (tests F10 and F11; see docs/design/acceptance.md)."""
+"""List and ListWithValues (tests F10 and F11)."""
 
 import grpc
 import pytest

@@ -1,4 +1,4 @@
-"""Put, get and delete over the wire (tests F1 to F9; see docs/design/acceptance.md)."""
+"""Put, get and delete over the wire (tests F1 to F9)."""
 
 import random
 import threading

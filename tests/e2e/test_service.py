@@ -1,5 +1,5 @@
 """What is not about one key: topology, health, reads beside writes, bounded memory, stopping (rows F12 to
-F16 of docs/design/acceptance.md), metrics, and the log."""
+F16), metrics, and the log."""
 
 import itertools
 import json

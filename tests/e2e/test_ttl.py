@@ -1,4 +1,4 @@
-"""Time to live (tests T1 to T7; see docs/design/acceptance.md). Expiry is in whole seconds: a value put with a ttl
+"""Time to live (tests T1 to T7). Expiry is in whole seconds: a value put with a ttl
 of n lives more than n - 1 and at most n seconds."""
 
 import glob

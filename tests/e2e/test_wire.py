@@ -1,5 +1,5 @@
 """Clients that misbehave, and corners of HTTP/2 that ordinary clients do not use: raw sockets, and the frames
-of the h2 library as an independent implementation (tests F15; see docs/design/acceptance.md)."""
+of the h2 library as an independent implementation (tests F15)."""
 
 import os
 import select

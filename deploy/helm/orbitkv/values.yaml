@@ -16,7 +16,7 @@ config:
   ORBITKV_LOG_FORMAT: json
   # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.
   # ORBITKV_DEVICES: all
-  # An object cache in which the blocks outlive these nodes (docs/kv/shared-tier.md).
+  # An object cache in which the blocks outlive these nodes (docs/kv/tiers.md).
   # ORBITKV_SHARED_CACHE: ocache:9000
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token

@@ -7,7 +7,7 @@ import pytest
 from kvharness import ROOT
 
 
-@pytest.mark.parametrize("page", ["docs/kv/README.md", "docs/kv/engines.md", "docs/kv/hints.md"])
+@pytest.mark.parametrize("page", ["docs/kv/README.md", "docs/kv/api.md", "docs/kv/hints.md"])
 def test_example(manager, page, capsys, monkeypatch):
     examples = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     (example,) = (text for text in examples if "print(" in text)

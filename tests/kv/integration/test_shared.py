@@ -67,7 +67,7 @@ def test_a_new_manager_restores_what_a_stopped_one_saved(kv, node, slots, count)
 
 def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
     connect = orbitkv.connect
-    page = (ROOT / "docs/kv/shared-tier.md").read_text()
+    page = (ROOT / "docs/kv/tiers.md").read_text()
     for example in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
         manager = kv.manager(*shared(node))
         monkeypatch.setattr("orbitkv.connect", lambda m=manager: connect(m.socket, timeout=30))

@@ -1,5 +1,5 @@
-/* What goes when there is no room, asked of the whole store: rows E2, E3 and E8 of
- * docs/design/acceptance.md, and what reclaim leaves in the page cache. */
+/* What goes when there is no room, asked of the whole store: rows E2, E3 and E8,
+ * and what reclaim leaves in the page cache. */
 #include <stdio.h>
 #include <string.h>
 

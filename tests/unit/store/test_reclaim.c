@@ -1,5 +1,5 @@
-/* Reclaiming space on the real disk: rows E4 to E8, T5, T6, F13 and 8.4 of
- * docs/design/acceptance.md. Small segments, few keys and a clock of the test's own, so that each
+/* Reclaiming space on the real disk: rows E4 to E8, T5, T6, F13 and 8.4.
+ * Small segments, few keys and a clock of the test's own, so that each
  * step is known. */
 #include <ftw.h>
 #include <stdio.h>

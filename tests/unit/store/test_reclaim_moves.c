@@ -1,4 +1,4 @@
-/* What compaction moves, and what it leaves alone (8.4 in docs/design/acceptance.md): on the real
+/* What compaction moves, and what it leaves alone (8.4): on the real
  * disk, small segments, a clock of the test's own. */
 #include <stdio.h>
 #include <stdlib.h>
