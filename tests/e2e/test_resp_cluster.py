@@ -57,8 +57,8 @@ def test_a_node_that_missed_a_flush_brings_no_key_back(cluster, factor):
 @pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
 @pytest.mark.parametrize("factor", [1, 2, 3])
 def test_a_half_upgraded_cluster_loses_no_increment(cluster, factor):
-    subprocess.run([f"{ROOT}/tools/build-previous", "redis"], check=True, timeout=3000)
-    old = f"{ROOT}/.deps/previous-redis/build/src/apps/ocache"
+    subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
+    old = f"{ROOT}/.deps/released/build/src/apps/ocache"
     nodes = cluster("-replication-factor", str(factor), *LONGEST_LEASE, programs=(None, None, old))
     keys = [start + b"%d" % i for start in (b"n", b"\xff") for i in range(12)]
     expiry = 4 * 10**9

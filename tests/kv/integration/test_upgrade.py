@@ -1,4 +1,4 @@
-"""Rolling upgrades: this build beside the last one that speaks only peer version 1."""
+"""Rolling upgrades: this build beside the last release, and the last build of peer version 1."""
 
 import fcntl
 import json
@@ -11,6 +11,7 @@ import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
 from kvpeers import KIB, eventually_restored, new_chain, restored, wait_idle
 from kvplacement import set_placement, wait_settled
+from kvssd import empty_pool, ssd, tiers
 from test_cli import run
 
 from orbitkv import Keys
@@ -22,7 +23,7 @@ import sys, orbitkv
 with orbitkv.connect(sys.argv[1], timeout=30) as cache:
     blocks, out = cache.namespace("model", 4), bytearray(4)
     assert blocks.save([b"old engine"], b"data") == blocks.restore([b"old engine"], out) == 1
-    assert out == b"data" and "previous" in orbitkv.__file__
+    assert out == b"data" and ".deps" in orbitkv.__file__
 """
 
 
@@ -31,6 +32,17 @@ def previous():
     """The source tree of the older release, with its build in `build`."""
     subprocess.run([ROOT / "tools/build-previous"], check=True, timeout=3600)
     return ROOT / ".deps/previous"
+
+
+@pytest.fixture(scope="session")
+def released():
+    subprocess.run([ROOT / "tools/build-previous", "released"], check=True, timeout=3600)
+    return ROOT / ".deps/released"
+
+
+@pytest.fixture(params=["previous", "released"])
+def older(request):
+    return request.getfixturevalue(request.param)
 
 
 def older_binary(previous):
@@ -57,17 +69,33 @@ def everyone_reads_everyone(managers):
 
 @pytest.mark.long
 @pytest.mark.parametrize("transport_name", ["tcp", "shm"])
-def test_a_cluster_is_upgraded_and_rolled_back_one_manager_at_a_time(kv, previous, transport_name):
+def test_a_cluster_is_upgraded_and_rolled_back_one_manager_at_a_time(kv, older, transport_name):
     kv.use(transport_name)
     etcd = kv.etcd()
     managers = [kv.member(etcd, node_id, "ab", LONG_LEASE, start=False) for node_id in "abc"]
     for manager in managers:
-        start_as(manager, older_binary(previous))
-    for binary in (manager_binary(), older_binary(previous)):
+        start_as(manager, older_binary(older))
+    for binary in (manager_binary(), older_binary(older)):
         for manager in managers:
             start_as(manager, binary)
             everyone_reads_everyone(managers)
             assert run(manager, "status").returncode == 0
+
+
+@pytest.mark.long
+def test_an_ssd_directory_stays_whole_through_an_upgrade_and_a_rollback(kv, released):
+    manager, chains = kv.manager(*ssd(kv.directory / "ssd"), start=False), []
+    for binary in (older_binary(released), manager_binary(), older_binary(released)):
+        start_as(manager, binary)
+        with manager.connect() as client:
+            blocks = client.namespace("model", 16 * KIB)
+            for keys, data in chains:
+                assert restored(blocks, keys) == data
+            assert tiers(manager) == {"ram": 0, "ssd": 100 * len(chains), "remote": 0, "miss": 0}
+            for _ in range(20):
+                chains.append(([os.urandom(32) for _ in range(100)], os.urandom(1600 * KIB)))
+                assert blocks.save(*chains[-1]) == 100
+                empty_pool(manager)
 
 
 @pytest.mark.long
@@ -110,12 +138,12 @@ def test_new_features_wait_for_the_last_older_manager(kv, previous):
 
 
 @pytest.mark.long
-def test_engines_and_managers_of_both_releases_work_together(kv, previous, manager):
-    env = {"PYTHONPATH": str(previous / "python"), "OCACHE_BUILD": str(previous / "build")}
+def test_engines_and_managers_of_both_releases_work_together(kv, older, manager):
+    env = {"PYTHONPATH": str(older / "python"), "OCACHE_BUILD": str(older / "build")}
     command = [sys.executable, "-c", ENGINE, manager.socket]
-    subprocess.run(command, env={**os.environ, **env}, cwd=previous, check=True, timeout=DEADLINE_S)
+    subprocess.run(command, env={**os.environ, **env}, cwd=older, check=True, timeout=DEADLINE_S)
 
-    start_as(manager, older_binary(previous))
+    start_as(manager, older_binary(older))
     blocks, keys, data = manager.connect().namespace("model", KIB), hashes(4), payload(4 * KIB)
     assert blocks.save(keys, data) == 4
     eventually_restored(blocks, keys, data)
@@ -123,8 +151,8 @@ def test_engines_and_managers_of_both_releases_work_together(kv, previous, manag
 
 @pytest.mark.long
 @pytest.mark.parametrize("call", ["start_find", "start_lease"])
-def test_sets_work_with_a_manager_that_has_none(previous, manager, call):
-    start_as(manager, older_binary(previous))
+def test_sets_work_with_a_manager_that_has_none(older, manager, call):
+    start_as(manager, older_binary(older))
     cache, keys = manager.connect(), hashes(20000)
     blocks = cache.namespace("model", 4)
     assert blocks.save(keys[1:-1], bytes(4 * 19998)) == 19998
