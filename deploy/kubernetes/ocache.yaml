@@ -68,7 +68,7 @@ spec:
   replicas: 3
   # All start together: none waits for another to join.
   podManagementPolicy: Parallel
-  # Updates go one by one, each once the one before is ready.
+  # Updates go one by one, each once the one before is ready. A pod with a new disk is ready once it has its copies.
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 10
   selector:

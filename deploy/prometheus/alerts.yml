@@ -17,7 +17,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is running but not ready"
-          description: "Loading has failed or taken more than ten minutes, or shutdown is stuck. /ready gives the reason."
+          description: "Loading has failed, loading or a refill has taken more than ten minutes, the node is cut off, or shutdown is stuck. /ready gives the reason."
       - alert: OcacheRestarts
         expr: changes(process_start_time_seconds{job="ocache"}[30m]) > 2
         labels: {severity: page}

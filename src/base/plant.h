@@ -53,6 +53,8 @@ enum oc_plant {
     OC_PLANT_REPLICA_HELD_READ,         /* answer a waiting read after a change of primary */
     OC_PLANT_REPLICA_KEEP_GAINS,        /* trust copies that were made during a split */
     OC_PLANT_REPLICA_NO_REPLAY,         /* end a short split without replaying its log */
+    OC_PLANT_REPLICA_NO_RESET,          /* trust a data directory that went back in time */
+    OC_PLANT_REPLICA_LOST_HINTS,        /* trust entries whose hints such a directory has lost */
     /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
     OC_PLANT_KV_UNPINNED = 200,
     OC_PLANT_KV_TIMEOUT_FREES,

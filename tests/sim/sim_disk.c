@@ -274,6 +274,11 @@ static int sim_pwritev(struct oc_file *f, const struct iovec *iov, int iov_count
         /* Any leading part may have been done. */
         len = (size_t)oc_rng_below(&d->rng, len + 1);
     }
+    if (died && d->faults.whole_pages) {
+        size_t over = (offset + len) % 4096;
+
+        len = len > over ? len - over : 0;
+    }
     if (len > 0) {
         record_write(f->inode, offset, iov, len);
     }
@@ -533,6 +538,21 @@ struct sim_disk *sim_disk_new(uint64_t seed, uint64_t space_bytes) {
         .boot_id = sim_boot_id,
     };
     return d;
+}
+
+struct sim_disk *sim_disk_copy(struct sim_disk *d) {
+    struct sim_disk *copy = sim_disk_new(oc_rng_next(&d->rng), d->faults.space_bytes);
+
+    memcpy(copy->boot, d->boot, sizeof d->boot);
+    for (const struct name *m = d->names; m != NULL; m = m->next) {
+        struct inode *i = inode_new(copy);
+
+        put_bytes(&i->now, &i->now_len, &i->now_cap, 0, m->inode->now, m->inode->now_len);
+        put_bytes(&i->durable, &i->durable_len, &i->durable_cap, 0, i->now, i->now_len);
+        name_set(&copy->names, m->path, i);
+        name_set(&copy->durable_names, m->path, i);
+    }
+    return copy;
 }
 
 static void changes_free(struct inode *i) {

@@ -19,9 +19,12 @@ struct sim_faults {
     unsigned write_eio;
     unsigned sync_eio;
     uint64_t space_bytes; /* size of the volume */
+    bool whole_pages; /* a write in which the process dies ends at a page boundary, as on Linux */
 };
 
 struct sim_disk *sim_disk_new(uint64_t seed, uint64_t space_bytes);
+/* A snapshot of what reads return now, under the same boot id. */
+struct sim_disk *sim_disk_copy(struct sim_disk *d);
 void sim_disk_free(struct sim_disk *d);
 /* The table to give to the store; lives as long as the disk. */
 const struct oc_disk *sim_disk_table(struct sim_disk *d);

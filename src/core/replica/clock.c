@@ -8,14 +8,6 @@
 /* Leaves ten years before OC_STAMP_MAX, so that one bad reading cannot stop the cluster. */
 #define SEEN_MAX_US ((OC_STAMP_MAX >> 8) - UINT64_C(315360000000000))
 
-static uint64_t raise_to(_Atomic uint64_t *value, uint64_t least) {
-    uint64_t was = atomic_load_explicit(value, memory_order_relaxed);
-
-    while (was < least && !atomic_compare_exchange_weak(value, &was, least)) {
-    }
-    return was < least ? least - was : 0;
-}
-
 static uint64_t running_us(struct oc_replica *r) {
     return oc_replica_now_ns(r) / OC_NS_PER_US + atomic_load(&r->offset_us);
 }
@@ -41,8 +33,8 @@ uint64_t oc_clock_see(struct oc_replica *r, uint64_t stamp) {
         (OC_PLANT(REPLICA_OWN_CLOCK) && atomic_load(&r->offset_us) != 0)) {
         return 0;
     }
-    uint64_t moved = raise_to(&r->offset_us, seen - mono);
+    uint64_t moved = oc_raise_to(&r->offset_us, seen - mono);
 
-    (void)raise_to(&r->last_us, seen); /* only the offset's step is of interest */
+    (void)oc_raise_to(&r->last_us, seen); /* only the offset's step is of interest */
     return moved;
 }

@@ -42,8 +42,8 @@ static void reap(struct oc_job *job) {
 
         /* It has a rival write on its way to us; the hinted write's coordinator must hear of it. */
         if (t->state == OC_TASK_DONE && item->op == OC_ITEM_HINTED &&
-            oc_is_rival(t->ask.reply.number, item->stamp)) {
-            (void)OC_COUNT(oc_pending_add(job->r, item->key, t->ask.reply.number, false) == 0);
+            oc_is_rival(t->ask.reply.rival, item->stamp)) {
+            (void)OC_COUNT(oc_pending_add(job->r, item->key, t->ask.reply.rival, false) == 0);
         }
         if (t->state == OC_TASK_DONE && t->counted) {
             oc_hints_delivered(job->r, f, oc_span(item->key.p - 1, item->key.len + 1), item->stamp);
@@ -84,17 +84,13 @@ static bool fill_deliver(struct oc_job *job) {
     bool more = sweep(job, tell_hint);
     struct oc_copy copy;
 
-    oc_replica_lock(job->r);
-    uint64_t distrust_seq = job->r->distrust_seq;
-
-    oc_replica_unlock(job->r);
     for (struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
         struct oc_item *item = &t->ask.item;
 
         t->counted = true;
         /* At factor 1 a stand-in may have given the range back already. */
         if (item->op == OC_ITEM_HINTED && env->peek(env->ctx, item->key, &copy) &&
-            copy.stamp >= item->stamp && copy.seq > distrust_seq &&
+            copy.stamp >= item->stamp && copy.seq > l->distrust_seq &&
             (l->factor == 1 || copy.seq > oc_layout_since(l, oc_fnv1a32(item->key)))) {
             item->kind = oc_kind_to_offer(job, item->key, &copy);
             t->len = copy.len;

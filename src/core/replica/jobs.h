@@ -33,6 +33,7 @@ struct oc_job {
     uint64_t member; /* the seat key of the member that it is for */
     uint32_t peer;   /* the same as an index into the layout, in a pass */
     uint64_t scanned;
+    enum oc_item_op leftover_op;
     struct oc_purge *purge;
 };
 

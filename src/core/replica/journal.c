@@ -27,11 +27,20 @@ static int put_rows(struct oc_replica *r, struct oc_buf *out) {
 
 static int put_record(struct oc_replica *r, struct oc_buf *out,
                       const struct oc_journal_record *record) {
+    struct oc_journal_record full = *record;
+    struct oc_buf witnessed;
     size_t start = out->len;
+    /* While a layout is due, what we have heard has not yet changed the held ranges. */
+    bool with_members = (record->held.len > 0 || record->settled != 0) && !r->layout_due;
 
-    if (oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES) != 0 ||
-        oc_wire_put(out, 0, OC_WIRE_RECORD, record) != 0 ||
-        (record->held.len > 0 && put_rows(r, out) != 0)) {
+    oc_buf_init(&witnessed, SIZE_MAX);
+    int rc = with_members ? oc_progress_save(r, &witnessed) : 0;
+
+    full.witnessed = oc_buf_span(&witnessed);
+    rc = rc != 0 ? rc : oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES);
+    rc = rc != 0 ? rc : oc_wire_put(out, 0, OC_WIRE_RECORD, &full);
+    oc_buf_done(&witnessed);
+    if (rc != 0 || (record->held.len > 0 && put_rows(r, out) != 0)) {
         return OC_E_EXHAUSTED;
     }
     size_t len = out->len - start - FRAME_BYTES;
@@ -41,13 +50,17 @@ static int put_record(struct oc_replica *r, struct oc_buf *out,
     return 0;
 }
 
-static struct oc_journal_record state_record(const struct oc_replica *r) {
+static struct oc_journal_record state_record(struct oc_replica *r) {
+    oc_progress_advance(r, oc_clock_read(r));
     return (struct oc_journal_record){
         .held = oc_span(r->layout->held, r->layout->held_count * sizeof(struct oc_held_range)),
         .factor = r->factor,
         .factor_epoch = r->factor_epoch,
         .settled = r->settled,
         .self = r->key,
+        .distrust_seq = r->layout->distrust_seq,
+        .progress = r->progress.own,
+        .reset_at = r->progress.reset_at,
         .leftover_op = r->leftover_op,
         .disputed = r->split.disputed,
         .apart_stamp = r->split.unlogged > 0 ? OC_STAMP_MAX : r->apart_stamp,
@@ -91,6 +104,8 @@ static struct oc_journal_record purge_record(const struct oc_replica *r, const s
 int oc_journal_save_purge(struct oc_replica *r, const struct oc_purge *p) {
     struct oc_journal_record record = purge_record(r, p);
 
+    oc_progress_advance(r, p->stamp);
+    record.progress = r->progress.own;
     return oc_journal_append(r, &record);
 }
 
@@ -161,7 +176,8 @@ void oc_journal_tick(struct oc_replica *r, uint64_t now_ns) {
         r->settled_seq = seq;
         r->settled = oc_lesser(oc_clock_peek(r) - SETTLE_MARGIN, oc_pending_oldest_stamp(r));
         /* A failure is noted, and an earlier value only costs time. */
-        (void)oc_journal_append(r, &(struct oc_journal_record){.settled = r->settled});
+        (void)oc_journal_append(
+            r, &(struct oc_journal_record){.settled = r->settled, .progress = r->progress.own});
     }
     uint64_t hint_bytes = r->stats.hint_bytes + r->split.bytes;
     uint64_t needed = oc_greater(hint_bytes, hint_bytes > 0 ? r->journal_base : 0) +
@@ -224,6 +240,8 @@ static void load_state(struct oc_replica *r, struct oc_span bytes) {
         return; /* the node was renamed: it keeps its ranges and joins as a new member */
     }
     r->factor = state.factor;
+    r->distrust_seq = state.distrust_seq;
+    r->progress.reset_at = oc_lesser(state.reset_at, r->progress.own);
     r->factor_epoch = state.factor_epoch;
     r->apart_stamp = oc_lesser(state.apart_stamp, r->started_stamp);
     if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
@@ -273,6 +291,7 @@ static void load_hint(struct oc_replica *r, const struct oc_journal_record *reco
 void oc_journal_load(struct oc_replica *r, struct oc_span bytes) {
     struct oc_journal_record record;
     struct oc_span state = OC_SPAN_EMPTY;
+    struct oc_span witnessed = OC_SPAN_EMPTY;
     struct oc_span one;
     bool disputed = false;
 
@@ -280,9 +299,12 @@ void oc_journal_load(struct oc_replica *r, struct oc_span bytes) {
         state = record.held.len > 0 ? one : state;
         disputed = record.held.len > 0 ? record.disputed != 0 : disputed;
         r->settled = record.settled != 0 ? record.settled : r->settled;
+        witnessed = record.witnessed.len > 0 ? record.witnessed : witnessed;
+        oc_progress_advance(r, record.progress);
     }
     if (state.len > 0) {
         load_state(r, state);
+        oc_progress_load(r, witnessed);
     }
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         load_hint(r, &record);

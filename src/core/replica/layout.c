@@ -222,6 +222,15 @@ uint32_t oc_plan_bit(const struct oc_plan *p, uint32_t member) {
     return 0;
 }
 
+uint32_t oc_plan_lenders(const struct oc_layout *l, const struct oc_plan *p) {
+    uint32_t bits = 0;
+
+    for (uint32_t i = 0; i < p->count; i++) {
+        bits |= (uint32_t)l->members[p->parties[i]].lends << i;
+    }
+    return bits & p->owners & p->up;
+}
+
 /* Returns the member's bit; 0 if the plan is full. */
 static uint32_t add_party(const struct oc_layout *l, struct oc_plan *p, uint32_t member) {
     uint32_t bit = oc_plan_bit(p, member);
@@ -406,7 +415,7 @@ static bool majority_of(const struct oc_layout *l, const struct oc_plan *p, uint
 }
 
 bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties) {
-    if (parties == 0 || l->too_few) {
+    if (parties == 0 || l->refusal != NULL) {
         return false;
     }
     if (parties == (1u << p->count) - 1 || OC_PLANT(REPLICA_NO_MAJORITY)) {
@@ -435,8 +444,31 @@ static bool all_have_majority(const struct oc_layout *l, uint32_t factor, enum o
 }
 
 bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
-    return !l->too_few && all_have_majority(l, l->factor, OC_ROLE_JOINING, failed) &&
+    return l->refusal == NULL && all_have_majority(l, l->factor, OC_ROLE_JOINING, failed) &&
            all_have_majority(l, l->next_factor, OC_ROLE_DRAINING, failed);
+}
+
+bool oc_layout_depends_on_a_zone(const struct oc_layout *l) {
+    struct oc_plan plan;
+
+    if (l->factor < 3 || l->zones < 2 || l->count < l->factor) {
+        return false;
+    }
+    /* Owners are dealt to the zones in rounds, so the largest share is the same for every key. */
+    oc_layout_plan(l, 0, &plan);
+    for (uint32_t i = 0; i < plan.count; i++) {
+        uint64_t zone = l->members[plan.parties[i]].seat->zone_key;
+        uint32_t share = 0;
+
+        for (uint32_t j = 0; j < plan.count; j++) {
+            share +=
+                (plan.owners & 1u << j) != 0 && l->members[plan.parties[j]].seat->zone_key == zone;
+        }
+        if (2 * share >= l->factor) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* ---- held ranges ---- */

@@ -27,7 +27,7 @@ enum oc_presence_state {
     OC_PRESENCE_STOPPED,
 };
 
-/* The parts of a member that rarely change. Immutable and counted. */
+/* The parts of a member that rarely change. Counted, and immutable except for `load`. */
 struct oc_seat {
     struct oc_ref ref;
     uint64_t key;            /* oc_seat_key of the id; identifies the member in messages */
@@ -35,6 +35,9 @@ struct oc_seat {
     struct oc_span id, addr; /* each followed by a zero byte */
     struct oc_span zone;     /* likewise */
     struct oc_span tokens;   /* 32 bits each */
+    struct {
+        _Atomic uint32_t waiting, answered, failed;
+    } load; /* of our writes to it; see pace.c */
 };
 
 uint64_t oc_seat_key(struct oc_span id);
@@ -48,6 +51,7 @@ struct oc_layout_member {
     enum oc_presence_state presence;
     bool up;                 /* it answers us and has not stopped */
     bool voter;              /* it counts for majorities */
+    bool lends;              /* OC_HELLO_LENDS */
     bool replaces, newcomer; /* as in struct oc_row */
     uint64_t session;        /* changes when it comes up: connect anew */
     /* Of a member that is down: */
@@ -87,8 +91,9 @@ struct oc_layout {
     bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
-    bool too_few;     /* fewer members are up than the configured minimum, or another has our id */
-    uint64_t cut_off; /* the seat key of a member that is down and may be serving; 0: none */
+    const char *refusal;   /* why this node serves no key, as a literal; NULL if it does */
+    uint64_t cut_off;      /* the seat key of a member that is down and may be serving; 0: none */
+    uint64_t distrust_seq; /* the values of entries up to here must reach no other node */
     struct oc_token_table *tokens;
     struct oc_held_range *held;
     uint32_t held_count;
@@ -120,11 +125,16 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
 uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key); /* or OC_NO_MEMBER */
 /* The bit of `member` in the plan's sets; 0 if it is no party. */
 uint32_t oc_plan_bit(const struct oc_plan *p, uint32_t member);
+/* The other owners (bits) that are up and lend their copies. */
+uint32_t oc_plan_lenders(const struct oc_layout *l, const struct oc_plan *p);
 /* Whether these parties (bits) may acknowledge a write, or vouch for a read. */
 bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties);
 
 /* Whether every key has its quorum, although `failed` more members do not take part. */
 bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed);
+
+/* Whether one zone has so many of a key's owners that the rest are no majority. */
+bool oc_layout_depends_on_a_zone(const struct oc_layout *l);
 
 uint64_t oc_held_since(const struct oc_held_range *held, uint32_t count, uint32_t hash);
 /* Call it once `held` is set. */

@@ -50,7 +50,7 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
     uint64_t flags =
         r->hello_flags & ~(uint64_t)(oc_is_up(to) || !oc_is_member(to) ? 0 : OC_HELLO_COPIED);
 
-    return (struct oc_hello){
+    struct oc_hello h = {
         .from = r->key,
         .to = to->seat->key,
         .birth = r->self->row.birth,
@@ -64,7 +64,8 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
                        ? to->session
                        : oc_clock_read(r),
         .flags =
-            flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+            OC_HELLO_LENDS | (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) | flags |
+            (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
             (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(r, to) ? OC_HELLO_UNSURE : 0) |
             (to->failed ? OC_HELLO_CUT_OFF : 0) | (to->missed ? OC_HELLO_MISSED : 0) |
@@ -73,6 +74,9 @@ static struct oc_hello make_hello(struct oc_replica *r, const struct oc_fellow *
         .to_birth = oc_is_member(to) ? to->row.birth : 0,
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
+
+    oc_progress_tell(r, to, &h);
+    return h;
 }
 
 static void send_hello(struct oc_replica_io *io, struct oc_fellow *f, uint64_t now_ns) {
@@ -124,6 +128,11 @@ static void watch(struct oc_replica *r, struct oc_fellow *f, uint64_t step_ns) {
     }
     /* Time in which this node did not run does not count against the member. */
     f->down_ns = oc_is_up(f) || !oc_is_member(f) ? 0 : f->down_ns + step_ns;
+    f->apart_ns = f->down_ns > 0 && !oc_has_left(f) && r->ticked_ns < f->heard_until_ns
+                      ? f->apart_ns + step_ns
+                      : 0;
+    /* Writes skip a node that has stopped, even if it still runs. */
+    f->may_owe = f->may_owe || (oc_is_up(f) && r->self->row.presence == OC_PRESENCE_STOPPED);
     if (f->timed_out != (f->down_ns > r->cfg.heartbeat_timeout_ms * OC_NS_PER_MS)) {
         f->timed_out = !f->timed_out;
         r->layout_due = true;
@@ -131,6 +140,45 @@ static void watch(struct oc_replica *r, struct oc_fellow *f, uint64_t step_ns) {
     if (f->down_ns > r->cfg.remove_after_ms * OC_NS_PER_MS) {
         r->env.event(r->env.ctx, true, "removing a replica that has not returned", f->seat->id);
         oc_fellow_remove(r, f);
+    }
+}
+
+/* A node that is alone cannot usually tell a split from the others' death. It can if hellos still
+ * pass one way. */
+static void check_shut_out(struct oc_replica *r, bool alone) {
+    bool shut_out = false;
+
+    oc_fellows_each (f, r) {
+        shut_out = shut_out || (alone && f->apart_ns > RECENT_NS + OC_NS_PER_S &&
+                                oc_side_is_smaller(oc_own_side(r, f), f->side));
+    }
+    r->layout_due = r->layout_due || shut_out != r->shut_out;
+    r->shut_out = shut_out;
+}
+
+/* A join waits for every member. If no more have gone than are joining, the new nodes replace them.
+ */
+static void replace_absent(struct oc_replica *r) {
+    uint32_t joining = 0;
+    uint32_t owners = 0;
+    uint32_t absent = 0;
+
+    oc_fellows_each (f, r) {
+        joining += oc_is_up(f) && f->row.role == OC_ROLE_JOINING;
+        owners += oc_is_up(f) && f->row.role != OC_ROLE_JOINING;
+        absent += oc_is_member(f) && !oc_is_up(f);
+    }
+    if (absent == 0 || absent > joining || r->self->row.role == OC_ROLE_JOINING) {
+        return;
+    }
+    oc_fellows_each (f, r) {
+        /* One that has not stopped may be on the larger side of a split. */
+        if (oc_is_member(f) && f->down_ns > r->cfg.replace_after_ms * OC_NS_PER_MS && !f->in_ring &&
+            r->ticked_ns >= f->heard_until_ns && (oc_has_left(f) || owners > absent)) {
+            r->env.event(r->env.ctx, true, "removing a replica that a new node replaces",
+                         f->seat->id);
+            oc_fellow_remove(r, f);
+        }
     }
 }
 
@@ -166,6 +214,9 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
     if (alone) {
         (void)oc_clock_see(r, r->env.wall_ns(r->env.ctx) / OC_NS_PER_US << 8); /* nobody to tell */
     }
+    check_shut_out(r, alone);
+    replace_absent(r);
+    oc_pace_tick(r, oc_lesser(gap_ns, SILENT_STEP_NS));
     oc_view_settle(r, now_ns);
     oc_fellows_each (f, r) {
         /* A drained node forwards requests until it exits, so it needs the current table. */
@@ -214,6 +265,7 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
     }
     f->legacy = false;
     resolve_twin(r, f, h);
+    oc_progress_hear(r, f, h);
     oc_resolve_removal(r, f, h);
     if (h->clock < f->heard_clock) {
         return; /* overtaken by a later message */
@@ -221,7 +273,9 @@ static void hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hell
     f->heard_clock = h->clock;
     f->heard_view = h->view;
     f->heard_session = h->session;
+    r->layout_due = r->layout_due || ((f->flags ^ h->flags) & OC_HELLO_LENDS) != 0;
     f->flags = h->flags;
+    f->side = h->side;
     f->heard_until_ns = r->ticked_ns + RECENT_NS;
     if (h->view != f->grant_view) {
         f->grant_ends_ns = 0; /* it dropped its leases with that view */
@@ -291,7 +345,17 @@ static int answer_hello(struct oc_replica *r, const struct oc_hello *h, struct o
         f->next_hello_ns = oc_lesser(f->next_hello_ns, f->asked_ns + RETRY_NS);
         r->env.wake(r->env.ctx);
     }
-    return oc_wire_put(response, 0, OC_WIRE_HELLO, &reply);
+    rc = oc_wire_put(response, 0, OC_WIRE_HELLO, &reply);
+    /* A node that has left takes no more calls, but needs the current view for its last requests.
+     */
+    if (oc_has_left(f) && f->failed && h->view != r->view) {
+        oc_fellows_each (other, r) {
+            if (rc == 0 && other->row.birth != 0 && other->changed > f->acked_changes) {
+                rc = oc_wire_put(response, OC_ROWS_FIELD, OC_WIRE_ROW, &other->row);
+            }
+        }
+    }
+    return rc;
 }
 
 int oc_replica_hello(struct oc_replica *r, struct oc_span request, struct oc_buf *response) {
@@ -327,6 +391,7 @@ static void hello_answered(struct oc_replica *r, struct oc_fellow *f, const stru
                            uint64_t now_ns) {
     f->failed = false;
     f->silent_ns = 0;
+    oc_pace_greeted(f, now_ns - f->asked_ns);
     f->acked_changes = f->asked_changes;
     hear(r, f, h);
     oc_view_settle(r, now_ns);
@@ -359,6 +424,10 @@ void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct 
     f->asking = false;
     if (!r->closed) {
         if (code == 0 && oc_wire_get(response, OC_WIRE_HELLO, &h) == 0 && h.from == key) {
+            if (oc_has_left(r->self) && oc_is_member(f)) { /* a bad row ends the merge */
+                (void)merge_rows(r, response, &h, true, now_ns);
+                (void)merge_rows(r, response, &h, false, now_ns);
+            }
             hello_answered(r, f, &h, now_ns);
         } else {
             hello_failed(r, f, code, now_ns);

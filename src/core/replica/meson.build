@@ -1,4 +1,5 @@
-replica_sources = files('clock.c', 'handoff.c', 'hints.c', 'jobs.c', 'journal.c', 'layout.c', 'lease.c',
+replica_sources = files('check.c', 'clock.c', 'fetch.c', 'handoff.c', 'heat.c',
+  'pace.c', 'progress.c', 'hints.c', 'jobs.c', 'journal.c', 'layout.c', 'lease.c',
   'passes.c', 'pending.c', 'rejoin.c', 'replica.c', 'serve.c', 'slice.c', 'split.c', 'table.c', 'view.c',
   'wire.c', 'write.c')
 replica_lib = static_library('oc_replica', replica_sources,

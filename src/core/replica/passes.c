@@ -109,8 +109,8 @@ static void visit_copy(void *arg, struct oc_span key, const struct oc_copy *copy
     struct oc_job *job = arg;
     struct oc_plan plan;
 
-    job->scanned += (job->phase == 0) == copy->hot;
-    if ((job->phase == 0 && !copy->hot) || !plan_entry(job, key, copy, &plan)) {
+    job->scanned += (job->phase == 0) == (copy->reads > 0);
+    if ((job->phase == 0 && copy->reads == 0) || !plan_entry(job, key, copy, &plan)) {
         return;
     }
     for (uint32_t i = 0; i < plan.count; i++) {
@@ -155,7 +155,8 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
     for (uint32_t i = 0; i < plan.count; i++) {
         if (plan.parties[i] != l->self && (plan.up & 1u << i) != 0) {
-            offer(job, plan.parties[i], (enum oc_item_op)job->stamp, key, copy);
+            offer(job, plan.parties[i],
+                  copy->seq > l->distrust_seq ? job->leftover_op : OC_ITEM_OUTDATE, key, copy);
         }
     }
 }
@@ -193,7 +194,7 @@ static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e
         return OC_SWEEP_STOP;
     }
     /* Its completion brings the value; a marker ahead of that would be a miss. */
-    if (job->r->leftover_op == 0 && oc_pending_last(job->r, oc_hint_key(hint)) == e->version) {
+    if (job->r->leftover_op == 0 && oc_pending_has(job->r, oc_hint_key(hint), e->version)) {
         return OC_SWEEP_NEXT;
     }
     oc_layout_plan(job->slice.layout, oc_fnv1a32(oc_hint_key(hint)), &plan);
@@ -382,7 +383,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     }
     if ((r->leftovers || r->leftover_op != 0) && !must_keep_leftovers(r)) {
         r->leftovers = false;
-        job->stamp = r->leftover_op;
+        job->leftover_op = r->leftover_op;
         job->phase = r->leftover_op != 0 ? 0 : 1;
         return l->held_count > 1 || l->held[0].since != 0 || job->phase == 0 ? &leftovers : NULL;
     }

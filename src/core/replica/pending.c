@@ -107,6 +107,14 @@ bool oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp
     return contested;
 }
 
+static bool is_open(const struct pending *p, uint64_t stamp) {
+    return p != NULL && stamp >= p->first && stamp <= p->last && stamp > p->committed;
+}
+
+bool oc_pending_has(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    return is_open(oc_map_find(&r->pending, key), stamp);
+}
+
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     uint64_t recover_from = atomic_load(&r->recover_from);
 
@@ -123,9 +131,7 @@ uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stam
     const struct pending *p = oc_map_find(&r->pending, key);
     uint64_t hold = p == NULL ? 0 : stamp != 0 ? stamp : p->last;
 
-    if (p != NULL && (hold < p->first || hold > p->last || hold <= p->committed)) {
-        hold = 0;
-    }
+    hold = is_open(p, hold) ? hold : 0;
     oc_replica_unlock(r);
     return hold;
 }

@@ -68,7 +68,7 @@ static void yield_to(struct oc_replica *r, struct oc_fellow *f, const struct oc_
     forget_table(r, f, was_owner);
 }
 
-static bool is_smaller(struct oc_side a, struct oc_side b) {
+bool oc_side_is_smaller(struct oc_side a, struct oc_side b) {
     return a.owners != b.owners ? a.owners < b.owners : a.least > b.least;
 }
 
@@ -109,7 +109,7 @@ void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct 
     } else if (!was_split || outlived) {
         yield_to(r, f, h);
     } else if (oc_knows_own_side(r, f)) {
-        if (is_smaller(oc_own_side(r, f), h->side)) {
+        if (oc_side_is_smaller(oc_own_side(r, f), h->side)) {
             yield_to(r, f, h);
         } else if (oc_is_member(f)) {
             oc_fellow_remove(r, f);

@@ -41,10 +41,7 @@ static int start_self(struct oc_replica *r, const struct oc_replica_config *cfg)
     if (known && r->factor > 1 && r->settled <= cfg->newest_stamp) {
         atomic_store(&r->recover_from, oc_greater(r->settled, 1));
     }
-    if (known && cfg->lost_writes) {
-        r->env.event(r->env.ctx, true, "writes and hints from before the restart may be lost",
-                     OC_SPAN_EMPTY);
-    }
+    oc_progress_start(r, known);
     return 0;
 }
 
@@ -59,6 +56,8 @@ int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_
     r->cfg = *cfg;
     r->cfg.id = r->cfg.addr = r->cfg.zone = r->cfg.tokens = r->cfg.journal = OC_SPAN_EMPTY;
     r->cfg.remove_after_ms = cfg->remove_after_ms != 0 ? cfg->remove_after_ms : REMOVE_AFTER_MS;
+    r->cfg.replace_after_ms =
+        cfg->replace_after_ms != 0 ? cfg->replace_after_ms : cfg->heartbeat_timeout_ms;
     r->key = oc_seat_key(cfg->id);
     r->ticked_ns = oc_replica_now_ns(r);
     r->started_stamp = cfg->newest_stamp;
@@ -68,14 +67,17 @@ int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_
     oc_map_init(&r->pending, PENDING_MAX, r->run);
     oc_list_init(&r->pending_list);
     oc_list_init(&r->purges);
+    oc_list_init(&r->loans);
     r->fellows = (struct oc_fellow **)calloc(OC_PEERS_MAX, sizeof(struct oc_fellow *));
     r->loaded_held = calloc(1, sizeof *r->loaded_held); /* everything, since ever */
     r->loaded_count = 1;
     r->jobs = oc_jobs_new();
+    r->heat = oc_heat_new();
     r->self = r->fellows != NULL ? oc_fellow_add(r, cfg->id, cfg->addr) : NULL;
-    if (r->self != NULL && r->loaded_held != NULL && r->jobs != NULL) {
+    if (r->self != NULL && r->loaded_held != NULL && r->jobs != NULL && r->heat != NULL) {
         r->self->liveness = OC_PEER_UP;
         oc_journal_load(r, cfg->journal);
+        (void)oc_clock_see(r, r->progress.own); /* likewise */
         if (start_self(r, cfg) == 0) {
             /* The last run may have granted leases until just now. */
             oc_fellows_each (f, r) {
@@ -94,7 +96,8 @@ void oc_replica_close(struct oc_replica *r) {
     if (r->layout != NULL && atomic_load(&r->recover_from) == 0) {
         r->settled = oc_lesser(oc_clock_read(r), oc_pending_oldest_stamp(r));
         /* Without this record the next start checks a few more writes. */
-        (void)oc_journal_append(r, &(struct oc_journal_record){.settled = r->settled});
+        (void)oc_journal_append(
+            r, &(struct oc_journal_record){.settled = r->settled, .progress = r->progress.own});
     }
     atomic_store(&r->closed, true);
     atomic_store(&r->fresh_ns, 0);
@@ -118,6 +121,7 @@ void oc_replica_free(struct oc_replica *r) {
     oc_pending_free(r);
     oc_index_free(r->split.log);
     free(r->digest.sums);
+    free(r->heat);
     free(r->loaded_held);
     free((void *)r->fellows);
     free(r);
@@ -134,6 +138,7 @@ void oc_replica_tick(struct oc_replica_io *io) {
         oc_journal_tick(r, now_ns);
     }
     oc_replica_unlock(r);
+    oc_heat_tick(r->heat, oc_replica_now_ns(r));
     oc_jobs_run(io);
 }
 
@@ -240,6 +245,30 @@ static bool is_view_shared(const struct oc_replica *r) {
     return false;
 }
 
+static bool is_refilling(const struct oc_replica *r) {
+    const struct oc_row *own = &r->self->row;
+    uint32_t complete = 0;
+    bool thin = false;
+
+    if (r->layout == NULL || r->factor == 1 || own->role == OC_ROLE_REMOVED) {
+        return false;
+    }
+    oc_fellows_each (f, r) {
+        if (oc_is_member(f) && f->row.role != OC_ROLE_JOINING) {
+            bool ready = oc_is_up(f) && f->row.presence == OC_PRESENCE_READY;
+
+            complete += ready;
+            thin = thin || !ready;
+        }
+    }
+    /* A join cannot end while a member is down, and that member may be waiting for our readiness.
+     */
+    bool unfinished =
+        own->presence != OC_PRESENCE_READY || (own->role == OC_ROLE_JOINING && r->layout->all_up);
+
+    return unfinished && (thin || complete < r->factor);
+}
+
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     oc_replica_lock(r);
     const struct oc_row *row = &r->self->row;
@@ -252,6 +281,8 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
                       ? oc_greater(r->split.count, 1)
                       : 0;
     ret->hint_bytes += r->split.bytes;
+    ret->refilling = is_refilling(r);
+    ret->aside = r->pace.aside;
     ret->pending_writes = r->pending.count;
     ret->copying = r->layout != NULL && r->copied_generation != r->layout->generation;
     ret->ready =
@@ -326,7 +357,7 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
     }
     oc_layout_plan(l, oc_fnv1a32(key), plan);
     ret->generation = l->generation;
-    if (plan->primary == OC_NO_MEMBER || l->too_few) {
+    if (plan->primary == OC_NO_MEMBER || l->refusal != NULL) {
         return OC_WAY_NO_QUORUM;
     }
     if (plan->primary != l->self) {

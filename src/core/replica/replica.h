@@ -11,6 +11,7 @@
 
 #include "base/clock.h"
 #include "base/err.h"
+#include "base/list.h"
 #include "core/replica/layout.h"
 #include "core/replica/wire.h"
 
@@ -28,7 +29,7 @@ struct oc_copy {
     uint64_t stamp, seq, len;
     uint32_t expires_at_s;
     enum oc_copy_kind kind;
-    bool hot; /* it was read lately */
+    uint8_t reads; /* recent ones, 0 to 3 */
 };
 
 typedef void oc_copy_fn(void *arg, struct oc_span key, const struct oc_copy *copy);
@@ -62,6 +63,8 @@ struct oc_replica_env {
     /* Appends to the journal, or replaces it as a whole. The bytes must survive a crash of the
      * process once this returns 0. */
     int (*journal)(void *ctx, struct oc_span bytes, enum oc_journal_mode mode);
+    /* Counts a read of the key for eviction. */
+    void (*touch)(void *ctx, struct oc_span key);
 };
 
 /* One item for one member, and its reply. */
@@ -122,6 +125,7 @@ struct oc_replica_config {
     uint64_t lease_ms;             /* 0: 3 s at factor 1, else 1 s */
     uint64_t heartbeat_timeout_ms; /* a member that is down for longer does not vote */
     uint64_t remove_after_ms;      /* ... is removed; 0: ten minutes */
+    uint64_t replace_after_ms;     /* ... if a new node waits for it; 0: the heartbeat timeout */
     uint64_t repair_interval_ms;   /* between comparisons of digests; 0: never */
     uint64_t bytes_per_second;     /* of background copies; 0: no limit */
     uint64_t hint_bytes;           /* memory for hints */
@@ -139,6 +143,8 @@ int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_
 /* Starts no more work. Callbacks that are due must still be delivered before oc_replica_free. */
 void oc_replica_close(struct oc_replica *r);
 void oc_replica_free(struct oc_replica *r);
+/* Aborts unless the invariants of the state hold. For tests; no other thread may use `r`. */
+void oc_replica_check(struct oc_replica *r);
 
 /* ---- the replica thread ---- */
 
@@ -166,8 +172,10 @@ void oc_replica_stop(struct oc_replica *r, uint64_t timeout_ms);
 void oc_replica_set_writable(struct oc_replica *r, bool writable);
 
 struct oc_replica_status {
-    bool ready;   /* it has the leases and the hints of all members that are up */
-    bool stopped; /* stopped or drained, and all members that are up know it */
+    bool ready;     /* it has the leases and the hints of all members that are up */
+    bool stopped;   /* stopped or drained, and all members that are up know it */
+    bool refilling; /* it still lacks copies, and the other members do not have enough of them */
+    bool aside;     /* it is passed over because it held up writes */
     enum oc_role role;
     enum oc_presence_state presence;
     uint64_t hints, hint_bytes, pending_writes;
@@ -177,6 +185,7 @@ struct oc_replica_status {
     uint64_t hints_recorded, hints_delivered, hint_overflows, journal_failures;
     uint64_t keys_offered, values_pushed, bytes_pushed, leftovers_dropped;
     uint64_t repairs, completed_writes, hellos, view_changes, rejoins;
+    uint64_t merges, resets, values_lent, times_aside;
 };
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret);
 /* The number of hints that wait for this member, and whether it has missed a hello. */
@@ -255,6 +264,20 @@ enum oc_verdict oc_replica_check_hold(struct oc_replica *r, uint64_t generation,
 /* For a list, after the lookup: call it with a `stamp` of 0, and then with its last result, until
  * that is 0. Then every write under `prefix` that the lookup may have seen is committed. */
 uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uint64_t stamp);
+
+/* A request that waits for values from other owners. The caller initializes both members. */
+struct oc_fetch_wait {
+    struct oc_list fetches;
+    void (*done)(struct oc_fetch_wait *wait); /* after the last fetch; never at once */
+};
+/* After a miss: has another owner send its copy to the local store, if there is one. False: there
+ * is nobody to ask, or no need. Copies the key; `wait` may be NULL. */
+bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fetch_wait *wait);
+/* The fetches go on, but `done` is not called. */
+void oc_fetch_wait_cancel(struct oc_fetch_wait *wait);
+/* After a hit: lets the other owners know, so that they keep their copies. */
+void oc_replica_note_use(struct oc_replica_io *io, const struct oc_key_route *route,
+                         struct oc_span key);
 
 /* A write at its primary: route it, oc_replica_begin, store it locally with the stamp and with
  * `since` as ignore_through, then oc_replica_replicate or, on failure, oc_replica_abandon. */

@@ -14,7 +14,7 @@ static void answer(struct oc_ask *ask, enum oc_answer what) {
 }
 
 static void fail(struct oc_ask *ask, int code) {
-    ask->reply.number = (uint64_t) - (code < 0 ? code : OC_E_EXHAUSTED);
+    ask->reply.error = (uint64_t) - (code < 0 ? code : OC_E_EXHAUSTED);
     answer(ask, OC_ANSWER_FAILED);
 }
 
@@ -105,17 +105,19 @@ static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t 
     uint64_t last = item->op == OC_ITEM_WRITE ? oc_pending_last(r, item->key) : 0;
 
     oc_replica_unlock(r);
-    ask->reply.number = oc_is_rival(last, item->stamp) ? last : ask->reply.number;
+    if (oc_is_rival(last, item->stamp)) {
+        ask->reply.replaced_by = last;
+    }
     ask->reply.hinted_at = at;
     return at == 0 ? UINT64_MAX : until_ns - now_ns;
 }
 
-/* See oc_reply.number. */
+/* See oc_reply.replaced_by. */
 static uint64_t replacement_of(struct oc_replica *r, const struct oc_item *item) {
     struct oc_copy copy;
 
     if (!r->env.peek(r->env.ctx, item->key, &copy) || copy.stamp < item->stamp) {
-        return 1;
+        return OC_REPLACED_BY_NOTHING;
     }
     return copy.stamp > item->stamp ? copy.stamp : 0;
 }
@@ -137,8 +139,11 @@ static void acknowledge(struct oc_ask *ask) {
     bool agreed =
         ask->item.view == 0 || (l->view == ask->item.view && now_ns >= atomic_load(&r->barrier_ns));
 
-    if (ask->item.op == OC_ITEM_WRITE && ask->reply.number == 0) {
-        ask->reply.number = replacement_of(r, &ask->item);
+    if (ask->item.op == OC_ITEM_WRITE && ask->reply.replaced_by == 0) {
+        ask->reply.replaced_by = replacement_of(r, &ask->item);
+    }
+    if (ask->item.op == OC_ITEM_WRITE && ask->reply.replaced_by == 0) {
+        oc_progress_advance(r, ask->item.stamp);
     }
     ask->reply.wait_ms = oc_lesser(wait_ns / OC_NS_PER_MS, 50);
     answer(ask, fresh && agreed && wait_ns == 0 ? OC_ANSWER_DONE : OC_ANSWER_LATER);
@@ -177,6 +182,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     oc_replica_lock(r);
     int rc = since == OC_NOT_HELD ? OC_E_EXISTS : admit(r, item->key, item->stamp, true);
 
+    oc_progress_witness(r, item->from, item->stamp);
     oc_replica_unlock(r);
     if (rc == 0) {
         /* A newer write may have been among the entries and hints that were dropped. */
@@ -187,7 +193,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     }
     /* The purge may not have come to the key yet, and the older value must go now. */
     if (rc == OC_E_EXISTS && since != OC_NOT_HELD) {
-        ask->reply.number = 1;
+        ask->reply.replaced_by = OC_REPLACED_BY_NOTHING;
         store(ask, OC_COPY_DELETED, since, write_stored);
         return;
     }
@@ -208,7 +214,7 @@ static void want(struct oc_ask *ask) {
     struct oc_claim *claim = claim_of(r, hash);
 
     /* The node that lost its hints for us may have some for the sender, and be unable to say so. */
-    if (ask->item.skipped.len > 0 && ask->item.stamp < atomic_load(&r->dirty_stamp)) {
+    if (ask->item.unreachable.len > 0 && ask->item.stamp < atomic_load(&r->overflow_stamp)) {
         answer(ask, OC_ANSWER_DONE);
         return;
     }
@@ -240,14 +246,13 @@ static void fall_behind(struct oc_replica *r, bool dirty) {
     if (dirty) {
         r->env.event(r->env.ctx, true, "dropping all values: another node lost its hints for them",
                      OC_SPAN_EMPTY);
-        r->distrust_seq = r->env.newest_seq(r->env.ctx);
-        r->dirty_stamp = oc_clock_read(r);
+        oc_self_invalidate(r);
+        r->overflow_stamp = r->dirty_stamp;
         /* The lost hints may be later than those of another stand-in. */
         r->apart_stamp = r->factor == 1 ? r->dirty_stamp : r->apart_stamp;
-        r->dirty_generation = r->generation + 1;
-        r->layout_due = true;
+    } else {
+        oc_self_fall_behind(r, OC_PRESENCE_CATCHING_UP);
     }
-    oc_self_fall_behind(r, dirty && r->factor > 1 ? OC_PRESENCE_FILLING : OC_PRESENCE_CATCHING_UP);
     if (r->layout_due && !r->closed) {
         oc_view_settle(r, oc_replica_now_ns(r));
     }
@@ -302,7 +307,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
     if (item->op == OC_ITEM_HINTED && have && oc_is_rival(own.stamp, item->stamp)) {
-        ask->reply.number = oc_pending_hold(r, item->key, own.stamp);
+        ask->reply.rival = oc_pending_hold(r, item->key, own.stamp);
         oc_pending_contest(r, item->key);
     }
     if (item->op == OC_ITEM_OFFER &&
@@ -428,7 +433,7 @@ static void serve_purge(struct oc_ask *ask) {
     if (!done) {
         r->env.wake(r->env.ctx);
     }
-    ask->reply.number = done ? p->deleted : 0;
+    ask->reply.deleted = done ? p->deleted : 0;
     oc_replica_unlock(r);
     if (done) {
         acknowledge(ask);
@@ -503,8 +508,16 @@ void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
         fall_behind(r, true);
         answer(ask, OC_ANSWER_DONE);
         break;
+    case OC_ITEM_FETCH:
+    case OC_ITEM_AWAIT:
+        oc_fetch_serve(ask, l);
+        break;
+    case OC_ITEM_TOUCH:
+        oc_heat_serve(io, &ask->item);
+        answer(ask, OC_ANSWER_DONE);
+        break;
     case OC_ITEM_CLOCK:
-        ask->reply.number = oc_clock_peek(r);
+        ask->reply.clock = oc_clock_peek(r);
         answer(ask, OC_ANSWER_DONE);
         break;
     default:

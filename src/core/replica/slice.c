@@ -37,7 +37,7 @@ struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member, const stru
     *t = (struct oc_task){.ask.item = *item, .slice = s, .member = member};
     t->ask.item.key = key;
     if (item->op >= OC_ITEM_OFFER && item->op <= OC_ITEM_HINTED && s->layout->cut_off != 0) {
-        t->ask.item.skipped = oc_span(&s->layout->cut_off, sizeof s->layout->cut_off);
+        t->ask.item.unreachable = oc_span(&s->layout->cut_off, sizeof s->layout->cut_off);
     }
     *s->tail = t;
     s->tail = &t->next;
@@ -102,7 +102,7 @@ static void on_pushed(struct oc_ask *ask) {
     struct oc_task *t = OC_CONTAINER(ask, struct oc_task, ask);
     struct oc_job_slice *s = t->slice;
     struct oc_replica *r = s->io->replica;
-    int code = ask->reply.answer == OC_ANSWER_DONE ? 0 : -(int)ask->reply.number;
+    int code = ask->reply.answer == OC_ANSWER_DONE ? 0 : -(int)ask->reply.error;
 
     s->pushes--;
     s->push_bytes -= t->len;

@@ -63,6 +63,25 @@ struct oc_fellow {
     uint64_t heard_until_ns; /* until then it counts as recent, even if the member is not up */
     uint64_t grant_ends_ns, grant_view; /* the lease that we gave it */
 
+    struct oc_side side;
+    uint64_t apart_ns; /* for how long we have heard it although it is down */
+
+    struct {
+        uint64_t seen;        /* the greatest progress that it has shown; 0: unknown */
+        uint64_t unconfirmed; /* our own at a start, until it has told what it saw; then 0 */
+        uint64_t reset_at;    /* of its last reset that we have acted on */
+        bool was_reset;       /* since the held ranges were computed */
+    } progress;
+    struct oc_pace {
+        uint64_t best_rtt_ns; /* of a hello; 0: none was answered */
+        uint64_t waited_ns,
+            busy_ns;               /* in this window: summed over writes; with any write waiting */
+        bool greeted;              /* it has answered a hello in this window */
+        uint64_t latency_ns, rate; /* of the last window */
+        uint64_t peak_rate;
+        unsigned score;
+    } pace;
+
     /* Our hints for it: */
     struct oc_index *hints; /* NULL: none */
     uint64_t hint_count, hint_bytes;
@@ -95,6 +114,7 @@ struct oc_replica {
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
     _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
+    _Atomic uint64_t overflow_stamp; /* when a member last dropped its hints for us */
     _Atomic bool closed;
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
@@ -169,6 +189,21 @@ struct oc_replica {
     uint64_t settled, settled_seq, settled_ns;
     unsigned settled_due;
 
+    struct {
+        _Atomic uint64_t own; /* without the lock */
+        uint64_t at_start, reset_at;
+    } progress;
+    struct {
+        uint64_t window_ns;         /* how much of it has passed */
+        uint64_t until_ns, rest_ns; /* when the last time aside ends, and its length */
+        bool aside;
+    } pace;
+    struct oc_heat *heat;
+    struct oc_list loans; /* fetch.c */
+    _Atomic uint64_t fetch_bytes;
+    bool shut_out; /* it is alone, and hears a larger side that serves without it */
+    bool zone_warned;
+
     struct oc_replica_status stats;
     struct oc_jobs *jobs; /* the replica thread's; no lock */
 };
@@ -192,6 +227,15 @@ static inline uint64_t oc_greater(uint64_t a, uint64_t b) {
 }
 static inline uint64_t oc_lesser(uint64_t a, uint64_t b) {
     return a < b ? a : b;
+}
+
+/* Returns by how much the value rose. */
+static inline uint64_t oc_raise_to(_Atomic uint64_t *value, uint64_t least) {
+    uint64_t was = atomic_load_explicit(value, memory_order_relaxed);
+
+    while (was < least && !atomic_compare_exchange_weak(value, &was, least)) {
+    }
+    return was < least ? least - was : 0;
 }
 
 /* Whether `later` is a conditional write of another primary, which may not have seen `stamp`. */
@@ -221,6 +265,23 @@ void oc_ask_member(struct oc_replica_io *io, const struct oc_layout *l, uint32_t
 
 /* write.c: replicates the local entry of w->item.key, whose coordinator has not committed it. */
 void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w);
+
+/* fetch.c: serves FETCH and AWAIT. */
+void oc_fetch_serve(struct oc_ask *ask, const struct oc_layout *l);
+
+/* heat.c. Free the result with free(). */
+struct oc_heat *oc_heat_new(void);
+void oc_heat_tick(struct oc_heat *heat, uint64_t now_ns);
+void oc_heat_serve(struct oc_replica_io *io, const struct oc_item *item);
+
+/* pace.c: brackets a call of a write to another member. The result is for oc_pace_end. */
+uint32_t oc_pace_begin(struct oc_seat *to, uint64_t bytes);
+void oc_pace_end(struct oc_seat *to, uint32_t weight, bool failed);
+
+/* The store or the journal has something with this stamp. */
+static inline void oc_progress_advance(struct oc_replica *r, uint64_t stamp) {
+    (void)oc_raise_to(&r->progress.own, stamp); /* by how much does not matter */
+}
 
 /* jobs.c */
 struct oc_jobs *oc_jobs_new(void);
@@ -280,6 +341,8 @@ void oc_self_changed(struct oc_replica *r);
 void oc_self_set_presence(struct oc_replica *r, enum oc_presence_state presence);
 /* This node has missed writes (CATCHING_UP) or lacks entries (FILLING). */
 void oc_self_fall_behind(struct oc_replica *r, enum oc_presence_state presence);
+/* Every entry so far is invalid. Other owners send theirs. */
+void oc_self_invalidate(struct oc_replica *r);
 /* Starts over as a new member that trusts none of its entries. */
 void oc_self_rejoin(struct oc_replica *r);
 uint32_t oc_table_members(const struct oc_replica *r);
@@ -297,7 +360,30 @@ bool oc_view_is_known(const struct oc_replica *r);
 void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns);
 void oc_lease_greet_all(struct oc_replica *r);
 
+/* ---- progress.c ---- */
+
+/* Once the journal is loaded. `known`: it had our row. */
+void oc_progress_start(struct oc_replica *r, bool known);
+void oc_progress_tell(struct oc_replica *r, const struct oc_fellow *to, struct oc_hello *h);
+void oc_progress_hear(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h);
+/* That member has stored a write or finished a purge with this stamp. */
+void oc_progress_witness(struct oc_replica *r, uint64_t member, uint64_t stamp);
+/* Whether a member that was reset may have had the only hints for our entries in this range. */
+bool oc_progress_lost_hints(const struct oc_replica *r, const struct oc_layout *l,
+                            const struct oc_plan *plan);
+/* For each member three numbers of 64 bits: its seat key, `seen` and `unconfirmed`. */
+int oc_progress_save(const struct oc_replica *r, struct oc_buf *out);
+void oc_progress_load(struct oc_replica *r, struct oc_span witnessed);
+
+/* ---- pace.c ---- */
+
+void oc_pace_tick(struct oc_replica *r, uint64_t step_ns);
+void oc_pace_greeted(struct oc_fellow *f, uint64_t rtt_ns);
+bool oc_pace_is_too_slow(const struct oc_fellow *f);
+
 /* ---- rejoin.c ---- */
+
+bool oc_side_is_smaller(struct oc_side a, struct oc_side b);
 
 void oc_resolve_removal(struct oc_replica *r, struct oc_fellow *f, const struct oc_hello *h);
 struct oc_side oc_own_side(struct oc_replica *r, const struct oc_fellow *other);
@@ -392,6 +478,7 @@ void oc_pending_contest(struct oc_replica *r, struct oc_span key);
 /* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+bool oc_pending_has(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* The greatest stamp in question, or 0. */
 uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key);
 /* Notes that a read will return this value once it is committed. False: it is not pending, or not

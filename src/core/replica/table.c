@@ -45,6 +45,7 @@ struct oc_fellow *oc_fellow_add(struct oc_replica *r, struct oc_span id, struct 
         free(f);
         return NULL;
     }
+    f->progress.unconfirmed = r->layout == NULL ? r->progress.at_start : 0;
     uint32_t at = position(r, key);
 
     for (uint32_t i = r->fellow_count++; i > at; i--) {
@@ -196,6 +197,14 @@ void oc_self_fall_behind(struct oc_replica *r, enum oc_presence_state presence) 
     }
 }
 
+void oc_self_invalidate(struct oc_replica *r) {
+    r->distrust_seq = r->env.newest_seq(r->env.ctx);
+    r->dirty_stamp = oc_clock_read(r);
+    r->dirty_generation = r->generation + 1; /* the writes that it coordinates end */
+    r->layout_due = true;
+    oc_self_fall_behind(r, r->factor > 1 ? OC_PRESENCE_FILLING : OC_PRESENCE_CATCHING_UP);
+}
+
 void oc_self_rejoin(struct oc_replica *r) {
     r->self->row.birth = oc_clock_read(r);
     r->self->row.role = OC_ROLE_JOINING;
@@ -264,6 +273,7 @@ static void merge_new_birth(struct oc_replica *r, struct oc_fellow *f, const str
         h->removed_birth < r->self->row.birth) {
         r->env.event(r->env.ctx, false, "merging with nodes that started apart", f->seat->id);
         r->leftover_op = OC_ITEM_OFFER;
+        r->stats.merges++;
         r->split.replayed = false;
         oc_self_fall_behind(r, OC_PRESENCE_FILLING);
     }

@@ -23,6 +23,7 @@ struct holding {
     struct oc_replica *r;
     const struct oc_layout *l;
     uint64_t newest_seq;
+    bool any_reset;
     bool dropped;
     bool gained; /* a range that it now owns and has not received */
 };
@@ -62,10 +63,15 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
         range->since = h->newest_seq;
         range->tentative = true;
         h->dropped = h->dropped || dropped;
+    } else if (h->any_reset && oc_progress_lost_hints(h->r, h->l, plan)) {
+        h->gained = true;
+        range->tentative = true;
+        range->since = h->newest_seq;
     } else if (stands_in && was_served_alone(h, plan)) {
         range->since = h->newest_seq;
-    } else {
-        range->since = oc_greater(range->since, h->r->distrust_seq);
+    } else if (range->since < h->r->distrust_seq) {
+        range->since = h->r->distrust_seq;
+        range->tentative |= h->l->factor > 1; /* it is refilled like a range that was gained */
     }
     /* A new node starts out holding everything, and keeps the ranges in which a stand-in passes it.
      */
@@ -116,6 +122,7 @@ static void describe_member(struct oc_replica *r, struct oc_fellow *f, uint64_t 
         .replaces = f->row.replaces != 0,
         .newcomer = f->row.newcomer != 0 && f->row.role == OC_ROLE_JOINING,
         .session = f->session,
+        .lends = (f->flags & OC_HELLO_LENDS) != 0,
     };
     oc_ref_get(&f->seat->ref);
     if (m->up || f == r->self) {
@@ -131,7 +138,7 @@ static void describe_member(struct oc_replica *r, struct oc_fellow *f, uint64_t 
 
 static struct oc_layout *build_layout(struct oc_replica *r, bool *ret_gained) {
     struct oc_layout *l = oc_layout_new(oc_table_members(r));
-    struct holding h = {r, l, r->env.newest_seq(r->env.ctx), false, false};
+    struct holding h = {.r = r, .l = l, .newest_seq = r->env.newest_seq(r->env.ctx)};
     uint32_t up = 0;
 
     if (l == NULL) {
@@ -141,6 +148,7 @@ static struct oc_layout *build_layout(struct oc_replica *r, bool *ret_gained) {
         if (oc_is_member(f)) {
             l->self = f == r->self ? l->count : l->self;
             up += oc_is_up(f);
+            h.any_reset = h.any_reset || f->progress.was_reset;
             describe_member(r, f, h.newest_seq, &l->members[l->count++]);
         }
     }
@@ -149,7 +157,11 @@ static struct oc_layout *build_layout(struct oc_replica *r, bool *ret_gained) {
     l->factor = (uint32_t)r->factor;
     l->next_factor = oc_table_next_factor(r);
     l->fallback = r->fallback;
-    l->too_few = up < r->cfg.min_members || r->usurper_birth > r->self->row.birth;
+    l->distrust_seq = r->distrust_seq;
+    l->refusal = up < r->cfg.min_members                 ? "fewer nodes are up than -min-members"
+                 : r->usurper_birth > r->self->row.birth ? "another process has this -node-id"
+                 : r->shut_out                           ? "this node is cut off from the others"
+                                                         : NULL;
     if (oc_layout_finish(l, r->layout) != 0 || compute_held(&h, l) != 0) {
         oc_ref_put(&l->ref);
         return NULL;
@@ -254,6 +266,14 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
     if (r->layout != NULL && r->layout->factor != l->factor) {
         r->env.event(r->env.ctx, false, "another replication factor is in effect", OC_SPAN_EMPTY);
     }
+    if (l->steady && r->zone_warned != oc_layout_depends_on_a_zone(l)) {
+        r->zone_warned = !r->zone_warned;
+        r->env.event(r->env.ctx, r->zone_warned,
+                     r->zone_warned ? "the loss of one zone would leave keys without a majority; "
+                                      "add a zone, or use -replication-factor 2"
+                                    : "no zone has half of a key's copies any more",
+                     OC_SPAN_EMPTY);
+    }
     if (r->layout != NULL) {
         gained = note_removals(r, l, gained) || gained;
         oc_ref_put(&r->layout->ref);
@@ -261,7 +281,7 @@ static void publish_layout(struct oc_replica *r, uint64_t now_ns) {
     r->layout = l;
     r->layout_due = r->fold_doubts = r->drop_tentative = false;
     oc_fellows_each (f, r) {
-        f->served_alone = false;
+        f->served_alone = f->progress.was_reset = false;
     }
     if (l->steady || r->fallback) {
         r->copied_generation = l->generation; /* nobody needs a copy */
@@ -358,7 +378,11 @@ static void complete_changes(struct oc_replica *r, const struct poll *p) {
 static void confirm_ranges(struct oc_replica *r, const struct poll *p) {
     uint64_t needed = OC_HELLO_QUIET | OC_HELLO_ALL_UP;
 
-    if (!r->tentative || (p->all & r->hello_flags & needed) != needed) {
+    if ((p->all & r->hello_flags & needed) != needed) {
+        return;
+    }
+    r->overflow_stamp = r->incomplete ? r->overflow_stamp : 0;
+    if (!r->tentative) {
         return;
     }
     for (uint32_t i = 0; i < r->layout->held_count; i++) {
@@ -413,7 +437,7 @@ static void stop_or_resume(struct oc_replica *r, const struct poll *p, uint64_t 
     uint64_t presence = r->self->row.presence;
 
     if (r->stop_by_ns == 0) {
-        if (r->unwritable && p->takers > 0) {
+        if ((r->unwritable || r->pace.aside) && p->takers > 0) {
             oc_self_set_presence(r, OC_PRESENCE_STOPPED);
         } else if (presence == OC_PRESENCE_STOPPED) {
             oc_self_set_presence(r, OC_PRESENCE_CATCHING_UP);

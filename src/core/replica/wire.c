@@ -22,19 +22,28 @@ struct field {
     { offsetof(struct type, name), true, max }
 
 static const struct field item_fields[] = {
-    NUMBER(oc_item, op, OC_ITEM_LAST),         BYTES(oc_item, key, OC_KEY_MAX),
-    NUMBER(oc_item, stamp, OC_STAMP_MAX),      NUMBER(oc_item, kind, OC_COPY_MISSING),
-    NUMBER(oc_item, expires_at_s, UINT32_MAX), BYTES(oc_item, value, OC_INLINE_MAX),
-    NUMBER(oc_item, view, UINT64_MAX),         BYTES(oc_item, skipped, 1u << 16),
-    NUMBER(oc_item, hinted_at, OC_STAMP_MAX),  NUMBER(oc_item, primary, 1),
-    NUMBER(oc_item, age_us, OC_STAMP_MAX),     NUMBER(oc_item, from, UINT64_MAX),
+    NUMBER(oc_item, op, OC_ITEM_LAST),
+    BYTES(oc_item, key, OC_KEY_MAX),
+    NUMBER(oc_item, stamp, OC_STAMP_MAX),
+    NUMBER(oc_item, kind, OC_COPY_MISSING),
+    NUMBER(oc_item, expires_at_s, UINT32_MAX),
+    BYTES(oc_item, value, OC_INLINE_MAX),
+    NUMBER(oc_item, view, UINT64_MAX),
+    BYTES(oc_item, skipped, 1u << 16),
+    NUMBER(oc_item, hinted_at, OC_STAMP_MAX),
+    NUMBER(oc_item, primary, 1),
+    NUMBER(oc_item, age_us, OC_STAMP_MAX),
+    NUMBER(oc_item, from, UINT64_MAX),
     BYTES(oc_item, content_type, UINT8_MAX),
+    NUMBER(oc_item, epoch, UINT64_MAX),
+    NUMBER(oc_item, reads, 3),
+    NUMBER(oc_item, len, UINT64_C(1) << 50),
 };
 static const struct field reply_fields[] = {
-    NUMBER(oc_reply, answer, OC_ANSWER_FAILED),
+    NUMBER(oc_reply, answer, OC_ANSWER_COMING),
     NUMBER(oc_reply, wait_ms, 60000),
     NUMBER(oc_reply, hinted_at, OC_STAMP_MAX),
-    NUMBER(oc_reply, number, OC_STAMP_MAX),
+    NUMBER(oc_reply, clock, OC_STAMP_MAX),
 };
 static const struct field row_fields[] = {
     BYTES(oc_row, id, OC_RING_TEXT_MAX),
@@ -73,6 +82,9 @@ static const struct field hello_fields[] = {
     NUMBER(oc_hello, birth, OC_STAMP_MAX),
     {.offset = SKIPPED}, /* OC_ROWS_FIELD */
     NUMBER(oc_hello, session, OC_STAMP_MAX),
+    NUMBER(oc_hello, progress, OC_STAMP_MAX),
+    NUMBER(oc_hello, to_progress, OC_STAMP_MAX),
+    NUMBER(oc_hello, reset_at, OC_STAMP_MAX),
 };
 static const struct field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
@@ -87,6 +99,11 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, apart_stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, split, 1),
     NUMBER(oc_journal_record, disputed, 1),
+    NUMBER(oc_journal_record, progress, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, reset_at, OC_STAMP_MAX),
+    {.offset = SKIPPED}, /* OC_ROWS_FIELD */
+    BYTES(oc_journal_record, witnessed, UINT32_MAX),
+    NUMBER(oc_journal_record, distrust_seq, UINT64_MAX),
 };
 
 static const struct {
@@ -154,6 +171,7 @@ static bool is_valid(enum oc_wire_type type, const void *message) {
     switch (type) {
     case OC_WIRE_ITEM:
         return item->op != 0 && item->skipped.len % 8 == 0 &&
+               (item->op < OC_ITEM_FETCH || item->key.len > 0) &&
                (item->op > OC_ITEM_HINT || (item->key.len > 0 && item->stamp != 0)) &&
                (item->op != OC_ITEM_WRITE || item->kind == OC_COPY_VALUE || item->value.len == 0);
     case OC_WIRE_ROW:

@@ -26,7 +26,11 @@ enum oc_item_op {
     OC_ITEM_DIRTY,  /* hints for you were dropped: trust nothing that you have */
     OC_ITEM_CLOCK,  /* only tell your clock */
     OC_ITEM_DIGEST, /* `value` sums up what we share, before `stamp`: offer what differs */
-    OC_ITEM_LAST = OC_ITEM_DIGEST,
+    /* Only for members that announce OC_HELLO_LENDS: */
+    OC_ITEM_FETCH, /* push your value to the sender, unless it is older than `stamp` */
+    OC_ITEM_AWAIT, /* is that push still running? */
+    OC_ITEM_TOUCH, /* clients read this value */
+    OC_ITEM_LAST = OC_ITEM_TOUCH,
 };
 
 /* As enum oc_object_kind of the store. */
@@ -39,30 +43,47 @@ struct oc_item {
     uint64_t kind; /* enum oc_copy_kind */
     uint64_t expires_at_s;
     struct oc_span value;
-    uint64_t view;          /* WRITE, PURGE: the sender's */
-    struct oc_span skipped; /* seat keys, 8 bytes each; of an offer: oc_layout.cut_off */
-    uint64_t hinted_at;     /* from an earlier reply to the same item: the hints are recorded */
-    uint64_t primary;       /* WRITE: acknowledge only with all read leases */
-    uint64_t age_us;        /* how far `stamp` was behind the sender's clock when it was sent */
-    uint64_t from;          /* OFFER, REPAIR, HINTED, DIGEST: the sender's seat key */
+    uint64_t view;              /* WRITE, PURGE: the sender's */
+    union {                     /* seat keys, 8 bytes each; one field on the wire */
+        struct oc_span skipped; /* WRITE, PURGE, HINT*: the members that need a hint */
+        struct oc_span
+            unreachable; /* OFFER, REPAIR, HINTED: a member that the sender sees as down */
+    };
+    uint64_t hinted_at; /* from an earlier reply to the same item: the hints are recorded */
+    uint64_t primary;   /* WRITE: acknowledge only with all read leases */
+    uint64_t age_us;    /* how far `stamp` was behind the sender's clock when it was sent */
+    uint64_t from;      /* the sender's seat key; of a WRITE, only if the sender has stored it */
     struct oc_span content_type; /* WRITE: of `value` */
+    uint64_t epoch;              /* FETCH: of the sender's layout */
+    uint64_t reads, len;         /* TOUCH: as in struct oc_copy */
 };
+
+static inline bool oc_item_has_reply(const struct oc_item *item) {
+    return item->op != OC_ITEM_COMMIT && item->op != OC_ITEM_TOUCH;
+}
 
 enum oc_answer {
     OC_ANSWER_DONE,
     OC_ANSWER_WANT,  /* push the value */
     OC_ANSWER_LATER, /* ask again */
     OC_ANSWER_FAILED,
+    OC_ANSWER_COMING, /* FETCH, AWAIT: the push is running */
 };
+
+#define OC_REPLACED_BY_NOTHING 1u
 
 struct oc_reply {
     uint64_t answer; /* enum oc_answer */
     uint64_t wait_ms;
     uint64_t hinted_at;
-    /* PURGE: keys deleted; CLOCK: the clock; FAILED: the status code; WRITE: 0 if the key's entry
-     * is this write, else the entry's stamp if that is greater, else 1; HINTED: the stamp of a
-     * pending rival write, or 0 */
-    uint64_t number;
+    union { /* one field on the wire; the answer and the item's `op` select the member */
+        uint64_t error;       /* FAILED: the status code, positive */
+        uint64_t deleted;     /* PURGE: how many keys */
+        uint64_t clock;       /* CLOCK */
+        uint64_t replaced_by; /* WRITE: 0 if the key's entry is this write, else the entry's stamp
+                                 if that is greater, else OC_REPLACED_BY_NOTHING */
+        uint64_t rival;       /* HINTED: the stamp of a pending rival write, or 0 */
+    };
 };
 
 /* Whether a node has lost touch with a member, and has every write since then in its split log. */
@@ -93,7 +114,7 @@ struct oc_side {
     uint64_t least; /* of their seat keys; it decides between sides of one size */
 };
 
-/* Request and response of Hello. Rows follow as field OC_ROWS_FIELD, in requests only. */
+/* Request and response of Hello. Rows follow as field OC_ROWS_FIELD. */
 #define OC_ROWS_FIELD 15u
 struct oc_hello {
     uint64_t from, to; /* seat keys */
@@ -108,6 +129,11 @@ struct oc_hello {
     uint64_t to_birth;      /* of the member that the sender knows under the receiver's id */
     uint64_t birth;         /* the sender's */
     uint64_t session;       /* the sender has given up the calls of earlier sessions */
+    /* See progress.c: */
+    uint64_t progress;    /* the sender's; 0: not told this time */
+    uint64_t to_progress; /* the greatest that the sender has seen of the receiver */
+    uint64_t reset_at; /* the sender's progress when it last lost its data; 0: it does not track its
+                          progress */
 };
 
 enum oc_hello_flags {
@@ -120,8 +146,10 @@ enum oc_hello_flags {
     OC_HELLO_DRAINED = 64, /* it has removed the receiver because its drain was complete */
     OC_HELLO_UNSURE =
         128, /* it has removed the receiver, and its side may be larger than it says */
-    OC_HELLO_MISSED = 256,   /* it has had the receiver as down since that last gave it a lease */
-    OC_HELLO_UNLOGGED = 512, /* it has marked the receiver so */
+    OC_HELLO_MISSED = 256,    /* it has had the receiver as down since that last gave it a lease */
+    OC_HELLO_UNLOGGED = 512,  /* it has marked the receiver so */
+    OC_HELLO_LENDS = 1024,    /* it understands FETCH, AWAIT and TOUCH */
+    OC_HELLO_TOO_SLOW = 2048, /* its writes are held up by the receiver */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
@@ -138,6 +166,10 @@ struct oc_journal_record {
     uint64_t apart_stamp; /* state: as in struct oc_replica; OC_STAMP_MAX while it grows */
     uint64_t split;       /* `hint` is an entry of the split log; empty: the log has ended */
     uint64_t disputed;    /* state: as in struct oc_replica */
+    uint64_t progress;
+    uint64_t reset_at;        /* state */
+    struct oc_span witnessed; /* with the state and `settled`: see oc_progress_save */
+    uint64_t distrust_seq;    /* state */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

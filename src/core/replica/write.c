@@ -17,7 +17,8 @@ struct oc_write_target {
     uint32_t member;
     enum target_state state;
     bool pushed;
-    bool failed; /* in this round */
+    bool failed;     /* in this round */
+    uint32_t weight; /* from oc_pace_begin; 0 for this node */
     uint64_t hinted_at;
 };
 
@@ -35,6 +36,23 @@ static void free_targets(struct oc_replica_write *w) {
     w->count = 0;
 }
 
+/* With the lock. */
+static void commit_here(struct oc_replica_write *w) {
+    struct oc_replica *r = w->io->replica;
+
+    for (const struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
+        if (t->state == TARGET_ACKED && t->member != w->layout->self &&
+            (is_purge(w) || t->ask.reply.replaced_by == 0)) {
+            oc_progress_witness(r, w->layout->members[t->member].seat->key, w->item.stamp);
+        }
+    }
+    if (is_purge(w)) {
+        oc_lease_greet_all(r); /* nobody has witnessed our own part yet */
+    } else {
+        oc_pending_commit(r, w->item.key, w->item.stamp);
+    }
+}
+
 static void finish(struct oc_replica_write *w, int code) {
     struct oc_replica *r = w->io->replica;
     struct oc_item commit = {.op = OC_ITEM_COMMIT, .key = w->item.key, .stamp = w->item.stamp};
@@ -48,21 +66,19 @@ static void finish(struct oc_replica_write *w, int code) {
         const struct oc_write_target *t = &w->targets[i];
 
         if (t->state == TARGET_ACKED && is_purge(w)) {
-            w->deleted += t->ask.reply.number;
+            w->deleted += t->ask.reply.deleted;
         } else if (t->state == TARGET_ACKED && t->member != w->layout->self) {
             w->io->tell(w->io, &w->layout->members[t->member], &commit);
         }
     }
-    if (!is_purge(w)) {
-        oc_replica_lock(r);
-        if (code == 0) {
-            oc_pending_commit(r, w->item.key, w->item.stamp);
-        }
-        if (w->tracked && oc_pending_release(r, w->item.key, w->item.stamp)) {
-            w->contested = true;
-        }
-        oc_replica_unlock(r);
+    oc_replica_lock(r);
+    if (code == 0) {
+        commit_here(w);
     }
+    if (w->tracked && oc_pending_release(r, w->item.key, w->item.stamp)) {
+        w->contested = true;
+    }
+    oc_replica_unlock(r);
     /* While this node has been the primary throughout, its store has put the writes in order. */
     if (code == 0 && w->contested && w->origin != OC_WRITE_COPY &&
         (w->origin == OC_WRITE_ELSEWHERE || !oc_replica_is_current(r, w->generation))) {
@@ -171,7 +187,7 @@ static void end_round(struct oc_replica_write *w) {
         const struct oc_write_target *t = &w->targets[i];
 
         if (t->failed && t->member == w->layout->self) {
-            finish(w, t->ask.reply.number != 0 ? -(int)t->ask.reply.number : OC_E_UNAVAILABLE);
+            finish(w, t->ask.reply.error != 0 ? -(int)t->ask.reply.error : OC_E_UNAVAILABLE);
             return;
         }
         failed = failed || t->failed;
@@ -204,16 +220,19 @@ static void on_reply(struct oc_ask *ask) {
     struct oc_replica_write *w = t->w;
 
     t->failed = ask->reply.answer == OC_ANSWER_FAILED;
+    if (t->weight != 0) {
+        oc_pace_end(w->layout->members[t->member].seat, t->weight, t->failed);
+    }
     t->state = ask->reply.answer == OC_ANSWER_DONE ? TARGET_ACKED : TARGET_TO_ASK;
     t->hinted_at = oc_greater(t->hinted_at, ask->reply.hinted_at);
     w->wait_ms = oc_greater(w->wait_ms, ask->reply.wait_ms);
-    if (t->state == TARGET_ACKED && !is_purge(w) && ask->reply.number != 0 &&
-        ((w->item.stamp | ask->reply.number) & OC_STAMP_CONDITIONAL) != 0) {
+    if (t->state == TARGET_ACKED && !is_purge(w) && ask->reply.replaced_by != 0 &&
+        ((w->item.stamp | ask->reply.replaced_by) & OC_STAMP_CONDITIONAL) != 0) {
         w->contested = true;
-        w->rivalled = w->rivalled || oc_is_rival(ask->reply.number, w->item.stamp);
+        w->rivalled = w->rivalled || oc_is_rival(ask->reply.replaced_by, w->item.stamp);
     }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
-        (void)oc_clock_see(w->io->replica, ask->reply.number); /* the purge spreads a step */
+        (void)oc_clock_see(w->io->replica, ask->reply.clock); /* the purge spreads a step */
     }
     target_done(w);
 }
@@ -271,8 +290,14 @@ static void on_pushed(struct oc_ask *ask) {
 
 static void send_to(struct oc_write_target *t) {
     struct oc_replica_write *w = t->w;
+    const struct oc_replica_env *env = &w->io->replica->env;
+    bool pushes = w->push && !t->pushed;
+    struct oc_copy own;
+    uint64_t bytes = pushes && env->peek(env->ctx, w->item.key, &own) ? own.len : 0;
 
-    if (!w->push || t->pushed) {
+    t->weight =
+        t->member == w->layout->self ? 0 : oc_pace_begin(w->layout->members[t->member].seat, bytes);
+    if (!pushes) {
         send_item(t);
         return;
     }
@@ -371,6 +396,8 @@ void oc_replica_replicate(struct oc_replica_write *w) {
 
     oc_replica_received(r, w->ticket);
     oc_split_note_stored(r, &w->item);
+    oc_progress_advance(r, w->item.stamp);
+    w->item.from = r->key;
     if (!w->tracked && oc_replica_is_current(r, w->generation)) {
         w->done(w, 0);
         return;

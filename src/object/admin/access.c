@@ -62,6 +62,8 @@ static const struct rule rules[] = {
     RULE("/healthz", OPEN),
     RULE("/ready", OPEN),
     RULE("/readyz", OPEN),
+    RULE("/ready/traffic", OPEN),
+    RULE("/ready/restart", OPEN),
     RULE("/grpc.health.v1.Health/Check", OPEN),
     RULE("/grpc.health.v1.Health/Watch", OPEN),
     RULE("/ui", OPEN),

@@ -1,5 +1,6 @@
 /* What the metrics page shows of the membership. */
 #include "object/admin/admin.h"
+#include "object/replica/replica.h"
 #include "object/membership/membership.h"
 
 static void set(struct oc_metrics *m, enum oc_svc_metric which, uint64_t value) {
@@ -77,7 +78,7 @@ void oc_svc_collect_cluster(struct oc_metrics *m, struct oc_svc *s) {
     collect_gossip(m, &st);
     collect_messages(m, &st);
     set(m, OC_SVC_X_cluster_members, st.live);
-    set(m, OC_SVC_X_cluster_isolated, st.isolated);
+    set(m, OC_SVC_X_cluster_isolated, st.isolated || oc_replication_is_alone(s));
     oc_metrics_set(m, OC_SVC_X_cluster_clock_offset, 0, st.clock_offset_s);
     set(m, OC_SVC_X_gossip_foreign, st.swim.foreign);
     set(m, OC_SVC_X_cluster_probes, st.swim.probes);

@@ -61,6 +61,11 @@ void oc_svc_collect_replication(struct oc_metrics *m, struct oc_svc *s) {
         {OC_SVC_X_replica_hellos, st->hellos},
         {OC_SVC_X_replica_views, st->view_changes},
         {OC_SVC_X_replica_rejoins, st->rejoins},
+        {OC_SVC_X_replica_resets, st->resets},
+        {OC_SVC_X_replica_lent, st->values_lent},
+        {OC_SVC_X_replica_aside, st->times_aside},
+        {OC_SVC_X_replica_zone_risk,
+         report.layout != NULL && oc_layout_depends_on_a_zone(report.layout)},
     };
 
     for (size_t i = 0; i < OC_ARRAY_LEN(rows); i++) {

@@ -19,7 +19,7 @@ static void health(struct oc_http *req, void *service) {
     reply_json(req, 200, "{\"status\":\"ok\"}");
 }
 
-static void ready(struct oc_http *req, void *service) {
+static void answer_probe(struct oc_http *req, void *service, enum oc_probe probe) {
     struct oc_svc *s = (struct oc_svc *)service;
     struct oc_load_progress p;
     const char *refusal;
@@ -35,7 +35,7 @@ static void ready(struct oc_http *req, void *service) {
         reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"coordinator not active\"}");
         return;
     case OC_SVC_MEMBER:
-        refusal = oc_replication_refusal(s);
+        refusal = oc_replication_objection(s, probe);
         if (refusal != NULL) {
             (void)snprintf(body, sizeof body, "{\"status\":\"not_ready\",\"reason\":\"%s\"}",
                            refusal);
@@ -77,6 +77,18 @@ static void ready(struct oc_http *req, void *service) {
     }
 }
 
+static void ready(struct oc_http *req, void *service) {
+    answer_probe(req, service, OC_PROBE_READY);
+}
+
+static void ready_for_traffic(struct oc_http *req, void *service) {
+    answer_probe(req, service, OC_PROBE_TRAFFIC);
+}
+
+static void ready_for_restart(struct oc_http *req, void *service) {
+    answer_probe(req, service, OC_PROBE_RESTART);
+}
+
 static int write_metrics(void *service, struct oc_buf *page) {
     struct oc_svc *s = (struct oc_svc *)service;
     uint64_t now_ns = oc_clock_now(oc_clock_real()).mono_ns;
@@ -108,6 +120,8 @@ static const struct oc_http_route routes[] = {
     {.path = "/healthz", .handle = health},
     {.path = "/ready", .handle = ready},
     {.path = "/readyz", .handle = ready},
+    {.path = "/ready/traffic", .handle = ready_for_traffic},
+    {.path = "/ready/restart", .handle = ready_for_restart},
     {.path = "/metrics", .handle = metrics},
     {.path = "/ui", .handle = oc_ui_page},
     {.path = "/ui/page.css", .handle = oc_ui_style},

@@ -35,7 +35,8 @@ bool oc_svc_ready(void *service) {
     bool isolated;
 
     return oc_svc_get_phase(s) == OC_SVC_READY && !atomic_load(&s->unwritable) &&
-           oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER && oc_replication_refusal(s) == NULL;
+           oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER &&
+           oc_replication_objection(s, OC_PROBE_READY) == NULL;
 }
 
 enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {
@@ -49,7 +50,8 @@ enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {
                       oc_replication_is_ready(s);
 
         part = active ? OC_SVC_MEMBER : OC_SVC_NO_MEMBER;
-        *ret_isolated = active && oc_membership_isolated(s->membership);
+        *ret_isolated =
+            active && (oc_membership_isolated(s->membership) || oc_replication_is_alone(s));
     }
     pthread_mutex_unlock(&s->attached);
     return part;

@@ -5,7 +5,7 @@
 #include "object/local/read.h"
 
 static inline void answer_miss(struct oc_op *caller, bool quiet) {
-    if (!quiet) {
+    if (!quiet && !caller->caller_counts_miss) {
         oc_svc_count_read(caller->w->svc, false, OC_E_NOT_FOUND, 0);
     }
     oc_op_refuse(caller, OC_E_NOT_FOUND, NULL);

@@ -355,6 +355,14 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(COUNTER, replica_hellos, "ocache_replication_hellos_total", "Hellos sent to other members.") \
     X(COUNTER, replica_views, "ocache_replication_view_changes_total",                             \
       "Changes of the member table.")                                                              \
+    X(COUNTER, replica_resets, "ocache_replication_resets_total",                                  \
+      "Times that this node dropped its values because its data directory had lost writes.")       \
+    X(COUNTER, replica_lent, "ocache_replication_values_lent_total",                               \
+      "Values sent to another owner that lacked them when they were read.")                        \
+    X(COUNTER, replica_aside, "ocache_replication_passed_over_total",                              \
+      "Times that this node was passed over because it held up writes.")                           \
+    X(GAUGE, replica_zone_risk, "ocache_replication_depends_on_one_zone",                          \
+      "1 if the loss of one zone would leave keys without a majority.")                            \
     X(COUNTER, replica_rejoins, "ocache_replication_rejoins_total",                                \
       "Times that this node was removed and joined again.")
 

@@ -219,11 +219,12 @@ struct oc_op_driver {
 struct oc_op {
     struct oc_svc_worker *w;
     const struct oc_op_sink *sink;
-    uint64_t deadline_ns;  /* monotonic; UINT64_MAX: none. Then it ends with OC_E_DEADLINE */
-    bool caller_times_out; /* the caller cancels at the deadline itself, which saves a timer */
-    bool want_version;     /* ask a peer for version and length; this costs two headers */
-    bool forwarded;        /* another node sent it here, so it is not sent on */
-    unsigned hops;         /* how many nodes it came through */
+    uint64_t deadline_ns;    /* monotonic; UINT64_MAX: none. Then it ends with OC_E_DEADLINE */
+    bool caller_times_out;   /* the caller cancels at the deadline itself, which saves a timer */
+    bool caller_counts_miss; /* of a local get, which it may repeat */
+    bool want_version;       /* ask a peer for version and length; this costs two headers */
+    bool forwarded;          /* another node sent it here, so it is not sent on */
+    unsigned hops;           /* how many nodes it came through */
     struct oc_op_sender sender;
     int method; /* enum oc_svc_method, for the counter of storage errors; or -1 */
     /* Operations that share this counter, 0 at first, take turns with others when buffers are

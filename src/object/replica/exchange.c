@@ -37,7 +37,7 @@ static void close_outbox(struct outbox *box) {
     free(box);
     for (struct oc_ask *next; ask != NULL; ask = next) {
         next = ask->next;
-        ask->reply = (struct oc_reply){.answer = OC_ANSWER_FAILED, .number = -OC_E_UNAVAILABLE};
+        ask->reply = (struct oc_reply){.answer = OC_ANSWER_FAILED, .error = -OC_E_UNAVAILABLE};
         ask->done(ask);
     }
     w->routes->live--;
@@ -94,6 +94,7 @@ static void send_outbox(struct outbox *box) {
         return;
     }
     box->watched.down = on_down;
+    box->watched.has_hint = true;
     oc_watch_member(w, &box->watched, box->watched.member);
 }
 
@@ -150,7 +151,7 @@ void oc_exchange_ask(struct oc_replica_io *io, const struct oc_layout_member *to
     struct outbox *box = add_item(rw, to->seat->key, &ask->item);
 
     if (box == NULL) {
-        ask->reply = (struct oc_reply){.answer = OC_ANSWER_FAILED, .number = -OC_E_EXHAUSTED};
+        ask->reply = (struct oc_reply){.answer = OC_ANSWER_FAILED, .error = -OC_E_EXHAUSTED};
         ask->done(ask); /* callers count their asks, so this is safe if unusual */
         return;
     }
@@ -197,7 +198,7 @@ static void item_done(struct exchange *x) {
     }
     oc_buf_init(&response, MESSAGE_MAX);
     for (unsigned i = 0; i < x->count && rc == 0; i++) {
-        if (x->items[i].ask.item.op != OC_ITEM_COMMIT) {
+        if (oc_item_has_reply(&x->items[i].ask.item)) {
             rc = oc_wire_put(&response, FIELD, OC_WIRE_REPLY, &x->items[i].ask.reply);
         }
     }

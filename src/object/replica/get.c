@@ -29,6 +29,13 @@ static void retry(struct get *g) {
     oc_request_wait_for(&g->rq, OC_WAY_WAIT);
 }
 
+static void miss(struct get *g) {
+    if (!g->read.stat && !g->read.quiet) {
+        oc_svc_count_read(g->rq.w->svc, false, OC_E_NOT_FOUND, 0);
+    }
+    oc_request_refuse(&g->rq, OC_E_NOT_FOUND, NULL);
+}
+
 static void release_held(struct oc_replica_request *rq) {
     struct get *g = (struct get *)rq;
     enum oc_verdict verdict =
@@ -46,7 +53,7 @@ static void release_held(struct oc_replica_request *rq) {
         return;
     }
     if (!g->found) {
-        oc_request_refuse(rq, OC_E_NOT_FOUND, NULL);
+        miss(g);
         return;
     }
     oc_op_found(rq->caller, &g->value);
@@ -114,7 +121,12 @@ static void on_found(struct oc_op *inner, const struct oc_op_value *value) {
                                   : oc_replica_check_read(inner->w->replica, &g->route, g->rq.key,
                                                           value->version, value->seq, &g->hold);
 
-    if (verdict == OC_READ_MISS) {
+    if (verdict == OC_READ_SERVE && g->local) {
+        oc_replica_note_use(inner->w->replica, &g->route, g->rq.key);
+    }
+    if (verdict == OC_READ_MISS && oc_request_fetch(&g->rq, &g->rq.key, 1)) {
+        oc_op_cancel(inner);
+    } else if (verdict == OC_READ_MISS) {
         oc_request_refuse(&g->rq, OC_E_NOT_FOUND, NULL);
     } else if (verdict != OC_READ_SERVE) {
         retry(g);
@@ -141,20 +153,21 @@ static bool on_data(struct oc_op *inner, const struct oc_op_data *data) {
     return false;
 }
 
-static void on_local_miss(struct get *g, const struct oc_op_result *result) {
+static void on_local_miss(struct get *g) {
     struct oc_replica_request *rq = &g->rq;
     enum oc_verdict verdict =
         oc_replica_check_read(rq->w->replica, &g->route, rq->key, 0, 0, &g->hold);
 
     if (verdict == OC_READ_RETRY) {
         retry(g);
-    } else if (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq)) {
+    } else if (oc_request_fetch(rq, &rq->key, 1) ||
+               (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq))) {
         rq->step = route_get;
     } else if (g->hold != 0) {
         g->found = false;
         release_held(rq);
     } else {
-        oc_request_end(rq, result);
+        miss(g);
     }
 }
 
@@ -166,7 +179,7 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
         return; /* release_held ends it */
     }
     if (!g->told && g->local && result->code == OC_E_NOT_FOUND) {
-        on_local_miss(g, result);
+        on_local_miss(g);
     } else if (g->told || g->local || result->code != OC_E_UNAVAILABLE || rq->caller->hops > 0 ||
                !oc_request_wait(rq, FAILOVER_MS)) {
         oc_request_end(rq, result);
@@ -188,7 +201,8 @@ static void route_get(struct oc_replica_request *rq) {
     g->local = way == OC_WAY_HERE;
     if (way == OC_WAY_HERE) {
         oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_LOCAL);
-        oc_local_get(oc_request_inner(rq, &sink), rq->key, &g->read);
+        oc_request_inner(rq, &sink)->caller_counts_miss = true;
+        oc_local_get(&rq->inner, rq->key, &g->read);
     } else if (way == OC_WAY_FALLBACK) {
         struct oc_op *caller = rq->caller;
 

@@ -192,17 +192,31 @@ static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapsho
 
 /* ---- ticks ---- */
 
-static const char *refusal_of(const struct oc_replication *rep, const struct oc_layout *l) {
+static void publish_probes(struct oc_replication *rep, const struct oc_layout *l,
+                           const struct oc_replica_status *status) {
     uint32_t up = 0;
+    uint32_t lost = 0;
 
-    if (l == NULL || l->fallback || !l->too_few) {
-        return NULL;
-    }
     for (uint32_t i = 0; i < l->count; i++) {
         up += l->members[i].up;
+        lost += !l->members[i].up && l->members[i].voter;
     }
-    return up < rep->options.machine.min_members ? "fewer nodes are up than -min-members"
-                                                 : "another process has this -node-id";
+    /* After a removal all members fill at once. They must not all leave the load balancer. */
+    rep->filled =
+        !status->aside && ((rep->filled && rep->ready) || (status->ready && !status->refilling));
+    const char *why = l->refusal != NULL            ? l->refusal
+                      : status->aside               ? "this node cannot keep up with writes"
+                      : l->factor >= 3 && up < lost ? "most nodes are out of reach"
+                                                    : NULL;
+
+    rep->objections[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
+    why = why == NULL && !rep->filled ? "receiving copies" : why;
+    rep->objections[OC_PROBE_READY] = l->fallback ? NULL : why;
+    why =
+        why == NULL && (!l->steady || status->hints > 0) ? "a member is down or lacks copies" : why;
+    rep->objections[OC_PROBE_RESTART] = l->fallback ? NULL : why;
+    rep->alone =
+        !l->fallback && l->cut_off != 0 && up == 1 && status->presence != OC_PRESENCE_STOPPED;
 }
 
 /* Nodes that start together become ACTIVE before they hear that the others have. Until their member
@@ -229,8 +243,10 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
     oc_replica_status(io->replica, &status);
     const struct oc_layout *l = oc_replica_layout(io); /* not older than the status */
 
-    atomic_store(&rep->refusal, refusal_of(rep, l));
-    if (status.ready && !atomic_load(&rep->ready) && !awaits_peers(rep, l)) {
+    if (l != NULL) {
+        publish_probes(rep, l, &status);
+    }
+    if (l != NULL && status.ready && !atomic_load(&rep->ready) && !awaits_peers(rep, l)) {
         atomic_store(&rep->ready, true);
     }
     if (l != NULL && l->generation != rep->told_generation) {
@@ -355,9 +371,7 @@ void oc_replication_free(struct oc_svc *s) {
         return;
     }
     oc_replica_free(atomic_load(&rep->machine));
-    if (rep->journal != NULL) {
-        s->cfg.disk->close(rep->journal);
-    }
+    oc_replica_close_journal(rep);
     pthread_cond_destroy(&rep->stop_changed);
     pthread_mutex_destroy(&rep->stop_lock);
     pthread_mutex_destroy(&rep->lock);
@@ -373,8 +387,12 @@ bool oc_replication_is_ready(const struct oc_svc *s) {
     return s->replication == NULL || atomic_load(&s->replication->ready);
 }
 
-const char *oc_replication_refusal(const struct oc_svc *s) {
-    return s->replication == NULL ? NULL : atomic_load(&s->replication->refusal);
+const char *oc_replication_objection(const struct oc_svc *s, enum oc_probe probe) {
+    return s->replication == NULL ? NULL : atomic_load(&s->replication->objections[probe]);
+}
+
+bool oc_replication_is_alone(const struct oc_svc *s) {
+    return s->replication != NULL && atomic_load(&s->replication->alone);
 }
 
 bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more) {

@@ -41,6 +41,9 @@ static enum oc_verdict check_item(struct multi *m, const struct oc_op_item *item
         route.generation != m->generation) {
         return OC_READ_RETRY;
     }
+    if (item->found) {
+        oc_replica_note_use(io, &route, key);
+    }
     return oc_replica_check_read(io, &route, key, item->found ? item->value.version : 0,
                                  item->value.seq, &m->hold);
 }
@@ -202,6 +205,10 @@ static void route_multi(struct oc_replica_request *rq) {
     m->local = way == OC_WAY_HERE;
     if (way == OC_WAY_WAIT || way == OC_WAY_NO_QUORUM) {
         oc_request_wait_for(rq, way);
+        return;
+    }
+    /* Before the read, so that all keys are fetched at once and none is read twice. */
+    if (way == OC_WAY_HERE && oc_request_fetch(rq, m->keys + m->due, m->count - m->due)) {
         return;
     }
     if (way == OC_WAY_FORWARD && !oc_request_may_forward(rq)) {

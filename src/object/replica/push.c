@@ -20,7 +20,7 @@ static_assert(sizeof(struct push) <= OC_REPLICA_REQUEST_BYTES, "one pool for all
 
 static void answer(struct oc_ask *ask, int code) {
     ask->reply = (struct oc_reply){.answer = code == 0 ? OC_ANSWER_DONE : OC_ANSWER_FAILED,
-                                   .number = (uint64_t)-code};
+                                   .error = (uint64_t)-code};
     ask->done(ask);
 }
 
@@ -113,6 +113,7 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
     p->to = to->seat;
     oc_ref_get(&p->to->ref);
     p->rq.watched.down = on_down;
+    p->rq.watched.has_hint = true;
     oc_watch_member(w, &p->rq.watched, p->to->key);
     oc_local_get(oc_request_inner(&p->rq, &sink), p->rq.key,
                  &(struct oc_op_read){.quiet = true, .want.details = true});

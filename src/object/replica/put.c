@@ -178,7 +178,8 @@ static bool check_condition(struct put *p, const struct oc_key_route *route) {
         oc_request_wait_for(rq, OC_WAY_WAIT);
         return false;
     }
-    if (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq)) {
+    if ((verdict != OC_READ_SERVE && oc_request_fetch(rq, &rq->key, 1)) ||
+        (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq))) {
         return false;
     }
     if (oc_op_meets(&p->meta, verdict == OC_READ_SERVE ? obj.version : 0) ||

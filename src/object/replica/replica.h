@@ -30,8 +30,17 @@ int oc_replication_remove_journal(const struct oc_disk *disk, struct oc_error *e
 struct oc_replica *oc_svc_replica(const struct oc_svc *s);
 /* False until the node has caught up once; true without replication. */
 bool oc_replication_is_ready(const struct oc_svc *s);
-/* Why the node refuses every request for values, as a literal; NULL if it does not. */
-const char *oc_replication_refusal(const struct oc_svc *s);
+/* Each includes the one before it. */
+enum oc_probe {
+    OC_PROBE_TRAFFIC, /* it can answer requests */
+    OC_PROBE_READY,   /* ... and has received its copies since it started */
+    OC_PROBE_RESTART, /* ... and every member is up and has its copies */
+    OC_PROBES,
+};
+/* Why the probe fails, as a literal; NULL if it passes. */
+const char *oc_replication_objection(const struct oc_svc *s, enum oc_probe probe);
+/* Whether it reaches no other member, although some may be running. */
+bool oc_replication_is_alone(const struct oc_svc *s);
 /* Whether this node replicates and sees that member as down. *ret_more: there is a third member. */
 bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more);
 /* Hands over and waits until the other members know, for at most timeout_ms and 2 s more. Not on a

@@ -42,6 +42,7 @@ struct oc_replica_request *oc_request_new(struct oc_svc_worker *w, struct oc_op 
     rq->caller = caller;
     rq->w = w;
     oc_list_init(&rq->link);
+    oc_list_init(&rq->fetch.fetches);
     oc_list_init(&rq->watched.link);
     w->routes->live++;
     uint8_t *copy = rq->short_key;
@@ -122,6 +123,7 @@ void oc_request_cancel(void *state) {
     }
     oc_list_push_back(&oc_replica_worker_of(rq->w->replica)->retired, &rq->link);
     oc_list_remove(&rq->watched.link);
+    oc_fetch_wait_cancel(&rq->fetch);
     if (oc_timer_running(&rq->timer)) {
         oc_timer_done(&rq->timer);
     }
@@ -190,6 +192,28 @@ bool oc_request_wait_for_value(struct oc_replica_request *rq) {
     return oc_request_wait(rq, ARRIVING_MS);
 }
 
+static void on_fetched(struct oc_fetch_wait *wait) {
+    struct oc_replica_request *rq = OC_CONTAINER(wait, struct oc_replica_request, fetch);
+
+    rq->step(rq);
+}
+
+bool oc_request_fetch(struct oc_replica_request *rq, const struct oc_span *keys, size_t count) {
+    struct oc_replica_io *io = rq->w->replica;
+    bool asked = false;
+
+    if (rq->fetched_in == io->layout->generation) {
+        return false;
+    }
+    rq->fetched_in = io->layout->generation;
+    rq->fetch.done = on_fetched;
+    for (size_t i = 0; i < count; i++) {
+        asked |= keys[i].len > 0 && keys[i].len <= OC_KEY_MAX &&
+                 oc_replica_fetch(io, keys[i], &rq->fetch);
+    }
+    return asked;
+}
+
 void oc_request_wait_for_commit(struct oc_replica_request *rq) {
     if (!oc_request_wait(rq, WAIT_MAX_MS)) {
         oc_request_refuse(rq, OC_E_UNAVAILABLE, "a write has not reached its replicas: try again");
@@ -203,11 +227,10 @@ void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
     const struct oc_layout *l = rq->w->replica->layout;
 
     oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_NOBODY);
-    oc_request_refuse(
-        rq, OC_E_UNAVAILABLE,
-        way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
-        : l->too_few ? "fewer nodes are up than -min-members, or another process has this -node-id"
-                     : "no majority of the key's replicas is up");
+    oc_request_refuse(rq, OC_E_UNAVAILABLE,
+                      way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
+                      : l->refusal != NULL    ? l->refusal
+                                              : "no majority of the key's replicas is up");
 }
 
 bool oc_request_may_forward(struct oc_replica_request *rq) {

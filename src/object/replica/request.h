@@ -25,6 +25,8 @@ struct oc_replica_request {
     uint64_t waiting_since_ns; /* 0: it has not waited */
     unsigned waits;
     bool arriving; /* it waits for a value that is on its way here */
+    struct oc_fetch_wait fetch;
+    uint64_t fetched_in; /* the generation of the layout in which other owners were last asked */
     struct oc_op inner;
     uint8_t short_key[96];
 };
@@ -54,6 +56,9 @@ void oc_request_resume(void *state);
 bool oc_request_wait(struct oc_replica_request *rq, uint64_t limit_ms);
 /* The same for OC_READ_ARRIVING, with a limit of its own. */
 bool oc_request_wait_for_value(struct oc_replica_request *rq);
+/* Asks the other owners for those of the keys that this node lacks, and then calls
+ * rq->step. False, with nothing done, if no copy can come. */
+bool oc_request_fetch(struct oc_replica_request *rq, const struct oc_span *keys, size_t count);
 /* Calls rq->step a little later, or ends the request if no commit comes. */
 void oc_request_wait_for_commit(struct oc_replica_request *rq);
 /* The same for a way other than HERE and FORWARD, but it ends the request at the limit. */

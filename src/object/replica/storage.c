@@ -23,7 +23,7 @@ static struct oc_copy copy_of(const struct oc_object *obj) {
         .len = obj->len,
         .expires_at_s = obj->expires_at_s,
         .kind = (enum oc_copy_kind)obj->kind,
-        .hot = obj->reads > 0,
+        .reads = obj->reads,
     };
 }
 
@@ -35,6 +35,12 @@ static bool peek(void *ctx, struct oc_span key, struct oc_copy *ret) {
         *ret = copy_of(&obj);
     }
     return there;
+}
+
+static void touch(void *ctx, struct oc_span key) {
+    struct oc_object obj;
+
+    (void)oc_objects_find(store_of(ctx), key, &obj); /* it may have gone meanwhile */
 }
 
 static uint64_t newest_seq(void *ctx) {
@@ -122,6 +128,17 @@ static int journal(void *ctx, struct oc_span bytes, enum oc_journal_mode mode) {
                     mode != OC_JOURNAL_NOTE);
 }
 
+void oc_replica_close_journal(struct oc_replication *rep) {
+    const struct oc_disk *disk = rep->svc->cfg.disk;
+
+    if (rep->journal != NULL) {
+        /* On failure, the members find out if a power loss takes its end. */
+        (void)disk->sync(rep->journal, NULL);
+        (void)disk->sync_dir(disk->ctx, JOURNAL_DIR, NULL);
+        disk->close(OC_TAKE(rep->journal));
+    }
+}
+
 int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out) {
     struct oc_file *file;
     uint64_t size = 0;
@@ -147,6 +164,7 @@ int oc_replication_remove_journal(const struct oc_disk *disk, struct oc_error *e
 
 void oc_replica_storage_env(struct oc_replica_env *env) {
     env->peek = peek;
+    env->touch = touch;
     env->newest_seq = newest_seq;
     env->time_s = time_s;
     env->has_evicted = has_evicted;

@@ -75,7 +75,8 @@ static bool is_affected(const struct oc_layout *l, const struct oc_watched *watc
     }
     uint32_t member = oc_layout_find(l, watched->member);
 
-    return member != OC_NO_MEMBER && is_lost(&l->members[member]);
+    return member != OC_NO_MEMBER &&
+           (watched->has_hint ? !l->members[member].up : is_lost(&l->members[member]));
 }
 
 static void on_news(struct oc_letter *letter) {

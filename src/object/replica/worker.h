@@ -11,7 +11,8 @@ struct oc_replication {
     char *zone;
     _Atomic(struct oc_replica *) machine;
     _Atomic bool ready, closed, evicted;
-    _Atomic(const char *) refusal; /* oc_replication_refusal */
+    _Atomic bool alone;
+    _Atomic(const char *) objections[OC_PROBES];
 
     pthread_mutex_t lock;    /* the machine's; the store's locks come after it */
     struct oc_file *journal; /* under the lock; NULL until it is first replaced */
@@ -31,6 +32,7 @@ struct oc_replication {
     uint64_t first_ready_ns; /* when the machine was first ready */
     unsigned ticks;
     bool unwritable, start_failed;
+    bool filled; /* it has had all its copies since it started or was passed over */
 };
 
 /* Work for another member, to be given up when that member is down or this node closes. */
@@ -39,6 +41,7 @@ struct oc_watched {
     struct oc_list link;
     uint64_t member; /* its seat key, or OC_WATCH_ALL: any that is up */
     uint32_t lost;   /* how many members were down at the start */
+    bool has_hint;   /* a hint can replace the work, so it is also given up when the member stops */
     void (*down)(struct oc_watched *watched);
 };
 
@@ -77,6 +80,8 @@ int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
 void oc_replica_storage_env(struct oc_replica_env *env);
 /* A missing journal is an empty one. */
 int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out);
+/* Syncs it, as the store does its log at a clean stop. */
+void oc_replica_close_journal(struct oc_replication *rep);
 void oc_replica_store(struct oc_replica_io *io, struct oc_ask *ask);
 size_t oc_replica_store_bytes(void);
 

@@ -39,6 +39,10 @@ static bool peek(void *ctx, struct oc_span key, struct oc_copy *ret) {
     return key.len % 2 == 1;
 }
 
+static void touch(void *ctx, struct oc_span key) {
+    (void)ctx, (void)key;
+}
+
 static uint32_t time_s(void *ctx) {
     return (uint32_t)(now_ns(ctx) / OC_NS_PER_S);
 }
@@ -112,7 +116,7 @@ static void deliver_callbacks(uint64_t answer) {
 }
 
 static void on_served(struct oc_ask *a) {
-    OC_CHECK(!world.answered && a->reply.answer <= OC_ANSWER_FAILED);
+    OC_CHECK(!world.answered && a->reply.answer <= OC_ANSWER_COMING);
     world.answered = true;
 }
 
@@ -151,11 +155,14 @@ static void take_step(struct oc_replica_io *io, uint8_t type, struct oc_span byt
         a.item.skipped = variant % 4 < 2 ? oc_span(&skipped, sizeof skipped) : a.item.skipped;
         world.answered = false;
         oc_replica_serve(io, &a);
+        if (a.item.op == OC_ITEM_FETCH) {
+            deliver_callbacks(OC_ANSWER_DONE); /* of its push */
+        }
         OC_CHECK(world.answered);
     } else if (type % STEPS == TICK) {
         world.now_ns += (uint64_t)variant * 20 * OC_NS_PER_MS;
         oc_replica_tick(io);
-        deliver_callbacks(bytes.len % (OC_ANSWER_FAILED + 1));
+        deliver_callbacks(bytes.len % (OC_ANSWER_COMING + 1));
     }
     oc_buf_done(&in);
     oc_buf_done(&out);
@@ -172,9 +179,9 @@ static bool next_step(struct oc_span *rest, uint8_t *ret_type, struct oc_span *r
 }
 
 static void run_node(struct oc_span input) {
-    struct oc_replica_env env = {NULL,        now_ns,   now_ns,    nothing, nothing,
-                                 nothing,     event,    peek,      now_ns,  time_s,
-                                 has_evicted, scan_new, scan_next, nothing, journal};
+    struct oc_replica_env env = {NULL,      now_ns,  now_ns,  nothing, nothing,     nothing,
+                                 event,     peek,    now_ns,  time_s,  has_evicted, scan_new,
+                                 scan_next, nothing, journal, touch};
     struct oc_replica_io io = {NULL, NULL, ask, tell, ask, store, after, hello};
     struct oc_replica_config cfg = {.id = oc_span_str("a"),
                                     .addr = oc_span_str("a"),

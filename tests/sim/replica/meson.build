@@ -1,7 +1,13 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
-replica_sim_sources = files('main.c', 'model.c', 'network.c', 'node.c', 'peers.c', 'requests.c', 'scenarios.c',
+replica_sim_sources = files('local.c', 'main.c', 'model.c', 'remote.c', 'service.c',
+  'network.c', 'node.c', 'peers.c', 'requests.c', 'scenarios.c',
   'scripts.c', '../sim_disk.c', '../sim_world.c')
-replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_dep], 'link_args': '-Wl,-z,muldefs'}
+foreach name : ['op/op', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
+  'replica/scan', 'replica/worker']
+  replica_sim_sources += files('../../../src/object' / name + '.c')
+endforeach
+replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_dep],
+  'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_replica_purge']}
 sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim)
 test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
 test('replication: situations that went wrong', sim_replica, args: ['--scripts', '--seeds', '2'], suite: 'unit', timeout: 240)

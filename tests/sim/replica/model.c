@@ -23,6 +23,7 @@ static struct key {
     uint64_t floor;
     uint64_t lost;    /* writes up to this stamp may be missing */
     uint64_t stamped; /* the greatest */
+    uint64_t merged;  /* ... when separate clusters last met */
     struct oc_buf writes;
 } keys[SIM_KEYS_MAX];
 
@@ -33,8 +34,17 @@ static uint64_t last_id;
 struct operation {
     struct sim_request request;
     struct sim_node *node;
-    uint64_t started_ns, floor;
+    uint64_t started_ns, floors[SIM_BATCH_MAX];
 };
+
+/* Of an operation, for one of its keys. */
+struct outcome {
+    uint32_t key;
+    uint64_t floor, stamp;
+    bool wrote;
+};
+
+static const char *const op_names[] = {"get", "put", "delete", "purge", "multi-get", "list"};
 
 #define each_write(w, k)                                                                           \
     for (struct write * (w) = (void *)(k)->writes.data,                                            \
@@ -47,6 +57,25 @@ struct oc_span sim_key(uint32_t key) {
 
 struct oc_span sim_prefix(uint32_t key) {
     return oc_span(keys[key].name, 2);
+}
+
+uint32_t sim_key_number(struct oc_span key) {
+    /* A slash ends both numbers. */
+    return (uint32_t)(key.len > 2 ? strtoul((const char *)key.p + 2, NULL, 10)
+                                  : strtoul((const char *)key.p, NULL, 16));
+}
+
+void sim_cover_prefix(struct sim_request *request) {
+    request->count = 0;
+    for (uint32_t k = request->keys[0] % SIM_PREFIXES; k < sim.keys; k += SIM_PREFIXES) {
+        request->keys[request->count++] = k;
+    }
+}
+
+void sim_note_merge(void) {
+    for (uint32_t k = 0; k < sim.keys; k++) {
+        keys[k].merged = keys[k].stamped;
+    }
 }
 
 static void raise_to(uint64_t *value, uint64_t least) {
@@ -63,8 +92,8 @@ void sim_value(const struct sim_request *request, struct oc_buf *out) {
 void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t expires_at_s) {
     struct write w = {stamp, request->id, request->len, expires_at_s, false, 0};
 
-    raise_to(&keys[request->key].stamped, stamp);
-    OC_CHECK(oc_buf_append(&keys[request->key].writes, &w, sizeof w) == 0);
+    raise_to(&keys[request->keys[0]].stamped, stamp);
+    OC_CHECK(oc_buf_append(&keys[request->keys[0]].writes, &w, sizeof w) == 0);
 }
 
 void sim_note_loss(uint32_t key, uint64_t stamp) {
@@ -83,7 +112,7 @@ void sim_note_time(uint32_t time_s) {
     latest_s = time_s > latest_s ? time_s : latest_s;
 }
 
-void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
+static void check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
     each_write (w, &keys[key]) {
         if (w->stamp == stamp && w->len == value.len && oc_load64(value.p) == w->id &&
             value.p[value.len - 1] == (w->id & 0xff)) {
@@ -116,32 +145,33 @@ static uint64_t next_delete(uint32_t key, uint64_t floor) {
     return stamp;
 }
 
-static void check_miss(const struct operation *o, struct sim_result result) {
-    uint32_t key = o->request.key;
+static void check_miss(const struct operation *o, struct outcome result) {
+    uint32_t key = result.key;
 
-    if (may_be_gone(key, o->floor)) {
+    if (may_be_gone(key, result.floor)) {
         return;
     }
-    uint64_t deleted = next_delete(key, o->floor);
+    uint64_t deleted = next_delete(key, result.floor);
 
     sim.misses += deleted == UINT64_MAX;
     if (o->started_ns < sim.misses_until_ns || o->started_ns < sim.stale_until_ns) {
         return;
     }
     if (deleted == UINT64_MAX) {
-        sim_fail(SIM_NO_MISS, "key %u missed on n%u; it has stamp %lx", key, result.node, o->floor);
+        sim_fail(SIM_NO_MISS, "key %u missed through %s; it has stamp %lx", key, o->node->id,
+                 result.floor);
     }
     raise_to(&keys[key].floor, deleted);
 }
 
 /* No write may count that lies between a conditional one and the value that it replaced. */
-static void check_conditions(const struct operation *o, struct sim_result result) {
-    const struct key *k = &keys[o->request.key];
+static void check_conditions(const struct operation *o, struct outcome result) {
+    const struct key *k = &keys[result.key];
 
     /* A plain write that nobody has read counts as made just before a later plain one or a purge.
      */
     if (result.wrote && (result.stamp & OC_STAMP_CONDITIONAL) == 0) {
-        bool overtaken = may_be_gone(o->request.key, result.stamp);
+        bool overtaken = may_be_gone(result.key, result.stamp);
 
         each_write (w, k) {
             overtaken =
@@ -163,73 +193,104 @@ static void check_conditions(const struct operation *o, struct sim_result result
             sim_fail(SIM_ATOMIC,
                      "key %u: of the writes %lx and %lx, the later one's condition has missed the "
                      "earlier",
-                     o->request.key, result.stamp, w->stamp);
+                     result.key, result.stamp, w->stamp);
         }
     }
 }
 
-static void check_order(const struct operation *o, struct sim_result result) {
-    uint32_t key = o->request.key;
+static void check_order(const struct operation *o, struct outcome result) {
+    uint32_t key = result.key;
 
-    if (result.stamp < o->floor && o->started_ns >= sim.stale_until_ns) {
-        sim_fail(SIM_NOT_OLDER, "key %u was %s on n%u with stamp %lx, after stamp %lx", key,
-                 result.wrote ? "written" : "read", result.node, result.stamp, o->floor);
+    if (result.stamp < result.floor && o->started_ns >= sim.stale_until_ns) {
+        sim_fail(SIM_NOT_OLDER, "key %u was %s through %s with stamp %lx, after stamp %lx", key,
+                 result.wrote ? "written" : "read", o->node->id, result.stamp, result.floor);
     }
     if (o->request.op != SIM_PURGE && o->started_ns >= sim.stale_until_ns) {
         check_conditions(o, result);
     }
-    if (o->request.op != SIM_PURGE) {
-        raise_to(&keys[key].floor, result.stamp);
-        return;
-    }
-    for (uint32_t k = key % SIM_PREFIXES; k < sim.keys; k += SIM_PREFIXES) {
-        raise_to(&keys[k].floor, result.stamp);
+    raise_to(&keys[key].floor, result.stamp);
+}
+
+/* A condition fails rightly only if its value was replaced, or misses. */
+static void check_refusal(const struct operation *o, struct outcome result) {
+    if (keys[result.key].stamped <= o->request.if_stamp) {
+        check_miss(o, result);
     }
 }
 
-static void on_result(void *arg, struct sim_result result) {
-    static const char *const names[] = {"get", "put", "delete", "purge"};
-    struct operation *o = arg;
+static void check_key(const struct operation *o, uint32_t index, struct sim_result end,
+                      struct oc_span entries) {
     const struct sim_request *q = &o->request;
-    uint32_t traced = (uint32_t)sim.traced_key;
+    struct outcome result = {q->keys[index], o->floors[index], end.stamp,
+                             q->op == SIM_PUT || q->op == SIM_DELETE || q->op == SIM_PURGE};
+    struct oc_span value = OC_SPAN_EMPTY;
 
-    if (q->key == traced || (q->op == SIM_PURGE && sim.traced_key >= 0 &&
-                             q->key % SIM_PREFIXES == traced % SIM_PREFIXES)) {
-        sim_log("  %s from %.4f at %s, served by n%u: %s, stamp %lx", names[q->op],
-                (double)o->started_ns / 1e9, o->node->id, result.node, oc_err_name(result.code),
-                result.stamp);
+    result.stamp = result.wrote ? end.stamp : sim_entry_find(entries, result.key, &value).stamp;
+    if ((int)result.key == sim.traced_key) {
+        sim_log("  %s from %.4f at %s: %s, stamp %lx", op_names[q->op], (double)o->started_ns / 1e9,
+                o->node->id, oc_err_name(end.code), result.stamp);
     }
-    if (result.code == 0) {
+    if (end.code == OC_E_PRECONDITION) {
+        check_refusal(o, result);
+    } else if (result.stamp == 0) {
+        check_miss(o, result);
+    } else {
+        if (!result.wrote) {
+            check_value(result.key, result.stamp, value);
+        }
         check_order(o, result);
         sim.reads += !result.wrote;
         sim.writes += result.wrote;
-    } else if (result.code == OC_E_NOT_FOUND) {
-        check_miss(o, result);
+    }
+}
+
+static void on_result(void *arg, struct sim_result result, struct oc_span entries) {
+    struct operation *o = arg;
+    const struct sim_request *q = &o->request;
+
+    if (result.code == 0 || result.code == OC_E_NOT_FOUND || result.code == OC_E_PRECONDITION) {
+        for (uint32_t i = 0; i < q->count; i++) {
+            check_key(o, i, result, entries);
+        }
     } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node) ||
-               result.code == SIM_CONTESTED) {
+               (result.code == SIM_CONTESTED && sim.layout_changed_ns >= o->started_ns)) {
         sim.errors++;
     } else {
-        sim_fail(SIM_NO_ERROR, "%s of key %u from %.4f at %s failed on n%u: %s", names[q->op],
-                 q->key, (double)o->started_ns / 1e9, o->node->id, result.node,
-                 oc_err_name(result.code));
+        sim_fail(SIM_NO_ERROR, "%s of key %u from %.4f at %s failed: %s", op_names[q->op],
+                 q->keys[0], (double)o->started_ns / 1e9, o->node->id, oc_err_name(result.code));
     }
     in_flight--;
     free(o);
 }
 
+static void widen_read(struct sim_request *q) {
+    if (!sim.no_lists && sim_chance(0.02)) {
+        q->op = SIM_LIST;
+        sim_cover_prefix(q);
+    } else if (sim_chance(0.05)) {
+        q->op = SIM_MULTI_GET;
+        for (uint64_t more = sim_below(5); more > 0; more--, q->count++) {
+            q->keys[q->count] = (q->keys[0] + q->count) % sim.keys;
+        }
+    }
+}
+
 /* Most keys are written seldom, so that a later write does not hide what went wrong. */
 static struct sim_request choose_request(void) {
-    struct sim_request q = {.id = ++last_id, .key = (uint32_t)sim_below(sim.keys)};
+    struct sim_request q = {.id = ++last_id, .keys = {(uint32_t)sim_below(sim.keys)}, .count = 1};
 
     q.deadline_ns = sim_world.now_ns + SIM_DEADLINE_MS * SIM_MS;
-    q.key = sim.busy || sim_chance(0.4) ? q.key % HOT_KEYS : q.key;
-    if (!sim_chance(keys[q.key].stamped == 0 ? 1 : q.key < HOT_KEYS ? 0.3 : 0.15)) {
+    q.keys[0] = sim.busy || sim_chance(0.4) ? q.keys[0] % HOT_KEYS : q.keys[0];
+    if (!sim_chance(keys[q.keys[0]].stamped == 0 ? 1 : q.keys[0] < HOT_KEYS ? 0.3 : 0.15)) {
+        widen_read(&q);
         return q;
     }
     q.op = sim.purges && sim_chance(0.01) ? SIM_PURGE : sim_chance(0.15) ? SIM_DELETE : SIM_PUT;
-    if (q.op == SIM_PUT) {
+    if (q.op == SIM_PURGE) {
+        sim_cover_prefix(&q);
+    } else if (q.op == SIM_PUT) {
         q.len = (uint32_t)(sim_chance(0.02) ? OC_REPLICA_INLINE_MAX + 1 : 9 + sim_below(50));
-        q.if_stamp = sim_chance(0.3) ? keys[q.key].floor : 0;
+        q.if_stamp = sim_chance(0.3) ? keys[q.keys[0]].floor : 0;
         q.ttl_s = (uint32_t)(sim.expires && sim_chance(0.2) ? 1 + sim_below(10) : 0);
     }
     return q;
@@ -245,8 +306,10 @@ static void on_client(struct sim_host *at, const struct sim_event *e) {
         (n->host->paused_until_ns < sim_world.now_ns + 100 * SIM_MS)) {
         struct operation *o = sim_alloc(sizeof *o);
 
-        *o = (struct operation){choose_request(), n, sim_world.now_ns, 0};
-        o->floor = keys[o->request.key].floor;
+        *o = (struct operation){choose_request(), n, sim_world.now_ns, {0}};
+        for (uint32_t i = 0; i < o->request.count; i++) {
+            o->floors[i] = keys[o->request.keys[i]].floor;
+        }
         in_flight++;
         sim_request(n, &o->request, on_result, o);
     }
@@ -274,7 +337,7 @@ void sim_model_done(void) {
 
 /* Returns the stamp of the node's value, or 0. */
 static uint64_t check_replica(struct sim_node *n, uint32_t key, bool *ret_owner) {
-    const struct oc_layout *l = oc_replica_layout(&n->worker);
+    const struct oc_layout *l = oc_replica_layout(n->worker.replica);
     struct oc_plan plan;
     struct oc_object obj;
 
@@ -301,9 +364,9 @@ void sim_check_replicas(void) {
         uint64_t known = keys[key].floor;
 
         /* Separate clusters keep no record of their writes for each other. */
-        keys[key].floor = sim.merged && may_be_gone(key, known) ? 0 : known;
+        keys[key].floor = known <= keys[key].merged && may_be_gone(key, known) ? 0 : known;
         each_write (w, &keys[key]) {
-            w->seen = w->seen && !sim.merged;
+            w->seen = w->seen && w->stamp > keys[key].merged;
         }
         sim_nodes_each (n) {
             stamps[n->index] = n->state != SIM_OFF ? check_replica(n, key, &owners[n->index]) : 0;

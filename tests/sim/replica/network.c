@@ -141,7 +141,6 @@ void sim_call(struct sim_node *from, struct sim_node *to, sim_serve_fn *serve,
               struct oc_span request, uint64_t timeout_ms, sim_done_fn *done, void *arg) {
     struct packet p = {.serve = serve, .sent_ns = sim_world.now_ns, .life = to->host->life};
 
-    OC_CHECK(to != from);
     if (done != NULL) {
         p.call = add_wait((struct wait){.node = from, .to = to, .done = done, .arg = arg},
                           sim_host_wait_ns(from->host, timeout_ms));

@@ -51,7 +51,7 @@ static void wake(void *ctx) {
 
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)warning;
-    sim.merged = sim.merged || strcmp(what, "merging with nodes that started apart") == 0;
+
     sim.flushed = sim.flushed || strstr(what, "the other side will drop") != NULL;
     sim.dropped |= (uint32_t)(strstr(what, "dropping all") != NULL)
                    << ((struct sim_node *)ctx)->index;
@@ -69,7 +69,7 @@ static struct oc_copy copy_of(const struct oc_object *obj) {
                             .len = obj->len,
                             .expires_at_s = obj->expires_at_s,
                             .kind = (enum oc_copy_kind)obj->kind,
-                            .hot = obj->reads > 0};
+                            .reads = obj->reads};
 }
 
 static bool peek(void *ctx, struct oc_span key, struct oc_copy *ret) {
@@ -80,6 +80,12 @@ static bool peek(void *ctx, struct oc_span key, struct oc_copy *ret) {
     }
     *ret = copy_of(&obj);
     return true;
+}
+
+static void touch(void *ctx, struct oc_span key) {
+    struct oc_object obj;
+
+    (void)oc_objects_find(((struct sim_node *)ctx)->store, key, &obj); /* it may have gone */
 }
 
 static uint64_t newest_seq(void *ctx) {
@@ -156,20 +162,18 @@ void sim_store_read(struct sim_node *n, struct oc_span key, const struct oc_obje
     free(room);
 }
 
-/* Removes a random entry in the way that the store's reclaim does. */
-static void evict(struct sim_node *n) {
-    uint32_t key = (uint32_t)sim_below(sim_chance(0.3) ? 4 : sim.keys);
+uint64_t sim_node_evict(struct sim_node *n, uint32_t key) {
     struct oc_object obj;
 
-    if (oc_objects_peek(n->store, sim_key(key), &obj) == 0) {
-        n->evicted = true;
-        sim_note_loss(key, obj.version);
-        (void)sim_store_put(/* it fails only if the process dies */
-                            n, &(struct oc_write){.is_delete = true,
-                                                  .evicts = true,
-                                                  .key = sim_key(key),
-                                                  .only_seq = obj.seq});
+    if (oc_objects_peek(n->store, sim_key(key), &obj) != 0) {
+        return 0;
     }
+    struct oc_write w = {
+        .is_delete = true, .evicts = true, .key = sim_key(key), .only_seq = obj.seq};
+
+    n->evicted = true;
+    (void)sim_store_put(n, &w); /* it fails only if the process dies */
+    return obj.version;
 }
 
 /* ---- gossip ---- */
@@ -221,12 +225,21 @@ static void on_tick(void *arg) {
         oc_objects_tick(n->store);
     }
     if (sim.evicts && !sim.idle && sim_chance(0.05)) {
-        evict(n);
+        uint32_t key = (uint32_t)sim_below(sim_chance(0.3) ? 4 : sim.keys);
+
+        sim_note_loss(key, sim_node_evict(n, key));
     }
     oc_replica_tick(&n->thread);
     oc_replica_status(n->replica, &status);
     n->rejoined = n->rejoined || status.rejoins > 0;
     sim.removed = sim.removed || n->rejoined;
+    if (status.resets > 0 && !n->went_back) {
+        sim_fail(SIM_NO_MISS, "%s has dropped its values, but had lost no write", n->id);
+    }
+    if (status.merges != n->merges) {
+        n->merges = status.merges;
+        sim_note_merge();
+    }
     if (status.ready && !n->ready) {
         sim_log("%s is ready", n->id);
         n->ready = true;
@@ -243,6 +256,8 @@ static void open_store(struct sim_node *n) {
         n->disk = sim_disk_new(oc_rng_next(&sim_world.rng), UINT64_C(1) << 40);
         oc_buf_init(&n->journal, SIZE_MAX);
     }
+    sim_disk_faults(n->disk,
+                    &(struct sim_faults){.space_bytes = UINT64_C(1) << 40, .whole_pages = true});
     n->clock = (struct oc_clock){.now = read_clock, .ctx = n};
     struct oc_objects_config cfg = {
         .disk = sim_disk_table(n->disk),
@@ -260,9 +275,9 @@ static void open_store(struct sim_node *n) {
 }
 
 void sim_node_start(struct sim_node *n) {
-    struct oc_replica_env env = {n,           now_ns,   wall_ns,   lock,       unlock,
-                                 wake,        event,    peek,      newest_seq, time_s,
-                                 has_evicted, scan_new, scan_next, scan_free,  journal};
+    struct oc_replica_env env = {n,         now_ns,    wall_ns,    lock,   unlock,      wake,
+                                 event,     peek,      newest_seq, time_s, has_evicted, scan_new,
+                                 scan_next, scan_free, journal,    touch};
     struct oc_objects_stats stats;
 
     sim_log("%s starts%s at factor %u", n->id, n->disk == NULL ? " empty" : "", n->factor);
@@ -276,6 +291,7 @@ void sim_node_start(struct sim_node *n) {
         .factor = n->factor,
         .heartbeat_timeout_ms = sim.heartbeat_ms,
         .remove_after_ms = sim.remove_ms,
+        .replace_after_ms = SIM_REPLACE_MS,
         .repair_interval_ms = sim.repair_ms,
         .bytes_per_second = sim.bytes_per_second,
         .hint_bytes = sim.hint_bytes,
@@ -288,11 +304,13 @@ void sim_node_start(struct sim_node *n) {
     n->state = SIM_RUNNING;
     n->ready = n->draining = n->woken = n->silent = false;
     n->ticks = 0;
+    n->merges = 0;
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
     OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);
+    sim_service_open(n);
     sim_io_init(n, &n->thread);
-    sim_io_init(n, &n->worker);
+    sim_io_init(n, n->worker.replica);
     sim_later(n, SIM_MS + sim_below(20 * SIM_MS), on_tick, n);
 }
 
@@ -302,9 +320,11 @@ static void end_process(struct sim_node *n, bool clean) {
     n->state = clean ? n->state : SIM_DYING;
     oc_replica_close(n->replica);
     n->state = SIM_DYING;
+    n->replication.closed = true;
+    sim_fail_requests(n);
     sim_end_calls(n);
     oc_ref_put(n->thread.layout != NULL ? &n->thread.layout->ref : NULL);
-    oc_ref_put(n->worker.layout != NULL ? &n->worker.layout->ref : NULL);
+    sim_service_close(n);
     oc_replica_free(OC_TAKE(n->replica));
     oc_objects_close(OC_TAKE(n->store), clean);
     sim_disk_restart(n->disk);
@@ -332,8 +352,41 @@ bool sim_node_drain(struct sim_node *n) {
     return n->draining;
 }
 
+static void drop_snapshot(struct sim_node *n) {
+    if (n->snapshot != NULL) {
+        sim_disk_free(OC_TAKE(n->snapshot));
+        oc_buf_done(&n->snapshot_journal);
+    }
+}
+
+void sim_node_snapshot(struct sim_node *n) {
+    sim_log("%s's volume is copied", n->id);
+    drop_snapshot(n);
+    n->snapshot = sim_disk_copy(n->disk);
+    oc_buf_init(&n->snapshot_journal, SIZE_MAX);
+    OC_CHECK(oc_buf_append(&n->snapshot_journal, n->journal.data, n->journal.len) == 0);
+}
+
+void sim_node_restore(struct sim_node *n) {
+    sim_log("%s's volume is restored", n->id);
+    sim_disk_free(n->disk);
+    oc_buf_done(&n->journal);
+    n->disk = OC_TAKE(n->snapshot);
+    n->journal = n->snapshot_journal;
+    n->went_back = true;
+}
+
+void sim_node_lose_power(struct sim_node *n) {
+    sim_log("%s has lost power", n->id);
+    sim_disk_power_loss(n->disk);
+    n->journal.len -= sim_below(n->journal.len / (sim_chance(0.3) ? 1 : 8) + 1);
+    n->went_back = true;
+}
+
 void sim_node_erase(struct sim_node *n) {
+    drop_snapshot(n);
     if (n->disk != NULL) {
+        n->went_back = true;
         sim_disk_free(OC_TAKE(n->disk));
         oc_buf_done(&n->journal);
         n->evicted = false;
@@ -365,6 +418,15 @@ void sim_node_step(struct sim_host *host) {
 
     if (n == NULL || n->state == SIM_OFF) {
         return;
+    }
+    oc_replica_check(n->replica);
+    oc_replica_worker_turn(&n->worker);
+    const struct oc_layout *l = oc_replica_layout(&n->thread);
+
+    if (l != NULL && l->generation != n->replication.told_generation) {
+        n->replication.told_generation = l->generation;
+        sim.layout_changed_ns = sim_world.now_ns;
+        oc_replica_tell_workers(&n->svc);
     }
     if (sim.verbose) {
         log_layout(n);

@@ -4,7 +4,12 @@
 #include "sim.h"
 
 static struct sim_node *node_of(const struct oc_replica_io *io) {
-    return &sim.nodes[((const char *)io - (const char *)sim.nodes) / (ptrdiff_t)sizeof *sim.nodes];
+    struct sim_node *n = sim.nodes;
+
+    while (n->replica != io->replica) {
+        n++;
+    }
+    return n;
 }
 
 static struct oc_buf encode(enum oc_wire_type type, const void *message) {
@@ -52,7 +57,7 @@ static void serve_item(struct sim_node *n, struct sim_caller caller, struct oc_s
 
     OC_CHECK(oc_wire_get(oc_span(s->bytes, s->len), OC_WIRE_ITEM, &s->ask.item) == 0);
     s->ask.done = send_reply;
-    oc_replica_serve(&n->worker, &s->ask);
+    oc_replica_serve(n->worker.replica, &s->ask);
 }
 
 static void on_reply(void *arg, int code, struct oc_span response) {
@@ -61,7 +66,7 @@ static void on_reply(void *arg, int code, struct oc_span response) {
     if (code == 0) {
         OC_CHECK(oc_wire_get(response, OC_WIRE_REPLY, &ask->reply) == 0);
     } else {
-        ask->reply = (struct oc_reply){.answer = OC_ANSWER_FAILED, .number = -OC_E_UNAVAILABLE};
+        ask->reply = (struct oc_reply){.answer = OC_ANSWER_FAILED, .error = -OC_E_UNAVAILABLE};
     }
     ask->done(ask);
 }
@@ -77,13 +82,13 @@ static void send_item(struct oc_replica_io *io, const struct oc_layout_member *t
     oc_buf_done(&out);
 }
 
-static void ask_peer(struct oc_replica_io *io, const struct oc_layout_member *to,
+void oc_exchange_ask(struct oc_replica_io *io, const struct oc_layout_member *to,
                      struct oc_ask *ask) {
     send_item(io, to, &ask->item, ask);
 }
 
-static void tell(struct oc_replica_io *io, const struct oc_layout_member *to,
-                 const struct oc_item *item) {
+void oc_exchange_tell(struct oc_replica_io *io, const struct oc_layout_member *to,
+                      const struct oc_item *item) {
     send_item(io, to, item, NULL);
 }
 
@@ -109,16 +114,22 @@ static void write_local(void *arg) {
     ask->write.done(ask);
 }
 
-static void store(struct oc_replica_io *io, struct oc_ask *ask) {
+void oc_replica_store(struct oc_replica_io *io, struct oc_ask *ask) {
+    struct sim_node *n = node_of(io);
+
     ask->io = io;
-    sim_soon(node_of(io), write_local, ask);
+    if (n->store_delay_ns > 0) {
+        sim_later(n, n->store_delay_ns, write_local, ask);
+    } else {
+        sim_soon(n, write_local, ask);
+    }
 }
 
 /* ---- pushes: the header, then the value as an item ---- */
 
 static void answer_push(struct oc_ask *ask, int code) {
     ask->reply = (struct oc_reply){.answer = code == 0 ? OC_ANSWER_DONE : OC_ANSWER_FAILED,
-                                   .number = (uint64_t)-code};
+                                   .error = (uint64_t)-code};
     send_reply(ask);
 }
 
@@ -139,17 +150,18 @@ static void serve_push(struct sim_node *n, struct sim_caller caller, struct oc_s
     ask->write.done = push_stored;
     int rc = !oc_replica_push_is_recent(n->replica, &header)
                  ? OC_E_UNAVAILABLE
-                 : oc_replica_receive(&n->worker, ask->item.key, ask->item.stamp, header.pending,
-                                      &ask->write.ignore_through, &ask->ticket);
+                 : oc_replica_receive(n->worker.replica, ask->item.key, ask->item.stamp,
+                                      header.pending, &ask->write.ignore_through, &ask->ticket);
 
     if (rc == 0) {
-        store(&n->worker, ask);
+        oc_replica_store(n->worker.replica, ask);
     } else {
         answer_push(ask, rc == OC_E_EXISTS ? 0 : rc);
     }
 }
 
-static void push(struct oc_replica_io *io, const struct oc_layout_member *to, struct oc_ask *ask) {
+void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to,
+                     struct oc_ask *ask) {
     struct sim_node *n = node_of(io);
     struct oc_span key = ask->item.key;
     struct oc_object obj;
@@ -221,7 +233,8 @@ static void on_hello(void *arg, int code, struct oc_span response) {
     free(g);
 }
 
-static int hello(struct oc_replica_io *io, const struct oc_seat *to, struct oc_span request) {
+int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
+                          struct oc_span request) {
     struct greeting *g = sim_alloc(sizeof *g);
 
     *g = (struct greeting){node_of(io), to->key};
@@ -230,5 +243,7 @@ static int hello(struct oc_replica_io *io, const struct oc_seat *to, struct oc_s
 }
 
 void sim_io_init(struct sim_node *n, struct oc_replica_io *io) {
-    *io = (struct oc_replica_io){n->replica, NULL, ask_peer, tell, push, store, after, hello};
+    *io = (struct oc_replica_io){
+        n->replica,       NULL,  oc_exchange_ask,      oc_exchange_tell, oc_replica_push,
+        oc_replica_store, after, oc_replica_send_hello};
 }

@@ -1,262 +1,198 @@
-/* The driver of clients' requests: it routes, forwards, reads and writes as replica.h describes. */
+/* The front end: it runs the requests of clients and of other nodes on oc_replica_ops. */
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "sim.h"
 
-#define HOPS_MAX    2u
-#define ARRIVING_NS OC_NS_PER_S
-#define NOT_HERE    OC_E_ABORTED /* nothing was done; the first node routes it again */
-
 struct task {
+    struct oc_op op;
+    struct oc_list link;
     struct sim_node *node;
     struct sim_request request;
     sim_result_fn *done;
     void *arg;
     struct sim_caller caller; /* without `done` */
-    struct oc_key_route route;
-    struct oc_replica_write write;
-    struct oc_buf value;
-    uint64_t started_ns, stamp, hold;
-    bool wrote;
+    struct oc_buf entries;
 };
 
-static void route(void *arg);
-static void write_here(void *arg);
+void sim_entry_add(struct oc_buf *entries, struct sim_entry entry) {
+    OC_CHECK(oc_buf_append(entries, &entry, sizeof entry) == 0);
+}
 
-static void finish_with(struct task *t, struct sim_result result) {
-    result.code = sim_is_dead(t->node) ? OC_E_UNAVAILABLE : result.code;
+struct sim_entry sim_entry_find(struct oc_span entries, uint32_t key, struct oc_span *ret_value) {
+    struct sim_entry e;
+
+    for (size_t at = 0; at < entries.len; at += sizeof e + e.len) {
+        memcpy(&e, entries.p + at, sizeof e);
+        if (e.key == key) {
+            *ret_value = oc_span(entries.p + at + sizeof e, e.len);
+            return e;
+        }
+    }
+    *ret_value = OC_SPAN_EMPTY;
+    return (struct sim_entry){0};
+}
+
+/* ---- purges: no client learns their stamp, but the model needs it ---- */
+
+static void (*purge_done)(struct oc_replica_write *w, int code);
+static uint64_t purge_stamp;
+
+void real_purge(struct oc_replica_io *io,
+                struct oc_replica_write *w) __asm__("__real_oc_replica_purge");
+void watch_purge(struct oc_replica_io *io,
+                 struct oc_replica_write *w) __asm__("__wrap_oc_replica_purge");
+
+static void on_purged(struct oc_replica_write *w, int code) {
+    purge_stamp = w->item.stamp;
+    sim_note_purge(sim_key_number(w->item.key), purge_stamp, -1);
+    purge_done(w, code);
+}
+
+void watch_purge(struct oc_replica_io *io, struct oc_replica_write *w) {
+    purge_done = w->done;
+    w->done = on_purged;
+    sim_note_purge(sim_key_number(w->item.key), 0, 1);
+    real_purge(io, w);
+}
+
+/* ---- results ---- */
+
+static void add_slices(struct task *t, const struct oc_slice *slices, unsigned count) {
+    for (unsigned i = 0; i < count; i++) {
+        OC_CHECK(oc_buf_append(&t->entries, slices[i].p, slices[i].len) == 0);
+    }
+}
+
+static void add_value(struct task *t, uint32_t index, const struct oc_op_value *value) {
+    sim_entry_add(&t->entries, (struct sim_entry){t->request.keys[index], (uint32_t)value->len,
+                                                  value->version, 0});
+}
+
+static void on_found(struct oc_op *op, const struct oc_op_value *value) {
+    add_value((struct task *)op, 0, value);
+}
+
+static bool on_data(struct oc_op *op, const struct oc_op_data *data) {
+    add_slices((struct task *)op, data->slices, data->count);
+    return true;
+}
+
+static bool on_item(struct oc_op *op, const struct oc_op_item *item) {
+    if (item->found) {
+        add_value((struct task *)op, item->index, &item->value);
+        add_slices((struct task *)op, &item->chunk, 1);
+    }
+    return true;
+}
+
+static void on_page(struct oc_op *op, const struct oc_op_page *page) {
+    add_slices((struct task *)op, page->slices, page->count);
+}
+
+static void on_end(struct oc_op *op, const struct oc_op_result *end) {
+    struct task *t = (struct task *)op;
+    bool contested = oc_span_starts_with(end->text, OC_SPAN_LIT("the key's primary has changed"));
+    struct sim_result result = {sim_is_dead(t->node) ? OC_E_UNAVAILABLE
+                                : contested          ? SIM_CONTESTED
+                                                     : end->code,
+                                t->request.op == SIM_PURGE ? purge_stamp : end->version};
+
+    if (end->code == OC_E_UNAVAILABLE && end->text.len > 0 && sim.traced_key >= 0) {
+        sim_log("  %s refuses key %u: %.*s", t->node->id, t->request.keys[0], (int)end->text.len,
+                (const char *)end->text.p);
+    }
     if (t->done != NULL) {
-        t->done(t->arg, result);
+        t->done(t->arg, result, oc_buf_span(&t->entries));
     } else {
-        sim_reply(t->node, t->caller, 0, oc_span(&result, sizeof result));
+        OC_CHECK(oc_buf_append(&t->entries, &result, sizeof result) == 0);
+        sim_reply(t->node, t->caller, 0, oc_buf_span(&t->entries));
     }
     t->node->requests--;
-    oc_buf_done(&t->value);
-    free(t);
+    oc_list_remove(&t->link);
+    oc_buf_done(&t->entries);
+    sim_later(t->node, 0, free, t);
 }
 
-static void finish(struct task *t, int code) {
-    finish_with(t, (struct sim_result){code, t->stamp, t->node->index, t->wrote});
+void sim_fail_requests(struct sim_node *n) {
+    while (!oc_list_empty(&n->tasks)) {
+        struct task *t = OC_CONTAINER(n->tasks.next, struct task, link);
+
+        oc_op_cancel(&t->op);
+        on_end(&t->op, &(struct oc_op_result){.code = OC_E_UNAVAILABLE});
+    }
 }
 
-static void retry(struct task *t, void (*step)(void *arg)) {
-    uint64_t wait_ns = SIM_MS + (sim_world.now_ns - t->started_ns) / 16;
+/* ---- starting ---- */
 
-    if (sim_is_dead(t->node) || sim_world.now_ns >= t->request.deadline_ns) {
-        finish(t, OC_E_DEADLINE);
+static void start_put(struct task *t, struct oc_span key) {
+    const struct sim_request *q = &t->request;
+    struct oc_op_meta meta = {.ttl_s = q->ttl_s,
+                              .condition = q->if_stamp != 0 ? OC_IF_VERSION : OC_IF_ALWAYS,
+                              .if_version = q->if_stamp};
+    struct oc_buf value;
+
+    oc_buf_init(&value, SIZE_MAX);
+    sim_value(q, &value);
+    oc_replica_ops.put(&t->op, key, &meta);
+    (void)oc_op_write(&t->op, oc_buf_span(&value), 0); /* it is all there is */
+    oc_op_finish(&t->op, NULL);
+    oc_buf_done(&value);
+}
+
+static void start(void *arg) {
+    static const struct oc_op_sink sink = {
+        .found = on_found, .data = on_data, .item = on_item, .page = on_page, .end = on_end};
+    struct task *t = arg;
+    const struct sim_request *q = &t->request;
+    struct oc_span prefix = sim_prefix(q->keys[0]);
+    struct oc_span keys[SIM_BATCH_MAX] = {0};
+    char epoch[24];
+
+    oc_op_init(&t->op, &t->node->worker, &sink);
+    t->op.deadline_ns = sim_world_now(t->node->host).mono_ns + q->deadline_ns - sim_world.now_ns;
+    t->op.hops = q->hops;
+    t->op.forwarded = q->hops > 0;
+    t->op.sender = q->sender;
+    oc_list_init(&t->link);
+    oc_list_push_back(&t->node->tasks, &t->link);
+    for (uint32_t i = 0; i < q->count; i++) {
+        keys[i] = sim_key(q->keys[i]);
+    }
+    if (sim_is_dead(t->node) || sim_world.now_ns >= q->deadline_ns) {
+        oc_op_refuse(&t->op, OC_E_DEADLINE, NULL);
+    } else if (q->op == SIM_GET) {
+        oc_replica_ops.get(&t->op, keys[0], &(struct oc_op_read){0});
+    } else if (q->op == SIM_PUT) {
+        start_put(t, keys[0]);
+    } else if (q->op == SIM_DELETE) {
+        oc_replica_ops.del(&t->op, keys[0], &(struct oc_op_meta){0});
+    } else if (q->op == SIM_PURGE) {
+        oc_replica_ops.delete_prefix(&t->op, &(struct oc_op_prefix){.prefix = prefix});
+    } else if (q->op == SIM_MULTI_GET) {
+        oc_replica_ops.multi_get(&t->op, keys, q->count);
     } else {
-        sim_later(t->node, wait_ns, step, t);
+        (void)snprintf(epoch, sizeof epoch, "%.0lu", q->epoch); /* empty for 0 */
+        oc_replica_ops.scan(&t->op,
+                            &(struct oc_op_scan){.prefix = prefix, .epoch = oc_span_str(epoch)});
     }
 }
 
-/* ---- reads ---- */
-
-static void answer_read(void *arg) {
-    struct task *t = arg;
-    enum oc_verdict verdict = t->hold == 0
-                                  ? OC_READ_SERVE
-                                  : oc_replica_check_hold(t->node->replica, t->route.generation,
-                                                          sim_key(t->request.key), t->hold);
-
-    if (verdict == OC_READ_RETRY) {
-        t->stamp = 0;
-        retry(t, route);
-    } else if (verdict != OC_READ_SERVE) {
-        retry(t, answer_read);
-    } else {
-        finish(t, t->stamp != 0 ? 0 : OC_E_NOT_FOUND);
-    }
-}
-
-static void read_here(void *arg) {
-    struct task *t = arg;
-    struct sim_node *n = t->node;
-    struct oc_span key = sim_key(t->request.key);
-    struct oc_object obj;
-
-    if (sim_is_dead(n) || oc_objects_find(n->store, key, &obj) != 0) {
-        obj = (struct oc_object){0};
-    }
-    enum oc_verdict verdict =
-        oc_replica_check_read(&n->worker, &t->route, key, obj.version, obj.seq, &t->hold);
-
-    if (verdict == OC_READ_RETRY ||
-        (verdict == OC_READ_ARRIVING && sim_world.now_ns < t->started_ns + ARRIVING_NS)) {
-        retry(t, route);
-        return;
-    }
-    if (verdict == OC_READ_SERVE) {
-        if (obj.version == t->request.if_stamp) {
-            write_here(t);
-            return;
-        }
-        t->stamp = obj.version;
-        t->value.len = 0;
-        sim_store_read(n, key, &obj, &t->value);
-        sim_check_value(t->request.key, obj.version, oc_buf_span(&t->value));
-    }
-    answer_read(t);
-}
-
-/* ---- writes ---- */
-
-static void on_written(struct oc_replica_write *w, int code) {
-    struct task *t = OC_CONTAINER(w, struct task, write);
-
-    t->stamp = w->item.stamp;
-    t->wrote = true;
-    if (t->request.op == SIM_PURGE) {
-        sim_note_purge(t->request.key, t->stamp, -1);
-    }
-    finish(t, code == OC_E_ABORTED ? SIM_CONTESTED : code);
-}
-
-static void store_here(void *arg) {
-    struct task *t = arg;
-    struct oc_replica_write *w = &t->write;
-    uint32_t marker_s = oc_objects_time_s(t->node->store) + OC_REPLICA_MARKER_S;
-    uint64_t doubt_seq = w->conditional ? t->route.plan.doubt_seq : 0;
-    struct oc_write local = {
-        .key = w->item.key,
-        .kind = (enum oc_object_kind)w->item.kind,
-        .stamp = w->item.stamp,
-        .ignore_through = doubt_seq > t->route.since ? doubt_seq : t->route.since,
-        .value = {.p = t->value.data, .len = t->value.len},
-        .expires_at_s = t->request.op == SIM_PUT ? (uint32_t)w->item.expires_at_s : marker_s,
-        .condition = w->conditional ? OC_WRITE_IF_VERSION : OC_WRITE_ALWAYS,
-        .if_version = t->request.if_stamp,
-    };
-    int rc = sim_store_put(t->node, &local);
-    struct oc_object winner;
-
-    /* A plain write that lost to a plain one counts as made just before it. */
-    if (rc == OC_E_PRECONDITION ||
-        (local.superseded &&
-         (w->conditional || (oc_objects_peek(t->node->store, local.key, &winner) == 0 &&
-                             (winner.version & OC_STAMP_CONDITIONAL) != 0)))) {
-        oc_replica_withdraw(w);
-        retry(t, route);
-    } else if (rc == 0) {
-        oc_replica_replicate(w);
-    } else {
-        oc_replica_abandon(w);
-        finish(t, rc);
-    }
-}
-
-static void write_here(void *arg) {
-    struct task *t = arg;
-    struct oc_replica_write *w = &t->write;
-    uint32_t ttl_s = t->request.ttl_s;
-
-    t->value.len = 0;
-    if (t->request.op == SIM_PUT) {
-        sim_value(&t->request, &t->value);
-    }
-    w->push = t->value.len > OC_REPLICA_INLINE_MAX;
-    w->conditional = t->request.if_stamp != 0;
-    w->done = on_written;
-    w->item = (struct oc_item){
-        .key = sim_key(t->request.key),
-        .kind = t->request.op == SIM_PUT ? OC_COPY_VALUE : OC_COPY_DELETED,
-        .expires_at_s = ttl_s != 0 ? oc_objects_time_s(t->node->store) + ttl_s : 0,
-        .value = w->push ? OC_SPAN_EMPTY : oc_buf_span(&t->value),
-    };
-    int rc = oc_replica_begin(&t->node->worker, &t->route, w);
-
-    if (rc == OC_AGAIN) {
-        retry(t, route);
-        return;
-    }
-    OC_CHECK(rc == 0);
-    sim_note_write(&t->request, w->item.stamp, (uint32_t)w->item.expires_at_s);
-    sim_soon(t->node, store_here, t);
-}
-
-static void purge_here(void *arg) {
-    struct task *t = arg;
-
-    t->write.item.key = sim_prefix(t->request.key);
-    t->write.done = on_written;
-    sim_note_purge(t->request.key, 0, 1);
-    oc_replica_purge(&t->node->worker, &t->write);
-}
-
-/* ---- routing ---- */
-
-static struct task *task_new(struct sim_node *n, const struct sim_request *request) {
+static struct task *task_new(struct sim_node *n, const void *request) {
     struct task *t = sim_alloc(sizeof *t);
 
-    *t = (struct task){.node = n, .request = *request, .started_ns = sim_world.now_ns};
-    oc_buf_init(&t->value, SIZE_MAX);
+    *t = (struct task){.node = n};
+    memcpy(&t->request, request, sizeof t->request);
+    oc_buf_init(&t->entries, SIZE_MAX);
     n->requests++;
     return t;
 }
 
-static void serve_forwarded(struct sim_node *n, struct sim_caller caller, struct oc_span bytes) {
-    struct sim_request request;
-
-    memcpy(&request, bytes.p, sizeof request);
-    request.hops++;
-    struct task *t = task_new(n, &request);
+void sim_serve_forwarded(struct sim_node *n, struct sim_caller caller, struct oc_span request) {
+    struct task *t = task_new(n, request.p);
 
     t->caller = caller;
-    route(t);
-}
-
-/* A write that may have arrived is not sent again: it would get a second stamp. */
-static void on_forwarded(void *arg, int code, struct oc_span response) {
-    struct task *t = arg;
-    struct sim_result result = {.code = code, .node = t->node->index};
-
-    if (code == 0) {
-        memcpy(&result, response.p, sizeof result);
-    }
-    if (result.code == NOT_HERE || code == SIM_REFUSED || (code != 0 && t->request.op == SIM_GET)) {
-        retry(t, route);
-    } else {
-        finish_with(t, result);
-    }
-}
-
-static void route(void *arg) {
-    struct task *t = arg;
-    struct oc_replica_io *io = &t->node->worker;
-    enum sim_op op = t->request.op;
-
-    if (sim_is_dead(t->node) || sim_world.now_ns >= t->request.deadline_ns) {
-        finish(t, OC_E_DEADLINE);
-        return;
-    }
-    enum oc_way way = op == SIM_PURGE
-                          ? oc_replica_route_all(io)
-                          : oc_replica_route(io, sim_key(t->request.key), op != SIM_GET, &t->route);
-    int late = op != SIM_GET && t->request.hops > 0 && way != OC_WAY_WAIT
-                   ? oc_replica_check_forwarded(io->replica, t->request.from, t->request.session)
-                   : 0;
-
-    way = late == OC_AGAIN ? OC_WAY_WAIT : way;
-    if (late == OC_E_ABORTED) {
-        finish(t, OC_E_UNAVAILABLE);
-    } else if (way == OC_WAY_HERE) {
-        sim_soon(t->node,
-                 op == SIM_GET || t->request.if_stamp != 0 ? read_here
-                 : op == SIM_PURGE                         ? purge_here
-                                                           : write_here,
-                 t);
-    } else if (way != OC_WAY_FORWARD) {
-        retry(t, route);
-    } else if (t->request.hops == HOPS_MAX) {
-        finish(t, NOT_HERE);
-    } else {
-        const struct oc_layout_member *to = &io->layout->members[t->route.plan.primary];
-        struct sim_request sent = t->request;
-
-        sent.from = oc_replica_key(io->replica);
-        sent.session = to->session;
-        sim_call(t->node, sim_node_of(to->seat), serve_forwarded, oc_span(&sent, sizeof sent),
-                 (t->request.deadline_ns - sim_world.now_ns) / SIM_MS + 1, on_forwarded, t);
-    }
+    start(t);
 }
 
 void sim_request(struct sim_node *n, const struct sim_request *request, sim_result_fn *done,
@@ -265,5 +201,5 @@ void sim_request(struct sim_node *n, const struct sim_request *request, sim_resu
 
     t->done = done;
     t->arg = arg;
-    sim_later(n, 0, route, t);
+    sim_later(n, 0, start, t);
 }

@@ -44,7 +44,8 @@ static const char *unrest(void) {
     uint64_t view = 0;
 
     sim_nodes_each (n) {
-        const struct oc_layout *l = n->state != SIM_OFF ? oc_replica_layout(&n->worker) : NULL;
+        const struct oc_layout *l =
+            n->state != SIM_OFF ? oc_replica_layout(n->worker.replica) : NULL;
         struct oc_replica_status s;
 
         if (n->state == SIM_OFF) {
@@ -90,7 +91,7 @@ void await(const struct sim_node *n, bool ready) {
     }
 }
 
-static void allow_losses(void) {
+void allow_losses(void) {
     for (uint32_t key = 0; key < sim.keys; key++) {
         sim_note_loss(key, UINT64_MAX);
     }
@@ -234,6 +235,14 @@ void forget(const struct sim_node *gone) {
     }
 }
 
+static void maybe_go_back(struct sim_node *crashed) {
+    if (sim_chance(0.25)) {
+        sim_node_lose_power(crashed);
+    } else if (crashed->snapshot != NULL && sim_chance(0.5)) {
+        sim_node_restore(crashed);
+    }
+}
+
 /* One node crashes or pauses, and returns or is replaced. */
 static void outage_step(void) {
     bool mixed = sim.kind == SIM_MIXED;
@@ -261,6 +270,9 @@ static void outage_step(void) {
         pause_node(n, ms);
     } else {
         crash(n);
+        if (copies) {
+            maybe_go_back(n);
+        }
     }
     if (count_serving() > 1 && (sim.factor < 3 || (count_serving() > 2u + mixed && owners > 2))) {
         sim.errors_until_ns = in_ms(sim.factor > 1 ? FAILOVER_MS : FAILOVER_1_MS);
@@ -285,6 +297,11 @@ static void outage_step(void) {
     settle();
     if (!copies && (mixed || overflows)) {
         allow_losses();
+    }
+    sim_nodes_each (other) {
+        if (other->state == SIM_RUNNING && copies && sim_chance(0.3)) {
+            sim_node_snapshot(other);
+        }
     }
     sim_world_run(sim_below(2000));
     sim.errors_until_ns = sim.errors_until_ns == ALWAYS ? in_ms(0) : sim.errors_until_ns;
@@ -328,7 +345,7 @@ static void break_network(void) {
             bool across = (side >> a & 1) > (side >> b & 1);
 
             sim.blocked[a][b] |= shape == 2 && across;
-            sim.cut[a][b] |= shape == 3 ? sim_chance(0.15) : shape == 1 && across;
+            sim.cut[a][b] |= shape == 3 ? a != b && sim_chance(0.15) : shape == 1 && across;
         }
     }
 }
@@ -444,7 +461,7 @@ static uint64_t count_layouts(void) {
 
         if (n->state != SIM_OFF) {
             oc_replica_status(n->replica, &s);
-            count += oc_replica_layout(&n->worker)->generation - s.view_changes;
+            count += oc_replica_layout(n->worker.replica)->generation - s.view_changes;
         }
     }
     return count;

@@ -22,6 +22,7 @@ void restart(struct sim_node *n);
 void crash(struct sim_node *n);
 void forget(const struct sim_node *gone);
 void heal(void);
+void allow_losses(void); /* of all writes so far */
 void cut_in_two(uint64_t side);
 
 #endif

@@ -74,7 +74,7 @@ static void join_while_seen_as_down(void) {
     start(&sim.nodes[0]);
     do {
         sim_world_run(1);
-        l = oc_replica_layout(&sim.nodes[1].worker);
+        l = oc_replica_layout(sim.nodes[1].worker.replica);
     } while (l->count < 2 || l->members[1 - l->self].newcomer);
     sim.errors_until_ns = ALWAYS;
     sim.blocked[1][0] = true;
@@ -266,12 +266,13 @@ static void return_during_a_restart(void) {
 /* The second begins at about the moment at which the first ends. */
 static void drain_after_drain(void) {
     for (unsigned i = 0; i < 10; i++) {
-        const struct oc_layout *l = oc_replica_layout(&sim.nodes[1].worker);
+        const struct oc_layout *l = oc_replica_layout(sim.nodes[1].worker.replica);
 
         OC_CHECK(sim_node_drain(&sim.nodes[1]));
         while (sim.nodes[1].state == SIM_LEAVING && l->self != OC_NO_MEMBER) {
             sim_world_run(1);
-            l = sim.nodes[1].state == SIM_LEAVING ? oc_replica_layout(&sim.nodes[1].worker) : l;
+            l = sim.nodes[1].state == SIM_LEAVING ? oc_replica_layout(sim.nodes[1].worker.replica)
+                                                  : l;
         }
         OC_CHECK(sim_node_drain(&sim.nodes[2]));
         for (uint32_t node = 1; node <= 2; node++) {
@@ -385,7 +386,7 @@ static void stop_during_an_upload(void) {
     struct sim_node *sender = &sim.nodes[1];
     struct sim_node *primary = &sim.nodes[2];
     struct sim_node *leaver = sim_chance(0.5) ? sender : primary;
-    const struct oc_layout *l = oc_replica_layout(&sender->worker);
+    const struct oc_layout *l = oc_replica_layout(sender->worker.replica);
     uint64_t session = l->members[oc_layout_find(l, oc_replica_key(primary->replica))].session;
 
     leaver->requests++;
@@ -410,6 +411,112 @@ static void stop_all_at_once(void) {
     sim.busy = false;
     if (pick(SIM_LEAVING, true) != NULL) {
         sim_fail(SIM_SETTLES, "a node waits for a write that has no party");
+    }
+}
+
+static struct oc_replica_status status_of(uint32_t node) {
+    struct oc_replica_status status;
+
+    oc_replica_status(sim.nodes[node].replica, &status);
+    return status;
+}
+
+/* Also with so few writes in between that no hello has told of them, and with a crash before the
+ * node has heard any member. */
+static void restore_a_volume(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 6; i++) {
+        sim_node_snapshot(n);
+        sim_world_run(sim_below(i % 2 == 0 ? 100 : 3000));
+        sim_node_kill(n);
+        sim_node_restore(n);
+        start(n);
+        sim_world_run(sim_below(40));
+        sim_node_kill(n);
+        start(n);
+        settle();
+    }
+}
+
+/* Node 2 loses its hints for node 1. */
+static void lose_power_with_hints(void) {
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    sim_node_kill(&sim.nodes[1]);
+    sim_world_run(4000);
+    sim_node_kill(&sim.nodes[2]);
+    sim_node_lose_power(&sim.nodes[2]);
+    start(&sim.nodes[1]);
+    start(&sim.nodes[2]);
+    sim_world_run(4000);
+}
+
+static void lose_power_everywhere(void) {
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    for (uint32_t i = 1; i <= 4; i++) {
+        sim_node_kill(&sim.nodes[i]);
+        sim_node_lose_power(&sim.nodes[i]);
+        start(&sim.nodes[i]);
+    }
+    sim_world_run(4000);
+}
+
+static void evict_on_one_node(void) {
+    sim.no_lists = true;
+    for (unsigned i = 0; i < 10; i++) {
+        sim.idle = true;
+        sim_world_run(1000);
+        for (uint32_t key = 0; key < sim.keys; key++) {
+            (void)sim_node_evict(&sim.nodes[1], key); /* it is no excuse for a miss */
+        }
+        sim.idle = false;
+        sim_world_run(1000);
+    }
+    allow_losses();
+}
+
+static void slow_down_a_disk(void) {
+    sim.nodes[1].store_delay_ns = 600 * SIM_MS;
+    sim_world_run(14000);
+    if (!status_of(1).aside || status_of(2).times_aside + status_of(3).times_aside > 0) {
+        sim_fail(SIM_SETTLES, "the slow node, and no other, must be passed over");
+    }
+    sim.nodes[1].store_delay_ns = 0;
+    if (sim_chance(0.5)) { /* it is needed again, and some hints for it are out of reach */
+        sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+        sim_node_kill(&sim.nodes[2]);
+        sim_world_run(8000);
+    }
+}
+
+static void replace_a_stopped_node(void) {
+    stop(3);
+    sim_node_erase(&sim.nodes[3]);
+    start(&sim.nodes[0]);
+    settle();
+}
+
+/* Both sides drop their values, while a joining node takes copies from each and passes them on. */
+static void overflow_during_a_change(void) {
+    sim.hint_bytes = 1500;
+    excuse_all();
+    for (uint32_t i = 1; i <= 7; i++) {
+        sim_node_kill(&sim.nodes[i]);
+        start(&sim.nodes[i]);
+    }
+    settle();
+    cut_in_two(0x4e);
+    (void)sim_node_drain(&sim.nodes[5]); /* a refusal changes nothing */
+    start(&sim.nodes[0]);
+    sim_world_run(16000);
+    sim.idle = true;
+    for (unsigned i = 0; i < 40; i++) { /* link by link */
+        uint64_t a = sim_below(SIM_NODES_MAX);
+        uint64_t b = sim_below(SIM_NODES_MAX);
+
+        sim.cut[a][b] = sim.cut[b][a] = false;
+        sim_world_run(100);
     }
 }
 
@@ -449,4 +556,12 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {lose_a_disk_during_a_drain, 3, 4, false},
     {stop_during_an_upload, 2, 3, false},
     {stop_all_at_once, 2, 5, false},
+    {restore_a_volume, 2, 3, false},
+    {lose_power_with_hints, 2, 3, false},
+    {lose_power_everywhere, 3, 4, false},
+    {evict_on_one_node, 2, 3, false},
+    {slow_down_a_disk, 2, 3, false},
+    {replace_a_stopped_node, 1, 3, false},
+    {replace_a_stopped_node, 3, 3, false},
+    {overflow_during_a_change, 5, 7, false},
 };

@@ -5,12 +5,13 @@
 #include "../sim_disk.h"
 #include "../sim_world.h"
 #include "core/replica/replica.h"
-#include "store/objects/objects.h"
+#include "object/replica/request.h"
 
 #define SIM_NODES_MAX   8u
 #define SIM_KEYS_MAX    300u
 #define SIM_PREFIXES    16u
-#define SIM_DEADLINE_MS 5000u /* of a client's request */
+#define SIM_DEADLINE_MS 5000u  /* of a client's request */
+#define SIM_REPLACE_MS  25000u /* longer than a restart or an outage */
 #define SIM_MS          OC_NS_PER_MS
 
 /* The exit status of a run that breaks the promise. */
@@ -43,6 +44,10 @@ struct sim_node {
     uint32_t factor;
     struct sim_disk *disk; /* NULL: it is no member */
     struct oc_buf journal;
+    struct sim_disk *snapshot; /* an earlier state of the disk, or NULL */
+    struct oc_buf snapshot_journal;
+    bool went_back;          /* it has lost power, a disk, or was restored */
+    uint64_t store_delay_ns; /* of each copy that it writes */
     bool evicted, rejoined;
     bool silent; /* while it is off, calls time out instead of being refused */
 
@@ -51,7 +56,13 @@ struct sim_node {
     struct oc_clock clock;
     struct oc_objects *store;
     struct oc_replica *replica;
-    struct oc_replica_io thread, worker;
+    struct oc_replica_io thread;
+    struct oc_svc svc;
+    struct oc_replication replication;
+    struct oc_svc_worker worker, *workers[2];
+    struct oc_svc_routes routes;
+    struct oc_list tasks; /* requests.c */
+    uint64_t merges;
     uint32_t requests, ticks, contacts;
     uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */
 };
@@ -73,12 +84,13 @@ struct sim {
 
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
-    bool removed;     /* a node has had to join again, or may have formed a cluster of its own */
-    bool merged;      /* clusters that did not know of each other have met */
-    bool flushed;     /* a node has made all others drop their values */
-    uint32_t dropped; /* the nodes (bits) that have dropped theirs for lack of hints */
-    bool busy;        /* clients send many requests, all for the hot keys */
-    bool idle;        /* clients send nothing */
+    bool removed; /* a node has had to join again, or may have formed a cluster of its own */
+    uint64_t layout_changed_ns; /* on any node */
+    bool no_lists;              /* they show only what the primaries have */
+    bool flushed;               /* a node has made all others drop their values */
+    uint32_t dropped;           /* the nodes (bits) that have dropped theirs for lack of hints */
+    bool busy;                  /* clients send many requests, all for the hot keys */
+    bool idle;                  /* clients send nothing */
     uint64_t reads, writes, misses, errors;
 };
 extern struct sim sim;
@@ -126,6 +138,12 @@ void sim_node_kill(struct sim_node *n);
 void sim_node_stop(struct sim_node *n);
 bool sim_node_drain(struct sim_node *n);
 void sim_node_erase(struct sim_node *n);
+void sim_node_snapshot(struct sim_node *n);
+/* For a node that is off: */
+void sim_node_restore(struct sim_node *n);
+void sim_node_lose_power(struct sim_node *n);
+/* Removes the entry in the way that the store's reclaim does. Returns its stamp, or 0. */
+uint64_t sim_node_evict(struct sim_node *n, uint32_t key);
 void sim_node_step(struct sim_host *host);
 struct sim_node *sim_node_of(const struct oc_seat *seat);
 int sim_store_put(struct sim_node *n, struct oc_write *w);
@@ -136,44 +154,88 @@ void sim_store_read(struct sim_node *n, struct oc_span key, const struct oc_obje
 /* peers.c */
 void sim_io_init(struct sim_node *n, struct oc_replica_io *io);
 
+/* service.c */
+void sim_service_open(struct sim_node *n);
+void sim_service_close(struct sim_node *n);
+static inline struct sim_node *sim_node_of_op(const struct oc_op *op) {
+    return OC_CONTAINER(op->w, struct sim_node, worker);
+}
+
 /* requests.c */
-enum sim_op { SIM_GET, SIM_PUT, SIM_DELETE, SIM_PURGE };
+#define SIM_BATCH_MAX (SIM_KEYS_MAX / SIM_PREFIXES + 1)
+enum sim_op { SIM_GET, SIM_PUT, SIM_DELETE, SIM_PURGE, SIM_MULTI_GET, SIM_LIST };
 struct sim_request {
     enum sim_op op;
-    uint32_t key; /* its number; a purge takes the key's prefix */
+    uint32_t keys[SIM_BATCH_MAX],
+        count; /* their numbers; a purge or a list takes the first's prefix */
     uint32_t len, ttl_s, hops;
     uint64_t id, deadline_ns;
-    uint64_t from, session; /* of the node that has forwarded it */
-    uint64_t if_stamp;      /* of a put, unless 0: only in place of this value */
+    uint64_t if_stamp; /* of a put, unless 0: only in place of this value */
+    uint64_t epoch;    /* of a forwarded list */
+    struct oc_op_sender sender;
 };
 #define SIM_CONTESTED OC_E_EXISTS /* it raced with a conditional write while the layout changed */
 struct sim_result {
     int code;       /* OC_E_NOT_FOUND: a miss */
-    uint64_t stamp; /* of the value that was read, or of the write */
-    uint32_t node;  /* that served it */
-    bool wrote;     /* a put whose condition fails is a read */
+    uint64_t stamp; /* of the write */
 };
-typedef void sim_result_fn(void *arg, struct sim_result result);
+/* What a read has found is a sequence of these, each followed by its value. */
+struct sim_entry {
+    uint32_t key, len;
+    uint64_t stamp, seq;
+};
+void sim_entry_add(struct oc_buf *entries, struct sim_entry entry);
+/* The stamp is 0 if the key is not there. */
+struct sim_entry sim_entry_find(struct oc_span entries, uint32_t key, struct oc_span *ret_value);
+typedef void sim_result_fn(void *arg, struct sim_result result, struct oc_span entries);
 void sim_request(struct sim_node *n, const struct sim_request *request, sim_result_fn *done,
                  void *arg);
+/* Replies with the entries and then the result. */
+void sim_serve_forwarded(struct sim_node *n, struct sim_caller caller, struct oc_span request);
+void sim_fail_requests(struct sim_node *n);
+
+/* local.c: an operation that the request code has started, on the store or on other nodes. */
+struct sim_inner {
+    struct oc_op *op; /* NULL once it is cancelled */
+    struct sim_node *node;
+    struct sim_request request;
+    struct oc_op_meta meta;
+    struct oc_op_result result;
+    struct oc_buf bytes;               /* the value to write, or the entries that were read */
+    struct oc_layout *layout;          /* of a local list */
+    void (*run)(struct sim_inner *in); /* once the request is complete */
+    bool running;
+    unsigned calls;
+};
+/* `meta` may be NULL. A put runs when it is finished; the caller starts the other kinds. */
+struct sim_inner *sim_inner_new(struct oc_op *op, enum sim_op kind, const struct oc_span *keys,
+                                size_t count, const struct oc_op_meta *meta,
+                                void (*run)(struct sim_inner *in));
+void sim_inner_start(struct sim_inner *in);
+/* Delivers the entries and the result, and frees it. */
+void sim_inner_end(void *inner);
 
 /* model.c */
 void sim_model_init(void);
 void sim_model_done(void);
 struct oc_span sim_key(uint32_t key);
 struct oc_span sim_prefix(uint32_t key);
+uint32_t sim_key_number(struct oc_span key); /* of a prefix: its first key */
+/* Replaces the keys with all that have the first one's prefix. */
+void sim_cover_prefix(struct sim_request *request);
 void sim_value(const struct sim_request *request, struct oc_buf *out);
 void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t expires_at_s);
 void sim_note_purge(uint32_t key, uint64_t stamp, int running);
+/* Clusters that did not know of each other have met. */
+void sim_note_merge(void);
 void sim_note_time(uint32_t time_s);
 /* Writes of the key up to this stamp may be missing. */
 void sim_note_loss(uint32_t key, uint64_t stamp);
-void sim_check_value(uint32_t key, uint64_t stamp, struct oc_span value);
 void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 34u
+#define SIM_SCRIPTS 42u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -1,0 +1,238 @@
+"""Replicas in operators' situations: lost writes, full caches, probes, sick nodes and scaling."""
+
+import contextlib
+import json
+import shutil
+import signal
+import socket
+import socketserver
+import subprocess
+import threading
+import time
+
+import pytest
+from cluster import all_joined, free_ports
+from harness import http_get, pattern, stubs, wait_for
+from history import start_together
+from test_replication import objects
+from test_replication_recovery import (
+    KEYS,
+    answer,
+    assert_nothing_older,
+    cluster,  # noqa: F401 (a fixture)
+    local_values,
+    read,
+    values,
+    wait_for_copies,
+    write,
+)
+from writes import Code, Writer, code_of
+
+# ruff: noqa: F811
+
+
+def form(nodes):
+    start_together(nodes)
+    all_joined(nodes)
+    return nodes
+
+
+def count(node, name):
+    return node.metrics()["ocache_replication_" + name]
+
+
+def objection(node, path="/ready"):
+    status, _, body = http_get(node.url(path))
+    return None if status == 200 else json.loads(body)["reason"]
+
+
+def in_mount_namespace(node, script, argument):
+    if subprocess.run(["unshare", "-rm", "true"], check=False).returncode != 0:
+        pytest.skip("needs mount namespaces")
+    node.inside = ("unshare", "-rm", "sh", "-c", script + ' && exec "$@"', str(argument))
+
+
+@contextlib.contextmanager
+def lost_writes(node, tmp_path, reboot):
+    """Afterwards the node is dead, and its directory is as it was before."""
+    if reboot:
+        (tmp_path / "boot").write_text("11111111-2222-3333-4444-555555555555\n")
+        script = 'mount --bind "$0" /proc/sys/kernel/random/boot_id'
+        in_mount_namespace(node, script, tmp_path / "boot")
+    node.signal(signal.SIGSTOP)
+    shutil.copytree(node.directory, tmp_path / "earlier")
+    node.signal(signal.SIGCONT)
+    yield
+    node.kill()
+    shutil.rmtree(node.directory)
+    shutil.move(tmp_path / "earlier", node.directory)
+
+
+@contextlib.contextmanager
+def link_to(node):
+    """The other nodes reach this one through a relay, which can be `cut` or have a `rate`."""
+
+    def copy(source, sink):
+        with contextlib.suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while (data := source.recv(1 << 16)) and not link.cut:
+                time.sleep(len(data) / link.rate)
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_RDWR)
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)) as far:
+                threading.Thread(target=copy, args=(far, self.request), daemon=True).start()
+                copy(self.request, far)
+
+    (port,) = free_ports(1)
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as link:
+        link.daemon_threads, link.cut, link.rate = True, False, float("inf")
+        node.args += ["-listen-addr", f"127.0.0.1:{port}"]
+        node.args += ["-advertise-addr", f"127.0.0.1:{link.server_address[1]}"]
+        threading.Thread(target=link.serve_forever).start()
+        try:
+            yield link
+        finally:
+            link.shutdown()
+
+
+@pytest.mark.parametrize(("factor", "reboot"), [(2, False), (3, True)], ids=["restore", "power"])
+def test_nothing_returns_from_a_directory_that_went_back(cluster, tmp_path, factor, reboot):
+    nodes = a, _, c = form(cluster(3, factor))
+    wanted = write(a, values("old"))
+    with lost_writes(c, tmp_path, reboot), a.client() as client:
+        wanted |= write(a, values("new", KEYS[:50], deleting=True))
+        request = stubs().ocache_pb2.DeletePrefixRequest(prefix="k/1")
+        answer(lambda: objects(client).DeletePrefix(request, timeout=60))
+        wanted |= dict.fromkeys(KEYS[100:])
+    c.start()
+    assert read(c, wanted) == wanted
+    assert "may have lost writes" in c.log()
+    wait_for_copies(nodes, wanted, factor)
+
+
+def test_nothing_returns_from_a_node_whose_hints_were_lost(cluster, tmp_path):
+    a, b = form(cluster(2, 2, "-join-timeout", "1s"))
+    write(a, values("old"))
+    assert a.stop() == 0
+    with lost_writes(b, tmp_path, reboot=True):
+        wanted = write(b, values("new", deleting=True))
+    form([a, b])
+    assert_nothing_older(a, wanted)
+
+
+def test_a_crash_of_every_node_costs_no_value(cluster):
+    nodes = form(cluster(3, 2))
+    wanted = write(nodes[0], values("kept"))
+    for node in nodes:
+        node.kill()
+    assert read(form(nodes)[0], wanted) == wanted
+    assert [count(node, "resets_total") for node in nodes] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("size", [40_000, 300_000])
+def test_a_read_is_served_by_the_copy_that_exists(cluster, size):
+    large, small = nodes = cluster(2, 2)
+    small.args += ["-max-disk-usage", "8MiB"]
+    form(nodes)
+    wanted = write(large, {f"{i}/k": pattern(size, i) for i in range(24_000_000 // size)})
+    assert small.keys() < len(wanted) / 2
+    with Writer(large) as w:
+        for i, (key, value) in enumerate(wanted.items()):
+            if i % 4 == 0:
+                assert w.client.find(key) == value
+            elif i % 4 == 1:
+                assert w.get(key).data == value
+            elif i % 4 == 2:
+                assert w.stat(key).value_length == size
+            else:
+                assert code_of(w.put, key, b"", {"absent": True}) == Code.FAILED_PRECONDITION
+    assert count(large, "values_lent_total") > len(wanted) / 8
+
+
+def test_keys_in_use_outlive_their_primary_on_a_full_cache(cluster):
+    nodes = a, b = form(cluster(2, 2, "-max-disk-usage", "8MiB"))
+    hot = write(a, {f"{i}/hot": pattern(2000, i) for i in range(60)})
+    for turn in range(30):
+        write(a, {f"{i}/cold/{turn}": bytes(50_000) for i in range(16)})
+        assert read(a, hot) == hot
+    assert all(node.keys() < 240 for node in nodes)
+    wait_for(lambda: read(a, hot) and hot.keys() <= local_values(a).keys(), 60, "the copies")
+    b.kill()
+    assert read(a, hot) == hot
+
+
+def test_a_rolling_replacement_that_waits_for_ready_loses_nothing(cluster):
+    nodes = form(cluster(2, 2, "-migration-bytes-per-second", "256KiB"))
+    wanted = write(nodes[0], values("kept"))
+    for node, other in (nodes, nodes[::-1]):
+        assert node.stop() == 0
+        wait_for(lambda other=other: objection(other, "/ready/restart"), 60, "the objection")
+        assert objection(other) is None
+        shutil.rmtree(node.directory)
+        assert local_values(node.start()) == wanted
+    wait_for(lambda: objection(nodes[0], "/ready/restart") is None, 60, "all copies")
+
+
+def test_a_node_that_is_being_filled_takes_traffic(cluster):
+    a, b = cluster(2, 2, "-migration-bytes-per-second", "1KiB", "-join-timeout", "1s")
+    wanted = write(a.start(), values("kept"))
+    b.start(wait_ready=False)
+    wait_for(lambda: objection(b, "/ready/traffic") is None, 60, "the traffic probe")
+    assert objection(b) == "receiving copies"
+    assert read(b, wanted) == wanted
+
+
+def test_a_node_that_is_cut_off_one_way_stops_serving(cluster):
+    nodes = a, _, c = cluster(3, 2)
+    with link_to(c) as link:
+        write(form(nodes)[0], values("old"))
+        link.cut = True
+        wanted = write(a, values("new"))
+        wait_for(lambda: objection(c) == "this node is cut off from the others", 90, "the reason")
+        with c.client() as client:
+            assert code_of(client.get, KEYS[0]) == Code.UNAVAILABLE
+        assert objection(a) is None
+        link.cut = False
+        all_joined(nodes)
+        assert_nothing_older(c, wanted)
+
+
+@pytest.mark.faults
+def test_a_node_behind_a_slow_link_is_passed_over_and_catches_up(cluster):
+    nodes = a, b, c = cluster(3, 3)
+    wanted = {}
+
+    def is_passed_over():
+        wanted.update(write(a, {f"{len(wanted) + i}/k": pattern(50_000, i) for i in range(3)}))
+        return objection(c) == "this node cannot keep up with writes"
+
+    with link_to(c) as link:
+        form(nodes)
+        link.rate = 100_000
+        wait_for(is_passed_over, 120, "the slow node to step aside")
+        wanted |= write(a, values("meanwhile"))
+        assert count(a, "hints_recorded_total") > 0
+        assert read(c, wanted) == wanted
+        assert count(a, "passed_over_total") == count(b, "passed_over_total") == 0
+        link.rate = float("inf")
+        wait_for_copies(nodes, wanted, 3)
+
+
+def test_a_new_node_replaces_one_that_was_stopped(cluster):
+    a, b, c, new = cluster(4, 2, "-heartbeat-timeout", "5s")
+    wanted = write(form([a, b, c])[0], values("kept"))
+    assert c.stop() == 0
+    all_joined([a, b, new.start()])
+    wait_for_copies([a, b, new], wanted, 2)
+
+
+@pytest.mark.parametrize(("zones", "warns"), [("aab", True), ("abc", False)])
+def test_a_majority_in_one_zone_is_reported(cluster, zones, warns):
+    nodes = cluster(3, 3)
+    for node, zone in zip(nodes, zones, strict=True):
+        node.args += ["-zone", zone]
+    assert count(form(nodes)[0], "depends_on_one_zone") == warns
+    wait_for(lambda: ("the loss of one zone" in nodes[0].log()) == warns, 30, "the warning")
