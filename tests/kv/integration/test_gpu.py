@@ -399,7 +399,8 @@ def test_a_lost_context_fails_the_health_check_until_a_restart(site):
 @pytest.mark.browser
 def test_the_page_shows_gpu_problems(site):
     manager = site.manager(switches=["full"])
-    Engine(manager, instance="first").round_trip()
+    engine = Engine(manager, instance="first")  # It stages only while its registration lives.
+    engine.round_trip()
     text_of = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))["text_of"]
     page = text_of(f"http://{manager.host}:{manager.http_port}/ui")
     assert '<p id="warnings" class="notice" role="alert">GPU: cannot use a GPU' in page
