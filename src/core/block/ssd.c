@@ -212,6 +212,15 @@ struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct 
     return NULL;
 }
 
+/* An entry is recovered before the tenant of its namespace is known. A sweep finds the oldest
+ * first. */
+static void follow_namespace(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    s->shares[e->node.share].ssd_bytes -= oc_kv_entry_bytes(e);
+    s->shares[e->ns->share].ssd_bytes += oc_kv_entry_bytes(e);
+    s->ssd.orders[e->ns->share].clock++;
+    oc_kv_tree_set_share(&s->ssd.tree, &e->node, e->ns->share);
+}
+
 /* A pass is never restarted, so that a series of drops cannot keep it from its end. */
 bool oc_kv_ssd_sweep(struct oc_kv_store *s) {
     struct oc_kv_scan *scan = &s->ssd_sweep;
@@ -229,6 +238,9 @@ bool oc_kv_ssd_sweep(struct oc_kv_store *s) {
         } else if (e->ns->dropped) {
             oc_kv_entry_remove(s, e);
             work += REMOVAL_COST - 1;
+        } else if (e->node.share != e->ns->share) {
+            follow_namespace(s, e);
+            work++;
         }
     }
     return !oc_list_empty(&scan->link) || s->ssd.sweep_due;

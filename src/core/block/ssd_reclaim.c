@@ -91,13 +91,28 @@ static bool retire_empty(struct oc_kv_store *s, struct oc_kv_volume *v, struct o
     return true;
 }
 
-static struct oc_kv_entry *oldest_end(struct oc_kv_store *s) {
+static double bytes_for_quota(const struct oc_kv_store *s, size_t share) {
+    return (double)s->shares[share].ssd_bytes / (double)(s->shares[share].quota_bytes + 1);
+}
+
+static double namespaces_of(const struct oc_kv_store *s, size_t share) {
+    double rest = (double)s->namespaces.count;
+
+    for (size_t i = 1; share == 0 && i < s->share_count; i++) {
+        rest -= (double)s->shares[i].namespaces;
+    }
+    return share > 0 ? (double)s->shares[share].namespaces : rest > 0 ? rest : 0;
+}
+
+/* Of the share that has the most by this measure. */
+static struct oc_kv_entry *
+oldest_end(struct oc_kv_store *s, double (*measure)(const struct oc_kv_store *s, size_t share)) {
     bool doubt = oc_kv_census_doubt(&s->census) == OC_KV_MAY_BE_FOUND;
     struct oc_kv_entry *victim = NULL;
     double most = -1;
 
     for (size_t i = 0; i < s->share_count; i++) {
-        double fill = (double)s->shares[i].ssd_bytes / (double)(s->shares[i].quota_bytes + 1);
+        double fill = measure(s, i);
         struct oc_kv_node *n =
             fill > most ? oc_kv_tree_victim(&s->ssd.orders[i], s->ssd.count, doubt, false) : NULL;
 
@@ -119,8 +134,8 @@ static struct oc_kv_entry *last_of_emptiest(const struct oc_kv_volume *v) {
 /* The volumes share one order. A small one must not empty the others to reach its own entries. */
 static struct oc_kv_entry *victim_for(struct oc_kv_store *s, const struct oc_kv_volume *v) {
     bool cannot_move = v->live_bytes < v->data_bytes / 2; /* or it would have */
-    struct oc_kv_entry *e =
-        cannot_move || is_dwarfed(s, v, true) ? last_of_emptiest(v) : oldest_end(s);
+    struct oc_kv_entry *e = cannot_move || is_dwarfed(s, v, true) ? last_of_emptiest(v)
+                                                                  : oldest_end(s, bytes_for_quota);
 
     return e != NULL || fits(v, 0) ? e : last_of_emptiest(v);
 }
@@ -128,7 +143,8 @@ static struct oc_kv_entry *victim_for(struct oc_kv_store *s, const struct oc_kv_
 enum oc_kv_space oc_kv_volume_reclaim(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t bytes,
                                       struct oc_kv_write *w) {
     for (size_t count = 0; count < STEP_EVICTIONS && retire_empty(s, v, w); count++) {
-        struct oc_kv_entry *e = s->ssd.namespaces > NAMESPACES_MAX ? oldest_end(s) : NULL;
+        struct oc_kv_entry *e =
+            s->ssd.namespaces > NAMESPACES_MAX ? oldest_end(s, namespaces_of) : NULL;
 
         if (e == NULL && (bytes > 0 ? fits(v, bytes) : may_rest(v))) {
             return OC_KV_SPACE_FREE;

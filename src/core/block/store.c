@@ -89,6 +89,10 @@ int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
 
 static void move_to_share(struct oc_kv_namespace *ns, uint8_t share) {
     ns->store->shares[share].namespaces += ns->share != share;
+    if (ns->share != share && ns->ssd_blocks > 0) {
+        ns->store->ssd.sweep_due = true;
+        oc_kv_ssd_notify(ns->store);
+    }
     ns->share = share;
 }
 

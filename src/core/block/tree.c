@@ -216,6 +216,14 @@ void oc_kv_tree_set_backed(struct oc_kv_tree *t, struct oc_kv_node *n, bool back
     }
 }
 
+void oc_kv_tree_set_share(struct oc_kv_tree *t, struct oc_kv_node *n, uint8_t share) {
+    n->share = share % OC_KV_SHARES_MAX;
+    if (n->place != OC_KV_PINNED) {
+        n->idle_since = t->orders[share].clock;
+        put(&t->orders[share], n, n->place);
+    }
+}
+
 /* ---- eviction ---- */
 
 static struct oc_kv_node *newest(struct oc_kv_order *o, enum oc_kv_place place) {

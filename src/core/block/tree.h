@@ -43,6 +43,8 @@ void oc_kv_tree_pin(struct oc_kv_tree *t, struct oc_kv_node *n);
 /* Makes it evictable, as the most recently used. */
 void oc_kv_tree_release(struct oc_kv_tree *t, struct oc_kv_node *n);
 void oc_kv_tree_set_backed(struct oc_kv_tree *t, struct oc_kv_node *n, bool backed);
+/* It becomes the newest in its place of that order. */
+void oc_kv_tree_set_share(struct oc_kv_tree *t, struct oc_kv_node *n, uint8_t share);
 
 /* The next victim, or NULL: the end of a chain, or else a node that is `backed`, or else with `cut`
  * any that is not pinned. See oc_kv_order_next for `blocks` and `doubt`. */

@@ -121,6 +121,23 @@ def test_a_quota_is_a_limit_and_a_reservation(kv):
     assert all(search.lookup(hashes(1, f"first {i}")) for i in range(24, 40))
 
 
+def test_a_tenant_keeps_its_share_of_the_ssd_through_a_restart(kv, disk):
+    manager = kv.manager("--pool-size=16mb", *TENANTS, *ssd(disk, capacity="64mb"))
+    search = engine(manager, 4001)
+    for turn in range(4):
+        assert search.save(hashes(8, turn), bytes(8 * BLOCK)) == 8
+        wait_idle(manager)
+    assert manager.stop() == 0
+    manager.start()
+    search, ads = engine(manager, 4001), engine(manager, 4002, gid=5000)
+    assert search.lookup(hashes(8, 0)) == 8
+    manager.wait_metric("orbitkv_tenant_ssd_bytes", 32 * BLOCK, tenant="search")
+    for turn in range(40):
+        assert ads.save(hashes(8, turn), bytes(8 * BLOCK)) == 8
+        wait_idle(manager)
+    assert [search.lookup(hashes(8, turn)) for turn in range(4)] == [8] * 4
+
+
 def test_a_tenant_cannot_displace_another_on_ssd_or_retain_its_part(kv, disk):
     manager = kv.manager("--pool-size=16mb", *TENANTS, *ssd(disk, capacity="64mb"))
     search, ads = engine(manager, 4001), engine(manager, 4002, gid=5000)

@@ -246,6 +246,14 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
     (void)state;
     world.store.on_record = NULL;
     v->capacity = 4 * PAGE * OC_KV_NAMESPACES_MAX;
+    /* This tenant has the most bytes for its quota, but only one namespace. */
+    oc_kv_store_add_share(&world.store, 4 * PAGE);
+    assert_int_equal(oc_kv_namespace_charge(world.ns, 1, NULL), 0);
+    for (uint32_t i = 0; i < 2048; i++) {
+        put(world.ns, i, 0, false);
+        assert_true(oc_kv_write_plan(&world.store, v, PAGE, &w));
+        oc_kv_write_commit(&world.store, &w, true);
+    }
     for (uint32_t i = 0; i < 2 * OC_KV_NAMESPACES_MAX; i++) {
         struct oc_kv_digest other = {{2}};
         struct oc_kv_namespace *ns;
@@ -259,6 +267,7 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
         oc_kv_write_commit(&world.store, &w, true);
     }
     assert_in_range(world.store.ssd.namespaces, 1024, OC_KV_NAMESPACES_MAX / 2 + 1);
+    assert_int_equal(world.ns->ssd_blocks, 2048);
 }
 
 static void test_a_block_that_began_before_a_drop_is_not_sealed(void **state) {
