@@ -198,7 +198,8 @@ def test_a_privileged_container_may_escalate(chart, context):
 
 def test_without_a_cluster_no_runtime_class_is_chosen():
     """Argo CD renders so, also for an upgrade."""
-    done = helm("template", DEPLOY / "helm/orbitkv", "--api-versions=nvidia.com/v1/ClusterPolicy")
+    options = ("--api-versions=nvidia.com/v1/ClusterPolicy", "--set=runtimeClassName=auto")
+    done = helm("template", DEPLOY / "helm/orbitkv", *options)
     assert "runtimeClassName" not in template_of(by_name(done.stdout))["spec"]
 
 

@@ -178,6 +178,7 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
     chart = DEPLOY / "helm/orbitkv"
 
     def chosen(verb, namespace, **values):
+        values.setdefault("runtimeClassName", "auto")
         return api.apply(verb, namespace, chart, values=values).get("runtimeClassName")
 
     with pytest.raises(AssertionError, match=r"RuntimeClass .*nvidia.* not found"):
@@ -196,9 +197,9 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
     assert chosen("upgrade", "class-only") is None
 
     with pytest.raises(AssertionError, match="get RuntimeClasses, set runtimeClassName"):
-        api.apply("install", "limited", chart, deployer)
-    for verb in ("install", "upgrade"):
-        api.apply(verb, "limited", chart, deployer, "--set=runtimeClassName=nvidia")
+        api.apply("install", "limited", chart, deployer, "--set=runtimeClassName=auto")
+    assert "runtimeClassName" not in api.apply("install", "limited", chart, deployer)
+    api.apply("upgrade", "limited", chart, deployer, "--set=runtimeClassName=nvidia")
     api.apply("install", "older", released / "orbitkv", deployer)
     assert "runtimeClassName" not in api.apply("upgrade", "older", chart, deployer)
 

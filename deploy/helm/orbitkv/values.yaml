@@ -28,8 +28,9 @@ hostPaths: {socket: /run/orbitkv, ssd: /var/cache/orbitkv, credentials: /etc/orb
 
 # The runtime that shows the GPUs to the manager. "" is the nodes' default. With "auto", an
 # installation takes "nvidia" if the cluster has NVIDIA's GPU Operator, and an upgrade keeps the
-# class that it finds. Both do so only if that class exists.
-runtimeClassName: auto
+# class that it finds. Both do so only if that class exists, which takes the right to get
+# RuntimeClasses.
+runtimeClassName: ""
 # Lets the GPU Operator, from 26.7 on, stop the manager while it changes the driver or MIG. Only
 # nodes with GPUs are then chosen.
 pauseForDriverUpgrades: false

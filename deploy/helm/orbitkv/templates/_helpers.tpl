@@ -4,7 +4,7 @@ the class "nvidia" without its runtime, and the GPU Operator's NRI plugin delete
 Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it finds no class.
 */}}
 {{- define "orbitkv.runtimeClass" -}}
-{{- $class := dig "runtimeClassName" "auto" .Values.AsMap }}
+{{- $class := dig "runtimeClassName" "" .Values.AsMap }}
 {{- if ne $class "auto" }}
 {{- $class }}
 {{- else }}
