@@ -107,7 +107,8 @@ def test_a_ttl_is_honoured_wherever_it_is(api, size):
 
 
 def test_what_is_not_understood_is_refused_or_reported(api):
-    for query in ("?ttl=1x", "?TTL=60", "?ttl-seconds=60", "?expires_in=60", "?cacheTtl=60"):
+    misspelled = ("?TTL=60", "?ttl-seconds=60", "?expires_in=60", "?cacheTtl=60")
+    for query in ("?ttl=1x", "?ttl=-1h", *misspelled):
         assert api.raw(api.key, b"x", query).status == 400, query
     assert api.get_raw(api.key).status == 404
     assert (

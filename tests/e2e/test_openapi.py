@@ -33,7 +33,7 @@ CALLS = [
     ("cacheGet", 404, {}, None),
     ("putObject", 201, ANY, b"bytes"),
     ("putObject", 204, {"X-Ttl-Seconds": "9000"}, b"bytes"),
-    ("setObjectTtl", 204, {"ttl": "8000"}, None),
+    ("setObjectTtl", 204, {"ttl": "2h13m20s"}, None),
     *(
         (name, 412, OTHER, None)
         for name in ("getObject", "headObject", "putObject", "deleteObject")

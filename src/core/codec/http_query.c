@@ -16,6 +16,9 @@ int oc_http_ttl(struct oc_span text, int64_t *ret_s) {
     int r = oc_parse_int64(text, ret_s);
 
     if (r == OC_E_INVALID && (r = oc_parse_duration(text, &ns)) == OC_OK) {
+        if (ns < 0) {
+            return OC_E_INVALID;
+        }
         *ret_s = ns / second_ns + (ns % second_ns > 0);
     }
     return r;

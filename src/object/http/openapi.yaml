@@ -299,12 +299,12 @@ components:
       name: ttl
       in: query
       description: Seconds, a duration such as 1h30m, or never. A put without a TTL gets the server's default.
-      schema: {type: string, pattern: "^([1-9][0-9]*|never)$"}
+      schema: {type: string, pattern: "^([1-9][0-9]*|([0-9.]+(ms|s|m|h|d))+|never)$"}
     ttlHeader:
       name: X-Ttl-Seconds
       in: header
       description: The same as ttl.
-      schema: {type: string, pattern: "^([1-9][0-9]*|never)$"}
+      schema: {type: string, pattern: "^([1-9][0-9]*|([0-9.]+(ms|s|m|h|d))+|never)$"}
     ifMatch: {name: If-Match, in: header, schema: {type: string}}
     ifNoneMatch: {name: If-None-Match, in: header, schema: {type: string}}
     ifUnmodifiedSince: {name: If-Unmodified-Since, in: header, schema: {type: string}}
