@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
+#include "core/replica/purge.h"
 
 #define RETRY_NS       (100 * OC_NS_PER_MS)
 #define COMPLETING_MAX 128u
@@ -41,9 +42,10 @@ bool oc_job_scan(struct oc_job *job) {
     const struct oc_replica_env *env = &job->r->env;
 
     if (job->scan == NULL) {
-        job->scan = env->scan_new(env->ctx, job->purge != NULL
-                                                ? oc_span(job->purge->prefix, job->purge->len)
-                                                : OC_SPAN_EMPTY);
+        struct oc_span prefix =
+            job->purge != NULL ? oc_span(job->purge->prefix, job->purge->len) : OC_SPAN_EMPTY;
+
+        job->scan = env->scan_new(env->ctx, oc_purge_is_inverse(prefix) ? OC_SPAN_EMPTY : prefix);
     }
     job->slice.failed = job->scan == NULL;
     return job->scan != NULL && env->scan_next(job->scan, OC_SLICE_ENTRIES, job->kind->visit, job);

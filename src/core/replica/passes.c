@@ -4,6 +4,7 @@
 
 #include "base/hash.h"
 #include "core/replica/jobs.h"
+#include "core/replica/purge.h"
 
 #define DIGEST_MARGIN (UINT64_C(5000000) << 8) /* newer writes may still be on their way */
 #define REPAIR_SHARE  50u                      /* a digest takes at most this part of the time */
@@ -395,7 +396,8 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
 static void visit_purge(void *arg, struct oc_span key, const struct oc_copy *copy) {
     struct oc_job *job = arg;
 
-    if (copy->stamp < job->purge->stamp) {
+    if (copy->stamp < job->purge->stamp &&
+        oc_purge_covers(oc_span(job->purge->prefix, job->purge->len), key)) {
         drop(job, key, copy,
              copy->kind == OC_COPY_VALUE && oc_layout_serves(job->slice.layout, key, copy->seq));
     }

@@ -4,6 +4,7 @@
 #include "base/hash.h"
 #include "base/plant.h"
 #include "core/replica/state.h"
+#include "core/replica/purge.h"
 
 #define CLAIM_NS   (2 * OC_NS_PER_S)
 #define PURGES_MAX 1024u
@@ -48,7 +49,7 @@ bool oc_is_purged(const struct oc_replica *r, struct oc_span key, uint64_t stamp
         oc_list_each (it, &r->purges) {
             const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
 
-            if (stamp < p->stamp && oc_span_starts_with(key, oc_span(p->prefix, p->len))) {
+            if (stamp < p->stamp && oc_purge_covers(oc_span(p->prefix, p->len), key)) {
                 return true;
             }
         }

@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "object/replica/request.h"
+#include "core/replica/purge.h"
 
 #define AGREE_MS    200u
 #define FAILOVER_MS 3000u
@@ -199,10 +200,23 @@ struct purge {
 };
 static_assert(sizeof(struct purge) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
+/* Lending and inverse purges came with the same version. */
+static bool has_earlier_nodes(const struct oc_layout *l) {
+    for (uint32_t i = 0; i < l->count; i++) {
+        if (i != l->self && !l->members[i].lends) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void on_purged(struct oc_replica_write *write, int code) {
     struct purge *p = OC_CONTAINER(write, struct purge, write);
 
-    if (code == 0) {
+    if (code == 0 && oc_purge_is_inverse(p->rq.key) &&
+        has_earlier_nodes(oc_replica_layout(write->io))) {
+        oc_request_refuse(&p->rq, OC_E_UNIMPLEMENTED, "some nodes delete only by prefix");
+    } else if (code == 0) {
         oc_request_end(&p->rq, &(struct oc_op_result){.deleted = write->deleted});
     } else {
         oc_request_refuse(&p->rq, code, "the deletion has not reached all nodes: try again");

@@ -2,9 +2,10 @@
  * one first character at a time, each found by a list that begins after the one before.
  *
  * A cluster may have copies that no list shows, such as those of a node that is down. So there it
- * deletes the empty prefix if the other databases have no keys, and else every ASCII character and
- * the escape, whether or not a key is seen to begin with it. */
+ * is one inverse purge. If a node cannot do that, every ASCII character and the escape are deleted
+ * too, whether or not a key is seen to begin with them. */
 #include "object/resp/commands.h"
+#include "core/replica/purge.h"
 
 #define ASCII 128u
 
@@ -94,23 +95,16 @@ static void step(struct oc_resp_task *task) {
                              &(struct oc_op_scan){.after = oc_buf_span(&task->after), .limit = 1});
 }
 
-static void on_others(struct oc_op *op, const struct oc_op_page *page) {
-    ((struct flush *)oc_resp_request_of(op)->task)->more =
-        page->count > 0 && page->slices[0].len > 0;
-}
-
-static void on_others_listed(struct oc_op *op, const struct oc_op_result *result) {
-    struct oc_resp_request *rq = oc_resp_request_of(op);
-
-    if (result->code == 0 && !((struct flush *)rq->task)->more) {
-        delete_prefix(rq, OC_SPAN_EMPTY, &last_sink);
+static void on_purged(struct oc_op *op, const struct oc_op_result *result) {
+    if (result->code == OC_E_UNIMPLEMENTED) {
+        oc_resp_task_later(oc_resp_request_of(op)->task, step, 0);
     } else {
-        on_deleted(op, result);
+        on_last_deleted(op, result);
     }
 }
 
 bool oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
-    static const struct oc_op_sink others_sink = {.page = on_others, .end = on_others_listed};
+    static const struct oc_op_sink purge_sink = {.end = on_purged};
     struct oc_span mode = args.left > 0 ? oc_resp_next(&args) : OC_SPAN_LIT("sync");
 
     if (args.left > 0 || (!oc_resp_is(mode, "sync") && !oc_resp_is(mode, "async"))) {
@@ -130,9 +124,7 @@ bool oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
     } else if (c->db > 0) {
         delete_prefix(rq, oc_resp_key_prefix(c->db, OC_SPAN_EMPTY, c->w->name_room), &last_sink);
     } else if (c->svc->cluster) {
-        oc_resp_request_again(rq, &others_sink);
-        c->svc->ops->scan(&rq->op,
-                          &(struct oc_op_scan){.prefix = OC_SPAN_LIT(OC_RESP_OTHERS), .limit = 1});
+        delete_prefix(rq, OC_SPAN_LIT(OC_PURGE_ALL_BUT OC_RESP_OTHERS), &purge_sink);
     } else {
         step(&f->task);
     }

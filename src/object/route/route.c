@@ -5,6 +5,7 @@
 
 #include "core/route/route_choice.h"
 #include "object/local/local.h"
+#include "core/replica/purge.h"
 
 static void refuse_hops(struct oc_op *op) {
     char text[64];
@@ -139,7 +140,11 @@ static void route_delete_prefix(struct oc_op *op, const struct oc_op_prefix *pre
     const struct oc_ops *ops = by_ring(op);
     struct oc_op_prefix ours = *prefix;
 
-    if (ops != NULL) {
+    if (ops != NULL && oc_purge_is_inverse(prefix->prefix)) {
+        oc_op_end(op,
+                  &(struct oc_op_result){.code = OC_E_UNIMPLEMENTED,
+                                         .text = OC_SPAN_LIT("these nodes delete only by prefix")});
+    } else if (ops != NULL) {
         ours.share.view = share_of(op);
         ops->delete_prefix(op, &ours);
     }
