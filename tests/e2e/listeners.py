@@ -431,6 +431,14 @@ class Redis(NodeListener):
         other = self.conn()
         assert other("AUTH", "other") == other("MSET", "k", bytes(3 * MIB // 2)) == "OK"
 
+    def share_of_one_transaction(self):
+        self.with_tokens("-receive-memory", "16MiB")
+        one, other = self.conn(), self.conn()
+        assert one("AUTH", "one") == one("MULTI") == "OK"
+        for _ in range(1880):
+            one("SET", "k", bytes(8000))
+        assert other("AUTH", "other") == other("MSET", "k", bytes(3 * MIB // 2)) == "OK"
+
     def share_of_cursors(self):
         self.with_tokens()
         one, other = self.conn(), self.conn()

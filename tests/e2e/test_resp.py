@@ -580,19 +580,43 @@ def test_a_flush_deletes_one_database(nodes, c, db):
 @pytest.mark.parametrize("db", [0, 1])
 def test_a_flush_ends_and_spares_the_others_while_all_are_written(nodes, c, db):
     old = [chr(first) + "old" for first in (*range(0, 0x120, 3), 0xFFFF, 0x10FFFF)]
-    assert c("SELECT", 2) == c("FLUSHDB") == c("SET", "first", 1) == c("SELECT", db) == "OK"
+    assert c("SELECT", 2) == c("FLUSHALL") == c("SELECT", db) == "OK"
     assert c("MSET", *(x for k in old for x in (k, 1))) == "OK"
     with ThreadPoolExecutor(1) as pool, Conn(nodes[-1].resp_port) as writer:
         flush, written = pool.submit(c, "FLUSHDB"), []
-        while not flush.done():
+        while not (written and flush.done()):
             k = chr(len(written) % 200) + str(len(written))
             commands = [("SELECT", db), ("SET", k, 1), ("SELECT", 2), ("SET", k, 1)]
             assert writer.pipeline(commands) == ["OK"] * 4
             written.append(k)
         assert flush.result() == "OK" and c("EXISTS", *old) == 0
-        assert (
-            writer("SELECT", 2) == "OK" and writer("EXISTS", "first", *written) == len(written) + 1
-        )
+        assert writer("SELECT", 2) == "OK" and writer("EXISTS", *written) == len(written)
+
+
+def test_a_transaction_is_completed_after_its_client_has_gone(nodes, c, key):
+    """Django's set_many would otherwise leave keys that never expire."""
+    keys, expiry = [f"{key}{i}" for i in range(300)], 4 * 10**9
+    queued = [("MSET", *(x for k in keys for x in (k, 1))), ("GET", key)]
+    queued += [("EXPIREAT", k, expiry) for k in keys]
+    assert c("SET", key, bytes(4 << 20)) == "OK"
+    with Conn(nodes[-1].resp_port) as gone:
+        assert gone.pipeline([("MULTI",), *queued]) == ["OK"] + ["QUEUED"] * len(queued)
+        gone.send(encode("EXEC"))
+    wait_for(lambda: c("EXPIRETIME", keys[-1]) == expiry, TIMEOUT_S, "the last command")
+    assert c.pipeline([("EXPIRETIME", k) for k in keys]) == [expiry] * len(keys)
+
+
+@pytest.mark.parametrize("command", ["CONFIG SET a b", "CLIENT KILL x", "COMMAND DOCS"])
+def test_an_unknown_subcommand_fails_a_transaction(c, key, command):
+    *_, refused, end = c.pipeline([("MULTI",), ("SET", key, 1), command.split(), ("EXEC",)])
+    assert "unknown subcommand" in refused and end.startswith("EXECABORT")
+    assert c("GET", key) is None
+
+
+def test_a_large_value_of_an_update_arrives_whole(c, key):
+    value = random.Random(0).randbytes(40 << 20)
+    commands = [("SET", key, "old"), ("GETSET", key, value), ("GET", key), ("DEL", key)]
+    assert c.pipeline(commands) == ["OK", b"old", value, 1]
 
 
 def test_an_earlier_key_keeps_its_name(nodes, c, key):

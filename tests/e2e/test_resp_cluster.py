@@ -34,7 +34,9 @@ def cluster(tmp_path):
 @pytest.mark.parametrize("factor", [1, 2] if LONG else [1])
 def test_a_node_that_missed_a_flush_brings_no_key_back(cluster, factor):
     nodes = cluster("-replication-factor", str(factor), "-lease-duration", "4s", "-workers", "1")
-    keys = [start + b"%d" % i for start in (b"a", b"\0", b"\xff", b"a\xff") for i in range(10)]
+    starts = (b"a", b"\0", b"\xff", b"a\xff")
+    keys = [chr(0x410 + i).encode() for i in range(30)]
+    keys += [start + b"%d" % i for start in starts for i in range(10)]
     fill = ("MSET", *(x for k in keys for x in (k, 1)))
 
     def answered(c, *command):
@@ -52,6 +54,17 @@ def test_a_node_that_missed_a_flush_brings_no_key_back(cluster, factor):
         for db, count in enumerate((0, 0, len(keys))):
             assert c("SELECT", db) == "OK"
             assert answered(c, "EXISTS", *keys) == answered(c, "DBSIZE") == count
+
+
+def test_large_values_with_options_need_no_room_in_memory(cluster):
+    nodes, size = cluster("-receive-memory", "16MiB", *LONGEST_LEASE), 20 << 20
+
+    def work(conn, i):
+        assert conn("SET", i, bytes(size), "EX", 100) == "OK"
+        assert conn("STRLEN", i) == size and conn("TTL", i) > 0
+        return []
+
+    on_clients(nodes[:1], 3, work)
 
 
 @pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")

@@ -65,6 +65,8 @@ void oc_resp_stream_abort(struct oc_resp_conn *c);
 /* Starts a change that depends on what the key holds. False: try again later. */
 bool oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
                     const struct oc_resp_change *change, struct oc_span value);
+/* Goes on with the copy of the value, after oc_resp_update has yielded and set c->resume_left. */
+bool oc_resp_update_resume(struct oc_resp_conn *c, struct oc_span value);
 /* The same for a request that has kept its key, and whose put has the whole value. */
 void oc_resp_update_streamed(struct oc_resp_request *rq, const struct oc_resp_change *change);
 

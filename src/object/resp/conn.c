@@ -47,6 +47,13 @@ bool oc_resp_memory_short(const struct oc_resp_server *s) {
     return atomic_load_explicit(&s->memory.used, memory_order_relaxed) > s->memory.limit / 2;
 }
 
+bool oc_resp_has_room(const struct oc_resp_conn *c, uint64_t bytes) {
+    const struct oc_resp_server *s = c->w->server;
+
+    return atomic_load(&s->memory.used) + bytes <= s->memory.limit &&
+           !oc_share_exceeded(&s->shares, &s->memory, c->holder, c->charged, bytes);
+}
+
 bool oc_resp_may_buffer(const struct oc_resp_conn *c) {
     return oc_resp_authenticated(c) && !oc_resp_memory_short(c->w->server);
 }
@@ -63,6 +70,26 @@ void oc_resp_conn_close(struct oc_resp_conn *c, bool reset) {
         oc_list_remove(&c->dirty);
         oc_resp_cancel_all(c);
         oc_tcp_close(c->tcp, reset);
+    }
+}
+
+/* A transaction or a write has arrived whole, and may have had only a part of its effect. */
+static bool is_half_done(const struct oc_resp_conn *c) {
+    bool has_more_keys =
+        c->resume_left > 0 && c->transaction.state == OC_RESP_TX_NONE &&
+        (c->command == OC_RESP_MSET || c->command == OC_RESP_DEL || c->command == OC_RESP_UNLINK);
+
+    return !c->out.failed && (c->transaction.state == OC_RESP_TX_RUNNING || has_more_keys ||
+                              (c->writes > 0 && !c->streaming) || c->barrier != NULL);
+}
+
+void oc_resp_conn_abandon(struct oc_resp_conn *c, bool reset) {
+    if (is_half_done(c)) {
+        c->abandoned = c->input_ended = true;
+        c->socket_full = false;
+        oc_resp_out_done(&c->out);
+    } else {
+        oc_resp_conn_close(c, reset);
     }
 }
 
@@ -181,8 +208,8 @@ static enum step step(struct oc_resp_conn *c, struct oc_span *in) {
 }
 
 static bool starts_commands(struct oc_resp_conn *c) {
-    if (c->w->draining && c->state == OC_RESP_OPEN && !c->admitted && !c->streaming &&
-        c->transaction.state != OC_RESP_TX_RUNNING) {
+    if ((c->w->draining || c->abandoned) && c->state == OC_RESP_OPEN && !c->admitted &&
+        !c->streaming && c->transaction.state != OC_RESP_TX_RUNNING) {
         c->state = OC_RESP_FINISHING;
     }
     return c->state == OC_RESP_OPEN && !c->out.failed;
@@ -238,9 +265,11 @@ static bool charge(struct oc_resp_conn *c, size_t more) {
     uint64_t held = c->in.cap + c->transaction.queue.cap + more + oc_resp_out_bytes(&c->out) +
                     oc_resp_request_bytes(c);
     uint64_t due = held > UNCHARGED ? held - UNCHARGED : 0;
+    /* Only a single request may exceed its token's share. */
+    uint64_t own =
+        c->transaction.state == OC_RESP_TX_OPEN && c->transaction.count > 0 ? 0 : c->charged;
 
-    if (due > c->charged &&
-        !oc_share_take(shares, memory, c->holder, c->charged, due - c->charged)) {
+    if (due > c->charged && !oc_share_take(shares, memory, c->holder, own, due - c->charged)) {
         return false;
     }
     if (due < c->charged) {
@@ -316,7 +345,7 @@ static void on_ended(void *user, int code) {
 
     c->input_ended = true;
     if (code != 0 || c->state == OC_RESP_LINGERING) {
-        oc_resp_conn_close(c, false);
+        oc_resp_conn_abandon(c, false);
     }
     oc_resp_conn_dirty(c);
 }
@@ -331,10 +360,10 @@ static void on_drained(void *user) {
 }
 
 static void send_replies(struct oc_resp_conn *c) {
-    int64_t n = oc_resp_out_send(&c->out, c->tcp);
+    int64_t n = c->abandoned ? OC_E_UNAVAILABLE : oc_resp_out_send(&c->out, c->tcp);
 
     if (n < 0) {
-        oc_resp_conn_close(c, true);
+        oc_resp_conn_abandon(c, true);
         return;
     }
     c->sent += (uint64_t)n;
@@ -355,7 +384,7 @@ void oc_resp_conn_turn(struct oc_resp_conn *c) {
     } else if (c->blocked) {
         run_backlog(c);
     }
-    if (c->state != OC_RESP_CLOSED && (c->out.len > 0 || c->out.failed)) {
+    if (c->state != OC_RESP_CLOSED && (c->out.len > 0 || c->out.failed || c->abandoned)) {
         was_full = was_full || c->out.len >= OC_RESP_SEND_AHEAD;
         send_replies(c);
     }

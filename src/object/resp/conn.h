@@ -138,6 +138,7 @@ struct oc_resp_conn {
     bool resp3;
     bool handshaking; /* TLS */
     bool input_ended;
+    bool abandoned;              /* see oc_resp_conn_abandon */
     bool blocked;                /* a command in `in` could not start or go on */
     bool socket_full;            /* `drained` is awaited */
     struct oc_resp_login *login; /* NULL: not authenticated */
@@ -213,6 +214,11 @@ void oc_resp_conn_turn(struct oc_resp_conn *c);
 bool oc_resp_must_yield(struct oc_resp_conn *c);
 /* Cancels its requests and closes it at once. Allowed in their callbacks. */
 void oc_resp_conn_close(struct oc_resp_conn *c, bool reset);
+/* The client takes no more replies. They are discarded until the transaction or the writes that
+ * have begun are complete, and then it closes. */
+void oc_resp_conn_abandon(struct oc_resp_conn *c, bool reset);
+/* Whether it could be charged so many more bytes now. */
+bool oc_resp_has_room(const struct oc_resp_conn *c, uint64_t bytes);
 /* Makes room for `len` more bytes in its input or its transaction. False: there is no memory. */
 bool oc_resp_conn_reserve(struct oc_resp_conn *c, struct oc_buf *buf, size_t len);
 /* Half of the memory for requests and replies is in use. */

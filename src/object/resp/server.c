@@ -85,7 +85,8 @@ static void check_deadlines(struct oc_resp_conn *c, uint64_t now_ns, bool presse
         oc_resp_conn_close(c, false);
     } else if (is_stalled(c, now_ns, pressed)) {
         oc_resp_count_close(c, OC_SVC_RESP_STALLED);
-        oc_resp_conn_close(c, true);
+        oc_resp_conn_abandon(c, true);
+        oc_resp_conn_dirty(c);
     } else if (idle && cfg->idle_ms != 0 && passed(now_ns, c->active_ns, cfg->idle_ms)) {
         oc_resp_count_close(c, OC_SVC_RESP_IDLE);
         oc_resp_conn_close(c, false);

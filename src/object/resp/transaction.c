@@ -58,10 +58,27 @@ static bool copy(struct oc_resp_conn *c, struct oc_resp_args args) {
     return t->at == t->queue.len;
 }
 
+/* False: the command was refused. */
+static bool check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_span what = args.left > 0 ? oc_resp_next(&args) : OC_SPAN_LIT("list");
+    bool known = true;
+
+    if (c->command == OC_RESP_CONFIG) {
+        known = oc_resp_is(what, "get");
+    } else if (c->command == OC_RESP_COMMAND) {
+        known = oc_resp_is(what, "count") || oc_resp_is(what, "list");
+    } else if (c->command == OC_RESP_CLIENT) {
+        known = oc_resp_is(what, "id") || oc_resp_is(what, "getname") ||
+                oc_resp_is(what, "setname") || oc_resp_is(what, "setinfo");
+    }
+    return known || !oc_resp_refuse(c, "ERR unknown subcommand '%.*s'", OC_RESP_QUOTE(what));
+}
+
 static bool enqueue(struct oc_resp_conn *c, struct oc_resp_args all, struct oc_resp_args args) {
     bool open = c->transaction.state == OC_RESP_TX_OPEN;
 
-    if (!oc_resp_check_keys(c, args) || (open && c->resume_left == 0 && !reserve(c, all))) {
+    if (!check_subcommand(c, args) || !oc_resp_check_keys(c, args) ||
+        (open && c->resume_left == 0 && !reserve(c, all))) {
         if (!c->yielded) {
             reset(c, OC_RESP_TX_FAILED);
         }

@@ -327,22 +327,20 @@ static void attempt(struct oc_resp_task *task) {
 
 /* ---- the start ---- */
 
-static void begin(struct oc_resp_request *rq, const struct oc_resp_change *change,
-                  struct oc_span value, bool streamed) {
-    struct update *u = oc_resp_task_new(rq, sizeof *u, value.len + oc_resp_change_room(change));
+/* NULL: out of memory, and the request is done. */
+static struct update *update_new(struct oc_resp_request *rq, const struct oc_resp_change *change,
+                                 size_t value_len) {
+    struct update *u = oc_resp_task_new(rq, sizeof *u, value_len + oc_resp_change_room(change));
 
     if (u == NULL) {
-        return;
+        return NULL;
     }
+    oc_list_init(&u->link);
     u->task.stop = stop;
     u->hash = rq->hash;
     u->give_up_ns = oc_resp_now_ns(rq->conn->w) + GIVE_UP_NS;
-    u->streamed = streamed;
     u->change = *change;
-    u->value_len = value.len;
-    if (value.len > 0) {
-        memcpy(u->bytes, value.p, value.len);
-    }
+    u->value_len = value_len;
     rq->op.sink = &write_sink;
     if (change->get || change->action == OC_RESP_DO_ADD_FLOAT) {
         rq->reply = OC_RESP_REPLY_BYTES;
@@ -350,11 +348,32 @@ static void begin(struct oc_resp_request *rq, const struct oc_resp_change *chang
     if (change->get) { /* so that a connection holds one old value at a time */
         rq->conn->barrier = rq;
     }
+    return u;
+}
+
+static void begin(struct update *u) {
     oc_list_push_back(&lane_of(u)->updates, &u->link);
     u->has_turn = first_in_lane(u) == u;
     if (u->has_turn) {
         attempt(&u->task);
     }
+}
+
+bool oc_resp_update_resume(struct oc_resp_conn *c, struct oc_span value) {
+    struct update *u = (struct update *)c->last->task;
+
+    while (c->resume_at < value.len) {
+        size_t n = value.len - c->resume_at < PIECE_BYTES ? value.len - c->resume_at : PIECE_BYTES;
+
+        if (oc_resp_must_yield(c)) {
+            c->resume_left = 1;
+            return false;
+        }
+        memcpy(u->bytes + c->resume_at, value.p + c->resume_at, n);
+        c->resume_at += n;
+    }
+    begin(u);
+    return true;
 }
 
 bool oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
@@ -370,11 +389,17 @@ bool oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
     if (rq != NULL && oc_resp_keep_key(rq, name)) {
         rq->weight = value.len;
         c->write_bytes += value.len;
-        begin(rq, change, value, false);
+        c->resume_at = 0;
+        return update_new(rq, change, value.len) == NULL || oc_resp_update_resume(c, value);
     }
     return rq != NULL;
 }
 
 void oc_resp_update_streamed(struct oc_resp_request *rq, const struct oc_resp_change *change) {
-    begin(rq, change, OC_SPAN_EMPTY, true);
+    struct update *u = update_new(rq, change, 0);
+
+    if (u != NULL) {
+        u->streamed = true;
+        begin(u);
+    }
 }

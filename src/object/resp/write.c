@@ -158,6 +158,9 @@ bool oc_resp_set(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (c->upload != NULL) { /* it has begun, so its time must not be judged again */
         return put_whole(c, key, &plain_set, value, true);
     }
+    if (c->resume_left > 0) {
+        return oc_resp_update_resume(c, value);
+    }
     if (!oc_resp_take_key(c, &key)) {
         return true;
     }
@@ -185,7 +188,7 @@ bool oc_resp_mset(struct oc_resp_conn *c, struct oc_resp_args args) {
 /* ---- a value that is passed on as it arrives ---- */
 
 /* SET's options come after its value. Other nodes must be told so, and Go nodes and earlier
- * releases refuse that, so it is done only for a value that is too large to collect. */
+ * releases refuse that, so it is done only for a value that there is no room to collect. */
 static bool is_late(const struct oc_resp_conn *c, const struct oc_resp_frame *frame) {
     return c->svc->cluster && frame->missing > 1;
 }
@@ -195,7 +198,8 @@ bool oc_resp_streams_next(const struct oc_resp_conn *c, const struct oc_resp_fra
     enum oc_resp_command command = oc_resp_command_find(oc_resp_next(&args));
 
     if (c->transaction.state != OC_RESP_TX_NONE ||
-        (is_late(c, frame) && frame->open_len <= COLLECT_MAX)) {
+        (is_late(c, frame) && frame->open_len <= COLLECT_MAX &&
+         oc_resp_has_room(c, frame->open_len))) {
         return false;
     }
     return has_ttl_first(command)
