@@ -52,6 +52,7 @@ struct oc_kv_set {
     bool oversize; /* it needs more than a budget has */
     bool resident; /* all that it needs is in the pool */
     bool interrupted;
+    bool unadmitted;           /* it was interrupted while it waited for the budget */
     enum oc_kv_reason unknown; /* of the keys that the survey has not found */
     enum oc_kv_reason why;     /* it was interrupted */
 
@@ -116,8 +117,12 @@ static bool continues(const struct oc_kv_set *s, const uint8_t *sources) {
            !last_part(s)->given.ns->dropped && sources[s->key_count - 1] != OC_KV_NOWHERE;
 }
 
-/* Records the part's hits for sliding. The keys that found no room become hits too, but after a
- * deadline only those in the pool. */
+/* Blocks on SSD are late only if the disk was given its time. */
+static bool meets_deadline(const struct oc_kv_set *s, enum oc_kv_where source) {
+    return source == OC_KV_FROM_DRAM || (source == OC_KV_FROM_SSD && s->unadmitted);
+}
+
+/* Records the part's hits for sliding. The keys that found no room become hits too. */
 static void record_part(struct oc_kv_set *s, struct part *p) {
     struct oc_kv_keys keys = p->given.keys;
 
@@ -128,7 +133,7 @@ static void record_part(struct oc_kv_set *s, struct part *p) {
         if (p->leased[i] != OC_KV_NOWHERE ||
             (p->found[i] != OC_KV_NOWHERE &&
              (oc_kv_is_limit(p->miss) ||
-              (p->miss == OC_KV_DEADLINE && source_of(s, p, hash) == OC_KV_FROM_DRAM)))) {
+              (p->miss == OC_KV_DEADLINE && meets_deadline(s, source_of(s, p, hash)))))) {
             run_add(s, i, hash);
         } else if (p->given.chain) {
             break;
@@ -672,6 +677,7 @@ static void interrupt(void *set, enum oc_kv_reason why) {
     struct oc_kv_set *s = set;
 
     s->interrupted = true;
+    s->unadmitted = s->state == QUEUED;
     s->why = why;
     s->unknown = s->state == SURVEYING ? why : s->unknown;
     if (s->state == QUERYING) {

@@ -124,20 +124,20 @@ def test_at_a_deadline_a_query_gets_what_has_arrived(kv, disk, faults, state):
     assert reasons(manager) == {"deadline": 20}
 
 
-def test_at_a_deadline_a_sliding_lease_gets_the_pool_although_the_budget_is_full(kv, disk):
+def test_at_a_deadline_a_sliding_lease_gets_pool_and_ssd_although_the_budget_is_full(kv, disk):
     manager = kv.manager(*ssd(disk), budget(64), PATIENT)
     (keys, data), (other, _) = store(manager, 30, "asked"), store(manager, 64, "held")
     empty_pool(manager)
     cache = manager.connect()
-    blocks, out = cache.namespace("model", BLOCK), bytearray(25 * BLOCK)
+    blocks, out = cache.namespace("model", BLOCK), bytearray(30 * BLOCK)
     assert blocks.start_query(keys[:25]).wait() == 25
     with blocks.start_query(other) as held:
         assert held.wait() == 64
         lease = cache.start_lease([Keys(blocks, keys, prefix=True)], sliding=True)
         manager.wait_metric(WAITING, 1)
         lease.finish()
-        assert lease.wait() == restore(blocks, keys[:25], out) == 25
-    assert (out, reasons(manager)) == (data[: 25 * BLOCK], {"deadline": 5})
+        assert lease.wait() == restore(blocks, keys, out) == 30
+    assert (out, reasons(manager)) == (data, {})
 
 
 def test_a_query_that_cannot_be_whole_does_not_wait_for_a_small_lease(kv):
