@@ -4,7 +4,12 @@ import json
 import os
 import re
 import shutil
+import socket
+import socketserver
 import subprocess
+import threading
+import time
+from contextlib import nullcontext, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import quote
@@ -83,6 +88,34 @@ class Node(Process):
 
     def delete(self, key):
         assert self.http("DELETE", f"/v1/objects/{key}")[0] in (200, 204)
+
+
+class SlowLink(socketserver.ThreadingTCPServer):
+    """A relay to a node. Large answers share `bytes_per_s`, and wait while `lock` is held."""
+
+    daemon_threads, request_queue_size = True, 64
+
+    def __init__(self, kv, node, bytes_per_s):
+        super().__init__(("127.0.0.1", 0), None)
+        self.address, self.node = f"127.0.0.1:{self.server_address[1]}", node
+        self.bytes_per_s, self.lock = bytes_per_s, threading.Lock()
+        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+        kv.callback(self.server_close)
+        kv.callback(self.shutdown)
+
+    def finish_request(self, client, _):
+        with socket.create_connection(tuple(self.node.address.split(":"))) as node:
+            threading.Thread(target=self._copy, args=[node, client], daemon=True).start()
+            self._copy(client, node)
+
+    def _copy(self, source, target):
+        with suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(65536):
+                with self.lock if len(data) > 8192 else nullcontext():
+                    time.sleep(len(data) / self.bytes_per_s)
+                target.sendall(data)
+            target.shutdown(socket.SHUT_RDWR)
 
 
 def object_cluster(kv, size, factor, *flags):

@@ -14,6 +14,12 @@
 /* New blocks wait this long for others of their chain. */
 #define OC_KV_LINGER_NS   (200 * OC_NS_PER_MS)
 #define OC_KV_WRITE_TRIES 6u
+/* Blocks that continue an older chain, as in decoding, first wait until it stops growing for this
+ * long, or fills a pack, or reaches one of the next two limits. */
+#define OC_KV_QUIET_NS       OC_NS_PER_S
+#define OC_KV_GROWTH_NS      (10 * OC_NS_PER_S)
+#define OC_KV_GROWTH_BLOCKS  64u
+#define OC_KV_GROWING_CHAINS 512u
 
 /* Why a block left the backlog unwritten. */
 enum oc_kv_unwritten {
@@ -27,8 +33,13 @@ struct oc_kv_backlog {
     struct oc_kv_store *store;
     struct oc_kv_memo memo;
     uint64_t refresh_ns, pack_bytes;
+    uint64_t fence; /* blocks up to this sequence are not written */
+    uint64_t *path; /* of one climb */
 
-    uint64_t *ring; /* the queue, oldest first; a full one loses its oldest */
+    struct oc_kv_growth *growing;
+    size_t growing_count, growing_blocks;
+
+    uint64_t *ring; /* the queue, oldest first; a full one refuses the ends of chains */
     size_t capacity, first, count;
     uint64_t due_ns, new_bytes; /* of the next check; what has been queued since the last */
 
@@ -49,6 +60,14 @@ void oc_kv_backlog_done(struct oc_kv_backlog *b);
 /* A sealed block was saved or read. It does not change the store. */
 void oc_kv_backlog_offer(struct oc_kv_backlog *b, const struct oc_kv_block *block, uint64_t now_ns);
 
+/* The tier has a new generation. The blocks that the store has now are never written to it, since
+ * the lost root may have recorded their drop. */
+void oc_kv_backlog_renew(struct oc_kv_backlog *b);
+/* Queues the growing chains that have waited enough, or with `flush` all. Call it often. */
+void oc_kv_backlog_tick(struct oc_kv_backlog *b, uint64_t now_ns, bool flush);
+/* Call it while the tier is away. It frees some places of evicted blocks in a nearly full queue. */
+void oc_kv_backlog_prune(struct oc_kv_backlog *b);
+
 /* Whether a check should begin. With `flush` no block lingers. */
 bool oc_kv_backlog_due(const struct oc_kv_backlog *b, uint64_t now_ns, bool flush);
 /* Removes the oldest block. False if it needs no check any more. Otherwise one of the next three
@@ -62,9 +81,18 @@ void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code);
 /* Puts it back as the oldest. After OC_KV_WRITE_TRIES that were `refused` it is given up. */
 void oc_kv_backlog_retry(struct oc_kv_backlog *b, uint64_t code, bool refused);
 
+/* The keys of the next pack, of which some may be only on SSD. Read those before the next call. */
+struct oc_kv_pack_keys {
+    struct oc_kv_namespace *ns;
+    size_t count;
+    uint8_t lengths[OC_KV_PACK_BLOCKS], hashes[OC_KV_PACK_BLOCKS * OC_KV_HASH_MAX];
+};
+
+void oc_kv_backlog_peek(struct oc_kv_backlog *b, struct oc_kv_pack_keys *ret);
 /* Chooses the next pack among the absent blocks: a piece of one chain, or blocks without parents.
- * It has at most `pack_bytes`, or else one block. Returns their number, which is 0 if none is left.
- * The blocks have no references yet, and `present` or `retry` is due for each. */
+ * It has at most `pack_bytes`, or else one block. Returns their number, which may be 0. A first
+ * block that is not in the pool is given up, and so are its descendants. The blocks have no
+ * references yet, and `present` or `retry` is due for each. */
 size_t oc_kv_backlog_pack(struct oc_kv_backlog *b, struct oc_kv_block *ret[OC_KV_PACK_BLOCKS]);
 
 #endif

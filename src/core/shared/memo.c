@@ -31,7 +31,7 @@ struct oc_kv_known *oc_kv_memo_find(struct oc_kv_memo *t, uint64_t code) {
 }
 
 static uint64_t idle_time(const struct oc_kv_memo *t, const struct oc_kv_known *k) {
-    return k->present || k->queued ? (uint32_t)(t->clock - k->used) : UINT64_MAX;
+    return k->present || k->queued || k->skipped ? (uint32_t)(t->clock - k->used) : UINT64_MAX;
 }
 
 struct oc_kv_known *oc_kv_memo_get(struct oc_kv_memo *t, uint64_t code) {
@@ -64,7 +64,10 @@ void oc_kv_memo_learn(struct oc_kv_memo *t, uint64_t code, const struct oc_kv_lo
         k->checksum = l->checksum;
         k->index = l->index;
         k->due_ns = due_ns;
+        k->skipped = false;
+        t->latest_ns = due_ns > t->latest_ns ? due_ns : t->latest_ns;
     } else if ((k = oc_kv_memo_find(t, code)) != NULL) {
+        t->doubted_ns = oc_kv_memo_trusts(t, k, 0) ? t->latest_ns : t->doubted_ns;
         k->present = false;
     }
 }

@@ -31,7 +31,9 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
     }
     if (code != 0) {
         random = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 0 : random;
-        generation = r->generation != 0 ? r->generation : random | 1;
+        generation =
+            r->generation != 0 && OC_PLANT(KV_SHARED_ROOT_PUT_BACK) ? r->generation : random | 1;
+        oc_kv_root_lost(r);
     } else {
         step.dropped =
             !OC_PLANT(KV_SHARED_DROPS_UNREAD) && oc_kv_epochs_merge(&store->epochs, &stored);

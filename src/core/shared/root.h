@@ -4,8 +4,9 @@
  * conditional put. It uses the tier only while its last read is recent, so it cannot get blocks
  * whose drop it has missed. The same read is the probe that ends a pause after a failure.
  *
- * The object cache may lose the root. A manager that has read it before puts it back. One that has
- * not cannot know what was dropped, so it starts a new generation, which hides all older objects.
+ * The object cache may lose the root, and with it a drop that was made after this manager's last
+ * read, however recent. So whoever finds none starts a new generation, which hides all older
+ * objects.
  */
 #ifndef OC_CORE_SHARED_ROOT_H
 #define OC_CORE_SHARED_ROOT_H

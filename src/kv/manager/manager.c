@@ -203,6 +203,7 @@ static int start_serving(void *arg, struct oc_error *err) {
         port_close(&m->peer); /* no call may reach the parts that are missing */
     }
     oc_kv_ssd_start(&m->cache.ssd, m->loop);
+    m->cache.shared.ssd = &m->cache.ssd.tier;
     oc_kv_shared_start(&m->cache.shared, m->loop);
     oc_kv_upkeep_start(&m->upkeep, &m->cache.store, m->loop);
     oc_kv_dropper_init(&m->dropper, &m->engines, r == 0 ? m->transfer.members : NULL,

@@ -63,6 +63,8 @@ bool oc_kv_shared_locate(struct oc_kv_lower *tier, struct oc_kv_namespace *ns,
 bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                        uint64_t max_blocks, struct oc_kv_lower_waiter *w);
 void oc_kv_shared_on_resume(struct oc_timer *timer);
+/* Cancels the fetches that have stalled. Call it often while there are any. */
+void oc_kv_shared_watch(struct oc_kv_shared *s, uint64_t now_ns);
 
 /* ---- write.c ---- */
 

@@ -2,6 +2,7 @@
  * which a client's thread copies into private blocks. A query has a window of fetches ahead of it,
  * and shares those that others have begun. Its fetches are sealed in order, so what arrives early
  * stays pinned until the query reaches it. */
+#include <stdatomic.h>
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -14,7 +15,8 @@
 #define FETCHING_BYTES   (UINT64_C(128) << 20)
 #define WINDOW_BYTES     (UINT64_C(32) << 20)
 #define WINDOW_BLOCKS    2048u
-/* A fetch that makes progress gets this many timeouts for each started multiple of these bytes. */
+/* While the link makes progress, a fetch gets this many timeouts for each started multiple of these
+ * bytes that may share the link with it. */
 #define SLOW_TIMEOUTS 10u
 #define SLOW_BYTES    (UINT64_C(8) << 20)
 
@@ -31,9 +33,12 @@ struct fetch {
     struct fetch *before, *after; /* in the window that began it */
     struct oc_kv_namespace *ns;
     struct oc_kv_object_key key;
-    uint64_t pack, bytes, deadline_ns;
+    uint64_t generation, pack, bytes;
+    uint64_t rival_bytes; /* the most that were being fetched at once in its time */
+    struct ocache_client *lane;
+    uint64_t number;     /* of its operation there */
     size_t first, count; /* of the pack's blocks */
-    bool arrived;
+    bool arrived, stalled;
     /* Where the next byte goes. The client's thread owns these and the blocks until it ends. */
     size_t block, slot;
     uint64_t offset;
@@ -139,13 +144,28 @@ static int on_piece(void *call, const void *data, size_t len) {
             f->slot = f->offset = 0;
         }
     }
-    if (f->block < f->count && oc_mono_ns() > f->deadline_ns) {
-        return oc_error_set(&f->call.error, OC_E_DEADLINE, "the object cache sends too slowly");
-    }
+    atomic_store_explicit(&f->shared->progress_ns, oc_mono_ns(), memory_order_relaxed);
     return 0;
 }
 
 /* ---- the end of a fetch ---- */
+
+/* Fetches queue behind each other on a slow link, so the progress of one counts for all. */
+void oc_kv_shared_watch(struct oc_kv_shared *s, uint64_t now_ns) {
+    uint64_t timeout_ns = s->cfg.timeout_ms * OC_NS_PER_MS;
+    bool silent = now_ns > atomic_load_explicit(&s->progress_ns, memory_order_relaxed) + timeout_ns;
+
+    oc_list_each (it, &s->fetches) {
+        struct fetch *f = OC_CONTAINER(it, struct fetch, link);
+
+        f->rival_bytes = s->fetching_bytes > f->rival_bytes ? s->fetching_bytes : f->rival_bytes;
+        uint64_t timeouts = silent ? 1 : (f->rival_bytes / SLOW_BYTES + 1) * SLOW_TIMEOUTS;
+        if (!f->arrived && now_ns > f->call.began_ns + timeouts * timeout_ns) {
+            f->stalled = true;
+            (void)ocache_cancel(f->lane, f->number); /* it is repeated */
+        }
+    }
+}
 
 static bool has_room(const struct oc_kv_shared *s) {
     return s->fetch_count < FETCHES_MAX && s->fetching_bytes < FETCHING_BYTES;
@@ -226,7 +246,8 @@ static enum oc_kv_lower_miss seal(struct fetch *f) {
 
 static void fetch_end(struct fetch *f) {
     struct oc_kv_shared *s = f->shared;
-    enum oc_kv_lower_miss miss = seal(f);
+    enum oc_kv_lower_miss miss =
+        f->generation == s->root.generation ? seal(f) : OC_KV_LOWER_UNAVAILABLE;
 
     oc_list_remove(&f->link);
     s->fetch_count--;
@@ -246,6 +267,9 @@ static void on_fetched(struct oc_kv_shared_call *call) {
     struct oc_kv_shared *s = f->shared;
     int code = call->error.code;
 
+    if (code == OC_E_CANCELLED && f->stalled) {
+        code = oc_error_set(&call->error, OC_E_DEADLINE, "the object cache sends too slowly");
+    }
     if (code != 0 && code != OC_E_NOT_FOUND && code != OC_E_DATA_LOSS) {
         (void)oc_kv_shared_trip(s, &call->error); /* the reason follows from the code */
     }
@@ -293,15 +317,21 @@ static void send_open(struct window *win) {
         return;
     }
     uint64_t start = f->first * f->ns->block_bytes, end = start + f->bytes - 1;
-    const struct ocache_options opt = {.start = (int64_t)start, .end = end > 0 ? (int64_t)end : 1};
+    const struct ocache_options opt = {.deadline_ms =
+                                           OCACHE_NO_DEADLINE, /* see oc_kv_shared_watch */
+                                       .start = (int64_t)start,
+                                       .end = end > 0 ? (int64_t)end : 1};
     oc_kv_folder_key(s->cfg.prefix, s->root.generation, f->ns, &f->key);
     oc_kv_pack_key(&f->key, f->pack);
     oc_kv_shared_call_begin(s, &f->call, OC_KV_SHARED_READ, on_fetched);
-    f->deadline_ns = f->call.began_ns +
-                     (f->bytes / SLOW_BYTES + 1) * SLOW_TIMEOUTS * s->cfg.timeout_ms * OC_NS_PER_MS;
-    oc_kv_shared_call_sent(
-        &f->call, ocache_get_stream_async(oc_kv_shared_link_lane(s->link), f->key.text, f->key.len,
-                                          &opt, on_piece, oc_kv_shared_call_end, &f->call));
+    f->generation = s->root.generation;
+    f->lane = oc_kv_shared_link_lane(s->link);
+    f->number = ocache_get_stream_async(f->lane, f->key.text, f->key.len, &opt, on_piece,
+                                        oc_kv_shared_call_end, &f->call);
+    oc_kv_shared_call_sent(&f->call, f->number);
+    if (s->fetch_count == 1) {
+        oc_kv_shared_wake(s);
+    }
 }
 
 /* False without memory. */
@@ -393,7 +423,7 @@ bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, str
     fill(&win, oc_kv_keys_take(&keys, max_blocks < WINDOW_BLOCKS ? max_blocks : WINDOW_BLOCKS));
     if (win.first != NULL) {
         oc_list_push_back(&win.first->waiters, &w->link);
-    } else if (win.intake.paused ? oc_timer_start(&s->resume, 0, 0) == 0 : s->fetch_count > 0) {
+    } else if (win.intake.paused ? oc_timer_start(&s->resume, 0, 0) == 0 : !has_room(s)) {
         oc_list_push_back(&s->starved, &w->link);
     } else {
         w->miss = OC_KV_LOWER_POOL_FULL;

@@ -124,7 +124,7 @@ static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
     }
     if (step.renewed) {
         oc_log(OC_LOG_WARN, "the shared tier has lost its root, and has started empty");
-        oc_kv_memo_forget_all(&s->backlog.memo);
+        oc_kv_backlog_renew(&s->backlog);
     }
     if (step.dropped) {
         oc_log_limited(OC_LOG_INFO, "the shared tier has a record of a dropped namespace");
@@ -234,6 +234,7 @@ static void on_work(struct oc_timer *timer) {
     if (s->phase == OC_KV_SHARED_FLUSHING && (now_ns >= s->stop_ns || flushed(s))) {
         s->phase = OC_KV_SHARED_CLOSING;
         s->store->on_use = NULL;
+        oc_list_remove(&s->load.link);
     }
     if (s->phase == OC_KV_SHARED_CLOSING) {
         close_step(s);
@@ -246,18 +247,19 @@ static void on_work(struct oc_timer *timer) {
     if (s->link != NULL && !s->polling && now_ns >= s->poll_ns) {
         read_root(s, now_ns);
     }
+    oc_kv_shared_watch(s, now_ns);
     oc_kv_shared_write(s);
-    bool busy = s->phase == OC_KV_SHARED_FLUSHING || s->backlog.count + s->backlog.absent_count > 0;
+    bool busy = s->phase == OC_KV_SHARED_FLUSHING || oc_kv_shared_pending(s) + s->fetch_count > 0;
     uint64_t idle_ns = s->poll_ns > now_ns ? s->poll_ns - now_ns : OC_KV_ROOT_POLL_NS;
     wake_in(s, busy ? BUSY_MS : idle_ns / OC_NS_PER_MS + 1);
 }
 
 static void on_use(void *arg, const struct oc_kv_block *b) {
     struct oc_kv_shared *s = arg;
-    bool was_empty = s->backlog.count == 0;
+    bool was_empty = s->backlog.count + s->backlog.growing_blocks == 0;
 
     oc_kv_backlog_offer(&s->backlog, b, oc_loop_now(s->loop).mono_ns);
-    if (was_empty && s->backlog.count > 0) {
+    if (was_empty && s->backlog.count + s->backlog.growing_blocks > 0) {
         oc_kv_shared_wake(s);
     }
 }
@@ -301,6 +303,7 @@ int oc_kv_shared_open(struct oc_kv_shared *s, const struct oc_kv_shared_config *
     oc_list_init(&s->lookups);
     oc_list_init(&s->fetches);
     oc_list_init(&s->starved);
+    oc_list_init(&s->load.link);
     if (oc_kv_shared_metrics_new(s, &s->metrics) != 0) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
     }

@@ -40,6 +40,7 @@ struct oc_kv_shared {
     /* The store's epochs have risen, and must be applied. Set it before the start. */
     void (*on_dropped)(void *arg);
     void *on_dropped_arg;
+    struct oc_kv_lower *ssd; /* has the blocks that left the pool unwritten */
 
     /* link.c */
     struct oc_kv_shared_link *link; /* NULL until it has connected */
@@ -61,6 +62,7 @@ struct oc_kv_shared {
     struct oc_list fetches, starved; /* starved: waiters for a fetch of their own, or for room */
     size_t fetch_count;
     uint64_t fetching_bytes;
+    _Atomic uint64_t progress_ns; /* when any fetch last received bytes */
     struct oc_timer resume;
 
     /* write.c */
@@ -69,6 +71,8 @@ struct oc_kv_shared {
     size_t checking_blocks, writing_blocks, write_count;
     uint64_t writing_bytes;
     bool copying;
+    struct oc_kv_lower_waiter load; /* of the next pack from SSD */
+    unsigned load_waits;
     uint8_t *buffers[OC_KV_SPARE_BUFFERS];
     size_t buffer_count;
 };
@@ -101,7 +105,8 @@ static inline bool oc_kv_shared_informed(const struct oc_kv_shared *s) {
 }
 
 static inline size_t oc_kv_shared_pending(const struct oc_kv_shared *s) {
-    return s->backlog.count + s->backlog.absent_count + s->checking_blocks + s->writing_blocks;
+    return s->backlog.growing_blocks + s->backlog.count + s->backlog.absent_count +
+           s->checking_blocks + s->writing_blocks;
 }
 
 #endif

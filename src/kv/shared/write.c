@@ -11,6 +11,8 @@
 #define SMALL_BYTES (UINT64_C(256) << 10)
 /* A check passes at most so many queued blocks that have been evicted. */
 #define STEP_BLOCKS 8192u
+/* After so many waits for the SSD, a pack is written as far as it is in the pool. */
+#define LOAD_WAITS 256u
 
 struct write {
     struct oc_job job;
@@ -277,14 +279,42 @@ static void start_write(struct oc_kv_shared *s) {
     OC_CHECK(oc_movers_submit(s->threads, s->loop, &w->job) == 0);
 }
 
+/* The blocks that were read are pinned during this call. */
+static void on_loaded(struct oc_kv_lower_waiter *w) {
+    oc_kv_shared_write(OC_CONTAINER(w, struct oc_kv_shared, load));
+}
+
+/* True if the next pack waits for the SSD. */
+static bool load_pack(struct oc_kv_shared *s) {
+    struct oc_kv_pack_keys pack;
+
+    if (!oc_list_empty(&s->load.link) || s->store->ssd.withheld) {
+        return true;
+    }
+    if (s->store->ssd.count == 0 || s->load_waits == LOAD_WAITS) {
+        return false;
+    }
+    if (s->load_waits++ == 0) {
+        oc_kv_lower_waiter_init(&s->load, on_loaded);
+    }
+    oc_kv_backlog_peek(&s->backlog, &pack);
+    return pack.count > 0 &&
+           s->ssd->ops->read(s->ssd, pack.ns,
+                             (struct oc_kv_keys){pack.lengths, pack.hashes, pack.count}, pack.count,
+                             &s->load);
+}
+
 void oc_kv_shared_write(struct oc_kv_shared *s) {
     uint64_t now_ns = oc_loop_now(s->loop).mono_ns;
 
+    oc_kv_backlog_tick(&s->backlog, now_ns, s->phase == OC_KV_SHARED_FLUSHING);
     if (!oc_kv_shared_usable(s) || now_ns < s->write_pause.until_ns) {
+        oc_kv_backlog_prune(&s->backlog);
         return;
     }
     if (s->backlog.absent_count > 0 && !s->copying && s->write_count < WRITES_MAX &&
-        s->writing_bytes < OC_KV_SPARE_BUFFERS * s->backlog.pack_bytes) {
+        s->writing_bytes < OC_KV_SPARE_BUFFERS * s->backlog.pack_bytes && !load_pack(s)) {
+        s->load_waits = 0;
         start_write(s);
     }
     if (s->checking_blocks == 0 &&

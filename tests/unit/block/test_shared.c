@@ -54,6 +54,7 @@ static const char *check(bool present, uint64_t now_ns) {
     static char letters[CAPACITY + 1];
     size_t count = 0;
 
+    oc_kv_backlog_tick(&backlog, now_ns, true);
     while (backlog.count > 0) {
         struct oc_kv_namespace *of;
         struct oc_span hash;
@@ -181,7 +182,7 @@ static void every_unwritten_block_is_counted(void **state) {
     oc_kv_store_evict(&store, OC_SPAN_LIT("\4"));
     assert_int_equal(strlen(check(false, 0)), CAPACITY - 1);
     oc_kv_store_evict(&store, OC_SPAN_LIT("\5"));
-    assert_string_equal(pack(), "\6\7\10\11");
+    assert_string_equal(pack(), "\1\2\3\6");
     assert_int_equal(backlog.skips[OC_KV_UNWRITTEN_EVICTED], 2);
 }
 
@@ -203,6 +204,57 @@ static void a_refused_block_is_tried_first_and_then_given_up(void **state) {
     assert_string_equal(check(true, 0), "ab");
 }
 
+static void a_full_queue_keeps_the_beginning_of_a_chain(void **state) {
+    (void)state;
+    for (unsigned i = 1; i <= CAPACITY + 3; i++) {
+        save((char)i, (char)(i - 1), 0);
+    }
+    assert_int_equal(check(true, 0)[0], 1);
+    oc_kv_backlog_offer(&backlog, block(CAPACITY + 3), REFRESH_NS);
+    assert_int_equal(check(true, REFRESH_NS)[0], 1);
+}
+
+static void evicted_blocks_leave_a_full_queue_during_an_outage(void **state) {
+    (void)state;
+    for (unsigned i = 1; i <= CAPACITY; i++) {
+        save((char)i, 0, 0);
+    }
+    oc_kv_store_evict(&store, OC_SPAN_LIT("\4"));
+    oc_kv_backlog_prune(&backlog);
+    save('z', 0, 0);
+    assert_non_null(strchr(check(true, 0), 'z'));
+}
+
+static void the_descendants_of_a_skipped_block_wait_until_it_is_saved_again(void **state) {
+    (void)state;
+    save('a', 0, 0);
+    save('b', 'a', 0);
+    save('c', 'b', 0);
+    assert_string_equal(check(false, 0), "abc");
+    oc_kv_store_evict(&store, OC_SPAN_LIT("a"));
+    assert_string_equal(pack(), "");
+    assert_int_equal(backlog.skips[OC_KV_UNWRITTEN_EVICTED], 3);
+    save('a', 0, 0);
+    save('d', 'c', 0);
+    assert_string_equal(check(false, 0), "abcd");
+    assert_string_equal(pack(), "abcd");
+}
+
+static void each_growing_chain_waits_until_it_is_quiet_or_fills_a_pack(void **state) {
+    (void)state;
+    save('a', 0, 0);
+    save('A', 0, 0);
+    assert_string_equal(check(true, 0), "aA");
+    save('B', 'A', 0);
+    for (unsigned i = 0; i < 4; i++) {
+        oc_kv_backlog_tick(&backlog, i * (OC_KV_QUIET_NS - 1), false);
+        assert_int_equal(backlog.count, i >= 2); /* B */
+        save((char)('b' + i), (char)('a' + i), i * (OC_KV_QUIET_NS - 1));
+    }
+    assert_int_equal(backlog.count, 5);
+    assert_string_equal(check(false, 3 * OC_KV_QUIET_NS), "Bbcde");
+}
+
 /* ---- the root ---- */
 
 static struct oc_span root_of(uint64_t generation, uint64_t floor) {
@@ -221,7 +273,7 @@ static uint64_t generation_put(struct oc_kv_root_step step) {
     return generation;
 }
 
-static void only_a_manager_that_knew_a_lost_root_keeps_its_generation(void **state) {
+static void a_lost_root_starts_a_new_generation(void **state) {
     struct oc_kv_root root = {0};
 
     (void)state;
@@ -231,7 +283,7 @@ static void only_a_manager_that_knew_a_lost_root_keeps_its_generation(void **sta
     assert_true(oc_kv_root_usable(&root, 2 * OC_KV_ROOT_POLL_NS));
     assert_false(oc_kv_root_usable(&root, 2 * OC_KV_ROOT_POLL_NS + 1));
     assert_int_equal(generation_put(oc_kv_root_read(&root, &store, OC_SPAN_LIT("?"), 1, 9, put)),
-                     7);
+                     9);
     assert_true(oc_kv_root_read(&root, &store, root_of(5, 0), 1, 9, put).renewed);
 }
 
@@ -293,7 +345,11 @@ int main(void) {
         TEST(a_cycle_of_parents_ends_the_climb),
         TEST(every_unwritten_block_is_counted),
         TEST(a_refused_block_is_tried_first_and_then_given_up),
-        TEST(only_a_manager_that_knew_a_lost_root_keeps_its_generation),
+        TEST(a_full_queue_keeps_the_beginning_of_a_chain),
+        TEST(evicted_blocks_leave_a_full_queue_during_an_outage),
+        TEST(the_descendants_of_a_skipped_block_wait_until_it_is_saved_again),
+        TEST(each_growing_chain_waits_until_it_is_quiet_or_fills_a_pack),
+        TEST(a_lost_root_starts_a_new_generation),
         TEST(a_drop_is_covered_once_it_has_been_read_back),
         TEST(the_root_is_written_again_while_blocks_are),
         TEST(the_pause_doubles_and_ends_only_after_a_read_of_the_root),

@@ -305,12 +305,36 @@ static void growth(void) {
         save(writer, TALKS, turn, turn + 1);
         save(writer, TALKS + 1 + turn, 0, TALK_BLOCKS);
     }
-    sim_run_ms(500);
+    sim_run_ms(OC_KV_QUIET_NS / OC_NS_PER_MS + 500);
     query_begin(reader, reader->queries, TALKS, TALK_BLOCKS);
     sim_run_ms(QUERY_NS / OC_NS_PER_MS);
     check();
     OC_CHECK(sim_objects.evictions > evictions);
     expect(reader->queries->got == TALK_BLOCKS, BEGINNINGS_STAY);
+}
+
+/* One manager is cut off during a drop, and returns when the root and all who knew it are gone. */
+static void absence(void) {
+    struct manager *away = &sim.managers[0], *a = &sim.managers[1], *b = &sim.managers[2];
+
+    save(away, 0, 0, TALK_BLOCKS);
+    sim_run_ms(sim_below(1000));
+    sim_objects.cut_off[0] = true;
+    for (drop(a); sim.dropper != NULL; check()) {
+        sim_run_ms(1);
+    }
+    stop(a);
+    stop(b);
+    sim_objects_delete("sim/root");
+    sim_run_ms(sim_below(2) * 2000);
+    sim_objects.cut_off[0] = false;
+    sim_run_ms(sim_below(2) * 1000); /* it finds no root, or that of a new manager */
+    start(a);
+    start(b);
+    for (size_t i = 0; i < SIM_MANAGERS; i++) {
+        sim_run_ms(2000);
+        query_begin(&sim.managers[i], sim.managers[i].queries, 0, TALK_BLOCKS);
+    }
 }
 
 static enum promise run(uint64_t seed) {
@@ -322,6 +346,7 @@ static enum promise run(uint64_t seed) {
     }
     faults();
     growth();
+    absence();
     for (size_t i = 0; i < SIM_MANAGERS; i++) {
         stop(&sim.managers[i]);
     }
@@ -363,6 +388,8 @@ int main(int argc, char **argv) {
                     DROPS_HOLD);
         all &=
             find(OC_PLANT_KV_SHARED_DROPS_UNREAD, "the drops in the root are ignored", DROPS_HOLD);
+        all &= find(OC_PLANT_KV_SHARED_ROOT_PUT_BACK, "a lost root is put back", DROPS_HOLD);
+        all &= find(OC_PLANT_KV_SHARED_NO_FENCE, "old blocks enter a new generation", DROPS_HOLD);
         return !all;
     }
     bool valid = argc % 2 == 1;

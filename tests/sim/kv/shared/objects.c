@@ -5,7 +5,8 @@
 #include "base/map.h"
 #include "sim.h"
 
-#define DELAY_NS (10 * OC_NS_PER_MS)
+#define DELAY_NS   (10 * OC_NS_PER_MS)
+#define FOREVER_MS 50000u
 
 struct object {
     struct oc_list link; /* least recently used first */
@@ -27,6 +28,7 @@ struct call {
     struct oc_list link;
     enum kind kind;
     bool batch, ended;
+    uint64_t number;
     int forced; /* the code of a call that is cancelled or cut off */
     struct ocache_options opt;
     ocache_write_fn piece;
@@ -39,7 +41,7 @@ struct call {
 struct sim_objects sim_objects;
 static struct oc_list order = {&order, &order};
 static struct oc_map by_key = {.max_count = 1u << 20};
-static uint64_t used_bytes, versions;
+static uint64_t used_bytes, versions, numbers;
 
 /* ---- the store ---- */
 
@@ -197,8 +199,9 @@ static uint64_t begin(struct ocache_client *client, struct call head,
     oc_list_push_back(&client->calls, &c->link);
     c->forced = sim_objects.cut_off[client->manager] ? OCACHE_DEADLINE_EXCEEDED : 0;
     uint64_t limit_ms = c->opt.deadline_ms != 0 ? c->opt.deadline_ms : client->stall_ms;
+    limit_ms = limit_ms == OCACHE_NO_DEADLINE ? FOREVER_MS : limit_ms;
     sim_after(c->forced != 0 ? limit_ms * OC_NS_PER_MS : sim_below(DELAY_NS), on_due, c);
-    return 1;
+    return c->number = ++numbers;
 }
 
 /* ---- ocache.h ---- */
@@ -224,6 +227,18 @@ int ocache_client_new(const struct ocache_config *cfg, struct ocache_client **re
 void ocache_client_free(struct ocache_client *client) {
     OC_CHECK(client == NULL || oc_list_empty(&client->calls));
     free(client);
+}
+
+int ocache_cancel(struct ocache_client *client, uint64_t op) {
+    oc_list_each_safe (it, tmp, &client->calls) {
+        struct call *c = OC_CONTAINER(it, struct call, link);
+
+        if (c->number == op) {
+            c->forced = c->forced != 0 ? c->forced : OCACHE_CANCELLED;
+            execute(c);
+        }
+    }
+    return 0;
 }
 
 int ocache_cancel_all(struct ocache_client *client) {
