@@ -9,8 +9,9 @@
 /* Of all models together. */
 #define NODES_MIN 256u
 #define NODES_MAX 8192u
-/* With its part of the index while that grows, and of the ghost table. */
-#define NODE_COST 96u
+/* With its part of the index while that grows, of the ghost table and of the tags. */
+#define NODE_COST 104u
+#define NODE_TAGS 8u
 /* This part of the nodes is for the times when more blocks than average are sampled. */
 #define SLACK_PART 8u
 #define UNIT       256u /* the weight of a node that stands for `node_bytes` */
@@ -35,8 +36,9 @@ struct run {
     enum oc_kv_use use;
     const uint64_t *codes;
     size_t count;
-    size_t resident; /* leading keys that are in the pool */
-    uint64_t parent; /* 0: none is known */
+    size_t resident;  /* leading keys that are in the pool */
+    uint64_t parent;  /* 0: none is known */
+    double uncounted; /* the part of its misses that no earlier lookup has counted */
 };
 
 /* How a model samples one namespace. */
@@ -173,16 +175,23 @@ static size_t follow(struct oc_kv_model *m, const struct sieve *s, const struct 
     return at;
 }
 
+static bool asks(const struct run *run) {
+    return run->use == OC_KV_USE_QUERY || run->use == OC_KV_USE_LOOKUP;
+}
+
 static void play(const struct oc_kv_store *store, struct oc_kv_model *m, const struct sieve *s,
                  const struct run *run) {
     struct oc_kv_node *last;
     size_t at = follow(m, s, run, &last), end = run->count;
 
-    if (run->use == OC_KV_USE_QUERY) {
+    if (asks(run)) {
         double missed = span(s, next_sample(s, run, run->resident, end), end);
 
-        m->missed += missed;
-        m->gained += at > run->resident ? missed - span(s, at, end) : 0;
+        m->missed += missed * run->uncounted;
+        m->gained += at > run->resident ? (missed - span(s, at, end)) * run->uncounted : 0;
+        if (run->use == OC_KV_USE_LOOKUP && at <= run->resident) {
+            return;
+        }
         m->lost += span(s, at, run->resident);
         if (last != NULL) {
             last->reused = true;
@@ -226,22 +235,48 @@ static size_t resident_prefix(const struct oc_kv_store *store, const struct run 
     return low;
 }
 
+/* Tags the keys after the resident ones for a lookup, and else untags them. Returns how many had no
+ * tag. */
+static size_t retag(struct oc_kv_curve *c, const struct run *run) {
+    size_t untagged = 0;
+
+    for (size_t i = run->resident; i < run->count; i++) {
+        uint8_t *at = &c->tags[(run->codes[i] >> 32) * c->tag_count >> 32];
+        uint8_t tag = (uint8_t)(run->codes[i] % UINT8_MAX + 1);
+
+        untagged += *at != tag;
+        *at = run->use == OC_KV_USE_LOOKUP ? tag : *at == tag ? 0 : *at;
+    }
+    return untagged;
+}
+
 static void play_all(struct oc_kv_curve *c, const struct sieve *sieves, struct run *run) {
+    run->resident = asks(run) ? resident_prefix(c->store, run) : 0;
+    size_t misses = retag(c, run), hits = run->use == OC_KV_USE_QUERY ? run->resident : 0;
+
+    if (run->use == OC_KV_USE_LOOKUP && misses == 0) {
+        return;
+    }
     if (run->use != OC_KV_USE_SAVE) {
         const struct oc_kv_node *first = oc_kv_reach_find(c->store, run->codes[0]);
 
         run->parent = first != NULL && oc_kv_node_has_parent(first) ? first->parent : 0;
     }
-    if (run->use == OC_KV_USE_QUERY) {
-        run->resident = resident_prefix(c->store, run);
-        c->asked += (double)run->count;
-        c->hits += (double)run->resident;
+    if (asks(run)) {
+        run->uncounted = misses > 0 ? (double)misses / (double)(run->count - run->resident) : 0;
+        c->asked += (double)(hits + misses);
+        c->hits += (double)hits;
     }
     for (size_t i = 0; i < OC_KV_CURVE_POINTS; i++) {
         if (i != OC_KV_CURVE_OWN) {
             play(c->store, &c->models[i], &sieves[i], run);
         }
     }
+}
+
+static bool ends_in_pool(const struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
+    (void)oc_kv_keys_take(&keys, keys.count - 1); /* skips them */
+    return is_resident(ns->store, oc_kv_code(ns, oc_kv_keys_next(&keys)));
 }
 
 void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc_kv_namespace *ns,
@@ -251,7 +286,8 @@ void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc
     struct run run = {.use = use, .codes = codes};
     bool named = parents.count > 0;
 
-    if (c->store == NULL) {
+    if (c->store == NULL || keys.count == 0 ||
+        (use == OC_KV_USE_LOOKUP && linked && ends_in_pool(ns, keys))) {
         return;
     }
     OC_CHECK(keys.count <= OC_KV_CURVE_KEYS);
@@ -319,8 +355,13 @@ void oc_kv_curve_init(struct oc_kv_curve *c, const struct oc_kv_store *store) {
     uint64_t total = store->extents.capacity / 100 / NODE_COST;
 
     total = total < NODES_MAX ? total : NODES_MAX;
-    *c = (struct oc_kv_curve){.store = total >= NODES_MIN ? store : NULL};
-    for (size_t i = 0; i < OC_KV_CURVE_POINTS && c->store != NULL; i++) {
+    *c = (struct oc_kv_curve){0};
+    if (total < NODES_MIN || (c->tags = calloc(total, NODE_TAGS)) == NULL) {
+        return;
+    }
+    c->store = store;
+    c->tag_count = total * NODE_TAGS;
+    for (size_t i = 0; i < OC_KV_CURVE_POINTS; i++) {
         struct oc_kv_model *m = &c->models[i];
         size_t nodes = total * parts[i] / 16;
 
@@ -360,6 +401,7 @@ void oc_kv_curve_done(struct oc_kv_curve *c) {
         oc_kv_index_done(&c->models[i].tree.index);
         free(c->models[i].samples);
     }
+    free(c->tags);
     *c = (struct oc_kv_curve){0};
 }
 
@@ -368,7 +410,7 @@ static size_t slot_bytes(const struct oc_kv_slots *t) {
 }
 
 size_t oc_kv_curve_bytes(const struct oc_kv_curve *c) {
-    size_t bytes = 0;
+    size_t bytes = c->tag_count;
 
     for (const struct oc_kv_model *m = c->models; m < c->models + OC_KV_CURVE_POINTS; m++) {
         bytes += m->sample_count * sizeof *m->samples + slot_bytes(&m->tree.index.table) +

@@ -34,9 +34,13 @@ struct oc_kv_curve {
     struct oc_kv_model models[OC_KV_CURVE_POINTS];
     double asked, hits; /* blocks */
     uint64_t faded_ns;
+    uint8_t *tags; /* of the misses that lookups have counted, by code; 0: none */
+    size_t tag_count;
 };
 
-enum oc_kv_use { OC_KV_USE_QUERY, OC_KV_USE_RESTORE, OC_KV_USE_SAVE };
+/* An engine may look a prompt up, and then query only what exists. So a lookup counts its misses,
+ * and leaves its hits to that query. A miss counts once until its block is queried or saved. */
+enum oc_kv_use { OC_KV_USE_QUERY, OC_KV_USE_RESTORE, OC_KV_USE_SAVE, OC_KV_USE_LOOKUP };
 
 /* It stays zeroed if 1 % of the pool is too little for it, or without memory. */
 void oc_kv_curve_init(struct oc_kv_curve *c, const struct oc_kv_store *store);

@@ -144,8 +144,8 @@ static void random_requests_leave_it_small_and_evictable(void **state) {
             for (size_t i = 0; i < count; i++) {
                 hashes[i] = oc_rng_below(&rng, turn % 2 != 0 ? 20 : 100000);
             }
-            oc_kv_curve_note(&curve, (enum oc_kv_use)(turn % 3), ns, keys_of(0, count), no_parents,
-                             turn % 5 != 0);
+            oc_kv_curve_note(&curve, (enum oc_kv_use)(turn / 2 % 4), ns, keys_of(0, count),
+                             no_parents, turn % 5 != 0);
         }
         for (struct oc_kv_model *m = curve.models; m < curve.models + OC_KV_CURVE_POINTS; m++) {
             for (struct oc_kv_node *n;
