@@ -292,7 +292,7 @@ int orbitkv_op_limited(const struct orbitkv_op *op);
 #define ORBITKV_MAX_RETENTION_NAME_BYTES 1024
 #define ORBITKV_MAX_RETENTION_MS         86400000
 
-/* Brings the keys that exist into the local pool, as far as the query budget allows, and does not
+/* Brings the keys that exist into the local pool, one query budget at a time, and does not
  * pin them. */
 int orbitkv_prefetch_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
                            size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *err);
@@ -302,7 +302,7 @@ int orbitkv_prefetch_start(struct orbitkv_client *client, const struct orbitkv_p
  * of keys that are in the pool now.
  *
  * ORBITKV_RESOURCE_EXHAUSTED: the keys exceed the tenant's part of --retain-limit. None of them
- * (or of a large set's last request) was added. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+ * was added. ORBITKV_UNIMPLEMENTED: the manager is too old. */
 int orbitkv_retain_start(struct orbitkv_client *client, const char *name,
                          const struct orbitkv_part *parts, size_t part_count, uint32_t ttl_ms,
                          struct orbitkv_op **ret, struct orbitkv_error *err);

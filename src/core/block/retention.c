@@ -8,13 +8,14 @@
 #include "base/plant.h"
 
 /* These limit the memory, which does not depend on the size of a block. */
-#define HOLDINGS_MAX   65536u
-#define ENTRIES_MAX    (1u << 20)
-#define NAMESPACES_MAX 256u /* of one retention */
-#define STEP_KEYS      4096u
+#define HOLDINGS_MAX    65536u
+#define ENTRIES_MAX     (1u << 20)
+#define NAMESPACES_MAX  256u /* of one retention */
+#define STEP_KEYS       4096u
+#define STEP_RETENTIONS 1024u
 
 struct mark {
-    struct oc_kv_node node; /* only its code and link are used */
+    struct oc_kv_node node; /* only its code, its link, and the parent that was cut off */
     uint64_t bytes;
     uint32_t holdings;
     uint8_t share;
@@ -23,9 +24,11 @@ struct mark {
 struct holding {
     struct oc_list link;
     struct oc_kv_namespace *ns; /* referenced */
-    struct oc_map marks;        /* by code */
+    struct oc_kv_index index;   /* of `marks`, until it ends */
+    struct mark **marks;        /* in the order of their arrival */
+    size_t count, capacity;
+    size_t settled; /* leading marks that are not from the current series */
     uint8_t share;
-    size_t at; /* while it ends: how far `marks` has been let go */
 };
 
 struct key {
@@ -35,10 +38,6 @@ struct key {
 
 static struct holding *holding_at(struct oc_list *link) {
     return OC_CONTAINER(link, struct holding, link);
-}
-
-static struct oc_span span_of(const uint64_t *code) {
-    return oc_span(code, sizeof *code);
 }
 
 /* ---- marks ---- */
@@ -57,9 +56,21 @@ static void set_retained(struct oc_kv_store *s, uint64_t code, bool retained) {
     }
 }
 
-static void let_go(struct oc_kv_retentions *all, const struct holding *h, struct mark *m) {
+static void restore_parent(struct oc_kv_store *s, const struct mark *m) {
+    struct oc_kv_node *n = m->node.parent != 0 ? oc_kv_reach_find(s, m->node.code) : NULL;
+
+    if (n != NULL && n->place != OC_KV_HOLE && !oc_kv_node_has_parent(n)) {
+        oc_kv_reach_follow(s, n, m->node.parent);
+    }
+}
+
+/* Lets go of the holding's last mark. */
+static void let_go(struct oc_kv_retentions *all, struct holding *h) {
+    struct mark *m = h->marks[--h->count];
+
     oc_kv_ration_give(&all->entries, h->share, 1);
     if (--m->holdings == 0 || OC_PLANT(KV_RETAINED_ONCE)) {
+        restore_parent(all->store, m);
         set_retained(all->store, m->node.code, false);
     }
     if (m->holdings == 0) {
@@ -74,6 +85,15 @@ static void let_go(struct oc_kv_retentions *all, const struct holding *h, struct
 static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code) {
     struct mark *m = find_mark(all, code);
 
+    if (h->count == h->capacity) {
+        struct mark **marks = reallocarray(h->marks, 2 * h->count + 1, sizeof(void *));
+
+        if (marks == NULL) {
+            return false;
+        }
+        h->marks = marks;
+        h->capacity = 2 * h->count + 1;
+    }
     if (m == NULL) {
         if ((m = malloc(sizeof *m)) != NULL) {
             *m = (struct mark){{.code = code}, oc_kv_pool_bytes(h->ns), .share = h->share};
@@ -88,25 +108,28 @@ static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code)
     }
     m->holdings++;
     oc_kv_ration_take(&all->entries, h->share, 1);
-    if (oc_map_put(&h->marks, span_of(&m->node.code), m, NULL) != 0) {
-        let_go(all, h, m);
+    h->marks[h->count++] = m;
+    if (!oc_kv_index_add(&h->index, &m->node)) {
+        let_go(all, h);
         return false;
     }
     return true;
 }
 
 /* A block keeps its ancestors from eviction. Those that are not retained themselves would escape
- * the limit, so their link is cut. A query restores it, which is why this is repeated. */
+ * the limit, so their link is cut until the mark ends. A query restores it, which is why this is
+ * repeated. */
 static void cut_unretained_parents(struct oc_kv_retentions *all) {
     struct oc_kv_store *s = all->store;
 
     for (size_t i = 0; i < STEP_KEYS && i < s->retained.count; i++) {
         struct oc_list *link = oc_list_pop_front(&all->marks);
-        struct oc_kv_node *n =
-            oc_kv_tree_find(&s->tree, OC_CONTAINER(link, struct mark, node.link)->node.code);
+        struct mark *m = OC_CONTAINER(link, struct mark, node.link);
+        struct oc_kv_node *n = oc_kv_tree_find(&s->tree, m->node.code);
 
         oc_list_push_back(&all->marks, link);
         if (n != NULL && oc_kv_node_has_parent(n) && find_mark(all, n->parent) == NULL) {
+            m->node.parent = n->parent;
             oc_kv_reach_follow(s, n, n->code);
         }
     }
@@ -116,23 +139,29 @@ static void cut_unretained_parents(struct oc_kv_retentions *all) {
 
 /* True if some are left. */
 static bool let_go_some(struct oc_kv_retentions *all, size_t count) {
-    struct oc_span code;
-    void *mark;
-
     for (; count > 0 && !oc_list_empty(&all->ending); count--) {
         struct holding *h = holding_at(all->ending.next);
 
-        if (oc_map_next(&h->marks, &h->at, &code, &mark)) {
-            let_go(all, h, mark);
+        if (h->count > 0) {
+            let_go(all, h);
             continue;
         }
         oc_kv_ration_give(&all->holdings, h->share, 1);
         oc_kv_namespace_unref(all->store, h->ns);
-        oc_map_done(&h->marks);
+        oc_kv_index_done(&h->index);
+        free(h->marks);
         oc_list_remove(&h->link);
         free(h);
     }
     return !oc_list_empty(&all->ending);
+}
+
+static void end_holding(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                        struct holding *h) {
+    r->blocks -= h->count;
+    r->bytes -= h->count * oc_kv_pool_bytes(h->ns);
+    oc_list_remove(&h->link);
+    oc_list_push_back(&all->ending, &h->link);
 }
 
 /* Ends all of its holdings, or only the dropped and empty ones. True if that was its own end. */
@@ -140,35 +169,33 @@ static bool end(struct oc_kv_retentions *all, struct oc_kv_retention *r, bool wh
     oc_list_each_safe (it, tmp, &r->holdings) {
         struct holding *h = holding_at(it);
 
-        if (whole || h->ns->dropped || h->marks.count == 0) {
-            r->blocks -= h->marks.count;
-            r->bytes -= h->marks.count * oc_kv_pool_bytes(h->ns);
-            oc_list_remove(it);
-            oc_list_push_back(&all->ending, it);
+        if (whole || h->ns->dropped || h->count == 0) {
+            end_holding(all, r, h);
         }
     }
     if (!oc_list_empty(&r->holdings)) {
         return false;
     }
     OC_CHECK(oc_map_remove(&all->names, oc_span(r->key, r->key_bytes)) == r);
+    all->cursor = all->cursor == &r->link ? r->link.next : all->cursor;
     oc_list_remove(&r->link);
     free(r);
     return true;
 }
 
 static void end_due(struct oc_kv_retentions *all, uint64_t now_ns) {
-    bool drops = all->dropped_version != all->store->dropped_version;
-
-    if (now_ns < all->next_expiry_ns && !drops) {
-        return;
+    if (all->cursor == &all->all &&
+        (now_ns >= all->next_expiry_ns || all->dropped_version != all->store->dropped_version)) {
+        all->dropped_version = all->store->dropped_version;
+        all->next_expiry_ns = UINT64_MAX;
+        all->cursor = all->all.next;
     }
-    all->dropped_version = all->store->dropped_version;
-    all->next_expiry_ns = UINT64_MAX;
-    oc_list_each_safe (it, tmp, &all->all) {
-        struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, link);
+    for (size_t i = 0; i < STEP_RETENTIONS && all->cursor != &all->all; i++) {
+        struct oc_kv_retention *r = OC_CONTAINER(all->cursor, struct oc_kv_retention, link);
         bool expired = r->expires_ns <= now_ns;
 
-        if ((expired || drops) && end(all, r, expired)) {
+        all->cursor = r->link.next;
+        if (end(all, r, expired)) {
             all->events[expired ? OC_KV_RETENTION_EXPIRED : OC_KV_RETENTION_DROPPED]++;
         } else if (r->expires_ns < all->next_expiry_ns) {
             all->next_expiry_ns = r->expires_ns;
@@ -180,7 +207,7 @@ bool oc_kv_retentions_step(struct oc_kv_retentions *all, uint64_t now_ns) {
     if (oc_list_empty(&all->ending)) {
         end_due(all, now_ns);
     }
-    if (let_go_some(all, STEP_KEYS)) {
+    if (let_go_some(all, STEP_KEYS) || all->cursor != &all->all) {
         return true;
     }
     cut_unretained_parents(all);
@@ -247,11 +274,13 @@ static struct holding *holding_of(struct oc_kv_retentions *all, struct oc_kv_ret
     struct holding *h = count < NAMESPACES_MAX && oc_kv_ration_room(&all->holdings, share) > 0
                             ? calloc(1, sizeof *h)
                             : NULL;
+    if (h != NULL && !oc_kv_index_init(&h->index)) {
+        free(OC_TAKE(h));
+    }
     if (h != NULL) {
         h->ns = ns;
         h->share = share;
         ns->refs++;
-        oc_map_init(&h->marks, OC_KV_RETENTION_KEYS, 0); /* the codes are seeded */
         oc_kv_ration_take(&all->holdings, share, 1);
         oc_list_push_back(&r->holdings, &h->link);
     }
@@ -278,10 +307,10 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
         for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
             uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
 
-            entries += oc_map_find(&h->marks, span_of(&code)) == NULL;
+            entries += oc_kv_index_find(&h->index, code) == NULL;
             bytes += find_mark(all, code) == NULL ? oc_kv_pool_bytes(p->ns) : 0;
         }
-        if (h == NULL || h->marks.count + entries - before > OC_KV_RETENTION_KEYS) {
+        if (h == NULL || h->count + entries - before > OC_KV_RETENTION_KEYS) {
             return too_many(err);
         }
     }
@@ -302,7 +331,7 @@ static int add_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
     for (struct oc_kv_keys keys = p->keys; keys.count > 0;) {
         uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
 
-        if (oc_map_find(&h->marks, span_of(&code)) != NULL) {
+        if (oc_kv_index_find(&h->index, code) != NULL) {
             continue;
         }
         if (!hold(all, h, code)) {
@@ -312,6 +341,42 @@ static int add_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
         r->bytes += oc_kv_pool_bytes(p->ns);
     }
     return 0;
+}
+
+static void undo_series(struct oc_kv_retentions *all, struct oc_kv_retention *r) {
+    oc_list_each_safe (it, tmp, &r->holdings) {
+        struct holding *h = holding_at(it);
+
+        if (h->settled == 0) {
+            end_holding(all, r, h);
+            continue;
+        }
+        while (h->count > h->settled) {
+            oc_kv_index_remove(&h->index, &h->marks[h->count - 1]->node);
+            let_go(all, h);
+            r->blocks--;
+            r->bytes -= oc_kv_pool_bytes(h->ns);
+        }
+    }
+}
+
+static int add_parts(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                     struct oc_kv_retention_name name, const struct oc_kv_retention_part *parts,
+                     size_t part_count, struct oc_error *err) {
+    if (!name.continues || name.series != r->series) {
+        r->series = name.series;
+        oc_list_each (it, &r->holdings) {
+            holding_at(it)->settled = holding_at(it)->count;
+        }
+    }
+    int code = admit(all, r, parts, part_count, err);
+    for (size_t i = 0; code == 0 && i < part_count; i++) {
+        code = add_part(all, r, &parts[i], err);
+    }
+    if (code != 0) {
+        undo_series(all, r);
+    }
+    return code;
 }
 
 int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
@@ -333,13 +398,14 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
         end_due(all, now_ns);
         r = find(all, name, &key);
     }
+    if (r == NULL && name.continues) {
+        return 0;
+    }
     (void)let_go_some(all, STEP_KEYS); /* it only makes room */
     r = r != NULL ? r : retention_new(all, &key);
-    int code = r != NULL ? admit(all, r, parts, part_count, err) : too_many(err);
-    for (size_t i = 0; code == 0 && i < part_count; i++) {
-        code = add_part(all, r, &parts[i], err);
-    }
-    all->events[code == 0 ? OC_KV_RETENTION_GRANTED : OC_KV_RETENTION_REFUSED]++;
+    int code = r != NULL ? add_parts(all, r, name, parts, part_count, err) : too_many(err);
+    all->events[code == 0 ? OC_KV_RETENTION_GRANTED : OC_KV_RETENTION_REFUSED] +=
+        code != 0 || !name.continues;
     if (r != NULL && !end(all, r, false)) {
         uint64_t expires_ns = now_ns + ttl_ms * OC_NS_PER_MS;
 
@@ -353,7 +419,7 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
 
 void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
                            uint64_t limit_bytes) {
-    *all = (struct oc_kv_retentions){.store = store};
+    *all = (struct oc_kv_retentions){.store = store, .cursor = &all->all};
     oc_map_init(&all->names, HOLDINGS_MAX, store->seed);
     oc_list_init(&all->all);
     oc_list_init(&all->ending);

@@ -16,6 +16,9 @@
 struct oc_kv_retention_name {
     uint8_t share;
     struct oc_span text;
+    /* A large set is retained by several calls with one `series`. All but the first continue it. */
+    uint64_t series;
+    bool continues;
 };
 
 /* The keys of a set that are in one namespace. */
@@ -36,9 +39,10 @@ enum oc_kv_retention_event {
 struct oc_kv_retentions {
     struct oc_kv_store *store;
     struct oc_map names;
-    struct oc_list all;    /* oldest first */
-    struct oc_list ending; /* holdings whose keys are let go in steps */
-    struct oc_list marks;  /* the next one to check first */
+    struct oc_list all;     /* oldest first */
+    struct oc_list ending;  /* holdings whose keys are let go in steps */
+    struct oc_list marks;   /* the next one to check first */
+    struct oc_list *cursor; /* in `all`, during a search for those that are due */
     struct oc_kv_ration holdings, entries;
     uint64_t next_expiry_ns, dropped_version;
     uint64_t events[OC_KV_RETENTION_EVENTS];
@@ -48,6 +52,7 @@ struct oc_kv_retention {
     struct oc_list link;
     struct oc_list holdings; /* one for each namespace */
     uint64_t expires_ns;
+    uint64_t series;        /* of the last call */
     uint64_t blocks, bytes; /* of its keys */
     size_t key_bytes;
     uint8_t key[]; /* the share, and then the name */
@@ -60,7 +65,9 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
 void oc_kv_retentions_clear(struct oc_kv_retentions *all);
 
 /* Adds the keys to a new or existing retention, which then lasts at least `ttl_ms` from now.
- * OC_E_EXHAUSTED if they exceed a limit: none is added, but an existing retention is prolonged. */
+ * OC_E_EXHAUSTED if they exceed a limit: none is added, but an existing retention is prolonged.
+ * That also takes back what the series has added since any other call for this name. A series whose
+ * retention has ended adds nothing more. */
 int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
                  const struct oc_kv_retention_part *parts, size_t part_count, uint64_t now_ns,
                  struct oc_error *err);

@@ -94,6 +94,7 @@ static void move_to_share(struct oc_kv_namespace *ns, uint8_t share) {
         oc_kv_ssd_notify(ns->store);
     }
     ns->share = share;
+    ns->charged = true;
 }
 
 /* Share 0 leaves every other share half of its equal part. */
@@ -114,6 +115,7 @@ int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_
                             "the remaining namespaces are reserved for other tenants");
     }
     if (ns->share == share) {
+        ns->charged = true;
         return 0;
     }
     OC_CHECK(ns->share == 0 && share < ns->store->share_count);
@@ -158,6 +160,7 @@ int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
     int r = oc_kv_namespace_ref(old->store, &old->name, slot_bytes, old->slot_count, ns, err);
     free(slot_bytes);
     if (r == 0) {
+        (*ns)->charged |= old->charged;
         if (old->share != 0) {
             move_to_share(*ns, old->share);
         }

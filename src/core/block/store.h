@@ -39,6 +39,7 @@ struct oc_kv_namespace {
     uint64_t epoch;
     bool dropped;                /* it has no blocks and takes none; see oc_kv_namespace_renew */
     uint8_t share;               /* that pays for its new blocks */
+    bool charged;                /* `share` is known, and not just the default */
     uint64_t seed;               /* for hashing its keys */
     uint64_t refs;               /* users, blocks and entries */
     uint64_t blocks, ssd_blocks; /* sealed in the pool; entries */

@@ -64,6 +64,8 @@ enum oc_kv_op {
 #define OC_KV_HAS_PARENTS 8u
 /* Flag of a LEASE: it ends with its request, and counts no hits or misses. */
 #define OC_KV_PREFETCH 16u
+/* Flag of a RETAIN: it has more keys of the one before it with the same lease id. */
+#define OC_KV_CONTINUES 32u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 

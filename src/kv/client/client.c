@@ -161,6 +161,7 @@ int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client *
     c->forks = process_forks;
     c->pinned = (cfg.flags & ORBITKV_CONNECT_PINNED) != 0;
     oc_list_init(&c->namespaces);
+    oc_list_init(&c->retains);
     oc_list_init(&c->memories);
     oc_list_init(&c->devices);
     int r = configure(c, &cfg, &err);

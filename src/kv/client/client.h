@@ -47,6 +47,7 @@ struct orbitkv_client {
     uint64_t last_serial, last_lease;
     uint32_t last_id;
     struct oc_list namespaces, memories, devices;
+    struct oc_list retains;               /* the sets of the operations that retain */
     pid_t device_pid;                     /* the process that registered GPU memory, or 0 */
     size_t namespace_count, memory_count; /* without staging buffers */
 };

@@ -473,6 +473,9 @@ void oc_kv_op_begin(struct orbitkv_op *op) {
     op->part_blocks = op->kind == OC_KV_OP_QUERY ? ORBITKV_MAX_QUERY_BLOCKS : OC_KV_PART_KEYS;
     oc_kv_client_lock(c);
     int r = oc_kv_client_link(c, now_ns, &op->link, &op->error);
+    if (op->set != NULL) {
+        oc_kv_set_begin(op);
+    }
     if (r == 0 && is_copy(op)) {
         op->drops = atomic_load(&op->link->channel->drops);
         r = plan_copy(op, &op->error);

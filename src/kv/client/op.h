@@ -63,6 +63,7 @@ struct oc_kv_client_set {
     unsigned restarts;          /* of the current part, for a manager without sets */
     struct oc_span retention;   /* the name, if it retains or releases */
     uint32_t ttl_ms;            /* 0: it releases */
+    struct oc_list link;        /* in the client's `retains`, until a release overtakes it */
     size_t current, part_count; /* the current part has the first unsent key */
     struct oc_kv_client_part {
         struct orbitkv_namespace *ns;
@@ -73,6 +74,8 @@ struct oc_kv_client_set {
 
 /* ---- set.c; for op.c ---- */
 
+/* With the lock. A release turns the unsent rest of earlier retains of its name into prefetches. */
+void oc_kv_set_begin(struct orbitkv_op *op);
 /* Sends the next request, with the lock. Returns as oc_kv_link_request. */
 int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part);
 void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_part *part);

@@ -31,6 +31,22 @@ static size_t fitting(const struct orbitkv_op *op) {
     return keys.count;
 }
 
+void oc_kv_set_begin(struct orbitkv_op *op) {
+    struct oc_list *retains = &op->ns->client->retains;
+
+    oc_list_init(&op->set->link);
+    if (op->set->ttl_ms > 0) {
+        oc_list_push_back(retains, &op->set->link);
+    } else if (op->set->retention.len > 0) {
+        oc_list_each_safe (it, tmp, retains) {
+            if (oc_span_equal(OC_CONTAINER(it, struct oc_kv_client_set, link)->retention,
+                              op->set->retention)) {
+                oc_list_remove(it);
+            }
+        }
+    }
+}
+
 int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
     const struct oc_kv_client_set *set = op->set;
     struct oc_kv_wire_part wire[OC_KV_REQUEST_PARTS];
@@ -59,7 +75,10 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
     *part = (struct oc_kv_part){.first = first, .count = at - first};
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
-    if (set->retention.len > 0) {
+    if (set->ttl_ms > 0 && oc_list_empty(&set->link)) {
+        rq.header.flags |= OC_KV_PREFETCH;
+    } else if (set->retention.len > 0) {
+        rq.header.flags |= first > 0 ? OC_KV_CONTINUES : 0;
         rq.header.op = set->ttl_ms > 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION;
         rq.header.id = set->ttl_ms;
         rq.name = set->retention;
@@ -134,6 +153,7 @@ void oc_kv_set_release(struct orbitkv_op *op) {
     /* The request that is under way may be filling one more. */
     size_t count = op->set->lease_count + (op->finished < op->sent);
 
+    oc_list_remove(&op->set->link);
     while (count-- > 0) {
         oc_kv_client_notify(op->ns->client, op->link->serial, OC_KV_OP_RELEASE, 0,
                             op->lease + count);

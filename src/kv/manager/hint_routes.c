@@ -6,9 +6,11 @@
 
 #include "core/codec/http_query.h"
 
-#define QUERY_BYTES   4096u
-#define DEFAULT_TTL_S 300
-#define LISTED        1000u
+#define QUERY_BYTES       4096u
+#define DEFAULT_TTL_S     300
+#define DEFAULT_TIMEOUT_S 60
+#define TIMEOUT_MAX_S     3600
+#define LISTED            1000u
 
 /* A prefetch under way. It is the user of its call. */
 struct prefetch {
@@ -17,6 +19,7 @@ struct prefetch {
     struct oc_call *call; /* NULL: cancelled */
     struct oc_kv_budget budget;
     struct oc_kv_lease lease;
+    struct oc_timer deadline;
 };
 
 /* Answers the call if it returns false. */
@@ -43,25 +46,31 @@ static void on_prefetched(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct oc_call *call = p->call;
 
     oc_kv_lease_release(&p->lease, &p->cache->store);
+    oc_timer_done(&p->deadline);
     free(p);
     if (call == NULL) {
         return;
     }
     oc_call_set_user(call, NULL);
     if (result.error != NULL) {
-        oc_kv_http_error(call, 503, result.error->msg);
+        oc_kv_http_error(call, result.error->code == OC_E_INVALID ? 400 : 429, result.error->msg);
     } else {
-        reply(call, result.blocks, oc_kv_is_limit(result.miss));
+        reply(call, result.blocks, oc_kv_is_limit(result.miss) || result.miss == OC_KV_DEADLINE);
     }
 }
 
-static void prefetch(struct oc_call *call, struct oc_kv_manager *m,
-                     const struct oc_kv_set_part *part) {
+static void on_deadline(struct oc_timer *timer) {
+    oc_kv_cache_interrupt(&OC_CONTAINER(timer, struct prefetch, deadline)->waiter, OC_KV_DEADLINE);
+}
+
+/* Answers the call if it returns NULL. */
+static struct prefetch *prefetch_new(struct oc_call *call, struct oc_kv_manager *m, uint8_t share,
+                                     uint64_t timeout_ms) {
     struct prefetch *p = malloc(sizeof *p);
 
     if (p == NULL) {
         oc_kv_http_error(call, 503, "out of memory");
-        return;
+        return NULL;
     }
     *p = (struct prefetch){.waiter = {.done = on_prefetched, .prefetch = true},
                            .cache = &m->cache,
@@ -70,9 +79,11 @@ static void prefetch(struct oc_call *call, struct oc_kv_manager *m,
                            .lease = {.manager = &m->cache.query_budget,
                                      .instance = &p->budget,
                                      .rations = &m->engines.leased,
-                                     .share = part->ns->share}};
+                                     .share = share}};
+    oc_timer_init(&p->deadline, m->loop, on_deadline);
+    (void)OC_COUNT(oc_timer_start(&p->deadline, timeout_ms, 0) == 0);
     oc_call_set_user(call, p);
-    oc_kv_cache_set(&m->cache, part, 1, &p->lease, &p->waiter);
+    return p;
 }
 
 void oc_kv_hint_cancel(struct oc_call *call) {
@@ -86,38 +97,42 @@ void oc_kv_hint_cancel(struct oc_call *call) {
 
 void oc_kv_hint_start(struct oc_call *call, struct oc_kv_manager *m,
                       const struct oc_kv_digest *digest, struct oc_kv_keys keys) {
-    struct oc_http_param params[] = {{"prefix", "prefix", OC_HTTP_INT32, .number = 1},
-                                     {"name", "name", OC_HTTP_STRING, .set = false},
-                                     {"ttl_s", "ttl_s", OC_HTTP_INT32, .number = DEFAULT_TTL_S}};
+    struct oc_http_param params[] = {
+        {"prefix", "prefix", OC_HTTP_INT32, .number = 1},
+        {"timeout_s", "timeout_s", OC_HTTP_INT32, .number = DEFAULT_TIMEOUT_S},
+        {"name", "name", OC_HTTP_STRING, .set = false},
+        {"ttl_s", "ttl_s", OC_HTTP_INT32, .number = DEFAULT_TTL_S}};
     bool retains = oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/retain"));
     uint8_t room[QUERY_BYTES];
-    struct oc_error err;
 
-    if (!read_query(call, params, retains ? 3 : 1, room,
-                    retains ? "pass name=NAME and, optionally, ttl_s=WHOLE_SECONDS and prefix=0"
-                            : "the only parameter is prefix=0")) {
+    if (!read_query(
+            call, params, retains ? 4 : 2, room,
+            retains ? "pass name=NAME and, optionally, ttl_s=WHOLE_SECONDS, timeout_s and prefix=0"
+                    : "the only parameters are timeout_s and prefix=0")) {
+        return;
+    }
+    if (params[1].number < 1 || params[1].number > TIMEOUT_MAX_S) {
+        oc_kv_http_error(call, 400, "timeout_s must be 1 to 3600");
         return;
     }
     const struct oc_kv_set_part part = {oc_kv_namespace_find(&m->cache.store, digest), keys,
                                         .chain = params[0].number != 0};
-    if (m->stopping || part.ns == NULL) {
+    /* The SSD does not record whose a namespace is. */
+    if (m->stopping || part.ns == NULL || (m->engines.tenants.others > 0 && !part.ns->charged)) {
         oc_kv_http_error(call, m->stopping ? 503 : 404,
                          m->stopping ? "the manager is shutting down"
                                      : "no engine of this manager has opened the namespace");
         return;
     }
-    int r = !retains
-                ? OC_AGAIN
-                : oc_kv_hints_retain(&m->cache.hints,
-                                     (struct oc_kv_retention_name){part.ns->share, params[1].text},
-                                     params[2].number > 0 ? (uint64_t)params[2].number * 1000 : 0,
-                                     &part, 1, &err);
-    if (r < 0) {
-        oc_kv_http_error(call, r == OC_E_INVALID ? 400 : 429, err.msg);
-    } else if (r == 0) {
-        reply(call, keys.count, false);
-    } else {
-        prefetch(call, m, &part);
+    struct prefetch *p = prefetch_new(call, m, part.ns->share, (uint64_t)params[1].number * 1000);
+    if (p != NULL && retains) {
+        const struct oc_kv_retention_name name = {.share = part.ns->share, .text = params[2].text};
+
+        oc_kv_cache_retain(&m->cache, name,
+                           params[3].number > 0 ? (uint64_t)params[3].number * 1000 : 0, &part, 1,
+                           &p->lease, &p->waiter);
+    } else if (p != NULL) {
+        oc_kv_cache_set(&m->cache, &part, 1, &p->lease, &p->waiter);
     }
 }
 
@@ -140,8 +155,8 @@ void oc_kv_hint_release(struct oc_call *call, struct oc_kv_manager *m) {
         oc_kv_http_error(call, 400, share > tenants->others ? "there is no such tenant" : usage);
         return;
     }
-    uint64_t blocks = oc_kv_retention_release(&m->cache.hints.retentions,
-                                              (struct oc_kv_retention_name){share, params[0].text});
+    uint64_t blocks = oc_kv_hints_release(
+        &m->cache.hints, (struct oc_kv_retention_name){.share = share, .text = params[0].text});
     oc_kv_http_reply(call, 200, json_pack("{s:I}", "blocks", (json_int_t)blocks));
 }
 

@@ -7,12 +7,16 @@
 #include "io/loop.h"
 
 struct oc_kv_cache;
+struct oc_kv_lease;
 struct oc_kv_set_part;
+struct oc_kv_waiter;
 
 struct oc_kv_hints {
     struct oc_kv_retentions retentions;
     struct oc_loop *loop;
-    struct oc_timer timer; /* runs only while keys are retained */
+    struct oc_timer timer;   /* runs only while keys are retained */
+    struct oc_list requests; /* whose keys are being marked, in order */
+    struct oc_timer marker;
 };
 
 void oc_kv_hints_start(struct oc_kv_hints *h, struct oc_kv_store *store, struct oc_loop *loop,
@@ -24,5 +28,12 @@ void oc_kv_hints_stop(struct oc_kv_hints *h);
  * are not in the pool. */
 int oc_kv_hints_retain(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,
                        const struct oc_kv_set_part *parts, size_t part_count, struct oc_error *err);
+/* The same in slices, for at most OC_KV_REQUEST_KEYS keys, followed by their prefetch. It is an
+ * operation as in cache.h, with a refusal as its error. An interrupt ends only the prefetch. */
+void oc_kv_cache_retain(struct oc_kv_cache *c, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                        const struct oc_kv_set_part *parts, size_t part_count,
+                        struct oc_kv_lease *lease, struct oc_kv_waiter *w);
+/* As oc_kv_retention_release. Earlier requests for the name mark nothing more. */
+uint64_t oc_kv_hints_release(struct oc_kv_hints *h, struct oc_kv_retention_name name);
 
 #endif

@@ -204,22 +204,13 @@ static void predict(struct oc_kv_session *s, enum oc_kv_use use, const struct oc
     oc_kv_curve_note(&s->engines->cache->curve, use, ns, keys, parents, linked);
 }
 
-/* Returns as oc_kv_hints_retain. Keys that are all in the pool need not wait for a budget. */
-static int retain(struct oc_kv_session *s, const struct oc_kv_request *rq,
-                  const struct oc_kv_set_part *parts, struct oc_error *err) {
-    uint8_t sources[OC_KV_REQUEST_KEYS];
-    size_t count = rq->keys.count;
-    int r = oc_kv_hints_retain(&s->engines->cache->hints,
-                               (struct oc_kv_retention_name){s->tenant, rq->name}, rq->header.id,
-                               parts, rq->header.part_count, err);
-
-    if (r == 0) {
-        on_done(&occupy(s, &rq->header)->waiter,
-                (struct oc_kv_result){.blocks = count,
-                                      .sources = memset(sources, OC_KV_FROM_DRAM, count),
-                                      .source_count = count});
-    }
-    return r;
+static struct oc_kv_retention_name retention_of(const struct oc_kv_session *s,
+                                                const struct oc_kv_request *rq) {
+    return (struct oc_kv_retention_name){
+        .share = s->tenant,
+        .text = rq->name,
+        .series = oc_hash_seeded(oc_span(&rq->header.lease, sizeof rq->header.lease), (uintptr_t)s),
+        .continues = (rq->header.flags & OC_KV_CONTINUES) != 0};
 }
 
 static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
@@ -229,8 +220,9 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     struct oc_kv_session_lease *lease = NULL;
     struct oc_kv_keys rest = rq->keys;
     uint64_t key_count = 0;
+    size_t count = h->part_count;
 
-    for (size_t i = 0; i < h->part_count; i++) {
+    for (size_t i = 0; i < count; i++) {
         const struct oc_kv_wire_part *p = &rq->parts[i];
         const struct oc_kv_handle *handle = find_namespace(s, p->id, err);
 
@@ -245,24 +237,25 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     if (key_count != rq->keys.count) {
         return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
     }
-    int r = h->op == OC_KV_OP_RETAIN ? retain(s, rq, parts, err) : OC_AGAIN;
-    if (r != OC_AGAIN) {
-        return r;
-    }
     if (h->op != OC_KV_OP_FIND && oc_kv_session_lease(s, h, &lease, err) != 0) {
         return err->code;
     }
     struct oc_kv_slot *slot = occupy(s, h);
-    for (size_t i = 0; i < h->part_count; i++) {
+    for (size_t i = 0; i < count; i++) {
         note_use(s->engines->cache, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0});
     }
     fill(slot, lease);
-    bool counts = lease != NULL && !slot->waiter.prefetch;
-    oc_kv_cache_set(s->engines->cache, parts, h->part_count, lease != NULL ? &lease->lease : NULL,
+    if (h->op == OC_KV_OP_RETAIN) {
+        oc_kv_cache_retain(s->engines->cache, retention_of(s, rq), h->id, parts, count,
+                           &lease->lease, &slot->waiter);
+        return 0;
+    }
+    bool counts = !slot->waiter.prefetch;
+    oc_kv_cache_set(s->engines->cache, parts, count, lease != NULL ? &lease->lease : NULL,
                     &slot->waiter);
-    for (size_t i = 0; counts && i < h->part_count; i++) {
-        predict(s, OC_KV_USE_QUERY, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0},
-                parts[i].chain && !parts[i].unlinked);
+    for (size_t i = 0; counts && i < count; i++) {
+        predict(s, h->op == OC_KV_OP_FIND ? OC_KV_USE_LOOKUP : OC_KV_USE_QUERY, parts[i].ns,
+                parts[i].keys, (struct oc_kv_keys){0}, parts[i].chain && !parts[i].unlinked);
     }
     return 0;
 }
@@ -317,9 +310,10 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
         fill(slot, lease);
         oc_kv_cache_query(cache, handle->ns, rq->keys, held, &slot->waiter);
     }
-    if (h->op == OC_KV_OP_QUERY || (copies && target.first_slot == 0)) {
+    if (h->op != OC_KV_OP_DROP && target.first_slot == 0) {
         predict(s,
-                !copies                  ? OC_KV_USE_QUERY
+                h->op == OC_KV_OP_LOOKUP ? OC_KV_USE_LOOKUP
+                : !copies                ? OC_KV_USE_QUERY
                 : h->op == OC_KV_OP_SAVE ? OC_KV_USE_SAVE
                                          : OC_KV_USE_RESTORE,
                 handle->ns, rq->keys, rq->parents, true);
@@ -355,11 +349,9 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
     if (h->op == OC_KV_OP_CLOSE_MEMORY) {
         close_memory(s, h);
     } else if (h->op == OC_KV_OP_END_RETENTION) {
-        oc_kv_cell_complete(
-            &s->channel->cells[h->cell], h->tag, 0,
-            oc_kv_retention_release(&s->engines->cache->hints.retentions,
-                                    (struct oc_kv_retention_name){s->tenant, rq->name}),
-            0, NULL);
+        oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0,
+                            oc_kv_hints_release(&s->engines->cache->hints, retention_of(s, rq)), 0,
+                            NULL);
     } else if (start(s, rq, err) != 0) {
         oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, err->code, 0, 0, err->msg);
     }

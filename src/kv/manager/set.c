@@ -38,6 +38,7 @@ struct oc_kv_set {
     struct oc_kv_round round; /* only if the cache has peers */
     size_t locating;          /* parts that wait for the shared tier */
     size_t key_count;
+    uint64_t passed_bytes; /* that a prefetch has brought and no longer leases */
     uint8_t *found, *leased;
 
     /* Some keys of one part, packed, with their places in it. */
@@ -261,6 +262,15 @@ static uint64_t within(const struct oc_kv_set *s, uint64_t need, uint64_t ceilin
     return need < most ? need : most;
 }
 
+/* What a prefetch may still bring. With more than can be retained, it would evict its own blocks.
+ */
+static uint64_t prefetch_room(const struct oc_kv_set *s) {
+    uint64_t most = s->cache->store.shares[s->lease->share].quota_bytes / 4 * 3;
+    uint64_t brought = s->passed_bytes + s->lease->bytes;
+
+    return most > brought ? most - brought : 0;
+}
+
 static struct oc_kv_charge measure(struct oc_kv_applicant *a) {
     struct oc_kv_set *s = OC_CONTAINER(a, struct oc_kv_set, queued.applicant);
     const struct oc_kv_charge ceiling = oc_kv_lease_ceiling(s->lease);
@@ -285,6 +295,9 @@ static struct oc_kv_charge measure(struct oc_kv_applicant *a) {
     if (continues(s, s->found)) {
         need.manager += last_part(s)->given.beyond * last_part(s)->given.ns->block_bytes;
         need.instance += last_part(s)->given.beyond * last_part(s)->given.ns->block_bytes;
+    }
+    if (s->passed_bytes > 0 && need.instance > prefetch_room(s)) {
+        need.manager = need.instance = prefetch_room(s);
     }
     s->oversize = s->lease->bytes + need.manager > ceiling.manager ||
                   s->lease->bytes + need.instance > ceiling.instance;
@@ -397,6 +410,24 @@ static void skip_failure(struct oc_kv_set *s, size_t failed) {
     review_run(s);
 }
 
+/* A prefetch that has used up its budget releases its blocks, and passes those that are in the
+ * pool. False if it has to end. */
+static bool advance_prefetch(struct oc_kv_set *s, struct part *p, size_t done) {
+    if (!s->waiter->prefetch || s->interrupted || s->lease->count == 0 ||
+        prefetch_room(s) < p->given.ns->block_bytes) {
+        return false;
+    }
+    (void)oc_kv_keys_take(&s->run, done); /* the run is now its rest */
+    size_t resident = oc_kv_store_prefix(&s->cache->store, p->given.ns, s->run, NULL);
+    for (size_t i = done; i < done + resident; i++) {
+        p->leased[s->places[i]] = OC_KV_FROM_DRAM;
+        p->found[s->places[i]] = OC_KV_NOWHERE;
+    }
+    s->passed_bytes += s->lease->bytes + resident * p->given.ns->block_bytes;
+    oc_kv_lease_release(s->lease, &s->cache->store);
+    return true;
+}
+
 static void on_run(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct oc_kv_set *s = OC_CONTAINER(w, struct oc_kv_set, run_waiter);
     struct part *p = &s->parts[s->current];
@@ -405,10 +436,17 @@ static void on_run(struct oc_kv_waiter *w, struct oc_kv_result result) {
         p->leased[s->places[i]] = s->run_sources[i];
         p->found[s->places[i]] = OC_KV_NOWHERE;
     }
+    if (result.blocks > 0 && s->places[0] > 0 && p->given.chain && !p->given.unlinked) {
+        struct oc_kv_keys before = keys_from(p, s->places[0] - 1);
+
+        oc_kv_block_follow(s->lease->blocks[s->lease->count - result.blocks],
+                           oc_kv_keys_next(&before));
+    }
     s->state = IDLE;
     p->miss = result.miss;
     p->failures = result.blocks > 0 ? 0 : p->failures + 1;
-    if (p->miss == OC_KV_BUDGET && may_reserve_more(s, p)) {
+    if (p->miss == OC_KV_BUDGET &&
+        (advance_prefetch(s, p, result.blocks) || may_reserve_more(s, p))) {
         reserve(s);
     } else if (s->interrupted) {
         p->miss = s->why;

@@ -2,12 +2,15 @@
 
 import json
 import os
+import random
 import re
 import runpy
 
 import pytest
 from kvharness import ROOT, hashes
 from test_cli import run
+
+from orbitkv import Chain, Keys
 
 BLOCK, POOL = 65536, 256  # bytes, blocks
 PREDICTED = "orbitkv_predicted_hit_ratio"
@@ -38,6 +41,30 @@ def test_metrics_and_status_show_the_size_that_would_hit(looped):
     text = run(looped, "status").stdout
     assert re.search(r"WITH A POOL OF +0.25x .* 8x\nlocal +0.0 % .* 80\.\d %\n", text)
     assert re.search(r"RETAINED\nlocal +1 +1.0 MiB / 4.0 MiB", text)
+
+
+@pytest.mark.parametrize("asks", ["lookup", "find"])
+def test_it_covers_engines_that_restore_only_what_they_have_looked_up(kv, asks):
+    def replay(scale):
+        manager = kv.manager(f"--pool-size={int(32 * scale)}mb")
+        cache, chance, hits = manager.connect(), random.Random(1), 0
+        blocks, data = cache.namespace("model", BLOCK), cache.allocate(8 * BLOCK)
+        for _ in range(1000):
+            keys = hashes(8, chance.randrange(200))
+            for _ in range(2):  # A request that waits is looked up again.
+                if asks == "lookup":
+                    count = blocks.lookup(keys)
+                else:
+                    count = cache.start_find([Keys(blocks, keys)]).wait()
+            hits += blocks.restore(keys[:count], bytearray(count * BLOCK))
+            blocks.save(Chain(keys), data)
+        return manager, hits / 8000
+
+    manager, ratio = replay(1)
+    assert manager.metric(PREDICTED, pool_scale=1) == pytest.approx(ratio, abs=0.005)
+    for scale in (0.5, 8):
+        wanted = pytest.approx(replay(scale)[1], abs=0.05)  # So few queries have much noise.
+        assert manager.metric(PREDICTED, pool_scale=scale) == wanted
 
 
 @pytest.mark.browser

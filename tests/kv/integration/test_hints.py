@@ -1,6 +1,7 @@
 """Retaining, releasing and prefetching, through Python and HTTP."""
 
 import json
+import os
 import random
 import socket
 import struct
@@ -11,6 +12,7 @@ import pytest
 from kvharness import ROOT, hashes, manager_binary, payload, wait_for
 from kvshared import Node, shared, wait_written
 from kvssd import empty_pool, ssd, tiers, wait_idle
+from test_tenants import engine
 
 import orbitkv
 from orbitkv import Chain, Keys
@@ -94,6 +96,76 @@ def test_a_prefix_of_several_requests_is_retained_whole(kv):
     assert blocks.retain("long", []) == 0 and manager.metric("orbitkv_retentions") == 1
 
 
+@pytest.mark.parametrize("before", [0, 100])
+def test_a_prefix_of_several_requests_is_refused_whole(kv, before):
+    manager = kv.manager(f"--retain-limit={35000 * 256}")
+    cache, keys = manager.connect(), hashes(40000)
+    blocks = cache.namespace("model", 256)
+    blocks.retain("long", keys[:before])
+    with pytest.raises(orbitkv.Error, match="--retain-limit"):
+        blocks.retain("long", keys)
+    assert cache.release("long") == before
+    manager.wait_metric("orbitkv_tenant_retained_bytes", 0)
+
+
+@pytest.mark.parametrize("same_client", [True, False])
+def test_a_release_ends_a_retain_whose_requests_are_not_all_sent(kv, same_client):
+    manager = kv.manager()
+    cache, keys = manager.connect(), hashes(30000)
+    blocks = cache.namespace("model", 256)
+    assert blocks.lookup(keys[:1]) == 0
+    with cache.start_retain("long", [Keys(blocks, keys, prefix=True)]) as retain:
+        manager.wait_metric("orbitkv_retentions", 1)
+        assert (cache if same_client else manager.connect()).release("long") > 0
+        blocks.retain("long", keys[:same_client])
+        assert retain.wait() == 0
+    assert cache.release("long") == same_client
+
+
+def test_a_large_retain_is_whole_when_it_is_abandoned_and_void_when_it_is_released(kv):
+    manager = kv.manager()
+    cache, keys = manager.connect(), hashes(5000)
+    spaces = [cache.namespace(name, 256) for name in "ab"]
+    parts = [Keys(blocks, keys) for blocks in spaces]
+    assert cache.start_find(parts).wait() == 0
+    manager.pause()  # So that it finds all requests at once.
+    cache.start_retain("abandoned", parts).close()
+    hints = [cache.start_retain("released", parts), cache.start_release("released")]
+    hints.append(cache.start_retain("released", [Keys(spaces[0], keys[:1])]))
+    manager.resume()
+    assert hints[1].wait() < 10000  # It was served between two slices.
+    assert hints[0].wait() == hints[2].wait() == 0
+    assert (cache.release("abandoned"), cache.release("released")) == (10000, 1)
+
+
+def test_hints_pass_the_query_budget_and_keep_the_chain_linked(kv):
+    flags, keys = shared(Node(kv, "ocache").start()), hashes(2 * POOL)
+    a, b = kv.manager(*flags), kv.manager(*flags, SIZE, f"--query-instance-budget={8 * BLOCK}")
+    a.connect().namespace("model", BLOCK).save(keys, bytes(len(keys) * BLOCK))
+    wait_written(a)
+    cache = b.connect()
+    blocks = cache.namespace("model", BLOCK)
+    assert blocks.retain("chat", keys[:60]) == b.metric(RETAINED) / BLOCK == 60
+    assert blocks.prefetch(keys) == blocks.prefetch(keys) == POOL * 3 // 4
+    assert b.metric("orbitkv_query_reserved_bytes") == 0
+    blocks.save(hashes(POOL - 100, "other"), bytes((POOL - 100) * BLOCK))
+    with cache.start_find([Keys(blocks, keys[:100])]) as find:
+        assert find.wait() and find.sources() == [b"\1" * 100]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_http_does_not_guess_the_tenant_of_a_recovered_namespace(kv, disk):
+    kv.sockets.chmod(0o777)
+    manager, keys = kv.manager("--tenant=search:user:4001:4mb", *ssd(disk)), hashes(4)
+    engine(manager, 4001, BLOCK).save(keys, bytes(4 * BLOCK))
+    wait_idle(manager)
+    assert manager.stop() == 0
+    assert post(manager.start(), "/cache/retain?name=a", keys)[0] == 404
+    assert engine(manager, 4001, BLOCK).lookup(keys) == 4
+    assert post(manager, "/cache/retain?name=a", keys)[1]["blocks"] == 4
+    assert manager.metric("orbitkv_tenant_retained_bytes", tenant="search") == 4 * BLOCK
+
+
 @pytest.mark.parametrize("through", ["python", "http"])
 def test_hints_bring_blocks_from_the_ssd_and_from_peers_and_count_no_hit(kv, disk, through):
     etcd = kv.etcd()
@@ -147,6 +219,7 @@ def test_http_retains_lists_and_releases(kv):
         ("retain?name=a&ttl_s=86401", 400, "24 hours"),
         ("retain?name=a", 429, "--retain-limit"),
         ("prefetch?name=a", 400, "prefix=0"),
+        ("prefetch?timeout_s=0", 400, "1 to 3600"),
         ("release", 400, "name=NAME"),
         ("release?name=a&tenant=b", 400, "no such tenant"),
     ]:
@@ -171,6 +244,7 @@ def test_a_prefetch_that_waits_for_the_budget_ends_with_its_caller_or_the_manage
     )
     with blocks.start_query(held) as query:
         assert query.wait() == blocks.retain("resident", keys) == 7
+        assert post(manager, "/cache/prefetch?timeout_s=1", keys)[1]["limited"]
         with socket.create_connection((manager.host, manager.http_port)) as caller:
             caller.sendall(request.encode())
             manager.wait_metric("orbitkv_query_waiting", 1)

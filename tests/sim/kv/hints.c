@@ -65,7 +65,7 @@ static void check(struct sim_manager *m, struct model *model) {
 
 static void hint(struct sim_manager *m, struct model *model) {
     uint8_t name = (uint8_t)sim_below(NAMES);
-    const struct oc_kv_retention_name named = {0, oc_span(&name, 1)};
+    const struct oc_kv_retention_name named = {.text = oc_span(&name, 1)};
     unsigned chain = (unsigned)sim_below(CHAINS);
     size_t length = 1 + sim_below(LENGTH), *lengths = model->names[name].lengths;
     uint64_t ttl_ms = 1 + sim_below(4000), *expires_ns = &model->names[name].expires_ns;

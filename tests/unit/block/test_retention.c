@@ -111,17 +111,19 @@ static int retain(const char *name, struct oc_kv_namespace *ns, uint32_t first, 
         lengths[i] = sizeof *hashes;
     }
     const struct oc_kv_retention_part part = {ns, {lengths, (const uint8_t *)hashes, count}};
-    return oc_kv_retain(&all, (struct oc_kv_retention_name){ns->share, oc_span_str(name)}, ttl_ms,
-                        &part, 1, now_ns, &error);
+    return oc_kv_retain(
+        &all, (struct oc_kv_retention_name){.share = ns->share, .text = oc_span_str(name)}, ttl_ms,
+        &part, 1, now_ns, &error);
 }
 
 static uint64_t release(const char *name, uint8_t share) {
-    return oc_kv_retention_release(&all, (struct oc_kv_retention_name){share, oc_span_str(name)});
+    return oc_kv_retention_release(
+        &all, (struct oc_kv_retention_name){.share = share, .text = oc_span_str(name)});
 }
 
 static void pass(uint64_t ms) {
     now_ns += ms * OC_NS_PER_MS;
-    while (oc_kv_retentions_step(&all, now_ns)) {
+    while (oc_kv_retentions_step(&all, now_ns) || oc_kv_census_step(&store) != OC_KV_NO_DOUBT) {
     }
 }
 
@@ -197,6 +199,17 @@ static void blocks_before_a_retained_one_are_not_kept(void **state) {
     assert_int_equal(present(small, 0, POOL), 1);
 }
 
+static void a_released_chain_loses_its_end_first_again(void **state) {
+    (void)state;
+    start(0, LIMIT * PAGE);
+    assert_int_equal(save(small, 0, 100), 100);
+    assert_int_equal(retain("a", small, 40, 60, 1000), 0);
+    pass(1);
+    assert_int_equal(release("a", 0), 60);
+    assert_int_equal(save(small, 1000, POOL - 56), POOL - 56);
+    assert_int_equal(present(small, 0, 56), 56);
+}
+
 static void a_drop_ends_the_keys_of_its_namespace(void **state) {
     (void)state;
     start(0, LIMIT * PAGE);
@@ -231,6 +244,10 @@ static void keys_and_names_are_limited_however_small_the_blocks(void **state) {
     } while (retain(name, small, 0, 1, 1000) == 0);
     assert_int_equal(all.names.count, 65536 / 4 * 3);
     assert_int_equal(retain("a", tenants, 0, 1, 1000), 0);
+    assert_true(oc_kv_retentions_step(&all, now_ns + OC_NS_PER_S));
+    assert_true(all.names.count > count / 2); /* they expire in steps */
+    pass(1000);
+    assert_int_equal(all.names.count, 0);
 }
 
 int main(void) {
@@ -240,6 +257,7 @@ int main(void) {
         cmocka_unit_test_teardown(tenants_have_their_own_limits_and_names, stop),
         cmocka_unit_test_teardown(retained_blocks_move_for_large_ones, stop),
         cmocka_unit_test_teardown(blocks_before_a_retained_one_are_not_kept, stop),
+        cmocka_unit_test_teardown(a_released_chain_loses_its_end_first_again, stop),
         cmocka_unit_test_teardown(a_drop_ends_the_keys_of_its_namespace, stop),
         cmocka_unit_test_teardown(keys_and_names_are_limited_however_small_the_blocks, stop),
     };
