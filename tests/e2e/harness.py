@@ -56,7 +56,7 @@ def _make_stubs():
     global _stubs
     out = tempfile.mkdtemp(prefix="oc-stubs-")
     src = os.path.join(ROOT, "src", "proto")
-    names = ["cluster.proto", "cache.proto", "health.proto", "ocache.proto", "ocache_cluster.proto"]
+    names = ["cluster.proto", "cache.proto", "health.proto", "ocache.proto", "ocache_cluster.proto", "ocache_replica.proto"]
     # Not in this process: the compiler brings a second copy of the C++ libraries that grpcio is built on.
     subprocess.run([sys.executable, "-m", "grpc_tools.protoc", f"-I{src}", f"--python_out={out}",
                     f"--grpc_python_out={out}", *names], check=True, timeout=120)
@@ -67,7 +67,7 @@ def _make_stubs():
 
     ns = Namespace()
     for name in ("cluster_pb2", "cache_pb2", "cache_pb2_grpc", "health_pb2", "health_pb2_grpc", "ocache_pb2",
-                 "ocache_pb2_grpc", "ocache_cluster_pb2", "ocache_cluster_pb2_grpc", "cluster_pb2_grpc"):
+                 "ocache_pb2_grpc", "ocache_cluster_pb2", "ocache_cluster_pb2_grpc", "cluster_pb2_grpc", "ocache_replica_pb2"):
         setattr(ns, name, importlib.import_module(name))
     ns.directory = out
     # gRPC's core ends its threads when the collector frees the last channel, and starts them again for the next: hundreds of

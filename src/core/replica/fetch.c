@@ -4,18 +4,13 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
-#include "core/replica/state.h"
+#include "core/replica/members.h"
 
 #define FETCH_BYTES_MAX (16u << 20) /* of all struct fetch */
 #define LOANS_MAX       64u
 #define POLL_MS         2u
 #define PATIENCE_NS     OC_NS_PER_S /* for a push to begin */
 #define TRANSFER_NS     (20 * OC_NS_PER_S)
-
-/* With the lock. Until a split is resolved, a valid entry may still be older than another's. */
-static bool is_resolved(const struct oc_replica *r) {
-    return r->leftover_op == 0 && !r->split.disputed && !r->split.lapse_due;
-}
 
 /* ---- asking ---- */
 
@@ -82,7 +77,7 @@ static void on_reply(struct oc_ask *ask) {
 
 static bool may_take_copies(struct oc_replica *r, const struct oc_layout *l) {
     oc_replica_lock(r);
-    bool resolved = is_resolved(r);
+    bool resolved = oc_members_phase(r->members).resolved;
 
     oc_replica_unlock(r);
     /* The member that dropped its hints for us may be out of reach, with some for the lender. */
@@ -178,7 +173,7 @@ static struct loan *open_loan(struct oc_replica *r, struct oc_ask *ask, bool cur
         }
         count++;
     }
-    if (item->op == OC_ITEM_AWAIT || !is_resolved(r)) {
+    if (item->op == OC_ITEM_AWAIT || !oc_members_phase(r->members).resolved) {
         return NULL;
     }
     struct loan *loan = current && count < LOANS_MAX ? malloc(sizeof *loan + item->key.len) : NULL;

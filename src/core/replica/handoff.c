@@ -22,11 +22,11 @@ static bool sweep(struct oc_job *job,
     struct oc_replica *r = job->r;
 
     oc_replica_lock(r);
-    struct oc_fellow *f = oc_fellow_find(r, job->member);
-    bool more = f != NULL && f->hints != NULL;
+    struct oc_index *hints = oc_hints_of(r->members, job->member);
+    bool more = hints != NULL;
 
     if (more) {
-        (void)oc_index_sweep(f->hints, &r->jobs->cursor, OC_SLICE_ENTRIES, each, job);
+        (void)oc_index_sweep(hints, &r->jobs->cursor, OC_SLICE_ENTRIES, each, job);
         more = !r->jobs->cursor.done;
     }
     oc_replica_unlock(r);
@@ -35,9 +35,7 @@ static bool sweep(struct oc_job *job,
 
 /* Removes the hints of the finished tasks that are marked as `counted`. */
 static void reap(struct oc_job *job) {
-    struct oc_fellow *f = oc_fellow_find(job->r, job->member);
-
-    for (const struct oc_task *t = job->slice.tasks; f != NULL && t != NULL; t = t->next) {
+    for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
         const struct oc_item *item = &t->ask.item;
 
         /* It has a rival write on its way to us; the hinted write's coordinator must hear of it. */
@@ -46,7 +44,8 @@ static void reap(struct oc_job *job) {
             (void)OC_COUNT(oc_pending_add(job->r, item->key, t->ask.reply.rival, false) == 0);
         }
         if (t->state == OC_TASK_DONE && t->counted) {
-            oc_hints_delivered(job->r, f, oc_span(item->key.p - 1, item->key.len + 1), item->stamp);
+            oc_hints_delivered(job->r->members, job->member,
+                               oc_span(item->key.p - 1, item->key.len + 1), item->stamp);
         }
     }
 }
@@ -70,10 +69,10 @@ static bool fill_tell(struct oc_job *job) {
 }
 
 static bool end_tell(struct oc_job *job, bool complete) {
-    struct oc_fellow *f = oc_fellow_find(job->r, job->member);
-
-    if (complete && f != NULL) {
-        f->told_at = job->stamp;
+    if (complete) {
+        oc_members_step(job->r->members, (struct oc_members_event){.type = OC_MEMBERS_HINTS_TOLD,
+                                                                   .member = job->member,
+                                                                   .stamp = job->stamp});
     }
     return false;
 }
@@ -145,42 +144,35 @@ static bool fill_hand(struct oc_job *job) {
     return sweep(job, hand_hint);
 }
 
-/* The first member after `after` that has hints and is up or down as asked. */
-static struct oc_fellow *next_owed(struct oc_replica *r, uint64_t after, bool up, bool untold) {
-    oc_fellows_each (f, r) {
-        if (f->seat->key > after && f->hint_count > 0 && oc_is_up(f) == up &&
-            (!untold || !oc_hints_are_told(f))) {
-            return f;
-        }
-    }
-    return NULL;
-}
+static bool turn_to(struct oc_job *job, uint64_t after, enum oc_owed which) {
+    uint64_t member = oc_hints_next_member(job->r->members, after, which);
 
-static bool turn_to(struct oc_job *job, const struct oc_fellow *f) {
-    if (f != NULL) {
-        job->member = f->seat->key;
+    if (member != 0) {
+        job->member = member;
         job->stamp = oc_clock_read(job->r);
         oc_index_cursor_reset(&job->r->jobs->cursor);
     }
-    return f != NULL;
+    return member != 0;
 }
 
 static bool end_hand(struct oc_job *job, bool complete) {
     struct oc_replica *r = job->r;
 
-    if (complete && turn_to(job, next_owed(r, job->member, false, false))) {
+    if (complete && turn_to(job, job->member, OC_OWED_DOWN)) {
         return true;
     }
     if (complete || job->slice.layout == r->layout) {
-        r->hand = complete ? OC_HAND_DONE : OC_HAND_FAILED;
+        enum oc_members_event_type type =
+            complete ? OC_MEMBERS_HINTS_HANDED : OC_MEMBERS_HINTS_REFUSED;
+
+        oc_members_step(r->members, (struct oc_members_event){.type = type});
     }
     return false;
 }
 
 /* Members take turns, so that one that keeps failing does not hold up the others. */
-static bool turn_to_next_up(struct oc_job *job, bool untold) {
-    return turn_to(job, next_owed(job->r, job->member, true, untold)) ||
-           turn_to(job, next_owed(job->r, 0, true, untold));
+static bool turn_to_next_up(struct oc_job *job, enum oc_owed which) {
+    return turn_to(job, job->member, which) || turn_to(job, 0, which);
 }
 
 const struct oc_job_kind *oc_choose_hint_job(struct oc_job *job) {
@@ -190,24 +182,23 @@ const struct oc_job_kind *oc_choose_hint_job(struct oc_job *job) {
     static const struct oc_job_kind hand = {.fill = fill_hand, .end = end_hand};
     struct oc_replica *r = job->r;
 
-    if (turn_to_next_up(job, true)) {
+    if (turn_to_next_up(job, OC_OWED_UNTOLD)) {
         job->urgent = true;
         return &tell;
     }
     if (!oc_replica_is_fresh(r)) {
         return NULL;
     }
-    if (turn_to_next_up(job, false)) {
+    if (turn_to_next_up(job, OC_OWED_UP)) {
         return &deliver;
     }
-    if (r->stop_by_ns == 0 || r->hand != OC_HAND_DUE ||
-        r->self->row.presence == OC_PRESENCE_CATCHING_UP) {
+    if (!oc_members_phase(r->members).hands_hints) {
         return NULL;
     }
-    if (turn_to(job, next_owed(r, 0, false, false))) {
+    if (turn_to(job, 0, OC_OWED_DOWN)) {
         return &hand;
     }
-    r->hand = OC_HAND_DONE;
+    oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_HINTS_HANDED});
     r->env.wake(r->env.ctx);
     return NULL;
 }

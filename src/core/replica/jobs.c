@@ -107,9 +107,9 @@ static void try_start(struct oc_replica_io *io, struct oc_job *job) {
     job->phase = 0;
     job->started_ns = now_ns;
     oc_replica_lock(r);
-    job->urgent = r->stop_by_ns != 0;
+    job->urgent = oc_members_phase(r->members).stopping;
     job->slice.layout = r->layout;
-    if (r->layout != NULL && !r->layout_due && !r->closed) {
+    if (oc_members_phase(r->members).published && !r->closed) {
         job->kind = job == &jobs->hints  ? oc_choose_hint_job(job)
                     : job == &jobs->pass ? oc_choose_pass(job, oc_replica_is_fresh(r))
                                          : oc_choose_purge(job);

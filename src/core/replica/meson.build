@@ -1,7 +1,8 @@
-replica_sources = files('check.c', 'clock.c', 'fetch.c', 'handoff.c', 'heat.c',
-  'pace.c', 'progress.c', 'hints.c', 'jobs.c', 'journal.c', 'layout.c', 'lease.c',
-  'passes.c', 'pending.c', 'rejoin.c', 'replica.c', 'serve.c', 'slice.c', 'split.c', 'table.c', 'view.c',
-  'wire.c', 'write.c')
+replica_sources = files('clock.c', 'fetch.c', 'handoff.c', 'heat.c', 'jobs.c', 'layout.c', 'passes.c',
+  'pending.c', 'purges.c', 'replica.c', 'serve.c', 'slice.c', 'wire.c', 'write.c', 'members/check.c',
+  'members/hints.c', 'members/journal.c', 'members/lease.c', 'members/members.c', 'members/operator.c',
+  'members/pace.c', 'members/progress.c', 'members/rejoin.c', 'members/rules.c', 'members/self.c',
+  'members/split.c', 'members/table.c', 'members/view.c')
 replica_lib = static_library('oc_replica', replica_sources,
   include_directories: inc, implicit_include_directories: false,
   dependencies: [base_dep, codec_dep, index_dep, ring_dep])

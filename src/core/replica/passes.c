@@ -123,20 +123,10 @@ static void visit_copy(void *arg, struct oc_span key, const struct oc_copy *copy
 
 static bool end_copy(struct oc_job *job, bool complete) {
     if (complete && job->phase == 1) {
-        job->r->copied_generation = job->slice.layout->generation;
+        oc_members_step(job->r->members, (struct oc_members_event){.type = OC_MEMBERS_COPIED,
+                                                                   .layout = job->slice.layout});
     }
     return complete && job->phase == 0;
-}
-
-static bool anyone_needs_copies(const struct oc_layout *l) {
-    bool needs = l->factor != l->next_factor ||
-                 (l->self != OC_NO_MEMBER && l->members[l->self].presence == OC_PRESENCE_STOPPING);
-
-    for (uint32_t i = 0; i < l->count; i++) {
-        needs = needs || l->members[i].role != OC_ROLE_FULL ||
-                (l->members[i].up && l->members[i].presence == OC_PRESENCE_FILLING);
-    }
-    return needs && l->count > 1;
 }
 
 /* ---- leftovers ---- */
@@ -168,9 +158,9 @@ static bool end_leftovers(struct oc_job *job, bool complete) {
     if (!complete) {
         r->leftovers = true;
     }
-    if (complete && job->phase == 0 && job->slice.layout == r->layout) {
-        r->leftover_op = 0;
-        oc_journal_save_state(r);
+    if (complete && job->phase == 0) {
+        oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_OFFERED,
+                                                              .layout = job->slice.layout});
     }
     return complete && job->phase == 0;
 }
@@ -195,7 +185,8 @@ static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e
         return OC_SWEEP_STOP;
     }
     /* Its completion brings the value; a marker ahead of that would be a miss. */
-    if (job->r->leftover_op == 0 && oc_pending_has(job->r, oc_hint_key(hint), e->version)) {
+    if (oc_members_phase(job->r->members).leftover_op == 0 &&
+        oc_pending_has(job->r, oc_hint_key(hint), e->version)) {
         return OC_SWEEP_NEXT;
     }
     oc_layout_plan(job->slice.layout, oc_fnv1a32(oc_hint_key(hint)), &plan);
@@ -212,16 +203,18 @@ static bool fill_replay(struct oc_job *job) {
     struct oc_index_cursor *cursor = &r->jobs->split_cursor;
 
     oc_replica_lock(r);
-    bool more = r->split.log != NULL;
+    struct oc_index *log = oc_split_log(r->members);
+    bool more = log != NULL;
 
     if (more) {
-        (void)oc_index_sweep(r->split.log, cursor, OC_SLICE_ENTRIES, replay_write, job);
+        (void)oc_index_sweep(log, cursor, OC_SLICE_ENTRIES, replay_write, job);
         more = !cursor->done;
     }
     oc_list_each (it, &r->purges) {
         const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
 
-        if (!more && r->leftover_op == OC_ITEM_OFFER) { /* a separate cluster has kept no log */
+        if (!more && oc_members_phase(r->members).leftover_op ==
+                         OC_ITEM_OFFER) { /* a separate cluster has kept no log */
             offer_purge(job, oc_span(p->prefix, p->len), p->stamp);
         }
     }
@@ -230,23 +223,11 @@ static bool fill_replay(struct oc_job *job) {
 }
 
 static bool end_replay(struct oc_job *job, bool complete) {
-    job->r->split.replayed = complete && job->slice.layout == job->r->layout;
-    job->r->split.disputed =
-        job->r->split.disputed && !(job->r->split.replayed && job->slice.layout->all_up);
+    const struct oc_layout *l = complete ? job->slice.layout : NULL;
+
+    oc_members_step(job->r->members,
+                    (struct oc_members_event){.type = OC_MEMBERS_REPLAYED, .layout = l});
     return false;
-}
-
-/* Hints may need their values, and a member that is down would miss the offers. */
-static bool must_keep_leftovers(const struct oc_replica *r) {
-    bool has_owners = false;
-
-    oc_fellows_each (f, r) {
-        has_owners = has_owners || (oc_is_member(f) && f->row.role != OC_ROLE_JOINING);
-        if (oc_is_up(f) ? f->hint_count > 0 : oc_is_member(f) && r->leftover_op != 0) {
-            return true;
-        }
-    }
-    return r->leftover_op != 0 && !has_owners;
 }
 
 /* ---- digests: a member sums up what it shares with one other, which offers what differs ---- */
@@ -355,40 +336,23 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
     if (job->stamp != 0) {
         return &recover;
     }
-    if (r->copied_generation != l->generation && !anyone_needs_copies(l)) {
-        r->copied_generation = l->generation;
-        r->env.wake(r->env.ctx);
-    }
-    if (!fresh || l->fallback) {
-        return NULL;
-    }
-    bool stays = r->stop_by_ns == 0 && l->self != OC_NO_MEMBER;
-    /* This node defers offers until it has outdated. Two such nodes must not wait for each other.
-     */
-    bool outdates = stays && r->leftover_op == OC_ITEM_OUTDATE && !must_keep_leftovers(r);
-    bool replays = stays && !must_keep_leftovers(r) &&
-                   (r->leftover_op != 0 ? !r->split.replayed
-                                        : r->split.disputed && (!r->split.replayed || l->all_up));
-
-    if (r->copied_generation != l->generation && !outdates && !(replays && r->leftover_op == 0)) {
+    switch (oc_members_next_duty(r->members, fresh)) {
+    case OC_DUTY_COPY:
         job->scanned = r->stats.pass_scanned = 0;
         return &copy;
-    }
-    if (!stays) {
-        return NULL;
-    }
-    if (replays) {
-        oc_split_survey(r);
+    case OC_DUTY_REPLAY:
         oc_index_cursor_reset(&r->jobs->split_cursor);
         return &replay;
-    }
-    if ((r->leftovers || r->leftover_op != 0) && !must_keep_leftovers(r)) {
+    case OC_DUTY_LEFTOVERS:
         r->leftovers = false;
-        job->leftover_op = r->leftover_op;
-        job->phase = r->leftover_op != 0 ? 0 : 1;
+        job->leftover_op = oc_members_phase(r->members).leftover_op;
+        job->phase = job->leftover_op != 0 ? 0 : 1;
         return l->held_count > 1 || l->held[0].since != 0 || job->phase == 0 ? &leftovers : NULL;
+    case OC_DUTY_REPAIR:
+        return choose_repair(job);
+    default:
+        return NULL;
     }
-    return choose_repair(job);
 }
 
 /* ---- purges ---- */
@@ -422,7 +386,8 @@ static void reap_purge(struct oc_job *job) {
 static bool end_purge(struct oc_job *job, bool complete) {
     if (complete && job->phase == 2) {
         job->purge->done_ns = oc_replica_now_ns(job->r) + 1;
-        (void)oc_journal_save_purge(job->r, job->purge); /* after a failure it is rewritten */
+        oc_members_step(job->r->members,
+                        (struct oc_members_event){.type = OC_MEMBERS_PURGED, .purge = job->purge});
     }
     return complete && job->phase < 2;
 }

@@ -5,7 +5,7 @@
 
 #include "base/hash.h"
 #include "base/plant.h"
-#include "core/replica/state.h"
+#include "core/replica/members.h"
 
 #define PENDING_BYTES_MAX (32u << 20)
 #define OVERDUE_NS        (500 * OC_NS_PER_MS)
@@ -85,9 +85,8 @@ void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp)
         /* Reads may have found the write that the rival has overtaken. With a new layout they all
          * start over. */
         if (p->rivalled) {
-            r->layout_due = true;
-            atomic_store(&r->fresh_ns, 0);
-            r->env.wake(r->env.ctx);
+            oc_members_step(r->members,
+                            (struct oc_members_event){.type = OC_MEMBERS_RIVAL_COMMITTED});
         }
         p->rivalled = p->rivalled && stamp < p->last;
         p->committed = stamp;

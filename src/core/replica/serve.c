@@ -2,12 +2,9 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
-#include "base/plant.h"
-#include "core/replica/state.h"
-#include "core/replica/purge.h"
+#include "core/replica/members.h"
 
-#define CLAIM_NS   (2 * OC_NS_PER_S)
-#define PURGES_MAX 1024u
+#define CLAIM_NS (2 * OC_NS_PER_S)
 
 static void answer(struct oc_ask *ask, enum oc_answer what) {
     ask->reply.answer = what;
@@ -44,19 +41,6 @@ void oc_replica_received(struct oc_replica *r, unsigned ticket) {
     }
 }
 
-bool oc_is_purged(const struct oc_replica *r, struct oc_span key, uint64_t stamp) {
-    if (stamp < r->purged_stamp) {
-        oc_list_each (it, &r->purges) {
-            const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
-
-            if (stamp < p->stamp && oc_purge_covers(oc_span(p->prefix, p->len), key)) {
-                return true;
-            }
-        }
-    }
-    return false;
-}
-
 /* With the lock: whether a write may be stored, and if `pending`, marks it so. OC_E_EXISTS: a purge
  * has deleted it already. */
 static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool pending) {
@@ -89,20 +73,14 @@ static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
  * still serve reads without knowing of the write; UINT64_MAX on failure. */
 static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t now_ns) {
     const struct oc_item *item = &ask->item;
-    uint64_t until_ns = now_ns;
 
     oc_replica_lock(r);
-    uint64_t at = item->hinted_at != 0 ? item->hinted_at
-                                       : oc_hints_record(r, item->skipped, oc_hint_type_of(item),
-                                                         item->key, item->stamp);
+    uint64_t at = item->hinted_at != 0
+                      ? item->hinted_at
+                      : oc_hints_record(r->members, item->skipped, oc_hint_type_of(item), item->key,
+                                        item->stamp);
 
-    for (size_t i = 0; i < item->skipped.len; i += 8) {
-        const struct oc_fellow *f = oc_fellow_find(r, oc_load64(item->skipped.p + i));
-
-        if (f != NULL && f->hint_count > 0 && f->told_at < at && !OC_PLANT(REPLICA_NO_LEASE_WAIT)) {
-            until_ns = oc_greater(until_ns, f->grant_ends_ns);
-        }
-    }
+    uint64_t until_ns = oc_greater(now_ns, oc_hints_lease_end(r->members, item->skipped, at));
     uint64_t last = item->op == OC_ITEM_WRITE ? oc_pending_last(r, item->key) : 0;
 
     oc_replica_unlock(r);
@@ -134,7 +112,7 @@ static void acknowledge(struct oc_ask *ask) {
         fail(ask, OC_E_UNAVAILABLE);
         return;
     }
-    oc_split_note_stored(r, &ask->item);
+    oc_split_note_stored(r->members, &ask->item);
     bool fresh = !ask->item.primary || oc_replica_is_fresh(r);
     const struct oc_layout *l = oc_replica_layout(ask->io);
     bool agreed =
@@ -183,7 +161,9 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     oc_replica_lock(r);
     int rc = since == OC_NOT_HELD ? OC_E_EXISTS : admit(r, item->key, item->stamp, true);
 
-    oc_progress_witness(r, item->from, item->stamp);
+    oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_STORED,
+                                                          .member = item->from,
+                                                          .stamp = item->stamp});
     oc_replica_unlock(r);
     if (rc == 0) {
         /* A newer write may have been among the entries and hints that were dropped. */
@@ -241,29 +221,16 @@ static void marker_stored(struct oc_ask *ask) {
     }
 }
 
-/* With DIRTY, every entry so far is invalid. */
-static void fall_behind(struct oc_replica *r, bool dirty) {
+static void report(struct oc_replica *r, enum oc_members_event_type type) {
     oc_replica_lock(r);
-    if (dirty) {
-        r->env.event(r->env.ctx, true, "dropping all values: another node lost its hints for them",
-                     OC_SPAN_EMPTY);
-        oc_self_invalidate(r);
-        r->overflow_stamp = r->dirty_stamp;
-        /* The lost hints may be later than those of another stand-in. */
-        r->apart_stamp = r->factor == 1 ? r->dirty_stamp : r->apart_stamp;
-    } else {
-        oc_self_fall_behind(r, OC_PRESENCE_CATCHING_UP);
-    }
-    if (r->layout_due && !r->closed) {
-        oc_view_settle(r, oc_replica_now_ns(r));
-    }
+    oc_members_step(r->members, (struct oc_members_event){.type = type});
     oc_replica_unlock(r);
 }
 
 /* After a rejoin, an entry that is no longer valid must first outdate the others' older copies. */
 static bool is_outdating(struct oc_replica *r) {
     oc_replica_lock(r);
-    bool outdating = r->leftover_op == OC_ITEM_OUTDATE;
+    bool outdating = oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE;
 
     oc_replica_unlock(r);
     return outdating;
@@ -277,7 +244,7 @@ static bool may_have_lost_later(struct oc_replica *r, const struct oc_item *item
     bool unsure = own == NULL || (own->kind != OC_COPY_VALUE && own->stamp != item->stamp);
 
     oc_replica_lock(r);
-    bool lost = r->factor == 1 && unsure && item->stamp < r->apart_stamp;
+    bool lost = unsure && item->stamp < oc_members_phase(r->members).unlogged_stamp;
 
     oc_replica_unlock(r);
     return lost;
@@ -317,7 +284,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || needs_fence(l, item))) {
         ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
-            fall_behind(r, false);
+            report(r, OC_MEMBERS_MISSED_WRITES);
             if (may_have_lost_later(r, item, have ? &own : NULL)) {
                 ask->item.kind = OC_COPY_DELETED; /* which refuses the value */
             }
@@ -372,63 +339,12 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
 
 /* ---- purges ---- */
 
-/* A finished purge stays for a while, to refuse copies that were on their way. */
-static void trim_purges(struct oc_replica *r) {
-    oc_list_each_safe (it, next, &r->purges) {
-        struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
-        uint64_t keep_ns = p->done_ns + OC_PURGE_KEEP_NS;
-
-        if (p->done_ns == 0 || (r->ticked_ns < keep_ns && r->purge_count < PURGES_MAX)) {
-            return;
-        }
-        if (r->ticked_ns < keep_ns) {
-            r->forgotten_stamp = oc_greater(r->forgotten_stamp, p->stamp);
-            r->forgotten_until_ns = keep_ns;
-        }
-        oc_list_remove(it);
-        r->purge_count--;
-        free(p);
-    }
-}
-
-static struct oc_purge *find_or_add_purge(struct oc_replica *r, const struct oc_item *item) {
-    oc_list_each (it, &r->purges) {
-        struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
-
-        if (p->stamp == item->stamp && oc_span_equal(oc_span(p->prefix, p->len), item->key)) {
-            return p;
-        }
-    }
-    trim_purges(r);
-    struct oc_purge *p = r->purge_count < PURGES_MAX ? calloc(1, sizeof *p + item->key.len) : NULL;
-
-    if (p != NULL) {
-        p->stamp = item->stamp;
-        p->len = item->key.len;
-        if (p->len > 0) {
-            memcpy(p->prefix, item->key.p, p->len);
-        }
-        oc_list_push_back(&r->purges, &p->link);
-        r->purge_count++;
-        r->purged_stamp = oc_greater(r->purged_stamp, p->stamp);
-    }
-    return p;
-}
-
-void oc_purge_restore(struct oc_replica *r, struct oc_span prefix, uint64_t stamp) {
-    struct oc_purge *p = find_or_add_purge(r, &(struct oc_item){.key = prefix, .stamp = stamp});
-
-    if (p != NULL) {
-        p->done_ns = r->ticked_ns + 1;
-    }
-}
-
 static void serve_purge(struct oc_ask *ask) {
     struct oc_replica *r = ask->io->replica;
 
     (void)oc_clock_see(r, ask->item.stamp); /* hellos spread a step of the clock */
     oc_replica_lock(r);
-    const struct oc_purge *p = find_or_add_purge(r, &ask->item);
+    const struct oc_purge *p = oc_purge_add(r, &ask->item);
     bool done = p != NULL && p->done_ns != 0;
 
     if (!done) {
@@ -475,11 +391,12 @@ static enum oc_answer serve_locked(struct oc_replica *r, const struct oc_item *i
         return take_digest(r, item);
     }
     /* A member that is handing its own hints over could not pass this one on. */
-    if (r->stop_by_ns != 0 || item->stamp == 0) {
+    if (oc_members_phase(r->members).stopping || item->stamp == 0) {
         return OC_ANSWER_FAILED;
     }
-    return oc_hints_record(r, item->skipped, type, item->key, item->stamp) != 0 ? OC_ANSWER_DONE
-                                                                                : OC_ANSWER_FAILED;
+    return oc_hints_record(r->members, item->skipped, type, item->key, item->stamp) != 0
+               ? OC_ANSWER_DONE
+               : OC_ANSWER_FAILED;
 }
 
 void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
@@ -506,7 +423,7 @@ void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
         serve_purge(ask);
         break;
     case OC_ITEM_DIRTY:
-        fall_behind(r, true);
+        report(r, OC_MEMBERS_HINTS_OVERFLOWED);
         answer(ask, OC_ANSWER_DONE);
         break;
     case OC_ITEM_FETCH:

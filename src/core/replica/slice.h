@@ -3,7 +3,7 @@
 #ifndef OC_CORE_REPLICA_SLICE_H
 #define OC_CORE_REPLICA_SLICE_H
 
-#include "core/replica/state.h"
+#include "core/replica/members.h"
 
 enum oc_task_state { OC_TASK_TO_ASK, OC_TASK_TO_PUSH, OC_TASK_BUSY, OC_TASK_DONE };
 

@@ -105,7 +105,7 @@ struct oc_row {
     uint64_t newcomer; /* its join or drain has no effect until every member knows of it */
     uint64_t split;  /* enum oc_split_mark; each node's own, but a new one adopts a removed row's */
     uint64_t lapses; /* how often it has found that the log of a split is incomplete */
-    uint64_t missed; /* journal only: as in struct oc_fellow */
+    uint64_t missed; /* journal only: as in struct peer */
 };
 
 /* The owners that a node is in touch with. */
@@ -163,9 +163,9 @@ struct oc_journal_record {
     uint64_t stamp;
     uint64_t self;        /* state: the seat key of the node that wrote it */
     uint64_t leftover_op; /* state: how leftovers are still to be offered */
-    uint64_t apart_stamp; /* state: as in struct oc_replica; OC_STAMP_MAX while it grows */
+    uint64_t apart_stamp; /* state: as in struct oc_members; OC_STAMP_MAX while it grows */
     uint64_t split;       /* `hint` is an entry of the split log; empty: the log has ended */
-    uint64_t disputed;    /* state: as in struct oc_replica */
+    uint64_t disputed;    /* state: as in struct oc_members */
     uint64_t progress;
     uint64_t reset_at;        /* state */
     struct oc_span witnessed; /* with the state and `settled`: see oc_progress_save */

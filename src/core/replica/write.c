@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
-#include "core/replica/state.h"
+#include "core/replica/members.h"
 
 #define TIMEOUT_MS   10000u
 #define PAUSE_MAX_MS 50u
@@ -43,11 +43,15 @@ static void commit_here(struct oc_replica_write *w) {
     for (const struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
         if (t->state == TARGET_ACKED && t->member != w->layout->self &&
             (is_purge(w) || t->ask.reply.replaced_by == 0)) {
-            oc_progress_witness(r, w->layout->members[t->member].seat->key, w->item.stamp);
+            uint64_t member = w->layout->members[t->member].seat->key;
+
+            oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_STORED,
+                                                                  .member = member,
+                                                                  .stamp = w->item.stamp});
         }
     }
     if (is_purge(w)) {
-        oc_lease_greet_all(r); /* nobody has witnessed our own part yet */
+        oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_PURGE_COMMITTED});
     } else {
         oc_pending_commit(r, w->item.key, w->item.stamp);
     }
@@ -395,7 +399,7 @@ void oc_replica_replicate(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
 
     oc_replica_received(r, w->ticket);
-    oc_split_note_stored(r, &w->item);
+    oc_split_note_stored(r->members, &w->item);
     oc_progress_advance(r, w->item.stamp);
     w->item.from = r->key;
     if (!w->tracked && oc_replica_is_current(r, w->generation)) {

@@ -1,4 +1,8 @@
 # Tests of core/replica. Its protocol is tested in tests/sim/replica.
-exe = executable('test_replica_layout', 'test_layout.c', include_directories: inc,
-  implicit_include_directories: false, dependencies: [replica_dep, cmocka_dep])
-test('replica layout', exe, suite: 'unit')
+foreach name : ['layout', 'rules']
+  exe = executable('test_replica_' + name, 'test_' + name + '.c', include_directories: inc,
+    implicit_include_directories: false, dependencies: [replica_dep, cmocka_dep])
+  test('replica ' + name, exe, suite: 'unit')
+endforeach
+executable('replica_wire_echo', 'wire_echo.c', include_directories: inc,
+  implicit_include_directories: false, dependencies: replica_dep)

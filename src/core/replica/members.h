@@ -1,0 +1,95 @@
+/* The membership: the member table, leases, and the hints and logs for members that are away.
+ *
+ * It publishes a layout and the times of its leases in struct oc_replica. The data path reads
+ * those, reports what it has learnt or done as events, and asks which background work is due. The
+ * lock is held unless a comment says otherwise. Hellos and operators' requests come through
+ * replica.h. */
+#ifndef OC_CORE_REPLICA_MEMBERS_H
+#define OC_CORE_REPLICA_MEMBERS_H
+
+#include "core/replica/state.h"
+
+/* Sets r->members, also on failure, and loads the journal. OC_E_EXHAUSTED. */
+int oc_members_open(struct oc_replica *r, const struct oc_replica_config *cfg);
+void oc_members_close(struct oc_members *m);
+void oc_members_free(struct oc_members *m);
+void oc_members_tick(struct oc_members *m, struct oc_replica_io *io);
+void oc_members_check(const struct oc_members *m);
+
+enum oc_members_event_type {
+    OC_MEMBERS_MISSED_WRITES,    /* a member has told us a hint */
+    OC_MEMBERS_HINTS_OVERFLOWED, /* ... that it has dropped its hints for us */
+    OC_MEMBERS_RIVAL_COMMITTED,  /* reads in progress must start over */
+    OC_MEMBERS_STORED,           /* `member` has a write or purge with `stamp` */
+    OC_MEMBERS_PURGED,           /* `purge` is done on this node */
+    OC_MEMBERS_PURGE_COMMITTED,  /* one that we coordinated is done everywhere */
+    OC_MEMBERS_HINTS_TOLD,       /* `member` knows of all hints from before `stamp` */
+    OC_MEMBERS_HINTS_HANDED,     /* at a stop, other members have taken our hints */
+    OC_MEMBERS_HINTS_REFUSED,    /* ... or have not */
+    OC_MEMBERS_COPIED,           /* the duty is done for `layout` */
+    OC_MEMBERS_OFFERED,          /* likewise */
+    OC_MEMBERS_REPLAYED,         /* likewise; NULL if it has failed */
+};
+struct oc_members_event {
+    enum oc_members_event_type type;
+    uint64_t member, stamp;
+    const struct oc_layout *layout;
+    const struct oc_purge *purge;
+};
+void oc_members_step(struct oc_members *m, struct oc_members_event event);
+
+/* What changes between two layouts. */
+struct oc_members_phase {
+    bool published; /* the layout is the current one */
+    bool stopping;
+    bool hands_hints; /* it stops, and must now pass on its hints for members that are down */
+    bool resolved;    /* no split or merge is waiting for its older values to be outdated */
+    enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
+    uint64_t unlogged_stamp;     /* at factor 1: of our last write in a split that no log has */
+};
+struct oc_members_phase oc_members_phase(const struct oc_members *m);
+
+enum oc_duty {
+    OC_DUTY_NONE,
+    OC_DUTY_COPY,      /* offer entries to the members that need them */
+    OC_DUTY_REPLAY,    /* send the split log */
+    OC_DUTY_LEFTOVERS, /* offer them if the phase says so, then drop them */
+    OC_DUTY_REPAIR,    /* nothing is urgent: compare digests */
+};
+/* The next pass over the store, which the caller must start. */
+enum oc_duty oc_members_next_duty(struct oc_members *m, bool fresh);
+
+/* ---- hints and the split log; members are named by their seat keys ---- */
+
+/* The first byte of a hint, before its key. Hints are delivered in this order. */
+enum oc_hint_type { OC_HINT_DIRTY, OC_HINT_PURGE, OC_HINT_KEY };
+
+static inline enum oc_hint_type oc_hint_type_of(const struct oc_item *item) {
+    return item->op == OC_ITEM_PURGE ? OC_HINT_PURGE : OC_HINT_KEY;
+}
+static inline struct oc_span oc_hint_key(struct oc_span hint) {
+    return oc_span(hint.p + 1, hint.len - 1);
+}
+/* Records and journals a hint for each member in `members` (seat keys). Returns the clock reading
+ * for oc_hints_lease_end, or 0 on failure. */
+uint64_t oc_hints_record(struct oc_members *m, struct oc_span members, enum oc_hint_type type,
+                         struct oc_span key, uint64_t stamp);
+/* Until when one of `members` may serve reads without knowing of the hints recorded `at`. */
+uint64_t oc_hints_lease_end(const struct oc_members *m, struct oc_span members, uint64_t at);
+enum oc_owed { OC_OWED_DOWN, OC_OWED_UP, OC_OWED_UNTOLD /* and up */ };
+/* The first such member after `after` for which there are hints, or 0. */
+uint64_t oc_hints_next_member(const struct oc_members *m, uint64_t after, enum oc_owed which);
+void oc_hints_delivered(struct oc_members *m, uint64_t member, struct oc_span hint, uint64_t stamp);
+/* To be read only, and only under the lock; NULL if empty. */
+struct oc_index *oc_hints_of(const struct oc_members *m, uint64_t member);
+struct oc_index *oc_split_log(const struct oc_members *m);
+
+/* ---- without the lock ---- */
+
+/* For each write and purge. */
+void oc_split_note_stored(struct oc_members *m, const struct oc_item *item);
+/* Brackets a call of a write to another member. The result is for oc_pace_end. */
+uint32_t oc_pace_begin(struct oc_seat *to, uint64_t bytes);
+void oc_pace_end(struct oc_seat *to, uint32_t weight, bool failed);
+
+#endif

@@ -1,0 +1,316 @@
+/* The journal: what a node must remember across a restart. It is a sequence of records, each a
+ * 32-bit length, a CRC32C and a struct oc_journal_record. Reading stops at the first bad one. */
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "core/replica/members/private.h"
+
+#define FRAME_BYTES 8u
+#define SLACK_BYTES (1u << 20) /* growth that is always allowed before a rewrite */
+/* A write reaches the store within this time of its stamp, in the unit of stamps. */
+#define SETTLE_MARGIN (UINT64_C(2000000) << 8)
+
+static int put_rows(struct oc_members *m, struct oc_buf *out) {
+    int rc = 0;
+
+    oc_table_each (peer, m) {
+        struct oc_row row = peer->row;
+
+        row.doubted = peer == m->self ? m->incomplete
+                                      : oc_is_up(peer) || peer->may_owe || peer->doubt_seq != 0;
+        row.missed = peer->missed;
+        if (rc == 0 && row.birth != 0) {
+            rc = oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row);
+        }
+    }
+    return rc;
+}
+
+static int put_record(struct oc_members *m, struct oc_buf *out,
+                      const struct oc_journal_record *record) {
+    struct oc_journal_record full = *record;
+    struct oc_buf witnessed;
+    size_t start = out->len;
+    /* While a layout is due, what we have heard has not yet changed the held ranges. */
+    bool with_members = (record->held.len > 0 || record->settled != 0) && !m->layout_due;
+
+    oc_buf_init(&witnessed, SIZE_MAX);
+    int rc = with_members ? oc_progress_save(m, &witnessed) : 0;
+
+    full.witnessed = oc_buf_span(&witnessed);
+    rc = rc != 0 ? rc : oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES);
+    rc = rc != 0 ? rc : oc_wire_put(out, 0, OC_WIRE_RECORD, &full);
+    oc_buf_done(&witnessed);
+    if (rc != 0 || (record->held.len > 0 && put_rows(m, out) != 0)) {
+        return OC_E_EXHAUSTED;
+    }
+    size_t len = out->len - start - FRAME_BYTES;
+
+    oc_store32(out->data + start, (uint32_t)len);
+    oc_store32(out->data + start + 4, oc_crc32c(1, out->data + start + FRAME_BYTES, len));
+    return 0;
+}
+
+static struct oc_journal_record state_record(struct oc_members *m) {
+    oc_progress_advance(m->r, oc_clock_read(m->r));
+    return (struct oc_journal_record){
+        .held =
+            oc_span(m->r->layout->held, m->r->layout->held_count * sizeof(struct oc_held_range)),
+        .factor = m->factor,
+        .factor_epoch = m->factor_epoch,
+        .settled = m->settled,
+        .self = m->r->key,
+        .distrust_seq = m->r->layout->distrust_seq,
+        .progress = m->r->progress,
+        .reset_at = m->progress.reset_at,
+        .leftover_op = m->leftover_op,
+        .disputed = m->split.disputed,
+        .apart_stamp = m->split.unlogged > 0 ? OC_STAMP_MAX : m->apart_stamp,
+    };
+}
+
+static int note_result(struct oc_members *m, int rc) {
+    if (rc != 0 && !m->journal_broken) {
+        oc_members_log(m, true, "cannot write the replication journal", OC_SPAN_EMPTY);
+    }
+    m->r->stats.journal_failures += rc != 0;
+    m->journal_broken = rc != 0;
+    return rc;
+}
+
+int oc_journal_append(struct oc_members *m, const struct oc_journal_record *record) {
+    /* The store has the write too, and a sync under the lock would hold up all others. */
+    enum oc_journal_mode mode =
+        record->split != 0 && record->hint.len > 0 && record->hint.p[0] == OC_HINT_KEY
+            ? OC_JOURNAL_NOTE
+            : OC_JOURNAL_APPEND;
+    struct oc_buf out;
+
+    if (m->journal_broken || m->journal_base == 0) {
+        return OC_E_UNAVAILABLE; /* its end may be torn; it is rewritten first */
+    }
+    oc_buf_init(&out, SIZE_MAX);
+    int rc = put_record(m, &out, record);
+
+    rc = rc != 0 ? rc : m->r->env.journal(m->r->env.ctx, oc_buf_span(&out), mode);
+    m->journal_bytes += out.len;
+    oc_buf_done(&out);
+    return note_result(m, rc);
+}
+
+static struct oc_journal_record purge_record(const struct oc_members *m, const struct oc_purge *p) {
+    return (struct oc_journal_record){
+        .hint_for = m->r->key, .hint = oc_span(p->prefix, p->len), .stamp = p->stamp};
+}
+
+int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p) {
+    struct oc_journal_record record = purge_record(m, p);
+
+    oc_progress_advance(m->r, p->stamp);
+    record.progress = m->r->progress;
+    return oc_journal_append(m, &record);
+}
+
+struct rewriting {
+    struct oc_members *m;
+    struct oc_buf out;
+    uint64_t member; /* 0: the split log */
+    int rc;
+};
+
+static int put_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    struct rewriting *w = arg;
+    struct oc_journal_record record = {
+        .hint_for = w->member, .split = w->member == 0, .hint = hint, .stamp = e->version};
+
+    w->rc = put_record(w->m, &w->out, &record);
+    return w->rc;
+}
+
+static void rewrite(struct oc_members *m) {
+    struct oc_journal_record state = state_record(m);
+    struct rewriting w = {.m = m};
+
+    oc_buf_init(&w.out, SIZE_MAX);
+    w.rc = put_record(m, &w.out, &state);
+    if (w.rc == 0 && m->split.log != NULL) {
+        oc_index_walk(m->split.log, OC_SPAN_EMPTY, false, put_hint, &w);
+    }
+    oc_table_each (peer, m) {
+        if (w.rc == 0 && peer->hints != NULL) {
+            w.member = peer->seat->key;
+            oc_index_walk(peer->hints, OC_SPAN_EMPTY, false, put_hint, &w);
+        }
+    }
+    oc_list_each (it, &m->r->purges) {
+        const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
+        struct oc_journal_record record = purge_record(m, p);
+
+        if (w.rc == 0 && p->done_ns != 0 && oc_purge_is_recent(m->r, p)) {
+            w.rc = put_record(m, &w.out, &record);
+        }
+    }
+    w.rc = w.rc != 0 ? w.rc
+                     : m->r->env.journal(m->r->env.ctx, oc_buf_span(&w.out), OC_JOURNAL_REPLACE);
+    if (note_result(m, w.rc) == 0) {
+        m->journal_bytes = m->journal_base = w.out.len;
+    }
+    oc_buf_done(&w.out);
+}
+
+void oc_journal_save_state(struct oc_members *m) {
+    struct oc_journal_record state = state_record(m);
+
+    if (oc_journal_append(m, &state) != 0) {
+        rewrite(m);
+    }
+}
+
+void oc_journal_tick(struct oc_members *m, uint64_t now_ns) {
+    if (m->r->layout == NULL || m->layout_due || now_ns < m->settled_ns + OC_NS_PER_S) {
+        return;
+    }
+    uint64_t seq = m->r->env.newest_seq(m->r->env.ctx);
+
+    m->settled_ns = now_ns;
+    if (atomic_load(&m->r->recover_from) == 0 && (seq != m->settled_seq || m->settled_due > 0)) {
+        /* It goes on for a few seconds after the last write, until the margin has passed. */
+        m->settled_due = seq != m->settled_seq || m->r->pending.count > 0 ? 3 : m->settled_due - 1;
+        m->settled_seq = seq;
+        m->settled = oc_lesser(oc_clock_peek(m->r) - SETTLE_MARGIN, oc_pending_oldest_stamp(m->r));
+        /* A failure is noted, and an earlier value only costs time. */
+        (void)oc_journal_append(
+            m, &(struct oc_journal_record){.settled = m->settled, .progress = m->r->progress});
+    }
+    uint64_t hint_bytes = m->r->stats.hint_bytes + m->split.bytes;
+    uint64_t needed = oc_greater(hint_bytes, hint_bytes > 0 ? m->journal_base : 0) +
+                      (uint64_t)m->r->layout->tokens->count * 4 +
+                      m->r->layout->held_count * sizeof(struct oc_held_range);
+
+    if (m->journal_broken || m->journal_bytes > 2 * needed + SLACK_BYTES) {
+        rewrite(m);
+    }
+}
+
+/* ---- loading ---- */
+
+static bool next_record(struct oc_span *rest, struct oc_span *ret_bytes,
+                        struct oc_journal_record *ret) {
+    if (rest->len < FRAME_BYTES || oc_load32(rest->p) > rest->len - FRAME_BYTES) {
+        return false;
+    }
+    struct oc_span bytes = oc_span(rest->p + FRAME_BYTES, oc_load32(rest->p));
+
+    if (oc_crc32c(1, bytes.p, bytes.len) != oc_load32(rest->p + 4) ||
+        oc_wire_get(bytes, OC_WIRE_RECORD, ret) != 0) {
+        return false;
+    }
+    *rest = oc_span(bytes.p + bytes.len, rest->len - FRAME_BYTES - bytes.len);
+    *ret_bytes = bytes;
+    return true;
+}
+
+static bool load_held(struct oc_members *m, struct oc_span bytes) {
+    struct oc_held_range *held = malloc(bytes.len);
+    size_t count = bytes.len / sizeof *held;
+    bool ok = held != NULL && bytes.len % sizeof *held == 0;
+
+    if (ok) {
+        memcpy(held, bytes.p, bytes.len);
+    }
+    for (size_t i = 0; ok && i < count; i++) {
+        ok = i == 0 ? held[i].first == 0 : held[i].first > held[i - 1].first;
+    }
+    if (!ok) {
+        free(held);
+        return false;
+    }
+    free(m->loaded_held);
+    m->loaded_held = held;
+    m->loaded_count = (uint32_t)count;
+    return true;
+}
+
+static void load_state(struct oc_members *m, struct oc_span bytes) {
+    struct oc_journal_record state;
+    struct oc_row row;
+
+    if (oc_wire_get(bytes, OC_WIRE_RECORD, &state) != 0 || state.factor == 0 ||
+        !load_held(m, state.held)) {
+        return;
+    }
+    if (state.self != m->r->key) {
+        return; /* the node was renamed: it keeps its ranges and joins as a new member */
+    }
+    m->factor = state.factor;
+    m->distrust_seq = state.distrust_seq;
+    m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
+    m->factor_epoch = state.factor_epoch;
+    m->apart_stamp = oc_lesser(state.apart_stamp, m->r->started_stamp);
+    if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
+        m->leftover_op = (enum oc_item_op)state.leftover_op;
+    }
+    while (oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
+        struct peer *peer = oc_table_add(m, row.id, row.addr);
+        bool doubted = row.doubted != 0;
+        bool missed = row.missed != 0;
+
+        row.doubted = row.missed = 0;
+        if (peer == NULL || oc_table_set_row(m, peer, &row) != 0) {
+            continue;
+        }
+        peer->may_owe = doubted && peer != m->self;
+        peer->missed = missed;
+        m->incomplete = peer == m->self ? doubted : m->incomplete;
+    }
+}
+
+static void load_hint(struct oc_members *m, const struct oc_journal_record *record) {
+    struct peer *peer = oc_table_find(m, record->hint_for);
+
+    if (record->split != 0 &&
+        (record->hint.len == 0 ||
+         (record->stamp != 0 &&
+          (record->hint.p[0] == OC_HINT_KEY ? record->hint.len > 1
+                                            : record->hint.p[0] == OC_HINT_PURGE)))) {
+        (void)oc_split_add(m, record->hint, record->stamp); /* it is in the journal already */
+    }
+    if (peer == m->self && record->stamp + (OC_PURGE_KEEP_NS / OC_NS_PER_US << 8) >= m->settled) {
+        oc_purge_restore(m->r, record->hint, record->stamp);
+    }
+    if (peer == NULL || peer == m->self || !oc_is_member(peer)) {
+        return;
+    }
+    if (record->hint.len == 0 || record->hint.p[0] == OC_HINT_DIRTY) {
+        oc_hints_clear(m, peer);
+    }
+    if (record->hint.len > 0 && record->hint.p[0] <= OC_HINT_KEY && record->stamp != 0) {
+        peer->owed_at = 1;
+        oc_split_lose(m, peer);
+        (void)OC_COUNT(oc_hints_add(m, peer, record->hint, record->stamp) == 0);
+    }
+}
+
+void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
+    struct oc_journal_record record;
+    struct oc_span state = OC_SPAN_EMPTY;
+    struct oc_span witnessed = OC_SPAN_EMPTY;
+    struct oc_span one;
+    bool disputed = false;
+
+    for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
+        state = record.held.len > 0 ? one : state;
+        disputed = record.held.len > 0 ? record.disputed != 0 : disputed;
+        m->settled = record.settled != 0 ? record.settled : m->settled;
+        witnessed = record.witnessed.len > 0 ? record.witnessed : witnessed;
+        oc_progress_advance(m->r, record.progress);
+    }
+    if (state.len > 0) {
+        load_state(m, state);
+        oc_progress_load(m, witnessed);
+    }
+    for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
+        load_hint(m, &record);
+    }
+    m->split.disputed = disputed && m->split.log != NULL;
+}

@@ -1,0 +1,449 @@
+/* Hellos: every member greets every other one several times in a lease period. A request carries
+ * changed rows; a response grants a read lease. A member that does not answer is down. */
+#include "core/replica/members/private.h"
+
+#define SILENT_STEP_NS  (100 * OC_NS_PER_MS) /* a longer wait between two ticks is our own */
+#define RESEND_ROWS_NS  OC_NS_PER_S
+#define DISAGREE_MAX_NS (5 * OC_NS_PER_S)
+#define PROBE_NS        (500 * OC_NS_PER_MS)
+#define RECENT_NS       (3 * OC_NS_PER_S) /* more than a hello that times out, and a pause */
+#define RETRY_NS        (10 * OC_NS_PER_MS)
+#define CLOCK_STEP_US   100000u
+#define HELLO_MAX_BYTES (32u << 20)
+
+void oc_lease_greet_all(struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (peer->liveness != OC_PEER_DOWN) {
+            peer->next_hello_ns = 0;
+        }
+    }
+    m->r->env.wake(m->r->env.ctx);
+}
+
+static void set_liveness(struct oc_members *m, struct peer *peer, enum oc_liveness liveness) {
+    peer->recheck = false;
+    if (peer->liveness == liveness) {
+        return;
+    }
+    if (oc_is_member(peer) && peer->row.presence != OC_PRESENCE_STOPPED &&
+        (liveness == OC_PEER_DOWN || peer->liveness == OC_PEER_DOWN)) {
+        oc_members_log(m, liveness == OC_PEER_DOWN,
+                       liveness == OC_PEER_DOWN ? "replica is down" : "replica is up",
+                       peer->seat->id);
+    }
+    if (liveness == OC_PEER_UP) {
+        oc_split_reunite(m, peer);
+    }
+    peer->missed = peer->missed || (liveness == OC_PEER_DOWN && oc_is_member(peer));
+    peer->liveness = liveness;
+    peer->session = liveness == OC_PEER_UP ? oc_clock_read(m->r) : peer->session;
+    peer->acquaintance = liveness == OC_PEER_UP ? OC_PEER_KNOWN : peer->acquaintance;
+    peer->lease_ends_ns = 0;
+    m->layout_due = true;
+}
+
+/* Our own wall clock counts only once another member has sent it back, so that a step of it cannot
+ * put our stamps ahead of a stand-in's. */
+static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
+    uint64_t wall = oc_lesser(m->r->env.wall_ns(m->r->env.ctx) / OC_NS_PER_US << 8, OC_STAMP_MAX);
+    uint64_t role = m->self->row.role;
+    /* A pass leaves out the members that are down, so it says nothing to them. */
+    uint64_t flags =
+        m->hello_flags & ~(uint64_t)(oc_is_up(to) || !oc_is_member(to) ? 0 : OC_HELLO_COPIED);
+
+    struct oc_hello h = {
+        .from = m->r->key,
+        .to = to->seat->key,
+        .birth = m->self->row.birth,
+        .run = m->run,
+        .clock = oc_greater(oc_clock_read(m->r), wall),
+        .view = m->view,
+        .factor = m->factor,
+        .factor_epoch = m->factor_epoch,
+        .side = oc_own_side(m, to),
+        .session = to->liveness == OC_PEER_UP || oc_has_left(to) || oc_has_left(m->self)
+                       ? to->session
+                       : oc_clock_read(m->r),
+        .flags =
+            OC_HELLO_LENDS | (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) | flags |
+            (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+            (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
+            (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(m, to) ? OC_HELLO_UNSURE : 0) |
+            (to->failed ? OC_HELLO_CUT_OFF : 0) | (to->missed ? OC_HELLO_MISSED : 0) |
+            (to->row.split == OC_SPLIT_UNLOGGED ? OC_HELLO_UNLOGGED : 0) |
+            (role == OC_ROLE_JOINING || role == OC_ROLE_REMOVED ? OC_HELLO_NO_OWNER : 0),
+        .to_birth = oc_is_member(to) ? to->row.birth : 0,
+        .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
+    };
+
+    oc_progress_tell(m, to, &h);
+    return h;
+}
+
+static void send_hello(struct oc_replica_io *io, struct peer *peer, uint64_t now_ns) {
+    struct oc_members *m = io->replica->members;
+    struct oc_hello hello = make_hello(m, peer);
+    struct oc_buf out;
+
+    oc_buf_init(&out, HELLO_MAX_BYTES);
+    int rc = oc_wire_put(&out, 0, OC_WIRE_HELLO, &hello);
+
+    /* A member that is down gets our own row only, until it answers. */
+    bool all = !peer->failed && peer->liveness != OC_PEER_DOWN;
+
+    oc_table_each (other, m) {
+        if (rc == 0 && other->row.birth != 0 && other->changed > peer->acked_changes &&
+            (all || peer->disagrees || other == m->self)) {
+            rc = oc_wire_put(&out, OC_ROWS_FIELD, OC_WIRE_ROW, &other->row);
+        }
+    }
+    peer->asking =
+        rc == 0 &&
+        io->hello(io, peer->moved_to != NULL && !oc_is_up(peer) ? peer->moved_to : peer->seat,
+                  oc_buf_span(&out)) == 0;
+    peer->asked_ns = now_ns;
+    peer->asked_view = m->view;
+    peer->asked_changes = all || peer->disagrees ? m->changes : peer->acked_changes;
+    peer->next_hello_ns = now_ns + (peer->liveness == OC_PEER_DOWN ? PROBE_NS : oc_lease_ns(m) / 4);
+    m->r->stats.hellos++;
+    oc_buf_done(&out);
+}
+
+/* It answers us but cannot call us. Waiting for its lease would stop this node for all keys. */
+static bool is_one_way(const struct peer *peer) {
+    return (peer->flags & OC_HELLO_CUT_OFF) != 0 && peer->cut_off_ns >= RECENT_NS;
+}
+
+static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
+    uint64_t was_disagreeing = peer->disagreed_ns;
+
+    peer->silent_ns += peer->asking || peer->failed ? step_ns : 0;
+    peer->disagreed_ns = peer->disagrees ? peer->disagreed_ns + step_ns : 0;
+    if (peer->disagreed_ns / RESEND_ROWS_NS != was_disagreeing / RESEND_ROWS_NS) {
+        peer->acked_changes = peer->asked_changes = 0;
+    }
+    peer->cut_off_ns =
+        (peer->flags & OC_HELLO_CUT_OFF) != 0 && !peer->failed && !oc_has_left(m->self)
+            ? peer->cut_off_ns + step_ns
+            : 0;
+    if (peer->silent_ns >= oc_lease_ns(m) / 2 || peer->disagreed_ns >= DISAGREE_MAX_NS ||
+        is_one_way(peer)) {
+        set_liveness(m, peer, OC_PEER_DOWN);
+    }
+    /* Time in which this node did not run does not count against the member. */
+    peer->down_ns = oc_is_up(peer) || !oc_is_member(peer) ? 0 : peer->down_ns + step_ns;
+    peer->apart_ns =
+        peer->down_ns > 0 && !oc_has_left(peer) && m->r->ticked_ns < peer->heard_until_ns
+            ? peer->apart_ns + step_ns
+            : 0;
+    /* Writes skip a node that has stopped, even if it still runs. */
+    peer->may_owe =
+        peer->may_owe || (oc_is_up(peer) && m->self->row.presence == OC_PRESENCE_STOPPED);
+    if (peer->timed_out != (peer->down_ns > m->r->cfg.heartbeat_timeout_ms * OC_NS_PER_MS)) {
+        peer->timed_out = !peer->timed_out;
+        m->layout_due = true;
+    }
+    if (peer->down_ns > m->r->cfg.remove_after_ms * OC_NS_PER_MS) {
+        oc_members_log(m, true, "removing a replica that has not returned", peer->seat->id);
+        oc_table_remove(m, peer);
+    }
+}
+
+/* A node that is alone cannot usually tell a split from the others' death. It can if hellos still
+ * pass one way. */
+static void check_shut_out(struct oc_members *m, bool alone) {
+    bool shut_out = false;
+
+    oc_table_each (peer, m) {
+        shut_out = shut_out || (alone && peer->apart_ns > RECENT_NS + OC_NS_PER_S &&
+                                oc_side_is_smaller(oc_own_side(m, peer), peer->side));
+    }
+    m->layout_due = m->layout_due || shut_out != m->shut_out;
+    m->shut_out = shut_out;
+}
+
+/* A join waits for every member. If no more have gone than are joining, the new nodes replace them.
+ */
+static void replace_absent(struct oc_members *m) {
+    uint32_t joining = 0;
+    uint32_t owners = 0;
+    uint32_t absent = 0;
+
+    oc_table_each (peer, m) {
+        joining += oc_is_up(peer) && peer->row.role == OC_ROLE_JOINING;
+        owners += oc_is_up(peer) && peer->row.role != OC_ROLE_JOINING;
+        absent += oc_is_member(peer) && !oc_is_up(peer);
+    }
+    if (absent == 0 || absent > joining || m->self->row.role == OC_ROLE_JOINING) {
+        return;
+    }
+    oc_table_each (peer, m) {
+        /* One that has not stopped may be on the larger side of a split. */
+        if (oc_is_member(peer) && peer->down_ns > m->r->cfg.replace_after_ms * OC_NS_PER_MS &&
+            !peer->in_ring && m->r->ticked_ns >= peer->heard_until_ns &&
+            (oc_has_left(peer) || owners > absent)) {
+            oc_members_log(m, true, "removing a replica that a new node replaces", peer->seat->id);
+            oc_table_remove(m, peer);
+        }
+    }
+}
+
+void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
+    struct oc_members *m = io->replica->members;
+    uint64_t gap_ns = now_ns - m->r->ticked_ns;
+    bool paused = gap_ns > oc_lease_ns(m) / 4 * 3;
+    bool alone = true;
+
+    m->r->ticked_ns = now_ns;
+    m->has_ticked = true;
+    for (uint32_t i = m->peer_count; i-- > 0;) {
+        struct peer *peer = m->peers[i];
+
+        if (peer == m->self) {
+            continue;
+        }
+        if (paused && oc_is_member(peer)) {
+            peer->may_owe = peer->may_owe || oc_is_up(peer);
+            peer->recheck = peer->liveness == OC_PEER_DOWN;
+            peer->silent_ns = peer->next_hello_ns = 0;
+        }
+        watch(m, peer, oc_lesser(gap_ns, SILENT_STEP_NS));
+        alone = alone && !oc_is_up(peer);
+        if (peer->row.birth != 0 || oc_is_forgotten(m, peer)) {
+            continue;
+        }
+        oc_hints_clear(m, peer);
+        if (!peer->in_ring && !peer->asking) {
+            oc_table_delete(m, peer);
+        }
+    }
+    if (alone) {
+        (void)oc_clock_see(m->r, m->r->env.wall_ns(m->r->env.ctx) / OC_NS_PER_US
+                                     << 8); /* nobody to tell */
+    }
+    check_shut_out(m, alone);
+    replace_absent(m);
+    oc_pace_tick(m, oc_lesser(gap_ns, SILENT_STEP_NS));
+    oc_self_settle(m, now_ns);
+    oc_table_each (peer, m) {
+        /* A drained node forwards requests until it exits, so it needs the current table. */
+        if (peer != m->self && !peer->asking && now_ns >= peer->next_hello_ns &&
+            (oc_is_member(peer) || peer->in_ring || now_ns < peer->heard_until_ns)) {
+            send_hello(io, peer, now_ns);
+        }
+    }
+}
+
+/* ---- what a hello says ---- */
+
+/* The members take a later process for this node, and no longer tell it of their writes. It serves
+ * nothing, and joins again once they cannot reach that process. */
+static void resolve_twin(struct oc_members *m, const struct peer *peer, const struct oc_hello *h) {
+    if (h->to_birth <= m->self->row.birth) {
+        return;
+    }
+    if ((h->flags & OC_HELLO_CUT_OFF) != 0) {
+        oc_self_rejoin(m);
+    } else if (h->to_birth > m->usurper_birth) {
+        oc_members_log(m, true, "a later process has joined with this node's id; not serving",
+                       peer->seat->id);
+        m->usurper_birth = h->to_birth;
+        m->layout_due = true;
+    }
+}
+
+static void adopt_factor(struct oc_members *m, const struct oc_hello *h) {
+    if (h->factor_epoch > m->factor_epoch ||
+        (h->factor_epoch == m->factor_epoch && h->factor < m->factor)) {
+        m->factor = h->factor;
+        m->factor_epoch = h->factor_epoch;
+        m->layout_due = true;
+    }
+}
+
+static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+    if (oc_clock_see(m->r, h->clock) > CLOCK_STEP_US) {
+        oc_lease_greet_all(m);
+    }
+    if (h->run != peer->run) {
+        peer->run = h->run;
+        peer->acked_changes = peer->asked_changes = peer->heard_clock = 0;
+    }
+    peer->legacy = false;
+    resolve_twin(m, peer, h);
+    oc_progress_hear(m, peer, h);
+    oc_resolve_removal(m, peer, h);
+    if (h->clock < peer->heard_clock) {
+        return; /* overtaken by a later message */
+    }
+    peer->heard_clock = h->clock;
+    peer->heard_view = h->view;
+    peer->heard_session = h->session;
+    m->layout_due = m->layout_due || ((peer->flags ^ h->flags) & OC_HELLO_LENDS) != 0;
+    peer->flags = h->flags;
+    peer->side = h->side;
+    peer->heard_until_ns = m->r->ticked_ns + RECENT_NS;
+    if (h->view != peer->grant_view) {
+        peer->grant_ends_ns = 0; /* it dropped its leases with that view */
+    }
+    if (oc_is_member(peer)) {
+        adopt_factor(m, h);
+        oc_split_hear(m, peer);
+    }
+    if (oc_owes_us(m, peer)) {
+        oc_self_step(m, OC_SELF_MISSED_WRITES);
+    }
+}
+
+/* Merges the sender's own row, or all the others. */
+static int merge_rows(struct oc_members *m, struct oc_span rest, const struct oc_hello *h, bool own,
+                      uint64_t now_ns) {
+    struct oc_row row;
+    int rc;
+
+    while ((rc = oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row)) > 0) {
+        if ((oc_seat_key(row.id) == h->from) == own) {
+            row.doubted = row.missed = 0;
+            oc_table_merge(m, &row, h, now_ns);
+        }
+    }
+    return rc;
+}
+
+/* Retry at once only while the disagreement is new; a lasting one would cause a hello storm. */
+static bool is_new_disagreement(const struct peer *peer) {
+    return peer->disagreed_ns < 2 * RESEND_ROWS_NS;
+}
+
+static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct oc_span request,
+                        struct oc_buf *response) {
+    uint64_t now_ns = oc_replica_now_ns(m->r);
+    struct peer *peer = oc_table_find(m, h->from);
+    bool was_member = peer != NULL && oc_is_member(peer);
+
+    if (peer != NULL && oc_is_forgotten(m, peer) && peer->forgotten_birth == h->birth) {
+        return OC_E_ABORTED;
+    }
+    int rc = merge_rows(m, request, h, true, now_ns);
+
+    peer = oc_table_find(m, h->from);
+    if (rc != 0 || peer == NULL) {
+        return rc != 0 ? rc : OC_E_ABORTED; /* it sends all rows next time */
+    }
+    hear(m, peer, h);
+    bool rival = h->removed_birth >= m->self->row.birth && (h->flags & OC_HELLO_DRAINED) == 0;
+
+    /* The step that ends its drain also changes other rows, and perhaps the factor. */
+    if ((was_member || oc_is_member(peer)) && !rival) {
+        adopt_factor(m, h);
+        (void)merge_rows(m, request, h, false, now_ns); /* they were valid above */
+    }
+    oc_self_settle(m, now_ns);
+    struct oc_hello reply = make_hello(m, peer);
+
+    if (oc_is_up(peer) && h->view == m->view && !m->layout_due && oc_hints_are_told(peer)) {
+        /* A quarter more here covers clocks that run 10 % fast and slow. */
+        reply.lease_ms = oc_lease_ns(m) / OC_NS_PER_MS;
+        peer->grant_ends_ns = oc_greater(peer->grant_ends_ns, now_ns + oc_lease_ns(m) / 4 * 5);
+        peer->grant_view = m->view;
+    }
+    if (peer->disagrees ? is_new_disagreement(peer) : peer->liveness != OC_PEER_UP) {
+        peer->next_hello_ns = oc_lesser(peer->next_hello_ns, peer->asked_ns + RETRY_NS);
+        m->r->env.wake(m->r->env.ctx);
+    }
+    rc = oc_wire_put(response, 0, OC_WIRE_HELLO, &reply);
+    /* A node that has left takes no more calls, but needs the current view for its last requests.
+     */
+    if (oc_has_left(peer) && peer->failed && h->view != m->view) {
+        oc_table_each (other, m) {
+            if (rc == 0 && other->row.birth != 0 && other->changed > peer->acked_changes) {
+                rc = oc_wire_put(response, OC_ROWS_FIELD, OC_WIRE_ROW, &other->row);
+            }
+        }
+    }
+    return rc;
+}
+
+int oc_replica_hello(struct oc_replica *r, struct oc_span request, struct oc_buf *response) {
+    struct oc_members *m = r->members;
+    struct oc_hello h;
+
+    if (oc_wire_get(request, OC_WIRE_HELLO, &h) != 0) {
+        return OC_E_INVALID;
+    }
+    if (h.to != m->r->key || h.from == m->r->key) {
+        return OC_E_PRECONDITION;
+    }
+    oc_replica_lock(m->r);
+    int rc = m->r->closed ? OC_E_UNAVAILABLE : answer_hello(m, &h, request, response);
+
+    oc_replica_unlock(m->r);
+    return rc;
+}
+
+/* Two failures in a row, such as refused connections, make it down without more waiting. */
+static void hello_failed(struct oc_members *m, struct peer *peer, int code, uint64_t now_ns) {
+    peer->legacy = peer->legacy || code == OC_E_UNIMPLEMENTED;
+    peer->acked_changes = code == OC_E_ABORTED ? 0 : peer->acked_changes;
+    peer->disagrees = false;
+    if (peer->failed || peer->legacy || peer->liveness == OC_PEER_DOWN) {
+        set_liveness(m, peer, OC_PEER_DOWN);
+    } else {
+        peer->next_hello_ns = now_ns + RETRY_NS;
+    }
+    peer->failed = true;
+}
+
+static void hello_answered(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
+                           uint64_t now_ns) {
+    peer->failed = false;
+    peer->silent_ns = 0;
+    oc_pace_greeted(peer, now_ns - peer->asked_ns);
+    peer->acked_changes = peer->asked_changes;
+    hear(m, peer, h);
+    oc_self_settle(m, now_ns);
+    /* It is up only once we agree, so that we know the state in which it returns. */
+    peer->disagrees = h->view != m->view;
+    if (!peer->disagrees && !is_one_way(peer)) {
+        set_liveness(m, peer, OC_PEER_UP);
+    }
+    if (!peer->disagrees && h->lease_ms != 0 && peer->asked_view == m->view) {
+        peer->lease_ends_ns = peer->asked_ns + h->lease_ms * OC_NS_PER_MS;
+        peer->may_owe = peer->may_owe && peer->lease_ends_ns <= now_ns;
+        peer->doubt_seq = peer->may_owe ? peer->doubt_seq : 0;
+        peer->missed = peer->missed && !oc_is_up(peer);
+    } else if (oc_is_member(peer) && (peer->disagrees || (oc_is_up(peer) && oc_is_up(m->self)))) {
+        peer->may_owe = peer->may_owe || (h->flags & OC_HELLO_OWES) != 0;
+        if (!peer->disagrees || is_new_disagreement(peer)) {
+            peer->next_hello_ns = oc_lesser(peer->next_hello_ns, now_ns + RETRY_NS);
+        }
+    }
+}
+
+void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct oc_span response) {
+    struct oc_members *m = r->members;
+    struct oc_hello h;
+
+    oc_replica_lock(m->r);
+    uint64_t now_ns = oc_replica_now_ns(m->r);
+    struct peer *peer = oc_table_find(m, key);
+
+    OC_CHECK(peer != NULL && peer->asking);
+    peer->asking = false;
+    if (!m->r->closed) {
+        if (code == 0 && oc_wire_get(response, OC_WIRE_HELLO, &h) == 0 && h.from == key) {
+            if (oc_has_left(m->self) && oc_is_member(peer)) { /* a bad row ends the merge */
+                (void)merge_rows(m, response, &h, true, now_ns);
+                (void)merge_rows(m, response, &h, false, now_ns);
+            }
+            hello_answered(m, peer, &h, now_ns);
+        } else {
+            hello_failed(m, peer, code, now_ns);
+        }
+        oc_self_settle(m, now_ns);
+        if (peer->next_hello_ns <= now_ns) {
+            m->r->env.wake(m->r->env.ctx);
+        }
+    }
+    oc_replica_unlock(m->r);
+}

@@ -1,0 +1,312 @@
+/* The private state of the membership. Only the files of this folder include it. Unless a comment
+ * says otherwise, the lock is held. */
+#ifndef OC_CORE_REPLICA_MEMBERS_PRIVATE_H
+#define OC_CORE_REPLICA_MEMBERS_PRIVATE_H
+
+#include "core/replica/members.h"
+#include "core/replica/members/rules.h"
+
+#define OC_PEERS_MAX 4096u /* rows, removed members included, and contacts */
+
+enum oc_liveness { OC_PEER_UNKNOWN_YET, OC_PEER_UP, OC_PEER_DOWN };
+
+enum oc_acquaintance {
+    OC_PEER_KNOWN,
+    OC_PEER_STRANGER,       /* its row is new in this run, and it has never been up */
+    OC_PEER_EARLY_STRANGER, /* ... and it was an owner already, before we suspected any split */
+};
+
+/* Whether a member could know of our writes. */
+enum oc_former {
+    OC_FORMER_NONE,
+    OC_FORMER_WITNESS,
+    OC_FORMER_UNLOGGED,
+    OC_FORMER_REMOVED, /* and marked UNLOGGED */
+};
+
+/* A member, or a node of the gossip ring that has no row yet (row.birth is 0). */
+struct peer {
+    struct oc_seat *seat;
+    struct oc_row row; /* its spans point into `seat` */
+    uint64_t changed;  /* the value of oc_members.changes when the row last changed */
+    bool in_ring;
+    struct oc_seat *moved_to; /* where the ring says that it is, until it answers; or NULL */
+    bool legacy;              /* it does not replicate */
+    bool served_alone;        /* it became READY since the held ranges were computed */
+
+    enum oc_liveness liveness;
+    uint64_t session;                 /* the clock when it last came up */
+    uint64_t silent_ns, disagreed_ns; /* time that we ran without an answer; without agreement */
+    uint64_t cut_off_ns;              /* ... while it said that it cannot reach us */
+    uint64_t down_ns;                 /* ... and without the member being up */
+    bool disagrees, failed, timed_out;
+    bool missed;  /* it has been down since it last gave us a lease */
+    bool recheck; /* it was down before we were paused, and may be up now */
+
+    /* Our hellos: */
+    bool asking;
+    uint64_t asked_ns, asked_view, asked_changes, next_hello_ns;
+    uint64_t acked_changes; /* it has all rows up to here */
+    uint64_t lease_ends_ns; /* the lease that it gave us, in the current view */
+    bool may_owe;           /* since its last lease it may have recorded hints for us */
+    uint64_t doubt_seq;
+    uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
+    enum oc_acquaintance acquaintance;
+    enum oc_former former; /* when we last changed sides as an owner */
+
+    /* Its last word: */
+    uint64_t run, heard_clock, heard_view, heard_session, flags;
+    uint64_t heard_until_ns; /* until then it counts as recent, even if the member is not up */
+    uint64_t grant_ends_ns, grant_view; /* the lease that we gave it */
+
+    struct oc_side side;
+    uint64_t apart_ns; /* for how long we have heard it although it is down */
+
+    struct {
+        uint64_t seen;        /* the greatest progress that it has shown; 0: unknown */
+        uint64_t unconfirmed; /* our own at a start, until it has told what it saw; then 0 */
+        uint64_t reset_at;    /* of its last reset that we have acted on */
+        bool was_reset;       /* since the held ranges were computed */
+    } progress;
+    struct oc_pace {
+        uint64_t best_rtt_ns; /* of a hello; 0: none was answered */
+        uint64_t waited_ns,
+            busy_ns;               /* in this window: summed over writes; with any write waiting */
+        bool greeted;              /* it has answered a hello in this window */
+        uint64_t latency_ns, rate; /* of the last window */
+        uint64_t peak_rate;
+        unsigned score;
+    } pace;
+
+    /* Our hints for it: */
+    struct oc_index *hints; /* NULL: none */
+    uint64_t hint_count, hint_bytes;
+    uint64_t owed_at; /* the clock when the last one was recorded */
+    uint64_t told_at; /* it knows of all that were recorded before this */
+};
+
+struct oc_members {
+    struct oc_replica *r;
+    struct peer **peers; /* by seat key; each lives as long as it has a row or a hello out */
+    uint32_t peer_count;
+    struct peer *self;
+    uint64_t factor, factor_epoch, view, changes, run;
+    struct oc_held_range *loaded_held; /* until there is a layout */
+    uint32_t loaded_count;
+    uint64_t distrust_seq;  /* entries up to here are invalid, in every range */
+    uint64_t forgotten_ns;  /* until then oc_has_changed_sides */
+    uint64_t usurper_birth; /* above our own: the members take another process for this node */
+    bool layout_due;        /* liveness or a row changed */
+    bool fold_doubts;       /* a member that we doubt was removed */
+    bool tentative;         /* some held range may be */
+    bool drop_tentative;    /* a member has reported a lapse */
+    bool has_ticked;        /* so it knows its contacts */
+    bool unwritable, fallback;
+    bool drain_due;              /* it begins once this node has joined */
+    bool incomplete;             /* FILLING is due or under way */
+    enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
+    uint64_t stop_by_ns, reasserted_ns;
+    uint64_t copied_generation; /* the layout for which the copy pass is complete */
+    enum { OC_HAND_DUE, OC_HAND_DONE, OC_HAND_FAILED } hand; /* of our hints, at a stop */
+    uint64_t hello_flags; /* COPIED and QUIET, as last announced */
+
+    struct {
+        _Atomic bool open; /* writes go to oc_split_note; read without the lock */
+        bool logging;      /* a row is marked LOGGED */
+        bool spoiled;      /* the log lacks a write */
+        bool suspected;    /* in this run a member has timed out, or was removed without a drain */
+        bool replayed;     /* since the last reunion, or since this node began to join again */
+        bool disputed;     /* the log is to be replayed, and again until all members are up */
+        bool no_owner;     /* no owner is up, so joining members serve */
+        uint64_t ownerless_stamp; /* of the last write meanwhile; 0 once an owner and all others are
+                                     back */
+        bool lapse_due;           /* it is to be counted in our row, from next_lapse_ns on */
+        uint64_t next_lapse_ns;
+        uint32_t unlogged; /* members that are marked UNLOGGED */
+        struct oc_index *log;
+        uint64_t count, bytes, turnover; /* turnover: bytes, with replaced entries */
+    } split;
+    uint64_t apart_stamp; /* of our last write during a split that the log does not have */
+    uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
+
+    uint64_t journal_bytes, journal_base; /* now, and when it was last replaced */
+    bool journal_broken;
+    uint64_t settled, settled_seq, settled_ns;
+    unsigned settled_due;
+
+    struct {
+        uint64_t at_start, reset_at;
+    } progress;
+    struct {
+        uint64_t window_ns;         /* how much of it has passed */
+        uint64_t until_ns, rest_ns; /* when the last time aside ends, and its length */
+        bool aside;
+    } pace;
+    bool shut_out; /* it is alone, and hears a larger side that serves without it */
+    bool zone_warned;
+};
+
+static inline void oc_members_log(const struct oc_members *m, bool warning, const char *what,
+                                  struct oc_span member) {
+    m->r->env.event(m->r->env.ctx, warning, what, member);
+}
+
+/* ---- table.c ---- */
+
+static inline bool oc_is_member(const struct peer *peer) {
+    return peer->row.birth != 0 && peer->row.role != OC_ROLE_REMOVED;
+}
+static inline bool oc_was_drained(const struct oc_row *row) {
+    return row->role == OC_ROLE_REMOVED && row->split == OC_SPLIT_NONE;
+}
+/* It takes no more calls, but finishes the requests that it has. */
+static inline bool oc_has_left(const struct peer *peer) {
+    return peer->row.presence == OC_PRESENCE_STOPPED || oc_was_drained(&peer->row);
+}
+static inline bool oc_is_up(const struct peer *peer) {
+    return oc_is_member(peer) && peer->liveness == OC_PEER_UP &&
+           peer->row.presence != OC_PRESENCE_STOPPED;
+}
+/* Whether it has lately said that it has hints for us. It need not be up: it comes up only when we
+ * agree on the view, so our row must not change back and forth meanwhile. */
+static inline bool oc_owes_us(const struct oc_members *m, const struct peer *peer) {
+    return oc_is_member(peer) && (peer->flags & OC_HELLO_OWES) != 0 &&
+           peer->row.presence != OC_PRESENCE_STOPPED && m->r->ticked_ns < peer->heard_until_ns;
+}
+static inline uint64_t oc_lease_ns(const struct oc_members *m) {
+    uint64_t usual = m->factor > 1 ? 1000 : 3000;
+
+    return (m->r->cfg.lease_ms != 0 ? m->r->cfg.lease_ms : usual) * OC_NS_PER_MS;
+}
+#define oc_table_each(it, m)                                                                       \
+    for (struct peer **at_ = (m)->peers, *(it);                                                    \
+         at_ != (m)->peers + (m)->peer_count && ((it) = *at_, true); at_++)
+
+struct peer *oc_table_find(const struct oc_members *m, uint64_t key);
+/* Finds or adds it. NULL: no room. */
+struct peer *oc_table_add(struct oc_members *m, struct oc_span id, struct oc_span addr);
+void oc_table_delete(struct oc_members *m, struct peer *peer);
+/* Replaces the row, copying its spans. */
+int oc_table_set_row(struct oc_members *m, struct peer *peer, const struct oc_row *row);
+void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role role);
+/* Without a drain. */
+void oc_table_remove(struct oc_members *m, struct peer *peer);
+/* Takes back a removal. */
+void oc_table_revive(struct oc_members *m, struct peer *peer);
+/* `h` has brought the row. */
+void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct oc_hello *h,
+                    uint64_t now_ns);
+/* Call it after changing m->self->row. */
+void oc_self_changed(struct oc_members *m);
+void oc_self_step(struct oc_members *m, enum oc_presence_event event);
+/* Every entry so far is invalid. Other owners send theirs. */
+void oc_self_invalidate(struct oc_members *m);
+/* Starts over as a new member that trusts none of its entries. */
+void oc_self_rejoin(struct oc_members *m);
+uint32_t oc_table_members(const struct oc_members *m);
+uint32_t oc_table_next_factor(const struct oc_members *m);
+
+/* ---- view.c ---- */
+
+/* Publishes the layout if one is due, and the leases. */
+void oc_view_publish(struct oc_members *m, uint64_t now_ns);
+/* Whether some node has neither answered nor failed to yet. */
+bool oc_view_has_unknown(const struct oc_members *m);
+
+/* ---- self.c ---- */
+
+/* After every event: makes the due transitions, and publishes the layout and the leases. */
+void oc_self_settle(struct oc_members *m, uint64_t now_ns);
+/* Whether every member that is up has told us that it has our view. */
+bool oc_view_is_known(const struct oc_members *m);
+
+/* ---- lease.c ---- */
+
+void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns);
+void oc_lease_greet_all(struct oc_members *m);
+
+/* ---- progress.c ---- */
+
+/* Once the journal is loaded. `known`: it had our row. */
+void oc_progress_start(struct oc_members *m, bool known);
+void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h);
+void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
+/* Whether a member that was reset may have had the only hints for our entries in this range. */
+bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *l,
+                            const struct oc_plan *plan);
+/* For each member three numbers of 64 bits: its seat key, `seen` and `unconfirmed`. */
+int oc_progress_save(const struct oc_members *m, struct oc_buf *out);
+void oc_progress_load(struct oc_members *m, struct oc_span witnessed);
+
+/* ---- pace.c ---- */
+
+void oc_pace_tick(struct oc_members *m, uint64_t step_ns);
+void oc_pace_greeted(struct peer *peer, uint64_t rtt_ns);
+bool oc_pace_is_too_slow(const struct peer *peer);
+
+/* ---- rejoin.c ---- */
+
+void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
+struct oc_side oc_own_side(struct oc_members *m, const struct peer *other);
+/* Not just after a start or a pause. */
+bool oc_knows_own_side(struct oc_members *m, const struct peer *other);
+/* For a while after a change of sides, only the new side can bring back a member that we knew, or
+ * remove one. */
+static inline bool oc_has_changed_sides(const struct oc_members *m) {
+    return m->r->ticked_ns < m->forgotten_ns;
+}
+static inline bool oc_is_forgotten(const struct oc_members *m, const struct peer *peer) {
+    return peer->row.birth == 0 && peer->forgotten_birth != 0 && oc_has_changed_sides(m);
+}
+
+/* ---- hints.c ---- */
+
+/* The result lasts until the next call. */
+struct oc_span oc_hint_make(struct oc_members *m, enum oc_hint_type type, struct oc_span key);
+/* Its memory in an index. */
+static inline uint64_t oc_hint_cost(struct oc_span hint) {
+    return hint.len + 64;
+}
+/* Memory only; `hint` starts with its type. */
+int oc_hints_add(struct oc_members *m, struct peer *peer, struct oc_span hint, uint64_t stamp);
+void oc_hints_clear(struct oc_members *m, struct peer *peer);
+void oc_hints_free(struct oc_members *m, struct peer *peer); /* memory only */
+/* Whether it has been told of all our hints for it. */
+static inline bool oc_hints_are_told(const struct peer *peer) {
+    return peer->hint_count == 0 || peer->told_at >= peer->owed_at;
+}
+
+/* ---- split.c ---- */
+
+/* For each hint. */
+void oc_split_note(struct oc_members *m, enum oc_hint_type type, struct oc_span key,
+                   uint64_t stamp);
+/* Memory only; an empty hint ends the log. Returns whether the entry is new. */
+bool oc_split_add(struct oc_members *m, struct oc_span hint, uint64_t stamp);
+/* After each hello of a member, and when it comes up. */
+void oc_split_hear(struct oc_members *m, const struct peer *peer);
+void oc_split_reunite(struct oc_members *m, const struct peer *peer);
+/* The member may miss writes from now on. */
+void oc_split_lose(struct oc_members *m, struct peer *peer);
+/* This node is about to join the side of `peer`, which has this many owners. */
+void oc_split_yield(struct oc_members *m, const struct peer *peer, uint64_t owners);
+/* The same for a node that was joining. Its writes matter only if no owner has seen them. */
+void oc_split_yield_joining(struct oc_members *m, const struct peer *peer);
+/* As oc_split_yield, once all of that side is known, since nodes may have joined it. */
+void oc_split_survey(struct oc_members *m);
+/* A member that we had removed and marked UNLOGGED is on that side. */
+void oc_split_meet(struct oc_members *m, const struct peer *peer);
+/* Updates the marks, and returns whether they have changed. Save them before oc_split_trim. */
+bool oc_split_review(struct oc_members *m, uint64_t now_ns);
+/* Frees a log that no member needs. */
+void oc_split_trim(struct oc_members *m);
+
+/* ---- journal.c ---- */
+
+void oc_journal_load(struct oc_members *m, struct oc_span bytes);
+int oc_journal_append(struct oc_members *m, const struct oc_journal_record *record);
+int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p);
+void oc_journal_save_state(struct oc_members *m);
+void oc_journal_tick(struct oc_members *m, uint64_t now_ns);
+
+#endif

@@ -1,0 +1,140 @@
+/* Finds a node whose data directory has gone back in time, after a power loss or a restore.
+ *
+ * A node's progress is the greatest stamp or clock reading in its store and its journal. The other
+ * members witness it in hellos and in writes. A node that starts with less progress than a member
+ * has witnessed cannot tell which of its entries were replaced, so it is reset: it invalidates all
+ * of them and is refilled. Its hints are lost too, which each other member checks for itself. */
+#include "base/plant.h"
+#include "core/replica/members/private.h"
+
+static void mark_reset(struct oc_members *m) {
+    oc_progress_advance(m->r, oc_clock_read(m->r));
+    m->progress.reset_at = m->r->progress;
+    m->layout_due = true;
+}
+
+static void reset(struct oc_members *m, uint64_t factor, struct oc_span witness) {
+    /* Without a second copy, a restored backup is all that there is. */
+    bool keeps = factor == 1 || m->r->cfg.keep_doubted || OC_PLANT(REPLICA_NO_RESET);
+
+    oc_members_log(
+        m, true,
+        keeps
+            ? "writes and hints from before the restart may be lost"
+            : "the data directory may have lost writes; copying all values from other nodes again",
+        witness);
+    mark_reset(m);
+    if (!keeps) {
+        m->r->stats.resets++;
+        oc_self_invalidate(m);
+    }
+}
+
+void oc_progress_start(struct oc_members *m, bool known) {
+    m->progress.at_start = oc_greater(oc_greater(m->r->progress, m->r->started_stamp), 1);
+    m->progress.reset_at = oc_greater(m->progress.reset_at, 1);
+    if (!known && m->r->cfg.empty) {
+        mark_reset(m); /* it may replace a lost disk */
+        m->progress.at_start = m->progress.reset_at;
+    } else if (m->r->cfg.lost_writes) {
+        reset(m, oc_greater(m->factor, m->r->cfg.factor), OC_SPAN_EMPTY);
+    }
+    oc_progress_advance(m->r, m->progress.at_start);
+    oc_table_each (peer, m) {
+        /* An earlier start may not have heard this member. */
+        if (peer->progress.unconfirmed == 0) {
+            peer->progress.unconfirmed = m->progress.at_start;
+        }
+    }
+}
+
+void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h) {
+    /* New progress replaces the member's evidence, so our verdict must be in the journal first. */
+    bool saved = to->progress.unconfirmed == 0 && !m->layout_due && !m->journal_broken;
+
+    h->progress = saved ? atomic_load(&m->r->progress) : 0;
+    h->to_progress = to->progress.seen;
+    h->reset_at = m->progress.reset_at;
+}
+
+static void check_own(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+    uint64_t unconfirmed = peer->progress.unconfirmed;
+
+    peer->progress.unconfirmed = 0;
+    m->layout_due = m->layout_due || unconfirmed != 0; /* which saves it */
+    if (h->to_progress <= (unconfirmed != 0 ? unconfirmed : m->r->progress)) {
+        return;
+    }
+    (void)oc_clock_see(m->r, h->to_progress); /* hellos spread a step of the clock */
+    reset(m, oc_greater(m->factor, h->factor), peer->seat->id);
+    m->progress.at_start = 0;
+    oc_table_each (other, m) {
+        other->progress.unconfirmed = 0;
+    }
+}
+
+void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+    /* With a later birth, the numbers are those of another process with the same id. */
+    if (h->to_birth <= m->self->row.birth) {
+        check_own(m, peer, h);
+    }
+    if (h->birth < peer->row.birth) {
+        return;
+    }
+    if (peer->progress.seen != 0 && h->reset_at > peer->progress.seen &&
+        h->reset_at > peer->progress.reset_at) {
+        peer->progress.reset_at = h->reset_at;
+        peer->progress.was_reset = m->layout_due = true;
+    }
+    peer->progress.seen = h->reset_at == 0 ? 0 : oc_greater(peer->progress.seen, h->progress);
+}
+
+bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *l,
+                            const struct oc_plan *plan) {
+    uint32_t lost = 0;
+    uint32_t cut_off = 0;
+    bool away = false;
+
+    for (uint32_t i = 0; i < plan->count; i++) {
+        const struct oc_layout_member *member = &l->members[plan->parties[i]];
+        const struct peer *peer = oc_table_find(m, member->seat->key);
+
+        lost |= (uint32_t)peer->progress.was_reset << i;
+        cut_off |= (uint32_t)(!member->up && member->presence != OC_PRESENCE_STOPPED) << i;
+        away = away || (peer->progress.was_reset && (peer->may_owe || peer->doubt_seq != 0));
+    }
+    if (lost == 0 || l->factor == 1 || m->r->cfg.keep_doubted || OC_PLANT(REPLICA_LOST_HINTS)) {
+        return false;
+    }
+    /* With a new disk it joins again, as a future owner of its former ranges. */
+    uint32_t owners = (lost & plan->owners) != 0 ? plan->owners : plan->future;
+    bool majority = 2 * __builtin_popcount(owners & plan->up & ~lost) > __builtin_popcount(owners);
+
+    /* A majority without it has every hint. Else it may have formed one with those out of reach. */
+    return l->factor < 3 ? away : !majority && (away || (owners & cut_off & ~lost) != 0);
+}
+
+int oc_progress_save(const struct oc_members *m, struct oc_buf *out) {
+    oc_table_each (peer, m) {
+        uint64_t row[] = {peer->seat->key, peer->progress.seen, peer->progress.unconfirmed};
+
+        if (oc_is_member(peer) && oc_buf_append(out, row, sizeof row) != 0) {
+            return OC_E_EXHAUSTED;
+        }
+    }
+    return 0;
+}
+
+void oc_progress_load(struct oc_members *m, struct oc_span witnessed) {
+    uint64_t row[3];
+
+    for (size_t at = 0; at + sizeof row <= witnessed.len; at += sizeof row) {
+        memcpy(row, witnessed.p + at, sizeof row);
+        struct peer *peer = oc_table_find(m, row[0]);
+
+        if (peer != NULL) {
+            peer->progress.seen = oc_lesser(row[1], OC_STAMP_MAX);
+            peer->progress.unconfirmed = row[2];
+        }
+    }
+}

@@ -1,0 +1,107 @@
+/* For tests/e2e/test_replication_wire.py: decodes the named message from standard input, prints its
+ * fields to standard error, and encodes it again to standard output. */
+#include <stdio.h>
+
+#include "core/replica/wire.h"
+
+#define NUMBER(name) (void)fprintf(stderr, #name " %lu\n", m.name)
+#define BYTES(name)  (void)fprintf(stderr, #name " %.*s\n", (int)m.name.len, (const char *)m.name.p)
+
+static void echo_item(struct oc_span in, struct oc_buf *out) {
+    struct oc_item m;
+
+    OC_CHECK(oc_wire_get(in, OC_WIRE_ITEM, &m) == 0 && oc_wire_put(out, 0, OC_WIRE_ITEM, &m) == 0);
+    NUMBER(op);
+    NUMBER(stamp);
+    NUMBER(kind);
+    NUMBER(expires_at_s);
+    NUMBER(view);
+    NUMBER(hinted_at);
+    NUMBER(primary);
+    NUMBER(age_us);
+    NUMBER(from);
+    NUMBER(epoch);
+    NUMBER(reads);
+    NUMBER(len);
+    BYTES(key);
+    BYTES(value);
+    BYTES(skipped);
+    BYTES(content_type);
+}
+
+static void echo_reply(struct oc_span in, struct oc_buf *out) {
+    struct oc_reply m;
+
+    OC_CHECK(oc_wire_get(in, OC_WIRE_REPLY, &m) == 0 &&
+             oc_wire_put(out, 0, OC_WIRE_REPLY, &m) == 0);
+    NUMBER(answer);
+    NUMBER(wait_ms);
+    NUMBER(hinted_at);
+    NUMBER(clock);
+}
+
+static void echo_row(struct oc_span in, struct oc_buf *out) {
+    struct oc_row m;
+
+    OC_CHECK(oc_wire_get(in, OC_WIRE_ROW, &m) == 0 && oc_wire_put(out, 0, OC_WIRE_ROW, &m) == 0);
+    NUMBER(birth);
+    NUMBER(seq);
+    NUMBER(role);
+    NUMBER(presence);
+    NUMBER(wanted_factor);
+    NUMBER(voter);
+    NUMBER(served);
+    NUMBER(handed);
+    NUMBER(replaces);
+    NUMBER(newcomer);
+    NUMBER(split);
+    NUMBER(lapses);
+    BYTES(id);
+    BYTES(addr);
+    BYTES(zone);
+    BYTES(tokens);
+}
+
+static void echo_hello(struct oc_span in, struct oc_buf *out) {
+    struct oc_hello m;
+
+    OC_CHECK(oc_wire_get(in, OC_WIRE_HELLO, &m) == 0 &&
+             oc_wire_put(out, 0, OC_WIRE_HELLO, &m) == 0);
+    NUMBER(from);
+    NUMBER(to);
+    NUMBER(run);
+    NUMBER(clock);
+    NUMBER(view);
+    NUMBER(factor);
+    NUMBER(factor_epoch);
+    NUMBER(side.owners);
+    NUMBER(side.least);
+    NUMBER(flags);
+    NUMBER(removed_birth);
+    NUMBER(lease_ms);
+    NUMBER(to_birth);
+    NUMBER(birth);
+    NUMBER(session);
+    NUMBER(progress);
+    NUMBER(to_progress);
+    NUMBER(reset_at);
+    for (struct oc_row row; oc_wire_next(&in, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0;) {
+        OC_CHECK(oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row) == 0);
+    }
+}
+
+int main(int argc, char **argv) {
+    uint8_t bytes[4096];
+    struct oc_span in = oc_span(bytes, fread(bytes, 1, sizeof bytes, stdin));
+    struct oc_buf out;
+
+    OC_CHECK(argc == 2);
+    oc_buf_init(&out, SIZE_MAX);
+    (strcmp(argv[1], "Item") == 0    ? echo_item
+     : strcmp(argv[1], "Reply") == 0 ? echo_reply
+     : strcmp(argv[1], "Row") == 0   ? echo_row
+                                     : echo_hello)(in, &out);
+    OC_CHECK(fwrite(out.data, 1, out.len, stdout) == out.len);
+    oc_buf_done(&out);
+    return 0;
+}
