@@ -1,9 +1,8 @@
 """Joins, leaves, a rolling restart and a crash under load, at factors 1 to 3.
 
 ./check --long runs the scenario as documented, at default settings, and prints the figures. The
-short run has fewer keys, a long deadline and a long lease. Stale reads and wrong bytes always
-fail it. Misses and errors fail it unless a stall can explain them: a running node was declared
-down, or the request was slow."""
+short run has fewer keys, a long deadline and a long lease. Stale reads, wrong bytes, misses
+and errors fail it, and so does a running node that is declared down."""
 
 import contextlib
 import math
@@ -27,10 +26,9 @@ from history import (
 )
 
 KEYS = 30_000 if LONG else 2_000
-ARGS = () if LONG else ("-lease-duration", "4s", "-handoff-timeout", "80s", "-workers", "2")
+ARGS = () if LONG else ("-lease-duration", "8s", "-handoff-timeout", "80s", "-workers", "2")
 MIX = {"get": 80, "multi": 2, "list": 2, "put": 14, "delete": 2}
 PAUSE_S = 0.004 if LONG else 0.03
-STALL_S = 1.4  # no time limit inside a node is shorter
 DOWN_S, BETWEEN_S = (2, 3) if LONG else (0, 0)
 
 
@@ -72,7 +70,7 @@ class Scenario:
         missed = len({op.key for op in found.missed})
         late = [op for op in found.errors if op.end > errors_until]
         if not LONG:
-            late = [op for op in late if op.start > errors_until and op.end - op.start < STALL_S]
+            late = [op for op in late if op.start > errors_until]
         self.rows.append(
             f"factor {self.factor}, {event}: {found.reads} reads, {len(found.stale)} stale, "
             f"{missed} keys missed, {len(found.errors)} errors"
@@ -82,11 +80,9 @@ class Scenario:
         self.deserved |= {
             line for line in verdicts(self.nodes) if self.killed and self.killed.node_id in line
         }
-        if LONG or set(verdicts(self.nodes)) <= self.deserved:
-            self.failures += [(event, "error", op) for op in late[:3]]
-            self.failures += [
-                (event, "miss", op) for op in found.missed if op.start > misses_until
-            ][:3]
+        self.failures += [(event, "verdict", v) for v in set(verdicts(self.nodes)) - self.deserved]
+        self.failures += [(event, "error", op) for op in late[:3]]
+        self.failures += [(event, "miss", op) for op in found.missed if op.start > misses_until][:3]
         return found
 
     def fill(self):
@@ -216,6 +212,38 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
         s.crash()
 
 
+@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.alone
+@pytest.mark.timeout(3600)
+def test_a_rolling_upgrade_at_factor_3(tmp_path, capsys):
+    """From the first release that replicates. Its journals are read while they hold hints."""
+    subprocess.run(
+        [os.path.join(ROOT, "tools", "build-previous"), "released"], check=True, timeout=3000
+    )
+    released = os.path.join(ROOT, ".deps", "released", "build", "src", "apps", "ocache")
+    with scenario(tmp_path, capsys, 3) as s:
+        for node in s.nodes:
+            node.program = released
+        s.fill()
+        for event, program in (("rolling upgrade", None), ("rolling downgrade", released)):
+            s.rolling_restart(lambda node, program=program: setattr(node, "program", program))
+            s.end(event)
+        s.begin()
+        s.stop(s.nodes[0])
+        s.load.sweep(put=9, delete=1)
+        s.end("writes that one node misses")
+        for node in s.nodes[1:3]:
+            s.stop(node)
+        for node in s.nodes:
+            node.program = None
+        s.up = s.nodes[:3]
+        start_together(s.up)
+        s.deserved = set(verdicts(s.nodes))
+        s.begin()
+        s.end("all upgrade at once")
+        assert not any("lost writes" in n.log() or "joining again" in n.log() for n in s.up)
+
+
 def test_keys_that_are_written_all_the_time_can_be_read(tmp_path):
     """The newest write of such a key is mostly pending, so reads must keep their result."""
     nodes = replicas(tmp_path, 2, "-replication-factor", "2", *ARGS)
@@ -229,7 +257,7 @@ def test_keys_that_are_written_all_the_time_can_be_read(tmp_path):
         load.use([])
         found = judge(load.ops)
         assert found.wrong == found.stale == []
-        assert verdicts(nodes) or found.errors == found.missed == []
+        assert found.errors == found.missed == []
     finally:
         load.close()
         close_all(nodes)

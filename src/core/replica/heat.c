@@ -67,14 +67,18 @@ void oc_replica_note_use(struct oc_replica_io *io, const struct oc_key_route *ro
     struct oc_replica *r = io->replica;
     const struct oc_layout *l = io->layout;
     struct oc_copy own;
+    uint32_t evicting = 0;
 
-    if (l->factor == 1 || l->generation != route->generation || !is_first_read(r->heat, key) ||
-        !r->env.peek(r->env.ctx, key, &own)) {
+    for (uint32_t i = 0; i < route->plan.count && l->generation == route->generation; i++) {
+        evicting |= (uint32_t)l->members[route->plan.parties[i]].evicts << i;
+    }
+    evicting &= route->plan.owners & route->plan.up;
+    if (evicting == 0 || !is_first_read(r->heat, key) || !r->env.peek(r->env.ctx, key, &own)) {
         return;
     }
     struct oc_item item = {.op = OC_ITEM_TOUCH, .key = key, .reads = own.reads, .len = own.len};
 
-    for (uint32_t bits = oc_plan_lenders(l, &route->plan); bits != 0; bits &= bits - 1) {
+    for (uint32_t bits = evicting; bits != 0; bits &= bits - 1) {
         io->tell(io, &l->members[route->plan.parties[__builtin_ctz(bits)]], &item);
     }
 }

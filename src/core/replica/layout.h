@@ -51,7 +51,7 @@ struct oc_layout_member {
     enum oc_presence_state presence;
     bool up;                 /* it answers us and has not stopped */
     bool voter;              /* it counts for majorities */
-    bool lends;              /* OC_HELLO_LENDS */
+    bool lends, evicts;      /* as in enum oc_hello_flags; false for this node */
     bool replaces, newcomer; /* as in struct oc_row */
     uint64_t session;        /* changes when it comes up: connect anew */
     /* Of a member that is down: */

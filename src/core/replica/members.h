@@ -18,7 +18,7 @@ void oc_members_check(const struct oc_members *m);
 
 enum oc_members_event_type {
     OC_MEMBERS_MISSED_WRITES,    /* a member has told us a hint */
-    OC_MEMBERS_HINTS_OVERFLOWED, /* ... that it has dropped its hints for us */
+    OC_MEMBERS_HINTS_OVERFLOWED, /* `member` has dropped its hints for us, at `stamp` */
     OC_MEMBERS_RIVAL_COMMITTED,  /* reads in progress must start over */
     OC_MEMBERS_STORED,           /* `member` has a write or purge with `stamp` */
     OC_MEMBERS_PURGED,           /* `purge` is done on this node */
@@ -45,6 +45,8 @@ struct oc_members_phase {
     bool hands_hints; /* it stops, and must now pass on its hints for members that are down */
     bool resolved;    /* no split or merge is waiting for its older values to be outdated */
     enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
+    bool leftovers_current;      /* no outage has delayed them since the merge, so their values may
+                                    spread */
     uint64_t unlogged_stamp;     /* at factor 1: of our last write in a split that no log has */
 };
 struct oc_members_phase oc_members_phase(const struct oc_members *m);

@@ -347,6 +347,9 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
         r->leftovers = false;
         job->leftover_op = oc_members_phase(r->members).leftover_op;
         job->phase = job->leftover_op != 0 ? 0 : 1;
+        if (!oc_members_phase(r->members).leftovers_current) {
+            job->leftover_op = OC_ITEM_OUTDATE;
+        }
         return l->held_count > 1 || l->held[0].since != 0 || job->phase == 0 ? &leftovers : NULL;
     case OC_DUTY_REPAIR:
         return choose_repair(job);

@@ -170,6 +170,8 @@ int oc_replica_drain(struct oc_replica *r);
 void oc_replica_stop(struct oc_replica *r, uint64_t timeout_ms);
 /* While the store cannot write, other members serve this node's keys. */
 void oc_replica_set_writable(struct oc_replica *r, bool writable);
+/* The store is filling up. From now on the other members tell this node which keys are read. */
+void oc_replica_expect_eviction(struct oc_replica *r);
 
 struct oc_replica_status {
     bool ready;     /* it has the leases and the hints of all members that are up */

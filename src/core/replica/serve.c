@@ -221,9 +221,11 @@ static void marker_stored(struct oc_ask *ask) {
     }
 }
 
-static void report(struct oc_replica *r, enum oc_members_event_type type) {
+static void report(struct oc_replica *r, enum oc_members_event_type type,
+                   const struct oc_item *item) {
     oc_replica_lock(r);
-    oc_members_step(r->members, (struct oc_members_event){.type = type});
+    oc_members_step(r->members, (struct oc_members_event){
+                                    .type = type, .member = item->from, .stamp = item->stamp});
     oc_replica_unlock(r);
 }
 
@@ -284,7 +286,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || needs_fence(l, item))) {
         ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
-            report(r, OC_MEMBERS_MISSED_WRITES);
+            report(r, OC_MEMBERS_MISSED_WRITES, item);
             if (may_have_lost_later(r, item, have ? &own : NULL)) {
                 ask->item.kind = OC_COPY_DELETED; /* which refuses the value */
             }
@@ -423,7 +425,7 @@ void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
         serve_purge(ask);
         break;
     case OC_ITEM_DIRTY:
-        report(r, OC_MEMBERS_HINTS_OVERFLOWED);
+        report(r, OC_MEMBERS_HINTS_OVERFLOWED, &ask->item);
         answer(ask, OC_ANSWER_DONE);
         break;
     case OC_ITEM_FETCH:

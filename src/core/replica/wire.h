@@ -26,7 +26,7 @@ enum oc_item_op {
     OC_ITEM_DIRTY,  /* hints for you were dropped: trust nothing that you have */
     OC_ITEM_CLOCK,  /* only tell your clock */
     OC_ITEM_DIGEST, /* `value` sums up what we share, before `stamp`: offer what differs */
-    /* Only for members that announce OC_HELLO_LENDS: */
+    /* Only for members that announce OC_HELLO_LENDS, or OC_HELLO_EVICTS for the last: */
     OC_ITEM_FETCH, /* push your value to the sender, unless it is older than `stamp` */
     OC_ITEM_AWAIT, /* is that push still running? */
     OC_ITEM_TOUCH, /* clients read this value */
@@ -148,8 +148,9 @@ enum oc_hello_flags {
         128, /* it has removed the receiver, and its side may be larger than it says */
     OC_HELLO_MISSED = 256,    /* it has had the receiver as down since that last gave it a lease */
     OC_HELLO_UNLOGGED = 512,  /* it has marked the receiver so */
-    OC_HELLO_LENDS = 1024,    /* it understands FETCH, AWAIT and TOUCH */
+    OC_HELLO_LENDS = 1024,    /* it understands FETCH and AWAIT */
     OC_HELLO_TOO_SLOW = 2048, /* its writes are held up by the receiver */
+    OC_HELLO_EVICTS = 4096,   /* it does, or soon will, so it wants TOUCH */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,

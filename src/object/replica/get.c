@@ -153,6 +153,15 @@ static bool on_data(struct oc_op *inner, const struct oc_op_data *data) {
     return false;
 }
 
+/* Another request's fetch may have brought the value since the lookup. */
+static bool has_just_arrived(const struct get *g) {
+    struct oc_object obj;
+
+    return g->route.plan.count > 1 && g->rq.waits == 0 &&
+           oc_objects_peek(g->rq.w->svc->cfg.objects, g->rq.key, &obj) == 0 &&
+           obj.kind == OC_OBJECT_VALUE;
+}
+
 static void on_local_miss(struct get *g) {
     struct oc_replica_request *rq = &g->rq;
     enum oc_verdict verdict =
@@ -163,6 +172,8 @@ static void on_local_miss(struct get *g) {
     } else if (oc_request_fetch(rq, &rq->key, 1) ||
                (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq))) {
         rq->step = route_get;
+    } else if (has_just_arrived(g)) {
+        retry(g);
     } else if (g->hold != 0) {
         g->found = false;
         release_held(rq);

@@ -306,6 +306,9 @@ static void on_timer(struct oc_timer *timer) {
         ++rep->ticks % STATS_EVERY == 0) {
         oc_objects_stats(rep->svc->cfg.objects, &stats);
         atomic_store(&rep->evicted, stats.evicted > 0);
+        if (stats.evicted > 0 || stats.physical_bytes > stats.cap_bytes / 4 * 3) {
+            oc_replica_expect_eviction(rep->machine);
+        }
     }
     tick(rep);
 }

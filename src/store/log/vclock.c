@@ -293,7 +293,9 @@ static void resume_run(struct oc_seglog *log, struct oc_span file) {
         r.sequence != 0 ? memcmp(r.boot_id, log->boot_id, sizeof r.boot_id) == 0 : log->same_boot;
 
     oc_n_raise(&log->newest_stamp, r.newest_stamp);
-    if ((r.flags & RUN_LOST) != 0 || !(safe || same_boot || is_new)) {
+    /* After a safe run, a cut takes only writes that were never acknowledged. */
+    if ((r.flags & RUN_LOST) != 0 ||
+        (!safe && (oc_n_get(&log->n.cut_bytes) > 0 || !(same_boot || is_new)))) {
         log->lost_writes = true;
     }
     if (log->lost_writes) {

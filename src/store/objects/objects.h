@@ -114,7 +114,7 @@ uint64_t oc_objects_newest_version(struct oc_objects *s);
 /* No stamp in the store is greater, and some write had this one; 0: none had any. No lock. */
 uint64_t oc_objects_newest_stamp(struct oc_objects *s);
 /* After load: acknowledged writes may be missing, because the last process did not stop cleanly
- * before a reboot and ran without OC_SYNC_ALWAYS, or because the log was cut or is damaged. If this
+ * before a reboot and ran without OC_SYNC_ALWAYS, or because the log is damaged. If this
  * process ends within ten seconds, the next one gets the same answer. */
 bool oc_objects_lost_writes(struct oc_objects *s);
 /* From now on values with a sequence number up to this one are answered as if they were not there.

@@ -348,10 +348,10 @@ static void base_checkpoint(struct oc_objects *s, const struct oc_recovery *rec)
     }
 }
 
-/* Was the log cut or damaged, or does it end before a position that is known to be durable? */
+/* Is the log damaged, or does it end before a position that is known to be durable? */
 static bool log_lacks_records(struct oc_seglog *log, const struct oc_recovery *rec,
                               uint64_t corrupt_before) {
-    return oc_n_get(&log->n.cut_bytes) > 0 || oc_n_get(&log->n.quarantined_segments) > 0 ||
+    return oc_n_get(&log->n.quarantined_segments) > 0 ||
            oc_n_get(&log->n.corrupt_records) > corrupt_before || atomic_load(&log->suspect) ||
            oc_log_pos_compare(log->end, oc_log_pos_max(rec->through, log->clock_marked)) < 0;
 }

@@ -81,16 +81,17 @@ static bool find_planted(void) {
         {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 93},
         {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 24, 1},
         {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 0, 1},
-        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 58},
+        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 73},
         {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 0, 1},
         {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 0, 6},
         {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 0, 2},
         {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 11, 1},
-        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 57},
-        {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 146},
+        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 74},
+        {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 160},
         {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES, 9, 7},
-        {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 1},
+        {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 3},
         {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER, 36, 1},
+        {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES, 42, 8},
     };
     bool all = true;
 

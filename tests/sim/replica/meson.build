@@ -13,3 +13,4 @@ test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', 
 test('replication: situations that went wrong', sim_replica, args: ['--scripts', '--seeds', '2'], suite: 'unit', timeout: 240)
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
+executable('sim_replica_rest', 'rest.c', include_directories: inc, dependencies: replica_dep)

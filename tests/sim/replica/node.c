@@ -269,6 +269,7 @@ static void open_store(struct sim_node *n) {
         .shards = 2,
         .recovery_threads = 1,
         .stamped = true,
+        .sync = sim.syncs ? OC_SYNC_ALWAYS : OC_SYNC_NONE,
     };
 
     OC_CHECK(oc_objects_open(&cfg, &n->store, NULL) == 0 && oc_objects_load(n->store, NULL) == 0);
@@ -308,6 +309,9 @@ void sim_node_start(struct sim_node *n) {
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
     OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);
+    if (sim.evicts) {
+        oc_replica_expect_eviction(n->replica);
+    }
     sim_service_open(n);
     sim_io_init(n, &n->thread);
     sim_io_init(n, n->worker.replica);
@@ -379,6 +383,9 @@ void sim_node_restore(struct sim_node *n) {
 void sim_node_lose_power(struct sim_node *n) {
     sim_log("%s has lost power", n->id);
     sim_disk_power_loss(n->disk);
+    if (sim.syncs) {
+        return;
+    }
     n->journal.len -= sim_below(n->journal.len / (sim_chance(0.3) ? 1 : 8) + 1);
     n->went_back = true;
 }

@@ -248,6 +248,7 @@ static void outage_step(void) {
     bool mixed = sim.kind == SIM_MIXED;
     uint64_t ms = sim_below(sim_chance(0.5) ? 2000 : sim_chance(0.8) ? 8000 : 20000);
 
+    settle(); /* earlier pauses can have made a node step aside, which is an outage too */
     if (mixed) {
         join_or_drain();
         /* A new node that reaches no seed starts a cluster of its own. */

@@ -447,8 +447,18 @@ static void lose_power_with_hints(void) {
     sim_world_run(4000);
     sim_node_kill(&sim.nodes[2]);
     sim_node_lose_power(&sim.nodes[2]);
-    start(&sim.nodes[1]);
+    if (sim_chance(0.3)) { /* and its disk, with its tokens */
+        sim_node_erase(&sim.nodes[2]);
+        for (uint32_t i = 0; i < sim.nodes[2].token_count; i++) {
+            sim.nodes[2].tokens[i] = (uint32_t)oc_rng_next(&sim_world.rng);
+        }
+    }
     start(&sim.nodes[2]);
+    sim_world_run(sim_below(2) * 1000);
+    sim.blocked[1][3] = sim_chance(0.5); /* node 1 gets a lease before its first layout */
+    start(&sim.nodes[1]);
+    sim_world_run(300);
+    heal();
     sim_world_run(4000);
 }
 
@@ -460,6 +470,22 @@ static void lose_power_everywhere(void) {
         start(&sim.nodes[i]);
     }
     sim_world_run(4000);
+}
+
+static void lose_power_with_syncs(void) {
+    sim.syncs = true;
+    for (uint32_t i = 1; i <= 3; i++) {
+        restart(&sim.nodes[i]);
+    }
+    sim_world_run(2000);
+    sim.errors_until_ns = ALWAYS;
+    for (uint32_t i = 1; i <= 3; i++) {
+        crash(&sim.nodes[i]);
+        sim_node_lose_power(&sim.nodes[i]);
+    }
+    for (uint32_t i = 1; i <= 3; i++) {
+        start(&sim.nodes[i]);
+    }
 }
 
 static void evict_on_one_node(void) {
@@ -479,7 +505,9 @@ static void evict_on_one_node(void) {
 static void slow_down_a_disk(void) {
     sim.nodes[1].store_delay_ns = 600 * SIM_MS;
     sim_world_run(14000);
-    if (!status_of(1).aside || status_of(2).times_aside + status_of(3).times_aside > 0) {
+    /* At factor 2 it may be the primary of nearly all its keys, and get too few copies. */
+    if ((sim.factor == 3 && !status_of(1).aside) ||
+        status_of(2).times_aside + status_of(3).times_aside > 0) {
         sim_fail(SIM_SETTLES, "the slow node, and no other, must be passed over");
     }
     sim.nodes[1].store_delay_ns = 0;
@@ -500,24 +528,21 @@ static void replace_a_stopped_node(void) {
 /* Both sides drop their values, while a joining node takes copies from each and passes them on. */
 static void overflow_during_a_change(void) {
     sim.hint_bytes = 1500;
+
     excuse_all();
-    for (uint32_t i = 1; i <= 7; i++) {
-        sim_node_kill(&sim.nodes[i]);
-        start(&sim.nodes[i]);
+    for (uint32_t i = 1; i <= 3; i++) {
+        restart(&sim.nodes[i]);
     }
     settle();
-    cut_in_two(0x4e);
-    (void)sim_node_drain(&sim.nodes[5]); /* a refusal changes nothing */
+    cut_in_two(1u << 1);
     start(&sim.nodes[0]);
-    sim_world_run(16000);
+    sim_world_run(18000);
     sim.idle = true;
-    for (unsigned i = 0; i < 40; i++) { /* link by link */
-        uint64_t a = sim_below(SIM_NODES_MAX);
-        uint64_t b = sim_below(SIM_NODES_MAX);
-
-        sim.cut[a][b] = sim.cut[b][a] = false;
-        sim_world_run(100);
-    }
+    heal();
+    sim.cut[1][2] = sim.cut[2][1] = true;
+    sim.nodes[3].store_delay_ns = sim_below(800) * SIM_MS; /* it is the last to be refilled */
+    sim_world_run(5000);
+    sim.nodes[3].store_delay_ns = 0;
 }
 
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
@@ -563,5 +588,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {slow_down_a_disk, 2, 3, false},
     {replace_a_stopped_node, 1, 3, false},
     {replace_a_stopped_node, 3, 3, false},
-    {overflow_during_a_change, 5, 7, false},
+    {overflow_during_a_change, 5, 3, false},
+    {lose_power_with_syncs, 3, 3, false},
+    {slow_down_a_disk, 3, 3, false},
 };

@@ -86,6 +86,7 @@ struct sim {
     uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
     bool removed; /* a node has had to join again, or may have formed a cluster of its own */
     uint64_t layout_changed_ns; /* on any node */
+    bool syncs;                 /* nodes start with -sync always */
     bool no_lists;              /* they show only what the primaries have */
     bool flushed;               /* a node has made all others drop their values */
     uint32_t dropped;           /* the nodes (bits) that have dropped theirs for lack of hints */
@@ -235,7 +236,7 @@ void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 42u
+#define SIM_SCRIPTS 44u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -72,9 +72,10 @@ static int record(struct oc_members *m, struct peer *peer, struct oc_span hint, 
     struct oc_journal_record rec = {.hint_for = peer->seat->key, .hint = hint, .stamp = stamp};
 
     if (hint.p[0] == OC_HINT_DIRTY) {
+        rec.stamp = now;
         oc_hints_free(m, peer); /* it stands for all of them, also when the journal is read */
     }
-    int rc = oc_hints_add(m, peer, hint, stamp);
+    int rc = oc_hints_add(m, peer, hint, rec.stamp);
 
     peer->owed_at = now;
     m->r->stats.hints_recorded++;

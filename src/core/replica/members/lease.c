@@ -65,7 +65,8 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
                        ? to->session
                        : oc_clock_read(m->r),
         .flags =
-            OC_HELLO_LENDS | (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) | flags |
+            OC_HELLO_LENDS | (m->evicts ? OC_HELLO_EVICTS : 0) |
+            (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) | flags |
             (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
             (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(m, to) ? OC_HELLO_UNSURE : 0) |
@@ -80,6 +81,23 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
     return h;
 }
 
+/* The rows that `to` lacks: all of them, or only our own. */
+static int put_rows(const struct oc_members *m, const struct peer *to, bool all,
+                    struct oc_buf *out) {
+    int rc = 0;
+
+    if (to->acked_changes == m->changes) {
+        return 0;
+    }
+    oc_table_each (peer, m) {
+        if (rc == 0 && peer->row.birth != 0 && peer->changed > to->acked_changes &&
+            (all || peer == m->self)) {
+            rc = oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &peer->row);
+        }
+    }
+    return rc;
+}
+
 static void send_hello(struct oc_replica_io *io, struct peer *peer, uint64_t now_ns) {
     struct oc_members *m = io->replica->members;
     struct oc_hello hello = make_hello(m, peer);
@@ -91,12 +109,7 @@ static void send_hello(struct oc_replica_io *io, struct peer *peer, uint64_t now
     /* A member that is down gets our own row only, until it answers. */
     bool all = !peer->failed && peer->liveness != OC_PEER_DOWN;
 
-    oc_table_each (other, m) {
-        if (rc == 0 && other->row.birth != 0 && other->changed > peer->acked_changes &&
-            (all || peer->disagrees || other == m->self)) {
-            rc = oc_wire_put(&out, OC_ROWS_FIELD, OC_WIRE_ROW, &other->row);
-        }
-    }
+    rc = rc != 0 ? rc : put_rows(m, peer, all || peer->disagrees, &out);
     peer->asking =
         rc == 0 &&
         io->hello(io, peer->moved_to != NULL && !oc_is_up(peer) ? peer->moved_to : peer->seat,
@@ -136,6 +149,7 @@ static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
         peer->down_ns > 0 && !oc_has_left(peer) && m->r->ticked_ns < peer->heard_until_ns
             ? peer->apart_ns + step_ns
             : 0;
+    m->leftovers_current = m->leftovers_current && peer->down_ns < OC_NS_PER_S;
     /* Writes skip a node that has stopped, even if it still runs. */
     peer->may_owe =
         peer->may_owe || (oc_is_up(peer) && m->self->row.presence == OC_PRESENCE_STOPPED);
@@ -236,6 +250,14 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
 
 /* ---- what a hello says ---- */
 
+/* At rest a hello only extends a lease, which the next tick publishes. This keeps its cost
+ * independent of the number of members. */
+static void settle_after_hello(struct oc_members *m, uint64_t now_ns) {
+    if (!oc_is_at_rest(m, now_ns)) {
+        oc_self_settle(m, now_ns);
+    }
+}
+
 /* The members take a later process for this node, and no longer tell it of their writes. It serves
  * nothing, and joins again once they cannot reach that process. */
 static void resolve_twin(struct oc_members *m, const struct peer *peer, const struct oc_hello *h) {
@@ -279,7 +301,8 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     peer->heard_clock = h->clock;
     peer->heard_view = h->view;
     peer->heard_session = h->session;
-    m->layout_due = m->layout_due || ((peer->flags ^ h->flags) & OC_HELLO_LENDS) != 0;
+    m->layout_due =
+        m->layout_due || ((peer->flags ^ h->flags) & (OC_HELLO_LENDS | OC_HELLO_EVICTS)) != 0;
     peer->flags = h->flags;
     peer->side = h->side;
     peer->heard_until_ns = m->r->ticked_ns + RECENT_NS;
@@ -338,7 +361,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
         adopt_factor(m, h);
         (void)merge_rows(m, request, h, false, now_ns); /* they were valid above */
     }
-    oc_self_settle(m, now_ns);
+    settle_after_hello(m, now_ns);
     struct oc_hello reply = make_hello(m, peer);
 
     if (oc_is_up(peer) && h->view == m->view && !m->layout_due && oc_hints_are_told(peer)) {
@@ -354,12 +377,8 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     rc = oc_wire_put(response, 0, OC_WIRE_HELLO, &reply);
     /* A node that has left takes no more calls, but needs the current view for its last requests.
      */
-    if (oc_has_left(peer) && peer->failed && h->view != m->view) {
-        oc_table_each (other, m) {
-            if (rc == 0 && other->row.birth != 0 && other->changed > peer->acked_changes) {
-                rc = oc_wire_put(response, OC_ROWS_FIELD, OC_WIRE_ROW, &other->row);
-            }
-        }
+    if (rc == 0 && oc_has_left(peer) && peer->failed && h->view != m->view) {
+        rc = put_rows(m, peer, true, response);
     }
     return rc;
 }
@@ -401,7 +420,7 @@ static void hello_answered(struct oc_members *m, struct peer *peer, const struct
     oc_pace_greeted(peer, now_ns - peer->asked_ns);
     peer->acked_changes = peer->asked_changes;
     hear(m, peer, h);
-    oc_self_settle(m, now_ns);
+    settle_after_hello(m, now_ns);
     /* It is up only once we agree, so that we know the state in which it returns. */
     peer->disagrees = h->view != m->view;
     if (!peer->disagrees && !is_one_way(peer)) {
@@ -440,7 +459,7 @@ void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct 
         } else {
             hello_failed(m, peer, code, now_ns);
         }
-        oc_self_settle(m, now_ns);
+        settle_after_hello(m, now_ns);
         if (peer->next_hello_ns <= now_ns) {
             m->r->env.wake(m->r->env.ctx);
         }

@@ -114,13 +114,28 @@ static void fall_behind(struct oc_members *m, bool overflowed) {
     }
 }
 
+/* A journal that went back in time repeats an old overflow, just when our copies are needed. */
+static bool is_new_overflow(struct peer *peer, uint64_t stamp) {
+    if (peer == NULL || peer->progress.seen == 0) {
+        return true;
+    }
+    uint64_t last = peer->progress.overflow;
+
+    peer->progress.overflow = oc_greater(last, stamp);
+    return stamp > last;
+}
+
 void oc_members_step(struct oc_members *m, struct oc_members_event event) {
     struct peer *peer = oc_table_find(m, event.member);
 
     switch (event.type) {
     case OC_MEMBERS_MISSED_WRITES:
+        fall_behind(m, false);
+        break;
     case OC_MEMBERS_HINTS_OVERFLOWED:
-        fall_behind(m, event.type == OC_MEMBERS_HINTS_OVERFLOWED);
+        if (is_new_overflow(peer, event.stamp)) {
+            fall_behind(m, true);
+        }
         break;
     case OC_MEMBERS_RIVAL_COMMITTED:
         m->layout_due = true;
@@ -172,6 +187,7 @@ struct oc_members_phase oc_members_phase(const struct oc_members *m) {
                        m->self->row.presence != OC_PRESENCE_CATCHING_UP,
         .resolved = m->leftover_op == 0 && !m->split.disputed && !m->split.lapse_due,
         .leftover_op = m->leftover_op,
+        .leftovers_current = m->leftovers_current,
         .unlogged_stamp = m->factor == 1 ? m->apart_stamp : 0,
     };
 }

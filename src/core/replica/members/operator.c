@@ -103,6 +103,12 @@ void oc_replica_set_writable(struct oc_replica *r, bool writable) {
     unlock_and_wake(m);
 }
 
+void oc_replica_expect_eviction(struct oc_replica *r) {
+    oc_replica_lock(r);
+    r->members->evicts = true;
+    oc_replica_unlock(r);
+}
+
 /* A node that ends its drain as it is cut off is the only one that knows of that. */
 static bool is_view_shared(const struct oc_members *m) {
     oc_table_each (peer, m) {

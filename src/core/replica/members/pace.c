@@ -14,7 +14,7 @@
 #define SLOW_SCORE     2u /* for a slow window; any other takes 1 off */
 #define COMPLAIN_SCORE 8u
 #define REST_MIN_NS    (15 * OC_NS_PER_S)
-#define NEEDED_NS      (2 * OC_NS_PER_S)
+#define NEEDED_NS      (500 * OC_NS_PER_MS)
 
 uint32_t oc_pace_begin(struct oc_seat *to, uint64_t bytes) {
     uint32_t weight = (uint32_t)oc_greater(WEIGHT / (1 + bytes / CALL_BYTES), 1);

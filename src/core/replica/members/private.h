@@ -30,9 +30,10 @@ struct peer {
     struct oc_row row; /* its spans point into `seat` */
     uint64_t changed;  /* the value of oc_members.changes when the row last changed */
     bool in_ring;
-    struct oc_seat *moved_to; /* where the ring says that it is, until it answers; or NULL */
-    bool legacy;              /* it does not replicate */
-    bool served_alone;        /* it became READY since the held ranges were computed */
+    struct oc_seat *former_seat; /* that it had as an owner, before it joined again; or NULL */
+    struct oc_seat *moved_to;    /* where the ring says that it is, until it answers; or NULL */
+    bool legacy;                 /* it does not replicate */
+    bool served_alone;           /* it became READY since the held ranges were computed */
 
     enum oc_liveness liveness;
     uint64_t session;                 /* the clock when it last came up */
@@ -66,7 +67,9 @@ struct peer {
         uint64_t seen;        /* the greatest progress that it has shown; 0: unknown */
         uint64_t unconfirmed; /* our own at a start, until it has told what it saw; then 0 */
         uint64_t reset_at;    /* of its last reset that we have acted on */
+        uint64_t overflow;    /* the stamp of the last overflow of its hints that it has told us */
         bool was_reset;       /* since the held ranges were computed */
+        bool lost_hints;      /* ... while it may have had hints for us */
     } progress;
     struct oc_pace {
         uint64_t best_rtt_ns; /* of a hello; 0: none was answered */
@@ -101,9 +104,10 @@ struct oc_members {
     bool tentative;         /* some held range may be */
     bool drop_tentative;    /* a member has reported a lapse */
     bool has_ticked;        /* so it knows its contacts */
-    bool unwritable, fallback;
+    bool unwritable, evicts, fallback;
     bool drain_due;              /* it begins once this node has joined */
     bool incomplete;             /* FILLING is due or under way */
+    bool leftovers_current;      /* as in struct oc_members_phase */
     enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
     uint64_t stop_by_ns, reasserted_ns;
     uint64_t copied_generation; /* the layout for which the copy pass is complete */
@@ -178,6 +182,11 @@ static inline uint64_t oc_lease_ns(const struct oc_members *m) {
 
     return (m->r->cfg.lease_ms != 0 ? m->r->cfg.lease_ms : usual) * OC_NS_PER_MS;
 }
+/* Every member is up and full, and has lately given us a lease. */
+static inline bool oc_is_at_rest(const struct oc_members *m, uint64_t now_ns) {
+    return !m->layout_due && m->r->layout->steady && !m->self->row.newcomer &&
+           now_ns + oc_lease_ns(m) / 2 < atomic_load(&m->r->fresh_ns);
+}
 #define oc_table_each(it, m)                                                                       \
     for (struct peer **at_ = (m)->peers, *(it);                                                    \
          at_ != (m)->peers + (m)->peer_count && ((it) = *at_, true); at_++)
@@ -234,7 +243,7 @@ void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_h
 /* Whether a member that was reset may have had the only hints for our entries in this range. */
 bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *l,
                             const struct oc_plan *plan);
-/* For each member three numbers of 64 bits: its seat key, `seen` and `unconfirmed`. */
+/* For each member four numbers of 64 bits: its seat key, `seen`, `unconfirmed`, `overflow`. */
 int oc_progress_save(const struct oc_members *m, struct oc_buf *out);
 void oc_progress_load(struct oc_members *m, struct oc_span witnessed);
 

@@ -85,6 +85,8 @@ void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_h
         h->reset_at > peer->progress.reset_at) {
         peer->progress.reset_at = h->reset_at;
         peer->progress.was_reset = m->layout_due = true;
+        /* Its next lease ends our doubt, and may come before the next layout. */
+        peer->progress.lost_hints |= peer->may_owe || peer->doubt_seq != 0;
     }
     peer->progress.seen = h->reset_at == 0 ? 0 : oc_greater(peer->progress.seen, h->progress);
 }
@@ -101,13 +103,12 @@ bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *
 
         lost |= (uint32_t)peer->progress.was_reset << i;
         cut_off |= (uint32_t)(!member->up && member->presence != OC_PRESENCE_STOPPED) << i;
-        away = away || (peer->progress.was_reset && (peer->may_owe || peer->doubt_seq != 0));
+        away = away || peer->progress.lost_hints;
     }
     if (lost == 0 || l->factor == 1 || m->r->cfg.keep_doubted || OC_PLANT(REPLICA_LOST_HINTS)) {
         return false;
     }
-    /* With a new disk it joins again, as a future owner of its former ranges. */
-    uint32_t owners = (lost & plan->owners) != 0 ? plan->owners : plan->future;
+    uint32_t owners = plan->owners;
     bool majority = 2 * __builtin_popcount(owners & plan->up & ~lost) > __builtin_popcount(owners);
 
     /* A majority without it has every hint. Else it may have formed one with those out of reach. */
@@ -116,7 +117,8 @@ bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *
 
 int oc_progress_save(const struct oc_members *m, struct oc_buf *out) {
     oc_table_each (peer, m) {
-        uint64_t row[] = {peer->seat->key, peer->progress.seen, peer->progress.unconfirmed};
+        uint64_t row[] = {peer->seat->key, peer->progress.seen, peer->progress.unconfirmed,
+                          peer->progress.overflow};
 
         if (oc_is_member(peer) && oc_buf_append(out, row, sizeof row) != 0) {
             return OC_E_EXHAUSTED;
@@ -126,7 +128,7 @@ int oc_progress_save(const struct oc_members *m, struct oc_buf *out) {
 }
 
 void oc_progress_load(struct oc_members *m, struct oc_span witnessed) {
-    uint64_t row[3];
+    uint64_t row[4];
 
     for (size_t at = 0; at + sizeof row <= witnessed.len; at += sizeof row) {
         memcpy(row, witnessed.p + at, sizeof row);
@@ -135,6 +137,7 @@ void oc_progress_load(struct oc_members *m, struct oc_span witnessed) {
         if (peer != NULL) {
             peer->progress.seen = oc_lesser(row[1], OC_STAMP_MAX);
             peer->progress.unconfirmed = row[2];
+            peer->progress.overflow = row[3];
         }
     }
 }

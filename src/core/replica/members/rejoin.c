@@ -8,6 +8,12 @@
 struct oc_side oc_own_side(struct oc_members *m, const struct peer *other) {
     uint64_t now_ns = oc_replica_now_ns(m->r);
     struct oc_side side = {.least = UINT64_MAX};
+    const struct oc_layout *l = m->r->layout;
+
+    if (oc_is_at_rest(m, now_ns) && oc_is_member(other) && l->count > 1) {
+        return (struct oc_side){l->count - 1,
+                                l->members[l->members[0].seat == other->seat].seat->key};
+    }
 
     oc_table_each (peer, m) {
         bool present =

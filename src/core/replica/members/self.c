@@ -159,6 +159,10 @@ static void stop_or_resume(struct oc_members *m, const struct poll *p, uint64_t 
     bool done = (copied || spare) && m->hand != OC_HAND_DUE && !p->owed;
 
     if (presence == OC_PRESENCE_STOPPED) {
+        if (m->self->row.voter) { /* it had only stepped aside */
+            m->self->row.voter = false;
+            oc_self_changed(m);
+        }
         return;
     }
     if (done || now_ns >= m->stop_by_ns || p->others == 0 || m->r->layout == NULL || m->fallback) {

@@ -62,6 +62,7 @@ void oc_table_delete(struct oc_members *m, struct peer *peer) {
     m->peer_count--;
     oc_hints_free(m, peer);
     oc_ref_put(&peer->seat->ref);
+    oc_ref_put(peer->former_seat != NULL ? &peer->former_seat->ref : NULL);
     oc_ref_put(peer->moved_to != NULL ? &peer->moved_to->ref : NULL);
     free(peer);
 }
@@ -182,7 +183,8 @@ void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     }
     row->presence = presence;
     row->served += presence == OC_PRESENCE_READY;
-    row->voter = row->voter && presence != OC_PRESENCE_STOPPED;
+    /* A node that steps aside keeps its vote, so that it can restore a majority at once. */
+    row->voter = row->voter && (presence != OC_PRESENCE_STOPPED || m->pace.aside);
     row->handed = false;
     row->replaces = row->replaces && presence != OC_PRESENCE_READY;
     oc_self_changed(m);
@@ -239,6 +241,11 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
     bool was_member = oc_is_member(peer);
     struct oc_row living = *row;
 
+    if (was_member && peer->row.role != OC_ROLE_JOINING) {
+        oc_ref_put(peer->former_seat != NULL ? &peer->former_seat->ref : NULL);
+        peer->former_seat = peer->seat;
+        oc_ref_get(&peer->seat->ref);
+    }
     distrust_copies(m, peer);
     living.role = row->role == OC_ROLE_REMOVED ? OC_ROLE_DRAINING : row->role;
     living.split = row->role == OC_ROLE_REMOVED ? row->split : OC_SPLIT_NONE;
@@ -265,6 +272,7 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         h->removed_birth < m->self->row.birth) {
         oc_members_log(m, false, "merging with nodes that started apart", peer->seat->id);
         m->leftover_op = OC_ITEM_OFFER;
+        m->leftovers_current = true;
         m->r->stats.merges++;
         m->split.replayed = false;
         oc_self_step(m, OC_SELF_LOST_RANGES);

@@ -64,20 +64,60 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
         range->since = h->newest_seq;
         range->tentative = true;
         h->dropped = h->dropped || dropped;
-    } else if (h->any_reset && oc_progress_lost_hints(h->m, h->l, plan)) {
-        h->gained = true;
-        range->tentative = true;
-        range->since = h->newest_seq;
     } else if (stands_in && was_served_alone(h, plan)) {
         range->since = h->newest_seq;
     } else if (range->since < h->m->distrust_seq) {
         range->since = h->m->distrust_seq;
-        range->tentative |= h->l->factor > 1; /* it is refilled like a range that was gained */
+        /* It is refilled like a range that was gained, perhaps with the other side's old values. */
+        range->tentative |= h->l->factor > 1 && !OC_PLANT(REPLICA_KEEP_REFILLS);
     }
     /* A new node starts out holding everything, and keeps the ranges in which a stand-in passes it.
      */
     range->tentative |= bit != 0 && h->l->members[h->l->self].newcomer;
     h->m->tentative = h->m->tentative || range->tentative;
+}
+
+static void drop_unhinted(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
+    struct holding *h = arg;
+
+    if (range->since != OC_NOT_HELD && oc_progress_lost_hints(h->m, h->l, plan)) {
+        range->since = h->newest_seq;
+        range->tentative = true;
+        h->gained = true;
+    }
+}
+
+/* A member with a new disk has new tokens, but its hints were for the ranges of its old ones. */
+static int apply_resets(struct holding *h, struct oc_buf *held) {
+    struct oc_layout *past = oc_layout_new(h->l->count);
+    struct oc_buf before = *held;
+
+    if (past == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    past->factor = past->next_factor = h->l->factor;
+    for (; past->count < h->l->count; past->count++) {
+        struct oc_layout_member member = h->l->members[past->count];
+        const struct peer *peer = oc_table_find(h->m, member.seat->key);
+
+        if (peer->progress.was_reset && member.role == OC_ROLE_JOINING &&
+            peer->former_seat != NULL) {
+            member = (struct oc_layout_member){.seat = peer->former_seat, .role = OC_ROLE_FULL};
+        }
+        oc_ref_get(&member.seat->ref);
+        past->members[past->count] = member;
+    }
+    int rc = oc_layout_finish(past, h->l);
+
+    oc_buf_init(held, SIZE_MAX);
+    rc = rc != 0
+             ? rc
+             : oc_layout_hold(past, (void *)before.data, before.len / sizeof(struct oc_held_range),
+                              drop_unhinted, h, held);
+    h->m->tentative = h->m->tentative || h->gained;
+    oc_buf_done(&before);
+    oc_ref_put(&past->ref);
+    return rc;
 }
 
 static int compute_held(struct holding *h, struct oc_layout *l) {
@@ -96,6 +136,7 @@ static int compute_held(struct holding *h, struct oc_layout *l) {
         count = folded.len / sizeof *before;
     }
     rc = rc != 0 ? rc : oc_layout_hold(l, before, count, hold_since, h, &held);
+    rc = rc != 0 || !h->any_reset ? rc : apply_resets(h, &held);
     oc_buf_done(&folded);
     l->held = (void *)held.data;
     l->held_count = (uint32_t)(held.len / sizeof *before);
@@ -123,6 +164,7 @@ static void describe_member(struct oc_members *m, struct peer *peer, uint64_t ne
         .replaces = peer->row.replaces != 0,
         .newcomer = peer->row.newcomer != 0 && peer->row.role == OC_ROLE_JOINING,
         .session = peer->session,
+        .evicts = (peer->flags & OC_HELLO_EVICTS) != 0,
         .lends = (peer->flags & OC_HELLO_LENDS) != 0,
     };
     oc_ref_get(&peer->seat->ref);
@@ -283,7 +325,7 @@ static void publish_layout(struct oc_members *m, uint64_t now_ns) {
     m->r->layout = l;
     m->layout_due = m->fold_doubts = m->drop_tentative = false;
     oc_table_each (peer, m) {
-        peer->served_alone = peer->progress.was_reset = false;
+        peer->served_alone = peer->progress.was_reset = peer->progress.lost_hints = false;
     }
     if (l->steady || m->fallback) {
         m->copied_generation = l->generation; /* nobody needs a copy */
