@@ -8,7 +8,7 @@
 #include "orbitkv.h"
 
 #define STEP_MS    100u
-#define SLICE_KEYS 2048u
+#define SLICE_KEYS 512u
 
 /* Its copies of the keys and of the name follow the parts. */
 struct request {
