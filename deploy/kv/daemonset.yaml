@@ -45,6 +45,8 @@ spec:
       tolerations:
         - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
       hostNetwork: true
+      # Covers --drain-timeout-secs and --shared-cache-flush-ms, with 30 s to spare.
+      terminationGracePeriodSeconds: 60
       # For CUDA IPC.
       hostIPC: true
       hostPID: true

@@ -386,6 +386,10 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .peer_limits = {(uint64_t)v->peer_stall_ms, (uint64_t)v->peer_retry_ms,
                         (uint64_t)v->peer_progress_ms},
         .transfer_fanout = (unsigned)v->transfer_fanout,
+        .pooling = v->pooling != 0,
+        .pooling_bytes_per_s = v->pooling_rate,
+        .pooling_wait_ms = (uint64_t)v->pooling_wait_ms,
+        .drain_ms = (uint64_t)v->drain_timeout_s * 1000,
         .transports = v->transports,
         .catalog_budget_bytes =
             v->catalog_budget != UINT64_MAX

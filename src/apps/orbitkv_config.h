@@ -135,6 +135,21 @@
       "Memory for inventory changes that catalog nodes have not acknowledged. An overflow causes " \
       "a snapshot.",                                                                               \
       .min = 1)                                                                                    \
+    X(ENUM, pooling, "pooling", "on",                                                              \
+      "Use the managers' memory as one pool: evict duplicates first, and move last copies to "     \
+      "peers with colder memory.",                                                                 \
+      .words = "off|on")                                                                           \
+    X(SIZE, pooling_rate, "pooling-rate", "4gb",                                                   \
+      "Most bytes of last copies that this manager moves to peers in a second, except in a "       \
+      "drain.",                                                                                    \
+      .min = 1 << 10)                                                                              \
+    X(INT64, pooling_wait_ms, "pooling-wait-ms", "50",                                             \
+      "Longest time that a save or a query waits for last copies to move out, if it would "        \
+      "evict them and needs more than 1/32 of the pool.",                                          \
+      .min = 0, .max = 10000)                                                                      \
+    X(INT64, drain_timeout_s, "drain-timeout-secs", "20",                                          \
+      "Longest time for handing last copies to peers after SIGTERM. 0 skips that.", .min = 0,      \
+      .max = OC_KV_DRAIN_S_MAX, .seconds = true)                                                   \
     X(SIZE, transfer_budget, "transfer-budget", "auto",                                            \
       "Bytes that may be pinned for other managers. auto is half of the pool.", .words = "auto",   \
       .min = 1)                                                                                    \

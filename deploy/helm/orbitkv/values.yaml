@@ -53,6 +53,8 @@ tolerations:
   - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
 affinity: {}
 priorityClassName: ""
+# Covers --drain-timeout-secs and --shared-cache-flush-ms, with 30 s to spare.
+terminationGracePeriodSeconds: 60
 serviceAccountName: ""
 podLabels: {}
 podAnnotations: {}

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from .. import _gpu_check
 from .._errors import Error
-from . import _bench, _doctor, _drop, _placement, _status
+from . import _bench, _doctor, _drain, _drop, _placement, _status
 from ._manager import DEFAULT_ADDRESS, Failure, printable
 
 
@@ -30,7 +30,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"orbitkv {_version()}")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     modules = {"status": _status, "doctor": _doctor, "bench": _bench, "drop": _drop}
-    modules["placement"] = _placement
+    modules |= {"placement": _placement, "drain": _drain}
     for name, module in modules.items():
         about = (module.__doc__ or "").splitlines()[0]
         command = commands.add_parser(name, help=about, description=module.__doc__)

@@ -25,6 +25,9 @@ _GAUGES = {
     "retentions": "retentions",
     "retained_bytes": "tenant_retained_bytes",
     "retain_limit_bytes": "tenant_retain_limit_bytes",
+    "surplus_bytes": "pooling_surplus_bytes",
+    "moved_out_bytes": "pooling_moved_bytes_total",
+    "moved_in_bytes": "pooling_received_bytes_total",
 }
 
 
@@ -43,6 +46,7 @@ def _figures(manager: Manager) -> dict[str, Any]:
     return {
         "problem": status["problem"],
         "shared_tier": status.get("shared"),
+        "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
         "blocks_by_tier": metrics.by_label("cache_tier_block_requests_total"),
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
@@ -89,7 +93,7 @@ def _member_row(member: dict[str, Any], shown: list[str]) -> list[object]:
     asked = sum(tiers.values())
     return [
         *row,
-        "not ready" if member["problem"] else "ready",
+        "not ready" if member["problem"] else "draining" if member["drain"] else "ready",
         member["engines"],
         *(
             f"{size(member[f'{tier}_used_bytes'])} / {size(capacity)}" if capacity else "-"
@@ -114,6 +118,11 @@ def _print_pools(members: list[dict[str, Any]]) -> None:
             rows.append([m["node_id"], m["retentions"], used])
         print()
         print_table(rows)
+    keys = ("surplus_bytes", "moved_out_bytes", "moved_in_bytes")
+    if pooling := [member for member in members if any(map(member.get, keys))]:
+        rows = [[m["node_id"], *(size(m[key]) for key in keys)] for m in pooling]
+        print()
+        print_table([["NODE", "SURPLUS", "MOVED OUT", "MOVED IN"], *rows])
 
 
 def _print(result: dict[str, Any]) -> None:

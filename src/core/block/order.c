@@ -94,6 +94,18 @@ bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code) {
                                    oc_ghost_has(&o->ghost, ghost_key(code, true)));
 }
 
+void oc_kv_order_forget(struct oc_kv_order *o, uint64_t code) {
+    if (o->ghost_blocks > 0) {
+        (void)oc_ghost_take(&o->ghost, ghost_key(code, false)); /* either way it is gone */
+    }
+}
+
+void oc_kv_order_blend(struct oc_kv_order *o, double weight) {
+    if (weight >= 1 && weight <= WEIGHT_MAX) {
+        o->weight += (weight - o->weight) / ADJUSTMENTS;
+    }
+}
+
 static uint32_t age_of(const struct oc_kv_order *o, const struct oc_kv_node *n) {
     return o->clock - n->idle_since;
 }

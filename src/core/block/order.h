@@ -15,7 +15,7 @@
 enum oc_kv_place {
     OC_KV_FRESH,
     OC_KV_REUSED,
-    OC_KV_LOST,  /* no prefix can reach it */
+    OC_KV_LOST,  /* no prefix can reach it, or it is surplus */
     OC_KV_SPARE, /* the next tier has a copy, so evicting it cuts no chain */
     OC_KV_HELD,  /* it is probably the last block before pinned ones */
     OC_KV_INNER,
@@ -23,7 +23,7 @@ enum oc_kv_place {
     OC_KV_HOLE, /* not a block: it counts the children of one that this tier lacks */
 };
 
-#define OC_KV_CHILDREN_MAX ((1u << 19) - 1)
+#define OC_KV_CHILDREN_MAX ((1u << 18) - 1)
 #define OC_KV_SHARES_MAX   64u
 
 struct oc_kv_node {
@@ -34,20 +34,22 @@ struct oc_kv_node {
         uint32_t idle_since; /* on the order's clock */
         uint32_t expected;   /* of a hole: saves under way that will fill it */
     };
-    unsigned children : 19;  /* on this tier */
+    unsigned children : 18;  /* on this tier */
     unsigned share : 6;      /* which of the tier's orders it belongs to */
     unsigned place : 3;      /* enum oc_kv_place */
     bool reused : 1;         /* may be set while it is pinned */
     bool backed : 1;         /* the next tier has a copy */
+    bool surplus : 1;        /* another manager keeps it; see pooling.h */
     bool lost : 1, seen : 1; /* see reach.h */
 };
 
 struct oc_kv_order {
     struct oc_list lists[OC_KV_PINNED]; /* oldest first */
-    uint32_t clock;                     /* blocks admitted; it wraps */
-    struct oc_ghost ghost;              /* empty until the first eviction */
-    size_t ghost_blocks;                /* the cache size that it was made for */
-    struct oc_ghost larger;             /* replaces it once `touched` has passed all of its sets */
+    uint32_t clock;                     /* blocks admitted, also by peers in one pool; it wraps */
+    uint64_t placed[2];    /* by queue: the code of the node that oc_kv_tree_place put there last */
+    struct oc_ghost ghost; /* empty until the first eviction */
+    size_t ghost_blocks;   /* the cache size that it was made for */
+    struct oc_ghost larger; /* replaces it once `touched` has passed all of its sets */
     size_t larger_blocks, touched;
     double weight;
     double evicted[2], returned[2]; /* decaying counts, indexed by `reused` */
@@ -91,5 +93,9 @@ void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n);
 /* A block was evicted, or found no room. */
 void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks);
 bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code);
+/* Removes the memory of a code without counting it as returned. */
+void oc_kv_order_forget(struct oc_kv_order *o, uint64_t code);
+/* Moves the weight towards that of a peer, so that the managers of one pool agree on it. */
+void oc_kv_order_blend(struct oc_kv_order *o, double weight);
 
 #endif

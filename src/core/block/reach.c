@@ -32,12 +32,23 @@ struct oc_kv_node *oc_kv_reach_find(const struct oc_kv_store *s, uint64_t code) 
     return on_ssd != NULL ? on_ssd : n != NULL && n->expected > 0 ? n : NULL;
 }
 
+/* Of a block that is on no local tier. */
+static bool is_nowhere(const struct oc_kv_store *s, uint64_t code) {
+    const struct oc_kv_node *hole = oc_kv_index_find(&s->ssd.tree.index, code);
+    bool nowhere = !s->spans_hosts || (hole != NULL && hole->lost);
+
+    for (size_t i = 0; !nowhere && i < s->share_count; i++) {
+        nowhere = oc_kv_order_remembers(&s->orders[i], oc_kv_refusal_code(s, code));
+    }
+    return nowhere;
+}
+
 static bool inherits_loss(const struct oc_kv_store *s, const struct oc_kv_node *n) {
     if (!oc_kv_node_has_parent(n)) {
         return false;
     }
     const struct oc_kv_node *parent = oc_kv_reach_find(s, n->parent);
-    return parent == NULL || parent->lost;
+    return parent == NULL ? is_nowhere(s, n->parent) : parent->lost;
 }
 
 static bool has_children(const struct oc_kv_tree *t, uint64_t code) {
@@ -95,7 +106,7 @@ static enum oc_kv_doubt doubt_after(bool verdict_changes, bool lost) {
 bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n) {
     const struct oc_kv_node *known = oc_kv_reach_find(s, n->code);
     const struct oc_kv_node *twin = known != NULL && known->place != OC_KV_HOLE ? known : NULL;
-    bool was_lost = known == NULL || known->lost;
+    bool was_lost = known == NULL ? is_nowhere(s, n->code) : known->lost;
     uint64_t named = n->parent;
 
     n->parent = twin != NULL ? twin->parent : named;
@@ -103,6 +114,9 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
     n->seen = twin != NULL ? twin->seen : s->census.seen;
     if (!oc_kv_tree_add(t, n)) {
         return false;
+    }
+    if (s->spans_hosts) {
+        oc_kv_order_forget(&s->orders[n->share], oc_kv_refusal_code(s, n->code));
     }
     t->lost_bytes += n->lost ? bytes_of(s, t, n) : 0;
     if (twin != NULL) {
@@ -113,15 +127,67 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
     return true;
 }
 
+static void report_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
+    if (ns->store->on_gap != NULL) {
+        ns->store->on_gap(ns->store->on_gap_arg, ns, hash);
+    }
+}
+
+bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent) {
+    const struct oc_kv_store *s = ns->store;
+    uint64_t code = oc_kv_code(ns, parent);
+    bool doubts = parent.len > 0 && oc_kv_reach_find(s, code) == NULL && !is_nowhere(s, code) &&
+                  oc_kv_order_remembers(&s->orders[ns->share], code);
+
+    if (doubts) {
+        report_gap(ns, parent);
+    }
+    return doubts;
+}
+
+void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
+    uint64_t code = oc_kv_code(ns, hash);
+
+    if (oc_kv_reach_find(ns->store, code) == NULL) {
+        oc_kv_reach_give_up(ns->store, code);
+        oc_kv_store_refuse(ns->store, ns->share, code);
+        oc_kv_census_request(ns->store, OC_KV_MAY_BE_LOST);
+    }
+}
+
+/* The last local copy of a block that has children is leaving. */
+static void leave_gap(struct oc_kv_store *s, const struct oc_kv_tree *t, struct oc_kv_node *n) {
+    if (!s->spans_hosts) {
+        oc_kv_census_request(s, n->lost ? OC_KV_NO_DOUBT : OC_KV_MAY_BE_LOST);
+    } else if (n->lost) {
+        oc_kv_store_refuse(s, n->share, n->code); /* so that its children stay lost */
+    } else if (t != &s->tree) {
+        report_gap(oc_kv_entry_of(n)->ns, oc_kv_entry_hash(oc_kv_entry_of(n)));
+    } else if (!n->surplus) {
+        report_gap(oc_kv_block_of(n)->ns, oc_kv_block_hash(oc_kv_block_of(n)));
+    }
+}
+
 void oc_kv_reach_remove(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n) {
     const struct oc_kv_node *other = oc_kv_index_find(&other_tier(s, t)->index, n->code);
 
-    if (!n->lost && (other == NULL || other->place == OC_KV_HOLE) &&
+    if ((other == NULL || other->place == OC_KV_HOLE) &&
         (n->children > 0 || (other != NULL && other->children > 0))) {
-        oc_kv_census_request(s, OC_KV_MAY_BE_LOST);
+        leave_gap(s, t, n);
     }
     t->lost_bytes -= n->lost ? bytes_of(s, t, n) : 0;
     oc_kv_tree_remove(t, n);
+    if (n->lost) {
+        oc_kv_reach_give_up(s, n->code);
+    }
+}
+
+void oc_kv_reach_give_up(struct oc_kv_store *s, uint64_t code) {
+    struct oc_kv_node *hole = oc_kv_index_find(&s->ssd.tree.index, code);
+
+    if (hole != NULL && hole->place == OC_KV_HOLE) {
+        hole->lost = true;
+    }
 }
 
 void oc_kv_reach_follow(struct oc_kv_store *s, struct oc_kv_node *n, uint64_t parent) {
@@ -162,7 +228,7 @@ void oc_kv_reach_moved(struct oc_kv_store *s, struct oc_kv_node *n) {
 void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code) {
     const struct oc_kv_node *hole = oc_kv_index_find(&s->tree.index, code);
 
-    if (hole != NULL && oc_kv_reach_find(s, code) == NULL) {
+    if (hole != NULL && oc_kv_reach_find(s, code) == NULL && is_nowhere(s, code)) {
         oc_kv_census_request(s, OC_KV_MAY_BE_FOUND);
     }
     oc_kv_tree_expect(&s->tree, code);
@@ -209,7 +275,7 @@ static void climb(struct oc_kv_store *s, struct oc_kv_census *c) {
         set_parent(s, n->code, 0);
     }
     if (is_judged(c, n) || !oc_kv_node_has_parent(n)) {
-        c->lost = n == NULL || (is_judged(c, n) && n->lost);
+        c->lost = n == NULL ? is_nowhere(s, c->at) : is_judged(c, n) && n->lost;
         c->at = c->start;
         c->phase = OC_KV_MARKING;
         return;

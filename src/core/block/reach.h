@@ -1,5 +1,7 @@
 /* Which blocks no prefix can reach. A block is lost if one of its known ancestors is on no local
- * tier. Lost blocks are evicted first, are not written to SSD, and are removed from there.
+ * tier. Lost blocks are evicted first, are not written to SSD, and are removed from there. Where
+ * chains span hosts, an absent ancestor counts as being on a peer, unless this store has refused
+ * it, or has given it up and the catalog knows no other copy.
  *
  * A new block takes its verdict from its parent. Blocks do not list their children, so when one
  * with children leaves or arrives, a census visits all blocks, a few at a time. It also cuts
@@ -46,6 +48,8 @@ struct oc_kv_node *oc_kv_reach_find(const struct oc_kv_store *s, uint64_t code);
 /* As oc_kv_tree_add and oc_kv_tree_remove. The two copies of a block share link and verdict. */
 bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n);
 void oc_kv_reach_remove(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n);
+/* If entries on SSD follow this block and it is absent, it does not count as being on a peer. */
+void oc_kv_reach_give_up(struct oc_kv_store *s, uint64_t code);
 /* Sets the parent of a block, unless that is 0, and renews its verdict. */
 void oc_kv_reach_follow(struct oc_kv_store *s, struct oc_kv_node *n, uint64_t parent);
 /* Whether it is lost. If its parent is, it gets that verdict now, ahead of the census. */

@@ -82,8 +82,12 @@ static bool evict_for(struct request *rq, struct oc_kv_block *b) {
     struct oc_kv_store *s = rq->store;
 
     if (b != NULL) {
-        oc_kv_order_remember(&s->orders[b->node.share], b->node.code, b->node.reused,
-                             blocks_of(s, b->node.share));
+        if (b->node.surplus) {
+            s->stats.surplus_evicted_bytes += b->extent.bytes;
+        } else {
+            oc_kv_order_remember(&s->orders[b->node.share], b->node.code, b->node.reused,
+                                 blocks_of(s, b->node.share));
+        }
         rq->freed += b->extent.bytes;
         evict(s, b);
     }
@@ -112,7 +116,8 @@ static struct oc_kv_block *large_victim(const struct request *rq) {
 
 /* Nothing reads the bytes of a block that only query leases and retentions hold. */
 static bool can_leave(const struct request *rq, const struct oc_kv_block *b) {
-    return b->refs == 0 || (b->refs == b->leases + b->retained && rq->store->on_move != NULL);
+    return b->refs == 0 ||
+           (b->refs == (uint32_t)b->leases + b->retained && rq->store->on_move != NULL);
 }
 
 static uint64_t cost_of(const struct oc_extent *e, uint64_t largest_gap) {
@@ -189,7 +194,7 @@ static bool has_room(const struct request *rq, const struct oc_extent *first_lef
 /* Whether a block that cannot move may be evicted out of order. */
 static bool is_expendable(const struct request *rq, const struct oc_kv_block *b) {
     return b->refs == 0 && (b->node.children == 0 || b->node.backed || b->node.lost ||
-                            rq->may_cut || rq->store->on_move == NULL);
+                            b->node.surplus || rq->may_cut || rq->store->on_move == NULL);
 }
 
 static bool clear_range(struct request *rq, struct oc_extent *after) {
@@ -337,13 +342,14 @@ enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_
     const struct oc_kv_node *n = oc_kv_reach_find(s, code);
 
     return parent.len > 0 && (n == NULL || n->lost) &&
-                   oc_kv_order_remembers(&s->orders[ns->share], code)
+                   oc_kv_order_remembers(&s->orders[ns->share], oc_kv_refusal_code(s, code))
                ? OC_KV_CLAIM_FREE
                : OC_KV_CLAIM_ENDS;
 }
 
 void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code) {
-    oc_kv_order_remember(&s->orders[share], code, false, blocks_of(s, share));
+    oc_kv_order_remember(&s->orders[share], oc_kv_refusal_code(s, code), false,
+                         blocks_of(s, share) + 1); /* also in an empty pool */
 }
 
 /* ---- on request ---- */

@@ -38,6 +38,7 @@ static void recover_frame(struct oc_kv_store *s, struct oc_kv_segment *g, struct
             /* Its parent may be in a segment that comes later. */
             s->ssd.tree.lost_bytes -= e->node.lost ? bytes : 0;
             e->node.lost = false;
+            oc_kv_reach_give_up(s, parent); /* the files name only parents that were here */
             oc_kv_entry_place(s, e, g, f->offset + i * bytes);
         }
     }

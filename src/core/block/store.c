@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "core/block/pooling.h"
 #include "core/block/ssd_format.h"
 
 #define EXPIRE_BLOCKS 4096u /* in one call */
@@ -48,6 +49,16 @@ static int check_geometry(const struct oc_kv_store *s, const uint64_t *slot_byte
     return 0;
 }
 
+static bool has_geometry(const struct oc_kv_namespace *ns, const uint64_t *slot_bytes,
+                         size_t slot_count) {
+    bool same = ns->slot_count == slot_count;
+
+    for (size_t i = 0; same && i < slot_count; i++) {
+        same = ns->slot_offsets[i + 1] - ns->slot_offsets[i] == slot_bytes[i];
+    }
+    return same;
+}
+
 int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
                         const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
                         struct oc_error *err) {
@@ -58,6 +69,9 @@ int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
 
     if (r != 0) {
         return r;
+    }
+    if (ns != NULL && !has_geometry(ns, slot_bytes, slot_count)) {
+        return oc_error_set(err, OC_E_INVALID, "the namespace exists with other slot sizes");
     }
     if (ns == NULL) {
         ns = calloc(1, sizeof *ns + (slot_count + 1) * sizeof(uint64_t));
@@ -204,7 +218,7 @@ static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (!oc_kv_reach_add(s, &s->tree, &b->node)) {
         return false;
     }
-    s->orders[b->node.share].clock++;
+    s->orders[b->node.share].clock += s->pooling == NULL;
     return true;
 }
 
@@ -222,14 +236,38 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     s->stats.bytes += b->extent.bytes;
     s->stats.insertions++;
     b->sequence = e != NULL ? e->sequence : oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
+    if (s->pooling != NULL && !b->guest) {
+        oc_kv_pooling_admit(s->pooling, b);
+    }
     oc_kv_block_resave(b);
     if (s->retained.count > 0 && oc_kv_index_find(&s->retained, b->node.code) != NULL) {
         oc_kv_block_set_retained(s, b, true);
     }
 }
 
+/* Removes a surplus block from its share's counts before a change, or adds it afterwards. */
+static void count_surplus(struct oc_kv_store *s, const struct oc_kv_block *b, bool add) {
+    if (b->node.surplus) {
+        uint64_t bytes = add ? b->extent.bytes : -b->extent.bytes;
+
+        s->shares[b->node.share].surplus_bytes += bytes;
+        s->shares[b->node.share].pinned_surplus_bytes += b->node.place == OC_KV_PINNED ? bytes : 0;
+    }
+}
+
+void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus) {
+    struct oc_kv_store *s = b->ns->store;
+
+    if (b->node.surplus != surplus) {
+        count_surplus(s, b, false);
+        oc_kv_tree_set_surplus(&s->tree, &b->node, surplus);
+        count_surplus(s, b, true);
+    }
+}
+
 void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained) {
     if (b->retained != retained) {
+        oc_kv_block_set_surplus(b, false);
         b->retained = retained;
         s->stats.retained_bytes += retained ? b->extent.bytes : -b->extent.bytes;
         (retained ? oc_kv_block_ref : oc_kv_block_unref)(s, b);
@@ -243,7 +281,9 @@ void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
         return;
     }
     oc_kv_block_set_retained(s, b, false);
+    count_surplus(s, b, false);
     oc_kv_reach_remove(s, &s->tree, &b->node);
+    b->node.surplus = false;
     b->state = OC_KV_PRIVATE;
     if (state == OC_KV_PARTIAL) {
         s->stats.partial_blocks--;
@@ -366,7 +406,9 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
 
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->refs++ == 0) {
+        count_surplus(s, b, false);
         oc_kv_tree_pin(&s->tree, &b->node);
+        count_surplus(s, b, true);
         s->stats.referenced_bytes += b->extent.bytes;
     }
 }
@@ -383,7 +425,9 @@ void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->state == OC_KV_PRIVATE) {
         oc_kv_block_free(s, b);
     } else {
+        count_surplus(s, b, false);
         oc_kv_tree_release(&s->tree, &b->node);
+        count_surplus(s, b, true);
     }
 }
 
@@ -396,12 +440,28 @@ static void set_parent(struct oc_kv_block *b, uint64_t parent) {
 }
 
 void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent) {
+    b->guessed &= parent.len == 0;
     set_parent(b, parent.len > 0 ? oc_kv_code(b->ns, parent) : 0);
 }
 
 void oc_kv_block_guess(struct oc_kv_block *b, const struct oc_kv_block *before) {
-    if (b->node.parent == 0 && b->leases == 0 && b->ns == before->ns) {
+    bool unknown = b->node.parent == 0 || (b->guessed && !oc_kv_node_has_parent(&b->node));
+
+    if (unknown && b->leases == 0 && b->ns == before->ns) {
+        b->guessed = true;
         set_parent(b, before->node.code);
+    }
+}
+
+void oc_kv_block_begin_chain(struct oc_kv_block *b) {
+    if (!b->guessed) {
+        return;
+    }
+    struct oc_kv_node *n = oc_kv_tree_find(&b->ns->store->tree, b->node.parent);
+    const struct oc_kv_block *parent = n != NULL ? oc_kv_block_of(n) : NULL;
+    if (parent != NULL ? parent->restores <= b->restores && parent->restores < OC_KV_HOT_RESTORES
+                       : b->node.lost) {
+        set_parent(b, b->node.code);
     }
 }
 

@@ -29,7 +29,8 @@
 struct oc_kv_share {
     uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
     uint64_t ssd_bytes; /* a full SSD evicts from the share with the most for its quota */
-    uint64_t retain_limit_bytes, retained_bytes; /* of keys; see retention.h */
+    uint64_t surplus_bytes, pinned_surplus_bytes; /* see pooling.h */
+    uint64_t retain_limit_bytes, retained_bytes;  /* of keys; see retention.h */
 };
 
 struct oc_kv_namespace {
@@ -58,7 +59,8 @@ struct oc_kv_block {
     uint64_t sequence;
     struct oc_list queue_link; /* in the write queue, or among the partial blocks */
     uint32_t refs;
-    uint32_t leases; /* of the references, those that query leases hold */
+    uint32_t leases : 29;  /* of the references, those that query leases hold */
+    uint32_t restores : 3; /* by engines since it arrived, up to OC_KV_HOT_RESTORES */
     uint16_t slots_done;
     uint8_t hash_len;
     uint8_t state : 2;  /* enum oc_kv_block_state */
@@ -66,6 +68,8 @@ struct oc_kv_block {
     bool from_ssd : 1;  /* it was read from there, and has not been used since */
     bool unfit : 1;     /* the SSD has no room for it, and so none for its children */
     bool retained : 1;  /* one of its references is that of retention.h */
+    bool guessed : 1;   /* its parent is; see oc_kv_block_guess */
+    bool guest : 1;     /* a peer has moved it here, and no engine has used it since */
     uint32_t crcs[];    /* CRC32C of each slot. The hash and the slots' states follow. */
 };
 /* With one slot and a hash of 32 bytes, malloc then takes 176 bytes. The index adds up to 24. */
@@ -101,6 +105,7 @@ struct oc_kv_store_stats {
     uint64_t referenced_bytes; /* of blocks that have a reference */
     uint64_t retained_bytes;   /* the part of those that is retained */
     uint64_t insertions, evictions, evicted_bytes, moved_bytes;
+    uint64_t surplus_evicted_bytes; /* a part of evicted_bytes */
     uint64_t alloc_failures, partial_expired;
 };
 
@@ -118,6 +123,8 @@ struct oc_kv_store {
     uint64_t seed;
     uint64_t sequence; /* of the last record */
     struct oc_list scans;
+    bool spans_hosts; /* the beginning of a chain may be on a peer; set it before the first block */
+    struct oc_kv_pooling *pooling; /* NULL: off */
     /* Called for every record, in sequence. It must not call the store. May be NULL. */
     void (*on_record)(void *arg, const struct oc_kv_record *record);
     void *on_record_arg;
@@ -128,6 +135,11 @@ struct oc_kv_store {
     /* A sealed block was saved or read. It must not change the store. May be NULL. */
     void (*on_use)(void *arg, const struct oc_kv_block *b);
     void *on_use_arg;
+    /* With `spans_hosts`: blocks here follow one that this store has given up. It may only take a
+     * reference to the namespace. May be NULL. */
+    void (*on_gap)(void *arg, struct oc_kv_namespace *ns, struct oc_span hash);
+    void *on_gap_arg;
+    size_t open_gaps; /* its owner counts those that it is looking up */
     /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
      * they would move. */
     void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);
@@ -156,7 +168,8 @@ void oc_kv_store_done(struct oc_kv_store *s);
 void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes);
 
 /* Finds or creates a name's current namespace and takes a reference. OC_E_INVALID for an empty
- * slot, OC_E_EXHAUSTED if a block would not fit the pool or there are too many namespaces. */
+ * slot or other slots than it has, OC_E_EXHAUSTED if a block would not fit the pool or there are
+ * too many namespaces. */
 int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
                         const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
                         struct oc_error *err);
@@ -204,12 +217,16 @@ static inline struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct 
                                                   struct oc_span hash) {
     return oc_kv_block_alloc(s, ns, hash, OC_KV_CLAIM_ANY, UINT64_MAX);
 }
-/* The claim of a save that continues `parent`, which may be empty. If that block was evicted or
- * refused, the rest of its chain displaces nothing. */
+/* The claim of a save that continues `parent`, which may be empty. If that block was refused, or
+ * evicted with no peer to have it, the rest of its chain displaces nothing. */
 enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                    struct oc_span parent);
 /* Notes that the last block of a save has found no room, or could claim only free space. */
 void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code);
+/* Reports a save's parent to `on_gap` if it was evicted. The claim then depends on the answer. */
+bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent);
+/* No peer has a block that `on_gap` has reported, so the blocks after it are lost. */
+void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash);
 /* Between these calls a block counts as present, so a later save may end before its own. */
 void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code);
 void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code);
@@ -227,6 +244,9 @@ void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent);
 /* The same from the order of a request's keys, which may belong to several prompts. It counts only
  * if nothing else is known and no query is about to tell. */
 void oc_kv_block_guess(struct oc_kv_block *b, const struct oc_kv_block *before);
+/* A restore begins with this block and has not been counted yet. A guessed parent is removed unless
+ * it has been restored more often, as by an earlier part of the same request. */
+void oc_kv_block_begin_chain(struct oc_kv_block *b);
 /* Counts a read of a referenced block, for the eviction order and the SSD's write policy. */
 void oc_kv_block_hit(struct oc_kv_block *b);
 /* Counts a save of a sealed block that was here already, which keeps its copy on SSD. */
@@ -255,6 +275,12 @@ bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count);
 
 /* ---- for core/block only ---- */
 
+/* Under which the order remembers a refused block. An evicted one counts the same, unless a peer
+ * may have it. */
+static inline uint64_t oc_kv_refusal_code(const struct oc_kv_store *s, uint64_t code) {
+    return s->spans_hosts ? ~code : code;
+}
+void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus);
 /* Emits the next record and returns its sequence. */
 uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_span hash, bool present);

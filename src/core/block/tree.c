@@ -6,12 +6,14 @@
 
 #include "base/plant.h"
 
+#define PLACE_STEPS 256u
+
 static bool is_queued(const struct oc_kv_node *n) {
     return n->place <= OC_KV_LOST;
 }
 
 static enum oc_kv_place queue_of(const struct oc_kv_node *n) {
-    return n->lost ? OC_KV_LOST : n->reused ? OC_KV_REUSED : OC_KV_FRESH;
+    return n->lost || n->surplus ? OC_KV_LOST : n->reused ? OC_KV_REUSED : OC_KV_FRESH;
 }
 
 static void put(struct oc_kv_order *o, struct oc_kv_node *n, enum oc_kv_place place) {
@@ -21,12 +23,12 @@ static void put(struct oc_kv_order *o, struct oc_kv_node *n, enum oc_kv_place pl
 }
 
 static void enqueue(struct oc_kv_order *o, struct oc_kv_node *n) {
-    n->idle_since = o->clock;
+    n->idle_since = n->surplus ? n->idle_since : o->clock;
     put(o, n, queue_of(n));
 }
 
 static struct oc_kv_node *parent_of(const struct oc_kv_tree *t, const struct oc_kv_node *n) {
-    return oc_kv_node_has_parent(n) ? oc_kv_index_find(&t->index, n->parent) : NULL;
+    return oc_kv_node_has_parent(n) && !n->surplus ? oc_kv_index_find(&t->index, n->parent) : NULL;
 }
 
 /* ---- holes ---- */
@@ -82,7 +84,7 @@ void oc_kv_tree_unexpect(struct oc_kv_tree *t, uint64_t code) {
 /* ---- links ---- */
 
 static void attach(struct oc_kv_tree *t, struct oc_kv_node *n) {
-    if (!oc_kv_node_has_parent(n) || OC_PLANT(KV_NO_CHAINS)) {
+    if (!oc_kv_node_has_parent(n) || n->surplus || OC_PLANT(KV_NO_CHAINS)) {
         return;
     }
     struct oc_kv_node *p = find_or_add(t, n->parent);
@@ -197,15 +199,15 @@ static void settle(struct oc_kv_tree *t, struct oc_kv_node *n, enum oc_kv_place 
 void oc_kv_tree_release(struct oc_kv_tree *t, struct oc_kv_node *n) {
     struct oc_kv_node *p = parent_of(t, n);
 
-    if (n->children > 0 && n->code == t->last_parent) {
+    if (n->children > 0 && !n->surplus && n->code == t->last_parent) {
         settle(t, n, t->last_queue);
     } else {
         enqueue(&t->orders[n->share], n);
     }
-    if (p != NULL && p->place < OC_KV_PINNED && p->children > 0) {
+    if (p != NULL && p->place < OC_KV_PINNED && p->children > 0 && !p->surplus) {
         settle(t, p, queue_of(n));
     }
-    t->last_parent = n->parent != n->code ? n->parent : 0;
+    t->last_parent = n->parent != n->code && !n->surplus ? n->parent : 0;
     t->last_queue = queue_of(n);
 }
 
@@ -224,6 +226,64 @@ void oc_kv_tree_set_share(struct oc_kv_tree *t, struct oc_kv_node *n, uint8_t sh
     }
 }
 
+void oc_kv_tree_set_surplus(struct oc_kv_tree *t, struct oc_kv_node *n, bool surplus) {
+    bool pinned = n->place == OC_KV_PINNED;
+
+    if (!is_queued(n)) {
+        oc_kv_tree_pin(t, n); /* it has no place to leave to its parent */
+    }
+    detach(t, n);
+    n->surplus = surplus;
+    attach(t, n);
+    if (!pinned) {
+        enqueue(&t->orders[n->share], n);
+    }
+}
+
+static uint32_t age_at(const struct oc_kv_order *o, struct oc_list *link) {
+    return o->clock - OC_CONTAINER(link, struct oc_kv_node, link)->idle_since;
+}
+
+/* The link before which `n`, which is in no list, belongs. Blocks arrive roughly in the order of
+ * their age, so the search begins where the last one ended. */
+static struct oc_list *find_place(struct oc_kv_tree *t, const struct oc_kv_node *n) {
+    struct oc_kv_order *o = &t->orders[n->share];
+    struct oc_list *queue = &o->lists[queue_of(n)], *at = queue->next;
+    struct oc_kv_node *last = oc_kv_tree_find(t, o->placed[n->reused]);
+    uint32_t age = o->clock - n->idle_since;
+
+    if (at == queue || age_at(o, queue->prev) >= age) {
+        return queue;
+    }
+    if (age_at(o, at) >= age && last != NULL && last != n && last->share == n->share &&
+        last->place == queue_of(n)) {
+        at = &last->link;
+    }
+    for (size_t i = 0; i < PLACE_STEPS && at->prev != queue && age_at(o, at->prev) < age; i++) {
+        at = at->prev;
+    }
+    for (size_t i = 0; i < PLACE_STEPS && at != queue && age_at(o, at) >= age; i++) {
+        at = at->next;
+    }
+    return at;
+}
+
+void oc_kv_tree_place(struct oc_kv_tree *t, struct oc_kv_node *n, uint32_t idle_since) {
+    struct oc_kv_node *p = parent_of(t, n);
+
+    if (n->place == OC_KV_PINNED || n->surplus) {
+        return;
+    }
+    oc_list_remove(&n->link);
+    n->idle_since = idle_since;
+    oc_list_insert_before(find_place(t, n), &n->link);
+    n->place = queue_of(n) & 7u;
+    t->orders[n->share].placed[n->reused] = n->code;
+    if (p != NULL && p->children > 0 && p->place == n->place && p->idle_since == idle_since) {
+        put(&t->orders[p->share], p, p->backed ? OC_KV_SPARE : OC_KV_INNER);
+    }
+}
+
 /* ---- eviction ---- */
 
 static struct oc_kv_node *newest(struct oc_kv_order *o, enum oc_kv_place place) {
@@ -235,10 +295,20 @@ static struct oc_kv_node *newest(struct oc_kv_order *o, enum oc_kv_place place) 
 struct oc_kv_node *oc_kv_tree_victim(struct oc_kv_order *o, size_t blocks, bool doubt, bool cut) {
     struct oc_kv_node *n;
 
-    while ((n = oc_kv_order_next(o, blocks, doubt)) != NULL && n->children > 0) {
+    while ((n = oc_kv_order_next(o, blocks, doubt)) != NULL && n->children > 0 && !n->surplus) {
         put(o, n, n->backed ? OC_KV_SPARE : OC_KV_HELD);
     }
     n = n != NULL ? n : newest(o, OC_KV_SPARE);
     n = n != NULL || !cut ? n : oc_kv_order_first(o, OC_KV_HELD);
     return n != NULL || !cut ? n : newest(o, OC_KV_INNER);
+}
+
+struct oc_kv_node *oc_kv_tree_kept_victim(struct oc_kv_order *o, size_t blocks) {
+    struct oc_kv_order_walk walk = oc_kv_order_walk(o, blocks);
+    struct oc_kv_node *n;
+
+    while ((n = oc_kv_order_step(&walk)) != NULL && n->children > 0) {
+        put(o, n, n->backed ? OC_KV_SPARE : OC_KV_HELD); /* the walk has passed it */
+    }
+    return n;
 }

@@ -45,9 +45,17 @@ void oc_kv_tree_release(struct oc_kv_tree *t, struct oc_kv_node *n);
 void oc_kv_tree_set_backed(struct oc_kv_tree *t, struct oc_kv_node *n, bool backed);
 /* It becomes the newest in its place of that order. */
 void oc_kv_tree_set_share(struct oc_kv_tree *t, struct oc_kv_node *n, uint8_t share);
+/* A surplus node does not count as its parent's child, and is evicted first even if it has children
+ * itself. One that stops being surplus becomes the most recently used. */
+void oc_kv_tree_set_surplus(struct oc_kv_tree *t, struct oc_kv_node *n, bool surplus);
+/* Queues it as if it had been last used at that time, unless it is pinned or surplus. In a long
+ * queue the place may be inexact. */
+void oc_kv_tree_place(struct oc_kv_tree *t, struct oc_kv_node *n, uint32_t idle_since);
 
 /* The next victim, or NULL: the end of a chain, or else a node that is `backed`, or else with `cut`
  * any that is not pinned. See oc_kv_order_next for `blocks` and `doubt`. */
 struct oc_kv_node *oc_kv_tree_victim(struct oc_kv_order *o, size_t blocks, bool doubt, bool cut);
+/* The end of a chain that follows the lost and surplus nodes, or NULL. */
+struct oc_kv_node *oc_kv_tree_kept_victim(struct oc_kv_order *o, size_t blocks);
 
 #endif

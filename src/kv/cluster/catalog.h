@@ -69,6 +69,10 @@ typedef void (*oc_kv_located_fn)(void *arg, int code);
 int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                          struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
                          struct oc_kv_locate **ret);
+/* The same, but it also asks about the keys that have cached candidates. */
+int oc_kv_catalog_refresh(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                          struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
+                          struct oc_kv_locate **ret);
 /* Writes the hosts that it still waits for, and returns how many. */
 size_t oc_kv_locate_hosts(const struct oc_kv_locate *locate,
                           const struct oc_kv_member *ret[OC_KV_HOSTS_MAX]);

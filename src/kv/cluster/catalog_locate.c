@@ -174,6 +174,7 @@ void oc_kv_catalog_on_locate(struct oc_timer *timer) {
 struct triage {
     struct oc_kv_layout *layout;
     struct oc_kv_route route;
+    bool refresh;
 };
 
 static int triage(void *arg, uint64_t id) {
@@ -183,12 +184,12 @@ static int triage(void *arg, uint64_t id) {
     struct oc_kv_candidate row[OC_KV_CANDIDATES_MAX];
     uint64_t later_ns = oc_kv_catalog_now(c) + OC_KV_LOCATED_NS;
 
-    if (oc_kv_candidates_find(&c->candidates, id, later_ns) != NULL &&
+    if (!t->refresh && oc_kv_candidates_find(&c->candidates, id, later_ns) != NULL &&
         live_candidates(c, id, row) > 0) {
         c->cache_hits++;
         return OC_OK;
     }
-    c->cache_misses++;
+    c->cache_misses += !t->refresh;
     if (host == OC_KV_NO_HOST || !t->layout->links[host].local) {
         return OC_AGAIN;
     }
@@ -196,11 +197,12 @@ static int triage(void *arg, uint64_t id) {
     return OC_OK;
 }
 
-int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
-                         struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
-                         struct oc_kv_locate **ret) {
+static int start_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                        struct oc_kv_keys keys, bool refresh, oc_kv_located_fn fn, void *arg,
+                        struct oc_kv_locate **ret) {
     struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
-    struct triage t = {l, oc_kv_standings_route(&l->finder.standings, 0, oc_kv_catalog_now(c))};
+    struct triage t = {l, oc_kv_standings_route(&l->finder.standings, 0, oc_kv_catalog_now(c)),
+                       refresh};
     const struct oc_kv_lookup lookup = {
         .ns = ns, .keys = keys, .triage = triage, .triage_arg = &t, .fn = fn, .arg = arg};
 
@@ -212,6 +214,18 @@ int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
         send_batches(l);
     }
     return r;
+}
+
+int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                         struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
+                         struct oc_kv_locate **ret) {
+    return start_locate(c, ns, keys, false, fn, arg, ret);
+}
+
+int oc_kv_catalog_refresh(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                          struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
+                          struct oc_kv_locate **ret) {
+    return start_locate(c, ns, keys, true, fn, arg, ret);
 }
 
 size_t oc_kv_locate_hosts(const struct oc_kv_locate *locate,

@@ -4,6 +4,7 @@
 #define OC_KV_MANAGER_CACHE_H
 
 #include "core/block/curve.h"
+#include "core/block/pooling.h"
 #include "kv/device/copy.h"
 #include "kv/manager/hints.h"
 #include "kv/manager/metrics.h"

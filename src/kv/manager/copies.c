@@ -13,7 +13,8 @@
 #define STEP_MOVED_BYTES (UINT64_C(4) << 20)
 /* Other saves may refill the range that it clears. After so many pauses for one block it goes on.
  */
-#define PAUSES_MAX 256u
+#define PAUSES_MAX    256u
+#define GAP_POLLS_MAX 100u /* of one save, for the catalog */
 
 /* Keys of a save of which each continues the one before it. */
 struct run {
@@ -22,7 +23,7 @@ struct run {
     struct oc_kv_block
         *parent; /* referenced, so that the save cannot evict its own chain; or NULL */
     enum oc_kv_claim claim;
-    bool refused;
+    bool refused, doubted;
 };
 
 struct operation {
@@ -37,7 +38,9 @@ struct operation {
     struct run *runs; /* of a save */
     size_t run_count, run;
     uint8_t share;
-    unsigned pauses;             /* for the next block */
+    unsigned pauses; /* for the next block */
+    unsigned gap_polls;
+    struct oc_kv_pace pace;
     struct oc_kv_piece pieces[]; /* then the items and the runs */
 };
 
@@ -105,6 +108,7 @@ static void begin_run(struct operation *op, const struct oc_kv_namespace *ns,
     b = b != NULL && !b->node.lost ? b : NULL;
     if (b != NULL) {
         oc_kv_block_ref(store, b);
+        oc_kv_pooling_use(b);
     }
     op->runs[op->run_count++] = (struct run){.parent = b};
 }
@@ -213,6 +217,7 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
     }
     if (b->state == OC_KV_SEALED) {
         oc_kv_block_resave(b);
+        oc_kv_pooling_use(b);
     } else if (b->state == OC_KV_PRIVATE && !op->whole &&
                !oc_kv_block_share(store, b, op->start_ns)) {
         oc_kv_block_unref(store, b);
@@ -249,6 +254,7 @@ static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struc
             oc_kv_block_follow(b, oc_kv_keys_next(&parents));
         }
         oc_kv_block_resave(b);
+        oc_kv_pooling_use(b);
         add_hold(c, hold, b);
         oc_kv_block_unref(&c->store, b);
     }
@@ -256,7 +262,7 @@ static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struc
     w->done(w, (struct oc_kv_result){.blocks = count});
 }
 
-/* The rest of a save that has evicted as much as one loop iteration may. */
+/* The rest of a save that has evicted as much as one loop iteration may, or that waits. */
 struct remainder {
     struct oc_timer timer;
     struct operation *op;
@@ -276,6 +282,25 @@ static const struct oc_kv_block *block_before(const struct operation *op,
                : NULL;
 }
 
+static bool waits_for_room(struct operation *op, const struct oc_kv_namespace *ns,
+                           struct oc_kv_keys keys) {
+    if (op->pace.blocks > 0 || ns->store->pooling == NULL ||
+        oc_kv_store_find(ns->store, ns, oc_span(keys.hashes, keys.lengths[0])) != NULL) {
+        return false;
+    }
+    oc_kv_pooling_pace(ns, keys.count, true, oc_mono_ns(), &op->pace);
+    return op->pace.blocks == 0;
+}
+
+/* Whether the catalog has yet to say if a peer has the evicted block that this run continues. */
+static bool waits_for_catalog(struct operation *op, struct oc_kv_namespace *ns,
+                              struct oc_span parent) {
+    struct run *run = &op->runs[op->run];
+
+    run->doubted = run->doubted || oc_kv_store_doubts_parent(ns, parent);
+    return run->doubted && ns->store->open_gaps > 0 && op->gap_polls++ < GAP_POLLS_MAX;
+}
+
 /* Gives the next keys their blocks. True if it has paused before the end. */
 static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys *keys,
                           struct oc_kv_keys *parents, struct oc_kv_lease *hold) {
@@ -286,7 +311,7 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
         struct oc_kv_item *item = &op->copy.items[op->copy.item_count];
 
         if (stats->evictions - evictions >= STEP_EVICTIONS ||
-            stats->moved_bytes - moved_bytes >= STEP_MOVED_BYTES) {
+            stats->moved_bytes - moved_bytes >= STEP_MOVED_BYTES || waits_for_room(op, ns, *keys)) {
             return true;
         }
         const struct oc_span parent = parents->count > 0
@@ -295,6 +320,9 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
         uint64_t moved_before = stats->moved_bytes;
         op->run += op->copy.item_count == op->runs[op->run].end;
         if (op->copy.item_count == (op->run > 0 ? op->runs[op->run - 1].end : 0)) {
+            if (waits_for_catalog(op, ns, parent)) {
+                return true;
+            }
             /* Only now, because an earlier run may have brought its parent back. */
             op->runs[op->run].claim = oc_kv_store_claim(&op->cache->store, ns, parent);
         }
@@ -306,6 +334,7 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
         (void)oc_kv_keys_take(keys, 1);    /* it is done */
         (void)oc_kv_keys_take(parents, 1); /* the same */
         op->pauses = 0;
+        op->pace.blocks -= op->pace.blocks > 0;
         op->copy.item_count++;
         op->due_bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;
         add_hold(op->cache, hold, item->block);
@@ -318,7 +347,9 @@ static void on_remainder(struct oc_timer *timer) {
     struct remainder *r = OC_CONTAINER(timer, struct remainder, timer);
 
     if (!prepare_items(r->op, r->ns, &r->keys, &r->parents, NULL) ||
-        oc_timer_start(timer, 0, 0) != 0) {
+        oc_timer_start(timer,
+                       r->op->pace.since_ns != 0 || r->op->gap_polls > 0 ? OC_KV_PACE_POLL_MS : 0,
+                       0) != 0) {
         oc_kv_namespace_unref(&r->op->cache->store, r->ns);
         oc_kv_copy_start(&r->op->copy, r->op->due_bytes);
         free(r);
@@ -337,7 +368,7 @@ static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc
     *r = (struct remainder){.op = op, .ns = ns};
     r->keys = oc_kv_keys_copy(r->key_bytes, keys);
     r->parents = oc_kv_keys_copy(r->key_bytes + bytes, parents);
-    oc_timer_init(&r->timer, op->cache->copier.loop, on_remainder);
+    oc_timer_init(&r->timer, op->cache->queue.loop, on_remainder);
     if (oc_timer_start(&r->timer, 0, 0) != 0) {
         free(r);
         return false;
@@ -410,8 +441,14 @@ void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, stru
         oc_kv_block_ref(&c->store, b);
         if (i > 0) {
             oc_kv_block_guess(b, op->copy.items[i - 1].block);
+        } else if (to->first_slot == 0) {
+            oc_kv_block_begin_chain(b);
         }
         oc_kv_block_hit(b);
+        oc_kv_pooling_use(b);
+        if (to->first_slot == 0 && b->restores < OC_KV_HOT_RESTORES) {
+            b->restores++;
+        }
         op->copy.items[op->copy.item_count++] = (struct oc_kv_item){b, ids[i], OC_KV_ITEM_DUE};
     }
     op->copy.done = on_restored;

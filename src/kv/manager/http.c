@@ -4,6 +4,7 @@
 #include <jansson.h>
 #include <stdlib.h>
 
+#include "base/parse.h"
 #include "core/codec/percent.h"
 #include "kv/manager/hint_routes.h"
 #include "kv/manager/namespaces.h"
@@ -16,7 +17,8 @@
 #include "server/ui.h"
 
 #define VALUE_MAX      (3 * OC_KV_HASH_MAX + 1) /* of a query parameter, while it is encoded */
-#define CLEANUP_BLOCKS 4096u                    /* in one loop iteration */
+#define DRAIN_S        600u
+#define CLEANUP_BLOCKS 4096u /* in one loop iteration */
 
 static char *encode(json_t *value) {
     char *text = json_dumps(value, JSON_COMPACT);
@@ -57,6 +59,7 @@ static int write_metrics(void *arg, struct oc_buf *out) {
     const struct oc_kv_manager *m = arg;
 
     oc_kv_gauge(m->cache.metrics, OC_KV_M_RDMA_MISSING, m->transports.no_rdma.code != 0);
+    oc_kv_pooler_update_metrics(&m->pooler);
     int r = oc_metrics_write(m->cache.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->cache.ssd.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->cache.shared.metrics, out);
@@ -119,6 +122,10 @@ static void namespaces(struct oc_http *req, void *service) {
 
 static void retentions(struct oc_http *req, void *service) {
     reply_page(req, 200, oc_kv_retentions_page(service));
+}
+
+static void pooling(struct oc_http *req, void *service) {
+    reply_page(req, 200, oc_kv_pooling_page(service));
 }
 
 /* ---- POST ---- */
@@ -325,6 +332,32 @@ static void set_placement(struct oc_call *call, struct oc_kv_manager *m) {
     }
 }
 
+static void drain(struct oc_call *call, struct oc_kv_manager *m, bool cancel) {
+    const struct oc_span query = oc_http_call_query(call), name = OC_SPAN_LIT("timeout_secs=");
+    uint64_t timeout_s = DRAIN_S;
+
+    if (query.len > 0 &&
+        (!oc_span_starts_with(query, name) ||
+         oc_parse_uint64(oc_span_part(query, name.len, query.len - name.len), &timeout_s) != 0 ||
+         timeout_s == 0 || timeout_s > OC_KV_DRAIN_S_MAX)) {
+        oc_kv_http_error(call, 400, "the only parameter is timeout_secs, from 1 to 86400");
+        return;
+    }
+    if (!oc_kv_pooler_on(&m->pooler) || m->stopping) {
+        oc_kv_http_error(call, 409,
+                         m->stopping
+                             ? "the manager is shutting down"
+                             : "a drain needs a cluster (--etcd-endpoints) and --pooling on");
+        return;
+    }
+    if (cancel) {
+        oc_kv_drain_cancel(&m->pooler);
+    } else {
+        oc_kv_drain_start(&m->pooler, timeout_s * 1000, NULL, NULL);
+    }
+    oc_kv_http_reply(call, cancel ? 200 : 202, oc_kv_pooling_page(m));
+}
+
 static bool is_loopback(const char *peer) {
     struct oc_span text = oc_span_str(peer);
 
@@ -374,6 +407,8 @@ static void admin_start(struct oc_call *call, void *service) {
         clean_memory(call, m);
     } else if (oc_span_equal(path, OC_SPAN_LIT("/placement"))) {
         set_placement(call, m);
+    } else if (oc_span_starts_with(path, OC_SPAN_LIT("/drain"))) {
+        drain(call, m, oc_span_equal(path, OC_SPAN_LIT("/drain/cancel")));
     } else if (is_drop(call)) {
         drop_namespace(call, m);
     } else if (is_probe(call)) {
@@ -459,6 +494,9 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/namespaces", .handle = namespaces},
         {.path = "/cache/drop", .calls = &admin},
         {.path = "/placement", .calls = &admin},
+        {.path = "/pooling", .handle = pooling},
+        {.path = "/drain", .calls = &admin},
+        {.path = "/drain/cancel", .calls = &admin},
         {.path = "/prefix", .calls = &oc_kv_prefix_calls},
         {.path = "/retentions", .handle = retentions},
         {.path = "/cache/retain", .calls = &oc_kv_prefix_calls},

@@ -93,6 +93,7 @@ static void on_members_changed(void *arg) {
         oc_kv_calls_members_changed(m->transfer.calls);
         oc_kv_catalog_members_changed(m->transfer.catalog);
         oc_kv_peers_survey(&m->fetcher.peers);
+        oc_kv_pooler_members_changed(&m->pooler);
         oc_kv_dropper_members_changed(&m->dropper);
         (void)oc_timer_start(&m->absent_timer, ABSENT_MS, 0); /* it only logs */
     }
@@ -116,12 +117,13 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     for (unsigned i = 0; i < m->tcp.thread_count; i++) {
         m->tcp.threads[i].loop = oc_workers_loop(m->lanes, i);
     }
-    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 2, sizeof *m->methods)) == NULL) {
+    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 3, sizeof *m->methods)) == NULL) {
         return no_memory(err);
     }
     memcpy(m->methods, oc_kv_catalog_methods, count * sizeof *m->methods);
     m->methods[count++] = oc_kv_probe_method;
     m->methods[count++] = oc_kv_drop_method;
+    m->methods[count++] = oc_kv_offer_method;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
     oc_kv_stage_install(&m->stage, m->methods + count, OC_KV_SOURCE_METHODS);
     const struct oc_rpc_config rpc = {.tls = m->tcp.server_tls,
@@ -138,6 +140,14 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     m->transfer.tcp = &m->tcp;
     r = oc_kv_tcp_open(&m->tcp, addr, m->max_connections, err);
     return r != 0 ? r : oc_kv_transports_open(&m->transports, &m->transfer, &m->source, err);
+}
+
+static int start_pooling(struct oc_kv_manager *m) {
+    for (size_t i = 0; i < m->cache.store.share_count; i++) {
+        m->pooler.tenants[i] = oc_kv_tenant_name(&m->engines.tenants, i);
+    }
+    return oc_kv_pooler_start(&m->pooler, &m->services, m->cfg.pooling_bytes_per_s,
+                              m->cfg.pooling_wait_ms);
 }
 
 static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
@@ -175,11 +185,18 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     }
     oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes);
     oc_kv_fetcher_init(&m->fetcher, t);
-    m->services = (struct oc_kv_services){
-        .catalog = t->catalog, .source = &m->source, .fetcher = &m->fetcher, .manager = m};
+    oc_kv_gaps_start(&m->gaps, &m->fetcher);
+    m->services = (struct oc_kv_services){.catalog = t->catalog,
+                                          .source = &m->source,
+                                          .fetcher = &m->fetcher,
+                                          .pooler = &m->pooler,
+                                          .manager = m};
     m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
     oc_kv_calls_secure(t->calls, m->tcp.client_tls);
     m->cache.peers = &m->fetcher;
+    if (m->cfg.pooling && start_pooling(m) != 0) {
+        return no_memory(err);
+    }
     return oc_spread_init(&m->source.spread, m->cfg.transfer_fanout) != 0 ? no_memory(err) : 0;
 }
 
@@ -253,6 +270,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (oc_kv_store_init(&c->store, m->pool.bytes, oc_random_seed()) != 0) {
         return no_memory(err);
     }
+    c->store.spans_hosts = m->cfg.members.etcd_endpoint_count > 0;
     m->engines.tenants = m->cfg.tenants;
     for (size_t i = 1; i <= m->cfg.tenants.others; i++) {
         oc_kv_store_add_share(&c->store, m->cfg.tenants.items[i].quota_bytes);
@@ -377,11 +395,24 @@ static void withdraw_inventory(struct oc_kv_fetcher *fetcher) {
     oc_kv_catalog_stop(m->transfer.catalog, revoke_registration, m);
 }
 
+static void hand_over(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    if (oc_kv_pooler_on(&m->pooler) && m->cfg.drain_ms > 0) {
+        oc_kv_drain_start(&m->pooler, m->cfg.drain_ms, oc_workers_finished, m->control);
+    } else {
+        oc_workers_finished(m->control);
+    }
+}
+
 static void leave_cluster(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
+    oc_kv_pooler_stop(&m->pooler);
     if (m->transfer.catalog != NULL) {
+        oc_kv_gaps_stop(&m->gaps);
         oc_kv_fetcher_drain(&m->fetcher, withdraw_inventory);
     } else {
         revoke_registration(m);
@@ -433,6 +464,7 @@ static bool drain(struct oc_kv_manager *m, const struct oc_kv_port *port) {
 bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     if (m->control != NULL) {
         if (!oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
+            !oc_workers_await(m->control, hand_over, m, m->cfg.drain_ms + STOP_MS) ||
             !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer) ||
             !oc_workers_await(m->control, stop_shared, m, m->cfg.shared.flush_ms + STOP_MS) ||
             !oc_workers_await(m->control, stop_ssd, m, STOP_MS)) {

@@ -9,6 +9,8 @@
 #include "kv/manager/prefix.h"
 #include "kv/manager/security.h"
 #include "kv/pool/pool.h"
+#include "kv/pooling/gaps.h"
+#include "kv/pooling/pooler.h"
 #include "kv/manager/stage.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/transports.h"
@@ -35,6 +37,8 @@ struct oc_kv_manager_config {
     const char *addr; /* a concrete "ip:port" */
     uint16_t transfer_port;
     unsigned transfer_fanout;
+    bool pooling;
+    uint64_t pooling_bytes_per_s, pooling_wait_ms, drain_ms; /* drain_ms: at a stop */
     struct oc_pulse_limits peer_limits;
     struct oc_kv_transports_config transports;
     uint64_t catalog_budget_bytes, journal_bytes, transfer_budget_bytes, transfer_timeout_ns;
@@ -77,6 +81,8 @@ struct oc_kv_manager {
     struct oc_kv_source source;
     struct oc_kv_fetcher fetcher;
     struct oc_kv_stage_queue stage;
+    struct oc_kv_pooler pooler;
+    struct oc_kv_gaps gaps;
 };
 
 /* Allocates the pool and starts serving; it joins the cluster in the background. Stop it afterwards

@@ -36,7 +36,7 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
     X(GAUGE, BLOCKS, "orbitkv_cache_resident_blocks", "Sealed blocks in the pool.")                \
     X(GAUGE, BYTES, "orbitkv_cache_resident_bytes", "Bytes of the sealed blocks.")                 \
     X(GAUGE, UNREACHABLE, "orbitkv_cache_unreachable_bytes",                                       \
-      "Bytes of blocks that follow a block which is on no local tier.",                            \
+      "Bytes of blocks that follow a block which is on no local tier or peer.",                    \
       .labels = {&by_local_tier})                                                                  \
     X(COUNTER, MOVED_BYTES, "orbitkv_pool_moved_bytes_total",                                      \
       "Bytes moved within the pool to make room for larger blocks.")                               \

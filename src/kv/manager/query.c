@@ -29,6 +29,9 @@ struct oc_kv_query {
     /* While the pool is full: what was pinned at the last attempt, and the end of its patience. */
     struct oc_timer pool_poll;
     uint64_t pinned_bytes, give_up_ns;
+    struct oc_kv_pace pace;
+    struct oc_timer pace_poll;
+    size_t paced_end; /* it may fetch until it has so many blocks */
     uint8_t key_bytes[];
 };
 
@@ -113,6 +116,7 @@ static void note_leased(struct progress *p, struct oc_kv_block *b, size_t place)
     if (p->run.linked && p->last != NULL) {
         oc_kv_block_follow(b, oc_kv_block_hash(p->last));
     }
+    oc_kv_pooling_use(b);
     p->last = b;
 }
 
@@ -148,6 +152,7 @@ static void stop_waiting(struct oc_kv_query *q) {
     oc_list_remove(&q->ssd.link);
     oc_list_remove(&q->shared.link);
     oc_timer_stop(&q->pool_poll);
+    oc_timer_stop(&q->pace_poll);
     if (q->p.cache->peers != NULL) {
         oc_kv_remote_done(&q->remote);
     }
@@ -181,6 +186,32 @@ static void mark_sequence(struct progress *p) {
     p->sequence = p->sequence != UINT64_MAX ? p->sequence : p->cache->store.sequence;
 }
 
+/* True if it waits for blocks to move out, which it does only for a key that a peer has. Otherwise
+ * it limits *room to its next step. */
+static bool await_moves(struct oc_kv_query *q, uint64_t *room) {
+    const struct progress *p = &q->p;
+    const struct oc_kv_keys *keys = &p->run.keys;
+    struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+
+    if (p->result.blocks >= q->paced_end) {
+        bool exists =
+            oc_kv_catalog_candidates(p->cache->peers->transfer->catalog, &p->run.ns->digest,
+                                     oc_span(keys->hashes, keys->lengths[0]), found) > 0;
+
+        oc_kv_pooling_pace(p->run.ns, keys->count, exists,
+                           oc_loop_now(p->cache->queue.loop).mono_ns, &q->pace);
+        if (q->pace.blocks == 0) {
+            stop_waiting(q);
+            return oc_timer_start(&q->pace_poll, OC_KV_PACE_POLL_MS, 0) == 0;
+        }
+        q->paced_end = p->result.blocks + q->pace.blocks;
+    }
+    if (*room > q->paced_end - p->result.blocks) {
+        *room = q->paced_end - p->result.blocks;
+    }
+    return false;
+}
+
 /* True if it waits for a peer. */
 static bool ask_peers(struct oc_kv_query *q, uint64_t room) {
     struct progress *p = &q->p;
@@ -190,8 +221,9 @@ static bool ask_peers(struct oc_kv_query *q, uint64_t room) {
         return false;
     }
     mark_sequence(p);
-    if (room > 0 ? oc_kv_remote_fetch(&q->remote, p->run.ns, p->run.keys, room)
-                 : oc_kv_remote_lookup(&q->remote, p->run.ns, p->run.keys, &available)) {
+    if (room > 0
+            ? await_moves(q, &room) || oc_kv_remote_fetch(&q->remote, p->run.ns, p->run.keys, room)
+            : oc_kv_remote_lookup(&q->remote, p->run.ns, p->run.keys, &available)) {
         p->origin = OC_KV_FROM_PEER;
         return true;
     }
@@ -315,6 +347,14 @@ static void init_waits(struct oc_kv_query *q) {
     }
 }
 
+/* Some of its own keys may have moved meanwhile, so it locates them anew. */
+static void on_pace_poll(struct oc_timer *timer) {
+    struct oc_kv_query *q = OC_CONTAINER(timer, struct oc_kv_query, pace_poll);
+
+    init_waits(q);
+    resume(q);
+}
+
 static void on_pool_poll(struct oc_timer *timer) {
     struct oc_kv_query *q = OC_CONTAINER(timer, struct oc_kv_query, pool_poll);
     uint64_t pinned_bytes = q->p.cache->store.stats.referenced_bytes;
@@ -350,11 +390,13 @@ static void start(struct progress *p) {
     }
     q->p = *p;
     q->p.run.keys = oc_kv_keys_copy(q->key_bytes, p->run.keys);
-    q->give_up_ns = 0;
+    q->give_up_ns = q->paced_end = 0;
+    q->pace = (struct oc_kv_pace){0};
     p->run.ns->refs++;
     p->waiter->interrupt = interrupt;
     p->waiter->operation = q;
     oc_timer_init(&q->pool_poll, c->queue.loop, on_pool_poll);
+    oc_timer_init(&q->pace_poll, c->queue.loop, on_pace_poll);
     init_waits(q);
     if (!ask(q)) {
         finish(q);

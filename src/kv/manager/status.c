@@ -171,15 +171,35 @@ static json_t *shared_of(const struct oc_kv_shared *s) {
                      client->tls, "problems", problems);
 }
 
+/* NULL if there is none. */
+static json_t *drain_of(const struct oc_kv_pooler *p) {
+    const struct oc_kv_drain *d = &p->drain;
+
+    if (d->state == OC_KV_DRAIN_NONE) {
+        return NULL;
+    }
+    return json_pack("{s:s,s:I,s:I,s:I,s:I}", "state", oc_kv_drain_state_name(d->state),
+                     "moved_bytes", (json_int_t)d->moved_bytes, "duplicate_bytes",
+                     (json_int_t)d->duplicate_bytes, "refused_bytes", (json_int_t)d->refused_bytes,
+                     "left_bytes", (json_int_t)oc_kv_drain_left_bytes(p));
+}
+
+json_t *oc_kv_pooling_page(const struct oc_kv_manager *m) {
+    const struct oc_kv_pooler *p = &m->pooler;
+
+    return json_pack("{s:b,s:b,s:o?}", "enabled", oc_kv_pooler_on(p), "busy", oc_kv_pooler_busy(p),
+                     "drain", drain_of(p));
+}
+
 json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     const struct oc_kv_members_config *cfg = &m->cfg.members;
     json_t *cluster =
         m->transfer.members == NULL
             ? NULL
-            : json_pack("{s:s,s:s,s:o,s:o,s:o}", "name", cfg->cluster_name, "node_id", cfg->node_id,
-                        "members", member_list(m->transfer.members), "shards",
+            : json_pack("{s:s,s:s,s:o,s:o,s:o,s:o}", "name", cfg->cluster_name, "node_id",
+                        cfg->node_id, "members", member_list(m->transfer.members), "shards",
                         shard_list(&oc_kv_members_placement(m->transfer.members)->current),
-                        "placement", oc_kv_placement_page(m));
+                        "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
     return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?}", "version",

@@ -13,5 +13,7 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m);
 
 void oc_kv_ui_page(struct oc_http *req, void *service);
 void oc_kv_ui_script(struct oc_http *req, void *service);
+/* The body of /pooling. */
+json_t *oc_kv_pooling_page(const struct oc_kv_manager *m);
 
 #endif

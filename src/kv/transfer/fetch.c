@@ -281,7 +281,7 @@ void oc_kv_fetch_seal(struct oc_kv_fetch *f, size_t verified, bool all) {
             bytes += (int64_t)f->ns->block_bytes;
         }
     }
-    oc_kv_count(t->metrics, OC_KV_T_FETCH_BYTES, 0, bytes);
+    oc_kv_count(t->metrics, f->plan.guests ? OC_KV_T_GUEST_BYTES : OC_KV_T_FETCH_BYTES, 0, bytes);
     oc_kv_count(t->metrics, OC_KV_T_READ_BY, f->transport, bytes);
 }
 
@@ -373,11 +373,13 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
     }
     while (f->read.count < reply->blocks) {
         struct oc_kv_block *b =
-            oc_kv_block_new(transfer_of(f)->store, f->ns, oc_kv_keys_next(&keys));
+            oc_kv_block_alloc(transfer_of(f)->store, f->ns, oc_kv_keys_next(&keys),
+                              f->plan.guests ? OC_KV_CLAIM_ENDS : OC_KV_CLAIM_ANY, UINT64_MAX);
 
         if (b == NULL) {
             break;
         }
+        b->guest = f->plan.guests;
         memcpy(b->crcs, reply->checksums + f->read.count * slots, slots * sizeof *b->crcs);
         f->read.blocks[f->read.count++] = b;
     }

@@ -40,7 +40,7 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
     X(COUNTER, FETCHES, "orbitkv_remote_fetch_total", "Fetches from peers, by status.",            \
       .labels = {&by_status})                                                                      \
     X(COUNTER, FETCH_BYTES, "orbitkv_remote_fetch_bytes_total",                                    \
-      "Verified bytes fetched from peers.")                                                        \
+      "Verified bytes fetched from peers for engines.")                                            \
     X(HISTOGRAM, FETCH_TIME, "orbitkv_remote_fetch_duration_seconds", "Time of a fetch.",          \
       OC_KV_TIMED)                                                                                 \
     X(HISTOGRAM, STAGE_TIME, "orbitkv_remote_stage_duration_seconds", "Time of a fetch's stages.", \
@@ -90,6 +90,20 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
       "Grants that were revoked or became overdue.")                                               \
     X(COUNTER, REJECTIONS, "orbitkv_transfer_lock_rejections_total",                               \
       "Authorizations refused by a budget.", .labels = {&by_rejection})                            \
+    X(COUNTER, GUEST_BYTES, "orbitkv_pooling_received_bytes_total",                                \
+      "Verified bytes of last copies that peers have moved here.")                                 \
+    X(COUNTER, MOVED_BYTES, "orbitkv_pooling_moved_bytes_total",                                   \
+      "Bytes of last copies that peers have taken over.")                                          \
+    X(COUNTER, POOLING_FAILURES, "orbitkv_pooling_failures_total",                                 \
+      "Offers to peers that failed or moved nothing.")                                             \
+    X(COUNTER, POOLING_YIELDS, "orbitkv_pooling_yields_total",                                     \
+      "Times that a move waited for the transfers of engines.")                                    \
+    X(GAUGE, SURPLUS_BYTES, "orbitkv_pooling_surplus_bytes",                                       \
+      "Bytes in the pool that are evicted first, because a peer keeps them.")                      \
+    X(COUNTER, SURPLUS_EVICTED, "orbitkv_pooling_surplus_evicted_bytes_total",                     \
+      "Evicted bytes that were surplus.")                                                          \
+    X(GAUGE, DRAINING, "orbitkv_pooling_draining",                                                 \
+      "1 from the start of a drain until it is cancelled.")                                        \
     X(COUNTER, BAD_READS, "orbitkv_transfer_reads_refused_total",                                  \
       "Read requests that were malformed or had no valid token.")
 

@@ -16,6 +16,11 @@ struct oc_kv_peer {
     uint64_t pinged_ns;   /* when the last ping began */
     uint64_t measured_ns; /* when the ping began that last measured the round trip */
 
+    /* These belong to kv/pooling. */
+    bool unpooled; /* it is older, or has pooling off */
+    unsigned failed_offers;
+    uint64_t offer_ns; /* move nothing to it before this time */
+
     /* The rest belongs to the fetcher. */
     unsigned fetches; /* they keep it from being freed */
     unsigned polling; /* of those: it has refused them, so it owes them no progress */

@@ -128,6 +128,7 @@ static uint64_t note_attempt(struct oc_kv_remote *r, const struct oc_kv_uuid *ow
         r->parts.narrow &= choice->mode != OC_KV_CHOICE_OWNERS;
     }
     oc_kv_choice_ended(choice, w->attempt);
+    r->outdated = w->miss == OC_KV_MISS_STALE && choice->failures > 1;
     return w->attempt == OC_KV_ATTEMPT_SLOW && w->miss == OC_KV_MISS_UNREACHABLE ? RECONNECT_MS : 0;
 }
 
@@ -206,13 +207,13 @@ static bool is_located(const struct oc_kv_remote *r, struct oc_kv_keys keys) {
 static bool locate(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
                    struct oc_kv_keys keys) {
     struct oc_kv_keys batch = oc_kv_keys_take(&keys, LOCATE_KEYS);
-    int code = oc_kv_catalog_locate(transfer_of(r)->catalog, &ns->digest, batch, on_located, r,
-                                    &r->locate);
+    int code = (r->outdated ? oc_kv_catalog_refresh : oc_kv_catalog_locate)(
+        transfer_of(r)->catalog, &ns->digest, batch, on_located, r, &r->locate);
 
     if (!r->locates_again) {
         r->search = (struct oc_kv_search){0};
     }
-    r->locates_again = false;
+    r->locates_again = r->outdated = false;
     r->located = batch.count + keys.count;
     r->unlocated = keys.count;
     r->locating_ns = r->located_ns = now_ns(r);
@@ -277,6 +278,9 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
     }
     if (oc_kv_choice_exhausted(&r->parts.choice) || !is_admitted(r)) {
         return count_miss(r);
+    }
+    if (r->outdated && locate(r, ns, keys)) {
+        return true;
     }
     while ((first = oc_kv_parts_plan(&r->parts, ns, keys, max_blocks)) == NULL) {
         bool earlier_cause = r->parts.miss == OC_KV_MISS_UNREACHABLE && r->miss != OC_KV_NO_MISS;

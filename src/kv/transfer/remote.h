@@ -24,6 +24,7 @@ struct oc_kv_remote {
     struct oc_kv_part *awaited;
     struct oc_kv_candidate holders[OC_KV_CANDIDATES_MAX]; /* of that part's first block */
     size_t holder_count;
+    bool outdated;  /* several cached candidates in a row were stale */
     unsigned moves; /* to a faster holder, since a block last arrived */
     uint64_t deadline_ns;
 };

@@ -232,7 +232,9 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     }
     for (size_t i = 0; i < count; i++) {
         oc_kv_block_ref(g->store, blocks[i]);
-        oc_kv_block_hit(blocks[i]);
+        if (!blocks[i]->node.surplus) { /* a move to a peer is not a use */
+            oc_kv_block_hit(blocks[i]);
+        }
         if (OC_PLANT(KV_UNPINNED)) {
             oc_kv_block_unref(g->store, blocks[i]);
         }

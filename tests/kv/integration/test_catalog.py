@@ -133,7 +133,7 @@ def test_an_owner_that_registers_again_keeps_its_blocks_findable(kv):
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_an_owner_that_leaves_is_forgotten(kv, end):
-    c = Cluster(kv)
+    c = Cluster(kv, "--drain-timeout-secs=0")
     keys = hashes(100)
     save(c.owner, keys)
     c.owner.sync()
@@ -151,7 +151,7 @@ def test_an_owner_that_leaves_is_forgotten(kv, end):
 
 
 def test_a_snapshot_repairs_a_journal_overflow(kv):
-    c = Cluster(kv, "--inventory-journal-bytes=16384", "--pool-size=2mb")
+    c = Cluster(kv, "--inventory-journal-bytes=16384", "--pool-size=2mb", "--pooling=off")
     save(c.owner, hashes(100, "old"))
     c.owner.sync()
 
@@ -237,8 +237,8 @@ def test_a_full_host_keeps_new_and_used_prefixes_and_is_repaired_when_it_has_roo
     etcd = kv.etcd()
     budget = 16 << 20  # the smallest allowed, for about 233,000 replicas
     host = kv.member(etcd, "a", ["a"], LONG_LEASE, f"--catalog-budget={budget}")
-    large = kv.member(etcd, "large", ["a"], LONG_LEASE, "--pool-size=96mb")
-    small = kv.member(etcd, "small", ["a"], LONG_LEASE)
+    large = kv.member(etcd, "large", ["a"], LONG_LEASE, "--pool-size=96mb", "--pooling=off")
+    small = kv.member(etcd, "small", ["a"], LONG_LEASE, "--pooling=off")
     blocks = blocks_of(large)
     chains = [[struct.pack("<2I", chain, i) for i in range(1000)] for chain in range(260)]
     other = hashes(200)
@@ -281,7 +281,7 @@ def test_a_full_host_keeps_new_and_used_prefixes_and_is_repaired_when_it_has_roo
 def test_a_full_host_keeps_the_beginnings_that_requests_do_not_name(kv):
     etcd = kv.etcd()
     host = kv.member(etcd, "a", ["a"], LONG_LEASE, f"--catalog-budget={16 << 20}")
-    owner = kv.member(etcd, "owner", ["a"], LONG_LEASE, "--pool-size=96mb")
+    owner = kv.member(etcd, "owner", ["a"], LONG_LEASE, "--pool-size=96mb", "--pooling=off")
     cache = owner.connect()
     blocks = cache.namespace("catalog", BLOCK_BYTES)
     chains = [[struct.pack("<2I", chain, i) for i in range(1000)] for chain in range(260)]

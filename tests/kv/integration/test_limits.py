@@ -125,7 +125,9 @@ def test_cached_candidates_need_no_catalog_host(kv, fault):
 
 
 def test_a_repaired_catalog_does_not_bring_back_lost_blocks(kv):
-    host, kept, lost, reader = members(kv, kv.etcd(), ["host", "kept", "lost", "reader"], ["host"])
+    etcd = kv.etcd()
+    lost = kv.member(etcd, "lost", ["host"], LONG_LEASE, "--drain-timeout-secs=0")
+    host, kept, reader = members(kv, etcd, ["host", "kept", "reader"], ["host"])
     chain, (gone, _) = new_chain(kept), new_chain(lost)
     assert host.stop() == lost.stop() == 0
     host.start()

@@ -8,6 +8,7 @@ import subprocess
 import sys
 
 import pytest
+import test_pooling as pooling
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
 from kvpeers import KIB, eventually_restored, new_chain, restored, wait_idle
 from kvplacement import set_placement, wait_settled
@@ -96,6 +97,21 @@ def test_an_ssd_directory_stays_whole_through_an_upgrade_and_a_rollback(kv, rele
                 chains.append(([os.urandom(32) for _ in range(100)], os.urandom(1600 * KIB)))
                 assert blocks.save(*chains[-1]) == 100
                 empty_pool(manager)
+
+
+@pytest.mark.long
+def test_new_managers_pool_their_memory_beside_a_released_one(kv, released):
+    a, b, old = pooling.start(kv, [], ["--pool-size=16mb"], [])
+    old.command = [word for word in old.command if word not in pooling.PATIENT]
+    start_as(old, older_binary(released))
+    pooling.connect(a, b, old)
+    pooling.save(a, range(2 * pooling.FULL))
+    assert a.metric("orbitkv_pooling_failures_total") == 0
+    assert a.stop() == 0 and old.metric("orbitkv_pool_used_bytes") == 0
+    b.sync()
+    for seed in range(2 * pooling.FULL):
+        eventually_restored(old.blocks, hashes(pooling.LENGTH, seed), payload(pooling.CHAIN, seed))
+    assert b.metric(pooling.SURPLUS) == 0
 
 
 @pytest.mark.long

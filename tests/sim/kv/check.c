@@ -179,11 +179,13 @@ static uint64_t check_leases(const struct sim_manager *m) {
 }
 
 static void check_budgets(const struct sim_manager *m) {
-    uint64_t pinned = 0, leased = check_leases(m), held = 0;
+    uint64_t pinned = 0, leased = check_leases(m), held = 0, surplus[2] = {0};
+    const struct oc_kv_share *share = m->kv.cache.store.shares;
     const struct oc_windows *windows = &m->kv.source.windows;
     const struct oc_grant_queue *queue = &m->kv.source.queue;
 
     for (const struct oc_kv_block *b = next_block(m, NULL); b != NULL; b = next_block(m, b)) {
+        surplus[b->refs > 0] += b->node.surplus ? b->extent.bytes : 0;
         pinned += b->refs > 0 ? b->extent.bytes : 0;
         leased += b->leases > 0 ? b->ns->block_bytes : 0;
     }
@@ -191,6 +193,8 @@ static void check_budgets(const struct sim_manager *m) {
         held += OC_CONTAINER(it, struct oc_hold, link)->bytes;
     }
     check_budget("pinned bytes", m->kv.cache.store.stats.referenced_bytes, pinned, sim.pool_bytes);
+    check_budget("surplus", share->surplus_bytes, surplus[0] + surplus[1], sim.pool_bytes);
+    check_budget("pinned surplus", share->pinned_surplus_bytes, surplus[1], pinned);
     check_budget("queries", m->kv.cache.query_budget.used, leased, m->kv.cache.query_budget.limit);
     check_budget("waiting grants", queue->count, list_length(&queue->requests), OC_GRANT_QUEUE_MAX);
     check_budget("reads for peers", m->kv.stage.reading_bytes, m->kv.stage.reading_bytes,

@@ -156,6 +156,11 @@ static void spread_a_prefix(void) {
             return;
         }
         sim.managers[i]->kv.source.windows.budget_bytes = sim.transfer_budget_bytes;
+        if (sim.pooling) { /* full pools would also send their cold blocks */
+            sim_host_enter(&sim_world.hosts[i]);
+            oc_kv_store_clear(&sim.managers[i]->kv.cache.store);
+            sim_host_leave();
+        }
     }
     want(last, sim.count, CHAIN + 2);
     want(0, readers, CHAIN + 2);

@@ -44,6 +44,7 @@ static void set_up(uint64_t seed) {
     sim.catalog_nodes = 1 + sim_below(sim.count);
     sim.catalog_replicas = 1 + (unsigned)sim_below(sim.catalog_nodes < 3 ? sim.catalog_nodes : 3);
     sim.fanout = 3 * (unsigned)sim_below(2);
+    sim.pooling = seed % 5 != 1;
     sim.ttl_s = 30;
     sim.transfer_timeout_ns = 120 * OC_NS_PER_S;
     sim.journal_bytes = MIB;

@@ -23,6 +23,7 @@ static void set_up(uint64_t seed) {
     sim.catalog_nodes = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
     sim.catalog_replicas = 1 + (unsigned)sim_below(sim.catalog_nodes < 3 ? sim.catalog_nodes : 3);
     sim.fanout = seed % 5 == 0 ? 0 : 3 - (unsigned)(seed % 7 % 2);
+    sim.pooling = seed % 5 != 1;
     sim.one_sided = seed % 3 == 0;
     sim.ttl_s = 2 + (unsigned)sim_below(9);
     sim.pool_bytes = (16 + sim_below(48)) << 10;
@@ -223,12 +224,22 @@ static bool find_planted(void) {
         {"a dead peer is taken for a slow one", OC_PLANT_KV_NEVER_STALLED, SIM_PROMPT},
         {"blocks are evicted without regard to chains", OC_PLANT_KV_NO_CHAINS, SIM_CHAINS},
         {"one retention ends the others of a block", OC_PLANT_KV_RETAINED_ONCE, SIM_RETAINED},
+        {"two managers yield a duplicate to each other", OC_PLANT_KV_BOTH_YIELD, SIM_KEPT},
+        {"a surplus copy is promised", OC_PLANT_KV_SURPLUS_PROMISES, SIM_KEPT},
+        {"a failed move is not taken back", OC_PLANT_KV_NO_TAKE_BACK, SIM_KEPT},
+        {"a promise outlives its manager", OC_PLANT_KV_NO_RECHECK, SIM_KEPT},
+        {"a hot prefix becomes surplus", OC_PLANT_KV_HOT_YIELDS, SIM_POOLED},
+        {"a move displaces warmer blocks", OC_PLANT_KV_WARM_DISPLACED, SIM_POOLED},
     };
-    bool all = true, passes[3][PLANT_SEEDS + 1] = {0};
+    static void (*const scenarios[])(uint64_t seed) = {run_faults, sim_load, sim_hints,
+                                                       sim_pooling};
+    bool all = true, passes[OC_ARRAY_LEN(scenarios)][PLANT_SEEDS + 1] = {0};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(plants); i++) {
-        size_t load = plants[i].promise == SIM_RETAINED ? 2 : plants[i].promise >= SIM_WHOLE;
-        void (*run)(uint64_t seed) = load == 2 ? sim_hints : load ? sim_load : run_faults;
+        size_t load = plants[i].promise >= SIM_KEPT       ? 3
+                      : plants[i].promise == SIM_RETAINED ? 2
+                                                          : plants[i].promise >= SIM_WHOLE;
+        void (*run)(uint64_t seed) = scenarios[load];
         uint64_t seed = 1;
 
         oc_planted = plants[i].plant;
@@ -301,7 +312,8 @@ int main(int argc, char **argv) {
         }
     }
     for (uint64_t seed = first; seed < first + count; seed++) {
-        if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0)) ||
+        if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0 ||
+                        run_apart(sim_pooling, seed) != 0)) ||
             (load && run_apart(sim_load, seed) != 0)) {
             printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
             return 1;

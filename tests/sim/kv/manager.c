@@ -64,20 +64,38 @@ static void on_withdrawn(void *arg) {
     oc_kv_members_stop(m->kv.transfer.members, exit_soon, m);
 }
 
+static void on_leave_due(struct sim_host *at, const struct sim_event *e) {
+    struct sim_manager *m = e->arg;
+
+    (void)at;
+    oc_kv_pooler_stop(&m->kv.pooler);
+    oc_kv_gaps_stop(&m->kv.gaps);
+    oc_kv_fetcher_stop(&m->kv.fetcher);
+    oc_kv_catalog_stop(m->kv.transfer.catalog, on_withdrawn, m);
+}
+
+static void leave_soon(void *arg) {
+    sim_after(0, on_leave_due, arg, 0);
+}
+
 void sim_manager_stop(struct sim_manager *m) {
     if (m->kv.stopping) {
         return;
     }
     m->kv.stopping = true;
     sim_engine_stop(m);
-    oc_kv_fetcher_stop(&m->kv.fetcher);
-    oc_kv_catalog_stop(m->kv.transfer.catalog, on_withdrawn, m);
+    if (oc_kv_pooler_on(&m->kv.pooler)) {
+        oc_kv_drain_start(&m->kv.pooler, 5000, leave_soon, m);
+    } else {
+        leave_soon(m);
+    }
 }
 
 static void on_members_changed(void *arg) {
     struct sim_manager *m = arg;
 
     oc_kv_catalog_members_changed(m->kv.transfer.catalog);
+    oc_kv_pooler_members_changed(&m->kv.pooler);
     if (sim.streams) {
         oc_kv_peers_survey(&m->kv.fetcher.peers);
     }
@@ -99,6 +117,7 @@ static void open_cache(struct sim_manager *m) {
     m->kv.pool =
         (struct oc_shm){.base = sim_alloc(sim.pool_bytes), .bytes = sim.pool_bytes, .fd = -1};
     OC_CHECK(oc_kv_store_init(&c->store, sim.pool_bytes, oc_random_seed()) == 0);
+    c->store.spans_hosts = true;
     c->store.on_move = move_in_pool;
     c->store.on_move_arg = c->copier.pool = m->kv.pool.base;
     c->copier.thread_count = 2;
@@ -140,8 +159,14 @@ static void join_cluster(struct sim_manager *m) {
     oc_kv_source_init(&m->kv.source, t, sim.transfer_budget_bytes);
     OC_CHECK(oc_spread_init(&m->kv.source.spread, sim.fanout) == 0);
     oc_kv_fetcher_init(&m->kv.fetcher, t);
-    m->kv.services = (struct oc_kv_services){
-        .catalog = t->catalog, .source = &m->kv.source, .fetcher = &m->kv.fetcher};
+    oc_kv_gaps_start(&m->kv.gaps, &m->kv.fetcher);
+    m->kv.services = (struct oc_kv_services){.catalog = t->catalog,
+                                             .source = &m->kv.source,
+                                             .fetcher = &m->kv.fetcher,
+                                             .pooler = &m->kv.pooler};
+    m->kv.pooler.tenants[0] = OC_KV_DEFAULT_TENANT;
+    OC_CHECK(!sim.pooling || oc_kv_pooler_start(&m->kv.pooler, &m->kv.services, SIM_FAST,
+                                                50 * sim_world.max_delay_ns / OC_NS_PER_MS) == 0);
     memcpy(m->source_methods, oc_kv_source_methods, sizeof m->source_methods);
     oc_kv_stage_install(&m->kv.stage, m->source_methods, OC_KV_SOURCE_METHODS);
 }

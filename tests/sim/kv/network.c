@@ -184,6 +184,9 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
 }
 
 static const struct oc_method *find_method(const char *path) {
+    if (strcmp(path, OC_KV_OFFER_PATH) == 0) {
+        return &oc_kv_offer_method;
+    }
     for (size_t i = 0; i < oc_kv_catalog_method_count; i++) {
         if (strcmp(oc_kv_catalog_methods[i].path, path) == 0) {
             return &oc_kv_catalog_methods[i];

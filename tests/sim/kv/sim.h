@@ -38,6 +38,8 @@ enum sim_promise {
     SIM_WAITS, /* as SIM_WHOLE, where the reason of the miss is a limit */
     SIM_PROMPT,
     SIM_CHAINS,
+    SIM_KEPT,
+    SIM_POOLED,
 };
 
 /* A set also asks for the same keys in the other namespace, each by itself. */
@@ -124,7 +126,7 @@ struct sim {
     uint64_t ssd_bytes;                                 /* 0: no SSD */
     bool rings;   /* the SSD tier is set up as with io_uring */
     bool streams; /* calls travel on flows, and so are never lost, repeated or reordered */
-    bool one_sided, verbose;
+    bool pooling, one_sided, verbose;
 
     struct sim_link links[SIM_MANAGERS_MAX];
     struct sim_ssd ssds[SIM_MANAGERS_MAX];
@@ -224,6 +226,9 @@ bool sim_capacity(uint64_t blocks);
 
 /* hints.c */
 void sim_hints(uint64_t seed);
+
+/* pooling.c */
+void sim_pooling(uint64_t seed);
 
 /* load.c */
 void sim_load(uint64_t seed);

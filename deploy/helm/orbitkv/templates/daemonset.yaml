@@ -66,6 +66,7 @@ spec:
       securityContext: {{ toJson . }}
       {{- end }}
       hostNetwork: true
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       hostIPC: true
       hostPID: true
       dnsPolicy: ClusterFirstWithHostNet

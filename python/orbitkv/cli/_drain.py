@@ -1,0 +1,73 @@
+"""Hand a manager's last copies to its peers, before its host is removed.
+
+The manager goes on serving engines, but takes no blocks from peers until --cancel or a restart.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import time
+from typing import Any
+
+from ._manager import Failure, Manager, size
+
+_POLL_S = 0.1
+_TIMEOUT_S_MAX = 86400
+_PROBLEMS = {
+    "timed_out": "the drain ran out of time; run it again, or raise --timeout",
+    "no_peer": "no peer takes blocks: the others are absent, draining, older or have --pooling off",
+}
+
+
+def _seconds(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= _TIMEOUT_S_MAX:
+        raise argparse.ArgumentTypeError(f"{text!r} is not 1 to {_TIMEOUT_S_MAX} whole seconds")
+    return int(text)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument
+    add("--timeout", metavar="SECONDS", type=_seconds, default=600, help="default: 600")
+    add("--cancel", action="store_true", help="end the drain, and take blocks from peers again")
+
+
+def _describe(drain: dict[str, Any]) -> str:
+    return (
+        f"{size(drain['moved_bytes'])} moved, {size(drain['duplicate_bytes'])} already on peers, "
+        f"{size(drain['refused_bytes'])} refused, {size(drain['left_bytes'])} left"
+    )
+
+
+def _follow(manager: Manager) -> dict[str, Any]:
+    """The manager keeps the deadline. A terminal gets one changing line, and a log one a second."""
+    terminal = sys.stderr.isatty()
+    shown_s = time.monotonic()
+    while (drain := manager.call("GET", "/pooling")["drain"]) and drain["state"] == "running":
+        if terminal or time.monotonic() - shown_s >= 1:
+            shown_s = time.monotonic()
+            end = "\x1b[K\r" if terminal else "\n"
+            print(_describe(drain), end=end, file=sys.stderr, flush=True)
+        time.sleep(_POLL_S)
+    if terminal:
+        print("\x1b[K", end="", file=sys.stderr, flush=True)
+    if drain is None:
+        raise Failure("the drain was cancelled")
+    return dict(drain)
+
+
+def run(args: argparse.Namespace) -> int:
+    manager = Manager.of(args)
+    if (cluster := manager.status()["cluster"]) and "pooling" not in cluster:
+        raise Failure(f"{manager.address} is too old to drain; upgrade it first")
+    if args.cancel:
+        reply = manager.call("POST", "/drain/cancel")
+        print(json.dumps(reply) if args.json else "the manager takes blocks from peers again")
+        return 0
+    manager.call("POST", f"/drain?timeout_secs={args.timeout}", accept=(202,))
+    drain = _follow(manager)
+    print(json.dumps(drain, indent=2) if args.json else _describe(drain))
+    if drain["state"] in _PROBLEMS:
+        raise Failure(_PROBLEMS[drain["state"]])
+    return 0

@@ -1,0 +1,16 @@
+/* Asks the catalog about the gaps that this manager leaves in its own chains, and tells the store
+ * of those that no peer fills. It runs on the control loop, also with pooling off. */
+#ifndef OC_KV_POOLING_GAPS_H
+#define OC_KV_POOLING_GAPS_H
+
+#include "kv/transfer/fetch.h"
+
+struct oc_kv_gaps {
+    struct oc_kv_fetcher *fetcher;
+    struct oc_list open;
+};
+
+void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher);
+void oc_kv_gaps_stop(struct oc_kv_gaps *g); /* before the fetcher and the catalog */
+
+#endif

@@ -1,0 +1,105 @@
+/* A manager's part in one pool: it sends and answers the offers that core/block/pooling.h decides
+ * on. It belongs to the control loop. A zeroed pooler is off. */
+#ifndef OC_KV_POOLING_POOLER_H
+#define OC_KV_POOLING_POOLER_H
+
+#include "kv/pooling/wire.h"
+#include "kv/transfer/fetch.h"
+
+#define OC_KV_DRAIN_S_MAX 86400
+#define OC_KV_OFFER_PEERS 8u /* that get one offer */
+
+/* In every state but the first, the manager takes no blocks from peers and promises none. */
+enum oc_kv_drain_state {
+    OC_KV_DRAIN_NONE,
+    OC_KV_DRAIN_RUNNING,
+    OC_KV_DRAIN_DONE,
+    OC_KV_DRAIN_TIMED_OUT,
+    OC_KV_DRAIN_NO_PEER,
+};
+
+struct oc_kv_drain {
+    enum oc_kv_drain_state state;
+    uint64_t moved_bytes, duplicate_bytes, refused_bytes;
+    uint64_t deadline_ns;
+    struct oc_timer timer;
+    void (*stopped)(void *arg);
+    void *arg;
+};
+
+/* The offer that is being sent, and how far it has got. */
+struct oc_kv_errand {
+    enum { OC_KV_ERRAND_NOTICE, OC_KV_ERRAND_RECHECK, OC_KV_ERRAND_MOVE } purpose;
+    enum { OC_KV_ERRAND_NONE, OC_KV_PROBING, OC_KV_LOCATING, OC_KV_ASKING, OC_KV_MOVING } stage;
+    size_t share;
+    struct oc_kv_locate *locate;
+    struct oc_kv_errand_call {
+        struct oc_kv_pooler *pooler;
+        struct oc_kv_uuid peer;
+        struct oc_kv_call *call; /* NULL once it has ended */
+    } calls[OC_KV_OFFER_PEERS];
+    size_t call_count, open_calls;
+    bool busy, failed;    /* one of these calls' peers is; one of the calls has */
+    struct oc_kv_bid bid; /* the best, which is from `target` */
+    struct oc_kv_uuid target;
+    uint64_t move_ns; /* when OC_KV_MOVING began */
+};
+
+struct oc_kv_pooler {
+    const char *tenants[OC_KV_SHARES_MAX]; /* by share; set them before the start */
+    const struct oc_kv_transfer *transfer; /* NULL: off */
+    struct oc_kv_fetcher *fetcher;
+    const struct oc_kv_source *source;
+    struct oc_kv_pooling core;
+    struct oc_kv_drain drain;
+
+    struct oc_timer soon, later, watch;
+    struct oc_kv_errand errand;
+    struct oc_kv_offer offer;
+    struct oc_kv_uuid favourite;             /* the peer that last had room */
+    size_t next_member, next_share, notices; /* notices: in a row */
+    uint64_t bytes_per_s, move_ns;           /* no move begins before move_ns */
+
+    struct oc_list received; /* offers for which a fetch or a question is under way */
+    size_t received_count, fetch_count;
+};
+
+static inline bool oc_kv_pooler_on(const struct oc_kv_pooler *p) {
+    return p->transfer != NULL;
+}
+
+int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *services,
+                       uint64_t bytes_per_s, uint64_t wait_ms);
+/* These four may be called while it is off. Stop it before the fetcher and the catalog. */
+void oc_kv_pooler_stop(struct oc_kv_pooler *p);
+void oc_kv_pooler_members_changed(struct oc_kv_pooler *p);
+void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p);
+bool oc_kv_pooler_busy(const struct oc_kv_pooler *p); /* an offer is under way or about to be */
+
+extern const struct oc_method oc_kv_offer_method;
+
+/* Hands the last copies in the pool to peers. It replaces an earlier drain. If `stopped` is not
+ * NULL, the manager is stopping: blocks that are on its SSD stay, and that is called at the end. */
+void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopped)(void *arg),
+                       void *arg);
+void oc_kv_drain_cancel(struct oc_kv_pooler *p);
+uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p);
+const char *oc_kv_drain_state_name(enum oc_kv_drain_state state);
+
+/* ---- for kv/pooling only ---- */
+
+static inline uint64_t oc_kv_pooler_now(const struct oc_kv_pooler *p) {
+    return oc_loop_now(p->transfer->loop).mono_ns;
+}
+
+/* Ends the errand, takes its blocks back, and looks for the next one. */
+void oc_kv_pooler_interrupt(struct oc_kv_pooler *p);
+/* As oc_kv_call_start. */
+int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
+                     Orbitkv__V1__OfferKind kind, const struct oc_kv_uuid *peer, oc_kv_reply_fn fn,
+                     void *arg, struct oc_kv_call **ret);
+void oc_kv_pooler_drop_received(struct oc_kv_pooler *p);
+void oc_kv_drain_init(struct oc_kv_pooler *p);
+void oc_kv_drain_end(struct oc_kv_pooler *p, enum oc_kv_drain_state state);
+
+#endif

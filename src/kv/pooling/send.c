@@ -1,0 +1,464 @@
+/* This manager's offers, one errand at a time. Every errand looks up the other holders of its
+ * blocks and sends them the offer. A move first probes a few peers for a target, and at the end
+ * gives that the blocks which no holder has promised.
+ *
+ * A stage starts its calls, and the timer `soon` begins the next one when they have ended. */
+#include <stdlib.h>
+
+#include "kv/pooling/pooler.h"
+#include "kv/transfer/search.h"
+#include "kv/transfer/source.h"
+
+#define LATER_MS     100u /* for a few notices to become a batch */
+#define YIELD_MS     2u
+#define RETRY_MS     10u
+#define PROBES       4u
+#define NOTICES_MAX  8u /* in a row, while a move is due */
+#define FAILURES_MAX 3u /* of a peer, before it gets no blocks for AVOID_NS */
+#define AVOID_NS     (2 * OC_NS_PER_S)
+#define MOVES_PER_S  20u /* at the rate limit */
+
+static bool is_draining(const struct oc_kv_pooler *p) {
+    return p->drain.state == OC_KV_DRAIN_RUNNING;
+}
+
+static void count(const struct oc_kv_pooler *p, enum oc_kv_transfer_metric id, uint64_t n) {
+    oc_kv_count(p->transfer->metrics, id, 0, (int64_t)n);
+}
+
+static void step_in(struct oc_kv_pooler *p, uint64_t ms) {
+    (void)OC_COUNT(oc_timer_start(&p->soon, ms, 0) == 0);
+}
+
+/* ---- calls ---- */
+
+int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
+                     Orbitkv__V1__OfferKind kind, const struct oc_kv_uuid *peer, oc_kv_reply_fn fn,
+                     void *arg, struct oc_kv_call **ret) {
+    const struct oc_kv_members *members = p->transfer->members;
+    const struct oc_kv_member *to = oc_kv_members_by_incarnation(members, peer);
+    const struct oc_kv_need need = oc_kv_pooling_need(&p->core, o->ns->share, is_draining(p));
+    Orbitkv__V1__OfferRequest *rq =
+        to != NULL && oc_kv_members_admits(members) ? oc_kv_offer_write(o, p->tenants) : NULL;
+
+    if (rq == NULL) {
+        return OC_E_UNAVAILABLE;
+    }
+    rq->kind = kind;
+    rq->requester = oc_kv_field(&oc_kv_members_self(members)->incarnation, sizeof *peer);
+    rq->receiver = oc_kv_field(peer, sizeof *peer);
+    rq->capacity_bytes = need.capacity_bytes;
+    rq->room_bytes = need.room_bytes;
+    rq->draining = need.draining;
+    rq->wanted_bytes = need.wanted_bytes;
+    int r = oc_kv_call_start(p->transfer->calls, to, OC_KV_OFFER_PATH, &rq->base,
+                             &orbitkv__v1__offer_reply__descriptor, fn, arg, ret);
+    free(rq);
+    return r;
+}
+
+/* NULL if it has left, or without memory. */
+static struct oc_kv_peer *peer_of(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
+    const struct oc_kv_member *member = oc_kv_members_by_incarnation(p->transfer->members, id);
+
+    return member != NULL ? oc_kv_peer_add(&p->fetcher->peers, member) : NULL;
+}
+
+static void note_failure(struct oc_kv_pooler *p, const struct oc_kv_uuid *id, int code) {
+    struct oc_kv_peer *peer = peer_of(p, id);
+
+    p->errand.failed = true;
+    count(p, OC_KV_T_POOLING_FAILURES, code != OC_E_UNIMPLEMENTED && code != OC_E_PRECONDITION);
+    if (peer != NULL) {
+        peer->unpooled |= code == OC_E_UNIMPLEMENTED;
+        if (++peer->failed_offers >= FAILURES_MAX) {
+            peer->offer_ns = oc_kv_pooler_now(p) + AVOID_NS;
+        }
+    }
+}
+
+static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
+    const Orbitkv__V1__OfferReply *reply = (const void *)message;
+    struct oc_kv_errand_call *c = arg;
+    struct oc_kv_pooler *p = c->pooler;
+    struct oc_kv_errand *e = &p->errand;
+
+    c->call = NULL;
+    if (code != 0) {
+        note_failure(p, &c->peer, code);
+    } else {
+        const struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness};
+
+        oc_kv_offer_read_reply(reply, &p->offer);
+        e->busy |= reply->busy != 0;
+        if (e->purpose == OC_KV_ERRAND_NOTICE && reply->busy) {
+            p->favourite = c->peer;
+            oc_kv_pooling_retry(&p->core, p->offer.ns->share);
+        }
+        if (e->stage == OC_KV_PROBING && oc_kv_bid_beats(bid, e->bid)) {
+            e->bid = bid;
+            e->target = c->peer;
+        }
+    }
+    if (--e->open_calls == 0) {
+        /* The polls for the end of a move add at most an eighth to its time. */
+        step_in(p, e->stage == OC_KV_MOVING && e->busy
+                       ? 1 + (oc_kv_pooler_now(p) - e->move_ns) / OC_NS_PER_MS / 8
+                       : 0);
+    }
+}
+
+static void add_peer(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
+    struct oc_kv_errand *e = &p->errand;
+
+    for (size_t i = 0; i < e->call_count; i++) {
+        if (oc_kv_uuid_equal(&e->calls[i].peer, id)) {
+            return;
+        }
+    }
+    const struct oc_kv_peer *peer = peer_of(p, id);
+    if (e->call_count < OC_KV_OFFER_PEERS && peer != NULL && !peer->unpooled &&
+        !oc_kv_peer_stalled(peer) &&
+        (e->stage != OC_KV_PROBING || oc_kv_pooler_now(p) >= peer->offer_ns)) {
+        e->calls[e->call_count++] = (struct oc_kv_errand_call){.pooler = p, .peer = *id};
+    }
+}
+
+static void call_peers(struct oc_kv_pooler *p, Orbitkv__V1__OfferKind kind) {
+    struct oc_kv_errand *e = &p->errand;
+
+    e->busy = e->failed = false;
+    e->open_calls = e->call_count;
+    for (struct oc_kv_errand_call *c = e->calls; c < e->calls + e->call_count; c++) {
+        int r = oc_kv_offer_send(p, &p->offer, kind, &c->peer, on_reply, c, &c->call);
+
+        if (r != 0) {
+            on_reply(c, r, NULL);
+        }
+    }
+    if (e->call_count == 0) {
+        step_in(p, 0);
+    }
+    (void)OC_COUNT(oc_timer_start(&p->watch, OC_PULSE_TICK_MS, OC_PULSE_TICK_MS) == 0);
+}
+
+/* A stalled peer must not hold up every errand until the deadline of its call. */
+static void on_watch(struct oc_timer *timer) {
+    struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, watch);
+    struct oc_kv_errand *e = &p->errand;
+
+    if (e->locate != NULL && !oc_kv_search_heard(p->fetcher, e->locate)) {
+        oc_kv_locate_cancel(OC_TAKE(e->locate));
+        step_in(p, 0);
+    }
+    for (struct oc_kv_errand_call *c = e->calls; c < e->calls + e->call_count; c++) {
+        const struct oc_kv_member *to =
+            oc_kv_members_by_incarnation(p->transfer->members, &c->peer);
+
+        if (c->call != NULL && (to == NULL || oc_kv_fetcher_watch(p->fetcher, to))) {
+            oc_kv_call_drop(c->call);
+            on_reply(c, OC_E_DEADLINE, NULL);
+        }
+    }
+}
+
+/* ---- the stages ---- */
+
+void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
+    struct oc_kv_errand *e = &p->errand;
+
+    for (size_t i = 0; i < e->call_count; i++) {
+        if (e->calls[i].call != NULL) {
+            oc_kv_call_drop(e->calls[i].call);
+        }
+    }
+    if (e->locate != NULL) {
+        oc_kv_locate_cancel(e->locate);
+    }
+    if (e->purpose != OC_KV_ERRAND_NOTICE && e->stage > OC_KV_PROBING) {
+        oc_kv_pooling_end(&p->core, &p->offer);
+    }
+    oc_kv_offer_clear(&p->offer);
+    *e = (struct oc_kv_errand){0};
+    oc_timer_stop(&p->watch);
+    step_in(p, 0);
+}
+
+static void on_located(void *arg, int code) {
+    struct oc_kv_pooler *p = arg;
+
+    if (code != OC_AGAIN) {
+        p->errand.locate = NULL;
+        step_in(p, 0);
+    }
+}
+
+/* A block whose lookup fails counts as a last copy. */
+static void locate(struct oc_kv_pooler *p) {
+    struct oc_kv_offer_keys memory;
+
+    p->errand.stage = OC_KV_LOCATING;
+    if (p->offer.count == 0) {
+        oc_kv_pooler_interrupt(p);
+        return;
+    }
+    (void)OC_COUNT(oc_timer_start(&p->watch, OC_PULSE_TICK_MS, OC_PULSE_TICK_MS) == 0);
+    on_located(p, oc_kv_catalog_refresh(p->transfer->catalog, &p->offer.ns->digest,
+                                        oc_kv_offer_keys(&p->offer, &memory), on_located, p,
+                                        &p->errand.locate));
+}
+
+static void ask_holders(struct oc_kv_pooler *p) {
+    const struct oc_kv_offer *o = &p->offer;
+
+    p->errand.stage = OC_KV_ASKING;
+    p->errand.call_count = 0;
+    for (const struct oc_kv_offered *b = o->blocks; b < o->blocks + o->count; b++) {
+        struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+        size_t n = oc_kv_catalog_candidates(p->transfer->catalog, &o->ns->digest,
+                                            oc_span(b->hash, b->hash_len), found);
+
+        while (n > 0) {
+            add_peer(p, &found[--n].owner);
+        }
+    }
+    call_peers(p,
+               p->errand.purpose == OC_KV_ERRAND_NOTICE ? OC_KV_OFFER(NOTICE) : OC_KV_OFFER(KEEP));
+}
+
+/* Asks the peer that last had room, and the next few of all members. */
+static void probe(struct oc_kv_pooler *p) {
+    const struct oc_kv_members *members = p->transfer->members;
+    size_t most = is_draining(p) ? OC_KV_OFFER_PEERS : PROBES;
+
+    p->errand.purpose = OC_KV_ERRAND_MOVE;
+    p->errand.stage = OC_KV_PROBING;
+    add_peer(p, &p->favourite);
+    for (size_t i = 0; i <= oc_kv_members_count(members) && p->errand.call_count < most; i++) {
+        const struct oc_kv_member *m = oc_kv_members_next(members, &p->next_member);
+
+        if (m == NULL) {
+            p->next_member = 0;
+        } else if (strcmp(m->node_id, oc_kv_members_self(members)->node_id) != 0) {
+            add_peer(p, &m->incarnation);
+        }
+    }
+    p->core.alone = p->errand.call_count == 0;
+    call_peers(p, OC_KV_OFFER(PROBE));
+}
+
+static void after_probe(struct oc_kv_pooler *p) {
+    struct oc_kv_errand *e = &p->errand;
+    uint64_t bytes = e->bid.accepted_bytes, most = p->bytes_per_s / MOVES_PER_S;
+
+    if (bytes == 0 && (e->busy || e->failed)) {
+        count(p, OC_KV_T_POOLING_YIELDS, e->busy);
+        p->move_ns = oc_kv_pooler_now(p) + (e->busy ? YIELD_MS : RETRY_MS) * OC_NS_PER_MS;
+        oc_kv_pooler_interrupt(p);
+    } else if (is_draining(p) && e->call_count == 0) {
+        oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
+    } else if (is_draining(p)) {
+        oc_kv_pooling_take_warmest(&p->core, e->share, bytes > 0 ? bytes : UINT64_MAX,
+                                   p->drain.stopped == NULL, &p->offer);
+        locate(p);
+    } else if (bytes > 0) {
+        oc_kv_pooling_take_coldest(&p->core, e->share, bytes < most ? bytes : most, &p->offer);
+        locate(p);
+    } else {
+        oc_kv_pooling_moved(&p->core, e->share, 0);
+        oc_kv_pooler_interrupt(p);
+    }
+}
+
+static void after_asking(struct oc_kv_pooler *p) {
+    struct oc_kv_errand *e = &p->errand;
+
+    p->drain.duplicate_bytes += oc_kv_offer_remove_promised(&p->offer);
+    if (e->purpose == OC_KV_ERRAND_MOVE && e->bid.accepted_bytes == 0) {
+        p->drain.refused_bytes += p->offer.count * p->offer.ns->block_bytes;
+        p->offer.count = 0; /* they stay surplus, so that the drain gets past them */
+    }
+    if (e->purpose != OC_KV_ERRAND_MOVE || p->offer.count == 0) {
+        oc_kv_pooler_interrupt(p);
+        return;
+    }
+    e->stage = OC_KV_MOVING;
+    e->move_ns = oc_kv_pooler_now(p);
+    e->call_count = 0;
+    add_peer(p, &e->target);
+    call_peers(p, OC_KV_OFFER(MOVE));
+}
+
+static void after_moving(struct oc_kv_pooler *p) {
+    struct oc_kv_errand *e = &p->errand;
+
+    if (e->busy && oc_kv_pooler_now(p) - e->move_ns < p->transfer->timeout_ns) {
+        call_peers(p, OC_KV_OFFER(KEEP));
+        return;
+    }
+    uint64_t bytes = oc_kv_offer_remove_promised(&p->offer);
+    struct oc_kv_peer *peer = peer_of(p, &e->target);
+    count(p, OC_KV_T_MOVED_BYTES, bytes);
+    p->drain.moved_bytes += bytes;
+    oc_kv_pooling_moved(&p->core, e->share, bytes);
+    if (!is_draining(p)) {
+        p->move_ns = e->move_ns + (uint64_t)((double)bytes / (double)p->bytes_per_s * OC_NS_PER_S);
+    }
+    if (bytes > 0 && peer != NULL) {
+        p->favourite = e->target;
+        peer->failed_offers = 0;
+    } else if (!e->failed && oc_kv_offer_intact(&p->offer)) {
+        note_failure(p, &e->target, OC_E_UNAVAILABLE);
+    }
+    oc_kv_pooler_interrupt(p);
+}
+
+/* ---- the next errand ---- */
+
+/* The tenants take turns. */
+static bool sample(struct oc_kv_pooler *p) {
+    for (size_t i = 0; i < p->core.store->share_count; i++) {
+        p->errand.share = p->next_share++ % p->core.store->share_count;
+        if (oc_kv_pooling_sample(&p->core, p->errand.share, is_draining(p), &p->offer)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Whether a peer is reading from us. An overdue hold may never end. */
+static bool serves_peers(const struct oc_kv_pooler *p) {
+    return p->source->windows.hold_count > p->source->windows.overdue_count;
+}
+
+static void begin_move(struct oc_kv_pooler *p) {
+    uint64_t now_ns = oc_kv_pooler_now(p);
+
+    if (now_ns < p->move_ns) {
+        uint64_t wait_ms = 1 + (p->move_ns - now_ns) / OC_NS_PER_MS;
+
+        oc_kv_offer_clear(&p->offer);
+        if (wait_ms >= RETRY_MS) {
+            oc_kv_pooling_relent(&p->core);
+        }
+        step_in(p, wait_ms < RETRY_MS ? wait_ms : RETRY_MS); /* notices go on */
+    } else if (!is_draining(p) && serves_peers(p)) {
+        count(p, OC_KV_T_POOLING_YIELDS, 1);
+        oc_kv_offer_clear(&p->offer);
+        step_in(p, YIELD_MS);
+    } else {
+        probe(p);
+    }
+}
+
+static void begin_errand(struct oc_kv_pooler *p) {
+    if (p->drain.state > OC_KV_DRAIN_RUNNING ||
+        (!is_draining(p) && !oc_kv_members_admits(p->transfer->members))) {
+        oc_kv_pooling_relent(&p->core);
+        return;
+    }
+    if (oc_kv_pooling_take_doubted(&p->core, &p->offer)) {
+        p->errand.purpose = OC_KV_ERRAND_RECHECK;
+        locate(p);
+    } else if (!is_draining(p) && p->notices < NOTICES_MAX &&
+               oc_kv_pooling_take_used(&p->core, &p->offer)) {
+        p->notices++;
+        locate(p);
+    } else if (sample(p)) {
+        p->notices = 0;
+        begin_move(p);
+    } else if (is_draining(p) && serves_peers(p) && oc_kv_drain_left_bytes(p) > 0) {
+        step_in(p, RETRY_MS); /* until those blocks are unpinned */
+    } else if (is_draining(p)) {
+        oc_kv_drain_end(p, OC_KV_DRAIN_DONE);
+    } else if (p->notices > 0) {
+        p->notices = 0;
+        step_in(p, 0);
+    }
+}
+
+static void on_soon(struct oc_timer *timer) {
+    static void (*const after[])(struct oc_kv_pooler * p) = {[OC_KV_ERRAND_NONE] = begin_errand,
+                                                             [OC_KV_PROBING] = after_probe,
+                                                             [OC_KV_LOCATING] = ask_holders,
+                                                             [OC_KV_ASKING] = after_asking,
+                                                             [OC_KV_MOVING] = after_moving};
+    struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, soon);
+
+    after[p->errand.stage](p);
+}
+
+/* The millisecond lets the request that has caused the work finish first. */
+static void on_work(struct oc_kv_pooling *core, bool urgent) {
+    struct oc_kv_pooler *p = OC_CONTAINER(core, struct oc_kv_pooler, core);
+    struct oc_timer *timer = urgent ? &p->soon : &p->later;
+
+    if (p->errand.stage == OC_KV_ERRAND_NONE && !oc_timer_running(timer)) {
+        (void)OC_COUNT(oc_timer_start(timer, urgent ? 1 : LATER_MS, 0) == 0);
+    }
+}
+
+static void on_later(struct oc_timer *timer) {
+    on_work(&OC_CONTAINER(timer, struct oc_kv_pooler, later)->core, true);
+}
+
+/* ---- the pooler ---- */
+
+int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *services,
+                       uint64_t bytes_per_s, uint64_t wait_ms) {
+    const struct oc_kv_transfer *t = services->fetcher->transfer;
+
+    OC_CHECK(t->store->spans_hosts && bytes_per_s > 0);
+    if (oc_kv_pooling_init(&p->core, t->store, on_work) != 0) {
+        return OC_E_EXHAUSTED;
+    }
+    p->core.patience_ns = wait_ms * OC_NS_PER_MS;
+    p->transfer = t;
+    p->fetcher = services->fetcher;
+    p->source = services->source;
+    p->bytes_per_s = bytes_per_s;
+    oc_kv_offer_init(&p->offer);
+    oc_list_init(&p->received);
+    oc_timer_init(&p->soon, t->loop, on_soon);
+    oc_timer_init(&p->later, t->loop, on_later);
+    oc_timer_init(&p->watch, t->loop, on_watch);
+    oc_kv_drain_init(p);
+    return 0;
+}
+
+void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
+    if (oc_kv_pooler_on(p)) {
+        oc_kv_pooler_interrupt(p);
+        oc_kv_pooler_drop_received(p);
+        oc_kv_pooling_done(&p->core);
+        oc_timer_done(&p->soon);
+        oc_timer_done(&p->later);
+        oc_timer_done(&p->watch);
+        oc_timer_done(&p->drain.timer);
+        p->transfer = NULL;
+    }
+}
+
+void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
+    if (oc_kv_pooler_on(p) && p->drain.state == OC_KV_DRAIN_NONE) {
+        oc_kv_pooling_doubt(&p->core);
+        for (size_t i = 0; i < p->core.store->share_count; i++) {
+            oc_kv_pooling_retry(&p->core, i);
+        }
+    }
+}
+
+bool oc_kv_pooler_busy(const struct oc_kv_pooler *p) {
+    return p->errand.stage != OC_KV_ERRAND_NONE || oc_timer_running(&p->soon) ||
+           p->received_count > 0;
+}
+
+void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p) {
+    if (oc_kv_pooler_on(p)) {
+        struct oc_metrics *m = p->transfer->metrics;
+
+        oc_kv_gauge(m, OC_KV_T_SURPLUS_BYTES, oc_kv_pooling_surplus_bytes(&p->core));
+        oc_kv_gauge(m, OC_KV_T_SURPLUS_EVICTED, p->core.store->stats.surplus_evicted_bytes);
+        oc_kv_gauge(m, OC_KV_T_DRAINING, p->drain.state != OC_KV_DRAIN_NONE);
+    }
+}

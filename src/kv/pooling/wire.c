@@ -1,0 +1,128 @@
+/* Messages carry ages instead of times, so the clocks of two stores need not be equal. */
+#include "kv/pooling/wire.h"
+
+#include <stdlib.h>
+
+#include "kv/transfer/transfer.h"
+
+struct request {
+    Orbitkv__V1__OfferRequest message;
+    struct oc_kv_offer_keys keys, parents;
+    uint32_t ages[OC_KV_OFFER_BLOCKS];
+    uint8_t reused[OC_KV_OFFER_BLOCKS];
+    uint64_t slot_bytes[];
+};
+
+struct oc_kv_keys oc_kv_offer_keys(const struct oc_kv_offer *o, struct oc_kv_offer_keys *memory) {
+    uint8_t *end = memory->hashes;
+
+    for (size_t i = 0; i < o->count; i++) {
+        memory->lengths[i] = o->blocks[i].hash_len;
+        end = mempcpy(end, o->blocks[i].hash, o->blocks[i].hash_len);
+    }
+    return (struct oc_kv_keys){memory->lengths, memory->hashes, o->count};
+}
+
+Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_offer *o,
+                                             const char *const *tenants) {
+    const struct oc_kv_namespace *ns = o->ns;
+    const struct oc_kv_order *order = &ns->store->orders[ns->share];
+    struct request *r = malloc(sizeof *r + ns->slot_count * sizeof *r->slot_bytes);
+    size_t parent_bytes = 0;
+
+    if (r == NULL) {
+        return NULL;
+    }
+    for (size_t i = 0; i < ns->slot_count; i++) {
+        r->slot_bytes[i] = ns->slot_offsets[i + 1] - ns->slot_offsets[i];
+    }
+    for (size_t i = 0; i < o->count; i++) {
+        const struct oc_kv_offered *e = &o->blocks[i];
+
+        r->ages[i] = order->clock - e->idle_since;
+        r->reused[i] = e->reused;
+        r->parents.lengths[i] = e->parent_len;
+        memcpy(r->parents.hashes + parent_bytes, e->parent, e->parent_len);
+        parent_bytes += e->parent_len;
+    }
+    const struct oc_kv_keys keys = oc_kv_offer_keys(o, &r->keys);
+    Orbitkv__V1__OfferRequest *rq = &r->message;
+    orbitkv__v1__offer_request__init(rq);
+    rq->clock = ns->store->pooling->clock;
+    rq->tenant = (char *)tenants[ns->share];
+    rq->namespace_name = oc_kv_field(&ns->name, sizeof ns->name);
+    rq->epoch = ns->epoch;
+    rq->n_slot_bytes = ns->slot_count;
+    rq->slot_bytes = r->slot_bytes;
+    rq->hash_lengths = oc_kv_field(keys.lengths, keys.count);
+    rq->hashes = oc_kv_field(keys.hashes, oc_kv_keys_bytes(keys));
+    rq->parent_lengths = oc_kv_field(r->parents.lengths, o->count);
+    rq->parents = oc_kv_field(r->parents.hashes, parent_bytes);
+    rq->n_ages = o->count;
+    rq->ages = r->ages;
+    rq->reused = oc_kv_field(r->reused, o->count);
+    rq->weight = order->weight;
+    return rq;
+}
+
+static int open_namespace(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
+                          const char *const *tenants, struct oc_kv_namespace **ns) {
+    const struct oc_kv_digest *name = (const void *)rq->namespace_name.data;
+    uint8_t share = 0;
+
+    while (share < s->share_count && strcmp(tenants[share], rq->tenant) != 0) {
+        share++;
+    }
+    if (share == s->share_count || rq->epoch != oc_kv_epochs_get(&s->epochs, name)) {
+        return OC_E_NOT_FOUND;
+    }
+    int r = oc_kv_namespace_ref(s, name, rq->slot_bytes, rq->n_slot_bytes, ns, NULL);
+    /* A namespace that has a tenant here stays with that one. */
+    return r != 0 || (*ns)->share != 0 ? r : oc_kv_namespace_charge(*ns, share, NULL);
+}
+
+int oc_kv_offer_read(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
+                     const char *const *tenants, struct oc_kv_offer *o) {
+    const struct oc_kv_keys parents = {rq->parent_lengths.data, rq->parents.data,
+                                       rq->parent_lengths.len};
+    struct oc_kv_keys keys;
+
+    if ((unsigned)rq->kind > OC_KV_OFFER(MOVE) ||
+        rq->namespace_name.len != sizeof(struct oc_kv_digest) ||
+        !oc_kv_keys_parse(oc_kv_field_span(rq->hash_lengths), oc_kv_field_span(rq->hashes),
+                          &keys) ||
+        keys.count == 0 || keys.count > OC_KV_OFFER_BLOCKS || parents.count != keys.count ||
+        oc_kv_keys_bytes(parents) != rq->parents.len || rq->n_ages != keys.count ||
+        rq->reused.len != keys.count) {
+        return OC_E_INVALID;
+    }
+    oc_kv_pooling_hear(s->pooling, rq->clock);
+    int r = open_namespace(rq, s, tenants, &o->ns);
+    if (r != 0) {
+        return r;
+    }
+    struct oc_kv_order *order = &s->orders[o->ns->share];
+    oc_kv_order_blend(order, rq->weight);
+    for (size_t i = 0, at = 0; keys.count > 0; at += parents.lengths[i++]) {
+        struct oc_kv_offered *e = &o->blocks[o->count++];
+        struct oc_span hash = oc_kv_keys_next(&keys);
+
+        e->code = oc_kv_code(o->ns, hash);
+        e->idle_since = order->clock - (rq->ages[i] < INT32_MAX ? rq->ages[i] : INT32_MAX);
+        e->reused = rq->reused.data[i] != 0;
+        e->promised = e->voided = false;
+        e->hash_len = (uint8_t)hash.len;
+        memcpy(e->hash, hash.p, hash.len);
+        if ((e->parent_len = parents.lengths[i]) > 0) {
+            memcpy(e->parent, parents.hashes + at, e->parent_len);
+        }
+    }
+    return 0;
+}
+
+void oc_kv_offer_read_reply(const Orbitkv__V1__OfferReply *reply, struct oc_kv_offer *o) {
+    oc_kv_pooling_hear(o->ns->store->pooling, reply->clock);
+    for (size_t i = 0; reply->kept.len == o->count && i < o->count; i++) {
+        o->blocks[i].promised |= reply->kept.data[i] != 0;
+    }
+}

@@ -1,0 +1,277 @@
+"""One pool from many managers: duplicates, moves of last copies, and drains."""
+
+import json
+import os
+import time
+
+import pytest
+from kvharness import hashes, payload, wait_for
+from kvpeers import KIB, MIB
+from kvssd import ssd, wait_idle
+from kvtls import Pki
+from test_cli import run
+from test_tenants import engine, used
+
+from orbitkv import Chain, Layout, Piece
+
+BLOCK, LENGTH = 16 * KIB, 8
+CHAIN = BLOCK * LENGTH
+FULL = 32  # chains in a pool
+# On a loaded machine, peers and moves take longer than the defaults allow.
+PATIENT = ["--peer-stall-ms=20000", "--pooling-wait-ms=10000"]
+MOVED, RECEIVED = "orbitkv_pooling_moved_bytes_total", "orbitkv_pooling_received_bytes_total"
+SURPLUS, FETCHED = "orbitkv_pooling_surplus_bytes", "orbitkv_remote_fetch_bytes_total"
+
+
+def start(kv, *flags_of_each):
+    """Every manager has the whole catalog, so any of them can stop."""
+    etcd, nodes, managers = kv.etcd(), "abc"[: len(flags_of_each)], []
+    for node, flags in zip(nodes, flags_of_each, strict=True):
+        common = ["--pool-size=4mb", f"--catalog-replicas={len(nodes)}", *PATIENT]
+        named = {str(flag).split("=")[0] for flag in flags}
+        rest = [flag for flag in common if flag.split("=")[0] not in named]
+        managers.append(kv.member(etcd, node, nodes, *rest, *flags))
+    connect(*managers)
+    return managers
+
+
+def connect(*managers):
+    for manager in managers:
+        manager.blocks = manager.connect().namespace("model", BLOCK)
+        wait_for(lambda m=manager: len(cluster_of(m)["members"]) == len(managers), "the members")
+
+
+def cluster_of(manager):
+    return json.loads(manager.get("/status")[1])["cluster"]
+
+
+def settle(*managers):
+    for manager in managers:
+        wait_for(lambda m=manager: not cluster_of(m)["pooling"]["busy"], "the end of the offers")
+    for manager in managers:
+        manager.sync()
+
+
+def save(manager, seeds):
+    for seed in seeds:
+        assert manager.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+        wait_for(lambda: not cluster_of(manager)["pooling"]["busy"], "the end of the offers")
+
+
+def restores(manager, seed, length=LENGTH):
+    out = bytearray(length * BLOCK)
+    count = manager.blocks.restore(hashes(length, seed), out)
+    return count == length and out == payload(len(out), seed)
+
+
+def missing(manager, seeds):
+    return [seed for seed in seeds if manager.blocks.lookup(hashes(LENGTH, seed)) < LENGTH]
+
+
+@pytest.mark.parametrize("transport", ["tcp", "shm"])
+def test_a_manager_without_engines_is_a_memory_server(kv, transport):
+    kv.use(transport)
+    a, server = start(kv, [], ["--pool-size=16mb"])
+    server.clients.pop().close()
+    save(a, range(3 * FULL))
+    assert 2 * FULL * CHAIN <= a.metric(MOVED) == server.metric(RECEIVED) <= 3 * FULL * CHAIN
+    for seed in range(3 * FULL):
+        settle(a, server)
+        assert restores(a, seed)
+    assert a.metric(FETCHED) >= 2 * FULL * CHAIN and server.metric(FETCHED) == 0
+    assert "MOVED OUT" in run(a, "status").stdout
+
+
+@pytest.mark.parametrize("flags", [(["--pooling=off"], []), ([], ["--pooling=off"])])
+def test_nothing_moves_if_either_manager_has_pooling_off(kv, flags):
+    a, b = start(kv, *flags)
+    save(a, range(2 * FULL))
+    assert missing(a, range(2 * FULL)) == list(range(FULL))
+    done = run(a, "drain")
+    assert done.returncode == 1 and "--pooling o" in done.stderr
+    assert a.stop() == 0 and b.metric("orbitkv_pool_used_bytes") == 0
+
+
+def test_duplicates_are_evicted_before_last_copies_but_hot_ones_stay(kv):
+    a, b = start(kv, ["--pooling-rate=1kb"], [])
+    save(a, range(20))
+    assert all(restores(a, 19) for _ in range(4))
+    a.sync()
+    assert all(restores(b, seed) for seed in range(10, 20))
+    a.wait_metric(SURPLUS, 9 * CHAIN)
+    assert b.metric(SURPLUS) == 0
+    for seed in range(20, FULL + 9):
+        assert a.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+    assert a.metric("orbitkv_pooling_surplus_evicted_bytes_total") == 9 * CHAIN
+    assert all(restores(a, seed) for seed in [*range(10), 19]) and a.metric(FETCHED) == 0
+
+
+def test_of_copies_that_were_saved_everywhere_one_stays_kept(kv):
+    managers = start(kv, [], [], [])
+    save(managers[0], range(20))
+    for manager, other in zip(managers[1:], managers, strict=False):
+        other.sync()
+        save(manager, range(20))
+    wait_for(lambda: sum(m.metric(SURPLUS) for m in managers) == 40 * CHAIN, "two surplus copies")
+    for number, manager in enumerate(managers, 1):
+        save(manager, range(100 * number, 100 * number + 22))
+    settle(*managers)
+    assert missing(managers[0], range(20)) == []
+
+
+def test_last_copies_displace_a_peers_colder_blocks(kv):
+    a, b = start(kv, [], [])
+    save(b, range(1000, 1000 + 2 * FULL))
+    save(a, range(FULL * 3 // 2))
+    settle(a, b)
+    assert missing(a, range(FULL * 3 // 2)) == []
+    assert missing(b, [1000, 999 + 2 * FULL]) == [1000]
+
+
+def test_a_request_for_most_of_the_pool_lets_last_copies_move_first(kv):
+    a, b = start(kv, [], ["--pool-size=16mb"])
+    save(a, range(FULL))
+    for manager, seed in (a, "saved"), (b, "fetched"):
+        assert manager.blocks.save(hashes(160, seed), payload(160 * BLOCK, seed)) == 160
+    settle(a, b)
+    assert restores(a, "fetched", 160)
+    settle(a, b)
+    assert all(restores(b, seed) for seed in range(FULL)) and restores(b, "saved", 160)
+
+
+def test_moves_keep_to_their_rate(kv):
+    a, b = start(kv, ["--pooling-rate=64kb"], [])
+    start_s = time.monotonic()
+    for seed in range(2 * FULL):
+        assert a.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+    wait_for(lambda: b.metric(RECEIVED) >= 3 * BLOCK, "three moves")
+    assert b.metric(RECEIVED) <= 2 * BLOCK + 64 * KIB * (time.monotonic() - start_s)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_a_tenants_blocks_move_only_into_its_quota(kv):
+    kv.sockets.chmod(0o777)
+    tenant = "--tenant=search:user:4001:"
+    tls = Pki(kv.directory).node("a").node("b").node("c").peer_flags
+    tenants_of_b = ["--tenant=ads:user:4002:1mb", tenant + "1mb"]
+    a, b, c = start(kv, [*tls("a"), tenant + "2mb"], [*tls("b"), *tenants_of_b], tls("c"))
+    save(b, range(1000, 1008))
+    a.blocks = engine(a, 4001, BLOCK)
+    save(a, range(2 * FULL))
+    assert b.metric(RECEIVED) > MIB >= used(b, "search") > MIB / 2
+    assert (used(b, "default"), used(b, "ads"), c.metric(RECEIVED)) == (8 * CHAIN, 0, 0)
+    settle(a, b)
+    assert missing(a, range(2 * FULL - 20, 2 * FULL)) == []
+    assert len(missing(b, range(2 * FULL))) == 2 * FULL
+
+
+def test_a_drop_covers_moved_blocks_and_moves_go_on_after_it(kv):
+    a, b = start(kv, [], [])
+    save(a, range(40))
+    assert b.metric(RECEIVED) > 0
+    assert a.post("/cache/drop?namespace=all")[0] == 200
+    for manager in a, b:
+        manager.wait_metric("orbitkv_pool_used_bytes", 0)
+        assert manager.metric(SURPLUS) == 0
+    save(a, range(40, 80))
+    settle(a, b)
+    assert missing(a, range(80)) == list(range(40))
+
+
+def test_a_drain_hands_over_last_copies_and_can_be_cancelled(kv):
+    a, b = start(kv, [], [])
+    save(a, range(10))
+    save(b, range(4))
+    b.sync()
+    done = run(a, "drain", "--json")
+    assert done.returncode == 0 and json.loads(done.stdout) == {
+        "state": "done",
+        "moved_bytes": 6 * CHAIN,
+        "duplicate_bytes": 4 * CHAIN,
+        "refused_bytes": 0,
+        "left_bytes": 0,
+    }
+    assert all(restores(b, seed) for seed in range(10)) and b.metric(FETCHED) == 0
+    assert restores(a, 0) and "draining" in run(b, "status").stdout
+    assert "no peer takes blocks" in run(b, "drain").stderr
+    assert run(a, "drain", "--cancel").returncode == 0
+    assert run(b, "drain").returncode == 0 and a.metric(SURPLUS) == 0
+
+
+def test_a_drain_into_too_little_room_keeps_the_newest_chains(kv):
+    a, b = start(kv, [], ["--pool-size=1mb"])
+    save(a, range(20))
+    drain = json.loads(run(a, "drain", "--json").stdout)
+    assert (drain["moved_bytes"], drain["refused_bytes"]) == (8 * CHAIN, 12 * CHAIN)
+    a.kill()
+    assert all(restores(b, seed) for seed in range(12, 20))
+
+
+def test_a_rolling_restart_loses_nothing(kv):
+    managers = start(kv, [], [], [])
+    for number, manager in enumerate(managers):
+        save(manager, range(18 * number, 18 * number + 18))
+    for manager in managers:
+        assert manager.stop() == 0 and "state=done" in manager.log()
+        manager.start()
+        connect(*managers)
+    for seed in range(54):
+        settle(*managers)
+        assert restores(managers[seed % 3], seed)
+
+
+def test_a_stopped_peer_cannot_hold_a_drain_beyond_its_limit(kv):
+    a, b = start(kv, ["--drain-timeout-secs=1"], [])
+    save(a, range(4))
+    b.pause()
+    done = run(a, "drain", "--timeout=3")
+    assert done.returncode == 1 and "KiB left" in done.stdout and "ran out of time" in done.stderr
+    assert a.metric(SURPLUS) == 0
+    assert a.stop() == 0 and a.log().count("state=timed_out") == 2
+
+
+def test_blocks_on_ssd_move_only_in_a_drain_that_an_operator_asks_for(kv):
+    a, b = start(kv, ssd(kv.directory / "ssd"), [])
+    for seed in range(40):
+        save(a, [seed])
+        wait_idle(a)
+    assert a.stop() == 0 and b.metric(RECEIVED) == 0
+    connect(a.start(), b)
+    assert restores(a, 0) and run(a, "drain").returncode == 0
+    assert restores(b, 0) and b.metric(FETCHED) == 0
+
+
+def test_bad_drain_requests_are_refused(manager):
+    for query in "timeout_secs=0", "timeout_secs=86401", "timeout_secs=", "timeout=5":
+        assert manager.post(f"/drain?{query}")[0] == 400
+    assert manager.get("/drain")[0] == 405
+    assert "needs a cluster" in run(manager, "drain").stderr
+    assert run(manager, "drain", "--timeout=soon").returncode == 2
+
+
+def test_a_full_pool_keeps_a_later_turn_whose_beginning_is_on_a_peer(kv):
+    a, b = start(kv, ["--pooling=off"], [])
+    keys, data = hashes(2 * LENGTH, "turns"), payload(2 * CHAIN, "turns")
+    for manager in a, b:
+        assert manager.blocks.save(keys[:LENGTH], data[:CHAIN]) == LENGTH
+    b.sync()
+    save(a, range(FULL))
+    assert a.blocks.save(Chain(keys[LENGTH:], keys[LENGTH - 1]), data[CHAIN:]) == LENGTH
+    save(a, range(FULL, FULL + 8))
+    a.sync()
+    assert restores(b, "turns", 2 * LENGTH) and b.metric(FETCHED) == CHAIN
+
+
+def test_a_restore_removes_the_wrongly_guessed_parent_of_a_first_block(kv):
+    manager = kv.manager("--pool-size=1mb")
+    manager.blocks = manager.connect().namespace("model", BLOCK)
+    for seed in range(20):
+        assert manager.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+        if seed == 1:  # An engine loads two prompts in one request.
+            merged = hashes(LENGTH, 0) + hashes(LENGTH, 1)
+            layout = Layout([Piece(bytearray(2 * CHAIN), BLOCK)])
+            restore = manager.blocks.start_restore(merged, layout, range(2 * LENGTH))
+            assert restore.wait() == 2 * LENGTH
+        elif seed > 1:
+            assert restores(manager, 1) and restores(manager, seed)
+    assert missing(manager, [0, 1]) == [0]

@@ -1,0 +1,238 @@
+/* The scenario of one pool. First all blocks fit every manager, so none may lose its last kept
+ * copy, whatever happens to the messages. Then the network is sound, and the pools are too small.
+ */
+#include "sim.h"
+
+#define BLOCKS 128u /* of a pool */
+#define LENGTH 8u
+#define FEW    6u /* chains */
+#define ROUNDS 1500u
+
+static unsigned next_chain;
+
+/* All chains are in the second namespace. */
+static unsigned number_of(unsigned chain) {
+    return chain * SIM_NAMESPACES + 1;
+}
+
+static struct oc_kv_block *block_at(size_t host, unsigned chain, size_t i) {
+    const struct sim_manager *m = sim.managers[host];
+    struct sim_keys k;
+    struct oc_kv_keys keys = sim_keys(&k, number_of(chain), i, i + 1);
+
+    return m != NULL
+               ? oc_kv_store_find(&m->kv.cache.store, m->namespaces[1], oc_kv_keys_next(&keys))
+               : NULL;
+}
+
+/* A copy that is being offered is taken back if nobody promises it. */
+static bool is_kept(size_t host, const struct oc_kv_block *b) {
+    const struct oc_kv_pooler *p = &sim.managers[host]->kv.pooler;
+    bool kept = !b->node.surplus;
+
+    for (size_t i = 0; p->errand.purpose == OC_KV_ERRAND_MOVE && i < p->offer.count; i++) {
+        kept |= p->offer.blocks[i].code == b->node.code;
+    }
+    return kept;
+}
+
+static size_t copies(unsigned chain, size_t i, bool only_kept) {
+    size_t count = 0;
+
+    for (size_t host = 0; host < sim.count; host++) {
+        const struct oc_kv_block *b = block_at(host, chain, i);
+
+        count += b != NULL && (!only_kept || is_kept(host, b));
+    }
+    return count;
+}
+
+static void expect(bool holds, enum sim_promise promise, const char *what, unsigned chain) {
+    if (!holds) {
+        sim_host_enter(&sim_world.hosts[0]);
+        sim_fail(promise, "chain %u %s", chain, what);
+    }
+}
+
+static void expect_whole(unsigned first, unsigned end, const char *what) {
+    for (unsigned i = first * LENGTH; i < end * LENGTH; i++) {
+        expect(copies(i / LENGTH, i % LENGTH, true) > 0, SIM_POOLED, what, i / LENGTH);
+    }
+}
+
+static void request(size_t host, unsigned chain) {
+    sim_host_enter(&sim_world.hosts[host]);
+    sim_engine_request(sim.managers[host], number_of(chain), LENGTH);
+    sim_host_leave();
+    sim_world_run(500);
+}
+
+static void fill(size_t host, unsigned blocks) {
+    for (unsigned i = 0; i < blocks / LENGTH; i++) {
+        request(host, next_chain++);
+    }
+}
+
+static void clear_pools(void) {
+    for (size_t host = 0; host < sim.count; host++) {
+        sim_host_enter(&sim_world.hosts[host]);
+        oc_kv_store_clear(&sim.managers[host]->kv.cache.store);
+        sim_host_leave();
+    }
+    sim_world_run(1000);
+}
+
+static void restart(size_t host) {
+    sim_host_enter(&sim_world.hosts[host]);
+    sim_manager_stop(sim.managers[host]);
+    sim_host_leave();
+    sim_world_run(12000);
+}
+
+/* ---- one copy stays kept ---- */
+
+static void check_keepers(void) {
+    for (unsigned i = 0; i < FEW * LENGTH; i++) {
+        expect(copies(i / LENGTH, i % LENGTH, false) == 0 ||
+                   copies(i / LENGTH, i % LENGTH, true) > 0,
+               SIM_KEPT, "has a block of which every copy is surplus", i / LENGTH);
+    }
+}
+
+static void act(size_t host, unsigned chain) {
+    struct sim_manager *m = sim.managers[host];
+
+    sim_host_enter(m->host);
+    if (m->kv.pooler.drain.state != OC_KV_DRAIN_NONE && sim_chance(0.1)) {
+        oc_kv_drain_cancel(&m->kv.pooler);
+    } else if (sim_chance(0.02)) {
+        oc_kv_drain_start(&m->kv.pooler, 1000, NULL, NULL);
+    } else if (sim_chance(0.6)) {
+        sim_engine_save(m, number_of(chain), 0, 1 + sim_below(LENGTH));
+    } else {
+        for (size_t i = 0; i < LENGTH; i++) {
+            const struct oc_kv_block *b = block_at(host, chain, i);
+
+            if (b != NULL && !is_kept(host, b)) {
+                oc_kv_store_evict(&m->kv.cache.store, oc_kv_block_hash(b));
+            }
+        }
+    }
+    sim_host_leave();
+}
+
+static void race(void) {
+    sim_world.loss = sim.late = 0.002 * (double)sim_below(5);
+    sim_world.dup = 0.05;
+    for (unsigned round = 0; round < ROUNDS; round++) {
+        unsigned chain = (unsigned)sim_below(FEW);
+
+        act(sim_below(sim.count), chain);
+        act(sim_below(sim.count), chain);
+        sim_world_run(sim_below(40));
+        check_keepers();
+    }
+    sim_world.loss = sim_world.dup = sim.late = 0;
+    for (size_t host = 0; host < sim.count; host++) {
+        sim_host_enter(&sim_world.hosts[host]);
+        oc_kv_drain_cancel(&sim.managers[host]->kv.pooler);
+        sim_host_leave();
+    }
+    sim_world_run(15000);
+    sim_host_enter(&sim_world.hosts[1]);
+    sim_manager_exit(sim.managers[1], 15000, false);
+    sim_host_leave();
+    sim_world_run(20000);
+    check_keepers();
+}
+
+/* ---- the pools act as one ---- */
+
+static void share_chains(void) {
+    unsigned hot = next_chain++, other = next_chain++;
+
+    fill(0, BLOCKS * 5 / 8);
+    fill(1, BLOCKS * 5 / 8);
+    clear_pools();
+    for (unsigned i = 0; i <= OC_KV_HOT_RESTORES; i++) {
+        request(0, hot);
+    }
+    request(0, other);
+    request(1, hot);
+    request(1, other);
+    for (size_t i = 0; i < LENGTH; i++) {
+        expect(copies(hot, i, true) == 2, SIM_POOLED, "is not kept where it is hot", hot);
+        expect(copies(other, i, true) == 1 && is_kept(1, block_at(1, other, i)), SIM_POOLED,
+               "is not kept by its last user alone", other);
+    }
+}
+
+static void spill_and_restart(void) {
+    unsigned first = next_chain;
+
+    fill(0, (sim.count - 1) * BLOCKS * 7 / 8);
+    expect_whole(first, next_chain, "was evicted while a peer had room");
+    for (size_t host = 0; host < sim.count; host++) {
+        restart(host);
+        expect_whole(first, next_chain, "was lost in a restart");
+    }
+    first = next_chain;
+    fill(1, (sim.count - 1) * BLOCKS * 7 / 8);
+    expect_whole(first, next_chain, "was evicted while a peer had colder blocks");
+}
+
+/* The pools are full, and every manager but the first has just used all its blocks. */
+static void drain_cold_blocks(void) {
+    bool warm[(UINT8_MAX + 1) * LENGTH] = {0};
+
+    for (size_t host = 0; host < sim.count; host++) {
+        fill(host, BLOCKS);
+    }
+    uint64_t clock = sim.managers[sim.count - 1]->kv.pooler.core.clock;
+    for (size_t host = 1; host < sim.count; host++) {
+        sim_host_enter(&sim_world.hosts[host]);
+        oc_kv_pooling_hear(&sim.managers[host]->kv.pooler.core, clock); /* it may lag a little */
+        for (unsigned i = 0; i < next_chain * LENGTH; i++) {
+            const struct oc_kv_block *b = block_at(host, i / LENGTH, i % LENGTH);
+
+            if (b != NULL && !b->node.surplus) {
+                warm[i] = true;
+                sim_engine_save(sim.managers[host], number_of(i / LENGTH), i % LENGTH,
+                                i % LENGTH + 1);
+            }
+        }
+        sim_host_leave();
+    }
+    restart(0);
+    for (unsigned i = 0; i < next_chain * LENGTH; i++) {
+        expect(!warm[i] || copies(i / LENGTH, i % LENGTH, true) > 0, SIM_POOLED,
+               "was displaced by colder blocks", i / LENGTH);
+    }
+}
+
+void sim_pooling(uint64_t seed) {
+    void (*const parts[])(void) = {race, share_chains, spill_and_restart, drain_cold_blocks};
+
+    sim.count = 2 + (uint32_t)(seed % 3);
+    sim_init(seed);
+    sim_world.max_delay_ns = (1 + sim_below(5)) * OC_NS_PER_MS;
+    sim.idle = sim.pooling = true;
+    sim.catalog_nodes = sim.count;
+    sim.catalog_replicas = 2;
+    sim.ttl_s = 12;
+    sim.segment_bytes = 16 << 10;
+    sim.socket_bytes = sim.journal_bytes = 256 << 10;
+    sim.pool_bytes = BLOCKS << 10;
+    sim.transfer_budget_bytes = sim.query_budget_bytes = sim.instance_budget_bytes =
+        sim.pool_bytes / 2;
+    sim_start_all();
+    sim_world_run(3000);
+    next_chain = FEW;
+    fill(0, BLOCKS); /* nothing is sent before a pool is half full */
+    for (size_t i = 0; i < OC_ARRAY_LEN(parts); i++) {
+        clear_pools();
+        parts[i]();
+    }
+    sim_world_run(10000);
+    sim_check_at_rest();
+}
