@@ -93,3 +93,14 @@ def test_a_half_upgraded_cluster_loses_no_increment(cluster, factor):
         assert new.pipeline([("EXPIRETIME", k) for k in keys]) == [expiry] * len(keys)
         assert new("FLUSHDB") == "OK" and new("EXISTS", *keys) == 0
         assert new("SELECT", 1) == "OK" and new("MGET", *keys) == [b"48"] * len(keys)
+
+
+@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+def test_a_flush_reaches_the_replicas_on_an_earlier_node(cluster):
+    subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
+    old = f"{ROOT}/.deps/released/build/src/apps/ocache"
+    nodes = cluster("-replication-factor", "2", *LONGEST_LEASE, programs=(None, None, old))
+    with Conn(nodes[0].resp_port) as c:
+        assert c.pipeline([("SET", chr(0x410 + i) * 9, 1) for i in range(40)]) == ["OK"] * 40
+        assert nodes[2].keys() > 0 and c("FLUSHDB") == "OK"
+    wait_for(lambda: nodes[2].keys() == 0, 30, "the earlier node to be empty")

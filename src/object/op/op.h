@@ -131,6 +131,7 @@ struct oc_op_scan {
 struct oc_op_prefix {
     struct oc_span prefix; /* empty: every key */
     bool dry_run;
+    bool if_understood;    /* an inverse purge: OC_E_UNIMPLEMENTED unless every node can do it */
     struct oc_share share; /* local only: count just these keys, delete all */
 };
 

@@ -196,7 +196,7 @@ void oc_replica_scan(struct oc_op *caller, const struct oc_op_scan *scan) {
 struct purge {
     struct oc_replica_request rq;
     struct oc_replica_write write;
-    bool running;
+    bool running, if_understood;
 };
 static_assert(sizeof(struct purge) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -213,10 +213,7 @@ static bool has_earlier_nodes(const struct oc_layout *l) {
 static void on_purged(struct oc_replica_write *write, int code) {
     struct purge *p = OC_CONTAINER(write, struct purge, write);
 
-    if (code == 0 && oc_purge_is_inverse(p->rq.key) &&
-        has_earlier_nodes(oc_replica_layout(write->io))) {
-        oc_request_refuse(&p->rq, OC_E_UNIMPLEMENTED, "some nodes delete only by prefix");
-    } else if (code == 0) {
+    if (code == 0) {
         oc_request_end(&p->rq, &(struct oc_op_result){.deleted = write->deleted});
     } else {
         oc_request_refuse(&p->rq, code, "the deletion has not reached all nodes: try again");
@@ -235,6 +232,10 @@ static void route_purge(struct oc_replica_request *rq) {
     }
     if (way != OC_WAY_HERE) {
         oc_request_wait_for(rq, way);
+        return;
+    }
+    if (p->if_understood && has_earlier_nodes(oc_replica_layout(rq->w->replica))) {
+        oc_request_refuse(rq, OC_E_UNIMPLEMENTED, "some nodes delete only by prefix");
         return;
     }
     uint64_t now_ns = oc_loop_now(rq->w->loop).mono_ns;
@@ -275,6 +276,7 @@ void oc_replica_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *w
 
         if (p != NULL) {
             p->running = false;
+            p->if_understood = what->if_understood;
             p->rq.step = route_purge;
             route_purge(&p->rq);
         }

@@ -45,6 +45,28 @@ static void delete_prefix(struct oc_resp_request *rq, struct oc_span prefix,
 
 /* ---- database 0 ---- */
 
+static void on_purged(struct oc_op *op, const struct oc_op_result *result) {
+    struct flush *f = (struct flush *)oc_resp_request_of(op)->task;
+
+    if (result->code != OC_E_UNIMPLEMENTED) {
+        on_last_deleted(op, result);
+    } else if (f->fixed == 0) {
+        oc_resp_task_later(&f->task, step, 0);
+    } else {
+        oc_resp_done(f->task.rq, 1);
+    }
+}
+
+/* A purge that only some nodes do must come last, as it hides the others' copies from the lists. */
+static void purge(struct flush *f) {
+    static const struct oc_op_sink sink = {.end = on_purged};
+    const struct oc_op_prefix what = {.prefix = OC_SPAN_LIT(OC_PURGE_ALL_BUT OC_RESP_OTHERS),
+                                      .if_understood = f->fixed == 0};
+
+    oc_resp_request_again(f->task.rq, &sink);
+    f->task.rq->conn->svc->ops->delete_prefix(&f->task.rq->op, &what);
+}
+
 static void note_name(void *arg, struct oc_span name) {
     ((struct flush *)arg)->found = !oc_span_starts_with(name, OC_SPAN_LIT(OC_RESP_OTHERS));
 }
@@ -61,9 +83,12 @@ static void on_listed(struct oc_op *op, const struct oc_op_result *result) {
     struct flush *f = (struct flush *)rq->task;
     struct oc_span name = oc_buf_span(&f->task.after), prefix = oc_resp_key_apart(name);
     uint8_t next[sizeof OC_RESP_OTHERS + 2 * sizeof past];
+    bool ended = !f->found && !f->more;
 
-    if (result->code != 0 || rq->conn->out.failed || (!f->found && !f->more)) {
+    if (result->code != 0 || rq->conn->out.failed || (ended && !rq->conn->svc->cluster)) {
         on_last_deleted(op, result);
+    } else if (ended) {
+        purge(f);
     } else if (!f->found) {
         on_deleted(op, result);
     } else if (prefix.len == 0) {
@@ -95,16 +120,7 @@ static void step(struct oc_resp_task *task) {
                              &(struct oc_op_scan){.after = oc_buf_span(&task->after), .limit = 1});
 }
 
-static void on_purged(struct oc_op *op, const struct oc_op_result *result) {
-    if (result->code == OC_E_UNIMPLEMENTED) {
-        oc_resp_task_later(oc_resp_request_of(op)->task, step, 0);
-    } else {
-        on_last_deleted(op, result);
-    }
-}
-
 bool oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
-    static const struct oc_op_sink purge_sink = {.end = on_purged};
     struct oc_span mode = args.left > 0 ? oc_resp_next(&args) : OC_SPAN_LIT("sync");
 
     if (args.left > 0 || (!oc_resp_is(mode, "sync") && !oc_resp_is(mode, "async"))) {
@@ -124,7 +140,7 @@ bool oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
     } else if (c->db > 0) {
         delete_prefix(rq, oc_resp_key_prefix(c->db, OC_SPAN_EMPTY, c->w->name_room), &last_sink);
     } else if (c->svc->cluster) {
-        delete_prefix(rq, OC_SPAN_LIT(OC_PURGE_ALL_BUT OC_RESP_OTHERS), &purge_sink);
+        purge(f);
     } else {
         step(&f->task);
     }
