@@ -293,7 +293,8 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
         struct oc_kv_offered *e = &o->blocks[i];
         struct oc_kv_block *b = copy_of(o, i);
 
-        e->promised = b != NULL && (!b->node.surplus || OC_PLANT(KV_SURPLUS_PROMISES)) &&
+        e->promised = b != NULL && !b->node.lost &&
+                      (!b->node.surplus || OC_PLANT(KV_SURPLUS_PROMISES)) &&
                       (OC_PLANT(KV_BOTH_YIELD) || void_questions(p, e->code, senior));
         if (e->promised && (int32_t)(e->idle_since - b->node.idle_since) > 0) {
             set_age(b, e); /* it stands for both copies now */
@@ -562,7 +563,10 @@ void oc_kv_pooling_adopt(const struct oc_kv_offer *o) {
         struct oc_kv_block *b = copy_of(o, i);
 
         if (b != NULL && b->guest) {
-            oc_kv_block_follow(b, oc_span(o->blocks[i].parent, o->blocks[i].parent_len));
+            struct oc_span parent = oc_span(o->blocks[i].parent, o->blocks[i].parent_len);
+
+            oc_kv_store_close_gap(o->ns, parent);
+            oc_kv_block_follow(b, parent);
             set_age(b, &o->blocks[i]);
         }
     }

@@ -136,8 +136,8 @@ static void report_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
 bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent) {
     const struct oc_kv_store *s = ns->store;
     uint64_t code = oc_kv_code(ns, parent);
-    bool doubts = parent.len > 0 && oc_kv_reach_find(s, code) == NULL && !is_nowhere(s, code) &&
-                  oc_kv_order_remembers(&s->orders[ns->share], code);
+    bool doubts = parent.len > 0 && oc_kv_reach_find(s, code) == NULL && s->spans_hosts &&
+                  (is_nowhere(s, code) || oc_kv_order_remembers(&s->orders[ns->share], code));
 
     if (doubts) {
         report_gap(ns, parent);
@@ -152,6 +152,21 @@ void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
         oc_kv_reach_give_up(ns->store, code);
         oc_kv_store_refuse(ns->store, ns->share, code);
         oc_kv_census_request(ns->store, OC_KV_MAY_BE_LOST);
+    }
+}
+
+void oc_kv_store_close_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
+    struct oc_kv_store *s = ns->store;
+    uint64_t code = oc_kv_code(ns, hash);
+
+    if (hash.len > 0 && oc_kv_reach_find(s, code) == NULL && is_nowhere(s, code)) {
+        struct oc_kv_node *hole = oc_kv_index_find(&s->ssd.tree.index, code);
+
+        if (hole != NULL) {
+            hole->lost = false;
+        }
+        oc_kv_order_forget(&s->orders[ns->share], oc_kv_refusal_code(s, code));
+        oc_kv_census_request(s, OC_KV_MAY_BE_FOUND);
     }
 }
 

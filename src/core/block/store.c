@@ -468,7 +468,7 @@ void oc_kv_block_begin_chain(struct oc_kv_block *b) {
 static void report_use(const struct oc_kv_block *b) {
     const struct oc_kv_store *s = b->ns->store;
 
-    if (s->on_use != NULL && b->state == OC_KV_SEALED) {
+    if (s->on_use != NULL && b->state == OC_KV_SEALED && !b->guest) {
         s->on_use(s->on_use_arg, b);
     }
 }

@@ -227,6 +227,8 @@ void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code);
 bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent);
 /* No peer has a block that `on_gap` has reported, so the blocks after it are lost. */
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash);
+/* Another host has the block, so an earlier verdict that it is nowhere no longer holds. */
+void oc_kv_store_close_gap(struct oc_kv_namespace *ns, struct oc_span hash);
 /* Between these calls a block counts as present, so a later save may end before its own. */
 void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code);
 void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code);

@@ -20,8 +20,8 @@ uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
 static void log_progress(const struct oc_kv_pooler *p) {
     const struct oc_kv_drain *d = &p->drain;
 
-    oc_log(d->state == OC_KV_DRAIN_TIMED_OUT ? OC_LOG_WARN : OC_LOG_INFO,
-           "handing last copies to peers", OC_F_STR("state", oc_kv_drain_state_name(d->state)),
+    oc_log(d->state > OC_KV_DRAIN_DONE ? OC_LOG_WARN : OC_LOG_INFO, "handing last copies to peers",
+           OC_F_STR("state", oc_kv_drain_state_name(d->state)),
            OC_F_U64("moved_bytes", d->moved_bytes), OC_F_U64("duplicate_bytes", d->duplicate_bytes),
            OC_F_U64("refused_bytes", d->refused_bytes),
            OC_F_U64("left_bytes", oc_kv_drain_left_bytes(p)));
@@ -75,6 +75,8 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
     d->state = OC_KV_DRAIN_RUNNING;
     d->moved_bytes = d->duplicate_bytes = d->refused_bytes = 0;
     d->deadline_ns = oc_kv_pooler_now(p) + timeout_ms * OC_NS_PER_MS;
+    d->bid_ns = oc_kv_pooler_now(p);
+    d->vain_probes = 0;
     d->stopped = stopped;
     d->arg = arg;
     if (oc_timer_start(&d->timer, PROGRESS_MS, PROGRESS_MS) != 0) {

@@ -35,6 +35,8 @@ static void judge(struct gap *gap) {
     if (oc_kv_catalog_candidates(gap->gaps->fetcher->transfer->catalog, &gap->ns->digest, hash,
                                  found) == 0) {
         oc_kv_store_confirm_gap(gap->ns, hash);
+    } else {
+        oc_kv_store_close_gap(gap->ns, hash);
     }
     gap_free(gap);
 }

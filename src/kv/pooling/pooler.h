@@ -22,6 +22,8 @@ struct oc_kv_drain {
     enum oc_kv_drain_state state;
     uint64_t moved_bytes, duplicate_bytes, refused_bytes;
     uint64_t deadline_ns;
+    uint64_t bid_ns;    /* of the last bid, or of its start */
+    size_t vain_probes; /* for the next blocks */
     struct oc_timer timer;
     void (*stopped)(void *arg);
     void *arg;
@@ -40,6 +42,7 @@ struct oc_kv_errand {
     } calls[OC_KV_OFFER_PEERS];
     size_t call_count, open_calls;
     bool busy, failed;    /* one of these calls' peers is; one of the calls has */
+    bool passed_stalled;  /* a peer was not called because it is stalled */
     struct oc_kv_bid bid; /* the best, which is from `target` */
     struct oc_kv_uuid target;
     uint64_t move_ns; /* when OC_KV_MOVING began */

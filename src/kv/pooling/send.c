@@ -16,7 +16,8 @@
 #define NOTICES_MAX  8u /* in a row, while a move is due */
 #define FAILURES_MAX 3u /* of a peer, before it gets no blocks for AVOID_NS */
 #define AVOID_NS     (2 * OC_NS_PER_S)
-#define MOVES_PER_S  20u /* at the rate limit */
+#define STALLED_NS   (5 * OC_NS_PER_S) /* that a drain without bids waits for a stalled peer */
+#define MOVES_PER_S  20u               /* at the rate limit */
 
 static bool is_draining(const struct oc_kv_pooler *p) {
     return p->drain.state == OC_KV_DRAIN_RUNNING;
@@ -117,6 +118,7 @@ static void add_peer(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
         }
     }
     const struct oc_kv_peer *peer = peer_of(p, id);
+    e->passed_stalled |= peer != NULL && !peer->unpooled && oc_kv_peer_stalled(peer);
     if (e->call_count < OC_KV_OFFER_PEERS && peer != NULL && !peer->unpooled &&
         !oc_kv_peer_stalled(peer) &&
         (e->stage != OC_KV_PROBING || oc_kv_pooler_now(p) >= peer->offer_ns)) {
@@ -247,11 +249,28 @@ static void probe(struct oc_kv_pooler *p) {
     call_peers(p, OC_KV_OFFER(PROBE));
 }
 
+/* A drain gives blocks up only after every member has had its chance. */
+static bool drain_asks_again(struct oc_kv_pooler *p) {
+    struct oc_kv_drain *d = &p->drain;
+    const struct oc_kv_errand *e = &p->errand;
+
+    if (e->bid.accepted_bytes > 0) {
+        d->bid_ns = oc_kv_pooler_now(p);
+    } else if ((e->passed_stalled && oc_kv_pooler_now(p) - d->bid_ns < STALLED_NS) ||
+               (e->call_count == OC_KV_OFFER_PEERS &&
+                ++d->vain_probes * (OC_KV_OFFER_PEERS - 1) <
+                    oc_kv_members_count(p->transfer->members))) {
+        return true;
+    }
+    d->vain_probes = 0;
+    return false;
+}
+
 static void after_probe(struct oc_kv_pooler *p) {
     struct oc_kv_errand *e = &p->errand;
     uint64_t bytes = e->bid.accepted_bytes, most = p->bytes_per_s / MOVES_PER_S;
 
-    if (bytes == 0 && (e->busy || e->failed)) {
+    if ((bytes == 0 && (e->busy || e->failed)) || (is_draining(p) && drain_asks_again(p))) {
         count(p, OC_KV_T_POOLING_YIELDS, e->busy);
         p->move_ns = oc_kv_pooler_now(p) + (e->busy ? YIELD_MS : RETRY_MS) * OC_NS_PER_MS;
         oc_kv_pooler_interrupt(p);
@@ -299,7 +318,7 @@ static void after_moving(struct oc_kv_pooler *p) {
     uint64_t bytes = oc_kv_offer_remove_promised(&p->offer);
     struct oc_kv_peer *peer = peer_of(p, &e->target);
     count(p, OC_KV_T_MOVED_BYTES, bytes);
-    p->drain.moved_bytes += bytes;
+    p->drain.moved_bytes += is_draining(p) ? bytes : 0;
     oc_kv_pooling_moved(&p->core, e->share, bytes);
     if (!is_draining(p)) {
         p->move_ns = e->move_ns + (uint64_t)((double)bytes / (double)p->bytes_per_s * OC_NS_PER_S);
@@ -352,15 +371,14 @@ static void begin_move(struct oc_kv_pooler *p) {
 }
 
 static void begin_errand(struct oc_kv_pooler *p) {
-    if (p->drain.state > OC_KV_DRAIN_RUNNING ||
-        (!is_draining(p) && !oc_kv_members_admits(p->transfer->members))) {
+    if (!is_draining(p) && !oc_kv_members_admits(p->transfer->members)) {
         oc_kv_pooling_relent(&p->core);
         return;
     }
     if (oc_kv_pooling_take_doubted(&p->core, &p->offer)) {
         p->errand.purpose = OC_KV_ERRAND_RECHECK;
         locate(p);
-    } else if (!is_draining(p) && p->notices < NOTICES_MAX &&
+    } else if (p->drain.state == OC_KV_DRAIN_NONE && p->notices < NOTICES_MAX &&
                oc_kv_pooling_take_used(&p->core, &p->offer)) {
         p->notices++;
         locate(p);

@@ -230,6 +230,44 @@ def test_a_stopped_peer_cannot_hold_a_drain_beyond_its_limit(kv):
     assert a.stop() == 0 and a.log().count("state=timed_out") == 2
 
 
+def test_a_drain_outlasts_a_short_stall_of_its_only_peer(kv):
+    a, b = start(kv, ["--peer-stall-ms=200"], [])
+    save(a, range(10))
+    b.pause()
+    assert a.post("/drain")[0] < 300
+    wait_for(lambda: "handing last copies" in a.log(), "the drain's first report")
+    b.resume()
+    b.wait_metric(RECEIVED, 10 * CHAIN)
+
+
+def test_a_drain_finds_the_one_peer_with_room_among_many(kv):
+    etcd = kv.etcd()
+    a, server = (kv.member(etcd, n, "a", "--pool-size=32mb", *PATIENT) for n in "as")
+    connect(a, server, *(kv.member(etcd, f"n{i}", "a", "--pool-size=1mb") for i in range(14)))
+    assert a.connect().namespace("large", 2 * MIB).save(hashes(4), bytes(8 * MIB)) == 4
+    assert run(a, "drain").returncode == 0
+    assert server.metric(RECEIVED) == 8 * MIB
+
+
+def test_a_drained_manager_still_moves_last_copies_out(kv):
+    a, b = start(kv, [], ["--pool-size=32mb"])
+    assert run(a, "drain").returncode == 0
+    save(a, range(2 * FULL))
+    settle(a, b)
+    assert missing(a, range(2 * FULL)) == []
+
+
+def test_a_refused_turn_is_stored_once_a_peer_has_its_prefix(kv):
+    a, b = start(kv, ["--pooling=off"], [])
+    for seed in range(FULL + 2):
+        assert a.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+    turn = Chain(hashes(LENGTH, "turn"), hashes(LENGTH, 1)[-1])
+    a.blocks.save(turn, bytes(CHAIN))
+    save(b, [1])
+    b.sync()
+    wait_for(lambda: a.blocks.save(turn, bytes(CHAIN)) == LENGTH, "the turn to be stored")
+
+
 def test_blocks_on_ssd_move_only_in_a_drain_that_an_operator_asks_for(kv):
     a, b = start(kv, ssd(kv.directory / "ssd"), [])
     for seed in range(40):

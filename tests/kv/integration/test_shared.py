@@ -494,3 +494,29 @@ def test_bad_flags_are_named(kv, flags, message):
     manager.spawn()
     assert manager.wait() in (1, 2)
     assert message in manager.log()
+
+
+def test_a_handover_does_not_write_blocks_whose_drop_was_lost(kv, node):
+    dropper, away = kv.manager(*shared(node)), kv.cluster("a", "b", flags=shared(node))
+    keys, _ = store(away[0], 8)
+    for manager in away:
+        manager.pause()
+    model(dropper).drop()
+    assert dropper.stop() == 0
+    node.delete("orbitkv/root")
+    for manager in away:
+        manager.resume()
+    wait_for(lambda: all("lost its root" in m.log() for m in away), "the new root")
+    assert [manager.stop() for manager in away] == [0, 0]
+    assert restored(model(kv.manager(*shared(node))), keys) == b""
+
+
+@pytest.mark.xfail(strict=True, reason="a prefix from before a lost root is not written again")
+def test_after_a_lost_root_a_chain_under_a_resident_prefix_is_shared(kv, node):
+    a = kv.manager(*shared(node))
+    (keys, data), turn = store(a, 8), hashes(8, "turn")
+    node.delete("orbitkv/root")
+    wait_for(lambda: "lost its root" in a.log(), "the new root")
+    assert model(a).save(Chain(keys + turn), 2 * data) == 16
+    assert a.stop() == 0
+    assert restored(model(kv.manager(*shared(node))), keys + turn) == 2 * data
