@@ -160,6 +160,7 @@ struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t
         if (goes || has_waited_enough(a, now_ns)) {
             leave(q, a);
             a->gave_up = !goes;
+            a->lease->gave_up = !goes && !holds_any(a->lease);
             if (goes) {
                 admit(q, a, is_behind(&p, a));
             } else if (!a->all_or_nothing) {

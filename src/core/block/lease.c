@@ -64,7 +64,7 @@ static void refund(struct oc_kv_lease *l, struct oc_kv_charge amount) {
     if (l->rations != NULL) {
         oc_kv_ration_give(&l->rations->bytes, l->share, amount.manager);
     }
-    if (l->manager->oldest_refund == 0 || l->number < l->manager->oldest_refund) {
+    if (!l->gave_up && (l->manager->oldest_refund == 0 || l->number < l->manager->oldest_refund)) {
         l->manager->oldest_refund = l->number;
     }
     if (l->manager->on_room != NULL) {

@@ -42,6 +42,7 @@ struct oc_kv_lease {
     uint64_t number;              /* of its last query, in the order of their arrival */
     uint64_t unsent;              /* keys of a chain that the engine has yet to send */
     struct oc_kv_slider *slider;  /* NULL, or the manager's record of the keys that did not fit */
+    bool gave_up; /* it has only what was free when its wait ended, so a refund is no progress */
 };
 
 /* Of a lease with budgets: what they have free now, and what they would with no other lease. */

@@ -89,6 +89,19 @@ static void test_queries_go_in_order_and_small_ones_pass_within_an_eighth(void *
     assert_int_equal(next(0), 2);
 }
 
+static void test_the_waits_of_a_stalled_queue_do_not_add_up(void **state) {
+    (void)state;
+    for (size_t i = 0; i < 4; i++) {
+        ask(i, 50, 0, 0);
+    }
+    assert_int_equal(next(0), 0);
+    oc_kv_admission_end(&w.queue, &w.queries[0].applicant, 0);
+    for (size_t i = 1; i < 4; i++) {
+        assert_int_equal(next(STALL_NS), i);
+        release(i, STALL_NS);
+    }
+}
+
 static void test_a_wait_ends_only_when_the_queue_stands_still(void **state) {
     (void)state;
     ask(0, 50, 0, 0);
@@ -249,6 +262,7 @@ int main(void) {
         cmocka_unit_test_setup(test_a_later_read_of_an_older_lease_prolongs_a_wait, reset),
         cmocka_unit_test_setup(test_a_connection_at_its_limit_holds_up_only_itself, reset),
         cmocka_unit_test_setup(test_a_tenant_gets_its_own_part_while_another_waits, reset),
+        cmocka_unit_test_setup(test_the_waits_of_a_stalled_queue_do_not_add_up, reset),
         cmocka_unit_test_setup(test_nobody_starves_in_a_random_stream, reset),
     };
 
