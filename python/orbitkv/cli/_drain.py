@@ -68,6 +68,8 @@ def run(args: argparse.Namespace) -> int:
     manager.call("POST", f"/drain?timeout_secs={args.timeout}", accept=(202,))
     drain = _follow(manager)
     print(json.dumps(drain, indent=2) if args.json else _describe(drain))
+    if drain["refused_bytes"]:
+        print("the refused blocks will be lost when this manager stops", file=sys.stderr)
     if drain["state"] in _PROBLEMS:
         raise Failure(_PROBLEMS[drain["state"]])
     return 0

@@ -50,6 +50,7 @@ def _figures(manager: Manager) -> dict[str, Any]:
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
         "blocks_by_tier": metrics.by_label("cache_tier_block_requests_total"),
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
+        "missed_blocks": metrics.by_label("cache_block_miss_reasons_total"),
         "predicted_hit_ratio": metrics.ratios("predicted_hit_ratio") if predicts else {},
         "catalog_copies": metrics.total("catalog_block_owners"),
     }
@@ -149,10 +150,10 @@ def _print(result: dict[str, Any]) -> None:
         print_hosts("NEXT CATALOG NODE", result["next_placement"])
     if older := [member["node_id"] for member in members if member.get("protocol") == 1]:
         print("\n" + printable(f"on version 1 of the peer protocol: {' '.join(older)}"))
-    misses = sum((Counter(m.get("misses_by_reason", {})) for m in members), Counter[str]())
-    if misses:
-        print()
-        print_table([("MISS REASON", "QUERIES"), *misses.most_common()])
+    for key, unit in (("missed_blocks", "BLOCKS"), ("misses_by_reason", "QUERIES")):
+        if misses := sum((Counter(m.get(key, {})) for m in members), Counter[str]()):
+            print()
+            print_table([("MISS REASON", unit), *misses.most_common()])
     for member in members:
         if member.get("problem"):
             print("\n" + printable(f"{member['node_id']} is not ready: {member['problem']}"))

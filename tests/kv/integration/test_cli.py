@@ -82,6 +82,7 @@ def test_status_shows_every_member_and_where_hits_came_from(kv):
     assert (first["node_id"], first["blocks"], first["pool_used_bytes"]) == ("a", 3, 768)
     remote_hits = b.metric("orbitkv_cache_tier_block_requests_total", tier="remote")
     assert second["blocks_by_tier"]["remote"] == remote_hits
+    assert sum(second["missed_blocks"].values()) == second["blocks_by_tier"]["miss"] > 0
     misses = second["misses_by_reason"]
     assert misses and misses == {
         r: b.metric("orbitkv_remote_misses_total", reason=r) for r in misses
