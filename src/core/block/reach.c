@@ -127,6 +127,10 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
     return true;
 }
 
+static bool is_shared(const struct oc_kv_store *s, uint64_t code) {
+    return s->is_shared != NULL && s->is_shared(s->on_use_arg, code);
+}
+
 static void report_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
     if (ns->store->on_gap != NULL) {
         ns->store->on_gap(ns->store->on_gap_arg, ns, hash);
@@ -137,6 +141,7 @@ bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent
     const struct oc_kv_store *s = ns->store;
     uint64_t code = oc_kv_code(ns, parent);
     bool doubts = parent.len > 0 && oc_kv_reach_find(s, code) == NULL && s->spans_hosts &&
+                  !is_shared(s, code) &&
                   (is_nowhere(s, code) || oc_kv_order_remembers(&s->orders[ns->share], code));
 
     if (doubts) {
@@ -148,7 +153,7 @@ bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
     uint64_t code = oc_kv_code(ns, hash);
 
-    if (oc_kv_reach_find(ns->store, code) == NULL) {
+    if (oc_kv_reach_find(ns->store, code) == NULL && !is_shared(ns->store, code)) {
         oc_kv_reach_give_up(ns->store, code);
         oc_kv_store_refuse(ns->store, ns->share, code);
         oc_kv_census_request(ns->store, OC_KV_MAY_BE_LOST);

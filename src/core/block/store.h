@@ -123,7 +123,7 @@ struct oc_kv_store {
     uint64_t seed;
     uint64_t sequence; /* of the last record */
     struct oc_list scans;
-    bool spans_hosts; /* the beginning of a chain may be on a peer; set it before the first block */
+    bool spans_hosts; /* the beginning of a chain may be elsewhere; set it before the first block */
     struct oc_kv_pooling *pooling; /* NULL: off */
     /* Called for every record, in sequence. It must not call the store. May be NULL. */
     void (*on_record)(void *arg, const struct oc_kv_record *record);
@@ -134,6 +134,8 @@ struct oc_kv_store {
     void *on_change_arg;
     /* A sealed block was saved or read. It must not change the store. May be NULL. */
     void (*on_use)(void *arg, const struct oc_kv_block *b);
+    /* Whether the shared tier is known to have a block. It takes `on_use_arg`. May be NULL. */
+    bool (*is_shared)(void *arg, uint64_t code);
     void *on_use_arg;
     /* With `spans_hosts`: blocks here follow one that this store has given up. It may only take a
      * reference to the namespace. May be NULL. */

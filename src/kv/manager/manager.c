@@ -270,7 +270,8 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (oc_kv_store_init(&c->store, m->pool.bytes, oc_random_seed()) != 0) {
         return no_memory(err);
     }
-    c->store.spans_hosts = m->cfg.members.etcd_endpoint_count > 0;
+    c->store.spans_hosts =
+        m->cfg.members.etcd_endpoint_count > 0 || m->cfg.shared.client.addr_count > 0;
     m->engines.tenants = m->cfg.tenants;
     for (size_t i = 1; i <= m->cfg.tenants.others; i++) {
         oc_kv_store_add_share(&c->store, m->cfg.tenants.items[i].quota_bytes);

@@ -234,6 +234,7 @@ static void on_work(struct oc_timer *timer) {
     if (s->phase == OC_KV_SHARED_FLUSHING && (now_ns >= s->stop_ns || flushed(s))) {
         s->phase = OC_KV_SHARED_CLOSING;
         s->store->on_use = NULL;
+        s->store->is_shared = NULL;
         oc_list_remove(&s->load.link);
     }
     if (s->phase == OC_KV_SHARED_CLOSING) {
@@ -262,6 +263,12 @@ static void on_use(void *arg, const struct oc_kv_block *b) {
     if (was_empty && s->backlog.count + s->backlog.growing_blocks > 0) {
         oc_kv_shared_wake(s);
     }
+}
+
+static bool is_shared(void *arg, uint64_t code) {
+    struct oc_kv_shared *s = arg;
+
+    return oc_kv_memo_present(&s->backlog.memo, code) != NULL;
 }
 
 /* ---- the tier ---- */
@@ -325,6 +332,7 @@ void oc_kv_shared_start(struct oc_kv_shared *s, struct oc_loop *loop) {
         oc_timer_init(&s->work, loop, on_work);
         oc_timer_init(&s->resume, loop, oc_kv_shared_on_resume);
         s->store->on_use = on_use;
+        s->store->is_shared = is_shared;
         s->store->on_use_arg = s;
         oc_kv_shared_wake(s);
     }

@@ -298,6 +298,19 @@ def test_blocks_that_left_the_pool_during_an_outage_are_written_from_the_ssd(kv,
     assert restored(model(kv.manager(*shared(node)), 64 * KIB), keys) == data
 
 
+@pytest.mark.parametrize("cluster", [False, True])
+def test_a_full_pool_takes_a_turn_whose_parent_is_only_in_the_shared_tier(kv, node, cluster):
+    flags = [*shared(node), "--pool-size=1mb"]
+    a = kv.member(kv.etcd(), "a", ["a"], *flags) if cluster else kv.manager(*flags)
+    blocks, (keys, data), turn = model(a), store(a, 32), hashes(32, "turn")
+    for seed in range(1, 13):
+        assert blocks.save(Chain(hashes(32, seed)), data) == 32
+    assert blocks.save(Chain(turn, parent=keys[-1]), data) == 32
+    store(a, 32, "later")  # It does not evict the turn as unreachable.
+    assert restored(blocks, keys + turn) == 2 * data
+    assert hits(a) == {"shared": 32, "ram": 32}
+
+
 def test_a_stop_writes_a_chain_that_is_still_growing(kv, node):
     a = kv.manager(*shared(node))
     keys, data = store(a, 1)
