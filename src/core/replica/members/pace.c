@@ -119,11 +119,27 @@ static void step_aside(struct oc_members *m, const struct peer *accuser) {
                    accuser->seat->id);
 }
 
+/* Whether some key has no majority without us. Members with the role `except` own nothing. */
+static bool has_deciding_vote(const struct oc_members *m, uint64_t factor, enum oc_role except) {
+    uint64_t owners = 0;
+    uint64_t abstain = 0;
+
+    oc_table_each (peer, m) {
+        if (oc_is_member(peer) && peer->row.role != except && !peer->row.newcomer) {
+            owners++;
+            abstain += !peer->row.voter;
+        }
+    }
+    /* We keep our vote, so it takes two others. The worst key has all owners that do not vote. */
+    return factor >= 3 && m->self->row.role != except && oc_lesser(owners, factor) < abstain + 3;
+}
+
 void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
     const struct peer *accuser = NULL;
     bool needed = m->factor == 1; /* some keys would have no other owner */
     bool covered = true;          /* the other owners have everything */
     uint32_t owners = 0;
+    uint32_t others = 0;
 
     oc_table_each (peer, m) {
         uint64_t waiting = atomic_load_explicit(&peer->seat->load.waiting, memory_order_relaxed);
@@ -134,6 +150,7 @@ void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
             continue;
         }
         needed = needed || peer->down_ns > NEEDED_NS || peer->row.presence >= OC_PRESENCE_STOPPING;
+        others++;
         owners += peer->row.role != OC_ROLE_JOINING;
         covered =
             covered &&
@@ -149,6 +166,12 @@ void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
     if (m->pace.window_ns >= WINDOW_NS) {
         end_window(m);
     }
+    if (!m->pace.aside && accuser == NULL) {
+        return;
+    }
+    needed = needed || others < m->r->cfg.min_members ||
+             has_deciding_vote(m, m->factor, OC_ROLE_JOINING) ||
+             has_deciding_vote(m, oc_table_next_factor(m), OC_ROLE_DRAINING);
     if (m->pace.aside) {
         m->pace.aside = !needed && (m->r->ticked_ns < m->pace.until_ns || m->journal_broken);
     } else if (accuser != NULL && !needed && covered && owners > 0) {
