@@ -243,6 +243,10 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
     oc_replica_status(io->replica, &status);
     const struct oc_layout *l = oc_replica_layout(io); /* not older than the status */
 
+    if (status.saved) {
+        /* The journal needs no sync first: a power loss that takes its end is reported anew. */
+        oc_objects_acknowledge_loss(cfg->objects);
+    }
     if (l != NULL) {
         publish_probes(rep, l, &status);
     }

@@ -135,6 +135,7 @@ static int read_header(struct oc_seglog *log, struct oc_found *seg, struct oc_er
     oc_handle_put(h);
     if (!seg->readable && rc != OC_E_UNIMPLEMENTED) {
         oc_n_add(&log->n.quarantined_segments, 1);
+        oc_vclock_note_damage(log, seg->id, 0, seg->size);
         return 0;
     }
     return rc;
@@ -311,6 +312,7 @@ static void replay_bad(void *arg, uint64_t offset, uint64_t bytes) {
     }
     oc_event(OC_EV_QUARANTINE, g->seg->id, offset);
     g->damaged = true;
+    oc_vclock_note_damage(g->p->log, g->seg->id, offset, bytes);
     oc_n_add(&g->p->log->n.corrupt_records, 1);
 }
 
@@ -333,6 +335,7 @@ static int replay_entry(void *arg, uint64_t offset, const struct oc_record *r) {
             record.value_len = head.value_len;
         } else if (n < 0) {
             atomic_store(&g->p->log->suspect, true);
+            oc_vclock_note_damage(g->p->log, g->seg->id, offset, len);
         }
     }
     uint64_t end = g->end;

@@ -280,8 +280,10 @@ struct oc_seglog {
     _Atomic uint32_t doubt;
     _Atomic uint64_t cut_off;      /* no start loads records up to this version; kept in CLOCK */
     _Atomic uint64_t newest_stamp; /* no PUT or FILE has a greater one; raised under append_mu */
-    bool same_boot;   /* the start found the log's end written under the running kernel */
-    bool lost_writes; /* the start found that acknowledged writes may be missing */
+    bool same_boot;            /* the start found the log's end written under the running kernel */
+    bool lost_writes;          /* the start found that acknowledged writes may be missing */
+    _Atomic bool loss_pending; /* CLOCK passes lost_writes on to the next start */
+    _Atomic uint64_t damage;   /* the sum of the hashes of what the start could not read */
 
     pthread_mutex_t append_mu;
     /* -- under append_mu -- */
@@ -353,7 +355,7 @@ struct oc_seglog {
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
     bool clock_safe;                /* a power loss would take no acknowledged write */
-    uint64_t clock_lost_until_ns;   /* CLOCK passes lost_writes on to the next start until then */
+    uint32_t clock_damage;          /* a digest of the last damage that was reported */
 
     struct oc_salvage {
         pthread_mutex_t mu; /* a leaf; held across a small write */
@@ -526,6 +528,9 @@ uint32_t oc_vclock_format(const struct oc_disk *disk);
 struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk);
 /* The log's cut_off as CLOCK has it; 0 if there is none. */
 uint64_t oc_vclock_cut_off(const struct oc_disk *disk);
+/* Before oc_vclock_open, from any thread: records are missing here. */
+void oc_vclock_note_damage(struct oc_seglog *log, uint32_t segment, uint64_t offset,
+                           uint64_t bytes);
 /* `clean`: let the next start go on without a gap. BLOCKS. */
 void oc_vclock_close(struct oc_seglog *log, bool clean);
 /* append_mu held. OC_E_UNAVAILABLE: the ceiling cannot be raised. */

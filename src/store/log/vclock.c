@@ -29,8 +29,6 @@
 #define RUN_MAGIC  UINT64_C(0x314e5552434f) /* "OCRUN1" */
 #define RUN_AT     160u
 #define MARK_EVERY (5 * OC_NS_PER_S)
-/* A process that ends this soon may not have acted on lost writes: the next one is told too. */
-#define LOST_FOR (10 * OC_NS_PER_S)
 
 struct time_slot {
     uint64_t magic;
@@ -68,7 +66,9 @@ struct run_slot { /* since format 2 */
 };
 static_assert(sizeof(struct run_slot) == 48, "disk layout");
 #define RUN_SAFE 1u /* oc_seglog.clock_safe */
-#define RUN_LOST 2u /* oc_seglog.lost_writes */
+#define RUN_LOST 2u /* oc_seglog.loss_pending */
+
+#define RUN_DAMAGE_SHIFT 2u /* the other bits are oc_seglog.clock_damage */
 
 #define SLOT_BYTES (RUN_AT + sizeof(struct run_slot))
 #define FILE_BYTES (OC_CLOCK_STRIDE + SLOT_BYTES)
@@ -101,12 +101,13 @@ uint32_t oc_vclock_durable_s(struct oc_seglog *log) {
     return whole_s(atomic_load_explicit(&log->time_durable_us, memory_order_relaxed));
 }
 
-static void encode_run(struct oc_seglog *log, uint64_t sequence, uint64_t now_ns, uint8_t *to) {
+static void encode_run(struct oc_seglog *log, uint64_t sequence, uint8_t *to) {
     struct run_slot r = {.magic = RUN_MAGIC,
                          .sequence = sequence,
                          .newest_stamp = oc_n_get(&log->newest_stamp),
                          .flags = (log->clock_safe ? RUN_SAFE : 0) |
-                                  (now_ns < log->clock_lost_until_ns ? RUN_LOST : 0)};
+                                  (atomic_load(&log->loss_pending) ? RUN_LOST : 0) |
+                                  log->clock_damage << RUN_DAMAGE_SHIFT};
 
     memcpy(r.boot_id, log->boot_id, sizeof r.boot_id);
     r.crc = oc_crc32c(0, &r, offsetof(struct run_slot, crc));
@@ -140,7 +141,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     if (c.version != 0) {
         memcpy(bytes + CUT_AT, &c, sizeof c);
     }
-    encode_run(log, slot.sequence, now.mono_ns, bytes + RUN_AT);
+    encode_run(log, slot.sequence, bytes + RUN_AT);
     log->clock_at_ns = now.mono_ns;
     int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
     if (rc == 0) {
@@ -285,6 +286,20 @@ static struct run_slot read_run(struct oc_span file) {
     return best;
 }
 
+void oc_vclock_note_damage(struct oc_seglog *log, uint32_t segment, uint64_t offset,
+                           uint64_t bytes) {
+    uint64_t place[] = {segment, offset, bytes};
+
+    oc_n_add(&log->damage, oc_hash_seeded(oc_span(place, sizeof place), 0));
+}
+
+/* Damage stays in the log until its segment is reclaimed, but it is only one loss. */
+static uint32_t digest_damage(struct oc_seglog *log, uint32_t reported) {
+    uint64_t damage = oc_n_get(&log->damage);
+
+    return damage == 0 ? reported : (uint32_t)(damage % (UINT32_MAX >> RUN_DAMAGE_SHIFT)) + 1;
+}
+
 /* How did the last process end? */
 static void resume_run(struct oc_seglog *log, struct oc_span file) {
     struct run_slot r = read_run(file);
@@ -293,14 +308,12 @@ static void resume_run(struct oc_seglog *log, struct oc_span file) {
         r.sequence != 0 ? memcmp(r.boot_id, log->boot_id, sizeof r.boot_id) == 0 : log->same_boot;
 
     oc_n_raise(&log->newest_stamp, r.newest_stamp);
+    log->clock_damage = digest_damage(log, r.flags >> RUN_DAMAGE_SHIFT);
     /* After a safe run, a cut takes only writes that were never acknowledged. */
-    if ((r.flags & RUN_LOST) != 0 ||
-        (!safe && (oc_n_get(&log->n.cut_bytes) > 0 || !(same_boot || is_new)))) {
-        log->lost_writes = true;
-    }
-    if (log->lost_writes) {
-        log->clock_lost_until_ns = oc_clock_now(log->cfg.clock).mono_ns + LOST_FOR;
-    }
+    log->lost_writes = (r.flags & RUN_LOST) != 0 ||
+                       log->clock_damage != r.flags >> RUN_DAMAGE_SHIFT ||
+                       (!safe && (oc_n_get(&log->n.cut_bytes) > 0 || !(same_boot || is_new)));
+    atomic_store(&log->loss_pending, log->lost_writes);
     log->clock_safe =
         log->cfg.ack_after_sync && (safe || oc_log_pos_compare(log->durable, log->end) >= 0);
 }

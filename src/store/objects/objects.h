@@ -114,9 +114,11 @@ uint64_t oc_objects_newest_version(struct oc_objects *s);
 /* No stamp in the store is greater, and some write had this one; 0: none had any. No lock. */
 uint64_t oc_objects_newest_stamp(struct oc_objects *s);
 /* After load: acknowledged writes may be missing, because the last process did not stop cleanly
- * before a reboot and ran without OC_SYNC_ALWAYS, or because the log is damaged. If this
- * process ends within ten seconds, the next one gets the same answer. */
+ * before a reboot and ran without OC_SYNC_ALWAYS, or because the log is damaged. A stamped store
+ * says so at every start until the loss is acknowledged. */
 bool oc_objects_lost_writes(struct oc_objects *s);
+/* Later starts do not report this loss, or the same damage. The first call after a loss BLOCKS. */
+void oc_objects_acknowledge_loss(struct oc_objects *s);
 /* From now on values with a sequence number up to this one are answered as if they were not there.
  * Only those below a floor that was set `for_good`, which never sinks, are removed from the disk as
  * well (by the tick, with tombstones); any other floor may be lowered again. 0, the initial one,

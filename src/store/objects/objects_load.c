@@ -348,12 +348,17 @@ static void base_checkpoint(struct oc_objects *s, const struct oc_recovery *rec)
     }
 }
 
-/* Is the log damaged, or does it end before a position that is known to be durable? */
-static bool log_lacks_records(struct oc_seglog *log, const struct oc_recovery *rec,
-                              uint64_t corrupt_before) {
-    return oc_n_get(&log->n.quarantined_segments) > 0 ||
-           oc_n_get(&log->n.corrupt_records) > corrupt_before || atomic_load(&log->suspect) ||
-           oc_log_pos_compare(log->end, oc_log_pos_max(rec->through, log->clock_marked)) < 0;
+/* What the replay cannot place: a failed read, or an end before a position that was durable. */
+static void note_missing_records(struct oc_seglog *log, const struct oc_recovery *rec) {
+    struct oc_log_pos durable = oc_log_pos_max(rec->through, log->clock_marked);
+
+    if (atomic_load(&log->suspect)) {
+        oc_vclock_note_damage(log, 0, 0, 0);
+    }
+    if (oc_log_pos_compare(log->end, durable) < 0) {
+        oc_vclock_note_damage(log, log->end.segment, log->end.offset, 0);
+        oc_vclock_note_damage(log, durable.segment, durable.offset, 0);
+    }
 }
 
 static int load(struct loader *l, struct oc_error *err) {
@@ -362,7 +367,6 @@ static int load(struct loader *l, struct oc_error *err) {
 
     atomic_store(&s->log.cut_off, oc_vclock_cut_off(s->log.disk));
     int rc = oc_checkpoint_load(s, &rec, err);
-    uint64_t corrupt = oc_n_get(&s->log.n.corrupt_records); /* a bad checkpoint loses nothing */
     if (rc == 0) {
         rc = replay_log(l, &rec, err);
     }
@@ -382,8 +386,11 @@ static int load(struct loader *l, struct oc_error *err) {
         (void)oc_seglog_doubt(&s->log, false);
     }
     if (rc == 0) {
-        s->log.lost_writes = log_lacks_records(&s->log, &rec, corrupt);
+        note_missing_records(&s->log, &rec);
         rc = oc_vclock_open(&s->log, rec.newest_version, err);
+    }
+    if (!s->cfg.stamped) {
+        atomic_store(&s->log.loss_pending, false); /* there is no replica to act on it */
     }
     /* What a start has found does not get lost by a later power cut, in any mode; under `always` it
      * counts as acknowledged and must not be given up with a later sync. */

@@ -44,6 +44,12 @@ bool oc_objects_lost_writes(struct oc_objects *s) {
     return s->log.lost_writes;
 }
 
+void oc_objects_acknowledge_loss(struct oc_objects *s) {
+    if (atomic_exchange(&s->log.loss_pending, false)) {
+        (void)oc_vclock_persist(&s->log); /* or with the next ceiling */
+    }
+}
+
 void oc_objects_set_floor(struct oc_objects *s, uint64_t seq, bool for_good) {
     atomic_store(&s->floor, seq);
     if (for_good && seq > atomic_load(&s->floor_for_good)) {

@@ -231,6 +231,9 @@ static void on_tick(void *arg) {
     }
     oc_replica_tick(&n->thread);
     oc_replica_status(n->replica, &status);
+    if (status.saved) {
+        oc_objects_acknowledge_loss(n->store);
+    }
     n->rejoined = n->rejoined || status.rejoins > 0;
     sim.removed = sim.removed || n->rejoined;
     if (status.resets > 0 && !n->went_back) {

@@ -620,6 +620,7 @@ static void test_lost_writes(void **state) {
     char path[512];
 
     (void)state;
+    r->cfg.stamped = true;
     rig_open(r);
     assert_false(oc_objects_lost_writes(r->s));
     assert_false(lost_after(false, false));
@@ -628,6 +629,8 @@ static void test_lost_writes(void **state) {
     assert_true(lost_after(false, false)); /* it may not have been acted on yet */
     assert_true(lost_after(true, false));
     pass_s(40);
+    assert_true(lost_after(true, false));
+    oc_objects_acknowledge_loss(r->s);
     r->cfg.sync = OC_SYNC_ALWAYS;
     assert_false(lost_after(false, false));
     assert_false(lost_after(false, true));
@@ -643,6 +646,18 @@ static void test_lost_writes(void **state) {
     rig_flip(path, OC_SEG_HEADER_BYTES + 8, 1);
     rig_open(r);
     assert_true(oc_objects_lost_writes(r->s));
+    assert_true(lost_after(false, false));
+    oc_objects_acknowledge_loss(r->s);
+    assert_false(lost_after(false, false)); /* the same damage */
+    assert_false(lost_after(true, false));
+    rig_close(r, true);
+    remove_checkpoint();
+    assert_true(rig_nth_file(r, "seg", 1, path));
+    rig_flip(path, 8, 1);
+    rig_open(r);
+    assert_true(oc_objects_lost_writes(r->s));
+    oc_objects_acknowledge_loss(r->s);
+    assert_false(lost_after(false, false));
 }
 
 static int open_when_full(void *ctx, const char *path, unsigned flags, struct oc_file **ret,

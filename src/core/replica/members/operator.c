@@ -159,6 +159,7 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->hint_bytes += m->split.bytes;
     ret->refilling = is_refilling(m);
     ret->aside = m->pace.aside;
+    ret->saved = m->r->layout != NULL && !m->layout_due && !m->journal_broken;
     ret->pending_writes = m->r->pending.count;
     ret->copying = m->r->layout != NULL && m->copied_generation != m->r->layout->generation;
     ret->ready =
