@@ -32,7 +32,7 @@ QUIET = {
     "states of replication that pass quickly or need other options: see test_replication_admin.py": [
         r"replication_(fallback|unavailable|awaited|copy_|pending_writes|hint_overflows|repairs|completed_writes|rejoins)",
         r'replication_member.*"(suspect|joining|draining|catching_up|filling|stopping)"'],
-    "operators' situations: see test_replication_operations.py": [r"replication_(resets|values_lent|passed_over|depends_on_one_zone)"],
+    "operators' situations: see test_replication_operations.py": [r"replication_(resets|range_drops|values_lent|passed_over|depends_on_one_zone)"],
     "other options: TLS, -rejoin keep or drop": [r"_tls_", r'reason="stale"', r"circuit_breaker_opened"],
 }
 

@@ -121,6 +121,44 @@ def test_nothing_returns_from_a_node_whose_hints_were_lost(cluster, tmp_path):
         wanted = write(b, values("new", deleting=True))
     form([a, b])
     assert_nothing_older(a, wanted)
+    assert count(a, "range_drops_total") == 1
+    wait_for(lambda: "dropping the values shared with it" in a.log(), 30, "the warning")
+
+
+def test_a_factor_that_is_not_in_effect_costs_no_value(cluster, tmp_path):
+    a, b = form(cluster(2, 1))
+    wanted = write(a, values("kept"))
+    with lost_writes(b, tmp_path, reboot=True):
+        b.args += ["-replication-factor", "2"]
+    all_joined([a, b.start()])
+    assert read(a, wanted) == wanted
+    assert count(b, "resets_total") == 0
+
+
+def test_nothing_returns_from_a_journal_that_lost_a_rise_of_the_factor(cluster, tmp_path):
+    nodes = a, b = form(cluster(2, 1))
+    write(a, values("old"))
+    with lost_writes(b, tmp_path, reboot=True):
+        rebooted, b.inside = b.inside, a.inside
+        for node in nodes:
+            assert node.stop() == 0
+            node.args += ["-replication-factor", "2"]
+            node.start()
+        wait_for(lambda: count(a, "factor") == count(b, "factor") == 2, 60, "the new factor")
+        wanted = write(a, values("new", deleting=True))
+    b.inside = rebooted
+    assert read(b.start(), wanted) == wanted
+    assert count(b, "resets_total") == 1
+
+
+def test_one_power_loss_resets_a_node_once(cluster, tmp_path):
+    nodes = a, b = form(cluster(2, 2))
+    with lost_writes(b, tmp_path, reboot=True):
+        wanted = write(a, values("kept"))
+    all_joined([a, b.start()])
+    assert a.stop() == b.stop() == 0
+    assert read(form(nodes)[0], wanted) == wanted
+    assert count(b, "resets_total") == 0
 
 
 def test_a_crash_of_every_node_costs_no_value(cluster):
@@ -219,6 +257,18 @@ def test_a_node_behind_a_slow_link_is_passed_over_and_catches_up(cluster):
         assert count(a, "passed_over_total") == count(b, "passed_over_total") == 0
         link.rate = float("inf")
         wait_for_copies(nodes, wanted, 3)
+
+
+@pytest.mark.faults
+@pytest.mark.parametrize(("factor", "least"), [(3, 1), (2, 2)], ids=["majority", "min-members"])
+def test_a_slow_node_stays_if_the_other_cannot_serve_alone(cluster, factor, least):
+    nodes = a, b = cluster(2, factor, "-min-members", str(least), "-lease-duration", "4s")
+    with link_to(b) as link:
+        form(nodes)
+        link.rate = 100_000
+        for i in range(24):
+            write(a, {f"{i}/k": pattern(50_000, i)})
+        assert count(b, "passed_over_total") == 0
 
 
 def test_a_new_node_replaces_one_that_was_stopped(cluster):

@@ -62,6 +62,7 @@ void oc_svc_collect_replication(struct oc_metrics *m, struct oc_svc *s) {
         {OC_SVC_X_replica_views, st->view_changes},
         {OC_SVC_X_replica_rejoins, st->rejoins},
         {OC_SVC_X_replica_resets, st->resets},
+        {OC_SVC_X_replica_range_drops, st->range_drops},
         {OC_SVC_X_replica_lent, st->values_lent},
         {OC_SVC_X_replica_aside, st->times_aside},
         {OC_SVC_X_replica_zone_risk,

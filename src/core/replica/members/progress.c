@@ -37,10 +37,16 @@ void oc_progress_start(struct oc_members *m, bool known) {
         mark_reset(m); /* it may replace a lost disk */
         m->progress.at_start = m->progress.reset_at;
     } else if (m->r->cfg.lost_writes) {
-        reset(m, oc_greater(m->factor, m->r->cfg.factor), OC_SPAN_EMPTY);
+        /* If the journal is lost too, only the setting tells of other copies. */
+        reset(m, known ? m->factor : m->r->cfg.factor, OC_SPAN_EMPTY);
     }
     oc_progress_advance(m->r, m->progress.at_start);
     oc_table_each (peer, m) {
+        /* The journal may have lost a rise of the factor. Claim no progress, so that the first
+         * witness makes us decide again. */
+        if (m->r->cfg.lost_writes && m->factor == 1) {
+            peer->progress.unconfirmed = 1;
+        }
         /* An earlier start may not have heard this member. */
         if (peer->progress.unconfirmed == 0) {
             peer->progress.unconfirmed = m->progress.at_start;
@@ -57,6 +63,13 @@ void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hel
     h->reset_at = m->progress.reset_at;
 }
 
+static uint64_t factor_in_effect(const struct oc_members *m, const struct oc_hello *h) {
+    if (h->factor_epoch == m->factor_epoch) {
+        return oc_greater(m->factor, h->factor);
+    }
+    return h->factor_epoch > m->factor_epoch ? h->factor : m->factor;
+}
+
 static void check_own(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     uint64_t unconfirmed = peer->progress.unconfirmed;
 
@@ -66,7 +79,7 @@ static void check_own(struct oc_members *m, struct peer *peer, const struct oc_h
         return;
     }
     (void)oc_clock_see(m->r, h->to_progress); /* hellos spread a step of the clock */
-    reset(m, oc_greater(m->factor, h->factor), peer->seat->id);
+    reset(m, factor_in_effect(m, h), peer->seat->id);
     m->progress.at_start = 0;
     oc_table_each (other, m) {
         other->progress.unconfirmed = 0;

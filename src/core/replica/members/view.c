@@ -26,7 +26,8 @@ struct holding {
     uint64_t newest_seq;
     bool any_reset;
     bool dropped;
-    bool gained; /* a range that it now owns and has not received */
+    bool unhinted; /* a range was dropped because a member lost its hints */
+    bool gained;   /* a range that it now owns and has not received */
 };
 
 static void fold_doubt(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
@@ -83,7 +84,7 @@ static void drop_unhinted(void *arg, const struct oc_plan *plan, struct oc_held_
     if (range->since != OC_NOT_HELD && oc_progress_lost_hints(h->m, h->l, plan)) {
         range->since = h->newest_seq;
         range->tentative = true;
-        h->gained = true;
+        h->gained = h->unhinted = true;
     }
 }
 
@@ -212,6 +213,11 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     if (h.dropped) {
         oc_members_log(m, true,
                        "ranges gained during a network split may be outdated; copying them again",
+                       OC_SPAN_EMPTY);
+    }
+    if (h.unhinted) {
+        m->r->stats.range_drops++;
+        oc_members_log(m, true, "another node lost its hints; dropping the values shared with it",
                        OC_SPAN_EMPTY);
     }
     *ret_gained = h.gained;
