@@ -265,6 +265,12 @@ void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code) {
     }
 }
 
+bool oc_kv_store_expects(const struct oc_kv_namespace *ns, struct oc_span hash) {
+    const struct oc_kv_node *n = oc_kv_reach_find(ns->store, oc_kv_code(ns, hash));
+
+    return n != NULL && n->place == OC_KV_HOLE;
+}
+
 /* ---- the census ---- */
 
 static bool is_judged(const struct oc_kv_census *c, const struct oc_kv_node *n) {

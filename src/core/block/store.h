@@ -234,6 +234,7 @@ void oc_kv_store_close_gap(struct oc_kv_namespace *ns, struct oc_span hash);
 /* Between these calls a block counts as present, so a later save may end before its own. */
 void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code);
 void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code);
+bool oc_kv_store_expects(const struct oc_kv_namespace *ns, struct oc_span hash);
 
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b);
 /* With its last reference a private block is freed, and any other counts as just used, as do the

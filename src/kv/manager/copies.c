@@ -14,7 +14,7 @@
 /* Other saves may refill the range that it clears. After so many pauses for one block it goes on.
  */
 #define PAUSES_MAX    256u
-#define GAP_POLLS_MAX 100u /* of one save, for the catalog */
+#define GAP_POLLS_MAX 300u /* of one save, for the catalog */
 
 /* Keys of a save of which each continues the one before it. */
 struct run {
@@ -297,8 +297,12 @@ static bool waits_for_catalog(struct operation *op, struct oc_kv_namespace *ns,
                               struct oc_span parent) {
     struct run *run = &op->runs[op->run];
 
-    run->doubted = run->doubted || oc_kv_store_doubts_parent(ns, parent);
-    return run->doubted && ns->store->open_gaps > 0 && op->gap_polls++ < GAP_POLLS_MAX;
+    /* The save that brings its parent may be waiting itself, and then be refused. */
+    bool follows = op->run == 0 && (run->doubted || ns->store->open_gaps > 0) &&
+                   oc_kv_store_expects(ns, parent);
+
+    run->doubted = run->doubted || follows || oc_kv_store_doubts_parent(ns, parent);
+    return run->doubted && (follows || ns->store->open_gaps > 0) && op->gap_polls++ < GAP_POLLS_MAX;
 }
 
 /* Gives the next keys their blocks. True if it has paused before the end. */

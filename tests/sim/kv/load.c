@@ -321,6 +321,28 @@ static void lose_a_source(void) {
 
 /* ---- more chains than fit ---- */
 
+/* In one pool, a block is no gap if a peer has it, or if a save that waits for room will bring it.
+ * Such a save expects its last key, which is this one or one of `later`. */
+static bool is_elsewhere(const struct sim_manager *m, unsigned chain, struct oc_span hash,
+                         struct oc_kv_keys later) {
+    const struct oc_kv_namespace *ns = m->namespaces[chain % SIM_NAMESPACES];
+
+    for (size_t i = 0; i < sim.count; i++) {
+        const struct sim_manager *peer = sim.managers[i];
+
+        if (peer != NULL && peer != m &&
+            oc_kv_store_has(&peer->kv.cache.store, peer->namespaces[chain % SIM_NAMESPACES],
+                            hash)) {
+            return true;
+        }
+    }
+    const struct oc_kv_node *n;
+    while ((n = oc_kv_reach_find(ns->store, oc_kv_code(ns, hash))) == NULL && later.count > 0) {
+        hash = oc_kv_keys_next(&later);
+    }
+    return n != NULL && n->place == OC_KV_HOLE;
+}
+
 /* Of the bytes of these chains in the pool and on SSD, 5 % may lie after a block that is on neither
  * tier. Of those on SSD, 5 % may lie after one that is not there, and so be lost at a restart. */
 static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
@@ -334,12 +356,17 @@ static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
 
         for (struct oc_kv_keys keys = sim_keys(&k, chain, 0, SIM_CHAIN_MAX); keys.count > 0;) {
             struct oc_span hash = oc_kv_keys_next(&keys);
-            const bool has[2] = {oc_kv_store_find(store, ns, hash) != NULL,
-                                 oc_kv_entry_find(store, ns, hash) != NULL};
+            const struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
+            const bool has[2] = {b != NULL, oc_kv_entry_find(store, ns, hash) != NULL};
 
             for (size_t tier = 0; tier < 2; tier++) {
                 bytes[tier] += has[tier] ? ns->block_bytes : 0;
-                lost[tier] += has[tier] && gap[tier] ? ns->block_bytes : 0;
+                /* Surplus blocks are room. */
+                lost[tier] +=
+                    has[tier] && gap[tier] && (tier == 1 || !b->node.surplus) ? ns->block_bytes : 0;
+            }
+            if (sim.pooling && !has[1] && !gap[0] && is_elsewhere(m, chain, hash, keys)) {
+                continue;
             }
             gap[0] |= !has[0] && !has[1];
             gap[1] |= !has[1];

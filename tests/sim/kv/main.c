@@ -168,6 +168,11 @@ static void run_faults(uint64_t seed) {
     }
     heal();
     sim.idle = true;
+    for (uint32_t i = 0; i < sim.count; i++) {
+        while (sim.ssds[i].free_ns > sim_world.now_ns + OC_NS_PER_S) {
+            sim_world_run(1000); /* a disk is still at requests from its slow time */
+        }
+    }
     sim_world_run(CALM_MS);
     sim_check_at_rest();
     check_sharing();
