@@ -576,6 +576,7 @@ void oc_kv_pooling_moved(struct oc_kv_pooling *p, size_t share, uint64_t bytes) 
     struct oc_kv_pooling_share *own = &p->shares[share];
 
     own->credit_bytes -= (int64_t)bytes;
+    own->refused |= bytes == 0 && own->wanted_bytes > 0;
     own->wanted_bytes = bytes > 0 ? own->wanted_bytes : 0;
     own->admitted_bytes = bytes > 0 ? own->admitted_bytes : 0;
 }
@@ -615,14 +616,16 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
         return;
     }
     pace->stepped = true;
-    if (waited ? need.wanted_bytes == 0 && (room > 0 || moving == 0)
-               : room >= reserve || !may_wait) {
+    if (waited
+            ? need.wanted_bytes == 0 && (room > 0 || (moving == 0 && p->shares[ns->share].refused))
+            : room >= reserve || !may_wait) {
         room = room == 0 && waited ? equally_cold(p->store, ns->share, left * block) / block : room;
         pace->blocks = room > 0 ? room : 1;
         return;
     }
     pace->blocks = 0;
     pace->since_ns = now_ns;
+    p->shares[ns->share].refused = false;
     p->shares[ns->share].wanted_bytes =
         block * least(left, need.capacity_bytes / WANTED_PART / block + 1);
     p->active = true;
@@ -632,5 +635,6 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
 void oc_kv_pooling_relent(struct oc_kv_pooling *p) {
     for (size_t i = 0; i < p->store->share_count; i++) {
         p->shares[i].wanted_bytes = 0;
+        p->shares[i].refused = true;
     }
 }

@@ -76,6 +76,7 @@ struct oc_kv_pooling {
         uint64_t doubted_bytes;  /* surplus whose keeper may have gone */
         uint64_t moving_bytes;   /* surplus that has no keeper yet */
         uint64_t wanted_bytes;   /* see struct oc_kv_need */
+        bool refused;            /* that room was not to be had */
     } shares[OC_KV_SHARES_MAX];
     /* There is work, which can wait for more unless it is `urgent`. It must not call the store. */
     void (*on_work)(struct oc_kv_pooling *p, bool urgent);
