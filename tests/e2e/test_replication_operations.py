@@ -151,6 +151,15 @@ def test_nothing_returns_from_a_journal_that_lost_a_rise_of_the_factor(cluster, 
     assert count(b, "resets_total") == 1
 
 
+def test_a_directory_that_was_never_replicated_survives_a_power_loss(cluster, tmp_path):
+    (a,) = cluster(1, 1)
+    args, a.args = a.args, [*a.args, "-rejoin", "keep"]
+    wanted = write(a.start(), values("kept"))
+    with lost_writes(a, tmp_path, reboot=True):
+        a.args = [*args, "-replication-factor", "2"]
+    assert read(a.start(), wanted) == wanted
+
+
 def test_one_power_loss_resets_a_node_once(cluster, tmp_path):
     nodes = a, b = form(cluster(2, 2))
     with lost_writes(b, tmp_path, reboot=True):
