@@ -167,12 +167,11 @@ static void on_local_miss(struct get *g) {
     enum oc_verdict verdict =
         oc_replica_check_read(rq->w->replica, &g->route, rq->key, 0, 0, &g->hold);
 
-    if (verdict == OC_READ_RETRY) {
-        retry(g);
-    } else if (oc_request_fetch(rq, &rq->key, 1) ||
-               (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq))) {
+    if (verdict != OC_READ_RETRY &&
+        (oc_request_fetch(rq, &rq->key, 1) ||
+         (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq)))) {
         rq->step = route_get;
-    } else if (has_just_arrived(g)) {
+    } else if (verdict == OC_READ_RETRY || has_just_arrived(g)) {
         retry(g);
     } else if (g->hold != 0) {
         g->found = false;
