@@ -147,8 +147,9 @@ static struct oc_replica *start(struct oc_replication *rep, struct oc_span addr,
     cfg.journal = oc_buf_span(&journal);
     cfg.newest_stamp = oc_objects_newest_stamp(s->cfg.objects);
     cfg.empty = stats.keys == 0;
-    cfg.lost_writes = oc_objects_lost_writes(s->cfg.objects);
-    rc = rc != 0 ? rc : oc_replica_new(&cfg, &env, &machine);
+    /* Values from before replication are the only copies, so they are kept. */
+    cfg.lost_writes = rc == 0 && oc_objects_lost_writes(s->cfg.objects);
+    rc = rc != 0 && rc != OC_E_NOT_FOUND ? rc : oc_replica_new(&cfg, &env, &machine);
     oc_buf_done(&journal);
     if (rc != 0 && !rep->start_failed) {
         event(rep, true, "cannot read coordinator/replica; this node is not ready", OC_SPAN_EMPTY);

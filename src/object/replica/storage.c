@@ -139,13 +139,28 @@ void oc_replica_close_journal(struct oc_replication *rep) {
     }
 }
 
+/* A power loss may empty the journal, but must not remove it. If this fails, so does its first
+ * write, which is reported. */
+static void create_journal(const struct oc_disk *disk) {
+    struct oc_file *file;
+
+    if (disk->make_dir(disk->ctx, JOURNAL_DIR, NULL) == 0 &&
+        disk->open(disk->ctx, JOURNAL, OC_OPEN_CREATE, &file, NULL) == 0) {
+        disk->close(file);
+        (void)disk->sync_dir(disk->ctx, JOURNAL_DIR, NULL);
+    }
+}
+
 int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out) {
     struct oc_file *file;
     uint64_t size = 0;
     int rc = disk->open(disk->ctx, JOURNAL, OC_OPEN_READ, &file, NULL);
 
+    if (rc == OC_E_NOT_FOUND) {
+        create_journal(disk);
+    }
     if (rc != 0) {
-        return rc == OC_E_NOT_FOUND ? 0 : rc;
+        return rc;
     }
     rc = disk->size(file, &size, NULL);
     rc = rc != 0 ? rc : oc_buf_reserve(out, (size_t)size + 1);

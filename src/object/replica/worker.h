@@ -78,7 +78,7 @@ int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
 /* ---- storage.c ---- */
 /* Sets the members of `env` for the store and the journal; its `ctx` is the oc_replication. */
 void oc_replica_storage_env(struct oc_replica_env *env);
-/* A missing journal is an empty one. */
+/* OC_E_NOT_FOUND: the directory has never been replicated. It has an empty journal afterwards. */
 int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out);
 /* Syncs it, as the store does its log at a clean stop. */
 void oc_replica_close_journal(struct oc_replication *rep);

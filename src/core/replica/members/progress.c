@@ -37,11 +37,8 @@ void oc_progress_start(struct oc_members *m, bool known) {
         mark_reset(m); /* it may replace a lost disk */
         m->progress.at_start = m->progress.reset_at;
     } else if (m->r->cfg.lost_writes) {
-        /* If the journal is lost too, only the setting tells of other copies. A store without
-         * stamps has never been replicated. */
-        uint64_t assumed = m->r->started_stamp != 0 ? m->r->cfg.factor : 1;
-
-        reset(m, known ? m->factor : assumed, OC_SPAN_EMPTY);
+        /* If the journal is lost too, only the setting tells of other copies. */
+        reset(m, known ? m->factor : m->r->cfg.factor, OC_SPAN_EMPTY);
     }
     oc_progress_advance(m->r, m->progress.at_start);
     oc_table_each (peer, m) {
