@@ -140,10 +140,11 @@ def object_cluster(kv, size, factor, *flags):
     return nodes
 
 
-def shared(*nodes, timeout_ms=30000):
-    """Flags. With the long timeout, a loaded machine causes no misses."""
+def shared(*nodes, timeout_ms=30000, flush_ms=40000):
+    """Flags. With the long limits, a loaded machine causes no misses."""
     addresses = ",".join(node.address for node in nodes)
-    return [f"--shared-cache={addresses}", f"--shared-cache-timeout-ms={timeout_ms}"]
+    limits = [f"--shared-cache-timeout-ms={timeout_ms}", f"--shared-cache-flush-ms={flush_ms}"]
+    return [f"--shared-cache={addresses}", *limits]
 
 
 def wait_written(*managers):

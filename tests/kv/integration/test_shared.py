@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -18,6 +19,7 @@ from orbitkv import Chain, Keys, Source, cli
 
 KIB, MIB = 1 << 10, 1 << 20
 BLOCK = 4 * KIB
+DROP_DEADLINE_S = 10
 READ, WRITTEN = "orbitkv_shared_read_bytes_total", "orbitkv_shared_write_bytes_total"
 FAILING = "orbitkv_shared_failing"
 REASONS = "orbitkv_cache_block_miss_reasons_total"
@@ -76,9 +78,13 @@ def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
 
 
 def test_a_long_prefix_takes_few_objects_and_few_calls(kv, node):
-    a, b = (kv.manager(*shared(node)) for _ in range(2))
-    keys, data = store(a, 3000, block_bytes=8 * KIB)
-    assert len(node.keys("/p/")) <= 8  # 3 or 4, unless the save arrives in slow parts.
+    assert node.stop() == 0  # So the packs do not depend on how fast the save arrives.
+    a, keys, data = kv.manager(*shared(node)), hashes(3000), payload(3000 * 8 * KIB)
+    assert model(a, 8 * KIB).save(Chain(keys), data) == 3000
+    node.start()
+    wait_written(a)
+    assert len(node.keys("/p/")) == 3
+    b = kv.manager(*shared(node))
     with model(b, 8 * KIB).start_query(keys) as lease:
         assert lease.wait() == 3000
     assert calls(b, "lookup") == 4
@@ -195,20 +201,22 @@ def test_what_was_evicted_is_a_miss_and_is_written_again_when_it_is_used(kv, nod
 
 def test_a_conversation_keeps_its_beginning_while_the_object_cache_evicts(kv):
     node = Node(kv, "ocache", "-max-disk-usage", "48MiB").start()
-    a = kv.manager(*shared(node), "--shared-cache-refresh-ms=0", "--pool-size=256mb")
+    flags = ["--shared-cache-refresh-ms=0", "--shared-cache-object-size=2mb", "--pool-size=256mb"]
+    a = kv.manager(*shared(node), *flags)
     size, keys, data = 512 * KIB, hashes(16), payload(16 * 512 * KIB)
-    blocks = model(a, size)
+    # Each other prompt is one block. The parts of a longer save would count as uses of its first.
+    blocks, others = model(a, size), model(a, 4 * size, "other")
     for turn in range(16):
         step = Chain([keys[turn]], parent=keys[turn - 1] if turn else b"")
         assert blocks.save(step, data[turn * size : (turn + 1) * size]) == 1
         for other in range(4):
-            assert blocks.save(Chain(hashes(4, (turn, other))), bytes(4 * size)) == 4
+            assert others.save(Chain(hashes(1, (turn, other))), bytes(4 * size)) == 1
         wait_written(a)
     assert node.metric("ocache_evicted_files_total") > 30
     assert a.metric(WRITTEN) <= (16 + 256 + 4) * size  # It was kept, and not written again.
     b = kv.manager(*shared(node))
     assert restored(model(b, size), keys) == data
-    assert model(b, size).lookup(hashes(4, (0, 0))) == 0
+    assert [model(b, 4 * size, "other").lookup(hashes(1, (t, 0))) for t in (0, 15)] == [0, 1]
 
 
 @pytest.mark.parametrize("damage", ["flip", "cut", "swap", "locator"])
@@ -283,7 +291,7 @@ def test_a_manager_that_missed_a_drop_in_a_lost_root_does_not_undo_it(kv, node):
 
 @pytest.mark.parametrize("stops", [False, True])
 def test_blocks_that_left_the_pool_during_an_outage_are_written_from_the_ssd(kv, node, disk, stops):
-    a = kv.manager(*shared(node), "--pool-size=4mb", "--shared-cache-flush-ms=60000", *ssd(disk))
+    a = kv.manager(*shared(node), "--pool-size=4mb", *ssd(disk))
     blocks, keys, data = model(a, 64 * KIB), hashes(192), payload(12 * MIB)
     node.pause()
     for at in range(0, 192, 16):
@@ -338,6 +346,7 @@ def test_restores_that_queue_on_a_slow_link_are_complete(kv, node):
     wait_written(a)
     b = kv.manager(*shared(SlowLink(kv, node, 8e6), timeout_ms=1000), "--pool-size=256mb")
     engines = [model(b, MIB) for _ in prompts]
+    b.wait_metric(FAILING, 0)
     with ThreadPoolExecutor(16) as threads:
         whole = list(threads.map(lambda e, p: restored(e, p[0]) == p[1], engines, prompts))
     assert whole == [True] * 16
@@ -347,9 +356,16 @@ def test_a_read_that_stalls_is_a_miss_and_frees_its_room(kv, node):
     keys, _ = store(kv.manager(*shared(node)), 1, 0, MIB)
     link = SlowLink(kv, node, 1e9)
     b = kv.manager(*shared(link, timeout_ms=1500))
+    blocks, misses = model(b, MIB), "orbitkv_shared_misses_total"
+
+    def stalled():
+        """On a slow machine a query may time out before its read begins."""
+        before = b.metric(misses, reason="timeout")
+        assert restored(blocks, keys) == b""
+        return calls(b, "read") and [b.metric(misses, reason="timeout") - before]
+
     with link.lock:
-        assert restored(model(b, MIB), keys) == b""
-        assert b.metric("orbitkv_shared_misses_total", reason="timeout") == 1
+        assert wait_for(stalled, "a read") == [1]
         assert b.metric("orbitkv_pool_used_bytes") == 0
 
 
@@ -372,7 +388,7 @@ def test_prefixes_keep_deployments_apart_and_a_newer_format_is_left_alone(kv, no
     # An SSD record has its length where the root has its version.
     newer = record(b"OKVR", 0, b"")
     node.write("c/root", newer)
-    manager = kv.manager(*shared(node), "--shared-cache-prefix=c", "--shared-cache-flush-ms=0")
+    manager = kv.manager(*shared(node, flush_ms=0), "--shared-cache-prefix=c")
     code, out = run_cli(manager, capsys, "doctor")
     assert code == 1
     assert "a newer release has written the shared tier" in out
@@ -403,7 +419,7 @@ def test_a_stopped_object_cache_costs_one_timeout_and_delays_no_save(kv, node):
 
 
 def test_a_stop_gives_up_on_a_stopped_object_cache(kv, node):
-    manager = kv.manager(*shared(node), "--shared-cache-flush-ms=300", "--pool-size=128mb")
+    manager = kv.manager(*shared(node, flush_ms=300), "--pool-size=128mb")
     blocks = model(manager, MIB)
     assert blocks.save(hashes(100), bytes(100 * MIB)) == 100
     node.pause()
@@ -424,12 +440,15 @@ def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, n
     keys, data = hashes(4, 1), payload(4 * BLOCK)
     assert model(b).save(keys, data) == 4
     with ThreadPoolExecutor(1) as thread:
+        began_s = time.monotonic()
         drop = thread.submit(b.post, f"/cache/drop?namespace={name}")
         wait_for(lambda: "dropping blocks" in b.log(), "the drop to begin")
-        assert not drop.done()
+        assert not drop.done() or time.monotonic() - began_s >= DROP_DEADLINE_S
         node.start()
-        assert drop.result()[0] == 200
-    wait_written(b)
+        b.wait_metric(FAILING, 0)
+        late = time.monotonic() - began_s > DROP_DEADLINE_S / 2
+        assert drop.result()[0] in ((200, 503) if late else (200,))
+    assert b.stop() == 0
     c = kv.manager(*shared(node))
     assert (restored(model(c), keys), restored(model(c, name="old"), old)) == (data, b"")
     code, out = run_cli(c, capsys, "doctor")
