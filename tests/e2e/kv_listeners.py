@@ -95,13 +95,16 @@ class ManagerListener(Listener):
 
     max_connections, threads, flags = 117, "kv-control", ()
     in_cluster = False
+    CLUSTER_FLAGS = ("--membership-ttl-secs=600", "--pooling=off")
 
     def start(self, directory):
         self.kv = self.enter_context(Deployment(directory))
         flags, wrap = ["--pool-size=160mb", *self.flags], ["prlimit", "--nofile=1024"]
         if self.in_cluster:
-            lease = "--membership-ttl-secs=600"
-            self.manager = self.kv.member(self.kv.etcd(), "a", "a", lease, *flags, wrap=wrap)
+            self.etcd = self.kv.etcd()
+            self.manager = self.kv.member(
+                self.etcd, "a", "a", *self.CLUSTER_FLAGS, *flags, wrap=wrap
+            )
         else:
             self.manager = self.kv.manager(*flags, wrap=wrap)
         self.pid, self.port = (
@@ -207,6 +210,20 @@ class Peers(ManagerListener):
         for method, limit in self.LIMITS:
             assert self.call(method, bytes(limit + 1)) == 8
 
+    def costly_fetch_that_evicts(self):
+        source = self.kv.member(self.etcd, "b", "a", "--pool-size=160mb", *self.CLUSTER_FLAGS)
+        engine, data = self.engine(), bytearray(64 * MIB)
+        here, there = (m.connect().namespace("large", len(data)) for m in (self.manager, source))
+
+        def make():
+            keys = [os.urandom(8)]
+            assert there.save(keys, data) == 1
+            source.sync()
+            engine.fill(b"small", 650000)
+            wait_for(lambda: here.restore(keys, data) == 1)
+
+        return make
+
     def costly_many_fields(self):
         def make():
             for (method, limit), number in itertools.product(self.LIMITS, range(1, 9)):
@@ -289,6 +306,16 @@ class Engines(ManagerListener):
         def make():
             engine.fill(b"small", 600000)
             engine.fill(os.urandom(8), 1000, 80 * KIB)
+
+        return make
+
+    def costly_save_of_one_block(self):
+        engine = self.engine()
+
+        def make():
+            engine.fill(b"small", 650000)
+            namespace = engine.namespace(os.urandom(8), 150 * MIB)
+            assert engine.call(SAVE, namespace, 0, 1, [MIB] * 150) == (0, 1)
 
         return make
 

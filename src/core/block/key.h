@@ -116,6 +116,7 @@ struct oc_kv_record {
     struct oc_span hash;
     uint64_t sequence;
     bool present;
+    uint8_t share;
 };
 
 #endif

@@ -16,13 +16,23 @@
 #define CHOICE_BLOCKS 512u
 /* A block for which no gap is free counts this many times. */
 #define MISFIT_COST 8u
+/* Work is counted in bytes moved, plus so many for each block that is evicted or moved. */
+#define BLOCK_WORK 1024u
+#define STEP_WORK  (UINT64_C(4) << 20)
+/* Other requests may refill the range that one clears. After so many pauses it goes on. */
+#define PAUSES_MAX 256u
 
 struct request {
     struct oc_kv_store *store;
     struct oc_kv_share *share;
-    uint64_t bytes, max_moved_bytes, freed;
+    uint64_t bytes, work, max_work;
+    uint64_t freed, freed_before; /* by this call, and before it paused */
     bool may_cut;
 };
+
+static bool must_pause(const struct request *rq) {
+    return rq->work >= rq->max_work;
+}
 
 static struct oc_kv_block *block_at(struct oc_extent *e) {
     return OC_CONTAINER(e, struct oc_kv_block, extent);
@@ -89,13 +99,15 @@ static bool evict_for(struct request *rq, struct oc_kv_block *b) {
                                  blocks_of(s, b->node.share));
         }
         rq->freed += b->extent.bytes;
+        rq->work += BLOCK_WORK;
         evict(s, b);
     }
     return b != NULL;
 }
 
 static bool evict_next(struct request *rq) {
-    return rq->freed / EVICTION_FACTOR < rq->bytes && evict_for(rq, victim_for(rq));
+    return !must_pause(rq) && rq->freed / EVICTION_FACTOR < rq->bytes &&
+           evict_for(rq, victim_for(rq));
 }
 
 /* The share's next end of a chain that is large enough by itself, or NULL. */
@@ -160,7 +172,14 @@ static struct oc_extent *choose_range(const struct request *rq) {
     return best;
 }
 
-static bool move(struct oc_kv_store *s, struct oc_kv_block *b) {
+static void move_bytes(struct request *rq, const struct oc_extent *e, uint64_t from) {
+    rq->store->on_move(rq->store->on_move_arg, e->offset, from, e->bytes);
+    rq->store->stats.moved_bytes += e->bytes;
+    rq->work += BLOCK_WORK + e->bytes;
+}
+
+static bool move(struct request *rq, struct oc_kv_block *b) {
+    struct oc_kv_store *s = rq->store;
     uint64_t from = b->extent.offset;
 
     if (s->on_move == NULL || !oc_extents_has_gap(&s->extents, b->extent.bytes)) {
@@ -171,8 +190,7 @@ static bool move(struct oc_kv_store *s, struct oc_kv_block *b) {
     }
     oc_kv_scans_pass_block(s, b);
     oc_extents_move(&s->extents, &b->extent);
-    s->on_move(s->on_move_arg, b->extent.offset, from, b->extent.bytes);
-    s->stats.moved_bytes += b->extent.bytes;
+    move_bytes(rq, &b->extent, from);
     if (b->state != OC_KV_PRIVATE && b->extent.offset < from) {
         oc_kv_reach_moved(s, &b->node);
         if (b->state == OC_KV_SEALED && !b->node.backed && oc_kv_scans_need_records(s)) {
@@ -199,17 +217,16 @@ static bool is_expendable(const struct request *rq, const struct oc_kv_block *b)
 
 static bool clear_range(struct request *rq, struct oc_extent *after) {
     struct oc_kv_store *s = rq->store;
-    uint64_t moved_bytes = s->stats.moved_bytes;
     struct oc_extent *e;
 
     oc_extents_fence(&s->extents, after, rq->bytes);
-    while ((e = oc_extents_fenced(&s->extents)) != NULL && !has_room(rq, e) &&
-           s->stats.moved_bytes - moved_bytes < rq->max_moved_bytes) {
+    while ((e = oc_extents_fenced(&s->extents)) != NULL && !has_room(rq, e) && !must_pause(rq)) {
         struct oc_kv_block *b = block_at(e);
 
         if (b->refs == b->retained && b->ns->dropped) {
             evict(s, b);
-        } else if (!move(s, b) && (s->on_move == NULL || !evict_next(rq)) &&
+            rq->work += BLOCK_WORK;
+        } else if (!move(rq, b) && (s->on_move == NULL || !evict_next(rq)) &&
                    !evict_for(rq, is_expendable(rq, b) ? b : NULL)) {
             break;
         }
@@ -266,19 +283,16 @@ static struct oc_extent *choose_push(const struct request *rq) {
 }
 
 /* The blocks keep their order, so no scan misses one. False if there is no such place. */
-static bool push(const struct request *rq) {
+static bool push(struct request *rq) {
     struct oc_kv_store *s = rq->store;
     struct oc_extent *e = s->on_move != NULL ? choose_push(rq) : NULL;
-    uint64_t moved_bytes = s->stats.moved_bytes;
 
-    while (e != NULL && oc_extents_gap_after(&s->extents, e) < rq->bytes &&
-           s->stats.moved_bytes - moved_bytes < rq->max_moved_bytes) {
+    while (e != NULL && oc_extents_gap_after(&s->extents, e) < rq->bytes && !must_pause(rq)) {
         e = oc_extents_next(&s->extents, e);
         uint64_t from = e->offset;
         oc_extents_push(&s->extents, e);
         if (e->offset != from) {
-            s->on_move(s->on_move_arg, e->offset, from, e->bytes);
-            s->stats.moved_bytes += e->bytes;
+            move_bytes(rq, e, from);
         }
     }
     return e != NULL;
@@ -290,50 +304,71 @@ static bool wants_more(const struct request *rq) {
     const struct oc_extents *a = &rq->store->extents;
     uint64_t free_bytes = a->capacity - a->used;
 
-    return free_bytes < rq->bytes ||
-           (free_bytes < rq->bytes + a->capacity / SLACK_PART && rq->freed / 2 < rq->bytes);
+    return free_bytes < rq->bytes || (free_bytes < rq->bytes + a->capacity / SLACK_PART &&
+                                      (rq->freed_before + rq->freed) / 2 < rq->bytes);
 }
 
 static void make_gap(struct request *rq) {
     struct oc_kv_store *s = rq->store;
     struct oc_extents *a = &s->extents;
-    uint64_t moved_bytes = s->stats.moved_bytes;
 
     while (!oc_extents_has_gap(a, rq->bytes) && wants_more(rq) && evict_next(rq)) {
     }
-    if (oc_extents_has_gap(a, rq->bytes) || a->capacity - a->used < rq->bytes) {
+    if (oc_extents_has_gap(a, rq->bytes) || a->capacity - a->used < rq->bytes || must_pause(rq)) {
         return;
     }
     struct oc_extent *after = choose_range(rq);
-    if (after != NULL &&
-        (clear_range(rq, after) || s->stats.moved_bytes - moved_bytes >= rq->max_moved_bytes)) {
+    if (after != NULL && (clear_range(rq, after) || must_pause(rq))) {
         return;
     }
     if (!push(rq) && !evict_for(rq, large_victim(rq))) {
-        while (!oc_extents_has_gap(a, rq->bytes) && evict_next(rq)) {
+        while (!oc_extents_has_gap(a, rq->bytes) &&
+               (rq->freed_before + rq->freed) / EVICTION_FACTOR < rq->bytes && evict_next(rq)) {
         }
         (void)push(rq); /* the caller looks for the gap */
     }
 }
 
-bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
-                     uint64_t max_moved_bytes, struct oc_extent *ret) {
-    struct request rq = {s, &s->shares[share], bytes, max_moved_bytes,
-                         .may_cut = claim == OC_KV_CLAIM_ANY};
+static bool take(struct request *rq, enum oc_kv_claim claim, struct oc_extent *ret) {
+    struct oc_kv_store *s = rq->store;
 
-    while (share != 0 && rq.share->used_bytes + bytes > rq.share->quota_bytes) {
-        if (claim == OC_KV_CLAIM_FREE || !evict_for(&rq, victim_of(s, rq.share, rq.may_cut))) {
+    while (rq->share != s->shares && rq->share->used_bytes + rq->bytes > rq->share->quota_bytes) {
+        if (claim == OC_KV_CLAIM_FREE || must_pause(rq) ||
+            !evict_for(rq, victim_of(s, rq->share, rq->may_cut))) {
             return false;
         }
+        rq->freed = 0; /* it counts only what is evicted for a gap */
     }
-    rq.freed = 0;
-    if (oc_extents_alloc(&s->extents, ret, bytes)) {
+    if (oc_extents_alloc(&s->extents, ret, rq->bytes)) {
         return true;
     }
-    if (claim != OC_KV_CLAIM_FREE && bytes <= s->extents.capacity - s->stats.referenced_bytes) {
-        make_gap(&rq);
+    if (claim != OC_KV_CLAIM_FREE && rq->bytes <= s->extents.capacity - s->stats.referenced_bytes) {
+        make_gap(rq);
     }
-    return oc_extents_alloc(&s->extents, ret, bytes);
+    return oc_extents_alloc(&s->extents, ret, rq->bytes);
+}
+
+bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
+                     struct oc_kv_effort *effort, struct oc_extent *ret) {
+    struct request rq = {s, &s->shares[share], bytes, .max_work = UINT64_MAX,
+                         .may_cut = claim == OC_KV_CLAIM_ANY};
+
+    if (effort == NULL) {
+        return take(&rq, claim, ret);
+    }
+    if (effort->work >= STEP_WORK) {
+        effort->paused = true;
+        return false;
+    }
+    rq.max_work = effort->pauses < PAUSES_MAX ? STEP_WORK : UINT64_MAX;
+    rq.freed_before = effort->freed_bytes;
+    bool taken = take(&rq, claim, ret);
+
+    effort->work += rq.work;
+    effort->paused = !taken && must_pause(&rq);
+    effort->pauses = effort->paused ? effort->pauses + 1 : 0;
+    effort->freed_bytes = effort->paused ? effort->freed_bytes + rq.freed : 0;
+    return taken;
 }
 
 enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,

@@ -30,11 +30,13 @@ struct oc_kv_entry *oc_kv_scan_entry(struct oc_kv_store *s, struct oc_kv_scan *s
 }
 
 static struct oc_kv_record record_of_block(const struct oc_kv_block *b) {
-    return (struct oc_kv_record){&b->ns->digest, oc_kv_block_hash(b), b->sequence, true};
+    return (struct oc_kv_record){&b->ns->digest, oc_kv_block_hash(b), b->sequence, true,
+                                 b->ns->share};
 }
 
 static struct oc_kv_record record_of_entry(const struct oc_kv_entry *e) {
-    return (struct oc_kv_record){&e->ns->digest, oc_kv_entry_hash(e), e->sequence, true};
+    return (struct oc_kv_record){&e->ns->digest, oc_kv_entry_hash(e), e->sequence, true,
+                                 e->ns->share};
 }
 
 bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret) {

@@ -187,7 +187,7 @@ int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
 
 uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_span hash, bool present) {
-    const struct oc_kv_record record = {&ns->digest, hash, ++s->sequence, present};
+    const struct oc_kv_record record = {&ns->digest, hash, ++s->sequence, present, ns->share};
 
     if (s->on_record != NULL) {
         s->on_record(s->on_record_arg, &record);
@@ -375,18 +375,20 @@ static uint8_t *slot_states(struct oc_kv_block *b) {
 
 struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                       struct oc_span hash, enum oc_kv_claim claim,
-                                      uint64_t max_moved_bytes) {
+                                      struct oc_kv_effort *effort) {
     OC_CHECK(hash.len > 0 && hash.len <= OC_KV_HASH_MAX);
     uint64_t bytes = oc_kv_pool_bytes(ns);
-    uint64_t moved_bytes = s->stats.moved_bytes;
     size_t states = ns->slot_count > 1 ? ns->slot_count : 0;
     struct oc_kv_block *b = calloc(1, offsetof(struct oc_kv_block, crcs) +
                                           ns->slot_count * sizeof(uint32_t) + hash.len + states);
 
     OC_CHECK(ns->refs > 0);
     ns->refs++; /* before eviction, which may take its other blocks */
-    if (b == NULL || !oc_kv_room_take(s, ns->share, bytes, claim, max_moved_bytes, &b->extent)) {
-        s->stats.alloc_failures += s->stats.moved_bytes - moved_bytes < max_moved_bytes;
+    if (effort != NULL) {
+        effort->paused = false;
+    }
+    if (b == NULL || !oc_kv_room_take(s, ns->share, bytes, claim, effort, &b->extent)) {
+        s->stats.alloc_failures += effort == NULL || !effort->paused;
         oc_kv_namespace_unref(s, ns);
         free(b);
         return NULL;

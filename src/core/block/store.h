@@ -208,16 +208,32 @@ struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct o
 size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_kv_keys keys, struct oc_kv_block **ret);
 
-/* A private block with one reference, evicting others as needed. NULL if there is no room, or once
- * it has added `max_moved_bytes` to stats.moved_bytes; the next call then goes on with that work.
- */
+/* Making room for large blocks can evict and move a great many small ones. A request does a limited
+ * part of that in each loop iteration, and keeps this between them. It starts zeroed. */
+struct oc_kv_effort {
+    uint64_t work; /* in this iteration */
+    bool paused;   /* the last allocation is to be repeated in the next iteration */
+    /* For that block so far: */
+    unsigned pauses;
+    uint64_t freed_bytes;
+};
+
+/* Call it in each iteration before the first allocation. Returns `e`. */
+static inline struct oc_kv_effort *oc_kv_effort_resume(struct oc_kv_effort *e) {
+    e->work = 0;
+    e->paused = false;
+    return e;
+}
+
+/* A private block with one reference, evicting others as needed. NULL if there is no room, or if it
+ * has paused. It never pauses if `effort` is NULL. */
 struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                       struct oc_span hash, enum oc_kv_claim claim,
-                                      uint64_t max_moved_bytes);
+                                      struct oc_kv_effort *effort);
 /* The same for a block that a reader waits for. */
 static inline struct oc_kv_block *oc_kv_block_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                                   struct oc_span hash) {
-    return oc_kv_block_alloc(s, ns, hash, OC_KV_CLAIM_ANY, UINT64_MAX);
+    return oc_kv_block_alloc(s, ns, hash, OC_KV_CLAIM_ANY, NULL);
 }
 /* The claim of a save that continues `parent`, which may be empty. If that block was refused, or
  * evicted with no peer to have it, the rest of its chain displaces nothing. */
@@ -294,6 +310,6 @@ void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b); /* private,
 void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained);
 /* Allocates a range for a share. False if there is no room. */
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
-                     uint64_t max_moved_bytes, struct oc_extent *ret);
+                     struct oc_kv_effort *effort, struct oc_extent *ret);
 
 #endif

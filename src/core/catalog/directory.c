@@ -11,9 +11,9 @@
 /* A lookup chooses among so many owners, which limits its cost for a block that everyone has. */
 #define OWNERS_CONSIDERED 32u
 #define PREFETCH_RECORDS  4u
-/* Used replicas that are at most this part of their view are kept at any age. */
+/* Used replicas that are at most this part of their tenant's are kept at any age. */
 #define USED_PART 4u
-/* A view's count of uses stops this far after its oldest use, so that it cannot wrap past that. */
+/* A count of uses stops this far after its oldest use, so that it cannot wrap past that. */
 #define USES_APART (UINT32_C(1) << 30)
 /* Freeing a chunk of replicas takes as long as so many steps of a reap. */
 #define CHUNK_STEPS 128u
@@ -21,14 +21,20 @@
 #define DEFAULT_PART      8u
 #define DEFAULT_MIN_BYTES (UINT64_C(256) << 20)
 
-struct oc_kv_view {
-    struct owner *owner; /* NULL once it is garbage */
-    bool shown;
-    struct oc_kv_table table;
+/* The replicas of one tenant in a view. */
+struct part {
     /* By a replica's `used`. The unused ones are in the order of the owner's clock. That stands
      * still while the owner only reads, so the used ones are in the order of `uses`. */
     struct oc_kv_ages ages[2];
     uint32_t uses;
+};
+
+struct oc_kv_view {
+    struct owner *owner; /* NULL once it is garbage */
+    bool shown;
+    struct oc_kv_table table;
+    struct part first, *others; /* of share 0, and of the shares from 1 to `last_share` */
+    unsigned last_share;
     struct oc_list link; /* in one of the shard's lists */
 };
 
@@ -63,31 +69,76 @@ static struct oc_kv_view *view_of(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_view, link);
 }
 
+static struct part *part_of(struct oc_kv_view *view, unsigned share) {
+    return share == 0 ? &view->first : &view->others[share - 1];
+}
+
+static size_t part_size(const struct part *part) {
+    return part->ages[false].count + part->ages[true].count;
+}
+
+static struct part *largest_part(struct oc_kv_view *view) {
+    struct part *largest = &view->first;
+
+    for (unsigned i = 0; i < view->last_share; i++) {
+        largest = part_size(&view->others[i]) > part_size(largest) ? &view->others[i] : largest;
+    }
+    return largest;
+}
+
+/* The charge for giving a view, or a new one if it is NULL, a part for this share. */
+static uint64_t growth_bytes(const struct oc_kv_view *view, unsigned share) {
+    unsigned last = view != NULL ? view->last_share : 0;
+
+    return (view == NULL ? OC_KV_VIEW_BYTES : 0) +
+           (share > last ? (share - last) * sizeof(struct part) : 0);
+}
+
+static bool view_grow(struct oc_kv_shard *shard, struct oc_kv_view *view, unsigned share) {
+    struct part *others = realloc(view->others, share * sizeof *others);
+
+    if (others == NULL) {
+        return false;
+    }
+    shard->bytes += growth_bytes(view, share);
+    view->others = others;
+    while (view->last_share < share) {
+        others[view->last_share++] = (struct part){0};
+    }
+    return true;
+}
+
 /* A record on its way in. */
 struct arrival {
     uint64_t id, sequence;
     uint32_t tick;
     bool used;
+    uint8_t share;
 };
 
-static struct oc_kv_age next_use(struct oc_kv_view *view, uint32_t n) {
-    const struct oc_kv_ages *used = &view->ages[true];
+static struct oc_kv_age next_use(struct part *part, uint32_t n) {
+    const struct oc_kv_ages *used = &part->ages[true];
 
-    view->uses += used->count == 0 || view->uses - oc_kv_age_at(used, 0)->tick < USES_APART;
-    return (struct oc_kv_age){view->uses, n};
+    part->uses += used->count == 0 || part->uses - oc_kv_age_at(used, 0)->tick < USES_APART;
+    return (struct oc_kv_age){part->uses, n};
 }
 
 static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, struct arrival a) {
     struct oc_kv_shard *shard = &d->shards[oc_kv_shard(a.id)];
     uint32_t first = oc_kv_table_find(&shard->keys, a.id);
-    uint32_t n = oc_kv_ages_reserve(&view->ages[a.used]) ? oc_kv_records_get(&d->records) : 0;
+    struct part *part = part_of(view, a.share);
+    uint32_t n = oc_kv_ages_reserve(&part->ages[a.used]) ? oc_kv_records_get(&d->records) : 0;
 
     if (n == 0) {
         return false;
     }
     struct oc_kv_replica *r = at(d, n);
-    *r = (struct oc_kv_replica){
-        .id = a.id, .sequence = a.sequence, .view = view, .tick = a.tick, .used = a.used};
+    *r = (struct oc_kv_replica){.id = a.id,
+                                .sequence = a.sequence & OC_KV_SEQUENCE_MASK,
+                                .share = a.share & OC_KV_SHARE_MASK,
+                                .view = view,
+                                .tick = a.tick,
+                                .used = a.used};
     r->ring_next = first != 0 ? first : n;
     r->ring_prev = first != 0 ? at(d, first)->ring_prev : n;
     at(d, r->ring_prev)->ring_next = at(d, r->ring_next)->ring_prev = n;
@@ -95,8 +146,8 @@ static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, stru
         oc_kv_table_add(&shard->keys, n);
     }
     oc_kv_table_add(&view->table, n);
-    oc_kv_ages_add(&view->ages[a.used], &d->records,
-                   a.used ? next_use(view, n) : (struct oc_kv_age){a.tick, n});
+    oc_kv_ages_add(&part->ages[a.used], &d->records,
+                   a.used ? next_use(part, n) : (struct oc_kv_age){a.tick, n});
     shard->bytes += OC_KV_REPLICA_BYTES;
     shard->replicas += view->shown;
     return true;
@@ -115,7 +166,7 @@ static void replica_free(struct oc_kv_directory *d, uint32_t n) {
     at(d, r->ring_prev)->ring_next = r->ring_next;
     at(d, r->ring_next)->ring_prev = r->ring_prev;
     oc_kv_table_remove(&r->view->table, n);
-    oc_kv_ages_remove(&r->view->ages[r->used], &d->records, r->position);
+    oc_kv_ages_remove(&part_of(r->view, r->share)->ages[r->used], &d->records, r->position);
     shard->bytes -= OC_KV_REPLICA_BYTES;
     shard->replicas -= r->view->shown;
     oc_kv_records_put(&d->records, n);
@@ -124,8 +175,8 @@ static void replica_free(struct oc_kv_directory *d, uint32_t n) {
 /* Without memory the use is not noted. */
 static void replica_use(struct oc_kv_directory *d, uint32_t n) {
     struct oc_kv_replica *r = at(d, n);
-    struct oc_kv_ages *ages = r->view->ages;
-    const struct oc_kv_age age = next_use(r->view, n);
+    struct oc_kv_ages *ages = part_of(r->view, r->share)->ages;
+    const struct oc_kv_age age = next_use(part_of(r->view, r->share), n);
 
     r->tick = oc_kv_tick(r->view->owner->newest);
     if (r->used) {
@@ -167,7 +218,8 @@ static void inventory_discard(struct oc_kv_directory *d, struct inventory *inven
 /* Frees one replica or one empty view of the shard's garbage. */
 static void reap_one(struct oc_kv_directory *d, struct oc_kv_shard *shard) {
     struct oc_kv_view *view = view_of(shard->garbage.next);
-    const struct oc_kv_ages *ages = &view->ages[view->ages[true].count > 0];
+    const struct part *part = largest_part(view);
+    const struct oc_kv_ages *ages = &part->ages[part->ages[true].count > 0];
 
     if (ages->count > 0) {
         uint32_t n = oc_kv_age_at(ages, ages->count - 1)->replica;
@@ -178,9 +230,13 @@ static void reap_one(struct oc_kv_directory *d, struct oc_kv_shard *shard) {
     } else {
         oc_list_remove(&view->link);
         OC_CHECK(shard->garbage.next != &view->link);
-        shard->bytes -= OC_KV_VIEW_BYTES;
-        oc_kv_ages_done(&view->ages[false]); /* reserved for a replica that got no memory */
-        oc_kv_ages_done(&view->ages[true]);
+        shard->bytes -= growth_bytes(NULL, view->last_share);
+        for (unsigned i = 0; i <= view->last_share; i++) {
+            /* They may have reserved room for a replica that got no memory. */
+            oc_kv_ages_done(&part_of(view, i)->ages[false]);
+            oc_kv_ages_done(&part_of(view, i)->ages[true]);
+        }
+        free(view->others);
         free(view);
     }
 }
@@ -201,14 +257,15 @@ bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps) {
 /* ---- a full shard ---- */
 
 /* The replica that a view which is not empty gives up first. */
-static uint32_t least_valuable(const struct oc_kv_directory *d, const struct oc_kv_view *view) {
-    const struct oc_kv_ages *unused = &view->ages[false], *used = &view->ages[true];
+static uint32_t least_valuable(const struct oc_kv_directory *d, struct oc_kv_view *view) {
+    const struct part *part = largest_part(view);
+    const struct oc_kv_ages *unused = &part->ages[false], *used = &part->ages[true];
     bool take_used =
-        unused->count == 0 || (used->count > view->table.count / USED_PART &&
+        unused->count == 0 || (used->count > part_size(part) / USED_PART &&
                                oc_kv_tick_before(at(d, oc_kv_age_at(used, 0)->replica)->tick,
                                                  oc_kv_age_at(unused, 0)->tick));
 
-    return oc_kv_age_at(&view->ages[take_used], 0)->replica;
+    return oc_kv_age_at(&part->ages[take_used], 0)->replica;
 }
 
 /* A snapshot takes from its own owner first. */
@@ -254,7 +311,8 @@ static bool drop_one(struct oc_kv_directory *d, struct oc_kv_view *own, struct a
         return false;
     }
     uint32_t victim = least_valuable(d, view);
-    if (view == own && oc_kv_tick_before(a.tick, at(d, victim)->tick)) {
+    if (view == own && at(d, victim)->share == a.share &&
+        oc_kv_tick_before(a.tick, at(d, victim)->tick)) {
         return false;
     }
     replica_free(d, victim);
@@ -275,7 +333,7 @@ static bool make_room(struct oc_kv_directory *d, struct owner *o, struct arrival
     unsigned s = oc_kv_shard(a.id);
     struct oc_kv_shard *shard = &d->shards[s];
     struct oc_kv_view *own = target_of(o)->views[s];
-    uint64_t bytes = OC_KV_REPLICA_BYTES + (own == NULL ? OC_KV_VIEW_BYTES : 0);
+    uint64_t bytes = OC_KV_REPLICA_BYTES + growth_bytes(own, a.share);
 
     while (shard->bytes + bytes > d->shard_budget_bytes) {
         if (!oc_list_empty(&shard->garbage)) {
@@ -306,11 +364,12 @@ static bool insert(struct oc_kv_directory *d, struct owner *o, struct arrival a)
         oc_list_push_back(&d->shards[s].views, &(*view)->link);
         d->shards[s].bytes += OC_KV_VIEW_BYTES;
     }
-    return replica_add(d, *view, a);
+    return (a.share <= (*view)->last_share || view_grow(&d->shards[s], *view, a.share)) &&
+           replica_add(d, *view, a);
 }
 
-static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id,
-                         uint64_t sequence) {
+static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id, uint64_t sequence,
+                         uint8_t share) {
     struct inventory *inventory = target_of(o);
     unsigned s = oc_kv_shard(id);
     struct oc_kv_view *view = inventory->views[s];
@@ -319,7 +378,7 @@ static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id
 
     o->newest = sequence > o->newest ? sequence : o->newest;
     if (n != 0 && sequence != 0) {
-        at(d, n)->sequence = sequence;
+        at(d, n)->sequence = sequence & OC_KV_SEQUENCE_MASK;
         replica_use(d, n);
         return;
     }
@@ -329,7 +388,7 @@ static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id
     }
     /* During a snapshot, a removal may instead be of a block that the scan has not reached. */
     inventory->missing[s] -= (used || (sequence == 0 && !o->staging)) && inventory->missing[s] > 0;
-    const struct arrival a = {id, sequence, oc_kv_tick(used ? o->newest : sequence), used};
+    const struct arrival a = {id, sequence, oc_kv_tick(used ? o->newest : sequence), used, share};
     if (sequence != 0 && !insert(d, o, a)) {
         inventory->missing[s]++;
         d->shards[s].refused++;
@@ -353,7 +412,7 @@ static void apply_records(struct oc_kv_directory *d, struct owner *o,
             prefetch(d, o, u->ids[i + PREFETCH_RECORDS], false);
             prefetch(d, o, u->ids[i + PREFETCH_RECORDS / 2], true);
         }
-        apply_record(d, o, u->ids[i], u->sequences[i]);
+        apply_record(d, o, u->ids[i], u->sequences[i], u->shares != NULL ? u->shares[i] : 0);
     }
 }
 
@@ -441,6 +500,10 @@ static int check_update(const struct oc_kv_directory *d, const struct owner *o,
                             OC_KV_UPDATE_RECORDS);
     }
     for (size_t i = 0; i < u->count; i++) {
+        if (u->sequences[i] > OC_KV_SEQUENCE_MASK ||
+            (u->shares != NULL && u->shares[i] > OC_KV_SHARE_MASK)) {
+            return oc_error_set(err, OC_E_INVALID, "a sequence or a tenant's number is too large");
+        }
         if ((d->hosted & oc_kv_shard_bit(u->ids[i])) == 0) {
             return oc_error_set(err, OC_E_INVALID, "shard %u is not placed on this manager",
                                 oc_kv_shard(u->ids[i]));

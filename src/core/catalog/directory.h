@@ -5,8 +5,9 @@
  * small steps.
  *
  * Each shard has an equal part of the budget. In a full shard, a record takes the room of an
- * inventory that is being replaced. Beyond that, the owner with the most replicas loses the one
- * that was saved or used longest ago, except that used ones keep a quarter of its room at any age.
+ * inventory that is being replaced. Beyond that, the owner with the most replicas loses one of
+ * its tenant with the most: the one that was saved or used longest ago, except that used ones keep
+ * a quarter of its room at any age.
  *
  * A prefix has blocks in every shard. Age is therefore exact and on the owner's clock, its
  * sequence, so that all shards on all hosts give up the same prefixes without talking to each

@@ -71,15 +71,23 @@ const struct oc_kv_update *oc_kv_publisher_withdraw(struct oc_kv_publisher *p) {
     return &p->update;
 }
 
-static void journal_add(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence) {
-    size_t at = (p->journal_head + p->journal_count++) % p->journal_capacity;
-
-    p->journal[at] = (struct oc_kv_journal_entry){id, sequence};
+static struct oc_kv_journal_entry entry_of(uint64_t id, const struct oc_kv_record *record) {
+    _Static_assert(OC_KV_SHARES_MAX == OC_KV_SHARE_MASK + 1, "a share fits its bits");
+    return (struct oc_kv_journal_entry){
+        id, (record->present ? record->sequence : 0) & OC_KV_SEQUENCE_MASK,
+        record->share & OC_KV_SHARE_MASK};
 }
 
-void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence) {
-    OC_DCHECK((p->shards & oc_kv_shard_bit(id)) != 0 && (sequence != 0 || p->blocks > 0));
-    p->blocks = sequence != 0 ? p->blocks + 1 : p->blocks - 1;
+static void journal_add(struct oc_kv_publisher *p, uint64_t id, const struct oc_kv_record *record) {
+    size_t at = (p->journal_head + p->journal_count++) % p->journal_capacity;
+
+    p->journal[at] = entry_of(id, record);
+}
+
+void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id,
+                            const struct oc_kv_record *record) {
+    OC_DCHECK((p->shards & oc_kv_shard_bit(id)) != 0 && (record->present || p->blocks > 0));
+    p->blocks = record->present ? p->blocks + 1 : p->blocks - 1;
     p->made.changes++;
     if (p->phase == OC_KV_STREAM_CLOSED || p->phase == OC_KV_STREAM_RESTART) {
         return;
@@ -91,7 +99,7 @@ void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t seq
         }
         return;
     }
-    journal_add(p, id, sequence);
+    journal_add(p, id, record);
 }
 
 bool oc_kv_publisher_wants_uses(const struct oc_kv_publisher *p) {
@@ -99,10 +107,11 @@ bool oc_kv_publisher_wants_uses(const struct oc_kv_publisher *p) {
            p->journal_count < p->journal_capacity / 4;
 }
 
-void oc_kv_publisher_use(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence) {
+void oc_kv_publisher_use(struct oc_kv_publisher *p, uint64_t id,
+                         const struct oc_kv_record *record) {
     if (oc_kv_publisher_wants_uses(p)) {
         p->made.changes++;
-        journal_add(p, id, sequence);
+        journal_add(p, id, record);
     }
 }
 
@@ -137,14 +146,16 @@ uint64_t oc_kv_publisher_due_ns(const struct oc_kv_publisher *p) {
            (p->ack.missing > 0 && REPAIR_NS < p->heartbeat_ns ? REPAIR_NS : p->heartbeat_ns);
 }
 
-static void append(struct oc_kv_update *u, uint64_t id, uint64_t sequence) {
-    u->ids[u->count] = id;
-    u->sequences[u->count++] = sequence;
+static void append(struct oc_kv_publisher *p, struct oc_kv_journal_entry e) {
+    p->ids[p->update.count] = e.id;
+    p->sequences[p->update.count] = e.sequence;
+    p->shares[p->update.count++] = e.share;
+    p->update.shares = e.share != 0 ? p->shares : p->update.shares;
 }
 
 static void take_from_journal(struct oc_kv_publisher *p) {
     while (p->journal_count > 0 && p->update.count < OC_KV_UPDATE_RECORDS) {
-        append(&p->update, p->journal[p->journal_head].id, p->journal[p->journal_head].sequence);
+        append(p, p->journal[p->journal_head]);
         p->journal_count--;
         /* Restarting an empty ring keeps most of its pages untouched. */
         p->journal_head = p->journal_count == 0 ? 0 : (p->journal_head + 1) % p->journal_capacity;
@@ -166,7 +177,7 @@ static void take_from_scan(struct oc_kv_publisher *p) {
         }
         uint64_t id = oc_kv_id(oc_kv_id_seed(record.ns), record.hash);
         if ((p->shards & oc_kv_shard_bit(id)) != 0) {
-            append(&p->update, id, record.sequence);
+            append(p, entry_of(id, &record));
         }
     }
 }

@@ -29,7 +29,8 @@ struct oc_kv_mark {
 };
 
 struct oc_kv_journal_entry {
-    uint64_t id, sequence;
+    uint64_t id;
+    uint64_t sequence : OC_KV_SEQUENCE_BITS, share : OC_KV_SHARE_BITS;
 };
 
 struct oc_kv_publisher_stats {
@@ -55,6 +56,7 @@ struct oc_kv_publisher {
     struct oc_kv_update update; /* the last one */
     enum oc_kv_update_state update_state;
     uint64_t ids[OC_KV_UPDATE_RECORDS], sequences[OC_KV_UPDATE_RECORDS];
+    uint8_t shares[OC_KV_UPDATE_RECORDS];
     struct oc_kv_ack ack; /* the last one about a committed inventory */
 
     struct oc_kv_mark made;   /* up to now */
@@ -84,13 +86,14 @@ void oc_kv_publisher_close(struct oc_kv_publisher *p);
 /* Closes the stream, and returns an update that removes the whole inventory from the host. */
 const struct oc_kv_update *oc_kv_publisher_withdraw(struct oc_kv_publisher *p);
 
-/* Takes every change of the store in the host's shards. Sequence 0 is a removal. */
-void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence);
+/* Takes every change of the store in the host's shards. */
+void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id,
+                            const struct oc_kv_record *record);
 /* Whether the host is nearly full, and the journal has room to spare for a use. */
 bool oc_kv_publisher_wants_uses(const struct oc_kv_publisher *p);
 /* If so, sends the record of a block in the store again, so that the host keeps it or takes it
  * back. */
-void oc_kv_publisher_use(struct oc_kv_publisher *p, uint64_t id, uint64_t sequence);
+void oc_kv_publisher_use(struct oc_kv_publisher *p, uint64_t id, const struct oc_kv_record *record);
 
 /* When the next update is due; UINT64_MAX while it is closed or waits for an answer. */
 uint64_t oc_kv_publisher_due_ns(const struct oc_kv_publisher *p);

@@ -9,7 +9,8 @@
 
 /* Its links are numbers of replicas. 0 is none. */
 struct oc_kv_replica {
-    uint64_t id, sequence;
+    uint64_t id;
+    uint64_t sequence : OC_KV_SEQUENCE_BITS, share : OC_KV_SHARE_BITS;
     struct oc_kv_view *view;
     uint32_t next[2];              /* by enum oc_kv_table_kind */
     uint32_t ring_next, ring_prev; /* all replicas of this id */

@@ -10,6 +10,11 @@
 #define OC_KV_UPDATE_RECORDS 1024u
 #define OC_KV_BATCH_KEYS     128u
 #define OC_KV_BATCH_BYTES    65536u /* of namespace and hashes */
+/* A sequence and a share fit one word. */
+#define OC_KV_SEQUENCE_BITS 58
+#define OC_KV_SHARE_BITS    6
+#define OC_KV_SEQUENCE_MASK ((UINT64_C(1) << OC_KV_SEQUENCE_BITS) - 1)
+#define OC_KV_SHARE_MASK    ((1u << OC_KV_SHARE_BITS) - 1)
 
 _Static_assert(sizeof(struct oc_kv_digest) + (size_t)OC_KV_BATCH_KEYS * OC_KV_HASH_MAX <=
                    OC_KV_BATCH_BYTES,
@@ -53,6 +58,7 @@ struct oc_kv_update {
     size_t count;
     uint64_t *ids;
     uint64_t *sequences; /* 0 removes the block */
+    uint8_t *shares;     /* the tenant of each, by the owner's numbers; NULL: all 0 */
 };
 
 /* The host's answer to it; see SyncInventoryResponse. */

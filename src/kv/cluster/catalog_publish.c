@@ -31,7 +31,7 @@ struct oc_kv_sync {
 
 /* ---- updates ---- */
 
-static void publish(struct oc_kv_layout *l, uint64_t id, uint64_t sequence) {
+static void publish(struct oc_kv_layout *l, uint64_t id, const struct oc_kv_record *record) {
     for (size_t i = 0; i < l->hosts.count; i++) {
         struct oc_kv_publisher *p = &l->links[i].publisher;
 
@@ -40,7 +40,7 @@ static void publish(struct oc_kv_layout *l, uint64_t id, uint64_t sequence) {
             continue;
         }
         uint64_t due_ns = oc_kv_publisher_due_ns(p);
-        oc_kv_publisher_record(p, id, sequence);
+        oc_kv_publisher_record(p, id, record);
         if (oc_kv_publisher_due_ns(p) < due_ns) {
             oc_kv_catalog_wake(&l->catalog->publish_timer, oc_kv_publisher_due_ns(p));
         }
@@ -54,7 +54,7 @@ void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_record *record) {
 
     *blocks = record->present ? *blocks + 1 : *blocks - 1;
     oc_kv_each_layout (l, c) {
-        publish(l, id, record->present ? record->sequence : 0);
+        publish(l, id, record);
     }
 }
 

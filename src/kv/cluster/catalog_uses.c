@@ -45,7 +45,7 @@ static uint64_t use_block(struct oc_kv_catalog *c, uint64_t code) {
     if (record.present && !is_recent_use(c, id)) {
         for (size_t i = 0; i < l->hosts.count; i++) {
             if ((l->links[i].publisher.shards & oc_kv_shard_bit(id)) != 0) {
-                oc_kv_publisher_use(&l->links[i].publisher, id, record.sequence);
+                oc_kv_publisher_use(&l->links[i].publisher, id, &record);
             }
         }
     }

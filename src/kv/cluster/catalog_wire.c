@@ -56,6 +56,7 @@ void oc_kv_sync_request_init(struct oc_kv_sync_request *r, const struct oc_kv_en
     m->ids = update->ids;
     m->n_sequences = update->count;
     m->sequences = update->sequences;
+    m->tenants = bytes_of(update->shares, update->shares != NULL ? update->count : 0);
 }
 
 void oc_kv_locate_request_init(struct oc_kv_locate_request *r,
@@ -203,6 +204,7 @@ int oc_kv_host_sync(const struct oc_kv_host *host, const Orbitkv__V1__SyncInvent
         .count = request->n_ids,
         .ids = request->ids,
         .sequences = request->sequences,
+        .shares = request->tenants.len > 0 ? request->tenants.data : NULL,
     };
     int shards = check_routes(host, request->version, request->routes, request->n_routes, err);
     struct oc_kv_uuid owner;
@@ -212,9 +214,11 @@ int oc_kv_host_sync(const struct oc_kv_host *host, const Orbitkv__V1__SyncInvent
         return shards;
     }
     if (!oc_kv_uuid_parse(span_of(request->owner), &owner) ||
-        request->n_ids != request->n_sequences) {
-        return oc_error_set(err, OC_E_INVALID,
-                            "an update needs an owner of 16 bytes and a sequence for each id");
+        request->n_ids != request->n_sequences ||
+        (update.shares != NULL && request->n_ids != request->tenants.len)) {
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "an update needs an owner of 16 bytes, and a sequence and any tenant for each id");
     }
     for (size_t i = 0; i < update.count; i++) {
         if (check_routed(update.ids[i], shards, err) < 0) {

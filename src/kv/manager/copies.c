@@ -7,14 +7,7 @@
 
 /* The most blocks that one save's hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
-/* Large blocks can displace a great many small ones. A save pauses after evicting so many, or after
- * moving so much. */
-#define STEP_EVICTIONS   4096u
-#define STEP_MOVED_BYTES (UINT64_C(4) << 20)
-/* Other saves may refill the range that it clears. After so many pauses for one block it goes on.
- */
-#define PAUSES_MAX    256u
-#define GAP_POLLS_MAX 300u /* of one save, for the catalog */
+#define GAP_POLLS_MAX   300u /* of one save, for the catalog */
 
 /* Keys of a save of which each continues the one before it. */
 struct run {
@@ -38,7 +31,7 @@ struct operation {
     struct run *runs; /* of a save */
     size_t run_count, run;
     uint8_t share;
-    unsigned pauses; /* for the next block */
+    struct oc_kv_effort effort;
     unsigned gap_polls;
     struct oc_kv_pace pace;
     struct oc_kv_piece pieces[]; /* then the items and the runs */
@@ -201,10 +194,8 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
     if (b != NULL && (b->state == OC_KV_SEALED || !op->whole)) {
         oc_kv_block_ref(store, b);
     } else if (run->refused ||
-               (b = oc_kv_block_alloc(store, ns, hash, run->claim,
-                                      op->pauses < PAUSES_MAX ? STEP_MOVED_BYTES : UINT64_MAX)) ==
-                   NULL) {
-        run->refused = run->claim == OC_KV_CLAIM_FREE;
+               (b = oc_kv_block_alloc(store, ns, hash, run->claim, &op->effort)) == NULL) {
+        run->refused = run->claim == OC_KV_CLAIM_FREE && !op->effort.paused;
         item->block = NULL;
         item->state = OC_KV_ITEM_SKIP;
         return run->refused;
@@ -308,20 +299,16 @@ static bool waits_for_catalog(struct operation *op, struct oc_kv_namespace *ns,
 /* Gives the next keys their blocks. True if it has paused before the end. */
 static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys *keys,
                           struct oc_kv_keys *parents, struct oc_kv_lease *hold) {
-    const struct oc_kv_store_stats *stats = &op->cache->store.stats;
-    uint64_t evictions = stats->evictions, moved_bytes = stats->moved_bytes;
-
+    oc_kv_effort_resume(&op->effort);
     while (keys->count > 0 && !ns->dropped) {
         struct oc_kv_item *item = &op->copy.items[op->copy.item_count];
 
-        if (stats->evictions - evictions >= STEP_EVICTIONS ||
-            stats->moved_bytes - moved_bytes >= STEP_MOVED_BYTES || waits_for_room(op, ns, *keys)) {
+        if (waits_for_room(op, ns, *keys)) {
             return true;
         }
         const struct oc_span parent = parents->count > 0
                                           ? oc_span(parents->hashes, parents->lengths[0])
                                           : (struct oc_span){0};
-        uint64_t moved_before = stats->moved_bytes;
         op->run += op->copy.item_count == op->runs[op->run].end;
         if (op->copy.item_count == (op->run > 0 ? op->runs[op->run - 1].end : 0)) {
             if (waits_for_catalog(op, ns, parent)) {
@@ -332,12 +319,10 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
         }
         if (!prepare_item(op, ns, oc_span(keys->hashes, keys->lengths[0]),
                           parents->count > 0 ? &parent : NULL, block_before(op, hold), item)) {
-            return stats->moved_bytes - moved_before >= STEP_MOVED_BYTES &&
-                   op->pauses++ < PAUSES_MAX;
+            return op->effort.paused;
         }
         (void)oc_kv_keys_take(keys, 1);    /* it is done */
         (void)oc_kv_keys_take(parents, 1); /* the same */
-        op->pauses = 0;
         op->pace.blocks -= op->pace.blocks > 0;
         op->copy.item_count++;
         op->due_bytes += item->state == OC_KV_ITEM_DUE ? op->span_bytes : 0;

@@ -25,7 +25,7 @@ struct oc_kv_lower_waiter {
     enum oc_kv_lower_miss miss; /* the last failure */
     /* For the tier: the keys at the end that it has not located, and the pauses for one block. */
     size_t unlocated;
-    unsigned pauses;
+    struct oc_kv_effort effort;
 };
 
 struct oc_kv_lower;
@@ -64,17 +64,5 @@ void oc_kv_lower_waiter_init(struct oc_kv_lower_waiter *w,
                              void (*wake)(struct oc_kv_lower_waiter *w));
 /* Wakes the waiters of a list with this reason. Those that wait again stay for the next time. */
 void oc_kv_lower_wake(struct oc_list *waiters, enum oc_kv_lower_miss miss);
-
-/* The allocations of one call of `read`. Making room for them can move and evict many other
- * blocks, and one loop iteration does only a limited part of that. */
-struct oc_kv_intake {
-    struct oc_kv_lower_waiter *waiter;
-    uint64_t moved_bytes, evictions; /* so far */
-    bool paused;                     /* try again in the next loop iteration */
-};
-
-/* A private block with one reference. NULL if the pool is full, or if it has paused. */
-struct oc_kv_block *oc_kv_intake_alloc(struct oc_kv_intake *in, struct oc_kv_namespace *ns,
-                                       struct oc_span hash);
 
 #endif

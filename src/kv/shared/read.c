@@ -292,7 +292,7 @@ static void on_fetched(struct oc_kv_shared_call *call) {
 struct window {
     struct oc_kv_shared *shared;
     struct oc_kv_namespace *ns;
-    struct oc_kv_intake intake;
+    struct oc_kv_effort *effort;
     struct fetch *first, *last; /* of those that bring its keys */
     struct fetch *open;         /* `last`, while it has not been sent */
 };
@@ -369,7 +369,8 @@ static bool add(struct window *win, struct oc_span hash, struct oc_kv_known k, s
             return false;
         }
     }
-    struct oc_kv_block *b = oc_kv_intake_alloc(&win->intake, win->ns, hash);
+    struct oc_kv_block *b =
+        oc_kv_block_alloc(win->ns->store, win->ns, hash, OC_KV_CLAIM_ANY, win->effort);
     if (b != NULL && f == NULL && !open_fetch(win, &k, most)) {
         oc_kv_block_unref(win->shared->store, OC_TAKE(b));
     }
@@ -401,7 +402,7 @@ static void fill(struct window *win, struct oc_kv_keys keys) {
 bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                        uint64_t max_blocks, struct oc_kv_lower_waiter *w) {
     struct oc_kv_shared *s = shared_of(tier);
-    struct window win = {.shared = s, .ns = ns, .intake = {.waiter = w}};
+    struct window win = {.shared = s, .ns = ns, .effort = oc_kv_effort_resume(&w->effort)};
 
     if (w->miss != OC_KV_LOWER_NO_MISS && w->miss != OC_KV_LOWER_NOT_FOUND) {
         return false;
@@ -423,7 +424,7 @@ bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, str
     fill(&win, oc_kv_keys_take(&keys, max_blocks < WINDOW_BLOCKS ? max_blocks : WINDOW_BLOCKS));
     if (win.first != NULL) {
         oc_list_push_back(&win.first->waiters, &w->link);
-    } else if (win.intake.paused ? oc_timer_start(&s->resume, 0, 0) == 0 : !has_room(s)) {
+    } else if (w->effort.paused ? oc_timer_start(&s->resume, 0, 0) == 0 : !has_room(s)) {
         oc_list_push_back(&s->starved, &w->link);
     } else {
         w->miss = OC_KV_LOWER_POOL_FULL;

@@ -354,10 +354,11 @@ static bool batch_takes(const struct oc_kv_batch *batch, const struct oc_kv_entr
 }
 
 /* False if there is no room in the pool now, or no memory. */
-static bool add_read(struct oc_kv_load *load, struct oc_kv_intake *in, size_t place,
+static bool add_read(struct oc_kv_load *load, struct oc_kv_effort *effort, size_t place,
                      struct oc_kv_entry *e) {
     struct oc_kv_path *p = OC_CONTAINER(e->segment->volume, struct oc_kv_path, volume);
-    struct oc_kv_block *b = oc_kv_intake_alloc(in, e->ns, oc_kv_entry_hash(e));
+    struct oc_kv_block *b =
+        oc_kv_block_alloc(e->ns->store, e->ns, oc_kv_entry_hash(e), OC_KV_CLAIM_ANY, effort);
     struct oc_kv_batch *batch =
         oc_list_empty(&load->batches)
             ? NULL
@@ -396,7 +397,7 @@ static bool add_read(struct oc_kv_load *load, struct oc_kv_intake *in, size_t pl
 
 /* NULL if not one block found room. */
 static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_namespace *ns,
-                                     struct oc_kv_keys keys, struct oc_kv_intake *in) {
+                                     struct oc_kv_keys keys, struct oc_kv_effort *effort) {
     struct oc_kv_load *load = calloc(1, sizeof *load + keys.count * sizeof(void *));
 
     if (load == NULL) {
@@ -418,7 +419,7 @@ static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_n
         struct oc_kv_entry *e =
             load->blocks[i] == NULL ? oc_kv_entry_find(ssd->store, ns, hash) : NULL;
 
-        if (e != NULL && !e->reading && !add_read(load, in, i, e)) {
+        if (e != NULL && !e->reading && !add_read(load, effort, i, e)) {
             break;
         }
     }
@@ -459,16 +460,16 @@ void oc_kv_ssd_on_resume(struct oc_timer *timer) {
 bool oc_kv_ssd_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                     uint64_t max_blocks, struct oc_kv_lower_waiter *w) {
     struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
-    struct oc_kv_intake in = {.waiter = w};
     struct oc_kv_keys asked =
         oc_kv_keys_take(&keys, max_blocks < LOAD_BLOCKS ? max_blocks : LOAD_BLOCKS);
     const struct run run = measure(ns, asked);
     struct oc_kv_load *load = NULL;
 
     if (run.reads > 0) {
-        load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count), &in);
-        oc_kv_count(ssd->metrics, OC_KV_S_READ_PAUSES, 0, in.paused);
-        if (load == NULL && in.paused && oc_timer_start(&ssd->resume, 0, 0) == 0) {
+        load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count),
+                          oc_kv_effort_resume(&w->effort));
+        oc_kv_count(ssd->metrics, OC_KV_S_READ_PAUSES, 0, w->effort.paused);
+        if (load == NULL && w->effort.paused && oc_timer_start(&ssd->resume, 0, 0) == 0) {
             oc_list_push_back(&ssd->paused, &w->link);
             return true;
         }

@@ -41,6 +41,17 @@ static void fill_ticket(const struct oc_kv_fetch *f, Orbitkv__V1__Ticket *ret) {
 
 /* ---- closing the ticket ---- */
 
+static void release_blocks(struct oc_kv_fetch *f) {
+    for (size_t i = f->read.count; i-- > 0;) {
+        struct oc_kv_block *b = f->taken[i] ? f->sealed[i] : f->read.blocks[i];
+
+        if (b != NULL) {
+            oc_kv_block_unref(transfer_of(f)->store, b);
+        }
+    }
+    free(OC_TAKE(f->checksums));
+}
+
 void oc_kv_fetch_free(struct oc_kv_fetch *f) {
     struct oc_kv_fetcher *fetcher = f->fetcher;
 
@@ -48,6 +59,7 @@ void oc_kv_fetch_free(struct oc_kv_fetch *f) {
         oc_kv_call_drop(f->call);
     }
     if (f->ns != NULL) {
+        release_blocks(f);
         oc_kv_fetch_retire(f);
         oc_kv_namespace_unref(fetcher->transfer->store, f->ns);
     }
@@ -202,13 +214,7 @@ void oc_kv_fetch_finish(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     } else {
         oc_kv_fetch_take_waiters(f, miss, report(f, miss), &woken);
     }
-    for (size_t i = f->read.count; i-- > 0;) {
-        struct oc_kv_block *b = f->taken[i] ? f->sealed[i] : f->read.blocks[i];
-
-        if (b != NULL) {
-            oc_kv_block_unref(store, b);
-        }
-    }
+    release_blocks(f);
     move_to_closing(f);
     oc_kv_namespace_unref(store, OC_TAKE(f->ns));
     enter(f, OC_KV_RELEASE);
@@ -315,6 +321,44 @@ static bool read_grant(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransf
     return true;
 }
 
+/* Makes room for the granted blocks, which can take several loop iterations, and reads them. */
+static void start_read(struct oc_kv_fetch *f) {
+    struct oc_kv_transport *transport = transfer_of(f)->transports[f->transport];
+    struct oc_kv_effort *effort = oc_kv_effort_resume(&f->effort);
+    struct oc_kv_keys keys = f->plan.keys;
+    size_t slots = f->ns->slot_count;
+
+    if (f->cut != OC_KV_UNCUT) {
+        oc_kv_fetch_finish(f, oc_kv_fetch_timeout(f));
+        return;
+    }
+    (void)oc_kv_keys_take(&keys, f->read.count); /* these have room */
+    while (f->read.count < f->granted) {
+        struct oc_kv_block *b =
+            oc_kv_block_alloc(transfer_of(f)->store, f->ns, oc_kv_keys_next(&keys),
+                              f->plan.guests ? OC_KV_CLAIM_ENDS : OC_KV_CLAIM_ANY, effort);
+
+        if (b == NULL) {
+            break;
+        }
+        b->guest = f->plan.guests;
+        memcpy(b->crcs, f->checksums + f->read.count * slots, slots * sizeof *b->crcs);
+        f->read.blocks[f->read.count++] = b;
+    }
+    if (effort->paused && oc_timer_start(&f->retry, 0, 0) == 0) {
+        return;
+    }
+    if (f->read.count == 0) {
+        oc_kv_fetch_finish(f, OC_KV_MISS_POOL_FULL);
+        return;
+    }
+    enter(f, OC_KV_READ);
+    f->read.done = on_read;
+    f->read.series = f->plan.series;
+    f->read.deadline_ns = now_ns(f) + transfer_of(f)->timeout_ns;
+    transport->read(transport, &f->read);
+}
+
 static void take_referral(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransferReply *reply) {
     f->referral.progress = reply->progress;
     f->referral.given = oc_kv_uuid_parse(oc_kv_field_span(reply->referral), &f->referral.peer);
@@ -350,9 +394,6 @@ static void note_answer(struct oc_kv_fetch *f, int code) {
 static void on_authorized(void *arg, int code, const ProtobufCMessage *message) {
     const Orbitkv__V1__AuthorizeTransferReply *reply = (const void *)message;
     struct oc_kv_fetch *f = arg;
-    struct oc_kv_transport *transport = transfer_of(f)->transports[f->transport];
-    struct oc_kv_keys keys = f->plan.keys;
-    size_t slots = f->ns->slot_count;
 
     note_answer(f, code);
     if (code == OC_E_EXHAUSTED || (code == 0 && reply->deferred)) {
@@ -371,27 +412,13 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
         oc_kv_fetch_finish(f, OC_KV_MISS_BAD_REPLY);
         return;
     }
-    while (f->read.count < reply->blocks) {
-        struct oc_kv_block *b =
-            oc_kv_block_alloc(transfer_of(f)->store, f->ns, oc_kv_keys_next(&keys),
-                              f->plan.guests ? OC_KV_CLAIM_ENDS : OC_KV_CLAIM_ANY, UINT64_MAX);
+    size_t bytes = reply->n_checksums * sizeof *reply->checksums;
 
-        if (b == NULL) {
-            break;
-        }
-        b->guest = f->plan.guests;
-        memcpy(b->crcs, reply->checksums + f->read.count * slots, slots * sizeof *b->crcs);
-        f->read.blocks[f->read.count++] = b;
+    if ((f->checksums = malloc(bytes)) != NULL) {
+        memcpy(f->checksums, reply->checksums, bytes);
+        f->granted = reply->blocks;
     }
-    if (f->read.count == 0) {
-        oc_kv_fetch_finish(f, OC_KV_MISS_POOL_FULL);
-        return;
-    }
-    enter(f, OC_KV_READ);
-    f->read.done = on_read;
-    f->read.series = f->plan.series;
-    f->read.deadline_ns = now_ns(f) + transfer_of(f)->timeout_ns;
-    transport->read(transport, &f->read);
+    start_read(f);
 }
 
 /* ---- window and authorization ---- */
@@ -533,6 +560,10 @@ void oc_kv_fetch_on_retry(struct oc_timer *timer) {
     if (f->stage == OC_KV_RELEASE) {
         oc_kv_count(transfer_of(f)->metrics, OC_KV_T_CLOSE_RETRIES, 0, 1);
         send_close(f);
+        return;
+    }
+    if (f->granted > 0) {
+        start_read(f);
         return;
     }
     f->ticket.generation = ++f->source->generations[f->ticket.slot];

@@ -41,6 +41,10 @@ struct oc_kv_fetch {
     uint64_t absent_ns;       /* when a close first found the source gone from the cluster */
     unsigned close_failures;
     struct oc_kv_referral referral;
+    /* From the grant until the read, while it makes room: */
+    size_t granted;
+    uint32_t *checksums;
+    struct oc_kv_effort effort;
     struct oc_kv_read read;
     /* Each has taken over the reference of the read's block. */
     struct oc_kv_block *sealed[OC_TICKET_KEYS];

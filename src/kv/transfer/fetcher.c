@@ -52,7 +52,7 @@ struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *fetcher,
 
 struct oc_kv_fetch *oc_kv_fetch_reading(const struct oc_kv_fetcher *fetcher) {
     oc_list_each (it, &fetcher->fetches) {
-        if (fetch_at(it)->stage == OC_KV_READ && !oc_kv_peer_stalled(fetch_at(it)->peer)) {
+        if (fetch_at(it)->read.count > 0 && !oc_kv_peer_stalled(fetch_at(it)->peer)) {
             return fetch_at(it);
         }
     }

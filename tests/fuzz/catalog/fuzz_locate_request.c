@@ -8,7 +8,7 @@ static void fill(struct oc_kv_directory *d) {
     const struct oc_kv_digest ns = {{0}};
     uint64_t ids[4];
     uint64_t sequences[] = {1, 2, 3, 4};
-    struct oc_kv_update update = {1, 0, true, 0, ids, sequences};
+    struct oc_kv_update update = {1, 0, true, 0, ids, sequences, NULL};
     struct oc_kv_ack ack;
 
     for (const char *hash = "abcd"; *hash != '\0'; hash++) {

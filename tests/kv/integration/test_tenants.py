@@ -180,6 +180,23 @@ def test_blocks_from_peers_stay_within_the_tenant_and_its_quota(kv, tmp_path, us
     assert used(b, "search") <= 4 * MIB
 
 
+def test_a_tenant_with_tiny_blocks_leaves_others_in_a_full_catalog(kv, tmp_path):
+    etcd, pki = kv.etcd(), Pki(tmp_path).node("a").node("b")
+    flags = [
+        "--membership-ttl-secs=600",
+        "--catalog-budget=16mb",
+        "--pool-size=128mb",
+        "--tenant=search:user:4001:32mb",
+    ]
+    a, b = (kv.member(etcd, node, ["b"], *flags, *pki.peer_flags(node)) for node in "ab")
+    keys, data = hashes(24), payload(24 * BLOCK)
+    assert engine(a, 4001).save(keys, data) == 24
+    a.sync()
+    assert a.connect().namespace("tiny", 8).save(hashes(260000), bytes(8 * 260000)) == 260000
+    wait_for(lambda: a.metric("orbitkv_inventory_missing_blocks") > 20000, "a full catalog")
+    eventually_restored(engine(b, 4001), keys, data)
+
+
 def test_an_engine_trusts_a_manager_of_another_user_only_if_it_is_named(kv, monkeypatch):
     manager = kv.manager(*TENANTS, "--ports-file=ports", "--bootstrap-socket=m", start=False)
     manager.ports_file, manager.socket = kv.sockets / "ports", str(kv.sockets / "m")

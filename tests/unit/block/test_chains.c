@@ -203,7 +203,7 @@ static uint32_t save_in(struct oc_kv_namespace *ns, uint32_t first, uint32_t cou
         oc_kv_block_ref(s, parent);
     }
     for (uint32_t key = first; n < count; n++, key++) {
-        if ((blocks[n] = oc_kv_block_alloc(s, ns, span_of(&key), claim, UINT64_MAX)) == NULL) {
+        if ((blocks[n] = oc_kv_block_alloc(s, ns, span_of(&key), claim, NULL)) == NULL) {
             oc_kv_store_refuse(s, 0, oc_kv_code(ns, span_of(&(uint32_t){first + count - 1})));
             break;
         }

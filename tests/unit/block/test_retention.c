@@ -68,7 +68,7 @@ static uint32_t save(struct oc_kv_namespace *ns, uint32_t first, uint32_t count)
 
     for (; key < first + count; key++) {
         struct oc_kv_block *b =
-            oc_kv_block_alloc(&store, ns, oc_span(&key, sizeof key), OC_KV_CLAIM_ENDS, UINT64_MAX);
+            oc_kv_block_alloc(&store, ns, oc_span(&key, sizeof key), OC_KV_CLAIM_ENDS, NULL);
 
         if (b == NULL) {
             break;

@@ -33,7 +33,8 @@ struct step {
 static int apply(struct step s) {
     static uint64_t ids[OC_KV_UPDATE_RECORDS + 1];
     static uint64_t sequences[OC_KV_UPDATE_RECORDS + 1];
-    const struct oc_kv_update update = {s.generation, s.index, s.commit, s.count, ids, sequences};
+    const struct oc_kv_update update = {s.generation, s.index,   s.commit, s.count,
+                                        ids,          sequences, NULL};
     const struct oc_kv_uuid owner = uuid_of(s.owner);
 
     for (size_t i = 0; i < s.count; i++) {

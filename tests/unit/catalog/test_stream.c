@@ -52,7 +52,7 @@ static void on_record(void *arg, const struct oc_kv_record *record) {
 
     o->changed[key] = record->sequence;
     if (hosted(key)) {
-        oc_kv_publisher_record(&o->publisher, id_of(key), record->present ? record->sequence : 0);
+        oc_kv_publisher_record(&o->publisher, id_of(key), record);
     }
 }
 
@@ -366,7 +366,9 @@ static void random_step(uint64_t budget_bytes) {
     }
     uint32_t key = (uint32_t)oc_rng_below(&rng, KEYS);
     if (hosted(key) && find(o, key) != NULL) {
-        oc_kv_publisher_use(&o->publisher, id_of(key), find(o, key)->sequence);
+        oc_kv_publisher_use(
+            &o->publisher, id_of(key),
+            &(struct oc_kv_record){.sequence = find(o, key)->sequence, .present = true});
     }
     if (oc_kv_publisher_due_ns(&o->publisher) <= now_ns) {
         send_update(o);

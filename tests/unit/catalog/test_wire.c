@@ -16,7 +16,7 @@ static uint8_t lengths[OC_KV_BATCH_KEYS + 1];
 static uint8_t hashes[OC_KV_BATCH_KEYS + 1];
 static uint64_t ids[KEYS];
 static uint64_t sequences[] = {5, 0, 7};
-static const struct oc_kv_update update = {1, 0, true, KEYS, ids, sequences};
+static const struct oc_kv_update update = {1, 0, true, KEYS, ids, sequences, NULL};
 static struct oc_kv_sync_request sync_request;
 static Orbitkv__V1__SyncInventoryResponse sync_reply;
 static struct oc_kv_locate_request locate_request;
@@ -123,6 +123,9 @@ static void test_bad_updates_are_refused(void **state) {
     REFUSES_BAD_ROUTES(serve_sync, m);
     REFUSED(serve_sync, m->owner.len--, OC_E_INVALID);
     REFUSED(serve_sync, m->n_sequences--, OC_E_INVALID);
+    uint8_t tenants[KEYS] = {0, 1, 64};
+    REFUSED(serve_sync, (m->tenants = (ProtobufCBinaryData){KEYS - 1, tenants}), OC_E_INVALID);
+    REFUSED(serve_sync, (m->tenants = (ProtobufCBinaryData){KEYS, tenants}), OC_E_INVALID);
     REFUSED(serve_sync, m->owner.data = uuids[STRANGER].bytes, OC_E_PRECONDITION);
     REFUSED(serve_sync, m->owner.data = uuids[HOST].bytes, OC_E_PRECONDITION);
 }
