@@ -127,6 +127,7 @@ int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
     bool has_owners = false;
 
     l->steady = l->factor == l->next_factor;
+    l->changing = !l->steady;
     l->all_up = true;
     l->epoch = l->view;
     for (uint32_t i = 0; i < l->count; i++) {
@@ -134,6 +135,7 @@ int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
 
         l->steady = l->steady && m->up && m->voter && m->role == OC_ROLE_FULL &&
                     m->presence == OC_PRESENCE_READY;
+        l->changing = l->changing || m->role != OC_ROLE_FULL;
         has_owners = has_owners || m->role != OC_ROLE_JOINING;
         l->all_up = l->all_up && m->up;
         l->cut_off = !m->up && m->presence != OC_PRESENCE_STOPPED ? m->seat->key : l->cut_off;
@@ -273,6 +275,15 @@ static uint32_t add_owners(struct walk *w, struct oc_plan *p, uint32_t want, enu
     return bits;
 }
 
+/* The same for an empty plan, if no member is passed over. Most requests come this way. */
+static uint32_t add_first(struct walk *w, struct oc_plan *p, uint32_t want) {
+    for (uint32_t member; p->count < want && (member = walk_at(w, p->count)) != OC_NO_MEMBER;) {
+        p->up |= (uint32_t)w->l->members[member].up << p->count;
+        p->parties[p->count++] = member;
+    }
+    return (1u << p->count) - 1;
+}
+
 #define STATE(name) (1u << OC_PRESENCE_##name)
 #define COMPLETE    (STATE(READY) | STATE(STOPPING))
 #define ANY_STATE   UINT32_MAX
@@ -381,12 +392,14 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
     ret->hash = hash;
     ret->count = ret->up = 0;
     ret->write_after_ns = ret->doubt_seq = 0;
-    ret->owners = ret->future = add_owners(&w, ret, l->factor, OC_ROLE_JOINING);
+    ret->owners = ret->future = l->zones == 1 && !l->changing
+                                    ? add_first(&w, ret, l->factor)
+                                    : add_owners(&w, ret, l->factor, OC_ROLE_JOINING);
     if (l->steady && ret->count > 0) {
         ret->primary = ret->parties[0];
         return;
     }
-    ret->future = add_owners(&w, ret, l->next_factor, OC_ROLE_DRAINING);
+    ret->future = l->changing ? add_owners(&w, ret, l->next_factor, OC_ROLE_DRAINING) : ret->owners;
     ret->owners = ret->owners != 0 ? ret->owners : ret->future; /* a new cluster */
     ret->primary = OC_NO_MEMBER;
     choose_primary(&w, ret);

@@ -89,6 +89,7 @@ struct oc_layout {
     uint32_t self; /* OC_NO_MEMBER once this node is removed */
     uint32_t count, zones;
     bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
+    bool changing; /* a join, a drain or another factor is pending */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
     const char *refusal;   /* why this node serves no key, as a literal; NULL if it does */
