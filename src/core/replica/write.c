@@ -377,7 +377,10 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     w->generation = route->generation;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
     w->origin = route->plan.primary == io->layout->self ? OC_WRITE_AT_PRIMARY : OC_WRITE_ELSEWHERE;
-    w->ticket = oc_storing_begin(r, route->generation);
+    /* An upload may have outlasted our part in its key. Then it is a leftover from the start. */
+    bool party = oc_plan_bit(&route->plan, io->layout->self) != 0;
+
+    w->ticket = oc_storing_begin(r, party ? route->generation : r->held_generation - 1);
     w->item.op = OC_ITEM_WRITE;
     /* The low bits tell apart members that stamp in the same microsecond. */
     w->item.stamp = oc_clock_read(r) | route->plan.primary % OC_STAMP_CONDITIONAL |
