@@ -15,7 +15,9 @@ static struct wait {
     void (*fn)(void *arg);
     void *arg;
 } waits[WAITS_MAX];
-static uint64_t last_id;
+/* The slot that was freed last is still in the CPU's cache. */
+static uint32_t free_slots[WAITS_MAX], free_count, used;
+static uint64_t serial;
 
 struct packet {
     sim_serve_fn *serve; /* NULL: a reply */
@@ -35,6 +37,7 @@ static void end_wait(struct wait *slot, int code, struct oc_span response) {
     struct wait w = *slot;
 
     slot->id = 0;
+    free_slots[free_count++] = (uint32_t)(slot - waits);
     if (w.fn != NULL) {
         w.fn(w.arg);
     } else {
@@ -48,12 +51,10 @@ static void on_deadline(struct sim_host *at, const struct sim_event *e) {
 }
 
 static uint64_t add_wait(struct wait w, uint64_t ns) {
-    for (unsigned tries = 0; waits[++last_id % WAITS_MAX].id != 0; tries++) {
-        if (tries == WAITS_MAX) {
-            sim_fail(SIM_TRAFFIC, "%u calls and timers are open", WAITS_MAX);
-        }
+    if (free_count == 0 && used == WAITS_MAX) {
+        sim_fail(SIM_TRAFFIC, "%u calls and timers are open", WAITS_MAX);
     }
-    w.id = last_id;
+    w.id = ++serial * WAITS_MAX + (free_count > 0 ? free_slots[--free_count] : used++);
     waits[w.id % WAITS_MAX] = w;
     sim_world_push((struct sim_event){
         .at_ns = sim_world.now_ns + ns, .fn = on_deadline, .host = w.node->index, .number = w.id});
@@ -163,7 +164,7 @@ void sim_reply(struct sim_node *n, struct sim_caller caller, int code, struct oc
 void sim_end_calls(struct sim_node *n) {
     for (bool more = true; more;) {
         more = false;
-        for (struct wait *w = waits; w < waits + WAITS_MAX; w++) {
+        for (struct wait *w = waits; w < waits + used; w++) {
             if (w->id != 0 && w->node == n) {
                 more = true;
                 end_wait(w, OC_E_UNAVAILABLE, OC_SPAN_EMPTY);
