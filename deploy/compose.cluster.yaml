@@ -11,6 +11,12 @@ x-node: &node
   # More than -handoff-timeout, -drain-timeout and the time of a checkpoint.
   stop_grace_period: 90s
   restart: unless-stopped
+  # For `up --wait`, and for proxies that route to healthy containers. Compose restarts nothing for it.
+  healthcheck:
+    test: [CMD, wget, -q, --spider, "http://localhost:9001/ready/traffic"]
+    interval: 5s
+    timeout: 5s
+    start_period: 10m
 x-environment: &environment
   OCACHE_CLUSTER_ENABLED: "true"
   OCACHE_SEEDS: node1:7000,node2:7000,node3:7000

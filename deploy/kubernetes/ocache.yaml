@@ -150,6 +150,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # This probe gates rollouts too, so it is not /ready/traffic.
           readinessProbe:
             httpGet: {path: /ready, port: http}
             periodSeconds: 2
@@ -157,7 +158,14 @@ spec:
             failureThreshold: 2
           lifecycle:
             preStop:
-              exec: {command: [sleep, "5"]} # until the Service sends nobody here any more
+              # Wait until the Service sends nobody here, and then for up to 25 s until the other nodes have all their copies.
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - >-
+                    sleep 5; timeout 25 wget -q -O /dev/null --no-proxy --no-check-certificate --tries=25 --waitretry=1
+                    --retry-on-http-error=503 http://localhost:9001/ready/restart || true
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 4Gi} # a quarter of it holds values: -memory

@@ -226,6 +226,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} runs without replication"
           description: "A Go node, an earlier release or a node with -rejoin keep or drop is in the ring. Each key has one copy and may be stale."
+      - alert: OcacheDependsOnOneZone
+        expr: max by (job) (ocache_replication_depends_on_one_zone) == 1
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The loss of one zone would make keys of {{ $labels.job }} unavailable"
+          description: "One zone has at least half of each key's copies. Add a zone, or use -replication-factor 2."
       - alert: OcacheMigrationStuck
         expr: sum by (job) (ocache_replication_awaited_members) > 0 and sum by (job) (rate(ocache_replication_keys_offered_total[5m])) == 0
         for: 15m

@@ -308,6 +308,16 @@ tests:
         eval_time: 35m
         exp_samples: [{labels: '{job="a"}', value: 1}]
 
+  - name: OcacheDependsOnOneZone fires for a and not for b
+    interval: 1m
+    input_series:
+      - {series: 'ocache_replication_depends_on_one_zone{job="a", instance="a"}', values: "1x40"}
+      - {series: 'ocache_replication_depends_on_one_zone{job="b", instance="b"}', values: "1x20 0x20"}
+    promql_expr_test:
+      - expr: sum by (job) (ALERTS{alertname="OcacheDependsOnOneZone", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+
   - name: OcacheMigrationStuck fires for a and not for b
     interval: 1m
     input_series:

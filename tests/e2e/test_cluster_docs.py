@@ -94,7 +94,7 @@ def test_services_select_the_pods_and_name_their_ports():
 def test_the_pod_has_the_image_s_user_and_time_to_stop():
     """And as little power as it needs."""
     assert pod()["securityContext"]["runAsUser"] == 1000 and "USER 1000" in read("deploy", "Dockerfile")
-    assert pod()["terminationGracePeriodSeconds"] >= 60  # preStop 5 s, handover 22 s, requests 10 s, gossip 7 s, checkpoint
+    assert pod()["terminationGracePeriodSeconds"] >= 85  # preStop 30 s, handover 22 s, requests 10 s, gossip 7 s, checkpoint
     inner = pod()["containers"][0]["securityContext"]
     assert inner["readOnlyRootFilesystem"] and not inner["allowPrivilegeEscalation"] and inner["capabilities"] == {"drop": ["ALL"]}
 
@@ -140,6 +140,30 @@ def test_nodes_with_the_options_of_the_pod_form_a_ring_and_pass_their_probes(tmp
             wait_for(lambda n=n: n.metrics()['ocache_replication_members{health="up"}'] == 3, 60, "replication")
         for n in nodes:
             assert n.stop() == 0
+    finally:
+        for n in nodes:
+            n.close()
+
+
+def test_the_stop_hook_waits_until_the_node_may_be_restarted(tmp_path):
+    *shell, script = pod()["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+    gossip = free_ports(2)
+    first, second = nodes = [Node(tmp_path / str(i), *arguments(i, gossip)) for i in range(2)]
+    try:
+        for n in nodes:
+            n.start(wait_ready=False)
+        wait_for(lambda: first.metrics().get('ocache_replication_members{health="up"}') == 2, 60, "replication")
+        assert second.stop() == 0
+        wait_for(lambda: http_get(first.url("/ready/restart"))[0] == 503, 60, "a member to be missed")
+        for old, new in (("sleep 5;", "exec"), ("25", "180"), ("-q", "-S"), ("http://localhost:9001", first.url(""))):
+            script = script.replace(old, new)
+        with subprocess.Popen([*shell, script], stderr=subprocess.PIPE, text=True) as hook:
+            try:
+                assert any("HTTP/1.1 503" in line for line in hook.stderr)
+                second.start()
+                assert "HTTP/1.1 200" in hook.stderr.read()
+            finally:
+                hook.terminate()
     finally:
         for n in nodes:
             n.close()

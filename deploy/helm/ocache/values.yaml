@@ -38,7 +38,7 @@ extraArgs: []
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 4Gi}
-# Above -handoff-timeout, -drain-timeout and the time of a checkpoint.
+# Above the sum of 30 s for the preStop hook, -handoff-timeout, -drain-timeout and the time of a checkpoint.
 terminationGracePeriodSeconds: 90
 networkPolicy: {enabled: true}
 nodeSelector: {}

@@ -123,7 +123,13 @@ spec:
             failureThreshold: 2
           lifecycle:
             preStop:
-              exec: {command: [sleep, "5"]}
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - >-
+                    sleep 5; timeout 25 wget -q -O /dev/null --no-proxy --no-check-certificate --tries=25 --waitretry=1
+                    --retry-on-http-error=503 http{{ if .Values.secrets.tls }}s{{ end }}://localhost:{{ $ports.http }}/ready/restart || true
           resources: {{ toJson .Values.resources }}
           {{- $own := .Values.securityContext | default dict }}
           {{- $container := dict "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
