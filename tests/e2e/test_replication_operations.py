@@ -11,7 +11,7 @@ import threading
 import time
 
 import pytest
-from cluster import all_joined, free_ports
+from cluster import LONGEST_LEASE, Member, all_joined, free_ports
 from harness import http_get, pattern, stubs, wait_for
 from history import start_together
 from test_replication import objects
@@ -295,3 +295,31 @@ def test_a_majority_in_one_zone_is_reported(cluster, zones, warns):
         node.args += ["-zone", zone]
     assert count(form(nodes)[0], "depends_on_one_zone") == warns
     wait_for(lambda: ("the loss of one zone" in nodes[0].log()) == warns, 30, "the warning")
+
+
+@pytest.mark.parametrize("gaps", [False, True])
+def test_separate_clusters_merge_without_old_values(tmp_path, gaps):
+    ports = free_ports(2)
+    first = Member(tmp_path / "a", "a", ports[0], [], *LONGEST_LEASE)
+    alone = Member(tmp_path / "b", "b", ports[1], [], *LONGEST_LEASE)
+    second = Member(tmp_path / "b", "b", ports[1], ports[:1], *LONGEST_LEASE)
+    try:
+        wanted = write(form([first])[0], values("old"))
+        wanted |= write(form([alone])[0], values("new", KEYS[::2]))
+        if gaps:
+            with alone.client() as c:
+                for key in KEYS[::2]:
+                    c.put(key, b"brief", ttl=1)
+            wait_for(lambda: not any(read(alone, KEYS).values()), 60, "the expiry")
+        assert alone.stop() == 0
+        second.start()
+        all_joined([first, second])
+        for node in (first, second):
+            wait_for(lambda n=node: objection(n, "/ready/restart") is None, 90, "the merge")
+        found = read(first, KEYS)
+        assert all(found[key] in (None, None if gaps else wanted[key]) for key in KEYS)
+        assert (count(first, "range_drops_total") > 0) == gaps
+        assert gaps or any(found[key] for key in KEYS[1::2])
+    finally:
+        for node in (first, alone, second):
+            node.close()

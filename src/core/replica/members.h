@@ -45,9 +45,9 @@ struct oc_members_phase {
     bool hands_hints; /* it stops, and must now pass on its hints for members that are down */
     bool resolved;    /* no split or merge is waiting for its older values to be outdated */
     enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
-    bool leftovers_current;      /* no outage has delayed them since the merge, so their values may
-                                    spread */
-    uint64_t unlogged_stamp;     /* at factor 1: of our last write in a split that no log has */
+    bool leftovers_current;  /* there was no outage or lapse since the merge, so their values may
+                                spread */
+    uint64_t unlogged_stamp; /* at factor 1: of our last write in a split that no log has */
 };
 struct oc_members_phase oc_members_phase(const struct oc_members *m);
 
@@ -90,6 +90,8 @@ struct oc_index *oc_split_log(const struct oc_members *m);
 
 /* For each write and purge. */
 void oc_split_note_stored(struct oc_members *m, const struct oc_item *item);
+/* Before this node coordinates one: until when its entry lasts; 0 if it leaves none. */
+void oc_merge_note_write(struct oc_members *m, uint64_t until_s);
 /* Brackets a call of a write to another member. The result is for oc_pace_end. */
 uint32_t oc_pace_begin(struct oc_seat *to, uint64_t bytes);
 void oc_pace_end(struct oc_seat *to, uint32_t weight, bool failed);

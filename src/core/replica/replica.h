@@ -188,7 +188,7 @@ struct oc_replica_status {
     uint64_t hints_recorded, hints_delivered, hint_overflows, journal_failures;
     uint64_t keys_offered, values_pushed, bytes_pushed, leftovers_dropped;
     uint64_t repairs, completed_writes, hellos, view_changes, rejoins;
-    uint64_t merges, resets, range_drops, values_lent, times_aside;
+    uint64_t resets, range_drops, values_lent, times_aside;
 };
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret);
 /* The number of hints that wait for this member, and whether it has missed a hello. */

@@ -229,7 +229,8 @@ static void report(struct oc_replica *r, enum oc_members_event_type type,
     oc_replica_unlock(r);
 }
 
-/* After a rejoin, an entry that is no longer valid must first outdate the others' older copies. */
+/* After a rejoin or a merge, an entry that is no longer valid must first outdate the others' older
+ * copies. */
 static bool is_outdating(struct oc_replica *r) {
     oc_replica_lock(r);
     bool outdating = oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE;
@@ -271,8 +272,10 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_copy own;
     bool there = r->env.peek(r->env.ctx, item->key, &own);
     bool have = there && own.seq > since;
-    bool news = since != OC_NOT_HELD && (!have || own.stamp < item->stamp ||
-                                         (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
+    bool keeps = there && !have && own.stamp > item->stamp && is_outdating(r);
+    bool news = since != OC_NOT_HELD && !keeps &&
+                (!have || own.stamp < item->stamp ||
+                 (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
     bool outdates = item->kind != OC_COPY_VALUE || item->op == OC_ITEM_OUTDATE;
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
@@ -280,8 +283,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
         ask->reply.rival = oc_pending_hold(r, item->key, own.stamp);
         oc_pending_contest(r, item->key);
     }
-    if (item->op == OC_ITEM_OFFER &&
-        (since == OC_NOT_HELD || (there && !have && own.stamp > item->stamp && is_outdating(r)))) {
+    if (item->op == OC_ITEM_OFFER && (since == OC_NOT_HELD || keeps)) {
         answer(ask, OC_ANSWER_LATER);
     } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || needs_fence(l, item))) {
         ask->ticket = oc_storing_begin(r, l->generation);

@@ -64,6 +64,7 @@ static const struct field row_fields[] = {
     NUMBER(oc_row, split, OC_SPLIT_UNLOGGED),
     NUMBER(oc_row, lapses, OC_STAMP_MAX),
     NUMBER(oc_row, missed, 1),
+    NUMBER(oc_row, foreign, 1),
 };
 static const struct field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),
@@ -104,6 +105,7 @@ static const struct field record_fields[] = {
     {.offset = SKIPPED}, /* OC_ROWS_FIELD */
     BYTES(oc_journal_record, witnessed, UINT32_MAX),
     NUMBER(oc_journal_record, distrust_seq, UINT64_MAX),
+    NUMBER(oc_journal_record, stored_until_s, UINT64_MAX),
 };
 
 static const struct {

@@ -106,6 +106,7 @@ struct oc_row {
     uint64_t split;  /* enum oc_split_mark; each node's own, but a new one adopts a removed row's */
     uint64_t lapses; /* how often it has found that the log of a split is incomplete */
     uint64_t missed; /* journal only: as in struct peer */
+    uint64_t foreign; /* likewise */
 };
 
 /* The owners that a node is in touch with. */
@@ -151,6 +152,7 @@ enum oc_hello_flags {
     OC_HELLO_LENDS = 1024,    /* it understands FETCH and AWAIT */
     OC_HELLO_TOO_SLOW = 2048, /* its writes are held up by the receiver */
     OC_HELLO_EVICTS = 4096,   /* it does, or soon will, so it wants TOUCH */
+    OC_HELLO_GAPS = 8192,     /* some of its writes may no longer be stored anywhere */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
@@ -171,6 +173,7 @@ struct oc_journal_record {
     uint64_t reset_at;        /* state */
     struct oc_span witnessed; /* with the state and `settled`: see oc_progress_save */
     uint64_t distrust_seq;    /* state */
+    uint64_t stored_until_s;  /* state: as in struct oc_members */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

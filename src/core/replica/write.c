@@ -373,6 +373,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     struct oc_replica *r = io->replica;
     int rc = 0;
 
+    oc_merge_note_write(r->members, w->item.expires_at_s != 0 ? w->item.expires_at_s : UINT32_MAX);
     w->io = io;
     w->generation = route->generation;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
@@ -444,5 +445,6 @@ void oc_replica_purge(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->item = (struct oc_item){.op = OC_ITEM_CLOCK, .key = w->item.key};
     w->push = w->tracked = false;
     w->generation = 0;
+    oc_merge_note_write(io->replica->members, 0);
     start(io, w);
 }

@@ -358,7 +358,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(COUNTER, replica_resets, "ocache_replication_resets_total",                                  \
       "Times that this node dropped its values because its data directory had lost writes.")       \
     X(COUNTER, replica_range_drops, "ocache_replication_range_drops_total",                        \
-      "Times that this node dropped the values shared with a node that had lost its hints.")       \
+      "Times that this node dropped values because another had lost track of its writes.")         \
     X(COUNTER, replica_lent, "ocache_replication_values_lent_total",                               \
       "Values sent to another owner that lacked them when they were read.")                        \
     X(COUNTER, replica_aside, "ocache_replication_passed_over_total",                              \

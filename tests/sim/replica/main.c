@@ -92,6 +92,7 @@ static bool find_planted(void) {
         {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 3},
         {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER, 36, 1},
         {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES, 42, 8},
+        {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES, 45, 2},
     };
     bool all = true;
 

@@ -23,7 +23,6 @@ static struct key {
     uint64_t floor;
     uint64_t lost;    /* writes up to this stamp may be missing */
     uint64_t stamped; /* the greatest */
-    uint64_t merged;  /* ... when separate clusters last met */
     struct oc_buf writes;
 } keys[SIM_KEYS_MAX];
 
@@ -69,12 +68,6 @@ void sim_cover_prefix(struct sim_request *request) {
     request->count = 0;
     for (uint32_t k = request->keys[0] % SIM_PREFIXES; k < sim.keys; k += SIM_PREFIXES) {
         request->keys[request->count++] = k;
-    }
-}
-
-void sim_note_merge(void) {
-    for (uint32_t k = 0; k < sim.keys; k++) {
-        keys[k].merged = keys[k].stamped;
     }
 }
 
@@ -363,11 +356,6 @@ void sim_check_replicas(void) {
         bool owners[SIM_NODES_MAX] = {false};
         uint64_t known = keys[key].floor;
 
-        /* Separate clusters keep no record of their writes for each other. */
-        keys[key].floor = known <= keys[key].merged && may_be_gone(key, known) ? 0 : known;
-        each_write (w, &keys[key]) {
-            w->seen = w->seen && w->stamp > keys[key].merged;
-        }
         sim_nodes_each (n) {
             stamps[n->index] = n->state != SIM_OFF ? check_replica(n, key, &owners[n->index]) : 0;
         }

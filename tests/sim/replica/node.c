@@ -239,10 +239,6 @@ static void on_tick(void *arg) {
     if (status.resets > 0 && !n->went_back) {
         sim_fail(SIM_NO_MISS, "%s has dropped its values, but had lost no write", n->id);
     }
-    if (status.merges != n->merges) {
-        n->merges = status.merges;
-        sim_note_merge();
-    }
     if (status.ready && !n->ready) {
         sim_log("%s is ready", n->id);
         n->ready = true;
@@ -308,7 +304,6 @@ void sim_node_start(struct sim_node *n) {
     n->state = SIM_RUNNING;
     n->ready = n->draining = n->woken = n->silent = false;
     n->ticks = 0;
-    n->merges = 0;
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
     OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);

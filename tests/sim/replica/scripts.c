@@ -545,6 +545,35 @@ static void overflow_during_a_change(void) {
     sim.nodes[3].store_delay_ns = 0;
 }
 
+/* New nodes reach no seed, and serve as a cluster of their own. */
+static void start_apart(bool two) {
+    excuse_all();
+    sim.removed = true;
+    cut_in_two(1u << 0 | 1u << 7);
+    start(&sim.nodes[0]);
+    start(two ? &sim.nodes[7] : NULL);
+    sim_world_run(8000);
+    sim.idle = true;
+    sim_world_run(sim_below(12000));
+}
+
+static void merge_after_expiry(void) {
+    sim.expires = true;
+    start_apart(sim_chance(0.5));
+}
+
+/* The new node still has all that it wrote, also after a restart. */
+static void merge_without_gaps(void) {
+    sim.evicts = sim.expires = sim.purges = false;
+    start_apart(false);
+    restart(&sim.nodes[0]);
+    heal();
+    settle();
+    if ((sim.dropped & ~1u) != 0) {
+        sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
+    }
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -591,4 +620,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {overflow_during_a_change, 5, 3, false},
     {lose_power_with_syncs, 3, 3, false},
     {slow_down_a_disk, 3, 3, false},
+    {merge_after_expiry, 1, 2, true},
+    {merge_after_expiry, 3, 3, true},
+    {merge_without_gaps, 2, 3, false},
 };

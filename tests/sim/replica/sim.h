@@ -62,7 +62,6 @@ struct sim_node {
     struct oc_svc_worker worker, *workers[2];
     struct oc_svc_routes routes;
     struct oc_list tasks; /* requests.c */
-    uint64_t merges;
     uint32_t requests, ticks, contacts;
     uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */
 };
@@ -227,8 +226,6 @@ void sim_cover_prefix(struct sim_request *request);
 void sim_value(const struct sim_request *request, struct oc_buf *out);
 void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t expires_at_s);
 void sim_note_purge(uint32_t key, uint64_t stamp, int running);
-/* Clusters that did not know of each other have met. */
-void sim_note_merge(void);
 void sim_note_time(uint32_t time_s);
 /* Writes of the key up to this stamp may be missing. */
 void sim_note_loss(uint32_t key, uint64_t stamp);
@@ -236,7 +233,7 @@ void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 44u
+#define SIM_SCRIPTS 47u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -19,6 +19,7 @@ static int put_rows(struct oc_members *m, struct oc_buf *out) {
         row.doubted = peer == m->self ? m->incomplete
                                       : oc_is_up(peer) || peer->may_owe || peer->doubt_seq != 0;
         row.missed = peer->missed;
+        row.foreign = peer->foreign;
         if (rc == 0 && row.birth != 0) {
             rc = oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row);
         }
@@ -63,6 +64,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .distrust_seq = m->r->layout->distrust_seq,
         .progress = m->r->progress,
         .reset_at = m->progress.reset_at,
+        .stored_until_s = m->stored_until_s,
         .leftover_op = m->leftover_op,
         .disputed = m->split.disputed,
         .apart_stamp = m->split.unlogged > 0 ? OC_STAMP_MAX : m->apart_stamp,
@@ -243,6 +245,7 @@ static void load_state(struct oc_members *m, struct oc_span bytes) {
         return; /* the node was renamed: it keeps its ranges and joins as a new member */
     }
     m->factor = state.factor;
+    m->stored_until_s = state.stored_until_s;
     m->distrust_seq = state.distrust_seq;
     m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
     m->factor_epoch = state.factor_epoch;
@@ -254,13 +257,15 @@ static void load_state(struct oc_members *m, struct oc_span bytes) {
         struct peer *peer = oc_table_add(m, row.id, row.addr);
         bool doubted = row.doubted != 0;
         bool missed = row.missed != 0;
+        bool foreign = row.foreign != 0;
 
-        row.doubted = row.missed = 0;
+        row.doubted = row.missed = row.foreign = 0;
         if (peer == NULL || oc_table_set_row(m, peer, &row) != 0) {
             continue;
         }
         peer->may_owe = doubted && peer != m->self;
         peer->missed = missed;
+        peer->foreign = foreign;
         m->incomplete = peer == m->self ? doubted : m->incomplete;
     }
 }

@@ -65,9 +65,9 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
                        ? to->session
                        : oc_clock_read(m->r),
         .flags =
-            OC_HELLO_LENDS | (m->evicts ? OC_HELLO_EVICTS : 0) |
-            (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) | flags |
-            (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+            (oc_merge_has_gaps(m) ? OC_HELLO_GAPS : 0) | OC_HELLO_LENDS |
+            (m->evicts ? OC_HELLO_EVICTS : 0) | (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) |
+            flags | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
             (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(m, to) ? OC_HELLO_UNSURE : 0) |
             (to->failed ? OC_HELLO_CUT_OFF : 0) | (to->missed ? OC_HELLO_MISSED : 0) |
@@ -237,6 +237,7 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
     }
     check_shut_out(m, alone);
     replace_absent(m);
+    oc_merge_review(m);
     oc_pace_tick(m, oc_lesser(gap_ns, SILENT_STEP_NS));
     oc_self_settle(m, now_ns);
     oc_table_each (peer, m) {
@@ -312,6 +313,7 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     if (oc_is_member(peer)) {
         adopt_factor(m, h);
         oc_split_hear(m, peer);
+        oc_merge_hear(m, peer, h);
     }
     if (oc_owes_us(m, peer)) {
         oc_self_step(m, OC_SELF_MISSED_WRITES);
@@ -326,7 +328,7 @@ static int merge_rows(struct oc_members *m, struct oc_span rest, const struct oc
 
     while ((rc = oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row)) > 0) {
         if ((oc_seat_key(row.id) == h->from) == own) {
-            row.doubted = row.missed = 0;
+            row.doubted = row.missed = row.foreign = 0;
             oc_table_merge(m, &row, h, now_ns);
         }
     }

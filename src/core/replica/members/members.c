@@ -47,6 +47,7 @@ int oc_members_open(struct oc_replica *r, const struct oc_replica_config *cfg) {
         return OC_E_EXHAUSTED;
     }
     m->r = r;
+    m->stored_until_s = OC_NO_WRITES;
     m->run = oc_clock_read(r);
     m->peers = (struct peer **)calloc(OC_PEERS_MAX, sizeof(struct peer *));
     m->loaded_held = calloc(1, sizeof *m->loaded_held); /* everything, since ever */

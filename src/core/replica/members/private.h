@@ -42,6 +42,7 @@ struct peer {
     uint64_t down_ns;                 /* ... and without the member being up */
     bool disagrees, failed, timed_out;
     bool missed;  /* it has been down since it last gave us a lease */
+    bool foreign; /* it became an owner without us, and we have not heard it since */
     bool recheck; /* it was down before we were paused, and may be up now */
 
     /* Our hellos: */
@@ -131,6 +132,9 @@ struct oc_members {
         uint64_t count, bytes, turnover; /* turnover: bytes, with replaced entries */
     } split;
     uint64_t apart_stamp; /* of our last write during a split that the log does not have */
+    /* Until this time of the store, every write that this node has coordinated is on its owners, or
+     * a later one is. */
+    _Atomic uint64_t stored_until_s;
     uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
 
     uint64_t journal_bytes, journal_base; /* now, and when it was last replaced */
@@ -267,6 +271,18 @@ static inline bool oc_has_changed_sides(const struct oc_members *m) {
 static inline bool oc_is_forgotten(const struct oc_members *m, const struct peer *peer) {
     return peer->row.birth == 0 && peer->forgotten_birth != 0 && oc_has_changed_sides(m);
 }
+
+/* ---- merge.c ---- */
+
+#define OC_NO_WRITES UINT64_MAX /* as stored_until_s */
+
+/* Lowers stored_until_s. */
+void oc_merge_limit(struct oc_members *m, uint64_t until_s);
+void oc_merge_review(struct oc_members *m);
+bool oc_merge_has_gaps(const struct oc_members *m);
+/* `h` has brought the first row of this owner. */
+void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
+void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 
 /* ---- hints.c ---- */
 

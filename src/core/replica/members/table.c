@@ -129,10 +129,12 @@ void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role rol
     if (role != OC_ROLE_REMOVED || peer == m->self) {
         return;
     }
-    /* A member that was drained takes its own split log with it. */
-    m->split.spoiled =
-        m->split.spoiled || (oc_was_drained(&peer->row) && m->r->layout != NULL &&
-                             oc_layout_find(m->r->layout, peer->seat->key) != OC_NO_MEMBER);
+    /* A member that was drained takes the record of its writes with it. */
+    if (oc_was_drained(&peer->row) && m->r->layout != NULL &&
+        oc_layout_find(m->r->layout, peer->seat->key) != OC_NO_MEMBER) {
+        m->split.spoiled = true;
+        oc_merge_limit(m, 0);
+    }
     m->fold_doubts = m->fold_doubts || peer->doubt_seq != 0;
     peer->doubt_seq = 0;
     peer->may_owe = false;
@@ -253,7 +255,7 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         return;
     }
     peer->down_ns = 0;
-    peer->timed_out = false;
+    peer->timed_out = peer->foreign = false;
     peer->acquaintance = !m->split.suspected && row->role != OC_ROLE_JOINING
                              ? OC_PEER_EARLY_STRANGER
                              : OC_PEER_STRANGER;
@@ -267,15 +269,8 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         oc_split_meet(m, peer);
     }
     /* It became an owner without us: two clusters merge, and each has keys of the other. */
-    if (!was_member && oc_is_member(peer) && row->role != OC_ROLE_JOINING &&
-        m->self->row.role != OC_ROLE_JOINING && m->leftover_op == 0 &&
-        h->removed_birth < m->self->row.birth) {
-        oc_members_log(m, false, "merging with nodes that started apart", peer->seat->id);
-        m->leftover_op = OC_ITEM_OFFER;
-        m->leftovers_current = true;
-        m->r->stats.merges++;
-        m->split.replayed = false;
-        oc_self_step(m, OC_SELF_LOST_RANGES);
+    if (!was_member && oc_is_member(peer) && row->role != OC_ROLE_JOINING) {
+        oc_merge_meet(m, peer, h);
     }
 }
 

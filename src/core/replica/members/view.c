@@ -329,6 +329,7 @@ static void publish_layout(struct oc_members *m, uint64_t now_ns) {
         oc_ref_put(&m->r->layout->ref);
     }
     m->r->layout = l;
+    m->leftovers_current = m->leftovers_current && !m->drop_tentative;
     m->layout_due = m->fold_doubts = m->drop_tentative = false;
     oc_table_each (peer, m) {
         peer->served_alone = peer->progress.was_reset = peer->progress.lost_hints = false;
