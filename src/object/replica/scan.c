@@ -123,13 +123,18 @@ static bool agrees(const struct oc_layout *l, struct oc_span epoch) {
  * Their values may still be on the way, and a page would leave them out. */
 static bool awaits_values(const struct oc_layout *l) {
     uint32_t behind = 0;
+    uint32_t complete_owners = 0;
 
     for (uint32_t i = 0; i < l->count; i++) {
-        behind += !l->members[i].up || l->members[i].presence == OC_PRESENCE_CATCHING_UP ||
-                  l->members[i].presence == OC_PRESENCE_FILLING;
+        const struct oc_layout_member *m = &l->members[i];
+        bool lacks =
+            !m->up || m->presence == OC_PRESENCE_CATCHING_UP || m->presence == OC_PRESENCE_FILLING;
+
+        behind += lacks;
+        complete_owners += !lacks && m->role != OC_ROLE_JOINING;
     }
     return l->factor > 1 && l->members[l->self].presence == OC_PRESENCE_CATCHING_UP &&
-           (behind >= l->factor || behind == l->count);
+           (behind >= l->factor || complete_owners == 0);
 }
 
 static void route_scan(struct oc_replica_request *rq) {
