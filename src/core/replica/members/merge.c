@@ -69,7 +69,10 @@ void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hell
     }
     peer->foreign = false;
     m->layout_due = true; /* which saves it */
-    if ((h->flags & OC_HELLO_GAPS) != 0 && !m->r->cfg.keep_doubted &&
+    /* A node that has gone back in time meets owners anew too, but has just been reset. */
+    bool has_entries = m->r->env.newest_seq(m->r->env.ctx) > m->distrust_seq;
+
+    if ((h->flags & OC_HELLO_GAPS) != 0 && has_entries && !m->r->cfg.keep_doubted &&
         !OC_PLANT(REPLICA_TRUST_MERGE)) {
         oc_members_log(m, true, "dropping all values: a separate cluster may have replaced them",
                        peer->seat->id);

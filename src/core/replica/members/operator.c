@@ -153,9 +153,7 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->role = (enum oc_role)row->role;
     ret->presence = (enum oc_presence_state)row->presence;
     /* The other side's older values are there until it has been told of ours. */
-    ret->hints += (m->leftover_op != 0 || m->split.disputed) && !m->fallback
-                      ? oc_greater(m->split.count, 1)
-                      : 0;
+    ret->hints += !oc_members_phase(m).resolved && !m->fallback ? oc_greater(m->split.count, 1) : 0;
     ret->hint_bytes += m->split.bytes;
     ret->refilling = is_refilling(m);
     ret->aside = m->pace.aside;
