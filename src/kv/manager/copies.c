@@ -166,6 +166,9 @@ static void on_saved(struct oc_kv_copy *copy) {
         } else if (written) {
             item->block = oc_kv_block_seal(store, item->block);
             written = item->block != NULL;
+        } else if (skipped) {
+            /* The blocks before it may have closed a gap in its chain. */
+            oc_kv_block_follow(item->block, OC_SPAN_EMPTY);
         }
         outcomes[skipped ? OC_KV_DUPLICATE : written ? OC_KV_STORED : OC_KV_ABORTED]++;
         prefix += prefix == i && (skipped || written);

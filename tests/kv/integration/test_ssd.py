@@ -391,7 +391,9 @@ def test_a_corrupt_block_is_a_miss_and_can_be_saved_again(kv, disk, backend, dam
     assert restored(blocks, keys) == data[: 5 * BLOCK]
     assert manager.metric("orbitkv_ssd_misses_total", reason=reason) == 1
     assert blocks.lookup(keys) == 5
+    manager.wait_metric("orbitkv_ssd_resident_blocks", 5)  # Those after it are unreachable.
     assert blocks.save(keys, data) == 8
+    assert manager.metric("orbitkv_cache_unreachable_bytes", tier="ram") == 0
     empty_pool(manager)
     manager.kill()
     assert restored(model(manager.start()), keys) == data
