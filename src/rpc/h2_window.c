@@ -77,8 +77,7 @@ void server_window_stream(struct oc_call *call) {
 /* Makes *charged `want`. False: the budget does not allow that. */
 static bool settle(const struct server_conn *conn, struct oc_shares *shares,
                    struct oc_budget *budget, uint64_t *charged, uint64_t want) {
-    if (want > *charged &&
-        !oc_share_take(shares, budget, conn->holder, *charged, want - *charged)) {
+    if (want > *charged && !oc_share_take(shares, budget, conn->holder, 0, want - *charged)) {
         return false;
     }
     if (want < *charged) {

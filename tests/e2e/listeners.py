@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import http.client
 import json
+import select
 import socket
 
 import grpc
@@ -212,18 +213,40 @@ class Grpc(NodeListener):
         put = field(1, field(1, field(1, b"k")) + field(2, bytes(MIB)))
         assert self.call(path, put, metadata=[("authorization", "Bearer other")]) == "OK"
 
-    def share_of_streams(self):
-        self.with_tokens("-receive-memory", "16MiB", "-stall-timeout", "10m")
+    def begin_calls(self, method, body, count):
+        """Calls of the token `one` that stay open. Returns their connection."""
+        peer = self.enter_context(h2raw.Peer(self.port))
+        for stream in range(1, 2 * count, 2):
+            peer.call(stream, method, end=False, extra=[("authorization", "Bearer one")])
+            peer.upload(stream, body)
+        peer.send(h2raw.frame(h2raw.PING, 0, 0, bytes(8)))
+        peer.read(lambda: peer.pongs > 0)
+        return peer
+
+    def share_of_long_keys(self):
+        self.with_tokens("-buffer-memory", "8MiB", "-stall-timeout", "10m")
         path = "/ocache.v1.Objects/Put"
-        for _ in range(16):
+        peer = self.begin_calls(path, h2raw.grpc_message(field(1, field(1, b"k" * 8000))), 150)
+        assert " is free" in peer.answer(299).message
+        put = field(1, field(1, b"k" * 30000))
+        assert self.call(path, put, metadata=[("authorization", "Bearer other")]) == "OK"
+
+    def share_of_streams_on_one_connection(self):
+        self.share_of_streams(1, 16384)
+
+    def share_of_streams(self, connections=16, each=1024):
+        self.with_tokens("-receive-memory=16MiB", "-stall-timeout=10m", f"-max-streams={each}")
+        path = "/ocache.v1.Objects/Put"
+        for _ in range(connections):
             peer = self.enter_context(h2raw.Peer(self.port))
             head = h2raw.request(path, ("authorization", "Bearer one"))
             heads = (
-                h2raw.frame(h2raw.HEADERS, h2raw.END_HEADERS, i, head) for i in range(1, 2048, 2)
+                h2raw.frame(h2raw.HEADERS, h2raw.END_HEADERS, i, head)
+                for i in range(1, 2 * each, 2)
             )
             peer.send(b"".join(heads) + h2raw.frame(h2raw.PING, 0, 0, bytes(8)))
             peer.read(lambda peer=peer: peer.pongs > 0)
-        assert "buffer is full" in peer.answer(2047).message
+        assert "buffer is full" in peer.answer(2 * each - 1).message
         peer, other = self.enter_context(h2raw.Peer(self.port)), ("authorization", "Bearer other")
         head = h2raw.request(path, other)
         peer.send(
@@ -322,6 +345,16 @@ class Http(NodeListener):
             return response.status == 200
 
         self.check_share_of_connections(log_in)
+
+    def share_of_batches(self):
+        self.with_tokens("-buffer-memory", "8MiB", "-stall-timeout", "10m")
+        head = b"POST /v1/batch/get HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer one\r\n"
+        hogs = [
+            self.offer(head + b"Content-Length: 200001\r\n\r\n" + b" " * 200000) for _ in range(25)
+        ]
+        wait_for(lambda: len(select.select(hogs, [], [], 0)[0]) >= 5)
+        body = json.dumps({"keys": ["k"]}).ljust(480000)
+        assert self.status("POST", "/v1/batch/delete", body, Authorization="Bearer other") == 200
 
 
 class Redis(NodeListener):

@@ -100,8 +100,8 @@ static void collect_bounds(struct oc_metrics *m, struct oc_svc *s) {
             set_at(m, OC_SVC_X_mover_refused, i, stats.refused);
         }
     }
-    set(m, OC_SVC_X_forward_used, atomic_load(&s->forward.used));
-    set(m, OC_SVC_X_forward_denied, atomic_load(&s->forward.denied));
+    set(m, OC_SVC_X_forward_used, atomic_load(&s->forward.budget.used));
+    set(m, OC_SVC_X_forward_denied, atomic_load(&s->forward.budget.denied));
     for (unsigned size = 0; size < OC_SVC_BLOCKS; size++) {
         struct oc_blockpool_stats stats;
 

@@ -9,7 +9,7 @@
 struct oc_grpc_put {
     struct oc_cache_put_stream in;
     struct oc_op_meta meta;
-    uint64_t key_held;   /* oc_svc_hold_key */
+    struct oc_svc_charge key_held; /* oc_svc_hold_key */
     uint64_t key_hash;   /* of the key that the put began with, before its first message ended */
     uint64_t field_len;  /* of the value's bytes in this message: so many came */
     uint64_t field_left; /* and so many follow */
@@ -22,9 +22,9 @@ struct oc_grpc_put {
 /* What objects.c knows of one. */
 struct oc_grpc_upload {
     struct oc_pb_stream in;
-    uint64_t key_held;   /* oc_svc_hold_key */
-    uint64_t chunk_left; /* bytes that follow in this message */
-    size_t owed;         /* received, window held back */
+    struct oc_svc_charge key_held; /* oc_svc_hold_key */
+    uint64_t chunk_left;           /* bytes that follow in this message */
+    size_t owed;                   /* received, window held back */
     bool started, blocked, has_chunk;
     bool late;               /* a second header is due (OC_OP_LATE_HEADER) */
     struct oc_op_meta *last; /* of that header; in the call's arena */

@@ -190,7 +190,8 @@ void oc_grpc_upload_piece(struct oc_call *call, struct oc_span bytes, uint64_t m
     }
     if (rc == OC_E_INVALID) {
         (void)refuse_upload(c, NULL);
-    } else if (rc != 0 || !oc_svc_hold_key(c->op.w->svc, &u->key_held, u->in.collected.cap)) {
+    } else if (rc != 0 ||
+               !oc_svc_hold_key(c->op.w->svc, &c->op, &u->key_held, u->in.collected.cap)) {
         oc_op_cancel(&c->op);
         oc_svc_refuse(c->op.w, call, OC_E_EXHAUSTED, oc_svc_no_upload_buffer);
     } else if (!u->blocked) {
@@ -216,7 +217,7 @@ void oc_grpc_upload_closed(struct oc_call *call, int code) {
 
     if (c != NULL) {
         oc_pb_stream_done(&c->upload.in);
-        (void)oc_svc_hold_key(c->op.w->svc, &c->upload.key_held, 0); /* gives back only */
+        oc_svc_discharge(&c->op.w->svc->keys, &c->upload.key_held);
     }
     oc_grpc_closed(call, code);
 }

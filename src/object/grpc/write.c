@@ -65,7 +65,7 @@ static void drop_kept(struct oc_grpc_put *p) {
 
 static void drop_key(struct oc_grpc_call *c) {
     oc_cache_put_stream_drop_key(&c->put.in);
-    (void)oc_svc_hold_key(c->op.w->svc, &c->put.key_held, 0); /* gives back only */
+    oc_svc_discharge(&c->op.w->svc->keys, &c->put.key_held);
 }
 
 /* The state stays until the call closes: this may run inside the parser. */
@@ -95,20 +95,20 @@ static int keep(struct oc_grpc_call *c, struct oc_span piece) {
         uint64_t coming = piece.len + p->field_left;
 
         if (b == NULL || b->len == b->cap) {
-            if (!p->started && p->kept_bytes > s->forward.limit / KEPT_PART) {
+            if (!p->started && p->kept_bytes > s->forward.budget.limit / KEPT_PART) {
                 (void)snprintf(text, sizeof text,
                                "missing key: it must come before the data (at most %" PRIu64
                                " bytes are buffered)",
-                               s->forward.limit / KEPT_PART);
+                               s->forward.budget.limit / KEPT_PART);
                 return refuse(c, OC_E_INVALID, text);
             }
-            b = oc_forward_buffer_new(s, coming < OC_FORWARD_BYTES ? (size_t)coming
-                                                                   : OC_FORWARD_BYTES);
+            b = oc_forward_buffer_new(
+                s, &c->op, coming < OC_FORWARD_BYTES ? (size_t)coming : OC_FORWARD_BYTES);
             if (b == NULL) {
                 return refuse(c, OC_E_EXHAUSTED, oc_forward_no_room);
             }
             oc_list_push_back(&p->kept, &b->link);
-            p->kept_bytes += b->charged;
+            p->kept_bytes += b->charged.bytes;
         }
         size_t n = piece.len < b->cap - b->len ? piece.len : b->cap - b->len;
         memcpy(oc_forward_bytes(b) + b->len, piece.p, n);
@@ -168,7 +168,7 @@ static int take_key(struct oc_grpc_call *c) {
     if (r != 0) {
         return refuse(c, r, text);
     }
-    (void)oc_svc_hold_key(s, &p->key_held, 0); /* the operation counts its own copy */
+    oc_svc_discharge(&s->keys, &p->key_held); /* the operation counts its own copy */
     if (p->started) {
         oc_local_put_name(&c->op, key);
     } else {
@@ -263,7 +263,8 @@ static int take_piece(struct oc_grpc_call *c, struct oc_span bytes, uint64_t mes
     if (!c->op.over && p->in.key_len > OC_KEY_MAX) {
         return take_key(c); /* which refuses it */
     }
-    if (r == 0 && !oc_svc_hold_key(s, &p->key_held, p->in.key.cap + p->in.pb.collected.cap)) {
+    if (r == 0 &&
+        !oc_svc_hold_key(s, &c->op, &p->key_held, p->in.key.cap + p->in.pb.collected.cap)) {
         r = OC_E_EXHAUSTED;
     }
     return r == 0 && end && p->in.messages == 1 ? first_message_ended(c) : r;

@@ -22,8 +22,8 @@ struct outcome {
 
 struct oc_svc_http_batch {
     enum oc_svc_method method;
-    uint64_t charged;            /* against the budget for bytes in transit */
-    struct oc_op_entry *entries; /* they point into oc_svc_http.held */
+    struct oc_svc_charge charged; /* against the budget for bytes in transit */
+    struct oc_op_entry *entries;  /* they point into oc_svc_http.held */
     size_t count;
     struct outcome *outcomes; /* of writes */
     size_t begun;             /* of a get: elements that were begun */
@@ -38,17 +38,17 @@ static struct oc_svc_http *http_of(struct oc_op *op) {
 
 /* False: refused. */
 static bool charge(struct oc_svc_http *h, uint64_t bytes) {
-    if (!oc_budget_take(&h->svc->forward, bytes)) {
+    if (!oc_svc_charge(&h->svc->forward, &h->op, &h->batch->charged,
+                       h->batch->charged.bytes + bytes)) {
         oc_svc_http_refuse(h, OC_E_EXHAUSTED, oc_svc_no_memory);
         return false;
     }
-    h->batch->charged += bytes;
     return true;
 }
 
 void oc_svc_http_batch_done(struct oc_svc_http *h) {
     if (h->batch != NULL) {
-        oc_budget_give(&h->svc->forward, h->batch->charged);
+        oc_svc_discharge(&h->svc->forward, &h->batch->charged);
         free(h->batch->entries);
         free(h->batch->outcomes);
     }
@@ -235,7 +235,7 @@ void oc_svc_http_batch_piece(struct oc_svc_http *h, struct oc_span bytes) {
         oc_svc_http_refuse(h, OC_E_EXHAUSTED, "a batch request has at most 4 MiB");
     } else if (oc_buf_append(&h->held, bytes.p, bytes.len) != 0) {
         oc_svc_http_refuse(h, OC_E_EXHAUSTED, oc_svc_no_memory);
-    } else if (!charge(h, h->held.cap - h->batch->charged)) {
+    } else if (!charge(h, h->held.cap - h->batch->charged.bytes)) {
         oc_buf_done(&h->held);
     }
 }

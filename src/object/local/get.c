@@ -55,7 +55,7 @@ struct oc_svc_get {
     struct oc_object obj;
     struct oc_span key; /* in `local` or `big_key` */
     uint8_t *big_key;
-    uint64_t key_held; /* oc_svc_hold_key */
+    struct oc_svc_charge key_held; /* oc_svc_hold_key */
     struct oc_svc_want want;
     uint64_t pos, end; /* of the value: [pos, end) is still to be read; the task's while it runs */
     struct oc_reader *reader;
@@ -175,7 +175,7 @@ static void get_free(struct oc_svc_get *op) {
     struct oc_svc_worker *w = op->w;
 
     free(op->big_key);
-    (void)oc_svc_hold_key(w->svc, &op->key_held, 0); /* gives back only */
+    oc_svc_discharge(&w->svc->keys, &op->key_held);
     oc_pool_put(&w->gets, op);
     w->live--;
 }
@@ -642,12 +642,12 @@ static void start_op(struct oc_svc_worker *w, struct oc_op *caller, const struct
     if (op != NULL) {
         copy = op->local;
         if (rq->key.len > sizeof op->local) {
-            bool held = oc_svc_hold_key(w->svc, &op->key_held, rq->key.len);
+            bool held = oc_svc_hold_key(w->svc, caller, &op->key_held, rq->key.len);
 
             copy = op->big_key = held ? (uint8_t *)malloc(rq->key.len) : NULL;
         }
         if (copy == NULL) {
-            (void)oc_svc_hold_key(w->svc, &op->key_held, 0); /* gives back only */
+            oc_svc_discharge(&w->svc->keys, &op->key_held);
             oc_pool_put(&w->gets, op);
         }
     }

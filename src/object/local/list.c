@@ -30,7 +30,7 @@ struct oc_svc_list {
     bool batch_full; /* the walk stopped because the batch block was full: a key follows */
     size_t limit;
     uint8_t *names; /* the prefix, then OC_KEY_MAX bytes for `after` */
-    uint64_t names_held;
+    struct oc_svc_charge names_held;
     struct oc_span prefix, after;
     struct oc_share share;
     struct oc_block *spares[SPARES_CHUNKS];
@@ -378,7 +378,7 @@ static void list_release(struct oc_svc_list *op) {
     drop_blocks(op);
     oc_ref_put(oc_share_ref(&op->share));
     free(op->names);
-    (void)oc_svc_hold_key(w->svc, &op->names_held, 0); /* gives back only */
+    oc_svc_discharge(&w->svc->keys, &op->names_held);
     oc_pool_put(&w->lists, op);
     w->live--;
 }
@@ -464,7 +464,8 @@ static void acquire(struct oc_svc_list *op, unsigned spares) {
     }
 }
 
-static struct oc_svc_list *list_new(struct oc_svc_worker *w, const struct oc_op_scan *m) {
+static struct oc_svc_list *list_new(const struct oc_op *caller, const struct oc_op_scan *m) {
+    struct oc_svc_worker *w = caller->w;
     struct oc_svc_list *op = (struct oc_svc_list *)oc_pool_get(&w->lists);
 
     if (op == NULL) {
@@ -474,11 +475,11 @@ static struct oc_svc_list *list_new(struct oc_svc_worker *w, const struct oc_op_
     if (after.len > OC_KEY_MAX) {
         after.len = OC_KEY_MAX; /* no key lies between it and its first OC_KEY_MAX bytes */
     }
-    if (oc_svc_hold_key(w->svc, &op->names_held, m->prefix.len + after.len)) {
+    if (oc_svc_hold_key(w->svc, caller, &op->names_held, m->prefix.len + after.len)) {
         op->names = (uint8_t *)malloc(m->prefix.len + OC_KEY_MAX);
     }
     if (op->names == NULL) {
-        (void)oc_svc_hold_key(w->svc, &op->names_held, 0); /* gives back only */
+        oc_svc_discharge(&w->svc->keys, &op->names_held);
         oc_pool_put(&w->lists, op);
         return NULL;
     }
@@ -506,7 +507,7 @@ static void cancel(void *state) {
 static const struct oc_op_driver driver = {.cancel = cancel};
 
 void oc_local_scan(struct oc_op *caller, const struct oc_op_scan *scan) {
-    struct oc_svc_list *op = list_new(caller->w, scan);
+    struct oc_svc_list *op = list_new(caller, scan);
 
     if (op == NULL) {
         oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);

@@ -33,9 +33,9 @@ struct oc_svc_multi {
     struct oc_op *caller; /* NULL once the call is over */
     struct oc_svc_task task;
     struct oc_svc_waiter waiter;
-    uint64_t held;      /* oc_svc_hold_key */
-    struct oc_span key; /* keys[index] */
-    bool looked_up;     /* its object is `obj`, which only waits to be read */
+    struct oc_svc_charge held; /* oc_svc_hold_key */
+    struct oc_span key;        /* keys[index] */
+    bool looked_up;            /* its object is `obj`, which only waits to be read */
     uint32_t index, count;
     uint32_t prefetched; /* keys before this one were */
     unsigned reads;      /* of small objects, by the filling in progress */
@@ -259,7 +259,7 @@ static int fill(struct oc_svc_multi *op) {
 static void multi_free(struct oc_svc_multi *op) {
     struct oc_svc_worker *w = op->w;
 
-    (void)oc_svc_hold_key(w->svc, &op->held, 0); /* gives back only */
+    oc_svc_discharge(&w->svc->keys, &op->held);
     free(op);
     w->live--;
 }
@@ -455,16 +455,16 @@ void oc_local_multi_get(struct oc_op *caller, const struct oc_span *keys, size_t
     struct oc_svc_worker *w = caller->w;
     struct oc_svc_multi *op = NULL;
     size_t bytes = count * sizeof *keys;
-    uint64_t held = 0;
+    struct oc_svc_charge held = {0};
 
     for (size_t i = 0; i < count; i++) {
         bytes += keys[i].len;
     }
-    if (oc_svc_hold_key(w->svc, &held, bytes - count * sizeof *keys)) {
+    if (oc_svc_hold_key(w->svc, caller, &held, bytes - count * sizeof *keys)) {
         op = (struct oc_svc_multi *)malloc(sizeof *op + bytes);
     }
     if (op == NULL) {
-        (void)oc_svc_hold_key(w->svc, &held, 0); /* gives back only */
+        oc_svc_discharge(&w->svc->keys, &held);
         oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;
     }

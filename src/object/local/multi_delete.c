@@ -19,8 +19,8 @@ struct oc_svc_sweep {
     uint64_t give_up_ns;   /* … which it has until then; 0: it need not */
     bool task_runs;
     bool dry_run;
-    bool more;     /* keys follow the last batch */
-    uint64_t held; /* oc_svc_hold_key */
+    bool more;                 /* keys follow the last batch */
+    struct oc_svc_charge held; /* oc_svc_hold_key */
     struct oc_span prefix, after;
     struct oc_share share;  /* only these keys are counted */
     struct oc_block *block; /* the keys of a batch */
@@ -136,7 +136,7 @@ static void release(struct oc_svc_sweep *op) {
     if (op->block != NULL) {
         oc_block_put(OC_TAKE(op->block));
     }
-    (void)oc_svc_hold_key(w->svc, &op->held, 0); /* gives back only */
+    oc_svc_discharge(&w->svc->keys, &op->held);
     free(op);
     w->live--;
 }
@@ -223,16 +223,17 @@ static void gave_up(struct oc_svc_waiter *waiter) {
     oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_buffer);
 }
 
-static struct oc_svc_sweep *sweep_new(struct oc_svc_worker *w, struct oc_span prefix) {
-    uint64_t held = 0;
+static struct oc_svc_sweep *sweep_new(const struct oc_op *caller, struct oc_span prefix) {
+    struct oc_svc_worker *w = caller->w;
+    struct oc_svc_charge held = {0};
 
-    if (!oc_svc_hold_key(w->svc, &held, prefix.len + OC_KEY_MAX)) {
+    if (!oc_svc_hold_key(w->svc, caller, &held, prefix.len + OC_KEY_MAX)) {
         return NULL;
     }
     struct oc_svc_sweep *op =
         (struct oc_svc_sweep *)calloc(1, sizeof *op + prefix.len + OC_KEY_MAX);
     if (op == NULL) {
-        (void)oc_svc_hold_key(w->svc, &held, 0); /* gives back only */
+        oc_svc_discharge(&w->svc->keys, &held);
         return NULL;
     }
     op->w = w;
@@ -262,7 +263,7 @@ void oc_local_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *wha
         oc_op_end(caller, &(struct oc_op_result){0});
         return;
     }
-    struct oc_svc_sweep *op = sweep_new(w, prefix);
+    struct oc_svc_sweep *op = sweep_new(caller, prefix);
     if (op == NULL) {
         oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;

@@ -92,7 +92,7 @@ void oc_svc_write_free(struct oc_svc_write *op) {
     OC_CHECK(!op->pending && !op->committing && !op->task_runs && op->upload == NULL);
     drop_buffers(op);
     free(op->big_key);
-    (void)oc_svc_hold_key(w->svc, &op->key_held, 0); /* gives back only */
+    oc_svc_discharge(&w->svc->keys, &op->key_held);
     write_give(w, op);
     w->live--;
 }
@@ -386,7 +386,7 @@ static bool set_key(struct oc_svc_write *op, struct oc_span key) {
         return false;
     }
     if (key.len > sizeof op->key) {
-        bool held = oc_svc_hold_key(op->w->svc, &op->key_held, key.len);
+        bool held = oc_svc_hold_key(op->w->svc, op->caller, &op->key_held, key.len);
 
         copy = op->big_key = held ? (uint8_t *)malloc(key.len) : NULL;
         if (copy == NULL) {

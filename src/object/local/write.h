@@ -28,7 +28,7 @@ struct oc_svc_write {
     struct oc_op_meta meta;
     struct oc_write write; /* its key is in `key` or `big_key` */
     uint8_t *big_key;
-    uint64_t key_held; /* oc_svc_hold_key */
+    struct oc_svc_charge key_held; /* oc_svc_hold_key */
     bool is_delete;
     bool pending;         /* in the pending list */
     bool committing;      /* in a commit on a mover */

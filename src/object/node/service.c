@@ -127,12 +127,12 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
     if (s->ui != NULL) {
         oc_ui_init(s->ui, s);
     }
-    oc_budget_init(&s->forward, s->cfg.buffer_bytes / 2);
+    oc_budget_init(&s->forward.budget, s->cfg.buffer_bytes / 2);
     atomic_init(&s->phase, OC_SVC_LOADING);
     s->pools[OC_SVC_SMALL] = oc_blockpool_new(OC_SVC_SMALL_BLOCK, s->cfg.buffer_bytes / 8);
     s->pools[OC_SVC_LARGE] = oc_blockpool_new(OC_SVC_LARGE_BLOCK, s->cfg.buffer_bytes / 4);
     s->pools[OC_SVC_BULK] = oc_blockpool_new(OC_SVC_BULK_BLOCK, s->cfg.buffer_bytes / 8 * 5);
-    oc_budget_init(&s->keys, s->cfg.buffer_bytes / 8);
+    oc_budget_init(&s->keys.budget, s->cfg.buffer_bytes / 8);
     s->workers = (struct oc_svc_worker **)calloc(cfg->workers, sizeof *s->workers);
     s->shares =
         (struct oc_svc_share *)calloc((size_t)cfg->workers * OC_SVC_BLOCKS, sizeof *s->shares);
@@ -200,7 +200,8 @@ bool oc_svc_pressed(void *service) {
     const struct oc_svc *s = (const struct oc_svc *)service;
 
     return atomic_load_explicit(&s->waiting, memory_order_relaxed) > 0 ||
-           atomic_load_explicit(&s->forward.used, memory_order_relaxed) > s->forward.limit / 2;
+           atomic_load_explicit(&s->forward.budget.used, memory_order_relaxed) >
+               s->forward.budget.limit / 2;
 }
 
 void oc_svc_attach(struct oc_svc *s, struct oc_rpc_server *rpc, const struct oc_listener *grpc,

@@ -20,7 +20,7 @@ struct slot {
 struct batch {
     struct oc_list link;  /* first: oc_svc_free_later */
     struct oc_op *caller; /* NULL once it is over */
-    uint64_t charged;
+    struct oc_svc_charge charged;
     struct oc_op_entry *entries;
     size_t count, next;
     size_t slice_bytes;
@@ -41,7 +41,7 @@ static void cancel(void *state) {
         oc_op_cancel(&b->slots[__builtin_ctzll(left)].op);
     }
     oc_timer_done(&b->pause);
-    oc_budget_give(&w->svc->forward, b->charged);
+    oc_svc_discharge(&w->svc->forward, &b->charged);
     oc_svc_free_later(w, &b->link);
 }
 
@@ -151,27 +151,29 @@ static void copy_span(struct oc_span *span, uint8_t **at) {
 
 void oc_op_write_batch(struct oc_op *op, const struct oc_op_entry *entries, size_t count) {
     static const struct oc_op_driver driver = {.cancel = cancel};
-    struct oc_budget *budget = &op->w->svc->forward;
+    struct oc_svc_account *account = &op->w->svc->forward;
+    struct oc_svc_charge charged = {0};
     size_t slots = count < SLOTS ? count : SLOTS;
     size_t bytes = sizeof(struct batch) + slots * sizeof(struct slot) + count * sizeof *entries;
 
     for (size_t i = 0; i < count; i++) {
         bytes += entries[i].key.len + entries[i].value.len + entries[i].meta.content_type.len;
     }
-    if (!oc_budget_take(budget, bytes)) {
+    if (!oc_svc_charge(account, op, &charged, bytes)) {
         oc_op_refuse(op, OC_E_EXHAUSTED,
-                     bytes > budget->limit ? "the batch is larger than half of -buffer-memory"
-                                           : oc_svc_no_memory);
+                     bytes > account->budget.limit
+                         ? "the batch is larger than half of -buffer-memory"
+                         : oc_svc_no_memory);
         return;
     }
     struct batch *b = malloc(bytes);
 
     if (b == NULL) {
-        oc_budget_give(budget, bytes);
+        oc_svc_discharge(account, &charged);
         oc_op_refuse(op, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;
     }
-    *b = (struct batch){.caller = op, .charged = bytes, .count = count};
+    *b = (struct batch){.caller = op, .charged = charged, .count = count};
     oc_timer_init(&b->pause, op->w->loop, on_pause_over);
     b->entries = (struct oc_op_entry *)(void *)(b->slots + slots);
     uint8_t *at = (uint8_t *)(b->entries + count);

@@ -125,6 +125,7 @@ static struct oc_svc_waiter *waiter_of(struct oc_list *link) {
 static void leave(struct oc_svc_worker *w, struct oc_svc_waiter *waiter) {
     oc_list_remove(&waiter->link);
     --*waiter->others;
+    w->token_waiting[waiter->holder.slot] -= waiter->holder.count > 1;
     w->waiting_count--;
     atomic_fetch_sub_explicit(&share_of(w->svc, w->index, waiter->size)->waiting, 1,
                               memory_order_relaxed);
@@ -152,9 +153,11 @@ int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const str
     struct oc_list *list = &w->waiting[size];
     struct oc_list *before;
 
-    /* A connection's n-th waiter is served in the n-th round from now. */
+    /* It is served one round later for each waiter of its connection, and for each of its token. */
     waiter->others = op->waiting != NULL ? op->waiting : &w->own_waiting;
-    waiter->round = *waiter->others + (oc_list_empty(list) ? 0 : waiter_of(list->next)->round);
+    waiter->holder = op->holder;
+    waiter->round = *waiter->others + w->token_waiting[op->holder.slot] +
+                    (oc_list_empty(list) ? 0 : waiter_of(list->next)->round);
     if (!make_place(w, list, waiter->round)) {
         oc_svc_count(w->svc, OC_SVC_X_buffer_refused, 1);
         return OC_E_EXHAUSTED;
@@ -170,6 +173,7 @@ int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const str
     }
     oc_list_insert_before(before->next, &waiter->link);
     ++*waiter->others;
+    w->token_waiting[op->holder.slot] += op->holder.count > 1;
     w->waiting_count++;
     oc_svc_count(w->svc, OC_SVC_X_buffer_waiting, 1);
     want_timer(w);

@@ -23,8 +23,9 @@ struct oc_svc_waiter {
     struct oc_list link; /* initialised; in a list of the worker's while waiting */
     enum oc_svc_block size;
     uint32_t *others; /* how many calls of its connection wait */
-    uint64_t round;   /* served in the order of these */
-    bool dropped;     /* it lost its place; gave_up is due */
+    struct oc_holder holder;
+    uint64_t round; /* served in the order of these */
+    bool dropped;   /* it lost its place; gave_up is due */
     uint64_t deadline_ns;
     /* It needs so many buffers besides the first, and finds them in `extras`. All come at once, so
      * that no waiter holds some while it waits for others. */
@@ -51,8 +52,8 @@ struct oc_block *oc_svc_blocks_get(struct oc_svc_worker *w, struct oc_svc_waiter
 /* More than half of the bulk buffers are in use: read ahead less. */
 bool oc_svc_buffers_scarce(struct oc_svc_worker *w);
 /* Wait for one on behalf of `op`. OC_E_EXHAUSTED when too many wait already; then nothing will be
- * called. Connections have turns, and when the list is full the one with the most in it yields, so
- * that many calls of one peer do not shut out the few of another. */
+ * called. Connections and tokens have turns, and when the list is full the one with the most in it
+ * yields, so that many calls of one peer do not shut out the few of another. */
 int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const struct oc_op *op,
                 enum oc_svc_block size);
 void oc_svc_wait_cancel(struct oc_svc_worker *w, struct oc_svc_waiter *waiter);

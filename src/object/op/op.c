@@ -101,6 +101,7 @@ void oc_op_init_child(struct oc_op *op, const struct oc_op *parent, const struct
     op->sender = parent->sender;
     op->method = parent->method;
     op->waiting = parent->waiting;
+    op->holder = parent->holder;
 }
 
 static void mark_over(struct oc_op *op) {

@@ -25,6 +25,7 @@
 
 #include "base/err.h"
 #include "base/mem.h"
+#include "base/share.h"
 #include "base/span.h"
 #include "io/loop.h"
 #include "object/op/share.h"
@@ -233,6 +234,7 @@ struct oc_op {
     uint32_t *waiting;
     /* What the client may do; NULL: everything. `svc->ops` checks it when the operation starts. */
     const struct oc_grant *grant;
+    struct oc_holder holder; /* the token to whose shares its memory is charged */
     /* Remote only: the id of the member to ask, valid until the end. Empty: the owners. */
     struct oc_span member;
     bool by_layout; /* remote only: members and owners are those of the replicas' layout */

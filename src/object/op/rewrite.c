@@ -22,7 +22,7 @@ struct rewrite {
     struct oc_op get, put;
     uint64_t version;
     uint64_t left; /* bytes of the value */
-    uint64_t key_held;
+    struct oc_svc_charge key_held;
     unsigned attempts;
     size_t key_len;
     uint8_t key[];
@@ -35,7 +35,7 @@ static void cancel(void *state) {
 
     oc_op_cancel(&r->get);
     oc_op_cancel(&r->put);
-    (void)oc_svc_hold_key(r->get.w->svc, &r->key_held, 0); /* gives back only */
+    oc_svc_discharge(&r->get.w->svc->keys, &r->key_held);
     oc_svc_free_later(r->get.w, &r->link);
 }
 
@@ -168,7 +168,7 @@ void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *ops, struct oc_spa
     }
     struct rewrite *r = calloc(1, sizeof *r + key.len);
 
-    if (r == NULL || !oc_svc_hold_key(caller->w->svc, &r->key_held, key.len)) {
+    if (r == NULL || !oc_svc_hold_key(caller->w->svc, caller, &r->key_held, key.len)) {
         free(r);
         oc_op_refuse(caller, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/parse.h"
+#include "core/codec/grant.h"
 #include "core/codec/http_query.h"
 #include "core/route/route_choice.h"
 
@@ -96,19 +97,30 @@ void oc_svc_malformed(struct oc_svc_worker *w, struct oc_call *call) {
     oc_svc_refuse(w, call, OC_E_INTERNAL, oc_svc_malformed_text);
 }
 
-bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes) {
-    uint64_t want = bytes > OC_SVC_KEY_FREE ? bytes : 0;
-
-    if (want > *held) {
-        if (!oc_budget_take(&s->keys, want - *held)) {
-            oc_svc_count(s, OC_SVC_X_buffer_refused, 1);
-            return false;
-        }
-    } else if (want < *held) {
-        oc_budget_give(&s->keys, *held - want);
+bool oc_svc_charge(struct oc_svc_account *account, const struct oc_op *op, struct oc_svc_charge *c,
+                   uint64_t bytes) {
+    if (c->bytes == 0) {
+        c->holder = op != NULL ? op->holder : (struct oc_holder){0};
     }
-    *held = want;
+    if (bytes > c->bytes &&
+        !oc_share_take(&account->shares, &account->budget, c->holder, c->bytes, bytes - c->bytes)) {
+        return false;
+    }
+    if (bytes < c->bytes) {
+        oc_share_give(&account->shares, &account->budget, c->holder, c->bytes - bytes);
+    }
+    c->bytes = bytes;
     return true;
+}
+
+bool oc_svc_hold_key(struct oc_svc *s, const struct oc_op *op, struct oc_svc_charge *held,
+                     uint64_t bytes) {
+    bool ok = oc_svc_charge(&s->keys, op, held, bytes > OC_SVC_KEY_FREE ? bytes : 0);
+
+    if (!ok) {
+        oc_svc_count(s, OC_SVC_X_buffer_refused, 1);
+    }
+    return ok;
 }
 
 void oc_svc_count_stale(struct oc_svc *s, const struct oc_object *obj) {
@@ -150,6 +162,9 @@ void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_
     op->deadline_ns = oc_call_deadline_ns(call);
     op->caller_times_out = true;
     op->grant = oc_call_grant(call);
+    if (op->grant != NULL) {
+        op->holder = oc_holder(op->grant->token_id, op->grant->token_count);
+    }
     op->method = oc_svc_method_index(w->svc, oc_call_method(call));
     op->waiting = oc_call_connection_number(call);
     if (w->routes != NULL) {

@@ -99,11 +99,21 @@ struct oc_svc_share {
     _Atomic uint64_t served; /* while others wait, who has the least is next */
 };
 
+/* Memory that tokens share, and what one operation or buffer has of it. A charge starts zeroed. */
+struct oc_svc_account {
+    struct oc_budget budget;
+    struct oc_shares shares;
+};
+struct oc_svc_charge {
+    uint64_t bytes;
+    struct oc_holder holder;
+};
+
 struct oc_svc {
     struct oc_svc_config cfg;
     _Atomic int phase;
     struct oc_blockpool *pools[OC_SVC_BLOCKS];
-    struct oc_budget keys;       /* long keys of calls in progress */
+    struct oc_svc_account keys;  /* long keys of calls in progress */
     _Atomic unsigned waiting;    /* operations that wait for a buffer, of all workers */
     struct oc_svc_share *shares; /* cfg.workers times OC_SVC_BLOCKS of them */
     struct oc_movers *read_movers;
@@ -137,7 +147,7 @@ struct oc_svc {
     struct oc_ring_snapshot *view;     /* the last one; under `attached` */
     char shown[OC_PEERS_AUTHORIZATION]; /* to other nodes; empty: nothing; under `attached` */
     struct oc_peer_board board;
-    struct oc_budget forward; /* bytes on their way between clients and other nodes */
+    struct oc_svc_account forward; /* bytes on their way between clients and other nodes */
     struct oc_metrics *metrics;
     struct oc_ui *ui;
 };
@@ -152,9 +162,10 @@ struct oc_svc_worker {
 
     struct oc_list waiting[OC_SVC_BLOCKS]; /* struct oc_svc_waiter.link */
     size_t waiting_count;
-    uint32_t own_waiting;   /* for operations without oc_op.waiting */
-    struct oc_list dropped; /* struct oc_svc_waiter.link */
-    struct oc_list refused; /* struct oc_svc_task.link */
+    uint32_t token_waiting[OC_SHARE_SLOTS]; /* only if there are several tokens */
+    uint32_t own_waiting;                   /* for operations without oc_op.waiting */
+    struct oc_list dropped;                 /* struct oc_svc_waiter.link */
+    struct oc_list refused;                 /* struct oc_svc_task.link */
 
     struct oc_svc_early *early; /* gets.c: gets that wait for others of their turn */
     unsigned early_count;
@@ -216,9 +227,16 @@ void oc_svc_malformed(struct oc_svc_worker *w, struct oc_call *call);
 int oc_svc_method_index(const struct oc_svc *s, const struct oc_method *method);
 /* A value was served: from before an absence? Any thread. */
 void oc_svc_count_stale(struct oc_svc *s, const struct oc_object *obj);
-/* An operation's share in the budget for long keys becomes that of `bytes` of key; 0 gives it back.
- * False: there is none left, *held is as before, and the call is to be refused. */
-bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes);
+/* Changes a charge to `bytes`, for the token of `op`, which may be NULL. False: there is no room,
+ * and it is as before. */
+bool oc_svc_charge(struct oc_svc_account *account, const struct oc_op *op, struct oc_svc_charge *c,
+                   uint64_t bytes);
+static inline void oc_svc_discharge(struct oc_svc_account *account, struct oc_svc_charge *c) {
+    OC_CHECK(c->bytes == 0 || oc_svc_charge(account, NULL, c, 0));
+}
+/* Charges `keys` for a key of so many bytes, unless it is short. */
+bool oc_svc_hold_key(struct oc_svc *s, const struct oc_op *op, struct oc_svc_charge *held,
+                     uint64_t bytes);
 
 extern const char oc_svc_malformed_text[], oc_svc_no_buffer[], oc_svc_no_memory[],
     oc_svc_no_upload_buffer[];

@@ -62,13 +62,13 @@ struct oc_fan *oc_fan_new(struct oc_op *caller, const struct oc_fan_kind *kind, 
 
         fan->legs = (struct oc_fan_leg *)calloc(most, sizeof *fan->legs);
     }
-    if (fan == NULL || fan->legs == NULL || !oc_budget_take(&w->svc->forward, bytes)) {
+    if (fan == NULL || fan->legs == NULL ||
+        !oc_svc_charge(&w->svc->forward, caller, &fan->charged, bytes)) {
         free(fan == NULL ? NULL : fan->legs);
         free(fan);
         oc_op_refuse(caller, OC_E_EXHAUSTED, oc_forward_no_room);
         return NULL;
     }
-    fan->charged = bytes;
     fan->kind = kind;
     fan->w = w;
     fan->caller = caller;
@@ -143,7 +143,7 @@ static void fan_free(struct oc_fan *fan) {
         fan->kind->done(fan);
     }
     oc_buf_done(&fan->request);
-    oc_budget_give(&w->svc->forward, fan->charged);
+    oc_svc_discharge(&w->svc->forward, &fan->charged);
     oc_ref_put(fan->layout != NULL ? &fan->layout->ref : &fan->view->ref);
     free(fan->legs);
     free(fan);
@@ -270,7 +270,7 @@ static void leg_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
             give_up(leg, OC_E_EXHAUSTED, "its response is too large");
             return;
         }
-        leg->fill = oc_forward_buffer_new(fan->w->svc, (size_t)message_len);
+        leg->fill = oc_forward_buffer_new(fan->w->svc, fan->caller, (size_t)message_len);
         if (leg->fill == NULL) {
             leg->no_room = true;
             give_up(leg, OC_E_EXHAUSTED, oc_forward_no_room);

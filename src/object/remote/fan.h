@@ -52,7 +52,7 @@ struct oc_fan {
     uint64_t epoch;
     uint32_t only;                  /* oc_op.member in the view, or OC_RING_NOBODY */
     struct oc_buf request;          /* of all legs that have none of their own */
-    uint64_t charged;               /* for it, or what the legs have of it */
+    struct oc_svc_charge charged;   /* for it, or what the legs have of it */
     bool partial;                   /* what cannot answer is left out */
     struct oc_metadata metadata[2]; /* those that have a name are sent */
     struct oc_fan_leg *legs;

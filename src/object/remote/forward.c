@@ -99,7 +99,7 @@ static int value_piece(void *user, struct oc_span piece) {
         if (op->fill == NULL) {
             size_t cap = op->left < OC_FORWARD_BYTES ? (size_t)op->left : OC_FORWARD_BYTES;
 
-            op->fill = oc_forward_buffer_new(op->w->svc, cap);
+            op->fill = oc_forward_buffer_new(op->w->svc, op->caller, cap);
             if (op->fill == NULL) {
                 return OC_E_EXHAUSTED;
             }
@@ -253,7 +253,7 @@ static int make_request(struct forward *op, struct oc_span key, struct oc_peer_r
 
     rq->first = oc_span(op->local, n);
     if (n > sizeof op->local) {
-        op->big = oc_forward_buffer_new(op->w->svc, n);
+        op->big = oc_forward_buffer_new(op->w->svc, op->caller, n);
         if (op->big == NULL) {
             return OC_E_EXHAUSTED;
         }

@@ -14,7 +14,7 @@ struct oc_forward_buffer {
     struct oc_ref ref;
     struct oc_list link; /* its user's */
     struct oc_svc *svc;
-    uint64_t charged;
+    struct oc_svc_charge charged;
     size_t cap, len;
     uint8_t data[]; /* OC_FORWARD_ROOM bytes, then cap */
 };
@@ -22,7 +22,8 @@ static inline uint8_t *oc_forward_bytes(struct oc_forward_buffer *b) {
     return b->data + OC_FORWARD_ROOM;
 }
 /* NULL: the budget or the memory is exhausted. */
-struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, size_t cap);
+struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, const struct oc_op *op,
+                                                size_t cap);
 void oc_forward_buffer_put(struct oc_forward_buffer *b); /* NULL is fine */
 extern const char oc_forward_no_room[];
 

@@ -97,7 +97,7 @@ static int gather(struct oc_fan *fan, struct oc_span message) {
     }
     while (data.len > 0) {
         size_t n = data.len < OC_FORWARD_BYTES ? data.len : OC_FORWARD_BYTES;
-        struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, n);
+        struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, fan->caller, n);
 
         if (b == NULL) {
             return OC_E_EXHAUSTED;

@@ -256,7 +256,7 @@ static bool flush(struct put *op, uint64_t coming) {
 
 /* Replaces *b, which may be NULL, with a buffer of `cap` bytes that begins with `keep`. */
 static bool grow(struct put *op, struct oc_forward_buffer **b, size_t cap, struct oc_span keep) {
-    struct oc_forward_buffer *bigger = oc_forward_buffer_new(op->w->svc, cap);
+    struct oc_forward_buffer *bigger = oc_forward_buffer_new(op->w->svc, op->caller, cap);
 
     if (bigger == NULL) {
         return fail(op, OC_E_EXHAUSTED, oc_forward_no_room);

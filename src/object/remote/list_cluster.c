@@ -59,7 +59,7 @@ static void on_retry(struct oc_timer *timer) {
     struct oc_svc *s = l->fan->w->svc;
 
     if (l->fan->w->routes->lists_retrying >= RETRYING_MAX ||
-        atomic_load(&s->forward.used) > s->forward.limit / 2) {
+        atomic_load(&s->forward.budget.used) > s->forward.budget.limit / 2) {
         retry_later(l);
         return;
     }
@@ -119,7 +119,7 @@ static struct oc_span name_missing(const struct oc_fan *fan, char missing[PARTIA
 static void send_page(struct oc_fan *fan, const struct oc_merge *m, struct oc_span token) {
     size_t tail = oc_cache_list_tail_encode(NULL, 0, token, m->more);
     size_t len = (size_t)m->bytes + tail;
-    struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, len);
+    struct oc_forward_buffer *b = oc_forward_buffer_new(fan->w->svc, fan->caller, len);
 
     if (b == NULL) {
         wait_for_room(fan);

@@ -26,20 +26,21 @@ static void buffer_release(struct oc_ref *ref) {
     struct oc_forward_buffer *b = OC_CONTAINER(ref, struct oc_forward_buffer, ref);
 
     oc_list_remove(&b->link);
-    oc_budget_give(&b->svc->forward, b->charged);
+    oc_svc_discharge(&b->svc->forward, &b->charged);
     free(b);
 }
 
-struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, size_t cap) {
-    uint64_t charged = sizeof(struct oc_forward_buffer) + OC_FORWARD_ROOM + cap;
+struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, const struct oc_op *op,
+                                                size_t cap) {
+    struct oc_svc_charge charged = {0};
     struct oc_forward_buffer *b = NULL;
 
-    if (!oc_budget_take(&s->forward, charged)) {
+    if (!oc_svc_charge(&s->forward, op, &charged, sizeof *b + OC_FORWARD_ROOM + cap)) {
         return NULL;
     }
-    b = (struct oc_forward_buffer *)malloc((size_t)charged);
+    b = (struct oc_forward_buffer *)malloc((size_t)charged.bytes);
     if (b == NULL) {
-        oc_budget_give(&s->forward, charged);
+        oc_svc_discharge(&s->forward, &charged);
         return NULL;
     }
     oc_ref_init(&b->ref, buffer_release);

@@ -246,7 +246,7 @@ static void serve_exchange(struct oc_call *call, struct oc_span message) {
         return;
     }
     struct exchange *x = count > ITEMS_MAX ? NULL : malloc(sizeof *x + count * sizeof x->items[0]);
-    struct oc_forward_buffer *request = oc_forward_buffer_new(w->svc, message.len);
+    struct oc_forward_buffer *request = oc_forward_buffer_new(w->svc, NULL, message.len);
     int rc = x == NULL || request == NULL ? OC_E_EXHAUSTED : 1;
 
     if (rc > 0 && message.len > 0) {

@@ -98,7 +98,7 @@ static bool hold_data(struct get *g, const struct oc_op_data *data) {
     if (g->value.len > OC_INLINE_MAX) {
         return oc_request_hold(&g->rq, data->slices, data->count);
     }
-    struct oc_forward_buffer *b = oc_forward_buffer_new(g->rq.w->svc, data->len);
+    struct oc_forward_buffer *b = oc_forward_buffer_new(g->rq.w->svc, g->rq.caller, data->len);
 
     if (b == NULL) {
         return false;

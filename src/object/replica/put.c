@@ -340,7 +340,7 @@ static bool collect(struct put *p, struct oc_span bytes) {
     if (need > p->cap) {
         size_t cap = p->large ? need + p->len : need + (size_t)p->coming + p->len;
         struct oc_forward_buffer *b =
-            need <= SPILL_MAX ? oc_forward_buffer_new(p->rq.w->svc, cap) : NULL;
+            need <= SPILL_MAX ? oc_forward_buffer_new(p->rq.w->svc, p->rq.caller, cap) : NULL;
 
         if (b == NULL) {
             return false;

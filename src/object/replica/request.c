@@ -48,7 +48,8 @@ struct oc_replica_request *oc_request_new(struct oc_svc_worker *w, struct oc_op 
     uint8_t *copy = rq->short_key;
 
     if (key.len > sizeof rq->short_key) {
-        copy = rq->owned = oc_svc_hold_key(w->svc, &rq->key_held, key.len) ? malloc(key.len) : NULL;
+        copy = rq->owned =
+            oc_svc_hold_key(w->svc, rq->caller, &rq->key_held, key.len) ? malloc(key.len) : NULL;
     }
     if (copy == NULL) {
         oc_request_refuse(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
@@ -70,7 +71,7 @@ struct oc_span *oc_request_copy(struct oc_replica_request *rq, const struct oc_s
     }
     struct oc_span *copies = rq->owned = malloc(count * sizeof *copies + bytes + 1);
 
-    if (copies == NULL || !oc_svc_hold_key(rq->w->svc, &rq->key_held, bytes)) {
+    if (copies == NULL || !oc_svc_hold_key(rq->w->svc, rq->caller, &rq->key_held, bytes)) {
         oc_request_refuse(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
         return NULL;
     }
@@ -159,9 +160,9 @@ void oc_request_free_retired(struct oc_replica_worker *rw) {
     for (struct oc_list *it; (it = oc_list_pop_front(&rw->retired)) != NULL;) {
         struct oc_replica_request *rq = OC_CONTAINER(it, struct oc_replica_request, link);
 
-        if (rq->owned != NULL || rq->key_held != 0) {
+        if (rq->owned != NULL || rq->key_held.bytes != 0) {
             free(rq->owned);
-            (void)oc_svc_hold_key(rw->w->svc, &rq->key_held, 0); /* gives back only */
+            oc_svc_discharge(&rw->w->svc->keys, &rq->key_held);
         }
         if (rq->held != NULL) {
             oc_request_drop_held(rq);

@@ -14,8 +14,8 @@ struct oc_replica_request {
     struct oc_svc_worker *w;
     void (*step)(struct oc_replica_request *rq); /* after a wait */
     struct oc_span key;
-    void *owned;       /* freed with the request */
-    uint64_t key_held; /* oc_svc_hold_key */
+    void *owned;                   /* freed with the request */
+    struct oc_svc_charge key_held; /* oc_svc_hold_key */
     struct oc_forward_buffer *buffer;
     struct oc_slice *held; /* see oc_request_hold */
     unsigned held_count;

@@ -29,6 +29,7 @@ void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *
 
     oc_op_init(&rq->op, c->w->svc, sink);
     rq->op.waiting = &c->waiting;
+    rq->op.holder = c->holder;
 }
 
 struct oc_resp_request *oc_resp_request_new(struct oc_resp_conn *c, enum oc_resp_reply reply,

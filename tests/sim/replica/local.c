@@ -96,7 +96,7 @@ void sim_inner_end(void *inner) {
     struct sim_inner *in = inner;
 
     if (in->op != NULL && in->result.code == 0 && !is_write(in)) {
-        struct oc_forward_buffer *b = oc_forward_buffer_new(&in->node->svc, in->bytes.len);
+        struct oc_forward_buffer *b = oc_forward_buffer_new(&in->node->svc, NULL, in->bytes.len);
 
         if (in->bytes.len > 0) {
             memcpy(b->data, in->bytes.data, in->bytes.len);

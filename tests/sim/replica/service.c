@@ -16,7 +16,9 @@ static void release_buffer(struct oc_ref *ref) {
     free(ref);
 }
 
-struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, size_t cap) {
+struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, const struct oc_op *op,
+                                                size_t cap) {
+    (void)op; /* budgets are not simulated */
     struct oc_forward_buffer *b = sim_alloc(sizeof *b + OC_FORWARD_ROOM + cap);
 
     *b = (struct oc_forward_buffer){.svc = s, .cap = cap};
@@ -46,7 +48,12 @@ void oc_svc_count_read(struct oc_svc *s, bool file, int code, uint64_t bytes) {
 }
 void oc_svc_count_route(struct oc_svc *s, enum oc_svc_routed where) {
 }
-bool oc_svc_hold_key(struct oc_svc *s, uint64_t *held, uint64_t bytes) {
+bool oc_svc_charge(struct oc_svc_account *account, const struct oc_op *op, struct oc_svc_charge *c,
+                   uint64_t bytes) {
+    return true;
+}
+bool oc_svc_hold_key(struct oc_svc *s, const struct oc_op *op, struct oc_svc_charge *held,
+                     uint64_t bytes) {
     return true;
 }
 bool oc_op_check_type(struct oc_op *op, const struct oc_op_meta *meta) {
