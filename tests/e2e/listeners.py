@@ -346,6 +346,11 @@ class Http(NodeListener):
 
         self.check_share_of_connections(log_in)
 
+    def share_leaves_a_lone_batch_all_memory(self):
+        self.with_tokens("-buffer-memory", "16MiB")
+        body = json.dumps({"objects": [{"key": "k", "value": "A" * 4_000_000}]})
+        assert self.status("POST", "/v1/batch/put", body, Authorization="Bearer one") == 200
+
     def share_of_batches(self):
         self.with_tokens("-buffer-memory", "8MiB", "-stall-timeout", "10m")
         head = b"POST /v1/batch/get HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer one\r\n"

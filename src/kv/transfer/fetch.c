@@ -14,6 +14,8 @@
 #define FALLBACK_NS (5 * OC_NS_PER_S)
 /* A source that cannot queue our request is asked again after a pause that grows to this. */
 #define POLL_MS_MAX 40u
+/* After its request for a grant, a fetch makes room for further blocks for at most this long. */
+#define ROOM_NS (2 * OC_NS_PER_S)
 
 static const struct oc_kv_transfer *transfer_of(const struct oc_kv_fetch *f) {
     return f->fetcher->transfer;
@@ -345,7 +347,9 @@ static void start_read(struct oc_kv_fetch *f) {
         memcpy(b->crcs, f->checksums + f->read.count * slots, slots * sizeof *b->crcs);
         f->read.blocks[f->read.count++] = b;
     }
-    if (effort->paused && oc_timer_start(&f->retry, 0, 0) == 0) {
+    /* The source revokes a grant that is not read. Another fetch brings the rest. */
+    bool late = f->read.count > 0 && now_ns(f) - f->call_ns > ROOM_NS;
+    if (effort->paused && !late && oc_timer_start(&f->retry, 0, 0) == 0) {
         return;
     }
     if (f->read.count == 0) {

@@ -224,6 +224,7 @@ static void start_writes(struct oc_svc_http *h) {
     }
     h->op.sink = &sink;
     h->op.want_version = true;
+    h->op.admitted = true;
     oc_op_write_batch(&h->op, b->entries, b->count);
 }
 

@@ -116,6 +116,7 @@ static bool start_next(struct batch *b) {
     b->slice_bytes += e->key.len + e->value.len;
     oc_op_init_child(&s->op, b->caller, &sink);
     s->op.grant = b->caller->grant;
+    s->op.admitted = true;
     if (e->is_delete) {
         ops->del(&s->op, e->key, &e->meta);
     } else {

@@ -125,7 +125,9 @@ static struct oc_svc_waiter *waiter_of(struct oc_list *link) {
 static void leave(struct oc_svc_worker *w, struct oc_svc_waiter *waiter) {
     oc_list_remove(&waiter->link);
     --*waiter->others;
-    w->token_waiting[waiter->holder.slot] -= waiter->holder.count > 1;
+    if (waiter->token_others != NULL) {
+        --*waiter->token_others;
+    }
     w->waiting_count--;
     atomic_fetch_sub_explicit(&share_of(w->svc, w->index, waiter->size)->waiting, 1,
                               memory_order_relaxed);
@@ -153,9 +155,9 @@ int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const str
     struct oc_list *list = &w->waiting[size];
     struct oc_list *before;
 
-    /* It is served one round later for each waiter of its connection, and for each of its token. */
+    /* It is served one round later for each waiter of its connection, and for each waiting
+     * connection of its token. */
     waiter->others = op->waiting != NULL ? op->waiting : &w->own_waiting;
-    waiter->holder = op->holder;
     waiter->round = *waiter->others + w->token_waiting[op->holder.slot] +
                     (oc_list_empty(list) ? 0 : waiter_of(list->next)->round);
     if (!make_place(w, list, waiter->round)) {
@@ -172,8 +174,11 @@ int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const str
         before = before->prev;
     }
     oc_list_insert_before(before->next, &waiter->link);
-    ++*waiter->others;
-    w->token_waiting[op->holder.slot] += op->holder.count > 1;
+    waiter->token_others = NULL;
+    if (++*waiter->others == 1 && op->holder.count > 1) {
+        waiter->token_others = &w->token_waiting[op->holder.slot];
+        ++*waiter->token_others;
+    }
     w->waiting_count++;
     oc_svc_count(w->svc, OC_SVC_X_buffer_waiting, 1);
     want_timer(w);

@@ -22,10 +22,10 @@ static_assert(OC_SVC_BULK_BLOCK >= OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES,
 struct oc_svc_waiter {
     struct oc_list link; /* initialised; in a list of the worker's while waiting */
     enum oc_svc_block size;
-    uint32_t *others; /* how many calls of its connection wait */
-    struct oc_holder holder;
-    uint64_t round; /* served in the order of these */
-    bool dropped;   /* it lost its place; gave_up is due */
+    uint32_t *others;       /* how many calls of its connection wait */
+    uint32_t *token_others; /* likewise connections of its token; NULL if it is not counted there */
+    uint64_t round;         /* served in the order of these */
+    bool dropped;           /* it lost its place; gave_up is due */
     uint64_t deadline_ns;
     /* It needs so many buffers besides the first, and finds them in `extras`. All come at once, so
      * that no waiter holds some while it waits for others. */

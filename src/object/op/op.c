@@ -102,6 +102,7 @@ void oc_op_init_child(struct oc_op *op, const struct oc_op *parent, const struct
     op->method = parent->method;
     op->waiting = parent->waiting;
     op->holder = parent->holder;
+    op->admitted = parent->admitted;
 }
 
 static void mark_over(struct oc_op *op) {

@@ -235,6 +235,9 @@ struct oc_op {
     /* What the client may do; NULL: everything. `svc->ops` checks it when the operation starts. */
     const struct oc_grant *grant;
     struct oc_holder holder; /* the token to whose shares its memory is charged */
+    /* Part of a batch of writes that has been charged and received whole. It does not depend on the
+     * client any more, so it may exceed the share. */
+    bool admitted;
     /* Remote only: the id of the member to ask, valid until the end. Empty: the owners. */
     struct oc_span member;
     bool by_layout; /* remote only: members and owners are those of the replicas' layout */

@@ -99,11 +99,13 @@ void oc_svc_malformed(struct oc_svc_worker *w, struct oc_call *call) {
 
 bool oc_svc_charge(struct oc_svc_account *account, const struct oc_op *op, struct oc_svc_charge *c,
                    uint64_t bytes) {
+    uint64_t own = op != NULL && op->admitted ? UINT64_MAX : c->bytes;
+
     if (c->bytes == 0) {
         c->holder = op != NULL ? op->holder : (struct oc_holder){0};
     }
     if (bytes > c->bytes &&
-        !oc_share_take(&account->shares, &account->budget, c->holder, c->bytes, bytes - c->bytes)) {
+        !oc_share_take(&account->shares, &account->budget, c->holder, own, bytes - c->bytes)) {
         return false;
     }
     if (bytes < c->bytes) {
