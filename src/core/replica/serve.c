@@ -53,6 +53,15 @@ static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool 
     return pending && oc_pending_add(r, key, stamp, false) != 0 ? OC_E_UNAVAILABLE : 0;
 }
 
+/* With the lock. After a rejoin or a merge, an entry that is no longer valid must first outdate the
+ * others' older copies. Until then nothing older takes its place. */
+static bool keeps_later(struct oc_replica *r, struct oc_span key, uint64_t stamp, uint64_t since) {
+    struct oc_copy own;
+
+    return oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE &&
+           r->env.peek(r->env.ctx, key, &own) && own.seq <= since && own.stamp > stamp;
+}
+
 static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
                   void (*done)(struct oc_ask *ask)) {
     const struct oc_replica_env *env = &ask->io->replica->env;
@@ -159,7 +168,8 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     }
     ask->ticket = oc_storing_begin(r, l->generation);
     oc_replica_lock(r);
-    int rc = since == OC_NOT_HELD ? OC_E_EXISTS : admit(r, item->key, item->stamp, true);
+    bool takes = since != OC_NOT_HELD && !keeps_later(r, item->key, item->stamp, since);
+    int rc = takes ? admit(r, item->key, item->stamp, true) : OC_E_EXISTS;
 
     oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_STORED,
                                                           .member = item->from,
@@ -173,7 +183,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
         return;
     }
     /* The purge may not have come to the key yet, and the older value must go now. */
-    if (rc == OC_E_EXISTS && since != OC_NOT_HELD) {
+    if (rc == OC_E_EXISTS && takes) {
         ask->reply.replaced_by = OC_REPLACED_BY_NOTHING;
         store(ask, OC_COPY_DELETED, since, write_stored);
         return;
@@ -229,16 +239,6 @@ static void report(struct oc_replica *r, enum oc_members_event_type type,
     oc_replica_unlock(r);
 }
 
-/* After a rejoin or a merge, an entry that is no longer valid must first outdate the others' older
- * copies. */
-static bool is_outdating(struct oc_replica *r) {
-    oc_replica_lock(r);
-    bool outdating = oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE;
-
-    oc_replica_unlock(r);
-    return outdating;
-}
-
 /* Whether we may have taken a later write than the hinted one while both sides of a split served
  * the key, and have lost it since. The split log lacks such writes; an older value shows that we
  * have not, and so does the marker that replaced it when we were told of the hint. */
@@ -270,9 +270,12 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     const struct oc_item *item = &ask->item;
     uint64_t since = oc_layout_since(l, oc_fnv1a32(item->key));
     struct oc_copy own;
-    bool there = r->env.peek(r->env.ctx, item->key, &own);
-    bool have = there && own.seq > since;
-    bool keeps = there && !have && own.stamp > item->stamp && is_outdating(r);
+    bool have = r->env.peek(r->env.ctx, item->key, &own) && own.seq > since;
+
+    oc_replica_lock(r);
+    bool keeps = keeps_later(r, item->key, item->stamp, since);
+
+    oc_replica_unlock(r);
     bool news = since != OC_NOT_HELD && !keeps &&
                 (!have || own.stamp < item->stamp ||
                  (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
@@ -326,7 +329,8 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
     (void)oc_clock_see(r, stamp); /* hellos spread a step of the clock */
     oc_replica_lock(r);
     /* As in serve_write; the write's marker follows. */
-    bool doubtful = pending && stamp < atomic_load(&r->dirty_stamp);
+    bool doubtful =
+        (pending && stamp < atomic_load(&r->dirty_stamp)) || keeps_later(r, key, stamp, since);
     int rc = since == OC_NOT_HELD || doubtful ? OC_E_EXISTS : admit(r, key, stamp, pending);
 
     /* The claim outlasts the write to the store. */
