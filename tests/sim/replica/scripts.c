@@ -574,6 +574,15 @@ static void merge_without_gaps(void) {
     }
 }
 
+/* No value may be lost. */
+static void merge_an_unused_node(void) {
+    sim.idle = true;
+    cut_in_two(1u << 0);
+    start(&sim.nodes[0]);
+    sim_world_run(2000);
+    restart(&sim.nodes[0]);
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -623,4 +632,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {merge_after_expiry, 1, 2, true},
     {merge_after_expiry, 3, 3, true},
     {merge_without_gaps, 2, 3, false},
+    {merge_an_unused_node, 1, 3, false},
 };

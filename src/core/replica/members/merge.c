@@ -46,12 +46,22 @@ bool oc_merge_has_gaps(const struct oc_members *m) {
            m->stored_until_s <= r->env.time_s(r->env.ctx) + r->cfg.remove_after_ms / 1000;
 }
 
+/* It started empty, and has had neither a write nor a member that could send it a copy. */
+static bool is_unused(const struct oc_members *m) {
+    bool unused = m->r->cfg.empty && m->stored_until_s == OC_NO_WRITES;
+
+    oc_table_each (peer, m) {
+        unused = unused && peer->session == 0;
+    }
+    return unused;
+}
+
 void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     const struct oc_row *own = &m->self->row;
     /* A node that brings values from before replication has never been reset. */
     bool has_copies = !own->newcomer && m->progress.reset_at > 1;
 
-    peer->foreign = own->role != OC_ROLE_JOINING || has_copies;
+    peer->foreign = (own->role != OC_ROLE_JOINING || has_copies) && !is_unused(m);
     if (own->role != OC_ROLE_JOINING && m->leftover_op == 0 && h->removed_birth < own->birth) {
         oc_members_log(m, false, "merging with nodes that started apart", peer->seat->id);
         m->leftover_op = OC_ITEM_OFFER;
