@@ -15,6 +15,9 @@ void oc_merge_limit(struct oc_members *m, uint64_t until_s) {
 }
 
 void oc_merge_note_write(struct oc_members *m, uint64_t until_s) {
+    if (!m->has_written) {
+        m->has_written = true;
+    }
     if (until_s < atomic_load_explicit(&m->stored_until_s, memory_order_relaxed)) {
         oc_replica_lock(m->r);
         oc_merge_limit(m, until_s);

@@ -19,6 +19,7 @@ enum oc_acquaintance {
 /* Whether a member could know of our writes. */
 enum oc_former {
     OC_FORMER_NONE,
+    OC_FORMER_STRANGER, /* it was never up as an owner */
     OC_FORMER_WITNESS,
     OC_FORMER_UNLOGGED,
     OC_FORMER_REMOVED, /* and marked UNLOGGED */
@@ -135,6 +136,7 @@ struct oc_members {
     /* Until this time of the store, every write that this node has coordinated is on its owners, or
      * a later one is. */
     _Atomic uint64_t stored_until_s;
+    _Atomic bool has_written;       /* in this run */
     uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
 
     uint64_t journal_bytes, journal_base; /* now, and when it was last replaced */

@@ -31,10 +31,12 @@ static enum oc_former former_of(const struct peer *peer) {
     if (peer->row.split == OC_SPLIT_UNLOGGED) {
         return oc_is_member(peer) ? OC_FORMER_UNLOGGED : OC_FORMER_REMOVED;
     }
-    return oc_is_member(peer) && peer->acquaintance == OC_PEER_KNOWN &&
-                   peer->row.role != OC_ROLE_JOINING
+    if (!oc_is_member(peer)) {
+        return OC_FORMER_NONE;
+    }
+    return peer->acquaintance == OC_PEER_KNOWN && peer->row.role != OC_ROLE_JOINING
                ? OC_FORMER_WITNESS
-               : OC_FORMER_NONE;
+               : OC_FORMER_STRANGER;
 }
 
 /* Only the row of `to` stays, and it sends us the others. Without any, the nodes that leave our

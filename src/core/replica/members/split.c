@@ -141,17 +141,25 @@ void oc_split_yield(struct oc_members *m, const struct peer *peer, uint64_t owne
 
 void oc_split_survey(struct oc_members *m) {
     const struct peer *unlogged = NULL;
+    const struct peer *stranger = NULL;
     bool witness = false;
+    bool related = false;
 
     oc_table_each (peer, m) {
         if (peer->row.birth == peer->forgotten_birth &&
             (oc_is_member(peer) || oc_was_drained(&peer->row))) {
             unlogged = peer->former == OC_FORMER_UNLOGGED ? peer : unlogged;
             witness = witness || peer->former == OC_FORMER_WITNESS;
+            stranger = peer->former == OC_FORMER_STRANGER ? peer : stranger;
+            related = related || peer->former != OC_FORMER_STRANGER;
         }
     }
     if (unlogged != NULL && !witness && is_rejoining(m)) {
         outdate_all(m, unlogged, m->apart_stamp + 1);
+    }
+    /* We have kept no log for a side of which we knew nobody. */
+    if (stranger != NULL && !related && is_rejoining(m) && oc_merge_has_gaps(m)) {
+        outdate_all(m, stranger, m->has_written ? m->self->row.birth : m->r->started_stamp + 1);
     }
 }
 
