@@ -121,7 +121,9 @@ void oc_kv_hint_start(struct oc_call *call, struct oc_kv_manager *m,
     if (m->stopping || part.ns == NULL || (m->engines.tenants.others > 0 && !part.ns->charged)) {
         oc_kv_http_error(call, m->stopping ? 503 : 404,
                          m->stopping ? "the manager is shutting down"
-                                     : "no engine of this manager has opened the namespace");
+                                     : "no engine of this manager has opened the namespace, so its "
+                                       "layout and tenant are unknown; start the engine, wait "
+                                       "until GET /namespaces lists it, and repeat this");
         return;
     }
     struct prefetch *p = prefetch_new(call, m, part.ns->share, (uint64_t)params[1].number * 1000);
