@@ -60,8 +60,8 @@
       "it for a while.",                                                                           \
       .min = 10, .max = 600000)                                                                    \
     X(INT64, shared_refresh_ms, "shared-cache-refresh-ms", "30000",                                \
-      "Least time between two checks of a block that is in use. A check keeps it from eviction, "  \
-      "or has it written again.",                                                                  \
+      "Time between two checks of a block that is in use, unless its chain grows. A check keeps "  \
+      "it from eviction, or has it written again.",                                                \
       .min = 0, .max = 86400000)                                                                   \
     X(INT64, shared_flush_ms, "shared-cache-flush-ms", "5000",                                     \
       "Longest time that a stopping manager spends on the blocks that are not written yet.",       \

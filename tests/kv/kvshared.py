@@ -9,7 +9,7 @@ import socketserver
 import subprocess
 import threading
 import time
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import quote
@@ -98,7 +98,7 @@ class SlowLink(socketserver.ThreadingTCPServer):
     def __init__(self, kv, node, bytes_per_s):
         super().__init__(("127.0.0.1", 0), None)
         self.address, self.node = f"127.0.0.1:{self.server_address[1]}", node
-        self.bytes_per_s, self.lock = bytes_per_s, threading.Lock()
+        self.bytes_per_s, self.lock, self.free_s = bytes_per_s, threading.Lock(), 0
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
         kv.callback(self.server_close)
         kv.callback(self.shutdown)
@@ -108,12 +108,19 @@ class SlowLink(socketserver.ThreadingTCPServer):
             threading.Thread(target=self._copy, args=[node, client], daemon=True).start()
             self._copy(client, node)
 
+    def _pace(self, nbytes):
+        """It makes up for late wake-ups, which would slow the link down on a loaded machine."""
+        with self.lock:
+            self.free_s = max(self.free_s, time.monotonic() - 0.2) + nbytes / self.bytes_per_s
+            if (wait_s := self.free_s - time.monotonic()) > 0:
+                time.sleep(wait_s)
+
     def _copy(self, source, target):
         with suppress(OSError):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(65536):
-                with self.lock if len(data) > 8192 else nullcontext():
-                    time.sleep(len(data) / self.bytes_per_s)
+                if len(data) > 8192:
+                    self._pace(len(data))
                 target.sendall(data)
             target.shutdown(socket.SHUT_RDWR)
 

@@ -27,6 +27,15 @@ uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_diges
 bool oc_kv_epochs_raise(struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint64_t epoch);
 bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other);
 
+/* Whether a name, or with NULL any, was dropped after `epoch`. An entry that is just one above is
+ * no drop, but a mark of the shared tier; see core/shared/root.h. */
+static inline bool oc_kv_epochs_dropped(const struct oc_kv_epochs *t,
+                                        const struct oc_kv_digest *name, uint64_t epoch) {
+    uint64_t last = oc_kv_epochs_get(t, name);
+
+    return last > epoch && (name != NULL || last - 1 > epoch);
+}
+
 /* The low bits of an epoch say who dropped the name. They travel and are stored with it, so every
  * manager can count a tenant's names, also after a restart. The operator's tag is 0. */
 uint16_t oc_kv_epoch_tag(const char *tenant);

@@ -42,25 +42,31 @@ void oc_kv_backlog_done(struct oc_kv_backlog *b) {
     free(b->growing);
 }
 
-void oc_kv_backlog_renew(struct oc_kv_backlog *b) {
-    oc_kv_memo_forget_all(&b->memo);
-    b->fence = OC_PLANT(KV_SHARED_NO_FENCE) ? 0 : b->store->sequence;
+void oc_kv_backlog_saved(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
+    struct oc_kv_known *k = oc_kv_memo_get(&b->memo, block->node.code);
+
+    if (!k->present) {
+        k->checksum = oc_kv_block_checksum(block);
+        b->early_checks += b->early_checks < CLIMB_BLOCKS ? OC_KV_EARLY_CHECKS : 0;
+    }
 }
 
-/* As oc_kv_store_record, but a block that must not be written is not present. */
-static uint64_t look_up(const struct oc_kv_backlog *b, uint64_t code, struct oc_kv_record *ret) {
-    uint64_t parent = oc_kv_store_record(b->store, code, ret);
+static bool is_doubted(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
+    const struct oc_kv_known *k = b->doubts ? oc_kv_memo_find(&b->memo, block->node.code) : NULL;
 
-    ret->present = ret->present && ret->sequence > b->fence;
-    return parent;
+    return b->doubts && (k == NULL || k->checksum != oc_kv_block_checksum(block));
 }
 
-/* NULL if the block is on no local tier, or must not be written. */
+bool oc_kv_backlog_wants_bytes(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
+    return is_doubted(b, block) && oc_kv_memo_present(&b->memo, block->node.code) == NULL;
+}
+
+/* NULL if the block is on no local tier. */
 static struct oc_kv_namespace *identify(const struct oc_kv_backlog *b, uint64_t code,
                                         struct oc_span *ret_hash) {
     struct oc_kv_record record;
 
-    (void)look_up(b, code, &record); /* the parent is not needed */
+    (void)oc_kv_store_record(b->store, code, &record); /* the parent is not needed */
     *ret_hash = record.hash;
     return record.present ? oc_kv_namespace_find(b->store, record.ns) : NULL;
 }
@@ -128,14 +134,20 @@ static void push(struct oc_kv_backlog *b, uint64_t code, uint64_t bytes, uint64_
     *slot(b, b->count++) = code;
 }
 
-/* Queues the blocks from `code` upward that are due, the earliest first. */
-static void climb(struct oc_kv_backlog *b, uint64_t code, uint64_t bytes, uint64_t now_ns) {
+/* Queues the blocks from `code` upward that are due, or with `early` all, the earliest first. */
+static void climb(struct oc_kv_backlog *b, uint64_t code, uint64_t bytes, bool early,
+                  uint64_t now_ns) {
     size_t count = 0;
 
     while (code != 0 && count < CLIMB_BLOCKS && room(b) > 0 && !OC_PLANT(KV_SHARED_NO_ANCESTORS)) {
         struct oc_kv_record record;
-        uint64_t parent = look_up(b, code, &record);
+        uint64_t parent = oc_kv_store_record(b->store, code, &record);
+        struct oc_kv_known *k = early ? oc_kv_memo_find(&b->memo, code) : NULL;
 
+        if (k != NULL && record.present && oc_kv_memo_trusts(&b->memo, k, now_ns)) {
+            k->due_ns = now_ns;
+            b->early_checks--;
+        }
         if (!record.present || !enter(b, code, now_ns)) {
             break;
         }
@@ -198,7 +210,7 @@ void oc_kv_backlog_offer(struct oc_kv_backlog *b, const struct oc_kv_block *bloc
     uint64_t code = block->node.code, bytes = block->ns->block_bytes;
     uint64_t parent = oc_kv_node_has_parent(&block->node) ? block->node.parent : 0;
 
-    if (block->sequence <= b->fence || !enter(b, code, now_ns)) {
+    if (!enter(b, code, now_ns)) {
         return;
     }
     const struct oc_kv_known *k = parent != 0 ? oc_kv_memo_find(&b->memo, parent) : NULL;
@@ -206,7 +218,7 @@ void oc_kv_backlog_offer(struct oc_kv_backlog *b, const struct oc_kv_block *bloc
     bool begins = k != NULL && k->present && b->growing_count < OC_KV_GROWING_CHAINS &&
                   oc_kv_memo_present(&b->memo, code) == NULL;
 
-    climb(b, g != NULL ? g->parent : parent, bytes, now_ns);
+    climb(b, g != NULL ? g->parent : parent, bytes, begins && b->early_checks > 0, now_ns);
     if (room(b) == 0 || (g == NULL && !begins)) {
         push(b, code, bytes, now_ns);
         return;
@@ -259,7 +271,7 @@ void oc_kv_backlog_present(struct oc_kv_backlog *b, uint64_t code, const struct 
         parent != 0 && parent != code ? oc_kv_memo_present(&b->memo, parent) : NULL;
 
     if (k != NULL && k->due_ns < due_ns) {
-        (void)look_up(b, parent, &record); /* only whether a climb can reach it */
+        (void)oc_kv_store_record(b->store, parent, &record); /* only whether a climb can reach it */
         due_ns = record.present ? k->due_ns : due_ns;
     }
     oc_kv_memo_learn(&b->memo, code, l, due_ns);
@@ -267,11 +279,14 @@ void oc_kv_backlog_present(struct oc_kv_backlog *b, uint64_t code, const struct 
 }
 
 /* NULL unless it can be written. */
-static struct oc_kv_block *in_pool(const struct oc_kv_backlog *b, uint64_t code) {
+static struct oc_kv_block *in_pool(struct oc_kv_backlog *b, uint64_t code) {
     struct oc_kv_node *n = oc_kv_tree_find(&b->store->tree, code);
     struct oc_kv_block *block = n != NULL ? oc_kv_block_of(n) : NULL;
 
-    return block != NULL && block->state == OC_KV_SEALED && !block->ns->dropped ? block : NULL;
+    return block != NULL && block->state == OC_KV_SEALED && !block->ns->dropped &&
+                   !is_doubted(b, block)
+               ? block
+               : NULL;
 }
 
 void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code) {
@@ -279,7 +294,12 @@ void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code) {
 
     OC_CHECK(b->absent_count < OC_KV_PACK_BLOCKS);
     oc_kv_memo_learn(&b->memo, code, NULL, 0);
-    b->absent[b->absent_count++] = (struct oc_kv_absent){code, look_up(b, code, &record)};
+    if (b->doubts && oc_kv_memo_get(&b->memo, code)->checksum == 0) {
+        skip(b, code, OC_KV_UNWRITTEN_DOUBTED);
+        return;
+    }
+    b->absent[b->absent_count++] =
+        (struct oc_kv_absent){code, oc_kv_store_record(b->store, code, &record)};
 }
 
 void oc_kv_backlog_retry(struct oc_kv_backlog *b, uint64_t code, bool refused) {

@@ -3,7 +3,9 @@
  * the object cache, and those that are absent are then written in packs.
  *
  * A block brings its ancestors along, before itself. So the object cache never sees a chain's
- * beginning as much older than its end, and a beginning that it has evicted is written again.
+ * beginning as much older than its end, and a beginning that it has evicted is written again. The
+ * object cache keeps a value the longer the more often it was read, so a chain that grows has its
+ * earlier blocks checked also within the refresh time. They then outlast the new ones.
  *
  * The backlog holds codes and no references, so the pool evicts as if it did not exist. */
 #ifndef OC_CORE_SHARED_BACKLOG_H
@@ -20,12 +22,15 @@
 #define OC_KV_GROWTH_NS      (10 * OC_NS_PER_S)
 #define OC_KV_GROWTH_BLOCKS  64u
 #define OC_KV_GROWING_CHAINS 512u
+/* Each new block pays for this many checks of blocks that are not due yet. */
+#define OC_KV_EARLY_CHECKS 16
 
 /* Why a block left the backlog unwritten. */
 enum oc_kv_unwritten {
     OC_KV_UNWRITTEN_EVICTED,
     OC_KV_UNWRITTEN_OVERFLOW,
     OC_KV_UNWRITTEN_FAILED,
+    OC_KV_UNWRITTEN_DOUBTED,
     OC_KV_UNWRITTEN_REASONS
 };
 
@@ -33,8 +38,11 @@ struct oc_kv_backlog {
     struct oc_kv_store *store;
     struct oc_kv_memo memo;
     uint64_t refresh_ns, pack_bytes;
-    uint64_t fence; /* blocks up to this sequence are not written */
-    uint64_t *path; /* of one climb */
+    /* Set by the driver from oc_kv_root_doubts. Then only bytes are written that the tier had or an
+     * engine here saved in this generation, since no lost drop can cover those. */
+    bool doubts;
+    int64_t early_checks; /* that have been paid for; one climb may overdraw them */
+    uint64_t *path;       /* of one climb */
 
     struct oc_kv_growth *growing;
     size_t growing_count, growing_blocks;
@@ -60,9 +68,11 @@ void oc_kv_backlog_done(struct oc_kv_backlog *b);
 /* A sealed block was saved or read. It does not change the store. */
 void oc_kv_backlog_offer(struct oc_kv_backlog *b, const struct oc_kv_block *block, uint64_t now_ns);
 
-/* The tier has a new generation. The blocks that the store has now are never written to it, since
- * the lost root may have recorded their drop. */
-void oc_kv_backlog_renew(struct oc_kv_backlog *b);
+/* An engine here has just supplied the bytes of this sealed block. */
+void oc_kv_backlog_saved(struct oc_kv_backlog *b, const struct oc_kv_block *block);
+/* Whether this sealed block can reach the tier only if an engine supplies its bytes again. */
+bool oc_kv_backlog_wants_bytes(struct oc_kv_backlog *b, const struct oc_kv_block *block);
+
 /* Queues the growing chains that have waited enough, or with `flush` all. Call it often. */
 void oc_kv_backlog_tick(struct oc_kv_backlog *b, uint64_t now_ns, bool flush);
 /* Call it while the tier is away. It frees some places of evicted blocks in a nearly full queue. */

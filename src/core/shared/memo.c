@@ -75,5 +75,6 @@ void oc_kv_memo_learn(struct oc_kv_memo *t, uint64_t code, const struct oc_kv_lo
 void oc_kv_memo_forget_all(struct oc_kv_memo *t) {
     for (size_t i = 0; i < t->sets * OC_KV_MEMO_WAYS; i++) {
         t->entries[i].present = false;
+        t->entries[i].checksum = 0;
     }
 }

@@ -9,9 +9,11 @@
 
 struct oc_kv_known {
     uint64_t code;
-    uint64_t pack, checksum; /* with `index` its locator, if it is `present` */
-    uint64_t due_ns;         /* a use from then on has it checked again */
-    uint32_t used;           /* on the memo's clock */
+    /* With `index` its locator, if it is `present`. Otherwise `checksum` is 0, or that of the bytes
+     * that the tier had or an engine here saved in this generation. */
+    uint64_t pack, checksum;
+    uint64_t due_ns; /* a use from then on has it checked again */
+    uint32_t used;   /* on the memo's clock */
     uint16_t index;
     uint8_t failures; /* of its writes, in a row */
     bool present : 1;
@@ -47,7 +49,7 @@ static inline bool oc_kv_memo_trusts(const struct oc_kv_memo *t, const struct oc
 /* Records a block's locator, or with NULL that it is absent. */
 void oc_kv_memo_learn(struct oc_kv_memo *t, uint64_t code, const struct oc_kv_locator *l,
                       uint64_t due_ns);
-/* Every block is absent. */
+/* Every block is absent, and has no checksum. */
 void oc_kv_memo_forget_all(struct oc_kv_memo *t);
 
 #endif

@@ -5,6 +5,11 @@
 
 /* After this long without a failure, the next pause is the shortest again. */
 #define CALM_NS (10 * OC_NS_PER_S)
+/* A mark's name is this text and the generation. */
+#define MARK_TEXT  "shared tier's generation"
+#define MARK_BYTES (sizeof MARK_TEXT - 1)
+/* Above any clock, and below what a stored table may hold. */
+#define FLOOR_MAX (UINT64_C(1) << 62)
 
 void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns) {
     if (now_ns < p->until_ns) {
@@ -16,9 +21,46 @@ void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns) {
     p->until_ns = now_ns + p->length_ns;
 }
 
+static size_t other_marks(const struct oc_kv_epochs *t, uint64_t generation) {
+    size_t count = 0;
+
+    for (const struct oc_kv_epoch *e = t->items; e < t->items + t->count; e++) {
+        count += memcmp(e->name.bytes, MARK_TEXT, MARK_BYTES) == 0 &&
+                 oc_load64(e->name.bytes + MARK_BYTES) != generation;
+    }
+    return count;
+}
+
+/* Returns whether the mark is new. Two marks cause doubt in any generation, so no third is made. */
+static bool mark(struct oc_kv_epochs *t, uint64_t generation) {
+    struct oc_kv_digest name = {MARK_TEXT};
+
+    oc_store64(name.bytes + MARK_BYTES, generation);
+    return generation != 0 && t->count < OC_KV_EPOCHS_MAX && t->floor < FLOOR_MAX &&
+           other_marks(t, generation) < 2 && oc_kv_epochs_raise(t, &name, t->floor + 1);
+}
+
+bool oc_kv_root_doubts(const struct oc_kv_root *r, const struct oc_kv_epochs *epochs) {
+    return r->generation != 0 && other_marks(epochs, r->generation) > 0 &&
+           !OC_PLANT(KV_SHARED_NO_DOUBT);
+}
+
+/* A read has found that the root covers this version. */
+static void hold(struct oc_kv_root *r, uint64_t version, uint64_t began_ns, uint64_t now_ns) {
+    r->stored_version = version;
+    if (began_ns >= r->holding_until_ns) {
+        r->held_version = r->holding_version;
+    }
+    if (r->held_version == r->holding_version) {
+        r->holding_version = version;
+        r->holding_until_ns = now_ns + OC_KV_ROOT_HOLD_NS;
+    }
+    r->held_version = OC_PLANT(KV_SHARED_NO_HOLD) ? version : r->held_version;
+}
+
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
-                                       struct oc_span value, uint64_t began_ns, uint64_t random,
-                                       uint8_t *put) {
+                                       struct oc_span value, uint64_t began_ns, uint64_t now_ns,
+                                       uint64_t random, uint8_t *put) {
     struct oc_kv_root_step step = {0};
     struct oc_kv_epochs stored;
     uint64_t generation = 0;
@@ -29,19 +71,31 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         oc_kv_root_lost(r);
         return (struct oc_kv_root_step){.foreign = true};
     }
-    if (code != 0) {
-        random = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 0 : random;
-        generation =
-            r->generation != 0 && OC_PLANT(KV_SHARED_ROOT_PUT_BACK) ? r->generation : random | 1;
-        oc_kv_root_lost(r);
-    } else {
+    step.raised = mark(&store->epochs, r->generation);
+    if (code == 0) {
+        step.raised |= mark(&store->epochs, generation);
         step.dropped =
             !OC_PLANT(KV_SHARED_DROPS_UNREAD) && oc_kv_epochs_merge(&store->epochs, &stored);
+        step.raised |= mark(&store->epochs, generation) || step.dropped; /* the floor may be new */
         step.renewed = r->generation != 0 && r->generation != generation;
+        (void)mark(&stored, generation); /* it needs no put for its own mark */
         lacks = oc_kv_epochs_merge(&stored, &store->epochs);
         r->generation = generation;
+        r->seen_ns = began_ns;
         r->valid_until_ns = began_ns + 2 * (OC_KV_ROOT_POLL_NS + r->timeout_ns);
-        r->stored_version = lacks ? r->stored_version : store->epochs_version + step.dropped;
+    } else if (r->generation != 0 &&
+               (now_ns < r->seen_ns + OC_KV_ROOT_HOLD_NS || OC_PLANT(KV_SHARED_ROOT_PUT_BACK))) {
+        step.restored = true;
+        generation = r->generation;
+    } else {
+        generation = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 1 : random | 1;
+        oc_kv_root_lost(r);
+    }
+    if (code != 0 || step.renewed || (lacks && r->stored_version == store->epochs_version)) {
+        r->stored_version = r->holding_version = r->held_version; /* the hold begins again */
+    }
+    if (!lacks) {
+        hold(r, store->epochs_version + step.raised, began_ns, now_ns);
     }
     if (lacks || (r->wrote_blocks && began_ns >= r->rewrite_ns)) {
         step.to_put = oc_kv_root_encode(generation, &store->epochs, put);
@@ -66,5 +120,5 @@ bool oc_kv_root_usable(const struct oc_kv_root *r, uint64_t now_ns) {
 
 bool oc_kv_root_covers(const struct oc_kv_root *r, const struct oc_kv_store *store,
                        uint64_t epochs_version) {
-    return r->stored_version >= epochs_version || oc_kv_epochs_get(&store->epochs, NULL) == 0;
+    return r->stored_version >= epochs_version || !oc_kv_epochs_dropped(&store->epochs, NULL, 0);
 }

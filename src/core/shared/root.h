@@ -4,10 +4,13 @@
  * conditional put. It uses the tier only while its last read is recent, so it cannot get blocks
  * whose drop it has missed. The same read is the probe that ends a pause after a failure.
  *
- * The object cache may lose the root, and with it a drop that was made after this manager's last
- * read, however recent. So whoever finds none starts a new generation, which hides all older
- * objects.
- */
+ * The object cache may lose the root. A drop is confirmed only after the root has held it for
+ * OC_KV_ROOT_HOLD_NS, so a manager that has read the root within that time knows every confirmed
+ * drop, and puts the root back. Any other starts a new generation, which hides all older objects.
+ *
+ * Blocks whose drop was lost may then remain in pools and on SSDs. So a manager marks each
+ * generation that it uses with an entry in its epochs. The mark goes wherever its blocks can go: to
+ * its SSDs and its peers. It is just above the floor, so a drop of all names removes it. */
 #ifndef OC_CORE_SHARED_ROOT_H
 #define OC_CORE_SHARED_ROOT_H
 
@@ -15,6 +18,7 @@
 #include "core/shared/format.h"
 
 #define OC_KV_ROOT_POLL_NS (500 * OC_NS_PER_MS)
+#define OC_KV_ROOT_HOLD_NS (1200 * OC_NS_PER_MS)
 /* Replicas see no reads, and would evict it. So it is written again while blocks are. */
 #define OC_KV_ROOT_REWRITE_NS (5 * OC_NS_PER_S)
 #define OC_KV_PAUSE_MIN_NS    (250 * OC_NS_PER_MS)
@@ -31,8 +35,11 @@ void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns);
 struct oc_kv_root {
     uint64_t timeout_ns; /* of a read */
     uint64_t generation; /* 0: none is known */
+    uint64_t seen_ns;    /* when the last read that found it was sent */
     uint64_t valid_until_ns;
     uint64_t stored_version; /* of the store's epochs: the last that the root was seen to cover */
+    /* The last that it has covered for OC_KV_ROOT_HOLD_NS, and the next one with its due time. */
+    uint64_t held_version, holding_version, holding_until_ns;
     uint64_t rewrite_ns;
     bool wrote_blocks; /* set by the driver; since the root was last put */
     struct oc_kv_pause pause;
@@ -41,7 +48,9 @@ struct oc_kv_root {
 /* The result of a read. */
 struct oc_kv_root_step {
     bool foreign;  /* a newer release has written it; nothing else is set */
-    bool dropped;  /* the store's epochs have risen: apply them, which takes the next version */
+    bool raised;   /* the store's epochs have risen: apply them, which takes the next version */
+    bool dropped;  /* by what the root has recorded */
+    bool restored; /* the root was lost, and is put back */
     bool renewed;  /* the generation has changed, so every block is absent */
     size_t to_put; /* bytes to put if the root is still as it was read; or 0 */
 };
@@ -49,8 +58,8 @@ struct oc_kv_root_step {
 /* `value` is empty if there is no root. `began_ns` is when the read was sent. `put` has room for
  * OC_KV_ROOT_BYTES_MAX. */
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
-                                       struct oc_span value, uint64_t began_ns, uint64_t random,
-                                       uint8_t *put);
+                                       struct oc_span value, uint64_t began_ns, uint64_t now_ns,
+                                       uint64_t random, uint8_t *put);
 /* A read of the root has failed. */
 void oc_kv_root_lost(struct oc_kv_root *r);
 /* A call for a query has failed. */
@@ -60,5 +69,7 @@ bool oc_kv_root_usable(const struct oc_kv_root *r, uint64_t now_ns);
 /* Whether the root holds the drops up to this version of the store's epochs. */
 bool oc_kv_root_covers(const struct oc_kv_root *r, const struct oc_kv_store *store,
                        uint64_t epochs_version);
+/* Whether blocks here may be from the time of another generation, whose drops are unknown. */
+bool oc_kv_root_doubts(const struct oc_kv_root *r, const struct oc_kv_epochs *epochs);
 
 #endif

@@ -93,6 +93,19 @@ static void operation_end(struct operation *op, size_t blocks) {
 
 /* ---- save ---- */
 
+/* Whether the pool has a sealed block of the same name. */
+static bool is_sealed(const struct oc_kv_store *store, const struct oc_kv_block *b) {
+    const struct oc_kv_block *found = oc_kv_store_find(store, b->ns, oc_kv_block_hash(b));
+
+    return found != NULL && found->state == OC_KV_SEALED;
+}
+
+/* Whether a save replaces this block, because the shared tier does not take its bytes. */
+static bool is_replaced(struct oc_kv_cache *c, const struct oc_kv_block *b) {
+    return b->state == OC_KV_SEALED && b->refs == 0 &&
+           oc_kv_backlog_wants_bytes(&c->shared.backlog, b);
+}
+
 static void begin_run(struct operation *op, const struct oc_kv_namespace *ns,
                       struct oc_span parent) {
     struct oc_kv_store *store = &op->cache->store;
@@ -160,6 +173,9 @@ static void on_saved(struct oc_kv_copy *copy) {
             outcomes[OC_KV_NO_ROOM]++;
             continue;
         }
+        /* Otherwise sealing keeps the bytes of the earlier block. */
+        bool supplies =
+            written && oc_kv_shared_on(&op->cache->shared) && !is_sealed(store, item->block);
         if (!skipped && !op->whole) {
             oc_kv_block_commit(store, item->block, copy->target.first_slot, copy->target.slot_count,
                                written);
@@ -169,6 +185,9 @@ static void on_saved(struct oc_kv_copy *copy) {
         } else if (skipped) {
             /* The blocks before it may have closed a gap in its chain. */
             oc_kv_block_follow(item->block, OC_SPAN_EMPTY);
+        }
+        if (supplies && written && item->block->state == OC_KV_SEALED) {
+            oc_kv_backlog_saved(&op->cache->shared.backlog, item->block);
         }
         outcomes[skipped ? OC_KV_DUPLICATE : written ? OC_KV_STORED : OC_KV_ABORTED]++;
         prefix += prefix == i && (skipped || written);
@@ -194,6 +213,11 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
     struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
     struct run *run = &op->runs[op->run];
 
+    if (b != NULL && !run->refused && is_replaced(op->cache, b)) {
+        oc_kv_block_ref(store, b);
+        oc_kv_block_discard(store, b);
+        oc_kv_block_unref(store, OC_TAKE(b));
+    }
     if (b != NULL && (b->state == OC_KV_SEALED || !op->whole)) {
         oc_kv_block_ref(store, b);
     } else if (run->refused ||
@@ -243,6 +267,10 @@ static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struc
     for (size_t i = 0; i < count; i++) {
         struct oc_kv_block *b = oc_kv_store_find(&c->store, ns, oc_kv_keys_next(&keys));
 
+        if (is_replaced(c, b)) {
+            count = i;
+            break;
+        }
         oc_kv_block_ref(&c->store, b);
         if (parents.count > 0) {
             oc_kv_block_follow(b, oc_kv_keys_next(&parents));

@@ -85,7 +85,9 @@ static int merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
     int r = oc_kv_state_parse(oc_kv_field_span(message->state), &theirs);
 
     if (r == 0 && oc_kv_epochs_merge(&store_of(d)->epochs, &theirs)) {
-        oc_log_limited(OC_LOG_INFO, "another manager has dropped a namespace");
+        if (oc_kv_epochs_dropped(&theirs, NULL, 0)) {
+            oc_log_limited(OC_LOG_INFO, "another manager has dropped a namespace");
+        }
         epochs_changed(d);
     }
     return r;
@@ -267,7 +269,9 @@ static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
 /* 0, OC_AGAIN, or what has not confirmed. */
 static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, uint64_t now_ns,
                       struct oc_error *err) {
-    const char *lagging = unrecorded(d, drop->version);
+    const char *lagging = oc_kv_shared_holds(shared_of(d), drop->version)
+                              ? unrecorded(d, drop->version)
+                              : "the shared tier";
     bool isolated = d->members != NULL && !oc_kv_members_admits(d->members);
     OC_CLEANUP(oc_buf_done) struct oc_buf names;
 
@@ -319,7 +323,7 @@ static void on_timer(struct oc_timer *timer) {
 
         /* A member had a higher epoch, from a clock that is ahead. Its blocks must go too. */
         if (r != OC_AGAIN && !drop->repeated &&
-            oc_kv_epochs_get(&store->epochs, drop->name) > drop->epoch) {
+            oc_kv_epochs_dropped(&store->epochs, drop->name, drop->epoch)) {
             drop->repeated = true;
             advance(d, drop);
         } else if (r != OC_AGAIN) {

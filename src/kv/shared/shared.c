@@ -114,6 +114,16 @@ static void put_root(struct oc_kv_shared *s, struct poll *p, size_t len) {
                                                         oc_kv_shared_call_end, &p->call));
 }
 
+static void update_doubts(struct oc_kv_shared *s) {
+    bool doubts = oc_kv_root_doubts(&s->root, &s->store->epochs);
+
+    if (doubts && !s->backlog.doubts) {
+        oc_log(OC_LOG_WARN, "the shared tier may have lost a drop, so it takes older blocks only "
+                            "if an engine saves them again; `orbitkv drop all` ends this");
+    }
+    s->backlog.doubts = doubts;
+}
+
 static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
     static const struct oc_error foreign = {
         OC_E_UNIMPLEMENTED, "a newer release has written the shared tier; upgrade this manager, or "
@@ -124,12 +134,19 @@ static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
     }
     if (step.renewed) {
         oc_log(OC_LOG_WARN, "the shared tier has lost its root, and has started empty");
-        oc_kv_backlog_renew(&s->backlog);
+        oc_kv_memo_forget_all(&s->backlog.memo);
+    }
+    if (step.restored) {
+        oc_log_limited(OC_LOG_INFO, "putting back the root of the shared tier");
+        s->backlog.memo.doubted_ns = s->backlog.memo.latest_ns; /* blocks may be lost too */
     }
     if (step.dropped) {
         oc_log_limited(OC_LOG_INFO, "the shared tier has a record of a dropped namespace");
+    }
+    if (step.raised) {
         s->on_dropped(s->on_dropped_arg);
     }
+    update_doubts(s);
     if (oc_kv_shared_usable(s) && (s->outage || !s->settled)) {
         oc_log_limited(OC_LOG_INFO, "the shared tier is available");
         s->outage = false;
@@ -147,7 +164,7 @@ static void on_root_read(struct oc_kv_shared_call *call) {
         note_absence(s, &call->error);
     } else if (s->phase != OC_KV_SHARED_CLOSING) {
         step = oc_kv_root_read(&s->root, s->store, oc_span(p->value, p->len), call->began_ns,
-                               oc_random_seed(), p->put);
+                               oc_mono_ns(), oc_random_seed(), p->put);
         apply(s, step);
     }
     if (step.to_put > 0) {
@@ -193,6 +210,7 @@ static void read_root(struct oc_kv_shared *s, uint64_t now_ns) {
 }
 
 void oc_kv_shared_epochs_changed(struct oc_kv_shared *s) {
+    update_doubts(s);
     if (oc_kv_shared_on(s) && s->phase == OC_KV_SHARED_SERVING) {
         s->poll_ns = 0;
         oc_kv_shared_wake(s);

@@ -104,6 +104,11 @@ static inline bool oc_kv_shared_informed(const struct oc_kv_shared *s) {
     return !oc_kv_shared_on(s) || s->root.generation != 0;
 }
 
+/* Whether a drop with this version of the epochs may be confirmed. See root.h. */
+static inline bool oc_kv_shared_holds(const struct oc_kv_shared *s, uint64_t epochs_version) {
+    return !oc_kv_shared_on(s) || s->root.held_version >= epochs_version;
+}
+
 static inline size_t oc_kv_shared_pending(const struct oc_kv_shared *s) {
     return s->backlog.growing_blocks + s->backlog.count + s->backlog.absent_count +
            s->checking_blocks + s->writing_blocks;

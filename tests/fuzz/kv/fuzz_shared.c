@@ -34,9 +34,9 @@ static void read_root(struct oc_span bytes) {
 
     store.epochs.count = store.epochs.floor = 0;
     OC_CHECK(oc_kv_epochs_raise(&store.epochs, &(struct oc_kv_digest){{1}}, 1000));
-    struct oc_kv_root_step step = oc_kv_root_read(&root, &store, bytes, 1, 2, put);
+    struct oc_kv_root_step step = oc_kv_root_read(&root, &store, bytes, 1, 1, 2, put);
     if (step.to_put > 0) {
-        step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 2, again);
+        step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 1, 2, again);
     }
     OC_CHECK(step.to_put == 0 && oc_kv_root_usable(&root, 1) == !step.foreign);
 }

@@ -1,5 +1,6 @@
 """The shared tier, with real managers and real object cache nodes."""
 
+import itertools
 import json
 import os
 import re
@@ -543,12 +544,66 @@ def test_a_handover_does_not_write_blocks_whose_drop_was_lost(kv, node):
     assert restored(model(kv.manager(*shared(node))), keys) == b""
 
 
-@pytest.mark.xfail(strict=True, reason="a prefix from before a lost root is not written again")
-def test_after_a_lost_root_a_chain_under_a_resident_prefix_is_shared(kv, node):
-    a = kv.manager(*shared(node))
-    (keys, data), turn = store(a, 8), hashes(8, "turn")
+@pytest.mark.parametrize("through", ["peer", "restart"])
+def test_blocks_whose_drop_was_lost_do_not_return_through_another_manager(kv, node, disk, through):
+    etcd, flags = kv.etcd(), [*shared(node), "--peer-stall-ms=30000"]
+    away, dropper = kv.member(etcd, "a", ["a"], *flags, *ssd(disk)), kv.manager(*shared(node))
+    keys, data = store(away, 8)
+    wait_idle(away)
+    assert away.stop() == 0
+    model(dropper).drop()
+    assert dropper.stop() == 0
     node.delete("orbitkv/root")
-    wait_for(lambda: "lost its root" in a.log(), "the new root")
-    assert model(a).save(Chain(keys + turn), 2 * data) == 16
+    away.start().sync()
+    user = kv.member(etcd, "b", ["a"], *flags) if through == "peer" else away
+    eventually_restored(model(user), keys, data)  # Nobody knows of the drop any more.
+    kept, kept_data = store(user, 4, 1)
+    assert user.metric("orbitkv_shared_write_skips_total", reason="doubted") >= 8
+    blocks = model(kv.manager(*shared(node)))
+    assert (restored(blocks, keys), restored(blocks, kept)) == (b"", kept_data)
+
+
+def test_a_running_manager_puts_a_lost_root_back_and_nothing_misses(kv, node):
+    a, seeds = kv.manager(*shared(node)), itertools.count()
+
+    def put_back():
+        """A manager that stalls counts as absent, and starts a new generation."""
+        a.wait_metric(FAILING, 0)
+        stored, generation = store(a, 8, next(seeds)), node.read("orbitkv/root")[12:20]
+        node.delete("orbitkv/root")
+        return wait_for(lambda: node.read("orbitkv/root"), "a root")[12:20] == generation and stored
+
+    (keys, data), turn = wait_for(put_back, "the same generation"), hashes(8, "turn")
+    assert model(a).save(Chain(turn, parent=keys[-1]), data) == 8
     assert a.stop() == 0
     assert restored(model(kv.manager(*shared(node))), keys + turn) == 2 * data
+
+
+@pytest.mark.parametrize("size", [BLOCK, MIB])
+def test_after_a_lost_root_a_chain_under_a_resident_prefix_is_shared(kv, node, size):
+    a = kv.manager(*shared(node))
+    keys, data = store(a, 8, 0, size)[0] + hashes(8, "turn"), payload(16 * size, "new weights")
+    a.pause()
+    node.delete("orbitkv/root")
+    b = kv.manager(*shared(node))
+    a.resume()
+    wait_for(lambda: "lost its root" in a.log(), "the new root")
+    assert model(a, size).save(Chain(keys), data) == 16
+    assert a.stop() == 0
+    assert restored(model(b, size), keys) == data
+
+
+def test_a_full_object_cache_takes_the_end_of_a_conversation_first(kv):
+    node, size = Node(kv, "ocache", "-max-disk-usage", "48MiB").start(), 2 * MIB
+    flags = ["--shared-cache-object-size=2mb", "--shared-cache-refresh-ms=3600000"]
+    a, keys, packs = kv.manager(*shared(node), *flags), hashes(3), []
+    blocks, seeds = model(a, size), itertools.count()
+    for key, parent in zip(keys, [b"", *keys], strict=False):
+        assert blocks.save(Chain([key], parent=parent), bytes(size)) == 1
+        wait_written(a)
+        packs += set(node.keys("/p/")) - set(packs)
+    while (left := sorted(set(node.keys("/p/")) & set(packs), key=packs.index)) != []:
+        assert left == packs[: len(left)]
+        assert (seed := next(seeds)) < 200
+        assert blocks.save(hashes(1, seed), bytes(size)) == 1
+        wait_written(a)

@@ -255,6 +255,34 @@ static void each_growing_chain_waits_until_it_is_quiet_or_fills_a_pack(void **st
     assert_string_equal(check(false, 3 * OC_KV_QUIET_NS), "Bbcde");
 }
 
+static void new_blocks_pay_for_early_checks_of_their_ancestors(void **state) {
+    static const char *const checked[] = {"a",     "ab",     "abc",     "abcd",
+                                          "abcde", "abcdef", "abcdefg", "h"};
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(checked); i++) {
+        save((char)('a' + i), (char)(i > 0 ? 'a' + i - 1 : 0), 1);
+        if (i == 0) {
+            oc_kv_backlog_saved(&backlog, block('a')); /* 1 + 2 + ... + 6 checks overdraw its 16 */
+        }
+        assert_string_equal(check(true, 1), checked[i]);
+    }
+}
+
+static void in_doubt_only_the_bytes_that_an_engine_saved_are_written(void **state) {
+    (void)state;
+    backlog.doubts = true;
+    for (const char *hash = "abc"; *hash != '\0'; hash++) {
+        save(*hash, 0, 0);
+    }
+    oc_kv_backlog_saved(&backlog, block('b'));
+    oc_kv_backlog_saved(&backlog, block('c'));
+    block('c')->crcs[0]++; /* as if a peer's copy had replaced it */
+    assert_string_equal(check(false, 0), "abc");
+    assert_string_equal(pack(), "b");
+    assert_string_equal(pack(), "");
+}
+
 /* ---- the root ---- */
 
 static struct oc_span root_of(uint64_t generation, uint64_t floor) {
@@ -262,6 +290,12 @@ static struct oc_span root_of(uint64_t generation, uint64_t floor) {
 
     epochs.floor = floor;
     return oc_span(root_bytes, oc_kv_root_encode(generation, &epochs, root_bytes));
+}
+
+/* A new generation would be 9. */
+static struct oc_kv_root_step read_root(struct oc_kv_root *root, struct oc_span value,
+                                        uint64_t now_ns) {
+    return oc_kv_root_read(root, &store, value, now_ns, now_ns, 9, put);
 }
 
 static uint64_t generation_put(struct oc_kv_root_step step) {
@@ -273,33 +307,45 @@ static uint64_t generation_put(struct oc_kv_root_step step) {
     return generation;
 }
 
-static void a_lost_root_starts_a_new_generation(void **state) {
+static void a_lost_root_is_put_back_only_after_a_recent_read(void **state) {
     struct oc_kv_root root = {0};
 
     (void)state;
-    assert_int_equal(generation_put(oc_kv_root_read(&root, &store, OC_SPAN_EMPTY, 1, 9, put)), 9);
+    assert_int_equal(generation_put(read_root(&root, OC_SPAN_EMPTY, 1)), 9);
     assert_false(oc_kv_root_usable(&root, 1));
-    assert_false(oc_kv_root_read(&root, &store, root_of(7, 0), 1, 9, put).renewed);
+    assert_false(read_root(&root, root_of(7, 0), 1).renewed);
     assert_true(oc_kv_root_usable(&root, 2 * OC_KV_ROOT_POLL_NS));
     assert_false(oc_kv_root_usable(&root, 2 * OC_KV_ROOT_POLL_NS + 1));
-    assert_int_equal(generation_put(oc_kv_root_read(&root, &store, OC_SPAN_LIT("?"), 1, 9, put)),
-                     9);
-    assert_true(oc_kv_root_read(&root, &store, root_of(5, 0), 1, 9, put).renewed);
+    assert_int_equal(generation_put(read_root(&root, OC_SPAN_EMPTY, OC_KV_ROOT_HOLD_NS)), 7);
+    assert_int_equal(generation_put(read_root(&root, OC_SPAN_LIT("?"), 1 + OC_KV_ROOT_HOLD_NS)), 9);
+    assert_true(read_root(&root, root_of(5, 0), 1).renewed);
+}
+
+static void another_generation_causes_doubt_until_all_names_are_dropped(void **state) {
+    (void)state;
+    for (uint64_t generation = 1; generation <= 5; generation++) {
+        struct oc_kv_root restarted = {0};
+
+        (void)read_root(&restarted, root_of(generation, generation == 5 ? 10 : 0), 1);
+        assert_int_equal(oc_kv_root_doubts(&restarted, &store.epochs),
+                         generation > 1 && generation < 5);
+        assert_in_range(store.epochs.count, 1, 2);
+    }
 }
 
 static void a_drop_is_covered_once_it_has_been_read_back(void **state) {
     struct oc_kv_root root = {0};
 
     (void)state;
-    assert_true(oc_kv_root_read(&root, &store, root_of(7, 10), 1, 9, put).dropped);
+    assert_true(read_root(&root, root_of(7, 10), 1).dropped);
     oc_kv_store_apply_epochs(&store);
     assert_true(ns->dropped && oc_kv_root_covers(&root, &store, store.epochs_version));
     assert_true(oc_kv_epochs_raise(&store.epochs, &name, 20));
     oc_kv_store_apply_epochs(&store);
-    struct oc_kv_root_step step = oc_kv_root_read(&root, &store, root_of(7, 10), 1, 9, put);
+    struct oc_kv_root_step step = read_root(&root, root_of(7, 10), 1);
     assert_int_equal(generation_put(step), 7);
     assert_false(oc_kv_root_covers(&root, &store, store.epochs_version));
-    step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 9, root_bytes);
+    step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 1, 9, root_bytes);
     assert_true(step.to_put == 0 && oc_kv_root_covers(&root, &store, store.epochs_version));
 }
 
@@ -308,11 +354,11 @@ static void the_root_is_written_again_while_blocks_are(void **state) {
     const uint64_t later_ns = 1 + OC_KV_ROOT_REWRITE_NS;
 
     (void)state;
-    assert_true(oc_kv_root_read(&root, &store, root_of(7, 0), 1, 9, put).to_put > 0);
+    assert_true(read_root(&root, root_of(7, 0), 1).to_put > 0);
     root.wrote_blocks = true;
-    assert_int_equal(oc_kv_root_read(&root, &store, root_of(7, 0), 2, 9, put).to_put, 0);
-    assert_true(oc_kv_root_read(&root, &store, root_of(7, 0), later_ns, 9, put).to_put > 0);
-    assert_int_equal(oc_kv_root_read(&root, &store, root_of(7, 0), 9 * later_ns, 9, put).to_put, 0);
+    assert_int_equal(read_root(&root, root_of(7, 0), 2).to_put, 0);
+    assert_true(read_root(&root, root_of(7, 0), later_ns).to_put > 0);
+    assert_int_equal(read_root(&root, root_of(7, 0), 9 * later_ns).to_put, 0);
 }
 
 static void the_pause_doubles_and_ends_only_after_a_read_of_the_root(void **state) {
@@ -326,7 +372,7 @@ static void the_pause_doubles_and_ends_only_after_a_read_of_the_root(void **stat
         oc_kv_root_trip(&root, now_ns + 1);
         now_ns += lengths_ms[i] * OC_NS_PER_MS;
         assert_false(oc_kv_root_usable(&root, now_ns));
-        (void)oc_kv_root_read(&root, &store, root_of(7, 0), now_ns - 1, 9, put);
+        (void)read_root(&root, root_of(7, 0), now_ns - 1);
         assert_false(oc_kv_root_usable(&root, now_ns - 1));
         assert_true(oc_kv_root_usable(&root, now_ns));
     }
@@ -349,7 +395,10 @@ int main(void) {
         TEST(evicted_blocks_leave_a_full_queue_during_an_outage),
         TEST(the_descendants_of_a_skipped_block_wait_until_it_is_saved_again),
         TEST(each_growing_chain_waits_until_it_is_quiet_or_fills_a_pack),
-        TEST(a_lost_root_starts_a_new_generation),
+        TEST(new_blocks_pay_for_early_checks_of_their_ancestors),
+        TEST(in_doubt_only_the_bytes_that_an_engine_saved_are_written),
+        TEST(a_lost_root_is_put_back_only_after_a_recent_read),
+        TEST(another_generation_causes_doubt_until_all_names_are_dropped),
         TEST(a_drop_is_covered_once_it_has_been_read_back),
         TEST(the_root_is_written_again_while_blocks_are),
         TEST(the_pause_doubles_and_ends_only_after_a_read_of_the_root),

@@ -83,7 +83,11 @@ static void save(struct manager *m, uint32_t talk, size_t from, size_t to) {
         b->crcs[0] = oc_crc32c(0, bytes, 100);
         b->crcs[1] = oc_crc32c(0, bytes + 100, BLOCK_BYTES - 100);
         oc_kv_block_follow(b, oc_span(&parent, place > 0 ? 8 : 0));
+        bool is_new = !oc_kv_store_has(&m->store, m->ns, oc_span(&hash, 8));
         OC_CHECK((b = oc_kv_block_seal(&m->store, b)) != NULL);
+        if (is_new) {
+            oc_kv_backlog_saved(&m->shared.backlog, b);
+        }
         oc_kv_block_resave(b);
         oc_kv_block_unref(&m->store, b);
     }
@@ -219,7 +223,7 @@ static void check(void) {
         }
         expect(m->store.stats.referenced_bytes <= may_pin, NO_PINS);
     }
-    if (sim.dropper != NULL && oc_kv_lower_durable(&sim.dropper->shared.tier, sim.drop_version)) {
+    if (sim.dropper != NULL && oc_kv_shared_holds(&sim.dropper->shared, sim.drop_version)) {
         sim.confirmed_weights = sim.weights;
         sim.confirmed_ns = oc_mono_ns();
         sim.dropper = NULL;
@@ -267,6 +271,8 @@ static void fault(struct manager *m) {
         sim_objects.failure_percent = sim_below(2) == 0 ? 0 : (unsigned)sim_below(5);
     } else if (kind < 13) {
         oc_kv_shared_reload(&m->shared);
+    } else if (kind < 14) {
+        sim_objects_delete("sim/root");
     } else {
         sim_objects_damage();
     }
@@ -292,7 +298,8 @@ static void faults(void) {
 }
 
 /* A conversation grows by a block each half second and is never read, while other prompts replace
- * the contents of the object cache several times. A new manager must then find all of it. */
+ * the contents of the object cache several times, and the root is lost. A new manager must then
+ * find all of it. */
 static void growth(void) {
     struct manager *writer = &sim.managers[0], *reader = &sim.managers[1];
     uint64_t evictions = sim_objects.evictions;
@@ -305,6 +312,7 @@ static void growth(void) {
         save(writer, TALKS, turn, turn + 1);
         save(writer, TALKS + 1 + turn, 0, TALK_BLOCKS);
     }
+    sim_objects_delete("sim/root");
     sim_run_ms(OC_KV_QUIET_NS / OC_NS_PER_MS + 500);
     query_begin(reader, reader->queries, TALKS, TALK_BLOCKS);
     sim_run_ms(QUERY_NS / OC_NS_PER_MS);
@@ -388,8 +396,10 @@ int main(int argc, char **argv) {
                     DROPS_HOLD);
         all &=
             find(OC_PLANT_KV_SHARED_DROPS_UNREAD, "the drops in the root are ignored", DROPS_HOLD);
-        all &= find(OC_PLANT_KV_SHARED_ROOT_PUT_BACK, "a lost root is put back", DROPS_HOLD);
-        all &= find(OC_PLANT_KV_SHARED_NO_FENCE, "old blocks enter a new generation", DROPS_HOLD);
+        all &= find(OC_PLANT_KV_SHARED_ROOT_PUT_BACK, "an absent manager puts a lost root back",
+                    DROPS_HOLD);
+        all &= find(OC_PLANT_KV_SHARED_NO_DOUBT, "old blocks enter a new generation", DROPS_HOLD);
+        all &= find(OC_PLANT_KV_SHARED_NO_HOLD, "a drop is confirmed at once", DROPS_HOLD);
         return !all;
     }
     bool valid = argc % 2 == 1;
