@@ -58,7 +58,7 @@ static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool 
 static bool keeps_later(struct oc_replica *r, struct oc_span key, uint64_t stamp, uint64_t since) {
     struct oc_copy own;
 
-    return oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE &&
+    return oc_members_phase(r->members).leftover_op != 0 &&
            r->env.peek(r->env.ctx, key, &own) && own.seq <= since && own.stamp > stamp;
 }
 
@@ -274,6 +274,8 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
 
     oc_replica_lock(r);
     bool keeps = keeps_later(r, item->key, item->stamp, since);
+    /* Leftovers that are offered as values come after the copies, which must not wait for them. */
+    bool defers = keeps && oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE;
 
     oc_replica_unlock(r);
     bool news = since != OC_NOT_HELD && !keeps &&
@@ -286,7 +288,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
         ask->reply.rival = oc_pending_hold(r, item->key, own.stamp);
         oc_pending_contest(r, item->key);
     }
-    if (item->op == OC_ITEM_OFFER && (since == OC_NOT_HELD || keeps)) {
+    if (item->op == OC_ITEM_OFFER && (since == OC_NOT_HELD || defers)) {
         answer(ask, OC_ANSWER_LATER);
     } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || needs_fence(l, item))) {
         ask->ticket = oc_storing_begin(r, l->generation);
