@@ -95,6 +95,9 @@ static uint64_t growth_bytes(const struct oc_kv_view *view, unsigned share) {
 }
 
 static bool view_grow(struct oc_kv_shard *shard, struct oc_kv_view *view, unsigned share) {
+    if (share == 0 || share <= view->last_share) {
+        return true;
+    }
     struct part *others = realloc(view->others, share * sizeof *others);
 
     if (others == NULL) {
@@ -364,8 +367,7 @@ static bool insert(struct oc_kv_directory *d, struct owner *o, struct arrival a)
         oc_list_push_back(&d->shards[s].views, &(*view)->link);
         d->shards[s].bytes += OC_KV_VIEW_BYTES;
     }
-    return (a.share <= (*view)->last_share || view_grow(&d->shards[s], *view, a.share)) &&
-           replica_add(d, *view, a);
+    return view_grow(&d->shards[s], *view, a.share) && replica_add(d, *view, a);
 }
 
 static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id, uint64_t sequence,
