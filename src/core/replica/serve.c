@@ -58,8 +58,8 @@ static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool 
 static bool keeps_later(struct oc_replica *r, struct oc_span key, uint64_t stamp, uint64_t since) {
     struct oc_copy own;
 
-    return oc_members_phase(r->members).leftover_op != 0 &&
-           r->env.peek(r->env.ctx, key, &own) && own.seq <= since && own.stamp > stamp;
+    return oc_members_phase(r->members).leftover_op != 0 && r->env.peek(r->env.ctx, key, &own) &&
+           own.seq <= since && own.stamp > stamp;
 }
 
 static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
