@@ -583,6 +583,18 @@ static void merge_an_unused_node(void) {
     restart(&sim.nodes[0]);
 }
 
+/* The new node may complete both changes, while the draining one serves on alone. */
+static void cut_off_as_a_drain_ends(void) {
+    excuse_all();
+    start(&sim.nodes[0]);
+    OC_CHECK(sim_node_drain(&sim.nodes[1]));
+    while (status_of(0).role == OC_ROLE_JOINING) {
+        sim_world_run(1);
+    }
+    cut_in_two(1u << 1 | (sim_chance(0.3) ? 1u << 2 : 0));
+    sim_world_run(5000 + sim_below(10000));
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -633,4 +645,6 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {merge_after_expiry, 3, 3, true},
     {merge_without_gaps, 2, 3, false},
     {merge_an_unused_node, 1, 3, false},
+    {cut_off_as_a_drain_ends, 1, 3, true},
+    {cut_off_as_a_drain_ends, 2, 3, true},
 };

@@ -261,6 +261,9 @@ bool oc_pace_is_too_slow(const struct peer *peer);
 
 /* ---- rejoin.c ---- */
 
+/* Others can complete our drain just as we are cut off. If we have taken writes since, we must join
+ * again to tell them, and then drain once more. */
+bool oc_may_end_drain(const struct oc_members *m);
 void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 struct oc_side oc_own_side(struct oc_members *m, const struct peer *other);
 /* Not just after a start or a pause. */

@@ -93,6 +93,16 @@ bool oc_knows_own_side(struct oc_members *m, const struct peer *other) {
     return true;
 }
 
+bool oc_may_end_drain(const struct oc_members *m) {
+    bool wrote = m->r->stats.hints + m->split.count + m->split.unlogged > 0;
+    bool apart = false;
+
+    oc_table_each (peer, m) {
+        apart = apart || (oc_is_member(peer) && peer->missed);
+    }
+    return m->self->row.role == OC_ROLE_DRAINING && !(apart && wrote);
+}
+
 void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     const struct oc_row *own = &m->self->row;
     /* The other side may not know of a node that is joining this one. */
@@ -109,7 +119,7 @@ void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc
                         ? OC_SENDER_SUCCESSOR
                     : peer->timed_out || peer->acquaintance != OC_PEER_KNOWN ? OC_SENDER_APART
                                                                              : OC_SENDER_IN_TOUCH,
-        .drained = own->role == OC_ROLE_DRAINING && (h->flags & OC_HELLO_DRAINED) != 0,
+        .drained = oc_may_end_drain(m) && (h->flags & OC_HELLO_DRAINED) != 0,
         .awaits_their_size = oc_is_member(peer) && peer->row.split == OC_SPLIT_UNLOGGED &&
                              (h->flags & OC_HELLO_UNSURE) != 0,
         .knows_own_side = oc_knows_own_side(m, peer),

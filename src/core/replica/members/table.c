@@ -218,7 +218,7 @@ static void merge_own(struct oc_members *m, const struct oc_row *row, uint64_t n
     struct oc_row *own = &m->self->row;
 
     if (row->birth == own->birth &&
-        (row->role != OC_ROLE_REMOVED || (own->role == OC_ROLE_DRAINING && oc_was_drained(row)))) {
+        (row->role != OC_ROLE_REMOVED || (oc_may_end_drain(m) && oc_was_drained(row)))) {
         oc_table_set_role(m, m->self, (enum oc_role)row->role);
     }
     if (row->birth < own->birth || (m->reasserted_ns != 0 && now_ns < m->reasserted_ns) ||
