@@ -17,13 +17,15 @@
 #define UNIT       256u /* the weight of a node that stands for `node_bytes` */
 /* To save time, a model with room for every block still samples, if that leaves enough nodes. */
 #define CHEAP_STRIDE 8
-#define ENOUGH_NODES 96
+#define ENOUGH_NODES 512
 /* The search for a sampled ancestor ends after so many times the distance between samples. */
 #define CLIMB_STRIDES 8
 #define CLIMB_MAX     16384u
-#define FADE_NS       (60 * OC_NS_PER_S)
-#define FADE          0.988514 /* 60 times: a half */
-#define FADES_MAX     600u
+/* Fewer recent queries, or fewer samples of their blocks in the largest model, predict nothing. */
+#define EVIDENCE_MIN 100
+#define FADE_NS      (60 * OC_NS_PER_S)
+#define FADE         0.988514 /* 60 times: a half */
+#define FADES_MAX    600u
 
 struct oc_kv_sample {
     struct oc_kv_node node;
@@ -78,9 +80,9 @@ static void remove_sample(struct oc_kv_model *m, struct oc_kv_node *n) {
 /* A pinned node, or NULL if there is no room. */
 static struct oc_kv_node *add_sample(struct oc_kv_model *m, uint64_t code, uint32_t weight,
                                      const struct oc_kv_node *parent) {
-    while (m->weight + weight > m->capacity || m->count == m->sample_count) {
+    while (m->weight + weight > m->limit || m->count == m->sample_count) {
         struct oc_kv_node *victim =
-            weight <= m->capacity ? oc_kv_tree_victim(&m->order, m->count, false, false) : NULL;
+            weight <= m->limit ? oc_kv_tree_victim(&m->order, m->count, false, false) : NULL;
 
         if (victim == NULL) {
             return NULL;
@@ -210,23 +212,26 @@ static void play(const struct oc_kv_store *store, struct oc_kv_model *m, const s
 
 /* ---- requests ---- */
 
-static bool is_resident(const struct oc_kv_store *store, uint64_t code) {
+/* Whether it is in the pool, and was at this sequence number. */
+static bool is_resident(const struct oc_kv_store *store, uint64_t code, uint64_t sequence) {
     struct oc_kv_node *n = oc_kv_tree_find(&store->tree, code);
 
-    return n != NULL && oc_kv_block_of(n)->state == OC_KV_SEALED;
+    return n != NULL && oc_kv_block_of(n)->state == OC_KV_SEALED &&
+           oc_kv_block_of(n)->sequence <= sequence;
 }
 
 /* A chain loses its end first, so a binary search is right nearly always. */
-static size_t resident_prefix(const struct oc_kv_store *store, const struct run *run) {
+static size_t resident_prefix(const struct oc_kv_store *store, const struct run *run,
+                              uint64_t sequence) {
     size_t low = 1, high = run->count;
 
-    if (!is_resident(store, run->codes[0])) {
+    if (!is_resident(store, run->codes[0], sequence)) {
         return 0;
     }
     while (low < high) {
         size_t middle = low + (high - low) / 2;
 
-        if (is_resident(store, run->codes[middle])) {
+        if (is_resident(store, run->codes[middle], sequence)) {
             low = middle + 1;
         } else {
             high = middle;
@@ -250,8 +255,28 @@ static size_t retag(struct oc_kv_curve *c, const struct run *run) {
     return untagged;
 }
 
+/* By chance the samples stand for too many or too few blocks, which would make the model act as a
+ * smaller or larger pool. The blocks that enter the pool show by how much. */
+static void calibrate(struct oc_kv_curve *c, const struct sieve *sieves, const struct run *run) {
+    size_t first = resident_prefix(c->store, run, c->sequence), end = run->count;
+    const double most = 1.0 / SLACK_PART;
+
+    for (size_t i = 0; first < end && i < OC_KV_CURVE_POINTS; i++) {
+        struct oc_kv_model *m = &c->models[i];
+        const struct sieve *s = &sieves[i];
+
+        if (i != OC_KV_CURVE_OWN) {
+            m->entered += (double)(end - first) * s->weight;
+            m->entered_samples += span(s, next_sample(s, run, first, end), end) * s->weight;
+            double excess = (m->entered_samples - m->entered) / (m->entered + EVIDENCE_MIN * UNIT);
+            excess = excess > most ? most : excess < -most ? -most : excess;
+            m->limit = (uint64_t)((double)m->capacity * (1 + excess));
+        }
+    }
+}
+
 static void play_all(struct oc_kv_curve *c, const struct sieve *sieves, struct run *run) {
-    run->resident = asks(run) ? resident_prefix(c->store, run) : 0;
+    run->resident = asks(run) ? resident_prefix(c->store, run, UINT64_MAX) : 0;
     size_t misses = retag(c, run), hits = run->use == OC_KV_USE_QUERY ? run->resident : 0;
 
     if (run->use == OC_KV_USE_LOOKUP && misses == 0) {
@@ -266,6 +291,9 @@ static void play_all(struct oc_kv_curve *c, const struct sieve *sieves, struct r
         run->uncounted = misses > 0 ? (double)misses / (double)(run->count - run->resident) : 0;
         c->asked += (double)(hits + misses);
         c->hits += (double)hits;
+        c->sampled += (double)(hits + misses) / sieves[OC_KV_CURVE_POINTS - 1].stride;
+    } else {
+        calibrate(c, sieves, run);
     }
     for (size_t i = 0; i < OC_KV_CURVE_POINTS; i++) {
         if (i != OC_KV_CURVE_OWN) {
@@ -276,7 +304,7 @@ static void play_all(struct oc_kv_curve *c, const struct sieve *sieves, struct r
 
 static bool ends_in_pool(const struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
     (void)oc_kv_keys_take(&keys, keys.count - 1); /* skips them */
-    return is_resident(ns->store, oc_kv_code(ns, oc_kv_keys_next(&keys)));
+    return is_resident(ns->store, oc_kv_code(ns, oc_kv_keys_next(&keys)), UINT64_MAX);
 }
 
 void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc_kv_namespace *ns,
@@ -285,6 +313,7 @@ void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc
     struct sieve sieves[OC_KV_CURVE_POINTS];
     struct run run = {.use = use, .codes = codes};
     bool named = parents.count > 0;
+    double asked = c->asked;
 
     if (c->store == NULL || keys.count == 0 ||
         (use == OC_KV_USE_LOOKUP && linked && ends_in_pool(ns, keys))) {
@@ -308,6 +337,8 @@ void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc
             run.count = 0;
         }
     }
+    c->queries += c->asked > asked;
+    c->sequence = c->store->sequence;
 }
 
 void oc_kv_curve_fade(struct oc_kv_curve *c, uint64_t now_ns) {
@@ -317,10 +348,14 @@ void oc_kv_curve_fade(struct oc_kv_curve *c, uint64_t now_ns) {
     for (fades = fades < FADES_MAX ? fades : FADES_MAX; fades > 0; fades--) {
         c->asked *= FADE;
         c->hits *= FADE;
+        c->queries *= FADE;
+        c->sampled *= FADE;
         for (size_t i = 0; i < OC_KV_CURVE_POINTS; i++) {
             c->models[i].missed *= FADE;
             c->models[i].gained *= FADE;
             c->models[i].lost *= FADE;
+            c->models[i].entered *= FADE;
+            c->models[i].entered_samples *= FADE;
         }
     }
 }
@@ -335,7 +370,7 @@ static double estimate(const struct oc_kv_curve *c, size_t point) {
 
 /* Noise, and the hints that only the pool gets, must not make more memory look worse. */
 double oc_kv_curve_ratio(const struct oc_kv_curve *c, size_t point) {
-    if (c->asked == 0) {
+    if (c->queries < EVIDENCE_MIN || c->sampled < EVIDENCE_MIN) {
         return -1;
     }
     double ratio = estimate(c, point);
@@ -371,6 +406,7 @@ void oc_kv_curve_init(struct oc_kv_curve *c, const struct oc_kv_store *store) {
         m->capacity = (nodes - nodes / SLACK_PART) * UNIT;
         m->node_bytes =
             (double)store->extents.capacity * (1u << i) / 4 * UNIT / (double)m->capacity;
+        m->limit = m->capacity;
         m->tree.orders = &m->order;
         m->sample_count = nodes;
         oc_kv_order_init(&m->order);

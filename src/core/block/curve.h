@@ -22,19 +22,23 @@ struct oc_kv_model {
     struct oc_list spare;
     size_t count, sample_count;
     uint64_t weight, capacity; /* of its nodes */
+    uint64_t limit;            /* the capacity, corrected for the error of sampling */
     double node_bytes;         /* what a node of a small block stands for on average */
     /* Queried blocks, estimated from the samples: the pool's misses, those of them that the model
      * had, and the pool's hits that the model lacked. */
     double missed, gained, lost;
+    double entered, entered_samples; /* the weight of the pool's new blocks, and of their samples */
 };
 
 /* Zeroed, it ignores requests and predicts nothing. */
 struct oc_kv_curve {
     const struct oc_kv_store *store;
     struct oc_kv_model models[OC_KV_CURVE_POINTS];
-    double asked, hits; /* blocks */
+    double asked, hits;      /* blocks */
+    double queries, sampled; /* sampled: the part of `asked` that the largest model expects */
     uint64_t faded_ns;
-    uint8_t *tags; /* of the misses that lookups have counted, by code; 0: none */
+    uint64_t sequence; /* the store's, at the last request */
+    uint8_t *tags;     /* of the misses that lookups have counted, by code; 0: none */
     size_t tag_count;
 };
 
@@ -57,7 +61,8 @@ void oc_kv_curve_fade(struct oc_kv_curve *c, uint64_t now_ns);
 /* Empties the models, when the pool is emptied. */
 void oc_kv_curve_clear(struct oc_kv_curve *c);
 
-/* The part of the queried blocks that a pool of this size would have had. Negative if unknown. */
+/* The part of the queried blocks that a pool of this size would have had. Negative if there have
+ * been too few queries. */
 double oc_kv_curve_ratio(const struct oc_kv_curve *c, size_t point);
 
 #endif

@@ -27,7 +27,8 @@ static void collect_curve(struct oc_metrics *m, const struct oc_kv_curve *curve)
         oc_metrics_set(m, OC_KV_M_PREDICTED, oc_metrics_series(m, OC_KV_M_PREDICTED, i, 0, 0),
                        ratio > 0 ? (int64_t)(ratio * 1e4 + 0.5) : 0);
     }
-    oc_kv_gauge(m, OC_KV_M_PREDICTED_BLOCKS, (uint64_t)(curve->asked + 0.5));
+    oc_kv_gauge(m, OC_KV_M_PREDICTED_BLOCKS,
+                oc_kv_curve_ratio(curve, 0) < 0 ? 0 : (uint64_t)(curve->asked + 0.5));
     oc_kv_gauge(m, OC_KV_M_PREDICTION_BYTES, oc_kv_curve_bytes(curve));
 }
 

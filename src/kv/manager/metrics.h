@@ -55,7 +55,8 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       "had. 0 before the first query.",                                                            \
       .labels = {&by_scale}, .decimals = 4)                                                        \
     X(GAUGE, PREDICTED_BLOCKS, "orbitkv_prediction_queried_blocks",                                \
-      "Queried blocks on which the prediction rests. Their weight halves each hour.")              \
+      "Queried blocks on which the prediction rests; 0 while they are too few. Their weight "      \
+      "halves each hour.")                                                                         \
     X(GAUGE, PREDICTION_BYTES, "orbitkv_prediction_memory_bytes", "Memory of the prediction.")     \
     X(COUNTER, INSERTIONS, "orbitkv_cache_block_insertions_total", "Blocks sealed.")               \
     X(COUNTER, EVICTIONS, "orbitkv_cache_block_evictions_total", "Blocks evicted.")                \

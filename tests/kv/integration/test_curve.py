@@ -49,7 +49,7 @@ def test_it_covers_engines_that_restore_only_what_they_have_looked_up(kv, asks):
         manager = kv.manager(f"--pool-size={int(32 * scale)}mb")
         cache, chance, hits = manager.connect(), random.Random(1), 0
         blocks, data = cache.namespace("model", BLOCK), cache.allocate(8 * BLOCK)
-        for _ in range(1000):
+        for _ in range(2000):
             keys = hashes(8, chance.randrange(200))
             for _ in range(2):  # A request that waits is looked up again.
                 if asks == "lookup":
@@ -58,13 +58,20 @@ def test_it_covers_engines_that_restore_only_what_they_have_looked_up(kv, asks):
                     count = cache.start_find([Keys(blocks, keys)]).wait()
             hits += blocks.restore(keys[:count], bytearray(count * BLOCK))
             blocks.save(Chain(keys), data)
-        return manager, hits / 8000
+        return manager, hits / 16000
 
     manager, ratio = replay(1)
     assert manager.metric(PREDICTED, pool_scale=1) == pytest.approx(ratio, abs=0.005)
-    for scale in (0.5, 8):
-        wanted = pytest.approx(replay(scale)[1], abs=0.05)  # So few queries have much noise.
+    for scale in (0.5, 2, 8):
+        wanted = pytest.approx(replay(scale)[1], abs=0.02)
         assert manager.metric(PREDICTED, pool_scale=scale) == wanted
+
+
+def test_a_few_queries_predict_nothing(manager):
+    blocks, data = manager.connect().namespace("model", BLOCK), bytearray(8 * BLOCK)
+    assert blocks.save(hashes(8), data) == blocks.restore(hashes(8), data) == 8
+    assert manager.metric(PREDICTED) == manager.metric("orbitkv_prediction_queried_blocks") == 0
+    assert "WITH A POOL OF" not in run(manager, "status").stdout
 
 
 @pytest.mark.browser

@@ -19,7 +19,7 @@ static const struct oc_kv_keys no_parents;
 static struct oc_kv_store store;
 static struct oc_kv_curve curve;
 static struct oc_kv_namespace *ns;
-static uint64_t hashes[LENGTH], asked, hits;
+static uint64_t hashes[LENGTH], asked, hits, seed = 5;
 static uint8_t lengths[LENGTH];
 
 static void assert_near(double a, double b, double tolerance) {
@@ -29,7 +29,7 @@ static void assert_near(double a, double b, double tolerance) {
 }
 
 static void start(uint64_t pool_bytes, uint64_t block_bytes) {
-    assert_int_equal(oc_kv_store_init(&store, pool_bytes, 5), 0);
+    assert_int_equal(oc_kv_store_init(&store, pool_bytes, seed), 0);
     assert_int_equal(
         oc_kv_namespace_ref(&store, &(struct oc_kv_digest){{1}}, &block_bytes, 1, &ns, NULL), 0);
     oc_kv_curve_init(&curve, &store);
@@ -120,13 +120,55 @@ static void predictions_are_within_two_points_of_a_replay(void **state) {
     }
 }
 
+/* Each chain has few samples, and the hit ratio is proportional to the pool's size. */
+static void repeat_short_prompts(void) {
+    struct oc_rng rng;
+
+    oc_rng_init(&rng, 1);
+    for (unsigned turn = 0; turn < 1000; turn++) {
+        request(oc_rng_below(&rng, 200), 9);
+    }
+}
+
+static void a_small_pool_is_as_accurate_with_any_sample(void **state) {
+    (void)state;
+    start(64u << 20, 4 * BLOCK);
+    repeat_short_prompts();
+    double doubled = (double)hits / (double)asked;
+    stop();
+    for (seed = 0; seed < 30; seed++) {
+        start(32u << 20, 4 * BLOCK);
+        repeat_short_prompts();
+        assert_near(oc_kv_curve_ratio(&curve, OC_KV_CURVE_OWN + 1), doubled, 0.02);
+        stop();
+    }
+}
+
+static void few_queries_predict_nothing(void **state) {
+    (void)state;
+    for (uint64_t scale = 1; scale <= 1000; scale *= 1000) {
+        start(scale * POOL * BLOCK, BLOCK);
+        for (unsigned i = 0; i < 100; i++) {
+            assert_true(oc_kv_curve_ratio(&curve, 0) < 0);
+            request(1, 100);
+        }
+        /* The large pool has sampled about one block. */
+        assert_int_equal(oc_kv_curve_ratio(&curve, 0) < 0, scale > 1);
+        oc_kv_curve_fade(&curve, 3600 * OC_NS_PER_S);
+        assert_true(oc_kv_curve_ratio(&curve, 0) < 0);
+        stop();
+    }
+}
+
 static void old_queries_fade(void **state) {
     (void)state;
     start(POOL * BLOCK, BLOCK);
-    request(1, 100);
-    oc_kv_curve_fade(&curve, 3600 * OC_NS_PER_S);
-    request(1, 100);
-    assert_near(oc_kv_curve_ratio(&curve, OC_KV_CURVE_OWN), 100.0 / 150, 0.001);
+    for (uint64_t i = 0; i < 200; i++) {
+        oc_kv_curve_fade(&curve, i / 100 * 3600 * OC_NS_PER_S);
+        request(i % 100, 20);
+    }
+    /* In the first hour only the common block hits, 99 times. */
+    assert_near(oc_kv_curve_ratio(&curve, OC_KV_CURVE_OWN), (99 / 2.0 + 2000) / 3000, 0.001);
     stop();
 }
 
@@ -161,6 +203,8 @@ static void random_requests_leave_it_small_and_evictable(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(predictions_are_within_two_points_of_a_replay),
+        cmocka_unit_test(a_small_pool_is_as_accurate_with_any_sample),
+        cmocka_unit_test(few_queries_predict_nothing),
         cmocka_unit_test(old_queries_fade),
         cmocka_unit_test(random_requests_leave_it_small_and_evictable),
     };
