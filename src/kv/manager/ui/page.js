@@ -2,6 +2,7 @@
 (() => {
   const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300;
   const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
+  const DRAIN_STATES = { timed_out: "ran out of time", no_peer: "no peer takes blocks" };
   let samples = [], token = "";
   try { token = sessionStorage.getItem("orbitkv-token") || ""; } catch { /* storage is turned off */ }
 
@@ -71,6 +72,15 @@
     svg.setAttribute("aria-label", points.map(([scale, ratio]) => `${bytes(scale * pool)}: ${percent(ratio)}`).join(", "));
   }
 
+  function drawPooling(pooling, metrics) {
+    const size = (name) => bytes(total(metrics, "orbitkv_pooling_" + name)), drain = pooling?.drain;
+    $("pooling-box").hidden = !pooling;
+    facts($("pooling"), !pooling?.enabled ? [["Pooling", "off"]] : [["Surplus copies", size("surplus_bytes")],
+      ["Moved out", size("moved_bytes_total")], ["Moved in", size("received_bytes_total")],
+      ...(drain ? [["Drain", DRAIN_STATES[drain.state] || drain.state], ["Handed over", bytes(drain.moved_bytes)],
+        ["Already on peers", bytes(drain.duplicate_bytes)], ["Refused by peers", bytes(drain.refused_bytes)], ["Left", bytes(drain.left_bytes)]] : [])]);
+  }
+
   // Returns the catalog nodes that are absent.
   function drawMembers(cluster) {
     const members = new Map(cluster.members.map((m) => [m.node_id, m]));
@@ -110,12 +120,13 @@
       $("main").hidden = false;
       $("members-box").hidden = !cluster;
       $("node-id").textContent = cluster ? cluster.node_id : "standalone";
-      $("summary").textContent = `${status.problem ? "not ready" : "ready"}, ${cluster ? `cluster ${cluster.name}, ` : ""}version ${status.version}`;
+      $("summary").textContent = `${status.problem ? "not ready" : "ready"}, ${cluster?.pooling.drain ? "draining, " : ""}${cluster ? `cluster ${cluster.name}, ` : ""}version ${status.version}`;
       notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. ${absent.length < cluster.placement.current.replicas ? "Other replicas answer" : "Most remote lookups miss"}.` : "");
       drawWarnings(status);
       drawFigures(metrics, status.shared);
       drawTraffic(metrics);
       drawCurve(metrics);
+      drawPooling(cluster?.pooling, metrics);
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id + (e.staging ? " (staging)" : "")),
         node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
     } catch (e) {
