@@ -234,6 +234,13 @@ bool oc_view_has_unknown(const struct oc_members *m) {
     return !m->has_ticked;
 }
 
+/* A journal that went back in time repeats old hints, which puts our entries in doubt until the
+ * member is up. That takes a few hellos, so reads wait instead of missing. */
+static bool is_about_to_clear_us(const struct oc_members *m, const struct peer *peer) {
+    return peer->doubt_seq != 0 && peer->row.presence == OC_PRESENCE_FILLING && peer->disagrees &&
+           peer->disagreed_ns < oc_lease_ns(m) / 2;
+}
+
 static void publish_times(struct oc_members *m, uint64_t now_ns) {
     /* Members that are down give no lease, so a pause of ours must end the freshness too. */
     uint64_t fresh = m->layout_due ? 0 : m->r->ticked_ns + oc_lease_ns(m);
@@ -245,7 +252,7 @@ static void publish_times(struct oc_members *m, uint64_t now_ns) {
         }
         if (oc_is_up(peer)) {
             fresh = oc_lesser(fresh, peer->lease_ends_ns);
-        } else if (peer->recheck ||
+        } else if (peer->recheck || is_about_to_clear_us(m, peer) ||
                    (peer->liveness != OC_PEER_DOWN && peer->row.presence != OC_PRESENCE_STOPPED)) {
             fresh = 0;
         }
