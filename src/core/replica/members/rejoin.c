@@ -31,8 +31,12 @@ static enum oc_former former_of(const struct peer *peer) {
     if (peer->row.split == OC_SPLIT_UNLOGGED) {
         return oc_is_member(peer) ? OC_FORMER_UNLOGGED : OC_FORMER_REMOVED;
     }
+    /* Our log lacks the writes from before we heard of it. A row that came as removed has no
+     * tokens, and the members that removed it answer for it. */
     if (!oc_is_member(peer)) {
-        return OC_FORMER_NONE;
+        return peer->seat->tokens.len > 0 && peer->acquaintance != OC_PEER_KNOWN
+                   ? OC_FORMER_STRANGER
+                   : OC_FORMER_NONE;
     }
     return peer->acquaintance == OC_PEER_KNOWN && peer->row.role != OC_ROLE_JOINING
                ? OC_FORMER_WITNESS
