@@ -76,6 +76,9 @@ static void finish(struct oc_replica_write *w, int code) {
         }
     }
     oc_replica_lock(r);
+    /* Before the commit, which may itself ask for a new layout. */
+    bool current = oc_replica_is_current(r, w->generation);
+
     if (code == 0) {
         commit_here(w);
     }
@@ -85,7 +88,7 @@ static void finish(struct oc_replica_write *w, int code) {
     oc_replica_unlock(r);
     /* While this node has been the primary throughout, its store has put the writes in order. */
     if (code == 0 && w->contested && w->origin != OC_WRITE_COPY &&
-        (w->origin == OC_WRITE_ELSEWHERE || !oc_replica_is_current(r, w->generation))) {
+        (w->origin == OC_WRITE_ELSEWHERE || !current)) {
         code = OC_E_ABORTED;
     }
     free_targets(w);
