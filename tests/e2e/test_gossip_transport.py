@@ -98,6 +98,7 @@ def test_keys_are_changed_without_a_pause(members, tmp_path, transport):
     before = refused(nodes[0], "key")
     nodes[2].start(wait_ready=False)
     wait_for(lambda: refused(nodes[0], "key") > before, 60, "the counter")
+    wait_for(lambda: nodes[2].metrics()["ocache_cluster_gossip_members"], 60, "the gauge")
     assert nodes[2].metrics()["ocache_cluster_gossip_members"] == 1
     assert nodes[0].nodes()["total"] == 3 and nodes[0].metrics()["ocache_cluster_gossip_members"] >= 2
 

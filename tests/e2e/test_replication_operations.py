@@ -41,7 +41,7 @@ def count(node, name):
     return node.metrics()["ocache_replication_" + name]
 
 
-def objection(node, path="/ready"):
+def probe_failure(node, path="/ready"):
     status, _, body = http_get(node.url(path))
     return None if status == 200 else json.loads(body)["reason"]
 
@@ -216,19 +216,19 @@ def test_a_rolling_replacement_that_waits_for_ready_loses_nothing(cluster):
     wanted = write(nodes[0], values("kept"))
     for node, other in (nodes, nodes[::-1]):
         assert node.stop() == 0
-        wait_for(lambda other=other: objection(other, "/ready/restart"), 60, "the objection")
-        assert objection(other) is None
+        wait_for(lambda other=other: probe_failure(other, "/ready/restart"), 60, "a failing probe")
+        assert probe_failure(other) is None
         shutil.rmtree(node.directory)
         assert local_values(node.start()) == wanted
-    wait_for(lambda: objection(nodes[0], "/ready/restart") is None, 60, "all copies")
+    wait_for(lambda: probe_failure(nodes[0], "/ready/restart") is None, 60, "all copies")
 
 
 def test_a_node_that_is_being_filled_takes_traffic(cluster):
     a, b = cluster(2, 2, "-migration-bytes-per-second", "1KiB", "-join-timeout", "1s")
     wanted = write(a.start(), values("kept"))
     b.start(wait_ready=False)
-    wait_for(lambda: objection(b, "/ready/traffic") is None, 60, "the traffic probe")
-    assert objection(b) == "receiving copies"
+    wait_for(lambda: probe_failure(b, "/ready/traffic") is None, 60, "the traffic probe")
+    assert probe_failure(b) == "receiving copies"
     assert read(b, wanted) == wanted
 
 
@@ -238,10 +238,12 @@ def test_a_node_that_is_cut_off_one_way_stops_serving(cluster):
         write(form(nodes)[0], values("old"))
         link.cut = True
         wanted = write(a, values("new"))
-        wait_for(lambda: objection(c) == "this node is cut off from the others", 90, "the reason")
+        wait_for(
+            lambda: probe_failure(c) == "this node is cut off from the others", 90, "the reason"
+        )
         with c.client() as client:
             assert code_of(client.get, KEYS[0]) == Code.UNAVAILABLE
-        assert objection(a) is None
+        assert probe_failure(a) is None
         link.cut = False
         all_joined(nodes)
         assert_nothing_older(c, wanted)
@@ -254,7 +256,7 @@ def test_a_node_behind_a_slow_link_is_passed_over_and_catches_up(cluster):
 
     def is_passed_over():
         wanted.update(write(a, {f"{len(wanted) + i}/k": pattern(50_000, i) for i in range(3)}))
-        return objection(c) == "this node cannot keep up with writes"
+        return probe_failure(c) == "this node cannot keep up with writes"
 
     with link_to(c) as link:
         form(nodes)
@@ -315,7 +317,7 @@ def test_separate_clusters_merge_without_old_values(tmp_path, gaps):
         second.start()
         all_joined([first, second])
         for node in (first, second):
-            wait_for(lambda n=node: objection(n, "/ready/restart") is None, 90, "the merge")
+            wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "the merge")
         found = read(first, KEYS)
         assert all(found[key] in (None, None if gaps else wanted[key]) for key in KEYS)
         assert (count(first, "range_drops_total") > 0) == gaps

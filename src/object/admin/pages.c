@@ -35,7 +35,7 @@ static void answer_probe(struct oc_http *req, void *service, enum oc_probe probe
         reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"coordinator not active\"}");
         return;
     case OC_SVC_MEMBER:
-        refusal = oc_replication_objection(s, probe);
+        refusal = oc_replication_probe_failure(s, probe);
         if (refusal != NULL) {
             (void)snprintf(body, sizeof body, "{\"status\":\"not_ready\",\"reason\":\"%s\"}",
                            refusal);

@@ -36,7 +36,7 @@ bool oc_svc_ready(void *service) {
 
     return oc_svc_get_phase(s) == OC_SVC_READY && !atomic_load(&s->unwritable) &&
            oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER &&
-           oc_replication_objection(s, OC_PROBE_READY) == NULL;
+           oc_replication_probe_failure(s, OC_PROBE_READY) == NULL;
 }
 
 enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {

@@ -210,12 +210,12 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
                       : l->factor >= 3 && up < lost ? "most nodes are out of reach"
                                                     : NULL;
 
-    rep->objections[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
+    rep->probe_failures[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
     why = why == NULL && !rep->filled ? "receiving copies" : why;
-    rep->objections[OC_PROBE_READY] = l->fallback ? NULL : why;
+    rep->probe_failures[OC_PROBE_READY] = l->fallback ? NULL : why;
     why =
         why == NULL && (!l->steady || status->hints > 0) ? "a member is down or lacks copies" : why;
-    rep->objections[OC_PROBE_RESTART] = l->fallback ? NULL : why;
+    rep->probe_failures[OC_PROBE_RESTART] = l->fallback ? NULL : why;
     rep->alone =
         !l->fallback && l->cut_off != 0 && up == 1 && status->presence != OC_PRESENCE_STOPPED;
 }
@@ -395,8 +395,8 @@ bool oc_replication_is_ready(const struct oc_svc *s) {
     return s->replication == NULL || atomic_load(&s->replication->ready);
 }
 
-const char *oc_replication_objection(const struct oc_svc *s, enum oc_probe probe) {
-    return s->replication == NULL ? NULL : atomic_load(&s->replication->objections[probe]);
+const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe) {
+    return s->replication == NULL ? NULL : atomic_load(&s->replication->probe_failures[probe]);
 }
 
 bool oc_replication_is_alone(const struct oc_svc *s) {

@@ -38,7 +38,7 @@ enum oc_probe {
     OC_PROBES,
 };
 /* Why the probe fails, as a literal; NULL if it passes. */
-const char *oc_replication_objection(const struct oc_svc *s, enum oc_probe probe);
+const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe);
 /* Whether it reaches no other member, although some may be running. */
 bool oc_replication_is_alone(const struct oc_svc *s);
 /* Whether this node replicates and sees that member as down. *ret_more: there is a third member. */

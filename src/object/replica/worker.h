@@ -12,7 +12,7 @@ struct oc_replication {
     _Atomic(struct oc_replica *) machine;
     _Atomic bool ready, closed, evicted;
     _Atomic bool alone;
-    _Atomic(const char *) objections[OC_PROBES];
+    _Atomic(const char *) probe_failures[OC_PROBES];
 
     pthread_mutex_t lock;    /* the machine's; the store's locks come after it */
     struct oc_file *journal; /* under the lock; NULL until it is first replaced */
