@@ -24,13 +24,18 @@ static inline struct oc_holder oc_holder(uint32_t id, uint16_t count) {
     return (struct oc_holder){(uint16_t)(id % OC_SHARE_SLOTS), count};
 }
 
+/* The rule, for a holder that would have `held` of the `used` bytes. */
+static inline bool oc_share_beyond(struct oc_holder h, uint64_t held, uint64_t used,
+                                   uint64_t limit) {
+    return held > limit / 4 / h.count && used > limit - limit / 4;
+}
+
 /* Whether `bytes` more would exceed its share. `own` is what the asking request has already. */
 static inline bool oc_share_exceeded(const struct oc_shares *s, const struct oc_budget *b,
                                      struct oc_holder h, uint64_t own, uint64_t bytes) {
-    uint64_t kept = b->limit / 4, held = h.count > 1 ? atomic_load(&s->held[h.slot]) : 0;
+    uint64_t held = h.count > 1 ? atomic_load(&s->held[h.slot]) : 0;
 
-    return held > own && held + bytes > kept / h.count &&
-           atomic_load(&b->used) + bytes > b->limit - kept;
+    return held > own && oc_share_beyond(h, held + bytes, atomic_load(&b->used) + bytes, b->limit);
 }
 
 /* Counts bytes that are already taken from the budget. */
@@ -56,6 +61,19 @@ static inline void oc_share_give(struct oc_shares *s, struct oc_budget *b, struc
                                  uint64_t bytes) {
     oc_share_add(s, h, -bytes);
     oc_budget_give(b, bytes);
+}
+
+/* Takes or gives back so that *charged becomes `want`. False: no room, and nothing changed. */
+static inline bool oc_share_settle(struct oc_shares *s, struct oc_budget *b, struct oc_holder h,
+                                   uint64_t own, uint64_t *charged, uint64_t want) {
+    if (want > *charged && !oc_share_take(s, b, h, own, want - *charged)) {
+        return false;
+    }
+    if (want < *charged) {
+        oc_share_give(s, b, h, *charged - want);
+    }
+    *charged = want;
+    return true;
 }
 
 #endif

@@ -25,8 +25,13 @@ static void send_copy_release(struct oc_ref *ref) {
 
 static void account(struct oc_call *call, int64_t n) {
     struct oc_rpc_worker *w = call->conn->w;
+    uint64_t shared = server_send_shared(call->conn);
 
     call->conn->queued += (size_t)n; /* wraps as it should */
+    if (server_send_shared(call->conn) != shared) {
+        oc_share_add(&w->s->send_shares, call->conn->holder,
+                     server_send_shared(call->conn) - shared);
+    }
     if (call->plain) {
         call->conn->plain_queued += (size_t)n;
     }
@@ -38,28 +43,36 @@ static void account(struct oc_call *call, int64_t n) {
     }
 }
 
-static bool over_budget(const struct oc_rpc_worker *w) {
+static bool over_budget(const struct server_conn *conn) {
+    const struct oc_rpc_worker *w = conn->w;
+    struct oc_holder h = conn->holder;
+    uint64_t limit = w->s->cfg.send_budget_bytes;
     /* The count may be behind zero by what other workers have not reported. */
     int64_t used =
         (int64_t)atomic_load_explicit(&w->s->send_used, memory_order_relaxed) + w->send_unreported;
 
-    return used > 0 && (uint64_t)used > w->s->cfg.send_budget_bytes;
+    if (used <= 0) {
+        return false;
+    }
+    return h.count > 1 ? oc_share_beyond(h, atomic_load(&w->s->send_shares.held[h.slot]),
+                                         (uint64_t)used, limit)
+                       : (uint64_t)used > limit;
 }
 
 bool server_send_below_low(const struct oc_call *call) {
     return call->queued < SERVER_SEND_FLOOR ||
-           (call->queued < SERVER_SEND_LOW && !over_budget(call->conn->w));
+           (call->queued < SERVER_SEND_LOW && !over_budget(call->conn));
 }
 
 static bool above_high(const struct oc_call *call) {
     return call->queued >= SERVER_SEND_HIGH ||
-           (call->queued >= SERVER_SEND_FLOOR && over_budget(call->conn->w));
+           (call->queued >= SERVER_SEND_FLOOR && over_budget(call->conn));
 }
 
 /* Whoever does not read what it asked for gets nothing more to ask while memory is short. A few
  * slow readers among the calls of one client are no reason. */
 bool server_send_refuses(const struct server_conn *conn) {
-    return conn->queued > SERVER_SEND_CONN && over_budget(conn->w);
+    return conn->queued > SERVER_SEND_CONN && over_budget(conn);
 }
 
 /* ---- queueing ---- */

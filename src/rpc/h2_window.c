@@ -74,19 +74,6 @@ void server_window_stream(struct oc_call *call) {
 
 /* ---- accounts ---- */
 
-/* Makes *charged `want`. False: the budget does not allow that. */
-static bool settle(const struct server_conn *conn, struct oc_shares *shares,
-                   struct oc_budget *budget, uint64_t *charged, uint64_t want) {
-    if (want > *charged && !oc_share_take(shares, budget, conn->holder, 0, want - *charged)) {
-        return false;
-    }
-    if (want < *charged) {
-        oc_share_give(shares, budget, conn->holder, *charged - want);
-    }
-    *charged = want;
-    return true;
-}
-
 void server_window_claim(struct server_conn *conn, const struct oc_grant *grant) {
     struct oc_rpc_server *s = conn->w->s;
 
@@ -96,6 +83,7 @@ void server_window_claim(struct server_conn *conn, const struct oc_grant *grant)
     conn->holder = oc_holder(grant->token_id, grant->token_count);
     oc_share_add(&s->hold_shares, conn->holder, conn->charged + conn->heads_charged);
     oc_share_add(&s->state_shares, conn->holder, conn->states_charged);
+    oc_share_add(&s->send_shares, conn->holder, server_send_shared(conn));
     oc_list_each (link, &conn->calls) {
         oc_share_add(&s->reserve_shares, conn->holder,
                      OC_CONTAINER(link, struct oc_call, link)->reserved);
@@ -103,8 +91,9 @@ void server_window_claim(struct server_conn *conn, const struct oc_grant *grant)
 }
 
 static bool charge(struct server_conn *conn) {
-    bool ok = settle(conn, &conn->w->s->hold_shares, &conn->w->s->hold, &conn->charged,
-                     conn->held > SERVER_H2_WINDOW ? conn->held - SERVER_H2_WINDOW : 0);
+    bool ok = oc_share_settle(&conn->w->s->hold_shares, &conn->w->s->hold, conn->holder, 0,
+                              &conn->charged,
+                              conn->held > SERVER_H2_WINDOW ? conn->held - SERVER_H2_WINDOW : 0);
     uint64_t floor = conn->held < SERVER_H2_WINDOW ? conn->held : SERVER_H2_WINDOW;
     if (floor != conn->floor) {
         server_count(&conn->w->counts.floor_used, floor - conn->floor); /* wraps as it should */
@@ -138,8 +127,9 @@ bool server_window_head(struct oc_call *call, uint64_t bytes) {
 
     conn->heads += bytes - call->head_held;
     call->head_held = bytes;
-    return settle(conn, &conn->w->s->hold_shares, &conn->w->s->hold, &conn->heads_charged,
-                  conn->heads > SERVER_H2_WINDOW ? conn->heads - SERVER_H2_WINDOW : 0);
+    return oc_share_settle(&conn->w->s->hold_shares, &conn->w->s->hold, conn->holder, 0,
+                           &conn->heads_charged,
+                           conn->heads > SERVER_H2_WINDOW ? conn->heads - SERVER_H2_WINDOW : 0);
 }
 
 bool server_window_state(struct oc_call *call, bool open) {
@@ -148,8 +138,8 @@ bool server_window_state(struct oc_call *call, bool open) {
     conn->states -= call->state_held;
     call->state_held = !open ? 0 : call->content == CONTENT_GRPC ? GRPC_STATE : HTTP_STATE;
     uint64_t states = conn->states + call->state_held;
-    bool ok = settle(conn, &conn->w->s->state_shares, &conn->w->s->states, &conn->states_charged,
-                     states - states % STATE_STEP);
+    bool ok = oc_share_settle(&conn->w->s->state_shares, &conn->w->s->states, conn->holder, 0,
+                              &conn->states_charged, states - states % STATE_STEP);
 
     call->state_held = ok ? call->state_held : 0;
     conn->states += call->state_held;

@@ -337,7 +337,7 @@ struct oc_rpc_server {
         hold; /* the rest: what arrives without a promise, beyond each connection's floor */
     struct oc_budget
         states; /* what HTTP/2 streams cost by themselves, beyond each connection's floor */
-    struct oc_shares reserve_shares, hold_shares, state_shares;
+    struct oc_shares reserve_shares, hold_shares, state_shares, send_shares;
     _Atomic uint64_t send_used;
     pthread_mutex_t lock; /* workers, gone */
     struct oc_list workers;
@@ -515,6 +515,11 @@ size_t server_send_peek(const struct oc_call *call, size_t max);
 void server_send_emit(struct oc_call *call, struct server_out *out, size_t n);
 bool server_send_below_low(const struct oc_call *call);
 bool server_send_refuses(const struct server_conn *conn); /* no new requests now */
+/* The queued bytes that count for its token. Rounded down, so small replies write no shared word.
+ */
+static inline uint64_t server_send_shared(const struct server_conn *conn) {
+    return conn->queued - conn->queued % SERVER_SEND_FLOOR;
+}
 void server_call_run_writable(struct server_conn *conn);
 
 /* ---- grpc_recv.c ---- */

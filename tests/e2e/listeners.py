@@ -95,7 +95,7 @@ class NodeListener(Listener):
         self.run(Node(self.directory / "data", *self.options(), *options))
 
     def with_tokens(self, *options):
-        (self.directory / "tokens").write_text("one read write\nother write\n")
+        (self.directory / "tokens").write_text("one read write\nother read write\n")
         self.restart("-auth-token-file", str(self.directory / "tokens"), *options)
 
     def check_share_of_connections(self, log_in):
@@ -230,6 +230,26 @@ class Grpc(NodeListener):
         assert " is free" in peer.answer(299).message
         put = field(1, field(1, b"k" * 30000))
         assert self.call(path, put, metadata=[("authorization", "Bearer other")]) == "OK"
+
+    def share_of_queued_responses(self):
+        """Each token has 8 MiB of the 64, and a connection may always queue 4."""
+        self.with_tokens("-buffer-memory=256MiB", "-memory=256MiB", "-stall-timeout=10m")
+        key = field(1, b"k")
+        put = field(1, field(1, key) + field(2, bytes(256 * KIB)))
+        one = [("authorization", "Bearer one")]
+        assert self.call("/ocache.v1.Objects/MultiPut", put, metadata=one) == "OK"
+
+        def served(token, count):
+            """How many of so many gets are begun, if none of them is read."""
+            peer = self.enter_context(h2raw.Peer(self.port, (h2raw.INITIAL_WINDOW_SIZE, 0)))
+            headers = [("authorization", f"Bearer {token}")]
+            for stream in range(1, 2 * count, 2):
+                peer.call(stream, "/cache.CacheService/Get", key, extra=headers)
+                peer.read(lambda stream=stream: stream in peer.answers)
+            return sum(answer.status is None for answer in peer.answers.values())
+
+        assert 100 < served("one", 300) < 300
+        assert served("other", 28) == 28
 
     def share_of_streams_on_one_connection(self):
         self.share_of_streams(1, 16384)

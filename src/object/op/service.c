@@ -104,15 +104,7 @@ bool oc_svc_charge(struct oc_svc_account *account, const struct oc_op *op, struc
     if (c->bytes == 0) {
         c->holder = op != NULL ? op->holder : (struct oc_holder){0};
     }
-    if (bytes > c->bytes &&
-        !oc_share_take(&account->shares, &account->budget, c->holder, own, bytes - c->bytes)) {
-        return false;
-    }
-    if (bytes < c->bytes) {
-        oc_share_give(&account->shares, &account->budget, c->holder, c->bytes - bytes);
-    }
-    c->bytes = bytes;
-    return true;
+    return oc_share_settle(&account->shares, &account->budget, c->holder, own, &c->bytes, bytes);
 }
 
 bool oc_svc_hold_key(struct oc_svc *s, const struct oc_op *op, struct oc_svc_charge *held,
