@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
 from .. import Cache, Error, Keys, Source
@@ -37,8 +38,10 @@ class Host:
         return _LocalAnswer(self, question)
 
     def drop(self) -> None:
-        for namespace in self.namespaces.values():
-            namespace.drop()
+        """All at once, because each waits over a second for a shared tier."""
+        with ThreadPoolExecutor() as threads:
+            for drop in [threads.submit(each.drop) for each in self.namespaces.values()]:
+                drop.result()
 
 
 class _LocalAnswer:

@@ -21,12 +21,25 @@ void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns) {
     p->until_ns = now_ns + p->length_ns;
 }
 
+static bool is_mark(const struct oc_kv_epoch *e) {
+    return memcmp(e->name.bytes, MARK_TEXT, MARK_BYTES) == 0;
+}
+
+static void copy_drops(struct oc_kv_epochs *to, const struct oc_kv_epochs *from) {
+    to->floor = from->floor;
+    to->count = 0;
+    for (const struct oc_kv_epoch *e = from->items; e < from->items + from->count; e++) {
+        if (!is_mark(e)) {
+            to->items[to->count++] = *e;
+        }
+    }
+}
+
 static size_t other_marks(const struct oc_kv_epochs *t, uint64_t generation) {
     size_t count = 0;
 
     for (const struct oc_kv_epoch *e = t->items; e < t->items + t->count; e++) {
-        count += memcmp(e->name.bytes, MARK_TEXT, MARK_BYTES) == 0 &&
-                 oc_load64(e->name.bytes + MARK_BYTES) != generation;
+        count += is_mark(e) && oc_load64(e->name.bytes + MARK_BYTES) != generation;
     }
     return count;
 }
@@ -62,10 +75,9 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
                                        struct oc_span value, uint64_t began_ns, uint64_t now_ns,
                                        uint64_t random, uint8_t *put) {
     struct oc_kv_root_step step = {0};
-    struct oc_kv_epochs stored;
+    struct oc_kv_epochs stored, drops;
     uint64_t generation = 0;
     int code = oc_kv_root_parse(value, &generation, &stored);
-    bool lacks = code != 0;
 
     if (code == OC_E_UNIMPLEMENTED) {
         oc_kv_root_lost(r);
@@ -78,8 +90,6 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
             !OC_PLANT(KV_SHARED_DROPS_UNREAD) && oc_kv_epochs_merge(&store->epochs, &stored);
         step.raised |= mark(&store->epochs, generation) || step.dropped; /* the floor may be new */
         step.renewed = r->generation != 0 && r->generation != generation;
-        (void)mark(&stored, generation); /* it needs no put for its own mark */
-        lacks = oc_kv_epochs_merge(&stored, &store->epochs);
         r->generation = generation;
         r->seen_ns = began_ns;
         r->valid_until_ns = began_ns + 2 * (OC_KV_ROOT_POLL_NS + r->timeout_ns);
@@ -91,6 +101,9 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         generation = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 1 : random | 1;
         oc_kv_root_lost(r);
     }
+    copy_drops(&drops, &store->epochs);
+    bool lacks = code != 0 || oc_kv_epochs_merge(&stored, &drops);
+
     if (code != 0 || step.renewed || (lacks && r->stored_version == store->epochs_version)) {
         r->stored_version = r->holding_version = r->held_version; /* the hold begins again */
     }
@@ -98,7 +111,7 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         hold(r, store->epochs_version + step.raised, began_ns, now_ns);
     }
     if (lacks || (r->wrote_blocks && began_ns >= r->rewrite_ns)) {
-        step.to_put = oc_kv_root_encode(generation, &store->epochs, put);
+        step.to_put = oc_kv_root_encode(generation, &drops, put);
         r->wrote_blocks = false;
         r->rewrite_ns = began_ns + OC_KV_ROOT_REWRITE_NS;
     }

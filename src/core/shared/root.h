@@ -10,7 +10,8 @@
  *
  * Blocks whose drop was lost may then remain in pools and on SSDs. So a manager marks each
  * generation that it uses with an entry in its epochs. The mark goes wherever its blocks can go: to
- * its SSDs and its peers. It is just above the floor, so a drop of all names removes it. */
+ * its SSDs and its peers, but not the root. It is just above the floor, so a drop of all names
+ * removes it. */
 #ifndef OC_CORE_SHARED_ROOT_H
 #define OC_CORE_SHARED_ROOT_H
 

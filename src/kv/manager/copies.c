@@ -100,7 +100,7 @@ static bool is_sealed(const struct oc_kv_store *store, const struct oc_kv_block 
     return found != NULL && found->state == OC_KV_SEALED;
 }
 
-/* Whether a save replaces this block, because the shared tier does not take its bytes. */
+/* Whether a save of all slots replaces this block, whose bytes the shared tier does not take. */
 static bool is_replaced(struct oc_kv_cache *c, const struct oc_kv_block *b) {
     return b->state == OC_KV_SEALED && b->refs == 0 &&
            oc_kv_backlog_wants_bytes(&c->shared.backlog, b);
@@ -213,7 +213,7 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
     struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
     struct run *run = &op->runs[op->run];
 
-    if (b != NULL && !run->refused && is_replaced(op->cache, b)) {
+    if (b != NULL && op->whole && !run->refused && is_replaced(op->cache, b)) {
         oc_kv_block_ref(store, b);
         oc_kv_block_discard(store, b);
         oc_kv_block_unref(store, OC_TAKE(b));

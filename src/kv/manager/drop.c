@@ -110,7 +110,10 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
         oc_kv_refuse(call, OC_E_INVALID, "the epochs are damaged or of another version");
     } else {
         reply.state = oc_kv_field(state, oc_kv_state_encode(&store_of(d)->epochs, state));
-        reply.durable = unrecorded(d, store_of(d)->epochs_version) == NULL;
+        reply.durable =
+            unrecorded(d, store_of(d)->epochs_version) == NULL &&
+            (request->has_shared_tier || !oc_kv_epochs_dropped(&store_of(d)->epochs, NULL, 0) ||
+             oc_kv_shared_holds(shared_of(d), store_of(d)->epochs_version));
         oc_kv_reply(call, &reply.base);
     }
 }
@@ -160,6 +163,7 @@ static void exchange(struct peer *p, const struct oc_kv_member *self,
 
     request.state = oc_kv_field(state, oc_kv_state_encode(&store_of(d)->epochs, state));
     request.requester = oc_kv_field(&self->incarnation, sizeof(struct oc_kv_uuid));
+    request.has_shared_tier = oc_kv_shared_on(shared_of(d));
     p->retries = p->sent == store_of(d)->epochs_version ? p->retries : 0;
     p->sent = store_of(d)->epochs_version;
     d->call_count++;

@@ -118,8 +118,8 @@ static void update_doubts(struct oc_kv_shared *s) {
     bool doubts = oc_kv_root_doubts(&s->root, &s->store->epochs);
 
     if (doubts && !s->backlog.doubts) {
-        oc_log(OC_LOG_WARN, "the shared tier may have lost a drop, so it takes older blocks only "
-                            "if an engine saves them again; `orbitkv drop all` ends this");
+        oc_log(OC_LOG_WARN, "the shared tier may have lost a drop, so older blocks stay out of it "
+                            "until `orbitkv drop all`");
     }
     s->backlog.doubts = doubts;
 }

@@ -559,8 +559,39 @@ def test_blocks_whose_drop_was_lost_do_not_return_through_another_manager(kv, no
     eventually_restored(model(user), keys, data)  # Nobody knows of the drop any more.
     kept, kept_data = store(user, 4, 1)
     assert user.metric("orbitkv_shared_write_skips_total", reason="doubted") >= 8
-    blocks = model(kv.manager(*shared(node)))
+    outsider = kv.manager(*shared(node))
+    blocks = model(outsider)
     assert (restored(blocks, keys), restored(blocks, kept)) == (b"", kept_data)
+    assert ["lost a drop" in m.get("/status")[1] for m in (user, outsider)] == [True, False]
+
+
+def test_a_drop_through_a_member_without_the_tier_survives_a_lost_root(kv, node):
+    etcd = kv.etcd()
+    plain, a = kv.member(etcd, "p", ["p"]), kv.member(etcd, "a", ["p"], *shared(node))
+    outsider, (keys, _), blocks = kv.manager(*shared(node)), store(a, 8), model(plain)
+    a.sync()
+    outsider.pause()
+    blocks.drop()
+    a.kill()
+    node.delete("orbitkv/root")
+    outsider.resume()
+    wait_for(lambda: node.read("orbitkv/root"), "a root")
+    assert restored(model(kv.manager(*shared(node))), keys) == b""
+
+
+def test_after_a_lost_root_the_save_of_one_rank_keeps_the_block(kv, node):
+    a, keys = kv.manager(*shared(node)), hashes(8)
+    blocks = a.connect().namespace("ranks", [BLOCK, BLOCK])
+    assert blocks.save(keys, bytes(16 * BLOCK)) == 8
+    wait_written(a)
+    a.pause()
+    node.delete("orbitkv/root")
+    kv.manager(*shared(node))
+    a.resume()
+    wait_for(lambda: "lost a drop" in a.log(), "the new root to be read")
+    first_rank = orbitkv.Layout([orbitkv.Piece(bytearray(8 * BLOCK), BLOCK)])
+    assert blocks.start_save(keys, first_rank, range(8)).wait() == 8
+    assert blocks.lookup(keys) == 8
 
 
 def test_a_running_manager_puts_a_lost_root_back_and_nothing_misses(kv, node):

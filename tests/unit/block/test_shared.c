@@ -303,7 +303,9 @@ static uint64_t generation_put(struct oc_kv_root_step step) {
     uint64_t generation = 0;
 
     assert_int_equal(oc_kv_root_parse(oc_span(put, step.to_put), &generation, &epochs), 0);
-    assert_false(oc_kv_epochs_merge(&epochs, &store.epochs));
+    assert_int_equal(epochs.floor, store.epochs.floor);
+    assert_int_equal(oc_kv_epochs_get(&epochs, &name), oc_kv_epochs_get(&store.epochs, &name));
+    assert_int_equal(epochs.count, oc_kv_epochs_get(&epochs, &name) > epochs.floor); /* no marks */
     return generation;
 }
 
