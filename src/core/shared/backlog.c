@@ -47,6 +47,7 @@ void oc_kv_backlog_saved(struct oc_kv_backlog *b, const struct oc_kv_block *bloc
 
     if (!k->present) {
         k->checksum = oc_kv_block_checksum(block);
+        k->aging = OC_KV_NOT_AGING;
         b->early_checks += b->early_checks < CLIMB_BLOCKS ? OC_KV_EARLY_CHECKS : 0;
     }
 }
@@ -59,6 +60,14 @@ static bool is_doubted(struct oc_kv_backlog *b, const struct oc_kv_block *block)
 
 bool oc_kv_backlog_wants_bytes(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
     return is_doubted(b, block) && oc_kv_memo_present(&b->memo, block->node.code) == NULL;
+}
+
+bool oc_kv_backlog_aged_out(struct oc_kv_backlog *b, const struct oc_kv_namespace *ns,
+                            struct oc_span hash) {
+    const struct oc_kv_known *k =
+        b->doubts ? oc_kv_memo_find(&b->memo, oc_kv_code(ns, hash)) : NULL;
+
+    return k != NULL && k->aging == OC_KV_AGED_OUT;
 }
 
 /* NULL if the block is on no local tier. */
@@ -289,12 +298,43 @@ static struct oc_kv_block *in_pool(struct oc_kv_backlog *b, uint64_t code) {
                : NULL;
 }
 
-void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code) {
+/* False if the tier takes this absent block. The wait lets a peer write a block that is new. */
+static bool age(struct oc_kv_backlog *b, uint64_t code, uint64_t now_ns) {
+    struct oc_span hash;
+    const struct oc_kv_namespace *ns = identify(b, code, &hash);
+    struct oc_kv_block *block = ns != NULL ? oc_kv_store_find(b->store, ns, hash) : NULL;
+    struct oc_kv_entry *entry = ns != NULL ? oc_kv_entry_find(b->store, ns, hash) : NULL;
+    struct oc_kv_known *k = oc_kv_memo_get(&b->memo, code);
+
+    block = block != NULL && block->state == OC_KV_SEALED ? block : NULL;
+    if (block != NULL   ? !is_doubted(b, block)
+        : entry != NULL ? entry->checksum == k->checksum
+                        : k->checksum != 0) {
+        return false;
+    }
+    if (k->aging == OC_KV_NOT_AGING || OC_PLANT(KV_SHARED_NO_AGING)) {
+        k->aging = OC_KV_AGING;
+        k->due_ns = now_ns + b->refresh_ns;
+    } else if (now_ns >= k->due_ns && (block == NULL || block->refs == 0)) {
+        k->aging = OC_KV_AGED_OUT;
+        if (entry != NULL) {
+            oc_kv_entry_remove(b->store, entry);
+        }
+        if (block != NULL) {
+            oc_kv_block_ref(b->store, block);
+            oc_kv_block_discard(b->store, block);
+            oc_kv_block_unref(b->store, block);
+        }
+    }
+    return true;
+}
+
+void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code, uint64_t now_ns) {
     struct oc_kv_record record;
 
     OC_CHECK(b->absent_count < OC_KV_PACK_BLOCKS);
     oc_kv_memo_learn(&b->memo, code, NULL, 0);
-    if (b->doubts && oc_kv_memo_get(&b->memo, code)->checksum == 0) {
+    if (b->doubts && age(b, code, now_ns)) {
         skip(b, code, OC_KV_UNWRITTEN_DOUBTED);
         return;
     }

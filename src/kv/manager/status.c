@@ -169,7 +169,8 @@ static json_t *shared_of(const struct oc_kv_shared *s) {
     }
     if (s->backlog.doubts) {
         add_problem(problems, "it may have lost a drop",
-                    "older blocks stay out of it until `orbitkv drop all`");
+                    "older blocks that stay in use are computed once more; "
+                    "`orbitkv drop all` removes them now");
     }
     return json_pack("{s:o,s:s,s:b,s:o}", "addresses", addresses, "prefix", s->cfg.prefix, "tls",
                      client->tls, "problems", problems);

@@ -118,8 +118,9 @@ static void update_doubts(struct oc_kv_shared *s) {
     bool doubts = oc_kv_root_doubts(&s->root, &s->store->epochs);
 
     if (doubts && !s->backlog.doubts) {
-        oc_log(OC_LOG_WARN, "the shared tier may have lost a drop, so older blocks stay out of it "
-                            "until `orbitkv drop all`");
+        oc_log(OC_LOG_WARN,
+               "the shared tier may have lost a drop, so older blocks that stay in use "
+               "are computed once more");
     }
     s->backlog.doubts = doubts;
 }

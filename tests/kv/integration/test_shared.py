@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import re
+import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -622,6 +623,42 @@ def test_after_a_lost_root_a_chain_under_a_resident_prefix_is_shared(kv, node, s
     assert model(a, size).save(Chain(keys), data) == 16
     assert a.stop() == 0
     assert restored(model(b, size), keys) == data
+
+
+@pytest.mark.parametrize("copy", ["none", "ssd", "peer"])
+def test_a_prefix_that_keeps_hitting_returns_to_a_wiped_object_cache(kv, node, disk, copy):
+    flags = [*shared(node), "--shared-cache-refresh-ms=0", *(ssd(disk) if copy == "ssd" else [])]
+    if copy == "peer":  # It has no tier, so its copy never ages out.
+        etcd = kv.etcd()
+        peer, a = kv.member(etcd, "p", ["p"]), kv.member(etcd, "a", ["p"], *flags)
+        store(peer, 8)
+        peer.sync()
+    else:
+        a = kv.manager(*flags)
+    (prefix, old), blocks = store(a, 8), model(a)
+    idle, idle_data = store(a, 8, 1)
+    a.pause()
+    node.kill()
+    shutil.rmtree(node.disk)
+    outsider = model(kv.manager(*shared(node.start())))
+    a.resume()
+    wait_for(lambda: "lost its root" in a.log(), "the new root")
+    assert restored(blocks, prefix) == old
+    keys, new, computed = prefix + hashes(8, "turn"), payload(16 * BLOCK, "new weights"), []
+
+    def request():
+        """As an engine does, it saves only what it has missed."""
+        have = len(restored(blocks, keys)) // BLOCK
+        if have < len(keys):
+            computed.append(have)
+            blocks.save(Chain(keys[have:], parent=[b"", *keys][have]), new[have * BLOCK :])
+        wait_written(a)
+        return outsider.lookup(keys) == len(keys)
+
+    wait_for(request, "the whole chain to be shared")
+    assert restored(outsider, keys) == restored(blocks, keys) == new
+    assert computed.count(0) == 1
+    assert restored(blocks, idle) == idle_data
 
 
 def test_a_full_object_cache_takes_the_end_of_a_conversation_first(kv):

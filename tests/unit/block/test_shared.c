@@ -65,7 +65,7 @@ static const char *check(bool present, uint64_t now_ns) {
             if (present) {
                 oc_kv_backlog_present(&backlog, code, &somewhere, now_ns);
             } else {
-                oc_kv_backlog_absent(&backlog, code);
+                oc_kv_backlog_absent(&backlog, code, now_ns);
             }
         }
     }
@@ -283,6 +283,34 @@ static void in_doubt_only_the_bytes_that_an_engine_saved_are_written(void **stat
     assert_string_equal(pack(), "");
 }
 
+static void a_doubted_block_ages_out_unless_it_is_pinned_or_saved_again(void **state) {
+    const uint64_t times_ns[] = {0, REFRESH_NS - 1};
+
+    (void)state;
+    backlog.doubts = true;
+    for (size_t i = 0; i < OC_ARRAY_LEN(times_ns); i++) {
+        for (const char *hash = "abc"; *hash != '\0'; hash++) {
+            save(*hash, 0, times_ns[i]);
+        }
+        assert_string_equal(check(false, times_ns[i]), "abc");
+        assert_int_equal(store.stats.blocks, 3);
+    }
+    for (const char *hash = "abc"; *hash != '\0'; hash++) {
+        save(*hash, 0, REFRESH_NS);
+    }
+    oc_kv_block_ref(&store, block('b'));
+    oc_kv_backlog_saved(&backlog, block('c'));
+    assert_string_equal(check(false, REFRESH_NS), "abc");
+    assert_string_equal(pack(), "c");
+    assert_null(block('a'));
+    assert_true(oc_kv_backlog_aged_out(&backlog, ns, OC_SPAN_LIT("a")));
+    assert_non_null(block('b'));
+    oc_kv_block_unref(&store, block('b'));
+    save('a', 0, REFRESH_NS);
+    oc_kv_backlog_saved(&backlog, block('a'));
+    assert_false(oc_kv_backlog_aged_out(&backlog, ns, OC_SPAN_LIT("a")));
+}
+
 /* ---- the root ---- */
 
 static struct oc_span root_of(uint64_t generation, uint64_t floor) {
@@ -399,6 +427,7 @@ int main(void) {
         TEST(each_growing_chain_waits_until_it_is_quiet_or_fills_a_pack),
         TEST(new_blocks_pay_for_early_checks_of_their_ancestors),
         TEST(in_doubt_only_the_bytes_that_an_engine_saved_are_written),
+        TEST(a_doubted_block_ages_out_unless_it_is_pinned_or_saved_again),
         TEST(a_lost_root_is_put_back_only_after_a_recent_read),
         TEST(another_generation_causes_doubt_until_all_names_are_dropped),
         TEST(a_drop_is_covered_once_it_has_been_read_back),

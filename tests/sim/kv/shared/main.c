@@ -22,7 +22,7 @@
 /* A query that is cut off in its last read has waited for a lookup and ten windows. */
 #define QUERY_NS (20 * OC_NS_PER_MS * TIMEOUT_MS)
 
-enum promise { KEPT, RIGHT_BYTES, DROPS_HOLD, QUERIES_END, NO_PINS, BEGINNINGS_STAY };
+enum promise { KEPT, RIGHT_BYTES, DROPS_HOLD, QUERIES_END, NO_PINS, BEGINNINGS_STAY, REFILLS };
 
 struct query {
     struct oc_kv_lower_waiter waiter;
@@ -345,6 +345,20 @@ static void absence(void) {
     }
 }
 
+/* The engine of that manager goes on with its prompt, and saves only what it misses. */
+static void refill(void) {
+    struct manager *away = &sim.managers[0], *reader = &sim.managers[1];
+
+    for (unsigned turn = 0; turn < 8; turn++) {
+        query_begin(away, away->queries, 0, TALK_BLOCKS);
+        sim_run_ms(QUERY_NS / OC_NS_PER_MS);
+        save(away, 0, away->queries->got, TALK_BLOCKS);
+    }
+    query_begin(reader, reader->queries, 0, TALK_BLOCKS);
+    sim_run_ms(QUERY_NS / OC_NS_PER_MS);
+    expect(reader->queries->got == TALK_BLOCKS, REFILLS);
+}
+
 static enum promise run(uint64_t seed) {
     memset(&sim, 0, sizeof sim);
     sim_world_init(seed);
@@ -355,6 +369,7 @@ static enum promise run(uint64_t seed) {
     faults();
     growth();
     absence();
+    refill();
     for (size_t i = 0; i < SIM_MANAGERS; i++) {
         stop(&sim.managers[i]);
     }
@@ -370,7 +385,8 @@ static const char *const promises[] = {"",
                                        "a confirmed drop holds",
                                        "a query ends in time",
                                        "writes pin at most one pack",
-                                       "a chain that is in use keeps its beginning"};
+                                       "a chain that is in use keeps its beginning",
+                                       "a chain that is in use returns to an emptied tier"};
 
 static bool find(enum oc_plant plant, const char *bug, enum promise promise) {
     for (uint64_t seed = 1; seed <= PLANT_SEEDS; seed++) {
@@ -400,6 +416,7 @@ int main(int argc, char **argv) {
                     DROPS_HOLD);
         all &= find(OC_PLANT_KV_SHARED_NO_DOUBT, "old blocks enter a new generation", DROPS_HOLD);
         all &= find(OC_PLANT_KV_SHARED_NO_HOLD, "a drop is confirmed at once", DROPS_HOLD);
+        all &= find(OC_PLANT_KV_SHARED_NO_AGING, "old blocks do not age out", REFILLS);
         return !all;
     }
     bool valid = argc % 2 == 1;
