@@ -44,6 +44,7 @@ struct oc_kv_namespace {
     uint64_t seed;               /* for hashing its keys */
     uint64_t refs;               /* users, blocks and entries */
     uint64_t blocks, ssd_blocks; /* sealed in the pool; entries */
+    uint64_t layout_due_ns;      /* when the shared tier gets its slot sizes again */
     uint64_t block_bytes;
     uint32_t slot_count;
     uint64_t slot_offsets[]; /* slot_count + 1 */

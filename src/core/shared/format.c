@@ -1,4 +1,4 @@
-/* Keys are text, because the object cache takes only UTF-8. Locators and the root begin alike. */
+/* Keys are text, because the object cache takes only UTF-8. All values but packs begin alike. */
 #include "core/shared/format.h"
 
 #include <inttypes.h>
@@ -6,6 +6,7 @@
 
 #define LOCATOR_MAGIC UINT32_C(0x4c564b4f) /* "OKVL" */
 #define ROOT_MAGIC    UINT32_C(0x52564b4f) /* "OKVR" */
+#define LAYOUT_MAGIC  UINT32_C(0x4e564b4f) /* "OKVN" */
 #define HEADER_BYTES  12u
 
 /* ---- keys ---- */
@@ -13,6 +14,14 @@
 void oc_kv_root_key(const char *prefix, struct oc_kv_object_key *ret) {
     OC_CHECK(strlen(prefix) <= OC_KV_PREFIX_BYTES_MAX);
     ret->len = ret->folder_len = (size_t)snprintf(ret->text, sizeof ret->text, "%s/root", prefix);
+}
+
+void oc_kv_layout_key(const char *prefix, const struct oc_kv_digest *name,
+                      struct oc_kv_object_key *ret) {
+    OC_CHECK(strlen(prefix) <= OC_KV_PREFIX_BYTES_MAX);
+    ret->len = ret->folder_len =
+        (size_t)snprintf(ret->text, sizeof ret->text, "%s/v%u/%s/layout", prefix,
+                         OC_KV_SHARED_VERSION, oc_kv_digest_format(name).text);
 }
 
 void oc_kv_folder_key(const char *prefix, uint64_t generation, const struct oc_kv_namespace *ns,
@@ -88,6 +97,30 @@ bool oc_kv_locator_parse(struct oc_span bytes, struct oc_span key, struct oc_kv_
                                   .pack = oc_load64(bytes.p + 16),
                                   .checksum = oc_load64(bytes.p + 24)};
     return true;
+}
+
+size_t oc_kv_layout_bytes(size_t slot_count) {
+    return HEADER_BYTES + 8 * slot_count;
+}
+
+void oc_kv_layout_encode(const struct oc_kv_namespace *ns, struct oc_span key, uint8_t *dst) {
+    for (size_t i = 0; i < ns->slot_count; i++) {
+        oc_store64(dst + oc_kv_layout_bytes(i), ns->slot_offsets[i + 1] - ns->slot_offsets[i]);
+    }
+    seal(dst, oc_kv_layout_bytes(ns->slot_count), LAYOUT_MAGIC, key);
+}
+
+size_t oc_kv_layout_parse(struct oc_span bytes, struct oc_span key,
+                          uint64_t ret[OC_KV_FRAME_SLOTS_MAX]) {
+    size_t count = check_header(bytes, LAYOUT_MAGIC, key) == 0 ? (bytes.len - HEADER_BYTES) / 8 : 0;
+
+    if (count > OC_KV_FRAME_SLOTS_MAX || bytes.len != oc_kv_layout_bytes(count)) {
+        return 0;
+    }
+    for (size_t i = 0; i < count; i++) {
+        ret[i] = oc_load64(bytes.p + oc_kv_layout_bytes(i));
+    }
+    return count;
 }
 
 size_t oc_kv_root_encode(uint64_t generation, const struct oc_kv_epochs *epochs, uint8_t *dst) {

@@ -2,7 +2,7 @@
  *
  * A pack holds the bytes of some blocks of one namespace. Each block has a locator, which is found
  * by the block's hash and names its pack. The root holds the drops, and the generation that is part
- * of every other key. */
+ * of their keys. A layout holds the slot sizes of a namespace. */
 #ifndef OC_CORE_SHARED_FORMAT_H
 #define OC_CORE_SHARED_FORMAT_H
 
@@ -20,6 +20,8 @@ struct oc_kv_object_key {
 };
 
 void oc_kv_root_key(const char *prefix, struct oc_kv_object_key *ret);
+void oc_kv_layout_key(const char *prefix, const struct oc_kv_digest *name,
+                      struct oc_kv_object_key *ret);
 void oc_kv_folder_key(const char *prefix, uint64_t generation, const struct oc_kv_namespace *ns,
                       struct oc_kv_object_key *ret);
 /* These two replace what follows the key's folder. */
@@ -40,6 +42,12 @@ void oc_kv_locator_encode(const struct oc_kv_locator *l, struct oc_span key,
                           uint8_t dst[OC_KV_LOCATOR_BYTES]);
 /* False if it is damaged, of another version, or belongs under another key. */
 bool oc_kv_locator_parse(struct oc_span bytes, struct oc_span key, struct oc_kv_locator *ret);
+
+size_t oc_kv_layout_bytes(size_t slot_count);
+void oc_kv_layout_encode(const struct oc_kv_namespace *ns, struct oc_span key, uint8_t *dst);
+/* Returns the number of slots, or 0 for the same reasons. The sizes are not checked. */
+size_t oc_kv_layout_parse(struct oc_span bytes, struct oc_span key,
+                          uint64_t ret[OC_KV_FRAME_SLOTS_MAX]);
 
 /* Returns the length, at most OC_KV_ROOT_BYTES_MAX. The generation is not 0. */
 size_t oc_kv_root_encode(uint64_t generation, const struct oc_kv_epochs *epochs, uint8_t *dst);

@@ -27,6 +27,7 @@ struct question {
     struct oc_buf body; /* then the hashes */
     struct oc_kv_digest digest;
     struct oc_kv_locate *locate;
+    struct oc_kv_lower_waiter layout; /* of a hint for an unknown namespace */
     struct oc_timer timer;
     struct oc_kv_prefix prefix;
 };
@@ -81,6 +82,7 @@ static void add_peers(const struct question *q, json_t *rows) {
 
 static void stop_waiting(struct question *q) {
     oc_list_remove(&q->link);
+    oc_list_remove(&q->layout.link);
     q->manager->questions.locating_keys -= q->locating_keys;
     q->locating_keys = 0;
     oc_timer_stop(&q->timer);
@@ -119,6 +121,36 @@ static void on_located(void *arg, int code) {
 
 /* ---- the question ---- */
 
+static struct oc_kv_digest current_digest(const struct question *q) {
+    const struct oc_kv_digest *name = &q->prefix.name;
+
+    return oc_kv_epoch_digest(name, oc_kv_epochs_get(&q->manager->cache.store.epochs, name));
+}
+
+static void start_hint(struct oc_kv_lower_waiter *w) {
+    struct question *q = OC_CONTAINER(w, struct question, layout);
+
+    if (w->miss == OC_KV_LOWER_NO_MISS || w->miss == OC_KV_LOWER_NOT_FOUND) {
+        q->digest = current_digest(q);
+        oc_kv_hint_start(q->call, q->manager, &q->digest, q->prefix.keys);
+    } else if (w->miss == OC_KV_LOWER_POOL_FULL) {
+        oc_kv_http_error(q->call, 429,
+                         "a block is larger than the pool, or the manager has too many namespaces");
+    } else {
+        oc_kv_http_error(q->call, 503,
+                         "cannot read the namespace's layout from the shared tier now");
+    }
+}
+
+/* The shared tier does not record whose a namespace is, so it cannot help if there are tenants. */
+static bool awaits_layout(struct question *q) {
+    struct oc_kv_manager *m = q->manager;
+
+    return !m->stopping && m->engines.tenants.others == 0 &&
+           oc_kv_namespace_find(&m->cache.store, &q->digest) == NULL &&
+           oc_kv_shared_open_namespace(&m->cache.shared, &q->prefix.name, &q->layout);
+}
+
 /* With `locate` false, it answers from the candidates that are cached. */
 static void ask(struct question *q, bool locate) {
     const struct oc_kv_transfer *t = &q->manager->transfer;
@@ -128,10 +160,11 @@ static void ask(struct question *q, bool locate) {
         oc_kv_http_error(q->call, 400, problem);
         return;
     }
-    const struct oc_kv_digest *name = &q->prefix.name;
-    q->digest = oc_kv_epoch_digest(name, oc_kv_epochs_get(&q->manager->cache.store.epochs, name));
+    q->digest = current_digest(q);
     if (q->is_hint) {
-        oc_kv_hint_start(q->call, q->manager, &q->digest, q->prefix.keys);
+        if (!awaits_layout(q)) {
+            start_hint(&q->layout);
+        }
         return;
     }
     int r = t->catalog == NULL || q->prefix.keys.count == 0 ? 0
@@ -204,6 +237,7 @@ static void on_start(struct oc_call *call, void *service) {
     }
     m->questions.bytes += sizeof *q;
     oc_list_init(&q->link);
+    oc_kv_lower_waiter_init(&q->layout, start_hint);
     q->manager = m;
     q->call = call;
     q->is_hint = is_hint;

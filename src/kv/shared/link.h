@@ -56,6 +56,11 @@ static inline bool oc_kv_shared_usable(const struct oc_kv_shared *s) {
     return s->link != NULL && oc_kv_root_usable(&s->root, oc_loop_now(s->loop).mono_ns);
 }
 
+/* ---- layout.c ---- */
+
+/* Does nothing if it was put lately. The tier must have a link. */
+void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns, uint64_t now_ns);
+
 /* ---- read.c ---- */
 
 bool oc_kv_shared_locate(struct oc_kv_lower *tier, struct oc_kv_namespace *ns,

@@ -326,6 +326,7 @@ int oc_kv_shared_open(struct oc_kv_shared *s, const struct oc_kv_shared_config *
     s->pool = pool;
     s->root.timeout_ns = cfg->timeout_ms * OC_NS_PER_MS;
     oc_list_init(&s->links);
+    oc_list_init(&s->layout_reads);
     oc_list_init(&s->lookups);
     oc_list_init(&s->fetches);
     oc_list_init(&s->starved);

@@ -56,6 +56,9 @@ struct oc_kv_shared {
     bool outage;                             /* it has been logged */
     struct oc_error read_error, write_error; /* the last ones; code 0 after a success */
 
+    /* layout.c */
+    struct oc_list layout_reads;
+
     /* read.c */
     struct oc_list lookups; /* that have not been sent */
     size_t lookups_sent, waiting_keys;
@@ -91,6 +94,11 @@ void oc_kv_shared_close(struct oc_kv_shared *s); /* after the loop has stopped *
 void oc_kv_shared_reload(struct oc_kv_shared *s);
 /* The store's epochs have changed, so the root is brought up to date at once. */
 void oc_kv_shared_epochs_changed(struct oc_kv_shared *s);
+
+/* Reads the layout of a namespace, which then exists in the store during `wake`, unless w->miss
+ * says why not. True if it waits. */
+bool oc_kv_shared_open_namespace(struct oc_kv_shared *s, const struct oc_kv_digest *name,
+                                 struct oc_kv_lower_waiter *w);
 
 /* Why queries skip it now, or NULL. */
 const char *oc_kv_shared_problem(const struct oc_kv_shared *s);

@@ -82,8 +82,11 @@ static void start_check(struct oc_kv_shared *s, uint64_t now_ns) {
         struct oc_span hash;
         uint64_t code;
 
-        if (oc_kv_backlog_take(b, now_ns, &code, &ns, &hash) &&
-            !(listed = oc_kv_roster_add(&v->roster, s, ns, hash))) {
+        if (!oc_kv_backlog_take(b, now_ns, &code, &ns, &hash)) {
+            continue;
+        }
+        oc_kv_shared_put_layout(s, ns, now_ns);
+        if (!(listed = oc_kv_roster_add(&v->roster, s, ns, hash))) {
             oc_kv_backlog_retry(b, code, true);
         }
     }

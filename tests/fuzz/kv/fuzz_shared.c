@@ -1,5 +1,5 @@
-/* The shared tier's values: the input is read as a locator and as a root. If its length is odd, its
- * CRCs are repaired first, so that the fuzzer gets past them. */
+/* The shared tier's values: the input is read as a locator, a layout and a root. If its length is
+ * odd, its CRCs are repaired first, so that the fuzzer gets past them. */
 #include <stdlib.h>
 
 #include "core/shared/root.h"
@@ -24,6 +24,15 @@ static void read_locator(struct oc_span bytes) {
                  locator.index < OC_KV_PACK_BLOCKS &&
                  !oc_kv_locator_parse(bytes, OC_SPAN_LIT("another key"), &locator));
     }
+}
+
+static void read_layout(struct oc_span bytes) {
+    uint64_t slot_bytes[OC_KV_FRAME_SLOTS_MAX];
+    size_t count = oc_kv_layout_parse(bytes, OC_SPAN_EMPTY, slot_bytes);
+
+    OC_CHECK(count == 0 ||
+             (slot_bytes[count - 1] == oc_load64(bytes.p + bytes.len - 8) &&
+              oc_kv_layout_parse(bytes, OC_SPAN_LIT("another key"), slot_bytes) == 0));
 }
 
 /* Whatever was there, a manager is content with what it has put in its place. */
@@ -52,6 +61,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
             repair(bytes, len);
         }
         read_locator(oc_span(bytes, len));
+        read_layout(oc_span(bytes, len));
         read_root(oc_span(bytes, len));
         free(bytes);
     }

@@ -198,9 +198,6 @@ def test_hints_bring_blocks_from_the_shared_tier(kv):
     a, b = kv.manager(*flags), kv.manager(*flags)
     a.connect().namespace("model", BLOCK).save(keys, bytes(40 * BLOCK))
     wait_written(a)
-    name = json.loads(a.get("/namespaces")[1])["namespaces"][0]["name"]
-    status, text = b.post("/cache/prefetch", json.dumps({"namespace": name, "hashes": []}))
-    assert status == 404 and "start the engine" in text
     blocks = b.connect().namespace("model", BLOCK)
     assert post(b, "/cache/prefetch", keys[:5]) == (200, {"blocks": 5, "limited": False})
     assert (blocks.prefetch(keys[:10]), blocks.retain("chat", keys)) == (10, 40)

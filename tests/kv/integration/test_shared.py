@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shutil
+import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -66,6 +67,34 @@ def test_a_new_manager_restores_what_a_stopped_one_saved(kv, node, slots, count)
     wait_written(second)
     assert second.metric(WRITTEN) == 0
     wait_idle(second)
+
+
+def test_a_manager_prefetches_before_it_has_an_engine(kv, node):
+    a, b, c = (kv.manager(*shared(node)) for _ in range(3))
+    slots, keys, data = [700, 1, 3000], hashes(8), payload(8 * 3701)
+    assert a.connect().namespace("model", slots).save(keys, data) == 8
+    name = json.loads(a.get("/namespaces")[1])["namespaces"][0]["name"]
+    assert a.stop() == 0
+
+    def prefetch(manager, name=name):
+        body = json.dumps({"namespace": name, "hashes": [key.hex() for key in keys]})
+        status, text = manager.post("/cache/prefetch", body)
+        return status, json.loads(text)
+
+    with ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(prefetch, [b] * 4)) == [(200, {"blocks": 8, "limited": False})] * 4
+    assert restored(b.connect().namespace("model", slots), keys) == data
+    assert (hits(b), b.metric(READ)) == ({"ram": 8}, len(data))
+    assert b.stop() == 0
+    key = f"orbitkv/v1/{name}/layout"
+    layout = node.read(key)
+    assert layout[:4] + layout[8:] == struct.pack("<4sI3Q", b"OKVN", 1, *slots)
+    node.write(key, layout[:-8])
+    for status, answer in (prefetch(c), prefetch(c, "0" * 64)):
+        assert status == 404 and "start the engine" in answer["error"]
+    assert node.stop() == 0
+    c.wait_metric(FAILING, 1)
+    assert prefetch(c)[0] == 503
 
 
 def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
