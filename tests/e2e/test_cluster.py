@@ -85,8 +85,9 @@ def test_a_node_restarted_at_its_address_is_called_at_once(members):
         assert [c.get(key) for key in keys] == [b"before"] * len(keys), time.monotonic() - began
 
 
-def test_every_node_answers_for_every_key(members):
-    nodes = members(3)
+@pytest.mark.parametrize("rejoin", ["sync", "keep"])  # each has its own routing
+def test_every_node_answers_for_every_key(members, rejoin):
+    nodes = members(3, "-rejoin", rejoin)
     all_see(nodes, active=3)
     clients = [n.client() for n in nodes]
     try:

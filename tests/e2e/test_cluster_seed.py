@@ -83,13 +83,14 @@ def sends(lib, key, *nodes):
 
 
 @pytest.fixture(scope="module")
-def trio(tmp_path_factory):
+def trio(request, tmp_path_factory):
     """Three nodes that only their neighbour was named to; shared by tests that end none."""
     c = Cluster(tmp_path_factory.mktemp("trio"))
+    args = getattr(request, "param", ())
     try:
-        one = c.add([])
-        two = c.add([one])
-        c.add([two])
+        one = c.add([], *args)
+        two = c.add([one], *args)
+        c.add([two], *args)
         all_joined(c.nodes)
         wait_for(lambda: len({n.epoch() for n in c.nodes}) == 1, 30, "one epoch")
         yield c.nodes
@@ -100,6 +101,7 @@ def trio(tmp_path_factory):
 
 # ---- overview ----
 
+@pytest.mark.parametrize("trio", [(), ("-rejoin", "keep")], ids=["sync", "keep"], indirect=True)
 def test_C1_C8_keys_are_spread_evenly_where_their_hash_says(trio):
     owner = owners(trio[1].topology())
     share = {n.node_id: sum(o == n.node_id for o in owner.values()) for n in trio}
