@@ -2,8 +2,6 @@
  * committed. A remote one that fails before its first byte is routed again. */
 #include "object/replica/request.h"
 
-#define FAILOVER_MS 2000u
-
 struct get {
     struct oc_replica_request rq;
     struct oc_key_route route;
@@ -157,7 +155,7 @@ static bool on_data(struct oc_op *inner, const struct oc_op_data *data) {
 static bool has_just_arrived(const struct get *g) {
     struct oc_object obj;
 
-    return g->route.plan.count > 1 && g->rq.waits == 0 &&
+    return g->route.plan.count > 1 && g->rq.wait.count == 0 &&
            oc_objects_peek(g->rq.w->svc->cfg.objects, g->rq.key, &obj) == 0 &&
            obj.kind == OC_OBJECT_VALUE;
 }
@@ -191,7 +189,7 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     if (!g->told && g->local && result->code == OC_E_NOT_FOUND) {
         on_local_miss(g);
     } else if (g->told || g->local || result->code != OC_E_UNAVAILABLE || rq->caller->hops > 0 ||
-               !oc_request_wait(rq, FAILOVER_MS)) {
+               !oc_request_fail_over(rq)) {
         oc_request_end(rq, result);
     }
 }

@@ -202,14 +202,15 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
         up += l->members[i].up;
         lost += !l->members[i].up && l->members[i].voter;
     }
-    /* After a removal all members fill at once. They must not all leave the load balancer. */
-    rep->filled =
-        !status->aside && ((rep->filled && rep->ready) || (status->ready && !status->refilling));
     const char *why = l->refusal != NULL            ? l->refusal
                       : status->aside               ? "this node cannot keep up with writes"
                       : l->factor >= 3 && up < lost ? "most nodes are out of reach"
                                                     : NULL;
 
+    /* After a removal all members fill at once. They must not all leave the load balancer. A node
+     * that has left it anyway may have missed writes, and returns only once it has them. */
+    rep->filled =
+        why == NULL && ((rep->filled && rep->ready) || (status->ready && !status->refilling));
     rep->probe_failures[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
     why = why == NULL && !rep->filled ? "receiving copies" : why;
     rep->probe_failures[OC_PROBE_READY] = l->fallback ? NULL : why;

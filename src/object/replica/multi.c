@@ -5,8 +5,6 @@
 
 #include "object/replica/request.h"
 
-#define FAILOVER_MS 2000u
-
 struct multi {
     struct oc_replica_request rq;
     struct oc_span *keys; /* in rq.owned */
@@ -52,8 +50,7 @@ static enum oc_verdict check_item(struct multi *m, const struct oc_op_item *item
 static void next_key(struct multi *m) {
     m->sent = 0;
     m->due++;
-    m->rq.waiting_since_ns = m->rq.arriving ? m->rq.waiting_since_ns : 0;
-    m->rq.waits = 0;
+    m->rq.wait = (struct oc_request_waits){0};
 }
 
 static void start_key_over(struct multi *m) {
@@ -159,7 +156,7 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     if (m->due == m->count) {
         oc_request_end(&m->rq, &(struct oc_op_result){0});
     } else if (m->local || result->code != OC_E_UNAVAILABLE || m->sent != 0 ||
-               m->rq.caller->hops > 0 || !oc_request_wait(&m->rq, FAILOVER_MS)) {
+               m->rq.caller->hops > 0 || !oc_request_fail_over(&m->rq)) {
         oc_request_end(&m->rq, result);
     }
 }

@@ -9,7 +9,6 @@
 #include "object/op/rewrite.h"
 #include "object/replica/request.h"
 
-#define FAILOVER_MS 2000u
 #define SHORT_VALUE 384u
 #define SPILL_MAX   ((size_t)16 << 20) /* what a caller may send after it was asked to wait */
 
@@ -77,7 +76,7 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     }
     /* The primary may have stopped while the write was on its way. */
     if (result->unstarted && inner->by_layout && !p->large && p->rq.caller->hops == 0 &&
-        oc_request_wait(&p->rq, FAILOVER_MS)) {
+        oc_request_fail_over(&p->rq)) {
         p->state = PUT_COLLECTING;
         return;
     }
@@ -309,7 +308,7 @@ static void route_put(struct oc_replica_request *rq) {
         more = start_inner(p, &oc_local_ops, PUT_STAMPED, &meta);
     } else if (way == OC_WAY_HERE) {
         more = start_inner(p, &oc_local_ops, PUT_LOCAL, &p->meta);
-        rq->waiting_since_ns = 0;
+        rq->wait = (struct oc_request_waits){0};
     } else if (way == OC_WAY_FALLBACK) {
         more = start_inner(p, rq->w->svc->ring_ops, PUT_REMOTE, &p->meta);
     } else if (oc_request_may_forward(rq)) {

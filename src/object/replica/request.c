@@ -5,7 +5,8 @@
 
 #include "core/route/route_choice.h"
 
-#define WAIT_MAX_MS   30000u /* for leases and commits; the caller's deadline usually comes first */
+#define WAIT_MAX_MS   30000u /* in all; the caller's deadline usually comes first */
+#define FAILOVER_MS   3000u
 #define QUORUM_MAX_MS 1500u
 #define ARRIVING_MS   1000u
 #define PAUSE_MAX_MS  20u
@@ -174,23 +175,37 @@ void oc_request_free_retired(struct oc_replica_worker *rw) {
 
 bool oc_request_wait(struct oc_replica_request *rq, uint64_t limit_ms) {
     uint64_t now_ns = oc_loop_now(rq->w->loop).mono_ns;
-    uint64_t pause_ms = 1 + rq->waits / 4;
+    struct oc_request_waits *wait = &rq->wait;
+    uint64_t pause_ms = 1 + wait->count / 4;
 
-    rq->waiting_since_ns = rq->waiting_since_ns != 0 ? rq->waiting_since_ns : now_ns;
-    if (now_ns - rq->waiting_since_ns >= limit_ms * OC_NS_PER_MS ||
+    wait->first_ns = wait->count > 0 ? wait->first_ns : now_ns;
+    wait->since_ns = wait->limit_ms == limit_ms ? wait->since_ns : now_ns;
+    wait->limit_ms = limit_ms;
+    if (now_ns - wait->since_ns >= limit_ms * OC_NS_PER_MS ||
+        now_ns - wait->first_ns >= WAIT_MAX_MS * OC_NS_PER_MS ||
         atomic_load(&rq->w->svc->replication->closed)) {
         return false;
     }
-    rq->waits++;
+    wait->count++;
     oc_list_remove(&rq->watched.link);
     oc_timer_init(&rq->timer, rq->w->loop, on_timer);
     return oc_timer_start(&rq->timer, pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS, 0) == 0;
 }
 
+bool oc_request_fail_over(struct oc_replica_request *rq) {
+    uint64_t generation = oc_replica_layout(rq->w->replica)->generation;
+
+    rq->wait.limit_ms = rq->wait.failed_in == generation ? rq->wait.limit_ms : 0;
+    rq->wait.failed_in = generation;
+    return oc_request_wait(rq, FAILOVER_MS);
+}
+
 bool oc_request_wait_for_value(struct oc_replica_request *rq) {
-    rq->waiting_since_ns = rq->arriving ? rq->waiting_since_ns : 0;
-    rq->arriving = true;
-    return oc_request_wait(rq, ARRIVING_MS);
+    uint64_t now_ns = oc_loop_now(rq->w->loop).mono_ns;
+
+    rq->arriving_ns = rq->arriving_ns != 0 ? rq->arriving_ns : now_ns;
+    return now_ns - rq->arriving_ns < ARRIVING_MS * OC_NS_PER_MS &&
+           oc_request_wait(rq, WAIT_MAX_MS);
 }
 
 static void on_fetched(struct oc_fetch_wait *wait) {

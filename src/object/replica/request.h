@@ -22,9 +22,13 @@ struct oc_replica_request {
     struct oc_list link;
     struct oc_watched watched;
     struct oc_timer timer;
-    uint64_t waiting_since_ns; /* 0: it has not waited */
-    unsigned waits;
-    bool arriving; /* it waits for a value that is on its way here */
+    struct oc_request_waits {
+        unsigned count;
+        uint64_t first_ns;
+        uint64_t limit_ms, since_ns; /* of the last wait, and of those in a row with that limit */
+        uint64_t failed_in;          /* the generation of the layout at the last failure */
+    } wait;
+    uint64_t arriving_ns; /* when it first waited for a value that is on its way here, or 0 */
     struct oc_fetch_wait fetch;
     uint64_t fetched_in; /* the generation of the layout in which other owners were last asked */
     struct oc_op inner;
@@ -52,8 +56,10 @@ void oc_request_cancel(void *state);
 void oc_request_resume(void *state);
 
 /* Calls rq->step a little later. False, with nothing done, if the request has waited for limit_ms.
- */
+ * Each cause has its own limit, and earlier waits with another one do not count against it. */
 bool oc_request_wait(struct oc_replica_request *rq, uint64_t limit_ms);
+/* The same after another node has failed the request. Each new layout gets the full time. */
+bool oc_request_fail_over(struct oc_replica_request *rq);
 /* The same for OC_READ_ARRIVING, with a limit of its own. */
 bool oc_request_wait_for_value(struct oc_replica_request *rq);
 /* Asks the other owners for those of the keys that this node lacks, and then calls

@@ -7,9 +7,8 @@
 #include "object/replica/request.h"
 #include "core/replica/purge.h"
 
-#define AGREE_MS    200u
-#define FAILOVER_MS 3000u
-#define PURGE_MS    3600000u /* without a deadline */
+#define AGREE_MS 200u
+#define PURGE_MS 3600000u /* without a deadline */
 
 static const char disagreement[] = "the nodes disagree on who is up: try again";
 
@@ -74,7 +73,7 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
                                                     sizeof disagreement - 1) != NULL);
 
     if (s->local || result->code != OC_E_UNAVAILABLE || !may_pass ||
-        !oc_request_wait(&s->rq, FAILOVER_MS)) {
+        !oc_request_fail_over(&s->rq)) {
         oc_request_end(&s->rq, result);
     }
 }
