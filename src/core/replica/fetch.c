@@ -96,7 +96,6 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
     uint32_t lenders = oc_plan_lenders(l, &plan);
     bool wanted = lenders != 0 && oc_plan_bit(&plan, l->self) != 0 &&
-
                   atomic_load(&r->fetch_bytes) < FETCH_BYTES_MAX && may_take_copies(r, l);
     struct fetch *f = wanted ? malloc(sizeof *f + key.len) : NULL;
     struct oc_list running;

@@ -98,12 +98,6 @@ static bool fill_deliver(struct oc_job *job) {
     return more;
 }
 
-static bool end_deliver(struct oc_job *job, bool complete) {
-    (void)job;
-    (void)complete;
-    return false;
-}
-
 /* ---- to other members, at a stop ---- */
 
 /* The next holder of the key, or any member that is up and stays. */
@@ -177,8 +171,7 @@ static bool turn_to_next_up(struct oc_job *job, enum oc_owed which) {
 
 const struct oc_job_kind *oc_choose_hint_job(struct oc_job *job) {
     static const struct oc_job_kind tell = {.fill = fill_tell, .reap = reap, .end = end_tell};
-    static const struct oc_job_kind deliver = {
-        .fill = fill_deliver, .reap = reap, .end = end_deliver};
+    static const struct oc_job_kind deliver = {.fill = fill_deliver, .reap = reap};
     static const struct oc_job_kind hand = {.fill = fill_hand, .end = end_hand};
     struct oc_replica *r = job->r;
 

@@ -80,7 +80,7 @@ static void on_slice(struct oc_job_slice *s, bool complete) {
     if (job->kind->reap != NULL) {
         job->kind->reap(job);
     }
-    bool more = !ends || job->kind->end(job, complete);
+    bool more = !ends || (job->kind->end != NULL && job->kind->end(job, complete));
 
     oc_replica_unlock(r);
     job->phase += ends;

@@ -14,7 +14,8 @@ struct oc_job_kind {
     bool (*fill)(struct oc_job *job);
     oc_copy_fn *visit;                /* for oc_job_scan; gets the job */
     void (*reap)(struct oc_job *job); /* with the lock, after each slice; may be NULL */
-    /* With the lock, at the end of a phase or on failure. True: another phase follows. */
+    /* With the lock, at the end of a phase or on failure; may be NULL. True: another phase follows.
+     */
     bool (*end)(struct oc_job *job, bool complete);
     bool any_layout; /* it goes on when the layout changes */
 };

@@ -250,6 +250,7 @@ static uint32_t add_party(const struct oc_layout *l, struct oc_plan *p, uint32_t
 static uint32_t add_owners(struct walk *w, struct oc_plan *p, uint32_t want, enum oc_role except) {
     const struct oc_layout *l = w->l;
     uint64_t zones[OC_FACTOR_MAX];
+    uint64_t left = UINT64_MAX; /* positions of the walk that are not taken */
     uint32_t bits = 0;
     uint32_t count = 0;
 
@@ -257,31 +258,23 @@ static uint32_t add_owners(struct walk *w, struct oc_plan *p, uint32_t want, enu
         uint32_t first = count;
         uint32_t member;
 
-        for (uint32_t i = 0;
+        for (uint32_t i = (uint32_t)__builtin_ctzll(left);
              count < want && count - first < l->zones && (member = walk_at(w, i)) != OC_NO_MEMBER;
              i++) {
             const struct oc_layout_member *m = &l->members[member];
-            bool taken = m->role == except || m->newcomer || (oc_plan_bit(p, member) & bits) != 0;
+            bool taken = m->role == except || m->newcomer || (left >> i & 1) == 0;
 
             for (uint32_t z = first; z < count; z++) {
                 taken = taken || zones[z] == m->seat->zone_key;
             }
             if (!taken) {
                 zones[count++] = m->seat->zone_key;
+                left &= ~(UINT64_C(1) << i);
                 bits |= add_party(l, p, member);
             }
         }
     }
     return bits;
-}
-
-/* The same for an empty plan, if no member is passed over. Most requests come this way. */
-static uint32_t add_first(struct walk *w, struct oc_plan *p, uint32_t want) {
-    for (uint32_t member; p->count < want && (member = walk_at(w, p->count)) != OC_NO_MEMBER;) {
-        p->up |= (uint32_t)w->l->members[member].up << p->count;
-        p->parties[p->count++] = member;
-    }
-    return (1u << p->count) - 1;
 }
 
 #define STATE(name) (1u << OC_PRESENCE_##name)
@@ -392,9 +385,7 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
     ret->hash = hash;
     ret->count = ret->up = 0;
     ret->write_after_ns = ret->doubt_seq = 0;
-    ret->owners = ret->future = l->zones == 1 && !l->changing
-                                    ? add_first(&w, ret, l->factor)
-                                    : add_owners(&w, ret, l->factor, OC_ROLE_JOINING);
+    ret->owners = ret->future = add_owners(&w, ret, l->factor, OC_ROLE_JOINING);
     if (l->steady && ret->count > 0) {
         ret->primary = ret->parties[0];
         return;
