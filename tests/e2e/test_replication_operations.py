@@ -13,7 +13,7 @@ import time
 import pytest
 from cluster import LONGEST_LEASE, Member, all_joined, free_ports
 from harness import http_get, pattern, stubs, wait_for
-from history import start_together
+from history import close_all, start_together
 from test_replication import objects
 from test_replication_recovery import (
     KEYS,
@@ -282,6 +282,21 @@ def test_a_slow_node_stays_if_the_other_cannot_serve_alone(cluster, factor, leas
         assert count(b, "passed_over_total") == 0
 
 
+def test_a_node_that_started_alone_is_ready_only_with_the_writes_that_it_missed(cluster):
+    a, b, c = form(cluster(3, 3, "-join-timeout", "1s", "-heartbeat-timeout", "10m"))
+    assert a.stop() == 0
+    wanted = write(b, values("missed"))
+    for node in (b, c):
+        assert node.stop() == 0
+        node.args += ["-migration-bytes-per-second", "200000"]
+    a.start(wait_ready=False)
+    wait_for(lambda: probe_failure(a) == "most nodes are out of reach", 90, "a start alone")
+    for node in (b, c):
+        node.start(wait_ready=False)
+    wait_for(a.ready, 90, "readiness")
+    assert local_values(a) == wanted
+
+
 def test_a_new_node_replaces_one_that_was_stopped(cluster):
     a, b, c, new = cluster(4, 2, "-heartbeat-timeout", "5s")
     wanted = write(form([a, b, c])[0], values("kept"))
@@ -299,29 +314,62 @@ def test_a_majority_in_one_zone_is_reported(cluster, zones, warns):
     wait_for(lambda: ("the loss of one zone" in nodes[0].log()) == warns, 30, "the warning")
 
 
-@pytest.mark.parametrize("gaps", [False, True])
-def test_separate_clusters_merge_without_old_values(tmp_path, gaps):
-    ports = free_ports(2)
-    first = Member(tmp_path / "a", "a", ports[0], [], *LONGEST_LEASE)
-    alone = Member(tmp_path / "b", "b", ports[1], [], *LONGEST_LEASE)
-    second = Member(tmp_path / "b", "b", ports[1], ports[:1], *LONGEST_LEASE)
+def merge(nodes, lone, seed):
+    """Restarts the lone node with a seed."""
+    assert lone.stop() == 0
+    lone.args += ["-seeds", f"127.0.0.1:{seed}"]
+    all_joined([*nodes, lone.start()])
+    for node in (*nodes, lone):
+        wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "the merge")
+
+
+@contextlib.contextmanager
+def started_apart(tmp_path, size, *args):
+    """A cluster, a lone node, and the cluster's gossip port."""
+    ports = free_ports(size + 1)
+    *nodes, lone = (
+        Member(tmp_path / str(i), f"n{i}", port, seeds, *LONGEST_LEASE, *args)
+        for i, port in enumerate(ports)
+        for seeds in [ports[:1] if 0 < i < size else []]
+    )
     try:
-        wanted = write(form([first])[0], values("old"))
-        wanted |= write(form([alone])[0], values("new", KEYS[::2]))
-        if gaps:
-            with alone.client() as c:
-                for key in KEYS[::2]:
-                    c.put(key, b"brief", ttl=1)
-            wait_for(lambda: not any(read(alone, KEYS).values()), 60, "the expiry")
-        assert alone.stop() == 0
-        second.start()
-        all_joined([first, second])
-        for node in (first, second):
-            wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "the merge")
-        found = read(first, KEYS)
-        assert all(found[key] in (None, None if gaps else wanted[key]) for key in KEYS)
-        assert (count(first, "range_drops_total") > 0) == gaps
-        assert gaps or any(found[key] for key in KEYS[1::2])
+        yield form(nodes), form([lone])[0], ports[0]
     finally:
-        for node in (first, alone, second):
-            node.close()
+        close_all([*nodes, lone])
+
+
+def write_and_expire(node, keys):
+    with node.client() as c:
+        for key in keys:
+            c.put(key, b"brief", ttl=1)
+    wait_for(lambda: not any(read(node, keys).values()), 60, "the expiry")
+    return dict.fromkeys(keys)
+
+
+def test_a_merge_keeps_the_last_write_of_every_key(tmp_path):
+    with started_apart(tmp_path, 1, "-replication-factor", "2") as (nodes, lone, seed):
+        wanted = write(nodes[0], values("old"))
+        wanted |= write(lone, values("new", KEYS[::2]))
+        wanted |= write(nodes[0], values("newest", KEYS[::4]))
+        merge(nodes, lone, seed)
+        assert read(lone, KEYS) == wanted
+
+
+@pytest.mark.parametrize(("size", "factor"), [(1, 1), (2, 1), (3, 3)])
+def test_a_lone_node_costs_a_cluster_only_the_keys_that_it_wrote(tmp_path, size, factor):
+    with started_apart(tmp_path, size, "-replication-factor", str(factor)) as (nodes, lone, seed):
+        wanted = write(nodes[0], values("old"))
+        wanted |= write_and_expire(lone, KEYS[::2])
+        wanted |= write(nodes[0], values("newest", KEYS[::4]))
+        merge(nodes, lone, seed)
+        assert read(lone, KEYS) == wanted
+
+
+def test_nothing_returns_after_a_lone_node_has_outgrown_its_log(tmp_path):
+    with started_apart(tmp_path, 2, "-hint-memory", "1MiB") as (nodes, lone, seed):
+        write(nodes[0], values("old"))
+        write(lone, {f"{i}/" + "k" * 4000: b"filler" for i in range(300)})
+        wanted = write_and_expire(lone, KEYS[::2])
+        merge(nodes, lone, seed)
+        assert read(lone, wanted) == wanted
+        assert count(nodes[0], "range_drops_total") == 1

@@ -106,6 +106,7 @@ static const struct field record_fields[] = {
     BYTES(oc_journal_record, witnessed, UINT32_MAX),
     NUMBER(oc_journal_record, distrust_seq, UINT64_MAX),
     NUMBER(oc_journal_record, stored_until_s, UINT64_MAX),
+    NUMBER(oc_journal_record, lone, 1),
 };
 
 static const struct {

@@ -153,6 +153,8 @@ enum oc_hello_flags {
     OC_HELLO_TOO_SLOW = 2048, /* its writes are held up by the receiver */
     OC_HELLO_EVICTS = 4096,   /* it does, or soon will, so it wants TOUCH */
     OC_HELLO_GAPS = 8192,     /* some of its writes may no longer be stored anywhere */
+    OC_HELLO_LONE = 16384,    /* it has always been alone, and its split log has all its writes */
+    OC_HELLO_USED = 32768,    /* its cluster has taken writes */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
@@ -174,6 +176,7 @@ struct oc_journal_record {
     struct oc_span witnessed; /* with the state and `settled`: see oc_progress_save */
     uint64_t distrust_seq;    /* state */
     uint64_t stored_until_s;  /* state: as in struct oc_members */
+    uint64_t lone;            /* likewise */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

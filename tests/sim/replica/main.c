@@ -78,8 +78,8 @@ static bool find_planted(void) {
         uint64_t first; /* the seed that found it last */
     } plants[] = {
         {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, 0, 93},
-        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 93},
-        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 24, 3},
+        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 167},
+        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 24, 4},
         {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 0, 1},
         {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 73},
         {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 0, 1},
@@ -91,8 +91,10 @@ static bool find_planted(void) {
         {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES, 9, 7},
         {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 3},
         {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER, 36, 1},
-        {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES, 42, 8},
+        {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES, 42,
+         16},
         {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES, 45, 2},
+        {"a lone node keeps no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 53, 1},
     };
     bool all = true;
 

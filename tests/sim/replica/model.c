@@ -8,7 +8,6 @@
 #include "sim.h"
 
 #define IN_FLIGHT_MAX 64u
-#define HOT_KEYS      4u
 
 struct write {
     uint64_t stamp, id;
@@ -273,8 +272,8 @@ static struct sim_request choose_request(void) {
     struct sim_request q = {.id = ++last_id, .keys = {(uint32_t)sim_below(sim.keys)}, .count = 1};
 
     q.deadline_ns = sim_world.now_ns + SIM_DEADLINE_MS * SIM_MS;
-    q.keys[0] = sim.busy || sim_chance(0.4) ? q.keys[0] % HOT_KEYS : q.keys[0];
-    if (!sim_chance(keys[q.keys[0]].stamped == 0 ? 1 : q.keys[0] < HOT_KEYS ? 0.3 : 0.15)) {
+    q.keys[0] = sim.busy || sim_chance(0.4) ? q.keys[0] % SIM_HOT_KEYS : q.keys[0];
+    if (!sim_chance(keys[q.keys[0]].stamped == 0 ? 1 : q.keys[0] < SIM_HOT_KEYS ? 0.3 : 0.15)) {
         widen_read(&q);
         return q;
     }

@@ -574,6 +574,45 @@ static void merge_without_gaps(void) {
     }
 }
 
+/* The cluster may lose only keys that the lone node has written, whatever became of the writes. */
+static void merge_a_lone_node(void) {
+    struct sim_node *lone = &sim.nodes[0];
+
+    sim.idle = sim.expires = sim.removed = true;
+    sim_world_run(1000);
+    cut_in_two(1u << 0);
+    start(lone);
+    await(lone, true);
+    excuse_all();
+    sim.idle = false;
+    sim.busy = true;
+    sim_world_run(2000);
+    sim.idle = true;
+    sim.busy = false;
+    sim_world_run(12000);
+    if (sim_chance(0.5)) {
+        sim_node_kill(lone);
+        start(lone);
+    }
+    for (uint32_t key = 0; key < SIM_HOT_KEYS; key++) {
+        sim_note_loss(key, UINT64_MAX);
+    }
+    sim.misses_until_ns = in_ms(0);
+}
+
+/* The others know its id, but not that it serves. */
+static void replace_a_disk_apart(void) {
+    excuse_all();
+    sim.expires = sim.removed = true;
+    sim_node_kill(&sim.nodes[1]);
+    sim_node_erase(&sim.nodes[1]);
+    cut_in_two(1u << 1);
+    start(&sim.nodes[1]);
+    sim_world_run(8000);
+    sim.idle = true;
+    sim_world_run(12000);
+}
+
 /* No value may be lost. */
 static void merge_an_unused_node(void) {
     sim.idle = true;
@@ -593,6 +632,23 @@ static void cut_off_as_a_drain_ends(void) {
     }
     cut_in_two(1u << 1 | (sim_chance(0.3) ? 1u << 2 : 0));
     sim_world_run(5000 + sim_below(10000));
+}
+
+/* Lists wait for a node that takes seconds to learn of its hints, and then meet new layouts. */
+static void catch_up_slowly(void) {
+    for (unsigned i = 0; i < 3; i++) {
+        stop(1);
+        sim_world_run(2000);
+        start(&sim.nodes[1]);
+        sim.busy = true;
+        for (uint64_t left_ms = 3300; left_ms > 0; left_ms -= 100) {
+            sim.nodes[1].store_delay_ns = left_ms * SIM_MS;
+            sim_world_run(100);
+            sim.busy = false;
+        }
+        sim.nodes[1].store_delay_ns = 0;
+        settle();
+    }
 }
 
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
@@ -647,4 +703,9 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {merge_an_unused_node, 1, 3, false},
     {cut_off_as_a_drain_ends, 1, 3, true},
     {cut_off_as_a_drain_ends, 2, 3, true},
+    {merge_a_lone_node, 1, 3, false},
+    {merge_a_lone_node, 3, 4, false},
+    {replace_a_disk_apart, 1, 3, true},
+    {replace_a_disk_apart, 3, 4, true},
+    {catch_up_slowly, 3, 3, false},
 };

@@ -9,6 +9,7 @@
 
 #define SIM_NODES_MAX   8u
 #define SIM_KEYS_MAX    300u
+#define SIM_HOT_KEYS    4u
 #define SIM_PREFIXES    16u
 #define SIM_DEADLINE_MS 5000u  /* of a client's request */
 #define SIM_REPLACE_MS  25000u /* longer than a restart or an outage */
@@ -233,7 +234,7 @@ void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 50u
+#define SIM_SCRIPTS 55u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

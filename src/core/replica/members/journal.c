@@ -65,6 +65,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .progress = m->r->progress,
         .reset_at = m->progress.reset_at,
         .stored_until_s = m->stored_until_s,
+        .lone = m->split.lone,
         .leftover_op = m->leftover_op,
         .disputed = m->split.disputed,
         .apart_stamp = m->split.unlogged > 0 ? OC_STAMP_MAX : m->apart_stamp,
@@ -246,6 +247,7 @@ static void load_state(struct oc_members *m, struct oc_span bytes) {
     }
     m->factor = state.factor;
     m->stored_until_s = state.stored_until_s;
+    m->split.lone = state.lone != 0;
     m->distrust_seq = state.distrust_seq;
     m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
     m->factor_epoch = state.factor_epoch;
@@ -302,6 +304,7 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
     struct oc_span witnessed = OC_SPAN_EMPTY;
     struct oc_span one;
     bool disputed = false;
+    uint64_t logged = 0;
 
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         state = record.held.len > 0 ? one : state;
@@ -316,6 +319,9 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
     }
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         load_hint(m, &record);
+        logged = oc_greater(logged, record.split != 0 ? record.stamp : 0);
     }
+    /* The store may have a write that did not reach the log. */
+    m->split.lone = m->split.lone && logged >= m->r->started_stamp && !m->r->cfg.lost_writes;
     m->split.disputed = disputed && m->split.log != NULL;
 }

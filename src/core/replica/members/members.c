@@ -20,6 +20,7 @@ static int start_self(struct oc_members *m, const struct oc_replica_config *cfg)
         row.birth = oc_clock_read(m->r);
         row.voter = true;
         row.newcomer = cfg->empty;
+        m->split.lone = cfg->empty;
         /* Values from before replication have one copy. */
         m->factor = cfg->empty ? cfg->factor : 1;
     }

@@ -1,7 +1,9 @@
 /* Clusters that started apart have neither hints nor a log for each other. When they merge, only
  * their stores tell what they wrote. So each node tracks whether its writes are all still stored.
  * If they may not be, the other cluster cannot prove any entry current, and invalidates them all.
- */
+ *
+ * The usual case is a single new node, which must not empty a cluster. So a lone node keeps a split
+ * log from its start, and joins the others like the smaller side of a long split. */
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
@@ -41,30 +43,47 @@ void oc_merge_review(struct oc_members *m) {
     }
 }
 
-bool oc_merge_has_gaps(const struct oc_members *m) {
+uint64_t oc_merge_flags(const struct oc_members *m) {
     const struct oc_replica *r = m->r;
-
+    bool wrote = m->stored_until_s != OC_NO_WRITES;
     /* A merge waits for a member that is down, and entries expire meanwhile. */
-    return m->stored_until_s != OC_NO_WRITES &&
-           m->stored_until_s <= r->env.time_s(r->env.ctx) + r->cfg.remove_after_ms / 1000;
+    bool gaps =
+        wrote && m->stored_until_s <= r->env.time_s(r->env.ctx) + r->cfg.remove_after_ms / 1000;
+
+    return (gaps ? OC_HELLO_GAPS : 0u) | (m->split.lone ? OC_HELLO_LONE : 0u) |
+           (wrote || m->others_wrote ? OC_HELLO_USED : 0u);
 }
 
-/* It started empty, and has had neither a write nor a member that could send it a copy. */
-static bool is_unused(const struct oc_members *m) {
-    bool unused = m->r->cfg.empty && m->stored_until_s == OC_NO_WRITES;
-
-    oc_table_each (peer, m) {
-        unused = unused && peer->session == 0;
+/* From the flags of two nodes. Of two lone ones that have both written, the older keeps its values.
+ */
+static bool must_join(uint64_t node, uint64_t other, bool younger) {
+    if ((node & OC_HELLO_LONE) == 0 || (other & OC_HELLO_USED) == 0) {
+        return false;
     }
-    return unused;
+    bool lossless = ((node | other) & OC_HELLO_GAPS) == 0; /* both can keep all that they have */
+
+    return (node & OC_HELLO_USED) == 0 || (!lossless && (younger || (other & OC_HELLO_LONE) == 0));
+}
+
+bool oc_merge_awaits_join(const struct oc_members *m, const struct oc_hello *h) {
+    return (h->flags & OC_HELLO_NO_OWNER) == 0 &&
+           must_join(h->flags, oc_merge_flags(m), h->birth > m->self->row.birth);
 }
 
 void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     const struct oc_row *own = &m->self->row;
+
+    if (own->role == OC_ROLE_FULL &&
+        must_join(oc_merge_flags(m), h->flags, own->birth > h->birth)) {
+        oc_members_log(m, m->split.count > 0, "this node started alone; joining without its values",
+                       peer->seat->id);
+        oc_self_rejoin(m);
+        m->factor_epoch = 0; /* the cluster's factor stays in effect */
+    }
     /* A node that brings values from before replication has never been reset. */
     bool has_copies = !own->newcomer && m->progress.reset_at > 1;
 
-    peer->foreign = (own->role != OC_ROLE_JOINING || has_copies) && !is_unused(m);
+    peer->foreign = own->role != OC_ROLE_JOINING || has_copies;
     if (own->role != OC_ROLE_JOINING && m->leftover_op == 0 && h->removed_birth < own->birth) {
         oc_members_log(m, false, "merging with nodes that started apart", peer->seat->id);
         m->leftover_op = OC_ITEM_OFFER;
@@ -76,6 +95,7 @@ void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hell
 }
 
 void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+    m->others_wrote = m->others_wrote || (h->flags & OC_HELLO_USED) != 0;
     /* If it has removed us, this is a long split, and one side will join the other. */
     if (!peer->foreign || h->birth != peer->row.birth || h->removed_birth >= m->self->row.birth) {
         return;

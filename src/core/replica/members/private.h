@@ -118,7 +118,8 @@ struct oc_members {
 
     struct {
         _Atomic bool open; /* writes go to oc_split_note; read without the lock */
-        bool logging;      /* a row is marked LOGGED */
+        bool logging;      /* a row is marked LOGGED, or `lone` */
+        bool lone;         /* see OC_HELLO_LONE */
         bool spoiled;      /* the log lacks a write */
         bool suspected;    /* in this run a member has timed out, or was removed without a drain */
         bool replayed;     /* since the last reunion, or since this node began to join again */
@@ -137,6 +138,7 @@ struct oc_members {
      * a later one is. */
     _Atomic uint64_t stored_until_s;
     _Atomic bool has_written;       /* in this run */
+    bool others_wrote;              /* a member has reported OC_HELLO_USED */
     uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
 
     uint64_t journal_bytes, journal_base; /* now, and when it was last replaced */
@@ -284,7 +286,10 @@ static inline bool oc_is_forgotten(const struct oc_members *m, const struct peer
 /* Lowers stored_until_s. */
 void oc_merge_limit(struct oc_members *m, uint64_t until_s);
 void oc_merge_review(struct oc_members *m);
-bool oc_merge_has_gaps(const struct oc_members *m);
+/* OC_HELLO_GAPS, OC_HELLO_LONE and OC_HELLO_USED. */
+uint64_t oc_merge_flags(const struct oc_members *m);
+/* Whether the sender is a lone node that will join us anew once it has our rows. */
+bool oc_merge_awaits_join(const struct oc_members *m, const struct oc_hello *h);
 /* `h` has brought the first row of this owner. */
 void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);

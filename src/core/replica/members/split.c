@@ -158,7 +158,8 @@ void oc_split_survey(struct oc_members *m) {
         outdate_all(m, unlogged, m->apart_stamp + 1);
     }
     /* We have kept no log for a side of which we knew nobody. */
-    if (stranger != NULL && !related && is_rejoining(m) && oc_merge_has_gaps(m)) {
+    if (stranger != NULL && !related && is_rejoining(m) &&
+        (oc_merge_flags(m) & OC_HELLO_GAPS) != 0) {
         outdate_all(m, stranger, m->has_written ? m->self->row.birth : m->r->started_stamp + 1);
     }
 }
@@ -189,6 +190,7 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
     uint32_t logged = 0;
     uint32_t removed = 0;
     bool changed = false;
+    bool lone = m->split.lone && !is_full(m);
 
     m->split.unlogged = 0;
     m->split.no_owner = true;
@@ -202,6 +204,7 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
         } else if (before != OC_SPLIT_NONE && is_reunited(m, peer, now_ns)) {
             peer->row.split = OC_SPLIT_NONE;
         }
+        lone = lone && (peer == m->self || (peer->row.role == OC_ROLE_JOINING && !oc_is_up(peer)));
         m->split.suspected = m->split.suspected || peer->timed_out;
         changed = changed || peer->row.split != before;
         logged += peer->row.split == OC_SPLIT_LOGGED;
@@ -228,8 +231,10 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
         m->self->row.lapses++;
         oc_self_changed(m);
     }
-    m->split.logging = logged > 0;
-    m->split.open = logged + m->split.unlogged > 0;
+    changed = changed || lone != m->split.lone;
+    m->split.lone = lone;
+    m->split.logging = logged > 0 || lone;
+    m->split.open = m->split.logging || m->split.unlogged > 0;
     m->split.ownerless_stamp = m->split.open || m->split.no_owner ? m->split.ownerless_stamp : 0;
     return changed;
 }

@@ -247,6 +247,7 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         oc_ref_put(peer->former_seat != NULL ? &peer->former_seat->ref : NULL);
         peer->former_seat = peer->seat;
         oc_ref_get(&peer->seat->ref);
+        m->leftovers_current = false; /* it may have had the only later write */
     }
     distrust_copies(m, peer);
     living.role = row->role == OC_ROLE_REMOVED ? OC_ROLE_DRAINING : row->role;
@@ -269,7 +270,7 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         oc_split_meet(m, peer);
     }
     /* It became an owner without us: two clusters merge, and each has keys of the other. */
-    if (!was_member && oc_is_member(peer) && row->role != OC_ROLE_JOINING) {
+    if (oc_is_member(peer) && row->role != OC_ROLE_JOINING) {
         oc_merge_meet(m, peer, h);
     }
 }
@@ -286,7 +287,9 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
         return;
     }
     if (row->birth > peer->row.birth) {
-        merge_new_birth(m, peer, row, h);
+        if (!oc_merge_awaits_join(m, h)) {
+            merge_new_birth(m, peer, row, h);
+        }
         return;
     }
     if (row->birth < peer->row.birth || peer->row.role == OC_ROLE_REMOVED) {
