@@ -85,6 +85,9 @@ enum oc_plant {
     OC_PLANT_KV_SURPLUS_PROMISES,
     OC_PLANT_KV_NO_TAKE_BACK,
     OC_PLANT_KV_NO_RECHECK,
+    OC_PLANT_KV_NO_REVOCATION,
+    OC_PLANT_KV_ALWAYS_WAITS,
+    OC_PLANT_KV_NO_SPARE_ROOM,
     OC_PLANT_KV_HOT_YIELDS,
     OC_PLANT_KV_WARM_DISPLACED,
     /* Of its shared tier; tests/sim/kv/shared/main.c describes and finds these. */

@@ -32,7 +32,12 @@ static uint64_t ghost_key(uint64_t code, bool reused) {
     return code ^ reused;
 }
 
+static uint64_t surplus_key(uint64_t code) {
+    return code ^ 2;
+}
+
 void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n) {
+    n->reused |= o->remembers_surplus && oc_ghost_take(&o->ghost, surplus_key(n->code));
     for (unsigned from = 0; from < 2 && o->ghost_blocks > 0; from++) {
         if (oc_ghost_take(&o->ghost, ghost_key(n->code, from))) {
             o->returned[from]++;
@@ -86,6 +91,14 @@ void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, siz
     o->evicted[reused]++;
     if (++o->evictions > blocks / ADJUSTMENTS) {
         adjust(o);
+    }
+}
+
+void oc_kv_order_remember_surplus(struct oc_kv_order *o, uint64_t code, size_t blocks) {
+    grow_ghost(o, blocks);
+    if (o->ghost_blocks > 0) {
+        oc_ghost_note(&o->ghost, surplus_key(code));
+        o->remembers_surplus = true;
     }
 }
 

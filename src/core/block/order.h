@@ -51,6 +51,7 @@ struct oc_kv_order {
     size_t ghost_blocks;   /* the cache size that it was made for */
     struct oc_ghost larger; /* replaces it once `touched` has passed all of its sets */
     size_t larger_blocks, touched;
+    bool remembers_surplus;
     double weight;
     double evicted[2], returned[2]; /* decaying counts, indexed by `reused` */
     size_t evictions;               /* since the weight was adjusted */
@@ -92,6 +93,9 @@ struct oc_kv_node *oc_kv_order_step(struct oc_kv_order_walk *w);
 void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n);
 /* A block was evicted, or found no room. */
 void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks);
+/* A surplus block was evicted. If it returns it counts as reused, but has no effect on the weight.
+ */
+void oc_kv_order_remember_surplus(struct oc_kv_order *o, uint64_t code, size_t blocks);
 bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code);
 /* Removes the memory of a code without counting it as returned. */
 void oc_kv_order_forget(struct oc_kv_order *o, uint64_t code);

@@ -311,6 +311,27 @@ void oc_kv_pooling_doubt(struct oc_kv_pooling *p) {
     }
 }
 
+void oc_kv_pooling_forfeit(const struct oc_kv_block *b) {
+    struct oc_kv_pooling *p = b->ns->store->pooling;
+
+    if (p != NULL && p->active && !b->node.surplus && !OC_PLANT(KV_NO_REVOCATION)) {
+        p->revoked = true;
+        p->on_work(p, true);
+    }
+}
+
+void oc_kv_pooling_hear_revocation(struct oc_kv_pooling *p) {
+    oc_list_each (it, &p->questions) {
+        struct oc_kv_offer *o = OC_CONTAINER(it, struct oc_kv_offer, link);
+
+        for (size_t i = 0; i < o->count; i++) {
+            o->blocks[i].voided = true;
+        }
+    }
+    oc_kv_pooling_doubt(p);
+    p->on_work(p, true);
+}
+
 bool oc_kv_pooling_take_doubted(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     struct oc_kv_store *s = p->store;
     size_t share = 0;
@@ -321,7 +342,7 @@ bool oc_kv_pooling_take_doubted(struct oc_kv_pooling *p, struct oc_kv_offer *o) 
         }
     }
     uint64_t *left = &p->shares[share].doubted_bytes;
-    for (size_t i = 0; i<OC_KV_OFFER_BLOCKS && * left> 0; i++) {
+    for (size_t i = 0; *left > 0 && i < OC_KV_OFFER_BLOCKS; i++) {
         struct oc_kv_node *n = oc_kv_order_first(&s->orders[share], OC_KV_LOST);
 
         if (n == NULL) {
@@ -540,6 +561,19 @@ void oc_kv_pooling_take_warmest(struct oc_kv_pooling *p, size_t share, uint64_t 
     }
 }
 
+bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
+                            uint64_t now_ns) {
+    s->asked += round.asked;
+    if (round.has_bid) {
+        s->bid_ns = now_ns;
+    } else if (s->asked < round.peers ||
+               (round.passed_stalled && now_ns - s->bid_ns < s->patience_ns)) {
+        return true;
+    }
+    s->asked = 0;
+    return false;
+}
+
 void oc_kv_pooling_take_back(const struct oc_kv_offer *o) {
     for (size_t i = 0; i < o->count && !OC_PLANT(KV_NO_TAKE_BACK); i++) {
         struct oc_kv_block *b = copy_of(o, i);
@@ -567,6 +601,7 @@ void oc_kv_pooling_adopt(const struct oc_kv_offer *o) {
 
             oc_kv_store_close_gap(o->ns, parent);
             oc_kv_block_follow(b, parent);
+            b->node.reused = false; /* only the offer counts, or it could outlive its parent */
             set_age(b, &o->blocks[i]);
         }
     }
@@ -604,13 +639,19 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
     pace->waited_ns += waited ? now_ns - pace->since_ns : 0;
     pace->since_ns = 0;
     pace->blocks = left;
-    if (p == NULL || p->alone || pace->waited_ns >= p->patience_ns) {
+    if (p != NULL && waited && pace->waited_ns >= p->patience_ns) {
+        oc_kv_lag_note(&p->lag, true);
+    }
+    if (p == NULL || p->alone || (oc_kv_lags(&p->lag) && !OC_PLANT(KV_ALWAYS_WAITS)) ||
+        pace->waited_ns >= p->patience_ns) {
         return;
     }
     const struct oc_kv_need need = oc_kv_pooling_need(p, ns->share, false);
     uint64_t block = oc_kv_pool_bytes(ns), moving = unready_bytes(p, ns->share);
-    uint64_t room = minus(need.room_bytes, moving) / block;
     uint64_t reserve = need.capacity_bytes / RESERVE_PART / block + 1;
+    /* A small request does not wait, so it would cut a warm chain if a large one left no room. */
+    uint64_t spare = OC_PLANT(KV_NO_SPARE_ROOM) ? 0 : reserve / 2;
+    uint64_t room = minus(minus(need.room_bytes, moving) / block, spare);
     if (left <= room || (left <= reserve && !pace->stepped) ||
         (moving == 0 && !is_last_copy(coldest(p->store, ns->share)))) {
         return;
@@ -627,9 +668,15 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
     pace->since_ns = now_ns;
     p->shares[ns->share].refused = false;
     p->shares[ns->share].wanted_bytes =
-        block * least(left, need.capacity_bytes / WANTED_PART / block + 1);
+        block * (spare + least(left, need.capacity_bytes / WANTED_PART / block + 1));
     p->active = true;
     p->on_work(p, true);
+}
+
+void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool decisive) {
+    if (decisive || took_ns > p->patience_ns) {
+        oc_kv_lag_note(&p->lag, took_ns > p->patience_ns);
+    }
 }
 
 void oc_kv_pooling_relent(struct oc_kv_pooling *p) {

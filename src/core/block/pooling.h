@@ -9,7 +9,8 @@
  *   It is taken back unless a peer promises to keep it.
  *
  * Only a kept copy is promised, and a promise voids the answers to the store's own open questions
- * about that block. So one copy stays kept, however messages are lost, repeated or delayed.
+ * about that block. So one copy stays kept, however messages are lost, repeated or delayed. A
+ * store that loses a kept copy before its turn revokes its promises.
  *
  * Ages are counted on a logical clock, which advances with each block that is admitted for an
  * engine and follows the clocks of peers. */
@@ -60,10 +61,27 @@ struct oc_kv_bid {
     uint32_t coldness; /* the weighted age of the warmest block that it would evict */
 };
 
+/* A drain's search for a peer that takes its next blocks. */
+struct oc_kv_drain_search {
+    uint64_t patience_ns; /* for a stalled peer, while there is no bid */
+    uint64_t bid_ns;      /* of the last bid, or of the drain's start */
+    size_t asked;         /* peers that have made none */
+};
+
+/* What one round of probes has found. */
+struct oc_kv_probes {
+    bool has_bid;
+    bool passed_stalled; /* a peer was not asked because it is stalled */
+    size_t asked;        /* peers whose turn it was */
+    size_t peers;        /* that could be asked, or more */
+};
+
 struct oc_kv_pooling {
     struct oc_kv_store *store;
     uint64_t clock;
     uint64_t patience_ns; /* the longest that one request waits for room, in all */
+    struct oc_kv_lag lag; /* of offers, against that time */
+    bool revoked;         /* every peer must be told so; the driver resets it */
     bool alone;           /* the last probe had no peer to ask */
     bool active;          /* this pool or a peer's has been half full; until then nothing is sent */
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
@@ -115,7 +133,11 @@ void oc_kv_pooling_yield(struct oc_kv_offer *o);
 void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool senior);
 /* A manager may have gone, so every surplus block needs a new promise. */
 void oc_kv_pooling_doubt(struct oc_kv_pooling *p);
-/* Fills an empty offer with such blocks. False if none are left. */
+/* A block is about to be removed out of turn, as by a cleanup. Pooling may be off. */
+void oc_kv_pooling_forfeit(const struct oc_kv_block *b);
+/* A peer has revoked its promises, including those that are on their way. */
+void oc_kv_pooling_hear_revocation(struct oc_kv_pooling *p);
+/* Fills an empty offer with doubted blocks. False if none are left. */
 bool oc_kv_pooling_take_doubted(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 
 /* ---- moves ---- */
@@ -138,6 +160,9 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, size_t share, uint64_t 
  * SSD become surplus too, but enter the offer only `with_backed`. */
 void oc_kv_pooling_take_warmest(struct oc_kv_pooling *p, size_t share, uint64_t bytes,
                                 bool with_backed, struct oc_kv_offer *o);
+/* Whether a drain probes again. It gives blocks up only after every peer has had its chance. */
+bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
+                            uint64_t now_ns);
 /* The offer's blocks that are surplus here are kept again, at the offer's ages. */
 void oc_kv_pooling_take_back(const struct oc_kv_offer *o);
 /* The same for this store's own offer, which has ended. */
@@ -154,6 +179,8 @@ void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share);
  * call it again in OC_KV_PACE_POLL_MS. Pooling may be off. */
 void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool may_wait,
                         uint64_t now_ns, struct oc_kv_pace *pace);
+/* An offer has ended after this time. It is `decisive` if it has settled whether there is room. */
+void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool decisive);
 /* No move will come soon, so the waiting requests go on. */
 void oc_kv_pooling_relent(struct oc_kv_pooling *p);
 

@@ -2,7 +2,7 @@
  * are free. If those lie far apart, it clears one range by moving its blocks into the other gaps.
  * Evicting them instead would cut their chains. Where blocks as large as the request lie between
  * the gaps, it pushes those together. */
-#include "core/block/store.h"
+#include "core/block/pooling.h"
 
 /* An allocation gives up when it has evicted this many times its size. */
 #define EVICTION_FACTOR 4u
@@ -94,6 +94,10 @@ static bool evict_for(struct request *rq, struct oc_kv_block *b) {
     if (b != NULL) {
         if (b->node.surplus) {
             s->stats.surplus_evicted_bytes += b->extent.bytes;
+            if (!b->guest) {
+                oc_kv_order_remember_surplus(&s->orders[b->node.share], b->node.code,
+                                             blocks_of(s, b->node.share));
+            }
         } else {
             oc_kv_order_remember(&s->orders[b->node.share], b->node.code, b->node.reused,
                                  blocks_of(s, b->node.share));
@@ -397,6 +401,7 @@ void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
         struct oc_kv_block *b = oc_kv_store_find(s, ns, hash);
 
         if (b != NULL && b->refs == 0 && !b->write_due) {
+            oc_kv_pooling_forfeit(b);
             evict(s, b);
             return;
         }
@@ -405,6 +410,7 @@ void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
 
 bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count) {
     for (struct oc_kv_block *b; (b = victim_of_fullest(s, true)) != NULL;) {
+        oc_kv_pooling_forfeit(b);
         evict(s, b);
         if (--count == 0) {
             return true;

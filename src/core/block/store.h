@@ -16,6 +16,7 @@
 #include "core/block/epochs.h"
 #include "core/block/extent.h"
 #include "core/block/key.h"
+#include "core/block/lag.h"
 #include "core/block/reach.h"
 #include "core/block/ssd.h"
 
@@ -142,7 +143,9 @@ struct oc_kv_store {
      * reference to the namespace. May be NULL. */
     void (*on_gap)(void *arg, struct oc_kv_namespace *ns, struct oc_span hash);
     void *on_gap_arg;
-    size_t open_gaps; /* its owner counts those that it is looking up */
+    size_t open_gaps;         /* its owner counts those that it is looking up */
+    struct oc_kv_lag gap_lag; /* of those lookups */
+    uint64_t gap_wait_ms;     /* about the longest that a save waits for them */
     /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
      * they would move. */
     void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);

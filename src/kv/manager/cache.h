@@ -25,6 +25,7 @@ struct oc_kv_cache {
     struct oc_kv_shared shared;
     struct oc_kv_fetcher *peers; /* NULL: standalone */
     struct oc_metrics *metrics;
+    struct oc_list paused_saves; /* oldest first */
 };
 
 struct oc_kv_result {
@@ -88,7 +89,8 @@ static inline void oc_kv_cache_cancel(struct oc_kv_waiter *w) {
 }
 
 /* With a target of no pieces it stores nothing, and reports the prefix that is already sealed. The
- * blocks are added to `hold`, if that is not NULL, before this returns.
+ * blocks are added to `hold`, if that is not NULL, until oc_kv_cache_end_hold. Saves with
+ * the same hold get their blocks in order.
  *
  * `parents` has the hash before each key, which is empty if there is none, or has no entries at
  * all. Engines merge the blocks of many requests into one save, so without it the order of the keys
@@ -97,6 +99,8 @@ static inline void oc_kv_cache_cancel(struct oc_kv_waiter *w) {
 void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                       struct oc_kv_keys parents, const struct oc_kv_target *from,
                       const uint32_t *ids, struct oc_kv_lease *hold, struct oc_kv_waiter *w);
+/* Call it before a hold is released. */
+void oc_kv_cache_end_hold(struct oc_kv_cache *c, const struct oc_kv_lease *hold);
 void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                          const struct oc_kv_target *to, const uint32_t *ids,
                          struct oc_kv_waiter *w);

@@ -7,7 +7,6 @@
 
 /* The most blocks that one save's hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
-#define GAP_POLLS_MAX   300u /* of one save, for the catalog */
 
 /* Keys of a save of which each continues the one before it. */
 struct run {
@@ -286,7 +285,9 @@ static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struc
 
 /* The rest of a save that has evicted as much as one loop iteration may, or that waits. */
 struct remainder {
+    struct oc_list link;
     struct oc_timer timer;
+    struct oc_kv_lease *hold; /* may be NULL */
     struct operation *op;
     struct oc_kv_namespace *ns;
     struct oc_kv_keys keys, parents;
@@ -324,7 +325,14 @@ static bool waits_for_catalog(struct operation *op, struct oc_kv_namespace *ns,
                    oc_kv_store_expects(ns, parent);
 
     run->doubted = run->doubted || follows || oc_kv_store_doubts_parent(ns, parent);
-    return run->doubted && (follows || ns->store->open_gaps > 0) && op->gap_polls++ < GAP_POLLS_MAX;
+    if (!run->doubted || !(follows || ns->store->open_gaps > 0) ||
+        oc_kv_lags(&ns->store->gap_lag)) {
+        return false;
+    }
+    if (op->gap_polls == ns->store->gap_wait_ms / OC_KV_PACE_POLL_MS) {
+        oc_kv_lag_note(&ns->store->gap_lag, true);
+    }
+    return op->gap_polls++ < ns->store->gap_wait_ms / OC_KV_PACE_POLL_MS;
 }
 
 /* Gives the next keys their blocks. True if it has paused before the end. */
@@ -362,14 +370,34 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
     return false;
 }
 
-/* The hold may have been released by now, so these blocks go without it. */
+/* The oldest paused save with this hold, or NULL. */
+static struct remainder *first_paused(struct oc_kv_cache *c, const struct oc_kv_lease *hold) {
+    oc_list_each (it, &c->paused_saves) {
+        struct remainder *r = OC_CONTAINER(it, struct remainder, link);
+
+        if (r->hold == hold) {
+            return r;
+        }
+    }
+    return NULL;
+}
+
+void oc_kv_cache_end_hold(struct oc_kv_cache *c, const struct oc_kv_lease *hold) {
+    oc_list_each (it, &c->paused_saves) {
+        struct remainder *r = OC_CONTAINER(it, struct remainder, link);
+
+        r->hold = r->hold != hold ? r->hold : NULL;
+    }
+}
+
 static void on_remainder(struct oc_timer *timer) {
     struct remainder *r = OC_CONTAINER(timer, struct remainder, timer);
+    bool queued = r->hold != NULL && first_paused(r->op->cache, r->hold) != r;
+    bool paused = queued || prepare_items(r->op, r->ns, &r->keys, &r->parents, r->hold);
+    bool polls = queued || r->op->pace.since_ns != 0 || r->op->gap_polls > 0;
 
-    if (!prepare_items(r->op, r->ns, &r->keys, &r->parents, NULL) ||
-        oc_timer_start(timer,
-                       r->op->pace.since_ns != 0 || r->op->gap_polls > 0 ? OC_KV_PACE_POLL_MS : 0,
-                       0) != 0) {
+    if (!paused || oc_timer_start(timer, polls ? OC_KV_PACE_POLL_MS : 0, 0) != 0) {
+        oc_list_remove(&r->link);
         oc_kv_namespace_unref(&r->op->cache->store, r->ns);
         oc_kv_copy_start(&r->op->copy, r->op->due_bytes);
         free(r);
@@ -378,14 +406,14 @@ static void on_remainder(struct oc_timer *timer) {
 
 /* False without memory. */
 static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                     struct oc_kv_keys parents) {
+                     struct oc_kv_keys parents, struct oc_kv_lease *hold) {
     size_t bytes = oc_kv_keys_size(keys);
     struct remainder *r = malloc(sizeof *r + bytes + oc_kv_keys_size(parents));
 
     if (r == NULL) {
         return false;
     }
-    *r = (struct remainder){.op = op, .ns = ns};
+    *r = (struct remainder){.hold = hold, .op = op, .ns = ns};
     r->keys = oc_kv_keys_copy(r->key_bytes, keys);
     r->parents = oc_kv_keys_copy(r->key_bytes + bytes, parents);
     oc_timer_init(&r->timer, op->cache->queue.loop, on_remainder);
@@ -394,6 +422,7 @@ static bool postpone(struct operation *op, struct oc_kv_namespace *ns, struct oc
         return false;
     }
     ns->refs++;
+    oc_list_push_back(&op->cache->paused_saves, &r->link);
     return true;
 }
 
@@ -415,7 +444,9 @@ void oc_kv_cache_save(struct oc_kv_cache *c, struct oc_kv_namespace *ns, struct 
     op->copy.done = on_saved;
     op->share = ns->share;
     begin_runs(op, ns, keys, parents);
-    if (!prepare_items(op, ns, &keys, &parents, hold) || !postpone(op, ns, keys, parents)) {
+    bool paused = (hold != NULL && first_paused(c, hold) != NULL) ||
+                  prepare_items(op, ns, &keys, &parents, hold);
+    if (!paused || !postpone(op, ns, keys, parents, hold)) {
         oc_kv_copy_start(&op->copy, op->due_bytes);
     }
 }
@@ -435,6 +466,7 @@ static void on_restored(struct oc_kv_copy *copy) {
                            "dropped a block with a wrong checksum: the memory is "
                            "faulty, or an engine changed a block while saving or restoring it");
             oc_kv_count(metrics, OC_KV_M_CORRUPT, 0, 1);
+            oc_kv_pooling_forfeit(item->block);
             oc_kv_block_discard(&op->cache->store, item->block);
         }
         prefix += prefix == i && item->state == OC_KV_ITEM_COPIED && !copy->revoked;

@@ -156,6 +156,7 @@ static void on_synced(void *arg, const struct oc_error *err) {
 static void sync_cache(struct oc_call *call, struct oc_kv_manager *m) {
     struct oc_kv_sync *sync = NULL;
 
+    oc_kv_pooler_flush(&m->pooler);
     if (m->transfer.catalog == NULL) {
         on_synced(call, NULL); /* a save returns only when its blocks are sealed */
     } else if (oc_kv_catalog_sync(m->transfer.catalog, on_synced, call, &sync) != 0) {

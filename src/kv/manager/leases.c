@@ -48,6 +48,7 @@ void oc_kv_session_release(struct oc_kv_session *s, uint64_t id) {
     }
     oc_kv_tally_count(&(struct oc_kv_tally){.misses[OC_KV_CANCELLED] = (int64_t)l->lease.unsent},
                       s->engines->cache->metrics);
+    oc_kv_cache_end_hold(s->engines->cache, &l->lease);
     oc_kv_slider_end(&l->lease);
     if (release_some(s->engines, l)) {
         free(l);

@@ -57,4 +57,5 @@ void oc_kv_cache_start(struct oc_kv_cache *c, struct oc_loop *loop, struct oc_kv
     oc_kv_admission_init(&c->queue.admission);
     oc_timer_init(&c->queue.timer, loop, on_timer);
     oc_list_init(&c->sliders);
+    oc_list_init(&c->paused_saves);
 }

@@ -75,8 +75,9 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
     d->state = OC_KV_DRAIN_RUNNING;
     d->moved_bytes = d->duplicate_bytes = d->refused_bytes = 0;
     d->deadline_ns = oc_kv_pooler_now(p) + timeout_ms * OC_NS_PER_MS;
-    d->bid_ns = oc_kv_pooler_now(p);
-    d->vain_probes = 0;
+    d->search = (struct oc_kv_drain_search){.patience_ns =
+                                                p->transfer->limits.progress_ms / 2 * OC_NS_PER_MS,
+                                            .bid_ns = oc_kv_pooler_now(p)};
     d->stopped = stopped;
     d->arg = arg;
     if (oc_timer_start(&d->timer, PROGRESS_MS, PROGRESS_MS) != 0) {

@@ -1,4 +1,4 @@
-/* One lookup for each gap. If it fails, no query could find the block either. */
+/* One lookup for each gap. One that fails proves nothing, so those blocks leave by their age. */
 #include "kv/pooling/gaps.h"
 
 #include <stdlib.h>
@@ -6,6 +6,9 @@
 #include "kv/transfer/search.h"
 
 #define GAPS_MAX 256u /* the blocks after further ones leave by their age */
+/* Parts of the time after which a peer counts as stalled. */
+#define WAIT_PART 4u  /* a save waits so long */
+#define LATE_PART 20u /* a lookup that takes longer is late */
 
 struct gap {
     struct oc_list link;
@@ -14,6 +17,7 @@ struct gap {
     struct oc_kv_locate *locate;
     struct oc_kv_search search;
     struct oc_kv_namespace *ns;
+    uint64_t start_ns;
     uint8_t hash_len, hash[];
 };
 
@@ -28,15 +32,17 @@ static void gap_free(struct gap *gap) {
     free(gap);
 }
 
-static void judge(struct gap *gap) {
+static void judge(struct gap *gap, int code) {
+    const struct oc_kv_transfer *t = gap->gaps->fetcher->transfer;
     const struct oc_span hash = oc_span(gap->hash, gap->hash_len);
+    uint64_t took_ns = oc_loop_now(t->loop).mono_ns - gap->start_ns;
     struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
 
-    if (oc_kv_catalog_candidates(gap->gaps->fetcher->transfer->catalog, &gap->ns->digest, hash,
-                                 found) == 0) {
-        oc_kv_store_confirm_gap(gap->ns, hash);
-    } else {
+    oc_kv_lag_note(&t->store->gap_lag, took_ns > t->limits.stall_ms * OC_NS_PER_MS / LATE_PART);
+    if (oc_kv_catalog_candidates(t->catalog, &gap->ns->digest, hash, found) > 0) {
         oc_kv_store_close_gap(gap->ns, hash);
+    } else if (code == 0) {
+        oc_kv_store_confirm_gap(gap->ns, hash);
     }
     gap_free(gap);
 }
@@ -46,7 +52,7 @@ static void on_located(void *arg, int code) {
 
     if (code != OC_AGAIN) {
         gap->locate = NULL;
-        judge(gap);
+        judge(gap, code);
     }
 }
 
@@ -55,11 +61,12 @@ static void on_tick(struct oc_timer *timer) {
     struct oc_kv_fetcher *f = gap->gaps->fetcher;
 
     if (gap->locate == NULL) {
+        gap->start_ns = oc_loop_now(f->transfer->loop).mono_ns;
         on_located(gap, oc_kv_catalog_refresh(f->transfer->catalog, &gap->ns->digest,
                                               (struct oc_kv_keys){&gap->hash_len, gap->hash, 1},
                                               on_located, gap, &gap->locate));
     } else if (!oc_kv_search_tick(&gap->search, f, oc_kv_search_heard(f, gap->locate))) {
-        judge(gap);
+        judge(gap, OC_E_DEADLINE);
     }
 }
 
@@ -87,6 +94,7 @@ void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher) {
     oc_list_init(&g->open);
     fetcher->transfer->store->on_gap = on_gap;
     fetcher->transfer->store->on_gap_arg = g;
+    fetcher->transfer->store->gap_wait_ms = fetcher->transfer->limits.stall_ms / WAIT_PART;
 }
 
 void oc_kv_gaps_stop(struct oc_kv_gaps *g) {

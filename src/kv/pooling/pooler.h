@@ -22,8 +22,7 @@ struct oc_kv_drain {
     enum oc_kv_drain_state state;
     uint64_t moved_bytes, duplicate_bytes, refused_bytes;
     uint64_t deadline_ns;
-    uint64_t bid_ns;    /* of the last bid, or of its start */
-    size_t vain_probes; /* for the next blocks */
+    struct oc_kv_drain_search search;
     struct oc_timer timer;
     void (*stopped)(void *arg);
     void *arg;
@@ -32,7 +31,14 @@ struct oc_kv_drain {
 /* The offer that is being sent, and how far it has got. */
 struct oc_kv_errand {
     enum { OC_KV_ERRAND_NOTICE, OC_KV_ERRAND_RECHECK, OC_KV_ERRAND_MOVE } purpose;
-    enum { OC_KV_ERRAND_NONE, OC_KV_PROBING, OC_KV_LOCATING, OC_KV_ASKING, OC_KV_MOVING } stage;
+    enum {
+        OC_KV_ERRAND_NONE,
+        OC_KV_REVOKING,
+        OC_KV_PROBING,
+        OC_KV_LOCATING,
+        OC_KV_ASKING,
+        OC_KV_MOVING
+    } stage;
     size_t share;
     struct oc_kv_locate *locate;
     struct oc_kv_errand_call {
@@ -45,6 +51,7 @@ struct oc_kv_errand {
     bool passed_stalled;  /* a peer was not called because it is stalled */
     struct oc_kv_bid bid; /* the best, which is from `target` */
     struct oc_kv_uuid target;
+    uint64_t start_ns;
     uint64_t move_ns; /* when OC_KV_MOVING began */
 };
 
@@ -62,6 +69,7 @@ struct oc_kv_pooler {
     struct oc_kv_uuid favourite;             /* the peer that last had room */
     size_t next_member, next_share, notices; /* notices: in a row */
     uint64_t bytes_per_s, move_ns;           /* no move begins before move_ns */
+    bool revoking;                           /* a peer may have `revocations` left */
 
     struct oc_list received; /* offers for which a fetch or a question is under way */
     size_t received_count, fetch_count;
@@ -73,9 +81,10 @@ static inline bool oc_kv_pooler_on(const struct oc_kv_pooler *p) {
 
 int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *services,
                        uint64_t bytes_per_s, uint64_t wait_ms);
-/* These four may be called while it is off. Stop it before the fetcher and the catalog. */
+/* These five may be called while it is off. Stop it before the fetcher and the catalog. */
 void oc_kv_pooler_stop(struct oc_kv_pooler *p);
 void oc_kv_pooler_members_changed(struct oc_kv_pooler *p);
+void oc_kv_pooler_flush(struct oc_kv_pooler *p); /* sends the notices that wait for a batch */
 void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p);
 bool oc_kv_pooler_busy(const struct oc_kv_pooler *p); /* an offer is under way or about to be */
 

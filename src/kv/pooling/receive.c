@@ -224,6 +224,11 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
     if (!admit(call, p, rq, &peer)) {
         return;
     }
+    if (rq->kind == OC_KV_OFFER(REVOKE)) {
+        oc_kv_pooling_hear_revocation(&p->core);
+        oc_kv_reply(call, &reply.base);
+        return;
+    }
     struct received *r = received_new(p, &peer);
     if (r == NULL) {
         oc_kv_refuse(call, OC_E_EXHAUSTED, "out of memory");

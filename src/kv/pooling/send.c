@@ -16,8 +16,7 @@
 #define NOTICES_MAX  8u /* in a row, while a move is due */
 #define FAILURES_MAX 3u /* of a peer, before it gets no blocks for AVOID_NS */
 #define AVOID_NS     (2 * OC_NS_PER_S)
-#define STALLED_NS   (5 * OC_NS_PER_S) /* that a drain without bids waits for a stalled peer */
-#define MOVES_PER_S  20u               /* at the rate limit */
+#define MOVES_PER_S  20u /* at the rate limit */
 
 static bool is_draining(const struct oc_kv_pooler *p) {
     return p->drain.state == OC_KV_DRAIN_RUNNING;
@@ -33,27 +32,41 @@ static void step_in(struct oc_kv_pooler *p, uint64_t ms) {
 
 /* ---- calls ---- */
 
+static int send_request(struct oc_kv_pooler *p, Orbitkv__V1__OfferRequest *rq,
+                        const struct oc_kv_uuid *peer, oc_kv_reply_fn fn, void *arg,
+                        struct oc_kv_call **ret) {
+    const struct oc_kv_members *members = p->transfer->members;
+    const struct oc_kv_member *to = oc_kv_members_by_incarnation(members, peer);
+
+    if (to == NULL || !oc_kv_members_admits(members)) {
+        return OC_E_UNAVAILABLE;
+    }
+    rq->requester = oc_kv_field(&oc_kv_members_self(members)->incarnation, sizeof *peer);
+    rq->receiver = oc_kv_field(peer, sizeof *peer);
+    return oc_kv_call_start(p->transfer->calls, to, OC_KV_OFFER_PATH, &rq->base,
+                            &orbitkv__v1__offer_reply__descriptor, fn, arg, ret);
+}
+
 int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
                      Orbitkv__V1__OfferKind kind, const struct oc_kv_uuid *peer, oc_kv_reply_fn fn,
                      void *arg, struct oc_kv_call **ret) {
-    const struct oc_kv_members *members = p->transfer->members;
-    const struct oc_kv_member *to = oc_kv_members_by_incarnation(members, peer);
-    const struct oc_kv_need need = oc_kv_pooling_need(&p->core, o->ns->share, is_draining(p));
-    Orbitkv__V1__OfferRequest *rq =
-        to != NULL && oc_kv_members_admits(members) ? oc_kv_offer_write(o, p->tenants) : NULL;
+    if (kind == OC_KV_OFFER(REVOKE)) {
+        Orbitkv__V1__OfferRequest empty = ORBITKV__V1__OFFER_REQUEST__INIT;
 
+        empty.kind = kind;
+        return send_request(p, &empty, peer, fn, arg, ret);
+    }
+    const struct oc_kv_need need = oc_kv_pooling_need(&p->core, o->ns->share, is_draining(p));
+    Orbitkv__V1__OfferRequest *rq = oc_kv_offer_write(o, p->tenants);
     if (rq == NULL) {
         return OC_E_UNAVAILABLE;
     }
     rq->kind = kind;
-    rq->requester = oc_kv_field(&oc_kv_members_self(members)->incarnation, sizeof *peer);
-    rq->receiver = oc_kv_field(peer, sizeof *peer);
     rq->capacity_bytes = need.capacity_bytes;
     rq->room_bytes = need.room_bytes;
     rq->draining = need.draining;
     rq->wanted_bytes = need.wanted_bytes;
-    int r = oc_kv_call_start(p->transfer->calls, to, OC_KV_OFFER_PATH, &rq->base,
-                             &orbitkv__v1__offer_reply__descriptor, fn, arg, ret);
+    int r = send_request(p, rq, peer, fn, arg, ret);
     free(rq);
     return r;
 }
@@ -72,7 +85,9 @@ static void note_failure(struct oc_kv_pooler *p, const struct oc_kv_uuid *id, in
     count(p, OC_KV_T_POOLING_FAILURES, code != OC_E_UNIMPLEMENTED && code != OC_E_PRECONDITION);
     if (peer != NULL) {
         peer->unpooled |= code == OC_E_UNIMPLEMENTED;
-        if (++peer->failed_offers >= FAILURES_MAX) {
+        /* A drain has its own limit for stalls. */
+        if (!(is_draining(p) && oc_kv_peer_stalled(peer)) &&
+            ++peer->failed_offers >= FAILURES_MAX) {
             peer->offer_ns = oc_kv_pooler_now(p) + AVOID_NS;
         }
     }
@@ -83,11 +98,15 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     struct oc_kv_errand_call *c = arg;
     struct oc_kv_pooler *p = c->pooler;
     struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_peer *told = e->stage == OC_KV_REVOKING ? peer_of(p, &c->peer) : NULL;
 
     c->call = NULL;
+    if (told != NULL) {
+        told->revocations = code != 0 && told->revocations > 0 ? told->revocations - 1 : 0;
+    }
     if (code != 0) {
         note_failure(p, &c->peer, code);
-    } else {
+    } else if (e->stage != OC_KV_REVOKING) {
         const struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness};
 
         oc_kv_offer_read_reply(reply, &p->offer);
@@ -186,6 +205,11 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
     step_in(p, 0);
 }
 
+static void end_errand(struct oc_kv_pooler *p, bool decisive) {
+    oc_kv_pooling_note_time(&p->core, oc_kv_pooler_now(p) - p->errand.start_ns, decisive);
+    oc_kv_pooler_interrupt(p);
+}
+
 static void on_located(void *arg, int code) {
     struct oc_kv_pooler *p = arg;
 
@@ -228,6 +252,10 @@ static void ask_holders(struct oc_kv_pooler *p) {
                p->errand.purpose == OC_KV_ERRAND_NOTICE ? OC_KV_OFFER(NOTICE) : OC_KV_OFFER(KEEP));
 }
 
+static bool is_peer(const struct oc_kv_members *members, const struct oc_kv_member *m) {
+    return strcmp(m->node_id, oc_kv_members_self(members)->node_id) != 0;
+}
+
 /* Asks the peer that last had room, and the next few of all members. */
 static void probe(struct oc_kv_pooler *p) {
     const struct oc_kv_members *members = p->transfer->members;
@@ -241,7 +269,7 @@ static void probe(struct oc_kv_pooler *p) {
 
         if (m == NULL) {
             p->next_member = 0;
-        } else if (strcmp(m->node_id, oc_kv_members_self(members)->node_id) != 0) {
+        } else if (is_peer(members, m)) {
             add_peer(p, &m->incarnation);
         }
     }
@@ -249,21 +277,15 @@ static void probe(struct oc_kv_pooler *p) {
     call_peers(p, OC_KV_OFFER(PROBE));
 }
 
-/* A drain gives blocks up only after every member has had its chance. */
+/* A round that is not full has reached every peer. One call may have gone to the favourite. */
 static bool drain_asks_again(struct oc_kv_pooler *p) {
-    struct oc_kv_drain *d = &p->drain;
     const struct oc_kv_errand *e = &p->errand;
+    size_t peers = oc_kv_members_count(p->transfer->members);
+    const struct oc_kv_probes round = {
+        e->bid.accepted_bytes > 0, e->passed_stalled,
+        e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1, peers};
 
-    if (e->bid.accepted_bytes > 0) {
-        d->bid_ns = oc_kv_pooler_now(p);
-    } else if ((e->passed_stalled && oc_kv_pooler_now(p) - d->bid_ns < STALLED_NS) ||
-               (e->call_count == OC_KV_OFFER_PEERS &&
-                ++d->vain_probes * (OC_KV_OFFER_PEERS - 1) <
-                    oc_kv_members_count(p->transfer->members))) {
-        return true;
-    }
-    d->vain_probes = 0;
-    return false;
+    return oc_kv_drain_asks_again(&p->drain.search, round, oc_kv_pooler_now(p));
 }
 
 static void after_probe(struct oc_kv_pooler *p) {
@@ -273,7 +295,7 @@ static void after_probe(struct oc_kv_pooler *p) {
     if ((bytes == 0 && (e->busy || e->failed)) || (is_draining(p) && drain_asks_again(p))) {
         count(p, OC_KV_T_POOLING_YIELDS, e->busy);
         p->move_ns = oc_kv_pooler_now(p) + (e->busy ? YIELD_MS : RETRY_MS) * OC_NS_PER_MS;
-        oc_kv_pooler_interrupt(p);
+        end_errand(p, false);
     } else if (is_draining(p) && e->call_count == 0) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
     } else if (is_draining(p)) {
@@ -285,7 +307,7 @@ static void after_probe(struct oc_kv_pooler *p) {
         locate(p);
     } else {
         oc_kv_pooling_moved(&p->core, e->share, 0);
-        oc_kv_pooler_interrupt(p);
+        end_errand(p, true);
     }
 }
 
@@ -298,7 +320,7 @@ static void after_asking(struct oc_kv_pooler *p) {
         p->offer.count = 0; /* they stay surplus, so that the drain gets past them */
     }
     if (e->purpose != OC_KV_ERRAND_MOVE || p->offer.count == 0) {
-        oc_kv_pooler_interrupt(p);
+        end_errand(p, e->purpose == OC_KV_ERRAND_MOVE);
         return;
     }
     e->stage = OC_KV_MOVING;
@@ -329,7 +351,7 @@ static void after_moving(struct oc_kv_pooler *p) {
     } else if (!e->failed && oc_kv_offer_intact(&p->offer)) {
         note_failure(p, &e->target, OC_E_UNAVAILABLE);
     }
-    oc_kv_pooler_interrupt(p);
+    end_errand(p, bytes > 0);
 }
 
 /* ---- the next errand ---- */
@@ -370,9 +392,39 @@ static void begin_move(struct oc_kv_pooler *p) {
     }
 }
 
+/* Tells the next few peers, if any are due. Promises are passed on, so each may depend on ours. */
+static bool revoke_promises(struct oc_kv_pooler *p) {
+    const struct oc_kv_members *members = p->transfer->members;
+    const struct oc_kv_member *m;
+
+    p->revoking = false;
+    for (size_t at = 0; (m = oc_kv_members_next(members, &at)) != NULL;) {
+        struct oc_kv_peer *peer = is_peer(members, m) ? peer_of(p, &m->incarnation) : NULL;
+
+        if (peer != NULL && !peer->unpooled && (p->core.revoked || peer->revocations > 0)) {
+            peer->revocations = p->core.revoked ? FAILURES_MAX : peer->revocations;
+            p->revoking = true;
+            add_peer(p, &m->incarnation);
+        }
+    }
+    p->core.revoked = false;
+    if (p->errand.call_count > 0) {
+        p->errand.stage = OC_KV_REVOKING;
+        call_peers(p, OC_KV_OFFER(REVOKE));
+    } else if (p->revoking) {
+        (void)OC_COUNT(oc_timer_start(&p->later, LATER_MS, 0) == 0); /* they are stalled */
+    }
+    return p->errand.call_count > 0;
+}
+
 static void begin_errand(struct oc_kv_pooler *p) {
+    p->errand = (struct oc_kv_errand){.start_ns = oc_kv_pooler_now(p)};
+    oc_timer_stop(&p->later);
     if (!is_draining(p) && !oc_kv_members_admits(p->transfer->members)) {
         oc_kv_pooling_relent(&p->core);
+        return;
+    }
+    if ((p->core.revoked || p->revoking) && revoke_promises(p)) {
         return;
     }
     if (oc_kv_pooling_take_doubted(&p->core, &p->offer)) {
@@ -396,11 +448,10 @@ static void begin_errand(struct oc_kv_pooler *p) {
 }
 
 static void on_soon(struct oc_timer *timer) {
-    static void (*const after[])(struct oc_kv_pooler * p) = {[OC_KV_ERRAND_NONE] = begin_errand,
-                                                             [OC_KV_PROBING] = after_probe,
-                                                             [OC_KV_LOCATING] = ask_holders,
-                                                             [OC_KV_ASKING] = after_asking,
-                                                             [OC_KV_MOVING] = after_moving};
+    static void (*const after[])(struct oc_kv_pooler * p) = {
+        [OC_KV_ERRAND_NONE] = begin_errand, [OC_KV_REVOKING] = oc_kv_pooler_interrupt,
+        [OC_KV_PROBING] = after_probe,      [OC_KV_LOCATING] = ask_holders,
+        [OC_KV_ASKING] = after_asking,      [OC_KV_MOVING] = after_moving};
     struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, soon);
 
     after[p->errand.stage](p);
@@ -466,9 +517,15 @@ void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
     }
 }
 
+void oc_kv_pooler_flush(struct oc_kv_pooler *p) {
+    if (oc_timer_running(&p->later) && p->errand.stage == OC_KV_ERRAND_NONE) {
+        step_in(p, 0);
+    }
+}
+
 bool oc_kv_pooler_busy(const struct oc_kv_pooler *p) {
     return p->errand.stage != OC_KV_ERRAND_NONE || oc_timer_running(&p->soon) ||
-           p->received_count > 0;
+           oc_timer_running(&p->later) || p->received_count > 0;
 }
 
 void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p) {

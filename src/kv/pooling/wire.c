@@ -49,7 +49,7 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_offer *o,
     Orbitkv__V1__OfferRequest *rq = &r->message;
     orbitkv__v1__offer_request__init(rq);
     rq->clock = ns->store->pooling->clock;
-    rq->tenant = (char *)tenants[ns->share];
+    rq->tenant = (char *)(ns->charged || ns->store->share_count == 1 ? tenants[ns->share] : "");
     rq->namespace_name = oc_kv_field(&ns->name, sizeof ns->name);
     rq->epoch = ns->epoch;
     rq->n_slot_bytes = ns->slot_count;
@@ -68,15 +68,19 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_offer *o,
 static int open_namespace(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
                           const char *const *tenants, struct oc_kv_namespace **ns) {
     const struct oc_kv_digest *name = (const void *)rq->namespace_name.data;
+    bool named = rq->tenant[0] != '\0';
     uint8_t share = 0;
 
-    while (share < s->share_count && strcmp(tenants[share], rq->tenant) != 0) {
+    while (named && share < s->share_count && strcmp(tenants[share], rq->tenant) != 0) {
         share++;
     }
     if (share == s->share_count || rq->epoch != oc_kv_epochs_get(&s->epochs, name)) {
         return OC_E_NOT_FOUND;
     }
     int r = oc_kv_namespace_ref(s, name, rq->slot_bytes, rq->n_slot_bytes, ns, NULL);
+    if (r == 0 && !named) {
+        return (*ns)->charged ? 0 : OC_E_NOT_FOUND;
+    }
     /* A namespace that has a tenant here stays with that one. */
     return r != 0 || (*ns)->share != 0 ? r : oc_kv_namespace_charge(*ns, share, NULL);
 }

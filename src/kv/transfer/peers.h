@@ -19,7 +19,8 @@ struct oc_kv_peer {
     /* These belong to kv/pooling. */
     bool unpooled; /* it is older, or has pooling off */
     unsigned failed_offers;
-    uint64_t offer_ns; /* move nothing to it before this time */
+    unsigned revocations; /* the attempts that are left to tell it of one */
+    uint64_t offer_ns;    /* move nothing to it before this time */
 
     /* The rest belongs to the fetcher. */
     unsigned fetches; /* they keep it from being freed */

@@ -6,12 +6,14 @@ import random
 import socket
 import struct
 import subprocess
+import time
 from types import SimpleNamespace
 
 import pytest
 from kvharness import ROOT, hashes, manager_binary, payload, wait_for
 from kvshared import Node, shared, wait_written
 from kvssd import empty_pool, ssd, tiers, wait_idle
+from test_pooling import PATIENT, cluster_of
 from test_tenants import engine
 
 import orbitkv
@@ -147,7 +149,7 @@ def test_hints_pass_the_query_budget_and_keep_the_chain_linked(kv):
     blocks = cache.namespace("model", BLOCK)
     assert blocks.retain("chat", keys[:60]) == b.metric(RETAINED) / BLOCK == 60
     assert blocks.prefetch(keys) == blocks.prefetch(keys) == POOL * 3 // 4
-    assert b.metric("orbitkv_query_reserved_bytes") == 0
+    b.wait_metric("orbitkv_query_reserved_bytes", 0)
     blocks.save(hashes(POOL - 100, "other"), bytes((POOL - 100) * BLOCK))
     with cache.start_find([Keys(blocks, keys[:100])]) as find:
         assert find.wait() and find.sources() == [b"\1" * 100]
@@ -169,7 +171,8 @@ def test_http_does_not_guess_the_tenant_of_a_recovered_namespace(kv, disk):
 @pytest.mark.parametrize("through", ["python", "http"])
 def test_hints_bring_blocks_from_the_ssd_and_from_peers_and_count_no_hit(kv, disk, through):
     etcd = kv.etcd()
-    a, b = kv.member(etcd, "a", "a"), kv.member(etcd, "b", "a", *ssd(disk))
+    a, b = kv.member(etcd, "a", "a", *PATIENT), kv.member(etcd, "b", "a", *PATIENT, *ssd(disk))
+    wait_for(lambda: len(cluster_of(a)["members"]) == 2, "the source to see the requester")
     keys, data = hashes(40), payload(40 * BLOCK)
     a.connect().namespace("model", BLOCK).save(keys[:30], data[: 30 * BLOCK])
     a.sync()
@@ -188,7 +191,8 @@ def test_hints_bring_blocks_from_the_ssd_and_from_peers_and_count_no_hit(kv, dis
     else:
         assert post(b, "/cache/retain?name=chat", keys)[1]["blocks"] == 40
     assert b.metric(RETAINED) == 40 * BLOCK and b.metric("orbitkv_prefetched_blocks_total") == 70
-    assert not any(tiers(b).values()) and b.metric("orbitkv_query_reserved_bytes") == 0
+    assert not any(tiers(b).values())
+    b.wait_metric("orbitkv_query_reserved_bytes", 0)
     out = bytearray(len(data))
     assert blocks.restore(keys, out) == tiers(b)["ram"] == 40 and out == data
 
@@ -209,9 +213,10 @@ def test_http_retains_lists_and_releases(kv):
     manager = kv.manager(SIZE)
     blocks, keys = manager.connect().namespace("model", BLOCK), hashes(65)
     blocks.save(keys, bytes(65 * BLOCK))
+    start_s = time.monotonic()
     assert post(manager, "/cache/retain?name=caf%C3%A9&ttl_s=600", keys[:9])[1]["blocks"] == 9
     (row,) = json.loads(manager.get("/retentions")[1])["retentions"]
-    assert 500 < row.pop("ttl_s") <= 600
+    assert 599 - (time.monotonic() - start_s) <= row.pop("ttl_s") <= 600
     assert row == {"name": "café", "tenant": "default", "blocks": 9, "bytes": 9 * BLOCK}
     for path, status, says in [
         ("retain", 400, "needs a name"),
@@ -234,7 +239,8 @@ def test_http_retains_lists_and_releases(kv):
 
 
 def test_a_prefetch_that_waits_for_the_budget_ends_with_its_caller_or_the_manager(kv):
-    manager = kv.manager(SIZE, f"--query-budget={8 * BLOCK}", "--query-stall-ms=600000")
+    patient = ["--query-stall-ms=600000", "--query-wait-ms=600000"]
+    manager = kv.manager(SIZE, f"--query-budget={8 * BLOCK}", *patient)
     blocks, held, keys = manager.connect().namespace("model", BLOCK), hashes(7, "a"), hashes(7)
     for chain in (held, keys):
         blocks.save(chain, bytes(7 * BLOCK))

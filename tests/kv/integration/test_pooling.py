@@ -2,11 +2,13 @@
 
 import json
 import os
+import re
+import runpy
 import time
 
 import pytest
-from kvharness import hashes, payload, wait_for
-from kvpeers import KIB, MIB
+from kvharness import ROOT, hashes, payload, wait_for
+from kvpeers import KIB, MIB, Requester
 from kvssd import ssd, wait_idle
 from kvtls import Pki
 from test_cli import run
@@ -18,19 +20,23 @@ BLOCK, LENGTH = 16 * KIB, 8
 CHAIN = BLOCK * LENGTH
 FULL = 32  # chains in a pool
 # On a loaded machine, peers and moves take longer than the defaults allow.
-PATIENT = ["--peer-stall-ms=20000", "--pooling-wait-ms=10000"]
+PATIENT = ["--peer-stall-ms=20000", "--pooling-wait-ms=10000", "--drain-timeout-secs=50"]
+PATIENT += ["--peer-retry-ms=60000", "--peer-progress-timeout-ms=120000"]
+PATIENT += ["--membership-ttl-secs=300"]
 MOVED, RECEIVED = "orbitkv_pooling_moved_bytes_total", "orbitkv_pooling_received_bytes_total"
 SURPLUS, FETCHED = "orbitkv_pooling_surplus_bytes", "orbitkv_remote_fetch_bytes_total"
+YIELDS = "orbitkv_pooling_yields_total"
 
 
-def start(kv, *flags_of_each):
-    """Every manager has the whole catalog, so any of them can stop."""
+def start(kv, *flags_of_each, catalog=None):
+    """By default every manager has the whole catalog, so any of them can stop."""
     etcd, nodes, managers = kv.etcd(), "abc"[: len(flags_of_each)], []
     for node, flags in zip(nodes, flags_of_each, strict=True):
-        common = ["--pool-size=4mb", f"--catalog-replicas={len(nodes)}", *PATIENT]
+        common = ["--pool-size=4mb", f"--catalog-replicas={len(catalog or nodes)}", *PATIENT]
         named = {str(flag).split("=")[0] for flag in flags}
         rest = [flag for flag in common if flag.split("=")[0] not in named]
-        managers.append(kv.member(etcd, node, nodes, *rest, *flags))
+        managers.append(kv.member(etcd, node, catalog or nodes, *rest, *flags))
+        managers[-1].etcd = etcd
     connect(*managers)
     return managers
 
@@ -46,15 +52,24 @@ def cluster_of(manager):
 
 
 def settle(*managers):
-    for manager in managers:
-        wait_for(lambda m=manager: not cluster_of(m)["pooling"]["busy"], "the end of the offers")
-    for manager in managers:
-        manager.sync()
+    def idle():
+        for manager in managers:
+            manager.sync()
+        return not any(cluster_of(manager)["pooling"]["busy"] for manager in managers)
+
+    # One manager's last offer can give work to another that was asked before it.
+    wait_for(lambda: idle() and idle(), "the end of the offers")
+
+
+def fill(manager, seeds):
+    """Saves without waiting for offers."""
+    for seed in seeds:
+        assert manager.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
 
 
 def save(manager, seeds):
     for seed in seeds:
-        assert manager.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+        fill(manager, [seed])
         wait_for(lambda: not cluster_of(manager)["pooling"]["busy"], "the end of the offers")
 
 
@@ -100,8 +115,7 @@ def test_duplicates_are_evicted_before_last_copies_but_hot_ones_stay(kv):
     assert all(restores(b, seed) for seed in range(10, 20))
     a.wait_metric(SURPLUS, 9 * CHAIN)
     assert b.metric(SURPLUS) == 0
-    for seed in range(20, FULL + 9):
-        assert a.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+    fill(a, range(20, FULL + 9))
     assert a.metric("orbitkv_pooling_surplus_evicted_bytes_total") == 9 * CHAIN
     assert all(restores(a, seed) for seed in [*range(10), 19]) and a.metric(FETCHED) == 0
 
@@ -139,11 +153,115 @@ def test_a_request_for_most_of_the_pool_lets_last_copies_move_first(kv):
     assert all(restores(b, seed) for seed in range(FULL)) and restores(b, "saved", 160)
 
 
+def test_a_save_that_pauses_does_not_evict_its_own_beginning(kv):
+    a, _ = start(kv, [], ["--pool-size=16mb"])
+    save(a, range(FULL))
+    keys = Chain.unlinked(hashes(2 * FULL * LENGTH, "long"))
+    saved = a.blocks.save(keys, payload(2 * FULL * CHAIN))
+    assert FULL * LENGTH // 2 < saved <= FULL * LENGTH
+
+
+def test_no_move_starts_while_its_source_serves_a_peer(kv):
+    a, b = start(kv, [], [])
+    save(a, [0])
+    reader = Requester(kv, a.etcd, a)
+    assert reader.authorize(reader.ticket(0, 1), hashes(LENGTH, 0), BLOCK).blocks == LENGTH
+    fill(a, range(1, FULL))
+    yields = a.metric(YIELDS)
+    wait_for(lambda: a.metric(YIELDS) > yields + 10, "the move to yield")
+    assert b.metric(RECEIVED) == 0
+    assert reader.close(reader.ticket(0, 1)) == LENGTH
+    wait_for(lambda: b.metric(RECEIVED) > 0, "the move")
+
+
+def test_no_move_starts_while_its_receiver_fetches_for_an_engine(kv):
+    a, b, source = start(kv, [], [], ["--pooling=off"], catalog="b")
+    save(a, range(20))  # It learns that the source takes no offers.
+    save(source, ["fetched"])
+    source.sync()
+    source.pause()
+    with b.blocks.start_query(hashes(LENGTH, "fetched")) as query:
+        assert b.blocks.lookup(hashes(1, "none")) == 0  # The query has started by now.
+        fill(a, range(20, FULL))
+        wait_for(lambda: a.metric(YIELDS) > 10, "the move to yield")
+        assert b.metric(RECEIVED) == 0
+        source.resume()
+        assert query.wait() == LENGTH
+    wait_for(lambda: b.metric(RECEIVED) > 0, "the move")
+
+
+@pytest.mark.parametrize("everything", [True, False])
+def test_a_copy_is_kept_again_after_a_cleanup_of_its_keeper(kv, everything):
+    a, b = start(kv, [], [])
+    save(a, range(20))
+    a.sync()
+    assert restores(b, 0)
+    a.wait_metric(SURPLUS, CHAIN)
+    b.wait_metric("orbitkv_pool_pinned_bytes", 0)
+    last = "".join(f"%{byte:02x}" for byte in hashes(LENGTH, 0)[-1])
+    assert b.post("/cache/memory/cleanup" + ("" if everything else f"?hash={last}"))[0] == 200
+    a.wait_metric(SURPLUS, 0 if everything else CHAIN - BLOCK)
+
+
+def test_a_manager_is_busy_until_its_smallest_notice_is_sent(kv):
+    a, b = start(kv, [], [])
+    save(a, range(20))
+    settle(a, b)
+    assert b.blocks.save(hashes(1, 0), payload(CHAIN, 0)[:BLOCK]) == 1
+    wait_for(lambda: not any(cluster_of(m)["pooling"]["busy"] for m in (b, a)), "the notice")
+    assert a.metric(SURPLUS) == BLOCK
+
+
+@pytest.mark.parametrize("fault", ["stop", "pause"])
+def test_a_turn_is_stored_if_the_catalog_cannot_say_where_its_prefix_is(kv, fault):
+    a, b = start(kv, ["--pooling=off", "--peer-stall-ms=200"], [], catalog="b")
+    fill(a, range(FULL + 8))
+    getattr(b, fault)()
+    for seed in range(4, 8):
+        turn = Chain(hashes(LENGTH, f"turn {seed}"), hashes(LENGTH, seed)[-1])
+        assert a.blocks.save(turn, bytes(CHAIN)) == LENGTH
+    assert a.metric("orbitkv_cache_unreachable_bytes") == 0
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_a_drain_does_not_guess_the_tenant_of_recovered_blocks(kv):
+    kv.sockets.chmod(0o777)
+    tls = Pki(kv.directory).node("a").node("b").node("c").peer_flags
+    flags = {"a": ssd(kv.directory / "ssd"), "b": [], "c": ["--pooling=off"]}
+    a, b, c = start(kv, *(["--tenant=search:user:4001:2mb", *tls(n), *flags[n]] for n in flags))
+    a.blocks = engine(a, 4001, BLOCK)
+    save(a, [0])
+    wait_idle(a)
+    assert a.stop() == 0
+    connect(a.start(), b, c)
+    c.blocks = engine(c, 4001, BLOCK)
+    wait_for(lambda: restores(c, 0), "a peer's read to bring the blocks into the pool")
+    assert json.loads(run(a, "drain", "--json").stdout)["refused_bytes"] == CHAIN
+    b.blocks = engine(b, 4001, BLOCK)
+    assert b.blocks.lookup(hashes(1, "none")) == 0
+    assert run(a, "drain").returncode == 0
+    assert (used(b, "default"), used(b, "search")) == (0, CHAIN)
+
+
+@pytest.mark.browser
+def test_a_browser_shows_moves_and_a_drain(kv):
+    a, b = start(kv, [], ["--pool-size=1mb"])
+    save(a, range(12))
+    assert run(a, "drain").returncode == 0
+    browser = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))
+    urls = [f"http://{manager.host}:{manager.http_port}/ui" for manager in (a, b)]
+    drained, peer = (re.sub(r"(<.*?>|&nbsp;)+", " ", browser["text_of"](url)) for url in urls)
+    assert "ready, draining" in drained and "Refused by peers 512 KiB" in drained
+    assert re.search(r"Drain done Handed over 1(\.0+)? MiB", drained)
+    assert re.search(r"Moved in 1(\.0+)? MiB", peer) and "Drain" not in peer
+    if pictures := os.environ.get("OC_PICTURES"):
+        browser["picture"](urls[0], f"{pictures}/kv-drain.png", (1280, 1000))
+
+
 def test_moves_keep_to_their_rate(kv):
     a, b = start(kv, ["--pooling-rate=64kb"], [])
     start_s = time.monotonic()
-    for seed in range(2 * FULL):
-        assert a.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+    fill(a, range(2 * FULL))
     wait_for(lambda: b.metric(RECEIVED) >= 3 * BLOCK, "three moves")
     assert b.metric(RECEIVED) <= 2 * BLOCK + 64 * KIB * (time.monotonic() - start_s)
 
@@ -243,7 +361,8 @@ def test_a_drain_outlasts_a_short_stall_of_its_only_peer(kv):
 def test_a_drain_finds_the_one_peer_with_room_among_many(kv):
     etcd = kv.etcd()
     a, server = (kv.member(etcd, n, "a", "--pool-size=32mb", *PATIENT) for n in "as")
-    connect(a, server, *(kv.member(etcd, f"n{i}", "a", "--pool-size=1mb") for i in range(14)))
+    small = ["--pool-size=1mb", *PATIENT]
+    connect(a, server, *(kv.member(etcd, f"n{i}", "a", *small) for i in range(14)))
     assert a.connect().namespace("large", 2 * MIB).save(hashes(4), bytes(8 * MIB)) == 4
     assert run(a, "drain").returncode == 0
     assert server.metric(RECEIVED) == 8 * MIB
@@ -259,8 +378,7 @@ def test_a_drained_manager_still_moves_last_copies_out(kv):
 
 def test_a_refused_turn_is_stored_once_a_peer_has_its_prefix(kv):
     a, b = start(kv, ["--pooling=off"], [])
-    for seed in range(FULL + 2):
-        assert a.blocks.save(hashes(LENGTH, seed), payload(CHAIN, seed)) == LENGTH
+    fill(a, range(FULL + 2))
     turn = Chain(hashes(LENGTH, "turn"), hashes(LENGTH, 1)[-1])
     a.blocks.save(turn, bytes(CHAIN))
     save(b, [1])

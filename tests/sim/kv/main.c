@@ -233,6 +233,9 @@ static bool find_planted(void) {
         {"a surplus copy is promised", OC_PLANT_KV_SURPLUS_PROMISES, SIM_KEPT},
         {"a failed move is not taken back", OC_PLANT_KV_NO_TAKE_BACK, SIM_KEPT},
         {"a promise outlives its manager", OC_PLANT_KV_NO_RECHECK, SIM_KEPT},
+        {"a promise outlives a cleanup", OC_PLANT_KV_NO_REVOCATION, SIM_KEPT},
+        {"every save waits for a slow peer", OC_PLANT_KV_ALWAYS_WAITS, SIM_POOLED},
+        {"a large save uses up all room", OC_PLANT_KV_NO_SPARE_ROOM, SIM_POOLED},
         {"a hot prefix becomes surplus", OC_PLANT_KV_HOT_YIELDS, SIM_POOLED},
         {"a move displaces warmer blocks", OC_PLANT_KV_WARM_DISPLACED, SIM_POOLED},
     };

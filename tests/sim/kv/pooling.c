@@ -67,17 +67,27 @@ static void request(size_t host, unsigned chain) {
     sim_world_run(500);
 }
 
+static void save(size_t host, unsigned chain, size_t first, size_t end) {
+    sim_host_enter(&sim_world.hosts[host]);
+    sim_engine_save(sim.managers[host], number_of(chain), first, end);
+    sim_host_leave();
+}
+
 static void fill(size_t host, unsigned blocks) {
     for (unsigned i = 0; i < blocks / LENGTH; i++) {
         request(host, next_chain++);
     }
 }
 
+static void clear_pool(size_t host) {
+    sim_host_enter(&sim_world.hosts[host]);
+    oc_kv_store_clear(&sim.managers[host]->kv.cache.store);
+    sim_host_leave();
+}
+
 static void clear_pools(void) {
     for (size_t host = 0; host < sim.count; host++) {
-        sim_host_enter(&sim_world.hosts[host]);
-        oc_kv_store_clear(&sim.managers[host]->kv.cache.store);
-        sim_host_leave();
+        clear_pool(host);
     }
     sim_world_run(1000);
 }
@@ -146,6 +156,18 @@ static void race(void) {
     check_keepers();
 }
 
+/* The cleanup comes before, during or after the exchange of promises. */
+static void clear_keepers(void) {
+    for (unsigned chain = 0; chain < FEW; chain++) {
+        request(0, chain);
+        save(1, chain, 0, LENGTH);
+        sim_world_run(sim_below(4u << chain));
+        clear_pool(1);
+        sim_world_run(1000);
+        check_keepers();
+    }
+}
+
 /* ---- the pools act as one ---- */
 
 static void share_chains(void) {
@@ -181,6 +203,24 @@ static void spill_and_restart(void) {
     expect_whole(first, next_chain, "was evicted while a peer had colder blocks");
 }
 
+static bool has_paused_save(size_t host) {
+    return !oc_list_empty(&sim.managers[host]->kv.cache.paused_saves);
+}
+
+/* It runs before the faults, after which saves do not wait for a while. */
+static void small_save_after_large(void) {
+    unsigned first = next_chain;
+
+    fill(0, BLOCKS * 3 / 4);
+    save(0, next_chain++, 0, BLOCKS / 4);
+    while (has_paused_save(0)) {
+        sim_world_run(1);
+    }
+    save(0, next_chain++, 0, 2);
+    sim_world_run(1000);
+    expect_whole(first, next_chain - 1, "was evicted by a small save after a large one");
+}
+
 /* The pools are full, and every manager but the first has just used all its blocks. */
 static void drain_cold_blocks(void) {
     bool warm[(UINT8_MAX + 1) * LENGTH] = {0};
@@ -210,8 +250,42 @@ static void drain_cold_blocks(void) {
     }
 }
 
+/* ---- saves do not depend on slow hosts ---- */
+
+/* Of so many large saves, and of as many small ones that continue an evicted block. */
+static unsigned delayed_saves(unsigned count) {
+    unsigned delayed = 0;
+
+    for (unsigned i = 0; i < 2 * count; i++) {
+        if (i % 2 == 0) {
+            save(0, next_chain++, 0, BLOCKS / 2);
+        } else {
+            save(0, next_chain - 3, BLOCKS / 2, BLOCKS / 2 + 1);
+        }
+        sim_world_run(3);
+        delayed += has_paused_save(0);
+        sim_world_run(300);
+    }
+    return delayed;
+}
+
+static void slow_hosts(void) {
+    uint64_t delay_ns = sim_world.max_delay_ns;
+
+    next_chain = FEW;
+    sim_world.max_delay_ns = 30 * delay_ns;
+    expect(delayed_saves(30) <= 8, SIM_POOLED, "and too many others waited for slow hosts", FEW);
+    sim_world.max_delay_ns = delay_ns;
+    (void)delayed_saves(30); /* they show that the hosts have recovered */
+    clear_pools();
+    (void)delayed_saves(3); /* only their blocks count */
+    expect_whole(next_chain - 3, next_chain, "was evicted after the hosts had recovered");
+}
+
 void sim_pooling(uint64_t seed) {
-    void (*const parts[])(void) = {race, share_chains, spill_and_restart, drain_cold_blocks};
+    void (*const parts[])(void) = {
+        small_save_after_large, race,      clear_keepers, share_chains, spill_and_restart,
+        drain_cold_blocks,      slow_hosts};
 
     sim.count = 2 + (uint32_t)(seed % 3);
     sim_init(seed);
