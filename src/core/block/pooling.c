@@ -640,7 +640,7 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
     pace->since_ns = 0;
     pace->blocks = left;
     if (p != NULL && waited && pace->waited_ns >= p->patience_ns) {
-        oc_kv_lag_note(&p->lag, true);
+        oc_kv_lag_note_offer(&p->lag, true);
     }
     if (p == NULL || p->alone || (oc_kv_lags(&p->lag) && !OC_PLANT(KV_ALWAYS_WAITS)) ||
         pace->waited_ns >= p->patience_ns) {
@@ -675,7 +675,7 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
 
 void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool decisive) {
     if (decisive || took_ns > p->patience_ns) {
-        oc_kv_lag_note(&p->lag, took_ns > p->patience_ns);
+        oc_kv_lag_note_offer(&p->lag, took_ns > p->patience_ns);
     }
 }
 

@@ -331,7 +331,7 @@ static void drop(struct oc_kv_store *s, struct oc_kv_census *c) {
     for (size_t i = 0; n == NULL && i < s->share_count; i++) {
         n = oc_kv_order_first(&s->ssd.orders[i], OC_KV_LOST);
     }
-    if (n == NULL) {
+    if (n == NULL || s->unproven_gaps > 0) {
         c->running = OC_KV_NO_DOUBT;
     } else if (!inherits_loss(s, n)) {
         set_verdict(s, n->code, false, n->seen);

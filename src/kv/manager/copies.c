@@ -7,6 +7,7 @@
 
 /* The most blocks that one save's hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
+#define GAP_POLLS_MAX   300u /* of one save, for the catalog */
 
 /* Keys of a save of which each continues the one before it. */
 struct run {
@@ -325,14 +326,8 @@ static bool waits_for_catalog(struct operation *op, struct oc_kv_namespace *ns,
                    oc_kv_store_expects(ns, parent);
 
     run->doubted = run->doubted || follows || oc_kv_store_doubts_parent(ns, parent);
-    if (!run->doubted || !(follows || ns->store->open_gaps > 0) ||
-        oc_kv_lags(&ns->store->gap_lag)) {
-        return false;
-    }
-    if (op->gap_polls == ns->store->gap_wait_ms / OC_KV_PACE_POLL_MS) {
-        oc_kv_lag_note(&ns->store->gap_lag, true);
-    }
-    return op->gap_polls++ < ns->store->gap_wait_ms / OC_KV_PACE_POLL_MS;
+    return run->doubted && (follows || ns->store->open_gaps > 0) &&
+           !oc_kv_lags(&ns->store->gap_lag) && op->gap_polls++ < GAP_POLLS_MAX;
 }
 
 /* Gives the next keys their blocks. True if it has paused before the end. */

@@ -1,14 +1,14 @@
-/* One lookup for each gap. One that fails proves nothing, so those blocks leave by their age. */
+/* One lookup for each gap. If it fails, no query could find the block either, so the blocks after
+ * it make room first. But that proves nothing: none is deleted, and the lookup is repeated. */
 #include "kv/pooling/gaps.h"
 
 #include <stdlib.h>
 
 #include "kv/transfer/search.h"
 
-#define GAPS_MAX 256u /* the blocks after further ones leave by their age */
-/* Parts of the time after which a peer counts as stalled. */
-#define WAIT_PART 4u  /* a save waits so long */
-#define LATE_PART 20u /* a lookup that takes longer is late */
+#define GAPS_MAX    256u /* the blocks after further ones leave by their age */
+#define RETRY_MS    1000u
+#define RETRIES_MAX 600u
 
 struct gap {
     struct oc_list link;
@@ -18,6 +18,7 @@ struct gap {
     struct oc_kv_search search;
     struct oc_kv_namespace *ns;
     uint64_t start_ns;
+    unsigned retries;
     uint8_t hash_len, hash[];
 };
 
@@ -26,22 +27,43 @@ static void gap_free(struct gap *gap) {
         oc_kv_locate_cancel(gap->locate);
     }
     oc_timer_done(&gap->timer);
+    gap->ns->store->open_gaps -= gap->retries == 0;
+    gap->ns->store->unproven_gaps -= gap->retries > 0;
     oc_kv_namespace_unref(gap->ns->store, gap->ns);
     oc_list_remove(&gap->link);
-    gap->gaps->fetcher->transfer->store->open_gaps--;
     free(gap);
+}
+
+/* No save waits for the repeated lookups. False at a limit. */
+static bool retry(struct gap *gap) {
+    struct oc_kv_store *s = gap->ns->store;
+
+    if (gap->retries == 0 ? s->unproven_gaps == GAPS_MAX : gap->retries == RETRIES_MAX) {
+        return false;
+    }
+    if (gap->locate != NULL) {
+        oc_kv_locate_cancel(OC_TAKE(gap->locate));
+    }
+    if (gap->retries++ == 0) {
+        s->open_gaps--;
+        s->unproven_gaps++;
+        oc_kv_store_confirm_gap(gap->ns, oc_span(gap->hash, gap->hash_len));
+    }
+    gap->search = (struct oc_kv_search){0};
+    return oc_timer_start(&gap->timer, RETRY_MS, OC_PULSE_TICK_MS) == 0;
 }
 
 static void judge(struct gap *gap, int code) {
     const struct oc_kv_transfer *t = gap->gaps->fetcher->transfer;
     const struct oc_span hash = oc_span(gap->hash, gap->hash_len);
-    uint64_t took_ns = oc_loop_now(t->loop).mono_ns - gap->start_ns;
     struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
 
-    oc_kv_lag_note(&t->store->gap_lag, took_ns > t->limits.stall_ms * OC_NS_PER_MS / LATE_PART);
+    oc_kv_lag_note_lookup(&t->store->gap_lag, gap->start_ns, oc_loop_now(t->loop).mono_ns, code);
     if (oc_kv_catalog_candidates(t->catalog, &gap->ns->digest, hash, found) > 0) {
         oc_kv_store_close_gap(gap->ns, hash);
-    } else if (code == 0) {
+    } else if (code != 0 && !gap->ns->dropped && retry(gap)) {
+        return;
+    } else {
         oc_kv_store_confirm_gap(gap->ns, hash);
     }
     gap_free(gap);
@@ -59,14 +81,17 @@ static void on_located(void *arg, int code) {
 static void on_tick(struct oc_timer *timer) {
     struct gap *gap = OC_CONTAINER(timer, struct gap, timer);
     struct oc_kv_fetcher *f = gap->gaps->fetcher;
+    uint64_t now_ns = oc_loop_now(f->transfer->loop).mono_ns;
 
     if (gap->locate == NULL) {
-        gap->start_ns = oc_loop_now(f->transfer->loop).mono_ns;
+        gap->start_ns = now_ns;
         on_located(gap, oc_kv_catalog_refresh(f->transfer->catalog, &gap->ns->digest,
                                               (struct oc_kv_keys){&gap->hash_len, gap->hash, 1},
                                               on_located, gap, &gap->locate));
     } else if (!oc_kv_search_tick(&gap->search, f, oc_kv_search_heard(f, gap->locate))) {
         judge(gap, OC_E_DEADLINE);
+    } else {
+        oc_kv_lag_note_lookup(&gap->ns->store->gap_lag, gap->start_ns, now_ns, OC_AGAIN);
     }
 }
 
@@ -94,7 +119,6 @@ void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher) {
     oc_list_init(&g->open);
     fetcher->transfer->store->on_gap = on_gap;
     fetcher->transfer->store->on_gap_arg = g;
-    fetcher->transfer->store->gap_wait_ms = fetcher->transfer->limits.stall_ms / WAIT_PART;
 }
 
 void oc_kv_gaps_stop(struct oc_kv_gaps *g) {

@@ -9,7 +9,7 @@ import time
 import pytest
 from kvharness import ROOT, hashes, payload, wait_for
 from kvpeers import KIB, MIB, Requester
-from kvssd import ssd, wait_idle
+from kvssd import empty_pool, ssd, wait_idle
 from kvtls import Pki
 from test_cli import run
 from test_tenants import engine, used
@@ -212,15 +212,22 @@ def test_a_manager_is_busy_until_its_smallest_notice_is_sent(kv):
     assert a.metric(SURPLUS) == BLOCK
 
 
-@pytest.mark.parametrize("fault", ["stop", "pause"])
-def test_a_turn_is_stored_if_the_catalog_cannot_say_where_its_prefix_is(kv, fault):
-    a, b = start(kv, ["--pooling=off", "--peer-stall-ms=200"], [], catalog="b")
-    fill(a, range(FULL + 8))
-    getattr(b, fault)()
-    for seed in range(4, 8):
-        turn = Chain(hashes(LENGTH, f"turn {seed}"), hashes(LENGTH, seed)[-1])
-        assert a.blocks.save(turn, bytes(CHAIN)) == LENGTH
-    assert a.metric("orbitkv_cache_unreachable_bytes") == 0
+def test_the_blocks_after_a_gap_outlast_a_stall_of_the_catalog(kv, disk):
+    a, b = start(kv, ["--pooling=off", "--peer-stall-ms=200", *ssd(disk)], [], catalog="b")
+    save(a, [0])
+    assert b.blocks.save(hashes(1, 0), payload(CHAIN, 0)[:BLOCK]) == 1
+    b.sync()
+    empty_pool(a)
+    (segment,) = disk.glob("*.blocks")
+    with open(segment, "r+b") as file:
+        file.write(bytes(BLOCK))
+    b.pause()
+    assert not restores(a, 0, 1)
+    a.wait_metric("orbitkv_cache_unreachable_bytes", CHAIN - BLOCK)
+    b.resume()
+    a.wait_metric("orbitkv_cache_unreachable_bytes", 0)
+    wait_for(lambda: restores(a, 0), "the whole chain")
+    assert a.metric(FETCHED) == BLOCK
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")

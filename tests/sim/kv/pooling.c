@@ -273,7 +273,7 @@ static void slow_hosts(void) {
     uint64_t delay_ns = sim_world.max_delay_ns;
 
     next_chain = FEW;
-    sim_world.max_delay_ns = 30 * delay_ns;
+    sim_world.max_delay_ns = 200 * OC_NS_PER_MS;
     expect(delayed_saves(30) <= 8, SIM_POOLED, "and too many others waited for slow hosts", FEW);
     sim_world.max_delay_ns = delay_ns;
     (void)delayed_saves(30); /* they show that the hosts have recovered */
