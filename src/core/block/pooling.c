@@ -296,7 +296,11 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
         e->promised = b != NULL && !b->node.lost &&
                       (!b->node.surplus || OC_PLANT(KV_SURPLUS_PROMISES)) &&
                       (OC_PLANT(KV_BOTH_YIELD) || void_questions(p, e->code, senior));
-        if (e->promised && (int32_t)(e->idle_since - b->node.idle_since) > 0) {
+        if (!e->promised) {
+            continue;
+        }
+        b->promised = true;
+        if ((int32_t)(e->idle_since - b->node.idle_since) > 0) {
             set_age(b, e); /* it stands for both copies now */
         }
     }
@@ -314,7 +318,7 @@ void oc_kv_pooling_doubt(struct oc_kv_pooling *p) {
 void oc_kv_pooling_forfeit(const struct oc_kv_block *b) {
     struct oc_kv_pooling *p = b->ns->store->pooling;
 
-    if (p != NULL && p->active && !b->node.surplus && !OC_PLANT(KV_NO_REVOCATION)) {
+    if (p != NULL && b->promised && !b->node.surplus && !OC_PLANT(KV_NO_REVOCATION)) {
         p->revoked = true;
         p->on_work(p, true);
     }
