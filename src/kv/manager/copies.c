@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/plant.h"
 #include "kv/manager/cache.h"
 
 /* The most blocks that one save's hold keeps from eviction. */
@@ -327,7 +328,8 @@ static bool waits_for_catalog(struct operation *op, struct oc_kv_namespace *ns,
 
     run->doubted = run->doubted || follows || oc_kv_store_doubts_parent(ns, parent);
     return run->doubted && (follows || ns->store->open_gaps > 0) &&
-           !oc_kv_lags(&ns->store->gap_lag) && op->gap_polls++ < GAP_POLLS_MAX;
+           (!oc_kv_lags(&ns->store->gap_lag) || OC_PLANT(KV_ALWAYS_LOOKS_UP)) &&
+           op->gap_polls++ < GAP_POLLS_MAX;
 }
 
 /* Gives the next keys their blocks. True if it has paused before the end. */

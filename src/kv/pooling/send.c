@@ -307,7 +307,7 @@ static void after_probe(struct oc_kv_pooler *p) {
         locate(p);
     } else {
         oc_kv_pooling_moved(&p->core, e->share, 0);
-        end_errand(p, true);
+        end_errand(p, e->call_count > 0);
     }
 }
 

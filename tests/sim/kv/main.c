@@ -235,6 +235,7 @@ static bool find_planted(void) {
         {"a promise outlives its manager", OC_PLANT_KV_NO_RECHECK, SIM_KEPT},
         {"a promise outlives a cleanup", OC_PLANT_KV_NO_REVOCATION, SIM_KEPT},
         {"every save waits for a slow peer", OC_PLANT_KV_ALWAYS_WAITS, SIM_POOLED},
+        {"every save waits for a slow catalog", OC_PLANT_KV_ALWAYS_LOOKS_UP, SIM_POOLED},
         {"a large save uses up all room", OC_PLANT_KV_NO_SPARE_ROOM, SIM_POOLED},
         {"a hot prefix becomes surplus", OC_PLANT_KV_HOT_YIELDS, SIM_POOLED},
         {"a move displaces warmer blocks", OC_PLANT_KV_WARM_DISPLACED, SIM_POOLED},
@@ -288,7 +289,7 @@ static int capacity(char **words) {
 
 int main(int argc, char **argv) {
     uint64_t first = 1, count = 20;
-    bool faults = true, load = true;
+    bool faults = true, pooling = true, load = true;
 
     if (argc == 6 && strcmp(argv[1], "--capacity") == 0) {
         return capacity(argv + 2);
@@ -305,23 +306,25 @@ int main(int argc, char **argv) {
         } else if (strcmp(argv[i], "--faults") == 0) {
             load = false;
         } else if (strcmp(argv[i], "--load") == 0) {
-            faults = false;
+            faults = pooling = false;
+        } else if (strcmp(argv[i], "--pooling") == 0) {
+            faults = load = false;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
             first = value, i++;
         } else {
             (void)fprintf(stderr,
-                          "usage: %s [--first S] [--seeds N] [--faults | --load] [--verbose] | "
-                          "--planted | "
+                          "usage: %s [--first S] [--seeds N] [--faults | --load | --pooling] "
+                          "[--verbose] | --planted | "
                           "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
                           argv[0]);
             return 2;
         }
     }
     for (uint64_t seed = first; seed < first + count; seed++) {
-        if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0 ||
-                        run_apart(sim_pooling, seed) != 0)) ||
+        if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0)) ||
+            (pooling && run_apart(sim_pooling, seed) != 0) ||
             (load && run_apart(sim_load, seed) != 0)) {
             printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
             return 1;

@@ -49,7 +49,8 @@ bool sim_connected(const struct sim_host *a, const struct sim_host *b) {
 }
 
 uint64_t sim_delay_ns(void) {
-    return 1 + sim_below(sim_chance(sim.late) ? 6 * OC_NS_PER_S : sim_world.max_delay_ns);
+    return 1 + sim.extra_delay_ns +
+           sim_below(sim_chance(sim.late) ? 6 * OC_NS_PER_S : sim_world.max_delay_ns);
 }
 
 void sim_send(struct sim_event e) {

@@ -166,6 +166,10 @@ static void clear_keepers(void) {
         sim_world_run(1000);
         check_keepers();
     }
+    request(1, next_chain);
+    clear_pool(1);
+    expect(!sim.managers[1]->kv.pooler.core.revoked, SIM_POOLED,
+           "was never promised, but its cleanup makes every peer check its surplus", next_chain);
 }
 
 /* ---- the pools act as one ---- */
@@ -252,33 +256,41 @@ static void drain_cold_blocks(void) {
 
 /* ---- saves do not depend on slow hosts ---- */
 
-/* Of so many large saves, and of as many small ones that continue an evicted block. */
-static unsigned delayed_saves(unsigned count) {
-    unsigned delayed = 0;
-
-    for (unsigned i = 0; i < 2 * count; i++) {
-        if (i % 2 == 0) {
-            save(0, next_chain++, 0, BLOCKS / 2);
-        } else {
-            save(0, next_chain - 3, BLOCKS / 2, BLOCKS / 2 + 1);
-        }
-        sim_world_run(3);
-        delayed += has_paused_save(0);
-        sim_world_run(300);
-    }
-    return delayed;
+static bool save_waits(unsigned chain, size_t first, size_t end) {
+    save(0, chain, first, end);
+    sim_world_run(3);
+    bool waits = has_paused_save(0);
+    sim_world_run(600);
+    return waits;
 }
 
-static void slow_hosts(void) {
-    uint64_t delay_ns = sim_world.max_delay_ns;
+struct waits {
+    unsigned for_room, for_catalog;
+};
 
+/* Makes so many large saves, and as many small ones that continue an evicted block. */
+static struct waits save_pairs(unsigned count) {
+    struct waits w = {0};
+
+    for (unsigned i = 0; i < count; i++) {
+        w.for_room += save_waits(next_chain++, 0, BLOCKS / 2);
+        w.for_catalog += save_waits(next_chain - 3, BLOCKS / 2, BLOCKS / 2 + 1);
+    }
+    return w;
+}
+
+/* Every round trip is late, since a prompt one earns further waits. The limits are those of
+ * docs/kv/pooling.md. */
+static void slow_hosts(void) {
     next_chain = FEW;
-    sim_world.max_delay_ns = 200 * OC_NS_PER_MS;
-    expect(delayed_saves(30) <= 8, SIM_POOLED, "and too many others waited for slow hosts", FEW);
-    sim_world.max_delay_ns = delay_ns;
-    (void)delayed_saves(30); /* they show that the hosts have recovered */
+    sim.extra_delay_ns = (130 + sim_below(70)) * OC_NS_PER_MS;
+    const struct waits w = save_pairs(30);
+    expect(w.for_room <= 2, SIM_POOLED, "and too many others waited for slow peers", FEW);
+    expect(w.for_catalog <= 5, SIM_POOLED, "and too many others waited for a slow catalog", FEW);
+    sim.extra_delay_ns = 0;
+    (void)save_pairs(30); /* they show that the hosts have recovered */
     clear_pools();
-    (void)delayed_saves(3); /* only their blocks count */
+    (void)save_pairs(3); /* only their blocks count */
     expect_whole(next_chain - 3, next_chain, "was evicted after the hosts had recovered");
 }
 

@@ -136,6 +136,7 @@ struct sim {
     /* Faults; the others are in sim_world. */
     double late, corrupt;
     bool cut_from_etcd[SIM_MANAGERS_MAX];
+    uint64_t extra_delay_ns;  /* of every message */
     uint64_t slow_updates_ms; /* the last manager's inventory updates take this much longer */
     uint64_t slow_watch_ms;   /* and the first manager's Watch events */
     bool idle;                /* engines make no requests */
