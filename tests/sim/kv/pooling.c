@@ -156,7 +156,8 @@ static void race(void) {
     check_keepers();
 }
 
-/* The cleanup comes before, during or after the exchange of promises. */
+/* The cleanup comes before, during or after the exchange of promises. It runs before any restart,
+ * after which a manager sends no notices until a pool is half full. */
 static void clear_keepers(void) {
     for (unsigned chain = 0; chain < FEW; chain++) {
         request(0, chain);
@@ -296,8 +297,8 @@ static void slow_hosts(void) {
 
 void sim_pooling(uint64_t seed) {
     void (*const parts[])(void) = {
-        small_save_after_large, race,      clear_keepers, share_chains, spill_and_restart,
-        drain_cold_blocks,      slow_hosts};
+        small_save_after_large, clear_keepers,     race,      share_chains,
+        spill_and_restart,      drain_cold_blocks, slow_hosts};
 
     sim.count = 2 + (uint32_t)(seed % 3);
     sim_init(seed);
