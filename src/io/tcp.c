@@ -236,6 +236,7 @@ bool oc_tcp_claim(struct oc_tcp *t, uint32_t holder, unsigned holders) {
         return true;
     }
     unclaim(t);
+    t->beyond_share = true;
     atomic_fetch_add_explicit(&c->refused, 1, memory_order_relaxed);
     return false;
 }
@@ -437,7 +438,8 @@ void oc_tcp_shutdown(struct oc_tcp *t) {
             return;
         }
     }
-    (void)shutdown(t->fd, SHUT_WR); /* fails when the peer is gone: as good */
+    /* Fails when the peer is gone: as good. */
+    (void)shutdown(t->fd, t->beyond_share ? SHUT_RDWR : SHUT_WR);
 }
 
 const char *oc_tcp_peer(struct oc_tcp *t) {

@@ -62,7 +62,8 @@ bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes);
 
 /* Counts an accepted connection for one of `holders`, such as tokens, until it closes; later calls
  * change nothing. Up to an eighth of the listener's connections is kept for holders that have few.
- * False: only those are left and this holder has its part, so refuse the connection. */
+ * False: only those are left and this holder has its part, so refuse the connection. It has
+ * another holder's place, so oc_tcp_shutdown then ends its input too. */
 bool oc_tcp_claim(struct oc_tcp *tcp, uint32_t holder, unsigned holders);
 #define OC_TCP_NO_SHARE "this token has too many connections; the rest are kept for other tokens"
 

@@ -56,6 +56,7 @@ struct oc_tcp {
     struct oc_deferred closed;
     struct oc_listener_counts *counts; /* NULL for outgoing connections */
     _Atomic uint32_t *claim;           /* in `counts`; may be NULL */
+    bool beyond_share;                 /* its claim failed */
     unsigned worker;
     /* On the way from the listener to its worker. */
     struct oc_letter letter;

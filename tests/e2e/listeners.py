@@ -101,7 +101,7 @@ class NodeListener(Listener):
     def check_share_of_connections(self, log_in):
         """log_in(token) opens a connection. It returns False if that was refused and closed."""
         self.with_tokens()
-        assert [log_in("one") for _ in range(29)] == [True] * 28 + [False]
+        assert [log_in("one") for _ in range(40)] == [True] * 28 + [False] * 12
         assert log_in("other") and log_in("other")
 
     def with_little_memory(self):
@@ -199,7 +199,6 @@ class Grpc(NodeListener):
             if "too many connections" not in peer.answer(1).message:
                 return True
             assert peer.closed() == h2raw.NO_ERROR
-            peer.close()
             return False
 
         self.check_share_of_connections(log_in)
@@ -468,13 +467,10 @@ class Redis(NodeListener):
 
     def share_of_connections(self):
         def log_in(token):
-            with contextlib.ExitStack() as stack:
-                c = stack.enter_context(Conn(self.port))
-                if (reply := c("AUTH", token)) != "OK":
-                    assert "too many connections" in reply and c.rest() == b""
-                    return False
-                self.push(stack.pop_all())
-                return True
+            c = self.conn()  # It stays open on this side, also if it is refused.
+            if (reply := c("AUTH", token)) != "OK":
+                assert "too many connections" in reply and c.rest() == b""
+            return reply == "OK"
 
         self.check_share_of_connections(log_in)
 
