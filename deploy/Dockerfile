@@ -27,7 +27,7 @@ VOLUME /data
 ENV OCACHE_MAX_VALUE_SIZE=1GiB
 # Alive, not ready: a node that loads much data is not to be restarted for it. With TLS, give a check of your own.
 HEALTHCHECK --interval=30s --timeout=5s --start-period=10s \
-    CMD ["wget", "-q", "--spider", "http://localhost:9001/health"]
+    CMD ["wget", "-q", "--spider", "http://127.0.0.1:9001/health"]
 # SIGTERM drains and writes a checkpoint.
 STOPSIGNAL SIGTERM
 # Arguments of `docker run` replace CMD, so the directory is a variable too. A -config file may still name another.

@@ -13,7 +13,7 @@ x-node: &node
   restart: unless-stopped
   # For `up --wait`, and for proxies that route to healthy containers. Compose restarts nothing for it.
   healthcheck:
-    test: [CMD, wget, -q, --spider, "http://localhost:9001/ready/traffic"]
+    test: [CMD, wget, -q, --spider, "http://127.0.0.1:9001/ready/traffic"]
     interval: 5s
     timeout: 5s
     start_period: 10m

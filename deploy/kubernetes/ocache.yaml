@@ -165,7 +165,7 @@ spec:
                   - -c
                   - >-
                     sleep 5; timeout 25 wget -q -O /dev/null --no-proxy --no-check-certificate --tries=25 --waitretry=1
-                    --retry-on-http-error=503 http://localhost:9001/ready/restart || true
+                    --retry-on-http-error=503 http://127.0.0.1:9001/ready/restart || true
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 4Gi} # a quarter of it holds values: -memory

@@ -261,6 +261,19 @@ def test_unusual_values_that_work_are_accepted(chart, values):
     assert render(chart, values)
 
 
+@pytest.mark.parametrize(("chart", "limit"), [("ocache", "1Gi"), ("orbitkv", "31Gi")])
+def test_a_lower_memory_limit_lowers_the_request(chart, limit):
+    objects = render(chart, {"resources": {"limits": {"memory": limit}}}).values()
+    [pod] = (o["spec"]["template"]["spec"] for o in objects if o["kind"].endswith("Set"))
+    assert pod["containers"][0]["resources"]["requests"]["memory"] == limit
+
+
+def test_probes_pass_any_list_of_allowed_hosts():
+    files = [path for path in DEPLOY.rglob("*") if path.is_file()]
+    probe = re.compile(rb"://([\w.]+):[^/\n]+/(?:health|ready)")
+    assert {host for path in files for host in probe.findall(path.read_bytes())} == {b"127.0.0.1"}
+
+
 @pytest.mark.parametrize(("size", "warns"), [("20Gi", False), ("19G", True), ("10Gi", True)])
 def test_a_volume_below_the_disk_limit_gets_a_warning(size, warns):
     values = {"storage": {"size": size}}

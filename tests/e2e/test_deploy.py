@@ -326,7 +326,7 @@ def test_the_image_is_what_scripts_expect():
     assert (final["USER"], final["VOLUME"], final["STOPSIGNAL"]) == ("1000", "/data", "SIGTERM")
     assert "--interval=30s" in final["HEALTHCHECK"]
     assert json.loads(final["HEALTHCHECK"].split("CMD", 1)[1]) == ["wget", "-q", "--spider",
-                                                                 "http://localhost:9001/health"]
+                                                                 "http://127.0.0.1:9001/health"]
 
 
 def test_the_image_has_the_libraries_that_the_programs_need():

@@ -29,3 +29,15 @@
 {{- end }}
 {{- int64 $bytes }}
 {{- end }}
+
+{{- /* Kubernetes rejects a request above the limit, so a lower limit also lowers the request. */}}
+{{- define "ocache.resources" -}}
+{{- $all := deepCopy (.Values.resources | default dict) }}
+{{- $limit := get ($all.limits | default dict) "memory" }}
+{{- $request := get ($all.requests | default dict) "memory" }}
+{{- $allowed := include "ocache.bytes" (list $limit 1000) | int64 }}
+{{- if and $allowed (gt (include "ocache.bytes" (list $request 1000) | int64) $allowed) }}
+{{- $_ := set $all.requests "memory" $limit }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}

@@ -129,8 +129,8 @@ spec:
                   - -c
                   - >-
                     sleep 5; timeout 25 wget -q -O /dev/null --no-proxy --no-check-certificate --tries=25 --waitretry=1
-                    --retry-on-http-error=503 http{{ if .Values.secrets.tls }}s{{ end }}://localhost:{{ $ports.http }}/ready/restart || true
-          resources: {{ toJson .Values.resources }}
+                    --retry-on-http-error=503 http{{ if .Values.secrets.tls }}s{{ end }}://127.0.0.1:{{ $ports.http }}/ready/restart || true
+          resources: {{ include "ocache.resources" . }}
           {{- $own := .Values.securityContext | default dict }}
           {{- $container := dict "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
           {{- /* Kubernetes rejects it beside either of these. */}}

@@ -66,3 +66,15 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- fail (printf "config.ORBITKV_POOL_SIZE (%s) must be below resources.limits.memory (%v); leave about 10Gi on a host with GPUs" $pool $limit) }}
 {{- end }}
 {{- end }}
+
+{{- /* Kubernetes rejects a request above the limit, so a lower limit also lowers the request. */}}
+{{- define "orbitkv.resources" -}}
+{{- $all := deepCopy (.Values.resources | default dict) }}
+{{- $limit := get ($all.limits | default dict) "memory" }}
+{{- $request := get ($all.requests | default dict) "memory" }}
+{{- $allowed := include "orbitkv.bytes" (list $limit 1000) | int64 }}
+{{- if and $allowed (gt (include "orbitkv.bytes" (list $request 1000) | int64) $allowed) }}
+{{- $_ := set $all.requests "memory" $limit }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}

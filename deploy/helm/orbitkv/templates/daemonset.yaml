@@ -140,7 +140,7 @@ spec:
             {{- with int .Values.config.ORBITKV_TRANSFER_PORT }}
             - {name: blocks, containerPort: {{ . }} }
             {{- end }}
-          resources: {{ toJson .Values.resources }}
+          resources: {{ include "orbitkv.resources" . }}
           securityContext: {{ toJson $security }}
           startupProbe:
             httpGet: {path: /health, port: http{{ $scheme }} }
