@@ -23,7 +23,8 @@
 struct tokens {
     bool open; /* everybody can read the file */
     unsigned count;
-    struct oc_span own; /* the first with full rights; may be empty */
+    unsigned doubtful_line; /* the first whose token may be a mistake, or 0 */
+    struct oc_span own;     /* the first with full rights; may be empty */
     struct oc_span list[TOKENS_MAX];
     struct oc_grant grants[TOKENS_MAX];
     uint8_t text[FILE_BYTES_MAX + 1];
@@ -96,7 +97,8 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
     if (!is_token(token)) {
         return oc_error_set(err, OC_E_INVALID,
                             "the token file '%s' has no valid token in line %u: at most %u "
-                            "visible characters without spaces",
+                            "visible ASCII characters; look for no-break spaces, control "
+                            "characters and a change of encoding",
                             path, line, TOKEN_MAX);
     }
     if (oc_grant_lacks_token(text)) {
@@ -121,6 +123,10 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
                                 "the token file '%s' repeats a token with another scope in line %u",
                                 path, line);
         }
+    }
+    if (t->doubtful_line == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN) &&
+        oc_grant_token_is_doubtful(token)) {
+        t->doubtful_line = line;
     }
     if (t->own.len == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN)) {
         t->own = token;
@@ -224,6 +230,17 @@ bool oc_auth_file_is_open(struct oc_auth *a) {
     bool open = a->tokens->open;
     (void)pthread_rwlock_unlock(&a->lock);
     return open;
+}
+
+bool oc_auth_warning(struct oc_auth *a, struct oc_error *ret) {
+    (void)pthread_rwlock_rdlock(&a->lock);
+    unsigned line = a->tokens->doubtful_line;
+    (void)pthread_rwlock_unlock(&a->lock);
+    return line > 0 &&
+           oc_error_set(ret, OC_E_INVALID,
+                        "line %u of the token file '%s' is a token with all rights, but is short "
+                        "or ends in a scope: start headings with #, and put a space before a scope",
+                        line, a->path) != 0;
 }
 
 /* ---- asking ---- */

@@ -364,6 +364,17 @@ def test_a_scope_without_a_token_is_refused(tmp_path, first):
         assert code == 2 and "instead of a token in line 3" in log, line
 
 
+def test_a_line_that_may_be_no_token_gets_a_warning(tmp_path):
+    token = "0123456789abcdef"
+    doubtful = ["[tokens]", "tokens:", "metric", "<TOKEN>", f"{token},read", f"{token}:read"]
+    for line in [*doubtful, token, f"{token}==", "short read"]:
+        tokens = token_file(tmp_path, f"first-{token}\n{line}\n")
+        code, out, log = run(
+            "-disk", str(tmp_path / "d"), "-auth-token-file", tokens, "-check-config"
+        )
+        assert code == 0 and ("line 2 of the token file" in out + log) == (line in doubtful), line
+
+
 def test_a_reload_does_not_make_a_scope_a_token(new_node, tmp_path):
     n = new_node("-auth-token-file", token_file(tmp_path, "secret0 read\n"))
     token_file(tmp_path, "secret0\nread\n")

@@ -8,6 +8,7 @@
 #include "core/codec/percent.h"
 
 #define PREFIX_WORD "prefix="
+#define SHORT_TOKEN 12u
 
 /* Empty at the end. */
 static struct oc_span next_word(struct oc_span *rest) {
@@ -86,6 +87,15 @@ bool oc_grant_lacks_token(struct oc_span line) {
         uniform = uniform && rest.p[0] == word.p[0];
     }
     return scope || uniform;
+}
+
+bool oc_grant_token_is_doubtful(struct oc_span token) {
+    size_t at = token.len;
+
+    while (at > 0 && strchr(",:;=", token.p[at - 1]) == NULL) {
+        at--;
+    }
+    return token.len < SHORT_TOKEN || suggests_scope(oc_span_part(token, at, token.len - at));
 }
 
 /* Quotes, lists and wildcards would be taken literally, which nobody who writes them expects. */

@@ -39,6 +39,8 @@ int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *
  * `---`? As a token, anybody could guess it. A word that is repeated, as in `admin admin`, is meant
  * as a token. */
 bool oc_grant_lacks_token(struct oc_span line);
+/* Whether a token may be a heading, a mistyped scope, or a token joined to its scope. */
+bool oc_grant_token_is_doubtful(struct oc_span token);
 
 /* Does it have all of these rights? Here and below, a NULL grant allows everything. */
 static inline bool oc_grant_has(const struct oc_grant *grant, unsigned rights) {

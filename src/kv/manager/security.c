@@ -111,9 +111,14 @@ static void warn(const struct oc_kv_security *s) {
             oc_log(OC_LOG_WARN, "check a certificate", OC_F_STR("reason", why.msg));
         }
     }
-    if ((s->tokens != NULL && oc_auth_file_is_open(s->tokens)) ||
-        (s->event_tokens != NULL && oc_auth_file_is_open(s->event_tokens))) {
-        oc_log(OC_LOG_WARN, "a token file is world-readable (chmod o-r)");
+    struct oc_auth *files[] = {s->tokens, s->event_tokens};
+    for (size_t i = 0; i < OC_ARRAY_LEN(files); i++) {
+        if (files[i] != NULL && oc_auth_file_is_open(files[i])) {
+            oc_log(OC_LOG_WARN, "a token file is world-readable (chmod o-r)");
+        }
+        if (files[i] != NULL && oc_auth_warning(files[i], &why)) {
+            oc_log(OC_LOG_WARN, "check a token file", OC_F_STR("reason", why.msg));
+        }
     }
 }
 

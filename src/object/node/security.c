@@ -26,6 +26,9 @@ static void warn(struct oc_security *s) {
     for (unsigned n = 0; s->tls != NULL && oc_tls_warning(s->tls, n, now_s, &err); n++) {
         notice(s, err.msg);
     }
+    if (s->auth != NULL && oc_auth_warning(s->auth, &err)) {
+        notice(s, err.msg);
+    }
     if (s->auth != NULL && oc_auth_file_is_open(s->auth)) {
         notice(s, "the token file is world-readable (chmod o-r)");
     }
