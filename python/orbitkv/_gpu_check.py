@@ -298,6 +298,9 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     )
     add("--report", metavar="FILE", help=f"default: {_REPORT}; - is the standard output")
     add("--manager", metavar="HOST:PORT", help="add this manager's status to the report")
+    for flag, variable in ("--token-file", "ORBITKV_HTTP_TOKEN_FILE"), ("--ca", "ORBITKV_HTTP_CA"):
+        about = f"for --manager; default: ${variable}"
+        add(flag, metavar="FILE", default=os.environ.get(variable), help=about)
     args = parser.parse_args(argv)
     if max(args.piece_kib or [0]) > 1024:
         parser.error("--piece-kib is at most 1024")
@@ -335,6 +338,6 @@ def main(argv: Sequence[str] | None = None) -> int:
             check.check_shapes()
         except Error as error:
             check.fail(error)
-        manager = args.manager and describe_manager(args.manager)
+        manager = args.manager and describe_manager(args)
     report = {"arguments": vars(args), "host": describe_host(), "manager": manager, **check.report}
     return int(not _write(report, args.report) or bool(check.report["errors"]))

@@ -70,13 +70,12 @@ def describe_gpu(gpu: Gpu) -> dict[str, Any]:
     return {"name": gpu.name, "uuid": gpu.uuid, "bus_id": gpu.bus_id, **link}
 
 
-def describe_manager(address: str) -> dict[str, Any]:
+def describe_manager(args: argparse.Namespace) -> dict[str, Any]:
     from .cli._manager import Failure, Manager  # That package imports this module.
 
-    token_file, ca = (os.environ.get(f"ORBITKV_HTTP_{name}") for name in ("TOKEN_FILE", "CA"))
     found: dict[str, Any] = {}
     try:
-        manager = Manager.of(argparse.Namespace(manager=address, token_file=token_file, ca=ca))
+        manager = Manager.of(args)
         status = manager.status()
         found = {key: status.get(key) for key in ("version", "problem", "gpus", "staging")}
         metrics = manager.metrics()

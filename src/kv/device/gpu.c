@@ -157,6 +157,8 @@ static int add_gpus(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names, struc
         if ((r = oc_cuda_gpu_find(i, &found, err)) == 0 && (r = add_gpu(gpus, &found, err)) == 0) {
             continue;
         }
+        struct oc_error why = *err;
+        (void)oc_error_set(err, r, "%.300s (GPU %d)", why.msg, i);
         if (!lenient) {
             return r;
         }

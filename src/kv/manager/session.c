@@ -181,8 +181,10 @@ static int open_gpu_memory(struct oc_kv_engines *e, const Orbitkv__V1__RegisterM
     memcpy(&handle, memory->ipc_handle.data, sizeof handle);
     struct oc_kv_gpu *gpu = oc_kv_gpus_find(&e->cache->gpus, &uuid);
     if (gpu == NULL) {
-        return oc_error_set(err, OC_E_PRECONDITION, "%s is not among the manager's --devices",
-                            oc_cuda_name_of(&uuid).text);
+        return oc_error_set(
+            err, OC_E_PRECONDITION,
+            "%s is not among the manager's --devices, or it cannot use that GPU; its log says why",
+            oc_cuda_name_of(&uuid).text);
     }
     return oc_kv_region_open_gpu(e->loop, gpu, &handle, memory->bytes, ret, err);
 }

@@ -429,7 +429,7 @@ def test_a_pool_that_cannot_be_pinned_still_works(site):
         ({"CUDA_VISIBLE_DEVICES": "GPU-x", "NVIDIA_VISIBLE_DEVICES": "void"}, [], "NO_DEVICE"),
         ({"CUDA_VISIBLE_DEVICES": "GPU-x", "NVIDIA_VISIBLE_DEVICES": ""}, [], "NO_DEVICE"),
         ({"CUDA_VISIBLE_DEVICES": "GPU-x", "NVIDIA_VISIBLE_DEVICES": "none"}, [], None),
-        ({}, ["full"], "cannot create a CUDA context: CUDA_ERROR_OUT_OF_MEMORY"),
+        ({}, ["full"], "cannot create a CUDA context: CUDA_ERROR_OUT_OF_MEMORY (2) (GPU 1)"),
     ],
 )
 def test_a_missing_gpu_is_reported_where_it_was_expected(site, env, switches, cause):
@@ -792,6 +792,17 @@ def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):
     # Each GPU alone, and then the chosen size on one GPU and on both.
     assert manager.metric(DIRECT) == (2 + 1 + 2) * 4 * 2 * MIB
     assert manager.driver.open_handles() == 0
+
+
+def test_gpu_check_asks_a_manager_that_needs_a_token(site, tmp_path):
+    tokens = tmp_path / "tokens"
+    tokens.write_text("0123456789abcdef\n[others]\n")
+    manager = site.manager(f"--http-token-file={tokens}")
+    manager.credentials = {"token": "0123456789abcdef"}
+    assert "line 2 of the token file" in manager.log()
+    address = f"--manager={manager.host}:{manager.http_port}"
+    _, report = gpu_check(manager, address, "--piece-kib=256", f"--token-file={tokens}")
+    assert UUID_1 in report["manager"]["gpus"]["devices"]
 
 
 def test_gpu_check_reports_real_piece_sizes_on_all_gpus_at_once(site):
