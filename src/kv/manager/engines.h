@@ -8,7 +8,7 @@
 #include "kv/channel/channel.h"
 #include "kv/channel/socket.h"
 #include "kv/events/events.h"
-#include "kv/manager/cache.h"
+#include "kv/manager/cache/cache.h"
 #include "kv/manager/tenants.h"
 
 struct oc_kv_engines {

@@ -2,9 +2,9 @@
  * left over wait in a queue that belongs to no session. */
 #include <stdlib.h>
 
-#include "kv/manager/query.h"
+#include "kv/manager/cache/query.h"
 #include "kv/manager/session.h"
-#include "kv/manager/slide.h"
+#include "kv/manager/cache/slide.h"
 
 #define QUERY_LEASE_NS (600 * OC_NS_PER_S)
 /* A save's hold is charged to no budget, so it lasts only while the save goes on. */

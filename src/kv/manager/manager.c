@@ -9,7 +9,7 @@
 #include "base/log.h"
 #include "io/host/cpus.h"
 #include "io/host/process.h"
-#include "kv/manager/http.h"
+#include "kv/manager/http/http.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/stage.h"
 

@@ -4,9 +4,9 @@
 #ifndef OC_KV_MANAGER_MANAGER_H
 #define OC_KV_MANAGER_MANAGER_H
 
-#include "kv/manager/upkeep.h"
+#include "kv/manager/cache/upkeep.h"
 #include "kv/manager/drop.h"
-#include "kv/manager/prefix.h"
+#include "kv/manager/http/prefix.h"
 #include "kv/manager/security.h"
 #include "kv/pool/pool.h"
 #include "kv/pooling/gaps.h"

@@ -2,7 +2,7 @@
 #include "kv/manager/drop.h"
 #include "kv/manager/session.h"
 #include "kv/transfer/fetch.h"
-#include "kv/manager/slide.h"
+#include "kv/manager/cache/slide.h"
 
 /* The most memory that a request holds while it waits, besides twice its own size. */
 #define REQUEST_BYTES 2048u

@@ -2,7 +2,7 @@
  * may then save the rest. */
 #include <stdlib.h>
 
-#include "kv/manager/slide.h"
+#include "kv/manager/cache/slide.h"
 #include "sim.h"
 
 #define RESTORE_MS 500u /* for a restore that begins after the deadline */

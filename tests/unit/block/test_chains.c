@@ -191,7 +191,7 @@ static uint32_t new_keys(uint32_t parent, uint32_t count) {
     return (w.next_key += count) - count;
 }
 
-/* As kv/manager/copies.c. Returns how many were stored. */
+/* As kv/manager/cache/copies.c. Returns how many were stored. */
 static uint32_t save_in(struct oc_kv_namespace *ns, uint32_t first, uint32_t count) {
     struct oc_kv_store *s = &w.store;
     struct oc_kv_block *blocks[SAVE_MAX];

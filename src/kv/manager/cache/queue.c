@@ -1,5 +1,5 @@
 /* Admits one query in each loop iteration, since leasing a long prefix takes a while. */
-#include "kv/manager/cache.h"
+#include "kv/manager/cache/cache.h"
 
 /* How often the limits on waiting are checked. */
 #define TICK_MS 20u

@@ -1,6 +1,6 @@
 /* The placement of the catalog over HTTP. Both run on the control thread. */
-#ifndef OC_KV_MANAGER_PLACEMENT_H
-#define OC_KV_MANAGER_PLACEMENT_H
+#ifndef OC_KV_MANAGER_HTTP_PLACEMENT_H
+#define OC_KV_MANAGER_HTTP_PLACEMENT_H
 
 #include <jansson.h>
 

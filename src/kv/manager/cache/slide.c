@@ -1,10 +1,10 @@
 /* A restore alternates between copying what is in the pool and waiting for a slide. Each slide is
  * made for the restore that has waited longest, so ranks that are far apart all make progress. */
-#include "kv/manager/slide.h"
+#include "kv/manager/cache/slide.h"
 
 #include <stdlib.h>
 
-#include "kv/manager/query.h"
+#include "kv/manager/cache/query.h"
 
 /* While no query waits, a slide may grow its lease to this part of the budget. */
 #define GROWTH_DIVISOR 4u

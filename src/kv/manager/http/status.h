@@ -1,6 +1,6 @@
 /* What /status and /ui show besides the metrics. */
-#ifndef OC_KV_MANAGER_STATUS_H
-#define OC_KV_MANAGER_STATUS_H
+#ifndef OC_KV_MANAGER_HTTP_STATUS_H
+#define OC_KV_MANAGER_HTTP_STATUS_H
 
 #include <jansson.h>
 

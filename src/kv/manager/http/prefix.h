@@ -1,7 +1,7 @@
 /* POST /prefix: which managers hold how much of a prefix. It changes nothing, so any host may ask.
  * The hints that have the same body are read here too. */
-#ifndef OC_KV_MANAGER_PREFIX_H
-#define OC_KV_MANAGER_PREFIX_H
+#ifndef OC_KV_MANAGER_HTTP_PREFIX_H
+#define OC_KV_MANAGER_HTTP_PREFIX_H
 
 #include "rpc/server.h"
 

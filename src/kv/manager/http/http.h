@@ -1,6 +1,6 @@
 /* The manager's HTTP port: health, metrics and administration. */
-#ifndef OC_KV_MANAGER_HTTP_H
-#define OC_KV_MANAGER_HTTP_H
+#ifndef OC_KV_MANAGER_HTTP_HTTP_H
+#define OC_KV_MANAGER_HTTP_HTTP_H
 
 #include <jansson.h>
 

@@ -4,7 +4,7 @@
 
 #include "base/log.h"
 #include "base/plant.h"
-#include "kv/manager/cache.h"
+#include "kv/manager/cache/cache.h"
 
 /* The most blocks that one save's hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u

@@ -1,11 +1,11 @@
 /* Our own prefix is exact. Those of other managers come from the catalog, and are hints. */
-#include "kv/manager/prefix.h"
+#include "kv/manager/http/prefix.h"
 
 #include <stdlib.h>
 
 #include "core/kvevents/holders.h"
 #include "core/kvevents/question.h"
-#include "kv/manager/hint_routes.h"
+#include "kv/manager/http/hint_routes.h"
 
 #define BODY_BYTES (1u << 20)
 #define ALL_BYTES  (64u << 20) /* of all requests in progress */

@@ -1,7 +1,7 @@
 /* json_pack and json_array_append_new fail only without memory, and then free their arguments. */
-#include "kv/manager/status.h"
+#include "kv/manager/http/status.h"
 
-#include "kv/manager/placement.h"
+#include "kv/manager/http/placement.h"
 #include "kv/manager/session.h"
 #include "server/build_info.h"
 #include "server/ui.h"

@@ -1,14 +1,14 @@
 /* The typed interface between the engine channel and the places that hold blocks: lookup, query,
  * save and restore. It knows nothing of the channel's format. It belongs to the control loop. */
-#ifndef OC_KV_MANAGER_CACHE_H
-#define OC_KV_MANAGER_CACHE_H
+#ifndef OC_KV_MANAGER_CACHE_CACHE_H
+#define OC_KV_MANAGER_CACHE_CACHE_H
 
 #include "core/block/curve.h"
 #include "core/block/pooling.h"
 #include "kv/device/copy.h"
-#include "kv/manager/hints.h"
-#include "kv/manager/metrics.h"
-#include "kv/manager/queue.h"
+#include "kv/manager/cache/hints.h"
+#include "kv/manager/cache/metrics.h"
+#include "kv/manager/cache/queue.h"
 #include "kv/shared/shared.h"
 #include "kv/ssd/ssd.h"
 

@@ -1,6 +1,6 @@
 /* An engine's handle can still point to a dropped namespace, so rows are matched by name. Without
  * memory, a row or a name is left out. */
-#include "kv/manager/namespaces.h"
+#include "kv/manager/http/namespaces.h"
 
 #include "kv/manager/session.h"
 

@@ -1,8 +1,8 @@
 /* The HTTP routes of hints. prefix.c reads the bodies of those that name blocks. */
-#ifndef OC_KV_MANAGER_HINT_ROUTES_H
-#define OC_KV_MANAGER_HINT_ROUTES_H
+#ifndef OC_KV_MANAGER_HTTP_HINT_ROUTES_H
+#define OC_KV_MANAGER_HTTP_HINT_ROUTES_H
 
-#include "kv/manager/http.h"
+#include "kv/manager/http/http.h"
 
 /* POST /cache/retain and /cache/prefetch. `digest` is the namespace's in its current epoch. */
 void oc_kv_hint_start(struct oc_call *call, struct oc_kv_manager *m,

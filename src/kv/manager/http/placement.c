@@ -1,5 +1,5 @@
 /* json_pack and json_array_append_new fail only without memory, and then free their arguments. */
-#include "kv/manager/placement.h"
+#include "kv/manager/http/placement.h"
 
 #include "base/parse.h"
 #include "core/codec/percent.h"

@@ -1,10 +1,10 @@
 /* One timer ends the retentions that are due. Another marks the keys of large requests. */
-#include "kv/manager/hints.h"
+#include "kv/manager/cache/hints.h"
 
 #include <stdlib.h>
 
 #include "kv/channel/channel.h"
-#include "kv/manager/cache.h"
+#include "kv/manager/cache/cache.h"
 #include "orbitkv.h"
 
 #define STEP_MS    100u

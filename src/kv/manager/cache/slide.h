@@ -1,10 +1,10 @@
 /* Sliding leases. Such a lease pins the blocks that fit its reservation and records the keys of the
  * others. When a restore, of any connection, needs one of those and it is not in the pool, the
  * lease gives up its blocks and uses their room for the blocks from that key on. */
-#ifndef OC_KV_MANAGER_SLIDE_H
-#define OC_KV_MANAGER_SLIDE_H
+#ifndef OC_KV_MANAGER_CACHE_SLIDE_H
+#define OC_KV_MANAGER_CACHE_SLIDE_H
 
-#include "kv/manager/cache.h"
+#include "kv/manager/cache/cache.h"
 
 /* Adds keys to the lease's record, in the order in which they will be restored. False if its
  * entries or the memory do not allow that. With `linked`, each continues the one before it. */

@@ -1,6 +1,6 @@
 /* The parameters are in the query, and an unknown one is an error: a misspelt time must not become
  * the default. json_pack fails only without memory, and then frees its arguments. */
-#include "kv/manager/hint_routes.h"
+#include "kv/manager/http/hint_routes.h"
 
 #include <stdlib.h>
 

@@ -5,8 +5,8 @@
  * that reads and fetches are batched, shared and retried in the same way. */
 #include <stdlib.h>
 
-#include "kv/manager/query.h"
-#include "kv/manager/slide.h"
+#include "kv/manager/cache/query.h"
+#include "kv/manager/cache/slide.h"
 #include "kv/transfer/round.h"
 
 /* The first round asks for so many keys of a chain. Each later one doubles what is known. */

@@ -1,7 +1,7 @@
 /* The table of the manager's metrics, and the values that are read from the store. */
-#include "kv/manager/metrics.h"
+#include "kv/manager/cache/metrics.h"
 
-#include "kv/manager/cache.h"
+#include "kv/manager/cache/cache.h"
 
 static const char *const tiers[] = {"ram", "ssd", "remote", "shared", "miss"};
 static const char *const outcomes[] = {"stored", "duplicate", "no_room", "aborted"};

@@ -1,6 +1,6 @@
 /* Lookups and queries: for each block the pool first, then the SSD, then the peers, then the shared
  * tier. One that the pool answers allocates nothing for itself. */
-#include "kv/manager/query.h"
+#include "kv/manager/cache/query.h"
 
 #include <stdlib.h>
 

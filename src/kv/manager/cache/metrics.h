@@ -1,6 +1,6 @@
 /* The manager's metrics of its pool, its cache and its engines. */
-#ifndef OC_KV_MANAGER_METRICS_H
-#define OC_KV_MANAGER_METRICS_H
+#ifndef OC_KV_MANAGER_CACHE_METRICS_H
+#define OC_KV_MANAGER_CACHE_METRICS_H
 
 #include "kv/transfer/metrics.h"
 

@@ -1,7 +1,7 @@
 /* The block store's background work, in short steps on the control loop: the census of unreachable
  * blocks, and the expiry of blocks whose slots never all arrive. */
-#ifndef OC_KV_MANAGER_UPKEEP_H
-#define OC_KV_MANAGER_UPKEEP_H
+#ifndef OC_KV_MANAGER_CACHE_UPKEEP_H
+#define OC_KV_MANAGER_CACHE_UPKEEP_H
 
 #include "core/block/store.h"
 #include "io/loop.h"

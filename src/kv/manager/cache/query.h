@@ -1,8 +1,8 @@
 /* What sets and sliding leases use of query.c. */
-#ifndef OC_KV_MANAGER_QUERY_H
-#define OC_KV_MANAGER_QUERY_H
+#ifndef OC_KV_MANAGER_CACHE_QUERY_H
+#define OC_KV_MANAGER_CACHE_QUERY_H
 
-#include "kv/manager/cache.h"
+#include "kv/manager/cache/cache.h"
 
 /* Keys that are leased like a prefix, within the lease's reservation and without being counted. */
 struct oc_kv_run {

@@ -1,6 +1,6 @@
 /* The page that lists the manager's namespaces. */
-#ifndef OC_KV_MANAGER_NAMESPACES_H
-#define OC_KV_MANAGER_NAMESPACES_H
+#ifndef OC_KV_MANAGER_HTTP_NAMESPACES_H
+#define OC_KV_MANAGER_HTTP_NAMESPACES_H
 
 #include <jansson.h>
 

@@ -1,6 +1,6 @@
 /* Runs the queue for the query budgets (core/block/admission.h) on the control loop. */
-#ifndef OC_KV_MANAGER_QUEUE_H
-#define OC_KV_MANAGER_QUEUE_H
+#ifndef OC_KV_MANAGER_CACHE_QUEUE_H
+#define OC_KV_MANAGER_CACHE_QUEUE_H
 
 #include "core/block/admission.h"
 #include "io/loop.h"

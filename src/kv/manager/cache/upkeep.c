@@ -1,5 +1,5 @@
 /* Two timers, each of which calls one step of the store until that has nothing left to do. */
-#include "kv/manager/upkeep.h"
+#include "kv/manager/cache/upkeep.h"
 
 /* Between two steps of a census. One that only looks for cycles need not hurry. */
 #define CENSUS_MS      10u

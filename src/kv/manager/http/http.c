@@ -1,18 +1,18 @@
 /* The HTTP routes. Those that change something take POST, and by default only from this host. */
-#include "kv/manager/http.h"
+#include "kv/manager/http/http.h"
 
 #include <jansson.h>
 #include <stdlib.h>
 
 #include "base/parse.h"
 #include "core/codec/percent.h"
-#include "kv/manager/hint_routes.h"
-#include "kv/manager/namespaces.h"
-#include "kv/manager/placement.h"
-#include "kv/manager/prefix.h"
+#include "kv/manager/http/hint_routes.h"
+#include "kv/manager/http/namespaces.h"
+#include "kv/manager/http/placement.h"
+#include "kv/manager/http/prefix.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/session.h"
-#include "kv/manager/status.h"
+#include "kv/manager/http/status.h"
 #include "server/metrics.h"
 #include "server/ui.h"
 
