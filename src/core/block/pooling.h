@@ -10,7 +10,8 @@
  *
  * Only a kept copy is promised, and a promise voids the answers to the store's own open questions
  * about that block. So one copy stays kept, however messages are lost, repeated or delayed. A
- * store that loses a promised copy before its turn revokes its promises.
+ * store that loses a promised copy before its turn revokes its promises, unless the shared tier
+ * has put its bytes in doubt.
  *
  * Ages are counted on a logical clock, which advances with each block that is admitted for an
  * engine and follows the clocks of peers. */

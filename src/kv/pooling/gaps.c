@@ -34,6 +34,19 @@ static void gap_free(struct gap *gap) {
     free(gap);
 }
 
+static bool is_retried_by_another(const struct gap *gap) {
+    oc_list_each (it, &gap->gaps->open) {
+        const struct gap *other = OC_CONTAINER(it, struct gap, link);
+
+        if (other != gap && other->retries > 0 && other->ns == gap->ns &&
+            oc_span_equal(oc_span(other->hash, other->hash_len),
+                          oc_span(gap->hash, gap->hash_len))) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* No save waits for the repeated lookups. False at a limit. */
 static bool retry(struct gap *gap) {
     struct oc_kv_store *s = gap->ns->store;
@@ -59,12 +72,16 @@ static void judge(struct gap *gap, int code) {
     struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
 
     oc_kv_lag_note_lookup(&t->store->gap_lag, gap->start_ns, oc_loop_now(t->loop).mono_ns, code);
-    if (oc_kv_catalog_candidates(t->catalog, &gap->ns->digest, hash, found) > 0) {
-        oc_kv_store_close_gap(gap->ns, hash);
-    } else if (code != 0 && !gap->ns->dropped && retry(gap)) {
+    bool missing = oc_kv_catalog_candidates(t->catalog, &gap->ns->digest, hash, found) == 0;
+    if (missing && (code == 0 || gap->ns->dropped || is_retried_by_another(gap))) {
+        oc_kv_store_confirm_gap(gap->ns, hash);
+    } else if (missing && retry(gap)) {
         return;
     } else {
-        oc_kv_store_confirm_gap(gap->ns, hash);
+        oc_kv_store_close_gap(gap->ns, hash); /* the blocks after it leave by their age */
+    }
+    if (gap->retries > 0 && t->store->unproven_gaps == 1) {
+        oc_kv_census_request(t->store, OC_KV_MAY_BE_LOST); /* it has kept the lost entries */
     }
     gap_free(gap);
 }

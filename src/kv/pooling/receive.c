@@ -205,7 +205,7 @@ static bool admit(struct oc_call *call, const struct oc_kv_pooler *p,
                !oc_kv_uuid_equal(&self, &oc_kv_members_self(members)->incarnation) ||
                oc_kv_members_by_incarnation(members, ret_peer) == NULL) {
         oc_kv_refuse(call, OC_E_PRECONDITION, "one of these incarnations is not registered");
-    } else if (p->drain.state != OC_KV_DRAIN_NONE) {
+    } else if (p->drain.state != OC_KV_DRAIN_NONE && rq->kind != OC_KV_OFFER(REVOKE)) {
         oc_kv_refuse(call, OC_E_PRECONDITION, "this manager is draining");
     } else {
         return true;

@@ -103,6 +103,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     c->call = NULL;
     if (told != NULL) {
         told->revocations = code != 0 && told->revocations > 0 ? told->revocations - 1 : 0;
+        told->revoke_ns = code != 0 ? oc_kv_pooler_now(p) + AVOID_NS : 0;
     }
     if (code != 0) {
         note_failure(p, &c->peer, code);
@@ -313,8 +314,9 @@ static void after_probe(struct oc_kv_pooler *p) {
 
 static void after_asking(struct oc_kv_pooler *p) {
     struct oc_kv_errand *e = &p->errand;
+    uint64_t promised_bytes = oc_kv_offer_remove_promised(&p->offer);
 
-    p->drain.duplicate_bytes += oc_kv_offer_remove_promised(&p->offer);
+    p->drain.duplicate_bytes += is_draining(p) ? promised_bytes : 0;
     if (e->purpose == OC_KV_ERRAND_MOVE && e->bid.accepted_bytes == 0) {
         p->drain.refused_bytes += p->offer.count * p->offer.ns->block_bytes;
         p->offer.count = 0; /* they stay surplus, so that the drain gets past them */
@@ -404,7 +406,9 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
         if (peer != NULL && !peer->unpooled && (p->core.revoked || peer->revocations > 0)) {
             peer->revocations = p->core.revoked ? FAILURES_MAX : peer->revocations;
             p->revoking = true;
-            add_peer(p, &m->incarnation);
+            if (oc_kv_pooler_now(p) >= peer->revoke_ns) {
+                add_peer(p, &m->incarnation);
+            }
         }
     }
     p->core.revoked = false;
@@ -412,7 +416,7 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
         p->errand.stage = OC_KV_REVOKING;
         call_peers(p, OC_KV_OFFER(REVOKE));
     } else if (p->revoking) {
-        (void)OC_COUNT(oc_timer_start(&p->later, LATER_MS, 0) == 0); /* they are stalled */
+        (void)OC_COUNT(oc_timer_start(&p->later, LATER_MS, 0) == 0); /* none can be told now */
     }
     return p->errand.call_count > 0;
 }

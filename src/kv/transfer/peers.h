@@ -20,6 +20,7 @@ struct oc_kv_peer {
     bool unpooled; /* it is older, or has pooling off */
     unsigned failed_offers;
     unsigned revocations; /* the attempts that are left to tell it of one */
+    uint64_t revoke_ns;   /* the next of them is not before this time */
     uint64_t offer_ns;    /* move nothing to it before this time */
 
     /* The rest belongs to the fetcher. */

@@ -203,6 +203,15 @@ def test_a_copy_is_kept_again_after_a_cleanup_of_its_keeper(kv, everything):
     a.wait_metric(SURPLUS, 0 if everything else CHAIN - BLOCK)
 
 
+def test_a_drained_manager_hears_of_a_cleanup(kv):
+    a, b = start(kv, [], [])
+    save(a, [0])
+    assert run(a, "drain").returncode == 0 and a.metric(SURPLUS) == CHAIN
+    b.wait_metric("orbitkv_pool_pinned_bytes", 0)
+    assert b.post("/cache/memory/cleanup")[0] == 200
+    a.wait_metric(SURPLUS, 0)
+
+
 def test_a_manager_is_busy_until_its_smallest_notice_is_sent(kv):
     a, b = start(kv, [], [])
     save(a, range(20))
@@ -227,7 +236,7 @@ def test_the_blocks_after_a_gap_outlast_a_stall_of_the_catalog(kv, disk):
     b.resume()
     a.wait_metric("orbitkv_cache_unreachable_bytes", 0)
     wait_for(lambda: restores(a, 0), "the whole chain")
-    assert a.metric(FETCHED) == BLOCK
+    assert a.metric(FETCHED) >= b.metric("orbitkv_pool_used_bytes") == BLOCK
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")

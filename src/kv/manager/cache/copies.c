@@ -395,6 +395,11 @@ static void on_remainder(struct oc_timer *timer) {
 
     if (!paused || oc_timer_start(timer, polls ? OC_KV_PACE_POLL_MS : 0, 0) != 0) {
         oc_list_remove(&r->link);
+        struct remainder *next = r->hold != NULL ? first_paused(r->op->cache, r->hold) : NULL;
+        if (next != NULL) { /* it has waited too */
+            next->op->pace.waited_ns = r->op->pace.waited_ns;
+            next->op->gap_polls = r->op->gap_polls;
+        }
         oc_kv_namespace_unref(&r->op->cache->store, r->ns);
         oc_kv_copy_start(&r->op->copy, r->op->due_bytes);
         free(r);
