@@ -147,14 +147,15 @@ enum oc_hello_flags {
     OC_HELLO_DRAINED = 64, /* it has removed the receiver because its drain was complete */
     OC_HELLO_UNSURE =
         128, /* it has removed the receiver, and its side may be larger than it says */
-    OC_HELLO_MISSED = 256,    /* it has had the receiver as down since that last gave it a lease */
-    OC_HELLO_UNLOGGED = 512,  /* it has marked the receiver so */
-    OC_HELLO_LENDS = 1024,    /* it understands FETCH and AWAIT */
-    OC_HELLO_TOO_SLOW = 2048, /* its writes are held up by the receiver */
-    OC_HELLO_EVICTS = 4096,   /* it does, or soon will, so it wants TOUCH */
-    OC_HELLO_GAPS = 8192,     /* some of its writes may no longer be stored anywhere */
-    OC_HELLO_LONE = 16384,    /* it has always been alone, and its split log has all its writes */
-    OC_HELLO_USED = 32768,    /* its cluster has taken writes */
+    OC_HELLO_MISSED = 256,     /* it has had the receiver as down since that last gave it a lease */
+    OC_HELLO_UNLOGGED = 512,   /* it has marked the receiver so */
+    OC_HELLO_LENDS = 1024,     /* it understands FETCH and AWAIT */
+    OC_HELLO_TOO_SLOW = 2048,  /* its writes are held up by the receiver */
+    OC_HELLO_EVICTS = 4096,    /* it does, or soon will, so it wants TOUCH */
+    OC_HELLO_GAPS = 8192,      /* some of its writes may no longer be stored anywhere */
+    OC_HELLO_LONE = 16384,     /* it has always been alone, and its split log has all its writes */
+    OC_HELLO_USED = 32768,     /* its cluster has taken writes */
+    OC_HELLO_ANY_GAPS = 65536, /* it or another member has reported gaps */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,

@@ -208,9 +208,9 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
                                                     : NULL;
 
     /* After a removal all members fill at once. They must not all leave the load balancer. A node
-     * that has left it anyway may have missed writes, and returns only once it has them. */
-    rep->filled =
-        why == NULL && ((rep->filled && rep->ready) || (status->ready && !status->refilling));
+     * that starts out of their reach does not know yet what it lacks. */
+    rep->filled = !status->aside && ((rep->filled && rep->ready) ||
+                                     (why == NULL && status->ready && !status->refilling));
     rep->probe_failures[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
     why = why == NULL && !rep->filled ? "receiving copies" : why;
     rep->probe_failures[OC_PROBE_READY] = l->fallback ? NULL : why;

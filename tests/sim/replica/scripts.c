@@ -613,6 +613,17 @@ static void replace_a_disk_apart(void) {
     sim_world_run(12000);
 }
 
+static void replace_a_disk_at_factor_1(void) {
+    sim.factor = 1;
+    replace_a_disk_apart();
+    sim.factor = 3;
+    heal();
+    settle();
+    if (oc_replica_layout(sim.nodes[2].worker.replica)->factor != 3) {
+        sim_fail(SIM_NO_MISS, "a lone node has lowered the factor");
+    }
+}
+
 /* No value may be lost. */
 static void merge_an_unused_node(void) {
     sim.idle = true;
@@ -708,4 +719,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {replace_a_disk_apart, 1, 3, true},
     {replace_a_disk_apart, 3, 4, true},
     {catch_up_slowly, 3, 3, false},
+    {replace_a_disk_at_factor_1, 3, 4, false},
 };

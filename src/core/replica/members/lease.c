@@ -311,8 +311,11 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
         peer->grant_ends_ns = 0; /* it dropped its leases with that view */
     }
     if (oc_is_member(peer)) {
-        adopt_factor(m, h);
         oc_split_hear(m, peer);
+    }
+    /* A node with a new disk has a member's id, but may be a cluster of its own. */
+    if (oc_is_member(peer) && h->birth == peer->row.birth) {
+        adopt_factor(m, h);
         oc_merge_hear(m, peer, h);
     }
     if (oc_owes_us(m, peer)) {
@@ -359,7 +362,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     bool rival = h->removed_birth >= m->self->row.birth && (h->flags & OC_HELLO_DRAINED) == 0;
 
     /* The step that ends its drain also changes other rows, and perhaps the factor. */
-    if ((was_member || oc_is_member(peer)) && !rival) {
+    if ((was_member || oc_is_member(peer)) && !rival && h->birth <= peer->row.birth) {
         adopt_factor(m, h);
         (void)merge_rows(m, request, h, false, now_ns); /* they were valid above */
     }

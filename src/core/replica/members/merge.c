@@ -50,8 +50,8 @@ uint64_t oc_merge_flags(const struct oc_members *m) {
     bool gaps =
         wrote && m->stored_until_s <= r->env.time_s(r->env.ctx) + r->cfg.remove_after_ms / 1000;
 
-    return (gaps ? OC_HELLO_GAPS : 0u) | (m->split.lone ? OC_HELLO_LONE : 0u) |
-           (wrote || m->others_wrote ? OC_HELLO_USED : 0u);
+    return (gaps ? OC_HELLO_GAPS | OC_HELLO_ANY_GAPS : 0u) | (m->split.lone ? OC_HELLO_LONE : 0u) |
+           (wrote || !r->cfg.empty ? OC_HELLO_USED : 0u) | m->cluster_flags;
 }
 
 /* From the flags of two nodes. Of two lone ones that have both written, the older keeps its values.
@@ -60,7 +60,7 @@ static bool must_join(uint64_t node, uint64_t other, bool younger) {
     if ((node & OC_HELLO_LONE) == 0 || (other & OC_HELLO_USED) == 0) {
         return false;
     }
-    bool lossless = ((node | other) & OC_HELLO_GAPS) == 0; /* both can keep all that they have */
+    bool lossless = ((node | other) & OC_HELLO_ANY_GAPS) == 0; /* both can keep their values */
 
     return (node & OC_HELLO_USED) == 0 || (!lossless && (younger || (other & OC_HELLO_LONE) == 0));
 }
@@ -95,9 +95,9 @@ void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hell
 }
 
 void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
-    m->others_wrote = m->others_wrote || (h->flags & OC_HELLO_USED) != 0;
+    m->cluster_flags |= h->flags & (OC_HELLO_USED | OC_HELLO_ANY_GAPS);
     /* If it has removed us, this is a long split, and one side will join the other. */
-    if (!peer->foreign || h->birth != peer->row.birth || h->removed_birth >= m->self->row.birth) {
+    if (!peer->foreign || h->removed_birth >= m->self->row.birth) {
         return;
     }
     peer->foreign = false;

@@ -138,7 +138,7 @@ struct oc_members {
      * a later one is. */
     _Atomic uint64_t stored_until_s;
     _Atomic bool has_written;       /* in this run */
-    bool others_wrote;              /* a member has reported OC_HELLO_USED */
+    uint64_t cluster_flags;         /* OC_HELLO_USED and OC_HELLO_ANY_GAPS, from any member */
     uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
 
     uint64_t journal_bytes, journal_base; /* now, and when it was last replaced */
@@ -286,7 +286,7 @@ static inline bool oc_is_forgotten(const struct oc_members *m, const struct peer
 /* Lowers stored_until_s. */
 void oc_merge_limit(struct oc_members *m, uint64_t until_s);
 void oc_merge_review(struct oc_members *m);
-/* OC_HELLO_GAPS, OC_HELLO_LONE and OC_HELLO_USED. */
+/* The hello flags from OC_HELLO_GAPS to OC_HELLO_ANY_GAPS. */
 uint64_t oc_merge_flags(const struct oc_members *m);
 /* Whether the sender is a lone node that will join us anew once it has our rows. */
 bool oc_merge_awaits_join(const struct oc_members *m, const struct oc_hello *h);

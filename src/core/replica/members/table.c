@@ -241,13 +241,13 @@ static void merge_own(struct oc_members *m, const struct oc_row *row, uint64_t n
 static void merge_new_birth(struct oc_members *m, struct peer *peer, const struct oc_row *row,
                             const struct oc_hello *h) {
     bool was_member = oc_is_member(peer);
+    bool was_owner = was_member && peer->row.role != OC_ROLE_JOINING;
     struct oc_row living = *row;
 
-    if (was_member && peer->row.role != OC_ROLE_JOINING) {
+    if (was_owner) {
         oc_ref_put(peer->former_seat != NULL ? &peer->former_seat->ref : NULL);
         peer->former_seat = peer->seat;
         oc_ref_get(&peer->seat->ref);
-        m->leftovers_current = false; /* it may have had the only later write */
     }
     distrust_copies(m, peer);
     living.role = row->role == OC_ROLE_REMOVED ? OC_ROLE_DRAINING : row->role;
@@ -273,6 +273,8 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
     if (oc_is_member(peer) && row->role != OC_ROLE_JOINING) {
         oc_merge_meet(m, peer, h);
     }
+    /* It may have had the only later write. */
+    m->leftovers_current = m->leftovers_current && !was_owner;
 }
 
 void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct oc_hello *h,
