@@ -17,8 +17,8 @@ struct pending {
     uint64_t committed, awaited;
     uint64_t due_ns;
     unsigned drivers;
-    bool rivalled;  /* one of the writes is a rival of another */
-    bool contested; /* ... of one that we know by its hint */
+    bool rivalled;  /* one of the writes may have a rival */
+    bool contested; /* one is the rival of a write that we know by its hint */
     size_t len;
     uint8_t key[];
 };
@@ -143,6 +143,14 @@ void oc_pending_contest(struct oc_replica *r, struct oc_span key) {
         p->contested = true;
     }
     oc_replica_unlock(r);
+}
+
+void oc_pending_overtake(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    struct pending *p = oc_map_find(&r->pending, key);
+
+    if (p != NULL && p->first < stamp) {
+        p->rivalled = true;
+    }
 }
 
 uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key) {

@@ -277,6 +277,9 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     /* Leftovers that are offered as values come after the copies, which must not wait for them. */
     bool defers = keeps && oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE;
 
+    if (item->op == OC_ITEM_HINTED) {
+        oc_pending_overtake(r, item->key, item->stamp);
+    }
     oc_replica_unlock(r);
     bool news = since != OC_NOT_HELD && !keeps &&
                 (!have || own.stamp < item->stamp ||

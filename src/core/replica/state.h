@@ -179,6 +179,8 @@ void oc_pending_commit(struct oc_replica *r, struct oc_span key, uint64_t stamp)
 bool oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* A pending conditional write may have missed an acknowledged one. Takes the lock itself. */
 void oc_pending_contest(struct oc_replica *r, struct oc_span key);
+/* For a hint. It stands for all missed writes up to `stamp`, any of which may be a rival. */
+void oc_pending_overtake(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
