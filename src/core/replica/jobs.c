@@ -196,23 +196,16 @@ static bool complete_one(struct oc_replica_io *io) {
     return true;
 }
 
-/* A node that has stopped or was drained gets no leases, but reads may still wait there. */
-static bool may_complete(struct oc_replica_io *io) {
-    const struct oc_layout *l = oc_replica_layout(io);
-
-    return l != NULL &&
-           (l->self == OC_NO_MEMBER || !l->members[l->self].up || oc_replica_is_fresh(io->replica));
-}
-
+/* Only with leases: a node that writes skip would wait in vain for a rival to replace its entry. */
 static void complete_overdue(struct oc_replica_io *io) {
     struct oc_replica *r = io->replica;
 
-    if (r->jobs->taking) {
+    if (r->jobs->taking || oc_replica_layout(io) == NULL) {
         return;
     }
     r->jobs->taking = true;
     for (unsigned i = 0; i < 8 * COMPLETING_MAX && r->jobs->completing < COMPLETING_MAX &&
-                         !r->closed && may_complete(io) && complete_one(io);
+                         !r->closed && oc_replica_is_fresh(r) && complete_one(io);
          i++) {
     }
     r->jobs->taking = false;
