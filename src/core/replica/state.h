@@ -42,7 +42,7 @@ struct oc_replica {
     _Atomic uint64_t last_us;         /* of the last stamp */
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
-    _Atomic uint64_t dirty_stamp, dirty_generation; /* when all entries last became invalid */
+    _Atomic uint64_t dirty_stamp, dirty_generation; /* when entries were last invalidated */
     _Atomic uint64_t overflow_stamp; /* when a member last dropped its hints for us */
     _Atomic bool closed;
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */

@@ -107,6 +107,7 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, distrust_seq, UINT64_MAX),
     NUMBER(oc_journal_record, stored_until_s, UINT64_MAX),
     NUMBER(oc_journal_record, lone, 1),
+    NUMBER(oc_journal_record, ownerless_stamp, OC_STAMP_MAX),
 };
 
 static const struct {

@@ -178,6 +178,7 @@ struct oc_journal_record {
     uint64_t distrust_seq;    /* state */
     uint64_t stored_until_s;  /* state: as in struct oc_members */
     uint64_t lone;            /* likewise */
+    uint64_t ownerless_stamp; /* like apart_stamp */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

@@ -327,7 +327,7 @@ static void start_round(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
     struct oc_layout *l = oc_replica_layout(w->io);
 
-    /* Once all entries here are invalid, nothing tells whether a newer write has replaced it. */
+    /* Once entries here are invalid, nothing tells whether a newer write has replaced it. */
     bool doubtful = !is_purge(w) && w->generation < atomic_load(&r->dirty_generation);
 
     if (r->closed || l->fallback || doubtful || all_have_stopped(l) ||

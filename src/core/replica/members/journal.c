@@ -69,6 +69,9 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .leftover_op = m->leftover_op,
         .disputed = m->split.disputed,
         .apart_stamp = m->split.unlogged > 0 ? OC_STAMP_MAX : m->apart_stamp,
+        .ownerless_stamp = m->split.no_owner && m->self->row.role == OC_ROLE_JOINING
+                               ? OC_STAMP_MAX
+                               : m->split.ownerless_stamp,
     };
 }
 
@@ -252,6 +255,7 @@ static void load_state(struct oc_members *m, struct oc_span bytes) {
     m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
     m->factor_epoch = state.factor_epoch;
     m->apart_stamp = oc_lesser(state.apart_stamp, m->r->started_stamp);
+    m->split.ownerless_stamp = oc_lesser(state.ownerless_stamp, m->r->started_stamp);
     if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
         m->leftover_op = (enum oc_item_op)state.leftover_op;
     }

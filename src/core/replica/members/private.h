@@ -216,6 +216,8 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
 /* Call it after changing m->self->row. */
 void oc_self_changed(struct oc_members *m);
 void oc_self_step(struct oc_members *m, enum oc_presence_event event);
+/* The next layout invalidates entries, which may have replaced writes that are under way. */
+void oc_self_doubt_writes(struct oc_members *m);
 /* Every entry so far is invalid. Other owners send theirs. */
 void oc_self_invalidate(struct oc_members *m);
 /* Starts over as a new member that trusts none of its entries. */

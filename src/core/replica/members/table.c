@@ -192,10 +192,14 @@ void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     oc_self_changed(m);
 }
 
-void oc_self_invalidate(struct oc_members *m) {
-    m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
+void oc_self_doubt_writes(struct oc_members *m) {
     m->r->dirty_stamp = oc_clock_read(m->r);
     m->r->dirty_generation = m->r->generation + 1; /* the writes that it coordinates end */
+}
+
+void oc_self_invalidate(struct oc_members *m) {
+    m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
+    oc_self_doubt_writes(m);
     m->layout_due = true;
     oc_self_step(m, m->factor > 1 ? OC_SELF_LOST_RANGES : OC_SELF_MISSED_WRITES);
 }

@@ -210,6 +210,9 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
         oc_ref_put(&l->ref);
         return NULL;
     }
+    if (h.dropped || h.unhinted) {
+        oc_self_doubt_writes(m);
+    }
     if (h.dropped) {
         oc_members_log(m, true,
                        "ranges gained during a network split may be outdated; copying them again",
