@@ -146,7 +146,7 @@ struct oc_kv_store {
     void *on_gap_arg;
     size_t open_gaps;         /* its owner counts those that it is looking up */
     struct oc_kv_lag gap_lag; /* of those lookups */
-    size_t unproven_gaps;     /* whose lookup has failed; meanwhile lost entries stay */
+    size_t unproven_gaps;     /* that may yet be closed; meanwhile lost entries stay */
     /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
      * they would move. */
     void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);

@@ -52,6 +52,16 @@ void oc_kv_backlog_saved(struct oc_kv_backlog *b, const struct oc_kv_block *bloc
     }
 }
 
+void oc_kv_backlog_doubt(struct oc_kv_backlog *b, bool doubts) {
+    /* A block that ages out is computed again, so the blocks after it must stay. */
+    if (doubts && !b->doubts) {
+        b->store->unproven_gaps++;
+    } else if (!doubts && b->doubts) {
+        b->store->unproven_gaps--;
+    }
+    b->doubts = doubts;
+}
+
 static bool is_doubted(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
     const struct oc_kv_known *k = b->doubts ? oc_kv_memo_find(&b->memo, block->node.code) : NULL;
 

@@ -77,6 +77,8 @@ bool oc_kv_backlog_wants_bytes(struct oc_kv_backlog *b, const struct oc_kv_block
 /* Whether the block has aged out. A peer's copy must then not be used: it would age out too. */
 bool oc_kv_backlog_aged_out(struct oc_kv_backlog *b, const struct oc_kv_namespace *ns,
                             struct oc_span hash);
+/* Sets `doubts`. */
+void oc_kv_backlog_doubt(struct oc_kv_backlog *b, bool doubts);
 
 /* Queues the growing chains that have waited enough, or with `flush` all. Call it often. */
 void oc_kv_backlog_tick(struct oc_kv_backlog *b, uint64_t now_ns, bool flush);

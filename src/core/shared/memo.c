@@ -79,5 +79,6 @@ void oc_kv_memo_forget_all(struct oc_kv_memo *t) {
     for (size_t i = 0; i < t->sets * OC_KV_MEMO_WAYS; i++) {
         t->entries[i].present = false;
         t->entries[i].checksum = 0;
+        t->entries[i].aging = OC_KV_NOT_AGING;
     }
 }

@@ -51,7 +51,7 @@ static bool is_retried_by_another(const struct gap *gap) {
 static bool retry(struct gap *gap) {
     struct oc_kv_store *s = gap->ns->store;
 
-    if (gap->retries == 0 ? s->unproven_gaps == GAPS_MAX : gap->retries == RETRIES_MAX) {
+    if (gap->retries == 0 ? s->unproven_gaps >= GAPS_MAX : gap->retries == RETRIES_MAX) {
         return false;
     }
     if (gap->locate != NULL) {

@@ -122,7 +122,7 @@ static void update_doubts(struct oc_kv_shared *s) {
                "the shared tier may have lost a drop, so older blocks that stay in use "
                "are computed once more");
     }
-    s->backlog.doubts = doubts;
+    oc_kv_backlog_doubt(&s->backlog, doubts);
 }
 
 static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {

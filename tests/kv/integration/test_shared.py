@@ -672,7 +672,9 @@ def test_a_prefix_that_keeps_hitting_returns_to_a_wiped_object_cache(kv, node, d
     outsider = model(kv.manager(*shared(node.start())))
     a.resume()
     wait_for(lambda: "lost its root" in a.log(), "the new root")
+    wait_idle(a)
     assert restored(blocks, prefix) == old
+    wait_written(a)
     keys, new, computed = prefix + hashes(8, "turn"), payload(16 * BLOCK, "new weights"), []
 
     def request():
@@ -688,6 +690,22 @@ def test_a_prefix_that_keeps_hitting_returns_to_a_wiped_object_cache(kv, node, d
     assert restored(outsider, keys) == restored(blocks, keys) == new
     assert computed.count(0) == 1
     assert restored(blocks, idle) == idle_data
+
+
+def test_idle_conversations_outlast_the_aging_of_their_prefix(kv, node, disk):
+    a = kv.member(kv.etcd(), "a", ["a"], *shared(node), "--shared-cache-refresh-ms=0", *ssd(disk))
+    (keys, data), blocks = store(a, 8), model(a)
+    empty_pool(a)
+    a.pause()
+    node.kill()
+    shutil.rmtree(node.disk)
+    kv.manager(*shared(node.start()))
+    a.resume()
+    wait_for(lambda: "lost its root" in a.log(), "the new root")
+    wait_for(lambda: restored(blocks, keys[:1]) == b"", "the prefix to age out")
+    time.sleep(0.3)  # An engine computes it, while the manager finds the rest unreachable.
+    assert blocks.save(Chain(keys[:1]), data[:BLOCK]) == 1
+    assert restored(blocks, keys) == data
 
 
 def test_a_full_object_cache_takes_the_end_of_a_conversation_first(kv):
