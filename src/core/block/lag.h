@@ -3,6 +3,8 @@
 #ifndef OC_CORE_BLOCK_LAG_H
 #define OC_CORE_BLOCK_LAG_H
 
+#include <stdbool.h>
+
 #include "base/clock.h"
 #include "base/err.h"
 
