@@ -12,11 +12,10 @@ sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim
 test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
 test('replication: situations that went wrong', sim_replica, args: ['--scripts', '--seeds', '2'], suite: 'unit', timeout: 240)
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
-  '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218']
+  '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594']
   test('replication: seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'], suite: 'unit', timeout: 240)
 endforeach
 foreach seed, fault : {
-  '1051931594': 'an old value outlasts a split into three lone nodes',
   '1051929732': 'a forgotten node that lost power flushes the cache',
   '1051929233': 'a needless miss under packet loss',
   '1051943298': 'a needless miss',

@@ -23,6 +23,7 @@ enum oc_former {
     OC_FORMER_WITNESS,
     OC_FORMER_UNLOGGED,
     OC_FORMER_REMOVED, /* and marked UNLOGGED */
+    OC_FORMER_DRAINED, /* on our side or before the split, so it says nothing of the other side */
 };
 
 /* A member, or a node of the gossip ring that has no row yet (row.birth is 0). */

@@ -36,7 +36,8 @@ static enum oc_former former_of(const struct peer *peer) {
     if (!oc_is_member(peer)) {
         return peer->seat->tokens.len > 0 && peer->acquaintance != OC_PEER_KNOWN
                    ? OC_FORMER_STRANGER
-                   : OC_FORMER_NONE;
+               : oc_was_drained(&peer->row) ? OC_FORMER_DRAINED
+                                            : OC_FORMER_NONE;
     }
     return peer->acquaintance == OC_PEER_KNOWN && peer->row.role != OC_ROLE_JOINING
                ? OC_FORMER_WITNESS

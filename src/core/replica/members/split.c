@@ -146,7 +146,7 @@ void oc_split_survey(struct oc_members *m) {
     bool related = false;
 
     oc_table_each (peer, m) {
-        if (peer->row.birth == peer->forgotten_birth &&
+        if (peer->row.birth == peer->forgotten_birth && peer->former != OC_FORMER_DRAINED &&
             (oc_is_member(peer) || oc_was_drained(&peer->row))) {
             unlogged = peer->former == OC_FORMER_UNLOGGED ? peer : unlogged;
             witness = witness || peer->former == OC_FORMER_WITNESS;
