@@ -155,7 +155,7 @@ def test_the_stop_hook_waits_until_the_node_may_be_restarted(tmp_path):
         wait_for(lambda: first.metrics().get('ocache_replication_members{health="up"}') == 2, 60, "replication")
         assert second.stop() == 0
         wait_for(lambda: http_get(first.url("/ready/restart"))[0] == 503, 60, "a member to be missed")
-        for old, new in (("sleep 5;", "exec"), ("25", "180"), ("-q", "-S"), ("http://localhost:9001", first.url(""))):
+        for old, new in (("sleep 5;", "exec"), ("25", "180"), ("-q", "-S"), ("http://127.0.0.1:9001", first.url(""))):
             script = script.replace(old, new)
         with subprocess.Popen([*shell, script], stderr=subprocess.PIPE, text=True) as hook:
             try:
