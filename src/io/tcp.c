@@ -438,7 +438,7 @@ void oc_tcp_shutdown(struct oc_tcp *t) {
             return;
         }
     }
-    /* Fails when the peer is gone: as good. */
+    /* This fails only if the peer has already closed the connection. */
     (void)shutdown(t->fd, t->beyond_share ? SHUT_RDWR : SHUT_WR);
 }
 

@@ -320,7 +320,7 @@ def merge(nodes, lone, seed):
     lone.args += ["-seeds", f"127.0.0.1:{seed}"]
     all_joined([*nodes, lone.start()])
     for node in (*nodes, lone):
-        wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "the merge")
+        wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "readiness")
 
 
 @contextlib.contextmanager

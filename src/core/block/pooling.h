@@ -10,7 +10,7 @@
  *
  * Only a kept copy is promised, and a promise voids the answers to the store's own open questions
  * about that block. So one copy stays kept, however messages are lost, repeated or delayed. A
- * store that loses a promised copy before its turn revokes its promises, unless the shared tier
+ * store that loses a promised copy early revokes its promises, unless the shared tier
  * has put its bytes in doubt.
  *
  * Ages are counted on a logical clock, which advances with each block that is admitted for an
@@ -82,7 +82,7 @@ struct oc_kv_pooling {
     uint64_t clock;
     uint64_t patience_ns; /* the longest that one request waits for room, in all */
     struct oc_kv_lag lag; /* of offers, against that time */
-    bool revoked;         /* every peer must be told so; the driver resets it */
+    bool revoked;         /* every peer must be notified; the driver resets it */
     bool alone;           /* the last probe had no peer to ask */
     bool active;          /* this pool or a peer's has been half full; until then nothing is sent */
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
@@ -134,7 +134,7 @@ void oc_kv_pooling_yield(struct oc_kv_offer *o);
 void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool senior);
 /* A manager may have gone, so every surplus block needs a new promise. */
 void oc_kv_pooling_doubt(struct oc_kv_pooling *p);
-/* A block is about to be removed out of turn, as by a cleanup. Pooling may be off. */
+/* A block is about to be removed early, as by a cleanup. Pooling may be off. */
 void oc_kv_pooling_forfeit(const struct oc_kv_block *b);
 /* A peer has revoked its promises, including those that are on their way. */
 void oc_kv_pooling_hear_revocation(struct oc_kv_pooling *p);

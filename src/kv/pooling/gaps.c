@@ -1,5 +1,5 @@
 /* One lookup for each gap. If it fails, no query could find the block either, so the blocks after
- * it make room first. But that proves nothing: none is deleted, and the lookup is repeated. */
+ * it make room first. But that proves nothing: none is deleted, and the lookup is retried. */
 #include "kv/pooling/gaps.h"
 
 #include <stdlib.h>
@@ -47,7 +47,7 @@ static bool is_retried_by_another(const struct gap *gap) {
     return false;
 }
 
-/* No save waits for the repeated lookups. False at a limit. */
+/* No save waits for the retries. False at a limit. */
 static bool retry(struct gap *gap) {
     struct oc_kv_store *s = gap->ns->store;
 
