@@ -18,6 +18,7 @@ struct oc_write_target {
     enum target_state state;
     bool pushed;
     bool failed;     /* in this round */
+    bool deferred;   /* likewise; see must_defer */
     uint32_t weight; /* from oc_pace_begin; 0 for this node */
     uint64_t hinted_at;
 };
@@ -186,9 +187,24 @@ static bool has_quorum(const struct oc_replica_write *w) {
                        : oc_plan_quorum(w->layout, &w->plan, bits);
 }
 
+/* A hint makes its member drop the older value. So this node records its own only once a majority
+ * has the write, or the key would miss if this node were cut off. */
+static bool must_defer(const struct oc_replica_write *w, const struct oc_write_target *t) {
+    uint32_t stored = 0;
+
+    if (w->skipped_count == 0 || t->member != w->layout->self || is_purge(w)) {
+        return false;
+    }
+    for (uint32_t i = 0; i < w->count; i++) {
+        stored |= (uint32_t)(&w->targets[i] == t || w->targets[i].hinted_at != 0) << i;
+    }
+    return !oc_plan_quorum(w->layout, &w->plan, stored);
+}
+
 static void end_round(struct oc_replica_write *w) {
     bool failed = false;
     bool acked = true;
+    bool due = false;
 
     for (uint32_t i = 0; i < w->count; i++) {
         const struct oc_write_target *t = &w->targets[i];
@@ -199,9 +215,12 @@ static void end_round(struct oc_replica_write *w) {
         }
         failed = failed || t->failed;
         acked = acked && t->state != TARGET_TO_ASK;
+        due = due || (t->deferred && !must_defer(w, t));
     }
     if (failed) {
         reset_targets(w, false);
+    }
+    if (failed || due) {
         start_round(w);
     } else if (!acked) {
         pause_round(w);
@@ -348,10 +367,11 @@ static void start_round(struct oc_replica_write *w) {
         return;
     }
     w->waiting = 1;
-    for (uint32_t i = 0; i < w->count; i++) {
-        if (w->targets[i].state == TARGET_TO_ASK) {
+    for (struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
+        t->deferred = t->state == TARGET_TO_ASK && must_defer(w, t);
+        if (t->state == TARGET_TO_ASK && !t->deferred) {
             w->waiting++;
-            send_to(&w->targets[i]);
+            send_to(t);
         }
     }
     target_done(w);
