@@ -5,6 +5,9 @@
 #include "core/replica/members.h"
 
 #define CLAIM_NS (2 * OC_NS_PER_S)
+/* A hint's marker makes reads wait for the value. It must outlast a slow catch-up, and a step of
+ * the wall clock by some hours. */
+#define AWAITED_S 86400u
 
 static void answer(struct oc_ask *ask, enum oc_answer what) {
     ask->reply.answer = what;
@@ -65,11 +68,13 @@ static bool keeps_later(struct oc_replica *r, struct oc_span key, uint64_t stamp
 static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
                   void (*done)(struct oc_ask *ask)) {
     const struct oc_replica_env *env = &ask->io->replica->env;
+    uint32_t marker_s =
+        ask->item.op == OC_ITEM_HINTED && kind == OC_COPY_MISSING ? AWAITED_S : OC_REPLICA_MARKER_S;
 
     ask->write = (struct oc_local_write){
         .kind = kind,
         .expires_at_s = kind == OC_COPY_VALUE ? (uint32_t)ask->item.expires_at_s
-                                              : env->time_s(env->ctx) + OC_REPLICA_MARKER_S,
+                                              : env->time_s(env->ctx) + marker_s,
         .ignore_through = since,
         .done = done,
     };
