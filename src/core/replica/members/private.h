@@ -71,6 +71,7 @@ struct peer {
         uint64_t unconfirmed; /* our own at a start, until it has told what it saw; then 0 */
         uint64_t reset_at;    /* of its last reset that we have acted on */
         uint64_t overflow;    /* the stamp of the last overflow of its hints that it has told us */
+        bool knew_us;         /* it heard us in a time that our data directory has lost */
         bool was_reset;       /* since the held ranges were computed */
         bool lost_hints;      /* ... while it may have had hints for us */
     } progress;
@@ -273,8 +274,8 @@ void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc
 struct oc_side oc_own_side(struct oc_members *m, const struct peer *other);
 /* Not just after a start or a pause. */
 bool oc_knows_own_side(struct oc_members *m, const struct peer *other);
-/* For a while after a change of sides, only the new side can bring back a member that we knew, or
- * remove one. */
+/* For a while after a change of sides, only the new side can bring back a member that we knew, or,
+ * until we have joined, remove one. */
 static inline bool oc_has_changed_sides(const struct oc_members *m) {
     return m->r->ticked_ns < m->forgotten_ns;
 }

@@ -72,10 +72,14 @@ static uint64_t factor_in_effect(const struct oc_members *m, const struct oc_hel
 
 static void check_own(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     uint64_t unconfirmed = peer->progress.unconfirmed;
+    bool went_back = h->to_progress > (unconfirmed != 0 ? unconfirmed : m->r->progress);
 
+    /* A power loss can take the end of the journal and leave the store's last write. */
+    peer->progress.knew_us |=
+        went_back || (m->r->cfg.lost_writes && unconfirmed != 0 && h->to_progress != 0);
     peer->progress.unconfirmed = 0;
     m->layout_due = m->layout_due || unconfirmed != 0; /* which saves it */
-    if (h->to_progress <= (unconfirmed != 0 ? unconfirmed : m->r->progress)) {
+    if (!went_back) {
         return;
     }
     (void)oc_clock_see(m->r, h->to_progress); /* hellos spread a step of the clock */

@@ -318,7 +318,8 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
         peer->row.split = row->role == OC_ROLE_REMOVED ? OC_SPLIT_NONE : peer->row.split;
         oc_table_set_role(m, peer, (enum oc_role)row->role);
     } else if (!oc_is_up(peer) &&
-               !(oc_has_changed_sides(m) && (h->flags & OC_HELLO_NO_OWNER) != 0)) {
+               !(oc_has_changed_sides(m) && m->self->row.role == OC_ROLE_JOINING &&
+                 (h->flags & OC_HELLO_NO_OWNER) != 0)) {
         distrust_copies(m, peer);
         oc_table_remove(m, peer);
     }
