@@ -12,16 +12,9 @@ sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim
 test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
 test('replication: situations that went wrong', sim_replica, args: ['--scripts', '--seeds', '2'], suite: 'unit', timeout: 240)
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
-  '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594']
+  '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
+  '1051929732', '1051929233', '1051943298', '67683747']
   test('replication: seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'], suite: 'unit', timeout: 240)
-endforeach
-foreach seed, fault : {
-  '1051929732': 'a forgotten node that lost power flushes the cache',
-  '1051929233': 'a needless miss under packet loss',
-  '1051943298': 'a needless miss',
-  '67683747': 'an owner ignores a forget from a joining node',
-}
-  test('replication: ' + fault, sim_replica, args: ['--first', seed, '--seeds', '1'], should_fail: true, suite: 'unit', timeout: 240)
 endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)

@@ -662,6 +662,79 @@ static void catch_up_slowly(void) {
     }
 }
 
+/* Node 1 writes past node 3 as it loses node 2. It reaches node 3 just long enough for its hints.
+ */
+static void cut_off_with_open_writes(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 4; i++) {
+        sim.cut[1][3] = sim.cut[3][1] = true;
+        sim_world_run(2000 + sim_below(2000));
+        sim.blocked[1][2] = true;
+        sim_world_run(100);
+        sim.cut[1][3] = sim.cut[3][1] = false;
+        sim_world_run(sim_below(700));
+        cut_in_two(1u << 1);
+        sim_world_run(5000);
+        heal();
+        settle();
+    }
+}
+
+/* Nodes 1 and 2 have hints for each other, and their clocks jump before the values arrive. */
+static void step_clocks_while_catching_up(void) {
+    sim.errors_until_ns = ALWAYS;
+    sim.cut[1][2] = sim.cut[2][1] = true;
+    sim_world_run(6000);
+    heal();
+    cut_in_two(1u << 3);
+    sim_nodes_each (n) {
+        n->store_delay_ns = 300 * SIM_MS;
+    }
+    for (unsigned i = 0; i < 40; i++) {
+        sim.nodes[1 + i % 2].host->skew_ns += (int64_t)(1000 * OC_NS_PER_S);
+        sim_world_run(100);
+    }
+    sim_nodes_each (n) {
+        n->store_delay_ns = 0;
+    }
+}
+
+static void kill_and_forget(uint32_t gone, uint32_t through) {
+    sim_node_kill(&sim.nodes[gone]);
+    sim_world_run(1000);
+    OC_CHECK(oc_replica_forget(sim.nodes[through].replica, oc_span_str(sim.nodes[gone].id)) == 0);
+}
+
+/* The only other owner has just joined again. */
+static void forget_through_a_joining_node(void) {
+    sim.errors_until_ns = ALWAYS;
+    kill_and_forget(1, 2);
+    start(&sim.nodes[1]);
+    settle();
+    sim_node_kill(&sim.nodes[2]);
+    start(&sim.nodes[0]);
+    kill_and_forget(2, 0);
+    sim_node_erase(&sim.nodes[2]);
+    sim.errors_until_ns = in_ms(2000);
+    sim_world_run(8000);
+}
+
+/* Node 1 is forgotten, and returns from a time when it knew none of today's owners. */
+static void restore_among_strangers(void) {
+    sim.errors_until_ns = ALWAYS;
+    sim.expires = true;
+    sim_world_run(2000);
+    start(&sim.nodes[0]);
+    await(&sim.nodes[0], true);
+    sim_node_snapshot(&sim.nodes[1]);
+    settle();
+    sim_world_run(1000);
+    kill_and_forget(1, 0);
+    sim_node_restore(&sim.nodes[1]);
+    start(&sim.nodes[1]);
+    expect_no_flush(1u << 1);
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -720,4 +793,8 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {replace_a_disk_apart, 3, 4, true},
     {catch_up_slowly, 3, 3, false},
     {replace_a_disk_at_factor_1, 3, 4, false},
+    {cut_off_with_open_writes, 3, 3, false},
+    {step_clocks_while_catching_up, 3, 3, false},
+    {forget_through_a_joining_node, 2, 2, false},
+    {restore_among_strangers, 2, 1, false},
 };

@@ -234,7 +234,7 @@ void sim_check_replicas(void);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 56u
+#define SIM_SCRIPTS 60u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif
