@@ -177,6 +177,7 @@ const char *oc_kv_prefix_parse(uint8_t *body, size_t len, struct oc_kv_prefix *r
         return NOT_JSON;
     }
     struct reader r = {.at = text.p, .end = text.p + text.len};
+    ret->has_others = false;
     for (bool more = take(&r, '{'); more; more = take(&r, ',')) {
         if (!read_string(&r) || !take(&r, ':')) {
             return NOT_JSON;
@@ -192,7 +193,9 @@ const char *oc_kv_prefix_parse(uint8_t *body, size_t len, struct oc_kv_prefix *r
             bad_name = oc_kv_digest_parse(oc_span(r.text, r.len), &ret->name)
                            ? NULL
                            : "the namespace must be a name from /namespaces (64 hex digits)";
-        } else if (!skip_value(&r)) {
+        } else if (skip_value(&r)) {
+            ret->has_others = true;
+        } else {
             return NOT_JSON;
         }
     }

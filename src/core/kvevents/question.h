@@ -10,6 +10,7 @@
 struct oc_kv_prefix {
     struct oc_kv_digest name; /* of the namespace */
     struct oc_kv_keys keys;
+    bool has_others; /* members that were skipped */
     uint8_t lengths[OC_KV_PREFIX_HASHES];
 };
 

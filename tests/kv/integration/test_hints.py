@@ -233,6 +233,8 @@ def test_http_retains_lists_and_releases(kv):
         assert answer[0] == status and says in answer[1]["error"], path
     unknown = json.dumps({"namespace": "0" * 64, "hashes": []})
     assert manager.post("/cache/prefetch", unknown)[0] == 404
+    status, text = manager.post("/cache/retain?name=a", unknown[:-1] + ', "ttl_s": 5}')
+    assert status == 400 and "in the URL" in json.loads(text)["error"]
     assert manager.get("/cache/retain?name=a")[0] == 405
     assert post(manager, "/cache/release?name=caf%C3%A9") == (200, {"blocks": 9})
     assert manager.metric(RETAINED) == 0

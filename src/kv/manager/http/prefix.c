@@ -156,6 +156,9 @@ static void ask(struct question *q, bool locate) {
     const struct oc_kv_transfer *t = &q->manager->transfer;
     const char *problem = oc_kv_prefix_parse(q->body.data, q->body.len, &q->prefix);
 
+    if (problem == NULL && q->is_hint && q->prefix.has_others) {
+        problem = "the body takes only namespace and hashes; pass other parameters in the URL";
+    }
     if (problem != NULL) {
         oc_kv_http_error(q->call, 400, problem);
         return;
