@@ -71,5 +71,8 @@ def run(args: argparse.Namespace) -> int:
     if drain["refused_bytes"]:
         print("the refused blocks will be lost when this manager stops", file=sys.stderr)
     if drain["state"] in _PROBLEMS:
-        raise Failure(_PROBLEMS[drain["state"]])
+        raise Failure(
+            f"{_PROBLEMS[drain['state']]}. "
+            "This manager takes no blocks from peers until `orbitkv drain --cancel`"
+        )
     return 0

@@ -327,7 +327,8 @@ def test_a_drain_hands_over_last_copies_and_can_be_cancelled(kv):
     }
     assert all(restores(b, seed) for seed in range(10)) and b.metric(FETCHED) == 0
     assert restores(a, 0) and "draining" in run(b, "status").stdout
-    assert "no peer takes blocks" in run(b, "drain").stderr
+    refusal = run(b, "drain").stderr
+    assert "no peer takes blocks" in refusal and "--cancel" in refusal
     assert run(a, "drain", "--cancel").returncode == 0
     assert run(b, "drain").returncode == 0 and a.metric(SURPLUS) == 0
 
