@@ -44,7 +44,7 @@ ports: {http: 9091, peers: 50055}
 ipv6: false
 
 # The limit must cover the pool, a CUDA context for each GPU, and 2 MiB for each GiB of the engines'
-# host memory (docs/kv/operations.md).
+# host memory (docs/kv/capacity.md).
 resources:
   requests: {cpu: "2", memory: 32Gi}
   limits: {memory: 40Gi}
