@@ -201,7 +201,7 @@ def test_every_metric_that_is_asked_for_is_exposed(node, path):
     assert len(names) > 10 and not names - exposed(node)
 
 
-@pytest.mark.parametrize("guide", ["object/monitoring", "object/troubleshooting", "object/cluster"])
+@pytest.mark.parametrize("guide", ["object/monitoring", "object/cluster"])
 def test_every_metric_in_the_guide_is_exposed(node, guide):
     prose = read("docs", f"{guide}.md")
     assert set(re.findall(NAME, prose)) - exposed(node) <= {"ocache_rpc_duration_ms"}

@@ -110,7 +110,7 @@ def test_example_command_lines_are_valid(tmp_path):
 
 
 def test_troubleshooting_has_every_alert_and_only_real_messages():
-    page = (TOP / "docs/object/troubleshooting.md").read_text()
+    page = (TOP / "docs/object/monitoring.md").read_text().split("## The node does not start")[1]
     rules = yaml.safe_load((TOP / "deploy/prometheus/alerts.yml").read_text())["groups"]
     alerts = {rule["alert"] for group in rules for rule in group["rules"]}
     assert set(re.findall(r"^\| `(Ocache\w+)`", page, re.M)) == {a for a in alerts if "Ocache" in a}
@@ -122,7 +122,7 @@ def test_troubleshooting_has_every_alert_and_only_real_messages():
 
 
 def test_the_c_example_runs(node, tmp_path):
-    (tmp_path / "hello.c").write_text(blocks(TOP / "docs/object/c-client.md", "c")[0])
+    (tmp_path / "hello.c").write_text(blocks(TOP / "docs/object/clients.md", "c")[0])
     library = build() / "src/client"
     link = [f"-L{library}", f"-Wl,-rpath,{library}", "-locache"]
     done = run("cc", "-Wall", "-Werror", f"-I{TOP}/include", "hello.c", *link, cwd=tmp_path)
