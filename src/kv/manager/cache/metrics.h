@@ -52,7 +52,7 @@ enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_AB
       "Blocks that lookups did not find.")                                                         \
     X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \
       "Part of the recently queried blocks that a pool of this multiple of the size would have "   \
-      "had. 0 before the first query.",                                                            \
+      "had. 0 until there are 100 recent queries.",                                                \
       .labels = {&by_scale}, .decimals = 4)                                                        \
     X(GAUGE, PREDICTED_BLOCKS, "orbitkv_prediction_queried_blocks",                                \
       "Queried blocks on which the prediction rests; 0 while they are too few. Their weight "      \
