@@ -74,9 +74,13 @@ static void check_own(struct oc_members *m, struct peer *peer, const struct oc_h
     uint64_t unconfirmed = peer->progress.unconfirmed;
     bool went_back = h->to_progress > (unconfirmed != 0 ? unconfirmed : m->r->progress);
 
-    /* A power loss can take the end of the journal and leave the store's last write. */
+    /* A power loss can take the end of the journal and leave the store's last writes. Within a
+     * lease of what the member saw, we cannot have served without it. */
+    uint64_t lease = oc_lease_ns(m) / OC_NS_PER_US << 8;
+
     peer->progress.knew_us |=
-        went_back || (m->r->cfg.lost_writes && unconfirmed != 0 && h->to_progress != 0);
+        went_back || (m->r->cfg.lost_writes && unconfirmed != 0 && h->to_progress != 0 &&
+                      m->r->started_stamp < h->to_progress + lease);
     peer->progress.unconfirmed = 0;
     m->layout_due = m->layout_due || unconfirmed != 0; /* which saves it */
     if (!went_back) {
