@@ -95,6 +95,7 @@ struct oc_layout {
     const char *refusal;   /* why this node serves no key, as a literal; NULL if it does */
     uint64_t cut_off;      /* the seat key of a member that is down and may be serving; 0: none */
     uint64_t distrust_seq; /* the values of entries up to here must reach no other node */
+    uint64_t ready_seq;    /* the newest entry when this node last caught up, in this run */
     struct oc_token_table *tokens;
     struct oc_held_range *held;
     uint32_t held_count;

@@ -189,9 +189,11 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
         copy.seq <= route->since) {
         return OC_READ_MISS;
     }
-    /* A node that is READY may know a write by its hint while its coordinator is still at work. */
-    bool settled = l->members[l->self].presence == OC_PRESENCE_READY &&
-                   (l->factor < 3 || copy.stamp + OC_WRITE_TIME < oc_clock_peek(r));
+    /* No value follows a marker that has outlasted a catch-up, unless its coordinator is still at
+     * work. */
+    bool settled =
+        (l->members[l->self].presence == OC_PRESENCE_READY || copy.seq <= l->ready_seq) &&
+        (l->factor < 3 || copy.stamp + OC_WRITE_TIME < oc_clock_peek(r));
 
     if (copy.kind == OC_COPY_DELETED || settled) {
         return OC_READ_MISS;

@@ -101,6 +101,7 @@ struct oc_members {
     struct oc_held_range *loaded_held; /* until there is a layout */
     uint32_t loaded_count;
     uint64_t distrust_seq;  /* entries up to here are invalid, in every range */
+    uint64_t ready_seq;     /* as in struct oc_layout */
     uint64_t forgotten_ns;  /* until then oc_has_changed_sides */
     uint64_t usurper_birth; /* above our own: the members take another process for this node */
     bool layout_due;        /* liveness or a row changed */

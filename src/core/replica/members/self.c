@@ -136,6 +136,7 @@ static void catch_up(struct oc_members *m, const struct poll *p) {
     if (row->presence == OC_PRESENCE_CATCHING_UP ||
         (row->presence == OC_PRESENCE_FILLING &&
          ((p->all & OC_HELLO_COPIED) != 0 || OC_PLANT(REPLICA_EARLY_JOIN)))) {
+        m->ready_seq = m->r->env.newest_seq(m->r->env.ctx);
         oc_self_step(m, OC_SELF_CAUGHT_UP);
     }
 }

@@ -202,6 +202,7 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     l->next_factor = oc_table_next_factor(m);
     l->fallback = m->fallback;
     l->distrust_seq = m->distrust_seq;
+    l->ready_seq = m->ready_seq;
     l->refusal = up < m->r->cfg.min_members              ? "fewer nodes are up than -min-members"
                  : m->usurper_birth > m->self->row.birth ? "another process has this -node-id"
                  : m->shut_out                           ? "this node is cut off from the others"
