@@ -302,6 +302,7 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     peer->heard_clock = h->clock;
     peer->heard_view = h->view;
     peer->heard_session = h->session;
+    peer->removed_birth = h->removed_birth;
     m->layout_due =
         m->layout_due || ((peer->flags ^ h->flags) & (OC_HELLO_LENDS | OC_HELLO_EVICTS)) != 0;
     peer->flags = h->flags;

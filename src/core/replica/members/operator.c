@@ -109,14 +109,15 @@ void oc_replica_expect_eviction(struct oc_replica *r) {
     oc_replica_unlock(r);
 }
 
-/* A node that ends its drain as it is cut off is the only one that knows of that. */
-static bool is_view_shared(const struct oc_members *m) {
+/* A node that ends its drain as it is cut off is the only one that knows of that. It stays until a
+ * member knows too, or until it has removed them all, as they have removed it. */
+static bool is_drain_known(const struct oc_members *m) {
     oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->heard_view == m->view) {
+        if (oc_is_member(peer) && peer->removed_birth >= m->self->row.birth) {
             return true;
         }
     }
-    return false;
+    return oc_table_members(m) == 0;
 }
 
 static bool is_refilling(const struct oc_members *m) {
@@ -166,7 +167,7 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
                          !(row->role == OC_ROLE_JOINING && row->newcomer)));
     /* A node that takes no more calls hears of no new view, which a write may need. */
     ret->stopped = atomic_load(&m->r->coordinating) == 0 &&
-                   ((row->role == OC_ROLE_REMOVED && (m->stop_by_ns != 0 || is_view_shared(m))) ||
+                   ((row->role == OC_ROLE_REMOVED && (m->stop_by_ns != 0 || is_drain_known(m))) ||
                     (row->presence == OC_PRESENCE_STOPPED && m->stop_by_ns != 0)) &&
                    (m->r->layout == NULL || (!m->layout_due && oc_view_is_known(m)));
     oc_replica_unlock(m->r);

@@ -59,7 +59,7 @@ struct peer {
     enum oc_former former; /* when we last changed sides as an owner */
 
     /* Its last word: */
-    uint64_t run, heard_clock, heard_view, heard_session, flags;
+    uint64_t run, heard_clock, heard_view, heard_session, removed_birth, flags;
     uint64_t heard_until_ns; /* until then it counts as recent, even if the member is not up */
     uint64_t grant_ends_ns, grant_view; /* the lease that we gave it */
 
