@@ -102,8 +102,10 @@ void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hell
     }
     peer->foreign = false;
     m->layout_due = true; /* which saves it */
-    /* A node that has gone back in time meets owners anew too, but has just been reset. */
-    bool has_entries = m->r->env.newest_seq(m->r->env.ctx) > m->distrust_seq;
+    /* A node that has gone back in time meets owners anew too, but has just been reset. It stores
+     * nothing before its first layout, although expiry and eviction use up sequence numbers. */
+    bool has_entries = m->r->env.newest_seq(m->r->env.ctx) > m->distrust_seq &&
+                       (m->r->layout != NULL || m->r->stats.resets == 0);
 
     if ((h->flags & OC_HELLO_GAPS) != 0 && has_entries && !m->r->cfg.keep_doubted &&
         !OC_PLANT(REPLICA_TRUST_MERGE)) {

@@ -39,6 +39,8 @@ void oc_progress_start(struct oc_members *m, bool known) {
     } else if (m->r->cfg.lost_writes) {
         /* If the journal is lost too, only the setting tells of other copies. */
         reset(m, known ? m->factor : m->r->cfg.factor, OC_SPAN_EMPTY);
+        /* With neither a row nor a valid entry, it joins like an empty node. */
+        m->self->row.newcomer |= !known && m->r->stats.resets > 0;
     }
     oc_progress_advance(m->r, m->progress.at_start);
     oc_table_each (peer, m) {
