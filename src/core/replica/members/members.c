@@ -29,7 +29,11 @@ static int start_self(struct oc_members *m, const struct oc_replica_config *cfg)
     }
     if (row.role == OC_ROLE_REMOVED) {
         oc_self_rejoin(m);
-        m->leftover_op = 0; /* it was drained, so it has nothing newer */
+        /* It was drained, so it has nothing newer, and the members have their own hints. */
+        m->leftover_op = 0;
+        oc_table_each (peer, m) {
+            oc_hints_free(m, peer);
+        }
     }
     if (!known || m->incomplete || ((cfg->lost_writes || cfg->empty) && m->factor > 1)) {
         oc_self_step(m, OC_SELF_LOST_RANGES);
