@@ -140,6 +140,9 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
         return;
     }
     if (job->phase == 1) {
+        /* Its write may still have to push it from the store. The pass is then tried again. */
+        job->slice.failed |=
+            copy->len > OC_REPLICA_INLINE_MAX && oc_pending_hold(job->r, key, copy->stamp) != 0;
         drop(job, key, copy, true);
         return;
     }
