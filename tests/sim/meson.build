@@ -10,6 +10,7 @@ sim_store_planted = executable('sim_store_planted', sim_sources, include_directo
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [store_planted_lib, value_lib], dependencies: [index_dep, base_dep],
   build_by_default: build_planted)
 test('simulator', sim_store, args: ['--seeds', '8'], suite: 'unit', priority: 1, timeout: 120)
+test('store: a failed write stays absent after a power loss', sim_store, args: ['--seed', '690489596'], suite: 'unit')
 if build_planted
   test('planted bugs: a verdict needs a violation', find_program('planted_verdicts.sh'),
     args: [sim_store_planted], suite: 'unit', timeout: 120)

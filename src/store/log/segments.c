@@ -329,6 +329,18 @@ static bool charge(struct oc_seglog *log, uint64_t *charged, uint64_t bytes) {
     return true;
 }
 
+/* Abandoned records must be gone for good before a footer hides them. Reclaim then removes the
+ * later segment whose header voids them, and a power loss would bring them back. */
+static bool erase_void(struct oc_seglog *log, const struct oc_segment *seg, struct oc_file *file,
+                       uint64_t end) {
+    pthread_mutex_lock(&log->segs.mu);
+    bool has_void = seg->has_void;
+    pthread_mutex_unlock(&log->segs.mu);
+    /* One that is not durable yet is left to the next sync round, which must see any failure. */
+    return !has_void || !oc_seglog_is_durable(log, (struct oc_log_pos){seg->id, end}) ||
+           (log->disk->truncate(file, end, NULL) == 0 && log->disk->sync(file, NULL) == 0);
+}
+
 /* Write the footer behind the records and give back what was reserved and not used. */
 static void write_footer(struct oc_seglog *log, struct oc_segment *seg, uint64_t end,
                          struct oc_footer_builder *footer, uint64_t *charged, uint64_t *ret_bytes) {
@@ -341,7 +353,8 @@ static void write_footer(struct oc_seglog *log, struct oc_segment *seg, uint64_t
     if (oc_seglog_segment(log, seg->id, false, &h, NULL) == 0) {
         uint64_t size = end;
 
-        if (footer != NULL && oc_footer_encode(footer, seg->salt, seg->id, end, &buf) == 0 &&
+        if (erase_void(log, seg, h->file, end) && footer != NULL &&
+            oc_footer_encode(footer, seg->salt, seg->id, end, &buf) == 0 &&
             charge(log, charged, end + buf.len)) {
             struct iovec iov = {buf.data, buf.len};
 
