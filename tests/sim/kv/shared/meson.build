@@ -1,6 +1,9 @@
 # The simulator defines the loop, the I/O threads and libocache, so it takes the tier's sources.
 shared_sim = {'include_directories': inc, 'dependencies': [block_dep],
   'sources': [files('main.c', 'objects.c', 'world.c', '../../../../src/kv/pool/lower.c'), kv_shared_sources, shared_core_sources]}
-test('simulator of the shared tier', executable('sim_shared', kwargs: shared_sim), args: ['--seeds', '10'],
+sim_shared = executable('sim_shared', kwargs: shared_sim)
+test('simulator of the shared tier', sim_shared, args: ['--seeds', '10'],
   suite: ['unit', 'kv'], timeout: 120)
 executable('sim_shared_planted', kwargs: shared_sim, c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
+test('shared tier: a chain does not return to an emptied tier', sim_shared,
+  args: ['--first', '690480460', '--seeds', '1'], should_fail: true, suite: ['unit', 'kv'], timeout: 240)
