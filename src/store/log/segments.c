@@ -329,7 +329,7 @@ static bool charge(struct oc_seglog *log, uint64_t *charged, uint64_t bytes) {
     return true;
 }
 
-/* Abandoned records must be gone for good before a footer hides them. Reclaim then removes the
+/* Abandoned records must be erased durably before a footer hides them. Reclaim then removes the
  * later segment whose header voids them, and a power loss would bring them back. */
 static bool erase_void(struct oc_seglog *log, const struct oc_segment *seg, struct oc_file *file,
                        uint64_t end) {
