@@ -71,7 +71,7 @@ struct peer {
         uint64_t unconfirmed; /* our own at a start, until it has told what it saw; then 0 */
         uint64_t reset_at;    /* of its last reset that we have acted on */
         uint64_t overflow;    /* the stamp of the last overflow of its hints that it has told us */
-        bool knew_us;         /* it heard us in a time that our data directory has lost */
+        bool knew_us;         /* it saw progress that our data directory has lost */
         bool was_reset;       /* since the held ranges were computed */
         bool lost_hints;      /* ... while it may have had hints for us */
     } progress;
