@@ -40,7 +40,7 @@ void oc_kv_admission_fill(struct oc_kv_admission *q, struct oc_kv_applicant *a) 
     a->filling = true;
     q->filling++;
     oc_list_each (it, &q->waiting) {
-        applicant_of(it)->older_filling += applicant_of(it)->number > a->number;
+        applicant_of(it)->older_filling += applicant_of(it)->awaited >= a->number;
     }
 }
 
@@ -71,13 +71,21 @@ static bool holds_any(const struct oc_kv_lease *l) {
     return l->count > 0 || (l->reserved.manager | l->reserved.instance) != 0;
 }
 
+static void await_all(const struct oc_kv_admission *q, struct oc_kv_applicant *a) {
+    a->awaited = q->arrivals;
+    a->older_filling = q->filling;
+}
+
 void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                           struct oc_kv_charge need, uint64_t now_ns) {
     OC_CHECK(!a->filling && a->lease->manager != NULL);
     a->need = need;
-    a->lease->number = a->number = ++q->arrivals;
+    await_all(q, a);
+    if (!holds_any(a->lease) || a->lease->number == 0) {
+        a->lease->number = ++q->arrivals;
+    }
+    a->number = a->lease->number;
     a->joined_ns = a->moved_ns = now_ns;
-    a->older_filling = q->filling;
     oc_list_insert_before(holds_any(a->lease) ? q->waiting.next : &q->waiting, &a->link);
     q->count++;
 }
@@ -124,14 +132,23 @@ static void leave(struct oc_kv_admission *q, struct oc_kv_applicant *a) {
     q->count--;
 }
 
-/* Only older leases count as progress. Their number is finite, so a stream of new queries cannot
- * prolong a wait. */
+/* When an older lease gives bytes back, newer queries that went ahead may be all that is left in
+ * the way, so they are awaited too. Older leases are finite in number, so a stream of new queries
+ * cannot prolong a wait. */
 static void note_refunds(struct oc_kv_admission *q, uint64_t now_ns) {
     struct oc_kv_budget *manager = applicant_of(q->waiting.next)->lease->manager;
 
+    if (manager->oldest_refund == 0) {
+        return;
+    }
     oc_list_each (it, &q->waiting) {
-        if (manager->oldest_refund != 0 && manager->oldest_refund < applicant_of(it)->number) {
-            applicant_of(it)->moved_ns = now_ns;
+        struct oc_kv_applicant *a = applicant_of(it);
+
+        if (manager->oldest_refund < a->number) {
+            await_all(q, a);
+        }
+        if (manager->oldest_refund <= a->awaited) {
+            a->moved_ns = now_ns;
         }
     }
     manager->oldest_refund = 0;
@@ -186,7 +203,7 @@ void oc_kv_admission_end(struct oc_kv_admission *q, struct oc_kv_applicant *a, u
     oc_list_each (it, &q->waiting) {
         struct oc_kv_applicant *later = applicant_of(it);
 
-        if (later->number > a->number) {
+        if (later->awaited >= a->number) {
             later->older_filling--;
             later->moved_ns = now_ns;
             later->stale = true;

@@ -21,7 +21,8 @@ struct oc_kv_applicant {
     bool gave_up;         /* the result */
 
     struct oc_kv_charge need;
-    uint64_t number; /* in the order of arrival, from 1 */
+    uint64_t number;  /* in the order of arrival, from 1 */
+    uint64_t awaited; /* the queries up to this number count as older */
     uint64_t joined_ns, moved_ns;
     size_t older_filling;
     bool filling; /* it has been admitted and has not ended */
@@ -42,7 +43,8 @@ static inline uint64_t oc_kv_admission_cap(uint64_t ceiling) {
 /* Admits it if nobody waits and `need` is free and within the caps. It does not call `measure`. */
 bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                          struct oc_kv_charge need);
-/* A lease with blocks or a reservation goes to the front, since others may wait for its end. */
+/* A lease with blocks or a reservation keeps its number and goes to the front, since others may
+ * wait for its end. */
 void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                           struct oc_kv_charge need, uint64_t now_ns);
 /* Removes and returns a query that has got its reservation or has given up, or NULL. */

@@ -39,7 +39,7 @@ struct oc_kv_lease {
     uint64_t bytes;
     struct oc_kv_charge reserved; /* and not yet used by blocks */
     uint64_t passed;              /* its part of the manager's `passed` */
-    uint64_t number;              /* of its last query, in the order of their arrival */
+    uint64_t number;              /* its place in the order of arrival */
     uint64_t unsent;              /* keys of a chain that the engine has yet to send */
     struct oc_kv_slider *slider;  /* NULL, or the manager's record of the keys that did not fit */
     bool gave_up; /* it has only what was free when its wait ended, so a refund is no progress */

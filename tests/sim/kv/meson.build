@@ -17,5 +17,3 @@ endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
   build_by_default: build_planted)
 subdir('shared')
-test('KV cache: a prefix that could arrive in time is cut', sim_kv,
-  args: ['--first', '690480559', '--seeds', '1'], should_fail: true, suite: ['unit', 'kv'], timeout: 240)

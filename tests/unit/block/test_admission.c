@@ -176,6 +176,23 @@ static void test_a_query_that_needs_more_goes_before_those_that_wait_for_it(void
     q->bytes = 60;
     oc_kv_admission_join(&w.queue, &q->applicant, measure(&q->applicant), 0);
     assert_int_equal(next(0), 0);
+    assert_int_equal(next(1000), -1); /* the first is reading again */
+}
+
+static void test_a_query_waits_for_a_newer_one_that_went_ahead(void **state) {
+    (void)state;
+    w.instances[0].limit = 50;
+    ask(0, 30, 0, 0);
+    ask(1, 40, 0, 0);
+    ask(2, 50, 1, 0);
+    assert_int_equal(next(0), 0);
+    assert_int_equal(next(0), 2);
+    release(0, 0);
+    assert_int_equal(next(0), -1);
+    assert_int_equal(next(1000), -1);
+    release(2, 1000);
+    assert_int_equal(next(1000), 1);
+    assert_int_equal(w.queries[1].lease.reserved.manager, 40);
 }
 
 static void test_a_later_read_of_an_older_lease_prolongs_a_wait(void **state) {
@@ -251,6 +268,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup(test_queries_go_in_order_and_small_ones_pass_within_an_eighth,
                                reset),
+        cmocka_unit_test_setup(test_a_query_waits_for_a_newer_one_that_went_ahead, reset),
         cmocka_unit_test_setup(test_a_wait_ends_only_when_the_queue_stands_still, reset),
         cmocka_unit_test_setup(test_a_waiting_query_needs_less_when_another_has_leased_its_blocks,
                                reset),
