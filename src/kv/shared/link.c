@@ -108,15 +108,20 @@ void oc_kv_shared_link_connect(struct oc_kv_shared *s) {
     OC_CHECK(oc_movers_submit(s->threads, s->loop, &link->job) == 0);
 }
 
-void oc_kv_shared_link_close_all(struct oc_kv_shared *s) {
-    unref(OC_TAKE(s->link));
+void oc_kv_shared_link_cancel_all(struct oc_kv_shared *s) {
     oc_list_each (it, &s->links) {
         const struct oc_kv_shared_link *link = OC_CONTAINER(it, struct oc_kv_shared_link, link);
 
         for (unsigned i = 0; link->refs > 0 && i <= s->cfg.lanes; i++) {
-            (void)ocache_cancel_all(i == 0 ? link->small : link->lanes[i - 1]); /* it is repeated */
+            /* If this fails, the calls end at their deadlines. */
+            (void)ocache_cancel_all(i == 0 ? link->small : link->lanes[i - 1]);
         }
     }
+}
+
+void oc_kv_shared_link_close_all(struct oc_kv_shared *s) {
+    unref(OC_TAKE(s->link));
+    oc_kv_shared_link_cancel_all(s);
 }
 
 struct ocache_client *oc_kv_shared_link_lane(struct oc_kv_shared_link *link) {

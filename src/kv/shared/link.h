@@ -32,6 +32,7 @@ struct oc_kv_shared_call {
 int oc_kv_shared_link_check(const struct oc_kv_shared_config *cfg, struct oc_error *err);
 /* Opens a link in the background, and then calls oc_kv_shared_connected. */
 void oc_kv_shared_link_connect(struct oc_kv_shared *s);
+void oc_kv_shared_link_cancel_all(struct oc_kv_shared *s);
 /* Gives up the current link and cancels all calls. Repeat it until s->links is empty. */
 void oc_kv_shared_link_close_all(struct oc_kv_shared *s);
 struct ocache_client *oc_kv_shared_link_lane(struct oc_kv_shared_link *link);

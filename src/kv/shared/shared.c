@@ -136,6 +136,9 @@ static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
     if (step.renewed) {
         oc_log(OC_LOG_WARN, "the shared tier has lost its root, and has started empty");
         oc_kv_memo_forget_all(&s->backlog.memo);
+        /* Calls in flight use the old generation's keys, and one that hangs would hold up the
+         * refill. */
+        oc_kv_shared_link_cancel_all(s);
     }
     if (step.restored) {
         oc_log_limited(OC_LOG_INFO, "putting back the root of the shared tier");

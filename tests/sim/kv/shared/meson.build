@@ -5,5 +5,5 @@ sim_shared = executable('sim_shared', kwargs: shared_sim)
 test('simulator of the shared tier', sim_shared, args: ['--seeds', '10'],
   suite: ['unit', 'kv'], timeout: 120)
 executable('sim_shared_planted', kwargs: shared_sim, c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
-test('shared tier: a chain does not return to an emptied tier', sim_shared,
-  args: ['--first', '690480460', '--seeds', '1'], should_fail: true, suite: ['unit', 'kv'], timeout: 240)
+test('shared tier: a hung write does not hold up a refill', sim_shared,
+  args: ['--first', '690480460', '--seeds', '1'], suite: ['unit', 'kv'], timeout: 240)
