@@ -45,5 +45,5 @@ test('membership of clusters', exe, suite: 'unit', timeout: 240)
 exe = executable('test_identity', 'test_identity.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
 test('identity of nodes and clusters', exe, suite: 'unit', timeout: 240)
-test('membership: a ring entry goes back', sim_swim,
-  args: ['--seed', '690480631'], should_fail: true, suite: 'unit', timeout: 240)
+test('membership: a node that is cut off ignores a clock step', sim_swim,
+  args: ['--seed', '690480631'], suite: 'unit', timeout: 240)

@@ -198,13 +198,9 @@ static void slew(struct oc_ring *r, struct oc_span self, struct oc_now system) {
     }
 }
 
+/* Tombstones count: a peer that was given up may only be cut off, and still has our time. */
 static bool has_others(const struct oc_ring *r, struct oc_span self) {
-    for (uint32_t i = 0; i < r->count; i++) {
-        if (r->nodes[i]->state != OC_RING_LEFT && !oc_span_equal(r->nodes[i]->id, self)) {
-            return true;
-        }
-    }
-    return false;
+    return r->count > (oc_ring_find(r, self) != NULL);
 }
 
 int64_t oc_ring_clock_tick(struct oc_ring *r, struct oc_span self, bool alone,

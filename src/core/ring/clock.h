@@ -4,7 +4,7 @@
  *   - It jumps to the time of the peers when most of them keep sending heartbeats with another
  *     time, or when one of them has the time to which our system clock was stepped.
  *   - It moves slowly towards the system clock, as far as the peers stay close.
- *   - On a node without peers it is the system clock.
+ *   - On a node without peers or their tombstones it is the system clock.
  * Every `now` that core/ring gets should come from oc_ring_now. */
 #ifndef OC_CORE_RING_CLOCK_H
 #define OC_CORE_RING_CLOCK_H
