@@ -373,16 +373,15 @@ static void visit_purge(void *arg, struct oc_span key, const struct oc_copy *cop
     }
 }
 
-/* The first two phases each switch the counter of writes on their way to the store, and wait for
- * the old one. Later writes know of the purge. */
+/* Of the two counters of writes on their way to the store, the first two phases each wait for the
+ * one that takes no new writes. They are switched in between. Later writes know of the purge. */
 static bool fill_purge(struct oc_job *job) {
     struct oc_replica *r = job->r;
 
     if (job->phase >= 2) {
         return oc_job_scan(job);
     }
-    atomic_store(&r->phase, job->phase ^ 1);
-    return atomic_load(&r->storing[job->phase]) != 0;
+    return atomic_load(&r->storing[atomic_load(&r->phase) ^ 1]) != 0;
 }
 
 static void reap_purge(struct oc_job *job) {
@@ -390,7 +389,9 @@ static void reap_purge(struct oc_job *job) {
 }
 
 static bool end_purge(struct oc_job *job, bool complete) {
-    if (complete && job->phase == 2) {
+    if (complete && job->phase == 0) {
+        atomic_fetch_xor(&job->r->phase, 1);
+    } else if (complete && job->phase == 2) {
         job->purge->done_ns = oc_replica_now_ns(job->r) + 1;
         oc_members_step(job->r->members,
                         (struct oc_members_event){.type = OC_MEMBERS_PURGED, .purge = job->purge});

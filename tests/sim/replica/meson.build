@@ -20,5 +20,5 @@ endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
 executable('sim_replica_rest', 'rest.c', include_directories: inc, dependencies: replica_dep)
-test('replication: a purge times out beside a slow disk', sim_replica,
-  args: ['--first', '690480469', '--seeds', '1', '--script', '39'], should_fail: true, suite: 'unit', timeout: 240)
+test('replication: purges end in time beside a slow disk', sim_replica,
+  args: ['--first', '690480469', '--seeds', '1', '--script', '39'], suite: 'unit', timeout: 240)
