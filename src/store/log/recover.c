@@ -467,7 +467,8 @@ static int make_table(struct replay *p) {
                                    .readable = f->readable,
                                    .is_void = f->is_void,
                                    .copied = true, /* who knows how far the last process came */
-                                   .has_void = f->limit < f->size, /* perhaps only by a footer */
+                                   /* Unless it has a footer. A truncation may not be durable. */
+                                   .has_void = f->limit <= f->size,
                                    .base = f->readable ? f->header.version_base : 0,
                                    .age = f->moved ? f->header.prev_segment : f->id};
         if (oc_live_ensure(&log->live, f->id) != 0 || oc_segments_add(&log->segs, seg) != 0) {

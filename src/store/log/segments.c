@@ -337,8 +337,13 @@ static bool erase_void(struct oc_seglog *log, const struct oc_segment *seg, stru
     bool has_void = seg->has_void;
     pthread_mutex_unlock(&log->segs.mu);
     /* One that is not durable yet is left to the next sync round, which must see any failure. */
-    return !has_void || !oc_seglog_is_durable(log, (struct oc_log_pos){seg->id, end}) ||
-           (log->disk->truncate(file, end, NULL) == 0 && log->disk->sync(file, NULL) == 0);
+    if (!has_void || !oc_seglog_is_durable(log, (struct oc_log_pos){seg->id, end})) {
+        return true;
+    }
+    bool erased = log->disk->truncate(file, end, NULL) == 0 && log->disk->sync(file, NULL) == 0;
+
+    oc_n_add(&log->n.sync_failures, !erased); /* without a footer, it stays a barrier to reclaim */
+    return erased;
 }
 
 /* Write the footer behind the records and give back what was reserved and not used. */

@@ -200,10 +200,56 @@ static void test_half_made_segment(void **state) {
     rig_done(&r);
 }
 
+static bool syncs_fail; /* of the first segment */
+
+static int fail_syncs(struct oc_file *f, struct oc_error *err) {
+    uint8_t bytes[OC_SEG_HEADER_BYTES];
+    struct oc_seg_header h;
+
+    if (syncs_fail &&
+        refusing->disk->pread(f, bytes, sizeof bytes, 0, false, NULL) == (int64_t)sizeof bytes &&
+        oc_seg_header_decode(oc_span(bytes, sizeof bytes), &h, NULL) == 0 && h.segment == 1) {
+        return OC_E_UNAVAILABLE;
+    }
+    return refusing->disk->sync(f, err);
+}
+
+/* A footer would let reclaim remove the next segment, whose header voids the failed write. */
+static void test_no_footer_until_a_failed_write_is_durably_erased(void **state) {
+    struct rig r;
+    char path[512];
+
+    (void)state;
+    rig_init(&r);
+    r.cfg.sync = OC_SYNC_ALWAYS;
+    r.sync = fail_syncs;
+    refusing = &r;
+    rig_open(&r);
+    assert_int_equal(rig_put(&r, "before", 1, VALUE_LEN), 0);
+    syncs_fail = true;
+    assert_int_not_equal(rig_put(&r, "failed", 2, VALUE_LEN), 0);
+    for (uint64_t i = 0; i < 4; i++) { /* a mark then tells the next start that it is durable */
+        assert_int_equal(rig_put(&r, "after", i, VALUE_LEN), 0);
+        rig_pass_ms(&r, 1100);
+        oc_objects_tick(r.s);
+    }
+    assert_true(rig_nth_file(&r, "seg", 0, path));
+    uint64_t truncated = rig_file_size(path);
+    assert_in_range(truncated, VALUE_LEN, 2 * VALUE_LEN);
+    rig_reopen(&r, false);
+    oc_objects_tick(r.s);
+    assert_int_equal(rig_file_size(path), truncated);
+    assert_true(rig_stats(&r).sync_failures > 0);
+    rig_expect(&r, "before", 1, VALUE_LEN);
+    rig_expect_missing(&r, "failed");
+    rig_done(&r);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_copies_that_cannot_be_written),
         cmocka_unit_test(test_copies_that_cannot_be_synced),
+        cmocka_unit_test(test_no_footer_until_a_failed_write_is_durably_erased),
         cmocka_unit_test(test_half_made_segment),
     };
 
