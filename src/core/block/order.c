@@ -5,9 +5,9 @@
 #define GHOSTS_PER_BLOCK 4u
 #define ADJUSTMENTS      8u  /* while the cache is replaced once */
 #define GRACE            16u /* a new block stays until this part of the cache has been replaced */
-/* A new ghost table is touched in order before its use. Otherwise each of the next thousands of
- * evictions would take a page fault. */
-#define TOUCH_SETS   16u
+/* A new ghost table is filled in steps before its use, so that no eviction takes many page faults.
+ */
+#define FILL_SETS    16u
 #define SMALL_SETS   4096u
 #define DECAY        0.97
 #define STEP         1.04
@@ -38,7 +38,7 @@ static uint64_t surplus_key(uint64_t code) {
 
 void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n) {
     n->reused |= o->remembers_surplus && oc_ghost_take(&o->ghost, surplus_key(n->code));
-    for (unsigned from = 0; from < 2 && o->ghost_blocks > 0; from++) {
+    for (unsigned from = 0; from < 2 && o->ghost.set_count > 0; from++) {
         if (oc_ghost_take(&o->ghost, ghost_key(n->code, from))) {
             o->returned[from]++;
             n->reused = true;
@@ -63,29 +63,34 @@ static void adjust(struct oc_kv_order *o) {
     }
 }
 
+/* The new table has a multiple of the old one's sets, so each of its sets gets its keys from one.
+ */
 static void grow_ghost(struct oc_kv_order *o, size_t blocks) {
-    if (o->larger_blocks == 0) {
-        if (blocks <= 2 * o->ghost_blocks ||
-            oc_ghost_init(&o->larger, GHOSTS_PER_BLOCK * blocks) != 0) {
-            return;
-        }
-        o->larger_blocks = blocks;
-        o->touched = 0;
+    size_t sets = o->ghost.set_count, known = sets * OC_GHOST_WAYS,
+           wanted = GHOSTS_PER_BLOCK * blocks;
+
+    if (o->larger.set_count == 0 &&
+        (wanted <= 2 * known ||
+         oc_ghost_init(&o->larger, sets > 0 ? wanted - wanted % known : wanted) != 0)) {
+        return;
     }
-    o->larger.sets[o->touched].fragments[0] = 0;
-    o->touched += TOUCH_SETS;
-    if (o->touched >= o->larger.set_count || o->larger.set_count <= SMALL_SETS) {
+    size_t count = o->larger.set_count, end = count <= SMALL_SETS ? count : o->filled + FILL_SETS;
+
+    for (; o->filled < end && o->filled < count; o->filled++) {
+        o->larger.sets[o->filled] =
+            sets > 0 ? o->ghost.sets[o->filled / (count / sets)] : (struct oc_ghost_set){0};
+    }
+    if (o->filled == count) {
         oc_ghost_done(&o->ghost);
         o->ghost = o->larger;
-        o->ghost_blocks = o->larger_blocks;
         o->larger = (struct oc_ghost){0};
-        o->larger_blocks = 0;
+        o->filled = 0;
     }
 }
 
 void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks) {
     grow_ghost(o, blocks);
-    if (o->ghost_blocks > 0) {
+    if (o->ghost.set_count > 0) {
         oc_ghost_note(&o->ghost, ghost_key(code, reused));
     }
     o->evicted[reused]++;
@@ -96,19 +101,19 @@ void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, siz
 
 void oc_kv_order_remember_surplus(struct oc_kv_order *o, uint64_t code, size_t blocks) {
     grow_ghost(o, blocks);
-    if (o->ghost_blocks > 0) {
+    if (o->ghost.set_count > 0) {
         oc_ghost_note(&o->ghost, surplus_key(code));
         o->remembers_surplus = true;
     }
 }
 
 bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code) {
-    return o->ghost_blocks > 0 && (oc_ghost_has(&o->ghost, ghost_key(code, false)) ||
-                                   oc_ghost_has(&o->ghost, ghost_key(code, true)));
+    return o->ghost.set_count > 0 && (oc_ghost_has(&o->ghost, ghost_key(code, false)) ||
+                                      oc_ghost_has(&o->ghost, ghost_key(code, true)));
 }
 
 void oc_kv_order_forget(struct oc_kv_order *o, uint64_t code) {
-    if (o->ghost_blocks > 0) {
+    if (o->ghost.set_count > 0) {
         (void)oc_ghost_take(&o->ghost, ghost_key(code, false)); /* either way it is gone */
     }
 }

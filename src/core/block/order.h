@@ -48,9 +48,8 @@ struct oc_kv_order {
     uint32_t clock;                     /* blocks admitted, also by peers in one pool; it wraps */
     uint64_t placed[2];    /* by queue: the code of the node that oc_kv_tree_place put there last */
     struct oc_ghost ghost; /* empty until the first eviction */
-    size_t ghost_blocks;   /* the cache size that it was made for */
-    struct oc_ghost larger; /* replaces it once `touched` has passed all of its sets */
-    size_t larger_blocks, touched;
+    struct oc_ghost larger; /* replaces it once all its sets are filled */
+    size_t filled;
     bool remembers_surplus;
     double weight;
     double evicted[2], returned[2]; /* decaying counts, indexed by `reused` */
