@@ -19,3 +19,7 @@ endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
   build_by_default: build_planted)
 subdir('shared')
+test('KV cache: unreachable blocks exceed 5 % of a full pool', sim_kv,
+  args: ['--first', '690483028', '--seeds', '1', '--load'], should_fail: true, suite: ['unit', 'kv'], timeout: 120)
+test('KV cache: a prefix is late on a link that queues only one packet', sim_kv,
+  args: ['--first', '690482267', '--seeds', '1', '--load'], should_fail: true, suite: ['unit', 'kv'], timeout: 120)

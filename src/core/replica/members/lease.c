@@ -364,7 +364,9 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
 
     /* The step that ends its drain also changes other rows, and perhaps the factor. */
     if ((was_member || oc_is_member(peer)) && !rival && h->birth <= peer->row.birth) {
-        adopt_factor(m, h);
+        if (h->birth == peer->row.birth) { /* before it joined, it may have had another factor */
+            adopt_factor(m, h);
+        }
         (void)merge_rows(m, request, h, false, now_ns); /* they were valid above */
     }
     settle_after_hello(m, now_ns);
