@@ -115,8 +115,9 @@ class Manager:
                 text = reply.read(_REPLY_BYTES).decode(errors="replace")
         except (OSError, ValueError, http.client.HTTPException) as error:
             cause = getattr(error, "strerror", None) or error
+            advice = "; give its address with --manager" if self.address == DEFAULT_ADDRESS else ""
             raise Failure(
-                f"cannot reach a manager's HTTP port at {self.address}: {cause}"
+                f"cannot reach a manager's HTTP port at {self.address}: {cause}{advice}"
             ) from None
         if reply.status == 401:
             why = "refused the token" if self.token else "needs a token (--token-file)"

@@ -13,8 +13,12 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/log.h"
 #include "io/host/cpus.h"
 #include "io/host/memory.h"
+
+/* A pool of this size can take seconds to allocate. */
+#define SLOW_START_BYTES (UINT64_C(2) << 30)
 
 #define NODES_MAX   1024u
 #define THREADS_MAX 16u
@@ -131,6 +135,9 @@ int oc_kv_pool_open(const struct oc_kv_pool_config *cfg, struct oc_shm *ret, str
     }
     if (cfg->interleave) {
         interleave(ret);
+    }
+    if (bytes >= SLOW_START_BYTES) {
+        oc_log(OC_LOG_INFO, "allocating the pool", OC_F_U64("bytes", bytes));
     }
     if ((r = populate(ret, err)) != 0) {
         oc_shm_done(ret);
