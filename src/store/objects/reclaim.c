@@ -448,18 +448,21 @@ static bool choose_when_short(struct oc_objects *s, struct choice *c) {
     return evict(s, c) || (!s->reclaim.raced && make_ready(s, c));
 }
 
-/* Where the records end that the footer lists; 0: there is none. */
-static uint64_t footer_end(struct oc_objects *s, const struct oc_segment *seg) {
+/* Where the records end that the footer lists, or else the synced file; 0: unknown. */
+static uint64_t records_end(struct oc_objects *s, const struct oc_segment *seg) {
     struct oc_handle *h = NULL;
     struct oc_footer_info info;
     uint8_t *bytes = NULL;
-    uint64_t size, end = 0;
+    uint64_t size = 0, end = 0;
 
     if (oc_seglog_segment(&s->log, seg->id, false, &h, NULL) == 0 &&
         s->log.disk->size(h->file, &size, NULL) == 0 &&
         oc_segment_footer(&s->log, h, size, &bytes, &info) == 0) {
         end = info.data_end;
         free(bytes);
+    } else if (size > 0 && oc_seglog_is_durable(&s->log, (struct oc_log_pos){seg->id, size}) &&
+               s->log.disk->sync(h->file, NULL) == 0) {
+        end = size;
     }
     oc_handle_put(h);
     return end;
@@ -481,7 +484,7 @@ static bool lower_barriers(struct oc_objects *s) {
     }
     pthread_mutex_unlock(&t->mu);
     for (size_t i = 0; i < count; i++) {
-        uint64_t end = footer_end(s, looked[i]);
+        uint64_t end = records_end(s, looked[i]);
 
         pthread_mutex_lock(&s->log.append_mu);
         pthread_mutex_lock(&t->mu);
