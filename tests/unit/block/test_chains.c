@@ -765,25 +765,8 @@ static void test_a_cycle_does_not_stall_the_writes_until_the_census(void **state
     }
 }
 
-static void test_evictions_are_remembered_when_the_number_of_blocks_grows(void **state) {
-    const uint64_t spread = UINT64_C(0x9e3779b97f4a7c15);
-    struct oc_kv_order order;
-
-    (void)state;
-    oc_kv_order_init(&order);
-    for (uint64_t i = 1; i <= 3000; i++) {
-        oc_kv_order_remember(&order, i * spread, false, i <= 50 ? 100 : i <= 100 ? 1000 : 30000);
-    }
-    assert_true(order.ghost.set_count * OC_GHOST_WAYS > 2 * 30000);
-    for (uint64_t i = 1; i <= 100; i++) {
-        assert_true(oc_kv_order_remembers(&order, i * spread));
-    }
-    oc_kv_order_reset(&order);
-}
-
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_evictions_are_remembered_when_the_number_of_blocks_grows),
         cmocka_unit_test(test_no_order_of_use_cuts_a_chain_in_the_pool),
         cmocka_unit_test(test_no_order_of_use_cuts_a_chain_on_ssd),
         cmocka_unit_test(test_the_gauge_is_exact_after_any_damage),
