@@ -40,8 +40,10 @@ static void note_failure(struct oc_kv_shared *s, const struct oc_error *err) {
 }
 
 enum oc_kv_lower_miss oc_kv_shared_trip(struct oc_kv_shared *s, const struct oc_error *err) {
-    oc_kv_root_trip(&s->root, oc_mono_ns());
-    note_failure(s, err);
+    if (err->code != OC_E_CANCELLED) { /* our own cancellation says nothing about the tier */
+        oc_kv_root_trip(&s->root, oc_mono_ns());
+        note_failure(s, err);
+    }
     return err->code == OC_E_DEADLINE ? OC_KV_LOWER_TIMEOUT : OC_KV_LOWER_IO_ERROR;
 }
 

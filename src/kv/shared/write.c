@@ -25,6 +25,9 @@ struct write {
 };
 
 static void note_result(struct oc_kv_shared *s, const struct oc_error *err) {
+    if (err->code == OC_E_CANCELLED) {
+        return;
+    }
     if (err->code != 0 && s->phase != OC_KV_SHARED_CLOSING) {
         oc_kv_pause_begin(&s->write_pause, oc_mono_ns());
         oc_log_limited(OC_LOG_WARN, "cannot write to the shared tier",
