@@ -36,10 +36,25 @@ static uint64_t surplus_key(uint64_t code) {
     return code ^ 2;
 }
 
+/* Changes also go to a table that is being filled, since it may have copied their set already. */
+static void note(struct oc_kv_order *o, uint64_t key) {
+    if (oc_ghost_set_index(&o->larger, key) < o->filled) {
+        oc_ghost_note(&o->larger, key);
+    }
+    oc_ghost_note(&o->ghost, key);
+}
+
+static bool take(struct oc_kv_order *o, uint64_t key) {
+    if (oc_ghost_set_index(&o->larger, key) < o->filled) {
+        (void)oc_ghost_take(&o->larger, key); /* the current table has the answer */
+    }
+    return oc_ghost_take(&o->ghost, key);
+}
+
 void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n) {
-    n->reused |= o->remembers_surplus && oc_ghost_take(&o->ghost, surplus_key(n->code));
+    n->reused |= o->remembers_surplus && take(o, surplus_key(n->code));
     for (unsigned from = 0; from < 2 && o->ghost.set_count > 0; from++) {
-        if (oc_ghost_take(&o->ghost, ghost_key(n->code, from))) {
+        if (take(o, ghost_key(n->code, from))) {
             o->returned[from]++;
             n->reused = true;
         }
@@ -91,7 +106,7 @@ static void grow_ghost(struct oc_kv_order *o, size_t blocks) {
 void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, size_t blocks) {
     grow_ghost(o, blocks);
     if (o->ghost.set_count > 0) {
-        oc_ghost_note(&o->ghost, ghost_key(code, reused));
+        note(o, ghost_key(code, reused));
     }
     o->evicted[reused]++;
     if (++o->evictions > blocks / ADJUSTMENTS) {
@@ -102,7 +117,7 @@ void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, siz
 void oc_kv_order_remember_surplus(struct oc_kv_order *o, uint64_t code, size_t blocks) {
     grow_ghost(o, blocks);
     if (o->ghost.set_count > 0) {
-        oc_ghost_note(&o->ghost, surplus_key(code));
+        note(o, surplus_key(code));
         o->remembers_surplus = true;
     }
 }
@@ -114,7 +129,7 @@ bool oc_kv_order_remembers(const struct oc_kv_order *o, uint64_t code) {
 
 void oc_kv_order_forget(struct oc_kv_order *o, uint64_t code) {
     if (o->ghost.set_count > 0) {
-        (void)oc_ghost_take(&o->ghost, ghost_key(code, false)); /* either way it is gone */
+        (void)take(o, ghost_key(code, false)); /* either way it is gone */
     }
 }
 

@@ -40,7 +40,7 @@ void oc_ghost_done(struct oc_ghost *g) {
 }
 
 static struct oc_ghost_set *set_of(const struct oc_ghost *g, uint64_t hash) {
-    return &g->sets[(hash >> 32) * g->set_count >> 32];
+    return &g->sets[oc_ghost_set_index(g, hash)];
 }
 
 /* Zero says "none". */

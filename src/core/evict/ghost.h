@@ -34,6 +34,10 @@ bool oc_ghost_has(const struct oc_ghost *g, uint64_t hash);
 /* As has; and forget it. */
 bool oc_ghost_take(struct oc_ghost *g, uint64_t hash);
 
+static inline size_t oc_ghost_set_index(const struct oc_ghost *g, uint64_t hash) {
+    return (hash >> 32) * g->set_count >> 32;
+}
+
 size_t oc_ghost_bytes(const struct oc_ghost *g);
 
 #endif

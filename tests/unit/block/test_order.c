@@ -18,7 +18,7 @@ static void test_evictions_are_remembered_when_the_number_of_blocks_grows(void *
         oc_kv_order_remember(&order, i * spread, false, i <= 50 ? 100 : i <= 100 ? 1000 : 30000);
     }
     assert_true(order.ghost.set_count * OC_GHOST_WAYS > 2 * 30000);
-    for (uint64_t i = 1; i <= 100; i++) {
+    for (uint64_t i = 1; i <= 3000; i++) {
         assert_true(oc_kv_order_remembers(&order, i * spread));
     }
     oc_kv_order_reset(&order);
