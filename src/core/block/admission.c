@@ -81,6 +81,7 @@ void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
     OC_CHECK(!a->filling && a->lease->manager != NULL);
     a->need = need;
     await_all(q, a);
+    a->joined_after = q->arrivals;
     if (!holds_any(a->lease) || a->lease->number == 0) {
         a->lease->number = ++q->arrivals;
     }
@@ -144,7 +145,7 @@ static void note_refunds(struct oc_kv_admission *q, uint64_t now_ns) {
     oc_list_each (it, &q->waiting) {
         struct oc_kv_applicant *a = applicant_of(it);
 
-        if (manager->oldest_refund < a->number) {
+        if (manager->oldest_refund <= a->joined_after) {
             await_all(q, a);
         }
         if (manager->oldest_refund <= a->awaited) {

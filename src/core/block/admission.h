@@ -21,8 +21,9 @@ struct oc_kv_applicant {
     bool gave_up;         /* the result */
 
     struct oc_kv_charge need;
-    uint64_t number;  /* in the order of arrival, from 1 */
-    uint64_t awaited; /* the queries up to this number count as older */
+    uint64_t number;       /* in the order of arrival, from 1 */
+    uint64_t joined_after; /* the highest number when it joined */
+    uint64_t awaited;      /* the queries up to this number count as older */
     uint64_t joined_ns, moved_ns;
     size_t older_filling;
     bool filling; /* it has been admitted and has not ended */

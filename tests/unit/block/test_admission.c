@@ -179,6 +179,25 @@ static void test_a_query_that_needs_more_goes_before_those_that_wait_for_it(void
     assert_int_equal(next(1000), -1); /* the first is reading again */
 }
 
+static void test_a_lease_that_needs_more_waits_for_a_query_that_went_ahead(void **state) {
+    struct query *q = &w.queries[0];
+
+    (void)state;
+    w.instances[0].limit = 50;
+    ask(0, 10, 0, 0);
+    ask(1, 20, 0, 0);
+    assert_int_equal(next(0), 0);
+    assert_int_equal(next(0), 1);
+    oc_kv_admission_end(&w.queue, &q->applicant, 0);
+    q->bytes = 40;
+    oc_kv_admission_join(&w.queue, &q->applicant, measure(&q->applicant), 0);
+    ask(2, 50, 1, 0);
+    assert_int_equal(next(0), 2);
+    release(1, 0);
+    assert_int_equal(next(0), -1);
+    assert_int_equal(next(1000), -1);
+}
+
 static void test_a_query_waits_for_a_newer_one_that_went_ahead(void **state) {
     (void)state;
     w.instances[0].limit = 50;
@@ -266,6 +285,8 @@ static void test_nobody_starves_in_a_random_stream(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup(test_a_lease_that_needs_more_waits_for_a_query_that_went_ahead,
+                               reset),
         cmocka_unit_test_setup(test_queries_go_in_order_and_small_ones_pass_within_an_eighth,
                                reset),
         cmocka_unit_test_setup(test_a_query_waits_for_a_newer_one_that_went_ahead, reset),
