@@ -342,7 +342,7 @@ static bool erase_void(struct oc_seglog *log, const struct oc_segment *seg, stru
     }
     bool erased = log->disk->truncate(file, end, NULL) == 0 && log->disk->sync(file, NULL) == 0;
 
-    oc_n_add(&log->n.sync_failures, !erased); /* without a footer, it stays a barrier to reclaim */
+    oc_n_add(&log->n.sync_failures, !erased); /* reclaim tries another sync */
     return erased;
 }
 
