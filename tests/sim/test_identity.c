@@ -99,6 +99,25 @@ static void test_seed_address_taken_by_another_node(void **state) {
 
 /* ---- restarts ---- */
 
+/* Peers would take the tombstone of its last run for newer than its entry. */
+static void test_restart_with_a_slower_clock_outdates_the_tombstone(void **state) {
+    (void)state;
+    cluster(3, 3, 0);
+    sim_node_leave(1);
+    while (sim_runs(1)) {
+        sim_world_run(10);
+    }
+    sim_world.hosts[1].skew_ns -= (int64_t)(9 * OC_NS_PER_S);
+    sim_world.hosts[1].group = 1; /* so that nobody tells it of the tombstone */
+    start(1, "node00:7000");
+    while (entry(1, 1) == NULL) {
+        sim_world_run(10);
+    }
+    assert_int_equal(entry(0, 1)->state, OC_RING_LEFT);
+    assert_int_equal(entry(1, 1)->timestamp_s, entry(0, 1)->timestamp_s + 1);
+    sim_cluster_done();
+}
+
 static void test_first_node_finds_its_cluster_again(void **state) {
     (void)state;
     for (uint64_t c = 0; c < 4; c++) {
@@ -382,6 +401,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_reused_address_joins_no_clusters),
         cmocka_unit_test(test_seed_address_taken_by_another_node),
+        cmocka_unit_test(test_restart_with_a_slower_clock_outdates_the_tombstone),
         cmocka_unit_test(test_first_node_finds_its_cluster_again),
         cmocka_unit_test(test_node_with_a_dead_seed_finds_the_others),
         cmocka_unit_test(test_first_node_with_a_new_disk_is_claimed),

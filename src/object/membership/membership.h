@@ -158,7 +158,7 @@ int oc_identity_save(struct oc_disk *disk, const struct oc_identity *id, struct 
 
 /* What a node remembers of itself, in the file "presence" beside the tokens. */
 struct oc_presence {
-    int64_t last_active_s; /* wall clock; it was ACTIVE then */
+    int64_t last_active_s; /* wall clock; it was ACTIVE then, or left */
     uint64_t stale_before; /* values up to this version are from before an absence */
     bool others;           /* it is not, or was not always, the only node */
 };

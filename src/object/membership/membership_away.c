@@ -178,6 +178,10 @@ bool oc_away_start(struct oc_membership *m) {
     int64_t now_s = oc_now_s(oc_membership_now(m));
     int64_t ago_s = now_s - a->file.last_active_s;
 
+    /* The ring that we have so far may lack our last entry, and our clock may be slower now. */
+    if (-ago_s <= OC_RING_CLOCK_TOLERANCE_S) {
+        m->life.told_s = a->file.last_active_s;
+    }
     a->returning = !m->marked_ready || !oc_join_admitted(m) || !a->file_there || n == NULL ||
                    n->state != OC_RING_ACTIVE ||
                    !oc_ring_fresh(&m->ring, n, oc_membership_now(m)) || ago_s < 0 ||
@@ -267,6 +271,11 @@ void oc_away_step(struct oc_membership *m) {
     struct oc_away *a = &m->away;
     uint64_t now_ns = oc_membership_now(m).mono_ns;
 
+    if (m->life.phase == OC_LIFE_LEFT && m->life.told_s > a->file.last_active_s && !a->returning &&
+        !a->job_runs) {
+        a->file.last_active_s = m->life.told_s; /* the next run must begin after the tombstone */
+        submit(m, now_ns);
+    }
     if (m->life.phase == OC_LIFE_IDLE || !m->marked_ready || m->leaving || !oc_join_admitted(m) ||
         (m->life.phase != OC_LIFE_ACTIVE && atomic_load(&m->unwritable))) {
         return;
