@@ -156,6 +156,7 @@ enum oc_hello_flags {
     OC_HELLO_LONE = 16384,     /* it has always been alone, and its split log has all its writes */
     OC_HELLO_USED = 32768,     /* its cluster has taken writes */
     OC_HELLO_ANY_GAPS = 65536, /* it or another member has reported gaps */
+    OC_HELLO_APART = 131072,   /* one of its members has timed out */
 };
 
 /* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,

@@ -35,6 +35,8 @@ static void test_removal(void **state) {
         {{OC_SENDER_IN_TOUCH, .drained = true}, OC_REMOVAL_DRAIN_DONE},
         {{OC_SENDER_IN_TOUCH, .awaits_their_size = true}, OC_REMOVAL_UNDECIDED},
         {{OC_SENDER_IN_TOUCH, .knows_own_side = true, {3, 1}, {1, 2}}, OC_REMOVAL_WE_WERE_AWAY},
+        {{OC_SENDER_IN_TOUCH, .own = {2, 1}, {1, 2}, true}, OC_REMOVAL_UNDECIDED},
+        {{OC_SENDER_IN_TOUCH, .own = {2, 1}, {3, 2}, true}, OC_REMOVAL_WE_WERE_AWAY},
         {{OC_SENDER_SUCCESSOR, .own = {3, 1}, {1, 2}}, OC_REMOVAL_WE_WERE_AWAY},
         {{OC_SENDER_SUCCESSOR, .knows_own_side = true, {3, 1}, {1, 2}}, OC_REMOVAL_SPLIT_WON},
         {{OC_SENDER_APART, .own = {1, 1}, {2, 2}}, OC_REMOVAL_UNDECIDED},

@@ -125,6 +125,7 @@ struct oc_members {
         bool lone;         /* see OC_HELLO_LONE */
         bool spoiled;      /* the log lacks a write */
         bool suspected;    /* in this run a member has timed out, or was removed without a drain */
+        bool apart;        /* see OC_HELLO_APART */
         bool replayed;     /* since the last reunion, or since this node began to join again */
         bool disputed;     /* the log is to be replayed, and again until all members are up */
         bool no_owner;     /* no owner is up, so joining members serve */

@@ -98,6 +98,17 @@ bool oc_knows_own_side(struct oc_members *m, const struct peer *other) {
     return true;
 }
 
+/* A node that has restarted during a split cannot tell it from its own downtime. */
+static bool side_knows_more(const struct oc_members *m, const struct peer *other) {
+    oc_table_each (peer, m) {
+        if (peer != other && oc_is_up(peer) && peer->row.role != OC_ROLE_JOINING &&
+            (peer->flags & OC_HELLO_APART) != 0) {
+            return !m->split.apart;
+        }
+    }
+    return false;
+}
+
 bool oc_may_end_drain(const struct oc_members *m) {
     bool wrote = m->r->stats.hints + m->split.count + m->split.unlogged > 0;
     bool apart = false;
@@ -130,6 +141,7 @@ void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc
         .knows_own_side = oc_knows_own_side(m, peer),
         .own = oc_own_side(m, peer),
         .theirs = h->side,
+        .side_knows_more = side_knows_more(m, peer),
     };
 
     switch (oc_classify_removal(&facts)) {

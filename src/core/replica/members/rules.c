@@ -36,6 +36,9 @@ enum oc_removal oc_classify_removal(const struct oc_removal_facts *facts) {
     if (facts->drained) {
         return OC_REMOVAL_DRAIN_DONE;
     }
+    if (facts->side_knows_more && !oc_side_is_smaller(facts->own, facts->theirs)) {
+        return OC_REMOVAL_UNDECIDED;
+    }
     if (facts->standing == OC_SENDER_IN_TOUCH) {
         return OC_REMOVAL_WE_WERE_AWAY;
     }

@@ -32,6 +32,7 @@ struct oc_removal_facts {
     bool awaits_their_size; /* its side may be larger than it says, which would spare it a flush */
     bool knows_own_side;    /* each other owner is up or has timed out */
     struct oc_side own, theirs;
+    bool side_knows_more; /* an owner on our side has seen a member time out, and we have not */
 };
 enum oc_removal {
     OC_REMOVAL_UNDECIDED,

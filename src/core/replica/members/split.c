@@ -198,6 +198,7 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
 
     m->split.unlogged = 0;
     m->split.no_owner = true;
+    m->split.apart = false;
     oc_table_each (peer, m) {
         uint64_t before = peer->row.split;
 
@@ -210,6 +211,7 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
         }
         lone = lone && (peer == m->self || (peer->row.role == OC_ROLE_JOINING && !oc_is_up(peer)));
         m->split.suspected = m->split.suspected || peer->timed_out;
+        m->split.apart = m->split.apart || (peer->timed_out && oc_is_member(peer));
         changed = changed || peer->row.split != before;
         logged += peer->row.split == OC_SPLIT_LOGGED;
         removed += peer->row.split == OC_SPLIT_LOGGED && !oc_is_member(peer);
