@@ -7,6 +7,10 @@
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
+/* As a difference of stamps, 35 s: Linux writes pages back once they have been dirty for 30 s, and
+ * looks for them every 5 s. */
+#define WRITEBACK (UINT64_C(35000000) << 8)
+
 static void mark_reset(struct oc_members *m) {
     oc_progress_advance(m->r, oc_clock_read(m->r));
     m->progress.reset_at = m->r->progress;
@@ -33,6 +37,10 @@ static void reset(struct oc_members *m, uint64_t factor, struct oc_span witness)
 void oc_progress_start(struct oc_members *m, bool known) {
     m->progress.at_start = oc_greater(oc_greater(m->r->progress, m->r->started_stamp), 1);
     m->progress.reset_at = oc_greater(m->progress.reset_at, 1);
+    /* Stamps may have run ahead of the wall clock, and no member may remember the lost ones. */
+    if (m->r->cfg.lost_writes) {
+        (void)oc_clock_see(m->r, m->progress.at_start + WRITEBACK); /* nobody to tell yet */
+    }
     if (!known && m->r->cfg.empty) {
         mark_reset(m); /* it may replace a lost disk */
         m->progress.at_start = m->progress.reset_at;
