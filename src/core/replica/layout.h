@@ -27,6 +27,11 @@ enum oc_presence_state {
     OC_PRESENCE_STOPPED,
 };
 
+/* Calls of writes; see pace.c. */
+struct oc_load {
+    _Atomic uint32_t waiting, answered, failed;
+};
+
 /* The parts of a member that rarely change. Counted, and immutable except for `load`. */
 struct oc_seat {
     struct oc_ref ref;
@@ -35,9 +40,7 @@ struct oc_seat {
     struct oc_span id, addr; /* each followed by a zero byte */
     struct oc_span zone;     /* likewise */
     struct oc_span tokens;   /* 32 bits each */
-    struct {
-        _Atomic uint32_t waiting, answered, failed;
-    } load; /* of our writes to it; see pace.c */
+    struct oc_load load;     /* of our writes to it */
 };
 
 uint64_t oc_seat_key(struct oc_span id);

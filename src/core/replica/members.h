@@ -92,8 +92,8 @@ struct oc_index *oc_split_log(const struct oc_members *m);
 void oc_split_note_stored(struct oc_members *m, const struct oc_item *item);
 /* Before this node coordinates one: until when its entry lasts; 0 if it leaves none. */
 void oc_merge_note_write(struct oc_members *m, uint64_t until_s);
-/* Brackets a call of a write to another member. The result is for oc_pace_end. */
-uint32_t oc_pace_begin(struct oc_seat *to, uint64_t bytes);
-void oc_pace_end(struct oc_seat *to, uint32_t weight, bool failed);
+/* Brackets a call of a write to a member or the store. The result is for oc_pace_end. */
+uint32_t oc_pace_begin(struct oc_load *to, uint64_t bytes);
+void oc_pace_end(struct oc_load *to, uint32_t weight, bool failed);
 
 #endif

@@ -301,6 +301,7 @@ struct oc_replica_write {
     uint64_t generation, deadline_ns, wait_ms;
     uint32_t count, skipped_count, waiting, rounds;
     unsigned ticket;
+    uint32_t weight; /* of the write to our store, from oc_pace_begin; or 0 */
     bool tracked;
     enum { OC_WRITE_COPY, OC_WRITE_AT_PRIMARY, OC_WRITE_ELSEWHERE } origin;
     bool contested; /* a party has another write instead, and one of the two is conditional */

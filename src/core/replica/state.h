@@ -45,6 +45,7 @@ struct oc_replica {
     _Atomic uint64_t dirty_stamp, dirty_generation; /* when entries were last invalidated */
     _Atomic uint64_t overflow_stamp; /* when a member last dropped its hints for us */
     _Atomic bool closed;
+    struct oc_load store_load;          /* of the writes that we coordinate, on our own store */
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */
     _Atomic uint64_t recover_from;      /* stamps from here on are in doubt after a crash; or 0 */
     _Atomic unsigned phase, storing[2]; /* stamped writes on their way to the store */

@@ -247,7 +247,7 @@ static void on_reply(struct oc_ask *ask) {
 
     t->failed = ask->reply.answer == OC_ANSWER_FAILED;
     if (t->weight != 0) {
-        oc_pace_end(w->layout->members[t->member].seat, t->weight, t->failed);
+        oc_pace_end(&w->layout->members[t->member].seat->load, t->weight, t->failed);
     }
     t->state = ask->reply.answer == OC_ANSWER_DONE ? TARGET_ACKED : TARGET_TO_ASK;
     t->hinted_at = oc_greater(t->hinted_at, ask->reply.hinted_at);
@@ -321,8 +321,9 @@ static void send_to(struct oc_write_target *t) {
     struct oc_copy own;
     uint64_t bytes = pushes && env->peek(env->ctx, w->item.key, &own) ? own.len : 0;
 
-    t->weight =
-        t->member == w->layout->self ? 0 : oc_pace_begin(w->layout->members[t->member].seat, bytes);
+    t->weight = t->member == w->layout->self
+                    ? 0
+                    : oc_pace_begin(&w->layout->members[t->member].seat->load, bytes);
     if (!pushes) {
         send_item(t);
         return;
@@ -391,6 +392,15 @@ static void start(struct oc_replica_io *io, struct oc_replica_write *w) {
     start_round(w);
 }
 
+static void end_storing(struct oc_replica_write *w) {
+    struct oc_replica *r = w->io->replica;
+
+    oc_replica_received(r, w->ticket);
+    if (w->weight != 0) {
+        oc_pace_end(&r->store_load, w->weight, false);
+    }
+}
+
 int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                      struct oc_replica_write *w) {
     struct oc_replica *r = io->replica;
@@ -405,6 +415,8 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     bool party = oc_plan_bit(&route->plan, io->layout->self) != 0;
 
     w->ticket = oc_storing_begin(r, party ? route->generation : r->held_generation - 1);
+    /* The size of a pushed value is not known here, so its time says nothing. */
+    w->weight = w->tracked && !w->push ? oc_pace_begin(&r->store_load, 0) : 0;
     w->item.op = OC_ITEM_WRITE;
     /* The low bits tell apart members that stamp in the same microsecond. */
     w->item.stamp = oc_clock_read(r) | route->plan.primary % OC_STAMP_CONDITIONAL |
@@ -417,7 +429,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
         oc_replica_unlock(r);
     }
     if (rc != 0) {
-        oc_replica_received(r, w->ticket);
+        end_storing(w);
     }
     return rc;
 }
@@ -425,7 +437,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
 void oc_replica_replicate(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
 
-    oc_replica_received(r, w->ticket);
+    end_storing(w);
     oc_split_note_stored(r->members, &w->item);
     oc_progress_advance(r, w->item.stamp);
     w->item.from = r->key;
@@ -439,7 +451,7 @@ void oc_replica_replicate(struct oc_replica_write *w) {
 static void give_up(struct oc_replica_write *w, uint64_t stored) {
     struct oc_replica *r = w->io->replica;
 
-    oc_replica_received(r, w->ticket);
+    end_storing(w);
     if (w->tracked) {
         oc_replica_lock(r);
         (void)oc_pending_release(r, w->item.key, stored); /* it has failed anyway */

@@ -159,7 +159,11 @@ static void run(struct sim_inner *in) {
         sim_note_write(&in->request, in->meta.stamp,
                        in->request.op == SIM_PUT ? in->meta.expires_at_s : 0);
     }
-    sim_soon(in->node, is_write(in) ? write_store : read_store, in);
+    if (is_write(in) && in->node->store_delay_ns > 0) {
+        sim_later(in->node, in->node->store_delay_ns, write_store, in);
+    } else {
+        sim_soon(in->node, is_write(in) ? write_store : read_store, in);
+    }
 }
 
 void oc_local_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read) {

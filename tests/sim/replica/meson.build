@@ -20,13 +20,11 @@ endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
 executable('sim_replica_rest', 'rest.c', include_directories: inc, dependencies: replica_dep)
-test('replication: purges end in time beside a slow disk', sim_replica,
-  args: ['--first', '690480469', '--seeds', '1', '--script', '39'], suite: 'unit', timeout: 240)
-test('replication: a late hello from a lone node keeps the factor', sim_replica,
-  args: ['--first', '690480513', '--seeds', '1', '--script', '56'], suite: 'unit', timeout: 240)
-foreach fault : [['a restart during a long split costs values on both sides', '690480544', '10'],
-                 ['stamps go back after all nodes lose power', '690480567', '37'],
-                 ['a node with a slow disk is not passed over', '690480539', '44']]
-  test('replication: ' + fault[0], sim_replica, args: ['--first', fault[1], '--seeds', '1', '--script', fault[2]],
-    should_fail: true, suite: 'unit', timeout: 240)
+foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
+                ['a late hello from a lone node keeps the factor', '690480513', '56'],
+                ['a node that restarts in a long split stays on the larger side', '690480544', '10'],
+                ['stamps rise after all nodes lose power', '690480567', '37'],
+                ['the primary of most writes is passed over if its disk is slow', '690480539', '44']]
+  test('replication: ' + case[0], sim_replica, args: ['--first', case[1], '--seeds', '1', '--script', case[2]],
+    suite: 'unit', timeout: 240)
 endforeach

@@ -505,7 +505,7 @@ static void evict_on_one_node(void) {
 static void slow_down_a_disk(void) {
     sim.nodes[1].store_delay_ns = 600 * SIM_MS;
     sim_world_run(14000);
-    /* At factor 2 it may be the primary of nearly all its keys, and get too few copies. */
+    /* At factor 2 it may own so few keys that most seconds bring it no write. */
     if ((sim.factor == 3 && !status_of(1).aside) ||
         status_of(2).times_aside + status_of(3).times_aside > 0) {
         sim_fail(SIM_SETTLES, "the slow node, and no other, must be passed over");

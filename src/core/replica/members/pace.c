@@ -3,6 +3,9 @@
  * much slower than the rest. That member steps aside for a while: it announces STOPPED, so writes
  * leave hints for it and wait for no lease.
  *
+ * It measures its own store in the same way, since no other node waits for that when it is the
+ * primary.
+ *
  * Ticks sample the number of waiting calls, so a call that never ends counts too. */
 #include "core/replica/members/private.h"
 
@@ -16,17 +19,16 @@
 #define REST_MIN_NS    (15 * OC_NS_PER_S)
 #define NEEDED_NS      (500 * OC_NS_PER_MS)
 
-uint32_t oc_pace_begin(struct oc_seat *to, uint64_t bytes) {
+uint32_t oc_pace_begin(struct oc_load *to, uint64_t bytes) {
     uint32_t weight = (uint32_t)oc_greater(WEIGHT / (1 + bytes / CALL_BYTES), 1);
 
-    atomic_fetch_add_explicit(&to->load.waiting, weight, memory_order_relaxed);
+    atomic_fetch_add_explicit(&to->waiting, weight, memory_order_relaxed);
     return weight;
 }
 
-void oc_pace_end(struct oc_seat *to, uint32_t weight, bool failed) {
-    atomic_fetch_sub_explicit(&to->load.waiting, weight, memory_order_relaxed);
-    atomic_fetch_add_explicit(failed ? &to->load.failed : &to->load.answered, 1,
-                              memory_order_relaxed);
+void oc_pace_end(struct oc_load *to, uint32_t weight, bool failed) {
+    atomic_fetch_sub_explicit(&to->waiting, weight, memory_order_relaxed);
+    atomic_fetch_add_explicit(failed ? &to->failed : &to->answered, 1, memory_order_relaxed);
 }
 
 void oc_pace_greeted(struct peer *peer, uint64_t rtt_ns) {
@@ -40,14 +42,18 @@ bool oc_pace_is_too_slow(const struct peer *peer) {
     return peer->pace.score >= COMPLAIN_SCORE;
 }
 
-/* ---- judging the others ---- */
+/* ---- judging the members ---- */
 
-static void measure(struct peer *peer) {
+static struct oc_load *load_of(const struct oc_members *m, const struct peer *peer) {
+    return peer == m->self ? &m->r->store_load : &peer->seat->load;
+}
+
+static void measure(const struct oc_members *m, struct peer *peer) {
     struct oc_pace *p = &peer->pace;
     /* After a failed call, the write may have to wait for the member's lease. */
-    uint64_t failed_ns = atomic_exchange(&peer->seat->load.failed, 0) * WINDOW_NS;
+    uint64_t failed_ns = atomic_exchange(&load_of(m, peer)->failed, 0) * WINDOW_NS;
 
-    p->rate = atomic_exchange(&peer->seat->load.answered, 0);
+    p->rate = atomic_exchange(&load_of(m, peer)->answered, 0);
     p->latency_ns = (p->waited_ns + failed_ns) / oc_greater(p->rate, 1);
     p->busy_ns += failed_ns;
 }
@@ -61,7 +67,8 @@ static bool was_slow(const struct oc_members *m, const struct peer *peer) {
         return false;
     }
     oc_table_each (other, m) {
-        if (other != peer && (other->pace.rate > 0 || other->pace.busy_ns > 0)) {
+        if (other != peer && other != m->self &&
+            (other->pace.rate > 0 || other->pace.busy_ns > 0)) {
             others_ns = oc_lesser(others_ns, other->pace.latency_ns);
         }
     }
@@ -70,7 +77,7 @@ static bool was_slow(const struct oc_members *m, const struct peer *peer) {
     bool dropped = p->rate < p->peak_rate / 2;
     bool stalled = p->latency_ns >= STALLED_NS && (dropped || p->rate <= WINDOW_NS / SLOW_NS);
 
-    return others_ns == UINT64_MAX ? stalled
+    return others_ns == UINT64_MAX ? stalled && peer != m->self
                                    : p->latency_ns / 8 > others_ns && (dropped || stalled);
 }
 
@@ -83,14 +90,14 @@ static void judge(const struct oc_members *m, struct peer *peer) {
     } else if (!was_slow(m, peer)) {
         p->score -= p->score > 0 && oc_is_up(peer);
         p->peak_rate = oc_greater(p->rate, p->peak_rate - p->peak_rate / 16);
-    } else if (p->greeted) { /* a member that is silent is left to the leases */
+    } else if (p->greeted || peer == m->self) { /* a silent member is left to the leases */
         p->score = (unsigned)oc_lesser(p->score + SLOW_SCORE, COMPLAIN_SCORE + 1);
     }
 }
 
 static void end_window(struct oc_members *m) {
     oc_table_each (peer, m) {
-        measure(peer);
+        measure(m, peer);
     }
     oc_table_each (peer, m) {
         judge(m, peer);
@@ -135,14 +142,14 @@ static bool has_deciding_vote(const struct oc_members *m, uint64_t factor, enum 
 }
 
 void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
-    const struct peer *accuser = NULL;
+    const struct peer *accuser = oc_pace_is_too_slow(m->self) ? m->self : NULL;
     bool needed = m->factor == 1; /* some keys would have no other owner */
     bool covered = true;          /* the other owners have everything */
     uint32_t owners = 0;
     uint32_t others = 0;
 
     oc_table_each (peer, m) {
-        uint64_t waiting = atomic_load_explicit(&peer->seat->load.waiting, memory_order_relaxed);
+        uint64_t waiting = atomic_load_explicit(&load_of(m, peer)->waiting, memory_order_relaxed);
 
         peer->pace.waited_ns += waiting * step_ns / WEIGHT;
         peer->pace.busy_ns += waiting > 0 ? step_ns : 0;
