@@ -310,6 +310,7 @@ static const struct oc_kv_block *block_before(const struct operation *op,
 static bool waits_for_room(struct operation *op, const struct oc_kv_namespace *ns,
                            struct oc_kv_keys keys) {
     if (op->pace.blocks > 0 || ns->store->pooling == NULL ||
+        op->runs[op->run].claim == OC_KV_CLAIM_FREE ||
         oc_kv_store_find(ns->store, ns, oc_span(keys.hashes, keys.lengths[0])) != NULL) {
         return false;
     }
@@ -338,20 +339,21 @@ static bool prepare_items(struct operation *op, struct oc_kv_namespace *ns, stru
     oc_kv_effort_resume(&op->effort);
     while (keys->count > 0 && !ns->dropped) {
         struct oc_kv_item *item = &op->copy.items[op->copy.item_count];
-
-        if (waits_for_room(op, ns, *keys)) {
-            return true;
-        }
         const struct oc_span parent = parents->count > 0
                                           ? oc_span(parents->hashes, parents->lengths[0])
                                           : (struct oc_span){0};
         op->run += op->copy.item_count == op->runs[op->run].end;
         if (op->copy.item_count == (op->run > 0 ? op->runs[op->run - 1].end : 0)) {
             if (waits_for_catalog(op, ns, parent)) {
+                op->pace.since_ns = 0; /* this wait is not for room */
                 return true;
             }
             /* Only now, because an earlier run may have brought its parent back. */
             op->runs[op->run].claim = oc_kv_store_claim(&op->cache->store, ns, parent);
+        }
+        /* After the lookup, or the saves that continue this one would not know of its gap. */
+        if (waits_for_room(op, ns, *keys)) {
+            return true;
         }
         if (!prepare_item(op, ns, oc_span(keys->hashes, keys->lengths[0]),
                           parents->count > 0 ? &parent : NULL, block_before(op, hold), item)) {
