@@ -79,6 +79,22 @@ static void enqueue(struct oc_kv_batch *batch) {
     oc_list_push_back(&batch->path->batches, &batch->link);
 }
 
+/* No prefix reaches what was read after a damaged block. If a peer supplies that block, the
+ * rest is read again. */
+static void discard_read_ahead(const struct oc_kv_load *load) {
+    bool cut = false;
+
+    for (size_t i = 0; i < load->count; i++) {
+        struct oc_kv_block *b = load->blocks[i];
+
+        if (b == NULL) {
+            cut = true;
+        } else if (cut && b->from_ssd && b->refs == 1 && oc_kv_node_has_parent(&b->node)) {
+            oc_kv_block_discard(load->ssd->store, b);
+        }
+    }
+}
+
 static void end_load(struct oc_kv_load *load) {
     struct oc_list *link;
 
@@ -90,6 +106,9 @@ static void end_load(struct oc_kv_load *load) {
     }
     oc_list_remove(&load->link);
     oc_kv_lower_wake(&load->waiters, load->miss);
+    if (load->miss == OC_KV_LOWER_CHECKSUM || load->miss == OC_KV_LOWER_IO_ERROR) {
+        discard_read_ahead(load);
+    }
     while (load->count-- > 0) {
         if (load->blocks[load->count] != NULL) {
             oc_kv_block_unref(load->ssd->store, load->blocks[load->count]);

@@ -233,7 +233,7 @@ def test_the_blocks_after_a_damaged_one_leave_the_ssd_and_the_catalog(kv, disk):
         file.write(bytes(BLOCK))
     assert restored(blocks, keys[:10]) == data[: 5 * BLOCK]
     manager.wait_metric(ON_SSD, 5)
-    assert unreachable(manager) == [4 * BLOCK, 0]
+    assert unreachable(manager) == [0, 0]
     empty_pool(manager)
     manager.sync()
     assert manager.metric("orbitkv_catalog_store_entries") == 5
