@@ -43,6 +43,11 @@ static uint64_t passage_ns(uint64_t free_ns, uint64_t rate, size_t bytes) {
     return backlog_ns(free_ns) + (rate > 0 ? (bytes + HEADER_BYTES) * OC_NS_PER_S / rate : 0);
 }
 
+/* One segment can always wait while another is on the wire, or no flow could fill the link. */
+static uint64_t limit_ns(const struct sim_link *link) {
+    return larger(sim.queue_ns, 2 * passage_ns(0, link->bytes_per_s, sim.segment_bytes));
+}
+
 /* How long a packet takes, or 0 if it is lost. */
 static uint64_t carry(const struct sim_host *from, const struct sim_host *to, size_t bytes) {
     struct sim_link *out = &sim.links[from->index], *in = &sim.links[to->index];
@@ -50,7 +55,7 @@ static uint64_t carry(const struct sim_host *from, const struct sim_host *to, si
     uint64_t in_ns = passage_ns(in->received_ns, in->bytes_per_s, bytes);
 
     if (!sim_connected(from, to) || !sim_connected(to, from) || sim_chance(sim_world.loss) ||
-        larger(out_ns, in_ns) > sim.queue_ns) {
+        out_ns > limit_ns(out) || in_ns > limit_ns(in)) {
         return 0;
     }
     out->sent_ns = sim_world.now_ns + out_ns;

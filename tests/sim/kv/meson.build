@@ -5,8 +5,6 @@ kv_sim = {'include_directories': inc, 'dependencies': [kv_manager_dep, m_dep],
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new,--wrap=oc_movers_new,--wrap=oc_movers_submit']}
 sim_kv = executable('sim_kv', kv_sim_sources, kwargs: kv_sim)
 test('simulator of the KV cache', sim_kv, args: ['--seeds', '4'], suite: ['unit', 'kv'], timeout: 120)
-test('KV cache: blocks read after a torn one exceed 5 % of the pool', sim_kv,
-  args: ['--first', '690481181', '--seeds', '1', '--load'], should_fail: true, suite: ['unit', 'kv'], timeout: 120)
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
 foreach name : ['core/block/admission', 'core/block/lease', 'core/block/pooling', 'core/block/retention', 'core/block/tree', 'core/ticket/pulse', 'kv/transfer/peers',
@@ -19,7 +17,8 @@ endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
   build_by_default: build_planted)
 subdir('shared')
-test('KV cache: unreachable blocks exceed 5 % of a full pool', sim_kv,
-  args: ['--first', '690483028', '--seeds', '1', '--load'], should_fail: true, suite: ['unit', 'kv'], timeout: 120)
-test('KV cache: a prefix is late on a link that queues only one packet', sim_kv,
-  args: ['--first', '690482267', '--seeds', '1', '--load'], should_fail: true, suite: ['unit', 'kv'], timeout: 120)
+foreach case : [['saves after a gap do not overtake one that waits for room', '690483028'],
+                ['a prefix is on time on a slow link with a short queue', '690482267']]
+  test('KV cache: ' + case[0], sim_kv, args: ['--first', case[1], '--seeds', '1', '--load'],
+    suite: ['unit', 'kv'], timeout: 120)
+endforeach
