@@ -110,8 +110,9 @@ void oc_kv_shared_link_connect(struct oc_kv_shared *s) {
 
 void oc_kv_shared_link_cancel_all(struct oc_kv_shared *s) {
     oc_list_each (it, &s->links) {
-        const struct oc_kv_shared_link *link = OC_CONTAINER(it, struct oc_kv_shared_link, link);
+        struct oc_kv_shared_link *link = OC_CONTAINER(it, struct oc_kv_shared_link, link);
 
+        link->cancellations++;
         for (unsigned i = 0; link->refs > 0 && i <= s->cfg.lanes; i++) {
             /* If this fails, the calls end at their deadlines. */
             (void)ocache_cancel_all(i == 0 ? link->small : link->lanes[i - 1]);
@@ -134,11 +135,15 @@ static void on_returned(struct oc_letter *letter) {
     struct oc_kv_shared_call *call = OC_CONTAINER(letter, struct oc_kv_shared_call, letter);
     struct oc_kv_shared_link *link = call->link;
     struct oc_metrics *metrics = link->shared->metrics;
-    int code = call->error.code;
 
+    if (call->error.code == OC_E_CANCELLED && call->cancellations == link->cancellations) {
+        call->error.code = OC_E_ABORTED;
+    }
+    int code = call->error.code;
     oc_kv_observe(metrics, OC_KV_H_CALL_TIME, call->op, oc_mono_ns() - call->began_ns);
     oc_kv_count(metrics, OC_KV_H_FAILURES, call->op,
-                code != 0 && code != OC_E_NOT_FOUND && code != OC_E_PRECONDITION);
+                code != 0 && code != OC_E_NOT_FOUND && code != OC_E_PRECONDITION &&
+                    code != OC_E_CANCELLED);
     call->done(call);
     unref(link);
 }
@@ -149,6 +154,7 @@ void oc_kv_shared_call_begin(struct oc_kv_shared *s, struct oc_kv_shared_call *c
     *call = (struct oc_kv_shared_call){.letter = {.fn = on_returned},
                                        .link = s->link,
                                        .op = op,
+                                       .cancellations = s->link->cancellations,
                                        .began_ns = oc_mono_ns(),
                                        .done = done};
     s->link->refs++;

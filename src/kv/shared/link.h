@@ -15,6 +15,7 @@ struct oc_kv_shared_link {
     size_t refs; /* its calls, and one while it is the tier's current link */
     struct ocache_client *small, *lanes[OC_KV_SHARED_LANES_MAX];
     unsigned next_lane;
+    unsigned cancellations;    /* of all its calls */
     struct ocache_error error; /* of its opening */
 };
 
@@ -23,8 +24,11 @@ struct oc_kv_shared_call {
     struct oc_letter letter;
     struct oc_kv_shared_link *link;
     enum oc_kv_shared_op op;
+    unsigned cancellations; /* of its link, when it began */
     uint64_t began_ns;
-    struct oc_error error; /* its code is 0 after a success */
+    /* Its code is 0 after a success, and OC_E_CANCELLED only if we have cancelled all calls. Other
+     * cancellations, such as a server's, are OC_E_ABORTED. */
+    struct oc_error error;
     void (*done)(struct oc_kv_shared_call *call);
 };
 

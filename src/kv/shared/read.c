@@ -267,7 +267,7 @@ static void on_fetched(struct oc_kv_shared_call *call) {
     struct oc_kv_shared *s = f->shared;
     int code = call->error.code;
 
-    if (code == OC_E_CANCELLED && f->stalled) {
+    if (code == OC_E_ABORTED && f->stalled) {
         code = oc_error_set(&call->error, OC_E_DEADLINE, "the object cache sends too slowly");
     }
     if (code != 0 && code != OC_E_NOT_FOUND && code != OC_E_DATA_LOSS) {

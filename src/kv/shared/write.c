@@ -149,7 +149,7 @@ static void write_end(struct write *w, bool stored) {
         oc_kv_count(s->metrics, OC_KV_H_PACKS, 0, 1);
         s->root.wrote_blocks = true;
     } else {
-        retry_all(s, r, w->call.error.code != 0);
+        retry_all(s, r, w->call.error.code != 0 && w->call.error.code != OC_E_CANCELLED);
     }
     s->write_count--;
     s->writing_blocks -= r->count;

@@ -22,7 +22,16 @@
 /* A query that is cut off in its last read has waited for a lookup and ten windows. */
 #define QUERY_NS (20 * OC_NS_PER_MS * TIMEOUT_MS)
 
-enum promise { KEPT, RIGHT_BYTES, DROPS_HOLD, QUERIES_END, NO_PINS, BEGINNINGS_STAY, REFILLS };
+enum promise {
+    KEPT,
+    RIGHT_BYTES,
+    DROPS_HOLD,
+    QUERIES_END,
+    NO_PINS,
+    BEGINNINGS_STAY,
+    REFILLS,
+    BACKS_OFF
+};
 
 struct query {
     struct oc_kv_lower_waiter waiter;
@@ -359,10 +368,23 @@ static void refill(void) {
     expect(reader->queries->got == TALK_BLOCKS, REFILLS);
 }
 
+static void outage(void) {
+    struct manager *m = &sim.managers[2];
+
+    sim_objects.failure_percent = 100;
+    for (query_begin(m, m->queries, UINT16_MAX, 1); m->queries->ns != NULL;) {
+        sim_run_ms(1);
+    }
+    expect(oc_kv_shared_problem(&m->shared) != NULL, BACKS_OFF);
+    sim_objects.failure_percent = 0;
+}
+
 static enum promise run(uint64_t seed) {
     memset(&sim, 0, sizeof sim);
     sim_world_init(seed);
-    sim_objects = (struct sim_objects){.capacity_bytes = (200 + sim_below(200)) << 10};
+    sim_objects =
+        (struct sim_objects){.capacity_bytes = (200 + sim_below(200)) << 10,
+                             .failure_code = seed % 2 == 0 ? OCACHE_UNAVAILABLE : OCACHE_CANCELLED};
     for (size_t i = 0; i < SIM_MANAGERS; i++) {
         start(&sim.managers[i]);
     }
@@ -370,6 +392,7 @@ static enum promise run(uint64_t seed) {
     growth();
     absence();
     refill();
+    outage();
     for (size_t i = 0; i < SIM_MANAGERS; i++) {
         stop(&sim.managers[i]);
     }
@@ -386,7 +409,8 @@ static const char *const promises[] = {"",
                                        "a query ends in time",
                                        "writes pin at most one pack",
                                        "a chain that is in use keeps its beginning",
-                                       "a chain that is in use returns to an emptied tier"};
+                                       "a chain that is in use returns to an emptied tier",
+                                       "queries skip a tier whose calls fail"};
 
 static bool find(enum oc_plant plant, const char *bug, enum promise promise) {
     for (uint64_t seed = 1; seed <= PLANT_SEEDS; seed++) {

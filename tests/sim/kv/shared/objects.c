@@ -160,7 +160,7 @@ static void execute(struct call *c) {
     if (acts && c->piece != NULL) {
         stream(c, &result, fails);
     }
-    result.code = c->forced != 0 ? c->forced : fails ? OCACHE_UNAVAILABLE : result.code;
+    result.code = c->forced != 0 ? c->forced : fails ? sim_objects.failure_code : result.code;
     oc_list_remove(&c->link);
     c->ended = true;
     c->done(c->user, &result);

@@ -24,6 +24,7 @@ void sim_run_ms(uint64_t ms);
 struct sim_objects {
     uint64_t capacity_bytes, evictions;
     unsigned failure_percent; /* of calls; a failed write may take effect */
+    int failure_code;
     /* A manager's address is its number, as one digit. Its calls then end at their deadlines. */
     bool cut_off[SIM_MANAGERS];
 };
