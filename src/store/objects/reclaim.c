@@ -460,9 +460,9 @@ static uint64_t records_end(struct oc_objects *s, const struct oc_segment *seg) 
         oc_segment_footer(&s->log, h, size, &bytes, &info) == 0) {
         end = info.data_end;
         free(bytes);
-    } else if (size > 0 && oc_seglog_is_durable(&s->log, (struct oc_log_pos){seg->id, size}) &&
-               s->log.disk->sync(h->file, NULL) == 0) {
-        end = size;
+    } else if (size > 0 && oc_seglog_is_durable(&s->log, (struct oc_log_pos){seg->id, size})) {
+        end = s->log.disk->sync(h->file, NULL) == 0 ? size : 0;
+        oc_n_add(&s->log.n.sync_failures, end == 0);
     }
     oc_handle_put(h);
     return end;
