@@ -187,10 +187,10 @@ def test_the_under_replicated_share_is_an_upper_bound_while_members_fill(replica
 
 def test_a_join_names_only_the_member_that_is_down(replicas):
     r = replicas(3, 2)
-    one, _, three = r.nodes
+    one, two, three = r.nodes
     settled(r.nodes)
     three.kill()
-    wait_for(lambda: " down " in members(one)["node2"], 60, "the verdict")
+    wait_for(lambda: all(" down " in members(n)["node2"] for n in (one, two)), 60, "the verdict")
     r.write(one, count=60)
     r.add()
     wait_for(lambda: members(one).get("node3", "").startswith("joining"), 60, "the join")
