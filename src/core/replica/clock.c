@@ -12,6 +12,10 @@ static uint64_t running_us(struct oc_replica *r) {
     return oc_replica_now_ns(r) / OC_NS_PER_US + atomic_load(&r->offset_us);
 }
 
+uint64_t oc_clock_wall(const struct oc_replica *r) {
+    return r->env.wall_ns(r->env.ctx) / OC_NS_PER_US << 8;
+}
+
 uint64_t oc_clock_peek(struct oc_replica *r) {
     return oc_greater(running_us(r), atomic_load(&r->last_us)) << 8;
 }

@@ -24,8 +24,8 @@ int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_
     r->key = oc_seat_key(cfg->id);
     r->ticked_ns = oc_replica_now_ns(r);
     r->started_stamp = cfg->newest_stamp;
-    (void)oc_clock_see(r, oc_greater(env->wall_ns(env->ctx) / OC_NS_PER_US << 8,
-                                     cfg->newest_stamp)); /* there is nobody to tell yet */
+    (void)oc_clock_see(
+        r, oc_greater(oc_clock_wall(r), cfg->newest_stamp)); /* there is nobody to tell yet */
     oc_map_init(&r->pending, PENDING_MAX, oc_clock_peek(r));
     oc_list_init(&r->pending_list);
     oc_list_init(&r->purges);

@@ -126,6 +126,8 @@ uint64_t oc_clock_read(struct oc_replica *r);
 uint64_t oc_clock_peek(struct oc_replica *r); /* may repeat */
 /* Later readings are greater than `stamp`. Returns how far the clock moved, in microseconds. */
 uint64_t oc_clock_see(struct oc_replica *r, uint64_t stamp);
+/* The wall clock as a stamp. */
+uint64_t oc_clock_wall(const struct oc_replica *r);
 
 /* serve.c: brackets a stamped write to the store, so that a purge can wait for it.
  * `generation` is of the layout that admitted it. */

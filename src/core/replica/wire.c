@@ -108,6 +108,7 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, stored_until_s, UINT64_MAX),
     NUMBER(oc_journal_record, lone, 1),
     NUMBER(oc_journal_record, ownerless_stamp, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, lead, OC_STAMP_MAX),
 };
 
 static const struct {

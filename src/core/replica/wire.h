@@ -180,6 +180,7 @@ struct oc_journal_record {
     uint64_t stored_until_s;  /* state: as in struct oc_members */
     uint64_t lone;            /* likewise */
     uint64_t ownerless_stamp; /* like apart_stamp */
+    uint64_t lead;            /* with `progress`: of stamps over the wall clock */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

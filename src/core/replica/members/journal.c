@@ -38,6 +38,11 @@ static int put_record(struct oc_members *m, struct oc_buf *out,
     oc_buf_init(&witnessed, SIZE_MAX);
     int rc = with_members ? oc_progress_save(m, &witnessed) : 0;
 
+    if (record->progress != 0) {
+        uint64_t wall = oc_clock_wall(m->r);
+
+        full.lead = oc_greater(oc_clock_peek(m->r), wall) - wall;
+    }
     full.witnessed = oc_buf_span(&witnessed);
     rc = rc != 0 ? rc : oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES);
     rc = rc != 0 ? rc : oc_wire_put(out, 0, OC_WIRE_RECORD, &full);
@@ -315,6 +320,7 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
         disputed = record.held.len > 0 ? record.disputed != 0 : disputed;
         m->settled = record.settled != 0 ? record.settled : m->settled;
         witnessed = record.witnessed.len > 0 ? record.witnessed : witnessed;
+        m->progress.lead = record.progress != 0 ? record.lead : m->progress.lead;
         oc_progress_advance(m->r, record.progress);
     }
     if (state.len > 0) {

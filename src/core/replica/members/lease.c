@@ -45,7 +45,7 @@ static void set_liveness(struct oc_members *m, struct peer *peer, enum oc_livene
 /* Our own wall clock counts only once another member has sent it back, so that a step of it cannot
  * put our stamps ahead of a stand-in's. */
 static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
-    uint64_t wall = oc_lesser(m->r->env.wall_ns(m->r->env.ctx) / OC_NS_PER_US << 8, OC_STAMP_MAX);
+    uint64_t wall = oc_lesser(oc_clock_wall(m->r), OC_STAMP_MAX);
     uint64_t role = m->self->row.role;
     /* A pass leaves out the members that are down, so it says nothing to them. */
     uint64_t flags =
@@ -232,8 +232,7 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
         }
     }
     if (alone) {
-        (void)oc_clock_see(m->r, m->r->env.wall_ns(m->r->env.ctx) / OC_NS_PER_US
-                                     << 8); /* nobody to tell */
+        (void)oc_clock_see(m->r, oc_clock_wall(m->r)); /* nobody to tell */
     }
     check_shut_out(m, alone);
     replace_absent(m);

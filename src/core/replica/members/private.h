@@ -152,6 +152,7 @@ struct oc_members {
 
     struct {
         uint64_t at_start, reset_at;
+        uint64_t lead; /* from the journal */
     } progress;
     struct {
         uint64_t window_ns;         /* how much of it has passed */

@@ -37,9 +37,13 @@ static void reset(struct oc_members *m, uint64_t factor, struct oc_span witness)
 void oc_progress_start(struct oc_members *m, bool known) {
     m->progress.at_start = oc_greater(oc_greater(m->r->progress, m->r->started_stamp), 1);
     m->progress.reset_at = oc_greater(m->progress.reset_at, 1);
-    /* Stamps may have run ahead of the wall clock, and no member may remember the lost ones. */
+    /* Stamps may have run ahead of the wall clock, and no member may remember the lost ones. The
+     * limit is for a wall clock that the reboot has corrected. */
     if (m->r->cfg.lost_writes) {
-        (void)oc_clock_see(m->r, m->progress.at_start + WRITEBACK); /* nobody to tell yet */
+        uint64_t ahead = oc_clock_wall(m->r) + m->progress.lead;
+
+        (void)oc_clock_see(
+            m->r, oc_lesser(ahead, m->progress.at_start + WRITEBACK)); /* nobody to tell yet */
     }
     if (!known && m->r->cfg.empty) {
         mark_reset(m); /* it may replace a lost disk */
