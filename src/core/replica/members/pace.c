@@ -77,7 +77,11 @@ static bool was_slow(const struct oc_members *m, const struct peer *peer) {
     bool dropped = p->rate < p->peak_rate / 2;
     bool stalled = p->latency_ns >= STALLED_NS && (dropped || p->rate <= WINDOW_NS / SLOW_NS);
 
-    return others_ns == UINT64_MAX ? stalled && peer != m->self
+    /* Our store comes first, so it has the queue even among equal disks. */
+    if (peer == m->self) {
+        return stalled && p->latency_ns / 8 > others_ns;
+    }
+    return others_ns == UINT64_MAX ? stalled
                                    : p->latency_ns / 8 > others_ns && (dropped || stalled);
 }
 
