@@ -67,7 +67,8 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
         .flags =
             oc_merge_flags(m) | OC_HELLO_LENDS | (m->evicts ? OC_HELLO_EVICTS : 0) |
             (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) | flags |
-            (m->split.apart ? OC_HELLO_APART : 0) | (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
+            (m->r->ticked_ns < m->split.apart_until_ns ? OC_HELLO_APART : 0) |
+            (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
             (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(m, to) ? OC_HELLO_UNSURE : 0) |
             (to->failed ? OC_HELLO_CUT_OFF : 0) | (to->missed ? OC_HELLO_MISSED : 0) |

@@ -125,10 +125,10 @@ struct oc_members {
         bool lone;         /* see OC_HELLO_LONE */
         bool spoiled;      /* the log lacks a write */
         bool suspected;    /* in this run a member has timed out, or was removed without a drain */
-        bool apart;        /* see OC_HELLO_APART */
         bool replayed;     /* since the last reunion, or since this node began to join again */
         bool disputed;     /* the log is to be replayed, and again until all members are up */
         bool no_owner;     /* no owner is up, so joining members serve */
+        uint64_t apart_until_ns;  /* see OC_HELLO_APART */
         uint64_t ownerless_stamp; /* of the last write meanwhile; 0 once an owner and all others are
                                      back */
         bool lapse_due;           /* it is to be counted in our row, from next_lapse_ns on */

@@ -103,7 +103,7 @@ static bool side_knows_more(const struct oc_members *m, const struct peer *other
     oc_table_each (peer, m) {
         if (peer != other && oc_is_up(peer) && peer->row.role != OC_ROLE_JOINING &&
             (peer->flags & OC_HELLO_APART) != 0) {
-            return !m->split.apart;
+            return m->r->ticked_ns >= m->split.apart_until_ns;
         }
     }
     return false;

@@ -198,7 +198,6 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
 
     m->split.unlogged = 0;
     m->split.no_owner = true;
-    m->split.apart = false;
     oc_table_each (peer, m) {
         uint64_t before = peer->row.split;
 
@@ -211,7 +210,10 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
         }
         lone = lone && (peer == m->self || (peer->row.role == OC_ROLE_JOINING && !oc_is_up(peer)));
         m->split.suspected = m->split.suspected || peer->timed_out;
-        m->split.apart = m->split.apart || (peer->timed_out && oc_is_member(peer));
+        /* It outlasts the member's removal until the others have that row. */
+        if (peer->timed_out && oc_is_member(peer)) {
+            m->split.apart_until_ns = now_ns + oc_lease_ns(m);
+        }
         changed = changed || peer->row.split != before;
         logged += peer->row.split == OC_SPLIT_LOGGED;
         removed += peer->row.split == OC_SPLIT_LOGGED && !oc_is_member(peer);
