@@ -323,6 +323,9 @@ static bool waits_for_catalog(struct operation *op, struct oc_kv_namespace *ns,
                               struct oc_span parent) {
     struct run *run = &op->runs[op->run];
 
+    if (run->doubted && op->pace.since_ns != 0) {
+        return false; /* it has its answer, and waits for room */
+    }
     /* The save that brings its parent may be waiting itself, and then be refused. */
     bool follows = op->run == 0 && (run->doubted || ns->store->open_gaps > 0) &&
                    oc_kv_store_expects(ns, parent);
