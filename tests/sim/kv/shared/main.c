@@ -371,6 +371,7 @@ static void refill(void) {
 static void outage(void) {
     struct manager *m = &sim.managers[2];
 
+    OC_CHECK(oc_kv_shared_problem(&m->shared) == NULL);
     sim_objects.failure_percent = 100;
     for (query_begin(m, m->queries, UINT16_MAX, 1); m->queries->ns != NULL;) {
         sim_run_ms(1);
