@@ -151,7 +151,8 @@ struct oc_members {
     unsigned settled_due;
 
     struct {
-        uint64_t at_start, reset_at;
+        uint64_t at_start; /* 0 once a member has witnessed more */
+        uint64_t reset_at;
         uint64_t lead; /* from the journal */
     } progress;
     struct {

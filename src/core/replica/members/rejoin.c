@@ -129,12 +129,15 @@ void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc
         peer->row.birth != h->birth || (h->removed_birth < own->birth && !unknown)) {
         return;
     }
+    /* A data directory that has gone back in time may have lost the sender's row. */
+    bool known = peer->acquaintance == OC_PEER_KNOWN ||
+                 (peer->acquaintance == OC_PEER_EARLY_STRANGER && m->progress.at_start == 0);
     struct oc_removal_facts facts = {
         .standing = !oc_is_member(peer) ? OC_SENDER_REMOVED
                     : peer->acquaintance == OC_PEER_EARLY_STRANGER && peer->down_ns > TURN_UP_NS
                         ? OC_SENDER_SUCCESSOR
-                    : peer->timed_out || peer->acquaintance != OC_PEER_KNOWN ? OC_SENDER_APART
-                                                                             : OC_SENDER_IN_TOUCH,
+                    : peer->timed_out || !known ? OC_SENDER_APART
+                                                : OC_SENDER_IN_TOUCH,
         .drained = oc_may_end_drain(m) && (h->flags & OC_HELLO_DRAINED) != 0,
         .awaits_their_size = oc_is_member(peer) && peer->row.split == OC_SPLIT_UNLOGGED &&
                              (h->flags & OC_HELLO_UNSURE) != 0,
