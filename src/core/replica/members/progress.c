@@ -10,6 +10,8 @@
 /* As a difference of stamps, 35 s: Linux writes pages back once they have been dirty for 30 s, and
  * looks for them every 5 s. */
 #define WRITEBACK (UINT64_C(35000000) << 8)
+/* If a lead comes from a fast clock, it grows by up to 10 % of the second between two records. */
+#define LEAD_GROWTH (UINT64_C(100000) << 8)
 
 static void mark_reset(struct oc_members *m) {
     oc_progress_advance(m->r, oc_clock_read(m->r));
@@ -40,7 +42,8 @@ void oc_progress_start(struct oc_members *m, bool known) {
     /* Stamps may have run ahead of the wall clock, and no member may remember the lost ones. The
      * limit is for a wall clock that the reboot has corrected. */
     if (m->r->cfg.lost_writes) {
-        uint64_t ahead = oc_clock_wall(m->r) + m->progress.lead;
+        uint64_t ahead =
+            oc_clock_wall(m->r) + m->progress.lead + oc_lesser(m->progress.lead, LEAD_GROWTH);
 
         (void)oc_clock_see(
             m->r, oc_lesser(ahead, m->progress.at_start + WRITEBACK)); /* nobody to tell yet */
