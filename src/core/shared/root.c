@@ -10,6 +10,8 @@
 #define MARK_BYTES (sizeof MARK_TEXT - 1)
 /* Above any clock, and below what a stored table may hold. */
 #define FLOOR_MAX (UINT64_C(1) << 62)
+/* Stands for any generation that was never read. Real ones are odd. */
+#define UNSEEN_GENERATION 2u
 
 void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns) {
     if (now_ns < p->until_ns) {
@@ -73,7 +75,7 @@ static void hold(struct oc_kv_root *r, uint64_t version, uint64_t began_ns, uint
 
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
                                        struct oc_span value, uint64_t began_ns, uint64_t now_ns,
-                                       uint64_t random, uint8_t *put) {
+                                       uint64_t fresh, uint8_t *put) {
     struct oc_kv_root_step step = {0};
     struct oc_kv_epochs stored, drops;
     uint64_t generation = 0;
@@ -82,6 +84,9 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
     if (code == OC_E_UNIMPLEMENTED) {
         oc_kv_root_lost(r);
         return (struct oc_kv_root_step){.foreign = true};
+    }
+    if (code == 0 && r->generation == 0 && r->had_blocks && generation >= r->started) {
+        r->generation = UNSEEN_GENERATION;
     }
     step.raised = mark(&store->epochs, r->generation);
     if (code == 0) {
@@ -98,7 +103,7 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         step.restored = true;
         generation = r->generation;
     } else {
-        generation = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 1 : random | 1;
+        generation = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 1 : fresh | 1;
         oc_kv_root_lost(r);
     }
     copy_drops(&drops, &store->epochs);

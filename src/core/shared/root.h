@@ -11,7 +11,8 @@
  * Blocks whose drop was lost may then remain in pools and on SSDs. So a manager marks each
  * generation that it uses with an entry in its epochs. The mark goes wherever its blocks can go: to
  * its SSDs and its peers, but not the root. It is just above the floor, so a drop of all names
- * removes it. */
+ * removes it. A manager that has held blocks without ever reaching the root may have missed a
+ * whole generation, unless the one that it finds is older than its start. */
 #ifndef OC_CORE_SHARED_ROOT_H
 #define OC_CORE_SHARED_ROOT_H
 
@@ -32,9 +33,11 @@ struct oc_kv_pause {
 
 void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns);
 
-/* Zeroed but for `timeout_ns`, it has not read the root. */
+/* Zeroed but for `timeout_ns` and `started`, it has not read the root. */
 struct oc_kv_root {
     uint64_t timeout_ns; /* of a read */
+    uint64_t started;    /* oc_kv_generation at the start of the manager */
+    bool had_blocks;     /* set by the driver: while the root was out of reach */
     uint64_t generation; /* 0: none is known */
     uint64_t seen_ns;    /* when the last read that found it was sent */
     uint64_t valid_until_ns;
@@ -46,6 +49,11 @@ struct oc_kv_root {
     struct oc_kv_pause pause;
 };
 
+/* Generations are ordered by the millisecond in which they began. */
+static inline uint64_t oc_kv_generation(uint64_t wall_ns, uint64_t random) {
+    return wall_ns / OC_NS_PER_MS << 22 | random >> 42;
+}
+
 /* The result of a read. */
 struct oc_kv_root_step {
     bool foreign;  /* a newer release has written it; nothing else is set */
@@ -56,11 +64,11 @@ struct oc_kv_root_step {
     size_t to_put; /* bytes to put if the root is still as it was read; or 0 */
 };
 
-/* `value` is empty if there is no root. `began_ns` is when the read was sent. `put` has room for
- * OC_KV_ROOT_BYTES_MAX. */
+/* `value` is empty if there is no root. `began_ns` is when the read was sent. `fresh` is for a new
+ * generation. `put` has room for OC_KV_ROOT_BYTES_MAX. */
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
                                        struct oc_span value, uint64_t began_ns, uint64_t now_ns,
-                                       uint64_t random, uint8_t *put);
+                                       uint64_t fresh, uint8_t *put);
 /* A read of the root has failed. */
 void oc_kv_root_lost(struct oc_kv_root *r);
 /* A call for a query has failed. */

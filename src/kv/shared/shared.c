@@ -55,6 +55,7 @@ const char *oc_kv_shared_problem(const struct oc_kv_shared *s) {
 
 static void note_absence(struct oc_kv_shared *s, const struct oc_error *err) {
     oc_kv_root_lost(&s->root);
+    s->root.had_blocks = s->store->sequence > 0;
     note_failure(s, err);
 }
 
@@ -136,7 +137,7 @@ static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
         note_absence(s, &foreign);
     }
     if (step.renewed) {
-        oc_log(OC_LOG_WARN, "the shared tier has lost its root, and has started empty");
+        oc_log(OC_LOG_WARN, "the shared tier has lost its root or is new, and has started empty");
         oc_kv_memo_forget_all(&s->backlog.memo);
         /* Calls in flight use the old generation's keys, and one that hangs would hold up the
          * refill. */
@@ -169,8 +170,9 @@ static void on_root_read(struct oc_kv_shared_call *call) {
     if (call->error.code != 0) {
         note_absence(s, &call->error);
     } else if (s->phase != OC_KV_SHARED_CLOSING) {
-        step = oc_kv_root_read(&s->root, s->store, oc_span(p->value, p->len), call->began_ns,
-                               oc_mono_ns(), oc_random_seed(), p->put);
+        step = oc_kv_root_read(
+            &s->root, s->store, oc_span(p->value, p->len), call->began_ns, oc_mono_ns(),
+            oc_kv_generation(oc_loop_now(s->loop).wall_ns, oc_random_seed()), p->put);
         apply(s, step);
     }
     if (step.to_put > 0) {
@@ -354,6 +356,7 @@ int oc_kv_shared_open(struct oc_kv_shared *s, const struct oc_kv_shared_config *
 void oc_kv_shared_start(struct oc_kv_shared *s, struct oc_loop *loop) {
     if (oc_kv_shared_on(s)) {
         s->loop = loop;
+        s->root.started = oc_kv_generation(oc_loop_now(loop).wall_ns, 0);
         oc_timer_init(&s->work, loop, on_work);
         oc_timer_init(&s->resume, loop, oc_kv_shared_on_resume);
         s->store->on_use = on_use;

@@ -109,6 +109,9 @@ def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
 
 
 def test_a_long_prefix_takes_few_objects_and_few_calls(kv, node):
+    first = kv.manager(*shared(node))
+    first.wait_metric(FAILING, 0)  # The root exists.
+    assert first.stop() == 0
     assert node.stop() == 0  # So the packs do not depend on how fast the save arrives.
     a, keys, data = kv.manager(*shared(node)), hashes(3000), payload(3000 * 8 * KIB)
     assert model(a, 8 * KIB).save(Chain(keys), data) == 3000
@@ -485,6 +488,21 @@ def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, n
     code, out = run_cli(c, capsys, "doctor")
     assert (code, "ok      shared tier" in out) == (0, True)
     assert "SHARED HITS" in run_cli(c, capsys, "status")[1]
+
+
+def test_a_manager_that_never_saw_the_lost_root_does_not_share_its_older_blocks(kv, node):
+    assert node.stop() == 0
+    a = kv.manager(*shared(node))
+    old = hashes(4, 1)
+    assert model(a).save(old, payload(4 * BLOCK)) == 4
+    # This waits for the object cache, for longer than a drop takes elsewhere.
+    assert a.post(f"/cache/drop?namespace={'0' * 64}")[0] == 503
+    node.start()
+    a.wait_metric(FAILING, 0)
+    new, data = store(a, 4, 2)
+    assert a.stop() == 0
+    b = model(kv.manager(*shared(node)))
+    assert (restored(b, old), restored(b, new)) == (b"", data)
 
 
 def test_a_cluster_of_factor_2_serves_every_block_after_a_node_is_killed(kv):
