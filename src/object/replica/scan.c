@@ -118,8 +118,9 @@ static bool agrees(const struct oc_layout *l, struct oc_span epoch) {
            (epoch.len == 0 || oc_span_equal(epoch, oc_span_str(own)));
 }
 
-/* A node that is catching up is the primary of keys whose other owners are down or behind too.
- * Their values may still be on the way, and a page would leave them out. */
+/* A node that is catching up is the primary of keys whose other owners are down or behind too. At
+ * factor 1 that is only so without a stand-in. Their values may still be on the way, and a page
+ * would leave them out. */
 static bool awaits_values(const struct oc_layout *l) {
     uint32_t behind = 0;
     uint32_t complete_owners = 0;
@@ -132,8 +133,8 @@ static bool awaits_values(const struct oc_layout *l) {
         behind += lacks;
         complete_owners += !lacks && m->role != OC_ROLE_JOINING;
     }
-    return l->factor > 1 && l->members[l->self].presence == OC_PRESENCE_CATCHING_UP &&
-           (behind >= l->factor || complete_owners == 0);
+    return l->members[l->self].presence == OC_PRESENCE_CATCHING_UP &&
+           ((l->factor > 1 && behind >= l->factor) || complete_owners == 0);
 }
 
 static void route_scan(struct oc_replica_request *rq) {
