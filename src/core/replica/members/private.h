@@ -106,6 +106,7 @@ struct oc_members {
     uint64_t usurper_birth; /* above our own: the members take another process for this node */
     bool layout_due;        /* liveness or a row changed */
     bool fold_doubts;       /* a member that we doubt was removed */
+    bool refill_due;        /* ... and entries were dropped for that */
     bool tentative;         /* some held range may be */
     bool drop_tentative;    /* a member has reported a lapse */
     bool has_ticked;        /* so it knows its contacts */

@@ -135,8 +135,7 @@ void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role rol
         m->split.spoiled = true;
         oc_merge_limit(m, 0);
     }
-    /* A drain ends only when no member has hints. */
-    m->fold_doubts = m->fold_doubts || (peer->doubt_seq != 0 && !oc_was_drained(&peer->row));
+    m->fold_doubts = m->fold_doubts || peer->doubt_seq != 0;
     peer->doubt_seq = 0;
     peer->may_owe = false;
     peer->row.tokens = OC_SPAN_EMPTY;

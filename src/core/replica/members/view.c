@@ -31,7 +31,9 @@ struct holding {
 };
 
 static void fold_doubt(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
-    (void)arg;
+    struct oc_members *m = arg;
+
+    m->refill_due = m->refill_due || plan->doubt_seq > range->since;
     range->since = oc_greater(range->since, plan->doubt_seq);
 }
 
@@ -132,7 +134,7 @@ static int compute_held(struct holding *h, struct oc_layout *l) {
     oc_buf_init(&folded, SIZE_MAX);
     oc_buf_init(&held, SIZE_MAX);
     if (m->fold_doubts && m->r->layout != NULL) {
-        rc = oc_layout_hold(m->r->layout, before, count, fold_doubt, NULL, &folded);
+        rc = oc_layout_hold(m->r->layout, before, count, fold_doubt, m, &folded);
         before = (void *)folded.data;
         count = folded.len / sizeof *before;
     }
@@ -224,7 +226,9 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
         oc_members_log(m, true, "another node lost its hints; dropping the values shared with it",
                        OC_SPAN_EMPTY);
     }
-    *ret_gained = h.gained;
+    /* A fill does not wait for members that are down. */
+    *ret_gained = h.gained || (m->refill_due && l->all_up);
+    m->refill_due = m->refill_due && !l->all_up;
     return l;
 }
 
