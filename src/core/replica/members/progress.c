@@ -10,7 +10,8 @@
 /* As a difference of stamps, 35 s: Linux writes pages back once they have been dirty for 30 s, and
  * looks for them every 5 s. */
 #define WRITEBACK (UINT64_C(35000000) << 8)
-/* If a lead comes from a fast clock, it grows by up to 10 % of the second between two records. */
+/* If a lead comes from a fast clock, it grows by up to 10 %. This covers one second; more would put
+ * the nodes of a split too far apart. */
 #define LEAD_GROWTH (UINT64_C(100000) << 8)
 
 static void mark_reset(struct oc_members *m) {
