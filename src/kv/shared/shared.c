@@ -55,7 +55,6 @@ const char *oc_kv_shared_problem(const struct oc_kv_shared *s) {
 
 static void note_absence(struct oc_kv_shared *s, const struct oc_error *err) {
     oc_kv_root_lost(&s->root);
-    s->root.had_blocks = s->store->sequence > 0;
     note_failure(s, err);
 }
 
@@ -170,6 +169,7 @@ static void on_root_read(struct oc_kv_shared_call *call) {
     if (call->error.code != 0) {
         note_absence(s, &call->error);
     } else if (s->phase != OC_KV_SHARED_CLOSING) {
+        s->root.had_blocks = s->outage && s->store->sequence > 0;
         step = oc_kv_root_read(
             &s->root, s->store, oc_span(p->value, p->len), call->began_ns, oc_mono_ns(),
             oc_kv_generation(oc_loop_now(s->loop).wall_ns, oc_random_seed()), p->put);

@@ -490,13 +490,12 @@ def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, n
     assert "SHARED HITS" in run_cli(c, capsys, "status")[1]
 
 
-def test_a_manager_that_never_saw_the_lost_root_does_not_share_its_older_blocks(kv, node):
+def test_blocks_that_are_older_than_the_first_root_are_not_shared(kv, node):
+    """The manager cannot tell whether an earlier root has recorded their drop."""
     assert node.stop() == 0
     a = kv.manager(*shared(node))
     old = hashes(4, 1)
     assert model(a).save(old, payload(4 * BLOCK)) == 4
-    # This waits for the object cache, for longer than a drop takes elsewhere.
-    assert a.post(f"/cache/drop?namespace={'0' * 64}")[0] == 503
     node.start()
     a.wait_metric(FAILING, 0)
     new, data = store(a, 4, 2)
