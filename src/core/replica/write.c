@@ -129,17 +129,22 @@ static void reset_targets(struct oc_replica_write *w, bool retry_failed) {
 
 /* A party that is new since the write began may lack a later write or purge of the key that is
  * already acknowledged. It must not get this value instead. */
-static void drop_value_if_replaced(struct oc_replica_write *w) {
+static void drop_value_if_replaced(struct oc_replica_write *w, bool party) {
     struct oc_replica *r = w->io->replica;
     struct oc_copy own;
 
     oc_replica_lock(r);
     bool purged = oc_is_purged(r, w->item.key, w->item.stamp);
+    bool overtaken = w->tracked && !oc_pending_has(r, w->item.key, w->item.stamp);
 
     oc_replica_unlock(r);
-    if (w->item.kind == OC_COPY_VALUE &&
-        (purged || (r->env.peek(r->env.ctx, w->item.key, &own) && own.stamp > w->item.stamp &&
-                    oc_pending_hold(r, w->item.key, own.stamp) == 0))) {
+    /* Without an entry, a later write may have been evicted or have expired. */
+    bool replaced =
+        r->env.peek(r->env.ctx, w->item.key, &own)
+            ? own.stamp > w->item.stamp && oc_pending_hold(r, w->item.key, own.stamp) == 0
+            : party || overtaken;
+
+    if (w->item.kind == OC_COPY_VALUE && (purged || replaced)) {
         w->item.kind = OC_COPY_MISSING;
         w->item.value = w->item.content_type = OC_SPAN_EMPTY;
         w->push = false;
@@ -152,7 +157,7 @@ static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
         oc_layout_plan(l, oc_fnv1a32(w->item.key), &w->plan);
     }
     if (!is_purge(w) && l->generation != w->generation) {
-        drop_value_if_replaced(w);
+        drop_value_if_replaced(w, oc_plan_bit(&w->plan, l->self) != 0);
     }
     uint32_t count = is_purge(w) ? l->count : w->plan.count;
 
