@@ -211,9 +211,19 @@ static void complete_overdue(struct oc_replica_io *io) {
     r->jobs->taking = false;
 }
 
+/* Values are delivered at a limited rate, while a member that lacks a hint gets no lease. */
+static void interrupt_delivery(struct oc_job *job) {
+    if (job->kind != NULL && !job->urgent) {
+        oc_replica_lock(job->r);
+        job->slice.failed |= oc_hints_next_member(job->r->members, 0, OC_OWED_UNTOLD) != 0;
+        oc_replica_unlock(job->r);
+    }
+}
+
 void oc_jobs_run(struct oc_replica_io *io) {
     struct oc_jobs *jobs = io->replica->jobs;
 
+    interrupt_delivery(&jobs->hints);
     try_start(io, &jobs->purge);
     try_start(io, &jobs->hints);
     try_start(io, &jobs->pass);
