@@ -378,8 +378,10 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
         }
     }
     pthread_mutex_unlock(&log->clock_mu);
-    if (rc == 0 && slot.sequence == 0 && !OC_PLANT(LOST_RENAME)) {
-        rc = disk->sync_dir(disk->ctx, "", err); /* the file is new */
+    /* CLOCK may be new, or the last process may have died just after it renamed a checkpoint.
+     * Reclaim relies on that one, so a power loss must not bring back the one before. */
+    if (rc == 0 && !OC_PLANT(LOST_RENAME)) {
+        rc = disk->sync_dir(disk->ctx, "", err);
     }
     return rc;
 }
