@@ -12,6 +12,7 @@ sim_store_planted = executable('sim_store_planted', sim_sources, include_directo
 test('simulator', sim_store, args: ['--seeds', '8'], suite: 'unit', priority: 1, timeout: 120)
 test('store: a failed write stays absent after a power loss', sim_store, args: ['--seed', '690489596'], suite: 'unit')
 test('store: a checkpoint that a start has loaded outlasts a power loss', sim_store, args: ['--seed', '792926140'], suite: 'unit')
+test('store: a failed write that a start has loaded outlasts a power loss', sim_store, args: ['--seed', '880615846'], suite: 'unit')
 if build_planted
   test('planted bugs: a verdict needs a violation', find_program('planted_verdicts.sh'),
     args: [sim_store_planted], suite: 'unit', timeout: 120)

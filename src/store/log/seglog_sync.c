@@ -177,8 +177,13 @@ static void round_succeeded(struct oc_seglog *log, const struct round *r) {
         log->mark_due = true;
     }
     log->marked = oc_log_pos_max(log->marked, r->mark);
+    /* Until a later segment voids abandoned records, a start finds them and must rewrite them. */
+    bool abandoned = log->void_epoch > 0 && oc_log_pos_compare(log->durable, log->void_from) <= 0;
+
     pthread_mutex_unlock(&log->append_mu);
-    oc_salvage_done(log, OC_DOUBT_LOG); /* all that was in doubt was part of this round */
+    if (!abandoned) {
+        oc_salvage_done(log, OC_DOUBT_LOG); /* all that was in doubt was part of this round */
+    }
     oc_n_add(&log->n.syncs, 1);
     oc_n_add(&log->n.synced_bytes, r->bytes);
     oc_event(OC_EV_LOG_SYNC, r->target.segment, r->target.offset);
