@@ -14,7 +14,7 @@ test('replication: situations that went wrong', sim_replica, args: ['--scripts',
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
   '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
-  '1905544421', '412000152', '412001960', '412001778']
+  '1905544421', '412000152', '412001960', '412001778', '412021147']
   test('replication: seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'], suite: 'unit', timeout: 240)
 endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,

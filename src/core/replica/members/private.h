@@ -72,8 +72,9 @@ struct peer {
         uint64_t reset_at;    /* of its last reset that we have acted on */
         uint64_t overflow;    /* the stamp of the last overflow of its hints that it has told us */
         bool knew_us;         /* it saw progress that our data directory has lost */
-        bool was_reset;       /* since the held ranges were computed */
-        bool lost_hints;      /* ... while it may have had hints for us */
+        uint64_t witness_birth; /* its own, when it showed as an owner that we went back */
+        bool was_reset;         /* since the held ranges were computed */
+        bool lost_hints;        /* ... while it may have had hints for us */
     } progress;
     struct oc_pace {
         uint64_t best_rtt_ns; /* of a hello; 0: none was answered */

@@ -104,6 +104,7 @@ static void check_own(struct oc_members *m, struct peer *peer, const struct oc_h
     if (!went_back) {
         return;
     }
+    peer->progress.witness_birth = (h->flags & OC_HELLO_NO_OWNER) == 0 ? h->birth : 0;
     (void)oc_clock_see(m->r, h->to_progress); /* hellos spread a step of the clock */
     reset(m, factor_in_effect(m, h), peer->seat->id);
     m->progress.at_start = 0;

@@ -156,7 +156,8 @@ void oc_split_survey(struct oc_members *m) {
         /* We have only lost its row, so its side knows what we wrote before this run. */
         related =
             related || (peer->progress.knew_us && !m->has_written && oc_is_member(peer) &&
-                        (peer->forgotten_birth == 0 || peer->forgotten_birth == peer->row.birth));
+                        (peer->forgotten_birth == 0 || peer->forgotten_birth == peer->row.birth ||
+                         peer->progress.witness_birth == peer->row.birth));
     }
     if (unlogged != NULL && !witness && is_rejoining(m)) {
         outdate_all(m, unlogged, m->apart_stamp + 1);
