@@ -278,7 +278,14 @@ def test_moves_keep_to_their_rate(kv):
     a, b = start(kv, ["--pooling-rate=64kb"], [])
     start_s = time.monotonic()
     fill(a, range(2 * FULL))
-    wait_for(lambda: b.metric(RECEIVED) >= 3 * BLOCK, "three moves")
+
+    def has_moved():
+        # If a save has evicted the offered block, only another save starts the next move.
+        if not cluster_of(a)["pooling"]["busy"]:
+            fill(a, [time.monotonic_ns()])
+        return b.metric(RECEIVED) >= 3 * BLOCK
+
+    wait_for(has_moved, "three moves")
     assert b.metric(RECEIVED) <= 2 * BLOCK + 64 * KIB * (time.monotonic() - start_s)
 
 
