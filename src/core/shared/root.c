@@ -85,7 +85,8 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         oc_kv_root_lost(r);
         return (struct oc_kv_root_step){.foreign = true};
     }
-    if (code == 0 && r->generation == 0 && r->had_blocks && generation >= r->started) {
+    if (code == 0 && r->generation == 0 && r->after_outage && store->sequence > 0 &&
+        generation >= r->started) {
         r->generation = UNSEEN_GENERATION;
     }
     step.raised = mark(&store->epochs, r->generation);

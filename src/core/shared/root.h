@@ -37,7 +37,7 @@ void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns);
 struct oc_kv_root {
     uint64_t timeout_ns; /* of a read */
     uint64_t started;    /* oc_kv_generation at the start of the manager */
-    bool had_blocks;     /* set by the driver: while the root was out of reach */
+    bool after_outage;   /* set by the driver before each read */
     uint64_t generation; /* 0: none is known */
     uint64_t seen_ns;    /* when the last read that found it was sent */
     uint64_t valid_until_ns;

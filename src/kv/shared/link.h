@@ -54,7 +54,7 @@ void oc_kv_shared_call_sent(struct oc_kv_shared_call *call, uint64_t number);
 void oc_kv_shared_wake(struct oc_kv_shared *s);
 /* `err` is NULL after a success. */
 void oc_kv_shared_connected(struct oc_kv_shared *s, const struct oc_error *err);
-/* A call for a query has failed. Unless it was cancelled, queries skip the tier for a while.
+/* A call for a query has failed. Unless we cancelled it, queries skip the tier for a while.
  * Returns their reason. */
 enum oc_kv_lower_miss oc_kv_shared_trip(struct oc_kv_shared *s, const struct oc_error *err);
 

@@ -169,7 +169,7 @@ static void on_root_read(struct oc_kv_shared_call *call) {
     if (call->error.code != 0) {
         note_absence(s, &call->error);
     } else if (s->phase != OC_KV_SHARED_CLOSING) {
-        s->root.had_blocks = s->outage && s->store->sequence > 0;
+        s->root.after_outage = s->outage;
         step = oc_kv_root_read(
             &s->root, s->store, oc_span(p->value, p->len), call->began_ns, oc_mono_ns(),
             oc_kv_generation(oc_loop_now(s->loop).wall_ns, oc_random_seed()), p->put);
