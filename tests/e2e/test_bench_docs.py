@@ -1,6 +1,8 @@
 """The manual's benchmark commands have valid arguments, and name a build with their programs."""
 
+import os
 import re
+import resource
 import runpy
 import shlex
 import subprocess
@@ -53,6 +55,21 @@ def test_a_run_without_figures_says_what_it_skipped(tmp_path):
     done = run(tmp_path, "bench/run", "--build", build, "--only", "tls")
     assert done.returncode == 0, done.stderr
     assert "skipped: TLS: h2load is not installed" in done.stdout
+
+
+def comes_from_disk(path):
+    before = resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
+    size = len(path.read_bytes())
+    return (resource.getrusage(resource.RUSAGE_THREAD).ru_inblock - before) * 512 >= size
+
+
+def test_a_cold_restart_drops_only_its_own_files_from_the_page_cache(tmp_path):
+    ours, other = tmp_path / "data/segments/1", tmp_path / "other"
+    ours.parent.mkdir(parents=True)
+    for path in ours, other:
+        path.write_bytes(os.urandom(1 << 20))
+    cold = runpy.run_path(str(Path(ROOT, "bench/run")))["drop_caches"](tmp_path / "data")
+    assert (comes_from_disk(ours), comes_from_disk(other)) == (cold, False)
 
 
 @pytest.mark.cluster
