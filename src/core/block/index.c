@@ -67,6 +67,9 @@ static void move_some(struct oc_kv_index *x) {
     for (;; x->moved++) {
         size_t i = (x->start + x->moved) & x->old.mask;
 
+        /* Each node's code is a cache miss. The prefetch for an empty slot is harmless. */
+        __builtin_prefetch((const void *)((uintptr_t)x->old.nodes[(i + MOVE_SLOTS) & x->old.mask] +
+                                          offsetof(struct oc_kv_node, code)));
         if (x->old.tags[i] != 0) {
             place(&x->table, OC_TAKE(x->old.nodes[i]));
             x->old.tags[i] = 0;
