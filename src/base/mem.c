@@ -20,10 +20,27 @@
 #endif
 
 #define ARENA_BLOCK_BYTES 4096u
+#define ZEROED_MAP_BYTES  (512u << 10)
 
 void oc_mem_init(void) {
     (void)mallopt(M_MMAP_THRESHOLD, 64 << 20); /* failure only costs speed */
     (void)mallopt(M_TRIM_THRESHOLD, 1 << 30);
+}
+
+void *oc_zeroed_new(size_t bytes) {
+    void *p = bytes < ZEROED_MAP_BYTES
+                  ? calloc(1, bytes)
+                  : mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+
+    return p != MAP_FAILED ? p : NULL;
+}
+
+void oc_zeroed_free(void *p, size_t bytes) {
+    if (bytes < ZEROED_MAP_BYTES || p == NULL) {
+        free(p);
+    } else {
+        (void)munmap(p, bytes); /* a failure only keeps the memory */
+    }
 }
 
 void oc_budget_init(struct oc_budget *b, uint64_t limit_bytes) {

@@ -28,6 +28,11 @@
  * mapped. */
 void oc_mem_init(void);
 
+/* Zeroed memory for a table, or NULL. The pages of a large one stay untouched until they are used,
+ * whereas calloc clears up to the mmap threshold at once. It is freed with the same `bytes`. */
+void *oc_zeroed_new(size_t bytes);
+void oc_zeroed_free(void *p, size_t bytes);
+
 /* ---- budget: a number of bytes that many threads share ---- */
 struct oc_budget {
     _Atomic uint64_t used;

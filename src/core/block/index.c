@@ -2,8 +2,9 @@
  * the old one. So a lookup probes once, and the new table's pages are first touched in order. */
 #include "core/block/index.h"
 
-#include <stdlib.h>
+#include "base/mem.h"
 
+#define SLOT_BYTES  (sizeof(void *) + 1)
 #define FIRST_SLOTS 16u
 #define MOVE_SLOTS  16u /* for each node that is added */
 
@@ -12,7 +13,7 @@ static uint8_t tag_of(uint64_t code) {
 }
 
 static bool make_table(struct oc_kv_slots *t, size_t slots) {
-    struct oc_kv_node **nodes = calloc(slots, sizeof(void *) + 1);
+    struct oc_kv_node **nodes = oc_zeroed_new(slots * SLOT_BYTES);
 
     if (nodes == NULL) {
         return false;
@@ -21,14 +22,18 @@ static bool make_table(struct oc_kv_slots *t, size_t slots) {
     return true;
 }
 
+static void free_table(struct oc_kv_slots *t) {
+    oc_zeroed_free(OC_TAKE(t->nodes), (t->mask + 1) * SLOT_BYTES);
+}
+
 bool oc_kv_index_init(struct oc_kv_index *x) {
     *x = (struct oc_kv_index){0};
     return make_table(&x->table, FIRST_SLOTS);
 }
 
 void oc_kv_index_done(struct oc_kv_index *x) {
-    free(OC_TAKE(x->table.nodes));
-    free(OC_TAKE(x->old.nodes));
+    free_table(&x->table);
+    free_table(&x->old);
 }
 
 static const struct oc_kv_slots *table_of(const struct oc_kv_index *x, uint64_t code) {
@@ -78,7 +83,7 @@ static void move_some(struct oc_kv_index *x) {
         }
     }
     if (x->moved > x->old.mask) {
-        free(OC_TAKE(x->old.nodes));
+        free_table(&x->old);
     }
 }
 

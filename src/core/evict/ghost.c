@@ -3,11 +3,11 @@
 #include "core/evict/ghost.h"
 
 #include <assert.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/check.h"
 #include "base/err.h"
+#include "base/mem.h"
 
 #define SET_BYTES sizeof(struct oc_ghost_set)
 
@@ -23,8 +23,7 @@ int oc_ghost_init(struct oc_ghost *g, size_t entries) {
         !oc_add_ok(bytes, SET_BYTES, &bytes)) {
         return OC_E_EXHAUSTED;
     }
-    /* calloc leaves large memory untouched, which aligned_alloc and memset would not. */
-    g->memory = calloc(1, bytes);
+    g->memory = oc_zeroed_new(bytes);
     if (g->memory == NULL) {
         return OC_E_EXHAUSTED;
     }
@@ -35,7 +34,7 @@ int oc_ghost_init(struct oc_ghost *g, size_t entries) {
 }
 
 void oc_ghost_done(struct oc_ghost *g) {
-    free(g->memory);
+    oc_zeroed_free(g->memory, ((size_t)g->set_count + 1) * SET_BYTES);
     *g = (struct oc_ghost){.set_count = 0};
 }
 
