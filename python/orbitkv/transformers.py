@@ -9,6 +9,7 @@ prefixes.save(input_ids, past)
 from __future__ import annotations
 
 import hashlib
+import inspect
 import json
 import struct
 from typing import Any
@@ -91,8 +92,11 @@ class PrefixCache:
         if kinds:
             raise Error(f"only full attention is supported; this model has {', '.join(kinds)}")
         token = torch.zeros((1, 1), dtype=torch.long, device=self._model.device)
+        # The argument's name depends on the version of transformers, and a wrong one is ignored.
+        arguments = inspect.signature(self._model.forward).parameters
+        name = "cache" if "cache" in arguments else "past_key_values"
         with torch.no_grad():
-            self._model(token, past_key_values=past, use_cache=True)
+            self._model(token, use_cache=True, **{name: past})
         states = [state for layer in past.layers for state in (layer.keys, layer.values)]
         if len({(state.shape, state.dtype, state.device) for state in states}) != 1:
             raise Error("models whose layers differ in shape, type or device are not supported")

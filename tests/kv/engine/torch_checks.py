@@ -2,6 +2,7 @@
 
 import sys
 import tempfile
+import warnings
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import TestCase
@@ -54,7 +55,9 @@ def tiny_model(seed, config=LlamaConfig, **options):
 
 def check_transformers(cache):
     model, ids = tiny_model(1), torch.arange(24)[None]
-    prefixes = PrefixCache(cache, model, block_tokens=8)
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", FutureWarning)
+        prefixes = PrefixCache(cache, model, block_tokens=8)
     past = prefixes.restore(ids)
     assert past.get_seq_length() == 0
     model(ids, past_key_values=past)
