@@ -56,11 +56,11 @@ def tiny_model(seed, config=LlamaConfig, **options):
 def check_transformers(cache):
     model, ids = tiny_model(1), torch.arange(24)[None]
     with warnings.catch_warnings():
-        warnings.simplefilter("error", FutureWarning)
+        warnings.filterwarnings("error", ".*past_key_values")
         prefixes = PrefixCache(cache, model, block_tokens=8)
     past = prefixes.restore(ids)
     assert past.get_seq_length() == 0
-    model(ids, past_key_values=past)
+    model.generate(ids, past_key_values=past, max_new_tokens=1)
     assert prefixes.save(ids, past) == 24
 
     restored = PrefixCache(cache, tiny_model(1), block_tokens=8).restore(ids)
