@@ -20,7 +20,8 @@
 #endif
 
 #define ARENA_BLOCK_BYTES 4096u
-#define ZEROED_MAP_BYTES  (512u << 10)
+/* Smaller tables stay on the heap, where ASan checks their bounds. */
+#define ZEROED_MAP_BYTES (512u << 10)
 
 void oc_mem_init(void) {
     (void)mallopt(M_MMAP_THRESHOLD, 64 << 20); /* failure only costs speed */

@@ -12,7 +12,7 @@
 #include "core/block/index.h"
 
 #define SPREAD UINT64_C(0x9e3779b97f4a7c15)
-/* Each table below has over 1,000 pages. ASan may touch an eighth as many. */
+/* Each table below has over 1,000 pages. */
 #define FAULTS_MAX 500
 
 static long faults(void) {
