@@ -64,11 +64,15 @@ class Store:
         self._query_timeout_s = options.query_timeout_s
         self._queries = cache.namespace(self.identity, block_bytes)
         self._copies = copier.namespace(self.identity, block_bytes) if copier else self._queries
-        self._generation = b""
+        self._suffix = b""
+
+    def use_suffix(self, suffix: bytes) -> None:
+        """Appends this to the keys of all later calls. Stores share blocks if theirs are equal."""
+        self._suffix = suffix
 
     def forget(self) -> None:
         """Makes all later keys private to this object, so that no earlier block is found."""
-        self._generation = os.urandom(16)
+        self.use_suffix(os.urandom(16))
 
     def lookup(self, keys: Sequence[bytes]) -> int:
         return self._queries.lookup(self._named(keys))
@@ -155,7 +159,7 @@ class Store:
         self._copies.close()
 
     def _named(self, keys: Sequence[bytes]) -> Chain:
-        chain, suffix = keys if isinstance(keys, Chain) else Chain(keys), self._generation
+        chain, suffix = keys if isinstance(keys, Chain) else Chain(keys), self._suffix
         if not suffix:
             return chain
         parents = (parent and parent + suffix for parent in chain.parents)
