@@ -1,0 +1,103 @@
+"""A checksum of a model's weights as they are in memory, and the keys of a version that has it.
+
+It is computed on the device, because copying a large model to the host for SHA-256 takes a minute.
+It detects accidents and is no defence against someone who can choose the weights.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import torch
+
+from ._identity import digest
+
+# The temporary memory is 16 bytes for each of these 32-bit words.
+_CHUNK_WORDS = 1 << 20
+
+
+class _Adder:
+    def __init__(self, device: Any) -> None:
+        self._multipliers = _multipliers().to(device)
+        self._products = torch.empty_like(self._multipliers)
+
+    def add_up(self, words: Any) -> Any:
+        count = len(words)
+        return self._products[:count].copy_(words).mul_(self._multipliers[:count]).sum()
+
+
+def checksum(models: Iterable[Any]) -> bytes:
+    """Covers the parameters of these torch modules, and the scales of a quantized KV cache.
+
+    Each chunk gives the sum of its words times fixed random 64-bit numbers. A changed chunk keeps
+    its sum with a probability between 2^-64 and 2^-32.
+    """
+    sha256 = hashlib.sha256()
+    adders: dict[Any, _Adder] = {}
+    with torch.inference_mode():
+        for name, tensor in _weights(models):
+            sha256.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
+            if tensor.numel() == 0 or tensor.is_meta:
+                continue
+            if tensor.device not in adders:
+                adders[tensor.device] = _Adder(tensor.device)
+            sums = [adders[tensor.device].add_up(words) for words in _chunks(tensor)]
+            sha256.update(repr(torch.stack(sums).tolist()).encode())
+    return sha256.digest()
+
+
+def covers_all_weights(models: Iterable[Any]) -> bool:
+    """False if a kernel library has taken a layer's weights into memory of its own."""
+    return not any(
+        tensor.is_meta or (name.endswith(".weight") and tensor.numel() == 0)
+        for name, tensor in _weights(models)
+    )
+
+
+def version_suffix(version: str, checksums: Sequence[bytes]) -> bytes:
+    """Ends the keys of a named version. `checksums` has one entry for each rank.
+
+    Two training runs may use the same names, but their checksums differ.
+    """
+    return bytes.fromhex(digest([version, [each.hex() for each in checksums]]))[:16]
+
+
+def _weights(models: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+    """Other buffers hold constants, counters or scratch memory."""
+    for model in models:
+        scales = [
+            (name, buffer) for name, buffer in model.named_buffers() if name.endswith("scale")
+        ]
+        for name, tensor in (*model.named_parameters(), *scales):
+            yield from _plain_tensors(name, tensor)
+
+
+def _plain_tensors(name: str, tensor: Any) -> Iterator[tuple[str, Any]]:
+    """Some quantized and shared parameters keep their bytes in inner tensors."""
+    if hasattr(tensor, "partitions"):
+        for index, part in tensor.partitions.items():
+            yield from _plain_tensors(f"{name}.{index}", part)
+    elif hasattr(tensor, "__tensor_flatten__"):
+        for attribute in tensor.__tensor_flatten__()[0]:
+            yield from _plain_tensors(f"{name}.{attribute}", getattr(tensor, attribute))
+    else:
+        yield name, tensor.data
+
+
+def _chunks(tensor: Any) -> Iterator[Any]:
+    """The tensor's bytes as integers, in the order of memory, so that a transpose needs no copy."""
+    axes = sorted(range(tensor.dim()), key=tensor.stride, reverse=True)
+    data = tensor.permute(axes).contiguous().view(-1).view(torch.uint8)
+    if len(data) % 4 == 0 and data.storage_offset() % 4 == 0:
+        data = data.view(torch.int32)
+    yield from data.split(_CHUNK_WORDS)
+
+
+@functools.cache
+def _multipliers() -> Any:
+    """torch's generators may give other numbers in another release."""
+    data = hashlib.shake_128(b"orbitkv weights").digest(8 * _CHUNK_WORDS)
+    return torch.frombuffer(bytearray(data), dtype=torch.int64)
