@@ -7,6 +7,7 @@ import enum
 import hashlib
 import inspect
 import json
+import logging
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -15,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from ._errors import Error
+from ._file_changes import first_change
 from ._file_digests import file_digest
 
 _WEIGHT_SUFFIXES = (".safetensors", ".bin", ".pt", ".pth", ".gguf")
@@ -125,29 +127,69 @@ def weights_digest(folder: Path) -> str:
 
 
 def model_digest(
-    model: str, revision: str | None, download_dir: str | None, other_format: str | None
+    model: str,
+    revision: str | None,
+    download_dir: str | None,
+    other_format: str | None,
+    loaded_after_ns: int | None = None,
 ) -> str:
     """The digest of a folder or of a downloaded Hugging Face model.
 
     `other_format` names the engine's load format if that does not read the model's weight files.
+    `loaded_after_ns` is a wall-clock time before the engine began to load them. If they may have
+    changed since, this warns and returns a random name, so that the engine shares nothing.
     """
     try:
         if other_format:
             raise Error(f"they are loaded from elsewhere (load format '{other_format}')")
         if os.path.isdir(model):
-            return weights_digest(Path(model))
-        from huggingface_hub import snapshot_download
+            folder = Path(model)
+            contents = weights_digest(folder)
+            sources = _sources_of_folder(folder)
+        else:
+            folder = _downloaded(model, revision, download_dir)
+            contents = weights_digest(folder)
+            sources = _sources_of_snapshot(folder, revision)
+        changed = first_change(sources, loaded_after_ns) if loaded_after_ns else None
+    except (Error, OSError, ValueError) as error:
+        raise Error(
+            f"cannot identify the weights of {model}: {error} "
+            "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
+        ) from None
+    if changed is None:
+        return contents
+    logging.getLogger("orbitkv").warning(
+        "%r has changed while the engine was starting, so the weights that it has loaded are "
+        "unknown and it shares no blocks with other engines (restart it)",
+        str(changed),
+    )
+    return f"unknown {os.urandom(16).hex()}"
 
-        folder = snapshot_download(
+
+def _downloaded(model: str, revision: str | None, download_dir: str | None) -> Path:
+    from huggingface_hub import snapshot_download
+
+    return Path(
+        snapshot_download(
             model,
             revision=revision,
             cache_dir=download_dir,
             local_files_only=True,
             ignore_patterns="*",
         )
-        return weights_digest(Path(folder))
-    except (Error, OSError, ValueError) as error:
-        raise Error(
-            f"cannot identify the weights of {model}: {error} "
-            "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
-        ) from None
+    )
+
+
+def _sources_of_folder(folder: Path) -> list[Path]:
+    """A folder's own time shows that a file was removed from it."""
+    files = [*weight_files(folder), *folder.glob("config.json")]
+    return list(dict.fromkeys([*files, *(file.parent for file in files)]))
+
+
+def _sources_of_snapshot(snapshot: Path, revision: str | None) -> list[Path]:
+    """The engine may have downloaded the files itself. Only the commit of a branch can change."""
+    # vLLM resolves a branch once, and then uses that commit.
+    if getattr(revision, "resolved", None) or len(list(snapshot.parent.iterdir())) == 1:
+        return []
+    branch = snapshot.parent.parent / "refs" / (revision or "main")
+    return [branch] if branch.exists() else []

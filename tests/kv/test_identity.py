@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
+from kvharness import wait_for
 
 import orbitkv
 from orbitkv import _file_digests
@@ -15,6 +16,7 @@ from orbitkv._file_digests import file_digest
 from orbitkv._identity import (
     Settings,
     fields_of,
+    model_digest,
     portable,
     portable_config,
     rope_depends_on_length,
@@ -153,3 +155,62 @@ def test_the_cache_of_digests_has_a_limit(tmp_path, entries, monkeypatch):
         file_digest(tmp_path / str(index))
         assert len(list(entries.iterdir())) <= 4
     assert not is_read(tmp_path / "6", expected)
+
+
+def now_ns(tmp_path):
+    """A time after every change so far, and not after any later one, by the file system's clock."""
+    clock = tmp_path.parent / f"{tmp_path.name}.clock"
+
+    def touch():
+        clock.touch()
+        return clock.stat().st_ctime_ns
+
+    before = touch()
+    wait_for(lambda: touch() > before, "the clock to advance")
+    return touch()
+
+
+def relink(link, target):
+    link.unlink()
+    link.symlink_to(target)
+
+
+def swap(first, second):
+    first.rename(first.with_name("old"))
+    second.rename(first)
+
+
+ROLLOUTS = {
+    "link": lambda top: relink(top / "current", "v2"),
+    "link_and_back": lambda top: [relink(top / "current", name) for name in ("v2", "v1")],
+    "folder": lambda top: swap(top / "v1/model", top / "v2/model"),
+    "parent_folder": lambda top: swap(top / "v1", top / "v2"),
+    "renamed_file": lambda top: (top / "v2/model/a.bin").rename(top / "v1/model/a.bin"),
+    "rewritten_file": lambda top: (top / "v1/model/a.bin").write_bytes(b"2"),
+    "target_of_a_file": lambda top: (top / "blob").write_bytes(b"2"),
+    "removed_file": lambda top: (top / "v1/model/a.bin").unlink(),
+    "configuration": lambda top: (top / "v1/model/config.json").write_bytes(b"2"),
+}
+
+
+@pytest.fixture
+def deployed(tmp_path):
+    """The digest of current/model for an engine that has begun to load it."""
+    files = {"v1/model/a.bin": b"1", "v1/model/config.json": b"1", "v2/model/a.bin": b"2"}
+    folder_with(tmp_path, {**files, "blob": b"1"})
+    (tmp_path / "v1/model/b.bin").symlink_to("../../blob")
+    (tmp_path / "current").symlink_to(tmp_path / "v1")
+    start_ns = now_ns(tmp_path)
+    return lambda: model_digest(str(tmp_path / "current/model"), None, None, None, start_ns)
+
+
+@pytest.mark.parametrize("rollout", ROLLOUTS)
+def test_weights_that_change_during_the_start_match_no_engine(deployed, tmp_path, rollout, caplog):
+    ROLLOUTS[rollout](tmp_path)
+    assert len({deployed(), deployed(), weights_digest(tmp_path / "current/model")}) == 3
+    assert "has changed while the engine was starting" in caplog.text
+
+
+def test_changes_beside_the_weights_keep_their_identity(deployed, tmp_path):
+    folder_with(tmp_path, {"log": b"", "v1/log": b"", "v2/model/a.bin": b"3", "v3/a.bin": b"3"})
+    assert deployed() == weights_digest(tmp_path / "v1/model")
