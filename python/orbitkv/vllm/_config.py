@@ -81,7 +81,8 @@ def cache_groups(kv_cache_config: KVCacheConfig) -> dict[int, CacheGroup]:
     for number in kv_cache_config.prefix_cacheable_group_ids:
         group: Any = kv_cache_config.kv_cache_groups[number]
         if hasattr(group, "manager_config"):
-            specs, policy = list(group.distinct_specs), group.manager_config.params
+            specs = list(getattr(group, "distinct_specs", group.kv_cache_specs.values()))
+            policy = group.manager_config.params
             manager, size = group.manager_cls.__name__, group.block_size
         else:
             whole = group.kv_cache_spec

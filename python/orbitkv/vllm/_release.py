@@ -11,7 +11,7 @@ import vllm
 
 from .._errors import Error
 
-_OLDEST, _NEWEST = (0, 33), (0, 35)
+_OLDEST, _NEWEST = (0, 33), (0, 36)
 
 
 class _ToVllm(logging.Handler):

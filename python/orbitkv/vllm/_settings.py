@@ -1,4 +1,4 @@
-"""Every setting of vLLM 0.33 to 0.35, by what it does to the bytes of a block.
+"""Every setting of vLLM 0.33 to 0.36, by what it does to the bytes of a block.
 
     covered      an entry of the identity, or a worker's description of its tensors, follows it
     irrelevant   it changes nothing in a block, or only how a kernel rounds
@@ -28,9 +28,9 @@ CONFIGS = {
         irrelevant="""
             aux_output_config compilation_config ec_events_config ec_manager_config
             ec_transfer_config engram_config instance_id kv_events_config kv_transfer_config
-            logging_config observability_config offload_config optimization_level performance_mode
-            profiler_config reasoning_config shutdown_timeout structured_outputs_config
-            watchdog_config watermark_config weight_transfer_config
+            logging_config model_share_config observability_config offload_config optimization_level
+            performance_mode profiler_config reasoning_config shutdown_timeout
+            structured_outputs_config watchdog_config watermark_config weight_transfer_config
         """,
     ),
     "ModelConfig": Settings(
@@ -60,6 +60,7 @@ CONFIGS = {
             prefix_caching_hash_algo prefix_match_unit skip_page_size_padded sliding_window
             swa_bounded_replay
         """,
+        always="sliding_window_cache_dtype",
         state="""
             mamba_cache_dtype mamba_ssm_cache_dtype replayssm_buffer_len use_kda_recoverssm
             use_replayssm
@@ -83,7 +84,7 @@ CONFIGS = {
         irrelevant="""
             _all2all_backend_auto_one_sided _allow_auto_resolve_cp_interleave_size
             _api_process_count _api_process_rank _coord_store_port _data_parallel_master_port_list
-            _numa_bind_auto all2all_backend assigned_physical_gpu_ids
+            _numa_bind_auto all2all_backend all2all_timeout_seconds assigned_physical_gpu_ids
             cpu_distributed_timeout_seconds data_parallel_backend
             data_parallel_coordinator_startup_timeout_seconds data_parallel_external_lb
             data_parallel_hybrid_lb data_parallel_index data_parallel_master_ip
@@ -106,19 +107,21 @@ CONFIGS = {
         irrelevant="""
             async_scheduling async_scheduling_depth cache_aware_admission_threshold
             cache_aware_admission_window disable_chunked_mm_input enable_chunked_prefill
-            encoder_cache_size is_multimodal_model long_prefill_token_threshold
+            enable_prefill_hold encoder_cache_size is_multimodal_model long_prefill_token_threshold
             long_prefill_token_threshold_adaptive max_async_kv_loads_per_step max_num_active_seqs
             max_num_batched_tokens max_num_encoder_input_tokens max_num_inflight_kv_loads
             max_num_queued_reqs max_num_queued_tokens max_num_scheduled_tokens max_num_seqs policy
-            pp_microbatch_min_tokens prefill_schedule_interval runner_type scheduler_cls
-            scheduler_reserve_full_isl stream_interval watermark
+            pp_microbatch_min_tokens prefill_hold_max_wait prefill_hold_ttft_weight
+            prefill_schedule_interval runner_type scheduler_cls scheduler_reserve_full_isl
+            stream_interval watermark
         """,
     ),
     "LoadConfig": Settings(
         covered="download_dir ignore_patterns load_format model_loader_extra_config",
         irrelevant="""
-            device pt_load_map_location safetensors_load_strategy safetensors_prefetch_block_size
-            safetensors_prefetch_num_threads shuffle_safetensors_files use_tqdm_on_load
+            device pt_load_map_location release_weight_page_cache safetensors_load_strategy
+            safetensors_prefetch_block_size safetensors_prefetch_num_threads
+            shuffle_safetensors_files use_tqdm_on_load
         """,
     ),
     "AttentionConfig": Settings(
@@ -127,13 +130,13 @@ CONFIGS = {
         """,
         irrelevant="""
             disable_flashinfer_q_quantization flash_attn_max_num_splits_for_cuda_graph
-            flash_attn_version flex_attn_block_m flex_attn_block_n flex_attn_kv_block_size
-            flex_attn_q_block_size indexer_decode_cp indexer_logits_dtype indexer_sparse_logits
-            indexer_tp_shard_min_rows minimax_m3_indexer_cp minimax_m3_msa_decode_backend
-            mla_prefill_backend sparse_mla_force_mqa sparse_mla_prefill_workspace_factor
-            sparse_mla_shard_q sparse_mla_shard_q_min_tokens sparse_mla_shard_q_mode
-            tokenspeed_mla_min_split_kv tq_max_kv_splits_for_cuda_graph trtllm_ragged_backend
-            use_prefill_query_quantization use_trtllm_attention
+            flash_attn_version flashinfer_paged_backend flex_attn_block_m flex_attn_block_n
+            flex_attn_kv_block_size flex_attn_q_block_size indexer_decode_cp indexer_logits_dtype
+            indexer_sparse_logits indexer_tp_shard_min_rows minimax_m3_indexer_cp
+            minimax_m3_msa_decode_backend mla_prefill_backend sparse_mla_force_mqa
+            sparse_mla_prefill_workspace_factor sparse_mla_shard_q sparse_mla_shard_q_min_tokens
+            sparse_mla_shard_q_mode tokenspeed_mla_min_split_kv tq_max_kv_splits_for_cuda_graph
+            trtllm_ragged_backend use_prefill_query_quantization use_trtllm_attention
         """,
     ),
     "MambaConfig": Settings(
@@ -145,11 +148,11 @@ CONFIGS = {
     "KernelConfig": Settings(
         unseen="flashinfer_sparse_mla_kernel step5_attention_backend",
         irrelevant="""
-            b12x_moe_uncompressed_scales enable_cutedsl_warmup enable_flashinfer_autotune
-            enable_flashinfer_mm_encoder_autotune enable_jit_warmup enable_rocm_aiter_gemm_warmup
-            enable_rocm_segmented_attn_autotune ir_op_priority linear_backend
-            linear_backend_per_quant moe_backend monokernel rdna_hybrid_w4a16_prefill_dequant
-            sparse_indexer_topk_backend
+            amd_kernels b12x_moe_uncompressed_scales deepep_v2_do_cpu_sync deepep_v2_do_expand
+            enable_cutedsl_warmup enable_flashinfer_autotune enable_flashinfer_mm_encoder_autotune
+            enable_jit_warmup enable_rocm_aiter_gemm_warmup enable_rocm_segmented_attn_autotune
+            ir_op_priority linear_backend linear_backend_per_quant moe_backend monokernel
+            rdna_hybrid_w4a16_prefill_dequant sparse_indexer_topk_backend
         """,
     ),
     "LoRAConfig": Settings(
@@ -169,10 +172,10 @@ CONFIGS = {
         irrelevant="""
             allow_missing_mm_embeddings enable_mm_embeds interleave_mm_strings language_model_only
             limit_per_prompt mm_device_do_normalize mm_encoder_attn_backend
-            mm_encoder_fp8_scale_save_margin mm_encoder_fp8_scale_save_path mm_encoder_only
-            mm_encoder_tp_mode mm_hasher_algorithm mm_ipc_gpu_memory_gb mm_processor_cache_gb
-            mm_processor_cache_type mm_shm_cache_buffer_name mm_shm_cache_max_object_size_mb
-            mm_tensor_ipc skip_mm_profiling
+            mm_encoder_fp8_scale_save_every_wrap mm_encoder_fp8_scale_save_margin
+            mm_encoder_fp8_scale_save_path mm_encoder_only mm_encoder_tp_mode mm_hasher_algorithm
+            mm_ipc_gpu_memory_gb mm_processor_cache_gb mm_processor_cache_type
+            mm_shm_cache_buffer_name mm_shm_cache_max_object_size_mb mm_tensor_ipc skip_mm_profiling
         """,
     ),
     "SpeculativeConfig": Settings(
@@ -188,10 +191,11 @@ CONFIGS = {
         context="draft_decode_context_parallel_size",
         irrelevant="""
             disable_padded_drafter_batch draft_enable_eplb draft_lm_head_quantization
-            draft_sample_method dspark_draft_topk enable_adaptive_verification enforce_eager
-            fly_entropy_threshold fly_entropy_top_k fly_window_size index_share_for_mtp_iteration
-            moe_backend num_speculative_tokens num_speculative_tokens_per_batch_size
-            parallel_drafting prefill_context_kv_only prompt_lookup_max prompt_lookup_min
+            draft_sample_method draft_temperature_scale dspark_draft_topk
+            enable_adaptive_verification enforce_eager fly_entropy_threshold fly_entropy_top_k
+            fly_window_size index_share_for_mtp_iteration moe_backend num_speculative_tokens
+            num_speculative_tokens_per_batch_size parallel_drafting prefill_context_kv_only
+            prefill_skip_draft_verification prompt_lookup_max prompt_lookup_min
             rejection_sample_method resolved_draft_num_redundant_experts
             suffix_decoding_corpus_tokens suffix_decoding_max_cached_requests
             suffix_decoding_max_spec_factor suffix_decoding_max_tree_depth
@@ -219,8 +223,10 @@ ENVIRONMENT = Settings(
     media="VLLM_VIDEO_LOADER_BACKEND",
     draft="VLLM_KIMI_K3_AUX_ATTN_RES_STREAM",
     irrelevant="""
-        CMAKE_BUILD_TYPE CUDA_HOME CUDA_VISIBLE_DEVICES FORCE_COLOR LD_LIBRARY_PATH LOCAL_RANK
-        MAX_JOBS MOONCAKE_PREFERRED_SEGMENT MOONCAKE_REQUESTER_LOCAL_HOSTNAME NO_COLOR NVCC_THREADS
+        AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_CONNECTION_STRING
+        AZURE_STORAGE_ENDPOINT_SUFFIX AZURE_STORAGE_SAS_TOKEN CMAKE_BUILD_TYPE CUDA_HOME
+        CUDA_VISIBLE_DEVICES FORCE_COLOR LD_LIBRARY_PATH LOCAL_RANK MAX_JOBS
+        MOONCAKE_PREFERRED_SEGMENT MOONCAKE_REQUESTER_LOCAL_HOSTNAME NO_COLOR NVCC_THREADS
         S3_ACCESS_KEY_ID S3_ENDPOINT_URL S3_SECRET_ACCESS_KEY VERBOSE
         VLLM_ADAPTIVE_VERIFICATION_PROFILE_CONTEXT_LEN VLLM_ALLOW_INSECURE_SERIALIZATION
         VLLM_ALLOW_LONG_MAX_MODEL_LEN VLLM_ALLOW_RUNTIME_LORA_UPDATING VLLM_ALLREDUCE_USE_FLASHINFER
@@ -233,20 +239,21 @@ ENVIRONMENT = Settings(
         VLLM_COMPILE_ON_ONE_RANK VLLM_COMPUTE_NANS_IN_LOGITS VLLM_CONFIDENTIAL_COMPUTE
         VLLM_CONFIGURE_LOGGING VLLM_CONFIG_ROOT VLLM_CPU_ATTN_SPLIT_KV VLLM_CPU_CI_ENV
         VLLM_CPU_INT4_W4A8 VLLM_CPU_KVCACHE_SPACE VLLM_CPU_NUM_OF_RESERVED_CPU
-        VLLM_CPU_OMP_THREADS_BIND VLLM_CUDART_SO_PATH VLLM_CUDA_COMPATIBILITY_PATH
-        VLLM_CUSTOM_SCOPES_FOR_PROFILING VLLM_DBO_COMM_SMS VLLM_DCP_Q_REPLICATE VLLM_DEBUG_DUMP_PATH
-        VLLM_DEBUG_LOG_API_SERVER_RESPONSE VLLM_DEBUG_MFU_METRICS VLLM_DEBUG_WORKSPACE
-        VLLM_DEEPEPLL_NVFP4_DISPATCH VLLM_DEEPEP_BUFFER_SIZE_MB
-        VLLM_DEEPEP_HIGH_THROUGHPUT_FORCE_INTRA_NODE VLLM_DEEPEP_LOW_LATENCY_USE_MNNVL
-        VLLM_DEEPEP_V2_ALLOW_HYBRID_MODE VLLM_DEEPEP_V2_ALLOW_MULTIPLE_REDUCTION
-        VLLM_DEEPEP_V2_PREFER_OVERLAP VLLM_DEEP_GEMM_WARMUP VLLM_DISABLED_KERNELS
-        VLLM_DISABLE_COMPILE_CACHE VLLM_DISABLE_DSV4_MEGAMOE_SHARED_EXPERT_FUSION
-        VLLM_DISABLE_LOG_LOGO VLLM_DISABLE_PYNCCL VLLM_DISABLE_REQUEST_ID_RANDOMIZATION
-        VLLM_DISABLE_SHARED_EXPERTS_STREAM VLLM_DISTRIBUTED_USE_SPLIT_GROUP
-        VLLM_DOCKER_BUILD_CONTEXT VLLM_DO_NOT_TRACK VLLM_DP_MASTER_IP VLLM_DP_MASTER_PORT
-        VLLM_DP_RANK VLLM_DP_RANK_LOCAL VLLM_DP_SIZE VLLM_EC_SIDE_CHANNEL_HOST
-        VLLM_EC_SIDE_CHANNEL_PORT VLLM_ELASTIC_EP_DRAIN_REQUESTS VLLM_ELASTIC_EP_SCALE_UP_LAUNCH
-        VLLM_ENABLE_COHERE_API VLLM_ENABLE_CUDAGRAPH_GC VLLM_ENABLE_CUDA_COMPATIBILITY
+        VLLM_CPU_OMP_THREADS_BIND VLLM_CUDAGRAPH_WARMUP_ONCE_PER_REGIME VLLM_CUDART_SO_PATH
+        VLLM_CUDA_COMPATIBILITY_PATH VLLM_CUSTOM_SCOPES_FOR_PROFILING VLLM_DBO_COMM_SMS
+        VLLM_DCP_Q_REPLICATE VLLM_DEBUG_DUMP_PATH VLLM_DEBUG_LOG_API_SERVER_RESPONSE
+        VLLM_DEBUG_MFU_METRICS VLLM_DEBUG_WORKSPACE VLLM_DEEPEPLL_NVFP4_DISPATCH
+        VLLM_DEEPEP_BUFFER_SIZE_MB VLLM_DEEPEP_HIGH_THROUGHPUT_FORCE_INTRA_NODE
+        VLLM_DEEPEP_LOW_LATENCY_USE_MNNVL VLLM_DEEPEP_V2_ALLOW_HYBRID_MODE
+        VLLM_DEEPEP_V2_ALLOW_MULTIPLE_REDUCTION VLLM_DEEPEP_V2_PREFER_OVERLAP VLLM_DEEP_GEMM_WARMUP
+        VLLM_DISABLED_KERNELS VLLM_DISABLE_COMPILE_CACHE
+        VLLM_DISABLE_DSV4_MEGAMOE_SHARED_EXPERT_FUSION VLLM_DISABLE_LOG_LOGO VLLM_DISABLE_PYNCCL
+        VLLM_DISABLE_REQUEST_ID_RANDOMIZATION VLLM_DISABLE_SHARED_EXPERTS_STREAM
+        VLLM_DISTRIBUTED_USE_SPLIT_GROUP VLLM_DOCKER_BUILD_CONTEXT VLLM_DO_NOT_TRACK
+        VLLM_DP_MASTER_IP VLLM_DP_MASTER_PORT VLLM_DP_RANK VLLM_DP_RANK_LOCAL VLLM_DP_SIZE
+        VLLM_DSV41_EXPERT_COUNTS VLLM_EC_SIDE_CHANNEL_HOST VLLM_EC_SIDE_CHANNEL_PORT
+        VLLM_ELASTIC_EP_DRAIN_REQUESTS VLLM_ELASTIC_EP_SCALE_UP_LAUNCH VLLM_ENABLE_COHERE_API
+        VLLM_ENABLE_CUDAGRAPH_GC VLLM_ENABLE_CUDA_COMPATIBILITY
         VLLM_ENABLE_FLA_PACKED_RECURRENT_DECODE VLLM_ENABLE_GEMM_RS VLLM_ENABLE_HPC_OPS
         VLLM_ENABLE_INDUCTOR_COORDINATE_DESCENT_TUNING VLLM_ENABLE_INDUCTOR_MAX_AUTOTUNE
         VLLM_ENABLE_PREGRAD_PASSES VLLM_ENABLE_RESPONSES_API_STORE VLLM_ENABLE_STARTUP_PLAN
@@ -261,7 +268,8 @@ ENVIRONMENT = Settings(
         VLLM_GPU_NIC_PCIE_MAPPING VLLM_GPU_SYNC_CHECK VLLM_HAS_FLASHINFER_CUBIN VLLM_HOST_IP
         VLLM_HTTP_MAX_REQUEST_BODY_SIZE VLLM_HTTP_TIMEOUT_KEEP_ALIVE VLLM_HUMMING_MOE_GEMM_TYPE
         VLLM_HUMMING_USE_F16_ACCUM VLLM_IMAGE_FETCH_TIMEOUT VLLM_IMAGE_TAG
-        VLLM_KEEP_ALIVE_ON_ENGINE_DEATH VLLM_KIMI_K3_GEMM_AR VLLM_KIMI_K3_SHARD_SP_SHARED_EXPERT
+        VLLM_KEEP_ALIVE_ON_ENGINE_DEATH VLLM_KIMI_K3_GEMM_AR VLLM_KIMI_K3_HYBRID_EP_MOE
+        VLLM_KIMI_K3_LOW_LATENCY_DECODE VLLM_KIMI_K3_SHARD_SP_SHARED_EXPERT
         VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES VLLM_KV_OFFLOAD_MAX_BATCH_DESCRIPTORS VLLM_LOGGING_COLOR
         VLLM_LOGGING_CONFIG_PATH VLLM_LOGGING_LEVEL VLLM_LOGGING_PREFIX VLLM_LOGGING_STREAM
         VLLM_LOG_BATCHSIZE_INTERVAL VLLM_LOG_MODEL_INSPECTION VLLM_LOG_STATS_INTERVAL
@@ -307,12 +315,13 @@ ENVIRONMENT = Settings(
         VLLM_ROCM_USE_AITER_LINEAR_HIPBMM VLLM_ROCM_USE_AITER_MOE VLLM_ROCM_USE_AITER_MOE_A4W4_DSV4
         VLLM_ROCM_USE_AITER_MOE_SITUV2 VLLM_ROCM_USE_AITER_RMSNORM VLLM_ROCM_USE_AITER_TRITON_GEMM
         VLLM_ROCM_USE_AITER_TRITON_ROPE VLLM_ROCM_USE_AITER_TRITON_SPARSE_MLA
-        VLLM_ROCM_USE_SKINNY_GEMM VLLM_RPC_BASE_PATH VLLM_RUST_FRONTEND_PATH VLLM_SERVER_DEV_MODE
-        VLLM_SHARED_EXPERTS_STREAM_TOKEN_THRESHOLD VLLM_SKINNY_GEMM_MAX_WEIGHT_BYTES
-        VLLM_SKIP_MODEL_NAME_VALIDATION VLLM_SKIP_P2P_CHECK VLLM_SKIP_PRECOMPILED_VERSION_SUFFIX
-        VLLM_SKIP_VERSION_SUFFIX VLLM_SPARSE_INDEXER_MAX_DECODE_LOGITS_MB
-        VLLM_SPARSE_INDEXER_MAX_LOGITS_MB VLLM_STEP5_SHARD_SP_SHARED_EXPERT VLLM_STRICT_QUANT_SCHEME
-        VLLM_SYSTEM_START_DATE VLLM_TEST_FORCE_LOAD_FORMAT VLLM_TOOL_JSON_ERROR_AUTOMATIC_RETRY
+        VLLM_ROCM_USE_SKINNY_GEMM VLLM_ROCM_VIT_FP8_PAD_HEAD_DIM VLLM_RPC_BASE_PATH
+        VLLM_RUST_FRONTEND_PATH VLLM_SERVER_DEV_MODE VLLM_SHARED_EXPERTS_STREAM_TOKEN_THRESHOLD
+        VLLM_SKINNY_GEMM_MAX_WEIGHT_BYTES VLLM_SKIP_MODEL_NAME_VALIDATION VLLM_SKIP_P2P_CHECK
+        VLLM_SKIP_PRECOMPILED_VERSION_SUFFIX VLLM_SKIP_VERSION_SUFFIX
+        VLLM_SPARSE_INDEXER_MAX_DECODE_LOGITS_MB VLLM_SPARSE_INDEXER_MAX_LOGITS_MB
+        VLLM_STEP5_SHARD_SP_SHARED_EXPERT VLLM_STRICT_QUANT_SCHEME VLLM_SYSTEM_START_DATE
+        VLLM_TEST_FORCE_LOAD_FORMAT VLLM_TOOL_JSON_ERROR_AUTOMATIC_RETRY
         VLLM_TOOL_PARSE_REGEX_TIMEOUT_SECONDS VLLM_TPU_USING_PATHWAYS VLLM_TRACE_FUNCTION
         VLLM_TRITON_FORCE_FIRST_CONFIG VLLM_TRITON_JIT_WARMUP_NUM_THREADS VLLM_TRITON_USE_TD
         VLLM_TUNED_CONFIG_FOLDER VLLM_USAGE_SOURCE VLLM_USAGE_STATS_SERVER VLLM_USE_AOT_COMPILE
@@ -339,17 +348,17 @@ ENVIRONMENT = Settings(
 SPECS = Settings(
     covered="""
         alignment attention_chunk_size block_size blocks_per_request bounded_replay cache_dtype_str
-        cache_role dcp_sharded dtype dtypes head_size head_size_v is_index_group_leader
-        kv_cache_specs kv_head_major_slots kv_quant_mode mamba_cache_mode mamba_type model_version
-        non_causal num_head_slots num_heads num_kv_heads page_size page_size_padded
-        rebuilt_by_replay rswa_window shapes sink_len sliding_window state_alignment
-        state_content_bytes tokens_per_state topk_buffer_width tp_replicated
+        cache_role component_specs dcp_sharded dtype dtypes head_size head_size_v
+        is_index_group_leader kv_cache_specs kv_head_major_slots kv_quant_mode mamba_cache_mode
+        mamba_type model_version non_causal num_head_slots num_heads num_kernel_states num_kv_heads
+        page_size page_size_padded rebuilt_by_replay rswa_window shapes sink_len sliding_window
+        state_alignment state_content_bytes tokens_per_state topk_buffer_width tp_replicated
     """,
     # These decide where blocks lie and how many vLLM keeps.
     irrelevant="""
         block_stride_alignment enable_prefix_caching extra_retained_tokens is_draft
         max_in_flight_steps max_tp_shards non_causal_multi_token_decode num_lookahead_tokens
         num_prefill_checkpoint_blocks num_speculative_blocks num_speculative_tokens
-        prefill_checkpoint_alignment
+        prefill_checkpoint_alignment prefill_chunk_alignment same_step_hits
     """,
 )
