@@ -164,8 +164,7 @@ struct orbitkv_keys {
 int orbitkv_lookup(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                    size_t *ret_blocks, struct orbitkv_error *err);
 /* `data` holds the blocks one after another. Each continues the one before it. A block that is
- * already cached keeps its bytes, unless the shared tier may have lost a drop of it. The prefix is
- * short if the pool has no room. */
+ * already cached keeps its bytes. The prefix is short if the pool has no room. */
 int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, const void *data,
                  size_t *ret_blocks, struct orbitkv_error *err);
 /* The same, for blocks that continue an earlier save or belong to several prompts. `parents` has

@@ -263,8 +263,7 @@ class Namespace(_Resource):
         """Stores the blocks that lie one after another in `data`.
 
         Returns the number of leading blocks that this manager now has, which is less than
-        len(hashes) if its pool has no room. A block that is already cached keeps its bytes,
-        unless the shared tier may have lost a drop of it.
+        len(hashes) if its pool has no room. A block that is already cached keeps its bytes.
         Pass a Chain if the first block continues one that was saved earlier.
         """
         if isinstance(hashes, Chain):

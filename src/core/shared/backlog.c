@@ -43,41 +43,9 @@ void oc_kv_backlog_done(struct oc_kv_backlog *b) {
 }
 
 void oc_kv_backlog_saved(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
-    struct oc_kv_known *k = oc_kv_memo_get(&b->memo, block->node.code);
-
-    if (!k->present) {
-        k->checksum = oc_kv_block_checksum(block);
-        k->aging = OC_KV_NOT_AGING;
-        b->early_checks += b->early_checks < CLIMB_BLOCKS ? OC_KV_EARLY_CHECKS : 0;
+    if (oc_kv_memo_present(&b->memo, block->node.code) == NULL && b->early_checks < CLIMB_BLOCKS) {
+        b->early_checks += OC_KV_EARLY_CHECKS;
     }
-}
-
-void oc_kv_backlog_doubt(struct oc_kv_backlog *b, bool doubts) {
-    /* A block that ages out is computed again, so the blocks after it must stay. */
-    if (doubts && !b->doubts) {
-        b->store->unproven_gaps++;
-    } else if (!doubts && b->doubts) {
-        b->store->unproven_gaps--;
-    }
-    b->doubts = doubts;
-}
-
-static bool is_doubted(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
-    const struct oc_kv_known *k = b->doubts ? oc_kv_memo_find(&b->memo, block->node.code) : NULL;
-
-    return b->doubts && (k == NULL || k->checksum != oc_kv_block_checksum(block));
-}
-
-bool oc_kv_backlog_wants_bytes(struct oc_kv_backlog *b, const struct oc_kv_block *block) {
-    return is_doubted(b, block) && oc_kv_memo_present(&b->memo, block->node.code) == NULL;
-}
-
-bool oc_kv_backlog_aged_out(struct oc_kv_backlog *b, const struct oc_kv_namespace *ns,
-                            struct oc_span hash) {
-    const struct oc_kv_known *k =
-        b->doubts ? oc_kv_memo_find(&b->memo, oc_kv_code(ns, hash)) : NULL;
-
-    return k != NULL && k->aging == OC_KV_AGED_OUT;
 }
 
 /* NULL if the block is on no local tier. */
@@ -302,52 +270,14 @@ static struct oc_kv_block *in_pool(struct oc_kv_backlog *b, uint64_t code) {
     struct oc_kv_node *n = oc_kv_tree_find(&b->store->tree, code);
     struct oc_kv_block *block = n != NULL ? oc_kv_block_of(n) : NULL;
 
-    return block != NULL && block->state == OC_KV_SEALED && !block->ns->dropped &&
-                   !is_doubted(b, block)
-               ? block
-               : NULL;
+    return block != NULL && block->state == OC_KV_SEALED && !block->ns->dropped ? block : NULL;
 }
 
-/* False if the tier takes this absent block. The wait lets a peer write a block that is new. */
-static bool age(struct oc_kv_backlog *b, uint64_t code, uint64_t now_ns) {
-    struct oc_span hash;
-    const struct oc_kv_namespace *ns = identify(b, code, &hash);
-    struct oc_kv_block *block = ns != NULL ? oc_kv_store_find(b->store, ns, hash) : NULL;
-    struct oc_kv_entry *entry = ns != NULL ? oc_kv_entry_find(b->store, ns, hash) : NULL;
-    struct oc_kv_known *k = oc_kv_memo_get(&b->memo, code);
-
-    block = block != NULL && block->state == OC_KV_SEALED ? block : NULL;
-    if (block != NULL   ? !is_doubted(b, block)
-        : entry != NULL ? entry->checksum == k->checksum
-                        : k->checksum != 0) {
-        return false;
-    }
-    if (k->aging == OC_KV_NOT_AGING || OC_PLANT(KV_SHARED_NO_AGING)) {
-        k->aging = OC_KV_AGING;
-        k->due_ns = now_ns + b->refresh_ns;
-    } else if (now_ns >= k->due_ns && (block == NULL || block->refs == 0)) {
-        k->aging = OC_KV_AGED_OUT;
-        if (entry != NULL) {
-            oc_kv_entry_remove(b->store, entry);
-        }
-        if (block != NULL) {
-            oc_kv_block_ref(b->store, block);
-            oc_kv_block_discard(b->store, block);
-            oc_kv_block_unref(b->store, block);
-        }
-    }
-    return true;
-}
-
-void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code, uint64_t now_ns) {
+void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code) {
     struct oc_kv_record record;
 
     OC_CHECK(b->absent_count < OC_KV_PACK_BLOCKS);
     oc_kv_memo_learn(&b->memo, code, NULL, 0);
-    if (b->doubts && age(b, code, now_ns)) {
-        skip(b, code, OC_KV_UNWRITTEN_DOUBTED);
-        return;
-    }
     b->absent[b->absent_count++] =
         (struct oc_kv_absent){code, oc_kv_store_record(b->store, code, &record)};
 }

@@ -30,7 +30,7 @@ enum oc_kv_unwritten {
     OC_KV_UNWRITTEN_EVICTED,
     OC_KV_UNWRITTEN_OVERFLOW,
     OC_KV_UNWRITTEN_FAILED,
-    OC_KV_UNWRITTEN_DOUBTED,
+    OC_KV_UNWRITTEN_DOUBTED, /* never counted; its label is released, so it stays */
     OC_KV_UNWRITTEN_REASONS
 };
 
@@ -38,11 +38,6 @@ struct oc_kv_backlog {
     struct oc_kv_store *store;
     struct oc_kv_memo memo;
     uint64_t refresh_ns, pack_bytes;
-    /* Set by the driver from oc_kv_root_doubts. Then only bytes are written that the tier had or an
-     * engine here saved in this generation, since no lost drop can cover those. Engines do not save
-     * what they hit, so any other block that stays in use and absent for the refresh time ages out:
-     * it leaves the pool and the SSD, and an engine computes it again. */
-    bool doubts;
     int64_t early_checks; /* that have been paid for; one climb may overdraw them */
     uint64_t *path;       /* of one climb */
 
@@ -72,13 +67,6 @@ void oc_kv_backlog_offer(struct oc_kv_backlog *b, const struct oc_kv_block *bloc
 
 /* An engine here has just supplied the bytes of this sealed block. */
 void oc_kv_backlog_saved(struct oc_kv_backlog *b, const struct oc_kv_block *block);
-/* Whether this sealed block can reach the tier only if an engine supplies its bytes again. */
-bool oc_kv_backlog_wants_bytes(struct oc_kv_backlog *b, const struct oc_kv_block *block);
-/* Whether the block has aged out. A peer's copy must then not be used: it would age out too. */
-bool oc_kv_backlog_aged_out(struct oc_kv_backlog *b, const struct oc_kv_namespace *ns,
-                            struct oc_span hash);
-/* Sets `doubts`. */
-void oc_kv_backlog_doubt(struct oc_kv_backlog *b, bool doubts);
 
 /* Queues the growing chains that have waited enough, or with `flush` all. Call it often. */
 void oc_kv_backlog_tick(struct oc_kv_backlog *b, uint64_t now_ns, bool flush);
@@ -94,8 +82,7 @@ bool oc_kv_backlog_take(struct oc_kv_backlog *b, uint64_t now_ns, uint64_t *ret_
 /* It was found or has been written. Call it for a chain in order. */
 void oc_kv_backlog_present(struct oc_kv_backlog *b, uint64_t code, const struct oc_kv_locator *l,
                            uint64_t now_ns);
-/* This may remove the block from the store. */
-void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code, uint64_t now_ns);
+void oc_kv_backlog_absent(struct oc_kv_backlog *b, uint64_t code);
 /* Puts it back as the oldest. After OC_KV_WRITE_TRIES that were `refused` it is given up. */
 void oc_kv_backlog_retry(struct oc_kv_backlog *b, uint64_t code, bool refused);
 

@@ -31,9 +31,7 @@ struct oc_kv_known *oc_kv_memo_find(struct oc_kv_memo *t, uint64_t code) {
 }
 
 static uint64_t idle_time(const struct oc_kv_memo *t, const struct oc_kv_known *k) {
-    return k->present || k->queued || k->skipped || k->aging != OC_KV_NOT_AGING
-               ? (uint32_t)(t->clock - k->used)
-               : UINT64_MAX;
+    return k->present || k->queued || k->skipped ? (uint32_t)(t->clock - k->used) : UINT64_MAX;
 }
 
 struct oc_kv_known *oc_kv_memo_get(struct oc_kv_memo *t, uint64_t code) {
@@ -67,7 +65,6 @@ void oc_kv_memo_learn(struct oc_kv_memo *t, uint64_t code, const struct oc_kv_lo
         k->index = l->index;
         k->due_ns = due_ns;
         k->skipped = false;
-        k->aging = OC_KV_NOT_AGING;
         t->latest_ns = due_ns > t->latest_ns ? due_ns : t->latest_ns;
     } else if ((k = oc_kv_memo_find(t, code)) != NULL) {
         t->doubted_ns = oc_kv_memo_trusts(t, k, 0) ? t->latest_ns : t->doubted_ns;
@@ -78,7 +75,5 @@ void oc_kv_memo_learn(struct oc_kv_memo *t, uint64_t code, const struct oc_kv_lo
 void oc_kv_memo_forget_all(struct oc_kv_memo *t) {
     for (size_t i = 0; i < t->sets * OC_KV_MEMO_WAYS; i++) {
         t->entries[i].present = false;
-        t->entries[i].checksum = 0;
-        t->entries[i].aging = OC_KV_NOT_AGING;
     }
 }

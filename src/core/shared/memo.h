@@ -7,23 +7,17 @@
 
 #define OC_KV_MEMO_WAYS 8u
 
-/* Of an absent block whose bytes the tier does not take; see `doubts` in backlog.h. */
-enum oc_kv_aging { OC_KV_NOT_AGING, OC_KV_AGING, OC_KV_AGED_OUT };
-
 struct oc_kv_known {
     uint64_t code;
-    /* With `index` its locator, if it is `present`. Otherwise `checksum` is 0, or that of the bytes
-     * that the tier had or an engine here saved in this generation. */
-    uint64_t pack, checksum;
-    uint64_t due_ns; /* a use from then on has it checked again, or ages it out */
-    uint32_t used;   /* on the memo's clock */
+    uint64_t pack, checksum; /* with `index` its locator, if it is `present` */
+    uint64_t due_ns;         /* a use from then on has it checked again */
+    uint32_t used;           /* on the memo's clock */
     uint16_t index;
     uint8_t failures; /* of its writes, in a row */
     bool present : 1;
-    bool queued : 1;   /* it is in the backlog, or is being checked or written */
-    bool tip : 1;      /* it may be the last block of a growing chain */
-    bool skipped : 1;  /* it was found absent, and could not be written */
-    uint8_t aging : 2; /* enum oc_kv_aging */
+    bool queued : 1;  /* it is in the backlog, or is being checked or written */
+    bool tip : 1;     /* it may be the last block of a growing chain */
+    bool skipped : 1; /* it was found absent, and could not be written */
 };
 
 struct oc_kv_memo {
@@ -53,7 +47,7 @@ static inline bool oc_kv_memo_trusts(const struct oc_kv_memo *t, const struct oc
 /* Records a block's locator, or with NULL that it is absent. */
 void oc_kv_memo_learn(struct oc_kv_memo *t, uint64_t code, const struct oc_kv_locator *l,
                       uint64_t due_ns);
-/* Every block is absent, and has no checksum. */
+/* Every block is absent. */
 void oc_kv_memo_forget_all(struct oc_kv_memo *t);
 
 #endif

@@ -53,30 +53,72 @@ static size_t other_marks(const struct oc_kv_epochs *t, uint64_t generation, uin
     return count;
 }
 
-/* Returns whether the mark is new. None is made that would add no doubt: two generations cause it
- * in any other, and an earlier mark covers a time. */
-static bool mark(struct oc_kv_epochs *t, uint64_t generation) {
+static struct oc_kv_digest mark_name(uint64_t generation) {
     struct oc_kv_digest name = {MARK_TEXT};
-    uint64_t earliest;
 
     oc_store64(name.bytes + MARK_BYTES, generation);
+    return name;
+}
+
+/* Returns whether the mark is new. None is made that would change nothing: one of two generations
+ * differs from that of any root, and an earlier mark covers a time. */
+static bool mark(struct oc_kv_epochs *t, uint64_t generation) {
+    const struct oc_kv_digest name = mark_name(generation);
+    uint64_t earliest;
+
     return generation != 0 && t->count < OC_KV_EPOCHS_MAX && t->floor < FLOOR_MAX &&
            other_marks(t, generation, &earliest) < 2 &&
            (generation % 2 == 1 || generation < earliest) &&
            oc_kv_epochs_raise(t, &name, t->floor + 1);
 }
 
-bool oc_kv_root_doubts(const struct oc_kv_root *r, const struct oc_kv_epochs *epochs) {
+/* Marks the time of a drop of all names that has removed the mark of the last known generation. */
+static bool mark_floor(const struct oc_kv_root *r, struct oc_kv_epochs *t) {
+    const struct oc_kv_digest name = mark_name(r->generation);
+
+    if (r->generation == 0 || oc_kv_epochs_get(t, &name) > t->floor) {
+        return false;
+    }
+    return mark(t, oc_kv_generation(t->floor, 0) + 2);
+}
+
+/* Whether blocks here may be from the time of another generation, whose drops are unknown. */
+static bool may_have_lost_drop(const struct oc_kv_root *r, const struct oc_kv_epochs *t) {
     uint64_t earliest;
 
-    return r->generation != 0 &&
-           (other_marks(epochs, r->generation, &earliest) > 0 || earliest < r->generation) &&
-           !OC_PLANT(KV_SHARED_NO_DOUBT);
+    if (r->generation == 0 || r->dropped_all || OC_PLANT(KV_SHARED_KEEPS_OLD_BLOCKS)) {
+        return false;
+    }
+    return other_marks(t, r->generation, &earliest) > 0 || earliest < r->generation;
+}
+
+/* The drop is dated after the start of the generation even if this clock is late, so that a mark of
+ * its time causes no second drop. False if the epochs, which must be forged, cannot rise. */
+static bool drop_all(struct oc_kv_epochs *t, uint64_t generation, uint64_t fresh) {
+    uint64_t wall_ms = fresh >> OC_KV_GENERATION_RANDOM_BITS;
+    uint64_t began_ms = generation >> OC_KV_GENERATION_RANDOM_BITS;
+
+    if (oc_kv_epochs_get(t, NULL) >= FLOOR_MAX) {
+        return false;
+    }
+    if (wall_ms <= began_ms) {
+        wall_ms = began_ms + 1;
+    }
+    return oc_kv_epochs_raise(t, NULL, oc_kv_epochs_next(t, 0, wall_ms * OC_NS_PER_MS));
+}
+
+void oc_kv_root_epochs_changed(struct oc_kv_root *r, const struct oc_kv_epochs *epochs) {
+    if (may_have_lost_drop(r, epochs)) {
+        oc_kv_root_lost(r);
+    }
 }
 
 bool oc_kv_root_await(struct oc_kv_root *r, struct oc_kv_store *store, bool outage,
                       uint64_t wall_ns) {
-    if (r->generation != 0 || store->sequence == 0) {
+    if (r->generation != 0) {
+        return outage && mark_floor(r, &store->epochs);
+    }
+    if (store->sequence == 0) {
         return false;
     }
     /* The floor is the wall time of the last drop of all names, which left no block. */
@@ -101,6 +143,28 @@ static void hold(struct oc_kv_root *r, uint64_t version, uint64_t began_ns, uint
     r->held_version = OC_PLANT(KV_SHARED_NO_HOLD) ? version : r->held_version;
 }
 
+/* Takes over the generation and the drops of a root that has been read. */
+static struct oc_kv_root_step adopt(struct oc_kv_root *r, struct oc_kv_epochs *t,
+                                    uint64_t generation, const struct oc_kv_epochs *stored,
+                                    uint64_t fresh) {
+    struct oc_kv_root_step step = {.renewed = r->generation != 0 && r->generation != generation};
+
+    if (step.renewed) {
+        step.raised = mark_floor(r, t);
+        r->dropped_all = false;
+    }
+    r->generation = generation;
+    step.raised |= mark(t, generation); /* before the merge can fill the table */
+    /* A higher floor in the root removes the old blocks together with their marks. */
+    step.dropped = !OC_PLANT(KV_SHARED_DROPS_UNREAD) && oc_kv_epochs_merge(t, stored);
+    if (may_have_lost_drop(r, t)) {
+        step.dropped_all = drop_all(t, generation, fresh);
+        r->dropped_all = true;
+    }
+    step.raised |= mark(t, generation) || step.dropped || step.dropped_all;
+    return step;
+}
+
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
                                        struct oc_span value, uint64_t began_ns, uint64_t now_ns,
                                        uint64_t fresh, uint8_t *put) {
@@ -113,25 +177,17 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         oc_kv_root_lost(r);
         return (struct oc_kv_root_step){.foreign = true};
     }
-    step.raised = mark(&store->epochs, r->generation);
     if (code == 0) {
-        step.raised |= mark(&store->epochs, generation);
-        step.dropped =
-            !OC_PLANT(KV_SHARED_DROPS_UNREAD) && oc_kv_epochs_merge(&store->epochs, &stored);
-        step.raised |= mark(&store->epochs, generation) || step.dropped; /* the floor may be new */
-        uint64_t before = r->generation;
-
-        r->generation = generation;
-        step.renewed = before != 0 ? before != generation
-                                   : r->first_block != 0 && r->first_block < generation &&
-                                         oc_kv_root_doubts(r, &store->epochs);
+        step = adopt(r, &store->epochs, generation, &stored, fresh);
         r->seen_ns = began_ns;
         r->valid_until_ns = began_ns + 2 * (OC_KV_ROOT_POLL_NS + r->timeout_ns);
     } else if (r->generation != 0 &&
                (now_ns < r->seen_ns + OC_KV_ROOT_HOLD_NS || OC_PLANT(KV_SHARED_ROOT_PUT_BACK))) {
         step.restored = true;
+        step.raised = mark(&store->epochs, r->generation);
         generation = r->generation;
     } else {
+        step.raised = mark_floor(r, &store->epochs);
         generation = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 1 : fresh | 1;
         oc_kv_root_lost(r);
     }

@@ -8,11 +8,15 @@
  * OC_KV_ROOT_HOLD_NS, so a manager that has read the root within that time knows every confirmed
  * drop, and puts the root back. Any other starts a new generation, which hides all older objects.
  *
- * Blocks whose drop was lost may then remain in pools and on SSDs. So a manager marks each
- * generation that it uses with an entry in its epochs. The mark goes wherever its blocks can go: to
- * its SSDs and its peers, but not the root. It is just above the floor, so a drop of all names
- * removes it. A manager that holds blocks and has never reached the root may miss a whole
- * generation. It marks the time of its first block, which causes doubt in any later one. */
+ * Blocks whose drop was lost may then remain in pools and on SSDs. So a manager that reads the root
+ * while blocks from the time of another generation may exist drops all names. That is an ordinary
+ * drop, which reaches its SSDs, its peers and the root.
+ *
+ * To detect such blocks, a manager marks each generation that it uses with an entry in its epochs.
+ * The mark goes wherever its blocks can go: to its SSDs and its peers, but not the root. It is just
+ * above the floor, so a drop of all names removes it. A manager that cannot reach the root marks a
+ * time instead, that of its first block or of its last drop of all names. A time counts as another
+ * generation for every root that is younger. */
 #ifndef OC_CORE_SHARED_ROOT_H
 #define OC_CORE_SHARED_ROOT_H
 
@@ -44,33 +48,43 @@ struct oc_kv_root {
     /* The last that it has covered for OC_KV_ROOT_HOLD_NS, and the next one with its due time. */
     uint64_t held_version, holding_version, holding_until_ns;
     uint64_t rewrite_ns;
+    /* It has dropped all names since it first read this generation. Later marks are of blocks that
+     * are newer than that drop. They are ignored, or members that use different roots during a move
+     * would drop in turn without end. */
+    bool dropped_all;
     bool wrote_blocks; /* set by the driver; since the root was last put */
     struct oc_kv_pause pause;
 };
 
+#define OC_KV_GENERATION_RANDOM_BITS 22
+
 /* Generations are ordered by the millisecond in which they began. */
 static inline uint64_t oc_kv_generation(uint64_t wall_ns, uint64_t random) {
-    return wall_ns / OC_NS_PER_MS << 22 | random >> 42;
+    return wall_ns / OC_NS_PER_MS << OC_KV_GENERATION_RANDOM_BITS |
+           random >> (64 - OC_KV_GENERATION_RANDOM_BITS);
 }
 
 /* The result of a read. */
 struct oc_kv_root_step {
-    bool foreign;  /* a newer release has written it; nothing else is set */
-    bool raised;   /* the store's epochs have risen: apply them, which takes the next version */
-    bool dropped;  /* by what the root has recorded */
-    bool restored; /* the root was lost, and is put back */
-    bool renewed;  /* the generation has changed, so every block is absent */
-    size_t to_put; /* bytes to put if the root is still as it was read; or 0 */
+    bool foreign;     /* a newer release has written it; nothing else is set */
+    bool raised;      /* the store's epochs have risen: apply them, which takes the next version */
+    bool dropped;     /* by what the root has recorded */
+    bool dropped_all; /* by this manager, because a drop may have been lost */
+    bool restored;    /* the root was lost, and is put back */
+    bool renewed;     /* the generation has changed, so every block is absent */
+    size_t to_put;    /* bytes to put if the root is still as it was read; or 0 */
 };
 
 /* `value` is empty if there is no root. `began_ns` is when the read was sent. `fresh` is for a new
- * generation. `put` has room for OC_KV_ROOT_BYTES_MAX. */
+ * generation, and gives the wall time. `put` has room for OC_KV_ROOT_BYTES_MAX. */
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
                                        struct oc_span value, uint64_t began_ns, uint64_t now_ns,
                                        uint64_t fresh, uint8_t *put);
 /* Call it after each failure, and after the first block. Returns what `raised` does. */
 bool oc_kv_root_await(struct oc_kv_root *r, struct oc_kv_store *store, bool outage,
                       uint64_t wall_ns);
+/* If the epochs now have the mark of another generation, the tier waits for the next read. */
+void oc_kv_root_epochs_changed(struct oc_kv_root *r, const struct oc_kv_epochs *epochs);
 /* A read of the root has failed. */
 void oc_kv_root_lost(struct oc_kv_root *r);
 /* A call for a query has failed. */
@@ -80,7 +94,5 @@ bool oc_kv_root_usable(const struct oc_kv_root *r, uint64_t now_ns);
 /* Whether the root holds the drops up to this version of the store's epochs. */
 bool oc_kv_root_covers(const struct oc_kv_root *r, const struct oc_kv_store *store,
                        uint64_t epochs_version);
-/* Whether blocks here may be from the time of another generation, whose drops are unknown. */
-bool oc_kv_root_doubts(const struct oc_kv_root *r, const struct oc_kv_epochs *epochs);
 
 #endif

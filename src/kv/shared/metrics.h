@@ -36,7 +36,8 @@ enum oc_kv_shared_op {
     X(GAUGE, PENDING, "orbitkv_shared_write_queue_pending",                                        \
       "Blocks that wait for a check or a write, or are in one.")                                   \
     X(COUNTER, SKIPS, "orbitkv_shared_write_skips_total",                                          \
-      "Blocks that left that queue unwritten.", .labels = {&by_skip})
+      "Blocks that left that queue unwritten. The reason doubted is always 0.",                    \
+      .labels = {&by_skip})
 
 #define OC_KV_SHARED_ID(kind, id, ...) OC_KV_H_##id,
 enum oc_kv_shared_metric { OC_KV_SHARED_METRICS(OC_KV_SHARED_ID) };

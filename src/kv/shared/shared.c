@@ -116,17 +116,6 @@ static void put_root(struct oc_kv_shared *s, struct poll *p, size_t len) {
                                                         oc_kv_shared_call_end, &p->call));
 }
 
-static void update_doubts(struct oc_kv_shared *s) {
-    bool doubts = oc_kv_root_doubts(&s->root, &s->store->epochs);
-
-    if (doubts && !s->backlog.doubts) {
-        oc_log(OC_LOG_WARN,
-               "the shared tier may have lost a drop, so older blocks that stay in use "
-               "are computed once more");
-    }
-    oc_kv_backlog_doubt(&s->backlog, doubts);
-}
-
 static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
     static const struct oc_error foreign = {
         OC_E_UNIMPLEMENTED, "a newer release has written the shared tier; upgrade this manager, or "
@@ -149,10 +138,12 @@ static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
     if (step.dropped) {
         oc_log_limited(OC_LOG_INFO, "the shared tier has a record of a dropped namespace");
     }
+    if (step.dropped_all) {
+        oc_log(OC_LOG_WARN, "the shared tier may have lost a drop, so all namespaces are dropped");
+    }
     if (step.raised) {
         s->on_dropped(s->on_dropped_arg);
     }
-    update_doubts(s);
     if (oc_kv_shared_usable(s) && (s->outage || !s->settled)) {
         oc_log_limited(OC_LOG_INFO, "the shared tier is available");
         s->outage = false;
@@ -217,7 +208,7 @@ static void read_root(struct oc_kv_shared *s, uint64_t now_ns) {
 }
 
 void oc_kv_shared_epochs_changed(struct oc_kv_shared *s) {
-    update_doubts(s);
+    oc_kv_root_epochs_changed(&s->root, &s->store->epochs);
     if (oc_kv_shared_on(s) && s->phase == OC_KV_SHARED_SERVING) {
         s->poll_ns = 0;
         oc_kv_shared_wake(s);

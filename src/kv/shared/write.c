@@ -61,7 +61,7 @@ static void on_checked(struct oc_kv_shared_call *call) {
             oc_kv_backlog_present(&s->backlog, item->code, &item->locator, call->began_ns);
             oc_kv_count(s->metrics, OC_KV_H_REFRESHED, 0, 1);
         } else {
-            oc_kv_backlog_absent(&s->backlog, item->code, call->began_ns);
+            oc_kv_backlog_absent(&s->backlog, item->code);
         }
     }
     oc_kv_count(s->metrics, OC_KV_H_DAMAGED, 0, v->damaged);

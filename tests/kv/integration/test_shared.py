@@ -25,6 +25,7 @@ BLOCK = 4 * KIB
 DROP_DEADLINE_S = 10
 READ, WRITTEN = "orbitkv_shared_read_bytes_total", "orbitkv_shared_write_bytes_total"
 FAILING = "orbitkv_shared_failing"
+LOST_DROP = "may have lost a drop"
 REASONS = "orbitkv_cache_block_miss_reasons_total"
 
 
@@ -42,6 +43,15 @@ def store(manager, count, seed=0, block_bytes=BLOCK, name="model"):
     assert model(manager, block_bytes, name).save(Chain(keys), data) == count
     wait_written(manager)
     return keys, data
+
+
+def lose_root(kv, node, absent):
+    """Another manager starts a new generation while `absent` is paused."""
+    absent.pause()
+    node.delete("orbitkv/root")
+    kv.manager(*shared(node))
+    absent.resume()
+    wait_for(lambda: LOST_DROP in absent.log(), "the new root to be read")
 
 
 def run_cli(manager, capsys, *words):
@@ -490,7 +500,7 @@ def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, n
     assert "SHARED HITS" in run_cli(c, capsys, "status")[1]
 
 
-def test_blocks_that_are_older_than_the_first_root_are_not_shared(kv, node):
+def test_blocks_that_are_older_than_the_first_root_are_dropped(kv, node):
     """The manager cannot tell whether an earlier root has recorded their drop."""
     assert node.stop() == 0
     a = kv.manager(*shared(node))
@@ -498,6 +508,7 @@ def test_blocks_that_are_older_than_the_first_root_are_not_shared(kv, node):
     assert model(a).save(old, payload(4 * BLOCK)) == 4
     node.start()
     a.wait_metric(FAILING, 0)
+    assert restored(model(a), old) == b""
     new, data = store(a, 4, 2)
     assert a.stop() == 0
     b = model(kv.manager(*shared(node)))
@@ -526,8 +537,10 @@ def test_blocks_saved_without_a_root_enter_only_an_older_one(kv, node, disk, car
     else:
         b = kv.member(etcd, "b", ["a"], patient, *shared(node))
     if root == "lost":
-        wait_for(lambda: "may have lost a drop" in b.log(), "the doubt")
-    wait_for(lambda: restored(model(b, name="other"), keys) == data, "the blocks")
+        wait_for(lambda: LOST_DROP in b.log(), "the drop of all names")
+        assert restored(model(b, name="other"), keys) == b""
+    else:
+        eventually_restored(model(b, name="other"), keys, data)
     wait_written(b)
     reader = model(kv.manager(*shared(node)), name="other")
     assert restored(reader, keys) == (data if root == "kept" else b"")
@@ -625,7 +638,7 @@ def test_a_handover_does_not_write_blocks_whose_drop_was_lost(kv, node):
 def test_blocks_whose_drop_was_lost_do_not_return_through_another_manager(kv, node, disk, through):
     etcd, flags = kv.etcd(), [*shared(node), "--peer-stall-ms=30000"]
     away, dropper = kv.member(etcd, "a", ["a"], *flags, *ssd(disk)), kv.manager(*shared(node))
-    keys, data = store(away, 8)
+    keys, _ = store(away, 8)
     wait_idle(away)
     assert away.stop() == 0
     model(dropper).drop()
@@ -633,13 +646,38 @@ def test_blocks_whose_drop_was_lost_do_not_return_through_another_manager(kv, no
     node.delete("orbitkv/root")
     away.start().sync()
     user = kv.member(etcd, "b", ["a"], *flags) if through == "peer" else away
-    eventually_restored(model(user), keys, data)  # Nobody knows of the drop any more.
+    assert restored(model(user), keys) == b""  # So no engine can save them again.
     kept, kept_data = store(user, 4, 1)
-    assert user.metric("orbitkv_shared_write_skips_total", reason="doubted") >= 8
     outsider = kv.manager(*shared(node))
     blocks = model(outsider)
     assert (restored(blocks, keys), restored(blocks, kept)) == (b"", kept_data)
-    assert ["lost a drop" in m.get("/status")[1] for m in (user, outsider)] == [True, False]
+    assert [m.log().count(LOST_DROP) for m in (away, outsider)] == [1, 0]
+
+
+def test_a_host_that_returns_after_the_drop_of_all_names_costs_the_others_nothing(kv, node, disk):
+    late, a = kv.manager(*shared(node), *ssd(disk)), kv.manager(*shared(node))
+    old, _ = store(late, 8)
+    wait_idle(late)
+    assert late.stop() == 0
+    lose_root(kv, node, a)
+    new, data = store(a, 8, 1)
+    assert a.stop() == 0
+    blocks = model(late.start())
+    assert (restored(blocks, old), restored(blocks, new)) == (b"", data)
+    assert LOST_DROP not in late.log()
+
+
+def test_members_keep_caching_while_they_move_to_another_prefix(kv, node):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", ["a"], *shared(node))
+    b = kv.member(etcd, "b", ["a"], *shared(node), "--shared-cache-prefix=new")
+    wait_for(lambda: LOST_DROP in a.log() + b.log(), "a drop of all names")
+    for manager in (a, b):
+        model(manager, name="other").drop()  # It returns once both have the same drops.
+    keys, data = store(a, 8)
+    model(b, name="other").drop()
+    assert restored(model(a), keys) == data
+    assert max(m.log().count(LOST_DROP) for m in (a, b)) == 1
 
 
 def test_a_drop_through_a_member_without_the_tier_survives_a_lost_root(kv, node):
@@ -654,21 +692,6 @@ def test_a_drop_through_a_member_without_the_tier_survives_a_lost_root(kv, node)
     outsider.resume()
     wait_for(lambda: node.read("orbitkv/root"), "a root")
     assert restored(model(kv.manager(*shared(node))), keys) == b""
-
-
-def test_after_a_lost_root_the_save_of_one_rank_keeps_the_block(kv, node):
-    a, keys = kv.manager(*shared(node)), hashes(8)
-    blocks = a.connect().namespace("ranks", [BLOCK, BLOCK])
-    assert blocks.save(keys, bytes(16 * BLOCK)) == 8
-    wait_written(a)
-    a.pause()
-    node.delete("orbitkv/root")
-    kv.manager(*shared(node))
-    a.resume()
-    wait_for(lambda: "lost a drop" in a.log(), "the new root to be read")
-    first_rank = orbitkv.Layout([orbitkv.Piece(bytearray(8 * BLOCK), BLOCK)])
-    assert blocks.start_save(keys, first_rank, range(8)).wait() == 8
-    assert blocks.lookup(keys) == 8
 
 
 def test_a_running_manager_puts_a_lost_root_back_and_nothing_misses(kv, node):
@@ -691,68 +714,39 @@ def test_a_running_manager_puts_a_lost_root_back_and_nothing_misses(kv, node):
 def test_after_a_lost_root_a_chain_under_a_resident_prefix_is_shared(kv, node, size):
     a = kv.manager(*shared(node))
     keys, data = store(a, 8, 0, size)[0] + hashes(8, "turn"), payload(16 * size, "new weights")
-    a.pause()
-    node.delete("orbitkv/root")
-    b = kv.manager(*shared(node))
-    a.resume()
-    wait_for(lambda: "lost its root" in a.log(), "the new root")
+    lose_root(kv, node, a)
     assert model(a, size).save(Chain(keys), data) == 16
     assert a.stop() == 0
-    assert restored(model(b, size), keys) == data
+    assert restored(model(kv.manager(*shared(node)), size), keys) == data
 
 
 @pytest.mark.parametrize("copy", ["none", "ssd", "peer"])
-def test_a_prefix_that_keeps_hitting_returns_to_a_wiped_object_cache(kv, node, disk, copy):
-    flags = [*shared(node), "--shared-cache-refresh-ms=0", *(ssd(disk) if copy == "ssd" else [])]
-    if copy == "peer":  # It has no tier, so its copy never ages out.
+def test_a_prefix_is_computed_once_more_after_the_object_cache_is_wiped(kv, node, disk, copy):
+    flags = [*shared(node), *(ssd(disk) if copy == "ssd" else [])]
+    if copy == "peer":  # It has no tier, and learns of the drop from its peer.
         etcd = kv.etcd()
         peer, a = kv.member(etcd, "p", ["p"]), kv.member(etcd, "a", ["p"], *flags)
         store(peer, 8)
         peer.sync()
     else:
         a = kv.manager(*flags)
-    (prefix, old), blocks = store(a, 8), model(a)
-    idle, idle_data = store(a, 8, 1)
+    (prefix, _), blocks = store(a, 8), model(a)
+    if copy == "ssd":
+        empty_pool(a)
     a.pause()
     node.kill()
     shutil.rmtree(node.disk)
-    outsider = model(kv.manager(*shared(node.start())))
+    node.start()
+    kv.manager(*shared(node))
     a.resume()
-    wait_for(lambda: "lost its root" in a.log(), "the new root")
-    wait_idle(a)
-    assert restored(blocks, prefix) == old
-    wait_written(a)
-    keys, new, computed = prefix + hashes(8, "turn"), payload(16 * BLOCK, "new weights"), []
-
-    def request():
-        """As an engine does, it saves only what it has missed."""
-        have = len(restored(blocks, keys)) // BLOCK
-        if have < len(keys):
-            computed.append(have)
-            blocks.save(Chain(keys[have:], parent=[b"", *keys][have]), new[have * BLOCK :])
-        wait_written(a)
-        return outsider.lookup(keys) == len(keys)
-
-    wait_for(request, "the whole chain to be shared")
-    assert restored(outsider, keys) == restored(blocks, keys) == new
-    assert computed.count(0) == 1
-    assert restored(blocks, idle) == idle_data
-
-
-def test_idle_conversations_outlast_the_aging_of_their_prefix(kv, node, disk):
-    a = kv.member(kv.etcd(), "a", ["a"], *shared(node), "--shared-cache-refresh-ms=0", *ssd(disk))
-    (keys, data), blocks = store(a, 8), model(a)
-    empty_pool(a)
-    a.pause()
-    node.kill()
-    shutil.rmtree(node.disk)
-    kv.manager(*shared(node.start()))
-    a.resume()
-    wait_for(lambda: "lost its root" in a.log(), "the new root")
-    wait_for(lambda: restored(blocks, keys[:1]) == b"", "the prefix to age out")
-    time.sleep(0.3)  # An engine computes it, while the manager finds the rest unreachable.
-    assert blocks.save(Chain(keys[:1]), data[:BLOCK]) == 1
-    assert restored(blocks, keys) == data
+    wait_for(lambda: LOST_DROP in a.log(), "the new root to be read")
+    assert restored(blocks, prefix) == b""
+    if copy == "peer":
+        wait_for(lambda: peer.metric("orbitkv_pool_used_bytes") == 0, "the peer to drop its copy")
+    keys, new = prefix + hashes(8, "turn"), payload(16 * BLOCK, "new weights")
+    assert blocks.save(Chain(keys), new) == 16
+    assert a.stop() == 0
+    assert restored(model(kv.manager(*shared(node))), keys) == new
 
 
 def test_a_full_object_cache_takes_the_end_of_a_conversation_first(kv):

@@ -65,7 +65,7 @@ static const char *check(bool present, uint64_t now_ns) {
             if (present) {
                 oc_kv_backlog_present(&backlog, code, &somewhere, now_ns);
             } else {
-                oc_kv_backlog_absent(&backlog, code, now_ns);
+                oc_kv_backlog_absent(&backlog, code);
             }
         }
     }
@@ -269,48 +269,6 @@ static void new_blocks_pay_for_early_checks_of_their_ancestors(void **state) {
     }
 }
 
-static void in_doubt_only_the_bytes_that_an_engine_saved_are_written(void **state) {
-    (void)state;
-    backlog.doubts = true;
-    for (const char *hash = "abc"; *hash != '\0'; hash++) {
-        save(*hash, 0, 0);
-    }
-    oc_kv_backlog_saved(&backlog, block('b'));
-    oc_kv_backlog_saved(&backlog, block('c'));
-    block('c')->crcs[0]++; /* as if a peer's copy had replaced it */
-    assert_string_equal(check(false, 0), "abc");
-    assert_string_equal(pack(), "b");
-    assert_string_equal(pack(), "");
-}
-
-static void a_doubted_block_ages_out_unless_it_is_pinned_or_saved_again(void **state) {
-    const uint64_t times_ns[] = {0, REFRESH_NS - 1};
-
-    (void)state;
-    backlog.doubts = true;
-    for (size_t i = 0; i < OC_ARRAY_LEN(times_ns); i++) {
-        for (const char *hash = "abc"; *hash != '\0'; hash++) {
-            save(*hash, 0, times_ns[i]);
-        }
-        assert_string_equal(check(false, times_ns[i]), "abc");
-        assert_int_equal(store.stats.blocks, 3);
-    }
-    for (const char *hash = "abc"; *hash != '\0'; hash++) {
-        save(*hash, 0, REFRESH_NS);
-    }
-    oc_kv_block_ref(&store, block('b'));
-    oc_kv_backlog_saved(&backlog, block('c'));
-    assert_string_equal(check(false, REFRESH_NS), "abc");
-    assert_string_equal(pack(), "c");
-    assert_null(block('a'));
-    assert_true(oc_kv_backlog_aged_out(&backlog, ns, OC_SPAN_LIT("a")));
-    assert_non_null(block('b'));
-    oc_kv_block_unref(&store, block('b'));
-    save('a', 0, REFRESH_NS);
-    oc_kv_backlog_saved(&backlog, block('a'));
-    assert_false(oc_kv_backlog_aged_out(&backlog, ns, OC_SPAN_LIT("a")));
-}
-
 /* ---- the root ---- */
 
 static struct oc_span root_of(uint64_t generation, uint64_t floor) {
@@ -351,25 +309,99 @@ static void a_lost_root_is_put_back_only_after_a_recent_read(void **state) {
     assert_true(read_root(&root, root_of(5, 0), 1).renewed);
 }
 
-static void another_generation_causes_doubt_until_all_names_are_dropped(void **state) {
-    (void)state;
-    for (uint64_t generation = 1; generation <= 9; generation += 2) {
-        struct oc_kv_root restarted = {0};
+static uint64_t generation_at(uint64_t second) {
+    return oc_kv_generation(second * OC_NS_PER_S, UINT64_MAX);
+}
 
-        (void)read_root(&restarted, root_of(generation, generation == 9 ? 10 : 0), 1);
-        assert_int_equal(oc_kv_root_doubts(&restarted, &store.epochs),
-                         generation > 1 && generation < 9);
-        assert_in_range(store.epochs.count, 1, 2);
+/* Whether the read of a root that began in this second drops all names. The reader's clock is 0. */
+static bool drops_all(struct oc_kv_root *root, uint64_t second, uint64_t root_floor) {
+    struct oc_kv_root_step step = read_root(root, root_of(generation_at(second), root_floor), 1);
+
+    if (step.dropped_all) {
+        assert_true(step.raised);
+        assert_true(store.epochs.floor > second * OC_NS_PER_S);
+        assert_int_equal(store.epochs.count, 1); /* the new mark */
+        assert_int_equal(generation_put(step), generation_at(second));
     }
+    return step.dropped_all;
 }
 
-static bool doubts_root_of(uint64_t second) {
-    struct oc_kv_root reader = {.generation = oc_kv_generation(second * OC_NS_PER_S, 0) | 1};
+static void each_change_of_the_generation_drops_all_names_once(void **state) {
+    struct oc_kv_root root = {0};
 
-    return oc_kv_root_doubts(&reader, &store.epochs);
+    (void)state;
+    assert_false(drops_all(&root, 10, 0));
+    assert_true(oc_kv_epochs_raise(&store.epochs, &name, 99 * OC_NS_PER_S));
+    assert_true(drops_all(&root, 20, 0));
+    assert_true(store.epochs.floor > 99 * OC_NS_PER_S);
+    assert_false(drops_all(&root, 20, 0));
+    assert_true(drops_all(&root, 10, 0));
 }
 
-static void blocks_without_a_root_cause_doubt_in_a_later_one(void **state) {
+static void a_restart_drops_all_names_only_in_another_generation(void **state) {
+    (void)state;
+    assert_false(drops_all(&(struct oc_kv_root){0}, 10, 0));
+    assert_false(drops_all(&(struct oc_kv_root){0}, 10, 0));
+    assert_true(drops_all(&(struct oc_kv_root){0}, 20, 0));
+    assert_false(drops_all(&(struct oc_kv_root){0}, 20, 0));
+}
+
+static void the_drop_of_another_manager_is_not_repeated(void **state) {
+    struct oc_kv_root root = {0};
+
+    (void)state;
+    assert_false(drops_all(&root, 10, 0));
+    assert_false(drops_all(&root, 20, 21 * OC_NS_PER_S));
+    assert_int_equal(store.epochs.floor, 21 * OC_NS_PER_S);
+
+    /* This one comes from a peer, while the root is out of reach. */
+    assert_true(oc_kv_epochs_raise(&store.epochs, NULL, 31 * OC_NS_PER_S));
+    assert_true(oc_kv_root_await(&root, &store, true, 32 * OC_NS_PER_S));
+    assert_false(drops_all(&root, 30, 0));
+}
+
+static void a_drop_of_all_names_does_not_cover_a_root_that_is_lost_later(void **state) {
+    struct oc_kv_root root = {0};
+
+    (void)state;
+    assert_false(drops_all(&root, 10, 0));
+    assert_true(oc_kv_epochs_raise(&store.epochs, NULL, 15 * OC_NS_PER_S));
+    assert_true(drops_all(&root, 20, 0));
+
+    /* The same across a restart. */
+    assert_true(oc_kv_epochs_raise(&store.epochs, NULL, 25 * OC_NS_PER_S));
+    assert_true(oc_kv_root_await(&root, &store, true, 26 * OC_NS_PER_S));
+    assert_true(drops_all(&(struct oc_kv_root){0}, 30, 0));
+}
+
+/* One table stands for those of two members, which exchange them. */
+static void members_with_different_roots_drop_once_each(void **state) {
+    struct oc_kv_root a = {0}, b = {0};
+
+    (void)state;
+    assert_false(drops_all(&a, 10, 0));
+    assert_true(drops_all(&b, 20, 0));
+    assert_true(oc_kv_root_usable(&a, 1));
+    oc_kv_root_epochs_changed(&a, &store.epochs);
+    assert_false(oc_kv_root_usable(&a, 1));
+    assert_true(drops_all(&a, 10, 0));
+    assert_false(drops_all(&b, 20, 0));
+    assert_false(drops_all(&a, 10, 0));
+    oc_kv_root_epochs_changed(&a, &store.epochs);
+    assert_true(oc_kv_root_usable(&a, 1));
+}
+
+/* It leaves the epochs as they are. */
+static bool would_drop_all(uint64_t second) {
+    static struct oc_kv_epochs before;
+
+    before = store.epochs;
+    bool drops = drops_all(&(struct oc_kv_root){0}, second, 0);
+    store.epochs = before;
+    return drops;
+}
+
+static void blocks_without_a_root_are_dropped_in_a_later_one(void **state) {
     struct oc_kv_root root = {0}, later = {0};
 
     (void)state;
@@ -378,11 +410,13 @@ static void blocks_without_a_root_cause_doubt_in_a_later_one(void **state) {
     assert_false(oc_kv_root_await(&root, &store, false, 10 * OC_NS_PER_S));
     assert_true(oc_kv_root_await(&root, &store, true, 12 * OC_NS_PER_S));
     assert_false(oc_kv_root_await(&later, &store, true, 15 * OC_NS_PER_S));
-    assert_true(!doubts_root_of(9) && doubts_root_of(11));
+    assert_false(would_drop_all(9));
+    assert_true(would_drop_all(11));
 
     assert_true(oc_kv_epochs_raise(&store.epochs, NULL, 20 * OC_NS_PER_S));
     assert_true(oc_kv_root_await(&root, &store, true, 30 * OC_NS_PER_S));
-    assert_true(!doubts_root_of(19) && doubts_root_of(21));
+    assert_false(would_drop_all(19));
+    assert_true(would_drop_all(21));
 }
 
 static void a_drop_is_covered_once_it_has_been_read_back(void **state) {
@@ -448,11 +482,13 @@ int main(void) {
         TEST(the_descendants_of_a_skipped_block_wait_until_it_is_saved_again),
         TEST(each_growing_chain_waits_until_it_is_quiet_or_fills_a_pack),
         TEST(new_blocks_pay_for_early_checks_of_their_ancestors),
-        TEST(in_doubt_only_the_bytes_that_an_engine_saved_are_written),
-        TEST(a_doubted_block_ages_out_unless_it_is_pinned_or_saved_again),
         TEST(a_lost_root_is_put_back_only_after_a_recent_read),
-        TEST(another_generation_causes_doubt_until_all_names_are_dropped),
-        TEST(blocks_without_a_root_cause_doubt_in_a_later_one),
+        TEST(each_change_of_the_generation_drops_all_names_once),
+        TEST(a_restart_drops_all_names_only_in_another_generation),
+        TEST(the_drop_of_another_manager_is_not_repeated),
+        TEST(a_drop_of_all_names_does_not_cover_a_root_that_is_lost_later),
+        TEST(members_with_different_roots_drop_once_each),
+        TEST(blocks_without_a_root_are_dropped_in_a_later_one),
         TEST(a_drop_is_covered_once_it_has_been_read_back),
         TEST(the_root_is_written_again_while_blocks_are),
         TEST(the_pause_doubles_and_ends_only_after_a_read_of_the_root),

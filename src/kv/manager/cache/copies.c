@@ -101,12 +101,6 @@ static bool is_sealed(const struct oc_kv_store *store, const struct oc_kv_block 
     return found != NULL && found->state == OC_KV_SEALED;
 }
 
-/* Whether a save of all slots replaces this block, whose bytes the shared tier does not take. */
-static bool is_replaced(struct oc_kv_cache *c, const struct oc_kv_block *b) {
-    return b->state == OC_KV_SEALED && b->refs == 0 &&
-           oc_kv_backlog_wants_bytes(&c->shared.backlog, b);
-}
-
 static void begin_run(struct operation *op, const struct oc_kv_namespace *ns,
                       struct oc_span parent) {
     struct oc_kv_store *store = &op->cache->store;
@@ -214,11 +208,6 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
     struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
     struct run *run = &op->runs[op->run];
 
-    if (b != NULL && op->whole && !run->refused && is_replaced(op->cache, b)) {
-        oc_kv_block_ref(store, b);
-        oc_kv_block_discard(store, b);
-        oc_kv_block_unref(store, OC_TAKE(b));
-    }
     if (b != NULL && (b->state == OC_KV_SEALED || !op->whole)) {
         oc_kv_block_ref(store, b);
     } else if (run->refused ||
@@ -268,10 +257,6 @@ static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struc
     for (size_t i = 0; i < count; i++) {
         struct oc_kv_block *b = oc_kv_store_find(&c->store, ns, oc_kv_keys_next(&keys));
 
-        if (is_replaced(c, b)) {
-            count = i;
-            break;
-        }
         oc_kv_block_ref(&c->store, b);
         if (parents.count > 0) {
             oc_kv_block_follow(b, oc_kv_keys_next(&parents));

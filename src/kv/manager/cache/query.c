@@ -217,9 +217,7 @@ static bool ask_peers(struct oc_kv_query *q, uint64_t room) {
     struct progress *p = &q->p;
     size_t available = 0;
 
-    if (p->cache->peers == NULL || oc_kv_is_limit(p->result.miss) ||
-        oc_kv_backlog_aged_out(&p->cache->shared.backlog, p->run.ns,
-                               oc_span(p->run.keys.hashes, p->run.keys.lengths[0]))) {
+    if (p->cache->peers == NULL || oc_kv_is_limit(p->result.miss)) {
         return false;
     }
     mark_sequence(p);

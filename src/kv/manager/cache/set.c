@@ -90,10 +90,8 @@ static enum oc_kv_where source_of(struct oc_kv_set *s, const struct part *p, str
     if (ns->ssd_blocks > 0 && oc_kv_store_has(&s->cache->store, ns, hash)) {
         return OC_KV_FROM_SSD;
     }
-    return s->cache->peers != NULL && oc_kv_round_owner(&s->round, ns, hash, &any) &&
-                   !oc_kv_backlog_aged_out(&s->cache->shared.backlog, ns, hash)
-               ? OC_KV_FROM_PEER
-               : OC_KV_NOWHERE;
+    return s->cache->peers != NULL && oc_kv_round_owner(&s->round, ns, hash, &any) ? OC_KV_FROM_PEER
+                                                                                   : OC_KV_NOWHERE;
 }
 
 /* The same with the shared tier, which must have been asked for this key. */

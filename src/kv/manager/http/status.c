@@ -167,11 +167,6 @@ static json_t *shared_of(const struct oc_kv_shared *s) {
     } else if (s->write_error.code != 0) {
         add_problem(problems, "the last write has failed", s->write_error.msg);
     }
-    if (s->backlog.doubts) {
-        add_problem(problems, "it may have lost a drop",
-                    "older blocks that stay in use are computed once more; "
-                    "`orbitkv drop all` removes them now");
-    }
     return json_pack("{s:o,s:s,s:b,s:o}", "addresses", addresses, "prefix", s->cfg.prefix, "tls",
                      client->tls, "problems", problems);
 }

@@ -439,9 +439,9 @@ int main(int argc, char **argv) {
             find(OC_PLANT_KV_SHARED_DROPS_UNREAD, "the drops in the root are ignored", DROPS_HOLD);
         all &= find(OC_PLANT_KV_SHARED_ROOT_PUT_BACK, "an absent manager puts a lost root back",
                     DROPS_HOLD);
-        all &= find(OC_PLANT_KV_SHARED_NO_DOUBT, "old blocks enter a new generation", DROPS_HOLD);
+        all &= find(OC_PLANT_KV_SHARED_KEEPS_OLD_BLOCKS, "old blocks enter a new generation",
+                    DROPS_HOLD);
         all &= find(OC_PLANT_KV_SHARED_NO_HOLD, "a drop is confirmed at once", DROPS_HOLD);
-        all &= find(OC_PLANT_KV_SHARED_NO_AGING, "old blocks do not age out", REFILLS);
         return !all;
     }
     bool valid = argc % 2 == 1;
