@@ -12,6 +12,7 @@ import test_pooling as pooling
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
 from kvpeers import KIB, eventually_restored, new_chain, restored, wait_idle
 from kvplacement import set_placement, wait_settled
+from kvshared import Node, hits, shared, wait_written
 from kvssd import empty_pool, ssd, tiers
 from test_cli import run
 
@@ -39,6 +40,13 @@ def previous():
 def released():
     subprocess.run([ROOT / "tools/build-previous", "released"], check=True, timeout=3600)
     return ROOT / ".deps/released"
+
+
+@pytest.fixture(scope="session")
+def first_shared():
+    """The first release with a shared tier."""
+    subprocess.run([ROOT / "tools/build-previous", "shared"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-shared"
 
 
 @pytest.fixture(params=["previous", "released"])
@@ -97,6 +105,47 @@ def test_an_ssd_directory_stays_whole_through_an_upgrade_and_a_rollback(kv, rele
                 chains.append(([os.urandom(32) for _ in range(100)], os.urandom(1600 * KIB)))
                 assert blocks.save(*chains[-1]) == 100
                 empty_pool(manager)
+
+
+@pytest.mark.long
+def test_ssd_and_shared_blocks_still_hit_after_an_upgrade_and_a_rollback(kv, first_shared):
+    node, chains = Node(kv, "ocache").start(), []
+    manager = kv.manager(*shared(node), *ssd(kv.directory / "ssd"), start=False)
+    for binary in (older_binary(first_shared), manager_binary(), older_binary(first_shared)):
+        start_as(manager, binary)
+        diskless = kv.manager(*shared(node), start=False)
+        start_as(diskless, binary)
+        for reader, tier in ((manager, "ssd"), (diskless, "shared")):
+            with reader.connect() as client:
+                for keys, data in chains:
+                    assert restored(client.namespace("model", KIB), keys) == data
+            assert hits(reader) == ({tier: 40 * len(chains)} if chains else {})
+        chains.append(new_chain(manager, 40))
+        wait_written(manager)
+        manager.wait_metric("orbitkv_ssd_resident_blocks", 40 * len(chains))
+        assert diskless.stop() == 0
+
+
+@pytest.mark.long
+def test_an_upgrade_drops_the_blocks_whose_drop_an_older_manager_may_have_lost(kv, first_shared):
+    """That release kept them, and wrote them to the tier when an engine saved them again."""
+    node = Node(kv, "ocache").start()
+    manager = kv.manager(*shared(node), *ssd(kv.directory / "ssd"), start=False)
+    start_as(manager, older_binary(first_shared))
+    keys, data = new_chain(manager, 8)
+    assert manager.stop() == 0
+    node.delete("orbitkv/root")
+    manager.start()
+    with manager.connect() as client:
+        blocks = client.namespace("model", KIB)
+        assert restored(blocks, keys) == data
+        manager.wait_metric("orbitkv_pool_pinned_bytes", 0)
+        assert blocks.save(keys, data) == 8
+    manager.wait_metric("orbitkv_shared_write_bytes_total", len(data))
+    start_as(manager, manager_binary())
+    assert restored(manager.connect().namespace("model", KIB), keys) == b""
+    assert manager.stop() == 0
+    assert restored(kv.manager(*shared(node)).connect().namespace("model", KIB), keys) == b""
 
 
 @pytest.mark.long
