@@ -1,7 +1,7 @@
 """Make a round trip on each tier and to each peer, and name what is wrong.
 
 Run it on the manager's host, as the manager's user. It stores a few test blocks of 64 KiB and is
-safe under load.
+safe under load. With --engine it checks two vLLM servers instead, from any host.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any
 
 from .._client import Namespace
 from .._errors import Error
+from . import _doctor_engines
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
 
 _BLOCK_BYTES = 64 << 10
@@ -36,6 +37,7 @@ Check = Callable[[], "str | None"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_socket_argument(parser)
+    _doctor_engines.add_arguments(parser)
 
 
 def _save(blocks: Namespace) -> tuple[bytes, bytes]:
@@ -188,6 +190,8 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
 
 
 def run(args: argparse.Namespace) -> int:
+    if args.engine:
+        return _doctor_engines.run(args)
     results = []
     for name, check in _checks(Manager.of(args), args.socket):
         start_s, problem, warning = time.perf_counter(), None, None

@@ -1,0 +1,152 @@
+"""`orbitkv doctor --engine`: checks that one server restores what another has computed."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import random
+import statistics
+import time
+
+from ._engine import OUTPUT_TOKENS, Completion, Engine
+from ._manager import Failure, printable
+
+# Saves and catalog updates run in the background, and no route of a server reports their end.
+_SAVE_WAIT_S = 2
+# Mean differences of log probabilities. With SmolLM2, rounding to bfloat16 causes about 0.06.
+_BFLOAT16_NOISE = 0.08
+_MIN_TOLERANCE = 0.02
+_MIN_PROMPT_TOKENS = 40
+
+_NO_HIT = (
+    "no token hit. Check that both servers have the connector and log the same identity "
+    "('OrbitKV blocks have'), that the first saves and the second loads (kv_role), and that "
+    "`orbitkv doctor` passes on both hosts. A model with large blocks needs more --prompt-tokens."
+)
+_OWN_HIT = "the hit came from the server's own prefix cache; do both URLs lead to one server?"
+_UNKNOWN_HIT = (
+    "cannot tell how many tokens hit, because the second server is busy or has no /metrics; "
+    "start it with --enable-prompt-tokens-details"
+)
+_OTHER_MODELS = (
+    "the servers share blocks, but differ even without the cache. They probably have different "
+    "weights under one orbitkv.model_fingerprint. Give each its own, and run `orbitkv drop`."
+)
+_WRONG_BLOCKS = (
+    "the servers agree without the cache, so the restored blocks are probably wrong. Stop using "
+    "the connector, run `orbitkv gpu-check` on both hosts, and run `orbitkv drop`."
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--engine",
+        metavar="URL",
+        action="append",
+        help="given twice, check two vLLM servers instead: the second must restore a prompt of "
+        "the first, with the log probabilities of a cold run (API key: $VLLM_API_KEY)",
+    )
+    parser.add_argument(
+        "--prompt-tokens",
+        metavar="N",
+        type=int,
+        default=2056,
+        help="the length of that prompt, if the model allows it (default: %(default)s)",
+    )
+    parser.set_defaults(usage_error=parser.error)
+
+
+def _new_prompt(length: int) -> list[int]:
+    """Token ids that every vocabulary has. They repeat, so a model answers from distant blocks."""
+    return (random.choices(range(300, 1000), k=length // 2 - OUTPUT_TOKENS) * 10)[:length]
+
+
+def _difference(run: Completion, cold: Completion) -> float:
+    """The mean over the cold run's best tokens, up to the first position with another choice."""
+    errors = []
+    for position, (got, right) in enumerate(zip(run.logprobs, cold.logprobs, strict=False)):
+        for token, value in right.items():
+            # A token that is not listed is at most as likely as the last one that is.
+            errors.append(abs(value - got.get(token, min(value, *got.values()))))
+        for token in got.keys() - right.keys():
+            errors.append(max(got[token] - min(right.values()), 0))
+        if run.tokens[position] != cold.tokens[position]:
+            break
+    return statistics.fmean(errors)
+
+
+def _tolerance(first: Completion, cold: Completion, repeated: Completion) -> float:
+    """Twice the rounding noise that these servers show without a restore.
+
+    Other weights and wrong blocks must not pass as noise, so a sample that could include them
+    counts only as much as bfloat16 explains.
+    """
+    between_servers = min(_difference(first, cold), _BFLOAT16_NOISE)
+    after_own_hit = _difference(repeated, cold)
+    if repeated.loaded_tokens != 0:
+        after_own_hit = min(after_own_hit, _BFLOAT16_NOISE)
+    return _MIN_TOLERANCE + 2 * max(between_servers, after_own_hit)
+
+
+def _hit_tokens(run: Completion, prompt_tokens: int) -> int | None:
+    """The server's counters include other requests, so they serve only if there were none."""
+    if run.cached_tokens is not None:
+        return run.cached_tokens
+    if run.loaded_tokens == 0 or run.asked_tokens == prompt_tokens:
+        return run.loaded_tokens
+    return None
+
+
+def _print_run(title: str, url: str, hit_tokens: int | None, run: Completion) -> None:
+    hit = "?" if hit_tokens is None else hit_tokens
+    line = f"{title:9}{url}: {hit} tokens hit, first token after {1000 * run.first_token_s:.0f} ms"
+    print(printable(line))
+
+
+def run(args: argparse.Namespace) -> int:
+    if len(args.engine) != 2:
+        args.usage_error("give --engine twice: the server that computes, then the one that loads")
+    if args.prompt_tokens < _MIN_PROMPT_TOKENS:
+        args.usage_error(f"--prompt-tokens must be at least {_MIN_PROMPT_TOKENS}")
+    source, target = map(Engine, args.engine)
+    (source_model, source_limit), (model, limit) = source.model(), target.model()
+    length = min(args.prompt_tokens, min(source_limit, limit) - OUTPUT_TOKENS - 8)
+    if length < _MIN_PROMPT_TOKENS:
+        raise Failure("the servers' --max-model-len is too short for this check")
+    prompt, salt = _new_prompt(length), os.urandom(16).hex()
+
+    first = source.complete(source_model, prompt)
+    cold = target.complete(model, prompt, salt)
+    repeated = target.complete(model, prompt, salt)
+    time.sleep(_SAVE_WAIT_S)
+    second = target.complete(model, prompt)
+
+    runs = {"first": (source, first), "second": (target, second), "cold": (target, cold)}
+    hits = {title: _hit_tokens(each, length) for title, (_, each) in runs.items()}
+    difference, tolerance = _difference(second, cold), _tolerance(first, cold, repeated)
+    problem = None
+    if hits["cold"]:
+        problem = "the cold run had a hit; does a proxy remove cache_salt from requests?"
+    elif hits["second"] == 0:
+        problem = _NO_HIT
+    elif second.loaded_tokens == 0:
+        problem = _OWN_HIT
+    elif difference > tolerance and _difference(first, cold) > tolerance:
+        problem = _OTHER_MODELS
+    elif difference > tolerance:
+        problem = _WRONG_BLOCKS
+    elif hits["second"] is None:
+        problem = _UNKNOWN_HIT
+
+    if args.json:
+        result = {"prompt_tokens": length, "difference": difference, "tolerance": tolerance}
+        times = {title: round(1000 * each.first_token_s, 1) for title, (_, each) in runs.items()}
+        more = {"hit_tokens": hits, "first_token_ms": times, "problem": problem}
+        print(json.dumps({**result, **more}, indent=2))
+    else:
+        for title, (engine, each) in runs.items():
+            _print_run(title, engine.url, hits[title], each)
+        print(f"log probabilities differ by {difference:.4f} (tolerance {tolerance:.4f})")
+        print(f"FAILED   {problem}" if problem else f"ok       a prompt of {length} tokens")
+    return 1 if problem else 0

@@ -1,0 +1,153 @@
+"""A vLLM server's HTTP port."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import math
+import os
+import re
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import urlsplit
+
+from ._manager import Failure
+
+_DEADLINE_S = 300
+_REPLY_BYTES = 16 << 20
+_TOP_TOKENS = 20  # vLLM's default for --max-logprobs
+OUTPUT_TOKENS = 16
+# What a reply of another shape raises while it is read.
+_MALFORMED = (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError)
+
+
+@dataclass
+class Completion:
+    first_token_s: float = 0
+    tokens: list[str] = field(default_factory=list)
+    logprobs: list[dict[str, float]] = field(default_factory=list)  # the best at each position
+    cached_tokens: int | None = None  # only with --enable-prompt-tokens-details
+    # How much the server's counters for its connector rose meanwhile, if it has metrics.
+    asked_tokens: int | None = None
+    loaded_tokens: int | None = None
+
+
+class Engine:
+    def __init__(self, url: str) -> None:
+        try:
+            self._url = urlsplit(url if "://" in url else f"http://{url}")
+            self._port = self._url.port
+            if self._url.scheme not in ("http", "https") or not self._url.hostname:
+                raise ValueError
+        except ValueError:
+            raise Failure(f"--engine needs a URL such as http://HOST:8000, not {url!r}") from None
+        if "@" in self._url.netloc:
+            raise Failure("--engine takes no password in its URL; set VLLM_API_KEY")
+        self.url = url
+        self._key = os.environ.get("VLLM_API_KEY", "").strip()
+        if not re.fullmatch("[ -~]*", self._key):
+            raise Failure("VLLM_API_KEY has characters that an HTTP header cannot carry")
+
+    def model(self) -> tuple[str, int]:
+        """The name of the base model, and its longest sequence."""
+        try:
+            model = json.loads(b"".join(self._lines("/v1/models")))["data"][0]
+            return str(model["id"]), int(model["max_model_len"])
+        except _MALFORMED:
+            raise Failure(f"{self.url} is not a vLLM server: it lists no model") from None
+
+    def complete(self, model: str, prompt: list[int], salt: str | None = None) -> Completion:
+        fields = {"model": model, "prompt": prompt, "temperature": 0, "cache_salt": salt}
+        fields |= {"max_tokens": OUTPUT_TOKENS, "ignore_eos": True, "logprobs": _TOP_TOKENS}
+        fields |= {"return_tokens_as_token_ids": True}
+        fields |= {"stream": True, "stream_options": {"include_usage": True}}
+        before, result, start_s = self._counters(), Completion(), time.perf_counter()
+        try:
+            for line in self._lines("/v1/completions", json.dumps(fields)):
+                if line.startswith(b"data: {"):
+                    self._add_chunk(result, json.loads(line.removeprefix(b"data: ")))
+                if result.tokens and not result.first_token_s:
+                    result.first_token_s = time.perf_counter() - start_s
+            if not result.tokens:
+                raise ValueError
+        except _MALFORMED:
+            raise Failure(f"{self.url} sent no usable log probabilities; see its log") from None
+        after = self._counters()
+        if before and after:
+            result.asked_tokens = after[0] - before[0]
+            result.loaded_tokens = after[1] - before[1]
+        return result
+
+    def _add_chunk(self, result: Completion, chunk: dict[str, Any]) -> None:
+        if "error" in chunk:
+            raise Failure(f"{self.url} failed the request: {str(chunk['error'])[:300]}")
+        if details := (chunk.get("usage") or {}).get("prompt_tokens_details"):
+            result.cached_tokens = int(details["cached_tokens"])
+        for choice in chunk["choices"]:
+            logprobs = choice["logprobs"] or {"tokens": [], "top_logprobs": []}
+            for token, best in zip(logprobs["tokens"], logprobs["top_logprobs"], strict=True):
+                values = {name: float(value) for name, value in best.items()}
+                if not values or not all(map(math.isfinite, values.values())):
+                    raise ValueError
+                result.tokens.append(str(token))
+                result.logprobs.append(values)
+
+    def _counters(self) -> tuple[int, int] | None:
+        """The tokens that the server has asked its connector for, and those that it got."""
+        try:
+            text = b"".join(self._lines("/metrics")).decode(errors="replace")
+        except Failure:  # A proxy may pass on only /v1.
+            return None
+        totals = []
+        for name in ("queries", "hits"):
+            series = rf"^vllm:external_prefix_cache_{name}_total(?:\{{.*\}})? (\S+)$"
+            values = re.findall(series, text, re.M)
+            if not values:
+                return None
+            try:
+                totals.append(int(sum(map(float, values))))
+            except _MALFORMED:
+                return None
+        return totals[0], totals[1]
+
+    def _lines(self, path: str, body: str | None = None) -> Iterator[bytes]:
+        """Yields the lines of the reply as they arrive."""
+        kind: type[http.client.HTTPConnection] = http.client.HTTPConnection
+        if self._url.scheme == "https":
+            kind = http.client.HTTPSConnection
+        headers = {"Content-Type": "application/json"}
+        if self._key:
+            headers["Authorization"] = f"Bearer {self._key}"
+        route = self._url.path.rstrip("/").removesuffix("/v1") + path
+        host, port = str(self._url.hostname), self._port or kind.default_port
+        try:
+            with contextlib.closing(kind(host, port, timeout=_DEADLINE_S if body else 10)) as link:
+                link.request("POST" if body else "GET", route, body, headers)
+                with link.getresponse() as reply:
+                    self._check_status(reply, path)
+                    yield from self._read(reply)
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            cause = str(getattr(error, "strerror", None) or error)[:300]
+            raise Failure(f"no reply from a vLLM server at {self.url}: {cause}") from None
+
+    def _check_status(self, reply: http.client.HTTPResponse, path: str) -> None:
+        if reply.status == 401 and self._key:
+            raise Failure(f"{self.url} refused the API key in VLLM_API_KEY")
+        if reply.status == 401:
+            raise Failure(f"{self.url} needs an API key; set VLLM_API_KEY")
+        if reply.status != 200:
+            text = reply.read1(300).decode(errors="replace")
+            raise Failure(f"{self.url} answered {path} with status {reply.status}: {text}")
+
+    def _read(self, reply: http.client.HTTPResponse) -> Iterator[bytes]:
+        deadline_s, nbytes, rest = time.monotonic() + _DEADLINE_S, 0, b""
+        while data := reply.read1(1 << 16):
+            nbytes += len(data)
+            if nbytes > _REPLY_BYTES or time.monotonic() > deadline_s:
+                raise Failure(f"the reply of {self.url} does not end")
+            *lines, rest = (rest + data).split(b"\n")
+            yield from (line + b"\n" for line in lines)
+        yield rest

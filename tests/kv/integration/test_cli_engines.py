@@ -1,0 +1,112 @@
+"""`orbitkv doctor --engine` with bad arguments, and with replies that real servers rarely give.
+
+engine/test_vllm_doctor.py has the tests with vLLM.
+"""
+
+import http.server
+import json
+import threading
+
+import pytest
+
+from orbitkv import cli
+from orbitkv.cli import _doctor_engines
+
+MODELS = json.dumps({"data": [{"id": "model", "max_model_len": 4096}]})
+
+
+def stream(logprob=-1.0, cached=None):
+    logprobs = {"tokens": ["a"], "top_logprobs": [{"a": logprob}]}
+    details = None if cached is None else {"cached_tokens": cached}
+    chunk = {"choices": [{"logprobs": logprobs}], "usage": {"prompt_tokens_details": details}}
+    return f"data: {json.dumps(chunk)}\n\ndata: [DONE]\n\n"
+
+
+@pytest.fixture
+def doctor(capsys, monkeypatch):
+    """Runs it on a server that gives these completions: first, cold, repeated and second."""
+    monkeypatch.setattr(_doctor_engines, "_SAVE_WAIT_S", 0)
+    replies = {}
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            queue = replies.get(self.path)
+            self.send_response(200 if queue else 404)
+            self.end_headers()
+            self.wfile.write(queue.pop(0).encode() if queue else b"\x1b[2Jnothing")
+
+        do_POST = do_GET
+
+        def log_message(self, *args):
+            pass
+
+    def run(*completions, models=MODELS):
+        replies.update({"/v1/models": [models] * 2, "/v1/completions": list(completions)})
+        code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * 2])
+        return code, "".join(capsys.readouterr())
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        thread = threading.Thread(target=server.serve_forever, args=[0.01])
+        thread.start()
+        yield run
+        server.shutdown()
+        thread.join()
+
+
+@pytest.mark.parametrize(
+    ("completions", "code", "message"),
+    [
+        # Rounding noise counts only if the servers also show it without a restore.
+        ([stream(), stream(), stream(-1.06), stream(-1.1, 64)], 0, "64 tokens hit"),
+        ([stream(), stream(), stream(), stream(-1.1, 64)], 1, "blocks are probably wrong"),
+        # Without a prefix cache of its own, a server also restores the repeated cold run.
+        ([stream(), stream(), stream(-1.3), stream(-1.3, 64)], 1, "blocks are probably wrong"),
+        ([stream(-2), stream(), stream(), stream(-2, 64)], 1, "different weights"),
+        ([stream(), stream(), stream(), stream(cached=0)], 1, "no token hit"),
+        ([stream(), *[stream(cached=64)] * 3], 1, "remove cache_salt"),
+        ([stream()] * 4, 1, "--enable-prompt-tokens-details"),
+        ([stream(float("nan"))], 1, "no usable log probabilities"),
+        ([stream(None)], 1, "no usable log probabilities"),
+        (['data: {"choices": 1}\n'], 1, "no usable log probabilities"),
+        (["<html>"], 1, "no usable log probabilities"),
+        (['data: {"error": "\\u001b[2Jfull"}\n'], 1, "failed the request: \\x1b[2Jfull"),
+        ([], 1, "/v1/completions with status 404: \\x1b[2Jnothing"),
+    ],
+    ids=lambda value: "" if isinstance(value, list) else None,
+)
+def test_the_verdict(doctor, completions, code, message):
+    result, text = doctor(*completions)
+    assert result == code, text
+    assert message in text
+
+
+@pytest.mark.parametrize("models", ["<html>", "[]", '{"data": []}', "[" * 5000], ids=range(4))
+def test_another_kind_of_server(doctor, models):
+    code, text = doctor(models=models)
+    assert code == 1
+    assert "is not a vLLM server" in text
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("ftp://127.0.0.1", "needs a URL"),
+        ("http://", "needs a URL"),
+        ("127.0.0.1:port", "needs a URL"),
+        ("http://[::1", "needs a URL"),
+        ("http://user:secret@127.0.0.1:{port}", "takes no password"),
+        ("http://127.0.0.1:{port}", "Connection refused"),
+    ],
+)
+def test_a_bad_url(kv, capsys, url, message):
+    assert cli.main(["doctor", *["--engine", url.format(port=kv.reserve_port())] * 2]) == 1
+    text = capsys.readouterr().err
+    assert message in text
+    assert "secret" not in text
+
+
+@pytest.mark.parametrize("words", [[], ["--engine=http://", "--prompt-tokens=1"]])
+def test_a_usage_error(words):
+    with pytest.raises(SystemExit, match="2"):
+        cli.main(["doctor", "--engine=http://", *words])
