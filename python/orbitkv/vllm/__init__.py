@@ -4,9 +4,13 @@
  "kv_role": "kv_both", "kv_connector_extra_config": {"orbitkv.bootstrap_socket": "/path"}}
 """
 
-from ._release import adapting_to_vllm
+from . import _release
 
-with adapting_to_vllm():
+_release.join_vllms_log()
+_release.check_version()
+_release.check_names(*_release.engine_names())
+
+with _release.naming_the_releases():
     from ._connector import OrbitKVConnector
 
 __all__ = ["OrbitKVConnector"]

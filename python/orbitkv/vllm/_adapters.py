@@ -1,17 +1,67 @@
-"""Identifies LoRA adapters by their contents. vLLM's hashes cover only the name and the path."""
+"""Identifies LoRA adapters by their contents. vLLM's hashes cover only the name and the path.
+
+The scheduler reads an adapter's files to make its keys. A worker may have read them earlier, or
+may read them again, so it copies such blocks only if it has loaded those very contents.
+"""
 
 from __future__ import annotations
 
 import os
-import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from .._errors import Error, RateLimitedLog
 from .._identity import weight_files, weights_digest
+from ._messages import Adapter
 
 _MAX_ADAPTERS = 65536
+
+
+def _folder(lora: Any) -> Path:
+    return Path(os.path.expanduser(lora.lora_path))
+
+
+def _version(lora: Any) -> object:
+    stats = [path.stat() for path in weight_files(_folder(lora))]
+    return [(stat.st_dev, stat.st_ino, stat.st_size, stat.st_ctime_ns) for stat in stats]
+
+
+class _Digests:
+    """The contents that each id stands for. An id that has had two has none from then on."""
+
+    def __init__(self) -> None:
+        self.by_id: dict[int, bytes | None] = {}
+        self._versions: dict[int, object] = {}
+        self._log = RateLimitedLog()
+
+    def read(self, lora: Any, version: object) -> bytes | None:
+        """`version` is that of the files before anything read them."""
+        try:
+            self._read(lora, version)
+        except (Error, OSError, ValueError) as error:
+            self.give_up(lora, error)
+        return self.by_id.get(lora.lora_int_id)
+
+    def give_up(self, lora: Any, reason: object) -> None:
+        if lora.lora_int_id in self.by_id or len(self.by_id) < _MAX_ADAPTERS:
+            self.by_id[lora.lora_int_id] = None
+        self._log.warn("the LoRA adapter %r bypasses the cache: %r", lora.lora_name, reason)
+
+    def _read(self, lora: Any, version: object) -> None:
+        number = lora.lora_int_id
+        if number not in self.by_id and len(self.by_id) >= _MAX_ADAPTERS:
+            raise Error(f"more than {_MAX_ADAPTERS} adapters have been used")
+        if self.by_id.get(number, b"") is None:
+            return
+        if self._versions.get(number) == version:
+            contents = self.by_id[number]
+        else:
+            contents = bytes.fromhex(weights_digest(_folder(lora)))
+        # vLLM's prefix cache may hold blocks of both versions under the same hashes.
+        if _version(lora) != version or self.by_id.setdefault(number, contents) != contents:
+            raise Error("its files have changed; load it again with a new id")
+        self._versions[number] = version
 
 
 class Adapters:
@@ -19,9 +69,7 @@ class Adapters:
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, "orbitkv-adapters")
-        self._known: dict[int, tuple[object, bytes | None]] = {}
-        self._log = RateLimitedLog()
-        self._started_ns = time.time_ns()
+        self._digests = _Digests()
 
     def identify(self, lora: Any) -> Future[bytes | None]:
         """The adapter's digest, or None if its requests must bypass the cache."""
@@ -32,25 +80,43 @@ class Adapters:
 
     def _identify(self, lora: Any) -> bytes | None:
         try:
-            return self._digest(lora.lora_int_id, Path(os.path.expanduser(lora.lora_path)))
+            return self._digests.read(lora, _version(lora))
         except (Error, OSError, ValueError) as error:
-            if lora.lora_int_id in self._known or len(self._known) < _MAX_ADAPTERS:
-                self._known[lora.lora_int_id] = (None, None)
-            self._log.warn("the LoRA adapter %r bypasses the cache: %r", lora.lora_name, error)
+            self._digests.give_up(lora, error)
             return None
 
-    def _digest(self, adapter_id: int, folder: Path) -> bytes | None:
-        stats = [path.stat() for path in weight_files(folder)]
-        version = [(stat.st_ino, stat.st_size, stat.st_ctime_ns) for stat in stats]
-        if adapter_id not in self._known:
-            if len(self._known) >= _MAX_ADAPTERS:
-                raise Error(f"more than {_MAX_ADAPTERS} adapters have been used")
-            # A worker may have loaded the files before they changed, so such blocks are private.
-            changed = any(stat.st_ctime_ns >= self._started_ns for stat in stats)
-            identity = os.urandom(32) if changed else bytes.fromhex(weights_digest(folder))
-            self._known[adapter_id] = (version, identity)
-        first_version, contents = self._known[adapter_id]
-        # Workers keep an adapter by its id, so they may now hold either version.
-        if version != first_version:
-            raise Error("its files have changed; load it again with a new id")
-        return contents
+
+class LoadedAdapters:
+    """The adapters that a worker's LoRA manager has loaded. No hook reports a load."""
+
+    def __init__(self, manager: Any) -> None:
+        self._digests = _Digests()
+        self._load = manager._load_adapter
+        self._log = RateLimitedLog()
+        manager._load_adapter = self._load_and_identify
+
+    def agree_with(self, adapter: Adapter) -> bool:
+        """True also for an adapter that is not loaded yet, and so has computed nothing."""
+        known = self._digests.by_id
+        unloaded = adapter.digest if len(known) < _MAX_ADAPTERS else None
+        if known.get(adapter.number, unloaded) == adapter.digest:
+            return True
+        self._log.warn(
+            "the LoRA adapter with the id %d bypasses the cache: its files are not those that "
+            "were loaded; load it again with a new id",
+            adapter.number,
+        )
+        return False
+
+    def _load_and_identify(self, lora: Any) -> Any:
+        try:
+            # Training frameworks pass tensors in a subclass.
+            if type(lora).__name__ != "LoRARequest":
+                raise Error("it is not loaded from its files")
+            version = _version(lora)
+        except (Error, OSError, ValueError) as error:
+            self._digests.give_up(lora, error)
+            return self._load(lora)
+        loaded = self._load(lora)
+        self._digests.read(lora, version)
+        return loaded

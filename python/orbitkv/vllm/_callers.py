@@ -1,4 +1,4 @@
-"""Two settings of vLLM's scheduler that no hook reaches. They are found in the callers' frames.
+"""A setting of vLLM's scheduler that no hook reaches. It is found in the callers' frames.
 
 If vLLM's code no longer matches, nothing is changed, and the engine tests fail.
 """
@@ -36,14 +36,3 @@ def recompute_failed_loads(own: KVTransferConfig) -> None:
             logging.getLogger("orbitkv").warning(
                 "OrbitKV sets the kv_load_failure_policy of %s to recompute", outer.kv_connector
             )
-
-
-def free_blocks_at_once(connector: object) -> None:
-    """Undoes a precaution for loads that could overtake a running step, if no other needs it.
-
-    vLLM keeps a request's blocks until its steps have ended, and on a full cache stalls rather
-    than preempts. Our loads follow the work on the model's stream, as vLLM's own kernels do.
-    """
-    for caller in of_callers("self"):
-        if getattr(caller, "connector", None) is connector and hasattr(caller, "defer_block_free"):
-            caller.defer_block_free = False

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from .. import _options
 from .._errors import Error
 from .._groups import Group
+from ._release import MANAGER_OF_SPEC, CacheGroup, block_tokens, cache_groups
 from ._rules import Rules
 
 if TYPE_CHECKING:
@@ -15,21 +16,10 @@ if TYPE_CHECKING:
     from vllm.v1.kv_cache_interface import KVCacheConfig
 
 LAYERWISE_LOADS = "orbitkv.layerwise_loads"
+TORCHRUN = "several ranks under torchrun (use another executor than external_launcher)"
 _DROP_ON_RESET = "orbitkv.drop_on_reset"
 _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
-
-# vLLM's kinds of cache that are served, each with the manager that it had before vLLM 0.35.
-# A subclass may mean anything, so only these very classes count.
-_SPECS = {
-    "AttentionSpec": "FullAttentionManager",
-    "FullAttentionSpec": "FullAttentionManager",
-    "MLAAttentionSpec": "FullAttentionManager",
-    "SlidingWindowSpec": "SlidingWindowManager",
-    "SlidingWindowMLASpec": "SlidingWindowManager",
-    "ChunkedLocalAttentionSpec": "ChunkedLocalAttentionManager",
-    "MambaSpec": "MambaManager",
-}
 
 
 class Options(_options.Options):
@@ -39,11 +29,9 @@ class Options(_options.Options):
         config = vllm_config.kv_transfer_config
         assert config is not None
         engine = f"vllm-{config.engine_id:.64}"
-        # vLLM's sleep() resets the connector too, and a connector cannot tell the two apart.
-        sleeps = vllm_config.model_config.enable_sleep_mode
         switches = {
             LAYERWISE_LOADS: False,
-            _DROP_ON_RESET: not sleeps,
+            _DROP_ON_RESET: False,
             _SHARE_MULTIMODAL: False,
             _HANDOFF_TIMEOUT: 5000,
         }
@@ -51,6 +39,8 @@ class Options(_options.Options):
         super().__init__(engine, given, "kv_connector_extra_config", switches)
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
         self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
+        # A restart gives new weights a new digest, but they would keep their fingerprint.
+        self.drop_unnamed = bool(self.model_fingerprint) and _DROP_ON_RESET not in given
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
         # The next step would already compute on a failed load, and vLLM would keep its result.
@@ -63,34 +53,6 @@ class Options(_options.Options):
 
 def refuse(feature: str) -> NoReturn:
     raise Error(f"OrbitKVConnector does not support {feature}")
-
-
-class CacheGroup(NamedTuple):
-    """One of vLLM's groups of layers, in a form that is the same for every supported release."""
-
-    layers: list[str]
-    specs: list[Any]
-    manager: str
-    policy: Any  # has the manager's parameters
-    block_tokens: int
-
-
-def cache_groups(kv_cache_config: KVCacheConfig) -> dict[int, CacheGroup]:
-    """The groups to transfer. vLLM rebuilds the others after any hit."""
-    groups = {}
-    for number in kv_cache_config.prefix_cacheable_group_ids:
-        group: Any = kv_cache_config.kv_cache_groups[number]
-        if hasattr(group, "manager_config"):
-            specs = list(getattr(group, "distinct_specs", group.kv_cache_specs.values()))
-            policy = group.manager_config.params
-            manager, size = group.manager_cls.__name__, group.block_size
-        else:
-            whole = group.kv_cache_spec
-            specs = list(getattr(whole, "kv_cache_specs", {"": whole}).values())
-            policy, size = specs[0], whole.block_size
-            manager = _SPECS.get(type(policy).__name__, "")
-        groups[number] = CacheGroup(group.layer_names, specs, manager, policy, size)
-    return groups
 
 
 def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
@@ -108,7 +70,7 @@ def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> 
         "non-causal attention": vllm_config.attention_config.use_non_causal
         or any(getattr(group.policy, "non_causal", False) for group in groups),
         "context parallelism (use OrbitKVTier)": context_ranks > 1,
-        "weight transfer": vllm_config.weight_transfer_config is not None,
+        TORCHRUN: has_scheduler_in_each_rank(vllm_config),
         "sleep mode on a CPU": model.enable_sleep_mode and device == "cpu",
         "--kv-sharing-fast-prefill (leave it out)": fast_prefill,
         "HiSparse (leave hisparse_config out)": bool(kv_cache_config.host_group_ids),
@@ -118,11 +80,19 @@ def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> 
             refuse(feature)
     for group in groups:
         kinds = {group.manager, *(type(spec).__name__ for spec in group.specs)}
-        if others := sorted(kinds - {"", *_SPECS, *_SPECS.values()}):
+        if others := sorted(kinds - {"", *MANAGER_OF_SPEC, *MANAGER_OF_SPEC.values()}):
             way = " (use another speculative method)" if "DFlash" in group.manager else ""
             refuse(f"layers of the kind {', '.join(others)}{way}")
         if group.manager == "MambaManager" and not vllm_config.cache_config.enable_prefix_caching:
             refuse("Mamba or linear attention without prefix caching (add --enable-prefix-caching)")
+
+
+def has_scheduler_in_each_rank(vllm_config: VllmConfig) -> bool:
+    """They must decide alike, but the manager's answers would reach them in different steps."""
+    parallel = vllm_config.parallel_config
+    ranks = parallel.tensor_parallel_size * parallel.pipeline_parallel_size
+    ranks *= parallel.prefill_context_parallel_size
+    return bool(parallel.distributed_executor_backend == "external_launcher" and ranks > 1)
 
 
 def fails_by_block(kv_cache_config: KVCacheConfig) -> bool:
@@ -145,8 +115,7 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     lookahead = max(hashed, vllm_config.num_prefill_lookahead_tokens)
     retention = kv_cache_config.prefix_cache_retention_interval
     # The groups that vLLM rebuilds after a hit have a block size too.
-    every: list[Any] = [getattr(g, "kv_cache_spec", g) for g in kv_cache_config.kv_cache_groups]
-    step = math.lcm(*(group.block_size for group in every))
+    step = math.lcm(*map(block_tokens, kv_cache_config.kv_cache_groups))
     return Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention)
 
 

@@ -7,6 +7,7 @@ import functools
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorBase_V1,
@@ -17,15 +18,22 @@ from vllm.logger import init_logger
 from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
+from .._errors import RateLimitedLog
+from .._identity import from_caller
+from .._weights import UnseenEngine, Weights
+from ._adapters import LoadedAdapters
 from ._allocator import HostAllocator
-from ._callers import free_blocks_at_once, recompute_failed_loads
+from ._callers import recompute_failed_loads
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
+from ._engine import Engine, find_engine
 from ._geometry import geometries
 from ._handoff import announcement_in
-from ._identity import model_identity
+from ._identity import model_identity, weights_on_host
 from ._kv_layout import preferred_layout
 from ._messages import EndedSaves, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
+from ._names import WORKER
+from ._release import check_names, naming_the_releases
 from ._scheduler import Scheduler
 from ._worker import Worker, connect
 
@@ -39,7 +47,7 @@ if TYPE_CHECKING:
     )
     from vllm.forward_context import ForwardContext
     from vllm.v1.attention.backend import AttentionMetadata
-    from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
+    from vllm.v1.core.kv_cache_manager import KVCacheBlocks
     from vllm.v1.core.sched.output import SchedulerOutput
     from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
@@ -62,6 +70,19 @@ def _register(connector: type) -> None:
         KVConnectorFactory.register_connector(name, connector.__module__, name)
 
 
+def _children(connector: Any) -> list[Any]:
+    """The connectors in a MultiConnector, or this one."""
+    if not hasattr(connector, "sub_connectors"):
+        return [connector]
+    return [child for each in connector.sub_connectors for child in _children(each)]
+
+
+def _finish_saves_in_worker(_worker: object, last: int) -> None:
+    for connector in _children(get_kv_transfer_group()):
+        if isinstance(connector, OrbitKVConnector):
+            connector._worker.finish_saves(last)
+
+
 class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     """vLLM makes one for its scheduler and one for each worker."""
 
@@ -72,6 +93,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         super().__init_subclass__()
         _register(cls)
 
+    @naming_the_releases()
     def __init__(
         self, vllm_config: VllmConfig, role: KVConnectorRole, kv_cache_config: KVCacheConfig
     ) -> None:
@@ -80,6 +102,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._options = Options(vllm_config)
         self._side: Scheduler | Worker | None = None
         self._recorder = Recorder()
+        self._log = RateLimitedLog()
+        self._connectors: list[Any] = [self]  # all of the engine, in MultiConnector's order
         recompute_failed_loads(self._kv_transfer_config)
 
     @property
@@ -129,10 +153,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     # The scheduler's hooks.
 
-    def bind_kv_cache_manager(self, kv_cache_manager: KVCacheManager) -> None:
-        super().bind_kv_cache_manager(kv_cache_manager)
-        free_blocks_at_once(self)
-
+    @naming_the_releases()
     def set_xfer_handshake_metadata_pp_aware(
         self, metadata: Mapping[RankId, KVConnectorHandshakeMetadata]
     ) -> None:
@@ -144,18 +165,55 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         config, options, blocks = self._vllm_config, self._options, self._kv_cache_manager
         assert blocks is not None
         rules = rules_of(config, self._kv_cache_config, options)
+        engine, hosts = find_engine(), len({rank.host for rank in ranks.values()})
         identity = model_identity(config, options, media=options.share_multimodal)
+        if engine and hosts > 1:
+            identity.update(self._weights_of_hosts(engine, identity))
         first, *others = geometries(identity, options.cache_scope, rules, ranks)
         _logger.info("OrbitKV blocks have %d bytes: %s", sum(first.slot_bytes), first.identity)
         if others:
-            hosts = len({rank.host for rank in ranks.values()})
             _logger.info("OrbitKV serves %d host(s) with these groups: %s", hosts, rules.groups)
         record = functools.partial(self._recorder.record, "query", 0)
-        self._scheduler = Scheduler(config, options, first, blocks, others, rules, record)
-        self._side = self._scheduler
+        weights = Weights(engine or UnseenEngine())
+        may_save = engine.can_save() if engine else True
+        self._side = self._scheduler = Scheduler(
+            config, options, first, blocks, others, rules, record, weights, may_save
+        )
+        if engine:
+            engine.watch(weights, functools.partial(self._finish_saves, engine))
+            self._connectors = _children(engine.scheduler.connector)
+        self._warn_of_embedding_inputs()
+
+    def _weights_of_hosts(self, engine: Engine, identity: dict[str, Any]) -> dict[str, Any]:
+        """An entry for the identity, unless every host has the files that this one has."""
+        own = [identity["weights"], *identity.get("draft_model", [])[:1]]
+        answers = engine.ask_workers(weights_on_host, self._options, len(own) > 1)
+        found = [answer for answer in answers if answer]
+        return {} if all(answer == own for answer in found) else {"weights_of_hosts": found}
+
+    def _warn_of_embedding_inputs(self) -> None:
+        media = self._vllm_config.model_config.multimodal_config
+        if media and media.enable_mm_embeds and self._kv_transfer_config.is_kv_consumer:
+            _logger.warning(
+                "With a connector that loads, vLLM accepts embeddings in place of images "
+                "(--enable-mm-embeds). A malformed one can crash it, so admit only trusted clients"
+            )
+
+    def _finish_saves(self, engine: Engine) -> None:
+        """vLLM keeps its whole prefix cache, even of older weights, while a save holds a block."""
+        if saves := self._scheduler.saves:
+            engine.ask_workers(_finish_saves_in_worker, saves.count)
+            saves.end_all()
 
     def on_new_request(self, request: Request) -> None:
-        self._scheduler.add(request, announcement_in(request.kv_transfer_params))
+        announcement = announcement_in(request.kv_transfer_params)
+        if announcement and request.mm_features and not self._options.share_multimodal:
+            self._log.warn(
+                "a handoff ends before the first image, so a request without the image's data "
+                "fails (set %s on both engines, or send the image)",
+                "orbitkv.share_multimodal",
+            )
+        self._scheduler.add(request, announcement)
 
     def may_load_async(self, request: Request) -> bool:
         return self._kv_transfer_config.is_kv_consumer and not self._options.layerwise_loads
@@ -163,8 +221,21 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_num_new_matched_tokens(
         self, request: Request, num_computed_tokens: int
     ) -> tuple[int | None, bool]:
-        tokens = self._scheduler.match(request, num_computed_tokens)
+        stand_back = self._comes_from_another_connector(request, num_computed_tokens)
+        tokens = self._scheduler.match(request, num_computed_tokens, stand_back)
         return tokens, bool(tokens) and not self._options.layerwise_loads
+
+    def _comes_from_another_connector(self, request: Request, computed_tokens: int) -> bool:
+        """MultiConnector waits for all of its children, and then takes the first with a hit."""
+        params = request.kv_transfer_params
+        if len(self._connectors) == 1 or not isinstance(params, dict):
+            return False
+        if params.get("do_remote_prefill"):
+            return True
+        if announcement_in(params) is None:
+            return False
+        earlier = self._connectors[: self._connectors.index(self)]
+        return any(c.get_num_new_matched_tokens(request, computed_tokens)[0] for c in earlier)
 
     def get_external_cache_hit_sources(
         self, request: Request, num_external_tokens: int
@@ -202,7 +273,6 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return self._scheduler.needs_steps
 
     def reset_cache(self) -> bool:
-        _logger.warning("After this reset, the engine shares no blocks with others until a restart")
         self._scheduler.reset()
         return True
 
@@ -216,9 +286,17 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         on_cpu = self._vllm_config.device_config.device_type == "cpu"
         return HostAllocator(self._cache) if on_cpu else None
 
+    @naming_the_releases()
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
+        check_names(WORKER)
         config, layout, record = self._vllm_config, self._kv_cache_config, self._recorder.record
-        self._worker = Worker(self._cache, config, self._options, kv_caches, layout, record)
+        runner = from_caller("LoRAModelRunnerMixin") if config.lora_config else None
+        adapters = LoadedAdapters(runner.lora_manager) if runner else None
+        if config.lora_config and not runner:
+            _logger.warning("LoRA adapters bypass OrbitKV, which cannot find vLLM's model runner")
+        self._worker = Worker(
+            self._cache, config, self._options, kv_caches, layout, record, adapters
+        )
         self._side = self._worker
 
     def unregister_kv_caches(self) -> None:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import importlib.metadata
 import os
+import re
 from collections.abc import Iterator
 from typing import Any
 
 from .. import _options
+from .._errors import Error
 from .._identity import (
     digest,
     fields_of,
@@ -19,10 +21,11 @@ from .._identity import (
     portable_config,
     rope_depends_on_length,
 )
+from ._release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from ._settings import CONFIGS, ENVIRONMENT, SPECS
 
 # Formats that read nothing but the weight files of the model's folder.
-_FILE_FORMATS = ("auto", "hf", "safetensors", "mistral", "pt")
+_FILE_FORMATS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor", "mistral", "pt")
 # These propose tokens without a model, so they write nothing into a block.
 _DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")
 # What vLLM reads for these variables when they are not set. For the others it is false or empty.
@@ -72,7 +75,7 @@ def cache_identity(kv_cache_config: Any) -> dict[str, Any]:
     described = [
         {
             "manager": _describe_manager(group),
-            "layers": [[name, _describe(spec)] for name, spec in _specs(group).items()],
+            "layers": [[name, _describe(spec)] for name, spec in layer_specs(group).items()],
         }
         for group in groups
     ]
@@ -90,7 +93,7 @@ def has_only_attention(kv_cache_config: Any) -> bool:
     return all(
         isinstance(spec, AttentionSpec) and not SPECS.changed(fields_of(spec))
         for group in kv_cache_config.kv_cache_groups
-        for spec in _specs(group).values()
+        for spec in layer_specs(group).values()
     )
 
 
@@ -109,10 +112,36 @@ def stored_config(model: Any) -> Any:
     return portable_config(config.to_dict())
 
 
-def _weights(model: Any, load: Any, options: _options.Options) -> str:
+def weights_on_host(worker: Any, options: _options.Options, has_draft: bool) -> list[str] | None:
+    """Runs in a worker. Another host may have other files under the same path."""
+    if worker.local_rank != 0:
+        return None
+    config = worker.vllm_config
+    found = [_weights(config, config.model_config, config.load_config, options)]
+    return [*found, _draft_weights(config, options)] if has_draft else found
+
+
+def _weights(vllm_config: Any, model: Any, load: Any, options: _options.Options) -> str:
+    if options.model_fingerprint:
+        fingerprint: str = options.model_fingerprint
+        return fingerprint
     other_format = load.load_format not in _FILE_FORMATS or model.model_weights
-    return options.model_fingerprint or model_digest(
-        model.model, model.revision, load.download_dir, load.load_format if other_format else None
+    return model_digest(
+        model.model,
+        model.revision,
+        load.download_dir,
+        load.load_format if other_format else None,
+        _configured_ns(vllm_config),
+    )
+
+
+def _configured_ns(vllm_config: Any) -> int:
+    """When vLLM completed its configuration, which is before it loaded any weights."""
+    if nanoseconds := re.match(r"\d{19}", vllm_config.instance_id):
+        return int(nanoseconds.group())
+    raise Error(
+        "cannot tell when vLLM loaded the weights, because VllmConfig.instance_id is not a time "
+        "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
     )
 
 
@@ -121,7 +150,7 @@ def _common_entries(vllm_config: Any, options: _options.Options) -> dict[str, An
     config = model.hf_config.to_dict()
     return {
         "engine": f"vllm {importlib.metadata.version('vllm')}",
-        "weights": _weights(model, vllm_config.load_config, options),
+        "weights": _weights(vllm_config, model, vllm_config.load_config, options),
         "implementation": [model.architecture, model.model_impl, model.model_class_overrides],
         "max_tokens": model.max_model_len if rope_depends_on_length(config) else None,
         "sliding_window": model.get_sliding_window(),
@@ -134,7 +163,7 @@ def _common_entries(vllm_config: Any, options: _options.Options) -> dict[str, An
         and [
             str(lora.lora_dtype),
             sorted(lora.target_modules or ()),
-            getattr(lora, "enable_embedding_modules", False),
+            has_lora_embeddings(lora),
         ],
     }
 
@@ -160,9 +189,15 @@ def _draft_entries(vllm_config: Any, options: _options.Options) -> dict[str, Any
             draft.max_model_len if rope_depends_on_length(config) else None,
             speculation.draft_tensor_parallel_size,
         ]
-        load = speculation.draft_load_config or vllm_config.load_config
-        entries["draft_model"] = [_weights(draft, load, options), digest(settings)]
+        entries["draft_model"] = [_draft_weights(vllm_config, options), digest(settings)]
     return entries
+
+
+def _draft_weights(vllm_config: Any, options: _options.Options) -> str:
+    speculation = vllm_config.speculative_config
+    draft = speculation.draft_model_config or vllm_config.model_config
+    load = speculation.draft_load_config or vllm_config.load_config
+    return _weights(vllm_config, draft, load, options)
 
 
 def _conv_layout() -> str:
@@ -192,34 +227,21 @@ def _environment(conditions: list[str]) -> Iterator[tuple[str, Any, Any]]:
             yield name, value, _ENVIRONMENT_DEFAULTS.get(name)
 
 
-def _specs(group: Any) -> dict[str, Any]:
-    """Before vLLM 0.35, a group has one spec, which may hold one for each layer."""
-    spec = getattr(group, "kv_cache_spec", group)
-    if hasattr(spec, "kv_cache_specs"):
-        return {name: spec.kv_cache_specs[name] for name in group.layer_names}
-    return dict.fromkeys(group.layer_names, spec)
-
-
 def _describe(spec: Any) -> dict[str, Any]:
     fields = {n: v for n, v, _ in fields_of(spec) if SPECS.matters(n, ["covered"])}
     return {"class": type(spec).__name__, **portable(fields)}
 
 
 def _describe_manager(group: Any) -> list[Any] | None:
-    """Before vLLM 0.35, the class of the spec decides on the manager and has its parameters."""
-    if manager := getattr(group, "manager_config", None):
+    if manager := manager_config(group):
         return [manager.manager_cls.__name__, _describe(manager.params), group.block_size]
     return None
 
 
 def _is_plain(group: Any) -> bool:
-    specs = _specs(group).values()
-    if manager := getattr(group, "manager_config", None):
-        full, kind = manager.manager_cls.__name__ == "FullAttentionManager", "AttentionSpec"
-    else:
-        full, kind = True, "FullAttentionSpec"
+    specs = layer_specs(group).values()
     return (
-        full
-        and all(type(s).__name__ == kind and not SPECS.changed(fields_of(s)) for s in specs)
+        is_full_attention(group)
+        and not any(SPECS.changed(fields_of(spec)) for spec in specs)
         and len({(spec.dtype, spec.kv_quant_mode) for spec in specs}) <= 1
     )

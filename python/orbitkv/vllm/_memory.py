@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import platform
 
 import torch
@@ -10,6 +9,7 @@ import torch
 from .._client import Cache, Registration
 from .._layout import Piece
 from ._config import refuse
+from ._release import cpu_kernels
 
 
 def _piece(buffer: object, tensor: torch.Tensor, block_count: int) -> Piece:
@@ -48,11 +48,9 @@ class Memory:
     def describe(self) -> list[object]:
         if self.on_gpu:
             return ["cuda", torch.cuda.get_device_capability(self._device)]
-        # vLLM 0.33 keeps the CPU's kernels with the GPU's.
-        name = "vllm._cpu_ops" if importlib.util.find_spec("vllm._cpu_ops") else "vllm._custom_ops"
         return [
             # Kernels order the bytes within a block differently, although the shape is the same.
-            importlib.import_module(name).cpu_attn_reshape_and_cache.__module__,
+            cpu_kernels().cpu_attn_reshape_and_cache.__module__,
             platform.machine(),
             torch.backends.cpu.get_cpu_capability(),
             torch.cpu._is_amx_tile_supported(),

@@ -53,12 +53,18 @@ class Geometry:
         return rank == min(other for other, first in self.first_slots.items() if first == slot)
 
 
+class Adapter(NamedTuple):
+    number: int  # vLLM's id of a LoRA adapter
+    digest: bytes
+
+
 @dataclass
 class Transfer:
     hashes: Chain = field(default_factory=Chain)
     block_ids: list[int] = field(default_factory=list)
     # (group, number of blocks), in the order of the blocks
     runs: list[tuple[int, int]] = field(default_factory=list)
+    adapter: Adapter | None = None  # the one that the keys name
 
     def __post_init__(self) -> None:
         if type(self.hashes) is not Chain:

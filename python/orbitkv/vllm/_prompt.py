@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import enum
 import itertools
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from .._chains import Chain
 from .._client import Namespace
+from ._messages import Adapter, Transfer
 from ._rules import Rules
 
 if TYPE_CHECKING:
@@ -18,15 +20,33 @@ if TYPE_CHECKING:
 _DESCRIBED_TOKENS = 32768
 
 
+class Model(NamedTuple):
+    """The weights that a request runs with."""
+
+    epoch: int
+    adapter: int  # vLLM's id, or 0
+
+
+class Basis(enum.Enum):
+    """What a request's computation builds on."""
+
+    UNCHECKED = enum.auto()  # until its first step
+    KNOWN = enum.auto()  # only blocks of its own model
+    UNKNOWN = enum.auto()  # so it saves nothing
+
+
 @dataclass
 class Prompt:
     request: Request
     rules: Rules
     adapter: Future[bytes | None] | None  # the digest of its LoRA adapter
     shares_media: bool
-    generation: bytes  # makes the keys private after a reset
+    generation: bytes  # the suffix of the engine's weights
+    model: Model
+    basis: Basis = Basis.UNCHECKED
+    loaded: int = 0  # leading tokens that are never saved, because the last of them were loaded
     examined: int = 0  # leading tokens for which the blocks to save have been chosen
-    saved: int = 0  # leading tokens whose blocks have been offered to the manager
+    saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
     last_state: int = 0  # the latest offered recurrent state that this prompt could resume from
     newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
     described: int = 0  # leading blocks whose tokens the manager has been given
@@ -34,6 +54,11 @@ class Prompt:
     def start_over(self) -> None:
         """The request is computed again, so its blocks are offered again."""
         self.examined = self.saved = 0
+        self.basis = Basis.UNCHECKED
+
+    def new_transfer(self) -> Transfer:
+        digest = self.adapter.result() if self.adapter and self.adapter.done() else None
+        return Transfer(adapter=Adapter(self.model.adapter, digest) if digest else None)
 
     def shareable(self) -> int:
         """The longest hit whose keys other engines can trust."""

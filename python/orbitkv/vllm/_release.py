@@ -1,17 +1,75 @@
-"""Checks vLLM's version before anything depends on it, and joins vLLM's log."""
+"""What differs between the releases of vLLM, and the check that this one has what we use.
+
+Importing this module does not import vLLM.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import importlib
+import importlib.util
 import logging
 import re
-from collections.abc import Iterator
-
-import vllm
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .._errors import Error
+from ._names import ENGINE, missing_from
+
+if TYPE_CHECKING:
+    from vllm.v1.kv_cache_interface import KVCacheConfig
+    from vllm.v1.request import Request
 
 _OLDEST, _NEWEST = (0, 33), (0, 36)
+
+# vLLM's kinds of cache that are served, each with the manager that it had before vLLM 0.35.
+# A subclass may mean anything, so only these very classes count.
+MANAGER_OF_SPEC = {
+    "AttentionSpec": "FullAttentionManager",
+    "FullAttentionSpec": "FullAttentionManager",
+    "MLAAttentionSpec": "FullAttentionManager",
+    "SlidingWindowSpec": "SlidingWindowManager",
+    "SlidingWindowMLASpec": "SlidingWindowManager",
+    "ChunkedLocalAttentionSpec": "ChunkedLocalAttentionManager",
+    "MambaSpec": "MambaManager",
+}
+# The keyword by which a secondary tier gets the primary one: until 0.35, and from 0.36 on.
+PRIMARY_TIER_KEYWORDS = ("primary_kv_view", "parent_ctx")
+
+_CONNECTOR = "vllm.distributed.kv_transfer.kv_connector.v1.base:KVConnectorBase_V1"
+_GROUPS, _MANAGERS = "vllm.v1.kv_cache_interface", "vllm.v1.core.single_type_kv_cache_manager"
+# The first and the last release from which we need these names. See _names.py.
+_NAMES_BY_RELEASE = {
+    ((0, 33), (0, 33)): {"vllm.v1.request:Request": "skip_reading_prefix_cache"},
+    ((0, 33), (0, 34)): {
+        f"{_GROUPS}:FullAttentionSpec": "non_causal",
+        f"{_GROUPS}:KVCacheGroupSpec": "kv_cache_spec layer_names",
+        f"{_GROUPS}:SlidingWindowSpec": "extra_retained_tokens sliding_window",
+        f"{_GROUPS}:ChunkedLocalAttentionSpec": "attention_chunk_size",
+    },
+    ((0, 33), (0, 35)): {"vllm.v1.kv_offload.base:ReqContext": "_offload_key_positions"},
+    ((0, 34), _NEWEST): {
+        "vllm.config.kv_transfer:KVCacheAccess": "LEGACY_IPC",
+        _CONNECTOR: "kv_cache_access may_load_async",
+        "vllm.v1.request:Request": "skip_reading_external_kv",
+    },
+    ((0, 35), (0, 35)): {f"{_GROUPS}:KVCacheGroup": "distinct_specs"},
+    ((0, 35), _NEWEST): {
+        _CONNECTOR: "supports_transfer_polling",
+        "vllm.config:LoRAConfig": "enable_embedding_modules",
+        f"{_GROUPS}:AttentionSpec": "max_tp_shards",
+        f"{_GROUPS}:KVCacheGroup": "block_size kv_cache_specs layer_names manager_config",
+        f"{_GROUPS}:ManagerConfig": "manager_cls params",
+        f"{_MANAGERS}:ChunkedLocalAttentionManager.Params": "attention_chunk_size",
+        f"{_MANAGERS}:MambaManager": "Params",
+        f"{_MANAGERS}:SlidingWindowManager.Params": "extra_retained_tokens sliding_window",
+    },
+    ((0, 36), _NEWEST): {
+        f"{_GROUPS}:KVCacheConfig": "global_kv_cache_groups",
+        "vllm.v1.kv_offload.base:ReqContext": "get_prefix_keys",
+        "vllm.v1.kv_offload.tiering.base:TransferJob": "materialize",
+    },
+}
 
 
 class _ToVllm(logging.Handler):
@@ -23,23 +81,150 @@ class _ToVllm(logging.Handler):
             target.handle(record)
 
 
-@contextlib.contextmanager
-def adapting_to_vllm() -> Iterator[None]:
-    """Refuses an older vLLM. A newer one, or a build without a version, gets a warning."""
+def join_vllms_log() -> None:
     logger = logging.getLogger("orbitkv")
     logger.addHandler(_ToVllm())
     logger.setLevel(logger.level or logging.INFO)
     logger.propagate = False
-    version = tuple(map(int, re.findall(r"\d+", vllm.__version__)[:2]))
-    supported = "orbitkv supports vLLM {}.{} to {}.{}, but this is vLLM {}".format(
-        *_OLDEST, *_NEWEST, vllm.__version__
-    )
+
+
+def check_version() -> None:
+    """Refuses an older vLLM. A newer one, or a build without a version, gets a warning."""
     # A checkout without tags calls itself 0.1.dev.
-    if (0, 1) < version < _OLDEST:
-        raise Error(supported)
-    if not _OLDEST <= version <= _NEWEST:
-        logger.warning("%s", supported)
+    if (0, 1) < _version() < _OLDEST:
+        raise Error(_supported())
+    if not _OLDEST <= _version() <= _NEWEST:
+        logging.getLogger("orbitkv").warning("%s", _supported())
+
+
+def engine_names() -> list[Mapping[str, str]]:
+    """What this release must have. A later one is held to the newest that we know."""
+    release = min(_version(), _NEWEST)
+    ranges = _NAMES_BY_RELEASE.items()
+    return [ENGINE, *(names for (first, last), names in ranges if first <= release <= last)]
+
+
+def check_names(*tables: Mapping[str, str]) -> None:
+    if missing := [name for table in tables for name in missing_from(table)]:
+        raise Error(f"vLLM lacks {', '.join(missing)}, which OrbitKV needs ({_supported()})")
+
+
+@contextlib.contextmanager
+def naming_the_releases() -> Iterator[None]:
+    """For the start. A name can exist and still have another form than we expect."""
     try:
         yield
-    except (ImportError, AttributeError) as error:
-        raise Error(f"{error} ({supported})") from error
+    except (ImportError, AttributeError, TypeError) as error:
+        raise Error(f"{error} ({_supported()})") from error
+
+
+def _version() -> tuple[int, ...]:
+    text = importlib.import_module("vllm").__version__
+    return tuple(map(int, re.findall(r"\d+", text)[:2]))
+
+
+def _supported() -> str:
+    text = importlib.import_module("vllm").__version__
+    return "orbitkv supports vLLM {}.{} to {}.{}, but this is vLLM {}".format(
+        *_OLDEST, *_NEWEST, text
+    )
+
+
+# Groups of layers. Before 0.35 a group has one spec, which may hold one for each layer. The class
+# of that spec decides on the manager, and its fields are the manager's parameters.
+
+
+class CacheGroup(NamedTuple):
+    """One of vLLM's groups of layers, in a form that is the same for every supported release."""
+
+    layers: list[str]
+    specs: list[Any]  # of all pipeline stages
+    manager: str
+    policy: Any  # has the manager's parameters
+    block_tokens: int
+
+
+def cache_groups(kv_cache_config: KVCacheConfig) -> dict[int, CacheGroup]:
+    """The groups to transfer. vLLM rebuilds the others after any hit."""
+    groups = {}
+    for number in kv_cache_config.prefix_cacheable_group_ids:
+        group: Any = kv_cache_config.kv_cache_groups[number]
+        specs = _specs_of_all_stages(kv_cache_config, number)
+        if config := manager_config(group):
+            manager, policy = config.manager_cls.__name__, config.params
+        else:
+            manager, policy = MANAGER_OF_SPEC.get(type(specs[0]).__name__, ""), specs[0]
+        groups[number] = CacheGroup(group.layer_names, specs, manager, policy, block_tokens(group))
+    return groups
+
+
+def _specs_of_all_stages(kv_cache_config: Any, number: int) -> list[Any]:
+    group = kv_cache_config.kv_cache_groups[number]
+    if hasattr(group, "distinct_specs"):  # 0.35
+        return list(group.distinct_specs)
+    if manager_config(group):
+        whole = (kv_cache_config.global_kv_cache_groups or kv_cache_config.kv_cache_groups)[number]
+        return list(dict.fromkeys(whole.kv_cache_specs.values()))
+    return list(getattr(group.kv_cache_spec, "kv_cache_specs", {"": group.kv_cache_spec}).values())
+
+
+def manager_config(group: Any) -> Any:
+    """None before 0.35."""
+    return getattr(group, "manager_config", None)
+
+
+def block_tokens(group: Any) -> int:
+    tokens: int = getattr(group, "kv_cache_spec", group).block_size
+    return tokens
+
+
+def layer_specs(group: Any) -> dict[str, Any]:
+    spec = getattr(group, "kv_cache_spec", group)
+    if hasattr(spec, "kv_cache_specs"):
+        return {name: spec.kv_cache_specs[name] for name in group.layer_names}
+    return dict.fromkeys(group.layer_names, spec)
+
+
+def is_full_attention(group: Any) -> bool:
+    """Whether each layer has keys and values for every token, in the usual form."""
+    kinds = {type(spec).__name__ for spec in layer_specs(group).values()}
+    if config := manager_config(group):
+        return config.manager_cls.__name__ == "FullAttentionManager" and kinds <= {"AttentionSpec"}
+    return kinds <= {"FullAttentionSpec"}
+
+
+def max_shards(spec: Any) -> int | None:
+    """Among how many tensor ranks a layer's cache can be divided, if vLLM says."""
+    return getattr(spec, "max_tp_shards", None)
+
+
+# The rest.
+
+
+def skips_reading(request: Request) -> bool:
+    """0.33 has only the second attribute."""
+    names = ("skip_reading_external_kv", "skip_reading_prefix_cache")
+    return any(getattr(request, name, False) for name in names)
+
+
+def has_lora_embeddings(lora_config: Any) -> bool:
+    """The setting came with 0.35."""
+    return bool(getattr(lora_config, "enable_embedding_modules", False))
+
+
+def cpu_kernels() -> Any:
+    """0.33 keeps the CPU's kernels with the GPU's."""
+    name = "vllm._cpu_ops" if importlib.util.find_spec("vllm._cpu_ops") else "vllm._custom_ops"
+    return importlib.import_module(name)
+
+
+def chunk_ends(context: Any) -> dict[Any, int]:
+    """The last token of each key of a tier's request. Each group's first chunk comes first."""
+    if hasattr(context, "get_prefix_keys"):  # 0.36
+        return {key: context.get_offload_key_position(key) for key in context.get_prefix_keys(None)}
+    return dict(context._offload_key_positions)
+
+
+def allocate_chunks(job: Any) -> bool:
+    """Whether a tier's load has room in the primary tier. Before 0.36 it comes with that room."""
+    return not hasattr(job, "materialize") or bool(job.materialize())

@@ -28,7 +28,7 @@ Offer = tuple[int, int, int]
 @dataclass
 class _Save:
     ranks_left: int
-    transfer: Transfer = field(default_factory=Transfer)
+    transfer: Transfer
     blocks: list[KVCacheBlock] = field(default_factory=list)
 
     def add(self, prompt: Prompt, group: int, run: range, blocks: Sequence[KVCacheBlock]) -> None:
@@ -40,7 +40,9 @@ class Saves:
     def __init__(self, rules: Rules, block_manager: KVCacheManager, ranks: int) -> None:
         self._rules, self._block_manager, self._ranks = rules, block_manager, ranks
         self._open: dict[int, _Save] = {}
-        self._count = 0
+        # Saves of finished requests that are in no plan yet, each with its states and their tokens.
+        self._last_saves: dict[int, tuple[list[KVCacheBlock], int]] = {}
+        self.count = 0  # the number of the latest save
 
     def __len__(self) -> int:
         return len(self._open)
@@ -55,38 +57,77 @@ class Saves:
     def start(self, prompt: Prompt, computed: int, offers: Sequence[Offer]) -> dict[int, Transfer]:
         """The save, if any, for a step after which so many of the request's tokens are computed.
 
-        Blocks that vLLM already had are offered too: the manager may have lost them.
+        Blocks that an earlier request computed are offered too: the manager may have lost them.
         """
-        save, rules = _Save(self._ranks), self._rules
+        save, rules = _Save(self._ranks, prompt.new_transfer()), self._rules
         computed -= computed % rules.hash_tokens
-        prompt.examined = max(prompt.examined, min(computed, rules.hashed(prompt.request)))
         first, end = prompt.saved, min(computed, prompt.keyed())
         stops = self._resume_points(prompt) if rules.sparse else []
         if stops and rules.retention_tokens == 0:
-            end = min(end, rules.floor(max(stops)))  # No hit could reach a later block.
+            end = min(end, rules.floor(max(stops)))  # Later blocks are left to finish().
+        tables = self._block_manager.get_blocks(prompt.request.request_id).blocks
+        if first == prompt.loaded:
+            offers = [*offers, *self._states_of_hit(prompt, tables)]
         if end > first:
             prompt.saved = end
-            tables = self._block_manager.get_blocks(prompt.request.request_id).blocks
             for group in rules.groups:
                 for run in rules.kept(group, first, end, stops):
                     self._add_blocks(save, prompt, group, run, tables)
-            if first == 0:
-                offers = [*offers, *self._states_of_hit(prompt, tables)]
         self._add_states(save, prompt, offers)
         if not save.transfer.hashes:
             return {}
-        self._block_manager.block_pool.touch(save.blocks)
-        self._count += 1
-        self._open[self._count] = save
-        return {self._count: save.transfer}
+        return {self._hold(save): save.transfer}
+
+    def finish(self, prompt: Prompt) -> None:
+        """Saves a finished request's generated blocks, if vLLM has kept the state at their end."""
+        request, rules = prompt.request, self._rules
+        if not rules.states or rules.floor(request.num_computed_tokens) <= prompt.newest_state:
+            return
+        end = rules.floor(request.num_computed_tokens - request.num_in_flight_tokens)
+        if not max(request.num_prompt_tokens, prompt.saved) < end <= prompt.keyed():
+            return
+        tables = self._block_manager.get_blocks(request.request_id).blocks
+        tails = {group: rules.groups[group].blocks(end) for group in rules.tails}
+        if any(tables[group][index].is_null for group, run in tails.items() for index in run):
+            return
+        save = _Save(self._ranks, prompt.new_transfer())
+        for group in rules.groups:
+            for run in rules.kept(group, prompt.saved, end, [end]):
+                self._add_blocks(save, prompt, group, run, tables)
+        states = {group: tables[group][tails[group].start] for group in rules.states}
+        self._add_states(save, prompt, [(g, block.block_id, end) for g, block in states.items()])
+        prompt.saved = end
+        self._last_saves[self._hold(save)] = (list(states.values()), end)
+
+    def take_last_saves(self) -> dict[int, Transfer]:
+        """vLLM has freed those requests by now, and has hashed each state that is at its end."""
+        last, self._last_saves = self._last_saves, {}
+        for number, (states, tokens) in last.items():
+            if any(block.block_hash_num_tokens != tokens for block in states):
+                self.end(number)
+        return {number: self._open[number].transfer for number in last if number in self._open}
 
     def rank_ended(self, number: int) -> None:
-        self._open[number].ranks_left -= 1
-        if self._open[number].ranks_left == 0:
-            self.end(number)
+        if save := self._open.get(number):
+            save.ranks_left -= 1
+            if save.ranks_left == 0:
+                self.end(number)
 
     def end(self, number: int) -> None:
-        self._block_manager.block_pool.free_blocks(reversed(self._open.pop(number).blocks))
+        if save := self._open.pop(number, None):
+            self._block_manager.block_pool.free_blocks(reversed(save.blocks))
+
+    def end_all(self) -> None:
+        """Call it only when no worker will read these blocks any more."""
+        self._last_saves.clear()
+        for number in list(self._open):
+            self.end(number)
+
+    def _hold(self, save: _Save) -> int:
+        self._block_manager.block_pool.touch(save.blocks)
+        self.count += 1
+        self._open[self.count] = save
+        return self.count
 
     def _resume_points(self, prompt: Prompt) -> list[int]:
         """Where the same prompt, a longer one, and one with the same beginning would resume."""
@@ -125,8 +166,9 @@ class Saves:
         rules = self._rules
         for group, block_id, tokens in dict.fromkeys(offers):
             if group in rules.states and tokens <= prompt.keyed() and tokens % rules.step == 0:
-                block = self._block_manager.block_pool.blocks[block_id]
-                save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
+                if tokens > prompt.loaded:
+                    block = self._block_manager.block_pool.blocks[block_id]
+                    save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
                 prompt.newest_state = max(prompt.newest_state, tokens)
                 if tokens <= rules.reusable(prompt.request.num_prompt_tokens):
                     prompt.last_state = max(prompt.last_state, tokens)

@@ -10,7 +10,6 @@ then no other request may use that request's new blocks, and they are not saved.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -20,13 +19,16 @@ from .._chains import Chain
 from .._errors import Error, RateLimitedLog
 from .._groups import Group
 from .._hints import Hint, Retains, Sender
+from .._weights import UnseenEngine, Weights
 from ._adapters import Adapters
 from ._config import Options
 from ._handoff import Announcement, announcement_of
 from ._hosts import Host, Hosts
 from ._messages import MARKS, EndedSaves, Geometry, Plan, Question, Transfer
-from ._prompt import Prompt
+from ._prompt import Model, Prompt
+from ._release import skips_reading
 from ._rules import Rules
+from ._save_planner import SavePlanner
 from ._saves import Saves
 from ._search import Handoff, Hit, Search
 
@@ -47,6 +49,9 @@ class _Request:
     adapter_deadline_s: float
     announcement: Announcement | None
     handoff: Handoff | None = None  # the wait for that, which begins with the first search
+    cached: int | None = (
+        None  # vLLM's own hit, from its latest question until it admits the request
+    )
     start: int | None = None  # the token at which the latest search begins
     hit: Hit | None = None  # its result
     loaded: bool = False  # a load has been tried since the last preemption
@@ -66,7 +71,7 @@ class Scheduler:
     """`geometry` names the engine in handoffs and KV events; `others` are the other namespaces.
 
     Without `rules` the model has full attention only. `record` takes the time of each search and
-    whether it failed.
+    whether it failed. Without `may_save` the engine only loads, whatever its role.
     """
 
     def __init__(
@@ -78,10 +83,12 @@ class Scheduler:
         others: Sequence[Geometry] = (),
         rules: Rules | None = None,
         record: Callable[[float, bool], None] = lambda seconds, failed: None,
+        weights: Weights | None = None,
+        may_save: bool = True,
     ) -> None:
         assert vllm_config.kv_transfer_config is not None
         self._reads = vllm_config.kv_transfer_config.is_kv_consumer
-        self._writes = vllm_config.kv_transfer_config.is_kv_producer
+        self._writes = vllm_config.kv_transfer_config.is_kv_producer and may_save
         size = vllm_config.cache_config.block_size
         self._rules = rules or Rules({0: Group(size)}, size, size)
         self._options = options
@@ -94,12 +101,15 @@ class Scheduler:
         self._hosts = Hosts(host_count) if host_count > 1 else None
         self._adapters = Adapters()
         self._log = RateLimitedLog()
-        self._generation = b""
+        self.weights = weights or Weights(UnseenEngine())
+        self._generation = self.weights.suffix
+        self._may_drop = False  # from a reset that has dropped nothing until the engine goes on
         self._requests: dict[str, _Request] = {}
         self._searches: dict[str, Search] = {}
         self._loads: dict[str, Transfer] = {}
         ranks = {rank for g in self._geometries for rank in g.first_slots}
         self.saves = Saves(self._rules, blocks, len(ranks))
+        self._planner = SavePlanner(self._rules, blocks, self.saves)
         self._saves_fail = False
         self._retains, self._hints = Retains(), Sender()
         # Steps do not overlap with layerwise loads: these are of the next and of the last plan.
@@ -120,18 +130,22 @@ class Scheduler:
         adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
         deadline_s = time.monotonic() + self._options.query_timeout_s
         media = self._options.share_multimodal
-        prompt = Prompt(request, self._rules, adapter, media, self._generation)
+        prompt = Prompt(
+            request, self._rules, adapter, media, self._generation, self._model(request)
+        )
         self._requests[request.request_id] = _Request(prompt, deadline_s, announcement)
         for hint in self._retains.arrive(request.request_id, getattr(request, "kv_hints", None)):
             if hint.action == "release":
                 self._send(hint, {})
-            elif self._reads and not _skips_reading(request):
+            elif self._reads and not skips_reading(request):
                 stops = {min(self._rules.reusable(request.num_tokens), prompt.shareable())}
                 self._send(hint, prompt.keys_to_resume(stops, stops))
 
     def remove(self, request_id: str) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
         state = self._requests.pop(request_id, None)
+        if state and self._writes and request_id not in self._unproven:
+            self._planner.finish(state.prompt, self.weights.epoch)
         for hint in self._retains.end(request_id):
             self._send(hint, self._cached_keys(state) if state else {})
         self._release(request_id)
@@ -153,8 +167,12 @@ class Scheduler:
 
     # Loads.
 
-    def match(self, request: Request, computed_tokens: int) -> int | None:
-        """The tokens that can be loaded after `computed_tokens`, or None if not yet known."""
+    def match(self, request: Request, computed_tokens: int, stand_back: bool = False) -> int | None:
+        """The tokens that can be loaded after `computed_tokens`, or None if not yet known.
+
+        With `stand_back` there are none, because another connector supplies the request.
+        """
+        self._follow_weights()
         if any(
             computed_tokens > load.first * self._rules.step
             and request.block_hashes[load.first] == load.first_hash
@@ -164,14 +182,18 @@ class Scheduler:
         state = self._requests.get(request.request_id)
         if state is None:
             return 0
+        state.cached = computed_tokens
+        if stand_back or not self.weights.is_verified:
+            state.announcement, state.start = None, None
+            self._release(request.request_id)
+            return 0
         if state.prompt.adapter and not state.prompt.adapter.done():
             if time.monotonic() < state.adapter_deadline_s:
                 return None
-            self._log.warn("a request bypasses the cache: %s", "its adapter is still being read")
-            self.remove(request.request_id)
+            self._log.warn("a request loads nothing: %s", "its adapter is still being read")
             return 0
         hit: Hit | None = Hit(computed_tokens, computed_tokens)
-        if self._reads and not state.loaded and not _skips_reading(request):
+        if self._reads and not state.loaded and not skips_reading(request):
             hit = self._search(state, computed_tokens)
         if hit is None:
             return None
@@ -241,11 +263,17 @@ class Scheduler:
         state = self._requests.get(request_id)
         if state is None:
             return
-        start, state.start = state.start or 0, None
+        start, state.cached, state.start = state.cached, None, None
+        if start is None:  # The request goes on after a load, or after more input.
+            self._release(request_id)
+            return
+        state.prompt.model = self._model(state.prompt.request)
+        tables, load = blocks.get_block_ids(), state.prompt.new_transfer()
+        if self._writes:
+            self._planner.admit(state.prompt, tables, range(start, start + external_tokens))
         if external_tokens == 0:
             self._release(request_id)
             return
-        tables, load = blocks.get_block_ids(), Transfer()
         for number, group in self._rules.groups.items():
             if number != MARKS:
                 needed = group.blocks(start + external_tokens, start)
@@ -285,6 +313,8 @@ class Scheduler:
     # Steps and saves.
 
     def plan(self, step: SchedulerOutput) -> Plan:
+        if step.num_scheduled_tokens:
+            self._follow_weights()
         if self._hints:
             self._hints.poll()
         plan = self._hosts.take_plan() if self._hosts else Plan()
@@ -299,7 +329,8 @@ class Scheduler:
         for request_id in step.preempted_req_ids or ():
             if state := self._requests.get(request_id):
                 state.loaded = False
-                state.prompt.start_over()
+                if self._writes and request_id not in step.num_scheduled_tokens:
+                    self._planner.preempt(state.prompt)
         plan.idle = not step.num_scheduled_tokens and len(self._searches) == len(self._requests)
         if self._writes:
             self._plan_saves(plan, step)
@@ -315,18 +346,18 @@ class Scheduler:
         for request_id in {**scheduled, **offers}:
             if state := self._requests.get(request_id):
                 prompt, before = state.prompt, state.prompt.saved
-                tokens = scheduled.get(request_id, 0)
-                computed = tokens and prompt.request.num_computed_tokens + tokens
                 offered = offers.get(request_id, [])
                 if offered and request_id in step.scheduled_spec_decode_tokens:
                     # Such a state is put in place after sampling, on early stages steps later.
                     offered = [o for o in offered if o[2] <= prompt.request.num_computed_tokens]
-                if offered or computed >= prompt.examined + self._rules.hash_tokens:
-                    saves = self.saves.start(prompt, computed, offered)
+                tokens = scheduled.get(request_id, 0)
+                saves = self._planner.step(prompt, self.weights.epoch, tokens, offered)
+                if saves:
                     self._unproven.get(request_id, plan).saves.update(saves)
-                    new_tokens += prompt.saved - before
+                    new_tokens += prompt.saved - max(before, prompt.loaded)
                     self._describe(prompt)
         plan.fresh = bool(plan.saves) and new_tokens <= 2 * sum(scheduled.values())
+        plan.saves.update(self.saves.take_last_saves())
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
@@ -352,24 +383,46 @@ class Scheduler:
         if state := self._requests.get(request_id):
             state.prompt.start_over()
 
-    def reset(self) -> None:
-        """Makes all later keys private, and perhaps drops the old blocks everywhere.
+    # Weights.
 
-        Another engine of the same identity may still have the old weights, or get different ones.
-        """
-        self._generation = os.urandom(16)
-        for request_id, state in list(self._requests.items()):
-            state.start, state.prompt.generation = None, self._generation
-            state.handoff = Handoff(0, 0)
-            self._release(request_id)
-            # What it computes next would build on blocks from before the reset.
-            if state.prompt.request.num_computed_tokens > 0:
-                del self._requests[request_id]
+    def reset(self) -> None:
+        """A pause, a sleep and a weight update all reset the connector."""
+        self._may_drop = False
+        self.weights.replaced()
+        self._follow_weights()
+        if self._options.drop_on_reset or self._has_stale_fingerprint():
+            self._drop()
+        else:
+            self._may_drop = True  # A pause resets before the update.
+
+    def _follow_weights(self) -> None:
+        """Gives all requests the keys of the weights that the workers have now."""
+        self.weights.verify()
+        if self._generation != self.weights.suffix:
+            self._generation = self.weights.suffix
+            for request_id, state in self._requests.items():
+                state.prompt.generation = self._generation
+                state.prompt.saved = min(state.prompt.saved, state.prompt.loaded)
+                state.start = state.handoff = None
+                # The lease of a load that is under way ends with that load.
+                if state.cached is not None:
+                    self._release(request_id)
+        may_drop, self._may_drop = self._may_drop, False
+        if may_drop and self._has_stale_fingerprint():
+            self._drop()
+
+    def _has_stale_fingerprint(self) -> bool:
+        return self._options.drop_unnamed and not self.weights.is_named
+
+    def _drop(self) -> None:
         try:
-            if self._options.drop_on_reset:
-                (self._hosts or self._host).drop()
+            (self._hosts or self._host).drop()
         except Error as error:
             self._log.warn("other engines may still get blocks from before the reset: %s", error)
+
+    def _model(self, request: Request) -> Model:
+        lora = request.lora_request
+        return Model(self.weights.epoch, lora.lora_int_id if lora else 0)
 
     def close(self) -> None:
         self._host.cache.close()
@@ -398,9 +451,3 @@ def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:
         point = rules.reusable(request.num_prompt_tokens)
     if point > max(hit.tokens, request.shared_prefix_boundary):
         request.shared_prefix_boundary = point
-
-
-def _skips_reading(request: Request) -> bool:
-    """vLLM 0.33 has only the second attribute."""
-    names = ("skip_reading_external_kv", "skip_reading_prefix_cache")
-    return any(getattr(request, name, False) for name in names)

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 from .._client import Cache
 from .._identity import digest, portable_config
 from .._layout import Layout, Piece
-from ._config import CacheGroup, Options, cache_groups
+from ._config import Options
 from ._identity import cache_identity
 from ._kv_layout import SMALL_COPY_BYTES
 from ._memory import Memory
 from ._messages import MARKS, Rank
+from ._release import CacheGroup, cache_groups, max_shards
 
 if TYPE_CHECKING:
     import torch
@@ -147,5 +148,5 @@ def _layer(name: str, tensor: torch.Tensor, module: Any) -> list[object]:
 
 def _replicas(group: CacheGroup, ranks: int) -> int:
     """How many consecutive tensor ranks hold the same bytes, as in vLLM's kv_tp_replicas."""
-    shards = (getattr(spec, "max_tp_shards", None) or ranks for spec in group.specs)
+    shards = (max_shards(spec) or ranks for spec in group.specs)
     return math.gcd(ranks, *(max(ranks // count, 1) for count in shards))

@@ -7,6 +7,7 @@ on the model's stream: the kernels that fill a saved block, or that still use a 
 from __future__ import annotations
 
 import logging
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
@@ -17,6 +18,7 @@ from vllm.distributed.parallel_state import get_pp_group, get_tp_group
 from .._chains import Chain
 from .._client import Cache, Operation
 from .._errors import Error, RateLimitedLog
+from ._adapters import LoadedAdapters
 from ._config import Options, fails_by_block
 from ._hosts import Host, Relay
 from ._messages import EndedSaves, Geometry, Plan, RankId, Transfer
@@ -56,12 +58,12 @@ class _Copy(NamedTuple):
 class _StepSaves:
     """The saves of one step, as one transfer."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, saves: list[Transfer]) -> None:
         self.plan = plan
         self.written: set[str] = set()
         self.next_slot = self.written_slots = 0
         groups: dict[int, tuple[Chain, list[int]]] = {}
-        for save in plan.saves.values():
+        for save in saves:
             for group, hashes, block_ids in save.parts():
                 all_hashes, all_ids = groups.setdefault(group, (Chain(), []))
                 all_hashes.add(hashes)
@@ -85,11 +87,12 @@ class Worker:
         kv_caches: dict[str, torch.Tensor],
         kv_cache_config: KVCacheConfig,
         record: Callable[[str, int, float, bool], None],
+        adapters: LoadedAdapters | None = None,
     ) -> None:
         self._rank, self._cache = _own_rank(), cache
         self._slots = Slots(self._cache, vllm_config, kv_caches, kv_cache_config)
         self.description = self._slots.describe(options)
-        self._record = record
+        self._record, self._adapters = record, adapters
         self._geometries: dict[int, Geometry] = {}
         self._host: Host | None = None
         self._relay = Relay()
@@ -99,6 +102,9 @@ class Worker:
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}
         self._step: _StepSaves | None = None
+        self._last_released = (
+            -1
+        )  # The scheduler no longer holds the blocks of saves up to this one.
         self._loads_layers = options.layerwise_loads
         # The loads of this step that the model has not waited for, by slot.
         self._layer_loads: dict[int, list[tuple[Future[int], list[int]]]] = {}
@@ -146,7 +152,14 @@ class Worker:
                 _logger.warning("other engines may get blocks from before the reset: %s", error)
 
     def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
+        if not self._has_adapter_of(transfer):
+            return self._load_thread.submit(lambda: 0), transfer.block_ids
         return self._start("load", plan, transfer, slots), transfer.block_ids
+
+    def _has_adapter_of(self, transfer: Transfer) -> bool:
+        if transfer.adapter is None:
+            return True
+        return self._adapters is not None and self._adapters.agree_with(transfer.adapter)
 
     def wait_for_layer(self, name: str) -> None:
         """The model is about to queue the kernels that read this layer."""
@@ -200,9 +213,15 @@ class Worker:
             step.next_slot = slots.stop
 
     def start_saves(self, plan: Plan) -> None:
-        """Saves the remaining layers. That is all of them if a CUDA graph skipped their hooks."""
+        """Saves the remaining layers. That is all of them if a CUDA graph skipped their hooks.
+
+        The manager shows a block only when it has every slot, so this publishes the step's blocks.
+        """
         if plan.saves:
             step, self._step = self._saves_of(plan), None
+            # One of vLLM's model runners calls this also while a forward pass is raising an error.
+            if sys.exc_info()[1] is not None:
+                step.transfer = Transfer()
             # The thread works in order, so this ends last.
             done = self._start(
                 "save", plan, step.transfer, range(step.next_slot, self._slots.count)
@@ -211,8 +230,18 @@ class Worker:
 
     def _saves_of(self, plan: Plan) -> _StepSaves:
         if self._step is None or self._step.plan is not plan:
-            self._step = _StepSaves(plan)
+            saves = [
+                save
+                for number, save in plan.saves.items()
+                if number > self._last_released and self._has_adapter_of(save)
+            ]
+            self._step = _StepSaves(plan, saves)
         return self._step
+
+    def finish_saves(self, last: int) -> None:
+        """Waits for the saves that have started, and skips the others up to this number."""
+        self._last_released, self._step = last, None
+        self._save_thread.submit(lambda: None).result()
 
     def take_ended_saves(self) -> EndedSaves | None:
         ended = [number for number, done in self._saves.items() if done.done()]

@@ -12,16 +12,11 @@ import dataclasses
 import functools
 import itertools
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import torch
-from vllm.logger import init_logger
-from vllm.platforms import current_platform
-from vllm.v1.kv_offload.base import LookupResult, Medium, OffloadKey, get_offload_group_idx
-from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
-from .._chains import Chain
 from .._client import Keys
 from .._errors import Error
 from .._hints import Hint, Retains, Sender
@@ -30,44 +25,44 @@ from .._layout import Layout, Piece
 from .._options import Options
 from .._store import Jobs, Lane
 from .._store_sets import GroupStore, find
+from .._weights import Checksums, Weights
+from ._config import TORCHRUN, has_scheduler_in_each_rank
+from ._engine import Engine, find_engine
 from ._identity import cache_identity, has_only_attention, model_identity, stored_config
+from ._names import TIER
+from ._origins import evict_uncomputed
+from ._release import (
+    PRIMARY_TIER_KEYWORDS,
+    allocate_chunks,
+    check_names,
+    chunk_ends,
+    cpu_kernels,
+    naming_the_releases,
+)
+
+check_names(TIER)
+
+with naming_the_releases():
+    from vllm.logger import init_logger
+    from vllm.platforms import current_platform
+    from vllm.v1.kv_offload.base import LookupResult, Medium, OffloadKey, get_offload_group_idx
+    from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
+
+    from ._tier_requests import TierRequest
 
 __all__ = ["OrbitKVTier"]
 
 _logger = init_logger("vllm.orbitkv")
 
 # The keywords that belong to vLLM's base class.
-_BASE_OPTIONS = ("backpressure_detector", "access_mode")
-
-
-class _Answers(dict[bytes, Any]):
-    """What one request has been told about each key. vLLM keeps it in the request's context."""
-
-
-class _Copied(set[bytes]):
-    """The keys that a request with hints has stored or loaded."""
-
-
-class _Chunks:
-    """One request's keys by group and end token, as far as they have been read from its context."""
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.keys: dict[tuple[int, int], bytes] = {}
-        self.tokens: dict[int, int] = {}  # in a chunk of each group
-
-    def parent(self, group: int, end: int) -> bytes:
-        """A key may end inside a chunk."""
-        return self.keys.get((group, end - 1 - (end - 1) % self.tokens.get(group, 1)), b"")
+_BASE_OPTIONS = ("tier_type", "backpressure_detector", "access_mode", *PRIMARY_TIER_KEYWORDS)
 
 
 def _device() -> object:
     if not current_platform.is_cpu():
         return current_platform.get_device_name()
-    from vllm import _cpu_ops
-
     return [
-        _cpu_ops.cpu_attn_reshape_and_cache.__module__,
+        cpu_kernels().cpu_attn_reshape_and_cache.__module__,
         torch.backends.cpu.get_cpu_capability(),
         torch.cpu._is_amx_tile_supported(),
     ]
@@ -105,34 +100,62 @@ def _identity(
     return identity
 
 
+class _OffloadingEngine:
+    """An engine whose primary tier keeps its KV until the connector is reset."""
+
+    def __init__(self, engine: Engine | None) -> None:
+        self._engine = engine
+        self.has_offloaded = False
+
+    def checksums(self) -> Checksums | None:
+        return self._engine.checksums() if self._engine else Checksums((), complete=False)
+
+    def holds_kv(self) -> bool:
+        return self.has_offloaded or bool(self._engine and self._engine.holds_kv())
+
+
 class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     medium = Medium.STORAGE
 
-    def __init__(
-        self, offloading_spec: Any, primary_kv_view: memoryview, tier_type: str, **given: Any
-    ) -> None:
+    @naming_the_releases()
+    def __init__(self, offloading_spec: Any, *args: Any, **given: Any) -> None:
         base = {name: given.pop(name) for name in _BASE_OPTIONS if name in given}
-        super().__init__(offloading_spec, primary_kv_view, tier_type, **base)
+        super().__init__(offloading_spec, *args, **base)
         config = offloading_spec.config
         options = Options(f"vllm-{config.engine_id:.64}", given, "secondary_tiers")
         # A tier is given no more than the model's name.
         vllm_config, kv_cache_config = from_caller("VllmConfig"), from_caller("KVCacheConfig")
         if vllm_config is None:
             raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
+        if has_scheduler_in_each_rank(vllm_config):
+            raise Error(f"OrbitKVTier does not support {TORCHRUN}")
         identity = _identity(vllm_config, kv_cache_config, config, options)
         self._cache = options.connect("tier")
         self._store = GroupStore(self._cache, options, identity, self.block_size_bytes)
-        self._layout = Layout([Piece(primary_kv_view, self.block_size_bytes)])
+        self._layout = Layout([Piece(self._primary_kv_view, self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
         self._retains, self._hints = Retains(), Sender()
-        self._asked: dict[str, tuple[_Answers, dict[int, list[bytes]]]] = {}
-        self._lookups: Jobs[tuple[_Answers, dict[bytes, bool]]] = Jobs("lookup")
+        self._requests: dict[str, TierRequest] = {}
+        self._asked: dict[str, tuple[dict[bytes, Any], dict[int, list[bytes]]]] = {}
+        self._lookups: Jobs[tuple[dict[bytes, Any], dict[bytes, bool]]] = Jobs("lookup")
         self._transfers: Jobs[tuple[Any, int, float]] = Jobs("load", "store")
+        self._skipped: list[Any] = []  # the results of jobs that copy nothing
+        self._engine = find_engine()
+        self._saves = self._engine.can_save() if self._engine else True
+        self._holder = _OffloadingEngine(self._engine)
+        self._weights = Weights(self._holder)
+        self._suffix = self._weights.suffix
+        if self._engine:
+            self._engine.watch(self._weights)
+        # Only a scheduler with priorities withdraws requests from a step.
+        self._withdraws = vllm_config.scheduler_config.policy != "fcfs"
+        self._processed: dict[str, int] = {}  # the tokens of each running request
         _logger.info("OrbitKV chunks have the identity %s", self._store.identity)
 
     def on_new_request(self, req_context: Any) -> Any:
         """A prefetch needs nothing: vLLM gives no keys before it looks them up and loads them."""
+        self._requests[req_context.req_id] = TierRequest()
         for hint in self._retains.arrive(req_context.req_id, req_context.kv_hints):
             if hint.action == "release":
                 self._send(hint, [])
@@ -140,13 +163,13 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
 
     def on_request_finished(self, req_context: Any) -> None:
         """Retains the prefix of each full-attention group, and the other chunks that were used."""
+        request = self._requests.pop(req_context.req_id, None) or TierRequest()
         if not (hints := self._retains.end(req_context.req_id)):
             return
         groups: dict[int, list[bytes]] = {}
-        ends: dict[OffloadKey, int] = getattr(req_context, "_offload_key_positions", {})
-        copied = req_context.get_state(_Copied) or ()
+        ends = chunk_ends(req_context)
         for key in sorted(ends, key=ends.__getitem__):
-            if (group := get_offload_group_idx(key)) not in self._windowed or key in copied:
+            if (group := get_offload_group_idx(key)) not in self._windowed or key in request.copied:
                 groups.setdefault(group, []).append(key)
         for hint in hints:
             self._send(hint, [self._store.part(keys, False) for keys in groups.values()])
@@ -155,7 +178,9 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._hints.send(hint, lambda: hint.start(self._cache, parts))
 
     def lookup(self, key: OffloadKey, req_context: Any) -> Any:
-        answers = self._answers(req_context)
+        if req_context.req_id not in self._requests:
+            self._requests[req_context.req_id] = TierRequest()
+        answers = self._requests[req_context.req_id].answers
         if answers.get(key) is LookupResult.RETRY:
             self._take_answers()
         elif key not in answers:
@@ -164,28 +189,42 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             groups.setdefault(get_offload_group_idx(key), []).append(key)
         return answers[key]
 
-    def on_schedule_end(self, context: object) -> None:
+    def on_schedule_end(self, context: Any) -> None:
+        self._follow_weights()
+        if self._engine and self._withdraws:
+            self._evict_withdrawn(self._engine.scheduler, context.preempted_req_ids)
         self._take_answers()
         self._hints.poll()
         asked, self._asked = self._asked, {}
         for answers, groups in asked.values():
             misses = dict.fromkeys(itertools.chain(*groups.values()), False)
-            call = functools.partial(self._find, answers, groups)
-            self._lookups.submit("lookup", call, (answers, misses))
+            if self._has_current_keys():
+                call = functools.partial(self._find, answers, groups)
+                self._lookups.submit("lookup", call, (answers, misses))
+            else:
+                answers.update(dict.fromkeys(misses, LookupResult.MISS))
 
     def submit_store(self, job: Any) -> None:
-        self._submit("store", self._store.save, job)
+        if self._saves and self._has_current_keys():
+            self._submit("store", self._store.save, job)
+        else:
+            self._skipped.append(JobResult(job.job_id, True))
 
     def submit_load(self, job: Any) -> None:
-        self._submit("load", self._store.restore, job)
+        if not allocate_chunks(job):
+            self._skipped.append(JobResult(job.job_id, True))  # vLLM asks for success then.
+        elif self._weights.is_verified and self._has_current_keys():
+            self._submit("load", self._store.restore, job)
+        else:
+            self._transfers.submit("load", lambda: (job, 0, 0.0), (job, 0, 0.0))
 
     def get_finished_jobs(self) -> list[Any]:
-        results = []
+        results, self._skipped = self._skipped, []
         for job, done, seconds in self._transfers.take_results():
             keys = list(job.keys)
             result = JobResult(job.job_id, done == len(keys))
             result.transfer_time, result.transfer_bytes = seconds, done * self.block_size_bytes
-            answers = self._answers(job.req_context)
+            answers = self._request_of(job).answers
             if not job.is_promotion:
                 # A preempted request asks again for chunks that were missing when it arrived.
                 answers.update(dict.fromkeys(keys[:done], LookupResult.HIT))
@@ -199,7 +238,9 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def drain_jobs(self) -> None:
         """Only a reset of vLLM's cache calls this. The weights may have changed."""
         self._transfers.drain()
-        self._store.forget()
+        self._holder.has_offloaded = False
+        self._weights.replaced()
+        self._follow_weights()
 
     def shutdown(self) -> None:
         self._lookups.close()
@@ -208,25 +249,32 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         # vLLM cannot unmap its primary tier while a view of it exists.
         self.__dict__.pop("_layout", None)
 
-    def _answers(self, req_context: Any) -> _Answers:
-        answers: _Answers | None = req_context.get_state(_Answers)
-        if answers is None:
-            req_context.set_state(answers := _Answers())
-        return answers
+    def _follow_weights(self) -> None:
+        self._weights.verify()
+        if self._suffix != self._weights.suffix:
+            self._transfers.drain()  # A job names its chunks when it starts.
+            self._suffix = self._weights.suffix
+            self._store.use_suffix(self._suffix)
+        if self._engine and self._engine.scheduler.running:
+            self._holder.has_offloaded = True
 
-    def _chain(self, job: Any) -> Chain:
-        """A job has keys of any groups, in any order. Only vLLM's context relates them."""
-        ends: dict[OffloadKey, int] = getattr(job.req_context, "_offload_key_positions", {})
-        chunks: _Chunks | None = job.req_context.get_state(_Chunks)
-        if chunks is None:
-            job.req_context.set_state(chunks := _Chunks())
-        for key, end in itertools.islice(ends.items(), chunks.count, None):
-            if (group := get_offload_group_idx(key)) not in self._windowed:
-                chunks.tokens.setdefault(group, end)
-                chunks.keys[group, end] = key
-        chunks.count = len(ends)
-        parents = (chunks.parent(get_offload_group_idx(key), ends.get(key, 0)) for key in job.keys)
-        return Chain.linked(job.keys, parents)
+    def _has_current_keys(self) -> bool:
+        """vLLM's keys do not tell the chunks of older weights from the others."""
+        return self._suffix == self._weights.suffix and not self._weights.holds_older_kv
+
+    def _evict_withdrawn(self, scheduler: Any, preempted: Iterable[str]) -> None:
+        for request_id in preempted:
+            if request := scheduler.requests.get(request_id):
+                hashes = self._processed.get(request_id, 0) // scheduler.hash_block_size
+                evict_uncomputed(scheduler.kv_cache_manager, request, hashes)
+        self._processed = {
+            request.request_id: request.num_computed_tokens - request.num_in_flight_tokens
+            for request in scheduler.running
+        }
+
+    def _request_of(self, job: Any) -> TierRequest:
+        """A job may outlast its request."""
+        return self._requests.get(job.req_context.req_id) or TierRequest()
 
     def _take_answers(self) -> None:
         for answers, found in self._lookups.take_results():
@@ -234,8 +282,8 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
                 answers[key] = LookupResult.HIT if hit else LookupResult.MISS
 
     def _find(
-        self, answers: _Answers, groups: dict[int, list[bytes]]
-    ) -> tuple[_Answers, dict[bytes, bool]]:
+        self, answers: dict[bytes, Any], groups: dict[int, list[bytes]]
+    ) -> tuple[dict[bytes, Any], dict[bytes, bool]]:
         """All groups of a request share one round of discovery."""
         parts = [self._store.part(keys, g not in self._windowed) for g, keys in groups.items()]
         found = itertools.chain(*find(self._cache, parts))
@@ -244,11 +292,11 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def _submit(
         self, lane: Lane, copy: Callable[[list[bytes], Layout, list[int]], int], job: Any
     ) -> None:
-        keys = self._chain(job)
+        self._holder.has_offloaded = True
+        request = self._request_of(job)
+        keys = request.chain(job, self._windowed)
         if job.req_context.kv_hints:
-            copied = job.req_context.get_state(_Copied) or _Copied()
-            copied.update(keys)
-            job.req_context.set_state(copied)
+            request.copied.update(keys)
 
         def run() -> tuple[Any, int, float]:
             start_s = time.monotonic()

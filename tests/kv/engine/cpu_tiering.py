@@ -43,6 +43,8 @@ class CopyWorker(OffloadingWorker):
     def wait(self, job_ids):
         """Every copy has ended when it is submitted."""
 
+    make_compute_wait = wait
+
     def shutdown(self):
         self.layers.clear()
         self.region.cleanup()

@@ -30,7 +30,7 @@ def site(request, tmp_path_factory):
             ),
         ]
         groups, step = sides[0].engine.call("groups")
-        assert sides[1].engine.call("scheduling") == ["AsyncScheduler", False]
+        assert sides[1].engine.call("scheduling") == ["AsyncScheduler", True]
         yield SimpleNamespace(kv=kv, kind=kind, a=sides[0], b=sides[1], groups=groups, step=step)
 
 

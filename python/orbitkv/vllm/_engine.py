@@ -1,0 +1,146 @@
+"""What no hook of vLLM reports: its calls that can change the weights, and its workers' weights.
+
+Every such call passes through a method of EngineCore, in the scheduler's process and between two
+steps. Those methods are wrapped on the one instance.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from .._identity import from_caller
+from .._weight_checksum import checksum, covers_all_weights
+from .._weights import Checksums, Weights
+from ._names import WORKER
+from ._release import check_names
+
+# A worker's methods by what they do to the weights. Any other method or function may change them.
+_BEGIN_UPDATE = ("start_weight_update", "start_draft_weight_update")
+_END_UPDATE = ("finish_weight_update",)
+_WHOLE_UPDATE = ("reload_weights", "reset_weights")
+_HARMLESS = (
+    "compute_weight_checksums",
+    "flush_aux_output",
+    "get_model_inspection",
+    "has_incomplete_weight_update",
+    "init_weight_transfer_engine",
+    "set_kv_cache_reclaimable",
+    "shutdown_weight_transfer_engine",
+    "synchronize_device",
+)
+# The version of weights that nobody has named.
+_NO_VERSION = "default"
+
+_logger = logging.getLogger("orbitkv")
+
+
+def find_engine() -> Engine | None:
+    """The engine that is starting on this thread."""
+    if core := from_caller("EngineCore"):
+        return Engine(core)
+    _logger.warning(
+        "OrbitKV was not started by vLLM's EngineCore, so it cannot see weight updates; "
+        "reset the connector after each"
+    )
+    return None
+
+
+class Engine:
+    def __init__(self, core: Any) -> None:
+        self._core = core
+        self.ask_workers(_check_worker)
+
+    @property
+    def scheduler(self) -> Any:
+        """It exists once the engine has started."""
+        return self._core.scheduler
+
+    def ask_workers(self, function: Callable[..., Any], *args: Any) -> list[Any]:
+        """Each worker calls the function with itself and `args`, after the steps that it has."""
+        return list(self._core.model_executor.collective_rpc(function, args=args))
+
+    def checksums(self) -> Checksums | None:
+        if "weights" in self._core.model_executor.sleeping_tags:
+            return None
+        sums, complete = zip(*self.ask_workers(_checksum_in_worker), strict=True)
+        return Checksums(sums, all(complete))
+
+    def holds_kv(self) -> bool:
+        """The outputs of an image encoder count, because new blocks are computed from them."""
+        pool = self.scheduler.kv_cache_manager.block_pool
+        # One block is a placeholder that is always in use.
+        used = pool.num_gpu_blocks - pool.get_num_free_blocks() - 1
+        encoded = self.scheduler.encoder_cache_manager.cached
+        return bool(used or len(pool.cached_block_hash_to_block) or encoded)
+
+    def can_save(self) -> bool:
+        """Whether a forward pass that returns has computed the right blocks. Warns if not."""
+        tolerant = self._core.vllm_config.parallel_config.enable_fault_tolerance
+        if not tolerant and not any(self.ask_workers(_continues_without_peers)):
+            return True
+        _logger.warning(
+            "OrbitKV saves no blocks in this engine: with --enable-fault-tolerance or a "
+            "fault-tolerant --all2all-backend, a step that has lost a rank runs to its end"
+        )
+        return False
+
+    def watch(self, weights: Weights, before_reset: Callable[[], None] = lambda: None) -> None:
+        """Reports the engine's calls to `weights`."""
+
+        def after_rpc(method: object, *_args: object, **_kwargs: object) -> None:
+            if method in _BEGIN_UPDATE or method in _WHOLE_UPDATE:
+                weights.begin_update()
+            if method in _END_UPDATE or method in _WHOLE_UPDATE:
+                weights.end_update()
+            elif method not in _HARMLESS:
+                weights.touched()
+
+        def after_naming(weight_version: str) -> None:
+            if weight_version != _NO_VERSION:
+                weights.name(weight_version)
+                weights.verify()
+
+        def begin_reset() -> None:
+            """A trainer in the engine's process writes to the model directly, and then resets."""
+            before_reset()
+            weights.touched()
+
+        self._wrap("collective_rpc", after_rpc)
+        self._wrap("set_weight_version", after_naming)
+        self._wrap("reset_prefix_cache", lambda *_args, **_kwargs: weights.verify(), begin_reset)
+        # A deep sleep discards the weights.
+        self._wrap("wake_up", lambda *_args, **_kwargs: weights.touched())
+
+    def _wrap(
+        self, name: str, after: Callable[..., None], before: Callable[[], None] = lambda: None
+    ) -> None:
+        method = getattr(self._core, name)
+
+        @functools.wraps(method)
+        def wrapped(*args: Any, **kwargs: Any) -> Any:
+            before()
+            try:
+                return method(*args, **kwargs)
+            finally:  # A call that fails may have done a part of its work.
+                after(*args, **kwargs)
+
+        setattr(self._core, name, wrapped)
+
+
+def _check_worker(_worker: object) -> None:
+    check_names(WORKER)
+
+
+def _checksum_in_worker(worker: Any) -> tuple[bytes, bool]:
+    models = [
+        model for model in (worker.get_model(), worker.get_draft_model()) if model is not None
+    ]
+    return checksum(models), covers_all_weights(models)
+
+
+def _continues_without_peers(worker: Any) -> bool:
+    """vLLM notices such a loss only after the step. The runner for CPUs lacks the attribute."""
+    return bool(getattr(worker.model_runner, "check_ep_fault", False))

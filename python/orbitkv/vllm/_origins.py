@@ -1,0 +1,107 @@
+"""Where the bytes in each of vLLM's blocks came from.
+
+A hash in vLLM's prefix cache names only tokens. The block may hold what older weights or a replaced
+adapter computed, or what another connector loaded. So a request saves only if every block that it
+builds on was computed or loaded here, for the weights that it runs with.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ._messages import MARKS
+from ._prompt import Model, Prompt
+from ._rules import Rules
+
+if TYPE_CHECKING:
+    from vllm.v1.core.kv_cache_manager import KVCacheManager
+    from vllm.v1.request import Request
+
+# vLLM puts this block where a window or a recurrent state needs none.
+_NULL_BLOCK = 0
+
+
+class _Origin(NamedTuple):
+    model: Model
+    loaded: bool
+
+
+class Origins:
+    """A block without an entry has unknown contents."""
+
+    def __init__(self, rules: Rules, block_manager: KVCacheManager) -> None:
+        self._rules, self._block_manager = rules, block_manager
+        self._sizes = {n: group.block_tokens for n, group in rules.groups.items() if n != MARKS}
+        self._by_block_id: dict[int, _Origin] = {}
+
+    def admit(self, model: Model, tables: Sequence[Sequence[int]], load: range) -> None:
+        """A request has got new blocks after vLLM's own hit, which is where `load` begins."""
+        for group, size in self._sizes.items():
+            # vLLM's hit can go on into the smaller blocks of the next step of tokens.
+            self._set(tables[group][(load.start + self._rules.step) // size - 1 :], None)
+            self._set(tables[group][load.start // size : load.stop // size], _Origin(model, True))
+
+    def loaded_tokens(self, prompt: Prompt) -> int | None:
+        """Checks what a request has before its first step. None if some of it is unknown.
+
+        Otherwise the end of the last block that was loaded, by this request or an earlier one.
+        """
+        loaded = 0
+        for group in self._sizes:
+            for end, block_id in self._inherited(prompt.request, group):
+                origin = self._by_block_id.get(block_id)
+                if origin is None or origin.model != prompt.model:
+                    return None
+                if origin.loaded:
+                    loaded = max(loaded, end)
+        return loaded
+
+    def compute(
+        self, request: Request, model: Model | None, tokens: range, others: Sequence[int]
+    ) -> None:
+        """A step computes these tokens, and the states in `others`. None stands for any weights."""
+        origin = _Origin(model, False) if model else None
+        tables = self._block_manager.get_blocks(request.request_id).blocks
+        for group, size in self._sizes.items():
+            blocks = tables[group][tokens.start // size : -(-tokens.stop // size)]
+            self._set([block.block_id for block in blocks], origin)
+        self._set(others, origin)
+
+    def _inherited(self, request: Request, group: int) -> list[tuple[int, int]]:
+        """The end and the id of each block that the request's first step reads."""
+        tokens, size = request.num_computed_tokens, self._sizes[group]
+        table = self._block_manager.get_blocks(request.request_id).blocks[group]
+        blocks = [
+            ((i + 1) * size, block.block_id) for i, block in enumerate(table[: tokens // size])
+        ]
+        if tokens % size:
+            # A hit that ends inside a block is copied from another one.
+            last_hash = request.block_hashes[tokens // self._rules.hash_tokens - 1]
+            sources = self._block_manager.block_pool.get_cached_block(last_hash, [group])
+            blocks.append((tokens, (sources or table[tokens // size :])[0].block_id))
+        return [(end, block_id) for end, block_id in blocks if block_id != _NULL_BLOCK]
+
+    def _set(self, block_ids: Sequence[int], origin: _Origin | None) -> None:
+        for block_id in block_ids:
+            if origin:
+                self._by_block_id[block_id] = origin
+            else:
+                self._by_block_id.pop(block_id, None)
+
+
+def evict_uncomputed(block_manager: KVCacheManager, request: Request, computed_hashes: int) -> None:
+    """Removes from vLLM's prefix cache what a preempted request has not computed.
+
+    vLLM hashes a block when it schedules it. With priorities it can then withdraw the request from
+    that step, and keeps the block. It admits no request in a step with a preemption, so nothing has
+    used the block yet. Equal blocks of other requests go too, because they cannot be told apart.
+    """
+    pool: Any = block_manager.block_pool
+    for group in block_manager.kv_cache_config.prefix_cacheable_group_ids:
+        for block_hash in request.block_hashes[computed_hashes:]:
+            evicted: set[int] = set()
+            while (found := pool.get_cached_block(block_hash, [group])) is not None:
+                assert found[0].block_id not in evicted, "vLLM has kept an evicted block"
+                evicted.add(found[0].block_id)
+                block_manager.evict_blocks({found[0].block_id})

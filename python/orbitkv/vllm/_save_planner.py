@@ -1,0 +1,71 @@
+"""Follows what each request computes, and lets it save only what this engine's weights computed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ._messages import Transfer
+from ._origins import Origins, evict_uncomputed
+from ._prompt import Basis, Prompt
+from ._rules import Rules
+from ._saves import Offer, Saves
+
+if TYPE_CHECKING:
+    from vllm.v1.core.kv_cache_manager import KVCacheManager
+
+
+class SavePlanner:
+    """`epoch` is that of the engine's weights now."""
+
+    def __init__(self, rules: Rules, block_manager: KVCacheManager, saves: Saves) -> None:
+        self._rules, self._block_manager, self._saves = rules, block_manager, saves
+        self._origins = Origins(rules, block_manager)
+
+    def admit(self, prompt: Prompt, tables: Sequence[Sequence[int]], load: range) -> None:
+        """vLLM has the tokens before `load`, and we load those in it."""
+        prompt.start_over()
+        prompt.loaded = load.stop if load else 0
+        self._origins.admit(prompt.model, tables, load)
+
+    def step(
+        self, prompt: Prompt, epoch: int, tokens: int, offers: Sequence[Offer]
+    ) -> dict[int, Transfer]:
+        """The save, if any, for a step that computes so many of the request's tokens."""
+        request, rules = prompt.request, self._rules
+        if prompt.basis is Basis.UNCHECKED:
+            if tokens == 0:  # vLLM offers the state that it has just loaded.
+                return {}
+            self._check_basis(prompt)
+        if prompt.model.epoch != epoch:
+            prompt.basis = Basis.UNKNOWN
+        first = request.num_computed_tokens
+        computed = first + tokens if tokens else 0
+        # Most steps of a request complete no block.
+        if not offers and computed < prompt.examined + rules.hash_tokens:
+            return {}
+        whole = computed - computed % rules.hash_tokens
+        prompt.examined = max(prompt.examined, min(whole, rules.hashed(request)))
+        model = prompt.model if prompt.basis is Basis.KNOWN else None
+        states = [block_id for _, block_id, end in offers if end > prompt.loaded]
+        self._origins.compute(request, model, range(first, first + tokens), states)
+        return self._saves.start(prompt, computed, offers) if model else {}
+
+    def preempt(self, prompt: Prompt) -> None:
+        hashes = prompt.examined // self._rules.hash_tokens
+        evict_uncomputed(self._block_manager, prompt.request, hashes)
+        prompt.start_over()
+
+    def finish(self, prompt: Prompt, epoch: int) -> None:
+        if prompt.basis is Basis.KNOWN and prompt.model.epoch == epoch:
+            self._saves.finish(prompt)
+
+    def _check_basis(self, prompt: Prompt) -> None:
+        loaded = self._origins.loaded_tokens(prompt)
+        if loaded is None:
+            prompt.basis = Basis.UNKNOWN
+            return
+        # After a failed load, vLLM computes from the first block that is missing.
+        own = min(prompt.loaded, prompt.request.num_computed_tokens)
+        prompt.basis = Basis.KNOWN
+        prompt.saved = prompt.loaded = max(loaded, own)
