@@ -1,6 +1,6 @@
 """The kinds of model that the connector serves, and engines that run them."""
 
-from engines import Engine, tiny_model
+from engines import Engine, adapter_options, connector_config, tiny_model
 
 TINY = {
     "max_model_len": 1024,
@@ -51,6 +51,16 @@ def options_of(kind):
         options["speculative_config"] = {**draft, **folder, "num_speculative_tokens": 2}
         options["environment"] = "triton"
     return options
+
+
+def config_of(adapter, manager, package="orbitkv"):
+    """The kv_transfer_config for the "connector" or the "tier" of that package."""
+    if adapter == "connector":
+        return {**connector_config(manager.socket), "kv_connector_module_path": f"{package}.vllm"}
+    tier = {"type": "OrbitKVTier", "module_path": f"{package}.vllm.tier"}
+    tiers = {"secondary_tiers": [{**tier, **adapter_options(manager.socket)}]}
+    extra = {**OFFLOADING["kv_connector_extra_config"], **tiers}
+    return {**OFFLOADING, "kv_connector_extra_config": extra}
 
 
 def start(kv, kind, manager, name="engine", asynchronous=False, **options):

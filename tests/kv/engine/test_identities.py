@@ -10,6 +10,7 @@ from engines import DEADLINE_S, TOOL, model, private_network
 from kvharness import ROOT
 
 RELEASE = "82e14b4"
+RELEASES = ["vllm", "vllm-0.35.0", "vllm-0.34.0", "vllm-0.33.0"]
 
 
 @pytest.fixture
@@ -35,13 +36,19 @@ def check(tmp_path, monkeypatch):
     return run
 
 
-@pytest.mark.parametrize("engine", ["vllm", "vllm-0.34.0", "vllm-0.33.0"])
+@pytest.mark.parametrize("engine", RELEASES)
 def test_vllm(check, tmp_path, engine):
     check(engine, "vllm_identity_checks.py", model(), tmp_path)
 
 
-def test_vllm_cache_specs(check, tmp_path):
-    check("vllm", "vllm_cache_checks.py", tmp_path)
+@pytest.mark.parametrize("engine", RELEASES)
+def test_a_vllm_that_lacks_a_name_is_refused_with_that_name(check, engine):
+    check(engine, "vllm_name_checks.py")
+
+
+@pytest.mark.parametrize("engine", RELEASES[:2])
+def test_vllm_cache_specs(check, tmp_path, engine):
+    check(engine, "vllm_cache_checks.py", tmp_path)
 
 
 def test_sglang(check, manager, tmp_path):

@@ -32,7 +32,7 @@ def test_an_index_cache_on_vllms_own_views(manager):
     assert run(script, tiny_model("deepseek_v3"), manager.socket)[-1] == "passed"
 
 
-@pytest.mark.parametrize("engine", ["vllm", "vllm-0.34.0", "vllm-0.33.0"])
+@pytest.mark.parametrize("engine", ["vllm", "vllm-0.35.0", "vllm-0.34.0", "vllm-0.33.0"])
 def test_the_layout_that_vllm_picks_keeps_gpu_copies_large(kv, tmp_path, monkeypatch, engine):
     driver = Driver(build_driver(tmp_path), tmp_path / "gpu", "host-access")
     manager = kv.manager(env=driver.env)
@@ -63,7 +63,8 @@ def test_the_transformers_example_restores_from_a_peer(kv):
 
 
 @pytest.mark.parametrize(
-    ("engine", "script"), [("sglang", "sglang"), ("sglang", "sglang_hybrid"), ("vllm", "tier")]
+    ("engine", "script"),
+    [("sglang", "sglang"), ("sglang", "sglang_hybrid"), ("vllm", "tier"), ("vllm-0.35.0", "tier")],
 )
 def test_an_adapter_without_a_model(manager, engine, script):
     path = Path(__file__).with_name(f"{script}_checks.py")

@@ -166,7 +166,7 @@ def test_the_cache_salt_separates_blocks(engine):
     assert cached == [0, 0, 0, BLOCK]
 
 
-def test_an_adapter_written_after_the_start_is_private_to_its_id(engine, tmp_path):
+def test_an_adapter_written_after_the_start_is_named_by_its_contents(engine, tmp_path):
     prompt, folder = engine.call("prompt", 10, BLOCK), str(tmp_path)
 
     def cached(adapter_id):
@@ -174,19 +174,17 @@ def test_an_adapter_written_after_the_start_is_private_to_its_id(engine, tmp_pat
 
     run(engine, prompt)
     engine.call("write_adapter", folder, 1)
-    assert [cached(1), cached(1), cached(2)] == [0, BLOCK, 0]
+    assert [cached(1), cached(1), cached(2)] == [0, BLOCK, BLOCK]
     engine.call("write_adapter", folder, 2)
     assert [cached(1), cached(1)] == [0, 0], "the worker may hold either version"
     assert [cached(3), cached(3)] == [0, BLOCK]
 
 
-def test_a_reset_drops_earlier_blocks(engine, manager):
+def test_a_reset_waits_for_the_saves_and_keeps_their_blocks(engine):
     prompt = engine.call("prompt", 11, BLOCK)
-    run(engine, prompt)
-    assert manager.metric("orbitkv_cache_resident_blocks") > 0
+    engine.generate(prompt, max_tokens=1)
     assert engine.call("reset", connector=True)
-    assert manager.metric("orbitkv_cache_resident_blocks") == 0
-    assert [run(engine, prompt)["cached"] for _ in range(2)] == [0, BLOCK]
+    assert run(engine, prompt)["cached"] == BLOCK
 
 
 def test_another_data_type_of_the_same_width_misses(site, kv):
@@ -219,7 +217,7 @@ def layerwise(network, tmp_path_factory):
     """In host memory all layers are one slot, which is enough for the scheduler's side."""
     with Deployment(tmp_path_factory.mktemp("layerwise")) as kv:
         manager = kv.manager("--pool-size=256mb")
-        extra = {"orbitkv.layerwise_loads": True, "orbitkv.drop_on_reset": False}
+        extra = {"orbitkv.layerwise_loads": True}
         options = {"extra": extra, "block_size": BLOCK, "async_scheduling": False}
         yield manager, kv.own(Engine(kv.directory / "engine.log", manager.socket, **options))
 
@@ -255,13 +253,3 @@ def test_a_failed_layerwise_load_reaches_no_request_and_no_cache(layerwise, abor
     warm = run(engine, prompt)
     assert (warm["cached"], warm["tokens"]) == (4 * BLOCK, cold["tokens"])
     manager.wait_metric(RESERVED, 0)
-
-
-def test_a_reset_without_a_drop_affects_only_this_engine(layerwise):
-    manager, engine = layerwise
-    prompt = engine.call("prompt", 23, BLOCK)
-    run(engine, prompt)
-    resident = manager.metric("orbitkv_cache_resident_blocks")
-    assert engine.call("reset", connector=True)
-    assert manager.metric("orbitkv_cache_resident_blocks") == resident > 0
-    assert [run(engine, prompt)["cached"] for _ in range(2)] == [0, BLOCK]

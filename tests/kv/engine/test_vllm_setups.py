@@ -82,7 +82,7 @@ def test_a_failed_load_in_multiconnector_is_computed(kv):
     assert " WARNING " in line and "_worker.py" in line
 
 
-@pytest.mark.parametrize("release", ["0.33.0", "0.34.0"])
+@pytest.mark.parametrize("release", ["0.33.0", "0.34.0", "0.35.0"])
 @pytest.mark.parametrize("kind", ["dense", "mla", "gemma3", "mamba", "eagle"])
 def test_older_releases(kv, release, kind):
     manager = kv.manager()
@@ -94,13 +94,13 @@ def test_older_releases(kv, release, kind):
     assert restored["tokens"] == cold["tokens"]
 
 
-@pytest.mark.parametrize(("version", "status"), [("0.32.0", 1), ("0.36.0", 0), ("0.1.dev7", 0)])
+@pytest.mark.parametrize(("version", "status"), [("0.32.0", 1), ("0.37.0", 0), ("0.1.dev7", 0)])
 def test_another_release_is_told_the_supported_range(version, status):
     code = f"import vllm; vllm.__version__ = '{version}'; import orbitkv.vllm"
     with private_network():
         done = subprocess.run([TOOL, "run", "-c", code], capture_output=True, text=True)
     assert done.returncode == status
-    assert f"supports vLLM 0.33 to 0.35, but this is vLLM {version}" in done.stdout + done.stderr
+    assert f"supports vLLM 0.33 to 0.36, but this is vLLM {version}" in done.stdout + done.stderr
 
 
 @pytest.mark.parametrize(
@@ -117,6 +117,7 @@ def test_blocks_of_the_released_connector_still_hit(kv, kind, options):
     subprocess.run(["tar", "-x", "-C", kv.directory], input=archive, check=True)
     (kv.directory / "python/orbitkv").rename(kv.directory / "python/released")
     manager = kv.manager()
+    options = {**options, "environment": "vllm-0.35.0"}  # the newest that it supported
     released = {"connector": ("released.vllm", "OrbitKVConnector")}
     released["env"] = {"PYTHONPATH": str(kv.directory / "python")}
     old = kinds.start(kv, kind, manager, "old", **released, **options)

@@ -2,12 +2,14 @@
 
 import dataclasses
 import sys
+import threading
 import time
 
 import numpy
 from vllm import EngineArgs
 from vllm.v1.kv_offload import config as offloading
 from vllm.v1.kv_offload.base import LookupResult, ReqContext, make_offload_key
+from vllm.v1.kv_offload.tiering import base, manager
 from vllm.v1.kv_offload.tiering.base import TransferJob
 from vllm.v1.kv_offload.tiering.factory import SecondaryTierFactory
 from vllm.v1.kv_offload.tiering.spec import TieringOffloadingSpec
@@ -41,7 +43,10 @@ def attach(options=None, changes=None, **engine):
     chunks = numpy.random.default_rng().integers(0, 255, (8, 4096), numpy.uint8)
     spec = TieringOffloadingSpec(dataclasses.replace(CONFIG, **(changes or {})))
     tier = TIER | (options or {})
-    return SecondaryTierFactory.create_secondary_tier(tier, memoryview(chunks), spec), chunks
+    primary = memoryview(chunks)
+    if hasattr(base, "ParentContext"):  # from vLLM 0.36 on
+        primary = base.ParentContext(threading.Lock(), primary)
+    return SecondaryTierFactory.create_secondary_tier(tier, primary, spec), chunks
 
 
 def step_until(tier, condition):
@@ -59,8 +64,17 @@ def lookup(tier, keys, request=None):
     return [tier.lookup(key, request) for key in keys]
 
 
+def make_job(keys, chunk_ids, load, request):
+    if dataclasses.is_dataclass(TransferJob):  # before vLLM 0.36
+        return TransferJob(1, keys, chunk_ids, load, request)
+    chunks = {"alloc_fn": lambda *_: (keys, chunk_ids)} if load else {"chunk_ids": chunk_ids}
+    return manager.TieringTransferJob(
+        job_id=1, req_context=request, is_promotion=load, keys=keys, **chunks
+    )
+
+
 def transfer(tier, keys, chunk_ids, load=False, request=None):
-    job = TransferJob(1, keys, numpy.array(chunk_ids), load, request or ReqContext("request"))
+    job = make_job(keys, numpy.array(chunk_ids), load, request or ReqContext("request"))
     (tier.submit_load if load else tier.submit_store)(job)
     (result,) = step_until(tier, tier.get_finished_jobs)
     return result

@@ -6,9 +6,10 @@ import os
 import time
 
 from driver import envelope, prompt, serve
+from vllm_training import Training
 
 
-class Driver:
+class Driver(Training):
     def __init__(self, options):
         from vllm import LLM
         from vllm.config import KVEventsConfig, KVTransferConfig
@@ -19,6 +20,11 @@ class Driver:
             options["kv_events_config"] = KVEventsConfig(**events)
         # If set, an image takes the place of 64 tokens of every prompt, from this one on.
         self.image_at = options.pop("image_at", None)
+        if options.pop("fault_tolerant", False):
+            # vLLM accepts the flag only with several GPUs. This is what its model runner then sets.
+            from vllm.v1.worker.cpu.standalone_model_runner import StandaloneCPUModelRunner
+
+            StandaloneCPUModelRunner.check_ep_fault = True
         self.llm = LLM(**options)
         self.engine = self.llm.llm_engine
         self.results = {}
@@ -27,7 +33,17 @@ class Driver:
     def prompt(self, seed, length):
         return prompt(self.llm.get_tokenizer(), seed, length)
 
-    def add(self, prompt, max_tokens=12, salt=None, lora=None, image=None, handoff=None, hint=None):
+    def add(
+        self,
+        prompt,
+        max_tokens=12,
+        salt=None,
+        lora=None,
+        image=None,
+        handoff=None,
+        hint=None,
+        priority=0,
+    ):
         """`image` is the angle of a picture, and `handoff` the kv_transfer_params."""
         import msgspec
         from vllm import SamplingParams
@@ -52,6 +68,7 @@ class Driver:
             inputs,
             SamplingParams(temperature=0, max_tokens=max_tokens, ignore_eos=True, extra_args=extra),
             lora_request=lora and LoRARequest(*lora),
+            priority=priority,
             kv_hints=hint and msgspec.convert(envelope(hint), KvHintsEnvelope),
         )
         return name
@@ -146,6 +163,25 @@ class Driver:
             return load
 
         worker._load = load_then_zero
+
+    def step_until_running(self):
+        while not self.engine.engine_core.engine_core.scheduler.running:
+            self.step()
+
+    def fail_next_forward_pass(self):
+        """Raises before the last layer, and returns the error once all saves have ended."""
+        from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+        def fail(*args):
+            raise RuntimeError("a planted failure")
+
+        self.llm.apply_model(lambda model: model.model.layers[-1].register_forward_pre_hook(fail))
+        try:
+            self.finish()
+        except RuntimeError as error:
+            get_kv_transfer_group().shutdown()
+            return str(error)
+        return None
 
     def step_until_load(self):
         """Stops before the step that starts a load."""

@@ -9,14 +9,14 @@ from orbitkv.vllm import tier
 
 
 class OrbitKVTier(tier.OrbitKVTier):
-    def __init__(self, offloading_spec, primary_kv_view, tier_type, **given):
-        super().__init__(offloading_spec, primary_kv_view, tier_type, **given)
+    def __init__(self, *args, **given):
+        super().__init__(*args, **given)
         restore, size = self._store.restore, self.block_size_bytes
 
         def restore_and_zero(keys, layout, chunk_ids):
             done = restore(keys, layout, chunk_ids)
             group = Path(os.environ["ZEROED_GROUP"]).read_text()
-            with primary_kv_view.cast("B") as chunks:
+            with self._primary_kv_view.cast("B") as chunks:
                 for key, chunk in zip(keys, chunk_ids, strict=True):
                     if str(get_offload_group_idx(key)) == group:
                         chunks[chunk * size : (chunk + 1) * size] = bytes(size)

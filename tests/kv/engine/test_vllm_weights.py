@@ -1,0 +1,248 @@
+"""Real vLLM engines whose weights change. Each test starts from weights of its own."""
+
+import itertools
+import shutil
+from types import SimpleNamespace
+
+import kinds
+import pytest
+from engines import tiny_model, tokens
+from sharing import FETCHED, LOADED, two_managers
+
+HIT = 288
+RESIDENT = "orbitkv_cache_resident_blocks"
+TRANSFER = {"weight_transfer_config": {"backend": "inproc"}}
+_seeds = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    """`a` gets its weights by transfer, and `b`, which has several processes, from files."""
+    with two_managers(tmp_path_factory.mktemp("weights")) as (kv, first, second):
+        a = kinds.start(kv, "dense", first, "a", asynchronous=True, environment="vllm", **TRANSFER)
+        b = kinds.start(kv, "dense", second, "b", processes=True)
+        yield SimpleNamespace(kv=kv, a=a, b=b, managers=(first, second))
+
+
+def new_prompt():
+    return tokens(next(_seeds), 300)
+
+
+def run(site, engine, prompt, **options):
+    """Afterwards only the managers have the prompt's blocks."""
+    (result,) = engine.generate(prompt, **options)
+    assert engine.call("reset")
+    for manager in site.managers:
+        manager.sync()
+    return result["cached"], result["tokens"]
+
+
+def right(site, prompt):
+    """What `b` computes."""
+    cached, answer = run(site, site.b, prompt, salt=f"reference {next(_seeds)}")
+    assert cached == 0
+    return answer
+
+
+def train_both(site, version):
+    seed = next(_seeds)
+    site.a.call("transfer", seed, version)
+    site.b.call("reload", seed)
+    site.b.call("name", version)
+    return seed
+
+
+def shared_tokens(site):
+    """The hit of `b` for a new prompt that `a` has computed. Its answer must be right."""
+    prompt = new_prompt()
+    run(site, site.a, prompt)
+    cached, answer = run(site, site.b, prompt)
+    assert answer == right(site, prompt)
+    return cached
+
+
+def test_a_pause_or_a_sleep_keeps_the_blocks_and_the_sharing(site):
+    prompt = new_prompt()
+    _, answer = run(site, site.a, prompt)
+    site.a.call("pause")
+    site.a.call("resume")
+    site.b.call("sleep_and_wake")
+    assert [run(site, engine, prompt) for engine in (site.a, site.b)] == [(HIT, answer)] * 2
+    assert shared_tokens(site) == HIT
+
+
+def test_engines_share_after_each_of_three_updates_under_traffic(site):
+    a, b = site.a, site.b
+    prompts, answers = [new_prompt() for _ in range(3)], []
+
+    def with_a_pause(seed, version):
+        a.call("pause")
+        a.call("transfer", seed, version)
+        a.call("resume")
+
+    def between_steps(seed, version):
+        a.call("transfer", seed, version, steps=2)
+        a.call("finish")
+        assert a.call("reset")
+
+    def named_late(seed, version):
+        a.call("transfer", seed)
+        a.call("finish")
+        assert a.call("reset", connector=True)
+        a.generate(prompts[0])
+        a.call("name", version)
+
+    for update in (with_a_pause, between_steps, named_late):
+        seed, version = next(_seeds), update.__name__
+        for engine, prompt in itertools.product((a, b), prompts):
+            engine.call("add", [*prompt, *new_prompt()], max_tokens=40)
+        for _ in range(3):
+            a.call("step")
+        update(seed, version)
+        # `b` still has the version before, and goes on computing while it gets this one.
+        b.call("reload", seed)
+        b.call("name", version)
+        for engine in (b, a):
+            engine.call("finish")
+            engine.generate(*prompts)
+        assert a.call("reset") and b.call("reset")
+
+        fetched = site.managers[1].metric(FETCHED)
+        assert shared_tokens(site) == HIT
+        assert site.managers[1].metric(FETCHED) > fetched
+        answers.append([right(site, prompt) for prompt in prompts])
+        for engine in (b, a):
+            results = [run(site, engine, prompt) for prompt in prompts]
+            assert results == [(HIT, answer) for answer in answers[-1]]
+    assert all(x != y for old, new in itertools.pairwise(answers) for x, y in zip(old, new))  # noqa: B905
+
+
+def test_nothing_is_shared_until_the_older_blocks_are_gone(site):
+    train_both(site, "before")
+    old, new = new_prompt(), new_prompt()
+    site.a.generate(old)
+    train_both(site, "after")
+    # vLLM itself serves the older blocks, and computes the next ones from them.
+    longer = [*old, *new_prompt()]
+    assert site.a.generate(longer)[0]["cached"] == HIT
+    site.a.generate(new)
+    assert site.a.call("reset")
+    site.managers[0].sync()
+    assert [run(site, site.b, prompt)[0] for prompt in (old, new)] == [0, 0]
+    assert run(site, site.b, longer) == (HIT, right(site, longer))
+    assert shared_tokens(site) == HIT
+
+
+def test_two_runs_with_the_same_version_do_not_share(site):
+    train_both(site, "1")
+    site.a.call("transfer", next(_seeds), "1")
+    assert shared_tokens(site) == 0
+
+
+def test_an_update_without_a_name_is_private_and_drops_nothing(site):
+    train_both(site, "named")
+    assert shared_tokens(site) == HIT
+    resident, seed, prompt = site.managers[1].metric(RESIDENT), next(_seeds), new_prompt()
+    site.a.call("transfer", seed)
+    site.b.call("reload", seed)
+    assert site.a.call("reset", connector=True) and site.b.call("reset", connector=True)
+    assert site.managers[1].metric(RESIDENT) == resident
+    assert shared_tokens(site) == 0
+    assert [run(site, site.a, prompt)[0] for _ in range(2)] == [0, HIT]
+
+
+def test_a_direct_write_is_found_at_a_plain_reset(site):
+    train_both(site, "direct")
+    site.a.call("overwrite", next(_seeds))
+    assert site.a.call("reset")
+    assert shared_tokens(site) == 0
+
+
+@pytest.mark.parametrize(
+    ("extra", "after_pause", "after_update"),
+    [
+        ({"orbitkv.model_fingerprint": "f"}, True, False),
+        ({"orbitkv.model_fingerprint": "f", "orbitkv.drop_on_reset": False}, True, True),
+        ({"orbitkv.drop_on_reset": True}, False, False),
+    ],
+    ids=["fingerprint", "never", "always"],
+)
+def test_which_resets_keep_the_stored_blocks(site, extra, after_pause, after_update):
+    manager = site.kv.manager()
+    engine = kinds.start(site.kv, "dense", manager, f"drops-{next(_seeds)}", extra=extra)
+    engine.generate(new_prompt())
+    engine.call("pause")
+    engine.call("resume")
+    assert bool(manager.metric(RESIDENT)) == after_pause
+    for reset_first in (False, True):
+        engine.generate(new_prompt())
+        assert engine.call("reset", connector=reset_first)
+        engine.call("name", "named")
+        engine.generate(new_prompt())
+        assert engine.call("reset", connector=reset_first)
+        engine.call("reload", next(_seeds))
+        assert engine.call("reset", connector=not reset_first)
+        engine.generate(tokens(0, 5), max_tokens=1)
+        assert bool(manager.metric(RESIDENT)) == after_update
+    engine.kill()
+
+
+def test_an_adapter_is_shared_only_for_the_contents_that_were_loaded(site, tmp_path):
+    manager = site.kv.manager()
+    engine = kinds.start(site.kv, "dense", manager, "adapters", enable_lora=True)
+    link, prompt, numbers = tmp_path / "current", new_prompt(), itertools.count(1)
+
+    def point(version):
+        link.unlink(missing_ok=True)
+        link.symlink_to(version)
+
+    def ask(number, reset=True, **options):
+        (result,) = engine.generate(prompt, lora=["tuned", number, str(link)], **options)
+        assert not reset or engine.call("reset")
+        return result["cached"], result["tokens"]
+
+    answers = {}
+    for seed in (1, 2, 3):
+        engine.call("write_adapter", str(tmp_path / f"v{seed}"), seed)
+        point(f"v{seed}")
+        answers[seed] = ask(next(numbers), salt="reference")[1]
+    assert len(set(map(tuple, answers.values()))) == 3
+
+    # The link moves between the load and the first request.
+    point("v1")
+    engine.call("load_adapter", "tuned", early := next(numbers), str(link))
+    point("v2")
+    assert ask(early)[1] == answers[1]
+    current = next(numbers)
+    assert [ask(current), ask(next(numbers))] == [(0, answers[2]), (HIT, answers[2])]
+
+    # The adapter is replaced in place while a request waits.
+    prompt = new_prompt()
+    engine.call("add", prompt, lora=["tuned", current, str(link)])
+    engine.call("step")
+    point("v3")
+    engine.call("load_adapter", "tuned", current, str(link), in_place=True)
+    engine.call("finish")
+    # A new id hits those blocks in vLLM's own cache.
+    point("v2")
+    assert ask(next(numbers))[0] == HIT
+    assert ask(next(numbers))[0] == 0
+    engine.kill()
+
+
+def test_an_engine_whose_files_change_at_its_start_shares_nothing(site, tmp_path):
+    for version in ("v1", "v2"):
+        shutil.copytree(tiny_model("qwen3"), tmp_path / version)
+    (tmp_path / "current").symlink_to("v1")
+    manager, model = site.kv.manager(), str(tmp_path / "current")
+    unsure = kinds.start(site.kv, "dense", manager, "unsure", model=model)
+    unsure.wait_until(lambda: "Initializing a V1 LLM engine" in unsure.log(), "the start", 600)
+    unsure.pause()
+    (tmp_path / "current").unlink()
+    (tmp_path / "current").symlink_to("v2")
+    unsure.resume()
+    sure, prompt = kinds.start(site.kv, "dense", manager, "sure", model=model), new_prompt()
+    assert [run(site, engine, prompt)[0] for engine in (unsure, sure, sure)] == [0, 0, HIT]
+    assert manager.metric(LOADED) > 0
+    assert "has changed while the engine was starting" in unsure.log()
+    assert "has changed" not in sure.log()

@@ -1,0 +1,141 @@
+"""Removes each name that the adapters use from the installed vLLM, and starts them again."""
+
+import ast
+import collections
+import concurrent.futures
+import contextlib
+import dis
+import enum
+import importlib
+import inspect
+import logging
+import operator
+import os
+import pathlib
+import re
+import struct
+import sys
+import types
+from unittest import mock
+
+import numpy
+import torch
+import transformers
+
+import orbitkv
+from orbitkv.vllm import _engine, _names, _release
+
+PACKAGE = pathlib.Path(orbitkv.__file__).parent
+TABLES = {"connector": _release.engine_names(), "tier": [_names.TIER], "worker": [_names.WORKER]}
+
+
+def start(part):
+    """Returns the message with which it stops, or None."""
+    try:
+        if part == "worker":
+            _engine._check_worker(None)
+        else:
+            name = {"connector": "orbitkv.vllm", "tier": "orbitkv.vllm.tier"}[part]
+            with mock.patch.object(_release, "join_vllms_log"):
+                importlib.reload(importlib.import_module(name))
+    except orbitkv.Error as error:
+        return str(error)
+    return None
+
+
+@contextlib.contextmanager
+def without(module, class_name, name):
+    """A class loses the name in its bases too, and its methods set an attribute of another name."""
+    owner = operator.attrgetter(class_name)(module) if class_name else module
+    with contextlib.ExitStack() as undo:
+        if isinstance(owner, enum.EnumMeta):
+            members = [other for other in owner.__members__ if other != name]
+            undo.enter_context(mock.patch.object(module, class_name, enum.Enum("Fewer", members)))
+        elif not class_name:
+            undo.enter_context(mock.patch.dict(vars(module)))
+            vars(module).pop(name, None)
+            vars(module).pop("__getattr__", None)  # It makes some names on demand.
+        else:
+            for base in owner.__mro__:
+                remove_from_class(base, name, undo)
+        yield
+
+
+def remove_from_class(base, name, undo):
+    if name in vars(base):
+        undo.callback(type.__setattr__, base, name, vars(base)[name])
+        type.__delattr__(base, name)
+    if name in vars(base).get("__annotations__", ()):
+        undo.enter_context(mock.patch.dict(base.__annotations__))
+        del base.__annotations__[name]
+    for method in (inspect.unwrap(f) for f in vars(base).values() if inspect.isfunction(f)):
+        if name in (code := method.__code__).co_names:
+            undo.callback(setattr, method, "__code__", code)
+            names = tuple("renamed" if other == name else other for other in code.co_names)
+            method.__code__ = code.replace(co_names=names)
+
+
+def listed(table):
+    for key, names in table.items():
+        module, _, class_name = key.partition(":")
+        for name in names.split():
+            yield module, class_name, name
+
+
+def check_that_each_name_is_missed():
+    count = 0
+    for part, tables in TABLES.items():
+        assert start(part) is None
+        for module, class_name, name in (entry for table in tables for entry in listed(table)):
+            with without(importlib.import_module(module), class_name, name):
+                message = start(part) or ""
+            full_name = ".".join(filter(None, [module, class_name, name]))
+            assert re.search(rf"{re.escape(full_name)}\b", message), (full_name, message)
+            assert "supports vLLM 0.33 to 0.36" in message
+            count += 1
+        assert start(part) is None
+    with mock.patch.dict(sys.modules, {"vllm.v1.metrics.cache_hit_source": None}):
+        assert "vllm.v1.metrics.cache_hit_source" in start("connector")
+    print(count, "names")
+
+
+def defined_in(tree):
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ClassDef):
+            yield node.name
+            for member in node.body:
+                targets = getattr(member, "targets", [getattr(member, "target", member)])
+                yield from (getattr(t, "id", getattr(t, "name", "")) for t in targets)
+        elif isinstance(node, ast.FunctionDef):
+            yield node.name
+        elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
+            yield node.attr
+
+
+def check_that_the_lists_are_complete():
+    """Every attribute that the adapters read is ours, or another library's, or in a list."""
+    trees = {path: ast.parse(path.read_text()) for path in PACKAGE.rglob("*.py")}
+    known = {name for tree in trees.values() for name in defined_in(tree)}
+    tables = [_names.ENGINE, _names.TIER, _names.WORKER, *_release._NAMES_BY_RELEASE.values()]
+    known |= {name for table in tables for _, _, name in listed(table)}
+    others = [bytes, dict, list, range, set, str, type, types.FrameType, types.CodeType, re.Match]
+    others += [collections.deque, concurrent.futures.Future, concurrent.futures.ThreadPoolExecutor]
+    others += [logging.getLogger(), logging.makeLogRecord({}), os.stat_result, pathlib.Path]
+    others += [StopIteration, struct.Struct, dis.Instruction, numpy.ndarray]
+    others += [torch.Tensor, torch.UntypedStorage, torch.device, transformers.PretrainedConfig]
+    known |= {name for other in others for name in dir(other)}
+    known |= {"inc", "labels", "__version__"}  # Prometheus's, and every package's
+    known.add("cpu_attn_reshape_and_cache")  # Only a CPU needs it, and reads it at its start.
+    unlisted = set()
+    for path, tree in trees.items():
+        imports = (node for node in ast.walk(tree) if isinstance(node, ast.Import))
+        modules = {alias.name.split(".")[0] for node in imports for alias in node.names}
+        for node in ast.walk(tree) if path.parent.name == "vllm" else ():
+            if isinstance(node, ast.Attribute) and ast.unparse(node).split(".")[0] not in modules:
+                unlisted |= {node.attr} - known
+    assert not unlisted, f"add these to orbitkv/vllm/_names.py: {sorted(unlisted)}"
+
+
+check_that_the_lists_are_complete()
+check_that_each_name_is_missed()
+print("passed")
