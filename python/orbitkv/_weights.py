@@ -99,6 +99,7 @@ class Weights:
         self._report(_State.REPLACED)
 
     def begin_update(self) -> None:
+        _logger.info("a weight update has begun, so no block is shared")
         self._version = None
         self._report(_State.UPDATING)
 
@@ -150,7 +151,9 @@ class Weights:
         elif not self.is_named:
             _logger.info("the weights have changed; no block is shared until they have a version")
         elif self.holds_older_kv:
-            _logger.warning("no block is shared until the prefix cache of older weights is reset")
+            _logger.warning(
+                "no block is shared until the engine's caches of older weights are reset"
+            )
         else:
             name = repr(version) if version else "as before"
             _logger.info("blocks are shared for the weights %s (%s)", name, self.suffix.hex())

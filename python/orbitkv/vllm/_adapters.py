@@ -95,10 +95,10 @@ class LoadedAdapters:
         self._log = RateLimitedLog()
         manager._load_adapter = self._load_and_identify
 
-    def agree_with(self, adapter: Adapter) -> bool:
-        """True also for an adapter that is not loaded yet, and so has computed nothing."""
+    def agree_with(self, adapter: Adapter, may_come_later: bool) -> bool:
+        """vLLM loads an adapter for a request's first step, which follows a load of its blocks."""
         known = self._digests.by_id
-        unloaded = adapter.digest if len(known) < _MAX_ADAPTERS else None
+        unloaded = adapter.digest if may_come_later and len(known) < _MAX_ADAPTERS else None
         if known.get(adapter.number, unloaded) == adapter.digest:
             return True
         self._log.warn(

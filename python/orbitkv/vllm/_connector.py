@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from vllm.config.kv_transfer import KVCacheAccess
     from vllm.distributed.kv_transfer.kv_connector.v1.base import (
         KVConnectorHandshakeMetadata,
+        KVConnectorMetadata,
         KVConnectorRole,
     )
     from vllm.forward_context import ForwardContext
@@ -103,6 +105,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._side: Scheduler | Worker | None = None
         self._recorder = Recorder()
         self._log = RateLimitedLog()
+        self._error_before_step: BaseException | None = None
         self._connectors: list[Any] = [self]  # all of the engine, in MultiConnector's order
         recompute_failed_loads(self._kv_transfer_config)
 
@@ -165,7 +168,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         config, options, blocks = self._vllm_config, self._options, self._kv_cache_manager
         assert blocks is not None
         rules = rules_of(config, self._kv_cache_config, options)
-        engine, hosts = find_engine(), len({rank.host for rank in ranks.values()})
+        engine, hosts = (
+            find_engine(options.share_multimodal),
+            len({rank.host for rank in ranks.values()}),
+        )
         identity = model_identity(config, options, media=options.share_multimodal)
         if engine and hosts > 1:
             identity.update(self._weights_of_hosts(engine, identity))
@@ -310,6 +316,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_handshake_metadata(self) -> Rank:
         return self._worker.description
 
+    def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
+        super().bind_connector_metadata(connector_metadata)
+        self._error_before_step = sys.exc_info()[1]  # The engine's caller may be handling one.
+
     @property
     def _plan(self) -> Plan:
         plan = self._get_connector_metadata()
@@ -329,7 +339,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def wait_for_save(self) -> None:
         self._worker.finish_layer_loads()
-        self._worker.start_saves(self._plan)
+        # One of vLLM's model runners calls this also while a forward pass is raising an error.
+        error = sys.exc_info()[1]
+        failed = error is not None and error is not self._error_before_step
+        self._worker.start_saves(self._plan, failed)
 
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
         ended, failed = self._worker.take_ended_loads()

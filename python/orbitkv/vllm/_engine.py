@@ -37,10 +37,10 @@ _NO_VERSION = "default"
 _logger = logging.getLogger("orbitkv")
 
 
-def find_engine() -> Engine | None:
+def find_engine(shares_media: bool) -> Engine | None:
     """The engine that is starting on this thread."""
     if core := from_caller("EngineCore"):
-        return Engine(core)
+        return Engine(core, shares_media)
     _logger.warning(
         "OrbitKV was not started by vLLM's EngineCore, so it cannot see weight updates; "
         "reset the connector after each"
@@ -49,8 +49,8 @@ def find_engine() -> Engine | None:
 
 
 class Engine:
-    def __init__(self, core: Any) -> None:
-        self._core = core
+    def __init__(self, core: Any, shares_media: bool) -> None:
+        self._core, self._shares_media = core, shares_media
         self.ask_workers(_check_worker)
 
     @property
@@ -69,11 +69,11 @@ class Engine:
         return Checksums(sums, all(complete))
 
     def holds_kv(self) -> bool:
-        """The outputs of an image encoder count, because new blocks are computed from them."""
+        """The outputs of an image encoder count if blocks that they go into are shared."""
         pool = self.scheduler.kv_cache_manager.block_pool
         # One block is a placeholder that is always in use.
         used = pool.num_gpu_blocks - pool.get_num_free_blocks() - 1
-        encoded = self.scheduler.encoder_cache_manager.cached
+        encoded = self._shares_media and self.scheduler.encoder_cache_manager.cached
         return bool(used or len(pool.cached_block_hash_to_block) or encoded)
 
     def can_save(self) -> bool:
@@ -90,16 +90,21 @@ class Engine:
     def watch(self, weights: Weights, before_reset: Callable[[], None] = lambda: None) -> None:
         """Reports the engine's calls to `weights`."""
 
-        def after_rpc(method: object, *_args: object, **_kwargs: object) -> None:
-            if method in _BEGIN_UPDATE or method in _WHOLE_UPDATE:
+        def after_rpc(failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
+            if method in _BEGIN_UPDATE and failed:  # No update is open, unless an earlier one.
+                weights.replaced()
+            elif method in _BEGIN_UPDATE:
                 weights.begin_update()
-            if method in _END_UPDATE or method in _WHOLE_UPDATE:
+            elif method in _END_UPDATE:
+                weights.end_update()
+            elif method in _WHOLE_UPDATE:
+                weights.begin_update()
                 weights.end_update()
             elif method not in _HARMLESS:
                 weights.touched()
 
-        def after_naming(weight_version: str) -> None:
-            if weight_version != _NO_VERSION:
+        def after_naming(failed: bool, weight_version: str) -> None:
+            if not failed and weight_version != _NO_VERSION:
                 weights.name(weight_version)
                 weights.verify()
 
@@ -111,21 +116,26 @@ class Engine:
         self._wrap("collective_rpc", after_rpc)
         self._wrap("set_weight_version", after_naming)
         self._wrap("reset_prefix_cache", lambda *_args, **_kwargs: weights.verify(), begin_reset)
+        self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
         # A deep sleep discards the weights.
         self._wrap("wake_up", lambda *_args, **_kwargs: weights.touched())
 
     def _wrap(
         self, name: str, after: Callable[..., None], before: Callable[[], None] = lambda: None
     ) -> None:
+        """`after` gets whether the call has raised, and its arguments."""
         method = getattr(self._core, name)
 
         @functools.wraps(method)
         def wrapped(*args: Any, **kwargs: Any) -> Any:
             before()
             try:
-                return method(*args, **kwargs)
-            finally:  # A call that fails may have done a part of its work.
-                after(*args, **kwargs)
+                result = method(*args, **kwargs)
+            except Exception:  # It may have done a part of its work.
+                after(True, *args, **kwargs)
+                raise
+            after(False, *args, **kwargs)
+            return result
 
         setattr(self._core, name, wrapped)
 

@@ -105,6 +105,11 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     geometries: list[Geometry] = field(default_factory=list)
     loads: dict[str, Transfer] = field(default_factory=dict)
     saves: dict[int, Transfer] = field(default_factory=dict)
+    # Saves that wait for this step. Each rank says whether it has computed the step.
+    pending_saves: list[int] = field(default_factory=list)
+    # How many plans before this one had a forward pass, and whether this one has.
+    earlier_passes: int = 0
+    has_pass: bool = False
     # Whether the step computes most of the blocks to be saved.
     fresh: bool = False
     # Whether every request is waiting for a search or a load.
@@ -125,6 +130,8 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
     numbers: list[int]
     stored_nothing: bool = False
     answers: list[tuple[int, list[bytes]]] = field(default_factory=list)
+    # From each rank, for each pending save: its number, and whether its step has succeeded.
+    verdicts: list[tuple[int, bool]] = field(default_factory=list)
 
     def aggregate(self, other: KVConnectorWorkerMetadata) -> EndedSaves:
         assert isinstance(other, EndedSaves)
@@ -132,4 +139,5 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
             self.numbers + other.numbers,
             self.stored_nothing or other.stored_nothing,
             self.answers + other.answers,
+            self.verdicts + other.verdicts,
         )

@@ -60,14 +60,14 @@ ENGINE = {
     """,
     f"{_CONNECTORS}.v1.base:KVConnectorBase_V1": """
         _get_connector_metadata _kv_cache_config _kv_cache_manager _kv_transfer_config _vllm_config
-        bind_kv_cache_manager build_connector_meta build_connector_worker_meta
-        build_kv_connector_stats build_prom_metrics get_block_ids_with_load_errors
-        get_external_cache_hit_sources get_handshake_metadata get_kv_connector_stats
-        get_mem_pool_context get_num_new_matched_tokens get_required_kvcache_layout
-        get_transfer_results has_pending_block_frees has_pending_push_work
-        on_new_request register_kv_caches request_finished requires_kv_delivery
-        requires_piecewise_for_cudagraph reset_cache restore_kv_caches save_kv_layer
-        set_xfer_handshake_metadata_pp_aware shutdown start_load_kv
+        bind_connector_metadata bind_kv_cache_manager build_connector_meta
+        build_connector_worker_meta build_kv_connector_stats build_prom_metrics
+        get_block_ids_with_load_errors get_external_cache_hit_sources get_handshake_metadata
+        get_kv_connector_stats get_mem_pool_context get_num_new_matched_tokens
+        get_required_kvcache_layout get_transfer_results has_pending_block_frees
+        has_pending_push_work on_new_request register_kv_caches request_finished
+        requires_kv_delivery requires_piecewise_for_cudagraph reset_cache restore_kv_caches
+        save_kv_layer set_xfer_handshake_metadata_pp_aware shutdown start_load_kv
         unregister_kv_caches update_connector_output update_state_after_alloc wait_for_layer_load
         wait_for_save
     """,
@@ -106,8 +106,8 @@ ENGINE = {
         connector encoder_cache_manager hash_block_size kv_cache_manager requests running
     """,
     "vllm.v1.engine.core:EngineCore": """
-        collective_rpc model_executor reset_prefix_cache scheduler set_weight_version vllm_config
-        wake_up
+        collective_rpc model_executor reset_encoder_cache reset_prefix_cache scheduler
+        set_weight_version vllm_config wake_up
     """,
     "vllm.v1.executor.abstract:Executor": "collective_rpc sleeping_tags",
     "vllm.v1.kv_cache_interface:AttentionSpec": "block_size dtype kv_quant_mode page_size_bytes",

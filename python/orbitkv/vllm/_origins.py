@@ -42,19 +42,21 @@ class Origins:
             self._set(tables[group][(load.start + self._rules.step) // size - 1 :], None)
             self._set(tables[group][load.start // size : load.stop // size], _Origin(model, True))
 
-    def loaded_tokens(self, prompt: Prompt) -> int | None:
+    def loaded_blocks(self, prompt: Prompt) -> dict[int, int] | None:
         """Checks what a request has before its first step. None if some of it is unknown.
 
-        Otherwise the end of the last block that was loaded, by this request or an earlier one.
+        Otherwise the end of each block that this request or an earlier one has loaded, by its id.
         """
-        loaded = 0
+        loaded = {}
         for group in self._sizes:
             for end, block_id in self._inherited(prompt.request, group):
+                if block_id is None:
+                    return None
                 origin = self._by_block_id.get(block_id)
                 if origin is None or origin.model != prompt.model:
                     return None
                 if origin.loaded:
-                    loaded = max(loaded, end)
+                    loaded[block_id] = end
         return loaded
 
     def compute(
@@ -68,19 +70,30 @@ class Origins:
             self._set([block.block_id for block in blocks], origin)
         self._set(others, origin)
 
-    def _inherited(self, request: Request, group: int) -> list[tuple[int, int]]:
+    def _inherited(self, request: Request, group: int) -> list[tuple[int, int | None]]:
         """The end and the id of each block that the request's first step reads."""
         tokens, size = request.num_computed_tokens, self._sizes[group]
         table = self._block_manager.get_blocks(request.request_id).blocks[group]
-        blocks = [
-            ((i + 1) * size, block.block_id) for i, block in enumerate(table[: tokens // size])
+        blocks: list[tuple[int, int | None]] = [
+            ((index + 1) * size, block.block_id)
+            for index, block in enumerate(table[: tokens // size])
+            if block.block_id != _NULL_BLOCK
         ]
         if tokens % size:
-            # A hit that ends inside a block is copied from another one.
-            last_hash = request.block_hashes[tokens // self._rules.hash_tokens - 1]
-            sources = self._block_manager.block_pool.get_cached_block(last_hash, [group])
-            blocks.append((tokens, (sources or table[tokens // size :])[0].block_id))
-        return [(end, block_id) for end, block_id in blocks if block_id != _NULL_BLOCK]
+            blocks.append((tokens, self._source_of_tail(request, group)))
+        return blocks
+
+    def _source_of_tail(self, request: Request, group: int) -> int | None:
+        """vLLM's own hit can end inside a block, at a hash, and is then copied from another block.
+
+        None if there is no such block, because another connector has supplied the tokens.
+        """
+        hashes, rest = divmod(request.num_computed_tokens, self._rules.hash_tokens)
+        if rest:
+            return None
+        pool = self._block_manager.block_pool
+        found = pool.get_cached_block(request.block_hashes[hashes - 1], [group])
+        return found[0].block_id if found else None
 
     def _set(self, block_ids: Sequence[int], origin: _Origin | None) -> None:
         for block_id in block_ids:

@@ -44,6 +44,7 @@ class Prompt:
     generation: bytes  # the suffix of the engine's weights
     model: Model
     basis: Basis = Basis.UNCHECKED
+    cached: int = 0  # leading tokens that vLLM had when it admitted the request
     loaded: int = 0  # leading tokens that are never saved, because the last of them were loaded
     examined: int = 0  # leading tokens for which the blocks to save have been chosen
     saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ._lost_prefixes import LostPrefixes
 from ._messages import Transfer
 from ._origins import Origins, evict_uncomputed
 from ._prompt import Basis, Prompt
@@ -18,14 +19,17 @@ if TYPE_CHECKING:
 class SavePlanner:
     """`epoch` is that of the engine's weights now."""
 
-    def __init__(self, rules: Rules, block_manager: KVCacheManager, saves: Saves) -> None:
+    def __init__(
+        self, rules: Rules, block_manager: KVCacheManager, saves: Saves, lost_prefixes: LostPrefixes
+    ) -> None:
+        self._lost_prefixes = lost_prefixes
         self._rules, self._block_manager, self._saves = rules, block_manager, saves
         self._origins = Origins(rules, block_manager)
 
     def admit(self, prompt: Prompt, tables: Sequence[Sequence[int]], load: range) -> None:
         """vLLM has the tokens before `load`, and we load those in it."""
         prompt.start_over()
-        prompt.loaded = load.stop if load else 0
+        prompt.cached, prompt.loaded = load.start, load.stop if load else 0
         self._origins.admit(prompt.model, tables, load)
 
     def step(
@@ -61,11 +65,14 @@ class SavePlanner:
             self._saves.finish(prompt)
 
     def _check_basis(self, prompt: Prompt) -> None:
-        loaded = self._origins.loaded_tokens(prompt)
-        if loaded is None:
+        computed, loaded = prompt.request.num_computed_tokens, self._origins.loaded_blocks(prompt)
+        # To rebuild a window, vLLM goes back into its hit, and the check has missed that part.
+        if loaded is None or computed < prompt.cached:
             prompt.basis = Basis.UNKNOWN
             return
         # After a failed load, vLLM computes from the first block that is missing.
-        own = min(prompt.loaded, prompt.request.num_computed_tokens)
+        own = min(prompt.loaded, computed)
         prompt.basis = Basis.KNOWN
-        prompt.saved = prompt.loaded = max(loaded, own)
+        prompt.saved = prompt.loaded = max([own, *loaded.values()])
+        if inherited := {block_id for block_id, end in loaded.items() if end <= prompt.cached}:
+            self._lost_prefixes.check(prompt, inherited)

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from ._messages import MARKS, Transfer
+from ._messages import MARKS, Plan, Transfer
 from ._prompt import Prompt
 from ._rules import Rules
 
@@ -42,6 +42,8 @@ class Saves:
         self._open: dict[int, _Save] = {}
         # Saves of finished requests that are in no plan yet, each with its states and their tokens.
         self._last_saves: dict[int, tuple[list[KVCacheBlock], int]] = {}
+        # The ranks that have yet to confirm the step of each pending save.
+        self._unconfirmed: dict[int, int] = {}
         self.count = 0  # the number of the latest save
 
     def __len__(self) -> int:
@@ -107,6 +109,28 @@ class Saves:
                 self.end(number)
         return {number: self._open[number].transfer for number in last if number in self._open}
 
+    def await_their_step(self, plan: Plan) -> None:
+        """With several ranks, a plan's saves start only in a later one, when all have succeeded.
+
+        If one rank fails, its next step can meet the others' collective calls of this step. They
+        then end it with wrong results and no error.
+        """
+        if self._ranks <= 1:
+            return
+        confirmed = [number for number, left in self._unconfirmed.items() if left == 0]
+        plan.pending_saves, plan.fresh = list(plan.saves), False
+        plan.saves = {number: self._open[number].transfer for number in confirmed}
+        for number in confirmed:
+            del self._unconfirmed[number]
+        held = (number for number in plan.pending_saves if number in self._open)
+        self._unconfirmed.update(dict.fromkeys(held, self._ranks))
+
+    def rank_computed(self, number: int, succeeded: bool) -> None:
+        if not succeeded:
+            self.end(number)
+        elif number in self._unconfirmed:
+            self._unconfirmed[number] -= 1
+
     def rank_ended(self, number: int) -> None:
         if save := self._open.get(number):
             save.ranks_left -= 1
@@ -114,6 +138,7 @@ class Saves:
                 self.end(number)
 
     def end(self, number: int) -> None:
+        self._unconfirmed.pop(number, None)
         if save := self._open.pop(number, None):
             self._block_manager.block_pool.free_blocks(reversed(save.blocks))
 

@@ -24,6 +24,7 @@ from ._adapters import Adapters
 from ._config import Options
 from ._handoff import Announcement, announcement_of
 from ._hosts import Host, Hosts
+from ._lost_prefixes import LostPrefixes
 from ._messages import MARKS, EndedSaves, Geometry, Plan, Question, Transfer
 from ._prompt import Model, Prompt
 from ._release import skips_reading
@@ -109,7 +110,10 @@ class Scheduler:
         self._loads: dict[str, Transfer] = {}
         ranks = {rank for g in self._geometries for rank in g.first_slots}
         self.saves = Saves(self._rules, blocks, len(ranks))
-        self._planner = SavePlanner(self._rules, blocks, self.saves)
+        ask = (self._hosts or self._host).ask
+        self._lost_prefixes = LostPrefixes(ask, blocks, options.query_timeout_s)
+        self._planner = SavePlanner(self._rules, blocks, self.saves, self._lost_prefixes)
+        self._passes = 0  # the plans so far that had a forward pass
         self._saves_fail = False
         self._retains, self._hints = Retains(), Sender()
         # Steps do not overlap with layerwise loads: these are of the next and of the last plan.
@@ -317,8 +321,12 @@ class Scheduler:
             self._follow_weights()
         if self._hints:
             self._hints.poll()
+        self._lost_prefixes.poll()
         plan = self._hosts.take_plan() if self._hosts else Plan()
         plan.loads = self._loads
+        plan.earlier_passes, plan.has_pass = self._passes, bool(step.num_scheduled_tokens)
+        if plan.has_pass:
+            self._passes += 1
         for request_id, proven in self._unproven.items():
             plan.saves.update(proven.saves)
             # By now the id may belong to a new request.
@@ -358,6 +366,7 @@ class Scheduler:
                     self._describe(prompt)
         plan.fresh = bool(plan.saves) and new_tokens <= 2 * sum(scheduled.values())
         plan.saves.update(self.saves.take_last_saves())
+        self.saves.await_their_step(plan)
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
@@ -370,6 +379,8 @@ class Scheduler:
             self.saves.rank_ended(number)
         if isinstance(ended, EndedSaves):
             self._saves_fail = ended.stored_nothing if ended.numbers else self._saves_fail
+            for number, succeeded in ended.verdicts:
+                self.saves.rank_computed(number, succeeded)
             if self._hosts:
                 self._hosts.receive(ended.answers)
 

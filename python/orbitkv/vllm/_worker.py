@@ -7,7 +7,6 @@ on the model's stream: the kernels that fill a saved block, or that still use a 
 from __future__ import annotations
 
 import logging
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
@@ -102,6 +101,8 @@ class Worker:
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}
         self._step: _StepSaves | None = None
+        self._good_passes = 0  # the forward passes before the first that failed
+        self._verdicts: list[tuple[int, bool]] = []
         self._last_released = (
             -1
         )  # The scheduler no longer holds the blocks of saves up to this one.
@@ -152,14 +153,16 @@ class Worker:
                 _logger.warning("other engines may get blocks from before the reset: %s", error)
 
     def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
-        if not self._has_adapter_of(transfer):
+        if not self._has_adapter_of(transfer, may_come_later=True):
             return self._load_thread.submit(lambda: 0), transfer.block_ids
         return self._start("load", plan, transfer, slots), transfer.block_ids
 
-    def _has_adapter_of(self, transfer: Transfer) -> bool:
+    def _has_adapter_of(self, transfer: Transfer, may_come_later: bool = False) -> bool:
         if transfer.adapter is None:
             return True
-        return self._adapters is not None and self._adapters.agree_with(transfer.adapter)
+        return self._adapters is not None and self._adapters.agree_with(
+            transfer.adapter, may_come_later
+        )
 
     def wait_for_layer(self, name: str) -> None:
         """The model is about to queue the kernels that read this layer."""
@@ -200,7 +203,7 @@ class Worker:
 
     def save_layer(self, plan: Plan, name: str) -> None:
         """The kernels that write this layer have been queued. The last slot is left for the end."""
-        if not plan.saves or not plan.fresh or not self._slots.has_hooks:
+        if not (plan.saves and plan.fresh and self._slots.has_hooks and self._is_sound(plan)):
             return
         step, layers = self._saves_of(plan), self._slots.layers
         step.written.add(name)
@@ -212,21 +215,33 @@ class Worker:
             self._start("save", plan, step.transfer, slots)
             step.next_slot = slots.stop
 
-    def start_saves(self, plan: Plan) -> None:
+    def start_saves(self, plan: Plan, failed: bool = False) -> None:
         """Saves the remaining layers. That is all of them if a CUDA graph skipped their hooks.
 
         The manager shows a block only when it has every slot, so this publishes the step's blocks.
         """
+        succeeded = not failed and self._is_sound(plan)
+        if succeeded:
+            self._good_passes = plan.earlier_passes + (1 if plan.has_pass else 0)
+        else:
+            self._log.warn("no more blocks are saved: %s", "a forward pass has failed")
+        self._verdicts += [(number, succeeded) for number in plan.pending_saves]
         if plan.saves:
             step, self._step = self._saves_of(plan), None
-            # One of vLLM's model runners calls this also while a forward pass is raising an error.
-            if sys.exc_info()[1] is not None:
+            if not succeeded:
                 step.transfer = Transfer()
             # The thread works in order, so this ends last.
             done = self._start(
                 "save", plan, step.transfer, range(step.next_slot, self._slots.count)
             )
             self._saves.update(dict.fromkeys(plan.saves, done))
+
+    def _is_sound(self, plan: Plan) -> bool:
+        """A worker goes on to the next step after an error, and computes from unwritten blocks.
+
+        Most model runners call no hook for the step that failed, so it shows only in the count.
+        """
+        return self._good_passes >= plan.earlier_passes
 
     def _saves_of(self, plan: Plan) -> _StepSaves:
         if self._step is None or self._step.plan is not plan:
@@ -248,8 +263,10 @@ class Worker:
         stored = [self._saves.pop(number).result() for number in ended]
         if ended:
             self._report_staging()
-        answers = self._relay.take_answers()
-        return EndedSaves(ended, 0 in stored[-1:], answers) if ended or answers else None
+        answers, verdicts, self._verdicts = self._relay.take_answers(), self._verdicts, []
+        if not (ended or answers or verdicts):
+            return None
+        return EndedSaves(ended, 0 in stored[-1:], answers, verdicts)
 
     def close(self) -> None:
         """Finishes the transfers that have started."""

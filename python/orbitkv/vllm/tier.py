@@ -8,6 +8,7 @@ about one key at a time; the tier collects the keys of a step and answers them i
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import functools
 import itertools
@@ -17,6 +18,7 @@ from typing import Any
 
 import torch
 
+from .._chains import Chain
 from .._client import Keys
 from .._errors import Error
 from .._hints import Hint, Retains, Sender
@@ -25,7 +27,7 @@ from .._layout import Layout, Piece
 from .._options import Options
 from .._store import Jobs, Lane
 from .._store_sets import GroupStore, find
-from .._weights import Checksums, Weights
+from .._weights import Checksums, UnseenEngine, Weights
 from ._config import TORCHRUN, has_scheduler_in_each_rank
 from ._engine import Engine, find_engine
 from ._identity import cache_identity, has_only_attention, model_identity, stored_config
@@ -54,6 +56,8 @@ __all__ = ["OrbitKVTier"]
 
 _logger = init_logger("vllm.orbitkv")
 
+# About as many as a GPU's cache holds, from which vLLM offers them again.
+_MAX_LOADED_KEYS = 1 << 17
 # The keywords that belong to vLLM's base class.
 _BASE_OPTIONS = ("tier_type", "backpressure_detector", "access_mode", *PRIMARY_TIER_KEYWORDS)
 
@@ -103,15 +107,15 @@ def _identity(
 class _OffloadingEngine:
     """An engine whose primary tier keeps its KV until the connector is reset."""
 
-    def __init__(self, engine: Engine | None) -> None:
+    def __init__(self, engine: Engine | UnseenEngine) -> None:
         self._engine = engine
         self.has_offloaded = False
 
     def checksums(self) -> Checksums | None:
-        return self._engine.checksums() if self._engine else Checksums((), complete=False)
+        return self._engine.checksums()
 
     def holds_kv(self) -> bool:
-        return self.has_offloaded or bool(self._engine and self._engine.holds_kv())
+        return self.has_offloaded or self._engine.holds_kv()
 
 
 class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
@@ -140,10 +144,12 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._asked: dict[str, tuple[dict[bytes, Any], dict[int, list[bytes]]]] = {}
         self._lookups: Jobs[tuple[dict[bytes, Any], dict[bytes, bool]]] = Jobs("lookup")
         self._transfers: Jobs[tuple[Any, int, float]] = Jobs("load", "store")
+        # Loaded chunks are not stored again, or they would return after a drop. The newest is last.
+        self._loaded: collections.OrderedDict[bytes, None] = collections.OrderedDict()
         self._skipped: list[Any] = []  # the results of jobs that copy nothing
-        self._engine = find_engine()
+        self._engine = find_engine(shares_media=True)
         self._saves = self._engine.can_save() if self._engine else True
-        self._holder = _OffloadingEngine(self._engine)
+        self._holder = _OffloadingEngine(self._engine or UnseenEngine())
         self._weights = Weights(self._holder)
         self._suffix = self._weights.suffix
         if self._engine:
@@ -225,10 +231,13 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             result = JobResult(job.job_id, done == len(keys))
             result.transfer_time, result.transfer_bytes = seconds, done * self.block_size_bytes
             answers = self._request_of(job).answers
-            if not job.is_promotion:
+            if job.is_promotion:
+                self._note_loaded(keys[:done])
+            else:
                 # A preempted request asks again for chunks that were missing when it arrived.
-                answers.update(dict.fromkeys(keys[:done], LookupResult.HIT))
-            elif not result.success:
+                stored = (key for key in keys[:done] if key not in self._loaded)
+                answers.update(dict.fromkeys(stored, LookupResult.HIT))
+            if job.is_promotion and not result.success:
                 result.successful_keys = keys[:done]
                 # Otherwise the request would be told of a hit again, and would never be computed.
                 answers.update(dict.fromkeys(keys[done:], LookupResult.MISS))
@@ -280,6 +289,15 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         for answers, found in self._lookups.take_results():
             for key, hit in found.items():
                 answers[key] = LookupResult.HIT if hit else LookupResult.MISS
+                if not hit:  # vLLM asks only for chunks that it lacks, and now computes this one.
+                    self._loaded.pop(key, None)
+
+    def _note_loaded(self, keys: Iterable[bytes]) -> None:
+        for key in keys:
+            self._loaded[key] = None
+            self._loaded.move_to_end(key)
+        while len(self._loaded) > _MAX_LOADED_KEYS:
+            self._loaded.popitem(last=False)
 
     def _find(
         self, answers: dict[bytes, Any], groups: dict[int, list[bytes]]
@@ -298,9 +316,14 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         if job.req_context.kv_hints:
             request.copied.update(keys)
 
+        places = [i for i, key in enumerate(keys) if lane == "load" or key not in self._loaded]
+        chosen = Chain.linked((keys[i] for i in places), (keys.parents[i] for i in places))
+        chunk_ids = job.chunk_ids[places].tolist()
+
         def run() -> tuple[Any, int, float]:
             start_s = time.monotonic()
-            done = copy(keys, self._layout, job.chunk_ids.tolist())
+            copied = copy(chosen, self._layout, chunk_ids) if places else 0
+            done = places[copied] if copied < len(places) else len(keys)
             return job, done, time.monotonic() - start_s
 
         self._transfers.submit(lane, run, (job, 0, 0.0))

@@ -5,7 +5,7 @@ import pytest
 from engines import DEADLINE_S, Vllm, connector_config, private_network, tokens
 from kinds import config_of
 from kvharness import Deployment
-from sharing import LOADED
+from sharing import LOADED, SAVED
 
 RESIDENT = "orbitkv_cache_resident_blocks"
 
@@ -67,6 +67,22 @@ def test_a_forward_pass_that_raises_saves_nothing(kv, environment):
     assert manager.metric(RESIDENT) == 3
 
 
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_the_steps_around_a_failed_one_save_nothing(kv, ranks):
+    """The next chunk is already queued. With two ranks, it completes the other rank's step."""
+    manager = kv.manager()
+    options = {"distributed_executor_backend": "mp", "tensor_parallel_size": ranks}
+    options |= {"max_num_batched_tokens": 64, "environment": "vllm"}
+    engine = kinds.start(kv, "mla", manager, asynchronous=True, **options)
+    run(engine, tokens(1, 40))
+    saved = manager.metric(SAVED)
+    assert saved > 0
+    engine.call("fail_one_forward_pass")
+    with pytest.raises(RuntimeError, match="a planted failure"):
+        engine.generate(tokens(2, 300))
+    assert manager.metric(SAVED) == saved
+
+
 @pytest.mark.parametrize("adapter", ["connector", "tier"])
 def test_an_engine_whose_failed_steps_run_to_their_end_only_loads(kv, adapter):
     manager, prompts = kv.manager(), [tokens(seed, 300) for seed in range(2)]
@@ -83,7 +99,7 @@ def test_an_engine_whose_failed_steps_run_to_their_end_only_loads(kv, adapter):
     assert manager.metric(RESIDENT) == resident
 
 
-def test_loaded_blocks_are_not_saved_again(kv):
+def test_loaded_blocks_are_not_saved_again_but_computed_once_they_are_lost(kv):
     manager = kv.manager()
     engine, prompt = kinds.start(kv, "dense", manager), tokens(1, 300)
     run(engine, prompt)
@@ -91,8 +107,11 @@ def test_loaded_blocks_are_not_saved_again(kv):
     engine.call("drain")
     assert manager.post("/cache/drop?namespace=all")[0] == 200
     # vLLM still has the nine loaded blocks, and computes three more.
-    assert run(engine, tokens(1, 400), max_tokens=1)["cached"] == 288
+    assert engine.generate(tokens(1, 400), max_tokens=10)[0]["cached"] == 288
+    engine.call("drain")
     assert manager.metric(RESIDENT) == 3
+    assert run(engine, tokens(1, 400), max_tokens=1)["cached"] == 0
+    assert manager.metric(RESIDENT) == 12
 
 
 def test_another_connectors_request_neither_waits_nor_saves(kv):
@@ -107,6 +126,7 @@ def test_another_connectors_request_neither_waits_nor_saves(kv):
     decode = start_with(kv, multi, env=layout)
     for params in (handoff, {**handoff, "do_remote_prefill": True}):
         run(decode, prompt, max_tokens=60, handoff=params)
+    run(decode, tokens(2, 10), max_tokens=60)  # It has no whole block.
     assert decode.call("metric", "orbitkv_operation_seconds", operation="query") == 0
     assert manager.metric(RESIDENT) == 0
 

@@ -67,6 +67,7 @@ def test_a_pause_or_a_sleep_keeps_the_blocks_and_the_sharing(site):
     site.a.call("pause")
     site.a.call("resume")
     site.b.call("sleep_and_wake")
+    assert "not configured" in site.b.call("start_refused_update")
     assert [run(site, engine, prompt) for engine in (site.a, site.b)] == [(HIT, answer)] * 2
     assert shared_tokens(site) == HIT
 

@@ -89,6 +89,15 @@ partial = transfer(reader, full[:3], [3, 0, 5], load=True)
 assert (partial.success, partial.successful_keys) == (False, full[:2])
 assert (read[[3, 0]] == written[[7, 1]]).all()
 
+# What was loaded is not stored again, until a miss shows that vLLM computes it.
+(loader, _), keys = attach({"orbitkv.cache_scope": "drops"}), full[5:7]
+assert transfer(loader, keys[:1], [0]).success and transfer(loader, keys[:1], [0], True).success
+loader._store._queries.drop()
+assert transfer(loader, keys, [0, 1]).success
+assert [lookup(loader, [key], ReqContext(key.hex())) for key in keys] == [[MISS], [HIT]]
+assert transfer(loader, keys, [0, 1]).success
+assert lookup(loader, keys, ReqContext("computed")) == [HIT, HIT]
+
 request = ReqContext("a load that fails")
 assert lookup(reader, full[:1], request) == [HIT]
 assert not transfer(reader, full[:1], [99], load=True, request=request).success

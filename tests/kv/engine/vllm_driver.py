@@ -183,6 +183,19 @@ class Driver(Training):
             return str(error)
         return None
 
+    def fail_one_forward_pass(self):
+        """The last rank raises once, in the last layer of its next step."""
+
+        def plant(worker):
+            def fail(*args):
+                hook.remove()
+                raise RuntimeError("a planted failure")
+
+            if worker.rank == worker.parallel_config.world_size - 1:
+                hook = worker.get_model().model.layers[-1].register_forward_pre_hook(fail)
+
+        self.llm.collective_rpc(plant)
+
     def step_until_load(self):
         """Stops before the step that starts a load."""
         connector = self.engine.engine_core.engine_core.scheduler.connector

@@ -33,6 +33,13 @@ class Training:
                 self.step()
         self.llm.finish_weight_update(version)
 
+    def start_refused_update(self):
+        try:
+            self.llm.start_weight_update()
+        except Exception as error:
+            return str(error)
+        return None
+
     def reload(self, seed):
         from safetensors.torch import save_file
 

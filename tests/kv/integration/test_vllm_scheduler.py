@@ -236,6 +236,44 @@ def test_only_reachable_blocks_are_saved_and_announced_blocks_are_awaited(hybrid
     assert engine.side.announce("r") is None
 
 
+@pytest.mark.parametrize("succeeded", [True, False])
+def test_with_several_ranks_a_save_waits_until_all_have_computed_its_step(hybrid, succeeded):
+    engine, _ = hybrid(2)
+    engine.side.add(engine.request)
+    first = engine.step(33, [(2, 47, 32)])
+    (number,) = first.pending_saves
+    engine.report([], verdicts=[(number, True)])
+    assert first.saves == engine.step().saves == {}
+    engine.report([], verdicts=[(number, succeeded)])
+    assert list(engine.step().saves) == ([number] if succeeded else [])
+    assert engine.side.needs_steps == succeeded
+
+
+def test_what_was_loaded_is_not_saved(hybrid):
+    engine, _ = hybrid(1)
+    engine.cache(0, 16, 16)
+    assert engine.hit() == 16
+    for block in engine.pool[0:2] + engine.pool[40:43]:
+        block.block_id, block.is_null = 0, True
+    engine.pool[43].block_hash = None
+    tables = [[block.block_id for block in engine.pool[i : i + 20]] for i in (0, 20, 40)]
+    engine.side.allocated("r", SimpleNamespace(get_block_ids=lambda: tables), 16)
+    engine.request.num_computed_tokens = 16
+    (save,) = engine.step(17, [(2, 43, 16), (2, 47, 32)]).saves.values()
+    assert sorted(save.block_ids) == [6, 7, *range(28, 36), 47]
+
+
+@pytest.mark.parametrize("tokens", [1, 16, 17])
+def test_a_request_that_another_connector_began_saves_nothing(hybrid, tokens):
+    engine, _ = hybrid(1)
+    assert engine.hit() == 0
+    tables = [list(range(i, i + 20)) for i in (0, 20, 40)]
+    engine.side.allocated("r", SimpleNamespace(get_block_ids=lambda: tables), 0)
+    engine.pool[0].block_id = 60  # Block 0 stands for none.
+    engine.request.num_computed_tokens = tokens
+    assert engine.step(33 - tokens, [(2, 47, 32)]).saves == {}
+
+
 def test_a_state_that_a_step_with_drafts_computes_is_not_saved(hybrid):
     engine, _ = hybrid(1)
     engine.side.add(engine.request)
