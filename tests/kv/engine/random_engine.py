@@ -1,0 +1,177 @@
+"""A vLLM engine in this process that marks its free blocks and shows its logits."""
+
+import math
+import random
+import time
+from unittest import mock
+
+import cpu_kernels
+import kinds
+import random_models
+import torch
+from engines import connector_config
+from random_plan import MAX_TOKENS
+from vllm import SamplingParams
+from vllm.platforms.cpu import CpuPlatform
+from vllm.v1.engine import core
+from vllm_driver import Driver
+
+# As a float32, and as each byte of one, this is far larger than any real key, value or state.
+MARKER = 66
+SETTLE_DEADLINE_S = 180
+
+
+def options_of(plan, models):
+    """vLLM's options. The models are made in the folder `models` unless they are there."""
+    model, own = kinds.KINDS[plan.kind]
+    options = {**kinds.TINY, **plan.scheduler, "model": random_models.make(model, models)}
+    options |= {"dtype": "float32", "max_model_len": MAX_TOKENS, "enforce_eager": True}
+    options |= {"use_tqdm_on_load": False, "disable_log_stats": False}
+    options |= {"max_num_batched_tokens": 512}
+    if plan.has_adapters:
+        options |= {"enable_lora": True, "max_loras": 2, "max_lora_rank": 8}
+    if draft := own.get("speculative_config"):
+        folder = {"model": random_models.make(draft["model"], models)} if "model" in draft else {}
+        options["speculative_config"] = {**draft, **folder, "num_speculative_tokens": 2}
+    return options
+
+
+class MarkingEngine(Driver):
+    def __init__(self, plan, options, socket):
+        if plan.asynchronous:
+            cpu_kernels.schedule_asynchronously(CpuPlatform)
+        with small_cache(plan.cache_requests):
+            super().__init__({**options, "kv_transfer_config": connector_config(socket)})
+        self.scheduler = self.engine.engine_core.engine_core.scheduler
+        assert self.scheduler.scheduler_config.async_scheduling == plan.asynchronous
+        (runner,) = self.llm.collective_rpc(lambda worker: worker.model_runner)
+        self._model, self._caches = runner.get_model(), runner.kv_caches
+        self._pool = self.scheduler.kv_cache_manager.block_pool
+        self._marked = set()
+        self._mark_reused_blocks()
+        self._mark_free_blocks()
+        self._add_shortages(random.Random(plan.seed), plan.shortage_rate)
+
+    def submit(self, name, prompt, max_tokens, lora, priority=0, salt=None):
+        self.results[name] = {"start_s": 0, "tokens": []}
+        inputs = {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})}
+        params = SamplingParams(temperature=0, max_tokens=max_tokens, ignore_eos=True)
+        self.engine.add_request(name, inputs, params, lora_request=lora, priority=priority)
+        return self.results[name]
+
+    def step(self):
+        super().step()
+        self._mark_free_blocks()
+
+    def is_busy(self):
+        in_flight = self.engine.engine_core.engine_core.batch_queue
+        return self.engine.has_unfinished_requests() or self.scheduler.has_requests() or in_flight
+
+    def compute_once(self):
+        """Steps until the model has run. Steps that only wait for the manager do not count."""
+        passes = []
+        with self._model.register_forward_hook(lambda *_: passes.append(None)):
+            self.settle(until=lambda: passes)
+
+    def settle(self, until=lambda: False):
+        """Runs until all requests, steps and transfers have ended."""
+        deadline_s = time.monotonic() + SETTLE_DEADLINE_S
+        while self.is_busy() and not until():
+            assert time.monotonic() < deadline_s, f"the engine is stuck: {self._describe()}"
+            self.step()
+
+    def _describe(self):
+        requests = [
+            f"{name} {r.status.name} {r.num_computed_tokens}/{r.num_tokens} tokens, "
+            f"{r.num_preemptions} preemptions"
+            for name, r in self.scheduler.requests.items()
+        ]
+        return "; ".join([f"{self._pool.get_num_free_blocks()} free blocks", *requests])
+
+    def forget(self):
+        """Afterwards only the manager has blocks."""
+        self.settle()
+        assert self.reset(), "an idle engine still holds blocks"
+        self._mark_free_blocks()
+
+    def logits(self, prompt, lora, salt=None):
+        """Runs the prompt alone, in one chunk and on an empty cache.
+
+        Returns the length of the hit, and the logits of all later positions.
+        """
+        states = {}
+
+        def keep(model, args, kwargs, output):
+            positions = torch.atleast_2d(kwargs["positions"])[0].tolist()
+            states.update(zip(positions, output.clone(), strict=True))
+
+        self.forget()
+        with (
+            mock.patch.object(self.scheduler.scheduler_config, "long_prefill_token_threshold", 0),
+            mock.patch.object(self.scheduler, "max_num_scheduled_tokens", MAX_TOKENS),
+            self._model.register_forward_hook(keep, with_kwargs=True),
+        ):
+            self.submit(f"alone-{self.count}", prompt, 1, lora, salt=salt)
+            self.count += 1
+            self.settle()
+        first = min(states)
+        with torch.inference_mode():
+            rows = torch.stack([states[position] for position in range(first, len(prompt))])
+            return first, rows @ self._model.lm_head.weight.T
+
+    def _mark(self, block_ids):
+        with torch.inference_mode():
+            for cache in self._caches:
+                cache.unflatten(0, (len(self._pool.blocks), -1))[block_ids] = MARKER
+
+    def _mark_free_blocks(self):
+        """A free block that has a hash is still part of vLLM's prefix cache."""
+        unused = (b for b in self._pool.blocks if b.ref_cnt == 0 and b.block_hash is None)
+        free = {block.block_id for block in unused if not block.is_null}
+        if new := free - self._marked:
+            self._mark(list(new))
+        self._marked = free
+
+    def _mark_reused_blocks(self):
+        """A cached block becomes free only at the moment when vLLM hands it out again."""
+        allocate = self._pool.get_new_blocks
+
+        def allocate_and_mark(*args, **kwargs):
+            blocks = allocate(*args, **kwargs)
+            block_ids = {block.block_id for block in blocks}
+            if new := block_ids - self._marked:
+                self._mark(list(new))
+            self._marked -= block_ids
+            return blocks
+
+        self._pool.get_new_blocks = allocate_and_mark
+
+    def _add_shortages(self, rng, rate):
+        """Some allocations find no free block, as if earlier requests of the step had taken all.
+
+        A small cache alone runs out too rarely to preempt requests at every kind of moment.
+        """
+        manager = self.scheduler.kv_cache_manager
+        allocate = manager.allocate_slots
+
+        def allocate_or_fail(request, *args, **kwargs):
+            if request not in self.scheduler.running[1:] or rng.random() >= rate:
+                return allocate(request, *args, **kwargs)
+            with mock.patch.object(self._pool, "get_num_free_blocks", return_value=0):
+                return allocate(request, *args, **kwargs)
+
+        manager.allocate_slots = allocate_or_fail
+
+
+def small_cache(requests):
+    """Sizes the cache for so many of the longest requests. Only vLLM knows what one needs."""
+    make_groups = core.get_global_kv_cache_groups
+
+    def make_groups_and_size(config, layers):
+        groups = make_groups(config, layers)
+        one = sum(group.max_allocated_blocks_per_request(config) for group in groups)
+        # One more is vLLM's null block, and one is for draft tokens.
+        config.cache_config.num_gpu_blocks_override = math.ceil(one * requests) + 2
+        return groups
+
+    return mock.patch.object(core, "get_global_kv_cache_groups", make_groups_and_size)

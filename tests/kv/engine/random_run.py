@@ -1,0 +1,182 @@
+"""One seed of the random test: plays its events on a real engine and manager, and checks them.
+
+After each round every request is run twice more, alone and on an empty cache: once with a salt of
+its own, so that all of it is computed, and once from the manager's blocks. The logits must agree,
+and the tokens that the request got during the round must be the best ones.
+"""
+
+import contextlib
+import math
+from unittest import mock
+
+import torch
+from random_engine import MarkingEngine
+from random_plan import ADAPTERS
+from sharing import SAVED
+from vllm.lora.request import LoRARequest
+
+from orbitkv import Namespace
+
+# In standard deviations of the logits. Another division into steps moves them by about 0.00001.
+TOLERANCE = 0.002
+
+
+class WrongResult(Exception):
+    pass
+
+
+class Run:
+    def __init__(self, plan, options, kv):
+        self.plan, self._folder = plan, kv.directory
+        self.manager = kv.manager()
+        self.engine = MarkingEngine(plan, options, self.manager.socket)
+        self._sent = []  # (name, request, result) of this round
+        self._stall_steps = 0
+        self._saved_before = 0  # by this manager, before this round
+        self._patches = contextlib.ExitStack()  # of this round
+        self._adapters = {None: None}
+        self._adapter_versions = 0
+        self._counts = {"saved_bytes": 0, "restored_tokens": 0, "deviation": 0}
+
+    def play(self):
+        """Returns what was saved and restored, and the largest deviation."""
+        for name in ADAPTERS[1:] if self.plan.has_adapters else ():
+            self._change_adapter(name, keeps_id=False)
+        for each in self.plan.rounds:
+            if each.adapter_change:
+                self._change_adapter(*each.adapter_change)
+            self._saved_before = self.manager.metric(SAVED)
+            for steps, method, args in each.events:
+                for _ in range(steps):
+                    self._step()
+                getattr(self, method)(*args)
+            while self._stall_steps:
+                self._step()
+            self.engine.settle()
+            self._patches.close()
+            self._counts["saved_bytes"] += self.manager.metric(SAVED) - self._saved_before
+            self._check_round()
+        assert self._counts["saved_bytes"] > 0, "the run saved nothing"
+        assert self._counts["restored_tokens"] > 0, "the run restored nothing"
+        preemptions = self.engine.metric("num_preemptions")
+        return {**self._counts, "preemptions": preemptions}
+
+    def _step(self):
+        if not self._stall_steps:
+            self.engine.compute_once()
+            self.manager.get("/health")  # On a busy machine, this lets it catch up.
+            return
+        if self.engine.is_busy():
+            self.engine.step()
+        if self._stall_steps > 1:
+            self._stall_steps -= 1
+        else:
+            self._end_stall()
+
+    # The events. `chance` is a random number from 0 to 1.
+
+    def add(self, request):
+        name, lora = f"request-{self.engine.count}", self._adapters[request.adapter]
+        self.engine.count += 1
+        result = self.engine.submit(
+            name, request.prompt, request.max_tokens, lora, request.priority
+        )
+        self._sent.append((name, request, result))
+
+    def abort(self, chance):
+        live = [name for name, r, result in self._sent if len(result["tokens"]) < r.max_tokens]
+        if live:
+            self.engine.engine.abort_request([live[int(chance * len(live))]])
+
+    def stall(self, chance):
+        """The manager stops for some steps, so transfers end late."""
+        if not self._stall_steps:
+            self.manager.pause()
+        self._stall_steps = 1 + int(chance * 8)
+
+    def restart(self, chance):
+        """The transfers of the last steps before the kill are still under way."""
+        self.stall(1)
+        for _ in range(int(chance * 4)):
+            self._step()
+        self._stall_steps = 0
+        self.manager.kill()
+        self.engine.compute_once()
+        self.manager.start()
+        self._saved_before = 0
+
+    def restart_in_next_load(self):
+        start_load = Namespace.start_restore
+
+        def start_and_restart(*args, **kwargs):
+            self._patches.close()
+            if not self._stall_steps:
+                self.manager.pause()
+            try:
+                return start_load(*args, **kwargs)
+            finally:
+                self._stall_steps = self._saved_before = 0
+                self.manager.kill()
+                self.manager.start()
+
+        patch = mock.patch.object(Namespace, "start_restore", start_and_restart)
+        self._patches.enter_context(patch)
+
+    def reset(self, chance):
+        self.engine.reset()
+
+    def reset_connector(self, chance):
+        self._end_stall()  # A reset may wait for the manager, and only a step would wake it.
+        self.engine.reset(connector=True)
+
+    def reset_running(self, chance):
+        """vLLM preempts all requests. It then raises if a transfer still holds a block."""
+        try:
+            self.engine.llm.reset_prefix_cache(reset_running_requests=True)
+        except RuntimeError as error:
+            if "Failed to reset KV cache" not in str(error):
+                raise
+
+    def _end_stall(self):
+        self._stall_steps = 0
+        self.manager.resume()
+
+    def _change_adapter(self, name, keeps_id):
+        """New weights under the same name and path. vLLM's own cache must be emptied for that."""
+        self.engine.forget()
+        self._adapter_versions += 1
+        folder = str(self._folder / f"adapter-{name}")
+        self.engine.write_adapter(folder, self._adapter_versions)
+        number = self._adapters[name].lora_int_id if keeps_id else self._adapter_versions
+        self.engine.engine.add_lora(LoRARequest(name, number, folder, load_inplace=keeps_id))
+        self._adapters[name] = LoRARequest(name, number, folder)
+
+    # The checks.
+
+    def _check_round(self):
+        sent, self._sent = self._sent, []
+        step = self.engine.scheduler.block_size
+        for name, request, result in sent:
+            lora, prompt = self._adapters[request.adapter], request.prompt
+            # A hit never includes the last token, so one more makes every block reachable.
+            history = [*prompt, *result["tokens"], 3]
+            first, right = self.engine.logits(history, lora, salt=name)
+            assert first == 0, "a request with a new salt had a hit"
+            lengths = [len(history)]
+            if (len(prompt) - 1) // step < (len(history) - 1) // step:
+                lengths.append(len(prompt))  # A window or a state is saved for the prompt's end.
+            for length in lengths:
+                hit, logits = self.engine.logits(history[:length], lora)
+                self._counts["restored_tokens"] += hit
+                errors = (logits - right[hit:length]).abs()
+                self._compare(errors, right, f"{name} restored {hit} tokens from wrong blocks")
+            if result["tokens"]:
+                rows = right[len(prompt) - 1 : -2]
+                chosen = rows.gather(1, torch.tensor(result["tokens"])[:, None])[:, 0]
+                self._compare(rows.amax(1) - chosen, right, f"{name} got a wrong token")
+
+    def _compare(self, errors, right, what):
+        deviation = float(errors.max() / right.std())
+        if math.isnan(deviation) or deviation > TOLERANCE:
+            raise WrongResult(f"{what}: the logits are off by {deviation:.3g} standard deviations")
+        self._counts["deviation"] = max(self._counts["deviation"], deviation)
