@@ -25,15 +25,19 @@ from ._sglang_settings import ARGUMENTS, ENVIRONMENT
 _FILE_FORMATS = ("auto", "safetensors", "fastsafetensors", "mistral", "pt")
 
 
-def engine_identity(config: Any, pool: Any, options: Options) -> dict[str, object]:
-    """The identity of the first host pool, if it is the only one."""
+def engine_identity(
+    config: Any, pool: Any, options: Options, loaded_after_ns: int | None = None
+) -> dict[str, object]:
+    """The identity of the first host pool, if it is the only one. See also model_digest()."""
     model, kernel = runtime_context.get_model(), runtime_context.get_exec().kernel
     if runtime_context.get_lora().enable_lora and not options.model_fingerprint:
         raise Error(
             "OrbitKVStorage does not support LoRA unless orbitkv.model_fingerprint names the "
             "weights and all adapters"
         )
-    weights = _weights(model.model_path, model.revision, model.load_format, options)
+    weights = _weights(
+        model.model_path, model.revision, model.load_format, options, loaded_after_ns
+    )
     settings = portable_config(runtime_context.process_model_config().hf_config.to_dict())
     # The pool holds all 8-bit types as uint8. The real one ends the model's name.
     logical_dtype = str(config.model_name).rpartition("dtype_")[2]
@@ -50,7 +54,7 @@ def engine_identity(config: Any, pool: Any, options: Options) -> dict[str, objec
             kernel.prefill_attention_backend,
             kernel.decode_attention_backend,
         ],
-        "draft": _draft(options),
+        "draft": _draft(options, loaded_after_ns),
         "layout": _layout(pool),
         "layers": [pool.start_layer, pool.layer_num],
         # Where all ranks hold the same bytes, only the first one saves them.
@@ -84,14 +88,16 @@ def _layout(pool: Any) -> list[object]:
     return [type(pool).__name__, pool.layout, pool.storage_format_tag, pool.page_size]
 
 
-def _weights(path: str, revision: str | None, load_format: str, options: Options) -> str:
+def _weights(
+    path: str, revision: str | None, load_format: str, options: Options, loaded_after_ns: int | None
+) -> str:
     other_format = None if load_format in _FILE_FORMATS else load_format
     return options.model_fingerprint or model_digest(
-        path, revision, runtime_context.get_model().download_dir, other_format
+        path, revision, runtime_context.get_model().download_dir, other_format, loaded_after_ns
     )
 
 
-def _draft(options: Options) -> list[object]:
+def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:
     model, draft = runtime_context.get_model(), runtime_context.get_spec()
     path, quantization = (
         draft.speculative_draft_model_path,
@@ -105,7 +111,7 @@ def _draft(options: Options) -> list[object]:
         # A downloaded model is told by its name and revision, and a folder by its contents.
         config = Path(path, "config.json")
         source = digest(config.read_text()) if config.is_file() else [path, revision]
-        entry[1] = [_weights(path, revision, load_format, options), source]
+        entry[1] = [_weights(path, revision, load_format, options, loaded_after_ns), source]
     if path and quantization not in (None, model.quantization):
         entry.append(quantization)
     return entry

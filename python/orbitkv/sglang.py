@@ -38,6 +38,7 @@ from ._layout import Layout, Piece
 from ._options import Options
 from ._sglang_hints import PageHints
 from ._sglang_identity import engine_identity, pool_identity
+from ._sglang_weights import WEIGHTS
 from ._store import or_else, view_at
 from ._store_sets import GroupStore, find
 
@@ -50,7 +51,6 @@ _MIN_PAGE_TOKENS = 16
 _T = TypeVar("_T")
 
 _logger = logging.getLogger("orbitkv")
-_weight_updates = 0
 
 
 def _options(extra_config: dict[str, Any]) -> Options:
@@ -91,11 +91,6 @@ def _ask_for_prefix_keys(parsed: tuple[Any, ...], *_args: object, **_kwargs: obj
     return (*parsed[:-1], True) if parsed[0].get("module_path") == __name__ else parsed
 
 
-def _count_weight_update(*_args: object) -> None:
-    global _weight_updates
-    _weight_updates += 1
-
-
 def _pass_hints(
     tree: Any,
     _request: object,
@@ -116,7 +111,6 @@ def _pass_hints(
 def install() -> None:
     """The entry point in the group sglang.srt.plugins."""
     pools = "sglang.srt.mem_cache.pool_host.common"
-    updater = "sglang.srt.managers.scheduler_components.weight_updater"
     controller = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
     HookRegistry.register(
         f"{controller}.parse_storage_backend_extra_config", _ask_for_prefix_keys, HookType.AFTER
@@ -124,11 +118,7 @@ def install() -> None:
     HookRegistry.register(
         f"{pools}._get_allocator_class_from_storage", _choose_allocator, HookType.AFTER
     )
-    HookRegistry.register(
-        f"{updater}.SchedulerWeightUpdaterManager._observe_weight_load",
-        _count_weight_update,
-        HookType.BEFORE,
-    )
+    WEIGHTS.install()
     tree = "sglang.srt.mem_cache.unified_radix_cache.UnifiedRadixCache"
     HookRegistry.register(f"{tree}.prefetch_from_storage", _pass_hints, HookType.BEFORE)
 
@@ -183,6 +173,7 @@ class _Pool(GroupStore):
         copier = pool.allocator.cache if isinstance(pool.allocator, _Allocator) else None
         super().__init__(cache, options, identity, sum(p.nbytes for p in pieces), copier)
         self._layout, self._span = Layout(pieces), l3_page_span(pool)
+        WEIGHTS.add(self)
 
     def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
         pages = (slots[:: self._span] // self._span).tolist()
@@ -217,13 +208,13 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         config.extra_config["interface_v1"] = 1
         self._cache = self._options.connect(f"rank-{config.pp_rank}-{config.tp_rank}")
         self._log = RateLimitedLog()
-        self._known_updates = 0
         self._pools: dict[str, _Pool] = {}
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
 
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)
-        self._identity = engine_identity(self._config, pool, self._options)
+        self._identity = engine_identity(self._config, pool, self._options, WEIGHTS.loaded_after_ns)
+        WEIGHTS.attach(self._identity["weights"], bool(self._options.model_fingerprint))
         self._open(_FIRST_POOL, pool, {})
         if not isinstance(pool.allocator, _Allocator):
             _logger.warning(
@@ -298,10 +289,8 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         return self.batch_exists([key]) == 1
 
     def clear(self) -> None:
-        """Other engines keep their pages. This one shares none until it restarts."""
-        for pool in self._pools.values():
-            pool.forget()
-        self._known_updates = _weight_updates
+        """It removes nothing. Weights that are not shown to be known get private keys."""
+        WEIGHTS.clear()
 
     def close(self) -> None:
         self._cache.close()
@@ -328,8 +317,11 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         self._pools[name] = _Pool(self._cache, self._options, identity, pool, pieces)
 
     def _call(self, call: Callable[[], _T], failed: _T) -> _T:
-        if self._known_updates != _weight_updates:
-            self._log.warn("the weights have changed, so storage is off until it is cleared")
+        if not WEIGHTS.may_use():
+            self._log.warn(
+                "the weights may have changed, so storage is off until they have a weight version "
+                "and the cache is flushed"
+            )
             return failed
         return or_else(call, failed)
 
@@ -354,6 +346,8 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         return PoolTransferResult(max(common, default=0), longest, sorted(common))
 
     def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
+        if load:
+            WEIGHTS.note_load()
         done = self._call(lambda: self._pools[name].copy(keys, slots, load), 0)
         self._call(lambda: self._hints.copied(name, keys[:done]), None)
         return [index < done for index in range(len(keys))]

@@ -1,7 +1,15 @@
 """Checks the SGLang backend on real host pools, without a model. usage: MODEL SOCKET"""
 
+import pkgutil
+
 import torch
 from sglang_pools import attach, pages, refused, slots
+
+# isort: split
+from sglang.srt.plugins.hook_registry import HookRegistry
+
+from orbitkv._sglang_keys import WeightKeys
+from orbitkv._sglang_weights import WEIGHTS
 
 KEYS = ["aa", "bb"]
 
@@ -19,6 +27,43 @@ def round_trip(reader_rank=None, **settings):
     assert pages(reader) == expected, settings
 
 
+def check_each_missing_hook_is_named():
+    assert any(target.endswith(".update_weights_from_disk") for target in WEIGHTS._targets)
+    for target in sorted(WEIGHTS._targets):
+        if target.endswith("__init__"):
+            continue  # Every class has one.
+        path, name = target.rsplit(".", 1)
+        owner = pkgutil.resolve_name(path)
+        method = getattr(owner, name)
+        delattr(owner, name)
+        HookRegistry._patched.remove(target)
+        HookRegistry.apply_hooks()
+        assert refused(attach, target), target
+        setattr(owner, name, method)
+        HookRegistry._patched.add(target)
+
+
+def check_keys_without_checksums():
+    """As on pipeline stages, where nothing can show that the weights are unchanged."""
+    keys = WeightKeys()
+    keys.settle(None, "a new name", has_kv=True)
+    assert keys.suffix == b""
+    for event in (WeightKeys.release, WeightKeys.begin_update):
+        keys = WeightKeys()
+        event(keys)
+        keys.settle(None, "1", has_kv=True)
+        keys.clear()
+        keys.settle(None, None, has_kv=True)
+        assert keys.suffix is None
+        keys.flush()
+        private = keys.suffix
+        keys.clear()
+        keys.settle(None, None, has_kv=True)
+        assert len({None, b"", private, keys.suffix}) == 4
+
+
+check_each_missing_hook_is_named()
+check_keys_without_checksums()
 for layout in ("page_first_direct", "page_first", "layer_first"):
     round_trip(hicache_mem_layout=layout)
     round_trip(hicache_mem_layout=layout, mla=True, reader_rank={"tp_rank": 1})

@@ -1,17 +1,24 @@
 """An SGLang engine that a test controls."""
 
 import ctypes
+import os
 import tempfile
 from pathlib import Path
 
 import sglang_on_cpu  # noqa: F401
 from driver import envelope, prompt, serve
+from safetensors.torch import load_file
+from sglang.srt.managers import io_struct
+from sglang.srt.managers.scheduler_components import weight_updater
 from sglang.srt.mem_cache.hicache_storage import PoolTransfer
+from sglang.srt.model_executor.model_runner import ModelRunner
+from sglang.srt.runtime_context import get_parallel
 
 from orbitkv.sglang import OrbitKVStorage
 
 # It names the pool whose restored pages are zeroed. The ranks are other processes, which read it.
 ZEROED = Path(tempfile.gettempdir(), "zeroed")
+OVERWRITE = Path(tempfile.gettempdir(), "overwrite")
 
 
 def install_control():
@@ -43,6 +50,25 @@ def install_control():
     )
 
 
+def install_weight_faults():
+    """A CPU has no memory saver, so a release keeps the weights. Only the last rank loses them."""
+    import_state, load_model = weight_updater._import_static_state, ModelRunner.load_model
+
+    def resume(model, state):
+        import_state(model, state)
+        if OVERWRITE.exists() and get_parallel().tp_rank == get_parallel().tp_size - 1:
+            model.model.layers[0].mlp.down_proj.weight.data.zero_()
+
+    def load_and_roll_out(self):
+        load_model(self)
+        if target := os.environ.get("ROLL_OUT"):
+            link = Path(self.model_config.model_path)
+            link.with_suffix(".new").symlink_to(target)
+            link.with_suffix(".new").replace(link)
+
+    weight_updater._import_static_state, ModelRunner.load_model = resume, load_and_roll_out
+
+
 class Driver:
     def __init__(self, options):
         import sglang
@@ -69,10 +95,46 @@ class Driver:
         return self.engine.flush_cache().success
 
     def reload_weights(self):
-        return self.engine.update_weights_from_disk(self.model)[0]
+        return self.update(self.model)
+
+    def update(self, model, version=None, flush=True):
+        request = io_struct.UpdateWeightFromDiskReqInput(
+            model_path=model, weight_version=version, flush_cache=flush
+        )
+        return self._control("update_weights_from_disk", request, None)[0]
+
+    def send_weights(self, model, version):
+        """One call of a session, which the test begins and ends."""
+        tensors = list(load_file(Path(model, "model.safetensors")).items())
+        request = io_struct.UpdateWeightsFromTensorReqInput(
+            serialized_named_tensors=self.engine.serialize_tensors_per_rank(tensors, None),
+            weight_version=version,
+        )
+        return self._control("update_weights_from_tensor", request, None)[0]
+
+    def name(self, version):
+        request = io_struct.UpdateWeightVersionReqInput(
+            new_version=version, abort_all_requests=False
+        )
+        self._control("update_weight_version", request)
+
+    def clear(self):
+        return self._control("clear_hicache_storage").success
+
+    def invoke(self, method):
+        getattr(self.engine, method)()
+
+    def overwrite_weights(self):
+        """It takes effect when the weights are resumed."""
+        OVERWRITE.touch()
+
+    def _control(self, method, *args):
+        call = getattr(self.engine.tokenizer_manager, method)(*args)
+        return self.engine.loop.run_until_complete(call)
 
 
 install_control()
+install_weight_faults()
 
 if __name__ == "__main__":
     serve(Driver)

@@ -18,7 +18,7 @@ from sharing import (
 )
 
 
-def start_sglang(kv, manager, **changes):
+def start_sglang(kv, manager, name=None, env=None, **changes):
     backend = {"backend_name": "orbitkv", "module_path": "orbitkv.sglang"}
     backend |= {"class_name": "OrbitKVStorage", **adapter_options(manager.socket)}
     options = {
@@ -43,9 +43,9 @@ def start_sglang(kv, manager, **changes):
         "hicache_storage_backend": "dynamic",
         "hicache_storage_backend_extra_config": json.dumps(backend),
     }
-    log = kv.directory / f"sglang-{manager.name}.log"
+    log = kv.directory / f"sglang-{name or manager.name}.log"
     # Without AMX nothing is bound, but SGLang wants a NUMA node or a list of cores for each rank.
-    env = {"SGLANG_CPU_OMP_THREADS_BIND": "0|0"}
+    env = {"SGLANG_CPU_OMP_THREADS_BIND": "0|0", **(env or {})}
     return kv.own(Driven(log, "sglang", "sglang_driver.py", options | changes, env))
 
 
