@@ -9,7 +9,7 @@ import enum
 import os
 from collections.abc import Sequence
 
-from ._weight_checksum import version_suffix
+from ._weights import version_suffix
 
 # The suffix of the weights that the identity names.
 _ORIGINAL = b""

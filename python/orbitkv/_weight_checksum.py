@@ -1,4 +1,4 @@
-"""A checksum of a model's weights as they are in memory, and the keys of a version that has it.
+"""A checksum of a model's weights as they are in memory.
 
 It is computed on the device, because copying a large model to the host for SHA-256 takes a minute.
 It detects accidents and is no defence against someone who can choose the weights.
@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import functools
 import hashlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import torch
-
-from ._identity import digest
 
 # The temporary memory is 16 bytes for each of these 32-bit words.
 _CHUNK_WORDS = 1 << 20
@@ -55,14 +53,6 @@ def covers_all_weights(models: Iterable[Any]) -> bool:
         tensor.is_meta or (name.endswith(".weight") and tensor.numel() == 0)
         for name, tensor in _weights(models)
     )
-
-
-def version_suffix(version: str, checksums: Sequence[bytes]) -> bytes:
-    """Ends the keys of a named version. `checksums` has one entry for each rank.
-
-    Two training runs may use the same names, but their checksums differ.
-    """
-    return bytes.fromhex(digest([version, [each.hex() for each in checksums]]))[:16]
 
 
 def _weights(models: Iterable[Any]) -> Iterator[tuple[str, Any]]:

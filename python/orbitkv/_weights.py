@@ -13,6 +13,7 @@ import enum
 import logging
 import os
 import struct
+from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from ._identity import digest
@@ -123,7 +124,7 @@ class Weights:
             self.epoch = self._calls
         if self._version is not None and found.complete:
             self._shared_checksums = found
-            self._shared_suffix = _version_suffix(self._version, found)
+            self._shared_suffix = version_suffix(self._version, found.ranks)
         elif unproven or self._version is not None:
             self._shared_checksums = None
         self._state, self._checksums = _State.VERIFIED, found
@@ -159,6 +160,9 @@ class Weights:
             _logger.info("blocks are shared for the weights %s (%s)", name, self.suffix.hex())
 
 
-def _version_suffix(version: str, checksums: Checksums) -> bytes:
-    """Two training runs may use the same names, but their checksums differ."""
-    return bytes.fromhex(digest([version, [each.hex() for each in checksums.ranks]]))[:16]
+def version_suffix(version: str, checksums: Sequence[bytes]) -> bytes:
+    """Ends the keys of a named version. `checksums` has one entry for each rank.
+
+    Two training runs may use the same names, but their checksums differ.
+    """
+    return bytes.fromhex(digest([version, [each.hex() for each in checksums]]))[:16]
