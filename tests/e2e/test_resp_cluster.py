@@ -104,3 +104,18 @@ def test_a_flush_reaches_the_replicas_on_an_earlier_node(cluster):
         assert c.pipeline([("SET", chr(0x410 + i) * 9, 1) for i in range(40)]) == ["OK"] * 40
         assert nodes[2].keys() > 0 and c("FLUSHDB") == "OK"
     wait_for(lambda: nodes[2].keys() == 0, 30, "the earlier node to be empty")
+
+
+@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+def test_a_node_that_missed_a_flush_brings_no_key_back_after_a_rollback(cluster):
+    subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
+    nodes = cluster("-replication-factor", "2", *LONGEST_LEASE)
+    keys = [f"{i}k" for i in range(90)]
+    with Conn(nodes[0].resp_port) as c:
+        assert c.pipeline([("SET", k, 1) for k in keys]) == ["OK"] * len(keys)
+        assert nodes[2].stop() == 0
+        assert c("FLUSHDB") == "OK"
+        nodes[2].program = f"{ROOT}/.deps/released/build/src/apps/ocache"
+        nodes[2].start()
+        all_joined(nodes)
+        assert c("EXISTS", *keys) == 0

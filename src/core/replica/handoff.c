@@ -13,6 +13,7 @@ static struct oc_task *add_hint(struct oc_job *job, uint32_t member, struct oc_s
 
     if (t != NULL) {
         t->ask.item.key = oc_hint_key(t->ask.item.key);
+        oc_task_adapt_purge(t);
     }
     return t;
 }

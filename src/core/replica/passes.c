@@ -28,6 +28,7 @@ static void offer(struct oc_job *job, uint32_t member, enum oc_item_op op, struc
 
     if (t != NULL) {
         t->len = copy->len;
+        oc_task_adapt_purge(t);
     }
 }
 

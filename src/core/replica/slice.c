@@ -2,6 +2,8 @@
  * the slice is obsolete or has made no progress for a while. */
 #include "core/replica/slice.h"
 
+#include "core/replica/purge.h"
+
 #define PUSHES_MAX     32u
 #define PUSH_BYTES_MAX (8u << 20)
 #define PUSH_COST_MIN  4096u /* bytes: small values cost CPU time rather than bandwidth */
@@ -24,6 +26,21 @@ void oc_slice_clear(struct oc_job_slice *s) {
     s->tail = &s->tasks;
     s->open = 0;
     s->failed = false;
+}
+
+void oc_task_adapt_purge(struct oc_task *t) {
+    const struct oc_layout *l = t->slice->layout;
+    struct oc_item *item = &t->ask.item;
+
+    if (t->member == l->self || l->members[t->member].lends || !oc_purge_is_inverse(item->key)) {
+        return;
+    }
+    if (item->op == OC_ITEM_PURGE) {
+        item->op = OC_ITEM_DIRTY;
+    } else if (item->op == OC_ITEM_HINT_PURGE) {
+        item->op = OC_ITEM_HINT_DIRTY;
+        item->key.len = 0;
+    }
 }
 
 struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member, const struct oc_item *item) {
