@@ -150,6 +150,11 @@ int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
     if (!same_seats) {
         return build_tokens(l);
     }
+    l->same_owners = l->factor == before->factor && l->next_factor == before->next_factor;
+    for (uint32_t i = 0; i < l->count; i++) {
+        l->same_owners = l->same_owners && l->members[i].role == before->members[i].role &&
+                         l->members[i].newcomer == before->members[i].newcomer;
+    }
     l->tokens = before->tokens;
     oc_ref_get(&l->tokens->ref);
     return 0;
@@ -502,6 +507,18 @@ bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t se
     return plan.primary == l->self && seq > plan.doubt_seq && seq > oc_layout_since(l, plan.hash);
 }
 
+/* Whether the first owner serves the hashes below this slot's token, so that nobody stands in. */
+static bool needs_no_stand_in(const struct oc_layout *l, uint32_t slot) {
+    const struct oc_token_table *t = l->tokens;
+
+    if (t->count == 0) {
+        return false;
+    }
+    const struct oc_layout_member *m = &l->members[t->slots[slot < t->count ? slot : 0].member];
+
+    return m->up && m->role == OC_ROLE_FULL && m->presence == OC_PRESENCE_READY;
+}
+
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
                    size_t before_count,
                    void (*update)(void *arg, const struct oc_plan *plan,
@@ -509,15 +526,20 @@ int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before
                    void *arg, struct oc_buf *out) {
     struct oc_held_range last = {0};
     size_t old = 0;
+    uint32_t slot = 0;
 
     for (uint64_t hash = 0; hash < HASH_END;) {
-        struct oc_plan plan;
-        uint32_t slot = slot_after(l->tokens, (uint32_t)hash);
-
-        oc_layout_plan(l, (uint32_t)hash, &plan);
         struct oc_held_range range = {(uint32_t)hash, before[old].tentative, before[old].since};
 
-        update(arg, &plan, &range);
+        while (slot < l->tokens->count && l->tokens->slots[slot].token <= hash) {
+            slot++;
+        }
+        if (range.since != OC_NOT_HELD || !l->same_owners || !needs_no_stand_in(l, slot)) {
+            struct oc_plan plan;
+
+            oc_layout_plan(l, (uint32_t)hash, &plan);
+            update(arg, &plan, &range);
+        }
         if ((hash == 0 || range.since != last.since || range.tentative != last.tentative) &&
             oc_buf_append(out, &range, sizeof range) != 0) {
             return OC_E_EXHAUSTED;

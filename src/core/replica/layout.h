@@ -95,6 +95,7 @@ struct oc_layout {
     bool changing; /* a join, a drain or another factor is pending */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
+    bool same_owners;      /* every key has the owners and future owners of the layout before */
     const char *refusal;   /* why this node serves no key, as a literal; NULL if it does */
     uint64_t cut_off;      /* the seat key of a member that is down and may be serving; 0: none */
     uint64_t distrust_seq; /* the values of entries up to here must reach no other node */
@@ -153,7 +154,8 @@ static inline uint64_t oc_layout_since(const struct oc_layout *l, uint32_t hash)
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq);
 
 /* Appends new held ranges to the empty `out`. `update` gets each stretch of hashes with one plan
- * in `l` and one range in `before`, and may change it. OC_E_EXHAUSTED. */
+ * in `l` and one range in `before`, and may change it. It may leave out stretches that were not
+ * held and of which this node has not become a party. OC_E_EXHAUSTED. */
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
                    size_t before_count,
                    void (*update)(void *arg, const struct oc_plan *plan,

@@ -9,6 +9,8 @@
 
 #define MEMBERS_MAX 4000u
 #define SECONDS     60u
+#define TOKENS      512u /* the default of -tokens */
+#define CHANGES     21u
 
 static struct {
     uint64_t now_ns, lease_ms;
@@ -73,6 +75,12 @@ static uint64_t greet(struct oc_replica *r, const struct oc_hello *h, struct oc_
     return reply.lease_ms;
 }
 
+static void draw_tokens(struct oc_rng *rng, uint32_t tokens[TOKENS]) {
+    for (unsigned i = 0; i < TOKENS; i++) {
+        tokens[i] = (uint32_t)oc_rng_next(rng);
+    }
+}
+
 static void introduce(struct oc_replica *r, unsigned members) {
     struct oc_hello h = {.to = oc_replica_key(r), .factor = 3, .birth = 1};
     struct oc_buf request;
@@ -82,11 +90,13 @@ static void introduce(struct oc_replica *r, unsigned members) {
     oc_rng_init(&rng, 1);
     oc_buf_init(&request, SIZE_MAX);
     for (unsigned i = 1; i < members; i++) {
-        uint64_t tokens = oc_rng_next(&rng);
+        uint32_t tokens[TOKENS];
+
+        draw_tokens(&rng, tokens);
         struct oc_span name = oc_span(id, (size_t)snprintf(id, sizeof id, "n%u", i));
         struct oc_row row = {.id = name,
                              .addr = name,
-                             .tokens = oc_span(&tokens, sizeof tokens),
+                             .tokens = oc_span(tokens, sizeof tokens),
                              .birth = 1,
                              .role = OC_ROLE_FULL,
                              .wanted_factor = 3,
@@ -124,8 +134,23 @@ static void run(struct oc_replica_io *io) {
     }
 }
 
+/* The mean CPU time of a change of presence, for which every member builds a layout. */
+static double time_layout_ms(struct oc_replica_io *io) {
+    uint64_t generation = io->layout->generation;
+    clock_t began = clock();
+
+    for (unsigned i = 0; i < CHANGES; i++) {
+        oc_replica_set_writable(io->replica, i % 2 != 0);
+        oc_replica_tick(io);
+    }
+    OC_CHECK(oc_replica_layout(io)->generation == generation + CHANGES);
+    return (double)(clock() - began) * 1000 / CLOCKS_PER_SEC / CHANGES;
+}
+
 int main(int argc, char **argv) {
     unsigned members = argc == 2 ? (unsigned)strtoul(argv[1], NULL, 10) : 0;
+    uint32_t tokens[TOKENS];
+    struct oc_rng rng;
     struct oc_replica_env env = {NULL,
                                  now_ns,
                                  now_ns,
@@ -140,7 +165,7 @@ int main(int argc, char **argv) {
                                  .journal = journal};
     struct oc_replica_config cfg = {.id = oc_span_str("n0"),
                                     .addr = oc_span_str("n0"),
-                                    .tokens = oc_span_str("four"),
+                                    .tokens = oc_span(tokens, sizeof tokens),
                                     .factor = 3,
                                     .heartbeat_timeout_ms = 60000,
                                     .empty = true};
@@ -152,6 +177,8 @@ int main(int argc, char **argv) {
         (void)fprintf(stderr, "usage: %s MEMBERS (2 to %u)\n", argv[0], MEMBERS_MAX);
         return 2;
     }
+    oc_rng_init(&rng, 2);
+    draw_tokens(&rng, tokens);
     OC_CHECK(oc_replica_new(&cfg, &env, &io.replica) == 0);
     introduce(io.replica, members);
     run(&io);
@@ -163,8 +190,9 @@ int main(int argc, char **argv) {
 
     oc_replica_status(io.replica, &then);
     OC_CHECK(then.ready && io.layout->steady && io.layout->count == members);
-    printf("{\"cores\": %f, \"hellos_per_s\": %f, \"lease_ms\": %lu}\n", cpu_s / SECONDS,
-           (double)(then.hellos - before.hellos) / SECONDS, world.lease_ms);
+    printf("{\"cores\": %f, \"hellos_per_s\": %f, \"lease_ms\": %lu, \"layout_ms\": %f}\n",
+           cpu_s / SECONDS, (double)(then.hellos - before.hellos) / SECONDS, world.lease_ms,
+           time_layout_ms(&io));
     oc_ref_put(&io.layout->ref);
     oc_replica_free(io.replica);
     return 0;
