@@ -457,6 +457,30 @@ bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
            all_have_majority(l, l->next_factor, OC_ROLE_DRAINING, failed);
 }
 
+bool oc_layout_covers_any(const struct oc_layout *l) {
+    uint32_t votes = 0;
+    uint32_t missing = 0;
+    uint32_t abstain = 0;
+
+    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
+        if (m->role == OC_ROLE_JOINING) {
+            continue;
+        }
+        if (!m->voter) {
+            abstain++;
+        } else if (m->up) {
+            votes++;
+        } else {
+            missing++;
+        }
+    }
+    /* The best key has as few of the missing voters among its owners as possible. */
+    uint32_t places = l->factor > votes + abstain ? l->factor - votes - abstain : 0;
+
+    missing = missing < places ? missing : places;
+    return l->factor < 3 || missing == 0 || votes > missing;
+}
+
 bool oc_layout_depends_on_a_zone(const struct oc_layout *l) {
     struct oc_plan plan;
 

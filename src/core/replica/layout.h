@@ -139,6 +139,9 @@ bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t
 /* Whether every key has its quorum, although `failed` more members do not take part. */
 bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed);
 
+/* Whether some key may have its majority. */
+bool oc_layout_covers_any(const struct oc_layout *l);
+
 /* Whether one zone has so many of a key's owners that the rest are no majority. */
 bool oc_layout_depends_on_a_zone(const struct oc_layout *l);
 

@@ -202,10 +202,17 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
         up += l->members[i].up;
         lost += !l->members[i].up && l->members[i].voter;
     }
-    const char *why = l->refusal != NULL            ? l->refusal
-                      : status->aside               ? "this node cannot keep up with writes"
-                      : l->factor >= 3 && up < lost ? "most nodes are out of reach"
-                                                    : NULL;
+    const char *why = NULL;
+
+    if (l->refusal != NULL) {
+        why = l->refusal;
+    } else if (status->aside) {
+        why = "this node cannot keep up with writes";
+    } else if (l->factor >= 3 && up < lost) {
+        why = "most nodes are out of reach";
+    } else if (!oc_layout_covers_any(l)) {
+        why = "no key has a majority of its owners";
+    }
 
     /* After a removal all members fill at once. They must not all leave the load balancer. A node
      * that starts out of their reach does not know yet what it lacks. */

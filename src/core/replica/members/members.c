@@ -66,9 +66,13 @@ int oc_members_open(struct oc_replica *r, const struct oc_replica_config *cfg) {
     (void)oc_clock_see(r, r->progress); /* there is nobody to tell yet */
     int rc = start_self(m, cfg);
 
-    /* The last run may have granted leases until just now. */
+    m->others_voted = true;
     oc_table_each (peer, m) {
+        /* The last run may have granted leases until just now. */
         peer->grant_ends_ns = r->ticked_ns + oc_lease_ns(m) / 4 * 5;
+        if (peer != m->self && oc_is_member(peer) && !peer->row.voter) {
+            m->others_voted = false;
+        }
     }
     return rc;
 }

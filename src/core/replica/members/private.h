@@ -111,6 +111,7 @@ struct oc_members {
     bool tentative;         /* some held range may be */
     bool drop_tentative;    /* a member has reported a lapse */
     bool has_ticked;        /* so it knows its contacts */
+    bool others_voted;      /* all other members were voters when the last run ended */
     bool unwritable, evicts, fallback;
     bool drain_due;              /* it begins once this node has joined */
     bool incomplete;             /* FILLING is due or under way */

@@ -11,6 +11,7 @@ struct poll {
     uint32_t takers;             /* ... and of them are not stopping */
     bool complete;               /* every member is up, and none is stopping or catching up */
     bool accounted;              /* every member is up, stopped or timed out */
+    bool all_vote;               /* every other member is a voter */
     bool owed;                   /* we have hints for one of them */
     bool stays;                  /* some member is not draining */
     bool owners, owners_up;      /* another member is an owner; one that is up */
@@ -20,13 +21,14 @@ struct poll {
 static struct poll take_poll(const struct oc_members *m) {
     struct poll p = {.known = true, .all = UINT64_MAX, .complete = true, .accounted = true};
 
-    p.first = p.first_returning = true;
+    p.first = p.first_returning = p.all_vote = true;
     oc_table_each (peer, m) {
         p.stays = p.stays || (oc_is_member(peer) && peer->row.role != OC_ROLE_DRAINING);
         if (peer == m->self || !oc_is_member(peer)) {
             continue;
         }
         p.first = p.first && peer->seat->key > m->r->key;
+        p.all_vote = p.all_vote && peer->row.voter;
         p.behind = p.behind || oc_owes_us(m, peer);
         p.owners = p.owners || peer->row.role != OC_ROLE_JOINING;
         p.owners_up = p.owners_up || (peer->row.role != OC_ROLE_JOINING && oc_is_up(peer));
@@ -124,9 +126,10 @@ static void catch_up(struct oc_members *m, const struct poll *p) {
     struct oc_row *row = &m->self->row;
 
     /* Members that return vote again one at a time, so that they never form a majority that the
-     * voters have not heard of. */
-    if (!row->voter &&
-        ((p->accounted && p->first_returning) || m->r->layout->next_factor + m->factor < 4)) {
+     * voters have not heard of. If only this node has lacked its vote, those that are down need
+     * not hear of it: a majority of the other owners shares a member with any majority of all. */
+    if (!row->voter && ((p->all_vote && m->others_voted) || (p->accounted && p->first_returning) ||
+                        m->r->layout->next_factor + m->factor < 4)) {
         row->voter = true;
         oc_self_changed(m);
     }
