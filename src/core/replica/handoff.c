@@ -78,6 +78,18 @@ static bool end_tell(struct oc_job *job, bool complete) {
     return false;
 }
 
+static bool may_deliver(const struct oc_layout *l, struct oc_span key, uint64_t seq) {
+    struct oc_plan plan;
+
+    oc_layout_plan(l, oc_fnv1a32(key), &plan);
+    if (seq > oc_layout_trusted_after(l, &plan)) {
+        return true;
+    }
+    /* At factor 1 a stand-in may have given the range back already. If it has run since the write
+     * and sees all members, the owner learns of any later write before it serves. */
+    return l->factor == 1 && l->all_up && seq > oc_greater(l->distrust_seq, l->absent_seq);
+}
+
 static bool fill_deliver(struct oc_job *job) {
     const struct oc_layout *l = job->slice.layout;
     const struct oc_replica_env *env = &job->r->env;
@@ -88,10 +100,8 @@ static bool fill_deliver(struct oc_job *job) {
         struct oc_item *item = &t->ask.item;
 
         t->counted = true;
-        /* At factor 1 a stand-in may have given the range back already. */
         if (item->op == OC_ITEM_HINTED && env->peek(env->ctx, item->key, &copy) &&
-            copy.stamp >= item->stamp && copy.seq > l->distrust_seq &&
-            (l->factor == 1 || copy.seq > oc_layout_since(l, oc_fnv1a32(item->key)))) {
+            copy.stamp >= item->stamp && may_deliver(l, item->key, copy.seq)) {
             item->kind = oc_kind_to_offer(job, item->key, &copy);
             t->len = copy.len;
         }

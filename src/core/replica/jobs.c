@@ -158,6 +158,7 @@ static bool complete_one(struct oc_replica_io *io) {
     struct oc_replica *r = io->replica;
     struct completion *c = calloc(1, sizeof *c);
     struct oc_copy copy;
+    struct oc_plan plan;
 
     if (c == NULL) {
         return false;
@@ -174,11 +175,20 @@ static bool complete_one(struct oc_replica_io *io) {
     r->jobs->completing++;
     w->io = io;
     w->done = on_completed;
+    const struct oc_layout *l = oc_replica_layout(io);
+
+    oc_layout_plan(l, oc_fnv1a32(w->item.key), &plan);
     if (!r->env.peek(r->env.ctx, w->item.key, &copy) || copy.kind == OC_COPY_MISSING ||
-        copy.stamp < c->overdue.first ||
-        copy.seq <= oc_layout_since(oc_replica_layout(io), oc_fnv1a32(w->item.key))) {
+        copy.stamp < c->overdue.first || copy.seq <= oc_layout_since(l, plan.hash)) {
         /* A read may still return the value, so older copies must go even without it. */
         copy = (struct oc_copy){.stamp = c->overdue.awaited, .kind = OC_COPY_MISSING};
+    } else if (copy.seq <= oc_layout_trusted_after(l, &plan)) {
+        /* The members that bring a majority may also end the doubt. */
+        if (!oc_plan_quorum(l, &plan, plan.up)) {
+            on_completed(w, OC_E_UNAVAILABLE);
+            return true;
+        }
+        copy.kind = OC_COPY_MISSING; /* it is served if the doubt ends, so older copies must go */
     }
     /* Its rival has not come, and would keep it pending until that rival's node returns. */
     if (copy.stamp != 0 && oc_is_rival(c->overdue.last, copy.stamp) &&

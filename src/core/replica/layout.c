@@ -351,33 +351,44 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     }
 }
 
-/* A member that is down and has not cleared us may hold hints for this key if it is a party, or if
- * it would have stood in for the parties. */
-static void add_doubts(struct walk *w, struct oc_plan *p) {
+static uint64_t greater(uint64_t a, uint64_t b) {
+    return a > b ? a : b;
+}
+
+/* Each party of a write keeps a hint for those that it skipped. So the doubt about members that are
+ * down ends with the word of a witness that every write of the key had to reach. */
+static uint64_t find_doubt(struct walk *w, const struct oc_plan *p) {
     const struct oc_layout *l = w->l;
-    uint32_t voters = 0;
+    uint64_t doubt_seq = 0;
+    uint32_t witnesses = 0;
+    uint32_t doubted = 0;
     uint32_t member;
 
     for (uint32_t i = 0; i < p->count; i++) {
         const struct oc_layout_member *m = &l->members[p->parties[i]];
+        bool owner = (p->owners & 1u << i) != 0;
 
-        p->write_after_ns =
-            m->lease_ends_ns > p->write_after_ns ? m->lease_ends_ns : p->write_after_ns;
-        p->doubt_seq = m->doubt_seq > p->doubt_seq ? m->doubt_seq : p->doubt_seq;
-        voters += (p->owners & 1u << i) != 0 && m->up;
+        doubt_seq = greater(doubt_seq, m->doubt_seq);
+        if (owner && m->witness) {
+            witnesses++;
+        } else if (owner && m->doubt_seq != 0) {
+            doubted++;
+        }
     }
-    if (l->factor >= 3 && voters > (uint32_t)__builtin_popcount(p->owners) / 2) {
-        p->doubt_seq = 0; /* the majority has every hint too */
-        return;
+    if (witnesses > 0) {
+        /* If the doubted owners are more, they could form a majority in a short split. */
+        return doubted > witnesses ? doubt_seq : 0;
     }
-    for (uint32_t i = 0; voters < 2 && (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
+    /* Every member before the first witness may have stood in for the owners. */
+    for (uint32_t i = 0; (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
         const struct oc_layout_member *m = &l->members[member];
 
-        if (m->up && member != l->self && m->role != OC_ROLE_JOINING) {
+        if (m->witness && m->role != OC_ROLE_JOINING) {
             break;
         }
-        p->doubt_seq = m->doubt_seq > p->doubt_seq ? m->doubt_seq : p->doubt_seq;
+        doubt_seq = greater(doubt_seq, m->doubt_seq);
     }
+    return doubt_seq;
 }
 
 void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *ret) {
@@ -399,7 +410,13 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
     ret->owners = ret->owners != 0 ? ret->owners : ret->future; /* a new cluster */
     ret->primary = OC_NO_MEMBER;
     choose_primary(&w, ret);
-    add_doubts(&w, ret);
+    for (uint32_t i = 0; i < ret->count; i++) {
+        ret->write_after_ns =
+            greater(ret->write_after_ns, l->members[ret->parties[i]].lease_ends_ns);
+    }
+    if (l->doubts) {
+        ret->doubt_seq = find_doubt(&w, ret);
+    }
 }
 
 uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key) {
@@ -524,11 +541,15 @@ void oc_layout_index_held(struct oc_layout *l) {
     }
 }
 
+uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p) {
+    return greater(oc_layout_since(l, p->hash), p->doubt_seq);
+}
+
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq) {
     struct oc_plan plan;
 
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    return plan.primary == l->self && seq > plan.doubt_seq && seq > oc_layout_since(l, plan.hash);
+    return plan.primary == l->self && seq > oc_layout_trusted_after(l, &plan);
 }
 
 /* Whether the first owner serves the hashes below this slot's token, so that nobody stands in. */

@@ -56,6 +56,7 @@ struct oc_layout_member {
     bool voter;              /* it counts for majorities */
     bool lends, evicts;      /* as in enum oc_hello_flags; false for this node */
     bool replaces, newcomer; /* as in struct oc_row */
+    bool witness;            /* it ran throughout our absences, and has told us its hints */
     uint64_t session;        /* changes when it comes up: connect anew */
     /* Of a member that is down: */
     uint64_t lease_ends_ns; /* the read lease that we gave it */
@@ -96,9 +97,11 @@ struct oc_layout {
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
     bool same_owners;      /* every key has the owners and future owners of the layout before */
+    bool doubts;           /* some member has a doubt_seq */
     const char *refusal;   /* why this node serves no key, as a literal; NULL if it does */
     uint64_t cut_off;      /* the seat key of a member that is down and may be serving; 0: none */
     uint64_t distrust_seq; /* the values of entries up to here must reach no other node */
+    uint64_t absent_seq;   /* the newest entry when this node was last off, paused or stopped */
     uint64_t ready_seq;    /* the newest entry when this node last caught up, in this run */
     struct oc_token_table *tokens;
     struct oc_held_range *held;
@@ -153,7 +156,10 @@ static inline uint64_t oc_layout_since(const struct oc_layout *l, uint32_t hash)
 
     return oc_held_since(l->held + at[0], at[1] - at[0] + 1, hash);
 }
-/* Whether this node is the primary of `key`, and its entry with this sequence number is valid. */
+/* The rule for trust: only an entry with a greater sequence number may be served, or have its value
+ * sent to another node. The node must also be fresh. */
+uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p);
+/* Whether this node is the primary of `key`, and its entry with this sequence number is trusted. */
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq);
 
 /* Appends new held ranges to the empty `out`. `update` gets each stretch of hashes with one plan

@@ -10,11 +10,11 @@
 #define REPAIR_SHARE  50u                      /* a digest takes at most this part of the time */
 #define RECOVER_MAX   65536u                   /* pending writes */
 
-/* Returns whether the entry is valid. */
+/* Returns whether the entry is trusted. */
 static bool plan_entry(const struct oc_job *job, struct oc_span key, const struct oc_copy *copy,
                        struct oc_plan *ret) {
     oc_layout_plan(job->slice.layout, oc_fnv1a32(key), ret);
-    return copy->seq > oc_greater(oc_layout_since(job->slice.layout, ret->hash), ret->doubt_seq);
+    return copy->seq > oc_layout_trusted_after(job->slice.layout, ret);
 }
 
 static void offer(struct oc_job *job, uint32_t member, enum oc_item_op op, struct oc_span key,

@@ -136,6 +136,7 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
         return OC_WAY_NO_QUORUM;
     }
     ret->since = oc_layout_since(l, plan->hash);
+    ret->trusted_after = oc_layout_trusted_after(l, plan);
     if (!write) {
         return atomic_load(&r->fresh_ns) != 0 || OC_PLANT(REPLICA_NO_LEASE) ? OC_WAY_HERE
                                                                             : OC_WAY_WAIT;
@@ -171,7 +172,7 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
                                       uint64_t *ret_hold) {
     struct oc_replica *r = io->replica;
     struct oc_copy copy;
-    bool invalid = stamp != 0 && (seq <= route->since || seq <= route->plan.doubt_seq);
+    bool invalid = stamp != 0 && seq <= route->trusted_after;
 
     *ret_hold = invalid ? 0 : oc_pending_hold(r, key, stamp); /* first; see oc_pending_commit */
     if (!oc_replica_is_current(r, route->generation)) {

@@ -235,7 +235,8 @@ enum oc_way {
 struct oc_key_route {
     struct oc_plan plan; /* indexes io->layout */
     uint64_t generation;
-    uint64_t since; /* HERE: local entries up to this sequence number count as absent */
+    uint64_t since;         /* HERE: local entries up to this sequence number count as absent */
+    uint64_t trusted_after; /* HERE: from oc_layout_trusted_after */
 };
 enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool write,
                              struct oc_key_route *ret);

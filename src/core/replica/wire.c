@@ -65,6 +65,8 @@ static const struct field row_fields[] = {
     NUMBER(oc_row, lapses, OC_STAMP_MAX),
     NUMBER(oc_row, missed, 1),
     NUMBER(oc_row, foreign, 1),
+    NUMBER(oc_row, run, UINT64_MAX),
+    NUMBER(oc_row, overlapped, 1),
 };
 static const struct field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),

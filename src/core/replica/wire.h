@@ -106,7 +106,8 @@ struct oc_row {
     uint64_t split;  /* enum oc_split_mark; each node's own, but a new one adopts a removed row's */
     uint64_t lapses; /* how often it has found that the log of a split is incomplete */
     uint64_t missed; /* journal only: as in struct peer */
-    uint64_t foreign; /* likewise */
+    uint64_t foreign;         /* likewise */
+    uint64_t run, overlapped; /* likewise */
 };
 
 /* The owners that a node is in touch with. */
@@ -119,7 +120,7 @@ struct oc_side {
 #define OC_ROWS_FIELD 15u
 struct oc_hello {
     uint64_t from, to; /* seat keys */
-    uint64_t run;      /* changes when the sender may have forgotten rows */
+    uint64_t run;      /* changes when the sender was absent, or may have forgotten rows */
     uint64_t clock;
     uint64_t view;
     uint64_t factor, factor_epoch;

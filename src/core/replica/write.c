@@ -151,6 +151,19 @@ static void drop_value_if_replaced(struct oc_replica_write *w, bool party) {
     }
 }
 
+/* A member that is down may have replaced the value, and its receivers would trust it. */
+static bool is_in_doubt(const struct oc_replica_write *w, const struct oc_layout *l) {
+    const struct oc_replica_env *env = &w->io->replica->env;
+    struct oc_copy own;
+
+    /* A node that has stopped only finishes the writes that it began with its leases. */
+    if (l->self == OC_NO_MEMBER || !l->members[l->self].up) {
+        return false;
+    }
+    return w->plan.doubt_seq != 0 && w->item.kind == OC_COPY_VALUE &&
+           env->peek(env->ctx, w->item.key, &own) && own.seq <= w->plan.doubt_seq;
+}
+
 static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
     free_targets(w);
     if (!is_purge(w)) {
@@ -158,6 +171,9 @@ static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
     }
     if (!is_purge(w) && l->generation != w->generation) {
         drop_value_if_replaced(w, oc_plan_bit(&w->plan, l->self) != 0);
+        if (is_in_doubt(w, l)) {
+            return OC_E_UNAVAILABLE;
+        }
     }
     uint32_t count = is_purge(w) ? l->count : w->plan.count;
 
@@ -360,8 +376,10 @@ static void start_round(struct oc_replica_write *w) {
         finish(w, OC_E_UNAVAILABLE);
         return;
     }
-    if (l != w->layout && plan_targets(w, l) != 0) {
-        finish(w, OC_E_EXHAUSTED);
+    int rc = l != w->layout ? plan_targets(w, l) : 0;
+
+    if (rc != 0) {
+        finish(w, rc);
         return;
     }
     w->rounds++;

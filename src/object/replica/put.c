@@ -228,8 +228,7 @@ static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t sinc
         return false;
     }
     meta->stamp = write->item.stamp;
-    meta->ignore_through =
-        write->conditional && route->plan.doubt_seq > since ? route->plan.doubt_seq : since;
+    meta->ignore_through = write->conditional ? route->trusted_after : since;
     oc_svc_count_route(p->rq.w->svc, OC_SVC_ROUTE_LOCAL);
     return true;
 }

@@ -2,6 +2,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -15,6 +16,16 @@
 
 struct sim sim = {.traced_key = -1};
 enum oc_plant oc_planted;
+
+/* Of the seeds that passed. Their processes share it. */
+static struct totals { uint64_t reads, excusable, excused, misses; } * totals;
+
+void sim_add_totals(void) {
+    totals->reads += sim.reads;
+    totals->excusable += sim.excusable;
+    totals->excused += sim.excused;
+    totals->misses += sim.misses;
+}
 
 void *sim_alloc(size_t size) {
     void *p = malloc(size);
@@ -79,15 +90,15 @@ static bool find_planted(void) {
     } plants[] = {
         {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, 0, 93},
         {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 186},
-        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 24, 4},
+        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 24, 6},
         {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 0, 1},
         {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 113},
         {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 0, 1},
         {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 0, 6},
         {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 0, 2},
-        {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 11, 1},
-        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 89},
-        {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 160},
+        {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 11, 2},
+        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 94},
+        {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 164},
         {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES, 9, 7},
         {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 3},
         {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER, 36, 1},
@@ -95,6 +106,8 @@ static bool find_planted(void) {
          20},
         {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES, 45, 2},
         {"a lone node keeps no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 53, 1},
+        {"an absent member is a witness", OC_PLANT_REPLICA_ANY_WITNESS, SIM_NOT_OLDER, 67, 3},
+        {"a stopped member is trusted", OC_PLANT_REPLICA_TRUST_STOPPED, SIM_NOT_OLDER, 68, 1},
     };
     bool all = true;
 
@@ -126,6 +139,8 @@ int main(int argc, char **argv) {
     uint32_t last_script = 0;
 
     oc_log_set_level(OC_LOG_ERROR);
+    totals = mmap(NULL, sizeof *totals, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    OC_CHECK(totals != MAP_FAILED);
     for (int i = 1; i < argc; i++) {
         uint64_t value = i + 1 < argc ? strtoull(argv[i + 1], NULL, 10) : 0;
 
@@ -136,7 +151,7 @@ int main(int argc, char **argv) {
             sim.verbose = true;
         } else if (strcmp(argv[i], "--scripts") == 0) {
             first_script = 1, last_script = SIM_SCRIPTS;
-        } else if (i + 1 < argc && value <= SIM_ALL_SCRIPTS && strcmp(argv[i], "--script") == 0) {
+        } else if (i + 1 < argc && value <= SIM_SCRIPTS && strcmp(argv[i], "--script") == 0) {
             first_script = last_script = (uint32_t)value, i++;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
@@ -165,6 +180,8 @@ int main(int argc, char **argv) {
             }
         }
     }
+    printf("%lu hits, of which %lu were allowed to be old and %lu were; %lu allowed misses\n",
+           totals->reads, totals->excusable, totals->excused, totals->misses);
     if (failed == 0) {
         printf("simulator: %lu seeds from %lu, no violation\n", count, first);
     }

@@ -1,6 +1,6 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
-replica_sim_sources = files('local.c', 'main.c', 'model.c', 'remote.c', 'service.c',
-  'network.c', 'node.c', 'peers.c', 'power.c', 'requests.c', 'scenarios.c',
+replica_sim_sources = files('excuses.c', 'local.c', 'main.c', 'model.c', 'remote.c', 'service.c',
+  'network.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'requests.c', 'scenarios.c',
   'scripts.c', '../sim_disk.c', '../sim_world.c')
 foreach name : ['op/op', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
   'replica/scan', 'replica/worker']
@@ -31,5 +31,5 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
   test('replication, ' + case[0], sim_replica, args: ['--first', case[1], '--seeds', '1', '--script', case[2]],
     suite: 'unit', timeout: 240)
 endforeach
-test('replication, stamps rise if a power loss sets all clocks back slightly', find_program('sh'),
-  args: [fails_with, 'after stamp', sim_replica, '--seeds', '10', '--script', '62'], suite: 'unit', timeout: 240, should_fail: true)
+test('replication, stamps rise if a power loss sets all clocks back slightly', sim_replica,
+  args: ['--seeds', '10', '--script', '72'], suite: 'unit', timeout: 240)

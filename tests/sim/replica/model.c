@@ -85,6 +85,7 @@ void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t 
     struct write w = {stamp, request->id, request->len, expires_at_s, false, 0};
 
     raise_to(&keys[request->keys[0]].stamped, stamp);
+    sim_excuse_if_apart(request->keys[0], stamp, sim_world.now_ns);
     OC_CHECK(oc_buf_append(&keys[request->keys[0]].writes, &w, sizeof w) == 0);
 }
 
@@ -146,7 +147,7 @@ static void check_miss(const struct operation *o, struct outcome result) {
     uint64_t deleted = next_delete(key, result.floor);
 
     sim.misses += deleted == UINT64_MAX;
-    if (o->started_ns < sim.misses_until_ns || o->started_ns < sim.stale_until_ns) {
+    if (o->started_ns < sim.misses_until_ns || sim.splits) {
         return;
     }
     if (deleted == UINT64_MAX) {
@@ -193,11 +194,26 @@ static void check_conditions(const struct operation *o, struct outcome result) {
 static void check_order(const struct operation *o, struct outcome result) {
     uint32_t key = result.key;
 
-    if (result.stamp < result.floor && o->started_ns >= sim.stale_until_ns) {
+    if (result.wrote || result.stamp > result.floor) {
+        /* In a split, stamps follow each side's clock. */
+        sim_excuse_if_apart(key, result.stamp > result.floor ? result.stamp : result.floor,
+                            o->started_ns);
+    }
+    sim_nodes_each (n) {
+        if (o->request.op == SIM_PURGE && n->state != SIM_OFF &&
+            (o->node->in_touch >> n->index & 1)) {
+            sim_note_stored(n, key, result.stamp);
+        }
+    }
+    bool excusable = result.floor != 0 && sim_may_be_unknown(key, result.floor);
+
+    sim.excusable += excusable && !result.wrote;
+    sim.excused += result.stamp < result.floor && !result.wrote;
+    if (result.stamp < result.floor && !excusable) {
         sim_fail(SIM_NOT_OLDER, "key %u was %s through %s with stamp %lx, after stamp %lx", key,
                  result.wrote ? "written" : "read", o->node->id, result.stamp, result.floor);
     }
-    if (o->request.op != SIM_PURGE && o->started_ns >= sim.stale_until_ns) {
+    if (o->request.op != SIM_PURGE && !sim_was_apart(key) && !sim.forgets) {
         check_conditions(o, result);
     }
     raise_to(&keys[key].floor, result.stamp);
@@ -291,6 +307,7 @@ static struct sim_request choose_request(void) {
 static void on_client(struct sim_host *at, const struct sim_event *e) {
     struct sim_node *n = &sim.nodes[sim_below(SIM_NODES_MAX)];
 
+    sim_watch_splits();
     for (unsigned i = 0; i < SIM_NODES_MAX && (!n->ready || n->state == SIM_CLOSING); i++) {
         n = &sim.nodes[(n->index + 1) % SIM_NODES_MAX];
     }
@@ -347,6 +364,24 @@ static uint64_t check_replica(struct sim_node *n, uint32_t key, bool *ret_owner)
     /* A write that failed may have left nothing but a hint's marker. */
     raise_to(&keys[key].floor, obj.kind == OC_OBJECT_MISSING ? 0 : obj.version);
     return obj.kind == OC_OBJECT_VALUE ? obj.version : 0;
+}
+
+void sim_check_served(void) {
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        if (sim_may_be_unknown(key, keys[key].floor)) {
+            keys[key].floor = 0;
+        }
+        sim_nodes_each (n) {
+            struct oc_object obj;
+
+            if (n->state != SIM_OFF && oc_objects_peek(n->store, sim_key(key), &obj) == 0 &&
+                obj.kind == OC_OBJECT_VALUE && obj.version < keys[key].floor &&
+                oc_layout_serves(oc_replica_layout(n->worker.replica), sim_key(key), obj.seq)) {
+                sim_fail(SIM_CONVERGES, "at rest, %s serves key %u with stamp %lx instead of %lx",
+                         n->id, key, obj.version, keys[key].floor);
+            }
+        }
+    }
 }
 
 void sim_check_replicas(void) {

@@ -144,6 +144,9 @@ int sim_store_put(struct sim_node *n, struct oc_write *w) {
     oc_batch_init(&batch);
     oc_batch_add(&batch, w);
     (void)oc_objects_commit(n->store, &batch); /* the write has its result */
+    if (w->result == 0 && !w->is_delete) {
+        sim_note_stored(n, sim_key_number(w->key), w->stamp);
+    }
     if (sim.traced_key >= 0 && oc_span_equal(w->key, sim_key((uint32_t)sim.traced_key))) {
         sim_log("  %s %s kind %d stamp %lx: %d, seq %lx%s", n->id,
                 w->is_delete ? "drops" : "stores", (int)w->kind, w->stamp, w->result, w->seq,
@@ -235,7 +238,6 @@ static void on_tick(void *arg) {
         oc_objects_acknowledge_loss(n->store);
     }
     n->rejoined = n->rejoined || status.rejoins > 0;
-    sim.removed = sim.removed || n->rejoined;
     if (status.resets > 0 && !n->went_back) {
         sim_fail(SIM_NO_MISS, "%s has dropped its values, but had lost no write", n->id);
     }
@@ -375,6 +377,7 @@ void sim_node_restore(struct sim_node *n) {
     oc_buf_done(&n->journal);
     n->disk = OC_TAKE(n->snapshot);
     n->journal = n->snapshot_journal;
+    sim_note_going_back(n);
     n->went_back = true;
 }
 
@@ -385,6 +388,7 @@ void sim_node_lose_power(struct sim_node *n) {
         return;
     }
     n->journal.len -= sim_below(n->journal.len / (sim_chance(0.3) ? 1 : 8) + 1);
+    sim_note_going_back(n);
     n->went_back = true;
 }
 
@@ -395,6 +399,8 @@ void sim_node_erase(struct sim_node *n) {
         sim_disk_free(OC_TAKE(n->disk));
         oc_buf_done(&n->journal);
         n->evicted = false;
+        n->members = n->ever_members = 0;
+        sim_note_going_back(n);
     }
 }
 
@@ -409,9 +415,9 @@ static void log_layout(struct sim_node *n) {
         printf("%9.4f   %s view %04x, factor %u>%u:", (double)sim_world.now_ns / 1e9, n->id,
                (unsigned)(l->view >> 48), l->factor, l->next_factor);
         for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
-            printf(" %s(%s%s%s%s%s)", (const char *)m->seat->id.p, roles[m->role],
+            printf(" %s(%s%s%s%s%s%s)", (const char *)m->seat->id.p, roles[m->role],
                    presences[m->presence], m->up ? "" : " down", m->voter ? "" : " novote",
-                   m->doubt_seq != 0 ? " doubt" : "");
+                   m->doubt_seq != 0 ? " doubt" : "", m->witness ? " witness" : "");
         }
         printf("\n");
     }
@@ -431,6 +437,7 @@ void sim_node_step(struct sim_host *host) {
     if (l != NULL && l->generation != n->replication.told_generation) {
         n->replication.told_generation = l->generation;
         sim.layout_changed_ns = sim_world.now_ns;
+        sim_note_layout(n, l);
         oc_replica_tell_workers(&n->svc);
     }
     if (sim.verbose) {

@@ -101,7 +101,6 @@ void allow_losses(void) {
 
 void start(struct sim_node *n) {
     if (n != NULL) {
-        sim.removed |= sim.kind == SIM_CHAOS && n->disk == NULL && sim_world.now_ns > 0;
         n->factor = sim.factor;
         sim_node_start(n);
     }
@@ -115,7 +114,7 @@ void restart(struct sim_node *n) {
     await(n, true);
 }
 
-static void rolling_restart(void) {
+void rolling_restart(void) {
     sim_nodes_each (n) {
         if (n->state == SIM_RUNNING) {
             restart(n);
@@ -214,7 +213,7 @@ void crash(struct sim_node *n) {
     sim_node_kill(n);
 }
 
-static void pause_node(struct sim_node *n, uint64_t ms) {
+void pause_node(struct sim_node *n, uint64_t ms) {
     sim_log("%s pauses for %lu ms", n->id, ms);
     n->host->paused_until_ns = in_ms(ms);
 }
@@ -398,8 +397,14 @@ static void chaos_step(void) {
         pause_node(n, sim_below(sim_chance(0.8) ? 5000 : 40000));
     } else if (choice == 12) {
         crash(n);
+        if (sim.forgets) {
+            maybe_go_back(n);
+        }
     } else {
         sim_node_stop(n);
+    }
+    if (sim.forgets && n != NULL && n->state == SIM_RUNNING && sim_chance(0.2)) {
+        sim_node_snapshot(n);
     }
     sim_world_run(sim_below(sim_chance(0.5) ? 500 : sim_chance(0.9) ? 5000 : 2 * sim.remove_ms));
 }
@@ -419,7 +424,7 @@ static void set_up(uint64_t seed, const struct script *script) {
     sim.keys = (uint32_t)(sim_chance(0.7) ? 20 + sim_below(80) : SIM_KEYS_MAX);
     sim.heartbeat_ms = sim.kind == SIM_PARTITIONS ? 30000 : 10000;
     sim.remove_ms = sim.kind == SIM_CHAOS || script->removes ? 30000 : 120000;
-    sim.repair_ms = sim.kind == SIM_CHAOS ? 3000 : script->removes ? 0 : 20000;
+    sim.repair_ms = sim.kind == SIM_CHAOS ? 60000 : script->removes ? 0 : 20000;
     sim.hint_bytes =
         (sim.kind != SIM_GRACEFUL || script->removes) && sim_chance(script->removes ? 0.4 : 0.2)
             ? 1500
@@ -480,7 +485,9 @@ static void check_recovery(void) {
         sim_world_run(500);
     }
     settle();
-    sim_world_run(sim.kind != SIM_CHAOS ? 3000 : sim.removed ? 60000 : 30000);
+    sim_note_convergence();
+    sim_check_served();
+    sim_world_run(3000);
     if (sim.misses_until_ns == ALWAYS) {
         allow_losses();
     }
@@ -492,7 +499,8 @@ static void check_recovery(void) {
     if (sim.messages - before > 1500) {
         sim_fail(SIM_TRAFFIC, "%lu calls and wake-ups in 2 s at rest", sim.messages - before);
     }
-    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = in_ms(0);
+    sim.splits = false;
+    sim.misses_until_ns = sim.errors_until_ns = in_ms(0);
     sim.idle = false;
     before = count_layouts();
     sim_world_run(2000);
@@ -514,7 +522,8 @@ void sim_run(uint64_t seed, uint32_t script) {
 
         sim.errors_until_ns = ALWAYS;
         sim.misses_until_ns = holds && sim.hint_bytes >= 1u << 20 ? 0 : ALWAYS;
-        sim.stale_until_ns = holds ? 0 : ALWAYS;
+        sim.splits = !holds;
+        sim.forgets = sim.kind == SIM_CHAOS && sim_chance(0.5);
     }
     if (script != 0) {
         sim_scripts[script].run();
@@ -525,6 +534,7 @@ void sim_run(uint64_t seed, uint32_t script) {
     check_recovery();
     sim_log("%lu reads, %lu writes, %lu misses, %lu errors, %lu messages", sim.reads, sim.writes,
             sim.misses, sim.errors, sim.messages);
+    sim_add_totals();
     sim_nodes_each (n) {
         sim_node_kill(n);
         sim_node_erase(n);

@@ -1,8 +1,10 @@
 /* Situations that once went wrong. Node 0 is new; the others run. */
 #include "scenarios.h"
 
+/* Old values are excused only while the nodes are apart. */
 static void excuse_all(void) {
-    sim.stale_until_ns = sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    sim.splits = true;
+    sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
 }
 
 static void stop(uint32_t node) {
@@ -134,7 +136,7 @@ static void split_for_long(void) {
     uint64_t side = (sim_below(1u << SIM_NODES_MAX) | 2) & ~UINT64_C(4);
 
     excuse_all();
-    sim.evicts = sim.expires = sim.removed = true;
+    sim.evicts = sim.expires = true;
     cut_in_two(side);
     for (uint64_t end_ns = in_ms(sim.remove_ms + sim_below(sim.remove_ms));
          sim_world.now_ns < end_ns; sim_world_run(sim_below(15000))) {
@@ -481,7 +483,6 @@ static void overflow_during_a_change(void) {
 /* New nodes reach no seed, and serve as a cluster of their own. */
 static void start_apart(bool two) {
     excuse_all();
-    sim.removed = true;
     cut_in_two(1u << 0 | 1u << 7);
     start(&sim.nodes[0]);
     start(two ? &sim.nodes[7] : NULL);
@@ -511,7 +512,7 @@ static void merge_without_gaps(void) {
 static void merge_a_lone_node(void) {
     struct sim_node *lone = &sim.nodes[0];
 
-    sim.idle = sim.expires = sim.removed = true;
+    sim.idle = sim.expires = true;
     sim_world_run(1000);
     cut_in_two(1u << 0);
     start(lone);
@@ -536,7 +537,7 @@ static void merge_a_lone_node(void) {
 /* The others know its id, but not that it serves. */
 static void replace_a_disk_apart(void) {
     excuse_all();
-    sim.expires = sim.removed = true;
+    sim.expires = true;
     sim_node_kill(&sim.nodes[1]);
     sim_node_erase(&sim.nodes[1]);
     cut_in_two(1u << 1);
@@ -668,7 +669,7 @@ static void restore_among_strangers(void) {
     expect_no_flush(1u << 1);
 }
 
-const struct script sim_scripts[SIM_ALL_SCRIPTS + 1] = {
+const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
     {join_while_draining, 1, 2, false},
@@ -731,5 +732,15 @@ const struct script sim_scripts[SIM_ALL_SCRIPTS + 1] = {
     {forget_through_a_joining_node, 2, 2, false},
     {restore_among_strangers, 2, 1, false},
     {lose_power_and_an_hour, 3, 4, false},
+    {overlap_at_random, 1, 2, false},
+    {overlap_at_random, 2, 3, false},
+    {overlap_at_random, 3, 3, false},
+    {return_before_the_last_writer, 1, 3, false},
+    {return_before_the_last_writer, 2, 3, false},
+    {return_before_the_last_writer, 3, 3, false},
+    {write_between_two_stops, 1, 3, false},
+    {write_between_two_stops, 3, 3, false},
+    {restart_beside_a_dead_node, 2, 3, false},
+    {restart_beside_a_dead_node, 3, 3, false},
     {lose_power_and_a_moment, 3, 4, false},
 };

@@ -50,6 +50,7 @@ struct sim_node {
     bool went_back;          /* it has lost power, a disk, or was restored */
     uint64_t store_delay_ns; /* of each copy that it writes */
     bool evicted, rejoined;
+    uint32_t members, in_touch, ever_members; /* nodes (bits) in its last layout, and in any */
     bool silent; /* while it is off, calls time out instead of being refused */
 
     enum sim_state state;
@@ -83,8 +84,9 @@ struct sim {
     uint64_t messages;
 
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
-    uint64_t stale_until_ns, misses_until_ns, errors_until_ns;
-    bool removed; /* a node has had to join again, or may have formed a cluster of its own */
+    uint64_t misses_until_ns, errors_until_ns;
+    bool splits;                /* both sides of a split may serve; see excuses.c */
+    bool forgets;               /* all nodes that know of a write may lose it */
     uint64_t layout_changed_ns; /* on any node */
     bool syncs;                 /* nodes start with -sync always */
     bool no_lists;              /* they show only what the primaries have */
@@ -93,6 +95,7 @@ struct sim {
     bool busy;                  /* clients send many requests, all for the hot keys */
     bool idle;                  /* clients send nothing */
     uint64_t reads, writes, misses, errors;
+    uint64_t excusable, excused; /* reads that were allowed to be old, and that were */
 };
 extern struct sim sim;
 
@@ -111,6 +114,7 @@ static inline bool sim_is_dead(const struct sim_node *n) {
 
 /* main.c */
 void *sim_alloc(size_t size);
+void sim_add_totals(void); /* at the end of a seed */
 void sim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
 _Noreturn void sim_fail(enum sim_promise promise, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
@@ -230,13 +234,26 @@ void sim_note_purge(uint32_t key, uint64_t stamp, int running);
 void sim_note_time(uint32_t time_s);
 /* Writes of the key up to this stamp may be missing. */
 void sim_note_loss(uint32_t key, uint64_t stamp);
+/* No node would serve an old value. */
+void sim_check_served(void);
 void sim_check_replicas(void);
 
+/* excuses.c */
+void sim_note_layout(struct sim_node *n, const struct oc_layout *l);
+void sim_watch_splits(void);
+/* For a write that began at this time. */
+void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
+void sim_note_convergence(void);
+void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
+void sim_note_going_back(const struct sim_node *n);
+/* Whether the key was written in a split that has not converged. */
+bool sim_was_apart(uint32_t key);
+/* Whether a node may serve the key without knowing of this write. */
+bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
+
 /* scenarios.c */
-/* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong.
- * Those after it still fail. */
-#define SIM_SCRIPTS     61u
-#define SIM_ALL_SCRIPTS 62u
+/* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
+#define SIM_SCRIPTS 72u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -196,11 +196,64 @@ static void a_newcomer_displaces_no_future_owner(void **state) {
     oc_ref_put(&l->ref);
 }
 
+static void some_key_has_a_majority(void **state) {
+    static const struct {
+        const char *states;
+        uint32_t factor;
+        bool any;
+    } cases[] = {
+        {"RRD", 3, true},  {"RVD", 3, false},  {"RVV", 3, true},   {"RDD", 2, true},
+        {"RRDD", 3, true}, {"RRDD", 5, false}, {"RVVDD", 3, true}, {"RJDD", 3, false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_layout *l = make(cases[i].factor, cases[i].states, "");
+
+        assert_int_equal(oc_layout_covers_any(l), cases[i].any);
+        oc_ref_put(&l->ref);
+    }
+}
+
+/* Member a has returned, and is the first owner. `others` has a letter for each member: Witness,
+ * in Doubt, or neither. */
+static void doubt_ends_with_a_witness_that_every_write_reached(void **state) {
+    static const struct {
+        const char *others;
+        uint32_t factor;
+        bool doubt;
+    } cases[] = {
+        {"-WDDD", 1, false}, {"-DWWW", 1, true}, {"--DWW", 1, true},  {"----D", 1, true},
+        {"-WDDD", 2, false}, {"-DWWW", 2, true}, {"--WDD", 2, false}, {"--DWW", 2, true},
+        {"-WDDD", 3, false}, {"--DWW", 3, true}, {"---DW", 3, true},  {"-WWDD", 5, false},
+        {"-W-DD", 5, true},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_layout *l = make(cases[i].factor, "RRRRR", "");
+        struct oc_plan plan;
+
+        l->steady = false;
+        l->doubts = true;
+        for (uint32_t m = 0; m < l->count; m++) {
+            l->members[m].witness = cases[i].others[m] == 'W';
+            l->members[m].up = cases[i].others[m] != 'D';
+            l->members[m].doubt_seq = l->members[m].up ? 0 : 7;
+        }
+        oc_layout_plan(l, 50, &plan);
+        assert_int_equal(plan.doubt_seq, cases[i].doubt ? 7 : 0);
+        oc_ref_put(&l->ref);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(parties_and_primary),
         cmocka_unit_test(majorities),
         cmocka_unit_test(a_join_needs_both_majorities),
+        cmocka_unit_test(some_key_has_a_majority),
+        cmocka_unit_test(doubt_ends_with_a_witness_that_every_write_reached),
         cmocka_unit_test(held_ranges),
         cmocka_unit_test(an_old_owner_serves_after_a_removal),
         cmocka_unit_test(a_newcomer_displaces_no_future_owner),

@@ -20,6 +20,8 @@ static int put_rows(struct oc_members *m, struct oc_buf *out) {
                                       : oc_is_up(peer) || peer->may_owe || peer->doubt_seq != 0;
         row.missed = peer->missed;
         row.foreign = peer->foreign;
+        row.run = peer->run;
+        row.overlapped = peer->overlapped;
         if (rc == 0 && row.birth != 0) {
             rc = oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row);
         }
@@ -266,18 +268,16 @@ static void load_state(struct oc_members *m, struct oc_span bytes) {
     }
     while (oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
         struct peer *peer = oc_table_add(m, row.id, row.addr);
-        bool doubted = row.doubted != 0;
-        bool missed = row.missed != 0;
-        bool foreign = row.foreign != 0;
 
-        row.doubted = row.missed = row.foreign = 0;
         if (peer == NULL || oc_table_set_row(m, peer, &row) != 0) {
             continue;
         }
-        peer->may_owe = doubted && peer != m->self;
-        peer->missed = missed;
-        peer->foreign = foreign;
-        m->incomplete = peer == m->self ? doubted : m->incomplete;
+        peer->may_owe = row.doubted != 0 && peer != m->self;
+        peer->missed = row.missed != 0;
+        peer->foreign = row.foreign != 0;
+        peer->run = row.run;
+        peer->overlapped = row.overlapped != 0;
+        m->incomplete = peer == m->self ? row.doubted != 0 : m->incomplete;
     }
 }
 

@@ -21,7 +21,12 @@ void oc_lease_greet_all(struct oc_members *m) {
 }
 
 static void set_liveness(struct oc_members *m, struct peer *peer, enum oc_liveness liveness) {
-    peer->recheck = false;
+    /* Writes that waited in our sockets during the pause are as old as those before it. */
+    if (peer->recheck) {
+        peer->recheck = false;
+        m->absent_seq = m->r->env.newest_seq(m->r->env.ctx);
+        m->layout_due = true;
+    }
     if (peer->liveness == liveness) {
         return;
     }
@@ -203,12 +208,33 @@ static void replace_absent(struct oc_members *m) {
     }
 }
 
+/* Call it before anything is heard or said: after a pause this node is no witness. */
+static void check_pause(struct oc_members *m, uint64_t now_ns) {
+    if (now_ns <= oc_greater(m->r->ticked_ns, m->resumed_ns) + oc_lease_ns(m) / 4 * 3) {
+        return;
+    }
+    m->resumed_ns = now_ns;
+    oc_table_each (peer, m) {
+        if (peer != m->self && oc_is_member(peer)) {
+            peer->may_owe = peer->may_owe || oc_is_up(peer);
+            peer->recheck = peer->liveness == OC_PEER_DOWN;
+            peer->silent_ns = peer->next_hello_ns = 0;
+        }
+    }
+    oc_absence_end(m);
+    /* Members that are off must see in our row that we have run again. */
+    if (m->r->layout != NULL) {
+        oc_self_changed(m);
+        oc_view_publish(m, now_ns);
+    }
+}
+
 void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
     struct oc_members *m = io->replica->members;
     uint64_t gap_ns = now_ns - m->r->ticked_ns;
-    bool paused = gap_ns > oc_lease_ns(m) / 4 * 3;
     bool alone = true;
 
+    check_pause(m, now_ns);
     m->r->ticked_ns = now_ns;
     m->has_ticked = true;
     for (uint32_t i = m->peer_count; i-- > 0;) {
@@ -216,11 +242,6 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
 
         if (peer == m->self) {
             continue;
-        }
-        if (paused && oc_is_member(peer)) {
-            peer->may_owe = peer->may_owe || oc_is_up(peer);
-            peer->recheck = peer->liveness == OC_PEER_DOWN;
-            peer->silent_ns = peer->next_hello_ns = 0;
         }
         watch(m, peer, oc_lesser(gap_ns, SILENT_STEP_NS));
         alone = alone && !oc_is_up(peer);
@@ -288,6 +309,7 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     if (oc_clock_see(m->r, h->clock) > CLOCK_STEP_US) {
         oc_lease_greet_all(m);
     }
+    oc_absence_hear_run(peer, h->run);
     if (h->run != peer->run) {
         peer->run = h->run;
         peer->acked_changes = peer->asked_changes = peer->heard_clock = 0;
@@ -332,7 +354,6 @@ static int merge_rows(struct oc_members *m, struct oc_span rest, const struct oc
 
     while ((rc = oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row)) > 0) {
         if ((oc_seat_key(row.id) == h->from) == own) {
-            row.doubted = row.missed = row.foreign = 0;
             oc_table_merge(m, &row, h, now_ns);
         }
     }
@@ -350,6 +371,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     struct peer *peer = oc_table_find(m, h->from);
     bool was_member = peer != NULL && oc_is_member(peer);
 
+    check_pause(m, now_ns);
     if (peer != NULL && oc_is_forgotten(m, peer) && peer->forgotten_birth == h->birth) {
         return OC_E_ABORTED;
     }
@@ -436,8 +458,9 @@ static void hello_answered(struct oc_members *m, struct peer *peer, const struct
     }
     if (!peer->disagrees && h->lease_ms != 0 && peer->asked_view == m->view) {
         peer->lease_ends_ns = peer->asked_ns + h->lease_ms * OC_NS_PER_MS;
-        peer->may_owe = peer->may_owe && peer->lease_ends_ns <= now_ns;
-        peer->doubt_seq = peer->may_owe ? peer->doubt_seq : 0;
+        if (peer->lease_ends_ns > now_ns) {
+            oc_absence_take_lease(m, peer);
+        }
         peer->missed = peer->missed && !oc_is_up(peer);
     } else if (oc_is_member(peer) && (peer->disagrees || (oc_is_up(peer) && oc_is_up(m->self)))) {
         peer->may_owe = peer->may_owe || (h->flags & OC_HELLO_OWES) != 0;
@@ -458,6 +481,7 @@ void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct 
     OC_CHECK(peer != NULL && peer->asking);
     peer->asking = false;
     if (!m->r->closed) {
+        check_pause(m, now_ns);
         if (code == 0 && oc_wire_get(response, OC_WIRE_HELLO, &h) == 0 && h.from == key) {
             if (oc_has_left(m->self) && oc_is_member(peer)) { /* a bad row ends the merge */
                 (void)merge_rows(m, response, &h, true, now_ns);

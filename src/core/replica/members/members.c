@@ -64,6 +64,7 @@ int oc_members_open(struct oc_replica *r, const struct oc_replica_config *cfg) {
     m->self->liveness = OC_PEER_UP;
     oc_journal_load(m, cfg->journal);
     (void)oc_clock_see(r, r->progress); /* there is nobody to tell yet */
+    oc_absence_note(m);
     int rc = start_self(m, cfg);
 
     m->others_voted = true;

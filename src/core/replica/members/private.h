@@ -54,6 +54,8 @@ struct peer {
     uint64_t lease_ends_ns; /* the lease that it gave us, in the current view */
     bool may_owe;           /* since its last lease it may have recorded hints for us */
     uint64_t doubt_seq;
+    bool unheard;             /* it has granted no lease since our last absence */
+    bool overlapped;          /* it may have been absent at the same time as this node */
     uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
     enum oc_acquaintance acquaintance;
     enum oc_former former; /* when we last changed sides as an owner */
@@ -103,10 +105,12 @@ struct oc_members {
     uint32_t loaded_count;
     uint64_t distrust_seq;  /* entries up to here are invalid, in every range */
     uint64_t ready_seq;     /* as in struct oc_layout */
+    uint64_t absent_seq;    /* likewise */
+    uint64_t resumed_ns;    /* when a pause was last noticed */
     uint64_t forgotten_ns;  /* until then oc_has_changed_sides */
     uint64_t usurper_birth; /* above our own: the members take another process for this node */
     bool layout_due;        /* liveness or a row changed */
-    bool fold_doubts;       /* a member that we doubt was removed */
+    bool fold_doubts;       /* a member was removed while there may be doubts */
     bool refill_due;        /* ... and entries were dropped for that */
     bool tentative;         /* some held range may be */
     bool drop_tentative;    /* a member has reported a lapse */
@@ -156,7 +160,8 @@ struct oc_members {
     struct {
         uint64_t at_start; /* 0 once a member has witnessed more */
         uint64_t reset_at;
-        uint64_t lead; /* from the journal */
+        uint64_t lead;       /* from the journal */
+        uint64_t lost_until; /* no write that was lost before this run has a later stamp */
     } progress;
     struct {
         uint64_t window_ns;         /* how much of it has passed */
@@ -183,6 +188,9 @@ static inline bool oc_was_drained(const struct oc_row *row) {
 /* It takes no more calls, but finishes the requests that it has. */
 static inline bool oc_has_left(const struct peer *peer) {
     return peer->row.presence == OC_PRESENCE_STOPPED || oc_was_drained(&peer->row);
+}
+static inline bool oc_has_handed(const struct peer *peer) {
+    return peer->row.presence == OC_PRESENCE_STOPPED && peer->row.handed;
 }
 static inline bool oc_is_up(const struct peer *peer) {
     return oc_is_member(peer) && peer->liveness == OC_PEER_UP &&
@@ -253,10 +261,35 @@ bool oc_view_is_known(const struct oc_members *m);
 void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns);
 void oc_lease_greet_all(struct oc_members *m);
 
+/* ---- absence.c ---- */
+
+/* Writes may have skipped this node until now. */
+void oc_absence_note(struct oc_members *m);
+/* The same, and it takes part again. Its new run shows the others that it was absent. */
+void oc_absence_end(struct oc_members *m);
+/* Call it before peer->run changes. */
+void oc_absence_hear_run(struct peer *peer, uint64_t run);
+/* The member has told us all its hints. */
+void oc_absence_take_lease(struct oc_members *m, struct peer *peer);
+/* Its row is new to us. */
+void oc_absence_meet(struct oc_members *m, struct peer *peer);
+/* `row` is later than the one that we have. */
+void oc_absence_see_row(struct oc_members *m, struct peer *peer, const struct oc_row *row);
+/* It was removed without a drain. */
+void oc_absence_remove(struct oc_members *m, struct peer *peer);
+/* Whether it may have hints for us. */
+bool oc_absence_doubts(const struct oc_members *m, const struct peer *peer);
+/* Acts on m->fold_doubts before the first layout. */
+void oc_absence_fold_all(struct oc_members *m);
+/* Sets the doubts and the witnesses of a layout that has its members. */
+void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t newest_seq);
+
 /* ---- progress.c ---- */
 
 /* Once the journal is loaded. `known`: it had our row. */
 void oc_progress_start(struct oc_members *m, bool known);
+/* Before the first layout: if all nodes have lost writes, moves the clock past their stamps. */
+void oc_progress_skip_lost(struct oc_members *m);
 void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h);
 void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 /* Whether a member that was reset may have had the only hints for our entries in this range. */

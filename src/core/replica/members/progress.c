@@ -48,6 +48,7 @@ void oc_progress_start(struct oc_members *m, bool known) {
         uint64_t limit = m->progress.at_start + WRITEBACK;
         bool plausible = ahead + WRITEBACK > m->progress.at_start && ahead < limit;
 
+        m->progress.lost_until = limit;
         (void)oc_clock_see(m->r, plausible ? ahead : limit); /* nobody to tell yet */
     }
     if (!known && m->r->cfg.empty) {
@@ -71,6 +72,20 @@ void oc_progress_start(struct oc_members *m, bool known) {
             peer->progress.unconfirmed = m->progress.at_start;
         }
     }
+}
+
+void oc_progress_skip_lost(struct oc_members *m) {
+    if (!m->r->cfg.lost_writes) {
+        return;
+    }
+    /* A member that has kept running knows the clock. One that is down may be serving in a split,
+     * and our writes would outrank its later ones. */
+    oc_table_each (peer, m) {
+        if (peer != m->self && oc_is_member(peer) && (!oc_is_up(peer) || !peer->overlapped)) {
+            return;
+        }
+    }
+    (void)oc_clock_see(m->r, m->progress.lost_until); /* the first layout greets all members */
 }
 
 void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h) {
@@ -127,7 +142,7 @@ void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_h
         peer->progress.reset_at = h->reset_at;
         peer->progress.was_reset = m->layout_due = true;
         /* Its next lease ends our doubt, and may come before the next layout. */
-        peer->progress.lost_hints |= peer->may_owe || peer->doubt_seq != 0;
+        peer->progress.lost_hints |= oc_absence_doubts(m, peer);
     }
     peer->progress.seen = h->reset_at == 0 ? 0 : oc_greater(peer->progress.seen, h->progress);
 }

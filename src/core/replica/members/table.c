@@ -86,6 +86,9 @@ int oc_table_set_row(struct oc_members *m, struct peer *peer, const struct oc_ro
         oc_ref_put(peer->moved_to != NULL ? &OC_TAKE(peer->moved_to)->ref : NULL);
     }
     peer->row = *row;
+    /* These are in the journal only, and never in a hello. */
+    peer->row.doubted = peer->row.missed = peer->row.foreign = 0;
+    peer->row.run = peer->row.overlapped = 0;
     peer->row.id = peer->seat->id;
     peer->row.addr = peer->seat->addr;
     peer->row.zone = peer->seat->zone;
@@ -135,9 +138,14 @@ void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role rol
         m->split.spoiled = true;
         oc_merge_limit(m, 0);
     }
+    if (!oc_was_drained(&peer->row)) {
+        oc_absence_remove(m, peer);
+    }
     m->fold_doubts = m->fold_doubts || peer->doubt_seq != 0;
-    peer->doubt_seq = 0;
-    peer->may_owe = false;
+    if (m->r->layout != NULL) { /* else oc_absence_fold_all needs them */
+        peer->doubt_seq = 0;
+        peer->may_owe = false;
+    }
     peer->row.tokens = OC_SPAN_EMPTY;
     oc_hints_clear(m, peer);
     limit_removed(m);
@@ -182,6 +190,11 @@ void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     if (row->presence == presence &&
         !(presence == OC_PRESENCE_FILLING && event == OC_SELF_LOST_RANGES)) {
         return;
+    }
+    if (presence == OC_PRESENCE_STOPPED) {
+        oc_absence_note(m);
+    } else if (row->presence == OC_PRESENCE_STOPPED) {
+        oc_absence_end(m);
     }
     row->presence = presence;
     row->served += presence == OC_PRESENCE_READY;
@@ -265,6 +278,9 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
                              ? OC_PEER_EARLY_STRANGER
                              : OC_PEER_STRANGER;
     peer->next_hello_ns = 0;
+    if (row->role != OC_ROLE_REMOVED) {
+        oc_absence_meet(m, peer);
+    }
     oc_table_set_role(m, peer, (enum oc_role)row->role);
     if (was_member || peer->forgotten_birth != row->birth) {
         oc_hints_clear(m, peer); /* it has no older values, and may have had newer ones */
@@ -301,6 +317,9 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
     if (row->birth < peer->row.birth || peer->row.role == OC_ROLE_REMOVED) {
         return;
     }
+    if (row->seq > peer->row.seq) {
+        oc_absence_see_row(m, peer, row);
+    }
     if (row->seq > peer->row.seq && row->role != OC_ROLE_REMOVED) {
         struct oc_row merged = *row;
 
@@ -321,6 +340,10 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
                !(oc_has_changed_sides(m) && m->self->row.role == OC_ROLE_JOINING &&
                  (h->flags & OC_HELLO_NO_OWNER) != 0)) {
         distrust_copies(m, peer);
+        if (row->seq > peer->row.seq) { /* for oc_has_handed */
+            peer->row.presence = row->presence;
+            peer->row.handed = row->handed;
+        }
         oc_table_remove(m, peer);
     }
 }

@@ -39,10 +39,13 @@ static void fold_doubt(void *arg, const struct oc_plan *plan, struct oc_held_ran
 
 /* Whether a party that we stand in for has served the range alone since we last looked. */
 static bool was_served_alone(const struct holding *h, const struct oc_plan *plan) {
+    uint32_t own = oc_plan_bit(plan, h->l->self);
+
     for (uint32_t i = 0; i < plan->count; i++) {
         const struct oc_layout_member *member = &h->l->members[plan->parties[i]];
+        bool precedes = 1u << i < own && member->role != OC_ROLE_JOINING;
 
-        if ((!member->up || (plan->owners & 1u << i) != 0) &&
+        if ((!member->up || precedes || (plan->owners & 1u << i) != 0) &&
             oc_table_find(h->m, member->seat->key)->served_alone) {
             return true;
         }
@@ -154,7 +157,7 @@ static int compute_held(struct holding *h, struct oc_layout *l) {
 
 /* ---- the layout ---- */
 
-static void describe_member(struct oc_members *m, struct peer *peer, uint64_t newest_seq,
+static void describe_member(struct oc_members *m, struct peer *peer,
                             struct oc_layout_member *member) {
     bool stopped = peer->row.presence == OC_PRESENCE_STOPPED;
 
@@ -174,11 +177,7 @@ static void describe_member(struct oc_members *m, struct peer *peer, uint64_t ne
     if (member->up || peer == m->self) {
         return;
     }
-    peer->doubt_seq = peer->may_owe ? newest_seq : peer->doubt_seq;
-    peer->doubt_seq = (stopped && peer->row.handed) || m->r->cfg.keep_doubted ? 0 : peer->doubt_seq;
-    peer->may_owe = false;
     peer->grant_ends_ns = stopped ? 0 : peer->grant_ends_ns;
-    member->doubt_seq = peer->doubt_seq;
     member->lease_ends_ns = peer->grant_ends_ns;
 }
 
@@ -195,9 +194,10 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
             l->self = peer == m->self ? l->count : l->self;
             up += oc_is_up(peer);
             h.any_reset = h.any_reset || peer->progress.was_reset;
-            describe_member(m, peer, h.newest_seq, &l->members[l->count++]);
+            describe_member(m, peer, &l->members[l->count++]);
         }
     }
+    oc_absence_describe(m, l, h.newest_seq);
     l->generation = atomic_load(&m->r->generation) + 1;
     l->view = m->view;
     l->factor = (uint32_t)m->factor;
@@ -234,8 +234,8 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
 
 bool oc_view_has_unknown(const struct oc_members *m) {
     oc_table_each (peer, m) {
-        if (peer->liveness == OC_PEER_UNKNOWN_YET &&
-            (peer->in_ring || (oc_is_member(peer) && peer->row.presence != OC_PRESENCE_STOPPED))) {
+        /* A member that had stopped may have started while we were off. */
+        if (peer->liveness == OC_PEER_UNKNOWN_YET && (peer->in_ring || oc_is_member(peer))) {
             return true;
         }
     }
@@ -305,6 +305,10 @@ static bool note_removals(struct oc_members *m, const struct oc_layout *l, bool 
 }
 
 static void publish_layout(struct oc_members *m, uint64_t now_ns) {
+    if (m->r->layout == NULL && !oc_view_has_unknown(m)) {
+        oc_absence_fold_all(m);
+        oc_progress_skip_lost(m);
+    }
     uint64_t view = hash_view(m);
     bool gained = false;
 

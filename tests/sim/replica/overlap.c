@@ -1,0 +1,86 @@
+/* The scripts in which the outages of several nodes overlap. No link or disk fails, so no read may
+ * go back. */
+#include "scenarios.h"
+
+static void stop(struct sim_node *n) {
+    sim_node_stop(n);
+    await(n, false);
+}
+
+static void use_default_timers(void) {
+    sim.heartbeat_ms = 60000;
+    sim.remove_ms = 600000;
+    sim.repair_ms = 60000;
+    rolling_restart();
+    settle();
+}
+
+void overlap_at_random(void) {
+    for (uint64_t more = sim_below(3); more > 0; more--) {
+        start(pick(SIM_OFF, false));
+    }
+    settle();
+    if (sim_chance(0.3)) {
+        use_default_timers();
+    }
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    for (uint64_t end_ns = in_ms(40000); sim_world.now_ns < end_ns;) {
+        struct sim_node *n = pick(SIM_RUNNING, true);
+
+        if (n == NULL || sim_chance(0.45)) {
+            start(pick(SIM_OFF, true));
+        } else if (sim_chance(0.3)) {
+            crash(n);
+        } else if (sim_chance(0.3)) {
+            pause_node(n, sim_below(sim_chance(0.8) ? 6000 : 15000));
+        } else {
+            sim_node_stop(n);
+        }
+        sim_world_run(sim_below(sim_chance(0.85) ? 3000 : sim.heartbeat_ms * 3 / 2));
+    }
+}
+
+/* Node 3 writes alone, and is off when the others return. It may be forgotten before one has. */
+void return_before_the_last_writer(void) {
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    stop(&sim.nodes[1]);
+    stop(&sim.nodes[2]);
+    sim_world_run(3000);
+    stop(&sim.nodes[3]);
+    start(&sim.nodes[2]);
+    if (sim_chance(0.3)) {
+        sim_world_run(2000);
+        forget(&sim.nodes[3]);
+    }
+    start(&sim.nodes[1]);
+    sim_world_run(sim.heartbeat_ms + 3000);
+}
+
+/* Node 3 had stopped before the others, and writes while they are off. */
+void write_between_two_stops(void) {
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    for (uint32_t i = 3; i > 0; i--) {
+        stop(&sim.nodes[i]);
+    }
+    start(&sim.nodes[3]);
+    sim_world_run(sim.heartbeat_ms + 3000);
+    stop(&sim.nodes[3]);
+    start(&sim.nodes[1]);
+    sim_world_run(sim.heartbeat_ms + 3000);
+}
+
+/* A rollout goes on beside a dead node, and no value is lost. */
+void restart_beside_a_dead_node(void) {
+    sim.errors_until_ns = ALWAYS;
+    sim_node_kill(&sim.nodes[3]);
+    sim_world_run(3000);
+    for (uint32_t i = 0; i < 4; i++) {
+        sim.idle = true; /* the last owner of a key would leave its writes to a stand-in */
+        sim_world_run(1000);
+        restart(&sim.nodes[1 + i % 2]);
+        sim_world_run(500);
+        sim.errors_until_ns = in_ms(0);
+        sim.idle = false;
+        sim_world_run(1000);
+    }
+}
