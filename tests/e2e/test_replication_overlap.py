@@ -1,0 +1,121 @@
+"""Outages of several nodes that overlap."""
+
+import concurrent.futures
+import contextlib
+import itertools
+import os
+import random
+import threading
+
+import grpc
+import pytest
+from harness import wait_for
+from history import LONG, wait_for_verdicts
+from test_replication_operations import form, in_mount_namespace, probe_failure
+from test_replication_recovery import (
+    KEYS,
+    answer,
+    cluster,  # noqa: F401 (a fixture)
+    read,
+    values,
+    write,
+)
+
+# ruff: noqa: F811
+
+BUSY_KEYS = [f"busy/{i}" for i in range(8)]
+SHORT_SEED = 96  # two nodes stop, the third writes and is killed, and the others return first
+
+
+class Versions:
+    """Writes rising numbers, and checks that no read is below the last that was acknowledged."""
+
+    def __init__(self):
+        self.numbers = itertools.count(1)
+        self.acknowledged = dict.fromkeys(KEYS + BUSY_KEYS, 0)
+        self.hits = 0
+
+    def write(self, client, key):
+        number = next(self.numbers)
+        if number % 5 == 0:
+            client.delete(key, timeout=10)
+        else:
+            client.put(key, b"%d" % number, timeout=10)
+        self.acknowledged[key] = number
+
+    def check(self, client, key):
+        least = self.acknowledged[key]
+        value = client.find(key, timeout=10)
+        if value is not None:
+            self.hits += 1
+            assert int(value) >= least, f"{key} is old"
+
+
+def keep_writing(nodes, versions, done):
+    """Requests fail while their node is off."""
+    for node, key in zip(itertools.cycle(nodes), itertools.cycle(BUSY_KEYS)):
+        if done.wait(0.03):
+            return
+        with contextlib.suppress(grpc.RpcError), node.client() as client:
+            versions.check(client, key)
+            versions.write(client, key)
+
+
+def check_and_overwrite(node, versions, keys):
+    with node.client() as client:
+        for key in KEYS:
+            answer(lambda key=key: versions.check(client, key))
+        for key in keys:
+            answer(lambda key=key: versions.write(client, key))
+
+
+@pytest.mark.parametrize("factor", [1, 2, 3])
+def test_no_order_of_stops_and_starts_returns_an_old_value(cluster, factor):
+    seed = int(os.environ.get("OC_SEED", random.randrange(10**9) if LONG else SHORT_SEED))
+    print(f"OC_SEED={seed}")
+    order, choice = random.Random(seed), random.Random(seed)
+    timers = ("-lease-duration", "2s", "-heartbeat-timeout", "4s", "-join-timeout", "1s")
+    nodes = form(cluster(3, factor, *timers))
+    versions, done = Versions(), threading.Event()
+    check_and_overwrite(nodes[0], versions, KEYS)
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(keep_writing, nodes, versions, done)
+        try:
+            for _ in range(40 if LONG else 6):
+                node, kills = order.choice(nodes), order.random() < 0.3
+                if node.process is None:
+                    node.start(wait_ready=False)
+                elif kills:
+                    node.kill()
+                else:
+                    assert node.stop() == 0
+                if running := [n for n in nodes if n.process is not None]:
+                    check_and_overwrite(choice.choice(running), versions, choice.sample(KEYS, 40))
+        finally:
+            done.set()
+        writer.result()
+    assert versions.hits > len(KEYS)
+
+
+def test_a_restart_beside_a_dead_node_keeps_the_majority_and_the_values(cluster):
+    a, b, c = form(cluster(3, 3, "-heartbeat-timeout", "9m", "-join-timeout", "1s"))
+    wanted = write(a, values("kept"))
+    c.kill()
+    wait_for_verdicts([a, b], [c])
+    assert a.stop() == 0
+    wait_for(lambda: probe_failure(b) == "no key has a majority of its owners", 60, "the probe")
+    a.start()
+    assert read(a, wanted) == wanted
+
+
+def test_rejoin_keep_keeps_the_values_when_all_nodes_lose_power(cluster, tmp_path):
+    nodes = form(cluster(2, 2, "-rejoin", "keep"))
+    wanted = write(nodes[0], values("kept"))
+    (tmp_path / "boot").write_text("11111111-2222-3333-4444-555555555555\n")
+    for node in nodes:
+        node.kill()
+        script = 'mount --bind "$0" /proc/sys/kernel/random/boot_id'
+        in_mount_namespace(node, script, tmp_path / "boot")
+    form(nodes)
+    assert read(nodes[0], wanted) == wanted
+    wait_for(lambda: "may be lost" in nodes[0].log(), 30, "the warning")
