@@ -43,15 +43,15 @@ def test_stored_blocks_still_hit(kv, released_manager, adapter, kind, has_lora):
     def answers(engine):
         results = [engine.generate(tokens(1, 300), lora=lora)[0] for lora in loras]
         engine.call("drain")
-        assert engine.call("reset", connector=engine is not old)
         return [(result["cached"], result["tokens"]) for result in results]
 
     node, loras = Node(kv, "ocache").start(), [None]
     manager = kv.manager(*shared(node), *ssd(kv.directory / "ssd"), start=False)
     current_binary, manager.command[0] = manager.command[0], released_manager
-    new = start("orbitkv", manager)
     if has_lora:  # The release shares only adapters that are older than the engine.
-        new.call("write_adapter", str(kv.directory / "adapter"), 1)
+        writer = start("orbitkv", manager)
+        writer.call("write_adapter", str(kv.directory / "adapter"), 1)
+        writer.kill()
         loras.append(["tuned", 1, str(kv.directory / "adapter")])
     old = start("released", manager.start())
     cold = answers(old)
@@ -60,13 +60,12 @@ def test_stored_blocks_still_hit(kv, released_manager, adapter, kind, has_lora):
     assert manager.stop() == 0
 
     manager.command[0] = current_binary
-    diskless = kv.manager(*shared(node), f"--bootstrap-socket={manager.socket}", start=False)
+    diskless = kv.manager(*shared(node), start=False)
     for reader, tier in ((manager, "ssd"), (diskless, "shared")):
-        reader.start()
-        new.kill()
-        new = start("orbitkv", reader)
+        new = start("orbitkv", reader.start())
         restored = answers(new)
+        new.kill()
         assert [answer for _, answer in restored] == [answer for _, answer in cold]
         assert all(cached >= 256 for cached, _ in restored)
-        assert set(hits(reader)) - {"miss", "dram"} == {tier}
+        assert set(hits(reader)) - {"miss", "ram"} == {tier}
         assert reader.stop() == 0
