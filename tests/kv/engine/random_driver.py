@@ -75,6 +75,7 @@ def in_child(function):
     pid = os.fork()
     if pid == 0:
         try:
+            results.close()  # If the driver is killed, sending must fail rather than block.
             faulthandler.dump_traceback_later(SEED_DEADLINE_S - 5)
             sender.send(function())
         finally:
