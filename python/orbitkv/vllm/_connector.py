@@ -79,10 +79,14 @@ def _children(connector: Any) -> list[Any]:
     return [child for each in connector.sub_connectors for child in _children(each)]
 
 
-def _finish_saves_in_worker(_worker: object, last: int) -> None:
-    for connector in _children(get_kv_transfer_group()):
-        if isinstance(connector, OrbitKVConnector):
-            connector._worker.finish_saves(last)
+def _is_sound_in_worker(_worker: object, place: int, plan: Plan) -> bool:
+    worker: Worker = _children(get_kv_transfer_group())[place]._worker
+    return worker.is_sound(plan)
+
+
+def _finish_saves_in_worker(_worker: object, place: int, plan: Plan, last: int) -> None:
+    worker: Worker = _children(get_kv_transfer_group())[place]._worker
+    worker.finish_saves(plan, last)
 
 
 class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
@@ -207,9 +211,13 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def _finish_saves(self, engine: Engine) -> None:
         """vLLM keeps its whole prefix cache, even of older weights, while a save holds a block."""
-        if saves := self._scheduler.saves:
-            engine.ask_workers(_finish_saves_in_worker, saves.count)
-            saves.end_all()
+        if not self._scheduler.saves:
+            return
+        place, plan = self._connectors.index(self), self._scheduler.plan_waiting_saves()
+        if plan.saves and not all(engine.ask_workers(_is_sound_in_worker, place, plan)):
+            plan.saves = {}
+        engine.ask_workers(_finish_saves_in_worker, place, plan, self._scheduler.saves.count)
+        self._scheduler.saves.end_all()
 
     def on_new_request(self, request: Request) -> None:
         announcement = announcement_in(request.kv_transfer_params)

@@ -125,6 +125,9 @@ class Saves:
         held = (number for number in plan.pending_saves if number in self._open)
         self._unconfirmed.update(dict.fromkeys(held, self._ranks))
 
+    def unconfirmed(self) -> dict[int, Transfer]:
+        return {number: self._open[number].transfer for number in self._unconfirmed}
+
     def rank_computed(self, number: int, succeeded: bool) -> None:
         if not succeeded:
             self.end(number)

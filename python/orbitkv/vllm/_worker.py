@@ -203,7 +203,7 @@ class Worker:
 
     def save_layer(self, plan: Plan, name: str) -> None:
         """The kernels that write this layer have been queued. The last slot is left for the end."""
-        if not (plan.saves and plan.fresh and self._slots.has_hooks and self._is_sound(plan)):
+        if not (plan.saves and plan.fresh and self._slots.has_hooks and self.is_sound(plan)):
             return
         step, layers = self._saves_of(plan), self._slots.layers
         step.written.add(name)
@@ -220,7 +220,7 @@ class Worker:
 
         The manager shows a block only when it has every slot, so this publishes the step's blocks.
         """
-        succeeded = not failed and self._is_sound(plan)
+        succeeded = not failed and self.is_sound(plan)
         if succeeded:
             self._good_passes = plan.earlier_passes + (1 if plan.has_pass else 0)
         else:
@@ -236,10 +236,11 @@ class Worker:
             )
             self._saves.update(dict.fromkeys(plan.saves, done))
 
-    def _is_sound(self, plan: Plan) -> bool:
-        """A worker goes on to the next step after an error, and computes from unwritten blocks.
+    def is_sound(self, plan: Plan) -> bool:
+        """Whether every forward pass before this plan has succeeded here.
 
-        Most model runners call no hook for the step that failed, so it shows only in the count.
+        A worker goes on to the next step after an error, and computes from unwritten blocks. Most
+        model runners call no hook for the step that failed, so it shows only in the count.
         """
         return self._good_passes >= plan.earlier_passes
 
@@ -253,8 +254,10 @@ class Worker:
             self._step = _StepSaves(plan, saves)
         return self._step
 
-    def finish_saves(self, last: int) -> None:
-        """Waits for the saves that have started, and skips the others up to this number."""
+    def finish_saves(self, plan: Plan, last: int) -> None:
+        """Waits for these saves and those that have started. Skips others up to that number."""
+        if plan.saves:
+            self.start_saves(plan)
         self._last_released, self._step = last, None
         self._save_thread.submit(lambda: None).result()
 

@@ -33,8 +33,9 @@ def small_model(folder):
     return str(folder)
 
 
-@pytest.mark.parametrize("layerwise", [False, True], ids=["whole", "layerwise"])
-def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch, layerwise):
+@pytest.mark.parametrize(("ranks", "layerwise"), [(1, False), (2, False), (2, True)])
+def test_tensor_ranks_save_and_restore(tmp_path, monkeypatch, ranks, layerwise):
+    """Several ranks cannot save layer by layer, because one may fail after the others' saves."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))  # torch leaves a folder behind
     library = build_driver(tmp_path)
     with private_network(), Deployment(tmp_path) as kv:
@@ -49,7 +50,7 @@ def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch,
             connector=("fake_gpu_connector", "FakeGpuConnector"),
             env=Driver(library, tmp_path / "engine-gpu", "host-access").env,
             model=small_model(tmp_path / "model"),
-            tensor_parallel_size=2,
+            tensor_parallel_size=ranks,
             block_size=BLOCK,
             max_model_len=16 * BLOCK,
             max_num_batched_tokens=50,
@@ -66,8 +67,8 @@ def test_two_tensor_ranks_save_layer_by_layer_and_restore(tmp_path, monkeypatch,
         assert manager.metric("orbitkv_gpu_copy_bytes_total") == 16 * BLOCK_BYTES
         assert [result["tokens"] for result in restored] == [result["tokens"] for result in cold]
         assert cold[0]["tokens"] != cold[1]["tokens"], "the tokens must depend on the prefix"
-        assert "saved layer by layer" in engine.log()
+        assert ("saved layer by layer" in engine.log()) == (ranks == 1)
         assert "KV load failure" not in engine.log()
-        assert driver.open_handles() == 2
+        assert driver.open_handles() == ranks
         engine.kill()
         wait_for(lambda: driver.open_handles() == 0, "the handles to be closed")

@@ -39,7 +39,8 @@ def test_a_hit_is_what_all_hosts_have(tmp_path, kind, division):
         a, b = kv.manager(), kv.manager()
         nodes = {f"{division}_parallel_size": 2, "nnodes": 2, "master_port": kv.reserve_port()}
         nodes["distributed_executor_backend"] = "mp"
-        engine = kinds.start(kv, kind, a, processes=True, **nodes)
+        extra = {"orbitkv.drop_on_reset": True}
+        engine = kinds.start(kv, kind, a, processes=True, extra=extra, **nodes)
         options = {**kinds.options_of(kind), **nodes, "node_rank": 1, "headless": True}
         Server(kv, "second-host", connector_config(b.socket), **options)
 
