@@ -370,13 +370,8 @@ class Scheduler:
 
     def plan_waiting_saves(self) -> Plan:
         """The saves that later steps would start, for a reset that cannot wait for those."""
-        plan = Plan(self._geometries, earlier_passes=self._passes)
-        for proven in self._unproven.values():
-            plan.saves.update(proven.saves)
-            proven.saves = {}
-        plan.saves.update(self.saves.take_last_saves())
-        plan.saves.update(self.saves.unconfirmed())
-        return plan
+        saves = {**self.saves.take_last_saves(), **self.saves.unconfirmed()}
+        return Plan(self._geometries, saves=saves, earlier_passes=self._passes)
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
