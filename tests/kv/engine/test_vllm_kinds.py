@@ -109,11 +109,11 @@ def test_prompts_that_share_only_a_system_prompt_hit(site):
 
 
 def test_the_next_turn_of_a_conversation_hits(site):
-    """Generated blocks hold only accepted tokens. Sparse groups end with the prompt."""
+    """Generated blocks hold only accepted tokens. Windows end with the prompt."""
     prompt = tokens("turn", 180)
     history = prompt + restore(site.b, prompt, max_tokens=24)["tokens"][:20]
     restored = restore(site.a, history)
-    known = len(prompt if site.kind in SPARSE else history)
+    known = len(prompt if site.kind in SPARSE - {"mamba", "delta_net"} else history)
     assert restored["cached"] == known - known % site.step
     assert restored["tokens"] == restore(site.a, history, salt="cold")["tokens"]
 
