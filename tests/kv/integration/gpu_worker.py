@@ -215,9 +215,11 @@ class Rank:
         self.gate, wait, calls = threading.Event(), self.worker._wait, itertools.count()
         self.worker._wait = lambda op: (next(calls) < count or self.gate.wait()) and wait(op)
 
-    def drops_on_reset(self, sleep_mode):
-        self.config.model_config.enable_sleep_mode = sleep_mode
-        return Options(self.config).drop_on_reset
+    def drops_on_reset(self, extra):
+        """Whether every reset drops, and whether one around an unnamed update does."""
+        self.config.kv_transfer_config.kv_connector_extra_config = extra
+        options = Options(self.config)
+        return [options.drop_on_reset, options.drop_unnamed]
 
     def sleep(self):
         self.worker.unregister()

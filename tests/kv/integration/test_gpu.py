@@ -754,9 +754,13 @@ def test_layerwise_saves_complete_in_a_full_pool(site):
     assert engine.call("load", keys, ids) == [[], ids]
 
 
-def test_by_default_an_engine_that_can_sleep_drops_nothing(site):
+def test_by_default_only_an_engine_with_a_fingerprint_drops(site):
     engine = Ranks(site, site.manager(), count=1)
-    assert [engine.call("drops_on_reset", sleeps) for sleeps in (False, True)] == [True, False]
+    named, option = {"orbitkv.model_fingerprint": "f"}, "orbitkv.drop_on_reset"
+    assert engine.call("drops_on_reset", {}) == [False, False]
+    assert engine.call("drops_on_reset", named) == [False, True]
+    assert engine.call("drops_on_reset", {**named, option: False}) == [False, False]
+    assert engine.call("drops_on_reset", {option: True}) == [True, False]
 
 
 @pytest.mark.parametrize("exportable", [True, False])
