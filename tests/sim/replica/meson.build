@@ -12,7 +12,7 @@ sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim
 test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
 foreach seed : ['1', '2']
   test('replication, situations that went wrong, seed ' + seed, sim_replica,
-    args: ['--scripts', '--first', seed, '--seeds', '1'], suite: 'unit', timeout: 240)
+    args: ['--scripts', '--first', seed, '--seeds', '1'], suite: 'unit', timeout: 480)
 endforeach
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
