@@ -29,11 +29,15 @@ static char *encode(json_t *value) {
 
 /* ---- GET ---- */
 
-static void reply_page(struct oc_http *req, int status, json_t *value) {
-    OC_CLEANUP(oc_free_ptr) char *text = encode(value);
-
+/* Frees `text`, which is NULL if there was no memory for it. */
+static void reply_text(struct oc_http *req, int status, char *text) {
     oc_http_reply(req, text != NULL ? status : 500, "application/json",
                   text != NULL ? oc_span_str(text) : OC_SPAN_EMPTY);
+    free(text);
+}
+
+static void reply_page(struct oc_http *req, int status, json_t *value) {
+    reply_text(req, status, encode(value));
 }
 
 static void health(struct oc_http *req, void *service) {
@@ -117,7 +121,7 @@ static void instances(struct oc_http *req, void *service) {
 }
 
 static void namespaces(struct oc_http *req, void *service) {
-    reply_page(req, 200, oc_kv_namespaces_page(&((const struct oc_kv_manager *)service)->engines));
+    reply_text(req, 200, oc_kv_namespaces_page(&((const struct oc_kv_manager *)service)->engines));
 }
 
 static void retentions(struct oc_http *req, void *service) {

@@ -2,11 +2,9 @@
 #ifndef OC_KV_MANAGER_HTTP_NAMESPACES_H
 #define OC_KV_MANAGER_HTTP_NAMESPACES_H
 
-#include <jansson.h>
-
 #include "kv/manager/engines.h"
 
-/* NULL without memory. */
-json_t *oc_kv_namespaces_page(const struct oc_kv_engines *e);
+/* JSON text, which the caller frees. NULL without memory. */
+char *oc_kv_namespaces_page(const struct oc_kv_engines *e);
 
 #endif
