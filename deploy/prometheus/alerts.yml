@@ -1,5 +1,5 @@
 # Alerts of an OCache node. `severity: page` wants somebody now, `ticket` somebody tomorrow.
-# Every expression is tested in alerts_test.yml; docs/object/metrics.md says what the metrics mean.
+# Every expression is tested in alerts_test.yml; docs/reference/object/metrics.md says what the metrics mean.
 # increase() does not see the first sample of a series, so alerts on single events also fire for a new series above 0 (`unless … offset`).
 groups:
   - name: ocache

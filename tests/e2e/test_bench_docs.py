@@ -14,7 +14,7 @@ from harness import ROOT, binary
 
 COMMANDS = [
     command
-    for page in sorted(Path(ROOT, "docs/object").glob("*.md"))
+    for page in sorted(Path(ROOT, "docs").rglob("*.md"))
     for command in re.findall(r"bench/(?:run|replication) [^`\n]+", page.read_text())
 ]
 

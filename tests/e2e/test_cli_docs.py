@@ -1,4 +1,4 @@
-"""docs/object/cli.md shows what really happens: every `console` block is run, in order, against a fresh node."""
+"""docs/reference/object/cli.md shows what really happens: every `console` block is run, in order, against a fresh node."""
 
 import os
 import shutil
@@ -13,9 +13,9 @@ def test_blocks(new_node, tmp_path):
     env["PATH"] = os.path.dirname(tool("ocachecli")) + os.pathsep + env["PATH"]
     work = tmp_path / "work"
     work.mkdir()
-    assert len(console_steps("object/cli")) > 20
+    assert len(console_steps("reference/object/cli")) > 20
     previous = 0
-    for command, expected in console_steps("object/cli"):
+    for command, expected in console_steps("reference/object/cli"):
         if "| jq " in command and shutil.which("jq") is None:
             # What jq prints here is taken from the report in another way.
             command = command.split("| jq")[0] + (

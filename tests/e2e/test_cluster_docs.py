@@ -1,4 +1,4 @@
-"""docs/object/cluster.md and what is deployed for clusters: the guide's commands are run against three nodes, and nodes are started with
+"""docs/reference/object/cluster.md and what is deployed for clusters: the guide's commands are run against three nodes, and nodes are started with
 the options of the StatefulSet and of the compose file."""
 
 import os
@@ -51,7 +51,7 @@ def test_the_commands_of_the_guide(tmp_path):
         settled(nodes)
         env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"], HTTP1=nodes[0].url(""),
                         **{f"NODE{i + 1}": f"127.0.0.1:{n.grpc_port}" for i, n in enumerate(nodes)})
-        steps = console_steps("object/cluster")
+        steps = console_steps("reference/object/cluster")
         assert len(steps) >= 5
         for command, expected in steps:
             r = subprocess.run(["bash", "-c", command], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,

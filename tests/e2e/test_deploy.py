@@ -62,8 +62,8 @@ def expressions():
 
 
 def guide(cluster=True):
-    """{question: [expr]} of docs/object/monitoring.md."""
-    rows = re.findall(r"^\| (.*?) \| `(.*ocache_.*)` \|$", read("docs", "object", "monitoring.md"), re.M)
+    """{question: [expr]} of docs/reference/object/monitoring.md."""
+    rows = re.findall(r"^\| (.*?) \| `(.*ocache_.*)` \|$", read("docs", "reference", "object", "monitoring.md"), re.M)
     assert len(rows) >= 10
     return {q: [e] for q, e in rows if cluster or "ocache_cluster_" not in e}
 
@@ -74,8 +74,8 @@ def alerts():
 
 
 def label_values():
-    """{label: values} of docs/object/metrics.md."""
-    text = read("docs", "object", "metrics.md").split("END GENERATED")[1]
+    """{label: values} of docs/reference/object/metrics.md."""
+    text = read("docs", "reference", "object", "metrics.md").split("END GENERATED")[1]
     known = {label: set(re.findall(r"`([A-Za-z_.]+)`", values))
              for label, values in re.findall(r"^\| `(\w+)` \| (.*) \|$", text, re.M)}
     known["operation"] |= known["method"]
@@ -201,7 +201,7 @@ def test_every_metric_that_is_asked_for_is_exposed(node, path):
     assert len(names) > 10 and not names - exposed(node)
 
 
-@pytest.mark.parametrize("guide", ["object/monitoring", "object/cluster"])
+@pytest.mark.parametrize("guide", ["reference/object/monitoring", "reference/object/cluster"])
 def test_every_metric_in_the_guide_is_exposed(node, guide):
     prose = read("docs", f"{guide}.md")
     assert set(re.findall(NAME, prose)) - exposed(node) <= {"ocache_rpc_duration_ms"}

@@ -15,7 +15,7 @@ from harness import ROOT, binary, program_env
 TOP = Path(ROOT)
 PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", TOP / "CHANGELOG.md"]
 PAGES += sorted((TOP / "docs").rglob("*.md"))
-OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "docs")]
+OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "start", "how-to", "reference")]
 
 
 def build():
@@ -55,16 +55,16 @@ def test_generated_pages_are_current():
 
 
 def test_a_stale_page_is_reported_and_repaired(tmp_path):
-    for folder in ("docs/object", "deploy/man"):
+    for folder in ("docs/reference/object", "deploy/man"):
         shutil.copytree(TOP / folder, tmp_path / folder)
     (tmp_path / "tools").mkdir()
     tool = shutil.copy(TOP / "tools/gendocs", tmp_path / "tools")
     command = [sys.executable, tool, "--build", build(), "--plane", "object"]
-    page = tmp_path / "docs/object/options.md"
+    page = tmp_path / "docs/reference/object/options.md"
     current = page.read_text()
     page.write_text(current.replace("`:9000`", "`:9999`"))
     done = run(*command, "--check")
-    assert done.returncode == 1 and "docs/object/options.md" in done.stderr
+    assert done.returncode == 1 and "docs/reference/object/options.md" in done.stderr
     assert run(*command).returncode == 0 and page.read_text() == current
 
 
@@ -96,7 +96,7 @@ def test_named_flags_and_files_exist():
 
 def test_example_command_lines_are_valid(tmp_path):
     config = tmp_path / "ocache.yaml"
-    config.write_text(blocks(TOP / "docs/object/options.md", "yaml")[0])
+    config.write_text(blocks(TOP / "docs/reference/object/options.md", "yaml")[0])
     text = "".join(block for page in OBJECT_PAGES for block in blocks(page, "sh"))
     text += run(binary(), "-h").stdout.replace("  $ ", "")
     commands = re.findall(r"^ocache (.*)", text.replace("/etc/ocache.yaml", str(config)), re.M)
@@ -110,7 +110,11 @@ def test_example_command_lines_are_valid(tmp_path):
 
 
 def test_troubleshooting_has_every_alert_and_only_real_messages():
-    page = (TOP / "docs/object/monitoring.md").read_text().split("## The node does not start")[1]
+    page = (
+        (TOP / "docs/reference/object/monitoring.md")
+        .read_text()
+        .split("## The node does not start")[1]
+    )
     rules = yaml.safe_load((TOP / "deploy/prometheus/alerts.yml").read_text())["groups"]
     alerts = {rule["alert"] for group in rules for rule in group["rules"]}
     assert set(re.findall(r"^\| `(Ocache\w+)`", page, re.M)) == {a for a in alerts if "Ocache" in a}
@@ -122,7 +126,7 @@ def test_troubleshooting_has_every_alert_and_only_real_messages():
 
 
 def test_the_c_example_runs(node, tmp_path):
-    (tmp_path / "hello.c").write_text(blocks(TOP / "docs/object/clients.md", "c")[0])
+    (tmp_path / "hello.c").write_text(blocks(TOP / "docs/reference/object/clients.md", "c")[0])
     library = build() / "src/client"
     link = [f"-L{library}", f"-Wl,-rpath,{library}", "-locache"]
     done = run("cc", "-Wall", "-Werror", f"-I{TOP}/include", "hello.c", *link, cwd=tmp_path)

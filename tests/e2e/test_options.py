@@ -11,7 +11,7 @@ import pytest
 from harness import ROOT, binary, pattern, private_mounts, wait_for
 from test_faults import small_volume  # noqa: F401
 
-# The flags of OCache in Go that have an effect here, and their defaults; docs/compatibility.md has the differences.
+# The flags of OCache in Go that have an effect here, and their defaults; docs/reference/compatibility.md has the differences.
 SEED_FLAGS = {
     "disk": None,  # the default depends on the machine: see test_default_directory
     "ttl": "0", "max-disk-usage": "0", "listen-addr": '":9000"', "listen-http": '":9001"', "v": "false",

@@ -87,7 +87,7 @@ def output_of(process):
 
 
 def test_the_examples_of_the_docs(new_node, tmp_path):
-    page = Path(ROOT, "docs/object/clients.md").read_text()
+    page = Path(ROOT, "docs/reference/object/clients.md").read_text()
     code = "".join(re.findall(r"^```python\n(.*?)^```", page, re.M | re.S))
     assert code.count("assert") > 10
     output_of(script(code.replace("localhost:9000", address(new_node())), cwd=tmp_path))

@@ -1,4 +1,4 @@
-"""The commands that README.md, docs/object/performance.md and tests/sim/README.md show are run: as they stand, but with the ports of a test's
+"""The commands that README.md, docs/reference/object/performance.md and tests/sim/README.md show are run: as they stand, but with the ports of a test's
 node and smaller numbers. A command that no rule here knows fails the test."""
 
 import os
@@ -10,7 +10,7 @@ import pytest
 from cli import clean_env
 from harness import ROOT, binary
 
-FILES = ("README.md", "CONTRIBUTING.md", "docs/install.md", "docs/object/performance.md", "tests/sim/README.md", "bench/README.md")
+FILES = ("README.md", "CONTRIBUTING.md", "docs/how-to/install.md", "docs/reference/object/performance.md", "tests/sim/README.md", "bench/README.md")
 
 
 def commands():
@@ -48,7 +48,7 @@ def test_commands_of_the_documents(place, new_node, membership):
     env = clean_env(OCACHECLI_ADDR=f"127.0.0.1:{node.grpc_port}")
     stages = " ".join(re.findall(r"^(?:all|only_long)=\((.*)\)$", (place / "check").read_text(), re.M)).split()
     seen = commands()
-    assert {path for path, _ in seen} >= {"README.md", "docs/object/performance.md", "tests/sim/README.md"}
+    assert {path for path, _ in seen} >= {"README.md", "docs/reference/object/performance.md", "tests/sim/README.md"}
     for path, command in seen:
         words = command.split()
         if words[0].startswith(("build/tests/sim/sim_swim", "build/tests/sim/replica/")) != membership:

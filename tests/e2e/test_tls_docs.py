@@ -1,4 +1,4 @@
-"""docs/object/security.md shows what really happens: every `console` block is run, in order. Only the ports are others than the
+"""docs/reference/object/security.md shows what really happens: every `console` block is run, in order. Only the ports are others than the
 page's, and a node that the page starts ends the one before it."""
 
 import os
@@ -24,8 +24,8 @@ def test_blocks(new_node, tmp_path):
         return subprocess.run(["bash", "-c", command], cwd=work, env=env, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, timeout=60, stdin=subprocess.DEVNULL).stdout
 
-    assert len(console_steps("object/security")) > 20
-    for command, expected in console_steps("object/security"):
+    assert len(console_steps("reference/object/security")) > 20
+    for command, expected in console_steps("reference/object/security"):
         if command.startswith("ocache "):
             if node is not None:
                 assert node.stop() == 0

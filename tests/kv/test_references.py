@@ -1,4 +1,4 @@
-"""docs/kv/options.md and docs/kv/metrics.md match the manager."""
+"""docs/reference/kv/options.md and docs/reference/kv/metrics.md match the manager."""
 
 import os
 import subprocess

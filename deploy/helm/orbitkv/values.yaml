@@ -2,7 +2,7 @@
 image: {repository: orbitkv, tag: "", pullPolicy: IfNotPresent}
 imagePullSecrets: []
 
-# Options of the manager (docs/kv/options.md). null removes one. A change restarts the managers,
+# Options of the manager (docs/reference/kv/options.md). null removes one. A change restarts the managers,
 # one at a time. Certificates and token files go into each node's /etc/orbitkv.
 config:
   ORBITKV_ETCD_ENDPOINTS: http://etcd:2379
@@ -16,7 +16,7 @@ config:
   ORBITKV_LOG_FORMAT: json
   # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.
   # ORBITKV_DEVICES: all
-  # An object cache in which the blocks outlive these nodes (docs/kv/tiers.md).
+  # An object cache in which the blocks outlive these nodes (docs/reference/kv/tiers.md).
   # ORBITKV_SHARED_CACHE: ocache:9000
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token
@@ -44,7 +44,7 @@ ports: {http: 9091, peers: 50055}
 ipv6: false
 
 # The limit must cover the pool, a CUDA context for each GPU, and 2 MiB for each GiB of the engines'
-# host memory (docs/kv/capacity.md).
+# host memory (docs/reference/kv/capacity.md).
 resources:
   requests: {cpu: "2", memory: 32Gi}
   limits: {memory: 40Gi}

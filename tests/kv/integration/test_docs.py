@@ -7,7 +7,9 @@ import pytest
 from kvharness import ROOT
 
 
-@pytest.mark.parametrize("page", ["docs/kv/README.md", "docs/kv/api.md", "docs/kv/hints.md"])
+@pytest.mark.parametrize(
+    "page", ["docs/start/kv-cache.md", "docs/reference/kv/api.md", "docs/reference/kv/hints.md"]
+)
 def test_example(manager, page, capsys, monkeypatch):
     examples = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     (example,) = (text for text in examples if "print(" in text)
@@ -20,7 +22,9 @@ def test_example(manager, page, capsys, monkeypatch):
 
 
 def test_the_certificates_of_the_security_page_work(kv):
-    (script,) = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/kv/security.md").read_text(), re.S)
+    (script,) = re.findall(
+        r"```sh\n(.*?)```", (ROOT / "docs/reference/kv/security.md").read_text(), re.S
+    )
     subprocess.run(["sh", "-ec", script], cwd=kv.directory, check=True, timeout=60)
     files = {"cert": "cache-a.pem", "key": "cache-a.key", "ca": "ca.pem"}
     flags = [f"--peer-tls-{what}={kv.directory / name}" for what, name in files.items()]
