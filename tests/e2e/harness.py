@@ -125,6 +125,8 @@ class Client:
             ("grpc.max_send_message_length", -1),
             ("grpc.max_receive_message_length", MAX_MESSAGE),
             ("grpc.use_local_subchannel_pool", 1),
+            # grpcio retries a call that meets a GOAWAY. If the node has gone by then, a streamed reply can hang past its deadline.
+            ("grpc.enable_retries", 0),
             # A node that is killed and started again is to be found at once.
             ("grpc.initial_reconnect_backoff_ms", 50),
             ("grpc.min_reconnect_backoff_ms", 3000),  # in fact the time that one attempt may take
