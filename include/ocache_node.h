@@ -106,7 +106,8 @@ struct ocache_node_config {
     unsigned workers;         /* event loops; 0: as many as CPUs may be used (cgroup, affinity) */
     unsigned max_connections; /* 0: 16384 per port */
     unsigned max_streams;     /* per connection; 0: 1024 */
-    /* Against peers that are slow or mean harm; 0: what the brackets say. docs/object/options.md */
+    /* Against peers that are slow or mean harm; 0: what the brackets say.
+     * docs/reference/object/options.md */
     uint64_t receive_bytes;    /* [256 MiB] request bytes not processed yet, of all connections */
     uint64_t max_header_bytes; /* [32 KiB] of one request */
     uint64_t handshake_timeout_ms;  /* [10000] over the head of a request, the first included */
@@ -122,8 +123,8 @@ struct ocache_node_config {
      * it signed. */
     const char *tls_cert, *tls_key, *tls_client_ca;
     const char *auth_token_file; /* bearer tokens, one a line; NULL: no token is needed */
-    /* A cluster: nodes that find each other and share the keys (docs/object/options.md). 0 or NULL:
-     * what the brackets say. */
+    /* A cluster: nodes that find each other and share the keys (docs/reference/object/options.md).
+     * 0 or NULL: what the brackets say. */
     bool cluster_enabled;
     const char *node_id;        /* required then: unique, and the same after a restart */
     const char *cluster_addr;   /* [:7000] "host:port" of the gossip */

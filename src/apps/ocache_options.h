@@ -1,6 +1,6 @@
 /* The options of `ocache`: one table gives the struct, the parser, the help, the environment
- * variables (OCACHE_ and the name in capitals) and the dump. docs/object/options.md explains them
- * at length. */
+ * variables (OCACHE_ and the name in capitals) and the dump. docs/reference/object/options.md
+ * explains them at length. */
 #ifndef OC_APPS_OCACHE_OPTIONS_H
 #define OC_APPS_OCACHE_OPTIONS_H
 

@@ -1,4 +1,4 @@
-"""docs/reference/object/cluster.md and what is deployed for clusters: the guide's commands are run against three nodes, and nodes are started with
+"""docs/how-to/object and what is deployed for clusters: the guide's commands are run against three nodes, and nodes are started with
 the options of the StatefulSet and of the compose file."""
 
 import os
@@ -11,7 +11,7 @@ import yaml
 from cli import clean_env, console_steps, tool
 from cluster import Member, all_see, free_ports
 from harness import ROOT, Node, binary, http_get, wait_for
-from test_replication_admin import settled
+from test_replication_admin import members, settled
 
 DEPLOY = os.path.join(ROOT, "deploy")
 
@@ -51,12 +51,40 @@ def test_the_commands_of_the_guide(tmp_path):
         settled(nodes)
         env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"], HTTP1=nodes[0].url(""),
                         **{f"NODE{i + 1}": f"127.0.0.1:{n.grpc_port}" for i, n in enumerate(nodes)})
-        steps = console_steps("reference/object/cluster")
+        steps = console_steps("how-to/object/cluster") + console_steps("how-to/object/resize")
         assert len(steps) >= 5
         for command, expected in steps:
             r = subprocess.run(["bash", "-c", command], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                                text=True, timeout=60, stdin=subprocess.DEVNULL)
             assert r.stdout.splitlines() == expected, command
+    finally:
+        for n in nodes:
+            n.close()
+
+
+def test_replacing_a_dead_node(tmp_path):
+    gossip = free_ports(4)
+    nodes = [Member(tmp_path / f"n{i}", f"node{i + 1}", gossip[i], gossip[:1], "-replication-factor", "2") for i in range(4)]
+    first, second, dead, new = nodes
+    confirm, forget, roles, _ = console_steps("how-to/object/replace-node")
+
+    def run(command, expected):
+        env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"], OCACHECLI_ADDR=f"127.0.0.1:{first.grpc_port}")
+        r = subprocess.run(["bash", "-c", command.replace("localhost:9001", first.url(""))], env=env, capture_output=True, text=True, timeout=60)
+        assert r.stdout.splitlines() == expected, (command, r.stderr)
+
+    try:
+        for n in nodes[:3]:
+            n.start()
+        all_see(nodes[:3], active=3)
+        settled(nodes[:3])
+        dead.kill()
+        wait_for(lambda: " down " in members(first)["node3"], 60, "node3 to be down")
+        run(*confirm)
+        run(*forget)
+        new.start()
+        settled([first, second, new])
+        run(*roles)
     finally:
         for n in nodes:
             n.close()

@@ -201,7 +201,8 @@ def test_every_metric_that_is_asked_for_is_exposed(node, path):
     assert len(names) > 10 and not names - exposed(node)
 
 
-@pytest.mark.parametrize("guide", ["reference/object/monitoring", "reference/object/cluster"])
+@pytest.mark.parametrize("guide", ["reference/object/monitoring", "reference/object/cluster", "how-to/object/cluster", "how-to/object/alerts",
+                                   "how-to/object/troubleshoot", "how-to/object/replication-factor", "how-to/object/migrate"])
 def test_every_metric_in_the_guide_is_exposed(node, guide):
     prose = read("docs", f"{guide}.md")
     assert set(re.findall(NAME, prose)) - exposed(node) <= {"ocache_rpc_duration_ms"}

@@ -1,5 +1,6 @@
 """The docs agree with the programs: generated pages, links, flags, messages and examples."""
 
+import json
 import os
 import re
 import shlex
@@ -83,6 +84,20 @@ def test_the_readme_or_an_index_links_to_every_page():
     assert set(PAGES[1:]) - linked == set()
 
 
+def test_the_site_builds_and_its_search_has_every_page(tmp_path):
+    done = run(sys.executable, "-m", "mkdocs", "build", "--strict", "-d", tmp_path, cwd=TOP)
+    assert done.returncode == 0, done.stderr
+    entries = json.loads((tmp_path / "search/search_index.json").read_text())["docs"]
+    indexed = {entry["location"].partition("#")[0] for entry in entries}
+    assert len(indexed) == len(list((TOP / "docs").rglob("*.md")))
+
+
+def test_every_kv_alert_has_a_remedy():
+    alerts = re.findall(r"alert: (\w+)", (TOP / "deploy/kv/alerts.yml").read_text())
+    rows = re.findall(r"^\| `(Orbitkv\w+)`", (TOP / "docs/how-to/kv/alerts.md").read_text(), re.M)
+    assert sorted(rows) == sorted(alerts)
+
+
 def test_named_flags_and_files_exist():
     text = "".join(prose(page) for page in OBJECT_PAGES)
     flags = set(re.findall(r"`-([a-z][a-z0-9-]*)", text)) - {"name", "l", "m", "o", "r"}
@@ -110,11 +125,8 @@ def test_example_command_lines_are_valid(tmp_path):
 
 
 def test_troubleshooting_has_every_alert_and_only_real_messages():
-    page = (
-        (TOP / "docs/reference/object/monitoring.md")
-        .read_text()
-        .split("## The node does not start")[1]
-    )
+    folder = TOP / "docs/how-to/object"
+    page = (folder / "troubleshoot.md").read_text() + (folder / "alerts.md").read_text()
     rules = yaml.safe_load((TOP / "deploy/prometheus/alerts.yml").read_text())["groups"]
     alerts = {rule["alert"] for group in rules for rule in group["rules"]}
     assert set(re.findall(r"^\| `(Ocache\w+)`", page, re.M)) == {a for a in alerts if "Ocache" in a}

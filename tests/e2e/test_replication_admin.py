@@ -313,7 +313,7 @@ def test_a_drain_has_a_bar_and_survives_a_crash(replicas):
 
 
 def test_raising_the_factor_and_replacing_a_disk(replicas):
-    """The procedures of docs/reference/object/cluster.md."""
+    """The procedures of docs/how-to/object."""
     r = replicas(2, 1)
     settled(r.nodes)
     r.write(r.nodes[0], count=60)

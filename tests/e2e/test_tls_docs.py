@@ -1,15 +1,19 @@
-"""docs/reference/object/security.md shows what really happens: every `console` block is run, in order. Only the ports are others than the
+"""docs/how-to/object/secure.md and the tutorial show what really happens: every `console` block is run, in order. Only the ports are others than the
 page's, and a node that the page starts ends the one before it."""
 
 import os
+import re
 import shlex
 import subprocess
+
+import pytest
 
 from cli import clean_env, console_steps, tool
 from harness import wait_for
 
 
-def test_blocks(new_node, tmp_path):
+@pytest.mark.parametrize(("page", "steps"), [("how-to/object/secure", 21), ("start/object-cache", 8)])
+def test_blocks(new_node, tmp_path, page, steps):
     work = tmp_path / "work"
     work.mkdir()
     env = clean_env()
@@ -24,14 +28,14 @@ def test_blocks(new_node, tmp_path):
         return subprocess.run(["bash", "-c", command], cwd=work, env=env, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, timeout=60, stdin=subprocess.DEVNULL).stdout
 
-    assert len(console_steps("reference/object/security")) > 20
-    for command, expected in console_steps("reference/object/security"):
+    assert len(console_steps(page)) >= steps
+    for command, expected in console_steps(page):
         if command.startswith("ocache "):
             if node is not None:
                 assert node.stop() == 0
-            words = shlex.split(command.rstrip("&"))
+            words = shlex.split(re.sub(r":900[01]\b", ":0", command.rstrip("&")))
             assert words[1] == "-disk"
-            files = [w if w.startswith("-") else str(work / w) for w in words[3:]]
+            files = [str(work / w) if (work / w).exists() else w for w in words[3:]]
             node = new_node(*files, directory=work / words[2], wait_ready=False)
             wait_for(lambda: " ready " in node.log(), 60, "readiness")
             continue

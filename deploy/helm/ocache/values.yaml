@@ -2,7 +2,7 @@
 image: {repository: ocache, tag: "", pullPolicy: IfNotPresent}
 imagePullSecrets: []
 
-# Read "Kubernetes" in docs/how-to/object/deploy.md before you lower it.
+# Read "Scale it" in docs/how-to/object/kubernetes.md before you lower it.
 replicas: 3
 # Copies of each value. With 2, a crash of one node loses nothing.
 replicationFactor: 1

@@ -16,7 +16,7 @@ config:
   ORBITKV_LOG_FORMAT: json
   # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.
   # ORBITKV_DEVICES: all
-  # An object cache in which the blocks outlive these nodes (docs/reference/kv/tiers.md).
+  # An object cache in which the blocks outlive these nodes (docs/how-to/kv/shared-tier.md).
   # ORBITKV_SHARED_CACHE: ocache:9000
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token

@@ -1,5 +1,6 @@
 /* The HTTP front end of the service: what its files share. A request becomes one of the
- * service's operations, and what that gives becomes JSON or raw bytes; see docs/object/http.md.
+ * service's operations, and what that gives becomes JSON or raw bytes; see
+ * docs/reference/object/http.md.
  *
  *   http_api.c     routes; which operation a request means
  *   http_put.c     bodies on their way to the put

@@ -1,4 +1,4 @@
-/* The JSON of a batch request (docs/object/http.md). Pure. */
+/* The JSON of a batch request (docs/reference/object/http.md). Pure. */
 #ifndef OC_OBJECT_HTTP_BATCH_PARSE_H
 #define OC_OBJECT_HTTP_BATCH_PARSE_H
 

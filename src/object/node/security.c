@@ -53,7 +53,7 @@ static void warn_plain(const struct oc_security *s, const struct ocache_node_con
 
             (void)snprintf(text, sizeof text,
                            "no TLS on '%.100s': anyone on the network can read and change the "
-                           "traffic%s (docs/object/security.md)",
+                           "traffic%s (docs/how-to/object/secure.md)",
                            addrs[i], s->auth == NULL ? ", and use the cache" : ", tokens included");
             notice(s, text);
             return;

@@ -23,7 +23,7 @@ def test_example(manager, page, capsys, monkeypatch):
 
 def test_the_certificates_of_the_security_page_work(kv):
     (script,) = re.findall(
-        r"```sh\n(.*?)```", (ROOT / "docs/reference/kv/security.md").read_text(), re.S
+        r"```sh\n(.*?)```", (ROOT / "docs/how-to/kv/secure.md").read_text(), re.S
     )
     subprocess.run(["sh", "-ec", script], cwd=kv.directory, check=True, timeout=60)
     files = {"cert": "cache-a.pem", "key": "cache-a.key", "ca": "ca.pem"}

@@ -1,4 +1,4 @@
-"""The two-host commands of docs/start/kv-cache.md, run as printed in two network namespaces."""
+"""The two-host commands of docs/how-to/kv/share.md, run as printed in two network namespaces."""
 
 import os
 import re
@@ -16,7 +16,7 @@ MIB = 1 << 20
 
 
 def printed_commands():
-    text = (ROOT / "docs/start/kv-cache.md").read_text().replace("\\\n", " ")
+    text = (ROOT / "docs/how-to/kv/share.md").read_text().replace("\\\n", " ")
     lines = re.findall(r"^ *orbitkv-cache-manager +(--addr 10\.0\.0\.[12]:.*)$", text, re.MULTILINE)
     assert len(lines) == 2
     return [shlex.split(re.sub(r"--pool-size \S+", "--pool-size 64mb", line)) for line in lines]

@@ -281,7 +281,7 @@ static struct waits save_pairs(unsigned count) {
 }
 
 /* Every round trip is late, since a prompt one earns further waits. The limits are those of
- * docs/kv/pooling.md. */
+ * docs/reference/kv/pooling.md. */
 static void slow_hosts(void) {
     next_chain = FEW;
     sim.extra_delay_ns = (130 + sim_below(70)) * OC_NS_PER_MS;
