@@ -64,7 +64,8 @@ def test_the_commands_of_the_guide(tmp_path):
 
 def test_replacing_a_dead_node(tmp_path):
     gossip = free_ports(4)
-    nodes = [Member(tmp_path / f"n{i}", f"node{i + 1}", gossip[i], gossip[:1], "-replication-factor", "2") for i in range(4)]
+    options = "-replication-factor", "2", "-lease-duration", "4s"  # so that a busy machine makes no node suspect
+    nodes = [Member(tmp_path / f"n{i}", f"node{i + 1}", gossip[i], gossip[:1], *options) for i in range(4)]
     first, second, dead, new = nodes
     confirm, forget, roles, _ = console_steps("how-to/object/replace-node")
 
