@@ -8,7 +8,7 @@ import pytest
 
 TESTS = Path(__file__).resolve().parent
 sys.path[:0] = [str(TESTS), str(TESTS.parents[1] / "python")]
-pytest.register_assert_rewrite("kvharness", "kvplacement", "kvssd", "sharing")
+pytest.register_assert_rewrite("kvharness", "kvpeers", "kvplacement", "kvssd", "sharing")
 
 from kvharness import Deployment  # noqa: E402
 from kvssd import Faults, build_fault_library  # noqa: E402

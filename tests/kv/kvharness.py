@@ -1,7 +1,7 @@
 """Real etcd and manager processes for tests, on free ports.
 
     def test_peer_read(kv):
-        a, b = kv.cluster("a", "b")
+        a, b = kvpeers.join(kv, kv.etcd(), "ab", "ab", *kvpeers.PATIENT)
         keys, data = hashes(4), payload(4 * 256)
         a.connect().namespace("model", 256).save(keys, data)
         a.sync()
@@ -212,7 +212,7 @@ class Manager(Process):
     def __init__(self, directory, name, socket_path, flags, *, host="127.0.0.1", env=None, wrap=()):
         self.name, self.socket, self.host = name, str(socket_path), host
         self.ports_file = directory / f"{name}.ports"
-        self.grpc_port = self.http_port = None
+        self.node_id = self.grpc_port = self.http_port = None
         self.clients = []
         self.credentials = {}  # For request().
         defaults = {
@@ -372,7 +372,9 @@ class Deployment(contextlib.ExitStack):
         if self.transport and not any(str(flag).startswith("--transport") for flag in flags):
             joining.append(f"--transport={self.transport}")
         options["env"] = {**self.transport_env, **options.get("env", {})}
-        return self.manager(*joining, *flags, **options)
+        manager = self.manager(*joining, *flags, **options)
+        manager.node_id = node_id
+        return manager
 
     def cluster(self, *node_ids, etcd=None, flags=()):
         """Managers that are all catalog hosts, with a new etcd unless one is given."""

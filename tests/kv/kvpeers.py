@@ -1,5 +1,6 @@
 """For tests of peers: a requester that speaks the protocol itself, and waits that they share."""
 
+import contextlib
 import functools
 import hashlib
 import importlib.util
@@ -8,17 +9,26 @@ import os
 import socket
 import struct
 import tempfile
+import time
 import uuid
 from pathlib import Path
 
 import grpc
 import h2.connection
 import h2.events
+import pytest
 from kvharness import ROOT, hashes, payload, wait_for
 
 KIB, MIB = 1 << 10, 1 << 20
 Code = grpc.StatusCode
 TRANSPORTS = ("tcp", "shm", "mooncake")
+
+LONG_LEASE = "--membership-ttl-secs=600"
+NO_STALLS = "--peer-stall-ms=30000"
+NO_RETRIES = "--peer-retry-ms=30000"
+# For tests of hits. A process that a busy machine pauses for some seconds then causes no miss,
+# repeats no call, and moves no Mooncake read to TCP.
+PATIENT = (NO_STALLS, NO_RETRIES, LONG_LEASE)
 
 
 @functools.cache
@@ -149,15 +159,76 @@ def restored(blocks, keys):
     return bytes(out[: blocks.restore(keys, out) * blocks.block_bytes])
 
 
-def eventually_restored(blocks, keys, data):
-    """A loaded machine can stall a peer for 200 ms, which is a miss. Wrong bytes fail at once."""
+def wait_members(*managers):
+    """Waits until each is ready and sees the current registration of all the others."""
 
-    def complete():
-        got = restored(blocks, keys)
-        assert got == data[: len(got)]
-        return len(got) == len(data)
+    def seen_by(manager):
+        members = json.loads(manager.get("/status")[1])["cluster"]["members"]
+        return {(member["node_id"], member["epoch"]) for member in members}
 
-    wait_for(complete, "the whole prefix")
+    def agree():
+        current = {(m.node_id, m.metric("orbitkv_membership_epoch")) for m in managers}
+        return all(m.is_ready() and current <= seen_by(m) for m in managers)
+
+    wait_for(agree, "the members to see each other")
+
+
+def join(kv, etcd, node_ids, catalog_nodes, *flags, **options):
+    """Starts members, and returns them once they see each other."""
+    managers = [kv.member(etcd, node, catalog_nodes, *flags, **options) for node in node_ids]
+    wait_members(*managers)
+    return managers
+
+
+def wait_readable(source, requester, transport=None):
+    """Waits until the requester trusts the source, and reads from it through `transport`.
+
+    Each probe leaves a block of 64 KiB in both pools, and counts as a fetch.
+    """
+
+    def probe():
+        return requester.post(f"/cache/probe?node={source.node_id}")[0] == 200
+
+    def probe_uses_transport():
+        before = moved(requester, transport)
+        if probe() and moved(requester, transport) > before:
+            return True
+        time.sleep(0.2)  # A fallback to TCP lasts 5 s, in which probes must not fill the pools.
+        return False
+
+    wait_for(probe_uses_transport if transport else probe, f"a probe of {source.node_id}")
+
+
+@contextlib.contextmanager
+def skipped_if(disturbed, reason):
+    """Reports a failed assertion as a skip if disturbed() is true.
+
+    It is only for a time limit of the manager that the test needs, or that no option raises.
+    """
+    try:
+        yield
+    except AssertionError:
+        if disturbed():
+            pytest.skip(f"the machine is too busy: {reason}")
+        raise
+
+
+def slower_than(seconds):
+    """A condition that is true once this time has passed."""
+    deadline_s = time.monotonic() + seconds
+    return lambda: time.monotonic() > deadline_s
+
+
+def assert_readable(source, requester, keys, data):
+    """Restores once, for a requester that keeps the default stall time because a test needs it."""
+    blocks = requester.connect().namespace("model", len(data) // len(keys))
+    stalls = functools.partial(requester.metric, "orbitkv_peer_stalls_total")
+    before = stalls()
+    wait_readable(source, requester)
+    got = restored(blocks, keys)
+    assert data.startswith(got)
+    with skipped_if(lambda: stalls() > before, "a healthy peer stalled"):
+        assert len(got) == len(data)
 
 
 def empty_pool(manager):
@@ -171,15 +242,9 @@ def empty_pool(manager):
 
 
 def count_remote_hits(manager, blocks, keys, count):
-    """Restores `count` blocks as remote hits. Those that arrive after a stall are local hits."""
-
-    def counted():
-        empty_pool(manager)
-        whole = len(restored(blocks, keys)) == count * blocks.block_bytes
-        hits = manager.metric("orbitkv_cache_tier_block_requests_total", tier="remote")
-        return whole and hits >= count
-
-    wait_for(counted, "remote hits")
+    """Restores `count` blocks, which must be the manager's first remote hits."""
+    assert len(restored(blocks, keys)) == count * blocks.block_bytes
+    assert manager.metric("orbitkv_cache_tier_block_requests_total", tier="remote") == count
 
 
 def wait_idle(*managers):
@@ -195,12 +260,8 @@ def moved(manager, transport):
 
 
 def assert_moved(manager, transport, nbytes):
-    """A stall of seconds fails a Mooncake read, and TCP then brings the blocks."""
     assert sum(moved(manager, any_one) for any_one in TRANSPORTS) == nbytes
-    failed = transport == "mooncake" and manager.metric(
-        "orbitkv_remote_fetch_total", status="error"
-    )
-    assert moved(manager, transport) == nbytes or failed
+    assert moved(manager, transport) == nbytes
 
 
 def new_chain(source, count=4, block_bytes=KIB):
@@ -213,17 +274,17 @@ def new_chain(source, count=4, block_bytes=KIB):
     return keys, data
 
 
+def read_new_chain(source, requester, count=4, block_bytes=KIB):
+    keys, data = new_chain(source, count, block_bytes)
+    assert restored(requester.connect().namespace("model", block_bytes), keys) == data
+
+
 def read_through(transport, source, requester, count=4, block_bytes=KIB):
-    """Returns once this transport has brought a whole new chain."""
-    blocks = requester.connect().namespace("model", block_bytes)
-
-    def brings_all():
-        before = moved(requester, transport)
-        keys, data = new_chain(source, count, block_bytes)
-        eventually_restored(blocks, keys, data)
-        return moved(requester, transport) - before >= len(data)
-
-    wait_for(brings_all, f"a read through {transport}")
+    """One restore must bring a whole new chain through this transport."""
+    wait_members(source, requester)
+    before = moved(requester, transport)
+    read_new_chain(source, requester, count, block_bytes)
+    assert moved(requester, transport) - before >= count * block_bytes
 
 
 def leave_holding(transport, source, requester):
@@ -234,7 +295,7 @@ def leave_holding(transport, source, requester):
         return source.metric("orbitkv_transport_granted_bytes_total", transport=transport)
 
     def attempt():
-        read_through(transport, source, requester)
+        wait_readable(source, requester, transport)
         requester.wait_metric("orbitkv_transfer_completion_outstanding", 0)
         keys, data = new_chain(source)
         wait_for(lambda: blocks.lookup(keys) == len(keys), "the catalog to list the blocks")

@@ -4,10 +4,12 @@ import subprocess
 from pathlib import Path
 
 from kvharness import manager_binary, mooncake_env
-from kvpeers import KIB, MIB, read_through, wait_idle
+from kvpeers import KIB, MIB, read_through, wait_idle, wait_readable
 
 HOST = "192.0.2.1"
 FLAGS = ("--membership-ttl-secs=3600", "--pool-size=16mb", "--http-remote-admin")
+# The emulated machine is slow.
+FLAGS += ("--peer-stall-ms=600000", "--peer-retry-ms=600000", "--peer-progress-timeout-ms=600000")
 
 
 def packets(device):
@@ -31,6 +33,7 @@ def test_blocks_move_over_the_chosen_device(kv):
 
     assert a.stop() == 0
     a.start()
+    wait_readable(a, b, "mooncake")
     read_through("mooncake", a, b)
 
     c = member(kv, etcd, "c", "--transport=mooncake", MC_FORCE_TCP="1")

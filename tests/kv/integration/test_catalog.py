@@ -7,13 +7,13 @@ import struct
 import grpc
 import pytest
 from kvharness import DEADLINE_S, hashes, wait_for
+from kvpeers import LONG_LEASE, PATIENT, join, wait_members
 
 from orbitkv import Chain, Keys
 
 BLOCK_BYTES = 256
 HOSTS = ("a", "b")
 MEMBERS = "/orbitkv/v1/orbitkv/members/"
-LONG_LEASE = "--membership-ttl-secs=600"
 REPLICAS = "orbitkv_catalog_block_owners"
 SNAPSHOTS = "orbitkv_inventory_snapshots_started_total"
 LOOKUP_RPCS = "orbitkv_candidate_lookup_rpcs_total"
@@ -27,8 +27,12 @@ def save(manager, keys):
     blocks_of(manager).save(keys, bytes(len(keys) * BLOCK_BYTES))
 
 
+def assert_found(manager, keys):
+    assert blocks_of(manager).lookup(keys) == len(keys)
+
+
 def wait_found(manager, keys):
-    """A lookup may give up on a slow host, so it is repeated."""
+    """For a reader that gives up on a slow host, or a catalog that cannot be synced."""
     blocks = blocks_of(manager)
     wait_for(lambda: blocks.lookup(keys) == len(keys), f"{len(keys)} blocks to be found")
 
@@ -44,11 +48,15 @@ def revoke(etcd, node_id):
 class Cluster:
     """Catalog hosts a and b, and two managers that only store blocks."""
 
-    def __init__(self, kv, *owner_flags):
+    def __init__(self, kv, *owner_flags, reader_flags=PATIENT):
         self.etcd = kv.etcd()
-        self.hosts = self.a, self.b = kv.cluster(*HOSTS, etcd=self.etcd, flags=[LONG_LEASE])
+        self.hosts = self.a, self.b = kv.cluster(*HOSTS, etcd=self.etcd, flags=PATIENT)
         self.owner = kv.member(self.etcd, "owner", HOSTS, LONG_LEASE, *owner_flags)
-        self.reader = kv.member(self.etcd, "reader", HOSTS, LONG_LEASE)
+        self.reader = kv.member(self.etcd, "reader", HOSTS, *reader_flags)
+        self.wait_members()
+
+    def wait_members(self):
+        wait_members(*self.hosts, self.owner, self.reader)
 
     def publish(self, keys):
         """Saves the keys one by one. Returns those that a and those that b has listed."""
@@ -73,8 +81,8 @@ def test_hosts_divide_the_shards_and_follow_an_owner(kv):
         listed = [m.metric(REPLICAS, shard=shard) > 0 for m in (c.a, c.b, c.owner)]
         assert listed in ([True, False, False], [False, True, False])
     assert c.owner.metric("orbitkv_inventory_records_sent_total") <= 500
-    wait_found(c.reader, keys)
-    wait_found(c.a, keys)
+    assert_found(c.reader, keys)
+    assert_found(c.a, keys)
 
     assert c.owner.post("/cache/memory/cleanup")[0] == 200
     c.owner.sync()
@@ -83,7 +91,7 @@ def test_hosts_divide_the_shards_and_follow_an_owner(kv):
 
 def test_a_host_feeds_and_reads_its_own_shards_without_grpc(kv):
     etcd = kv.etcd()
-    host, owner = (kv.member(etcd, node_id, ["a"], LONG_LEASE) for node_id in ("a", "owner"))
+    host, owner = join(kv, etcd, ["a", "owner"], ["a"], *PATIENT)
     save(host, hashes(20, "own"))
     save(owner, hashes(30))
     host.sync()
@@ -91,7 +99,7 @@ def test_a_host_feeds_and_reads_its_own_shards_without_grpc(kv):
     assert host.metric(REPLICAS) == 50
     assert blocks_of(host).lookup(hashes(30)) == 30
     assert host.metric(LOOKUP_RPCS) == 0
-    wait_found(owner, hashes(20, "own"))
+    assert_found(owner, hashes(20, "own"))
 
 
 @pytest.mark.parametrize("end", ["stop", "kill", "lease"])
@@ -113,7 +121,8 @@ def test_an_idle_owner_repairs_a_host_that_comes_back(kv, end):
         c.b.start()
     c.owner.wait_metric("orbitkv_inventory_snapshots_completed_total", completed + 1)
     assert c.b.metric(REPLICAS) == listed > 0
-    wait_found(c.reader, keys)
+    c.wait_members()
+    assert_found(c.reader, keys)
 
 
 def test_an_owner_that_registers_again_keeps_its_blocks_findable(kv):
@@ -121,14 +130,15 @@ def test_an_owner_that_registers_again_keeps_its_blocks_findable(kv):
     keys = hashes(100)
     save(c.owner, keys)
     c.owner.sync()
-    wait_found(c.reader, keys)
+    assert_found(c.reader, keys)
 
     revoke(c.etcd, "owner")
     for host in c.hosts:
         host.wait_metric("orbitkv_catalog_sweep_removed_nodes_total", 1)
     wait_replicas(c.hosts, 100)
     blocks, out = blocks_of(c.reader), bytearray(100 * BLOCK_BYTES)
-    wait_for(lambda: blocks.restore(keys, out) == 100, "a restore from the new incarnation")
+    c.wait_members()
+    assert blocks.restore(keys, out) == 100
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
@@ -137,7 +147,7 @@ def test_an_owner_that_leaves_is_forgotten(kv, end):
     keys = hashes(100)
     save(c.owner, keys)
     c.owner.sync()
-    wait_found(c.reader, keys)
+    assert_found(c.reader, keys)
 
     if end == "stop":
         assert c.owner.stop() == 0
@@ -147,7 +157,8 @@ def test_an_owner_that_leaves_is_forgotten(kv, end):
     for host in c.hosts:
         host.wait_metric("orbitkv_catalog_metadata_bytes", 0)
     blocks = blocks_of(c.reader)
-    wait_for(lambda: blocks.lookup(keys) == 0, "the cached candidates to be ignored")
+    c.reader.wait_metric("orbitkv_membership_members", 3)
+    assert blocks.lookup(keys) == 0, "the cached candidates are ignored"
 
 
 def test_a_snapshot_repairs_a_journal_overflow(kv):
@@ -167,7 +178,7 @@ def test_a_snapshot_repairs_a_journal_overflow(kv):
     c.owner.sync()
     resident = c.owner.metric("orbitkv_cache_resident_blocks")
     assert c.a.metric(REPLICAS) + c.b.metric(REPLICAS) == resident < 20000
-    wait_found(c.reader, [key for key in hashes(1000, 19) if blocks.lookup([key])])
+    assert_found(c.reader, [key for key in hashes(1000, 19) if blocks.lookup([key])])
 
 
 def test_an_absent_host_loses_only_its_shards_until_it_returns(kv):
@@ -175,7 +186,7 @@ def test_an_absent_host_loses_only_its_shards_until_it_returns(kv):
     on_a, on_b = c.publish(hashes(16))
     assert c.b.stop() == 0
 
-    wait_found(c.reader, on_a)
+    assert_found(c.reader, on_a)
     assert blocks_of(c.reader).lookup(on_b) == 0
     status, text = c.owner.post("/cache/sync")
     assert (status, "'b' is absent" in text) == (503, True)
@@ -183,11 +194,13 @@ def test_an_absent_host_loses_only_its_shards_until_it_returns(kv):
     c.reader.sync()  # it has nothing that b would list
 
     c.b.start()
-    wait_found(c.reader, on_b)
+    c.wait_members()
+    c.owner.sync()
+    assert_found(c.reader, on_b)
 
 
 def test_a_stopped_host_holds_up_only_its_own_lookups(kv):
-    c = Cluster(kv)
+    c = Cluster(kv, reader_flags=[LONG_LEASE])
     on_a, on_b = c.publish(hashes(16))
     blocks = blocks_of(c.reader)
     c.b.pause()

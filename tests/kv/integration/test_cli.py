@@ -12,7 +12,7 @@ import threading
 
 import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, payload, wait_for
-from kvpeers import count_remote_hits, registration
+from kvpeers import PATIENT, count_remote_hits, join, registration
 
 TRACE = [[1, 2, 3], [1, 2, 4, 5], [], [9, 2], [1, 2, 4]]  # 12 blocks, of which 2 + 3 hit
 LINES = [json.dumps({"timestamp": 0, "hash_ids": ids}) for ids in TRACE]
@@ -65,7 +65,7 @@ def joined(kv, *node_ids, catalog_nodes):
 
 
 def test_status_shows_every_member_and_where_hits_came_from(kv):
-    _, (a, b) = joined(kv, "a", "b", catalog_nodes=["a"])
+    a, b = join(kv, kv.etcd(), "ab", ["a"], *PATIENT)
     keys, data = hashes(4), payload(4 * 256)
     a.connect().namespace("model", 256).save(keys[:3], data[:768])
     a.sync()

@@ -3,7 +3,7 @@
 import time
 
 from kvharness import hashes, payload, wait_for
-from kvpeers import assert_moved
+from kvpeers import NO_RETRIES, NO_STALLS, PATIENT, assert_moved, wait_members
 
 import orbitkv
 
@@ -36,13 +36,17 @@ class Engine:
 
 def test_remote_restore_then_local_restore_without_etcd(kv, transport):
     etcd = kv.etcd()
-    a, b = kv.cluster("cache-a", "cache-b", etcd=etcd)
+    nodes = ["cache-a", "cache-b"]
+    a = kv.member(etcd, "cache-a", nodes, *PATIENT)
+    b = kv.member(etcd, "cache-b", nodes, NO_STALLS, NO_RETRIES)  # Its lease is to run out.
+    wait_members(a, b)
     source, consumer = Engine(a), Engine(b)
     keys, data = hashes(BLOCKS), payload(TOTAL_BYTES)
 
     source.pages[:] = data
     assert source.save(keys) == BLOCKS
-    wait_for(lambda: consumer.load(keys) == BLOCKS, "all blocks to be restored", 30)
+    a.sync()
+    assert consumer.load(keys) == BLOCKS
     assert consumer.pages == data
     fetched = b.metric("orbitkv_remote_fetch_bytes_total")
     assert fetched >= TOTAL_BYTES

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvharness import hashes, payload, wait_for
-from kvpeers import eventually_restored, restored
+from kvpeers import LONG_LEASE, NO_RETRIES, NO_STALLS, PATIENT, join, restored, wait_members
 from kvssd import empty_pool, record, ssd, wait_idle
 
 import orbitkv
@@ -31,7 +31,7 @@ def is_absent(blocks, keys=KEYS):
 
 
 def drop_confirmed(blocks):
-    """On a loaded machine, a member can miss the deadline of a call."""
+    """Calls to a restarted member fail until the pause after the last refused connection ends."""
 
     def confirmed():
         try:
@@ -85,21 +85,17 @@ def test_a_drop_without_a_manager_is_an_error(manager):
 
 def test_a_drop_overtakes_saves_fetches_reads_and_writes(kv, tmp_path, faults):
     etcd = kv.etcd()
-    a = kv.member(etcd, "a", ["b"], *ssd(tmp_path / "a"), env=faults.env, start=False)
-    b = kv.member(etcd, "b", ["b"], *ssd(tmp_path / "b"))
+    a = kv.member(etcd, "a", ["b"], *ssd(tmp_path / "a"), *PATIENT, env=faults.env, start=False)
+    b = kv.member(etcd, "b", ["b"], *ssd(tmp_path / "b"), *PATIENT)
     assert model(a.start()).save(KEYS, OLD) == 8
     empty_pool(a)
+    wait_members(a, b)
     a.sync()
     # A fetch at b waits for a read at a. So does a query at a.
     faults.on("stall_read")
-    at_a, at_b, queries = model(a), model(b), []
-
-    def fetching():
-        queries[:] = [at_b.start_query(KEYS)]
-        queries[0].wait(0.1)
-        return a.metric("orbitkv_ssd_prefetch_inflight") > 0
-
-    wait_for(fetching, "the fetch to reach the disk")
+    at_a, at_b = model(a), model(b)
+    queries = [at_b.start_query(KEYS)]
+    wait_for(lambda: a.metric("orbitkv_ssd_prefetch_inflight"), "the fetch to reach the disk")
     queries.append(at_a.start_query(KEYS))
     # A save of unregistered memory moves its data in wait(), and another has only its first slot.
     late_keys, split_keys = hashes(8, "late"), hashes(1, "split")
@@ -107,8 +103,8 @@ def test_a_drop_overtakes_saves_fetches_reads_and_writes(kv, tmp_path, faults):
     split = b.connect().namespace("split", [1, 1])
     assert split.start_save(split_keys, orbitkv.Layout([orbitkv.Piece(b"o", 1)]), [0]).wait() == 1
 
-    drop_confirmed(model(b))
-    drop_confirmed(split)
+    model(b).drop()
+    split.drop()
     faults.off()
     assert [query.wait() for query in queries] == [0, 0]
     assert late.wait() == 0
@@ -125,10 +121,11 @@ def test_a_drop_overtakes_saves_fetches_reads_and_writes(kv, tmp_path, faults):
             assert manager.metric("orbitkv_cache_resident_blocks") == 0
             manager.wait_metric(ON_SSD, 0)
 
+    wait_members(a, b)
     assert model(a).save(KEYS, NEW) == 8
     empty_pool(a)
     a.sync()
-    eventually_restored(model(b), KEYS, NEW)
+    assert restored(model(b), KEYS) == NEW
 
 
 def test_a_drop_waits_for_a_write_that_it_overtook(kv, disk, faults):
@@ -173,11 +170,13 @@ def test_a_directory_that_cannot_record_a_drop_loses_its_blocks(kv, disk):
 
 def test_a_manager_that_was_down_drops_before_it_serves(kv, disk):
     etcd = kv.etcd()
-    a, b = kv.member(etcd, "a", ["a"]), kv.member(etcd, "b", ["a"], *ssd(disk))
+    a, b = kv.member(etcd, "a", ["a"], *PATIENT), kv.member(etcd, "b", ["a"], *ssd(disk), *PATIENT)
+    wait_members(a, b)
     assert model(b).save(KEYS, OLD) == model(b, "other").save(KEYS, OLD) == 8
     wait_idle(b)
     assert b.stop() == 0
-    drop_confirmed(model(a))
+    a.wait_metric("orbitkv_membership_members", 1)
+    model(a).drop()
     assert is_absent(model(b.start(ready=False)))
     b.wait_until(b.is_ready, "b to be ready")
     assert is_absent(model(b))
@@ -186,13 +185,17 @@ def test_a_manager_that_was_down_drops_before_it_serves(kv, disk):
     # A manager without an SSD forgets the drop, and learns it again.
     assert a.stop() == 0
     assert model(b).save(KEYS, NEW) == 8
-    eventually_restored(model(a.start()), KEYS, NEW)
+    logged = len(a.log())
+    wait_members(a.start(), b)
+    wait_for(lambda: "another manager has dropped" in a.log()[logged:], "a to learn of the drop")
+    b.sync()
+    assert restored(model(a), KEYS) == NEW
 
 
 def test_a_killed_member_serves_its_ssd_while_its_old_lease_lasts(kv, disk):
     etcd, key = kv.etcd(), "/orbitkv/v1/orbitkv/members/b"
-    flags = [*ssd(disk), f"--addr=127.0.0.1:{kv.reserve_port()}", "--membership-ttl-secs=600"]
-    a, b = kv.member(etcd, "a", ["a"], flags[-1]), kv.member(etcd, "b", ["a"], *flags)
+    flags = [*ssd(disk), f"--addr=127.0.0.1:{kv.reserve_port()}", *PATIENT]
+    a, b = kv.member(etcd, "a", ["a"], *PATIENT), kv.member(etcd, "b", ["a"], *flags)
     for name in ("model", "other", "third"):
         assert model(b, name).save(KEYS, OLD) == 8
     wait_idle(b)
@@ -204,7 +207,9 @@ def test_a_killed_member_serves_its_ssd_while_its_old_lease_lasts(kv, disk):
     b.start(ready=False)
     assert model(b, "new").save(KEYS, NEW) == 8
     assert restored(model(b, "new"), KEYS) == NEW
-    eventually_restored(model(b, "other"), KEYS, OLD)
+    other = model(b, "other")
+    wait_for(lambda: other.lookup(KEYS), "b to learn of the drops and serve its SSD")
+    assert restored(other, KEYS) == OLD
     assert is_absent(model(b))
     drop_confirmed(model(a, "third"))
     assert is_absent(model(b, "third"))
@@ -213,15 +218,17 @@ def test_a_killed_member_serves_its_ssd_while_its_old_lease_lasts(kv, disk):
     assert etcd.entries(key)[key] == old
 
     etcd.call("lease/revoke", ID=old["lease"])
-    b.wait_until(b.is_ready, "b to join")
-    eventually_restored(model(a, "other"), KEYS, OLD)
+    wait_members(a, b)
+    b.sync()
+    assert restored(model(a, "other"), KEYS) == OLD
 
 
 def test_a_manager_that_does_not_answer_is_named_and_drops_later(kv):
-    a, b = kv.cluster("a", "b", flags=["--membership-ttl-secs=120"])
+    a, b = join(kv, kv.etcd(), "ab", "ab", NO_STALLS, LONG_LEASE)
+    a.sync()
     assert model(b).save(KEYS, OLD) == 8
     b.sync()
-    eventually_restored(model(a), KEYS, OLD)
+    assert restored(model(a), KEYS) == OLD
     b.pause()
     with pytest.raises(orbitkv.Error, match=r"not yet confirmed by: b$"):
         model(a).drop()
@@ -251,9 +258,10 @@ def test_a_drop_beats_an_earlier_one_from_a_clock_that_is_ahead(kv, disk):
     b = kv.member(etcd, "b", ["b"], *ssd(disk), ttl)
     assert model(b).save(KEYS, OLD) == 8
     b.pause()  # So a does not know b's epoch when it chooses its own.
-    a = kv.member(etcd, "a", ["b"], ttl)
+    a = kv.member(etcd, "a", ["b"], ttl, NO_RETRIES)
     with ThreadPoolExecutor() as pool:
         reply = pool.submit(a.post, "/cache/drop?namespace=all")
         wait_for(lambda: "dropping blocks" in a.log(), "the drop to begin")
         b.resume()
-    assert reply.result()[0] == 503 or is_absent(model(b))  # 503: b was paused for too long.
+    assert reply.result()[0] == 200
+    assert is_absent(model(b))

@@ -18,7 +18,7 @@ from types import SimpleNamespace
 import pytest
 from fakegpu import Driver, build_driver, compile_c
 from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
-from kvpeers import assert_moved, empty_pool
+from kvpeers import PATIENT, assert_moved, empty_pool, wait_members
 from test_cli import problems, run, warnings
 from test_manager import flip_a_pool_byte
 
@@ -594,8 +594,8 @@ def test_an_abort_at_any_point_releases_the_lease(site):
 
 def two_engines(site, catalog, **shape):
     etcd = site.kv.etcd()
-    ttl = "--membership-ttl-secs=120"
-    a, b = (site.manager(ttl, etcd=etcd, node=(node, catalog)) for node in "ab")
+    a, b = (site.manager(*PATIENT, etcd=etcd, node=(node, catalog)) for node in "ab")
+    wait_members(a, b)
     return etcd, a, b, Engine(a, **shape), Engine(b, gpu=1, **shape)
 
 
@@ -604,12 +604,15 @@ def test_peer_gate(site, transport):
     etcd, a, b, here, there = two_engines(site, ["a"], count=4, layers=1)
     keys, data = hashes(4), payload(4 * KIB)
     assert here.save(keys, data) == 4
-    wait_for(lambda: there.load(keys) == 4, "the blocks to be fetched")
+    a.sync()
+    assert there.load(keys) == 4
     assert there.pages.read() == data
     assert_moved(b, transport, len(data))
 
     empty_pool(a)
-    wait_for(lambda: here.load(keys) == 4, "the blocks to come back")
+    a.sync()
+    b.sync()
+    assert here.load(keys) == 4
     assert here.pages.read() == data
     assert a.metric("orbitkv_remote_fetch_bytes_total") == len(data)
 
@@ -625,10 +628,11 @@ def test_peer_gate(site, transport):
 
 
 def test_process_gate(site, transport):
-    etcd, _, b, source, consumer = two_engines(site, ["a", "b"], count=32, layers=1, piece=256)
+    etcd, a, b, source, consumer = two_engines(site, ["a", "b"], count=32, layers=1, piece=256)
     keys, data = hashes(32), payload(32 * 256)
     assert source.save(keys, data) == 32
-    wait_for(lambda: consumer.load(keys) == 32, "all blocks to be restored")
+    a.sync()
+    assert consumer.load(keys) == 32
     assert consumer.pages.read() == data
     fetched = b.metric("orbitkv_remote_fetch_bytes_total")
     assert fetched >= len(data)

@@ -10,17 +10,24 @@ import pytest
 from kvharness import hashes, manager_binary, payload, request, wait_for
 from kvpeers import (
     KIB,
+    LONG_LEASE,
     MIB,
+    PATIENT,
     Code,
     Requester,
-    eventually_restored,
+    assert_readable,
+    join,
     new_chain,
+    read_new_chain,
     restored,
+    skipped_if,
+    slower_than,
     wait_idle,
+    wait_members,
+    wait_readable,
 )
 from kvssd import empty_pool, ssd, tiers
 
-LONG_LEASE = "--membership-ttl-secs=600"
 RECORDS = "orbitkv_transfer_completion_outstanding"
 WINDOWS = "orbitkv_transfer_windows_opened_total"
 
@@ -30,11 +37,7 @@ def model(manager, block_bytes=KIB):
 
 
 def members(kv, etcd, names, catalog_nodes, *flags):
-    return [kv.member(etcd, name, catalog_nodes, LONG_LEASE, *flags) for name in names]
-
-
-def errors(manager):
-    return manager.metric("orbitkv_remote_fetch_total", status="error")
+    return join(kv, etcd, names, catalog_nodes, *PATIENT, *flags)
 
 
 def test_the_default_lease_and_catalog_budget(kv):
@@ -83,7 +86,7 @@ def test_etcd_sees_no_block_and_no_lookup(kv):
         return sum(map(int, counts))
 
     before = calls()
-    eventually_restored(model(b), *new_chain(a, 300))
+    read_new_chain(a, b, 300)
     assert restored(model(b), hashes(4, "absent")) == b""
     assert calls() == before > 0
 
@@ -100,7 +103,7 @@ def test_a_fenced_manager_keeps_its_ssd_and_a_new_cluster_name_replaces_the_plac
     assert tiers(old)["ssd"] == 4
 
     a, b = members(kv, etcd, "ab", ["a", "b"], "--cluster-name=second")
-    eventually_restored(model(b), *new_chain(a))
+    read_new_chain(a, b)
     assert restored(model(b), keys) == b""
     assert not old.is_ready()
 
@@ -109,30 +112,34 @@ def test_a_fenced_manager_keeps_its_ssd_and_a_new_cluster_name_replaces_the_plac
 def test_cached_candidates_need_no_catalog_host(kv, fault):
     host, owner, reader = members(kv, kv.etcd(), ["host", "owner", "reader"], ["host"])
     blocks = model(reader)
-
-    def restores_in_time():
-        """On a loaded machine, the candidates can expire first."""
-        (keys, data), (cold, _) = new_chain(owner), new_chain(owner)
-        wait_for(lambda: blocks.lookup(keys) == len(keys), "the catalog to list the blocks")
-        host.stop() if fault == "absent" else host.pause()
-        got = restored(blocks, keys)
-        assert data.startswith(got) and restored(blocks, cold) == b""
-        host.start() if fault == "absent" else host.resume()
-        wait_for(lambda: owner.post("/cache/sync")[0] == 200, "the host to return")
-        return got == data
-
-    wait_for(restores_in_time, "a restore without the catalog")
+    (keys, data), (cold, _) = new_chain(owner), new_chain(owner)
+    is_late = slower_than(2)  # Candidates are cached for 5 s.
+    assert blocks.lookup(keys) == len(keys)
+    host.stop() if fault == "absent" else host.pause()
+    late = is_late()
+    with skipped_if(lambda: late, "the candidates expired"):
+        assert restored(blocks, keys) == data
+    if fault == "absent":
+        assert restored(blocks, cold) == b""
+        host.start()
+    else:
+        host.resume()
+    wait_members(host, owner)
+    owner.sync()
 
 
 def test_a_repaired_catalog_does_not_bring_back_lost_blocks(kv):
     etcd = kv.etcd()
     lost = kv.member(etcd, "lost", ["host"], LONG_LEASE, "--drain-timeout-secs=0")
     host, kept, reader = members(kv, etcd, ["host", "kept", "reader"], ["host"])
-    chain, (gone, _) = new_chain(kept), new_chain(lost)
+    wait_members(host, lost)
+    (keys, data), (gone, _) = new_chain(kept), new_chain(lost)
     assert host.stop() == lost.stop() == 0
     host.start()
-    lost.start().sync()
-    eventually_restored(model(reader), *chain)
+    wait_members(host, kept, reader, lost.start())
+    lost.sync()
+    kept.sync()
+    assert restored(model(reader), keys) == data
     assert (model(reader).lookup(gone), restored(model(reader), gone)) == (0, b"")
 
 
@@ -152,10 +159,9 @@ def test_lookups_share_one_channel_and_each_shard_has_gauges(kv):
     blocks, seen = model(reader), set()
     for _ in range(5):
         keys, _data = new_chain(owner, 300)
-        wait_for(lambda k=keys: blocks.lookup(k) == len(k), "the catalog to list the blocks")
+        assert blocks.lookup(keys) == len(keys)
         seen |= connections(reader, host.grpc_port)
-    failed = reader.metric("orbitkv_candidate_lookup_rpcs_total", result="timeout")
-    assert len(seen) == 1 or failed
+    assert len(seen) == 1
     for gauge in ("metadata_bytes", "store_entries", "block_owners"):
         assert all(host.metric(f"orbitkv_catalog_{gauge}", shard=shard) for shard in range(16))
 
@@ -173,35 +179,37 @@ def test_a_snapshot_that_cannot_commit_shows_in_the_counters(kv):
 
 
 def query_together(requester, source, count):
-    """Runs queries for different blocks of the source, whose fetches overlap. Stops the source."""
+    """Stops the source, and starts queries for different blocks of it, whose fetches overlap."""
     blocks, keys = model(requester), new_chain(source, count)[0]
-    wait_for(lambda: blocks.lookup(keys) == count, "the catalog to list the blocks")
+    assert blocks.lookup(keys) == count
     source.pause()
     requester.pause()
     queries = [blocks.start_query([key]) for key in keys]
     requester.resume()
-    assert [query.wait() for query in queries] == [0] * count
+    return queries
 
 
 def test_fetches_reserve_their_tickets_and_then_share_one_window(kv):
     b, a = members(kv, kv.etcd(), "ba", ["b"])
-    query_together(b, a, 70)
-    assert b.metric("orbitkv_transfer_ticket_waits_total") >= 70 - 64
+    queries = query_together(b, a, 70)
+    b.wait_metric("orbitkv_transfer_ticket_waits_total", 70 - 64)
     a.resume()
-    eventually_restored(model(b), *new_chain(a))
-    assert a.metric(WINDOWS) == 1 or errors(b)
+    assert [query.wait() for query in queries] == [1] * 70
+    for query in queries:
+        query.close()
+    assert a.metric(WINDOWS) == 1
     wait_idle(a, b)
 
 
 def test_a_source_with_64_open_tickets_holds_up_nobody_else(kv):
-    b, a, c = members(kv, kv.etcd(), "bac", ["b"])
+    b, a, c = join(kv, kv.etcd(), "bac", ["b"], LONG_LEASE)
     blocks = model(b)
-    eventually_restored(blocks, *new_chain(a))
+    wait_readable(a, b)  # It opens the window.
     wait_idle(a, b)
     granted = a.metric("orbitkv_transfer_grants_total")
-    query_together(b, a, 70)
+    assert [query.wait() for query in query_together(b, a, 70)] == [0] * 70
     wait_for(lambda: b.metric("orbitkv_transfer_completion_retries_total") >= 64, "the retries")
-    eventually_restored(blocks, *new_chain(c))
+    assert_readable(c, b, *new_chain(c))
     keys, data = hashes(4), payload(4 * KIB)
     assert blocks.save(keys, data) == 4 and restored(blocks, keys) == data
     b.wait_metric(RECORDS, 64)
@@ -213,15 +221,14 @@ def test_a_source_with_64_open_tickets_holds_up_nobody_else(kv):
 def test_the_next_fetches_of_a_long_prefix_start_early(kv):
     b, a = members(kv, kv.etcd(), "ba", ["b"])
     blocks = model(b)
-    eventually_restored(blocks, *new_chain(a))
-    wait_idle(a, b)
     keys, data = new_chain(a, 3 * 128)
-    wait_for(lambda: blocks.lookup(keys) == len(keys), "the catalog to list the blocks")
+    assert blocks.lookup(keys) == len(keys)
     a.pause()
-    assert restored(blocks, keys) == b""
-    assert b.metric(RECORDS) == 3
-    a.resume()
-    eventually_restored(blocks, keys, data)
+    with blocks.start_query(keys) as query:
+        b.wait_metric(RECORDS, 3)
+        a.resume()
+        assert query.wait() == len(keys)
+    assert restored(blocks, keys) == data
     wait_idle(a, b)
 
 
@@ -230,13 +237,13 @@ def test_an_evicted_window_is_refused_and_then_replaced(kv):
     etcd = kv.etcd()
     a, b = members(kv, etcd, "ab", ["a"])
     blocks, (keys, data) = model(b), new_chain(a)
-    eventually_restored(blocks, keys, data)
+    assert restored(blocks, keys) == data
     wait_idle(a, b)
     peer = Requester(kv, etcd, a)
     assert all(peer.try_open() for _ in range(1024))
     assert peer.authorize(peer.ticket(0, 1), keys, KIB) == Code.NOT_FOUND
     opened = a.metric(WINDOWS)
     for _ in range(2):
-        eventually_restored(blocks, *new_chain(a))
-    assert a.metric(WINDOWS) == opened + 1 or errors(b)
+        read_new_chain(a, b)
+    assert a.metric(WINDOWS) == opened + 1
     assert b.metric("orbitkv_remote_misses_total", reason="stale") == 0

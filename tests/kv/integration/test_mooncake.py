@@ -17,21 +17,27 @@ from kvharness import DEADLINE_S, ROOT, mooncake_env, wait_for
 from kvhosts import two_hosts
 from kvpeers import (
     KIB,
+    LONG_LEASE,
     MIB,
-    eventually_restored,
+    NO_STALLS,
+    PATIENT,
+    assert_readable,
+    join,
     leave_holding,
     moved,
     new_chain,
+    read_new_chain,
     read_through,
     registration,
     restored,
     wait_idle,
+    wait_members,
+    wait_readable,
 )
 from kvtls import Pki
 from test_cli import warnings
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
-LONG_LEASE = "--membership-ttl-secs=600"
 
 
 def mooncake_port(manager):
@@ -44,12 +50,12 @@ def test_a_source_fails_in_mid_read(kv, fault):
     here, there = two_hosts(kv)
     with there.entered():
         etcd = kv.etcd("10.0.0.2")
-        b = kv.member(etcd, "b", ["b"], LONG_LEASE, host="10.0.0.2")
+        b = kv.member(etcd, "b", ["b"], LONG_LEASE, "--http-remote-admin", host="10.0.0.2")
     with here.entered():
         a = kv.member(etcd, "a", ["b"], LONG_LEASE, "--http-remote-admin", host="10.0.0.1")
     kv.enter_context(there.entered())
     blocks = b.connect().namespace("model", MIB)
-    read_through("mooncake", a, b)
+    wait_readable(a, b, "mooncake")
     wait_idle(a, b)
     keys, data = new_chain(a, 16, MIB)
     here.run("tc qdisc add dev wire root tbf rate 8mbit burst 64kb latency 20ms")
@@ -64,28 +70,32 @@ def test_a_source_fails_in_mid_read(kv, fault):
     assert restored(blocks, keys) != data
     if fault == "stopped":
         a.resume()
-        eventually_restored(blocks, keys, data)
+        wait_idle(b)
+        assert_readable(a, b, keys, data)
     else:
         etcd.call("lease/revoke", ID=registration(etcd, "a")["lease"])
         with here.entered():
             a.start()
     wait_idle(a, b)
-    read_through("mooncake", a, b)
+    wait_readable(a, b, "mooncake")
 
 
 def test_a_source_that_returns_on_the_same_port_is_opened_anew(kv):
     kv.use("mooncake")
     Path("/proc/sys/net/ipv4/tcp_max_tw_buckets").write_text("0")  # Of this namespace.
     etcd, two_ports = kv.etcd(), {"MC_MIN_RPC_PORT": "18000", "MC_MAX_RPC_PORT": "18001"}
-    a = kv.member(etcd, "a", ["b"], LONG_LEASE, env=two_ports)
-    b = kv.member(etcd, "b", ["b"], LONG_LEASE)
+    a = kv.member(etcd, "a", ["b"], *PATIENT, env=two_ports)
+    b = kv.member(etcd, "b", ["b"], *PATIENT)
     ports = []
     while len(ports) == len(set(ports)):  # The third start at the latest repeats a port.
         if ports:
             assert a.stop() == 0
             a.start()
         ports.append(mooncake_port(a))
-        read_through("mooncake", a, b)
+        wait_members(a, b)
+        # Mooncake may try its connections to the old process. TCP then brings the blocks.
+        read_new_chain(a, b)
+        wait_readable(a, b, "mooncake")
     wait_idle(a, b)
 
 
@@ -110,7 +120,7 @@ def test_a_dead_requesters_hold_stays_and_a_stopping_one_closes_its_own(kv):
     etcd.call("lease/revoke", ID=registration(etcd, "b")["lease"])
     b.start()
     a.wait_metric("orbitkv_transfer_lock_overdue", holds)
-    read_through("mooncake", a, b)
+    wait_readable(a, b, "mooncake")
     a.post("/cache/memory/cleanup")
     a.wait_metric("orbitkv_pool_pinned_bytes", holds * 4 * KIB)
     assert "a transfer is overdue" in a.log()
@@ -121,7 +131,7 @@ def test_its_ports_answer_only_at_the_managers_address(kv, own, other):
     kv.use("mooncake")
     subprocess.run(["ip", "addr", "add", "fd00::1/64", "dev", "lo", "nodad"], check=True)
     etcd, addr = kv.etcd(), f"--addr=[{own}]:0" if ":" in own else f"--addr={own}:0"
-    a, b = (kv.member(etcd, node, ["a"], addr) for node in "ab")
+    a, b = (kv.member(etcd, node, ["a"], addr, *PATIENT) for node in "ab")
     read_through("mooncake", a, b)
     listeners = subprocess.check_output(["ss", "-Hltn"], text=True)
     ports = re.findall(r" (?:0\.0\.0\.0|\*|\[::\]):(\d+) ", listeners)
@@ -243,8 +253,9 @@ def test_missing_rdma_is_reported_where_it_was_expected(kv, stuck_library, chang
 def stuck_pair(kv, library, fault):
     release, etcd = kv.directory / "release", kv.etcd()
     env = {"LD_LIBRARY_PATH": str(library), "STUCK_FAULT": fault, "STUCK_UNTIL": str(release)}
-    flags = ["--transport=mooncake", "--pool-size=4mb", LONG_LEASE]
-    return *(kv.member(etcd, node, ["a"], *flags, env=env) for node in "ab"), release
+    # A stuck read is given up after the retry time, so that stays at its default.
+    flags = ["--transport=mooncake", "--pool-size=4mb", NO_STALLS, LONG_LEASE]
+    return *join(kv, etcd, "ab", ["a"], *flags, env=env), release
 
 
 def is_settled(requester):
@@ -262,12 +273,11 @@ def test_buffers_stay_owned_until_the_batch_is_freed(kv, stuck_library, fault):
     def gets_stuck():
         """A stall can end a fetch before it has submitted anything."""
         keys, data = new_chain(a, 8, 64 * KIB)
-        assert data.startswith(restored(blocks, keys))
+        assert restored(blocks, keys) == data
         wait_for(lambda: is_settled(b), "the read to be given up")
         return (keys, data) if "outstanding=" in b.log() else None
 
     keys, data = wait_for(gets_stuck, "a READ that stays in flight")
-    eventually_restored(blocks, keys, data)
     assert moved(b, "tcp") >= len(data)
 
     # Every free byte of both pools is reused before the late bytes arrive.
@@ -300,7 +310,7 @@ def test_completed_reads_with_other_bytes_are_discarded(kv, stuck_library):
 def test_a_call_that_blocks_holds_no_buffer_and_no_shutdown(kv, stuck_library):
     a, b, _ = stuck_pair(kv, stuck_library, "open")
     keys, data = new_chain(a)
-    eventually_restored(b.connect().namespace("model", KIB), keys, data)
+    assert restored(b.connect().namespace("model", KIB), keys) == data
     assert moved(b, "tcp") == len(data)
     wait_idle(a, b)
     assert b.stop() == 0
@@ -313,7 +323,7 @@ def test_at_most_1024_requests_are_outstanding_at_a_peer(kv, stuck_library):
         [new_chain(a, 128, 256) for _ in range(12)],
     )
     for keys, _ in chains:
-        wait_for(lambda k=keys: blocks.lookup(k) == len(k), "the catalog to list the blocks")
+        assert blocks.lookup(keys) == len(keys)
     b.pause()  # So that all fetches overlap.
     queries = [blocks.start_query(keys) for keys, _ in chains]
     b.resume()

@@ -7,28 +7,35 @@ import pytest
 from kvharness import hashes, payload, wait_for
 from kvpeers import (
     KIB,
+    LONG_LEASE,
     MIB,
+    PATIENT,
     Code,
     Requester,
     assert_moved,
-    eventually_restored,
+    assert_readable,
+    join,
     registration,
     restored,
+    skipped_if,
     wait_idle,
+    wait_members,
+    wait_readable,
 )
 
 
 def test_peer_gate(kv, transport):
     """Catalog and source control on one endpoint, real bytes, and local loads after fencing."""
     etcd = kv.etcd()
-    a = kv.member(etcd, "a", ["a"], "--transfer-budget=4kb")
-    b = kv.member(etcd, "b", ["a"])
+    a = kv.member(etcd, "a", ["a"], "--transfer-budget=4kb", *PATIENT)
+    b = kv.member(etcd, "b", ["a"], *PATIENT)
+    wait_members(a, b)
     here, there = (m.connect().namespace("model", KIB) for m in (a, b))
     keys, data = hashes(4), payload(4 * KIB)
     peer = Requester(kv, etcd, a)
     here.save(keys, data)
     a.sync()
-    wait_for(lambda: there.lookup(keys) == 4, "the catalog to list the blocks")
+    assert there.lookup(keys) == 4
 
     refused = Code.FAILED_PRECONDITION
     assert peer.authorize(peer.ticket(0, 1), keys, KIB, source=bytes(range(16))) == refused
@@ -64,13 +71,14 @@ def test_peer_gate(kv, transport):
     unknown = peer.pb.Ticket(window=bytes(range(16)), generation=1)
     assert (peer.authorize(unknown, keys, KIB), peer.close(unknown)) == (Code.NOT_FOUND, 0)
 
-    eventually_restored(there, keys, data)
+    assert restored(there, keys) == data
     assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
     assert_moved(b, transport, len(data))
     wait_idle(a, b)
     a.post("/cache/memory/cleanup")
+    a.sync()
     b.sync()
-    eventually_restored(here, keys, data)  # B has advertised what it fetched.
+    assert restored(here, keys) == data  # B has advertised what it fetched.
     assert a.metric("orbitkv_remote_fetch_bytes_total") == len(data)
     assert peer.authorize(peer.ticket(4, 1), keys, KIB) == refused, "equal bytes, but a new copy"
     assert peer.authorize(peer.ticket(4, 2), keys, KIB, first_sequence=9).blocks == 4
@@ -90,7 +98,9 @@ def test_peer_gate(kv, transport):
 def test_garbage_and_silent_requesters_disturb_nobody(kv):
     kv.use("tcp")
     etcd = kv.etcd()
-    a, b = kv.cluster("a", "b", etcd=etcd)
+    a = kv.member(etcd, "a", "ab", LONG_LEASE)  # It revokes unread grants after its retry time.
+    b = kv.member(etcd, "b", "ab", *PATIENT)
+    wait_members(a, b)
     keys, data = hashes(24), payload(24 * MIB)
     blocks = a.connect().namespace("model", MIB)
     for i, key in enumerate(keys):  # One at a time, so that their sequences are in order.
@@ -112,7 +122,7 @@ def test_garbage_and_silent_requesters_disturb_nobody(kv):
         assert peer.read(token, 0, 1, 1, version=2) == b""
         assert a.metric("orbitkv_transfer_reads_refused_total") == 5
         peer.authorize(peer.ticket(1, 1), keys[:1], MIB)  # This one is never read.
-        eventually_restored(b.connect().namespace("model", MIB), keys, data)
+        assert restored(b.connect().namespace("model", MIB), keys) == data
         wait_idle(a, b)
     assert a.metric("orbitkv_transfer_lock_timeouts_total") >= 2
 
@@ -122,36 +132,41 @@ def test_garbage_and_silent_requesters_disturb_nobody(kv):
     [([3], 2500), ([20_001], 300), ([MIB], 40), ([192 * KIB + 1, 5, 70_000], 20)],
 )
 def test_a_prefix_comes_from_the_peer_once(kv, transport, slots, count):
-    a, b = kv.cluster("a", "b")
+    a, b = join(kv, kv.etcd(), "ab", "ab", *PATIENT)
     keys, data = hashes(count), payload(count * sum(slots))
     assert a.connect().namespace("model", slots).save(keys, data) == count
     a.sync()
     blocks = b.connect().namespace("model", slots)
-    wait_for(lambda: blocks.lookup([*keys, b"absent"]) == count, "the lookup")
+    assert blocks.lookup([*keys, b"absent"]) == count
     assert b.metric("orbitkv_remote_fetch_bytes_total") == 0
     with ThreadPoolExecutor(4) as threads:
-        list(threads.map(lambda _: eventually_restored(blocks, keys, data), range(4)))
+        assert all(threads.map(lambda _: restored(blocks, keys) == data, range(4)))
     wait_idle(a, b)
     assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
-    failed = b.metric("orbitkv_remote_fetch_total", status="error")
-    assert a.metric("orbitkv_transfer_sent_bytes_total") == len(data) or failed
     assert_moved(b, transport, len(data))
     assert a.metric("orbitkv_transport_granted_bytes_total", transport=transport) > 0
-    assert a.metric("orbitkv_transfer_windows_opened_total") == 1 or failed
+    assert a.metric("orbitkv_transfer_windows_opened_total") == 1
+    sent = a.metric("orbitkv_transfer_sent_bytes_total")
     a.kill()
     assert restored(blocks, keys) == data
+    with skipped_if(
+        lambda: b.metric("orbitkv_remote_fetch_total", status="cancelled"),
+        "a slow fetch was replaced by smaller ones",
+    ):
+        assert sent == len(data)
 
 
 def test_a_prefix_may_span_peers_and_exceed_the_local_pool(kv):
     etcd = kv.etcd()
-    a, c = (kv.member(etcd, node, ["a", "c"]) for node in "ac")
-    b = kv.member(etcd, "b", ["a", "c"], "--pool-size=4mb")
+    a, c = (kv.member(etcd, node, ["a", "c"], *PATIENT) for node in "ac")
+    b = kv.member(etcd, "b", ["a", "c"], "--pool-size=4mb", *PATIENT)
+    wait_members(a, b, c)
     keys, data = hashes(24), payload(24 * MIB)
     for manager, first, last in ((a, 0, 10), (b, 10, 11), (c, 8, 24)):
         blocks = manager.connect().namespace("model", MIB)
         blocks.save(keys[first:last], data[first * MIB : last * MIB])
         manager.sync()
-    eventually_restored(b.connect().namespace("model", MIB), keys, data)
+    assert restored(b.connect().namespace("model", MIB), keys) == data
     assert a.metric("orbitkv_transfer_sent_bytes_total") >= 8 * MIB
     assert c.metric("orbitkv_transfer_sent_bytes_total") >= 13 * MIB
     wait_idle(a, b, c)
@@ -159,30 +174,29 @@ def test_a_prefix_may_span_peers_and_exceed_the_local_pool(kv):
 
 def test_a_stale_candidate_is_replaced_within_the_query(kv):
     etcd = kv.etcd()
-    a, b = (kv.member(etcd, node, ["b"]) for node in "ab")
+    a, b = join(kv, etcd, "ab", ["b"], *PATIENT)
     here, there = (m.connect().namespace("model", KIB) for m in (a, b))
     keys, data = hashes(4), payload(4 * KIB)
     here.save(keys, data)
     a.sync()
-    wait_for(lambda: there.lookup(keys) == 4, "the blocks to be found")
+    assert there.lookup(keys) == 4
     a.post("/cache/memory/cleanup")
     here.save(keys, data)
     a.sync()
-    eventually_restored(there, keys, data)
+    assert restored(there, keys) == data
     assert b.metric("orbitkv_remote_misses_total", reason="stale") == 0
 
 
 @pytest.mark.parametrize("reason", ["window_timeout", "authorization_timeout", "discovery_timeout"])
 def test_a_stopped_peer_is_a_prompt_miss_and_comes_back(kv, reason):
     etcd, host = kv.etcd(), "a" if reason == "discovery_timeout" else "b"
-    a, b = (kv.member(etcd, node, [host], "--membership-ttl-secs=120") for node in "ab")
+    a, b = join(kv, etcd, "ab", [host], LONG_LEASE)
     here, there = (m.connect().namespace("model", KIB) for m in (a, b))
-    keys, other, data = hashes(4), hashes(4, "other"), payload(4 * KIB)
+    keys, data = hashes(4), payload(4 * KIB)
     here.save(keys, data)
-    here.save(other, data)
     a.sync()
     if reason == "authorization_timeout":
-        eventually_restored(there, other, data)
+        wait_readable(a, b)  # It opens the window.
     before = b.metric("orbitkv_remote_misses_total", reason=reason)
     a.pause()
     started = time.monotonic()
@@ -192,14 +206,15 @@ def test_a_stopped_peer_is_a_prompt_miss_and_comes_back(kv, reason):
     if reason == "authorization_timeout":
         wait_for(lambda: b.metric("orbitkv_transfer_completion_retries_total"), "a repeated close")
     a.resume()
-    eventually_restored(there, keys, data)
+    wait_idle(b)
+    assert_readable(a, b, keys, data)
     wait_idle(a, b)
 
 
 @pytest.mark.alone
 def test_a_dead_peer_is_replaced_by_another_copy(kv):
     etcd = kv.etcd()
-    a, b, c = (kv.member(etcd, node, ["b"]) for node in "abc")
+    a, b, c = join(kv, etcd, "abc", ["b"], *PATIENT)
     chains, data = [hashes(2, seed) for seed in range(8)], payload(2 * KIB)
     for manager in (a, c):
         for keys in chains:
@@ -208,7 +223,7 @@ def test_a_dead_peer_is_replaced_by_another_copy(kv):
     a.kill()
     blocks = b.connect().namespace("model", KIB)
     for keys in chains:
-        eventually_restored(blocks, keys, data)
+        assert restored(blocks, keys) == data
     assert b.metric("orbitkv_remote_misses_total", reason="unreachable") == 0
     assert c.metric("orbitkv_transfer_sent_bytes_total") == 8 * len(data)
     etcd.call("lease/revoke", ID=registration(etcd, "a")["lease"])
@@ -217,18 +232,19 @@ def test_a_dead_peer_is_replaced_by_another_copy(kv):
 
 def test_a_manager_that_lost_its_lease_returns_with_its_pool(kv):
     etcd = kv.etcd()
-    a, b = kv.cluster("a", "b", etcd=etcd)
+    a, b = join(kv, etcd, "ab", "ab", *PATIENT)
     here, there = (m.connect().namespace("model", KIB) for m in (a, b))
     data = payload(16 * KIB)
     for seed in range(3):
         here.save(hashes(16, seed), data)
-    eventually_restored(there, hashes(16, 0), data)
-    for seed, node in enumerate("ab", 1):
-        old = registration(etcd, node)
-        etcd.call("lease/revoke", ID=old["lease"])
-        epoch = f"/orbitkv/v1/orbitkv/epochs/{node}"
-        wait_for(lambda key=epoch: etcd.entries(key)[key]["value"] == b"2", "a new registration")
-        eventually_restored(there, hashes(16, seed), data)
+    a.sync()
+    assert restored(there, hashes(16, 0)) == data
+    for seed, manager in enumerate((a, b), 1):
+        etcd.call("lease/revoke", ID=registration(etcd, manager.node_id)["lease"])
+        manager.wait_metric("orbitkv_membership_epoch", 2)
+        wait_members(a, b)
+        a.sync()
+        assert restored(there, hashes(16, seed)) == data
     assert b.metric("orbitkv_remote_fetch_bytes_total") == 3 * len(data)
     wait_idle(a, b)
 
@@ -261,7 +277,7 @@ def test_a_second_sigterm_does_not_cut_the_shutdown_short(kv):
 def queries_at_once(manager, blocks, chains):
     """Starts the queries while the manager is stopped, so that all their fetches overlap."""
     for keys in chains:
-        wait_for(lambda k=keys: blocks.lookup(k) == len(k), "the catalog to list the blocks")
+        assert blocks.lookup(keys) == len(keys)
     manager.pause()
     queries = [blocks.start_query(keys) for keys in chains]
     manager.resume()
@@ -273,23 +289,26 @@ def queries_at_once(manager, blocks, chains):
     ("block_bytes", "length", "count"), [(MIB, 11, 4), (256, 4, 200)], ids=["bytes", "tickets"]
 )
 def test_queries_wait_for_budgets_that_our_own_fetches_hold(kv, block_bytes, length, count):
-    a, b = kv.cluster("a", "b")
+    a, b = join(kv, kv.etcd(), "ab", "ab", *PATIENT)
     here, there = (m.connect().namespace("model", block_bytes) for m in (a, b))
     chains = [hashes(length, seed) for seed in range(count)]
     for keys in chains:
         here.save(keys, bytes(length * block_bytes))
+    a.sync()
     assert queries_at_once(b, there, chains) == [length] * count
     assert a.metric("orbitkv_transfer_sent_bytes_total") == count * length * block_bytes
 
 
 def test_concurrent_fetches_stay_within_the_query_budget(kv):
     etcd = kv.etcd()
-    a = kv.member(etcd, "a", ["a"])
-    b = kv.member(etcd, "b", ["a"], "--pool-size=16mb", "--query-budget=4mb")
+    a = kv.member(etcd, "a", ["a"], *PATIENT)
+    b = kv.member(etcd, "b", ["a"], "--pool-size=16mb", "--query-budget=4mb", *PATIENT)
+    wait_members(a, b)
     here, there = (m.connect().namespace("model", MIB) for m in (a, b))
     chains = [hashes(4, seed) for seed in range(6)]
     for keys in chains:
         here.save(keys, bytes(4 * MIB))
+    a.sync()
     there.save(hashes(8, "local"), bytes(8 * MIB))
     assert sum(queries_at_once(b, there, chains)) <= 4
     assert b.metric("orbitkv_cache_block_evictions_total") == 0

@@ -8,7 +8,7 @@ import sysconfig
 
 import pytest
 from kvharness import ROOT
-from kvpeers import read_through
+from kvpeers import PATIENT, read_through
 
 INSTALL = ["install", "-v", "--no-index", "--find-links", ROOT / ".deps/build-backend"]
 USE = """
@@ -68,7 +68,7 @@ def test_pip_install(kv, tmp_path, monkeypatch, source):
     if "mooncake" in source and os.geteuid() == 0:
         kv.use("mooncake")
         kv.transport_env = {"MC_FORCE_TCP": "1"}  # The installed manager needs no PATH.
-        read_through("mooncake", *kv.cluster("a", "b"))
+        read_through("mooncake", *kv.cluster("a", "b", flags=PATIENT))
 
 
 @pytest.mark.long

@@ -8,8 +8,8 @@ import time
 
 import pytest
 from kvharness import ROOT, hashes, payload, wait_for
-from kvpeers import KIB, MIB, Requester
-from kvssd import empty_pool, ssd, wait_idle
+from kvpeers import KIB, MIB, Requester, assert_readable, wait_members
+from kvssd import empty_pool, ssd, tiers, wait_idle
 from kvtls import Pki
 from test_cli import run
 from test_tenants import engine, used
@@ -20,9 +20,11 @@ BLOCK, LENGTH = 16 * KIB, 8
 CHAIN = BLOCK * LENGTH
 FULL = 32  # chains in a pool
 # On a loaded machine, peers and moves take longer than the defaults allow.
-PATIENT = ["--peer-stall-ms=20000", "--pooling-wait-ms=10000", "--drain-timeout-secs=50"]
+PATIENT = ["--peer-stall-ms=20000", "--drain-timeout-secs=50"]
 PATIENT += ["--peer-retry-ms=60000", "--peer-progress-timeout-ms=120000"]
 PATIENT += ["--membership-ttl-secs=300"]
+# For requests of more than 1/32 of a pool or a quota. Smaller ones never wait for moves.
+AWAIT_MOVES = "--pooling-wait-ms=10000"
 MOVED, RECEIVED = "orbitkv_pooling_moved_bytes_total", "orbitkv_pooling_received_bytes_total"
 SURPLUS, FETCHED = "orbitkv_pooling_surplus_bytes", "orbitkv_remote_fetch_bytes_total"
 YIELDS = "orbitkv_pooling_yields_total"
@@ -143,7 +145,7 @@ def test_last_copies_displace_a_peers_colder_blocks(kv):
 
 
 def test_a_request_for_most_of_the_pool_lets_last_copies_move_first(kv):
-    a, b = start(kv, [], ["--pool-size=16mb"])
+    a, b = start(kv, [AWAIT_MOVES], ["--pool-size=16mb"])
     save(a, range(FULL))
     for manager, seed in (a, "saved"), (b, "fetched"):
         assert manager.blocks.save(hashes(160, seed), payload(160 * BLOCK, seed)) == 160
@@ -154,7 +156,7 @@ def test_a_request_for_most_of_the_pool_lets_last_copies_move_first(kv):
 
 
 def test_a_save_that_pauses_does_not_evict_its_own_beginning(kv):
-    a, _ = start(kv, [], ["--pool-size=16mb"])
+    a, _ = start(kv, [AWAIT_MOVES], ["--pool-size=16mb"])
     save(a, range(FULL))
     keys = Chain.unlinked(hashes(2 * FULL * LENGTH, "long"))
     saved = a.blocks.save(keys, payload(2 * FULL * CHAIN))
@@ -235,8 +237,9 @@ def test_the_blocks_after_a_gap_outlast_a_stall_of_the_catalog(kv, disk):
     a.wait_metric("orbitkv_cache_unreachable_bytes", CHAIN - BLOCK)
     b.resume()
     a.wait_metric("orbitkv_cache_unreachable_bytes", 0)
-    wait_for(lambda: restores(a, 0), "the whole chain")
-    assert a.metric(FETCHED) >= b.metric("orbitkv_pool_used_bytes") == BLOCK
+    assert b.metric("orbitkv_pool_used_bytes") == BLOCK
+    assert_readable(b, a, hashes(LENGTH, 0), payload(CHAIN, 0))
+    assert tiers(a)["remote"] == 1
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
@@ -251,7 +254,9 @@ def test_a_drain_does_not_guess_the_tenant_of_recovered_blocks(kv):
     assert a.stop() == 0
     connect(a.start(), b, c)
     c.blocks = engine(c, 4001, BLOCK)
-    wait_for(lambda: restores(c, 0), "a peer's read to bring the blocks into the pool")
+    wait_members(a, b, c)
+    a.sync()
+    assert restores(c, 0)  # This brings the blocks into the pool of a.
     assert json.loads(run(a, "drain", "--json").stdout)["refused_bytes"] == CHAIN
     b.blocks = engine(b, 4001, BLOCK)
     assert b.blocks.lookup(hashes(1, "none")) == 0
@@ -295,7 +300,9 @@ def test_a_tenants_blocks_move_only_into_its_quota(kv):
     tenant = "--tenant=search:user:4001:"
     tls = Pki(kv.directory).node("a").node("b").node("c").peer_flags
     tenants_of_b = ["--tenant=ads:user:4002:1mb", tenant + "1mb"]
-    a, b, c = start(kv, [*tls("a"), tenant + "2mb"], [*tls("b"), *tenants_of_b], tls("c"))
+    a, b, c = start(
+        kv, [*tls("a"), tenant + "2mb", AWAIT_MOVES], [*tls("b"), *tenants_of_b], tls("c")
+    )
     save(b, range(1000, 1008))
     a.blocks = engine(a, 4001, BLOCK)
     save(a, range(2 * FULL))

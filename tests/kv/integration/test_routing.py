@@ -11,7 +11,8 @@ import pytest
 import zmq
 from kvevents import ON, Subscriber, chains, open_socket, port_of, replay, short
 from kvharness import hashes, request, wait_for
-from kvpeers import KIB, digest, empty_pool, eventually_restored
+from kvpeers import KIB, digest, empty_pool, restored
+from kvssd import ssd
 from zmq.utils.monitor import recv_monitor_message
 
 import orbitkv
@@ -86,7 +87,7 @@ def test_a_listening_router_sees_a_reset_after_each_start(kv):
 
 
 def test_a_block_is_announced_while_the_pool_or_the_ssd_has_it(kv, disk):
-    flags = [*ON, f"--ssd-cache-path={disk}", "--ssd-cache-capacity=64mb"]
+    flags = [*ON, *ssd(disk, capacity="64mb")]
     manager, keys = kv.manager(*flags), hashes(3)
     router, blocks = Subscriber(kv, manager), manager.connect().namespace("model", 4 * KIB)
     assert blocks.save(keys[:2], bytes(8 * KIB)) == 2
@@ -94,7 +95,7 @@ def test_a_block_is_announced_while_the_pool_or_the_ssd_has_it(kv, disk):
         lambda: json.loads(manager.get("/namespaces")[1])["namespaces"][0]["ssd_blocks"] == 2, "SSD"
     )
     manager.post("/cache/memory/cleanup")
-    eventually_restored(blocks, keys[:2], bytes(8 * KIB))
+    assert restored(blocks, keys[:2]) == bytes(8 * KIB)
     assert blocks.save(keys[2:], bytes(4 * KIB)) == 1
     router.until(lambda: short(keys[2]) in router.blocks("orbitkv", "BlockStored"))
     assert router.blocks("orbitkv", "BlockRemoved") == []

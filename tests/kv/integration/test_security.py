@@ -12,7 +12,9 @@ import pytest
 from kvharness import manager_binary, request, wait_for
 from kvpeers import (
     KIB,
+    LONG_LEASE,
     MIB,
+    PATIENT,
     Code,
     Requester,
     connect,
@@ -23,13 +25,13 @@ from kvpeers import (
     restored,
     unary_call,
     wait_idle,
+    wait_readable,
 )
 from kvtls import Pki, SecureEtcd, tls_1_2_in_front_of
 
 from orbitkv import cli
 
 EXPIRED = "20200102000000Z"
-LONG_LEASE = "--membership-ttl-secs=600"
 HANDSHAKES = "orbitkv_tls_handshakes_total"
 
 
@@ -42,7 +44,7 @@ def secure_pair(kv, pki, transport="tcp"):
     kv.use(transport)
     etcd = kv.etcd()
     pki.node("a").node("b")
-    return etcd, *(kv.member(etcd, n, ["a"], LONG_LEASE, *pki.peer_flags(n)) for n in "ab")
+    return etcd, *(kv.member(etcd, n, ["a"], *PATIENT, *pki.peer_flags(n)) for n in "ab")
 
 
 def orbitkv(capsys, manager, *words):
@@ -122,13 +124,15 @@ def test_a_requester_refuses_a_source_of_another_ca_until_both_are_reloaded(kv, 
     kv.use("tcp")
     etcd = kv.etcd()
     pki.node("a", ca="other-ca").node("b")
-    a = kv.member(etcd, "a", ["a"], LONG_LEASE, *pki.peer_flags("a"))
-    b = kv.member(etcd, "b", ["a"], LONG_LEASE, *pki.peer_flags("b"))
+    a = kv.member(etcd, "a", ["a"], *PATIENT, *pki.peer_flags("a"))
+    b = kv.member(etcd, "b", ["a"], *PATIENT, *pki.peer_flags("b"))
     keys, _ = new_chain(a)
     assert restored(b.connect().namespace("model", KIB), keys) == b""
     logged(b, "the certificate is not accepted")
     pki.node("a")
     a.reload()
+    wait_readable(a, b)
+    wait_readable(b, a)
     read_through("tcp", a, b)
 
     # A file that cannot be used changes nothing.
@@ -158,6 +162,7 @@ def test_open_connections_end_when_their_ca_is_removed(kv, pki):
     assert a.metric("orbitkv_transfer_grants_total") == grants
     ca.write_bytes(old_ca)
     a.reload()
+    wait_readable(a, b)
     read_through("tcp", a, b)
 
 
@@ -260,7 +265,7 @@ def test_etcd_with_a_password(kv, pki, capsys):
     login = ["--etcd-user=manager", f"--etcd-password-file={password}"]
 
     def member(node, *flags):
-        return kv.member(etcd, node, ["a"], LONG_LEASE, *flags, start=False).start(ready=False)
+        return kv.member(etcd, node, ["a"], *PATIENT, *flags, start=False).start(ready=False)
 
     password.write_text("wrong\n")
     a, missing = member("a", ca, *login), member("x", ca)

@@ -2,7 +2,7 @@
 
 import pytest
 from kvharness import hashes, payload, wait_for
-from kvpeers import KIB
+from kvpeers import KIB, PATIENT, join, skipped_if, slower_than, wait_members
 from kvssd import empty_pool, ssd, tiers, wait_idle
 
 import orbitkv
@@ -71,27 +71,17 @@ def test_a_set_spans_namespaces_and_counts_each_key_once(manager, call):
 def cluster(kv, *flags, names="ab"):
     """The first manager is the only catalog node, so the others must ask it. The last has flags."""
     etcd = kv.etcd()
-    managers = [kv.member(etcd, n, names[0], *(flags if n == names[-1] else ())) for n in names]
+    managers = [kv.member(etcd, name, names[0], *PATIENT) for name in names[:-1]]
+    managers.append(kv.member(etcd, names[-1], names[0], *PATIENT, *flags))
+    wait_members(*managers)
     for manager in managers:
-        manager.wait_metric("orbitkv_membership_members", len(names))
         manager.sync()
     return managers
 
 
-def undisturbed(manager, attempt):
-    """Repeats an attempt in which a loaded machine stalled a peer for 200 ms, which is a miss."""
-
-    def stalls():
-        series = manager.metrics().items()
-        return sum(n for name, n in series if "remote_misses" in name and "not_found" not in name)
-
-    for seed in range(20):
-        before = stalls()
-        try:
-            return attempt(seed)
-        except AssertionError:
-            if stalls() == before or seed == 19:
-                raise
+def unless_asked_again():
+    """For counts of discovery from now on. The manager trusts a catalog's answer for 1 s."""
+    return skipped_if(slower_than(1), "the catalog was asked again")
 
 
 def growth(manager, name, **labels):
@@ -104,24 +94,22 @@ def test_a_cold_prompt_costs_one_round_of_discovery(kv, call):
     a, b = cluster(kv)
     cache = b.connect()
     groups = [cache.namespace(f"group {i}", KIB) for i in range(6)]
-
-    def attempt(seed):
-        keys = hashes(2048, seed)
-        parts = [Keys(group, keys, prefix=group is groups[0]) for group in groups]
-        rounds = growth(b, ROUNDS, stage="discovery_rpc")
-        misses = growth(b, "orbitkv_remote_misses_total")
-        asked = growth(b, "orbitkv_candidate_lookup_keys_total")
-        assert result(getattr(cache, call)(parts)) == 6 * [2048 * MISS]
+    keys = hashes(2048)
+    parts = [Keys(group, keys, prefix=group is groups[0]) for group in groups]
+    rounds = growth(b, ROUNDS, stage="discovery_rpc")
+    misses = growth(b, "orbitkv_remote_misses_total")
+    asked = growth(b, "orbitkv_candidate_lookup_keys_total")
+    counting = unless_asked_again()
+    assert result(getattr(cache, call)(parts)) == 6 * [2048 * MISS]
+    with counting:
         assert (rounds(), misses(), asked()) == (1, 1, 1024 + 5 * 2048)
 
-        # No miss is remembered.
-        save(a.connect().namespace("group 3", KIB), keys[-4:])
-        a.sync()
-        fetched = growth(b, "orbitkv_remote_fetch_bytes_total")
-        assert result(getattr(cache, call)(parts))[3] == 2044 * MISS + 4 * PEER
-        assert fetched() == (4 * KIB if call == "start_lease" else 0)
-
-    undisturbed(b, attempt)
+    # No miss is remembered.
+    save(a.connect().namespace("group 3", KIB), keys[-4:])
+    a.sync()
+    fetched = growth(b, "orbitkv_remote_fetch_bytes_total")
+    assert result(getattr(cache, call)(parts))[3] == 2044 * MISS + 4 * PEER
+    assert fetched() == (4 * KIB if call == "start_lease" else 0)
 
 
 @pytest.mark.parametrize("prefix", [False, True])
@@ -129,59 +117,51 @@ def test_a_lease_gathers_every_tier_and_peer(kv, disk, prefix):
     a, b, c = cluster(kv, *ssd(disk), names="abc")
     cache = c.connect()
     on_a, on_b, here = (x.namespace("model", KIB) for x in (a.connect(), b.connect(), cache))
+    keys = hashes(500)
+    on_ssd, in_pool, remote = keys[0::5], keys[1::5], keys[2::5] + keys[3::5]
+    save(here, on_ssd)
+    empty_pool(c)
+    save(here, in_pool)
+    save(on_a, keys[2::5])
+    save(on_b, keys[3::5])
+    a.sync(), b.sync()
+    expected = pattern(keys, dram=in_pool, ssd=on_ssd, peer=remote)
+    expected = expected[:4] + 496 * MISS if prefix else expected
+    parts, before = [Keys(here, keys, prefix)], tiers(c)
+    fetches = growth(c, "orbitkv_remote_fetch_total")
+    read = growth(c, "orbitkv_ssd_prefetch_bytes_total")
+    assert result(cache.start_find(parts)) == [expected]
+    assert (fetches(), read(), tiers(c)) == (0, 0, before)
 
-    def attempt(seed):
-        keys = hashes(500, seed)
-        on_ssd, in_pool, remote = keys[0::5], keys[1::5], keys[2::5] + keys[3::5]
-        save(here, on_ssd)
-        empty_pool(c)
-        save(here, in_pool)
-        save(on_a, keys[2::5])
-        save(on_b, keys[3::5])
-        a.sync(), b.sync()
-        expected = pattern(keys, dram=in_pool, ssd=on_ssd, peer=remote)
-        expected = expected[:4] + 496 * MISS if prefix else expected
-        parts, before = [Keys(here, keys, prefix)], tiers(c)
-        fetches = growth(c, "orbitkv_remote_fetch_total")
-        read = growth(c, "orbitkv_ssd_prefetch_bytes_total")
-        assert result(cache.start_find(parts)) == [expected]
-        assert (fetches(), read(), tiers(c)) == (0, 0, before)
-
-        with cache.start_lease(parts) as lease:
-            lease.wait()
-            assert (lease.sources(), lease.limited) == ([expected], False)
-            assert fetches() == 2, "one for each peer"
-            assert read() == expected.count(SSD) * KIB
-            counts = [count - before[tier] for tier, count in tiers(c).items()]
-            assert counts == [expected.count(source) for source in (DRAM, SSD, PEER, MISS)]
-            assert c.post("/cache/memory/cleanup")[0] == 200
-            assert_in_pool(here, [key for key, at in zip(keys, expected, strict=True) if at])
-        wait_idle(c)
-
-    undisturbed(c, attempt)
+    with cache.start_lease(parts) as lease:
+        lease.wait()
+        assert (lease.sources(), lease.limited) == ([expected], False)
+        assert fetches() == 2, "one for each peer"
+        assert read() == expected.count(SSD) * KIB
+        counts = [count - before[tier] for tier, count in tiers(c).items()]
+        assert counts == [expected.count(source) for source in (DRAM, SSD, PEER, MISS)]
+        assert c.post("/cache/memory/cleanup")[0] == 200
+        assert_in_pool(here, [key for key, at in zip(keys, expected, strict=True) if at])
+    wait_idle(c)
 
 
 def test_copies_that_a_peer_has_lost_do_not_hide_the_others(kv):
     a, b = cluster(kv)
     cache, there = b.connect(), a.connect()
     here = cache.namespace("model", KIB)
-
-    def attempt(seed):
-        keys = hashes(300, seed)
-        source = there.namespace("model", KIB)
-        save(source, keys)
+    keys = hashes(300)
+    source = there.namespace("model", KIB)
+    save(source, keys)
+    a.sync()
+    assert result(cache.start_find([Keys(here, keys)])) == [300 * PEER]
+    with there.start_lease([Keys(source, keys[1::2])]) as kept:
+        assert kept.wait() == 150
+        assert a.post("/cache/memory/cleanup")[0] == 200
         a.sync()
-        assert result(cache.start_find([Keys(here, keys)])) == [300 * PEER]
-        with there.start_lease([Keys(source, keys[1::2])]) as kept:
-            assert kept.wait() == 150
-            assert a.post("/cache/memory/cleanup")[0] == 200
-            a.sync()
-            fetches = growth(b, "orbitkv_remote_fetch_total")
-            assert result(cache.start_lease([Keys(here, keys)])) == [150 * (MISS + PEER)]
-            assert fetches() < 10
-        assert_in_pool(here, keys[1::2])
-
-    undisturbed(b, attempt)
+        fetches = growth(b, "orbitkv_remote_fetch_total")
+        assert result(cache.start_lease([Keys(here, keys)])) == [150 * (MISS + PEER)]
+        assert fetches() < 10
+    assert_in_pool(here, keys[1::2])
 
 
 def test_parts_are_given_room_in_their_order(kv):
@@ -236,40 +216,31 @@ def test_many_large_sets_at_once_lose_no_hit(kv):
         save(a.connect().namespace(f"group {index}", 4), keys[::100])
     a.sync()
     parts = [Keys(cache.namespace(f"group {i}", 4), keys) for i, cache in enumerate(caches)]
-
-    def attempt(_):
-        finds = [cache.start_find([part]) for cache, part in zip(caches, parts, strict=True)]
-        found = [find.wait() for find in finds]
-        assert found == 32 * [160]
-
-    undisturbed(b, attempt)
-    failed, timed_out = (
-        b.metric("orbitkv_remote_misses_total", reason=f"discovery_{how}")
-        for how in ("failed", "timeout")
-    )
-    assert failed == 0 or timed_out, "only a silent catalog lets all waiting rounds start at once"
+    finds = [cache.start_find([part]) for cache, part in zip(caches, parts, strict=True)]
+    found = [find.wait() for find in finds]
+    assert found == 32 * [160]
+    assert b.metric("orbitkv_remote_misses_total", reason="discovery_failed") == 0
 
 
 def test_a_long_chain_on_a_peer_takes_few_rounds(kv):
     a, b = cluster(kv)
     cache = b.connect()
-
-    def attempt(seed):
-        keys = hashes(40000, seed)
-        assert a.connect().namespace("model", 4).save(keys[:5000], bytes(20000)) == 5000
-        a.sync()
-        rounds = growth(b, ROUNDS, stage="discovery_rpc")
-        asked = growth(b, "orbitkv_candidate_lookup_keys_total")
-        part = Keys(cache.namespace("model", 4), keys, prefix=True)
-        assert result(cache.start_lease([part])) == [5000 * PEER + 35000 * MISS]
+    keys = hashes(40000)
+    assert a.connect().namespace("model", 4).save(keys[:5000], bytes(20000)) == 5000
+    a.sync()
+    rounds = growth(b, ROUNDS, stage="discovery_rpc")
+    asked = growth(b, "orbitkv_candidate_lookup_keys_total")
+    part = Keys(cache.namespace("model", 4), keys, prefix=True)
+    counting = unless_asked_again()
+    assert result(cache.start_lease([part])) == [5000 * PEER + 35000 * MISS]
+    with counting:
         assert asked() <= 8192 + 1024
         assert rounds() <= 5
 
-    undisturbed(b, attempt)
-
 
 def test_a_silent_catalog_leaves_the_local_hits_and_a_close_cancels(kv):
-    a, b = cluster(kv)
+    a, b = join(kv, kv.etcd(), "ab", ["a"])
+    b.sync()
     cache, keys = b.connect(), hashes(10000)
     here = cache.namespace("model", KIB)
     save(here, keys[-2:])
@@ -323,20 +294,19 @@ def test_bad_parts_are_refused_and_a_namespace_closes_its_sets(manager):
 def test_the_adapters_do_not_ask_key_by_key(kv, budget):
     a, b = cluster(kv, f"--query-budget={budget}")
     there, here = (Store(m.connect(), Options("test", {}, "a test"), {}, KIB) for m in (a, b))
-
-    def attempt(seed):
-        keys, out = hashes(2000, seed), bytearray(2000 * KIB)
-        saved = keys[7::100]
-        there.save(saved, Layout([Piece(content(saved, KIB), KIB)]), range(20))
-        a.sync()
-        expected, rounds = [key in saved for key in keys], growth(b, ROUNDS, stage="discovery_rpc")
-        assert here.find(keys, len(keys)) == expected
-        assert rounds() == 1
-        assert here.find(keys[7:], 1) == [True] + 1992 * [False]
-        misses = growth(b, "orbitkv_cache_block_misses_total")
-        assert here.restore_each(keys, Layout([Piece(out, KIB)]), range(2000), 4) == expected
-        assert out == b"".join(payload(KIB, key) if key in saved else bytes(KIB) for key in keys)
-        assert misses() == 1980
+    keys, out = hashes(2000), bytearray(2000 * KIB)
+    saved = keys[7::100]
+    there.save(saved, Layout([Piece(content(saved, KIB), KIB)]), range(20))
+    a.sync()
+    expected, rounds = [key in saved for key in keys], growth(b, ROUNDS, stage="discovery_rpc")
+    counting = unless_asked_again()
+    assert here.find(keys, len(keys)) == expected
+    first_rounds = rounds()
+    assert here.find(keys[7:], 1) == [True] + 1992 * [False]
+    misses = growth(b, "orbitkv_cache_block_misses_total")
+    assert here.restore_each(keys, Layout([Piece(out, KIB)]), range(2000), 4) == expected
+    assert out == b"".join(payload(KIB, key) if key in saved else bytes(KIB) for key in keys)
+    assert misses() == 1980
+    with counting:
+        assert first_rounds == 1
         assert rounds() < 10
-
-    undisturbed(b, attempt)

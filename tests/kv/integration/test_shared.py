@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvharness import ROOT, hashes, payload, wait_for
-from kvpeers import eventually_restored, restored
+from kvpeers import PATIENT, restored, skipped_if, wait_members
 from kvshared import Node, SlowLink, calls, hits, object_cluster, shared, wait_written
 from kvssd import empty_pool, record, ssd, wait_idle
 from kvtls import Pki
@@ -109,7 +109,7 @@ def test_a_manager_prefetches_before_it_has_an_engine(kv, node):
 
 def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
     connect = orbitkv.connect
-    page = (ROOT / "docs/reference/kv/tiers.md").read_text()
+    page = (ROOT / "docs/how-to/kv/shared-tier.md").read_text()
     for example in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
         manager = kv.manager(*shared(node))
         monkeypatch.setattr("orbitkv.connect", lambda m=manager: connect(m.socket, timeout=30))
@@ -459,7 +459,11 @@ def test_a_stopped_object_cache_costs_one_timeout_and_delays_no_save(kv, node):
     wait_written(b)
     assert b.metric(WRITTEN) / BLOCK + b.metric("orbitkv_shared_write_skips_total") == 16 * 512
     assert b.metric(WRITTEN) == 8 * MIB
-    eventually_restored(blocks, keys, data)
+    wait_for(lambda: blocks.lookup(keys) == 8, "the tier to be used again")
+    got = restored(blocks, keys)
+    assert data.startswith(got)
+    with skipped_if(lambda: b.metric(REASONS, reason="shared_failed") > 160, "another timeout"):
+        assert got == data
 
 
 def test_a_stop_gives_up_on_a_stopped_object_cache(kv, node):
@@ -487,11 +491,12 @@ def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, n
         began_s = time.monotonic()
         drop = thread.submit(b.post, f"/cache/drop?namespace={name}")
         wait_for(lambda: "dropping blocks" in b.log(), "the drop to begin")
-        assert not drop.done() or time.monotonic() - began_s >= DROP_DEADLINE_S
+        assert not drop.done()
         node.start()
         b.wait_metric(FAILING, 0)
         late = time.monotonic() - began_s > DROP_DEADLINE_S / 2
-        assert drop.result()[0] in ((200, 503) if late else (200,))
+        with skipped_if(lambda: late, "the object cache started too late for the drop"):
+            assert drop.result()[0] == 200
     assert b.stop() == 0
     c = kv.manager(*shared(node))
     assert (restored(model(c), keys), restored(model(c, name="old"), old)) == (data, b"")
@@ -525,8 +530,8 @@ def test_blocks_saved_without_a_root_enter_only_an_older_one(kv, node, disk, car
         node.delete("orbitkv/root")
     away = Node(kv, "away").start()
     assert away.stop() == 0
-    etcd, patient = kv.etcd(), "--peer-stall-ms=30000"
-    a = kv.member(etcd, "a", ["a"], patient, *shared(away), *ssd(disk))
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", ["a"], *PATIENT, *shared(away, flush_ms=300), *ssd(disk))
     keys, data = hashes(4), payload(4 * BLOCK)
     assert model(a, name="other").save(keys, data) == 4
     a.sync()
@@ -535,12 +540,13 @@ def test_blocks_saved_without_a_root_enter_only_an_older_one(kv, node, disk, car
         a.kill()
         b = kv.manager(*shared(node), *ssd(disk))
     else:
-        b = kv.member(etcd, "b", ["a"], patient, *shared(node))
+        b = kv.member(etcd, "b", ["a"], *PATIENT, *shared(node))
+        wait_members(a, b)
     if root == "lost":
         wait_for(lambda: LOST_DROP in b.log(), "the drop of all names")
         assert restored(model(b, name="other"), keys) == b""
     else:
-        eventually_restored(model(b, name="other"), keys, data)
+        assert restored(model(b, name="other"), keys) == data
     wait_written(b)
     reader = model(kv.manager(*shared(node)), name="other")
     assert restored(reader, keys) == (data if root == "kept" else b"")

@@ -9,7 +9,16 @@ from pathlib import Path
 
 import pytest
 from kvharness import SANITIZER_REPORT, hashes, payload, wait_for
-from kvpeers import eventually_restored, restored
+from kvpeers import (
+    LONG_LEASE,
+    NO_STALLS,
+    PATIENT,
+    restored,
+    skipped_if,
+    slower_than,
+    wait_members,
+    wait_readable,
+)
 from kvssd import empty_pool, record, ssd, tiers, wait_idle
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -44,12 +53,15 @@ def wait_for_idle_directories(manager):
 
 
 def stop_during(manager, faults):
-    """Ends the faults once the stop has begun. Returns the exit status and the seconds it took."""
-    start = time.monotonic()
+    """Ends the faults once the stop has begun. The stop must then succeed."""
+    is_late = slower_than(2)  # A stop writes the queue for 5 s.
     manager.process.terminate()
     wait_for(lambda: "stopping" in manager.log(), "the stop to begin")
     faults.off()
-    return manager.wait(), time.monotonic() - start
+    if is_late():
+        manager.kill()
+        pytest.skip("the machine is too busy: the disk fault ended too late")
+    assert manager.wait() == 0
 
 
 def flip(path, offset):
@@ -169,8 +181,8 @@ def test_a_stop_writes_the_queue(kv, disk, faults):
     keys, data = saved(model(manager), 1)
     faults.wait_stalled()
     more_keys, more_data = saved(model(manager), 1, "queued")
-    _, seconds = stop_during(manager, faults)
-    assert restored(model(manager.start()), keys + more_keys) == data + more_data or seconds > 5
+    stop_during(manager, faults)
+    assert restored(model(manager.start()), keys + more_keys) == data + more_data
 
 
 def test_kill_9_in_mid_write_loses_only_unwritten_blocks(kv, disk):
@@ -261,8 +273,9 @@ def test_a_newer_format_is_refused_and_kept(kv, disk):
 
 def test_a_peer_reads_blocks_that_are_only_on_ssd_also_after_a_restart(kv, disk):
     etcd = kv.etcd()
-    b = kv.member(etcd, "b", ["b"])
-    a = kv.member(etcd, "a", ["b"], *ssd(disk), "--pool-size=4mb")
+    b = kv.member(etcd, "b", ["b"], *PATIENT)
+    a = kv.member(etcd, "a", ["b"], *PATIENT, *ssd(disk), "--pool-size=4mb")
+    wait_members(a, b)
     slots = [BLOCK - 100, 100]
     keys, data = hashes(150), payload(150 * BLOCK)
     for i in range(0, 150, 30):
@@ -272,8 +285,9 @@ def test_a_peer_reads_blocks_that_are_only_on_ssd_also_after_a_restart(kv, disk)
         if restart:
             assert a.stop() == 0
             a.start()  # No engine opens the namespace there.
+            wait_members(a, b)
         a.sync()
-        eventually_restored(model(b, slots), keys, data)
+        assert restored(model(b, slots), keys) == data
         assert a.metric(READ_BYTES) >= len(data)
         empty_pool(b)
         wait_idle(a)
@@ -282,18 +296,22 @@ def test_a_peer_reads_blocks_that_are_only_on_ssd_also_after_a_restart(kv, disk)
 
 def test_a_long_request_of_a_peer_is_read_in_parts_and_only_once(kv, disk):
     etcd, pool = kv.etcd(), "--pool-size=160mb"
-    a, b = kv.member(etcd, "a", ["a"], *ssd(disk), pool), kv.member(etcd, "b", ["a"], pool)
+    a = kv.member(etcd, "a", ["a"], *PATIENT, *ssd(disk), pool)
+    b = kv.member(etcd, "b", ["a"], *PATIENT, pool)
+    wait_members(a, b)
     keys, data = saved(model(a, MIB), 70)
     empty_pool(a)
     a.sync()
-    eventually_restored(model(b, MIB), keys, data)
+    assert restored(model(b, MIB), keys) == data
     wait_idle(a, b)
     assert a.metric(READ_BYTES) == len(data)
 
 
 def test_a_prefix_may_span_the_pool_the_ssd_and_a_peer(kv, disk):
     etcd = kv.etcd()
-    a, b = kv.member(etcd, "a", ["a"], *ssd(disk)), kv.member(etcd, "b", ["a"])
+    a = kv.member(etcd, "a", ["a"], *PATIENT, *ssd(disk))
+    b = kv.member(etcd, "b", ["a"], *PATIENT)
+    wait_members(a, b)
     keys, data = hashes(12), payload(12 * BLOCK)
 
     def save_every_third(manager, first):
@@ -306,18 +324,19 @@ def test_a_prefix_may_span_the_pool_the_ssd_and_a_peer(kv, disk):
     save_every_third(a, 2)
     b.sync()
     blocks = model(a)
-    wait_for(lambda: blocks.lookup(keys) == 12, "a lookup across the tiers")
-    eventually_restored(model(a), keys, data)
+    assert blocks.lookup(keys) == 12
+    assert restored(model(a), keys) == data
     assert a.metric(READ_BYTES) == 4 * BLOCK
     assert a.metric("orbitkv_remote_fetch_bytes_total") >= 4 * BLOCK
-    if a.metric("orbitkv_remote_misses_total") == 0:  # It took one query.
-        assert tiers(a) == {"ram": 4, "ssd": 4, "remote": 4, "miss": 0}
+    assert tiers(a) == {"ram": 4, "ssd": 4, "remote": 4, "miss": 0}
     wait_idle(a, b)
 
 
 def test_the_catalog_follows_the_ssd_and_a_peer_replaces_a_corrupt_copy(kv, disk):
     etcd = kv.etcd()
-    a, b = kv.member(etcd, "a", ["a"], *ssd(disk, capacity="2mb")), kv.member(etcd, "b", ["a"])
+    a = kv.member(etcd, "a", ["a"], *PATIENT, *ssd(disk, capacity="2mb"))
+    b = kv.member(etcd, "b", ["a"], *PATIENT)
+    wait_members(a, b)
     for seed in range(4):
         keys, data = on_ssd_only(a, 16, seed)
     a.sync()
@@ -325,15 +344,16 @@ def test_the_catalog_follows_the_ssd_and_a_peer_replaces_a_corrupt_copy(kv, disk
     assert model(b).save(keys, data) == 16
     b.sync()
     flip(max(disk.glob("*.blocks")), 0)
-    eventually_restored(model(a), keys, data)
+    assert restored(model(a), keys) == data
     assert a.metric("orbitkv_ssd_prefetch_failures_total", reason="checksum") == 1
     wait_idle(a, b)
 
 
 def test_a_peer_gives_up_on_a_stalled_ssd(kv, disk, faults):
     etcd = kv.etcd()
-    a = kv.member(etcd, "a", ["a"], *ssd(disk), env=faults.env)
-    b = kv.member(etcd, "b", ["a"], "--peer-progress-timeout-ms=600")
+    a = kv.member(etcd, "a", ["a"], LONG_LEASE, *ssd(disk), env=faults.env)
+    b = kv.member(etcd, "b", ["a"], NO_STALLS, LONG_LEASE, "--peer-progress-timeout-ms=600")
+    wait_members(a, b)
     keys, data = on_ssd_only(a, 4)
     a.sync()
     faults.on("stall_read")
@@ -346,13 +366,18 @@ def test_a_peer_gives_up_on_a_stalled_ssd(kv, disk, faults):
     wait_for(misses_on_the_disk, "the source to read")
     wait_idle(b)
     faults.off()
-    eventually_restored(blocks, keys, data)
+    wait_idle(a)
+    wait_readable(a, b)
+    with skipped_if(slower_than(0.5), "a healthy peer reached the progress timeout"):
+        assert restored(blocks, keys) == data
     wait_idle(a, b)
 
 
 def test_a_changed_identity_misses_in_every_tier(kv, disk):
     etcd = kv.etcd()
-    a, b = kv.member(etcd, "a", ["a"], *ssd(disk)), kv.member(etcd, "b", ["a"])
+    a = kv.member(etcd, "a", ["a"], *PATIENT, *ssd(disk))
+    b = kv.member(etcd, "b", ["a"], *PATIENT)
+    wait_members(a, b)
     base = {"dtype": "bf16", "weights": "v1", "adapter": "none", "layout": "NHD", "rank": "0"}
     changes = {"dtype": "fp16", "weights": "v2", "adapter": "sql", "layout": "HND", "rank": "1"}
     others = [(str({**base, part: value}), [BLOCK]) for part, value in changes.items()]
@@ -366,7 +391,7 @@ def test_a_changed_identity_misses_in_every_tier(kv, disk):
         for identity, slots in others:
             blocks = cache.namespace(identity, slots)
             assert (blocks.lookup(keys), restored(blocks, keys)) == (0, b"")
-        eventually_restored(cache.namespace(str(base), BLOCK), keys, data)
+        assert restored(cache.namespace(str(base), BLOCK), keys) == data
     assert a.metric(READ_BYTES) == 2 * len(data)
     assert b.metric("orbitkv_remote_fetch_bytes_total") >= len(data)
 
@@ -527,8 +552,7 @@ def test_a_stalled_read_keeps_its_memory_and_is_never_served(kv, disk, faults, b
     manager.wait_metric("orbitkv_pool_pinned_bytes", BLOCK)
     assert manager.metric("orbitkv_inflight_bytes") == BLOCK
     if ending == "stop":
-        status, seconds = stop_during(manager, faults)
-        assert status == 0 or seconds > 10
+        stop_during(manager, faults)
         return
     faults.off()
     wait_idle(manager)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from kvharness import hashes, manager_binary, payload, wait_for
-from kvpeers import KIB, MIB, eventually_restored, moved, restored
+from kvpeers import KIB, MIB, PATIENT, moved, restored, wait_members
 from kvssd import ssd, wait_idle
 from kvtls import Pki
 
@@ -161,40 +161,41 @@ def test_blocks_from_peers_stay_within_the_tenant_and_its_quota(kv, tmp_path, us
     etcd, pki = kv.etcd(), Pki(tmp_path).node("a").node("b")
 
     def member(node, *tenants):
-        lease = "--membership-ttl-secs=600"
-        return kv.member(etcd, node, ["a"], lease, *pki.peer_flags(node), *tenants)
+        return kv.member(etcd, node, ["a"], *PATIENT, *pki.peer_flags(node), *tenants)
 
     a = member("a", "--tenant=search:user:4001:32mb")
     b = member("b", "--tenant=search:user:4005:4mb", TENANTS[1])
+    wait_members(a, b)
     keys, data = hashes(24), payload(24 * BLOCK)
     assert engine(a, 4001).save(keys, data) == 24
     a.sync()
     search = engine(b, 4005)
-    eventually_restored(search, keys[:8], data[: 8 * BLOCK])
+    assert restored(search, keys[:8]) == data[: 8 * BLOCK]
     assert moved(b, used_transport) >= 8 * BLOCK
     b.wait_metric("orbitkv_tenant_used_bytes", 8 * BLOCK, tenant="search")
     for other in engine(b, 0), engine(b, 4002, gid=5000):
         assert other.lookup(keys) == 0
         assert restored(other, keys) == b""
-    wait_for(lambda: restored(search, keys) == data, "a prefix that is larger than the quota")
+    assert restored(search, keys) == data, "a prefix may be larger than the quota"
     assert used(b, "search") <= 4 * MIB
 
 
 def test_a_tenant_with_tiny_blocks_leaves_others_in_a_full_catalog(kv, tmp_path):
     etcd, pki = kv.etcd(), Pki(tmp_path).node("a").node("b")
     flags = [
-        "--membership-ttl-secs=600",
+        *PATIENT,
         "--catalog-budget=16mb",
         "--pool-size=128mb",
         "--tenant=search:user:4001:32mb",
     ]
     a, b = (kv.member(etcd, node, ["b"], *flags, *pki.peer_flags(node)) for node in "ab")
+    wait_members(a, b)
     keys, data = hashes(24), payload(24 * BLOCK)
     assert engine(a, 4001).save(keys, data) == 24
     a.sync()
     assert a.connect().namespace("tiny", 8).save(hashes(260000), bytes(8 * 260000)) == 260000
     wait_for(lambda: a.metric("orbitkv_inventory_missing_blocks") > 20000, "a full catalog")
-    eventually_restored(engine(b, 4001), keys, data)
+    assert restored(engine(b, 4001), keys) == data
 
 
 def test_an_engine_trusts_a_manager_of_another_user_only_if_it_is_named(kv, monkeypatch):

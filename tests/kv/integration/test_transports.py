@@ -10,26 +10,32 @@ import pytest
 from kvharness import hashes, manager_binary, payload, wait_for
 from kvpeers import (
     KIB,
+    LONG_LEASE,
     MIB,
+    PATIENT,
     Code,
     Requester,
     assert_moved,
-    eventually_restored,
+    assert_readable,
+    join,
     leave_holding,
     new_chain,
     read_through,
     registration,
+    restored,
     wait_idle,
+    wait_members,
+    wait_readable,
 )
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and other users need root")
-LONG_LEASE = "--membership-ttl-secs=600"
 
 
 def read_both_ways(a, b, transport):
+    wait_members(a, b)
     for source, requester in ((a, b), (b, a)):
         keys, data = new_chain(source)
-        eventually_restored(requester.connect().namespace("model", KIB), keys, data)
+        assert restored(requester.connect().namespace("model", KIB), keys) == data
         assert_moved(requester, transport, len(data))
 
 
@@ -49,7 +55,7 @@ def test_two_managers_find_a_common_transport(kv, choices, force_tcp, used, warn
         kv.use("mooncake")
     etcd, env = kv.etcd(), {"MC_FORCE_TCP": force_tcp}
     a, b = (
-        kv.member(etcd, node, ["a"], f"--transport={choice}", env=env)
+        kv.member(etcd, node, ["a"], f"--transport={choice}", *PATIENT, env=env)
         for node, choice in zip("ab", choices, strict=True)
     )
     read_both_ways(a, b, used)
@@ -102,7 +108,7 @@ def pool_mappings(manager):
 
 
 def test_a_peer_maps_the_pool_read_only_until_the_source_ends(kv):
-    a, b = kv.cluster("a", "b", flags=[LONG_LEASE])
+    a, b = kv.cluster("a", "b", flags=PATIENT)
     read_through("shm", a, b, 8, MIB)
     wait_for(lambda: pool_mappings(b) == ["r--s", "rw-s"], "one mapping of each pool")
     a.kill()
@@ -155,7 +161,7 @@ def test_a_hold_ends_at_a_source_that_lost_its_lease(kv, transport):
 
 
 def test_a_damaged_block_is_not_taken_from_a_peer(kv, transport):
-    a, b = kv.cluster("a", "b", flags=["--pool-size=4mb"])
+    a, b = join(kv, kv.etcd(), "ab", "ab", "--pool-size=4mb", *PATIENT)
     keys, data = new_chain(a, 4, 256 * KIB)
     mapping = next(
         line for line in Path(f"/proc/{a.pid}/maps").read_text().splitlines() if "-pool" in line
@@ -165,7 +171,7 @@ def test_a_damaged_block_is_not_taken_from_a_peer(kv, transport):
         at = os.pread(memory.fileno(), 4 * MIB, base).index(data[2 * 256 * KIB :][:64])
         os.pwrite(memory.fileno(), bytes([data[2 * 256 * KIB] ^ 1]), base + at)
     blocks, out = b.connect().namespace("model", 256 * KIB), bytearray(len(data))
-    wait_for(lambda: blocks.restore(keys, out) == 2, "the blocks before the damaged one")
+    assert blocks.restore(keys, out) == 2
     assert out == data[: len(data) // 2].ljust(len(data), b"\0")
     wait_for(lambda: "reason=checksum" in b.log(), "a report of the checksum")
     assert_moved(b, transport, len(data) // 2)
@@ -192,7 +198,7 @@ def test_equal_managers_release_every_grant_after_a_fault_at_each_step(kv, trans
         wait_for(both_gave_up, "the calls to time out")
         a.resume()
         for reader in readers:
-            read_through(transport, a, reader)
+            wait_readable(a, reader, transport)
 
     # The source stops with a grant outstanding: the read fails, or else the close is late.
     keys, data = leave_holding(transport, a, c)
@@ -207,9 +213,10 @@ def test_equal_managers_release_every_grant_after_a_fault_at_each_step(kv, trans
         "the requester to give up",
     )
     a.resume()
-    for blocks in readers.values():
-        eventually_restored(blocks, keys, data)
-    read_through(transport, c, a)
+    wait_idle(b, c)
+    for reader in readers:
+        assert_readable(a, reader, keys, data)
+    wait_readable(c, a, transport)
 
     wait_idle(a, b, c)
     for manager in (a, b, c):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from kvharness import ROOT, hashes, wait_for
-from kvpeers import count_remote_hits
+from kvpeers import PATIENT, count_remote_hits, join
 
 HOSTILE = '<img src=x onerror="document.title=1">'
 
@@ -27,7 +27,7 @@ def test_a_browser_shows_members_hits_and_names_as_text(kv):
     browser = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))
     assert browser["program"](), "no browser is installed: tools/deps browser"
     etcd = kv.etcd()
-    a, b = (kv.member(etcd, name, ["a", "b"], "--membership-ttl-secs=120") for name in "ab")
+    a, b = join(kv, etcd, "ab", "ab", *PATIENT)
     keys = hashes(4)
     a.connect().namespace("model", 1024).save(keys[:3], bytes(3072))
     a.sync()

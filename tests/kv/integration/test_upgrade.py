@@ -10,7 +10,7 @@ import sys
 import pytest
 import test_pooling as pooling
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
-from kvpeers import KIB, eventually_restored, new_chain, restored, wait_idle
+from kvpeers import KIB, LONG_LEASE, new_chain, restored, wait_idle
 from kvplacement import set_placement, wait_settled
 from kvshared import Node, hits, shared, wait_written
 from kvssd import empty_pool, ssd, tiers
@@ -18,7 +18,6 @@ from test_cli import run
 
 from orbitkv import Keys
 
-LONG_LEASE = "--membership-ttl-secs=600"
 OLDER = "orbitkv_membership_older_members"
 ENGINE = """
 import sys, orbitkv
@@ -65,6 +64,17 @@ def start_as(manager, binary):
     manager.start()
 
 
+def read_in_mixed_cluster(blocks, keys, data):
+    """Older releases have no --peer-stall-ms, so a pause of 200 ms is a miss and needs a retry."""
+
+    def complete():
+        got = restored(blocks, keys)
+        assert data.startswith(got)
+        return got == data
+
+    wait_for(complete, "the whole prefix")
+
+
 def everyone_reads_everyone(managers):
     for manager in managers:
         manager.wait_metric("orbitkv_membership_members", len(managers))
@@ -72,7 +82,7 @@ def everyone_reads_everyone(managers):
         keys, data = new_chain(source, 40)
         for reader in managers:
             with reader.connect() as client:
-                eventually_restored(client.namespace("model", KIB), keys, data)
+                read_in_mixed_cluster(client.namespace("model", KIB), keys, data)
     wait_idle(*managers)
 
 
@@ -159,7 +169,9 @@ def test_new_managers_pool_their_memory_beside_a_released_one(kv, released):
     assert a.stop() == 0 and old.metric("orbitkv_pool_used_bytes") == 0
     b.sync()
     for seed in range(2 * pooling.FULL):
-        eventually_restored(old.blocks, hashes(pooling.LENGTH, seed), payload(pooling.CHAIN, seed))
+        read_in_mixed_cluster(
+            old.blocks, hashes(pooling.LENGTH, seed), payload(pooling.CHAIN, seed)
+        )
     assert b.metric(pooling.SURPLUS) == 0
 
 
@@ -211,7 +223,7 @@ def test_engines_and_managers_of_both_releases_work_together(kv, older, manager)
     start_as(manager, older_binary(older))
     blocks, keys, data = manager.connect().namespace("model", KIB), hashes(4), payload(4 * KIB)
     assert blocks.save(keys, data) == 4
-    eventually_restored(blocks, keys, data)
+    assert restored(blocks, keys) == data
 
 
 @pytest.mark.long
