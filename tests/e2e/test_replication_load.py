@@ -212,15 +212,22 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
         s.crash()
 
 
+# Those that replicate: the argument of tools/build-previous, and its folder.
+RELEASES = {"released": "released", "replica": "previous-replica"}
+
+
+def build_release(name):
+    subprocess.run([os.path.join(ROOT, "tools", "build-previous"), name], check=True, timeout=3000)
+    return os.path.join(ROOT, ".deps", RELEASES[name], "build", "src", "apps", "ocache")
+
+
 @pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
 @pytest.mark.alone
 @pytest.mark.timeout(3600)
-def test_a_rolling_upgrade_at_factor_3(tmp_path, capsys):
-    """From the first release that replicates. Its journals are read while they hold hints."""
-    subprocess.run(
-        [os.path.join(ROOT, "tools", "build-previous"), "released"], check=True, timeout=3000
-    )
-    released = os.path.join(ROOT, ".deps", "released", "build", "src", "apps", "ocache")
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_rolling_upgrade_at_factor_3(tmp_path, capsys, release):
+    """The release's journals are read while they hold hints."""
+    released = build_release(release)
     with scenario(tmp_path, capsys, 3) as s:
         for node in s.nodes:
             node.program = released

@@ -365,6 +365,34 @@ def test_a_lone_node_costs_a_cluster_only_the_keys_that_it_wrote(tmp_path, size,
         assert read(lone, KEYS) == wanted
 
 
+@pytest.mark.parametrize("factor", [1, 3])
+def test_a_stray_group_costs_a_cluster_only_the_keys_that_it_wrote(cluster, tmp_path, factor):
+    nodes = form(cluster(2, factor))
+    *ports, silent_seed = free_ports(3)
+    args = ("-replication-factor", str(factor), *LONGEST_LEASE)
+    strays = [
+        Member(tmp_path / f"stray{i}", f"stray{i}", port, [*ports, silent_seed], *args)
+        for i, port in enumerate(ports)
+    ]
+    try:
+        form(strays)
+        wanted = write(nodes[0], values("old"))
+        wanted |= write_and_expire(strays[0], KEYS[::2])
+        wanted |= write(nodes[0], values("newest", KEYS[::4]))
+        assert count(strays[0], "hint_bytes") > 0
+        wait_for(lambda: count(nodes[0], "hint_bytes") == 0, 30, "the end of the cluster's log")
+        for node in strays:
+            assert node.stop() == 0
+            node.args += ["-seeds", f"127.0.0.1:{nodes[0].gossip}"]
+        start_together(strays)
+        all_joined(nodes + strays)
+        for node in nodes + strays:
+            wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "readiness")
+        assert read(strays[1], KEYS) == wanted
+    finally:
+        close_all(strays)
+
+
 def test_nothing_returns_after_a_lone_node_has_outgrown_its_log(tmp_path):
     with started_apart(tmp_path, 2, "-hint-memory", "1MiB") as (nodes, lone, seed):
         write(nodes[0], values("old"))

@@ -11,12 +11,14 @@ import grpc
 import pytest
 from harness import wait_for
 from history import LONG, wait_for_verdicts
+from test_replication_load import RELEASES, build_release
 from test_replication_operations import form, in_mount_namespace, probe_failure
 from test_replication_recovery import (
     KEYS,
     answer,
     cluster,  # noqa: F401 (a fixture)
     read,
+    start,
     values,
     write,
 )
@@ -108,14 +110,37 @@ def test_a_restart_beside_a_dead_node_keeps_the_majority_and_the_values(cluster)
     assert read(a, wanted) == wanted
 
 
-def test_rejoin_keep_keeps_the_values_when_all_nodes_lose_power(cluster, tmp_path):
-    nodes = form(cluster(2, 2, "-rejoin", "keep"))
+@pytest.mark.parametrize("factor", [1, 2, 3])
+def test_rejoin_keep_keeps_the_values_when_all_nodes_lose_power(cluster, tmp_path, factor):
+    begin = start if factor == 1 else form  # at factor 1 the option turns replication off
+    nodes = begin(cluster(max(factor, 2), factor, "-rejoin", "keep"))
     wanted = write(nodes[0], values("kept"))
     (tmp_path / "boot").write_text("11111111-2222-3333-4444-555555555555\n")
     for node in nodes:
         node.kill()
         script = 'mount --bind "$0" /proc/sys/kernel/random/boot_id'
         in_mount_namespace(node, script, tmp_path / "boot")
-    form(nodes)
+    begin(nodes)
     assert read(nodes[0], wanted) == wanted
-    wait_for(lambda: "may be lost" in nodes[0].log(), 30, "the warning")
+    if factor > 1:
+        wait_for(lambda: "may be lost" in nodes[0].log(), 30, "the warning")
+
+
+@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("factor", [1, 3])
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_rollback_after_a_crash_of_all_nodes_keeps_values_and_hints(cluster, release, factor):
+    """Earlier releases skip the journal's updates, and start from its last base."""
+    program = build_release(release)
+    nodes = form(cluster(3, factor))
+    wanted = write(nodes[0], values("old"))
+    assert nodes[2].stop() == 0
+    wanted |= write(nodes[0], values("new", KEYS[::2]))
+    for node in nodes[:2]:
+        node.kill()
+    for node in nodes:
+        node.program = program
+    for node in form(nodes):
+        wait_for(lambda n=node: n.metrics()["ocache_replication_hints"] == 0, 60, "the hints")
+    assert read(nodes[2], wanted) == wanted

@@ -78,18 +78,6 @@ static bool end_tell(struct oc_job *job, bool complete) {
     return false;
 }
 
-static bool may_deliver(const struct oc_layout *l, struct oc_span key, uint64_t seq) {
-    struct oc_plan plan;
-
-    oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    if (seq > oc_layout_trusted_after(l, &plan)) {
-        return true;
-    }
-    /* At factor 1 a stand-in may have given the range back already. If it has run since the write
-     * and sees all members, the owner learns of any later write before it serves. */
-    return l->factor == 1 && l->all_up && seq > oc_greater(l->distrust_seq, l->absent_seq);
-}
-
 static bool fill_deliver(struct oc_job *job) {
     const struct oc_layout *l = job->slice.layout;
     const struct oc_replica_env *env = &job->r->env;
@@ -101,7 +89,8 @@ static bool fill_deliver(struct oc_job *job) {
 
         t->counted = true;
         if (item->op == OC_ITEM_HINTED && env->peek(env->ctx, item->key, &copy) &&
-            copy.stamp >= item->stamp && may_deliver(l, item->key, copy.seq)) {
+            copy.stamp >= item->stamp &&
+            oc_layout_may_deliver(l, oc_fnv1a32(item->key), copy.seq, t->member)) {
             item->kind = oc_kind_to_offer(job, item->key, &copy);
             t->len = copy.len;
         }

@@ -545,6 +545,20 @@ uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan
     return greater(oc_layout_since(l, p->hash), p->doubt_seq);
 }
 
+bool oc_layout_may_deliver(const struct oc_layout *l, uint32_t hash, uint64_t seq, uint32_t to) {
+    struct oc_plan plan;
+
+    oc_layout_plan(l, hash, &plan);
+    if (seq > oc_layout_trusted_after(l, &plan)) {
+        return true;
+    }
+    /* At factor 1 a stand-in may have given the range back already. If it has run since the write
+     * and sees all members, the owner learns of any later write before it serves. Another stand-in
+     * does not: the owner may have served alone meanwhile. */
+    return l->factor == 1 && l->all_up && seq > greater(l->distrust_seq, l->absent_seq) &&
+           (oc_plan_bit(&plan, to) & plan.owners) != 0;
+}
+
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq) {
     struct oc_plan plan;
 

@@ -159,6 +159,8 @@ static inline uint64_t oc_layout_since(const struct oc_layout *l, uint32_t hash)
 /* The rule for trust: only an entry with a greater sequence number may be served, or have its value
  * sent to another node. The node must also be fresh. */
 uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p);
+/* Whether the value of our entry may follow a hint to this member. */
+bool oc_layout_may_deliver(const struct oc_layout *l, uint32_t hash, uint64_t seq, uint32_t to);
 /* Whether this node is the primary of `key`, and its entry with this sequence number is trusted. */
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq);
 

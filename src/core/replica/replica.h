@@ -133,8 +133,9 @@ struct oc_replica_config {
     /* What the node found at its start: */
     struct oc_span journal;
     uint64_t newest_stamp;
-    bool empty;       /* the store has no entries */
-    bool lost_writes; /* the store may have lost acknowledged writes */
+    uint64_t wall_limit; /* as a stamp: no earlier run wrote at a later wall-clock time */
+    bool empty;          /* the store has no entries */
+    bool lost_writes;    /* the store may have lost acknowledged writes */
 };
 
 /* Copies both. OC_E_EXHAUSTED. */
@@ -172,6 +173,8 @@ void oc_replica_stop(struct oc_replica *r, uint64_t timeout_ms);
 void oc_replica_set_writable(struct oc_replica *r, bool writable);
 /* The store is filling up. From now on the other members tell this node which keys are read. */
 void oc_replica_expect_eviction(struct oc_replica *r);
+/* Every seed is a member. Until all its nodes know that, a new cluster logs its writes. */
+void oc_replica_found_seeds(struct oc_replica *r);
 
 struct oc_replica_status {
     bool ready;     /* it has the leases and the hints of all members that are up */

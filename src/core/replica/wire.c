@@ -1,6 +1,7 @@
 /* The table-driven codec of the replication messages. */
 #include "core/replica/wire.h"
 
+#include "base/hash.h"
 #include "core/codec/pb.h"
 #include "core/replica/layout.h"
 #include "core/ring/ring.h"
@@ -111,6 +112,8 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, lone, 1),
     NUMBER(oc_journal_record, ownerless_stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, lead, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, stray, 1),
+    NUMBER(oc_journal_record, update, 1),
 };
 
 static const struct {
@@ -168,6 +171,21 @@ int oc_wire_put(struct oc_buf *out, uint32_t field, enum oc_wire_type type, cons
     (void)put_fields(&w, type, message); /* the size is known */
     out->len += size;
     return 0;
+}
+
+uint64_t oc_wire_hash(enum oc_wire_type type, const void *message, uint64_t seed) {
+    for (uint32_t i = 0; i < types[type].count; i++) {
+        const struct field *field = &types[type].fields[i];
+
+        if (field->offset == SKIPPED) {
+            continue;
+        }
+        const void *at = (const uint8_t *)message + field->offset;
+
+        seed = oc_hash_seeded(
+            field->bytes ? *(const struct oc_span *)at : oc_span(at, sizeof(uint64_t)), seed);
+    }
+    return seed;
 }
 
 static bool is_valid(enum oc_wire_type type, const void *message) {

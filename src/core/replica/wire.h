@@ -158,10 +158,12 @@ enum oc_hello_flags {
     OC_HELLO_USED = 32768,     /* its cluster has taken writes */
     OC_HELLO_ANY_GAPS = 65536, /* it or another member has reported gaps */
     OC_HELLO_APART = 131072,   /* one of its members has timed out */
+    OC_HELLO_STRAY = 262144,   /* like LONE, in a group that has never reached all its seeds */
+    OC_HELLO_SEEKS = 524288,   /* it is lone or stray, and has not reached all its own seeds */
 };
 
-/* A journal record holds one of: the state with its rows; `settled`; one hint; a finished purge,
- * as a hint for the node itself with the prefix alone. */
+/* A journal record holds one of: the state with its rows; an update; `settled`; one hint; a
+ * finished purge, as a hint for the node itself with the prefix alone. */
 struct oc_journal_record {
     struct oc_span held; /* struct oc_held_range; not empty: this is the state */
     uint64_t factor, factor_epoch;
@@ -179,15 +181,18 @@ struct oc_journal_record {
     struct oc_span witnessed; /* with the state and `settled`: see oc_progress_save */
     uint64_t distrust_seq;    /* state */
     uint64_t stored_until_s;  /* state: as in struct oc_members */
-    uint64_t lone;            /* likewise */
+    uint64_t lone, stray;     /* state: as the hello flags */
     uint64_t ownerless_stamp; /* like apart_stamp */
     uint64_t lead;            /* with `progress`: of stamps over the wall clock */
+    uint64_t update;          /* its rows replace those of the last state, except for the tokens */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };
 
 /* Appends the struct's fields; with `field` not 0, as a nested message. OC_E_EXHAUSTED. */
 int oc_wire_put(struct oc_buf *out, uint32_t field, enum oc_wire_type type, const void *message);
+/* Of all fields. It is not for the wire or the disk. */
+uint64_t oc_wire_hash(enum oc_wire_type type, const void *message, uint64_t seed);
 /* Decodes and validates. OC_E_INVALID. */
 int oc_wire_get(struct oc_span bytes, enum oc_wire_type type, void *ret);
 /* Decodes the next occurrence of a nested message and advances *rest: 1, 0 at the end, or

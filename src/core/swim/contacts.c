@@ -108,6 +108,10 @@ void swim_ask_recalled(struct oc_swim *s, struct oc_now now) {
     }
 }
 
+bool oc_swim_knows(const struct oc_swim *s, const struct oc_swim_addr *addr) {
+    return swim_member_at(s, addr) != NULL;
+}
+
 bool oc_swim_found_most(const struct oc_swim *s) {
     uint32_t expected = 1, found = 1; /* ourselves */
 

@@ -242,6 +242,8 @@ const struct oc_swim_member *oc_swim_find(const struct oc_swim *s, struct oc_spa
 bool oc_swim_joined(const struct oc_swim *s); /* a push/pull with somebody else succeeded */
 /* We and the recalled members that we have found are more than half of those expected. */
 bool oc_swim_found_most(const struct oc_swim *s);
+/* Whether a member, live or not, has this address. */
+bool oc_swim_knows(const struct oc_swim *s, const struct oc_swim_addr *addr);
 /* What to remember for the next run. The names are valid until the next event. */
 uint32_t oc_swim_peers(const struct oc_swim *s, struct oc_swim_peer ret[OC_SWIM_PEERS_MAX]);
 uint64_t oc_swim_cluster(const struct oc_swim *s);

@@ -67,6 +67,7 @@ struct oc_membership_stats {
     uint64_t file_failures;                /* of the presence file */
     int64_t clock_offset_s;                /* of the system clock from the ring's */
     bool isolated;
+    bool found_seeds; /* every seed resolves to addresses of members */
 };
 
 /* What a person may want to know. Texts are valid during the call. */

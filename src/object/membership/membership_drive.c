@@ -103,6 +103,9 @@ static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t coun
         others = others || !oc_swim_addr_same(&list[i], &m->own);
     }
     m->others_expected = others;
+    m->seeds_resolved = failed == 0;
+    m->sought_count = count;
+    memcpy(m->sought, list, count * sizeof list[0]);
     oc_swim_seeds(m->swim, list, count, now);
     oc_membership_settle(m, fx);
 }
@@ -368,11 +371,19 @@ static bool ring_has_others(const struct oc_membership *m) {
     return s != NULL && s->member_count > (s->self != OC_RING_NOBODY ? 1u : 0u);
 }
 
+static bool found_seeds(struct oc_membership *m) {
+    while (m->sought_count > 0 && oc_swim_knows(m->swim, &m->sought[m->sought_count - 1])) {
+        m->sought_count--;
+    }
+    return m->seed_count == 0 || (m->seeds_resolved && m->sought_count == 0);
+}
+
 static void show(struct oc_membership *m) {
     m->stats.swim = *oc_swim_stats(m->swim);
     m->stats.ring = m->ring.stats;
     m->stats.life = m->life.stats;
     m->stats.live = oc_swim_live(m->swim);
+    m->stats.found_seeds = found_seeds(m);
     m->forgot_all = m->forgot_all && !ring_has_others(m);
     m->stats.isolated = !m->forgot_all &&
                         (oc_swim_unheard(m->swim, oc_membership_now(m)) ||

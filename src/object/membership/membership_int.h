@@ -82,6 +82,10 @@ struct oc_membership {
     char *text; /* copies of the options, behind which the seeds lie one by one */
     const char *seeds[OC_MEMBERSHIP_SEEDS_MAX];
     size_t seed_count;
+    /* From the last lookup: whether all names resolved, and the addresses still to be found. */
+    bool seeds_resolved;
+    struct oc_swim_addr sought[OC_LOOKUP_ADDRS_MAX];
+    size_t sought_count;
 
     struct oc_loop *loop;
     pthread_t thread;

@@ -146,6 +146,7 @@ static struct oc_replica *start(struct oc_replication *rep, struct oc_span addr,
     cfg.tokens = tokens;
     cfg.journal = oc_buf_span(&journal);
     cfg.newest_stamp = oc_objects_newest_stamp(s->cfg.objects);
+    cfg.wall_limit = oc_objects_newest_version(s->cfg.objects);
     cfg.empty = stats.keys == 0;
     /* Values from before replication are the only copies, so they are kept. */
     cfg.lost_writes = rc == 0 && oc_objects_lost_writes(s->cfg.objects);
@@ -228,21 +229,39 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
         !l->fallback && l->cut_off != 0 && up == 1 && status->presence != OC_PRESENCE_STOPPED;
 }
 
-/* Nodes that start together become ACTIVE before they hear that the others have. Until their member
- * tables have merged, each would serve all keys. */
-static bool awaits_peers(struct oc_replication *rep, const struct oc_layout *l) {
+static struct oc_membership_stats gossip_stats(struct oc_replication *rep) {
     struct oc_membership_stats stats = {0};
 
-    rep->first_ready_ns = rep->first_ready_ns != 0 ? rep->first_ready_ns : oc_mono_ns();
-    if (l->fallback || oc_mono_ns() > rep->first_ready_ns + PEERS_WAIT_MS * OC_NS_PER_MS) {
-        return false;
-    }
     pthread_mutex_lock(&rep->svc->attached);
     if (rep->svc->membership != NULL) {
         oc_membership_stats(rep->svc->membership, &stats);
     }
     pthread_mutex_unlock(&rep->svc->attached);
-    return stats.live > l->count;
+    return stats;
+}
+
+/* Nodes that start together become ACTIVE before they hear that the others have. Until their member
+ * tables have merged, each would serve all keys. */
+static bool awaits_peers(struct oc_replication *rep, const struct oc_layout *l) {
+    rep->first_ready_ns = rep->first_ready_ns != 0 ? rep->first_ready_ns : oc_mono_ns();
+    if (l->fallback || oc_mono_ns() > rep->first_ready_ns + PEERS_WAIT_MS * OC_NS_PER_MS) {
+        return false;
+    }
+    return gossip_stats(rep).live > l->count;
+}
+
+/* Gossip finds a seed before the member tables merge. */
+static void check_seeds(struct oc_replication *rep, struct oc_replica *machine,
+                        const struct oc_layout *l) {
+    if (rep->found_seeds || !l->all_up) {
+        return;
+    }
+    struct oc_membership_stats stats = gossip_stats(rep);
+
+    if (stats.found_seeds && stats.live <= l->count) {
+        rep->found_seeds = true;
+        oc_replica_found_seeds(machine);
+    }
 }
 
 static void publish_status(struct oc_replication *rep, struct oc_replica_io *io) {
@@ -258,6 +277,7 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
     }
     if (l != NULL) {
         publish_probes(rep, l, &status);
+        check_seeds(rep, io->replica, l);
     }
     if (l != NULL && status.ready && !atomic_load(&rep->ready) && !awaits_peers(rep, l)) {
         atomic_store(&rep->ready, true);

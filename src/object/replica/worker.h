@@ -31,7 +31,7 @@ struct oc_replication {
     uint64_t told_generation, stopped_ns;
     uint64_t first_ready_ns; /* when the machine was first ready */
     unsigned ticks;
-    bool unwritable, start_failed;
+    bool unwritable, start_failed, found_seeds;
     bool filled; /* it has had all its copies since it started or was passed over */
 };
 

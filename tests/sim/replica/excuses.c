@@ -1,16 +1,28 @@
 /* When the manual allows an old value: the newer write was made in a split and the cluster has not
  * converged since, or no node is left that knows of it. See "What is promised" in
- * docs/object/cluster.md. Stops, crashes and pauses are no excuse, in any order. */
+ * docs/reference/object/cluster.md. Stops, crashes and pauses are no excuse, in any order. */
 #include "sim.h"
 
 static struct {
-    uint64_t apart;                 /* the greatest stamp from a split that has not converged */
-    uint64_t stored[SIM_NODES_MAX]; /* the greatest that each node has stored, and not lost */
+    uint64_t apart;                    /* the greatest stamp from a split that has not converged */
+    uint64_t stored[SIM_NODES_MAX];    /* the greatest that each node has stored, and not lost */
+    uint64_t in_short_split;           /* like `apart`, but no excuse yet */
+    uint64_t lost_after, lost_through; /* all nodes have lost the writes in between */
+    bool forgotten;                    /* all nodes have lost its last write, at some time */
 } keys[SIM_KEYS_MAX];
 
-static bool divided;
-static uint64_t divided_ns; /* when it last was */
-static uint64_t lossy_ns;   /* until then a hello that the network has lost may time out */
+/* How the first node has lost the second. */
+static struct loss {
+    uint64_t since_ns; /* 0: it sees it as up */
+    bool by_split;
+} losses[SIM_NODES_MAX][SIM_NODES_MAX];
+
+/* At factor 3 or more only a majority serves, until the heartbeat timeout. */
+static enum division { UNITED, MAJORITY_SERVES, BOTH_SERVE } division;
+static uint64_t last_ns[BOTH_SERVE + 1]; /* when each last applied */
+static bool any_short;                   /* some key has `in_short_split` */
+static bool outlasted;                   /* a node that was lost by a split has timed out */
+static uint64_t lossy_ns; /* until then a hello that the network has lost may time out */
 
 static uint32_t members_of(const struct oc_layout *l, bool only_up) {
     uint32_t bits = 0;
@@ -27,23 +39,30 @@ void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
     n->members = members_of(l, false);
     n->ever_members |= n->members;
     n->in_touch = members_of(l, true);
+    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
+        struct loss *loss = &losses[n->index][sim_node_of(m->seat)->index];
+
+        if (m->up) {
+            *loss = (struct loss){0};
+        } else if (loss->since_ns == 0) {
+            loss->since_ns = sim_world.now_ns;
+        }
+    }
 }
 
 static bool is_member(const struct sim_node *n) {
     return n->disk != NULL && (n->members >> n->index & 1) != 0;
 }
 
-/* Whether `a` serves, and `b` is cut off from it, has removed it, or has started apart. */
-static bool are_apart(const struct sim_node *a, const struct sim_node *b) {
+/* Whether `b` has removed `a`, or has started apart. */
+static bool are_strangers(const struct sim_node *a, const struct sim_node *b) {
     uint32_t bit = 1u << a->index;
 
-    if (a == b || a->state == SIM_OFF || !is_member(a) || !is_member(b)) {
-        return false;
-    }
-    if ((b->members & bit) == 0 &&
-        ((b->ever_members & bit) != 0 || (a->members >> b->index & 1) == 0)) {
-        return true;
-    }
+    return (b->members & bit) == 0 &&
+           ((b->ever_members & bit) != 0 || (a->members >> b->index & 1) == 0);
+}
+
+static bool are_cut_off(const struct sim_node *a, const struct sim_node *b) {
     if (b->state == SIM_OFF || b->host->paused_until_ns > sim_world.now_ns) {
         return false;
     }
@@ -53,35 +72,109 @@ static bool are_apart(const struct sim_node *a, const struct sim_node *b) {
         return true;
     }
     /* They have not met since the heal. */
-    return (divided || sim_world.now_ns < lossy_ns) && (b->in_touch & bit) == 0;
+    return (division != UNITED || sim_world.now_ns < lossy_ns) &&
+           (b->in_touch >> a->index & 1) == 0;
+}
+
+/* For a node `a` that runs. A split lasts until the two have met again. */
+static enum division divide(const struct sim_node *a, const struct sim_node *b) {
+    struct loss *ours = &losses[a->index][b->index];
+    struct loss *theirs = &losses[b->index][a->index];
+
+    if (are_strangers(a, b)) {
+        return BOTH_SERVE;
+    }
+    bool cut_off = are_cut_off(a, b);
+
+    if (cut_off) {
+        ours->by_split = ours->since_ns != 0;
+        theirs->by_split = theirs->since_ns != 0;
+    }
+    /* Its clock may be fast. */
+    bool timed_out =
+        ours->by_split && sim_world.now_ns - ours->since_ns > sim.heartbeat_ms * SIM_MS / 10 * 9;
+
+    outlasted = outlasted || timed_out;
+    if (!cut_off) {
+        return UNITED;
+    }
+    /* With a new disk, it has started apart under a member's id. */
+    if (b->ready && b->ever_members == 1u << b->index) {
+        return BOTH_SERVE;
+    }
+    return sim.factor < 3 || timed_out ? BOTH_SERVE : MAJORITY_SERVES;
+}
+
+/* The writes of a short split are excused if it becomes a long one before all have caught up. */
+static void review_short_splits(bool steady) {
+    bool excused = outlasted || division == BOTH_SERVE;
+
+    if (!any_short || !(excused || (steady && division == UNITED))) {
+        return;
+    }
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        if (excused && keys[key].in_short_split > keys[key].apart) {
+            keys[key].apart = keys[key].in_short_split;
+        }
+        keys[key].in_short_split = 0;
+    }
+    any_short = false;
 }
 
 void sim_watch_splits(void) {
-    bool apart = false;
+    static const char *const names[] = {"no longer divided", "divided briefly", "divided"};
+    enum division now = UNITED;
+    bool steady = true;
 
-    for (uint32_t i = 0; i < SIM_NODES_MAX * SIM_NODES_MAX && sim.splits && !apart; i++) {
-        apart = are_apart(&sim.nodes[i / SIM_NODES_MAX], &sim.nodes[i % SIM_NODES_MAX]);
+    outlasted = false;
+    sim_nodes_each (a) {
+        if (!sim.splits || !is_member(a)) {
+            continue;
+        }
+        steady = steady && a->ready && a->thread.layout->steady;
+        sim_nodes_each (b) {
+            if (a != b && a->state != SIM_OFF && is_member(b)) {
+                enum division pair = divide(a, b);
+
+                now = pair > now ? pair : now;
+            }
+        }
     }
-    if (apart != divided) {
-        sim_log("the cluster is %s", apart ? "divided" : "no longer divided");
+    if (now != division) {
+        sim_log("the cluster is %s", names[now]);
     }
-    if (apart || divided) {
-        divided_ns = sim_world.now_ns;
-    }
-    divided = apart;
+    last_ns[division] = last_ns[now] = sim_world.now_ns;
+    division = now;
+    review_short_splits(steady);
+}
+
+static bool was_since(enum division what, uint64_t ns) {
+    return last_ns[what] != 0 && last_ns[what] >= ns;
 }
 
 void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns) {
     sim_watch_splits();
-    if (divided_ns >= started_ns && divided_ns != 0 && stamp > keys[key].apart) {
+    if (was_since(BOTH_SERVE, started_ns) && stamp > keys[key].apart) {
         keys[key].apart = stamp;
+    } else if (was_since(MAJORITY_SERVES, started_ns) && stamp > keys[key].in_short_split) {
+        keys[key].in_short_split = stamp;
+        any_short = true;
     }
 }
 
 void sim_note_convergence(void) {
     for (uint32_t key = 0; key < sim.keys; key++) {
-        keys[key].apart = 0;
+        keys[key].apart = keys[key].in_short_split = keys[key].lost_through = 0;
     }
+}
+
+static uint64_t greatest_stored(uint32_t key) {
+    uint64_t stamp = 0;
+
+    for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
+        stamp = keys[key].stored[i] > stamp ? keys[key].stored[i] : stamp;
+    }
+    return stamp;
 }
 
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp) {
@@ -100,21 +193,27 @@ void sim_note_going_back(const struct sim_node *n) {
                 keys[key].stored[i] = 0;
             }
         }
+        if (sim.forgets && greatest_stored(key) < lost) {
+            keys[key].lost_after = greatest_stored(key);
+            if (lost > keys[key].lost_through) {
+                keys[key].lost_through = lost;
+            }
+            keys[key].forgotten = true;
+        }
     }
 }
 
-bool sim_was_apart(uint32_t key) {
-    return keys[key].apart != 0;
+bool sim_has_forked(uint32_t key) {
+    return keys[key].apart != 0 || keys[key].forgotten;
 }
 
 bool sim_may_be_unknown(uint32_t key, uint64_t stamp) {
     if (stamp <= keys[key].apart) {
         return true;
     }
-    for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
-        if (keys[key].stored[i] >= stamp) {
-            return false;
-        }
+    /* A later write that is still under way does not bring the lost one back. */
+    if (keys[key].lost_after < stamp && stamp <= keys[key].lost_through) {
+        return true;
     }
-    return sim.forgets;
+    return sim.forgets && greatest_stored(key) < stamp;
 }

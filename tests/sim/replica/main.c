@@ -27,6 +27,16 @@ void sim_add_totals(void) {
     totals->misses += sim.misses;
 }
 
+static void print_totals(void) {
+    double percent = totals->reads > 0 ? 100 / (double)totals->reads : 0;
+
+    printf("%lu hits, of which %lu (%.2f %%) were allowed to be old and %lu (%.2f %%) were\n",
+           totals->reads, totals->excusable, (double)totals->excusable * percent, totals->excused,
+           (double)totals->excused * percent);
+    printf("%lu allowed misses of values that were not deleted, expired or evicted\n",
+           totals->misses);
+}
+
 void *sim_alloc(size_t size) {
     void *p = malloc(size);
 
@@ -89,22 +99,22 @@ static bool find_planted(void) {
         uint64_t first; /* the seed that found it last */
     } plants[] = {
         {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, 0, 93},
-        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 186},
+        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 213},
         {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 24, 6},
         {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 0, 1},
-        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 113},
+        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 133},
         {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 0, 1},
         {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 0, 6},
         {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 0, 2},
         {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 11, 2},
-        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 94},
-        {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 164},
+        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 96},
+        {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 168},
         {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES, 9, 7},
         {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 3},
         {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER, 36, 1},
         {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES, 42,
          20},
-        {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES, 45, 2},
+        {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES, 45, 12},
         {"a lone node keeps no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 53, 1},
         {"an absent member is a witness", OC_PLANT_REPLICA_ANY_WITNESS, SIM_NOT_OLDER, 67, 3},
         {"a stopped member is trusted", OC_PLANT_REPLICA_TRUST_STOPPED, SIM_NOT_OLDER, 68, 1},
@@ -151,7 +161,8 @@ int main(int argc, char **argv) {
             sim.verbose = true;
         } else if (strcmp(argv[i], "--scripts") == 0) {
             first_script = 1, last_script = SIM_SCRIPTS;
-        } else if (i + 1 < argc && value <= SIM_SCRIPTS && strcmp(argv[i], "--script") == 0) {
+        } else if (i + 1 < argc && value <= SIM_SCRIPTS + SIM_OPEN_SCRIPTS &&
+                   strcmp(argv[i], "--script") == 0) {
             first_script = last_script = (uint32_t)value, i++;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
@@ -180,8 +191,7 @@ int main(int argc, char **argv) {
             }
         }
     }
-    printf("%lu hits, of which %lu were allowed to be old and %lu were; %lu allowed misses\n",
-           totals->reads, totals->excusable, totals->excused, totals->misses);
+    print_totals();
     if (failed == 0) {
         printf("simulator: %lu seeds from %lu, no violation\n", count, first);
     }

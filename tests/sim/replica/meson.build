@@ -1,5 +1,5 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
-replica_sim_sources = files('excuses.c', 'local.c', 'main.c', 'model.c', 'remote.c', 'service.c',
+replica_sim_sources = files('excuses.c', 'local.c', 'main.c', 'merges.c', 'model.c', 'remote.c', 'service.c',
   'network.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'requests.c', 'scenarios.c',
   'scripts.c', '../sim_disk.c', '../sim_world.c')
 foreach name : ['op/op', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
@@ -10,19 +10,27 @@ replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_d
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_replica_purge']}
 sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim)
 test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
+# Under ASan, only ./check --long runs the suite `slow`. tools/hammer runs the scripts with more seeds.
 foreach seed : ['1', '2']
   test('replication, situations that went wrong, seed ' + seed, sim_replica,
-    args: ['--scripts', '--first', seed, '--seeds', '1'], suite: 'unit', timeout: 480)
+    args: ['--scripts', '--first', seed, '--seeds', '1'], suite: ['unit', 'slow'], timeout: 480)
+endforeach
+foreach case : [['stamps rise if a clock is set back between two nodes\' turns', '82'],
+                ['stamps rise if a node starts alone after a power loss has set the clocks back', '83']]
+  test('replication, ' + case[0], sim_replica, args: ['--seeds', '1', '--script', case[1]],
+    suite: ['unit', 'slow'], should_fail: true)
 endforeach
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
   '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
-  '1905544421', '412000152', '412001960', '412001778', '412021147']
-  test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'], suite: 'unit', timeout: 240)
+  '1905544421', '412000152', '412001960', '412001778', '412021147', '2104']
+  test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
+    suite: ['unit', 'slow'], timeout: 240)
 endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
-executable('sim_replica_rest', 'rest.c', include_directories: inc, dependencies: replica_dep)
+replica_rest = executable('sim_replica_rest', 'rest.c', include_directories: inc, dependencies: replica_dep)
+test('replication, a change of presence journals no tokens', replica_rest, args: ['8'], suite: 'unit')
 foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a late hello from a lone node keeps the factor', '690480513', '56'],
                 ['a node that restarts in a long split stays on the larger side', '690480544', '10'],
@@ -35,4 +43,4 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
     suite: 'unit', timeout: 240)
 endforeach
 test('replication, stamps rise if a power loss sets all clocks back slightly', sim_replica,
-  args: ['--seeds', '10', '--script', '72'], suite: 'unit', timeout: 240)
+  args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)

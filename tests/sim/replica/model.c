@@ -138,10 +138,32 @@ static uint64_t next_delete(uint32_t key, uint64_t floor) {
     return stamp;
 }
 
+/* Whether the key's last write is a value that some running node still holds. */
+static bool has_a_copy(uint32_t key, uint64_t floor) {
+    if (floor != keys[key].stamped || purges_running[key % SIM_PREFIXES] > 0) {
+        return false;
+    }
+    sim_nodes_each (n) {
+        const struct oc_layout *l = n->thread.layout;
+        struct oc_object obj;
+
+        if (!sim_is_dead(n) && l != NULL && oc_objects_peek(n->store, sim_key(key), &obj) == 0 &&
+            obj.kind == OC_OBJECT_VALUE && obj.version == floor &&
+            obj.seq > oc_layout_since(l, oc_fnv1a32(sim_key(key)))) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void check_miss(const struct operation *o, struct outcome result) {
     uint32_t key = result.key;
 
     if (may_be_gone(key, result.floor)) {
+        /* A list shows only what the primaries have. */
+        if (o->request.op != SIM_LIST && has_a_copy(key, result.floor)) {
+            sim.misses++;
+        }
         return;
     }
     uint64_t deleted = next_delete(key, result.floor);
@@ -213,7 +235,7 @@ static void check_order(const struct operation *o, struct outcome result) {
         sim_fail(SIM_NOT_OLDER, "key %u was %s through %s with stamp %lx, after stamp %lx", key,
                  result.wrote ? "written" : "read", o->node->id, result.stamp, result.floor);
     }
-    if (o->request.op != SIM_PURGE && !sim_was_apart(key) && !sim.forgets) {
+    if (o->request.op != SIM_PURGE && !sim_has_forked(key)) {
         check_conditions(o, result);
     }
     raise_to(&keys[key].floor, result.stamp);

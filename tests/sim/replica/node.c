@@ -206,6 +206,9 @@ static void gossip(struct sim_node *n) {
         n->contacts = bits;
         oc_replica_set_contacts(n->replica, contacts, count);
     }
+    if (((n->seeds | bits) & ~n->in_touch) == 0) {
+        oc_replica_found_seeds(n->replica);
+    }
 }
 
 struct sim_node *sim_node_of(const struct oc_seat *seat) {
@@ -276,6 +279,15 @@ static void open_store(struct sim_node *n) {
     OC_CHECK(oc_objects_open(&cfg, &n->store, NULL) == 0 && oc_objects_load(n->store, NULL) == 0);
 }
 
+static void choose_seeds(struct sim_node *n) {
+    n->seeds = sim.dead_seed ? SIM_DEAD_SEED : 0;
+    sim_nodes_each (other) {
+        if (other->state == SIM_RUNNING) {
+            n->seeds |= 1u << other->index;
+        }
+    }
+}
+
 void sim_node_start(struct sim_node *n) {
     struct oc_replica_env env = {n,         now_ns,    wall_ns,    lock,   unlock,      wake,
                                  event,     peek,      newest_seq, time_s, has_evicted, scan_new,
@@ -283,6 +295,9 @@ void sim_node_start(struct sim_node *n) {
     struct oc_objects_stats stats;
 
     sim_log("%s starts%s at factor %u", n->id, n->disk == NULL ? " empty" : "", n->factor);
+    if (n->disk == NULL) {
+        choose_seeds(n);
+    }
     open_store(n);
     oc_objects_stats(n->store, &stats);
     struct oc_replica_config cfg = {
@@ -293,12 +308,13 @@ void sim_node_start(struct sim_node *n) {
         .factor = n->factor,
         .heartbeat_timeout_ms = sim.heartbeat_ms,
         .remove_after_ms = sim.remove_ms,
-        .replace_after_ms = SIM_REPLACE_MS,
+        .replace_after_ms = sim.replace_ms,
         .repair_interval_ms = sim.repair_ms,
         .bytes_per_second = sim.bytes_per_second,
         .hint_bytes = sim.hint_bytes,
         .journal = oc_buf_span(&n->journal),
         .newest_stamp = oc_objects_newest_stamp(n->store),
+        .wall_limit = oc_objects_newest_version(n->store),
         .empty = stats.keys + stats.markers == 0,
         .lost_writes = oc_objects_lost_writes(n->store),
     };
@@ -399,7 +415,7 @@ void sim_node_erase(struct sim_node *n) {
         sim_disk_free(OC_TAKE(n->disk));
         oc_buf_done(&n->journal);
         n->evicted = false;
-        n->members = n->ever_members = 0;
+        n->members = n->in_touch = n->ever_members = 0;
         sim_note_going_back(n);
     }
 }

@@ -7,14 +7,6 @@ static void stop(struct sim_node *n) {
     await(n, false);
 }
 
-static void use_default_timers(void) {
-    sim.heartbeat_ms = 60000;
-    sim.remove_ms = 600000;
-    sim.repair_ms = 60000;
-    rolling_restart();
-    settle();
-}
-
 void overlap_at_random(void) {
     for (uint64_t more = sim_below(3); more > 0; more--) {
         start(pick(SIM_OFF, false));
@@ -22,6 +14,8 @@ void overlap_at_random(void) {
     settle();
     if (sim_chance(0.3)) {
         use_default_timers();
+        rolling_restart();
+        settle();
     }
     sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
     for (uint64_t end_ns = in_ms(40000); sim_world.now_ns < end_ns;) {
@@ -83,4 +77,27 @@ void restart_beside_a_dead_node(void) {
         sim.idle = false;
         sim_world_run(1000);
     }
+}
+
+/* Nodes 1 and 2 each write while the other is off. */
+static void take_turns(uint64_t back_ms) {
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    stop(&sim.nodes[2]);
+    sim_world_run(6000);
+    stop(&sim.nodes[1]);
+    sim_world_run(1000);
+    sim.nodes[2].host->skew_ns -= (int64_t)(back_ms * SIM_MS);
+    start(&sim.nodes[2]);
+    sim_world_run(4000);
+}
+
+void take_turns_with_a_slow_clock(void) {
+    sim.nodes[1].host->skew_ns += (int64_t)(60000 * SIM_MS);
+    sim_world_run(2000);
+    take_turns(0);
+}
+
+/* Node 2 cannot tell for how long it was off, so its stamps are below those of node 1. */
+void take_turns_with_a_clock_set_back(void) {
+    take_turns(60000);
 }

@@ -83,3 +83,35 @@ void lose_power_and_an_hour(void) {
 void lose_power_and_a_moment(void) {
     lose_power_and_time(500);
 }
+
+/* All that the disks have kept is from long before the lost writes. */
+void lose_power_after_a_pause(void) {
+    sim.idle = true;
+    sim_world_run(50000);
+    for (uint32_t i = 1; i <= 4; i++) {
+        sim_node_snapshot(&sim.nodes[i]);
+    }
+    sim.idle = false;
+    sim_world_run(2000);
+    for (uint32_t i = 1; i <= 4; i++) {
+        sim_node_kill(&sim.nodes[i]);
+        sim_node_restore(&sim.nodes[i]);
+    }
+    lose_power_and_time(10000);
+}
+
+/* Node 1 cannot tell this from a split, in which its clock must not jump. */
+void lose_power_and_start_alone(void) {
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    sim_node_snapshot(&sim.nodes[1]);
+    sim_world_run(10000);
+    sim_node_kill(&sim.nodes[1]);
+    sim_node_restore(&sim.nodes[1]);
+    for (uint32_t i = 1; i <= 2; i++) {
+        sim_node_kill(&sim.nodes[i]);
+        sim_node_lose_power(&sim.nodes[i]);
+        sim.nodes[i].host->skew_ns -= (int64_t)(10000 * SIM_MS);
+    }
+    start(&sim.nodes[1]);
+    sim_world_run(4000);
+}

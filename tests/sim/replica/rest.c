@@ -13,7 +13,7 @@
 #define CHANGES     21u
 
 static struct {
-    uint64_t now_ns, lease_ms;
+    uint64_t now_ns, lease_ms, journal_bytes;
     struct oc_hello sent[MEMBERS_MAX];
     unsigned count;
 } world = {.now_ns = OC_NS_PER_S};
@@ -37,7 +37,8 @@ static void event(void *ctx, bool warning, const char *what, struct oc_span memb
 }
 
 static int journal(void *ctx, struct oc_span bytes, enum oc_journal_mode mode) {
-    (void)ctx, (void)bytes, (void)mode;
+    (void)ctx, (void)mode;
+    world.journal_bytes += bytes.len;
     return 0;
 }
 
@@ -139,6 +140,7 @@ static double time_layout_ms(struct oc_replica_io *io) {
     uint64_t generation = io->layout->generation;
     clock_t began = clock();
 
+    world.journal_bytes = 0;
     for (unsigned i = 0; i < CHANGES; i++) {
         oc_replica_set_writable(io->replica, i % 2 != 0);
         oc_replica_tick(io);
@@ -190,9 +192,15 @@ int main(int argc, char **argv) {
 
     oc_replica_status(io.replica, &then);
     OC_CHECK(then.ready && io.layout->steady && io.layout->count == members);
-    printf("{\"cores\": %f, \"hellos_per_s\": %f, \"lease_ms\": %lu, \"layout_ms\": %f}\n",
+    double layout_ms = time_layout_ms(&io);
+
+    printf("{\"cores\": %f, \"hellos_per_s\": %f, \"lease_ms\": %lu, \"layout_ms\": %f, "
+           "\"layout_bytes\": %lu}\n",
            cpu_s / SECONDS, (double)(then.hellos - before.hellos) / SECONDS, world.lease_ms,
-           time_layout_ms(&io));
+           layout_ms, world.journal_bytes / CHANGES);
+    (void)fflush(stdout);
+    /* The tokens have not changed, so few of the records may have them. */
+    OC_CHECK(world.journal_bytes / CHANGES < members * sizeof tokens / 2);
     oc_ref_put(&io.layout->ref);
     oc_replica_free(io.replica);
     return 0;

@@ -3,10 +3,12 @@
 
 #include "scenarios.h"
 
-#define FAULTS_MS     30000u
-#define SETTLE_MS     40000u
-#define FAILOVER_MS   2000u
-#define FAILOVER_1_MS 5000u /* at factor 1 */
+#define FAULTS_MS         30000u
+#define SETTLE_MS         40000u
+#define FAILOVER_MS       2000u
+#define FAILOVER_1_MS     5000u /* at factor 1 */
+#define CHAOS_STEPS       20u   /* at least, at the default timers */
+#define DEFAULT_REMOVE_MS 600000u
 
 uint64_t in_ms(uint64_t ms) {
     return sim_world.now_ns + ms * SIM_MS;
@@ -376,7 +378,24 @@ static void partition_step(void) {
     settle();
 }
 
-static void chaos_step(void) {
+/* Now and then members time out, or are removed. Clients pause in the middle of a long wait. */
+static void wait_in_chaos(void) {
+    if (sim_chance(0.5)) {
+        sim_world_run(sim_below(500));
+    } else if (sim_chance(0.9)) {
+        sim_world_run(sim_below(5000));
+    } else if (sim.remove_ms != DEFAULT_REMOVE_MS) {
+        sim_world_run(sim_below(2 * sim.remove_ms));
+    } else {
+        sim_world_run(3000);
+        sim.idle = true;
+        sim_world_run(sim_chance(0.05) ? sim.remove_ms : sim_below(2 * sim.heartbeat_ms));
+        sim.idle = false;
+        sim_world_run(3000);
+    }
+}
+
+void chaos_step(void) {
     struct sim_node *n = pick(SIM_RUNNING, true);
     struct sim_node *off = pick(SIM_OFF, true);
     uint64_t choice = sim_below(14);
@@ -406,10 +425,15 @@ static void chaos_step(void) {
     if (sim.forgets && n != NULL && n->state == SIM_RUNNING && sim_chance(0.2)) {
         sim_node_snapshot(n);
     }
-    sim_world_run(sim_below(sim_chance(0.5) ? 500 : sim_chance(0.9) ? 5000 : 2 * sim.remove_ms));
+    wait_in_chaos();
 }
 
 /* ---- one seed ---- */
+
+void use_default_timers(void) {
+    sim.heartbeat_ms = sim.replace_ms = sim.repair_ms = 60000;
+    sim.remove_ms = DEFAULT_REMOVE_MS;
+}
 
 static void set_up(uint64_t seed, const struct script *script) {
     static const uint32_t factors[] = {1, 2, 3, 5};
@@ -425,6 +449,12 @@ static void set_up(uint64_t seed, const struct script *script) {
     sim.heartbeat_ms = sim.kind == SIM_PARTITIONS ? 30000 : 10000;
     sim.remove_ms = sim.kind == SIM_CHAOS || script->removes ? 30000 : 120000;
     sim.repair_ms = sim.kind == SIM_CHAOS ? 60000 : script->removes ? 0 : 20000;
+    sim.replace_ms = 25000; /* longer than a restart or an outage */
+    /* The other half has short timers, which bring many more removals. */
+    if (sim.kind == SIM_CHAOS && seed / (SIM_KINDS * OC_ARRAY_LEN(factors)) % 2 == 0) {
+        use_default_timers();
+    }
+    sim.dead_seed = seed % 7 == 0;
     sim.hint_bytes =
         (sim.kind != SIM_GRACEFUL || script->removes) && sim_chance(script->removes ? 0.4 : 0.2)
             ? 1500
@@ -528,7 +558,10 @@ void sim_run(uint64_t seed, uint32_t script) {
     if (script != 0) {
         sim_scripts[script].run();
     }
-    for (uint64_t end_ns = in_ms(FAULTS_MS); script == 0 && sim_world.now_ns < end_ns;) {
+    uint64_t end_ns = in_ms(FAULTS_MS);
+    uint32_t least = sim.remove_ms == DEFAULT_REMOVE_MS ? CHAOS_STEPS : 0;
+
+    for (uint32_t i = 0; script == 0 && (sim_world.now_ns < end_ns || i < least); i++) {
         steps[sim.kind]();
     }
     check_recovery();

@@ -11,7 +11,7 @@ struct script {
     uint32_t factor, nodes;
     bool removes; /* soon, and without the digests, which would hide a lack of hints */
 };
-extern const struct script sim_scripts[SIM_SCRIPTS + 1];
+extern const struct script sim_scripts[SIM_SCRIPTS + SIM_OPEN_SCRIPTS + 1];
 
 uint64_t in_ms(uint64_t ms);
 struct sim_node *pick(enum sim_state state, bool member);
@@ -26,12 +26,30 @@ void forget(const struct sim_node *gone);
 void heal(void);
 void allow_losses(void); /* of all writes so far */
 void cut_in_two(uint64_t side);
+void chaos_step(void);
+void use_default_timers(void); /* for the nodes that start from now on */
+
+/* scripts.c. Old values are excused only while the nodes are apart. */
+void excuse_all(void);
+
+/* merges.c */
+void merge_after_expiry(void);
+void merge_without_gaps(void);
+void merge_a_lone_node(void);
+void merge_a_stray_group(void);
+void merge_a_group_in_chaos(void);
+void replace_a_disk_apart(void);
+void replace_a_disk_at_factor_1(void);
+void start_with_calls_one_way(void);
+void merge_an_unused_node(void);
 
 /* overlap.c */
 void overlap_at_random(void);
 void return_before_the_last_writer(void);
 void write_between_two_stops(void);
 void restart_beside_a_dead_node(void);
+void take_turns_with_a_slow_clock(void);
+void take_turns_with_a_clock_set_back(void);
 
 /* power.c */
 void restore_a_volume(void);
@@ -40,5 +58,7 @@ void lose_power_everywhere(void);
 void lose_power_with_syncs(void);
 void lose_power_and_an_hour(void);
 void lose_power_and_a_moment(void);
+void lose_power_after_a_pause(void);
+void lose_power_and_start_alone(void);
 
 #endif

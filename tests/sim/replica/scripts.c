@@ -1,8 +1,7 @@
 /* Situations that once went wrong. Node 0 is new; the others run. */
 #include "scenarios.h"
 
-/* Old values are excused only while the nodes are apart. */
-static void excuse_all(void) {
+void excuse_all(void) {
     sim.splits = true;
     sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
 }
@@ -480,93 +479,6 @@ static void overflow_during_a_change(void) {
     sim.nodes[3].store_delay_ns = 0;
 }
 
-/* New nodes reach no seed, and serve as a cluster of their own. */
-static void start_apart(bool two) {
-    excuse_all();
-    cut_in_two(1u << 0 | 1u << 7);
-    start(&sim.nodes[0]);
-    start(two ? &sim.nodes[7] : NULL);
-    sim_world_run(8000);
-    sim.idle = true;
-    sim_world_run(sim_below(12000));
-}
-
-static void merge_after_expiry(void) {
-    sim.expires = true;
-    start_apart(sim_chance(0.5));
-}
-
-/* The new node still has all that it wrote, also after a restart. */
-static void merge_without_gaps(void) {
-    sim.evicts = sim.expires = sim.purges = false;
-    start_apart(false);
-    restart(&sim.nodes[0]);
-    heal();
-    settle();
-    if ((sim.dropped & ~1u) != 0) {
-        sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
-    }
-}
-
-/* The cluster may lose only keys that the lone node has written, whatever became of the writes. */
-static void merge_a_lone_node(void) {
-    struct sim_node *lone = &sim.nodes[0];
-
-    sim.idle = sim.expires = true;
-    sim_world_run(1000);
-    cut_in_two(1u << 0);
-    start(lone);
-    await(lone, true);
-    excuse_all();
-    sim.idle = false;
-    sim.busy = true;
-    sim_world_run(2000);
-    sim.idle = true;
-    sim.busy = false;
-    sim_world_run(12000);
-    if (sim_chance(0.5)) {
-        sim_node_kill(lone);
-        start(lone);
-    }
-    for (uint32_t key = 0; key < SIM_HOT_KEYS; key++) {
-        sim_note_loss(key, UINT64_MAX);
-    }
-    sim.misses_until_ns = in_ms(0);
-}
-
-/* The others know its id, but not that it serves. */
-static void replace_a_disk_apart(void) {
-    excuse_all();
-    sim.expires = true;
-    sim_node_kill(&sim.nodes[1]);
-    sim_node_erase(&sim.nodes[1]);
-    cut_in_two(1u << 1);
-    start(&sim.nodes[1]);
-    sim_world_run(8000);
-    sim.idle = true;
-    sim_world_run(12000);
-}
-
-static void replace_a_disk_at_factor_1(void) {
-    sim.factor = 1;
-    replace_a_disk_apart();
-    sim.factor = 3;
-    heal();
-    settle();
-    if (oc_replica_layout(sim.nodes[2].worker.replica)->factor != 3) {
-        sim_fail(SIM_NO_MISS, "a lone node has lowered the factor");
-    }
-}
-
-/* No value may be lost. */
-static void merge_an_unused_node(void) {
-    sim.idle = true;
-    cut_in_two(1u << 0);
-    start(&sim.nodes[0]);
-    sim_world_run(2000);
-    restart(&sim.nodes[0]);
-}
-
 /* The new node may complete both changes, while the draining one serves on alone. */
 static void cut_off_as_a_drain_ends(void) {
     excuse_all();
@@ -669,7 +581,7 @@ static void restore_among_strangers(void) {
     expect_no_flush(1u << 1);
 }
 
-const struct script sim_scripts[SIM_SCRIPTS + 1] = {
+const struct script sim_scripts[SIM_SCRIPTS + SIM_OPEN_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
     {join_while_draining, 1, 2, false},
@@ -743,4 +655,16 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {restart_beside_a_dead_node, 2, 3, false},
     {restart_beside_a_dead_node, 3, 3, false},
     {lose_power_and_a_moment, 3, 4, false},
+    {lose_power_after_a_pause, 3, 4, false},
+    {merge_a_stray_group, 1, 3, false},
+    {merge_a_stray_group, 2, 3, false},
+    {merge_a_stray_group, 3, 4, false},
+    {merge_a_group_in_chaos, 1, 2, true},
+    {merge_a_group_in_chaos, 2, 3, true},
+    {merge_a_group_in_chaos, 3, 3, true},
+    {start_with_calls_one_way, 3, 3, false},
+    {take_turns_with_a_slow_clock, 2, 2, false},
+    /* SIM_OPEN_SCRIPTS: */
+    {take_turns_with_a_clock_set_back, 2, 2, false},
+    {lose_power_and_start_alone, 2, 2, false},
 };

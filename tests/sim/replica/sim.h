@@ -11,8 +11,8 @@
 #define SIM_KEYS_MAX    300u
 #define SIM_HOT_KEYS    4u
 #define SIM_PREFIXES    16u
-#define SIM_DEADLINE_MS 5000u  /* of a client's request */
-#define SIM_REPLACE_MS  25000u /* longer than a restart or an outage */
+#define SIM_DEADLINE_MS 5000u /* of a client's request */
+#define SIM_DEAD_SEED   (1u << SIM_NODES_MAX)
 #define SIM_MS          OC_NS_PER_MS
 
 /* The exit status of a run that breaks the promise. */
@@ -51,6 +51,7 @@ struct sim_node {
     uint64_t store_delay_ns; /* of each copy that it writes */
     bool evicted, rejoined;
     uint32_t members, in_touch, ever_members; /* nodes (bits) in its last layout, and in any */
+    uint32_t seeds;                           /* nodes (bits); SIM_DEAD_SEED never answers */
     bool silent; /* while it is off, calls time out instead of being refused */
 
     enum sim_state state;
@@ -74,7 +75,7 @@ struct sim {
     enum sim_kind kind;
     struct sim_node nodes[SIM_NODES_MAX];
     uint32_t factor, zones, keys;
-    uint64_t heartbeat_ms, remove_ms, repair_ms, hint_bytes, bytes_per_second;
+    uint64_t heartbeat_ms, remove_ms, replace_ms, repair_ms, hint_bytes, bytes_per_second;
     bool evicts, expires, purges;
 
     /* The network: */
@@ -86,6 +87,7 @@ struct sim {
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t misses_until_ns, errors_until_ns;
     bool splits;                /* both sides of a split may serve; see excuses.c */
+    bool dead_seed;             /* all nodes have SIM_DEAD_SEED */
     bool forgets;               /* all nodes that know of a write may lose it */
     uint64_t layout_changed_ns; /* on any node */
     bool syncs;                 /* nodes start with -sync always */
@@ -246,14 +248,15 @@ void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
 void sim_note_convergence(void);
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
 void sim_note_going_back(const struct sim_node *n);
-/* Whether the key was written in a split that has not converged. */
-bool sim_was_apart(uint32_t key);
+/* Whether the key was written in a split that has not converged, or all nodes have lost a write. */
+bool sim_has_forked(uint32_t key);
 /* Whether a node may serve the key without knowing of this write. */
 bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 72u
+#define SIM_SCRIPTS      81u
+#define SIM_OPEN_SCRIPTS 2u /* these follow, and still fail */
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

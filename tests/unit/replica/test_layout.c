@@ -3,6 +3,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdlib.h>
 
 #include <cmocka.h>
 
@@ -247,6 +248,23 @@ static void doubt_ends_with_a_witness_that_every_write_reached(void **state) {
     }
 }
 
+/* Member a has stood in for b earlier. Now b is stopping, and c is its successor. */
+static void a_leftover_follows_its_hint_only_to_the_owner(void **state) {
+    struct oc_layout *l = make(1, "RSRRR", "");
+
+    (void)state;
+    l->held = calloc(1, sizeof *l->held);
+    assert_non_null(l->held);
+    l->held[0].since = OC_NOT_HELD;
+    l->held_count = 1;
+    l->absent_seq = 6;
+    oc_layout_index_held(l);
+    assert_true(oc_layout_may_deliver(l, 150, 7, 1));
+    assert_false(oc_layout_may_deliver(l, 150, 6, 1));
+    assert_false(oc_layout_may_deliver(l, 150, 7, 2));
+    oc_ref_put(&l->ref);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(parties_and_primary),
@@ -254,6 +272,7 @@ int main(void) {
         cmocka_unit_test(a_join_needs_both_majorities),
         cmocka_unit_test(some_key_has_a_majority),
         cmocka_unit_test(doubt_ends_with_a_witness_that_every_write_reached),
+        cmocka_unit_test(a_leftover_follows_its_hint_only_to_the_owner),
         cmocka_unit_test(held_ranges),
         cmocka_unit_test(an_old_owner_serves_after_a_removal),
         cmocka_unit_test(a_newcomer_displaces_no_future_owner),

@@ -51,9 +51,18 @@ static void test_removal(void **state) {
     }
 }
 
+static void a_member_that_catches_up_serves_above_factor_1(void **state) {
+    (void)state;
+    assert_false(oc_may_have_served(1, 1, OC_PRESENCE_CATCHING_UP));
+    assert_true(oc_may_have_served(2, 1, OC_PRESENCE_CATCHING_UP));
+    assert_true(oc_may_have_served(1, 2, OC_PRESENCE_CATCHING_UP));
+    assert_true(oc_may_have_served(1, 1, OC_PRESENCE_READY));
+}
+
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_presence),
-                                       cmocka_unit_test(test_removal)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_member_that_catches_up_serves_above_factor_1),
+        cmocka_unit_test(test_presence), cmocka_unit_test(test_removal)};
 
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -94,8 +94,9 @@ void oc_absence_see_row(struct oc_members *m, struct peer *peer, const struct oc
         return;
     }
     peer->doubt_seq = oc_greater(peer->doubt_seq, m->absent_seq);
-    /* Unless it has only just started, it may have served, and kept no hints for a stand-in. */
-    if (row->seq > peer->row.seq + 1 || row->presence != OC_PRESENCE_CATCHING_UP) {
+    /* Writes that it served have left no hints for a stand-in. */
+    if (oc_may_have_served(m->factor, row->seq - peer->row.seq,
+                           (enum oc_presence_state)row->presence)) {
         peer->served_alone = true;
     }
 }

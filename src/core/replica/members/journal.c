@@ -1,5 +1,10 @@
 /* The journal: what a node must remember across a restart. It is a sequence of records, each a
- * 32-bit length, a CRC32C and a struct oc_journal_record. Reading stops at the first bad one. */
+ * 32-bit length, a CRC32C and a struct oc_journal_record. Reading stops at the first bad one.
+ *
+ * The state is saved as a base, which has the tokens and the held ranges, and an update, which has
+ * the rows without tokens. While only the members' presence changes, only updates are added.
+ * Earlier releases skip updates, so a base alone must be safe to start from. A clean stop saves the
+ * whole state in one record, as they do. */
 #include <stdlib.h>
 
 #include "base/hash.h"
@@ -10,32 +15,60 @@
 /* A write reaches the store within this time of its stamp, in the unit of stamps. */
 #define SETTLE_MARGIN (UINT64_C(2000000) << 8)
 
-static int put_rows(struct oc_members *m, struct oc_buf *out) {
-    int rc = 0;
+/* Which rows follow a record. */
+enum rows { ROWS_NONE, ROWS_WHOLE, ROWS_BASE, ROWS_UPDATE };
 
+/* Leaves out what updates change, and assumes the worst of it. */
+static void make_base(struct oc_row *row, bool own) {
+    row->presence = OC_PRESENCE_READY;
+    row->handed = row->run = 0;
+    row->overlapped = true;
+    if (own) {
+        return;
+    }
+    row->seq = row->served = 0; /* the member's own row replaces this one */
+    row->voter = row->doubted = row->missed = true;
+    if (row->split == OC_SPLIT_NONE) {
+        row->split = OC_SPLIT_LOGGED;
+    }
+}
+
+static struct oc_row row_to_save(const struct oc_members *m, const struct peer *peer,
+                                 enum rows rows) {
+    struct oc_row row = peer->row;
+
+    row.doubted =
+        peer == m->self ? m->incomplete : oc_is_up(peer) || peer->may_owe || peer->doubt_seq != 0;
+    row.missed = peer->missed;
+    row.foreign = peer->foreign;
+    row.run = peer->run;
+    row.overlapped = peer->overlapped;
+    if (rows == ROWS_UPDATE) {
+        row.tokens = OC_SPAN_EMPTY;
+    } else if (rows == ROWS_BASE && oc_is_member(peer)) {
+        make_base(&row, peer == m->self);
+    }
+    return row;
+}
+
+static int put_rows(struct oc_members *m, struct oc_buf *out, enum rows rows) {
     oc_table_each (peer, m) {
-        struct oc_row row = peer->row;
+        struct oc_row row = row_to_save(m, peer, rows);
 
-        row.doubted = peer == m->self ? m->incomplete
-                                      : oc_is_up(peer) || peer->may_owe || peer->doubt_seq != 0;
-        row.missed = peer->missed;
-        row.foreign = peer->foreign;
-        row.run = peer->run;
-        row.overlapped = peer->overlapped;
-        if (rc == 0 && row.birth != 0) {
-            rc = oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row);
+        if (row.birth != 0 && oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row) != 0) {
+            return OC_E_EXHAUSTED;
         }
     }
-    return rc;
+    return 0;
 }
 
 static int put_record(struct oc_members *m, struct oc_buf *out,
-                      const struct oc_journal_record *record) {
+                      const struct oc_journal_record *record, enum rows rows) {
     struct oc_journal_record full = *record;
     struct oc_buf witnessed;
     size_t start = out->len;
     /* While a layout is due, what we have heard has not yet changed the held ranges. */
-    bool with_members = (record->held.len > 0 || record->settled != 0) && !m->layout_due;
+    bool with_members = (rows != ROWS_NONE || record->settled != 0) && !m->layout_due;
 
     oc_buf_init(&witnessed, SIZE_MAX);
     int rc = with_members ? oc_progress_save(m, &witnessed) : 0;
@@ -49,7 +82,7 @@ static int put_record(struct oc_members *m, struct oc_buf *out,
     rc = rc != 0 ? rc : oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES);
     rc = rc != 0 ? rc : oc_wire_put(out, 0, OC_WIRE_RECORD, &full);
     oc_buf_done(&witnessed);
-    if (rc != 0 || (record->held.len > 0 && put_rows(m, out) != 0)) {
+    if (rc != 0 || (rows != ROWS_NONE && put_rows(m, out, rows) != 0)) {
         return OC_E_EXHAUSTED;
     }
     size_t len = out->len - start - FRAME_BYTES;
@@ -72,7 +105,8 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .progress = m->r->progress,
         .reset_at = m->progress.reset_at,
         .stored_until_s = m->stored_until_s,
-        .lone = m->split.lone,
+        .lone = m->footing == OC_FOOTING_LONE,
+        .stray = m->footing == OC_FOOTING_STRAY,
         .leftover_op = m->leftover_op,
         .disputed = m->split.disputed,
         .apart_stamp = m->split.unlogged > 0 ? OC_STAMP_MAX : m->apart_stamp,
@@ -80,6 +114,36 @@ static struct oc_journal_record state_record(struct oc_members *m) {
                                ? OC_STAMP_MAX
                                : m->split.ownerless_stamp,
     };
+}
+
+/* Equal as long as the last base will do. Never 0. */
+static uint64_t hash_base(const struct oc_members *m, struct oc_journal_record state) {
+    state.settled = state.progress = 0;
+    uint64_t hash = oc_wire_hash(OC_WIRE_RECORD, &state, 0);
+
+    oc_table_each (peer, m) {
+        struct oc_row row = row_to_save(m, peer, ROWS_BASE);
+
+        row.seq = row.served = 0; /* the members tell us if ours are behind */
+        if (row.birth != 0) {
+            hash = oc_wire_hash(OC_WIRE_ROW, &row, hash);
+        }
+    }
+    return hash | 1;
+}
+
+/* If `out` does not reach the journal, that must be rewritten. */
+static int put_state(struct oc_members *m, struct oc_buf *out) {
+    struct oc_journal_record state = state_record(m);
+    struct oc_journal_record update = {
+        .update = 1, .settled = state.settled, .progress = state.progress};
+    uint64_t hash = hash_base(m, state);
+
+    if (hash != m->base_hash && put_record(m, out, &state, ROWS_BASE) != 0) {
+        return OC_E_EXHAUSTED;
+    }
+    m->base_hash = hash;
+    return put_record(m, out, &update, ROWS_UPDATE);
 }
 
 static int note_result(struct oc_members *m, int rc) {
@@ -91,6 +155,21 @@ static int note_result(struct oc_members *m, int rc) {
     return rc;
 }
 
+/* Else its end may be torn, and it is rewritten first. */
+static bool may_append(const struct oc_members *m) {
+    return !m->journal_broken && m->journal_base != 0;
+}
+
+/* Frees `out`. `rc` is the result of filling it. */
+static int append(struct oc_members *m, int rc, struct oc_buf *out, enum oc_journal_mode mode) {
+    if (rc == 0) {
+        rc = m->r->env.journal(m->r->env.ctx, oc_buf_span(out), mode);
+    }
+    m->journal_bytes += out->len;
+    oc_buf_done(out);
+    return note_result(m, rc);
+}
+
 int oc_journal_append(struct oc_members *m, const struct oc_journal_record *record) {
     /* The store has the write too, and a sync under the lock would hold up all others. */
     enum oc_journal_mode mode =
@@ -99,16 +178,11 @@ int oc_journal_append(struct oc_members *m, const struct oc_journal_record *reco
             : OC_JOURNAL_APPEND;
     struct oc_buf out;
 
-    if (m->journal_broken || m->journal_base == 0) {
-        return OC_E_UNAVAILABLE; /* its end may be torn; it is rewritten first */
+    if (!may_append(m)) {
+        return OC_E_UNAVAILABLE;
     }
     oc_buf_init(&out, SIZE_MAX);
-    int rc = put_record(m, &out, record);
-
-    rc = rc != 0 ? rc : m->r->env.journal(m->r->env.ctx, oc_buf_span(&out), mode);
-    m->journal_bytes += out.len;
-    oc_buf_done(&out);
-    return note_result(m, rc);
+    return append(m, put_record(m, &out, record, ROWS_NONE), &out, mode);
 }
 
 static struct oc_journal_record purge_record(const struct oc_members *m, const struct oc_purge *p) {
@@ -136,16 +210,16 @@ static int put_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     struct oc_journal_record record = {
         .hint_for = w->member, .split = w->member == 0, .hint = hint, .stamp = e->version};
 
-    w->rc = put_record(w->m, &w->out, &record);
+    w->rc = put_record(w->m, &w->out, &record, ROWS_NONE);
     return w->rc;
 }
 
 static void rewrite(struct oc_members *m) {
-    struct oc_journal_record state = state_record(m);
     struct rewriting w = {.m = m};
 
     oc_buf_init(&w.out, SIZE_MAX);
-    w.rc = put_record(m, &w.out, &state);
+    m->base_hash = 0;
+    w.rc = put_state(m, &w.out);
     if (w.rc == 0 && m->split.log != NULL) {
         oc_index_walk(m->split.log, OC_SPAN_EMPTY, false, put_hint, &w);
     }
@@ -160,7 +234,7 @@ static void rewrite(struct oc_members *m) {
         struct oc_journal_record record = purge_record(m, p);
 
         if (w.rc == 0 && p->done_ns != 0 && oc_purge_is_recent(m->r, p)) {
-            w.rc = put_record(m, &w.out, &record);
+            w.rc = put_record(m, &w.out, &record, ROWS_NONE);
         }
     }
     w.rc = w.rc != 0 ? w.rc
@@ -172,11 +246,25 @@ static void rewrite(struct oc_members *m) {
 }
 
 void oc_journal_save_state(struct oc_members *m) {
-    struct oc_journal_record state = state_record(m);
+    struct oc_buf out;
 
-    if (oc_journal_append(m, &state) != 0) {
+    oc_buf_init(&out, SIZE_MAX);
+    if (!may_append(m) || append(m, put_state(m, &out), &out, OC_JOURNAL_APPEND) != 0) {
         rewrite(m);
     }
+}
+
+void oc_journal_save_whole(struct oc_members *m) {
+    if (m->layout_due || !may_append(m)) {
+        return;
+    }
+    struct oc_journal_record state = state_record(m);
+    struct oc_buf out;
+
+    oc_buf_init(&out, SIZE_MAX);
+    m->base_hash = 0;
+    /* After a failure the last base and update remain. */
+    (void)append(m, put_record(m, &out, &state, ROWS_WHOLE), &out, OC_JOURNAL_APPEND);
 }
 
 void oc_journal_tick(struct oc_members *m, uint64_t now_ns) {
@@ -244,31 +332,15 @@ static bool load_held(struct oc_members *m, struct oc_span bytes) {
     return true;
 }
 
-static void load_state(struct oc_members *m, struct oc_span bytes) {
-    struct oc_journal_record state;
+static void load_rows(struct oc_members *m, struct oc_span bytes) {
     struct oc_row row;
 
-    if (oc_wire_get(bytes, OC_WIRE_RECORD, &state) != 0 || state.factor == 0 ||
-        !load_held(m, state.held)) {
-        return;
-    }
-    if (state.self != m->r->key) {
-        return; /* the node was renamed: it keeps its ranges and joins as a new member */
-    }
-    m->factor = state.factor;
-    m->stored_until_s = state.stored_until_s;
-    m->split.lone = state.lone != 0;
-    m->distrust_seq = state.distrust_seq;
-    m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
-    m->factor_epoch = state.factor_epoch;
-    m->apart_stamp = oc_lesser(state.apart_stamp, m->r->started_stamp);
-    m->split.ownerless_stamp = oc_lesser(state.ownerless_stamp, m->r->started_stamp);
-    if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
-        m->leftover_op = (enum oc_item_op)state.leftover_op;
-    }
     while (oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
         struct peer *peer = oc_table_add(m, row.id, row.addr);
 
+        if (peer != NULL && row.tokens.len == 0) {
+            row.tokens = peer->row.tokens; /* from the base */
+        }
         if (peer == NULL || oc_table_set_row(m, peer, &row) != 0) {
             continue;
         }
@@ -279,6 +351,35 @@ static void load_state(struct oc_members *m, struct oc_span bytes) {
         peer->overlapped = row.overlapped != 0;
         m->incomplete = peer == m->self ? row.doubted != 0 : m->incomplete;
     }
+}
+
+static void load_state(struct oc_members *m, struct oc_span bytes, struct oc_span update) {
+    struct oc_journal_record state;
+
+    if (oc_wire_get(bytes, OC_WIRE_RECORD, &state) != 0 || state.factor == 0 ||
+        !load_held(m, state.held)) {
+        return;
+    }
+    if (state.self != m->r->key) {
+        return; /* the node was renamed: it keeps its ranges and joins as a new member */
+    }
+    m->factor = state.factor;
+    m->stored_until_s = state.stored_until_s;
+    if (state.lone != 0) {
+        m->footing = OC_FOOTING_LONE;
+    } else if (state.stray != 0) {
+        m->footing = OC_FOOTING_STRAY;
+    }
+    m->distrust_seq = state.distrust_seq;
+    m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
+    m->factor_epoch = state.factor_epoch;
+    m->apart_stamp = oc_lesser(state.apart_stamp, m->r->started_stamp);
+    m->split.ownerless_stamp = oc_lesser(state.ownerless_stamp, m->r->started_stamp);
+    if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
+        m->leftover_op = (enum oc_item_op)state.leftover_op;
+    }
+    load_rows(m, bytes);
+    load_rows(m, update);
 }
 
 static void load_hint(struct oc_members *m, const struct oc_journal_record *record) {
@@ -311,27 +412,39 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
     struct oc_journal_record record;
     struct oc_span state = OC_SPAN_EMPTY;
     struct oc_span witnessed = OC_SPAN_EMPTY;
+    struct oc_span update = OC_SPAN_EMPTY;
     struct oc_span one;
     bool disputed = false;
     uint64_t logged = 0;
 
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
-        state = record.held.len > 0 ? one : state;
-        disputed = record.held.len > 0 ? record.disputed != 0 : disputed;
+        if (record.held.len > 0) {
+            state = one;
+            update = OC_SPAN_EMPTY;
+            disputed = record.disputed != 0;
+        } else if (record.update != 0) {
+            update = one;
+        }
         m->settled = record.settled != 0 ? record.settled : m->settled;
         witnessed = record.witnessed.len > 0 ? record.witnessed : witnessed;
         m->progress.lead = record.progress != 0 ? record.lead : m->progress.lead;
         oc_progress_advance(m->r, record.progress);
     }
     if (state.len > 0) {
-        load_state(m, state);
+        load_state(m, state, update);
         oc_progress_load(m, witnessed);
     }
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         load_hint(m, &record);
         logged = oc_greater(logged, record.split != 0 ? record.stamp : 0);
     }
+    /* In a group the newest entry can be a copy, which is in the log of its sender. */
+    if (m->footing == OC_FOOTING_STRAY) {
+        logged = oc_greater(logged, m->settled);
+    }
     /* The store may have a write that did not reach the log. */
-    m->split.lone = m->split.lone && logged >= m->r->started_stamp && !m->r->cfg.lost_writes;
+    if (logged < m->r->started_stamp || m->r->cfg.lost_writes) {
+        m->footing = OC_FOOTING_ESTABLISHED;
+    }
     m->split.disputed = disputed && m->split.log != NULL;
 }

@@ -338,6 +338,7 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     }
     /* A node with a new disk has a member's id, but may be a cluster of its own. */
     if (oc_is_member(peer) && h->birth == peer->row.birth) {
+        oc_merge_hear_as_stray(m, peer, h);
         adopt_factor(m, h);
         oc_merge_hear(m, peer, h);
     }

@@ -20,7 +20,7 @@ static int start_self(struct oc_members *m, const struct oc_replica_config *cfg)
         row.birth = oc_clock_read(m->r);
         row.voter = true;
         row.newcomer = cfg->empty;
-        m->split.lone = cfg->empty;
+        m->footing = cfg->empty ? OC_FOOTING_LONE : OC_FOOTING_ESTABLISHED;
         /* Values from before replication have one copy. */
         m->factor = cfg->empty ? cfg->factor : 1;
     }
@@ -79,6 +79,7 @@ int oc_members_open(struct oc_replica *r, const struct oc_replica_config *cfg) {
 }
 
 void oc_members_close(struct oc_members *m) {
+    oc_journal_save_whole(m);
     if (m->r->layout != NULL && atomic_load(&m->r->recover_from) == 0) {
         m->settled = oc_lesser(oc_clock_read(m->r), oc_pending_oldest_stamp(m->r));
         /* Without this record the next start checks a few more writes. */

@@ -2,8 +2,10 @@
  * their stores tell what they wrote. So each node tracks whether its writes are all still stored.
  * If they may not be, the other cluster cannot prove any entry current, and invalidates them all.
  *
- * The usual case is a single new node, which must not empty a cluster. So a lone node keeps a split
- * log from its start, and joins the others like the smaller side of a long split. */
+ * The usual case is a few new nodes, which must not empty a cluster. So a new node keeps a split
+ * log while it is alone, or its group has not reached all its seeds. It then joins the others like
+ * the smaller side of a long split. Each node of a group does so by itself, and replays its own
+ * log. */
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
@@ -43,6 +45,56 @@ void oc_merge_review(struct oc_members *m) {
     }
 }
 
+enum oc_footing oc_merge_next_footing(const struct oc_members *m) {
+    bool alone = true;
+    bool seeks = !m->found_seeds;
+
+    if (m->footing == OC_FOOTING_ESTABLISHED) {
+        return m->footing;
+    }
+    oc_table_each (peer, m) {
+        /* A member that leaves takes its log with it. */
+        if (peer->row.role == OC_ROLE_DRAINING) {
+            return OC_FOOTING_ESTABLISHED;
+        }
+        if (peer == m->self) {
+            continue;
+        }
+        if (peer->row.role != OC_ROLE_JOINING || oc_is_up(peer)) {
+            alone = false;
+        }
+        /* One that does not agree with us may be in the other cluster already. */
+        if (oc_is_member(peer) && (!oc_is_up(peer) || peer->heard_view != m->view ||
+                                   (peer->flags & OC_HELLO_SEEKS) != 0)) {
+            seeks = true;
+        }
+    }
+    if (alone) {
+        return m->footing;
+    }
+    return seeks ? OC_FOOTING_STRAY : OC_FOOTING_ESTABLISHED;
+}
+
+static uint64_t footing_flags(const struct oc_members *m) {
+    uint64_t seeks = m->found_seeds ? 0 : OC_HELLO_SEEKS;
+
+    switch (m->footing) {
+    case OC_FOOTING_LONE:
+        return OC_HELLO_LONE | seeks;
+    case OC_FOOTING_STRAY:
+        return OC_HELLO_STRAY | seeks;
+    default:
+        return 0;
+    }
+}
+
+static enum oc_footing footing_of(uint64_t flags) {
+    if ((flags & OC_HELLO_LONE) != 0) {
+        return OC_FOOTING_LONE;
+    }
+    return (flags & OC_HELLO_STRAY) != 0 ? OC_FOOTING_STRAY : OC_FOOTING_ESTABLISHED;
+}
+
 uint64_t oc_merge_flags(const struct oc_members *m) {
     const struct oc_replica *r = m->r;
     bool wrote = m->stored_until_s != OC_NO_WRITES;
@@ -50,31 +102,62 @@ uint64_t oc_merge_flags(const struct oc_members *m) {
     bool gaps =
         wrote && m->stored_until_s <= r->env.time_s(r->env.ctx) + r->cfg.remove_after_ms / 1000;
 
-    return (gaps ? OC_HELLO_GAPS | OC_HELLO_ANY_GAPS : 0u) | (m->split.lone ? OC_HELLO_LONE : 0u) |
+    return (gaps ? OC_HELLO_GAPS | OC_HELLO_ANY_GAPS : 0u) | footing_flags(m) |
            (wrote || !r->cfg.empty ? OC_HELLO_USED : 0u) | m->cluster_flags;
 }
 
-/* From the flags of two nodes. Of two lone ones that have both written, the older keeps its values.
- */
-static bool must_join(uint64_t node, uint64_t other, bool younger) {
-    if ((node & OC_HELLO_LONE) == 0 || (other & OC_HELLO_USED) == 0) {
-        return false;
-    }
-    bool lossless = ((node | other) & OC_HELLO_ANY_GAPS) == 0; /* both can keep their values */
+/* What decides whether a node keeps its values in a merge. */
+struct claim {
+    uint64_t flags, birth;
+    struct oc_side side;
+};
 
-    return (node & OC_HELLO_USED) == 0 || (!lossless && (younger || (other & OC_HELLO_LONE) == 0));
+static struct claim claim_of(const struct oc_hello *h) {
+    return (struct claim){h->flags, h->birth, h->side};
 }
 
-bool oc_merge_awaits_join(const struct oc_members *m, const struct oc_hello *h) {
-    return (h->flags & OC_HELLO_NO_OWNER) == 0 &&
-           must_join(h->flags, oc_merge_flags(m), h->birth > m->self->row.birth);
+static struct claim own_claim(struct oc_members *m, const struct peer *other) {
+    return (struct claim){oc_merge_flags(m), m->self->row.birth, oc_own_side(m, other)};
+}
+
+static bool must_join(struct claim node, struct claim other) {
+    enum oc_footing footing = footing_of(node.flags);
+
+    if (footing == OC_FOOTING_ESTABLISHED || (other.flags & OC_HELLO_USED) == 0) {
+        return false;
+    }
+    if ((node.flags & OC_HELLO_USED) == 0) {
+        return true;
+    }
+    if (((node.flags | other.flags) & OC_HELLO_ANY_GAPS) == 0) {
+        return false; /* both can keep their values */
+    }
+    if (footing != footing_of(other.flags)) {
+        return footing > footing_of(other.flags);
+    }
+    if (footing == OC_FOOTING_LONE) {
+        return node.birth > other.birth;
+    }
+    return oc_side_is_smaller(node.side, other.side);
+}
+
+bool oc_merge_awaits_join(struct oc_members *m, const struct oc_hello *h) {
+    const struct peer *sender = oc_table_find(m, h->from);
+
+    if ((h->flags & OC_HELLO_NO_OWNER) != 0 || sender == NULL) {
+        return false;
+    }
+    if ((h->flags & OC_HELLO_STRAY) != 0 && sender->row.birth >= h->birth) {
+        return false; /* it is in our own group */
+    }
+    return must_join(claim_of(h), own_claim(m, sender));
 }
 
 void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     const struct oc_row *own = &m->self->row;
 
-    if (own->role == OC_ROLE_FULL &&
-        must_join(oc_merge_flags(m), h->flags, own->birth > h->birth)) {
+    if (own->role == OC_ROLE_FULL && m->footing == OC_FOOTING_LONE &&
+        must_join(own_claim(m, peer), claim_of(h))) {
         oc_members_log(m, m->split.count > 0, "this node started alone; joining without its values",
                        peer->seat->id);
         oc_self_rejoin(m);
@@ -92,6 +175,31 @@ void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hell
         oc_self_step(m, OC_SELF_LOST_RANGES);
     }
     m->leftovers_current = m->leftovers_current && peer->row.lapses == 0;
+}
+
+void oc_merge_hear_as_stray(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+    const struct oc_row *own = &m->self->row;
+
+    if (m->footing != OC_FOOTING_STRAY) {
+        return;
+    }
+    /* It has our row, so it does not wait for us to join. */
+    if (h->to_birth >= own->birth || h->removed_birth >= own->birth) {
+        if (footing_of(h->flags) == OC_FOOTING_ESTABLISHED) {
+            m->footing = OC_FOOTING_ESTABLISHED;
+            m->layout_due = true; /* which saves it */
+        }
+        return;
+    }
+    if (own->role == OC_ROLE_FULL && must_join(own_claim(m, peer), claim_of(h))) {
+        oc_members_log(m, m->split.count > 0,
+                       "this node's group started apart; joining without its values",
+                       peer->seat->id);
+        oc_leave_group(m, peer);
+        /* The cluster's factor stays in effect. */
+        m->factor = h->factor;
+        m->factor_epoch = h->factor_epoch;
+    }
 }
 
 void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {

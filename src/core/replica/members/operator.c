@@ -109,6 +109,12 @@ void oc_replica_expect_eviction(struct oc_replica *r) {
     oc_replica_unlock(r);
 }
 
+void oc_replica_found_seeds(struct oc_replica *r) {
+    oc_replica_lock(r);
+    r->members->found_seeds = true;
+    oc_replica_unlock(r);
+}
+
 /* A node that ends its drain as it is cut off is the only one that knows of that. It stays until a
  * member knows too, or until it has removed them all, as they have removed it. */
 static bool is_drain_known(const struct oc_members *m) {

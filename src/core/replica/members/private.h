@@ -26,6 +26,14 @@ enum oc_former {
     OC_FORMER_DRAINED, /* on our side or before the split, so it says nothing of the other side */
 };
 
+/* A lone or stray node has every write since its first start in its split log. It only moves up in
+ * this list. In a merge, the node that is further down joins the other. */
+enum oc_footing {
+    OC_FOOTING_ESTABLISHED,
+    OC_FOOTING_STRAY, /* its group has never reached all its seeds */
+    OC_FOOTING_LONE,  /* it has always been alone */
+};
+
 /* A member, or a node of the gossip ring that has no row yet (row.birth is 0). */
 struct peer {
     struct oc_seat *seat;
@@ -128,8 +136,7 @@ struct oc_members {
 
     struct {
         _Atomic bool open; /* writes go to oc_split_note; read without the lock */
-        bool logging;      /* a row is marked LOGGED, or `lone` */
-        bool lone;         /* see OC_HELLO_LONE */
+        bool logging;      /* a row is marked LOGGED, or this node is lone or stray */
         bool spoiled;      /* the log lacks a write */
         bool suspected;    /* in this run a member has timed out, or was removed without a drain */
         bool replayed;     /* since the last reunion, or since this node began to join again */
@@ -144,6 +151,8 @@ struct oc_members {
         struct oc_index *log;
         uint64_t count, bytes, turnover; /* turnover: bytes, with replaced entries */
     } split;
+    enum oc_footing footing;
+    bool found_seeds;
     uint64_t apart_stamp; /* of our last write during a split that the log does not have */
     /* Until this time of the store, every write that this node has coordinated is on its owners, or
      * a later one is. */
@@ -153,6 +162,7 @@ struct oc_members {
     uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
 
     uint64_t journal_bytes, journal_base; /* now, and when it was last replaced */
+    uint64_t base_hash; /* of the last base in the journal; 0: the next state needs a new one */
     bool journal_broken;
     uint64_t settled, settled_seq, settled_ns;
     unsigned settled_due;
@@ -288,8 +298,8 @@ void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t new
 
 /* Once the journal is loaded. `known`: it had our row. */
 void oc_progress_start(struct oc_members *m, bool known);
-/* Before the first layout: if all nodes have lost writes, moves the clock past their stamps. */
-void oc_progress_skip_lost(struct oc_members *m);
+/* Before the first layout: moves the clock past the stamps that no running member knows. */
+void oc_progress_resume_clock(struct oc_members *m);
 void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h);
 void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 /* Whether a member that was reset may have had the only hints for our entries in this range. */
@@ -311,6 +321,8 @@ bool oc_pace_is_too_slow(const struct peer *peer);
  * again to tell them, and then drain once more. */
 bool oc_may_end_drain(const struct oc_members *m);
 void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
+/* Leaves this node's group, and joins the cluster of `peer` without its values. */
+void oc_leave_group(struct oc_members *m, struct peer *peer);
 struct oc_side oc_own_side(struct oc_members *m, const struct peer *other);
 /* Not just after a start or a pause. */
 bool oc_knows_own_side(struct oc_members *m, const struct peer *other);
@@ -330,12 +342,16 @@ static inline bool oc_is_forgotten(const struct oc_members *m, const struct peer
 /* Lowers stored_until_s. */
 void oc_merge_limit(struct oc_members *m, uint64_t until_s);
 void oc_merge_review(struct oc_members *m);
-/* The hello flags from OC_HELLO_GAPS to OC_HELLO_ANY_GAPS. */
+/* What m->footing becomes, provided that the split log is complete. */
+enum oc_footing oc_merge_next_footing(const struct oc_members *m);
+/* The hello flags from OC_HELLO_GAPS to OC_HELLO_ANY_GAPS, OC_HELLO_STRAY and OC_HELLO_SEEKS. */
 uint64_t oc_merge_flags(const struct oc_members *m);
-/* Whether the sender is a lone node that will join us anew once it has our rows. */
-bool oc_merge_awaits_join(const struct oc_members *m, const struct oc_hello *h);
+/* Whether the sender is a lone or stray node that will join us anew once it has our rows. */
+bool oc_merge_awaits_join(struct oc_members *m, const struct oc_hello *h);
 /* `h` has brought the first row of this owner. */
 void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
+/* For each hello of a member; the first before its factor is adopted, and the second after. */
+void oc_merge_hear_as_stray(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 
 /* ---- hints.c ---- */
@@ -386,6 +402,8 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes);
 int oc_journal_append(struct oc_members *m, const struct oc_journal_record *record);
 int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p);
 void oc_journal_save_state(struct oc_members *m);
+/* At a stop, so that earlier releases can read all of it. */
+void oc_journal_save_whole(struct oc_members *m);
 void oc_journal_tick(struct oc_members *m, uint64_t now_ns);
 
 #endif

@@ -13,6 +13,13 @@
 /* If a lead comes from a fast clock, it grows by up to 10 %. This covers one second; more would put
  * the nodes of a split too far apart. */
 #define LEAD_GROWTH (UINT64_C(100000) << 8)
+/* One day. A longer lead is from a wall clock that was not set, and may have been set since. */
+#define LEAD_MAX (UINT64_C(86400000000) << 8)
+
+/* What the cluster's clock shows at this wall-clock time. */
+static uint64_t add_lead(const struct oc_members *m, uint64_t wall) {
+    return m->progress.lead <= LEAD_MAX ? wall + m->progress.lead : wall;
+}
 
 static void mark_reset(struct oc_members *m) {
     oc_progress_advance(m->r, oc_clock_read(m->r));
@@ -31,6 +38,9 @@ static void reset(struct oc_members *m, uint64_t factor, struct oc_span witness)
             : "the data directory may have lost writes; copying all values from other nodes again",
         witness);
     mark_reset(m);
+    if (m->footing == OC_FOOTING_STRAY) {
+        m->footing = OC_FOOTING_ESTABLISHED; /* the log has gone back too */
+    }
     if (!keeps) {
         m->r->stats.resets++;
         oc_self_invalidate(m);
@@ -48,7 +58,8 @@ void oc_progress_start(struct oc_members *m, bool known) {
         uint64_t limit = m->progress.at_start + WRITEBACK;
         bool plausible = ahead + WRITEBACK > m->progress.at_start && ahead < limit;
 
-        m->progress.lost_until = limit;
+        /* The lost writes may have followed a long time without any progress. */
+        m->progress.lost_until = oc_greater(limit, add_lead(m, m->r->cfg.wall_limit));
         (void)oc_clock_see(m->r, plausible ? ahead : limit); /* nobody to tell yet */
     }
     if (!known && m->r->cfg.empty) {
@@ -74,18 +85,24 @@ void oc_progress_start(struct oc_members *m, bool known) {
     }
 }
 
-void oc_progress_skip_lost(struct oc_members *m) {
-    if (!m->r->cfg.lost_writes) {
-        return;
-    }
-    /* A member that has kept running knows the clock. One that is down may be serving in a split,
-     * and our writes would outrank its later ones. */
+void oc_progress_resume_clock(struct oc_members *m) {
+    bool all_up = true;
+
     oc_table_each (peer, m) {
-        if (peer != m->self && oc_is_member(peer) && (!oc_is_up(peer) || !peer->overlapped)) {
-            return;
+        if (peer == m->self || !oc_is_member(peer)) {
+            continue;
+        }
+        if (!oc_is_up(peer)) {
+            all_up = false;
+        } else if (!peer->overlapped) {
+            return; /* it has kept running, and knows the clock */
         }
     }
-    (void)oc_clock_see(m->r, m->progress.lost_until); /* the first layout greets all members */
+    /* A member that is down may have written by the cluster's clock while we were off. It may also
+     * be serving in a split, so a step past the lost stamps would outrank its later writes. */
+    uint64_t stamp = all_up ? m->progress.lost_until : add_lead(m, oc_clock_wall(m->r));
+
+    (void)oc_clock_see(m->r, stamp); /* the first layout greets all members */
 }
 
 void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h) {

@@ -85,6 +85,11 @@ static void yield_to(struct oc_members *m, struct peer *peer, const struct oc_he
     forget_table(m, peer, was_owner);
 }
 
+void oc_leave_group(struct oc_members *m, struct peer *peer) {
+    oc_self_rejoin(m);
+    forget_table(m, peer, false); /* the log has all our writes, so no survey is needed */
+}
+
 bool oc_knows_own_side(struct oc_members *m, const struct peer *other) {
     uint64_t now_ns = oc_replica_now_ns(m->r);
 

@@ -25,6 +25,13 @@ enum oc_presence_state oc_next_presence(enum oc_presence_state now, enum oc_pres
     return OC_PRESENCE_STOPPED;
 }
 
+bool oc_may_have_served(uint64_t factor, uint64_t changes, enum oc_presence_state now) {
+    bool just_started = changes == 1 && now == OC_PRESENCE_CATCHING_UP;
+
+    /* Only at factor 1 does a member that is catching up leave its keys to the stand-in. */
+    return !just_started || factor > 1;
+}
+
 bool oc_side_is_smaller(struct oc_side a, struct oc_side b) {
     return a.owners != b.owners ? a.owners < b.owners : a.least > b.least;
 }

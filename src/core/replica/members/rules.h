@@ -17,6 +17,9 @@ enum oc_presence_event {
 enum oc_presence_state oc_next_presence(enum oc_presence_state now, enum oc_presence_event event,
                                         bool *incomplete);
 
+/* Whether a member may have taken writes without a stand-in, if its row has changed this often. */
+bool oc_may_have_served(uint64_t factor, uint64_t changes, enum oc_presence_state now);
+
 bool oc_side_is_smaller(struct oc_side a, struct oc_side b);
 
 /* An owner says that it has removed this node. */

@@ -181,24 +181,31 @@ static void stop_or_resume(struct oc_members *m, const struct poll *p, uint64_t 
 static void choose_fallback(struct oc_members *m) {
     bool alone = oc_table_members(m) <= 1;
     bool fallback = false;
+    bool legacy = false;
 
     oc_table_each (peer, m) {
         /* A ring whose nodes cannot talk to each other must not look like a working cluster. */
         bool unreachable = alone && peer->row.birth == 0 && peer->liveness == OC_PEER_DOWN;
 
         fallback = fallback || (peer->in_ring && (peer->legacy || unreachable));
+        legacy = legacy || (peer->in_ring && peer->legacy);
+    }
+    /* A node that only reaches nobody keeps its factor, which the others may adopt. */
+    uint64_t wanted = legacy ? 1 : m->r->cfg.factor;
+
+    if (fallback != m->fallback || wanted != m->self->row.wanted_factor) {
+        m->self->row.wanted_factor = wanted;
+        oc_self_changed(m);
     }
     if (fallback != m->fallback) {
         m->fallback = fallback;
-        m->self->row.wanted_factor = fallback ? 1 : m->r->cfg.factor;
-        oc_self_changed(m);
         oc_members_log(m, fallback,
                        fallback ? "replication is off: a node of the ring does not replicate, or "
                                   "none can be reached"
                                 : "replication is on again",
                        OC_SPAN_EMPTY);
     }
-    if (fallback && m->factor > 1) {
+    if (legacy && m->factor > 1) {
         m->factor = 1;
         m->factor_epoch += !alone;
         m->layout_due = true;

@@ -195,7 +195,7 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
     uint32_t logged = 0;
     uint32_t removed = 0;
     bool changed = false;
-    bool lone = m->split.lone && !is_full(m);
+    enum oc_footing footing = is_full(m) ? OC_FOOTING_ESTABLISHED : oc_merge_next_footing(m);
 
     m->split.unlogged = 0;
     m->split.no_owner = true;
@@ -209,7 +209,6 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
         } else if (before != OC_SPLIT_NONE && is_reunited(m, peer, now_ns)) {
             peer->row.split = OC_SPLIT_NONE;
         }
-        lone = lone && (peer == m->self || (peer->row.role == OC_ROLE_JOINING && !oc_is_up(peer)));
         m->split.suspected = m->split.suspected || peer->timed_out;
         /* It outlasts the member's removal until the others have that row. */
         if (peer->timed_out && oc_is_member(peer)) {
@@ -240,9 +239,9 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
         m->self->row.lapses++;
         oc_self_changed(m);
     }
-    changed = changed || lone != m->split.lone;
-    m->split.lone = lone;
-    m->split.logging = logged > 0 || lone;
+    changed = changed || footing != m->footing;
+    m->footing = footing;
+    m->split.logging = logged > 0 || footing != OC_FOOTING_ESTABLISHED;
     m->split.open = m->split.logging || m->split.unlogged > 0;
     m->split.ownerless_stamp = m->split.open || m->split.no_owner ? m->split.ownerless_stamp : 0;
     return changed;

@@ -57,8 +57,10 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
     struct holding *h = arg;
     uint32_t bit = oc_plan_bit(plan, h->l->self);
     bool stands_in = (bit & (plan->owners | plan->future)) == 0;
+    /* A newcomer is passed like a stand-in, but keeps the range when it becomes a future owner. */
+    bool will_own = !stands_in || (bit != 0 && h->l->members[h->l->self].newcomer);
     bool dropped =
-        range->tentative && h->m->drop_tentative && !stands_in && !OC_PLANT(REPLICA_KEEP_GAINS);
+        range->tentative && h->m->drop_tentative && will_own && !OC_PLANT(REPLICA_KEEP_GAINS);
 
     if (OC_PLANT(REPLICA_KEEP_LEFTOVERS)) {
         range->since = 0;
@@ -307,7 +309,7 @@ static bool note_removals(struct oc_members *m, const struct oc_layout *l, bool 
 static void publish_layout(struct oc_members *m, uint64_t now_ns) {
     if (m->r->layout == NULL && !oc_view_has_unknown(m)) {
         oc_absence_fold_all(m);
-        oc_progress_skip_lost(m);
+        oc_progress_resume_clock(m);
     }
     uint64_t view = hash_view(m);
     bool gained = false;

@@ -1,0 +1,147 @@
+/* The scripts in which nodes start apart from their cluster. */
+#include "scenarios.h"
+
+/* New nodes reach no seed, and serve as a cluster of their own. */
+static void start_apart(bool two) {
+    excuse_all();
+    cut_in_two(1u << 0 | 1u << 7);
+    start(&sim.nodes[0]);
+    start(two ? &sim.nodes[7] : NULL);
+    sim_world_run(8000);
+    sim.idle = true;
+    sim_world_run(sim_below(12000));
+}
+
+void merge_after_expiry(void) {
+    sim.expires = true;
+    start_apart(sim_chance(0.5));
+}
+
+/* The new node still has all that it wrote, also after a restart. */
+void merge_without_gaps(void) {
+    sim.evicts = sim.expires = sim.purges = false;
+    start_apart(false);
+    restart(&sim.nodes[0]);
+    heal();
+    settle();
+    if ((sim.dropped & ~1u) != 0) {
+        sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
+    }
+}
+
+/* The cluster may lose only keys that the lone node has written, whatever became of the writes. */
+void merge_a_lone_node(void) {
+    struct sim_node *lone = &sim.nodes[0];
+
+    sim.idle = sim.expires = true;
+    sim_world_run(1000);
+    cut_in_two(1u << 0);
+    start(lone);
+    await(lone, true);
+    excuse_all();
+    sim.idle = false;
+    sim.busy = true;
+    sim_world_run(2000);
+    sim.idle = true;
+    sim.busy = false;
+    sim_world_run(12000);
+    if (sim_chance(0.5)) {
+        sim_node_kill(lone);
+        start(lone);
+    }
+    for (uint32_t key = 0; key < SIM_HOT_KEYS; key++) {
+        sim_note_loss(key, UINT64_MAX);
+    }
+    sim.misses_until_ns = in_ms(0);
+}
+
+/* The same for a group, of which only one node may have the cluster as its seed. */
+void merge_a_stray_group(void) {
+    struct sim_node *group[] = {&sim.nodes[0], &sim.nodes[7], &sim.nodes[6]};
+    /* If the cluster lacks a seed too, the group must be the smaller one. */
+    uint64_t size = sim.dead_seed ? 2 : 2 + sim_below(2);
+
+    OC_CHECK(size <= OC_ARRAY_LEN(group));
+    sim.idle = sim.expires = true;
+    sim_world_run(5000);
+    cut_in_two(1u << 0 | 1u << 6 | 1u << 7);
+    for (uint32_t i = 0; i < size; i++) {
+        start(group[i]);
+        if (i > 0 && sim_chance(0.5)) {
+            group[i]->seeds = 1u << 0;
+        }
+    }
+    sim_world_run(3000);
+    excuse_all();
+    sim.idle = false;
+    sim.busy = true;
+    sim_world_run(1000);
+    sim.idle = true;
+    sim.busy = false;
+    sim_world_run(12000);
+    if (sim_chance(0.5)) {
+        restart(group[sim_below(size)]);
+    }
+    for (uint32_t key = 0; key < SIM_HOT_KEYS; key++) {
+        sim_note_loss(key, UINT64_MAX);
+    }
+    sim.misses_until_ns = in_ms(0);
+}
+
+/* Values may be lost, but none may be old once all have met. */
+void merge_a_group_in_chaos(void) {
+    sim.kind = SIM_CHAOS;
+    sim.expires = sim.evicts = true;
+    start_apart(true);
+    sim.idle = false;
+    for (unsigned i = 0; i < 8; i++) {
+        chaos_step();
+    }
+}
+
+/* The others know its id, but not that it serves. */
+void replace_a_disk_apart(void) {
+    excuse_all();
+    sim.expires = true;
+    sim_node_kill(&sim.nodes[1]);
+    sim_node_erase(&sim.nodes[1]);
+    cut_in_two(1u << 1);
+    start(&sim.nodes[1]);
+    sim_world_run(8000);
+    sim.idle = true;
+    sim_world_run(12000);
+}
+
+void replace_a_disk_at_factor_1(void) {
+    sim.factor = 1;
+    replace_a_disk_apart();
+    sim.factor = 3;
+    heal();
+    settle();
+    if (oc_replica_layout(sim.nodes[2].worker.replica)->factor != 3) {
+        sim_fail(SIM_NO_MISS, "a lone node has lowered the factor");
+    }
+}
+
+/* The members get the new node's row, but it gets none of theirs and loses one of them. */
+void start_with_calls_one_way(void) {
+    sim.idle = true;
+    for (uint32_t i = 1; i <= 3; i++) {
+        sim.blocked[i][0] = true;
+    }
+    sim.blocked[0][1] = true;
+    start(&sim.nodes[0]);
+    sim_world_run(8000);
+    if (oc_replica_layout(sim.nodes[2].worker.replica)->factor != 3) {
+        sim_fail(SIM_NO_MISS, "a node that reaches nobody has lowered the factor");
+    }
+}
+
+/* No value may be lost. */
+void merge_an_unused_node(void) {
+    sim.idle = true;
+    cut_in_two(1u << 0);
+    start(&sim.nodes[0]);
+    sim_world_run(2000);
+    restart(&sim.nodes[0]);
+}
