@@ -26,7 +26,7 @@ static void make_base(struct oc_row *row, bool own) {
     if (own) {
         return;
     }
-    row->seq = row->served = 0; /* the member's own row replaces this one */
+    row->seq = 0; /* the member's own row replaces this one */
     row->voter = row->doubted = row->missed = true;
     if (row->split == OC_SPLIT_NONE) {
         row->split = OC_SPLIT_LOGGED;
