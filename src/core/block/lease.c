@@ -3,45 +3,38 @@
 
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/plant.h"
-
-static uint64_t least(uint64_t a, uint64_t b) {
-    return a < b ? a : b;
-}
 
 static uint64_t left(const struct oc_kv_budget *b) {
     return b != NULL ? b->limit - b->used : UINT64_MAX;
 }
 
 static uint64_t entry_room(const struct oc_kv_lease *l) {
-    return least(left(l->entries), l->rations != NULL
-                                       ? oc_kv_ration_room(&l->rations->entries, l->share)
-                                       : UINT64_MAX);
+    return oc_min(left(l->entries), l->rations != NULL
+                                        ? oc_kv_ration_room(&l->rations->entries, l->share)
+                                        : UINT64_MAX);
 }
 
 struct oc_kv_charge oc_kv_lease_available(const struct oc_kv_lease *l) {
     uint64_t ration =
         l->rations != NULL ? oc_kv_ration_room(&l->rations->bytes, l->share) : UINT64_MAX;
 
-    return (struct oc_kv_charge){least(left(l->manager), ration), left(l->instance)};
+    return (struct oc_kv_charge){oc_min(left(l->manager), ration), left(l->instance)};
 }
 
 struct oc_kv_charge oc_kv_lease_ceiling(const struct oc_kv_lease *l) {
     const struct oc_kv_ration *r = l->rations != NULL ? &l->rations->bytes : NULL;
     uint64_t ration = r != NULL && r->limited ? r->reserved[l->share] + r->common : UINT64_MAX;
 
-    return (struct oc_kv_charge){least(l->manager->limit, ration), l->instance->limit};
-}
-
-static uint64_t shortfall(uint64_t wanted, uint64_t held) {
-    return wanted > held ? wanted - held : 0;
+    return (struct oc_kv_charge){oc_min(l->manager->limit, ration), l->instance->limit};
 }
 
 void oc_kv_lease_reserve(struct oc_kv_lease *l, struct oc_kv_charge total) {
     struct oc_kv_charge more = oc_kv_lease_available(l);
 
-    more.manager = least(more.manager, shortfall(total.manager, l->reserved.manager));
-    more.instance = least(more.instance, shortfall(total.instance, l->reserved.instance));
+    more.manager = oc_min(more.manager, oc_excess(total.manager, l->reserved.manager));
+    more.instance = oc_min(more.instance, oc_excess(total.instance, l->reserved.instance));
     l->manager->used += more.manager;
     l->instance->used += more.instance;
     l->reserved.manager += more.manager;
@@ -103,7 +96,7 @@ uint64_t oc_kv_lease_room(const struct oc_kv_lease *l, uint64_t block_bytes) {
     if (l->manager == NULL) {
         return UINT64_MAX;
     }
-    return least(least(l->reserved.manager, l->reserved.instance) / block_bytes, entry_room(l));
+    return oc_min(oc_min(l->reserved.manager, l->reserved.instance) / block_bytes, entry_room(l));
 }
 
 bool oc_kv_lease_add(struct oc_kv_lease *l, struct oc_kv_store *s, struct oc_kv_block *b) {
@@ -143,7 +136,7 @@ size_t oc_kv_lease_shrink(struct oc_kv_lease *l, struct oc_kv_store *s, size_t c
     struct oc_kv_charge freed = {0};
 
     oc_kv_lease_unreserve(l);
-    count = least(count, l->count);
+    count = oc_min(count, l->count);
     for (size_t i = 0; i < count; i++) {
         struct oc_kv_block *b = l->blocks[--l->count];
 

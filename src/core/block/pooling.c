@@ -5,6 +5,7 @@
 
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/plant.h"
 
 /* Parts of a share's capacity. */
@@ -17,14 +18,6 @@
 #define USED_MAX    65536u
 #define STEP_BLOCKS 1024u  /* that one call passes */
 #define CLIMB_MAX   16384u /* links may form a cycle */
-
-static uint64_t least(uint64_t a, uint64_t b) {
-    return a < b ? a : b;
-}
-
-static uint64_t minus(uint64_t a, uint64_t b) {
-    return a > b ? a - b : 0;
-}
 
 static struct oc_kv_block *block_of(const struct oc_kv_store *s, uint64_t code) {
     struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
@@ -124,23 +117,6 @@ static void set_age(struct oc_kv_block *b, const struct oc_kv_offered *e) {
 
 /* ---- events ---- */
 
-int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
-                       void (*on_work)(struct oc_kv_pooling *p, bool urgent)) {
-    *p = (struct oc_kv_pooling){.store = s, .on_work = on_work};
-    if ((p->used = malloc(USED_MAX * sizeof *p->used)) == NULL) {
-        return OC_E_EXHAUSTED;
-    }
-    oc_list_init(&p->questions);
-    s->pooling = p;
-    return 0;
-}
-
-void oc_kv_pooling_done(struct oc_kv_pooling *p) {
-    OC_CHECK(oc_list_empty(&p->questions));
-    p->store->pooling = NULL;
-    free(OC_TAKE(p->used));
-}
-
 static void age_blocks(struct oc_kv_store *s, uint64_t ticks) {
     for (size_t i = 0; i < s->share_count; i++) {
         s->orders[i].clock += (uint32_t)ticks;
@@ -150,7 +126,7 @@ static void age_blocks(struct oc_kv_store *s, uint64_t ticks) {
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock) {
     if (clock > p->clock && clock <= INT64_MAX) {
         /* A new manager's blocks are not as old as the cluster. */
-        age_blocks(p->store, least(clock - p->clock, p->store->stats.blocks + STEP_BLOCKS));
+        age_blocks(p->store, oc_min(clock - p->clock, p->store->stats.blocks + STEP_BLOCKS));
         p->clock = clock;
     }
     if (!p->active) {
@@ -165,7 +141,7 @@ struct oc_kv_need oc_kv_pooling_need(const struct oc_kv_pooling *p, size_t share
     uint64_t capacity =
         share != 0 ? own->quota_bytes : s->extents.capacity - s->extents.used + own->used_bytes;
 
-    return (struct oc_kv_need){capacity, minus(capacity + own->surplus_bytes, own->used_bytes),
+    return (struct oc_kv_need){capacity, oc_excess(capacity + own->surplus_bytes, own->used_bytes),
                                draining, p->shares[share].wanted_bytes};
 }
 
@@ -192,9 +168,14 @@ static void note_used(struct oc_kv_pooling *p, const struct oc_kv_block *b) {
     }
 }
 
-void oc_kv_pooling_admit(struct oc_kv_pooling *p, struct oc_kv_block *b) {
+static void on_sealed(void *pooling, const struct oc_kv_store_event *e) {
+    struct oc_kv_pooling *p = pooling;
+    struct oc_kv_block *b = e->block;
     int64_t *credit = &p->shares[b->node.share].credit_bytes;
 
+    if (b->guest) {
+        return;
+    }
     p->clock++;
     age_blocks(p->store, 1);
     if (!b->node.backed && *credit < (int64_t)p->store->extents.capacity) {
@@ -205,14 +186,43 @@ void oc_kv_pooling_admit(struct oc_kv_pooling *p, struct oc_kv_block *b) {
     note_used(p, b);
 }
 
-void oc_kv_pooling_use(struct oc_kv_block *b) {
-    b->guest = false;
-    for (size_t i = 0; i < CLIMB_MAX && b != NULL && b->node.surplus; i++, b = parent_of(b)) {
-        oc_kv_block_set_surplus(b, false);
-        if (b->ns->store->pooling != NULL) {
-            note_used(b->ns->store->pooling, b);
-        }
+static void on_kept(void *pooling, const struct oc_kv_store_event *e) {
+    note_used(pooling, e->block);
+}
+
+/* A promise holds until the block's turn to be evicted. A drop removes the peers' copies too. */
+static void on_removal(void *pooling, const struct oc_kv_store_event *e) {
+    struct oc_kv_pooling *p = pooling;
+    bool early = e->why != OC_KV_REMOVE_EVICTED && e->why != OC_KV_REMOVE_DROPPED;
+
+    if (early && e->block->promised && !e->block->node.surplus && !OC_PLANT(KV_NO_REVOCATION)) {
+        p->revoked = true;
+        p->on_work(p, true);
     }
+}
+
+int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
+                       void (*on_work)(struct oc_kv_pooling *p, bool urgent)) {
+    *p = (struct oc_kv_pooling){.store = s, .on_work = on_work};
+    if ((p->used = malloc(USED_MAX * sizeof *p->used)) == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    oc_list_init(&p->questions);
+    s->external_clock = true;
+    oc_kv_store_listen(s, OC_KV_ON_SEALED, &p->sealed, on_sealed, p);
+    oc_kv_store_listen(s, OC_KV_ON_KEPT, &p->kept, on_kept, p);
+    oc_kv_store_listen(s, OC_KV_ON_REMOVAL, &p->removal, on_removal, p);
+    return 0;
+}
+
+void oc_kv_pooling_done(struct oc_kv_pooling *p) {
+    OC_CHECK(oc_list_empty(&p->questions));
+    p->store->external_clock = false;
+    oc_kv_listener_stop(&p->sealed);
+    oc_kv_listener_stop(&p->kept);
+    oc_kv_listener_stop(&p->removal);
+    p->alone = true;
+    free(OC_TAKE(p->used));
 }
 
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p) {
@@ -227,7 +237,7 @@ uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p) {
 /* ---- duplicates ---- */
 
 bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
-    uint64_t first = p->used_first, end = least(p->used_end, first + STEP_BLOCKS);
+    uint64_t first = p->used_first, end = oc_min(p->used_end, first + STEP_BLOCKS);
 
     p->used_bytes = 0;
     for (uint64_t at = first; p->active && at < end && o->count < OC_KV_OFFER_BLOCKS; at++) {
@@ -315,15 +325,6 @@ void oc_kv_pooling_doubt(struct oc_kv_pooling *p) {
     }
 }
 
-void oc_kv_pooling_forfeit(const struct oc_kv_block *b) {
-    struct oc_kv_pooling *p = b->ns->store->pooling;
-
-    if (p != NULL && b->promised && !b->node.surplus && !OC_PLANT(KV_NO_REVOCATION)) {
-        p->revoked = true;
-        p->on_work(p, true);
-    }
-}
-
 void oc_kv_pooling_hear_revocation(struct oc_kv_pooling *p) {
     oc_list_each (it, &p->questions) {
         struct oc_kv_offer *o = OC_CONTAINER(it, struct oc_kv_offer, link);
@@ -352,7 +353,7 @@ bool oc_kv_pooling_take_doubted(struct oc_kv_pooling *p, struct oc_kv_offer *o) 
         if (n == NULL) {
             *left = 0;
         } else if (fits(o, oc_kv_block_of(n))) {
-            *left = minus(*left, oc_kv_block_of(n)->extent.bytes);
+            *left = oc_excess(*left, oc_kv_block_of(n)->extent.bytes);
             if (n->surplus) {
                 add(o, oc_kv_block_of(n), n);
             }
@@ -457,7 +458,8 @@ static uint64_t unready_bytes(const struct oc_kv_pooling *p, size_t share) {
 
 /* The open questions are answered before a move can arrive. */
 static uint64_t expected_room(const struct oc_kv_pooling *p, size_t share) {
-    uint64_t room = minus(oc_kv_pooling_need(p, share, false).room_bytes, unready_bytes(p, share));
+    uint64_t room =
+        oc_excess(oc_kv_pooling_need(p, share, false).room_bytes, unready_bytes(p, share));
 
     oc_list_each (it, &p->questions) {
         const struct oc_kv_offer *o = OC_CONTAINER(it, struct oc_kv_offer, link);
@@ -476,21 +478,21 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
     double offered =
         coldness(&p->store->orders[share], o->blocks[0].idle_since, o->blocks[0].reused);
     struct oc_kv_bid bid = {.room_bytes =
-                                minus(expected_room(p, share), need.draining ? 0 : reserve),
+                                oc_excess(expected_room(p, share), need.draining ? 0 : reserve),
                             .coldness = UINT32_MAX};
-    uint64_t lack = need.draining
-                        ? most
-                        : (least(minus(goal, need.room_bytes), most) + block - 1) / block * block;
+    uint64_t lack = need.draining ? most
+                                  : (oc_min(oc_excess(goal, need.room_bytes), most) + block - 1) /
+                                        block * block;
     /* Room that is there is used up before anything is evicted. */
     lack =
-        bid.room_bytes >= block && bid.room_bytes >= lack / 4 ? least(lack, bid.room_bytes) : lack;
+        bid.room_bytes >= block && bid.room_bytes >= lack / 4 ? oc_min(lack, bid.room_bytes) : lack;
     uint64_t colder = colder_bytes(p->store, share, offered * (need.draining ? 1 : COLDER),
-                                   minus(lack, bid.room_bytes), &bid.coldness);
-    uint64_t bytes = least(bid.room_bytes + colder, lack);
-    uint64_t even = least(least(minus(bid.room_bytes, need.room_bytes) / 2, most),
-                          minus(need.capacity_bytes / ROOM_PART, need.room_bytes));
+                                   oc_excess(lack, bid.room_bytes), &bid.coldness);
+    uint64_t bytes = oc_min(bid.room_bytes + colder, lack);
+    uint64_t even = oc_min(oc_min(oc_excess(bid.room_bytes, need.room_bytes) / 2, most),
+                           oc_excess(need.capacity_bytes / ROOM_PART, need.room_bytes));
 
-    if (even > bytes && even >= least(need.capacity_bytes / STEP_PART, most)) {
+    if (even > bytes && even >= oc_min(need.capacity_bytes / STEP_PART, most)) {
         bytes = even;
     }
     bid.accepted_bytes = bytes / block * o->ns->block_bytes;
@@ -503,8 +505,9 @@ void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
     uint64_t block = oc_kv_pool_bytes(o->ns), room = expected_room(p, share);
     uint32_t age = coldness(&p->store->orders[share], o->blocks[0].idle_since, o->blocks[0].reused);
 
-    room += colder_bytes(p->store, share, age, minus(o->count * block + pending_bytes, room), &age);
-    o->count = least(o->count, minus(room, pending_bytes) / block);
+    room +=
+        colder_bytes(p->store, share, age, oc_excess(o->count * block + pending_bytes, room), &age);
+    o->count = oc_min(o->count, oc_excess(room, pending_bytes) / block);
 }
 
 bool oc_kv_bid_beats(struct oc_kv_bid a, struct oc_kv_bid b) {
@@ -520,7 +523,7 @@ static bool takes(const struct oc_kv_offer *o, const struct oc_kv_block *b, uint
 
 void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, size_t share, uint64_t bytes,
                                 struct oc_kv_offer *o) {
-    bytes = least(bytes, credit_of(p, share));
+    bytes = oc_min(bytes, credit_of(p, share));
     o->count = 0;
     for (size_t i = 0; i < STEP_BLOCKS; i++) {
         struct oc_kv_block *b = coldest(p->store, share);
@@ -551,7 +554,7 @@ void oc_kv_pooling_take_warmest(struct oc_kv_pooling *p, size_t share, uint64_t 
             path[length++ % OC_ARRAY_LEN(path)] = b;
         }
         work += length + 1;
-        for (size_t i = 1; i <= least(length, OC_ARRAY_LEN(path)); i++) {
+        for (size_t i = 1; i <= oc_min(length, OC_ARRAY_LEN(path)); i++) {
             struct oc_kv_block *b = path[(length - i) % OC_ARRAY_LEN(path)];
 
             if (is_readable(b) && !b->node.surplus && (with_backed || !b->node.backed)) {
@@ -635,9 +638,8 @@ static uint64_t equally_cold(struct oc_kv_store *s, size_t share, uint64_t most)
     return colder_bytes(s, share, first / COLDER - 1, most, &first);
 }
 
-void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool may_wait,
-                        uint64_t now_ns, struct oc_kv_pace *pace) {
-    struct oc_kv_pooling *p = ns->store->pooling;
+void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns, uint64_t left,
+                        bool may_wait, uint64_t now_ns, struct oc_kv_pace *pace) {
     bool waited = pace->since_ns != 0;
 
     pace->waited_ns += waited ? now_ns - pace->since_ns : 0;
@@ -655,7 +657,7 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
     uint64_t reserve = need.capacity_bytes / RESERVE_PART / block + 1;
     /* A small request does not wait, so it would cut a warm chain if a large one left no room. */
     uint64_t spare = OC_PLANT(KV_NO_SPARE_ROOM) ? 0 : reserve / 2;
-    uint64_t room = minus(minus(need.room_bytes, moving) / block, spare);
+    uint64_t room = oc_excess(oc_excess(need.room_bytes, moving) / block, spare);
     if (left <= room || (left <= reserve && !pace->stepped) ||
         (moving == 0 && !is_last_copy(coldest(p->store, ns->share)))) {
         return;
@@ -672,7 +674,7 @@ void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool ma
     pace->since_ns = now_ns;
     p->shares[ns->share].refused = false;
     p->shares[ns->share].wanted_bytes =
-        block * (spare + least(left, need.capacity_bytes / WANTED_PART / block + 1));
+        block * (spare + oc_min(left, need.capacity_bytes / WANTED_PART / block + 1));
     p->active = true;
     p->on_work(p, true);
 }

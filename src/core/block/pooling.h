@@ -10,8 +10,7 @@
  *
  * Only a kept copy is promised, and a promise voids the answers to the store's own open questions
  * about that block. So one copy stays kept, however messages are lost, repeated or delayed. A
- * store that loses a promised copy early revokes its promises, unless the shared tier
- * has put its bytes in doubt.
+ * store that loses a promised copy early revokes its promises.
  *
  * Ages are counted on a logical clock, which advances with each block that is admitted for an
  * engine and follows the clocks of peers. */
@@ -22,7 +21,6 @@
 
 #define OC_KV_OFFER_BLOCKS 128u
 #define OC_KV_PACE_POLL_MS 1u
-#define OC_KV_HOT_RESTORES 4u
 
 struct oc_kv_offered {
     uint64_t code;
@@ -79,6 +77,7 @@ struct oc_kv_probes {
 
 struct oc_kv_pooling {
     struct oc_kv_store *store;
+    struct oc_kv_listener sealed, kept, removal;
     uint64_t clock;
     uint64_t patience_ns; /* the longest that one request waits for room, in all */
     struct oc_kv_lag lag; /* of offers, against that time */
@@ -106,11 +105,6 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
 void oc_kv_pooling_done(struct oc_kv_pooling *p);
 /* A message from a peer has arrived. */
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock);
-/* The store has sealed a block for an engine. */
-void oc_kv_pooling_admit(struct oc_kv_pooling *p, struct oc_kv_block *b);
-/* An engine uses a referenced block, so it and the blocks before it are kept. Pooling may be off.
- */
-void oc_kv_pooling_use(struct oc_kv_block *b);
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p);
 
 void oc_kv_offer_init(struct oc_kv_offer *o);
@@ -134,8 +128,6 @@ void oc_kv_pooling_yield(struct oc_kv_offer *o);
 void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool senior);
 /* A manager may have gone, so every surplus block needs a new promise. */
 void oc_kv_pooling_doubt(struct oc_kv_pooling *p);
-/* A block is about to be removed early, as by a cleanup. Pooling may be off. */
-void oc_kv_pooling_forfeit(const struct oc_kv_block *b);
 /* A peer has revoked its promises, including those that are on their way. */
 void oc_kv_pooling_hear_revocation(struct oc_kv_pooling *p);
 /* Fills an empty offer with doubted blocks. False if none are left. */
@@ -177,9 +169,9 @@ void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share);
 
 /* A request for a large part of the pool would evict warm blocks, so it goes in steps and lets them
  * move out in between. This sets pace->blocks for a request that has `left` blocks to go; after 0,
- * call it again in OC_KV_PACE_POLL_MS. Pooling may be off. */
-void oc_kv_pooling_pace(const struct oc_kv_namespace *ns, uint64_t left, bool may_wait,
-                        uint64_t now_ns, struct oc_kv_pace *pace);
+ * call it again in OC_KV_PACE_POLL_MS. `p` is NULL if pooling is off. */
+void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns, uint64_t left,
+                        bool may_wait, uint64_t now_ns, struct oc_kv_pace *pace);
 /* An offer has ended after this time. It is `decisive` if it has settled whether there is room. */
 void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool decisive);
 /* No move will come soon, so the waiting requests go on. */

@@ -1,12 +1,11 @@
 /* A share uses its reserved part first, and gives back the common part first. */
 #include "core/block/ration.h"
 
-static uint64_t beyond(uint64_t amount, uint64_t limit) {
-    return amount > limit ? amount - limit : 0;
-}
+#include "base/minmax.h"
 
 static void set_used(struct oc_kv_ration *r, size_t share, uint64_t used) {
-    r->common_used += beyond(used, r->reserved[share]) - beyond(r->used[share], r->reserved[share]);
+    r->common_used +=
+        oc_excess(used, r->reserved[share]) - oc_excess(r->used[share], r->reserved[share]);
     r->used[share] = used;
 }
 
@@ -20,16 +19,16 @@ void oc_kv_ration_init(struct oc_kv_ration *r, uint64_t total, size_t share_coun
 }
 
 void oc_kv_ration_trim(struct oc_kv_ration *r, size_t share, uint64_t most) {
-    uint64_t spare = beyond(r->reserved[share], most);
+    uint64_t spare = oc_excess(r->reserved[share], most);
 
     r->reserved[share] -= spare;
     r->common += spare;
 }
 
 uint64_t oc_kv_ration_room(const struct oc_kv_ration *r, size_t share) {
-    return r->limited
-               ? beyond(r->reserved[share], r->used[share]) + beyond(r->common, r->common_used)
-               : UINT64_MAX;
+    return r->limited ? oc_excess(r->reserved[share], r->used[share]) +
+                            oc_excess(r->common, r->common_used)
+                      : UINT64_MAX;
 }
 
 void oc_kv_ration_take(struct oc_kv_ration *r, size_t share, uint64_t amount) {

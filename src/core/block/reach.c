@@ -128,13 +128,12 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
 }
 
 static bool is_shared(const struct oc_kv_store *s, uint64_t code) {
-    return s->is_shared != NULL && s->is_shared(s->on_use_arg, code);
+    return s->is_shared != NULL && s->is_shared(s->is_shared_arg, code);
 }
 
-static void report_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
-    if (ns->store->on_gap != NULL) {
-        ns->store->on_gap(ns->store->on_gap_arg, ns, hash);
-    }
+static void report_gap(const struct oc_kv_namespace *ns, struct oc_span hash) {
+    oc_kv_store_notify(ns->store, OC_KV_ON_GAP,
+                       &(struct oc_kv_store_event){.ns = ns, .hash = hash});
 }
 
 bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent) {

@@ -2,7 +2,7 @@
  * are free. If those lie far apart, it clears one range by moving its blocks into the other gaps.
  * Evicting them instead would cut their chains. Where blocks as large as the request lie between
  * the gaps, it pushes those together. */
-#include "core/block/pooling.h"
+#include "core/block/store.h"
 
 /* An allocation gives up when it has evicted this many times its size. */
 #define EVICTION_FACTOR 4u
@@ -80,14 +80,6 @@ static struct oc_kv_block *victim_for(const struct request *rq) {
     return b != NULL ? b : victim_of(s, rq->share, rq->may_cut);
 }
 
-static void evict(struct oc_kv_store *s, struct oc_kv_block *b) {
-    s->stats.evictions++;
-    s->shares[b->node.share].evictions++;
-    s->stats.evicted_bytes += b->extent.bytes;
-    oc_kv_block_discard(s, b);
-    oc_kv_block_free(s, b);
-}
-
 static bool evict_for(struct request *rq, struct oc_kv_block *b) {
     struct oc_kv_store *s = rq->store;
 
@@ -104,7 +96,7 @@ static bool evict_for(struct request *rq, struct oc_kv_block *b) {
         }
         rq->freed += b->extent.bytes;
         rq->work += BLOCK_WORK;
-        evict(s, b);
+        oc_kv_block_remove(b, OC_KV_REMOVE_EVICTED);
     }
     return b != NULL;
 }
@@ -190,7 +182,7 @@ static bool move(struct request *rq, struct oc_kv_block *b) {
         return false;
     }
     if (b->ns->dropped) {
-        oc_kv_block_discard(s, b); /* the sweep could miss it */
+        oc_kv_block_remove(b, OC_KV_REMOVE_DROPPED); /* the sweep could miss it */
     }
     oc_kv_scans_pass_block(s, b);
     oc_extents_move(&s->extents, &b->extent);
@@ -228,7 +220,7 @@ static bool clear_range(struct request *rq, struct oc_extent *after) {
         struct oc_kv_block *b = block_at(e);
 
         if (b->refs == b->retained && b->ns->dropped) {
-            evict(s, b);
+            oc_kv_block_remove(b, OC_KV_REMOVE_EVICTED);
             rq->work += BLOCK_WORK;
         } else if (!move(rq, b) && (s->on_move == NULL || !evict_next(rq)) &&
                    !evict_for(rq, is_expendable(rq, b) ? b : NULL)) {
@@ -401,8 +393,7 @@ void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
         struct oc_kv_block *b = oc_kv_store_find(s, ns, hash);
 
         if (b != NULL && b->refs == 0 && !b->write_due) {
-            oc_kv_pooling_forfeit(b);
-            evict(s, b);
+            oc_kv_block_remove(b, OC_KV_REMOVE_CLEARED);
             return;
         }
     }
@@ -410,8 +401,7 @@ void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
 
 bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count) {
     for (struct oc_kv_block *b; (b = victim_of_fullest(s, true)) != NULL;) {
-        oc_kv_pooling_forfeit(b);
-        evict(s, b);
+        oc_kv_block_remove(b, OC_KV_REMOVE_CLEARED);
         if (--count == 0) {
             return true;
         }

@@ -114,7 +114,7 @@ void oc_kv_volume_done(struct oc_kv_store *s, struct oc_kv_volume *v);
  * those from the first damaged frame of `index` on. OC_E_DATA_LOSS if there was such a frame. */
 int oc_kv_volume_recover(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t id,
                          uint64_t data_bytes, uint64_t index_bytes, struct oc_span index);
-/* Ends the recovery and emits a record for each block, once the store has its `on_record`. */
+/* Ends the recovery and emits a record for each block, once the store has its listeners. */
 void oc_kv_ssd_announce(struct oc_kv_store *s);
 
 struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,

@@ -3,6 +3,8 @@
  * take its children at once. */
 #include "core/block/ssd_format.h"
 
+#include "base/minmax.h"
+
 #define STEP_BLOCKS 4096u /* that one call skips or reorders */
 
 static struct oc_kv_block *first_queued(const struct oc_kv_store *s) {
@@ -241,16 +243,12 @@ static bool append(struct oc_kv_store *s, struct oc_kv_volume *v, struct oc_kv_w
     return true;
 }
 
-static uint64_t least(uint64_t a, uint64_t b) {
-    return a < b ? a : b;
-}
-
 bool oc_kv_write_plan(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t max_bytes,
                       struct oc_kv_write *ret) {
     memset(ret, 0, offsetof(struct oc_kv_write, sources));
     ret->from = NULL;
     if (max_bytes > 0) {
-        choose_blocks(s, v, least(max_bytes, segment_room(v, false)), ret);
+        choose_blocks(s, v, oc_min(max_bytes, segment_room(v, false)), ret);
     }
     encode(s, ret); /* for its size */
     enum oc_kv_space space = oc_kv_volume_reclaim(s, v, ret->data_bytes + ret->index_bytes, ret);
@@ -268,7 +266,7 @@ bool oc_kv_write_plan(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t ma
         oc_kv_ssd_notify(s);
     }
     if (space == OC_KV_SPACE_MOVE) {
-        choose_moves(s, least(max_bytes, segment_room(v, true)), ret);
+        choose_moves(s, oc_min(max_bytes, segment_room(v, true)), ret);
         ret->count = ret->count > 0 && append(s, v, ret) ? ret->count : 0;
     }
     return ret->count > 0 || ret->retired_count > 0;

@@ -5,13 +5,13 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "core/block/pooling.h"
 #include "core/block/ssd_format.h"
 
 #define EXPIRE_BLOCKS 4096u /* in one call */
 /* One step of a sweep passes so many blocks, of which a dropped one counts this many times. */
 #define SWEEP_BLOCKS 16384u
 #define DISCARD_COST 8u
+#define CLIMB_MAX    16384u /* links may form a cycle */
 
 enum slot_state { SLOT_EMPTY, SLOT_CLAIMED, SLOT_WRITTEN };
 
@@ -189,16 +189,14 @@ uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *n
                           struct oc_span hash, bool present) {
     const struct oc_kv_record record = {&ns->digest, hash, ++s->sequence, present, ns->share};
 
-    if (s->on_record != NULL) {
-        s->on_record(s->on_record_arg, &record);
-    }
+    oc_kv_store_notify(s, OC_KV_ON_RECORD, &(struct oc_kv_store_event){.record = &record});
     oc_kv_store_report_change(s, ns, hash, present);
     return record.sequence;
 }
 
 void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                struct oc_span hash, bool present) {
-    if (s->on_change == NULL) {
+    if (oc_list_empty(&s->listeners[OC_KV_ON_CHANGE])) {
         return;
     }
     if (ns->dropped) {
@@ -210,7 +208,8 @@ void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_n
             return;
         }
     }
-    s->on_change(s->on_change_arg, ns, hash, present);
+    oc_kv_store_notify(s, OC_KV_ON_CHANGE,
+                       &(struct oc_kv_store_event){.ns = ns, .hash = hash, .present = present});
 }
 
 /* Of a referenced block. */
@@ -218,7 +217,9 @@ static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (!oc_kv_reach_add(s, &s->tree, &b->node)) {
         return false;
     }
-    s->orders[b->node.share].clock += s->pooling == NULL;
+    if (!s->external_clock) {
+        s->orders[b->node.share].clock++;
+    }
     return true;
 }
 
@@ -236,9 +237,7 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     s->stats.bytes += b->extent.bytes;
     s->stats.insertions++;
     b->sequence = e != NULL ? e->sequence : oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
-    if (s->pooling != NULL && !b->guest) {
-        oc_kv_pooling_admit(s->pooling, b);
-    }
+    oc_kv_block_notify(b, OC_KV_ON_SEALED);
     oc_kv_block_resave(b);
     if (s->retained.count > 0 && oc_kv_index_find(&s->retained, b->node.code) != NULL) {
         oc_kv_block_set_retained(s, b, true);
@@ -265,6 +264,19 @@ void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus) {
     }
 }
 
+void oc_kv_block_keep(struct oc_kv_block *b) {
+    b->guest = false;
+    for (size_t i = 0; i < CLIMB_MAX && b->node.surplus; i++) {
+        oc_kv_block_set_surplus(b, false);
+        oc_kv_block_notify(b, OC_KV_ON_KEPT);
+        struct oc_kv_node *parent = oc_kv_tree_find(&b->ns->store->tree, b->node.parent);
+        if (parent == NULL) {
+            return;
+        }
+        b = oc_kv_block_of(parent);
+    }
+}
+
 void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained) {
     if (b->retained != retained) {
         oc_kv_block_set_surplus(b, false);
@@ -274,12 +286,9 @@ void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool
     }
 }
 
-void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b) {
+static void make_private(struct oc_kv_store *s, struct oc_kv_block *b) {
     enum oc_kv_block_state state = b->state;
 
-    if (state == OC_KV_PRIVATE) {
-        return;
-    }
     oc_kv_block_set_retained(s, b, false);
     count_surplus(s, b, false);
     oc_kv_reach_remove(s, &s->tree, &b->node);
@@ -359,7 +368,7 @@ size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namesp
 
 /* ---- blocks ---- */
 
-void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b) {
+static void block_free(struct oc_kv_store *s, struct oc_kv_block *b) {
     OC_CHECK(b->refs == 0 && b->leases == 0 && b->state == OC_KV_PRIVATE);
     oc_kv_scans_pass_block(s, b);
     oc_extents_free(&s->extents, &b->extent);
@@ -367,6 +376,25 @@ void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b) {
     s->shares[b->node.share].blocks--;
     oc_kv_namespace_unref(s, b->ns);
     free(b);
+}
+
+void oc_kv_block_remove(struct oc_kv_block *b, enum oc_kv_removal why) {
+    struct oc_kv_store *s = b->ns->store;
+
+    if (b->state == OC_KV_PRIVATE) {
+        OC_CHECK(b->refs > 0);
+        return;
+    }
+    oc_kv_store_notify(s, OC_KV_ON_REMOVAL, &(struct oc_kv_store_event){.block = b, .why = why});
+    if (why == OC_KV_REMOVE_EVICTED || why == OC_KV_REMOVE_CLEARED) {
+        s->stats.evictions++;
+        s->stats.evicted_bytes += b->extent.bytes;
+        s->shares[b->node.share].evictions++;
+    }
+    make_private(s, b);
+    if (b->refs == 0) {
+        block_free(s, b);
+    }
 }
 
 static uint8_t *slot_states(struct oc_kv_block *b) {
@@ -421,11 +449,11 @@ void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b) {
         return;
     }
     s->stats.referenced_bytes -= b->extent.bytes;
+    oc_kv_block_notify(b, OC_KV_ON_UNPINNED);
     if (b->state == OC_KV_PARTIAL && b->slots_done == 0) {
-        oc_kv_block_discard(s, b);
-    }
-    if (b->state == OC_KV_PRIVATE) {
-        oc_kv_block_free(s, b);
+        oc_kv_block_remove(b, OC_KV_REMOVE_INCOMPLETE);
+    } else if (b->state == OC_KV_PRIVATE) {
+        block_free(s, b);
     } else {
         count_surplus(s, b, false);
         oc_kv_tree_release(&s->tree, &b->node);
@@ -467,11 +495,9 @@ void oc_kv_block_begin_chain(struct oc_kv_block *b) {
     }
 }
 
-static void report_use(const struct oc_kv_block *b) {
-    const struct oc_kv_store *s = b->ns->store;
-
-    if (s->on_use != NULL && b->state == OC_KV_SEALED && !b->guest) {
-        s->on_use(s->on_use_arg, b);
+static void report_use(struct oc_kv_block *b) {
+    if (b->state == OC_KV_SEALED && !b->guest) {
+        oc_kv_block_notify(b, OC_KV_ON_USED);
     }
 }
 
@@ -503,7 +529,7 @@ struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *
             return other;
         }
         set_parent(b, b->node.parent == 0 ? other->node.parent : 0);
-        oc_kv_block_discard(s, other);
+        oc_kv_block_remove(other, OC_KV_REMOVE_INCOMPLETE);
         oc_kv_block_unref(s, other);
     }
     if (b->ns->dropped || !add_to_index(s, b)) {
@@ -563,8 +589,7 @@ bool oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns) {
         }
         if (b->refs == 0) {
             count++;
-            oc_kv_block_discard(s, b);
-            oc_kv_block_free(s, b);
+            oc_kv_block_remove(b, OC_KV_REMOVE_INCOMPLETE);
         }
     }
     s->stats.partial_expired += count;
@@ -579,9 +604,7 @@ static bool discard_dropped(struct oc_kv_store *s) {
         struct oc_kv_block *b = oc_kv_scan_block(s, &s->sweep);
 
         if (b->ns->dropped) {
-            oc_kv_block_ref(s, b);
-            oc_kv_block_discard(s, b);
-            oc_kv_block_unref(s, b);
+            oc_kv_block_remove(b, OC_KV_REMOVE_DROPPED);
             work += DISCARD_COST - 1;
         }
     }
@@ -636,6 +659,18 @@ void oc_kv_store_apply_epochs(struct oc_kv_store *s) {
 
 /* ---- the store ---- */
 
+static void clear_listeners(struct oc_kv_store *s) {
+    for (size_t kind = 0; kind < OC_KV_STORE_EVENT_KINDS; kind++) {
+        oc_list_init(&s->listeners[kind]);
+    }
+}
+
+void oc_kv_store_listen(struct oc_kv_store *s, enum oc_kv_store_event_kind kind,
+                        struct oc_kv_listener *l, oc_kv_listener_fn fn, void *arg) {
+    *l = (struct oc_kv_listener){.fn = fn, .arg = arg};
+    oc_list_push_back(&s->listeners[kind], &l->link);
+}
+
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed) {
     *s = (struct oc_kv_store){
         .align_bytes = OC_EXTENT_ALIGN, .seed = seed, .ssd = {.policy = OC_KV_WRITE_NONE}};
@@ -644,6 +679,7 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     oc_list_init(&s->ssd.volumes);
     oc_list_init(&s->ssd_sweep.link);
     oc_list_init(&s->partials);
+    clear_listeners(s);
     s->tree.orders = s->orders;
     s->ssd.tree.orders = s->ssd.orders;
     oc_kv_order_init(&s->ssd.orders[0]);
@@ -671,7 +707,7 @@ void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes) {
 }
 
 void oc_kv_store_done(struct oc_kv_store *s) {
-    s->on_record = NULL;
+    clear_listeners(s);
     s->census.on_due = NULL;
     oc_kv_store_clear(s);
     OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);

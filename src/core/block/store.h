@@ -17,12 +17,15 @@
 #include "core/block/extent.h"
 #include "core/block/key.h"
 #include "core/block/lag.h"
+#include "core/block/listener.h"
 #include "core/block/reach.h"
 #include "core/block/ssd.h"
 
 #define OC_KV_NAMESPACES_MAX 4096u
 /* A smaller block takes this much of the pool all the same, which limits the metadata. */
 #define OC_KV_BLOCK_BYTES_MIN 256u
+/* After so many restores a block is hot, and they are no longer counted. */
+#define OC_KV_HOT_RESTORES 4u
 
 /* A tenant's part of the pool. At its quota, a share evicts its own blocks. Share 0 has the rest of
  * the pool as its quota, and may exceed that while the others leave room. A full pool evicts from
@@ -127,23 +130,11 @@ struct oc_kv_store {
     uint64_t sequence; /* of the last record */
     struct oc_list scans;
     bool spans_hosts; /* the beginning of a chain may be elsewhere; set it before the first block */
-    struct oc_kv_pooling *pooling; /* NULL: off */
-    /* Called for every record, in sequence. It must not call the store. May be NULL. */
-    void (*on_record)(void *arg, const struct oc_kv_record *record);
-    void *on_record_arg;
-    /* The same, for KV events. */
-    void (*on_change)(void *arg, const struct oc_kv_namespace *ns, struct oc_span hash,
-                      bool present);
-    void *on_change_arg;
-    /* A sealed block was saved or read. It must not change the store. May be NULL. */
-    void (*on_use)(void *arg, const struct oc_kv_block *b);
-    /* Whether the shared tier is known to have a block. It takes `on_use_arg`. May be NULL. */
+    bool external_clock; /* its owner advances the clocks of `orders` */
+    struct oc_list listeners[OC_KV_STORE_EVENT_KINDS];
+    /* Whether the shared tier is known to have a block. May be NULL. */
     bool (*is_shared)(void *arg, uint64_t code);
-    void *on_use_arg;
-    /* With `spans_hosts`: blocks here follow one that this store has given up. It may only take a
-     * reference to the namespace. May be NULL. */
-    void (*on_gap)(void *arg, struct oc_kv_namespace *ns, struct oc_span hash);
-    void *on_gap_arg;
+    void *is_shared_arg;
     size_t open_gaps;         /* its owner counts those that it is looking up */
     struct oc_kv_lag gap_lag; /* of those lookups */
     size_t unproven_gaps;     /* that may yet be closed; meanwhile lost entries stay */
@@ -169,7 +160,7 @@ static inline uint64_t oc_kv_pool_bytes(const struct oc_kv_namespace *ns) {
 }
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
-/* No block or namespace may have a reference left. Emits no records. */
+/* No block or namespace may have a reference left. Emits no events. */
 void oc_kv_store_done(struct oc_kv_store *s);
 /* Adds the next share. There must be a free one, and share 0 must have that much quota left. */
 void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes);
@@ -202,7 +193,8 @@ bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *
 /* Gives the record of the block with this code on either tier, or one that is not `present`.
  * Returns the code of its parent, or 0. */
 uint64_t oc_kv_store_record(const struct oc_kv_store *s, uint64_t code, struct oc_kv_record *ret);
-/* Calls `on_change`, except for a dropped block whose hash has been saved again since the drop. */
+/* Emits OC_KV_ON_CHANGE, except for a dropped block whose hash has been saved again since the drop.
+ */
 void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                struct oc_span hash, bool present);
 /* The sealed or partial block, or NULL. */
@@ -246,9 +238,10 @@ enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_
                                    struct oc_span parent);
 /* Notes that the last block of a save has found no room, or could claim only free space. */
 void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code);
-/* Reports a save's parent to `on_gap` if it was evicted. The claim then depends on the answer. */
+/* Emits OC_KV_ON_GAP for a save's parent if it was evicted. The claim then depends on the answer.
+ */
 bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent);
-/* No peer has a block that `on_gap` has reported, so the blocks after it are lost. */
+/* No peer has a block that OC_KV_ON_GAP has reported, so the blocks after it are lost. */
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash);
 /* Another host has the block, so an earlier verdict that it is nowhere no longer holds. */
 void oc_kv_store_close_gap(struct oc_kv_namespace *ns, struct oc_span hash);
@@ -277,8 +270,15 @@ void oc_kv_block_begin_chain(struct oc_kv_block *b);
 void oc_kv_block_hit(struct oc_kv_block *b);
 /* Counts a save of a sealed block that was here already, which keeps its copy on SSD. */
 void oc_kv_block_resave(struct oc_kv_block *b);
-/* Makes a referenced block private, such as one that failed its checksum. */
-void oc_kv_block_discard(struct oc_kv_store *s, struct oc_kv_block *b);
+/* An engine uses a referenced block, so neither it nor the blocks before it are surplus. */
+void oc_kv_block_keep(struct oc_kv_block *b);
+/* See oc_kv_tree_set_surplus. */
+void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus);
+/* Takes or drops the reference that retains a sealed block. */
+void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained);
+/* The only way for a block to leave the pool. It becomes private, so it is freed with its last
+ * reference, or now if it has none. */
+void oc_kv_block_remove(struct oc_kv_block *b, enum oc_kv_removal why);
 
 /* Makes a private block of several slots partial. Nothing of that name may be in the index. False
  * without memory. */
@@ -299,6 +299,23 @@ void oc_kv_store_clear(struct oc_kv_store *s);
 /* Evicts at most `count` of them, which is not 0. True if more may be left. */
 bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count);
 
+static inline void oc_kv_store_notify(const struct oc_kv_store *s, enum oc_kv_store_event_kind kind,
+                                      const struct oc_kv_store_event *e) {
+    oc_list_each (it, &s->listeners[kind]) {
+        const struct oc_kv_listener *l = OC_CONTAINER(it, struct oc_kv_listener, link);
+
+        l->fn(l->arg, e);
+    }
+}
+
+static inline void oc_kv_block_notify(struct oc_kv_block *b, enum oc_kv_store_event_kind kind) {
+    oc_kv_store_notify(b->ns->store, kind, &(struct oc_kv_store_event){.block = b});
+}
+
+/* Recomputes the store's counts from all its blocks. Returns the first invariant that does not
+ * hold, or NULL. For tests, between calls of the store. */
+const char *oc_kv_store_check(const struct oc_kv_store *s);
+
 /* ---- for core/block only ---- */
 
 /* Under which the order remembers a refused block. An evicted one counts the same, unless a peer
@@ -306,13 +323,9 @@ bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count);
 static inline uint64_t oc_kv_refusal_code(const struct oc_kv_store *s, uint64_t code) {
     return s->spans_hosts ? ~code : code;
 }
-void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus);
 /* Emits the next record and returns its sequence. */
 uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_span hash, bool present);
-void oc_kv_block_free(struct oc_kv_store *s, struct oc_kv_block *b); /* private, unreferenced */
-/* Takes or drops the reference that retains a sealed block. */
-void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained);
 /* Allocates a range for a share. False if there is no room. */
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
                      struct oc_kv_effort *effort, struct oc_extent *ret);

@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 
+#include "base/minmax.h"
 #include "base/check.h"
 #include "base/clock.h"
 #include "base/plant.h"
@@ -33,10 +34,6 @@ static const char *const fence_texts[OC_KV_FENCE_COUNT] = {
 static const char predecessor_text[] =
     "waiting for the previous process's etcd lease to expire; only local caching works until then";
 
-static uint64_t min_u64(uint64_t a, uint64_t b) {
-    return a < b ? a : b;
-}
-
 static struct oc_span key_of(const struct oc_kv_membership *m, enum oc_kv_membership_key key) {
     return oc_span_str(m->keys[key]);
 }
@@ -59,7 +56,7 @@ struct excerpt {
 static struct excerpt excerpt(struct oc_span bytes) {
     struct excerpt e = {""};
 
-    for (size_t i = 0; i < min_u64(bytes.len, sizeof e.text - 1); i++) {
+    for (size_t i = 0; i < oc_min(bytes.len, sizeof e.text - 1); i++) {
         e.text[i] = (char)(bytes.p[i] >= ' ' && bytes.p[i] <= '~' ? bytes.p[i] : '?');
     }
     return e;
@@ -72,8 +69,8 @@ static bool is_registered(const struct oc_kv_membership *m) {
 /* ---- transitions ---- */
 
 static void back_off(const struct step *s, struct oc_kv_retry *retry) {
-    uint64_t limit_ns = min_u64(BACKOFF_MAX_NS, s->m->cfg.ttl_s * OC_NS_PER_S / 6);
-    uint64_t wait_ns = min_u64(BACKOFF_MIN_NS << min_u64(retry->failures++, 16), limit_ns);
+    uint64_t limit_ns = oc_min(BACKOFF_MAX_NS, s->m->cfg.ttl_s * OC_NS_PER_S / 6);
+    uint64_t wait_ns = oc_min(BACKOFF_MIN_NS << oc_min(retry->failures++, 16), limit_ns);
 
     retry->due_ns = s->now_ns + wait_ns - oc_rng_below(&s->m->cfg.rng, wait_ns / 2);
 }
@@ -306,7 +303,7 @@ static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
 
 /* etcd starts the TTL after we sent the request, so counting from the send time is safe. */
 static void lease_acknowledged(struct oc_kv_membership *m, int64_t ttl_s) {
-    uint64_t ttl_ns = min_u64((uint64_t)ttl_s, OC_KV_TTL_MAX_S) * OC_NS_PER_S;
+    uint64_t ttl_ns = oc_min((uint64_t)ttl_s, OC_KV_TTL_MAX_S) * OC_NS_PER_S;
 
     m->valid_until_ns = m->request.sent_ns + (OC_PLANT(KV_WHOLE_TTL) ? ttl_ns : ttl_ns / 2);
     m->keep_alive = (struct oc_kv_retry){.due_ns = m->request.sent_ns + ttl_ns / 6};
@@ -440,7 +437,7 @@ static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
 /* This view admits nothing. It tells the manager whom to ask for the drops that it has missed. */
 static void on_early_view(const struct step *s, const struct oc_etcd_reply *reply) {
     s->m->predecessor.view_due = reply->code != 0;
-    for (size_t i = 0; i < min_u64(reply->kv_count, OC_KV_MEMBERS_MAX); i++) {
+    for (size_t i = 0; i < oc_min(reply->kv_count, OC_KV_MEMBERS_MAX); i++) {
         (void)apply_member(s, &s->m->view, &reply->kvs[i]); /* it fails only without memory */
     }
     abandon(s, OC_KV_PHASE_READ, predecessor_text);
@@ -686,9 +683,9 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
     }
     send_next(&s);
     ret->changed |= admitted != (m->phase == OC_KV_PHASE_WATCH);
-    ret->wake_ns = min_u64(min_u64(keep_alive_due_ns(m), work_due_ns(m)),
-                           min_u64(m->lease != 0 ? m->valid_until_ns : NEVER,
-                                   m->deadline_ns != 0 ? m->deadline_ns : NEVER));
+    ret->wake_ns = oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
+                          oc_min(m->lease != 0 ? m->valid_until_ns : NEVER,
+                                 m->deadline_ns != 0 ? m->deadline_ns : NEVER));
 }
 
 int oc_kv_membership_propose(struct oc_kv_membership *m,

@@ -5,6 +5,7 @@
 #include <poll.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/stream_copy.h"
 #include "io/loop.h"
 
@@ -25,10 +26,6 @@
 /* A living manager gets this long, and this many of the client's timeouts, for one GPU copy. */
 #define GPU_NS       (10 * OC_NS_PER_S)
 #define GPU_TIMEOUTS 10u
-
-static uint64_t least(uint64_t a, uint64_t b) {
-    return a < b ? a : b;
-}
 
 static bool is_copy(const struct orbitkv_op *op) {
     return op->kind == OC_KV_OP_SAVE || op->kind == OC_KV_OP_RESTORE;
@@ -82,7 +79,7 @@ static void plan_staging(struct orbitkv_op *op) {
 
     op->staged = true;
     op->part_blocks =
-        least(OC_KV_PART_KEYS, op->span_bytes < part_bytes ? part_bytes / op->span_bytes : 1);
+        oc_min(OC_KV_PART_KEYS, op->span_bytes < part_bytes ? part_bytes / op->span_bytes : 1);
     op->depth = op->span_bytes <= 16 * PART_BYTES ? OC_KV_PARTS : 2;
     op->probing = op->kind == OC_KV_OP_SAVE && op->keys.count * op->span_bytes > PROBE_BYTES;
 }
@@ -180,7 +177,8 @@ static int stage(const struct orbitkv_op *op, size_t part_number, size_t first, 
 static int prepare_staging(struct orbitkv_op *op, size_t first, size_t count,
                            struct oc_error *err) {
     if (op->staging == NULL) {
-        size_t parts = least(op->depth, (op->unsent.count + op->part_blocks - 1) / op->part_blocks);
+        size_t parts =
+            oc_min(op->depth, (op->unsent.count + op->part_blocks - 1) / op->part_blocks);
 
         op->depth = parts;
         oc_kv_client_lock(op->ns->client);
@@ -356,7 +354,7 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t
         op->link->checked_ns = now_ns;
     }
     oc_kv_client_unlock(op->ns->client);
-    size_t blocks = least(answer->blocks, part->count);
+    size_t blocks = oc_min(answer->blocks, part->count);
 
     if (!op->stopped && op->kind == OC_KV_OP_RESTORE && op->staged &&
         stage(op, op->finished, part->first, blocks, &op->error) != 0) {
@@ -560,7 +558,7 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
         struct oc_kv_channel *ch = op->link->channel;
         if (part != NULL && op->heard_ns == 0 &&
             !oc_kv_shares_cpu(&ch->engine_cpu, &ch->manager_cpu)) {
-            spin(op, part, least(until_ns, now_ns + OC_KV_SPIN_NS));
+            spin(op, part, oc_min(until_ns, now_ns + OC_KV_SPIN_NS));
         }
         if (part != NULL && oc_kv_link_answered(op->link, &part->answer)) {
             take_result(op, part, now_ns);
@@ -571,7 +569,7 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
             break;
         } else if (part != NULL) {
             oc_kv_cell_sleep(&op->link->channel->cells[part->answer.cell], part->answer.tag,
-                             least(until_ns - now_ns, CHECK_NS));
+                             oc_min(until_ns - now_ns, CHECK_NS));
         } else {
             (void)poll(NULL, 0, 1); /* there is no room to send; a signal may shorten the pause */
         }

@@ -58,6 +58,7 @@ int oc_kv_catalog_new(const struct oc_kv_catalog_config *cfg, struct oc_kv_catal
     c->cfg = *cfg;
     oc_list_init(&c->all_layouts);
     oc_list_init(&c->syncs);
+    oc_list_init(&c->records.link);
     oc_timer_init(&c->placement_timer, cfg->loop, oc_kv_catalog_on_placement);
     oc_timer_init(&c->reap_timer, cfg->loop, oc_kv_catalog_on_reap);
     oc_timer_init(&c->publish_timer, cfg->loop, oc_kv_catalog_on_publish);
@@ -69,8 +70,7 @@ int oc_kv_catalog_new(const struct oc_kv_catalog_config *cfg, struct oc_kv_catal
         return oc_error_set(err, OC_E_EXHAUSTED,
                             "cannot allocate the catalog (lower --inventory-journal-bytes)");
     }
-    cfg->store->on_record = oc_kv_catalog_on_record;
-    cfg->store->on_record_arg = c;
+    oc_kv_store_listen(cfg->store, OC_KV_ON_RECORD, &c->records, oc_kv_catalog_on_record, c);
     *ret = c;
     return OC_OK;
 }
@@ -80,7 +80,7 @@ void oc_kv_catalog_free(struct oc_kv_catalog *c) {
         return;
     }
     OC_CHECK(c->sync_count == 0);
-    c->cfg.store->on_record = NULL;
+    oc_kv_listener_stop(&c->records);
     oc_timer_done(&c->placement_timer);
     oc_timer_done(&c->reap_timer);
     oc_timer_done(&c->publish_timer);

@@ -21,7 +21,7 @@ struct oc_kv_catalog_config {
     struct oc_loop *loop;
     struct oc_kv_members *members;
     struct oc_kv_calls *calls;
-    struct oc_kv_store *store; /* still empty; the catalog sets its on_record */
+    struct oc_kv_store *store; /* still empty; the catalog listens to its records */
     const char *node_id;
     uint64_t budget_bytes, journal_bytes; /* of each placement that is in use */
 };

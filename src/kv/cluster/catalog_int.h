@@ -74,6 +74,7 @@ struct oc_kv_catalog {
     struct oc_timer reap_timer;
     uint64_t iteration_ns; /* the loop iteration in which so many records were applied */
     size_t iteration_records;
+    struct oc_kv_listener records;
 
     struct oc_timer publish_timer;
     struct oc_list syncs;
@@ -137,7 +138,7 @@ void oc_kv_totals_add(struct oc_kv_totals *sum, const struct oc_kv_layout *l);
 void oc_kv_catalog_on_reap(struct oc_timer *timer);
 
 /* catalog_publish.c */
-void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_record *record);
+void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_store_event *e);
 void oc_kv_catalog_on_publish(struct oc_timer *timer);
 void oc_kv_catalog_on_stop(struct oc_timer *timer);
 /* The link has another incarnation at one of its ends. */

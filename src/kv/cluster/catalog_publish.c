@@ -47,7 +47,8 @@ static void publish(struct oc_kv_layout *l, uint64_t id, const struct oc_kv_reco
     }
 }
 
-void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_record *record) {
+void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_store_event *event) {
+    const struct oc_kv_record *record = event->record;
     struct oc_kv_catalog *c = catalog;
     uint64_t id = oc_kv_id(oc_kv_id_seed(record->ns), record->hash);
     uint64_t *blocks = &c->blocks[oc_kv_shard(id)];

@@ -76,9 +76,11 @@ static bool is_of(const struct oc_kv_topic *t, const struct oc_kv_digest *name) 
     return t != t->events->own && memcmp(&t->name, name, sizeof *name) == 0;
 }
 
-static void on_change(void *events, const struct oc_kv_namespace *ns, struct oc_span hash,
-                      bool present) {
+static void on_change(void *events, const struct oc_kv_store_event *change) {
     struct oc_kv_events *e = events;
+    const struct oc_kv_namespace *ns = change->ns;
+    const struct oc_span hash = change->hash;
+    bool present = change->present;
     const struct oc_kv_description *what =
         present ? oc_kv_descriptions_find(&e->descriptions[ns->share], &ns->name, hash) : NULL;
     unsigned kind = !present ? REMOVED : what != NULL ? WITH_TOKENS : WITHOUT_TOKENS;
@@ -192,8 +194,7 @@ void oc_kv_events_start(struct oc_kv_events *e, struct oc_loop *loop, struct oc_
         return;
     }
     e->store = store;
-    store->on_change = on_change;
-    store->on_change_arg = e;
+    oc_kv_store_listen(store, OC_KV_ON_CHANGE, &e->changes, on_change, e);
     oc_list_init(&e->topics);
     oc_timer_init(&e->flush, loop, flush_all);
     for (size_t i = 0; i < store->share_count; i++) {
@@ -208,7 +209,8 @@ void oc_kv_events_stop(struct oc_kv_events *e) {
         for (size_t i = 0; i < e->store->share_count; i++) {
             oc_kv_descriptions_done(&e->descriptions[i]);
         }
-        OC_TAKE(e->store)->on_change = NULL;
+        e->store = NULL;
+        oc_kv_listener_stop(&e->changes);
         oc_kv_topic_release(OC_TAKE(e->own));
         OC_CHECK(oc_list_empty(&e->topics));
         oc_timer_done(&e->flush);

@@ -27,6 +27,7 @@ struct oc_kv_events {
     struct oc_kv_publisher publisher;
     struct oc_kv_descriptions descriptions[OC_KV_SHARES_MAX];
     struct oc_kv_store *store; /* NULL: not publishing */
+    struct oc_kv_listener changes;
     struct oc_list topics;
     size_t topic_count[OC_KV_SHARES_MAX];
     struct oc_kv_topic *own;

@@ -194,8 +194,11 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
     oc_kv_calls_secure(t->calls, m->tcp.client_tls);
     m->cache.peers = &m->fetcher;
-    if (m->cfg.pooling && start_pooling(m) != 0) {
-        return no_memory(err);
+    if (m->cfg.pooling) {
+        if (start_pooling(m) != 0) {
+            return no_memory(err);
+        }
+        m->cache.pooling = &m->pooler.core;
     }
     return oc_spread_init(&m->source.spread, m->cfg.transfer_fanout) != 0 ? no_memory(err) : 0;
 }

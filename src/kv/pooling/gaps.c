@@ -112,10 +112,12 @@ static void on_tick(struct oc_timer *timer) {
     }
 }
 
-static void on_gap(void *arg, struct oc_kv_namespace *ns, struct oc_span hash) {
+static void on_gap(void *arg, const struct oc_kv_store_event *e) {
     struct oc_kv_gaps *g = arg;
+    struct oc_kv_namespace *ns = oc_kv_namespace_find(e->ns->store, &e->ns->digest);
+    const struct oc_span hash = e->hash;
     struct gap *gap =
-        ns->store->open_gaps < GAPS_MAX && !ns->dropped ? malloc(sizeof *gap + hash.len) : NULL;
+        ns != NULL && ns->store->open_gaps < GAPS_MAX ? malloc(sizeof *gap + hash.len) : NULL;
 
     if (gap == NULL) {
         return;
@@ -134,12 +136,11 @@ static void on_gap(void *arg, struct oc_kv_namespace *ns, struct oc_span hash) {
 void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher) {
     *g = (struct oc_kv_gaps){.fetcher = fetcher};
     oc_list_init(&g->open);
-    fetcher->transfer->store->on_gap = on_gap;
-    fetcher->transfer->store->on_gap_arg = g;
+    oc_kv_store_listen(fetcher->transfer->store, OC_KV_ON_GAP, &g->listener, on_gap, g);
 }
 
 void oc_kv_gaps_stop(struct oc_kv_gaps *g) {
-    g->fetcher->transfer->store->on_gap = NULL;
+    oc_kv_listener_stop(&g->listener);
     oc_list_each_safe (it, tmp, &g->open) {
         gap_free(OC_CONTAINER(it, struct gap, link));
     }

@@ -7,6 +7,7 @@
 
 struct oc_kv_gaps {
     struct oc_kv_fetcher *fetcher;
+    struct oc_kv_listener listener;
     struct oc_list open;
 };
 

@@ -62,7 +62,7 @@ static void on_answer(void *arg, int code, const ProtobufCMessage *reply) {
 
     r->question = NULL;
     if (code == 0) {
-        oc_kv_offer_read_reply((const void *)reply, &r->offer);
+        oc_kv_offer_read_reply(&r->pooler->core, (const void *)reply, &r->offer);
         oc_kv_pooling_yield(&r->offer);
     }
     received_free(r);
@@ -234,7 +234,7 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
         oc_kv_refuse(call, OC_E_EXHAUSTED, "out of memory");
         return;
     }
-    int code = oc_kv_offer_read(rq, p->core.store, p->tenants, &r->offer);
+    int code = oc_kv_offer_read(&p->core, rq, p->tenants, &r->offer);
     reply.clock = p->core.clock;
     reply.kept.data = kept;
     if (code == 0) {

@@ -57,7 +57,7 @@ int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
         return send_request(p, &empty, peer, fn, arg, ret);
     }
     const struct oc_kv_need need = oc_kv_pooling_need(&p->core, o->ns->share, is_draining(p));
-    Orbitkv__V1__OfferRequest *rq = oc_kv_offer_write(o, p->tenants);
+    Orbitkv__V1__OfferRequest *rq = oc_kv_offer_write(&p->core, o, p->tenants);
     if (rq == NULL) {
         return OC_E_UNAVAILABLE;
     }
@@ -110,7 +110,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     } else if (e->stage != OC_KV_REVOKING) {
         const struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness};
 
-        oc_kv_offer_read_reply(reply, &p->offer);
+        oc_kv_offer_read_reply(&p->core, reply, &p->offer);
         e->busy |= reply->busy != 0;
         if (e->purpose == OC_KV_ERRAND_NOTICE && reply->busy) {
             p->favourite = c->peer;

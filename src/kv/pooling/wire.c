@@ -23,7 +23,8 @@ struct oc_kv_keys oc_kv_offer_keys(const struct oc_kv_offer *o, struct oc_kv_off
     return (struct oc_kv_keys){memory->lengths, memory->hashes, o->count};
 }
 
-Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_offer *o,
+Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
+                                             const struct oc_kv_offer *o,
                                              const char *const *tenants) {
     const struct oc_kv_namespace *ns = o->ns;
     const struct oc_kv_order *order = &ns->store->orders[ns->share];
@@ -48,7 +49,7 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_offer *o,
     const struct oc_kv_keys keys = oc_kv_offer_keys(o, &r->keys);
     Orbitkv__V1__OfferRequest *rq = &r->message;
     orbitkv__v1__offer_request__init(rq);
-    rq->clock = ns->store->pooling->clock;
+    rq->clock = p->clock;
     rq->tenant = (char *)(ns->charged || ns->store->share_count == 1 ? tenants[ns->share] : "");
     rq->namespace_name = oc_kv_field(&ns->name, sizeof ns->name);
     rq->epoch = ns->epoch;
@@ -85,7 +86,7 @@ static int open_namespace(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_stor
     return r != 0 || (*ns)->share != 0 ? r : oc_kv_namespace_charge(*ns, share, NULL);
 }
 
-int oc_kv_offer_read(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
+int oc_kv_offer_read(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRequest *rq,
                      const char *const *tenants, struct oc_kv_offer *o) {
     const struct oc_kv_keys parents = {rq->parent_lengths.data, rq->parents.data,
                                        rq->parent_lengths.len};
@@ -100,12 +101,12 @@ int oc_kv_offer_read(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
         rq->reused.len != keys.count) {
         return OC_E_INVALID;
     }
-    oc_kv_pooling_hear(s->pooling, rq->clock);
-    int r = open_namespace(rq, s, tenants, &o->ns);
+    oc_kv_pooling_hear(p, rq->clock);
+    int r = open_namespace(rq, p->store, tenants, &o->ns);
     if (r != 0) {
         return r;
     }
-    struct oc_kv_order *order = &s->orders[o->ns->share];
+    struct oc_kv_order *order = &p->store->orders[o->ns->share];
     oc_kv_order_blend(order, rq->weight);
     for (size_t i = 0, at = 0; keys.count > 0; at += parents.lengths[i++]) {
         struct oc_kv_offered *e = &o->blocks[o->count++];
@@ -124,8 +125,9 @@ int oc_kv_offer_read(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
     return 0;
 }
 
-void oc_kv_offer_read_reply(const Orbitkv__V1__OfferReply *reply, struct oc_kv_offer *o) {
-    oc_kv_pooling_hear(o->ns->store->pooling, reply->clock);
+void oc_kv_offer_read_reply(struct oc_kv_pooling *p, const Orbitkv__V1__OfferReply *reply,
+                            struct oc_kv_offer *o) {
+    oc_kv_pooling_hear(p, reply->clock);
     for (size_t i = 0; reply->kept.len == o->count && i < o->count; i++) {
         o->blocks[i].promised |= reply->kept.data[i] != 0;
     }

@@ -15,14 +15,16 @@ struct oc_kv_offer_keys {
 /* The result points into `memory`. */
 struct oc_kv_keys oc_kv_offer_keys(const struct oc_kv_offer *o, struct oc_kv_offer_keys *memory);
 /* A request with the clock, the namespace and the blocks; free() it. NULL without memory. */
-Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_offer *o,
+Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
+                                             const struct oc_kv_offer *o,
                                              const char *const *tenants);
 /* Fills an empty offer, which the caller clears in any case. `tenants` names the store's shares.
  * OC_E_INVALID: it is malformed. Other errors: this manager cannot hold blocks of that tenant,
  * epoch or size. */
-int oc_kv_offer_read(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
+int oc_kv_offer_read(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRequest *rq,
                      const char *const *tenants, struct oc_kv_offer *o);
 /* Adds the reply's promises to the offer. */
-void oc_kv_offer_read_reply(const Orbitkv__V1__OfferReply *reply, struct oc_kv_offer *o);
+void oc_kv_offer_read_reply(struct oc_kv_pooling *p, const Orbitkv__V1__OfferReply *reply,
+                            struct oc_kv_offer *o);
 
 #endif

@@ -249,7 +249,8 @@ static void on_work(struct oc_timer *timer) {
 
     if (s->phase == OC_KV_SHARED_FLUSHING && (now_ns >= s->stop_ns || flushed(s))) {
         s->phase = OC_KV_SHARED_CLOSING;
-        s->store->on_use = NULL;
+        oc_kv_listener_stop(&s->used);
+        oc_kv_listener_stop(&s->computed);
         s->store->is_shared = NULL;
         oc_list_remove(&s->load.link);
     }
@@ -274,11 +275,15 @@ static void on_work(struct oc_timer *timer) {
     wake_in(s, busy ? BUSY_MS : idle_ns / OC_NS_PER_MS + 1);
 }
 
-static void on_use(void *arg, const struct oc_kv_block *b) {
+static void on_computed(void *backlog, const struct oc_kv_store_event *e) {
+    oc_kv_backlog_saved(backlog, e->block);
+}
+
+static void on_use(void *arg, const struct oc_kv_store_event *e) {
     struct oc_kv_shared *s = arg;
     bool was_empty = s->backlog.count + s->backlog.growing_blocks == 0;
 
-    oc_kv_backlog_offer(&s->backlog, b, oc_loop_now(s->loop).mono_ns);
+    oc_kv_backlog_offer(&s->backlog, e->block, oc_loop_now(s->loop).mono_ns);
     if (was_empty && s->backlog.count + s->backlog.growing_blocks > 0) {
         oc_kv_shared_wake(s);
     }
@@ -351,9 +356,10 @@ void oc_kv_shared_start(struct oc_kv_shared *s, struct oc_loop *loop) {
         s->loop = loop;
         oc_timer_init(&s->work, loop, on_work);
         oc_timer_init(&s->resume, loop, oc_kv_shared_on_resume);
-        s->store->on_use = on_use;
+        oc_kv_store_listen(s->store, OC_KV_ON_USED, &s->used, on_use, s);
+        oc_kv_store_listen(s->store, OC_KV_ON_COMPUTED, &s->computed, on_computed, &s->backlog);
         s->store->is_shared = is_shared;
-        s->store->on_use_arg = s;
+        s->store->is_shared_arg = s;
         oc_kv_shared_wake(s);
     }
 }

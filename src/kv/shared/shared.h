@@ -28,6 +28,7 @@ struct oc_kv_shared {
     struct oc_kv_lower tier;
     struct oc_kv_shared_config cfg;
     struct oc_kv_store *store;
+    struct oc_kv_listener used, computed;
     uint8_t *pool;
     struct oc_loop *loop;
     struct oc_metrics *metrics;

@@ -91,7 +91,7 @@ static void discard_read_ahead(const struct oc_kv_load *load) {
             cut = true;
         } else if (cut && b->from_ssd && b->refs == 1 && oc_kv_node_has_parent(&b->node) &&
                    (b->node.backed || b->node.lost)) {
-            oc_kv_block_discard(load->ssd->store, b);
+            oc_kv_block_remove(b, OC_KV_REMOVE_DAMAGED);
         }
     }
 }

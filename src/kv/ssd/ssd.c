@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/log.h"
 #include "kv/ssd/path.h"
 
@@ -12,10 +13,6 @@
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
 /* Writes pin at most this part of the pool, so a stalled disk cannot stop the saves. */
 #define POOL_PART 8u
-
-static uint64_t least(uint64_t a, uint64_t b) {
-    return a < b ? a : b;
-}
 
 static void wake_in(struct oc_kv_ssd *ssd, uint64_t timeout_ms) {
     (void)OC_COUNT(oc_timer_start(&ssd->work, timeout_ms, 0) == 0);
@@ -35,7 +32,7 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
 
 static void set_capacity(struct oc_kv_path *p, uint64_t available_bytes) {
     bool was_limited = p->volume.capacity < p->capacity_bytes;
-    uint64_t bytes = least(p->capacity_bytes, available_bytes);
+    uint64_t bytes = oc_min(p->capacity_bytes, available_bytes);
 
     p->volume.capacity = bytes > CAPACITY_BYTES_MIN ? bytes : CAPACITY_BYTES_MIN;
     if (!was_limited && p->volume.capacity < p->capacity_bytes) {
@@ -59,7 +56,7 @@ static uint64_t available_to(const struct oc_kv_path *p, uint64_t room_bytes) {
     }
     uint64_t part = total / count;
 
-    return p->volume.used + least(room_bytes, part - least(part, p->volume.used));
+    return p->volume.used + oc_min(room_bytes, part - oc_min(part, p->volume.used));
 }
 
 /* ---- writes ---- */
@@ -117,7 +114,7 @@ static void write_failed(struct oc_kv_path *p, uint64_t unwritten_bytes, uint64_
                 1);
     if (full) {
         set_capacity(p,
-                     least(p->volume.capacity, p->volume.used - unwritten_bytes + p->room_bytes));
+                     oc_min(p->volume.capacity, p->volume.used - unwritten_bytes + p->room_bytes));
     }
     if (!full || !oc_kv_volume_shrink(&p->volume)) {
         p->failing = true;
@@ -248,7 +245,7 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
     }
     /* Without a ring, each reader has one request under way. */
     p->read_batch_limit = p->ring != NULL ? READ_BATCH_BYTES : OC_KV_REQUEST_BYTES;
-    p->read_batch_bytes = least(p->read_batch_limit, READ_BATCH_BYTES / 4);
+    p->read_batch_bytes = oc_min(p->read_batch_limit, READ_BATCH_BYTES / 4);
     unsigned count = p->ring != NULL || cfg->read_depth < cfg->read_batches ? cfg->read_batches
                                                                             : cfg->read_depth;
     if ((p->readers = calloc(count, sizeof *p->readers)) == NULL) {
@@ -307,7 +304,7 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
         r = oc_kv_files_open(&p->files, cfg->paths[i], &store->epochs, err);
         r = r != 0 ? r : open_readers(p, err);
         ssd->cfg.write_batch_bytes =
-            least(cfg->write_batch_bytes, store->extents.capacity / POOL_PART / count);
+            oc_min(cfg->write_batch_bytes, store->extents.capacity / POOL_PART / count);
     }
     oc_kv_store_apply_epochs(store); /* which has each directory save the merged state */
     return r != 0 ? r : recover_paths(ssd, err);

@@ -55,7 +55,7 @@ static void add_block(struct oc_kv_namespace *ns, struct oc_span hash, struct oc
         OC_CHECK(b != NULL);
         if (parent.len > 0) {
             oc_kv_block_follow(b, parent);
-            oc_kv_pooling_use(b);
+            oc_kv_block_keep(b);
         }
         oc_kv_block_unref(ns->store, b);
     }
@@ -92,14 +92,14 @@ static void receive(struct side *s, const Orbitkv__V1__OfferRequest *rq) {
 }
 
 static void exchange(struct side *from, struct side *to, struct oc_span *in) {
-    Orbitkv__V1__OfferRequest *sent = oc_kv_offer_write(&from->offer, tenants);
+    Orbitkv__V1__OfferRequest *sent = oc_kv_offer_write(&from->pooling, &from->offer, tenants);
     Orbitkv__V1__OfferReply answer = ORBITKV__V1__OFFER_REPLY__INIT;
     uint8_t kept[OC_KV_OFFER_BLOCKS];
 
     sent->kind = (Orbitkv__V1__OfferKind)(take_byte(in) % 4);
     sent->capacity_bytes = UINT64_MAX >> take_byte(in) % 64;
     Orbitkv__V1__OfferRequest *rq = carry(&sent->base, in);
-    if (rq != NULL && oc_kv_offer_read(rq, &to->store, tenants, &to->offer) == 0) {
+    if (rq != NULL && oc_kv_offer_read(&to->pooling, rq, tenants, &to->offer) == 0) {
         receive(to, rq);
     }
     for (size_t i = 0; i < to->offer.count; i++) {
@@ -109,7 +109,7 @@ static void exchange(struct side *from, struct side *to, struct oc_span *in) {
     answer.clock = to->pooling.clock;
     Orbitkv__V1__OfferReply *reply = carry(&answer.base, in);
     if (reply != NULL) {
-        oc_kv_offer_read_reply(reply, &from->offer);
+        oc_kv_offer_read_reply(&from->pooling, reply, &from->offer);
     }
     OC_CHECK(oc_kv_offer_remove_promised(&from->offer) <= UINT64_C(128) * POOL_BYTES);
     oc_kv_pooling_take_back(&from->offer);

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/plant.h"
 #include "kv/cluster/catalog_int.h"
 #include "sim.h"
 
@@ -179,22 +180,16 @@ static uint64_t check_leases(const struct sim_manager *m) {
 }
 
 static void check_budgets(const struct sim_manager *m) {
-    uint64_t pinned = 0, leased = check_leases(m), held = 0, surplus[2] = {0};
-    const struct oc_kv_share *share = m->kv.cache.store.shares;
+    uint64_t leased = check_leases(m), held = 0;
     const struct oc_windows *windows = &m->kv.source.windows;
     const struct oc_grant_queue *queue = &m->kv.source.queue;
 
     for (const struct oc_kv_block *b = next_block(m, NULL); b != NULL; b = next_block(m, b)) {
-        surplus[b->refs > 0] += b->node.surplus ? b->extent.bytes : 0;
-        pinned += b->refs > 0 ? b->extent.bytes : 0;
         leased += b->leases > 0 ? b->ns->block_bytes : 0;
     }
     oc_list_each (it, &windows->holds) {
         held += OC_CONTAINER(it, struct oc_hold, link)->bytes;
     }
-    check_budget("pinned bytes", m->kv.cache.store.stats.referenced_bytes, pinned, sim.pool_bytes);
-    check_budget("surplus", share->surplus_bytes, surplus[0] + surplus[1], sim.pool_bytes);
-    check_budget("pinned surplus", share->pinned_surplus_bytes, surplus[1], pinned);
     check_budget("queries", m->kv.cache.query_budget.used, leased, m->kv.cache.query_budget.limit);
     check_budget("waiting grants", queue->count, list_length(&queue->requests), OC_GRANT_QUEUE_MAX);
     check_budget("reads for peers", m->kv.stage.reading_bytes, m->kv.stage.reading_bytes,
@@ -211,6 +206,11 @@ void sim_check_step(struct sim_host *host) {
 
     if (m != NULL) {
         sim_host_enter(host);
+        const char *broken = oc_kv_store_check(&m->kv.cache.store);
+        /* That bug must get as far as the check of chains. */
+        if (broken != NULL && !OC_PLANT(KV_NO_CHAINS)) {
+            sim_fail(SIM_STORE, "this does not hold in its store: %s", broken);
+        }
         check_budgets(m);
         if (oc_kv_members_admits(m->kv.transfer.members)) {
             check_registered(m, "admitted remote work");

@@ -167,6 +167,7 @@ static void join_cluster(struct sim_manager *m) {
     m->kv.pooler.tenants[0] = OC_KV_DEFAULT_TENANT;
     OC_CHECK(!sim.pooling || oc_kv_pooler_start(&m->kv.pooler, &m->kv.services, SIM_FAST,
                                                 50 * sim_world.max_delay_ns / OC_NS_PER_MS) == 0);
+    m->kv.cache.pooling = sim.pooling ? &m->kv.pooler.core : NULL;
     memcpy(m->source_methods, oc_kv_source_methods, sizeof m->source_methods);
     oc_kv_stage_install(&m->kv.stage, m->source_methods, OC_KV_SOURCE_METHODS);
 }

@@ -25,6 +25,7 @@ enum sim_promise {
     SIM_PINNED = 10,
     SIM_BYTES,
     SIM_FENCED,
+    SIM_STORE,
     SIM_BUDGETS,
     SIM_HOLDS_END,
     SIM_CATALOG,

@@ -539,7 +539,7 @@ static void test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_cens
     uint32_t first = new_keys(NOT_A_KEY, 8);
     save_in(w.small, first, 8);
     struct oc_kv_block *damaged = fetch(first);
-    oc_kv_block_discard(&w.store, damaged);
+    oc_kv_block_remove(damaged, OC_KV_REMOVE_DAMAGED);
     oc_kv_block_unref(&w.store, damaged);
     flush();
     assert_int_equal(w.store.ssd.skips[OC_KV_SKIP_UNREACHABLE], 7);
@@ -591,7 +591,8 @@ static void test_a_large_block_evicts_its_size_and_cuts_no_chain(void **state) {
     }
 }
 
-static void note_key(void *seen, const struct oc_kv_record *record) {
+static void note_key(void *seen, const struct oc_kv_store_event *event) {
+    const struct oc_kv_record *record = event->record;
     ((bool *)seen)[oc_load32(record->hash.p)] = record->present;
 }
 
@@ -650,8 +651,8 @@ static void test_a_scan_misses_no_block_that_moves(void **state) {
     (void)state;
     begin(POOL_MAX, 0, 0, 1);
     age_pool();
-    w.store.on_record = note_key;
-    w.store.on_record_arg = seen;
+    struct oc_kv_listener records;
+    oc_kv_store_listen(&w.store, OC_KV_ON_RECORD, &records, note_key, seen);
     oc_kv_scan_begin(&w.store, &scan);
     for (int i = 0; oc_kv_scan_next(&w.store, &scan, &record); i++) {
         if (record.present) {

@@ -38,7 +38,10 @@ struct world {
 static struct world world;
 static const struct oc_kv_digest name = {{1}};
 
-static void on_record(void *arg, const struct oc_kv_record *record) {
+static struct oc_kv_listener record_listener, change_listener;
+
+static void on_record(void *arg, const struct oc_kv_store_event *event) {
+    const struct oc_kv_record *record = event->record;
     uint32_t key = oc_load32(record->hash.p);
 
     (void)arg;
@@ -83,7 +86,7 @@ static void start(const struct oc_kv_epochs *epochs) {
         }
     }
     memset(world.sequences, 0, sizeof world.sequences);
-    s->on_record = on_record;
+    oc_kv_store_listen(s, OC_KV_ON_RECORD, &record_listener, on_record, NULL);
     oc_kv_ssd_announce(s);
     assert_int_equal(oc_kv_namespace_ref(s, &name, (uint64_t[]){5000}, 1, &world.ns, NULL), 0);
     memset(world.snapshot, 0, sizeof world.snapshot);
@@ -244,7 +247,7 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
     struct oc_kv_write w;
 
     (void)state;
-    world.store.on_record = NULL;
+    oc_kv_listener_stop(&record_listener);
     v->capacity = 4 * PAGE * OC_KV_NAMESPACES_MAX;
     /* This tenant has the most bytes for its quota, but only one namespace. */
     oc_kv_store_add_share(&world.store, 4 * PAGE);
@@ -279,11 +282,9 @@ static void test_a_block_that_began_before_a_drop_is_not_sealed(void **state) {
     assert_int_equal(world.store.extents.used, 0);
 }
 
-static void watch_last(void *seen, const struct oc_kv_namespace *ns, struct oc_span hash,
-                       bool present) {
-    (void)ns;
-    if (oc_load32(hash.p) == MANY - 1) {
-        *(int *)seen = present;
+static void watch_last(void *seen, const struct oc_kv_store_event *e) {
+    if (oc_load32(e->hash.p) == MANY - 1) {
+        *(int *)seen = e->present;
     }
 }
 
@@ -298,8 +299,7 @@ static void test_a_write_and_a_save_during_the_sweep_of_a_drop(void **state) {
     memset(&world, 0, sizeof world);
     assert_int_equal(oc_kv_store_init(s, 4 * PAGE * MANY, 7), 0);
     oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL);
-    s->on_change = watch_last;
-    s->on_change_arg = &routers_see_last;
+    oc_kv_store_listen(s, OC_KV_ON_CHANGE, &change_listener, watch_last, &routers_see_last);
     oc_kv_volume_init(s, v, CAPACITY);
     assert_int_equal(oc_kv_namespace_ref(s, &name, (uint64_t[]){PAGE}, 1, &world.ns, NULL), 0);
     for (uint32_t key = 0; key < MANY; key++) {

@@ -41,7 +41,8 @@ struct model {
     uint64_t last, sequences[KEYS]; /* 0: absent */
 };
 
-static void on_record(void *arg, const struct oc_kv_record *record) {
+static void on_record(void *arg, const struct oc_kv_store_event *event) {
+    const struct oc_kv_record *record = event->record;
     struct model *m = arg;
     uint64_t *sequence = &m->sequences[oc_load32(record->hash.p)];
 
@@ -74,8 +75,8 @@ static void test_random_operations_match_the_records(void **state) {
     (void)state;
     oc_rng_init(&rng, 1);
     assert_int_equal(oc_kv_store_init(&s, 512 * KIB, 1), 0);
-    s.on_record = on_record;
-    s.on_record_arg = &model;
+    struct oc_kv_listener records;
+    oc_kv_store_listen(&s, OC_KV_ON_RECORD, &records, on_record, &model);
     for (uint8_t i = 0; i < 3; i++) {
         spaces[i] = open_namespace(&s, i, (uint64_t[]){1, 1000, 9000}[i], 1);
     }

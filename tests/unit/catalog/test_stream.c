@@ -12,6 +12,7 @@
 struct owner {
     unsigned incarnation;
     struct oc_kv_store store;
+    struct oc_kv_listener listener;
     struct oc_kv_namespace *ns;
     struct oc_kv_publisher publisher;
     uint64_t call; /* the outstanding one, or 0 */
@@ -46,7 +47,8 @@ static bool hosted(uint32_t key) {
     return (oc_kv_shard_bit(id_of(key)) & HOSTED) != 0;
 }
 
-static void on_record(void *arg, const struct oc_kv_record *record) {
+static void on_record(void *arg, const struct oc_kv_store_event *event) {
+    const struct oc_kv_record *record = event->record;
     struct owner *o = arg;
     uint32_t key = oc_load32(record->hash.p);
 
@@ -70,8 +72,7 @@ static void start(uint64_t seed, uint64_t journal_bytes, uint64_t budget_bytes) 
         assert_int_equal(oc_kv_namespace_ref(&o->store, &digest, &block_bytes, 1, &o->ns, NULL), 0);
         assert_int_equal(
             oc_kv_publisher_init(&o->publisher, &o->store, HOSTED, journal_bytes, seed), 0);
-        o->store.on_record = on_record;
-        o->store.on_record_arg = o;
+        oc_kv_store_listen(&o->store, OC_KV_ON_RECORD, &o->listener, on_record, o);
         oc_kv_publisher_open(&o->publisher);
     }
 }
@@ -97,7 +98,7 @@ static void toggle(struct owner *o, uint32_t key) {
 
     if (b != NULL) {
         oc_kv_block_ref(&o->store, b);
-        oc_kv_block_discard(&o->store, b);
+        oc_kv_block_remove(b, OC_KV_REMOVE_CLEARED);
     } else {
         b = oc_kv_block_seal(&o->store, oc_kv_block_new(&o->store, o->ns, oc_span(&key, 4)));
     }

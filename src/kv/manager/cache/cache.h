@@ -23,7 +23,8 @@ struct oc_kv_cache {
     struct oc_kv_gpus gpus;
     struct oc_kv_ssd ssd;
     struct oc_kv_shared shared;
-    struct oc_kv_fetcher *peers; /* NULL: standalone */
+    struct oc_kv_fetcher *peers;   /* NULL: standalone */
+    struct oc_kv_pooling *pooling; /* NULL: off */
     struct oc_metrics *metrics;
     struct oc_list paused_saves; /* oldest first */
 };

@@ -109,7 +109,7 @@ static void begin_run(struct operation *op, const struct oc_kv_namespace *ns,
     b = b != NULL && !b->node.lost ? b : NULL;
     if (b != NULL) {
         oc_kv_block_ref(store, b);
-        oc_kv_pooling_use(b);
+        oc_kv_block_keep(b);
     }
     op->runs[op->run_count++] = (struct run){.parent = b};
 }
@@ -182,7 +182,7 @@ static void on_saved(struct oc_kv_copy *copy) {
             oc_kv_block_follow(item->block, OC_SPAN_EMPTY);
         }
         if (supplies && written && item->block->state == OC_KV_SEALED) {
-            oc_kv_backlog_saved(&op->cache->shared.backlog, item->block);
+            oc_kv_block_notify(item->block, OC_KV_ON_COMPUTED);
         }
         outcomes[skipped ? OC_KV_DUPLICATE : written ? OC_KV_STORED : OC_KV_ABORTED]++;
         prefix += prefix == i && (skipped || written);
@@ -225,7 +225,7 @@ static bool prepare_item(struct operation *op, struct oc_kv_namespace *ns, struc
     }
     if (b->state == OC_KV_SEALED) {
         oc_kv_block_resave(b);
-        oc_kv_pooling_use(b);
+        oc_kv_block_keep(b);
     } else if (b->state == OC_KV_PRIVATE && !op->whole &&
                !oc_kv_block_share(store, b, op->start_ns)) {
         oc_kv_block_unref(store, b);
@@ -262,7 +262,7 @@ static void probe(struct oc_kv_cache *c, const struct oc_kv_namespace *ns, struc
             oc_kv_block_follow(b, oc_kv_keys_next(&parents));
         }
         oc_kv_block_resave(b);
-        oc_kv_pooling_use(b);
+        oc_kv_block_keep(b);
         add_hold(c, hold, b);
         oc_kv_block_unref(&c->store, b);
     }
@@ -294,12 +294,12 @@ static const struct oc_kv_block *block_before(const struct operation *op,
 
 static bool waits_for_room(struct operation *op, const struct oc_kv_namespace *ns,
                            struct oc_kv_keys keys) {
-    if (op->pace.blocks > 0 || ns->store->pooling == NULL ||
+    if (op->pace.blocks > 0 || op->cache->pooling == NULL ||
         op->runs[op->run].claim == OC_KV_CLAIM_FREE ||
         oc_kv_store_find(ns->store, ns, oc_span(keys.hashes, keys.lengths[0])) != NULL) {
         return false;
     }
-    oc_kv_pooling_pace(ns, keys.count, true, oc_mono_ns(), &op->pace);
+    oc_kv_pooling_pace(op->cache->pooling, ns, keys.count, true, oc_mono_ns(), &op->pace);
     return op->pace.blocks == 0;
 }
 
@@ -458,8 +458,7 @@ static void on_restored(struct oc_kv_copy *copy) {
                            "dropped a block with a wrong checksum: the memory is "
                            "faulty, or an engine changed a block while saving or restoring it");
             oc_kv_count(metrics, OC_KV_M_CORRUPT, 0, 1);
-            oc_kv_pooling_forfeit(item->block);
-            oc_kv_block_discard(&op->cache->store, item->block);
+            oc_kv_block_remove(item->block, OC_KV_REMOVE_DAMAGED);
         }
         prefix += prefix == i && item->state == OC_KV_ITEM_COPIED && !copy->revoked;
     }
@@ -489,7 +488,7 @@ void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, stru
             oc_kv_block_begin_chain(b);
         }
         oc_kv_block_hit(b);
-        oc_kv_pooling_use(b);
+        oc_kv_block_keep(b);
         if (to->first_slot == 0 && b->restores < OC_KV_HOT_RESTORES) {
             b->restores++;
         }

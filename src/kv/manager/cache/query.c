@@ -116,7 +116,7 @@ static void note_leased(struct progress *p, struct oc_kv_block *b, size_t place)
     if (p->run.linked && p->last != NULL) {
         oc_kv_block_follow(b, oc_kv_block_hash(p->last));
     }
-    oc_kv_pooling_use(b);
+    oc_kv_block_keep(b);
     p->last = b;
 }
 
@@ -198,7 +198,7 @@ static bool await_moves(struct oc_kv_query *q, uint64_t *room) {
             oc_kv_catalog_candidates(p->cache->peers->transfer->catalog, &p->run.ns->digest,
                                      oc_span(keys->hashes, keys->lengths[0]), found) > 0;
 
-        oc_kv_pooling_pace(p->run.ns, keys->count, exists,
+        oc_kv_pooling_pace(p->cache->pooling, p->run.ns, keys->count, exists,
                            oc_loop_now(p->cache->queue.loop).mono_ns, &q->pace);
         if (q->pace.blocks == 0) {
             stop_waiting(q);
