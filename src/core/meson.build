@@ -11,6 +11,7 @@ core_dep = declare_dependency(dependencies: [codec_dep, evict_dep, index_dep, re
 
 # The KV cache's parts.
 subdir('block')
+subdir('request')
 subdir('shared')
 subdir('member')
 subdir('catalog')

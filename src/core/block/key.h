@@ -52,6 +52,11 @@ static inline bool oc_kv_keys_parse(struct oc_span lengths, struct oc_span hashe
     return !empty && total == hashes.len;
 }
 
+/* Of a list that is not empty. */
+static inline struct oc_span oc_kv_keys_first(struct oc_kv_keys keys) {
+    return oc_span(keys.hashes, keys.lengths[0]);
+}
+
 /* Removes and returns the first hash of a list that is not empty. */
 static inline struct oc_span oc_kv_keys_next(struct oc_kv_keys *keys) {
     struct oc_span hash = oc_span(keys->hashes, keys->lengths[0]);
@@ -105,7 +110,8 @@ enum oc_kv_where {
     OC_KV_FROM_DRAM,
     OC_KV_FROM_SSD,
     OC_KV_FROM_PEER,
-    OC_KV_FROM_SHARED
+    OC_KV_FROM_SHARED,
+    OC_KV_SOURCES
 };
 
 /* A sealed block entered or left a manager (its pool and SSD together). Each such event takes the

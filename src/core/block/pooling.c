@@ -117,6 +117,12 @@ static void set_age(struct oc_kv_block *b, const struct oc_kv_offered *e) {
 
 /* ---- events ---- */
 
+static void wake_requests(const struct oc_kv_pooling *p) {
+    if (p->on_room != NULL) {
+        p->on_room(p->on_room_arg);
+    }
+}
+
 static void age_blocks(struct oc_kv_store *s, uint64_t ticks) {
     for (size_t i = 0; i < s->share_count; i++) {
         s->orders[i].clock += (uint32_t)ticks;
@@ -273,7 +279,7 @@ void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     oc_list_push_back(&p->questions, &o->link);
 }
 
-void oc_kv_pooling_yield(struct oc_kv_offer *o) {
+void oc_kv_pooling_yield(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     for (size_t i = o->count; i-- > 0;) {
         struct oc_kv_block *b = copy_of(o, i);
 
@@ -281,6 +287,7 @@ void oc_kv_pooling_yield(struct oc_kv_offer *o) {
             oc_kv_block_set_surplus(b, true);
         }
     }
+    wake_requests(p);
 }
 
 /* False if the block must not be promised, because an answer may still make it surplus. */
@@ -407,7 +414,10 @@ static uint64_t credit_of(const struct oc_kv_pooling *p, size_t share) {
 bool oc_kv_pooling_sample(struct oc_kv_pooling *p, size_t share, bool draining,
                           struct oc_kv_offer *o) {
     if (!draining && !wants_room(p, share, oc_kv_pooling_need(p, share, false))) {
-        p->shares[share].wanted_bytes = 0;
+        if (p->shares[share].wanted_bytes > 0) {
+            p->shares[share].wanted_bytes = 0;
+            wake_requests(p);
+        }
         return false;
     }
     const struct oc_kv_block *b = draining ? warmest(p->store, share) : coldest(p->store, share);
@@ -597,6 +607,7 @@ void oc_kv_pooling_end(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
     for (size_t i = 0; i < p->store->share_count; i++) {
         p->shares[i].moving_bytes = 0;
     }
+    wake_requests(p);
 }
 
 void oc_kv_pooling_adopt(const struct oc_kv_offer *o) {
@@ -621,6 +632,7 @@ void oc_kv_pooling_moved(struct oc_kv_pooling *p, size_t share, uint64_t bytes) 
     own->refused |= bytes == 0 && own->wanted_bytes > 0;
     own->wanted_bytes = bytes > 0 ? own->wanted_bytes : 0;
     own->admitted_bytes = bytes > 0 ? own->admitted_bytes : 0;
+    wake_requests(p);
 }
 
 void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share) {
@@ -682,6 +694,7 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
 void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool decisive) {
     if (decisive || took_ns > p->patience_ns) {
         oc_kv_lag_note_offer(&p->lag, took_ns > p->patience_ns);
+        wake_requests(p);
     }
 }
 
@@ -690,4 +703,5 @@ void oc_kv_pooling_relent(struct oc_kv_pooling *p) {
         p->shares[i].wanted_bytes = 0;
         p->shares[i].refused = true;
     }
+    wake_requests(p);
 }

@@ -17,10 +17,10 @@
 #ifndef OC_CORE_BLOCK_POOLING_H
 #define OC_CORE_BLOCK_POOLING_H
 
+#include "core/block/lag.h"
 #include "core/block/store.h"
 
 #define OC_KV_OFFER_BLOCKS 128u
-#define OC_KV_PACE_POLL_MS 1u
 
 struct oc_kv_offered {
     uint64_t code;
@@ -98,6 +98,9 @@ struct oc_kv_pooling {
     } shares[OC_KV_SHARES_MAX];
     /* There is work, which can wait for more unless it is `urgent`. It must not call the store. */
     void (*on_work)(struct oc_kv_pooling *p, bool urgent);
+    /* Requests that wait for room should ask again. It must not call the store. May be NULL. */
+    void (*on_room)(void *arg);
+    void *on_room_arg;
 };
 
 int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
@@ -122,7 +125,7 @@ bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 /* Reduces a peer's notice to the copies that may become surplus, and opens it as a question. */
 void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 /* Makes the promised blocks of an open question surplus. */
-void oc_kv_pooling_yield(struct oc_kv_offer *o);
+void oc_kv_pooling_yield(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 /* Marks the blocks of a peer's offer that this store promises to keep. If two managers ask each
  * other at once, only the `senior` one promises. */
 void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool senior);
@@ -169,7 +172,8 @@ void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share);
 
 /* A request for a large part of the pool would evict warm blocks, so it goes in steps and lets them
  * move out in between. This sets pace->blocks for a request that has `left` blocks to go; after 0,
- * call it again in OC_KV_PACE_POLL_MS. `p` is NULL if pooling is off. */
+ * call it again after `on_room` or an unpin, or when its patience ends. `p` is NULL if pooling is
+ * off. */
 void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns, uint64_t left,
                         bool may_wait, uint64_t now_ns, struct oc_kv_pace *pace);
 /* An offer has ended after this time. It is `decisive` if it has settled whether there is room. */

@@ -136,7 +136,7 @@ static void report_gap(const struct oc_kv_namespace *ns, struct oc_span hash) {
                        &(struct oc_kv_store_event){.ns = ns, .hash = hash});
 }
 
-bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent) {
+bool oc_kv_store_seek_parent(struct oc_kv_namespace *ns, struct oc_span parent) {
     const struct oc_kv_store *s = ns->store;
     uint64_t code = oc_kv_code(ns, parent);
     bool doubts = parent.len > 0 && oc_kv_reach_find(s, code) == NULL && s->spans_hosts &&

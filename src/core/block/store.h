@@ -16,7 +16,6 @@
 #include "core/block/epochs.h"
 #include "core/block/extent.h"
 #include "core/block/key.h"
-#include "core/block/lag.h"
 #include "core/block/listener.h"
 #include "core/block/reach.h"
 #include "core/block/ssd.h"
@@ -135,9 +134,7 @@ struct oc_kv_store {
     /* Whether the shared tier is known to have a block. May be NULL. */
     bool (*is_shared)(void *arg, uint64_t code);
     void *is_shared_arg;
-    size_t open_gaps;         /* its owner counts those that it is looking up */
-    struct oc_kv_lag gap_lag; /* of those lookups */
-    size_t unproven_gaps;     /* that may yet be closed; meanwhile lost entries stay */
+    size_t unproven_gaps; /* that may yet be closed; meanwhile lost entries stay */
     /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
      * they would move. */
     void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);
@@ -240,7 +237,7 @@ enum oc_kv_claim oc_kv_store_claim(const struct oc_kv_store *s, const struct oc_
 void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code);
 /* Emits OC_KV_ON_GAP for a save's parent if it was evicted. The claim then depends on the answer.
  */
-bool oc_kv_store_doubts_parent(struct oc_kv_namespace *ns, struct oc_span parent);
+bool oc_kv_store_seek_parent(struct oc_kv_namespace *ns, struct oc_span parent);
 /* No peer has a block that OC_KV_ON_GAP has reported, so the blocks after it are lost. */
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash);
 /* Another host has the block, so an earlier verdict that it is nowhere no longer holds. */

@@ -63,16 +63,13 @@ void oc_kv_catalog_reject(struct oc_kv_catalog *c, const struct oc_kv_digest *ns
  */
 typedef void (*oc_kv_located_fn)(void *arg, int code);
 
-/* Asks the hosts about those of `keys` (copied) that have no cached candidate, and puts the answers
- * into the candidate cache. Shards that are placed here are read at once, without a call. Returns
+/* For discovery.c, which adds the queue and the deadline. Asks the hosts about those of `keys`
+ * (copied) that have no cached candidate, or with `refresh` about all, and puts the answers into
+ * the candidate cache. Shards that are placed here are read at once, without a call. Returns
  * OC_AGAIN and a handle if calls are needed; otherwise the final code, and `fn` is not called. */
 int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
-                         struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
+                         struct oc_kv_keys keys, bool refresh, oc_kv_located_fn fn, void *arg,
                          struct oc_kv_locate **ret);
-/* The same, but it also asks about the keys that have cached candidates. */
-int oc_kv_catalog_refresh(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
-                          struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
-                          struct oc_kv_locate **ret);
 /* Writes the hosts that it still waits for, and returns how many. */
 size_t oc_kv_locate_hosts(const struct oc_kv_locate *locate,
                           const struct oc_kv_member *ret[OC_KV_HOSTS_MAX]);

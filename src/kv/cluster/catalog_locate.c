@@ -197,9 +197,9 @@ static int triage(void *arg, uint64_t id) {
     return OC_OK;
 }
 
-static int start_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
-                        struct oc_kv_keys keys, bool refresh, oc_kv_located_fn fn, void *arg,
-                        struct oc_kv_locate **ret) {
+int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                         struct oc_kv_keys keys, bool refresh, oc_kv_located_fn fn, void *arg,
+                         struct oc_kv_locate **ret) {
     struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
     struct triage t = {l, oc_kv_standings_route(&l->finder.standings, 0, oc_kv_catalog_now(c)),
                        refresh};
@@ -214,18 +214,6 @@ static int start_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
         send_batches(l);
     }
     return r;
-}
-
-int oc_kv_catalog_locate(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
-                         struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
-                         struct oc_kv_locate **ret) {
-    return start_locate(c, ns, keys, false, fn, arg, ret);
-}
-
-int oc_kv_catalog_refresh(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
-                          struct oc_kv_keys keys, oc_kv_located_fn fn, void *arg,
-                          struct oc_kv_locate **ret) {
-    return start_locate(c, ns, keys, true, fn, arg, ret);
 }
 
 size_t oc_kv_locate_hosts(const struct oc_kv_locate *locate,

@@ -5,7 +5,7 @@
 
 #include <stdatomic.h>
 
-#include "core/block/store.h"
+#include "core/request/item.h"
 #include "kv/device/region.h"
 
 #define OC_KV_COPY_THREADS_MAX 8u
@@ -30,14 +30,6 @@ struct oc_kv_target {
     uint32_t first_slot, slot_count;
     struct oc_kv_gpu *gpu;     /* of every piece; NULL: host memory */
     _Atomic uint32_t *writers; /* as in struct oc_kv_channel */
-};
-
-enum oc_kv_item_state { OC_KV_ITEM_DUE, OC_KV_ITEM_SKIP, OC_KV_ITEM_COPIED, OC_KV_ITEM_CORRUPT };
-
-struct oc_kv_item {
-    struct oc_kv_block *block;
-    uint32_t id;
-    enum oc_kv_item_state state;
 };
 
 struct oc_kv_copy_job {

@@ -50,10 +50,10 @@ static struct oc_kv_shared *shared_of(const struct oc_kv_dropper *d) {
 
 /* Which lower tier has yet to record this version of the epochs, or NULL. */
 static const char *unrecorded(const struct oc_kv_dropper *d, uint64_t version) {
-    return !oc_kv_lower_durable(&d->engines->cache->ssd.tier, version)
+    return !oc_kv_tier_durable(&d->engines->cache->ssd.tier, version)
                ? "each of its SSD directories"
-           : !oc_kv_lower_durable(&shared_of(d)->tier, version) ? "the shared tier"
-                                                                : NULL;
+           : !oc_kv_tier_durable(&shared_of(d)->tier, version) ? "the shared tier"
+                                                               : NULL;
 }
 
 static void wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms) {

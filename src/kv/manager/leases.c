@@ -2,9 +2,7 @@
  * left over wait in a queue that belongs to no session. */
 #include <stdlib.h>
 
-#include "kv/manager/cache/query.h"
 #include "kv/manager/session.h"
-#include "kv/manager/cache/slide.h"
 
 #define QUERY_LEASE_NS (600 * OC_NS_PER_S)
 /* A save's hold is charged to no budget, so it lasts only while the save goes on. */
@@ -44,11 +42,11 @@ void oc_kv_session_release(struct oc_kv_session *s, uint64_t id) {
         return;
     }
     if (l->filling != NULL) {
-        oc_kv_cache_cancel(&l->filling->waiter);
+        oc_kv_waiter_cancel(&l->filling->waiter);
     }
-    oc_kv_tally_count(&(struct oc_kv_tally){.misses[OC_KV_CANCELLED] = (int64_t)l->lease.unsent},
-                      s->engines->cache->metrics);
-    oc_kv_cache_end_hold(s->engines->cache, &l->lease);
+    oc_kv_cache_count_query(s->engines->cache, &(struct oc_kv_tally){.misses[OC_KV_CANCELLED] =
+                                                                         (int64_t)l->lease.unsent});
+    oc_kv_save_end_hold(&s->engines->cache->requests, &l->lease);
     oc_kv_slider_end(&l->lease);
     if (release_some(s->engines, l)) {
         free(l);

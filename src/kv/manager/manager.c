@@ -125,7 +125,6 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     m->methods[count++] = oc_kv_drop_method;
     m->methods[count++] = oc_kv_offer_method;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
-    oc_kv_stage_install(&m->stage, m->methods + count, OC_KV_SOURCE_METHODS);
     const struct oc_rpc_config rpc = {.tls = m->tcp.server_tls,
                                       .recheck_clients = m->tcp.server_tls != NULL,
                                       .methods = m->methods,
@@ -184,8 +183,9 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
         return r;
     }
     oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes);
+    oc_kv_stage_init(&m->stage, &m->source);
     oc_kv_fetcher_init(&m->fetcher, t);
-    oc_kv_gaps_start(&m->gaps, &m->fetcher);
+    oc_kv_gaps_start(&m->gaps, &m->fetcher, &m->cache.requests);
     m->services = (struct oc_kv_services){.catalog = t->catalog,
                                           .source = &m->source,
                                           .fetcher = &m->fetcher,
@@ -193,12 +193,12 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
                                           .manager = m};
     m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
     oc_kv_calls_secure(t->calls, m->tcp.client_tls);
-    m->cache.peers = &m->fetcher;
+    oc_kv_cache_add_peers(&m->cache, &m->fetcher);
     if (m->cfg.pooling) {
         if (start_pooling(m) != 0) {
             return no_memory(err);
         }
-        m->cache.pooling = &m->pooler.core;
+        oc_kv_requests_set_pooling(&m->cache.requests, &m->pooler.core);
     }
     return oc_spread_init(&m->source.spread, m->cfg.transfer_fanout) != 0 ? no_memory(err) : 0;
 }
@@ -443,6 +443,7 @@ static void stop_ssd(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
+    oc_kv_cache_stop(&m->cache);
     oc_kv_upkeep_stop(&m->upkeep);
     oc_kv_ssd_stop(&m->cache.ssd, oc_workers_finished, m->control);
 }

@@ -102,7 +102,8 @@ static void finish(struct oc_kv_probe *p, const char *failure, const char *cause
 /* The transport has verified the checksum of a block that is here. */
 static void advance(struct oc_kv_remote *remote) {
     struct oc_kv_probe *p = OC_CONTAINER(remote, struct oc_kv_probe, remote);
-    const struct oc_kv_keys keys = {&(const uint8_t){sizeof p->name}, (const void *)&p->name, 1};
+    static const uint8_t length = sizeof p->name;
+    const struct oc_kv_keys keys = {&length, (const void *)&p->name, 1};
 
     if (oc_kv_store_prefix(&p->manager->cache.store, p->ns, keys, NULL) == 1) {
         finish(p, NULL, NULL);

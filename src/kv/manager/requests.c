@@ -2,7 +2,6 @@
 #include "kv/manager/drop.h"
 #include "kv/manager/session.h"
 #include "kv/transfer/fetch.h"
-#include "kv/manager/cache/slide.h"
 
 /* The most memory that a request holds while it waits, besides twice its own size. */
 #define REQUEST_BYTES 2048u
@@ -119,7 +118,7 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     if (lease != NULL) {
         lease->filling = NULL;
         /* The engine sends no release for an empty lease. */
-        if (w->prefetch || (result.blocks == 0 && !slot->extends)) {
+        if (w->kind == OC_KV_LOAD_PREFETCH || (result.blocks == 0 && !slot->extends)) {
             oc_kv_session_release(s, lease->id);
         }
     }
@@ -127,16 +126,23 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     oc_kv_engines_wake(s->engines, &s->polled_link);
 }
 
+static enum oc_kv_load_kind load_kind(const struct oc_kv_header *h) {
+    if (h->op == OC_KV_OP_LOOKUP || h->op == OC_KV_OP_FIND) {
+        return OC_KV_LOAD_LOOKUP;
+    }
+    if (h->op == OC_KV_OP_RETAIN || (h->op == OC_KV_OP_LEASE && (h->flags & OC_KV_PREFETCH) != 0)) {
+        return OC_KV_LOAD_PREFETCH;
+    }
+    return (h->flags & OC_KV_SLIDING) != 0 ? OC_KV_LOAD_SLIDING : OC_KV_LOAD_LEASE;
+}
+
 static struct oc_kv_slot *occupy(struct oc_kv_session *s, const struct oc_kv_header *h) {
     uint32_t bytes =
         REQUEST_BYTES + 2 * h->bytes + KEY_BYTES * h->key_count + PART_BYTES * h->part_count;
-    bool prefetch =
-        h->op == OC_KV_OP_RETAIN || (h->op == OC_KV_OP_LEASE && (h->flags & OC_KV_PREFETCH) != 0);
 
     s->slots[h->cell] = (struct oc_kv_slot){
         .waiter = {.done = on_done,
-                   .prefetch = prefetch,
-                   .sliding = (h->flags & OC_KV_SLIDING) != 0 && !prefetch,
+                   .kind = load_kind(h),
                    .no_wait = (h->flags & OC_KV_NO_WAIT) != 0 || oc_kv_session_is_crowded(s)},
         .session = s,
         .tag = h->tag,
@@ -250,9 +256,9 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
                            &lease->lease, &slot->waiter);
         return 0;
     }
-    bool counts = !slot->waiter.prefetch;
-    oc_kv_cache_set(s->engines->cache, parts, count, lease != NULL ? &lease->lease : NULL,
-                    &slot->waiter);
+    bool counts = slot->waiter.kind != OC_KV_LOAD_PREFETCH;
+    oc_kv_load_start(&s->engines->cache->requests, parts, count,
+                     lease != NULL ? &lease->lease : NULL, &slot->waiter);
     for (size_t i = 0; counts && i < count; i++) {
         predict(s, h->op == OC_KV_OP_FIND ? OC_KV_USE_LOOKUP : OC_KV_USE_QUERY, parts[i].ns,
                 parts[i].keys, (struct oc_kv_keys){0}, parts[i].chain && !parts[i].unlinked);
@@ -301,14 +307,15 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
         oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
         on_done(&slot->waiter, (struct oc_kv_result){0});
     } else if (h->op == OC_KV_OP_SAVE) {
-        oc_kv_cache_save(cache, handle->ns, rq->keys, rq->parents, &target, rq->block_ids, held,
-                         &slot->waiter);
+        oc_kv_cache_save(cache,
+                         (struct oc_kv_save_request){handle->ns, rq->keys, rq->parents, held},
+                         &target, rq->block_ids, &slot->waiter);
     } else if (h->op == OC_KV_OP_RESTORE) {
-        oc_kv_sliding_restore(cache, handle->ns, rq->keys, &target, rq->block_ids,
-                              &s->channel->reading, &slot->waiter);
+        oc_kv_cache_restore(cache, handle->ns, rq->keys, &target, rq->block_ids,
+                            &s->channel->reading, &slot->waiter);
     } else {
         fill(slot, lease);
-        oc_kv_cache_query(cache, handle->ns, rq->keys, held, &slot->waiter);
+        oc_kv_load_prefix(&cache->requests, handle->ns, rq->keys, held, &slot->waiter);
     }
     if (h->op != OC_KV_OP_DROP && target.first_slot == 0) {
         predict(s,
@@ -337,7 +344,7 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
         return 0;
     case OC_KV_OP_FINISH:
         if (s->slots[h->cell].session != NULL && s->slots[h->cell].tag == h->tag) {
-            oc_kv_cache_interrupt(&s->slots[h->cell].waiter, OC_KV_DEADLINE);
+            oc_kv_waiter_interrupt(&s->slots[h->cell].waiter, OC_KV_DEADLINE);
         }
         return 0;
     default:

@@ -439,7 +439,7 @@ void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why) {
         atomic_fetch_or(&s->channel->writers, OC_KV_REVOKED); /* ends its copies early */
     }
     for (size_t i = 0; i < OC_KV_CELLS; i++) {
-        oc_kv_cache_cancel(&s->slots[i].waiter);
+        oc_kv_waiter_cancel(&s->slots[i].waiter);
     }
     (void)oc_kv_session_expire(s, UINT64_MAX); /* these are not counted as expired */
     oc_map_done(&s->leases);

@@ -18,7 +18,7 @@
 
 struct staged {
     struct oc_list link;
-    struct oc_kv_lower_waiter waiter;
+    struct oc_kv_tier_waiter waiter;
     struct oc_kv_parked parked;
     struct oc_timer timer;
     struct oc_kv_manager *manager;
@@ -31,15 +31,6 @@ struct staged {
     uint8_t message[];
 };
 
-static void authorize(struct oc_call *call, struct oc_span message) {
-    const struct oc_method *method = oc_kv_source_methods;
-
-    while (strcmp(method->path, OC_KV_AUTHORIZE_PATH) != 0) {
-        method++;
-    }
-    method->message(call, message);
-}
-
 /* The keys that `parts` requests would read. */
 static struct oc_kv_keys leading(const struct staged *s, unsigned parts) {
     uint64_t budget = s->manager->source.windows.budget_bytes, block = s->ns->block_bytes;
@@ -50,15 +41,14 @@ static struct oc_kv_keys leading(const struct staged *s, unsigned parts) {
 }
 
 static bool load(struct staged *s, unsigned parts) {
-    struct oc_kv_lower *ssd = &s->manager->cache.ssd.tier;
+    struct oc_kv_tier *ssd = &s->manager->cache.ssd.tier;
     struct oc_kv_keys keys = leading(s, parts);
 
     return ssd->ops->read(ssd, s->ns, keys, keys.count, &s->waiter);
 }
 
 static bool shares_read(const struct staged *a, const struct staged *b) {
-    return a->ns == b->ns && oc_span_equal(oc_span(a->keys.hashes, a->keys.lengths[0]),
-                                           oc_span(b->keys.hashes, b->keys.lengths[0]));
+    return a->ns == b->ns && oc_span_equal(oc_kv_keys_first(a->keys), oc_kv_keys_first(b->keys));
 }
 
 /* The bytes of `parts` requests that no other request has been charged for. */
@@ -129,11 +119,11 @@ static bool has_first(const struct staged *s) {
 static void pass_on(struct staged *s) {
     struct oc_call *call = take_call(s);
 
-    if (call != NULL && s->waiter.miss == OC_KV_LOWER_POOL_FULL && s->rq->wait_ms > 0 &&
+    if (call != NULL && s->waiter.miss == OC_KV_MISS_POOL_FULL && s->rq->wait_ms > 0 &&
         !has_first(s)) {
         oc_kv_source_defer(call, s->manager->source.progress); /* until something is unpinned */
     } else if (call != NULL) {
-        authorize(call, oc_span(s->message, s->len));
+        oc_kv_source_authorize(call, oc_span(s->message, s->len));
         if (fits(s, 2)) {
             (void)load(s, 2); /* the next part is read while this one is sent */
         }
@@ -159,7 +149,7 @@ static void begin_reads(struct oc_kv_stage_queue *q) {
     }
 }
 
-static void on_loaded(struct oc_kv_lower_waiter *w) {
+static void on_loaded(struct oc_kv_tier_waiter *w) {
     struct staged *s = OC_CONTAINER(w, struct staged, waiter);
     struct oc_kv_stage_queue *q = &s->manager->stage;
 
@@ -193,7 +183,7 @@ static void on_timeout(struct oc_timer *timer) {
     struct oc_call *call = take_call(s);
 
     if (call != NULL && has_first(s)) {
-        authorize(call, oc_span(s->message, s->len));
+        oc_kv_source_authorize(call, oc_span(s->message, s->len));
     } else if (call != NULL) {
         oc_kv_source_defer(call, m->cache.ssd.read_blocks);
     }
@@ -241,14 +231,14 @@ static void on_request(struct oc_call *call, struct oc_span message) {
     struct staged *s = m->cache.store.ssd.count > 0 ? malloc(sizeof *s + message.len) : NULL;
 
     if (s == NULL) {
-        authorize(call, message);
+        oc_kv_source_authorize(call, message);
         return;
     }
     *s = (struct staged){.parked = {on_closed}, .manager = m, .call = call, .len = message.len};
     s->rq = orbitkv__v1__authorize_transfer_request__unpack(NULL, message.len, message.p);
     oc_timer_init(&s->timer, m->loop, on_timeout);
     if (s->rq == NULL || !needs_ssd(s)) {
-        authorize(call, message);
+        oc_kv_source_authorize(call, message);
     } else if (m->stage.count == STAGED_MAX ||
                (s->rq->wait_ms > 0 &&
                 oc_timer_start(&s->timer, oc_kv_source_wait_ms(&m->source, s->rq), 0) != 0)) {
@@ -256,7 +246,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
     } else {
         s->ns->refs++;
         memcpy(s->message, message.p, message.len);
-        oc_kv_lower_waiter_init(&s->waiter, on_loaded);
+        oc_kv_tier_waiter_init(&s->waiter, on_loaded);
         oc_call_set_user(call, &s->parked);
         enqueue(&m->stage, s);
         begin_reads(&m->stage);
@@ -266,12 +256,8 @@ static void on_request(struct oc_call *call, struct oc_span message) {
     free(s);
 }
 
-void oc_kv_stage_install(struct oc_kv_stage_queue *q, struct oc_method *methods, size_t count) {
+void oc_kv_stage_init(struct oc_kv_stage_queue *q, struct oc_kv_source *source) {
     oc_list_init(&q->waiting);
     oc_list_init(&q->reading);
-    for (struct oc_method *method = methods; method < methods + count; method++) {
-        if (strcmp(method->path, OC_KV_AUTHORIZE_PATH) == 0) {
-            method->message = on_request;
-        }
-    }
+    source->on_authorize = on_request;
 }

@@ -4,7 +4,7 @@
 #ifndef OC_KV_MANAGER_STAGE_H
 #define OC_KV_MANAGER_STAGE_H
 
-#include "rpc/server.h"
+#include "kv/transfer/source.h"
 
 struct oc_kv_stage_queue {
     struct oc_list waiting; /* requests whose read has not begun, oldest first */
@@ -13,7 +13,6 @@ struct oc_kv_stage_queue {
     uint64_t reading_bytes;
 };
 
-/* Changes the authorization method in a copy of the source's methods. */
-void oc_kv_stage_install(struct oc_kv_stage_queue *q, struct oc_method *methods, size_t count);
+void oc_kv_stage_init(struct oc_kv_stage_queue *q, struct oc_kv_source *source);
 
 #endif

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "kv/transfer/search.h"
+#include "kv/transfer/discovery.h"
 
 #define GAPS_MAX    256u /* the blocks after further ones leave by their age */
 #define RETRY_MS    1000u
@@ -14,21 +14,39 @@ struct gap {
     struct oc_list link;
     struct oc_kv_gaps *gaps;
     struct oc_timer timer;
-    struct oc_kv_locate *locate;
-    struct oc_kv_search search;
+    struct oc_kv_discovery discovery;
+    struct oc_kv_question question;
     struct oc_kv_namespace *ns;
-    uint64_t start_ns;
     unsigned retries;
     uint8_t hash_len, hash[];
 };
 
-static void gap_free(struct gap *gap) {
-    if (gap->locate != NULL) {
-        oc_kv_locate_cancel(gap->locate);
+/* The first lookup of a gap has ended. */
+static void release_saves(struct oc_kv_gaps *g) {
+    OC_CHECK(g->requests->open_gaps > 0);
+    if (--g->requests->open_gaps == 0) {
+        oc_kv_requests_signal(g->requests, OC_KV_SIGNAL_GAP);
     }
+}
+
+static void note_lag(const struct gap *gap, int code) {
+    struct oc_kv_requests *r = gap->gaps->requests;
+    uint64_t now_ns = oc_loop_now(gap->gaps->fetcher->transfer->loop).mono_ns;
+
+    oc_kv_lag_note_lookup(&r->gap_lag, gap->discovery.start_ns, now_ns, code);
+    if (oc_kv_lags(&r->gap_lag)) {
+        oc_kv_requests_signal(r, OC_KV_SIGNAL_GAP);
+    }
+}
+
+static void gap_free(struct gap *gap) {
+    oc_kv_discovery_stop(&gap->discovery);
     oc_timer_done(&gap->timer);
-    gap->ns->store->open_gaps -= gap->retries == 0;
-    gap->ns->store->unproven_gaps -= gap->retries > 0;
+    if (gap->retries == 0) {
+        release_saves(gap->gaps);
+    } else {
+        gap->ns->store->unproven_gaps--;
+    }
     oc_kv_namespace_unref(gap->ns->store, gap->ns);
     oc_list_remove(&gap->link);
     free(gap);
@@ -54,26 +72,23 @@ static bool retry(struct gap *gap) {
     if (gap->retries == 0 ? s->unproven_gaps >= GAPS_MAX : gap->retries == RETRIES_MAX) {
         return false;
     }
-    if (gap->locate != NULL) {
-        oc_kv_locate_cancel(OC_TAKE(gap->locate));
-    }
     if (gap->retries++ == 0) {
-        s->open_gaps--;
+        release_saves(gap->gaps);
         s->unproven_gaps++;
         oc_kv_store_confirm_gap(gap->ns, oc_span(gap->hash, gap->hash_len));
     }
-    gap->search = (struct oc_kv_search){0};
     return oc_timer_start(&gap->timer, RETRY_MS, OC_PULSE_TICK_MS) == 0;
 }
 
-static void judge(struct gap *gap, int code) {
+static void judge(struct oc_kv_discovery *d) {
+    struct gap *gap = OC_CONTAINER(d, struct gap, discovery);
     const struct oc_kv_transfer *t = gap->gaps->fetcher->transfer;
     const struct oc_span hash = oc_span(gap->hash, gap->hash_len);
     struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
 
-    oc_kv_lag_note_lookup(&t->store->gap_lag, gap->start_ns, oc_loop_now(t->loop).mono_ns, code);
+    note_lag(gap, d->miss == OC_KV_MISS_DISCOVERY_TIMEOUT ? OC_E_DEADLINE : 0);
     bool missing = oc_kv_catalog_candidates(t->catalog, &gap->ns->digest, hash, found) == 0;
-    if (missing && (code == 0 || gap->ns->dropped || is_retried_by_another(gap))) {
+    if (missing && (d->miss == OC_KV_NO_MISS || gap->ns->dropped || is_retried_by_another(gap))) {
         oc_kv_store_confirm_gap(gap->ns, hash);
     } else if (missing && retry(gap)) {
         return;
@@ -86,29 +101,13 @@ static void judge(struct gap *gap, int code) {
     gap_free(gap);
 }
 
-static void on_located(void *arg, int code) {
-    struct gap *gap = arg;
-
-    if (code != OC_AGAIN) {
-        gap->locate = NULL;
-        judge(gap, code);
-    }
-}
-
 static void on_tick(struct oc_timer *timer) {
     struct gap *gap = OC_CONTAINER(timer, struct gap, timer);
-    struct oc_kv_fetcher *f = gap->gaps->fetcher;
-    uint64_t now_ns = oc_loop_now(f->transfer->loop).mono_ns;
 
-    if (gap->locate == NULL) {
-        gap->start_ns = now_ns;
-        on_located(gap, oc_kv_catalog_refresh(f->transfer->catalog, &gap->ns->digest,
-                                              (struct oc_kv_keys){&gap->hash_len, gap->hash, 1},
-                                              on_located, gap, &gap->locate));
-    } else if (!oc_kv_search_tick(&gap->search, f, oc_kv_search_heard(f, gap->locate))) {
-        judge(gap, OC_E_DEADLINE);
-    } else {
-        oc_kv_lag_note_lookup(&gap->ns->store->gap_lag, gap->start_ns, now_ns, OC_AGAIN);
+    if (oc_kv_discovery_running(&gap->discovery)) {
+        note_lag(gap, OC_AGAIN);
+    } else if (!oc_kv_discovery_start(&gap->discovery, &gap->question, 1)) {
+        judge(&gap->discovery);
     }
 }
 
@@ -117,15 +116,18 @@ static void on_gap(void *arg, const struct oc_kv_store_event *e) {
     struct oc_kv_namespace *ns = oc_kv_namespace_find(e->ns->store, &e->ns->digest);
     const struct oc_span hash = e->hash;
     struct gap *gap =
-        ns != NULL && ns->store->open_gaps < GAPS_MAX ? malloc(sizeof *gap + hash.len) : NULL;
+        ns != NULL && g->requests->open_gaps < GAPS_MAX ? malloc(sizeof *gap + hash.len) : NULL;
 
     if (gap == NULL) {
         return;
     }
     *gap = (struct gap){.gaps = g, .ns = ns, .hash_len = (uint8_t)hash.len};
     memcpy(gap->hash, hash.p, hash.len);
+    gap->question = (struct oc_kv_question){
+        .ns = &ns->digest, .keys = {&gap->hash_len, gap->hash, 1}, .refresh = true};
+    oc_kv_discovery_init(&gap->discovery, g->fetcher, judge);
     ns->refs++;
-    ns->store->open_gaps++;
+    g->requests->open_gaps++;
     oc_list_push_back(&g->open, &gap->link);
     oc_timer_init(&gap->timer, g->fetcher->transfer->loop, on_tick);
     if (oc_timer_start(&gap->timer, 0, OC_PULSE_TICK_MS) != 0) {
@@ -133,8 +135,9 @@ static void on_gap(void *arg, const struct oc_kv_store_event *e) {
     }
 }
 
-void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher) {
-    *g = (struct oc_kv_gaps){.fetcher = fetcher};
+void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher,
+                      struct oc_kv_requests *requests) {
+    *g = (struct oc_kv_gaps){.fetcher = fetcher, .requests = requests};
     oc_list_init(&g->open);
     oc_kv_store_listen(fetcher->transfer->store, OC_KV_ON_GAP, &g->listener, on_gap, g);
 }

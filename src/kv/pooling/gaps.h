@@ -3,15 +3,18 @@
 #ifndef OC_KV_POOLING_GAPS_H
 #define OC_KV_POOLING_GAPS_H
 
+#include "core/request/requests.h"
 #include "kv/transfer/fetch.h"
 
 struct oc_kv_gaps {
     struct oc_kv_fetcher *fetcher;
+    struct oc_kv_requests *requests; /* whose saves wait for the answers */
     struct oc_kv_listener listener;
     struct oc_list open;
 };
 
-void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher);
+void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher,
+                      struct oc_kv_requests *requests);
 void oc_kv_gaps_stop(struct oc_kv_gaps *g); /* before the fetcher and the catalog */
 
 #endif

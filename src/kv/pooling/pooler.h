@@ -4,7 +4,7 @@
 #define OC_KV_POOLING_POOLER_H
 
 #include "kv/pooling/wire.h"
-#include "kv/transfer/fetch.h"
+#include "kv/transfer/discovery.h"
 
 #define OC_KV_DRAIN_S_MAX 86400
 #define OC_KV_OFFER_PEERS 8u /* that get one offer */
@@ -40,7 +40,6 @@ struct oc_kv_errand {
         OC_KV_MOVING
     } stage;
     size_t share;
-    struct oc_kv_locate *locate;
     struct oc_kv_errand_call {
         struct oc_kv_pooler *pooler;
         struct oc_kv_uuid peer;
@@ -66,6 +65,10 @@ struct oc_kv_pooler {
     struct oc_timer soon, later, watch;
     struct oc_kv_errand errand;
     struct oc_kv_offer offer;
+    /* For the other holders of the offer's blocks. */
+    struct oc_kv_discovery discovery;
+    struct oc_kv_question question;
+    struct oc_kv_offer_keys question_keys;
     struct oc_kv_uuid favourite;             /* the peer that last had room */
     size_t next_member, next_share, notices; /* notices: in a row */
     uint64_t bytes_per_s, move_ns;           /* no move begins before move_ns */

@@ -63,7 +63,7 @@ static void on_answer(void *arg, int code, const ProtobufCMessage *reply) {
     r->question = NULL;
     if (code == 0) {
         oc_kv_offer_read_reply(&r->pooler->core, (const void *)reply, &r->offer);
-        oc_kv_pooling_yield(&r->offer);
+        oc_kv_pooling_yield(&r->pooler->core, &r->offer);
     }
     received_free(r);
 }

@@ -6,7 +6,6 @@
 #include <stdlib.h>
 
 #include "kv/pooling/pooler.h"
-#include "kv/transfer/search.h"
 #include "kv/transfer/source.h"
 
 #define LATER_MS     100u /* for a few notices to become a batch */
@@ -169,10 +168,6 @@ static void on_watch(struct oc_timer *timer) {
     struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, watch);
     struct oc_kv_errand *e = &p->errand;
 
-    if (e->locate != NULL && !oc_kv_search_heard(p->fetcher, e->locate)) {
-        oc_kv_locate_cancel(OC_TAKE(e->locate));
-        step_in(p, 0);
-    }
     for (struct oc_kv_errand_call *c = e->calls; c < e->calls + e->call_count; c++) {
         const struct oc_kv_member *to =
             oc_kv_members_by_incarnation(p->transfer->members, &c->peer);
@@ -194,9 +189,7 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
             oc_kv_call_drop(e->calls[i].call);
         }
     }
-    if (e->locate != NULL) {
-        oc_kv_locate_cancel(e->locate);
-    }
+    oc_kv_discovery_stop(&p->discovery);
     if (e->purpose != OC_KV_ERRAND_NOTICE && e->stage > OC_KV_PROBING) {
         oc_kv_pooling_end(&p->core, &p->offer);
     }
@@ -211,28 +204,23 @@ static void end_errand(struct oc_kv_pooler *p, bool decisive) {
     oc_kv_pooler_interrupt(p);
 }
 
-static void on_located(void *arg, int code) {
-    struct oc_kv_pooler *p = arg;
-
-    if (code != OC_AGAIN) {
-        p->errand.locate = NULL;
-        step_in(p, 0);
-    }
+static void on_located(struct oc_kv_discovery *d) {
+    step_in(OC_CONTAINER(d, struct oc_kv_pooler, discovery), 0);
 }
 
 /* A block whose lookup fails counts as a last copy. */
 static void locate(struct oc_kv_pooler *p) {
-    struct oc_kv_offer_keys memory;
-
     p->errand.stage = OC_KV_LOCATING;
     if (p->offer.count == 0) {
         oc_kv_pooler_interrupt(p);
         return;
     }
-    (void)OC_COUNT(oc_timer_start(&p->watch, OC_PULSE_TICK_MS, OC_PULSE_TICK_MS) == 0);
-    on_located(p, oc_kv_catalog_refresh(p->transfer->catalog, &p->offer.ns->digest,
-                                        oc_kv_offer_keys(&p->offer, &memory), on_located, p,
-                                        &p->errand.locate));
+    p->question = (struct oc_kv_question){.ns = &p->offer.ns->digest,
+                                          .keys = oc_kv_offer_keys(&p->offer, &p->question_keys),
+                                          .refresh = true};
+    if (!oc_kv_discovery_start(&p->discovery, &p->question, 1)) {
+        step_in(p, 0);
+    }
 }
 
 static void ask_holders(struct oc_kv_pooler *p) {
@@ -491,6 +479,7 @@ int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *serv
     p->source = services->source;
     p->bytes_per_s = bytes_per_s;
     oc_kv_offer_init(&p->offer);
+    oc_kv_discovery_init(&p->discovery, p->fetcher, on_located);
     oc_list_init(&p->received);
     oc_timer_init(&p->soon, t->loop, on_soon);
     oc_timer_init(&p->later, t->loop, on_later);

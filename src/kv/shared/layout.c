@@ -63,20 +63,20 @@ static void on_read(struct oc_kv_shared_call *call) {
 
     oc_list_remove(&r->link);
     if (code != 0 && code != OC_E_NOT_FOUND && code != OC_E_DATA_LOSS) {
-        oc_kv_lower_wake(&r->waiters, oc_kv_shared_trip(s, &call->error));
+        oc_kv_tier_wake(&r->waiters, oc_kv_shared_trip(s, &call->error));
     } else if ((code = oc_kv_namespace_ref(s->store, &r->name, r->slot_bytes, r->slot_count, &ns,
                                            NULL)) != 0) {
-        oc_kv_lower_wake(&r->waiters,
-                         code == OC_E_EXHAUSTED ? OC_KV_LOWER_POOL_FULL : OC_KV_LOWER_NOT_FOUND);
+        oc_kv_tier_wake(&r->waiters,
+                        code == OC_E_EXHAUSTED ? OC_KV_MISS_POOL_FULL : OC_KV_MISS_NOT_FOUND);
     } else {
-        oc_kv_lower_wake(&r->waiters, OC_KV_LOWER_NO_MISS);
+        oc_kv_tier_wake(&r->waiters, OC_KV_NO_MISS);
         oc_kv_namespace_unref(s->store, ns);
     }
     free(r);
 }
 
 bool oc_kv_shared_open_namespace(struct oc_kv_shared *s, const struct oc_kv_digest *name,
-                                 struct oc_kv_lower_waiter *w) {
+                                 struct oc_kv_tier_waiter *w) {
     const struct ocache_options opt = {.deadline_ms = s->cfg.timeout_ms};
     struct read *r;
     size_t count = 0;
@@ -90,7 +90,7 @@ bool oc_kv_shared_open_namespace(struct oc_kv_shared *s, const struct oc_kv_dige
         count++;
     }
     if (!oc_kv_shared_usable(s) || count == READS_MAX || (r = calloc(1, sizeof *r)) == NULL) {
-        w->miss = oc_kv_shared_on(s) ? OC_KV_LOWER_UNAVAILABLE : OC_KV_LOWER_NOT_FOUND;
+        w->miss = oc_kv_shared_on(s) ? OC_KV_MISS_UNREACHABLE : OC_KV_MISS_NOT_FOUND;
         return false;
     }
     r->name = *name;

@@ -4,6 +4,10 @@
 
 #include "kv/shared/shared.h"
 
+/* The keys of one lookup: at most, and in the first for a chain. */
+#define OC_KV_LOCATE_KEYS 1000u
+#define OC_KV_FIRST_KEYS  128u
+
 /* The deadline of a call that no query waits for. */
 #define OC_KV_BACKGROUND_MS 30000u
 
@@ -56,7 +60,7 @@ void oc_kv_shared_wake(struct oc_kv_shared *s);
 void oc_kv_shared_connected(struct oc_kv_shared *s, const struct oc_error *err);
 /* A call for a query has failed. Unless we cancelled it, queries skip the tier for a while.
  * Returns their reason. */
-enum oc_kv_lower_miss oc_kv_shared_trip(struct oc_kv_shared *s, const struct oc_error *err);
+enum oc_kv_miss oc_kv_shared_trip(struct oc_kv_shared *s, const struct oc_error *err);
 
 static inline bool oc_kv_shared_usable(const struct oc_kv_shared *s) {
     return s->link != NULL && oc_kv_root_usable(&s->root, oc_loop_now(s->loop).mono_ns);
@@ -69,10 +73,10 @@ void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns,
 
 /* ---- read.c ---- */
 
-bool oc_kv_shared_locate(struct oc_kv_lower *tier, struct oc_kv_namespace *ns,
-                         struct oc_kv_keys keys, struct oc_kv_lower_waiter *w);
-bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                       uint64_t max_blocks, struct oc_kv_lower_waiter *w);
+bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lists, size_t count,
+                         struct oc_kv_tier_waiter *w);
+bool oc_kv_shared_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                       uint64_t max_blocks, struct oc_kv_tier_waiter *w);
 void oc_kv_shared_on_resume(struct oc_timer *timer);
 /* Cancels the fetches that have stalled. Call it often while there are any. */
 void oc_kv_shared_watch(struct oc_kv_shared *s, uint64_t now_ns);

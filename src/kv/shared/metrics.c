@@ -5,7 +5,7 @@ static const char *const ops[] = {"root", "lookup", "read", "check", "write"};
 static const char *const misses[] = {"not_found", "checksum",  "error",
                                      "timeout",   "pool_full", "unavailable"};
 static const char *const skips[] = {"evicted", "queue_full", "failed", "doubted"};
-static_assert(OC_ARRAY_LEN(misses) == OC_KV_LOWER_NO_MISS, "a name for each");
+static_assert(OC_ARRAY_LEN(misses) == OC_KV_STORAGE_LABELS, "a name for each");
 static_assert(OC_ARRAY_LEN(skips) == OC_KV_UNWRITTEN_REASONS, "a name for each");
 static const struct oc_metric_label by_op = {"op", ops, OC_ARRAY_LEN(ops)};
 static const struct oc_metric_label by_miss = {"reason", misses, OC_ARRAY_LEN(misses)};

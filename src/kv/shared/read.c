@@ -20,8 +20,16 @@
 #define SLOW_TIMEOUTS 10u
 #define SLOW_BYTES    (UINT64_C(8) << 20)
 
+/* One call of the tier's `locate`, which has a lookup for each of its lists. */
+struct locate {
+    struct oc_list waiters; /* one, until it stops waiting */
+    size_t open_lookups;
+    enum oc_kv_miss miss;
+};
+
 struct lookup {
-    struct oc_list link, waiters;
+    struct oc_list link;
+    struct locate *locate;
     struct oc_kv_shared *shared;
     struct oc_kv_survey survey;
 };
@@ -48,14 +56,22 @@ struct fetch {
     } items[];
 };
 
-static struct oc_kv_shared *shared_of(struct oc_kv_lower *tier) {
+static struct oc_kv_shared *shared_of(struct oc_kv_tier *tier) {
     return OC_CONTAINER(tier, struct oc_kv_shared, tier);
 }
 
 /* ---- lookups ---- */
 
-static void lookup_end(struct lookup *l, enum oc_kv_lower_miss miss) {
-    oc_kv_lower_wake(&l->waiters, miss);
+static void lookup_end(struct lookup *l, enum oc_kv_miss miss) {
+    struct locate *locate = l->locate;
+
+    if (miss != OC_KV_NO_MISS) {
+        locate->miss = miss;
+    }
+    if (--locate->open_lookups == 0) {
+        oc_kv_tier_wake(&locate->waiters, locate->miss);
+        free(locate);
+    }
     oc_kv_roster_done(&l->survey.roster);
     free(l);
 }
@@ -67,8 +83,8 @@ static void send_lookups(struct oc_kv_shared *s) {
         struct lookup *l = OC_CONTAINER(oc_list_pop_front(&s->lookups), struct lookup, link);
 
         s->waiting_keys -= l->survey.roster.count;
-        if (oc_list_empty(&l->waiters) || !oc_kv_shared_usable(s)) {
-            lookup_end(l, OC_KV_LOWER_UNAVAILABLE);
+        if (oc_list_empty(&l->locate->waiters) || !oc_kv_shared_usable(s)) {
+            lookup_end(l, OC_KV_MISS_UNREACHABLE);
         } else {
             s->lookups_sent++;
             oc_kv_shared_call_begin(s, &l->survey.call, OC_KV_SHARED_LOOKUP, on_looked_up);
@@ -82,8 +98,8 @@ static void on_looked_up(struct oc_kv_shared_call *call) {
     const struct oc_kv_roster *r = &l->survey.roster;
     struct oc_kv_shared *s = l->shared;
     bool valid = call->error.code == 0 && r->generation == s->root.generation;
-    enum oc_kv_lower_miss miss =
-        call->error.code != 0 ? oc_kv_shared_trip(s, &call->error) : OC_KV_LOWER_NO_MISS;
+    enum oc_kv_miss miss =
+        call->error.code != 0 ? oc_kv_shared_trip(s, &call->error) : OC_KV_NO_MISS;
 
     for (const struct oc_kv_listed *item = r->items; valid && item < r->items + r->count; item++) {
         oc_kv_memo_learn(&s->backlog.memo, item->code, item->present ? &item->locator : NULL,
@@ -95,29 +111,54 @@ static void on_looked_up(struct oc_kv_shared_call *call) {
     lookup_end(l, miss);
 }
 
-bool oc_kv_shared_locate(struct oc_kv_lower *tier, struct oc_kv_namespace *ns,
-                         struct oc_kv_keys keys, struct oc_kv_lower_waiter *w) {
-    struct oc_kv_shared *s = shared_of(tier);
-    struct lookup *l =
-        oc_kv_shared_usable(s) && s->waiting_keys < WAITING_KEYS_MAX ? calloc(1, sizeof *l) : NULL;
+/* False if the queue is full, or without memory. */
+static bool queue_lookup(struct oc_kv_shared *s, struct locate *locate, struct oc_kv_sought list) {
+    struct lookup *l = s->waiting_keys < WAITING_KEYS_MAX ? calloc(1, sizeof *l) : NULL;
 
-    w->miss = OC_KV_LOWER_UNAVAILABLE;
     if (l == NULL) {
         return false;
     }
-    l->shared = s;
-    oc_list_init(&l->waiters);
-    bool listed = oc_kv_roster_init(&l->survey.roster, s, keys.count);
-    while (listed && keys.count > 0) {
-        listed = oc_kv_roster_add(&l->survey.roster, s, ns, oc_kv_keys_next(&keys));
+    bool listed = oc_kv_roster_init(&l->survey.roster, s, list.keys.count);
+    while (listed && list.keys.count > 0) {
+        listed = oc_kv_roster_add(&l->survey.roster, s, list.ns, oc_kv_keys_next(&list.keys));
     }
     if (!listed) {
-        lookup_end(l, w->miss);
+        oc_kv_roster_done(&l->survey.roster);
+        free(l);
         return false;
     }
-    oc_list_push_back(&l->waiters, &w->link);
+    l->shared = s;
+    l->locate = locate;
+    locate->open_lookups++;
     oc_list_push_back(&s->lookups, &l->link);
     s->waiting_keys += l->survey.roster.count;
+    return true;
+}
+
+bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lists, size_t count,
+                         struct oc_kv_tier_waiter *w) {
+    struct oc_kv_shared *s = shared_of(tier);
+
+    if (oc_kv_is_failure(w->miss)) {
+        return false; /* a caller waits for one failure only */
+    }
+    w->miss = OC_KV_MISS_UNREACHABLE;
+    struct locate *locate = oc_kv_shared_usable(s) ? malloc(sizeof *locate) : NULL;
+    if (locate == NULL) {
+        return false;
+    }
+    *locate = (struct locate){.miss = OC_KV_NO_MISS};
+    for (size_t i = 0; i < count; i++) {
+        if (!queue_lookup(s, locate, lists[i])) {
+            locate->miss = OC_KV_MISS_UNREACHABLE;
+        }
+    }
+    if (locate->open_lookups == 0) {
+        free(locate);
+        return false;
+    }
+    oc_list_init(&locate->waiters);
+    oc_list_push_back(&locate->waiters, &w->link);
     send_lookups(s); /* the tier is usable, so this wakes nobody */
     return true;
 }
@@ -178,10 +219,10 @@ static void wake_starved(struct oc_kv_shared *s) {
     oc_list_insert_before(&s->starved, &due);
     oc_list_remove(&s->starved);
     while (!oc_list_empty(&due) && (has_room(s) || !oc_kv_shared_usable(s))) {
-        struct oc_kv_lower_waiter *w =
-            OC_CONTAINER(oc_list_pop_front(&due), struct oc_kv_lower_waiter, link);
+        struct oc_kv_tier_waiter *w =
+            OC_CONTAINER(oc_list_pop_front(&due), struct oc_kv_tier_waiter, link);
 
-        w->miss = OC_KV_LOWER_NO_MISS;
+        w->miss = OC_KV_NO_MISS;
         w->wake(w);
     }
     while (!oc_list_empty(&due)) {
@@ -216,7 +257,7 @@ static void delete_pack(const struct fetch *f) {
 }
 
 /* Seals the leading blocks that are intact. Returns why the next one is not. */
-static enum oc_kv_lower_miss seal(struct fetch *f) {
+static enum oc_kv_miss seal(struct fetch *f) {
     struct oc_kv_shared *s = f->shared;
     int code = f->call.error.code;
     size_t good = 0;
@@ -237,23 +278,22 @@ static enum oc_kv_lower_miss seal(struct fetch *f) {
     for (size_t i = 0; i < good; i++) {
         sealed &= (f->items[i].block = oc_kv_block_seal(s->store, f->items[i].block)) != NULL;
     }
-    return damaged                               ? OC_KV_LOWER_CHECKSUM
-           : !sealed                             ? OC_KV_LOWER_IO_ERROR
-           : code == 0 || code == OC_E_NOT_FOUND ? OC_KV_LOWER_NO_MISS
-           : code == OC_E_DEADLINE               ? OC_KV_LOWER_TIMEOUT
-                                                 : OC_KV_LOWER_IO_ERROR;
+    return damaged                               ? OC_KV_MISS_CHECKSUM
+           : !sealed                             ? OC_KV_MISS_TRANSFER_FAILED
+           : code == 0 || code == OC_E_NOT_FOUND ? OC_KV_NO_MISS
+           : code == OC_E_DEADLINE               ? OC_KV_MISS_TRANSFER_TIMEOUT
+                                                 : OC_KV_MISS_TRANSFER_FAILED;
 }
 
 static void fetch_end(struct fetch *f) {
     struct oc_kv_shared *s = f->shared;
-    enum oc_kv_lower_miss miss =
-        f->generation == s->root.generation ? seal(f) : OC_KV_LOWER_UNAVAILABLE;
+    enum oc_kv_miss miss = f->generation == s->root.generation ? seal(f) : OC_KV_MISS_UNREACHABLE;
 
     oc_list_remove(&f->link);
     s->fetch_count--;
     s->fetching_bytes -= f->bytes;
     wake_starved(s); /* or this fetch's waiters would take its place for ever */
-    oc_kv_lower_wake(&f->waiters, miss);
+    oc_kv_tier_wake(&f->waiters, miss);
     while (f->count-- > 0) {
         if (f->items[f->count].block != NULL) {
             oc_kv_block_unref(s->store, f->items[f->count].block);
@@ -399,27 +439,27 @@ static void fill(struct window *win, struct oc_kv_keys keys) {
     send_open(win);
 }
 
-bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                       uint64_t max_blocks, struct oc_kv_lower_waiter *w) {
+bool oc_kv_shared_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                       uint64_t max_blocks, struct oc_kv_tier_waiter *w) {
     struct oc_kv_shared *s = shared_of(tier);
     struct window win = {.shared = s, .ns = ns, .effort = oc_kv_effort_resume(&w->effort)};
 
-    if (w->miss != OC_KV_LOWER_NO_MISS && w->miss != OC_KV_LOWER_NOT_FOUND) {
+    if (oc_kv_is_failure(w->miss)) {
         return false;
     }
     if (!oc_kv_shared_usable(s)) {
-        w->miss = OC_KV_LOWER_UNAVAILABLE;
+        w->miss = OC_KV_MISS_UNREACHABLE;
         return false;
     }
-    if (!tier->ops->has(tier, ns, oc_span(keys.hashes, keys.lengths[0]))) {
+    if (tier->ops->find(tier, ns, oc_kv_keys_first(keys)) != OC_KV_NO_MISS) {
         if (keys.count > w->unlocated) {
-            w->miss = OC_KV_LOWER_NOT_FOUND;
+            w->miss = OC_KV_MISS_NOT_FOUND;
             return false;
         }
         const struct oc_kv_keys asked =
             oc_kv_keys_take(&keys, w->unlocated == SIZE_MAX ? OC_KV_FIRST_KEYS : OC_KV_LOCATE_KEYS);
         w->unlocated = keys.count;
-        return oc_kv_shared_locate(tier, ns, asked, w);
+        return oc_kv_shared_locate(tier, &(struct oc_kv_sought){ns, asked}, 1, w);
     }
     fill(&win, oc_kv_keys_take(&keys, max_blocks < WINDOW_BLOCKS ? max_blocks : WINDOW_BLOCKS));
     if (win.first != NULL) {
@@ -427,7 +467,7 @@ bool oc_kv_shared_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, str
     } else if (w->effort.paused ? oc_timer_start(&s->resume, 0, 0) == 0 : !has_room(s)) {
         oc_list_push_back(&s->starved, &w->link);
     } else {
-        w->miss = OC_KV_LOWER_POOL_FULL;
+        w->miss = OC_KV_MISS_POOL_FULL;
         return false;
     }
     return true;

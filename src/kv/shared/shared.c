@@ -39,12 +39,12 @@ static void note_failure(struct oc_kv_shared *s, const struct oc_error *err) {
     s->outage = true;
 }
 
-enum oc_kv_lower_miss oc_kv_shared_trip(struct oc_kv_shared *s, const struct oc_error *err) {
+enum oc_kv_miss oc_kv_shared_trip(struct oc_kv_shared *s, const struct oc_error *err) {
     if (err->code != OC_E_CANCELLED) { /* our own cancellation says nothing about the tier */
         oc_kv_root_trip(&s->root, oc_mono_ns());
         note_failure(s, err);
     }
-    return err->code == OC_E_DEADLINE ? OC_KV_LOWER_TIMEOUT : OC_KV_LOWER_IO_ERROR;
+    return err->code == OC_E_DEADLINE ? OC_KV_MISS_TRANSFER_TIMEOUT : OC_KV_MISS_TRANSFER_FAILED;
 }
 
 const char *oc_kv_shared_problem(const struct oc_kv_shared *s) {
@@ -297,28 +297,40 @@ static bool is_shared(void *arg, uint64_t code) {
 
 /* ---- the tier ---- */
 
-static bool has(struct oc_kv_lower *tier, const struct oc_kv_namespace *ns, struct oc_span hash) {
+static enum oc_kv_miss find(struct oc_kv_tier *tier, const struct oc_kv_namespace *ns,
+                            struct oc_span hash) {
     struct oc_kv_shared *s = OC_CONTAINER(tier, struct oc_kv_shared, tier);
 
-    return oc_kv_shared_usable(s) && !ns->dropped &&
-           oc_kv_memo_present(&s->backlog.memo, oc_kv_code(ns, hash)) != NULL;
+    if (!oc_kv_shared_usable(s)) {
+        return OC_KV_MISS_UNREACHABLE;
+    }
+    if (ns->dropped || oc_kv_memo_present(&s->backlog.memo, oc_kv_code(ns, hash)) == NULL) {
+        return OC_KV_MISS_NOT_FOUND;
+    }
+    return OC_KV_NO_MISS;
 }
 
-static void count_miss(struct oc_kv_lower *tier, enum oc_kv_lower_miss miss) {
-    oc_kv_count(OC_CONTAINER(tier, struct oc_kv_shared, tier)->metrics, OC_KV_H_MISSES, miss, 1);
+static void count_miss(struct oc_kv_tier *tier, enum oc_kv_miss miss) {
+    oc_kv_count(OC_CONTAINER(tier, struct oc_kv_shared, tier)->metrics, OC_KV_H_MISSES,
+                oc_kv_storage_label(miss), 1);
 }
 
-static bool durable(struct oc_kv_lower *tier, uint64_t epochs_version) {
+static bool durable(struct oc_kv_tier *tier, uint64_t epochs_version) {
     const struct oc_kv_shared *s = OC_CONTAINER(tier, struct oc_kv_shared, tier);
 
     return oc_kv_root_covers(&s->root, s->store, epochs_version);
 }
 
-static const struct oc_kv_lower_ops ops = {.has = has,
-                                           .locate = oc_kv_shared_locate,
-                                           .read = oc_kv_shared_read,
-                                           .count_miss = count_miss,
-                                           .durable = durable};
+static const struct oc_kv_tier_ops ops = {.source = OC_KV_FROM_SHARED,
+                                          .failure = OC_KV_SHARED_FAILED,
+                                          .find = find,
+                                          .locate = oc_kv_shared_locate,
+                                          .first_keys = OC_KV_FIRST_KEYS,
+                                          .most_keys = OC_KV_LOCATE_KEYS,
+                                          .always_locates = true,
+                                          .read = oc_kv_shared_read,
+                                          .count_miss = count_miss,
+                                          .durable = durable};
 
 /* ---- start and stop ---- */
 

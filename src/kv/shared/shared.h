@@ -7,7 +7,7 @@
 #include "core/shared/backlog.h"
 #include "core/shared/root.h"
 #include "io/loop.h"
-#include "kv/pool/lower.h"
+#include "core/request/tier.h"
 #include "kv/shared/metrics.h"
 #include "ocache.h"
 
@@ -25,7 +25,7 @@ struct oc_kv_shared_config {
 };
 
 struct oc_kv_shared {
-    struct oc_kv_lower tier;
+    struct oc_kv_tier tier;
     struct oc_kv_shared_config cfg;
     struct oc_kv_store *store;
     struct oc_kv_listener used, computed;
@@ -41,7 +41,7 @@ struct oc_kv_shared {
     /* The store's epochs have risen, and must be applied. Set it before the start. */
     void (*on_dropped)(void *arg);
     void *on_dropped_arg;
-    struct oc_kv_lower *ssd; /* has the blocks that left the pool unwritten */
+    struct oc_kv_tier *ssd; /* has the blocks that left the pool unwritten */
 
     /* link.c */
     struct oc_kv_shared_link *link; /* NULL until it has connected */
@@ -75,7 +75,7 @@ struct oc_kv_shared {
     size_t checking_blocks, writing_blocks, write_count;
     uint64_t writing_bytes;
     bool copying;
-    struct oc_kv_lower_waiter load; /* of the next pack from SSD */
+    struct oc_kv_tier_waiter load; /* of the next pack from SSD */
     unsigned load_waits;
     uint8_t *buffers[OC_KV_SPARE_BUFFERS];
     size_t buffer_count;
@@ -99,7 +99,7 @@ void oc_kv_shared_epochs_changed(struct oc_kv_shared *s);
 /* Reads the layout of a namespace, which then exists in the store during `wake`, unless w->miss
  * says why not. True if it waits. */
 bool oc_kv_shared_open_namespace(struct oc_kv_shared *s, const struct oc_kv_digest *name,
-                                 struct oc_kv_lower_waiter *w);
+                                 struct oc_kv_tier_waiter *w);
 
 /* Why queries skip it now, or NULL. */
 const char *oc_kv_shared_problem(const struct oc_kv_shared *s);

@@ -286,7 +286,7 @@ static void start_write(struct oc_kv_shared *s) {
 }
 
 /* The blocks that were read are pinned during this call. */
-static void on_loaded(struct oc_kv_lower_waiter *w) {
+static void on_loaded(struct oc_kv_tier_waiter *w) {
     oc_kv_shared_write(OC_CONTAINER(w, struct oc_kv_shared, load));
 }
 
@@ -301,7 +301,7 @@ static bool load_pack(struct oc_kv_shared *s) {
         return false;
     }
     if (s->load_waits++ == 0) {
-        oc_kv_lower_waiter_init(&s->load, on_loaded);
+        oc_kv_tier_waiter_init(&s->load, on_loaded);
     }
     oc_kv_backlog_peek(&s->backlog, &pack);
     return pack.count > 0 &&

@@ -11,7 +11,7 @@ struct oc_kv_reader {
     struct oc_job job;
     struct oc_kv_path *path;
     struct oc_kv_ring *ring;
-    struct oc_kv_batch *batch;
+    struct oc_kv_ssd_batch *batch;
     uint64_t start_ns;
     /* Ticks of the watchdog since the directory, and since this batch, last made progress. */
     unsigned ticks, own_ticks;
@@ -57,8 +57,8 @@ void oc_kv_ssd_wake(void *ssd);
 void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_ring *ring);
 
 /* ---- read.c ---- */
-bool oc_kv_ssd_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                    uint64_t max_blocks, struct oc_kv_lower_waiter *w);
+bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                    uint64_t max_blocks, struct oc_kv_tier_waiter *w);
 void oc_kv_ssd_on_resume(struct oc_timer *timer);
 void oc_kv_ssd_on_watchdog(struct oc_timer *timer);
 /* Ends the loads that need this directory, and drops the batches that no reader has. */

@@ -18,19 +18,19 @@
 /* A batch should take about this long. */
 #define BATCH_NS (25 * OC_NS_PER_MS)
 
-struct oc_kv_load {
+struct oc_kv_ssd_load {
     struct oc_list link, waiters;
     struct oc_kv_ssd *ssd;
     struct oc_list batches; /* that have not ended */
-    enum oc_kv_lower_miss miss;
+    enum oc_kv_miss miss;
     uint64_t queued; /* a bit for each directory in whose queue it has a batch */
     size_t count;
     struct oc_kv_block *blocks[]; /* referenced and sealed, or NULL */
 };
 
-struct oc_kv_batch {
+struct oc_kv_ssd_batch {
     struct oc_list link, load_link;
-    struct oc_kv_load *load; /* NULL once that has ended */
+    struct oc_kv_ssd_load *load; /* NULL once that has ended */
     struct oc_kv_path *path;
     uint64_t segment_id;
     bool held; /* it is in no queue yet */
@@ -46,7 +46,7 @@ struct oc_kv_batch {
 /* ---- on I/O threads ---- */
 
 static void verify(struct oc_kv_io *io, size_t index) {
-    struct item *item = &OC_CONTAINER(io, struct oc_kv_batch, io)->items[index];
+    struct item *item = &OC_CONTAINER(io, struct oc_kv_ssd_batch, io)->items[index];
     const uint8_t *bytes = io->memory[index].iov_base;
     struct oc_kv_block *b = item->block;
     const uint64_t *offsets = b->ns->slot_offsets;
@@ -65,15 +65,15 @@ static void run_batch(struct oc_job *job) {
 
 /* ---- endings ---- */
 
-static struct oc_kv_batch *batch_of(struct oc_list *load_link) {
-    return OC_CONTAINER(load_link, struct oc_kv_batch, load_link);
+static struct oc_kv_ssd_batch *batch_of(struct oc_list *load_link) {
+    return OC_CONTAINER(load_link, struct oc_kv_ssd_batch, load_link);
 }
 
 static uint64_t bit_of(const struct oc_kv_path *p) {
     return UINT64_C(1) << (p - p->ssd->paths);
 }
 
-static void enqueue(struct oc_kv_batch *batch) {
+static void enqueue(struct oc_kv_ssd_batch *batch) {
     batch->held = false;
     batch->load->queued |= bit_of(batch->path);
     oc_list_push_back(&batch->path->batches, &batch->link);
@@ -81,7 +81,7 @@ static void enqueue(struct oc_kv_batch *batch) {
 
 /* No prefix reaches what was read after a damaged block. If a peer supplies that block, the
  * rest is read again. */
-static void discard_read_ahead(const struct oc_kv_load *load) {
+static void discard_read_ahead(const struct oc_kv_ssd_load *load) {
     bool cut = false;
 
     for (size_t i = 0; i < load->count; i++) {
@@ -96,7 +96,7 @@ static void discard_read_ahead(const struct oc_kv_load *load) {
     }
 }
 
-static void end_load(struct oc_kv_load *load) {
+static void end_load(struct oc_kv_ssd_load *load) {
     struct oc_list *link;
 
     while ((link = oc_list_pop_front(&load->batches)) != NULL) {
@@ -106,8 +106,8 @@ static void end_load(struct oc_kv_load *load) {
         batch_of(link)->load = NULL;
     }
     oc_list_remove(&load->link);
-    oc_kv_lower_wake(&load->waiters, load->miss);
-    if (load->miss == OC_KV_LOWER_CHECKSUM || load->miss == OC_KV_LOWER_IO_ERROR) {
+    oc_kv_tier_wake(&load->waiters, load->miss);
+    if (load->miss == OC_KV_MISS_CHECKSUM || load->miss == OC_KV_MISS_TRANSFER_FAILED) {
         discard_read_ahead(load);
     }
     while (load->count-- > 0) {
@@ -119,7 +119,7 @@ static void end_load(struct oc_kv_load *load) {
 }
 
 /* The entry that an item reads, or NULL if it has been evicted, replaced or dropped since. */
-static struct oc_kv_entry *entry_of(const struct oc_kv_batch *batch, size_t index) {
+static struct oc_kv_entry *entry_of(const struct oc_kv_ssd_batch *batch, size_t index) {
     const struct oc_kv_block *b = batch->items[index].block;
     struct oc_kv_entry *e = oc_kv_entry_find(batch->path->ssd->store, b->ns, oc_kv_block_hash(b));
 
@@ -131,22 +131,22 @@ static struct oc_kv_entry *entry_of(const struct oc_kv_batch *batch, size_t inde
 }
 
 /* Forgets a copy that could not be read, and returns why. */
-static enum oc_kv_lower_miss reject(const struct oc_kv_batch *batch, size_t index,
-                                    struct oc_kv_entry *e) {
+static enum oc_kv_miss reject(const struct oc_kv_ssd_batch *batch, size_t index,
+                              struct oc_kv_entry *e) {
     int errnum = batch->io.errors[index];
 
     if (e == NULL) {
-        return OC_KV_LOWER_NOT_FOUND;
+        return OC_KV_MISS_NOT_FOUND;
     }
     oc_kv_entry_remove(batch->path->ssd->store, e);
     oc_log_limited(OC_LOG_WARN, "cannot read a block from the SSD cache",
                    OC_F_STR("path", batch->path->files.path),
                    OC_F_U64("segment", batch->segment_id),
                    OC_F_STR("reason", errnum != 0 ? strerror(errnum) : "wrong checksum"));
-    return errnum != 0 ? OC_KV_LOWER_IO_ERROR : OC_KV_LOWER_CHECKSUM;
+    return errnum != 0 ? OC_KV_MISS_TRANSFER_FAILED : OC_KV_MISS_CHECKSUM;
 }
 
-static enum oc_kv_lower_miss end_item(struct oc_kv_batch *batch, size_t index, bool was_read) {
+static enum oc_kv_miss end_item(struct oc_kv_ssd_batch *batch, size_t index, bool was_read) {
     struct oc_kv_ssd *ssd = batch->path->ssd;
     const struct item *item = &batch->items[index];
     struct oc_kv_entry *e = entry_of(batch, index);
@@ -157,12 +157,12 @@ static enum oc_kv_lower_miss end_item(struct oc_kv_batch *batch, size_t index, b
     }
     if (!item->verified) {
         oc_kv_block_unref(ssd->store, b);
-        return was_read ? reject(batch, index, e) : OC_KV_LOWER_TIMEOUT;
+        return was_read ? reject(batch, index, e) : OC_KV_MISS_TRANSFER_TIMEOUT;
     }
     b->from_ssd = true;
     if ((b = oc_kv_block_seal(ssd->store, b)) == NULL) {
         (void)reject(batch, index, e); /* out of memory: keep queries from retrying */
-        return OC_KV_LOWER_NOT_FOUND;
+        return OC_KV_MISS_NOT_FOUND;
     }
     oc_kv_count(ssd->metrics, OC_KV_S_READ_BYTES, 0, (int64_t)b->ns->block_bytes);
     if (batch->load != NULL) {
@@ -170,20 +170,20 @@ static enum oc_kv_lower_miss end_item(struct oc_kv_batch *batch, size_t index, b
     } else {
         oc_kv_block_unref(ssd->store, b);
     }
-    return OC_KV_LOWER_NO_MISS;
+    return OC_KV_NO_MISS;
 }
 
-static void end_batch(struct oc_kv_batch *batch, bool was_read) {
+static void end_batch(struct oc_kv_ssd_batch *batch, bool was_read) {
     struct oc_kv_ssd *ssd = batch->path->ssd;
-    struct oc_kv_load *load = batch->load;
+    struct oc_kv_ssd_load *load = batch->load;
 
     for (size_t i = batch->io.count; i-- > 0;) {
-        enum oc_kv_lower_miss miss = end_item(batch, i, was_read);
+        enum oc_kv_miss miss = end_item(batch, i, was_read);
 
-        if (miss != OC_KV_LOWER_NO_MISS) {
-            oc_kv_count(ssd->metrics, OC_KV_S_READ_FAILURES, miss, 1);
+        if (miss != OC_KV_NO_MISS) {
+            oc_kv_count(ssd->metrics, OC_KV_S_READ_FAILURES, oc_kv_storage_label(miss), 1);
         }
-        if (miss != OC_KV_LOWER_NO_MISS && load != NULL) {
+        if (miss != OC_KV_NO_MISS && load != NULL) {
             load->miss = miss;
         }
     }
@@ -195,7 +195,7 @@ static void end_batch(struct oc_kv_batch *batch, bool was_read) {
     if (load != NULL && oc_list_empty(&load->batches)) {
         end_load(load);
     } else if (was_first) {
-        oc_kv_lower_wake(&load->waiters, load->miss);
+        oc_kv_tier_wake(&load->waiters, load->miss);
     }
 }
 
@@ -204,10 +204,10 @@ static void end_batch(struct oc_kv_batch *batch, bool was_read) {
 static void on_batch_read(struct oc_job *job);
 
 /* The next batch of its load goes to the end of the queue. */
-static struct oc_kv_batch *dequeue(struct oc_kv_path *p) {
-    struct oc_kv_batch *batch =
-        OC_CONTAINER(oc_list_pop_front(&p->batches), struct oc_kv_batch, link);
-    struct oc_kv_load *load = batch->load;
+static struct oc_kv_ssd_batch *dequeue(struct oc_kv_path *p) {
+    struct oc_kv_ssd_batch *batch =
+        OC_CONTAINER(oc_list_pop_front(&p->batches), struct oc_kv_ssd_batch, link);
+    struct oc_kv_ssd_load *load = batch->load;
 
     if (load != NULL) {
         load->queued &= ~bit_of(p);
@@ -261,7 +261,7 @@ static void adapt_batches(struct oc_kv_path *p, const struct oc_kv_io *io, uint6
 
 static void on_batch_read(struct oc_job *job) {
     struct oc_kv_reader *r = OC_CONTAINER(job, struct oc_kv_reader, job);
-    struct oc_kv_batch *batch = OC_TAKE(r->batch);
+    struct oc_kv_ssd_batch *batch = OC_TAKE(r->batch);
     struct oc_kv_path *p = r->path;
     uint64_t took_ns = oc_mono_ns() - r->start_ns;
 
@@ -277,9 +277,9 @@ static void on_batch_read(struct oc_job *job) {
     }
 }
 
-static void time_out(struct oc_kv_batch *batch) {
+static void time_out(struct oc_kv_ssd_batch *batch) {
     if (batch != NULL && batch->load != NULL) {
-        batch->load->miss = OC_KV_LOWER_TIMEOUT;
+        batch->load->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
         end_load(OC_TAKE(batch->load));
     }
 }
@@ -291,7 +291,7 @@ void oc_kv_path_give_up(struct oc_kv_path *p) {
         time_out(p->readers[i].batch);
     }
     while ((link = oc_list_pop_front(&p->batches)) != NULL) {
-        struct oc_kv_batch *batch = OC_CONTAINER(link, struct oc_kv_batch, link);
+        struct oc_kv_ssd_batch *batch = OC_CONTAINER(link, struct oc_kv_ssd_batch, link);
 
         time_out(batch);
         end_batch(batch, false);
@@ -367,22 +367,22 @@ static struct run measure(const struct oc_kv_namespace *ns, struct oc_kv_keys ke
     return run;
 }
 
-static bool batch_takes(const struct oc_kv_batch *batch, const struct oc_kv_entry *e) {
+static bool batch_takes(const struct oc_kv_ssd_batch *batch, const struct oc_kv_entry *e) {
     return e->segment->volume == &batch->path->volume && e->segment->id == batch->segment_id &&
            batch->io.count < OC_KV_BATCH_BLOCKS &&
            (batch->io.count + 1) * batch->io.memory[0].iov_len <= batch->path->read_batch_bytes;
 }
 
 /* False if there is no room in the pool now, or no memory. */
-static bool add_read(struct oc_kv_load *load, struct oc_kv_effort *effort, size_t place,
+static bool add_read(struct oc_kv_ssd_load *load, struct oc_kv_effort *effort, size_t place,
                      struct oc_kv_entry *e) {
     struct oc_kv_path *p = OC_CONTAINER(e->segment->volume, struct oc_kv_path, volume);
     struct oc_kv_block *b =
         oc_kv_block_alloc(e->ns->store, e->ns, oc_kv_entry_hash(e), OC_KV_CLAIM_ANY, effort);
-    struct oc_kv_batch *batch =
+    struct oc_kv_ssd_batch *batch =
         oc_list_empty(&load->batches)
             ? NULL
-            : OC_CONTAINER(load->batches.prev, struct oc_kv_batch, load_link);
+            : OC_CONTAINER(load->batches.prev, struct oc_kv_ssd_batch, load_link);
 
     if (b == NULL) {
         return false;
@@ -395,11 +395,11 @@ static bool add_read(struct oc_kv_load *load, struct oc_kv_effort *effort, size_
             oc_kv_block_unref(load->ssd->store, b);
             return false;
         }
-        *batch = (struct oc_kv_batch){.load = load,
-                                      .path = p,
-                                      .segment_id = e->segment->id,
-                                      .held = true,
-                                      .io = {.arrived = verify}};
+        *batch = (struct oc_kv_ssd_batch){.load = load,
+                                          .path = p,
+                                          .segment_id = e->segment->id,
+                                          .held = true,
+                                          .io = {.arrived = verify}};
         oc_list_push_back(&load->batches, &batch->load_link);
         if ((load->queued & bit_of(p)) == 0) {
             enqueue(batch);
@@ -416,14 +416,14 @@ static bool add_read(struct oc_kv_load *load, struct oc_kv_effort *effort, size_
 }
 
 /* NULL if not one block found room. */
-static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_namespace *ns,
-                                     struct oc_kv_keys keys, struct oc_kv_effort *effort) {
-    struct oc_kv_load *load = calloc(1, sizeof *load + keys.count * sizeof(void *));
+static struct oc_kv_ssd_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_namespace *ns,
+                                         struct oc_kv_keys keys, struct oc_kv_effort *effort) {
+    struct oc_kv_ssd_load *load = calloc(1, sizeof *load + keys.count * sizeof(void *));
 
     if (load == NULL) {
         return NULL;
     }
-    *load = (struct oc_kv_load){.ssd = ssd, .miss = OC_KV_LOWER_NO_MISS, .count = keys.count};
+    *load = (struct oc_kv_ssd_load){.ssd = ssd, .miss = OC_KV_NO_MISS, .count = keys.count};
     oc_list_init(&load->waiters);
     oc_list_init(&load->batches);
     oc_list_push_back(&ssd->loads, &load->link);
@@ -447,19 +447,20 @@ static struct oc_kv_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_n
         end_load(load);
         return NULL;
     }
-    dispatch(OC_CONTAINER(load->batches.prev, struct oc_kv_batch, load_link)->path);
+    dispatch(OC_CONTAINER(load->batches.prev, struct oc_kv_ssd_batch, load_link)->path);
     return load;
 }
 
 /* The load that reads this entry, or NULL if that load has timed out. */
-static struct oc_kv_load *find_load(const struct oc_kv_ssd *ssd, const struct oc_kv_entry *e) {
+static struct oc_kv_ssd_load *find_load(const struct oc_kv_ssd *ssd, const struct oc_kv_entry *e) {
     uint64_t offset = (uint64_t)e->page * OC_KV_PAGE_BYTES;
 
     oc_list_each (it, &ssd->loads) {
-        struct oc_kv_load *load = OC_CONTAINER(it, struct oc_kv_load, link);
+        struct oc_kv_ssd_load *load = OC_CONTAINER(it, struct oc_kv_ssd_load, link);
 
         oc_list_each (link, &load->batches) {
-            const struct oc_kv_batch *batch = OC_CONTAINER(link, struct oc_kv_batch, load_link);
+            const struct oc_kv_ssd_batch *batch =
+                OC_CONTAINER(link, struct oc_kv_ssd_batch, load_link);
             bool same =
                 e->segment->volume == &batch->path->volume && e->segment->id == batch->segment_id;
 
@@ -474,16 +475,16 @@ static struct oc_kv_load *find_load(const struct oc_kv_ssd *ssd, const struct oc
 }
 
 void oc_kv_ssd_on_resume(struct oc_timer *timer) {
-    oc_kv_lower_wake(&OC_CONTAINER(timer, struct oc_kv_ssd, resume)->paused, OC_KV_LOWER_NO_MISS);
+    oc_kv_tier_wake(&OC_CONTAINER(timer, struct oc_kv_ssd, resume)->paused, OC_KV_NO_MISS);
 }
 
-bool oc_kv_ssd_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
-                    uint64_t max_blocks, struct oc_kv_lower_waiter *w) {
+bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                    uint64_t max_blocks, struct oc_kv_tier_waiter *w) {
     struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
     struct oc_kv_keys asked =
         oc_kv_keys_take(&keys, max_blocks < LOAD_BLOCKS ? max_blocks : LOAD_BLOCKS);
     const struct run run = measure(ns, asked);
-    struct oc_kv_load *load = NULL;
+    struct oc_kv_ssd_load *load = NULL;
 
     if (run.reads > 0) {
         load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count),
@@ -495,14 +496,14 @@ bool oc_kv_ssd_read(struct oc_kv_lower *tier, struct oc_kv_namespace *ns, struct
         }
         /* When the other loads have the pool, wait for one of them. */
         if (load == NULL && !oc_list_empty(&ssd->loads)) {
-            load = OC_CONTAINER(ssd->loads.next, struct oc_kv_load, link);
+            load = OC_CONTAINER(ssd->loads.next, struct oc_kv_ssd_load, link);
         }
-        w->miss = OC_KV_LOWER_POOL_FULL;
+        w->miss = OC_KV_MISS_POOL_FULL;
     } else if (run.obstacle != NULL) {
         load = run.obstacle->segment->volume->stalled ? NULL : find_load(ssd, run.obstacle);
-        w->miss = OC_KV_LOWER_TIMEOUT;
-    } else if (w->miss != OC_KV_LOWER_CHECKSUM && w->miss != OC_KV_LOWER_IO_ERROR) {
-        w->miss = OC_KV_LOWER_NOT_FOUND;
+        w->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
+    } else if (w->miss != OC_KV_MISS_CHECKSUM && w->miss != OC_KV_MISS_TRANSFER_FAILED) {
+        w->miss = OC_KV_MISS_NOT_FOUND;
     }
     if (load != NULL) {
         oc_list_push_back(&load->waiters, &w->link);

@@ -209,15 +209,23 @@ static void on_work(struct oc_timer *timer) {
 
 /* ---- the tier ---- */
 
-static bool has(struct oc_kv_lower *tier, const struct oc_kv_namespace *ns, struct oc_span hash) {
-    return oc_kv_store_has(OC_CONTAINER(tier, struct oc_kv_ssd, tier)->store, ns, hash);
+static enum oc_kv_miss find(struct oc_kv_tier *tier, const struct oc_kv_namespace *ns,
+                            struct oc_span hash) {
+    const struct oc_kv_store *store = OC_CONTAINER(tier, struct oc_kv_ssd, tier)->store;
+    const struct oc_kv_entry *e = oc_kv_entry_find(store, ns, hash);
+
+    if (e == NULL || store->ssd.withheld) {
+        return OC_KV_MISS_NOT_FOUND;
+    }
+    return e->segment->volume->stalled ? OC_KV_MISS_TRANSFER_TIMEOUT : OC_KV_NO_MISS;
 }
 
-static void count_miss(struct oc_kv_lower *tier, enum oc_kv_lower_miss miss) {
-    oc_kv_count(OC_CONTAINER(tier, struct oc_kv_ssd, tier)->metrics, OC_KV_S_MISSES, miss, 1);
+static void count_miss(struct oc_kv_tier *tier, enum oc_kv_miss miss) {
+    oc_kv_count(OC_CONTAINER(tier, struct oc_kv_ssd, tier)->metrics, OC_KV_S_MISSES,
+                oc_kv_storage_label(miss), 1);
 }
 
-static bool durable(struct oc_kv_lower *tier, uint64_t epochs_version) {
+static bool durable(struct oc_kv_tier *tier, uint64_t epochs_version) {
     const struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
 
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
@@ -228,8 +236,12 @@ static bool durable(struct oc_kv_lower *tier, uint64_t epochs_version) {
     return true;
 }
 
-static const struct oc_kv_lower_ops ops = {
-    .has = has, .read = oc_kv_ssd_read, .count_miss = count_miss, .durable = durable};
+static const struct oc_kv_tier_ops ops = {.source = OC_KV_FROM_SSD,
+                                          .failure = OC_KV_SSD_FAILED,
+                                          .find = find,
+                                          .read = oc_kv_ssd_read,
+                                          .count_miss = count_miss,
+                                          .durable = durable};
 
 /* ---- start and stop ---- */
 

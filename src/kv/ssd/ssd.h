@@ -4,7 +4,7 @@
 #define OC_KV_SSD_SSD_H
 
 #include "io/loop.h"
-#include "kv/pool/lower.h"
+#include "core/request/tier.h"
 #include "kv/ssd/metrics.h"
 
 #define OC_KV_SSD_PATHS_MAX 64u
@@ -25,7 +25,7 @@ struct oc_kv_ssd_config {
 };
 
 struct oc_kv_ssd {
-    struct oc_kv_lower tier;
+    struct oc_kv_tier tier;
     struct oc_kv_ssd_config cfg;
     struct oc_kv_store *store;
     uint8_t *pool;

@@ -5,12 +5,14 @@
 #define OC_KV_TRANSFER_FETCH_H
 
 #include "core/catalog/choice.h"
+#include "core/request/tier.h"
 #include "core/ticket/book.h"
 #include "kv/transfer/peers.h"
 
 struct oc_kv_fetch;
 
 struct oc_kv_fetcher {
+    struct oc_kv_tier tier;
     const struct oc_kv_transfer *transfer;
     struct oc_book book;
     struct oc_kv_peers peers;
@@ -20,9 +22,9 @@ struct oc_kv_fetcher {
     size_t queued_count;
     struct oc_map arriving; /* the blocks of the fetches that can be joined */
     struct oc_timer tick, dequeue;
-    struct oc_list rounds;         /* of discovery, that wait for their turn; see round.h */
-    size_t round_keys;             /* of those that have it */
-    uint64_t turns, answered_turn; /* given so far; of the round that had the last answer */
+    struct oc_list discoveries;    /* that wait for their turn; see discovery.h */
+    size_t discovery_keys;         /* of those that have it */
+    uint64_t turns, answered_turn; /* given so far; of the discovery that had the last answer */
     uint64_t answers;
     uint64_t series; /* the last that a query was given */
     unsigned overdue;

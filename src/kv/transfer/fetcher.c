@@ -398,7 +398,7 @@ void oc_kv_fetcher_init(struct oc_kv_fetcher *fetcher, const struct oc_kv_transf
     oc_list_init(&fetcher->queued);
     oc_list_init(&fetcher->fetches);
     oc_list_init(&fetcher->closing);
-    oc_list_init(&fetcher->rounds);
+    oc_list_init(&fetcher->discoveries);
     oc_timer_init(&fetcher->tick, transfer->loop, on_tick);
     oc_timer_init(&fetcher->dequeue, transfer->loop, on_dequeue);
 }

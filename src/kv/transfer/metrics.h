@@ -3,28 +3,8 @@
 #define OC_KV_TRANSFER_METRICS_H
 
 #include "base/metrics.h"
+#include "core/request/miss.h"
 #include "core/ticket/ticket.h"
-
-/* Why a block was not fetched from a peer. */
-#define OC_KV_MISSES(X)                                                                            \
-    X(NOT_FOUND, "not_found")                                                                      \
-    X(NOT_REGISTERED, "not_registered")                                                            \
-    X(DISCOVERY_TIMEOUT, "discovery_timeout")                                                      \
-    X(DISCOVERY_FAILED, "discovery_failed")                                                        \
-    X(WINDOW_TIMEOUT, "window_timeout")                                                            \
-    X(AUTHORIZATION_TIMEOUT, "authorization_timeout")                                              \
-    X(TRANSFER_TIMEOUT, "transfer_timeout")                                                        \
-    X(UNREACHABLE, "unreachable")                                                                  \
-    X(STALE, "stale")                                                                              \
-    X(SOURCE_BUDGET, "source_budget")                                                              \
-    X(TICKET_BUDGET, "ticket_budget")                                                              \
-    X(POOL_FULL, "pool_full")                                                                      \
-    X(TRANSFER_FAILED, "transfer_failed")                                                          \
-    X(CHECKSUM, "checksum")                                                                        \
-    X(BAD_REPLY, "bad_reply")
-
-#define OC_KV_MISS_ID(id, name) OC_KV_MISS_##id,
-enum oc_kv_miss { OC_KV_MISSES(OC_KV_MISS_ID) OC_KV_NO_MISS };
 
 enum oc_kv_stage { OC_KV_DISCOVERY, OC_KV_WINDOW, OC_KV_AUTHORIZATION, OC_KV_READ, OC_KV_RELEASE };
 enum oc_kv_fetch_status {

@@ -22,10 +22,6 @@ static struct oc_kv_part *part_at(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_part, link);
 }
 
-static struct oc_span first_hash(struct oc_kv_keys keys) {
-    return oc_kv_keys_next(&keys);
-}
-
 static bool is_local(const struct walk *w, struct oc_span hash) {
     return oc_kv_store_has(w->parts->fetcher->transfer->store, w->ns, hash);
 }
@@ -205,7 +201,7 @@ static void make_plan(const struct walk *w, struct oc_kv_plan *plan) {
     if (!referred) {
         unsigned suspects = 0;
 
-        usable = oc_kv_usable_candidates(p->fetcher, w->ns, first_hash(w->keys), found, &any);
+        usable = oc_kv_usable_candidates(p->fetcher, w->ns, oc_kv_keys_first(w->keys), found, &any);
         p->miss = w->first && any && usable == 0 ? OC_KV_MISS_UNREACHABLE : p->miss;
         for (size_t i = 0; i < usable; i++) {
             suspects |= (unsigned)oc_kv_fetcher_suspects(p->fetcher, &found[i].owner) << i;
@@ -239,7 +235,8 @@ static struct oc_kv_part *add_part(const struct walk *w) {
     struct oc_kv_parts *p = w->parts;
     struct oc_kv_plan plan = {0};
     size_t index;
-    struct oc_kv_fetch *fetch = oc_kv_fetch_find(p->fetcher, w->ns, first_hash(w->keys), &index);
+    struct oc_kv_fetch *fetch =
+        oc_kv_fetch_find(p->fetcher, w->ns, oc_kv_keys_first(w->keys), &index);
 
     if (fetch != NULL) {
         return join(w, fetch, index);
@@ -300,7 +297,7 @@ struct oc_kv_part *oc_kv_parts_plan(struct oc_kv_parts *p, struct oc_kv_namespac
         } else if (!w.first && (p->narrow || p->count >= PARTS_MAX || skips == SKIPS_MAX ||
                                 p->choice.mode != OC_KV_CHOICE_OWNERS || p->choice.failures > 0)) {
             break;
-        } else if (!w.first && is_local(&w, first_hash(w.keys))) {
+        } else if (!w.first && is_local(&w, oc_kv_keys_first(w.keys))) {
             (void)oc_kv_keys_next(&w.keys);
             skips++;
             continue;

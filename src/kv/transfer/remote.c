@@ -1,7 +1,6 @@
 /* Discovery and waiting for one query. */
 #include "kv/transfer/remote.h"
 
-#define LOCATE_KEYS 1024u
 /* After a connection attempt has run out of time, the channel refuses calls for up to this long. */
 #define RECONNECT_MS 150u
 
@@ -13,9 +12,10 @@ static uint64_t now_ns(const struct oc_kv_remote *r) {
     return oc_loop_now(transfer_of(r)->loop).mono_ns;
 }
 
-static bool count_miss(struct oc_kv_remote *r) {
-    r->miss = r->miss == OC_KV_NO_MISS ? OC_KV_MISS_NOT_FOUND : r->miss;
-    oc_kv_count(transfer_of(r)->metrics, OC_KV_T_MISSES, r->miss, 1);
+static bool give_up(struct oc_kv_remote *r) {
+    if (r->miss == OC_KV_NO_MISS) {
+        r->miss = OC_KV_MISS_NOT_FOUND;
+    }
     return false;
 }
 
@@ -31,15 +31,12 @@ static bool is_admitted(struct oc_kv_remote *r) {
 
 static void stop_waiting(struct oc_kv_remote *r) {
     oc_timer_stop(&r->timer);
-    if (r->locate != NULL) {
-        r->located_ns = now_ns(r);
-        oc_kv_locate_cancel(OC_TAKE(r->locate));
-    }
+    oc_kv_discovery_stop(&r->discovery);
     r->awaited = NULL;
 }
 
 void oc_kv_remote_done(struct oc_kv_remote *r) {
-    if (r->locate != NULL) {
+    if (oc_kv_discovery_running(&r->discovery)) {
         r->miss = OC_KV_MISS_DISCOVERY_TIMEOUT;
     } else if (r->awaited != NULL && r->awaited->waiter.fetch != NULL) {
         r->miss = oc_kv_fetch_timeout(r->awaited->waiter.fetch);
@@ -78,12 +75,7 @@ static bool is_overtaken(const struct oc_kv_remote *r) {
 static void on_tick(struct oc_timer *timer) {
     struct oc_kv_remote *r = OC_CONTAINER(timer, struct oc_kv_remote, timer);
 
-    if (r->locate != NULL) {
-        if (oc_kv_search_tick(&r->search, r->fetcher, oc_kv_search_heard(r->fetcher, r->locate))) {
-            return;
-        }
-        r->miss = OC_KV_MISS_DISCOVERY_TIMEOUT; /* what other hosts have answered is still used */
-    } else if (r->awaited != NULL && now_ns(r) > r->deadline_ns) {
+    if (r->awaited != NULL && now_ns(r) > r->deadline_ns) {
         oc_kv_remote_done(r);
     } else if (r->awaited != NULL) {
         if (is_overtaken(r)) {
@@ -169,100 +161,43 @@ static void on_part(struct oc_kv_fetch_waiter *w) {
 
 /* ---- discovery ---- */
 
-static void note_discovery(struct oc_kv_remote *r, int code) {
-    if (code != 0) {
-        r->miss =
-            code == OC_E_DEADLINE ? OC_KV_MISS_DISCOVERY_TIMEOUT : OC_KV_MISS_DISCOVERY_FAILED;
+static void note_discovery(struct oc_kv_remote *r) {
+    r->located_ns = now_ns(r);
+    if (r->discovery.miss != OC_KV_NO_MISS) {
+        r->miss = r->discovery.miss;
     }
 }
 
-static void on_located(void *arg, int code) {
-    struct oc_kv_remote *r = arg;
+static void on_located(struct oc_kv_discovery *d) {
+    struct oc_kv_remote *r = OC_CONTAINER(d, struct oc_kv_remote, discovery);
 
-    if (code == OC_AGAIN) {
-        r->search.idle_ticks = 0;
-        return;
-    }
-    r->locate = NULL;
-    r->locates_again = oc_kv_search_repeats(&r->search, r->fetcher, code);
-    note_discovery(r, r->locates_again ? 0 : code);
-    oc_kv_observe(transfer_of(r)->metrics, OC_KV_T_STAGE_TIME, OC_KV_DISCOVERY,
-                  now_ns(r) - r->locating_ns);
-    r->located_ns = now_ns(r);
-    stop_waiting(r);
+    oc_kv_discovery_observe(d);
+    note_discovery(r);
     r->wake(r);
 }
 
 /* Whether a first key without candidates has none. A locate always asks for its own first key, but
  * for the others it may have relied on cached candidates that have expired since. */
 static bool is_located(const struct oc_kv_remote *r, struct oc_kv_keys keys) {
-    uint64_t since_ns = keys.count == r->located ? r->located_ns : r->locating_ns;
+    uint64_t since_ns = keys.count == r->located ? r->located_ns : r->discovery.start_ns;
 
-    return now_ns(r) > r->deadline_ns ||
-           (keys.count <= r->located && keys.count > r->unlocated &&
-            now_ns(r) - since_ns < OC_KV_LOCATED_NS && !r->locates_again);
+    return now_ns(r) > r->deadline_ns || (keys.count <= r->located && keys.count > r->unlocated &&
+                                          now_ns(r) - since_ns < OC_KV_LOCATED_NS);
 }
 
 /* True if it waits. */
 static bool locate(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
                    struct oc_kv_keys keys) {
-    struct oc_kv_keys batch = oc_kv_keys_take(&keys, LOCATE_KEYS);
-    int code = (r->outdated ? oc_kv_catalog_refresh : oc_kv_catalog_locate)(
-        transfer_of(r)->catalog, &ns->digest, batch, on_located, r, &r->locate);
-
-    if (!r->locates_again) {
-        r->search = (struct oc_kv_search){0};
-    }
-    r->locates_again = r->outdated = false;
-    r->located = batch.count + keys.count;
+    r->located = keys.count;
+    r->question = (struct oc_kv_question){.ns = &ns->digest,
+                                          .keys = oc_kv_keys_take(&keys, OC_KV_DISCOVERY_KEYS),
+                                          .refresh = r->outdated};
     r->unlocated = keys.count;
-    r->locating_ns = r->located_ns = now_ns(r);
-    if (code == OC_AGAIN) {
-        return begin_wait(r, NULL);
+    r->outdated = false;
+    if (oc_kv_discovery_start(&r->discovery, &r->question, 1)) {
+        return true;
     }
-    note_discovery(r, code);
-    return false;
-}
-
-static bool has_holder(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
-                       struct oc_span hash) {
-    bool any;
-
-    r->holder_count = oc_kv_usable_candidates(r->fetcher, ns, hash, r->holders, &any);
-    if (any && r->holder_count == 0 && r->miss == OC_KV_NO_MISS) {
-        r->miss = OC_KV_MISS_UNREACHABLE;
-    }
-    return r->holder_count > 0;
-}
-
-static bool is_local(const struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
-                     struct oc_span hash) {
-    return oc_kv_store_has(transfer_of(r)->store, ns, hash);
-}
-
-bool oc_kv_remote_lookup(struct oc_kv_remote *r, const struct oc_kv_namespace *ns,
-                         struct oc_kv_keys keys, size_t *ret_count) {
-    *ret_count = 0;
-    if (!is_admitted(r)) {
-        return count_miss(r);
-    }
-    if (keys.count > r->unconfirmed) { /* their candidates may have expired during the wait */
-        *ret_count = oc_kv_keys_take(&keys, keys.count - r->unconfirmed).count;
-    }
-    while (keys.count > 0) {
-        struct oc_kv_keys rest = keys;
-        struct oc_span hash = oc_kv_keys_next(&rest);
-
-        if (is_local(r, ns, hash) || has_holder(r, ns, hash)) {
-            keys = rest;
-            r->unconfirmed = keys.count;
-            ++*ret_count;
-        } else if (is_located(r, keys)) {
-            return count_miss(r);
-        } else if (locate(r, ns, keys)) {
-            return true;
-        }
-    }
+    note_discovery(r);
     return false;
 }
 
@@ -274,10 +209,10 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
 
     if (now_ns(r) > r->deadline_ns) {
         r->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
-        return count_miss(r);
+        return give_up(r);
     }
     if (oc_kv_choice_exhausted(&r->parts.choice) || !is_admitted(r)) {
-        return count_miss(r);
+        return give_up(r);
     }
     if (r->outdated && locate(r, ns, keys)) {
         return true;
@@ -287,7 +222,7 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
 
         r->miss = r->parts.miss == OC_KV_NO_MISS || earlier_cause ? r->miss : r->parts.miss;
         if (is_located(r, keys)) {
-            return count_miss(r);
+            return give_up(r);
         }
         if (locate(r, ns, keys)) {
             return true;
@@ -298,7 +233,7 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
         r->holder_count = oc_kv_catalog_candidates(transfer_of(r)->catalog, &ns->digest,
                                                    oc_kv_keys_next(&keys), r->holders);
     }
-    return begin_wait(r, first) || count_miss(r);
+    return begin_wait(r, first) || give_up(r);
 }
 
 void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,
@@ -307,9 +242,9 @@ void oc_kv_remote_init(struct oc_kv_remote *r, struct oc_kv_fetcher *fetcher,
                                .wake = wake,
                                .miss = OC_KV_NO_MISS,
                                .unlocated = SIZE_MAX,
-                               .unconfirmed = SIZE_MAX,
                                .deadline_ns = oc_loop_now(fetcher->transfer->loop).mono_ns +
                                               fetcher->transfer->timeout_ns};
+    oc_kv_discovery_init(&r->discovery, fetcher, on_located);
     oc_kv_parts_init(&r->parts, fetcher, on_part);
     oc_timer_init(&r->timer, fetcher->transfer->loop, on_tick);
 }

@@ -575,8 +575,14 @@ static void on_open_window(struct oc_call *call, struct oc_span message) {
     oc_kv_serve(call, message, &orbitkv__v1__open_transfer_window_request__descriptor, open_window);
 }
 
-static void on_authorize(struct oc_call *call, struct oc_span message) {
+void oc_kv_source_authorize(struct oc_call *call, struct oc_span message) {
     oc_kv_serve(call, message, &orbitkv__v1__authorize_transfer_request__descriptor, authorize);
+}
+
+static void on_authorize(struct oc_call *call, struct oc_span message) {
+    const struct oc_kv_services *services = oc_rpc_worker_user(oc_call_worker(call));
+
+    services->source->on_authorize(call, message);
 }
 
 static void on_close(struct oc_call *call, struct oc_span message) {
@@ -597,7 +603,7 @@ const struct oc_method oc_kv_source_methods[OC_KV_SOURCE_METHODS] = {
 
 void oc_kv_source_init(struct oc_kv_source *s, const struct oc_kv_transfer *transfer,
                        uint64_t budget_bytes) {
-    *s = (struct oc_kv_source){.transfer = transfer};
+    *s = (struct oc_kv_source){.transfer = transfer, .on_authorize = oc_kv_source_authorize};
     oc_windows_init(&s->windows, budget_bytes, oc_random_seed());
     s->windows.orphan_ns = transfer->limits.retry_ms * OC_NS_PER_MS * 4 / 3;
     oc_grant_queue_init(&s->queue);

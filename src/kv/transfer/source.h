@@ -15,6 +15,9 @@ struct oc_kv_source {
     struct oc_timer dispatch;
     uint64_t releases;
     uint64_t progress; /* changes while any grant is being read */
+    /* Gets each request for a grant. The owner may replace it with one that first brings blocks
+     * into the pool. */
+    void (*on_authorize)(struct oc_call *call, struct oc_span message);
 };
 
 /* The user data of an authorization that has not been answered yet. */
@@ -29,6 +32,8 @@ void oc_kv_source_done(struct oc_kv_source *s);
 /* Releases the window's shared-memory holds: its link has ended. */
 void oc_kv_source_unlinked(struct oc_kv_source *s, const struct oc_kv_uuid *window);
 
+/* Answers a request for a grant from the blocks that are in the pool. */
+void oc_kv_source_authorize(struct oc_call *call, struct oc_span message);
 /* How long a request may be kept waiting. */
 uint64_t oc_kv_source_wait_ms(const struct oc_kv_source *s,
                               const Orbitkv__V1__AuthorizeTransferRequest *rq);

@@ -164,7 +164,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         oc_log_set_fd(-1);
         OC_CHECK(oc_loop_new(&engines.loop, NULL) == 0);
         OC_CHECK(oc_kv_manager_metrics_new(&cache, &cache.metrics) == 0);
-        oc_kv_cache_start(&cache, engines.loop, (struct oc_kv_queue_config){0});
         OC_CHECK(oc_kv_events_open(&events,
                                    &(struct oc_kv_events_config){.topic = "all", .medium = "CPU"},
                                    NULL) == 0);
@@ -174,6 +173,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         oc_list_init(&engines.releasing);
     }
     OC_CHECK(oc_kv_store_init(&cache.store, POOL_BYTES, 1) == 0);
+    oc_kv_cache_start(&cache, engines.loop, (struct oc_kv_queue_config){0});
     oc_kv_hints_start(&cache.hints, &cache.store, engines.loop, POOL_BYTES / 2);
     oc_kv_events_start(&events, engines.loop, &cache.store);
     OC_CHECK(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, sockets) == 0);
@@ -193,6 +193,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
              engines.request_bytes.used[0] == 0 && engines.mappings.count.used[0] == 0);
     OC_CHECK(cache.query_budget.used == 0 && cache.store.stats.referenced_bytes == 0);
     oc_kv_events_stop(&events);
+    OC_CHECK(oc_kv_store_check(&cache.store) == NULL);
+    oc_kv_cache_stop(&cache);
     oc_kv_store_done(&cache.store);
     oc_shm_done(&e.channel);
     oc_shm_done(&e.memory);

@@ -80,7 +80,7 @@ static void receive(struct side *s, const Orbitkv__V1__OfferRequest *rq) {
         for (size_t i = 0; i < o->count; i++) {
             o->blocks[i].promised = true;
         }
-        oc_kv_pooling_yield(o);
+        oc_kv_pooling_yield(&s->pooling, o);
     } else if (rq->kind == OC_KV_OFFER(MOVE)) {
         oc_kv_pooling_take_back(o);
         for (size_t i = 0; i < o->count; i++) {

@@ -193,6 +193,14 @@ void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
     c->code = 0;
     c->len = protobuf_c_message_pack(reply, c->bytes);
 }
+struct oc_rpc_worker *oc_call_worker(const struct oc_call *call) {
+    (void)call; /* there is one */
+    return NULL;
+}
+void *oc_rpc_worker_user(const struct oc_rpc_worker *worker) {
+    (void)worker;
+    return &w.services;
+}
 void oc_kv_serve(struct oc_call *call, struct oc_span message,
                  const ProtobufCMessageDescriptor *request_type,
                  void (*handle)(struct oc_call *call, const struct oc_kv_services *services,

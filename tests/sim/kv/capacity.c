@@ -53,7 +53,7 @@ static void look_up(size_t reader, uint64_t number) {
     struct chain chain;
 
     w->done = on_found;
-    oc_kv_cache_query(&sim.managers[reader]->kv.cache, namespaces[reader],
+    oc_kv_load_prefix(&sim.managers[reader]->kv.cache.requests, namespaces[reader],
                       chain_of(neighbour, number, &chain), NULL, w);
 }
 

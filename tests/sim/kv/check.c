@@ -148,7 +148,7 @@ static size_t list_length(const struct oc_list *list) {
 
 /* Returns what the leases have reserved of the manager's budget. */
 static uint64_t check_leases(const struct sim_manager *m) {
-    const struct oc_kv_admission *queue = &m->kv.cache.queue.admission;
+    const struct oc_kv_admission *queue = &m->kv.cache.requests.admission;
     const struct oc_kv_budget *budget = &m->kv.cache.query_budget;
     uint64_t reserved = 0, passed = 0, asking = 0, sliding = 0, instances[SIM_INSTANCES] = {0};
 

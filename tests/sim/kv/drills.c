@@ -61,8 +61,8 @@ static void probe(struct sim_manager *m) {
             oc_kv_catalog_reject(m->kv.transfer.catalog, &ns->digest, hash, found);
         }
     }
-    oc_kv_cache_query(&m->kv.cache, ns, (struct oc_kv_keys){p->lengths, p->hashes[0], LENGTH}, NULL,
-                      &p->waiter);
+    oc_kv_load_prefix(&m->kv.cache.requests, ns,
+                      (struct oc_kv_keys){p->lengths, p->hashes[0], LENGTH}, NULL, &p->waiter);
     sim_host_leave();
 }
 

@@ -2,7 +2,6 @@
  * may then save the rest. */
 #include <stdlib.h>
 
-#include "kv/manager/cache/slide.h"
 #include "sim.h"
 
 #define RESTORE_MS 500u /* for a restore that begins after the deadline */
@@ -71,9 +70,11 @@ void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t
     }
     b->waiter.done = on_saved;
     oc_kv_cache_save(
-        &m->kv.cache, ns, sim_keys(&k, chain, first, end),
-        (struct oc_kv_keys){lengths + first, k.hashes[first - (first > 0)], end - first},
-        &b->target, b->ids, NULL, &b->waiter);
+        &m->kv.cache,
+        (struct oc_kv_save_request){
+            ns, sim_keys(&k, chain, first, end),
+            (struct oc_kv_keys){lengths + first, k.hashes[first - (first > 0)], end - first}, NULL},
+        &b->target, b->ids, &b->waiter);
 }
 
 /* ---- requests ---- */
@@ -135,8 +136,8 @@ static void on_next(struct oc_timer *timer) {
     OC_CHECK(oc_timer_running(&r->deadline) || oc_timer_start(&r->deadline, RESTORE_MS, 0) == 0);
     r->buffer = buffer_new(r->ns, r->prefix);
     r->waiter = (struct oc_kv_waiter){.done = on_restored};
-    oc_kv_sliding_restore(&r->manager->kv.cache, r->ns, sim_keys(&k, r->query.chain, 0, r->prefix),
-                          &r->buffer->target, r->buffer->ids, &r->buffer->reading, &r->waiter);
+    oc_kv_cache_restore(&r->manager->kv.cache, r->ns, sim_keys(&k, r->query.chain, 0, r->prefix),
+                        &r->buffer->target, r->buffer->ids, &r->buffer->reading, &r->waiter);
 }
 
 /* The lease has each hit once, or for a sliding one some of them. */
@@ -190,13 +191,17 @@ static void on_answer(struct oc_kv_waiter *w, struct oc_kv_result result) {
 static void on_deadline(struct oc_timer *timer) {
     struct sim_request *r = OC_CONTAINER(timer, struct sim_request, deadline);
 
-    oc_kv_cache_interrupt(&r->waiter, r->query.cancels ? OC_KV_CANCELLED : OC_KV_DEADLINE);
+    oc_kv_waiter_interrupt(&r->waiter, r->query.cancels ? OC_KV_CANCELLED : OC_KV_DEADLINE);
     if (r->state == SIM_ASKING) {
         sim_fail(SIM_WHOLE, "a query has no answer at its deadline");
     }
 }
 
 void sim_engine_ask(struct sim_manager *m, struct sim_query query) {
+    static const enum oc_kv_load_kind kinds[] = {[SIM_PREFIX] = OC_KV_LOAD_LEASE,
+                                                 [SIM_SET] = OC_KV_LOAD_LEASE,
+                                                 [SIM_SLIDING] = OC_KV_LOAD_SLIDING,
+                                                 [SIM_LOOKUP] = OC_KV_LOAD_LOOKUP};
     struct sim_request *r = sim_alloc(sizeof *r);
     struct sim_keys k;
     const struct oc_kv_keys keys = sim_keys(&k, query.chain, 0, query.length);
@@ -209,9 +214,7 @@ void sim_engine_ask(struct sim_manager *m, struct sim_query query) {
         .manager = m,
         .query = query,
         .ns = parts[0].ns,
-        .waiter = {.done = on_answer,
-                   .sliding = query.kind == SIM_SLIDING,
-                   .no_wait = query.no_wait},
+        .waiter = {.done = on_answer, .kind = kinds[query.kind], .no_wait = query.no_wait},
         .lease = {.manager = &m->kv.cache.query_budget, .instance = &m->instances[query.instance]},
         .start_ns = sim_world.now_ns,
         .asked = part_count * query.length};
@@ -220,10 +223,10 @@ void sim_engine_ask(struct sim_manager *m, struct sim_query query) {
     oc_timer_init(&r->next, m->kv.loop, on_next);
     OC_CHECK(oc_timer_start(&r->deadline, query.deadline_ms, 0) == 0);
     if (query.kind == SIM_SET || query.kind == SIM_SLIDING) {
-        oc_kv_cache_set(&m->kv.cache, parts, part_count, &r->lease, &r->waiter);
+        oc_kv_load_start(&m->kv.cache.requests, parts, part_count, &r->lease, &r->waiter);
     } else {
-        oc_kv_cache_query(&m->kv.cache, r->ns, keys, query.kind == SIM_LOOKUP ? NULL : &r->lease,
-                          &r->waiter);
+        oc_kv_load_prefix(&m->kv.cache.requests, r->ns, keys,
+                          query.kind == SIM_LOOKUP ? NULL : &r->lease, &r->waiter);
     }
 }
 
@@ -266,7 +269,7 @@ void sim_engine_start(struct sim_manager *m) {
 void sim_engine_stop(struct sim_manager *m) {
     oc_timer_stop(&m->work);
     oc_list_each (it, &m->requests) {
-        oc_kv_cache_cancel(&OC_CONTAINER(it, struct sim_request, link)->waiter);
+        oc_kv_waiter_cancel(&OC_CONTAINER(it, struct sim_request, link)->waiter);
     }
     oc_list_each_safe (it, tmp, &m->requests) {
         request_end(OC_CONTAINER(it, struct sim_request, link));

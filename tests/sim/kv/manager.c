@@ -130,7 +130,6 @@ static void open_cache(struct sim_manager *m) {
     for (unsigned i = 0; i < SIM_INSTANCES; i++) {
         m->instances[i].limit = sim.instance_budget_bytes;
     }
-    c->peers = &m->kv.fetcher;
     OC_CHECK(oc_kv_manager_metrics_new(c, &c->metrics) == 0);
 }
 
@@ -159,7 +158,7 @@ static void join_cluster(struct sim_manager *m) {
     oc_kv_source_init(&m->kv.source, t, sim.transfer_budget_bytes);
     OC_CHECK(oc_spread_init(&m->kv.source.spread, sim.fanout) == 0);
     oc_kv_fetcher_init(&m->kv.fetcher, t);
-    oc_kv_gaps_start(&m->kv.gaps, &m->kv.fetcher);
+    oc_kv_gaps_start(&m->kv.gaps, &m->kv.fetcher, &m->kv.cache.requests);
     m->kv.services = (struct oc_kv_services){.catalog = t->catalog,
                                              .source = &m->kv.source,
                                              .fetcher = &m->kv.fetcher,
@@ -167,9 +166,11 @@ static void join_cluster(struct sim_manager *m) {
     m->kv.pooler.tenants[0] = OC_KV_DEFAULT_TENANT;
     OC_CHECK(!sim.pooling || oc_kv_pooler_start(&m->kv.pooler, &m->kv.services, SIM_FAST,
                                                 50 * sim_world.max_delay_ns / OC_NS_PER_MS) == 0);
-    m->kv.cache.pooling = sim.pooling ? &m->kv.pooler.core : NULL;
-    memcpy(m->source_methods, oc_kv_source_methods, sizeof m->source_methods);
-    oc_kv_stage_install(&m->kv.stage, m->source_methods, OC_KV_SOURCE_METHODS);
+    if (sim.pooling) {
+        oc_kv_requests_set_pooling(&m->kv.cache.requests, &m->kv.pooler.core);
+    }
+    oc_kv_cache_add_peers(&m->kv.cache, &m->kv.fetcher);
+    oc_kv_stage_init(&m->kv.stage, &m->kv.source);
 }
 
 void sim_manager_start(struct sim_host *host) {

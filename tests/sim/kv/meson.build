@@ -11,7 +11,7 @@ foreach name : ['core/block/admission', 'core/block/lease', 'core/block/pooling'
                 'core/catalog/choice', 'core/catalog/finder', 'core/catalog/publisher', 'core/catalog/standing',
                 'core/member/hosts', 'core/member/machine', 'core/ticket/spread', 'core/ticket/windows',
                 'kv/cluster/catalog_layout', 'kv/cluster/catalog_publish',
-                'kv/manager/cache/copies', 'kv/transfer/source', 'kv/transfer/tcp_receive']
+                'core/request/save', 'kv/transfer/source', 'kv/transfer/tcp_receive']
   kv_planted_sources += files('../../../src' / name + '.c')
 endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',

@@ -193,7 +193,7 @@ static const struct oc_method *find_method(const char *path) {
             return &oc_kv_catalog_methods[i];
         }
     }
-    const struct oc_method *method = sim.managers[sim_world.current->index]->source_methods;
+    const struct oc_method *method = oc_kv_source_methods;
     while (strcmp(method->path, path) != 0) {
         method++;
     }

@@ -209,7 +209,7 @@ static void spill_and_restart(void) {
 }
 
 static bool has_paused_save(size_t host) {
-    return !oc_list_empty(&sim.managers[host]->kv.cache.paused_saves);
+    return !oc_list_empty(&sim.managers[host]->kv.cache.requests.waiting_saves);
 }
 
 /* It runs before the faults, after which saves do not wait for a while. */

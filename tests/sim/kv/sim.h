@@ -81,7 +81,6 @@ struct sim_keys {
 struct sim_manager {
     struct sim_host *host;
     struct oc_kv_manager kv; /* without its ports, sessions and threads */
-    struct oc_method source_methods[OC_KV_SOURCE_METHODS];
     struct oc_kv_namespace *namespaces[SIM_NAMESPACES];
     struct oc_kv_budget instances[SIM_INSTANCES];
     struct oc_tcp *sockets;

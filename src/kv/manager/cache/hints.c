@@ -76,7 +76,7 @@ static void conclude(struct request *r, enum oc_kv_reason interruption) {
                                               .sources = sources,
                                               .source_count = r->key_count});
     } else {
-        oc_kv_cache_set(r->cache, r->parts, r->part_count, r->lease, r->waiter);
+        oc_kv_load_start(&r->cache->requests, r->parts, r->part_count, r->lease, r->waiter);
     }
     for (size_t i = 0; i < r->part_count; i++) {
         oc_kv_namespace_unref(&r->cache->store, r->parts[i].ns);

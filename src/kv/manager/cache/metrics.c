@@ -56,7 +56,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_BYTES, s->extents.used - s->stats.bytes);
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, s->stats.partial_expired);
     oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
-    oc_kv_gauge(m, OC_KV_M_QUERY_WAITING, c->queue.admission.count);
+    oc_kv_gauge(m, OC_KV_M_QUERY_WAITING, c->requests.admission.count);
     oc_kv_gauge(m, OC_KV_M_RETENTIONS, c->hints.retentions.names.count);
     oc_kv_gauge(m, OC_KV_M_RETAINED, s->stats.retained_bytes);
     for (unsigned i = 0; i < OC_KV_RETENTION_EVENTS; i++) {

@@ -2,28 +2,16 @@
 #ifndef OC_KV_MANAGER_CACHE_METRICS_H
 #define OC_KV_MANAGER_CACHE_METRICS_H
 
+#include "core/request/save.h"
 #include "kv/transfer/metrics.h"
 
-enum oc_kv_tier {
+enum oc_kv_tier_label {
     OC_KV_TIER_RAM,
     OC_KV_TIER_SSD,
     OC_KV_TIER_REMOTE,
     OC_KV_TIER_SHARED,
     OC_KV_TIER_MISS
 };
-/* Why a queried block was not delivered. */
-enum oc_kv_reason {
-    OC_KV_NOT_CACHED,
-    OC_KV_BUDGET,
-    OC_KV_POOL_FULL,
-    OC_KV_DEADLINE,
-    OC_KV_CANCELLED,
-    OC_KV_SSD_FAILED,
-    OC_KV_PEER_FAILED,
-    OC_KV_SHARED_FAILED,
-    OC_KV_REASONS,
-};
-enum oc_kv_save_outcome { OC_KV_STORED, OC_KV_DUPLICATE, OC_KV_NO_ROOM, OC_KV_ABORTED };
 
 #define OC_KV_MANAGER_METRICS(X)                                                                   \
     X(GAUGE, POOL_CAPACITY, "orbitkv_pool_capacity_bytes", "Size of the pool.")                    \

@@ -60,7 +60,7 @@ static void on_prefetched(struct oc_kv_waiter *w, struct oc_kv_result result) {
 }
 
 static void on_deadline(struct oc_timer *timer) {
-    oc_kv_cache_interrupt(&OC_CONTAINER(timer, struct prefetch, deadline)->waiter, OC_KV_DEADLINE);
+    oc_kv_waiter_interrupt(&OC_CONTAINER(timer, struct prefetch, deadline)->waiter, OC_KV_DEADLINE);
 }
 
 /* Answers the call if it returns NULL. */
@@ -72,7 +72,7 @@ static struct prefetch *prefetch_new(struct oc_call *call, struct oc_kv_manager 
         oc_kv_http_error(call, 503, "out of memory");
         return NULL;
     }
-    *p = (struct prefetch){.waiter = {.done = on_prefetched, .prefetch = true},
+    *p = (struct prefetch){.waiter = {.done = on_prefetched, .kind = OC_KV_LOAD_PREFETCH},
                            .cache = &m->cache,
                            .call = call,
                            .budget = {.limit = m->engines.instance_budget_bytes},
@@ -91,7 +91,7 @@ void oc_kv_hint_cancel(struct oc_call *call) {
 
     if (p != NULL) {
         oc_call_set_user(OC_TAKE(p->call), NULL);
-        oc_kv_cache_cancel(&p->waiter);
+        oc_kv_waiter_cancel(&p->waiter);
     }
 }
 
@@ -134,7 +134,7 @@ void oc_kv_hint_start(struct oc_call *call, struct oc_kv_manager *m,
                            params[3].number > 0 ? (uint64_t)params[3].number * 1000 : 0, &part, 1,
                            &p->lease, &p->waiter);
     } else if (p != NULL) {
-        oc_kv_cache_set(&m->cache, &part, 1, &p->lease, &p->waiter);
+        oc_kv_load_start(&m->cache.requests, &part, 1, &p->lease, &p->waiter);
     }
 }
 

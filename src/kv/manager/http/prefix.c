@@ -10,7 +10,6 @@
 #define BODY_BYTES (1u << 20)
 #define ALL_BYTES  (64u << 20) /* of all requests in progress */
 #define BUSY       "too many requests are in progress"
-#define WAIT_MS    200u /* as long as an engine waits for the catalog */
 /* One loop iteration reads so much of the bodies, and counts this much more for each. */
 #define TURN_BYTES    (128u << 10)
 #define QUESTION_COST 1024u
@@ -26,9 +25,9 @@ struct question {
     struct oc_call *call;
     struct oc_buf body; /* then the hashes */
     struct oc_kv_digest digest;
-    struct oc_kv_locate *locate;
-    struct oc_kv_lower_waiter layout; /* of a hint for an unknown namespace */
-    struct oc_timer timer;
+    struct oc_kv_discovery discovery;
+    struct oc_kv_question sought;
+    struct oc_kv_tier_waiter layout; /* of a hint for an unknown namespace */
     struct oc_kv_prefix prefix;
 };
 
@@ -83,12 +82,13 @@ static void add_peers(const struct question *q, json_t *rows) {
 static void stop_waiting(struct question *q) {
     oc_list_remove(&q->link);
     oc_list_remove(&q->layout.link);
-    q->manager->questions.locating_keys -= q->locating_keys;
-    q->locating_keys = 0;
-    oc_timer_stop(&q->timer);
     oc_kv_hint_cancel(q->call);
-    if (q->locate != NULL) {
-        oc_kv_locate_cancel(OC_TAKE(q->locate));
+    oc_kv_discovery_stop(&q->discovery);
+    if (q->locating_keys > 0) {
+        q->manager->questions.locating_keys -= q->locating_keys;
+        q->locating_keys = 0;
+        (void)OC_COUNT(oc_timer_start(&q->manager->questions.timer, 0, 0) ==
+                       0); /* the next has room */
     }
 }
 
@@ -106,16 +106,18 @@ static void answer(struct question *q, bool complete) {
     oc_kv_http_reply(q->call, 200, json_pack("{s:o,s:b}", "managers", rows, "complete", complete));
 }
 
-static void on_timeout(struct oc_timer *timer) {
-    answer(OC_CONTAINER(timer, struct question, timer), false);
+static void on_located(struct oc_kv_discovery *d) {
+    answer(OC_CONTAINER(d, struct question, discovery), d->miss == OC_KV_NO_MISS);
 }
 
-static void on_located(void *arg, int code) {
-    struct question *q = arg;
-
-    if (code != OC_AGAIN) {
-        q->locate = NULL;
-        answer(q, code == 0);
+static void ask_catalog(struct question *q) {
+    q->sought = (struct oc_kv_question){.ns = &q->digest, .keys = q->prefix.keys};
+    oc_kv_discovery_init(&q->discovery, &q->manager->fetcher, on_located);
+    if (oc_kv_discovery_start(&q->discovery, &q->sought, 1)) {
+        q->locating_keys = q->prefix.keys.count;
+        q->manager->questions.locating_keys += q->locating_keys;
+    } else {
+        on_located(&q->discovery);
     }
 }
 
@@ -127,13 +129,13 @@ static struct oc_kv_digest current_digest(const struct question *q) {
     return oc_kv_epoch_digest(name, oc_kv_epochs_get(&q->manager->cache.store.epochs, name));
 }
 
-static void start_hint(struct oc_kv_lower_waiter *w) {
+static void start_hint(struct oc_kv_tier_waiter *w) {
     struct question *q = OC_CONTAINER(w, struct question, layout);
 
-    if (w->miss == OC_KV_LOWER_NO_MISS || w->miss == OC_KV_LOWER_NOT_FOUND) {
+    if (w->miss == OC_KV_NO_MISS || w->miss == OC_KV_MISS_NOT_FOUND) {
         q->digest = current_digest(q);
         oc_kv_hint_start(q->call, q->manager, &q->digest, q->prefix.keys);
-    } else if (w->miss == OC_KV_LOWER_POOL_FULL) {
+    } else if (w->miss == OC_KV_MISS_POOL_FULL) {
         oc_kv_http_error(q->call, 429,
                          "a block is larger than the pool, or the manager has too many namespaces");
     } else {
@@ -170,17 +172,12 @@ static void ask(struct question *q, bool locate) {
         }
         return;
     }
-    int r = t->catalog == NULL || q->prefix.keys.count == 0 ? 0
-            : !locate || !oc_kv_members_admits(t->members) || q->manager->stopping
-                ? OC_E_UNAVAILABLE
-                : oc_kv_catalog_locate(t->catalog, &q->digest, q->prefix.keys, on_located, q,
-                                       &q->locate);
-    if (r == OC_AGAIN) {
-        q->locating_keys = q->prefix.keys.count;
-        q->manager->questions.locating_keys += q->locating_keys;
-    }
-    if (r != OC_AGAIN || oc_timer_start(&q->timer, WAIT_MS, 0) != 0) {
-        answer(q, r == 0);
+    if (t->catalog == NULL || q->prefix.keys.count == 0) {
+        answer(q, true);
+    } else if (!locate || q->manager->stopping) {
+        answer(q, false);
+    } else {
+        ask_catalog(q);
     }
 }
 
@@ -191,9 +188,10 @@ static void on_turn(struct oc_timer *timer) {
     for (size_t bytes = 0; bytes < TURN_BYTES && !oc_list_empty(&all->waiting);) {
         struct question *q = OC_CONTAINER(all->waiting.next, struct question, link);
         bool has_room = all->locating_keys < LOCATING_KEYS;
+        uint64_t waited_ms = (now_ns - q->complete_ns) / OC_NS_PER_MS;
 
-        if (!has_room && now_ns - q->complete_ns < WAIT_MS * OC_NS_PER_MS) {
-            pause_ms = 1;
+        if (!has_room && waited_ms < q->manager->transfer.limits.stall_ms) {
+            pause_ms = q->manager->transfer.limits.stall_ms - waited_ms;
             break;
         }
         oc_list_remove(&q->link);
@@ -240,12 +238,11 @@ static void on_start(struct oc_call *call, void *service) {
     }
     m->questions.bytes += sizeof *q;
     oc_list_init(&q->link);
-    oc_kv_lower_waiter_init(&q->layout, start_hint);
+    oc_kv_tier_waiter_init(&q->layout, start_hint);
     q->manager = m;
     q->call = call;
     q->is_hint = is_hint;
     oc_buf_init(&q->body, BODY_BYTES);
-    oc_timer_init(&q->timer, q->manager->loop, on_timeout);
     oc_http_call_set_front(call, q);
 }
 
@@ -277,7 +274,6 @@ static void on_closed(struct oc_call *call, int code) {
     if (q != NULL) {
         stop_waiting(q);
         q->manager->questions.bytes -= sizeof *q + q->body.cap;
-        oc_timer_done(&q->timer);
         oc_buf_done(&q->body);
         free(q);
     }

@@ -34,7 +34,7 @@ enum promise {
 };
 
 struct query {
-    struct oc_kv_lower_waiter waiter;
+    struct oc_kv_tier_waiter waiter;
     struct manager *manager;
     struct oc_kv_namespace *ns; /* NULL: it has ended */
     uint32_t talk;
@@ -128,9 +128,9 @@ static void take(struct query *q, struct oc_kv_block *b) {
     q->held[q->got++] = b;
 }
 
-static void query_step(struct oc_kv_lower_waiter *w) {
+static void query_step(struct oc_kv_tier_waiter *w) {
     struct query *q = OC_CONTAINER(w, struct query, waiter);
-    struct oc_kv_lower *tier = &q->manager->shared.tier;
+    struct oc_kv_tier *tier = &q->manager->shared.tier;
     struct oc_kv_block *found[TALK_BLOCKS];
     uint64_t hashes[TALK_BLOCKS];
     uint8_t lengths[TALK_BLOCKS];
@@ -163,7 +163,7 @@ static void query_begin(struct manager *m, struct query *q, uint32_t talk, size_
                         .sequence = m->store.sequence,
                         .least_weights = knows ? sim.confirmed_weights : 0};
     m->ns->refs++;
-    oc_kv_lower_waiter_init(&q->waiter, query_step);
+    oc_kv_tier_waiter_init(&q->waiter, query_step);
     query_step(&q->waiter);
 }
 

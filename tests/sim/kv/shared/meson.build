@@ -1,6 +1,6 @@
 # The simulator defines the loop, the I/O threads and libocache, so it takes the tier's sources.
-shared_sim = {'include_directories': inc, 'dependencies': [block_dep],
-  'sources': [files('main.c', 'objects.c', 'world.c', '../../../../src/kv/pool/lower.c'), kv_shared_sources, shared_core_sources]}
+shared_sim = {'include_directories': inc, 'dependencies': [request_dep],
+  'sources': [files('main.c', 'objects.c', 'world.c'), kv_shared_sources, shared_core_sources]}
 sim_shared = executable('sim_shared', kwargs: shared_sim)
 test('simulator of the shared tier', sim_shared, args: ['--seeds', '10'],
   suite: ['unit', 'kv'], timeout: 120)
