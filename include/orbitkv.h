@@ -279,6 +279,13 @@ int orbitkv_lease_start(struct orbitkv_client *client, const struct orbitkv_part
 int orbitkv_lease_start_with(struct orbitkv_client *client, const struct orbitkv_part *parts,
                              size_t part_count, uint32_t flags, struct orbitkv_op **ret,
                              struct orbitkv_error *err);
+/* The same, for a sliding lease that is worth only `limit_ms` of waiting (0: no limit). Of the
+ * blocks that it does not pin, it reports those that would arrive in that time at the speed so far.
+ * Its restores end early once they have waited for as long again. The lease itself still ends early
+ * only through orbitkv_op_finish. Managers of 0.2 and before ignore the limit. */
+int orbitkv_lease_start_within(struct orbitkv_client *client, const struct orbitkv_part *parts,
+                               size_t part_count, uint32_t flags, uint32_t limit_ms,
+                               struct orbitkv_op **ret, struct orbitkv_error *err);
 /* An enum orbitkv_source for each key, part after part, valid until the operation is freed. NULL
  * before orbitkv_op_wait has reported its end, and for other operations. */
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op);

@@ -438,7 +438,12 @@ class Cache(_Resource):
         return self._start_set(library().orbitkv_find_start, parts)
 
     def start_lease(
-        self, parts: Sequence[Keys], *, sliding: bool = False, wait: bool = True
+        self,
+        parts: Sequence[Keys],
+        *,
+        sliding: bool = False,
+        wait: bool = True,
+        within: float | None = None,
     ) -> SetOperation:
         """Brings the keys that exist into the local pool, and pins them until it is closed.
 
@@ -447,9 +452,15 @@ class Cache(_Resource):
         A `sliding` lease may be larger than the query budget and the pool: the manager pins what
         fits, and reads the rest while it is restored. Pass `wait=False` while you hold another
         lease for the same request, so that this one does not queue for the budget.
+
+        Of the blocks that a sliding lease does not pin, it reports those that would arrive `within`
+        so many seconds. Its restores end early once they have waited for as long again.
         """
+        if within is not None and not within > 0:
+            raise InvalidArgumentError(f"within must be above 0 seconds, not {within}")
+        limit_ms = 0 if within is None else math.ceil(min(within * 1000, 2**32 - 1))
         flags = (_native.LEASE_SLIDING if sliding else 0) | (0 if wait else _native.LEASE_NO_WAIT)
-        return self._start_set(library().orbitkv_lease_start_with, parts, flags)
+        return self._start_set(library().orbitkv_lease_start_within, parts, flags, limit_ms)
 
     def start_prefetch(self, parts: Sequence[Keys]) -> SetOperation:
         """Brings the keys that exist into the local pool, and does not pin them."""

@@ -128,7 +128,7 @@ def library() -> ctypes.CDLL:
         "save_linked_start": [handle, keys, keys, layout, ctypes.POINTER(c_uint32), ret],
         "restore_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
         "find_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
-        "lease_start_with": [handle, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
+        "lease_start_within": [handle, ctypes.POINTER(Part), c_size_t, c_uint32, c_uint32, ret],
         "prefetch_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
         "retain_start": [handle, c_char_p, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
         "release_start": [handle, c_char_p, ret],

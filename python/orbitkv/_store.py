@@ -102,7 +102,7 @@ class Store:
 
     def _lease(self, part: Keys) -> SetOperation:
         """It has ended, or is about to."""
-        lease = self._cache.start_lease([part], sliding=True)
+        lease = self._cache.start_lease([part], sliding=True, within=self._query_timeout_s)
         if lease.wait(self._query_timeout_s) is None:
             _log.warn("a query has not ended within %s", "orbitkv.query_timeout_ms")
             lease.finish()

@@ -53,7 +53,7 @@ class _LocalAnswer:
             self._operation = question.hint.start(host.cache, parts)
         elif question.lease:
             self._operation = host.cache.start_lease(
-                parts, sliding=question.sliding, wait=question.wait
+                parts, sliding=question.sliding, wait=question.wait, within=question.within_s
             )
         else:
             self._operation = host.cache.start_find(parts)

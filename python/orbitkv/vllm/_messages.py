@@ -92,6 +92,7 @@ class Question(NamedTuple):
     sliding: bool = False  # see Cache.start_lease
     wait: bool = True
     hint: Hint | None = None  # applied to the keys, in place of a lease
+    within_s: float | None = None
 
 
 @dataclass

@@ -139,7 +139,8 @@ class Search:
             return [b""] * len(blocks)
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
         # Leases that held a part of the budget and waited for more could block each other.
-        answer = self._ask(Question(keys, lease, self._sliding, wait=not self._answers))
+        wait = not self._answers
+        answer = self._ask(Question(keys, lease, self._sliding, wait, within_s=self._timeout_s))
         self._answers.append(answer)
         if (sources := (yield from self._await(answer))) is None:
             self.timed_out = True

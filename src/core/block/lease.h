@@ -28,6 +28,13 @@ struct oc_kv_lease_rations {
     struct oc_kv_ration bytes, entries;
 };
 
+/* The time that an engine gives a sliding lease, and how fast its blocks have come. */
+struct oc_kv_lease_time {
+    uint64_t limit_ns; /* 0: none */
+    uint64_t spent_ns; /* in waits, and expected for the blocks that it has promised */
+    uint64_t read_ns, read_bytes;
+};
+
 /* Zeroed, it is empty and charged to nothing. Set both budgets or neither. */
 struct oc_kv_lease {
     struct oc_kv_budget *manager, *instance;
@@ -42,6 +49,7 @@ struct oc_kv_lease {
     uint64_t number;              /* its place in the order of arrival */
     uint64_t unsent;              /* keys of a chain that the engine has yet to send */
     struct oc_kv_slider *slider;  /* NULL, or the manager's record of the keys that did not fit */
+    struct oc_kv_lease_time time;
     bool gave_up; /* it has only what was free when its wait ended, so a refund is no progress */
 };
 

@@ -26,6 +26,15 @@ static void finish(struct oc_kv_load *l) {
     free(l);
 }
 
+static void charge_wait(struct oc_kv_load *l) {
+    uint64_t waited_ns = oc_kv_requests_now(l->requests) - l->wait_began_ns;
+
+    l->lease->time.spent_ns += waited_ns;
+    if (l->state == LOAD_READING) {
+        l->lease->time.read_ns += waited_ns;
+    }
+}
+
 void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
     static enum load_state (*const steps[LOAD_FINISH])(struct oc_kv_load *) = {
         [LOAD_SURVEY] = oc_kv_load_survey,
@@ -34,6 +43,9 @@ void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
         [LOAD_LEASE] = oc_kv_load_lease,
         [LOAD_REVIEW] = oc_kv_load_review};
 
+    if (l->state > LOAD_FINISH && l->lease != NULL) {
+        charge_wait(l);
+    }
     l->state = state;
     while (l->state < LOAD_FINISH) {
         l->state = steps[l->state](l);
@@ -42,6 +54,7 @@ void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
         finish(l);
     } else {
         OC_CHECK(l->ending == LOAD_UNINTERRUPTED);
+        l->wait_began_ns = oc_kv_requests_now(l->requests);
     }
 }
 

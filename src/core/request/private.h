@@ -76,6 +76,7 @@ struct oc_kv_load {
     enum oc_kv_load_kind kind;
     enum load_state state;
     enum load_ending ending;
+    uint64_t wait_began_ns;
 
     struct load_tier tiers[OC_KV_TIERS_MAX];
     size_t tier_count, open_locates;

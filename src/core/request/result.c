@@ -5,20 +5,41 @@
 
 /* ---- sliding leases ---- */
 
+/* Charges the time for reading one more block, at the speed so far. False if that is too late. */
+static bool charge_read(struct oc_kv_lease_time *t, uint64_t block_bytes) {
+    if (t->limit_ns == 0 || t->read_bytes == 0) {
+        return true;
+    }
+    t->spent_ns += (uint64_t)((double)t->read_ns * (double)block_bytes / (double)t->read_bytes);
+    return t->spent_ns <= t->limit_ns;
+}
+
 /* Whether a key that was not leased can be promised, because a slide will bring it in time. */
-static bool can_slide_to(const struct oc_kv_load *l, const struct oc_kv_namespace *ns,
-                         struct load_key key, struct oc_span hash) {
-    if (key.found == OC_KV_NOWHERE) {
+static bool promise_key(struct oc_kv_load *l, const struct oc_kv_namespace *ns,
+                        struct load_key *key, struct oc_span hash) {
+    if (key->found == OC_KV_NOWHERE || (!oc_kv_is_limit(key->why) && key->why != OC_KV_DEADLINE)) {
         return false;
     }
-    if (key.why != OC_KV_DEADLINE) {
-        return oc_kv_is_limit(key.why);
-    }
-    if (l->ending == LOAD_LATE_IN_QUEUE) { /* The SSD has not shown itself to be slow. */
-        return oc_kv_store_has(ns->store, ns, hash);
-    }
     const struct oc_kv_block *b = oc_kv_store_find(ns->store, ns, hash);
-    return b != NULL && b->state == OC_KV_SEALED;
+    if (b != NULL && b->state == OC_KV_SEALED) {
+        return true;
+    }
+    if (key->why == OC_KV_DEADLINE) {
+        /* Blocks on SSD are late only if the disk was given its time. */
+        return l->ending == LOAD_LATE_IN_QUEUE && oc_kv_store_has(ns->store, ns, hash);
+    }
+    if (!charge_read(&l->lease->time, ns->block_bytes)) {
+        key->why = OC_KV_DEADLINE;
+        return false;
+    }
+    return true;
+}
+
+/* The keys that were found after a chain's first miss have the reason of that one. */
+static void end_chain(struct load_part *p, size_t first_miss) {
+    for (size_t i = first_miss; i < p->known; i++) {
+        p->keys[i].why = p->keys[first_miss].why;
+    }
 }
 
 /* Records the part's hits. The keys that found no room become hits too. */
@@ -30,9 +51,10 @@ static void record_part(struct oc_kv_load *l, struct load_part *p) {
     for (size_t i = 0; keys.count > 0; i++) {
         struct oc_span hash = oc_kv_keys_next(&keys);
 
-        if (p->hits[i] != OC_KV_NOWHERE || can_slide_to(l, p->given.ns, p->keys[i], hash)) {
+        if (p->hits[i] != OC_KV_NOWHERE || promise_key(l, p->given.ns, &p->keys[i], hash)) {
             list_add(l, &list, i, hash);
         } else if (p->given.chain) {
+            end_chain(p, i);
             break;
         }
     }

@@ -158,6 +158,9 @@ static bool lease_resident(struct oc_kv_load *l) {
             if (source == OC_KV_FROM_DRAM && blocks[i]->sequence > run->sequence) {
                 source = run->origin;
             }
+            if (source != OC_KV_FROM_DRAM) {
+                l->lease->time.read_bytes += p->given.ns->block_bytes;
+            }
             if (is_linked(p)) {
                 run->parent = oc_kv_keys_first(run->left.keys);
             }

@@ -1,6 +1,9 @@
 /* Sliding leases. Such a lease pins the blocks that fit its reservation and records the keys of the
  * others. When a restore, of any connection, needs one of those and it is not in the pool, the
- * lease gives up its blocks and uses their room for a load from that key on. */
+ * lease gives up its blocks and uses their room for a load from that key on.
+ *
+ * With a time limit, it records only the keys that it can expect to read in that time. In case a
+ * tier slows down, its slides together may take as long again, and no longer. */
 #ifndef OC_CORE_REQUEST_SLIDE_H
 #define OC_CORE_REQUEST_SLIDE_H
 

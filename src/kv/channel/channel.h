@@ -77,8 +77,10 @@ struct oc_kv_header {
     uint16_t op, flags;
     uint32_t cell, tag;
     uint32_t controls; /* how many control messages were sent before it */
-    uint32_t id;       /* of the namespace; for UNREGISTER, of the memory; for RETAIN, the ms */
-    uint64_t lease;    /* chosen by the engine; 0: none */
+    /* Of the namespace, or for UNREGISTER of the memory. For RETAIN it is the time in ms, and for
+     * LEASE the time limit in ms or 0. */
+    uint32_t id;
+    uint64_t lease; /* chosen by the engine; 0: none */
     uint32_t key_count, hash_bytes;
     uint32_t piece_count, first_slot;
     uint32_t drops; /* the channel's, when the operation began */

@@ -346,6 +346,7 @@ struct purpose {
     uint16_t flags;
     struct oc_span retention;
     uint32_t ttl_ms;
+    uint32_t limit_ms; /* of a sliding lease; 0: none */
 };
 
 /* One allocation holds the operation, its parts that have keys, its result, the keys and the name.
@@ -371,7 +372,8 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
     *ns = (struct orbitkv_namespace){.client = c};
     set = (void *)ns->slot_bytes;
     *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count),
-                                     .ttl_ms = purpose.ttl_ms};
+                                     .ttl_ms = purpose.ttl_ms,
+                                     .limit_ms = purpose.limit_ms};
     uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
     uint8_t *at = lengths + count;
     *op = (struct orbitkv_op){
@@ -418,13 +420,21 @@ int orbitkv_lease_start(struct orbitkv_client *c, const struct orbitkv_part *par
 int orbitkv_lease_start_with(struct orbitkv_client *c, const struct orbitkv_part *parts,
                              size_t part_count, uint32_t flags, struct orbitkv_op **ret,
                              struct orbitkv_error *ret_err) {
+    return orbitkv_lease_start_within(c, parts, part_count, flags, 0, ret, ret_err);
+}
+
+int orbitkv_lease_start_within(struct orbitkv_client *c, const struct orbitkv_part *parts,
+                               size_t part_count, uint32_t flags, uint32_t limit_ms,
+                               struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     uint16_t wire = ((flags & ORBITKV_LEASE_SLIDING) != 0 ? OC_KV_SLIDING : 0) |
                     ((flags & ORBITKV_LEASE_NO_WAIT) != 0 ? OC_KV_NO_WAIT : 0);
     struct oc_error err;
-    int r = (flags & ~(ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT)) != 0
-                ? oc_error_set(&err, OC_E_INVALID, "the lease has an unknown flag")
-                : start_set(c, (struct purpose){.kind = OC_KV_OP_LEASE, .flags = wire}, parts,
-                            part_count, ret, &err);
+    int r =
+        (flags & ~(ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT)) != 0
+            ? oc_error_set(&err, OC_E_INVALID, "the lease has an unknown flag")
+            : start_set(
+                  c, (struct purpose){.kind = OC_KV_OP_LEASE, .flags = wire, .limit_ms = limit_ms},
+                  parts, part_count, ret, &err);
 
     return oc_kv_public_error(r, &err, ret_err);
 }

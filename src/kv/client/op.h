@@ -63,6 +63,7 @@ struct oc_kv_client_set {
     unsigned restarts;          /* of the current part, for a manager without sets */
     struct oc_span retention;   /* the name, if it retains or releases */
     uint32_t ttl_ms;            /* 0: it releases */
+    uint32_t limit_ms;          /* of a sliding lease; 0: none */
     struct oc_list link;        /* in the client's `retains`, until a release overtakes it */
     size_t current, part_count; /* the current part has the first unsent key */
     struct oc_kv_client_part {

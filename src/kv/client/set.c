@@ -75,6 +75,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
     *part = (struct oc_kv_part){.first = first, .count = at - first};
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
+    rq.header.id = set->limit_ms;
     if (set->ttl_ms > 0 && oc_list_empty(&set->link)) {
         rq.header.flags |= OC_KV_PREFETCH;
     } else if (set->retention.len > 0) {

@@ -140,6 +140,23 @@ def test_at_a_deadline_a_sliding_lease_gets_pool_and_ssd_although_the_budget_is_
     assert (out, reasons(manager)) == (data, {})
 
 
+def test_a_sliding_lease_promises_nothing_beyond_its_time_limit(kv, disk, faults):
+    manager = kv.manager(*ssd(disk), budget(16), env=faults.env)
+    keys, data = store(manager, 200, "long")
+    empty_pool(manager)
+    cache = manager.connect()
+    blocks, out = cache.namespace("model", BLOCK), bytearray(8 * BLOCK)
+    faults.on("stall_read")
+    with cache.start_lease([Keys(blocks, keys, prefix=True)], sliding=True, within=0.001) as lease:
+        faults.wait_stalled()
+        for _ in range(20):  # These take more than the limit.
+            manager.metrics()
+        faults.off()
+        assert (lease.wait(), lease.limited) == (8, False)  # Half of the budget.
+        assert (restore(blocks, keys[:8], out), out) == (8, data[: 8 * BLOCK])
+    assert reasons(manager) == {"deadline": 192}
+
+
 def test_a_query_that_cannot_be_whole_does_not_wait_for_a_small_lease(kv):
     manager = kv.manager(budget(64), PATIENT)
     (keys, _), (other, _) = store(manager, 200, "long"), store(manager, 1, "held")

@@ -1,0 +1,382 @@
+/* The load and save machines, with a tier that reads one block each second and a virtual timer. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "core/request/save.h"
+#include "core/request/slide.h"
+
+#define BLOCK       UINT64_C(1024)
+#define POOL_BLOCKS 32u
+#define KEYS        100u
+#define MS          OC_NS_PER_MS
+
+static struct world {
+    struct oc_kv_store store;
+    struct oc_kv_namespace *ns;
+    struct oc_kv_requests requests;
+    struct oc_kv_budget manager, instance;
+    struct oc_kv_lease lease;
+    struct oc_kv_waiter waiter;
+    uint8_t lengths[KEYS], hashes[KEYS];
+    uint64_t now_ns, timer_ns;
+    unsigned steps, answers, copies, wakes;
+    struct oc_kv_tally tally;
+
+    struct oc_kv_tier tier;
+    enum oc_kv_miss tier_state, counted_miss;
+    struct oc_list readers;
+    struct oc_kv_block *arriving;
+} w;
+
+static struct oc_kv_keys keys(size_t first, size_t count) {
+    return (struct oc_kv_keys){w.lengths + first, w.hashes + first, count};
+}
+
+/* ---- the driver ---- */
+
+static uint64_t now_ns(struct oc_kv_requests *r) {
+    (void)r;
+    return w.now_ns;
+}
+
+static bool set_timer(struct oc_kv_requests *r, uint64_t delay_ns) {
+    w.timer_ns = now_ns(r) + delay_ns;
+    return true;
+}
+
+static void count_load(struct oc_kv_requests *r, const struct oc_kv_tally *tally) {
+    (void)r;
+    w.tally = *tally;
+}
+
+static void count_slide(struct oc_kv_requests *r) {
+    (void)r;
+}
+
+static void pass_ms(uint64_t ms) {
+    uint64_t end_ns = w.now_ns + ms * MS;
+
+    while (w.timer_ns <= end_ns) {
+        w.now_ns = w.timer_ns;
+        w.timer_ns = UINT64_MAX;
+        w.steps++;
+        oc_kv_requests_step(&w.requests);
+        assert_null(oc_kv_store_check(&w.store));
+    }
+    w.now_ns = end_ns;
+}
+
+/* ---- the tier, which has every key ---- */
+
+static enum oc_kv_miss find(struct oc_kv_tier *t, const struct oc_kv_namespace *ns,
+                            struct oc_span hash) {
+    (void)t, (void)ns, (void)hash;
+    return w.tier_state;
+}
+
+static bool read_first(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct oc_kv_keys wanted,
+                       uint64_t max_blocks, struct oc_kv_tier_waiter *waiter) {
+    (void)t;
+    assert_true(max_blocks > 0 && w.arriving == NULL);
+    if ((w.arriving = oc_kv_block_new(&w.store, ns, oc_kv_keys_first(wanted))) == NULL) {
+        waiter->miss = OC_KV_MISS_POOL_FULL;
+        return false;
+    }
+    oc_list_push_back(&w.readers, &waiter->link);
+    return true;
+}
+
+static void count_miss(struct oc_kv_tier *t, enum oc_kv_miss miss) {
+    (void)t;
+    w.counted_miss = miss;
+}
+
+static void complete_reads(void) {
+    while (w.arriving != NULL) {
+        pass_ms(1000);
+        w.arriving->from_ssd = true;
+        struct oc_kv_block *b = oc_kv_block_seal(&w.store, OC_TAKE(w.arriving));
+        oc_kv_tier_wake(&w.readers, OC_KV_NO_MISS);
+        oc_kv_block_unref(&w.store, b);
+    }
+}
+
+/* ---- set-up ---- */
+
+static void on_answer(struct oc_kv_waiter *waiter, struct oc_kv_result result) {
+    (void)waiter;
+    assert_null(result.error);
+    w.answers++;
+}
+
+static int set_up(void **state) {
+    static const struct oc_kv_requests_ops ops = {.now_ns = now_ns,
+                                                  .set_timer = set_timer,
+                                                  .count_load = count_load,
+                                                  .count_slide = count_slide};
+    static const struct oc_kv_tier_ops tier = {.source = OC_KV_FROM_SSD,
+                                               .failure = OC_KV_SSD_FAILED,
+                                               .find = find,
+                                               .read = read_first,
+                                               .count_miss = count_miss};
+
+    (void)state;
+    w = (struct world){.now_ns = OC_NS_PER_S,
+                       .timer_ns = UINT64_MAX,
+                       .tier = {&tier},
+                       .tier_state = OC_KV_NO_MISS,
+                       .counted_miss = OC_KV_NO_MISS,
+                       .lease = {.manager = &w.manager, .instance = &w.instance},
+                       .waiter = {.done = on_answer}};
+    w.manager.limit = w.instance.limit = 8 * BLOCK;
+    for (uint8_t i = 0; i < KEYS; i++) {
+        w.lengths[i] = 1;
+        w.hashes[i] = i;
+    }
+    oc_list_init(&w.readers);
+    assert_int_equal(oc_kv_store_init(&w.store, POOL_BLOCKS * BLOCK, 1), 0);
+    oc_kv_requests_init(&w.requests, &ops, &w.store,
+                        (struct oc_kv_queue_config){3000 * MS, 60000 * MS});
+    oc_kv_requests_add_tier(&w.requests, &w.tier);
+    return oc_kv_namespace_ref(&w.store, &(struct oc_kv_digest){{1}}, &(uint64_t){BLOCK}, 1, &w.ns,
+                               NULL);
+}
+
+static int tear_down(void **state) {
+    (void)state;
+    oc_kv_slider_end(&w.lease);
+    oc_kv_lease_release(&w.lease, &w.store);
+    assert_int_equal(w.manager.used, 0);
+    assert_true(oc_list_empty(&w.requests.waits));
+    oc_kv_requests_done(&w.requests);
+    oc_kv_namespace_unref(&w.store, w.ns);
+    oc_kv_store_done(&w.store);
+    return 0;
+}
+
+static void load(enum oc_kv_load_kind kind, size_t count) {
+    w.waiter.kind = kind;
+    oc_kv_load_prefix(&w.requests, w.ns, keys(0, count), &w.lease, &w.waiter);
+}
+
+/* With the last keys. The blocks stay pinned until the hold is released. */
+static void fill_pool(struct oc_kv_lease *hold) {
+    for (size_t i = KEYS - POOL_BLOCKS; i < KEYS; i++) {
+        struct oc_kv_block *b = oc_kv_block_seal(
+            &w.store, oc_kv_block_new(&w.store, w.ns, oc_kv_keys_first(keys(i, 1))));
+
+        assert_true(oc_kv_lease_add(hold, &w.store, b));
+        oc_kv_block_unref(&w.store, b);
+    }
+}
+
+/* ---- loads ---- */
+
+static void test_a_stalled_tier_is_the_reason_for_every_kind_of_load(void **state) {
+    (void)state;
+    w.tier_state = OC_KV_MISS_TRANSFER_TIMEOUT;
+    for (unsigned kind = OC_KV_LOAD_LEASE; kind <= OC_KV_LOAD_PREFETCH; kind++) {
+        w.counted_miss = OC_KV_NO_MISS;
+        load(kind, 5);
+        assert_int_equal(w.tally.kind, kind);
+        assert_int_equal(w.tally.misses[OC_KV_SSD_FAILED], 5);
+        assert_int_equal(w.counted_miss, OC_KV_MISS_TRANSFER_TIMEOUT);
+    }
+}
+
+static void test_a_load_sleeps_until_a_block_is_unpinned(void **state) {
+    struct oc_kv_lease others = {0};
+
+    (void)state;
+    fill_pool(&others);
+    load(OC_KV_LOAD_LEASE, 2);
+    pass_ms(2000);
+    assert_int_equal(w.steps, 0);
+    assert_int_equal(oc_kv_lease_shrink(&others, &w.store, 1), 1);
+    pass_ms(1);
+    assert_non_null(w.arriving);
+    complete_reads();
+    pass_ms(2999); /* the block has renewed its patience */
+    assert_int_equal(w.answers, 0);
+    pass_ms(1);
+    assert_int_equal(w.tally.hits[OC_KV_FROM_SSD], 1);
+    assert_int_equal(w.tally.misses[OC_KV_POOL_FULL], 1);
+    oc_kv_lease_release(&others, &w.store);
+}
+
+static void test_a_sliding_lease_without_a_limit_promises_everything(void **state) {
+    (void)state;
+    load(OC_KV_LOAD_SLIDING, 30);
+    complete_reads();
+    assert_int_equal(w.lease.count, 4); /* half of the budget */
+    assert_int_equal(w.tally.hits[OC_KV_FROM_SSD], 30);
+}
+
+static void on_slid(struct oc_kv_slide_waiter *waiter) {
+    (void)waiter;
+    w.wakes++;
+}
+
+static void test_a_time_limit_covers_the_promise_and_the_slides(void **state) {
+    struct oc_kv_slide_waiter restore = {
+        .ns = w.ns, .hash = oc_kv_keys_first(keys(4, 1)), .wake = on_slid};
+
+    (void)state;
+    w.lease.time.limit_ns = 10000 * MS;
+    load(OC_KV_LOAD_SLIDING, 30);
+    complete_reads();
+    assert_int_equal(w.tally.hits[OC_KV_FROM_SSD], 10);
+    assert_int_equal(w.tally.misses[OC_KV_DEADLINE], 20);
+
+    assert_true(oc_kv_slide_await(&w.requests, &restore));
+    pass_ms(9999); /* the tier hangs */
+    assert_int_equal(w.wakes, 0);
+    pass_ms(1);
+    assert_int_equal(w.wakes, 1);
+    assert_false(oc_kv_slide_await(&w.requests, &restore));
+    complete_reads();
+}
+
+/* ---- saves ---- */
+
+struct save {
+    struct oc_kv_save machine;
+    struct oc_kv_item items[8];
+    struct oc_kv_save_chain chains[8];
+};
+
+static void copy(struct oc_kv_save *s) {
+    for (size_t i = 0; i < s->item_count; i++) {
+        s->items[i].state = OC_KV_ITEM_COPIED;
+    }
+    assert_int_equal(oc_kv_save_end(s, false).prefix, 8);
+    for (size_t i = s->item_count; i-- > 0;) {
+        oc_kv_block_unref(&w.store, s->items[i].block);
+    }
+    w.copies++;
+}
+
+/* Eight keys, each after the one before it. */
+static void save(struct save *s, size_t first, struct oc_kv_lease *hold) {
+    s->machine = (struct oc_kv_save){.request = {w.ns, keys(first, 8), keys(first - 1, 8), hold},
+                                     .slot_count = 1,
+                                     .items = s->items,
+                                     .chains = s->chains,
+                                     .copy = copy};
+    oc_kv_save_start(&w.requests, &s->machine);
+}
+
+static void on_work(struct oc_kv_pooling *p, bool urgent) {
+    (void)p, (void)urgent; /* no peer ever answers */
+}
+
+static void test_the_saves_of_a_hold_share_one_wait_for_moves(void **state) {
+    struct oc_kv_lease hold = {0};
+    struct oc_kv_pooling pooling;
+    struct save first, second;
+
+    (void)state;
+    w.store.spans_hosts = true;
+    assert_int_equal(oc_kv_pooling_init(&pooling, &w.store, on_work), 0);
+    pooling.patience_ns = 50 * MS;
+    oc_kv_requests_set_pooling(&w.requests, &pooling);
+    fill_pool(&hold);
+    oc_kv_lease_release(&hold, &w.store);
+    save(&first, 1, &hold);
+    save(&second, 9, &hold);
+    pass_ms(49);
+    assert_int_equal(first.machine.state, OC_KV_SAVE_AWAITING_MOVES);
+    assert_int_equal(second.machine.state, OC_KV_SAVE_QUEUED);
+    assert_int_equal(w.steps, 0);
+    pass_ms(1);
+    assert_int_equal(w.copies, 2);
+
+    save(&first, 17, &hold);
+    assert_int_equal(first.machine.item_count, 0);
+    oc_kv_pooling_relent(&pooling);
+    pass_ms(0);
+    assert_true(first.machine.item_count > 0);
+    pass_ms(50);
+    assert_int_equal(w.copies, 3);
+    oc_kv_lease_release(&hold, &w.store);
+    oc_kv_pooling_done(&pooling);
+}
+
+static void test_a_save_sleeps_until_the_catalog_answers_or_is_late(void **state) {
+    struct save s;
+
+    (void)state;
+    w.store.spans_hosts = true;
+    w.requests.open_gaps = 1;
+    oc_kv_store_refuse(&w.store, 0, oc_kv_code(w.ns, oc_kv_keys_first(keys(0, 1))));
+    save(&s, 1, NULL);
+    pass_ms(299);
+    assert_int_equal(s.machine.state, OC_KV_SAVE_AWAITING_CATALOG);
+    assert_int_equal(w.steps, 0);
+    pass_ms(1);
+    assert_int_equal(w.copies, 1);
+
+    oc_kv_store_refuse(&w.store, 0, oc_kv_code(w.ns, oc_kv_keys_first(keys(20, 1))));
+    save(&s, 21, NULL);
+    assert_int_equal(w.copies, 1);
+    w.requests.open_gaps = 0;
+    oc_kv_requests_signal(&w.requests, OC_KV_SIGNAL_GAP);
+    pass_ms(0);
+    assert_int_equal(w.copies, 2);
+}
+
+/* ---- the store ---- */
+
+static void test_every_early_removal_revokes_a_promise(void **state) {
+    static const bool revokes[] = {[OC_KV_REMOVE_EVICTED] = false,
+                                   [OC_KV_REMOVE_CLEARED] = true,
+                                   [OC_KV_REMOVE_DAMAGED] = true,
+                                   [OC_KV_REMOVE_DROPPED] = false};
+    struct oc_kv_lease hold = {0};
+    struct oc_kv_pooling pooling;
+
+    (void)state;
+    assert_int_equal(oc_kv_pooling_init(&pooling, &w.store, on_work), 0);
+    fill_pool(&hold);
+    for (unsigned why = 0; why < OC_ARRAY_LEN(revokes); why++) {
+        pooling.revoked = false;
+        hold.blocks[why]->promised = true;
+        oc_kv_block_remove(hold.blocks[why], why);
+        assert_int_equal(pooling.revoked, revokes[why]);
+    }
+    oc_kv_lease_release(&hold, &w.store);
+    oc_kv_pooling_done(&pooling);
+}
+
+static void test_the_check_names_a_broken_invariant(void **state) {
+    struct oc_kv_lease hold = {0};
+
+    (void)state;
+    fill_pool(&hold);
+    assert_null(oc_kv_store_check(&w.store));
+    hold.blocks[0]->node.children = 1;
+    assert_string_equal(oc_kv_store_check(&w.store), "sums->children == sums->attached");
+    hold.blocks[0]->node.children = 0;
+    oc_kv_lease_release(&hold, &w.store);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        TEST(test_a_stalled_tier_is_the_reason_for_every_kind_of_load),
+        TEST(test_a_load_sleeps_until_a_block_is_unpinned),
+        TEST(test_a_sliding_lease_without_a_limit_promises_everything),
+        TEST(test_a_time_limit_covers_the_promise_and_the_slides),
+        TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
+        TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
+        TEST(test_every_early_removal_revokes_a_promise),
+        TEST(test_the_check_names_a_broken_invariant),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
