@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "core/catalog/directory.h"
+#include "core/kv/catalog/directory.h"
 #include "core/codec/http_origin.h"
 #include "io/host/memory.h"
 #include "io/path.h"

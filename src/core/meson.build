@@ -9,11 +9,4 @@ subdir('seglog')
 subdir('swim')
 core_dep = declare_dependency(dependencies: [codec_dep, evict_dep, index_dep, replica_dep, ring_dep, route_dep, seglog_dep, swim_dep])
 
-# The KV cache's parts.
-subdir('block')
-subdir('request')
-subdir('shared')
-subdir('member')
-subdir('catalog')
-subdir('ticket')
-subdir('kvevents')
+subdir('kv')

@@ -6,7 +6,7 @@
 #define OC_ETCD_CLIENT_H
 
 #include "base/err.h"
-#include "core/member/etcd_ops.h"
+#include "core/kv/member/etcd_ops.h"
 #include "io/loop.h"
 
 #define OC_ETCD_ENDPOINTS_MAX 32u

@@ -4,7 +4,7 @@
 
 #include "base/err.h"
 #include "base/mem.h"
-#include "core/member/etcd_ops.h"
+#include "core/kv/member/etcd_ops.h"
 
 /* The gRPC path of a method. */
 const char *oc_etcd_path(enum oc_etcd_method method);

@@ -10,7 +10,7 @@
 #include <stdatomic.h>
 
 #include "base/err.h"
-#include "core/block/key.h"
+#include "core/kv/block/key.h"
 
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */

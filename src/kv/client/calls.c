@@ -457,8 +457,10 @@ static int start_retention(struct orbitkv_client *c, const char *name, uint32_t 
         return oc_error_set(err, OC_E_INVALID, "the name of a retention must have 1 to %d bytes",
                             ORBITKV_MAX_RETENTION_NAME_BYTES);
     }
-    return start_set(c, (struct purpose){OC_KV_OP_LEASE, 0, oc_span(name, len), ttl_ms}, parts,
-                     part_count, ret, err);
+    return start_set(
+        c,
+        (struct purpose){.kind = OC_KV_OP_LEASE, .retention = oc_span(name, len), .ttl_ms = ttl_ms},
+        parts, part_count, ret, err);
 }
 
 int orbitkv_retain_start(struct orbitkv_client *c, const char *name,

@@ -293,7 +293,7 @@ static bool send_keys(struct orbitkv_op *op) {
         return false;
     }
     op->heard_ns = op->finished == op->sent ? 0 : op->heard_ns;
-    struct oc_kv_part *part = &op->parts[op->sent++ % OC_KV_PARTS];
+    struct oc_kv_op_part *part = &op->parts[op->sent++ % OC_KV_PARTS];
     part->sent_ns = op->device != NULL ? oc_mono_ns() : 0;
     part->first = first;
     part->count = rq.keys.count;
@@ -314,7 +314,7 @@ static bool has_unsent(const struct orbitkv_op *op) {
 
 /* ---- results ---- */
 
-static struct oc_kv_part *oldest_part(struct orbitkv_op *op) {
+static struct oc_kv_op_part *oldest_part(struct orbitkv_op *op) {
     return op->finished < op->sent ? &op->parts[op->finished % OC_KV_PARTS] : NULL;
 }
 
@@ -345,7 +345,7 @@ static bool outlasts_gap(const struct orbitkv_op *op) {
     return false;
 }
 
-static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t now_ns) {
+static void take_result(struct orbitkv_op *op, struct oc_kv_op_part *part, uint64_t now_ns) {
     const struct oc_kv_receipt *answer = &part->answer;
 
     oc_kv_client_lock(op->ns->client);
@@ -385,7 +385,7 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_part *part, uint64_t
 }
 
 /* See oc_kv_memory_detach. */
-static void protect_destination(const struct orbitkv_op *op, const struct oc_kv_part *part) {
+static void protect_destination(const struct orbitkv_op *op, const struct oc_kv_op_part *part) {
     for (size_t block = part->first; block < part->first + part->count; block++) {
         for (size_t i = 0; i < op->layout.piece_count; i++) {
             volatile uint8_t *piece = piece_at(op, i, block);
@@ -399,7 +399,8 @@ static void protect_destination(const struct orbitkv_op *op, const struct oc_kv_
     }
 }
 
-static bool gpu_hangs(const struct orbitkv_op *op, const struct oc_kv_part *part, uint64_t now_ns) {
+static bool gpu_hangs(const struct orbitkv_op *op, const struct oc_kv_op_part *part,
+                      uint64_t now_ns) {
     return part != NULL && op->device != NULL && !op->staged &&
            now_ns > part->sent_ns + GPU_NS + GPU_TIMEOUTS * op->ns->client->timeout_ns;
 }
@@ -409,7 +410,7 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
     struct orbitkv_client *c = op->ns->client;
     uint64_t tail = atomic_load(&op->link->channel->tail);
     uint64_t pulse = tail + atomic_load(&op->link->channel->pulse);
-    struct oc_kv_part *part = oldest_part(op);
+    struct oc_kv_op_part *part = oldest_part(op);
     struct oc_error why = {0};
 
     if (part != NULL && atomic_load(&op->link->channel->reading) > 0) {
@@ -513,7 +514,7 @@ static void end(struct orbitkv_op *op) {
     oc_kv_client_unlock(op->ns->client);
 }
 
-static void spin(const struct orbitkv_op *op, const struct oc_kv_part *part, uint64_t until_ns) {
+static void spin(const struct orbitkv_op *op, const struct oc_kv_op_part *part, uint64_t until_ns) {
     for (unsigned i = 1; !oc_kv_link_answered(op->link, &part->answer); i++) {
         if (i % 32 == 0 && oc_mono_ns() >= until_ns) {
             return;
@@ -552,7 +553,7 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
         while (has_unsent(op) && op->sent - op->finished < (op->probing ? 1 : op->depth) &&
                send_part(op)) {
         }
-        struct oc_kv_part *part = oldest_part(op);
+        struct oc_kv_op_part *part = oldest_part(op);
         uint64_t now_ns = oc_mono_ns();
 
         struct oc_kv_channel *ch = op->link->channel;
@@ -579,7 +580,7 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
 
 void oc_kv_op_finish(struct orbitkv_op *op) {
     struct orbitkv_client *c = op->ns->client;
-    struct oc_kv_part *part = oldest_part(op);
+    struct oc_kv_op_part *part = oldest_part(op);
 
     if (op->finishing || is_copy(op)) {
         return;

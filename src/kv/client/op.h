@@ -10,7 +10,7 @@
 /* Hashes in one request of a copy or a lookup. */
 #define OC_KV_PART_KEYS OC_KV_COPY_KEYS
 
-struct oc_kv_part {
+struct oc_kv_op_part {
     struct oc_kv_receipt answer;
     size_t first, count; /* blocks */
     uint64_t sent_ns;    /* of a GPU copy */
@@ -40,7 +40,7 @@ struct orbitkv_op {
     bool stopped;   /* no more parts will be sent */
     bool finishing; /* the same, but the result of the last one counts */
     bool probing;   /* a save is asking which blocks the manager already has */
-    struct oc_kv_part parts[OC_KV_PARTS];
+    struct oc_kv_op_part parts[OC_KV_PARTS];
     size_t sent, finished; /* parts */
     size_t depth, part_blocks;
 
@@ -78,8 +78,8 @@ struct oc_kv_client_set {
 /* With the lock. A release turns the unsent rest of earlier retains of its name into prefetches. */
 void oc_kv_set_begin(struct orbitkv_op *op);
 /* Sends the next request, with the lock. Returns as oc_kv_link_request. */
-int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part);
-void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_part *part);
+int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part);
+void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *part);
 /* Releases its leases, with the lock. */
 void oc_kv_set_release(struct orbitkv_op *op);
 

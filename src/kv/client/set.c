@@ -47,7 +47,7 @@ void oc_kv_set_begin(struct orbitkv_op *op) {
     }
 }
 
-int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
+int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     const struct oc_kv_client_set *set = op->set;
     struct oc_kv_wire_part wire[OC_KV_REQUEST_PARTS];
     struct oc_kv_request rq = {.header = {.op = (uint16_t)op->kind, .flags = op->flags},
@@ -72,7 +72,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
         op->lease = op->ns->client->last_lease + 1;
         op->ns->client->last_lease += LEASE_IDS;
     }
-    *part = (struct oc_kv_part){.first = first, .count = at - first};
+    *part = (struct oc_kv_op_part){.first = first, .count = at - first};
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
     rq.header.id = set->limit_ms;
@@ -97,7 +97,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_part *part) {
 }
 
 /* Returns the key at which a manager without sets is asked next. */
-static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_part *part, size_t blocks) {
+static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_op_part *part, size_t blocks) {
     struct oc_kv_client_set *set = op->set;
     const struct oc_kv_client_part *p = &set->parts[set->current];
 
@@ -111,7 +111,7 @@ static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_part *part, 
                : part->first + blocks + 1;
 }
 
-void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_part *part) {
+void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *part) {
     struct oc_kv_client_set *set = op->set;
     const struct oc_kv_receipt *answer = &part->answer;
     size_t blocks = answer->blocks < part->count ? answer->blocks : part->count;

@@ -15,7 +15,7 @@ void oc_kv_catalog_wake(struct oc_timer *timer, uint64_t due_ns) {
     }
 }
 
-const struct oc_kv_member *oc_kv_link_member(const struct oc_kv_link *link) {
+const struct oc_kv_member *oc_kv_link_member(const struct oc_kv_host_link *link) {
     const struct oc_kv_members *members = link->layout->catalog->cfg.members;
 
     return oc_kv_members_admits(members) ? oc_kv_members_by_incarnation(members, &link->incarnation)

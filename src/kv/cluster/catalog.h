@@ -5,8 +5,8 @@
 #ifndef OC_KV_CLUSTER_CATALOG_H
 #define OC_KV_CLUSTER_CATALOG_H
 
-#include "core/block/store.h"
-#include "core/catalog/standing.h"
+#include "core/kv/block/store.h"
+#include "core/kv/catalog/standing.h"
 #include "kv/cluster/calls.h"
 
 /* The candidates that a locate finds or skips stay cached for this long after it began. */

@@ -3,13 +3,13 @@
 #define OC_KV_CLUSTER_CATALOG_INT_H
 
 #include "base/metrics.h"
-#include "core/catalog/publisher.h"
+#include "core/kv/catalog/publisher.h"
 #include "kv/cluster/catalog.h"
 #include "kv/cluster/catalog_metrics.h"
 #include "kv/cluster/catalog_wire.h"
 
 /* This manager's side of one configured catalog host, which may be this manager. */
-struct oc_kv_link {
+struct oc_kv_host_link {
     struct oc_kv_layout *layout;
     unsigned host; /* its position among the layout's hosts */
     const char *node_id;
@@ -35,8 +35,8 @@ struct oc_kv_layout {
     struct oc_kv_placement placement;
     struct oc_kv_directory directory;
     struct oc_kv_finder finder;
-    size_t next_link;          /* the first to be served when updates are due */
-    struct oc_kv_link links[]; /* one for each host */
+    size_t next_link;               /* the first to be served when updates are due */
+    struct oc_kv_host_link links[]; /* one for each host */
 };
 
 /* Counts that outlive their layout. */
@@ -101,7 +101,7 @@ static inline struct oc_kv_layout *oc_kv_layout_after(const struct oc_kv_catalog
     for (struct oc_kv_layout * (l) = oc_kv_layout_after(c, &(c)->all_layouts); (l) != NULL;        \
          (l) = oc_kv_layout_after(c, &(l)->link))
 
-static inline struct oc_kv_standing *oc_kv_link_standing(const struct oc_kv_link *link) {
+static inline struct oc_kv_standing *oc_kv_link_standing(const struct oc_kv_host_link *link) {
     return &link->layout->finder.standings.hosts[link->host];
 }
 
@@ -118,7 +118,7 @@ static inline void oc_kv_catalog_count(struct oc_kv_catalog *c, enum oc_kv_catal
 /* Makes the timer fire at `due_ns` at the latest. UINT64_MAX does nothing. */
 void oc_kv_catalog_wake(struct oc_timer *timer, uint64_t due_ns);
 /* The member behind a link, or NULL. */
-const struct oc_kv_member *oc_kv_link_member(const struct oc_kv_link *link);
+const struct oc_kv_member *oc_kv_link_member(const struct oc_kv_host_link *link);
 bool oc_kv_catalog_is_member(void *catalog, const struct oc_kv_uuid *incarnation);
 
 /* catalog_layout.c */
@@ -129,7 +129,7 @@ void oc_kv_layout_follow_members(struct oc_kv_layout *l, bool registered_anew);
 /* Proposes to make the next layout current, if its hosts are complete. */
 void oc_kv_layout_try_switch(struct oc_kv_layout *l);
 void oc_kv_layout_free(struct oc_kv_layout *l); /* its calls must have ended */
-void oc_kv_link_set_lost(struct oc_kv_link *link, bool lost);
+void oc_kv_link_set_lost(struct oc_kv_host_link *link, bool lost);
 
 /* catalog_metrics.c */
 void oc_kv_totals_add(struct oc_kv_totals *sum, const struct oc_kv_layout *l);
@@ -142,7 +142,7 @@ void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_store_event *e);
 void oc_kv_catalog_on_publish(struct oc_timer *timer);
 void oc_kv_catalog_on_stop(struct oc_timer *timer);
 /* The link has another incarnation at one of its ends. */
-void oc_kv_link_restart(struct oc_kv_link *link);
+void oc_kv_link_restart(struct oc_kv_host_link *link);
 /* The layouts have changed their roles. */
 void oc_kv_catalog_mark_syncs(struct oc_kv_catalog *c);
 

@@ -12,13 +12,13 @@
 
 /* ---- links ---- */
 
-void oc_kv_link_set_lost(struct oc_kv_link *link, bool lost) {
+void oc_kv_link_set_lost(struct oc_kv_host_link *link, bool lost) {
     link->lost = lost;
     oc_kv_link_standing(link)->absent =
         lost || !oc_kv_catalog_is_member(link->layout->catalog, &link->incarnation);
 }
 
-static void follow_host(struct oc_kv_link *link, bool registered_anew) {
+static void follow_host(struct oc_kv_host_link *link, bool registered_anew) {
     struct oc_kv_layout *l = link->layout;
     const struct oc_kv_member *host = oc_kv_members_by_node(l->catalog->cfg.members, link->node_id);
     struct oc_kv_uuid incarnation = {0};
@@ -50,7 +50,7 @@ void oc_kv_layout_follow_members(struct oc_kv_layout *l, bool registered_anew) {
 /* The links divide the journal by their hosts' shares of the shards. */
 static int link_init(struct oc_kv_layout *l, unsigned host) {
     const struct oc_kv_catalog *c = l->catalog;
-    struct oc_kv_link *link = &l->links[host];
+    struct oc_kv_host_link *link = &l->links[host];
     unsigned shards = l->placement.shards_of[host];
     uint64_t bytes = c->cfg.journal_bytes / OC_KV_SHARDS / l->hosts.replicas *
                      (unsigned)__builtin_popcount(shards);

@@ -122,7 +122,7 @@ static void read_own_shard(struct oc_kv_layout *l, uint64_t id) {
     oc_kv_candidates_put(&c->candidates, id, row, count, oc_kv_catalog_now(c));
 }
 
-static void answer_own_batches(struct oc_kv_link *link) {
+static void answer_own_batches(struct oc_kv_host_link *link) {
     struct oc_kv_layout *l = link->layout;
     struct oc_kv_batch *b;
 

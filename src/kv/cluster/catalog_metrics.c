@@ -1,4 +1,5 @@
-/* The catalog's metrics table, and the figures that it reads from core/catalog at each scrape. */
+/* The catalog's metrics table, and the figures that it reads from core/kv/catalog at each scrape.
+ */
 #include "kv/cluster/catalog_int.h"
 
 #define LABEL(id, name, ...)                                                                       \

@@ -59,13 +59,13 @@ void oc_kv_catalog_on_record(void *catalog, const struct oc_kv_store_event *even
     }
 }
 
-static void drop_call(struct oc_kv_link *link) {
+static void drop_call(struct oc_kv_host_link *link) {
     if (link->call != NULL) {
         oc_kv_call_drop(OC_TAKE(link->call));
     }
 }
 
-void oc_kv_link_restart(struct oc_kv_link *link) {
+void oc_kv_link_restart(struct oc_kv_host_link *link) {
     drop_call(link);
     link->unreachable = false;
     if (oc_kv_catalog_is_member(link->layout->catalog, &link->incarnation)) {
@@ -75,7 +75,7 @@ void oc_kv_link_restart(struct oc_kv_link *link) {
     }
 }
 
-static void set_heartbeat(struct oc_kv_link *link) {
+static void set_heartbeat(struct oc_kv_host_link *link) {
     const struct oc_kv_layout *l = link->layout;
     bool matters = l->role == OC_KV_NEXT || l->hosts.replicas > 1;
 
@@ -85,7 +85,7 @@ static void set_heartbeat(struct oc_kv_link *link) {
                                                                      : OC_KV_HEARTBEAT_NS;
 }
 
-static void update_ended(struct oc_kv_link *link, int code, struct oc_kv_ack ack) {
+static void update_ended(struct oc_kv_host_link *link, int code, struct oc_kv_ack ack) {
     struct oc_kv_publisher *p = &link->publisher;
     uint64_t now_ns = oc_kv_catalog_now(link->layout->catalog);
     bool was_complete = p->ack.missing == 0;
@@ -115,7 +115,7 @@ static void update_ended(struct oc_kv_link *link, int code, struct oc_kv_ack ack
 }
 
 static void on_update_reply(void *arg, int code, const ProtobufCMessage *reply) {
-    struct oc_kv_link *link = arg;
+    struct oc_kv_host_link *link = arg;
     struct oc_kv_catalog *c = link->layout->catalog;
     struct oc_kv_ack ack = {0};
 
@@ -128,7 +128,7 @@ static void on_update_reply(void *arg, int code, const ProtobufCMessage *reply) 
                        c->sync_count > 0 ? 0 : oc_kv_publisher_due_ns(&link->publisher));
 }
 
-static int call_host(struct oc_kv_link *link, const struct oc_kv_member *host,
+static int call_host(struct oc_kv_host_link *link, const struct oc_kv_member *host,
                      const struct oc_kv_update *update, oc_kv_reply_fn fn) {
     struct oc_kv_catalog *c = link->layout->catalog;
     const struct oc_kv_envelope envelope = {link->layout->placement.fingerprint, &c->incarnation,
@@ -141,7 +141,7 @@ static int call_host(struct oc_kv_link *link, const struct oc_kv_member *host,
                             &link->call);
 }
 
-static void send_update(struct oc_kv_link *link, const struct oc_kv_member *host) {
+static void send_update(struct oc_kv_host_link *link, const struct oc_kv_member *host) {
     struct oc_kv_catalog *c = link->layout->catalog;
     const struct oc_kv_update *update =
         oc_kv_publisher_next(&link->publisher, oc_kv_catalog_now(c));
@@ -170,7 +170,7 @@ static uint64_t send_updates(struct oc_kv_layout *l) {
     uint64_t next_ns = UINT64_MAX;
 
     for (size_t i = 0; i < l->hosts.count; i++) {
-        struct oc_kv_link *link = &l->links[l->next_link++ % l->hosts.count];
+        struct oc_kv_host_link *link = &l->links[l->next_link++ % l->hosts.count];
         const struct oc_kv_publisher *p = &link->publisher;
         const struct oc_kv_member *host = oc_kv_link_member(link);
 
@@ -231,11 +231,11 @@ void oc_kv_sync_cancel(struct oc_kv_sync *sync) {
     free(sync);
 }
 
-static int reached(const struct oc_kv_sync *sync, const struct oc_kv_link *link) {
+static int reached(const struct oc_kv_sync *sync, const struct oc_kv_host_link *link) {
     return oc_kv_publisher_reached(&link->publisher, sync->marks[link->layout->role][link->host]);
 }
 
-static bool is_down(const struct oc_kv_link *link) {
+static bool is_down(const struct oc_kv_host_link *link) {
     return link->unreachable || link->publisher.phase == OC_KV_STREAM_CLOSED;
 }
 
@@ -278,7 +278,7 @@ static int sync_state(const struct oc_kv_sync *sync, struct oc_error *err) {
         return OC_AGAIN;
     }
     for (size_t i = 0; i < l->hosts.count; i++) {
-        const struct oc_kv_link *link = &l->links[i];
+        const struct oc_kv_host_link *link = &l->links[i];
         const struct oc_kv_publisher *p = &link->publisher;
         int r = reached(sync, link);
 
@@ -357,7 +357,7 @@ static void stop_when_withdrawn(struct oc_kv_catalog *c) {
 }
 
 static void on_withdrawn(void *arg, int code, const ProtobufCMessage *reply) {
-    struct oc_kv_link *link = arg;
+    struct oc_kv_host_link *link = arg;
 
     (void)reply;
     link->call = NULL;
@@ -365,7 +365,7 @@ static void on_withdrawn(void *arg, int code, const ProtobufCMessage *reply) {
     stop_when_withdrawn(link->layout->catalog);
 }
 
-static void withdraw(struct oc_kv_link *link) {
+static void withdraw(struct oc_kv_host_link *link) {
     struct oc_kv_catalog *c = link->layout->catalog;
     const struct oc_kv_member *host = oc_kv_link_member(link);
     const struct oc_kv_update *update = oc_kv_publisher_withdraw(&link->publisher);

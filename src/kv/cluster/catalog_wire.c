@@ -1,10 +1,10 @@
-/* Between the generated message types and core/catalog. Every field that comes from a peer is
+/* Between the generated message types and core/kv/catalog. Every field that comes from a peer is
  * checked here, before anything changes. */
 #include "kv/cluster/catalog_wire.h"
 
 #include <inttypes.h>
 
-#include "core/member/member.h"
+#include "core/kv/member/member.h"
 
 static struct oc_span span_of(ProtobufCBinaryData bytes) {
     return oc_span(bytes.data, bytes.len);

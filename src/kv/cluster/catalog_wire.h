@@ -4,9 +4,9 @@
 #ifndef OC_KV_CLUSTER_CATALOG_WIRE_H
 #define OC_KV_CLUSTER_CATALOG_WIRE_H
 
-#include "core/catalog/candidates.h"
-#include "core/catalog/directory.h"
-#include "core/catalog/finder.h"
+#include "core/kv/catalog/candidates.h"
+#include "core/kv/catalog/directory.h"
+#include "core/kv/catalog/finder.h"
 #include "proto/orbitkv_catalog.pb-c.h"
 
 #define OC_KV_SYNC_PATH   "/orbitkv.v1.Catalog/SyncInventory"

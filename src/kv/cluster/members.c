@@ -1,4 +1,4 @@
-/* Runs the membership machine of core/member against etcd, and logs and exports what it does. */
+/* Runs the membership machine of core/kv/member against etcd, and logs and exports what it does. */
 #include "kv/cluster/members.h"
 
 #include <stdlib.h>
@@ -6,7 +6,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/metrics.h"
-#include "core/member/machine.h"
+#include "core/kv/member/machine.h"
 #include "etcd/client.h"
 
 #define LOG_REPEAT_NS (30 * OC_NS_PER_S)

@@ -5,7 +5,7 @@
 
 #include "base/err.h"
 #include "base/mem.h"
-#include "core/member/hosts.h"
+#include "core/kv/member/hosts.h"
 #include "io/loop.h"
 
 struct oc_etcd_access;

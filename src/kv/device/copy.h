@@ -5,7 +5,7 @@
 
 #include <stdatomic.h>
 
-#include "core/request/item.h"
+#include "core/kv/request/item.h"
 #include "kv/device/region.h"
 
 #define OC_KV_COPY_THREADS_MAX 8u

@@ -4,7 +4,7 @@
 
 #include <pthread.h>
 
-#include "core/block/ration.h"
+#include "core/kv/lease/ration.h"
 #include "kv/device/gpu.h"
 
 /* The mappings and the address space that engines may take in this process. */

@@ -5,8 +5,8 @@
 #define OC_KV_EVENTS_EVENTS_H
 
 #include "base/metrics.h"
-#include "core/block/store.h"
-#include "core/kvevents/batch.h"
+#include "core/kv/block/store.h"
+#include "core/kv/events/batch.h"
 #include "kv/events/publisher.h"
 #include "proto/orbitkv_channel.pb-c.h"
 
@@ -24,7 +24,7 @@ struct oc_kv_topic;
 
 struct oc_kv_events {
     struct oc_kv_events_config cfg;
-    struct oc_kv_publisher publisher;
+    struct oc_kv_event_publisher publisher;
     struct oc_kv_descriptions descriptions[OC_KV_SHARES_MAX];
     struct oc_kv_store *store; /* NULL: not publishing */
     struct oc_kv_listener changes;

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "core/kvevents/zmtp.h"
+#include "core/kv/events/zmtp.h"
 
 #define SCHEME      "ipc://"
 #define CHUNK_BYTES 65536u

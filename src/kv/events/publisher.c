@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "core/kvevents/zmtp.h"
+#include "core/kv/events/zmtp.h"
 
 #define KEPT_MAX       10000 /* as in vLLM */
 #define KEPT_BYTES_MAX (64u << 20)
@@ -31,7 +31,7 @@
 struct batch {
     struct oc_letter letter;
     struct oc_list link;
-    struct oc_kv_publisher *publisher;
+    struct oc_kv_event_publisher *publisher;
     _Atomic unsigned refs; /* ours, and one for each message in ZeroMQ's queues */
     uint64_t sequence;
     size_t topic_len, len;
@@ -46,7 +46,7 @@ struct message {
 
 /* ---- frames ---- */
 
-static bool receive(struct oc_kv_publisher *p, unsigned which, struct message *m) {
+static bool receive(struct oc_kv_event_publisher *p, unsigned which, struct message *m) {
     int more = 1;
     size_t more_len = sizeof more;
 
@@ -65,8 +65,8 @@ static bool receive(struct oc_kv_publisher *p, unsigned which, struct message *m
 }
 
 /* All three kinds of socket drop a message that they cannot queue. */
-static void send_frames(struct oc_kv_publisher *p, unsigned which, const struct oc_span *frames,
-                        size_t count, bool more) {
+static void send_frames(struct oc_kv_event_publisher *p, unsigned which,
+                        const struct oc_span *frames, size_t count, bool more) {
     for (size_t i = 0; i < count; i++) {
         (void)p->zmq.send(p->sockets[which], frames[i].p, frames[i].len,
                           ZMQ_DONTWAIT | (more || i + 1 < count ? ZMQ_SNDMORE : 0));
@@ -84,14 +84,14 @@ static void batch_unref(void *bytes, void *batch) {
     }
 }
 
-static void limit_queues(struct oc_kv_publisher *p) {
+static void limit_queues(struct oc_kv_event_publisher *p) {
     if (p->held_bytes > HELD_BYTES_MAX) {
         oc_kv_gate_shed(&p->gates[OC_KV_SOCKET_LIVE]);
         oc_kv_gate_shed(&p->gates[OC_KV_SOCKET_REPLAY]);
     }
 }
 
-static void send_batch(struct oc_kv_publisher *p, unsigned which, struct batch *b) {
+static void send_batch(struct oc_kv_event_publisher *p, unsigned which, struct batch *b) {
     const uint64_t sequence = htobe64(b->sequence);
     const struct oc_span head[] = {oc_span(b->bytes + b->len, b->topic_len), oc_span(&sequence, 8)};
     struct oc_zmq_msg payload;
@@ -109,7 +109,7 @@ static void send_batch(struct oc_kv_publisher *p, unsigned which, struct batch *
 }
 
 /* The first batch with at least this sequence, or the end of the list. */
-static struct oc_list *find_from(struct oc_kv_publisher *p, uint64_t sequence) {
+static struct oc_list *find_from(struct oc_kv_event_publisher *p, uint64_t sequence) {
     struct oc_list *it = &p->kept;
 
     while (it->prev != &p->kept &&
@@ -121,7 +121,7 @@ static struct oc_list *find_from(struct oc_kv_publisher *p, uint64_t sequence) {
 
 /* ---- the three sockets ---- */
 
-static void read_subscriptions(struct oc_kv_publisher *p) {
+static void read_subscriptions(struct oc_kv_event_publisher *p) {
     struct message m;
 
     while (receive(p, OC_KV_SOCKET_LIVE, &m)) {
@@ -132,7 +132,7 @@ static void read_subscriptions(struct oc_kv_publisher *p) {
 }
 
 static void serve_live(void *arg) {
-    struct oc_kv_publisher *p = arg;
+    struct oc_kv_event_publisher *p = arg;
 
     /* Any read may take the first subscription, for which libzmq does not wake this thread again.
      */
@@ -152,7 +152,7 @@ static void serve_live(void *arg) {
 static void serve_replay(void *arg) {
     static const uint64_t end = UINT64_MAX;
     const struct oc_span last[] = {OC_SPAN_EMPTY, oc_span(&end, 8), OC_SPAN_EMPTY};
-    struct oc_kv_publisher *p = arg;
+    struct oc_kv_event_publisher *p = arg;
     struct message m;
     uint64_t first;
 
@@ -175,12 +175,12 @@ static void serve_replay(void *arg) {
 }
 
 static void on_next_replay(struct oc_timer *timer) {
-    serve_replay(OC_CONTAINER(timer, struct oc_kv_publisher, replay));
+    serve_replay(OC_CONTAINER(timer, struct oc_kv_event_publisher, replay));
 }
 
 /* ZeroMQ asks about each PLAIN login (ZAP, its RFC 27). The password is the eighth frame. */
 static void serve_login(void *arg) {
-    struct oc_kv_publisher *p = arg;
+    struct oc_kv_event_publisher *p = arg;
     struct message m;
 
     while (receive(p, OC_KV_SOCKET_LOGIN, &m)) {
@@ -206,7 +206,7 @@ static void serve_login(void *arg) {
 
 /* ---- batches ---- */
 
-static void forget_oldest(struct oc_kv_publisher *p) {
+static void forget_oldest(struct oc_kv_event_publisher *p) {
     struct batch *b = OC_CONTAINER(oc_list_pop_front(&p->kept), struct batch, link);
 
     p->kept_count--;
@@ -216,7 +216,7 @@ static void forget_oldest(struct oc_kv_publisher *p) {
 
 static void on_batch(struct oc_letter *letter) {
     struct batch *b = OC_CONTAINER(letter, struct batch, letter);
-    struct oc_kv_publisher *p = b->publisher;
+    struct oc_kv_event_publisher *p = b->publisher;
 
     p->posted_bytes -= b->len;
     oc_list_push_back(&p->kept, &b->link);
@@ -231,7 +231,8 @@ static void on_batch(struct oc_letter *letter) {
     }
 }
 
-bool oc_kv_publisher_send(struct oc_kv_publisher *p, const char *topic, struct oc_span payload) {
+bool oc_kv_publisher_send(struct oc_kv_event_publisher *p, const char *topic,
+                          struct oc_span payload) {
     struct oc_span name = oc_span_str(topic);
     struct batch *b =
         p->posted_bytes < KEPT_BYTES_MAX ? malloc(sizeof *b + payload.len + name.len) : NULL;
@@ -256,7 +257,7 @@ bool oc_kv_publisher_send(struct oc_kv_publisher *p, const char *topic, struct o
 
 /* ---- start and stop ---- */
 
-static int open_socket(struct oc_kv_publisher *p, unsigned which, struct oc_loop *loop,
+static int open_socket(struct oc_kv_event_publisher *p, unsigned which, struct oc_loop *loop,
                        struct oc_error *err) {
     static const int types[] = {ZMQ_REP, ZMQ_XPUB, ZMQ_ROUTER};
     static void (*const handlers[])(void *) = {serve_login, serve_live, serve_replay};
@@ -290,7 +291,7 @@ static int open_socket(struct oc_kv_publisher *p, unsigned which, struct oc_loop
     return 0;
 }
 
-static int listen_at(struct oc_kv_publisher *p, unsigned which, const char *addr,
+static int listen_at(struct oc_kv_event_publisher *p, unsigned which, const char *addr,
                      struct oc_error *err) {
     struct oc_kv_gate *gate = &p->gates[which];
 
@@ -305,7 +306,7 @@ static int listen_at(struct oc_kv_publisher *p, unsigned which, const char *addr
     return r;
 }
 
-static int attach(struct oc_kv_publisher *p, unsigned which, const char *addr, bool listen,
+static int attach(struct oc_kv_event_publisher *p, unsigned which, const char *addr, bool listen,
                   struct oc_error *err) {
     void *socket = p->sockets[which];
     char host[256], url[320];
@@ -330,7 +331,7 @@ static int attach(struct oc_kv_publisher *p, unsigned which, const char *addr, b
 }
 
 static int open_sockets(void *arg, unsigned index, struct oc_loop *loop, struct oc_error *err) {
-    struct oc_kv_publisher *p = arg;
+    struct oc_kv_event_publisher *p = arg;
     const char *const addrs[] = {NULL, p->cfg.addr, p->cfg.replay_addr};
     int r = 0;
 
@@ -362,7 +363,7 @@ static int open_sockets(void *arg, unsigned index, struct oc_loop *loop, struct 
 }
 
 static void close_sockets(void *arg, unsigned index) {
-    struct oc_kv_publisher *p = arg;
+    struct oc_kv_event_publisher *p = arg;
 
     (void)index; /* there is one */
     oc_timer_stop(&p->replay);
@@ -378,7 +379,7 @@ static void close_sockets(void *arg, unsigned index) {
     }
 }
 
-int oc_kv_publisher_start(struct oc_kv_publisher *p, const struct oc_kv_publisher_config *cfg,
+int oc_kv_publisher_start(struct oc_kv_event_publisher *p, const struct oc_kv_publisher_config *cfg,
                           struct oc_error *err) {
     const struct oc_workers_config thread = {
         .name = "kv-events", .count = 1, .init = open_sockets, .done = close_sockets, .arg = p};
@@ -390,7 +391,7 @@ int oc_kv_publisher_start(struct oc_kv_publisher *p, const struct oc_kv_publishe
 }
 
 static int recheck(void *arg, struct oc_error *err) {
-    struct oc_kv_publisher *p = arg;
+    struct oc_kv_event_publisher *p = arg;
 
     (void)err; /* cannot fail */
     oc_kv_gate_recheck(&p->gates[OC_KV_SOCKET_LIVE], p->cfg.tokens);
@@ -398,13 +399,13 @@ static int recheck(void *arg, struct oc_error *err) {
     return 0;
 }
 
-void oc_kv_publisher_recheck(struct oc_kv_publisher *p) {
+void oc_kv_publisher_recheck(struct oc_kv_event_publisher *p) {
     if (p->thread != NULL && p->cfg.tokens != NULL) {
         (void)oc_workers_run(p->thread, 0, recheck, p, NULL); /* cannot fail */
     }
 }
 
-void oc_kv_publisher_stop(struct oc_kv_publisher *p) {
+void oc_kv_publisher_stop(struct oc_kv_event_publisher *p) {
     oc_workers_free(OC_TAKE(p->thread));
     while (p->kept_count > 0) {
         forget_oldest(p);

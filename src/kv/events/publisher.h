@@ -20,7 +20,7 @@ struct oc_kv_publisher_config {
 
 enum { OC_KV_SOCKET_LOGIN, OC_KV_SOCKET_LIVE, OC_KV_SOCKET_REPLAY, OC_KV_SOCKETS };
 
-struct oc_kv_publisher {
+struct oc_kv_event_publisher {
     struct oc_kv_publisher_config cfg;
     struct oc_workers *thread;
     uint64_t sequence;           /* of the next batch; the caller's */
@@ -41,12 +41,13 @@ struct oc_kv_publisher {
 };
 
 /* `p` is zeroed. */
-int oc_kv_publisher_start(struct oc_kv_publisher *p, const struct oc_kv_publisher_config *cfg,
+int oc_kv_publisher_start(struct oc_kv_event_publisher *p, const struct oc_kv_publisher_config *cfg,
                           struct oc_error *err);
 /* One thread. Copies both. False if the batch is lost, which leaves a gap in the sequence. */
-bool oc_kv_publisher_send(struct oc_kv_publisher *p, const char *topic, struct oc_span payload);
+bool oc_kv_publisher_send(struct oc_kv_event_publisher *p, const char *topic,
+                          struct oc_span payload);
 /* Closes the connections of removed tokens. On the thread that started it, if any did. */
-void oc_kv_publisher_recheck(struct oc_kv_publisher *p);
-void oc_kv_publisher_stop(struct oc_kv_publisher *p);
+void oc_kv_publisher_recheck(struct oc_kv_event_publisher *p);
+void oc_kv_publisher_stop(struct oc_kv_event_publisher *p);
 
 #endif

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
-#include "core/block/ssd_format.h"
+#include "core/kv/block/ssd_format.h"
 #include "kv/manager/manager.h"
 #include "kv/manager/session.h"
 #include "proto/orbitkv_drop.pb-c.h"

@@ -1,4 +1,4 @@
-kv_manager_deps = [server_dep, kv_channel_dep, kv_device_dep, kv_events_dep, kv_pool_dep, kv_pooling_dep, kv_shared_dep, kv_ssd_dep, kv_transfer_dep,
+kv_manager_deps = [server_dep, curve_dep, kv_channel_dep, kv_device_dep, kv_events_dep, kv_pool_dep, kv_pooling_dep, kv_shared_dep, kv_ssd_dep, kv_transfer_dep,
   kv_proto_deps['orbitkv_drop'], jansson_dep, ssl_dep]
 kv_ui_sources = []
 foreach kind, input : {'html': files('ui/page.html'), 'js': ui_common_js + files('ui/page.js')}

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/parse.h"
-#include "core/member/member.h"
+#include "core/kv/member/member.h"
 #include "kv/channel/socket.h"
 
 #define TEXT_MAX   512u

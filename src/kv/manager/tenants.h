@@ -4,7 +4,7 @@
 #define OC_KV_MANAGER_TENANTS_H
 
 #include "base/mem.h"
-#include "core/block/store.h"
+#include "core/kv/block/store.h"
 
 #define OC_KV_DEFAULT_TENANT  "default"
 #define OC_KV_TENANT_NAME_MAX 64u

@@ -57,7 +57,7 @@ void oc_kv_drain_cancel(struct oc_kv_pooler *p) {
     oc_timer_stop(&p->drain.timer);
     oc_kv_pooler_interrupt(p);
     p->drain.state = OC_KV_DRAIN_NONE;
-    oc_kv_pooling_doubt(&p->core); /* a drain leaves refused blocks as surplus */
+    oc_kv_pooling_recheck(&p->core); /* a drain leaves refused blocks as surplus */
 }
 
 void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopped)(void *arg),

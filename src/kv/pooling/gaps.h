@@ -3,7 +3,7 @@
 #ifndef OC_KV_POOLING_GAPS_H
 #define OC_KV_POOLING_GAPS_H
 
-#include "core/request/requests.h"
+#include "core/kv/request/requests.h"
 #include "kv/transfer/fetch.h"
 
 struct oc_kv_gaps {

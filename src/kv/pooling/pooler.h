@@ -1,5 +1,5 @@
-/* A manager's part in one pool: it sends and answers the offers that core/block/pooling.h decides
- * on. It belongs to the control loop. A zeroed pooler is off. */
+/* A manager's part in one pool: it sends and answers the offers that core/kv/pooling/pooling.h
+ * decides on. It belongs to the control loop. A zeroed pooler is off. */
 #ifndef OC_KV_POOLING_POOLER_H
 #define OC_KV_POOLING_POOLER_H
 

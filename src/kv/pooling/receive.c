@@ -142,7 +142,7 @@ static void answer_probe(struct received *r, const Orbitkv__V1__OfferRequest *rq
     const struct oc_kv_bid bid = oc_kv_pooling_bid(
         &p->core, &r->offer,
         (struct oc_kv_need){rq->capacity_bytes, rq->room_bytes, rq->draining, rq->wanted_bytes});
-    const struct oc_holder holder = oc_kv_fetcher_holder(p->fetcher, &r->peer);
+    const struct oc_speed_holder holder = oc_kv_fetcher_holder(p->fetcher, &r->peer);
     uint64_t block_bytes = r->offer.ns->block_bytes;
     size_t blocks = 0;
 

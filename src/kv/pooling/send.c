@@ -419,7 +419,7 @@ static void begin_errand(struct oc_kv_pooler *p) {
     if ((p->core.revoked || p->revoking) && revoke_promises(p)) {
         return;
     }
-    if (oc_kv_pooling_take_doubted(&p->core, &p->offer)) {
+    if (oc_kv_pooling_take_unconfirmed(&p->core, &p->offer)) {
         p->errand.purpose = OC_KV_ERRAND_RECHECK;
         locate(p);
     } else if (p->drain.state == OC_KV_DRAIN_NONE && p->notices < NOTICES_MAX &&
@@ -503,7 +503,7 @@ void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
 
 void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
     if (oc_kv_pooler_on(p) && p->drain.state == OC_KV_DRAIN_NONE) {
-        oc_kv_pooling_doubt(&p->core);
+        oc_kv_pooling_recheck(&p->core);
         for (size_t i = 0; i < p->core.store->share_count; i++) {
             oc_kv_pooling_retry(&p->core, i);
         }

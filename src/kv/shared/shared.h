@@ -4,10 +4,10 @@
 #ifndef OC_KV_SHARED_SHARED_H
 #define OC_KV_SHARED_SHARED_H
 
-#include "core/shared/backlog.h"
-#include "core/shared/root.h"
+#include "core/kv/shared/backlog.h"
+#include "core/kv/shared/root.h"
 #include "io/loop.h"
-#include "core/request/tier.h"
+#include "core/kv/request/tier.h"
 #include "kv/shared/metrics.h"
 #include "ocache.h"
 

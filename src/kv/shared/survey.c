@@ -6,7 +6,7 @@
 #define PROBES_OPEN 32u
 
 /* The look at one pack. */
-struct oc_kv_probe {
+struct oc_kv_survey_probe {
     struct oc_kv_survey *survey;
     const struct oc_kv_listed *first; /* that names it */
     bool found;
@@ -52,7 +52,7 @@ static void fail(struct oc_kv_survey *v, int code, const char *message) {
 }
 
 /* The blocks of a pack mostly come in a row, so the search goes backwards. */
-static struct oc_kv_probe *probe_of(const struct oc_kv_survey *v, uint64_t pack) {
+static struct oc_kv_survey_probe *probe_of(const struct oc_kv_survey *v, uint64_t pack) {
     for (size_t i = v->probe_count; i-- > 0;) {
         if (v->probes[i].first->locator.pack == pack) {
             return &v->probes[i];
@@ -73,7 +73,7 @@ static void finish(struct oc_kv_survey *v) {
 
 static void on_probed(void *user, const struct ocache_result *result);
 
-static void send_probe(struct oc_kv_survey *v, struct oc_kv_probe *p) {
+static void send_probe(struct oc_kv_survey *v, struct oc_kv_survey_probe *p) {
     uint64_t now_ns = oc_mono_ns();
     struct oc_kv_object_key key = {.folder_len = p->first->folder_len};
 
@@ -102,7 +102,7 @@ static void send_probes(struct oc_kv_survey *v) {
 }
 
 static void on_probed(void *user, const struct ocache_result *result) {
-    struct oc_kv_probe *p = user;
+    struct oc_kv_survey_probe *p = user;
 
     p->found = result->code == OCACHE_OK && result->value_len > 0;
     if (result->code != OCACHE_OK && result->code != OCACHE_NOT_FOUND &&
@@ -136,7 +136,7 @@ static void on_locators(void *user, const struct ocache_result *result) {
                                             oc_kv_roster_key(&v->roster, i), &item->locator);
         v->damaged += value->code == OCACHE_OK && !item->present;
         if (item->present && probe_of(v, item->locator.pack) == NULL) {
-            v->probes[v->probe_count++] = (struct oc_kv_probe){.survey = v, .first = item};
+            v->probes[v->probe_count++] = (struct oc_kv_survey_probe){.survey = v, .first = item};
         }
     }
     send_probes(v);

@@ -41,7 +41,7 @@ struct oc_kv_survey {
     /* The client's thread owns the rest. */
     uint64_t deadline_ns;
     size_t next, probe_count, open;
-    struct oc_kv_probe *probes;
+    struct oc_kv_survey_probe *probes;
 };
 
 /* Call oc_kv_shared_call_begin first. */

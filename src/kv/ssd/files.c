@@ -14,7 +14,7 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
-#include "core/block/ssd_format.h"
+#include "core/kv/block/ssd_format.h"
 
 #define STATE     "orbitkv.state"
 #define NEW_STATE "orbitkv.state.new"

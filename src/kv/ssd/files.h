@@ -6,7 +6,7 @@
 
 #include <stdatomic.h>
 
-#include "core/block/store.h"
+#include "core/kv/block/store.h"
 #include "kv/ssd/io.h"
 
 struct oc_kv_files {

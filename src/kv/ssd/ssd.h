@@ -4,7 +4,7 @@
 #define OC_KV_SSD_SSD_H
 
 #include "io/loop.h"
-#include "core/request/tier.h"
+#include "core/kv/request/tier.h"
 #include "kv/ssd/metrics.h"
 
 #define OC_KV_SSD_PATHS_MAX 64u

@@ -1,7 +1,7 @@
 /* Discoveries, their patience, and the queue in which they wait for their turn. */
 #include "kv/transfer/discovery.h"
 
-#include "core/catalog/finder.h"
+#include "core/kv/catalog/finder.h"
 
 /* A quarter of the candidate cache. With the longest hashes it is half of the finder's memory. */
 #define RUNNING_KEYS_MAX 32768u

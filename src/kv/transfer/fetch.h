@@ -4,9 +4,9 @@
 #ifndef OC_KV_TRANSFER_FETCH_H
 #define OC_KV_TRANSFER_FETCH_H
 
-#include "core/catalog/choice.h"
-#include "core/request/tier.h"
-#include "core/ticket/book.h"
+#include "core/kv/catalog/choice.h"
+#include "core/kv/request/tier.h"
+#include "core/kv/ticket/book.h"
 #include "kv/transfer/peers.h"
 
 struct oc_kv_fetch;
@@ -74,8 +74,8 @@ bool oc_kv_fetcher_suspects(const struct oc_kv_fetcher *f, const struct oc_kv_uu
 /* Whether this member is stalled. Ask at every tick of a wait for it. */
 bool oc_kv_fetcher_watch(struct oc_kv_fetcher *f, const struct oc_kv_member *member);
 /* Its speed and load. The fields for one query are zero. */
-struct oc_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *f,
-                                      const struct oc_kv_uuid *owner);
+struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *f,
+                                            const struct oc_kv_uuid *owner);
 /* Whether a fetch that nobody needs yet may take a ticket. */
 bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
 

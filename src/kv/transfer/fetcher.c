@@ -105,15 +105,15 @@ const struct oc_kv_uuid *oc_kv_fetch_owner(const struct oc_kv_fetch *f) {
     return &f->owner.incarnation;
 }
 
-struct oc_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *fetcher,
-                                      const struct oc_kv_uuid *owner) {
+struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *fetcher,
+                                            const struct oc_kv_uuid *owner) {
     const struct oc_kv_peer *peer = oc_kv_peer_find(&fetcher->peers, owner);
 
-    return peer == NULL ? (struct oc_holder){0}
-                        : (struct oc_holder){.speed = peer->speed,
-                                             .rtt_ns = peer->pulse.rtt_ns,
-                                             .pending_bytes = peer->pending_bytes,
-                                             .fetches = peer->fetches};
+    return peer == NULL ? (struct oc_speed_holder){0}
+                        : (struct oc_speed_holder){.speed = peer->speed,
+                                                   .rtt_ns = peer->pulse.rtt_ns,
+                                                   .pending_bytes = peer->pending_bytes,
+                                                   .fetches = peer->fetches};
 }
 
 bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {

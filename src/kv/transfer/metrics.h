@@ -3,8 +3,8 @@
 #define OC_KV_TRANSFER_METRICS_H
 
 #include "base/metrics.h"
-#include "core/request/miss.h"
-#include "core/ticket/ticket.h"
+#include "core/kv/request/miss.h"
+#include "core/kv/ticket/ticket.h"
 
 enum oc_kv_stage { OC_KV_DISCOVERY, OC_KV_WINDOW, OC_KV_AUTHORIZATION, OC_KV_READ, OC_KV_RELEASE };
 enum oc_kv_fetch_status {

@@ -1,5 +1,5 @@
-/* Planning walks the query's keys in order, past the parts that it has. core/ticket/speed.h chooses
- * the holder and the size of each new one. */
+/* Planning walks the query's keys in order, past the parts that it has. core/kv/ticket/speed.h
+ * chooses the holder and the size of each new one. */
 #include "kv/transfer/parts.h"
 
 #include <stdlib.h>
@@ -139,8 +139,9 @@ static void fill_plan(const struct walk *w, size_t most, bool any, struct oc_kv_
     }
 }
 
-static struct oc_holder holder_of(const struct oc_kv_parts *p, const struct oc_kv_uuid *owner) {
-    struct oc_holder h = oc_kv_fetcher_holder(p->fetcher, owner);
+static struct oc_speed_holder holder_of(const struct oc_kv_parts *p,
+                                        const struct oc_kv_uuid *owner) {
+    struct oc_speed_holder h = oc_kv_fetcher_holder(p->fetcher, owner);
 
     oc_list_each (it, &p->list) {
         const struct oc_kv_part *part = part_at(it);
@@ -164,14 +165,14 @@ static bool can_follow(const struct oc_kv_parts *p, const struct oc_kv_uuid *pee
 /* Measures the holders of the next key that get no work, in a read that is long enough to pay for
  * it. */
 static void start_trials(const struct walk *w, const struct oc_kv_candidate *found, size_t count,
-                         const struct oc_holder *chosen) {
+                         const struct oc_speed_holder *chosen) {
     struct oc_kv_fetcher *f = w->parts->fetcher;
     uint64_t now_ns = oc_loop_now(f->transfer->loop).mono_ns;
     size_t blocks = (OC_SPEED_TRIAL_BYTES + w->ns->block_bytes - 1) / w->ns->block_bytes;
 
     blocks = blocks < OC_TICKET_KEYS ? blocks : OC_TICKET_KEYS;
     for (size_t i = 0; i < count && w->keys.count - w->end >= 2 * blocks; i++) {
-        const struct oc_holder h = oc_kv_fetcher_holder(f, &found[i].owner);
+        const struct oc_speed_holder h = oc_kv_fetcher_holder(f, &found[i].owner);
         struct oc_kv_fetch *fetch;
 
         if (oc_speed_wants_trial(&h, chosen, now_ns) &&
@@ -191,7 +192,7 @@ static void make_plan(const struct walk *w, struct oc_kv_plan *plan) {
     struct oc_kv_parts *p = w->parts;
     struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
     struct oc_kv_uuid owners[OC_KV_CANDIDATES_MAX] = {p->choice.referral.peer};
-    struct oc_holder holders[OC_KV_CANDIDATES_MAX];
+    struct oc_speed_holder holders[OC_KV_CANDIDATES_MAX];
     size_t usable = 0, count = 1, blocks;
 
     if (p->choice.mode == OC_KV_CHOICE_REFERRED && !can_follow(p, &owners[0])) {

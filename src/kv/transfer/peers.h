@@ -2,7 +2,7 @@
 #ifndef OC_KV_TRANSFER_PEERS_H
 #define OC_KV_TRANSFER_PEERS_H
 
-#include "core/ticket/speed.h"
+#include "core/kv/ticket/speed.h"
 #include "kv/transfer/transfer.h"
 
 struct oc_kv_peer {

@@ -61,7 +61,7 @@ static bool is_overtaken(const struct oc_kv_remote *r) {
 
     for (size_t i = 0; i < r->holder_count; i++) {
         const struct oc_kv_uuid *owner = &r->holders[i].owner;
-        const struct oc_holder rival = oc_kv_fetcher_holder(r->fetcher, owner);
+        const struct oc_speed_holder rival = oc_kv_fetcher_holder(r->fetcher, owner);
 
         if (!oc_kv_uuid_equal(owner, &r->awaited->owner) &&
             oc_kv_fetcher_trusts(r->fetcher, owner) && !oc_kv_fetcher_suspects(r->fetcher, owner) &&

@@ -2,14 +2,14 @@
 #ifndef OC_KV_TRANSFER_SOURCE_H
 #define OC_KV_TRANSFER_SOURCE_H
 
-#include "core/ticket/queue.h"
-#include "core/ticket/spread.h"
+#include "core/kv/ticket/queue.h"
+#include "core/kv/ticket/spread.h"
 #include "kv/transfer/transfer.h"
 
 struct oc_kv_source {
     const struct oc_kv_transfer *transfer;
     struct oc_windows windows;
-    struct oc_spread spread; /* off until the owner initializes it */
+    struct oc_spread_table spread; /* off until the owner initializes it */
     struct oc_timer sweep;
     struct oc_grant_queue queue;
     struct oc_timer dispatch;

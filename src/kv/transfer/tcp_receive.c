@@ -7,7 +7,7 @@
 #include "base/log.h"
 #include "base/plant.h"
 #include "base/stream_copy.h"
-#include "core/member/member.h"
+#include "core/kv/member/member.h"
 #include "kv/transfer/tcp.h"
 
 #define PART_BYTES_MIN (UINT64_C(512) << 10)

@@ -3,8 +3,8 @@
 #include <stdlib.h>
 
 #include "base/log.h"
-#include "core/member/member.h"
-#include "core/ticket/windows.h"
+#include "core/kv/member/member.h"
+#include "core/kv/ticket/windows.h"
 #include "kv/transfer/tcp.h"
 
 #define TURN_BYTES (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */

@@ -3,7 +3,7 @@
 #ifndef OC_KV_TRANSFER_TRANSFER_H
 #define OC_KV_TRANSFER_TRANSFER_H
 
-#include "core/ticket/pulse.h"
+#include "core/kv/ticket/pulse.h"
 #include "kv/cluster/catalog.h"
 #include "kv/transfer/tcp.h"
 

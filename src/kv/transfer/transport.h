@@ -6,9 +6,9 @@
 
 #include <stdatomic.h>
 
-#include "core/block/store.h"
-#include "core/member/member.h"
-#include "core/ticket/ticket.h"
+#include "core/kv/block/store.h"
+#include "core/kv/member/member.h"
+#include "core/kv/ticket/ticket.h"
 #include "io/loop.h"
 #include "kv/transfer/metrics.h"
 #include "proto/orbitkv_transfer.pb-c.h"

@@ -2,7 +2,7 @@
 #include "kv/transfer/transports.h"
 
 #include "base/log.h"
-#include "core/ticket/book.h"
+#include "core/kv/ticket/book.h"
 
 #define VERIFY_JOBS_MAX ((size_t)OC_BOOK_RECORDS_MAX * OC_KV_LANES_MAX)
 

@@ -132,8 +132,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         if (kind == 0) {
             (void)oc_kv_pooling_take_used(&s->pooling, &s->offer); /* see its count */
         } else if (kind == 1) {
-            oc_kv_pooling_doubt(&s->pooling);
-            (void)oc_kv_pooling_take_doubted(&s->pooling, &s->offer); /* the same */
+            oc_kv_pooling_recheck(&s->pooling);
+            (void)oc_kv_pooling_take_unconfirmed(&s->pooling, &s->offer); /* the same */
         } else if (kind == 2) {
             oc_kv_pooling_take_coldest(&s->pooling, share, arg * UINT64_C(100), &s->offer);
         } else if (kind == 3) {

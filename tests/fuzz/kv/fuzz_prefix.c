@@ -6,8 +6,8 @@
 
 #include "base/check.h"
 #include "base/text.h"
-#include "core/block/epochs.h"
-#include "core/kvevents/question.h"
+#include "core/kv/block/epochs.h"
+#include "core/kv/events/question.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -2,7 +2,7 @@
  * odd, its CRCs are repaired first, so that the fuzzer gets past them. */
 #include <stdlib.h>
 
-#include "core/shared/root.h"
+#include "core/kv/shared/root.h"
 
 #define STATE_AT 20u /* in a root */
 

@@ -2,7 +2,7 @@
  * odd, the CRCs of its records are repaired first, so that the fuzzer gets past them. */
 #include <stdlib.h>
 
-#include "core/block/ssd_format.h"
+#include "core/kv/block/ssd_format.h"
 
 #define DATA_BYTES (UINT64_C(1) << 20)
 
@@ -35,7 +35,7 @@ static void recover(struct oc_span index) {
     oc_kv_volume_init(&store, &volume, DATA_BYTES);
     (void)oc_kv_volume_recover(&store, &volume, 0, DATA_BYTES, index.len, index); /* may fail */
     oc_kv_ssd_announce(&store);
-    while (oc_kv_census_step(&store) != OC_KV_NO_DOUBT) {
+    while (oc_kv_census_step(&store) != OC_KV_NO_CENSUS) {
     }
     for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(&store, e)) != NULL;) {
         OC_CHECK((uint64_t)e->page * OC_KV_PAGE_BYTES + e->ns->block_bytes <= DATA_BYTES &&

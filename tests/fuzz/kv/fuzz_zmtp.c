@@ -1,6 +1,6 @@
 /* What a subscriber to KV events sends. The result must not depend on how it is cut into reads. */
 #include "base/check.h"
-#include "core/kvevents/zmtp.h"
+#include "core/kv/events/zmtp.h"
 #include "input.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

@@ -1,6 +1,6 @@
 /* Any bytes as each kind of value in etcd. What decodes survives a round trip. */
 #include "base/check.h"
-#include "core/member/record.h"
+#include "core/kv/member/record.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -2,7 +2,7 @@
  * steps: a byte that selects the action and the time that passes, a length byte, and a message. */
 #include "base/check.h"
 #include "base/clock.h"
-#include "core/member/machine.h"
+#include "core/kv/member/machine.h"
 #include "etcd/wire.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
-#include "core/member/record.h"
+#include "core/kv/member/record.h"
 #include "kv/cluster/catalog_int.h"
 #include "sim.h"
 

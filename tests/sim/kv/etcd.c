@@ -2,7 +2,7 @@
  * and compaction. tests/unit/etcd runs the same client interface against the real server. */
 #include <stdlib.h>
 
-#include "core/member/record.h"
+#include "core/kv/member/record.h"
 #include "etcd/client.h"
 #include "sim.h"
 

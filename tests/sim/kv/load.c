@@ -5,7 +5,7 @@
 #include <math.h>
 #include <stdio.h>
 
-#include "core/catalog/candidates.h"
+#include "core/kv/catalog/candidates.h"
 #include "sim.h"
 
 #define KIB         UINT64_C(1024)

@@ -7,7 +7,7 @@
 #include <cmocka.h>
 
 #include "base/rng.h"
-#include "core/block/admission.h"
+#include "core/kv/lease/admission.h"
 
 #define QUERIES  16u
 #define STALL_NS 100u

@@ -9,7 +9,7 @@
 #include <stdlib.h>
 
 #include "base/rng.h"
-#include "core/block/lease.h"
+#include "core/kv/lease/lease.h"
 
 #define PAGE      ((uint64_t)OC_KV_PAGE_BYTES)
 #define KEYS      (1u << 18) /* 0 is no key */
@@ -62,7 +62,7 @@ static void move_pages(void *arg, uint64_t to, uint64_t from, uint64_t bytes) {
 }
 
 static void settle(void) {
-    for (int steps = 0; oc_kv_census_step(&w.store) != OC_KV_NO_DOUBT; steps++) {
+    for (int steps = 0; oc_kv_census_step(&w.store) != OC_KV_NO_CENSUS; steps++) {
         assert_true(steps < 1000);
     }
 }
@@ -357,7 +357,7 @@ static void test_no_order_of_use_cuts_a_chain_in_the_pool(void **state) {
         }
     }
     assert_true(w.store.stats.evictions > 20000);
-    assert_int_equal(oc_kv_census_doubt(&w.store.census), OC_KV_NO_DOUBT);
+    assert_int_equal(oc_kv_census_urgency(&w.store.census), OC_KV_NO_CENSUS);
     unpin(pins, OC_ARRAY_LEN(pins));
     end();
 }
@@ -656,7 +656,7 @@ static void test_a_scan_misses_no_block_that_moves(void **state) {
     oc_kv_scan_begin(&w.store, &scan);
     for (int i = 0; oc_kv_scan_next(&w.store, &scan, &record); i++) {
         if (record.present) {
-            note_key(seen, &record);
+            note_key(seen, &(struct oc_kv_store_event){.record = &record});
         }
         assert_true(i % 200 != 0 || save_in(w.large, new_keys(NOT_A_KEY, 1), 1) == 1);
     }

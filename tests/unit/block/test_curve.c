@@ -8,7 +8,7 @@
 
 #include "base/clock.h"
 #include "base/rng.h"
-#include "core/block/curve.h"
+#include "core/kv/curve/curve.h"
 
 #define BLOCK  UINT64_C(16384)
 #define POOL   2000u /* blocks */

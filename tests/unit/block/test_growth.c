@@ -9,7 +9,7 @@
 #include <cmocka.h>
 
 #include "base/mem.h"
-#include "core/block/index.h"
+#include "core/kv/block/index.h"
 
 #define SPREAD UINT64_C(0x9e3779b97f4a7c15)
 /* Each table below has over 1,000 pages. */

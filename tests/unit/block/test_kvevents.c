@@ -6,8 +6,8 @@
 
 #include <cmocka.h>
 
-#include "core/kvevents/batch.h"
-#include "core/kvevents/holders.h"
+#include "core/kv/events/batch.h"
+#include "core/kv/events/holders.h"
 
 /* Each word lists the owners of one block. */
 static size_t prefix_of(const char *lists, char owner) {

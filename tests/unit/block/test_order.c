@@ -6,7 +6,7 @@
 
 #include <cmocka.h>
 
-#include "core/block/order.h"
+#include "core/kv/block/order.h"
 
 static void test_evictions_are_remembered_when_the_number_of_blocks_grows(void **state) {
     const uint64_t spread = UINT64_C(0x9e3779b97f4a7c15);

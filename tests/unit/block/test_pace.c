@@ -7,9 +7,9 @@
 #include <cmocka.h>
 
 #include "base/clock.h"
-#include "core/ticket/pulse.h"
-#include "core/ticket/queue.h"
-#include "core/ticket/speed.h"
+#include "core/kv/ticket/pulse.h"
+#include "core/kv/ticket/queue.h"
+#include "core/kv/ticket/speed.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define MS  OC_NS_PER_MS
@@ -76,8 +76,8 @@ static void test_a_peer_that_only_answers_ends_as_stuck(void **state) {
 
 /* ---- speed ---- */
 
-static struct oc_holder holder_at(uint64_t mib_per_s) {
-    struct oc_holder h = {0};
+static struct oc_speed_holder holder_at(uint64_t mib_per_s) {
+    struct oc_speed_holder h = {0};
 
     oc_speed_add(&h.speed, mib_per_s * MIB, OC_NS_PER_S, 0, OC_NS_PER_S);
     return h;
@@ -85,7 +85,7 @@ static struct oc_holder holder_at(uint64_t mib_per_s) {
 
 /* Reads a prefix from three holders that send at these rates. Returns the milliseconds. */
 static uint64_t read_prefix(const uint64_t *mib_per_s, uint64_t block_bytes, size_t left) {
-    struct oc_holder h[3];
+    struct oc_speed_holder h[3];
     uint64_t ms = 0, sizes[3][8] = {0};
     size_t blocks;
 
@@ -133,7 +133,7 @@ static void test_holders_end_together_whatever_their_speed(void **state) {
 }
 
 static void test_a_slow_holder_is_left_and_tried_again(void **state) {
-    struct oc_holder h[] = {holder_at(1000), holder_at(1000)};
+    struct oc_speed_holder h[] = {holder_at(1000), holder_at(1000)};
     const struct oc_fetch_progress late = {8 * MIB, MIB, MIB, 150 * MS};
     size_t blocks;
 
@@ -158,7 +158,7 @@ static void test_a_slow_holder_is_left_and_tried_again(void **state) {
 }
 
 static void test_only_large_fetches_on_a_fast_and_short_path_share_lanes(void **state) {
-    struct oc_holder fast = holder_at(3000), slow = holder_at(120);
+    struct oc_speed_holder fast = holder_at(3000), slow = holder_at(120);
 
     (void)state;
     assert_true(oc_speed_serial(&fast, 24 * MIB));

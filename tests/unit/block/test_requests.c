@@ -6,8 +6,8 @@
 
 #include <cmocka.h>
 
-#include "core/request/save.h"
-#include "core/request/slide.h"
+#include "core/kv/request/save.h"
+#include "core/kv/request/slide.h"
 
 #define BLOCK       UINT64_C(1024)
 #define POOL_BLOCKS 32u

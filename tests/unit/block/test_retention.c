@@ -7,7 +7,7 @@
 #include <cmocka.h>
 #include <stdio.h>
 
-#include "core/block/retention.h"
+#include "core/kv/lease/retention.h"
 
 #define PAGE  UINT64_C(4096)
 #define POOL  256u /* pages */
@@ -123,7 +123,7 @@ static uint64_t release(const char *name, uint8_t share) {
 
 static void pass(uint64_t ms) {
     now_ns += ms * OC_NS_PER_MS;
-    while (oc_kv_retentions_step(&all, now_ns) || oc_kv_census_step(&store) != OC_KV_NO_DOUBT) {
+    while (oc_kv_retentions_step(&all, now_ns) || oc_kv_census_step(&store) != OC_KV_NO_CENSUS) {
     }
 }
 

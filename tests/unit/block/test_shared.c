@@ -6,8 +6,8 @@
 
 #include <cmocka.h>
 
-#include "core/shared/backlog.h"
-#include "core/shared/root.h"
+#include "core/kv/shared/backlog.h"
+#include "core/kv/shared/root.h"
 
 #define BLOCK      256u
 #define CAPACITY   64u

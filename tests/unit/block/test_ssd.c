@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/rng.h"
-#include "core/block/ssd_format.h"
+#include "core/kv/block/ssd_format.h"
 
 #define PAGE     ((uint64_t)OC_KV_PAGE_BYTES)
 #define CAPACITY (512 * PAGE)

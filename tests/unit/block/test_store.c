@@ -7,7 +7,7 @@
 #include <cmocka.h>
 
 #include "base/rng.h"
-#include "core/block/lease.h"
+#include "core/kv/lease/lease.h"
 
 #define KIB  UINT64_C(1024)
 #define KEYS 600u

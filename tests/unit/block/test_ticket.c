@@ -6,8 +6,8 @@
 
 #include <cmocka.h>
 
-#include "core/ticket/book.h"
-#include "core/ticket/windows.h"
+#include "core/kv/ticket/book.h"
+#include "core/kv/ticket/windows.h"
 
 static struct oc_kv_uuid id(uint32_t number) {
     struct oc_kv_uuid result = {{1}};

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-#include "core/catalog/directory.h"
+#include "core/kv/catalog/directory.h"
 
 #define ALL_SHARDS 0xffffu
 #define MS         OC_NS_PER_MS

@@ -1,6 +1,6 @@
 /* The candidate cache: expiry, replacement, rejection and its size. */
 #include "catalog_test.h"
-#include "core/catalog/candidates.h"
+#include "core/kv/catalog/candidates.h"
 
 static struct oc_kv_candidates cache;
 

@@ -1,7 +1,7 @@
 /* The choice of a peer, and the referrals that spread a popular block. */
 #include "catalog_test.h"
-#include "core/catalog/choice.h"
-#include "core/ticket/spread.h"
+#include "core/kv/catalog/choice.h"
+#include "core/kv/ticket/spread.h"
 
 static bool refer(struct oc_kv_choice *c, unsigned from, unsigned to, uint64_t progress) {
     const struct oc_kv_uuid source = uuid_of(from);
@@ -54,7 +54,7 @@ static void test_referrals_that_lead_nowhere_end_at_the_owners(void **state) {
 
 static void test_a_source_refers_to_its_readers_in_turn(void **state) {
     const struct oc_kv_uuid readers[] = {uuid_of(1), uuid_of(2)}, late = uuid_of(3);
-    struct oc_spread s;
+    struct oc_spread_table s;
 
     (void)state;
     assert_int_equal(oc_spread_init(&s, 2), 0);

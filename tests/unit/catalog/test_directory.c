@@ -1,6 +1,6 @@
 /* Placement, and a host's shards: ordering, staging, the budget and the choice of replicas. */
 #include "catalog_test.h"
-#include "core/catalog/placement.h"
+#include "core/kv/catalog/placement.h"
 
 /* The host has shards 0 and 1, each with room for 100 replicas of one owner. */
 #define SHARD_BYTES (OC_KV_VIEW_BYTES + UINT64_C(100) * OC_KV_REPLICA_BYTES)

@@ -1,6 +1,6 @@
 /* Cold lookups: batching, coalescing, the limit of four hosts, deadlines and cancellation. */
 #include "catalog_test.h"
-#include "core/catalog/finder.h"
+#include "core/kv/catalog/finder.h"
 
 #define HOSTS    8u
 #define KEYS_MAX 4096u

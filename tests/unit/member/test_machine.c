@@ -9,7 +9,7 @@
 
 #include "base/check.h"
 #include "base/clock.h"
-#include "core/member/machine.h"
+#include "core/kv/member/machine.h"
 
 #define PREFIX                    "/orbitkv/v1/c/"
 #define RECORD(version, node, id) RECORD_AT("10.0.0.2:1", version, node, id)

@@ -7,7 +7,7 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "core/member/record.h"
+#include "core/kv/member/record.h"
 
 static const char record[] =
     "{\"version\":1,\"features\":5,\"node_id\":\"cache-a\",\"epoch\":3,\"owner\":{\"endpoint\":"

@@ -1,4 +1,4 @@
-/* Drives core/request on the control loop: its clock, its timer and its metrics. */
+/* Drives core/kv/request on the control loop: its clock, its timer and its metrics. */
 #include "kv/manager/cache/cache.h"
 
 #include "kv/transfer/tier.h"

@@ -1,11 +1,11 @@
 /* The cache of one manager: its store and tiers, and the requests on them. Loads start in
- * core/request/load.h. Saves and restores copy bytes, so they start here. It knows nothing of the
- * channel's format, and belongs to the control loop. */
+ * core/kv/request/load.h. Saves and restores copy bytes, so they start here. It knows nothing of
+ * the channel's format, and belongs to the control loop. */
 #ifndef OC_KV_MANAGER_CACHE_CACHE_H
 #define OC_KV_MANAGER_CACHE_CACHE_H
 
-#include "core/block/curve.h"
-#include "core/request/slide.h"
+#include "core/kv/curve/curve.h"
+#include "core/kv/request/slide.h"
 #include "kv/device/copy.h"
 #include "kv/manager/cache/hints.h"
 #include "kv/manager/cache/metrics.h"

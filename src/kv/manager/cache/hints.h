@@ -1,9 +1,9 @@
-/* Runs the retentions (core/block/retention.h) on the control loop. A retention and a prefetch
+/* Runs the retentions (core/kv/lease/retention.h) on the control loop. A retention and a prefetch
  * both bring their keys in with a set whose waiter has `prefetch`. */
 #ifndef OC_KV_MANAGER_CACHE_HINTS_H
 #define OC_KV_MANAGER_CACHE_HINTS_H
 
-#include "core/block/retention.h"
+#include "core/kv/lease/retention.h"
 #include "io/loop.h"
 
 struct oc_kv_cache;

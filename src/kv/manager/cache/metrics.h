@@ -2,7 +2,7 @@
 #ifndef OC_KV_MANAGER_CACHE_METRICS_H
 #define OC_KV_MANAGER_CACHE_METRICS_H
 
-#include "core/request/save.h"
+#include "core/kv/request/save.h"
 #include "kv/transfer/metrics.h"
 
 enum oc_kv_tier_label {

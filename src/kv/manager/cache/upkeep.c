@@ -13,17 +13,17 @@ static void start(struct oc_timer *timer, uint64_t timeout_ms) {
 
 static void schedule_census(void *arg) {
     struct oc_kv_upkeep *u = arg;
-    enum oc_kv_doubt doubt = oc_kv_census_doubt(&u->store->census);
+    enum oc_kv_census_cause cause = oc_kv_census_urgency(&u->store->census);
 
-    if (doubt != OC_KV_NO_DOUBT) {
-        start(&u->census, doubt == OC_KV_MAY_CYCLE ? SLOW_CENSUS_MS : CENSUS_MS);
+    if (cause != OC_KV_NO_CENSUS) {
+        start(&u->census, cause == OC_KV_MAY_CYCLE ? SLOW_CENSUS_MS : CENSUS_MS);
     }
 }
 
 static void on_census(struct oc_timer *timer) {
     struct oc_kv_upkeep *u = OC_CONTAINER(timer, struct oc_kv_upkeep, census);
 
-    if (oc_kv_census_step(u->store) != OC_KV_NO_DOUBT) {
+    if (oc_kv_census_step(u->store) != OC_KV_NO_CENSUS) {
         schedule_census(u);
     }
 }

@@ -3,7 +3,7 @@
 #ifndef OC_KV_MANAGER_CACHE_UPKEEP_H
 #define OC_KV_MANAGER_CACHE_UPKEEP_H
 
-#include "core/block/store.h"
+#include "core/kv/block/store.h"
 #include "io/loop.h"
 
 struct oc_kv_upkeep {

@@ -3,8 +3,8 @@
 
 #include <stdlib.h>
 
-#include "core/kvevents/holders.h"
-#include "core/kvevents/question.h"
+#include "core/kv/events/holders.h"
+#include "core/kv/events/question.h"
 #include "kv/manager/http/hint_routes.h"
 
 #define BODY_BYTES (1u << 20)

@@ -1,0 +1,51 @@
+/* The files of the SSD tier, version 1. Numbers are little-endian.
+ *
+ * A segment's data file holds only payload, each block padded to whole pages. Its index file is a
+ * series of frames, one for each write, appended after that write has completed. A directory's
+ * state file is one record with the epochs; managers exchange the same record.
+ *
+ * Every version begins a record with: magic (4), CRC32C of the rest (4), length of the whole
+ * record (4), version (4).
+ *
+ * frame: segment id (8), data offset (8), epoch (8), namespace name (32), slot count (4), block
+ *        count (4), bytes of each slot (8), checksum of each block (8), length of each hash (1),
+ *        the hashes
+ * links: a frame with the epoch 2^64 - 1 and no slots, just before the frame that it describes. Its
+ *        hashes are those of parents, and in place of a checksum each has the position of its
+ * child. Older releases write no links, and skip them as a frame of a dropped epoch.
+ * state: floor (8), then for each dropped namespace its name (32) and epoch (8) */
+#ifndef OC_CORE_KV_BLOCK_SSD_FORMAT_H
+#define OC_CORE_KV_BLOCK_SSD_FORMAT_H
+
+#include "core/kv/block/store.h"
+
+#define OC_KV_SSD_VERSION     1u
+#define OC_KV_LINKS_EPOCH     UINT64_MAX
+#define OC_KV_FRAME_SLOTS_MAX 2048u
+#define OC_KV_STATE_BYTES_MAX (24u + 40u * OC_KV_EPOCHS_MAX)
+
+/* Covers the block's namespace, its hash and the CRC of each slot. */
+uint64_t oc_kv_block_checksum(const struct oc_kv_block *b);
+
+/* `checksums` and `keys` point into the parsed bytes. */
+struct oc_kv_frame {
+    uint64_t offset, epoch;
+    struct oc_kv_digest name;
+    size_t slot_count;
+    uint64_t slot_bytes[OC_KV_FRAME_SLOTS_MAX];
+    const uint8_t *checksums;
+    struct oc_kv_keys keys;
+};
+
+/* Fills w->frame and w->index_bytes for w->count entries of one namespace. `parents` has a hash for
+ * each, which is empty if there is none. */
+void oc_kv_frame_encode(struct oc_kv_write *w, const struct oc_span *parents);
+/* Removes the first frame from `bytes`. OC_E_DATA_LOSS if it is not a frame of this segment. */
+int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_frame *ret);
+
+/* Returns the length, at most OC_KV_STATE_BYTES_MAX. */
+size_t oc_kv_state_encode(const struct oc_kv_epochs *epochs, uint8_t *dst);
+/* OC_E_UNIMPLEMENTED: it is intact, but of another version. OC_E_DATA_LOSS: it is damaged. */
+int oc_kv_state_parse(struct oc_span bytes, struct oc_kv_epochs *ret);
+
+#endif

@@ -1,0 +1,442 @@
+/* A retention has a holding for each of its namespaces, and a holding points to a mark for each of
+ * its keys. The marks are in the store's index `retained`, where a new block finds its own. */
+#include "core/kv/lease/retention.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/plant.h"
+
+/* These limit the memory, which does not depend on the size of a block. */
+#define HOLDINGS_MAX    65536u
+#define ENTRIES_MAX     (1u << 20)
+#define NAMESPACES_MAX  256u /* of one retention */
+#define STEP_KEYS       4096u
+#define STEP_RETENTIONS 1024u
+
+struct mark {
+    struct oc_kv_node node; /* only its code, its link, and the parent that was cut off */
+    uint64_t bytes;
+    uint32_t holdings;
+    uint8_t share;
+};
+
+struct holding {
+    struct oc_list link;
+    struct oc_kv_namespace *ns; /* referenced */
+    struct oc_kv_index index;   /* of `marks`, until it ends */
+    struct mark **marks;        /* in the order of their arrival */
+    size_t count, capacity;
+    size_t settled; /* leading marks that are not from the current series */
+    uint8_t share;
+};
+
+struct key {
+    size_t len;
+    uint8_t bytes[1 + OC_KV_RETENTION_NAME_MAX];
+};
+
+static struct holding *holding_at(struct oc_list *link) {
+    return OC_CONTAINER(link, struct holding, link);
+}
+
+/* ---- marks ---- */
+
+static struct mark *find_mark(const struct oc_kv_retentions *all, uint64_t code) {
+    struct oc_kv_node *n = oc_kv_index_find(&all->store->retained, code);
+
+    return n != NULL ? OC_CONTAINER(n, struct mark, node) : NULL;
+}
+
+static void set_retained(struct oc_kv_store *s, uint64_t code, bool retained) {
+    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
+
+    if (n != NULL && oc_kv_block_of(n)->state == OC_KV_SEALED) {
+        oc_kv_block_set_retained(s, oc_kv_block_of(n), retained);
+    }
+}
+
+static void restore_parent(struct oc_kv_store *s, const struct mark *m) {
+    struct oc_kv_node *n = m->node.parent != 0 ? oc_kv_reach_find(s, m->node.code) : NULL;
+
+    if (n != NULL && n->place != OC_KV_HOLE && !oc_kv_node_has_parent(n)) {
+        oc_kv_reach_follow(s, n, m->node.parent);
+    }
+}
+
+/* Lets go of the holding's last mark. */
+static void let_go(struct oc_kv_retentions *all, struct holding *h) {
+    struct mark *m = h->marks[--h->count];
+
+    oc_kv_ration_give(&all->entries, h->share, 1);
+    if (--m->holdings == 0 || OC_PLANT(KV_RETAINED_ONCE)) {
+        restore_parent(all->store, m);
+        set_retained(all->store, m->node.code, false);
+    }
+    if (m->holdings == 0) {
+        all->store->shares[m->share].retained_bytes -= m->bytes;
+        oc_kv_index_remove(&all->store->retained, &m->node);
+        oc_list_remove(&m->node.link);
+        free(m);
+    }
+}
+
+/* False without memory. */
+static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code) {
+    struct mark *m = find_mark(all, code);
+
+    if (h->count == h->capacity) {
+        struct mark **marks = reallocarray(h->marks, 2 * h->count + 1, sizeof(void *));
+
+        if (marks == NULL) {
+            return false;
+        }
+        h->marks = marks;
+        h->capacity = 2 * h->count + 1;
+    }
+    if (m == NULL) {
+        if ((m = malloc(sizeof *m)) != NULL) {
+            *m = (struct mark){{.code = code}, oc_kv_pool_bytes(h->ns), .share = h->share};
+        }
+        if (m == NULL || !oc_kv_index_add(&all->store->retained, &m->node)) {
+            free(m);
+            return false;
+        }
+        oc_list_push_front(&all->marks, &m->node.link);
+        all->store->shares[m->share].retained_bytes += m->bytes;
+        set_retained(all->store, code, true);
+    }
+    m->holdings++;
+    oc_kv_ration_take(&all->entries, h->share, 1);
+    h->marks[h->count++] = m;
+    if (!oc_kv_index_add(&h->index, &m->node)) {
+        let_go(all, h);
+        return false;
+    }
+    return true;
+}
+
+/* A block keeps its ancestors from eviction. Those that are not retained themselves would escape
+ * the limit, so their link is cut until the mark ends. A query restores it, which is why this is
+ * repeated. */
+static void cut_unretained_parents(struct oc_kv_retentions *all) {
+    struct oc_kv_store *s = all->store;
+
+    for (size_t i = 0; i < STEP_KEYS && i < s->retained.count; i++) {
+        struct oc_list *link = oc_list_pop_front(&all->marks);
+        struct mark *m = OC_CONTAINER(link, struct mark, node.link);
+        struct oc_kv_node *n = oc_kv_tree_find(&s->tree, m->node.code);
+
+        oc_list_push_back(&all->marks, link);
+        if (n != NULL && oc_kv_node_has_parent(n) && find_mark(all, n->parent) == NULL) {
+            m->node.parent = n->parent;
+            oc_kv_reach_follow(s, n, n->code);
+        }
+    }
+}
+
+/* ---- ending ---- */
+
+/* True if some are left. */
+static bool let_go_some(struct oc_kv_retentions *all, size_t count) {
+    for (; count > 0 && !oc_list_empty(&all->ending); count--) {
+        struct holding *h = holding_at(all->ending.next);
+
+        if (h->count > 0) {
+            let_go(all, h);
+            continue;
+        }
+        oc_kv_ration_give(&all->holdings, h->share, 1);
+        oc_kv_namespace_unref(all->store, h->ns);
+        oc_kv_index_done(&h->index);
+        free(h->marks);
+        oc_list_remove(&h->link);
+        free(h);
+    }
+    return !oc_list_empty(&all->ending);
+}
+
+static void end_holding(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                        struct holding *h) {
+    r->blocks -= h->count;
+    r->bytes -= h->count * oc_kv_pool_bytes(h->ns);
+    oc_list_remove(&h->link);
+    oc_list_push_back(&all->ending, &h->link);
+}
+
+/* Ends all of its holdings, or only the dropped and empty ones. True if that was its own end. */
+static bool end(struct oc_kv_retentions *all, struct oc_kv_retention *r, bool whole) {
+    oc_list_each_safe (it, tmp, &r->holdings) {
+        struct holding *h = holding_at(it);
+
+        if (whole || h->ns->dropped || h->count == 0) {
+            end_holding(all, r, h);
+        }
+    }
+    if (!oc_list_empty(&r->holdings)) {
+        return false;
+    }
+    OC_CHECK(oc_map_remove(&all->names, oc_span(r->key, r->key_bytes)) == r);
+    all->cursor = all->cursor == &r->link ? r->link.next : all->cursor;
+    oc_list_remove(&r->link);
+    free(r);
+    return true;
+}
+
+static void end_due(struct oc_kv_retentions *all, uint64_t now_ns) {
+    if (all->cursor == &all->all &&
+        (now_ns >= all->next_expiry_ns || all->dropped_version != all->store->dropped_version)) {
+        all->dropped_version = all->store->dropped_version;
+        all->next_expiry_ns = UINT64_MAX;
+        all->cursor = all->all.next;
+    }
+    for (size_t i = 0; i < STEP_RETENTIONS && all->cursor != &all->all; i++) {
+        struct oc_kv_retention *r = OC_CONTAINER(all->cursor, struct oc_kv_retention, link);
+        bool expired = r->expires_ns <= now_ns;
+
+        all->cursor = r->link.next;
+        if (end(all, r, expired)) {
+            all->events[expired ? OC_KV_RETENTION_EXPIRED : OC_KV_RETENTION_DROPPED]++;
+        } else if (r->expires_ns < all->next_expiry_ns) {
+            all->next_expiry_ns = r->expires_ns;
+        }
+    }
+}
+
+bool oc_kv_retentions_step(struct oc_kv_retentions *all, uint64_t now_ns) {
+    if (oc_list_empty(&all->ending)) {
+        end_due(all, now_ns);
+    }
+    if (let_go_some(all, STEP_KEYS) || all->cursor != &all->all) {
+        return true;
+    }
+    cut_unretained_parents(all);
+    return false;
+}
+
+/* The name's text must not be too long. */
+static struct oc_kv_retention *find(const struct oc_kv_retentions *all,
+                                    struct oc_kv_retention_name name, struct key *ret) {
+    ret->bytes[0] = name.share;
+    memcpy(ret->bytes + 1, name.text.p, name.text.len);
+    ret->len = 1 + name.text.len;
+    return oc_map_find(&all->names, oc_span(ret->bytes, ret->len));
+}
+
+static bool is_valid(struct oc_kv_retention_name name) {
+    return name.text.len > 0 && name.text.len <= OC_KV_RETENTION_NAME_MAX;
+}
+
+uint64_t oc_kv_retention_release(struct oc_kv_retentions *all, struct oc_kv_retention_name name) {
+    struct key key;
+    struct oc_kv_retention *r = is_valid(name) ? find(all, name, &key) : NULL;
+
+    if (r == NULL) {
+        return 0;
+    }
+    uint64_t blocks = r->blocks;
+    all->events[OC_KV_RETENTION_RELEASED] += end(all, r, true);
+    (void)let_go_some(all, STEP_KEYS); /* the steps do the rest */
+    return blocks;
+}
+
+/* ---- retaining ---- */
+
+static struct oc_kv_retention *retention_new(struct oc_kv_retentions *all, const struct key *key) {
+    struct oc_kv_retention *r = calloc(1, sizeof *r + key->len);
+
+    if (r == NULL) {
+        return NULL;
+    }
+    r->key_bytes = key->len;
+    if (oc_map_put(&all->names, oc_span(memcpy(r->key, key->bytes, key->len), key->len), r, NULL) !=
+        0) {
+        free(r);
+        return NULL;
+    }
+    oc_list_init(&r->holdings);
+    oc_list_push_back(&all->all, &r->link);
+    return r;
+}
+
+/* Finds or adds it. NULL at a limit. */
+static struct holding *holding_of(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                                  struct oc_kv_namespace *ns) {
+    uint8_t share = r->key[0];
+    size_t count = 0;
+
+    oc_list_each (it, &r->holdings) {
+        if (holding_at(it)->ns == ns) {
+            return holding_at(it);
+        }
+        count++;
+    }
+    struct holding *h = count < NAMESPACES_MAX && oc_kv_ration_room(&all->holdings, share) > 0
+                            ? calloc(1, sizeof *h)
+                            : NULL;
+    if (h != NULL && !oc_kv_index_init(&h->index)) {
+        free(OC_TAKE(h));
+    }
+    if (h != NULL) {
+        h->ns = ns;
+        h->share = share;
+        ns->refs++;
+        oc_kv_ration_take(&all->holdings, share, 1);
+        oc_list_push_back(&r->holdings, &h->link);
+    }
+    return h;
+}
+
+static int too_many(struct oc_error *err) {
+    return oc_error_set(err, OC_E_EXHAUSTED,
+                        "there are too many retentions or retained keys (release some)");
+}
+
+/* Gives each part a holding, and checks the limits. A key that is repeated counts each time. */
+static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                 const struct oc_kv_retention_part *parts, size_t part_count,
+                 struct oc_error *err) {
+    uint8_t share = r->key[0];
+    const struct oc_kv_share *tenant = &all->store->shares[share];
+    uint64_t entries = 0, bytes = 0;
+
+    for (const struct oc_kv_retention_part *p = parts; p < parts + part_count; p++) {
+        const struct holding *h = holding_of(all, r, p->ns);
+        uint64_t before = entries;
+
+        for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
+            uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
+
+            entries += oc_kv_index_find(&h->index, code) == NULL;
+            bytes += find_mark(all, code) == NULL ? oc_kv_pool_bytes(p->ns) : 0;
+        }
+        if (h == NULL || h->count + entries - before > OC_KV_RETENTION_KEYS) {
+            return too_many(err);
+        }
+    }
+    if (bytes > tenant->retain_limit_bytes - tenant->retained_bytes) {
+        return oc_error_set(err, OC_E_EXHAUSTED,
+                            "cannot retain %" PRIu64 " more bytes: the tenant retains %" PRIu64
+                            " of at most %" PRIu64 " (release some, or raise --retain-limit)",
+                            bytes, tenant->retained_bytes, tenant->retain_limit_bytes);
+    }
+    return entries > oc_kv_ration_room(&all->entries, share) ? too_many(err) : 0;
+}
+
+static int add_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                    const struct oc_kv_retention_part *p, struct oc_error *err) {
+    struct holding *h = holding_of(all, r, p->ns);
+
+    OC_CHECK(h != NULL);
+    for (struct oc_kv_keys keys = p->keys; keys.count > 0;) {
+        uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
+
+        if (oc_kv_index_find(&h->index, code) != NULL) {
+            continue;
+        }
+        if (!hold(all, h, code)) {
+            return too_many(err);
+        }
+        r->blocks++;
+        r->bytes += oc_kv_pool_bytes(p->ns);
+    }
+    return 0;
+}
+
+static void undo_series(struct oc_kv_retentions *all, struct oc_kv_retention *r) {
+    oc_list_each_safe (it, tmp, &r->holdings) {
+        struct holding *h = holding_at(it);
+
+        if (h->settled == 0) {
+            end_holding(all, r, h);
+            continue;
+        }
+        while (h->count > h->settled) {
+            oc_kv_index_remove(&h->index, &h->marks[h->count - 1]->node);
+            let_go(all, h);
+            r->blocks--;
+            r->bytes -= oc_kv_pool_bytes(h->ns);
+        }
+    }
+}
+
+static int add_parts(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                     struct oc_kv_retention_name name, const struct oc_kv_retention_part *parts,
+                     size_t part_count, struct oc_error *err) {
+    if (!name.continues || name.series != r->series) {
+        r->series = name.series;
+        oc_list_each (it, &r->holdings) {
+            holding_at(it)->settled = holding_at(it)->count;
+        }
+    }
+    int code = admit(all, r, parts, part_count, err);
+    for (size_t i = 0; code == 0 && i < part_count; i++) {
+        code = add_part(all, r, &parts[i], err);
+    }
+    if (code != 0) {
+        undo_series(all, r);
+    }
+    return code;
+}
+
+int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                 const struct oc_kv_retention_part *parts, size_t part_count, uint64_t now_ns,
+                 struct oc_error *err) {
+    struct key key;
+
+    if (!is_valid(name) || ttl_ms == 0 || ttl_ms > OC_KV_RETENTION_TTL_MAX_MS) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "a retention needs a name of 1 to %u bytes, and a time above 0 and of "
+                            "at most 24 hours",
+                            OC_KV_RETENTION_NAME_MAX);
+    }
+    struct oc_kv_retention *r = find(all, name, &key);
+    if (r != NULL && r->expires_ns <= now_ns) {
+        all->events[OC_KV_RETENTION_EXPIRED] += end(all, OC_TAKE(r), true);
+    }
+    if (all->dropped_version != all->store->dropped_version) {
+        end_due(all, now_ns);
+        r = find(all, name, &key);
+    }
+    if (r == NULL && name.continues) {
+        return 0;
+    }
+    (void)let_go_some(all, STEP_KEYS); /* it only makes room */
+    r = r != NULL ? r : retention_new(all, &key);
+    int code = r != NULL ? add_parts(all, r, name, parts, part_count, err) : too_many(err);
+    all->events[code == 0 ? OC_KV_RETENTION_GRANTED : OC_KV_RETENTION_REFUSED] +=
+        code != 0 || !name.continues;
+    if (r != NULL && !end(all, r, false)) {
+        uint64_t expires_ns = now_ns + ttl_ms * OC_NS_PER_MS;
+
+        r->expires_ns = expires_ns > r->expires_ns ? expires_ns : r->expires_ns;
+        all->next_expiry_ns =
+            r->expires_ns < all->next_expiry_ns ? r->expires_ns : all->next_expiry_ns;
+    }
+    (void)let_go_some(all, NAMESPACES_MAX); /* the empty holdings of a refusal */
+    return code;
+}
+
+void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
+                           uint64_t limit_bytes) {
+    *all = (struct oc_kv_retentions){.store = store, .cursor = &all->all};
+    oc_map_init(&all->names, HOLDINGS_MAX, store->seed);
+    oc_list_init(&all->all);
+    oc_list_init(&all->ending);
+    oc_list_init(&all->marks);
+    oc_kv_ration_init(&all->holdings, HOLDINGS_MAX, store->share_count);
+    oc_kv_ration_init(&all->entries, ENTRIES_MAX, store->share_count);
+    for (size_t i = 0; i < store->share_count; i++) {
+        store->shares[i].retain_limit_bytes =
+            (uint64_t)((double)store->shares[i].quota_bytes / (double)store->extents.capacity *
+                       (double)limit_bytes);
+    }
+}
+
+void oc_kv_retentions_clear(struct oc_kv_retentions *all) {
+    oc_list_each_safe (it, tmp, &all->all) {
+        OC_CHECK(end(all, OC_CONTAINER(it, struct oc_kv_retention, link), true));
+    }
+    OC_CHECK(!let_go_some(all, SIZE_MAX));
+    oc_map_done(&all->names);
+}

@@ -1,0 +1,81 @@
+/* Retentions: named sets of keys whose blocks are not evicted for a time. A key is retained whether
+ * its block is in the pool or arrives later, and is charged from the start, once however many
+ * retentions have it. So the limits hold without any later decision. */
+#ifndef OC_CORE_KV_LEASE_RETENTION_H
+#define OC_CORE_KV_LEASE_RETENTION_H
+
+#include "base/clock.h"
+#include "core/kv/lease/ration.h"
+
+#define OC_KV_RETENTION_NAME_MAX   1024u
+#define OC_KV_RETENTION_TTL_MAX_MS 86400000u
+/* Of one retention in one namespace. */
+#define OC_KV_RETENTION_KEYS 131072u
+
+/* Each share has its own names. */
+struct oc_kv_retention_name {
+    uint8_t share;
+    struct oc_span text;
+    /* A large set is retained by several calls with one `series`. All but the first continue it. */
+    uint64_t series;
+    bool continues;
+};
+
+/* The keys of a set that are in one namespace. */
+struct oc_kv_retention_part {
+    struct oc_kv_namespace *ns;
+    struct oc_kv_keys keys;
+};
+
+enum oc_kv_retention_event {
+    OC_KV_RETENTION_GRANTED,
+    OC_KV_RETENTION_REFUSED,
+    OC_KV_RETENTION_RELEASED,
+    OC_KV_RETENTION_EXPIRED,
+    OC_KV_RETENTION_DROPPED,
+    OC_KV_RETENTION_EVENTS,
+};
+
+struct oc_kv_retentions {
+    struct oc_kv_store *store;
+    struct oc_map names;
+    struct oc_list all;     /* oldest first */
+    struct oc_list ending;  /* holdings whose keys are let go in steps */
+    struct oc_list marks;   /* the next one to check first */
+    struct oc_list *cursor; /* in `all`, during a search for those that are due */
+    struct oc_kv_ration holdings, entries;
+    uint64_t next_expiry_ns, dropped_version;
+    uint64_t events[OC_KV_RETENTION_EVENTS];
+};
+
+struct oc_kv_retention {
+    struct oc_list link;
+    struct oc_list holdings; /* one for each namespace */
+    uint64_t expires_ns;
+    uint64_t series;        /* of the last call */
+    uint64_t blocks, bytes; /* of its keys */
+    size_t key_bytes;
+    uint8_t key[]; /* the share, and then the name */
+};
+
+/* Divides `limit_bytes` among the store's shares in proportion to their quotas. */
+void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
+                           uint64_t limit_bytes);
+/* Ends all retentions at once. New ones may follow. */
+void oc_kv_retentions_clear(struct oc_kv_retentions *all);
+
+/* Adds the keys to a new or existing retention, which then lasts at least `ttl_ms` from now.
+ * OC_E_EXHAUSTED if they exceed a limit: none is added, but an existing retention is prolonged.
+ * That also takes back what the series has added since any other call for this name. A series whose
+ * retention has ended adds nothing more. */
+int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                 const struct oc_kv_retention_part *parts, size_t part_count, uint64_t now_ns,
+                 struct oc_error *err);
+/* Returns how many keys the retention had: 0 if there is none. */
+uint64_t oc_kv_retention_release(struct oc_kv_retentions *all, struct oc_kv_retention_name name);
+
+/* Ends what has expired or was dropped, and works for about a millisecond. True: call it again at
+ * once. Otherwise call it several times a second while `marks` is not empty. */
+bool oc_kv_retentions_step(struct oc_kv_retentions *all, uint64_t now_ns);
+
+#endif

@@ -1,0 +1,782 @@
+/* Each step checks the deadlines, applies the event, and then sends the most urgent request that is
+ * due. Handlers only change the state, so every retry takes the same path as the first attempt. */
+#include "core/kv/member/machine.h"
+
+#include <stdio.h>
+
+#include "base/minmax.h"
+#include "base/check.h"
+#include "base/clock.h"
+#include "base/plant.h"
+
+#define PAGE_KEYS      128
+#define KEY_MAX_BYTES  (16u << 20) /* above any key that etcd accepts */
+#define TIMEOUT_NS     (OC_ETCD_TIMEOUT_MS * OC_NS_PER_MS)
+#define BACKOFF_MIN_NS (50 * OC_NS_PER_MS)
+#define BACKOFF_MAX_NS (3 * OC_NS_PER_S)
+#define NEVER          UINT64_MAX
+
+struct step {
+    struct oc_kv_membership *m;
+    struct oc_kv_membership_effects *fx;
+    uint64_t now_ns;
+};
+
+static const char *const fence_texts[OC_KV_FENCE_COUNT] = {
+    [OC_KV_FENCE_STALLED] = "etcd did not renew the lease in time; registering again",
+    [OC_KV_FENCE_LEASE_LOST] = "the etcd lease expired or was revoked; registering again",
+    [OC_KV_FENCE_KEY_CHANGED] = "our member key in etcd was changed or deleted; registering again",
+    [OC_KV_FENCE_ETCD_REPLACED] = "etcd has another cluster id; registering again",
+    [OC_KV_FENCE_CONFIGURATION] =
+        "fenced permanently: the placement or format in etcd was changed or deleted",
+};
+
+static const char predecessor_text[] =
+    "waiting for the previous process's etcd lease to expire; only local caching works until then";
+
+static struct oc_span key_of(const struct oc_kv_membership *m, enum oc_kv_membership_key key) {
+    return oc_span_str(m->keys[key]);
+}
+
+/* OC_KV_KEY_COUNT for any other key. */
+static enum oc_kv_membership_key classify(const struct oc_kv_membership *m, struct oc_span name) {
+    enum oc_kv_membership_key key = 0;
+
+    while (key < OC_KV_KEY_COUNT && !oc_span_equal(name, key_of(m, key))) {
+        key++;
+    }
+    return key;
+}
+
+/* The start of bytes from etcd, made safe for a terminal. */
+struct excerpt {
+    char text[160];
+};
+
+static struct excerpt excerpt(struct oc_span bytes) {
+    struct excerpt e = {""};
+
+    for (size_t i = 0; i < oc_min(bytes.len, sizeof e.text - 1); i++) {
+        e.text[i] = (char)(bytes.p[i] >= ' ' && bytes.p[i] <= '~' ? bytes.p[i] : '?');
+    }
+    return e;
+}
+
+static bool is_registered(const struct oc_kv_membership *m) {
+    return m->phase >= OC_KV_PHASE_SNAPSHOT && m->phase <= OC_KV_PHASE_WATCH;
+}
+
+/* ---- transitions ---- */
+
+static void back_off(const struct step *s, struct oc_kv_retry *retry) {
+    uint64_t limit_ns = oc_min(BACKOFF_MAX_NS, s->m->cfg.ttl_s * OC_NS_PER_S / 6);
+    uint64_t wait_ns = oc_min(BACKOFF_MIN_NS << oc_min(retry->failures++, 16), limit_ns);
+
+    retry->due_ns = s->now_ns + wait_ns - oc_rng_below(&s->m->cfg.rng, wait_ns / 2);
+}
+
+static void drop_snapshot_and_watch(const struct step *s) {
+    struct oc_kv_membership *m = s->m;
+
+    s->fx->cancel_watch = true;
+    oc_kv_member_view_clear(&m->staged);
+    m->cursor.len = 0;
+    m->keys_seen = 0;
+    m->revision = 0;
+    m->deadline_ns = 0;
+}
+
+/* Ends the registration, or the attempt at one. Its lease is revoked next. */
+static void abandon(const struct step *s, enum oc_kv_membership_phase next, const char *problem) {
+    struct oc_kv_membership *m = s->m;
+
+    drop_snapshot_and_watch(s);
+    s->fx->cancel_request = true;
+    m->request.open = false;
+    if (m->lease != 0) {
+        OC_CHECK(m->old_lease == 0);
+        m->old_lease = m->lease;
+        m->lease = 0;
+    }
+    m->candidate.epoch = 0;
+    m->proposal.len = 0;
+    m->phase = next;
+    m->problem = problem;
+    back_off(s, &m->work);
+}
+
+static void fence(const struct step *s, enum oc_kv_fence why) {
+    s->m->stats.fences[why] += is_registered(s->m);
+    oc_error_set(&s->fx->notice, OC_E_ABORTED, "%s", fence_texts[why]);
+    abandon(s, OC_KV_PHASE_READ, fence_texts[why]);
+}
+
+static void set_placement(struct oc_kv_membership *m, const struct oc_kv_placement_record *record) {
+    m->placement = *record;
+    oc_kv_placement_encode(record, m->cfg.cluster_name, &m->values[OC_KV_KEY_PLACEMENT]);
+}
+
+/* `kv` is the format or the placement. A placement that follows `known` becomes ours. */
+static bool accept_configuration(const struct step *s, const struct oc_etcd_kv *kv,
+                                 const struct oc_kv_placement_record *known) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_kv_placement_record found;
+
+    if (classify(m, kv->key) == OC_KV_KEY_FORMAT) {
+        return oc_kv_format_supported(kv->value);
+    }
+    if (!oc_kv_placement_decode(kv->value, m->cfg.cluster_name, &found) ||
+        !oc_kv_placement_follows(known, &found)) {
+        return false;
+    }
+    s->fx->changed |= found.generation != m->placement.generation;
+    m->revisions[OC_KV_KEY_PLACEMENT] = kv->mod_revision;
+    set_placement(m, &found);
+    return true;
+}
+
+/* `found` is empty if the key was deleted. */
+static void fence_permanently(const struct step *s, enum oc_kv_membership_key key,
+                              struct oc_span found) {
+    struct oc_kv_membership *m = s->m;
+
+    s->fx->failed = m->self.epoch == 0;
+    m->stats.fences[OC_KV_FENCE_CONFIGURATION] += !s->fx->failed;
+    oc_error_set(&s->fx->notice, OC_E_PRECONDITION, "%s (%s): %s is %s, expected %s",
+                 key == OC_KV_KEY_FORMAT ? "the cluster's format is not supported"
+                                         : "the cluster's placement differs from --catalog-nodes "
+                                           "or --catalog-replicas",
+                 "use its values or a new --cluster-name", m->keys[key],
+                 found.len > 0 ? excerpt(found).text : "missing", m->values[key].text);
+    abandon(s, OC_KV_PHASE_FENCED, fence_texts[OC_KV_FENCE_CONFIGURATION]);
+}
+
+/* Our keys are not usable. Only a manager that has been a member before waits for that to end. */
+static void refuse(const struct step *s, const char *problem) {
+    s->fx->failed = s->m->self.epoch == 0;
+    abandon(s, s->fx->failed ? OC_KV_PHASE_FENCED : OC_KV_PHASE_READ, problem);
+}
+
+static void repair_view(const struct step *s, const char *problem) {
+    drop_snapshot_and_watch(s);
+    s->m->phase = OC_KV_PHASE_SNAPSHOT;
+    s->m->problem = problem;
+    back_off(s, &s->m->work);
+}
+
+static void view_interrupted(const struct step *s, int code) {
+    s->m->stats.compactions += code == OC_E_RANGE;
+    repair_view(s, "the member view is incomplete; reading it again from etcd");
+}
+
+/* ---- registration ---- */
+
+static void become_member(const struct step *s, int64_t revision) {
+    struct oc_kv_membership *m = s->m;
+
+    m->self = m->candidate;
+    m->claim_revision = revision;
+    m->phase = OC_KV_PHASE_SNAPSHOT;
+    m->problem = "reading the members from etcd";
+    m->stats.registrations++;
+    s->fx->registered = true;
+    s->fx->changed = true;
+}
+
+static bool is_our_record(const struct oc_kv_membership *m, const struct oc_etcd_kv *kv) {
+    return m->lease != 0 && kv->lease == m->lease &&
+           oc_span_equal(kv->value, oc_kv_value_span(&m->values[OC_KV_KEY_MEMBER]));
+}
+
+/* We listen at the holder's address, so it has died, unless another network has that address too.
+ * Its key is left to expire. False if the holder is elsewhere or has outlived its lease. */
+static bool await_predecessor(const struct step *s, const struct oc_etcd_kv *kv) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_kv_member holder;
+
+    /* With a lease we have seen the key absent, so the holder has registered since. */
+    if (m->self.epoch != 0 || m->lease != 0 || kv->lease == 0 ||
+        oc_kv_member_decode(kv->value, &holder) != 0 ||
+        strcmp(holder.endpoint, m->self.endpoint) != 0) {
+        return false;
+    }
+    if (m->predecessor.until_ns == 0) {
+        /* A new etcd leader starts every lease again. */
+        m->predecessor.until_ns = s->now_ns + 2 * OC_NS_PER_S * m->cfg.ttl_s + TIMEOUT_NS;
+        m->predecessor.view_due = true;
+        oc_error_set(&s->fx->notice, OC_E_EXISTS, "%s", predecessor_text);
+    } else if (m->request.sent_ns > m->predecessor.until_ns) {
+        return false;
+    }
+    abandon(s, OC_KV_PHASE_READ, predecessor_text);
+    return true;
+}
+
+static void refuse_duplicate(const struct step *s, const struct oc_etcd_kv *kv) {
+    const struct oc_kv_membership *m = s->m;
+    struct oc_kv_member holder;
+
+    if (kv->lease == 0) {
+        oc_error_set(&s->fx->notice, OC_E_EXISTS,
+                     "node id '%s' is blocked by an etcd key without a lease; delete %s",
+                     m->self.node_id, m->keys[OC_KV_KEY_MEMBER]);
+    } else {
+        oc_error_set(&s->fx->notice, OC_E_EXISTS,
+                     "node id '%s' already has a live registration (at %s); give each manager its "
+                     "own --node-id. If that manager was killed, its lease expires within the "
+                     "membership TTL (%u s here)",
+                     m->self.node_id,
+                     oc_kv_member_decode(kv->value, &holder) == 0 ? holder.endpoint
+                                                                  : "an unknown address",
+                     m->cfg.ttl_s);
+    }
+    refuse(s, "another process has registered this node id; retrying");
+}
+
+/* The format and the placement are created together. If both are absent, etcd is empty and we
+ * create them again. If a former member finds only one, the other was deleted. An etcd that has
+ * lost our epoch may have got its placement from the flags of a manager that just started. */
+static bool check_configuration(const struct step *s, const struct oc_etcd_kv *found) {
+    static const enum oc_kv_membership_key keys[] = {OC_KV_KEY_FORMAT, OC_KV_KEY_PLACEMENT};
+    const struct oc_kv_placement_record *known =
+        found[OC_KV_KEY_EPOCH].mod_revision != 0 ? &s->m->placement : &s->m->configured;
+
+    for (size_t i = 0; i < 2; i++) {
+        const struct oc_etcd_kv *kv = &found[keys[i]];
+        bool required = s->m->self.epoch != 0 && found[keys[1 - i]].mod_revision != 0;
+
+        if (kv->mod_revision != 0 ? !accept_configuration(s, kv, known) : required) {
+            fence_permanently(s, keys[i], kv->value);
+            return false;
+        }
+    }
+    return true;
+}
+
+/* A CLAIM whose reply was lost can still take effect, so its retry writes the same bytes. */
+static void prepare_claim(struct oc_kv_membership *m, uint64_t epoch) {
+    if (m->candidate.epoch == epoch) {
+        return;
+    }
+    m->candidate = m->self;
+    m->candidate.epoch = epoch;
+    oc_store64(m->candidate.incarnation.bytes, oc_rng_next(&m->cfg.rng) | 1);
+    oc_store64(m->candidate.incarnation.bytes + 8, oc_rng_next(&m->cfg.rng));
+    oc_kv_member_encode(&m->candidate, &m->values[OC_KV_KEY_MEMBER]);
+    oc_kv_epoch_encode(epoch, &m->values[OC_KV_KEY_EPOCH]);
+}
+
+static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_etcd_kv found[OC_KV_KEY_COUNT + 1] = {0};
+    const struct oc_etcd_kv *member = &found[OC_KV_KEY_MEMBER];
+    const struct oc_etcd_kv *counter = &found[OC_KV_KEY_EPOCH];
+    uint64_t epoch = 0;
+
+    for (size_t i = 0; i < reply->kv_count; i++) {
+        found[classify(m, reply->kvs[i].key)] = reply->kvs[i];
+    }
+    for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
+        m->revisions[key] = found[key].mod_revision;
+    }
+    m->cluster_id = reply->cluster_id;
+    if (!check_configuration(s, found)) {
+        return;
+    }
+    if (is_our_record(m, member)) {
+        become_member(s, member->mod_revision);
+    } else if (member->mod_revision != 0) {
+        if (!await_predecessor(s, member)) {
+            refuse_duplicate(s, member);
+        }
+    } else if ((counter->mod_revision != 0 && !oc_kv_epoch_decode(counter->value, &epoch)) ||
+               m->self.epoch == OC_KV_EPOCH_MAX) {
+        oc_error_set(&s->fx->notice, OC_E_DATA_LOSS, "cannot increment the etcd key %s: it is '%s'",
+                     m->keys[OC_KV_KEY_EPOCH], excerpt(counter->value).text);
+        refuse(s, "our epoch key in etcd is malformed; retrying");
+    } else {
+        /* Our own count survives an etcd that lost its data. */
+        prepare_claim(m, (epoch > m->self.epoch ? epoch : m->self.epoch) + 1);
+        m->phase = m->lease != 0 ? OC_KV_PHASE_CLAIM : OC_KV_PHASE_GRANT;
+    }
+}
+
+/* etcd starts the TTL after we sent the request, so counting from the send time is safe. */
+static void lease_acknowledged(struct oc_kv_membership *m, int64_t ttl_s) {
+    uint64_t ttl_ns = oc_min((uint64_t)ttl_s, OC_KV_TTL_MAX_S) * OC_NS_PER_S;
+
+    m->valid_until_ns = m->request.sent_ns + (OC_PLANT(KV_WHOLE_TTL) ? ttl_ns : ttl_ns / 2);
+    m->keep_alive = (struct oc_kv_retry){.due_ns = m->request.sent_ns + ttl_ns / 6};
+}
+
+static void on_registration_reply(const struct step *s, const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+
+    if (reply->code == 0 && m->phase == OC_KV_PHASE_READ) {
+        on_read(s, reply);
+    } else if (reply->code == 0 && m->phase == OC_KV_PHASE_GRANT && reply->ttl_s > 0) {
+        m->lease = m->request.lease;
+        lease_acknowledged(m, reply->ttl_s);
+        m->phase = OC_KV_PHASE_CLAIM;
+    } else if (reply->code == 0 && m->phase == OC_KV_PHASE_CLAIM && reply->succeeded) {
+        become_member(s, reply->revision);
+    } else {
+        m->phase = OC_KV_PHASE_READ;
+        back_off(s, &m->work);
+    }
+}
+
+static void on_keep_alive(const struct step *s, const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+
+    if (reply->code != 0) {
+        back_off(s, &m->keep_alive);
+    } else if (reply->ttl_s <= 0) {
+        fence(s, OC_KV_FENCE_LEASE_LOST);
+    } else {
+        lease_acknowledged(m, reply->ttl_s);
+        m->stats.keep_alives++;
+        if (m->phase == OC_KV_PHASE_WATCH) {
+            m->work.failures = 0;
+        }
+    }
+}
+
+/* ---- the view ---- */
+
+static int add_member(const struct oc_kv_membership *m, struct oc_kv_member_view *view,
+                      struct oc_span node_id, const struct oc_etcd_kv *kv) {
+    struct oc_kv_member member;
+    int rv = oc_kv_member_decode(kv->value, &member);
+
+    if (rv != 0) {
+        return rv;
+    }
+    /* A record that copies our incarnation must not displace ours. */
+    if (kv->lease == 0 || !oc_span_equal(node_id, oc_span_str(member.node_id)) ||
+        (oc_kv_uuid_equal(&member.incarnation, &m->self.incarnation) && !is_our_record(m, kv))) {
+        return OC_E_INVALID;
+    }
+    return oc_kv_member_view_add(view, &member);
+}
+
+/* Applies a key under members/ and ignores any other. False if the view has become invalid. */
+static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
+                         const struct oc_etcd_kv *kv) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_span prefix = key_of(m, OC_KV_KEY_MEMBER);
+
+    prefix.len -= strlen(m->self.node_id);
+    if (!oc_span_starts_with(kv->key, prefix)) {
+        return true;
+    }
+    struct oc_span node_id = oc_span_part(kv->key, prefix.len, kv->key.len - prefix.len);
+    s->fx->changed |= view == &m->view;
+    oc_kv_member_view_remove(view, node_id);
+
+    int rv = kv->deleted ? 0 : add_member(m, view, node_id, kv);
+    if (rv == OC_E_EXHAUSTED) {
+        m->stats.overflows++;
+        oc_error_set(&s->fx->notice, rv, "the member view exceeds its budget of %u members",
+                     OC_KV_MEMBERS_MAX);
+        repair_view(s, "the cluster has more than 4096 members");
+        return false;
+    }
+    if (rv != 0) {
+        bool unsupported = rv == OC_E_UNIMPLEMENTED;
+
+        m->stats.unsupported_records += unsupported;
+        m->stats.malformed_records += !unsupported;
+        oc_error_set(&s->fx->notice, rv, "ignoring member '%s': %s", excerpt(node_id).text,
+                     unsupported ? "its peer version is not supported" : "its record is malformed");
+    }
+    return true;
+}
+
+/* Comes before the members of the same reply, because a permanent fence takes precedence. */
+static bool check_configuration_keys(const struct step *s, const struct oc_etcd_reply *reply) {
+    for (size_t i = 0; i < reply->kv_count; i++) {
+        const struct oc_etcd_kv *kv = &reply->kvs[i];
+        enum oc_kv_membership_key key = classify(s->m, kv->key);
+
+        if ((key == OC_KV_KEY_FORMAT || key == OC_KV_KEY_PLACEMENT) &&
+            (kv->deleted || !accept_configuration(s, kv, &s->m->placement))) {
+            fence_permanently(s, key, kv->value);
+            return false;
+        }
+    }
+    return true;
+}
+
+/* False if the registration has ended or the view has become invalid. */
+static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
+                       const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+
+    if (!check_configuration_keys(s, reply)) {
+        return false;
+    }
+    for (size_t i = 0; i < reply->kv_count; i++) {
+        const struct oc_etcd_kv *kv = &reply->kvs[i];
+        enum oc_kv_membership_key key = classify(m, kv->key);
+
+        /* The revision reveals a key that was deleted and written again with the same bytes. */
+        if (key == OC_KV_KEY_MEMBER &&
+            (kv->deleted || kv->mod_revision != m->claim_revision || !is_our_record(m, kv))) {
+            fence(s, OC_KV_FENCE_KEY_CHANGED);
+            return false;
+        }
+        m->keys_seen |= 1u << key;
+        if (!apply_member(s, view, kv)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* This view admits nothing. It tells the manager whom to ask for the drops that it has missed. */
+static void on_early_view(const struct step *s, const struct oc_etcd_reply *reply) {
+    s->m->predecessor.view_due = reply->code != 0;
+    for (size_t i = 0; i < oc_min(reply->kv_count, OC_KV_MEMBERS_MAX); i++) {
+        (void)apply_member(s, &s->m->view, &reply->kvs[i]); /* it fails only without memory */
+    }
+    abandon(s, OC_KV_PHASE_READ, predecessor_text);
+}
+
+static void finish_snapshot(const struct step *s) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_kv_member_view old = m->view;
+
+    if ((m->keys_seen & 1u << OC_KV_KEY_MEMBER) == 0) {
+        fence(s, OC_KV_FENCE_KEY_CHANGED); /* READ then tells an empty etcd from a deletion */
+    } else if ((m->keys_seen & 1u << OC_KV_KEY_PLACEMENT) == 0) {
+        fence_permanently(s, OC_KV_KEY_PLACEMENT, OC_SPAN_EMPTY);
+    } else if ((m->keys_seen & 1u << OC_KV_KEY_FORMAT) == 0) {
+        fence_permanently(s, OC_KV_KEY_FORMAT, OC_SPAN_EMPTY);
+    } else {
+        m->view = m->staged;
+        m->staged = old;
+        oc_kv_member_view_clear(&m->staged);
+        m->phase = OC_KV_PHASE_OPEN_WATCH;
+        m->stats.snapshots++;
+        s->fx->changed = true;
+    }
+}
+
+/* False if the page made no progress, or without memory. */
+static bool advance_cursor(struct oc_kv_membership *m, const struct oc_etcd_reply *reply) {
+    struct oc_span last = reply->kv_count > 0 ? reply->kvs[reply->kv_count - 1].key : OC_SPAN_EMPTY;
+
+    if (last.len == 0 || oc_span_compare(last, oc_buf_span(&m->cursor)) < 0) {
+        return false;
+    }
+    m->cursor.len = 0;
+    return oc_buf_append(&m->cursor, last.p, last.len) == 0 &&
+           oc_buf_append(&m->cursor, "", 1) == 0;
+}
+
+static void on_page(const struct step *s, const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+
+    if (reply->code != 0 || (reply->more && !advance_cursor(m, reply))) {
+        view_interrupted(s, reply->code);
+        return;
+    }
+    if (m->revision == 0) {
+        m->revision = reply->revision;
+    }
+    if (apply_keys(s, &m->staged, reply) && !reply->more) {
+        finish_snapshot(s);
+    }
+}
+
+static void on_watch(const struct step *s, const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+
+    OC_CHECK(m->phase == OC_KV_PHASE_OPEN_WATCH || m->phase == OC_KV_PHASE_WATCH);
+    if (reply->code != 0) {
+        view_interrupted(s, reply->code);
+    } else if (apply_keys(s, &m->view, reply)) {
+        m->phase = OC_KV_PHASE_WATCH;
+        m->deadline_ns = 0;
+    }
+}
+
+/* ---- requests ---- */
+
+static void build_read(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    for (enum oc_kv_membership_key key = 0; key < OC_KV_KEY_COUNT; key++) {
+        r->ranges[r->range_count++].key = key_of(m, key);
+    }
+}
+
+static void build_claim(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    for (enum oc_kv_membership_key key = 0; key < OC_KV_KEY_COUNT; key++) {
+        struct oc_etcd_kv kv = {.key = key_of(m, key),
+                                .value = oc_kv_value_span(&m->values[key]),
+                                .lease = key == OC_KV_KEY_MEMBER ? m->lease : 0,
+                                .mod_revision = m->revisions[key]};
+
+        r->guards[r->guard_count++] = kv;
+        if (kv.mod_revision == 0 || key == OC_KV_KEY_EPOCH) {
+            r->puts[r->put_count++] = kv;
+        }
+    }
+}
+
+/* From the format to the placement. The members sort between them; the epochs, which accumulate,
+ * sort before. The end includes the terminating zero, so that the placement is inside. */
+static struct oc_etcd_range view_range(const struct oc_kv_membership *m) {
+    struct oc_span last = key_of(m, OC_KV_KEY_PLACEMENT);
+
+    return (struct oc_etcd_range){.key = key_of(m, OC_KV_KEY_FORMAT),
+                                  .end = oc_span(last.p, last.len + 1)};
+}
+
+static void build_phase_request(struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    r->method = OC_ETCD_TXN;
+    if (m->predecessor.view_due) {
+        r->ranges[r->range_count++] = view_range(m);
+        r->ranges[0].limit = OC_KV_MEMBERS_MAX;
+    } else if (m->phase == OC_KV_PHASE_READ) {
+        build_read(m, r);
+    } else if (m->phase == OC_KV_PHASE_GRANT) {
+        /* With a random id, revoking it on a replaced etcd cannot hit another process. */
+        r->method = OC_ETCD_GRANT;
+        r->lease = (int64_t)(oc_rng_next(&m->cfg.rng) >> 1) | 1;
+        r->ttl_s = m->cfg.ttl_s;
+    } else if (m->phase == OC_KV_PHASE_CLAIM) {
+        build_claim(m, r);
+    } else if (m->phase == OC_KV_PHASE_SNAPSHOT) {
+        r->ranges[r->range_count++] = view_range(m);
+        r->ranges[0].key = m->cursor.len > 0 ? oc_buf_span(&m->cursor) : r->ranges[0].key;
+        r->ranges[0].limit = PAGE_KEYS;
+        r->ranges[0].revision = m->revision;
+    } else {
+        OC_CHECK(m->phase == OC_KV_PHASE_OPEN_WATCH);
+        r->method = OC_ETCD_WATCH;
+        r->ranges[r->range_count++] = view_range(m);
+        r->ranges[0].revision = m->revision + 1;
+    }
+}
+
+/* The second guard keeps a manager whose lease has ended from writing. */
+static void build_proposal(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    r->method = OC_ETCD_TXN;
+    r->guards[r->guard_count++] = r->puts[r->put_count++] =
+        (struct oc_etcd_kv){.key = key_of(m, OC_KV_KEY_PLACEMENT),
+                            .value = oc_kv_value_span(&m->proposal),
+                            .mod_revision = m->proposal_revision};
+    r->guards[r->guard_count++] =
+        (struct oc_etcd_kv){.key = key_of(m, OC_KV_KEY_MEMBER), .mod_revision = m->claim_revision};
+}
+
+static uint64_t keep_alive_due_ns(const struct oc_kv_membership *m) {
+    return m->lease != 0 && !m->request.open ? m->keep_alive.due_ns : NEVER;
+}
+
+static uint64_t work_due_ns(const struct oc_kv_membership *m) {
+    bool has_work = m->old_lease != 0 || (m->phase < OC_KV_PHASE_WATCH && m->deadline_ns == 0);
+
+    return has_work && !m->request.open ? m->work.due_ns : NEVER;
+}
+
+static void send_next(const struct step *s) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_etcd_request *r = &s->fx->request;
+    bool proposes = false;
+
+    if (keep_alive_due_ns(m) <= s->now_ns) {
+        r->method = OC_ETCD_KEEP_ALIVE;
+        r->lease = m->lease;
+    } else if (m->proposal.len > 0 && !m->request.open) {
+        build_proposal(m, r);
+        proposes = true;
+    } else if (work_due_ns(m) > s->now_ns) {
+        return;
+    } else if (m->old_lease != 0) {
+        r->method = OC_ETCD_REVOKE;
+        r->lease = m->old_lease;
+    } else {
+        build_phase_request(m, r);
+    }
+    s->fx->send = true;
+    if (r->method == OC_ETCD_WATCH) {
+        m->deadline_ns = s->now_ns + TIMEOUT_NS;
+        return;
+    }
+    m->request.open = true;
+    m->request.proposes = proposes;
+    m->request.method = r->method;
+    m->request.lease = r->lease;
+    m->request.sent_ns = s->now_ns;
+}
+
+/* ---- the step ---- */
+
+static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+
+    if (m->request.proposes) {
+        m->proposal.len = 0; /* the Watch brings the result */
+    } else if (m->request.method == OC_ETCD_KEEP_ALIVE) {
+        on_keep_alive(s, reply);
+    } else if (m->request.method == OC_ETCD_REVOKE) {
+        if (reply->code == 0 || reply->code == OC_E_NOT_FOUND) {
+            m->old_lease = 0;
+        } else {
+            back_off(s, &m->work);
+        }
+    } else if (m->phase == OC_KV_PHASE_SNAPSHOT) {
+        on_page(s, reply);
+    } else if (m->predecessor.view_due) {
+        on_early_view(s, reply);
+    } else {
+        on_registration_reply(s, reply);
+    }
+}
+
+static void on_event(const struct step *s, enum oc_kv_membership_event event,
+                     const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+    bool bound_to_cluster = m->lease != 0 || m->phase == OC_KV_PHASE_GRANT;
+
+    if (event == OC_KV_MEMBERSHIP_STOP) {
+        OC_CHECK(m->phase < OC_KV_PHASE_STOPPING);
+        abandon(s, OC_KV_PHASE_STOPPING, "shutting down");
+        m->work = (struct oc_kv_retry){0};
+        m->deadline_ns = s->now_ns + TIMEOUT_NS;
+    } else if (m->lease != 0 && s->now_ns >= m->valid_until_ns) {
+        fence(s, OC_KV_FENCE_STALLED); /* a late acknowledgement cannot revive the incarnation */
+    } else if (event == OC_KV_MEMBERSHIP_TIMER) {
+        if (m->phase == OC_KV_PHASE_OPEN_WATCH && m->deadline_ns != 0 &&
+            s->now_ns >= m->deadline_ns) {
+            view_interrupted(s, OC_E_DEADLINE);
+        }
+    } else if (bound_to_cluster && reply->code == 0 && reply->cluster_id != m->cluster_id) {
+        fence(s, OC_KV_FENCE_ETCD_REPLACED);
+    } else if (event == OC_KV_MEMBERSHIP_WATCH) {
+        on_watch(s, reply);
+    } else {
+        OC_CHECK(m->request.open);
+        m->request.open = false;
+        on_reply(s, reply);
+    }
+}
+
+void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_event event,
+                           const struct oc_etcd_reply *reply, uint64_t now_ns,
+                           struct oc_kv_membership_effects *ret) {
+    const struct step s = {m, ret, now_ns};
+    bool admitted = m->phase == OC_KV_PHASE_WATCH;
+
+    *ret = (struct oc_kv_membership_effects){0};
+    on_event(&s, event, reply);
+    if (m->phase == OC_KV_PHASE_STOPPING && (m->old_lease == 0 || now_ns >= m->deadline_ns)) {
+        if (m->old_lease != 0) {
+            oc_error_set(&ret->notice, OC_E_DEADLINE,
+                         "cannot revoke the etcd lease; it expires within %u s", m->cfg.ttl_s);
+        }
+        abandon(&s, OC_KV_PHASE_STOPPED, m->problem);
+        m->old_lease = 0;
+        ret->stopped = true;
+    }
+    send_next(&s);
+    ret->changed |= admitted != (m->phase == OC_KV_PHASE_WATCH);
+    ret->wake_ns = oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
+                          oc_min(m->lease != 0 ? m->valid_until_ns : NEVER,
+                                 m->deadline_ns != 0 ? m->deadline_ns : NEVER));
+}
+
+int oc_kv_membership_propose(struct oc_kv_membership *m,
+                             const struct oc_kv_placement_record *record, struct oc_error *err) {
+    if (m->phase != OC_KV_PHASE_WATCH) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "%s", m->problem);
+    }
+    if (m->proposal.len > 0) {
+        return oc_error_set(err, OC_E_ABORTED, "another placement is being written; try again");
+    }
+    oc_kv_placement_encode(record, m->cfg.cluster_name, &m->proposal);
+    m->proposal_revision = m->revisions[OC_KV_KEY_PLACEMENT];
+    return 0;
+}
+
+const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns) {
+    if (m->phase != OC_KV_PHASE_WATCH) {
+        return m->problem;
+    }
+    return now_ns < m->valid_until_ns ? NULL : fence_texts[OC_KV_FENCE_STALLED];
+}
+
+/* ---- set-up ---- */
+
+static int check_label(const char *what, const char *text, struct oc_error *err) {
+    if (oc_kv_label_valid(text)) {
+        return 0;
+    }
+    return oc_error_set(err, OC_E_INVALID,
+                        "invalid %s '%s': use 1 to %u letters, digits, '_', '.' and '-'", what,
+                        excerpt(oc_span_str(text)).text, OC_KV_NODE_ID_MAX);
+}
+
+static int check_config(const struct oc_kv_membership_config *cfg, struct oc_error *err) {
+    if (check_label("cluster name", cfg->cluster_name, err) != 0 ||
+        check_label("node id", cfg->node_id, err) != 0) {
+        return OC_E_INVALID;
+    }
+    for (size_t i = 0; i < cfg->catalog_node_count && cfg->catalog_node_count <= OC_KV_HOSTS_MAX;
+         i++) {
+        if (check_label("catalog node", cfg->catalog_nodes[i], err) != 0) {
+            return OC_E_INVALID;
+        }
+    }
+    if (!oc_kv_endpoint_valid(cfg->endpoint)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "cannot register the address '%s': peers need a specific IP and port",
+                            excerpt(oc_span_str(cfg->endpoint)).text);
+    }
+    if (cfg->ttl_s < OC_KV_TTL_MIN_S || cfg->ttl_s > OC_KV_TTL_MAX_S) {
+        return oc_error_set(err, OC_E_INVALID, "the membership TTL of %u s is outside %u to %u s",
+                            cfg->ttl_s, OC_KV_TTL_MIN_S, OC_KV_TTL_MAX_S);
+    }
+    return 0;
+}
+
+int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_membership_config *cfg,
+                          struct oc_error *err) {
+    static const char *const names[OC_KV_KEY_COUNT] = {"epochs/", "format", "members/",
+                                                       "placement"};
+    struct oc_kv_placement_record configured = {0};
+
+    if (check_config(cfg, err) != 0 ||
+        oc_kv_hosts_init(&configured.current, cfg->catalog_nodes, cfg->catalog_node_count,
+                         cfg->catalog_replicas != 0 ? cfg->catalog_replicas : 1, err) != 0) {
+        return OC_E_INVALID;
+    }
+    *m = (struct oc_kv_membership){.cfg = *cfg, .problem = "not registered in etcd yet"};
+    memcpy(m->self.node_id, cfg->node_id, strlen(cfg->node_id) + 1);
+    memcpy(m->self.endpoint, cfg->endpoint, strlen(cfg->endpoint) + 1);
+    m->self.features = OC_KV_PEER_FEATURES;
+    m->self.max_version = OC_KV_PEER_VERSION_MAX;
+    m->self.http_port = cfg->http_port;
+    for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
+        bool per_node = key == OC_KV_KEY_EPOCH || key == OC_KV_KEY_MEMBER;
+        int len = snprintf(m->keys[key], sizeof m->keys[key], "/orbitkv/v1/%s/%s%s",
+                           cfg->cluster_name, names[key], per_node ? cfg->node_id : "");
+
+        OC_CHECK(len > 0 && (size_t)len < sizeof m->keys[key]);
+    }
+    oc_kv_format_encode(&m->values[OC_KV_KEY_FORMAT]);
+    m->configured = configured;
+    set_placement(m, &configured);
+    oc_kv_member_view_init(&m->view, oc_rng_next(&m->cfg.rng));
+    oc_kv_member_view_init(&m->staged, oc_rng_next(&m->cfg.rng));
+    oc_buf_init(&m->cursor, KEY_MAX_BYTES);
+    return 0;
+}
+
+void oc_kv_membership_done(struct oc_kv_membership *m) {
+    oc_kv_member_view_clear(&m->view);
+    oc_kv_member_view_clear(&m->staged);
+    oc_buf_done(&m->cursor);
+}

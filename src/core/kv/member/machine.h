@@ -1,0 +1,151 @@
+/* Leased membership as a state machine: events and the time go in, etcd requests come out. It has
+ * at most one request and one Watch open. README.md describes the protocol. */
+#ifndef OC_CORE_KV_MEMBER_MACHINE_H
+#define OC_CORE_KV_MEMBER_MACHINE_H
+
+#include "base/mem.h"
+#include "base/rng.h"
+#include "core/kv/member/etcd_ops.h"
+#include "core/kv/member/record.h"
+#include "core/kv/member/view.h"
+
+#define OC_KV_TTL_MIN_S 2u /* etcd's own minimum with its default election timeout */
+#define OC_KV_TTL_MAX_S 3600u
+
+struct oc_kv_membership_config {
+    const char *cluster_name, *node_id, *endpoint;
+    const char *const *catalog_nodes; /* distinct */
+    size_t catalog_node_count;
+    unsigned catalog_replicas; /* 0 is 1 */
+    unsigned ttl_s;
+    uint16_t http_port;
+    struct oc_rng rng; /* for incarnations, lease ids and jitter */
+};
+
+/* Named after the request that is open or due. Keep-alives and the revocation of an old lease are
+ * sent between these requests. */
+enum oc_kv_membership_phase {
+    OC_KV_PHASE_READ,       /* the format, the placement, our epoch and our member key */
+    OC_KV_PHASE_GRANT,      /* a lease */
+    OC_KV_PHASE_CLAIM,      /* our member key, if nothing has changed since READ */
+    OC_KV_PHASE_SNAPSHOT,   /* registered; the next page of members */
+    OC_KV_PHASE_OPEN_WATCH, /* the view is complete; etcd has not confirmed the Watch */
+    OC_KV_PHASE_WATCH,      /* the only phase that admits */
+    OC_KV_PHASE_FENCED,     /* permanently */
+    OC_KV_PHASE_STOPPING,
+    OC_KV_PHASE_STOPPED,
+};
+
+/* Why a registration ended. */
+enum oc_kv_fence {
+    OC_KV_FENCE_STALLED,       /* no acknowledgement for half of the TTL */
+    OC_KV_FENCE_LEASE_LOST,    /* expired or revoked */
+    OC_KV_FENCE_KEY_CHANGED,   /* our member key */
+    OC_KV_FENCE_ETCD_REPLACED, /* another cluster id */
+    OC_KV_FENCE_CONFIGURATION, /* the placement or the format; permanent */
+    OC_KV_FENCE_COUNT,
+};
+
+struct oc_kv_membership_stats {
+    uint64_t registrations, keep_alives, snapshots, compactions, overflows;
+    uint64_t malformed_records, unsupported_records;
+    uint64_t fences[OC_KV_FENCE_COUNT];
+};
+
+enum oc_kv_membership_event {
+    OC_KV_MEMBERSHIP_TIMER, /* also the first event */
+    OC_KV_MEMBERSHIP_REPLY, /* to the open request, exactly once, unless it was cancelled */
+    OC_KV_MEMBERSHIP_WATCH, /* from the open Watch */
+    OC_KV_MEMBERSHIP_STOP,
+};
+
+/* To be carried out in this order. */
+struct oc_kv_membership_effects {
+    bool cancel_request, cancel_watch;
+    bool send;
+    struct oc_etcd_request request; /* valid until the next step */
+    uint64_t wake_ns;               /* when the next TIMER is due; UINT64_MAX: never */
+    bool registered;                /* `self` is a new incarnation */
+    bool changed;                   /* the view, `self`, the placement or the admission */
+    bool failed;                    /* the first registration is impossible; see `notice` */
+    bool stopped;
+    struct oc_error notice; /* if its code is not 0: something that the operator should know */
+};
+
+/* The keys that a registration reads, in etcd's order. */
+enum oc_kv_membership_key {
+    OC_KV_KEY_EPOCH,
+    OC_KV_KEY_FORMAT,
+    OC_KV_KEY_MEMBER,
+    OC_KV_KEY_PLACEMENT,
+    OC_KV_KEY_COUNT,
+};
+
+/* Callers may read the first group of fields. */
+struct oc_kv_membership {
+    enum oc_kv_membership_phase phase;
+    struct oc_kv_member self;      /* the current or last registration; epoch 0 before the first */
+    struct oc_kv_member_view view; /* the last complete one */
+    struct oc_kv_placement_record placement; /* from the flags until etcd has a newer one */
+    struct oc_kv_membership_stats stats;
+
+    struct oc_kv_membership_config cfg;
+    struct oc_kv_placement_record configured; /* the flags */
+    char keys[OC_KV_KEY_COUNT][2 * OC_KV_NODE_ID_MAX + 32];
+    struct oc_kv_value values[OC_KV_KEY_COUNT]; /* what CLAIM writes */
+    int64_t revisions[OC_KV_KEY_COUNT];         /* what READ found; 0: absent */
+    struct oc_kv_member candidate;              /* the registration that CLAIM attempts */
+    uint64_t cluster_id;
+    int64_t claim_revision;
+    const char *problem;
+    struct {
+        uint64_t until_ns; /* 0, or when we stop waiting for its lease to expire */
+        bool view_due;     /* READ gets the members instead of our keys */
+    } predecessor;         /* a dead process that had our node id and address */
+
+    struct {
+        bool open;
+        bool proposes;
+        enum oc_etcd_method method;
+        int64_t lease;
+        uint64_t sent_ns;
+    } request;
+    struct oc_kv_retry {
+        uint64_t due_ns;
+        unsigned failures;
+    } work, keep_alive;
+    uint64_t deadline_ns; /* of OPEN_WATCH once it is sent, and of STOPPING; otherwise 0 */
+
+    struct oc_kv_value proposal; /* a placement to write; empty: none */
+    int64_t proposal_revision;   /* of the placement that it replaces */
+
+    int64_t lease;           /* 0: none */
+    int64_t old_lease;       /* to revoke before anything else; 0: none */
+    uint64_t valid_until_ns; /* of `lease` */
+
+    int64_t revision; /* of the snapshot; 0 before its first page */
+    struct oc_kv_member_view staged;
+    struct oc_buf cursor; /* the first key of the next page; empty for the first page */
+    unsigned keys_seen;   /* in the snapshot, one bit for each oc_kv_membership_key */
+};
+
+/* OC_E_INVALID names the setting that cannot be used. */
+int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_membership_config *cfg,
+                          struct oc_error *err);
+void oc_kv_membership_done(struct oc_kv_membership *m);
+
+/* `reply` is NULL for TIMER and STOP. `now_ns` is monotonic. */
+void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_event event,
+                           const struct oc_etcd_reply *reply, uint64_t now_ns,
+                           struct oc_kv_membership_effects *ret);
+
+/* Makes the next step try once to replace `placement`, if that is still what etcd has. Success
+ * shows as a change of `placement`. OC_E_UNAVAILABLE if we do not admit, OC_E_ABORTED if another
+ * proposal is in progress. */
+int oc_kv_membership_propose(struct oc_kv_membership *m,
+                             const struct oc_kv_placement_record *record, struct oc_error *err);
+
+/* NULL if new remote work is allowed, otherwise a constant text. It does not rely on the timer. */
+const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns);
+
+#endif

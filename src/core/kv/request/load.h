@@ -1,0 +1,71 @@
+/* The load machine. Every lookup, query, set, prefetch and slide is one load: it finds where its
+ * keys are, reserves the budgets for those that exist, and leases them as the tiers bring them into
+ * the pool. private.h has its states. Copying the blocks to an engine is a request of its own. */
+#ifndef OC_CORE_KV_REQUEST_LOAD_H
+#define OC_CORE_KV_REQUEST_LOAD_H
+
+#include "core/kv/request/requests.h"
+
+enum oc_kv_load_kind {
+    OC_KV_LOAD_LOOKUP,   /* only reports where the keys are */
+    OC_KV_LOAD_LEASE,    /* a limit ends one part */
+    OC_KV_LOAD_SLIDING,  /* the keys beyond a limit are hits too; see slide.h */
+    OC_KV_LOAD_PREFETCH, /* releases its blocks whenever it has used up its budget */
+    OC_KV_LOAD_SLIDE,    /* one chain that a sliding lease has already found and paid for */
+};
+
+/* The keys of a load that are in one namespace. */
+struct oc_kv_set_part {
+    struct oc_kv_namespace *ns;
+    struct oc_kv_keys keys;
+    bool chain;      /* every key after its first miss is a miss */
+    bool unlinked;   /* but its blocks do not depend on each other */
+    uint32_t beyond; /* keys of the chain that the engine sends later, unless one of these misses */
+};
+
+struct oc_kv_result {
+    size_t blocks;          /* the hits of a load, or the completed prefix of a copy */
+    enum oc_kv_reason miss; /* of a lease: why there are no more, a limit before other reasons */
+    const struct oc_error *error; /* NULL, or why the request failed */
+    const uint8_t *sources;       /* of oc_kv_load_start: an enum orbitkv_source for each key */
+    size_t source_count;
+};
+
+/* `done` is called once for each operation, possibly before the function that starts it returns. */
+struct oc_kv_waiter {
+    void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
+    enum oc_kv_load_kind kind; /* of a load */
+    bool no_wait;              /* see ORBITKV_LEASE_NO_WAIT */
+    /* While the operation waits: what ends it now, for a reason. */
+    void (*interrupt)(void *operation, enum oc_kv_reason why);
+    void *operation;
+};
+
+/* The outcome for each key of a load. */
+struct oc_kv_tally {
+    enum oc_kv_load_kind kind;
+    int64_t hits[OC_KV_SOURCES];
+    int64_t misses[OC_KV_REASONS];
+};
+
+/* It copies the parts and their keys. `lease` is NULL for a lookup. */
+void oc_kv_load_start(struct oc_kv_requests *r, const struct oc_kv_set_part *parts,
+                      size_t part_count, struct oc_kv_lease *lease, struct oc_kv_waiter *w);
+/* The same for one chain and an empty lease. If the pool can answer at once, it allocates no load.
+ */
+void oc_kv_load_prefix(struct oc_kv_requests *r, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                       struct oc_kv_lease *lease, struct oc_kv_waiter *w);
+
+/* Ends an operation that is waiting, and does nothing for any other. `why` is OC_KV_CANCELLED, or
+ * OC_KV_DEADLINE, with which a load first leases what has arrived in the pool. */
+static inline void oc_kv_waiter_interrupt(struct oc_kv_waiter *w, enum oc_kv_reason why) {
+    if (w->interrupt != NULL) {
+        w->interrupt(w->operation, why);
+    }
+}
+
+static inline void oc_kv_waiter_cancel(struct oc_kv_waiter *w) {
+    oc_kv_waiter_interrupt(w, OC_KV_CANCELLED);
+}
+
+#endif

@@ -1,0 +1,176 @@
+/* The end of a load: what a sliding lease records, what is counted, and the answer. */
+#include "base/minmax.h"
+#include "core/kv/request/private.h"
+#include "core/kv/request/slide.h"
+
+/* ---- sliding leases ---- */
+
+/* Charges the time for reading one more block, at the speed so far. False if that is too late. */
+static bool charge_read(struct oc_kv_lease_time *t, uint64_t block_bytes) {
+    if (t->limit_ns == 0 || t->read_bytes == 0) {
+        return true;
+    }
+    t->spent_ns += (uint64_t)((double)t->read_ns * (double)block_bytes / (double)t->read_bytes);
+    return t->spent_ns <= t->limit_ns;
+}
+
+/* Whether a key that was not leased can be promised, because a slide will bring it in time. */
+static bool promise_key(struct oc_kv_load *l, const struct oc_kv_namespace *ns,
+                        struct load_key *key, struct oc_span hash) {
+    if (key->found == OC_KV_NOWHERE || (!oc_kv_is_limit(key->why) && key->why != OC_KV_DEADLINE)) {
+        return false;
+    }
+    const struct oc_kv_block *b = oc_kv_store_find(ns->store, ns, hash);
+    if (b != NULL && b->state == OC_KV_SEALED) {
+        return true;
+    }
+    if (key->why == OC_KV_DEADLINE) {
+        /* Blocks on SSD are late only if the disk was given its time. */
+        return l->ending == LOAD_LATE_IN_QUEUE && oc_kv_store_has(ns->store, ns, hash);
+    }
+    if (!charge_read(&l->lease->time, ns->block_bytes)) {
+        key->why = OC_KV_DEADLINE;
+        return false;
+    }
+    return true;
+}
+
+/* The keys that were found after a chain's first miss have the reason of that one. */
+static void end_chain(struct load_part *p, size_t first_miss) {
+    for (size_t i = first_miss; i < p->known; i++) {
+        p->keys[i].why = p->keys[first_miss].why;
+    }
+}
+
+/* Records the part's hits. The keys that found no room become hits too. */
+static void record_part(struct oc_kv_load *l, struct load_part *p) {
+    struct oc_kv_keys keys = p->given.keys;
+
+    lists_clear(l);
+    struct load_list list = list_begin(l);
+    for (size_t i = 0; keys.count > 0; i++) {
+        struct oc_span hash = oc_kv_keys_next(&keys);
+
+        if (p->hits[i] != OC_KV_NOWHERE || promise_key(l, p->given.ns, &p->keys[i], hash)) {
+            list_add(l, &list, i, hash);
+        } else if (p->given.chain) {
+            end_chain(p, i);
+            break;
+        }
+    }
+    if (list.keys.count == 0 ||
+        !oc_kv_slider_record(l->requests, l->lease, p->given.ns, list.keys, is_linked(p))) {
+        return;
+    }
+    while (list.keys.count > 0) {
+        size_t place = list_next(&list);
+
+        if (p->hits[place] == OC_KV_NOWHERE) {
+            p->hits[place] = p->keys[place].found;
+        }
+    }
+}
+
+/* The keys that the engine will send in further requests. */
+static uint64_t unsent_keys(const struct oc_kv_load *l) {
+    const struct load_part *last = continued_part(l);
+
+    if (last == NULL || l->hits[l->key_count - 1] == OC_KV_NOWHERE) {
+        return 0;
+    }
+    return last->given.beyond;
+}
+
+static bool may_slide(const struct oc_kv_load *l) {
+    if (l->kind != OC_KV_LOAD_SLIDING || l->ending == LOAD_CANCELLED) {
+        return false;
+    }
+    for (size_t i = 0; i < l->key_count; i++) {
+        if (oc_kv_is_limit(l->keys[i].why)) {
+            return true;
+        }
+    }
+    return l->lease->slider != NULL || l->ending != LOAD_UNINTERRUPTED || unsent_keys(l) > 0;
+}
+
+static void settle_lease(struct oc_kv_load *l) {
+    /* A slide releases every block of the lease, so it records all parts or none. */
+    if (may_slide(l)) {
+        for (struct load_part *p = l->parts; p < parts_end(l); p++) {
+            record_part(l, p);
+        }
+    }
+    l->lease->unsent = l->kind == OC_KV_LOAD_PREFETCH ? 0 : unsent_keys(l);
+    if (l->ending != LOAD_UNINTERRUPTED || l->lease->unsent == 0) {
+        oc_kv_lease_unreserve(l->lease);
+    }
+    oc_kv_slider_set_filling(l->lease, false);
+    oc_kv_queue_leave(l->requests, &l->queued.applicant);
+}
+
+/* ---- counting ---- */
+
+/* Returns the part's hits, and turns their sources into those that engines know. */
+static size_t tally_part(struct load_part *p, struct oc_kv_tally *t) {
+    size_t count = p->given.keys.count, hits = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        if (p->given.ns->dropped) {
+            p->hits[i] = OC_KV_NOWHERE;
+            p->keys[i].why = OC_KV_NOT_CACHED;
+        }
+        if (p->hits[i] == OC_KV_NOWHERE) {
+            t->misses[p->keys[i].why]++;
+        } else {
+            t->hits[p->hits[i]]++;
+            p->hits[i] = (uint8_t)oc_min(p->hits[i], OC_KV_FROM_PEER);
+            hits++;
+        }
+    }
+    if (p->given.chain && hits < count) {
+        t->misses[p->keys[count - 1].why] += p->given.beyond;
+    }
+    return hits;
+}
+
+static void count_tier_misses(const struct oc_kv_load *l) {
+    for (const struct load_tier *t = l->tiers; t < l->tiers + l->tier_count; t++) {
+        /* A lookup asks nothing of a local tier. */
+        bool asked = l->kind != OC_KV_LOAD_LOOKUP || !oc_kv_tier_is_local(t->tier);
+
+        if (asked && t->miss != OC_KV_NO_MISS) {
+            t->tier->ops->count_miss(t->tier, t->miss);
+        }
+    }
+}
+
+/* The limits come first in the list of reasons. */
+static enum oc_kv_reason main_reason(const struct oc_kv_tally *t) {
+    for (unsigned reason = OC_KV_BUDGET; reason < OC_KV_REASONS; reason++) {
+        if (t->misses[reason] > 0) {
+            return reason;
+        }
+    }
+    return OC_KV_NOT_CACHED;
+}
+
+void oc_kv_load_answer(struct oc_kv_load *l) {
+    struct oc_kv_result result = {.sources = l->hits, .source_count = l->key_count};
+    struct oc_kv_tally tally = {.kind = l->kind};
+
+    if (l->kind == OC_KV_LOAD_LOOKUP) {
+        for (size_t i = 0; i < l->key_count; i++) {
+            l->hits[i] = l->keys[i].found;
+        }
+    } else {
+        OC_CHECK(l->current == parts_end(l));
+        settle_lease(l);
+    }
+    for (struct load_part *p = l->parts; p < parts_end(l); p++) {
+        result.blocks += tally_part(p, &tally);
+    }
+    result.miss = main_reason(&tally);
+    count_tier_misses(l);
+    l->requests->ops->count_load(l->requests, &tally);
+    l->waiter->done(l->waiter, result);
+}
