@@ -121,7 +121,11 @@ static uint64_t note_attempt(struct oc_kv_remote *r, const struct oc_kv_uuid *ow
     }
     oc_kv_choice_ended(choice, w->attempt);
     r->outdated = w->miss == OC_KV_MISS_STALE && choice->failures > 1;
-    return w->attempt == OC_KV_ATTEMPT_SLOW && w->miss == OC_KV_MISS_UNREACHABLE ? RECONNECT_MS : 0;
+    /* A call and the connection attempt under it have the same deadline, and either may end first.
+     */
+    bool unanswered = w->miss == OC_KV_MISS_UNREACHABLE || w->miss == OC_KV_MISS_WINDOW_TIMEOUT ||
+                      w->miss == OC_KV_MISS_AUTHORIZATION_TIMEOUT;
+    return w->attempt == OC_KV_ATTEMPT_SLOW && unanswered ? RECONNECT_MS : 0;
 }
 
 /* Any part's end wakes the query, so that its holder gets the next one. */

@@ -9,12 +9,14 @@ from kvpeers import (
     KIB,
     LONG_LEASE,
     MIB,
+    NO_STALLS,
     PATIENT,
     Code,
     Requester,
     assert_moved,
     assert_readable,
     join,
+    new_chain,
     registration,
     restored,
     skipped_if,
@@ -154,6 +156,20 @@ def test_a_prefix_comes_from_the_peer_once(kv, transport, slots, count):
         "a slow fetch was replaced by smaller ones",
     ):
         assert sent == len(data)
+
+
+def test_a_first_connection_may_take_longer_than_the_retry_time(kv):
+    etcd = kv.etcd()
+    b = kv.member(etcd, "b", ["b"], NO_STALLS, LONG_LEASE, "--peer-retry-ms=1000")
+    a = kv.member(etcd, "a", ["b"], *PATIENT)
+    wait_members(a, b)
+    keys, data = new_chain(a)
+    a.pause()
+    with b.connect().namespace("model", KIB).start_query(keys) as query:
+        wait_for(lambda: b.metric("orbitkv_remote_fetch_total", status="error"), "a call to fail")
+        a.resume()
+        assert query.wait() == len(keys)
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
 
 
 def test_a_prefix_may_span_peers_and_exceed_the_local_pool(kv):
