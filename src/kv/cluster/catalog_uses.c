@@ -15,6 +15,8 @@
  * records of it, but at least so many. */
 #define CLIMB_PART        4u
 #define CLIMB_CHANGES_MIN 256u
+/* So many marks can share a place in the table before one is lost, which repeats a climb. */
+#define TIP_WAYS 4u
 
 static bool wants_uses(const struct oc_kv_layout *l) {
     for (size_t i = 0; i < l->hosts.count; i++) {
@@ -69,8 +71,20 @@ static uint64_t climb_period(const struct oc_kv_layout *l) {
     return kept / CLIMB_PART > CLIMB_CHANGES_MIN ? kept / CLIMB_PART : CLIMB_CHANGES_MIN;
 }
 
+/* The block's mark, or else the oldest one that it may replace. */
 static struct oc_kv_tip *tip_for(struct oc_kv_uses *u, uint64_t code) {
-    return &u->tips[code % OC_ARRAY_LEN(u->tips)];
+    struct oc_kv_tip *set = &u->tips[code % (OC_ARRAY_LEN(u->tips) / TIP_WAYS) * TIP_WAYS],
+                     *oldest = set;
+
+    for (struct oc_kv_tip *tip = set; tip < set + TIP_WAYS; tip++) {
+        if (tip->code == code) {
+            return tip;
+        }
+        if (tip->sequence < oldest->sequence) {
+            oldest = tip;
+        }
+    }
+    return oldest;
 }
 
 /* Queues a climb from `code` if one is due. Returns the store's sequence at the last one, or 0. */
