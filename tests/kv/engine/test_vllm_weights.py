@@ -220,7 +220,9 @@ def test_an_adapter_is_shared_only_for_the_contents_that_were_loaded(site, tmp_p
     # The adapter is replaced in place while a request waits.
     prompt = new_prompt()
     engine.call("add", prompt, lora=["tuned", current, str(link)])
+    manager.pause()  # Otherwise its answer can come within the step, which then computes.
     engine.call("step")
+    manager.resume()
     point("v3")
     engine.call("load_adapter", "tuned", current, str(link), in_place=True)
     engine.call("finish")

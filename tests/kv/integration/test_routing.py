@@ -4,6 +4,7 @@ import json
 import os
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgpack
@@ -11,7 +12,7 @@ import pytest
 import zmq
 from kvevents import ON, Subscriber, chains, open_socket, port_of, replay, short
 from kvharness import hashes, request, wait_for
-from kvpeers import KIB, digest, empty_pool, restored
+from kvpeers import KIB, PATIENT, digest, empty_pool, join, new_chain, restored
 from kvssd import ssd
 from zmq.utils.monitor import recv_monitor_message
 
@@ -187,6 +188,18 @@ def prefix(manager, keys):
     assert status == 200, text
     reply = json.loads(text)
     return reply["complete"], [(each["node_id"], each["blocks"]) for each in reply["managers"]]
+
+
+def test_a_router_waits_for_a_slow_catalog_node_as_an_engine_does(kv):
+    a, b = join(kv, kv.etcd(), "ab", "a", *PATIENT)
+    keys, _ = new_chain(a, 8, 256)
+    a.pause()
+    with ThreadPoolExecutor(1) as threads:
+        answer = threads.submit(prefix, b, keys)
+        with pytest.raises(TimeoutError):
+            answer.result(0.6)  # Three times the default stall time.
+        a.resume()
+        assert answer.result() == (True, [("a", 8)])
 
 
 def test_every_manager_names_the_one_with_the_longest_prefix(kv):
