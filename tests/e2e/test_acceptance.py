@@ -27,4 +27,4 @@ def test_mutants_are_told_and_their_lines_are_there():
                           timeout=60, stdin=subprocess.DEVNULL)
     assert done.returncode == 0, done.stdout + done.stderr
     tests = re.findall(TEST, done.stdout)
-    assert len(tests) == 11 and all(defined(*test) for test in tests)
+    assert len(tests) == 14 and all(defined(*test) for test in tests)
