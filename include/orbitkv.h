@@ -280,9 +280,9 @@ int orbitkv_lease_start_with(struct orbitkv_client *client, const struct orbitkv
                              size_t part_count, uint32_t flags, struct orbitkv_op **ret,
                              struct orbitkv_error *err);
 /* The same, for a sliding lease that is worth only `limit_ms` of waiting (0: no limit). Of the
- * blocks that it does not pin, it reports those that would arrive in that time at the speed so far.
- * Its restores end early once they have waited for as long again. The lease itself still ends early
- * only through orbitkv_op_finish. Managers of 0.2 and before ignore the limit. */
+ * blocks that it does not pin, it reports those that would arrive in that time, at the speed of its
+ * own reads. If it has read nothing, it reports them all. The lease itself still ends early only
+ * through orbitkv_op_finish. Managers of 0.2 and before ignore the limit. */
 int orbitkv_lease_start_within(struct orbitkv_client *client, const struct orbitkv_part *parts,
                                size_t part_count, uint32_t flags, uint32_t limit_ms,
                                struct orbitkv_op **ret, struct orbitkv_error *err);

@@ -454,7 +454,7 @@ class Cache(_Resource):
         lease for the same request, so that this one does not queue for the budget.
 
         Of the blocks that a sliding lease does not pin, it reports those that would arrive `within`
-        so many seconds. Its restores end early once they have waited for as long again.
+        so many seconds, at the speed of its own reads. If it has read nothing, it reports them all.
         """
         if within is not None and not within > 0:
             raise InvalidArgumentError(f"within must be above 0 seconds, not {within}")

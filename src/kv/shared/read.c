@@ -139,9 +139,6 @@ bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lis
                          struct oc_kv_tier_waiter *w) {
     struct oc_kv_shared *s = shared_of(tier);
 
-    if (oc_kv_is_failure(w->miss)) {
-        return false; /* a caller waits for one failure only */
-    }
     w->miss = OC_KV_MISS_UNREACHABLE;
     struct locate *locate = oc_kv_shared_usable(s) ? malloc(sizeof *locate) : NULL;
     if (locate == NULL) {

@@ -181,7 +181,7 @@ bool oc_kv_discovery_start(struct oc_kv_discovery *d, struct oc_kv_question *que
                            size_t count) {
     struct oc_kv_fetcher *f = d->fetcher;
 
-    OC_CHECK(d->state == OC_KV_DISCOVERY_IDLE);
+    OC_CHECK(d->state == OC_KV_DISCOVERY_IDLE && count > 0);
     oc_kv_discovery_init(d, f, d->ended);
     d->start_ns = oc_loop_now(f->transfer->loop).mono_ns;
     if (!oc_kv_members_admits(f->transfer->members)) {
@@ -199,7 +199,8 @@ bool oc_kv_discovery_start(struct oc_kv_discovery *d, struct oc_kv_question *que
         q->locate = NULL;
         d->keys += q->keys.count;
     }
-    if (f->discovery_keys >= RUNNING_KEYS_MAX) {
+    /* Refreshes are small and few, and saves may be waiting for them. */
+    if (f->discovery_keys >= RUNNING_KEYS_MAX && !questions[0].refresh) {
         d->state = OC_KV_DISCOVERY_QUEUED;
         oc_list_push_back(&f->discoveries, &d->link);
         return true;

@@ -23,7 +23,7 @@ static struct world {
     struct oc_kv_waiter waiter;
     uint8_t lengths[KEYS], hashes[KEYS];
     uint64_t now_ns, timer_ns;
-    unsigned steps, answers, copies, wakes;
+    unsigned steps, answers, copies, wakes, locates;
     struct oc_kv_tally tally;
 
     struct oc_kv_tier tier;
@@ -221,7 +221,7 @@ static void on_slid(struct oc_kv_slide_waiter *waiter) {
     w.wakes++;
 }
 
-static void test_a_time_limit_covers_the_promise_and_the_slides(void **state) {
+static void test_a_time_limit_shortens_the_promise(void **state) {
     struct oc_kv_slide_waiter restore = {
         .ns = w.ns, .hash = oc_kv_keys_first(keys(4, 1)), .wake = on_slid};
 
@@ -233,12 +233,35 @@ static void test_a_time_limit_covers_the_promise_and_the_slides(void **state) {
     assert_int_equal(w.tally.misses[OC_KV_DEADLINE], 20);
 
     assert_true(oc_kv_slide_await(&w.requests, &restore));
-    pass_ms(9999); /* the tier hangs */
-    assert_int_equal(w.wakes, 0);
-    pass_ms(1);
-    assert_int_equal(w.wakes, 1);
-    assert_false(oc_kv_slide_await(&w.requests, &restore));
+    pass_ms(20000); /* the tier hangs, but a promise is kept */
     complete_reads();
+    assert_int_equal(w.wakes, 1);
+    assert_int_equal(oc_kv_store_prefix(&w.store, w.ns, keys(4, 6), NULL), 4);
+}
+
+static bool refuse(struct oc_kv_tier *t, const struct oc_kv_sought *lists, size_t count,
+                   struct oc_kv_tier_waiter *waiter) {
+    (void)t, (void)lists, (void)count;
+    w.locates++;
+    waiter->miss = OC_KV_MISS_UNREACHABLE;
+    return false;
+}
+
+static void test_a_tier_that_refuses_a_locate_is_neither_believed_nor_asked_again(void **state) {
+    static const struct oc_kv_tier_ops busy = {.source = OC_KV_FROM_SHARED,
+                                               .failure = OC_KV_SHARED_FAILED,
+                                               .find = find,
+                                               .locate = refuse,
+                                               .most_keys = 10,
+                                               .always_locates = true,
+                                               .count_miss = count_miss};
+
+    (void)state;
+    w.tier.ops = &busy;
+    oc_kv_load_start(&w.requests, &(struct oc_kv_set_part){.ns = w.ns, .keys = keys(0, KEYS)}, 1,
+                     NULL, &w.waiter);
+    assert_int_equal(w.tally.misses[OC_KV_SHARED_FAILED], KEYS);
+    assert_int_equal(w.locates, 1);
 }
 
 /* ---- saves ---- */
@@ -371,7 +394,8 @@ int main(void) {
         TEST(test_a_stalled_tier_is_the_reason_for_every_kind_of_load),
         TEST(test_a_load_sleeps_until_a_block_is_unpinned),
         TEST(test_a_sliding_lease_without_a_limit_promises_everything),
-        TEST(test_a_time_limit_covers_the_promise_and_the_slides),
+        TEST(test_a_time_limit_shortens_the_promise),
+        TEST(test_a_tier_that_refuses_a_locate_is_neither_believed_nor_asked_again),
         TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
         TEST(test_every_early_removal_revokes_a_promise),

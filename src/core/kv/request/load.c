@@ -102,8 +102,8 @@ static void interrupt(void *load, enum oc_kv_reason why) {
     OC_CHECK(l->state > LOAD_FINISH && (why == OC_KV_CANCELLED || why == OC_KV_DEADLINE));
     if (why == OC_KV_CANCELLED) {
         l->ending = LOAD_CANCELLED;
-    } else if (l->state == LOAD_QUEUED) {
-        l->ending = LOAD_LATE_IN_QUEUE;
+    } else if (l->state == LOAD_LOCATING || l->state == LOAD_QUEUED) {
+        l->ending = LOAD_LATE_BEFORE_READS;
     } else {
         l->ending = LOAD_LATE;
     }

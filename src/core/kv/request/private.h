@@ -25,7 +25,7 @@ enum load_state {
 enum load_ending {
     LOAD_UNINTERRUPTED,
     LOAD_LATE,
-    LOAD_LATE_IN_QUEUE, /* so no tier has had its time */
+    LOAD_LATE_BEFORE_READS, /* so no tier has had its time */
     LOAD_CANCELLED,
 };
 
@@ -76,7 +76,7 @@ struct oc_kv_load {
     enum oc_kv_load_kind kind;
     enum load_state state;
     enum load_ending ending;
-    uint64_t wait_began_ns;
+    uint64_t wait_began_ns; /* 0 before its first wait */
 
     struct load_tier tiers[OC_KV_TIERS_MAX];
     size_t tier_count, open_locates;
@@ -134,7 +134,7 @@ static inline const struct load_part *continued_part(const struct oc_kv_load *l)
 
 /* A failure says more than the lack of a block. */
 static inline void note_tier_miss(struct load_tier *t, enum oc_kv_miss miss) {
-    if (miss != OC_KV_NO_MISS && (t->miss == OC_KV_NO_MISS || miss != OC_KV_MISS_NOT_FOUND)) {
+    if (oc_kv_is_failure(miss) || (miss != OC_KV_NO_MISS && !oc_kv_is_failure(t->miss))) {
         t->miss = miss;
     }
 }

@@ -26,7 +26,7 @@ static bool promise_key(struct oc_kv_load *l, const struct oc_kv_namespace *ns,
     }
     if (key->why == OC_KV_DEADLINE) {
         /* Blocks on SSD are late only if the disk was given its time. */
-        return l->ending == LOAD_LATE_IN_QUEUE && oc_kv_store_has(ns->store, ns, hash);
+        return l->ending == LOAD_LATE_BEFORE_READS && oc_kv_store_has(ns->store, ns, hash);
     }
     if (!charge_read(&l->lease->time, ns->block_bytes)) {
         key->why = OC_KV_DEADLINE;

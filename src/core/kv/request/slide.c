@@ -25,7 +25,7 @@ struct oc_kv_slider {
     struct oc_kv_lease window; /* it has no budgets: the lease's reservation pays for it */
     struct oc_kv_waiter load;
     struct oc_kv_applicant read; /* later loads wait for a slide as for any other */
-    struct oc_kv_wait next_slide, deadline;
+    struct oc_kv_wait next_slide;
     uint64_t entries;
     struct oc_span parent; /* of the window's first block; empty if it has none */
     bool filling;
@@ -55,15 +55,11 @@ static struct remainder recorded_from(const struct oc_kv_slider *s,
     return (struct remainder){0};
 }
 
-static bool has_time(const struct oc_kv_slider *s) {
-    return s->lease->time.limit_ns == 0 || s->window.time.spent_ns < s->lease->time.limit_ns;
-}
-
 bool oc_kv_slide_await(struct oc_kv_requests *r, struct oc_kv_slide_waiter *w) {
     oc_list_each (it, &r->sliders) {
         struct oc_kv_slider *s = OC_CONTAINER(it, struct oc_kv_slider, link);
 
-        if (has_time(s) && recorded_from(s, w).chain.keys.count > 0) {
+        if (recorded_from(s, w).chain.keys.count > 0) {
             oc_list_push_back(&s->waiters, &w->link);
             oc_kv_wait_begin(r, &s->next_slide, 0, OC_KV_NEXT_ITERATION);
             return true;
@@ -91,14 +87,12 @@ static void wake_waiters(struct oc_kv_slider *s) {
 static void on_loaded(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct oc_kv_slider *s = OC_CONTAINER(w, struct oc_kv_slider, load);
 
-    oc_kv_wait_cancel(&s->deadline);
     if (s->window.count > 0) {
         oc_kv_block_follow(s->window.blocks[0], s->parent);
     }
     oc_kv_queue_leave(s->requests, &s->read);
-    if ((result.miss == OC_KV_CANCELLED || result.miss == OC_KV_DEADLINE) &&
-        !oc_list_empty(&s->waiters)) {
-        waiter_of(s->waiters.next)->tried = false; /* another lease may have its key */
+    if (result.miss == OC_KV_CANCELLED && !oc_list_empty(&s->waiters)) {
+        waiter_of(s->waiters.next)->tried = false;
     }
     wake_waiters(s);
 }
@@ -142,17 +136,7 @@ static void slide(struct oc_kv_wait *wait) {
     oc_list_remove(&s->link);
     oc_list_push_front(&s->requests->sliders, &s->link); /* the next search finds it first */
     s->requests->ops->count_slide(s->requests);
-    if (s->lease->time.limit_ns > 0) {
-        uint64_t left_ns = oc_excess(s->lease->time.limit_ns, s->window.time.spent_ns);
-
-        oc_kv_wait_begin(s->requests, &s->deadline, 0, oc_kv_requests_now(s->requests) + left_ns);
-    }
     oc_kv_load_start(s->requests, &rest.chain, 1, &s->window, &s->load);
-}
-
-static void on_deadline(struct oc_kv_wait *wait) {
-    oc_kv_waiter_interrupt(&OC_CONTAINER(wait, struct oc_kv_slider, deadline)->load,
-                           OC_KV_DEADLINE);
 }
 
 /* ---- the record ---- */
@@ -167,7 +151,6 @@ static struct oc_kv_slider *slider_new(struct oc_kv_requests *r, struct oc_kv_le
         oc_list_init(&s->waiters);
         oc_list_push_back(&r->sliders, &s->link);
         oc_kv_wait_init(&s->next_slide, slide);
-        oc_kv_wait_init(&s->deadline, on_deadline);
     }
     return s;
 }

@@ -2,8 +2,8 @@
  * others. When a restore, of any connection, needs one of those and it is not in the pool, the
  * lease gives up its blocks and uses their room for a load from that key on.
  *
- * With a time limit, it records only the keys that it can expect to read in that time. In case a
- * tier slows down, its slides together may take as long again, and no longer. */
+ * With a time limit, it records only the keys that it can expect to read in that time. A slide has
+ * only the deadlines of its tiers, because a restore that fails costs more than a late one. */
 #ifndef OC_CORE_KV_REQUEST_SLIDE_H
 #define OC_CORE_KV_REQUEST_SLIDE_H
 

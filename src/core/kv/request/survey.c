@@ -6,6 +6,11 @@
 /* Each later round for a chain doubles what is known, and has at least so many keys. */
 #define ROUND_KEYS 1024u
 
+/* Such a tier knows nothing without its locates, and a load waits for one failure only. */
+static bool is_given_up(const struct load_tier *t) {
+    return t->tier->ops->always_locates && oc_kv_is_failure(t->locate.miss);
+}
+
 static enum oc_kv_where find_key(struct oc_kv_load *l, const struct load_part *p, size_t place,
                                  struct oc_span hash) {
     const struct oc_kv_block *b = oc_kv_store_find(l->requests->store, p->given.ns, hash);
@@ -17,7 +22,8 @@ static enum oc_kv_where find_key(struct oc_kv_load *l, const struct load_part *p
         struct oc_kv_tier *t = l->tiers[i].tier;
         bool knows = !t->ops->always_locates || place < p->located[i];
 
-        if (knows && t->ops->find(t, p->given.ns, hash) == OC_KV_NO_MISS) {
+        if (knows && !is_given_up(&l->tiers[i]) &&
+            t->ops->find(t, p->given.ns, hash) == OC_KV_NO_MISS) {
             return t->ops->source;
         }
     }
@@ -138,8 +144,6 @@ static bool needs_reads(const struct oc_kv_load *l) {
     return false;
 }
 
-/* Moves the part's blocks in the pool to the newest end of their queues. Otherwise the room for an
- * earlier part could come from this one. */
 static void refresh_part(struct oc_kv_store *store, const struct load_part *p) {
     struct oc_kv_keys keys = p->given.keys;
 
@@ -157,6 +161,14 @@ static void refresh_part(struct oc_kv_store *store, const struct load_part *p) {
     }
 }
 
+/* Moves the blocks that were found in the pool to the newest end of their queues. Otherwise the
+ * room for an earlier part, or for another request during a locate, could come from them. */
+static void refresh(struct oc_kv_load *l) {
+    for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
+        refresh_part(l->requests->store, p);
+    }
+}
+
 static enum load_state end_survey(struct oc_kv_load *l) {
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
         explain_part(l, p);
@@ -165,9 +177,7 @@ static enum load_state end_survey(struct oc_kv_load *l) {
         return LOAD_FINISH;
     }
     if (needs_reads(l)) {
-        for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
-            refresh_part(l->requests->store, p);
-        }
+        refresh(l);
     }
     if (l->lease->slider != NULL) {
         return LOAD_PLAN; /* a later request of a sliding lease has what the first one reserved */
@@ -188,13 +198,19 @@ enum load_state oc_kv_load_survey(struct oc_kv_load *l) {
     }
     for (size_t i = 0; i < l->tier_count; i++) {
         struct load_tier *t = &l->tiers[i];
-        size_t count = oc_kv_tier_is_local(t->tier) ? 0 : plan_round(l, i);
 
+        if (oc_kv_tier_is_local(t->tier) || is_given_up(t)) {
+            continue;
+        }
+        size_t count = plan_round(l, i);
         if (count == 0) {
             continue;
         }
         if (!t->tier->ops->locate(t->tier, l->sought, count, &t->locate)) {
             return LOAD_SURVEY; /* it has answered at once */
+        }
+        if (l->lease != NULL && l->wait_began_ns == 0) {
+            refresh(l);
         }
         l->open_locates = 1;
         return LOAD_LOCATING;

@@ -14,11 +14,11 @@
 struct oc_kv_tier_waiter {
     /* The blocks that were read cannot be evicted before this returns. */
     void (*wake)(struct oc_kv_tier_waiter *w);
-    enum oc_kv_miss miss; /* the last failure */
+    enum oc_kv_miss miss; /* the tier sets it, and a cancel resets it */
 
     /* For the tier. */
     struct oc_list link;
-    size_t unlocated;           /* keys at the end of the list */
+    size_t unlocated;           /* keys at the end of the list that it has not looked up */
     struct oc_kv_effort effort; /* of making room for the next block */
     void *state;                /* NULL, or `cancel` frees it */
 };
