@@ -78,8 +78,9 @@ def test_the_steps_around_a_failed_one_save_nothing(kv, ranks):
     saved = manager.metric(SAVED)
     assert saved > 0
     engine.call("fail_one_forward_pass")
-    with pytest.raises(RuntimeError, match="a planted failure"):
+    with pytest.raises(RuntimeError, match="did not answer"):
         engine.generate(tokens(2, 300))
+    assert "a planted failure" in engine.log()  # The other rank can log much after it.
     assert manager.metric(SAVED) == saved
 
 
