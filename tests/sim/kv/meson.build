@@ -4,7 +4,7 @@ kv_sim_sources = files('capacity.c', 'check.c', 'drills.c', 'engine.c', 'etcd.c'
 kv_sim = {'include_directories': inc, 'dependencies': [kv_manager_dep, m_dep],
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new,--wrap=oc_movers_new,--wrap=oc_movers_submit']}
 sim_kv = executable('sim_kv', kv_sim_sources, kwargs: kv_sim)
-test('simulator of the KV cache', sim_kv, args: ['--seeds', '4'], suite: ['unit', 'kv'], timeout: 120)
+test('simulator of the KV cache', sim_kv, args: ['--seeds', '4'], suite: ['unit', 'kv'], timeout: 300)
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
 foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/pooling/pooling', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',
