@@ -27,7 +27,7 @@ spec:
     - {name: grpc, port: 9000, targetPort: grpc, appProtocol: kubernetes.io/h2c}
     - {name: http, port: 9001, targetPort: http}
 ---
-# Evict one node at a time, so that the others can take over its keys.
+# Evict one node at a time, so that the others can take over its keys. A pod that is not ready blocks no drain.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -35,6 +35,7 @@ metadata:
   labels: {app.kubernetes.io/name: ocache}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app.kubernetes.io/name: ocache}
 ---

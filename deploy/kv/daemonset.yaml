@@ -1,4 +1,4 @@
-# One manager on every node labelled orbitkv=true. Set the image and the ConfigMap, then
+# One manager on every node labelled orbitkv=true. Set both images and the ConfigMap, then
 #   kubectl apply -f deploy/kv/daemonset.yaml
 # Engine pods mount the host's /run/orbitkv, run with the same uid, and for GPUs set hostIPC
 # and hostPID.
@@ -54,6 +54,36 @@ spec:
       automountServiceAccountToken: false
       # A Service named orbitkv would otherwise add variables with the manager's prefix.
       enableServiceLinks: false
+      initContainers:
+        # Gives the manager's files to its user. The first argument must equal its runAsUser.
+        - name: own-folders
+          image: orbitkv:latest
+          imagePullPolicy: IfNotPresent
+          command:
+            - sh
+            - -ec
+            - |
+              uid=$0 socket=$1
+              shift
+              for folder; do
+                [ -d "$folder" ] && [ "$(realpath "$folder")" = "$folder" ] || continue
+                # A file system that maps root to another user refuses this, and works without it.
+                chown -h "$uid" "$folder" || { [ "$uid" = 0 ] && continue; } || exit 1
+                find "$folder" -maxdepth 1 -links 1 \( -type s -path "$socket" -o -type f \
+                  \( -name orbitkv.state -o -name orbitkv.state.new -o -name 'orbitkv-*.blocks' \
+                  -o -name 'orbitkv-*.index' \) \) -exec chown -h "$uid" {} +
+              done
+          args: ["0", /run/orbitkv/manager.sock, /run/orbitkv, /var/cache/orbitkv]
+          resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 64Mi}}
+          securityContext:
+            runAsUser: 0
+            runAsNonRoot: false
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL], add: [CHOWN, DAC_OVERRIDE]}
+          volumeMounts:
+            - {name: socket, mountPath: /run/orbitkv}
+            - {name: ssd, mountPath: /var/cache/orbitkv}
       containers:
         - name: manager
           image: orbitkv:latest

@@ -185,6 +185,11 @@ def test_the_init_container_takes_only_the_managers_files(tmp_path, monkeypatch)
     taken = {str(path) for path in Path().rglob("*") if path.lstat().st_uid == 2000}
     assert taken == {run, f"{run}/manager.sock", ssd, f"{ssd}/a", *ours}
 
+    (init,) = template_of(render("orbitkv", values | {"runAsUser": 0}))["spec"]["initContainers"]
+    words = init["command"] + init["args"]
+    subprocess.run([re.sub("^/", f"{tmp_path.resolve()}/", w) for w in words], check=True)
+    assert {path.lstat().st_uid for path in Path().rglob("*")} == {0}
+
 
 PRIVILEGED = [{"privileged": True}, {"capabilities": {"add": ["CAP_SYS_ADMIN"]}}]
 

@@ -21,7 +21,7 @@ config:
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token
 
-# The uid of the engines, such as 2000 for llm-d's image. If it is not 0, an init container gives
+# The uid of the engines, such as 2000 for llm-d's image. An init container gives
 # the folders for the socket and the SSD to it.
 runAsUser: 0
 hostPaths: {socket: /run/orbitkv, ssd: /var/cache/orbitkv, credentials: /etc/orbitkv}

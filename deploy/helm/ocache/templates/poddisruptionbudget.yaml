@@ -5,5 +5,6 @@ metadata:
   labels: {{ include "ocache.labels" . }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{ include "ocache.labels" . }}

@@ -72,7 +72,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       automountServiceAccountToken: false
       enableServiceLinks: false
-      {{- if $security.runAsUser }}
+      {{- /* Also for root, which has no capability here to use the files of an earlier runAsUser. */}}
       initContainers:
         - name: own-folders
           image: {{ $image }}
@@ -93,7 +93,8 @@ spec:
               shift
               for folder; do
                 [ -d "$folder" ] && [ "$(realpath "$folder")" = "$folder" ] || continue
-                chown -h "$uid" "$folder"
+                # A file system that maps root to another user refuses this, and works without it.
+                chown -h "$uid" "$folder" || { [ "$uid" = 0 ] && continue; } || exit 1
                 find "$folder" -maxdepth 1 -links 1 \( -type s -path "$socket" -o -type f \
                   \( -name orbitkv.state -o -name orbitkv.state.new -o -name 'orbitkv-*.blocks' \
                   -o -name 'orbitkv-*.index' \) \) -exec chown -h "$uid" {} +
@@ -109,7 +110,6 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /run/orbitkv}
             - {name: ssd, mountPath: /var/cache/orbitkv}
-      {{- end }}
       containers:
         - name: manager
           image: {{ $image }}
