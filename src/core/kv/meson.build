@@ -1,4 +1,5 @@
 subdir('block')
+subdir('ssd')
 subdir('lease')
 subdir('pooling')
 subdir('curve')

@@ -29,7 +29,8 @@ static bool wants_uses(const struct oc_kv_layout *l) {
 
 /* A hot prefix is published once a second, or more often if the store changes fast. */
 static bool is_recent_use(struct oc_kv_catalog *c, uint64_t id) {
-    uint64_t period = oc_kv_catalog_now(c) / OC_NS_PER_S + c->cfg.store->sequence / USE_CHANGES;
+    uint64_t period =
+        oc_kv_catalog_now(c) / OC_NS_PER_S + oc_kv_store_sequence(c->cfg.store) / USE_CHANGES;
     uint32_t *slot = &c->uses.recent[id % OC_ARRAY_LEN(c->uses.recent)];
     uint32_t tag = (uint32_t)((id >> 16) + period), before = *slot;
 
@@ -91,7 +92,7 @@ static struct oc_kv_tip *tip_for(struct oc_kv_uses *u, uint64_t code) {
 static uint64_t use_prefix(struct oc_kv_catalog *c, uint64_t code, uint64_t period) {
     struct oc_kv_uses *u = &c->uses;
     struct oc_kv_tip *tip = tip_for(u, code);
-    uint64_t now = c->cfg.store->sequence, last = tip->code == code ? tip->sequence : 0;
+    uint64_t now = oc_kv_store_sequence(c->cfg.store), last = tip->code == code ? tip->sequence : 0;
     struct oc_kv_record record;
 
     if ((last != 0 && now - last < period) || u->climb_count == OC_ARRAY_LEN(u->climbs)) {

@@ -114,8 +114,9 @@ static struct oc_kv_topic *topic_ref(struct oc_kv_events *e, const char *text,
         }
         is_new &= strcmp(t->text, text) != 0;
     }
-    struct oc_kv_topic *t =
-        e->topic_count[share] < TOPICS_MAX / e->store->share_count ? calloc(1, sizeof *t) : NULL;
+    struct oc_kv_topic *t = e->topic_count[share] < TOPICS_MAX / oc_kv_store_share_count(e->store)
+                                ? calloc(1, sizeof *t)
+                                : NULL;
     if (t == NULL) {
         oc_log_limited(OC_LOG_WARN, "too many topics for KV events", OC_F_STR("topic", text));
         return NULL;
@@ -197,16 +198,17 @@ void oc_kv_events_start(struct oc_kv_events *e, struct oc_loop *loop, struct oc_
     oc_kv_store_listen(store, OC_KV_ON_CHANGE, &e->changes, on_change, e);
     oc_list_init(&e->topics);
     oc_timer_init(&e->flush, loop, flush_all);
-    for (size_t i = 0; i < store->share_count; i++) {
-        oc_kv_descriptions_init(&e->descriptions[i], DESCRIPTIONS_BYTES / store->share_count,
-                                store->seed);
+    for (size_t i = 0; i < oc_kv_store_share_count(store); i++) {
+        oc_kv_descriptions_init(&e->descriptions[i],
+                                DESCRIPTIONS_BYTES / oc_kv_store_share_count(store),
+                                oc_kv_store_seed(store));
     }
     e->own = e->cfg.topic[0] != '\0' ? topic_ref(e, e->cfg.topic, NULL) : NULL;
 }
 
 void oc_kv_events_stop(struct oc_kv_events *e) {
     if (e->store != NULL) {
-        for (size_t i = 0; i < e->store->share_count; i++) {
+        for (size_t i = 0; i < oc_kv_store_share_count(e->store); i++) {
             oc_kv_descriptions_done(&e->descriptions[i]);
         }
         e->store = NULL;

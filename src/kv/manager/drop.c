@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
-#include "core/kv/block/ssd_format.h"
+#include "core/kv/ssd/format.h"
 #include "kv/manager/manager.h"
 #include "kv/manager/session.h"
 #include "proto/orbitkv_drop.pb-c.h"
@@ -41,7 +41,7 @@ struct oc_kv_drop {
 };
 
 static struct oc_kv_store *store_of(const struct oc_kv_dropper *d) {
-    return &d->engines->cache->store;
+    return d->engines->cache->store;
 }
 
 static struct oc_kv_shared *shared_of(const struct oc_kv_dropper *d) {
@@ -84,7 +84,7 @@ static int merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
     struct oc_kv_epochs theirs;
     int r = oc_kv_state_parse(oc_kv_field_span(message->state), &theirs);
 
-    if (r == 0 && oc_kv_epochs_merge(&store_of(d)->epochs, &theirs)) {
+    if (r == 0 && oc_kv_epochs_merge(oc_kv_store_edit_epochs(store_of(d)), &theirs)) {
         if (oc_kv_epochs_dropped(&theirs, NULL, 0)) {
             oc_log_limited(OC_LOG_INFO, "another manager has dropped a namespace");
         }
@@ -109,11 +109,12 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
     } else if (merge(d, request) != 0) {
         oc_kv_refuse(call, OC_E_INVALID, "the epochs are damaged or of another version");
     } else {
-        reply.state = oc_kv_field(state, oc_kv_state_encode(&store_of(d)->epochs, state));
-        reply.durable =
-            unrecorded(d, store_of(d)->epochs_version) == NULL &&
-            (request->has_shared_tier || !oc_kv_epochs_dropped(&store_of(d)->epochs, NULL, 0) ||
-             oc_kv_shared_holds(shared_of(d), store_of(d)->epochs_version));
+        reply.state =
+            oc_kv_field(state, oc_kv_state_encode(oc_kv_store_epochs(store_of(d)), state));
+        reply.durable = unrecorded(d, oc_kv_store_epochs_version(store_of(d))) == NULL &&
+                        (request->has_shared_tier ||
+                         !oc_kv_epochs_dropped(oc_kv_store_epochs(store_of(d)), NULL, 0) ||
+                         oc_kv_shared_holds(shared_of(d), oc_kv_store_epochs_version(store_of(d))));
         oc_kv_reply(call, &reply.base);
     }
 }
@@ -161,11 +162,11 @@ static void exchange(struct peer *p, const struct oc_kv_member *self,
     Orbitkv__V1__Epochs request = ORBITKV__V1__EPOCHS__INIT;
     uint8_t state[OC_KV_STATE_BYTES_MAX];
 
-    request.state = oc_kv_field(state, oc_kv_state_encode(&store_of(d)->epochs, state));
+    request.state = oc_kv_field(state, oc_kv_state_encode(oc_kv_store_epochs(store_of(d)), state));
     request.requester = oc_kv_field(&self->incarnation, sizeof(struct oc_kv_uuid));
     request.has_shared_tier = oc_kv_shared_on(shared_of(d));
-    p->retries = p->sent == store_of(d)->epochs_version ? p->retries : 0;
-    p->sent = store_of(d)->epochs_version;
+    p->retries = p->sent == oc_kv_store_epochs_version(store_of(d)) ? p->retries : 0;
+    p->sent = oc_kv_store_epochs_version(store_of(d));
     d->call_count++;
     int r = oc_kv_call_start(d->calls, member, EXCHANGE_PATH, &request.base,
                              &orbitkv__v1__epochs__descriptor, on_reply, p, &p->call);
@@ -221,18 +222,19 @@ static bool send_epochs(struct oc_kv_dropper *d, const struct oc_kv_member *self
     const struct oc_kv_member *member;
     bool unconfirmed = false;
 
-    if (self == NULL || (oc_kv_epochs_get(&store->epochs, NULL) == 0 && !store->ssd.withheld)) {
+    if (self == NULL || (oc_kv_epochs_get(oc_kv_store_epochs(store), NULL) == 0 &&
+                         !oc_kv_store_withholds_entries(store))) {
         return false;
     }
     for (size_t at = 0; (member = next_member(d, &at)) != NULL;) {
         struct peer *p = peer_of(d, member);
 
-        if (p != NULL && p->confirmed < store->epochs_version && p->call == NULL &&
+        if (p != NULL && p->confirmed < oc_kv_store_epochs_version(store) && p->call == NULL &&
             d->call_count < CALLS_MAX &&
-            (p->sent < store->epochs_version || now_ns >= p->retry_ns)) {
+            (p->sent < oc_kv_store_epochs_version(store) || now_ns >= p->retry_ns)) {
             exchange(p, self, member);
         }
-        unconfirmed |= p == NULL || p->confirmed < store->epochs_version;
+        unconfirmed |= p == NULL || p->confirmed < oc_kv_store_epochs_version(store);
     }
     return unconfirmed;
 }
@@ -263,11 +265,11 @@ static uint16_t tag_of(const struct oc_kv_dropper *d, uint8_t tenant) {
 static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
     struct oc_kv_store *store = store_of(d);
 
-    drop->epoch = oc_kv_epochs_next(&store->epochs, tag_of(d, drop->tenant),
+    drop->epoch = oc_kv_epochs_next(oc_kv_store_epochs(store), tag_of(d, drop->tenant),
                                     oc_loop_now(d->timer.loop).wall_ns);
-    OC_CHECK(oc_kv_epochs_raise(&store->epochs, drop->name, drop->epoch));
+    OC_CHECK(oc_kv_epochs_raise(oc_kv_store_edit_epochs(store), drop->name, drop->epoch));
     epochs_changed(d);
-    drop->version = store->epochs_version;
+    drop->version = oc_kv_store_epochs_version(store);
 }
 
 /* 0, OC_AGAIN, or what has not confirmed. */
@@ -282,7 +284,7 @@ static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, ui
     oc_buf_init(&names, NAMES_MAX);
     bool answered = all_answered(d, drop->version, &names);
     if (now_ns < drop->deadline_ns && !(lagging == NULL && (answered || isolated) &&
-                                        store_of(d)->swept_version >= drop->version)) {
+                                        oc_kv_store_swept_version(store_of(d)) >= drop->version)) {
         return OC_AGAIN;
     }
     if (isolated) {
@@ -327,7 +329,7 @@ static void on_timer(struct oc_timer *timer) {
 
         /* A member had a higher epoch, from a clock that is ahead. Its blocks must go too. */
         if (r != OC_AGAIN && !drop->repeated &&
-            oc_kv_epochs_dropped(&store->epochs, drop->name, drop->epoch)) {
+            oc_kv_epochs_dropped(oc_kv_store_epochs(store), drop->name, drop->epoch)) {
             drop->repeated = true;
             advance(d, drop);
         } else if (r != OC_AGAIN) {
@@ -338,11 +340,11 @@ static void on_timer(struct oc_timer *timer) {
     bool unconfirmed = send_epochs(d, self, now_ns);
     if (now_ns > d->withhold_until_ns || ((d->members == NULL || (self != NULL && !unconfirmed)) &&
                                           oc_kv_shared_informed(shared_of(d)))) {
-        store->ssd.withheld = false;
+        oc_kv_store_withhold_entries(store, false);
     }
     if (sweeping) {
         wake_in(d, 0);
-    } else if (unconfirmed || store->ssd.withheld || d->drop_count > 0) {
+    } else if (unconfirmed || oc_kv_store_withholds_entries(store) || d->drop_count > 0) {
         wake_in(d, d->drop_count > 0 ? POLL_MS : RETRY_MS);
     }
 }
@@ -351,8 +353,8 @@ int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, u
                      void (*fn)(void *arg, const struct oc_error *err), void *arg,
                      struct oc_kv_drop **ret, struct oc_error *err) {
     /* A name that does not fit the table of epochs drops the blocks of every tenant. */
-    if (tenant != 0 && !oc_kv_epochs_admit(&store_of(d)->epochs, name, tag_of(d, tenant),
-                                           d->engines->tenants.others)) {
+    if (tenant != 0 && !oc_kv_epochs_admit(oc_kv_store_edit_epochs(store_of(d)), name,
+                                           tag_of(d, tenant), d->engines->tenants.others)) {
         return oc_error_set(
             err, OC_E_EXHAUSTED,
             "too many namespaces have been dropped; the operator must run `orbitkv drop all`");
@@ -403,8 +405,8 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     oc_timer_init(&d->timer, engines->loop, on_timer);
     shared_of(d)->on_dropped = epochs_changed;
     shared_of(d)->on_dropped_arg = d;
-    store_of(d)->ssd.withheld =
-        (members != NULL || oc_kv_shared_on(shared_of(d))) && store_of(d)->ssd.count > 0;
+    oc_kv_store_withhold_entries(store_of(d), (members != NULL || oc_kv_shared_on(shared_of(d))) &&
+                                                  oc_kv_store_stats(store_of(d))->entries > 0);
     wake_in(d, 0);
 }
 

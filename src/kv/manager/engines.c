@@ -206,7 +206,7 @@ static void divide_limits(struct oc_kv_engines *e) {
     oc_kv_ration_init(&e->leased.entries, LEASE_ENTRIES, count);
     oc_kv_ration_init(&e->leased.bytes, e->cache->query_budget.limit, count);
     for (size_t i = 0; i < count; i++) {
-        oc_kv_ration_trim(&e->leased.bytes, i, e->cache->store.shares[i].quota_bytes);
+        oc_kv_ration_trim(&e->leased.bytes, i, oc_kv_store_share(e->cache->store, i)->quota_bytes);
     }
     oc_kv_mappings_init(&e->mappings, count);
 }

@@ -16,7 +16,7 @@ static bool release_some(struct oc_kv_engines *e, struct oc_kv_session_lease *l)
         e->released_blocks = 0;
     }
     e->released_blocks +=
-        oc_kv_lease_shrink(&l->lease, &e->cache->store, ITERATION_BLOCKS - e->released_blocks);
+        oc_kv_lease_shrink(&l->lease, e->cache->store, ITERATION_BLOCKS - e->released_blocks);
     return l->lease.count == 0;
 }
 
@@ -25,7 +25,7 @@ void oc_kv_engines_release(struct oc_kv_engines *e, bool all) {
         struct oc_kv_session_lease *l = OC_CONTAINER(it, struct oc_kv_session_lease, link);
 
         if (all) {
-            oc_kv_lease_release(&l->lease, &e->cache->store);
+            oc_kv_lease_release(&l->lease, e->cache->store);
         } else if (!release_some(e, l)) {
             oc_loop_again(e->loop);
             return;

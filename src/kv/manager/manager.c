@@ -142,7 +142,7 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
 }
 
 static int start_pooling(struct oc_kv_manager *m) {
-    for (size_t i = 0; i < m->cache.store.share_count; i++) {
+    for (size_t i = 0; i < oc_kv_store_share_count(m->cache.store); i++) {
         m->pooler.tenants[i] = oc_kv_tenant_name(&m->engines.tenants, i);
     }
     return oc_kv_pooler_start(&m->pooler, &m->services, m->cfg.pooling_bytes_per_s,
@@ -154,7 +154,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     struct oc_kv_transfer *t = &m->transfer;
 
     t->loop = members->loop = m->loop;
-    t->store = &m->cache.store;
+    t->store = m->cache.store;
     t->timeout_ns = m->cfg.transfer_timeout_ns;
     t->limits = m->cfg.peer_limits;
     oc_timer_init(&m->absent_timer, m->loop, report_absent_hosts);
@@ -209,9 +209,9 @@ static int start_serving(void *arg, struct oc_error *err) {
 
     m->engines.loop = m->loop;
     oc_kv_cache_start(&m->cache, m->loop, m->cfg.queue);
-    oc_kv_hints_start(&m->cache.hints, &m->cache.store, m->loop, m->cfg.retain_limit_bytes);
+    oc_kv_hints_start(&m->cache.hints, m->cache.store, m->loop, m->cfg.retain_limit_bytes);
     oc_kv_questions_init(&m->questions, m->loop);
-    oc_kv_events_start(&m->events, m->loop, &m->cache.store);
+    oc_kv_events_start(&m->events, m->loop, m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
     if (r == 0) {
         r = port_open(m, &m->http, &http, m->cfg.http_addr, "--http-addr", err);
@@ -225,7 +225,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     oc_kv_ssd_start(&m->cache.ssd, m->loop);
     m->cache.shared.ssd = &m->cache.ssd.tier;
     oc_kv_shared_start(&m->cache.shared, m->loop);
-    oc_kv_upkeep_start(&m->upkeep, &m->cache.store, m->loop);
+    oc_kv_upkeep_start(&m->upkeep, m->cache.store, m->loop);
     oc_kv_dropper_init(&m->dropper, &m->engines, r == 0 ? m->transfer.members : NULL,
                        m->transfer.calls);
     return r;
@@ -270,19 +270,22 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (r != 0) {
         return r;
     }
-    if (oc_kv_store_init(&c->store, m->pool.bytes, oc_random_seed()) != 0) {
+    c->store = oc_kv_store_new(
+        &(struct oc_kv_store_config){.capacity_bytes = m->pool.bytes,
+                                     .seed = oc_random_seed(),
+                                     .spans_hosts = m->cfg.members.etcd_endpoint_count > 0 ||
+                                                    m->cfg.shared.client.addr_count > 0,
+                                     .move = move_in_pool,
+                                     .move_arg = m->pool.base});
+    if (c->store == NULL) {
         return no_memory(err);
     }
-    c->store.spans_hosts =
-        m->cfg.members.etcd_endpoint_count > 0 || m->cfg.shared.client.addr_count > 0;
     m->engines.tenants = m->cfg.tenants;
     for (size_t i = 1; i <= m->cfg.tenants.others; i++) {
-        oc_kv_store_add_share(&c->store, m->cfg.tenants.items[i].quota_bytes);
+        oc_kv_store_add_share(c->store, m->cfg.tenants.items[i].quota_bytes);
     }
-    oc_kv_curve_init(&c->curve, &c->store);
+    oc_kv_curve_init(&c->curve, c->store);
     c->copier.pool = m->pool.base;
-    c->store.on_move = move_in_pool;
-    c->store.on_move_arg = m->pool.base;
     c->copier.thread_count = clamp(cpus, 1, OC_KV_COPY_THREADS_MAX);
     c->query_budget.limit = m->cfg.query_budget_bytes;
     if (oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
@@ -290,8 +293,8 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
         return no_memory(err);
     }
     m->cfg.shared.lanes = clamp(cpus / 2, 1, OC_KV_SHARED_LANES_MAX);
-    if ((r = oc_kv_ssd_open(&c->ssd, &m->cfg.ssd, &c->store, m->pool.base, err)) != 0 ||
-        (r = oc_kv_shared_open(&c->shared, &m->cfg.shared, &c->store, m->pool.base, err)) != 0) {
+    if ((r = oc_kv_ssd_open(&c->ssd, &m->cfg.ssd, c->store, m->pool.base, err)) != 0 ||
+        (r = oc_kv_shared_open(&c->shared, &m->cfg.shared, c->store, m->pool.base, err)) != 0) {
         return r;
     }
     return oc_movers_new(&c->copier.threads, c->copier.thread_count, COPY_JOBS_MAX, err);
@@ -498,7 +501,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
         oc_kv_shared_close(&m->cache.shared);
         oc_kv_ssd_close(&m->cache.ssd);
         oc_kv_curve_done(&m->cache.curve);
-        oc_kv_store_done(&m->cache.store);
+        oc_kv_store_free(m->cache.store);
     }
     oc_metrics_free(m->transfer.metrics);
     oc_metrics_free(m->cache.metrics);

@@ -34,7 +34,7 @@ static int open_namespace(struct oc_kv_store *store, struct oc_kv_namespace **re
 /* ---- the peer ---- */
 
 static bool store_block(struct oc_kv_manager *m, uint64_t name) {
-    struct oc_kv_store *store = &m->cache.store;
+    struct oc_kv_store *store = m->cache.store;
     struct oc_kv_namespace *ns;
     struct oc_rng rng;
 
@@ -87,7 +87,7 @@ void oc_kv_probe_cancel(struct oc_kv_probe *p) {
     }
     oc_kv_remote_done(&p->remote);
     oc_timer_done(&p->retry);
-    oc_kv_namespace_unref(&p->manager->cache.store, p->ns);
+    oc_kv_namespace_unref(p->manager->cache.store, p->ns);
     free(p);
 }
 
@@ -105,7 +105,7 @@ static void advance(struct oc_kv_remote *remote) {
     static const uint8_t length = sizeof p->name;
     const struct oc_kv_keys keys = {&length, (const void *)&p->name, 1};
 
-    if (oc_kv_store_prefix(&p->manager->cache.store, p->ns, keys, NULL) == 1) {
+    if (oc_kv_store_prefix(p->manager->cache.store, p->ns, keys, NULL) == 1) {
         finish(p, NULL, NULL);
     } else if (p->manager->stopping) {
         finish(p, "control", "shutting down");
@@ -152,7 +152,7 @@ int oc_kv_probe_start(struct oc_kv_manager *m, const struct oc_kv_member *peer, 
     Orbitkv__V1__StoreProbeRequest rq = ORBITKV__V1__STORE_PROBE_REQUEST__INIT;
     struct oc_kv_probe *p = calloc(1, sizeof *p);
 
-    if (p == NULL || open_namespace(&m->cache.store, &p->ns) != 0) {
+    if (p == NULL || open_namespace(m->cache.store, &p->ns) != 0) {
         free(p);
         return OC_E_EXHAUSTED;
     }

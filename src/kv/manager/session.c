@@ -56,7 +56,7 @@ void oc_kv_session_drop(struct oc_kv_session *s, struct oc_map *handles, uint32_
         return;
     }
     if (h->ns != NULL) {
-        oc_kv_namespace_unref(&s->engines->cache->store, h->ns);
+        oc_kv_namespace_unref(s->engines->cache->store, h->ns);
     }
     if (h->region != NULL) {
         oc_kv_region_unref(h->region);
@@ -149,11 +149,11 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
     int r =
         digest_namespace(oc_kv_tenant_name(&s->engines->tenants, s->tenant), open, &digest, err);
     if (r == 0) {
-        r = oc_kv_namespace_ref(&s->engines->cache->store, &digest, open->slot_bytes,
+        r = oc_kv_namespace_ref(s->engines->cache->store, &digest, open->slot_bytes,
                                 open->n_slot_bytes, &h->ns, err);
     }
     if (r == 0 && (r = oc_kv_namespace_charge(h->ns, s->tenant, err)) != 0) {
-        oc_kv_namespace_unref(&s->engines->cache->store, OC_TAKE(h->ns));
+        oc_kv_namespace_unref(s->engines->cache->store, OC_TAKE(h->ns));
     }
     h->drops = r == 0 && h->ns->epoch != 0 ? s->drops : 0;
     return remember(h, r, err);
@@ -410,9 +410,9 @@ void oc_kv_session_open(struct oc_kv_engines *e, int socket) {
     s->doorbell = -1;
     s->budget.limit = e->instance_budget_bytes;
     s->lease_entries.limit = ENTRIES_MAX;
-    oc_map_init(&s->namespaces, NAMESPACES_MAX, e->cache->store.seed);
-    oc_map_init(&s->regions, REGIONS_MAX, e->cache->store.seed);
-    oc_map_init(&s->leases, LEASES_MAX, e->cache->store.seed);
+    oc_map_init(&s->namespaces, NAMESPACES_MAX, oc_kv_store_seed(e->cache->store));
+    oc_map_init(&s->regions, REGIONS_MAX, oc_kv_store_seed(e->cache->store));
+    oc_map_init(&s->leases, LEASES_MAX, oc_kv_store_seed(e->cache->store));
     /* A child that the engine forked keeps the socket open after the engine has died. Without a
      * pidfd (an old kernel, another pid namespace) the socket alone has to tell. */
     s->process = (int)syscall(SYS_pidfd_open, peer.pid, 0);

@@ -105,7 +105,7 @@ static void staged_free(struct staged *s) {
     oc_list_remove(&s->link);
     oc_list_remove(&s->waiter.link);
     oc_timer_done(&s->timer);
-    oc_kv_namespace_unref(&m->cache.store, s->ns);
+    oc_kv_namespace_unref(m->cache.store, s->ns);
     orbitkv__v1__authorize_transfer_request__free_unpacked(s->rq, NULL);
     free(s);
 }
@@ -113,7 +113,7 @@ static void staged_free(struct staged *s) {
 static bool has_first(const struct staged *s) {
     struct oc_kv_keys keys = s->keys;
 
-    return oc_kv_store_prefix(&s->manager->cache.store, s->ns, oc_kv_keys_take(&keys, 1), NULL) > 0;
+    return oc_kv_store_prefix(s->manager->cache.store, s->ns, oc_kv_keys_take(&keys, 1), NULL) > 0;
 }
 
 static void pass_on(struct staged *s) {
@@ -195,7 +195,7 @@ static void on_timeout(struct oc_timer *timer) {
 static bool needs_ssd(struct staged *s) {
     const Orbitkv__V1__AuthorizeTransferRequest *rq = s->rq;
     const struct oc_kv_members *members = s->manager->transfer.members;
-    struct oc_kv_store *store = &s->manager->cache.store;
+    struct oc_kv_store *store = s->manager->cache.store;
     struct oc_kv_uuid requester;
 
     if (rq->namespace_digest.len != sizeof(struct oc_kv_digest) ||
@@ -228,7 +228,8 @@ static void enqueue(struct oc_kv_stage_queue *q, struct staged *s) {
 static void on_request(struct oc_call *call, struct oc_span message) {
     struct oc_kv_manager *m =
         OC_CONTAINER(oc_rpc_worker_user(oc_call_worker(call)), struct oc_kv_manager, services);
-    struct staged *s = m->cache.store.ssd.count > 0 ? malloc(sizeof *s + message.len) : NULL;
+    struct staged *s =
+        oc_kv_store_stats(m->cache.store)->entries > 0 ? malloc(sizeof *s + message.len) : NULL;
 
     if (s == NULL) {
         oc_kv_source_authorize(call, message);

@@ -140,39 +140,38 @@ int oc_kv_tenants_admit(const struct oc_kv_tenants *t, int socket, uint8_t *ret,
 
 /* ---- metrics ---- */
 
-int oc_kv_tenants_write_metrics(const struct oc_kv_tenants *t, const struct oc_kv_store *store,
-                                struct oc_buf *out) {
+int oc_kv_tenants_write_metrics(const struct oc_kv_tenants *t,
+                                const struct oc_kv_retentions *retentions, struct oc_buf *out) {
     static const struct {
         const char *name, *type, *help;
-        size_t offset;
     } rows[] = {
         {"orbitkv_tenant_quota_bytes", "gauge",
-         "Quota of a tenant. The default tenant has the rest of the pool, and may exceed it.",
-         offsetof(struct oc_kv_share, quota_bytes)},
-        {"orbitkv_tenant_used_bytes", "gauge", "Bytes of the pool that a tenant's blocks take.",
-         offsetof(struct oc_kv_share, used_bytes)},
-        {"orbitkv_tenant_evictions_total", "counter", "Blocks of a tenant that were evicted.",
-         offsetof(struct oc_kv_share, evictions)},
-        {"orbitkv_tenant_ssd_bytes", "gauge", "Bytes of a tenant's blocks on SSD.",
-         offsetof(struct oc_kv_share, ssd_bytes)},
+         "Quota of a tenant. The default tenant has the rest of the pool, and may exceed it."},
+        {"orbitkv_tenant_used_bytes", "gauge", "Bytes of the pool that a tenant's blocks take."},
+        {"orbitkv_tenant_evictions_total", "counter", "Blocks of a tenant that were evicted."},
+        {"orbitkv_tenant_ssd_bytes", "gauge", "Bytes of a tenant's blocks on SSD."},
         {"orbitkv_tenant_retained_bytes", "gauge",
-         "Bytes of the keys that a tenant retains, also of those that are not in the pool.",
-         offsetof(struct oc_kv_share, retained_bytes)},
-        {"orbitkv_tenant_retain_limit_bytes", "gauge", "A tenant's part of --retain-limit.",
-         offsetof(struct oc_kv_share, retain_limit_bytes)},
+         "Bytes of the keys that a tenant retains, also of those that are not in the pool."},
+        {"orbitkv_tenant_retain_limit_bytes", "gauge", "A tenant's part of --retain-limit."},
     };
     int r = 0;
 
     for (size_t i = 0; r == 0 && i < OC_ARRAY_LEN(rows); i++) {
         r = oc_buf_printf(out, "# HELP %s %s\n# TYPE %s %s\n", rows[i].name, rows[i].help,
                           rows[i].name, rows[i].type);
-        for (size_t k = 0; r == 0 && k < store->share_count; k++) {
-            const uint64_t *value =
-                (const void *)((const char *)&store->shares[k] + rows[i].offset);
+        for (size_t k = 0; r == 0 && k < oc_kv_store_share_count(retentions->store); k++) {
+            const struct oc_kv_share *share = oc_kv_store_share(retentions->store, k);
+            const uint64_t values[] = {share->quota_bytes,
+                                       share->used_bytes,
+                                       share->evictions,
+                                       share->ssd_bytes,
+                                       retentions->shares[k].retained_bytes,
+                                       retentions->shares[k].retain_limit_bytes};
+            static_assert(OC_ARRAY_LEN(values) == OC_ARRAY_LEN(rows), "a value for each row");
 
             /* A tenant's name has no character that needs an escape. */
             r = oc_buf_printf(out, "%s{tenant=\"%s\"} %" PRIu64 "\n", rows[i].name,
-                              oc_kv_tenant_name(t, k), *value);
+                              oc_kv_tenant_name(t, k), values[i]);
         }
     }
     return r;

@@ -4,7 +4,7 @@
 #define OC_KV_MANAGER_TENANTS_H
 
 #include "base/mem.h"
-#include "core/kv/block/store.h"
+#include "core/kv/lease/retention.h"
 
 #define OC_KV_DEFAULT_TENANT  "default"
 #define OC_KV_TENANT_NAME_MAX 64u
@@ -35,7 +35,7 @@ static inline const char *oc_kv_tenant_name(const struct oc_kv_tenants *t, size_
 }
 
 /* Appends each tenant's use of the pool in Prometheus text format. */
-int oc_kv_tenants_write_metrics(const struct oc_kv_tenants *t, const struct oc_kv_store *store,
-                                struct oc_buf *out);
+int oc_kv_tenants_write_metrics(const struct oc_kv_tenants *t,
+                                const struct oc_kv_retentions *retentions, struct oc_buf *out);
 
 #endif

@@ -11,7 +11,8 @@ const char *oc_kv_drain_state_name(enum oc_kv_drain_state state) {
 }
 
 uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
-    uint64_t bytes = p->core.store->stats.bytes, surplus = oc_kv_pooling_surplus_bytes(&p->core);
+    uint64_t bytes = oc_kv_store_stats(p->core.store)->bytes,
+             surplus = oc_kv_pooling_surplus_bytes(&p->core);
 
     return (bytes > surplus ? bytes - surplus : 0) +
            (p->errand.stage > OC_KV_PROBING ? p->offer.count * p->offer.ns->block_bytes : 0);

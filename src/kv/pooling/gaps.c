@@ -45,7 +45,7 @@ static void gap_free(struct gap *gap) {
     if (gap->retries == 0) {
         release_saves(gap->gaps);
     } else {
-        gap->ns->store->unproven_gaps--;
+        oc_kv_store_end_unproven_gap(gap->ns->store);
     }
     oc_kv_namespace_unref(gap->ns->store, gap->ns);
     oc_list_remove(&gap->link);
@@ -69,12 +69,13 @@ static bool is_retried_by_another(const struct gap *gap) {
 static bool retry(struct gap *gap) {
     struct oc_kv_store *s = gap->ns->store;
 
-    if (gap->retries == 0 ? s->unproven_gaps >= GAPS_MAX : gap->retries == RETRIES_MAX) {
+    if (gap->retries == 0 ? oc_kv_store_unproven_gaps(s) >= GAPS_MAX
+                          : gap->retries == RETRIES_MAX) {
         return false;
     }
     if (gap->retries++ == 0) {
         release_saves(gap->gaps);
-        s->unproven_gaps++;
+        oc_kv_store_begin_unproven_gap(s);
         oc_kv_store_confirm_gap(gap->ns, oc_span(gap->hash, gap->hash_len));
     }
     return oc_timer_start(&gap->timer, RETRY_MS, OC_PULSE_TICK_MS) == 0;
@@ -94,9 +95,6 @@ static void judge(struct oc_kv_discovery *d) {
         return;
     } else {
         oc_kv_store_close_gap(gap->ns, hash); /* the blocks after it leave by their age */
-    }
-    if (gap->retries > 0 && t->store->unproven_gaps == 1) {
-        oc_kv_census_request(t->store, OC_KV_MAY_BE_LOST); /* it has kept the lost entries */
     }
     gap_free(gap);
 }

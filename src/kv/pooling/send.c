@@ -348,8 +348,8 @@ static void after_moving(struct oc_kv_pooler *p) {
 
 /* The tenants take turns. */
 static bool sample(struct oc_kv_pooler *p) {
-    for (size_t i = 0; i < p->core.store->share_count; i++) {
-        p->errand.share = p->next_share++ % p->core.store->share_count;
+    for (size_t i = 0; i < oc_kv_store_share_count(p->core.store); i++) {
+        p->errand.share = p->next_share++ % oc_kv_store_share_count(p->core.store);
         if (oc_kv_pooling_sample(&p->core, p->errand.share, is_draining(p), &p->offer)) {
             return true;
         }
@@ -469,7 +469,7 @@ int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *serv
                        uint64_t bytes_per_s, uint64_t wait_ms) {
     const struct oc_kv_transfer *t = services->fetcher->transfer;
 
-    OC_CHECK(t->store->spans_hosts && bytes_per_s > 0);
+    OC_CHECK(bytes_per_s > 0);
     if (oc_kv_pooling_init(&p->core, t->store, on_work) != 0) {
         return OC_E_EXHAUSTED;
     }
@@ -504,7 +504,7 @@ void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
 void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
     if (oc_kv_pooler_on(p) && p->drain.state == OC_KV_DRAIN_NONE) {
         oc_kv_pooling_recheck(&p->core);
-        for (size_t i = 0; i < p->core.store->share_count; i++) {
+        for (size_t i = 0; i < oc_kv_store_share_count(p->core.store); i++) {
             oc_kv_pooling_retry(&p->core, i);
         }
     }
@@ -526,7 +526,8 @@ void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p) {
         struct oc_metrics *m = p->transfer->metrics;
 
         oc_kv_gauge(m, OC_KV_T_SURPLUS_BYTES, oc_kv_pooling_surplus_bytes(&p->core));
-        oc_kv_gauge(m, OC_KV_T_SURPLUS_EVICTED, p->core.store->stats.surplus_evicted_bytes);
+        oc_kv_gauge(m, OC_KV_T_SURPLUS_EVICTED,
+                    oc_kv_store_stats(p->core.store)->surplus_evicted_bytes);
         oc_kv_gauge(m, OC_KV_T_DRAINING, p->drain.state != OC_KV_DRAIN_NONE);
     }
 }

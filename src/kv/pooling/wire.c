@@ -27,7 +27,7 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
                                              const struct oc_kv_offer *o,
                                              const char *const *tenants) {
     const struct oc_kv_namespace *ns = o->ns;
-    const struct oc_kv_order *order = &ns->store->orders[ns->share];
+    const struct oc_kv_order *order = oc_kv_store_order(ns->store, ns->share);
     struct request *r = malloc(sizeof *r + ns->slot_count * sizeof *r->slot_bytes);
     size_t parent_bytes = 0;
 
@@ -50,7 +50,8 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
     Orbitkv__V1__OfferRequest *rq = &r->message;
     orbitkv__v1__offer_request__init(rq);
     rq->clock = p->clock;
-    rq->tenant = (char *)(ns->charged || ns->store->share_count == 1 ? tenants[ns->share] : "");
+    rq->tenant =
+        (char *)(ns->charged || oc_kv_store_share_count(ns->store) == 1 ? tenants[ns->share] : "");
     rq->namespace_name = oc_kv_field(&ns->name, sizeof ns->name);
     rq->epoch = ns->epoch;
     rq->n_slot_bytes = ns->slot_count;
@@ -72,10 +73,11 @@ static int open_namespace(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_stor
     bool named = rq->tenant[0] != '\0';
     uint8_t share = 0;
 
-    while (named && share < s->share_count && strcmp(tenants[share], rq->tenant) != 0) {
+    while (named && share < oc_kv_store_share_count(s) && strcmp(tenants[share], rq->tenant) != 0) {
         share++;
     }
-    if (share == s->share_count || rq->epoch != oc_kv_epochs_get(&s->epochs, name)) {
+    if (share == oc_kv_store_share_count(s) ||
+        rq->epoch != oc_kv_epochs_get(oc_kv_store_epochs(s), name)) {
         return OC_E_NOT_FOUND;
     }
     int r = oc_kv_namespace_ref(s, name, rq->slot_bytes, rq->n_slot_bytes, ns, NULL);
@@ -106,8 +108,8 @@ int oc_kv_offer_read(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRequest *r
     if (r != 0) {
         return r;
     }
-    struct oc_kv_order *order = &p->store->orders[o->ns->share];
-    oc_kv_order_blend(order, rq->weight);
+    const struct oc_kv_order *order = oc_kv_store_order(p->store, o->ns->share);
+    oc_kv_store_blend_weight(p->store, o->ns->share, rq->weight);
     for (size_t i = 0, at = 0; keys.count > 0; at += parents.lengths[i++]) {
         struct oc_kv_offered *e = &o->blocks[o->count++];
         struct oc_span hash = oc_kv_keys_next(&keys);

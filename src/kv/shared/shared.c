@@ -208,7 +208,7 @@ static void read_root(struct oc_kv_shared *s, uint64_t now_ns) {
 }
 
 void oc_kv_shared_epochs_changed(struct oc_kv_shared *s) {
-    oc_kv_root_epochs_changed(&s->root, &s->store->epochs);
+    oc_kv_root_epochs_changed(&s->root, oc_kv_store_epochs(s->store));
     if (oc_kv_shared_on(s) && s->phase == OC_KV_SHARED_SERVING) {
         s->poll_ns = 0;
         oc_kv_shared_wake(s);
@@ -226,7 +226,7 @@ static bool flushed(struct oc_kv_shared *s) {
         s->root.rewrite_ns = s->poll_ns = 0;
         return false;
     }
-    return oc_kv_root_covers(&s->root, s->store, s->store->epochs_version);
+    return oc_kv_root_covers(&s->root, s->store, oc_kv_store_epochs_version(s->store));
 }
 
 static void close_step(struct oc_kv_shared *s) {
@@ -251,7 +251,7 @@ static void on_work(struct oc_timer *timer) {
         s->phase = OC_KV_SHARED_CLOSING;
         oc_kv_listener_stop(&s->used);
         oc_kv_listener_stop(&s->computed);
-        s->store->is_shared = NULL;
+        oc_kv_store_set_elsewhere(s->store, NULL, NULL);
         oc_list_remove(&s->load.link);
     }
     if (s->phase == OC_KV_SHARED_CLOSING) {
@@ -336,7 +336,7 @@ static const struct oc_kv_tier_ops ops = {.source = OC_KV_FROM_SHARED,
 
 int oc_kv_shared_open(struct oc_kv_shared *s, const struct oc_kv_shared_config *cfg,
                       struct oc_kv_store *store, uint8_t *pool, struct oc_error *err) {
-    uint64_t most = store->extents.capacity / POOL_PART;
+    uint64_t most = oc_kv_store_capacity(store) / POOL_PART;
 
     s->cfg = *cfg;
     s->store = store;
@@ -370,8 +370,7 @@ void oc_kv_shared_start(struct oc_kv_shared *s, struct oc_loop *loop) {
         oc_timer_init(&s->resume, loop, oc_kv_shared_on_resume);
         oc_kv_store_listen(s->store, OC_KV_ON_USED, &s->used, on_use, s);
         oc_kv_store_listen(s->store, OC_KV_ON_COMPUTED, &s->computed, on_computed, &s->backlog);
-        s->store->is_shared = is_shared;
-        s->store->is_shared_arg = s;
+        oc_kv_store_set_elsewhere(s->store, is_shared, s);
         oc_kv_shared_wake(s);
     }
 }

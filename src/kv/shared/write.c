@@ -294,10 +294,10 @@ static void on_loaded(struct oc_kv_tier_waiter *w) {
 static bool load_pack(struct oc_kv_shared *s) {
     struct oc_kv_pack_keys pack;
 
-    if (!oc_list_empty(&s->load.link) || s->store->ssd.withheld) {
+    if (!oc_list_empty(&s->load.link) || oc_kv_store_withholds_entries(s->store)) {
         return true;
     }
-    if (s->store->ssd.count == 0 || s->load_waits == LOAD_WAITS) {
+    if (oc_kv_store_stats(s->store)->entries == 0 || s->load_waits == LOAD_WAITS) {
         return false;
     }
     if (s->load_waits++ == 0) {

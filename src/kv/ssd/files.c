@@ -14,7 +14,7 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
-#include "core/kv/block/ssd_format.h"
+#include "core/kv/ssd/format.h"
 
 #define STATE     "orbitkv.state"
 #define NEW_STATE "orbitkv.state.new"
@@ -178,8 +178,8 @@ static bool file_size(const struct oc_kv_files *f, uint64_t id, const char *suff
 }
 
 /* False if it is damaged. */
-static bool recover_segment(struct oc_kv_files *f, struct oc_kv_store *s, struct oc_kv_volume *v,
-                            uint64_t id) {
+static bool recover_segment(struct oc_kv_files *f, struct oc_kv_ssd_index *x,
+                            struct oc_kv_volume *v, uint64_t id) {
     OC_CLEANUP(oc_free_ptr) uint8_t *index = NULL;
     uint64_t data_bytes, index_bytes;
     size_t len;
@@ -191,11 +191,11 @@ static bool recover_segment(struct oc_kv_files *f, struct oc_kv_store *s, struct
         return f->has_state; /* a crash can leave one file without the other */
     }
     int errnum = read_file(f, name_of(id, INDEX).text, &index, &len);
-    return oc_kv_volume_recover(s, v, id, data_bytes, index_bytes, oc_span(index, len)) == 0 &&
+    return oc_kv_volume_recover(x, v, id, data_bytes, index_bytes, oc_span(index, len)) == 0 &&
            errnum == 0;
 }
 
-int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_store *s, struct oc_kv_volume *v,
+int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
                         uint64_t *damaged, struct oc_error *err) {
     struct dirent **entries;
     int count = scandirat(f->fd, ".", &entries, is_ours, alphasort);
@@ -207,7 +207,7 @@ int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_store *s, struct oc_
         uint64_t id = strtoull(entries[i]->d_name + strlen(PREFIX), NULL, 16);
 
         if (id >= v->next_id) {
-            *damaged += !recover_segment(f, s, v, id);
+            *damaged += !recover_segment(f, x, v, id);
         }
         free(entries[i]);
     }

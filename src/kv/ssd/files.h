@@ -6,7 +6,7 @@
 
 #include <stdatomic.h>
 
-#include "core/kv/block/store.h"
+#include "core/kv/ssd/index.h"
 #include "kv/ssd/io.h"
 
 struct oc_kv_files {
@@ -25,7 +25,7 @@ int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epoch
 void oc_kv_files_close(struct oc_kv_files *f);
 /* Adds its segments to the volume. Without a state it deletes them, since they may have been
  * dropped. Adds the number of damaged files to *damaged. */
-int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_store *s, struct oc_kv_volume *v,
+int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
                         uint64_t *damaged, struct oc_error *err);
 
 /* The free space of the file system, less a reserve for others. */

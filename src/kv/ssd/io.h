@@ -9,7 +9,7 @@
 #include <stdint.h>
 #include <sys/uio.h>
 
-#include "core/kv/block/ssd.h"
+#include "core/kv/ssd/index.h"
 
 /* Blocks that are neighbours in the file share a request up to this size. A larger block is split,
  * so that a slow disk shows progress. */

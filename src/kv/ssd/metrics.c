@@ -16,7 +16,8 @@ static const struct oc_metric table[] = {OC_KV_SSD_METRICS(OC_METRIC_ROW)};
 
 static void collect(struct oc_metrics *m, void *arg) {
     const struct oc_kv_ssd *ssd = arg;
-    const struct oc_kv_ssd_index *index = &ssd->store->ssd;
+    const struct oc_kv_ssd_index *index = &ssd->index;
+    const struct oc_kv_store_stats *stats = oc_kv_store_stats(ssd->store);
     uint64_t capacity = 0, used = 0, failing = 0, writing = 0;
 
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
@@ -30,9 +31,9 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_S_USED, used);
     oc_kv_gauge(m, OC_KV_S_FAILING, failing);
     oc_kv_gauge(m, OC_KV_S_WRITING, writing);
-    oc_kv_gauge(m, OC_KV_S_BLOCKS, index->count);
-    oc_kv_gauge(m, OC_KV_S_BYTES, index->bytes);
-    oc_kv_gauge(m, OC_KV_S_EVICTIONS, index->evictions);
+    oc_kv_gauge(m, OC_KV_S_BLOCKS, stats->entries);
+    oc_kv_gauge(m, OC_KV_S_BYTES, stats->entry_bytes);
+    oc_kv_gauge(m, OC_KV_S_EVICTIONS, stats->entry_evictions);
     oc_kv_gauge(m, OC_KV_S_MOVED_BYTES, index->moved_bytes);
     oc_kv_gauge(m, OC_KV_S_WRITE_QUEUE, index->queued);
     oc_kv_gauge(m, OC_KV_S_READING, ssd->reading_blocks);

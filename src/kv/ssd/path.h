@@ -2,7 +2,7 @@
 #ifndef OC_KV_SSD_PATH_H
 #define OC_KV_SSD_PATH_H
 
-#include "core/kv/block/ssd_format.h"
+#include "core/kv/ssd/format.h"
 #include "kv/ssd/files.h"
 #include "kv/ssd/ssd.h"
 

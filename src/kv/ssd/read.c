@@ -123,8 +123,8 @@ static struct oc_kv_entry *entry_of(const struct oc_kv_ssd_batch *batch, size_t 
     const struct oc_kv_block *b = batch->items[index].block;
     struct oc_kv_entry *e = oc_kv_entry_find(batch->path->ssd->store, b->ns, oc_kv_block_hash(b));
 
-    return e != NULL && e->segment->volume == &batch->path->volume &&
-                   e->segment->id == batch->segment_id &&
+    return e != NULL && oc_kv_entry_segment(e)->volume == &batch->path->volume &&
+                   oc_kv_entry_segment(e)->id == batch->segment_id &&
                    e->page == batch->io.offsets[index] / OC_KV_PAGE_BYTES
                ? e
                : NULL;
@@ -354,10 +354,11 @@ static struct run measure(const struct oc_kv_namespace *ns, struct oc_kv_keys ke
         struct oc_span hash = oc_kv_keys_next(&keys);
 
         if (find_sealed(ns, hash) == NULL) {
-            const struct oc_kv_entry *e =
-                ns->store->ssd.withheld ? NULL : oc_kv_entry_find(ns->store, ns, hash);
+            const struct oc_kv_entry *e = oc_kv_store_withholds_entries(ns->store)
+                                              ? NULL
+                                              : oc_kv_entry_find(ns->store, ns, hash);
 
-            if (e == NULL || e->reading || e->segment->volume->stalled) {
+            if (e == NULL || e->reading || oc_kv_entry_segment(e)->volume->stalled) {
                 run.obstacle = e;
                 break;
             }
@@ -368,7 +369,8 @@ static struct run measure(const struct oc_kv_namespace *ns, struct oc_kv_keys ke
 }
 
 static bool batch_takes(const struct oc_kv_ssd_batch *batch, const struct oc_kv_entry *e) {
-    return e->segment->volume == &batch->path->volume && e->segment->id == batch->segment_id &&
+    return oc_kv_entry_segment(e)->volume == &batch->path->volume &&
+           oc_kv_entry_segment(e)->id == batch->segment_id &&
            batch->io.count < OC_KV_BATCH_BLOCKS &&
            (batch->io.count + 1) * batch->io.memory[0].iov_len <= batch->path->read_batch_bytes;
 }
@@ -376,7 +378,7 @@ static bool batch_takes(const struct oc_kv_ssd_batch *batch, const struct oc_kv_
 /* False if there is no room in the pool now, or no memory. */
 static bool add_read(struct oc_kv_ssd_load *load, struct oc_kv_effort *effort, size_t place,
                      struct oc_kv_entry *e) {
-    struct oc_kv_path *p = OC_CONTAINER(e->segment->volume, struct oc_kv_path, volume);
+    struct oc_kv_path *p = OC_CONTAINER(oc_kv_entry_segment(e)->volume, struct oc_kv_path, volume);
     struct oc_kv_block *b =
         oc_kv_block_alloc(e->ns->store, e->ns, oc_kv_entry_hash(e), OC_KV_CLAIM_ANY, effort);
     struct oc_kv_ssd_batch *batch =
@@ -397,7 +399,7 @@ static bool add_read(struct oc_kv_ssd_load *load, struct oc_kv_effort *effort, s
         }
         *batch = (struct oc_kv_ssd_batch){.load = load,
                                           .path = p,
-                                          .segment_id = e->segment->id,
+                                          .segment_id = oc_kv_entry_segment(e)->id,
                                           .held = true,
                                           .io = {.arrived = verify}};
         oc_list_push_back(&load->batches, &batch->load_link);
@@ -461,8 +463,8 @@ static struct oc_kv_ssd_load *find_load(const struct oc_kv_ssd *ssd, const struc
         oc_list_each (link, &load->batches) {
             const struct oc_kv_ssd_batch *batch =
                 OC_CONTAINER(link, struct oc_kv_ssd_batch, load_link);
-            bool same =
-                e->segment->volume == &batch->path->volume && e->segment->id == batch->segment_id;
+            bool same = oc_kv_entry_segment(e)->volume == &batch->path->volume &&
+                        oc_kv_entry_segment(e)->id == batch->segment_id;
 
             for (size_t i = 0; same && i < batch->io.count; i++) {
                 if (batch->io.offsets[i] == offset) {
@@ -500,7 +502,8 @@ bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct 
         }
         w->miss = OC_KV_MISS_POOL_FULL;
     } else if (run.obstacle != NULL) {
-        load = run.obstacle->segment->volume->stalled ? NULL : find_load(ssd, run.obstacle);
+        load = oc_kv_entry_segment(run.obstacle)->volume->stalled ? NULL
+                                                                  : find_load(ssd, run.obstacle);
         w->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
     } else if (w->miss != OC_KV_MISS_CHECKSUM && w->miss != OC_KV_MISS_TRANSFER_FAILED) {
         w->miss = OC_KV_MISS_NOT_FOUND;

@@ -142,7 +142,7 @@ static void on_written(struct oc_job *job) {
                     (int64_t)(p->write.count * p->write.blocks[0]->ns->block_bytes));
     }
     uint64_t planned_bytes = p->write.count > 0 ? p->write.data_bytes + p->write.index_bytes : 0;
-    oc_kv_write_commit(ssd->store, &p->write, p->error == 0);
+    oc_kv_write_commit(&ssd->index, &p->write, p->error == 0);
     if (p->error != 0) {
         write_failed(p, planned_bytes, now_ns);
     } else if (p->probes && available_to(p, p->room_bytes) > p->volume.capacity) {
@@ -153,14 +153,16 @@ static void on_written(struct oc_job *job) {
 
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
-    bool planned = oc_kv_write_plan(store, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
+    bool planned =
+        oc_kv_write_plan(&p->ssd->index, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
 
     p->probes =
         p->volume.capacity < p->capacity_bytes && now_ns >= p->probe_ns && p->ssd->stop_ns == 0;
     p->probe_ns = p->probes ? now_ns + PAUSE_MS * OC_NS_PER_MS : p->probe_ns;
-    p->state_version = store->epochs_version;
-    p->state_bytes =
-        p->saved_version != p->state_version ? oc_kv_state_encode(&store->epochs, p->state) : 0;
+    p->state_version = oc_kv_store_epochs_version(store);
+    p->state_bytes = p->saved_version != p->state_version
+                         ? oc_kv_state_encode(oc_kv_store_epochs(store), p->state)
+                         : 0;
     if (planned || p->state_bytes > 0 || p->probes) {
         p->writing = true;
         p->start_ns = now_ns;
@@ -175,7 +177,7 @@ static void on_work(struct oc_timer *timer) {
     struct oc_kv_ssd *ssd = OC_CONTAINER(timer, struct oc_kv_ssd, work);
     uint64_t now_ns = oc_mono_ns();
     size_t paused = 0, limited = 0, writing = 0, first = ssd->next_path;
-    bool sweeping = oc_kv_ssd_sweep(ssd->store);
+    bool sweeping = oc_kv_ssd_sweep(&ssd->index);
 
     for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         p->volume.paused = now_ns < p->resume_ns || (ssd->stop_ns != 0 && now_ns > ssd->stop_ns);
@@ -192,12 +194,12 @@ static void on_work(struct oc_timer *timer) {
         writing += p->writing;
     }
     if (paused == ssd->path_count) {
-        oc_kv_write_skip_all(ssd->store);
+        oc_kv_write_skip_all(&ssd->index);
     }
     bool again = oc_timer_running(timer); /* the store has more to plan */
     if (ssd->stopped != NULL && writing == 0 && ssd->reading_blocks == 0 &&
         (!again || paused == ssd->path_count)) {
-        ssd->store->ssd.on_work = NULL;
+        ssd->index.on_work = NULL;
         oc_timer_stop(&ssd->work);
         oc_timer_stop(&ssd->watchdog);
         oc_timer_stop(&ssd->resume);
@@ -214,10 +216,10 @@ static enum oc_kv_miss find(struct oc_kv_tier *tier, const struct oc_kv_namespac
     const struct oc_kv_store *store = OC_CONTAINER(tier, struct oc_kv_ssd, tier)->store;
     const struct oc_kv_entry *e = oc_kv_entry_find(store, ns, hash);
 
-    if (e == NULL || store->ssd.withheld) {
+    if (e == NULL || oc_kv_store_withholds_entries(store)) {
         return OC_KV_MISS_NOT_FOUND;
     }
-    return e->segment->volume->stalled ? OC_KV_MISS_TRANSFER_TIMEOUT : OC_KV_NO_MISS;
+    return oc_kv_entry_segment(e)->volume->stalled ? OC_KV_MISS_TRANSFER_TIMEOUT : OC_KV_NO_MISS;
 }
 
 static void count_miss(struct oc_kv_tier *tier, enum oc_kv_miss miss) {
@@ -275,7 +277,7 @@ static int recover_paths(struct oc_kv_ssd *ssd, struct oc_error *err) {
     int r = 0;
 
     for (struct oc_kv_path *p = ssd->paths; r == 0 && p < end; p++) {
-        r = oc_kv_files_recover(&p->files, ssd->store, &p->volume, &p->damaged, err);
+        r = oc_kv_files_recover(&p->files, &ssd->index, &p->volume, &p->damaged, err);
     }
     for (struct oc_kv_path *p = ssd->paths; r == 0 && p < end; p++) {
         set_capacity(p, available_to(p, oc_kv_files_room(&p->files)));
@@ -295,6 +297,7 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
     ssd->cfg = *cfg;
     ssd->store = store;
     ssd->pool = pool;
+    oc_kv_ssd_index_init(&ssd->index, store);
     oc_list_init(&ssd->loads);
     oc_list_init(&ssd->paused);
     if (oc_kv_ssd_metrics_new(ssd, &ssd->metrics) != 0 ||
@@ -303,7 +306,7 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
     }
     if (count > 0) {
         ssd->tier.ops = &ops;
-        oc_kv_ssd_index_enable(store, cfg->policy);
+        oc_kv_ssd_index_enable(&ssd->index, cfg->policy);
     }
     /* All states come first: one directory may know of a drop that another has missed. */
     for (size_t i = 0; r == 0 && i < count; i++) {
@@ -312,11 +315,11 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
         p->ssd = ssd;
         oc_list_init(&p->batches);
         p->capacity_bytes = cfg->capacity_bytes / count;
-        oc_kv_volume_init(store, &p->volume, p->capacity_bytes);
-        r = oc_kv_files_open(&p->files, cfg->paths[i], &store->epochs, err);
+        oc_kv_volume_init(&ssd->index, &p->volume, p->capacity_bytes);
+        r = oc_kv_files_open(&p->files, cfg->paths[i], oc_kv_store_edit_epochs(store), err);
         r = r != 0 ? r : open_readers(p, err);
         ssd->cfg.write_batch_bytes =
-            oc_min(cfg->write_batch_bytes, store->extents.capacity / POOL_PART / count);
+            oc_min(cfg->write_batch_bytes, oc_kv_store_capacity(store) / POOL_PART / count);
     }
     oc_kv_store_apply_epochs(store); /* which has each directory save the merged state */
     return r != 0 ? r : recover_paths(ssd, err);
@@ -327,9 +330,9 @@ void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
     oc_timer_init(&ssd->work, loop, on_work);
     oc_timer_init(&ssd->watchdog, loop, oc_kv_ssd_on_watchdog);
     oc_timer_init(&ssd->resume, loop, oc_kv_ssd_on_resume);
-    ssd->store->ssd.on_work = oc_kv_ssd_wake;
-    ssd->store->ssd.on_work_arg = ssd;
-    oc_kv_ssd_announce(ssd->store);
+    ssd->index.on_work = oc_kv_ssd_wake;
+    ssd->index.on_work_arg = ssd;
+    oc_kv_ssd_announce(&ssd->index);
     oc_kv_ssd_wake(ssd);
 }
 
@@ -353,7 +356,7 @@ void oc_kv_ssd_close(struct oc_kv_ssd *ssd) {
         }
         free(p->readers);
         oc_kv_ring_free(p->ring);
-        oc_kv_volume_done(ssd->store, &p->volume);
+        oc_kv_volume_done(&ssd->index, &p->volume);
         oc_kv_files_close(&p->files);
     }
     free(ssd->paths);

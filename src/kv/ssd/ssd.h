@@ -5,6 +5,7 @@
 
 #include "io/loop.h"
 #include "core/kv/request/tier.h"
+#include "core/kv/ssd/index.h"
 #include "kv/ssd/metrics.h"
 
 #define OC_KV_SSD_PATHS_MAX 64u
@@ -28,6 +29,7 @@ struct oc_kv_ssd {
     struct oc_kv_tier tier;
     struct oc_kv_ssd_config cfg;
     struct oc_kv_store *store;
+    struct oc_kv_ssd_index index;
     uint8_t *pool;
     struct oc_loop *loop;
     struct oc_metrics *metrics;

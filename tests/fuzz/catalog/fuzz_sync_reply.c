@@ -1,6 +1,7 @@
 /* A SyncInventory reply to a publisher's first update. Whatever it says, the publisher must go on,
  * and must not send again at once. */
 #include "catalog_fuzz.h"
+#include "core/kv/block/private.h"
 #include "core/kv/catalog/publisher.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

@@ -172,10 +172,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         oc_list_init(&engines.polled);
         oc_list_init(&engines.releasing);
     }
-    OC_CHECK(oc_kv_store_init(&cache.store, POOL_BYTES, 1) == 0);
+    cache.store =
+        oc_kv_store_new(&(struct oc_kv_store_config){.capacity_bytes = POOL_BYTES, .seed = 1});
+    OC_CHECK(cache.store != NULL);
     oc_kv_cache_start(&cache, engines.loop, (struct oc_kv_queue_config){0});
-    oc_kv_hints_start(&cache.hints, &cache.store, engines.loop, POOL_BYTES / 2);
-    oc_kv_events_start(&events, engines.loop, &cache.store);
+    oc_kv_hints_start(&cache.hints, cache.store, engines.loop, POOL_BYTES / 2);
+    oc_kv_events_start(&events, engines.loop, cache.store);
     OC_CHECK(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, sockets) == 0);
     OC_CHECK(oc_shm_create(&e.channel, "channel", sizeof(struct oc_kv_set_channel), 0, NULL) == 0);
     OC_CHECK(oc_shm_create(&e.memory, "memory", 4096, 0, NULL) == 0);
@@ -187,15 +189,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     OC_CHECK(s->budget.used == 0);
     oc_kv_session_free(s);
     oc_kv_engines_release(&engines, true);
-    OC_CHECK(cache.store.stats.retained_bytes <= POOL_BYTES / 2);
+    OC_CHECK(oc_kv_store_stats(cache.store)->retained_bytes <= POOL_BYTES / 2);
     oc_kv_hints_stop(&cache.hints);
     OC_CHECK(engines.leased.bytes.used[0] == 0 && engines.leased.entries.used[0] == 0 &&
              engines.request_bytes.used[0] == 0 && engines.mappings.count.used[0] == 0);
-    OC_CHECK(cache.query_budget.used == 0 && cache.store.stats.referenced_bytes == 0);
+    OC_CHECK(cache.query_budget.used == 0 && oc_kv_store_stats(cache.store)->referenced_bytes == 0);
     oc_kv_events_stop(&events);
-    OC_CHECK(oc_kv_store_check(&cache.store) == NULL);
+    OC_CHECK(oc_kv_store_check(cache.store) == NULL);
     oc_kv_cache_stop(&cache);
-    oc_kv_store_done(&cache.store);
+    oc_kv_store_free(cache.store);
     oc_shm_done(&e.channel);
     oc_shm_done(&e.memory);
     OC_CHECK(close(e.socket) == 0 && close(e.doorbell) == 0);

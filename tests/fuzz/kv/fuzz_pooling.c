@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "input.h"
+#include "core/kv/block/private.h"
 #include "kv/pooling/wire.h"
 
 #define POOL_BYTES 8192u

@@ -2,6 +2,7 @@
  * odd, its CRCs are repaired first, so that the fuzzer gets past them. */
 #include <stdlib.h>
 
+#include "core/kv/block/private.h"
 #include "core/kv/shared/root.h"
 
 #define STATE_AT 20u /* in a root */

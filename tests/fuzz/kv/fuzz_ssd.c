@@ -2,7 +2,8 @@
  * odd, the CRCs of its records are repaired first, so that the fuzzer gets past them. */
 #include <stdlib.h>
 
-#include "core/kv/block/ssd_format.h"
+#include "core/kv/block/private.h"
+#include "core/kv/ssd/format.h"
 
 #define DATA_BYTES (UINT64_C(1) << 20)
 
@@ -28,13 +29,15 @@ static void parse_state(struct oc_span bytes) {
 
 static void recover(struct oc_span index) {
     static struct oc_kv_store store;
+    static struct oc_kv_ssd_index ssd;
     struct oc_kv_volume volume;
 
     OC_CHECK(oc_kv_store_init(&store, DATA_BYTES, 1) == 0);
-    oc_kv_ssd_index_enable(&store, OC_KV_WRITE_ALL);
-    oc_kv_volume_init(&store, &volume, DATA_BYTES);
-    (void)oc_kv_volume_recover(&store, &volume, 0, DATA_BYTES, index.len, index); /* may fail */
-    oc_kv_ssd_announce(&store);
+    oc_kv_ssd_index_init(&ssd, &store);
+    oc_kv_ssd_index_enable(&ssd, OC_KV_WRITE_ALL);
+    oc_kv_volume_init(&ssd, &volume, DATA_BYTES);
+    (void)oc_kv_volume_recover(&ssd, &volume, 0, DATA_BYTES, index.len, index); /* may fail */
+    oc_kv_ssd_announce(&ssd);
     while (oc_kv_census_step(&store) != OC_KV_NO_CENSUS) {
     }
     for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(&store, e)) != NULL;) {
@@ -47,8 +50,8 @@ static void recover(struct oc_span index) {
          (n = oc_kv_tree_victim(store.ssd.orders, 0, false, false)) != NULL;) {
         oc_kv_entry_remove(&store, oc_kv_entry_of(n));
     }
-    OC_CHECK(store.ssd.count == 0);
-    oc_kv_volume_done(&store, &volume);
+    OC_CHECK(store.stats.entries == 0);
+    oc_kv_volume_done(&ssd, &volume);
     oc_kv_store_done(&store);
 }
 

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "input.h"
+#include "core/kv/block/private.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/source.h"
 

@@ -31,7 +31,7 @@ static struct oc_kv_keys chain_of(size_t owner, uint64_t number, struct chain *c
 }
 
 static void save(size_t owner, uint64_t number) {
-    struct oc_kv_store *store = &sim.managers[owner]->kv.cache.store;
+    struct oc_kv_store *store = sim.managers[owner]->kv.cache.store;
     struct chain chain;
 
     for (struct oc_kv_keys keys = chain_of(owner, number, &chain); keys.count > 0;) {
@@ -91,7 +91,7 @@ static void report_memory(void) {
 static void fill(uint64_t chains) {
     for (size_t i = sim.catalog_nodes; i < sim.count; i++) {
         sim_host_enter(&sim_world.hosts[i]);
-        OC_CHECK(oc_kv_namespace_ref(&sim.managers[i]->kv.cache.store, &(struct oc_kv_digest){{9}},
+        OC_CHECK(oc_kv_namespace_ref(sim.managers[i]->kv.cache.store, &(struct oc_kv_digest){{9}},
                                      (uint64_t[]){BLOCK_BYTES}, 1, &namespaces[i], NULL) == 0);
         for (uint64_t n = 0; n < chains; n++) {
             save(i, n);

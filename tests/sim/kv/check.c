@@ -24,7 +24,7 @@ void sim_fail(enum sim_promise promise, const char *format, ...) {
 /* The first block for NULL. */
 static const struct oc_kv_block *next_block(const struct sim_manager *m,
                                             const struct oc_kv_block *b) {
-    const struct oc_extents *extents = &m->kv.cache.store.extents;
+    const struct oc_extents *extents = &m->kv.cache.store->extents;
     struct oc_extent *e = oc_extents_next(extents, b != NULL ? &b->extent : &extents->start);
 
     return e == NULL ? NULL : OC_CONTAINER(e, struct oc_kv_block, extent);
@@ -206,7 +206,7 @@ void sim_check_step(struct sim_host *host) {
 
     if (m != NULL) {
         sim_host_enter(host);
-        const char *broken = oc_kv_store_check(&m->kv.cache.store);
+        const char *broken = oc_kv_store_check(m->kv.cache.store);
         /* That bug must get as far as the check of chains. */
         if (broken != NULL && !OC_PLANT(KV_NO_CHAINS)) {
             sim_fail(SIM_STORE, "this does not hold in its store: %s", broken);
@@ -277,9 +277,9 @@ static void check_holds(const struct sim_manager *m) {
         }
     }
     if (m->kv.fetcher.book.records > 0 ||
-        m->kv.cache.store.stats.referenced_bytes > m->kv.source.windows.held_bytes) {
+        m->kv.cache.store->stats.referenced_bytes > m->kv.source.windows.held_bytes) {
         sim_fail(SIM_HOLDS_END, "%zu tickets and %" PRIu64 " pinned bytes are left",
-                 m->kv.fetcher.book.records, m->kv.cache.store.stats.referenced_bytes);
+                 m->kv.fetcher.book.records, m->kv.cache.store->stats.referenced_bytes);
     }
 }
 
@@ -326,7 +326,7 @@ void sim_check_catalog(void) {
 
     for (size_t i = 0; i < sim.count; i++) {
         const struct sim_manager *m = sim.managers[i];
-        const struct oc_kv_store *store = &m->kv.cache.store;
+        const struct oc_kv_store *store = m->kv.cache.store;
 
         sim_world.current = m->host;
         sim_check_counts();

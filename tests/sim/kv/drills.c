@@ -158,7 +158,7 @@ static void spread_a_prefix(void) {
         sim.managers[i]->kv.source.windows.budget_bytes = sim.transfer_budget_bytes;
         if (sim.pooling) { /* full pools would also send their cold blocks */
             sim_host_enter(&sim_world.hosts[i]);
-            oc_kv_store_clear(&sim.managers[i]->kv.cache.store);
+            oc_kv_store_clear(sim.managers[i]->kv.cache.store);
             sim_host_leave();
         }
     }
@@ -171,7 +171,7 @@ static void spread_a_prefix(void) {
     }
     for (size_t i = 0; i < readers; i++) { /* the referrals now lead nowhere */
         sim_host_enter(&sim_world.hosts[i]);
-        oc_kv_store_clear(&sim.managers[i]->kv.cache.store);
+        oc_kv_store_clear(sim.managers[i]->kv.cache.store);
         sim_host_leave();
     }
     want(readers - 1, readers, CHAIN + 2);

@@ -93,7 +93,7 @@ static void request_end(struct sim_request *r) {
         sim_engine_save(m, r->query.chain, r->prefix, r->query.length);
     }
     oc_kv_slider_end(&r->lease);
-    oc_kv_lease_release(&r->lease, &m->kv.cache.store);
+    oc_kv_lease_release(&r->lease, m->kv.cache.store);
     oc_timer_done(&r->deadline);
     oc_timer_done(&r->next);
     oc_list_remove(&r->link);
@@ -242,7 +242,7 @@ static void work(struct oc_timer *timer) {
         return;
     }
     if (sim_chance(0.02)) {
-        oc_kv_store_clear(&m->kv.cache.store);
+        oc_kv_store_clear(m->kv.cache.store);
     }
     for (unsigned burst = sim_chance(0.05) ? 12 : 1; burst > 0; burst--) {
         struct sim_query q = {.saves = true};

@@ -29,7 +29,7 @@ static bool is_retained(const struct model *model, unsigned chain, size_t i, uin
 }
 
 static void check(struct sim_manager *m, struct model *model) {
-    const struct oc_kv_store *store = &m->kv.cache.store;
+    const struct oc_kv_store *store = m->kv.cache.store;
     uint64_t now_ns = oc_mono_ns(), least = 0, most = 0;
     struct sim_keys k;
 
@@ -55,7 +55,7 @@ static void check(struct sim_manager *m, struct model *model) {
                         : 0;
         }
     }
-    uint64_t charged = store->shares[0].retained_bytes;
+    uint64_t charged = m->kv.cache.hints.retentions.shares[0].retained_bytes;
     if (charged < least || charged > most || charged > sim.pool_bytes / 4 ||
         store->stats.retained_bytes > charged) {
         sim_fail(SIM_BUDGETS, "%" PRIu64 " bytes are retained, not %" PRIu64 " to %" PRIu64,

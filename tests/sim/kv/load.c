@@ -89,7 +89,7 @@ static void save(size_t holder, unsigned chain, size_t first, size_t end) {
 
 static void clear_pool(size_t index) {
     sim_host_enter(&sim_world.hosts[index]);
-    oc_kv_store_clear(&sim.managers[index]->kv.cache.store);
+    oc_kv_store_clear(sim.managers[index]->kv.cache.store);
     sim_host_leave();
 }
 
@@ -331,8 +331,7 @@ static bool is_elsewhere(const struct sim_manager *m, unsigned chain, struct oc_
         const struct sim_manager *peer = sim.managers[i];
 
         if (peer != NULL && peer != m &&
-            oc_kv_store_has(&peer->kv.cache.store, peer->namespaces[chain % SIM_NAMESPACES],
-                            hash)) {
+            oc_kv_store_has(peer->kv.cache.store, peer->namespaces[chain % SIM_NAMESPACES], hash)) {
             return true;
         }
     }
@@ -346,7 +345,7 @@ static bool is_elsewhere(const struct sim_manager *m, unsigned chain, struct oc_
 /* Of the bytes of these chains in the pool and on SSD, 5 % may lie after a block that is on neither
  * tier. Of those on SSD, 5 % may lie after one that is not there, and so be lost at a restart. */
 static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
-    const struct oc_kv_store *store = &m->kv.cache.store;
+    const struct oc_kv_store *store = m->kv.cache.store;
     uint64_t bytes[2] = {0}, lost[2] = {0};
     struct sim_keys k;
 

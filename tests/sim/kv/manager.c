@@ -116,14 +116,17 @@ static void open_cache(struct sim_manager *m) {
 
     m->kv.pool =
         (struct oc_shm){.base = sim_alloc(sim.pool_bytes), .bytes = sim.pool_bytes, .fd = -1};
-    OC_CHECK(oc_kv_store_init(&c->store, sim.pool_bytes, oc_random_seed()) == 0);
-    c->store.spans_hosts = true;
-    c->store.on_move = move_in_pool;
-    c->store.on_move_arg = c->copier.pool = m->kv.pool.base;
+    c->store = oc_kv_store_new(&(struct oc_kv_store_config){.capacity_bytes = sim.pool_bytes,
+                                                            .seed = oc_random_seed(),
+                                                            .spans_hosts = true,
+                                                            .move = move_in_pool,
+                                                            .move_arg = m->kv.pool.base});
+    OC_CHECK(c->store != NULL);
+    c->copier.pool = m->kv.pool.base;
     c->copier.thread_count = 2;
     sim_ssd_open(m);
     for (unsigned i = 0; i < SIM_NAMESPACES; i++) {
-        OC_CHECK(oc_kv_namespace_ref(&c->store, &(struct oc_kv_digest){{(uint8_t)(i + 1)}},
+        OC_CHECK(oc_kv_namespace_ref(c->store, &(struct oc_kv_digest){{(uint8_t)(i + 1)}},
                                      sim.slot_bytes[i], 2 - i, &m->namespaces[i], NULL) == 0);
     }
     c->query_budget.limit = sim.query_budget_bytes;
@@ -181,7 +184,7 @@ void sim_manager_start(struct sim_host *host) {
     (void)snprintf(m->kv.endpoint, sizeof m->kv.endpoint, "10.0.%u.%u:1", host->index >> 8 & 255,
                    host->index & 255);
     open_cache(m);
-    *t = (struct oc_kv_transfer){.store = &m->kv.cache.store,
+    *t = (struct oc_kv_transfer){.store = m->kv.cache.store,
                                  .tcp = &m->kv.tcp,
                                  .timeout_ns = sim.transfer_timeout_ns,
                                  .limits = OC_PULSE_DEFAULTS};

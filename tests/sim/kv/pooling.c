@@ -20,9 +20,8 @@ static struct oc_kv_block *block_at(size_t host, unsigned chain, size_t i) {
     struct sim_keys k;
     struct oc_kv_keys keys = sim_keys(&k, number_of(chain), i, i + 1);
 
-    return m != NULL
-               ? oc_kv_store_find(&m->kv.cache.store, m->namespaces[1], oc_kv_keys_next(&keys))
-               : NULL;
+    return m != NULL ? oc_kv_store_find(m->kv.cache.store, m->namespaces[1], oc_kv_keys_next(&keys))
+                     : NULL;
 }
 
 /* A copy that is being offered is taken back if nobody promises it. */
@@ -81,7 +80,7 @@ static void fill(size_t host, unsigned blocks) {
 
 static void clear_pool(size_t host) {
     sim_host_enter(&sim_world.hosts[host]);
-    oc_kv_store_clear(&sim.managers[host]->kv.cache.store);
+    oc_kv_store_clear(sim.managers[host]->kv.cache.store);
     sim_host_leave();
 }
 
@@ -124,7 +123,7 @@ static void act(size_t host, unsigned chain) {
             const struct oc_kv_block *b = block_at(host, chain, i);
 
             if (b != NULL && !is_kept(host, b)) {
-                oc_kv_store_evict(&m->kv.cache.store, oc_kv_block_hash(b));
+                oc_kv_store_evict(m->kv.cache.store, oc_kv_block_hash(b));
             }
         }
     }

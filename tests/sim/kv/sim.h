@@ -10,6 +10,7 @@
 #define oc_kv_publisher oc_kv_event_publisher
 #include "kv/events/events.h"
 #undef oc_kv_publisher
+#include "core/kv/block/private.h"
 #include "kv/manager/manager.h"
 
 #define SIM_MANAGERS_MAX  1000u

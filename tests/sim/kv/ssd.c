@@ -122,8 +122,7 @@ void sim_ssd_open(struct sim_manager *m) {
         ssd->bytes_per_s = SIM_FAST;
     }
     ssd->free_ns = 0;
-    OC_CHECK(oc_kv_ssd_open(&m->kv.cache.ssd, &cfg, &m->kv.cache.store, m->kv.pool.base, NULL) ==
-             0);
+    OC_CHECK(oc_kv_ssd_open(&m->kv.cache.ssd, &cfg, m->kv.cache.store, m->kv.pool.base, NULL) == 0);
 }
 
 void sim_ssd_faults(uint32_t host, unsigned errors) {

@@ -9,6 +9,8 @@
 #include <stdlib.h>
 
 #include "base/rng.h"
+#include "core/kv/block/private.h"
+#include "core/kv/ssd/index.h"
 #include "core/kv/lease/lease.h"
 
 #define PAGE      ((uint64_t)OC_KV_PAGE_BYTES)
@@ -35,6 +37,7 @@ struct disk {
 
 static struct world {
     struct oc_kv_store store;
+    struct oc_kv_ssd_index ssd;
     struct oc_kv_namespace *small, *large;
     struct oc_rng rng;
     uint64_t pool_pages, disk_pages, written_pages;
@@ -71,19 +74,21 @@ static void start(void) {
     struct oc_kv_store *s = &w.store;
 
     assert_int_equal(oc_kv_store_init(s, w.pool_pages * PAGE, 3), 0);
+    oc_kv_ssd_index_init(&w.ssd, s);
     s->on_move = move_pages;
     if (w.disk_count > 0) {
-        oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL);
+        oc_kv_ssd_index_enable(&w.ssd, OC_KV_WRITE_ALL);
     }
     for (struct disk *d = w.disks; d < w.disks + w.disk_count; d++) {
-        oc_kv_volume_init(s, &d->volume, w.disk_pages * PAGE);
+        oc_kv_volume_init(&w.ssd, &d->volume, w.disk_pages * PAGE);
         for (struct file *f = d->files; f < d->files + FILES; f++) {
-            assert_true(!f->exists || oc_kv_volume_recover(s, &d->volume, (uint64_t)(f - d->files),
-                                                           f->data_bytes, f->index_bytes,
-                                                           oc_span(f->index, f->index_bytes)) == 0);
+            assert_true(!f->exists ||
+                        oc_kv_volume_recover(&w.ssd, &d->volume, (uint64_t)(f - d->files),
+                                             f->data_bytes, f->index_bytes,
+                                             oc_span(f->index, f->index_bytes)) == 0);
         }
     }
-    oc_kv_ssd_announce(s);
+    oc_kv_ssd_announce(&w.ssd);
     settle();
     assert_int_equal(
         oc_kv_namespace_ref(s, &(struct oc_kv_digest){{1}}, &(uint64_t){PAGE}, 1, &w.small, NULL),
@@ -95,10 +100,10 @@ static void start(void) {
 
 static void stop(void) {
     for (struct disk *d = w.disks; d < w.disks + w.disk_count; d++) {
-        oc_kv_write_commit(&w.store, &d->write, false);
+        oc_kv_write_commit(&w.ssd, &d->write, false);
     }
     for (struct disk *d = w.disks; d < w.disks + w.disk_count; d++) {
-        oc_kv_volume_done(&w.store, &d->volume);
+        oc_kv_volume_done(&w.ssd, &d->volume);
     }
     oc_kv_namespace_unref(&w.store, w.small);
     oc_kv_namespace_unref(&w.store, w.large);
@@ -133,7 +138,7 @@ static bool step_disk(struct disk *d, bool works) {
     struct oc_kv_write *wr = &d->write;
 
     if (wr->count == 0) {
-        bool planned = oc_kv_write_plan(&w.store, &d->volume, 8 * PAGE, wr);
+        bool planned = oc_kv_write_plan(&w.ssd, &d->volume, 8 * PAGE, wr);
 
         for (size_t i = 0; i < wr->retired_count; i++) {
             free(d->files[wr->retired[i]].index);
@@ -156,7 +161,7 @@ static bool step_disk(struct disk *d, bool works) {
         f->data_bytes += wr->data_bytes;
         w.written_pages += wr->count;
     }
-    oc_kv_write_commit(&w.store, wr, works);
+    oc_kv_write_commit(&w.ssd, wr, works);
     return true;
 }
 
@@ -165,7 +170,7 @@ static void flush(void) {
         idle = step_disk(&w.disks[(size_t)steps % w.disk_count], true) ? 0 : idle + 1;
         assert_true(steps < 100000);
     }
-    assert_int_equal(w.store.ssd.queued, 0);
+    assert_int_equal(w.ssd.queued, 0);
 }
 
 /* ---- what a manager does ---- */
@@ -243,9 +248,9 @@ static struct oc_kv_block *fetch(uint32_t key) {
     if (b != NULL) {
         oc_kv_block_ref(&w.store, b);
     } else if (e != NULL && (b = oc_kv_block_new(&w.store, w.small, span_of(&key))) != NULL) {
-        const struct disk *d = OC_CONTAINER(e->segment->volume, struct disk, volume);
+        const struct disk *d = OC_CONTAINER(oc_kv_entry_segment(e)->volume, struct disk, volume);
 
-        w.pool[b->extent.offset / PAGE] = d->files[e->segment->id].pages[e->page];
+        w.pool[b->extent.offset / PAGE] = d->files[oc_kv_entry_segment(e)->id].pages[e->page];
         b = oc_kv_block_seal(&w.store, b);
     }
     if (b != NULL) {
@@ -377,12 +382,12 @@ static void test_no_order_of_use_cuts_a_chain_on_ssd(void **state) {
             assert_true(t.lost[0] <= 300 * PAGE / 20);
         }
         if (i % 5000 == 0) {
-            assert_true(w.store.ssd.skips[OC_KV_SKIP_EVICTED] > 0 && w.store.ssd.moved_bytes > 0);
+            assert_true(w.ssd.skips[OC_KV_SKIP_EVICTED] > 0 && w.ssd.moved_bytes > 0);
             unpin(pins, OC_ARRAY_LEN(pins));
             stop();
             start();
             expect_whole_chains();
-            assert_true(w.store.ssd.count > 700);
+            assert_true(w.store.stats.entries > 700);
         }
     }
     end();
@@ -437,7 +442,7 @@ static void test_a_prompt_saved_in_steps_loses_its_end_on_each_tier(void **state
         expect_whole_chains();
         /* 768 new blocks take the 512 that are free and 256 of the prompt. */
         assert_in_range(count_present(prompt, 1536), disks == 0 ? 1280 : 1150, 1280);
-        assert_int_equal(w.store.ssd.moved_bytes, 0);
+        assert_int_equal(w.ssd.moved_bytes, 0);
         end();
     }
 }
@@ -470,7 +475,7 @@ static void test_blocks_that_are_read_stay_on_ssd_for_few_extra_writes(void **st
         }
     }
     expect_whole_chains();
-    assert_in_range(w.store.ssd.moved_bytes, 1, 2 * 1024 * PAGE);
+    assert_in_range(w.ssd.moved_bytes, 1, 2 * 1024 * PAGE);
     end();
 }
 
@@ -482,7 +487,7 @@ static void test_a_small_volume_does_not_empty_a_large_one(void **state) {
         prefill(NOT_A_KEY, 64, 64);
     }
     expect_whole_chains();
-    assert_true(w.store.ssd.count > 4000);
+    assert_true(w.store.stats.entries > 4000);
     end();
 }
 
@@ -516,7 +521,7 @@ static void test_a_save_may_end_before_the_one_that_it_continues(void **state) {
     save_in(w.small, first, 4);
     oc_kv_store_unexpect(&w.store, oc_kv_code(w.small, span_of(&last)));
     flush();
-    assert_int_equal(w.store.ssd.count, 8);
+    assert_int_equal(w.store.stats.entries, 8);
     expect_whole_chains();
     end();
 }
@@ -542,7 +547,7 @@ static void test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_cens
     oc_kv_block_remove(damaged, OC_KV_REMOVE_DAMAGED);
     oc_kv_block_unref(&w.store, damaged);
     flush();
-    assert_int_equal(w.store.ssd.skips[OC_KV_SKIP_UNREACHABLE], 7);
+    assert_int_equal(w.ssd.skips[OC_KV_SKIP_UNREACHABLE], 7);
     end();
 }
 
@@ -760,7 +765,7 @@ static void test_a_cycle_does_not_stall_the_writes_until_the_census(void **state
         oc_kv_block_follow(b, span_of(&last));
         oc_kv_block_unref(&w.store, b);
         prefill(NOT_A_KEY, 8, 8);
-        assert_int_equal(w.store.ssd.count, length + 8);
+        assert_int_equal(w.store.stats.entries, length + 8);
         settle();
         end();
     }

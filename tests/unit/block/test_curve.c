@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "base/rng.h"
+#include "core/kv/block/private.h"
 #include "core/kv/curve/curve.h"
 
 #define BLOCK  UINT64_C(16384)

@@ -6,6 +6,7 @@
 
 #include <cmocka.h>
 
+#include "core/kv/block/private.h"
 #include "core/kv/request/save.h"
 #include "core/kv/request/slide.h"
 

@@ -7,6 +7,7 @@
 #include <cmocka.h>
 #include <stdio.h>
 
+#include "core/kv/block/private.h"
 #include "core/kv/lease/retention.h"
 
 #define PAGE  UINT64_C(4096)
@@ -50,8 +51,8 @@ static void start(uint64_t tenant_pages, uint64_t limit_bytes) {
 static int stop(void **state) {
     (void)state;
     oc_kv_retentions_clear(&all);
-    assert_int_equal(
-        store.shares[0].retained_bytes + store.shares[1].retained_bytes + store.retained.count, 0);
+    assert_int_equal(all.shares[0].retained_bytes + all.shares[1].retained_bytes + all.index.count,
+                     0);
     assert_int_equal(store.stats.retained_bytes + store.stats.referenced_bytes, 0);
     assert_int_equal(all.entries.used[0] + all.holdings.used[0], 0);
     oc_kv_namespace_unref(&store, small);
@@ -135,7 +136,7 @@ static void blocks_stay_until_the_last_retention_ends(void **state) {
     assert_int_equal(retain("long", small, 0, 10, 5000), 0);
     assert_int_equal(retain("long", small, 0, 10, 1), 0);
     assert_int_equal(save(small, 0, 50), 50);
-    assert_int_equal(store.shares[0].retained_bytes, 40 * PAGE);
+    assert_int_equal(all.shares[0].retained_bytes, 40 * PAGE);
     pass(999);
     scan(small);
     assert_int_equal(present(small, 0, 50), 40);
@@ -157,7 +158,7 @@ static void a_refusal_adds_nothing_but_prolongs(void **state) {
     assert_int_equal(retain("a", small, 0, LIMIT + 1, 2000), OC_E_EXHAUSTED);
     pass(1500);
     assert_int_equal(all.names.count, 1);
-    assert_int_equal(store.shares[0].retained_bytes, (LIMIT - 1) * PAGE);
+    assert_int_equal(all.shares[0].retained_bytes, (LIMIT - 1) * PAGE);
     assert_int_equal(retain("b", small, 0, LIMIT, 1000), 0);
     assert_int_equal(retain("", small, 0, 1, 1000), OC_E_INVALID);
     assert_int_equal(retain("c", small, 0, 1, 0), OC_E_INVALID);

@@ -6,6 +6,7 @@
 
 #include <cmocka.h>
 
+#include "core/kv/block/private.h"
 #include "core/kv/shared/backlog.h"
 #include "core/kv/shared/root.h"
 

@@ -8,7 +8,8 @@
 #include <cmocka.h>
 
 #include "base/rng.h"
-#include "core/kv/block/ssd_format.h"
+#include "core/kv/block/private.h"
+#include "core/kv/ssd/format.h"
 
 #define PAGE     ((uint64_t)OC_KV_PAGE_BYTES)
 #define CAPACITY (512 * PAGE)
@@ -26,6 +27,7 @@ struct file {
 
 struct world {
     struct oc_kv_store store;
+    struct oc_kv_ssd_index ssd;
     struct oc_kv_namespace *ns;
     struct oc_kv_volume volumes[VOLUMES];
     struct oc_kv_write writes[VOLUMES];
@@ -68,10 +70,11 @@ static void start(const struct oc_kv_epochs *epochs) {
     struct oc_kv_store *s = &world.store;
 
     assert_int_equal(oc_kv_store_init(s, 64 * PAGE, 7), 0);
-    oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL);
+    oc_kv_ssd_index_init(&world.ssd, s);
+    oc_kv_ssd_index_enable(&world.ssd, OC_KV_WRITE_ALL);
     s->epochs = *epochs;
     for (size_t v = 0; v < VOLUMES; v++) {
-        oc_kv_volume_init(s, &world.volumes[v], CAPACITY);
+        oc_kv_volume_init(&world.ssd, &world.volumes[v], CAPACITY);
         for (const struct file *next = world.files[v]; next != NULL;) {
             next = NULL;
             for (const struct file *f = world.files[v]; f < world.files[v] + FILES; f++) {
@@ -80,14 +83,14 @@ static void start(const struct oc_kv_epochs *epochs) {
                 next = due && (next == NULL || f->id < next->id) ? f : next;
             }
             assert_true(next == NULL ||
-                        oc_kv_volume_recover(s, &world.volumes[v], next->id, next->data_bytes,
-                                             next->index_bytes,
+                        oc_kv_volume_recover(&world.ssd, &world.volumes[v], next->id,
+                                             next->data_bytes, next->index_bytes,
                                              oc_span(next->index, next->index_bytes)) == 0);
         }
     }
     memset(world.sequences, 0, sizeof world.sequences);
     oc_kv_store_listen(s, OC_KV_ON_RECORD, &record_listener, on_record, NULL);
-    oc_kv_ssd_announce(s);
+    oc_kv_ssd_announce(&world.ssd);
     assert_int_equal(oc_kv_namespace_ref(s, &name, (uint64_t[]){5000}, 1, &world.ns, NULL), 0);
     memset(world.snapshot, 0, sizeof world.snapshot);
     oc_kv_scan_begin(s, &world.scan);
@@ -96,13 +99,13 @@ static void start(const struct oc_kv_epochs *epochs) {
 static void stop(void) {
     oc_kv_scan_end(&world.scan);
     for (size_t v = 0; v < VOLUMES; v++) {
-        oc_kv_write_commit(&world.store, &world.writes[v], false);
-        oc_kv_volume_done(&world.store, &world.volumes[v]);
+        oc_kv_write_commit(&world.ssd, &world.writes[v], false);
+        oc_kv_volume_done(&world.ssd, &world.volumes[v]);
     }
     oc_kv_namespace_unref(&world.store, world.ns);
     oc_kv_store_done(&world.store);
-    assert_int_equal(world.store.ssd.count + world.store.ssd.bytes + world.store.ssd.queued +
-                         world.store.ssd.namespaces,
+    assert_int_equal(world.store.stats.entries + world.store.stats.entry_bytes + world.ssd.queued +
+                         world.store.stats.entry_namespaces,
                      0);
 }
 
@@ -141,7 +144,7 @@ static void step_volume(size_t v, bool written) {
     struct oc_kv_write *w = &world.writes[v];
 
     if (w->count == 0) {
-        (void)oc_kv_write_plan(&world.store, &world.volumes[v], 8 * PAGE, w);
+        (void)oc_kv_write_plan(&world.ssd, &world.volumes[v], 8 * PAGE, w);
         for (size_t i = 0; i < w->retired_count; i++) {
             file_of(v, w->retired[i])->exists = false;
         }
@@ -157,7 +160,7 @@ static void step_volume(size_t v, bool written) {
         f->data_bytes += w->data_bytes;
         f->index_bytes += w->index_bytes;
     }
-    oc_kv_write_commit(&world.store, w, written);
+    oc_kv_write_commit(&world.ssd, w, written);
 }
 
 static void step_scan(void) {
@@ -194,9 +197,9 @@ static void drop(void) {
     assert_int_equal(oc_kv_namespace_renew(&world.ns, NULL), 0);
     step_volume(0, true);
     step_volume(0, true);
-    while (oc_kv_ssd_sweep(s)) {
+    while (oc_kv_ssd_sweep(&world.ssd)) {
     }
-    assert_int_equal(s->ssd.count + s->stats.blocks, 0);
+    assert_int_equal(s->stats.entries + s->stats.blocks, 0);
 }
 
 static void restart(bool dropped) {
@@ -233,7 +236,7 @@ static void test_random_operations_match_the_records(void **state) {
         }
         check_key(key);
         if (i % 30000 == 0) {
-            assert_true(world.store.ssd.evictions > 0);
+            assert_true(world.store.stats.entry_evictions > 0);
             drop();
         }
         if (i % 20000 == 0) {
@@ -254,8 +257,8 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
     assert_int_equal(oc_kv_namespace_charge(world.ns, 1, NULL), 0);
     for (uint32_t i = 0; i < 2048; i++) {
         put(world.ns, i, 0, false);
-        assert_true(oc_kv_write_plan(&world.store, v, PAGE, &w));
-        oc_kv_write_commit(&world.store, &w, true);
+        assert_true(oc_kv_write_plan(&world.ssd, v, PAGE, &w));
+        oc_kv_write_commit(&world.ssd, &w, true);
     }
     for (uint32_t i = 0; i < 2 * OC_KV_NAMESPACES_MAX; i++) {
         struct oc_kv_digest other = {{2}};
@@ -266,10 +269,10 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
                          0);
         put(ns, 0, 0, false);
         oc_kv_namespace_unref(&world.store, ns);
-        assert_true(oc_kv_write_plan(&world.store, v, PAGE, &w));
-        oc_kv_write_commit(&world.store, &w, true);
+        assert_true(oc_kv_write_plan(&world.ssd, v, PAGE, &w));
+        oc_kv_write_commit(&world.ssd, &w, true);
     }
-    assert_in_range(world.store.ssd.namespaces, 1024, OC_KV_NAMESPACES_MAX / 2 + 1);
+    assert_in_range(world.store.stats.entry_namespaces, 1024, OC_KV_NAMESPACES_MAX / 2 + 1);
     assert_int_equal(world.ns->ssd_blocks, 2048);
 }
 
@@ -298,21 +301,22 @@ static void test_a_write_and_a_save_during_the_sweep_of_a_drop(void **state) {
     (void)state;
     memset(&world, 0, sizeof world);
     assert_int_equal(oc_kv_store_init(s, 4 * PAGE * MANY, 7), 0);
-    oc_kv_ssd_index_enable(s, OC_KV_WRITE_ALL);
+    oc_kv_ssd_index_init(&world.ssd, s);
+    oc_kv_ssd_index_enable(&world.ssd, OC_KV_WRITE_ALL);
     oc_kv_store_listen(s, OC_KV_ON_CHANGE, &change_listener, watch_last, &routers_see_last);
-    oc_kv_volume_init(s, v, CAPACITY);
+    oc_kv_volume_init(&world.ssd, v, CAPACITY);
     assert_int_equal(oc_kv_namespace_ref(s, &name, (uint64_t[]){PAGE}, 1, &world.ns, NULL), 0);
     for (uint32_t key = 0; key < MANY; key++) {
-        oc_kv_write_skip_all(s);
+        oc_kv_write_skip_all(&world.ssd);
         put(world.ns, key, 0, false);
     }
-    assert_true(oc_kv_write_plan(s, v, PAGE, w));
+    assert_true(oc_kv_write_plan(&world.ssd, v, PAGE, w));
 
     assert_true(oc_kv_epochs_raise(&s->epochs, &name, 1));
     oc_kv_store_apply_epochs(s);
     assert_int_equal(w->blocks[0]->state, OC_KV_SEALED);
-    oc_kv_write_commit(s, w, true);
-    assert_int_equal(s->ssd.count, 0);
+    oc_kv_write_commit(&world.ssd, w, true);
+    assert_int_equal(s->stats.entries, 0);
 
     assert_int_equal(oc_kv_namespace_renew(&world.ns, NULL), 0);
     put(world.ns, MANY - 1, 0, false);
@@ -320,7 +324,7 @@ static void test_a_write_and_a_save_during_the_sweep_of_a_drop(void **state) {
     }
     assert_int_equal(s->stats.blocks, 1);
     assert_true(routers_see_last);
-    oc_kv_volume_done(s, v);
+    oc_kv_volume_done(&world.ssd, v);
     oc_kv_namespace_unref(s, world.ns);
     oc_kv_store_done(s);
 }

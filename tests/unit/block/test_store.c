@@ -7,6 +7,7 @@
 #include <cmocka.h>
 
 #include "base/rng.h"
+#include "core/kv/block/private.h"
 #include "core/kv/lease/lease.h"
 
 #define KIB  UINT64_C(1024)

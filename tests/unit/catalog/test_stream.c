@@ -1,6 +1,7 @@
 /* Real block stores and publishers against a host: the timing of updates, repairs, and seeded runs
  * over a network that loses, repeats and delays messages. */
 #include "catalog_test.h"
+#include "core/kv/block/private.h"
 #include "core/kv/catalog/publisher.h"
 
 #define OWNERS      3u

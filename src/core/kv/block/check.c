@@ -1,5 +1,5 @@
 /* The store's invariants, each recomputed from the blocks themselves. */
-#include "core/kv/block/store.h"
+#include "core/kv/block/private.h"
 
 #define REQUIRE(condition)                                                                         \
     do {                                                                                           \

@@ -1,6 +1,6 @@
 /* The hash table of one tier, from codes to nodes: linear probing, at 9 bytes a slot. A tag byte
  * for each slot lets a probe pass other nodes without reading them. It grows a few slots at a time,
- * since rehashing millions of nodes at once would stop the manager. Private to core/kv/block. */
+ * since rehashing millions of nodes at once would stop the manager. */
 #ifndef OC_CORE_KV_BLOCK_INDEX_H
 #define OC_CORE_KV_BLOCK_INDEX_H
 

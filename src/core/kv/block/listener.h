@@ -1,5 +1,5 @@
-/* The store's events. The catalog, KV events, pooling, the shared tier and waiting requests follow
- * the store through them, so it knows none of those. */
+/* The store's events. The catalog, KV events, the tiers, pooling, retentions and waiting requests
+ * follow the store through them, so it knows none of those. */
 #ifndef OC_CORE_KV_BLOCK_LISTENER_H
 #define OC_CORE_KV_BLOCK_LISTENER_H
 
@@ -22,19 +22,28 @@ enum oc_kv_store_event_kind {
     OC_KV_ON_SEALED,
     OC_KV_ON_COMPUTED, /* it was sealed with bytes from an engine, not from a tier */
     OC_KV_ON_USED,     /* a sealed block was saved or read for an engine */
+    OC_KV_ON_SAVED,    /* it was sealed or saved again, or a prefix reaches it again */
+    OC_KV_ON_HIT,      /* it was read for an engine or a peer */
     OC_KV_ON_KEPT,     /* an engine has used it, so it is no longer surplus */
     OC_KV_ON_UNPINNED, /* its last reference has gone */
     OC_KV_ON_REMOVAL,  /* it is about to leave the pool, for the reason in `why` */
     /* Every `record`, in sequence. */
     OC_KV_ON_RECORD,
     /* These have `ns` and `hash`. */
-    OC_KV_ON_CHANGE, /* routers should now see it as `present`, or not */
-    OC_KV_ON_GAP,    /* blocks here follow this one, which only another host may still have */
+    OC_KV_ON_CHANGE,    /* routers should now see it as `present`, or not */
+    OC_KV_ON_GAP,       /* blocks here follow this one, which only another host may still have */
+    OC_KV_ON_NAMESPACE, /* `ns` was dropped, or has moved to another share */
+    OC_KV_ON_ENTRY_LEAVING, /* `entry` is about to leave its group */
+    /* These have no fields. */
+    OC_KV_ON_EPOCHS,     /* their version has risen */
+    OC_KV_ON_SAVE_ENDED, /* a block is no longer expected */
+    OC_KV_ON_CENSUS_DUE, /* its urgency may have risen */
     OC_KV_STORE_EVENT_KINDS
 };
 
 struct oc_kv_store_event {
     struct oc_kv_block *block;
+    const struct oc_kv_entry *entry;
     enum oc_kv_removal why;
     const struct oc_kv_record *record;
     const struct oc_kv_namespace *ns;

@@ -1,15 +1,13 @@
 /* The census keeps codes, not pointers, so the store may change between its steps. A census that
  * changes a verdict is followed by another, since new blocks may have copied the old one. */
-#include "core/kv/block/store.h"
+#include "core/kv/block/private.h"
 
 #define CENSUS_STEPS 4096u
 
 void oc_kv_census_request(struct oc_kv_store *s, enum oc_kv_census_cause cause) {
     if (cause > s->census.due) {
         s->census.due = cause;
-        if (s->census.on_due != NULL) {
-            s->census.on_due(s->census.on_due_arg);
-        }
+        oc_kv_store_notify(s, OC_KV_ON_CENSUS_DUE, &(struct oc_kv_store_event){0});
     }
 }
 
@@ -90,8 +88,8 @@ static void set_verdict(struct oc_kv_store *s, uint64_t code, bool lost, bool se
         if (n->place <= OC_KV_LOST) {
             oc_kv_tree_release(t, n);
         }
-        if (t == &s->tree && !lost && s->ssd.policy == OC_KV_WRITE_ALL) {
-            oc_kv_write_offer(s, oc_kv_block_of(n));
+        if (t == &s->tree && !lost) {
+            oc_kv_block_notify(oc_kv_block_of(n), OC_KV_ON_SAVED);
         }
     }
 }
@@ -127,8 +125,14 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
     return true;
 }
 
-static bool is_shared(const struct oc_kv_store *s, uint64_t code) {
-    return s->is_shared != NULL && s->is_shared(s->is_shared_arg, code);
+void oc_kv_store_set_elsewhere(struct oc_kv_store *s, bool (*has)(void *arg, uint64_t code),
+                               void *arg) {
+    s->is_elsewhere = has;
+    s->is_elsewhere_arg = arg;
+}
+
+static bool is_elsewhere(const struct oc_kv_store *s, uint64_t code) {
+    return s->is_elsewhere != NULL && s->is_elsewhere(s->is_elsewhere_arg, code);
 }
 
 static void report_gap(const struct oc_kv_namespace *ns, struct oc_span hash) {
@@ -140,7 +144,7 @@ bool oc_kv_store_seek_parent(struct oc_kv_namespace *ns, struct oc_span parent) 
     const struct oc_kv_store *s = ns->store;
     uint64_t code = oc_kv_code(ns, parent);
     bool evicted = parent.len > 0 && oc_kv_reach_find(s, code) == NULL && s->spans_hosts &&
-                   !is_shared(s, code) &&
+                   !is_elsewhere(s, code) &&
                    (is_nowhere(s, code) || oc_kv_order_remembers(&s->orders[ns->share], code));
 
     if (evicted) {
@@ -152,7 +156,7 @@ bool oc_kv_store_seek_parent(struct oc_kv_namespace *ns, struct oc_span parent) 
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
     uint64_t code = oc_kv_code(ns, hash);
 
-    if (oc_kv_reach_find(ns->store, code) == NULL && !is_shared(ns->store, code)) {
+    if (oc_kv_reach_find(ns->store, code) == NULL && !is_elsewhere(ns->store, code)) {
         oc_kv_reach_give_up(ns->store, code);
         oc_kv_store_refuse(ns->store, ns->share, code);
         oc_kv_census_request(ns->store, OC_KV_MAY_BE_LOST);
@@ -171,6 +175,17 @@ void oc_kv_store_close_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
         }
         oc_kv_order_forget(&s->orders[ns->share], oc_kv_refusal_code(s, code));
         oc_kv_census_request(s, OC_KV_MAY_BE_FOUND);
+    }
+}
+
+void oc_kv_store_begin_unproven_gap(struct oc_kv_store *s) {
+    s->unproven_gaps++;
+}
+
+void oc_kv_store_end_unproven_gap(struct oc_kv_store *s) {
+    OC_CHECK(s->unproven_gaps > 0);
+    if (--s->unproven_gaps == 0) {
+        oc_kv_census_request(s, OC_KV_MAY_BE_LOST); /* the last one has kept the lost entries */
     }
 }
 
@@ -259,9 +274,7 @@ void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code) {
         (has_children(&s->tree, code) || has_children(&s->ssd.tree, code))) {
         oc_kv_census_request(s, OC_KV_MAY_BE_LOST);
     }
-    if (s->ssd.queued > 0) {
-        oc_kv_ssd_notify(s); /* a write may wait for it */
-    }
+    oc_kv_store_notify(s, OC_KV_ON_SAVE_ENDED, &(struct oc_kv_store_event){0});
 }
 
 bool oc_kv_store_expects(const struct oc_kv_namespace *ns, struct oc_span hash) {
@@ -335,8 +348,7 @@ static void drop(struct oc_kv_store *s, struct oc_kv_census *c) {
     } else if (!inherits_loss(s, n)) {
         set_verdict(s, n->code, false, n->seen);
     } else {
-        s->ssd.evictions++;
-        oc_kv_entry_remove(s, oc_kv_entry_of(n));
+        oc_kv_entry_evict(s, oc_kv_entry_of(n));
     }
 }
 

@@ -2,7 +2,7 @@
  * are free. If those lie far apart, it clears one range by moving its blocks into the other gaps.
  * Evicting them instead would cut their chains. Where blocks as large as the request lie between
  * the gaps, it pushes those together. */
-#include "core/kv/block/store.h"
+#include "core/kv/block/private.h"
 
 /* An allocation gives up when it has evicted this many times its size. */
 #define EVICTION_FACTOR 4u

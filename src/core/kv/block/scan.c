@@ -1,5 +1,5 @@
-/* Scans go through the pool by offset, and then through the segments. */
-#include "core/kv/block/store.h"
+/* Scans go through the pool by offset, and then through the groups of entries. */
+#include "core/kv/block/private.h"
 
 static struct oc_kv_scan *scan_of(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_scan, link);
@@ -60,10 +60,10 @@ uint64_t oc_kv_store_record(const struct oc_kv_store *s, uint64_t code, struct o
     *ret = (struct oc_kv_record){0};
     if (n != NULL && oc_kv_block_of(n)->state == OC_KV_SEALED) {
         *ret = record_of_block(oc_kv_block_of(n));
-    } else if (s->ssd.count > 0) {
+    } else if (s->stats.entries > 0) {
         struct oc_kv_node *stored = oc_kv_tree_find(&s->ssd.tree, code);
 
-        if (stored != NULL && oc_kv_entry_of(stored)->segment != NULL) {
+        if (stored != NULL && oc_kv_entry_of(stored)->group != NULL) {
             *ret = record_of_entry(oc_kv_entry_of(stored));
             n = stored;
         }

@@ -5,14 +5,14 @@
 #define OC_CORE_KV_BLOCK_SCAN_H
 
 #include "core/kv/block/extent.h"
-#include "core/kv/block/ssd.h"
+#include "core/kv/block/entry.h"
 
 struct oc_kv_scan {
     struct oc_list link;
     struct oc_extent *next;
     struct oc_kv_entry *entry; /* next, once the pool is done */
     bool in_pool;
-    bool internal; /* the store's own: it does not read the records */
+    bool internal; /* its owner does not read the records */
 };
 
 void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan);
@@ -21,15 +21,8 @@ void oc_kv_scan_begin(struct oc_kv_store *s, struct oc_kv_scan *scan);
 bool oc_kv_scan_next(struct oc_kv_store *s, struct oc_kv_scan *scan, struct oc_kv_record *ret);
 void oc_kv_scan_end(struct oc_kv_scan *scan);
 
-/* ---- for core/kv/block only ---- */
-
 /* The next block in any state, and after those the next entry. NULL at the end. */
 struct oc_kv_block *oc_kv_scan_block(struct oc_kv_store *s, struct oc_kv_scan *scan);
 struct oc_kv_entry *oc_kv_scan_entry(struct oc_kv_store *s, struct oc_kv_scan *scan);
-/* Call them before a block leaves its range, or an entry its segment. */
-void oc_kv_scans_pass_block(struct oc_kv_store *s, const struct oc_kv_block *b);
-void oc_kv_scans_pass_entry(struct oc_kv_store *s, const struct oc_kv_entry *e);
-/* Whether a scan runs that needs new records for a block that it may miss. */
-bool oc_kv_scans_need_records(const struct oc_kv_store *s);
 
 #endif

@@ -1,187 +1,13 @@
-/* Namespaces, and the states of a block. room.c finds its range, and tree.c its place in the order
+/* The states of a block. room.c finds its range, and tree.c its place in the order
  * of eviction. */
-#include "core/kv/block/store.h"
+#include "core/kv/block/private.h"
 
-#include <inttypes.h>
 #include <stdlib.h>
 
-#include "core/kv/block/ssd_format.h"
-
-#define EXPIRE_BLOCKS 4096u /* in one call */
-/* One step of a sweep passes so many blocks, of which a dropped one counts this many times. */
-#define SWEEP_BLOCKS 16384u
-#define DISCARD_COST 8u
-#define CLIMB_MAX    16384u /* links may form a cycle */
+#define EXPIRE_BLOCKS 4096u  /* in one call */
+#define CLIMB_MAX     16384u /* links may form a cycle */
 
 enum slot_state { SLOT_EMPTY, SLOT_CLAIMED, SLOT_WRITTEN };
-
-/* ---- namespaces ---- */
-
-static struct oc_span digest_span(const struct oc_kv_digest *digest) {
-    return oc_span(digest, sizeof *digest);
-}
-
-struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
-                                             const struct oc_kv_digest *digest) {
-    return oc_map_find(&s->namespaces, digest_span(digest));
-}
-
-static int check_geometry(const struct oc_kv_store *s, const uint64_t *slot_bytes,
-                          size_t slot_count, struct oc_error *err) {
-    uint64_t total = 0;
-
-    if (slot_count == 0 || slot_count > UINT16_MAX) {
-        return oc_error_set(err, OC_E_INVALID, "a block cannot have %zu slots", slot_count);
-    }
-    for (size_t i = 0; i < slot_count; i++) {
-        if (slot_bytes[i] == 0 || !oc_add_ok(total, slot_bytes[i], &total)) {
-            return oc_error_set(err, OC_E_INVALID, "slot %zu cannot have %" PRIu64 " bytes", i,
-                                slot_bytes[i]);
-        }
-    }
-    if (total > s->extents.capacity) {
-        return oc_error_set(err, OC_E_EXHAUSTED,
-                            "a block of %" PRIu64
-                            " bytes does not fit the manager's pool of %" PRIu64
-                            " bytes (raise --pool-size)",
-                            total, s->extents.capacity);
-    }
-    return 0;
-}
-
-static bool has_geometry(const struct oc_kv_namespace *ns, const uint64_t *slot_bytes,
-                         size_t slot_count) {
-    bool same = ns->slot_count == slot_count;
-
-    for (size_t i = 0; same && i < slot_count; i++) {
-        same = ns->slot_offsets[i + 1] - ns->slot_offsets[i] == slot_bytes[i];
-    }
-    return same;
-}
-
-int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
-                        const uint64_t *slot_bytes, size_t slot_count, struct oc_kv_namespace **ret,
-                        struct oc_error *err) {
-    uint64_t epoch = oc_kv_epochs_get(&s->epochs, name);
-    const struct oc_kv_digest digest = oc_kv_epoch_digest(name, epoch);
-    struct oc_kv_namespace *ns = oc_kv_namespace_find(s, &digest);
-    int r = check_geometry(s, slot_bytes, slot_count, err);
-
-    if (r != 0) {
-        return r;
-    }
-    if (ns != NULL && !has_geometry(ns, slot_bytes, slot_count)) {
-        return oc_error_set(err, OC_E_INVALID, "the namespace exists with other slot sizes");
-    }
-    if (ns == NULL) {
-        ns = calloc(1, sizeof *ns + (slot_count + 1) * sizeof(uint64_t));
-        if (ns == NULL) {
-            return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a namespace");
-        }
-        ns->digest = digest;
-        ns->name = *name;
-        ns->store = s;
-        ns->epoch = epoch;
-        ns->seed = oc_hash_seeded(digest_span(&digest), s->seed);
-        ns->slot_count = (uint32_t)slot_count;
-        for (size_t i = 0; i < slot_count; i++) {
-            ns->slot_offsets[i + 1] = ns->slot_offsets[i] + slot_bytes[i];
-        }
-        ns->block_bytes = ns->slot_offsets[slot_count];
-        if (oc_map_put(&s->namespaces, digest_span(&ns->digest), ns, NULL) != 0) {
-            free(ns);
-            return oc_error_set(err, OC_E_EXHAUSTED,
-                                "the manager already has %u namespaces that are open or have "
-                                "blocks (POST /cache/memory/cleanup drops the blocks)",
-                                OC_KV_NAMESPACES_MAX);
-        }
-    }
-    ns->refs++;
-    *ret = ns;
-    return 0;
-}
-
-static void move_to_share(struct oc_kv_namespace *ns, uint8_t share) {
-    ns->store->shares[share].namespaces += ns->share != share;
-    if (ns->share != share && ns->ssd_blocks > 0) {
-        ns->store->ssd.sweep_due = true;
-        oc_kv_ssd_notify(ns->store);
-    }
-    ns->share = share;
-    ns->charged = true;
-}
-
-/* Share 0 leaves every other share half of its equal part. */
-static bool crowds_others(const struct oc_kv_store *s) {
-    uint64_t reserved = OC_KV_NAMESPACES_MAX / 2 / s->share_count, needed = s->namespaces.count;
-
-    for (size_t i = 1; i < s->share_count; i++) {
-        needed += reserved > s->shares[i].namespaces ? reserved - s->shares[i].namespaces : 0;
-    }
-    return needed > OC_KV_NAMESPACES_MAX;
-}
-
-int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_error *err) {
-    const struct oc_kv_share *to = &ns->store->shares[share];
-
-    if (share == 0 && ns->refs == 1 && crowds_others(ns->store)) {
-        return oc_error_set(err, OC_E_EXHAUSTED,
-                            "the remaining namespaces are reserved for other tenants");
-    }
-    if (ns->share == share) {
-        ns->charged = true;
-        return 0;
-    }
-    OC_CHECK(ns->share == 0 && share < ns->store->share_count);
-    if (ns->block_bytes > to->quota_bytes) {
-        return oc_error_set(err, OC_E_EXHAUSTED,
-                            "a block of %" PRIu64
-                            " bytes does not fit the tenant's quota of %" PRIu64 " bytes",
-                            ns->block_bytes, to->quota_bytes);
-    }
-    if (to->namespaces >= OC_KV_NAMESPACES_MAX / ns->store->share_count) {
-        return oc_error_set(err, OC_E_EXHAUSTED,
-                            "the tenant already has %" PRIu64
-                            " namespaces that are open or have blocks",
-                            to->namespaces);
-    }
-    move_to_share(ns, share);
-    return 0;
-}
-
-void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns) {
-    OC_CHECK(ns->refs > 0);
-    if (--ns->refs == 0) {
-        OC_CHECK(ns->dropped || oc_map_remove(&s->namespaces, digest_span(&ns->digest)) == ns);
-        s->shares[ns->share].namespaces -= ns->share != 0;
-        free(ns);
-    }
-}
-
-int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
-    struct oc_kv_namespace *old = *ns;
-
-    if (!old->dropped) {
-        return 0;
-    }
-    uint64_t *slot_bytes = calloc(old->slot_count, sizeof *slot_bytes);
-    if (slot_bytes == NULL) {
-        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a namespace");
-    }
-    for (size_t i = 0; i < old->slot_count; i++) {
-        slot_bytes[i] = old->slot_offsets[i + 1] - old->slot_offsets[i];
-    }
-    int r = oc_kv_namespace_ref(old->store, &old->name, slot_bytes, old->slot_count, ns, err);
-    free(slot_bytes);
-    if (r == 0) {
-        (*ns)->charged |= old->charged;
-        if (old->share != 0) {
-            move_to_share(*ns, old->share);
-        }
-        oc_kv_namespace_unref(old->store, old);
-    }
-    return r;
-}
 
 /* ---- the index and its records ---- */
 
@@ -239,9 +65,6 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     b->sequence = e != NULL ? e->sequence : oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
     oc_kv_block_notify(b, OC_KV_ON_SEALED);
     oc_kv_block_resave(b);
-    if (s->retained.count > 0 && oc_kv_index_find(&s->retained, b->node.code) != NULL) {
-        oc_kv_block_set_retained(s, b, true);
-    }
 }
 
 /* Removes a surplus block from its share's counts before a change, or adds it afterwards. */
@@ -302,9 +125,6 @@ static void make_private(struct oc_kv_store *s, struct oc_kv_block *b) {
     s->stats.blocks--;
     s->stats.bytes -= b->extent.bytes;
     b->ns->blocks--;
-    if (oc_kv_write_withdraw(s, b) && !b->ns->dropped) {
-        s->ssd.skips[OC_KV_SKIP_EVICTED]++;
-    }
     if (!b->node.backed) {
         b->sequence = oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), false);
     }
@@ -319,13 +139,18 @@ bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *
         return true;
     }
     const struct oc_kv_entry *e = oc_kv_entry_find(s, ns, hash);
-    return e != NULL && !e->segment->volume->stalled && !s->ssd.withheld;
+    return e != NULL && !*e->group->stalled && !s->ssd.withheld;
+}
+
+struct oc_kv_block *oc_kv_store_find_code(const struct oc_kv_store *s, uint64_t code) {
+    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
+
+    return n != NULL ? oc_kv_block_of(n) : NULL;
 }
 
 static struct oc_kv_block *find_block(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                       struct oc_span hash, uint64_t code) {
-    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
-    struct oc_kv_block *b = n != NULL ? oc_kv_block_of(n) : NULL;
+    struct oc_kv_block *b = oc_kv_store_find_code(s, code);
 
     return b != NULL && b->ns == ns && oc_span_equal(oc_kv_block_hash(b), hash) ? b : NULL;
 }
@@ -434,6 +259,14 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
     return b;
 }
 
+uint64_t oc_kv_block_checksum(const struct oc_kv_block *b) {
+    uint64_t seed = oc_hash_key(oc_span(&b->ns->digest, sizeof b->ns->digest));
+
+    /* The hash follows the CRCs in memory. */
+    return oc_hash_seeded(oc_span(b->crcs, b->ns->slot_count * sizeof *b->crcs + b->hash_len),
+                          seed);
+}
+
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->refs++ == 0) {
         count_surplus(s, b, false);
@@ -474,6 +307,10 @@ void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent) {
     set_parent(b, parent.len > 0 ? oc_kv_code(b->ns, parent) : 0);
 }
 
+void oc_kv_block_unlink(struct oc_kv_block *b) {
+    oc_kv_tree_link(&b->ns->store->tree, &b->node, 0);
+}
+
 void oc_kv_block_guess(struct oc_kv_block *b, const struct oc_kv_block *before) {
     bool unknown = b->node.parent == 0 || (b->guessed && !oc_kv_node_has_parent(&b->node));
 
@@ -503,16 +340,49 @@ static void report_use(struct oc_kv_block *b) {
 
 void oc_kv_block_resave(struct oc_kv_block *b) {
     report_use(b);
-    if (b->node.backed || b->ns->store->ssd.policy == OC_KV_WRITE_ALL) {
-        oc_kv_write_offer(b->ns->store, b);
-    }
+    oc_kv_block_notify(b, OC_KV_ON_SAVED);
+}
+
+void oc_kv_block_report_computed(struct oc_kv_block *b) {
+    oc_kv_block_notify(b, OC_KV_ON_COMPUTED);
 }
 
 void oc_kv_block_hit(struct oc_kv_block *b) {
     report_use(b);
     b->from_ssd = false;
-    oc_kv_write_offer(b->ns->store, b);
+    oc_kv_block_notify(b, OC_KV_ON_HIT);
     b->node.reused = true;
+}
+
+/* ---- ages ---- */
+
+void oc_kv_store_set_external_clock(struct oc_kv_store *s, bool external) {
+    s->external_clock = external;
+}
+
+void oc_kv_store_age(struct oc_kv_store *s, uint32_t ticks) {
+    for (size_t i = 0; i < s->share_count; i++) {
+        s->orders[i].clock += ticks;
+    }
+}
+
+void oc_kv_store_blend_weight(struct oc_kv_store *s, size_t share, double weight) {
+    oc_kv_order_blend(&s->orders[share], weight);
+}
+
+struct oc_kv_block *oc_kv_store_coldest(struct oc_kv_store *s, size_t share) {
+    struct oc_kv_node *n = oc_kv_tree_kept_victim(&s->orders[share], s->shares[share].blocks);
+
+    return n != NULL ? oc_kv_block_of(n) : NULL;
+}
+
+void oc_kv_block_set_last_use(struct oc_kv_block *b, uint32_t idle_since) {
+    oc_kv_tree_place(&b->ns->store->tree, &b->node, idle_since);
+}
+
+void oc_kv_block_requeue(struct oc_kv_block *b) {
+    OC_CHECK(b->refs == 0);
+    oc_kv_tree_release(&b->ns->store->tree, &b->node);
 }
 
 /* ---- sealing ---- */
@@ -596,67 +466,6 @@ bool oc_kv_store_expire(struct oc_kv_store *s, uint64_t before_ns) {
     return count == EXPIRE_BLOCKS;
 }
 
-/* ---- drops ---- */
-
-/* False at the end of the pool. */
-static bool discard_dropped(struct oc_kv_store *s) {
-    for (size_t work = 0; s->sweep.next != NULL && work < SWEEP_BLOCKS; work++) {
-        struct oc_kv_block *b = oc_kv_scan_block(s, &s->sweep);
-
-        if (b->ns->dropped) {
-            oc_kv_block_remove(b, OC_KV_REMOVE_DROPPED);
-            work += DISCARD_COST - 1;
-        }
-    }
-    return s->sweep.next != NULL;
-}
-
-/* A pass is never restarted, so that a series of drops cannot keep it from its end. */
-bool oc_kv_store_sweep(struct oc_kv_store *s) {
-    if (s->sweeping_version == 0 && s->dropped_version > s->swept_version) {
-        s->sweeping_version = s->epochs_version;
-        oc_kv_scan_begin(s, &s->sweep);
-        s->sweep.internal = true;
-    }
-    if (s->sweeping_version != 0 && !discard_dropped(s)) {
-        oc_kv_scan_end(&s->sweep);
-        s->swept_version = s->sweeping_version;
-        s->sweeping_version = 0;
-    }
-    if (s->dropped_version <= s->swept_version) {
-        s->swept_version = s->epochs_version;
-    }
-    return s->swept_version < s->epochs_version;
-}
-
-void oc_kv_store_apply_epochs(struct oc_kv_store *s) {
-    struct oc_kv_namespace *dropped[OC_KV_NAMESPACES_MAX];
-    size_t count = 0;
-    struct oc_span key;
-    void *value;
-
-    s->epochs_version++;
-    for (size_t at = 0; oc_map_next(&s->namespaces, &at, &key, &value);) {
-        struct oc_kv_namespace *ns = value;
-
-        if (ns->epoch != oc_kv_epochs_get(&s->epochs, &ns->name)) {
-            dropped[count++] = ns;
-        }
-    }
-    for (size_t i = 0; i < count; i++) {
-        OC_CHECK(oc_map_remove(&s->namespaces, digest_span(&dropped[i]->digest)) == dropped[i]);
-        dropped[i]->dropped = true;
-    }
-    if (count > 0) {
-        s->dropped_version = s->epochs_version;
-        s->ssd.sweep_due = true;
-    }
-    if (s->sweeping_version == 0) {
-        (void)oc_kv_store_sweep(s); /* the caller goes on with it */
-    }
-    oc_kv_ssd_notify(s);
-}
-
 /* ---- the store ---- */
 
 static void clear_listeners(struct oc_kv_store *s) {
@@ -672,12 +481,8 @@ void oc_kv_store_listen(struct oc_kv_store *s, enum oc_kv_store_event_kind kind,
 }
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed) {
-    *s = (struct oc_kv_store){
-        .align_bytes = OC_EXTENT_ALIGN, .seed = seed, .ssd = {.policy = OC_KV_WRITE_NONE}};
-    oc_list_init(&s->ssd.segments);
-    oc_list_init(&s->ssd.queue);
-    oc_list_init(&s->ssd.volumes);
-    oc_list_init(&s->ssd_sweep.link);
+    *s = (struct oc_kv_store){.align_bytes = OC_EXTENT_ALIGN, .seed = seed};
+    oc_list_init(&s->ssd.groups);
     oc_list_init(&s->partials);
     clear_listeners(s);
     s->tree.orders = s->orders;
@@ -689,13 +494,30 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     s->share_count = 1;
     s->shares[0].quota_bytes = capacity_bytes;
     oc_kv_order_init(&s->orders[0]);
-    if (!oc_kv_index_init(&s->tree.index) || !oc_kv_index_init(&s->ssd.tree.index) ||
-        !oc_kv_index_init(&s->retained)) {
+    if (!oc_kv_index_init(&s->tree.index) || !oc_kv_index_init(&s->ssd.tree.index)) {
         oc_kv_index_done(&s->tree.index);
         oc_kv_index_done(&s->ssd.tree.index);
         return OC_E_EXHAUSTED;
     }
     return 0;
+}
+
+struct oc_kv_store *oc_kv_store_new(const struct oc_kv_store_config *cfg) {
+    struct oc_kv_store *s = malloc(sizeof *s);
+
+    if (s == NULL || oc_kv_store_init(s, cfg->capacity_bytes, cfg->seed) != 0) {
+        free(s);
+        return NULL;
+    }
+    s->spans_hosts = cfg->spans_hosts;
+    s->on_move = cfg->move;
+    s->on_move_arg = cfg->move_arg;
+    return s;
+}
+
+void oc_kv_store_set_alignment(struct oc_kv_store *s, uint64_t bytes) {
+    OC_CHECK(s->extents.used == 0 && bytes > 0 && bytes % OC_EXTENT_ALIGN == 0);
+    s->align_bytes = bytes;
 }
 
 void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes) {
@@ -708,11 +530,14 @@ void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes) {
 
 void oc_kv_store_done(struct oc_kv_store *s) {
     clear_listeners(s);
-    s->census.on_due = NULL;
     oc_kv_store_clear(s);
     OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);
     oc_kv_index_done(&s->tree.index);
     oc_kv_index_done(&s->ssd.tree.index);
-    oc_kv_index_done(&s->retained);
     oc_map_done(&s->namespaces);
+}
+
+void oc_kv_store_free(struct oc_kv_store *s) {
+    oc_kv_store_done(s);
+    free(s);
 }

@@ -18,23 +18,14 @@
 #include "core/kv/block/key.h"
 #include "core/kv/block/listener.h"
 #include "core/kv/block/reach.h"
-#include "core/kv/block/ssd.h"
+#include "core/kv/block/view.h"
+#include "core/kv/block/entry.h"
 
 #define OC_KV_NAMESPACES_MAX 4096u
 /* A smaller block takes this much of the pool all the same, which limits the metadata. */
 #define OC_KV_BLOCK_BYTES_MIN 256u
 /* After so many restores a block is hot, and they are no longer counted. */
 #define OC_KV_HOT_RESTORES 4u
-
-/* A tenant's part of the pool. At its quota, a share evicts its own blocks. Share 0 has the rest of
- * the pool as its quota, and may exceed that while the others leave room. A full pool evicts from
- * share 0, and a fragmented one from the share that uses the largest fraction of its quota. */
-struct oc_kv_share {
-    uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
-    uint64_t ssd_bytes; /* a full SSD evicts from the share with the most for its quota */
-    uint64_t surplus_bytes, pinned_surplus_bytes; /* see pooling.h */
-    uint64_t retain_limit_bytes, retained_bytes;  /* of keys; see retention.h */
-};
 
 struct oc_kv_namespace {
     struct oc_kv_digest digest; /* of its name and epoch */
@@ -97,6 +88,9 @@ static inline uint64_t oc_kv_entry_bytes(const struct oc_kv_entry *e) {
     return oc_kv_page_round(e->ns->block_bytes);
 }
 
+/* What a block of the namespace takes of the pool. */
+uint64_t oc_kv_pool_bytes(const struct oc_kv_namespace *ns);
+
 /* What an allocation may evict. */
 enum oc_kv_claim {
     OC_KV_CLAIM_FREE, /* nothing */
@@ -104,61 +98,24 @@ enum oc_kv_claim {
     OC_KV_CLAIM_ANY,  /* as a last resort also the blocks before pinned ones */
 };
 
-struct oc_kv_store_stats {
-    uint64_t blocks, bytes; /* sealed */
-    uint64_t partial_blocks;
-    uint64_t referenced_bytes; /* of blocks that have a reference */
-    uint64_t retained_bytes;   /* the part of those that is retained */
-    uint64_t insertions, evictions, evicted_bytes, moved_bytes;
-    uint64_t surplus_evicted_bytes; /* a part of evicted_bytes */
-    uint64_t alloc_failures, partial_expired;
-};
-
-struct oc_kv_store {
-    struct oc_extents extents;
-    struct oc_kv_share shares[OC_KV_SHARES_MAX];
-    size_t share_count;
-    struct oc_map namespaces;
-    struct oc_kv_order orders[OC_KV_SHARES_MAX];
-    struct oc_kv_tree tree;      /* of the sealed and partial blocks */
-    struct oc_kv_index retained; /* the codes that retention.c keeps from eviction */
-    struct oc_kv_census census;
-    struct oc_list partials; /* oldest first */
-    uint64_t align_bytes;    /* of every block's range */
-    uint64_t seed;
-    uint64_t sequence; /* of the last record */
-    struct oc_list scans;
-    bool spans_hosts; /* the beginning of a chain may be elsewhere; set it before the first block */
-    bool external_clock; /* its owner advances the clocks of `orders` */
-    struct oc_list listeners[OC_KV_STORE_EVENT_KINDS];
-    /* Whether the shared tier is known to have a block. May be NULL. */
-    bool (*is_shared)(void *arg, uint64_t code);
-    void *is_shared_arg;
-    size_t unproven_gaps; /* that may yet be closed; meanwhile lost entries stay */
+struct oc_kv_store_config {
+    uint64_t capacity_bytes, seed;
+    bool spans_hosts; /* the beginning of a chain may be elsewhere */
     /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
      * they would move. */
-    void (*on_move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);
-    void *on_move_arg;
-    struct oc_kv_store_stats stats;
-    struct oc_kv_ssd_index ssd;
-    uint64_t epochs_version; /* counts the changes of `epochs` */
-    struct oc_kv_epochs epochs;
-    /* Of those versions: the last that dropped a namespace, the one that the sweep works on (0:
-     * none), and the last whose dropped blocks have all left the pool. */
-    uint64_t dropped_version, sweeping_version, swept_version;
-    struct oc_kv_scan sweep, ssd_sweep;
+    void (*move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);
+    void *move_arg;
 };
 
-/* What a block of the namespace takes of the pool. */
-static inline uint64_t oc_kv_pool_bytes(const struct oc_kv_namespace *ns) {
-    uint64_t align = ns->store->align_bytes, bytes = (ns->block_bytes + align - 1) / align * align;
-
-    return bytes < OC_KV_BLOCK_BYTES_MIN ? OC_KV_BLOCK_BYTES_MIN : bytes;
-}
-
-int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
+/* NULL without memory. */
+struct oc_kv_store *oc_kv_store_new(const struct oc_kv_store_config *cfg);
 /* No block or namespace may have a reference left. Emits no events. */
-void oc_kv_store_done(struct oc_kv_store *s);
+void oc_kv_store_free(struct oc_kv_store *s);
+/* Blocks start and end at multiples of this. The store must be empty. */
+void oc_kv_store_set_alignment(struct oc_kv_store *s, uint64_t bytes);
+/* Sets who knows, without I/O, that another host has a block, which then leaves no gap. Or NULL. */
+void oc_kv_store_set_elsewhere(struct oc_kv_store *s, bool (*has)(void *arg, uint64_t code),
+                               void *arg);
 /* Adds the next share. There must be a free one, and share 0 must have that much quota left. */
 void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes);
 
@@ -177,7 +134,8 @@ struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
                                              const struct oc_kv_digest *digest);
 /* If *ns has been dropped, moves the caller's reference to the current namespace of its name. */
 int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err);
-/* Call it after changing s->epochs. Drops each namespace whose epoch has risen, which hides its
+struct oc_kv_epochs *oc_kv_store_edit_epochs(struct oc_kv_store *s);
+/* Call it after editing the epochs. Drops each namespace whose epoch has risen, which hides its
  * blocks and entries, and takes the first step of a sweep. The entries are left to oc_kv_ssd_sweep.
  */
 void oc_kv_store_apply_epochs(struct oc_kv_store *s);
@@ -197,6 +155,8 @@ void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_n
 /* The sealed or partial block, or NULL. */
 struct oc_kv_block *oc_kv_store_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                      struct oc_span hash);
+/* The same by its code. */
+struct oc_kv_block *oc_kv_store_find_code(const struct oc_kv_store *s, uint64_t code);
 /* The length of the prefix of `keys` that is sealed here. If `ret` is not NULL, it receives those
  * blocks, without references. */
 size_t oc_kv_store_prefix(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
@@ -242,10 +202,18 @@ bool oc_kv_store_seek_parent(struct oc_kv_namespace *ns, struct oc_span parent);
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash);
 /* Another host has the block, so an earlier verdict that it is nowhere no longer holds. */
 void oc_kv_store_close_gap(struct oc_kv_namespace *ns, struct oc_span hash);
+/* A lookup for a gap has failed, and is retried. Until all such have ended, no lost entry is
+ * removed. */
+void oc_kv_store_begin_unproven_gap(struct oc_kv_store *s);
+void oc_kv_store_end_unproven_gap(struct oc_kv_store *s);
 /* Between these calls a block counts as present, so a later save may end before its own. */
 void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code);
 void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code);
 bool oc_kv_store_expects(const struct oc_kv_namespace *ns, struct oc_span hash);
+
+/* Covers the block's namespace, its hash and the CRC of each slot. The SSD and the shared tier
+ * store it, so it must not change. */
+uint64_t oc_kv_block_checksum(const struct oc_kv_block *b);
 
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b);
 /* With its last reference a private block is freed, and any other counts as just used, as do the
@@ -277,6 +245,20 @@ void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool
  * reference, or now if it has none. */
 void oc_kv_block_remove(struct oc_kv_block *b, enum oc_kv_removal why);
 
+/* Ages count admitted blocks. With an external clock, only oc_kv_store_age advances them. */
+void oc_kv_store_set_external_clock(struct oc_kv_store *s, bool external);
+void oc_kv_store_age(struct oc_kv_store *s, uint32_t ticks);
+/* See oc_kv_order_blend. */
+void oc_kv_store_blend_weight(struct oc_kv_store *s, size_t share, double weight);
+/* The share's next victim after the lost and surplus blocks, or NULL. */
+struct oc_kv_block *oc_kv_store_coldest(struct oc_kv_store *s, size_t share);
+/* See oc_kv_tree_place. */
+void oc_kv_block_set_last_use(struct oc_kv_block *b, uint32_t idle_since);
+/* Moves a block without references to the newest end of its queue. */
+void oc_kv_block_requeue(struct oc_kv_block *b);
+/* Forgets its parent, to cut a cycle. */
+void oc_kv_block_unlink(struct oc_kv_block *b);
+
 /* Makes a private block of several slots partial. Nothing of that name may be in the index. False
  * without memory. */
 bool oc_kv_block_share(struct oc_kv_store *s, struct oc_kv_block *b, uint64_t now_ns);
@@ -296,35 +278,11 @@ void oc_kv_store_clear(struct oc_kv_store *s);
 /* Evicts at most `count` of them, which is not 0. True if more may be left. */
 bool oc_kv_store_clear_some(struct oc_kv_store *s, size_t count);
 
-static inline void oc_kv_store_notify(const struct oc_kv_store *s, enum oc_kv_store_event_kind kind,
-                                      const struct oc_kv_store_event *e) {
-    oc_list_each (it, &s->listeners[kind]) {
-        const struct oc_kv_listener *l = OC_CONTAINER(it, struct oc_kv_listener, link);
-
-        l->fn(l->arg, e);
-    }
-}
-
-static inline void oc_kv_block_notify(struct oc_kv_block *b, enum oc_kv_store_event_kind kind) {
-    oc_kv_store_notify(b->ns->store, kind, &(struct oc_kv_store_event){.block = b});
-}
+/* Emits OC_KV_ON_COMPUTED. */
+void oc_kv_block_report_computed(struct oc_kv_block *b);
 
 /* Recomputes the store's counts from all its blocks. Returns the first invariant that does not
  * hold, or NULL. For tests, between calls of the store. */
 const char *oc_kv_store_check(const struct oc_kv_store *s);
-
-/* ---- for core/kv/block only ---- */
-
-/* Under which the order remembers a refused block. An evicted one counts the same, unless a peer
- * may have it. */
-static inline uint64_t oc_kv_refusal_code(const struct oc_kv_store *s, uint64_t code) {
-    return s->spans_hosts ? ~code : code;
-}
-/* Emits the next record and returns its sequence. */
-uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
-                          struct oc_span hash, bool present);
-/* Allocates a range for a share. False if there is no room. */
-bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
-                     struct oc_kv_effort *effort, struct oc_extent *ret);
 
 #endif

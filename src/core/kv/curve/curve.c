@@ -214,10 +214,9 @@ static void play(const struct oc_kv_store *store, struct oc_kv_model *m, const s
 
 /* Whether it is in the pool, and was at this sequence number. */
 static bool is_resident(const struct oc_kv_store *store, uint64_t code, uint64_t sequence) {
-    struct oc_kv_node *n = oc_kv_tree_find(&store->tree, code);
+    const struct oc_kv_block *b = oc_kv_store_find_code(store, code);
 
-    return n != NULL && oc_kv_block_of(n)->state == OC_KV_SEALED &&
-           oc_kv_block_of(n)->sequence <= sequence;
+    return b != NULL && b->state == OC_KV_SEALED && b->sequence <= sequence;
 }
 
 /* A chain loses its end first, so a binary search is right nearly always. */
@@ -338,7 +337,7 @@ void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc
         }
     }
     c->queries += c->asked > asked;
-    c->sequence = c->store->sequence;
+    c->sequence = oc_kv_store_sequence(c->store);
 }
 
 void oc_kv_curve_fade(struct oc_kv_curve *c, uint64_t now_ns) {
@@ -387,7 +386,7 @@ double oc_kv_curve_ratio(const struct oc_kv_curve *c, size_t point) {
 void oc_kv_curve_init(struct oc_kv_curve *c, const struct oc_kv_store *store) {
     /* In sixteenths. A larger model samples fewer of the blocks, and so has more noise. */
     static const unsigned parts[OC_KV_CURVE_POINTS] = {2, 2, 0, 3, 4, 5};
-    uint64_t total = store->extents.capacity / 100 / NODE_COST;
+    uint64_t total = oc_kv_store_capacity(store) / 100 / NODE_COST;
 
     total = total < NODES_MAX ? total : NODES_MAX;
     *c = (struct oc_kv_curve){0};
@@ -405,7 +404,7 @@ void oc_kv_curve_init(struct oc_kv_curve *c, const struct oc_kv_store *store) {
         }
         m->capacity = (nodes - nodes / SLACK_PART) * UNIT;
         m->node_bytes =
-            (double)store->extents.capacity * (1u << i) / 4 * UNIT / (double)m->capacity;
+            (double)oc_kv_store_capacity(store) * (1u << i) / 4 * UNIT / (double)m->capacity;
         m->limit = m->capacity;
         m->tree.orders = &m->order;
         m->sample_count = nodes;

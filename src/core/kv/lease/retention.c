@@ -43,16 +43,26 @@ static struct holding *holding_at(struct oc_list *link) {
 /* ---- marks ---- */
 
 static struct mark *find_mark(const struct oc_kv_retentions *all, uint64_t code) {
-    struct oc_kv_node *n = oc_kv_index_find(&all->store->retained, code);
-
+    if (all->index.count == 0) {
+        return NULL;
+    }
+    struct oc_kv_node *n = oc_kv_index_find(&all->index, code);
     return n != NULL ? OC_CONTAINER(n, struct mark, node) : NULL;
 }
 
 static void set_retained(struct oc_kv_store *s, uint64_t code, bool retained) {
-    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
+    struct oc_kv_block *b = oc_kv_store_find_code(s, code);
 
-    if (n != NULL && oc_kv_block_of(n)->state == OC_KV_SEALED) {
-        oc_kv_block_set_retained(s, oc_kv_block_of(n), retained);
+    if (b != NULL && b->state == OC_KV_SEALED) {
+        oc_kv_block_set_retained(s, b, retained);
+    }
+}
+
+static void on_sealed(void *retentions, const struct oc_kv_store_event *e) {
+    const struct oc_kv_retentions *all = retentions;
+
+    if (find_mark(all, e->block->node.code) != NULL) {
+        oc_kv_block_set_retained(all->store, e->block, true);
     }
 }
 
@@ -74,8 +84,8 @@ static void let_go(struct oc_kv_retentions *all, struct holding *h) {
         set_retained(all->store, m->node.code, false);
     }
     if (m->holdings == 0) {
-        all->store->shares[m->share].retained_bytes -= m->bytes;
-        oc_kv_index_remove(&all->store->retained, &m->node);
+        all->shares[m->share].retained_bytes -= m->bytes;
+        oc_kv_index_remove(&all->index, &m->node);
         oc_list_remove(&m->node.link);
         free(m);
     }
@@ -85,6 +95,9 @@ static void let_go(struct oc_kv_retentions *all, struct holding *h) {
 static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code) {
     struct mark *m = find_mark(all, code);
 
+    if (all->index.table.nodes == NULL && !oc_kv_index_init(&all->index)) {
+        return false;
+    }
     if (h->count == h->capacity) {
         struct mark **marks = reallocarray(h->marks, 2 * h->count + 1, sizeof(void *));
 
@@ -98,12 +111,12 @@ static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code)
         if ((m = malloc(sizeof *m)) != NULL) {
             *m = (struct mark){{.code = code}, oc_kv_pool_bytes(h->ns), .share = h->share};
         }
-        if (m == NULL || !oc_kv_index_add(&all->store->retained, &m->node)) {
+        if (m == NULL || !oc_kv_index_add(&all->index, &m->node)) {
             free(m);
             return false;
         }
         oc_list_push_front(&all->marks, &m->node.link);
-        all->store->shares[m->share].retained_bytes += m->bytes;
+        all->shares[m->share].retained_bytes += m->bytes;
         set_retained(all->store, code, true);
     }
     m->holdings++;
@@ -122,15 +135,16 @@ static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code)
 static void cut_unretained_parents(struct oc_kv_retentions *all) {
     struct oc_kv_store *s = all->store;
 
-    for (size_t i = 0; i < STEP_KEYS && i < s->retained.count; i++) {
+    for (size_t i = 0; i < STEP_KEYS && i < all->index.count; i++) {
         struct oc_list *link = oc_list_pop_front(&all->marks);
         struct mark *m = OC_CONTAINER(link, struct mark, node.link);
-        struct oc_kv_node *n = oc_kv_tree_find(&s->tree, m->node.code);
+        struct oc_kv_block *b = oc_kv_store_find_code(s, m->node.code);
 
         oc_list_push_back(&all->marks, link);
-        if (n != NULL && oc_kv_node_has_parent(n) && find_mark(all, n->parent) == NULL) {
-            m->node.parent = n->parent;
-            oc_kv_reach_follow(s, n, n->code);
+        if (b != NULL && oc_kv_node_has_parent(&b->node) &&
+            find_mark(all, b->node.parent) == NULL) {
+            m->node.parent = b->node.parent;
+            oc_kv_reach_follow(s, &b->node, b->node.code);
         }
     }
 }
@@ -185,8 +199,9 @@ static bool end(struct oc_kv_retentions *all, struct oc_kv_retention *r, bool wh
 
 static void end_due(struct oc_kv_retentions *all, uint64_t now_ns) {
     if (all->cursor == &all->all &&
-        (now_ns >= all->next_expiry_ns || all->dropped_version != all->store->dropped_version)) {
-        all->dropped_version = all->store->dropped_version;
+        (now_ns >= all->next_expiry_ns ||
+         all->dropped_version != oc_kv_store_dropped_version(all->store))) {
+        all->dropped_version = oc_kv_store_dropped_version(all->store);
         all->next_expiry_ns = UINT64_MAX;
         all->cursor = all->all.next;
     }
@@ -297,7 +312,7 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                  const struct oc_kv_retention_part *parts, size_t part_count,
                  struct oc_error *err) {
     uint8_t share = r->key[0];
-    const struct oc_kv_share *tenant = &all->store->shares[share];
+    const struct oc_kv_retention_share *tenant = &all->shares[share];
     uint64_t entries = 0, bytes = 0;
 
     for (const struct oc_kv_retention_part *p = parts; p < parts + part_count; p++) {
@@ -394,7 +409,7 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
     if (r != NULL && r->expires_ns <= now_ns) {
         all->events[OC_KV_RETENTION_EXPIRED] += end(all, OC_TAKE(r), true);
     }
-    if (all->dropped_version != all->store->dropped_version) {
+    if (all->dropped_version != oc_kv_store_dropped_version(all->store)) {
         end_due(all, now_ns);
         r = find(all, name, &key);
     }
@@ -420,16 +435,17 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
 void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
                            uint64_t limit_bytes) {
     *all = (struct oc_kv_retentions){.store = store, .cursor = &all->all};
-    oc_map_init(&all->names, HOLDINGS_MAX, store->seed);
+    oc_map_init(&all->names, HOLDINGS_MAX, oc_kv_store_seed(store));
     oc_list_init(&all->all);
     oc_list_init(&all->ending);
     oc_list_init(&all->marks);
-    oc_kv_ration_init(&all->holdings, HOLDINGS_MAX, store->share_count);
-    oc_kv_ration_init(&all->entries, ENTRIES_MAX, store->share_count);
-    for (size_t i = 0; i < store->share_count; i++) {
-        store->shares[i].retain_limit_bytes =
-            (uint64_t)((double)store->shares[i].quota_bytes / (double)store->extents.capacity *
-                       (double)limit_bytes);
+    oc_kv_store_listen(store, OC_KV_ON_SEALED, &all->sealed, on_sealed, all);
+    oc_kv_ration_init(&all->holdings, HOLDINGS_MAX, oc_kv_store_share_count(store));
+    oc_kv_ration_init(&all->entries, ENTRIES_MAX, oc_kv_store_share_count(store));
+    for (size_t i = 0; i < oc_kv_store_share_count(store); i++) {
+        all->shares[i].retain_limit_bytes =
+            (uint64_t)((double)oc_kv_store_share(store, i)->quota_bytes /
+                       (double)oc_kv_store_capacity(store) * (double)limit_bytes);
     }
 }
 
@@ -439,4 +455,6 @@ void oc_kv_retentions_clear(struct oc_kv_retentions *all) {
     }
     OC_CHECK(!let_go_some(all, SIZE_MAX));
     oc_map_done(&all->names);
+    oc_kv_index_done(&all->index);
+    all->index = (struct oc_kv_index){0};
 }

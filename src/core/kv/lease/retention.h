@@ -38,6 +38,11 @@ enum oc_kv_retention_event {
 
 struct oc_kv_retentions {
     struct oc_kv_store *store;
+    struct oc_kv_listener sealed;
+    struct oc_kv_index index; /* of the marks; it is made for the first one */
+    struct oc_kv_retention_share {
+        uint64_t retain_limit_bytes, retained_bytes; /* of keys, whether or not the pool has them */
+    } shares[OC_KV_SHARES_MAX];
     struct oc_map names;
     struct oc_list all;     /* oldest first */
     struct oc_list ending;  /* holdings whose keys are let go in steps */

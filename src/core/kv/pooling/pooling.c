@@ -19,14 +19,9 @@
 #define STEP_BLOCKS 1024u  /* that one call passes */
 #define CLIMB_MAX   16384u /* links may form a cycle */
 
-static struct oc_kv_block *block_of(const struct oc_kv_store *s, uint64_t code) {
-    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, code);
-
-    return n != NULL ? oc_kv_block_of(n) : NULL;
-}
-
 static struct oc_kv_block *parent_of(const struct oc_kv_block *b) {
-    return oc_kv_node_has_parent(&b->node) ? block_of(b->ns->store, b->node.parent) : NULL;
+    return oc_kv_node_has_parent(&b->node) ? oc_kv_store_find_code(b->ns->store, b->node.parent)
+                                           : NULL;
 }
 
 static bool is_readable(const struct oc_kv_block *b) {
@@ -112,7 +107,7 @@ bool oc_kv_offer_intact(const struct oc_kv_offer *o) {
 
 static void set_age(struct oc_kv_block *b, const struct oc_kv_offered *e) {
     b->node.reused |= e->reused;
-    oc_kv_tree_place(&b->ns->store->tree, &b->node, e->idle_since);
+    oc_kv_block_set_last_use(b, e->idle_since);
 }
 
 /* ---- events ---- */
@@ -123,16 +118,12 @@ static void wake_requests(const struct oc_kv_pooling *p) {
     }
 }
 
-static void age_blocks(struct oc_kv_store *s, uint64_t ticks) {
-    for (size_t i = 0; i < s->share_count; i++) {
-        s->orders[i].clock += (uint32_t)ticks;
-    }
-}
-
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock) {
     if (clock > p->clock && clock <= INT64_MAX) {
         /* A new manager's blocks are not as old as the cluster. */
-        age_blocks(p->store, oc_min(clock - p->clock, p->store->stats.blocks + STEP_BLOCKS));
+        oc_kv_store_age(
+            p->store,
+            (uint32_t)oc_min(clock - p->clock, oc_kv_store_stats(p->store)->blocks + STEP_BLOCKS));
         p->clock = clock;
     }
     if (!p->active) {
@@ -143,9 +134,10 @@ void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock) {
 
 struct oc_kv_need oc_kv_pooling_need(const struct oc_kv_pooling *p, size_t share, bool draining) {
     const struct oc_kv_store *s = p->store;
-    const struct oc_kv_share *own = &s->shares[share];
-    uint64_t capacity =
-        share != 0 ? own->quota_bytes : s->extents.capacity - s->extents.used + own->used_bytes;
+    const struct oc_kv_share *own = oc_kv_store_share(s, share);
+    uint64_t capacity = share != 0
+                            ? own->quota_bytes
+                            : oc_kv_store_capacity(s) - oc_kv_store_used(s) + own->used_bytes;
 
     return (struct oc_kv_need){capacity, oc_excess(capacity + own->surplus_bytes, own->used_bytes),
                                draining, p->shares[share].wanted_bytes};
@@ -183,11 +175,11 @@ static void on_sealed(void *pooling, const struct oc_kv_store_event *e) {
         return;
     }
     p->clock++;
-    age_blocks(p->store, 1);
-    if (!b->node.backed && *credit < (int64_t)p->store->extents.capacity) {
+    oc_kv_store_age(p->store, 1);
+    if (!b->node.backed && *credit < (int64_t)oc_kv_store_capacity(p->store)) {
         *credit += (int64_t)b->ns->block_bytes;
     }
-    b->node.idle_since = p->store->orders[b->node.share].clock;
+    b->node.idle_since = oc_kv_store_order(p->store, b->node.share)->clock;
     oc_kv_block_set_surplus(b, false);
     note_used(p, b);
 }
@@ -214,7 +206,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
         return OC_E_EXHAUSTED;
     }
     oc_list_init(&p->questions);
-    s->external_clock = true;
+    oc_kv_store_set_external_clock(s, true);
     oc_kv_store_listen(s, OC_KV_ON_SEALED, &p->sealed, on_sealed, p);
     oc_kv_store_listen(s, OC_KV_ON_KEPT, &p->kept, on_kept, p);
     oc_kv_store_listen(s, OC_KV_ON_REMOVAL, &p->removal, on_removal, p);
@@ -223,7 +215,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
 
 void oc_kv_pooling_done(struct oc_kv_pooling *p) {
     OC_CHECK(oc_list_empty(&p->questions));
-    p->store->external_clock = false;
+    oc_kv_store_set_external_clock(p->store, false);
     oc_kv_listener_stop(&p->sealed);
     oc_kv_listener_stop(&p->kept);
     oc_kv_listener_stop(&p->removal);
@@ -234,8 +226,8 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p) {
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p) {
     uint64_t bytes = 0;
 
-    for (size_t i = 0; i < p->store->share_count; i++) {
-        bytes += p->store->shares[i].surplus_bytes;
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
+        bytes += oc_kv_store_share(p->store, i)->surplus_bytes;
     }
     return bytes;
 }
@@ -247,7 +239,7 @@ bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
 
     p->used_bytes = 0;
     for (uint64_t at = first; p->active && at < end && o->count < OC_KV_OFFER_BLOCKS; at++) {
-        const struct oc_kv_block *b = block_of(p->store, p->used[at % USED_MAX]);
+        const struct oc_kv_block *b = oc_kv_store_find_code(p->store, p->used[at % USED_MAX]);
 
         if (is_readable(b) && !b->node.surplus) {
             if (!fits(o, b)) {
@@ -324,11 +316,11 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
 }
 
 void oc_kv_pooling_recheck(struct oc_kv_pooling *p) {
-    for (size_t i = 0; i < p->store->share_count && !OC_PLANT(KV_NO_RECHECK); i++) {
-        uint64_t bytes = p->store->shares[i].surplus_bytes;
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store) && !OC_PLANT(KV_NO_RECHECK); i++) {
+        uint64_t bytes = oc_kv_store_share(p->store, i)->surplus_bytes;
 
         /* Lost blocks are in the same queue. */
-        p->shares[i].unconfirmed_bytes = bytes > 0 ? bytes + p->store->tree.lost_bytes : 0;
+        p->shares[i].unconfirmed_bytes = bytes > 0 ? bytes + oc_kv_store_lost_bytes(p->store) : 0;
     }
 }
 
@@ -349,13 +341,13 @@ bool oc_kv_pooling_take_unconfirmed(struct oc_kv_pooling *p, struct oc_kv_offer 
     size_t share = 0;
 
     while (p->shares[share].unconfirmed_bytes == 0) {
-        if (++share == s->share_count) {
+        if (++share == oc_kv_store_share_count(s)) {
             return false;
         }
     }
     uint64_t *left = &p->shares[share].unconfirmed_bytes;
     for (size_t i = 0; *left > 0 && i < OC_KV_OFFER_BLOCKS; i++) {
-        struct oc_kv_node *n = oc_kv_order_first(&s->orders[share], OC_KV_LOST);
+        struct oc_kv_node *n = oc_kv_order_first(oc_kv_store_order(s, share), OC_KV_LOST);
 
         if (n == NULL) {
             *left = 0;
@@ -364,7 +356,7 @@ bool oc_kv_pooling_take_unconfirmed(struct oc_kv_pooling *p, struct oc_kv_offer 
             if (n->surplus) {
                 add(o, oc_kv_block_of(n), n);
             }
-            oc_kv_tree_release(&s->tree, n); /* to the end of the queue */
+            oc_kv_block_requeue(oc_kv_block_of(n));
         }
     }
     reverse(o);
@@ -373,16 +365,9 @@ bool oc_kv_pooling_take_unconfirmed(struct oc_kv_pooling *p, struct oc_kv_offer 
 
 /* ---- moves ---- */
 
-/* The kept block that is evicted next, or NULL. */
-static struct oc_kv_block *coldest(struct oc_kv_store *s, size_t share) {
-    struct oc_kv_node *n = oc_kv_tree_kept_victim(&s->orders[share], s->shares[share].blocks);
-
-    return n != NULL ? oc_kv_block_of(n) : NULL;
-}
-
 /* The kept block that is evicted last, or NULL. With empty queues, one before pinned blocks. */
 static struct oc_kv_block *warmest(const struct oc_kv_store *s, size_t share) {
-    const struct oc_kv_order *o = &s->orders[share];
+    const struct oc_kv_order *o = oc_kv_store_order(s, share);
     struct oc_kv_node *best = NULL;
 
     for (size_t place = 0; place < (best != NULL ? OC_KV_LOST : OC_KV_PINNED); place++) {
@@ -407,7 +392,7 @@ static bool is_last_copy(const struct oc_kv_block *b) {
 static uint64_t credit_of(const struct oc_kv_pooling *p, size_t share) {
     int64_t credit = p->shares[share].credit_bytes;
 
-    credit += p->shares[share].wanted_bytes > 0 ? (int64_t)p->store->extents.capacity : 0;
+    credit += p->shares[share].wanted_bytes > 0 ? (int64_t)oc_kv_store_capacity(p->store) : 0;
     return credit > 0 ? (uint64_t)credit : 0;
 }
 
@@ -420,7 +405,8 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, size_t share, bool draining,
         }
         return false;
     }
-    const struct oc_kv_block *b = draining ? warmest(p->store, share) : coldest(p->store, share);
+    const struct oc_kv_block *b =
+        draining ? warmest(p->store, share) : oc_kv_store_coldest(p->store, share);
     if (draining ? b == NULL : !is_last_copy(b) || credit_of(p, share) < b->ns->block_bytes) {
         oc_kv_pooling_moved(p, share, 0);
         return false;
@@ -433,8 +419,8 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, size_t share, bool draining,
  * it also gives the coldness of the last. */
 static uint64_t colder_bytes(const struct oc_kv_store *s, size_t share, double limit, uint64_t most,
                              uint32_t *warmest_of_them) {
-    const struct oc_kv_order *o = &s->orders[share];
-    struct oc_kv_order_walk walk = oc_kv_order_walk(o, s->shares[share].blocks);
+    const struct oc_kv_order *o = oc_kv_store_order(s, share);
+    struct oc_kv_order_walk walk = oc_kv_order_walk(o, oc_kv_store_share(s, share)->blocks);
     const struct oc_kv_block *b = NULL;
     uint64_t bytes = 0;
 
@@ -461,7 +447,7 @@ static uint64_t colder_bytes(const struct oc_kv_store *s, size_t share, double l
 
 /* The surplus that is not room yet, because it is being moved or read. */
 static uint64_t unready_bytes(const struct oc_kv_pooling *p, size_t share) {
-    uint64_t pinned = p->store->shares[share].pinned_surplus_bytes;
+    uint64_t pinned = oc_kv_store_share(p->store, share)->pinned_surplus_bytes;
 
     return pinned > p->shares[share].moving_bytes ? pinned : p->shares[share].moving_bytes;
 }
@@ -486,7 +472,7 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
     uint64_t reserve = oc_kv_pooling_need(p, share, false).capacity_bytes / RESERVE_PART;
     uint64_t goal = need.wanted_bytes > 0 ? need.wanted_bytes : need.capacity_bytes / RESERVE_PART;
     double offered =
-        coldness(&p->store->orders[share], o->blocks[0].idle_since, o->blocks[0].reused);
+        coldness(oc_kv_store_order(p->store, share), o->blocks[0].idle_since, o->blocks[0].reused);
     struct oc_kv_bid bid = {.room_bytes =
                                 oc_excess(expected_room(p, share), need.draining ? 0 : reserve),
                             .coldness = UINT32_MAX};
@@ -513,7 +499,8 @@ void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
                         uint64_t pending_bytes) {
     size_t share = o->ns->share;
     uint64_t block = oc_kv_pool_bytes(o->ns), room = expected_room(p, share);
-    uint32_t age = coldness(&p->store->orders[share], o->blocks[0].idle_since, o->blocks[0].reused);
+    uint32_t age =
+        coldness(oc_kv_store_order(p->store, share), o->blocks[0].idle_since, o->blocks[0].reused);
 
     room +=
         colder_bytes(p->store, share, age, oc_excess(o->count * block + pending_bytes, room), &age);
@@ -536,7 +523,7 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, size_t share, uint64_t 
     bytes = oc_min(bytes, credit_of(p, share));
     o->count = 0;
     for (size_t i = 0; i < STEP_BLOCKS; i++) {
-        struct oc_kv_block *b = coldest(p->store, share);
+        struct oc_kv_block *b = oc_kv_store_coldest(p->store, share);
 
         if (!is_last_copy(b) || !takes(o, b, bytes)) {
             break;
@@ -604,7 +591,7 @@ void oc_kv_pooling_take_back(const struct oc_kv_offer *o) {
 
 void oc_kv_pooling_end(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
     oc_kv_pooling_take_back(o);
-    for (size_t i = 0; i < p->store->share_count; i++) {
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         p->shares[i].moving_bytes = 0;
     }
     wake_requests(p);
@@ -636,7 +623,7 @@ void oc_kv_pooling_moved(struct oc_kv_pooling *p, size_t share, uint64_t bytes) 
 }
 
 void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share) {
-    p->shares[share].admitted_bytes = p->store->extents.capacity;
+    p->shares[share].admitted_bytes = oc_kv_store_capacity(p->store);
     p->on_work(p, true);
 }
 
@@ -644,8 +631,8 @@ void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share) {
 
 /* The bytes that peers would refuse as they have refused the coldest block. */
 static uint64_t equally_cold(struct oc_kv_store *s, size_t share, uint64_t most) {
-    const struct oc_kv_node *n = &coldest(s, share)->node;
-    uint32_t first = coldness(&s->orders[share], n->idle_since, n->reused);
+    const struct oc_kv_node *n = &oc_kv_store_coldest(s, share)->node;
+    uint32_t first = coldness(oc_kv_store_order(s, share), n->idle_since, n->reused);
 
     return colder_bytes(s, share, first / COLDER - 1, most, &first);
 }
@@ -671,7 +658,7 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
     uint64_t spare = OC_PLANT(KV_NO_SPARE_ROOM) ? 0 : reserve / 2;
     uint64_t room = oc_excess(oc_excess(need.room_bytes, moving) / block, spare);
     if (left <= room || (left <= reserve && !pace->stepped) ||
-        (moving == 0 && !is_last_copy(coldest(p->store, ns->share)))) {
+        (moving == 0 && !is_last_copy(oc_kv_store_coldest(p->store, ns->share)))) {
         return;
     }
     pace->stepped = true;
@@ -699,7 +686,7 @@ void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool dec
 }
 
 void oc_kv_pooling_relent(struct oc_kv_pooling *p) {
-    for (size_t i = 0; i < p->store->share_count; i++) {
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         p->shares[i].wanted_bytes = 0;
         p->shares[i].refused = true;
     }

@@ -23,7 +23,7 @@ static uint64_t within(struct oc_kv_load *l, uint64_t need, uint64_t ceiling) {
 /* What a prefetch may still bring. With more than can be retained, it would evict its own blocks.
  */
 static uint64_t prefetch_room(const struct oc_kv_load *l) {
-    uint64_t most = l->requests->store->shares[l->lease->share].quota_bytes / 4 * 3;
+    uint64_t most = oc_kv_store_share(l->requests->store, l->lease->share)->quota_bytes / 4 * 3;
 
     return oc_excess(most, l->passed_bytes + l->lease->bytes);
 }

@@ -195,8 +195,8 @@ static uint64_t paced_blocks(struct oc_kv_load *l, struct oc_kv_tier *t) {
 static bool others_hold_room(const struct oc_kv_load *l) {
     const struct oc_kv_store *store = l->requests->store;
     const struct oc_kv_namespace *ns = l->current->given.ns;
-    uint64_t capacity =
-        ns->share != 0 ? store->shares[ns->share].quota_bytes : store->extents.capacity;
+    uint64_t capacity = ns->share != 0 ? oc_kv_store_share(store, ns->share)->quota_bytes
+                                       : oc_kv_store_capacity(store);
     uint64_t own_bytes = 0;
 
     for (size_t i = 0; i < l->lease->count; i++) {
@@ -204,7 +204,8 @@ static bool others_hold_room(const struct oc_kv_load *l) {
             own_bytes += l->lease->blocks[i]->extent.bytes;
         }
     }
-    return store->stats.referenced_bytes - store->stats.retained_bytes > own_bytes &&
+    return oc_kv_store_stats(store)->referenced_bytes - oc_kv_store_stats(store)->retained_bytes >
+               own_bytes &&
            own_bytes + oc_kv_pool_bytes(ns) <= capacity;
 }
 
@@ -248,7 +249,7 @@ static size_t order_tiers(struct oc_kv_load *l, struct load_tier *ret[OC_KV_TIER
 /* LOAD_LEASE if the tier cannot bring the next key. */
 static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint64_t max_blocks) {
     const struct oc_kv_tier_ops *ops = t->tier->ops;
-    uint64_t sequence = l->requests->store->sequence;
+    uint64_t sequence = oc_kv_store_sequence(l->requests->store);
     enum load_state next = LOAD_READING;
 
     if (ops->waits_for_moves) {

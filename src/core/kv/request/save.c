@@ -364,7 +364,7 @@ static enum oc_kv_save_outcome seal_item(struct oc_kv_save *s, struct oc_kv_item
                                          bool revoked) {
     struct oc_kv_store *store = s->requests->store;
     bool written = item->state == OC_KV_ITEM_COPIED && !revoked;
-    uint64_t insertions = store->stats.insertions;
+    uint64_t insertions = oc_kv_store_stats(store)->insertions;
 
     if (item->block == NULL) {
         return OC_KV_NO_ROOM;
@@ -383,8 +383,8 @@ static enum oc_kv_save_outcome seal_item(struct oc_kv_save *s, struct oc_kv_item
         return OC_KV_ABORTED;
     }
     /* Otherwise slots are missing, or the store has kept the bytes of an earlier block. */
-    if (store->stats.insertions > insertions) {
-        oc_kv_block_notify(item->block, OC_KV_ON_COMPUTED);
+    if (oc_kv_store_stats(store)->insertions > insertions) {
+        oc_kv_block_report_computed(item->block);
     }
     return OC_KV_STORED;
 }

@@ -211,7 +211,7 @@ void oc_kv_backlog_offer(struct oc_kv_backlog *b, const struct oc_kv_block *bloc
         return;
     }
     if (g == NULL) {
-        const struct oc_kv_share *share = &b->store->shares[block->node.share];
+        const struct oc_kv_share *share = oc_kv_store_share(b->store, block->node.share);
 
         g = &b->growing[b->growing_count++];
         *g = (struct oc_kv_growth){
@@ -267,8 +267,7 @@ void oc_kv_backlog_present(struct oc_kv_backlog *b, uint64_t code, const struct 
 
 /* NULL unless it can be written. */
 static struct oc_kv_block *in_pool(struct oc_kv_backlog *b, uint64_t code) {
-    struct oc_kv_node *n = oc_kv_tree_find(&b->store->tree, code);
-    struct oc_kv_block *block = n != NULL ? oc_kv_block_of(n) : NULL;
+    struct oc_kv_block *block = oc_kv_store_find_code(b->store, code);
 
     return block != NULL && block->state == OC_KV_SEALED && !block->ns->dropped ? block : NULL;
 }

@@ -6,7 +6,7 @@
 #ifndef OC_CORE_KV_SHARED_FORMAT_H
 #define OC_CORE_KV_SHARED_FORMAT_H
 
-#include "core/kv/block/ssd_format.h"
+#include "core/kv/ssd/format.h"
 
 #define OC_KV_SHARED_VERSION   1u
 #define OC_KV_PREFIX_BYTES_MAX 128u

@@ -116,18 +116,18 @@ void oc_kv_root_epochs_changed(struct oc_kv_root *r, const struct oc_kv_epochs *
 bool oc_kv_root_await(struct oc_kv_root *r, struct oc_kv_store *store, bool outage,
                       uint64_t wall_ns) {
     if (r->generation != 0) {
-        return outage && mark_floor(r, &store->epochs);
+        return outage && mark_floor(r, oc_kv_store_edit_epochs(store));
     }
-    if (store->sequence == 0) {
+    if (oc_kv_store_sequence(store) == 0) {
         return false;
     }
     /* The floor is the wall time of the last drop of all names, which left no block. */
-    uint64_t floor = store->epochs.floor;
+    uint64_t floor = oc_kv_store_epochs(store)->floor;
     uint64_t since = oc_kv_generation(r->first_block != 0 && floor < wall_ns ? floor : wall_ns, 0);
 
     since = since / UNSEEN_STEP * UNSEEN_STEP + 2;
     r->first_block = since > r->first_block ? since : r->first_block;
-    return outage && mark(&store->epochs, r->first_block);
+    return outage && mark(oc_kv_store_edit_epochs(store), r->first_block);
 }
 
 /* A read has found that the root covers this version. */
@@ -178,27 +178,28 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         return (struct oc_kv_root_step){.foreign = true};
     }
     if (code == 0) {
-        step = adopt(r, &store->epochs, generation, &stored, fresh);
+        step = adopt(r, oc_kv_store_edit_epochs(store), generation, &stored, fresh);
         r->seen_ns = began_ns;
         r->valid_until_ns = began_ns + 2 * (OC_KV_ROOT_POLL_NS + r->timeout_ns);
     } else if (r->generation != 0 &&
                (now_ns < r->seen_ns + OC_KV_ROOT_HOLD_NS || OC_PLANT(KV_SHARED_ROOT_PUT_BACK))) {
         step.restored = true;
-        step.raised = mark(&store->epochs, r->generation);
+        step.raised = mark(oc_kv_store_edit_epochs(store), r->generation);
         generation = r->generation;
     } else {
-        step.raised = mark_floor(r, &store->epochs);
+        step.raised = mark_floor(r, oc_kv_store_edit_epochs(store));
         generation = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 1 : fresh | 1;
         oc_kv_root_lost(r);
     }
-    copy_drops(&drops, &store->epochs);
+    copy_drops(&drops, oc_kv_store_epochs(store));
     bool lacks = code != 0 || oc_kv_epochs_merge(&stored, &drops);
 
-    if (code != 0 || step.renewed || (lacks && r->stored_version == store->epochs_version)) {
+    if (code != 0 || step.renewed ||
+        (lacks && r->stored_version == oc_kv_store_epochs_version(store))) {
         r->stored_version = r->holding_version = r->held_version; /* the hold begins again */
     }
     if (!lacks) {
-        hold(r, store->epochs_version + step.raised, began_ns, now_ns);
+        hold(r, oc_kv_store_epochs_version(store) + step.raised, began_ns, now_ns);
     }
     if (lacks || (r->wrote_blocks && began_ns >= r->rewrite_ns)) {
         step.to_put = oc_kv_root_encode(generation, &drops, put);
@@ -223,5 +224,6 @@ bool oc_kv_root_usable(const struct oc_kv_root *r, uint64_t now_ns) {
 
 bool oc_kv_root_covers(const struct oc_kv_root *r, const struct oc_kv_store *store,
                        uint64_t epochs_version) {
-    return r->stored_version >= epochs_version || !oc_kv_epochs_dropped(&store->epochs, NULL, 0);
+    return r->stored_version >= epochs_version ||
+           !oc_kv_epochs_dropped(oc_kv_store_epochs(store), NULL, 0);
 }

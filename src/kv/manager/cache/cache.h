@@ -13,7 +13,7 @@
 #include "kv/ssd/ssd.h"
 
 struct oc_kv_cache {
-    struct oc_kv_store store;
+    struct oc_kv_store *store;
     struct oc_kv_budget query_budget;
     struct oc_kv_requests requests;
     struct oc_loop *loop;

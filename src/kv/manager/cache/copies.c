@@ -52,7 +52,7 @@ static void operation_end(struct operation *op, size_t blocks) {
             oc_kv_count(op->cache->metrics, OC_KV_M_GPU_BYTES, 0, (int64_t)op->span_bytes);
         }
         if (op->copy.items[i].block != NULL) {
-            oc_kv_block_unref(&op->cache->store, op->copy.items[i].block);
+            oc_kv_block_unref(op->cache->store, op->copy.items[i].block);
         }
     }
     for (size_t i = 0; i < op->copy.target.piece_count; i++) {
@@ -152,12 +152,12 @@ void oc_kv_restore_resident(struct oc_kv_cache *c, struct oc_kv_namespace *ns,
         return;
     }
     for (size_t i = 0; keys.count > 0; i++) {
-        struct oc_kv_block *b = oc_kv_store_find(&c->store, ns, oc_kv_keys_next(&keys));
+        struct oc_kv_block *b = oc_kv_store_find(c->store, ns, oc_kv_keys_next(&keys));
 
         if (b == NULL || b->state != OC_KV_SEALED) {
             break;
         }
-        oc_kv_block_ref(&c->store, b);
+        oc_kv_block_ref(c->store, b);
         if (i > 0) {
             oc_kv_block_guess(b, op->copy.items[i - 1].block);
         } else if (to->first_slot == 0) {

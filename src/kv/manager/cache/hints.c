@@ -79,7 +79,7 @@ static void conclude(struct request *r, enum oc_kv_reason interruption) {
         oc_kv_load_start(&r->cache->requests, r->parts, r->part_count, r->lease, r->waiter);
     }
     for (size_t i = 0; i < r->part_count; i++) {
-        oc_kv_namespace_unref(&r->cache->store, r->parts[i].ns);
+        oc_kv_namespace_unref(r->cache->store, r->parts[i].ns);
     }
     free(r);
 }

@@ -34,31 +34,31 @@ static void collect_curve(struct oc_metrics *m, const struct oc_kv_curve *curve)
 
 static void collect(struct oc_metrics *m, void *arg) {
     const struct oc_kv_cache *c = arg;
-    const struct oc_kv_store *s = &c->store;
+    const struct oc_kv_store *s = c->store;
 
-    oc_kv_gauge(m, OC_KV_M_POOL_CAPACITY, s->extents.capacity);
-    oc_kv_gauge(m, OC_KV_M_POOL_USED, s->extents.used);
-    oc_kv_gauge(m, OC_KV_M_POOL_LARGEST, oc_extents_largest(&s->extents));
-    oc_kv_gauge(m, OC_KV_M_POOL_PINNED, s->stats.referenced_bytes);
-    oc_kv_gauge(m, OC_KV_M_ALLOC_FAILURES, s->stats.alloc_failures);
-    oc_kv_gauge(m, OC_KV_M_BLOCKS, s->stats.blocks);
-    oc_kv_gauge(m, OC_KV_M_BYTES, s->stats.bytes);
+    oc_kv_gauge(m, OC_KV_M_POOL_CAPACITY, oc_kv_store_capacity(s));
+    oc_kv_gauge(m, OC_KV_M_POOL_USED, oc_kv_store_used(s));
+    oc_kv_gauge(m, OC_KV_M_POOL_LARGEST, oc_kv_store_largest_gap(s));
+    oc_kv_gauge(m, OC_KV_M_POOL_PINNED, oc_kv_store_stats(s)->referenced_bytes);
+    oc_kv_gauge(m, OC_KV_M_ALLOC_FAILURES, oc_kv_store_stats(s)->alloc_failures);
+    oc_kv_gauge(m, OC_KV_M_BLOCKS, oc_kv_store_stats(s)->blocks);
+    oc_kv_gauge(m, OC_KV_M_BYTES, oc_kv_store_stats(s)->bytes);
     oc_metrics_set(m, OC_KV_M_UNREACHABLE,
                    oc_metrics_series(m, OC_KV_M_UNREACHABLE, OC_KV_TIER_RAM, 0, 0),
-                   (int64_t)s->tree.lost_bytes);
+                   (int64_t)oc_kv_store_lost_bytes(s));
     oc_metrics_set(m, OC_KV_M_UNREACHABLE,
                    oc_metrics_series(m, OC_KV_M_UNREACHABLE, OC_KV_TIER_SSD, 0, 0),
-                   (int64_t)s->ssd.tree.lost_bytes);
-    oc_kv_gauge(m, OC_KV_M_MOVED_BYTES, s->stats.moved_bytes);
-    oc_kv_gauge(m, OC_KV_M_INSERTIONS, s->stats.insertions);
-    oc_kv_gauge(m, OC_KV_M_EVICTIONS, s->stats.evictions);
-    oc_kv_gauge(m, OC_KV_M_EVICTED_BYTES, s->stats.evicted_bytes);
-    oc_kv_gauge(m, OC_KV_M_INFLIGHT_BYTES, s->extents.used - s->stats.bytes);
-    oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, s->stats.partial_expired);
+                   (int64_t)oc_kv_store_lost_entry_bytes(s));
+    oc_kv_gauge(m, OC_KV_M_MOVED_BYTES, oc_kv_store_stats(s)->moved_bytes);
+    oc_kv_gauge(m, OC_KV_M_INSERTIONS, oc_kv_store_stats(s)->insertions);
+    oc_kv_gauge(m, OC_KV_M_EVICTIONS, oc_kv_store_stats(s)->evictions);
+    oc_kv_gauge(m, OC_KV_M_EVICTED_BYTES, oc_kv_store_stats(s)->evicted_bytes);
+    oc_kv_gauge(m, OC_KV_M_INFLIGHT_BYTES, oc_kv_store_used(s) - oc_kv_store_stats(s)->bytes);
+    oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, oc_kv_store_stats(s)->partial_expired);
     oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
     oc_kv_gauge(m, OC_KV_M_QUERY_WAITING, c->requests.admission.count);
     oc_kv_gauge(m, OC_KV_M_RETENTIONS, c->hints.retentions.names.count);
-    oc_kv_gauge(m, OC_KV_M_RETAINED, s->stats.retained_bytes);
+    oc_kv_gauge(m, OC_KV_M_RETAINED, oc_kv_store_stats(s)->retained_bytes);
     for (unsigned i = 0; i < OC_KV_RETENTION_EVENTS; i++) {
         oc_metrics_set(m, OC_KV_M_RETENTION_EVENTS,
                        oc_metrics_series(m, OC_KV_M_RETENTION_EVENTS, i, 0, 0),

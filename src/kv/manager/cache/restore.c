@@ -20,7 +20,7 @@ static void restore_end(struct restore *r, const struct oc_error *error) {
     for (size_t i = 0; i < r->target.piece_count; i++) {
         oc_kv_region_unref(r->pieces[i].region);
     }
-    oc_kv_namespace_unref(&r->cache->store, r->slide.ns);
+    oc_kv_namespace_unref(r->cache->store, r->slide.ns);
     r->waiter->done(r->waiter, (struct oc_kv_result){.blocks = r->blocks, .error = error});
     free(r);
 }
@@ -52,7 +52,7 @@ static bool awaits_slide(struct restore *r) {
 static void restore_step(struct restore *r) {
     struct oc_kv_keys rest = r->keys;
 
-    r->copying = oc_kv_store_prefix(&r->cache->store, r->slide.ns, r->keys, NULL);
+    r->copying = oc_kv_store_prefix(r->cache->store, r->slide.ns, r->keys, NULL);
     if (r->copying == 0) {
         if (awaits_slide(r)) {
             return;
@@ -90,7 +90,7 @@ void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, stru
     struct restore *r = NULL;
 
     if (!oc_list_empty(&c->requests.sliders) &&
-        oc_kv_store_prefix(&c->store, ns, keys, NULL) < keys.count) {
+        oc_kv_store_prefix(c->store, ns, keys, NULL) < keys.count) {
         r = malloc(sizeof *r + pieces_bytes + keys.count * sizeof *ids + oc_kv_keys_size(keys));
     }
     if (r == NULL) {

@@ -11,13 +11,17 @@ static void start(struct oc_timer *timer, uint64_t timeout_ms) {
     (void)OC_COUNT(oc_timer_start(timer, timeout_ms, 0) == 0);
 }
 
-static void schedule_census(void *arg) {
-    struct oc_kv_upkeep *u = arg;
-    enum oc_kv_census_cause cause = oc_kv_census_urgency(&u->store->census);
+static void schedule_census(struct oc_kv_upkeep *u) {
+    enum oc_kv_census_cause cause = oc_kv_store_census_urgency(u->store);
 
     if (cause != OC_KV_NO_CENSUS) {
         start(&u->census, cause == OC_KV_MAY_CYCLE ? SLOW_CENSUS_MS : CENSUS_MS);
     }
+}
+
+static void on_census_due(void *upkeep, const struct oc_kv_store_event *e) {
+    (void)e; /* it has no fields */
+    schedule_census(upkeep);
 }
 
 static void on_census(struct oc_timer *timer) {
@@ -40,14 +44,13 @@ void oc_kv_upkeep_start(struct oc_kv_upkeep *u, struct oc_kv_store *store, struc
     u->store = store;
     oc_timer_init(&u->census, loop, on_census);
     oc_timer_init(&u->expiry, loop, on_expiry);
-    store->census.on_due = schedule_census;
-    store->census.on_due_arg = u;
+    oc_kv_store_listen(store, OC_KV_ON_CENSUS_DUE, &u->census_due, on_census_due, u);
     schedule_census(u);
     start(&u->expiry, EXPIRY_MS);
 }
 
 void oc_kv_upkeep_stop(struct oc_kv_upkeep *u) {
-    u->store->census.on_due = NULL;
+    oc_kv_listener_stop(&u->census_due);
     oc_timer_done(&u->census);
     oc_timer_done(&u->expiry);
 }

@@ -8,6 +8,7 @@
 
 struct oc_kv_upkeep {
     struct oc_kv_store *store;
+    struct oc_kv_listener census_due;
     struct oc_timer census, expiry;
 };
 

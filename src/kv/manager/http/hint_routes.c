@@ -45,7 +45,7 @@ static void on_prefetched(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct prefetch *p = OC_CONTAINER(w, struct prefetch, waiter);
     struct oc_call *call = p->call;
 
-    oc_kv_lease_release(&p->lease, &p->cache->store);
+    oc_kv_lease_release(&p->lease, p->cache->store);
     oc_timer_done(&p->deadline);
     free(p);
     if (call == NULL) {
@@ -115,7 +115,7 @@ void oc_kv_hint_start(struct oc_call *call, struct oc_kv_manager *m,
         oc_kv_http_error(call, 400, "timeout_s must be 1 to 3600");
         return;
     }
-    const struct oc_kv_set_part part = {oc_kv_namespace_find(&m->cache.store, digest), keys,
+    const struct oc_kv_set_part part = {oc_kv_namespace_find(m->cache.store, digest), keys,
                                         .chain = params[0].number != 0};
     /* The SSD does not record whose a namespace is. */
     if (m->stopping || part.ns == NULL || (m->engines.tenants.others > 0 && !part.ns->charged)) {

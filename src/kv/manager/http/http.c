@@ -70,7 +70,8 @@ static int write_metrics(void *arg, struct oc_buf *out) {
     r = r != 0 ? r : oc_metrics_write(m->transfer.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->security.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->events.metrics, out);
-    r = r != 0 ? r : oc_kv_tenants_write_metrics(&m->engines.tenants, &m->cache.store, out);
+    r = r != 0 ? r
+               : oc_kv_tenants_write_metrics(&m->engines.tenants, &m->cache.hints.retentions, out);
     if (r == 0 && m->transfer.catalog != NULL) {
         r = oc_kv_members_write_metrics(m->transfer.members, out);
         r = r != 0 ? r : oc_kv_catalog_write_metrics(m->transfer.catalog, out);
@@ -255,7 +256,8 @@ static void cleanup_free(struct cleanup *c) {
 
 /* Evicts the block with this hash, or else the next of all blocks. */
 static void cleanup_step(struct cleanup *c, struct oc_span hash) {
-    const struct oc_kv_store_stats before = c->store->stats, *after = &c->store->stats;
+    const struct oc_kv_store_stats before = *oc_kv_store_stats(c->store),
+                                   *after = oc_kv_store_stats(c->store);
     struct oc_call *call = c->call;
     bool more = hash.len == 0 && oc_kv_store_clear_some(c->store, CLEANUP_BLOCKS);
 
@@ -279,7 +281,7 @@ static void on_cleanup(struct oc_timer *timer) {
 }
 
 static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
-    struct oc_kv_store *store = &m->cache.store;
+    struct oc_kv_store *store = m->cache.store;
     uint8_t hash[VALUE_MAX];
     size_t len;
 
@@ -294,7 +296,10 @@ static void clean_memory(struct oc_call *call, struct oc_kv_manager *m) {
     if (len == 0) {
         oc_kv_curve_clear(&m->cache.curve);
     }
-    *c = (struct cleanup){.call = call, .store = store, .most = store->tree.index.count};
+    *c = (struct cleanup){.call = call,
+                          .store = store,
+                          .most = oc_kv_store_stats(store)->blocks +
+                                  oc_kv_store_stats(store)->partial_blocks};
     oc_timer_init(&c->timer, m->loop, on_cleanup);
     oc_call_set_user(call, c);
     cleanup_step(c, oc_span(hash, len));

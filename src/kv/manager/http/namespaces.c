@@ -106,7 +106,7 @@ char *oc_kv_namespaces_page(const struct oc_kv_engines *e) {
     p.instances = json_object();
     visit_handles(&p, e, ADD_INSTANCES);
     (void)fputs("{\"namespaces\":[", p.text); /* checked below */
-    for (size_t at = 0; oc_map_next(&e->cache->store.namespaces, &at, &key, &value);) {
+    for (size_t at = 0; oc_map_next(oc_kv_store_namespaces(e->cache->store), &at, &key, &value);) {
         write_row(&p, value);
     }
     visit_handles(&p, e, WRITE_ROWS);

@@ -34,7 +34,7 @@ struct question {
 /* ---- the answer ---- */
 
 static size_t local_prefix(const struct question *q) {
-    const struct oc_kv_store *store = &q->manager->cache.store;
+    const struct oc_kv_store *store = q->manager->cache.store;
     const struct oc_kv_namespace *ns = oc_kv_namespace_find(store, &q->digest);
     struct oc_kv_keys rest = q->prefix.keys;
     size_t count = 0;
@@ -126,7 +126,8 @@ static void ask_catalog(struct question *q) {
 static struct oc_kv_digest current_digest(const struct question *q) {
     const struct oc_kv_digest *name = &q->prefix.name;
 
-    return oc_kv_epoch_digest(name, oc_kv_epochs_get(&q->manager->cache.store.epochs, name));
+    return oc_kv_epoch_digest(name,
+                              oc_kv_epochs_get(oc_kv_store_epochs(q->manager->cache.store), name));
 }
 
 static void start_hint(struct oc_kv_tier_waiter *w) {
@@ -149,7 +150,7 @@ static bool awaits_layout(struct question *q) {
     struct oc_kv_manager *m = q->manager;
 
     return !m->stopping && m->engines.tenants.others == 0 &&
-           oc_kv_namespace_find(&m->cache.store, &q->digest) == NULL &&
+           oc_kv_namespace_find(m->cache.store, &q->digest) == NULL &&
            oc_kv_shared_open_namespace(&m->cache.shared, &q->prefix.name, &q->layout);
 }
 

@@ -27,7 +27,7 @@ const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
     if (problem == NULL && oc_kv_shared_on(&m->cache.shared) && !m->cache.shared.settled) {
         problem = "connecting to the shared tier";
     }
-    if (problem == NULL && m->cache.store.ssd.withheld) {
+    if (problem == NULL && oc_kv_store_withholds_entries(m->cache.store)) {
         problem = oc_kv_shared_informed(&m->cache.shared)
                       ? "asking the other members for dropped namespaces"
                       : "asking the shared tier for dropped namespaces";
@@ -205,7 +205,7 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?}", "version",
                      oc_build_version, "problem", oc_kv_manager_problem(m), "socket",
                      json_string(m->engines.address.sun_path), "ssd",
-                     m->cache.store.ssd.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
+                     m->cache.ssd.index.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
                      security_of(m), "events", events_of(&m->events), "gpus",
                      gpus_of(&m->cache.gpus), "rdma", rdma_of(&m->transports), "staging",
                      staging_of(&m->engines), "shared", shared_of(&m->cache.shared));

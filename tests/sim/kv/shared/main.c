@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/plant.h"
+#include "core/kv/block/private.h"
 #include "sim.h"
 
 #define POOL_BYTES  (256u << 10)

@@ -1,5 +1,5 @@
 # The simulator defines the loop, the I/O threads and libocache, so it takes the tier's sources.
-shared_sim = {'include_directories': inc, 'dependencies': [request_dep],
+shared_sim = {'include_directories': inc, 'dependencies': [request_dep, ssd_index_dep],
   'sources': [files('main.c', 'objects.c', 'world.c'), kv_shared_sources, shared_core_sources]}
 sim_shared = executable('sim_shared', kwargs: shared_sim)
 test('simulator of the shared tier', sim_shared, args: ['--seeds', '10'],

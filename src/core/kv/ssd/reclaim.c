@@ -1,7 +1,7 @@
 /* Makes room in a volume. Blocks that were written together mostly leave together, so eviction
  * alone usually empties segments. Entries move only when much of the volume is dead, and only out
  * of a segment of which a quarter is: so at most three bytes move for each byte that is freed. */
-#include "core/kv/block/store.h"
+#include "core/kv/ssd/index.h"
 
 #define DEAD_PART      8u /* of the data */
 #define FILL_MAX       6u /* eighths */
@@ -44,8 +44,8 @@ static struct oc_kv_segment *worth_moving(const struct oc_kv_volume *v) {
                                                                                             : NULL;
 }
 
-static bool is_dwarfed(const struct oc_kv_store *s, const struct oc_kv_volume *v, bool by_any) {
-    oc_list_each (it, &s->ssd.volumes) {
+static bool is_dwarfed(const struct oc_kv_ssd_index *x, const struct oc_kv_volume *v, bool by_any) {
+    oc_list_each (it, &x->volumes) {
         if (volume_of(it)->capacity / 2 > v->capacity && (by_any || !volume_of(it)->paused)) {
             return true;
         }
@@ -53,12 +53,12 @@ static bool is_dwarfed(const struct oc_kv_store *s, const struct oc_kv_volume *v
     return false;
 }
 
-bool oc_kv_volume_yields(const struct oc_kv_store *s, const struct oc_kv_volume *v) {
-    return is_dwarfed(s, v, false);
+bool oc_kv_volume_yields(const struct oc_kv_ssd_index *x, const struct oc_kv_volume *v) {
+    return is_dwarfed(x, v, false);
 }
 
-static bool other_has_room(const struct oc_kv_store *s, uint64_t bytes, bool even_if_busy) {
-    oc_list_each (it, &s->ssd.volumes) {
+static bool other_has_room(const struct oc_kv_ssd_index *x, uint64_t bytes, bool even_if_busy) {
+    oc_list_each (it, &x->volumes) {
         const struct oc_kv_volume *v = volume_of(it);
 
         if (!v->paused && (even_if_busy || !v->busy) && fits(v, bytes)) {
@@ -79,47 +79,46 @@ bool oc_kv_volume_shrink(struct oc_kv_volume *v) {
 }
 
 /* False if some are left. */
-static bool retire_empty(struct oc_kv_store *s, struct oc_kv_volume *v, struct oc_kv_write *w) {
+static bool retire_empty(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, struct oc_kv_write *w) {
     for (struct oc_kv_segment *g; (g = emptiest(v, 0)) != NULL;) {
         if (w->retired_count == OC_KV_RETIRED_MAX) {
             return false;
         }
         w->retired[w->retired_count++] = g->id;
-        oc_kv_segment_free(s, g);
+        oc_kv_segment_free(x, g);
     }
     v->ceiling = v->used < v->ceiling ? 0 : v->ceiling;
     return true;
 }
 
-static double bytes_for_quota(const struct oc_kv_store *s, size_t share) {
-    return (double)s->shares[share].ssd_bytes / (double)(s->shares[share].quota_bytes + 1);
+static double bytes_for_quota(const struct oc_kv_ssd_index *x, size_t share) {
+    return (double)oc_kv_store_share(x->store, share)->ssd_bytes /
+           (double)(oc_kv_store_share(x->store, share)->quota_bytes + 1);
 }
 
-static double namespaces_of(const struct oc_kv_store *s, size_t share) {
-    double rest = (double)s->namespaces.count;
+static double namespaces_of(const struct oc_kv_ssd_index *x, size_t share) {
+    double rest = (double)oc_kv_store_namespaces(x->store)->count;
 
-    for (size_t i = 1; share == 0 && i < s->share_count; i++) {
-        rest -= (double)s->shares[i].namespaces;
+    for (size_t i = 1; share == 0 && i < oc_kv_store_share_count(x->store); i++) {
+        rest -= (double)oc_kv_store_share(x->store, i)->namespaces;
     }
-    return share > 0 ? (double)s->shares[share].namespaces : rest > 0 ? rest : 0;
+    return share > 0 ? (double)oc_kv_store_share(x->store, share)->namespaces : rest > 0 ? rest : 0;
 }
 
 /* Of the share that has the most by this measure. */
-static struct oc_kv_entry *
-oldest_end(struct oc_kv_store *s, double (*measure)(const struct oc_kv_store *s, size_t share)) {
-    bool keeps_lost = oc_kv_census_urgency(&s->census) == OC_KV_MAY_BE_FOUND;
+static struct oc_kv_entry *oldest_end(struct oc_kv_ssd_index *x,
+                                      double (*measure)(const struct oc_kv_ssd_index *x,
+                                                        size_t share)) {
     struct oc_kv_entry *victim = NULL;
     double most = -1;
 
-    for (size_t i = 0; i < s->share_count; i++) {
-        double fill = measure(s, i);
-        struct oc_kv_node *n =
-            fill > most ? oc_kv_tree_victim(&s->ssd.orders[i], s->ssd.count, keeps_lost, false)
-                        : NULL;
+    for (size_t i = 0; i < oc_kv_store_share_count(x->store); i++) {
+        double fill = measure(x, i);
+        struct oc_kv_entry *e = fill > most ? oc_kv_entry_victim(x->store, i) : NULL;
 
-        if (n != NULL) {
+        if (e != NULL) {
             most = fill;
-            victim = oc_kv_entry_of(n);
+            victim = e;
         }
     }
     return victim;
@@ -129,23 +128,24 @@ oldest_end(struct oc_kv_store *s, double (*measure)(const struct oc_kv_store *s,
 static struct oc_kv_entry *last_of_emptiest(const struct oc_kv_volume *v) {
     const struct oc_kv_segment *g = emptiest(v, OC_KV_FILL_STEPS);
 
-    return g != NULL ? OC_CONTAINER(g->entries.prev, struct oc_kv_entry, link) : NULL;
+    return g != NULL ? OC_CONTAINER(g->group.entries.prev, struct oc_kv_entry, link) : NULL;
 }
 
 /* The volumes share one order. A small one must not empty the others to reach its own entries. */
-static struct oc_kv_entry *victim_for(struct oc_kv_store *s, const struct oc_kv_volume *v) {
+static struct oc_kv_entry *victim_for(struct oc_kv_ssd_index *x, const struct oc_kv_volume *v) {
     bool cannot_move = v->live_bytes < v->data_bytes / 2; /* or it would have */
-    struct oc_kv_entry *e = cannot_move || is_dwarfed(s, v, true) ? last_of_emptiest(v)
-                                                                  : oldest_end(s, bytes_for_quota);
+    struct oc_kv_entry *e = cannot_move || is_dwarfed(x, v, true) ? last_of_emptiest(v)
+                                                                  : oldest_end(x, bytes_for_quota);
 
     return e != NULL || fits(v, 0) ? e : last_of_emptiest(v);
 }
 
-enum oc_kv_space oc_kv_volume_reclaim(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t bytes,
-                                      struct oc_kv_write *w) {
-    for (size_t count = 0; count < STEP_EVICTIONS && retire_empty(s, v, w); count++) {
-        struct oc_kv_entry *e =
-            s->ssd.namespaces > NAMESPACES_MAX ? oldest_end(s, namespaces_of) : NULL;
+enum oc_kv_space oc_kv_volume_reclaim(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
+                                      uint64_t bytes, struct oc_kv_write *w) {
+    for (size_t count = 0; count < STEP_EVICTIONS && retire_empty(x, v, w); count++) {
+        struct oc_kv_entry *e = oc_kv_store_stats(x->store)->entry_namespaces > NAMESPACES_MAX
+                                    ? oldest_end(x, namespaces_of)
+                                    : NULL;
 
         if (e == NULL && (bytes > 0 ? fits(v, bytes) : may_rest(v))) {
             return OC_KV_SPACE_FREE;
@@ -154,15 +154,14 @@ enum oc_kv_space oc_kv_volume_reclaim(struct oc_kv_store *s, struct oc_kv_volume
             return OC_KV_SPACE_MOVE;
         }
         if (e == NULL && fits(v, 0) &&
-            (oc_kv_volume_yields(s, v) || other_has_room(s, bytes, false))) {
+            (oc_kv_volume_yields(x, v) || other_has_room(x, bytes, false))) {
             return OC_KV_SPACE_LATER;
         }
-        if (e == NULL && (e = victim_for(s, v)) == NULL) {
-            return other_has_room(s, bytes, true) ? OC_KV_SPACE_LATER : OC_KV_SPACE_NEVER;
+        if (e == NULL && (e = victim_for(x, v)) == NULL) {
+            return other_has_room(x, bytes, true) ? OC_KV_SPACE_LATER : OC_KV_SPACE_NEVER;
         }
-        s->ssd.evictions++;
-        oc_kv_entry_remove(s, e);
+        oc_kv_entry_evict(x->store, e);
     }
-    oc_kv_ssd_notify(s);
+    oc_kv_ssd_notify(x);
     return OC_KV_SPACE_LATER;
 }

@@ -1,5 +1,5 @@
 /* Encodes and parses the records of the SSD tier. */
-#include "core/kv/block/ssd_format.h"
+#include "core/kv/ssd/format.h"
 
 #define FRAME_MAGIC  0x49564b4fu /* "OKVI" */
 #define STATE_MAGIC  0x53564b4fu /* "OKVS" */
@@ -8,14 +8,6 @@
 #define EPOCH_BYTES  40u
 /* Offsets and epochs stay far from overflowing. */
 #define NUMBER_MAX ((uint64_t)INT64_MAX)
-
-uint64_t oc_kv_block_checksum(const struct oc_kv_block *b) {
-    uint64_t seed = oc_hash_key(oc_span(&b->ns->digest, sizeof b->ns->digest));
-
-    /* The hash follows the CRCs in memory. */
-    return oc_hash_seeded(oc_span(b->crcs, b->ns->slot_count * sizeof *b->crcs + b->hash_len),
-                          seed);
-}
 
 /* ---- records ---- */
 

@@ -1,28 +1,17 @@
-/* The SSD half of the block store: which blocks have a copy on SSD, which are written next, and
- * which copies go. A block is written only after its parent. Copies are evicted one by one, in LRU
- * order and from the ends of their chains. Each directory is a volume of append-only segments. A
- * segment is deleted when it has no copy left; if few are left, they are first moved to another.
- *
- * A block has one insertion sequence for as long as it is in the pool, on SSD or both, so moving
- * between the two makes no inventory record. */
-#ifndef OC_CORE_KV_BLOCK_SSD_H
-#define OC_CORE_KV_BLOCK_SSD_H
+/* The SSD tier's decisions: where the store's entries lie, which blocks are written next, and when
+ * entries go. A block is written only after its parent. Each directory is a volume of append-only
+ * segments. A segment is deleted when it has no entry left; if few are left, they are first moved
+ * to another. */
+#ifndef OC_CORE_KV_SSD_INDEX_H
+#define OC_CORE_KV_SSD_INDEX_H
 
-#include "base/list.h"
-#include "core/kv/block/key.h"
-#include "core/kv/block/tree.h"
+#include "core/kv/block/store.h"
 
-/* With an SSD tier, blocks start and end at multiples of this, in the pool and in the files. */
-#define OC_KV_PAGE_BYTES   4096u
 #define OC_KV_BATCH_BLOCKS 256u
 #define OC_KV_RETIRED_MAX  16u
 /* What one write adds to a segment's index. */
 #define OC_KV_FRAME_BYTES_MAX (160u << 10)
 #define OC_KV_FILL_STEPS      8u
-
-struct oc_kv_block;
-struct oc_kv_namespace;
-struct oc_kv_store;
 
 enum oc_kv_write_policy { OC_KV_WRITE_ALL, OC_KV_WRITE_REUSED, OC_KV_WRITE_NONE };
 /* Why a block left the write queue unwritten. */
@@ -50,46 +39,24 @@ struct oc_kv_volume {
 };
 
 struct oc_kv_segment {
-    struct oc_list link, volume_link, entries;
+    struct oc_kv_entry_group group;
+    struct oc_list link, volume_link;
     struct oc_kv_volume *volume;
     uint64_t id, data_bytes, index_bytes, live_bytes;
     uint64_t position; /* the volume's `used` when it began */
     unsigned fill;
 };
 
-/* A block's copy on SSD. */
-struct oc_kv_entry {
-    struct oc_kv_node node;
-    struct oc_list link; /* in the segment */
-    struct oc_kv_namespace *ns;
-    struct oc_kv_segment *segment; /* NULL while it is first written: only its children see it */
-    uint64_t sequence, checksum;
-    uint32_t page; /* in the segment's data file */
-    bool reading;  /* set by the driver */
-    uint8_t hash_len;
-    uint8_t hash[];
-};
-
-static inline uint64_t oc_kv_page_round(uint64_t bytes) {
-    return (bytes + OC_KV_PAGE_BYTES - 1) / OC_KV_PAGE_BYTES * OC_KV_PAGE_BYTES;
-}
-
-static inline struct oc_kv_entry *oc_kv_entry_of(struct oc_kv_node *n) {
-    return OC_CONTAINER(n, struct oc_kv_entry, node);
-}
-
-static inline struct oc_span oc_kv_entry_hash(const struct oc_kv_entry *e) {
-    return oc_span(e->hash, e->hash_len);
+static inline struct oc_kv_segment *oc_kv_entry_segment(const struct oc_kv_entry *e) {
+    return OC_CONTAINER(e->group, struct oc_kv_segment, group);
 }
 
 struct oc_kv_ssd_index {
     enum oc_kv_write_policy policy;
-    struct oc_kv_tree tree;
-    struct oc_kv_order orders[OC_KV_SHARES_MAX]; /* no entry counts as reused: plain LRU */
-    size_t count;
-    bool withheld;     /* set by the driver: no entry may be read yet */
-    bool sweep_due;    /* entries may be of dropped namespaces */
-    size_t namespaces; /* that have an entry */
+    struct oc_kv_store *store;
+    struct oc_kv_listener saved, hit, removal, save_ended, entry_leaving, namespace, epochs;
+    bool sweep_due; /* entries may be of dropped namespaces */
+    struct oc_kv_scan sweep;
     struct oc_list volumes, segments;
     /* Sealed blocks that wait to be written, oldest first. They can be evicted meanwhile. */
     struct oc_list queue;
@@ -101,29 +68,26 @@ struct oc_kv_ssd_index {
     /* There may be something to plan. It must not call the store. */
     void (*on_work)(void *arg);
     void *on_work_arg;
-    uint64_t bytes, evictions, moved_bytes, skips[OC_KV_SKIPS];
+    uint64_t moved_bytes, skips[OC_KV_SKIPS];
 };
 
-/* Turns the tier on. The store must be empty. */
-void oc_kv_ssd_index_enable(struct oc_kv_store *s, enum oc_kv_write_policy policy);
-void oc_kv_volume_init(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t capacity_bytes);
+/* Until it is enabled, it has no entries and takes no blocks. */
+void oc_kv_ssd_index_init(struct oc_kv_ssd_index *x, struct oc_kv_store *store);
+/* The store must be empty. The index must then stay in its place until the store is freed. */
+void oc_kv_ssd_index_enable(struct oc_kv_ssd_index *x, enum oc_kv_write_policy policy);
+void oc_kv_volume_init(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t capacity_bytes);
 /* Forgets its segments. */
-void oc_kv_volume_done(struct oc_kv_store *s, struct oc_kv_volume *v);
+void oc_kv_volume_done(struct oc_kv_ssd_index *x, struct oc_kv_volume *v);
 
 /* Adds a segment that was found at start; oldest first. It skips blocks of dropped epochs, and
  * those from the first damaged frame of `index` on. OC_E_DATA_LOSS if there was such a frame. */
-int oc_kv_volume_recover(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t id,
+int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t id,
                          uint64_t data_bytes, uint64_t index_bytes, struct oc_span index);
 /* Ends the recovery and emits a record for each block, once the store has its listeners. */
-void oc_kv_ssd_announce(struct oc_kv_store *s);
+void oc_kv_ssd_announce(struct oc_kv_ssd_index *x);
 
-struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
-                                     struct oc_span hash);
-/* Counts a use of it, and so of the entries before it. */
-void oc_kv_entry_touch(struct oc_kv_store *s, struct oc_kv_entry *e);
-void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e); /* frees it */
 /* Removes a limited number of entries of dropped namespaces. Returns whether more are due. */
-bool oc_kv_ssd_sweep(struct oc_kv_store *s);
+bool oc_kv_ssd_sweep(struct oc_kv_ssd_index *x);
 
 /* One step of a volume: delete the retired segments, then append blocks of one namespace to one
  * segment. They come from the pool, or for a move from another segment of the volume. */
@@ -149,36 +113,29 @@ struct oc_kv_write {
 /* Plans the next step, with at most `max_bytes` or else one block; 0 takes none. False if there is
  * nothing to do; it calls `on_work` if it has more to plan. The previous step must have been
  * committed. */
-bool oc_kv_write_plan(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t max_bytes,
+bool oc_kv_write_plan(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t max_bytes,
                       struct oc_kv_write *ret);
 /* Blocks that were not written return to the queue, and their segment takes no more. */
-void oc_kv_write_commit(struct oc_kv_store *s, struct oc_kv_write *w, bool written);
+void oc_kv_write_commit(struct oc_kv_ssd_index *x, struct oc_kv_write *w, bool written);
 /* The disk is full: the next steps delete a segment that is in use, and move nothing. False if
  * there is none. */
 bool oc_kv_volume_shrink(struct oc_kv_volume *v);
 /* Empties the queue, because no volume can take it. It calls `on_work` if some is left. */
-void oc_kv_write_skip_all(struct oc_kv_store *s);
+void oc_kv_write_skip_all(struct oc_kv_ssd_index *x);
 
-/* ---- for core/kv/block only ---- */
+/* ---- for core/kv/ssd only ---- */
 
-void oc_kv_ssd_notify(const struct oc_kv_store *s); /* calls `on_work` */
+void oc_kv_ssd_notify(const struct oc_kv_ssd_index *x); /* calls `on_work` */
 uint64_t oc_kv_segment_limit(const struct oc_kv_volume *v);
-struct oc_kv_segment *oc_kv_segment_new(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t id);
+struct oc_kv_segment *oc_kv_segment_new(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
+                                        uint64_t id);
 void oc_kv_segment_grow(struct oc_kv_segment *g, uint64_t data_bytes, uint64_t index_bytes);
 void oc_kv_segment_close(struct oc_kv_segment *g); /* it takes no more blocks */
-void oc_kv_segment_free(struct oc_kv_store *s, struct oc_kv_segment *g);
-/* An entry without a segment. NULL without memory, or if its code is taken. */
-struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
-                                    struct oc_span hash, uint64_t parent, uint64_t checksum);
-/* Gives it its first place, or another. */
-void oc_kv_entry_place(struct oc_kv_store *s, struct oc_kv_entry *e, struct oc_kv_segment *g,
-                       uint64_t offset);
-/* The entry after `e` in a scan, or with NULL the first. */
-struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct oc_kv_entry *e);
-/* Queues a sealed block, or touches its entry if it has one. */
-void oc_kv_write_offer(struct oc_kv_store *s, struct oc_kv_block *b);
-/* Takes a block out of the queue, if it is there. Returns whether it was. */
-bool oc_kv_write_withdraw(struct oc_kv_store *s, struct oc_kv_block *b);
+void oc_kv_segment_free(struct oc_kv_ssd_index *x, struct oc_kv_segment *g);
+/* Gives an entry its first place, or another. */
+void oc_kv_segment_add(struct oc_kv_segment *g, struct oc_kv_entry *e, uint64_t offset);
+/* Makes the write queue follow the store's events. */
+void oc_kv_write_listen(struct oc_kv_ssd_index *x);
 
 enum oc_kv_space {
     OC_KV_SPACE_FREE,
@@ -187,9 +144,9 @@ enum oc_kv_space {
     OC_KV_SPACE_NEVER, /* the volumes hold only the chains that are being written */
 };
 /* Evicts entries and adds segments to w->retired, so that `bytes` fit the volume. */
-enum oc_kv_space oc_kv_volume_reclaim(struct oc_kv_store *s, struct oc_kv_volume *v, uint64_t bytes,
-                                      struct oc_kv_write *w);
+enum oc_kv_space oc_kv_volume_reclaim(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
+                                      uint64_t bytes, struct oc_kv_write *w);
 /* Whether a volume that takes writes is more than twice as large. */
-bool oc_kv_volume_yields(const struct oc_kv_store *s, const struct oc_kv_volume *v);
+bool oc_kv_volume_yields(const struct oc_kv_ssd_index *x, const struct oc_kv_volume *v);
 
 #endif

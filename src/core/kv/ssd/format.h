@@ -14,18 +14,15 @@
  *        hashes are those of parents, and in place of a checksum each has the position of its
  * child. Older releases write no links, and skip them as a frame of a dropped epoch.
  * state: floor (8), then for each dropped namespace its name (32) and epoch (8) */
-#ifndef OC_CORE_KV_BLOCK_SSD_FORMAT_H
-#define OC_CORE_KV_BLOCK_SSD_FORMAT_H
+#ifndef OC_CORE_KV_SSD_FORMAT_H
+#define OC_CORE_KV_SSD_FORMAT_H
 
-#include "core/kv/block/store.h"
+#include "core/kv/ssd/index.h"
 
 #define OC_KV_SSD_VERSION     1u
 #define OC_KV_LINKS_EPOCH     UINT64_MAX
 #define OC_KV_FRAME_SLOTS_MAX 2048u
 #define OC_KV_STATE_BYTES_MAX (24u + 40u * OC_KV_EPOCHS_MAX)
-
-/* Covers the block's namespace, its hash and the CRC of each slot. */
-uint64_t oc_kv_block_checksum(const struct oc_kv_block *b);
 
 /* `checksums` and `keys` point into the parsed bytes. */
 struct oc_kv_frame {

@@ -1,0 +1,196 @@
+/* The store's records of copies on SSD. */
+#include <stdlib.h>
+
+#include "core/kv/block/private.h"
+
+void oc_kv_store_append_group(struct oc_kv_store *s, struct oc_kv_entry_group *g) {
+    oc_list_remove(&g->link);
+    oc_list_push_back(&s->ssd.groups, &g->link);
+}
+
+void oc_kv_store_withhold_entries(struct oc_kv_store *s, bool withheld) {
+    s->ssd.withheld = withheld;
+}
+
+bool oc_kv_store_withholds_entries(const struct oc_kv_store *s) {
+    return s->ssd.withheld;
+}
+
+/* ---- entries ---- */
+
+struct oc_kv_entry *oc_kv_entry_find_code(const struct oc_kv_store *s, uint64_t code) {
+    struct oc_kv_node *n = oc_kv_tree_find(&s->ssd.tree, code);
+
+    return n != NULL ? oc_kv_entry_of(n) : NULL;
+}
+
+struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                     struct oc_span hash) {
+    if (ns->ssd_blocks == 0 || ns->dropped) {
+        return NULL;
+    }
+    struct oc_kv_entry *e = oc_kv_entry_find_code(s, oc_kv_code(ns, hash));
+    if (e == NULL || e->group == NULL || e->ns != ns || !oc_span_equal(oc_kv_entry_hash(e), hash)) {
+        return NULL;
+    }
+    return e;
+}
+
+struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
+                                    struct oc_span hash, uint64_t parent, uint64_t checksum) {
+    struct oc_kv_entry *e = malloc(sizeof *e + hash.len);
+
+    OC_CHECK(ns->refs > 0);
+    if (e == NULL) {
+        return NULL;
+    }
+    *e = (struct oc_kv_entry){.node = {.code = oc_kv_code(ns, hash),
+                                       .parent = parent,
+                                       .share = ns->share % OC_KV_SHARES_MAX},
+                              .ns = ns,
+                              .checksum = checksum,
+                              .hash_len = (uint8_t)hash.len};
+    memcpy(e->hash, hash.p, hash.len);
+    if (!oc_kv_reach_add(s, &s->ssd.tree, &e->node)) {
+        free(e);
+        return NULL;
+    }
+    ns->refs++;
+    return e;
+}
+
+void oc_kv_entry_touch(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    oc_kv_tree_release(&s->ssd.tree, &e->node);
+}
+
+static void leave_group(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    oc_kv_store_notify(s, OC_KV_ON_ENTRY_LEAVING, &(struct oc_kv_store_event){.entry = e});
+    oc_kv_scans_pass_entry(s, e);
+    oc_list_remove(&e->link);
+}
+
+static struct oc_kv_block *block_with(const struct oc_kv_store *s, const struct oc_kv_entry *e) {
+    struct oc_kv_node *n = oc_kv_tree_find(&s->tree, e->node.code);
+
+    return n != NULL && n->backed ? oc_kv_block_of(n) : NULL;
+}
+
+/* Makes up for a scan that may miss this block. */
+static void announce_again(struct oc_kv_store *s, struct oc_kv_entry *e, struct oc_kv_block *b) {
+    if (oc_kv_scans_need_records(s)) {
+        oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), false);
+        e->sequence = oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), true);
+        if (b != NULL) {
+            b->sequence = e->sequence;
+        }
+    }
+}
+
+void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool backward) {
+    struct oc_kv_store *s = e->ns->store;
+
+    OC_CHECK(!e->ns->dropped);
+    if (e->group == NULL) {
+        if (e->ns->ssd_blocks++ == 0) {
+            s->stats.entry_namespaces++;
+        }
+        s->stats.entry_bytes += oc_kv_entry_bytes(e);
+        s->stats.entries++;
+        s->ssd.orders[e->node.share].clock++;
+        s->shares[e->node.share].ssd_bytes += oc_kv_entry_bytes(e);
+        oc_kv_entry_touch(s, e);
+    } else {
+        leave_group(s, e);
+        if (backward) {
+            announce_again(s, e, block_with(s, e));
+            oc_kv_reach_moved(s, &e->node);
+        }
+    }
+    e->group = g;
+    oc_list_push_back(&g->entries, &e->link);
+}
+
+void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
+    OC_CHECK(e->group != NULL && b->state == OC_KV_SEALED && b->node.code == e->node.code);
+    e->sequence = b->sequence;
+    oc_kv_tree_set_backed(&b->ns->store->tree, &b->node, true);
+    if (e->node.lost) {
+        oc_kv_census_request(b->ns->store, OC_KV_MAY_BE_LOST);
+    }
+}
+
+void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    if (e->group != NULL) {
+        struct oc_kv_block *b = block_with(s, e);
+
+        if (b != NULL) {
+            announce_again(s, e, b); /* a scan leaves a block that has an entry for later */
+            oc_kv_tree_set_backed(&s->tree, &b->node, false);
+        } else {
+            oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), false);
+        }
+        leave_group(s, e);
+        s->stats.entries--;
+        s->shares[e->node.share].ssd_bytes -= oc_kv_entry_bytes(e);
+        s->stats.entry_bytes -= oc_kv_entry_bytes(e);
+        if (--e->ns->ssd_blocks == 0) {
+            s->stats.entry_namespaces--;
+        }
+    }
+    oc_kv_reach_remove(s, &s->ssd.tree, &e->node);
+    oc_kv_namespace_unref(s, e->ns);
+    free(e);
+}
+
+void oc_kv_entry_evict(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    s->stats.entry_evictions++;
+    oc_kv_entry_remove(s, e);
+}
+
+struct oc_kv_entry *oc_kv_entry_victim(struct oc_kv_store *s, size_t share) {
+    bool keeps_lost = oc_kv_census_urgency(&s->census) == OC_KV_MAY_BE_FOUND;
+    struct oc_kv_node *n =
+        oc_kv_tree_victim(&s->ssd.orders[share], s->stats.entries, keeps_lost, false);
+
+    return n != NULL ? oc_kv_entry_of(n) : NULL;
+}
+
+struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct oc_kv_entry *e) {
+    if (e != NULL && e->link.next != &e->group->entries) {
+        return OC_CONTAINER(e->link.next, struct oc_kv_entry, link);
+    }
+    for (struct oc_list *link = e != NULL ? e->group->link.next : s->ssd.groups.next;
+         link != &s->ssd.groups; link = link->next) {
+        const struct oc_kv_entry_group *g = OC_CONTAINER(link, struct oc_kv_entry_group, link);
+
+        if (!oc_list_empty(&g->entries)) {
+            return OC_CONTAINER(g->entries.next, struct oc_kv_entry, link);
+        }
+    }
+    return NULL;
+}
+
+void oc_kv_entry_follow_namespace(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    s->shares[e->node.share].ssd_bytes -= oc_kv_entry_bytes(e);
+    s->shares[e->ns->share].ssd_bytes += oc_kv_entry_bytes(e);
+    s->ssd.orders[e->ns->share].clock++;
+    oc_kv_tree_set_share(&s->ssd.tree, &e->node, e->ns->share);
+}
+
+/* ---- recovery ---- */
+
+void oc_kv_entry_mark_recovered(struct oc_kv_entry *e) {
+    if (e->node.lost) {
+        e->ns->store->ssd.tree.lost_bytes -= oc_kv_entry_bytes(e);
+        e->node.lost = false;
+    }
+    oc_kv_reach_give_up(e->ns->store, e->node.parent); /* files name only parents that were here */
+}
+
+void oc_kv_store_announce_entries(struct oc_kv_store *s) {
+    for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(s, e)) != NULL;) {
+        e->sequence = oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), true);
+    }
+    s->census.due = OC_KV_NO_CENSUS;
+    oc_kv_census_request(s, s->ssd.tree.holes > 0 ? OC_KV_MAY_BE_LOST : OC_KV_MAY_CYCLE);
+}
