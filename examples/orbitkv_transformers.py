@@ -18,7 +18,7 @@ from orbitkv.transformers import PrefixCache
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Generates text from a long prompt.")
-    parser.add_argument("--socket", default=orbitkv.DEFAULT_SOCKET, help="the manager's socket")
+    parser.add_argument("--socket", help="the manager's socket")
     parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct")
     args = parser.parse_args()
 

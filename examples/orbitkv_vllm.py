@@ -16,8 +16,6 @@ from typing import Any
 from vllm import LLM, SamplingParams
 from vllm.config import KVTransferConfig
 
-import orbitkv
-
 PREFIX_TOKENS = 2048
 
 
@@ -47,7 +45,7 @@ def generate(llm: Any, prompt: list[int]) -> dict[str, Any]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Sends one long prompt to vLLM.")
-    parser.add_argument("--socket", default=orbitkv.DEFAULT_SOCKET, help="the manager's socket")
+    parser.add_argument("--socket", help="the manager's socket")
     parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct")
     parser.add_argument("--report", type=Path, help="also write the result to this file, as JSON")
     args = parser.parse_args()

@@ -22,6 +22,7 @@ extern "C" {
 #endif
 
 #define ORBITKV_DEFAULT_SOCKET "/tmp/orbitkv-50055.sock"
+#define ORBITKV_IMAGE_SOCKET   "/run/orbitkv/manager.sock" /* of the container image */
 
 #define ORBITKV_MAX_HASH_BYTES     255
 #define ORBITKV_MAX_IDENTITY_BYTES 16384
@@ -68,11 +69,13 @@ struct orbitkv_op;
 
 /* Zero it, then set what you need. Strings are copied. */
 struct orbitkv_config {
-    const char *socket_path; /* NULL: ORBITKV_DEFAULT_SOCKET */
-    const char *instance;    /* the name in /instances, at most 128 bytes; NULL: "pid-<pid>" */
-    uint32_t timeout_ms;     /* how long the manager may be silent; 0: 2000 */
-    uint32_t flags;          /* ORBITKV_CONNECT_* */
-    uint64_t reserved[4];    /* must be 0 */
+    /* NULL: the variable ORBITKV_BOOTSTRAP_SOCKET. Without that, each connection goes to
+     * ORBITKV_DEFAULT_SOCKET, or to ORBITKV_IMAGE_SOCKET if only that exists. */
+    const char *socket_path;
+    const char *instance; /* the name in /instances, at most 128 bytes; NULL: "pid-<pid>" */
+    uint32_t timeout_ms;  /* how long the manager may be silent; 0: 2000 */
+    uint32_t flags;       /* ORBITKV_CONNECT_* */
+    uint64_t reserved[4]; /* must be 0 */
 };
 
 /* `config` may be NULL. */

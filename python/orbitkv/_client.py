@@ -567,7 +567,10 @@ def connect(
     lazy: bool = False,
     pinned: bool = False,
 ) -> Cache:
-    """Connects to the manager of this host, by default at /tmp/orbitkv-50055.sock.
+    """Connects to the manager of this host.
+
+    `socket_path` defaults to the variable ORBITKV_BOOTSTRAP_SOCKET. Without that, it is
+    /tmp/orbitkv-50055.sock, or /run/orbitkv/manager.sock if only that exists.
 
     `instance` is the name that the manager shows in /instances. `timeout` is how many seconds the
     manager may be silent before a call counts as a miss. Raises UnavailableError if no manager is
@@ -576,9 +579,8 @@ def connect(
     """
     if not 0 < timeout <= 86400:
         raise InvalidArgumentError(f"timeout must be above 0 and at most 86400, not {timeout}")
-    path = os.fsencode(DEFAULT_SOCKET if socket_path is None else socket_path)
     config = _native.Config(
-        _c_string(path, "socket_path"),
+        None if socket_path is None else _c_string(os.fsencode(socket_path), "socket_path"),
         None if instance is None else _c_string(instance.encode(), "instance"),
         math.ceil(timeout * 1000),
         (_native.CONNECT_LAZY if lazy else 0) | (_native.CONNECT_PINNED if pinned else 0),

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ._buffers import region_of
-from ._client import DEFAULT_SOCKET, Cache, Operation, connect
+from ._client import Cache, Operation, connect
 from ._cuda import Gpu, GpuBuffer, gpu_count
 from ._errors import Error
 from ._gpu_report import describe_gpu, describe_host, describe_manager
@@ -286,7 +286,7 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         "relative to the plain copy. The exit status is 1 on any failure.",
     )
     add = parser.add_argument
-    add("--socket", default=DEFAULT_SOCKET, help="default: %(default)s")
+    add("--socket", help="default: the socket that engines use")
     add("--device", type=int, action="append", help="a GPU's number; default: all")
     add("--mib", type=_positive, default=256, help="of each copy; default: 256")
     add("--rounds", type=_positive, default=3, help="default: 3")

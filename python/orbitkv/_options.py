@@ -24,7 +24,7 @@ class Options:
         """`switches` are the adapter's own options, with their defaults: bools or milliseconds."""
         self._engine = engine
         values: dict[str, Any] = {
-            "orbitkv.bootstrap_socket": None,
+            "orbitkv.bootstrap_socket": os.environ.get("ORBITKV_BOOTSTRAP_SOCKET") or None,
             "orbitkv.timeout_ms": 2000,
             "orbitkv.query_timeout_ms": 10000,
             "orbitkv.model_fingerprint": os.environ.get("ORBITKV_MODEL_FINGERPRINT"),

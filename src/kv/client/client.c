@@ -82,6 +82,17 @@ void oc_kv_client_check(struct orbitkv_client *c, struct oc_kv_link *l) {
     }
 }
 
+/* Chosen for each connection, because an engine may start before its manager. */
+static const char *choose_path(const struct orbitkv_client *c) {
+    if (c->given_path != NULL) {
+        return c->given_path;
+    }
+    if (access(ORBITKV_DEFAULT_SOCKET, F_OK) != 0 && access(ORBITKV_IMAGE_SOCKET, F_OK) == 0) {
+        return ORBITKV_IMAGE_SOCKET;
+    }
+    return ORBITKV_DEFAULT_SOCKET;
+}
+
 int oc_kv_client_link(struct orbitkv_client *c, uint64_t now_ns, struct oc_kv_link **ret,
                       struct oc_error *err) {
     if (c->link != NULL && now_ns > c->link->checked_ns + RECHECK_NS) {
@@ -91,6 +102,7 @@ int oc_kv_client_link(struct orbitkv_client *c, uint64_t now_ns, struct oc_kv_li
         char name[32];
 
         (void)snprintf(name, sizeof name, "pid-%ld", (long)getpid());
+        c->path = choose_path(c);
         int r = oc_kv_link_open(c->path, c->instance[0] != 0 ? c->instance : name, &c->link, err);
         if (c->link == NULL) {
             OC_CHECK(r != 0);
@@ -142,9 +154,19 @@ static int configure(struct orbitkv_client *c, const struct orbitkv_config *cfg,
     (void)snprintf(c->instance, sizeof c->instance, "%s",
                    cfg->instance != NULL ? cfg->instance : "");
     c->timeout_ns = (cfg->timeout_ms != 0 ? cfg->timeout_ms : DEFAULT_TIMEOUT_MS) * OC_NS_PER_MS;
-    c->path = strdup(cfg->socket_path != NULL ? cfg->socket_path : ORBITKV_DEFAULT_SOCKET);
-    return c->path == NULL ? oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a client")
-                           : oc_kv_socket_address(c->path, &address, err);
+    const char *path = cfg->socket_path;
+
+    if (path == NULL) {
+        path = secure_getenv("ORBITKV_BOOTSTRAP_SOCKET");
+        if (path == NULL || path[0] == '\0') {
+            return 0;
+        }
+    }
+    c->given_path = strdup(path);
+    if (c->given_path == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a client");
+    }
+    return oc_kv_socket_address(path, &address, err);
 }
 
 int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client **ret,
@@ -204,7 +226,7 @@ void orbitkv_close(struct orbitkv_client *c) {
     }
     oc_kv_client_unlock(c);
     OC_CHECK(pthread_mutex_destroy(&c->lock) == 0);
-    free(c->path);
+    free(c->given_path);
     free(c);
 }
 

@@ -37,7 +37,8 @@ struct orbitkv_namespace {
 
 struct orbitkv_client {
     pthread_mutex_t lock;
-    char *path;
+    char *given_path;                      /* NULL: one of the defaults */
+    const char *_Atomic path;              /* of the latest connection */
     char instance[OC_KV_INSTANCE_MAX + 1]; /* empty: named after the process */
     uint64_t timeout_ns;
     unsigned forks;          /* the fork count of the process that owns `link` */
