@@ -96,7 +96,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires within a week"
-          description: "Renew it and send SIGHUP."
+          description: "Renew it."
       - alert: OrbitkvReloadFailed
         expr: orbitkv_credential_reload_failed > 0
         for: 10m

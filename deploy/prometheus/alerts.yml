@@ -101,7 +101,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "the TLS certificate of {{ $labels.instance }} expires in less than two weeks"
-          description: "Replace the certificate and send SIGHUP."
+          description: "Replace the certificate."
       - alert: OcacheConnectionsRefused
         expr: increase(ocache_connections_refused_total[10m]) > 0
         for: 5m

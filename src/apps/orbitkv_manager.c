@@ -9,7 +9,8 @@
 
 /* Tells the main thread that the manager cannot join its cluster. */
 #define SIGNAL_FAILED SIGUSR1
-#define WATCH_MS      10000
+#define WATCH_MS      1000
+#define REPORT_NS     (10 * OC_NS_PER_S)
 
 static _Atomic bool join_failed;
 
@@ -46,6 +47,7 @@ static int serve(struct oc_kv_manager *m, const char *ports_file, const sigset_t
                                     {"events", m->events.publisher.ports[OC_KV_SOCKET_LIVE]},
                                     {"replay", m->events.publisher.ports[OC_KV_SOCKET_REPLAY]},
                                     {"pid", (unsigned)getpid()}};
+    uint64_t report_ns = oc_mono_ns() + REPORT_NS;
     int signum = 0;
 
     oc_log(OC_LOG_INFO, "listening", OC_F_STR("version", oc_build_version),
@@ -63,8 +65,12 @@ static int serve(struct oc_kv_manager *m, const char *ports_file, const sigset_t
         if (signum == SIGHUP) {
             oc_kv_manager_reload(m);
         }
-        oc_kv_security_watch(&m->security);
-        oc_log_flush_suppressed();
+        oc_kv_manager_renew(m);
+        if (signum != 0 || oc_mono_ns() >= report_ns) {
+            report_ns = oc_mono_ns() + REPORT_NS;
+            oc_kv_security_watch(&m->security);
+            oc_log_flush_suppressed();
+        }
     }
     oc_log(OC_LOG_INFO, "stopping");
     return atomic_load(&join_failed);

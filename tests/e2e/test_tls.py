@@ -331,6 +331,30 @@ def test_reload_under_load(new_node, pki):
     assert n.stop() == 0
 
 
+def test_a_renewed_certificate_needs_no_signal(new_node, pki, tmp_path):
+    """The files change as in a Kubernetes Secret: a link to their folder is replaced."""
+    def publish(cert, key, token):
+        folder = tmp_path / f"{cert}-{key}"
+        folder.mkdir()
+        (folder / "tls.pem").write_bytes(pki.read(f"{cert}.pem"))
+        (folder / "tls.key").write_bytes(pki.read(f"{key}.key"))
+        (folder / "tokens").write_text(token)
+        (tmp_path / "next").symlink_to(folder)
+        (tmp_path / "next").replace(tmp_path / "live")
+
+    def status(ca):
+        return curl(n, "/v1/cache", "--cacert", pki.path(f"{ca}.pem"), "-H", "Authorization: Bearer first")[1]
+
+    publish("node", "node", "first")
+    n = start(new_node, pki, "-auth-token-file", f"{tmp_path}/live/tokens", cert=tmp_path / "live/tls")
+    publish("second", "node", "first")
+    wait_for(lambda: "does not match the certificate" in n.log(), 30, "the warning")
+    assert status("ca") == 200
+    publish("second", "second", "later")
+    wait_for(lambda: status("ca") == 0, 30, "the end of the old certificate")
+    assert status("other-ca") == 200
+
+
 def test_reload_of_bad_files_keeps_the_old(new_node, pki):
     pki.copy("node", "live")
     n = start(new_node, pki, cert="live")

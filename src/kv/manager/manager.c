@@ -309,6 +309,19 @@ static int open_events(struct oc_kv_manager *m, const struct oc_fd_shares *fds,
     return oc_kv_events_open(&m->events, &m->cfg.events, err);
 }
 
+static int open_security(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
+                         struct oc_error *err) {
+    const struct ocache_config *client = &cfg->shared.client;
+    const struct oc_tls_config shared = {
+        .cert_file = client->tls_cert, .key_file = client->tls_key, .ca_file = client->tls_ca};
+    int r = oc_kv_security_open(&m->security, &cfg->security, err);
+
+    if (r == 0 && client->tls) {
+        r = oc_tls_watch_add(&m->security.shared_files, &shared, err);
+    }
+    return r;
+}
+
 int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
                         struct oc_error *err) {
     unsigned cpus = oc_cpus_usable();
@@ -316,8 +329,8 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     int r = oc_process_fd_shares(&fds, err);
 
     m->cfg = *cfg;
-    if (r != 0 || (r = oc_kv_security_open(&m->security, &cfg->security, err)) != 0 ||
-        (r = open_events(m, &fds, err)) != 0 || (r = open_cache(m, cpus, err)) != 0 ||
+    if (r != 0 || (r = open_security(m, cfg, err)) != 0 || (r = open_events(m, &fds, err)) != 0 ||
+        (r = open_cache(m, cpus, err)) != 0 ||
         (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, &m->pool, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
@@ -350,18 +363,40 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
 /* ---- reload ---- */
 
 /* New connections show the new certificate before the old one expires. */
-static int use_credentials(void *arg, struct oc_error *err) {
+static int use_certificates(void *arg, struct oc_error *err) {
     struct oc_kv_manager *m = arg;
 
     (void)err; /* cannot fail */
-    memcpy(m->security.etcd.password, m->security.password, sizeof m->security.password);
     if (m->tcp.client_tls != NULL) {
         oc_kv_calls_secure(m->transfer.calls, m->tcp.client_tls);
         atomic_fetch_add(&m->tcp.reloads, 1);
     }
+    return 0;
+}
+
+static int reconnect_shared(void *arg, struct oc_error *err) {
+    (void)err; /* cannot fail */
+    oc_kv_shared_reload(arg);
+    return 0;
+}
+
+static int use_credentials(void *arg, struct oc_error *err) {
+    struct oc_kv_manager *m = arg;
+
+    memcpy(m->security.etcd.password, m->security.password, sizeof m->security.password);
     oc_kv_shared_reload(&m->cache.shared);
     m->security.reloads++;
-    return 0;
+    return use_certificates(m, err);
+}
+
+void oc_kv_manager_renew(struct oc_kv_manager *m) {
+    if (oc_kv_security_renew(&m->security)) {
+        (void)oc_workers_run(m->control, 0, use_certificates, m, NULL); /* cannot fail */
+    }
+    if (oc_tls_watch_due(&m->security.shared_files, oc_mono_ns())) {
+        (void)oc_workers_run(m->control, 0, reconnect_shared, &m->cache.shared,
+                             NULL); /* nor this */
+    }
 }
 
 void oc_kv_manager_reload(struct oc_kv_manager *m) {

@@ -137,7 +137,10 @@ int oc_kv_security_open(struct oc_kv_security *s, const struct oc_kv_security_co
     s->cfg = *cfg;
     for (unsigned use = 0; r == 0 && use < OC_KV_TLS_USES; use++) {
         if (use == OC_KV_TLS_ETCD ? cfg->etcd_tls : given(tls[use].cert_file)) {
-            r = oc_tls_new(&tls[use], &s->tls[use], err);
+            r = oc_tls_watch_add(&s->tls_files, &tls[use], err);
+            if (r == 0) {
+                r = oc_tls_new(&tls[use], &s->tls[use], err);
+            }
         }
     }
     if (r == 0 && given(cfg->http_token_file)) {
@@ -171,15 +174,43 @@ static bool failed(int code, const struct oc_error *why) {
     return code != 0;
 }
 
+static bool reload_tls(struct oc_kv_security *s) {
+    struct oc_error why;
+    bool ok = true;
+
+    for (unsigned use = 0; use < OC_KV_TLS_USES; use++) {
+        if (s->tls[use] != NULL && failed(oc_tls_reload(s->tls[use], &why), &why)) {
+            oc_tls_watch_failed(&s->tls_files, oc_mono_ns());
+            ok = false;
+        }
+    }
+    return ok;
+}
+
+bool oc_kv_security_renew(struct oc_kv_security *s) {
+    if (!oc_tls_watch_due(&s->tls_files, oc_mono_ns())) {
+        return false;
+    }
+    bool ok = reload_tls(s);
+
+    s->reload_failed = !ok || s->secrets_failed;
+    if (ok) {
+        oc_log(OC_LOG_INFO, "read the changed TLS files");
+        warn(s);
+    }
+    return true;
+}
+
 void oc_kv_security_reload(struct oc_kv_security *s) {
     struct oc_error why;
     bool any = s->tokens != NULL && failed(oc_auth_reload(s->tokens, &why), &why);
 
     any |= s->event_tokens != NULL && failed(oc_auth_reload(s->event_tokens, &why), &why);
     any |= s->etcd.user != NULL && failed(read_password(s, &why), &why);
-    for (unsigned use = 0; use < OC_KV_TLS_USES; use++) {
-        any |= s->tls[use] != NULL && failed(oc_tls_reload(s->tls[use], &why), &why);
-    }
+    s->secrets_failed = any;
+    oc_tls_watch_reset(&s->tls_files);
+    oc_tls_watch_reset(&s->shared_files);
+    any |= !reload_tls(s);
     if (!any) {
         oc_log(OC_LOG_INFO, "reloaded the credentials");
     }
@@ -210,6 +241,8 @@ void oc_kv_security_close(struct oc_kv_security *s) {
     for (unsigned use = 0; use < OC_KV_TLS_USES; use++) {
         oc_tls_unref(s->tls[use]);
     }
+    oc_tls_watch_done(&s->tls_files);
+    oc_tls_watch_done(&s->shared_files);
     oc_auth_free(s->tokens);
     oc_auth_free(s->event_tokens);
     oc_metrics_free(s->metrics);

@@ -72,6 +72,7 @@ static void watch(struct ocache_local_node *n, bool last) {
         oc_security_watch(&n->security, now_ns);
     }
     if (!last) {
+        oc_security_renew(&n->security, now_ns);
         watch_disk(n, &figures.store, now_ns);
     }
 }

@@ -82,6 +82,13 @@ void oc_security_warn_exposed(const struct oc_security *s, const struct ocache_n
     warn_gossip(s, cfg);
 }
 
+static int open_tls(struct oc_security *s, const struct oc_tls_config *cfg, struct oc_tls **ret,
+                    struct oc_error *err) {
+    int r = oc_tls_watch_add(&s->tls_files, cfg, err);
+
+    return r == 0 ? oc_tls_new(cfg, ret, err) : r;
+}
+
 int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *ret,
                      struct oc_error *err) {
     struct oc_security s = {.on_notice = cfg->on_notice, .user = cfg->user};
@@ -96,10 +103,10 @@ int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *r
             .ca_file = cfg->tls_client_ca,
         };
 
-        r = oc_tls_new(&tls, &s.tls, err);
+        r = open_tls(&s, &tls, &s.tls, err);
         if (r == 0 && given(cfg->node_id)) {
             tls.server = false; /* nodes show each other the certificate that they serve with */
-            r = oc_tls_new(&tls, &s.peer_tls, err);
+            r = open_tls(&s, &tls, &s.peer_tls, err);
         }
     }
     if (r == 0 && given(cfg->auth_token_file)) {
@@ -131,12 +138,39 @@ static int first_of(const struct oc_security *s, int before, int now, const stru
     return before != 0 ? before : now;
 }
 
-int oc_security_reload(struct oc_security *s, struct oc_error *err) {
-    struct oc_error why;
+static int reload_tls(struct oc_security *s, struct oc_error *err) {
     int r = s->tls != NULL ? oc_tls_reload(s->tls, err) : 0;
     if (r == 0 && s->peer_tls != NULL) {
         r = oc_tls_reload(s->peer_tls, err);
     }
+    return r;
+}
+
+void oc_security_renew(struct oc_security *s, uint64_t now_ns) {
+    struct ocache_notice result = {.level = OCACHE_NOTICE_DEBUG,
+                                   .text = "read the changed TLS files"};
+    struct oc_error why;
+
+    if (!oc_tls_watch_due(&s->tls_files, now_ns)) {
+        return;
+    }
+    if (reload_tls(s, &why) == 0) {
+        warn(s);
+    } else {
+        oc_tls_watch_failed(&s->tls_files, now_ns);
+        result.level = OCACHE_NOTICE_WARNING;
+        result.text = "cannot use the changed TLS files; keeping the previous ones";
+        result.advice = why.msg;
+    }
+    if (s->on_notice != NULL) {
+        s->on_notice(s->user, &result);
+    }
+}
+
+int oc_security_reload(struct oc_security *s, struct oc_error *err) {
+    struct oc_error why;
+    int r = reload_tls(s, err);
+
     if (s->auth != NULL) {
         r = first_of(s, r, oc_auth_reload(s->auth, &why), &why, err);
     }
@@ -189,6 +223,7 @@ bool oc_security_authorization(struct oc_security *s, char dst[OC_SECURITY_AUTHO
 void oc_security_close(struct oc_security *s) {
     oc_tls_unref(s->tls);
     oc_tls_unref(s->peer_tls);
+    oc_tls_watch_done(&s->tls_files);
     oc_auth_free(s->auth);
     oc_gossip_keys_free(s->gossip_keys);
     s->tls = s->peer_tls = NULL;

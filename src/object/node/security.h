@@ -2,7 +2,7 @@
 #ifndef OC_OBJECT_SECURITY_H
 #define OC_OBJECT_SECURITY_H
 
-#include "io/tls.h"
+#include "io/tls_watch.h"
 #include "rpc/auth.h"
 #include "object/membership/gossip_keys.h"
 #include "ocache_node.h"
@@ -12,6 +12,7 @@ struct oc_security {
     struct oc_tls *peer_tls; /* to call other nodes of a cluster; NULL: plain, or no cluster */
     struct oc_auth *auth;    /* NULL: everybody may do everything */
     struct oc_gossip_keys *gossip_keys; /* NULL: the gossip is not sealed */
+    struct oc_tls_watch tls_files;
     void (*on_notice)(void *user, const struct ocache_notice *notice);
     void *user;
     uint64_t reported, next_report_ns; /* of oc_security_watch */
@@ -23,6 +24,8 @@ int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *r
 void oc_security_warn_exposed(const struct oc_security *s, const struct ocache_node_config *cfg);
 /* All that can be read again is; the first failure is returned, others are notices. */
 int oc_security_reload(struct oc_security *s, struct oc_error *err);
+/* Reads the TLS files again if they have changed. One thread. */
+void oc_security_renew(struct oc_security *s, uint64_t now_ns);
 /* Reports failed handshakes to on_notice, which must be set, at most once a minute. One thread. */
 void oc_security_watch(struct oc_security *s, uint64_t now_ns);
 /* What a node shows to others of its cluster; false: nothing. */

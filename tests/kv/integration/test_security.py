@@ -148,6 +148,21 @@ def test_a_requester_refuses_a_source_of_another_ca_until_both_are_reloaded(kv, 
     assert "FAILED  security: the last reload" in orbitkv(capsys, a, "doctor")[1]
 
 
+def test_a_renewed_certificate_needs_no_signal(kv, pki):
+    kv.transport = "tcp"
+    etcd = kv.etcd()
+    pki.node("a", ca="other-ca").node("b")
+    a = kv.member(etcd, "a", ["a"], *PATIENT, *pki.peer_flags("a"))
+    b = kv.member(etcd, "b", ["a"], *PATIENT, *pki.peer_flags("b"))
+    pki.node("c", "a")
+    a.wait_metric("orbitkv_credential_reload_failed", 1)
+    pki.node("a")
+    a.wait_metric("orbitkv_credential_reload_failed", 0)
+    wait_readable(a, b)
+    wait_readable(b, a)
+    read_through("tcp", a, b)
+
+
 def test_open_connections_end_when_their_ca_is_removed(kv, pki):
     _, a, b = secure_pair(kv, pki)
     read_through("tcp", a, b)

@@ -587,6 +587,13 @@ def test_tls_and_a_token_that_is_reloaded(kv, tmp_path):
     a.reload()
     assert restored(model(kv.manager(*flags)), keys) == data
 
+    pki.node("kv", ca="other-ca")
+    b = kv.manager(*flags)
+    b.wait_metric(FAILING, 1)
+    pki.node("kv")  # A certificate needs no signal.
+    b.wait_metric(FAILING, 0)
+    assert restored(model(b), keys) == data
+
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
 def test_tenants_stay_apart(kv, tmp_path):
