@@ -184,6 +184,7 @@ struct cl_slot {
 struct cl_cluster {
     bool on;
     bool replicated; /* the factor is above 1 */
+    bool reached;    /* some member has answered at the address that it advertises */
     uint64_t epoch, generation;
     struct cl_slot *slots; /* by token */
     size_t slot_count;
@@ -269,6 +270,8 @@ const char *cl_cluster_addr(struct ocache_client *client, struct oc_span key);
 struct cl_pool *cl_cluster_pick(struct ocache_client *client, const struct cl_op *op);
 /* The last try ended with UNAVAILABLE; `answered`: the node itself said so. */
 void cl_failover_note(struct cl_op *op, bool answered);
+/* Adds advice to the message of a failed operation if only the given addresses have ever worked. */
+void cl_failover_advise(struct cl_op *op);
 
 /* ---- replication.c ---- */
 /* NULL: malformed, or out of memory. */

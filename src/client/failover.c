@@ -1,5 +1,7 @@
 /* Which node of a cluster gets an operation's next try. Any node routes any key, but those that
  * follow the owner on the ring are the most likely to have it. */
+#include <string.h>
+
 #include "client/client_internal.h"
 
 #define PROBE_MS 1000u /* a probe's deadline, and the least time between two */
@@ -131,4 +133,27 @@ struct cl_pool *cl_cluster_pick(struct ocache_client *client, const struct cl_op
     default:
         return c->slot_count > 0 ? next_on_ring(c, op) : next_in_turn(c, op);
     }
+}
+
+/* ---- members that cannot be reached from here ---- */
+
+void cl_failover_advise(struct cl_op *op) {
+    static const char advice[] =
+        "; no member has answered at its advertised address: behind a proxy or a forwarded port, "
+        "use the simple mode (--mode simple, OCACHE_MODE_SIMPLE, or route=False in Python)";
+    const struct ocache_client *client = op->client;
+    int code = op->result.code;
+
+    if ((code != OCACHE_UNAVAILABLE && code != OCACHE_DEADLINE_EXCEEDED) ||
+        client->cluster.node_count == 0 || client->cluster.reached || op->addr != SIZE_MAX) {
+        return;
+    }
+    for (size_t i = 0; i < client->pool_count; i++) {
+        if (at_address(&client->cluster, oc_span_str(client->pools[i].addr)) != NULL) {
+            return;
+        }
+    }
+    size_t len = strnlen(op->message, sizeof op->message - sizeof advice);
+
+    memcpy(op->message + len, advice, sizeof advice);
 }

@@ -163,6 +163,7 @@ static void op_finish(struct cl_op *op) {
         op->result.topology = op->topology;
         fill_result(op);
     }
+    cl_failover_advise(op);
     op->result.message = op->message;
     op->done(op->user, &op->result);
     op_free(op);
@@ -287,6 +288,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     op->call = NULL;
     if (!op->internal) {
         cl_cluster_epoch_seen(op->client, op, oc_client_call_header(call, "x-ring-epoch"));
+    }
+    if (op->pool->target[0] != 0 && oc_client_call_answered(call)) {
+        op->client->cluster.reached = true;
     }
     if (code == OC_E_UNAVAILABLE) {
         cl_failover_note(op, oc_client_call_answered(call));
