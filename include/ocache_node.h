@@ -188,6 +188,9 @@ struct ocache_node_extras {
     /* [any] "name,*.example.com": HTTP requests under other host names get 403. IP addresses
      * always pass. It keeps web pages away from a node without tokens (DNS rebinding). */
     const char *allowed_hosts;
+    /* [0] If not 0, `seeds` resolves to every node, this one included. A new node then waits
+     * beyond join_timeout_ms, until it finds a serving node or all of them. */
+    uint64_t seeds_complete;
 };
 
 /* As ocache_node_start; `extras` may be NULL. */

@@ -313,7 +313,9 @@ int main(int argc, char **argv) {
     ocache_config_warn(&o, &app, log_notice);
     note_config(&o, &app);
     log_options(&o);
-    struct ocache_node_extras extras = {.size = sizeof extras, .allowed_hosts = app.allowed_hosts};
+    struct ocache_node_extras extras = {.size = sizeof extras,
+                                        .allowed_hosts = app.allowed_hosts,
+                                        .seeds_complete = app.seeds_complete};
     if (ocache_node_start_with(&cfg, &extras, &node, &err) != 0) {
         oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.message));
         oc_opts_done(&o);

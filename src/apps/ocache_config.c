@@ -239,6 +239,7 @@ static int check_cluster(const struct ocache_app_options *app, struct oc_error *
         .node_id = app->node_id,
         .cluster_addr = app->cluster_addr,
         .seeds = app->seeds,
+        .seeds_complete = app->seeds_complete,
         .advertise_addr = app->advertise_addr,
         .heartbeat_interval_ms = (uint64_t)app->heartbeat_interval_ns / OC_NS_PER_MS,
         .heartbeat_timeout_ms = (uint64_t)app->heartbeat_timeout_ns / OC_NS_PER_MS,

@@ -144,6 +144,9 @@
       "How long a starting node stays JOINING while it cannot reach its seeds or the members it "  \
       "remembers. If this is not set, a node with a new data directory waits 10s.",                \
       .max = 86400000000000)                                                                       \
+    X(BOOL, seeds_complete, "seeds-complete", "false",                                             \
+      "The seeds resolve to every node, this one included, as a headless Service does. A new "     \
+      "node then waits beyond -join-timeout, until it finds a serving node or all of them.")       \
     X(UINT64, tokens, "tokens", "512",                                                             \
       "Number of virtual nodes (ring tokens). More spread the keys more evenly.", .min = 1,        \
       .max = 4096)                                                                                 \

@@ -81,11 +81,10 @@ static void channel_fail(struct oc_channel *ch, const char *why) {
 
 /* ---- connecting ---- */
 
-static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *err) {
-    struct oc_channel *ch = arg;
+void client_channel_connected(struct oc_channel *ch, struct oc_tcp *tcp,
+                              const struct oc_error *err) {
     struct client_conn *conn;
 
-    ch->connect = NULL;
     ch->conn_count++;
     if (tcp == NULL) {
         ch->conn_count--;
@@ -103,10 +102,8 @@ static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *e
 
 static void channel_connect(struct oc_channel *ch) {
     ch->state = OC_CHANNEL_CONNECTING;
-    int rv = oc_tcp_connect(ch->loop, ch->addr, ch->cfg.connect_timeout_ms, on_connected, ch,
-                            &ch->connect);
+    int rv = client_dial_start(ch);
     if (rv != 0) {
-        ch->connect = NULL;
         channel_fail(ch, oc_err_name(rv));
     }
 }
@@ -141,6 +138,7 @@ void client_channel_conn_ended(struct oc_channel *ch, struct client_conn *conn) 
                        conn->why[0] != 0          ? conn->why
                        : conn->goaway_why != NULL ? conn->goaway_why
                                                   : "closed before any response");
+        client_dial_misled(ch);
         channel_fail(ch, why);
     }
 }
@@ -260,6 +258,7 @@ static void channel_gone(struct oc_channel *ch) {
     OC_CHECK(ch->call_count == 0);
     oc_loop_hook_remove(&ch->hook);
     oc_timer_done(&ch->backoff);
+    oc_timer_done(&ch->dial.head_start);
     oc_pool_done(&ch->call_pool);
     oc_pool_done(&ch->copy_pool);
     h2_mem_done(&ch->mem);
@@ -284,8 +283,7 @@ static void on_hook(struct oc_turn_hook *hook) {
     ch->in_hook = false;
     if (ch->dirty) {
         client_channel_dirty(ch); /* enough for one turn: sockets and timers first */
-    } else if (ch->freeing && ch->conn_count == 0 && ch->connect == NULL && ch->call_count == 0 &&
-               !ch->wake_posted) {
+    } else if (ch->freeing && ch->conn_count == 0 && ch->call_count == 0 && !ch->wake_posted) {
         channel_gone(ch);
     }
 }
@@ -396,6 +394,7 @@ int oc_channel_new(struct oc_loop *loop, const struct oc_channel_config *cfg,
     ch->wake.fn = on_wake;
     ch->hook.fn = on_hook;
     oc_timer_init(&ch->backoff, loop, on_backoff);
+    client_dial_init(ch);
     oc_rng_init(&ch->rng, oc_random_seed());
     h2_mem_init(&ch->mem, CLIENT_H2_KEPT_BYTES, &ch->h2_mem);
     oc_pool_init(&ch->call_pool, sizeof(struct oc_client_call), 0, 256);
@@ -427,10 +426,7 @@ void oc_channel_free(struct oc_channel *ch, void (*freed)(void *arg), void *arg)
         }
         client_conn_kill(conn, "channel closed");
     }
-    if (ch->connect != NULL) {
-        oc_tcp_connect_cancel(ch->connect);
-        ch->connect = NULL;
-    }
+    client_dial_cancel(&ch->dial);
     client_channel_dirty(ch);
 }
 
@@ -457,6 +453,7 @@ void oc_channel_reconnect(struct oc_channel *ch) {
         return;
     }
     ch->reconnect_ns = client_now_ns(ch) + RECONNECT_NS;
+    client_dial_misled(ch);
     conn->going_away = true;
     client_channel_conn_ended(ch, conn);
     client_conn_dirty(conn);

@@ -31,6 +31,21 @@ struct oc_metadata {
     struct oc_span value;
 };
 
+/* A second way to a server whose address has a host name. It is tried if the name gives no
+ * connection soon. The port and the name that the certificate must have stay the same. */
+struct oc_fallback {
+    char host[56];  /* an IP address; IPv6 in brackets */
+    bool preferred; /* it is tried before the name */
+};
+
+struct oc_channel_fallback {
+    /* Called for each connection. False: there is none now. */
+    bool (*find)(void *arg, struct oc_fallback *ret);
+    /* One way may have led to the wrong server, so the other should come first. */
+    void (*prefer)(void *arg, bool fallback);
+    void *arg;
+};
+
 #define OC_CHANNEL_METADATA 3u
 struct oc_channel_config {
     const char *addr;            /* "host:port"; copied */
@@ -58,6 +73,7 @@ struct oc_channel_config {
     size_t authorization_max;    /* as long may one be that takes its place; 0: as long as it is */
     /* What else every call carries; ends at a name that is NULL. Lower-case; copied. */
     struct oc_metadata metadata[OC_CHANNEL_METADATA];
+    struct oc_channel_fallback fallback; /* optional */
 };
 
 struct oc_client_events {

@@ -590,7 +590,11 @@ void client_call_on_end_stream(struct oc_client_call *call) {
     }
     call->unprocessed = call->grpc_status != 0 && oc_client_call_misdirected(call);
     call->answered = !call->unprocessed;
-    if (call->unprocessed) {
+    /* A node of another cluster may reject our token before it looks at the call's target. */
+    bool maybe_stranger =
+        -call->grpc_status == OC_E_UNAUTHENTICATED && client_dial_has_fallback(call->ch);
+
+    if ((call->unprocessed || maybe_stranger) && call->conn == call->ch->current) {
         oc_channel_reconnect(call->ch);
     }
     client_call_end(call, -call->grpc_status, NGHTTP2_NO_ERROR, NULL);

@@ -148,6 +148,20 @@ struct client_conn {
     uint8_t control[CLIENT_CONTROL_BYTES];
 };
 
+struct client_attempt {
+    struct oc_channel *ch;
+    const char *addr;
+    struct oc_connect *connect; /* NULL: not in progress */
+};
+
+struct client_dial {
+    struct client_attempt first, second;
+    struct oc_timer head_start; /* of the first */
+    bool second_due;
+    bool used_fallback; /* for the latest connection */
+    char fallback[80];  /* "host:port"; empty: there is none */
+};
+
 struct oc_channel {
     uint32_t magic;
     struct oc_loop *loop;
@@ -164,7 +178,7 @@ struct oc_channel {
     struct client_conn
         *current; /* where new calls go; NULL unless CONNECTING (SETTINGS due) or READY */
     unsigned conn_count;
-    struct oc_connect *connect;
+    struct client_dial dial;
     bool named;
     uint64_t reconnect_ns; /* oc_channel_reconnect does nothing before */
     unsigned failures;     /* in a row */
@@ -195,6 +209,18 @@ void client_channel_conn_ended(struct oc_channel *ch, struct client_conn *conn);
 void client_channel_ready(struct oc_channel *ch, struct client_conn *conn);
 void client_channel_conn_freed(struct oc_channel *ch);
 uint64_t client_now_ns(struct oc_channel *ch);
+/* The result of client_dial_start: a connection, or NULL and the reason. */
+void client_channel_connected(struct oc_channel *ch, struct oc_tcp *tcp,
+                              const struct oc_error *err);
+
+/* ---- client_dial.c ---- */
+void client_dial_init(struct oc_channel *ch);
+/* After 0, client_channel_connected follows, unless the dial is cancelled. */
+int client_dial_start(struct oc_channel *ch);
+void client_dial_cancel(struct client_dial *d);
+bool client_dial_has_fallback(const struct oc_channel *ch);
+/* The latest connection may lead to the wrong server. */
+void client_dial_misled(struct oc_channel *ch);
 
 /* ---- client_conn.c ---- */
 int client_conn_new(struct oc_channel *ch, struct oc_tcp *tcp, struct client_conn **ret);

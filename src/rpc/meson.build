@@ -4,7 +4,7 @@ rpc_mem_lib = static_library('oc_rpc_mem', files('h2_mem.c', 'h2_shared.c'),
   dependencies: [base_dep, nghttp2_dep])
 
 rpc_client_lib = static_library('oc_rpc_client',
-  files('client.c', 'client_call.c', 'client_conn.c', 'peers.c', 'peers_board.c'), link_with: rpc_mem_lib,
+  files('client.c', 'client_call.c', 'client_conn.c', 'client_dial.c', 'peers.c', 'peers_board.c'), link_with: rpc_mem_lib,
   include_directories: inc, c_args: conf_args, implicit_include_directories: false,
   dependencies: [base_dep, io_dep, codec_dep, route_dep, nghttp2_dep, thread_dep])
 rpc_client_dep = declare_dependency(link_with: rpc_client_lib,

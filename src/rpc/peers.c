@@ -163,6 +163,18 @@ static void retry_channels(struct oc_peer *peer) {
     }
 }
 
+static bool find_fallback(void *arg, struct oc_fallback *ret) {
+    const struct oc_peer *peer = arg;
+
+    return oc_peer_board_fallback(peer->peers->cfg.board, oc_span_str(peer->id), ret);
+}
+
+static void prefer_fallback(void *arg, bool fallback) {
+    const struct oc_peer *peer = arg;
+
+    oc_peer_board_prefer(peer->peers->cfg.board, oc_span_str(peer->id), fallback);
+}
+
 static struct oc_channel *channel_of(struct oc_peer *peer, bool same) {
     struct oc_peers *p = peer->peers;
     uint64_t turn_ns = now_ns(p);
@@ -178,6 +190,7 @@ static struct oc_channel *channel_of(struct oc_peer *peer, bool same) {
     struct oc_channel_config cfg = p->cfg.channel;
 
     cfg.addr = peer->addr;
+    cfg.fallback = (struct oc_channel_fallback){find_fallback, prefer_fallback, peer};
     cfg.tls_server_name = peer->tls_name;
     cfg.authorization = p->authorization;
     cfg.authorization_max = OC_PEERS_AUTHORIZATION - 1;

@@ -35,6 +35,7 @@ struct oc_peer_stats {
 struct oc_peer_board {
     pthread_mutex_t lock; /* a leaf */
     struct oc_list stats;
+    struct oc_list fallbacks; /* one for each member that is located */
 };
 void oc_peer_board_init(struct oc_peer_board *b);
 void oc_peer_board_done(struct oc_peer_board *b);
@@ -46,6 +47,12 @@ void oc_peer_stats_meet(struct oc_peer_board *b, struct oc_peer_stats *s, uint64
 /* The node of this id says that it lives, perhaps after a start that the ring does not show: a new
  * breaker. Any thread. */
 void oc_peer_board_alive(struct oc_peer_board *b, struct oc_span id);
+/* Records the IP address ("ip:port") at which this member was seen, as the fallback for its host
+ * name. NULL removes it, which the caller must do when the member is gone. Any thread. */
+void oc_peer_board_locate(struct oc_peer_board *b, struct oc_span id, const char *addr);
+/* As in struct oc_channel_fallback. Any thread. */
+bool oc_peer_board_fallback(struct oc_peer_board *b, struct oc_span id, struct oc_fallback *ret);
+void oc_peer_board_prefer(struct oc_peer_board *b, struct oc_span id, bool fallback);
 /* Its breaker, as oc_breaker_allows and those behind it. Any thread. */
 enum oc_peer_end { OC_PEER_WORKED, OC_PEER_FAILED, OC_PEER_UNKNOWN };
 bool oc_peer_stats_allows(struct oc_peer_board *b, struct oc_peer_stats *s, uint64_t now_ns,

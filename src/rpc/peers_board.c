@@ -1,17 +1,29 @@
-/* What all workers share for a member: its breaker and its counts. */
+/* What all workers share for a member: its breaker, its counts and its fallback address. */
 #include <pthread.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "rpc/peers.h"
 
+struct location {
+    struct oc_list link;
+    struct oc_fallback fallback;
+    size_t id_len;
+    uint8_t id[];
+};
+
 void oc_peer_board_init(struct oc_peer_board *b) {
     pthread_mutex_init(&b->lock, NULL);
     oc_list_init(&b->stats);
+    oc_list_init(&b->fallbacks);
 }
 
 void oc_peer_board_done(struct oc_peer_board *b) {
     OC_CHECK(oc_list_empty(&b->stats));
+    oc_list_each_safe (it, next, &b->fallbacks) {
+        free(OC_CONTAINER(it, struct location, link));
+    }
     pthread_mutex_destroy(&b->lock);
 }
 
@@ -116,4 +128,70 @@ bool oc_peer_stats_ended(struct oc_peer_board *b, struct oc_peer_stats *s, enum 
     atomic_store(&s->doubted, open || s->breaker.failures > 0);
     pthread_mutex_unlock(&b->lock);
     return !open;
+}
+
+/* ---- fallback addresses ---- */
+
+static struct location *location_find(struct oc_peer_board *b, struct oc_span id) {
+    oc_list_each (it, &b->fallbacks) {
+        struct location *l = OC_CONTAINER(it, struct location, link);
+
+        if (oc_span_equal(oc_span(l->id, l->id_len), id)) {
+            return l;
+        }
+    }
+    return NULL;
+}
+
+static struct location *location_new(struct oc_span id, const char *addr) {
+    const char *port = strrchr(addr, ':');
+
+    if (port == NULL) {
+        return NULL;
+    }
+    struct location *l = calloc(1, sizeof *l + id.len);
+
+    if (l != NULL) {
+        l->id_len = id.len;
+        memcpy(l->id, id.p, id.len);
+        (void)snprintf(l->fallback.host, sizeof l->fallback.host, "%.*s", (int)(port - addr), addr);
+    }
+    return l;
+}
+
+void oc_peer_board_locate(struct oc_peer_board *b, struct oc_span id, const char *addr) {
+    struct location *fresh = addr != NULL ? location_new(id, addr) : NULL;
+
+    pthread_mutex_lock(&b->lock);
+    struct location *old = location_find(b, id);
+
+    if (old != NULL) {
+        oc_list_remove(&old->link);
+    }
+    if (fresh != NULL) { /* without memory, the member has only its name */
+        oc_list_push_back(&b->fallbacks, &fresh->link);
+    }
+    pthread_mutex_unlock(&b->lock);
+    free(old);
+}
+
+bool oc_peer_board_fallback(struct oc_peer_board *b, struct oc_span id, struct oc_fallback *ret) {
+    pthread_mutex_lock(&b->lock);
+    const struct location *l = location_find(b, id);
+
+    if (l != NULL) {
+        *ret = l->fallback;
+    }
+    pthread_mutex_unlock(&b->lock);
+    return l != NULL;
+}
+
+void oc_peer_board_prefer(struct oc_peer_board *b, struct oc_span id, bool fallback) {
+    pthread_mutex_lock(&b->lock);
+    struct location *l = location_find(b, id);
+
+    if (l != NULL) {
+        l->fallback.preferred = fallback;
+    }
+    pthread_mutex_unlock(&b->lock);
 }

@@ -314,7 +314,8 @@ def test_nodes_with_all_secrets_form_a_cluster(tmp_path):
     pod = render("ocache", EVERYTHING["ocache"])["StatefulSet/ocache"]["spec"]["template"]["spec"]
     (container,) = pod["containers"]
     tls = ssl.create_default_context(cafile=mount_secrets(tmp_path, pod))
-    env = {e["name"]: f"{tmp_path}{e['value']}" for e in container["env"] if "value" in e}
+    env = {e["name"]: e["value"] for e in container["env"] if "value" in e}
+    env["SSL_CERT_FILE"] = f"{tmp_path}{env['SSL_CERT_FILE']}"
     gossip = [f"127.0.0.1:{port}" for port in free_ports(2)]
 
     def node(i):

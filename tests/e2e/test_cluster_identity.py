@@ -64,13 +64,16 @@ def test_a_stale_name_serves_nothing_foreign_and_is_looked_up_again(tmp_path, ke
             second,
             [first],
             "-listen-addr",
-            f"127.0.0.1:{port}",
+            f"127.0.0.2:{port}",  # not its gossip address, so only the name leads to it
+            "-listen-http",
+            "127.0.0.2:0",
             "-advertise-addr",
             f"two.test:{port}",
             "-rejoin",
             "keep",
         )
     )
+    two.host = "127.0.0.2"
     stranger = None
     if old_address != "refuses":
         there = ("-listen-addr", f"127.0.0.3:{port}", "-listen-http", "127.0.0.3:0")
@@ -90,7 +93,7 @@ def test_a_stale_name_serves_nothing_foreign_and_is_looked_up_again(tmp_path, ke
         wait_for(lambda: answers(one) and one.metrics()[opened] > 0, 60, "an open circuit")
     else:
         assert stranger.metrics()[MISDIRECTED] > 0
-    hosts.write_text("127.0.0.1 two.test\n")
+    hosts.write_text("127.0.0.2 two.test\n")
     wait_for(
         lambda: answers(one) == {b"ours"},
         25,

@@ -167,6 +167,8 @@ def test_it_installs_with_every_value(api, chart):
 @pytest.mark.parametrize("chart", PLAIN)
 def test_it_upgrades_the_last_release_with_its_values(api, released, chart):
     before = api.apply("install", chart, released / chart, values=EVERYTHING[chart])
+    if chart == "ocache":
+        before["containers"][0]["env"].append({"name": "OCACHE_SEEDS_COMPLETE", "value": "true"})
     for flag in ("--reuse-values", "--reset-then-reuse-values"):
         after = api.apply("upgrade", chart, DEPLOY / "helm" / chart, flag)
         assert "runtimeClassName" not in after

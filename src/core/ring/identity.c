@@ -139,3 +139,17 @@ bool oc_identity_found_cluster(const struct oc_ring *r, const struct oc_swim *s,
     return oc_swim_joined(s) && !oc_ring_clock_in_doubt(r, self, now) &&
            (oc_ring_other_active(r, self, now) || oc_swim_found_most(s));
 }
+
+bool oc_identity_may_start(const struct oc_seed_facts *facts) {
+    if (facts->found_cluster && (facts->found_active || facts->expected_peers)) {
+        return true;
+    }
+    if (!facts->listed) {
+        return false;
+    }
+    if (facts->found_listed && (facts->found_cluster || (facts->alone && !facts->expected_peers))) {
+        return true;
+    }
+    /* A last survivor must be able to restart while the addresses of dead nodes are listed. */
+    return facts->timed_out && (facts->was_member || facts->found_listed);
+}

@@ -45,4 +45,20 @@ enum oc_origin oc_identity_origin(const struct oc_ring *r, const struct oc_origi
 bool oc_identity_found_cluster(const struct oc_ring *r, const struct oc_swim *s,
                                struct oc_span self, struct oc_now now);
 
+/* What a starting node knows if its seeds resolve to every node, itself included. */
+struct oc_seed_facts {
+    bool listed;         /* the last answer has this node's address */
+    bool found_listed;   /* every address in that answer is a member's */
+    bool alone;          /* it has exchanged state with nobody */
+    bool found_cluster;  /* oc_identity_found_cluster */
+    bool found_active;   /* another node serves */
+    bool was_member;     /* it remembers other members */
+    bool expected_peers; /* some of which had not left when it stopped */
+    bool timed_out;      /* it has been listed for the whole join timeout */
+};
+
+/* Whether that node may own keys. An answer that lists a node is newer than its start. So of two
+ * listed nodes at least one has the other's address, and they cannot found two clusters. */
+bool oc_identity_may_start(const struct oc_seed_facts *facts);
+
 #endif

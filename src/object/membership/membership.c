@@ -121,6 +121,9 @@ int oc_membership_check(const struct oc_membership_options *o, struct oc_error *
         return bad(err, "-advertise-addr", o->advertise_addr,
                    "expected HOST:PORT that other machines can reach");
     }
+    if (o->seeds_complete && o->seeds[0] == '\0') {
+        return oc_error_set(err, OC_E_INVALID, "flag -seeds-complete needs -seeds");
+    }
     int r = check_seeds(o->seeds, err);
 
     r = r == 0 ? check_gossip(o, err) : r;

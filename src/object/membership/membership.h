@@ -28,7 +28,8 @@ struct oc_membership_options {
     uint64_t join_timeout_ms;      /* 0: the default */
     uint64_t tokens;
     uint64_t replication_factor;
-    bool catches_up; /* replication brings the values up to date after an absence */
+    bool catches_up;     /* replication brings the values up to date after an absence */
+    bool seeds_complete; /* the seeds resolve to every node, this one included */
     bool epoch_compat;
     const char *gossip_label; /* empty: none */
     enum oc_gossip_label_mode gossip_label_mode;
@@ -91,6 +92,8 @@ struct oc_membership_config {
     void (*event)(void *arg, const struct oc_membership_event *event);
     /* This node spoke anew: what was held against it may be over. */
     void (*alive)(void *arg, struct oc_span id);
+    /* This node gossips from `addr`; NULL: no longer. */
+    void (*located)(void *arg, struct oc_span id, const char *addr);
     void (*phase_changed)(void *arg, enum oc_lifecycle_phase phase);
     /* Values up to this version may be out of date: they are from before an absence of this node in
      * which others owned its ranges. */

@@ -106,6 +106,7 @@ static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t coun
     m->seeds_resolved = failed == 0;
     m->sought_count = count;
     memcpy(m->sought, list, count * sizeof list[0]);
+    oc_join_seeds_found(m);
     oc_swim_seeds(m->swim, list, count, now);
     oc_membership_settle(m, fx);
 }
@@ -136,10 +137,25 @@ static uint32_t merged(struct oc_membership *m, int taken) {
     return oc_lifecycle_merged(&m->life, &m->ring, &m->rng, oc_membership_now(m));
 }
 
+static void report_location(const struct oc_membership *m, const struct oc_swim_effect *e) {
+    char addr[OC_SWIM_ADDR_TEXT_MAX];
+
+    if (m->cfg.located == NULL) {
+        return;
+    }
+    if (e->kind == OC_SWIM_UP || e->kind == OC_SWIM_UPDATE) {
+        (void)oc_swim_addr_format(addr, &e->addr);
+        m->cfg.located(m->cfg.arg, e->name, addr);
+    } else if (e->kind == OC_SWIM_DOWN || e->kind == OC_SWIM_GONE) {
+        m->cfg.located(m->cfg.arg, e->name, NULL);
+    }
+}
+
 static uint32_t take_effect(struct oc_membership *m, const struct oc_swim_effect *e) {
     struct oc_gossip_ask ask = {.to = e->addr, .join = e->join};
     char addr[OC_SWIM_ADDR_TEXT_MAX];
 
+    report_location(m, e);
     if ((e->kind == OC_SWIM_UP || e->kind == OC_SWIM_UPDATE) && m->cfg.alive != NULL) {
         m->cfg.alive(m->cfg.arg, e->name);
     }

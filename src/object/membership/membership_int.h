@@ -72,6 +72,11 @@ struct oc_join {
     struct oc_identity file; /* its peers stay those of the start */
     bool upgraded;           /* it had peers that it cannot call: upgraded or renamed */
     bool ring_outdated;      /* the clock jumped, and no peer's state has come since */
+    /* With complete seeds: */
+    bool listed, expected_peers; /* as in struct oc_seed_facts */
+    uint64_t timeout_ns;
+    uint64_t look_ns, warning_ns; /* when the next lookup and the next warning are due */
+
     bool changed, failed, job_runs;
     uint64_t due_ns; /* when the file is written even without a change */
     struct oc_identity_job job;
@@ -176,6 +181,8 @@ void oc_join_configure(struct oc_membership *m, struct oc_swim_config *swim);
 void oc_join_recall(struct oc_membership *m);
 /* By the seeds, or by the members of the last run. */
 bool oc_join_expects_peers(const struct oc_membership *m);
+/* A lookup of the seeds has filled `sought`. */
+void oc_join_seeds_found(struct oc_membership *m);
 /* True once the wait for the cluster is over. */
 bool oc_join_step(struct oc_membership *m);
 /* True if the directory is certainly ours. Otherwise only the ring can tell. */

@@ -9,6 +9,7 @@
  * peers call their seeds every 30 to 60 s. */
 #define UPGRADE_MS 65000u
 #define RETRY_NS   (5 * OC_NS_PER_S)
+#define WARNING_NS (60 * OC_NS_PER_S)
 /* Members are forgotten without an event, so the file is refreshed now and then. */
 #define REFRESH_NS (600 * OC_NS_PER_S)
 
@@ -64,6 +65,8 @@ void oc_join_configure(struct oc_membership *m, struct oc_swim_config *swim) {
     swim->cluster = j->file.cluster != 0 ? j->file.cluster : oc_rng_next(&m->rng) | 1;
     swim->label = oc_span_str(m->cfg.options.gossip_label);
     j->deadline_ns = oc_membership_now(m).mono_ns + swim->join_timeout_ns;
+    j->timeout_ns = swim->join_timeout_ns;
+    j->warning_ns = j->deadline_ns;
 }
 
 void oc_join_recall(struct oc_membership *m) {
@@ -71,6 +74,7 @@ void oc_join_recall(struct oc_membership *m) {
     struct oc_host_addr addrs[OC_SWIM_PEERS_MAX];
 
     oc_swim_recall(m->swim, file->peers, file->peer_count);
+    m->join.expected_peers = !oc_swim_found_most(m->swim);
     for (uint32_t i = 0; i < file->peer_count; i++) {
         const struct oc_swim_addr *a = &file->peers[i].addr;
 
@@ -93,6 +97,75 @@ static bool found_cluster(const struct oc_membership *m) {
            oc_identity_found_cluster(&m->ring, m->swim, m->life.cfg.id, oc_membership_now(m));
 }
 
+void oc_join_seeds_found(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    bool listed = m->sought_count == OC_LOOKUP_ADDRS_MAX; /* ours may have been cut off */
+
+    if (!m->cfg.options.seeds_complete) {
+        return;
+    }
+    for (size_t i = 0; i < m->sought_count; i++) {
+        listed = listed || oc_swim_addr_same(&m->sought[i], &m->own);
+    }
+    if (listed && !j->listed) {
+        j->deadline_ns = oc_membership_now(m).mono_ns + j->timeout_ns;
+    }
+    j->listed = listed;
+}
+
+/* A node with addresses of both families gossips from only one of them. */
+static const struct oc_swim_addr *find_missing_seed(const struct oc_membership *m) {
+    for (size_t i = 0; i < m->sought_count; i++) {
+        if (m->sought[i].len == m->own.len && !oc_swim_knows(m->swim, &m->sought[i])) {
+            return &m->sought[i];
+        }
+    }
+    return NULL;
+}
+
+static void warn_of_wait(struct oc_membership *m, const struct oc_swim_addr *missing) {
+    char addr[OC_SWIM_ADDR_TEXT_MAX] = "";
+    const char *what = "not ready: waiting for the other nodes in -seeds";
+
+    if (!m->join.listed) {
+        what = "not ready: waiting for -seeds to resolve to this node's address";
+        (void)oc_swim_addr_format(addr, &m->own);
+    } else if (missing != NULL) {
+        (void)oc_swim_addr_format(addr, missing);
+    }
+    oc_membership_event(m, true, what, OC_SPAN_EMPTY, addr);
+}
+
+static void wait_for_complete_seeds(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    struct oc_now now = oc_membership_now(m);
+    const struct oc_swim_addr *missing = find_missing_seed(m);
+    const struct oc_seed_facts facts = {
+        .listed = j->listed,
+        .found_listed = m->seeds_resolved && missing == NULL,
+        .alone = !oc_swim_joined(m->swim) && oc_swim_live(m->swim) <= 1,
+        .found_cluster = found_cluster(m),
+        .found_active = oc_ring_other_active(&m->ring, m->life.cfg.id, now),
+        .was_member = j->file.peer_count > 0 || j->upgraded,
+        .expected_peers = j->expected_peers,
+        .timed_out = now.mono_ns >= j->deadline_ns,
+    };
+
+    if (oc_identity_may_start(&facts)) {
+        j->state = facts.timed_out && !facts.found_cluster ? OC_JOIN_TIMED_OUT : OC_JOIN_DONE;
+        return;
+    }
+    /* Gossip asks only about once a minute after it has found anybody. */
+    if (now.mono_ns >= j->look_ns) {
+        j->look_ns = now.mono_ns + OC_NS_PER_S;
+        oc_membership_look(m);
+    }
+    if (now.mono_ns >= j->warning_ns) {
+        j->warning_ns = now.mono_ns + WARNING_NS;
+        warn_of_wait(m, missing);
+    }
+}
+
 bool oc_join_step(struct oc_membership *m) {
     struct oc_join *j = &m->join;
     uint64_t now_ns = oc_membership_now(m).mono_ns;
@@ -102,8 +175,10 @@ bool oc_join_step(struct oc_membership *m) {
     if (j->state != OC_JOIN_WAITING) {
         return true;
     }
-    /* Members that had left may be back: they get a moment to answer. */
-    if (expects ? found_cluster(m) : j->file.peer_count == 0 || now_ns >= m->start_life_ns) {
+    if (m->cfg.options.seeds_complete) {
+        wait_for_complete_seeds(m);
+    } else if (expects ? found_cluster(m) : j->file.peer_count == 0 || now_ns >= m->start_life_ns) {
+        /* Members that had left may be back: they get a moment to answer. */
         j->state = OC_JOIN_DONE;
     } else if (now_ns >= j->deadline_ns) {
         j->state = expects ? OC_JOIN_TIMED_OUT : OC_JOIN_DONE;

@@ -98,6 +98,10 @@ static void alive(void *arg, struct oc_span id) {
     oc_peer_board_alive(&((const struct oc_cluster *)arg)->svc->board, id);
 }
 
+static void located(void *arg, struct oc_span id, const char *addr) {
+    oc_peer_board_locate(&((const struct oc_cluster *)arg)->svc->board, id, addr);
+}
+
 static void set_stale(struct oc_cluster *c, uint64_t version, bool certain) {
     uint64_t floor = atomic_load(&c->discard);
 
@@ -140,11 +144,13 @@ int oc_cluster_open(struct oc_cluster *c, const struct ocache_node_config *cfg, 
         .publish = publish,
         .event = on_event,
         .alive = alive,
+        .located = located,
         .stale = stale,
         .discard = discard,
         .newest = newest,
         .arg = c,
     };
+    config.options.seeds_complete = c->seeds_complete;
     int r = oc_membership_start(&config, &c->membership, err);
 
     if (r == 0) {

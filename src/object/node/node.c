@@ -355,10 +355,17 @@ static int start_background(struct ocache_local_node *n, struct oc_error *err) {
 
 static int take_extras(struct ocache_local_node *n, const struct ocache_node_extras *extras,
                        struct oc_error *err) {
-    if (extras != NULL && extras->size < sizeof *extras) {
+    if (extras == NULL) {
+        return 0;
+    }
+    if (extras->size < offsetof(struct ocache_node_extras, seeds_complete)) {
         return oc_error_set(err, OC_E_INVALID, "set extras.size to the size of the struct");
     }
-    if (extras == NULL || extras->allowed_hosts == NULL) {
+    if (extras->size >=
+        offsetof(struct ocache_node_extras, seeds_complete) + sizeof extras->seeds_complete) {
+        n->member.seeds_complete = extras->seeds_complete != 0;
+    }
+    if (extras->allowed_hosts == NULL) {
         return 0;
     }
     n->allowed_hosts = strdup(extras->allowed_hosts);

@@ -94,6 +94,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: POD_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            - {name: OCACHE_SEEDS_COMPLETE, value: "true"}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
