@@ -108,13 +108,14 @@ static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t p
                    : oc_error_set(err, OC_E_INVALID,
                                   "--node-id and --catalog-nodes need --etcd-endpoints");
     }
-    if (v->node_id[0] == '\0' || nodes->count == 0 || nodes->count > OC_KV_HOSTS_MAX) {
-        return oc_error_set(
-            err, OC_E_INVALID,
-            "--etcd-endpoints needs --node-id, and --catalog-nodes with 1 to %u ids",
-            OC_KV_HOSTS_MAX);
+    if (v->node_id[0] == '\0' || (nodes->count == 0 && v->catalog_placement == 0) ||
+        nodes->count > OC_KV_HOSTS_MAX) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--etcd-endpoints needs --node-id, and --catalog-nodes with 1 to %u "
+                            "ids or --catalog-placement auto",
+                            OC_KV_HOSTS_MAX);
     }
-    if ((size_t)v->catalog_replicas > nodes->count) {
+    if (nodes->count > 0 && (size_t)v->catalog_replicas > nodes->count) {
         return oc_error_set(err, OC_E_INVALID,
                             "--catalog-replicas %u needs at least as many --catalog-nodes",
                             (unsigned)v->catalog_replicas);
@@ -127,7 +128,9 @@ static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t p
     }
     int r = check_label("node-id", v->node_id, err);
     r = r != 0 ? r : check_label("cluster-name", v->cluster_name, err);
-    qsort(nodes->items, nodes->count, sizeof *nodes->items, compare_texts);
+    if (nodes->count > 0) {
+        qsort(nodes->items, nodes->count, sizeof *nodes->items, compare_texts);
+    }
     for (size_t i = 0; r == 0 && i < nodes->count; i++) {
         r = i > 0 && strcmp(nodes->items[i], nodes->items[i - 1]) == 0
                 ? oc_error_set(err, OC_E_INVALID, "--catalog-nodes names '%s' twice",
@@ -165,8 +168,10 @@ static int check_ssd(const struct oc_opts *o, const struct orbitkv_options *v,
                      struct oc_error *err) {
     size_t paths = v->ssd_paths.count;
 
+    /* The chart sets the free space even for those who have turned its SSD tier off. */
     for (size_t i = 0; paths == 0 && i < OC_ARRAY_LEN(opts); i++) {
-        if (strncmp(opts[i].name, "ssd-", 4) == 0 && opts[i].kind != OC_OPT_LIST &&
+        if (strncmp(opts[i].name, "ssd-", 4) == 0 &&
+            strcmp(opts[i].name, "ssd-min-free-percent") != 0 && opts[i].kind != OC_OPT_LIST &&
             oc_opts_is_set(o, opts[i].name)) {
             return oc_error_set(err, OC_E_INVALID, "--%s needs --ssd-cache-path", opts[i].name);
         }
@@ -309,6 +314,9 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = r != 0 ? r
                : oc_http_hosts_check(oc_span_str(v->allowed_hosts), "--http-allowed-hosts", err);
     r = r != 0 ? r : check_events(o, v, err);
+    if (v->catalog_nodes.count == 0 && !oc_opts_is_set(o, "catalog-replicas")) {
+        v->catalog_replicas = 2; /* so that lookups go on during a restart */
+    }
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
 
@@ -342,6 +350,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .ssd = {.paths = v->ssd_paths.items,
                 .path_count = v->ssd_paths.count,
                 .capacity_bytes = v->ssd_capacity,
+                .free_percent = (unsigned)v->ssd_free_percent,
                 .policy = (enum oc_kv_write_policy)v->ssd_policy,
                 .backend = (enum oc_kv_ssd_backend)v->ssd_backend,
                 .write_batch_bytes = (uint64_t)v->ssd_write_queue << 20,
@@ -380,6 +389,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                     .catalog_nodes = v->catalog_nodes.items,
                     .catalog_node_count = v->catalog_nodes.count,
                     .catalog_replicas = (unsigned)v->catalog_replicas,
+                    .failover_s = v->catalog_placement != 0 ? (unsigned)v->catalog_failover_s : 0,
                     .ttl_s = (unsigned)v->ttl_s},
         .addr = v->addr,
         .transfer_port = (uint16_t)v->transfer_port,

@@ -20,6 +20,10 @@
     X(SIZE, ssd_capacity, "ssd-cache-capacity", "512gb",                                           \
       "Space for all directories, divided equally. Each uses less if its disk has less.",          \
       .min = 1 << 20)                                                                              \
+    X(INT64, ssd_free_percent, "ssd-min-free-percent", "0",                                        \
+      "Part of each file system that stays free. The cache shrinks when other files need the "     \
+      "space.",                                                                                    \
+      .min = 0, .max = 99)                                                                         \
     X(ENUM, ssd_policy, "ssd-write-policy", "all",                                                 \
       "Write every block when it is sealed, or only when it is first reused.",                     \
       .words = "all|reuse")                                                                        \
@@ -124,6 +128,15 @@
     X(INT64, catalog_replicas, "catalog-replicas", "1",                                            \
       "Number of catalog nodes that hold each shard, the same on every manager.", .min = 1,        \
       .max = OC_KV_HOSTS_MAX)                                                                      \
+    X(ENUM, catalog_placement, "catalog-placement", "fixed",                                       \
+      "With auto, another member takes the shards of a catalog node that is drained or stays "     \
+      "away. "                                                                                     \
+      "--catalog-nodes is then optional, and without it the default is two replicas.",             \
+      .words = "fixed|auto")                                                                       \
+    X(INT64, catalog_failover_s, "catalog-failover-secs", "30",                                    \
+      "With --catalog-placement auto, the time for which a catalog node may be unregistered, as "  \
+      "in a restart.",                                                                             \
+      .min = 1, .max = 86400, .seconds = true)                                                     \
     X(INT64, ttl_s, "membership-ttl-secs", "30",                                                   \
       "Lifetime of the etcd lease. Remote work stops after half of it without a renewal.",         \
       .min = 12, .max = 3600, .seconds = true)                                                     \

@@ -7,11 +7,13 @@ imagePullSecrets: []
 config:
   ORBITKV_ETCD_ENDPOINTS: http://etcd:2379
   ORBITKV_CLUSTER_NAME: inference
-  # Names of one or two of the chosen nodes.
-  ORBITKV_CATALOG_NODES: node-a
+  # The managers choose the catalog nodes, and replace those that go.
+  ORBITKV_CATALOG_PLACEMENT: auto
   ORBITKV_POOL_SIZE: 30gb
   ORBITKV_SSD_CACHE_PATH: /var/cache/orbitkv
   ORBITKV_SSD_CACHE_CAPACITY: 100gb
+  # By default, the kubelet evicts pods when less than 15 % of the disk with its images is free.
+  ORBITKV_SSD_MIN_FREE_PERCENT: "20"
   ORBITKV_TRANSFER_PORT: "50056"
   ORBITKV_LOG_FORMAT: json
   # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.

@@ -57,6 +57,15 @@ def _follow(manager: Manager) -> dict[str, Any]:
     return dict(drain)
 
 
+def _await_catalog(manager: Manager, deadline_s: float) -> None:
+    while (catalog := manager.call("GET", "/pooling").get("catalog", {})).get("moving"):
+        if time.monotonic() >= deadline_s:
+            raise Failure("this manager still hosts the catalog; see `orbitkv placement show`")
+        time.sleep(_POLL_S)
+    if "warning" in catalog:
+        print(f"warning: {catalog['warning']}", file=sys.stderr)
+
+
 def run(args: argparse.Namespace) -> int:
     manager = Manager.of(args)
     if (cluster := manager.status()["cluster"]) and "pooling" not in cluster:
@@ -66,10 +75,12 @@ def run(args: argparse.Namespace) -> int:
         print(json.dumps(reply) if args.json else "the manager takes blocks from peers again")
         return 0
     manager.call("POST", f"/drain?timeout_secs={args.timeout}", accept=(202,))
+    deadline_s = time.monotonic() + args.timeout
     drain = _follow(manager)
     print(json.dumps(drain, indent=2) if args.json else _describe(drain))
     if drain["refused_bytes"]:
         print("the refused blocks will be lost when this manager stops", file=sys.stderr)
+    _await_catalog(manager, deadline_s)
     if drain["state"] in _PROBLEMS:
         raise Failure(
             f"{_PROBLEMS[drain['state']]}. "

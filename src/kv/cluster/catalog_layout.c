@@ -134,6 +134,10 @@ static bool has_hosts(const struct oc_kv_layout *l, const struct oc_kv_hosts *ho
 static bool set_next(struct oc_kv_catalog *c, const struct oc_kv_hosts *hosts) {
     if (!has_hosts(c->layouts[OC_KV_NEXT], hosts)) {
         retire(c, OC_KV_NEXT);
+        /* A restored etcd can name them again, and two layouts must not share a fingerprint. */
+        if (has_hosts(c->layouts[OC_KV_PREVIOUS], hosts)) {
+            retire(c, OC_KV_PREVIOUS);
+        }
         c->layouts[OC_KV_NEXT] = hosts->count > 0 ? layout_new(c, hosts) : NULL;
         oc_kv_catalog_mark_syncs(c);
     }

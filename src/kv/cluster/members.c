@@ -6,10 +6,12 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/metrics.h"
+#include "core/kv/member/failover.h"
 #include "core/kv/member/machine.h"
 #include "etcd/client.h"
 
 #define LOG_REPEAT_NS (30 * OC_NS_PER_S)
+#define FAILOVER_MS   500u /* between two looks at an automatic placement */
 
 static const char *const fence_names[OC_KV_FENCE_COUNT] = {
     [OC_KV_FENCE_STALLED] = "stalled",
@@ -55,6 +57,8 @@ struct oc_kv_members {
     struct oc_kv_membership machine;
     struct oc_etcd *etcd;
     struct oc_timer timer;
+    struct oc_kv_failover failover;
+    struct oc_timer failover_timer;
     struct oc_metrics *metrics;
     struct {
         uint64_t hash, until_ns;
@@ -92,10 +96,7 @@ static void log_effects(struct oc_kv_members *m, const struct oc_kv_membership_e
     if (fx->notice.code == 0 || fx->failed) {
         return; /* the owner reports a failure */
     }
-    if (m->machine.phase == OC_KV_PHASE_FENCED) {
-        oc_log(OC_LOG_ERROR, "membership fenced permanently; only local caching continues",
-               OC_F_STR("cause", fx->notice.msg));
-    } else if (is_news(m, "", oc_span_str(fx->notice.msg))) {
+    if (is_news(m, "", oc_span_str(fx->notice.msg))) {
         oc_log_limited(OC_LOG_WARN, "membership problem", OC_F_STR("cause", fx->notice.msg));
     }
 }
@@ -121,6 +122,10 @@ static int step(struct oc_kv_members *m, enum oc_kv_membership_event event,
                 const struct oc_etcd_reply *reply, struct oc_kv_membership_effects *fx) {
     oc_kv_membership_step(&m->machine, event, reply, oc_mono_ns(), fx);
     log_effects(m, fx);
+    if (fx->changed) {
+        oc_kv_failover_observe(&m->failover, &m->machine.placement,
+                               oc_kv_members_admits(m) ? &m->machine.view : NULL, oc_mono_ns());
+    }
     set_timer(m, fx->wake_ns);
     if (fx->cancel_request) {
         oc_etcd_cancel(m->etcd, OC_ETCD_SLOT_REQUEST);
@@ -176,6 +181,34 @@ static void on_reply(void *arg, enum oc_etcd_method method, const char *addr,
     run(m, event_of(method), reply);
 }
 
+static int propose(struct oc_kv_members *m, const struct oc_kv_placement_record *record,
+                   struct oc_error *err) {
+    int r = oc_kv_membership_propose(&m->machine, record, err);
+
+    if (r == 0) {
+        set_timer(m, 0);
+    }
+    return r;
+}
+
+static void on_failover(struct oc_timer *timer) {
+    struct oc_kv_members *m = OC_CONTAINER(timer, struct oc_kv_members, failover_timer);
+    struct oc_kv_placement_record record;
+    struct oc_error err;
+
+    if (!oc_kv_members_admits(m)) {
+        return;
+    }
+    int r = oc_kv_failover_decide(&m->failover, &m->machine.placement, &m->machine.view,
+                                  oc_mono_ns(), &record, &err);
+    if (r == 0 && propose(m, &record, NULL) == 0) {
+        oc_log_limited(OC_LOG_INFO, "proposing other catalog nodes (--catalog-placement auto)",
+                       OC_F_U64("generation", record.generation));
+    } else if (r == OC_E_PRECONDITION && is_news(m, "", oc_span_str(err.msg))) {
+        oc_log(OC_LOG_WARN, "cannot move the catalog yet", OC_F_STR("cause", err.msg));
+    }
+}
+
 static void set_metric(struct oc_metrics *metrics, unsigned id, unsigned label, uint64_t value) {
     oc_metrics_set(metrics, id, oc_metrics_series(metrics, id, label, 0, 0), (int64_t)value);
 }
@@ -219,6 +252,7 @@ static int init_machine(struct oc_kv_members *m, struct oc_error *err) {
                                           .catalog_nodes = m->cfg.catalog_nodes,
                                           .catalog_node_count = m->cfg.catalog_node_count,
                                           .catalog_replicas = m->cfg.catalog_replicas,
+                                          .automatic_placement = m->cfg.failover_s > 0,
                                           .ttl_s = m->cfg.ttl_s,
                                           .http_port = m->cfg.http_port};
 
@@ -244,10 +278,16 @@ int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_membe
                                         .arg = m};
     m->cfg = *cfg;
     oc_timer_init(&m->timer, cfg->loop, on_timer);
+    m->failover.delay_ns = cfg->failover_s * OC_NS_PER_S;
+    oc_timer_init(&m->failover_timer, cfg->loop, on_failover);
 
     int rv = init_machine(m, err);
     if (rv == 0 && (oc_metrics_new(metric_table, OC_ARRAY_LEN(metric_table), &m->metrics) != 0 ||
                     oc_timer_start(&m->timer, 0, 0) != 0)) {
+        rv = oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
+    if (rv == 0 && cfg->failover_s > 0 &&
+        oc_timer_start(&m->failover_timer, FAILOVER_MS, FAILOVER_MS) != 0) {
         rv = oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
     }
     if (rv == 0) {
@@ -265,6 +305,7 @@ void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), voi
     OC_CHECK(m->stopped == NULL && stopped != NULL);
     m->stopped = stopped;
     m->stopped_arg = arg;
+    oc_timer_stop(&m->failover_timer);
     run(m, OC_KV_MEMBERSHIP_STOP, NULL);
 }
 
@@ -274,6 +315,7 @@ void oc_kv_members_free(struct oc_kv_members *m) {
     }
     OC_CHECK(m->etcd == NULL);
     oc_timer_done(&m->timer);
+    oc_timer_done(&m->failover_timer);
     if (m->metrics != NULL) {
         oc_metrics_free(m->metrics);
     }
@@ -322,16 +364,6 @@ const struct oc_kv_placement_record *oc_kv_members_placement(const struct oc_kv_
     return &m->machine.placement;
 }
 
-static int propose(struct oc_kv_members *m, const struct oc_kv_placement_record *record,
-                   struct oc_error *err) {
-    int r = oc_kv_membership_propose(&m->machine, record, err);
-
-    if (r == 0) {
-        set_timer(m, 0);
-    }
-    return r;
-}
-
 int oc_kv_members_begin_change(struct oc_kv_members *m, const struct oc_kv_hosts *wanted,
                                struct oc_error *err) {
     struct oc_kv_placement_record record;
@@ -350,4 +382,16 @@ void oc_kv_members_finish_change(struct oc_kv_members *m, const struct oc_kv_hos
         oc_kv_placement_finish(&m->machine.placement, &record);
         (void)propose(m, &record, NULL); /* the caller repeats it */
     }
+}
+
+void oc_kv_members_set_drained(struct oc_kv_members *m, bool drained) {
+    if (m->cfg.failover_s > 0) {
+        oc_kv_membership_set_drained(&m->machine, drained);
+        set_timer(m, 0);
+    }
+}
+
+bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts *ret) {
+    return oc_kv_failover_choose(&m->failover, &m->machine.placement, &m->machine.view,
+                                 m->cfg.node_id, oc_mono_ns(), ret);
 }

@@ -22,6 +22,7 @@ struct oc_kv_members_config {
     const char *const *catalog_nodes; /* valid, distinct and sorted */
     size_t catalog_node_count;
     unsigned catalog_replicas; /* 0 is 1 */
+    unsigned failover_s;       /* the delay of core/kv/member/failover.h; 0: a fixed placement */
     unsigned ttl_s;
     uint16_t http_port;
     /* The view, the placement, our incarnation or the result of oc_kv_members_admits has changed.
@@ -72,6 +73,10 @@ int oc_kv_members_begin_change(struct oc_kv_members *m, const struct oc_kv_hosts
                                struct oc_error *err);
 /* Likewise for the switch to these hosts, if they are the next ones. Repeat it until it shows. */
 void oc_kv_members_finish_change(struct oc_kv_members *m, const struct oc_kv_hosts *hosts);
+/* With an automatic placement, a drained manager gives up its shards and gets no others. */
+void oc_kv_members_set_drained(struct oc_kv_members *m, bool drained);
+/* The catalog hosts that could serve without this manager. False if there are none. */
+bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts *ret);
 
 /* Appends its metrics in Prometheus text format. */
 int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out);

@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "io/host/cpus.h"
 #include "io/host/process.h"
+#include "kv/manager/footprint.h"
 #include "kv/manager/http/http.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/stage.h"
@@ -335,6 +336,7 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
     }
+    oc_kv_footprint_check(cfg, m->cache.gpus.count);
     /* Three ports and the sessions, at three descriptors each, divide the share of two ports. */
     m->max_connections =
         clamp(oc_fd_connections(&fds, 3 * CONNECTIONS_MAX) / 3, 1, CONNECTIONS_MAX);
@@ -411,7 +413,6 @@ static void stop_engines(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
-    m->stopping = true;
     port_close(&m->http);
     oc_kv_dropper_stop(&m->dropper);
     oc_kv_hints_stop(&m->cache.hints);
@@ -441,9 +442,21 @@ static void hand_over(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
+    m->stopping = true;
     if (oc_kv_pooler_on(&m->pooler) && m->cfg.drain_ms > 0) {
+        oc_kv_retentions_clear(&m->cache.hints.retentions); /* so that their blocks move too */
         oc_kv_drain_start(&m->pooler, m->cfg.drain_ms, oc_workers_finished, m->control);
     } else {
+        oc_workers_finished(m->control);
+    }
+}
+
+/* The blocks that the engines were still using or saving. */
+static void hand_over_rest(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    if (m->cfg.drain_ms == 0 || !oc_kv_drain_resume(&m->pooler, oc_workers_finished, m->control)) {
         oc_workers_finished(m->control);
     }
 }
@@ -506,8 +519,9 @@ static bool drain(struct oc_kv_manager *m, const struct oc_kv_port *port) {
 
 bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     if (m->control != NULL) {
-        if (!oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
-            !oc_workers_await(m->control, hand_over, m, m->cfg.drain_ms + STOP_MS) ||
+        if (!oc_workers_await(m->control, hand_over, m, m->cfg.drain_ms + STOP_MS) ||
+            !oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
+            !oc_workers_await(m->control, hand_over_rest, m, m->cfg.drain_ms + STOP_MS) ||
             !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer) ||
             !oc_workers_await(m->control, stop_shared, m, m->cfg.shared.flush_ms + STOP_MS) ||
             !oc_workers_await(m->control, stop_ssd, m, STOP_MS)) {

@@ -85,3 +85,17 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
         oc_kv_drain_end(p, OC_KV_DRAIN_TIMED_OUT);
     }
 }
+
+bool oc_kv_drain_resume(struct oc_kv_pooler *p, void (*stopped)(void *arg), void *arg) {
+    struct oc_kv_drain *d = &p->drain;
+
+    if (d->state != OC_KV_DRAIN_DONE || oc_kv_drain_left_bytes(p) == 0 ||
+        oc_timer_start(&d->timer, PROGRESS_MS, PROGRESS_MS) != 0) {
+        return false;
+    }
+    oc_kv_pooler_interrupt(p);
+    d->state = OC_KV_DRAIN_RUNNING;
+    d->stopped = stopped;
+    d->arg = arg;
+    return true;
+}

@@ -97,6 +97,8 @@ extern const struct oc_method oc_kv_offer_method;
  * NULL, the manager is stopping: blocks that are on its SSD stay, and that is called at the end. */
 void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopped)(void *arg),
                        void *arg);
+/* Lets a drain that is done move what is left, by its old deadline. False if it does not go on. */
+bool oc_kv_drain_resume(struct oc_kv_pooler *p, void (*stopped)(void *arg), void *arg);
 void oc_kv_drain_cancel(struct oc_kv_pooler *p);
 uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p);
 const char *oc_kv_drain_state_name(enum oc_kv_drain_state state);

@@ -14,6 +14,7 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "base/minmax.h"
 #include "core/kv/ssd/format.h"
 
 #define STATE     "orbitkv.state"
@@ -217,6 +218,19 @@ int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct
 
 /* ---- on I/O threads ---- */
 
+static uint64_t promised_free_bytes(const struct oc_kv_files *f, const struct statvfs *fs) {
+    return fs->f_blocks * fs->f_frsize / 100 * f->free_percent;
+}
+
+uint64_t oc_kv_files_shortfall(const struct oc_kv_files *f) {
+    struct statvfs fs;
+
+    if (f->free_percent == 0 || fstatvfs(f->fd, &fs) != 0) {
+        return 0;
+    }
+    return oc_excess(promised_free_bytes(f, &fs), fs.f_bavail * fs.f_frsize);
+}
+
 uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
     struct statvfs fs;
 
@@ -226,7 +240,7 @@ uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
     uint64_t available = fs.f_bavail * fs.f_frsize;
     uint64_t reserve = fs.f_blocks * fs.f_frsize / RESERVE_PART;
     reserve = reserve < RESERVE_BYTES_MAX ? reserve : RESERVE_BYTES_MAX;
-    return available > reserve ? available - reserve : 0;
+    return oc_excess(available, reserve + promised_free_bytes(f, &fs));
 }
 
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {

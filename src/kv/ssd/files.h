@@ -15,6 +15,7 @@ struct oc_kv_files {
     uint64_t device, size;     /* of its file system; a project quota has a size of its own */
     _Atomic bool buffered;     /* the file system has refused O_DIRECT */
     _Atomic uint64_t progress; /* reads and writes of payload that have ended */
+    unsigned free_percent;     /* of the file system, which stays free; the owner sets it */
     bool has_state;            /* at start */
 };
 
@@ -30,6 +31,8 @@ int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct
 
 /* The free space of the file system, less a reserve for others. */
 uint64_t oc_kv_files_room(const struct oc_kv_files *f);
+/* By how much the free space is below `free_percent`. */
+uint64_t oc_kv_files_shortfall(const struct oc_kv_files *f);
 /* Both are durable when they return 0. */
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
 int oc_kv_files_delete_state(const struct oc_kv_files *f);

@@ -47,7 +47,8 @@ struct oc_kv_path {
     uint8_t state[OC_KV_STATE_BYTES_MAX];
     int error;
     bool probes;
-    uint64_t room_bytes; /* the free space, after a probe or a failure */
+    uint64_t room_bytes;      /* the free space, after a probe or a failure */
+    uint64_t shortfall_bytes; /* likewise */
     bool state_saved, state_deleted;
 };
 

@@ -59,6 +59,17 @@ static uint64_t available_to(const struct oc_kv_path *p, uint64_t room_bytes) {
     return p->volume.used + oc_min(room_bytes, part - oc_min(part, p->volume.used));
 }
 
+static bool watches_free_space(const struct oc_kv_path *p) {
+    return p->volume.capacity < p->capacity_bytes || p->files.free_percent > 0;
+}
+
+/* Other directories may share the file system, so each gives back a part until the next probe. */
+static void give_space_back(struct oc_kv_path *p) {
+    uint64_t part = p->shortfall_bytes / p->ssd->path_count + 1;
+
+    set_capacity(p, oc_min(p->volume.capacity, oc_excess(p->volume.used, part)));
+}
+
 /* ---- writes ---- */
 
 /* On an I/O thread. A copy keeps its checksum, so it is verified when it is read for use. */
@@ -104,6 +115,7 @@ static void run_write(struct oc_job *job) {
     }
     if (p->probes || p->error != 0) {
         p->room_bytes = oc_kv_files_room(&p->files);
+        p->shortfall_bytes = oc_kv_files_shortfall(&p->files);
     }
 }
 
@@ -145,6 +157,8 @@ static void on_written(struct oc_job *job) {
     oc_kv_write_commit(&ssd->index, &p->write, p->error == 0);
     if (p->error != 0) {
         write_failed(p, planned_bytes, now_ns);
+    } else if (p->probes && p->shortfall_bytes > 0) {
+        give_space_back(p);
     } else if (p->probes && available_to(p, p->room_bytes) > p->volume.capacity) {
         set_capacity(p, available_to(p, p->room_bytes));
     }
@@ -156,8 +170,7 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     bool planned =
         oc_kv_write_plan(&p->ssd->index, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
 
-    p->probes =
-        p->volume.capacity < p->capacity_bytes && now_ns >= p->probe_ns && p->ssd->stop_ns == 0;
+    p->probes = watches_free_space(p) && now_ns >= p->probe_ns && p->ssd->stop_ns == 0;
     p->probe_ns = p->probes ? now_ns + PAUSE_MS * OC_NS_PER_MS : p->probe_ns;
     p->state_version = oc_kv_store_epochs_version(store);
     p->state_bytes = p->saved_version != p->state_version
@@ -182,7 +195,7 @@ static void on_work(struct oc_timer *timer) {
     for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         p->volume.paused = now_ns < p->resume_ns || (ssd->stop_ns != 0 && now_ns > ssd->stop_ns);
         paused += p->volume.paused;
-        limited += p->volume.capacity < p->capacity_bytes;
+        limited += watches_free_space(p);
     }
     for (size_t i = 0; i < ssd->path_count; i++) {
         struct oc_kv_path *p = &ssd->paths[(first + i) % ssd->path_count];
@@ -316,6 +329,7 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
         oc_list_init(&p->batches);
         p->capacity_bytes = cfg->capacity_bytes / count;
         oc_kv_volume_init(&ssd->index, &p->volume, p->capacity_bytes);
+        p->files.free_percent = cfg->free_percent;
         r = oc_kv_files_open(&p->files, cfg->paths[i], oc_kv_store_edit_epochs(store), err);
         r = r != 0 ? r : open_readers(p, err);
         ssd->cfg.write_batch_bytes =

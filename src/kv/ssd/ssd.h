@@ -17,6 +17,7 @@ struct oc_kv_ssd_config {
     const char *const *paths;
     size_t path_count;
     uint64_t capacity_bytes; /* of all directories together */
+    unsigned free_percent;   /* of each file system, which stays free */
     enum oc_kv_write_policy policy;
     enum oc_kv_ssd_backend backend;
     uint64_t write_batch_bytes;

@@ -34,7 +34,8 @@ def run_on(manager, block):
 
 
 def test_sharing_a_block_and_removing_a_host(kv):
-    a, b = kv.cluster("cache-a", "cache-b", flags=["--peer-stall-ms=30000"])
+    flags = ["--peer-stall-ms=30000", "--catalog-placement=auto"]
+    a, b = kv.cluster("cache-a", "cache-b", flags=flags)
     for manager in a, b:
         manager.wait_metric("orbitkv_catalog_replicas_available", 1)
     on_a, on_b = blocks("share")

@@ -95,7 +95,7 @@ def test_a_fenced_manager_keeps_its_ssd_and_a_new_cluster_name_replaces_the_plac
     etcd = kv.etcd()
     (old,) = members(kv, etcd, "a", ["a"], *ssd(disk))
     etcd.call("kv/put", key=b"/orbitkv/v1/orbitkv/placement", value=b'{"version":1,"nodes":["b"]}')
-    wait_for(lambda: "fenced permanently" in old.get("/ready")[1], "the fence")
+    wait_for(lambda: "fenced" in old.get("/ready")[1], "the fence")
     keys, data = hashes(4), payload(4 * KIB)
     assert model(old).save(keys, data) == 4
     empty_pool(old)

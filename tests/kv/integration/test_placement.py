@@ -109,18 +109,27 @@ def test_a_host_without_room_does_not_take_over(kv):
 
 
 @pytest.mark.parametrize("tampering", ["edit", "old record"])
-def test_any_other_change_fences(kv, tampering):
+def test_any_other_change_fences_until_a_restart_could_join(kv, tampering):
     etcd = kv.etcd()
     a, b = join(kv, etcd, "ab", "a")
     old = etcd.entries(KEY)[KEY]["value"]
     set_placement(a, "b")
     wait_settled([a, b])
+    lookups = ColdLookups(b, a)
     edited = etcd.entries(KEY)[KEY]["value"].replace(b'"generation":2', b'"generation":3')
     etcd.call("kv/put", key=KEY.encode(), value=edited if tampering == "edit" else old)
     for manager in (a, b):
         manager.wait_metric("orbitkv_membership_fences_total", 1, reason="configuration")
-    assert "fenced permanently" in run(a, "placement", "set", "a").stderr
     assert a.connect().namespace("local", 1).save(hashes(1), b"x") == 1
+    if tampering == "edit":
+        assert "fenced" in run(a, "placement", "set", "a").stderr
+        etcd.call("kv/deleterange", key=KEY.encode())
+    for manager in (a, b):
+        manager.wait_metric("orbitkv_membership_registrations_total", 2)
+        manager.wait_until(manager.is_ready, "its new view")
+    wait_settled([a, b])
+    b.sync()
+    lookups.expect_hits(3)
 
 
 def test_bad_requests_name_their_cause(kv, manager):
@@ -147,7 +156,7 @@ def test_bad_requests_name_their_cause(kv, manager):
 def test_a_manager_with_another_number_of_replicas_cannot_join(kv):
     etcd = kv.etcd()
     kv.member(etcd, "a", "ab", "--catalog-replicas=2")
-    for replicas, cause in [(1, "placement differs"), (3, "needs at least as many")]:
+    for replicas, cause in [(1, "orbitkv placement set"), (3, "needs at least as many")]:
         other = kv.member(etcd, "b", "ab", f"--catalog-replicas={replicas}", start=False)
         done = subprocess.run(other.command, capture_output=True, text=True, timeout=DEADLINE_S)
         assert done.returncode != 0 and cause in done.stderr

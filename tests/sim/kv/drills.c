@@ -4,7 +4,6 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "base/log.h"
 #include "core/kv/member/record.h"
 #include "kv/cluster/catalog_int.h"
 #include "sim.h"
@@ -177,22 +176,101 @@ static void spread_a_prefix(void) {
     want(readers - 1, readers, CHAIN + 2);
 }
 
+void sim_cancel_drains(void) {
+    for (size_t i = 0; i < sim.count; i++) {
+        if (sim.managers[i] != NULL && !sim.managers[i]->kv.stopping) {
+            sim_host_enter(&sim_world.hosts[i]);
+            oc_kv_members_set_drained(sim.managers[i]->kv.transfer.members, false);
+            sim_host_leave();
+        }
+    }
+}
+
+static struct sim_manager *first_host(void) {
+    return sim.managers[sim_index_of(placement()->current.nodes[0])];
+}
+
+static void expect(bool holds, enum sim_promise broken, const char *otherwise) {
+    if (!holds) {
+        sim_host_enter(owner->host);
+        sim_fail(broken, "%s", otherwise);
+    }
+}
+
+static bool hosts_catalog(const struct sim_host *host) {
+    return oc_kv_hosts_contain(&placement()->current, sim.node_ids[host->index]);
+}
+
+static void drain_a_host(void) {
+    struct sim_manager *m = first_host();
+
+    promise = SIM_SEAMLESS;
+    sim_host_enter(m->host);
+    oc_kv_members_set_drained(m->kv.transfer.members, true);
+    sim_host_leave();
+    probe_for(4000);
+    expect(!hosts_catalog(m->host), SIM_RECOVERS, "a drained host keeps its shards");
+    sim_cancel_drains();
+    probe_for(4000);
+}
+
+/* It is killed, and starts again after so long. */
+static void keep_away(struct sim_host *host, uint64_t ms) {
+    sim_host_enter(host);
+    sim_manager_exit(sim.managers[host->index], ms, false);
+    sim_host_leave();
+    sim_world_run(ms - ms / 16); /* its clock may be fast */
+}
+
+static void replace_hosts_automatically(void) {
+    const struct oc_kv_hosts before = placement()->current;
+    uint64_t lease_ms = UINT64_C(1100) * sim.ttl_s;
+
+    drain_a_host();
+    struct sim_host *host = first_host()->host;
+    uint64_t generation = placement()->generation;
+    if (host != owner->host) {
+        keep_away(host, lease_ms + 1500);
+        sim_world_run(3000);
+        expect(placement()->generation == generation, SIM_SEAMLESS, "a restart moved the catalog");
+        keep_away(host, lease_ms + UINT64_C(1200) * sim.failover_s + 5000);
+        expect(!hosts_catalog(host), SIM_RECOVERS, "a host that stays away keeps its shards");
+        promise = SIM_FAILOVER;
+        victim = host;
+        probe_for(10000);
+        victim = NULL;
+    }
+    expect(placement()->current.count == before.count &&
+               placement()->current.replicas == before.replicas,
+           SIM_RECOVERS, "the placement has not regained its size");
+}
+
+/* As from a backup. Every manager ends its registration, and joins again with its blocks. */
 static void write_an_old_placement(const struct oc_kv_placement_record *old) {
+    uint64_t epochs[SIM_MANAGERS_MAX] = {0};
     struct oc_kv_value value;
 
-    oc_log_set_level(OC_LOG_ERROR + 1); /* every manager reports the fence */
+    for (size_t i = 0; i < sim.count; i++) {
+        epochs[i] = oc_kv_members_self(sim.managers[i]->kv.transfer.members)->epoch;
+    }
     oc_kv_placement_encode(old, "sim", &value);
     sim_host_enter(&sim_world.hosts[sim.count]);
     sim_etcd_put("/orbitkv/v1/sim/placement", oc_kv_value_span(&value));
     sim_host_leave();
-    sim_world_run(2000);
+    sim_world_run(2000 + RETIRING_MS);
     for (size_t i = 0; i < sim.count; i++) {
+        const struct oc_kv_members *members = sim.managers[i]->kv.transfer.members;
+
         sim_host_enter(&sim_world.hosts[i]);
-        if (oc_kv_members_admits(sim.managers[i]->kv.transfer.members)) {
-            sim_fail(SIM_FENCED, "it admits after an old placement was written again");
+        if (!oc_kv_members_admits(members)) {
+            sim_fail(SIM_RECOVERS, "%s", oc_kv_members_problem(members));
+        }
+        if (oc_kv_members_self(members)->epoch == epochs[i]) {
+            sim_fail(SIM_FENCED, "its registration outlived an old placement");
         }
         sim_host_leave();
     }
+    sim_check_catalog();
 }
 
 void sim_drills(void) {
@@ -211,6 +289,9 @@ void sim_drills(void) {
     change_online();
     lose_a_host(false);
     sim.slow_updates_ms = 0;
+    if (sim.failover_s > 0) {
+        replace_hosts_automatically();
+    }
     if (sim.fanout > 0) {
         spread_a_prefix();
     }

@@ -26,6 +26,7 @@ static void set_up(uint64_t seed) {
     sim.pooling = seed % 5 != 1;
     sim.one_sided = seed % 3 == 0;
     sim.ttl_s = 2 + (unsigned)sim_below(9);
+    sim.failover_s = seed % 3 == 2 ? 2 * sim.ttl_s + 2 : 0; /* longer than a restart */
     sim.pool_bytes = (16 + sim_below(48)) << 10;
     sim.transfer_budget_bytes = sim.pool_bytes >> sim_below(4);
     sim.query_budget_bytes = sim.pool_bytes / 2;
@@ -120,6 +121,10 @@ static const char *process_fault(struct sim_manager *m) {
         return "lease revoked";
     case 6:
     case 7:
+        if (sim.failover_s > 0 && sim_chance(0.6)) {
+            oc_kv_members_set_drained(m->kv.transfer.members, sim_chance(0.7));
+            return "drain of the catalog begun or cancelled";
+        }
         return sim_change_placement(m) == 0 ? "placement change" : "refused placement change";
     case 8:
         m->host->skew_ns = ((int64_t)sim_below(7200) - 3600) * (int64_t)OC_NS_PER_S;
@@ -167,6 +172,7 @@ static void run_faults(uint64_t seed) {
         }
     }
     heal();
+    sim_cancel_drains();
     sim.idle = true;
     for (uint32_t i = 0; i < sim.count; i++) {
         while (sim.ssds[i].free_ns > sim_world.now_ns + OC_NS_PER_S) {
@@ -221,6 +227,7 @@ static bool find_planted(void) {
         {"the switch comes before the hosts are complete", OC_PLANT_KV_EARLY_SWITCH, SIM_SEAMLESS},
         {"old hosts retire at once", OC_PLANT_KV_EARLY_RETIREMENT, SIM_SEAMLESS},
         {"an old placement is accepted", OC_PLANT_KV_OLD_PLACEMENT, SIM_FENCED},
+        {"a restart moves the catalog", OC_PLANT_KV_HASTY_FAILOVER, SIM_SEAMLESS},
         {"a source never refers", OC_PLANT_KV_NO_REFERRAL, SIM_SPREADS},
         {"a reader refuses while its copy arrives", OC_PLANT_KV_NO_WAITING, SIM_SPREADS},
         {"a referral that leads nowhere is a miss", OC_PLANT_KV_NO_FALLBACK, SIM_SPREADS},

@@ -78,16 +78,29 @@ static void leave_soon(void *arg) {
     sim_after(0, on_leave_due, arg, 0);
 }
 
+static void on_drained(struct sim_host *at, const struct sim_event *e) {
+    struct sim_manager *m = e->arg;
+
+    (void)at;
+    sim_engine_stop(m);
+    if (!oc_kv_drain_resume(&m->kv.pooler, leave_soon, m)) {
+        leave_soon(m);
+    }
+}
+
+static void stop_engines_soon(void *arg) {
+    sim_after(0, on_drained, arg, 0);
+}
+
 void sim_manager_stop(struct sim_manager *m) {
     if (m->kv.stopping) {
         return;
     }
     m->kv.stopping = true;
-    sim_engine_stop(m);
     if (oc_kv_pooler_on(&m->kv.pooler)) {
-        oc_kv_drain_start(&m->kv.pooler, 5000, leave_soon, m);
+        oc_kv_drain_start(&m->kv.pooler, 5000, stop_engines_soon, m);
     } else {
-        leave_soon(m);
+        stop_engines_soon(m);
     }
 }
 
@@ -145,6 +158,7 @@ static void join_cluster(struct sim_manager *m) {
                                                  .catalog_nodes = sim.node_ids,
                                                  .catalog_node_count = sim.catalog_nodes,
                                                  .catalog_replicas = sim.catalog_replicas,
+                                                 .failover_s = sim.failover_s,
                                                  .ttl_s = sim.ttl_s,
                                                  .changed = on_members_changed,
                                                  .failed = on_join_failed,

@@ -9,7 +9,7 @@ test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '102
 kv_planted_sources = []
 foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/pooling/pooling', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',
                 'core/kv/catalog/choice', 'core/kv/catalog/finder', 'core/kv/catalog/publisher', 'core/kv/catalog/standing',
-                'core/kv/member/hosts', 'core/kv/member/machine', 'core/kv/ticket/spread', 'core/kv/ticket/windows',
+                'core/kv/member/failover', 'core/kv/member/hosts', 'core/kv/member/machine', 'core/kv/ticket/spread', 'core/kv/ticket/windows',
                 'kv/cluster/catalog_layout', 'kv/cluster/catalog_publish',
                 'core/kv/request/save', 'kv/transfer/source', 'kv/transfer/tcp_receive']
   kv_planted_sources += files('../../../src' / name + '.c')

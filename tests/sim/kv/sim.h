@@ -120,7 +120,7 @@ struct sim {
     struct sim_manager *managers[SIM_MANAGERS_MAX]; /* NULL while down */
     const char *node_ids[SIM_MANAGERS_MAX];         /* sorted */
     size_t catalog_nodes;                           /* the first so many */
-    unsigned catalog_replicas, fanout, ttl_s;
+    unsigned catalog_replicas, fanout, ttl_s, failover_s;
     uint64_t pool_bytes, transfer_budget_bytes, journal_bytes;
     uint64_t query_budget_bytes, instance_budget_bytes, transfer_timeout_ns;
     uint64_t slot_bytes[SIM_NAMESPACES][SIM_SLOTS_MAX]; /* the second namespace has one slot */
@@ -239,6 +239,7 @@ void sim_load(uint64_t seed);
 /* drills.c */
 /* Asks for a random placement, on the manager's host. */
 int sim_change_placement(struct sim_manager *m);
+void sim_cancel_drains(void);
 void sim_drills(void);
 
 #endif

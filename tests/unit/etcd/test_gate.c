@@ -487,7 +487,7 @@ static void test_membership_limit(void **state) {
     assert_int_equal(self(a).epoch, 1);
 }
 
-static void test_placement_change_fences_permanently(void **state) {
+static void test_placement_change_ends_the_registration(void **state) {
     (void)state;
     for (unsigned deleted = 0; deleted < 2; deleted++) {
         uint64_t epoch = join(a, "a", LONG_TTL_S).epoch;
@@ -496,13 +496,14 @@ static void test_placement_change_fences_permanently(void **state) {
             server_delete(etcd, PREFIX "placement");
         } else {
             server_put(etcd, PREFIX "placement", "{\"version\":1,\"nodes\":[\"a\"]}", 0);
+            wait_for(has_problem(a, "fenced") && server_lease_count(etcd) == 0);
+            assert_int_equal(self(a).epoch, epoch);
+            server_put(etcd, PREFIX "placement", PLACEMENT, 0);
         }
-        server_put(etcd, PREFIX "placement", PLACEMENT, 0);
-        wait_for(has_problem(a, "fenced permanently") && server_lease_count(etcd) == 0);
+        wait_for(self(a).epoch == epoch + 1 && admits(a));
         join(b, "b", LONG_TTL_S);
-        assert_true(has_problem(a, "fenced permanently"));
-        assert_false(a->failed || sees_node(b, "a"));
-        assert_int_equal(self(a).epoch, epoch);
+        assert_false(a->failed);
+        assert_true(sees_node(b, "a"));
         stop(a);
         stop(b);
     }
@@ -568,7 +569,7 @@ int main(void) {
         GATE(test_unreachable_etcd_is_logged_and_retried),
         GATE(test_bad_records_are_skipped),
         GATE(test_membership_limit),
-        GATE(test_placement_change_fences_permanently),
+        GATE(test_placement_change_ends_the_registration),
         GATE(test_endpoint_failover),
     };
 

@@ -202,8 +202,8 @@ static void run(const struct row *rows) {
 #define LOSE_KEY                                                                                   \
     ROW(EVENTS, NOTHING, .keys = "x", .changed = true), ROW(WAKE, REVOKE), ROW(ANSWER, READ)
 #define LOSE_WATCH ROW(EVENTS, NOTHING, .code = OC_E_UNAVAILABLE, .changed = true), ROW(WAKE, PAGE)
-#define REVOKE_AND_STAY_FENCED                                                                     \
-    ROW(WAKE, REVOKE), ROW(ANSWER, NOTHING, .problem = "fenced permanently")
+
+#define REVOKE_AND_READ ROW(WAKE, REVOKE), ROW(ANSWER, READ, .problem = "fenced")
 
 static const struct row join[] = {
     UNTIL_CLAIM,
@@ -304,12 +304,14 @@ static struct script scripts[] = {
      JOINED,
      {LOSE_KEY, ROW(ANSWER, NOTHING, .keys = "fop", .problem = "another process", .notice = "'a'"),
       ROW(WAKE, READ), ROW(ANSWER, GRANT, .keys = "fp")}},
-    {"a former member finds the placement deleted",
+    {"a former member creates a deleted placement again",
      JOINED,
-     {LOSE_KEY, ROW(ANSWER, NOTHING, .keys = "ef", .problem = "fenced permanently")}},
-    {"a former member finds another placement",
+     {LOSE_KEY, ROW(ANSWER, GRANT, .keys = "ef")}},
+    {"a former member waits while the placement differs from its flags",
      JOINED,
-     {LOSE_KEY, ROW(ANSWER, NOTHING, .keys = "fP", .problem = "fenced permanently")}},
+     {LOSE_KEY,
+      ROW(ANSWER, NOTHING, .keys = "fP", .problem = "fenced", .notice = "orbitkv placement set"),
+      ROW(WAKE, READ), ROW(ANSWER, GRANT, .keys = "fp")}},
     {"a transient change of our key fences",
      JOINED,
      {ROW(EVENTS, NOTHING, .keys = "xr", .changed = true, .problem = "our member key")}},
@@ -321,13 +323,13 @@ static struct script scripts[] = {
      {LOSE_WATCH, ROW(ANSWER, NOTHING, .keys = "fbp", .problem = "our member key")}},
     {"a snapshot reveals a deleted placement",
      JOINED,
-     {LOSE_WATCH, ROW(ANSWER, NOTHING, .keys = "fa"), REVOKE_AND_STAY_FENCED}},
+     {LOSE_WATCH, ROW(ANSWER, NOTHING, .keys = "fa"), REVOKE_AND_READ}},
     {"a transient change of the placement fences",
      JOINED,
-     {ROW(EVENTS, NOTHING, .keys = "Pp", .changed = true), REVOKE_AND_STAY_FENCED}},
-    {"deleting all keys fences permanently",
+     {ROW(EVENTS, NOTHING, .keys = "Pp", .changed = true), REVOKE_AND_READ}},
+    {"deleting all keys fences",
      JOINED,
-     {ROW(EVENTS, NOTHING, .keys = "xyq", .changed = true), REVOKE_AND_STAY_FENCED}},
+     {ROW(EVENTS, NOTHING, .keys = "xyq", .changed = true), REVOKE_AND_READ}},
     {"an equal placement changes nothing",
      JOINED,
      {ROW(EVENTS, NOTHING, .keys = "pfu", .admits = true, .view = "ab")}},

@@ -134,7 +134,8 @@ static struct oc_kv_hosts hosts_of(const char *a, const char *b, unsigned replic
 }
 
 static void test_an_edited_or_copied_placement_is_rejected(void **state) {
-    struct oc_kv_placement_record stored = {2, hosts_of("x", "y", 2), {0}}, found;
+    struct oc_kv_placement_record stored = {.generation = 2, .current = hosts_of("x", "y", 2)},
+                                  found;
     struct oc_kv_value value;
 
     (void)state;

@@ -45,13 +45,24 @@ int oc_kv_hosts_init(struct oc_kv_hosts *ret, const char *const *nodes, size_t c
     return 0;
 }
 
-static bool same_nodes_and_replicas(const struct oc_kv_hosts *a, const struct oc_kv_hosts *b) {
+bool oc_kv_hosts_alike(const struct oc_kv_hosts *a, const struct oc_kv_hosts *b) {
     return a->count == b->count && a->replicas == b->replicas &&
            memcmp(a->nodes, b->nodes, sizeof a->nodes) == 0;
 }
 
 bool oc_kv_hosts_equal(const struct oc_kv_hosts *a, const struct oc_kv_hosts *b) {
-    return a->since == b->since && same_nodes_and_replicas(a, b);
+    return a->since == b->since && oc_kv_hosts_alike(a, b);
+}
+
+bool oc_kv_hosts_contain(const struct oc_kv_hosts *hosts, const char *node_id) {
+    return bsearch(node_id, hosts->nodes, hosts->count, sizeof hosts->nodes[0], compare_nodes) !=
+           NULL;
+}
+
+bool oc_kv_placement_equal(const struct oc_kv_placement_record *a,
+                           const struct oc_kv_placement_record *b) {
+    return a->generation == b->generation && oc_kv_hosts_equal(&a->current, &b->current) &&
+           oc_kv_hosts_equal(&a->next, &b->next);
 }
 
 bool oc_kv_placement_follows(const struct oc_kv_placement_record *known,
@@ -59,8 +70,7 @@ bool oc_kv_placement_follows(const struct oc_kv_placement_record *known,
     if (found->generation != known->generation) {
         return found->generation > known->generation || OC_PLANT(KV_OLD_PLACEMENT);
     }
-    return oc_kv_hosts_equal(&known->current, &found->current) &&
-           oc_kv_hosts_equal(&known->next, &found->next);
+    return oc_kv_placement_equal(known, found);
 }
 
 static int check_members(const struct oc_kv_hosts *wanted, const struct oc_kv_member_view *view,
@@ -78,7 +88,15 @@ static int check_members(const struct oc_kv_hosts *wanted, const struct oc_kv_me
         }
     }
     for (size_t i = 0; i < wanted->count; i++) {
-        if (oc_kv_member_view_by_node(view, oc_span_str(wanted->nodes[i])) == NULL) {
+        const struct oc_kv_member *host =
+            oc_kv_member_view_by_node(view, oc_span_str(wanted->nodes[i]));
+
+        if (host != NULL && host->drained) {
+            return oc_error_set(err, OC_E_PRECONDITION,
+                                "'%s' is drained; run `orbitkv drain --cancel` there first",
+                                host->node_id);
+        }
+        if (host == NULL) {
             return oc_error_set(err, OC_E_PRECONDITION, "'%s' is not a member; start it first",
                                 wanted->nodes[i]);
         }
@@ -89,9 +107,9 @@ static int check_members(const struct oc_kv_hosts *wanted, const struct oc_kv_me
 int oc_kv_placement_begin(const struct oc_kv_placement_record *known,
                           const struct oc_kv_hosts *wanted, const struct oc_kv_member_view *view,
                           struct oc_kv_placement_record *ret, struct oc_error *err) {
-    bool cancels = same_nodes_and_replicas(wanted, &known->current);
+    bool cancels = oc_kv_hosts_alike(wanted, &known->current);
 
-    if (known->next.count > 0 ? same_nodes_and_replicas(wanted, &known->next) : cancels) {
+    if (known->next.count > 0 ? oc_kv_hosts_alike(wanted, &known->next) : cancels) {
         return oc_error_set(err, OC_E_EXISTS, "this placement is already set");
     }
     if (!cancels && check_members(wanted, view, err) < 0) {
@@ -109,6 +127,6 @@ int oc_kv_placement_begin(const struct oc_kv_placement_record *known,
 void oc_kv_placement_finish(const struct oc_kv_placement_record *known,
                             struct oc_kv_placement_record *ret) {
     OC_CHECK(known->next.count > 0);
-    *ret = (struct oc_kv_placement_record){.generation = known->generation + 1,
-                                           .current = known->next};
+    *ret = (struct oc_kv_placement_record){
+        .generation = known->generation + 1, .current = known->next, .goal = known->goal};
 }

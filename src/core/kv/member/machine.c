@@ -2,19 +2,20 @@
  * due. Handlers only change the state, so every retry takes the same path as the first attempt. */
 #include "core/kv/member/machine.h"
 
-#include <stdio.h>
-
 #include "base/minmax.h"
 #include "base/check.h"
 #include "base/clock.h"
 #include "base/plant.h"
+#include "core/kv/member/excerpt.h"
 
 #define PAGE_KEYS      128
-#define KEY_MAX_BYTES  (16u << 20) /* above any key that etcd accepts */
 #define TIMEOUT_NS     (OC_ETCD_TIMEOUT_MS * OC_NS_PER_MS)
 #define BACKOFF_MIN_NS (50 * OC_NS_PER_MS)
 #define BACKOFF_MAX_NS (3 * OC_NS_PER_S)
 #define NEVER          UINT64_MAX
+
+#define PLACEMENT_DIFFERS                                                                          \
+    "the cluster's placement differs from --catalog-nodes or --catalog-replicas"
 
 struct step {
     struct oc_kv_membership *m;
@@ -28,7 +29,7 @@ static const char *const fence_texts[OC_KV_FENCE_COUNT] = {
     [OC_KV_FENCE_KEY_CHANGED] = "our member key in etcd was changed or deleted; registering again",
     [OC_KV_FENCE_ETCD_REPLACED] = "etcd has another cluster id; registering again",
     [OC_KV_FENCE_CONFIGURATION] =
-        "fenced permanently: the placement or format in etcd was changed or deleted",
+        "fenced: the placement or format in etcd was changed or deleted; trying to register again",
 };
 
 static const char predecessor_text[] =
@@ -46,20 +47,6 @@ static enum oc_kv_membership_key classify(const struct oc_kv_membership *m, stru
         key++;
     }
     return key;
-}
-
-/* The start of bytes from etcd, made safe for a terminal. */
-struct excerpt {
-    char text[160];
-};
-
-static struct excerpt excerpt(struct oc_span bytes) {
-    struct excerpt e = {""};
-
-    for (size_t i = 0; i < oc_min(bytes.len, sizeof e.text - 1); i++) {
-        e.text[i] = (char)(bytes.p[i] >= ' ' && bytes.p[i] <= '~' ? bytes.p[i] : '?');
-    }
-    return e;
 }
 
 static bool is_registered(const struct oc_kv_membership *m) {
@@ -116,45 +103,63 @@ static void set_placement(struct oc_kv_membership *m, const struct oc_kv_placeme
     oc_kv_placement_encode(record, m->cfg.cluster_name, &m->values[OC_KV_KEY_PLACEMENT]);
 }
 
-/* `kv` is the format or the placement. A placement that follows `known` becomes ours. */
-static bool accept_configuration(const struct step *s, const struct oc_etcd_kv *kv,
-                                 const struct oc_kv_placement_record *known) {
+/* A member follows only online changes. A manager that registers has no history: it compares with
+ * its flags, unless the placement is automatic. */
+static bool may_adopt(const struct step *s, const struct oc_kv_placement_record *found) {
+    const struct oc_kv_membership *m = s->m;
+
+    if (is_registered(m)) {
+        return oc_kv_placement_follows(&m->placement, found);
+    }
+    if (!m->cfg.automatic_placement) {
+        return oc_kv_placement_follows(&m->configured, found);
+    }
+    if (m->cfg.catalog_node_count > 0 &&
+        !oc_kv_hosts_alike(&m->configured.current, &found->current)) {
+        oc_error_set(&s->fx->notice, OC_E_PRECONDITION,
+                     PLACEMENT_DIFFERS
+                     "; using the cluster's, which `orbitkv placement set` changes");
+    }
+    return true;
+}
+
+/* `kv` is the format or the placement. An accepted placement becomes ours. */
+static bool accept_configuration(const struct step *s, const struct oc_etcd_kv *kv) {
     struct oc_kv_membership *m = s->m;
     struct oc_kv_placement_record found;
 
     if (classify(m, kv->key) == OC_KV_KEY_FORMAT) {
         return oc_kv_format_supported(kv->value);
     }
-    if (!oc_kv_placement_decode(kv->value, m->cfg.cluster_name, &found) ||
-        !oc_kv_placement_follows(known, &found)) {
+    if (!oc_kv_placement_decode(kv->value, m->cfg.cluster_name, &found) || !may_adopt(s, &found)) {
         return false;
     }
-    s->fx->changed |= found.generation != m->placement.generation;
+    s->fx->changed |= !oc_kv_placement_equal(&found, &m->placement);
     m->revisions[OC_KV_KEY_PLACEMENT] = kv->mod_revision;
     set_placement(m, &found);
     return true;
-}
-
-/* `found` is empty if the key was deleted. */
-static void fence_permanently(const struct step *s, enum oc_kv_membership_key key,
-                              struct oc_span found) {
-    struct oc_kv_membership *m = s->m;
-
-    s->fx->failed = m->self.epoch == 0;
-    m->stats.fences[OC_KV_FENCE_CONFIGURATION] += !s->fx->failed;
-    oc_error_set(&s->fx->notice, OC_E_PRECONDITION, "%s (%s): %s is %s, expected %s",
-                 key == OC_KV_KEY_FORMAT ? "the cluster's format is not supported"
-                                         : "the cluster's placement differs from --catalog-nodes "
-                                           "or --catalog-replicas",
-                 "use its values or a new --cluster-name", m->keys[key],
-                 found.len > 0 ? excerpt(found).text : "missing", m->values[key].text);
-    abandon(s, OC_KV_PHASE_FENCED, fence_texts[OC_KV_FENCE_CONFIGURATION]);
 }
 
 /* Our keys are not usable. Only a manager that has been a member before waits for that to end. */
 static void refuse(const struct step *s, const char *problem) {
     s->fx->failed = s->m->self.epoch == 0;
     abandon(s, s->fx->failed ? OC_KV_PHASE_FENCED : OC_KV_PHASE_READ, problem);
+}
+
+static void refuse_configuration(const struct step *s, enum oc_kv_membership_key key,
+                                 struct oc_span found) {
+    const struct oc_kv_membership *m = s->m;
+    const char *what = "the cluster's format is not supported (use a new --cluster-name)";
+    struct oc_kv_value expected = m->values[key];
+
+    if (key == OC_KV_KEY_PLACEMENT) {
+        what = PLACEMENT_DIFFERS " (use its values, run `orbitkv placement set` on a member, or "
+                                 "use a new --cluster-name)";
+        oc_kv_placement_encode(&m->configured, m->cfg.cluster_name, &expected);
+    }
+    oc_error_set(&s->fx->notice, OC_E_PRECONDITION, "%s: %s is %s, expected %s", what, m->keys[key],
+                 excerpt(found).text, expected.text);
+    refuse(s, fence_texts[OC_KV_FENCE_CONFIGURATION]);
 }
 
 static void repair_view(const struct step *s, const char *problem) {
@@ -233,20 +238,15 @@ static void refuse_duplicate(const struct step *s, const struct oc_etcd_kv *kv) 
     refuse(s, "another process has registered this node id; retrying");
 }
 
-/* The format and the placement are created together. If both are absent, etcd is empty and we
- * create them again. If a former member finds only one, the other was deleted. An etcd that has
- * lost our epoch may have got its placement from the flags of a manager that just started. */
+/* CLAIM creates the format and the placement if they are absent. */
 static bool check_configuration(const struct step *s, const struct oc_etcd_kv *found) {
     static const enum oc_kv_membership_key keys[] = {OC_KV_KEY_FORMAT, OC_KV_KEY_PLACEMENT};
-    const struct oc_kv_placement_record *known =
-        found[OC_KV_KEY_EPOCH].mod_revision != 0 ? &s->m->placement : &s->m->configured;
 
     for (size_t i = 0; i < 2; i++) {
         const struct oc_etcd_kv *kv = &found[keys[i]];
-        bool required = s->m->self.epoch != 0 && found[keys[1 - i]].mod_revision != 0;
 
-        if (kv->mod_revision != 0 ? !accept_configuration(s, kv, known) : required) {
-            fence_permanently(s, keys[i], kv->value);
+        if (kv->mod_revision != 0 && !accept_configuration(s, kv)) {
+            refuse_configuration(s, keys[i], kv->value);
             return false;
         }
     }
@@ -393,15 +393,32 @@ static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
     return true;
 }
 
-/* Comes before the members of the same reply, because a permanent fence takes precedence. */
+/* Applies a key under outgoing/ and ignores any other. It sorts after its member's key, is written
+ * after it, and has the same lease. */
+static void apply_drain(const struct step *s, struct oc_kv_member_view *view,
+                        const struct oc_etcd_kv *kv) {
+    struct oc_span prefix = oc_span_str(s->m->drain.key);
+
+    prefix.len -= strlen(s->m->self.node_id);
+    if (!oc_span_starts_with(kv->key, prefix)) {
+        return;
+    }
+    struct oc_kv_member *member =
+        oc_map_find(&view->by_node, oc_span_part(kv->key, prefix.len, kv->key.len - prefix.len));
+    if (member != NULL) {
+        member->drained = !kv->deleted && oc_span_equal(kv->value, OC_SPAN_LIT("1"));
+    }
+}
+
+/* Comes before the members of the same reply, so that a fence names this cause. */
 static bool check_configuration_keys(const struct step *s, const struct oc_etcd_reply *reply) {
     for (size_t i = 0; i < reply->kv_count; i++) {
         const struct oc_etcd_kv *kv = &reply->kvs[i];
         enum oc_kv_membership_key key = classify(s->m, kv->key);
 
         if ((key == OC_KV_KEY_FORMAT || key == OC_KV_KEY_PLACEMENT) &&
-            (kv->deleted || !accept_configuration(s, kv, &s->m->placement))) {
-            fence_permanently(s, key, kv->value);
+            (kv->deleted || !accept_configuration(s, kv))) {
+            fence(s, OC_KV_FENCE_CONFIGURATION);
             return false;
         }
     }
@@ -427,6 +444,7 @@ static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
             return false;
         }
         m->keys_seen |= 1u << key;
+        apply_drain(s, view, kv);
         if (!apply_member(s, view, kv)) {
             return false;
         }
@@ -448,11 +466,10 @@ static void finish_snapshot(const struct step *s) {
     struct oc_kv_member_view old = m->view;
 
     if ((m->keys_seen & 1u << OC_KV_KEY_MEMBER) == 0) {
-        fence(s, OC_KV_FENCE_KEY_CHANGED); /* READ then tells an empty etcd from a deletion */
-    } else if ((m->keys_seen & 1u << OC_KV_KEY_PLACEMENT) == 0) {
-        fence_permanently(s, OC_KV_KEY_PLACEMENT, OC_SPAN_EMPTY);
-    } else if ((m->keys_seen & 1u << OC_KV_KEY_FORMAT) == 0) {
-        fence_permanently(s, OC_KV_KEY_FORMAT, OC_SPAN_EMPTY);
+        fence(s, OC_KV_FENCE_KEY_CHANGED);
+    } else if ((m->keys_seen & 1u << OC_KV_KEY_PLACEMENT) == 0 ||
+               (m->keys_seen & 1u << OC_KV_KEY_FORMAT) == 0) {
+        fence(s, OC_KV_FENCE_CONFIGURATION);
     } else {
         m->view = m->staged;
         m->staged = old;
@@ -571,6 +588,25 @@ static void build_proposal(const struct oc_kv_membership *m, struct oc_etcd_requ
         (struct oc_etcd_kv){.key = key_of(m, OC_KV_KEY_MEMBER), .mod_revision = m->claim_revision};
 }
 
+static void build_drain(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    r->method = OC_ETCD_TXN;
+    r->puts[r->put_count++] = (struct oc_etcd_kv){.key = oc_span_str(m->drain.key),
+                                                  .value = oc_span_str(m->drain.wanted ? "1" : "0"),
+                                                  .lease = m->lease};
+}
+
+/* The write is repeated until the Watch shows it, which also corrects one that arrives late. */
+static uint64_t drain_due_ns(const struct oc_kv_membership *m) {
+    const struct oc_kv_member *seen =
+        oc_kv_member_view_by_incarnation(&m->view, &m->self.incarnation);
+
+    if (m->phase != OC_KV_PHASE_WATCH || m->request.open || seen == NULL ||
+        seen->drained == m->drain.wanted) {
+        return NEVER;
+    }
+    return m->drain.retry.due_ns;
+}
+
 static uint64_t keep_alive_due_ns(const struct oc_kv_membership *m) {
     return m->lease != 0 && !m->request.open ? m->keep_alive.due_ns : NEVER;
 }
@@ -584,14 +620,17 @@ static uint64_t work_due_ns(const struct oc_kv_membership *m) {
 static void send_next(const struct step *s) {
     struct oc_kv_membership *m = s->m;
     struct oc_etcd_request *r = &s->fx->request;
-    bool proposes = false;
+    enum oc_kv_membership_write writes = OC_KV_WRITES_OTHER;
 
     if (keep_alive_due_ns(m) <= s->now_ns) {
         r->method = OC_ETCD_KEEP_ALIVE;
         r->lease = m->lease;
     } else if (m->proposal.len > 0 && !m->request.open) {
         build_proposal(m, r);
-        proposes = true;
+        writes = OC_KV_WRITES_PLACEMENT;
+    } else if (drain_due_ns(m) <= s->now_ns) {
+        build_drain(m, r);
+        writes = OC_KV_WRITES_DRAIN;
     } else if (work_due_ns(m) > s->now_ns) {
         return;
     } else if (m->old_lease != 0) {
@@ -606,7 +645,7 @@ static void send_next(const struct step *s) {
         return;
     }
     m->request.open = true;
-    m->request.proposes = proposes;
+    m->request.writes = writes;
     m->request.method = r->method;
     m->request.lease = r->lease;
     m->request.sent_ns = s->now_ns;
@@ -617,7 +656,9 @@ static void send_next(const struct step *s) {
 static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_kv_membership *m = s->m;
 
-    if (m->request.proposes) {
+    if (m->request.writes == OC_KV_WRITES_DRAIN) {
+        back_off(s, &m->drain.retry);
+    } else if (m->request.writes == OC_KV_WRITES_PLACEMENT) {
         m->proposal.len = 0; /* the Watch brings the result */
     } else if (m->request.method == OC_ETCD_KEEP_ALIVE) {
         on_keep_alive(s, reply);
@@ -686,6 +727,12 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
     ret->wake_ns = oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
                           oc_min(m->lease != 0 ? m->valid_until_ns : NEVER,
                                  m->deadline_ns != 0 ? m->deadline_ns : NEVER));
+    ret->wake_ns = oc_min(ret->wake_ns, drain_due_ns(m));
+}
+
+void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained) {
+    m->drain.wanted = drained;
+    m->drain.retry = (struct oc_kv_retry){0};
 }
 
 int oc_kv_membership_propose(struct oc_kv_membership *m,
@@ -706,77 +753,4 @@ const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t 
         return m->problem;
     }
     return now_ns < m->valid_until_ns ? NULL : fence_texts[OC_KV_FENCE_STALLED];
-}
-
-/* ---- set-up ---- */
-
-static int check_label(const char *what, const char *text, struct oc_error *err) {
-    if (oc_kv_label_valid(text)) {
-        return 0;
-    }
-    return oc_error_set(err, OC_E_INVALID,
-                        "invalid %s '%s': use 1 to %u letters, digits, '_', '.' and '-'", what,
-                        excerpt(oc_span_str(text)).text, OC_KV_NODE_ID_MAX);
-}
-
-static int check_config(const struct oc_kv_membership_config *cfg, struct oc_error *err) {
-    if (check_label("cluster name", cfg->cluster_name, err) != 0 ||
-        check_label("node id", cfg->node_id, err) != 0) {
-        return OC_E_INVALID;
-    }
-    for (size_t i = 0; i < cfg->catalog_node_count && cfg->catalog_node_count <= OC_KV_HOSTS_MAX;
-         i++) {
-        if (check_label("catalog node", cfg->catalog_nodes[i], err) != 0) {
-            return OC_E_INVALID;
-        }
-    }
-    if (!oc_kv_endpoint_valid(cfg->endpoint)) {
-        return oc_error_set(err, OC_E_INVALID,
-                            "cannot register the address '%s': peers need a specific IP and port",
-                            excerpt(oc_span_str(cfg->endpoint)).text);
-    }
-    if (cfg->ttl_s < OC_KV_TTL_MIN_S || cfg->ttl_s > OC_KV_TTL_MAX_S) {
-        return oc_error_set(err, OC_E_INVALID, "the membership TTL of %u s is outside %u to %u s",
-                            cfg->ttl_s, OC_KV_TTL_MIN_S, OC_KV_TTL_MAX_S);
-    }
-    return 0;
-}
-
-int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_membership_config *cfg,
-                          struct oc_error *err) {
-    static const char *const names[OC_KV_KEY_COUNT] = {"epochs/", "format", "members/",
-                                                       "placement"};
-    struct oc_kv_placement_record configured = {0};
-
-    if (check_config(cfg, err) != 0 ||
-        oc_kv_hosts_init(&configured.current, cfg->catalog_nodes, cfg->catalog_node_count,
-                         cfg->catalog_replicas != 0 ? cfg->catalog_replicas : 1, err) != 0) {
-        return OC_E_INVALID;
-    }
-    *m = (struct oc_kv_membership){.cfg = *cfg, .problem = "not registered in etcd yet"};
-    memcpy(m->self.node_id, cfg->node_id, strlen(cfg->node_id) + 1);
-    memcpy(m->self.endpoint, cfg->endpoint, strlen(cfg->endpoint) + 1);
-    m->self.features = OC_KV_PEER_FEATURES;
-    m->self.max_version = OC_KV_PEER_VERSION_MAX;
-    m->self.http_port = cfg->http_port;
-    for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
-        bool per_node = key == OC_KV_KEY_EPOCH || key == OC_KV_KEY_MEMBER;
-        int len = snprintf(m->keys[key], sizeof m->keys[key], "/orbitkv/v1/%s/%s%s",
-                           cfg->cluster_name, names[key], per_node ? cfg->node_id : "");
-
-        OC_CHECK(len > 0 && (size_t)len < sizeof m->keys[key]);
-    }
-    oc_kv_format_encode(&m->values[OC_KV_KEY_FORMAT]);
-    m->configured = configured;
-    set_placement(m, &configured);
-    oc_kv_member_view_init(&m->view, oc_rng_next(&m->cfg.rng));
-    oc_kv_member_view_init(&m->staged, oc_rng_next(&m->cfg.rng));
-    oc_buf_init(&m->cursor, KEY_MAX_BYTES);
-    return 0;
-}
-
-void oc_kv_membership_done(struct oc_kv_membership *m) {
-    oc_kv_member_view_clear(&m->view);
-    oc_kv_member_view_clear(&m->staged);
-    oc_buf_done(&m->cursor);
 }

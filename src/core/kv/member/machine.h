@@ -17,6 +17,7 @@ struct oc_kv_membership_config {
     const char *const *catalog_nodes; /* distinct */
     size_t catalog_node_count;
     unsigned catalog_replicas; /* 0 is 1 */
+    bool automatic_placement;  /* etcd's is accepted, and catalog_nodes may be empty */
     unsigned ttl_s;
     uint16_t http_port;
     struct oc_rng rng; /* for incarnations, lease ids and jitter */
@@ -31,7 +32,7 @@ enum oc_kv_membership_phase {
     OC_KV_PHASE_SNAPSHOT,   /* registered; the next page of members */
     OC_KV_PHASE_OPEN_WATCH, /* the view is complete; etcd has not confirmed the Watch */
     OC_KV_PHASE_WATCH,      /* the only phase that admits */
-    OC_KV_PHASE_FENCED,     /* permanently */
+    OC_KV_PHASE_FENCED,     /* the first registration has failed */
     OC_KV_PHASE_STOPPING,
     OC_KV_PHASE_STOPPED,
 };
@@ -42,7 +43,7 @@ enum oc_kv_fence {
     OC_KV_FENCE_LEASE_LOST,    /* expired or revoked */
     OC_KV_FENCE_KEY_CHANGED,   /* our member key */
     OC_KV_FENCE_ETCD_REPLACED, /* another cluster id */
-    OC_KV_FENCE_CONFIGURATION, /* the placement or the format; permanent */
+    OC_KV_FENCE_CONFIGURATION, /* the placement or the format */
     OC_KV_FENCE_COUNT,
 };
 
@@ -81,6 +82,9 @@ enum oc_kv_membership_key {
     OC_KV_KEY_COUNT,
 };
 
+/* The writes of a member, whose results come through the Watch. */
+enum oc_kv_membership_write { OC_KV_WRITES_OTHER, OC_KV_WRITES_PLACEMENT, OC_KV_WRITES_DRAIN };
+
 /* Callers may read the first group of fields. */
 struct oc_kv_membership {
     enum oc_kv_membership_phase phase;
@@ -105,7 +109,7 @@ struct oc_kv_membership {
 
     struct {
         bool open;
-        bool proposes;
+        enum oc_kv_membership_write writes;
         enum oc_etcd_method method;
         int64_t lease;
         uint64_t sent_ns;
@@ -118,6 +122,12 @@ struct oc_kv_membership {
 
     struct oc_kv_value proposal; /* a placement to write; empty: none */
     int64_t proposal_revision;   /* of the placement that it replaces */
+
+    struct {
+        char key[2 * OC_KV_NODE_ID_MAX + 32];
+        bool wanted;
+        struct oc_kv_retry retry;
+    } drain;
 
     int64_t lease;           /* 0: none */
     int64_t old_lease;       /* to revoke before anything else; 0: none */
@@ -144,6 +154,9 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
  * proposal is in progress. */
 int oc_kv_membership_propose(struct oc_kv_membership *m,
                              const struct oc_kv_placement_record *record, struct oc_error *err);
+
+/* Makes the next steps publish `drained` of our member, also after a new registration. */
+void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained);
 
 /* NULL if new remote work is allowed, otherwise a constant text. It does not rely on the timer. */
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns);

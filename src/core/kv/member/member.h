@@ -25,6 +25,7 @@ struct oc_kv_member {
     uint64_t epoch;                        /* counts the registrations of this node id */
     uint64_t features;
     uint16_t http_port;   /* at the same IP address, for operators; 0: unknown */
+    bool drained;         /* it asks not to host the catalog; this has its own key in etcd */
     uint32_t max_version; /* the newest that it speaks; 0: OC_KV_PEER_VERSION */
 };
 

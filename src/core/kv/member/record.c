@@ -182,12 +182,17 @@ void oc_kv_placement_encode(const struct oc_kv_placement_record *record, const c
         begin_object(ret, PLACEMENT_FIXED_VERSION, 0);
         append(ret, ",");
         append_nodes(ret, &record->current);
-        append(ret, "}");
     } else {
         int64_t checksum = begin_placement(record, cluster_name, ret);
 
-        append(ret, ",\"checksum\":%" PRId64 "}", checksum);
+        append(ret, ",\"checksum\":%" PRId64, checksum);
     }
+    /* Older managers compute the checksum without this field. */
+    if (record->goal.count > 0) {
+        append(ret, ",\"goal\":{\"nodes\":%zu,\"replicas\":%u}", record->goal.count,
+               record->goal.replicas);
+    }
+    append(ret, "}");
 }
 
 /* A missing field is 0. A negative one is above every limit. */
@@ -227,6 +232,16 @@ static bool read_placement(const json_t *root, const char *cluster_name,
            number_of(root, "checksum") == (uint64_t)begin_placement(r, cluster_name, &text);
 }
 
+/* An impossible goal counts as none. */
+static struct oc_kv_placement_size read_goal(const json_t *goal) {
+    uint64_t count = number_of(goal, "nodes"), replicas = number_of(goal, "replicas");
+
+    if (count > OC_KV_HOSTS_MAX || replicas == 0 || replicas > count) {
+        return (struct oc_kv_placement_size){0};
+    }
+    return (struct oc_kv_placement_size){count, (unsigned)replicas};
+}
+
 bool oc_kv_placement_decode(struct oc_span value, const char *cluster_name,
                             struct oc_kv_placement_record *ret) {
     struct oc_kv_placement_record record = {0};
@@ -236,6 +251,7 @@ bool oc_kv_placement_decode(struct oc_span value, const char *cluster_name,
         !read_placement(root, cluster_name, &record)) {
         return false;
     }
+    record.goal = read_goal(json_object_get(root, "goal"));
     *ret = record;
     return true;
 }

@@ -360,6 +360,7 @@ static void drain(struct oc_call *call, struct oc_kv_manager *m, bool cancel) {
                              : "a drain needs a cluster (--etcd-endpoints) and --pooling on");
         return;
     }
+    oc_kv_placement_drain(m, !cancel);
     if (cancel) {
         oc_kv_drain_cancel(&m->pooler);
     } else {

@@ -1,6 +1,7 @@
 /* json_pack and json_array_append_new fail only without memory, and then free their arguments. */
 #include "kv/manager/http/placement.h"
 
+#include "base/log.h"
 #include "base/parse.h"
 #include "core/codec/percent.h"
 
@@ -43,9 +44,49 @@ json_t *oc_kv_placement_page(const struct oc_kv_manager *m) {
     const struct oc_kv_placement_record *record = oc_kv_members_placement(m->transfer.members);
     const struct oc_kv_catalog *c = m->transfer.catalog;
 
-    return json_pack("{s:I,s:o,s:o?}", "generation", (json_int_t)record->generation, "current",
+    return json_pack("{s:b,s:I,s:o,s:o?}", "automatic", m->cfg.members.failover_s > 0, "generation",
+                     (json_int_t)record->generation, "current",
                      hosts_page(c, &record->current, false), "next",
                      record->next.count > 0 ? hosts_page(c, &record->next, true) : NULL);
+}
+
+json_t *oc_kv_placement_duty(const struct oc_kv_manager *m) {
+    const struct oc_kv_placement_record *record = oc_kv_members_placement(m->transfer.members);
+    const char *self = m->cfg.members.node_id;
+    OC_CLEANUP(oc_buf_done) struct oc_buf list;
+    struct oc_kv_hosts hosts;
+
+    oc_buf_init(&list, QUERY_MAX_BYTES);
+    if (!oc_kv_hosts_contain(&record->current, self) && !oc_kv_hosts_contain(&record->next, self)) {
+        return NULL;
+    }
+    if (!oc_kv_members_successors(m->transfer.members, &hosts)) {
+        return json_pack("{s:s}", "warning",
+                         "this manager hosts the catalog, and no other member can take it");
+    }
+    if (m->cfg.members.failover_s > 0) {
+        return json_pack("{s:b}", "moving", true);
+    }
+    for (size_t i = 0; i < hosts.count; i++) {
+        if (oc_buf_printf(&list, "%s,", hosts.nodes[i]) != 0) {
+            return NULL;
+        }
+    }
+    return json_pack(
+        "{s:o}", "warning",
+        json_sprintf("this manager hosts the catalog, and the placement is fixed; before you "
+                     "remove it, run `orbitkv placement set %.*s --replicas %u`",
+                     (int)list.len - 1, (const char *)list.data, hosts.replicas));
+}
+
+void oc_kv_placement_drain(struct oc_kv_manager *m, bool drained) {
+    json_auto_t *duty = oc_kv_placement_duty(m);
+    const char *warning = json_string_value(json_object_get(duty, "warning"));
+
+    oc_kv_members_set_drained(m->transfer.members, drained);
+    if (drained && warning != NULL) {
+        oc_log(OC_LOG_WARN, "the drain leaves the catalog here", OC_F_STR("cause", warning));
+    }
 }
 
 /* Splits `list` in place. */

@@ -13,4 +13,10 @@ json_t *oc_kv_placement_page(const struct oc_kv_manager *m);
  * query; the other errors are those of oc_kv_members_begin_change. */
 int oc_kv_placement_request(struct oc_kv_manager *m, struct oc_span query, struct oc_error *err);
 
+/* What becomes of this member's shards in a drain: {"moving": true} or {"warning": TEXT}. NULL if
+ * it is no catalog node. */
+json_t *oc_kv_placement_duty(const struct oc_kv_manager *m);
+/* An operator has begun or cancelled a drain of this member. */
+void oc_kv_placement_drain(struct oc_kv_manager *m, bool drained);
+
 #endif

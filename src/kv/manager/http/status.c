@@ -186,9 +186,13 @@ static json_t *drain_of(const struct oc_kv_pooler *p) {
 
 json_t *oc_kv_pooling_page(const struct oc_kv_manager *m) {
     const struct oc_kv_pooler *p = &m->pooler;
+    json_t *catalog = NULL;
 
-    return json_pack("{s:b,s:b,s:o?}", "enabled", oc_kv_pooler_on(p), "busy", oc_kv_pooler_busy(p),
-                     "drain", drain_of(p));
+    if (p->drain.state != OC_KV_DRAIN_NONE && !m->stopping) {
+        catalog = oc_kv_placement_duty(m);
+    }
+    return json_pack("{s:b,s:b,s:o?,s:o*}", "enabled", oc_kv_pooler_on(p), "busy",
+                     oc_kv_pooler_busy(p), "drain", drain_of(p), "catalog", catalog);
 }
 
 json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {

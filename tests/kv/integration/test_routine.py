@@ -1,0 +1,129 @@
+"""Routine operations without an operator: hosts come and go, and disks and memory have limits."""
+
+import os
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+from kvharness import wait_for
+from kvpeers import KIB, MIB, PATIENT, new_chain, restored
+from kvplacement import placement_of, wait_settled
+from kvssd import ssd, wait_idle
+from test_cli import run
+
+AUTO = "--catalog-placement=auto"
+
+
+def join(kv, etcd, node_ids, hosts, *flags):
+    return [kv.member(etcd, node_id, hosts, *PATIENT, *flags) for node_id in node_ids]
+
+
+def hosts_of(manager):
+    current = placement_of(manager)["current"]
+    return "".join(node["node_id"] for node in current["nodes"]), current["replicas"]
+
+
+def wait_hosts(managers, hosts, replicas=1):
+    wait_for(lambda: hosts_of(managers[0]) == (hosts, replicas), f"the catalog on {hosts}")
+    wait_settled(managers)
+
+
+def read(manager, keys):
+    return restored(manager.connect().namespace("model", KIB), keys)
+
+
+def test_the_catalog_follows_drains_and_needs_no_named_node(kv):
+    etcd = kv.etcd()
+    a, b = join(kv, etcd, "ab", "", AUTO)
+    wait_hosts([a, b], "ab", 2)
+    (c,) = join(kv, etcd, "c", "", AUTO)
+    wait_settled([a, b, c])
+    keys, data = new_chain(b)
+    for drained, rest in (a, ("bc", 2)), (b, ("c", 1)):
+        assert run(drained, "drain").returncode == 0
+        assert hosts_of(drained) == rest
+    assert "'a' is drained" in run(c, "placement", "set", "a").stderr
+    assert b.stop() == 0
+    assert a.post("/drain/cancel")[0] == 200
+    wait_hosts([a, c], "ac", 2)
+    assert read(a, keys) == data
+
+
+def test_a_host_that_never_comes_is_replaced_and_another_list_is_a_warning(kv):
+    etcd = kv.etcd()
+    (a,) = join(kv, etcd, "a", ["typo"], AUTO)
+    (b,) = join(kv, etcd, "b", "b", AUTO, "--catalog-failover-secs=1")
+    assert "placement differs" in b.log()
+    a.wait_metric("orbitkv_placement_generation", 2)
+    wait_settled([a, b])
+    keys, data = new_chain(a)
+    assert read(b, keys) == data
+
+
+@pytest.mark.long
+def test_a_restart_moves_nothing_and_a_host_that_stays_away_is_replaced(kv):
+    a, b, c = join(kv, kv.etcd(), "abc", "a", AUTO)
+    wait_settled([a, b, c])
+    keys, data = new_chain(b)
+    assert a.stop() == 0
+    wait_settled([a.start(), b, c])
+    assert placement_of(b)["generation"] == 0
+    stopped_s = time.monotonic()
+    assert a.stop() == 0
+    c.wait_metric("orbitkv_placement_generation", 2)
+    assert time.monotonic() - stopped_s > 30  # The default of --catalog-failover-secs.
+    assert read(c, keys) == data
+
+
+def test_a_drain_with_a_fixed_placement_names_the_command(kv):
+    a, b = join(kv, kv.etcd(), "ab", "ab", "--catalog-replicas=2")
+    wait_settled([a, b])
+    done = run(a, "drain")
+    command = done.stderr.split("`")[1]
+    assert done.returncode == 0 and command in a.log() and hosts_of(b) == ("ab", 2)
+    assert run(a, *command.split()[1:]).returncode == 0
+    assert hosts_of(a) == ("b", 1)
+
+
+def test_a_stopping_manager_serves_its_engines_and_then_hands_over_what_they_held(kv):
+    a, b = join(kv, kv.etcd(), "ab", "b")
+    wait_settled([a, b])
+    blocks = a.connect().namespace("model", KIB)
+    idle, leased, retained = (new_chain(a) for _ in range(3))
+    assert blocks.retain("chat", retained[0], ttl=600) == len(retained[0])
+    with blocks.start_query(leased[0]) as query:
+        assert query.wait() == len(leased[0])
+        b.pause()  # The drain lasts until it resumes.
+        a.process.terminate()
+        wait_for(lambda: "shutting down" in a.get("/ready")[1], "the stop to begin")
+        assert restored(blocks, idle[0]) == idle[1]
+        late = [b"late"], bytes(KIB)
+        assert blocks.save(*late) == 1
+        b.resume()
+        assert a.wait() == 0
+    for keys, data in idle, leased, retained, late:
+        assert read(b, keys) == data
+
+
+def test_the_ssd_tier_keeps_a_part_of_its_disk_free_and_gives_way_to_other_files(kv, disk):
+    disk.mkdir()
+    script = 'mount -t tmpfs -o size=16m ssd "$0" && exec "$@"'
+    user = [] if os.geteuid() == 0 else ["--map-root-user"]
+    wrap = ["unshare", *user, "--mount", "sh", "-c", script, disk]
+    manager = kv.manager(*ssd(disk), "--ssd-min-free-percent=50", wrap=wrap)
+    mounted = Path(f"/proc/{manager.pid}/root{disk}")
+    for _ in range(16):
+        new_chain(manager, 16, 64 * KIB)
+        wait_idle(manager)
+    assert 8 * MIB <= shutil.disk_usage(mounted).free < 11 * MIB
+    (mounted / "image").write_bytes(bytes(4 * MIB))
+    wait_for(lambda: shutil.disk_usage(mounted).free >= 8 * MIB, "the cache to shrink")
+    assert manager.metric("orbitkv_ssd_resident_blocks") > 0
+
+
+def test_sizes_that_cannot_fit_the_memory_are_a_warning(kv):
+    etcd = kv.etcd()
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    assert "memory limit" not in kv.member(etcd, "a", "a").log()
+    assert "memory limit" in kv.member(etcd, "b", "a", f"--catalog-budget={memory}").log()
