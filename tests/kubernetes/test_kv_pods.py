@@ -1,0 +1,110 @@
+"""The KV cache's DaemonSet, with clients in pods that only mount the socket's folder."""
+
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from pods import until
+
+# The managers use their nodes' ports.
+pytestmark = pytest.mark.xdist_group("managers")
+
+MANAGERS = "daemonset/orbitkv"
+ETCD = "http://10.90.0.1:12379"
+# Saves under one name and restores under the other, until /tmp/stop exists.
+TRAFFIC = """
+import os, time
+hits = 0
+while not os.path.exists("/tmp/stop"):
+    number, out = int(time.time() * 4), bytearray(4)
+    blocks.save([b"{own}%d" % number], b"%04d" % (number % 10000))
+    if blocks.restore([b"{other}%d" % (number - 8)], out):
+        assert out == b"%04d" % ((number - 8) % 10000), out
+        hits += 1
+    time.sleep(0.1)
+assert hits > 0
+"""
+
+
+@pytest.fixture
+def values(ns):
+    """The chart's values, with a running etcd."""
+    ns.kubectl("label", "nodes", "--all", "--overwrite", "orbitkv=true")
+    command = ["etcd", f"--listen-client-urls={ETCD}", f"--advertise-client-urls={ETCD}"]
+    command.append("--listen-peer-urls=http://127.0.0.1:12380")
+    with subprocess.Popen(command, cwd=ns.folder, stderr=subprocess.DEVNULL) as etcd:
+        yield {
+            "hostPaths": {"socket": f"/run/{ns.name}", "ssd": f"/var/cache/{ns.name}"},
+            "config": {
+                "ORBITKV_ETCD_ENDPOINTS": ETCD,
+                "ORBITKV_POOL_SIZE": "128mb",
+                "ORBITKV_SSD_CACHE_CAPACITY": "1gb",
+                "ORBITKV_DEVICES": "none",
+            },
+        }
+        etcd.kill()
+
+
+class Engine:
+    def __init__(self, ns, node, tag="current", socket=None):
+        self.ns, self.name, self.socket = ns, f"engine-{node}", socket
+        folder = {"path": f"/run/{ns.name}", "type": "DirectoryOrCreate"}
+        container = {"name": "engine", "image": f"orbitkv:{tag}", "command": ["sleep", "3600"]}
+        container["volumeMounts"] = [{"name": "socket", "mountPath": "/run/orbitkv"}]
+        volumes = [{"name": "socket", "hostPath": folder}]
+        ns.apply(
+            "Pod", self.name, spec={"nodeName": node, "containers": [container], "volumes": volumes}
+        )
+        ns.kubectl("wait", "--for=condition=Ready", f"pod/{self.name}", "--timeout=3m")
+
+    def python(self, program):
+        """An engine's own image would not have the variable that ours sets."""
+        connect = f"import orbitkv; blocks = orbitkv.connect({self.socket!r}).namespace('m', 4)\n"
+        command = ("env", "-u", "ORBITKV_BOOTSTRAP_SOCKET", "python", "-c", connect + program)
+        return self.ns.kubectl("exec", self.name, "--", *command).strip()
+
+
+def assert_shared(source, reader, key):
+    assert source.python(f"print(blocks.save([{key}], b'data'))") == "1"
+    until(lambda: reader.python(f"print(blocks.lookup([{key}]))") == "1", 90, "the catalog")
+    restore = f"out = bytearray(4); blocks.restore([{key}], out); print(out.decode())"
+    assert reader.python(restore) == "data"
+
+
+def test_engines_share_with_the_defaults_and_after_a_rollback_of_the_user(ns, values):
+    ns.install("orbitkv", **values)
+    ns.rolled_out(MANAGERS)
+    ns.enforce("baseline")
+    with pytest.raises(AssertionError, match=r"violates PodSecurity.*hostPath"):
+        Engine(ns, "node-b")
+    ns.enforce("privileged")
+    b, c = Engine(ns, "node-b"), Engine(ns, "node-c")
+    assert_shared(b, c, b"before")
+    ns.upgrade("orbitkv", "runAsUser=2000")
+    ns.rolled_out(MANAGERS)
+    ns.run("helm", "rollback", "orbitkv")
+    ns.rolled_out(MANAGERS)
+    assert_shared(b, c, b"after")
+
+
+def test_an_upgrade_from_the_last_release(ns, values, released):
+    ns.install("orbitkv", **values, **released)
+    ns.rolled_out(MANAGERS)
+    b = Engine(ns, "node-b", released["tag"], "/run/orbitkv/manager.sock")
+    c = Engine(ns, "node-c")
+    with ThreadPoolExecutor() as pool:
+        loads = [
+            pool.submit(b.python, TRAFFIC.format(own="b", other="c")),
+            pool.submit(c.python, TRAFFIC.format(own="c", other="b")),
+        ]
+        try:
+            assert_shared(b, c, b"before")
+            ns.upgrade("orbitkv", "image.tag=current")
+            ns.rolled_out(MANAGERS)
+            assert_shared(b, c, b"after")
+            assert_shared(c, b, b"back")
+        finally:
+            for engine in (b, c):
+                ns.kubectl("exec", engine.name, "--", "touch", "/tmp/stop")
+        for load in loads:
+            load.result()
