@@ -46,7 +46,7 @@ def place(tmp_path):
 def test_commands_of_the_documents(place, new_node, membership):
     node = new_node(directory=place / "data")
     env = clean_env(OCACHECLI_ADDR=f"127.0.0.1:{node.grpc_port}")
-    stages = " ".join(re.findall(r"^(?:all|only_long)=\((.*)\)$", (place / "check").read_text(), re.M)).split()
+    stages = re.findall(r"^(\w+) +(?:short|all|long) ", shell("./check --help", place, env), re.M)
     seen = commands()
     assert {path for path, _ in seen} >= {"README.md", "docs/reference/object/performance.md", "tests/sim/README.md"}
     for path, command in seen:
