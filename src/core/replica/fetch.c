@@ -160,7 +160,7 @@ static void on_lent(struct oc_ask *push) {
 
 /* With the lock. Sets the answer, and returns the loan if a push is to begin. */
 static struct loan *open_loan(struct oc_replica *r, struct oc_ask *ask, bool current) {
-    const struct oc_item *item = &ask->item;
+    const struct oc_replica_item *item = &ask->item;
     unsigned count = 0;
 
     oc_list_each (it, &r->loans) {

@@ -5,8 +5,8 @@
 #include "core/replica/jobs.h"
 
 /* The task's key is the hint without its first byte; the copy keeps that byte in front. */
-static struct oc_task *add_hint(struct oc_job *job, uint32_t member, struct oc_span hint,
-                                struct oc_item item) {
+static struct oc_task *add_hint(struct oc_replica_job *job, uint32_t member, struct oc_span hint,
+                                struct oc_replica_item item) {
     item.key = hint;
     item.from = job->r->key;
     struct oc_task *t = oc_slice_add(&job->slice, member, &item);
@@ -18,7 +18,7 @@ static struct oc_task *add_hint(struct oc_job *job, uint32_t member, struct oc_s
     return t;
 }
 
-static bool sweep(struct oc_job *job,
+static bool sweep(struct oc_replica_job *job,
                   int (*each)(void *arg, struct oc_span hint, const struct oc_entry *e)) {
     struct oc_replica *r = job->r;
 
@@ -35,9 +35,9 @@ static bool sweep(struct oc_job *job,
 }
 
 /* Removes the hints of the finished tasks that are marked as `counted`. */
-static void reap(struct oc_job *job) {
+static void reap(struct oc_replica_job *job) {
     for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
-        const struct oc_item *item = &t->ask.item;
+        const struct oc_replica_item *item = &t->ask.item;
 
         /* It has a rival write on its way to us; the hinted write's coordinator must hear of it. */
         if (t->state == OC_TASK_DONE && item->op == OC_ITEM_HINTED &&
@@ -55,8 +55,9 @@ static void reap(struct oc_job *job) {
 
 static int tell_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     static const enum oc_item_op ops[] = {OC_ITEM_DIRTY, OC_ITEM_PURGE, OC_ITEM_HINTED};
-    struct oc_job *job = arg;
-    struct oc_item item = {.op = ops[hint.p[0]], .stamp = e->version, .kind = OC_COPY_MISSING};
+    struct oc_replica_job *job = arg;
+    struct oc_replica_item item = {
+        .op = ops[hint.p[0]], .stamp = e->version, .kind = OC_COPY_MISSING};
     struct oc_task *t = add_hint(job, oc_layout_find(job->slice.layout, job->member), hint, item);
 
     if (t != NULL) {
@@ -65,11 +66,11 @@ static int tell_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     return OC_SWEEP_NEXT;
 }
 
-static bool fill_tell(struct oc_job *job) {
+static bool fill_tell(struct oc_replica_job *job) {
     return sweep(job, tell_hint);
 }
 
-static bool end_tell(struct oc_job *job, bool complete) {
+static bool end_tell(struct oc_replica_job *job, bool complete) {
     if (complete) {
         oc_members_step(job->r->members, (struct oc_members_event){.type = OC_MEMBERS_HINTS_TOLD,
                                                                    .member = job->member,
@@ -78,14 +79,14 @@ static bool end_tell(struct oc_job *job, bool complete) {
     return false;
 }
 
-static bool fill_deliver(struct oc_job *job) {
+static bool fill_deliver(struct oc_replica_job *job) {
     const struct oc_layout *l = job->slice.layout;
     const struct oc_replica_env *env = &job->r->env;
     bool more = sweep(job, tell_hint);
     struct oc_copy copy;
 
     for (struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
-        struct oc_item *item = &t->ask.item;
+        struct oc_replica_item *item = &t->ask.item;
 
         t->counted = true;
         if (item->op == OC_ITEM_HINTED && env->peek(env->ctx, item->key, &copy) &&
@@ -118,9 +119,9 @@ static uint32_t choose_heir(const struct oc_layout *l, struct oc_span hint) {
 
 static int hand_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     static const enum oc_item_op ops[] = {OC_ITEM_HINT_DIRTY, OC_ITEM_HINT_PURGE, OC_ITEM_HINT};
-    struct oc_job *job = arg;
+    struct oc_replica_job *job = arg;
     uint32_t heir = choose_heir(job->slice.layout, hint);
-    struct oc_item item = {
+    struct oc_replica_item item = {
         .op = ops[hint.p[0]],
         .stamp = e->version,
         .skipped = oc_span(&job->member, sizeof job->member),
@@ -134,11 +135,11 @@ static int hand_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     return OC_SWEEP_NEXT;
 }
 
-static bool fill_hand(struct oc_job *job) {
+static bool fill_hand(struct oc_replica_job *job) {
     return sweep(job, hand_hint);
 }
 
-static bool turn_to(struct oc_job *job, uint64_t after, enum oc_owed which) {
+static bool turn_to(struct oc_replica_job *job, uint64_t after, enum oc_owed which) {
     uint64_t member = oc_hints_next_member(job->r->members, after, which);
 
     if (member != 0) {
@@ -149,7 +150,7 @@ static bool turn_to(struct oc_job *job, uint64_t after, enum oc_owed which) {
     return member != 0;
 }
 
-static bool end_hand(struct oc_job *job, bool complete) {
+static bool end_hand(struct oc_replica_job *job, bool complete) {
     struct oc_replica *r = job->r;
 
     if (complete && turn_to(job, job->member, OC_OWED_DOWN)) {
@@ -165,11 +166,11 @@ static bool end_hand(struct oc_job *job, bool complete) {
 }
 
 /* Members take turns, so that one that keeps failing does not hold up the others. */
-static bool turn_to_next_up(struct oc_job *job, enum oc_owed which) {
+static bool turn_to_next_up(struct oc_replica_job *job, enum oc_owed which) {
     return turn_to(job, job->member, which) || turn_to(job, 0, which);
 }
 
-const struct oc_job_kind *oc_choose_hint_job(struct oc_job *job) {
+const struct oc_job_kind *oc_choose_hint_job(struct oc_replica_job *job) {
     static const struct oc_job_kind tell = {.fill = fill_tell, .reap = reap, .end = end_tell};
     static const struct oc_job_kind deliver = {.fill = fill_deliver, .reap = reap};
     static const struct oc_job_kind hand = {.fill = fill_hand, .end = end_hand};

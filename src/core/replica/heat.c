@@ -76,14 +76,15 @@ void oc_replica_note_use(struct oc_replica_io *io, const struct oc_key_route *ro
     if (evicting == 0 || !is_first_read(r->heat, key) || !r->env.peek(r->env.ctx, key, &own)) {
         return;
     }
-    struct oc_item item = {.op = OC_ITEM_TOUCH, .key = key, .reads = own.reads, .len = own.len};
+    struct oc_replica_item item = {
+        .op = OC_ITEM_TOUCH, .key = key, .reads = own.reads, .len = own.len};
 
     for (uint32_t bits = evicting; bits != 0; bits &= bits - 1) {
         io->tell(io, &l->members[route->plan.parties[__builtin_ctz(bits)]], &item);
     }
 }
 
-void oc_heat_serve(struct oc_replica_io *io, const struct oc_item *item) {
+void oc_heat_serve(struct oc_replica_io *io, const struct oc_replica_item *item) {
     struct oc_replica *r = io->replica;
     struct oc_copy own;
 

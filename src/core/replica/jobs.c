@@ -12,7 +12,7 @@
 static void on_slice(struct oc_job_slice *s, bool complete);
 
 static bool is_obsolete(struct oc_job_slice *s) {
-    struct oc_job *job = OC_CONTAINER(s, struct oc_job, slice);
+    struct oc_replica_job *job = OC_CONTAINER(s, struct oc_replica_job, slice);
 
     return !job->kind->any_layout && s->layout->generation != atomic_load(&job->r->generation);
 }
@@ -38,7 +38,7 @@ void oc_jobs_free(struct oc_jobs *jobs) {
     }
 }
 
-bool oc_job_scan(struct oc_job *job) {
+bool oc_job_scan(struct oc_replica_job *job) {
     const struct oc_replica_env *env = &job->r->env;
 
     if (job->scan == NULL) {
@@ -51,14 +51,14 @@ bool oc_job_scan(struct oc_job *job) {
     return job->scan != NULL && env->scan_next(job->scan, OC_SLICE_ENTRIES, job->kind->visit, job);
 }
 
-enum oc_copy_kind oc_kind_to_offer(struct oc_job *job, struct oc_span key,
+enum oc_copy_kind oc_kind_to_offer(struct oc_replica_job *job, struct oc_span key,
                                    const struct oc_copy *copy) {
     return copy->kind == OC_COPY_DELETED && oc_pending_hold(job->r, key, copy->stamp) != 0
                ? OC_COPY_MISSING
                : copy->kind;
 }
 
-static void step(struct oc_job *job) {
+static void step(struct oc_replica_job *job) {
     oc_slice_clear(&job->slice);
     /* Most entries need nothing, so a slice may cover several steps of the scan. */
     job->last = false;
@@ -69,7 +69,7 @@ static void step(struct oc_job *job) {
 }
 
 static void on_slice(struct oc_job_slice *s, bool complete) {
-    struct oc_job *job = OC_CONTAINER(s, struct oc_job, slice);
+    struct oc_replica_job *job = OC_CONTAINER(s, struct oc_replica_job, slice);
     struct oc_replica *r = job->r;
     bool ends = job->last || !complete;
 
@@ -95,7 +95,7 @@ static void on_slice(struct oc_job_slice *s, bool complete) {
     r->env.wake(r->env.ctx);
 }
 
-static void try_start(struct oc_replica_io *io, struct oc_job *job) {
+static void try_start(struct oc_replica_io *io, struct oc_replica_job *job) {
     struct oc_replica *r = io->replica;
     struct oc_jobs *jobs = r->jobs;
     uint64_t now_ns = oc_replica_now_ns(r);
@@ -222,7 +222,7 @@ static void complete_overdue(struct oc_replica_io *io) {
 }
 
 /* Values are delivered at a limited rate, while a member that lacks a hint gets no lease. */
-static void interrupt_delivery(struct oc_job *job) {
+static void interrupt_delivery(struct oc_replica_job *job) {
     if (job->kind != NULL && !job->urgent) {
         oc_replica_lock(job->r);
         job->slice.failed |= oc_hints_next_member(job->r->members, 0, OC_OWED_UNTOLD) != 0;

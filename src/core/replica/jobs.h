@@ -7,20 +7,20 @@
 
 #define OC_SLICE_ENTRIES 256u
 
-struct oc_job;
+struct oc_replica_job;
 
 struct oc_job_kind {
     /* Adds the next tasks to the slice. False: these are the last of this phase. */
-    bool (*fill)(struct oc_job *job);
-    oc_copy_fn *visit;                /* for oc_job_scan; gets the job */
-    void (*reap)(struct oc_job *job); /* with the lock, after each slice; may be NULL */
+    bool (*fill)(struct oc_replica_job *job);
+    oc_copy_fn *visit;                        /* for oc_job_scan; gets the job */
+    void (*reap)(struct oc_replica_job *job); /* with the lock, after each slice; may be NULL */
     /* With the lock, at the end of a phase or on failure; may be NULL. True: another phase follows.
      */
-    bool (*end)(struct oc_job *job, bool complete);
+    bool (*end)(struct oc_replica_job *job, bool complete);
     bool any_layout; /* it goes on when the layout changes */
 };
 
-struct oc_job {
+struct oc_replica_job {
     const struct oc_job_kind *kind; /* NULL: idle */
     struct oc_replica *r;
     struct oc_job_slice slice;
@@ -39,7 +39,7 @@ struct oc_job {
 };
 
 struct oc_jobs {
-    struct oc_job hints, pass, purge;
+    struct oc_replica_job hints, pass, purge;
     struct oc_index_cursor cursor, split_cursor; /* of `hints`, and of `pass` */
     uint64_t send_at_ns;
     uint64_t repair_at_ns;
@@ -50,16 +50,16 @@ struct oc_jobs {
 };
 
 /* A `fill` that passes the next entries of the store to kind->visit. */
-bool oc_job_scan(struct oc_job *job);
+bool oc_job_scan(struct oc_replica_job *job);
 
 /* The kind with which an entry is offered. A delete counts at once where it arrives, unlike a
  * pushed value, so it must be committed. */
-enum oc_copy_kind oc_kind_to_offer(struct oc_job *job, struct oc_span key,
+enum oc_copy_kind oc_kind_to_offer(struct oc_replica_job *job, struct oc_span key,
                                    const struct oc_copy *copy);
 
 /* With the lock: the next job of each sort, or NULL. They may set the job's fields. */
-const struct oc_job_kind *oc_choose_hint_job(struct oc_job *job);
-const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh);
-const struct oc_job_kind *oc_choose_purge(struct oc_job *job);
+const struct oc_job_kind *oc_choose_hint_job(struct oc_replica_job *job);
+const struct oc_job_kind *oc_choose_pass(struct oc_replica_job *job, bool fresh);
+const struct oc_job_kind *oc_choose_purge(struct oc_replica_job *job);
 
 #endif

@@ -66,7 +66,7 @@ enum oc_duty oc_members_next_duty(struct oc_members *m, bool fresh);
 /* The first byte of a hint, before its key. Hints are delivered in this order. */
 enum oc_hint_type { OC_HINT_DIRTY, OC_HINT_PURGE, OC_HINT_KEY };
 
-static inline enum oc_hint_type oc_hint_type_of(const struct oc_item *item) {
+static inline enum oc_hint_type oc_hint_type_of(const struct oc_replica_item *item) {
     return item->op == OC_ITEM_PURGE ? OC_HINT_PURGE : OC_HINT_KEY;
 }
 static inline struct oc_span oc_hint_key(struct oc_span hint) {
@@ -89,7 +89,7 @@ struct oc_index *oc_split_log(const struct oc_members *m);
 /* ---- without the lock ---- */
 
 /* For each write and purge. */
-void oc_split_note_stored(struct oc_members *m, const struct oc_item *item);
+void oc_split_note_stored(struct oc_members *m, const struct oc_replica_item *item);
 /* Before this node coordinates one: until when its entry lasts; 0 if it leaves none. */
 void oc_merge_note_write(struct oc_members *m, uint64_t until_s);
 /* Brackets a call of a write to a member or the store. The result is for oc_pace_end. */

@@ -11,19 +11,19 @@
 #define RECOVER_MAX   65536u                   /* pending writes */
 
 /* Returns whether the entry is trusted. */
-static bool plan_entry(const struct oc_job *job, struct oc_span key, const struct oc_copy *copy,
-                       struct oc_plan *ret) {
+static bool plan_entry(const struct oc_replica_job *job, struct oc_span key,
+                       const struct oc_copy *copy, struct oc_plan *ret) {
     oc_layout_plan(job->slice.layout, oc_fnv1a32(key), ret);
     return copy->seq > oc_layout_trusted_after(job->slice.layout, ret);
 }
 
-static void offer(struct oc_job *job, uint32_t member, enum oc_item_op op, struct oc_span key,
-                  const struct oc_copy *copy) {
-    struct oc_item item = {.op = op,
-                           .key = key,
-                           .stamp = copy->stamp,
-                           .kind = oc_kind_to_offer(job, key, copy),
-                           .from = job->r->key};
+static void offer(struct oc_replica_job *job, uint32_t member, enum oc_item_op op,
+                  struct oc_span key, const struct oc_copy *copy) {
+    struct oc_replica_item item = {.op = op,
+                                   .key = key,
+                                   .stamp = copy->stamp,
+                                   .kind = oc_kind_to_offer(job, key, copy),
+                                   .from = job->r->key};
     struct oc_task *t = oc_slice_add(&job->slice, member, &item);
 
     if (t != NULL) {
@@ -32,8 +32,10 @@ static void offer(struct oc_job *job, uint32_t member, enum oc_item_op op, struc
     }
 }
 
-static void drop(struct oc_job *job, struct oc_span key, const struct oc_copy *copy, bool counted) {
-    struct oc_task *t = oc_slice_add(&job->slice, OC_NO_MEMBER, &(struct oc_item){.key = key});
+static void drop(struct oc_replica_job *job, struct oc_span key, const struct oc_copy *copy,
+                 bool counted) {
+    struct oc_task *t =
+        oc_slice_add(&job->slice, OC_NO_MEMBER, &(struct oc_replica_item){.key = key});
 
     if (t != NULL) {
         t->seq = copy->seq;
@@ -41,7 +43,7 @@ static void drop(struct oc_job *job, struct oc_span key, const struct oc_copy *c
     }
 }
 
-static uint64_t count_dropped(const struct oc_job *job) {
+static uint64_t count_dropped(const struct oc_replica_job *job) {
     uint64_t count = 0;
 
     for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
@@ -50,7 +52,7 @@ static uint64_t count_dropped(const struct oc_job *job) {
     return count;
 }
 
-static void reap_offers(struct oc_job *job) {
+static void reap_offers(struct oc_replica_job *job) {
     for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
         job->r->stats.keys_offered += t->member != OC_NO_MEMBER;
     }
@@ -61,7 +63,7 @@ static void reap_offers(struct oc_job *job) {
 /* ---- recovery: the last writes before a crash may be on this node only ---- */
 
 static void visit_recover(void *arg, struct oc_span key, const struct oc_copy *copy) {
-    struct oc_job *job = arg;
+    struct oc_replica_job *job = arg;
 
     if (copy->stamp >= job->stamp && copy->stamp <= job->r->started_stamp) {
         oc_replica_lock(job->r);
@@ -70,7 +72,7 @@ static void visit_recover(void *arg, struct oc_span key, const struct oc_copy *c
     }
 }
 
-static bool fill_recover(struct oc_job *job) {
+static bool fill_recover(struct oc_replica_job *job) {
     oc_replica_lock(job->r);
     bool full = job->r->pending.count > RECOVER_MAX;
 
@@ -78,7 +80,7 @@ static bool fill_recover(struct oc_job *job) {
     return full || oc_job_scan(job);
 }
 
-static bool end_recover(struct oc_job *job, bool complete) {
+static bool end_recover(struct oc_replica_job *job, bool complete) {
     if (complete) {
         atomic_store(&job->r->recover_from, 0);
     }
@@ -108,7 +110,7 @@ static bool needs_copy(const struct oc_layout *l, const struct oc_plan *plan, ui
 /* Entries that were read lately go in the first phase. An entry can change sides between the two,
  * so the second offers all; what has arrived is not sent again. */
 static void visit_copy(void *arg, struct oc_span key, const struct oc_copy *copy) {
-    struct oc_job *job = arg;
+    struct oc_replica_job *job = arg;
     struct oc_plan plan;
 
     job->scanned += (job->phase == 0) == (copy->reads > 0);
@@ -122,7 +124,7 @@ static void visit_copy(void *arg, struct oc_span key, const struct oc_copy *copy
     }
 }
 
-static bool end_copy(struct oc_job *job, bool complete) {
+static bool end_copy(struct oc_replica_job *job, bool complete) {
     if (complete && job->phase == 1) {
         oc_members_step(job->r->members, (struct oc_members_event){.type = OC_MEMBERS_COPIED,
                                                                    .layout = job->slice.layout});
@@ -133,7 +135,7 @@ static bool end_copy(struct oc_job *job, bool complete) {
 /* ---- leftovers ---- */
 
 static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *copy) {
-    struct oc_job *job = arg;
+    struct oc_replica_job *job = arg;
     const struct oc_layout *l = job->slice.layout;
     struct oc_plan plan;
 
@@ -156,7 +158,7 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
     }
 }
 
-static bool end_leftovers(struct oc_job *job, bool complete) {
+static bool end_leftovers(struct oc_replica_job *job, bool complete) {
     struct oc_replica *r = job->r;
 
     if (!complete) {
@@ -171,7 +173,7 @@ static bool end_leftovers(struct oc_job *job, bool complete) {
 
 /* ---- the split log: writes that may have left no entry here ---- */
 
-static void offer_purge(struct oc_job *job, struct oc_span prefix, uint64_t stamp) {
+static void offer_purge(struct oc_replica_job *job, struct oc_span prefix, uint64_t stamp) {
     for (uint32_t i = 0; i < job->slice.layout->count; i++) {
         if (job->slice.layout->members[i].up) {
             offer(job, i, OC_ITEM_PURGE, prefix, &(struct oc_copy){.stamp = stamp});
@@ -180,7 +182,7 @@ static void offer_purge(struct oc_job *job, struct oc_span prefix, uint64_t stam
 }
 
 static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e) {
-    struct oc_job *job = arg;
+    struct oc_replica_job *job = arg;
     struct oc_copy copy = {.stamp = e->version, .kind = OC_COPY_MISSING};
     struct oc_plan plan;
 
@@ -202,7 +204,7 @@ static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e
     return OC_SWEEP_NEXT;
 }
 
-static bool fill_replay(struct oc_job *job) {
+static bool fill_replay(struct oc_replica_job *job) {
     struct oc_replica *r = job->r;
     struct oc_index_cursor *cursor = &r->jobs->split_cursor;
 
@@ -226,7 +228,7 @@ static bool fill_replay(struct oc_job *job) {
     return more;
 }
 
-static bool end_replay(struct oc_job *job, bool complete) {
+static bool end_replay(struct oc_replica_job *job, bool complete) {
     const struct oc_layout *l = complete ? job->slice.layout : NULL;
 
     oc_members_step(job->r->members,
@@ -237,7 +239,8 @@ static bool end_replay(struct oc_job *job, bool complete) {
 /* ---- digests: a member sums up what it shares with one other, which offers what differs ---- */
 
 /* The entry's bucket, or NULL if the digest does not cover it. */
-static uint64_t *bucket_of(struct oc_job *job, struct oc_span key, const struct oc_copy *copy) {
+static uint64_t *bucket_of(struct oc_replica_job *job, struct oc_span key,
+                           const struct oc_copy *copy) {
     struct oc_plan plan;
 
     if (copy->stamp >= job->stamp || !plan_entry(job, key, copy, &plan) ||
@@ -248,7 +251,7 @@ static uint64_t *bucket_of(struct oc_job *job, struct oc_span key, const struct 
 }
 
 static void visit_digest(void *arg, struct oc_span key, const struct oc_copy *copy) {
-    struct oc_job *job = arg;
+    struct oc_replica_job *job = arg;
     uint64_t *sum = bucket_of(job, key, copy);
 
     if (sum != NULL && job->phase == 0 && copy->kind == OC_COPY_VALUE) {
@@ -258,9 +261,9 @@ static void visit_digest(void *arg, struct oc_span key, const struct oc_copy *co
     }
 }
 
-static bool fill_digest(struct oc_job *job) {
+static bool fill_digest(struct oc_replica_job *job) {
     struct oc_jobs *jobs = job->r->jobs;
-    struct oc_item item = {
+    struct oc_replica_item item = {
         .op = OC_ITEM_DIGEST,
         .stamp = job->stamp,
         .value = oc_span(jobs->sums, sizeof jobs->sums),
@@ -277,7 +280,7 @@ static bool fill_digest(struct oc_job *job) {
     return false;
 }
 
-static bool end_digest(struct oc_job *job, bool complete) {
+static bool end_digest(struct oc_replica_job *job, bool complete) {
     struct oc_jobs *jobs = job->r->jobs;
 
     (void)complete;
@@ -286,7 +289,7 @@ static bool end_digest(struct oc_job *job, bool complete) {
     return false;
 }
 
-static bool end_compare(struct oc_job *job, bool complete) {
+static bool end_compare(struct oc_replica_job *job, bool complete) {
     uint64_t differs = 0;
 
     for (uint32_t i = 0; i < OC_DIGEST_BUCKETS; i++) {
@@ -296,7 +299,7 @@ static bool end_compare(struct oc_job *job, bool complete) {
     return complete && job->phase == 0 && differs != 0;
 }
 
-static const struct oc_job_kind *choose_repair(struct oc_job *job) {
+static const struct oc_job_kind *choose_repair(struct oc_replica_job *job) {
     static const struct oc_job_kind digest = {
         .fill = fill_digest, .visit = visit_digest, .end = end_digest};
     static const struct oc_job_kind compare = {
@@ -325,7 +328,7 @@ static const struct oc_job_kind *choose_repair(struct oc_job *job) {
     return l->members[job->peer].up ? &digest : NULL;
 }
 
-const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
+const struct oc_job_kind *oc_choose_pass(struct oc_replica_job *job, bool fresh) {
     static const struct oc_job_kind recover = {
         .fill = fill_recover, .visit = visit_recover, .end = end_recover, .any_layout = true};
     static const struct oc_job_kind copy = {
@@ -365,7 +368,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_job *job, bool fresh) {
 /* ---- purges ---- */
 
 static void visit_purge(void *arg, struct oc_span key, const struct oc_copy *copy) {
-    struct oc_job *job = arg;
+    struct oc_replica_job *job = arg;
 
     if (copy->stamp < job->purge->stamp &&
         oc_purge_covers(oc_span(job->purge->prefix, job->purge->len), key)) {
@@ -376,7 +379,7 @@ static void visit_purge(void *arg, struct oc_span key, const struct oc_copy *cop
 
 /* Of the two counters of writes on their way to the store, the first two phases each wait for the
  * one that takes no new writes. They are switched in between. Later writes know of the purge. */
-static bool fill_purge(struct oc_job *job) {
+static bool fill_purge(struct oc_replica_job *job) {
     struct oc_replica *r = job->r;
 
     if (job->phase >= 2) {
@@ -385,11 +388,11 @@ static bool fill_purge(struct oc_job *job) {
     return atomic_load(&r->storing[atomic_load(&r->phase) ^ 1]) != 0;
 }
 
-static void reap_purge(struct oc_job *job) {
+static void reap_purge(struct oc_replica_job *job) {
     job->purge->deleted += count_dropped(job);
 }
 
-static bool end_purge(struct oc_job *job, bool complete) {
+static bool end_purge(struct oc_replica_job *job, bool complete) {
     if (complete && job->phase == 0) {
         atomic_fetch_xor(&job->r->phase, 1);
     } else if (complete && job->phase == 2) {
@@ -400,7 +403,7 @@ static bool end_purge(struct oc_job *job, bool complete) {
     return complete && job->phase < 2;
 }
 
-const struct oc_job_kind *oc_choose_purge(struct oc_job *job) {
+const struct oc_job_kind *oc_choose_purge(struct oc_replica_job *job) {
     static const struct oc_job_kind purge = {.fill = fill_purge,
                                              .visit = visit_purge,
                                              .reap = reap_purge,

@@ -38,7 +38,7 @@ static void trim_purges(struct oc_replica *r) {
     }
 }
 
-struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_item *item) {
+struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_replica_item *item) {
     oc_list_each (it, &r->purges) {
         struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
 
@@ -63,7 +63,7 @@ struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_item *item) 
 }
 
 void oc_purge_restore(struct oc_replica *r, struct oc_span prefix, uint64_t stamp) {
-    struct oc_purge *p = oc_purge_add(r, &(struct oc_item){.key = prefix, .stamp = stamp});
+    struct oc_purge *p = oc_purge_add(r, &(struct oc_replica_item){.key = prefix, .stamp = stamp});
 
     if (p != NULL) {
         p->done_ns = r->ticked_ns + 1;

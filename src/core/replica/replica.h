@@ -69,7 +69,7 @@ struct oc_replica_env {
 
 /* One item for one member, and its reply. */
 struct oc_ask {
-    struct oc_item item;
+    struct oc_replica_item item;
     struct oc_reply reply; /* OC_ANSWER_FAILED also when the member did not answer */
     void (*done)(struct oc_ask *ask);
     struct oc_ask *next; /* the driver's */
@@ -101,7 +101,7 @@ struct oc_replica_io {
     void (*ask)(struct oc_replica_io *io, const struct oc_layout_member *to, struct oc_ask *ask);
     /* The same without a reply. Copies the item, and may delay it by a few milliseconds. */
     void (*tell)(struct oc_replica_io *io, const struct oc_layout_member *to,
-                 const struct oc_item *item);
+                 const struct oc_replica_item *item);
     /* Sends the local value of ask->item.key, with its own stamp and expiry and with the result of
      * oc_replica_push_header; `to` stores it between oc_replica_receive and oc_replica_received.
      * Sets ask->reply: DONE, also when there is no such value; FAILED with the status code.
@@ -289,10 +289,10 @@ void oc_replica_note_use(struct oc_replica_io *io, const struct oc_key_route *ro
 /* A write at its primary: route it, oc_replica_begin, store it locally with the stamp and with
  * `since` as ignore_through, then oc_replica_replicate or, on failure, oc_replica_abandon. */
 struct oc_replica_write {
-    struct oc_item item; /* the caller sets key, kind, expires_at_s and value */
-    bool push;           /* the value is not in `item`: send it from the store */
-    bool conditional;    /* it depends on the key's entry */
-    uint64_t timeout_ms; /* 0: the default */
+    struct oc_replica_item item; /* the caller sets key, kind, expires_at_s and value */
+    bool push;                   /* the value is not in `item`: send it from the store */
+    bool conditional;            /* it depends on the key's entry */
+    uint64_t timeout_ms;         /* 0: the default */
     void (*done)(struct oc_replica_write *w, int code); /* may run at once */
     uint64_t deleted;                                   /* by a purge */
 

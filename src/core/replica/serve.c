@@ -86,7 +86,7 @@ static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
 /* Records the hints unless an earlier attempt did, and returns for how long a skipped member may
  * still serve reads without knowing of the write; UINT64_MAX on failure. */
 static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t now_ns) {
-    const struct oc_item *item = &ask->item;
+    const struct oc_replica_item *item = &ask->item;
 
     oc_replica_lock(r);
     uint64_t at = item->hinted_at != 0
@@ -106,7 +106,7 @@ static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t 
 }
 
 /* See oc_reply.replaced_by. */
-static uint64_t replacement_of(struct oc_replica *r, const struct oc_item *item) {
+static uint64_t replacement_of(struct oc_replica *r, const struct oc_replica_item *item) {
     struct oc_copy copy;
 
     if (!r->env.peek(r->env.ctx, item->key, &copy) || copy.stamp < item->stamp) {
@@ -159,7 +159,7 @@ void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask) {
 
 static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_replica *r = ask->io->replica;
-    const struct oc_item *item = &ask->item;
+    const struct oc_replica_item *item = &ask->item;
     uint64_t since = oc_layout_since(l, oc_fnv1a32(item->key));
 
     if (item->view != l->view) {
@@ -237,7 +237,7 @@ static void marker_stored(struct oc_ask *ask) {
 }
 
 static void report(struct oc_replica *r, enum oc_members_event_type type,
-                   const struct oc_item *item) {
+                   const struct oc_replica_item *item) {
     oc_replica_lock(r);
     oc_members_step(r->members, (struct oc_members_event){
                                     .type = type, .member = item->from, .stamp = item->stamp});
@@ -247,7 +247,7 @@ static void report(struct oc_replica *r, enum oc_members_event_type type,
 /* Whether we may have taken a later write than the hinted one while both sides of a split served
  * the key, and have lost it since. The split log lacks such writes; an older value shows that we
  * have not, and so does the marker that replaced it when we were told of the hint. */
-static bool may_have_lost_later(struct oc_replica *r, const struct oc_item *item,
+static bool may_have_lost_later(struct oc_replica *r, const struct oc_replica_item *item,
                                 const struct oc_copy *own) {
     bool unsure = own == NULL || (own->kind != OC_COPY_VALUE && own->stamp != item->stamp);
 
@@ -259,7 +259,7 @@ static bool may_have_lost_later(struct oc_replica *r, const struct oc_item *item
 }
 
 /* Whether an earlier write, or a copy of an older value, may still be on its way to this node. */
-static bool needs_fence(const struct oc_layout *l, const struct oc_item *item) {
+static bool needs_fence(const struct oc_layout *l, const struct oc_replica_item *item) {
     struct oc_plan plan;
 
     if (item->op != OC_ITEM_OUTDATE || l->self == OC_NO_MEMBER) {
@@ -272,7 +272,7 @@ static bool needs_fence(const struct oc_layout *l, const struct oc_item *item) {
 
 static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_replica *r = ask->io->replica;
-    const struct oc_item *item = &ask->item;
+    const struct oc_replica_item *item = &ask->item;
     uint64_t since = oc_layout_since(l, oc_fnv1a32(item->key));
     struct oc_copy own;
     bool have = r->env.peek(r->env.ctx, item->key, &own) && own.seq > since;
@@ -379,7 +379,7 @@ static void serve_purge(struct oc_ask *ask) {
 
 /* ---- the rest ---- */
 
-static enum oc_answer take_digest(struct oc_replica *r, const struct oc_item *item) {
+static enum oc_answer take_digest(struct oc_replica *r, const struct oc_replica_item *item) {
     if (item->value.len != OC_DIGEST_BUCKETS * sizeof(uint64_t)) {
         return OC_ANSWER_FAILED;
     }
@@ -396,7 +396,7 @@ static enum oc_answer take_digest(struct oc_replica *r, const struct oc_item *it
     return OC_ANSWER_DONE;
 }
 
-static enum oc_answer serve_locked(struct oc_replica *r, const struct oc_item *item) {
+static enum oc_answer serve_locked(struct oc_replica *r, const struct oc_replica_item *item) {
     enum oc_hint_type type = item->op == OC_ITEM_HINT         ? OC_HINT_KEY
                              : item->op == OC_ITEM_HINT_PURGE ? OC_HINT_PURGE
                                                               : OC_HINT_DIRTY;

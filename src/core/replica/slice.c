@@ -30,7 +30,7 @@ void oc_slice_clear(struct oc_job_slice *s) {
 
 void oc_task_adapt_purge(struct oc_task *t) {
     const struct oc_layout *l = t->slice->layout;
-    struct oc_item *item = &t->ask.item;
+    struct oc_replica_item *item = &t->ask.item;
 
     if (t->member == l->self || l->members[t->member].lends || !oc_purge_is_inverse(item->key)) {
         return;
@@ -43,7 +43,8 @@ void oc_task_adapt_purge(struct oc_task *t) {
     }
 }
 
-struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member, const struct oc_item *item) {
+struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member,
+                             const struct oc_replica_item *item) {
     struct oc_task *t = oc_arena_alloc(&s->arena, sizeof *t);
     struct oc_span key = oc_arena_copy(&s->arena, item->key);
 

@@ -147,7 +147,7 @@ void oc_fetch_serve(struct oc_ask *ask, const struct oc_layout *l);
 /* heat.c. Free the result with free(). */
 struct oc_heat *oc_heat_new(void);
 void oc_heat_tick(struct oc_heat *heat, uint64_t now_ns);
-void oc_heat_serve(struct oc_replica_io *io, const struct oc_item *item);
+void oc_heat_serve(struct oc_replica_io *io, const struct oc_replica_item *item);
 
 /* The store or the journal has something with this stamp. */
 static inline void oc_progress_advance(struct oc_replica *r, uint64_t stamp) {
@@ -162,7 +162,7 @@ void oc_jobs_free(struct oc_jobs *jobs);
 /* ---- purges.c: recent deletions by prefix ---- */
 
 /* Finds or adds the purge of this item. NULL: no room. */
-struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_item *item);
+struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_replica_item *item);
 /* Remembers a purge that the last run has finished. */
 void oc_purge_restore(struct oc_replica *r, struct oc_span prefix, uint64_t stamp);
 /* Whether a recent purge deletes this write. */

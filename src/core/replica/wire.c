@@ -23,22 +23,22 @@ struct field {
     { offsetof(struct type, name), true, max }
 
 static const struct field item_fields[] = {
-    NUMBER(oc_item, op, OC_ITEM_LAST),
-    BYTES(oc_item, key, OC_KEY_MAX),
-    NUMBER(oc_item, stamp, OC_STAMP_MAX),
-    NUMBER(oc_item, kind, OC_COPY_MISSING),
-    NUMBER(oc_item, expires_at_s, UINT32_MAX),
-    BYTES(oc_item, value, OC_INLINE_MAX),
-    NUMBER(oc_item, view, UINT64_MAX),
-    BYTES(oc_item, skipped, 1u << 16),
-    NUMBER(oc_item, hinted_at, OC_STAMP_MAX),
-    NUMBER(oc_item, primary, 1),
-    NUMBER(oc_item, age_us, OC_STAMP_MAX),
-    NUMBER(oc_item, from, UINT64_MAX),
-    BYTES(oc_item, content_type, UINT8_MAX),
-    NUMBER(oc_item, epoch, UINT64_MAX),
-    NUMBER(oc_item, reads, 3),
-    NUMBER(oc_item, len, UINT64_C(1) << 50),
+    NUMBER(oc_replica_item, op, OC_ITEM_LAST),
+    BYTES(oc_replica_item, key, OC_KEY_MAX),
+    NUMBER(oc_replica_item, stamp, OC_STAMP_MAX),
+    NUMBER(oc_replica_item, kind, OC_COPY_MISSING),
+    NUMBER(oc_replica_item, expires_at_s, UINT32_MAX),
+    BYTES(oc_replica_item, value, OC_INLINE_MAX),
+    NUMBER(oc_replica_item, view, UINT64_MAX),
+    BYTES(oc_replica_item, skipped, 1u << 16),
+    NUMBER(oc_replica_item, hinted_at, OC_STAMP_MAX),
+    NUMBER(oc_replica_item, primary, 1),
+    NUMBER(oc_replica_item, age_us, OC_STAMP_MAX),
+    NUMBER(oc_replica_item, from, UINT64_MAX),
+    BYTES(oc_replica_item, content_type, UINT8_MAX),
+    NUMBER(oc_replica_item, epoch, UINT64_MAX),
+    NUMBER(oc_replica_item, reads, 3),
+    NUMBER(oc_replica_item, len, UINT64_C(1) << 50),
 };
 static const struct field reply_fields[] = {
     NUMBER(oc_reply, answer, OC_ANSWER_COMING),
@@ -121,7 +121,7 @@ static const struct {
     uint32_t count;
     size_t size;
 } types[] = {
-    [OC_WIRE_ITEM] = {item_fields, OC_ARRAY_LEN(item_fields), sizeof(struct oc_item)},
+    [OC_WIRE_ITEM] = {item_fields, OC_ARRAY_LEN(item_fields), sizeof(struct oc_replica_item)},
     [OC_WIRE_REPLY] = {reply_fields, OC_ARRAY_LEN(reply_fields), sizeof(struct oc_reply)},
     [OC_WIRE_ROW] = {row_fields, OC_ARRAY_LEN(row_fields), sizeof(struct oc_row)},
     [OC_WIRE_HELLO] = {hello_fields, OC_ARRAY_LEN(hello_fields), sizeof(struct oc_hello)},
@@ -189,7 +189,7 @@ uint64_t oc_wire_hash(enum oc_wire_type type, const void *message, uint64_t seed
 }
 
 static bool is_valid(enum oc_wire_type type, const void *message) {
-    const struct oc_item *item = message;
+    const struct oc_replica_item *item = message;
     const struct oc_row *row = message;
     const struct oc_hello *hello = message;
 

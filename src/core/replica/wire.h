@@ -36,7 +36,7 @@ enum oc_item_op {
 /* As enum oc_object_kind of the store. */
 enum oc_copy_kind { OC_COPY_VALUE, OC_COPY_DELETED, OC_COPY_MISSING };
 
-struct oc_item {
+struct oc_replica_item {
     uint64_t op; /* enum oc_item_op */
     struct oc_span key;
     uint64_t stamp;
@@ -58,7 +58,7 @@ struct oc_item {
     uint64_t reads, len;         /* TOUCH: as in struct oc_copy */
 };
 
-static inline bool oc_item_has_reply(const struct oc_item *item) {
+static inline bool oc_item_has_reply(const struct oc_replica_item *item) {
     return item->op != OC_ITEM_COMMIT && item->op != OC_ITEM_TOUCH;
 }
 

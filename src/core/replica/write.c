@@ -60,7 +60,8 @@ static void commit_here(struct oc_replica_write *w) {
 
 static void finish(struct oc_replica_write *w, int code) {
     struct oc_replica *r = w->io->replica;
-    struct oc_item commit = {.op = OC_ITEM_COMMIT, .key = w->item.key, .stamp = w->item.stamp};
+    struct oc_replica_item commit = {
+        .op = OC_ITEM_COMMIT, .key = w->item.key, .stamp = w->item.stamp};
 
     /* It stays pending, so that no read sees it before the rival has replaced it. */
     if (code == 0 && w->rivalled &&
@@ -299,7 +300,7 @@ static bool is_primary(const struct oc_replica_write *w, const struct oc_write_t
 
 static void send_item(struct oc_write_target *t) {
     struct oc_replica_write *w = t->w;
-    struct oc_item *item = &t->ask.item;
+    struct oc_replica_item *item = &t->ask.item;
     uint64_t now = oc_clock_peek(w->io->replica);
 
     *item = w->item;
@@ -350,7 +351,8 @@ static void send_to(struct oc_write_target *t) {
         return;
     }
     /* Without `from` it waits for no other sender of this key. */
-    t->ask.item = (struct oc_item){.op = OC_ITEM_OFFER, .key = w->item.key, .stamp = w->item.stamp};
+    t->ask.item =
+        (struct oc_replica_item){.op = OC_ITEM_OFFER, .key = w->item.key, .stamp = w->item.stamp};
     t->ask.done = on_pushed;
     oc_ask_member(w->io, w->layout, t->member, &t->ask);
 }
@@ -500,7 +502,7 @@ void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w) {
 
 /* The first round reads every member's clock, so that the purge is later than all their writes. */
 void oc_replica_purge(struct oc_replica_io *io, struct oc_replica_write *w) {
-    w->item = (struct oc_item){.op = OC_ITEM_CLOCK, .key = w->item.key};
+    w->item = (struct oc_replica_item){.op = OC_ITEM_CLOCK, .key = w->item.key};
     w->push = w->tracked = false;
     w->generation = 0;
     oc_merge_note_write(io->replica->members, 0);

@@ -115,7 +115,7 @@ void oc_exchange_flush(struct oc_replica_worker *rw, bool all) {
 
 /* NULL when out of memory. */
 static struct outbox *add_item(struct oc_replica_worker *rw, uint64_t member,
-                               const struct oc_item *item) {
+                               const struct oc_replica_item *item) {
     struct outbox *box = NULL;
 
     oc_list_each (it, &rw->outboxes) {
@@ -164,7 +164,7 @@ void oc_exchange_ask(struct oc_replica_io *io, const struct oc_layout_member *to
 }
 
 void oc_exchange_tell(struct oc_replica_io *io, const struct oc_layout_member *to,
-                      const struct oc_item *item) {
+                      const struct oc_replica_item *item) {
     /* A member that gets no commit completes the write itself. */
     (void)add_item(oc_replica_worker_of(io), to->seat->key, item);
 }

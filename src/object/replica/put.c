@@ -207,7 +207,7 @@ static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t sinc
     } else {
         meta->expires_at_s = oc_op_expiry_s(p->rq.w, meta);
     }
-    write->item = (struct oc_item){
+    write->item = (struct oc_replica_item){
         .key = p->rq.key,
         .kind = meta->kind,
         .content_type = p->meta.content_type,

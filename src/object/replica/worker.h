@@ -89,7 +89,7 @@ size_t oc_replica_store_bytes(void);
 void oc_exchange_ask(struct oc_replica_io *io, const struct oc_layout_member *to,
                      struct oc_ask *ask);
 void oc_exchange_tell(struct oc_replica_io *io, const struct oc_layout_member *to,
-                      const struct oc_item *item);
+                      const struct oc_replica_item *item);
 /* Sends the outboxes that somebody waits for, or all. */
 void oc_exchange_flush(struct oc_replica_worker *rw, bool all);
 

@@ -75,7 +75,7 @@ static void ask(struct oc_replica_io *io, const struct oc_layout_member *to, str
 }
 
 static void tell(struct oc_replica_io *io, const struct oc_layout_member *to,
-                 const struct oc_item *item) {
+                 const struct oc_replica_item *item) {
     (void)io, (void)to, (void)item;
 }
 

@@ -72,7 +72,7 @@ static void on_reply(void *arg, int code, struct oc_span response) {
 }
 
 static void send_item(struct oc_replica_io *io, const struct oc_layout_member *to,
-                      const struct oc_item *item, struct oc_ask *ask) {
+                      const struct oc_replica_item *item, struct oc_ask *ask) {
     struct sim_node *n = node_of(io);
     struct oc_buf out = encode(OC_WIRE_ITEM, item);
 
@@ -88,7 +88,7 @@ void oc_exchange_ask(struct oc_replica_io *io, const struct oc_layout_member *to
 }
 
 void oc_exchange_tell(struct oc_replica_io *io, const struct oc_layout_member *to,
-                      const struct oc_item *item) {
+                      const struct oc_replica_item *item) {
     send_item(io, to, item, NULL);
 }
 
@@ -179,11 +179,11 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
     oc_buf_init(&value, SIZE_MAX);
     oc_buf_init(&out, SIZE_MAX);
     sim_store_read(n, key, &obj, &value);
-    struct oc_item item = {.op = OC_ITEM_WRITE,
-                           .key = key,
-                           .stamp = obj.version,
-                           .expires_at_s = obj.expires_at_s,
-                           .value = oc_buf_span(&value)};
+    struct oc_replica_item item = {.op = OC_ITEM_WRITE,
+                                   .key = key,
+                                   .stamp = obj.version,
+                                   .expires_at_s = obj.expires_at_s,
+                                   .value = oc_buf_span(&value)};
 
     OC_CHECK(oc_buf_append(&out, &header, sizeof header) == 0 &&
              oc_wire_put(&out, 0, OC_WIRE_ITEM, &item) == 0);

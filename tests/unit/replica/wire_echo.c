@@ -8,7 +8,7 @@
 #define BYTES(name)  (void)fprintf(stderr, #name " %.*s\n", (int)m.name.len, (const char *)m.name.p)
 
 static void echo_item(struct oc_span in, struct oc_buf *out) {
-    struct oc_item m;
+    struct oc_replica_item m;
 
     OC_CHECK(oc_wire_get(in, OC_WIRE_ITEM, &m) == 0 && oc_wire_put(out, 0, OC_WIRE_ITEM, &m) == 0);
     NUMBER(op);

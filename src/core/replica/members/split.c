@@ -77,7 +77,7 @@ void oc_split_note(struct oc_members *m, enum oc_hint_type type, struct oc_span 
     }
 }
 
-void oc_split_note_stored(struct oc_members *m, const struct oc_item *item) {
+void oc_split_note_stored(struct oc_members *m, const struct oc_replica_item *item) {
     /* A purge from a hint or from another node's log has no view. It must not spread further. */
     if (atomic_load(&m->split.open) && (item->op == OC_ITEM_WRITE || item->view != 0)) {
         oc_replica_lock(m->r);
