@@ -40,44 +40,65 @@ static void *zeros(size_t count, size_t size) {
 
 /* ---- what happens, by time ---- */
 
-static bool before(const struct sim_event *a, const struct sim_event *b) {
-    return a->at_ns != b->at_ns ? a->at_ns < b->at_ns : a->order < b->order;
+/* The heaps hold only what they compare, because sifting takes much of a run's time. */
+struct sim_due {
+    uint64_t at_ns, order;
+    void *what;
+};
+
+static bool before(const struct sim_due *a, const struct sim_due *b) {
+    /* As one number, so that there is no branch to mispredict. */
+    return ((__uint128_t)a->at_ns << 64 | a->order) < ((__uint128_t)b->at_ns << 64 | b->order);
+}
+
+static size_t earlier_child(const struct sim_due *heap, size_t count, size_t parent) {
+    size_t left = 2 * parent + 1;
+
+    if (left + 1 == count) {
+        return left;
+    }
+    return left + (before(&heap[left + 1], &heap[left]) ? 1 : 0);
 }
 
 void sim_world_push(struct sim_event e) {
     struct sim_world *w = &sim_world;
+    struct sim_event *copy = malloc(sizeof *copy);
     size_t i = w->event_count++;
 
     if (i == w->event_cap) {
         w->event_cap = w->event_cap == 0 ? 256 : w->event_cap * 2;
         w->events = realloc(w->events, w->event_cap * sizeof *w->events);
-        OC_CHECK(w->events != NULL);
     }
-    e.order = w->order++;
-    while (i > 0 && before(&e, &w->events[(i - 1) / 2])) {
+    OC_CHECK(w->events != NULL && copy != NULL);
+    *copy = e;
+    copy->order = w->order++;
+    struct sim_due due = {e.at_ns, copy->order, copy};
+
+    while (i > 0 && before(&due, &w->events[(i - 1) / 2])) {
         w->events[i] = w->events[(i - 1) / 2];
         i = (i - 1) / 2;
     }
-    w->events[i] = e;
+    w->events[i] = due;
 }
 
-static struct sim_event pop(void) {
-    struct sim_world *w = &sim_world;
-    struct sim_event top = w->events[0];
-    struct sim_event last = w->events[--w->event_count];
+/* The caller frees it. */
+static struct sim_event *pop(void) {
+    struct sim_due *heap = sim_world.events;
+    struct sim_event *top = heap[0].what;
+    size_t count = --sim_world.event_count;
+    struct sim_due last = heap[count];
     size_t i = 0;
 
-    for (size_t c = 1; c < w->event_count; c = 2 * i + 1) {
-        if (c + 1 < w->event_count && before(&w->events[c + 1], &w->events[c])) {
-            c++;
-        }
-        if (!before(&w->events[c], &last)) {
+    while (2 * i + 1 < count) {
+        size_t c = earlier_child(heap, count, i);
+
+        if (!before(&heap[c], &last)) {
             break;
         }
-        w->events[i] = w->events[c];
+        heap[i] = heap[c];
         i = c;
     }
-    w->events[i] = last;
+    heap[i] = last;
     return top;
 }
 
@@ -105,30 +126,23 @@ static uint64_t world_due_ns(const struct oc_timer *t) {
     return to_world_ns(h, t->due_ns - h->ahead_ns);
 }
 
-static bool sooner(const struct oc_timer *a, const struct oc_timer *b) {
-    uint64_t a_ns = world_due_ns(a), b_ns = world_due_ns(b);
-
-    return a_ns != b_ns ? a_ns < b_ns : a->seq < b->seq;
-}
-
-static void place(size_t i, struct oc_timer *t) {
-    sim_world.timers[i] = t;
-    t->slot = i + 1;
+static void place(size_t i, struct sim_due due) {
+    sim_world.timers[i] = due;
+    ((struct oc_timer *)due.what)->slot = i + 1;
 }
 
 /* From `i`, where there is a gap, up or down to where it belongs. */
-static void settle(size_t i, struct oc_timer *t) {
+static void settle(size_t i, struct sim_due t) {
     struct sim_world *w = &sim_world;
 
-    while (i > 0 && sooner(t, w->timers[(i - 1) / 2])) {
+    while (i > 0 && before(&t, &w->timers[(i - 1) / 2])) {
         place(i, w->timers[(i - 1) / 2]);
         i = (i - 1) / 2;
     }
-    for (size_t c = 2 * i + 1; c < w->timer_count; c = 2 * i + 1) {
-        if (c + 1 < w->timer_count && sooner(w->timers[c + 1], w->timers[c])) {
-            c++;
-        }
-        if (!sooner(w->timers[c], t)) {
+    while (2 * i + 1 < w->timer_count) {
+        size_t c = earlier_child(w->timers, w->timer_count, i);
+
+        if (!before(&w->timers[c], &t)) {
             break;
         }
         place(i, w->timers[c]);
@@ -147,7 +161,7 @@ static void start_at(struct oc_timer *t, uint64_t due_ns) {
     }
     t->due_ns = due_ns;
     t->seq = w->order++;
-    settle(w->timer_count++, t);
+    settle(w->timer_count++, (struct sim_due){world_due_ns(t), t->seq, t});
 }
 
 void oc_timer_init(struct oc_timer *t, struct oc_loop *loop, void (*fn)(struct oc_timer *timer)) {
@@ -166,10 +180,10 @@ void oc_timer_stop(struct oc_timer *t) {
 
     if (t->slot != 0) {
         size_t i = t->slot - 1;
-        struct oc_timer *last = w->timers[--w->timer_count];
+        struct sim_due last = w->timers[--w->timer_count];
 
         t->slot = 0;
-        if (last != t) {
+        if (last.what != t) {
             settle(i, last);
         }
     }
@@ -181,12 +195,26 @@ void oc_timer_done(struct oc_timer *t) {
 
 void sim_host_drop_timers(const struct sim_host *h) {
     for (size_t i = 0; i < sim_world.timer_count;) {
-        if (sim_world.timers[i]->loop->host == h) {
-            oc_timer_stop(sim_world.timers[i]);
+        struct oc_timer *t = sim_world.timers[i].what;
+
+        if (t->loop->host == h) {
+            oc_timer_stop(t);
             i = 0; /* the heap has changed */
         } else {
             i++;
         }
+    }
+}
+
+void sim_host_set_back(struct sim_host *h, uint64_t ns) {
+    size_t count = sim_world.timer_count;
+
+    h->ahead_ns -= ns;
+    for (sim_world.timer_count = 0; sim_world.timer_count < count;) {
+        struct sim_due due = sim_world.timers[sim_world.timer_count];
+
+        due.at_ns = world_due_ns(due.what);
+        settle(sim_world.timer_count++, due);
     }
 }
 
@@ -467,7 +495,10 @@ void sim_world_init(uint32_t hosts, uint64_t seed) {
 void sim_world_done(void) {
     OC_CHECK(sim_world.timer_count == 0);
     for (size_t i = 0; i < sim_world.event_count; i++) {
-        free(sim_world.events[i].bytes);
+        struct sim_event *e = sim_world.events[i].what;
+
+        free(e->bytes);
+        free(e);
     }
     free(sim_world.events);
     free(sim_world.timers);
@@ -515,23 +546,22 @@ void sim_world_run(uint64_t ms) {
     uint64_t end = w->now_ns + ms * OC_NS_PER_MS;
 
     for (;;) {
-        struct oc_timer *t = w->timer_count > 0 ? w->timers[0] : NULL;
-        const struct sim_event *e = w->event_count > 0 ? &w->events[0] : NULL;
-        uint64_t due_ns = t != NULL ? world_due_ns(t) : 0;
-        bool timer = t != NULL &&
-                     (e == NULL || due_ns < e->at_ns || (due_ns == e->at_ns && t->seq < e->order));
-        uint64_t at_ns = timer ? due_ns : e != NULL ? e->at_ns : UINT64_MAX;
+        const struct sim_due *t = w->timer_count > 0 ? &w->timers[0] : NULL;
+        const struct sim_due *e = w->event_count > 0 ? &w->events[0] : NULL;
+        bool timer = t != NULL && (e == NULL || before(t, e));
+        uint64_t at_ns = timer ? t->at_ns : e != NULL ? e->at_ns : UINT64_MAX;
 
         if (at_ns > end) {
             break;
         }
         w->now_ns = at_ns > w->now_ns ? at_ns : w->now_ns;
         if (timer) {
-            fire(t);
+            fire(t->what);
         } else {
-            struct sim_event next = pop();
+            struct sim_event *next = pop();
 
-            happen(&next);
+            happen(next);
+            free(next);
         }
     }
     w->now_ns = end;

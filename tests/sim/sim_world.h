@@ -55,9 +55,9 @@ struct sim_world {
     uint64_t now_ns;
     struct oc_rng rng;
     uint64_t order;
-    struct sim_event *events; /* a heap by time */
+    struct sim_due *events; /* a heap by time */
     size_t event_count, event_cap;
-    struct oc_timer **timers; /* likewise */
+    struct sim_due *timers; /* likewise */
     size_t timer_count, timer_cap;
 
     /* The network. */
@@ -96,6 +96,8 @@ void sim_host_leave(void);
 void sim_host_end(struct sim_host *h);
 /* For a process that ends without stopping its timers. */
 void sim_host_drop_timers(const struct sim_host *h);
+/* Sets its steady clock back, which delays its timers. */
+void sim_host_set_back(struct sim_host *h, uint64_t ns);
 /* How long so many milliseconds of its clock take. */
 uint64_t sim_host_wait_ns(const struct sim_host *h, uint64_t ms);
 

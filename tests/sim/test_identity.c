@@ -265,7 +265,7 @@ static void test_suspended_machine_catches_up(void **state) {
         sim_cluster.nodes[1].newest = 7;
         sim_node_pause(1, 300000);
         sim_world_run(299999);
-        sim_world.hosts[1].ahead_ns -= 300 * OC_NS_PER_S;
+        sim_host_set_back(&sim_world.hosts[1], 300 * OC_NS_PER_S);
         sim_world_run(70000);
         assert_true(routed(0) == count && routed(1) == count);
         assert_int_equal(node(1)->stats.clock_offset_s, 0);

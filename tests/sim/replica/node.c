@@ -28,6 +28,7 @@ static void lock(void *ctx) {
 static void unlock(void *ctx) {
     OC_CHECK(locked == ctx);
     locked = NULL;
+    ((struct sim_node *)ctx)->checked = false;
 }
 
 static void on_wake(void *arg) {
@@ -320,7 +321,7 @@ void sim_node_start(struct sim_node *n) {
     };
 
     n->state = SIM_RUNNING;
-    n->ready = n->draining = n->woken = n->silent = false;
+    n->ready = n->draining = n->woken = n->silent = n->checked = false;
     n->ticks = 0;
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
@@ -446,7 +447,10 @@ void sim_node_step(struct sim_host *host) {
     if (n == NULL || n->state == SIM_OFF) {
         return;
     }
-    oc_replica_check(n->replica);
+    if (!n->checked) {
+        oc_replica_check(n->replica);
+        n->checked = true;
+    }
     oc_replica_worker_turn(&n->worker);
     const struct oc_layout *l = oc_replica_layout(&n->thread);
 

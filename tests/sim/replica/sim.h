@@ -56,6 +56,7 @@ struct sim_node {
 
     enum sim_state state;
     bool ready, draining, woken;
+    bool checked; /* the invariants, since the lock that guards their state was last held */
     struct oc_clock clock;
     struct oc_objects *store;
     struct oc_replica *replica;
