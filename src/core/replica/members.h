@@ -82,6 +82,9 @@ enum oc_owed { OC_OWED_DOWN, OC_OWED_UP, OC_OWED_UNTOLD /* and up */ };
 /* The first such member after `after` for which there are hints, or 0. */
 uint64_t oc_hints_next_member(const struct oc_members *m, uint64_t after, enum oc_owed which);
 void oc_hints_delivered(struct oc_members *m, uint64_t member, struct oc_span hint, uint64_t stamp);
+/* Our entries up to this sequence number may be older than this member's hints, whatever their
+ * stamps say: no member has kept the clock running through our absence. 0: stamps decide. */
+uint64_t oc_absence_unordered_seq(const struct oc_members *m, uint64_t member);
 /* To be read only, and only under the lock; NULL if empty. */
 struct oc_index *oc_hints_of(const struct oc_members *m, uint64_t member);
 struct oc_index *oc_split_log(const struct oc_members *m);

@@ -370,7 +370,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_replica_job *job, bool fresh)
 static void visit_purge(void *arg, struct oc_span key, const struct oc_copy *copy) {
     struct oc_replica_job *job = arg;
 
-    if (copy->stamp < job->purge->stamp &&
+    if ((copy->stamp < job->purge->stamp || copy->seq <= job->purge->through_seq) &&
         oc_purge_covers(oc_span(job->purge->prefix, job->purge->len), key)) {
         drop(job, key, copy,
              copy->kind == OC_COPY_VALUE && oc_layout_serves(job->slice.layout, key, copy->seq));

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 
 #include "core/replica/purge.h"
-#include "core/replica/state.h"
+#include "core/replica/members.h"
 
 #define PURGES_MAX 1024u
 
@@ -51,6 +51,7 @@ struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_replica_item
 
     if (p != NULL) {
         p->stamp = item->stamp;
+        p->through_seq = oc_absence_unordered_seq(r->members, item->from);
         p->len = item->key.len;
         if (p->len > 0) {
             memcpy(p->prefix, item->key.p, p->len);

@@ -270,6 +270,17 @@ static bool needs_fence(const struct oc_layout *l, const struct oc_replica_item 
            l->members[l->self].presence != OC_PRESENCE_READY || !l->all_up;
 }
 
+/* With the lock. If stamps cannot order a hint and our entry, neither value may be served. The hint
+ * then stands for a write without a value that is later than both. */
+static void outrank_if_unordered(struct oc_replica *r, struct oc_replica_item *hint,
+                                 const struct oc_copy *own) {
+    if (own->stamp > hint->stamp && own->seq <= oc_absence_unordered_seq(r->members, hint->from)) {
+        hint->stamp =
+            oc_lesser((own->stamp | UINT8_MAX) + 1, OC_STAMP_MAX); /* the next microsecond */
+        hint->kind = OC_COPY_MISSING;
+    }
+}
+
 static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_replica *r = ask->io->replica;
     const struct oc_replica_item *item = &ask->item;
@@ -278,6 +289,9 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     bool have = r->env.peek(r->env.ctx, item->key, &own) && own.seq > since;
 
     oc_replica_lock(r);
+    if (item->op == OC_ITEM_HINTED && have) {
+        outrank_if_unordered(r, &ask->item, &own);
+    }
     bool keeps = keeps_later(r, item->key, item->stamp, since);
     /* Leftovers that are offered as values come after the copies, which must not wait for them. */
     bool defers = keeps && oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE;

@@ -20,7 +20,8 @@
 struct oc_purge {
     struct oc_list link;
     uint64_t stamp, deleted;
-    uint64_t done_ns; /* 0: not done */
+    uint64_t through_seq; /* it also deletes entries up to here that have a greater stamp */
+    uint64_t done_ns;     /* 0: not done */
     size_t len;
     uint8_t prefix[];
 };

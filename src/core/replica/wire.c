@@ -89,6 +89,7 @@ static const struct field hello_fields[] = {
     NUMBER(oc_hello, progress, OC_STAMP_MAX),
     NUMBER(oc_hello, to_progress, OC_STAMP_MAX),
     NUMBER(oc_hello, reset_at, OC_STAMP_MAX),
+    NUMBER(oc_hello, founded, OC_STAMP_MAX),
 };
 static const struct field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
@@ -114,6 +115,7 @@ static const struct field record_fields[] = {
     NUMBER(oc_journal_record, lead, OC_STAMP_MAX),
     NUMBER(oc_journal_record, stray, 1),
     NUMBER(oc_journal_record, update, 1),
+    NUMBER(oc_journal_record, found_seeds, 1),
 };
 
 static const struct {

@@ -136,6 +136,7 @@ struct oc_hello {
     uint64_t to_progress; /* the greatest that the sender has seen of the receiver */
     uint64_t reset_at; /* the sender's progress when it last lost its data; 0: it does not track its
                           progress */
+    uint64_t founded;  /* of a stray node: the earliest birth in its group */
 };
 
 enum oc_hello_flags {
@@ -185,6 +186,7 @@ struct oc_journal_record {
     uint64_t ownerless_stamp; /* like apart_stamp */
     uint64_t lead;            /* with `progress`: of stamps over the wall clock */
     uint64_t update;          /* its rows replace those of the last state, except for the tokens */
+    uint64_t found_seeds;     /* state, if `lone` */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

@@ -164,6 +164,9 @@ void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns) {
 
 void sim_note_convergence(void) {
     for (uint32_t key = 0; key < sim.keys; key++) {
+        if (sim_has_forked(key)) {
+            sim_order_by_stamps(key);
+        }
         keys[key].apart = keys[key].in_short_split = keys[key].lost_through = 0;
     }
 }
@@ -199,6 +202,24 @@ void sim_note_going_back(const struct sim_node *n) {
                 keys[key].lost_through = lost;
             }
             keys[key].forgotten = true;
+        }
+    }
+}
+
+bool sim_may_have_lost_clock(uint64_t since_ns) {
+    sim_nodes_each (n) {
+        if (n->state != SIM_OFF && n->started_ns < since_ns &&
+            n->host->paused_until_ns < since_ns) {
+            return false;
+        }
+    }
+    return !sim.rising && sim.misses_until_ns == UINT64_MAX;
+}
+
+void sim_note_fall(uint32_t key, uint64_t stamp, uint64_t floor) {
+    for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
+        if (stamp < keys[key].stored[i] && keys[key].stored[i] <= floor) {
+            keys[key].stored[i] = 0;
         }
     }
 }

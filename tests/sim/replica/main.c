@@ -18,13 +18,14 @@ struct sim sim = {.traced_key = -1};
 enum oc_plant oc_planted;
 
 /* Of the seeds that passed. Their processes share it. */
-static struct totals { uint64_t reads, excusable, excused, misses; } * totals;
+static struct totals { uint64_t reads, excusable, excused, misses, falls; } * totals;
 
 void sim_add_totals(void) {
     totals->reads += sim.reads;
     totals->excusable += sim.excusable;
     totals->excused += sim.excused;
     totals->misses += sim.misses;
+    totals->falls += sim.falls;
 }
 
 static void print_totals(void) {
@@ -35,6 +36,7 @@ static void print_totals(void) {
            (double)totals->excused * percent);
     printf("%lu allowed misses of values that were not deleted, expired or evicted\n",
            totals->misses);
+    printf("%lu writes had a lower stamp than the one that they replaced\n", totals->falls);
 }
 
 void *sim_alloc(size_t size) {
@@ -118,6 +120,7 @@ static bool find_planted(void) {
         {"a lone node keeps no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 53, 1},
         {"an absent member is a witness", OC_PLANT_REPLICA_ANY_WITNESS, SIM_NOT_OLDER, 67, 3},
         {"a stopped member is trusted", OC_PLANT_REPLICA_TRUST_STOPPED, SIM_NOT_OLDER, 68, 1},
+        {"stamps order all writes", OC_PLANT_REPLICA_TRUST_STAMPS, SIM_CONVERGES, 82, 1},
     };
     bool all = true;
 
@@ -159,10 +162,11 @@ int main(int argc, char **argv) {
         }
         if (strcmp(argv[i], "--verbose") == 0) {
             sim.verbose = true;
+        } else if (strcmp(argv[i], "--rising") == 0) {
+            sim.rising = true;
         } else if (strcmp(argv[i], "--scripts") == 0) {
             first_script = 1, last_script = SIM_SCRIPTS;
-        } else if (i + 1 < argc && value <= SIM_SCRIPTS + SIM_OPEN_SCRIPTS &&
-                   strcmp(argv[i], "--script") == 0) {
+        } else if (i + 1 < argc && value <= SIM_SCRIPTS && strcmp(argv[i], "--script") == 0) {
             first_script = last_script = (uint32_t)value, i++;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
@@ -175,7 +179,7 @@ int main(int argc, char **argv) {
         } else {
             (void)fprintf(stderr,
                           "usage: %s [--first S] [--seeds N] [--step N] [--scripts | --script N] "
-                          "[--verbose [--key K]] | "
+                          "[--rising] [--verbose [--key K]] | "
                           "--planted\n",
                           argv[0]);
             return 2;

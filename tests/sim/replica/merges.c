@@ -88,6 +88,28 @@ void merge_a_stray_group(void) {
     sim.misses_until_ns = in_ms(0);
 }
 
+/* The cluster is one node, which may have been restarting when the group looked for it. */
+void merge_a_group_into_one_node(void) {
+    sim.nodes[1].seeds = 0;
+    merge_a_stray_group();
+    if (sim_chance(0.5)) {
+        sim_node_stop(&sim.nodes[1]);
+        await(&sim.nodes[1], false);
+        start(&sim.nodes[1]);
+    }
+}
+
+/* A new node reaches the group, or the cluster, at most a moment before the other. */
+void join_during_a_merge(void) {
+    merge_a_stray_group();
+    if (!sim.dead_seed && sim_chance(0.7)) {
+        heal();
+        cut_in_two(1u << 0 | 1u << 5 | 1u << 6 | 1u << 7);
+    }
+    start(&sim.nodes[5]);
+    sim_world_run(sim_below(2) * sim_below(200));
+}
+
 /* Values may be lost, but none may be old once all have met. */
 void merge_a_group_in_chaos(void) {
     sim.kind = SIM_CHAOS;

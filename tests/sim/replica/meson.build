@@ -15,15 +15,16 @@ foreach seed : ['1', '2']
   test('replication, situations that went wrong, seed ' + seed, sim_replica,
     args: ['--scripts', '--first', seed, '--seeds', '1'], suite: ['unit', 'slow'], timeout: 480)
 endforeach
+# No old value is read in these scripts, but versions fall.
 foreach case : [['stamps rise if a clock is set back between two nodes\' turns', '82'],
                 ['stamps rise if a node starts alone after a power loss has set the clocks back', '83']]
-  test('replication, ' + case[0], sim_replica, args: ['--seeds', '1', '--script', case[1]],
+  test('replication, ' + case[0], sim_replica, args: ['--rising', '--seeds', '1', '--script', case[1]],
     suite: ['unit', 'slow'], should_fail: true)
 endforeach
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
   '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
-  '1905544421', '412000152', '412001960', '412001778', '412021147', '2104']
+  '1905544421', '412000152', '412001960', '412001778', '412021147', '2104', '7434', '709745253']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach

@@ -1,6 +1,9 @@
 /* The clients, and the check of their results. Stamps order the writes of a key. The history is
  * linearizable if no operation ends with a stamp below one that had been acknowledged or read
- * before it began: the key's `floor`. */
+ * before it began: the key's `floor`.
+ *
+ * Stamps can fall if no node has kept running. Real time then orders the writes: the floor falls,
+ * and the earlier writes with greater stamps must not be read again. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -15,13 +18,16 @@ struct write {
     uint32_t expires_at_s;
     bool seen;         /* it was acknowledged or read */
     uint64_t replaced; /* by an acknowledged conditional write */
+    uint64_t stamped_ns;
+    uint64_t outdated_ns; /* by a later write with a lower stamp; or 0 */
 };
 
 static struct key {
     char name[12];
     uint64_t floor;
-    uint64_t lost;    /* writes up to this stamp may be missing */
-    uint64_t stamped; /* the greatest */
+    uint64_t floor_ns; /* when its write was first acknowledged or read */
+    uint64_t lost;     /* writes up to this stamp may be missing */
+    uint64_t stamped;  /* the greatest */
     struct oc_buf writes;
 } keys[SIM_KEYS_MAX];
 
@@ -32,13 +38,13 @@ static uint64_t last_id;
 struct operation {
     struct sim_request request;
     struct sim_node *node;
-    uint64_t started_ns, floors[SIM_BATCH_MAX];
+    uint64_t started_ns, floors[SIM_BATCH_MAX], floors_ns[SIM_BATCH_MAX];
 };
 
 /* Of an operation, for one of its keys. */
 struct outcome {
     uint32_t key;
-    uint64_t floor, stamp;
+    uint64_t floor, floor_ns, stamp;
     bool wrote;
 };
 
@@ -82,7 +88,8 @@ void sim_value(const struct sim_request *request, struct oc_buf *out) {
 }
 
 void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t expires_at_s) {
-    struct write w = {stamp, request->id, request->len, expires_at_s, false, 0};
+    struct write w = {stamp, request->id, request->len,     expires_at_s,
+                      false, 0,           sim_world.now_ns, 0};
 
     raise_to(&keys[request->keys[0]].stamped, stamp);
     sim_excuse_if_apart(request->keys[0], stamp, sim_world.now_ns);
@@ -105,11 +112,12 @@ void sim_note_time(uint32_t time_s) {
     latest_s = time_s > latest_s ? time_s : latest_s;
 }
 
-static void check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
+/* Returns the write of this value. */
+static const struct write *check_value(uint32_t key, uint64_t stamp, struct oc_span value) {
     each_write (w, &keys[key]) {
         if (w->stamp == stamp && w->len == value.len && oc_load64(value.p) == w->id &&
             value.p[value.len - 1] == (w->id & 0xff)) {
-            return;
+            return w;
         }
     }
     sim_fail(SIM_BYTES, "key %u has a value that was not written with stamp %lx", key, stamp);
@@ -213,7 +221,44 @@ static void check_conditions(const struct operation *o, struct outcome result) {
     }
 }
 
-static void check_order(const struct operation *o, struct outcome result) {
+/* The write with this stamp has replaced all that were known when it began. */
+static void lower_floor(uint32_t key, uint64_t stamp, uint64_t began_ns) {
+    struct key *k = &keys[key];
+
+    if (k->floor <= stamp || k->floor_ns > began_ns) {
+        return;
+    }
+    each_write (w, k) {
+        if (stamp < w->stamp && w->stamp <= k->floor && w->stamped_ns <= k->floor_ns) {
+            w->outdated_ns = sim_world.now_ns;
+            w->seen = false;
+            w->replaced = 0;
+        }
+    }
+    sim_note_fall(key, stamp, k->floor);
+    k->floor = stamp;
+    k->floor_ns = sim_world.now_ns;
+    sim.falls++;
+}
+
+static bool is_outdated(uint32_t key, uint64_t stamp) {
+    each_write (w, &keys[key]) {
+        if (w->stamp == stamp && w->outdated_ns != 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void sim_order_by_stamps(uint32_t key) {
+    each_write (w, &keys[key]) {
+        w->outdated_ns = 0;
+    }
+}
+
+/* `found` is the write that a read has found, or NULL. */
+static void check_order(const struct operation *o, struct outcome result,
+                        const struct write *found) {
     uint32_t key = result.key;
 
     if (result.wrote || result.stamp > result.floor) {
@@ -228,17 +273,30 @@ static void check_order(const struct operation *o, struct outcome result) {
         }
     }
     bool excusable = result.floor != 0 && sim_may_be_unknown(key, result.floor);
+    uint64_t began_ns = found != NULL ? found->stamped_ns : o->started_ns;
+    bool outdated = found != NULL && found->outdated_ns != 0;
+    bool old = result.stamp < result.floor;
 
+    if (outdated) {
+        old = old || found->outdated_ns < o->started_ns;
+    } else if (old && !excusable && began_ns >= result.floor_ns &&
+               sim_may_have_lost_clock(result.floor_ns)) {
+        lower_floor(key, result.stamp, began_ns);
+        old = false;
+    }
     sim.excusable += excusable && !result.wrote;
-    sim.excused += result.stamp < result.floor && !result.wrote;
-    if (result.stamp < result.floor && !excusable) {
+    sim.excused += old && !result.wrote;
+    if (old && !excusable) {
         sim_fail(SIM_NOT_OLDER, "key %u was %s through %s with stamp %lx, after stamp %lx", key,
                  result.wrote ? "written" : "read", o->node->id, result.stamp, result.floor);
     }
     if (o->request.op != SIM_PURGE && !sim_has_forked(key)) {
         check_conditions(o, result);
     }
-    raise_to(&keys[key].floor, result.stamp);
+    if (result.stamp > keys[key].floor && !outdated) {
+        keys[key].floor = result.stamp;
+        keys[key].floor_ns = sim_world.now_ns;
+    }
 }
 
 /* A condition fails rightly only if its value was replaced, or misses. */
@@ -251,7 +309,7 @@ static void check_refusal(const struct operation *o, struct outcome result) {
 static void check_key(const struct operation *o, uint32_t index, struct sim_result end,
                       struct oc_span entries) {
     const struct sim_request *q = &o->request;
-    struct outcome result = {q->keys[index], o->floors[index], end.stamp,
+    struct outcome result = {q->keys[index], o->floors[index], o->floors_ns[index], end.stamp,
                              q->op == SIM_PUT || q->op == SIM_DELETE || q->op == SIM_PURGE};
     struct oc_span value = OC_SPAN_EMPTY;
 
@@ -265,10 +323,7 @@ static void check_key(const struct operation *o, uint32_t index, struct sim_resu
     } else if (result.stamp == 0) {
         check_miss(o, result);
     } else {
-        if (!result.wrote) {
-            check_value(result.key, result.stamp, value);
-        }
-        check_order(o, result);
+        check_order(o, result, result.wrote ? NULL : check_value(result.key, result.stamp, value));
         sim.reads += !result.wrote;
         sim.writes += result.wrote;
     }
@@ -337,9 +392,10 @@ static void on_client(struct sim_host *at, const struct sim_event *e) {
         (n->host->paused_until_ns < sim_world.now_ns + 100 * SIM_MS)) {
         struct operation *o = sim_alloc(sizeof *o);
 
-        *o = (struct operation){choose_request(), n, sim_world.now_ns, {0}};
+        *o = (struct operation){choose_request(), n, sim_world.now_ns, {0}, {0}};
         for (uint32_t i = 0; i < o->request.count; i++) {
             o->floors[i] = keys[o->request.keys[i]].floor;
+            o->floors_ns[i] = keys[o->request.keys[i]].floor_ns;
         }
         in_flight++;
         sim_request(n, &o->request, on_result, o);
@@ -397,7 +453,8 @@ void sim_check_served(void) {
             struct oc_object obj;
 
             if (n->state != SIM_OFF && oc_objects_peek(n->store, sim_key(key), &obj) == 0 &&
-                obj.kind == OC_OBJECT_VALUE && obj.version < keys[key].floor &&
+                obj.kind == OC_OBJECT_VALUE &&
+                (obj.version < keys[key].floor || is_outdated(key, obj.version)) &&
                 oc_layout_serves(oc_replica_layout(n->worker.replica), sim_key(key), obj.seq)) {
                 sim_fail(SIM_CONVERGES, "at rest, %s serves key %u with stamp %lx instead of %lx",
                          n->id, key, obj.version, keys[key].floor);
@@ -418,7 +475,7 @@ void sim_check_replicas(void) {
         bool gone = may_be_gone(key, known) || next_delete(key, known) != UINT64_MAX;
 
         for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
-            if (stamps[i] != 0 && stamps[i] < keys[key].floor) {
+            if (stamps[i] != 0 && (stamps[i] < keys[key].floor || is_outdated(key, stamps[i]))) {
                 sim_fail(SIM_CONVERGES, "key %u has stamp %lx on n%u instead of %lx", key,
                          stamps[i], i, keys[key].floor);
             }

@@ -7,7 +7,7 @@ static void stop(struct sim_node *n) {
     await(n, false);
 }
 
-void overlap_at_random(void) {
+static void overlap(bool clocks_step) {
     for (uint64_t more = sim_below(3); more > 0; more--) {
         start(pick(SIM_OFF, false));
     }
@@ -21,6 +21,12 @@ void overlap_at_random(void) {
     for (uint64_t end_ns = in_ms(40000); sim_world.now_ns < end_ns;) {
         struct sim_node *n = pick(SIM_RUNNING, true);
 
+        /* Each step forward is larger than the lead that the earlier ones have left. */
+        if (clocks_step && n != NULL && sim_chance(0.5)) {
+            n->host->skew_ns = (int64_t)(100 * sim_world.now_ns);
+        } else if (clocks_step) {
+            step_clock();
+        }
         if (n == NULL || sim_chance(0.45)) {
             start(pick(SIM_OFF, true));
         } else if (sim_chance(0.3)) {
@@ -32,6 +38,14 @@ void overlap_at_random(void) {
         }
         sim_world_run(sim_below(sim_chance(0.85) ? 3000 : sim.heartbeat_ms * 3 / 2));
     }
+}
+
+void overlap_at_random(void) {
+    overlap(false);
+}
+
+void overlap_with_clock_steps(void) {
+    overlap(true);
 }
 
 /* Node 3 writes alone, and is off when the others return. It may be forgotten before one has. */
@@ -92,6 +106,7 @@ static void take_turns(uint64_t back_ms) {
 }
 
 void take_turns_with_a_slow_clock(void) {
+    sim.rising = true;
     sim.nodes[1].host->skew_ns += (int64_t)(60000 * SIM_MS);
     sim_world_run(2000);
     take_turns(0);

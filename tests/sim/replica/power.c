@@ -43,6 +43,7 @@ void lose_power_with_hints(void) {
 }
 
 void lose_power_everywhere(void) {
+    sim.rising = true;
     sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
     for (uint32_t i = 1; i <= 4; i++) {
         sim_node_kill(&sim.nodes[i]);

@@ -220,7 +220,7 @@ void pause_node(struct sim_node *n, uint64_t ms) {
     n->host->paused_until_ns = in_ms(ms);
 }
 
-static void step_clock(void) {
+void step_clock(void) {
     struct sim_node *n = &sim.nodes[sim_below(SIM_NODES_MAX)];
     int64_t limit_ms = sim_chance(0.5) ? 3000 : 3600000;
 
@@ -354,6 +354,9 @@ static void break_network(void) {
 
 /* Several faults in a row, all within the heartbeat timeout. */
 static void partition_step(void) {
+    uint64_t misses_until_ns = sim.misses_until_ns;
+    const struct sim_node *crashed = NULL;
+
     if (sim_chance(0.3)) {
         join_or_drain();
         sim_world_run(25 + sim_below(300)); /* a new node has reached its seeds */
@@ -364,6 +367,12 @@ static void partition_step(void) {
         break_network();
         sim_world_run(sim_below(sim.heartbeat_ms / 10));
         if (n != NULL && n->state == SIM_RUNNING && sim_chance(0.3)) {
+            /* Two nodes that restart in one split may be no witnesses for each other. Their
+             * outages overlap, so misses are only counted. */
+            if (crashed != NULL && crashed != n) {
+                sim.misses_until_ns = ALWAYS;
+            }
+            crashed = n;
             crash(n);
             sim_world_run(sim_below(1000));
             start(n);
@@ -376,6 +385,10 @@ static void partition_step(void) {
         }
     }
     settle();
+    if (sim.misses_until_ns != misses_until_ns) {
+        sim.misses_until_ns = in_ms(0);
+        allow_losses();
+    }
 }
 
 /* Now and then members time out, or are removed. Clients pause in the middle of a long wait. */

@@ -11,7 +11,7 @@ struct script {
     uint32_t factor, nodes;
     bool removes; /* soon, and without the digests, which would hide a lack of hints */
 };
-extern const struct script sim_scripts[SIM_SCRIPTS + SIM_OPEN_SCRIPTS + 1];
+extern const struct script sim_scripts[SIM_SCRIPTS + 1];
 
 uint64_t in_ms(uint64_t ms);
 struct sim_node *pick(enum sim_state state, bool member);
@@ -26,6 +26,7 @@ void forget(const struct sim_node *gone);
 void heal(void);
 void allow_losses(void); /* of all writes so far */
 void cut_in_two(uint64_t side);
+void step_clock(void);
 void chaos_step(void);
 void use_default_timers(void); /* for the nodes that start from now on */
 
@@ -37,6 +38,8 @@ void merge_after_expiry(void);
 void merge_without_gaps(void);
 void merge_a_lone_node(void);
 void merge_a_stray_group(void);
+void merge_a_group_into_one_node(void);
+void join_during_a_merge(void);
 void merge_a_group_in_chaos(void);
 void replace_a_disk_apart(void);
 void replace_a_disk_at_factor_1(void);
@@ -45,6 +48,7 @@ void merge_an_unused_node(void);
 
 /* overlap.c */
 void overlap_at_random(void);
+void overlap_with_clock_steps(void);
 void return_before_the_last_writer(void);
 void write_between_two_stops(void);
 void restart_beside_a_dead_node(void);

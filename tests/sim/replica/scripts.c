@@ -581,7 +581,7 @@ static void restore_among_strangers(void) {
     expect_no_flush(1u << 1);
 }
 
-const struct script sim_scripts[SIM_SCRIPTS + SIM_OPEN_SCRIPTS + 1] = {
+const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
     {join_while_draining, 1, 2, false},
@@ -664,7 +664,14 @@ const struct script sim_scripts[SIM_SCRIPTS + SIM_OPEN_SCRIPTS + 1] = {
     {merge_a_group_in_chaos, 3, 3, true},
     {start_with_calls_one_way, 3, 3, false},
     {take_turns_with_a_slow_clock, 2, 2, false},
-    /* SIM_OPEN_SCRIPTS: */
     {take_turns_with_a_clock_set_back, 2, 2, false},
     {lose_power_and_start_alone, 2, 2, false},
+    {overlap_with_clock_steps, 1, 2, false},
+    {overlap_with_clock_steps, 2, 2, false},
+    {overlap_with_clock_steps, 3, 3, false},
+    {merge_a_group_into_one_node, 1, 1, false},
+    {merge_a_group_into_one_node, 3, 1, false},
+    {join_during_a_merge, 1, 3, false},
+    {join_during_a_merge, 2, 3, false},
+    {join_during_a_merge, 3, 4, false},
 };

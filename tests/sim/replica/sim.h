@@ -66,12 +66,14 @@ struct sim_node {
     struct oc_svc_worker worker, *workers[2];
     struct oc_svc_routes routes;
     struct oc_list tasks; /* requests.c */
+    uint64_t started_ns;
     uint32_t requests, ticks, contacts;
     uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */
 };
 
 struct sim {
     bool verbose;
+    bool rising; /* stamps must rise even if no node has kept running */
     int traced_key;
     enum sim_kind kind;
     struct sim_node nodes[SIM_NODES_MAX];
@@ -97,7 +99,7 @@ struct sim {
     uint32_t dropped;           /* the nodes (bits) that have dropped theirs for lack of hints */
     bool busy;                  /* clients send many requests, all for the hot keys */
     bool idle;                  /* clients send nothing */
-    uint64_t reads, writes, misses, errors;
+    uint64_t reads, writes, misses, errors, falls;
     uint64_t excusable, excused; /* reads that were allowed to be old, and that were */
 };
 extern struct sim sim;
@@ -237,6 +239,8 @@ void sim_note_purge(uint32_t key, uint64_t stamp, int running);
 void sim_note_time(uint32_t time_s);
 /* Writes of the key up to this stamp may be missing. */
 void sim_note_loss(uint32_t key, uint64_t stamp);
+/* After a split, stamps alone order the writes of the key. */
+void sim_order_by_stamps(uint32_t key);
 /* No node would serve an old value. */
 void sim_check_served(void);
 void sim_check_replicas(void);
@@ -249,6 +253,10 @@ void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
 void sim_note_convergence(void);
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
 void sim_note_going_back(const struct sim_node *n);
+/* Whether outages overlap, and every node has been off or paused since this time. */
+bool sim_may_have_lost_clock(uint64_t since_ns);
+/* A write with this stamp has replaced those with greater ones, up to `floor`. */
+void sim_note_fall(uint32_t key, uint64_t stamp, uint64_t floor);
 /* Whether the key was written in a split that has not converged, or all nodes have lost a write. */
 bool sim_has_forked(uint32_t key);
 /* Whether a node may serve the key without knowing of this write. */
@@ -256,8 +264,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS      81u
-#define SIM_OPEN_SCRIPTS 2u /* these follow, and still fail */
+#define SIM_SCRIPTS 91u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -85,6 +85,7 @@ static void echo_hello(struct oc_span in, struct oc_buf *out) {
     NUMBER(progress);
     NUMBER(to_progress);
     NUMBER(reset_at);
+    NUMBER(founded);
     for (struct oc_row row; oc_wire_next(&in, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0;) {
         OC_CHECK(oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row) == 0);
     }

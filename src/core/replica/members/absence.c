@@ -105,6 +105,16 @@ bool oc_absence_doubts(const struct oc_members *m, const struct peer *peer) {
     return peer->may_owe || peer->doubt_seq != 0 || may_have_run(m, peer);
 }
 
+uint64_t oc_absence_unordered_seq(const struct oc_members *m, uint64_t member) {
+    const struct peer *peer = oc_table_find(m, member);
+
+    if (peer == NULL || !peer->overlapped || !may_have_run(m, peer) ||
+        OC_PLANT(REPLICA_TRUST_STAMPS)) {
+        return 0;
+    }
+    return m->absent_seq;
+}
+
 void oc_absence_remove(struct oc_members *m, struct peer *peer) {
     /* Its keys get new owners, which are no witnesses of the earlier writes. */
     m->fold_doubts = m->fold_doubts || peer->doubt_seq != 0 || peer->unheard || has_unheard(m);

@@ -106,6 +106,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .reset_at = m->progress.reset_at,
         .stored_until_s = m->stored_until_s,
         .lone = m->footing == OC_FOOTING_LONE,
+        .found_seeds = m->footing == OC_FOOTING_LONE && m->was_complete,
         .stray = m->footing == OC_FOOTING_STRAY,
         .leftover_op = m->leftover_op,
         .disputed = m->split.disputed,
@@ -367,6 +368,7 @@ static void load_state(struct oc_members *m, struct oc_span bytes, struct oc_spa
     m->stored_until_s = state.stored_until_s;
     if (state.lone != 0) {
         m->footing = OC_FOOTING_LONE;
+        m->was_complete = state.found_seeds != 0;
     } else if (state.stray != 0) {
         m->footing = OC_FOOTING_STRAY;
     }

@@ -60,6 +60,7 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
         .from = m->r->key,
         .to = to->seat->key,
         .birth = m->self->row.birth,
+        .founded = oc_merge_founded(m),
         .run = m->run,
         .clock = oc_greater(oc_clock_read(m->r), wall),
         .view = m->view,
@@ -376,6 +377,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     if (peer != NULL && oc_is_forgotten(m, peer) && peer->forgotten_birth == h->birth) {
         return OC_E_ABORTED;
     }
+    oc_merge_compare_ages(m, h);
     int rc = merge_rows(m, request, h, true, now_ns);
 
     peer = oc_table_find(m, h->from);

@@ -141,11 +141,44 @@ static bool must_join(struct claim node, struct claim other) {
     return oc_side_is_smaller(node.side, other.side);
 }
 
-bool oc_merge_awaits_join(struct oc_members *m, const struct oc_hello *h) {
+uint64_t oc_merge_founded(const struct oc_members *m) {
+    uint64_t birth = m->self->row.birth;
+
+    if (m->footing != OC_FOOTING_STRAY) {
+        return 0;
+    }
+    oc_table_each (peer, m) {
+        if (oc_is_member(peer)) {
+            birth = oc_lesser(birth, peer->row.birth);
+        }
+    }
+    return birth;
+}
+
+static bool is_used_owner(const struct oc_members *m) {
+    return m->self->row.role != OC_ROLE_JOINING && (oc_merge_flags(m) & OC_HELLO_USED) != 0;
+}
+
+/* A lone node that lacks no seed is a cluster of one, unless it is the group's seed on a new disk.
+ */
+void oc_merge_compare_ages(struct oc_members *m, const struct oc_hello *h) {
+    if (m->footing == OC_FOOTING_LONE && m->was_complete && m->self->row.birth < h->founded &&
+        is_used_owner(m)) {
+        m->footing = OC_FOOTING_ESTABLISHED;
+        m->layout_due = true; /* which saves it */
+    }
+}
+
+bool oc_merge_awaits_join(struct oc_members *m, const struct oc_row *row,
+                          const struct oc_hello *h) {
     const struct peer *sender = oc_table_find(m, h->from);
 
-    if ((h->flags & OC_HELLO_NO_OWNER) != 0 || sender == NULL) {
+    if (sender == NULL) {
         return false;
+    }
+    /* A joining node can have the rows of two clusters. Only their owners can tell which joins. */
+    if ((h->flags & OC_HELLO_NO_OWNER) != 0) {
+        return row->role == OC_ROLE_FULL && is_used_owner(m);
     }
     if ((h->flags & OC_HELLO_STRAY) != 0 && sender->row.birth >= h->birth) {
         return false; /* it is in our own group */
@@ -185,7 +218,7 @@ void oc_merge_hear_as_stray(struct oc_members *m, struct peer *peer, const struc
     }
     /* It has our row, so it does not wait for us to join. */
     if (h->to_birth >= own->birth || h->removed_birth >= own->birth) {
-        if (footing_of(h->flags) == OC_FOOTING_ESTABLISHED) {
+        if (footing_of(h->flags) == OC_FOOTING_ESTABLISHED && (h->flags & OC_HELLO_NO_OWNER) == 0) {
             m->footing = OC_FOOTING_ESTABLISHED;
             m->layout_due = true; /* which saves it */
         }

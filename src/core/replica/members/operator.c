@@ -110,8 +110,16 @@ void oc_replica_expect_eviction(struct oc_replica *r) {
 }
 
 void oc_replica_found_seeds(struct oc_replica *r) {
+    struct oc_members *m = r->members;
+
     oc_replica_lock(r);
-    r->members->found_seeds = true;
+    m->found_seeds = true;
+    if (m->footing == OC_FOOTING_LONE && !m->was_complete) {
+        m->was_complete = true;
+        if (!m->layout_due) { /* else the next layout saves it */
+            oc_journal_save_state(m);
+        }
+    }
     oc_replica_unlock(r);
 }
 

@@ -153,6 +153,7 @@ struct oc_members {
     } split;
     enum oc_footing footing;
     bool found_seeds;
+    bool was_complete;    /* it had found its seeds as a lone node, in this run or an earlier one */
     uint64_t apart_stamp; /* of our last write during a split that the log does not have */
     /* Until this time of the store, every write that this node has coordinated is on its owners, or
      * a later one is. */
@@ -346,8 +347,11 @@ void oc_merge_review(struct oc_members *m);
 enum oc_footing oc_merge_next_footing(const struct oc_members *m);
 /* The hello flags from OC_HELLO_GAPS to OC_HELLO_ANY_GAPS, OC_HELLO_STRAY and OC_HELLO_SEEKS. */
 uint64_t oc_merge_flags(const struct oc_members *m);
-/* Whether the sender is a lone or stray node that will join us anew once it has our rows. */
-bool oc_merge_awaits_join(struct oc_members *m, const struct oc_hello *h);
+uint64_t oc_merge_founded(const struct oc_members *m); /* as in struct oc_hello */
+/* Before the rows of this hello are merged. */
+void oc_merge_compare_ages(struct oc_members *m, const struct oc_hello *h);
+/* Whether a new row is left out, because its node may have to join us anew. */
+bool oc_merge_awaits_join(struct oc_members *m, const struct oc_row *row, const struct oc_hello *h);
 /* `h` has brought the first row of this owner. */
 void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
 /* For each hello of a member; the first before its factor is adopted, and the second after. */

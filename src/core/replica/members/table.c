@@ -309,7 +309,7 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
         return;
     }
     if (row->birth > peer->row.birth) {
-        if (!oc_merge_awaits_join(m, h)) {
+        if (!oc_merge_awaits_join(m, row, h)) {
             merge_new_birth(m, peer, row, h);
         }
         return;
