@@ -60,6 +60,7 @@ enum oc_plant {
     OC_PLANT_REPLICA_ANY_WITNESS,       /* take the word of a member that was absent too */
     OC_PLANT_REPLICA_TRUST_STOPPED,     /* assume that a member that was down has not run */
     OC_PLANT_REPLICA_TRUST_STAMPS, /* let stamps order writes although no clock has kept running */
+    OC_PLANT_REPLICA_ADMIT_ALL,    /* serve after a start, whoever can be reached */
     /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
     OC_PLANT_KV_UNPINNED = 200,
     OC_PLANT_KV_TIMEOUT_FREES,

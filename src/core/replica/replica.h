@@ -151,16 +151,26 @@ void oc_replica_check(struct oc_replica *r);
 
 /* Every OC_REPLICA_TICK_MS and after `wake`, always with the same `io`. */
 void oc_replica_tick(struct oc_replica_io *io);
-/* `code` OC_E_UNIMPLEMENTED marks a node without replication. */
+/* After a failure, `response` says why in words. These codes have a meaning:
+ * - OC_E_UNIMPLEMENTED: the node does not replicate.
+ * - OC_E_UNAUTHENTICATED: it rejects our token, or the TLS handshake fails.
+ * - OC_E_PERMISSION: the same if gossip has the node; a proxy or a stranger would look alike. */
 void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct oc_span response);
 
 /* ---- membership and operators ---- */
 
 struct oc_contact {
     struct oc_span id, addr;
+    bool waiting; /* it is JOINING, and so serves nothing; else ACTIVE */
 };
-/* The other ACTIVE nodes of the gossip ring. Call it before the first tick, and on every change. */
+/* The other nodes of the gossip ring. Call it before the first tick, and on every change. */
 void oc_replica_set_contacts(struct oc_replica *r, const struct oc_contact *contacts, size_t count);
+/* How many nodes gossip sees alive, with this one. Call it before each tick until there is a
+ * layout. */
+void oc_replica_set_live(struct oc_replica *r, uint32_t count);
+#define OC_REPLICA_REASON_MAX 512u
+/* Whether this node is starting and cannot talk to the others. The reason needs no JSON escapes. */
+bool oc_replica_is_held(struct oc_replica *r, char ret_reason[OC_REPLICA_REASON_MAX]);
 void oc_replica_move(struct oc_replica *r, struct oc_span addr, struct oc_span tokens);
 /* Removes a member that is down. OC_E_NOT_FOUND; OC_E_PRECONDITION while it is up. */
 int oc_replica_forget(struct oc_replica *r, struct oc_span id);
@@ -181,6 +191,7 @@ struct oc_replica_status {
     bool stopped;   /* stopped or drained, and all members that are up know it */
     bool refilling; /* it still lacks copies, and the other members do not have enough of them */
     bool aside;     /* it is passed over because it held up writes */
+    bool withdrawn; /* it is held, and must show that as JOINING in the gossip ring */
     bool saved;     /* the journal has the held ranges, and so any reset */
     enum oc_role role;
     enum oc_presence_state presence;
@@ -308,6 +319,8 @@ struct oc_replica_write {
     uint32_t weight; /* of the write to our store, from oc_pace_begin; or 0 */
     bool tracked;
     enum { OC_WRITE_COPY, OC_WRITE_AT_PRIMARY, OC_WRITE_ELSEWHERE } origin;
+    bool unordered; /* a member that was down and doubted may have earlier writes with later stamps
+                     */
     bool contested; /* a party has another write instead, and one of the two is conditional */
     bool rivalled;  /* ... and that is a later, conditional one of another primary */
     struct oc_replica_timer timer;

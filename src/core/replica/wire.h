@@ -161,6 +161,8 @@ enum oc_hello_flags {
     OC_HELLO_APART = 131072,   /* one of its members has timed out */
     OC_HELLO_STRAY = 262144,   /* like LONE, in a group that has never reached all its seeds */
     OC_HELLO_SEEKS = 524288,   /* it is lone or stray, and has not reached all its own seeds */
+    OC_HELLO_STARTING = 1048576, /* it has no layout yet, so it serves nothing */
+    OC_HELLO_REJECTED = 2097152, /* the receiver rejects its token or TLS handshake */
 };
 
 /* A journal record holds one of: the state with its rows; an update; `settled`; one hint; a

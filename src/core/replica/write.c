@@ -165,7 +165,22 @@ static bool is_in_doubt(const struct oc_replica_write *w, const struct oc_layout
            env->peek(env->ctx, w->item.key, &own) && own.seq <= w->plan.doubt_seq;
 }
 
+static bool has_doubted_returned(const struct oc_layout *before, const struct oc_layout *l) {
+    for (uint32_t i = 0; i < before->count; i++) {
+        uint32_t now = oc_layout_find(l, before->members[i].seat->key);
+
+        if (before->members[i].doubt_seq != 0 && now != OC_NO_MEMBER && l->members[now].up) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
+    /* That member's clock may be ahead of the purge's stamp. */
+    if (w->item.op == OC_ITEM_PURGE && has_doubted_returned(w->layout, l)) {
+        w->item.op = OC_ITEM_CLOCK;
+    }
     free_targets(w);
     if (!is_purge(w)) {
         oc_layout_plan(l, oc_fnv1a32(w->item.key), &w->plan);
@@ -278,6 +293,9 @@ static void on_reply(struct oc_ask *ask) {
         ((w->item.stamp | ask->reply.replaced_by) & OC_STAMP_CONDITIONAL) != 0) {
         w->contested = true;
         w->rivalled = w->rivalled || oc_is_rival(ask->reply.replaced_by, w->item.stamp);
+    }
+    if (t->state == TARGET_ACKED && w->unordered && ask->reply.replaced_by > w->item.stamp) {
+        w->contested = true;
     }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
         (void)oc_clock_see(w->io->replica, ask->reply.clock); /* the purge spreads a step */
@@ -434,6 +452,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     oc_merge_note_write(r->members, w->item.expires_at_s != 0 ? w->item.expires_at_s : UINT32_MAX);
     w->io = io;
     w->generation = route->generation;
+    w->unordered = route->plan.doubt_seq != 0;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
     w->origin = route->plan.primary == io->layout->self ? OC_WRITE_AT_PRIMARY : OC_WRITE_ELSEWHERE;
     /* An upload may have outlasted our part in its key. Then it is a leftover from the start. */
@@ -495,7 +514,7 @@ void oc_replica_withdraw(struct oc_replica_write *w) {
 void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->item.op = OC_ITEM_WRITE;
     w->generation = io->layout->generation;
-    w->tracked = false;
+    w->tracked = w->unordered = false;
     w->origin = OC_WRITE_COPY;
     start(io, w);
 }
@@ -503,7 +522,7 @@ void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w) {
 /* The first round reads every member's clock, so that the purge is later than all their writes. */
 void oc_replica_purge(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->item = (struct oc_replica_item){.op = OC_ITEM_CLOCK, .key = w->item.key};
-    w->push = w->tracked = false;
+    w->push = w->tracked = w->unordered = false;
     w->generation = 0;
     oc_merge_note_write(io->replica->members, 0);
     start(io, w);

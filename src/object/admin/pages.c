@@ -19,6 +19,17 @@ static void health(struct oc_http *req, void *service) {
     reply_json(req, 200, "{\"status\":\"ok\"}");
 }
 
+static void answer_no_member(struct oc_http *req, const struct oc_svc *s) {
+    struct oc_replica *replica = oc_svc_replica(s);
+    char reason[OC_REPLICA_REASON_MAX];
+    char body[OC_REPLICA_REASON_MAX + 64];
+    bool held = replica != NULL && oc_replica_is_held(replica, reason);
+
+    (void)snprintf(body, sizeof body, "{\"status\":\"not_ready\",\"reason\":\"%s\"}",
+                   held ? reason : "coordinator not active");
+    reply_json(req, 503, body);
+}
+
 static void answer_probe(struct oc_http *req, void *service, enum oc_probe probe) {
     struct oc_svc *s = (struct oc_svc *)service;
     struct oc_load_progress p;
@@ -32,7 +43,7 @@ static void answer_probe(struct oc_http *req, void *service, enum oc_probe probe
     }
     switch (oc_svc_part(s, &isolated)) {
     case OC_SVC_NO_MEMBER:
-        reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"coordinator not active\"}");
+        answer_no_member(req, s);
         return;
     case OC_SVC_MEMBER:
         refusal = oc_replication_probe_failure(s, probe);

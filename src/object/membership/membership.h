@@ -120,6 +120,9 @@ void oc_membership_ready(struct oc_membership *m);
 /* While the store cannot write, the node gives up its keys if another node can take them. */
 void oc_membership_set_writable(struct oc_membership *m, bool writable);
 
+/* While replication cannot talk to the other nodes, this one shows as JOINING. */
+void oc_membership_set_held(struct oc_membership *m, bool held);
+
 /* Show LEAVING, and give that `wait_ms` to get around; less when there is nobody to tell. */
 void oc_membership_leave(struct oc_membership *m, uint64_t wait_ms);
 

@@ -202,6 +202,10 @@ void oc_away_happened(struct oc_membership *m) {
 uint32_t oc_away_check_disk(struct oc_membership *m) {
     struct oc_now now = oc_membership_now(m);
 
+    if (m->life.phase == OC_LIFE_ACTIVE && atomic_load(&m->held)) {
+        oc_away_happened(m);
+        return oc_lifecycle_withdraw(&m->life, &m->ring, now);
+    }
     if (m->life.phase != OC_LIFE_ACTIVE || !atomic_load(&m->unwritable) ||
         !oc_ring_other_active(&m->ring, m->life.cfg.id, now)) {
         return 0;
@@ -277,7 +281,8 @@ void oc_away_step(struct oc_membership *m) {
         submit(m, now_ns);
     }
     if (m->life.phase == OC_LIFE_IDLE || !m->marked_ready || m->leaving || !oc_join_admitted(m) ||
-        (m->life.phase != OC_LIFE_ACTIVE && atomic_load(&m->unwritable))) {
+        (m->life.phase != OC_LIFE_ACTIVE &&
+         (atomic_load(&m->unwritable) || atomic_load(&m->held)))) {
         return;
     }
     if (a->pending && (m->others_expected || others_by(m, a->returned_s))) {

@@ -139,7 +139,7 @@ struct oc_membership {
     _Atomic bool ready_told;
     _Atomic int phase;
     _Atomic bool isolated;
-    _Atomic bool unwritable;
+    _Atomic bool unwritable, held;
 };
 
 /* With the ring's time in place of the system clock's. */
@@ -202,7 +202,8 @@ void oc_away_begin(struct oc_membership *m);
 bool oc_away_start(struct oc_membership *m);
 /* Others have owned our ranges, though we were ACTIVE. */
 void oc_away_happened(struct oc_membership *m);
-/* Give up our ranges if the store cannot write. Gives effects of the lifecycle. */
+/* Give up our ranges if the store cannot write or the node is held. Gives effects of the lifecycle.
+ */
 uint32_t oc_away_check_disk(struct oc_membership *m);
 /* Before a heartbeat; after a merge. */
 void oc_away_silent(struct oc_membership *m);

@@ -43,6 +43,10 @@ void oc_membership_set_writable(struct oc_membership *m, bool writable) {
     atomic_store(&m->unwritable, !writable);
 }
 
+void oc_membership_set_held(struct oc_membership *m, bool held) {
+    atomic_store(&m->held, held);
+}
+
 static bool wait_until(struct oc_membership *m, uint64_t deadline_ns) {
     struct timespec at = {.tv_sec = (time_t)(deadline_ns / OC_NS_PER_S),
                           .tv_nsec = (long)(deadline_ns % OC_NS_PER_S)};

@@ -64,14 +64,37 @@ static void hello_answered(void *user, struct oc_span message) {
     }
 }
 
+/* The code for oc_replica_hello_done. The transport tells these failures apart only in words. */
+static int classify_failure(int code, struct oc_span text) {
+    static const struct {
+        const char *words;
+        int code;
+    } kinds[] = {
+        {"it rejects this node's token", OC_E_UNAUTHENTICATED},
+        {"closed by the server immediately", OC_E_PERMISSION},
+        {"TLS: unexpected eof", OC_E_PERMISSION},
+        {"not accepted: hostname mismatch", OC_E_PERMISSION},
+        {"not accepted: IP address mismatch", OC_E_PERMISSION},
+        {"TLS: ", OC_E_UNAUTHENTICATED},
+    };
+
+    if (code == OC_E_PERMISSION) {
+        return OC_E_UNAUTHENTICATED; /* the token lacks the scope */
+    }
+    for (size_t i = 0; i < OC_ARRAY_LEN(kinds) && text.len > 0; i++) {
+        if (memmem(text.p, text.len, kinds[i].words, strlen(kinds[i].words)) != NULL) {
+            return kinds[i].code;
+        }
+    }
+    return code != 0 ? code : OC_E_INTERNAL;
+}
+
 /* After a failure the next hello gets a new connection, without the old one's backoff. */
 static void hello_closed(void *user, int code, struct oc_span text) {
     struct hello *h = user;
 
-    (void)text; /* the machine logs the verdict, not each failure */
     if (!h->answered) {
-        oc_replica_hello_done(h->w->replica->replica, h->key, code != 0 ? code : OC_E_INTERNAL,
-                              OC_SPAN_EMPTY);
+        oc_replica_hello_done(h->w->replica->replica, h->key, classify_failure(code, text), text);
         if (!h->peer->gone) {
             oc_peer_retire(h->peer);
         }
@@ -183,8 +206,11 @@ static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapsho
         return tokens.len == 0;
     }
     for (uint32_t i = 0; i < view->member_count; i++) {
-        if (view->members[i].routed && i != view->self) {
-            contacts[count++] = (struct oc_contact){view->members[i].id, view->members[i].addr};
+        const struct oc_ring_member *member = &view->members[i];
+        bool waiting = member->state == OC_RING_JOINING && member->fresh && member->addr.len > 0;
+
+        if ((member->routed || waiting) && i != view->self) {
+            contacts[count++] = (struct oc_contact){member->id, member->addr, waiting};
         }
     }
     oc_replica_set_contacts(machine, contacts, count);
@@ -240,8 +266,19 @@ static struct oc_membership_stats gossip_stats(struct oc_replication *rep) {
     return stats;
 }
 
-/* Nodes that start together become ACTIVE before they hear that the others have. Until their member
- * tables have merged, each would serve all keys. */
+static void show_withdrawal(struct oc_replication *rep, bool withdrawn) {
+    if (withdrawn == atomic_load(&rep->withdrawn)) {
+        return;
+    }
+    pthread_mutex_lock(&rep->svc->attached);
+    if (rep->svc->membership != NULL) {
+        oc_membership_set_held(rep->svc->membership, withdrawn);
+        atomic_store(&rep->withdrawn, withdrawn);
+    }
+    pthread_mutex_unlock(&rep->svc->attached);
+}
+
+/* A majority is enough to serve. The other nodes that start together get a moment to join it. */
 static bool awaits_peers(struct oc_replication *rep, const struct oc_layout *l) {
     rep->first_ready_ns = rep->first_ready_ns != 0 ? rep->first_ready_ns : oc_mono_ns();
     if (l->fallback || oc_mono_ns() > rep->first_ready_ns + PEERS_WAIT_MS * OC_NS_PER_MS) {
@@ -271,6 +308,7 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
     oc_replica_status(io->replica, &status);
     const struct oc_layout *l = oc_replica_layout(io); /* not older than the status */
 
+    show_withdrawal(rep, status.withdrawn);
     if (status.saved) {
         /* The journal needs no sync first: a power loss that takes its end is reported anew. */
         oc_objects_acknowledge_loss(cfg->objects);
@@ -326,6 +364,9 @@ static void tick(struct oc_replication *rep) {
     if (rep->unwritable != atomic_load(&rep->svc->unwritable)) {
         rep->unwritable = !rep->unwritable;
         oc_replica_set_writable(io->replica, !rep->unwritable);
+    }
+    if (io->layout == NULL) {
+        oc_replica_set_live(io->replica, (uint32_t)gossip_stats(rep).live);
     }
     oc_replica_tick(io);
     publish_status(rep, io);

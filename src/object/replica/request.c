@@ -237,12 +237,18 @@ void oc_request_wait_for_commit(struct oc_replica_request *rq) {
 }
 
 void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
-    if (oc_request_wait(rq, way == OC_WAY_NO_QUORUM ? QUORUM_MAX_MS : WAIT_MAX_MS)) {
+    bool withdrawn = atomic_load(&rq->w->svc->replication->withdrawn);
+
+    if (!withdrawn && oc_request_wait(rq, way == OC_WAY_NO_QUORUM ? QUORUM_MAX_MS : WAIT_MAX_MS)) {
         return;
     }
     const struct oc_layout *l = rq->w->replica->layout;
 
     oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_NOBODY);
+    if (withdrawn) {
+        oc_request_refuse(rq, OC_E_UNAVAILABLE, "this node cannot talk to its cluster: see /ready");
+        return;
+    }
     oc_request_refuse(rq, OC_E_UNAVAILABLE,
                       way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
                       : l->refusal != NULL    ? l->refusal
@@ -281,6 +287,9 @@ bool oc_request_goes_by_ring(const struct oc_op *op) {
 
     if (op->hops > OC_ROUTE_HOPS_MAX || l != NULL) {
         return op->hops > OC_ROUTE_HOPS_MAX || l->fallback;
+    }
+    if (io != NULL) {
+        return false; /* it has been ACTIVE, and waits for its first layout */
     }
     /* A node that is not ACTIVE yet only forwards. */
     const struct oc_ring_snapshot *view = oc_svc_view(op->w);

@@ -12,6 +12,7 @@ struct oc_replication {
     _Atomic(struct oc_replica *) machine;
     _Atomic bool ready, closed, evicted;
     _Atomic bool alone;
+    _Atomic bool withdrawn; /* as in struct oc_replica_status */
     _Atomic(const char *) probe_failures[OC_PROBES];
 
     pthread_mutex_t lock;    /* the machine's; the store's locks come after it */

@@ -208,7 +208,7 @@ void sim_note_going_back(const struct sim_node *n) {
 
 bool sim_may_have_lost_clock(uint64_t since_ns) {
     sim_nodes_each (n) {
-        if (n->state != SIM_OFF && n->started_ns < since_ns &&
+        if (n->state != SIM_OFF && n->state != SIM_CLOSING && n->started_ns < since_ns &&
             n->host->paused_until_ns < since_ns) {
             return false;
         }

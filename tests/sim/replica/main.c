@@ -121,6 +121,7 @@ static bool find_planted(void) {
         {"an absent member is a witness", OC_PLANT_REPLICA_ANY_WITNESS, SIM_NOT_OLDER, 67, 3},
         {"a stopped member is trusted", OC_PLANT_REPLICA_TRUST_STOPPED, SIM_NOT_OLDER, 68, 1},
         {"stamps order all writes", OC_PLANT_REPLICA_TRUST_STAMPS, SIM_CONVERGES, 82, 1},
+        {"a rejected node serves", OC_PLANT_REPLICA_ADMIT_ALL, SIM_NOT_OLDER, 99, 1},
     };
     bool all = true;
 

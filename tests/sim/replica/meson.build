@@ -1,7 +1,7 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
 replica_sim_sources = files('excuses.c', 'local.c', 'main.c', 'merges.c', 'model.c', 'remote.c', 'service.c',
   'network.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'requests.c', 'scenarios.c',
-  'scripts.c', '../sim_disk.c', '../sim_world.c')
+  'scripts.c', 'starts.c', '../sim_disk.c', '../sim_world.c')
 foreach name : ['op/op', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
   'replica/scan', 'replica/worker']
   replica_sim_sources += files('../../../src/object' / name + '.c')

@@ -108,7 +108,17 @@ static void deliver(struct sim_node *n, uint32_t from, const struct packet *p,
 
     if (p->serve == NULL) {
         end_wait(w, p->code, body);
+    } else if (n->link.name == SIM_NAME_UNKNOWN) {
+        if (sim_chance(0.8)) { /* else the lookup times out */
+            send_reply(n->index, caller, SIM_REFUSED, OC_SPAN_EMPTY);
+        }
+    } else if (n->link.name == SIM_NAME_WRONG) {
+        send_reply(n->index, caller, SIM_REFUSED, OC_SPAN_LIT("the address leads to another node"));
     } else if (!sim_is_dead(n) && n->state != SIM_CLOSING && p->life == n->host->life) {
+        if (sim.nodes[from].link.shows != n->link.accepts) {
+            send_reply(n->index, caller, OC_E_UNAUTHENTICATED, OC_SPAN_LIT("wrong token"));
+            return;
+        }
         if (w != NULL) {
             w->delivered = true;
         }

@@ -5,6 +5,7 @@
 #include "sim.h"
 
 #define HANDOFF_MS 20000u
+#define DEATH_MS   20000u /* until gossip declares a silent node dead */
 
 static struct oc_now read_clock(void *ctx) {
     return sim_world_now(((struct sim_node *)ctx)->host);
@@ -191,19 +192,30 @@ static void gossip(struct sim_node *n) {
     struct oc_contact contacts[SIM_NODES_MAX];
     uint32_t count = 0;
     uint32_t bits = 0;
+    uint32_t live = 1;
+    uint32_t was_withdrawn = n->seen_withdrawn;
 
     sim_nodes_each (other) {
         uint64_t *seen_ns = &n->seen_ns[other->index];
+        uint32_t bit = 1u << other->index;
 
         if (other != n && reaches(n, other)) {
             *seen_ns = other->state == SIM_RUNNING ? sim_world.now_ns : 0;
+            n->seen_withdrawn =
+                other->withdrawn ? n->seen_withdrawn | bit : n->seen_withdrawn & ~bit;
         }
-        if (*seen_ns != 0 && sim_world.now_ns < *seen_ns + sim.heartbeat_ms * SIM_MS) {
-            contacts[count++] = (struct oc_contact){oc_span_str(other->id), oc_span_str(other->id)};
-            bits |= 1u << other->index;
+        if (*seen_ns == 0 || sim_world.now_ns >= *seen_ns + sim.heartbeat_ms * SIM_MS) {
+            continue;
+        }
+        contacts[count++] = (struct oc_contact){oc_span_str(other->id), oc_span_str(other->id),
+                                                (n->seen_withdrawn & bit) != 0};
+        bits |= bit;
+        if (sim_world.now_ns < *seen_ns + DEATH_MS * SIM_MS) {
+            live++;
         }
     }
-    if (bits != n->contacts) {
+    oc_replica_set_live(n->replica, live);
+    if (bits != n->contacts || was_withdrawn != n->seen_withdrawn) {
         n->contacts = bits;
         oc_replica_set_contacts(n->replica, contacts, count);
     }
@@ -241,6 +253,7 @@ static void on_tick(void *arg) {
     if (status.saved) {
         oc_objects_acknowledge_loss(n->store);
     }
+    n->withdrawn = status.withdrawn;
     n->rejoined = n->rejoined || status.rejoins > 0;
     if (status.resets > 0 && !n->went_back) {
         sim_fail(SIM_NO_MISS, "%s has dropped its values, but had lost no write", n->id);
@@ -321,7 +334,7 @@ void sim_node_start(struct sim_node *n) {
     };
 
     n->state = SIM_RUNNING;
-    n->ready = n->draining = n->woken = n->silent = n->checked = false;
+    n->ready = n->draining = n->woken = n->silent = n->checked = n->withdrawn = false;
     n->ticks = 0;
     n->started_ns = sim_world.now_ns;
     n->contacts = UINT32_MAX;

@@ -187,8 +187,12 @@ static void graceful_step(void) {
 
     if (choice < 6 || count_serving() < 2) {
         join_or_drain();
-    } else if (choice < 10) {
+    } else if (choice < 9) {
         restart(n);
+    } else if (choice == 9) {
+        sim_node_stop(n);
+        await(n, false);
+        start_out_of_touch_for(n, sim_below(12000));
     } else if (choice == 10) {
         rolling_restart();
     } else {
@@ -291,7 +295,9 @@ static void outage_step(void) {
             sim_node_erase(n); /* it returns with a new disk */
         }
     }
-    if (n->state == SIM_OFF) {
+    if (n->state == SIM_OFF && count_serving() > 0 && ms < 8000 && sim_chance(0.3)) {
+        start_out_of_touch_for(n, sim_below(6000));
+    } else if (n->state == SIM_OFF) {
         start(n);
     } else {
         oc_replica_set_writable(n->replica, true);

@@ -55,6 +55,13 @@ void restart_beside_a_dead_node(void);
 void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 
+/* starts.c */
+/* Starts the node with a wrong name or token, and repairs that after this time. */
+void start_out_of_touch_for(struct sim_node *n, uint64_t ms);
+void scale_up_out_of_touch(void);
+void restart_out_of_touch_until_removed(void);
+void replace_the_token_by_force(void);
+
 /* power.c */
 void restore_a_volume(void);
 void lose_power_with_hints(void);

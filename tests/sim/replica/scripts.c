@@ -674,4 +674,13 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {join_during_a_merge, 1, 3, false},
     {join_during_a_merge, 2, 3, false},
     {join_during_a_merge, 3, 4, false},
+    {scale_up_out_of_touch, 1, 1, true},
+    {scale_up_out_of_touch, 2, 3, true},
+    {scale_up_out_of_touch, 3, 3, true},
+    {restart_out_of_touch_until_removed, 1, 3, true},
+    {restart_out_of_touch_until_removed, 2, 2, true},
+    {restart_out_of_touch_until_removed, 3, 3, true},
+    {replace_the_token_by_force, 1, 3, false},
+    {replace_the_token_by_force, 2, 3, false},
+    {replace_the_token_by_force, 3, 3, false},
 };

@@ -37,6 +37,12 @@ enum sim_state {
     SIM_DYING,   /* the machine gets its last callbacks; nothing has an effect */
 };
 
+/* What calls depend on, and gossip does not. */
+struct sim_link {
+    enum { SIM_NAME_RIGHT, SIM_NAME_UNKNOWN, SIM_NAME_WRONG } name; /* as the others resolve it */
+    unsigned shows, accepts;                                        /* tokens */
+};
+
 struct sim_node {
     uint32_t index;
     struct sim_host *host;
@@ -52,10 +58,13 @@ struct sim_node {
     bool evicted, rejoined;
     uint32_t members, in_touch, ever_members; /* nodes (bits) in its last layout, and in any */
     uint32_t seeds;                           /* nodes (bits); SIM_DEAD_SEED never answers */
+    struct sim_link link;
     bool silent; /* while it is off, calls time out instead of being refused */
 
     enum sim_state state;
     bool ready, draining, woken;
+    bool withdrawn;          /* it shows as JOINING in the ring */
+    uint32_t seen_withdrawn; /* nodes (bits), by gossip */
     bool checked; /* the invariants, since the lock that guards their state was last held */
     struct oc_clock clock;
     struct oc_objects *store;
@@ -264,7 +273,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 91u
+#define SIM_SCRIPTS 100u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -84,6 +84,12 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
 
+    if (m->r->layout == NULL) {
+        h.flags |= OC_HELLO_STARTING;
+    }
+    if (to->link.state == OC_LINK_REJECTS) {
+        h.flags |= OC_HELLO_REJECTED;
+    }
     oc_progress_tell(m, to, &h);
     return h;
 }
@@ -150,8 +156,9 @@ static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
         is_one_way(peer)) {
         set_liveness(m, peer, OC_PEER_DOWN);
     }
-    /* Time in which this node did not run does not count against the member. */
-    peer->down_ns = oc_is_up(peer) || !oc_is_member(peer) ? 0 : peer->down_ns + step_ns;
+    /* Time in which this node did not run, or was held, does not count against the member. */
+    peer->down_ns =
+        oc_is_up(peer) || !oc_is_member(peer) || oc_is_held(m) ? 0 : peer->down_ns + step_ns;
     peer->apart_ns =
         peer->down_ns > 0 && !oc_has_left(peer) && m->r->ticked_ns < peer->heard_until_ns
             ? peer->apart_ns + step_ns
@@ -177,6 +184,7 @@ static void check_shut_out(struct oc_members *m, bool alone) {
 
     oc_table_each (peer, m) {
         shut_out = shut_out || (alone && peer->apart_ns > RECENT_NS + OC_NS_PER_S &&
+                                (peer->flags & OC_HELLO_STARTING) == 0 &&
                                 oc_side_is_smaller(oc_own_side(m, peer), peer->side));
     }
     m->layout_due = m->layout_due || shut_out != m->shut_out;
@@ -250,7 +258,7 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
             continue;
         }
         oc_hints_clear(m, peer);
-        if (!peer->in_ring && !peer->asking) {
+        if (!peer->in_ring && !peer->waiting && !peer->asking) {
             oc_table_delete(m, peer);
         }
     }
@@ -265,7 +273,8 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
     oc_table_each (peer, m) {
         /* A drained node forwards requests until it exits, so it needs the current table. */
         if (peer != m->self && !peer->asking && now_ns >= peer->next_hello_ns &&
-            (oc_is_member(peer) || peer->in_ring || now_ns < peer->heard_until_ns)) {
+            (oc_is_member(peer) || peer->in_ring || now_ns < peer->heard_until_ns ||
+             (peer->waiting && oc_is_held(m)))) {
             send_hello(io, peer, now_ns);
         }
     }
@@ -384,6 +393,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     if (rc != 0 || peer == NULL) {
         return rc != 0 ? rc : OC_E_ABORTED; /* it sends all rows next time */
     }
+    peer->link.calls_us = true;
     hear(m, peer, h);
     bool rival = h->removed_birth >= m->self->row.birth && (h->flags & OC_HELLO_DRAINED) == 0;
 
@@ -395,9 +405,15 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
         (void)merge_rows(m, request, h, false, now_ns); /* they were valid above */
     }
     settle_after_hello(m, now_ns);
+    /* A node that serves would see us as up, and wait for our lease. */
+    if (oc_is_held(m) && (h->flags & OC_HELLO_STARTING) == 0) {
+        return OC_E_UNAVAILABLE;
+    }
     struct oc_hello reply = make_hello(m, peer);
 
-    if (oc_is_up(peer) && h->view == m->view && !m->layout_due && oc_hints_are_told(peer)) {
+    /* A starting node may yet be held, and writes would then have to wait for its lease to end. */
+    if (oc_is_up(peer) && h->view == m->view && !m->layout_due && oc_hints_are_told(peer) &&
+        (h->flags & OC_HELLO_STARTING) == 0) {
         /* A quarter more here covers clocks that run 10 % fast and slow. */
         reply.lease_ms = oc_lease_ns(m) / OC_NS_PER_MS;
         peer->grant_ends_ns = oc_greater(peer->grant_ends_ns, now_ns + oc_lease_ns(m) / 4 * 5);
@@ -467,7 +483,7 @@ static void hello_answered(struct oc_members *m, struct peer *peer, const struct
         peer->missed = peer->missed && !oc_is_up(peer);
     } else if (oc_is_member(peer) && (peer->disagrees || (oc_is_up(peer) && oc_is_up(m->self)))) {
         peer->may_owe = peer->may_owe || (h->flags & OC_HELLO_OWES) != 0;
-        if (!peer->disagrees || is_new_disagreement(peer)) {
+        if ((!peer->disagrees || is_new_disagreement(peer)) && !oc_is_held(m)) {
             peer->next_hello_ns = oc_lesser(peer->next_hello_ns, now_ns + RETRY_NS);
         }
     }
@@ -485,6 +501,7 @@ void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct 
     peer->asking = false;
     if (!m->r->closed) {
         check_pause(m, now_ns);
+        oc_admission_note_call(peer, code, response, now_ns);
         if (code == 0 && oc_wire_get(response, OC_WIRE_HELLO, &h) == 0 && h.from == key) {
             if (oc_has_left(m->self) && oc_is_member(peer)) { /* a bad row ends the merge */
                 (void)merge_rows(m, response, &h, true, now_ns);

@@ -13,15 +13,19 @@ void oc_replica_set_contacts(struct oc_replica *r, const struct oc_contact *cont
 
     oc_replica_lock(m->r);
     oc_table_each (peer, m) {
-        peer->in_ring = false;
+        peer->in_ring = peer->waiting = false;
     }
     for (size_t i = 0; i < count; i++) {
+        if (contacts[i].waiting && r->layout != NULL) {
+            continue;
+        }
         struct peer *peer = oc_table_add(m, contacts[i].id, contacts[i].addr);
 
         if (peer == NULL || peer == m->self) {
             continue;
         }
-        peer->in_ring = true;
+        peer->in_ring = !contacts[i].waiting;
+        peer->waiting = contacts[i].waiting;
         /* Hellos go to the ring's address: a member that moved cannot tell us if we moved too. */
         if (!oc_is_up(peer) && !oc_span_equal(peer->seat->addr, contacts[i].addr)) {
             struct oc_seat *seat =
@@ -171,6 +175,7 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->hints += !oc_members_phase(m).resolved && !m->fallback ? oc_greater(m->split.count, 1) : 0;
     ret->hint_bytes += m->split.bytes;
     ret->refilling = is_refilling(m);
+    ret->withdrawn = m->admission.state == OC_ADMISSION_WITHDRAWN;
     ret->aside = m->pace.aside;
     ret->saved = m->r->layout != NULL && !m->layout_due && !m->journal_broken;
     ret->pending_writes = m->r->pending.count;

@@ -34,12 +34,33 @@ enum oc_footing {
     OC_FOOTING_LONE,  /* it has always been alone */
 };
 
+/* Whether calls pass between this node and another. */
+struct oc_link {
+    enum { OC_LINK_FAILS, OC_LINK_REJECTS, OC_LINK_ANSWERS } state; /* by our last hello */
+    bool calls_us; /* one of its hellos has come since one of ours last failed */
+    uint64_t answers_since_ns;
+    char cause[320]; /* of the last failure */
+};
+
+struct oc_admission {
+    enum {
+        OC_ADMISSION_OPEN,      /* nothing is in the way, or this node has a layout */
+        OC_ADMISSION_PENDING,   /* the first hellos are under way */
+        OC_ADMISSION_HELD,      /* the nodes that serve must not wait for this one */
+        OC_ADMISSION_WITHDRAWN, /* ... and gossip tells them and their clients so */
+    } state;
+    uint32_t live; /* by gossip */
+    uint64_t since_ns, next_warning_ns;
+    char reason[OC_REPLICA_REASON_MAX];
+};
+
 /* A member, or a node of the gossip ring that has no row yet (row.birth is 0). */
 struct peer {
     struct oc_seat *seat;
-    struct oc_row row; /* its spans point into `seat` */
-    uint64_t changed;  /* the value of oc_members.changes when the row last changed */
-    bool in_ring;
+    struct oc_row row;           /* its spans point into `seat` */
+    uint64_t changed;            /* the value of oc_members.changes when the row last changed */
+    bool in_ring;                /* as ACTIVE */
+    bool waiting;                /* it is in the ring as JOINING, and this node has no layout yet */
     struct oc_seat *former_seat; /* that it had as an owner, before it joined again; or NULL */
     struct oc_seat *moved_to;    /* where the ring says that it is, until it answers; or NULL */
     bool legacy;                 /* it does not replicate */
@@ -56,6 +77,7 @@ struct peer {
     bool recheck; /* it was down before we were paused, and may be up now */
 
     /* Our hellos: */
+    struct oc_link link;
     bool asking;
     uint64_t asked_ns, asked_view, asked_changes, next_hello_ns;
     uint64_t acked_changes; /* it has all rows up to here */
@@ -179,6 +201,7 @@ struct oc_members {
         uint64_t until_ns, rest_ns; /* when the last time aside ends, and its length */
         bool aside;
     } pace;
+    struct oc_admission admission;
     bool shut_out; /* it is alone, and hears a larger side that serves without it */
     bool zone_warned;
 };
@@ -271,6 +294,16 @@ bool oc_view_is_known(const struct oc_members *m);
 
 void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns);
 void oc_lease_greet_all(struct oc_members *m);
+
+/* ---- admission.c ---- */
+
+/* The outcome of our hello, as for oc_replica_hello_done. */
+void oc_admission_note_call(struct peer *peer, int code, struct oc_span cause, uint64_t now_ns);
+/* Before the first layout: whether this node may build it. */
+bool oc_admission_review(struct oc_members *m, uint64_t now_ns);
+static inline bool oc_is_held(const struct oc_members *m) {
+    return m->admission.state >= OC_ADMISSION_HELD;
+}
 
 /* ---- absence.c ---- */
 

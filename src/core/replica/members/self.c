@@ -2,6 +2,9 @@
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
+/* A node that is only starting has left the ring by then; see admission.c. */
+#define UNREACHABLE_NS (10 * OC_NS_PER_S)
+
 /* What the members that are up say in the current view. */
 struct poll {
     bool known;                  /* all of them have our view */
@@ -184,8 +187,10 @@ static void choose_fallback(struct oc_members *m) {
     bool legacy = false;
 
     oc_table_each (peer, m) {
-        /* A ring whose nodes cannot talk to each other must not look like a working cluster. */
-        bool unreachable = alone && peer->row.birth == 0 && peer->liveness == OC_PEER_DOWN;
+        /* A ring whose nodes cannot talk to each other must not look like a working cluster. This
+         * is for nodes that both served before gossip brought them together. */
+        bool unreachable = alone && m->r->layout != NULL && peer->row.birth == 0 &&
+                           peer->silent_ns >= UNREACHABLE_NS;
 
         fallback = fallback || (peer->in_ring && (peer->legacy || unreachable));
         legacy = legacy || (peer->in_ring && peer->legacy);

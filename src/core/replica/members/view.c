@@ -307,7 +307,10 @@ static bool note_removals(struct oc_members *m, const struct oc_layout *l, bool 
 }
 
 static void publish_layout(struct oc_members *m, uint64_t now_ns) {
-    if (m->r->layout == NULL && !oc_view_has_unknown(m)) {
+    bool waits =
+        m->r->layout == NULL && (!oc_admission_review(m, now_ns) || oc_view_has_unknown(m));
+
+    if (m->r->layout == NULL && !waits) {
         oc_absence_fold_all(m);
         oc_progress_resume_clock(m);
     }
@@ -323,8 +326,7 @@ static void publish_layout(struct oc_members *m, uint64_t now_ns) {
         oc_lease_greet_all(m);
     }
     publish_times(m, now_ns); /* before the generation: no worker is fresh meanwhile */
-    struct oc_layout *l =
-        m->r->layout == NULL && oc_view_has_unknown(m) ? NULL : build_layout(m, &gained);
+    struct oc_layout *l = waits ? NULL : build_layout(m, &gained);
 
     if (l == NULL) {
         return;
@@ -354,6 +356,7 @@ static void publish_layout(struct oc_members *m, uint64_t now_ns) {
     m->layout_due = m->fold_doubts = m->drop_tentative = false;
     oc_table_each (peer, m) {
         peer->served_alone = peer->progress.was_reset = peer->progress.lost_hints = false;
+        peer->waiting = false;
     }
     if (l->steady || m->fallback) {
         m->copied_generation = l->generation; /* nobody needs a copy */
