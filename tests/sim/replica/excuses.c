@@ -62,12 +62,18 @@ static bool are_strangers(const struct sim_node *a, const struct sim_node *b) {
            ((b->ever_members & bit) != 0 || (a->members >> b->index & 1) == 0);
 }
 
+static bool is_link_broken(const struct sim_node *a, const struct sim_node *b) {
+    return sim.loss > 0 || sim.late > 0 || sim.cut[a->index][b->index] ||
+           sim.blocked[a->index][b->index];
+}
+
 static bool are_cut_off(const struct sim_node *a, const struct sim_node *b) {
+    /* An outage is no split, but it does not end one either. */
     if (b->state == SIM_OFF || b->host->paused_until_ns > sim_world.now_ns) {
-        return false;
+        return losses[b->index][a->index].by_split &&
+               (is_link_broken(a, b) || is_link_broken(b, a));
     }
-    if (sim.loss > 0 || sim.late > 0 || sim.cut[a->index][b->index] ||
-        sim.blocked[a->index][b->index]) {
+    if (is_link_broken(a, b)) {
         lossy_ns = sim_world.now_ns + OC_REPLICA_HELLO_MS * SIM_MS;
         return true;
     }

@@ -193,6 +193,7 @@ static void graceful_step(void) {
         sim_node_stop(n);
         await(n, false);
         start_out_of_touch_for(n, sim_below(12000));
+        await(n, true);
     } else if (choice == 10) {
         rolling_restart();
     } else {

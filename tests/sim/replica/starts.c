@@ -49,7 +49,6 @@ void start_out_of_touch_for(struct sim_node *n, uint64_t ms) {
     sim_world_run(ms);
     expect_unready(n);
     repair(n);
-    await(n, true);
 }
 
 void scale_up_out_of_touch(void) {

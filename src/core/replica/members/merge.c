@@ -213,12 +213,14 @@ void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hell
 void oc_merge_hear_as_stray(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     const struct oc_row *own = &m->self->row;
 
-    if (m->footing != OC_FOOTING_STRAY) {
+    /* A joining node speaks for no cluster. It may even be from ours, and have dropped its table.
+     */
+    if (m->footing != OC_FOOTING_STRAY || (h->flags & OC_HELLO_NO_OWNER) != 0) {
         return;
     }
     /* It has our row, so it does not wait for us to join. */
     if (h->to_birth >= own->birth || h->removed_birth >= own->birth) {
-        if (footing_of(h->flags) == OC_FOOTING_ESTABLISHED && (h->flags & OC_HELLO_NO_OWNER) == 0) {
+        if (footing_of(h->flags) == OC_FOOTING_ESTABLISHED) {
             m->footing = OC_FOOTING_ESTABLISHED;
             m->layout_due = true; /* which saves it */
         }
